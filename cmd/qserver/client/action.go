@@ -171,22 +171,7 @@ func (b *actionBody) shortfall(queue string, action apitypes.Action) (err error)
 // and one for the delayed ones.
 func (b *actionBody) report(w io.Writer, queue string, result apitypes.Action, asJSON bool) error {
 	if b.State == apitypes.Waiting {
-		delayed := result.States["delayed"]
-		part := *b
-		part.State = "ready"
-		result.State = "ready"
-		result.Done -= delayed
-		result.States = nil
-		if err := part.report(w, queue, result, asJSON); err != nil {
-			return err
-		}
-		part.State = "delayed"
-		result.State = "delayed"
-		result.Done = delayed
-		result.Left = 0
-		result.Failed = 0
-		result.Unread = nil // the first line has it for both states
-		return part.report(w, queue, result, asJSON)
+		return b.reportReadyAndDelayed(w, queue, result, asJSON)
 	}
 	if asJSON {
 		return writeAction(w, result)
@@ -205,6 +190,27 @@ func (b *actionBody) report(w io.Writer, queue string, result apitypes.Action, a
 	}
 	_, err := fmt.Fprintf(w, "%s %s\n", b.counted(queue, result.Done), verb)
 	return err
+}
+
+// reportReadyAndDelayed splits the result of an action on waiting messages by state, and prints each part.
+func (b *actionBody) reportReadyAndDelayed(w io.Writer, queue string, result apitypes.Action, asJSON bool) error {
+	delayed := result.States["delayed"]
+	part := *b
+	part.State = "ready"
+	result.State = "ready"
+	result.Done -= delayed
+	result.States = nil
+	if err := part.report(w, queue, result, asJSON); err != nil {
+		return err
+	}
+
+	part.State = "delayed"
+	result.State = "delayed"
+	result.Done = delayed
+	result.Left = 0
+	result.Failed = 0
+	result.Unread = nil // the first line has it for both states
+	return part.report(w, queue, result, asJSON)
 }
 
 // runAction starts an action and waits until it has finished. SIGINT and SIGTERM cancel the action. So does SIGHUP,

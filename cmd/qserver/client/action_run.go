@@ -117,7 +117,8 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, b *actionBody) error {
 	}
 
 	b.Selection = p.Selection
-	if b.Selection == "" && b.IDs == nil && !b.inPlace() { // an older server can only check that the count is the same
+	mayIncludeNewMessages := b.Selection == "" && b.IDs == nil
+	if mayIncludeNewMessages && !b.inPlace() { // an older server can only check that the count is the same
 		b.Expect = &n
 	}
 	return c.perform(ctx, b, n)

@@ -37,11 +37,13 @@ func (w actionWatcher) watch(ctx context.Context, actionName string, action *api
 	ctxDone := ctx.Done()
 	maxOutage := outageLimit
 	outageStart := time.Now()
+	interrupted := false
 	interrupt := func() {
-		if maxOutage != outageLimit { // already interrupted
+		if interrupted {
 			maxOutage = 0
 			return
 		}
+		interrupted = true
 		method = http.MethodDelete
 		ctxDone = nil
 		maxOutage = cancelLimit

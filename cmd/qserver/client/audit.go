@@ -84,15 +84,7 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		defer events.Body.Close()
 	}
 
-	var rows []json.RawMessage
-	query := url.Values{"limit": {strconv.Itoa(min(max(limit, 1), 1000))}}
-	if filter != "" {
-		query.Set("filter", filter)
-	}
-	_, err = readRows(ctx, r, withQuery("/api/v1/audit", query), "audit", limit, func(page []json.RawMessage) error {
-		rows = append(rows, page...)
-		return nil
-	})
+	rows, err := fetchAuditEntries(ctx, r, filter, limit)
 	if err != nil {
 		return err
 	}
@@ -109,11 +101,32 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		return err
 	}
 
+	return followAudit(ctx, events.Body, filter, rows, func(entry json.RawMessage) error {
+		return write(stdout, []json.RawMessage{entry})
+	})
+}
+
+// fetchAuditEntries requests up to limit entries that match filter, newest first.
+func fetchAuditEntries(ctx context.Context, r *remote.Server, filter string, limit int) ([]json.RawMessage, error) {
+	var rows []json.RawMessage
+	query := url.Values{"limit": {strconv.Itoa(min(max(limit, 1), 1000))}}
+	if filter != "" {
+		query.Set("filter", filter)
+	}
+	_, err := readRows(ctx, r, withQuery("/api/v1/audit", query), "audit", limit, func(page []json.RawMessage) error {
+		rows = append(rows, page...)
+		return nil
+	})
+	return rows, err
+}
+
+// followAudit calls use with each audit entry in events that matches filter and is not already listed, until ctx ends.
+func followAudit(ctx context.Context, events io.Reader, filter string, listed []json.RawMessage, use func(json.RawMessage) error) error {
 	shown := make(map[string]bool) // a change made just after subscribing is in both the list and the stream
-	for _, row := range rows {
+	for _, row := range listed {
 		shown[string(row)] = true
 	}
-	return readEvents(ctx, events.Body, "audit", func(data []byte) error {
+	return readEvents(ctx, events, "audit", func(data []byte) error {
 		var change api.Change
 		if err := json.Unmarshal(data, &change); err != nil {
 			return err
@@ -121,7 +134,7 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		if shown[string(data)] || !change.Matches(filter) {
 			return nil
 		}
-		return write(stdout, []json.RawMessage{data})
+		return use(data)
 	})
 }
 

@@ -103,27 +103,32 @@ func download(ctx context.Context, server *remote.Server, w io.Writer, progress 
 	})
 	defer watchdog.Stop()
 
-	var file *backupfile.Reader
 	response, err := server.Open(ctx, http.MethodPost, "/api/v1/backup?confirm=true", "", nil)
-	if err == nil {
-		defer response.Body.Close()
-		if file, err = backupfile.NewReader(watchedReader{response.Body, watchdog}); err == nil {
-			err = file.Copy(w, progress)
-		}
+	if err != nil {
+		return nil, explainDownloadError(ctx, err)
 	}
+	defer response.Body.Close()
 
-	refused, _ := errors.AsType[*remote.RefusedError](err)
+	file, err := backupfile.NewReader(watchedReader{response.Body, watchdog})
+	if err != nil {
+		return file, explainDownloadError(ctx, err)
+	}
+	return file, explainDownloadError(ctx, file.Copy(w, progress))
+}
+
+// explainDownloadError rewords err, which may be nil, for the user.
+func explainDownloadError(ctx context.Context, err error) error {
 	switch {
 	case err != nil && ctx.Err() != nil:
-		err = context.Cause(ctx)
-	case refused != nil && refused.Status == http.StatusNotFound:
-		err = cli.WithCode(cli.ExitNotDone, errors.New("the server, or its cluster's leader, is too old for this command: use /rpc/synchronize"))
+		return context.Cause(ctx)
+	case refusedWith(err, http.StatusNotFound):
+		return cli.WithCode(cli.ExitNotDone, errors.New("the server, or its cluster's leader, is too old for this command: use /rpc/synchronize"))
 	case errors.Is(err, backupfile.ErrFailed):
-		err = cli.WithCode(cli.ExitNotDone, errors.New(cli.Printable(err.Error())))
+		return cli.WithCode(cli.ExitNotDone, errors.New(cli.Printable(err.Error())))
 	case errors.Is(err, backupfile.ErrTruncated):
-		err = cli.WithCode(cli.ExitUnavailable, errors.New("the connection to the server was lost"))
+		return cli.WithCode(cli.ExitUnavailable, errors.New("the connection to the server was lost"))
 	}
-	return file, err
+	return err
 }
 
 // watchedReader runs the watchdog only while it waits for the server.

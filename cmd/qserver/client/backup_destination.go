@@ -26,15 +26,7 @@ func destination(name string) (string, error) {
 		path = filepath.Join(path, base)
 	}
 
-	absolute := path
-	if !filepath.IsAbs(path) {
-		// The working directory may contain links too. cwd may be empty if a parent is inaccessible.
-		cwd, _ := os.Getwd()
-		if resolved, err := filepath.EvalSymlinks(cwd); err == nil {
-			absolute = filepath.Join(resolved, path)
-		}
-	}
-	if dir := folder.Owner(absolute); dir != "" {
+	if dir := folder.Owner(physicalPath(path)); dir != "" {
 		return "", fmt.Errorf("%s belongs to the data directory %s: choose a file outside it", name, dir)
 	}
 
@@ -44,6 +36,19 @@ func destination(name string) (string, error) {
 		return "", fmt.Errorf("%s exists and is not a backup: choose another name, or delete it first", name)
 	}
 	return path, nil
+}
+
+// physicalPath makes path absolute, resolving the links in the working directory. It returns path if that fails.
+func physicalPath(path string) string {
+	if filepath.IsAbs(path) {
+		return path
+	}
+	cwd, _ := os.Getwd() // may be empty if a parent is inaccessible
+	resolved, err := filepath.EvalSymlinks(cwd)
+	if err != nil {
+		return path
+	}
+	return filepath.Join(resolved, path)
 }
 
 // replaceable reports whether path is missing, an empty file or a backup, even an incomplete one.

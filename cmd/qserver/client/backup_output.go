@@ -20,26 +20,32 @@ var errSalvaged = cli.WithCode(cli.ExitData, errors.New("the backup omits corrup
 // writeOutput opens the named destination for binary data and calls write with it. The destination is standard output
 // for "-", a device or pipe, or a regular file, which is replaced only on success. A terminal is refused.
 func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(context.Context, io.Writer) error) (err error) {
-	info, _ := os.Stat(name)
-	switch {
-	case name == "-":
-	case name == "" || os.IsPathSeparator(name[len(name)-1]) || (info != nil && info.IsDir()):
-		return cli.UsageError("%q is not a file name", name)
-	case info == nil || info.Mode().IsRegular():
-		return replacePrivately(ctx, name, write)
-	default:
-		f, openErr := os.OpenFile(name, os.O_WRONLY, 0)
-		if openErr != nil {
-			return cli.WithCode(cli.ExitCreate, openErr)
-		}
-		defer func() { err = errors.Join(err, f.Close()) }()
-		stdout = f
+	if name == "-" {
+		return writeUnlessTerminal(ctx, stdout, write)
 	}
 
-	if terminal.File(stdout) != nil {
+	info, _ := os.Stat(name)
+	exists := info != nil
+	if name == "" || os.IsPathSeparator(name[len(name)-1]) || (exists && info.IsDir()) {
+		return cli.UsageError("%q is not a file name", name)
+	}
+	if !exists || info.Mode().IsRegular() {
+		return replacePrivately(ctx, name, write)
+	}
+
+	device, err := os.OpenFile(name, os.O_WRONLY, 0)
+	if err != nil {
+		return cli.WithCode(cli.ExitCreate, err)
+	}
+	defer func() { err = errors.Join(err, device.Close()) }()
+	return writeUnlessTerminal(ctx, device, write)
+}
+
+func writeUnlessTerminal(ctx context.Context, w io.Writer, write func(context.Context, io.Writer) error) error {
+	if terminal.File(w) != nil {
 		return cli.UsageError("refusing to write binary data to a terminal: name a file or redirect the output")
 	}
-	return write(ctx, stdout)
+	return write(ctx, w)
 }
 
 // replacePrivately atomically replaces the file at path, or the target of a link there, with a file of mode 0600 that

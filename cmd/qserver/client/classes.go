@@ -99,22 +99,10 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return err
 	}
 
-	omit := func(class string) bool {
-		f := selected.Filter
-		if f.Class != nil && class != *f.Class {
-			return true
-		}
-		return f.Search != nil && !selected.search().In(class)
-	}
-	slices.SortFunc(report.Classes, func(a, b apitypes.Class) int {
-		return cmp.Or(cmp.Compare(sortKey(b), sortKey(a)), cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Class, b.Class))
-	})
-	report.Classes = limitRows(slices.DeleteFunc(report.Classes, func(c apitypes.Class) bool { return omit(c.Class) }), limit, stderr)
+	report.sortBy(sortKey)
+	report.keepSelected(&selected, limit, stderr)
 	if len(report.Classes) == 0 && selected.Filter.Search != nil {
 		defer fmt.Fprintln(stderr, "-search matches whole words of a name, in the same case unless you add -ignore-case; omit it to list all")
-	}
-	if b := report.Backlog; b != nil {
-		b.Classes = limitRows(slices.DeleteFunc(b.Classes, func(c apitypes.ClassCount) bool { return omit(c.Class) }), limit, stderr)
 	}
 
 	if *asJSON {
@@ -122,6 +110,30 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	}
 	s := unshortened(cli.NewScreen(stdout, environ))
 	return errors.Join(writeClasses(s, report), writeComparison(s, report), writeBacklog(s, report.Backlog, *state))
+}
+
+func (r *classReport) sortBy(key func(apitypes.Class) float64) {
+	slices.SortFunc(r.Classes, func(a, b apitypes.Class) int {
+		return cmp.Or(cmp.Compare(key(b), key(a)), cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Class, b.Class))
+	})
+}
+
+// keepSelected reduces each table to the first limit job classes that match -class and -search, or to all such for 0.
+func (r *classReport) keepSelected(selected *actionBody, limit int, stderr io.Writer) {
+	omit := func(class string) bool {
+		f := selected.Filter
+		if f.Class != nil && class != *f.Class {
+			return true
+		}
+		return f.Search != nil && !selected.search().In(class)
+	}
+
+	r.Classes = slices.DeleteFunc(r.Classes, func(c apitypes.Class) bool { return omit(c.Class) })
+	r.Classes = limitRows(r.Classes, limit, stderr)
+	if b := r.Backlog; b != nil {
+		b.Classes = slices.DeleteFunc(b.Classes, func(c apitypes.ClassCount) bool { return omit(c.Class) })
+		b.Classes = limitRows(b.Classes, limit, stderr)
+	}
 }
 
 // readClasses requests all pages of the job class statistics. If operands names a queue, it requests only that
@@ -134,12 +146,8 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 			Next string
 		}
 		if err := r.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
-			// Both an older server and an unknown queue cause 404. A request without a queue tells them apart.
-			if refusedWith(err, http.StatusNotFound) {
-				errWithoutQueue := r.Send(ctx, http.MethodGet, listPath("classes", nil), nil, &page)
-				if refusedWith(errWithoutQueue, http.StatusNotFound) {
-					err = tooOld("count job classes")
-				}
+			if refusedWith(err, http.StatusNotFound) && lacksClassesEndpoint(ctx, r) {
+				return nil, tooOld("count job classes")
 			}
 			return nil, err
 		}
@@ -157,6 +165,12 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 		err = nil
 	}
 	return report, err
+}
+
+// lacksClassesEndpoint tells an older server from an unknown queue, which both cause 404, by a request without a queue.
+func lacksClassesEndpoint(ctx context.Context, r *remote.Server) bool {
+	err := r.Send(ctx, http.MethodGet, listPath("classes", nil), nil, new(classReport))
+	return refusedWith(err, http.StatusNotFound)
 }
 
 func writeClasses(s cli.Screen, report *classReport) error {

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -77,23 +76,11 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 		if *asJSON {
 			return printClusterJSON(ctx, r, stdout)
 		}
-		s, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
-			err = decodeOrPrint(ctx, r, http.MethodGet, cluster.StatusPath, nil, &s, false, stdout)
-			return s, err
-		})
-		if err != nil {
-			return err
-		}
-		return writeCluster(cli.NewScreen(stdout, environ), &s)
+		return printClusterText(ctx, r, environ, stdout)
 	}
 
-	changes := map[string]struct{ method, path, done string }{
-		"add":    {http.MethodPost, cluster.MembersPath, "%s is a member; it becomes a voter once it has caught up\n"},
-		"remove": {http.MethodDelete, cluster.MembersPath, "%s is no longer a member\n"},
-		"lead":   {http.MethodPost, cluster.LeaderPath, "%s leads\n"},
-	}
 	action := operands[0]
-	change, known := changes[action]
+	_, known := membershipChanges[action]
 	switch {
 	case action == "recover" && len(operands) == 2:
 		if err := cli.OnlyFlags(flags, "cluster recover", "look from-store"); err != nil {
@@ -113,16 +100,41 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 	if err := config.Address(&address)(operands[1]); err != nil {
 		return cli.UsageError("cluster %s %s: %w", action, operands[1], err)
 	}
-	err = decodeOrPrint(ctx, r, change.method, change.path+"?"+url.Values{"address": {address}}.Encode(), nil, new(any), *asJSON, stdout)
-	if refused, ok := errors.AsType[*remote.RefusedError](err); ok && refused.Status == http.StatusNotFound {
+	return changeMembership(ctx, r, action, address, *asJSON, stdout)
+}
+
+// membershipChanges maps an action of qserver cluster to its request and the format of its confirmation.
+var membershipChanges = map[string]struct{ method, path, done string }{
+	"add":    {http.MethodPost, cluster.MembersPath, "%s is a member; it becomes a voter once it has caught up\n"},
+	"remove": {http.MethodDelete, cluster.MembersPath, "%s is no longer a member\n"},
+	"lead":   {http.MethodPost, cluster.LeaderPath, "%s leads\n"},
+}
+
+// changeMembership performs one of membershipChanges on the node at address, and prints the result.
+func changeMembership(ctx context.Context, r *remote.Server, action, address string, asJSON bool, stdout io.Writer) error {
+	change := membershipChanges[action]
+	uri := change.path + "?" + url.Values{"address": {address}}.Encode()
+	err := decodeOrPrint(ctx, r, change.method, uri, nil, new(any), asJSON, stdout)
+	if refusedWith(err, http.StatusNotFound) {
 		// Only the nodes of a cluster have these endpoints.
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("cluster %s: this server was started without -cluster; select a cluster node with -admin", action))
 	}
-	if err != nil || *asJSON {
+	if err != nil || asJSON {
 		return err
 	}
 	_, err = fmt.Fprintf(stdout, change.done, address)
 	return err
+}
+
+func printClusterText(ctx context.Context, r *remote.Server, environ []string, stdout io.Writer) error {
+	s, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
+		err = decodeOrPrint(ctx, r, http.MethodGet, cluster.StatusPath, nil, &s, false, stdout)
+		return s, err
+	})
+	if err != nil {
+		return err
+	}
+	return writeCluster(cli.NewScreen(stdout, environ), &s)
 }
 
 // printClusterJSON prints the server's status of the cluster, followed by the verdict that the text form gives as its
@@ -164,19 +176,7 @@ func writeCluster(w cli.Screen, status *cluster.Status) error {
 		fmt.Fprintf(w, "%s leads %d %s\n\n", status.Leader, len(status.Members), cli.Plural(len(status.Members), "server"))
 	}
 
-	// A lag is known only if both the node and the leader have reported their positions.
-	leaderResponded := slices.ContainsFunc(status.Members, func(m cluster.MemberStatus) bool { return m.Address == status.Leader && m.Reachable })
-	t := cli.NewTable("server", "state", ">records behind", "version")
-	for _, m := range status.Members {
-		state := memberState(&m, status.Leader)
-		behind := fmt.Sprint(m.Lag)
-		storeNotOpen := m.State == cluster.StateCatchingUp && m.LSN == 0 && m.Lag == 0
-		if !m.Reachable || storeNotOpen || !leaderResponded {
-			behind = "?"
-		}
-		t.Row(m.Address, state, behind, m.Version)
-	}
-	if err := t.Write(w); err != nil {
+	if err := memberTable(status).Write(w); err != nil {
 		return err
 	}
 
@@ -195,6 +195,23 @@ func writeCluster(w cli.Screen, status *cluster.Status) error {
 		fmt.Fprintln(w, "\nWith fewer than three servers, stopping any of them stops the cluster.")
 	}
 	return verdict(status)
+}
+
+// memberTable builds the table of each node's state, lag and version.
+func memberTable(status *cluster.Status) *cli.Table {
+	// A lag is known only if both the node and the leader have reported their positions.
+	leaderResponded := slices.ContainsFunc(status.Members, func(m cluster.MemberStatus) bool { return m.Address == status.Leader && m.Reachable })
+	t := cli.NewTable("server", "state", ">records behind", "version")
+	for _, m := range status.Members {
+		state := memberState(&m, status.Leader)
+		behind := fmt.Sprint(m.Lag)
+		storeNotOpen := m.State == cluster.StateCatchingUp && m.LSN == 0 && m.Lag == 0
+		if !m.Reachable || storeNotOpen || !leaderResponded {
+			behind = "?"
+		}
+		t.Row(m.Address, state, behind, m.Version)
+	}
+	return t
 }
 
 // verdict returns the cluster's problem with the exit code ExitNotDone, or nil if it is healthy.

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"flag"
 	"net/url"
 	"regexp"
 	"slices"
@@ -22,19 +23,8 @@ var plainName = regexp.MustCompile(`^[\w.:/@%+,=-]+$`)
 func QueueNames(ctx context.Context, words, environ []string, prefix string) (names []string) {
 	flags := cli.NewFlags("completion")
 	r := remote.NewServer(flags, environ)
-	for i, word := range words {
-		name, value, hasValue := strings.Cut(strings.TrimLeft(word, "-"), "=")
-		isServerFlag := strings.HasPrefix(word, "-") && flags.Lookup(name) != nil
-		valueMissing := !hasValue && i+1 == len(words)
-		if !isServerFlag || valueMissing {
-			continue
-		}
-		if !hasValue {
-			value = words[i+1]
-		}
-		if err := flags.Set(name, value); err != nil {
-			return nil
-		}
+	if err := setKnownFlags(flags, words); err != nil {
+		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
@@ -52,4 +42,23 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 		}
 	}
 	return slices.Compact(names)
+}
+
+// setKnownFlags sets the flags that occur in words as -name=value or -name value, and ignores all other words.
+func setKnownFlags(flags *flag.FlagSet, words []string) error {
+	for i, word := range words {
+		name, value, hasValue := strings.Cut(strings.TrimLeft(word, "-"), "=")
+		isServerFlag := strings.HasPrefix(word, "-") && flags.Lookup(name) != nil
+		valueMissing := !hasValue && i+1 == len(words)
+		if !isServerFlag || valueMissing {
+			continue
+		}
+		if !hasValue {
+			value = words[i+1]
+		}
+		if err := flags.Set(name, value); err != nil {
+			return err
+		}
+	}
+	return nil
 }

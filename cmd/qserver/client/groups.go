@@ -78,37 +78,35 @@ func writeMessageGroups(s cli.Screen, rows []json.RawMessage) error {
 	t := cli.NewTable(">ready", ">reserved", "limit", "group", "~state")
 	for _, g := range groups {
 		ready := lowerBound(g.Ready, g.Partial)
-		state := ""
-		if h := g.HeldBy; h != nil {
-			why, _, _ := strings.Cut(strings.TrimSpace(h.Error), "\n")
-			state = strings.TrimSuffix(fmt.Sprintf("held by %d until %s: %s", h.ID, h.Due.Local().Format(time.DateTime), cli.Printable(why)), ": ")
-		} else if g.Full {
-			state = "at its limit"
-		}
-		t.Row(ready, fmt.Sprint(g.Reserved), cli.Printable(g.GroupLimit), cli.Quoted(g.Group), state)
+		t.Row(ready, fmt.Sprint(g.Reserved), cli.Printable(g.GroupLimit), cli.Quoted(g.Group), groupStateText(&g))
 	}
 	return t.Write(s)
+}
+
+// groupStateText says why a message group delivers nothing, or returns "" if nothing blocks it.
+func groupStateText(g *apitypes.MessageGroup) string {
+	if retry := g.HeldBy; retry != nil {
+		why, _, _ := strings.Cut(strings.TrimSpace(retry.Error), "\n")
+		text := fmt.Sprintf("held by %d until %s: %s", retry.ID, retry.Due.Local().Format(time.DateTime), cli.Printable(why))
+		return strings.TrimSuffix(text, ": ")
+	}
+	if g.Full {
+		return "at its limit"
+	}
+	return ""
 }
 
 // purgeSelected deletes the ready and delayed messages that match a message group, a job class or a search. If the
 // server is too old to select both states at once, it runs one action for each.
 func (c *bulkCommand) purgeSelected(ctx context.Context, selected actionBody) error {
-	deletionFor := func(state string) *actionBody {
-		return &actionBody{Do: "delete", State: state, Filter: selected.Filter}
+	purge := func(state string) error {
+		return c.run(ctx, &actionBody{Do: "delete", State: state, Filter: selected.Filter})
 	}
-	purge := func(state string) error { return c.run(ctx, deletionFor(state)) }
 
 	err := purge(apitypes.Waiting)
 	// Report what the purge has left. For a search, run has already done so.
 	if err == nil && !c.dryRun && selected.Filter.Search == nil {
-		noun := "group"
-		if selected.selectsJobs() {
-			noun = "selection"
-		}
-		left, err := requestCount(ctx, c.server, c.queue, deletionFor(apitypes.Live).query(), c.stderr)
-		if err == nil && left.Count > 0 { // the purge has succeeded even if this count fails
-			fmt.Fprintf(c.stderr, "the %s still has %d %s: running, just retried or newly enqueued\n", noun, left.Count, cli.Plural(int(left.Count), "message"))
-		}
+		c.hintUnpurged(ctx, selected)
 	}
 	if !unknownState(err) {
 		return err
@@ -120,6 +118,20 @@ func (c *bulkCommand) purgeSelected(ctx context.Context, selected actionBody) er
 		return err
 	}
 	return cmp.Or(purge("delayed"), err)
+}
+
+// hintUnpurged prints how many live messages still match after a purge, if any do.
+func (c *bulkCommand) hintUnpurged(ctx context.Context, selected actionBody) {
+	noun := "group"
+	if selected.selectsJobs() {
+		noun = "selection"
+	}
+
+	live := actionBody{State: apitypes.Live, Filter: selected.Filter}
+	left, err := requestCount(ctx, c.server, c.queue, live.query(), c.stderr)
+	if err == nil && left.Count > 0 { // the purge has succeeded even if this count fails
+		fmt.Fprintf(c.stderr, "the %s still has %d %s: running, just retried or newly enqueued\n", noun, left.Count, cli.Plural(int(left.Count), "message"))
+	}
 }
 
 // warnOfDelayed warns that a group's delayed messages stay in the queue if b moves all of its ready messages. It does

@@ -81,26 +81,8 @@ func writeTexts(w io.Writer, rows []json.RawMessage) error {
 }
 
 func writeMessage(w io.Writer, m *apitypes.Message) error {
-	size := fmt.Sprintf("%d %s", m.Size, cli.Plural(m.Size, "byte"))
-	shownBytes := len(m.Base64)
-	body := ""
-	if m.Body != "" {
-		shownBytes = len(m.Body)
-		body = cli.PrintableLines(m.Body)
-	} else if shownBytes > 0 {
-		body = strconv.Quote(string(m.Base64))
-	}
-	if shownBytes < m.Size {
-		size += fmt.Sprintf(", showing the first %d", shownBytes)
-	}
-
 	var b strings.Builder
 	row := func(name, value string) { fmt.Fprintf(&b, "%-12s%s\n", name, value) }
-	timeRow := func(name string, t time.Time) {
-		if !t.IsZero() {
-			row(name, t.Local().Format(time.DateTime))
-		}
-	}
 
 	row("message", strconv.FormatUint(m.ID, 10))
 	if m.State != "" && m.State != "dead" {
@@ -123,6 +105,22 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 		row("match", matchText(m.Match))
 	}
 
+	writeDeliveryRows(m, row)
+
+	body, size := describeBody(m)
+	row("body", size)
+	_, err := fmt.Fprintf(w, "%s%s\n\n", b.String(), body)
+	return err
+}
+
+// writeDeliveryRows writes who holds a message, how it has failed, its times and its trace.
+func writeDeliveryRows(m *apitypes.Message, row func(name, value string)) {
+	timeRow := func(name string, t time.Time) {
+		if !t.IsZero() {
+			row(name, t.Local().Format(time.DateTime))
+		}
+	}
+
 	if h := m.Holder; h != nil {
 		row("held by", fmt.Sprintf("%s for %v, lease left: %s", workerLabel(h.Name, h.User, h.Address), wording.Duration(h.HeldMS), leaseText(h.LeaseMS)))
 	}
@@ -134,6 +132,7 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 		row("last worker", cli.Printable(m.LastWorker))
 	}
 	timeRow("due", m.Due)
+
 	failed := "never"
 	if m.Deliveries > 0 {
 		failed = fmt.Sprintf("%d %s", m.Deliveries, cli.Plural(int(m.Deliveries), "time"))
@@ -143,10 +142,23 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	if m.Trace != "" {
 		row("trace", cli.Printable(m.Trace))
 	}
+}
 
-	row("body", size)
-	_, err := fmt.Fprintf(w, "%s%s\n\n", b.String(), body)
-	return err
+// describeBody returns the part of a message's body that the server has sent, in printable form, and a text such as
+// "900 bytes, showing the first 240".
+func describeBody(m *apitypes.Message) (body, size string) {
+	size = fmt.Sprintf("%d %s", m.Size, cli.Plural(m.Size, "byte"))
+	shownBytes := len(m.Base64)
+	if m.Body != "" {
+		shownBytes = len(m.Body)
+		body = cli.PrintableLines(m.Body)
+	} else if shownBytes > 0 {
+		body = strconv.Quote(string(m.Base64))
+	}
+	if shownBytes < m.Size {
+		size += fmt.Sprintf(", showing the first %d", shownBytes)
+	}
+	return body, size
 }
 
 // indented escapes a value and indents its continuation lines, so that they stay out of the column of field names.

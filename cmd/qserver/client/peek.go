@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -41,105 +42,143 @@ func peekCommand() cli.Command {
 	}
 }
 
+// peeker is one run of qserver peek.
+type peeker struct {
+	server         *remote.Server
+	queue          string
+	selected       actionBody
+	stateGiven     bool // the command line has -state
+	limit          int  // of messages per state; 0 for all
+	raw, asJSON    bool
+	stdout, stderr io.Writer
+}
+
 func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, r, asJSON := commonFlags("peek", environ)
-	raw := flags.Bool("raw", false, "")
-	state := flags.String("state", "ready", "")
-	filter := flags.String("filter", "", "")
-	var selected actionBody
-	selected.declareJob(flags)
-	selected.declareCase(flags)
-	var group, key *string
+	flags := cli.NewFlags("peek")
+	p := peeker{server: remote.NewServer(flags, environ), limit: 10, stdout: stdout, stderr: stderr}
+	p.registerFlags(flags)
+	var key *string
 	flags.Func("key", "", nameFlag(&key))
-	flags.Func("group", "", nameFlag(&group))
-	limit := 10
-	flags.Func("n", "", cli.Number(&limit, 0))
 	operands, err := cli.Parse(flags, args, "QUEUE", "[ID]")
 	if err != nil {
 		return err
 	}
-	if selected.selectsJobs() && (key != nil || len(operands) == 2) {
+	p.queue = operands[0]
+	p.stateGiven = isSet(flags, "state")
+
+	hasID := len(operands) == 2
+	if p.selected.selectsJobs() && (key != nil || hasID) {
 		return cli.UsageError("peek: -class and -search cannot be combined with ID or -key")
 	}
-	if err := checkGroupFilter(ctx, r, group); err != nil {
+	if err := checkGroupFilter(ctx, p.server, p.selected.Filter.Group); err != nil {
 		return err
 	}
-
-	queue := operands[0]
-	var groupName string
-	if group != nil {
-		groupName = *group
+	if key != nil && hasID {
+		return cli.UsageError("peek: give ID or -key, not both")
 	}
 
-	// A job key stands for the ID of its message, so look that up and continue as if it had been given.
 	if key != nil {
-		if len(operands) == 2 {
-			return cli.UsageError("peek: give ID or -key, not both")
-		}
-		var job apitypes.KeyedJob
-		if err := r.Send(ctx, http.MethodGet, keyPath(queue, *key), nil, &job); err != nil {
-			return err
-		}
-		operands = append(operands, strconv.FormatUint(job.ID, 10))
+		return p.printByKey(ctx, *key)
 	}
-
-	// With an ID, print that one message.
-	if len(operands) == 2 {
+	if hasID {
 		var ids []uint64
 		if err := messageIDs(&ids)(operands[1]); err != nil || len(ids) != 1 {
 			return cli.UsageError("peek: expected the ID of one message, not %q (qserver peek -help)", operands[1])
 		}
-		if *raw {
-			return writeBody(ctx, r, queue, groupName, ids[0], stdout)
-		}
-		var m apitypes.Message
-		if err := decodeOrPrint(ctx, r, http.MethodGet, messagePath(queue, groupName, ids[0], ""), nil, &m, *asJSON, stdout); err != nil || *asJSON {
+		return p.printByID(ctx, ids[0])
+	}
+	if p.raw {
+		return p.printFirstMatchingBody(ctx)
+	}
+	return p.printMatches(ctx)
+}
+
+func (p *peeker) registerFlags(flags *flag.FlagSet) {
+	flags.BoolVar(&p.asJSON, "json", false, "")
+	flags.BoolVar(&p.raw, "raw", false, "")
+	flags.StringVar(&p.selected.State, "state", "ready", "")
+	flags.StringVar(&p.selected.Filter.Text, "filter", "", "")
+	p.selected.declareJob(flags)
+	p.selected.declareCase(flags)
+	flags.Func("group", "", nameFlag(&p.selected.Filter.Group))
+	flags.Func("n", "", cli.Number(&p.limit, 0))
+}
+
+func (p *peeker) printByKey(ctx context.Context, key string) error {
+	var job apitypes.KeyedJob
+	if err := p.server.Send(ctx, http.MethodGet, keyPath(p.queue, key), nil, &job); err != nil {
+		return err
+	}
+	return p.printByID(ctx, job.ID)
+}
+
+func (p *peeker) printByID(ctx context.Context, id uint64) error {
+	group := ""
+	if p.selected.Filter.Group != nil {
+		group = *p.selected.Filter.Group
+	}
+	if p.raw {
+		return writeBody(ctx, p.server, p.queue, group, id, p.stdout)
+	}
+
+	var m apitypes.Message
+	err := decodeOrPrint(ctx, p.server, http.MethodGet, messagePath(p.queue, group, id, ""), nil, &m, p.asJSON, p.stdout)
+	if err != nil || p.asJSON {
+		return err
+	}
+	return writeMessage(p.stdout, &m)
+}
+
+// printFirstMatchingBody prints the body of the first selected message. It fails if there is none.
+func (p *peeker) printFirstMatchingBody(ctx context.Context) error {
+	query := p.selected.query()
+	for _, state := range p.states() {
+		query.Set("state", state)
+		if found, err := writeFirstBody(ctx, p.server, p.queue, query, p.stdout, p.stderr); err != nil || found {
 			return err
 		}
-		return writeMessage(stdout, &m)
 	}
 
-	// Otherwise list the matches in each state. -raw stops at the first one.
-	selected.Filter.Text = *filter
-	selected.Filter.Group = group
-	selected.State = *state
-	query := selected.query()
-	states := []string{*state}
-	if *state == "all" {
-		states = []string{"ready", "reserved", "delayed", "dead"}
-	}
+	p.selected.hintWiderSearch(p.stderr)
+	return cli.WithCode(cli.ExitNotDone, p.noMatchError())
+}
 
+// printMatches lists the selected messages in each state. If there are none, it says so and still succeeds.
+func (p *peeker) printMatches(ctx context.Context) error {
+	query := p.selected.query()
 	written := 0
-	for _, state := range states {
+	for _, state := range p.states() {
 		query.Set("state", state)
-		if *raw {
-			if found, err := writeFirstBody(ctx, r, queue, query, stdout, stderr); err != nil || found {
-				return err
-			}
-			continue
-		}
-		found, err := writeMessages(ctx, r, queue, query, limit, *asJSON, stdout, stderr)
+		found, err := writeMessages(ctx, p.server, p.queue, query, p.limit, p.asJSON, p.stdout, p.stderr)
 		if err != nil {
 			return err
 		}
 		written += found
 	}
 
-	selectsLikePurge := selected.selectsJobs() || group != nil
-	if selectsLikePurge && !*raw && !isSet(flags, "state") {
-		fmt.Fprintln(stderr, "only ready messages are listed; add -state all for the others, or preview a purge with qserver purge -dry-run")
+	selectsLikePurge := p.selected.selectsJobs() || p.selected.Filter.Group != nil
+	if selectsLikePurge && !p.stateGiven {
+		fmt.Fprintln(p.stderr, "only ready messages are listed; add -state all for the others, or preview a purge with qserver purge -dry-run")
 	}
 	if written > 0 {
 		return nil
 	}
 
-	noMatchErr := fmt.Errorf("%s has no matching message that is %s", cli.Quoted(queue), strings.Join(states, " or "))
-	defer selected.hintWiderSearch(stderr)
-	if *raw {
-		return cli.WithCode(cli.ExitNotDone, noMatchErr)
-	}
-	_, err = fmt.Fprintln(stderr, noMatchErr)
+	_, err := fmt.Fprintln(p.stderr, p.noMatchError())
+	p.selected.hintWiderSearch(p.stderr)
 	return err
+}
+
+// states returns the states that -state selects.
+func (p *peeker) states() []string {
+	if p.selected.State == "all" {
+		return []string{"ready", "reserved", "delayed", "dead"}
+	}
+	return []string{p.selected.State}
+}
+
+func (p *peeker) noMatchError() error {
+	return fmt.Errorf("%s has no matching message that is %s", cli.Quoted(p.queue), strings.Join(p.states(), " or "))
 }
 
 // writeFirstBody writes the body of the first message that the query finds, if there is one.

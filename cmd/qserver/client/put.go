@@ -9,6 +9,7 @@ import (
 	"os"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
 
@@ -72,7 +73,9 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		return cli.UsageError("put: -key with -lines would keep only one line")
 	case message.Unique && message.Key == nil:
 		return cli.UsageError("put: -unique needs -key")
-	case *lines:
+	}
+
+	if *lines {
 		ctx, stop := cli.Stoppable(ctx)
 		defer stop()
 		sender := lineSender{
@@ -85,24 +88,29 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 			stderr:   stderr,
 		}
 		return sender.run(ctx, os.Stdin)
-	case len(operands) == 2:
+	}
+
+	if len(operands) == 2 {
 		message.Base64 = []byte(operands[1])
 		if operands[1] == "-" {
 			fmt.Fprintln(stderr, `qserver: warning: the body is the character "-"; to enqueue standard input, omit BODY`)
 		}
-	default:
-		if message.Base64, err = readBody(os.Stdin, newBodyLimit(ctx, r, operands[0])); err != nil {
-			return err
-		}
+	} else if message.Base64, err = readBody(os.Stdin, newBodyLimit(ctx, r, operands[0])); err != nil {
+		return err
 	}
+	return putMessage(ctx, r, operands[0], message, *asJSON, stdout)
+}
 
+// putMessage enqueues one message and prints the result.
+func putMessage(ctx context.Context, r *remote.Server, queue string, message newMessage, asJSON bool, stdout io.Writer) error {
 	var response apitypes.Enqueued
-	if err := r.Send(ctx, http.MethodPost, queuePath(operands[0], "messages"), message, &response); err != nil {
+	err := r.Send(ctx, http.MethodPost, queuePath(queue, "messages"), message, &response)
+	if err != nil {
 		return err
 	}
 
-	outcome := message.outcome(operands[0], response)
-	if *asJSON {
+	outcome := message.outcome(queue, response)
+	if asJSON {
 		err = json.NewEncoder(stdout).Encode(response)
 	} else {
 		_, err = fmt.Fprintln(stdout, outcome)

@@ -73,11 +73,7 @@ func readLine(stdin *bufio.Reader, lineNumber int, limit bodyLimit) ([]byte, err
 			}
 			// size includes the line end, which does not count toward the limit.
 			if size-int64(len("\r\n")) > maxSize {
-				err := inputError(fmt.Sprintf("line %d of standard input", lineNumber), textfile.TooLargeError{Limit: maxSize})
-				if lineNumber == 1 && arrayStart.Match(pieces[0]) {
-					err = fmt.Errorf("%w; %s", err, arrayAdvice)
-				}
-				return nil, err
+				return nil, lineTooLongError(lineNumber, pieces, maxSize)
 			}
 		}
 
@@ -90,6 +86,15 @@ func readLine(stdin *bufio.Reader, lineNumber int, limit bodyLimit) ([]byte, err
 			return nil, inputError("standard input", err)
 		}
 	}
+}
+
+// lineTooLongError returns the error for a line that exceeds maxSize. pieces holds the start of that line.
+func lineTooLongError(lineNumber int, pieces [][]byte, maxSize int64) error {
+	err := inputError(fmt.Sprintf("line %d of standard input", lineNumber), textfile.TooLargeError{Limit: maxSize})
+	if lineNumber == 1 && arrayStart.Match(pieces[0]) {
+		return fmt.Errorf("%w; %s", err, arrayAdvice)
+	}
+	return err
 }
 
 // arrayStart matches the first line of a JSON array of objects. A whole message may also begin like that.

@@ -76,11 +76,16 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 	stream := &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(sendCtx) }}
 	readErr := s.readLines(ctx, sendCtx, stream)
 	sendErr := s.flush(sendCtx)
-	err = cmp.Or(sendErr, readErr)
+
 	if s.blank > 0 && !s.raw && sendErr == nil {
 		fmt.Fprintf(s.stderr, "qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n", s.blank, cli.Plural(s.blank, "line"))
 	}
 
+	return s.reportOutcome(stream, cmp.Or(sendErr, readErr))
+}
+
+// reportOutcome prints how many lines were enqueued or, if the run ended with err, adds to err where to resume.
+func (s *lineSender) reportOutcome(stream *streamReader, err error) error {
 	summary := fmt.Sprintf("%d %s enqueued in %s", s.stored, cli.Plural(s.stored, "message"), cli.Quoted(s.queue))
 	if errors.Is(err, cli.ErrInterrupted) {
 		err = fmt.Errorf("%w: %s", cli.ErrInterrupted, summary)
@@ -136,7 +141,8 @@ func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReade
 		if err := s.add(line); err != nil {
 			return err
 		}
-		if s.read-s.stored == batchLines || s.batch.Len() >= batchBytes {
+		batchFull := s.read-s.stored == batchLines || s.batch.Len() >= batchBytes
+		if batchFull {
 			if err := s.flush(sendCtx); err != nil {
 				return err
 			}

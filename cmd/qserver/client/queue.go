@@ -61,6 +61,21 @@ func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Wr
 	name := operands[0]
 
 	var report queueReport
+	if err := report.fetch(ctx, r, name); err != nil {
+		return err
+	}
+
+	if *asJSON {
+		return json.NewEncoder(stdout).Encode(report)
+	}
+	if max(len(report.Groups), len(report.Reserved), len(report.Errors)) >= shownRows {
+		defer fmt.Fprintf(stderr, "each table shows at most %d rows; qserver peek and qserver dead list more\n", shownRows)
+	}
+	return writeQueue(cli.NewScreen(stdout, environ), name, &report)
+}
+
+// fetch fills the report with the server's responses about the named queue.
+func (report *queueReport) fetch(ctx context.Context, r *remote.Server, name string) (err error) {
 	if err := r.Send(ctx, http.MethodGet, queuePath(name, ""), nil, &report.Queue); err != nil {
 		return err
 	}
@@ -77,14 +92,7 @@ func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Wr
 	if err != nil && !refusedWith(err, http.StatusNotFound) { // an older server lacks this endpoint
 		return err
 	}
-
-	if *asJSON {
-		return json.NewEncoder(stdout).Encode(report)
-	}
-	if max(len(report.Groups), len(report.Reserved), len(report.Errors)) >= shownRows {
-		defer fmt.Fprintf(stderr, "each table shows at most %d rows; qserver peek and qserver dead list more\n", shownRows)
-	}
-	return writeQueue(cli.NewScreen(stdout, environ), name, &report)
+	return nil
 }
 
 // firstPage requests the first shownRows rows of a list. name is the response's field that holds the rows.
@@ -114,6 +122,25 @@ func writeQueue(s cli.Screen, name string, report *queueReport) error {
 
 	trouble, style := troubleOf(&q)
 	fmt.Fprintln(s, s.Paint(cli.Bold, cli.Quoted(name))+strings.TrimRight("  "+s.Paint(style, trouble), " "))
+	writeQueueProblems(row, &q)
+	writeQueueBacklog(row, &q)
+	writeQueueActivity(row, &q)
+	writeNonDefaultSettings(row, queueSettings)
+
+	if err := writeMessageGroups(s, report.Groups); err != nil {
+		return err
+	}
+	if err := writeReserved(s, reserved); err != nil {
+		return err
+	}
+
+	return writeDeadErrors(s, errorGroups)
+}
+
+// rowWriter prints a line that consists of a name and a formatted value.
+type rowWriter func(name, format string, args ...any)
+
+func writeQueueProblems(row rowWriter, q *apitypes.Queue) {
 	if q.ProblemText != "" {
 		row("problem", "%s", cli.Printable(q.ProblemText))
 	}
@@ -131,18 +158,22 @@ func writeQueue(s cli.Screen, name string, report *queueReport) error {
 		}
 		row("paused", "since %s, until %s", p.Since.Local().Format(time.DateTime), until)
 	}
+}
 
+func writeQueueBacklog(row rowWriter, q *apitypes.Queue) {
 	row("messages", "%d ready, %d reserved, %d delayed, %d dead; %s", q.Ready, q.Reserved, q.Delayed, q.Dead, config.RoundSize(q.Bytes))
 	if q.GroupsFull {
 		row("groups", "%d ready, %s", q.Ready, wording.GroupsFull(q.HeldGroups))
 	}
 	if q.Retrying > 0 {
-		row("retries", "%s of the delayed messages; qserver retries lists their errors", retriesText(&q))
+		row("retries", "%s of the delayed messages; qserver retries lists their errors", retriesText(q))
 	}
 	if q.OldestMS > 0 {
 		row("oldest", "%s", wording.Age(q.OldestMS))
 	}
+}
 
+func writeQueueActivity(row rowWriter, q *apitypes.Queue) {
 	row("rate", "%.1f/s in, %.1f/s out", q.InPerS, q.OutPerS)
 	if q.FailedAttemptsTotal > 0 || q.FailureRate > 0 {
 		row("failures", "%s of recent attempts; %d since the server started", wording.Percent(q.FailureRate), q.FailedAttemptsTotal)
@@ -158,7 +189,9 @@ func writeQueue(s cli.Screen, name string, report *queueReport) error {
 		workers += "; a message was last taken at " + wording.Moment(q.LastTakenMS)
 	}
 	row("workers", "%s", workers)
+}
 
+func writeNonDefaultSettings(row rowWriter, queueSettings map[string]apitypes.Setting) {
 	var nonDefault []string
 	for _, name := range settings.Names() {
 		if v, ok := queueSettings[name]; ok && v.From != "default" {
@@ -168,14 +201,10 @@ func writeQueue(s cli.Screen, name string, report *queueReport) error {
 	if len(nonDefault) > 0 {
 		row("settings", "%s", strings.Join(nonDefault, ", "))
 	}
+}
 
-	if err := writeMessageGroups(s, report.Groups); err != nil {
-		return err
-	}
-	if err := writeReserved(s, reserved); err != nil {
-		return err
-	}
-
+// writeDeadErrors prints a table of the errors of a queue's dead letters, if there are any.
+func writeDeadErrors(s cli.Screen, errorGroups []apitypes.ErrorGroup) error {
 	if len(errorGroups) == 0 {
 		return nil
 	}

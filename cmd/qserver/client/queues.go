@@ -76,7 +76,10 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if len(operands) == 0 && limit == 0 {
 		listed = slices.DeleteFunc(listed, isHealthyControlQueue)
 	}
-	if err = writeQueues(cli.NewScreen(stdout, environ), listed, about); err == nil && len(listed) < len(rows) {
+	if err := writeQueues(cli.NewScreen(stdout, environ), listed, about); err != nil {
+		return err
+	}
+	if len(listed) < len(rows) {
 		_, err = fmt.Fprintln(stdout, "to list Celery's control queues, run: qserver queues .pidbox")
 	}
 	return err
@@ -156,7 +159,8 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 		}
 		trouble, style := troubleOf(q)
 		t.Row(append(row, trouble)...)
-		t.Style(4, cli.Yellow)
+		const deadColumn = 4
+		t.Style(deadColumn, cli.Yellow)
 		t.Style(len(row), style)
 	}
 	return t

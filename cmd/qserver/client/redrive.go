@@ -81,22 +81,25 @@ func stopActions(ctx context.Context, r *remote.Server, queue string, asJSON boo
 	if err != nil {
 		return err
 	}
-	all, err := remote.Decode[apitypes.Action](rows)
+	actions, err := remote.Decode[apitypes.Action](rows)
+	if err != nil {
+		return err
+	}
 
 	stopped := 0
-	for _, a := range all {
-		if name, _ := url.PathUnescape(a.Escaped); name == queue && !a.Ended && err == nil {
-			err = r.Send(ctx, http.MethodDelete, "/api/v1/actions/"+a.ID, nil, &a)
-			stopped++
+	for _, a := range actions {
+		if name, _ := url.PathUnescape(a.Escaped); name != queue || a.Ended {
+			continue
 		}
+		if err := r.Send(ctx, http.MethodDelete, "/api/v1/actions/"+a.ID, nil, &a); err != nil {
+			return err
+		}
+		stopped++
 	}
 
-	switch {
-	case err != nil:
-	case asJSON:
-		err = json.NewEncoder(stdout).Encode(map[string]int{"stopped": stopped})
-	default:
-		_, err = fmt.Fprintf(stdout, "%d %s on %s stopped\n", stopped, cli.Plural(stopped, "action"), cli.Quoted(queue))
+	if asJSON {
+		return json.NewEncoder(stdout).Encode(map[string]int{"stopped": stopped})
 	}
+	_, err = fmt.Fprintf(stdout, "%d %s on %s stopped\n", stopped, cli.Plural(stopped, "action"), cli.Quoted(queue))
 	return err
 }

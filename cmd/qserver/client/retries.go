@@ -71,28 +71,37 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return cli.UsageError("retries: -dry-run needs the action to preview: add -now, -bury or -delete")
 	}
 
-	found := 0
-	switch {
-	case body.Do == "" && !*listMessages && !body.needsMessages():
-		var groups []apitypes.RetryGroup
-		groups, err = listErrorGroups[apitypes.RetryGroup](ctx, bulk.server, "retries", operands, body.Filter.Class, limit, bulk.asJSON, stdout, stderr)
-		if err == nil && len(groups) > 0 {
-			return writeRetries(cli.NewScreen(stdout, environ), groups, body.Filter.Class)
-		}
-	case len(operands) == 0:
+	needsQueue := body.Do != "" || *listMessages || body.needsMessages()
+	if needsQueue && len(operands) == 0 {
 		return cli.UsageError("retries: name a QUEUE to list or change messages (qserver retries -help)")
+	}
+
+	switch {
 	case body.Do != "":
 		bulk.queue = operands[0]
 		// Only -bury and -delete ask for confirmation.
 		bulk.yes = bulk.yes || body.Do == "redrive"
 		return bulk.run(ctx, &body)
+	case *listMessages || body.needsMessages():
+		found, err := body.writeSelected(ctx, bulk.server, operands[0], limit, bulk.asJSON, stdout, stderr)
+		if err != nil || found > 0 {
+			return err
+		}
 	default:
-		found, err = body.writeSelected(ctx, bulk.server, operands[0], limit, bulk.asJSON, stdout, stderr)
+		groups, err := listErrorGroups[apitypes.RetryGroup](ctx, bulk.server, "retries", operands, body.Filter.Class, limit, bulk.asJSON, stdout, stderr)
+		if err != nil {
+			return err
+		}
+		if len(groups) > 0 {
+			return writeRetries(cli.NewScreen(stdout, environ), groups, body.Filter.Class)
+		}
 	}
-	if err == nil && found == 0 && !bulk.asJSON {
-		_, err = fmt.Fprintln(stdout, "no retries found")
-		body.hintWiderSearch(stderr)
+
+	if bulk.asJSON {
+		return nil
 	}
+	_, err = fmt.Fprintln(stdout, "no retries found")
+	body.hintWiderSearch(stderr)
 	return err
 }
 

@@ -174,25 +174,32 @@ func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue s
 		return err
 	}
 
+	class, message, found := findListedError(groups, pasted)
+	if !found {
+		return nil
+	}
+	b.Filter.Error = &message
+	if class == "" {
+		return nil
+	}
+	b.Filter.Class = cmp.Or(b.Filter.Class, &class)
+	if *b.Filter.Class != class {
+		return cli.UsageError("-error names the job class %s, but -class names another", cli.Printable(class))
+	}
+	return nil
+}
+
+// findListedError returns the job class, which may be "", and the error that a listing of groups shows as label.
+func findListedError(groups []apitypes.ErrorGroup, label string) (class, message string, found bool) {
 	for _, g := range groups {
 		// Try each label that a listing can show: with one of the row's job classes, or with none.
 		for _, c := range append(g.Classes, apitypes.ClassCount{Class: g.Class}, apitypes.ClassCount{}) {
-			if errorLabel(c.Class, g.Error) != cli.Selector(pasted) { // its quotes may be escaped or not
-				continue
+			if errorLabel(c.Class, g.Error) == cli.Selector(label) { // its quotes may be escaped or not
+				return c.Class, g.Error, true
 			}
-
-			b.Filter.Error = &g.Error
-			if c.Class == "" {
-				return nil
-			}
-			b.Filter.Class = cmp.Or(b.Filter.Class, &c.Class)
-			if *b.Filter.Class != c.Class {
-				return cli.UsageError("-error names the job class %s, but -class names another", cli.Printable(c.Class))
-			}
-			return nil
 		}
 	}
-	return nil
+	return "", "", false
 }
 
 // writeSelected prints at most n of the messages that b selects, or all for 0, and returns their number.

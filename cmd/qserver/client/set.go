@@ -84,15 +84,10 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 	method := http.MethodGet
 	var change any
 	if len(operands) > 1 {
-		values := make(map[string]string)
-		for _, word := range operands[1:] {
-			name, value, ok := strings.Cut(word, "=")
-			if _, duplicate := values[name]; !ok || duplicate {
-				return cli.UsageError("set: expected NAME=VALUE, with each name only once, not %q (qserver set -help)", word)
-			}
-			values[name] = value
+		method = http.MethodPatch
+		if change, err = parseAssignments(operands[1:]); err != nil {
+			return err
 		}
-		method, change = http.MethodPatch, values
 	}
 
 	var effective map[string]apitypes.Setting
@@ -100,6 +95,19 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 		return err
 	}
 	return writeSettings(cli.NewScreen(stdout, environ), effective)
+}
+
+// parseAssignments parses words of the form NAME=VALUE.
+func parseAssignments(words []string) (map[string]string, error) {
+	values := make(map[string]string)
+	for _, word := range words {
+		name, value, ok := strings.Cut(word, "=")
+		if _, duplicate := values[name]; !ok || duplicate {
+			return nil, cli.UsageError("set: expected NAME=VALUE, with each name only once, not %q (qserver set -help)", word)
+		}
+		values[name] = value
+	}
+	return values, nil
 }
 
 // parseScope parses a queue name or a pattern such as "mail.*". It rejects a * before the end, which would be taken

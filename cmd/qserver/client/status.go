@@ -65,19 +65,22 @@ func fetchStatus(ctx context.Context, r *remote.Server) (statusReport, error) {
 	}
 
 	var state apitypes.Status
-	err := json.Unmarshal(answer.Status, &state)
-	if err == nil {
-		err = r.Send(ctx, http.MethodGet, replication.StatusPath, nil, &answer.Replication)
-		if _, refused := errors.AsType[*remote.RefusedError](err); refused { // not every server has this endpoint
-			err = nil
-		}
+	if err := json.Unmarshal(answer.Status, &state); err != nil {
+		return answer, err
 	}
 
-	if err == nil && state.Messages != nil {
-		var rows []json.RawMessage
-		rows, answer.about, err = fetchQueues(ctx, r, url.Values{}, 0)
-		answer.Queues = append(answer.Queues, rows...)
+	err := r.Send(ctx, http.MethodGet, replication.StatusPath, nil, &answer.Replication)
+	_, refused := errors.AsType[*remote.RefusedError](err)
+	if err != nil && !refused { // not every server has this endpoint
+		return answer, err
 	}
+
+	if recovering := state.Messages == nil; recovering {
+		return answer, nil
+	}
+	rows, about, err := fetchQueues(ctx, r, url.Values{}, 0)
+	answer.about = about
+	answer.Queues = append(answer.Queues, rows...)
 	return answer, err
 }
 
@@ -98,10 +101,25 @@ func writeStatus(w cli.Screen, report statusReport, fetchErr error) error {
 		fmt.Fprintf(w, "warning      %s\n", cli.Printable(text))
 	}
 	fetchErr = cmp.Or(fetchErr, writeReplication(w, report.Replication))
-	if s.Log == nil || s.Tree == nil || s.Memory == nil {
+
+	recovering := s.Log == nil || s.Tree == nil || s.Memory == nil
+	if recovering {
 		return fetchErr
 	}
 
+	writeServerFigures(w, &s)
+	if fetchErr != nil {
+		return fetchErr
+	}
+	all, err := remote.Decode[apitypes.Queue](report.Queues)
+	if err != nil {
+		return err
+	}
+	return writeQueues(w, all, report.about)
+}
+
+// writeServerFigures prints the storage, memory, failures and connections of a server that has finished its recovery.
+func writeServerFigures(w io.Writer, s *apitypes.Status) {
 	fmt.Fprintf(w, "data         %s (tree %s, log %s)\n", s.Path, config.RoundSize(s.Tree.Bytes), config.RoundSize(s.Log.Bytes))
 	if s.FormatHeldBy != "" {
 		fmt.Fprintf(w, "format       %d, held back by %s\n", s.Format, s.FormatHeldBy)
@@ -115,15 +133,6 @@ func writeStatus(w cli.Screen, report statusReport, fetchErr error) error {
 			cli.Plural(int(m.FailedAttemptsTotal), "attempt"), m.HandledFailuresTotal, m.AckedTotal)
 	}
 	fmt.Fprintf(w, "connections  %d, %d busy\n\n", s.Connections.Open, s.Connections.Busy)
-
-	if fetchErr != nil {
-		return fetchErr
-	}
-	all, err := remote.Decode[apitypes.Queue](report.Queues)
-	if err != nil {
-		return err
-	}
-	return writeQueues(w, all, report.about)
 }
 
 // peer is a master or slave in /api/v1/replication.

@@ -53,29 +53,43 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 		return time.Time{}, err
 	}
 
-	clockOn := func(day time.Time, daysLater int) time.Time {
-		return time.Date(day.Year(), day.Month(), day.Day()+daysLater, clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), zone)
-	}
 	var parsed time.Time
 	switch {
 	case hasDate:
-		parsed = clockOn(day, 0)
+		parsed = clockOnDay(clock, zone, day, 0)
 	case start.IsZero():
-		parsed = clockOn(now.In(zone), 0)
-		if parsed.After(now) {
-			parsed = clockOn(now.In(zone), -1)
-		}
+		parsed = latestOccurrence(clock, zone, now)
 	default:
-		parsed = clockOn(start.In(zone), 0)
-		if !parsed.After(start) {
-			parsed = clockOn(start.In(zone), 1)
-		}
+		parsed = nextOccurrence(clock, zone, start)
 	}
 
 	if mayBeRange && !isClearlyOffset(parsed, now.Location(), hasDate) {
 		return time.Time{}, errTimeRange
 	}
 	return parsed, checkClockChange(parsed, clock)
+}
+
+// clockOnDay returns the time of day clock in zone, daysLater days after the date of day.
+func clockOnDay(clock time.Time, zone *time.Location, day time.Time, daysLater int) time.Time {
+	return time.Date(day.Year(), day.Month(), day.Day()+daysLater, clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), zone)
+}
+
+// latestOccurrence returns the last time, up to now, at which the time of day in zone was clock.
+func latestOccurrence(clock time.Time, zone *time.Location, now time.Time) time.Time {
+	today := clockOnDay(clock, zone, now.In(zone), 0)
+	if today.After(now) {
+		return clockOnDay(clock, zone, now.In(zone), -1)
+	}
+	return today
+}
+
+// nextOccurrence returns the first time after start at which the time of day in zone is clock.
+func nextOccurrence(clock time.Time, zone *time.Location, start time.Time) time.Time {
+	sameDay := clockOnDay(clock, zone, start.In(zone), 0)
+	if sameDay.After(start) {
+		return sameDay
+	}
+	return clockOnDay(clock, zone, start.In(zone), 1)
 }
 
 // isClearlyOffset reports whether the negative offset of at can be trusted not to be the end of a range. Either it is the
@@ -120,8 +134,7 @@ func checkClockChange(at, clock time.Time) error {
 		clock.Format("15:04"), before.Format("-07:00"), after.Format("-07:00"))
 }
 
-// cutDate splits upper-case text into its date and the rest. A date without a year, such as JAN 2, gets the latest
-// year that puts it less than a month after now.
+// cutDate splits upper-case text into its date and the rest. The date has a form such as YESTERDAY, JAN 2 or 2026-01-02.
 func cutDate(text string, now time.Time) (day time.Time, rest string, found bool) {
 	for daysAgo, name := range []string{"TODAY", "YESTERDAY"} {
 		if rest, ok := strings.CutPrefix(text, name); ok {
@@ -132,15 +145,8 @@ func cutDate(text string, now time.Time) (day time.Time, rest string, found bool
 		}
 	}
 
-	words := strings.Fields(text)
-	for _, layout := range []string{"Jan 2", "2 Jan", "1月2日"} {
-		dateWords := min(len(strings.Fields(layout)), len(words))
-		for _, year := range []int{now.Year() + 1, now.Year(), now.Year() - 1} {
-			day, err := time.Parse("2006 "+layout, fmt.Sprintf("%d %s", year, strings.Join(words[:dateWords], " ")))
-			if err == nil && day.Before(now.AddDate(0, 1, 0)) {
-				return day, strings.Join(words[dateWords:], " "), true
-			}
-		}
+	if day, rest, found := cutMonthAndDay(text, now); found {
+		return day, rest, true
 	}
 
 	// Otherwise expect a numeric date, which ends at a space or at the T of ISO 8601.
@@ -153,6 +159,22 @@ func cutDate(text string, now time.Time) (day time.Time, rest string, found bool
 		return time.Time{}, text, false
 	}
 	return day, rest, true
+}
+
+// cutMonthAndDay is cutDate for a date without a year, such as JAN 2. It chooses the latest year that puts the date less
+// than a month after now.
+func cutMonthAndDay(text string, now time.Time) (day time.Time, rest string, found bool) {
+	words := strings.Fields(text)
+	for _, layout := range []string{"Jan 2", "2 Jan", "1月2日"} {
+		dateWords := min(len(strings.Fields(layout)), len(words))
+		for _, year := range []int{now.Year() + 1, now.Year(), now.Year() - 1} {
+			day, err := time.Parse("2006 "+layout, fmt.Sprintf("%d %s", year, strings.Join(words[:dateWords], " ")))
+			if err == nil && day.Before(now.AddDate(0, 1, 0)) {
+				return day, strings.Join(words[dateWords:], " "), true
+			}
+		}
+	}
+	return time.Time{}, text, false
 }
 
 // parseTimeOfDay parses upper-case text such as 14:00, 2PM or 14:00+02:00. zone is local unless the text names one.

@@ -86,7 +86,7 @@ func fetchTop(ctx context.Context, r *remote.Server, sort string) topReport {
 }
 
 // runTopDisplay runs the interactive display of qserver top until the user quits, a signal arrives or ctx is canceled.
-// It then restores the terminal. Refreshes run in the background, one at a time.
+// It then restores the terminal.
 func runTopDisplay(ctx context.Context, r *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
 	stdin := int(os.Stdin.Fd())
 	terminalState, err := term.MakeRaw(stdin)
@@ -97,6 +97,12 @@ func runTopDisplay(ctx context.Context, r *remote.Server, initial topReport, env
 	io.WriteString(stdout, "\x1b[?1049h\x1b[?25l") // switch to the alternate screen and hide the cursor
 	defer io.WriteString(stdout, "\x1b[?25h\x1b[?1049l")
 
+	return runTopEventLoop(ctx, r, initial, environ, stdout)
+}
+
+// runTopEventLoop redraws the screen after each key, resize and refresh, until it is time to quit. Refreshes run in the
+// background, one at a time.
+func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stopSignals, resized := make(chan os.Signal, 1), make(chan os.Signal, 1)
@@ -203,13 +209,7 @@ func writeTop(s cli.Screen, address string, report *topReport) error {
 		fmt.Fprintln(s, s.Paint(style, text))
 	}
 
-	failed := ""
-	if sum.FailureRate > 0 {
-		failed = "; " + wording.Percent(sum.FailureRate) + " failed"
-	}
-	writeLine(cli.Bold, fmt.Sprintf("%s at %s: %d %s, %d ready, %d reserved, %d delayed, %d dead; %d %s; %.1f/s in, %.1f/s out%s",
-		address, time.UnixMilli(sum.NowMS).Local().Format(time.TimeOnly), sum.Queues, cli.Plural(int(sum.Queues), "queue"), sum.Ready, sum.Reserved,
-		sum.Delayed, sum.Dead, sum.Workers, cli.Plural(sum.Workers, "worker"), sum.InPerS, sum.OutPerS, failed))
+	writeLine(cli.Bold, topHeadline(address, &sum))
 	if report.err != nil {
 		writeLine(cli.Red, "cannot refresh: "+report.err.Error())
 	}
@@ -228,6 +228,17 @@ func writeTop(s cli.Screen, address string, report *topReport) error {
 
 	fmt.Fprintln(s)
 	return queueTable(queueRows).Write(s)
+}
+
+// topHeadline summarizes all queues of the server at address in one line.
+func topHeadline(address string, sum *apitypes.Summary[api.Problem]) string {
+	failed := ""
+	if sum.FailureRate > 0 {
+		failed = "; " + wording.Percent(sum.FailureRate) + " failed"
+	}
+	return fmt.Sprintf("%s at %s: %d %s, %d ready, %d reserved, %d delayed, %d dead; %d %s; %.1f/s in, %.1f/s out%s",
+		address, time.UnixMilli(sum.NowMS).Local().Format(time.TimeOnly), sum.Queues, cli.Plural(int(sum.Queues), "queue"), sum.Ready, sum.Reserved,
+		sum.Delayed, sum.Dead, sum.Workers, cli.Plural(sum.Workers, "worker"), sum.InPerS, sum.OutPerS, failed)
 }
 
 // countPollers gives each queue that has just delivered a message at least one worker, as the dashboard's charts do. A

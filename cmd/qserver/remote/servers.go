@@ -125,22 +125,35 @@ func (r *Server) readLine(path string, words []string) error {
 	// The entry replaces any earlier login and CA, even if it names none.
 	r.login, r.adminCA = "", ""
 
+	options, err := parseEntryOptions(words[1:])
+	if err != nil {
+		return err
+	}
+	if ca := options["ca"]; ca != "" {
+		r.adminCA = resolveRelative(path, ca)
+	}
+
+	return r.setLogin(path, options)
+}
+
+// parseEntryOptions parses the KEY=VALUE words that follow a saved server's address, up to any comment.
+func parseEntryOptions(words []string) (map[string]string, error) {
 	options := make(map[string]string)
-	for _, word := range words[1:] {
+	for _, word := range words {
 		if strings.HasPrefix(word, "#") {
 			break
 		}
 		key, value, ok := strings.Cut(word, "=")
 		if !ok || !slices.Contains([]string{"user", "password", "password-file", "token", "token-file", "ca"}, key) {
-			return errors.New("only user=, password=, password-file=, token=, token-file= and ca= may follow the address")
+			return nil, errors.New("only user=, password=, password-file=, token=, token-file= and ca= may follow the address")
 		}
 		options[key] = value
 	}
+	return options, nil
+}
 
-	if ca := options["ca"]; ca != "" {
-		r.adminCA = resolveRelative(path, ca)
-	}
-
+// setLogin sets r's credentials from the options of an entry in the server list at path. A token overrides a password.
+func (r *Server) setLogin(path string, options map[string]string) error {
 	password, err := secretOf(path, options, "password")
 	token, tokenErr := secretOf(path, options, "token")
 	switch {
