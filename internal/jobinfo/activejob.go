@@ -17,15 +17,9 @@ func activeJob(payload *node) *call {
 	if job.class == "" || payload.get("job_id") == nil {
 		return nil
 	}
-	// A recurring task's trigger from clients/ruby runs this class. Its own job ID is the same in every run.
+	// A recurring task's trigger from clients/ruby runs this class.
 	if class := payload.get("qserver_class").name(); class != "" {
-		job.class = class
-		job.id = ""
-		// Only the worker knows the class's arguments. The trigger holds the task's key instead.
-		for _, f := range payload.get("arguments").members() {
-			job.arguments = append(job.arguments, field{"recurring_task", f.value})
-		}
-		job.incomplete = payload.get("arguments").incomplete()
+		job.setRecurringTask(class, payload.get("arguments"))
 		return job
 	}
 
@@ -50,18 +44,35 @@ func activeJob(payload *node) *call {
 	}
 	job.parameters = nameArguments(payload.get("qserver_parameters"), positional.members())
 
+	job.addActiveJobArguments(arguments)
+	return job
+}
+
+// setRecurringTask makes the job stand for the class that a recurring task's trigger runs.
+func (c *call) setRecurringTask(class string, triggerArguments *node) {
+	c.class = class
+	c.id = "" // the trigger's ID is the same in every run
+
+	// Only the worker knows the class's arguments. The trigger holds the task's key instead.
+	for _, f := range triggerArguments.members() {
+		c.arguments = append(c.arguments, field{"recurring_task", f.value})
+	}
+	c.incomplete = triggerArguments.incomplete()
+}
+
+// addActiveJobArguments deserializes the elements of arguments and adds them to the job.
+func (c *call) addActiveJobArguments(arguments *node) {
 	for _, argument := range arguments.members() {
 		// Keyword arguments arrive as one marked hash, and are listed singly. Look for the mark before deserialize
 		// drops it.
 		isKeywordHash := argument.value.get("_aj_ruby2_keywords") != nil
 		deserialize(argument.value)
 		if isKeywordHash {
-			job.arguments = append(job.arguments, argument.value.fields...)
+			c.arguments = append(c.arguments, argument.value.fields...)
 		} else {
-			job.arguments = append(job.arguments, argument)
+			c.arguments = append(c.arguments, argument)
 		}
 	}
-	return job
 }
 
 // nameArguments pairs arguments with the list of their parameters' names that clients/ruby adds. The last name applies
@@ -107,12 +118,15 @@ func deserialize(n *node) {
 	globalID, serializer := n.get("_aj_globalid").str(), n.get("_aj_serialized").str()
 	n.fields = slices.DeleteFunc(n.fields, func(f field) bool { return strings.HasPrefix(f.name, "_aj_") })
 	class := strings.TrimSuffix(strings.TrimPrefix(serializer, "ActiveJob::Serializers::"), "Serializer")
-	switch value := n.get("value"); {
+
+	value := n.get("value")
+	valueSuffices := value != nil && (len(n.fields) == 1 || class == "Duration" || class == "TimeWithZone")
+	switch {
 	case globalID != "":
 		n.kind, n.text = literal, globalID
 	case class == "Symbol" && value != nil:
 		n.kind, n.text = literal, ":"+value.text
-	case class != "" && value != nil && (len(n.fields) == 1 || class == "Duration" || class == "TimeWithZone"):
+	case class != "" && valueSuffices:
 		n.kind = instance
 		n.text = class
 		n.fields = []field{{value: value}}

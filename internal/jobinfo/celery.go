@@ -22,6 +22,13 @@ func celery(payload *node) *call {
 
 	body := &celeryBody{payload: payload}
 	task.unlisted = func() []field { return task.celeryUnlisted(body) }
+	task.addCeleryArguments(headers, body)
+	return task
+}
+
+// addCeleryArguments adds a task's positional and keyword arguments, each from its header or else from the body.
+func (c *call) addCeleryArguments(headers *node, body *celeryBody) {
+	payload := body.payload
 	canListBody := !payload.partial && body.binaryParser() == nil
 	for i, part := range celeryParts {
 		// Celery writes "..." where it shortens a header. The body's value replaces such a header only if the two agree
@@ -33,18 +40,17 @@ func celery(payload *node) *call {
 			bodyValue = inPython(body.value().at(i))
 		}
 		if !bodyValue.incomplete() && isShortened(repr.text, bodyValue) {
-			task.arguments = append(task.arguments, field{part.name, bodyValue})
-			task.replacedHeaders = append(task.replacedHeaders, repr.text)
+			c.arguments = append(c.arguments, field{part.name, bodyValue})
+			c.replacedHeaders = append(c.replacedHeaders, repr.text)
 			continue
 		}
 
 		// Otherwise display the header, unless it is empty. A search still covers the body's value, if that was read.
-		task.incomplete = task.incomplete || repr.incomplete() || hasEllipsis
+		c.incomplete = c.incomplete || repr.incomplete() || hasEllipsis
 		if !slices.Contains([]string{"", "()", "[]", "{}"}, repr.str()) {
-			task.arguments = append(task.arguments, field{part.name, &node{text: repr.text, partial: repr.partial, omitted: bodyValue}})
+			c.arguments = append(c.arguments, field{part.name, &node{text: repr.text, partial: repr.partial, omitted: bodyValue}})
 		}
 	}
-	return task
 }
 
 // celeryParts pairs the positional and keyword arguments with their headers, in the order in which the body has them.

@@ -125,29 +125,40 @@ func (d *decoder) php(text string) (rest string) {
 		}
 		level.tokens++
 
-		switch {
-		case isKey && !level.isMap: // a list's index
-		case token.tag == 's':
-			if isKey && strings.HasPrefix(token.text, "\x00") { // a private or protected property
-				token.text = token.text[strings.LastIndexByte(token.text, 0)+1:]
-			}
-			d.out.WriteByte('"')
-			d.inner(token.text)
-			d.out.WriteString(`";`)
-		case token.tag == 'a' || token.tag == 'O' || token.tag == 'C':
-			if token.text != "" {
-				d.out.WriteString(`"` + token.text + `":`)
-			}
-			d.out.WriteByte('{')
-			if len(levels) <= maxPHPDepth {
-				levels = append(levels, phpLevel{})
-			}
-		default:
-			d.out.WriteString(token.text)
-			d.out.WriteByte(';')
+		if isListIndex := isKey && !level.isMap; isListIndex {
+			continue
+		}
+
+		d.writePHPToken(token, isKey)
+		if token.opensContainer() && len(levels) <= maxPHPDepth {
+			levels = append(levels, phpLevel{})
 		}
 	}
 	return text
+}
+
+// opensContainer reports whether t is the start of an array or object.
+func (t phpToken) opensContainer() bool { return t.tag == 'a' || t.tag == 'O' || t.tag == 'C' }
+
+// writePHPToken writes a token without its type and length.
+func (d *decoder) writePHPToken(token phpToken, isKey bool) {
+	switch {
+	case token.tag == 's':
+		if isKey {
+			token.text = propertyName(token.text)
+		}
+		d.out.WriteByte('"')
+		d.inner(token.text)
+		d.out.WriteString(`";`)
+	case token.opensContainer():
+		if token.text != "" {
+			d.out.WriteString(`"` + token.text + `":`)
+		}
+		d.out.WriteByte('{')
+	default:
+		d.out.WriteString(token.text)
+		d.out.WriteByte(';')
+	}
 }
 
 // maxPHPDepth is the default of PHP's unserialize_max_depth.

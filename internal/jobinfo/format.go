@@ -201,7 +201,8 @@ func (l *line) fields(n *node) {
 		}
 
 		count++
-		if l.masker != nil && l.depth > 0 && count > l.detail.elements {
+		tooLongForJobLog := l.masker != nil && l.depth > 0 && count > l.detail.elements
+		if tooLongForJobLog {
 			l.shortened = true
 			l.write(ellipsis, "")
 			break
@@ -210,7 +211,7 @@ func (l *line) fields(n *node) {
 		if n.kind == object || f.name != "" {
 			l.key(f.name)
 		}
-		isSecret := l.masker != nil && (l.masker.hides(n, f) || (f.name == "" && l.masker.labelsNext(previous.str(), isPair)))
+		isSecret := l.masker != nil && (l.masker.hides(n, f) || l.masker.followsLabel(f, previous, isPair))
 		previous = f.value
 		if isSecret {
 			f.value = l.masker.replacement(f)
@@ -272,7 +273,7 @@ func (l *line) write(text, special string) {
 		text = text[size:]
 		if r == '\'' && special == "'" {
 			char = `\'`
-		} else if !utf8.ValidString(char) || (!unicode.IsGraphic(r) && !unicode.Is(unicode.Join_Control, r)) || strings.ContainsRune(special, r) {
+		} else if !utf8.ValidString(char) || isInvisible(r) || strings.ContainsRune(special, r) {
 			escaped := strconv.AppendQuote(make([]byte, 0, 16), char)
 			char = string(escaped[1 : len(escaped)-1])
 		}
@@ -283,6 +284,9 @@ func (l *line) write(text, special string) {
 		l.WriteString(char)
 	}
 }
+
+// isInvisible reports whether r has no glyph, and does not join the glyphs around it either.
+func isInvisible(r rune) bool { return !unicode.IsGraphic(r) && !unicode.Is(unicode.Join_Control, r) }
 
 // writeDecoded appends the values in text, or ends the line if they may not fit.
 func (l *line) writeDecoded(text string) {

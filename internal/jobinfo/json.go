@@ -93,14 +93,7 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 		// the fields after it.
 		tooMany := p.values > p.limit/3 && depth > 0 && len(fields) > 0
 		if k == list && (len(fields) == maxParsedElements || tooMany) {
-			end := closingBracket(p.rest)
-			elements := p.rest[:min(end+1, len(p.rest))]
-
-			// Each level of unparsed lists gets half the limit, because their elements are in memory together.
-			limit := int32(p.limit / 2)
-			rest := p.nodes.add(node{kind: unparsed, text: elements, limit: limit, depth: uint8(depth + 1)})
-			fields = append(fields, field{value: rest})
-			p.rest = p.rest[end:]
+			fields = append(fields, field{value: p.skipElements(depth + 1)})
 			continue
 		}
 
@@ -123,6 +116,17 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 
 	n.partial = false
 	return n
+}
+
+// skipElements advances to the closing bracket of a list, and returns the elements before it as one unparsed node.
+func (p *jsonParser) skipElements(depth int) *node {
+	end := closingBracket(p.rest)
+	elements := p.rest[:min(end+1, len(p.rest))]
+	p.rest = p.rest[end:]
+
+	// Each level of unparsed lists gets half the limit, because their elements are in memory together.
+	limit := int32(p.limit / 2)
+	return p.nodes.add(node{kind: unparsed, text: elements, limit: limit, depth: uint8(depth)})
 }
 
 // text reads a string after its opening quote. If the string is incomplete, nothing remains to be read.
@@ -158,10 +162,10 @@ func unquote(raw string) (text string, ok bool) {
 
 		switch rest := raw[i+1:]; {
 		case rest != "" && (rest[0] == '"' || rest[0] == '\\' || rest[0] == '/'):
-			c = rest[0]
+			decoded = append(decoded, rest[0])
 			i++
 		case strings.HasPrefix(rest, "n"):
-			c = '\n'
+			decoded = append(decoded, '\n')
 			i++
 		default:
 			r, size := unicodeEscape(rest)
@@ -170,9 +174,7 @@ func unquote(raw string) (text string, ok bool) {
 			}
 			decoded = utf8.AppendRune(decoded, r)
 			i += size
-			continue
 		}
-		decoded = append(decoded, c)
 	}
 
 	if !utf8.Valid(decoded) {

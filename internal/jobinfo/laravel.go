@@ -29,7 +29,8 @@ func laravel(payload *node) *call {
 	switch command := data.get("command").str(); {
 	case data.get("commandName") == nil: // Queue::push('Class@method', $data)
 		result.incomplete = data.incomplete()
-		if data != nil && !(data.is(quoted) && data.text == "") {
+		isEmptyString := data.is(quoted) && data.text == ""
+		if data != nil && !isEmptyString {
 			result.arguments = data.arguments()
 		}
 	case strings.HasPrefix(command, encryptedPrefix):

@@ -39,6 +39,11 @@ func (m *Masker) labelsNext(element string, isPair bool) bool {
 	return lead == "" && m.isSecret(name)
 }
 
+// followsLabel reports whether f is an element of a list, and the previous one, which may be nil, marks it as a secret.
+func (m *Masker) followsLabel(f field, previous *node, isPair bool) bool {
+	return f.name == "" && m.labelsNext(previous.str(), isPair)
+}
+
 // isSecretRecord reports whether n has a field "name" or "key" whose value is a secret's name.
 func (m *Masker) isSecretRecord(n *node) bool {
 	return slices.ContainsFunc(n.fields[:min(len(n.fields), maxRecordFields)], func(f field) bool {
@@ -78,25 +83,33 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 
 	switch {
 	case rest[0] == ',' && isQuoted:
-		// To see whether the label is first in a list, as in ["password", "S"], strip its opening quote and the b of
-		// Python's bytes.
-		beforeName = strings.TrimRight(beforeName, "\"'\\b \t\r\n")
-		isFirstInList := strings.HasSuffix(beforeName, "[") || strings.HasSuffix(beforeName, "(")
-		if m.labelsNext(strings.TrimRight(name, `\`), isFirstInList) {
+		if m.labelsNext(strings.TrimRight(name, `\`), isFirstInList(beforeName)) {
 			return elementAfter(name, rest)
 		}
 	case rest[0] == ' ' && isOption(name):
 		return optionValue(rest)
 	case rest[0] == ' ' && !isQuoted && opensString(value):
-		// A word before a quoted value, as in token 'S'. The quoted text may itself name a secret that follows, as in
-		// secret 'api_key': S, and is then left to the separator after it.
-		start, end = valueRange(rest, 1, spaces)
-		isName := strings.IndexAny(strings.TrimLeft(rest[end:min(len(rest), end+8)], `\"' `), ":=") == 0
-		if !isName || !m.isSecret(rest[start:end]) {
-			return start, end
-		}
+		return m.quotedSecretRange(rest)
 	}
 	return 0, 0
+}
+
+// quotedSecretRange returns the range of the quoted value after the space with which rest starts, as in token 'S'. The
+// quoted text may itself name a secret that follows, as in secret 'api_key': S. The range is then empty.
+func (m *Masker) quotedSecretRange(rest string) (start, end int) {
+	start, end = valueRange(rest, 1, spaces)
+	afterQuote := strings.TrimLeft(rest[end:min(len(rest), end+8)], `\"' `)
+	isName := strings.IndexAny(afterQuote, ":=") == 0
+	if isName && m.isSecret(rest[start:end]) {
+		return 0, 0
+	}
+	return start, end
+}
+
+// isFirstInList reports whether the quoted name after beforeName starts a list, as in ["password", "S"].
+func isFirstInList(beforeName string) bool {
+	beforeName = strings.TrimRight(beforeName, "\"'\\b \t\r\n") // the opening quote, and the b of Python's bytes
+	return strings.HasSuffix(beforeName, "[") || strings.HasSuffix(beforeName, "(")
 }
 
 // optionValue returns the range of the value after the space with which rest starts. A value without quotes or brackets also ends

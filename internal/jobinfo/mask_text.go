@@ -99,7 +99,8 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 		before = strings.TrimRight(before, `\`) // PHP escapes the slashes in JSON
 	}
 	beforeName, name, isQuoted := cutName(before)
-	if !m.isSecret(name) && !(isValueName(name) && m.inSecretRecord(nearby, rest)) {
+	namesSecret := m.isSecret(name) || (isValueName(name) && m.inSecretRecord(nearby, rest))
+	if !namesSecret {
 		return 0, 0
 	}
 
@@ -162,9 +163,12 @@ func namesCode(lead, name, rest string) bool {
 func valueRange(text string, from int, ends *byteSet) (start, end int) {
 	start = from + spaces.prefix(text[from:])
 	value := strings.TrimPrefix(text[start:], "b") // Python's bytes
-	if opened := strings.TrimLeft(value, `\`); opened != "" && (opened[0] == '"' || opened[0] == '\'') {
-		start = len(text) - len(opened) + 1
-		return start, start + closingNestedQuote(opened[1:], opened[0], len(value)-len(opened))
+	fromQuote := strings.TrimLeft(value, `\`)
+	isString := fromQuote != "" && (fromQuote[0] == '"' || fromQuote[0] == '\'')
+	if isString {
+		backslashes := len(value) - len(fromQuote)
+		start = len(text) - len(fromQuote) + 1
+		return start, start + closingNestedQuote(fromQuote[1:], fromQuote[0], backslashes)
 	}
 
 	end = start

@@ -36,15 +36,11 @@ func (p *phpParser) value(depth int) *node {
 	p.rest = p.rest[2:]
 	n := p.nodes.add(node{})
 
-	// A reference gives the number of an earlier value, and is shown as an ellipsis if that is unknown. PHP numbers all
-	// values, including object references (r), but not references made with & (R).
 	if tag == "r:" || tag == "R:" {
-		n = &node{text: ellipsis}
-		if i := p.number(";"); i >= 1 && i <= len(p.targets) {
-			n = p.targets[i-1]
-			n.shared = true
-		}
+		n = p.readReference()
 	}
+
+	// PHP numbers all values, including object references (r), but not references made with & (R).
 	if tag != "R:" && !p.opaque {
 		p.targets = append(p.targets, n)
 	}
@@ -88,16 +84,27 @@ func (p *phpParser) value(depth int) *node {
 	return n
 }
 
+// readReference reads the number of an earlier value, and returns that value, or an ellipsis if it is unknown.
+func (p *phpParser) readReference() *node {
+	number := p.number(";")
+	if number < 1 || number > len(p.targets) {
+		return &node{text: ellipsis}
+	}
+	target := p.targets[number-1]
+	target.shared = true
+	return target
+}
+
 // members reads the rest of an array or object into n. An array with the keys 0, 1, … becomes a list.
 func (p *phpParser) members(n *node, depth int) {
 	n.kind = object
-	isList := n.text == ""
+	isList := n.text == "" // an object has its class there
 	count := p.number(":{")
 	n.fields = make([]field, 0, min(count, 32))
 	for i := 0; i < count && !p.failed; i++ {
 		name := p.key()
-		if n.text != "" && strings.HasPrefix(name, "\x00") { // a private or protected property
-			name = name[strings.LastIndexByte(name, 0)+1:]
+		if n.text != "" {
+			name = propertyName(name)
 		}
 		if value := p.value(depth + 1); value != nil {
 			n.fields = append(n.fields, field{name, value})
@@ -113,6 +120,14 @@ func (p *phpParser) members(n *node, depth int) {
 			n.fields[i].name = ""
 		}
 	}
+}
+
+// propertyName removes the prefix "\x00Class\x00" or "\x00*\x00" from the key of a private or protected property.
+func propertyName(key string) string {
+	if !strings.HasPrefix(key, "\x00") {
+		return key
+	}
+	return key[strings.LastIndexByte(key, 0)+1:]
 }
 
 func (p *phpParser) key() string {
@@ -194,19 +209,23 @@ func abbreviateModel(n *node) {
 	if displayed != nil {
 		n.omitted = attributes
 	} else {
-		// All attributes are displayed, so mark those in the model's list "hidden" as secrets. If the body is cut off
-		// before the end of that list, mark them all.
 		displayed = attributes
-		hideAll := n.partial && n.get("hidden").incomplete()
-		hidden := make(map[string]bool)
-		for _, f := range n.get("hidden").members() {
-			hidden[shorten(f.value.str(), maxName)] = true
-		}
-		for _, f := range attributes.fields {
-			f.value.secret = f.value.secret || hidden[f.name] || hideAll
-		}
+		markHiddenAttributes(n, attributes)
 	}
 
 	n.kind = instance
 	n.fields = []field{{value: displayed}}
+}
+
+// markHiddenAttributes marks the attributes in the list "hidden" of the model n as secrets. If the body is cut off
+// before the end of that list, it marks them all.
+func markHiddenAttributes(n, attributes *node) {
+	hideAll := n.partial && n.get("hidden").incomplete()
+	hidden := make(map[string]bool)
+	for _, f := range n.get("hidden").members() {
+		hidden[shorten(f.value.str(), maxName)] = true
+	}
+	for _, f := range attributes.fields {
+		f.value.secret = f.value.secret || hidden[f.name] || hideAll
+	}
 }

@@ -239,19 +239,24 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 			end += i + matched
 		}
 
-		if matched == len(s.pattern) {
-			if isBoundary(line, end-matched, s.address) && (s.open || isBoundary(line, end, s.address)) {
-				base64Left, inBase64 := insideBase64(line, end-matched, end)
-				if !inBase64 {
-					return end - matched
-				}
-
-				// The match is an accident of base64 data, so skip the rest of that data.
-				end += base64Left
-				matched = 0
-			}
-			matched = s.borders[matched]
+		if matched < len(s.pattern) {
+			continue
 		}
+
+		start := end - matched
+		isWholeWords := isBoundary(line, start, s.address) && (s.open || isBoundary(line, end, s.address))
+		if !isWholeWords {
+			matched = s.borders[matched]
+			continue
+		}
+		base64Left, inBase64 := insideBase64(line, start, end)
+		if !inBase64 {
+			return start
+		}
+
+		// The match is an accident of base64 data, so skip the rest of that data.
+		end += base64Left
+		matched = 0
 	}
 	return -1
 }

@@ -90,7 +90,9 @@ func shortenJSON(text string, limit int) string {
 			openBrackets = openBrackets[:max(0, len(openBrackets)-1)]
 		case ',':
 			// Skip the rest of an inner list once it has taken half of the limit.
-			if last := len(openBrackets) - 1; last > 0 && out[openBrackets[last]] == '[' && len(out)-openBrackets[last] > limit/2 {
+			last := len(openBrackets) - 1
+			inInnerList := last > 0 && out[openBrackets[last]] == '['
+			if inInnerList && len(out)-openBrackets[last] > limit/2 {
 				out = append(out, ellipsis...)
 				text = text[closingBracket(text):]
 			}

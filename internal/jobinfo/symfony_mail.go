@@ -23,24 +23,33 @@ func abbreviateMail(n *node) bool {
 		n.text = ""
 		n.fields = n.get("headers").members()
 	case strings.HasPrefix(class, `Header\`):
-		// Replace a header with its value, whose property depends on the header's class. A shared value must not be
-		// copied, so it is wrapped in a list.
-		value := cmp.Or(n.get("addresses"), n.get("address"), n.get("value"), n.get("ids"), n.get("dateTime"))
-		if value.isShared() {
-			*n = node{kind: list, fields: []field{{value: value}}, partial: n.partial}
-		} else if value != nil && !n.partial {
-			*n = *value
-		}
+		replaceHeaderWithValue(n)
 	case strings.HasPrefix(class, `Part\`):
-		for _, body := range []*node{n.get("body"), n.get("_parent").element(0)} {
-			if !body.isShared() && !utf8.ValidString(body.str()) { // a large binary file contains every short word
-				*body = node{text: "(binary)"}
-			}
-		}
+		hideBinaryBody(n)
 	default:
 		return false
 	}
 	return true
+}
+
+// replaceHeaderWithValue overwrites the header n with its value, whose property depends on the header's class. A shared
+// value must not be copied, so it is wrapped in a list.
+func replaceHeaderWithValue(n *node) {
+	value := cmp.Or(n.get("addresses"), n.get("address"), n.get("value"), n.get("ids"), n.get("dateTime"))
+	if value.isShared() {
+		*n = node{kind: list, fields: []field{{value: value}}, partial: n.partial}
+	} else if value != nil && !n.partial {
+		*n = *value
+	}
+}
+
+// hideBinaryBody replaces the body of the MIME part n with a placeholder, unless it is text.
+func hideBinaryBody(n *node) {
+	for _, body := range []*node{n.get("body"), n.get("_parent").element(0)} {
+		if !body.isShared() && !utf8.ValidString(body.str()) { // a large binary file contains every short word
+			*body = node{text: "(binary)"}
+		}
+	}
 }
 
 // element is at for code that abbreviates. It marks an element of a shared value as shared, since every reference reaches it too.
