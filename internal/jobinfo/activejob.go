@@ -11,14 +11,14 @@ var mailJobs = []string{"ActionMailer::MailDeliveryJob", "ActionMailer::Delivery
 // deliveryMethods are the third argument of every delivery job, and so identify one that an application has defined.
 var deliveryMethods = []string{"deliver_now", "deliver_now!"}
 
-// activeJob returns the job in an ActiveJob payload, or nil if it finds none. A mail job gets the class Mailer#method.
-func activeJob(payload *node) *call {
-	job := &call{framework: "ActiveJob", class: payload.get("job_class").name(), id: payload.get("job_id").name()}
+// recognizeActiveJob returns the job in an ActiveJob payload, or nil if it finds none. A mail job gets the class Mailer#method.
+func recognizeActiveJob(payload *node) *parsedJob {
+	job := &parsedJob{framework: "ActiveJob", class: payload.get("job_class").completeString(), id: payload.get("job_id").completeString()}
 	if job.class == "" || payload.get("job_id") == nil {
 		return nil
 	}
 	// A recurring task's trigger from clients/ruby runs this class.
-	if class := payload.get("qserver_class").name(); class != "" {
+	if class := payload.get("qserver_class").completeString(); class != "" {
 		job.setRecurringTask(class, payload.get("arguments"))
 		return job
 	}
@@ -31,8 +31,8 @@ func activeJob(payload *node) *call {
 
 	// A mail job's arguments are the mailer, its method, the delivery method and, usually, a hash whose "args" are the
 	// arguments of the mailer's method.
-	mailer, action := arguments.at(0).name(), arguments.at(1).name()
-	isMail := slices.Contains(mailJobs, job.class) || slices.Contains(deliveryMethods, arguments.at(2).name())
+	mailer, action := arguments.at(0).completeString(), arguments.at(1).completeString()
+	isMail := slices.Contains(mailJobs, job.class) || slices.Contains(deliveryMethods, arguments.at(2).completeString())
 	if isMail && mailer != "" && action != "" {
 		job.class = mailer + "#" + action
 		if args := arguments.at(3).get("args"); args.is(list) {
@@ -49,7 +49,7 @@ func activeJob(payload *node) *call {
 }
 
 // setRecurringTask makes the job stand for the class that a recurring task's trigger runs.
-func (c *call) setRecurringTask(class string, triggerArguments *node) {
+func (c *parsedJob) setRecurringTask(class string, triggerArguments *node) {
 	c.class = class
 	c.id = "" // the trigger's ID is the same in every run
 
@@ -61,7 +61,7 @@ func (c *call) setRecurringTask(class string, triggerArguments *node) {
 }
 
 // addActiveJobArguments deserializes the elements of arguments and adds them to the job.
-func (c *call) addActiveJobArguments(arguments *node) {
+func (c *parsedJob) addActiveJobArguments(arguments *node) {
 	for _, argument := range arguments.members() {
 		// Keyword arguments arrive as one marked hash, and are listed singly. Look for the mark before deserialize
 		// drops it.
@@ -79,7 +79,7 @@ func (c *call) addActiveJobArguments(arguments *node) {
 // to all further arguments. The unparsed rest of a long list gets the names of all its elements.
 func nameArguments(parameters *node, arguments []field) (named []field) {
 	var names []string
-	for f := range parameters.all {
+	for f := range parameters.allFields {
 		names = append(names, f.value.str())
 		if len(names) == maxOutput { // no more arguments fit into the job log
 			break

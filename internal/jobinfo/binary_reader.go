@@ -31,32 +31,32 @@ func (r *binaryReader) take(size uint64) string {
 	return taken
 }
 
-func (r *binaryReader) bigEndian(size uint64) (n uint64) {
+func (r *binaryReader) readBigEndian(size uint64) (n uint64) {
 	for _, b := range []byte(r.take(size)) {
 		n = n<<8 | uint64(b)
 	}
 	return n
 }
 
-func (r *binaryReader) littleEndian(size uint64) (n uint64) {
+func (r *binaryReader) readLittleEndian(size uint64) (n uint64) {
 	for i, b := range []byte(r.take(size)) {
 		n |= uint64(b) << (8 * i)
 	}
 	return n
 }
 
-// text reads a string. It skips bytes that are not UTF-8, in which a short word would match by chance.
-func (r *binaryReader) text(size uint64) *node {
+// readString reads a string. It skips bytes that are not UTF-8, in which a short word would match by chance.
+func (r *binaryReader) readString(size uint64) *node {
 	text := r.take(size)
 	if !utf8.ValidString(text) {
-		return r.skip()
+		return r.markSkipped()
 	}
 	return &node{kind: quoted, text: text}
 }
 
-// double reads a float, and formats a finite one as Python does.
-func (r *binaryReader) double() *node {
-	value := math.Float64frombits(r.bigEndian(8))
+// readFloat64 reads a float, and formats a finite one as Python does.
+func (r *binaryReader) readFloat64() *node {
+	value := math.Float64frombits(r.readBigEndian(8))
 	if size := math.Abs(value); size >= 1e16 || (size > 0 && size < 1e-4) {
 		return &node{text: strconv.FormatFloat(value, 'e', -1, 64)}
 	}
@@ -67,8 +67,8 @@ func (r *binaryReader) double() *node {
 	return &node{text: text}
 }
 
-// skip returns the stand-in for a value that cannot be turned into text.
-func (r *binaryReader) skip() *node {
+// markSkipped returns the stand-in for a value that cannot be turned into text.
+func (r *binaryReader) markSkipped() *node {
 	r.skipped = true
 	return opaque()
 }

@@ -5,29 +5,29 @@ import (
 	"strings"
 )
 
-// celery returns the task in a Celery message, or nil if it finds none. It takes the arguments from the headers
+// recognizeCelery returns the task in a Celery message, or nil if it finds none. It takes the arguments from the headers
 // argsrepr and kwargsrepr rather than the body, so that those which the producer has masked stay masked. It displays
 // the body's values only where Celery itself has shortened a header.
-func celery(payload *node) *call {
+func recognizeCelery(payload *node) *parsedJob {
 	headers := payload.get("headers")
-	task := &call{framework: "Celery", class: headers.get("task").name(), id: headers.get("id").name()}
+	task := &parsedJob{framework: "Celery", class: headers.get("task").completeString(), id: headers.get("id").completeString()}
 	if task.class == "" || headers.get("argsrepr") == nil {
 		return nil
 	}
 	task.private = isRetry(headers)
-	if shadow := headers.get("shadow").name(); shadow != "" {
+	if shadow := headers.get("shadow").completeString(); shadow != "" {
 		task.class = shadow
 		task.arguments = []field{{"(task)", headers.get("task")}}
 	}
 
 	body := &celeryBody{payload: payload}
-	task.unlisted = func() []field { return task.celeryUnlisted(body) }
+	task.searchOnlyArguments = func() []field { return task.celerySearchOnlyArguments(body) }
 	task.addCeleryArguments(headers, body)
 	return task
 }
 
 // addCeleryArguments adds a task's positional and keyword arguments, each from its header or else from the body.
-func (c *call) addCeleryArguments(headers *node, body *celeryBody) {
+func (c *parsedJob) addCeleryArguments(headers *node, body *celeryBody) {
 	payload := body.payload
 	canListBody := !payload.partial && body.binaryParser() == nil
 	for i, part := range celeryParts {
@@ -37,7 +37,7 @@ func (c *call) addCeleryArguments(headers *node, body *celeryBody) {
 		hasEllipsis := strings.Contains(repr.str(), "...")
 		var bodyValue *node
 		if hasEllipsis && canListBody && !isMasked(payload.get("properties"), part.repr) {
-			bodyValue = inPython(body.value().at(i))
+			bodyValue = markPythonSyntax(body.value().at(i))
 		}
 		if !bodyValue.incomplete() && isShortened(repr.text, bodyValue) {
 			c.arguments = append(c.arguments, field{part.name, bodyValue})
@@ -59,35 +59,35 @@ var celeryParts = []struct{ name, repr string }{{"args", "argsrepr"}, {"kwargs",
 // isMasked reports whether the producer has passed its own representation. Celery copies such options to a message's properties.
 func isMasked(options *node, repr string) bool { return options.get(repr).is(quoted) }
 
-// celeryUnlisted returns the arguments of later tasks and, from a binary body, the task's own unless they are masked.
-// It sets c.unread if any are missing.
-func (c *call) celeryUnlisted(body *celeryBody) (arguments []field) {
+// celerySearchOnlyArguments returns the arguments of later tasks and, from a binary body, the task's own unless they are masked.
+// It sets c.partlyUnread if any are missing.
+func (c *parsedJob) celerySearchOnlyArguments(body *celeryBody) (arguments []field) {
 	root := body.value()
-	c.unread = c.unread || !root.is(list) || root.partial
+	c.partlyUnread = c.partlyUnread || !root.is(list) || root.partial
 	for i, part := range celeryParts {
 		if isMasked(body.payload.get("properties"), part.repr) {
-			c.unread = true
+			c.partlyUnread = true
 		} else if body.binaryParser() != nil && root.at(i) != nil {
-			arguments = append(arguments, field{part.name, inPython(root.at(i))})
+			arguments = append(arguments, field{part.name, markPythonSyntax(root.at(i))})
 		} else if hidesValues(body.payload.get("headers", part.repr).str(), root.at(i)) {
-			c.unread = true
+			c.partlyUnread = true
 		}
 	}
 
 	var chain celeryChain
 	chain.add(root.at(2))
-	c.unread = c.unread || chain.unread
+	c.partlyUnread = c.partlyUnread || chain.unread
 	return append(arguments, chain.arguments...)
 }
 
-// celeryProtocol1 reads a task that was sent with task_protocol = 1, which has no headers.
-func celeryProtocol1(payload *node) *call {
+// recognizeCeleryProtocol1 reads a task that was sent with task_protocol = 1, which has no headers.
+func recognizeCeleryProtocol1(payload *node) *parsedJob {
 	task := parseJSON(celeryBytes(payload))
 	if task.get("args") == nil {
 		return nil
 	}
-	c := &call{framework: "Celery", class: task.get("task").name(), id: task.get("id").name(), incomplete: task.partial}
-	c.unread = task.partial
+	c := &parsedJob{framework: "Celery", class: task.get("task").completeString(), id: task.get("id").completeString(), incomplete: task.partial}
+	c.partlyUnread = task.partial
 	c.private = isRetry(task)
 	for _, part := range celeryParts {
 		c.arguments = append(c.arguments, task.get(part.name).members()...)

@@ -73,7 +73,7 @@ func (c *celeryChain) add(n *node) {
 		c.addTask(n)
 		return
 	}
-	for f := range n.all {
+	for f := range n.allFields {
 		if c.values > maxValues {
 			c.unread = true
 			return
@@ -88,7 +88,7 @@ func (c *celeryChain) addTask(task *node) {
 		if isMasked(task.get("options"), part.repr) {
 			c.unread = true
 		} else if value := task.get(part.name); value != nil {
-			c.arguments = append(c.arguments, field{value: inPython(value)})
+			c.arguments = append(c.arguments, field{value: markPythonSyntax(value)})
 		}
 	}
 }

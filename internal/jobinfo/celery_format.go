@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// inPython has lines write n, which may be nil, in the syntax of Celery's headers. Text that is copied from the listing of a short
+// markPythonSyntax has a lineWriter write n, which may be nil, in the syntax of Celery's headers. Text that is copied from the listing of a short
 // task, such as 'id': 7, then also finds the tasks whose values come from their bodies.
-func inPython(n *node) *node {
+func markPythonSyntax(n *node) *node {
 	if n != nil {
 		n.python = true
 	}
@@ -43,15 +43,15 @@ func pythonValue(n *node) *node {
 
 // findInCeleryHeaders searches the headers that a listing has replaced with the body's values. Only they have Python's syntax for
 // tuples, dates and numeric keys. A text without such syntax is not looked for, or 5 would match every date in May.
-func (s Search) findInCeleryHeaders(c *call) occurrence {
+func (s Search) findInCeleryHeaders(c *parsedJob) occurrence {
 	if len(c.replacedHeaders) == 0 || !strings.ContainsAny(s.text, "():") {
 		return occurrence{}
 	}
 
 	headers := cutWord.ReplaceAllString(strings.Join(c.replacedHeaders, "\n"), "...")
-	if s.encoded {
-		l := line{limit: maxOutput}
-		l.write(headers, "")
+	if s.hasEncoding {
+		l := lineWriter{limit: maxOutput}
+		l.writeEscaped(headers, "")
 		return s.findInDisplay(l.String())
 	}
 	return s.findInValues(headers)
@@ -66,9 +66,9 @@ var neutralSyntax = regexp.MustCompile(`(?i)"|[^']:|\{[^']|, \pL|\b(null|true|fa
 
 // findInNeutralSyntax searches a Celery task, with the values of its body in neutralSyntax.
 func (s Search) findInNeutralSyntax(body []byte) occurrence {
-	found := s.findInValues(parse(body).fullText(len(body), &line{neutral: true, decoded: true}))
-	if !found.ok() && s.encoded {
-		return s.findInDisplay(parse(body).fullText(len(body), &line{neutral: true}))
+	found := s.findInValues(parse(body).fullText(len(body), &lineWriter{neutral: true, decoded: true}))
+	if !found.ok() && s.hasEncoding {
+		return s.findInDisplay(parse(body).fullText(len(body), &lineWriter{neutral: true}))
 	}
 	return found
 }

@@ -24,7 +24,7 @@ func isShortened(repr string, value *node) bool {
 		}
 		count++
 	}
-	matched := m.value(value, 0)
+	matched := m.matchValue(value, 0)
 	return (matched && m.shortened) || m.atLimit()
 }
 
@@ -36,7 +36,7 @@ func hidesValues(repr string, arguments *node) bool {
 	}
 
 	m := reprMatcher{repr: repr}
-	return !m.value(arguments, 0)
+	return !m.matchValue(arguments, 0)
 }
 
 // reprMatcher consumes a Python representation. Its methods return false at the first difference from a JSON value.
@@ -49,8 +49,8 @@ type reprMatcher struct {
 
 func (m *reprMatcher) atLimit() bool { return m.long && m.offset == len(m.repr) }
 
-// skip consumes as much of text as follows, and reports whether that is all of it.
-func (m *reprMatcher) skip(text string) bool {
+// consume consumes as much of text as follows, and reports whether that is all of it.
+func (m *reprMatcher) consume(text string) bool {
 	for i := range len(text) {
 		if m.offset == len(m.repr) || m.repr[m.offset] != text[i] {
 			return false
@@ -60,36 +60,36 @@ func (m *reprMatcher) skip(text string) bool {
 	return true
 }
 
-func (m *reprMatcher) value(n *node, level int) bool {
+func (m *reprMatcher) matchValue(n *node, level int) bool {
 	switch {
 	case n.kind == literal:
-		return m.skip(cmp.Or(pythonLiterals[n.text], n.text))
+		return m.consume(cmp.Or(pythonLiterals[n.text], n.text))
 	case n.kind == quoted:
-		return m.text(n.text)
+		return m.matchString(n.text)
 	case n.get("__type__") != nil: // kombu's JSON for a date, UUID or Decimal
-		return m.constructor()
-	case m.skip("{"):
-		return m.elements(n, level) && m.skip("}")
-	case m.skip("["):
-		return m.elements(n, level) && m.skip("]")
+		return m.matchConstructor()
+	case m.consume("{"):
+		return m.matchElements(n, level) && m.consume("}")
+	case m.consume("["):
+		return m.matchElements(n, level) && m.consume("]")
 	}
-	return m.skip("(") && m.elements(n, level) && (m.skip(")") || m.skip(",)"))
+	return m.consume("(") && m.matchElements(n, level) && (m.consume(")") || m.consume(",)"))
 }
 
-func (m *reprMatcher) elements(n *node, level int) bool {
+func (m *reprMatcher) matchElements(n *node, level int) bool {
 	if level == reprLevels {
 		m.shortened = true
-		return m.skip("...")
+		return m.consume("...")
 	}
 	separator := ""
-	for f := range n.all {
-		if !m.skip(separator) {
+	for f := range n.allFields {
+		if !m.consume(separator) {
 			return false
 		}
-		if n.kind == object && !m.key(f.name) {
+		if n.kind == object && !m.matchKey(f.name) {
 			return false
 		}
-		if !m.value(f.value, level+1) {
+		if !m.matchValue(f.value, level+1) {
 			return false
 		}
 		separator = ", "
@@ -97,29 +97,31 @@ func (m *reprMatcher) elements(n *node, level int) bool {
 	return true
 }
 
-// key consumes a dictionary key and its colon. The key may be an unquoted number, which JSON has turned into a string.
-func (m *reprMatcher) key(name string) bool { return (m.text(name) || m.skip(name)) && m.skip(": ") }
+// matchKey consumes a dictionary key and its colon. The key may be an unquoted number, which JSON has turned into a string.
+func (m *reprMatcher) matchKey(name string) bool {
+	return (m.matchString(name) || m.consume(name)) && m.consume(": ")
+}
 
-// text consumes a string. Celery cuts a long one at the last space before the limit, which can be near its start.
-func (m *reprMatcher) text(text string) bool {
+// matchString consumes a string. Celery cuts a long one at the last space before the limit, which can be near its start.
+func (m *reprMatcher) matchString(text string) bool {
 	isLong := m.offset+len(text) >= reprLength
-	if !m.skip("'") {
+	if !m.consume("'") {
 		return false
 	}
 	escaped := strings.ReplaceAll(shorten(text, utf8.UTFMax*reprLength), "'", `\'`)
-	if m.skip(escaped) {
-		return m.skip("'")
+	if m.consume(escaped) {
+		return m.consume("'")
 	}
 	m.shortened = true
-	return isLong && m.skip("...'")
+	return isLong && m.consume("...'")
 }
 
-// constructor consumes a call such as datetime.date(2026, 5, 1).
-func (m *reprMatcher) constructor() bool {
-	m.offset += nameBytes.prefix(m.repr[m.offset:])
-	if !m.skip("(") {
+// matchConstructor consumes a call such as datetime.date(2026, 5, 1).
+func (m *reprMatcher) matchConstructor() bool {
+	m.offset += nameBytes.prefixLen(m.repr[m.offset:])
+	if !m.consume("(") {
 		return false
 	}
 	m.offset += closingBracket(m.repr[m.offset:])
-	return m.skip(")")
+	return m.consume(")")
 }

@@ -21,30 +21,30 @@ func mayBeEncoded(text string) bool {
 	return strings.Contains(text, `\`) || startsPHP(text) || (strings.Contains(text, "{") && strings.Contains(text, ":{"))
 }
 
-// value copies a body, or the contents of a string.
-func (d *decoder) value(text string) {
+// decodeValue copies a body, or the contents of a string.
+func (d *decoder) decodeValue(text string) {
 	switch {
 	case d.level > maxEncodings || !mayBeEncoded(text):
 		d.out.WriteString(text)
 	case startsPHP(text):
-		d.text(d.php(text), false)
+		d.decodeText(d.decodePHP(text), false)
 	default:
 		isString := text[0] == '"' && closingQuote(text[1:], '"') == len(strings.TrimSpace(text))-2
-		d.text(text, isString)
+		d.decodeText(text, isString)
 	}
 }
 
-// inner copies the contents of a string, which may be encoded in turn.
-func (d *decoder) inner(text string) {
+// decodeNested copies the contents of a string, which may be encoded in turn.
+func (d *decoder) decodeNested(text string) {
 	d.level++
-	d.value(text)
+	d.decodeValue(text)
 	d.level--
 }
 
 var syntaxBytes = newByteSet(`"'\[]{}aOC`)
 
-// text copies free text and the JSON and serialized PHP in it. With escaped, strings have escapes even outside of JSON.
-func (d *decoder) text(text string, escaped bool) {
+// decodeText copies free text and the JSON and serialized PHP in it. With escaped, strings have escapes even outside of JSON.
+func (d *decoder) decodeText(text string, escaped bool) {
 	jsonDepth := 0
 	afterQuote := escaped
 	for {
@@ -58,7 +58,7 @@ func (d *decoder) text(text string, escaped bool) {
 		switch c := text[0]; c {
 		case '"', '\'':
 			if c == '"' && (escaped || jsonDepth > 0) {
-				text = d.quoted(text[1:])
+				text = d.decodeQuoted(text[1:])
 				continue
 			}
 			afterQuote = true
@@ -82,7 +82,7 @@ func (d *decoder) text(text string, escaped bool) {
 		default:
 			// The letters a, O and C can start a serialized array or object.
 			if startsPHP(text) {
-				text = d.php(text)
+				text = d.decodePHP(text)
 				continue
 			}
 		}
@@ -97,17 +97,17 @@ func startsJSON(text string) bool {
 	if text[0] == '{' {
 		return strings.HasPrefix(first, `"`)
 	}
-	if size := literalBytes.prefix(first); size > 0 {
+	if size := literalBytes.prefixLen(first); size > 0 {
 		return isJSONLiteral(first[:size])
 	}
 	return first != "" && strings.IndexByte(`"[{`, first[0]) >= 0
 }
 
-// quoted copies a string after its opening quote, and returns the text that follows it.
-func (d *decoder) quoted(text string) (rest string) {
+// decodeQuoted copies a string after its opening quote, and returns the text that follows it.
+func (d *decoder) decodeQuoted(text string) (rest string) {
 	end := closingQuote(text, '"')
 	d.out.WriteByte('"')
-	d.inner(decodeEscapes(text[:end]))
+	d.decodeNested(decodeEscapes(text[:end]))
 	if end == len(text) {
 		return ""
 	}
@@ -146,7 +146,7 @@ func writeEscape(b *strings.Builder, text string) (rest string) {
 			return text[1:]
 		}
 		for _, shape := range []string{"xXX", "uXXXX", "UXXXXXXXX"} { // an invisible character, or a part of one
-			if text[0] == shape[0] && hexDigits.prefix(text[1:]) >= len(shape)-1 {
+			if text[0] == shape[0] && hexDigits.prefixLen(text[1:]) >= len(shape)-1 {
 				b.WriteRune(unprintable)
 				return text[len(shape):]
 			}

@@ -35,7 +35,7 @@ func phpHeader(text string) phpToken {
 		return phpToken{}
 	}
 
-	size := numberBytes.prefix(text[2:])
+	size := numberBytes.prefixLen(text[2:])
 	rest, ok := strings.CutPrefix(text[2+size:], terminator)
 	if !ok || size == 0 {
 		return phpToken{}
@@ -71,7 +71,7 @@ func nextPHPToken(text string) phpToken {
 	switch t.tag {
 	case 'O', 'C':
 		t.text, t.rest, _ = strings.Cut(t.rest, `":`)
-		t.rest = strings.TrimPrefix(t.rest[digits.prefix(t.rest):], ":{")
+		t.rest = strings.TrimPrefix(t.rest[digits.prefixLen(t.rest):], ":{")
 	case 's', 'E':
 		size, _ := strconv.Atoi(t.text)
 		if size <= len(t.rest) && strings.HasPrefix(t.rest[size:], `";`) {
@@ -91,9 +91,9 @@ type phpLevel struct {
 	isMap  bool // its keys are not 0, 1, …
 }
 
-// php copies the classes, keys, strings and numbers of the serialized value with which text starts, and returns the text after it.
+// decodePHP copies the classes, keys, strings and numbers of the serialized value with which text starts, and returns the text after it.
 // For example, a:1:{s:3:"ids";a:1:{i:0;i:18;}} becomes {"ids";{18;}}.
-func (d *decoder) php(text string) (rest string) {
+func (d *decoder) decodePHP(text string) (rest string) {
 	levels := make([]phpLevel, 1, 16)
 	for text != "" && (len(levels) > 1 || levels[0].tokens == 0) {
 		depth := len(levels) - 1
@@ -148,7 +148,7 @@ func (d *decoder) writePHPToken(token phpToken, isKey bool) {
 			token.text = propertyName(token.text)
 		}
 		d.out.WriteByte('"')
-		d.inner(token.text)
+		d.decodeNested(token.text)
 		d.out.WriteString(`";`)
 	case token.opensContainer():
 		if token.text != "" {
@@ -169,6 +169,6 @@ func isCutHeader(text string) bool {
 	if len(text) < 2 || text[1] != ':' {
 		return false
 	}
-	rest := strings.TrimPrefix(text[2+digits.prefix(text[2:]):], ":")
+	rest := strings.TrimPrefix(text[2+digits.prefixLen(text[2:]):], ":")
 	return rest == "" || rest == ellipsis
 }

@@ -12,7 +12,7 @@ import (
 const ellipsis = "…"
 
 // format renders the job for listings, within maxArguments, maxValue and maxOutput.
-func (c *call) format() *apitypes.Job {
+func (c *parsedJob) format() *apitypes.Job {
 	job := &apitypes.Job{
 		Framework: c.framework,
 		Arguments: make([]apitypes.Argument, 0, min(len(c.arguments), maxArguments)),
@@ -27,9 +27,9 @@ func (c *call) format() *apitypes.Job {
 			outputBytes += len(n.text)
 			return strings.Clone(n.text)
 		}
-		l := line{limit: limit}
+		l := lineWriter{limit: limit}
 		l.Grow(64)
-		l.value(n)
+		l.writeValue(n)
 		job.Truncated = job.Truncated || l.full
 		outputBytes += l.Len()
 		return l.String()
@@ -53,18 +53,18 @@ func printableName(name string) string {
 	if isPlain(name, maxName) {
 		return strings.Clone(name)
 	}
-	l := line{limit: maxName}
-	l.write(name, "")
+	l := lineWriter{limit: maxName}
+	l.writeEscaped(name, "")
 	return l.String()
 }
 
 func isPlain(text string, limit int) bool {
-	return len(text) <= limit && printableBytes.prefix(text) == len(text)
+	return len(text) <= limit && printableBytes.prefixLen(text) == len(text)
 }
 
-// line formats values as one line of printable text. It ends with an ellipsis after limit bytes, which also bounds the work
+// lineWriter formats values as one line of printable text. It ends with an ellipsis after limit bytes, which also bounds the work
 // for shared references.
-type line struct {
+type lineWriter struct {
 	strings.Builder
 	limit  int
 	full   bool
@@ -84,13 +84,13 @@ type line struct {
 	omitted     []field // what the abbreviations have left out
 }
 
-// value writes n, which must not be nil. For a search, it also collects n.omitted in l.omitted.
-func (l *line) value(n *node) {
+// writeValue writes n, which must not be nil. For a search, it also collects n.omitted in l.omitted.
+func (l *lineWriter) writeValue(n *node) {
 	// Switch to Python's syntax for this value and all that it contains.
 	if n.python && !l.python && !l.neutral {
 		l.wrotePython = true
 		l.python = true
-		l.value(n)
+		l.writeValue(n)
 		l.python = false
 		return
 	}
@@ -111,49 +111,49 @@ func (l *line) value(n *node) {
 
 	switch n.kind {
 	case literal:
-		l.write(l.text(n), "")
-		l.end(n, "")
+		l.writeEscaped(l.maskedText(n), "")
+		l.closeValue(n, "")
 	case quoted:
-		l.quoted(n)
+		l.writeQuoted(n)
 	case list:
-		l.container(n, "[", "]")
+		l.writeContainer(n, "[", "]")
 	case instance:
-		l.write(n.text, "")
-		l.container(n, "(", ")")
+		l.writeEscaped(n.text, "")
+		l.writeContainer(n, "(", ")")
 	case object:
 		if n.text != "" {
-			l.write(n.text, "")
-			l.punctuate(" ")
+			l.writeEscaped(n.text, "")
+			l.writePunctuation(" ")
 		}
-		l.container(n, "{", "}")
+		l.writeContainer(n, "{", "}")
 	}
 }
 
-func (l *line) quoted(n *node) {
+func (l *lineWriter) writeQuoted(n *node) {
 	if l.python {
-		l.punctuate("'")
-		l.write(l.text(n), "'")
-		l.end(n, "'")
+		l.writePunctuation("'")
+		l.writeEscaped(l.maskedText(n), "'")
+		l.closeValue(n, "'")
 		return
 	}
 
-	l.punctuate(`"`)
-	l.write(l.text(n), `"\`)
-	l.end(n, `"`)
+	l.writePunctuation(`"`)
+	l.writeEscaped(l.maskedText(n), `"\`)
+	l.closeValue(n, `"`)
 }
 
-// key writes the name of a field and its colon.
-func (l *line) key(name string) {
+// writeKey writes the name of a field and its colon.
+func (l *lineWriter) writeKey(name string) {
 	if l.python {
-		l.quoted(&node{text: name})
+		l.writeQuoted(&node{text: name})
 	} else {
-		l.write(l.text(&node{text: name}), "")
+		l.writeEscaped(l.maskedText(&node{text: name}), "")
 	}
-	l.punctuate(": ")
+	l.writePunctuation(": ")
 }
 
-// text returns the text of a literal or string. For the job log, it is shortened and masked.
-func (l *line) text(n *node) string {
+// maskedText returns the text of a literal or string. For the job log, it is shortened and masked.
+func (l *lineWriter) maskedText(n *node) string {
 	if l.masker == nil {
 		return n.text
 	}
@@ -167,34 +167,36 @@ func (l *line) text(n *node) string {
 	return l.masker.Text(shorten(n.text, limit))
 }
 
-func (l *line) container(n *node, opening, closing string) {
-	l.punctuate(opening)
-	if n.open || l.depth > 2*maxDepth { // references can form cycles and long chains
-		l.write(ellipsis+closing, "")
+func (l *lineWriter) writeContainer(n *node, opening, closing string) {
+	l.writePunctuation(opening)
+	if n.beingWritten || l.depth > 2*maxDepth { // references can form cycles and long chains
+		l.writeEscaped(ellipsis+closing, "")
 		return
 	}
-	n.open = true
+	n.beingWritten = true
 	l.depth++
-	l.fields(n)
+	l.writeFields(n)
 	l.depth--
-	n.open = false
-	l.end(n, closing)
+	n.beingWritten = false
+	l.closeValue(n, closing)
 }
 
-// arguments writes a job's arguments as Arguments does.
-func (l *line) arguments(arguments []field) { l.fields(&node{kind: list, fields: arguments}) }
+// writeArguments writes a job's arguments as Arguments does.
+func (l *lineWriter) writeArguments(arguments []field) {
+	l.writeFields(&node{kind: list, fields: arguments})
+}
 
-// fields writes the fields of n, separated by commas. With a masker, it replaces secrets and shortens long containers.
-func (l *line) fields(n *node) {
+// writeFields writes the fields of n, separated by commas. With a masker, it replaces secrets and shortens long containers.
+func (l *lineWriter) writeFields(n *node) {
 	count := 0
 	var previous *node
 
 	// In a pair such as ["Authorization", "S"], the first element can mark the second as a secret. The job's own
 	// arguments, at depth 0, are not a pair.
 	isPair := l.depth > 0 && n.kind == list && len(n.fields) == 2
-	for f := range n.all {
+	for f := range n.allFields {
 		if count > 0 {
-			l.punctuate(", ")
+			l.writePunctuation(", ")
 		}
 		if l.full {
 			break
@@ -204,48 +206,48 @@ func (l *line) fields(n *node) {
 		tooLongForJobLog := l.masker != nil && l.depth > 0 && count > l.detail.elements
 		if tooLongForJobLog {
 			l.shortened = true
-			l.write(ellipsis, "")
+			l.writeEscaped(ellipsis, "")
 			break
 		}
 
 		if n.kind == object || f.name != "" {
-			l.key(f.name)
+			l.writeKey(f.name)
 		}
-		isSecret := l.masker != nil && (l.masker.hides(n, f) || l.masker.followsLabel(f, previous, isPair))
+		isSecret := l.masker != nil && (l.masker.mustMask(n, f) || l.masker.followsLabel(f, previous, isPair))
 		previous = f.value
 		if isSecret {
 			f.value = l.masker.replacement(f)
 		}
-		l.value(f.value)
+		l.writeValue(f.value)
 	}
 }
 
-// punctuate is write for text that needs no escapes.
-func (l *line) punctuate(text string) {
+// writePunctuation is writeEscaped for text that needs no escapes.
+func (l *lineWriter) writePunctuation(text string) {
 	if l.full || l.Len()+len(text) > l.limit {
-		l.write(text, "")
+		l.writeEscaped(text, "")
 		return
 	}
 	l.WriteString(text)
 }
 
-// end closes a value, or ends the line if the rest of the value is missing.
-func (l *line) end(n *node, closing string) {
+// closeValue closes a value, or ends the line if the rest of the value is missing.
+func (l *lineWriter) closeValue(n *node, closing string) {
 	if n.partial {
-		l.stop()
+		l.endWithEllipsis()
 	}
-	l.punctuate(closing)
+	l.writePunctuation(closing)
 }
 
-func (l *line) stop() {
+func (l *lineWriter) endWithEllipsis() {
 	if !l.full {
 		l.full = true
 		l.WriteString(ellipsis)
 	}
 }
 
-// write appends text up to the line's limit. It escapes invalid UTF-8, invisible characters and those in special.
-func (l *line) write(text, special string) {
+// writeEscaped appends text up to the line's limit. It escapes invalid UTF-8, invisible characters and those in special.
+func (l *lineWriter) writeEscaped(text, special string) {
 	if l.decoded {
 		l.writeDecoded(text)
 		return
@@ -261,7 +263,7 @@ func (l *line) write(text, special string) {
 
 	for text != "" && !l.full {
 		// Copy a run of bytes that need no escape, as far as it fits.
-		if n := verbatim.prefix(text[:min(len(text), l.limit-l.Len())]); n > 0 {
+		if n := verbatim.prefixLen(text[:min(len(text), l.limit-l.Len())]); n > 0 {
 			l.WriteString(text[:n])
 			text = text[n:]
 			continue
@@ -278,7 +280,7 @@ func (l *line) write(text, special string) {
 			char = string(escaped[1 : len(escaped)-1])
 		}
 		if l.Len()+len(char) > l.limit {
-			l.stop()
+			l.endWithEllipsis()
 			return
 		}
 		l.WriteString(char)
@@ -289,11 +291,11 @@ func (l *line) write(text, special string) {
 func isInvisible(r rune) bool { return !unicode.IsGraphic(r) && !unicode.Is(unicode.Join_Control, r) }
 
 // writeDecoded appends the values in text, or ends the line if they may not fit.
-func (l *line) writeDecoded(text string) {
+func (l *lineWriter) writeDecoded(text string) {
 	if l.full || l.Len()+len(text) > l.limit {
-		l.stop()
+		l.endWithEllipsis()
 		return
 	}
 	d := decoder{out: &l.Builder}
-	d.inner(text)
+	d.decodeNested(text)
 }

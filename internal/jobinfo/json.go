@@ -13,7 +13,7 @@ const maxParsedElements = maxArguments
 // It finds the tokens itself, because json.Decoder is several times slower, and searches and the job log parse every job.
 func parseJSON(text string) *node {
 	p := jsonParser{rest: text, limit: maxValues}
-	return p.value(0)
+	return p.readValue(0)
 }
 
 type jsonParser struct {
@@ -23,8 +23,8 @@ type jsonParser struct {
 	limit  int // of values; after a third of it, each inner list counts as long
 }
 
-// skip consumes white space, and then the character c if it follows. It reports whether c was there.
-func (p *jsonParser) skip(c byte) bool {
+// consume consumes white space, and then the character c if it follows. It reports whether c was there.
+func (p *jsonParser) consume(c byte) bool {
 	for p.rest != "" && p.rest[0] <= ' ' {
 		p.rest = p.rest[1:]
 	}
@@ -35,22 +35,22 @@ func (p *jsonParser) skip(c byte) bool {
 	return true
 }
 
-// value reads the next value. It returns nil if none starts here, if it is nested too deeply, or at p.limit.
-func (p *jsonParser) value(depth int) *node {
+// readValue reads the next value. It returns nil if none starts here, if it is nested too deeply, or at p.limit.
+func (p *jsonParser) readValue(depth int) *node {
 	p.values++
 	switch {
 	case p.values > p.limit:
 		return nil
-	case p.skip('"'):
-		text, complete := p.text()
+	case p.consume('"'):
+		text, complete := p.readString()
 		return p.nodes.add(node{kind: quoted, text: text, partial: !complete})
-	case depth < maxDepth && p.skip('['):
-		return p.container(list, ']', depth)
-	case depth < maxDepth && p.skip('{'):
-		return p.container(object, '}', depth)
+	case depth < maxDepth && p.consume('['):
+		return p.readContainer(list, ']', depth)
+	case depth < maxDepth && p.consume('{'):
+		return p.readContainer(object, '}', depth)
 	}
 
-	end := literalBytes.prefix(p.rest)
+	end := literalBytes.prefixLen(p.rest)
 	if end == len(p.rest) && depth > 0 { // a number at the end may lack digits
 		return nil
 	}
@@ -71,21 +71,21 @@ func isJSONLiteral(text string) bool {
 	case "null", "true", "false":
 		return true
 	}
-	return digits.prefix(text) == len(text) || json.Valid([]byte(text))
+	return digits.prefixLen(text) == len(text) || json.Valid([]byte(text))
 }
 
-// container reads a list or object after its opening bracket. On an error, it returns the fields so far in a node that
+// readContainer reads a list or object after its opening bracket. On an error, it returns the fields so far in a node that
 // is marked partial. The rest of a long list is kept as one unparsed node.
-func (p *jsonParser) container(k kind, closing byte, depth int) *node {
+func (p *jsonParser) readContainer(k kind, closing byte, depth int) *node {
 	n := p.nodes.add(node{kind: k, partial: true})
 	fields := make([]field, 0, 32) // on the stack
 	defer func() { n.fields = append(n.fields, fields...) }()
 
-	for !p.skip(closing) {
-		if len(fields) > 0 && !p.skip(',') {
+	for !p.consume(closing) {
+		if len(fields) > 0 && !p.consume(',') {
 			return n
 		}
-		if k == object && !p.skip('"') {
+		if k == object && !p.consume('"') {
 			return n
 		}
 
@@ -99,12 +99,12 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 
 		var f field
 		if k == object {
-			f.name, _ = p.text()
-			if !p.skip(':') {
+			f.name, _ = p.readString()
+			if !p.consume(':') {
 				return n
 			}
 		}
-		f.value = p.value(depth + 1)
+		f.value = p.readValue(depth + 1)
 		if f.value == nil {
 			return n
 		}
@@ -129,10 +129,10 @@ func (p *jsonParser) skipElements(depth int) *node {
 	return p.nodes.add(node{kind: unparsed, text: elements, limit: limit, depth: uint8(depth)})
 }
 
-// text reads a string after its opening quote. If the string is incomplete, nothing remains to be read.
-func (p *jsonParser) text() (text string, complete bool) {
+// readString reads a string after its opening quote. If the string is incomplete, nothing remains to be read.
+func (p *jsonParser) readString() (text string, complete bool) {
 	raw := p.rest
-	end := plainBytes.prefix(raw)
+	end := plainBytes.prefixLen(raw)
 	if end < len(raw) && raw[end] == '"' {
 		p.rest = raw[end+1:]
 		return raw[:end], true
@@ -198,8 +198,8 @@ func unterminatedString(raw string) string {
 	return ""
 }
 
-// all yields the fields of n. It parses the unparsed rest of a long list on demand, one element at a time.
-func (n *node) all(yield func(field) bool) {
+// allFields yields the fields of n. It parses the unparsed rest of a long list on demand, one element at a time.
+func (n *node) allFields(yield func(field) bool) {
 	for _, f := range n.members() {
 		if f.value.kind != unparsed {
 			if !yield(f) {
@@ -209,9 +209,9 @@ func (n *node) all(yield func(field) bool) {
 		}
 
 		p := jsonParser{rest: f.value.text, limit: int(f.value.limit)}
-		for more := true; more; more = p.skip(',') {
+		for more := true; more; more = p.consume(',') {
 			p.values = 0
-			element := p.value(int(f.value.depth))
+			element := p.readValue(int(f.value.depth))
 			if element == nil {
 				yield(unreadRest())
 				return

@@ -18,9 +18,9 @@ var (
 // encryptedPrefix is {"iv": in base64.
 const encryptedPrefix = "eyJpdiI6"
 
-// laravel returns the job in a Laravel payload, or nil if it finds none.
-func laravel(payload *node) *call {
-	result := &call{framework: "Laravel", class: payload.get("displayName").name(), id: payload.get("uuid").name()}
+// recognizeLaravel returns the job in a Laravel payload, or nil if it finds none.
+func recognizeLaravel(payload *node) *parsedJob {
+	result := &parsedJob{framework: "Laravel", class: payload.get("displayName").completeString(), id: payload.get("uuid").completeString()}
 	if result.class == "" || payload.get("uuid") == nil || !payload.get("job").is(quoted) {
 		return nil
 	}
@@ -40,20 +40,20 @@ func laravel(payload *node) *call {
 		job := parser.parse(command)
 		result.arguments = laravelArguments(parser, job)
 		result.incomplete = job.incomplete()
-		result.unread = parser.failed
-		result.unlisted = func() []field { return result.laravelChain(parser, job) }
+		result.partlyUnread = parser.failed
+		result.searchOnlyArguments = func() []field { return result.laravelChain(parser, job) }
 	}
 	return result
 }
 
-// laravelChain returns the arguments of the jobs that are chained to a job. It sets c.unread if any are missing.
-func (c *call) laravelChain(p *phpParser, job *node) (arguments []field) {
+// laravelChain returns the arguments of the jobs that are chained to a job. It sets c.partlyUnread if any are missing.
+func (c *parsedJob) laravelChain(p *phpParser, job *node) (arguments []field) {
 	seen := make(map[*node]bool) // references could repeat a large job
 	for _, next := range job.get("chained").members() {
 		if !seen[next.value] {
 			seen[next.value] = true
 			arguments = append(arguments, laravelArguments(p, p.parse(next.value.str()))...)
-			c.unread = c.unread || p.failed
+			c.partlyUnread = c.partlyUnread || p.failed
 		}
 	}
 	return arguments
@@ -69,20 +69,20 @@ func laravelArguments(p *phpParser, job *node) []field {
 	case `Illuminate\Mail\SendQueuedMailable`:
 		return ownProperties(job.get("mailable"), mailableProperties...)
 	case `Illuminate\Notifications\SendQueuedNotifications`:
-		return slices.Concat(ownProperties(job.get("notification"), "id", "locale"), only(job, "notifiables", "channels"))
+		return slices.Concat(ownProperties(job.get("notification"), "id", "locale"), fieldsNamed(job, "notifiables", "channels"))
 	case `Illuminate\Broadcasting\BroadcastEvent`:
 		return ownProperties(job.get("event"), "socket")
 	case `Illuminate\Events\CallQueuedListener`:
 		if job.get("method").str() == "handle" {
 			return job.get("data").arguments()
 		}
-		return slices.Concat(only(job, "method"), job.get("data").arguments())
+		return slices.Concat(fieldsNamed(job, "method"), job.get("data").arguments())
 	case `Illuminate\Queue\CallQueuedClosure`:
 		closure := job.get("closure", "serializable")
 		if signed := closure.get("serializable"); signed != nil {
 			closure = p.parse(signed.str())
 		}
-		return slices.Concat(closure.get("use").members(), only(closure, "function"))
+		return slices.Concat(closure.get("use").members(), fieldsNamed(closure, "function"))
 	}
 	return ownProperties(job)
 }
@@ -97,7 +97,7 @@ func ownProperties(n *node, inherited ...string) []field {
 	})
 }
 
-// only returns the fields of n that have one of the names.
-func only(n *node, names ...string) []field {
+// fieldsNamed returns the fields of n that have one of the names.
+func fieldsNamed(n *node, names ...string) []field {
 	return without(n.members(), func(f field) bool { return !slices.Contains(names, f.name) })
 }

@@ -18,11 +18,11 @@ var (
 // Masker replaces the values whose names contain a secret's name, ignoring case and punctuation. A nil Masker knows the
 // built-in names. It is safe for concurrent use.
 type Masker struct {
-	names    [256][]string // folded, by their first byte
-	endings  []ending
-	trigrams [trigrams]bool // the last trigram of each name
-	unusual  bool           // a name has no such trigram
-	extra    *Masker        // knows only the names that are not built in; nil if there are none
+	names        [256][]string // folded, by their first byte
+	endings      []ending
+	trigrams     [trigrams]bool // the last trigram of each name
+	bypassFilter bool           // a name has no such trigram
+	extra        *Masker        // knows only the names that are not built in; nil if there are none
 }
 
 // NewMasker returns a Masker for the built-in names and the extra ones. It ignores a name without a letter or digit.
@@ -66,7 +66,7 @@ func (m *Masker) addEnding(name string) {
 	}
 	m.endings = append(m.endings, e)
 	m.trigrams[e.tail%trigrams] = true
-	m.unusual = m.unusual || len(name) < 3 || alphanumericBytes.prefix(name) < len(name)
+	m.bypassFilter = m.bypassFilter || len(name) < 3 || alphanumericBytes.prefixLen(name) < len(name)
 }
 
 // mayNameSecret reports whether text may contain a secret's name. It rules out most texts in one cheap pass, and can
@@ -81,7 +81,7 @@ func (m *Masker) mayNameSecret(text string) bool {
 			}
 		}
 	}
-	return m.unusual || strings.Contains(text, `\u00`)
+	return m.bypassFilter || strings.Contains(text, `\u00`)
 }
 
 // appendFolded appends the letters and digits of name in lower case.
@@ -113,13 +113,13 @@ func (m *Masker) isSecret(name string) bool {
 	return false
 }
 
-// hides reports whether the field f of parent must be masked: the application hides it, it has a secret's name, or it
+// mustMask reports whether the field f of parent must be masked: the application hides it, it has a secret's name, or it
 // is the value of a record such as {"name": "password", "value": "S"}.
-func (m *Masker) hides(parent *node, f field) bool {
-	return f.value.secret || m.hidesByName(f) || (isValueName(f.name) && m.isSecretRecord(parent))
+func (m *Masker) mustMask(parent *node, f field) bool {
+	return f.value.secret || m.mustMaskByName(f) || (isValueName(f.name) && m.isSecretRecord(parent))
 }
 
-func (m *Masker) hidesByName(f field) bool {
+func (m *Masker) mustMaskByName(f field) bool {
 	return f.name != "" && m.isSecret(f.name) && !m.keepsAddress(f)
 }
 

@@ -32,7 +32,7 @@ func (m *Masker) keepsAddress(f field) bool {
 		return false
 	}
 
-	for element := range f.value.all {
+	for element := range f.value.allFields {
 		if !isAddress(element.value) {
 			return false
 		}
@@ -46,4 +46,6 @@ func (m *Masker) keepsAddressInText(before, value string) bool {
 	return m.namesAddress(name) && addressInText.MatchString(value)
 }
 
-func isAddress(n *node) bool { return len(n.name()) <= shortText && address.MatchString(n.name()) }
+func isAddress(n *node) bool {
+	return len(n.completeString()) <= shortText && address.MatchString(n.completeString())
+}

@@ -73,7 +73,7 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 		return 0, 0
 	}
 
-	value := rest[1+spaces.prefix(rest[1:]):]
+	value := rest[1+spaces.prefixLen(rest[1:]):]
 	if value == "" || strings.IndexByte("-=:", value[0]) >= 0 {
 		return 0, 0 // nothing or a separator follows
 	}

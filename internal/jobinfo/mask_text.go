@@ -119,7 +119,7 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 		return valueRange(rest, 1, parameterEnds)
 	case rest[0] == ':' && isQuoted:
 		return valueRange(rest, 1, literalEnds)
-	case rest[0] == ':' && !namesCode(beforeName, name, rest):
+	case rest[0] == ':' && !isClassOrFileName(beforeName, name, rest):
 		return valueRange(rest, 1, headerEnds)
 	}
 	return 0, 0
@@ -150,18 +150,18 @@ func nameStart(text string) int {
 	return i
 }
 
-// namesCode reports whether a name before a colon is that of a class or file, as in "TokenError: expired" or "token.rb:12".
-func namesCode(lead, name, rest string) bool {
+// isClassOrFileName reports whether a name before a colon is that of a class or file, as in "TokenError: expired" or "token.rb:12".
+func isClassOrFileName(lead, name, rest string) bool {
 	isClass := strings.HasPrefix(rest, "::") || strings.HasSuffix(lead, "::") || (strings.HasSuffix(lead, `\`) && !isSpaceEscape(`\`+name)) ||
 		strings.HasSuffix(name, "Error") || strings.HasSuffix(name, "Exception")
-	isFile := strings.HasSuffix(lead, "/") || (strings.Contains(name, ".") && digits.prefix(rest[1:]) > 0)
+	isFile := strings.HasSuffix(lead, "/") || (strings.Contains(name, ".") && digits.prefixLen(rest[1:]) > 0)
 	return isClass || isFile
 }
 
 // valueRange returns the range of the value that starts at the offset from. For a string, that is the text between its
 // quotes. Any other value extends to the first byte of ends that is outside brackets.
 func valueRange(text string, from int, ends *byteSet) (start, end int) {
-	start = from + spaces.prefix(text[from:])
+	start = from + spaces.prefixLen(text[from:])
 	value := strings.TrimPrefix(text[start:], "b") // Python's bytes
 	fromQuote := strings.TrimLeft(value, `\`)
 	isString := fromQuote != "" && (fromQuote[0] == '"' || fromQuote[0] == '\'')
@@ -191,7 +191,7 @@ func serializedRange(text string) (start, end int) {
 		return 0, 0
 	}
 	p := phpParser{rest: text[1:]}
-	p.value(0)
+	p.readValue(0)
 	if p.failed { // it is cut off or escaped, so its end is unknown
 		return 1, len(text)
 	}
@@ -215,7 +215,7 @@ func pathToken(path string) (start, end int) {
 			break
 		}
 		start = len(path) - len(segment)
-		end = start + tokenBytes.prefix(segment)
+		end = start + tokenBytes.prefixLen(segment)
 		if end-start >= minPathToken || strings.HasPrefix(path[end:], ellipsis) {
 			return start, end
 		}

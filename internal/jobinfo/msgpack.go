@@ -3,7 +3,7 @@ package jobinfo
 // parseMsgpack returns the first value of data, or nil if it is malformed or too large. It is partial if a value was skipped.
 func parseMsgpack(data string) *node {
 	p := msgpackParser{binaryReader{rest: data}}
-	value := p.value(0)
+	value := p.readValue(0)
 	if p.failed {
 		return nil
 	}
@@ -13,55 +13,55 @@ func parseMsgpack(data string) *node {
 
 type msgpackParser struct{ binaryReader }
 
-// value reads the next value, or sets p.failed. It computes sizes from the type codes: within a family, such as uint 8
+// readValue reads the next value, or sets p.failed. It computes sizes from the type codes: within a family, such as uint 8
 // to uint 64, each code has twice the size of the one before.
-func (p *msgpackParser) value(depth int) *node {
+func (p *msgpackParser) readValue(depth int) *node {
 	p.countValue()
-	switch code := p.bigEndian(1); {
+	switch code := p.readBigEndian(1); {
 	case code <= 0x7f || code >= 0xe0: // fixint
 		return signedNode(code, 1)
 	case code <= 0x8f: // fixmap
-		return p.container(object, code-0x80, depth)
+		return p.readContainer(object, code-0x80, depth)
 	case code <= 0x9f: // fixarray
-		return p.container(list, code-0x90, depth)
+		return p.readContainer(list, code-0x90, depth)
 	case code <= 0xbf: // fixstr
-		return p.text(code - 0xa0)
+		return p.readString(code - 0xa0)
 	case code <= 0xc1: // nil
 		return &node{text: "null"}
 	case code <= 0xc3: // bool
 		return boolNode(code == 0xc3)
 	case code <= 0xc6: // bin
-		return p.text(p.bigEndian(1 << (code - 0xc4)))
+		return p.readString(p.readBigEndian(1 << (code - 0xc4)))
 	case code <= 0xc9: // ext
-		p.take(1 + p.bigEndian(1<<(code-0xc7)))
+		p.take(1 + p.readBigEndian(1<<(code-0xc7)))
 	case code == 0xca: // float 32, which Celery does not write
 		p.take(4)
 	case code == 0xcb: // float 64
-		return p.double()
+		return p.readFloat64()
 	case code <= 0xcf: // uint
-		return unsignedNode(p.bigEndian(1 << (code - 0xcc)))
+		return unsignedNode(p.readBigEndian(1 << (code - 0xcc)))
 	case code <= 0xd3: // int
 		size := uint64(1) << (code - 0xd0)
-		return signedNode(p.bigEndian(size), size)
+		return signedNode(p.readBigEndian(size), size)
 	case code <= 0xd8: // fixext
 		p.take(1 + 1<<(code-0xd4))
 	case code <= 0xdb: // str
-		return p.text(p.bigEndian(1 << (code - 0xd9)))
+		return p.readString(p.readBigEndian(1 << (code - 0xd9)))
 	case code <= 0xdd: // array
-		return p.container(list, p.bigEndian(2<<(code-0xdc)), depth)
+		return p.readContainer(list, p.readBigEndian(2<<(code-0xdc)), depth)
 	default: // map
-		return p.container(object, p.bigEndian(2<<(code-0xde)), depth)
+		return p.readContainer(object, p.readBigEndian(2<<(code-0xde)), depth)
 	}
-	return p.skip()
+	return p.markSkipped()
 }
 
-func (p *msgpackParser) container(k kind, count uint64, depth int) *node {
+func (p *msgpackParser) readContainer(k kind, count uint64, depth int) *node {
 	n := &node{kind: k}
 	p.failed = p.failed || depth > maxDepth
 	for ; count > 0 && !p.failed; count-- {
-		first := p.value(depth + 1)
+		first := p.readValue(depth + 1)
 		if k == object {
-			n.addEntry(first, p.value(depth+1))
+			n.addEntry(first, p.readValue(depth+1))
 		} else {
 			n.fields = append(n.fields, field{value: first})
 		}

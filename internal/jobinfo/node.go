@@ -16,18 +16,18 @@ const (
 // node is a value parsed from JSON, serialized PHP, pickle or msgpack. PHP references can make nodes shared or cyclic.
 // The methods that only read accept nil, which stands for a missing value.
 type node struct {
-	text    string
-	fields  []field
-	omitted *node // what an abbreviation leaves out, but a search covers
-	limit   int32 // of values in each unparsed element
-	kind    kind
-	depth   uint8 // of unparsed elements; in a pickle, the levels below this value
-	partial bool  // parsing stopped inside this value
-	python  bool  // it is written in Python's syntax, with all that it contains
-	secret  bool  // the application hides it, whatever its name
-	shared  bool  // a PHP reference points to it
-	open    bool  // a line is writing it
-	written bool  // a line has written it
+	text         string
+	fields       []field
+	omitted      *node // what an abbreviation leaves out, but a search covers
+	limit        int32 // of values in each unparsed element
+	kind         kind
+	depth        uint8 // of unparsed elements; in a pickle, the levels below this value
+	partial      bool  // parsing stopped inside this value
+	python       bool  // it is written in Python's syntax, with all that it contains
+	secret       bool  // the application hides it, whatever its name
+	shared       bool  // a PHP reference points to it
+	beingWritten bool  // a line is writing it
+	written      bool  // a line has written it
 }
 
 // field is a member of an object or, without a name, an element of a list.
@@ -82,8 +82,8 @@ func (n *node) str() string {
 	return n.text
 }
 
-// name returns the text of a complete string, and "" for a truncated string or any other value.
-func (n *node) name() string {
+// completeString returns the text of a complete string, and "" for a truncated string or any other value.
+func (n *node) completeString() string {
 	if n.incomplete() {
 		return ""
 	}

@@ -9,23 +9,23 @@ import (
 func parsePHP(text string) *node { return new(phpParser).parse(text) }
 
 type phpParser struct {
-	rest    string
-	failed  bool
-	nodes   slab
-	values  int     // parsed so far
-	targets []*node // the targets of references, which count from 1
-	opaque  bool    // a Serializable object has added an unknown number of targets
+	rest             string
+	failed           bool
+	nodes            slab
+	values           int     // parsed so far
+	targets          []*node // the targets of references, which count from 1
+	numberingUnknown bool    // a Serializable object has added an unknown number of targets
 }
 
 // parse is parsePHP for one of several texts, which count toward maxValues together.
 func (p *phpParser) parse(text string) *node {
 	*p = phpParser{rest: text, values: p.values, targets: make([]*node, 0, 32)}
-	return p.value(0)
+	return p.readValue(0)
 }
 
-// value reads the next value. On an error it sets p.failed, and returns either nil or what it has read of a string,
+// readValue reads the next value. On an error it sets p.failed, and returns either nil or what it has read of a string,
 // array or object, marked partial.
-func (p *phpParser) value(depth int) *node {
+func (p *phpParser) readValue(depth int) *node {
 	p.values++
 	p.failed = p.failed || len(p.rest) < 2 || depth == maxDepth || p.values > maxValues
 	if p.failed {
@@ -41,7 +41,7 @@ func (p *phpParser) value(depth int) *node {
 	}
 
 	// PHP numbers all values, including object references (r), but not references made with & (R).
-	if tag != "R:" && !p.opaque {
+	if tag != "R:" && !p.numberingUnknown {
 		p.targets = append(p.targets, n)
 	}
 
@@ -50,28 +50,28 @@ func (p *phpParser) value(depth int) *node {
 	case "N;":
 		n.text = "null"
 	case "b:":
-		n.text = strconv.FormatBool(p.number(";") != 0)
+		n.text = strconv.FormatBool(p.readNumber(";") != 0)
 	case "i:", "d:":
-		n.text = p.until(";")
+		n.text = p.readUntil(";")
 	case "s:":
-		n.kind, n.text = quoted, p.sized(`"`, `";`)
+		n.kind, n.text = quoted, p.readLengthPrefixed(`"`, `";`)
 		n.partial = p.failed
 		return n
 	case "E:": // an enum case, written as Class:Case
-		n.text = strings.Replace(p.sized(`"`, `";`), ":", "::", 1)
+		n.text = strings.Replace(p.readLengthPrefixed(`"`, `";`), ":", "::", 1)
 	case "C:": // a Serializable object, whose contents have a format of its own
-		n.text = p.sized(`"`, `":`) + " {" + ellipsis + "}"
-		p.opaque = true
-		n.omitted = &node{kind: quoted, text: p.sized("{", "}")}
+		n.text = p.readLengthPrefixed(`"`, `":`) + " {" + ellipsis + "}"
+		p.numberingUnknown = true
+		n.omitted = &node{kind: quoted, text: p.readLengthPrefixed("{", "}")}
 	case "a:":
-		p.members(n, depth)
+		p.readMembers(n, depth)
 		return n
 	case "O:":
-		n.text = p.sized(`"`, `":`)
+		n.text = p.readLengthPrefixed(`"`, `":`)
 		if p.failed {
 			return nil
 		}
-		p.members(n, depth)
+		p.readMembers(n, depth)
 		abbreviate(n)
 		return n
 	default:
@@ -86,7 +86,7 @@ func (p *phpParser) value(depth int) *node {
 
 // readReference reads the number of an earlier value, and returns that value, or an ellipsis if it is unknown.
 func (p *phpParser) readReference() *node {
-	number := p.number(";")
+	number := p.readNumber(";")
 	if number < 1 || number > len(p.targets) {
 		return &node{text: ellipsis}
 	}
@@ -95,18 +95,18 @@ func (p *phpParser) readReference() *node {
 	return target
 }
 
-// members reads the rest of an array or object into n. An array with the keys 0, 1, … becomes a list.
-func (p *phpParser) members(n *node, depth int) {
+// readMembers reads the rest of an array or object into n. An array with the keys 0, 1, … becomes a list.
+func (p *phpParser) readMembers(n *node, depth int) {
 	n.kind = object
 	isList := n.text == "" // an object has its class there
-	count := p.number(":{")
+	count := p.readNumber(":{")
 	n.fields = make([]field, 0, min(count, 32))
 	for i := 0; i < count && !p.failed; i++ {
-		name := p.key()
+		name := p.readKey()
 		if n.text != "" {
 			name = propertyName(name)
 		}
-		if value := p.value(depth + 1); value != nil {
+		if value := p.readValue(depth + 1); value != nil {
 			n.fields = append(n.fields, field{name, value})
 			isList = isList && name == strconv.Itoa(i)
 		}
@@ -130,18 +130,18 @@ func propertyName(key string) string {
 	return key[strings.LastIndexByte(key, 0)+1:]
 }
 
-func (p *phpParser) key() string {
+func (p *phpParser) readKey() string {
 	if strings.HasPrefix(p.rest, "i:") {
 		p.expect("i:")
-		return p.until(";")
+		return p.readUntil(";")
 	}
 	p.expect("s:")
-	return p.sized(`"`, `";`)
+	return p.readLengthPrefixed(`"`, `";`)
 }
 
-// sized reads a length and that many bytes between delimiters. If the input ends first, it fails and returns the bytes so far.
-func (p *phpParser) sized(opening, closing string) string {
-	size := p.number(":")
+// readLengthPrefixed reads a length and that many bytes between delimiters. If the input ends first, it fails and returns the bytes so far.
+func (p *phpParser) readLengthPrefixed(opening, closing string) string {
+	size := p.readNumber(":")
 	p.expect(opening)
 	if p.failed {
 		return ""
@@ -152,9 +152,9 @@ func (p *phpParser) sized(opening, closing string) string {
 	return text
 }
 
-// number reads an unsigned decimal number and the delimiter end. It returns 0 if the parser has failed.
-func (p *phpParser) number(end string) int {
-	size := digits.prefix(p.rest)
+// readNumber reads an unsigned decimal number and the delimiter end. It returns 0 if the parser has failed.
+func (p *phpParser) readNumber(end string) int {
+	size := digits.prefixLen(p.rest)
 	n, err := strconv.Atoi(p.rest[:size])
 	p.rest = p.rest[size:]
 	p.expect(end)
@@ -165,7 +165,7 @@ func (p *phpParser) number(end string) int {
 	return n
 }
 
-func (p *phpParser) until(end string) string {
+func (p *phpParser) readUntil(end string) string {
 	text, rest, found := strings.Cut(p.rest, end)
 	p.rest = rest
 	p.failed = p.failed || !found

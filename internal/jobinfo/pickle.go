@@ -8,7 +8,7 @@ import "slices"
 func parsePickle(data string) *node {
 	p := pickleParser{binaryReader: binaryReader{rest: data}}
 	for !p.failed {
-		code := byte(p.bigEndian(1))
+		code := byte(p.readBigEndian(1))
 		if code == '.' { // STOP
 			root := p.top()
 			root.partial = p.skipped
@@ -43,29 +43,29 @@ func (p *pickleParser) step(code byte) {
 	case 0x94: // MEMOIZE
 		p.memo = append(p.memo, p.top())
 	case 'h': // BINGET
-		p.push(p.recall(p.littleEndian(1)))
+		p.push(p.memoized(p.readLittleEndian(1)))
 	case 'j': // LONG_BINGET
-		p.push(p.recall(p.littleEndian(4)))
+		p.push(p.memoized(p.readLittleEndian(4)))
 	case 'N': // NONE
 		p.push(&node{text: "null"})
 	case 0x88, 0x89: // NEWTRUE, NEWFALSE
 		p.push(boolNode(code == 0x88))
 	case 'K': // BININT1
-		p.push(unsignedNode(p.littleEndian(1)))
+		p.push(unsignedNode(p.readLittleEndian(1)))
 	case 'M': // BININT2
-		p.push(unsignedNode(p.littleEndian(2)))
+		p.push(unsignedNode(p.readLittleEndian(2)))
 	case 'J': // BININT
-		p.push(p.integer(4))
+		p.push(p.readInteger(4))
 	case 0x8a: // LONG1
-		p.push(p.integer(p.littleEndian(1)))
+		p.push(p.readInteger(p.readLittleEndian(1)))
 	case 0x8b: // LONG4
-		p.push(p.integer(p.littleEndian(4)))
+		p.push(p.readInteger(p.readLittleEndian(4)))
 	case 'G': // BINFLOAT
-		p.push(p.double())
+		p.push(p.readFloat64())
 	case 0x8c, 'C': // SHORT_BINUNICODE, SHORT_BINBYTES
-		p.push(p.text(p.littleEndian(1)))
+		p.push(p.readString(p.readLittleEndian(1)))
 	case 'X', 'B': // BINUNICODE, BINBYTES
-		p.push(p.text(p.littleEndian(4)))
+		p.push(p.readString(p.readLittleEndian(4)))
 	case 0x93: // STACK_GLOBAL
 		name := p.pop(2)
 		if len(name) > 0 && name[0].text == "datetime" { // its classes pack their values into bytes
@@ -97,16 +97,16 @@ func (p *pickleParser) step(code byte) {
 	}
 }
 
-func (p *pickleParser) integer(size uint64) *node {
-	n := p.littleEndian(size)
+func (p *pickleParser) readInteger(size uint64) *node {
+	n := p.readLittleEndian(size)
 	if size > 8 {
-		return p.skip()
+		return p.markSkipped()
 	}
 	return signedNode(n, size)
 }
 
-// recall returns a memoized string. Any other value becomes opaque, which keeps the result free of cycles.
-func (p *pickleParser) recall(index uint64) *node {
+// memoized returns a memoized string. Any other value becomes opaque, which keeps the result free of cycles.
+func (p *pickleParser) memoized(index uint64) *node {
 	if index >= uint64(len(p.memo)) || !p.memo[index].is(quoted) {
 		return opaque()
 	}

@@ -31,15 +31,15 @@ func Arguments(job *apitypes.Job) string {
 // It matches values, not their encoding: 18 does not occur in s:18:"…", nor nlee in "\nlee". Listings display such encodings,
 // however, so a text that has some itself, such as i:18; or \nlee, is also compared with what they display.
 type Search struct {
-	text    string
-	pattern string // text, normalized
-	borders []int  // for each length of a prefix of pattern, the longest shorter prefix that is also its suffix
-	open    bool   // it was copied from a shortened display, so it may end inside a word
-	fold    bool   // ignore case
-	address bool   // it contains an @
-	dotted  bool   // it contains what listings display for an unprintable character or an invalid byte
-	encoded bool   // it is dotted, or contains encodingSyntax
-	neutral bool   // it contains neutralSyntax
+	text             string
+	pattern          string // text, normalized
+	borders          []int  // for each length of a prefix of pattern, the longest shorter prefix that is also its suffix
+	openEnded        bool   // it was copied from a shortened display, so it may end inside a word
+	ignoreCase       bool
+	hasAddress       bool // it contains an @
+	hasUnprintable   bool // it contains what listings display for an unprintable character or an invalid byte
+	hasEncoding      bool // hasUnprintable is set, or it contains encodingSyntax
+	hasNeutralSyntax bool // it contains neutralSyntax
 }
 
 // encodingSyntax matches a backslash, and the punctuation of serialized PHP.
@@ -50,23 +50,23 @@ func NewSearch(text string) Search {
 	text, open := strings.CutSuffix(strings.TrimSpace(text), ellipsis)
 	text = strings.TrimPrefix(text, ellipsis)
 
-	s := Search{text: text, open: open, address: strings.Contains(text, "@")}
-	s.dotted = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
-	s.encoded = s.dotted || encodingSyntax.MatchString(text)
-	s.neutral = neutralSyntax.MatchString(text)
+	s := Search{text: text, openEnded: open, hasAddress: strings.Contains(text, "@")}
+	s.hasUnprintable = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
+	s.hasEncoding = s.hasUnprintable || encodingSyntax.MatchString(text)
+	s.hasNeutralSyntax = neutralSyntax.MatchString(text)
 	return s.compile()
 }
 
 // IgnoringCase returns a search that compares both sides after strings.ToLower. Its Text is in lower case.
 func (s Search) IgnoringCase() Search {
-	s.fold = true
+	s.ignoreCase = true
 	return s.compile()
 }
 
 // compile returns s with its normalized pattern and the Knuth-Morris-Pratt table for it.
 func (s Search) compile() Search {
 	s.pattern = s.normalize(s.text)
-	if s.dotted {
+	if s.hasUnprintable {
 		s.pattern = strings.Map(PreviewRune, s.pattern)
 	}
 
@@ -79,7 +79,7 @@ func (s Search) compile() Search {
 
 func (s Search) normalize(text string) string {
 	text = unescape(text)
-	if s.fold {
+	if s.ignoreCase {
 		return strings.ToLower(text)
 	}
 	return text
@@ -103,7 +103,7 @@ func (s Search) Matches(class, id, arguments string) bool {
 	}
 
 	mayBeCelery := strings.Contains(arguments, "args: ")
-	return s.neutral && mayBeCelery && s.findInText(class+" "+inNeutralSyntax(arguments), true).ok()
+	return s.hasNeutralSyntax && mayBeCelery && s.findInText(class+" "+inNeutralSyntax(arguments), true).ok()
 }
 
 func (s Search) isID(id string) bool { return id != "" && s.pattern == s.normalize(id) }
@@ -117,7 +117,7 @@ type occurrence struct {
 	start, end int
 }
 
-func entire(line string) occurrence { return occurrence{line, 0, len(line)} }
+func wholeLineOccurrence(line string) occurrence { return occurrence{line, 0, len(line)} }
 
 func (o occurrence) ok() bool { return o.end > 0 }
 
@@ -135,9 +135,9 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 		d := decoder{out: new(strings.Builder), assumeEscapes: assumeEscapes}
 		d.out.Grow(len(text))
 		if escaped {
-			d.text(text, true)
+			d.decodeText(text, true)
 		} else {
-			d.value(text)
+			d.decodeValue(text)
 		}
 		if found := s.findInValues(d.out.String()); found.ok() {
 			return found
@@ -148,7 +148,7 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 	}
 
 	// A search text that has encoding of its own may have been copied from a listing.
-	if s.encoded {
+	if s.hasEncoding {
 		return s.findInDisplay(text)
 	}
 	return occurrence{}
@@ -157,8 +157,8 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 // mayOccurIn rules out most encoded texts without decoding them, because they lack the pattern's first word.
 func (s Search) mayOccurIn(text string) bool {
 	word := s.pattern[wordBytes.index(s.pattern):]
-	word = word[:wordBytes.prefix(word)]
-	if s.fold {
+	word = word[:wordBytes.prefixLen(word)]
+	if s.ignoreCase {
 		text = strings.ToLower(text)
 	}
 	return strings.Contains(text, word) || hasEscapedWordByte(text)
@@ -180,8 +180,8 @@ func (s Search) findInValues(line string) occurrence { return s.find(unescape(li
 
 // findInDisplay searches text with its encoding, as a listing displays it.
 func (s Search) findInDisplay(line string) occurrence {
-	if s.open { // the text may end inside an escape
-		if i := strings.Index(line, s.text); i >= 0 && isDisplayedBoundary(line, i, s.address) {
+	if s.openEnded { // the text may end inside an escape
+		if i := strings.Index(line, s.text); i >= 0 && isDisplayedBoundary(line, i, s.hasAddress) {
 			return occurrence{line, i, i + len(s.text)}
 		}
 	}
@@ -191,10 +191,10 @@ func (s Search) findInDisplay(line string) occurrence {
 // find returns the first occurrence between two boundaries in an unescaped line.
 func (s Search) find(line string, boundary boundaryFunc) occurrence {
 	compared := line
-	if s.fold {
+	if s.ignoreCase {
 		compared = strings.ToLower(line)
 	}
-	if s.dotted {
+	if s.hasUnprintable {
 		compared = strings.Map(PreviewRune, compared)
 	}
 	start := s.index(compared, boundary)
@@ -244,7 +244,7 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 		}
 
 		start := end - matched
-		isWholeWords := isBoundary(line, start, s.address) && (s.open || isBoundary(line, end, s.address))
+		isWholeWords := isBoundary(line, start, s.hasAddress) && (s.openEnded || isBoundary(line, end, s.hasAddress))
 		if !isWholeWords {
 			matched = s.borders[matched]
 			continue

@@ -31,24 +31,24 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 		return s.findInPlainBody(body, flags)
 	}
 	if s.isID(printableName(parsed.id)) {
-		return entire(parsed.id), false
+		return wholeLineOccurrence(parsed.id), false
 	}
 
-	found = s.findInValues(parsed.searchable(len(body)))
+	found = s.findInValues(parsed.decodedText(len(body)))
 
 	// An incomplete Celery task does not count as unread, because Celery shortens only its headers.
-	unread = parsed.unread || parsed.encrypted || (parsed.incomplete && parsed.framework != "Celery")
+	unread = parsed.partlyUnread || parsed.encrypted || (parsed.incomplete && parsed.framework != "Celery")
 
 	// If the values do not match, try the other spellings of the job from which the text may have been copied.
 	if !found.ok() {
 		found = s.findInCeleryHeaders(parsed)
 	}
-	if !found.ok() && s.encoded {
+	if !found.ok() && s.hasEncoding {
 		// Parse again, because the first search has marked the nodes as written.
 		parsed = parse(body)
-		found = s.findInDisplay(parsed.fullText(len(body), &line{}))
+		found = s.findInDisplay(parsed.fullText(len(body), &lineWriter{}))
 	}
-	if !found.ok() && s.neutral && parsed.wrotePython {
+	if !found.ok() && s.hasNeutralSyntax && parsed.wrotePython {
 		found = s.findInNeutralSyntax(body)
 	}
 	if !found.ok() && strings.Contains(s.text, ellipsis) { // it may span a shortened argument and the next one
@@ -58,30 +58,30 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 	return found, unread
 }
 
-// searchable returns the fullText of a job with decoded strings.
-func (c *call) searchable(size int) string { return c.fullText(size, &line{decoded: true}) }
+// decodedText returns the fullText of a job with decoded strings.
+func (c *parsedJob) decodedText(size int) string { return c.fullText(size, &lineWriter{decoded: true}) }
 
 // fullText returns the class and the displayed arguments at full length, and then the application's other values in a body of the
-// given size, as the empty line l writes them. It sets c.unread if any are missing.
-func (c *call) fullText(size int, l *line) string {
+// given size, as the empty line l writes them. It sets c.partlyUnread if any are missing.
+func (c *parsedJob) fullText(size int, l *lineWriter) string {
 	l.limit = maxFullText(size)
 	l.repeatLimit = 2 * maxOutput
 	l.Grow(min(size/2, maxOutput))
-	l.write(shorten(c.class, maxName), "")
-	l.punctuate(" ")
-	l.arguments(c.arguments)
+	l.writeEscaped(shorten(c.class, maxName), "")
+	l.writePunctuation(" ")
+	l.writeArguments(c.arguments)
 
-	if c.unlisted != nil {
-		l.omitted = append(l.omitted, c.unlisted()...)
+	if c.searchOnlyArguments != nil {
+		l.omitted = append(l.omitted, c.searchOnlyArguments()...)
 	}
 	for len(l.omitted) > 0 {
 		omitted := l.omitted
 		l.omitted = nil
-		l.punctuate("\n")
-		l.arguments(omitted)
+		l.writePunctuation("\n")
+		l.writeArguments(omitted)
 	}
 
-	c.unread = c.unread || l.full
+	c.partlyUnread = c.partlyUnread || l.full
 	c.wrotePython = l.wrotePython
 	return l.String()
 }
@@ -92,10 +92,10 @@ func (s Search) findInPlainBody(body []byte, flags uint32) (found occurrence, un
 	binary := isBinary(text, flags)
 	switch {
 	case s.isPreviewOf(text):
-		return entire(s.text), false
+		return wholeLineOccurrence(s.text), false
 	case MayBeFramework(body):
 		return occurrence{}, true
-	case binary && isCompressed(text, flags) && !s.dotted: // what is legible in it are fragments of words
+	case binary && isCompressed(text, flags) && !s.hasUnprintable: // what is legible in it are fragments of words
 		return occurrence{}, true
 	case binary && s.occursByChance(len(text)):
 		return occurrence{}, true
@@ -137,5 +137,5 @@ func (s Search) isPreviewOf(body string) bool {
 		}
 		rest = rest[size:]
 	}
-	return s.open || rest == "" || indent+utf8.RuneCountInString(s.text) == previewLength
+	return s.openEnded || rest == "" || indent+utf8.RuneCountInString(s.text) == previewLength
 }

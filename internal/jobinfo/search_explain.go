@@ -19,7 +19,7 @@ func (s Search) Explain(body []byte, flags uint32) Result {
 	}
 
 	e := explainer{search: s, excerpt: found.excerpt()} // a phrase that spans several values has no field
-	e.body(body)
+	e.findInBody(body)
 	names := slices.DeleteFunc(e.path, func(name string) bool { return name == "" })
 	return Result{Matched: true, Field: printableName(strings.Join(names, ".")), Excerpt: e.excerpt}
 }
@@ -31,57 +31,57 @@ type explainer struct {
 	excerpt string
 }
 
-func (e *explainer) body(body []byte) bool {
+func (e *explainer) findInBody(body []byte) bool {
 	c := parse(body)
 	if c == nil {
 		text := string(body)
 		if startsPHP(text) {
-			return e.value(parsePHP(text))
+			return e.findInValue(parsePHP(text))
 		}
 		root := parseJSON(text)
-		return len(root.members()) > 0 && e.value(root)
+		return len(root.members()) > 0 && e.findInValue(root)
 	}
 
 	if e.search.isID(printableName(c.id)) {
 		e.path = []string{"(id)"}
 		return true
 	}
-	if e.field(field{"(class)", &node{text: c.class}}) || e.value(&node{fields: c.arguments}) {
+	if e.findInField(field{"(class)", &node{text: c.class}}) || e.findInValue(&node{fields: c.arguments}) {
 		return true
 	}
-	return c.unlisted != nil && e.value(&node{fields: c.unlisted()})
+	return c.searchOnlyArguments != nil && e.findInValue(&node{fields: c.searchOnlyArguments()})
 }
 
-func (e *explainer) field(f field) bool {
+func (e *explainer) findInField(f field) bool {
 	e.path = append(e.path, shorten(f.name, maxName))
-	if e.value(f.value) {
+	if e.findInValue(f.value) {
 		return true
 	}
 	e.path = e.path[:len(e.path)-1]
 	return false
 }
 
-func (e *explainer) value(n *node) bool {
+func (e *explainer) findInValue(n *node) bool {
 	if n == nil || n.written || len(e.path) > 2*maxDepth { // references can form cycles and long chains
 		return false
 	}
 	n.written = true
 
-	if e.text(n.text) {
+	if e.findInText(n.text) {
 		return true
 	}
-	for f := range n.all {
-		if e.text(shorten(f.name, maxName)) || e.field(f) {
+	for f := range n.allFields {
+		if e.findInText(shorten(f.name, maxName)) || e.findInField(f) {
 			return true
 		}
 	}
-	return e.field(field{value: n.omitted})
+	return e.findInField(field{value: n.omitted})
 }
 
-func (e *explainer) text(text string) bool {
+func (e *explainer) findInText(text string) bool {
 	if mayBeEncoded(text) {
 		d := decoder{out: new(strings.Builder)}
-		d.inner(text)
+		d.decodeNested(text)
 		text = d.out.String()
 	}
 

@@ -159,8 +159,8 @@ func TestPickleWithUnusualValues(t *testing.T) {
 		"]\x94h\x00\x85\x94a0h\x01K\x07\x86.":      "7", // after a tuple that contains itself
 		"(]\x94(h\x00NNNt\x94aNNN1h\x01K\x07\x86.": "7", // likewise, with four elements
 	} {
-		c := call{arguments: parsePickle(data).members()}
-		if got := c.searchable(len(data)); !NewSearch(want).In(got) {
+		c := parsedJob{arguments: parsePickle(data).members()}
+		if got := c.decodedText(len(data)); !NewSearch(want).In(got) {
 			t.Errorf("%q: got %q, want it to contain %q", data, got, want)
 		}
 	}

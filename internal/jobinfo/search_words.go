@@ -17,10 +17,10 @@ type boundaryFunc func(line string, i int, address bool) bool
 func isBoundary(line string, i int, address bool) bool {
 	before, _ := utf8.DecodeLastRuneInString(line[:i])
 	after, _ := utf8.DecodeRuneInString(line[i:])
-	if inWord(before) && inWord(after) {
+	if isWordRune(before) && isWordRune(after) {
 		return false
 	}
-	return !joins(line, i-1, address) && !joins(line, i, address)
+	return !isInnerPunctuation(line, i-1, address) && !isInnerPunctuation(line, i, address)
 }
 
 // isDisplayedBoundary is isBoundary for a line with escapes.
@@ -33,8 +33,8 @@ func isSpaceEscape(text string) bool {
 	return len(text) >= 2 && text[0] == '\\' && strings.IndexByte("nrt", text[1]) >= 0
 }
 
-// joins reports whether line[i] is punctuation inside a number, time, date, UUID or address.
-func joins(line string, i int, address bool) bool {
+// isInnerPunctuation reports whether line[i] is punctuation inside a number, time, date, UUID or address.
+func isInnerPunctuation(line string, i int, address bool) bool {
 	if i < 1 || i+1 >= len(line) {
 		return false
 	}
@@ -43,7 +43,7 @@ func joins(line string, i int, address bool) bool {
 		before, _ := utf8.DecodeLastRuneInString(line[:i])
 		after, _ := utf8.DecodeRuneInString(line[i+1:])
 		pythonQuote := line[i] == '\'' && (before == 'b' || before == 'u') && (i == 1 || !wordBytes[line[i-2]])
-		return inWord(before) && inWord(after) && !pythonQuote
+		return isWordRune(before) && isWordRune(after) && !pythonQuote
 	}
 
 	switch line[i] {
@@ -79,9 +79,9 @@ next:
 	return false
 }
 
-// inWord reports whether r is a word character. It is false for scripts without spaces, in which a word can begin at
+// isWordRune reports whether r is a word character. It is false for scripts without spaces, in which a word can begin at
 // any character.
-func inWord(r rune) bool {
+func isWordRune(r rune) bool {
 	if r < utf8.RuneSelf {
 		return wordBytes[r]
 	}
@@ -99,13 +99,13 @@ var base64Bytes = newByteSet(alphanumerics + "+/")
 // insideBase64 reports whether line[start:end] is a short part of encoded data, and how much of that data follows. In one of five
 // megabytes of base64, "42" occurs by chance between two of the characters + and /.
 func insideBase64(line string, start, end int) (rest int, ok bool) {
-	if end-start > maxChanceWord || base64Bytes.prefix(line[start:end]) < end-start {
+	if end-start > maxChanceWord || base64Bytes.prefixLen(line[start:end]) < end-start {
 		return 0, false
 	}
 	for start > 0 && base64Bytes[line[start-1]] {
 		start--
 	}
-	rest = base64Bytes.prefix(line[end:])
+	rest = base64Bytes.prefixLen(line[end:])
 	run := line[start : end+rest]
 	return rest, len(run) >= minBase64 && strings.Contains(run, "+") && strings.Contains(run, "/")
 }

@@ -18,8 +18,8 @@ type detail struct{ text, elements int }
 // shortText is enough for an ID, a name or a mail address.
 const shortText = 100
 
-// details are tried in order until the arguments fit, so long values make way for short ones.
-var details = []detail{{maxValue, 1000}, {shortText, 1000}, {shortText, 50}, {shortText, 10}}
+// detailLevels are tried in order until the arguments fit, so long values make way for short ones.
+var detailLevels = []detail{{maxValue, 1000}, {shortText, 1000}, {shortText, 50}, {shortText, 10}}
 
 // Summarize returns the job in the first MaxInput bytes of a body, if it recognizes one. Secrets in its arguments are
 // masked. A nil m masks the default names.
@@ -39,14 +39,14 @@ func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
 	// Positional arguments are written without names, so mark the secret ones now, by their parameters' names.
 	m = cmp.Or(m, defaultMasker)
 	for _, f := range job.parameters {
-		f.value.secret = f.value.secret || m.hidesByName(f)
+		f.value.secret = f.value.secret || m.mustMaskByName(f)
 	}
 
 	// Write the arguments with less and less detail until they fit.
-	for _, level := range details {
-		l := line{limit: maxOutput, masker: m, detail: level}
+	for _, level := range detailLevels {
+		l := lineWriter{limit: maxOutput, masker: m, detail: level}
 		l.Grow(min(len(body)/4, maxOutput))
-		l.arguments(job.arguments)
+		l.writeArguments(job.arguments)
 		s.Arguments = l.String()
 		s.Truncated = job.incomplete || l.shortened || l.full
 

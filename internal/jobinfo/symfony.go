@@ -32,8 +32,8 @@ func stripSlashes(escaped []byte) string {
 	return string(b)
 }
 
-// symfonyPHP reads a serialized envelope, which is escaped with addslashes() and, unless it is UTF-8, base64-encoded.
-func symfonyPHP(body []byte) *call {
+// recognizeSymfonyPHP reads a serialized envelope, which is escaped with addslashes() and, unless it is UTF-8, base64-encoded.
+func recognizeSymfonyPHP(body []byte) *parsedJob {
 	if bytes.HasPrefix(body, base64EnvelopePrefix) {
 		body, _ = base64.StdEncoding.AppendDecode(nil, body) // up to the first error
 	}
@@ -46,12 +46,12 @@ func symfonyPHP(body []byte) *call {
 		return nil
 	}
 	arguments := append(lastError(envelope.get("stamps", errorStamp)), message.fields...)
-	return &call{framework: "Symfony", class: message.text, arguments: arguments, incomplete: message.partial}
+	return &parsedJob{framework: "Symfony", class: message.text, arguments: arguments, incomplete: message.partial}
 }
 
-// symfonyJSON reads the headers and body of Symfony's Serializer, as the transport in clients/php stores them.
-func symfonyJSON(payload *node) *call {
-	c := &call{framework: "Symfony", class: payload.get("headers", "type").name()}
+// recognizeSymfonyJSON reads the headers and body of Symfony's Serializer, as the transport in clients/php stores them.
+func recognizeSymfonyJSON(payload *node) *parsedJob {
+	c := &parsedJob{framework: "Symfony", class: payload.get("headers", "type").completeString()}
 	format := payload.get("headers", "Content-Type").str()
 	body := payload.get("body")
 	if encoded := payload.get("base64"); encoded != nil {
@@ -59,7 +59,7 @@ func symfonyJSON(payload *node) *call {
 	}
 
 	if format == "" && payload.get("headers") != nil { // PhpSerializer has headers only if the message is signed
-		return symfonyPHP([]byte(body.str()))
+		return recognizeSymfonyPHP([]byte(body.str()))
 	}
 	lacksBody := !body.is(quoted) && !payload.partial
 	if c.class == "" || format == "" || lacksBody {

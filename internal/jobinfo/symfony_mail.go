@@ -69,7 +69,7 @@ func emailFields(email *node) []field {
 	if len(headers) > maxArguments || message.element(0).isShared() {
 		headers = []field{{"headers", message.element(0)}}
 	}
-	fields := slices.Concat(headers, present(content))
+	fields := slices.Concat(headers, nonEmptyFields(content))
 	for i, f := range fields {
 		if f.value.is(list) && len(f.value.fields) == 1 { // a header can be repeated, but rarely is
 			fields[i].value = f.value.element(0)
@@ -81,9 +81,9 @@ func emailFields(email *node) []field {
 // templatedEmailFields names the elements of TemplatedEmail::__serialize().
 func templatedEmailFields(email *node) []field {
 	own := []field{{"htmlTemplate", email.element(0)}, {"textTemplate", email.element(1)}, {"context", email.element(2)}}
-	return append(emailFields(email.element(3)), present(own)...)
+	return append(emailFields(email.element(3)), nonEmptyFields(own)...)
 }
 
-func present(fields []field) []field {
+func nonEmptyFields(fields []field) []field {
 	return without(fields, func(f field) bool { return f.value == nil || f.value.empty() })
 }

@@ -31,8 +31,8 @@ func newByteSet(members string) *byteSet {
 	return &s
 }
 
-// prefix returns how many bytes at the start of text are in the set.
-func (s *byteSet) prefix(text string) int {
+// prefixLen returns how many bytes at the start of text are in the set.
+func (s *byteSet) prefixLen(text string) int {
 	for i := range len(text) {
 		if !s[text[i]] {
 			return i
@@ -150,7 +150,7 @@ func unicodeEscape(text string) (r rune, size int) {
 
 func codeUnit(text string) (r rune, size int) {
 	size = len("uXXXX")
-	if len(text) < size || text[0] != 'u' || hexDigits.prefix(text[1:size]) < size-1 {
+	if len(text) < size || text[0] != 'u' || hexDigits.prefixLen(text[1:size]) < size-1 {
 		return 0, 0
 	}
 	unit, _ := strconv.ParseUint(text[1:size], 16, 16)

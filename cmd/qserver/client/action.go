@@ -22,11 +22,11 @@ import (
 	"qserver/internal/value"
 )
 
-// actionBody is the request for a bulk action, such as redrive or delete, on the selected messages of a queue.
+// bulkRequest is the request for a bulk action, such as redrive or delete, on the selected messages of a queue.
 // Commands that only list messages use it to hold their selectors.
-type actionBody apitypes.ActionRequest
+type bulkRequest apitypes.ActionRequest
 
-// selectionHelp explains the flags of actionBody.declare.
+// selectionHelp explains the flags of bulkRequest.registerFlags.
 const selectionHelp = `  -error TEXT      only dead letters with this complete error, as sent by the worker or listed by
                    qserver dead QUEUE, where a [CLASS] before it also selects that job class;
                    use -filter to match part of an error
@@ -36,10 +36,10 @@ const selectionHelp = `  -error TEXT      only dead letters with this complete e
   -rate NUMBER     maximum messages per second (unlimited)
 `
 
-// declare registers the flags that select messages, and -rate.
-func (b *actionBody) declare(flags *flag.FlagSet) {
-	b.declareJob(flags)
-	b.declareCase(flags)
+// registerFlags registers the flags that select messages, and -rate.
+func (b *bulkRequest) registerFlags(flags *flag.FlagSet) {
+	b.registerJobFlags(flags)
+	b.registerIgnoreCaseFlag(flags)
 	flags.Func("error", "", func(text string) error { b.Filter.Error = &text; return nil })
 	flags.Func("filter", "", func(text string) error {
 		b.Filter.Text = text
@@ -49,13 +49,13 @@ func (b *actionBody) declare(flags *flag.FlagSet) {
 		return nil
 	})
 	flags.Func("group", "", nameFlag(&b.Filter.Group))
-	flags.Func("id", "", messageIDs(&b.IDs))
+	flags.Func("id", "", messageIDsFlag(&b.IDs))
 	flags.Func("rate", "", value.Rate(&b.Rate))
 }
 
-// what describes n selected messages with their filters, as in "312 dead messages in mail with error Timeout".
-func (b *actionBody) what(queue string, n int64) string {
-	text := b.counted(queue, n)
+// describeSelection describes n selected messages with their filters, as in "312 dead messages in mail with error Timeout".
+func (b *bulkRequest) describeSelection(queue string, n int64) string {
+	text := b.describeCount(queue, n)
 	if b.Filter.Error != nil {
 		text += " with error " + cli.Quoted(*b.Filter.Error)
 	}
@@ -79,40 +79,42 @@ func withClasses(what string, b apitypes.Breakdown) string {
 	return what
 }
 
-// counted describes n selected messages briefly, as in "312 dead messages in mail".
-func (b *actionBody) counted(queue string, n int64) string {
-	text := fmt.Sprintf("%d %s %s", n, b.State, cli.Plural(int(n), "message")) + ofClass(b.Filter.Class)
+// describeCount describes n selected messages briefly, as in "312 dead messages in mail".
+func (b *bulkRequest) describeCount(queue string, n int64) string {
+	text := fmt.Sprintf("%d %s %s", n, b.State, cli.Plural(int(n), "message")) + ofClassText(b.Filter.Class)
 	if b.Filter.Group != nil {
 		text += " of group " + cli.Quoted(*b.Filter.Group)
 	}
 	return text + " in " + cli.Quoted(queue)
 }
 
-// inPlace reports whether b only changes group limits.
-func (b *actionBody) inPlace() bool { return b.GroupLimit != nil && b.State == apitypes.Live }
+// onlySetsGroupLimit reports whether b only changes group limits.
+func (b *bulkRequest) onlySetsGroupLimit() bool {
+	return b.GroupLimit != nil && b.State == apitypes.Live
+}
 
-func (b *actionBody) newLimit() string {
+func (b *bulkRequest) groupLimitText() string {
 	return "group_limit=" + strings.Trim(string(b.GroupLimit), `"`)
 }
 
-// target describes the destination queue, with the new group limit if there is one.
-func (b *actionBody) target() string {
+// destinationText describes the destination queue, with the new group limit if there is one.
+func (b *bulkRequest) destinationText() string {
 	if b.GroupLimit == nil {
 		return cli.Quoted(b.To)
 	}
-	return cli.Quoted(b.To) + " with " + b.newLimit()
+	return cli.Quoted(b.To) + " with " + b.groupLimitText()
 }
 
 // selectedState returns b.State, which the request for a purge leaves empty.
-func (b *actionBody) selectedState() string {
+func (b *bulkRequest) selectedState() string {
 	if b.Do == "purge" {
 		return apitypes.Live
 	}
 	return b.State
 }
 
-// messageIDs returns a flag parser that appends comma-separated message IDs to *ids, skipping duplicates.
-func messageIDs(ids *[]uint64) func(list string) error {
+// messageIDsFlag returns a flag parser that appends comma-separated message IDs to *ids, skipping duplicates.
+func messageIDsFlag(ids *[]uint64) func(list string) error {
 	return func(list string) error {
 		for text := range strings.SplitSeq(list, ",") {
 			id, err := strconv.ParseUint(text, 10, 64)
@@ -150,8 +152,8 @@ func explainCountChange(err error) error {
 // errSkipped is wrapped by the error of an action that ran to its end, but left out some messages.
 var errSkipped = errors.New("skipped")
 
-// shortfall returns an error if an action has left out some of its messages.
-func (b *actionBody) shortfall(queue string, action apitypes.Action) (err error) {
+// incompleteError returns an error if an action has left out some of its messages.
+func (b *bulkRequest) incompleteError(queue string, action apitypes.Action) (err error) {
 	listed := strings.Replace(b.State, apitypes.Waiting, "ready", 1)
 	others := max(action.Failed, int64(len(b.IDs))-action.Done)
 	switch {
@@ -160,18 +162,18 @@ func (b *actionBody) shortfall(queue string, action apitypes.Action) (err error)
 	case (b.State == apitypes.Live || b.State == apitypes.Waiting) && action.Failed > 0:
 		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w while workers were retrying them; pause the queue and run the command again",
 			action.Failed, cli.Plural(int(action.Failed), "message"), errSkipped))
-	case others > 0 && !b.inPlace():
+	case others > 0 && !b.onlySetsGroupLimit():
 		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w: no longer %s, or unreadable; %s lists the remaining ones", others,
 			cli.Plural(int(others), "message"), errSkipped, b.State, commandLine("peek", queue, "-state", listed)))
 	}
 	return err
 }
 
-// report prints the result of an action in one line. For the state waiting, it prints one line for the ready messages
+// printResult prints the result of an action in one line. For the state waiting, it prints one line for the ready messages
 // and one for the delayed ones.
-func (b *actionBody) report(w io.Writer, queue string, result apitypes.Action, asJSON bool) error {
+func (b *bulkRequest) printResult(w io.Writer, queue string, result apitypes.Action, asJSON bool) error {
 	if b.State == apitypes.Waiting {
-		return b.reportReadyAndDelayed(w, queue, result, asJSON)
+		return b.printReadyAndDelayed(w, queue, result, asJSON)
 	}
 	if asJSON {
 		return writeAction(w, result)
@@ -183,24 +185,24 @@ func (b *actionBody) report(w io.Writer, queue string, result apitypes.Action, a
 	}
 
 	verb := map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}[b.Do]
-	if b.inPlace() {
-		verb = "changed to " + b.newLimit()
+	if b.onlySetsGroupLimit() {
+		verb = "changed to " + b.groupLimitText()
 	} else if b.To != "" {
-		verb = "moved to " + b.target()
+		verb = "moved to " + b.destinationText()
 	}
-	_, err := fmt.Fprintf(w, "%s %s\n", b.counted(queue, result.Done), verb)
+	_, err := fmt.Fprintf(w, "%s %s\n", b.describeCount(queue, result.Done), verb)
 	return err
 }
 
-// reportReadyAndDelayed splits the result of an action on waiting messages by state, and prints each part.
-func (b *actionBody) reportReadyAndDelayed(w io.Writer, queue string, result apitypes.Action, asJSON bool) error {
+// printReadyAndDelayed splits the result of an action on waiting messages by state, and prints each part.
+func (b *bulkRequest) printReadyAndDelayed(w io.Writer, queue string, result apitypes.Action, asJSON bool) error {
 	delayed := result.States["delayed"]
 	part := *b
 	part.State = "ready"
 	result.State = "ready"
 	result.Done -= delayed
 	result.States = nil
-	if err := part.report(w, queue, result, asJSON); err != nil {
+	if err := part.printResult(w, queue, result, asJSON); err != nil {
 		return err
 	}
 
@@ -210,12 +212,12 @@ func (b *actionBody) reportReadyAndDelayed(w io.Writer, queue string, result api
 	result.Left = 0
 	result.Failed = 0
 	result.Unread = nil // the first line has it for both states
-	return part.report(w, queue, result, asJSON)
+	return part.printResult(w, queue, result, asJSON)
 }
 
 // runAction starts an action and waits until it has finished. SIGINT and SIGTERM cancel the action. So does SIGHUP,
 // because the user cannot interrupt the command once its terminal has closed.
-func runAction(ctx context.Context, r *remote.Server, uri string, body *actionBody, p *cli.Progress) (action apitypes.Action, err error) {
+func runAction(ctx context.Context, r *remote.Server, uri string, body *bulkRequest, p *cli.Progress) (action apitypes.Action, err error) {
 	request := *body
 	request.To, request.ToEscaped = "", url.PathEscape(body.To) // JSON cannot carry arbitrary bytes
 	counting, cancel := context.WithTimeout(ctx, countTimeout)

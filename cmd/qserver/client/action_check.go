@@ -16,17 +16,17 @@ import (
 
 // check returns a usage error for an action that any server would refuse, so that no preview offers it.
 // TestDryRunAgreesWithTheAction compares it with the server's rules.
-func (b *actionBody) check(from string) error {
+func (b *bulkRequest) check(from string) error {
 	if b.Do == "purge" {
 		return nil
 	}
 	return cmp.Or(b.checkState(from), b.checkDestination(from), b.checkOptions())
 }
 
-func (b *actionBody) checkState(from string) error {
+func (b *bulkRequest) checkState(from string) error {
 	known := slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}, b.State)
 	if b.State == apitypes.Live {
-		known = b.Do == "delete" || (b.inPlace() && b.To == from)
+		known = b.Do == "delete" || (b.onlySetsGroupLimit() && b.To == from)
 	}
 
 	switch {
@@ -40,7 +40,7 @@ func (b *actionBody) checkState(from string) error {
 	return nil
 }
 
-func (b *actionBody) checkDestination(from string) error {
+func (b *bulkRequest) checkDestination(from string) error {
 	to := cmp.Or(b.To, from)
 	nameErr := settings.Scope{Name: b.To}.Check()
 
@@ -57,7 +57,7 @@ func (b *actionBody) checkDestination(from string) error {
 	return nil
 }
 
-func (b *actionBody) checkOptions() error {
+func (b *bulkRequest) checkOptions() error {
 	switch {
 	case b.IDs != nil && (b.Filter.Error != nil || b.Filter.Text != ""):
 		return cli.UsageError("-id cannot be combined with -error or -filter: omit one of them")
@@ -69,7 +69,7 @@ func (b *actionBody) checkOptions() error {
 
 // checkServer returns an error if this server would count the messages of b, but then refuse to change them. A check
 // passes if the server does not give the facts for it.
-func (c *bulkCommand) checkServer(ctx context.Context, b *actionBody) error {
+func (c *bulkCommand) checkServer(ctx context.Context, b *bulkRequest) error {
 	return cli.WithCode(cli.ExitNotDone, cmp.Or(c.checkRole(ctx), c.checkPermission(ctx, b), c.checkFormat(ctx, b)))
 }
 
@@ -82,7 +82,7 @@ func (c *bulkCommand) checkRole(ctx context.Context) error {
 	return nil
 }
 
-func (c *bulkCommand) checkPermission(ctx context.Context, b *actionBody) error {
+func (c *bulkCommand) checkPermission(ctx context.Context, b *bulkRequest) error {
 	var me struct{ User, Rights string }
 	if err := c.server.Send(ctx, http.MethodGet, "/api/v1/me", nil, &me); err != nil {
 		return nil
@@ -100,7 +100,7 @@ func (c *bulkCommand) checkPermission(ctx context.Context, b *actionBody) error 
 	return nil
 }
 
-func (c *bulkCommand) checkFormat(ctx context.Context, b *actionBody) error {
+func (c *bulkCommand) checkFormat(ctx context.Context, b *bulkRequest) error {
 	if b.GroupLimit == nil {
 		return nil
 	}

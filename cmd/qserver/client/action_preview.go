@@ -21,13 +21,13 @@ type actionPreview struct {
 	apitypes.Count
 	server string
 	queue  string
-	action *actionBody
+	action *bulkRequest
 
 	newDestination bool // action.To does not exist
 }
 
 // preview asks the server for the messages that b selects.
-func (c *bulkCommand) preview(ctx context.Context, b *actionBody) (*actionPreview, error) {
+func (c *bulkCommand) preview(ctx context.Context, b *bulkRequest) (*actionPreview, error) {
 	if err := b.check(c.queue); err != nil {
 		return nil, err
 	}
@@ -58,11 +58,11 @@ func (c *bulkCommand) queueMissing(ctx context.Context, name string) bool {
 	return ok && refused.Status == http.StatusNotFound
 }
 
-func (c *bulkCommand) countSelected(ctx context.Context, b *actionBody) (apitypes.Count, error) {
+func (c *bulkCommand) countSelected(ctx context.Context, b *bulkRequest) (apitypes.Count, error) {
 	query := b.query()
 	query.Set("state", b.selectedState())
 	query.Set("preview", "true")
-	if !c.unasked() {
+	if !c.skipsConfirmation() {
 		query.Set("classes", "true") // for the question
 	}
 	if c.needsSelection(b) {
@@ -73,8 +73,8 @@ func (c *bulkCommand) countSelected(ctx context.Context, b *actionBody) (apitype
 
 // needsSelection reports whether the server must remember the previewed messages, which can displace another user's
 // preview. Without a question, IDs are selection enough, and a purge must leave the queue empty.
-func (c *bulkCommand) needsSelection(b *actionBody) bool {
-	if c.unasked() {
+func (c *bulkCommand) needsSelection(b *bulkRequest) bool {
+	if c.skipsConfirmation() {
 		return b.IDs == nil && b.Do != "purge"
 	}
 	return !c.dryRun
@@ -82,7 +82,7 @@ func (c *bulkCommand) needsSelection(b *actionBody) bool {
 
 // countPurge is countSelected for a whole queue. The queue's own counters serve if no samples are needed, or if the
 // server gives no preview.
-func (c *bulkCommand) countPurge(ctx context.Context, b *actionBody) (count apitypes.Count, err error) {
+func (c *bulkCommand) countPurge(ctx context.Context, b *bulkRequest) (count apitypes.Count, err error) {
 	if c.showsSamples() {
 		count, err = c.countSelected(ctx, b)
 		_, refused := errors.AsType[*remote.RefusedError](err)
@@ -98,24 +98,24 @@ func (c *bulkCommand) countPurge(ctx context.Context, b *actionBody) (count apit
 	return count, err
 }
 
-// question describes the action, as in "delete 312 dead messages in mail".
-func (p *actionPreview) question() string {
+// describeAction describes the action, as in "delete 312 dead messages in mail".
+func (p *actionPreview) describeAction() string {
 	b := p.action
 	n := p.Count.Count
-	what := b.Do + " " + b.what(p.queue, n)
+	what := b.Do + " " + b.describeSelection(p.queue, n)
 	switch {
 	case b.Do == "purge":
-		what = fmt.Sprintf("remove %d %s from %s: %s", n, cli.Plural(int(n), "message"), cli.Quoted(p.queue), p.states())
-	case b.inPlace():
-		what = "set " + b.newLimit() + " on up to " + b.what(p.queue, n)
+		what = fmt.Sprintf("remove %d %s from %s: %s", n, cli.Plural(int(n), "message"), cli.Quoted(p.queue), p.stateCountsText())
+	case b.onlySetsGroupLimit():
+		what = "set " + b.groupLimitText() + " on up to " + b.describeSelection(p.queue, n)
 	case b.To != "":
-		what += " to " + b.target()
+		what += " to " + b.destinationText()
 	}
 	return withClasses(what, p.Breakdown)
 }
 
-// states returns a text such as "1 ready, 5 delayed".
-func (p *actionPreview) states() string {
+// stateCountsText returns a text such as "1 ready, 5 delayed".
+func (p *actionPreview) stateCountsText() string {
 	var parts []string
 	for _, state := range []string{"ready", "delayed", "reserved", "dead"} {
 		if n, selected := p.States[state]; selected {
@@ -128,7 +128,7 @@ func (p *actionPreview) states() string {
 // text returns the lines that precede the question.
 func (p *actionPreview) text() string {
 	var out strings.Builder
-	fmt.Fprintf(&out, "selected in %s on %s: %s\n", cli.Quoted(p.queue), p.server, p.states())
+	fmt.Fprintf(&out, "selected in %s on %s: %s\n", cli.Quoted(p.queue), p.server, p.stateCountsText())
 
 	if len(p.Samples) > 0 {
 		sampleTable(p.Samples).Write(cli.NewScreen(&out, nil))

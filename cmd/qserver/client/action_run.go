@@ -39,14 +39,16 @@ func bulkFlags(command string, environ []string, stdout, stderr io.Writer) (*fla
 	return flags, c
 }
 
-// unasked reports whether the action runs without a confirmation.
-func (c *bulkCommand) unasked() bool { return c.yes && !c.dryRun }
+// skipsConfirmation reports whether the action runs without a confirmation.
+func (c *bulkCommand) skipsConfirmation() bool { return c.yes && !c.dryRun }
 
 // showsSamples reports whether the preview lists jobs. A script's log would keep their contents, even after an erasure.
-func (c *bulkCommand) showsSamples() bool { return !c.unasked() || terminal.File(c.stderr) != nil }
+func (c *bulkCommand) showsSamples() bool {
+	return !c.skipsConfirmation() || terminal.File(c.stderr) != nil
+}
 
 // run previews b, performs it on the previewed messages that still match, and prints the result.
-func (c *bulkCommand) run(ctx context.Context, b *actionBody) error {
+func (c *bulkCommand) run(ctx context.Context, b *bulkRequest) error {
 	if err := c.prepare(ctx, b); err != nil {
 		return err
 	}
@@ -55,20 +57,20 @@ func (c *bulkCommand) run(ctx context.Context, b *actionBody) error {
 	case c.dryRun:
 		return c.runDry(ctx, b)
 	case c.yes:
-		return c.runUnasked(ctx, b)
+		return c.runWithoutConfirmation(ctx, b)
 	}
 	return c.runConfirmed(ctx, b)
 }
 
 // prepare resolves the selectors of b, and returns an error if the server would ignore one.
-func (c *bulkCommand) prepare(ctx context.Context, b *actionBody) error {
+func (c *bulkCommand) prepare(ctx context.Context, b *bulkRequest) error {
 	if strings.Contains(b.To, "*") {
 		return cli.UsageError("%s: expected the name of a single destination queue, without *", cli.Quoted(b.To))
 	}
 	if err := checkGroupFilter(ctx, c.server, b.Filter.Group); err != nil {
 		return err
 	}
-	if err := b.resolveError(ctx, c.server, c.queue); err != nil {
+	if err := b.resolveErrorFilter(ctx, c.server, c.queue); err != nil {
 		return err
 	}
 	if err := b.checkJobSelectors(ctx, c.server, c.queue); err != nil {
@@ -78,7 +80,7 @@ func (c *bulkCommand) prepare(ctx context.Context, b *actionBody) error {
 }
 
 // runDry prints the preview as the command's result. It sends only GET requests, which change nothing in any release.
-func (c *bulkCommand) runDry(ctx context.Context, b *actionBody) error {
+func (c *bulkCommand) runDry(ctx context.Context, b *bulkRequest) error {
 	p, err := c.preview(ctx, b)
 	if err != nil {
 		return err
@@ -90,7 +92,7 @@ func (c *bulkCommand) runDry(ctx context.Context, b *actionBody) error {
 		return p.writeJSON(c.stdout)
 	}
 
-	_, err = fmt.Fprintf(c.stdout, "%sdry run: this would %s\n", p.text(), p.question())
+	_, err = fmt.Fprintf(c.stdout, "%sdry run: this would %s\n", p.text(), p.describeAction())
 	if p.Count.Count == 0 {
 		b.hintWiderSearch(c.stderr)
 	}
@@ -98,7 +100,7 @@ func (c *bulkCommand) runDry(ctx context.Context, b *actionBody) error {
 }
 
 // runConfirmed asks the user between the preview and the action.
-func (c *bulkCommand) runConfirmed(ctx context.Context, b *actionBody) error {
+func (c *bulkCommand) runConfirmed(ctx context.Context, b *bulkRequest) error {
 	p, err := c.preview(ctx, b)
 	if err != nil {
 		return err
@@ -112,21 +114,21 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, b *actionBody) error {
 	if err := c.checkServer(ctx, b); err != nil {
 		return err
 	}
-	if err := cli.Confirm(p.question(), os.Stdin, c.stderr); err != nil {
+	if err := cli.Confirm(p.describeAction(), os.Stdin, c.stderr); err != nil {
 		return err
 	}
 
 	b.Selection = p.Selection
 	mayIncludeNewMessages := b.Selection == "" && b.IDs == nil
-	if mayIncludeNewMessages && !b.inPlace() { // an older server can only check that the count is the same
+	if mayIncludeNewMessages && !b.onlySetsGroupLimit() { // an older server can only check that the count is the same
 		b.Expect = &n
 	}
 	return c.perform(ctx, b, n)
 }
 
-// runUnasked prints the preview and goes on. Nobody decides on this preview, so its failure must not fail a script. The
+// runWithoutConfirmation prints the preview and goes on. Nobody decides on this preview, so its failure must not fail a script. The
 // server then selects the messages itself, or refuses the action.
-func (c *bulkCommand) runUnasked(ctx context.Context, b *actionBody) error {
+func (c *bulkCommand) runWithoutConfirmation(ctx context.Context, b *bulkRequest) error {
 	p, err := c.preview(ctx, b)
 	if err != nil {
 		return c.performWithoutPreview(ctx, b, err)
@@ -142,7 +144,7 @@ func (c *bulkCommand) runUnasked(ctx context.Context, b *actionBody) error {
 }
 
 // performWithoutPreview mentions previewErr only if the action has started, because a refusal usually has the same cause.
-func (c *bulkCommand) performWithoutPreview(ctx context.Context, b *actionBody, previewErr error) error {
+func (c *bulkCommand) performWithoutPreview(ctx context.Context, b *bulkRequest, previewErr error) error {
 	b.Selection = ""
 	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), b, cli.NewProgress(c.stderr))
 	if err == nil || action.ID != "" {
@@ -162,7 +164,7 @@ func selectionOutdated(err error) bool {
 }
 
 // perform runs b on the server and prints its result. previewed is the number of messages that the user saw.
-func (c *bulkCommand) perform(ctx context.Context, b *actionBody, previewed int64) error {
+func (c *bulkCommand) perform(ctx context.Context, b *bulkRequest, previewed int64) error {
 	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), b, cli.NewProgress(c.stderr))
 	if !c.yes {
 		err = explainCountChange(err)
@@ -176,14 +178,14 @@ func (c *bulkCommand) perform(ctx context.Context, b *actionBody, previewed int6
 	}
 	if b.Do == "purge" && action.Do == "delete" { // the server deletes the selected messages if the queue has others
 		fmt.Fprintln(c.stderr, "messages that arrived after the question were kept")
-		b = &actionBody{Do: "delete", State: apitypes.Live}
+		b = &bulkRequest{Do: "delete", State: apitypes.Live}
 	}
 	return c.finish(ctx, b, previewed, action)
 }
 
 // finish prints the result of an action and its hints, and returns an error if the action has left out messages.
-func (c *bulkCommand) finish(ctx context.Context, b *actionBody, previewed int64, action apitypes.Action) error {
-	err := b.report(c.stdout, c.queue, action, c.asJSON)
+func (c *bulkCommand) finish(ctx context.Context, b *bulkRequest, previewed int64, action apitypes.Action) error {
+	err := b.printResult(c.stdout, c.queue, action, c.asJSON)
 
 	found := action.Done + action.Left + action.Failed
 	if b.Selection != "" && found < previewed && b.selectedState() != apitypes.Live {
@@ -196,5 +198,5 @@ func (c *bulkCommand) finish(ctx context.Context, b *actionBody, previewed int64
 	if b.Do == "delete" && b.Filter.Search != nil && action.Error == "" {
 		b.hintRemainingMatches(ctx, c.server, c.queue, c.stderr)
 	}
-	return cmp.Or(b.shortfall(c.queue, action), err)
+	return cmp.Or(b.incompleteError(c.queue, action), err)
 }

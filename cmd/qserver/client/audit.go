@@ -43,12 +43,12 @@ client reported, which the server cannot verify. The CLI reports the local user 
 	}
 }
 
-// changeView is an audit log entry to be printed.
-type changeView api.Change
+// auditEntry is an audit log entry to be printed.
+type auditEntry api.Change
 
 // who returns the authenticated user and the client's address. Without a user, it shows the client's unverified claim
 // instead: USER@HOST for a qserver command, or else the program's name.
-func (c *changeView) who() string {
+func (c *auditEntry) who() string {
 	if c.Who != "" {
 		return cli.Quoted(c.Who) + " at " + c.From
 	}
@@ -93,9 +93,9 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	}
 
 	slices.Reverse(rows)
-	write := writeLines
+	write := writeJSONLines
 	if !*asJSON {
-		write = writeChanges
+		write = writeAuditEntries
 	}
 	if err := write(stdout, rows); err != nil || !*follow {
 		return err
@@ -138,8 +138,8 @@ func followAudit(ctx context.Context, events io.Reader, filter string, listed []
 	})
 }
 
-func writeChanges(w io.Writer, rows []json.RawMessage) error {
-	all, err := remote.Decode[changeView](rows)
+func writeAuditEntries(w io.Writer, rows []json.RawMessage) error {
+	all, err := remote.Decode[auditEntry](rows)
 	if err != nil {
 		return err
 	}

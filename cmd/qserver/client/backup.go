@@ -40,8 +40,8 @@ and warnings, unless -verbose is given.
 	}
 }
 
-// backupSilence is how long a backup waits for the server's next bytes.
-const backupSilence = 2 * time.Minute
+// backupIdleTimeout is how long a backup waits for the server's next bytes.
+const backupIdleTimeout = 2 * time.Minute
 
 func backup(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("backup")
@@ -98,8 +98,8 @@ func confirmBackup(ctx context.Context, server *remote.Server) error {
 func download(ctx context.Context, server *remote.Server, w io.Writer, progress backupfile.Progress) (*backupfile.Reader, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	watchdog := time.AfterFunc(backupSilence, func() {
-		cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("the server has sent nothing for %v", backupSilence)))
+	watchdog := time.AfterFunc(backupIdleTimeout, func() {
+		cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("the server has sent nothing for %v", backupIdleTimeout)))
 	})
 	defer watchdog.Stop()
 
@@ -138,7 +138,7 @@ type watchedReader struct {
 }
 
 func (w watchedReader) Read(p []byte) (int, error) {
-	w.watchdog.Reset(backupSilence)
+	w.watchdog.Reset(backupIdleTimeout)
 	defer w.watchdog.Stop()
 	return w.r.Read(p)
 }

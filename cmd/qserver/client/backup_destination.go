@@ -13,9 +13,9 @@ import (
 	"qserver/storage/folder"
 )
 
-// destination resolves the symbolic links in a backup's file name. It returns an error if writing there could destroy
+// resolveDestination resolves the symbolic links in a backup's file name. It returns an error if writing there could destroy
 // other data: the path belongs to a data directory, or is an existing file that is neither empty nor a backup.
-func destination(name string) (string, error) {
+func resolveDestination(name string) (string, error) {
 	path, err := filepath.EvalSymlinks(name)
 	if err != nil {
 		// The file may not exist yet, so resolve only its directory.

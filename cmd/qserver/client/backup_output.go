@@ -30,7 +30,7 @@ func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(
 		return cli.UsageError("%q is not a file name", name)
 	}
 	if !exists || info.Mode().IsRegular() {
-		return replacePrivately(ctx, name, write)
+		return replaceWithPrivateFile(ctx, name, write)
 	}
 
 	device, err := os.OpenFile(name, os.O_WRONLY, 0)
@@ -48,14 +48,14 @@ func writeUnlessTerminal(ctx context.Context, w io.Writer, write func(context.Co
 	return write(ctx, w)
 }
 
-// replacePrivately atomically replaces the file at path, or the target of a link there, with a file of mode 0600 that
+// replaceWithPrivateFile atomically replaces the file at path, or the target of a link there, with a file of mode 0600 that
 // write fills. If writing fails or is interrupted, the old file is unchanged and the new one is removed. If write
 // returns errSalvaged, the new file is kept as PATH.salvaged instead, and the error names it.
-func replacePrivately(ctx context.Context, path string, write func(context.Context, io.Writer) error) error {
+func replaceWithPrivateFile(ctx context.Context, path string, write func(context.Context, io.Writer) error) error {
 	ctx, stop := cli.Interruptible(ctx)
 	defer stop()
 
-	path, err := destination(path)
+	path, err := resolveDestination(path)
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, err)
 	}
@@ -66,7 +66,7 @@ func replacePrivately(ctx context.Context, path string, write func(context.Conte
 
 	var salvagedErr error
 	if err = write(ctx, &syncingFile{f: temp}); errors.Is(err, errSalvaged) {
-		if salvagedPath, pathErr := destination(path + ".salvaged"); pathErr != nil {
+		if salvagedPath, pathErr := resolveDestination(path + ".salvaged"); pathErr != nil {
 			err = fmt.Errorf("%w; nothing was saved: %v", err, pathErr)
 		} else {
 			path = salvagedPath

@@ -39,7 +39,7 @@ func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer)
 		return cli.UsageError("cancel: KEY: %w", err)
 	}
 	var answer apitypes.Canceled
-	if err := decodeOrPrint(ctx, r, http.MethodDelete, keyPath(operands[0], *key), nil, &answer, *asJSON, stdout); err != nil || *asJSON {
+	if err := fetchOrPrintJSON(ctx, r, http.MethodDelete, keyPath(operands[0], *key), nil, &answer, *asJSON, stdout); err != nil || *asJSON {
 		return err
 	}
 	_, err = fmt.Fprintf(stdout, "%d %s canceled in %s\n", answer.Canceled, cli.Plural(answer.Canceled, "message"), cli.Quoted(operands[0]))

@@ -78,9 +78,9 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	state := flags.String("state", "ready", "")
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
-	var selected actionBody
-	selected.declareJob(flags)
-	selected.declareCase(flags)
+	var selected bulkRequest
+	selected.registerJobFlags(flags)
+	selected.registerIgnoreCaseFlag(flags)
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	sortKey := classSortKeys[*sort]
 	switch {
@@ -108,7 +108,7 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(report)
 	}
-	s := unshortened(cli.NewScreen(stdout, environ))
+	s := withoutWidthLimit(cli.NewScreen(stdout, environ))
 	return errors.Join(writeClasses(s, report), writeComparison(s, report), writeBacklog(s, report.Backlog, *state))
 }
 
@@ -119,7 +119,7 @@ func (r *classReport) sortBy(key func(apitypes.Class) float64) {
 }
 
 // keepSelected reduces each table to the first limit job classes that match -class and -search, or to all such for 0.
-func (r *classReport) keepSelected(selected *actionBody, limit int, stderr io.Writer) {
+func (r *classReport) keepSelected(selected *bulkRequest, limit int, stderr io.Writer) {
 	omit := func(class string) bool {
 		f := selected.Filter
 		if f.Class != nil && class != *f.Class {
@@ -147,7 +147,7 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 		}
 		if err := r.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
 			if refusedWith(err, http.StatusNotFound) && lacksClassesEndpoint(ctx, r) {
-				return nil, tooOld("count job classes")
+				return nil, tooOldError("count job classes")
 			}
 			return nil, err
 		}
@@ -245,7 +245,7 @@ func writeBacklog(s cli.Screen, b *apitypes.Backlog, state string) error {
 	}
 	t := cli.NewTable(">"+state, "class")
 	for _, c := range b.Classes {
-		t.Row(lowerBound(c.Count, b.Scanned < b.Total), className(c.Class))
+		t.Row(lowerBoundText(c.Count, b.Scanned < b.Total), className(c.Class))
 	}
 	return t.Write(s)
 }
@@ -262,11 +262,11 @@ func measuredTime(ms float64, attempts int64) string {
 	if attempts == 0 {
 		return "-"
 	}
-	return elapsed(ms)
+	return elapsedText(ms)
 }
 
-// elapsed formats a wait or run time, more precisely than wording.Age.
-func elapsed(ms float64) string {
+// elapsedText formats a wait or run time, more precisely than wording.Age.
+func elapsedText(ms float64) string {
 	switch {
 	case ms < 10:
 		return strings.TrimSuffix(fmt.Sprintf("%.1f", ms), ".0") + "ms"

@@ -114,7 +114,7 @@ var membershipChanges = map[string]struct{ method, path, done string }{
 func changeMembership(ctx context.Context, r *remote.Server, action, address string, asJSON bool, stdout io.Writer) error {
 	change := membershipChanges[action]
 	uri := change.path + "?" + url.Values{"address": {address}}.Encode()
-	err := decodeOrPrint(ctx, r, change.method, uri, nil, new(any), asJSON, stdout)
+	err := fetchOrPrintJSON(ctx, r, change.method, uri, nil, new(any), asJSON, stdout)
 	if refusedWith(err, http.StatusNotFound) {
 		// Only the nodes of a cluster have these endpoints.
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("cluster %s: this server was started without -cluster; select a cluster node with -admin", action))
@@ -128,7 +128,7 @@ func changeMembership(ctx context.Context, r *remote.Server, action, address str
 
 func printClusterText(ctx context.Context, r *remote.Server, environ []string, stdout io.Writer) error {
 	s, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
-		err = decodeOrPrint(ctx, r, http.MethodGet, cluster.StatusPath, nil, &s, false, stdout)
+		err = fetchOrPrintJSON(ctx, r, http.MethodGet, cluster.StatusPath, nil, &s, false, stdout)
 		return s, err
 	})
 	if err != nil {
@@ -170,7 +170,7 @@ func writeCluster(w cli.Screen, status *cluster.Status) error {
 		_, err := fmt.Fprintln(w, "This server is not in a cluster: it was started without -cluster.")
 		return err
 	case "joining":
-		return verdict(status)
+		return clusterHealthError(status)
 	}
 	if status.Leader != "" {
 		fmt.Fprintf(w, "%s leads %d %s\n\n", status.Leader, len(status.Members), cli.Plural(len(status.Members), "server"))
@@ -194,7 +194,7 @@ func writeCluster(w cli.Screen, status *cluster.Status) error {
 	if len(status.Members) < 3 {
 		fmt.Fprintln(w, "\nWith fewer than three servers, stopping any of them stops the cluster.")
 	}
-	return verdict(status)
+	return clusterHealthError(status)
 }
 
 // memberTable builds the table of each node's state, lag and version.
@@ -214,8 +214,8 @@ func memberTable(status *cluster.Status) *cli.Table {
 	return t
 }
 
-// verdict returns the cluster's problem with the exit code ExitNotDone, or nil if it is healthy.
-func verdict(s *cluster.Status) error {
+// clusterHealthError returns the cluster's problem with the exit code ExitNotDone, or nil if it is healthy.
+func clusterHealthError(s *cluster.Status) error {
 	if err := s.Err(); err != nil {
 		return cli.WithCode(cli.ExitNotDone, err)
 	}

@@ -258,7 +258,7 @@ func mustJSON(v any) string {
 func TestChanged(t *testing.T) {
 	f, address := startFake(t)
 	r := remote.NewServer(cli.NewFlags("move"), []string{"QSERVER_ADMIN=" + address})
-	body := actionBody{Do: "move", State: "ready", To: "b", Expect: new(int64(11))}
+	body := bulkRequest{Do: "move", State: "ready", To: "b", Expect: new(int64(11))}
 	var out strings.Builder
 	c := bulkCommand{server: r, queue: "mail", stdout: &out, stderr: &out}
 	err := c.perform(t.Context(), &body, 11)

@@ -153,7 +153,7 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 		apitypes.Schedule
 		ID uint64 // of the message that run has enqueued
 	}
-	if err := decodeOrPrint(ctx, r, method, path, body, &response, asJSON, stdout); err != nil || asJSON {
+	if err := fetchOrPrintJSON(ctx, r, method, path, body, &response, asJSON, stdout); err != nil || asJSON {
 		return err
 	}
 
@@ -175,7 +175,7 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 }
 
 func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
-	schedules, err := listOrPrint[apitypes.Schedule](ctx, r, cronPath, "schedules", asJSON, s)
+	schedules, err := listOrPrintJSON[apitypes.Schedule](ctx, r, cronPath, "schedules", asJSON, s)
 	if err != nil || asJSON {
 		return err
 	}

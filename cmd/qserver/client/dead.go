@@ -40,12 +40,12 @@ Use qserver redrive QUEUE to retry them.
 func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("dead", environ)
 	listMessages := flags.Bool("messages", false, "")
-	body := actionBody{State: "dead"}
-	body.declareJob(flags)
-	body.declareCase(flags)
+	body := bulkRequest{State: "dead"}
+	body.registerJobFlags(flags)
+	body.registerIgnoreCaseFlag(flags)
 	flags.Func("error", "", func(text string) error { body.Filter.Error = &text; return nil })
 	flags.Func("group", "", nameFlag(&body.Filter.Group))
-	flags.Func("id", "", messageIDs(&body.IDs))
+	flags.Func("id", "", messageIDsFlag(&body.IDs))
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
@@ -53,7 +53,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return err
 	}
 
-	if *listMessages || body.needsMessages() {
+	if *listMessages || body.hasPerMessageFilter() {
 		if len(operands) != 1 {
 			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
 		}
@@ -65,7 +65,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return err
 	}
 
-	scopeText := ofClass(body.Filter.Class)
+	scopeText := ofClassText(body.Filter.Class)
 	if len(operands) == 1 {
 		scopeText += " in " + cli.Quoted(operands[0])
 	}
@@ -84,8 +84,8 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 func writeErrors(s cli.Screen, groups []apitypes.ErrorGroup, class *string) error {
 	t := cli.NewTable(">messages", "first", "last", ">one of them", "queue", "error")
 	for _, g := range groups {
-		addErrorRows(t, g.Error, g.Breakdown, class, lowerBound(g.Count, class != nil && g.ClassesPartial),
+		addErrorRows(t, g.Error, g.Breakdown, class, lowerBoundText(g.Count, class != nil && g.ClassesPartial),
 			g.First.Local().Format(time.DateTime), g.Last.Local().Format(time.DateTime), sampleText(g.Sample, g.Breakdown, class), cli.Quoted(g.Queue))
 	}
-	return t.Write(unshortened(s))
+	return t.Write(withoutWidthLimit(s))
 }

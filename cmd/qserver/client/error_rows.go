@@ -101,8 +101,8 @@ func sampleText(id uint64, b apitypes.Breakdown, class *string) string {
 	return fmt.Sprint(id)
 }
 
-// ofClass returns " of class NAME", or "" if class is nil.
-func ofClass(class *string) string {
+// ofClassText returns " of class NAME", or "" if class is nil.
+func ofClassText(class *string) string {
 	if class == nil {
 		return ""
 	}
@@ -115,7 +115,7 @@ func classCounts(b apitypes.Breakdown) (texts []string) {
 		return nil
 	}
 	for _, c := range b.Classes {
-		texts = append(texts, lowerBound(c.Count, b.ClassesPartial)+" "+className(c.Class))
+		texts = append(texts, lowerBoundText(c.Count, b.ClassesPartial)+" "+className(c.Class))
 	}
 	if b.ClassesPartial {
 		texts = append(texts, "possibly other job classes")
@@ -125,16 +125,16 @@ func classCounts(b apitypes.Breakdown) (texts []string) {
 
 func className(class string) string { return cli.Selector(cmp.Or(class, "(no job class)")) }
 
-// lowerBound formats n, followed by "+" if the count is partial.
-func lowerBound(n int64, partial bool) string {
+// lowerBoundText formats n, followed by "+" if the count is partial.
+func lowerBoundText(n int64, partial bool) string {
 	if partial {
 		return fmt.Sprint(n, "+")
 	}
 	return fmt.Sprint(n)
 }
 
-// unshortened lets a table's lines wrap, because a shortened error or job class would select nothing when pasted.
-func unshortened(s cli.Screen) cli.Screen {
+// withoutWidthLimit lets a table's lines wrap, because a shortened error or job class would select nothing when pasted.
+func withoutWidthLimit(s cli.Screen) cli.Screen {
 	s.Width = 0
 	return s
 }

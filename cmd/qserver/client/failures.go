@@ -38,9 +38,9 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 	full := flags.Bool("full", false, "")
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
-	var selected actionBody
-	selected.declareJob(flags)
-	selected.declareCase(flags)
+	var selected bulkRequest
+	selected.registerJobFlags(flags)
+	selected.registerIgnoreCaseFlag(flags)
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err
@@ -58,7 +58,7 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 	case err != nil || *asJSON:
 		return err
 	case len(groups) == 0:
-		_, err = fmt.Fprintln(stdout, "no handled failures"+ofClass(selected.Filter.Class))
+		_, err = fmt.Fprintln(stdout, "no handled failures"+ofClassText(selected.Filter.Class))
 		return err
 	case *full:
 		return writeFullFailures(stdout, groups)
@@ -68,7 +68,7 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 	for _, g := range groups {
 		t.Row(fmt.Sprint(g.Count), g.First.Local().Format(time.DateTime), g.Last.Local().Format(time.DateTime), cli.Quoted(g.Queue), errorLabel(g.Class, g.Error))
 	}
-	return t.Write(unshortened(cli.NewScreen(stdout, environ)))
+	return t.Write(withoutWidthLimit(cli.NewScreen(stdout, environ)))
 }
 
 func writeFullFailures(w io.Writer, groups []apitypes.FailureGroup) error {

@@ -28,8 +28,8 @@ func nameFlag(to **string) func(string) error {
 	}
 }
 
-// limitFlag returns a flag parser that stores a group limit in *to as a JSON string.
-func limitFlag(to *json.RawMessage) func(string) error {
+// groupLimitFlag returns a flag parser that stores a group limit in *to as a JSON string.
+func groupLimitFlag(to *json.RawMessage) func(string) error {
 	return func(text string) error {
 		limit, err := settings.ParseGroupLimit(text)
 		*to = fmt.Appendf(nil, "%q", limit)
@@ -37,8 +37,8 @@ func limitFlag(to *json.RawMessage) func(string) error {
 	}
 }
 
-// unknownState reports whether err is an older server's refusal of the state waiting or live.
-func unknownState(err error) bool {
+// isUnknownStateError reports whether err is an older server's refusal of the state waiting or live.
+func isUnknownStateError(err error) bool {
 	refused, ok := errors.AsType[*remote.RefusedError](err)
 	return ok && strings.Contains(refused.Text, "unknown state")
 }
@@ -77,7 +77,7 @@ func writeMessageGroups(s cli.Screen, rows []json.RawMessage) error {
 	fmt.Fprintln(s)
 	t := cli.NewTable(">ready", ">reserved", "limit", "group", "~state")
 	for _, g := range groups {
-		ready := lowerBound(g.Ready, g.Partial)
+		ready := lowerBoundText(g.Ready, g.Partial)
 		t.Row(ready, fmt.Sprint(g.Reserved), cli.Printable(g.GroupLimit), cli.Quoted(g.Group), groupStateText(&g))
 	}
 	return t.Write(s)
@@ -98,9 +98,9 @@ func groupStateText(g *apitypes.MessageGroup) string {
 
 // purgeSelected deletes the ready and delayed messages that match a message group, a job class or a search. If the
 // server is too old to select both states at once, it runs one action for each.
-func (c *bulkCommand) purgeSelected(ctx context.Context, selected actionBody) error {
+func (c *bulkCommand) purgeSelected(ctx context.Context, selected bulkRequest) error {
 	purge := func(state string) error {
-		return c.run(ctx, &actionBody{Do: "delete", State: state, Filter: selected.Filter})
+		return c.run(ctx, &bulkRequest{Do: "delete", State: state, Filter: selected.Filter})
 	}
 
 	err := purge(apitypes.Waiting)
@@ -108,7 +108,7 @@ func (c *bulkCommand) purgeSelected(ctx context.Context, selected actionBody) er
 	if err == nil && !c.dryRun && selected.Filter.Search == nil {
 		c.hintUnpurged(ctx, selected)
 	}
-	if !unknownState(err) {
+	if !isUnknownStateError(err) {
 		return err
 	}
 
@@ -121,13 +121,13 @@ func (c *bulkCommand) purgeSelected(ctx context.Context, selected actionBody) er
 }
 
 // hintUnpurged prints how many live messages still match after a purge, if any do.
-func (c *bulkCommand) hintUnpurged(ctx context.Context, selected actionBody) {
+func (c *bulkCommand) hintUnpurged(ctx context.Context, selected bulkRequest) {
 	noun := "group"
-	if selected.selectsJobs() {
+	if selected.hasJobFilter() {
 		noun = "selection"
 	}
 
-	live := actionBody{State: apitypes.Live, Filter: selected.Filter}
+	live := bulkRequest{State: apitypes.Live, Filter: selected.Filter}
 	left, err := requestCount(ctx, c.server, c.queue, live.query(), c.stderr)
 	if err == nil && left.Count > 0 { // the purge has succeeded even if this count fails
 		fmt.Fprintf(c.stderr, "the %s still has %d %s: running, just retried or newly enqueued\n", noun, left.Count, cli.Plural(int(left.Count), "message"))
@@ -136,17 +136,17 @@ func (c *bulkCommand) hintUnpurged(ctx context.Context, selected actionBody) {
 
 // warnOfDelayed warns that a group's delayed messages stay in the queue if b moves all of its ready messages. It does
 // nothing for other actions.
-func (b *actionBody) warnOfDelayed(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) error {
+func (b *bulkRequest) warnOfDelayed(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) error {
 	movesReady := b.Do == "move" && b.State == "ready"
-	selectsWholeGroup := b.Filter.Group != nil && b.Filter.Text == "" && b.IDs == nil && !b.selectsJobs()
+	selectsWholeGroup := b.Filter.Group != nil && b.Filter.Text == "" && b.IDs == nil && !b.hasJobFilter()
 	if !movesReady || !selectsWholeGroup {
 		return nil
 	}
-	delayed := actionBody{State: "delayed"}
+	delayed := bulkRequest{State: "delayed"}
 	delayed.Filter.Group = b.Filter.Group
 	staying, err := requestCount(ctx, r, queue, delayed.query(), stderr)
 	if n := staying.Count; n > 0 {
-		fmt.Fprintf(stderr, "%s will stay, including any retry that holds the group; use -state delayed to move those\n", delayed.counted(queue, n))
+		fmt.Fprintf(stderr, "%s will stay, including any retry that holds the group; use -state delayed to move those\n", delayed.describeCount(queue, n))
 	}
 	return err
 }

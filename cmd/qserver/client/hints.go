@@ -50,7 +50,7 @@ func unreadText(unread *int64, state string) string {
 }
 
 // hintWiderSearch suggests how to widen a search that found nothing. It prints nothing without -search.
-func (b *actionBody) hintWiderSearch(stderr io.Writer) {
+func (b *bulkRequest) hintWiderSearch(stderr io.Writer) {
 	if b.Filter.Search == nil {
 		return
 	}
@@ -68,7 +68,7 @@ func (b *actionBody) hintWiderSearch(stderr io.Writer) {
 
 // hintRemainingMatches says where the text may remain after a delete by -search, which may be meant to erase a
 // person's data. b.Filter.Search must not be nil. A failed count is only printed, because the delete has succeeded.
-func (b *actionBody) hintRemainingMatches(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) {
+func (b *bulkRequest) hintRemainingMatches(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) {
 	flags := []string{"-search", *b.Filter.Search}
 	if b.Filter.IgnoreCase {
 		flags = append(flags, "-ignore-case")
@@ -76,7 +76,7 @@ func (b *actionBody) hintRemainingMatches(ctx context.Context, r *remote.Server,
 	peekCommandLine := commandLine("peek", queue, append([]string{"-state", "all"}, flags...)...)
 
 	for _, state := range []string{apitypes.Waiting, "reserved", "dead"} {
-		selection := actionBody{State: state}
+		selection := bulkRequest{State: state}
 		selection.Filter.Search = b.Filter.Search
 		selection.Filter.IgnoreCase = b.Filter.IgnoreCase
 		remaining, err := requestCount(ctx, r, queue, selection.query(), stderr)
@@ -86,10 +86,10 @@ func (b *actionBody) hintRemainingMatches(ctx context.Context, r *remote.Server,
 		}
 
 		if remaining.Count > 0 {
-			fmt.Fprintf(stderr, "the text remains in %s: %s\n", selection.counted(queue, remaining.Count), peekCommandLine)
+			fmt.Fprintf(stderr, "the text remains in %s: %s\n", selection.describeCount(queue, remaining.Count), peekCommandLine)
 		}
 		if remaining.Unread != nil && *remaining.Unread > 0 {
-			fmt.Fprintf(stderr, "the text may remain in %s, which the search could not read\n", selection.counted(queue, *remaining.Unread))
+			fmt.Fprintf(stderr, "the text may remain in %s, which the search could not read\n", selection.describeCount(queue, *remaining.Unread))
 		}
 	}
 	b.hintRecurringMatches(ctx, r, stderr)
@@ -101,8 +101,8 @@ func (b *actionBody) hintRemainingMatches(ctx context.Context, r *remote.Server,
 }
 
 // hintRecurringMatches names the recurring jobs, of any queue, that would enqueue the text of -search again.
-func (b *actionBody) hintRecurringMatches(ctx context.Context, r *remote.Server, stderr io.Writer) {
-	schedules, err := listOrPrint[apitypes.Schedule](ctx, r, cronPath, "schedules", false, io.Discard)
+func (b *bulkRequest) hintRecurringMatches(ctx context.Context, r *remote.Server, stderr io.Writer) {
+	schedules, err := listOrPrintJSON[apitypes.Schedule](ctx, r, cronPath, "schedules", false, io.Discard)
 	if err != nil {
 		fmt.Fprintf(stderr, "cannot search the recurring jobs: %s\n", cli.Printable(err.Error()))
 		return

@@ -26,21 +26,21 @@ const attemptHelp = jobHelp + `  -error TEXT      only attempts whose error or e
 
 // attemptSelectors are the flags with which history selects attempts.
 type attemptSelectors struct {
-	job          actionBody
+	job          bulkRequest
 	outcomes     []string
 	since, until *string
 	rangeText    string // " since TIME until TIME", or the part that was given; set by query
 }
 
-func (s *attemptSelectors) declare(flags *flag.FlagSet) {
-	s.job.declareJob(flags)
-	s.job.declareCase(flags)
-	flags.Func("id", "", messageIDs(&s.job.IDs))
+func (s *attemptSelectors) registerFlags(flags *flag.FlagSet) {
+	s.job.registerJobFlags(flags)
+	s.job.registerIgnoreCaseFlag(flags)
+	flags.Func("id", "", messageIDsFlag(&s.job.IDs))
 	flags.Func("error", "", func(listed string) error {
-		return displayedFlag(&s.job.Filter.Error)(strings.ReplaceAll(listed, cli.EscapedQuote, "'"))
+		return listedTextFlag(&s.job.Filter.Error)(strings.ReplaceAll(listed, cli.EscapedQuote, "'"))
 	})
-	flags.Func("since", "", displayedFlag(&s.since))
-	flags.Func("until", "", displayedFlag(&s.until))
+	flags.Func("since", "", listedTextFlag(&s.since))
+	flags.Func("until", "", listedTextFlag(&s.until))
 	flags.Func("outcome", "", func(text string) error {
 		outcomes, err := joblog.ParseOutcomes(text)
 		s.outcomes = append(s.outcomes, outcomes...)

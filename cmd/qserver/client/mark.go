@@ -32,7 +32,7 @@ func mark(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 	if err != nil {
 		return err
 	}
-	if err := decodeOrPrint(ctx, r, http.MethodPost, "/api/v1/marks", apitypes.MarkRequest{Text: operands[0]}, new(any), *asJSON, stdout); err != nil || *asJSON {
+	if err := fetchOrPrintJSON(ctx, r, http.MethodPost, "/api/v1/marks", apitypes.MarkRequest{Text: operands[0]}, new(any), *asJSON, stdout); err != nil || *asJSON {
 		return err
 	}
 	_, err = fmt.Fprintf(stdout, "marked: %s\n", cli.Printable(operands[0]))

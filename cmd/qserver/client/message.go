@@ -24,9 +24,9 @@ func writeMessages(ctx context.Context, r *remote.Server, queue string, query ur
 	if n > 0 {
 		query.Set("limit", strconv.Itoa(min(n, 1000)))
 	}
-	write := writeLines
+	write := writeJSONLines
 	if !asJSON {
-		write = writeTexts
+		write = writeMessageTexts
 	}
 	written, more, err := readMessages(ctx, r, queue, query, cmp.Or(n, math.MaxInt), stderr, func(rows []json.RawMessage) error {
 		return write(stdout, rows)
@@ -71,8 +71,8 @@ func readMessages(ctx context.Context, r *remote.Server, queue string, query url
 	return n, more, err
 }
 
-// writeTexts decodes messages and prints them as text.
-func writeTexts(w io.Writer, rows []json.RawMessage) error {
+// writeMessageTexts decodes messages and prints them as text.
+func writeMessageTexts(w io.Writer, rows []json.RawMessage) error {
 	all, err := remote.Decode[apitypes.Message](rows)
 	for i := range all {
 		err = errors.Join(err, writeMessage(w, &all[i]))

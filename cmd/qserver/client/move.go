@@ -34,10 +34,10 @@ reserved messages then get the new limit in place.
 
 func move(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, c := bulkFlags("move", environ, stdout, stderr)
-	body := actionBody{Do: "move"}
-	body.declare(flags)
+	body := bulkRequest{Do: "move"}
+	body.registerFlags(flags)
 	flags.StringVar(&body.State, "state", "ready", "")
-	flags.Func("group-limit", "", limitFlag(&body.GroupLimit))
+	flags.Func("group-limit", "", groupLimitFlag(&body.GroupLimit))
 	operands, err := cli.Parse(flags, args, "QUEUE", "TO")
 	if err != nil {
 		return err
@@ -76,9 +76,9 @@ With -class, -search or -group, only ready and delayed messages are deleted: run
 
 func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, c := bulkFlags("purge", environ, stdout, stderr)
-	var selected actionBody
-	selected.declareJob(flags)
-	selected.declareCase(flags)
+	var selected bulkRequest
+	selected.registerJobFlags(flags)
+	selected.registerIgnoreCaseFlag(flags)
 	flags.Func("group", "", nameFlag(&selected.Filter.Group))
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
@@ -86,8 +86,8 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	}
 
 	c.queue = operands[0]
-	if selected.Filter.Group != nil || selected.selectsJobs() {
+	if selected.Filter.Group != nil || selected.hasJobFilter() {
 		return c.purgeSelected(ctx, selected)
 	}
-	return c.run(ctx, &actionBody{Do: "purge"})
+	return c.run(ctx, &bulkRequest{Do: "purge"})
 }

@@ -92,7 +92,7 @@ func changePause(ctx context.Context, r *remote.Server, queue, action string, bo
 		apitypes.Queue
 		Items *int64 `json:"items"` // absent for a pattern
 	}
-	if err := decodeOrPrint(ctx, r, http.MethodPost, scopePath(scope, action), body, &q, asJSON, stdout); err != nil || asJSON {
+	if err := fetchOrPrintJSON(ctx, r, http.MethodPost, scopePath(scope, action), body, &q, asJSON, stdout); err != nil || asJSON {
 		return err
 	}
 

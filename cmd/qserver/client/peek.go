@@ -46,7 +46,7 @@ func peekCommand() cli.Command {
 type peeker struct {
 	server         *remote.Server
 	queue          string
-	selected       actionBody
+	selected       bulkRequest
 	stateGiven     bool // the command line has -state
 	limit          int  // of messages per state; 0 for all
 	raw, asJSON    bool
@@ -67,7 +67,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	p.stateGiven = isSet(flags, "state")
 
 	hasID := len(operands) == 2
-	if p.selected.selectsJobs() && (key != nil || hasID) {
+	if p.selected.hasJobFilter() && (key != nil || hasID) {
 		return cli.UsageError("peek: -class and -search cannot be combined with ID or -key")
 	}
 	if err := checkGroupFilter(ctx, p.server, p.selected.Filter.Group); err != nil {
@@ -82,7 +82,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	}
 	if hasID {
 		var ids []uint64
-		if err := messageIDs(&ids)(operands[1]); err != nil || len(ids) != 1 {
+		if err := messageIDsFlag(&ids)(operands[1]); err != nil || len(ids) != 1 {
 			return cli.UsageError("peek: expected the ID of one message, not %q (qserver peek -help)", operands[1])
 		}
 		return p.printByID(ctx, ids[0])
@@ -98,8 +98,8 @@ func (p *peeker) registerFlags(flags *flag.FlagSet) {
 	flags.BoolVar(&p.raw, "raw", false, "")
 	flags.StringVar(&p.selected.State, "state", "ready", "")
 	flags.StringVar(&p.selected.Filter.Text, "filter", "", "")
-	p.selected.declareJob(flags)
-	p.selected.declareCase(flags)
+	p.selected.registerJobFlags(flags)
+	p.selected.registerIgnoreCaseFlag(flags)
 	flags.Func("group", "", nameFlag(&p.selected.Filter.Group))
 	flags.Func("n", "", cli.Number(&p.limit, 0))
 }
@@ -122,7 +122,7 @@ func (p *peeker) printByID(ctx context.Context, id uint64) error {
 	}
 
 	var m apitypes.Message
-	err := decodeOrPrint(ctx, p.server, http.MethodGet, messagePath(p.queue, group, id, ""), nil, &m, p.asJSON, p.stdout)
+	err := fetchOrPrintJSON(ctx, p.server, http.MethodGet, messagePath(p.queue, group, id, ""), nil, &m, p.asJSON, p.stdout)
 	if err != nil || p.asJSON {
 		return err
 	}
@@ -156,7 +156,7 @@ func (p *peeker) printMatches(ctx context.Context) error {
 		written += found
 	}
 
-	selectsLikePurge := p.selected.selectsJobs() || p.selected.Filter.Group != nil
+	selectsLikePurge := p.selected.hasJobFilter() || p.selected.Filter.Group != nil
 	if selectsLikePurge && !p.stateGiven {
 		fmt.Fprintln(p.stderr, "only ready messages are listed; add -state all for the others, or preview a purge with qserver purge -dry-run")
 	}
@@ -211,7 +211,7 @@ func writeBody(ctx context.Context, r *remote.Server, queue, group string, id ui
 	defer answer.Body.Close()
 	body, err := io.ReadAll(answer.Body)
 	if err == nil {
-		_, err = stdout.Write(bodyFor(stdout, body))
+		_, err = stdout.Write(escapeIfTerminal(stdout, body))
 	}
 	return err
 }

@@ -60,7 +60,7 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	lines := flags.Bool("lines", false, "")
 	raw := flags.Bool("raw", false, "")
 	var message newMessage
-	message.declare(flags)
+	message.registerFlags(flags)
 	operands, err := cli.Parse(flags, args, "QUEUE", "[BODY]")
 	switch {
 	case err != nil:
@@ -109,17 +109,17 @@ func putMessage(ctx context.Context, r *remote.Server, queue string, message new
 		return err
 	}
 
-	outcome := message.outcome(queue, response)
+	outcome := message.describeOutcome(queue, response)
 	if asJSON {
 		err = json.NewEncoder(stdout).Encode(response)
 	} else {
 		_, err = fmt.Fprintln(stdout, outcome)
 	}
-	return unprintedError(outcome, err)
+	return wrapPrintError(outcome, err)
 }
 
-// outcome describes the server's response to the message.
-func (m *newMessage) outcome(queue string, response apitypes.Enqueued) string {
+// describeOutcome describes the server's response to the message.
+func (m *newMessage) describeOutcome(queue string, response apitypes.Enqueued) string {
 	name := cli.Quoted(queue)
 	switch {
 	case len(response.IDs) == 1 && response.IDs[0] != 0:
@@ -132,9 +132,9 @@ func (m *newMessage) outcome(queue string, response apitypes.Enqueued) string {
 	return name + " already has a message with this -key, or received this -dedup ID: nothing was enqueued"
 }
 
-// unprintedError adds an outcome to the error from printing it, so that the user does not enqueue the messages again.
+// wrapPrintError adds an outcome to the error from printing it, so that the user does not enqueue the messages again.
 // It returns nil if err is nil.
-func unprintedError(outcome string, err error) error {
+func wrapPrintError(outcome string, err error) error {
 	if err == nil {
 		return nil
 	}

@@ -51,34 +51,34 @@ type lineSender struct {
 	stdout   io.Writer
 	stderr   io.Writer
 
-	port    replication.Client // the client for server, kept so that credential files are read only once
-	batch   bytes.Buffer       // the lines that have been read but not sent, as NDJSON
-	read    int                // number of lines read so far
-	stored  int                // number of lines that the server has acknowledged
-	blank   int                // number of blank lines read
-	warned  bool               // whether garbled input has been reported
-	sendErr error              // once it is set, nothing more is sent
+	client      replication.Client // the client for server, kept so that credential files are read only once
+	batch       bytes.Buffer       // the lines that have been read but not sent, as NDJSON
+	linesRead   int                // number of lines read so far
+	linesStored int                // number of lines that the server has acknowledged
+	blankLines  int                // number of blank lines read
+	warned      bool               // whether garbled input has been reported
+	sendErr     error              // once it is set, nothing more is sent
 }
 
 // run enqueues each line of stdin. If ctx ends or a line is invalid, it still sends the complete lines before that
 // point.
 func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 	var err error
-	s.port, err = s.server.Port("")
+	s.client, err = s.server.Port("")
 	if err != nil {
 		return err
 	}
 
 	// Requests outlive ctx by sendGrace, so that the lines that were read before a signal are still sent.
-	sendCtx, cancel := outlast(ctx, sendGrace)
+	sendCtx, cancel := withGracePeriod(ctx, sendGrace)
 	defer cancel()
 
 	stream := &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(sendCtx) }}
 	readErr := s.readLines(ctx, sendCtx, stream)
 	sendErr := s.flush(sendCtx)
 
-	if s.blank > 0 && !s.raw && sendErr == nil {
-		fmt.Fprintf(s.stderr, "qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n", s.blank, cli.Plural(s.blank, "line"))
+	if s.blankLines > 0 && !s.raw && sendErr == nil {
+		fmt.Fprintf(s.stderr, "qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n", s.blankLines, cli.Plural(s.blankLines, "line"))
 	}
 
 	return s.reportOutcome(stream, cmp.Or(sendErr, readErr))
@@ -86,16 +86,16 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 
 // reportOutcome prints how many lines were enqueued or, if the run ended with err, adds to err where to resume.
 func (s *lineSender) reportOutcome(stream *streamReader, err error) error {
-	summary := fmt.Sprintf("%d %s enqueued in %s", s.stored, cli.Plural(s.stored, "message"), cli.Quoted(s.queue))
+	summary := fmt.Sprintf("%d %s enqueued in %s", s.linesStored, cli.Plural(s.linesStored, "message"), cli.Quoted(s.queue))
 	if errors.Is(err, cli.ErrInterrupted) {
 		err = fmt.Errorf("%w: %s", cli.ErrInterrupted, summary)
 	}
 	if err == nil && !s.asJSON {
 		_, err = fmt.Fprintln(s.stdout, summary)
-		err = unprintedError(summary, err)
+		err = wrapPrintError(summary, err)
 	}
-	if err != nil && s.stored > 0 {
-		return fmt.Errorf("%w; to resume at line %d: %s", err, s.stored+1, s.resumeAdvice(stream))
+	if err != nil && s.linesStored > 0 {
+		return fmt.Errorf("%w; to resume at line %d: %s", err, s.linesStored+1, s.resumeAdvice(stream))
 	}
 	return err
 }
@@ -103,14 +103,14 @@ func (s *lineSender) reportOutcome(stream *streamReader, err error) error {
 // resumeAdvice says how to enqueue the lines of stream that have not been stored.
 func (s *lineSender) resumeAdvice(stream *streamReader) string {
 	if stream.isUTF16() && !s.raw { // tail would drop the byte order mark, and could cut a character in half
-		return fmt.Sprintf("%s | tail -n +%d | qserver put -lines …", convertUTF16, s.stored+1)
+		return fmt.Sprintf("%s | tail -n +%d | qserver put -lines …", convertUTF16, s.linesStored+1)
 	}
 	return fmt.Sprintf("tail -n +%d FILE | qserver put -lines …; "+
-		"if the input already came from tail -n +N, repeat that command with %d added to N instead", s.stored+1, s.stored)
+		"if the input already came from tail -n +N, repeat that command with %d added to N instead", s.linesStored+1, s.linesStored)
 }
 
-// outlast returns a context that ends a grace period after ctx does.
-func outlast(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
+// withGracePeriod returns a context that ends a grace period after ctx does.
+func withGracePeriod(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stopWatching := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
 	return longer, func() {
@@ -130,7 +130,7 @@ func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReade
 	limit := newBodyLimit(sendCtx, s.server, s.queue)
 
 	for {
-		line, err := readLine(lines, s.read+1, limit)
+		line, err := readLine(lines, s.linesRead+1, limit)
 		if err == io.EOF {
 			return s.addUnterminated(ctx, line, stream.file)
 		}
@@ -138,10 +138,10 @@ func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReade
 			return err
 		}
 
-		if err := s.add(line); err != nil {
+		if err := s.addToBatch(line); err != nil {
 			return err
 		}
-		batchFull := s.read-s.stored == batchLines || s.batch.Len() >= batchBytes
+		batchFull := s.linesRead-s.linesStored == batchLines || s.batch.Len() >= batchBytes
 		if batchFull {
 			if err := s.flush(sendCtx); err != nil {
 				return err
@@ -155,7 +155,7 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 	if len(line) == 0 {
 		return nil
 	}
-	if s.read == 0 && !s.raw && bytes.ContainsRune(textfile.FirstLine(line), '\r') {
+	if s.linesRead == 0 && !s.raw && bytes.ContainsRune(textfile.FirstLine(line), '\r') {
 		return errCRLines
 	}
 
@@ -167,16 +167,16 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 			return context.Cause(ctx)
 		case <-time.After(signalCheckInterval):
 		}
-		if s.stored > 0 {
-			fmt.Fprintf(s.stderr, "qserver: warning: the stream ended without a line end, so line %d may be incomplete\n", s.read+1)
+		if s.linesStored > 0 {
+			fmt.Fprintf(s.stderr, "qserver: warning: the stream ended without a line end, so line %d may be incomplete\n", s.linesRead+1)
 		}
 	}
 
-	return s.add(line)
+	return s.addToBatch(line)
 }
 
-// add appends a line to the batch, without its line end.
-func (s *lineSender) add(line []byte) error {
+// addToBatch appends a line to the batch, without its line end.
+func (s *lineSender) addToBatch(line []byte) error {
 	body := bytes.TrimSuffix(line, []byte("\n"))
 	if !s.raw {
 		body = textfile.FirstLine(line)
@@ -185,10 +185,10 @@ func (s *lineSender) add(line []byte) error {
 		}
 	}
 	if len(bytes.TrimSpace(body)) == 0 {
-		s.blank++
+		s.blankLines++
 	}
 
-	s.read++
+	s.linesRead++
 	message := s.template
 	message.Base64 = body
 	return json.NewEncoder(&s.batch).Encode(message)
@@ -204,14 +204,14 @@ func (s *lineSender) checkFormat(line []byte) error {
 	var advice string
 	line = bytes.TrimSpace(line)
 	switch {
-	case s.read == 0 && string(line) == "[":
+	case s.linesRead == 0 && string(line) == "[":
 		return errArrayLines
-	case s.read == 0 && arrayStart.Match(line):
+	case s.linesRead == 0 && arrayStart.Match(line):
 		advice = arrayAdvice
 	case opensJSON(line):
-		advice = fmt.Sprintf("line %d looks like a fragment of JSON; print each value on one line, as jq -c does", s.read+1)
+		advice = fmt.Sprintf("line %d looks like a fragment of JSON; print each value on one line, as jq -c does", s.linesRead+1)
 	case isCutUTF16(line):
-		advice = fmt.Sprintf("line %d looks like UTF-16 without a byte order mark; convert the whole file first: %s", s.read+1, convertUTF16)
+		advice = fmt.Sprintf("line %d looks like UTF-16 without a byte order mark; convert the whole file first: %s", s.linesRead+1, convertUTF16)
 	default:
 		return nil
 	}
@@ -228,9 +228,9 @@ func (s *lineSender) flush(ctx context.Context) error {
 	}
 	enqueued, err := s.post(ctx)
 	s.batch = bytes.Buffer{} // not Reset: net/http may still be reading a request that was refused early
-	s.stored += len(enqueued.IDs)
+	s.linesStored += len(enqueued.IDs)
 	if mayHaveTakenEffect(err) {
-		err = fmt.Errorf("%w; lines %d to %d may or may not have been stored", err, s.stored+1, s.read)
+		err = fmt.Errorf("%w; lines %d to %d may or may not have been stored", err, s.linesStored+1, s.linesRead)
 	}
 	if s.asJSON {
 		err = errors.Join(err, json.NewEncoder(s.stdout).Encode(enqueued))
@@ -242,7 +242,7 @@ func (s *lineSender) flush(ctx context.Context) error {
 // post sends the batch. It returns the IDs of the lines that are known to be stored, even if it also returns an error.
 func (s *lineSender) post(ctx context.Context) (apitypes.Enqueued, error) {
 	var enqueued apitypes.Enqueued
-	response, err := remote.Open(ctx, s.port, http.MethodPost, queuePath(s.queue, "messages"), "application/x-ndjson", s.batch.Bytes())
+	response, err := remote.Open(ctx, s.client, http.MethodPost, queuePath(s.queue, "messages"), "application/x-ndjson", s.batch.Bytes())
 	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
 		enqueued.IDs = refused.IDs
 		s.renumber(refused)
@@ -260,13 +260,13 @@ func (s *lineSender) post(ctx context.Context) (apitypes.Enqueued, error) {
 // renumber rewrites the line number in a refusal so that it refers to the whole input. The server numbers lines within
 // the batch, and omits the number for the first line.
 func (s *lineSender) renumber(refused *remote.RefusedError) {
-	if s.stored == 0 {
+	if s.linesStored == 0 {
 		return
 	}
 	lineInBatch := len(refused.IDs) + 1
 	address, reason, _ := strings.Cut(refused.Text, ": ")
 	reason = strings.TrimPrefix(reason, fmt.Sprintf("line %d: ", lineInBatch))
-	refused.Text = fmt.Sprintf("%s: line %d: %s", address, s.stored+lineInBatch, reason)
+	refused.Text = fmt.Sprintf("%s: line %d: %s", address, s.linesStored+lineInBatch, reason)
 }
 
 // mayHaveTakenEffect reports whether a request failed after it may have reached the server, and without a definite

@@ -91,8 +91,8 @@ func TestSignalStopsInputThatNeverPauses(t *testing.T) {
 	const lines = 1000
 	sender := newLineSender(t, func(string) {})
 	err := sender.run(ctx, fileWith(t, strings.Repeat(strings.Repeat("x", 999)+"\n", lines)))
-	if !errors.Is(err, cli.ErrInterrupted) || sender.stored != sender.read || sender.read == lines {
-		t.Errorf("got %v after %d lines were read and %d stored", err, sender.read, sender.stored)
+	if !errors.Is(err, cli.ErrInterrupted) || sender.linesStored != sender.linesRead || sender.linesRead == lines {
+		t.Errorf("got %v after %d lines were read and %d stored", err, sender.linesRead, sender.linesStored)
 	}
 }
 
@@ -129,7 +129,7 @@ func TestRequestsOutlastTheSignalBriefly(t *testing.T) {
 		start := time.Now()
 		signaled, stop := context.WithTimeout(t.Context(), time.Hour)
 		defer stop()
-		requests, cancel := outlast(signaled, sendGrace)
+		requests, cancel := withGracePeriod(signaled, sendGrace)
 		defer cancel()
 		<-requests.Done()
 		if got := time.Since(start); got != time.Hour+sendGrace {

@@ -23,13 +23,13 @@ const (
 // newMessage is a message to enqueue. Its body is always sent in the Base64 field, because it need not be text.
 type newMessage apitypes.NewMessage
 
-func (m *newMessage) declare(flags *flag.FlagSet) {
+func (m *newMessage) registerFlags(flags *flag.FlagSet) {
 	flags.Func("priority", "", optionalNumber(&m.Priority))
 	flags.Func("flags", "", cli.Number(&m.Flags, 0))
 	flags.Func("group", "", nameFlag(&m.Group))
 	flags.Func("key", "", nameFlag(&m.Key))
 	flags.BoolVar(&m.Unique, "unique", false, "")
-	flags.Func("group-limit", "", limitFlag(&m.GroupLimit))
+	flags.Func("group-limit", "", groupLimitFlag(&m.GroupLimit))
 	flags.Func("delay", "", optionalDuration(&m.Delay, 0, maxDelayOrTTL))
 	flags.Func("ttl", "", optionalDuration(&m.TTL, time.Millisecond, maxDelayOrTTL))
 	flags.Func("lease", "", optionalDuration(&m.Lease, time.Second, maxLease))

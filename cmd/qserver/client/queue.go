@@ -120,7 +120,7 @@ func writeQueue(s cli.Screen, name string, report *queueReport) error {
 		fmt.Fprintf(s, "%-10s%s\n", name, fmt.Sprintf(format, args...))
 	}
 
-	trouble, style := troubleOf(&q)
+	trouble, style := problemLabel(&q)
 	fmt.Fprintln(s, s.Paint(cli.Bold, cli.Quoted(name))+strings.TrimRight("  "+s.Paint(style, trouble), " "))
 	writeQueueProblems(row, &q)
 	writeQueueBacklog(row, &q)
@@ -213,7 +213,7 @@ func writeDeadErrors(s cli.Screen, errorGroups []apitypes.ErrorGroup) error {
 	for _, g := range errorGroups {
 		addErrorRows(t, g.Error, g.Breakdown, nil, fmt.Sprint(g.Count), fmt.Sprint(g.Sample))
 	}
-	return t.Write(unshortened(s))
+	return t.Write(withoutWidthLimit(s))
 }
 
 // writeReserved prints a table of the reserved messages and their holders, if there are any.

@@ -66,7 +66,7 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	}
 
 	if *asJSON {
-		return writeLines(stdout, rows)
+		return writeJSONLines(stdout, rows)
 	}
 
 	listed, err := remote.Decode[apitypes.Queue](rows)
@@ -157,7 +157,7 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 		if failures {
 			row = append(row, wording.Percent(q.FailureRate), retriesText(q))
 		}
-		trouble, style := troubleOf(q)
+		trouble, style := problemLabel(q)
 		t.Row(append(row, trouble)...)
 		const deadColumn = 4
 		t.Style(deadColumn, cli.Yellow)
@@ -166,8 +166,8 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 	return t
 }
 
-// writeLines prints one JSON value per line.
-func writeLines(w io.Writer, rows []json.RawMessage) error {
+// writeJSONLines prints one JSON value per line.
+func writeJSONLines(w io.Writer, rows []json.RawMessage) error {
 	for _, row := range rows {
 		if _, err := fmt.Fprintf(w, "%s\n", row); err != nil {
 			return err
@@ -178,7 +178,7 @@ func writeLines(w io.Writer, rows []json.RawMessage) error {
 
 func retriesText(q *apitypes.Queue) string {
 	if q.RetryingPartial {
-		return lowerBound(q.Retrying, true)
+		return lowerBoundText(q.Retrying, true)
 	}
 	return countText(q.Retrying)
 }

@@ -43,8 +43,8 @@ not undone. Releasing a reserved message does not count as a failed attempt.
 
 func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, bulk := bulkFlags("redrive", environ, stdout, stderr)
-	body := actionBody{Do: "redrive"}
-	body.declare(flags)
+	body := bulkRequest{Do: "redrive"}
+	body.registerFlags(flags)
 	flags.StringVar(&body.To, "to", "", "")
 	flags.StringVar(&body.State, "state", "dead", "")
 	remove := flags.Bool("delete", false, "")

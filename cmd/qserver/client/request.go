@@ -32,8 +32,8 @@ func isSet(flags *flag.FlagSet, name string) (set bool) {
 	return set
 }
 
-// decodeOrPrint sends a request and decodes the response into v. With asJSON it prints the response instead.
-func decodeOrPrint(ctx context.Context, r *remote.Server, method, uri string, body, v any, asJSON bool, stdout io.Writer) error {
+// fetchOrPrintJSON sends a request and decodes the response into v. With asJSON it prints the response instead.
+func fetchOrPrintJSON(ctx context.Context, r *remote.Server, method, uri string, body, v any, asJSON bool, stdout io.Writer) error {
 	var response json.RawMessage
 	if err := r.Send(ctx, method, uri, body, &response); err != nil {
 		return err
@@ -64,9 +64,9 @@ func readRows(ctx context.Context, r *remote.Server, uri, name string, limit int
 	return n, err
 }
 
-// listOrPrint requests all pages of a list and decodes the rows in the field name. With asJSON it prints them instead
+// listOrPrintJSON requests all pages of a list and decodes the rows in the field name. With asJSON it prints them instead
 // and returns none.
-func listOrPrint[T any](ctx context.Context, r *remote.Server, uri, name string, asJSON bool, stdout io.Writer) ([]T, error) {
+func listOrPrintJSON[T any](ctx context.Context, r *remote.Server, uri, name string, asJSON bool, stdout io.Writer) ([]T, error) {
 	rows, err := r.List(ctx, withQuery(uri, url.Values{"limit": {"1000"}}), name)
 	if err != nil {
 		return nil, err
@@ -95,7 +95,7 @@ func refusedWith(err error, status int) bool {
 	return ok && refused.Status == status
 }
 
-// tooOld returns an error that says that the server is too old to do something, such as "count job classes".
-func tooOld(to string) error {
+// tooOldError returns an error that says that the server is too old to do something, such as "count job classes".
+func tooOldError(to string) error {
 	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("this server, or its cluster's leader, is too old to %s; upgrade it", to))
 }

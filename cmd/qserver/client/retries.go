@@ -43,8 +43,8 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
 
 func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, bulk := bulkFlags("retries", environ, stdout, stderr)
-	body := actionBody{State: apitypes.Retrying}
-	body.declare(flags)
+	body := bulkRequest{State: apitypes.Retrying}
+	body.registerFlags(flags)
 	actionFlags := map[string]*bool{
 		"redrive": flags.Bool("now", false, ""),
 		"bury":    flags.Bool("bury", false, ""),
@@ -71,7 +71,7 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return cli.UsageError("retries: -dry-run needs the action to preview: add -now, -bury or -delete")
 	}
 
-	needsQueue := body.Do != "" || *listMessages || body.needsMessages()
+	needsQueue := body.Do != "" || *listMessages || body.hasPerMessageFilter()
 	if needsQueue && len(operands) == 0 {
 		return cli.UsageError("retries: name a QUEUE to list or change messages (qserver retries -help)")
 	}
@@ -82,7 +82,7 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		// Only -bury and -delete ask for confirmation.
 		bulk.yes = bulk.yes || body.Do == "redrive"
 		return bulk.run(ctx, &body)
-	case *listMessages || body.needsMessages():
+	case *listMessages || body.hasPerMessageFilter():
 		found, err := body.writeSelected(ctx, bulk.server, operands[0], limit, bulk.asJSON, stdout, stderr)
 		if err != nil || found > 0 {
 			return err
@@ -109,8 +109,8 @@ func writeRetries(s cli.Screen, groups []apitypes.RetryGroup, class *string) err
 	t := cli.NewTable(">messages", ">attempt", "next due", ">sample", "queue", "error")
 	for _, g := range groups {
 		partial := g.Partial || (class != nil && g.ClassesPartial)
-		addErrorRows(t, g.Error, g.Breakdown, class, lowerBound(g.Count, partial),
+		addErrorRows(t, g.Error, g.Breakdown, class, lowerBoundText(g.Count, partial),
 			fmt.Sprint(g.Attempt), g.NextDue.Local().Format(time.DateTime), sampleText(g.Sample, g.Breakdown, class), cli.Quoted(g.Queue))
 	}
-	return t.Write(unshortened(s))
+	return t.Write(withoutWidthLimit(s))
 }

@@ -55,7 +55,7 @@ func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 		path += "?force=true"
 	}
 	var result RoleAnswer
-	if err := decodeOrPrint(ctx, server, http.MethodPost, path, nil, &result, *asJSON, stdout); err != nil || *asJSON {
+	if err := fetchOrPrintJSON(ctx, server, http.MethodPost, path, nil, &result, *asJSON, stdout); err != nil || *asJSON {
 		return err
 	}
 
@@ -105,7 +105,7 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 
 	var got RoleAnswer
 	uri := FollowPath + "?" + url.Values{"master": {to}, "timeout": {timeout.String()}}.Encode()
-	if err := decodeOrPrint(ctx, r, http.MethodPost, uri, nil, &got, *asJSON, stdout); err != nil || *asJSON {
+	if err := fetchOrPrintJSON(ctx, r, http.MethodPost, uri, nil, &got, *asJSON, stdout); err != nil || *asJSON {
 		return err
 	}
 

@@ -20,29 +20,29 @@ import (
 	"qserver/internal/jobinfo"
 )
 
-// jobHelp explains the flags of actionBody.declareJob.
+// jobHelp explains the flags of bulkRequest.registerJobFlags.
 const jobHelp = `  -class NAME      only jobs of exactly this class, as listed; put it in single quotes
   -search TEXT     only jobs whose class, job ID or arguments have TEXT as whole words
 `
 
-// declareJob registers -class and -search, which match a job as listings display it.
-func (b *actionBody) declareJob(flags *flag.FlagSet) {
+// registerJobFlags registers -class and -search, which match a job as listings display it.
+func (b *bulkRequest) registerJobFlags(flags *flag.FlagSet) {
 	flags.Func("class", "", func(listed string) error {
-		return displayedFlag(&b.Filter.Class)(strings.ReplaceAll(listed, cli.EscapedQuote, "'"))
+		return listedTextFlag(&b.Filter.Class)(strings.ReplaceAll(listed, cli.EscapedQuote, "'"))
 	})
-	flags.Func("search", "", displayedFlag(&b.Filter.Search))
+	flags.Func("search", "", listedTextFlag(&b.Filter.Search))
 }
 
-// caseHelp explains the flag of actionBody.declareCase.
+// caseHelp explains the flag of bulkRequest.registerIgnoreCaseFlag.
 const caseHelp = `  -ignore-case     make -search ignore the difference between upper and lower case
 `
 
-func (b *actionBody) declareCase(flags *flag.FlagSet) {
+func (b *bulkRequest) registerIgnoreCaseFlag(flags *flag.FlagSet) {
 	flags.BoolVar(&b.Filter.IgnoreCase, "ignore-case", false, "")
 }
 
 // search returns the matcher for -search and -ignore-case. b.Filter.Search must not be nil.
-func (b *actionBody) search() jobinfo.Search {
+func (b *bulkRequest) search() jobinfo.Search {
 	search := jobinfo.NewSearch(*b.Filter.Search)
 	if b.Filter.IgnoreCase {
 		return search.IgnoringCase()
@@ -52,9 +52,9 @@ func (b *actionBody) search() jobinfo.Search {
 
 var errCaseWithoutSearch = cli.UsageError("-ignore-case applies only to -search: add -search TEXT, or omit it")
 
-// displayedFlag returns a flag parser for text that the user may have copied from a listing. It rejects a repeated
+// listedTextFlag returns a flag parser for text that the user may have copied from a listing. It rejects a repeated
 // flag, invalid UTF-8 and an empty value, which may be a script's unset variable.
-func displayedFlag(to **string) func(string) error {
+func listedTextFlag(to **string) func(string) error {
 	return func(text string) error {
 		switch {
 		case *to != nil:
@@ -69,19 +69,19 @@ func displayedFlag(to **string) func(string) error {
 	}
 }
 
-// selectsJobs reports whether -class, -search or -ignore-case was given.
-func (b *actionBody) selectsJobs() bool {
+// hasJobFilter reports whether -class, -search or -ignore-case was given.
+func (b *bulkRequest) hasJobFilter() bool {
 	return b.Filter.Class != nil || b.Filter.Search != nil || b.Filter.IgnoreCase
 }
 
-// needsMessages reports whether b has a selector that a list of error classes cannot apply.
-func (b *actionBody) needsMessages() bool {
+// hasPerMessageFilter reports whether b has a selector that a list of error classes cannot apply.
+func (b *bulkRequest) hasPerMessageFilter() bool {
 	f := b.Filter
 	return f.Error != nil || f.Text != "" || f.Group != nil || f.Search != nil || f.IgnoreCase || b.IDs != nil
 }
 
 // query returns the selectors of b as the URL parameters of a list or count request.
-func (b *actionBody) query() url.Values {
+func (b *bulkRequest) query() url.Values {
 	query := url.Values{}
 	for name, text := range map[string]*string{"error": b.Filter.Error, "group": b.Filter.Group, "class": b.Filter.Class, "search": b.Filter.Search} {
 		if text != nil {
@@ -104,7 +104,7 @@ func (b *actionBody) query() url.Values {
 	return query
 }
 
-var errOlderServer = tooOld("select by job class or with -search")
+var errOlderServer = tooOldError("select by job class or with -search")
 
 // getSelected requests a list or count of messages and decodes it into v. uri must already contain query.
 func getSelected(ctx context.Context, r *remote.Server, uri string, query url.Values, v any) error {
@@ -132,20 +132,20 @@ func checkApplied(query url.Values, echo apitypes.MessageList) error {
 		return errOlderServer
 	}
 	if query.Has("ignore_case") && !echo.IgnoreCase {
-		return tooOld("search with -ignore-case")
+		return tooOldError("search with -ignore-case")
 	}
 	return nil
 }
 
 // checkJobSelectors returns an error if an action cannot apply -class and -search.
-func (b *actionBody) checkJobSelectors(ctx context.Context, r *remote.Server, queue string) error {
-	if !b.selectsJobs() {
+func (b *bulkRequest) checkJobSelectors(ctx context.Context, r *remote.Server, queue string) error {
+	if !b.hasJobFilter() {
 		return nil
 	}
 	if b.IDs != nil {
 		return cli.UsageError("-id cannot be combined with -class or -search: omit one of them")
 	}
-	probe := actionBody{State: "reserved"} // the cheapest state to search
+	probe := bulkRequest{State: "reserved"} // the cheapest state to search
 	probe.Filter.Class = b.Filter.Class
 	probe.Filter.Search = b.Filter.Search
 	probe.Filter.IgnoreCase = b.Filter.IgnoreCase
@@ -154,10 +154,10 @@ func (b *actionBody) checkJobSelectors(ctx context.Context, r *remote.Server, qu
 	return getSelected(ctx, r, withQuery(queuePath(queue, "messages"), query), query, new(struct{}))
 }
 
-// resolveError handles an -error that was copied from a listing, including its "[CLASS] " prefix and escapes. It finds
+// resolveErrorFilter handles an -error that was copied from a listing, including its "[CLASS] " prefix and escapes. It finds
 // the listed row, and sets b.Filter to that row's error and job class. If an error has exactly the given text, or no
 // row matches, the filter is unchanged.
-func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue string) error {
+func (b *bulkRequest) resolveErrorFilter(ctx context.Context, r *remote.Server, queue string) error {
 	endpoint := map[string]string{"dead": "errors", apitypes.Retrying: "retries"}[b.State]
 	// Text without a bracket or a backslash has neither a class prefix nor an escape.
 	if b.Filter.Error == nil || endpoint == "" || !strings.ContainsAny(*b.Filter.Error, `[\`) {
@@ -203,11 +203,11 @@ func findListedError(groups []apitypes.ErrorGroup, label string) (class, message
 }
 
 // writeSelected prints at most n of the messages that b selects, or all for 0, and returns their number.
-func (b *actionBody) writeSelected(ctx context.Context, r *remote.Server, queue string, n int, asJSON bool, stdout, stderr io.Writer) (int, error) {
+func (b *bulkRequest) writeSelected(ctx context.Context, r *remote.Server, queue string, n int, asJSON bool, stdout, stderr io.Writer) (int, error) {
 	if err := checkGroupFilter(ctx, r, b.Filter.Group); err != nil {
 		return 0, err
 	}
-	if err := b.resolveError(ctx, r, queue); err != nil {
+	if err := b.resolveErrorFilter(ctx, r, queue); err != nil {
 		return 0, err
 	}
 	return writeMessages(ctx, r, queue, b.query(), n, asJSON, stdout, stderr)

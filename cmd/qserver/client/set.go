@@ -91,7 +91,7 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 	}
 
 	var effective map[string]apitypes.Setting
-	if err := decodeOrPrint(ctx, r, method, scopePath(scope, "settings"), change, &effective, *asJSON, stdout); err != nil || *asJSON {
+	if err := fetchOrPrintJSON(ctx, r, method, scopePath(scope, "settings"), change, &effective, *asJSON, stdout); err != nil || *asJSON {
 		return err
 	}
 	return writeSettings(cli.NewScreen(stdout, environ), effective)
@@ -141,7 +141,7 @@ func settingText(value json.RawMessage) string {
 }
 
 func listSettings(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
-	entries, err := listOrPrint[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings", asJSON, s)
+	entries, err := listOrPrintJSON[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings", asJSON, s)
 	if err != nil || asJSON {
 		return err
 	}

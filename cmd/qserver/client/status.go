@@ -50,10 +50,10 @@ func status(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 
 // statusReport collects the server's raw responses for qserver status. It is also the output of -json.
 type statusReport struct {
-	Status      json.RawMessage   `json:"status"`
-	Queues      []json.RawMessage `json:"queues"`
-	Replication json.RawMessage   `json:"replication,omitempty"`
-	about       apitypes.QueueList
+	Status       json.RawMessage   `json:"status"`
+	Queues       []json.RawMessage `json:"queues"`
+	Replication  json.RawMessage   `json:"replication,omitempty"`
+	queueSummary apitypes.QueueList
 }
 
 // fetchStatus requests the server's status, its replication state and, unless it is still recovering, all queues. With
@@ -79,7 +79,7 @@ func fetchStatus(ctx context.Context, r *remote.Server) (statusReport, error) {
 		return answer, nil
 	}
 	rows, about, err := fetchQueues(ctx, r, url.Values{}, 0)
-	answer.about = about
+	answer.queueSummary = about
 	answer.Queues = append(answer.Queues, rows...)
 	return answer, err
 }
@@ -115,7 +115,7 @@ func writeStatus(w cli.Screen, report statusReport, fetchErr error) error {
 	if err != nil {
 		return err
 	}
-	return writeQueues(w, all, report.about)
+	return writeQueues(w, all, report.queueSummary)
 }
 
 // writeServerFigures prints the storage, memory, failures and connections of a server that has finished its recovery.

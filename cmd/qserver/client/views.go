@@ -13,8 +13,8 @@ import (
 
 // This file formats parts of the server's responses and builds API paths. See admin/api/openapi.yaml for the API.
 
-// troubleOf returns a short label and a style for a queue's pause or problem, or "" if it has none.
-func troubleOf(q *apitypes.Queue) (string, cli.Style) {
+// problemLabel returns a short label and a style for a queue's pause or problem, or "" if it has none.
+func problemLabel(q *apitypes.Queue) (string, cli.Style) {
 	switch {
 	case q.Paused != nil:
 		return wording.Pause(q.Paused), cli.Yellow

@@ -20,7 +20,7 @@ func (r *Server) setAdmin(text string) error {
 	}
 	r.tls = false
 	r.prefix = ""
-	r.parsed = true
+	r.addressParsed = true
 	return nil
 }
 
@@ -34,7 +34,7 @@ func (r *Server) setURL(text string) error {
 	}
 	r.tls = u.Scheme == "https"
 	r.prefix = strings.TrimRight(u.EscapedPath(), "/")
-	r.parsed = true
+	r.addressParsed = true
 	port := "80"
 	switch {
 	case r.prefix == "":

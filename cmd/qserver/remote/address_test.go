@@ -17,7 +17,7 @@ func TestURLs(t *testing.T) {
 		{"HTTP://[::1]:8080/q", "[::1]:8080", "/q", false},
 	} {
 		listed := NewServer(cli.NewFlags("queues"), nil)
-		if err := listed.readLine("servers", []string{tt.url}); err != nil {
+		if err := listed.applySavedEntry("servers", []string{tt.url}); err != nil {
 			t.Fatal(err)
 		}
 		for _, r := range []*Server{listed, NewServer(cli.NewFlags("queues"), []string{"QSERVER_ADMIN=" + tt.url})} {

@@ -61,8 +61,8 @@ func ServerNames() (names []string) {
 	return names
 }
 
-// lookUp sets r's address and credentials from the saved server with this name.
-func (r *Server) lookUp(name string) error {
+// loadSavedServer sets r's address and credentials from the saved server with this name.
+func (r *Server) loadSavedServer(name string) error {
 	conflictingFlag := ""
 	r.flags.Visit(func(f *flag.Flag) {
 		if f.Name == "admin" || f.Name == "admin-ca" {
@@ -89,7 +89,7 @@ func (r *Server) lookUp(name string) error {
 		if len(words) == 0 || words[0] != name {
 			continue
 		}
-		if err := r.readLine(path, words[1:]); err != nil {
+		if err := r.applySavedEntry(path, words[1:]); err != nil {
 			return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s:%d: %w (qserver help servers)", path, lineNumber, err))
 		}
 		return nil
@@ -112,9 +112,9 @@ func splitEntry(line string) (words []string) {
 	return words
 }
 
-// readLine configures r from one line of the server list at path. words are the fields after the server's name. Its
+// applySavedEntry configures r from one line of the server list at path. words are the fields after the server's name. Its
 // errors never show a password.
-func (r *Server) readLine(path string, words []string) error {
+func (r *Server) applySavedEntry(path string, words []string) error {
 	if len(words) == 0 {
 		return errors.New("the address is missing")
 	}
@@ -154,8 +154,8 @@ func parseEntryOptions(words []string) (map[string]string, error) {
 
 // setLogin sets r's credentials from the options of an entry in the server list at path. A token overrides a password.
 func (r *Server) setLogin(path string, options map[string]string) error {
-	password, err := secretOf(path, options, "password")
-	token, tokenErr := secretOf(path, options, "token")
+	password, err := readEntrySecret(path, options, "password")
+	token, tokenErr := readEntrySecret(path, options, "token")
 	switch {
 	case err != nil || tokenErr != nil:
 		return errors.Join(err, tokenErr)
@@ -169,10 +169,10 @@ func (r *Server) setLogin(path string, options map[string]string) error {
 	return nil
 }
 
-// secretOf returns a saved server's secret of the given kind, "password" or "token", or "" if it has none. The secret
+// readEntrySecret returns a saved server's secret of the given kind, "password" or "token", or "" if it has none. The secret
 // is either inline in the list at path, or the first line of the file that the option KIND-file names. It is an error
 // if other users have access to the file that contains the secret.
-func secretOf(path string, options map[string]string, kind string) (string, error) {
+func readEntrySecret(path string, options map[string]string, kind string) (string, error) {
 	if value := options[kind]; value != "" {
 		return value, checkPrivate(path)
 	}

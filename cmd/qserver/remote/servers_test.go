@@ -65,7 +65,7 @@ bare
 	} {
 		write("servers", lines, 0o600)
 		r := NewServer(cli.NewFlags("queues"), []string{"USER=ann", "QSERVER_TOKEN=elsewhere", "QSERVER_ADMIN=127.0.0.1:9"})
-		r.name = tt.name
+		r.pendingSavedName = tt.name
 		c, err := r.Port("")
 		if tt.err != "" {
 			if err == nil || !strings.Contains(err.Error(), tt.err) || strings.Contains(err.Error(), "secret") {
@@ -100,7 +100,7 @@ bare
 	write("servers", lines, 0o644) // only a line with a password makes that wrong
 	for name, ok := range map[string]bool{"test": true, "name": true, "token": false} {
 		r := NewServer(cli.NewFlags("queues"), nil)
-		r.name = name
+		r.pendingSavedName = name
 		if _, err := r.Port(""); (err == nil) != ok {
 			t.Errorf("%s of a list that others can read: got %v", name, err)
 		}

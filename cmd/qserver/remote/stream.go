@@ -13,7 +13,7 @@ import (
 	"qserver/replication"
 )
 
-var errSilent = fmt.Errorf("has not responded for %v", ChangeTimeout)
+var errUnresponsive = fmt.Errorf("has not responded for %v", ChangeTimeout)
 
 // Open is Ask for responses that are long or not JSON: the caller reads and closes the body. kind is the request's
 // Content-Type. If ctx has no deadline, the request may take as long as the server responds to other requests.
@@ -27,7 +27,7 @@ func Open(ctx context.Context, port replication.Client, method, uri, kind string
 	response, err := openAtLeader(ctx, port, method, uri, kind, request)
 	if err != nil {
 		cancel(nil)
-		return nil, cmp.Or(s.silence(), err)
+		return nil, cmp.Or(s.unresponsiveError(), err)
 	}
 	s.body = response.Body
 	response.Body = s
@@ -51,14 +51,14 @@ func (s *stream) watch(port replication.Client) {
 		case <-time.After(getTimeout):
 		}
 		if probe(s.ctx, port, ChangeTimeout) == context.DeadlineExceeded {
-			s.cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w", port.Address, errSilent)))
+			s.cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w", port.Address, errUnresponsive)))
 		}
 	}
 }
 
-// silence returns the error with which watch has canceled the request, if it has.
-func (s *stream) silence() error {
-	if err := context.Cause(s.ctx); errors.Is(err, errSilent) {
+// unresponsiveError returns the error with which watch has canceled the request, if it has.
+func (s *stream) unresponsiveError() error {
+	if err := context.Cause(s.ctx); errors.Is(err, errUnresponsive) {
 		return err
 	}
 	return nil
@@ -67,7 +67,7 @@ func (s *stream) silence() error {
 func (s *stream) Read(p []byte) (int, error) {
 	n, err := s.body.Read(p)
 	if err != nil && err != io.EOF {
-		err = cmp.Or(s.silence(), err)
+		err = cmp.Or(s.unresponsiveError(), err)
 	}
 	return n, err
 }

@@ -25,9 +25,9 @@ type searchError string
 
 func (e searchError) Error() string { return string(e) }
 
-// explainSearch replaces err with the real cause if the context from withDefaultTimeout has canceled a search. The
+// explainSearchTimeout replaces err with the real cause if the context from withDefaultTimeout has canceled a search. The
 // original error would suggest a wrong address.
-func explainSearch(ctx context.Context, port replication.Client, err error) error {
+func explainSearchTimeout(ctx context.Context, port replication.Client, err error) error {
 	if why, ok := errors.AsType[searchError](context.Cause(ctx)); ok && cli.ExitCode(err) == cli.ExitUnavailable {
 		return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w; check its log and qserver status", port.Address, why))
 	}
@@ -48,7 +48,7 @@ func withDefaultTimeout(ctx context.Context, port replication.Client, method, ur
 	ctx, giveUp := context.WithCancelCause(ctx)
 	go func() {
 		defer giveUp(searchError("stopped responding during the search"))
-		awaitSilence(ctx, port, getTimeout, cli.NewTerminalProgress(os.Stderr).Report)
+		waitUntilUnresponsive(ctx, port, getTimeout, cli.NewTerminalProgress(os.Stderr).Report)
 	}()
 	return ctx, cancel
 }
@@ -62,8 +62,8 @@ func probe(ctx context.Context, port replication.Client, limit time.Duration) er
 	return cmp.Or(ctx.Err(), err)
 }
 
-// awaitSilence probes the server at the interval `every`, and returns when the server does not respond or ctx ends.
-func awaitSilence(ctx context.Context, port replication.Client, every time.Duration, progress func(step string, done, total int64)) {
+// waitUntilUnresponsive probes the server at the interval `every`, and returns when the server does not respond or ctx ends.
+func waitUntilUnresponsive(ctx context.Context, port replication.Client, every time.Duration, progress func(step string, done, total int64)) {
 	for begun := time.Now(); ; {
 		select {
 		case <-ctx.Done():

@@ -58,7 +58,7 @@ func TestSearchSaysWhyItGaveUp(t *testing.T) {
 func TestWaitEndsWithServer(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	server.Close()
-	awaitSilence(t.Context(), replication.Client{Address: server.Listener.Addr().String()}, time.Millisecond, func(string, int64, int64) {
+	waitUntilUnresponsive(t.Context(), replication.Client{Address: server.Listener.Addr().String()}, time.Millisecond, func(string, int64, int64) {
 		t.Error("progress is reported without a server")
 	})
 }
