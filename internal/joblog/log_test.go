@@ -99,7 +99,7 @@ func TestLineIsJSON(t *testing.T) {
 		t.Errorf("%s reads as %+v, want %+v", l, got, a)
 	}
 	if id, _ := l.ids(); !l.wellFormed() || id != a.ID {
-		t.Errorf("%s: whole is %v and the ID is %d, want true and %d", l, l.wellFormed(), id, a.ID)
+		t.Errorf("%s: wellFormed is %v and the ID is %d, want true and %d", l, l.wellFormed(), id, a.ID)
 	}
 	if l.text(argumentsKey) != odd || l.queue() != odd {
 		t.Errorf("%s has arguments %q and queue %q, want %q for both", l, l.text(argumentsKey), l.queue(), odd)
