@@ -2,7 +2,6 @@ package memcache
 
 import (
 	"cmp"
-	"math"
 	"slices"
 	"sync"
 	"time"
@@ -60,18 +59,7 @@ func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 		return !m.closed
 	}
 
-	waiter := &bodyWaiter{
-		c:     c,
-		n:     n,
-		size:  m.held[c] + n,
-		since: time.Now(),
-		ready: make(chan struct{}),
-	}
-	c.due().Store(math.MaxInt64) // waiting for memory does not make the peer slow
-
-	// Searching for size+1 puts waiter after the earlier ones of the same size.
-	at, _ := slices.BinarySearchFunc(m.waiting, waiter.size+1, func(o *bodyWaiter, size int64) int { return cmp.Compare(o.size, size) })
-	m.waiting = slices.Insert(m.waiting, at, waiter)
+	waiter := m.addWaiterLocked(c, n)
 	m.serveLocked()
 	if len(m.waiting) > 0 && !m.watching {
 		m.watching = true
@@ -85,6 +73,23 @@ func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return !m.closed
+}
+
+// addWaiterLocked queues c's request for n more bytes, in order of size.
+func (m *bodyMemory) addWaiterLocked(c bodyPeer, n int64) *bodyWaiter {
+	waiter := &bodyWaiter{
+		c:     c,
+		n:     n,
+		size:  m.held[c] + n,
+		since: time.Now(),
+		ready: make(chan struct{}),
+	}
+	c.due().Store(noDeadline) // waiting for memory does not make the peer slow
+
+	// Searching for size+1 puts waiter after the earlier ones of the same size.
+	at, _ := slices.BinarySearchFunc(m.waiting, waiter.size+1, func(o *bodyWaiter, size int64) int { return cmp.Compare(o.size, size) })
+	m.waiting = slices.Insert(m.waiting, at, waiter)
+	return waiter
 }
 
 // missingLocked returns how many bytes must be released before a body may grow by n bytes to size. Zero or less means
@@ -123,11 +128,7 @@ func (m *bodyMemory) serveLocked() {
 			if m.excess != nil {
 				return
 			}
-			for i, w := range m.waiting {
-				if w.since.Before(m.waiting[next].since) {
-					next = i
-				}
-			}
+			next = m.oldestWaiterLocked()
 			m.excess = m.waiting[next].c
 		}
 
@@ -136,6 +137,16 @@ func (m *bodyMemory) serveLocked() {
 		m.waiting = slices.Delete(m.waiting, next, next+1)
 		close(w.ready)
 	}
+}
+
+// oldestWaiterLocked returns the index in m.waiting of the request that has waited longest.
+func (m *bodyMemory) oldestWaiterLocked() (oldest int) {
+	for i, w := range m.waiting {
+		if w.since.Before(m.waiting[oldest].since) {
+			oldest = i
+		}
+	}
+	return oldest
 }
 
 // release frees all memory charged to c, and wakes the waiters that now fit.

@@ -6,6 +6,9 @@ import (
 	"sync/atomic"
 )
 
+// noDeadline is the transfer deadline of a peer that cannot count as slow at present.
+const noDeadline = math.MaxInt64
+
 // bodyPeer is a client whose body is charged to a bodyMemory.
 type bodyPeer interface {
 	due() *atomic.Int64 // the deadline after which the peer counts as slow, in ns since bodyMemory.started
@@ -50,7 +53,7 @@ func (b *BodyShare) Take(n int64) bool {
 
 // Complete records that the whole body has arrived, so that it can no longer be aborted. Its memory stays charged.
 func (b *BodyShare) Complete() {
-	b.deadline.Store(math.MaxInt64)
+	b.deadline.Store(noDeadline)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.abort = nil

@@ -43,13 +43,12 @@ func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, er
 	if refused.id != bulkID {
 		*refused = refusedBulk{id: bulkID}
 	}
-	if refused.err != nil && (len(refused.orders) == maxRefusedOrders || refused.orders[orderOf(queue, req)]) {
+	if refused.blocks(queue, req) {
 		return 0, refused.err
 	}
 
 	id, err := c.session.Enqueue(queue, *req)
-	queueFull := errors.Is(err, storage.ErrNotStored) && !errors.Is(err, storage.ErrKeyExists)
-	if queueFull || errors.Is(err, storage.ErrDiskFull) || errors.Is(err, storage.ErrNoMemory) {
+	if isOutOfSpace(err) {
 		if refused.orders == nil {
 			refused.orders = make(map[uint64]bool)
 		}
@@ -57,4 +56,15 @@ func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, er
 		refused.err = err
 	}
 	return id, err
+}
+
+// blocks reports whether req could overtake a job that was refused.
+func (r *refusedBulk) blocks(queue []byte, req *storage.PutRequest) bool {
+	return r.err != nil && (len(r.orders) == maxRefusedOrders || r.orders[orderOf(queue, req)])
+}
+
+// isOutOfSpace reports whether an enqueue failed because the queue, the disk or the memory is full.
+func isOutOfSpace(err error) bool {
+	queueFull := errors.Is(err, storage.ErrNotStored) && !errors.Is(err, storage.ErrKeyExists)
+	return queueFull || errors.Is(err, storage.ErrDiskFull) || errors.Is(err, storage.ErrNoMemory)
 }

@@ -66,27 +66,37 @@ func (c *conn) awaitLone() bool {
 		c.sock.setLowWater(1 << 15)
 	}
 
-	begin := time.Now()
-	for took := time.Duration(0); took < loneTime && d.lone.served.Load() == c; {
-		syscall.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
-		took = time.Since(begin)
-		if took > loneSlow {
-			d.lone.slowYield(time.Since(c.srv.started), min(took, loneMost))
-		}
-
-		if err := c.in.fill(true); err == nil {
-			c.late = 0
-			return true
-		} else if !errors.Is(err, errAgain) {
-			break
-		}
+	if c.spinUntilInput(d.lone) {
+		c.late = 0
+		return true
 	}
 
 	c.unmute()
 	d.lone.served.CompareAndSwap(c, nil)
+	d.recordFailedPoll(c)
+	return false
+}
 
-	// The polling found nothing. Let the next command restart it, or postpone it after loneTries such failures in a
-	// row.
+// spinUntilInput alternately yields the CPU and tries to read, and reports whether it read any input. It gives up after
+// loneTime, after a read error, or when another connection becomes busy.
+func (c *conn) spinUntilInput(poller *lone) bool {
+	begin := time.Now()
+	for took := time.Duration(0); took < loneTime && poller.served.Load() == c; {
+		syscall.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
+		took = time.Since(begin)
+		if took > loneSlow {
+			poller.slowYield(time.Since(c.srv.started), min(took, loneMost))
+		}
+
+		if err := c.in.fill(nonblocking); !errors.Is(err, errAgain) {
+			return err == nil
+		}
+	}
+	return false
+}
+
+// recordFailedPoll lets c's next command restart the busy polling, or postpones it after loneTries failures in a row.
+func (d *dispatcher) recordFailedPoll(c *conn) {
 	d.mu.Lock()
 	c.late++
 	if c.late < loneTries {
@@ -95,7 +105,6 @@ func (c *conn) awaitLone() bool {
 		d.rounds = -loneAgain
 	}
 	d.mu.Unlock()
-	return false
 }
 
 // slowYield records a yield that exceeded loneSlow. If the previous one was recent, it pauses all busy polling.

@@ -82,14 +82,23 @@ func (p *crowdPolicy) commit(conns int, worthGathering bool, now time.Duration) 
 		p.began, p.served = now, 0
 	}
 
-	// A trial uses the opposite of the arrangement that p.spread selects.
-	switch inTrial := p.step == stepMove || p.step == stepOther; {
-	case now >= p.until:
+	return p.arrangementAt(now)
+}
+
+// arrangementAt returns the arrangement in effect. A trial uses the opposite of the one that p.spread selects.
+func (p *crowdPolicy) arrangementAt(now time.Duration) arrangement {
+	if now >= p.until {
 		return noCrowd
-	case p.spread == inTrial:
-		return crowdGathered
 	}
-	return crowdSpread
+
+	spread := p.spread
+	if p.step == stepMove || p.step == stepOther {
+		spread = !spread
+	}
+	if spread {
+		return crowdSpread
+	}
+	return crowdGathered
 }
 
 // endWindow records a window's throughput and advances the trial. After the last window, it compares the other
@@ -104,7 +113,8 @@ func (p *crowdPolicy) endWindow(rate float64) {
 		return
 	}
 
-	switch wins := p.rates[stepOther] > crowdMargin*(p.rates[stepBefore]+p.rates[stepAfter])/2; {
+	wins := p.rates[stepOther] > crowdMargin*(p.rates[stepBefore]+p.rates[stepAfter])/2
+	switch {
 	case wins && p.won:
 		p.spread = !p.spread
 		p.won = false

@@ -145,6 +145,11 @@ func (c *conn) metaReserve(m *wire.Meta) {
 	}
 
 	c.counts[cmdGet]++
+	c.runMetaReserve(m, lease)
+}
+
+// runMetaReserve fetches the message for a valid mg, whose key is in c.cmd.Key. It replies, or sets up a wait.
+func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 	key := &c.cmd.Key
 	gets := &c.ext.gets
 	quiet := m.Has('q')
@@ -155,9 +160,11 @@ func (c *conn) metaReserve(m *wire.Meta) {
 	}
 
 	line := gets.opened(quiet)
-	if done, ok := c.prepare(line, key); !ok {
+	fetchesNothing, ok := c.prepare(line, key)
+	if !ok {
 		return
-	} else if done {
+	}
+	if fetchesNothing {
 		c.counts[getMisses]++
 		c.metaMiss(m)
 		return

@@ -135,14 +135,8 @@ func (c *Command) parseStore(key, flags, exptime, length, rest []byte, allowed O
 		cas = word
 		word, rest = CutWord(rest)
 	}
-	if len(word) > 0 {
-		if extra, _ := CutWord(rest); len(extra) > 0 {
-			return ErrUnknown
-		}
-		c.NoReply = string(word) == "noreply"
-		if !c.NoReply {
-			return ErrFormat
-		}
+	if err := c.parseNoReply(word, rest); err != nil {
+		return err
 	}
 
 	if c.Verb == VerbCas {
@@ -160,6 +154,21 @@ func (c *Command) parseStore(key, flags, exptime, length, rest []byte, allowed O
 	}
 	c.Flags = uint32(bits)
 	if c.Exptime, ok = parseExptime(exptime); !ok {
+		return ErrFormat
+	}
+	return nil
+}
+
+// parseNoReply parses the end of a storage command, word and rest, which must be empty or just noreply.
+func (c *Command) parseNoReply(word, rest []byte) error {
+	if len(word) == 0 {
+		return nil
+	}
+	if extra, _ := CutWord(rest); len(extra) > 0 {
+		return ErrUnknown
+	}
+	c.NoReply = string(word) == "noreply"
+	if !c.NoReply {
 		return ErrFormat
 	}
 	return nil

@@ -167,15 +167,9 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		return k.Parse(m.Key, allowed, plain)
 	}
 
-	key := m.assembled[:0]
-	if m.Has('b') {
-		decoded, err := base64.StdEncoding.Strict().AppendDecode(key, m.Key)
-		if err != nil || bytes.IndexByte(m.Key, '\r') >= 0 { // the decoder skips CR
-			return ErrKeyEncoding
-		}
-		key = decoded
-	} else {
-		key = append(key, m.Key...)
+	key, err := m.appendDecodedKey(m.assembled[:0])
+	if err != nil {
+		return err
 	}
 	m.assembled = key
 	if len(key) == 0 || len(key) > maxKey {
@@ -188,23 +182,40 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		return ErrOptionsOff
 	}
 
-	// Append the list in the syntax of a key: `jobs Lt=500,open` becomes `jobs/t=500/open`.
 	if hasOptionList {
-		key = append(key, '/')
-		for _, b := range m.options {
-			if b == ',' {
-				b = '/'
-			}
-			key = append(key, b)
-		}
+		key = m.appendOptionList(key)
 		m.assembled = key
 	}
 
-	err := k.parseLong(key[:len(key):len(key)], allowed, plain && !hasOptionList)
+	err = k.parseLong(key[:len(key):len(key)], allowed, plain && !hasOptionList)
 	if plain {
 		k.Name = k.Raw[:nameLength] // plain keys keep the braces of {NAME}
 	}
 	return err
+}
+
+// appendDecodedKey appends the key to b. With the flag b, it decodes the key from base64.
+func (m *Meta) appendDecodedKey(b []byte) ([]byte, error) {
+	if !m.Has('b') {
+		return append(b, m.Key...), nil
+	}
+	b, err := base64.StdEncoding.Strict().AppendDecode(b, m.Key)
+	if err != nil || bytes.IndexByte(m.Key, '\r') >= 0 { // the decoder skips CR
+		return nil, ErrKeyEncoding
+	}
+	return b, nil
+}
+
+// appendOptionList appends the flag L in the syntax of a key: `jobs Lt=500,open` becomes `jobs/t=500/open`.
+func (m *Meta) appendOptionList(key []byte) []byte {
+	key = append(key, '/')
+	for _, b := range m.options {
+		if b == ',' {
+			b = '/'
+		}
+		key = append(key, b)
+	}
+	return key
 }
 
 // needsKeyOptions reports whether a meta command would use the wrong queue if its key were plain. listed means that
@@ -259,30 +270,34 @@ func (m *Meta) appendFlags(b []byte, item *Item) []byte {
 		if item == nil {
 			continue
 		}
-		value := int64(0)
-		switch word[0] {
-		case 'c':
-			value = int64(item.Receipt)
-		case 'f':
-			value = int64(item.Flags)
-		case 'h':
-			if item.Redelivered {
-				value = 1
-			}
-		case 'l':
-			value = int64(item.Age / time.Second)
-		case 's':
-			value = item.Size
-		case 't':
-			// The lease is rounded up to whole seconds, and -1 means that there is none.
-			value = -1
-			if item.Lease > 0 {
-				value = int64((item.Lease + time.Second - 1) / time.Second)
-			}
-		default:
-			continue
+		if value, ok := item.flagValue(word[0]); ok {
+			b = strconv.AppendInt(append(b, ' ', word[0]), value, 10)
 		}
-		b = strconv.AppendInt(append(b, ' ', word[0]), value, 10)
 	}
 	return b
+}
+
+// flagValue returns the property that a meta flag requests. ok is false if the flag requests none.
+func (it *Item) flagValue(flag byte) (value int64, ok bool) {
+	switch flag {
+	case 'c':
+		return int64(it.Receipt), true
+	case 'f':
+		return int64(it.Flags), true
+	case 'h':
+		if it.Redelivered {
+			return 1, true
+		}
+		return 0, true
+	case 'l':
+		return int64(it.Age / time.Second), true
+	case 's':
+		return it.Size, true
+	case 't':
+		if it.Lease <= 0 {
+			return -1, true
+		}
+		return int64((it.Lease + time.Second - 1) / time.Second), true // rounded up
+	}
+	return 0, false
 }
