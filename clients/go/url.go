@@ -46,35 +46,18 @@ func parseURL(raw string) (*config, error) {
 		c.secure = scheme == "qservers"
 	}
 
-	if _, err := url.PathUnescape(raw); err != nil {
-		return nil, errors.New("malformed percent-encoding; write % as %25")
-	}
-
-	// An @ after the first / or ? suggests that this character is part of the password, unless the options start there.
-	if i := strings.IndexAny(raw, "/?"); i >= 0 && strings.Contains(raw[i:], "@") && !queryStart.MatchString(raw[i:]) {
-		return nil, errors.New("percent-encode any / or ? in the password, as %2F or %3F")
+	if err := checkEscaping(raw); err != nil {
+		return nil, err
 	}
 
 	raw, query, _ := strings.Cut(raw, "?")
-	hosts, path, _ := strings.Cut(raw, "/")
+	authority, path, _ := strings.Cut(raw, "/")
 	if path != "" {
 		return nil, errors.New("a path such as /0 is not allowed")
 	}
 
-	if at := strings.LastIndexByte(hosts, '@'); at >= 0 {
-		user, password, _ := strings.Cut(hosts[:at], ":")
-		if user == "" || password == "" {
-			return nil, errors.New("credentials must be user:password")
-		}
-		c.user = unescape(user)
-		c.password = unescape(password)
-		hosts = hosts[at+1:]
-	}
-
-	for host := range strings.SplitSeq(hosts, ",") {
-		if err := c.addHost(unescape(host)); err != nil {
-			return nil, err
-		}
+	if err := c.parseAuthority(authority); err != nil {
+		return nil, err
 	}
 
 	for option := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' }) {
@@ -84,6 +67,40 @@ func parseURL(raw string) (*config, error) {
 		}
 	}
 	return c, nil
+}
+
+// checkEscaping finds characters that should have been percent-encoded in raw, a URL without its scheme.
+func checkEscaping(raw string) error {
+	if _, err := url.PathUnescape(raw); err != nil {
+		return errors.New("malformed percent-encoding; write % as %25")
+	}
+
+	// An @ after the first / or ? suggests that this character is part of the password, unless the options start there.
+	if i := strings.IndexAny(raw, "/?"); i >= 0 && strings.Contains(raw[i:], "@") && !queryStart.MatchString(raw[i:]) {
+		return errors.New("percent-encode any / or ? in the password, as %2F or %3F")
+	}
+	return nil
+}
+
+// parseAuthority parses [user:password@]host[:port][,host[:port]…].
+func (c *config) parseAuthority(authority string) error {
+	hosts := authority
+	if at := strings.LastIndexByte(hosts, '@'); at >= 0 {
+		user, password, _ := strings.Cut(hosts[:at], ":")
+		if user == "" || password == "" {
+			return errors.New("credentials must be user:password")
+		}
+		c.user = unescape(user)
+		c.password = unescape(password)
+		hosts = hosts[at+1:]
+	}
+
+	for host := range strings.SplitSeq(hosts, ",") {
+		if err := c.addHost(unescape(host)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 var queryStart = regexp.MustCompile(`^/?\?(ca|cert|key|timeout|retry|prefix)=`)
@@ -119,27 +136,43 @@ func (c *config) addHost(host string) error {
 var prefixPattern = regexp.MustCompile(`^[A-Za-z0-9._:-]{1,100}$`)
 
 func (c *config) setOption(name, value string) error {
-	if name == "prefix" {
-		if !prefixPattern.MatchString(value) {
-			return errors.New("bad prefix: expected 1 to 100 ASCII letters, digits or the characters . : _ -")
-		}
-		c.prefix = value
-		return nil
+	switch name {
+	case "prefix":
+		return c.setPrefix(value)
+	case "ca":
+		return c.setTLSFile(&c.ca, name, value)
+	case "cert":
+		return c.setTLSFile(&c.cert, name, value)
+	case "key":
+		return c.setTLSFile(&c.key, name, value)
+	case "timeout":
+		return c.setSeconds(&c.timeout, name, value)
+	case "retry":
+		return c.setSeconds(&c.retry, name, value)
 	}
+	return fmt.Errorf("unknown option %s; use ca, cert, key, timeout, retry or prefix", name)
+}
 
-	if file, ok := map[string]*string{"ca": &c.ca, "cert": &c.cert, "key": &c.key}[name]; ok {
-		if value == "" {
-			return fmt.Errorf("%s must name a file", name)
-		}
-		*file = value
-		c.secure = true
-		return nil
+func (c *config) setPrefix(value string) error {
+	if !prefixPattern.MatchString(value) {
+		return errors.New("bad prefix: expected 1 to 100 ASCII letters, digits or the characters . : _ -")
 	}
+	c.prefix = value
+	return nil
+}
 
-	duration, ok := map[string]*time.Duration{"timeout": &c.timeout, "retry": &c.retry}[name]
-	if !ok {
-		return fmt.Errorf("unknown option %s; use ca, cert, key, timeout, retry or prefix", name)
+// setTLSFile sets one of c's file names, and turns TLS on.
+func (c *config) setTLSFile(file *string, name, value string) error {
+	if value == "" {
+		return fmt.Errorf("%s must name a file", name)
 	}
+	*file = value
+	c.secure = true
+	return nil
+}
+
+// setSeconds sets one of c's durations.
+func (c *config) setSeconds(duration *time.Duration, name, value string) error {
 	seconds, err := strconv.ParseFloat(value, 64)
 	*duration = time.Duration(seconds * float64(time.Second))
 	// The negated range also rejects NaN, and its upper end fits a Duration. retry may be 0, but timeout may not.
