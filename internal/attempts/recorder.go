@@ -87,14 +87,20 @@ func (r *Recorder) Keep(n *Note, body []byte) {
 		body = bytes.Clone(body[:min(len(body), jobinfo.MaxInput)])
 	}
 
-	if last := len(r.free) - 1; last >= 0 {
-		n.body, r.free = r.free[last], r.free[:last]
-	} else {
-		r.bodies = append(r.bodies, nil)
-		n.body = uint16(len(r.bodies))
-	}
+	n.body = r.allocateBodySlot()
 	r.bodies[n.body-1] = body
 	r.bodyBytes += bodyCost + cap(body)
+}
+
+// allocateBodySlot returns an unused value for Note.body.
+func (r *Recorder) allocateBodySlot() uint16 {
+	if last := len(r.free) - 1; last >= 0 {
+		slot := r.free[last]
+		r.free = r.free[:last]
+		return slot
+	}
+	r.bodies = append(r.bodies, nil)
+	return uint16(len(r.bodies))
 }
 
 // End records the end of a delivery, which counts as a failure if failed is true. It fills in e.Wait and e.Class from

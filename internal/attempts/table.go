@@ -179,6 +179,23 @@ func (t *table) evictQueue(now int64) bool {
 		return false
 	}
 
+	victim := t.longestIdleQueue(now)
+	if victim == nil {
+		t.searched = now
+		return false
+	}
+
+	for _, r := range t.rows {
+		if r.queue == victim {
+			t.evict(r)
+		}
+	}
+	delete(t.queues, victim.name)
+	return true
+}
+
+// longestIdleQueue returns the least recently active of the idle queues that have no failing class, or nil.
+func (t *table) longestIdleQueue(now int64) *queueRows {
 	failing := make(map[*queueRows]bool)
 	for _, r := range t.rows {
 		if r.streak.failing(now) {
@@ -195,18 +212,7 @@ func (t *table) evictQueue(now int64) bool {
 			victim = q
 		}
 	}
-	if victim == nil {
-		t.searched = now
-		return false
-	}
-
-	for _, r := range t.rows {
-		if r.queue == victim {
-			t.evict(r)
-		}
-	}
-	delete(t.queues, victim.name)
-	return true
+	return victim
 }
 
 func (t *table) evict(r *row) {

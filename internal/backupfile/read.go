@@ -55,16 +55,8 @@ func HasMagic(head []byte) bool { return bytes.HasPrefix([]byte(magic), head) }
 // NewReader checks that from starts like a backup in a supported format, and reads its header.
 func NewReader(from io.Reader) (*Reader, error) {
 	r := &Reader{r: bufio.NewReaderSize(from, 64<<10)}
-	start, err := r.r.Peek(len(magic))
-	switch {
-	case err != nil && err != io.EOF:
+	if err := r.checkMagic(); err != nil {
 		return nil, err
-	case len(start) == 0:
-		return nil, fmt.Errorf("%w: it is empty", ErrNoBackup)
-	case bytes.HasPrefix(start, []byte("\x1f\x8b")):
-		return nil, fmt.Errorf("%w: it is compressed with gzip; run gunzip first", ErrNoBackup)
-	case !HasMagic(start):
-		return nil, ErrNoBackup
 	}
 
 	// The preamble is the magic and a 4-byte format version.
@@ -85,6 +77,22 @@ func NewReader(from io.Reader) (*Reader, error) {
 	}
 	r.head = append(r.head, r.buf...)
 	return r, nil
+}
+
+// checkMagic returns an error unless the input starts like a backup. It consumes nothing.
+func (r *Reader) checkMagic() error {
+	start, err := r.r.Peek(len(magic))
+	switch {
+	case err != nil && err != io.EOF:
+		return err
+	case len(start) == 0:
+		return fmt.Errorf("%w: it is empty", ErrNoBackup)
+	case bytes.HasPrefix(start, []byte("\x1f\x8b")):
+		return fmt.Errorf("%w: it is compressed with gzip; run gunzip first", ErrNoBackup)
+	case !HasMagic(start):
+		return ErrNoBackup
+	}
+	return nil
 }
 
 // Size is how many bytes have been read.
@@ -148,13 +156,7 @@ func (r *Reader) frames(step string, progress Progress, use func(payload []byte,
 		case kind == kindFailure:
 			return fmt.Errorf("%w: %s", ErrFailed, payload)
 		case kind == kindProgress && len(payload) == 16:
-			count := int64(le.Uint64(payload))
-			total := int64(le.Uint64(payload[8:]))
-			if total == 0 {
-				progress("records left for the server's checkpoint", count, 0)
-			} else {
-				progress("verifying on the server", count, total)
-			}
+			reportServerProgress(payload, progress)
 		case kind == kindTree && r.Tree.Bytes == 0 && json.Unmarshal(payload, &r.Tree) == nil:
 			// A header that was sent before the snapshot existed has only a lower bound of the LSN.
 			r.Header.LSN = max(r.Header.LSN, r.Tree.LSN)
@@ -163,10 +165,8 @@ func (r *Reader) frames(step string, progress Progress, use func(payload []byte,
 			treeOffset += int64(size)
 			progress(step, treeOffset, r.Tree.Bytes)
 		case kind == kindEnd && treeOffset == r.Tree.Bytes && treeOffset > 0:
-			if _, err := r.r.ReadByte(); err == nil {
-				return invalid(fmt.Sprintf("the backup is followed by other data at offset %d", r.offset))
-			} else if err != io.EOF {
-				return r.readError(err)
+			if err := r.expectEOF(); err != nil {
+				return err
 			}
 			return use(payload, 0)
 		default:
@@ -177,6 +177,29 @@ func (r *Reader) frames(step string, progress Progress, use func(payload []byte,
 			return err
 		}
 	}
+}
+
+// reportServerProgress passes the two numbers of a progress frame to progress.
+func reportServerProgress(payload []byte, progress Progress) {
+	count := int64(le.Uint64(payload))
+	total := int64(le.Uint64(payload[8:]))
+	if total == 0 {
+		progress("records left for the server's checkpoint", count, 0)
+	} else {
+		progress("verifying on the server", count, total)
+	}
+}
+
+// expectEOF returns an error unless the input ends here.
+func (r *Reader) expectEOF() error {
+	_, err := r.r.ReadByte()
+	if err == nil {
+		return invalid(fmt.Sprintf("the backup is followed by other data at offset %d", r.offset))
+	}
+	if err != io.EOF {
+		return r.readError(err)
+	}
+	return nil
 }
 
 // Copy writes the whole backup to w. After an error, what it has written lacks the end frame.
@@ -206,10 +229,6 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 
 	// Chunks are decompressed and written in parallel. Each goroutine borrows one of freeBuffers, which limits their
 	// number, and returns it with its error.
-	type chunkBuffer struct {
-		packed, chunk []byte
-		err           error
-	}
 	freeBuffers := make(chan *chunkBuffer, unpackers)
 	for range unpackers {
 		freeBuffers <- &chunkBuffer{chunk: make([]byte, 0, chunkSize+decoderSlack)}
@@ -232,12 +251,7 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 		offset += int64(size)
 		go func() {
 			defer func() { freeBuffers <- buf }()
-			buf.chunk, buf.err = decoder.DecodeAll(buf.packed, buf.chunk[:0])
-			if buf.err != nil || len(buf.chunk) != size {
-				buf.err = invalid(fmt.Sprintf("the backup is corrupt: cannot decompress the data for offset %d", chunkOffset))
-				return
-			}
-			_, buf.err = w.WriteAt(buf.chunk, chunkOffset)
+			buf.err = buf.unpackTo(w, decoder, chunkOffset, size)
 		}()
 		return nil
 	})
@@ -249,5 +263,21 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 			err = returned.err
 		}
 	}
+	return err
+}
+
+// chunkBuffer holds one chunk before and after decompression, and the error of unpacking it.
+type chunkBuffer struct {
+	packed, chunk []byte
+	err           error
+}
+
+// unpackTo decompresses b.packed, which must yield size bytes, and writes them to w at offset.
+func (b *chunkBuffer) unpackTo(w io.WriterAt, decoder *zstd.Decoder, offset int64, size int) (err error) {
+	b.chunk, err = decoder.DecodeAll(b.packed, b.chunk[:0])
+	if err != nil || len(b.chunk) != size {
+		return invalid(fmt.Sprintf("the backup is corrupt: cannot decompress the data for offset %d", offset))
+	}
+	_, err = w.WriteAt(b.chunk, offset)
 	return err
 }

@@ -61,6 +61,12 @@ func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
 	r.Guard.add(proc.group())
 	defer r.Guard.remove(proc.group())
 
+	return r.awaitResult(ctx, proc, job)
+}
+
+// awaitResult copies a command's standard error, waits for it to exit and returns the job's error. After a failure, it
+// also stops the command's children.
+func (r *Runner) awaitResult(ctx context.Context, proc *process, job *qserver.Job) error {
 	go proc.copyStderr(ctx, r.Stderr)
 	commandErr := proc.wait(ctx)
 	outputEnded := proc.awaitOutput()

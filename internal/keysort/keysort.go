@@ -66,7 +66,14 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 	}
 
 	// Later bytes break the ties. If fewer bytes vary than an item holds, tied keys are equal.
-	for len(items) > 0 && len(offsets) == digits {
+	if len(offsets) == digits {
+		s.sortTies(items, key)
+	}
+}
+
+// sortTies sorts each run of items that have the same digits.
+func (s *Sorter) sortTies(items []item, key func(int) []byte) {
+	for len(items) > 0 {
 		tied := 1
 		for tied < len(items) && items[tied].digits == items[0].digits {
 			tied++

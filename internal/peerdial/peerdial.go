@@ -124,7 +124,8 @@ func (d *Dialer) runLookup(name string, h *host, l *lookup) {
 		delete(d.hosts, name)
 	case time.Since(h.warnedAt) >= warnInterval:
 		shouldWarn = true
-		h.warnedAt, h.warned = time.Now(), true
+		h.warnedAt = time.Now()
+		h.warned = true
 	}
 	ips = h.ips
 	h.pending = nil
@@ -220,15 +221,20 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 			resolved = nil // a closed channel would be ready in every round
 		case r := <-results:
 			if r.err == nil {
-				d.mu.Lock()
-				h.working = r.ip
-				d.mu.Unlock()
+				d.preferAddress(h, r.ip)
 				return r.conn, nil
 			}
 			failures++
 			firstErr = cmp.Or(firstErr, r.err)
 		}
 	}
+}
+
+// preferAddress makes later dials of h begin with ip.
+func (d *Dialer) preferAddress(h *host, ip string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	h.working = ip
 }
 
 func (d *Dialer) connect(ctx context.Context, address string) (net.Conn, error) {

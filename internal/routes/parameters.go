@@ -169,7 +169,7 @@ func (m Match) matters(name, value string) bool {
 		return true
 	case value == "": // perhaps a script's variable is not set
 		return m.changesQueue() && strings.HasSuffix(m.Path, "/actions") && IsSelector(name)
-	case name == "id" && value == m.ID, name == "queue" && m.Scoped && value == m.Scope.String():
+	case m.repeatsPath(name, value):
 		return false
 	case name == "class", name == "search": // elsewhere, as on an enqueue, they cannot be meant to select jobs
 		return m.listsJobs() || m.changesQueue()
@@ -187,6 +187,11 @@ func (m Match) matters(name, value string) bool {
 		return name == "until"
 	}
 	return IsInstruction(name)
+}
+
+// repeatsPath reports whether a parameter only repeats the message ID or the queue in the request's path.
+func (m Match) repeatsPath(name, value string) bool {
+	return (name == "id" && value == m.ID) || (name == "queue" && m.Scoped && value == m.Scope.String())
 }
 
 // IsSelector reports whether a parameter of this name may be meant to restrict a deletion to some queues or messages.

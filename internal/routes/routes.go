@@ -166,18 +166,24 @@ func (r Route) match(path string) (m Match, ok bool) {
 		}
 		path = path[end:]
 
-		switch variable {
-		case "name":
-			m.Scope, m.Scoped = settings.Scope{Name: value}, true
-		case "pattern":
-			m.Scope, m.Scoped = settings.ParseScope(value), true
-			if !m.Scope.Prefix {
-				return m, false
-			}
-		default:
-			m.ID = value
+		if !m.setVariable(variable, value) {
+			return m, false
 		}
 	}
+}
+
+// setVariable stores the value of one of the path's variables, and reports whether it is valid there.
+func (m *Match) setVariable(variable, value string) bool {
+	switch variable {
+	case "name":
+		m.Scope, m.Scoped = settings.Scope{Name: value}, true
+	case "pattern":
+		m.Scope, m.Scoped = settings.ParseScope(value), true
+		return m.Scope.Prefix
+	default:
+		m.ID = value
+	}
+	return true
 }
 
 // Refusal returns the status and the error text for a request that nothing serves. For a wrong method it sets Allow in h.
