@@ -79,7 +79,7 @@ func (c *Client) Add(ctx context.Context, m Message) (bool, error) {
 // AddMany is like [Client.EnqueueMany], but reports what [Client.Add] would for each message. A taken key is no error,
 // but appears as [ErrKeyTaken] in a [*BulkError] that has another cause.
 func (c *Client) AddMany(ctx context.Context, messages []Message) ([]bool, error) {
-	_, errs := c.store(ctx, messages, true)
+	_, errs := c.enqueueAll(ctx, messages, true)
 	stored := make([]bool, len(errs))
 	for i, err := range errs {
 		stored[i] = err == nil

@@ -61,9 +61,9 @@ func (c *Client) roundTripOnce(ctx context.Context, req request) (response, erro
 		if err == nil || errors.Is(err, ErrRefused) || notExecuted {
 			return err
 		}
-		unknown = unknownIf(true, err)
+		unknown = markUnknownIf(true, err)
 		cn.broken = true
-		c.leave(cn.endpoint)
+		c.avoidEndpoint(cn.endpoint)
 		return nil
 	})
 	return r, errors.Join(err, unknown)
