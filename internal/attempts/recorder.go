@@ -21,10 +21,10 @@ const (
 // Note holds what was known when a delivery began. A reservation keeps it because the message's body has often been
 // evicted from memory by the time the delivery ends.
 type Note struct {
-	class  *name  // nil: none. Guarded by Classes.mu
-	waited uint32 // ms, or seconds if longWait
-	body   uint16 // 1 + its index in Recorder.bodies; 0: not kept
-	ended  bool   // written under both Classes.mu and the store's lock
+	class    *name  // nil: none. Guarded by Classes.mu
+	waited   uint32 // ms, or seconds if longWait
+	bodySlot uint16 // 1 + its index in Recorder.bodies; 0: not kept
+	ended    bool   // written under both Classes.mu and the store's lock
 
 	longWait bool
 }
@@ -53,7 +53,7 @@ type Recorder struct {
 	Log     Log // nil: off
 
 	bodies        [][]byte
-	free          []uint16 // unused values of Note.body
+	freeSlots     []uint16 // unused values of Note.bodySlot
 	bodyBytes     int
 	unprovenBytes int64
 	entry         Ended // a local variable would be allocated for each Log.Add
@@ -77,7 +77,7 @@ func (r *Recorder) Keep(n *Note, body []byte) {
 	if cap(body) > largeBody {
 		capacity /= 2 // a few long jobs with large bodies must not cost all others their arguments
 	}
-	needed := r.Log != nil && !n.ended && n.body == 0 && body != nil
+	needed := r.Log != nil && !n.ended && n.bodySlot == 0 && body != nil
 	cost := bodyCost + min(cap(body), jobinfo.MaxInput)
 	if !needed || r.bodyBytes+cost > capacity {
 		return
@@ -87,16 +87,16 @@ func (r *Recorder) Keep(n *Note, body []byte) {
 		body = bytes.Clone(body[:min(len(body), jobinfo.MaxInput)])
 	}
 
-	n.body = r.allocateBodySlot()
-	r.bodies[n.body-1] = body
+	n.bodySlot = r.allocateBodySlot()
+	r.bodies[n.bodySlot-1] = body
 	r.bodyBytes += bodyCost + cap(body)
 }
 
-// allocateBodySlot returns an unused value for Note.body.
+// allocateBodySlot returns an unused value for Note.bodySlot.
 func (r *Recorder) allocateBodySlot() uint16 {
-	if last := len(r.free) - 1; last >= 0 {
-		slot := r.free[last]
-		r.free = r.free[:last]
+	if last := len(r.freeSlots) - 1; last >= 0 {
+		slot := r.freeSlots[last]
+		r.freeSlots = r.freeSlots[:last]
 		return slot
 	}
 	r.bodies = append(r.bodies, nil)
@@ -131,8 +131,8 @@ func (r *Recorder) log(n *Note, e *Ended) {
 		return
 	}
 	r.entry = *e
-	if n.body != 0 {
-		r.entry.Body = r.bodies[n.body-1]
+	if n.bodySlot != 0 {
+		r.entry.Body = r.bodies[n.bodySlot-1]
 	} else if cap(e.Body) > jobinfo.MaxInput {
 		r.entry.Body = nil
 	}
@@ -142,11 +142,11 @@ func (r *Recorder) log(n *Note, e *Ended) {
 }
 
 func (r *Recorder) dropBody(n *Note) {
-	if n.body != 0 {
-		r.bodyBytes -= bodyCost + cap(r.bodies[n.body-1])
-		r.bodies[n.body-1] = nil
-		r.free = append(r.free, n.body)
-		n.body = 0
+	if n.bodySlot != 0 {
+		r.bodyBytes -= bodyCost + cap(r.bodies[n.bodySlot-1])
+		r.bodies[n.bodySlot-1] = nil
+		r.freeSlots = append(r.freeSlots, n.bodySlot)
+		n.bodySlot = 0
 	}
 }
 

@@ -12,8 +12,8 @@ import (
 type row struct {
 	rowKey
 	total, before, after periodStats // all attempts, the baseline before the last mark, and the attempts since that mark
-	last                 int64       // Unix ms of the last attempt
-	earlier              int64       // attempts before the class had this row
+	lastAttempt          int64       // Unix ms of the last attempt
+	earlierAttempts      int64       // attempts before the class had this row
 	failedRunMS          float64     // the run time that total omits
 	streak               streak
 	series               series
@@ -21,10 +21,10 @@ type row struct {
 
 func (r *row) isOther() bool { return r.class.text == "" }
 
-func (r *row) isObsolete(now int64) bool { return now-r.last >= obsoleteAfter }
+func (r *row) isObsolete(now int64) bool { return now-r.lastAttempt >= obsoleteAfter }
 
 func (r *row) add(e *Ended, failed bool, markedAt int64) {
-	r.last = e.Time
+	r.lastAttempt = e.Time
 	if e.dropped() {
 		r.total.skipped++
 		r.after.skipped++
@@ -51,7 +51,7 @@ func (r *row) weight(now int64) int64 {
 	case r.isObsolete(now):
 		return 1
 	}
-	return r.earlier + r.total.count() + r.total.skipped
+	return r.earlierAttempts + r.total.count() + r.total.skipped
 }
 
 func (r *row) stats(now int64) Stats {

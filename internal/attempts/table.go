@@ -23,11 +23,11 @@ const (
 // Every new row adds series to Prometheus. A full table therefore admits a class only in place of a much rarer one, so that names which
 // differ for each job, such as "Sync order #123", replace neither each other nor the real classes.
 type table struct {
-	candidates candidates
-	names      names
-	queues     map[string]*queueRows
-	rows       map[rowKey]*row
-	searched   int64 // Unix ms of the last failed search for an idle queue
+	candidates       candidates
+	names            names
+	queues           map[string]*queueRows
+	rows             map[rowKey]*row
+	lastFailedSearch int64 // Unix ms of the last failed search for an idle queue
 }
 
 type rowKey struct {
@@ -36,14 +36,14 @@ type rowKey struct {
 }
 
 type queueRows struct {
-	name           string
-	rows           int // in table.rows
-	other          *row
-	last, searched int64 // Unix ms of the last attempt, and of the last failed search for a row to evict
-	needed         int64 // the attempts that a class would have needed in that search
+	name                          string
+	rows                          int // in table.rows
+	other                         *row
+	lastAttempt, lastFailedSearch int64 // Unix ms of the last attempt, and of the last failed search for a row to evict
+	attemptsNeeded                int64 // the attempts that a class would have needed in that search
 }
 
-func (q *queueRows) isIdle(now int64) bool { return now-q.last >= idleAfter }
+func (q *queueRows) isIdle(now int64) bool { return now-q.lastAttempt >= idleAfter }
 
 // rowFor returns the row that counts an attempt, or nil if too many queues are active.
 func (t *table) rowFor(queue string, class *name, now int64) *row {
@@ -55,7 +55,7 @@ func (t *table) rowFor(queue string, class *name, now int64) *row {
 		q = &queueRows{name: queue}
 		t.queues[queue] = q
 	}
-	q.last = now
+	q.lastAttempt = now
 
 	key := rowKey{q, class}
 	if r := t.rows[key]; r != nil {
@@ -87,7 +87,7 @@ func (t *table) admit(key rowKey, now int64) *row {
 	delete(t.candidates, candidate)
 	key.class.uses++
 	key.queue.rows++
-	r := &row{rowKey: key, earlier: attempts - 1, series: make(series, 0, maxPoints)}
+	r := &row{rowKey: key, earlierAttempts: attempts - 1, series: make(series, 0, maxPoints)}
 	t.rows[key] = r
 	return r
 }
@@ -96,7 +96,7 @@ func (t *table) admit(key rowKey, now int64) *row {
 // it found a row to evict.
 func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 	// A search reads the whole table, so repeat a failed one early only for a class that would have succeeded in it.
-	if attempts < q.needed && searchedRecently(q.searched, now) {
+	if attempts < q.attemptsNeeded && searchedRecently(q.lastFailedSearch, now) {
 		return false
 	}
 
@@ -113,8 +113,8 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 		}
 	}
 	if victim == nil {
-		q.searched = now
-		q.needed = minNeeded
+		q.lastFailedSearch = now
+		q.attemptsNeeded = minNeeded
 		return false
 	}
 
@@ -150,7 +150,7 @@ func evictionOrder(a, b *row, now int64) int {
 	}
 
 	if rank == rankObsolete || rank == rankIdleQueue {
-		return cmp.Or(cmp.Compare(a.queue.last, b.queue.last), cmp.Compare(a.last, b.last))
+		return cmp.Or(cmp.Compare(a.queue.lastAttempt, b.queue.lastAttempt), cmp.Compare(a.lastAttempt, b.lastAttempt))
 	}
 	return cmp.Or(cmp.Compare(b.queue.rows, a.queue.rows), cmp.Compare(a.weight(now), b.weight(now)))
 }
@@ -166,7 +166,7 @@ func (q *queueRows) attemptsToReplace(r *row, now int64) int64 {
 		return maxWeight
 	case r.queue.rows > q.rows+1: // this evens out the shares
 		return 1
-	case q.rows == 0 && now-r.last >= idleAfter && !r.streak.failing(now):
+	case q.rows == 0 && now-r.lastAttempt >= idleAfter && !r.streak.failing(now):
 		return 1
 	}
 	return 2 * r.weight(now)
@@ -175,13 +175,13 @@ func (q *queueRows) attemptsToReplace(r *row, now int64) int64 {
 // evictQueue removes the least recently active queue and its rows if it is idle, and reports whether it did. It spares
 // queues with a failing class, whose alert would end.
 func (t *table) evictQueue(now int64) bool {
-	if searchedRecently(t.searched, now) {
+	if searchedRecently(t.lastFailedSearch, now) {
 		return false
 	}
 
 	victim := t.longestIdleQueue(now)
 	if victim == nil {
-		t.searched = now
+		t.lastFailedSearch = now
 		return false
 	}
 
@@ -208,7 +208,7 @@ func (t *table) longestIdleQueue(now int64) *queueRows {
 		if failing[q] || !q.isIdle(now) {
 			continue
 		}
-		if victim == nil || q.last < victim.last {
+		if victim == nil || q.lastAttempt < victim.lastAttempt {
 			victim = q
 		}
 	}

@@ -68,7 +68,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 	}
 	r.head = slices.Clone(r.buf)
 
-	kind, payload, err := r.next()
+	kind, payload, err := r.readFrame()
 	if err != nil {
 		return nil, err
 	}
@@ -123,8 +123,8 @@ func (r *Reader) readChecksummed(n int) error {
 	return nil
 }
 
-// next reads and verifies one frame. The payload is valid until the next read.
-func (r *Reader) next() (kind byte, payload []byte, err error) {
+// readFrame reads and verifies one frame. The payload is valid until the next read.
+func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
 	const headLen = 5
 	head, err := r.r.Peek(headLen)
 	if err != nil {
@@ -141,12 +141,12 @@ func (r *Reader) next() (kind byte, payload []byte, err error) {
 	return r.buf[0], r.buf[headLen:][:n], nil
 }
 
-// frames reads and validates the rest of the backup. It calls use for each frame, but for the end frame only if the
-// whole file is valid. size is the uncompressed size of a data frame, and 0 for other frames. step is the name that
+// forEachFrame reads and validates the rest of the backup. It calls use for each frame, but for the end frame only if
+// the whole file is valid. size is the uncompressed size of a data frame, and 0 for other frames. step is the name that
 // progress gets for data frames.
-func (r *Reader) frames(step string, progress Progress, use func(payload []byte, size int) error) error {
+func (r *Reader) forEachFrame(step string, progress Progress, use func(payload []byte, size int) error) error {
 	for treeOffset := int64(0); ; {
-		kind, payload, err := r.next()
+		kind, payload, err := r.readFrame()
 		if err != nil {
 			return err
 		}
@@ -207,7 +207,7 @@ func (r *Reader) Copy(w io.Writer, progress Progress) error {
 	if _, err := w.Write(r.head); err != nil {
 		return err
 	}
-	return r.frames("copying", progress, func([]byte, int) error {
+	return r.forEachFrame("copying", progress, func([]byte, int) error {
 		_, err := w.Write(r.buf)
 		return err
 	})
@@ -235,7 +235,7 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 	}
 
 	var offset int64
-	err = r.frames("unpacking", progress, func(payload []byte, size int) error {
+	err = r.forEachFrame("unpacking", progress, func(payload []byte, size int) error {
 		if size == 0 {
 			return nil
 		}

@@ -47,7 +47,7 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 	if slices.IsSortedFunc(items, compare) {
 		return
 	}
-	offsets := varying(items, key)
+	offsets := varyingOffsets(items, key)
 	if len(offsets) == 0 {
 		slices.SortFunc(items, compare)
 		return
@@ -85,8 +85,8 @@ func (s *Sorter) sortTies(items []item, key func(int) []byte) {
 	}
 }
 
-// varying returns the first offsets at which the keys differ, or nil if they do not suit a radix sort.
-func varying(items []item, key func(int) []byte) (offsets []int) {
+// varyingOffsets returns the first offsets at which the keys differ, or nil if they do not suit a radix sort.
+func varyingOffsets(items []item, key func(int) []byte) (offsets []int) {
 	first := key(int(items[0].index))
 	if len(items) < minRadix || len(first) > maxKeyLen {
 		return nil

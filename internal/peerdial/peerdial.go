@@ -59,13 +59,13 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 
 	h, l := d.startLookup(name)
 	var graceOver <-chan time.Time
-	if len(d.untried(h, nil)) > 0 {
+	if len(d.untriedAddresses(h, nil)) > 0 {
 		graceOver = time.After(lookupGrace - time.Since(l.began))
 	}
 	select {
 	case <-graceOver:
 	case <-l.done:
-		if len(d.untried(h, nil)) == 0 {
+		if len(d.untriedAddresses(h, nil)) == 0 {
 			return nil, l.err
 		}
 	case <-ctx.Done():
@@ -157,8 +157,8 @@ func (d *Dialer) resolve(name string) ([]string, error) {
 	return ips, err
 }
 
-// untried returns the host's addresses that are not in tried, beginning with the one that last worked.
-func (d *Dialer) untried(h *host, tried []string) (ips []string) {
+// untriedAddresses returns the host's addresses that are not in tried, beginning with the one that last worked.
+func (d *Dialer) untriedAddresses(h *host, tried []string) (ips []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, ip := range h.ips {
@@ -205,7 +205,7 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 		// wait for the running attempts, or for the lookup to bring new addresses.
 		var nextDialDue <-chan time.Time
 		var lookupDone <-chan struct{}
-		if ips := d.untried(h, tried); len(ips) > 0 {
+		if ips := d.untriedAddresses(h, tried); len(ips) > 0 {
 			tried = append(tried, ips[0])
 			nextDialDue = time.After(headStart)
 			go dial(ips[0])

@@ -85,14 +85,14 @@ func (m Match) CheckQuery(query url.Values, inBody func(name string) string) err
 			switch {
 			case name == "name" && m.changesQueue() && value != m.Scope.String():
 				return fmt.Errorf("query parameter name would be ignored; the request is for the queue %q", m.Scope)
-			case m.takes(name):
+			case m.takesParameter(name):
 				if value != "" && value != query.Get(name) {
 					return fmt.Errorf("query parameter %s has several values: give one", name)
 				}
-			case m.matters(name, value):
+			case m.isUnsafeToIgnore(name, value):
 				repeatsBody := m.TakesBody() && value != "" && inBody(name) == value
 				if !repeatsBody {
-					return m.ignores("query parameter " + name)
+					return m.ignoredPartError("query parameter " + name)
 				}
 			}
 		}
@@ -104,8 +104,8 @@ func (m Match) CheckQuery(query url.Values, inBody func(name string) string) err
 func (m Match) CheckUnusedBody(fields, query url.Values) error {
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		for _, value := range fields[name] {
-			if m.matters(name, value) && value != query.Get(name) {
-				return m.ignores("body field " + name)
+			if m.isUnsafeToIgnore(name, value) && value != query.Get(name) {
+				return m.ignoredPartError("body field " + name)
 			}
 		}
 	}
@@ -116,15 +116,15 @@ func (m Match) CheckUnusedBody(fields, query url.Values) error {
 func (r Route) UnusedParameters(query url.Values) []string {
 	names := slices.AppendSeq([]string{}, maps.Keys(query))
 	slices.Sort(names)
-	return slices.DeleteFunc(names, r.takes)
+	return slices.DeleteFunc(names, r.takesParameter)
 }
 
-// takes reports whether the endpoint reads this query parameter.
-func (r Route) takes(name string) bool {
+// takesParameter reports whether the endpoint reads this query parameter.
+func (r Route) takesParameter(name string) bool {
 	return slices.Contains(strings.Fields(r.input()), name) || (name == "name" && strings.Contains(r.Path, "{name"))
 }
 
-func (r Route) listsJobs() bool { return r.takes("class") || r.takes("state") }
+func (r Route) listsJobs() bool { return r.takesParameter("class") || r.takesParameter("state") }
 
 // enqueues reports whether the endpoint adds messages. A webhook's sender may give it any parameters of its own.
 func (r Route) enqueues() bool { return r.Has(Mutates) && strings.HasSuffix(r.Path, "/messages") }
@@ -158,8 +158,8 @@ func (r Route) AsksForDryRun(name, text string) bool {
 	return false
 }
 
-// matters reports whether the result could be wrong if the endpoint ignored this parameter or field.
-func (m Match) matters(name, value string) bool {
+// isUnsafeToIgnore reports whether the result could be wrong if the endpoint ignored this parameter or field.
+func (m Match) isUnsafeToIgnore(name, value string) bool {
 	if m.changesQueue() {
 		name = baseName(name)
 	}
@@ -175,10 +175,10 @@ func (m Match) matters(name, value string) bool {
 		return m.listsJobs() || m.changesQueue()
 	case name == "ignore_case":
 		return value != "false" && m.Scoped && strings.HasSuffix(m.Path, "/actions")
-	case name == "state" && m.takes("search"):
+	case name == "state" && m.takesParameter("search"):
 		return true
 	case !m.Has(Mutates): // a list that does not take a state implies it
-		return (m.takes("filter") || m.listsJobs()) && name != "state" && slices.Contains(selectors, name)
+		return (m.takesParameter("filter") || m.listsJobs()) && name != "state" && slices.Contains(selectors, name)
 	case strings.HasSuffix(m.Path, "/resume"): // a client may repeat the options of its pause
 		return m.Scoped && slices.Contains(selectors, name)
 	case m.Methods[0] == http.MethodDelete && m.ID != "": // a client may send the object that it deletes
@@ -203,8 +203,8 @@ func IsSelector(name string) bool {
 // IsInstruction reports whether a write must not ignore a parameter or field of this name.
 func IsInstruction(name string) bool { return slices.Contains(instructions, name) }
 
-// ignores returns the error for a part of a request that the endpoint does not read.
-func (r Route) ignores(part string) error {
+// ignoredPartError returns the error for a part of a request that the endpoint does not read.
+func (r Route) ignoredPartError(part string) error {
 	takes := "no options"
 	if r.TakesBody() {
 		takes = "its options in a JSON body"
