@@ -9,15 +9,15 @@ type Change struct {
 	Err           error // nil if the change succeeded
 }
 
-// audited passes a change to Server.Audit, which may block, and reports whether err is nil. If not, it replies with the
-// error.
-func (c *conn) audited(action string, queue []byte, detail string, err error) bool {
+// auditAndCheck passes a change to Server.Audit, which may block, and reports whether err is nil. If not, it replies
+// with the error.
+func (c *conn) auditAndCheck(action string, queue []byte, detail string, err error) bool {
 	if c.srv.Audit != nil {
-		c.mayWait()
+		c.prepareToBlock()
 		c.srv.Audit(Change{c.user.Name, c.peer, action, string(queue), detail, err})
 	}
 	if err != nil {
-		c.storeError(err)
+		c.replyStoreError(err)
 	}
 	return err == nil
 }

@@ -29,15 +29,15 @@ type bodyMemory struct {
 	started time.Time
 	rate    int64 // minimum transfer rate, in bytes per second
 
-	mu       sync.Mutex // guards the fields below
-	limit    int64
-	used     int64
-	held     map[bodyPeer]int64
-	excess   bodyPeer      // the one peer that may exceed the limit, or nil
-	beyond   int64         // bytes granted to excess since it was chosen; not included in used
-	waiting  []*bodyWaiter // sorted by size, smallest first
-	watching bool          // watch is running or scheduled
-	closed   bool
+	mu             sync.Mutex // guards the fields below
+	limit          int64
+	used           int64
+	held           map[bodyPeer]int64
+	overdraftPeer  bodyPeer      // the one peer that may exceed the limit, or nil
+	overdraftBytes int64         // bytes granted to overdraftPeer since it was chosen; not included in used
+	waiting        []*bodyWaiter // sorted by size, smallest first
+	watching       bool          // watch is running or scheduled
+	closed         bool
 }
 
 // bodyWaiter is a blocked request for n more bytes.
@@ -50,24 +50,24 @@ type bodyWaiter struct {
 }
 
 // take charges n more bytes to c, and blocks until they are available. It returns false if the server is closing. The
-// caller must not hold dispatcher.mu, which c.mayWait may take.
+// caller must not hold dispatcher.mu, which c.prepareToBlock may take.
 func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 	m.mu.Lock()
-	if m.closed || c == m.excess || m.missingLocked(n, m.held[c]+n) <= 0 {
+	if m.closed || c == m.overdraftPeer || m.shortfallLocked(n, m.held[c]+n) <= 0 {
 		defer m.mu.Unlock()
 		m.grantLocked(c, n)
 		return !m.closed
 	}
 
 	waiter := m.addWaiterLocked(c, n)
-	m.serveLocked()
+	m.serveWaitersLocked()
 	if len(m.waiting) > 0 && !m.watching {
 		m.watching = true
 		go m.watch()
 	}
 	m.mu.Unlock()
 
-	c.mayWait()
+	c.prepareToBlock()
 	<-waiter.ready
 
 	m.mu.Lock()
@@ -84,7 +84,7 @@ func (m *bodyMemory) addWaiterLocked(c bodyPeer, n int64) *bodyWaiter {
 		since: time.Now(),
 		ready: make(chan struct{}),
 	}
-	c.due().Store(noDeadline) // waiting for memory does not make the peer slow
+	c.transferDeadline().Store(noDeadline) // waiting for memory does not make the peer slow
 
 	// Searching for size+1 puts waiter after the earlier ones of the same size.
 	at, _ := slices.BinarySearchFunc(m.waiting, waiter.size+1, func(o *bodyWaiter, size int64) int { return cmp.Compare(o.size, size) })
@@ -92,9 +92,9 @@ func (m *bodyMemory) addWaiterLocked(c bodyPeer, n int64) *bodyWaiter {
 	return waiter
 }
 
-// missingLocked returns how many bytes must be released before a body may grow by n bytes to size. Zero or less means
+// shortfallLocked returns how many bytes must be released before a body may grow by n bytes to size. Zero or less means
 // that it fits now. Large bodies must leave half of the budget free, and medium ones a quarter.
-func (m *bodyMemory) missingLocked(n, size int64) int64 {
+func (m *bodyMemory) shortfallLocked(n, size int64) int64 {
 	limit := m.limit
 	switch {
 	case size > m.limit/64:
@@ -111,25 +111,25 @@ func (m *bodyMemory) grantLocked(c bodyPeer, n int64) {
 		m.held = make(map[bodyPeer]int64)
 	}
 	m.held[c] += n
-	if c == m.excess {
-		m.beyond += n
+	if c == m.overdraftPeer {
+		m.overdraftBytes += n
 	} else {
 		m.used += n
 	}
-	c.due().Store(int64(time.Since(m.started) + bodyGrace))
+	c.transferDeadline().Store(int64(time.Since(m.started) + bodyGrace))
 }
 
-// serveLocked grants memory to waiters, smallest first. If the smallest does not fit and no peer exceeds the limit yet,
-// the longest waiter is allowed to.
-func (m *bodyMemory) serveLocked() {
+// serveWaitersLocked grants memory to waiters, smallest first. If the smallest does not fit and no peer exceeds the
+// limit yet, the longest waiter is allowed to.
+func (m *bodyMemory) serveWaitersLocked() {
 	for len(m.waiting) > 0 {
 		next := 0
-		if m.missingLocked(m.waiting[0].n, m.waiting[0].size) > 0 {
-			if m.excess != nil {
+		if m.shortfallLocked(m.waiting[0].n, m.waiting[0].size) > 0 {
+			if m.overdraftPeer != nil {
 				return
 			}
 			next = m.oldestWaiterLocked()
-			m.excess = m.waiting[next].c
+			m.overdraftPeer = m.waiting[next].c
 		}
 
 		w := m.waiting[next]
@@ -155,11 +155,11 @@ func (m *bodyMemory) release(c bodyPeer) {
 	defer m.mu.Unlock()
 	m.used -= m.held[c]
 	delete(m.held, c)
-	if m.excess == c {
-		m.used += m.beyond
-		m.excess, m.beyond = nil, 0
+	if m.overdraftPeer == c {
+		m.used += m.overdraftBytes
+		m.overdraftPeer, m.overdraftBytes = nil, 0
 	}
-	m.serveLocked()
+	m.serveWaitersLocked()
 }
 
 // progress extends c's deadline by the time that n transferred bytes take at m.rate, to at most bodyGrace from now. It
@@ -167,13 +167,13 @@ func (m *bodyMemory) release(c bodyPeer) {
 func (m *bodyMemory) progress(c bodyPeer, n int) {
 	gained := int64(n) * int64(time.Second) / m.rate
 	latest := int64(time.Since(m.started) + bodyGrace)
-	c.due().Store(min(c.due().Load(), latest-gained) + gained)
+	c.transferDeadline().Store(min(c.transferDeadline().Load(), latest-gained) + gained)
 }
 
 // watch disconnects slow peers, and reschedules itself for as long as a body waits for memory.
 func (m *bodyMemory) watch() {
 	m.mu.Lock()
-	slow := m.slowLocked()
+	slow := m.slowPeersLocked()
 	again := len(m.waiting) > 0
 	m.watching = again
 	m.mu.Unlock()
@@ -185,24 +185,25 @@ func (m *bodyMemory) watch() {
 	}
 }
 
-// slowLocked returns the overdue peers to disconnect, furthest behind first, but no more than the first waiter needs.
-func (m *bodyMemory) slowLocked() (slow []bodyPeer) {
+// slowPeersLocked returns the overdue peers to disconnect, furthest behind first, but no more than the first waiter
+// needs.
+func (m *bodyMemory) slowPeersLocked() (slow []bodyPeer) {
 	if len(m.waiting) == 0 {
 		return nil
 	}
 
 	now := int64(time.Since(m.started))
 	for c := range m.held {
-		if c.due().Load() < now {
+		if c.transferDeadline().Load() < now {
 			slow = append(slow, c)
 		}
 	}
-	slices.SortFunc(slow, func(a, b bodyPeer) int { return cmp.Compare(a.due().Load(), b.due().Load()) })
+	slices.SortFunc(slow, func(a, b bodyPeer) int { return cmp.Compare(a.transferDeadline().Load(), b.transferDeadline().Load()) })
 
-	missing := m.missingLocked(m.waiting[0].n, m.waiting[0].size)
+	missing := m.shortfallLocked(m.waiting[0].n, m.waiting[0].size)
 	for i, c := range slow {
 		missing -= m.held[c]
-		if missing <= 0 || c == m.excess {
+		if missing <= 0 || c == m.overdraftPeer {
 			return slow[:i+1]
 		}
 	}
@@ -213,7 +214,7 @@ func (m *bodyMemory) slowLocked() (slow []bodyPeer) {
 func (m *bodyMemory) overHalf() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.used + m.beyond - m.limit/2
+	return m.used + m.overdraftBytes - m.limit/2
 }
 
 // close wakes all waiters. From then on, take returns false.

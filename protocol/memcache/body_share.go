@@ -11,16 +11,16 @@ const noDeadline = math.MaxInt64
 
 // bodyPeer is a client whose body is charged to a bodyMemory.
 type bodyPeer interface {
-	due() *atomic.Int64 // the deadline after which the peer counts as slow, in ns since bodyMemory.started
-	mayWait()           // called before blocking for memory
-	closeSlow()         // aborts the transfer of a slow peer; bodyMemory.watch calls it with no lock held
+	transferDeadline() *atomic.Int64 // the deadline after which the peer counts as slow, in ns since bodyMemory.started
+	prepareToBlock()                 // called before blocking for memory
+	closeSlow()                      // aborts the transfer of a slow peer; bodyMemory.watch calls it with no lock held
 }
 
-func (c *conn) due() *atomic.Int64 { return &c.bodyDue }
+func (c *conn) transferDeadline() *atomic.Int64 { return &c.bodyDeadline }
 
 func (c *conn) closeSlow() {
 	c.srv.noteSlow(c.peer)
-	c.cut()
+	c.forceClose()
 }
 
 func (s *Server) noteSlow(peer string) {
@@ -42,13 +42,13 @@ type BodyShare struct {
 // called if others wait for memory and Take has not been called for a second, but never after Complete or Release.
 // abort runs on another goroutine under the BodyShare's lock, so it must not call Complete or Release.
 func (s *Server) ShareBodyMemory(peer string, abort func()) *BodyShare {
-	s.start()
+	s.initOnce()
 	return &BodyShare{srv: s, peer: peer, abort: abort}
 }
 
 // Take waits until n more bytes are available. It returns false if the server is closing.
 func (b *BodyShare) Take(n int64) bool {
-	return b.srv.bodies.take(b, n)
+	return b.srv.bodyBudget.take(b, n)
 }
 
 // Complete records that the whole body has arrived, so that it can no longer be aborted. Its memory stays charged.
@@ -62,12 +62,12 @@ func (b *BodyShare) Complete() {
 // Release returns all of the body's memory to the budget.
 func (b *BodyShare) Release() {
 	b.Complete()
-	b.srv.bodies.release(b)
+	b.srv.bodyBudget.release(b)
 }
 
-func (b *BodyShare) due() *atomic.Int64 { return &b.deadline }
+func (b *BodyShare) transferDeadline() *atomic.Int64 { return &b.deadline }
 
-func (b *BodyShare) mayWait() {} // its caller has a goroutine of its own
+func (b *BodyShare) prepareToBlock() {} // its caller has a goroutine of its own
 
 func (b *BodyShare) closeSlow() {
 	b.mu.Lock()

@@ -16,13 +16,13 @@ var bulkSeed = maphash.MakeSeed()
 // It stores only hashes.
 type refusedBulk struct {
 	id     uint64          // hash of the bulk's ID
-	orders map[uint64]bool // see orderOf
+	orders map[uint64]bool // see orderingKey
 	err    error           // the latest refusal, or nil
 }
 
-// orderOf returns a hash shared by the jobs that must stay in order: those of one group or, if p has no group, those
-// with one job key.
-func orderOf(queue []byte, p *storage.PutRequest) uint64 {
+// orderingKey returns a hash shared by the jobs that must stay in order: those of one group or, if p has no group,
+// those with one job key.
+func orderingKey(queue []byte, p *storage.PutRequest) uint64 {
 	if p.Group != "" {
 		return maphash.Comparable(bulkSeed, [3]string{string(queue), p.Group, ""})
 	}
@@ -52,7 +52,7 @@ func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, er
 		if refused.orders == nil {
 			refused.orders = make(map[uint64]bool)
 		}
-		refused.orders[orderOf(queue, req)] = true
+		refused.orders[orderingKey(queue, req)] = true
 		refused.err = err
 	}
 	return id, err
@@ -60,7 +60,7 @@ func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, er
 
 // blocks reports whether req could overtake a job that was refused.
 func (r *refusedBulk) blocks(queue []byte, req *storage.PutRequest) bool {
-	return r.err != nil && (len(r.orders) == maxRefusedOrders || r.orders[orderOf(queue, req)])
+	return r.err != nil && (len(r.orders) == maxRefusedOrders || r.orders[orderingKey(queue, req)])
 }
 
 // isOutOfSpace reports whether an enqueue failed because the queue, the disk or the memory is full.

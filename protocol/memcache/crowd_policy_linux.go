@@ -11,15 +11,15 @@ import "time"
 // cases, so the policy measures instead: now and then it tries the other arrangement, and switches if that is faster
 // twice in a row.
 type crowdPolicy struct {
-	until  time.Duration // the load suits a crowd before this time
-	spread bool          // the arrangement outside trials is crowdSpread
+	suitableUntil time.Duration // the load suits a crowd before this time
+	spread        bool          // the arrangement outside trials is crowdSpread
 
-	began  time.Duration // start of the current measuring window
-	served int           // connections committed in this window
-	step   int           // the trial's current window; -N means that the trial starts in N windows
-	rates  [trialSteps]float64
-	won    bool // the other arrangement was faster in the last trial
-	lost   int  // trials lost since the last switch, up to crowdDoublings
+	windowStart  time.Duration // start of the current measuring window
+	windowConns  int           // connections committed in this window
+	step         int           // the trial's current window; -N means that the trial starts in N windows
+	rates        [trialSteps]float64
+	wonLastTrial bool // the other arrangement was faster in the last trial
+	trialsLost   int  // trials lost since the last switch, up to crowdDoublings
 }
 
 // An arrangement determines which dispatchers serve producers.
@@ -52,34 +52,34 @@ const (
 	crowdDoublings = 3
 )
 
-// commit records a group commit, and decides whether producers now share one dispatcher or stay spread. worthGathering
-// means that the group is large and the disk fast.
-func (p *crowdPolicy) commit(conns int, worthGathering bool, now time.Duration) arrangement {
-	if now-p.until > crowdMemory {
+// recordCommit records a group commit, and decides whether producers now share one dispatcher or stay spread.
+// worthGathering means that the group is large and the disk fast.
+func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Duration) arrangement {
+	if now-p.suitableUntil > crowdMemory {
 		*p = crowdPolicy{}
 	}
-	p.served += conns
-	if now >= p.until { // an interrupted trial begins again
-		p.began = now
-		p.served = 0
+	p.windowConns += conns
+	if now >= p.suitableUntil { // an interrupted trial begins again
+		p.windowStart = now
+		p.windowConns = 0
 		p.step = min(p.step, stepBefore-1)
 	}
 
 	if worthGathering {
-		p.until = max(p.until, now+crowdLinger)
+		p.suitableUntil = max(p.suitableUntil, now+crowdLinger)
 	}
 
 	// A group this large saturates the crowd's dispatcher. Spread without a trial, and put the next trial off for the
 	// longest pause.
 	if worthGathering && conns >= crowdMax {
 		p.spread = true
-		p.won = false
+		p.wonLastTrial = false
 		p.step = -crowdPause << crowdDoublings
 	}
 
-	if took := now - p.began; took >= crowdWindow {
-		p.endWindow(float64(p.served) / took.Seconds())
-		p.began, p.served = now, 0
+	if took := now - p.windowStart; took >= crowdWindow {
+		p.endWindow(float64(p.windowConns) / took.Seconds())
+		p.windowStart, p.windowConns = now, 0
 	}
 
 	return p.arrangementAt(now)
@@ -87,7 +87,7 @@ func (p *crowdPolicy) commit(conns int, worthGathering bool, now time.Duration) 
 
 // arrangementAt returns the arrangement in effect. A trial uses the opposite of the one that p.spread selects.
 func (p *crowdPolicy) arrangementAt(now time.Duration) arrangement {
-	if now >= p.until {
+	if now >= p.suitableUntil {
 		return noCrowd
 	}
 
@@ -115,17 +115,17 @@ func (p *crowdPolicy) endWindow(rate float64) {
 
 	wins := p.rates[stepOther] > crowdMargin*(p.rates[stepBefore]+p.rates[stepAfter])/2
 	switch {
-	case wins && p.won:
+	case wins && p.wonLastTrial:
 		p.spread = !p.spread
-		p.won = false
-		p.lost = 0
+		p.wonLastTrial = false
+		p.trialsLost = 0
 		p.step = -crowdPause
 	case wins:
-		p.won = true
+		p.wonLastTrial = true
 		p.step = stepBefore
 	default:
-		p.won = false
-		p.step = -crowdPause << p.lost
-		p.lost = min(p.lost+1, crowdDoublings)
+		p.wonLastTrial = false
+		p.step = -crowdPause << p.trialsLost
+		p.trialsLost = min(p.trialsLost+1, crowdDoublings)
 	}
 }

@@ -30,7 +30,7 @@ func TestCrowdPolicyFindsTheFasterArrangement(t *testing.T) {
 	} {
 		spent := make(map[arrangement]time.Duration)
 		for began := now; now-began < time.Minute; {
-			a, took := p.commit(phase.group, phase.suits, now), phase.spread*time.Microsecond
+			a, took := p.recordCommit(phase.group, phase.suits, now), phase.spread*time.Microsecond
 			if a == crowdGathered {
 				took = phase.gathered * time.Microsecond
 			}

@@ -11,7 +11,7 @@ func (s *Server) CloseUsers(gone func(user string) bool) int {
 	closed := 0
 	for c := range s.conns {
 		if c.user.Name != "" && gone(c.user.Name) {
-			c.cut()
+			c.forceClose()
 			closed++
 		}
 	}

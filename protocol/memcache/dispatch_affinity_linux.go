@@ -14,10 +14,10 @@ import (
 // affinity holds the state from which bestDispatcher chooses a connection's dispatcher. Only the connection's owner
 // uses it.
 type affinity struct {
-	home    *dispatcher // the dispatcher assigned when it connected
-	streak  uint8       // requests in a row that needed an fsync, up to producerStreak
-	syncs   bool        // the current request needs an fsync
-	commits bool        // it runs the crowd's next fsync
+	home            *dispatcher // the dispatcher assigned when it connected
+	syncStreak      uint8       // requests in a row that needed an fsync, up to producerStreak
+	needsSync       bool        // the current request needs an fsync
+	commitsForCrowd bool        // it runs the crowd's next fsync
 }
 
 // producerStreak is the number of consecutive requests with an fsync that make a connection a producer. It keeps
@@ -26,11 +26,11 @@ const producerStreak = 8
 
 // endRequest extends the streak if the finished request needed an fsync, and resets it otherwise.
 func (s *affinity) endRequest() {
-	s.streak = min(s.streak+1, producerStreak)
-	if !s.syncs {
-		s.streak = 0
+	s.syncStreak = min(s.syncStreak+1, producerStreak)
+	if !s.needsSync {
+		s.syncStreak = 0
 	}
-	s.syncs = false
+	s.needsSync = false
 }
 
 var oneThreadSuffices = spareproc.OneThreadSuffices // tests replace it
@@ -41,7 +41,7 @@ func (c *conn) bestDispatcher() *dispatcher {
 	switch producers := s.crowd.arrangement.Load(); {
 	case s.Cluster != nil:
 		return c.affinity.home // a job reaches its worker only after the cluster's commit, on another thread in any case
-	case c.affinity.streak == producerStreak && c.pending == nil && producers == crowdGathered:
+	case c.affinity.syncStreak == producerStreak && c.pendingGet == nil && producers == crowdGathered:
 		return s.crowd.dispatcher
 	case producers == noCrowd && oneThreadSuffices() && !s.dispatchers[0].saturated.Load():
 		return s.dispatchers[0] // a job then reaches its worker without waking another thread
@@ -49,8 +49,9 @@ func (c *conn) bestDispatcher() *dispatcher {
 	return c.affinity.home
 }
 
-// rest transfers ownership of the idle connection to its best dispatcher. If it returns false, the caller still owns c.
-func (c *conn) rest() bool {
+// restAtDispatcher transfers ownership of the idle connection to its best dispatcher. If it returns false, the caller
+// still owns c.
+func (c *conn) restAtDispatcher() bool {
 	if d := c.bestDispatcher(); d != c.dispatcher {
 		c.moveTo(d)
 	}
@@ -60,8 +61,8 @@ func (c *conn) rest() bool {
 // moveTo changes c's dispatcher. No input is missed: the new epoll set reports what has arrived when the socket is
 // added.
 func (c *conn) moveTo(d *dispatcher) {
-	c.moving.Lock()
-	defer c.moving.Unlock()
+	c.handoffMu.Lock()
+	defer c.handoffMu.Unlock()
 	c.sock.Control(func(fd uintptr) { unix.EpollCtl(c.dispatcher.epfd, unix.EPOLL_CTL_DEL, int(fd), nil) })
 	c.dispatcher.forget(c)
 	c.dispatcher = d

@@ -18,7 +18,7 @@ func TestRestingConnectionIsWoken(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	d, err := newDispatcher(new(lone), new(syncer))
+	d, err := newDispatcher(new(busyPoller), new(syncer))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +28,7 @@ func TestRestingConnectionIsWoken(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer nc.Close()
-	c := &conn{nc: nc, muted: true}
+	c := &conn{nc: nc, lowWaterRaised: true}
 	c.sock, _ = socketOf(nc)
 	c.sock.setLowWater(1 << 15)
 	if !d.rest(c) {
@@ -48,7 +48,7 @@ func TestReusedDescriptor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	d, err := newDispatcher(new(lone), new(syncer))
+	d, err := newDispatcher(new(busyPoller), new(syncer))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,7 +66,7 @@ func TestReusedDescriptor(t *testing.T) {
 		return c
 	}
 	old := resting()
-	cut(old.nc)
+	closeTransport(old.nc)
 	next := resting()
 	for next.pollState.fd != old.pollState.fd {
 		next = resting()
@@ -80,15 +80,15 @@ func TestReusedDescriptor(t *testing.T) {
 func TestOnlyRecurringSlowYieldsPausePolling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const slice = 3 * time.Millisecond
-		var l lone
-		l.slowYield(time.Second, slice)
-		if l.slowYield(2*time.Second, slice); l.paused.Load() {
+		var l busyPoller
+		l.recordSlowYield(time.Second, slice)
+		if l.recordSlowYield(2*time.Second, slice); l.paused.Load() {
 			t.Fatal("paused by isolated slow yields")
 		}
-		if l.slowYield(2*time.Second+2*slice, slice); !l.paused.Load() {
+		if l.recordSlowYield(2*time.Second+2*slice, slice); !l.paused.Load() {
 			t.Fatal("not paused by consecutive slow yields")
 		}
-		time.Sleep((lonePause + 1) * slice)
+		time.Sleep((busyPollPauseFactor + 1) * slice)
 		if l.paused.Load() {
 			t.Error("the pause does not end")
 		}
@@ -115,14 +115,14 @@ func TestOnlyADispatcherThatNeverSleepsIsSaturated(t *testing.T) {
 // The serving thread may get no CPU time between two connections, and then block at the second.
 func TestWatchOutlastsQueuedConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := &dispatcher{ran: []*conn{{}}}
-		d.ended.Go(d.watch)
+		d := &dispatcher{awaitingReply: []*conn{{}}}
+		d.goroutines.Go(d.watch)
 		time.Sleep(time.Second)
 		d.mu.Lock()
-		if d.ran = nil; !d.watching {
+		if d.awaitingReply = nil; !d.watching {
 			t.Error("the watch has ended")
 		}
 		d.mu.Unlock()
-		d.ended.Wait()
+		d.goroutines.Wait()
 	})
 }

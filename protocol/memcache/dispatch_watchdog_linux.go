@@ -25,13 +25,13 @@ func (d *dispatcher) watch() {
 		} else {
 			idlePeriods++
 			if d.serving {
-				d.late.Store(true)
-				d.passLocked()
+				d.turnOverran.Store(true)
+				d.passTurnLocked()
 			}
 		}
 
 		// Keep watching while this round has work left, because only the next round would start another watchdog.
-		workLeft := len(d.ready)+len(d.ran)+len(d.unsynced) > 0
+		workLeft := len(d.ready)+len(d.awaitingReply)+len(d.unsynced) > 0
 		d.watching = (idlePeriods < 3 || workLeft) && !d.closed
 		watching = d.watching
 		d.saturated.Store(load.sample(!d.polling) && watching)

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Call the functions in this file with no lock held: they take Server.mu and conn.moving as needed, and the store does
-// its own locking. Only servedAsLeader, which reads atomic fields, also runs under Server.mu. mayForward, closeSession
-// and followerGone run on the goroutine that owns the connection; the others may run on any goroutine.
+// Call the functions in this file with no lock held: they take Server.mu and conn.handoffMu as needed, and the store
+// does its own locking. Only servedAsLeader, which reads atomic fields, also runs under Server.mu. mayForward,
+// closeSession and followerGone run on the goroutine that owns the connection; the others may run on any goroutine.
 
 // All reservations of a cluster live in sessions on the leader, so the leader drains for whichever node is shutting
 // down.
@@ -33,7 +33,7 @@ func pollUntil(ctx context.Context, done func() bool) bool {
 
 // connsWhere returns the connections that match. It takes s.mu, and calls match with it held.
 func (s *Server) connsWhere(match func(*conn) bool) (list []*conn) {
-	s.start()
+	s.initOnce()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
@@ -45,7 +45,7 @@ func (s *Server) connsWhere(match func(*conn) bool) (list []*conn) {
 }
 
 // servedAsLeader reports whether c has an open session that this server has served as the leader.
-func (c *conn) servedAsLeader() bool { return c.led.Load() && !c.sessionClosed.Load() }
+func (c *conn) servedAsLeader() bool { return c.ranAsLeader.Load() && !c.sessionClosed.Load() }
 
 // servedVia returns the connections that the leader serves for one follower, or its direct ones if via is empty.
 func (s *Server) servedVia(via string) []*conn {
@@ -55,7 +55,7 @@ func (s *Server) servedVia(via string) []*conn {
 // dismiss makes the connection close after it has replied to its current command. Any goroutine may call it.
 func (c *conn) dismiss() {
 	if !c.dismissed.Swap(true) {
-		c.nudge()
+		c.interruptRead()
 	}
 }
 
@@ -106,7 +106,7 @@ func (s *Server) DrainLeader(ctx context.Context) bool {
 func (s *Server) DrainFollower(ctx context.Context, via string) bool {
 	began := time.Now()
 	drained := pollUntil(ctx, func() bool { return drainStep(s.servedVia(via), began) })
-	finish(s.servedVia(via))
+	closeGracefully(s.servedVia(via))
 	return drained
 }
 
@@ -119,15 +119,15 @@ func (s *Server) FollowerLost(via string) {
 	}
 	for _, c := range conns {
 		c.dismiss()
-		c.cut() // it may be writing a reply that nobody reads
+		c.forceClose() // it may be writing a reply that nobody reads
 	}
 }
 
 // FinishLeading is LeadEnded for a planned change of leader: it waits briefly until the last replies are sent.
-func (s *Server) FinishLeading() { finish(s.connsWhere((*conn).servedAsLeader)) }
+func (s *Server) FinishLeading() { closeGracefully(s.connsWhere((*conn).servedAsLeader)) }
 
-// finish closes conns between two commands, and waits up to replyGrace for their sessions to end.
-func finish(conns []*conn) {
+// closeGracefully closes conns between two commands, and waits up to replyGrace for their sessions to end.
+func closeGracefully(conns []*conn) {
 	for _, c := range conns { // first, so that none receives what another releases
 		c.session.EndWaits()
 	}
@@ -175,13 +175,13 @@ func (c *conn) mayForward() bool {
 			break
 		}
 	}
-	return !c.leaving()
+	return !c.mustClose()
 }
 
 // closeSession ends the session. Its deliveries count as attempts only if the client ended the connection. It may
 // block.
 func (c *conn) closeSession() {
-	if c.leaving() || c.followerGone() {
+	if c.mustClose() || c.followerGone() {
 		c.session.Interrupt()
 	}
 	c.session.Close()
@@ -195,6 +195,6 @@ func (c *conn) followerGone() bool {
 		return false
 	}
 	c.session.EndWaits()
-	c.mayWait()
+	c.prepareToBlock()
 	return !c.srv.FollowerAlive(c.srv.ctx, c.via)
 }

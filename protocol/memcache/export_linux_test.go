@@ -27,7 +27,7 @@ func (s *Server) ForceCrowd(on bool) {
 	s.crowd.mu.Lock()
 	defer s.crowd.mu.Unlock()
 	if s.crowd.policy = (crowdPolicy{}); on {
-		s.crowd.policy = crowdPolicy{until: math.MaxInt64, step: math.MinInt32}
+		s.crowd.policy = crowdPolicy{suitableUntil: math.MaxInt64, step: math.MinInt32}
 	}
 }
 
@@ -38,14 +38,14 @@ func (s *Server) Seated() (crowd, first int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
-		c.moving.Lock()
+		c.handoffMu.Lock()
 		switch c.dispatcher {
 		case s.crowd.dispatcher:
 			crowd++
 		case s.dispatchers[0]:
 			first++
 		}
-		c.moving.Unlock()
+		c.handoffMu.Unlock()
 	}
 	return crowd, first
 }

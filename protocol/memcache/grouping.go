@@ -47,13 +47,13 @@ func checkReplace(k *wire.Key) error {
 // cancel handles `delete QUEUE/key=K`, which cancels the waiting job with that key. If it returns false, it has replied
 // with the error.
 func (c *conn) cancel() bool {
-	if err := c.allowed(access.Put); err != nil {
-		c.fail(err)
+	if err := c.checkPermission(access.Put); err != nil {
+		c.rejectCommand(err)
 		return false
 	}
 	if _, err := c.session.Cancel(c.cmd.Key.Name, c.cmd.Key.JobKey()); err != nil {
 		c.counts[deleteMisses]++
-		c.storeError(err)
+		c.replyStoreError(err)
 		return false
 	}
 	c.counts[deleteHits]++

@@ -19,11 +19,11 @@ func (c *conn) metaGet(m *wire.Meta) {
 	}
 	switch {
 	case err != nil:
-		c.fail(err)
+		c.rejectCommand(err)
 	case m.Has('T') && !m.Has('v'):
 		c.metaTouch(m)
 	case m.Has('T') && m.Has('u'):
-		c.fail(wire.ErrFlag)
+		c.rejectCommand(wire.ErrFlag)
 	case !m.Has('v') || m.Has('u'):
 		c.metaPeek(m)
 	default:
@@ -34,7 +34,7 @@ func (c *conn) metaGet(m *wire.Meta) {
 // metaTouch sets the lease of a reserved message. It does not load the message, so it refuses flags that describe it.
 func (c *conn) metaTouch(m *wire.Meta) {
 	if m.HasAny("cfhlsu") {
-		c.fail(wire.ErrFlag)
+		c.rejectCommand(wire.ErrFlag)
 		return
 	}
 	err := c.parseMetaKey(wire.TouchOptions)
@@ -43,10 +43,10 @@ func (c *conn) metaTouch(m *wire.Meta) {
 		err = wire.ErrExptime
 	}
 	if err == nil {
-		err = c.allowed(access.Take)
+		err = c.checkPermission(access.Take)
 	}
 	if err != nil {
-		c.fail(err)
+		c.rejectCommand(err)
 		return
 	}
 
@@ -54,19 +54,19 @@ func (c *conn) metaTouch(m *wire.Meta) {
 	switch err := c.renew(lease); {
 	case err == nil:
 		c.counts[touchHits]++
-		c.metaReply("HD", &wire.Item{Lease: lease}) // q hides only the miss of mg
+		c.replyMeta("HD", &wire.Item{Lease: lease}) // q hides only the miss of mg
 	case errors.Is(err, storage.ErrNotFound):
 		c.counts[touchMisses]++
-		c.metaMiss(m)
+		c.replyMetaMiss(m)
 	default:
-		c.storeError(err)
+		c.replyStoreError(err)
 	}
 }
 
-// metaMiss replies EN to a get that found nothing, unless the get is quiet.
-func (c *conn) metaMiss(m *wire.Meta) {
+// replyMetaMiss replies EN to a get that found nothing, unless the get is quiet.
+func (c *conn) replyMetaMiss(m *wire.Meta) {
 	if !m.Has('q') {
-		c.metaReply("EN", nil)
+		c.replyMeta("EN", nil)
 	}
 }
 
@@ -81,48 +81,48 @@ func (c *conn) metaPeek(m *wire.Meta) {
 		permission = access.Take
 	}
 	if err == nil {
-		err = c.allowed(permission)
+		err = c.checkPermission(permission)
 	}
 	if err != nil {
-		c.fail(err)
+		c.rejectCommand(err)
 		return
 	}
 
 	c.counts[cmdGet]++
 	if endsReservation {
-		if _, ok := c.prepare(&getLine{}, k); ok {
+		if _, ok := c.endEarlierReservations(&getLine{}, k); ok {
 			c.counts[getMisses]++
-			c.metaMiss(m)
+			c.replyMetaMiss(m)
 		}
 		return
 	}
 
 	d, found, err := c.session.Peek(k.Name)
-	c.metaResult(m, d, found, err)
+	c.replyMetaResult(m, d, found, err)
 }
 
-// metaResult counts the result of a get, and replies with the error, the message or a miss.
-func (c *conn) metaResult(m *wire.Meta, d storage.Delivery, found bool, err error) {
+// replyMetaResult counts the result of a get, and replies with the error, the message or a miss.
+func (c *conn) replyMetaResult(m *wire.Meta, d storage.Delivery, found bool, err error) {
 	switch {
 	case err != nil:
-		c.checkGet(err)
+		c.checkStoreResult(err)
 	case found:
 		c.counts[getHits]++
 		if m.Has('q') {
-			c.ext.gets.found()
+			c.ext.gets.cancelWait()
 		}
-		c.metaValue(m, &d)
+		c.replyMetaValue(m, &d)
 	default:
 		c.counts[getMisses]++
-		c.metaMiss(m)
+		c.replyMetaMiss(m)
 	}
 }
 
-// metaValue replies with the requested flags of d, and with its body if the flag v is set.
-func (c *conn) metaValue(m *wire.Meta, d *storage.Delivery) {
+// replyMetaValue replies with the requested flags of d, and with its body if the flag v is set.
+func (c *conn) replyMetaValue(m *wire.Meta, d *storage.Delivery) {
 	it := itemOf(d)
 	if !m.Has('v') {
-		c.metaReply("HD", it)
+		c.replyMeta("HD", it)
 		return
 	}
 	b := c.out.body(m.AppendValue(c.out.begin(), it), d.Body)
@@ -137,10 +137,10 @@ func (c *conn) metaReserve(m *wire.Meta) {
 		err = wire.ErrExptime
 	}
 	if err == nil {
-		err = c.allowed(c.permissionToGet())
+		err = c.checkPermission(c.permissionToGet())
 	}
 	if err != nil {
-		c.fail(err)
+		c.rejectCommand(err)
 		return
 	}
 
@@ -153,31 +153,31 @@ func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 	key := &c.cmd.Key
 	gets := &c.ext.gets
 	quiet := m.Has('q')
-	skipRepeats := quiet && metaForm{}.once(c)
-	if skipRepeats && gets.done.has(c.cmd.Args) {
+	skipRepeats := quiet && metaForm{}.skipsRepeats(c)
+	if skipRepeats && gets.servedRequests.has(c.cmd.Args) {
 		c.counts[getMisses]++
 		return
 	}
 
-	line := gets.opened(quiet)
-	fetchesNothing, ok := c.prepare(line, key)
+	line := gets.lineFor(quiet)
+	fetchesNothing, ok := c.endEarlierReservations(line, key)
 	if !ok {
 		return
 	}
 	if fetchesNothing {
 		c.counts[getMisses]++
-		c.metaMiss(m)
+		c.replyMetaMiss(m)
 		return
 	}
 
-	delivery, found, err := c.obtain(line, key, lease)
-	if err == nil && !found && (quiet || c.waitFor(key) > 0) {
+	delivery, found, err := c.fetchOne(line, key, lease)
+	if err == nil && !found && (quiet || c.waitTimeout(key) > 0) {
 		c.metaWait(m, quiet)
 		return
 	}
-	c.metaResult(m, delivery, found, err)
+	c.replyMetaResult(m, delivery, found, err)
 	if skipRepeats && found {
-		gets.done.add(bytes.Clone(c.cmd.Args))
+		gets.servedRequests.add(bytes.Clone(c.cmd.Args))
 	}
 }
 
@@ -195,14 +195,14 @@ func (c *conn) metaLease(m *wire.Meta) (lease time.Duration, ok bool) {
 func (c *conn) metaWait(m *wire.Meta, quiet bool) {
 	q := &c.ext.gets
 	c.counts[getMisses]++
-	q.missed(c.waitFor(&c.cmd.Key), c.cmd.Args)
+	q.saveMiss(c.waitTimeout(&c.cmd.Key), c.cmd.Args)
 	if quiet {
 		return
 	}
-	c.fence(metaForm{}, func(n int, ok bool) {
+	c.endGetPipeline(metaForm{}, func(n int, ok bool) {
 		if ok && n == 0 {
 			m.Parse(wire.VerbMetaGet, q.request(0))
-			c.metaMiss(m)
+			c.replyMetaMiss(m)
 		}
 		q.reset()
 	})
@@ -218,15 +218,16 @@ func (metaForm) load(c *conn, request []byte) time.Duration {
 	return lease
 }
 
-// once is true if the client matches replies by key alone (k without O), because it would overlook a second message.
-func (metaForm) once(c *conn) bool { return c.ext.meta.Has('k') && !c.ext.meta.Has('O') }
+// skipsRepeats is true if the client matches replies by key alone (k without O), because it would overlook a second
+// message.
+func (metaForm) skipsRepeats(c *conn) bool { return c.ext.meta.Has('k') && !c.ext.meta.Has('O') }
 
-func (metaForm) deliver(c *conn, d storage.Delivery) { c.metaValue(&c.ext.meta, &d) }
+func (metaForm) deliver(c *conn, d storage.Delivery) { c.replyMetaValue(&c.ext.meta, &d) }
 
 func (metaForm) miss(c *conn) {
 	if c.ext.meta.Has('q') {
 		c.out.text(wire.Noop)
 		return
 	}
-	c.metaReply("EN", nil)
+	c.replyMeta("EN", nil)
 }

@@ -10,15 +10,15 @@ import (
 	"qserver/storage"
 )
 
-// refusal is the error for a command whose user lacks a permission (an access.Right).
-type refusal struct {
+// permissionError is the error for a command whose user lacks a permission (an access.Right).
+type permissionError struct {
 	user  string
 	right access.Right
 	queue string // empty for all queues
 }
 
 // Error truncates long names, so that the text fits the line buffers of clients.
-func (r *refusal) Error() string {
+func (r *permissionError) Error() string {
 	queue := "all queues"
 	if r.queue != "" {
 		queue = "queue " + printable(r.queue)
@@ -37,26 +37,26 @@ func printable(name string) string {
 	return text
 }
 
-// allowed returns a *refusal unless the user has the permission for every queue in c.cmd.Key.
-func (c *conn) allowed(right access.Right) error {
+// checkPermission returns a *permissionError unless the user has the permission for every queue in c.cmd.Key.
+func (c *conn) checkPermission(right access.Right) error {
 	r := c.rights.Load()
 	if r == nil {
 		return nil
 	}
 	for name := range c.cmd.Key.Queues {
 		if !r.MayBytes(right, name) {
-			return &refusal{c.user.Name, right, string(name)}
+			return &permissionError{c.user.Name, right, string(name)}
 		}
 	}
 	return nil
 }
 
-// allowedEverywhere returns a *refusal unless the user has the permission for all queues.
-func (c *conn) allowedEverywhere(right access.Right) error {
+// checkGlobalPermission returns a *permissionError unless the user has the permission for all queues.
+func (c *conn) checkGlobalPermission(right access.Right) error {
 	if c.rights.Load().MayAll(right, "") {
 		return nil
 	}
-	return &refusal{c.user.Name, right, ""}
+	return &permissionError{c.user.Name, right, ""}
 }
 
 // permissionToStore returns the permission that the storage command v needs for c.cmd.Key.
@@ -73,7 +73,7 @@ func (c *conn) permissionToGet() access.Right {
 		return access.See
 	}
 	if c.cmd.Key.Options&wire.OptKey != 0 { // it shows no content, so a producer may ask too
-		if c.allowed(access.See) == nil {
+		if c.checkPermission(access.See) == nil {
 			return access.See
 		}
 		return access.Put
@@ -81,23 +81,25 @@ func (c *conn) permissionToGet() access.Right {
 	return access.Take
 }
 
-// sees reports whether the user may see the statistics of q.
-func (c *conn) sees(q *storage.QueueStats) bool { return c.rights.Load().May(access.Count, q.Name) }
+// maySeeStats reports whether the user may see the statistics of q.
+func (c *conn) maySeeStats(q *storage.QueueStats) bool {
+	return c.rights.Load().May(access.Count, q.Name)
+}
 
-// denied counts, logs and replies to a command whose user lacks a permission.
-func (c *conn) denied(r *refusal) {
+// replyDenied counts, logs and replies to a command whose user lacks a permission.
+func (c *conn) replyDenied(r *permissionError) {
 	c.counts[cmdDenied]++
-	c.srv.note(r.user, "command refused: its user lacks the right", "user", r.user, "right", r.right, "queue", r.queue, "peer", c.peer)
+	c.srv.warnRateLimited(r.user, "command refused: its user lacks the right", "user", r.user, "right", r.right, "queue", r.queue, "peer", c.peer)
 	if c.cmd.Protocol == wire.Binary {
-		c.binaryRefuse(wire.StatusNotAllowed, r.Error())
+		c.replyBinaryError(wire.StatusNotAllowed, r.Error())
 		return
 	}
-	c.refuse("CLIENT_ERROR " + r.Error() + "\r\n")
+	c.replyTextError("CLIENT_ERROR " + r.Error() + "\r\n")
 }
 
 // permissionRevoked reports whether the user has lost the permission to take from a queue that the connection is
-// waiting on. c.pending must not be nil.
+// waiting on. c.pendingGet must not be nil.
 func (c *conn) permissionRevoked() bool {
 	r := c.rights.Load()
-	return r != nil && slices.ContainsFunc(c.pending.queues, func(queue []byte) bool { return !r.MayBytes(access.Take, queue) })
+	return r != nil && slices.ContainsFunc(c.pendingGet.queues, func(queue []byte) bool { return !r.MayBytes(access.Take, queue) })
 }

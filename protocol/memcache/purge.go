@@ -14,20 +14,20 @@ func (c *conn) flushAll() {
 	switch err := c.cmd.ParseFlushAll(); {
 	case !c.mayFlush():
 	case err != nil:
-		c.fail(err)
+		c.rejectCommand(err)
 	case c.purgeAll():
-		c.answer(wire.OK)
+		c.replyText(wire.OK)
 	}
 }
 
 // mayFlush reports whether flush_all is allowed. If not, it has replied with the error.
 func (c *conn) mayFlush() bool {
 	if !c.srv.AllowFlushAll {
-		c.srv.note(c.host(), "flush_all refused", "peer", c.peer)
+		c.srv.warnRateLimited(c.host(), "flush_all refused", "peer", c.peer)
 		if c.cmd.Protocol == wire.Binary {
-			c.binaryRefuse(wire.StatusNotAllowed, "flush_all not allowed")
+			c.replyBinaryError(wire.StatusNotAllowed, "flush_all not allowed")
 		} else {
-			c.refuse(wire.NoFlush)
+			c.replyTextError(wire.NoFlush)
 		}
 	}
 	return c.srv.AllowFlushAll
@@ -36,49 +36,49 @@ func (c *conn) mayFlush() bool {
 // purgeAll checks the permission, commits the connection's earlier commands and purges every queue. It may block. If it
 // returns false, it has replied with the error.
 func (c *conn) purgeAll() bool {
-	if err := c.allowedEverywhere(access.Manage); err != nil {
-		c.fail(err)
+	if err := c.checkGlobalPermission(access.Manage); err != nil {
+		c.rejectCommand(err)
 		return false
 	}
 	c.counts[cmdFlush]++
 	if !c.commit() {
 		return false
 	}
-	c.mayWait()
+	c.prepareToBlock()
 	n, err := c.srv.Store.PurgeAll()
-	return c.audited("purge", nil, fmt.Sprintf("%d in all queues", n), err)
+	return c.auditAndCheck("purge", nil, fmt.Sprintf("%d in all queues", n), err)
 }
 
 // flushQueue handles Kestrel's `flush QUEUE`, which purges one queue.
 func (c *conn) flushQueue() {
 	err := c.cmd.ParseFlush(c.srv.NoKeyOptions)
 	if err == nil {
-		err = c.allowed(access.Manage)
+		err = c.checkPermission(access.Manage)
 	}
 	switch {
 	case err == wire.ErrUnknown:
-		c.fail(err)
+		c.rejectCommand(err)
 		return
 	case !c.mayFlush():
 		return
 	case err != nil:
-		c.fail(err)
+		c.rejectCommand(err)
 		return
 	}
 	if _, ok := c.purgeQueue(); ok {
-		c.answer(wire.End)
+		c.replyText(wire.End)
 	}
 }
 
 // purgeCounted handles `incr QUEUE/purge 1`, with the results of purgeQueue. Without accounts every client would have
 // the permission, so then it requires AllowFlushAll.
 func (c *conn) purgeCounted() (n int, ok bool) {
-	err := c.allowed(access.Manage)
+	err := c.checkPermission(access.Manage)
 	if err == nil && c.cmd.Delta != 1 { // unlike kick's delta, this one does not limit the number of messages
 		err = wire.InvalidValue("purge", "expected a delta of 1, which empties the whole queue")
 	}
 	if err != nil {
-		c.fail(err)
+		c.rejectCommand(err)
 		return 0, false
 	}
 	if c.srv.Accounts == nil && !c.mayFlush() {
@@ -94,13 +94,13 @@ func (c *conn) purgeQueue() (n int, ok bool) {
 	if !c.commit() {
 		return 0, false
 	}
-	c.mayWait()
+	c.prepareToBlock()
 	p, err := c.srv.Store.PurgeExpected(c.cmd.Key.Name, -1)
 	if errors.Is(err, storage.ErrNotFound) {
 		return 0, true
 	}
 	detail := fmt.Sprintf("%d ready, %d delayed, %d reserved", p.Ready, p.Delayed, p.Reserved)
-	return int(p.Ready + p.Delayed + p.Reserved), c.audited("purge", c.cmd.Key.Name, detail, err)
+	return int(p.Ready + p.Delayed + p.Reserved), c.auditAndCheck("purge", c.cmd.Key.Name, detail, err)
 }
 
 // deleteDead handles `delete QUEUE/dead=ID`, already parsed into c.cmd.Key. It checks the permission, commits the
@@ -108,12 +108,12 @@ func (c *conn) purgeQueue() (n int, ok bool) {
 // otherwise deleteDead has replied with the error or "not found".
 func (c *conn) deleteDead() bool {
 	k := &c.cmd.Key
-	err := c.allowed(access.Manage)
+	err := c.checkPermission(access.Manage)
 	if err == nil && (k.Options != wire.OptDead || k.Receipt != 0) { // from meta flags or the binary CAS
 		err = k.Refuse(wire.OptDead, "cannot be combined with a receipt or the flag I")
 	}
 	if err != nil {
-		c.fail(err)
+		c.rejectCommand(err)
 		return false
 	}
 
@@ -123,12 +123,12 @@ func (c *conn) deleteDead() bool {
 	err = c.session.DeleteDead(k.Name, k.DeadID)
 	if errors.Is(err, storage.ErrNotFound) {
 		c.counts[deleteMisses]++
-		c.outcome(wire.NotFound)
+		c.replyNoEffect(wire.NotFound)
 		return false
 	}
 
 	if err == nil {
 		c.counts[deleteHits]++
 	}
-	return c.audited("delete", k.Name, fmt.Sprintf("dead letter %d", k.DeadID), err)
+	return c.auditAndCheck("delete", k.Name, fmt.Sprintf("dead letter %d", k.DeadID), err)
 }

@@ -35,23 +35,23 @@ func (c *conn) enqueuesQuietly() bool {
 	return c.cmd.NoReply
 }
 
-// reportQuiet tells the store that the current command was refused, if it is a quiet enqueue.
-func (c *conn) reportQuiet(why error) {
+// reportQuietRefusal tells the store that the current command was refused, if it is a quiet enqueue.
+func (c *conn) reportQuietRefusal(why error) {
 	if !c.enqueuesQuietly() {
 		return
 	}
 	name := c.cmd.Key.Name
-	if c.allowed(access.Put) != nil { // a user must not trigger a warning about a queue that they cannot write to
+	if c.checkPermission(access.Put) != nil { // a user must not trigger a warning about a queue that they cannot write to
 		name = nil
 	}
 	c.srv.Store.CountQuietRefusal(name, c.peer, why.Error())
 }
 
-// reportQuietIfPaused is reportQuiet for storage.ErrNotStored, which has several causes.
+// reportQuietIfPaused is reportQuietRefusal for storage.ErrNotStored, which has several causes.
 func (c *conn) reportQuietIfPaused() {
 	if c.enqueuesQuietly() {
 		if q, _ := c.srv.Store.PausedQueue(c.cmd.Key.Name); q.Pause.Enqueue {
-			c.reportQuiet(errPaused)
+			c.reportQuietRefusal(errPaused)
 		}
 	}
 }

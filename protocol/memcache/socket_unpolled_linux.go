@@ -25,8 +25,8 @@ type unpolledConn struct {
 }
 
 // leavePoller takes c's socket out of the runtime's poller. Go does that only when it closes a descriptor, so the
-// socket moves to a duplicate. If none is available, it stays. The caller owns c, holds c.moving, and has taken c off
-// its dispatcher's list.
+// socket moves to a duplicate. If none is available, it stays. The caller owns c, holds c.handoffMu, and has taken c
+// off its dispatcher's list.
 func (c *conn) leavePoller() {
 	switch nc := c.nc.(type) {
 	case *net.TCPConn, *net.UnixConn:

@@ -16,7 +16,7 @@ func (c *conn) eachQueue(fn func(q *storage.QueueStats)) bool {
 	for after := ""; ; {
 		queues := c.srv.Store.Queues(after, part)
 		for i := range queues {
-			if c.sees(&queues[i]) {
+			if c.maySeeStats(&queues[i]) {
 				fn(&queues[i])
 			}
 		}
@@ -24,7 +24,7 @@ func (c *conn) eachQueue(fn func(q *storage.QueueStats)) bool {
 			return true
 		}
 		after = queues[len(queues)-1].Name
-		if c.out.size >= flushAt && !c.settle() {
+		if c.out.size >= flushAt && !c.commitAndFlush() {
 			return false
 		}
 	}
@@ -57,10 +57,10 @@ func (c *conn) namedQueueStats(names []byte) bool {
 	for ; len(word) > 0; word, rest = wire.CutWord(rest) {
 		err := c.cmd.Key.Parse(word, 0, c.srv.NoKeyOptions)
 		if err == nil {
-			err = c.allowed(access.Count)
+			err = c.checkPermission(access.Count)
 		}
 		if err != nil {
-			c.fail(err)
+			c.rejectCommand(err)
 			return false
 		}
 		queues = append(queues, c.cmd.Key.Name)
@@ -70,7 +70,7 @@ func (c *conn) namedQueueStats(names []byte) bool {
 		if q, ok := c.srv.Store.Queue(name); ok {
 			c.statQueue(&q, false)
 		}
-		if c.out.size >= flushAt && !c.settle() {
+		if c.out.size >= flushAt && !c.commitAndFlush() {
 			return false
 		}
 	}

@@ -56,8 +56,8 @@ func TestDispatcherDeliversBeforeTheFsync(t *testing.T) {
 		if _, err := c.session.Enqueue(q, storage.PutRequest{}); err != nil {
 			t.Fatal(err)
 		}
-		if next := c.finish(); next != syncs || !waiter.Done() {
-			t.Errorf("got outcome %d and delivered %v, want %d and true", next, waiter.Done(), syncs)
+		if next := c.tryCommitAndReply(); next != needsSync || !waiter.Done() {
+			t.Errorf("got outcome %d and delivered %v, want %d and true", next, waiter.Done(), needsSync)
 		}
 	})
 }

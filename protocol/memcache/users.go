@@ -52,10 +52,10 @@ func (s *Server) RenewUsers() int {
 		old := c.rights.Load()
 		switch {
 		case !s.renewLocked(c):
-			c.cut()
+			c.forceClose()
 			closed++
 		case c.rights.Load().String() != old.String() && c.leader.Load() == nil:
-			c.nudge() // it may be waiting on a queue that is now forbidden
+			c.interruptRead() // it may be waiting on a queue that is now forbidden
 		}
 	}
 	return closed

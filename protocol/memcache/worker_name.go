@@ -16,9 +16,9 @@ func (c *conn) nameWorker(body []byte) bool {
 	}
 	err := c.session.SetName(string(body))
 	if errors.Is(err, storage.ErrWorkerName) {
-		c.fail(wire.InvalidValue("setname", err.Error()))
+		c.rejectCommand(wire.InvalidValue("setname", err.Error()))
 	} else if err != nil {
-		c.storeError(err)
+		c.replyStoreError(err)
 	}
 	return err == nil
 }

@@ -71,8 +71,8 @@ func parseName(_ *Key, option, encoded []byte) error {
 	return nil
 }
 
-// misplaced returns the error for an option that the command does not take.
-func (k *Key) misplaced(opt optionBits) error {
+// misplacedOptionError returns the error for an option that the command does not take.
+func (k *Key) misplacedOptionError(opt optionBits) error {
 	switch {
 	case OptionSet(opt)&JobOptions == 0:
 		return k.refuse(k.optionName(opt) + " does not apply to this command")
@@ -91,7 +91,7 @@ func (k *Key) checkJobOptions(allowed OptionSet) error {
 	case allowed&OptRelease != 0 && k.bits() != optionBits(OptKey):
 		return ErrCancel
 	case o&(OptFail|OptWorker) != 0:
-		return k.misplaced(optionBits(o & JobOptions))
+		return k.misplacedOptionError(optionBits(o & JobOptions))
 	case o&(OptGroup|OptGroupLimit) == OptGroupLimit:
 		return errLimitAlone
 	}

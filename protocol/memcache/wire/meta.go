@@ -11,18 +11,18 @@ const maxOpaque = 32 // bytes of the flag O
 
 // Meta holds the arguments of a meta command. Its slices point into the parsed line.
 type Meta struct {
-	Key       []byte // as sent
-	Length    int64  // of the body
-	Mode      byte   // of M, in upper case; 0 if not given
-	Exptime   int64  // of T, as sent
-	Flags     uint32 // of F
-	Receipt   uint64 // of C
-	Delta     uint64 // of D; 1 if it isn't given
-	options   []byte // of L
-	hint      []byte // of P
-	words     []byte // the line from its first flag on
-	given     letters
-	assembled []byte // reusable buffer for the key after base64 decoding and appending the options of L
+	Key        []byte // as sent
+	Length     int64  // of the body
+	Mode       byte   // of M, in upper case; 0 if not given
+	Exptime    int64  // of T, as sent
+	Flags      uint32 // of F
+	Receipt    uint64 // of C
+	Delta      uint64 // of D; 1 if it isn't given
+	options    []byte // of L
+	hint       []byte // of P
+	flagWords  []byte // the line from its first flag on
+	givenFlags letters
+	keyBuffer  []byte // reusable buffer for the key after base64 decoding and appending the options of L
 }
 
 // letters is a set of ASCII letters.
@@ -56,22 +56,22 @@ var metaFlags = [...]letters{
 }
 
 // Has reports whether the command has the flag.
-func (m *Meta) Has(flag byte) bool { return m.given&letter(flag) != 0 }
+func (m *Meta) Has(flag byte) bool { return m.givenFlags&letter(flag) != 0 }
 
 // Hint returns the value of the flag P.
 func (m *Meta) Hint() []byte { return m.hint }
 
 // HasAny reports whether the command has at least one of the flags.
-func (m *Meta) HasAny(flags string) bool { return m.given&lettersOf(flags) != 0 }
+func (m *Meta) HasAny(flags string) bool { return m.givenFlags&lettersOf(flags) != 0 }
 
 // Parse parses `<key> <flag>*`, or `<key> <length> <flag>*` for ms. Call ParseKey afterwards to validate the key.
 func (m *Meta) Parse(verb Verb, args []byte) error {
-	*m = Meta{assembled: m.assembled, Delta: 1}
-	m.Key, m.words = CutWord(args)
+	*m = Meta{keyBuffer: m.keyBuffer, Delta: 1}
+	m.Key, m.flagWords = CutWord(args)
 	if verb == VerbMetaSet {
 		var length []byte
 		var ok bool
-		length, m.words = CutWord(m.words)
+		length, m.flagWords = CutWord(m.flagWords)
 		if m.Length, ok = parseLength(length); !ok {
 			return ErrLength
 		}
@@ -79,15 +79,15 @@ func (m *Meta) Parse(verb Verb, args []byte) error {
 		return ErrUnknown
 	}
 
-	for word, rest := CutWord(m.words); len(word) > 0; word, rest = CutWord(rest) {
+	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
 		flag := letter(word[0])
 		switch {
 		case flag&metaFlags[verb] == 0:
 			return ErrFlag
-		case m.given&flag != 0:
+		case m.givenFlags&flag != 0:
 			return ErrDuplicateFlag
 		}
-		m.given |= flag
+		m.givenFlags |= flag
 		if err := m.parseFlag(verb, word[0], word[1:]); err != nil {
 			return err
 		}
@@ -167,11 +167,11 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		return k.Parse(m.Key, allowed, plain)
 	}
 
-	key, err := m.appendDecodedKey(m.assembled[:0])
+	key, err := m.appendDecodedKey(m.keyBuffer[:0])
 	if err != nil {
 		return err
 	}
-	m.assembled = key
+	m.keyBuffer = key
 	if len(key) == 0 || len(key) > maxKey {
 		return ErrFormat
 	}
@@ -184,7 +184,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 
 	if hasOptionList {
 		key = m.appendOptionList(key)
-		m.assembled = key
+		m.keyBuffer = key
 	}
 
 	err = k.parseLong(key[:len(key):len(key)], allowed, plain && !hasOptionList)
@@ -256,7 +256,7 @@ func (m *Meta) AppendValue(b []byte, it *Item) []byte {
 }
 
 func (m *Meta) appendFlags(b []byte, item *Item) []byte {
-	for word, rest := CutWord(m.words); len(word) > 0; word, rest = CutWord(rest) {
+	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
 		switch word[0] {
 		case 'O':
 			b = append(append(b, ' '), word...)

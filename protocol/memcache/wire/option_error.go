@@ -49,8 +49,8 @@ func firstOption(list []byte, set optionBits) string {
 	return ""
 }
 
-// misspelled returns the error for a word that findOption does not know.
-func (k *Key) misspelled(name []byte, valued bool) error {
+// unknownOptionError returns the error for a word that findOption does not know.
+func (k *Key) unknownOptionError(name []byte, valued bool) error {
 	format := "%s needs a value"
 	if findOption(name, !valued) == nil {
 		format = "%+.32q is not an option" // some libraries have a small buffer for a response line
