@@ -97,29 +97,30 @@ func candidates(ctx context.Context, line string, environ []string) []string {
 	}
 	before, word := words[1:len(words)-1], words[len(words)-1]
 
-	var choices []string
-	for _, c := range commands() {
-		choices = append(choices, c.Name)
-	}
+	choices := choicesFor(ctx, before, word, environ)
+	return slices.DeleteFunc(choices, func(s string) bool { return !strings.HasPrefix(s, word) })
+}
+
+// choicesFor returns everything that may stand in the place of word. before holds the arguments that precede it.
+func choicesFor(ctx context.Context, before []string, word string, environ []string) []string {
 	switch {
 	case len(before) == 0 && strings.HasPrefix(word, "-"):
-		choices = nil
+		var flagNames []string
 		for _, f := range config.Flags() {
-			choices = append(choices, "-"+f.Name)
+			flagNames = append(flagNames, "-"+f.Name)
 		}
+		return flagNames
 	case len(before) == 0:
-		choices = append(choices, "help")
+		return append(commandNames(), "help")
 	case before[0] == "help":
-		choices = append(choices, "servers")
-	default:
-		c, ok := findCommand(before[0])
-		if !ok {
-			return nil
-		}
-		choices = argumentCandidates(ctx, c, before[1:], word, environ)
+		return append(commandNames(), "servers")
 	}
 
-	return slices.DeleteFunc(choices, func(s string) bool { return !strings.HasPrefix(s, word) })
+	c, ok := findCommand(before[0])
+	if !ok {
+		return nil
+	}
+	return argumentCandidates(ctx, c, before[1:], word, environ)
 }
 
 // flagLine matches a flag in a command's help. It captures the flag and the placeholder of its value, if it takes one.
@@ -140,28 +141,7 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 		return flagNames
 	}
 
-	// Match each argument to its placeholder, ending with that of word. A flag's value takes the flag's placeholder,
-	// and an operand takes the next one in the usage. One that ends in … repeats.
-	operands := operandsOf(c.Usage)
-	placeholder := ""
-	for i, arg := range append(slices.Clone(before), word) {
-		switch {
-		case i > 0 && strings.HasPrefix(before[i-1], "-") && flagPlaceholders[before[i-1]] != "":
-			placeholder = flagPlaceholders[before[i-1]]
-			if before[i-1] == "-server" {
-				placeholder = "SERVER"
-			}
-		case strings.HasPrefix(arg, "-"):
-		case len(operands) > 0:
-			placeholder = operands[0]
-			if !strings.HasSuffix(placeholder, "…") {
-				operands = operands[1:]
-			}
-		default:
-			placeholder = ""
-		}
-	}
-
+	placeholder := lastPlaceholder(append(slices.Clone(before), word), operandsOf(c.Usage), flagPlaceholders)
 	switch {
 	case placeholder == "QUEUE" || placeholder == "TO" || placeholder == "FILTER":
 		environ, err := withLocalServer(before, environ, systemFile)
@@ -182,6 +162,31 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 		return strings.Split(placeholder, "|")
 	}
 	return nil
+}
+
+// lastPlaceholder returns the placeholder that the last of args stands for, or "" if there is none. A flag's value
+// takes the flag's placeholder, and an operand takes the next of operands. One that ends in … repeats.
+func lastPlaceholder(args, operands []string, flagPlaceholders map[string]string) string {
+	var placeholder, previous string
+	for _, arg := range args {
+		isFlagValue := flagPlaceholders[previous] != ""
+		switch {
+		case isFlagValue && previous == "-server":
+			placeholder = "SERVER"
+		case isFlagValue:
+			placeholder = flagPlaceholders[previous]
+		case strings.HasPrefix(arg, "-"): // a flag uses up no operand
+		case len(operands) > 0:
+			placeholder = operands[0]
+			if !strings.HasSuffix(placeholder, "…") {
+				operands = operands[1:]
+			}
+		default:
+			placeholder = ""
+		}
+		previous = arg
+	}
+	return placeholder
 }
 
 // operandsOf returns the placeholders of a command's arguments, without flags.

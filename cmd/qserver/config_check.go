@@ -99,12 +99,8 @@ func checkPaths(c *config.Config) error {
 	}
 
 	// The server creates missing directories, so check the nearest one that exists.
-	parent := filepath.Clean(c.Data)
-	for missing(parent) && parent != filepath.Dir(parent) {
-		parent = filepath.Dir(parent)
-	}
 	if c.CheckData() == nil { // server.New reports a regular file
-		check("data", c.Data, checkDirectory(parent, unix.W_OK))
+		check("data", c.Data, checkDirectory(nearestExisting(c.Data), unix.W_OK))
 	}
 
 	if c.Log != "" && c.Log != "-" {
@@ -121,6 +117,15 @@ func checkPaths(c *config.Config) error {
 		check("cmd", c.Programs, checkDirectory(c.Programs, unix.X_OK))
 	}
 	return cli.WithCode(cli.ExitCreate, errors.Join(errs...))
+}
+
+// nearestExisting returns path if it exists, and otherwise its closest ancestor that does.
+func nearestExisting(path string) string {
+	path = filepath.Clean(path)
+	for missing(path) && path != filepath.Dir(path) {
+		path = filepath.Dir(path)
+	}
+	return path
 }
 
 func missing(path string) bool {

@@ -62,12 +62,22 @@ func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	defer cancel()
 	code, body, err := port.Ask(ctx, http.MethodGet, path, nil, 4096)
 	if err == nil {
-		var response struct{ Status, Error string }
-		if json.Unmarshal(body, &response) == nil && code == http.StatusOK && response.Status == "ok" {
-			_, err = fmt.Fprintln(stdout, state)
-			return err
-		}
-		err = fmt.Errorf("%s", cli.Printable(cmp.Or(response.Error, fmt.Sprintf("unexpected response with HTTP status %d", code))))
+		err = checkHealthResponse(code, body)
 	}
-	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s is not %s: %w", port.Address, state, err))
+	if err != nil {
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s is not %s: %w", port.Address, state, err))
+	}
+
+	_, err = fmt.Fprintln(stdout, state)
+	return err
+}
+
+// checkHealthResponse returns nil if a health endpoint has responded with success, and otherwise the server's reason.
+func checkHealthResponse(code int, body []byte) error {
+	var response struct{ Status, Error string }
+	if json.Unmarshal(body, &response) == nil && code == http.StatusOK && response.Status == "ok" {
+		return nil
+	}
+	reason := cmp.Or(response.Error, fmt.Sprintf("unexpected response with HTTP status %d", code))
+	return fmt.Errorf("%s", cli.Printable(reason))
 }

@@ -79,28 +79,38 @@ func writeHelp(w io.Writer) error {
 	b.WriteString("  qserver help COMMAND                    show help for a command\n")
 	b.WriteString("  qserver help servers                    explain the server list used by -server NAME\n")
 	b.WriteString(helpExample)
+	writeServerFlags(&b)
+	b.WriteString(helpFoot)
+
+	_, err := io.WriteString(w, b.String())
+	return err
+}
+
+// writeServerFlags lists the server's flags under their headings, in two columns.
+func writeServerFlags(b *strings.Builder) {
+	const nameWidth = 22
+	nextLine := "\n  " + strings.Repeat(" ", nameWidth) // continues at the end of the name's column
+	writeRow := func(name, text string) { fmt.Fprintf(b, "  %-*s %s\n", nameWidth, name, text) }
 
 	group := ""
 	for _, f := range config.Flags() {
 		if f.Group != group {
 			group = f.Group
-			fmt.Fprintf(&b, "\n%s:\n", group)
+			fmt.Fprintf(b, "\n%s:\n", group)
 		}
-		text := strings.ReplaceAll(f.Help, "\n", "\n"+strings.Repeat(" ", 25))
+
+		text := strings.ReplaceAll(f.Help, "\n", nextLine+" ")
 		if f.Default != "" {
 			text += " (default " + f.Default + ")"
 		}
 		name := strings.TrimSpace("-" + f.Name + " " + f.Unit)
-		if len(name) > 22 {
-			name += "\n" + strings.Repeat(" ", 24)
+		if len(name) > nameWidth {
+			name += nextLine
 		}
-		fmt.Fprintf(&b, "  %-22s %s\n", name, text)
+		writeRow(name, text)
 	}
-	fmt.Fprintf(&b, "  %-22s %s\n  %-22s %s\n", "-help", "print this help", "-version", "print the version")
-
-	b.WriteString(helpFoot)
-	_, err := io.WriteString(w, b.String())
-	return err
+	writeRow("-help", "print this help")
+	writeRow("-version", "print the version")
 }
 
 func writeCommandHelp(w io.Writer, c cli.Command) error {

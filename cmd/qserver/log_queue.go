@@ -123,13 +123,18 @@ func (q *logQueue) send(batch []byte, dropped int) int {
 	}
 
 	if err != nil && q.fallback != nil {
-		if !q.failing {
-			slog.New(slog.NewTextHandler(q.fallback, nil)).Error("cannot write the log; using standard error until that works again", "error", err)
-		}
-		for line := range bytes.Lines(batch) {
-			q.fallback.Write(line)
-		}
+		q.writeToFallback(batch, err)
 	}
 	q.failing = err != nil
 	return dropped + bytes.Count(batch, []byte("\n"))
+}
+
+// writeToFallback redirects lines whose write has failed with err. It reports only the first of consecutive failures.
+func (q *logQueue) writeToFallback(lines []byte, err error) {
+	if !q.failing {
+		slog.New(slog.NewTextHandler(q.fallback, nil)).Error("cannot write the log; using standard error until that works again", "error", err)
+	}
+	for line := range bytes.Lines(lines) {
+		q.fallback.Write(line)
+	}
 }

@@ -61,8 +61,8 @@ type passwdFlags struct {
 	rights               *access.Rights // nil without -rights
 }
 
-func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
-	var options passwdFlags
+// parsePasswdArgs parses and validates the command line of qserver passwd.
+func parsePasswdArgs(args []string) (options passwdFlags, path, user string, err error) {
 	flags := cli.NewFlags("passwd")
 	flags.BoolVar(&options.token, "token", false, "")
 	flags.BoolVar(&options.close, "close", false, "")
@@ -73,15 +73,24 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	})
 	operands, err := cli.Parse(flags, args, "FILE", "USER")
 	if err != nil {
-		return err
+		return options, "", "", err
 	}
 
-	path, user := operands[0], operands[1]
+	path, user = operands[0], operands[1]
 	if err := access.CheckName(user); err != nil {
-		return cli.UsageError("passwd: %w", err)
+		return options, "", "", cli.UsageError("passwd: %w", err)
 	}
 	if options.remove && options != (passwdFlags{remove: true}) {
-		return cli.UsageError("passwd: -delete cannot be combined with other flags")
+		return options, "", "", cli.UsageError("passwd: -delete cannot be combined with other flags")
+	}
+	return options, path, user, nil
+}
+
+// passwd implements qserver passwd, which adds, changes or removes a user in an auth file.
+func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
+	options, path, user, err := parsePasswdArgs(args)
+	if err != nil {
+		return err
 	}
 
 	if target, err := filepath.EvalSymlinks(path); err == nil {
@@ -132,24 +141,25 @@ func (o *passwdFlags) update(path, user string, change access.Change) (outcome s
 	defer lock.Close()
 
 	file, err := readUsers(path, !o.remove)
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", err
-	case !file.Has(user) && change.Hash == "":
+	}
+	exists := file.Has(user)
+	if !exists && change.Hash == "" { // a new user needs a password or token
 		return "", cli.WithCode(cli.ExitNoInput, fmt.Errorf("no user %s in %s", user, path))
-	case o.remove:
+	}
+	if o.remove {
 		return "removed", folder.WriteFile(path, file.Remove(user))
-	case file.Has(user):
-		outcome = "changed"
-	default:
-		outcome = "added"
 	}
 
 	text := file.Set(user, change)
 	if len(text) > textfile.MaxListSize { // the server would no longer start
 		return "", cli.WithCode(cli.ExitConfig, fmt.Errorf("%s would be %w", path, textfile.TooLargeError{Limit: textfile.MaxListSize}))
 	}
-	return outcome, folder.WriteFile(path, text)
+	if exists {
+		return "changed", folder.WriteFile(path, text)
+	}
+	return "added", folder.WriteFile(path, text)
 }
 
 // lockDirectory waits for an exclusive lock on dir. Closing the result releases it.
@@ -202,15 +212,7 @@ func (o *passwdFlags) change(exists bool, stdin *os.File, stderr io.Writer) (c a
 // askPassword prompts for a password twice if stdin is a terminal, and otherwise reads its first line.
 func askPassword(stdin *os.File, stderr io.Writer) ([]byte, error) {
 	if !term.IsTerminal(int(stdin.Fd())) {
-		line, err := bufio.NewReader(textfile.NewReader(io.LimitReader(stdin, 4096))).ReadBytes('\n')
-		if err != nil && err != io.EOF {
-			return nil, fmt.Errorf("standard input: %w", err)
-		}
-		line = textfile.FirstLine(line)
-		if err := checkPassword(line); err != nil {
-			return nil, fmt.Errorf("standard input: %w", err)
-		}
-		return line, nil
+		return readPasswordLine(stdin)
 	}
 
 	ask := func(prompt string) ([]byte, error) {
@@ -220,10 +222,10 @@ func askPassword(stdin *os.File, stderr io.Writer) ([]byte, error) {
 	}
 
 	password, err := ask("Password: ")
-	if err == nil {
-		err = checkPassword(password)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := checkPassword(password); err != nil {
 		return nil, err
 	}
 
@@ -232,6 +234,19 @@ func askPassword(stdin *os.File, stderr io.Writer) ([]byte, error) {
 		err = cli.UsageError("the passwords do not match; nothing was changed")
 	}
 	return password, err
+}
+
+// readPasswordLine reads and validates the password on the first line of stdin.
+func readPasswordLine(stdin io.Reader) ([]byte, error) {
+	line, err := bufio.NewReader(textfile.NewReader(io.LimitReader(stdin, 4096))).ReadBytes('\n')
+	if err != nil && err != io.EOF {
+		return nil, fmt.Errorf("standard input: %w", err)
+	}
+	line = textfile.FirstLine(line)
+	if err := checkPassword(line); err != nil {
+		return nil, fmt.Errorf("standard input: %w", err)
+	}
+	return line, nil
 }
 
 func checkPassword(password []byte) error {

@@ -93,13 +93,19 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 		return o, err
 	}
 
-	for queue := range strings.SplitSeq(operands[0], ",") {
+	o.queues, err = parseQueueList(operands[0])
+	return o, err
+}
+
+// parseQueueList splits a list such as "mail,newsletter". It rejects patterns.
+func parseQueueList(list string) (queues []string, err error) {
+	for queue := range strings.SplitSeq(list, ",") {
 		if strings.HasSuffix(queue, "*") {
-			return o, cli.UsageError("work: %q is a pattern: name each queue, as in mail,newsletter", queue)
+			return queues, cli.UsageError("work: %q is a pattern: name each queue, as in mail,newsletter", queue)
 		}
-		o.queues = append(o.queues, strings.TrimSpace(queue))
+		queues = append(queues, strings.TrimSpace(queue))
 	}
-	return o, nil
+	return queues, nil
 }
 
 // work logs through a queue, so that a blocked standard error delays neither a job's result nor the exit.
@@ -123,6 +129,7 @@ func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	return nil
 }
 
+// runWorker runs options.command for each job, until ctx ends or the worker fails.
 func runWorker(ctx context.Context, options workOptions, environ []string, stdout, stderr io.Writer, logger *slog.Logger) error {
 	client, err := qserver.NewClient(options.url)
 	if err != nil {

@@ -67,18 +67,17 @@ func ExitCode(err error) int {
 		return ExitUnavailable
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.ENOTDIR), errors.Is(err, syscall.EROFS):
 		return ExitCreate
-	}
-
-	if _, ok := errors.AsType[*fs.PathError](err); ok {
-		return ExitIO
-	}
-	if _, ok := errors.AsType[*os.SyscallError](err); ok {
-		return ExitIO
-	}
-	if _, ok := errors.AsType[syscall.Errno](err); ok {
+	case isSystemCallError(err):
 		return ExitIO
 	}
 	return ExitSoftware
+}
+
+func isSystemCallError(err error) bool {
+	_, isPathError := errors.AsType[*fs.PathError](err)
+	_, isSyscallError := errors.AsType[*os.SyscallError](err)
+	_, isErrno := errors.AsType[syscall.Errno](err)
+	return isPathError || isSyscallError || isErrno
 }
 
 // isListenError reports whether err comes from any network operation or DNS lookup.

@@ -16,6 +16,9 @@ type Table struct {
 	rows    [][]cell
 }
 
+// columnGap separates the columns of a table.
+const columnGap = "  "
+
 type cell struct {
 	text  string
 	style Style
@@ -54,21 +57,22 @@ func (t *Table) Style(column int, style Style) { t.rows[len(t.rows)-1][column].s
 // fit, columns whose cells are all empty get the width 0, which hides them.
 func (t *Table) widths(s Screen) (widths []int, excess int) {
 	widths = make([]int, len(t.heads))
-	excess = -2 - s.Width
+	excess = -len(columnGap) - s.Width // the last column has no gap
 	for i, head := range t.heads {
 		for _, row := range t.rows {
 			widths[i] = max(widths[i], width(row[i].text))
 		}
 		widths[i] = max(widths[i], width(head))
-		excess += widths[i] + 2
+		excess += widths[i] + len(columnGap)
 	}
 	if s.Width == 0 || excess <= 0 {
 		return widths, 0
 	}
 
 	for i := range t.heads {
-		if !slices.ContainsFunc(t.rows, func(row []cell) bool { return row[i].text != "" }) {
-			excess -= widths[i] + 2
+		hasText := slices.ContainsFunc(t.rows, func(row []cell) bool { return row[i].text != "" })
+		if !hasText {
+			excess -= widths[i] + len(columnGap)
 			widths[i] = 0
 		}
 	}
@@ -84,52 +88,53 @@ func (t *Table) Write(s Screen) error {
 	}
 
 	var b strings.Builder
-	writeRow := func(row []cell) {
-		var line strings.Builder
-		remaining := cmp.Or(s.Width, math.MaxInt)
-		for i, c := range row {
-			// A width of 0 hides the column.
-			if widths[i] == 0 {
-				continue
-			}
-			if i > 0 {
-				line.WriteString("  ")
-				remaining -= 2
-			}
-
-			text := c.text
-			if i == t.shorten {
-				text = Shorten(text, widths[i])
-			}
-			text = Shorten(text, remaining)
-			textWidth := width(text)
-			pad := strings.Repeat(" ", max(min(widths[i], remaining)-textWidth, 0))
-			remaining -= textWidth + len(pad)
-
-			text = s.Paint(c.style, text)
-			switch {
-			case t.right[i]:
-				line.WriteString(pad + text)
-			case i < len(row)-1:
-				line.WriteString(text + pad)
-			default:
-				line.WriteString(text)
-			}
-		}
-		b.WriteString(strings.TrimRight(line.String(), " ") + "\n")
-	}
-
 	if strings.Join(t.heads, "") != "" {
 		heads := make([]cell, len(t.heads))
 		for i, head := range t.heads {
 			heads[i] = cell{head, Bold}
 		}
-		writeRow(heads)
+		b.WriteString(t.formatRow(s, heads, widths))
 	}
 	for _, row := range t.rows {
-		writeRow(row)
+		b.WriteString(t.formatRow(s, row, widths))
 	}
 
 	_, err := io.WriteString(s, b.String())
 	return err
+}
+
+// formatRow returns one line of the table. Its cells are padded to widths, and truncated at the screen's edge.
+func (t *Table) formatRow(s Screen, row []cell, widths []int) string {
+	var line strings.Builder
+	remaining := cmp.Or(s.Width, math.MaxInt)
+	for i, c := range row {
+		// A width of 0 hides the column.
+		if widths[i] == 0 {
+			continue
+		}
+		if i > 0 {
+			line.WriteString(columnGap)
+			remaining -= len(columnGap)
+		}
+
+		text := c.text
+		if i == t.shorten {
+			text = Shorten(text, widths[i])
+		}
+		text = Shorten(text, remaining)
+		textWidth := width(text)
+		pad := strings.Repeat(" ", max(min(widths[i], remaining)-textWidth, 0))
+		remaining -= textWidth + len(pad)
+
+		text = s.Paint(c.style, text)
+		switch {
+		case t.right[i]:
+			line.WriteString(pad + text)
+		case i < len(row)-1:
+			line.WriteString(text + pad)
+		default:
+			line.WriteString(text)
+		}
+	}
+	return strings.TrimRight(line.String(), " ") + "\n"
 }

@@ -13,24 +13,39 @@ func (l *loader) checkPorts() error {
 	listeners := []listener{newListener("listen", c.Listen), newListener("admin", c.Admin), newListener("cluster-listen", c.ClusterListen)}
 	for i, a := range listeners {
 		for _, b := range listeners[i+1:] {
-			flags := a.flag + " " + b.flag
-			switch {
-			case a.port == 0 || a.port != b.port:
-			case a.text == b.text:
-				return l.conflict(flags, "-%s and -%s are both %s: each needs its own port", a.flag, b.flag, a.text)
-			case a.host == b.host || a.everywhere() || b.everywhere():
-				return l.conflict(flags, "-%s %s and -%s %s overlap: each needs its own port", a.flag, a.text, b.flag, b.text)
+			if err := l.checkOverlap(a, b); err != nil {
+				return err
 			}
 		}
+		if err := l.checkNotPeer(a); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
-		// Another node's address must not lead to one of this server's own ports.
-		for _, peerAddress := range c.Cluster {
-			peer := newListener("cluster", peerAddress)
-			samePort := a.port != 0 && a.port == peer.port
-			sameHost := a.host == peer.host || (a.everywhere() && peer.ip.IsLoopback())
-			if peerAddress != c.ClusterListen && samePort && sameHost {
-				return l.conflict("cluster "+a.flag, "-cluster names %s as another node, but this server's -%s %s listens there", peerAddress, a.flag, a.text)
-			}
+// checkOverlap returns an error if two of this server's listeners need the same port.
+func (l *loader) checkOverlap(a, b listener) error {
+	flags := a.flag + " " + b.flag
+	switch {
+	case a.port == 0 || a.port != b.port:
+		return nil
+	case a.text == b.text:
+		return l.conflict(flags, "-%s and -%s are both %s: each needs its own port", a.flag, b.flag, a.text)
+	case a.host == b.host || a.everywhere() || b.everywhere():
+		return l.conflict(flags, "-%s %s and -%s %s overlap: each needs its own port", a.flag, a.text, b.flag, b.text)
+	}
+	return nil
+}
+
+// checkNotPeer returns an error if another cluster node's address leads to one of this server's own listeners.
+func (l *loader) checkNotPeer(own listener) error {
+	for _, peerAddress := range l.c.Cluster {
+		peer := newListener("cluster", peerAddress)
+		samePort := own.port != 0 && own.port == peer.port
+		sameHost := own.host == peer.host || (own.everywhere() && peer.ip.IsLoopback())
+		if peerAddress != l.c.ClusterListen && samePort && sameHost {
+			return l.conflict("cluster "+own.flag, "-cluster names %s as another node, but this server's -%s %s listens there", peerAddress, own.flag, own.text)
 		}
 	}
 	return nil

@@ -137,6 +137,16 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 		return nil, err
 	}
 
+	text, err := l.formatYAML()
+	if err != nil {
+		return nil, err
+	}
+	_, err = io.WriteString(w, text)
+	return l.c, err
+}
+
+// formatYAML returns the effective values as a configuration file, each with its source in a comment.
+func (l *loader) formatYAML() (string, error) {
 	var b strings.Builder
 	group := ""
 	for _, f := range l.specs {
@@ -150,44 +160,43 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 		s := l.settings[f.Name]
 		value, err := yamlValue(f, s.text)
 		if err != nil {
-			return nil, err
+			return "", err
 		}
 		fmt.Fprintf(&b, "%-43s # %s\n", f.Name+": "+value, strings.ReplaceAll(s.source, "\n", " "))
 	}
 
 	// Omit the blank line before the first heading.
-	_, err = io.WriteString(w, b.String()[1:])
-	return l.c, err
+	return b.String()[1:], nil
 }
 
 // yamlValue formats a flag's value as one line of YAML. It is the inverse of flagText.
 func yamlValue(f Spec, text string) (value string, err error) {
+	if text == "" {
+		return "", nil
+	}
 	if f.isPath(text) {
 		if text, err = filepath.Abs(text); err != nil {
 			return "", err
 		}
 	}
 
-	scalar := func(text string) *yaml.Node {
-		node := &yaml.Node{Kind: yaml.ScalarNode, Value: text}
-		// Without quotes, text such as "null" would be read as no value, and a line break would span lines.
-		if node.ShortTag() == "!!null" || strings.Contains(text, "\n") {
-			node.Style = yaml.DoubleQuotedStyle
-		}
-		return node
-	}
-
-	node := scalar(text)
-	switch {
-	case text == "":
-		return "", nil
-	case f.isList():
+	node := yamlScalar(text)
+	if f.isList() {
 		node = &yaml.Node{Kind: yaml.SequenceNode, Style: yaml.FlowStyle}
 		for item := range strings.SplitSeq(text, ",") {
-			node.Content = append(node.Content, scalar(item))
+			node.Content = append(node.Content, yamlScalar(item))
 		}
 	}
 
 	encoded, err := yaml.Marshal(node)
 	return strings.TrimSpace(string(encoded)), err
+}
+
+func yamlScalar(text string) *yaml.Node {
+	node := &yaml.Node{Kind: yaml.ScalarNode, Value: text}
+	// Without quotes, text such as "null" would be read as no value, and a line break would span lines.
+	if node.ShortTag() == "!!null" || strings.Contains(text, "\n") {
+		node.Style = yaml.DoubleQuotedStyle
+	}
+	return node
 }

@@ -53,13 +53,20 @@ func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
 		})
 	}
 
-	type option struct {
-		add       func(name string, set func(string) error)
-		name, why string
-	}
+	t.declareIgnored()
+	t.declareRefused()
+	return t
+}
 
-	// These options are accepted, but have no effect.
-	for _, o := range []option{
+// unsupportedOption is an option of ktserver that qserver does not implement.
+type unsupportedOption struct {
+	declare   func(name string, set func(string) error)
+	name, why string
+}
+
+// declareIgnored declares the options that are accepted, but have no effect.
+func (t *tycoon) declareIgnored() {
+	for _, o := range []unsupportedOption{
 		{t.value, "rts", "a slave's position is stored in its data directory"},
 		{t.value, "th", "connections do not need a thread each"},
 		{t.value, "ulog", "the update log is in the data directory"},
@@ -72,22 +79,23 @@ func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
 		{t.value, "bgsi", ""},
 		{t.value, "bgsc", ""},
 	} {
-		o.add(o.name, func(string) error {
+		o.declare(o.name, func(string) error {
 			t.ignore("-"+o.name, o.why)
 			return nil
 		})
 	}
+}
 
-	// These options are refused.
-	for _, o := range []option{
+// declareRefused declares the options that would be harmful to ignore.
+func (t *tycoon) declareRefused() {
+	for _, o := range []unsupportedOption{
 		{t.toggle, "ord", "a queue can't be served from a read-only database"},
 		{t.value, "scr", "there are no Lua scripts"},
 		{t.toggle, "dmn", "run it under a service manager, or in the background with &"},
 		{t.value, "pldb", "there are no database plug-ins; messages are stored in the data directory"},
 	} {
-		o.add(o.name, func(string) error { return errors.New("not supported: " + o.why) })
+		o.declare(o.name, func(string) error { return errors.New("not supported: " + o.why) })
 	}
-	return t
 }
 
 // value declares a ktserver option that takes a value.
@@ -191,24 +199,11 @@ func (t *tycoon) finish(operands []string) error {
 		}
 	}
 
-	if err := join(&t.c.Admin, given["admin"], t.host, t.port, "-admin and -host, -port"); err != nil {
+	if err := t.applyAddresses(given); err != nil {
 		return err
 	}
-	if err := join(&t.c.Listen, given["listen"], t.plexHost, t.plexPort, "-listen and -plex"); err != nil {
-		return err
-	}
-	hostMissing := t.host == "" || (t.memcached && t.plexHost == "")
-	if t.used && hostMissing {
-		t.note("without host it listens on loopback only (Kyoto Tycoon: on all addresses)")
-	}
-
-	// With the memcached plug-in, qtout sets the wait unless -wait is given. queueWait is negative without qtout.
-	switch {
-	case !t.memcached || given["wait"]:
-	case t.queueWait >= 0:
-		t.c.Wait = t.queueWait
-	case t.c.Wait == 0:
-		t.c.Wait = 10 * time.Second // Kyoto Tycoon's default
+	if t.memcached && !given["wait"] {
+		t.applyQueueWait()
 	}
 	t.c.TycoonExptime = t.used
 	t.strengthenSync()
@@ -217,6 +212,32 @@ func (t *tycoon) finish(operands []string) error {
 		t.note("ignored: %s", strings.Join(t.ignored, ", "))
 	}
 	return nil
+}
+
+// applyAddresses sets -admin and -listen from ktserver's options. given holds the flags on the command line.
+func (t *tycoon) applyAddresses(given map[string]bool) error {
+	if err := join(&t.c.Admin, given["admin"], t.host, t.port, "-admin and -host, -port"); err != nil {
+		return err
+	}
+	if err := join(&t.c.Listen, given["listen"], t.plexHost, t.plexPort, "-listen and -plex"); err != nil {
+		return err
+	}
+
+	hostMissing := t.host == "" || (t.memcached && t.plexHost == "")
+	if t.used && hostMissing {
+		t.note("without host it listens on loopback only (Kyoto Tycoon: on all addresses)")
+	}
+	return nil
+}
+
+// applyQueueWait sets -wait from the memcached plug-in's qtout.
+func (t *tycoon) applyQueueWait() {
+	switch {
+	case t.queueWait >= 0: // qtout was given
+		t.c.Wait = t.queueWait
+	case t.c.Wait == 0:
+		t.c.Wait = 10 * time.Second // Kyoto Tycoon's default
+	}
 }
 
 // strengthenSync makes -sync as strong as -oas, -asi and -uasi ask for, never weaker.
@@ -286,6 +307,12 @@ func (t *tycoon) database(given map[string]bool, operands []string) error {
 		t.c.Data = path
 	}
 
+	t.applyDatabaseParameters(parameters, given)
+	return nil
+}
+
+// applyDatabaseParameters applies what follows the path in a database argument, such as "bnum=1000#ktopts=p".
+func (t *tycoon) applyDatabaseParameters(parameters string, given map[string]bool) {
 	for parameter := range strings.SplitSeq(parameters, "#") {
 		name, value, _ := strings.Cut(parameter, "=")
 		switch {
@@ -296,7 +323,6 @@ func (t *tycoon) database(given map[string]bool, operands []string) error {
 			t.ignore("#"+name, "")
 		}
 	}
-	return nil
 }
 
 // WordError reports a command-line argument that is not a known command.

@@ -176,16 +176,23 @@ func Run(ctx context.Context, memcached, http string) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
+	startProducer := func(q *queue) {
+		wg.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, q) }) })
+	}
+	startWorkers := func(ctx context.Context, q *queue) {
+		for range q.workers {
+			wg.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.work(ctx, c, q) }) })
+		}
+	}
+
 	// Start each queue's producer and workers. The workers of mail leave at hangUpAt, which causes the outage.
 	for i := range shop {
 		q := &shop[i]
-		wg.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, q) }) })
-		workerCtx := ctx
+		startProducer(q)
 		if q.name == "mail" {
-			workerCtx = untilOutage
-		}
-		for range q.workers {
-			wg.Go(func() { r.keepConnected(workerCtx, func(c *memcache.Client) error { return r.work(workerCtx, c, q) }) })
+			startWorkers(untilOutage, q)
+		} else {
+			startWorkers(ctx, q)
 		}
 	}
 	wg.Go(func() { r.flood(ctx) })
@@ -195,16 +202,14 @@ func Run(ctx context.Context, memcached, http string) error {
 	newsletter := *mail
 	newsletter.perS = 27
 	wait(ctx, newsletterAt)
-	wg.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, &newsletter) }) })
+	startProducer(&newsletter)
 
 	wait(ctx, deployAt-newsletterAt)
 	r.callAPI(ctx, "POST marks", map[string]any{"text": "shop 2026.51.3"})
 	r.deployed.Store(true)
 
 	wait(ctx, comeBackAt-deployAt)
-	for range mail.workers {
-		wg.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.work(ctx, c, mail) }) })
-	}
+	startWorkers(ctx, mail)
 
 	<-ctx.Done()
 	return nil
@@ -246,7 +251,11 @@ func (r *run) setUp(ctx context.Context) error {
 		}
 	}
 
-	// Create the initial failures by enqueuing, taking and failing one job at a time.
+	return r.createFailures(ctx)
+}
+
+// createFailures creates the initial failures by enqueuing, taking and failing one job at a time.
+func (r *run) createFailures(ctx context.Context) error {
 	c := r.connect(ctx)
 	defer c.Close()
 	for i := range shop {

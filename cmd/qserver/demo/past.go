@@ -55,37 +55,43 @@ func (p *past) advanceTo(at time.Time) *past {
 	p.all.Commit.Add(time.Duration(3e5 * (1 + 2*noise(at, "disk"))))
 
 	for i := range shop {
-		q := &shop[i]
 		stats := &p.queues[i]
-		times := &p.times[i]
+		simulateCounts(&shop[i], stats, at, elapsedSeconds)
+		p.sampleTimes(&shop[i], &p.times[i], at)
 
-		// The number of jobs follows the time of day, give or take 15%. For failures, adding noise before truncating
-		// rounds at random, so that small rates do not always yield 0.
-		jobs := int64(q.perS * busy(at) * elapsedSeconds * (0.85 + 0.3*noise(at, q.name)))
-		stats.TotalItems += jobs
-		stats.TotalAcked = stats.TotalItems
-		failed := int64(float64(jobs)*(q.fails+q.retries/10) + noise(at, q.name+"fails"))
-		stats.FailedAttempts += failed
 		p.all.FailedAttempts += stats.FailedAttempts
-		stats.Ready = int64(3 * noise(at, q.name+"ready") * q.perS * q.work.Seconds())
-		stats.Waiters = int64(q.workers)
-		stats.LastTaken = at
-		stats.Age = time.Duration(stats.Ready) * q.work
-
-		// Add enough samples for percentiles. Waits spread exponentially from about 0.1% to 20% of the usual work time,
-		// and work times evenly from about 50% to 150%.
-		for k := range 20 {
-			quantile := float64(k+1) / 21
-			times.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*quantile) * (0.6 + 0.8*noise(at, q.name))))
-			times.Work.Add(time.Duration(float64(q.work) * (0.5 + quantile)))
-			p.all.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*quantile)))
-		}
-
 		p.all.TotalItems += stats.TotalItems
 		p.all.TotalAcked += stats.TotalAcked
 		p.all.Ready += stats.Ready
 	}
 	return p
+}
+
+// simulateCounts adds the jobs of the elapsedSeconds before at to a queue's statistics, and sets its gauges.
+func simulateCounts(q *queue, stats *storage.QueueStats, at time.Time, elapsedSeconds float64) {
+	// The number of jobs follows the time of day, give or take 15%. For failures, adding noise before truncating
+	// rounds at random, so that small rates do not always yield 0.
+	jobs := int64(q.perS * busy(at) * elapsedSeconds * (0.85 + 0.3*noise(at, q.name)))
+	stats.TotalItems += jobs
+	stats.TotalAcked = stats.TotalItems
+	failed := int64(float64(jobs)*(q.fails+q.retries/10) + noise(at, q.name+"fails"))
+	stats.FailedAttempts += failed
+
+	stats.Ready = int64(3 * noise(at, q.name+"ready") * q.perS * q.work.Seconds())
+	stats.Waiters = int64(q.workers)
+	stats.LastTaken = at
+	stats.Age = time.Duration(stats.Ready) * q.work
+}
+
+// sampleTimes adds enough samples for percentiles. Waits spread exponentially from about 0.1% to 20% of the queue's
+// usual work time, and work times evenly from about 50% to 150%.
+func (p *past) sampleTimes(q *queue, times *storage.QueueTimes, at time.Time) {
+	for k := range 20 {
+		quantile := float64(k+1) / 21
+		times.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*quantile) * (0.6 + 0.8*noise(at, q.name))))
+		times.Work.Add(time.Duration(float64(q.work) * (0.5 + quantile)))
+		p.all.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*quantile)))
+	}
 }
 
 func (p *past) Stats() storage.Stats { return p.all }

@@ -50,25 +50,26 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 		return err
 	}
 
-	info, err := os.Stat(operands[0])
+	path := operands[0]
+	info, err := os.Stat(path)
 	isFile := err == nil && !info.IsDir()
-	if operands[0] == "-" || isFile {
-		return checkBackup(ctx, operands[0], *asJSON, stdout, stderr)
+	if path == "-" || isFile {
+		return checkBackup(ctx, path, *asJSON, stdout, stderr)
 	}
 
-	dir, err := useDataDir(operands[0])
+	dir, err := useDataDir(path)
 	if err != nil {
 		return err
 	}
 	report, err := offline.Check(dir, cli.NewTerminalProgress(stderr).Report)
 	if err != nil {
-		return dataDirError("check", operands[0], err)
+		return dataDirError("check", path, err)
 	}
 	for i := range report.Problems {
-		report.Problems[i].Repair = "qserver repair " + shell.Quote(operands[0]) // dir may be a relative path
+		report.Problems[i].Repair = "qserver repair " + shell.Quote(path) // dir may be a relative path
 	}
 	if err := checkCluster(dir, &report); err != nil {
-		return dataDirError("check", operands[0], err)
+		return dataDirError("check", path, err)
 	}
 
 	if *asJSON {
@@ -77,7 +78,8 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 		err = writeCheck(stdout, report)
 	}
 	if n := len(report.Problems); n > 0 {
-		err = errors.Join(cli.WithCode(cli.ExitData, fmt.Errorf("check %s: %w: %d %s", dir, storage.ErrDamaged, n, cli.Plural(n, "problem"))), err)
+		damaged := fmt.Errorf("check %s: %w: %d %s", dir, storage.ErrDamaged, n, cli.Plural(n, "problem"))
+		return errors.Join(cli.WithCode(cli.ExitData, damaged), err)
 	}
 	return err
 }

@@ -79,14 +79,8 @@ func actAsOwnerOf(file, dir, path, relativePath string) (string, error) {
 	}
 	defer openDir.Close()
 
-	// Change the groups first: after Setuid, the process may no longer do so.
-	uid, gid := int(owner.Uid), int(owner.Gid)
-	if err = syscall.Setgroups([]int{gid}); err == nil {
-		err = syscall.Setgid(gid)
-	}
-	if err == nil {
-		err = syscall.Setuid(uid)
-	}
+	uid := int(owner.Uid)
+	err = switchUser(uid, int(owner.Gid))
 	if err == nil {
 		if _, statErr := os.Lstat(file); statErr != nil {
 			path = relativePath
@@ -97,6 +91,18 @@ func actAsOwnerOf(file, dir, path, relativePath string) (string, error) {
 		return "", fmt.Errorf("switch to user %d, who owns %s: %w; run this command as that user", uid, file, err)
 	}
 	return path, nil
+}
+
+// switchUser permanently changes the process's user and groups.
+func switchUser(uid, gid int) error {
+	// Change the groups first: after Setuid, the process may no longer do so.
+	if err := syscall.Setgroups([]int{gid}); err != nil {
+		return err
+	}
+	if err := syscall.Setgid(gid); err != nil {
+		return err
+	}
+	return syscall.Setuid(uid)
 }
 
 // dataDirError wraps an error from running command on dir, and adds an exit status or advice where it has one.

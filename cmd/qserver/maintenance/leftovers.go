@@ -55,45 +55,52 @@ func findLeftovers(path string) (*leftovers, error) {
 	}
 
 	return l, l.records(func(rec *offline.LogRecord) error {
-		switch op := &rec.Op; op.Kind {
-		case queue.KindEnqueue:
-			l.placed[op.ID] = rec.LSN
-		case queue.KindRemove, queue.KindDiscard:
-			l.removed[op.ID] = true
-			delete(l.placed, op.ID)
-			delete(l.due, op.ID)
-			delete(l.updates, op.ID)
-		case queue.KindPurge:
-			l.purged[op.Queue] = max(l.purged[op.Queue], op.ID)
-
-			// A dead letter survives a purge, unless it was redriven into this queue before.
-			for id, redrivenTo := range l.buried {
-				l.removed[id] = l.removed[id] || redrivenTo == op.Queue
-			}
-		case queue.KindReplace:
-			l.keepUpdate(rec)
-		case queue.KindCount:
-			if op.More != nil && op.More.GroupLimit != 0 {
-				l.limits[op.ID] = op.More.GroupLimit
-			}
-		case queue.KindRelease:
-			// A retry becomes ready: as a delayed enqueue, it would let the rest of an ordered group overtake it.
-			l.due[op.ID] = 0
-			if op.Count == 0 && (op.More == nil || !op.More.Holds) {
-				l.due[op.ID] = op.NewDue
-			}
-		case queue.KindBury:
-			l.buried[op.ID] = 0
-			l.due[op.ID] = 0
-		case queue.KindRedrive:
-			l.buried[op.ID] = op.Queue
-			l.placed[op.ID] = rec.LSN
-			l.due[op.ID] = 0 // op.Due is from the queue that it left; a move keeps it with a KindRelease
-			delete(l.limits, op.ID)
-			delete(l.updates, op.ID)
-		}
+		l.track(rec)
 		return nil
 	})
+}
+
+// track notes what a log record does to its message.
+func (l *leftovers) track(rec *offline.LogRecord) {
+	switch op := &rec.Op; op.Kind {
+	case queue.KindEnqueue:
+		l.placed[op.ID] = rec.LSN
+	case queue.KindRemove, queue.KindDiscard:
+		l.removed[op.ID] = true
+		delete(l.placed, op.ID)
+		delete(l.due, op.ID)
+		delete(l.updates, op.ID)
+	case queue.KindPurge:
+		l.purged[op.Queue] = max(l.purged[op.Queue], op.ID)
+
+		// A dead letter survives a purge, unless it was redriven into this queue before.
+		for id, redrivenTo := range l.buried {
+			l.removed[id] = l.removed[id] || redrivenTo == op.Queue
+		}
+	case queue.KindReplace:
+		l.keepUpdate(rec)
+	case queue.KindCount:
+		if op.More != nil && op.More.GroupLimit != 0 {
+			l.limits[op.ID] = op.More.GroupLimit
+		}
+	case queue.KindRelease:
+		// A retry becomes ready: as a delayed enqueue, it would let the rest of an ordered group overtake it.
+		isRetry := op.Count != 0 || (op.More != nil && op.More.Holds)
+		if isRetry {
+			l.due[op.ID] = 0
+		} else {
+			l.due[op.ID] = op.NewDue
+		}
+	case queue.KindBury:
+		l.buried[op.ID] = 0
+		l.due[op.ID] = 0
+	case queue.KindRedrive:
+		l.buried[op.ID] = op.Queue
+		l.placed[op.ID] = rec.LSN
+		l.due[op.ID] = 0 // op.Due is from the queue that it left; a move keeps it with a KindRelease
+		delete(l.limits, op.ID)
+		delete(l.updates, op.ID)
+	}
 }
 
 // records calls fn for each record of the file, until fn fails. The record is valid only during the call.
@@ -166,26 +173,7 @@ func (l *leftovers) sharedJobs() (jobs []*leftover, others int) {
 func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, shared int, err error) {
 	// emit brings a message to its final state, and passes it to fn unless it is skipped.
 	emit := func(m leftover) error {
-		if update := l.updates[m.op.ID]; update != nil {
-			m.op.Flags = update.op.Flags
-			m.op.Expire = update.op.Expire
-			m.op.More = cmp.Or(update.op.More, m.op.More)
-			m.body = update.body
-			if m.lsn < l.start && l.start <= update.lsn {
-				m.lsn = l.start
-				m.early = true
-			}
-		}
-		if limit := l.limits[m.op.ID]; limit != 0 {
-			m.op.More = m.op.More.With(&queue.Fields{GroupLimit: limit})
-		}
-		if redrivenTo, buried := l.buried[m.op.ID]; buried && redrivenTo == 0 {
-			m.op.Expire = 0 // a burial ends the TTL, as it does in the store
-		}
-		if due, changed := l.due[m.op.ID]; changed {
-			m.op.Due = due
-		}
-
+		l.applyLaterChanges(&m)
 		switch {
 		case m.lsn < fromLSN:
 			return nil
@@ -213,4 +201,28 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, sha
 		return emit(leftover{lsn: rec.LSN, queue: rec.Name, op: op, body: rec.Body})
 	})
 	return expired, shared, err
+}
+
+// applyLaterChanges brings m from the state in which it was enqueued to its state at the end of the file.
+func (l *leftovers) applyLaterChanges(m *leftover) {
+	if update := l.updates[m.op.ID]; update != nil {
+		m.op.Flags = update.op.Flags
+		m.op.Expire = update.op.Expire
+		m.op.More = cmp.Or(update.op.More, m.op.More)
+		m.body = update.body
+		if m.lsn < l.start && l.start <= update.lsn {
+			m.lsn = l.start
+			m.early = true
+		}
+	}
+
+	if limit := l.limits[m.op.ID]; limit != 0 {
+		m.op.More = m.op.More.With(&queue.Fields{GroupLimit: limit})
+	}
+	if redrivenTo, buried := l.buried[m.op.ID]; buried && redrivenTo == 0 {
+		m.op.Expire = 0 // a burial ends the TTL, as it does in the store
+	}
+	if due, changed := l.due[m.op.ID]; changed {
+		m.op.Due = due
+	}
 }

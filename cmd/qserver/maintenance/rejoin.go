@@ -66,9 +66,7 @@ func fetchEpochs(ctx context.Context, port replication.Client) (peer remote.Peer
 	return status.PeerStatus, epochs, nil
 }
 
-// rejoin implements qserver rejoin. It finds the last record that the directory shares with the new master, first by
-// epochs and then by log checksums. If the directory has later records, it exports them and discards the data.
-// ReadState, ExportDiverged and Discard each lock the directory; no lock is held between them.
+// rejoin implements qserver rejoin, which prepares a former master's data directory to follow the new master.
 func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("rejoin")
 	r := remote.NewServer(flags, environ)
@@ -95,7 +93,13 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if dir, err = useDataDir(dir); err != nil {
 		return err
 	}
+	return rejoinDir(ctx, dir, master, port, stdout, stderr)
+}
 
+// rejoinDir finds the last record that dir shares with the new master, first by epochs and then by log checksums. If
+// the directory has later records, it exports them and discards the data. port is a client for the address master.
+// ReadState, ExportDiverged and Discard each lock the directory; no lock is held between them.
+func rejoinDir(ctx context.Context, dir, master string, port replication.Client, stdout, stderr io.Writer) error {
 	peer, epochs, err := fetchEpochs(ctx, port)
 	if err != nil {
 		return err
@@ -113,21 +117,24 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	localSums := func(lsns []uint64) (ulog.Sums, error) { return ulog.SumsOf(folder.LogPath(dir), local.Position, lsns) }
 	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, port, lsns) }
 	divergence, err := replication.FindDivergence(localSums, masterSums, min(commonLSN, peer.LSN))
+	if err != nil {
+		return dataDirError("rejoin", dir, err)
+	}
 	if divergence.Diverged {
 		divergentCount = local.Position.LSN - divergence.Common
 		commonLSN = divergence.Common
 	}
 
 	switch {
-	case err != nil:
-		return dataDirError("rejoin", dir, err)
 	case divergence.Diverged && !divergence.Known:
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it and %s have different records in the same epoch, already at %d, and one of the update logs"+
 			" does not go back further; nothing was changed; to keep its data, move the directory away and start with an empty one", dir, master, commonLSN))
 	case divergentCount == 0 && local.Position.LSN > peer.LSN:
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it is at record %d, but %s is only at %d in the same epoch: that server is not a new master, or is"+
 			" behind; nothing was changed", dir, local.Position.LSN, master, peer.LSN))
-	case divergentCount == 0:
+	}
+
+	if divergentCount == 0 {
 		if err := RemoveRole(dir); err != nil { // the role file could make the server a master again
 			return dataDirError("rejoin", dir, err)
 		}

@@ -75,12 +75,7 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 	defer cancel()
 	wg.Go(func() {
 		defer cancel()
-		for requestCtx.Err() == nil && s.mc.Forwards() {
-			select {
-			case <-requestCtx.Done():
-			case <-time.After(700 * time.Millisecond):
-			}
-		}
+		s.awaitNoForwardedClients(requestCtx)
 	})
 
 	drained, err := s.cluster.Drain(requestCtx, timeout)
@@ -92,6 +87,16 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 		return true
 	}
 	return drained
+}
+
+// awaitNoForwardedClients returns once this node forwards no connection to the leader, or ctx ends.
+func (s *instance) awaitNoForwardedClients(ctx context.Context) {
+	for ctx.Err() == nil && s.mc.Forwards() {
+		select {
+		case <-ctx.Done():
+		case <-time.After(700 * time.Millisecond):
+		}
+	}
 }
 
 // unleasedHolders asks the leader for the addresses of the clients that hold messages without a lease.

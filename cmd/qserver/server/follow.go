@@ -71,7 +71,7 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 		return result, refusal(http.StatusConflict, "%s has an unrelated history: neither server is a replica of the other", address)
 	}
 
-	if result.Was != "" {
+	if isSlave := result.Was != ""; isSlave {
 		return result, s.switchMaster(store, address, &result)
 	}
 
@@ -124,11 +124,10 @@ func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store,
 	}
 	result.LSN = store.Position().LSN
 
-	err := s.waitFor(ctx, slaveName, result.LSN, timeout)
-	if err == nil {
-		err = s.writeRole(address) // if this server crashes from here on, it restarts as a slave
+	if err := s.waitFor(ctx, slaveName, result.LSN, timeout); err != nil {
+		return s.resumeAsMaster(store, err)
 	}
-	if err != nil {
+	if err := s.writeRole(address); err != nil { // if this server crashes from here on, it restarts as a slave
 		return s.resumeAsMaster(store, err)
 	}
 	if err := ctx.Err(); err != nil {
@@ -136,7 +135,9 @@ func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store,
 	}
 
 	// Canceling the request would leave its outcome unknown.
-	if result.Epoch, err = s.promotePeer(context.WithoutCancel(ctx), store, address, max(timeout, replication.HandOverTimeout)); err != nil {
+	var err error
+	result.Epoch, err = s.promotePeer(context.WithoutCancel(ctx), store, address, max(timeout, replication.HandOverTimeout))
+	if err != nil {
 		return err
 	}
 	s.log.Info("the slave was promoted", "master", address, "lsn", result.LSN, "seconds_without_writes", time.Since(writesStoppedAt).Seconds())

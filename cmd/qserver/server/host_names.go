@@ -41,12 +41,13 @@ func AwaitHostNames(ctx context.Context, c *config.Config, lookup func(context.C
 		if err != nil {
 			fmt.Fprintf(stderr, "qserver: %v; retrying for up to %v\n", err, hostNameWait)
 		}
-		for ; err != nil; _, err = lookup(ctx, host) {
+		for err != nil {
 			select {
 			case <-ctx.Done():
 				return
 			case <-time.After(time.Second):
 			}
+			_, err = lookup(ctx, host)
 		}
 	}
 }

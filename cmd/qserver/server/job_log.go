@@ -82,12 +82,16 @@ func (s *instance) searchJobLogs(ctx context.Context, q joblog.Query) (apitypes.
 	}
 
 	found, err := joblog.Search(ctx, nodes, q)
-	if s.cluster == nil && s.jobLog != nil && (s.config.SID > 0 || len(s.replicas()) > 0) {
+	searchedAlone := s.cluster == nil && s.jobLog != nil
+	if searchedAlone && s.usesReplication() {
 		found.Coverage = append(found.Coverage, apitypes.Coverage{Node: apitypes.OtherServers,
 			Error: "a search covers only this server; repeat it on any other that is or was the master"})
 	}
 	return found, err
 }
+
+// usesReplication reports whether this server has a -sid or any replicas.
+func (s *instance) usesReplication() bool { return s.config.SID > 0 || len(s.replicas()) > 0 }
 
 // scanJobLogForPeer scans this node's job log for another cluster node, which has authenticated the user. It takes
 // the user's permissions from this node's accounts, which may be newer.

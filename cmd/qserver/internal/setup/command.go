@@ -62,6 +62,7 @@ func (r report) warn(format string, args ...any) {
 	fmt.Fprintf(r.stderr, "qserver: warning: "+format+"\n", args...)
 }
 
+// run implements qserver init. With -node it installs a bundle, and otherwise it prepares the setup directory.
 func run(ctx context.Context, args []string, stdin *os.File, out report) error {
 	flags := cli.NewFlags("init")
 	dir := flags.String("dir", "qserver-setup", "")
@@ -76,23 +77,13 @@ func run(ctx context.Context, args []string, stdin *os.File, out report) error {
 
 	given := make(map[string]bool)
 	flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
-	for _, name := range []string{"dir", "node", "root"} {
-		if given[name] && flags.Lookup(name).Value.String() == "" {
-			return cli.UsageError("init: -%s is empty", name)
-		}
+	if err := checkUsage(flags, given, hosts); err != nil {
+		return err
 	}
 
-	describesCluster := len(hosts) > 0 || given["dir"] || given["load-balancer"] || given["plain-memcached"]
-	switch {
-	case given["node"] && describesCluster:
-		return cli.UsageError("init: -node reads the hosts and options from the bundle on standard input, and takes only -root (qserver init -help)")
-	case given["root"] && !given["node"]:
-		return cli.UsageError("init: -root needs -node; to choose the setup directory, use -dir")
-	case given["plain-memcached"] && slices.ContainsFunc(hosts, isBoolean):
-		return cli.UsageError("init: a value for -plain-memcached needs an equals sign, as in -plain-memcached=false")
-	case given["node"]:
+	if given["node"] {
 		err = runOnNode(ctx, *node, *root, stdin, out)
-	default:
+	} else {
 		wanted := planChange{hosts: hosts}
 		if given["load-balancer"] {
 			wanted.loadBalancer = loadBalancer
@@ -108,8 +99,29 @@ func run(ctx context.Context, args []string, stdin *os.File, out report) error {
 	return nil
 }
 
+// checkUsage rejects empty values and flags that do not go together. given holds the flags on the command line.
+func checkUsage(flags *flag.FlagSet, given map[string]bool, hosts []string) error {
+	for _, name := range []string{"dir", "node", "root"} {
+		if given[name] && flags.Lookup(name).Value.String() == "" {
+			return cli.UsageError("init: -%s is empty", name)
+		}
+	}
+
+	describesCluster := len(hosts) > 0 || given["dir"] || given["load-balancer"] || given["plain-memcached"]
+	switch {
+	case given["node"] && describesCluster:
+		return cli.UsageError("init: -node reads the hosts and options from the bundle on standard input, and takes only -root (qserver init -help)")
+	case given["root"] && !given["node"]:
+		return cli.UsageError("init: -root needs -node; to choose the setup directory, use -dir")
+	case given["plain-memcached"] && slices.ContainsFunc(hosts, isBoolean):
+		return cli.UsageError("init: a value for -plain-memcached needs an equals sign, as in -plain-memcached=false")
+	}
+	return nil
+}
+
 func isBoolean(word string) bool { return value.Bool(new(bool))(word) == nil }
 
+// runOnNode implements qserver init -node, which installs the bundle on stdin on this machine.
 func runOnNode(ctx context.Context, node, root string, stdin *os.File, out report) error {
 	if term.IsTerminal(int(stdin.Fd())) {
 		return cli.UsageError("-node reads the bundle from standard input: add < qserver-setup/bundle")

@@ -24,16 +24,8 @@ func install(ctx context.Context, b *bundle, node string, m *machine, out report
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("nothing was changed, because %w", err))
 	}
 
-	if err := m.makeDirectories(); err != nil {
+	if err := installMissingFiles(b, existing, m, out); err != nil {
 		return err
-	}
-	for _, name := range existing.missing {
-		if err := m.write(name, b.Files[name]); err != nil {
-			return err
-		}
-	}
-	for _, name := range existing.different {
-		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same", m.path(name))
 	}
 
 	// A configuration that was edited, or is already up to date, is only checked.
@@ -55,7 +47,24 @@ func install(ctx context.Context, b *bundle, node string, m *machine, out report
 	// A running cluster keeps its own list of members, so a new list alone needs no restart.
 	onlyMembers := len(changes) == 1 && strings.HasPrefix(changes[0], "cluster:")
 	hasNewSettings := !keepConfig && len(changes) > 0 && !onlyMembers
-	return m.start(ctx, hasNewSettings || len(existing.missing) > 0, out)
+	needsRestart := hasNewSettings || len(existing.missing) > 0
+	return m.start(ctx, needsRestart, out)
+}
+
+// installMissingFiles writes the bundle's files that the machine lacks, and warns of those that differ.
+func installMissingFiles(b *bundle, existing findings, m *machine, out report) error {
+	if err := m.makeDirectories(); err != nil {
+		return err
+	}
+	for _, name := range existing.missing {
+		if err := m.write(name, b.Files[name]); err != nil {
+			return err
+		}
+	}
+	for _, name := range existing.different {
+		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same", m.path(name))
+	}
+	return nil
 }
 
 // findings is how the machine's files compare with a bundle's.

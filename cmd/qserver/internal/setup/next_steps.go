@@ -66,17 +66,7 @@ func printChangeSteps(d directory, previous, next plan, out report) {
 	printInstall(d, slices.Concat(staying, added), out)
 
 	if previous.isCluster() && len(added)+len(removed) > 0 {
-		out.say("\nIf the cluster already runs, change its members:\n")
-		// A new node must have the leader in its list, so first move the leadership to a node that stays.
-		if len(removed) > 0 {
-			out.say("  ssh %s sudo qserver cluster lead %s", staying[0], shell.Quote(clusterAddress(staying[0])))
-		}
-		for _, host := range added {
-			out.say("  ssh %s sudo qserver cluster add %s", staying[0], shell.Quote(clusterAddress(host)))
-		}
-		for _, host := range removed {
-			out.say("  ssh %s sudo qserver cluster remove %s", staying[0], shell.Quote(clusterAddress(host)))
-		}
+		printMembershipSteps(staying[0], added, removed, out)
 	}
 
 	out.say("\nThen give the applications the new %s.", d.path(appEnvironmentFile))
@@ -85,6 +75,21 @@ func printChangeSteps(d directory, previous, next plan, out report) {
 	}
 	for _, host := range removed {
 		out.say("On %s, disable the service, and erase the secrets in %s. Delete it from your server list.", host, configDir)
+	}
+}
+
+// printMembershipSteps prints the commands that add and remove cluster members. They run on stayingHost.
+func printMembershipSteps(stayingHost string, added, removed []string, out report) {
+	out.say("\nIf the cluster already runs, change its members:\n")
+	// A new node must have the leader in its list, so first move the leadership to a node that stays.
+	if len(removed) > 0 {
+		out.say("  ssh %s sudo qserver cluster lead %s", stayingHost, shell.Quote(clusterAddress(stayingHost)))
+	}
+	for _, host := range added {
+		out.say("  ssh %s sudo qserver cluster add %s", stayingHost, shell.Quote(clusterAddress(host)))
+	}
+	for _, host := range removed {
+		out.say("  ssh %s sudo qserver cluster remove %s", stayingHost, shell.Quote(clusterAddress(host)))
 	}
 }
 

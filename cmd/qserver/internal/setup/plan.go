@@ -52,19 +52,27 @@ func (p plan) with(change planChange) (next plan, err error) {
 		}
 	}
 
-	switch {
-	case len(next.Hosts) == 0:
-		return next, cli.UsageError("HOST is missing, as in: qserver init q1 q2 q3")
-	case len(p.Hosts) > 0 && !slices.ContainsFunc(next.Hosts, p.has):
-		return next, cli.UsageError("the setup directory is for %s: to add a node, list all hosts; for a separate cluster, choose another -dir", p)
-	case p.isCluster() && !next.isCluster():
-		return next, cli.UsageError("the setup directory is for %s: list all its hosts, or use -node to install one", p)
+	if err := p.checkNewHosts(next); err != nil {
+		return next, err
 	}
 
 	if !reflect.DeepEqual(p, next) {
 		next.Revision++
 	}
 	return next, nil
+}
+
+// checkNewHosts returns an error unless next has hosts, and continues the server or cluster of p.
+func (p plan) checkNewHosts(next plan) error {
+	switch {
+	case len(next.Hosts) == 0:
+		return cli.UsageError("HOST is missing, as in: qserver init q1 q2 q3")
+	case len(p.Hosts) > 0 && !slices.ContainsFunc(next.Hosts, p.has):
+		return cli.UsageError("the setup directory is for %s: to add a node, list all hosts; for a separate cluster, choose another -dir", p)
+	case p.isCluster() && !next.isCluster():
+		return cli.UsageError("the setup directory is for %s: list all its hosts, or use -node to install one", p)
+	}
+	return nil
 }
 
 func (p plan) isCluster() bool { return len(p.Hosts) > 1 }

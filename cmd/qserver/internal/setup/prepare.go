@@ -26,13 +26,8 @@ func prepare(ctx context.Context, d directory, change planChange, out report) er
 		return err
 	}
 
-	// Removing the CA's two files is how an operator asks for a new CA.
-	onlyCAWasRemoved := d.lacks(caFile) && d.lacks(caKeyFile) && !d.lacks(secretFile) && !d.lacks(bundleFile)
-	if onlyCAWasRemoved {
-		if err := d.createCA(); err != nil {
-			return err
-		}
-		out.warn("created a new CA, which the nodes and clients do not know yet")
+	if err := renewRemovedCA(d, out); err != nil {
+		return err
 	}
 
 	packed, err := d.pack(next)
@@ -62,6 +57,20 @@ func prepare(ctx context.Context, d directory, change planChange, out report) er
 	} else {
 		printLaterSteps(d, saved, packed, out)
 	}
+	return nil
+}
+
+// renewRemovedCA creates a new CA if the operator has asked for one, by removing the CA's two files.
+func renewRemovedCA(d directory, out report) error {
+	onlyCAWasRemoved := d.lacks(caFile) && d.lacks(caKeyFile) && !d.lacks(secretFile) && !d.lacks(bundleFile)
+	if !onlyCAWasRemoved {
+		return nil
+	}
+
+	if err := d.createCA(); err != nil {
+		return err
+	}
+	out.warn("created a new CA, which the nodes and clients do not know yet")
 	return nil
 }
 

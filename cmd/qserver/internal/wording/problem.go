@@ -19,63 +19,7 @@ func SpinningJob(id uint64, attempts int64) string {
 
 // Problem describes p in one line. If the server has supplied p.Text, that replaces the description of its kind.
 func Problem(p *api.Problem) string {
-	queue := cli.Quoted(p.Queue)
-	text := ""
-	switch p.Kind {
-	case apitypes.ProblemNoWorker:
-		text = fmt.Sprintf("%s: %d %s and no worker", queue, p.Ready, cli.Plural(int(p.Ready), "message"))
-		if p.LastWorker != "" {
-			text += ", the last was " + cli.Printable(p.LastWorker)
-		}
-	case apitypes.ProblemStuck:
-		text = fmt.Sprintf("%s: %d ready, but its workers are not finishing any", queue, p.Ready)
-		if p.GroupsFull {
-			text = fmt.Sprintf("%s: %d ready, %s", queue, p.Ready, GroupsFull(p.HeldGroups))
-		}
-		if p.HeldMS > 0 {
-			text += ", one has held a message for " + Age(p.HeldMS)
-		}
-	case apitypes.ProblemFailing:
-		text = fmt.Sprintf("%s: jobs are failing", queue)
-		if p.Job != 0 {
-			text = fmt.Sprintf("%s: %s; jobs are failing", queue, SpinningJob(p.Job, p.Attempts))
-		}
-		if p.Error != "" {
-			text += " with " + cli.Quoted(p.Error)
-		}
-		text += fmt.Sprintf(", %d failed %s, %d waiting to retry", p.Failures, cli.Plural(int(p.Failures), "attempt"), p.Retrying)
-		if p.FailureRate > 0 {
-			text += ", failure rate " + Percent(p.FailureRate)
-		}
-	case apitypes.ProblemRefused:
-		text = fmt.Sprintf("%s: %d %s refused by max_items, max_bytes or -max-item-size", queue, p.Refused, cli.Plural(int(p.Refused), "enqueue"))
-	case apitypes.ProblemCorrupt:
-		text = fmt.Sprintf("%s: %d corrupt %s cannot be delivered", queue, p.Corrupt, cli.Plural(int(p.Corrupt), "message"))
-	case apitypes.ProblemExpired:
-		text = fmt.Sprintf("%s: messages expired unprocessed, most recently at %s", queue, Moment(p.LastExpiredMS))
-	case apitypes.ProblemOverdue:
-		text = queue + ": a job has been running for unusually long"
-	case apitypes.ProblemGrowing:
-		text = fmt.Sprintf("%s: backlog growing, %d ready, %.1f/s in, %.1f/s out", queue, p.Ready, p.InPerS, p.OutPerS)
-	case apitypes.ProblemExpiredEarly:
-		text = fmt.Sprintf("%s: %d %s expired before being due: the TTL is too short", queue, p.ExpiredEarly, cli.Plural(int(p.ExpiredEarly), "message"))
-	case apitypes.ProblemDead:
-		text = fmt.Sprintf("%s: %d dead %s", queue, p.Dead, cli.Plural(int(p.Dead), "message"))
-	case apitypes.ProblemPaused:
-		text = fmt.Sprintf("%s: %s, %d ready", queue, cmp.Or(Pause((*apitypes.Paused)(p.Paused)), "paused"), p.Ready)
-	case apitypes.ProblemDisk:
-		text = "the disk is nearly full: " + config.RoundSize(p.FreeBytes) + " free"
-	case apitypes.ProblemMemory:
-		text = "the memory budget for messages is used up: raise -memory"
-	case apitypes.ProblemFollower:
-		text = fmt.Sprintf("the server %s is unreachable", p.Server)
-		if p.LagMS > 0 && !p.Disconnected {
-			text = fmt.Sprintf("the server %s is %v behind", p.Server, Duration(p.LagMS))
-		}
-	default: // a kind without wording here, such as one from a newer server
-		text = cli.Printable(p.Kind + " " + p.Queue)
-	}
-
+	text := describeKind(p)
 	if p.Text != "" {
 		text = cli.Printable(p.Text)
 	}
@@ -96,6 +40,80 @@ func Problem(p *api.Problem) string {
 	}
 	if p.More > 0 {
 		text += fmt.Sprintf("; %d more %s like this", p.More, cli.Plural(int(p.More), "queue"))
+	}
+	return text
+}
+
+// describeKind returns the part of a problem's description that is specific to its kind.
+func describeKind(p *api.Problem) string {
+	queue := cli.Quoted(p.Queue)
+	switch p.Kind {
+	case apitypes.ProblemNoWorker:
+		return queue + ": " + describeNoWorker(p)
+	case apitypes.ProblemStuck:
+		return queue + ": " + describeStuck(p)
+	case apitypes.ProblemFailing:
+		return queue + ": " + describeFailing(p)
+	case apitypes.ProblemRefused:
+		return fmt.Sprintf("%s: %d %s refused by max_items, max_bytes or -max-item-size", queue, p.Refused, cli.Plural(int(p.Refused), "enqueue"))
+	case apitypes.ProblemCorrupt:
+		return fmt.Sprintf("%s: %d corrupt %s cannot be delivered", queue, p.Corrupt, cli.Plural(int(p.Corrupt), "message"))
+	case apitypes.ProblemExpired:
+		return fmt.Sprintf("%s: messages expired unprocessed, most recently at %s", queue, Moment(p.LastExpiredMS))
+	case apitypes.ProblemOverdue:
+		return queue + ": a job has been running for unusually long"
+	case apitypes.ProblemGrowing:
+		return fmt.Sprintf("%s: backlog growing, %d ready, %.1f/s in, %.1f/s out", queue, p.Ready, p.InPerS, p.OutPerS)
+	case apitypes.ProblemExpiredEarly:
+		return fmt.Sprintf("%s: %d %s expired before being due: the TTL is too short", queue, p.ExpiredEarly, cli.Plural(int(p.ExpiredEarly), "message"))
+	case apitypes.ProblemDead:
+		return fmt.Sprintf("%s: %d dead %s", queue, p.Dead, cli.Plural(int(p.Dead), "message"))
+	case apitypes.ProblemPaused:
+		return fmt.Sprintf("%s: %s, %d ready", queue, cmp.Or(Pause((*apitypes.Paused)(p.Paused)), "paused"), p.Ready)
+	case apitypes.ProblemDisk:
+		return "the disk is nearly full: " + config.RoundSize(p.FreeBytes) + " free"
+	case apitypes.ProblemMemory:
+		return "the memory budget for messages is used up: raise -memory"
+	case apitypes.ProblemFollower:
+		if p.LagMS > 0 && !p.Disconnected {
+			return fmt.Sprintf("the server %s is %v behind", p.Server, Duration(p.LagMS))
+		}
+		return fmt.Sprintf("the server %s is unreachable", p.Server)
+	default: // a kind without wording here, such as one from a newer server
+		return cli.Printable(p.Kind + " " + p.Queue)
+	}
+}
+
+func describeNoWorker(p *api.Problem) string {
+	text := fmt.Sprintf("%d %s and no worker", p.Ready, cli.Plural(int(p.Ready), "message"))
+	if p.LastWorker != "" {
+		text += ", the last was " + cli.Printable(p.LastWorker)
+	}
+	return text
+}
+
+func describeStuck(p *api.Problem) string {
+	text := fmt.Sprintf("%d ready, but its workers are not finishing any", p.Ready)
+	if p.GroupsFull {
+		text = fmt.Sprintf("%d ready, %s", p.Ready, GroupsFull(p.HeldGroups))
+	}
+	if p.HeldMS > 0 {
+		text += ", one has held a message for " + Age(p.HeldMS)
+	}
+	return text
+}
+
+func describeFailing(p *api.Problem) string {
+	text := "jobs are failing"
+	if p.Job != 0 {
+		text = SpinningJob(p.Job, p.Attempts) + "; " + text
+	}
+	if p.Error != "" {
+		text += " with " + cli.Quoted(p.Error)
+	}
+	text += fmt.Sprintf(", %d failed %s, %d waiting to retry", p.Failures, cli.Plural(int(p.Failures), "attempt"), p.Retrying)
+	if p.FailureRate > 0 {
+		text += ", failure rate " + Percent(p.FailureRate)
 	}
 	return text
 }
