@@ -141,10 +141,10 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 		return flagNames
 	}
 
-	placeholder := lastPlaceholder(append(slices.Clone(before), word), operandsOf(c.Usage), flagPlaceholders)
+	placeholder := lastPlaceholder(append(slices.Clone(before), word), operandPlaceholders(c.Usage), flagPlaceholders)
 	switch {
 	case placeholder == "QUEUE" || placeholder == "TO" || placeholder == "FILTER":
-		environ, err := withLocalServer(before, environ, systemFile)
+		environ, err := withLocalServer(before, environ, systemConfigFile)
 		if err != nil {
 			return nil
 		}
@@ -189,8 +189,8 @@ func lastPlaceholder(args, operands []string, flagPlaceholders map[string]string
 	return placeholder
 }
 
-// operandsOf returns the placeholders of a command's arguments, without flags.
-func operandsOf(usage string) []string {
+// operandPlaceholders returns the placeholders of a command's arguments, without flags.
+func operandPlaceholders(usage string) []string {
 	words := strings.Fields(strings.NewReplacer("[", "", "]", "").Replace(usage))
 	return slices.DeleteFunc(words, func(w string) bool { return w == "flags" || strings.HasPrefix(w, "-") })
 }

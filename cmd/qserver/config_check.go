@@ -30,7 +30,7 @@ and the files that they name. Then prints every effective value and its source a
 itself a valid configuration file. It changes nothing and needs no running server. Run it as the
 server's user to check file permissions too.
 
-FILE defaults to QSERVER_CONFIG, or ` + systemFile + ` if that exists. Commands for a
+FILE defaults to QSERVER_CONFIG, or ` + systemConfigFile + ` if that exists. Commands for a
 running server take its HTTP address from the same default. The server itself reads a file only
 with -config or QSERVER_CONFIG, and only at startup.
 
@@ -50,7 +50,7 @@ func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Wr
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
 		args = append([]string{"-config"}, args...)
 	}
-	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultFile(environ, systemFile))
+	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultConfigFile(environ, systemConfigFile))
 
 	memoryLimit, _ := containerMemory(memlimit.FromCgroup) // like the server, assume none if it is unknown
 	var effective bytes.Buffer
@@ -122,13 +122,13 @@ func checkPaths(c *config.Config) error {
 // nearestExisting returns path if it exists, and otherwise its closest ancestor that does.
 func nearestExisting(path string) string {
 	path = filepath.Clean(path)
-	for missing(path) && path != filepath.Dir(path) {
+	for isMissing(path) && path != filepath.Dir(path) {
 		path = filepath.Dir(path)
 	}
 	return path
 }
 
-func missing(path string) bool {
+func isMissing(path string) bool {
 	_, err := os.Stat(path)
 	return errors.Is(err, fs.ErrNotExist)
 }

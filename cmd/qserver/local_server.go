@@ -14,13 +14,13 @@ import (
 	"qserver/cmd/qserver/remote"
 )
 
-// systemFile is the configuration file of the system packages. Subcommands read it by default. The server does not, so
-// that a server started by hand never opens the service's data.
-const systemFile = "/etc/qserver/qserver.yaml"
+// systemConfigFile is the configuration file of the system packages. Subcommands read it by default. The server does
+// not, so that a server started by hand never opens the service's data.
+const systemConfigFile = "/etc/qserver/qserver.yaml"
 
-// defaultFile returns the configuration file that subcommands read: QSERVER_CONFIG if it is set, or else the path
+// defaultConfigFile returns the configuration file that subcommands read: QSERVER_CONFIG if it is set, or else the path
 // in system if it exists, or else "".
-func defaultFile(environ []string, system string) string {
+func defaultConfigFile(environ []string, system string) string {
 	if _, err := os.Stat(system); err != nil {
 		system = ""
 	}
@@ -31,12 +31,12 @@ func defaultFile(environ []string, system string) string {
 func onLocalServer(commands ...cli.Command) []cli.Command {
 	for i, c := range commands {
 		commands[i].Run = func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-			if c.Name == "put" && missesWorkerURL(args, environ) {
+			if c.Name == "put" && ignoresWorkerURL(args, environ) {
 				fmt.Fprintln(stderr, "warning: put ignores the server, login and prefix in the worker's QSERVER_URL; "+
 					"select the server with -admin or QSERVER_ADMIN")
 			}
 
-			environ, err := withLocalServer(args, environ, systemFile)
+			environ, err := withLocalServer(args, environ, systemConfigFile)
 			if err != nil {
 				return err
 			}
@@ -48,7 +48,7 @@ func onLocalServer(commands ...cli.Command) []cli.Command {
 
 // withLocalServer adds the address and CA from the configuration file to environ, unless the user has chosen a server.
 func withLocalServer(args, environ []string, system string) ([]string, error) {
-	file := defaultFile(environ, system)
+	file := defaultConfigFile(environ, system)
 	if file == "" || !usesDefaultServer(args, environ) {
 		return environ, nil
 	}
@@ -69,8 +69,8 @@ func usesDefaultServer(args, environ []string) bool {
 	return cli.Getenv(environ, "QSERVER_ADMIN") == "" && !hasFlag(args, "admin", "server", "help", "h")
 }
 
-// missesWorkerURL reports whether a command would use the default server inside a job whose worker was given a URL.
-func missesWorkerURL(args, environ []string) bool {
+// ignoresWorkerURL reports whether a command would use the default server inside a job whose worker was given a URL.
+func ignoresWorkerURL(args, environ []string) bool {
 	inJob := cli.Getenv(environ, "QSERVER_JOB_ID") != ""
 	return inJob && cli.Getenv(environ, "QSERVER_URL") != "" && usesDefaultServer(args, environ)
 }

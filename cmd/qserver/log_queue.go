@@ -89,7 +89,7 @@ func (q *logQueue) drain() {
 		}
 		q.dropped = 0
 		q.mu.Unlock()
-		dropped = q.send(batch, dropped)
+		dropped = q.writeBatch(batch, dropped)
 		q.mu.Lock()
 		q.dropped += dropped
 	}
@@ -97,10 +97,10 @@ func (q *logQueue) drain() {
 	q.drained = nil
 }
 
-// send writes a batch of lines, after a warning if dropped is positive. Lines that it cannot write go to the fallback,
-// if there is one. It returns the number of lost lines that the next warning must report. Only drain calls it, without
-// holding q.mu.
-func (q *logQueue) send(batch []byte, dropped int) int {
+// writeBatch writes a batch of lines, after a warning if dropped is positive. Lines that it cannot write go to the
+// fallback, if there is one. It returns the number of lost lines that the next warning must report. Only drain calls
+// it, without holding q.mu.
+func (q *logQueue) writeBatch(batch []byte, dropped int) int {
 	var notice bytes.Buffer
 	if q.midLine {
 		notice.WriteByte('\n')

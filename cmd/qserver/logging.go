@@ -57,8 +57,9 @@ func (l *logFile) Reopen() error {
 
 func (l *logFile) Close() error { return l.file.Load().Close() }
 
-// output holds a server's log and standard error. Both are queued, so a stalled destination cannot stall the server.
-type output struct {
+// serverOutput holds a server's log and standard error. Both are queued, so a stalled destination cannot stall the
+// server.
+type serverOutput struct {
 	log    *slog.Logger
 	lines  *logQueue // the queue that log writes to; the same as stderr without -log
 	stderr *logQueue
@@ -67,9 +68,9 @@ type output struct {
 	journal bool // standard error is connected to the journal
 }
 
-// newOutput returns the output that c configures. If there is a log file, the caller must open it before logging.
-func newOutput(c *config.Config, stdout, stderr io.Writer) *output {
-	o := &output{stderr: &logQueue{write: journald.Wrap(stderr, journald.Info).Write}, journal: journald.Connected(stderr)}
+// newServerOutput returns the output that c configures. If there is a log file, the caller must open it before logging.
+func newServerOutput(c *config.Config, stdout, stderr io.Writer) *serverOutput {
+	o := &serverOutput{stderr: &logQueue{write: journald.Wrap(stderr, journald.Info).Write}, journal: journald.Connected(stderr)}
 	switch c.Log {
 	case "":
 		o.lines = o.stderr
@@ -84,7 +85,7 @@ func newOutput(c *config.Config, stdout, stderr io.Writer) *output {
 }
 
 // stderrAt returns standard error for plain lines, which get this priority in the journal.
-func (o *output) stderrAt(priority journald.Priority) io.Writer {
+func (o *serverOutput) stderrAt(priority journald.Priority) io.Writer {
 	if !o.journal {
 		return o.stderr
 	}
@@ -100,7 +101,7 @@ const (
 
 // close reports failure, the error that stopped the server, unless it is nil. It then flushes the queued lines and
 // closes the log file.
-func (o *output) close(failure error) {
+func (o *serverOutput) close(failure error) {
 	wait := exitFlushWait
 	hasFile := o.file != nil && o.file.file.Load() != nil
 	if failure != nil {

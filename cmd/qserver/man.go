@@ -29,10 +29,10 @@ func manCommand() cli.Command {
 // manPage renders the help texts, the flag table and the command list.
 func manPage() string {
 	var b strings.Builder
-	macro := func(name, argument string) { fmt.Fprintf(&b, ".%s \"%s\"\n", name, roff(argument)) }
-	verbatim := func(text string) { fmt.Fprintf(&b, ".nf\n%s\n.fi\n", roff(strings.Trim(text, "\n"))) }
+	macro := func(name, argument string) { fmt.Fprintf(&b, ".%s \"%s\"\n", name, escapeRoff(argument)) }
+	verbatim := func(text string) { fmt.Fprintf(&b, ".nf\n%s\n.fi\n", escapeRoff(strings.Trim(text, "\n"))) }
 	paragraphs := func(text string) {
-		b.WriteString(strings.ReplaceAll(roff(strings.TrimSpace(text)), "\n\n", "\n.PP\n") + "\n")
+		b.WriteString(strings.ReplaceAll(escapeRoff(strings.TrimSpace(text)), "\n\n", "\n.PP\n") + "\n")
 	}
 	item := func(term, text string) {
 		b.WriteString(".TP\n")
@@ -72,7 +72,7 @@ func manPage() string {
 	macro("SH", "SAVED SERVERS")
 	verbatim(serversHelp)
 	macro("SH", "FILES")
-	item(systemFile, "configuration of qserver.service")
+	item(systemConfigFile, "configuration of qserver.service")
 	item("/var/lib/qserver", "its data directory, which is kept when the package is removed")
 	item(manualDir+"/docs/README.md", "the manual's table of contents")
 	item(manualDir+"/scripts/monitoring", "Prometheus alert rules and a Grafana dashboard")
@@ -81,8 +81,8 @@ func manPage() string {
 	return b.String()
 }
 
-// roff escapes text, so that it is printed as written and can be pasted into a shell.
-func roff(text string) string {
+// escapeRoff escapes text, so that it is printed as written and can be pasted into a shell.
+func escapeRoff(text string) string {
 	var b strings.Builder
 	for _, r := range strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, `"`, `\(dq`, "~", `\(ti`, "^", `\(ha`).Replace(text) {
 		switch {

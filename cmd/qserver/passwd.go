@@ -57,15 +57,15 @@ examples:
 
 // passwdFlags holds the flags of qserver passwd.
 type passwdFlags struct {
-	token, close, remove bool
-	rights               *access.Rights // nil without -rights
+	token, closeConnections, remove bool
+	rights                          *access.Rights // nil without -rights
 }
 
 // parsePasswdArgs parses and validates the command line of qserver passwd.
 func parsePasswdArgs(args []string) (options passwdFlags, path, user string, err error) {
 	flags := cli.NewFlags("passwd")
 	flags.BoolVar(&options.token, "token", false, "")
-	flags.BoolVar(&options.close, "close", false, "")
+	flags.BoolVar(&options.closeConnections, "close", false, "")
 	flags.BoolVar(&options.remove, "delete", false, "")
 	flags.Func("rights", "", func(text string) (err error) { // rejects "", which may be a script's unset variable
 		options.rights, err = access.Parse(text)
@@ -103,14 +103,14 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 
 	var change access.Change
 	token := ""
-	// Ask for the password before update takes the lock, because a prompt may stay open for long.
+	// Ask for the password before updateAuthFile takes the lock, because a prompt may stay open for long.
 	if !options.remove {
-		if change, token, err = options.change(file.Has(user), stdin, stderr); err != nil {
+		if change, token, err = options.buildChange(file.Has(user), stdin, stderr); err != nil {
 			return fmt.Errorf("passwd: %w", err)
 		}
 	}
 
-	outcome, err := options.update(path, user, change)
+	outcome, err := options.updateAuthFile(path, user, change)
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
 	}
@@ -127,9 +127,9 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	return err
 }
 
-// update rereads, changes and replaces the auth file while it holds a lock on the file's directory. outcome is "added",
-// "changed" or "removed".
-func (o *passwdFlags) update(path, user string, change access.Change) (outcome string, err error) {
+// updateAuthFile rereads, changes and replaces the auth file while it holds a lock on the file's directory. outcome is
+// "added", "changed" or "removed".
+func (o *passwdFlags) updateAuthFile(path, user string, change access.Change) (outcome string, err error) {
 	// Lock the directory, because the file is replaced and may not exist yet.
 	lock, err := lockDirectory(filepath.Dir(path))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -191,15 +191,15 @@ func readUsers(path string, mayCreate bool) (*access.File, error) {
 	return file, nil
 }
 
-// change builds the change that the flags request, and reads a password if one is needed. exists reports whether the user
-// is already in the file. token is the newly generated token, or "" without -token.
-func (o *passwdFlags) change(exists bool, stdin *os.File, stderr io.Writer) (c access.Change, token string, err error) {
+// buildChange builds the change that the flags request, and reads a password if one is needed. exists reports whether
+// the user is already in the file. token is the newly generated token, or "" without -token.
+func (o *passwdFlags) buildChange(exists bool, stdin *os.File, stderr io.Writer) (c access.Change, token string, err error) {
 	c.Rights = o.rights
-	c.Close = o.close
+	c.Close = o.closeConnections
 	switch {
 	case o.token:
 		token, c.Hash = access.NewToken()
-	case exists && c.Rights != nil && !o.close: // change only the permissions
+	case exists && c.Rights != nil && !o.closeConnections: // change only the permissions
 	default:
 		var password []byte
 		if password, err = askPassword(stdin, stderr); err == nil {

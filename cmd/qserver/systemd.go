@@ -67,13 +67,13 @@ func inBackground(send func(state string)) func(state string) {
 	}
 }
 
-// followStartup extends systemd's start timeout every second, so that a recovery may take any length of time. It
+// reportStartup extends systemd's start timeout every second, so that a recovery may take any length of time. It
 // reports the service as started once the server is ready or is waiting for its master. A cluster node is ready before
 // it has reached its peers.
-func (m *serviceManager) followStartup(ctx context.Context, startup func() (status string, waitsForMaster bool), ready <-chan struct{}) {
+func (m *serviceManager) reportStartup(ctx context.Context, startup func() (status string, waitsForMaster bool), ready <-chan struct{}) {
 	for {
 		if status, waitsForMaster := startup(); waitsForMaster {
-			m.started(status)
+			m.notifyStarted(status)
 		} else {
 			m.notify(func() []string { return []string{extendTimeout(timeoutMargin), statusLine(cmp.Or(status, "starting"))} })
 		}
@@ -81,26 +81,26 @@ func (m *serviceManager) followStartup(ctx context.Context, startup func() (stat
 		case <-ctx.Done():
 			return
 		case <-ready:
-			m.started("running")
+			m.notifyStarted("running")
 			return
 		case <-time.After(time.Second):
 		}
 	}
 }
 
-func (m *serviceManager) started(status string) {
+func (m *serviceManager) notifyStarted(status string) {
 	m.notify(func() []string {
 		m.up = true
 		return []string{daemon.SdNotifyReady, statusLine(status)}
 	})
 }
 
-// reloading and reloaded are silent during startup, when READY=1 would complete the start job.
-func (m *serviceManager) reloading() {
+// notifyReloading and reloaded are silent during startup, when READY=1 would complete the start job.
+func (m *serviceManager) notifyReloading() {
 	m.notifyIfUp(daemon.SdNotifyReloading, daemon.SdNotifyMonotonicUsec())
 }
 
-func (m *serviceManager) reloaded(err error) {
+func (m *serviceManager) notifyReloaded(err error) {
 	status := "running"
 	if err != nil {
 		status += "; the last reload failed: " + err.Error()
@@ -108,7 +108,7 @@ func (m *serviceManager) reloaded(err error) {
 	m.notifyIfUp(daemon.SdNotifyReady, statusLine(status))
 }
 
-func (m *serviceManager) stopping(drain time.Duration) {
+func (m *serviceManager) notifyStopping(drain time.Duration) {
 	m.notify(func() []string {
 		m.stopped = true
 		return []string{daemon.SdNotifyStopping, extendTimeout(drain + timeoutMargin), statusLine("draining")}

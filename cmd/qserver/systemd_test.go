@@ -125,9 +125,9 @@ func TestLongRecoveryExtendsTheStartTimeout(t *testing.T) {
 			sent, last = append(sent, state), time.Now()
 		}}
 		ready := make(chan struct{})
-		time.AfterFunc(time.Minute, func() { m.reloading(); m.reloaded(nil) })
+		time.AfterFunc(time.Minute, func() { m.notifyReloading(); m.notifyReloaded(nil) })
 		time.AfterFunc(time.Hour, func() { close(ready) })
-		m.followStartup(t.Context(), func() (string, bool) { return "recovery", false }, ready)
+		m.reportStartup(t.Context(), func() (string, bool) { return "recovery", false }, ready)
 		want := []string{"EXTEND_TIMEOUT_USEC=60000000\nSTATUS=recovery", "READY=1\nSTATUS=running"}
 		if got := slices.Compact(sent); !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)

@@ -63,7 +63,7 @@ func ExitCode(err error) int {
 		return ExitInUse
 	case errors.Is(err, storage.ErrDamaged), errors.Is(err, storage.ErrNewerFormat), errors.Is(err, folder.ErrUnfinishedRestore):
 		return ExitData
-	case isListenError(err):
+	case isNetworkError(err):
 		return ExitUnavailable
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.ENOTDIR), errors.Is(err, syscall.EROFS):
 		return ExitCreate
@@ -80,8 +80,8 @@ func isSystemCallError(err error) bool {
 	return isPathError || isSyscallError || isErrno
 }
 
-// isListenError reports whether err comes from any network operation or DNS lookup.
-func isListenError(err error) bool {
+// isNetworkError reports whether err comes from any network operation or DNS lookup.
+func isNetworkError(err error) bool {
 	if _, ok := errors.AsType[*net.OpError](err); ok {
 		return true
 	}

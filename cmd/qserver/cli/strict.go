@@ -73,19 +73,19 @@ func (s *selector) Set(text string) error {
 	accumulates := s.name == "id"
 	switch {
 	case s.previous != nil && *s.previous != text && !accumulates:
-		s.note(text, "the flag can be given only once")
+		s.recordMistake(text, "the flag can be given only once")
 	case s.isNextFlag(text):
-		s.note(text, fmt.Sprintf("its value is missing; if you mean this text, write -%s=%s", s.name, text))
+		s.recordMistake(text, fmt.Sprintf("its value is missing; if you mean this text, write -%s=%s", s.name, text))
 	case err == nil && text == "" && s.name != "error": // an empty -error selects only the jobs that failed without one
-		s.note(text, "the value is empty; to use the default, omit the flag")
+		s.recordMistake(text, "the value is empty; to use the default, omit the flag")
 	}
 
 	s.previous = &text
 	return err
 }
 
-// note records a mistake, worded like the errors of package flag.
-func (s *selector) note(text, reason string) {
+// recordMistake records a mistake, worded like the errors of package flag.
+func (s *selector) recordMistake(text, reason string) {
 	if *s.mistake == nil {
 		*s.mistake = fmt.Errorf("invalid value %q for flag -%s: %s", text, s.name, reason)
 	}

@@ -10,10 +10,10 @@ import (
 
 // Table collects rows of text and prints them in aligned columns.
 type Table struct {
-	heads   []string
-	right   []bool // whether each column is right-aligned
-	shorten int    // the column to truncate if the terminal is too narrow, or -1
-	rows    [][]cell
+	headings        []string
+	alignRight      []bool // whether each column is right-aligned
+	truncatedColumn int    // the column to truncate if the terminal is too narrow, or -1
+	rows            [][]cell
 }
 
 // columnGap separates the columns of a table.
@@ -28,22 +28,22 @@ type cell struct {
 // prefix ~ marks the column to truncate if the terminal is too narrow. An example is NewTable("~queue", ">ready"). If
 // all headings are empty, the table has no header row.
 func NewTable(heads ...string) *Table {
-	t := &Table{right: make([]bool, len(heads)), shorten: -1}
+	t := &Table{alignRight: make([]bool, len(heads)), truncatedColumn: -1}
 	for i, head := range heads {
 		name, right := strings.CutPrefix(head, ">")
 		name, shorten := strings.CutPrefix(name, "~")
-		t.right[i] = right
+		t.alignRight[i] = right
 		if shorten {
-			t.shorten = i
+			t.truncatedColumn = i
 		}
-		t.heads = append(t.heads, name)
+		t.headings = append(t.headings, name)
 	}
 	return t
 }
 
 // Row adds a row. It must not have more cells than the table has columns.
 func (t *Table) Row(texts ...string) {
-	row := make([]cell, len(t.heads))
+	row := make([]cell, len(t.headings))
 	for i, text := range texts {
 		row[i].text = text
 	}
@@ -53,23 +53,23 @@ func (t *Table) Row(texts ...string) {
 // Style gives a style to a column of the last row.
 func (t *Table) Style(column int, style Style) { t.rows[len(t.rows)-1][column].style = style }
 
-// widths returns the width of each column, and by how much the table is wider than the screen. If the table does not
-// fit, columns whose cells are all empty get the width 0, which hides them.
-func (t *Table) widths(s Screen) (widths []int, excess int) {
-	widths = make([]int, len(t.heads))
+// columnWidths returns the width of each column, and by how much the table is wider than the screen. If the table does
+// not fit, columns whose cells are all empty get the width 0, which hides them.
+func (t *Table) columnWidths(s Screen) (widths []int, excess int) {
+	widths = make([]int, len(t.headings))
 	excess = -len(columnGap) - s.Width // the last column has no gap
-	for i, head := range t.heads {
+	for i, head := range t.headings {
 		for _, row := range t.rows {
-			widths[i] = max(widths[i], width(row[i].text))
+			widths[i] = max(widths[i], displayWidth(row[i].text))
 		}
-		widths[i] = max(widths[i], width(head))
+		widths[i] = max(widths[i], displayWidth(head))
 		excess += widths[i] + len(columnGap)
 	}
 	if s.Width == 0 || excess <= 0 {
 		return widths, 0
 	}
 
-	for i := range t.heads {
+	for i := range t.headings {
 		hasText := slices.ContainsFunc(t.rows, func(row []cell) bool { return row[i].text != "" })
 		if !hasText {
 			excess -= widths[i] + len(columnGap)
@@ -81,16 +81,16 @@ func (t *Table) widths(s Screen) (widths []int, excess int) {
 
 // Write prints the table, truncated to the screen's width. If s.Width is 0, as for a pipe, nothing is truncated.
 func (t *Table) Write(s Screen) error {
-	widths, excess := t.widths(s)
-	if t.shorten >= 0 {
+	widths, excess := t.columnWidths(s)
+	if t.truncatedColumn >= 0 {
 		// This column gives up the excess width, but is not cut below a fifth of the screen or 8 cells.
-		widths[t.shorten] = min(widths[t.shorten], max(widths[t.shorten]-excess, s.Width/5, 8))
+		widths[t.truncatedColumn] = min(widths[t.truncatedColumn], max(widths[t.truncatedColumn]-excess, s.Width/5, 8))
 	}
 
 	var b strings.Builder
-	if strings.Join(t.heads, "") != "" {
-		heads := make([]cell, len(t.heads))
-		for i, head := range t.heads {
+	if strings.Join(t.headings, "") != "" {
+		heads := make([]cell, len(t.headings))
+		for i, head := range t.headings {
 			heads[i] = cell{head, Bold}
 		}
 		b.WriteString(t.formatRow(s, heads, widths))
@@ -118,17 +118,17 @@ func (t *Table) formatRow(s Screen, row []cell, widths []int) string {
 		}
 
 		text := c.text
-		if i == t.shorten {
+		if i == t.truncatedColumn {
 			text = Shorten(text, widths[i])
 		}
 		text = Shorten(text, remaining)
-		textWidth := width(text)
+		textWidth := displayWidth(text)
 		pad := strings.Repeat(" ", max(min(widths[i], remaining)-textWidth, 0))
 		remaining -= textWidth + len(pad)
 
 		text = s.Paint(c.style, text)
 		switch {
-		case t.right[i]:
+		case t.alignRight[i]:
 			line.WriteString(pad + text)
 		case i < len(row)-1:
 			line.WriteString(text + pad)

@@ -61,8 +61,8 @@ func escapeExcept(text, keep string) string {
 	return b.String()
 }
 
-// width returns the number of terminal columns that text occupies.
-func width(text string) (n int) {
+// displayWidth returns the number of terminal columns that text occupies.
+func displayWidth(text string) (n int) {
 	for _, r := range text {
 		switch kind := eastasian.LookupRune(r).Kind(); {
 		case unicode.In(r, unicode.Mn, unicode.Me, unicode.Join_Control): // combining marks and joiners have no width
@@ -77,7 +77,7 @@ func width(text string) (n int) {
 
 // Shorten truncates text to at most n terminal columns, and marks the cut with "…".
 func Shorten(text string, n int) string {
-	if width(text) <= n {
+	if displayWidth(text) <= n {
 		return text
 	}
 	if n <= 0 {
@@ -86,7 +86,7 @@ func Shorten(text string, n int) string {
 	end := 0
 	left := n - 1
 	for i, r := range text {
-		left -= width(string(r))
+		left -= displayWidth(string(r))
 		if left < 0 {
 			break
 		}

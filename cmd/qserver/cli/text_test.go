@@ -16,7 +16,7 @@ func TestPrintable(t *testing.T) {
 
 func TestWidth(t *testing.T) {
 	for text, want := range map[string]int{"e\u0301": 1, "日\u3000": 4, "ｱ": 1, "🚀✅": 4, "…": 1} {
-		if got := width(text); got != want {
+		if got := displayWidth(text); got != want {
 			t.Errorf("%q: got %d columns, want %d", text, got, want)
 		}
 	}

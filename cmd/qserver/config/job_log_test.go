@@ -10,7 +10,7 @@ func TestRepeatedJobLogMaskAddsNames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !slices.Equal(l.c.JobLogMask, []string{"a", "b", "c"}) {
-		t.Errorf("-job-log-mask a -job-log-mask b,c: got %q, want a, b and c", l.c.JobLogMask)
+	if !slices.Equal(l.config.JobLogMask, []string{"a", "b", "c"}) {
+		t.Errorf("-job-log-mask a -job-log-mask b,c: got %q, want a, b and c", l.config.JobLogMask)
 	}
 }

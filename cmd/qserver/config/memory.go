@@ -20,11 +20,11 @@ const (
 // fitMemory lowers the memory settings that no flag, variable or file gave, so that the server fits into
 // ContainerMemory. It never raises a default: more memory does not make small messages faster.
 func (l *loader) fitMemory() {
-	c := l.c
+	c := l.config
 	limit := c.ContainerMemory
 	share := func(n int64) int64 { return containerShare(limit, n) }
 	lower := func(name string, size *int64, most int64) {
-		if !l.given(name) && *size > most {
+		if !l.isExplicit(name) && *size > most {
 			*size = most
 			l.settings[name] = setting{settings.FormatSize(most), "container memory limit"}
 		}

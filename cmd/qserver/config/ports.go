@@ -9,7 +9,7 @@ import (
 
 // checkPorts refuses addresses that would need the same port on this machine. It looks up no names.
 func (l *loader) checkPorts() error {
-	c := l.c
+	c := l.config
 	listeners := []listener{newListener("listen", c.Listen), newListener("admin", c.Admin), newListener("cluster-listen", c.ClusterListen)}
 	for i, a := range listeners {
 		for _, b := range listeners[i+1:] {
@@ -31,21 +31,21 @@ func (l *loader) checkOverlap(a, b listener) error {
 	case a.port == 0 || a.port != b.port:
 		return nil
 	case a.text == b.text:
-		return l.conflict(flags, "-%s and -%s are both %s: each needs its own port", a.flag, b.flag, a.text)
-	case a.host == b.host || a.everywhere() || b.everywhere():
-		return l.conflict(flags, "-%s %s and -%s %s overlap: each needs its own port", a.flag, a.text, b.flag, b.text)
+		return l.conflictError(flags, "-%s and -%s are both %s: each needs its own port", a.flag, b.flag, a.text)
+	case a.host == b.host || a.onAllInterfaces() || b.onAllInterfaces():
+		return l.conflictError(flags, "-%s %s and -%s %s overlap: each needs its own port", a.flag, a.text, b.flag, b.text)
 	}
 	return nil
 }
 
 // checkNotPeer returns an error if another cluster node's address leads to one of this server's own listeners.
 func (l *loader) checkNotPeer(own listener) error {
-	for _, peerAddress := range l.c.Cluster {
+	for _, peerAddress := range l.config.Cluster {
 		peer := newListener("cluster", peerAddress)
 		samePort := own.port != 0 && own.port == peer.port
-		sameHost := own.host == peer.host || (own.everywhere() && peer.ip.IsLoopback())
-		if peerAddress != l.c.ClusterListen && samePort && sameHost {
-			return l.conflict("cluster "+own.flag, "-cluster names %s as another node, but this server's -%s %s listens there", peerAddress, own.flag, own.text)
+		sameHost := own.host == peer.host || (own.onAllInterfaces() && peer.ip.IsLoopback())
+		if peerAddress != l.config.ClusterListen && samePort && sameHost {
+			return l.conflictError("cluster "+own.flag, "-cluster names %s as another node, but this server's -%s %s listens there", peerAddress, own.flag, own.text)
 		}
 	}
 	return nil
@@ -73,7 +73,7 @@ func newListener(flag, text string) listener {
 	return l
 }
 
-// everywhere reports whether the port is opened on all addresses, as it is for a host name in -cluster-listen.
-func (l listener) everywhere() bool {
+// onAllInterfaces reports whether the port is opened on all addresses, as it is for a host name in -cluster-listen.
+func (l listener) onAllInterfaces() bool {
 	return l.host == "" || l.ip.IsUnspecified() || (l.flag == "cluster-listen" && !l.ip.IsValid())
 }

@@ -25,14 +25,14 @@ type setting struct{ text, source string }
 
 // loader fills a Config from its sources. Each source overrides those read before it.
 type loader struct {
-	c        *Config
+	config   *Config
 	specs    []Spec
 	settings map[string]setting
 }
 
 func newLoader() (*loader, error) {
-	l := &loader{c: new(Config), settings: make(map[string]setting)}
-	l.specs = l.c.specs()
+	l := &loader{config: new(Config), settings: make(map[string]setting)}
+	l.specs = l.config.specs()
 	for _, f := range l.specs {
 		l.settings[f.Name] = setting{source: defaultSource}
 		if f.Default != "" {
@@ -49,27 +49,27 @@ func (l *loader) set(f Spec, text, source string) error {
 	return f.set(text)
 }
 
-// given reports whether the flag's value comes from any source other than its default.
-func (l *loader) given(name string) bool { return l.settings[name].source != defaultSource }
+// isExplicit reports whether the flag's value comes from any source other than its default.
+func (l *loader) isExplicit(name string) bool { return l.settings[name].source != defaultSource }
 
 // load reads the defaults, the configuration file, the environment and the command line.
 func load(containerMemory int64, args, environ []string) (*loader, error) {
-	l, err := loadOver("", args, environ) // a first pass finds -config in the environment or the arguments
-	if err == nil && l.c.File != "" && !l.c.Version {
-		l, err = loadOver(l.c.File, args, environ)
+	l, err := loadWithFile("", args, environ) // a first pass finds -config in the environment or the arguments
+	if err == nil && l.config.File != "" && !l.config.Version {
+		l, err = loadWithFile(l.config.File, args, environ)
 	}
 	if err != nil {
 		return nil, err
 	}
-	l.c.ContainerMemory = containerMemory
+	l.config.ContainerMemory = containerMemory
 	if containerMemory > 0 {
 		l.fitMemory()
 	}
 	return l, nil
 }
 
-// loadOver applies the defaults, file (unless it is ""), the environment and the command line, in that order.
-func loadOver(file string, args, environ []string) (*loader, error) {
+// loadWithFile applies the defaults, file (unless it is ""), the environment and the command line, in that order.
+func loadWithFile(file string, args, environ []string) (*loader, error) {
 	l, err := newLoader()
 	if err == nil && file != "" {
 		err = l.readFile(file)
@@ -85,7 +85,7 @@ func loadOver(file string, args, environ []string) (*loader, error) {
 
 func (l *loader) readArgs(args []string) error {
 	flags := flag.NewFlagSet("qserver", flag.ContinueOnError)
-	flags.BoolVar(&l.c.Version, "version", false, "")
+	flags.BoolVar(&l.config.Version, "version", false, "")
 	for _, f := range l.specs {
 		set := func(text string) error {
 			if earlier := l.settings[f.Name]; f.accumulates() && earlier.source == flagSource {
@@ -99,7 +99,7 @@ func (l *loader) readArgs(args []string) error {
 			flags.Func(f.Name, "", set)
 		}
 	}
-	kt := newTycoon(l.c, flags)
+	kt := newTycoon(l.config, flags)
 
 	operands, err := ParseArgs(flags, args)
 	if err != nil {
@@ -120,7 +120,7 @@ func ParseHTTPPort(file string, environ []string) (*Config, error) {
 	if err := l.readFile(file, needed...); err != nil {
 		return nil, err
 	}
-	return l.c, l.readEnvironment(environ)
+	return l.config, l.readEnvironment(environ)
 }
 
 // Describe loads the configuration as ParseWithin does, and writes the effective values to w as a configuration file,
@@ -130,7 +130,7 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 	if err != nil {
 		return nil, err
 	}
-	if l.c.TycoonExptime {
+	if l.config.TycoonExptime {
 		return nil, errors.New("a configuration file cannot express Kyoto Tycoon's options; use the flags of qserver -help")
 	}
 	if err := l.check(); err != nil {
@@ -142,7 +142,7 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 		return nil, err
 	}
 	_, err = io.WriteString(w, text)
-	return l.c, err
+	return l.config, err
 }
 
 // formatYAML returns the effective values as a configuration file, each with its source in a comment.

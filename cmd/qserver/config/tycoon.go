@@ -22,14 +22,14 @@ import (
 // are logged, and those that would be harmful to ignore are refused. -log, -ulim, -pid, -cmd, -sid, -mhost, -mport
 // and -riv are not declared here, because they are also qserver's own flags.
 type tycoon struct {
-	c       *Config
-	flags   *flag.FlagSet
-	used    bool     // one of ktserver's options was given
-	ignored []string // options without effect
+	config          *Config
+	flags           *flag.FlagSet
+	isTycoonCommand bool     // one of ktserver's options was given
+	ignored         []string // options without effect
 
 	host, port         string        // of the HTTP port
 	plexHost, plexPort string        // of the memcached port
-	memcached          bool          // -plsv or -plex was given
+	hasMemcachedPlugin bool          // -plsv or -plex was given
 	queueWait          time.Duration // how long a get waits, from -plex; negative if not given
 	syncAlways         bool          // -oas
 	syncEvery          time.Duration // shortest of -asi and -uasi; 0: none
@@ -37,17 +37,17 @@ type tycoon struct {
 
 // newTycoon declares ktserver's options in flags. Call finish after parsing them.
 func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
-	t := &tycoon{c: c, flags: flags, queueWait: -1}
-	t.value("host", text(&t.host, "a host"))
-	t.value("port", port(&t.port))
-	t.value("tout", decimal(&c.AdminIdleTimeout, time.Second))
-	t.value("plsv", t.plugin)
-	t.value("plex", t.plex)
-	t.value("asi", t.setSyncEvery)
-	t.value("uasi", t.setSyncEvery)
-	t.toggle("oas", value.Bool(&t.syncAlways))
+	t := &tycoon{config: c, flags: flags, queueWait: -1}
+	t.declareValue("host", text(&t.host, "a host"))
+	t.declareValue("port", port(&t.port))
+	t.declareValue("tout", decimal(&c.AdminIdleTimeout, time.Second))
+	t.declareValue("plsv", t.parsePlugin)
+	t.declareValue("plex", t.parsePluginOptions)
+	t.declareValue("asi", t.setSyncEvery)
+	t.declareValue("uasi", t.setSyncEvery)
+	t.declareSwitch("oas", value.Bool(&t.syncAlways))
 	for name, level := range map[string]slog.Level{"li": slog.LevelInfo, "ls": slog.LevelInfo, "le": slog.LevelError, "lz": LevelOff} {
-		t.toggle(name, func(string) error {
+		t.declareSwitch(name, func(string) error {
 			c.LogLevel = level
 			return nil
 		})
@@ -67,20 +67,20 @@ type unsupportedOption struct {
 // declareIgnored declares the options that are accepted, but have no effect.
 func (t *tycoon) declareIgnored() {
 	for _, o := range []unsupportedOption{
-		{t.value, "rts", "a slave's position is stored in its data directory"},
-		{t.value, "th", "connections do not need a thread each"},
-		{t.value, "ulog", "the update log is in the data directory"},
-		{t.toggle, "oat", ""},
-		{t.toggle, "onl", ""},
-		{t.toggle, "otl", ""},
-		{t.toggle, "onr", "only qserver repair repairs data"},
-		{t.toggle, "ash", "qserver always syncs to the physical disk"},
-		{t.value, "bgs", "messages are always stored on disk"},
-		{t.value, "bgsi", ""},
-		{t.value, "bgsc", ""},
+		{t.declareValue, "rts", "a slave's position is stored in its data directory"},
+		{t.declareValue, "th", "connections do not need a thread each"},
+		{t.declareValue, "ulog", "the update log is in the data directory"},
+		{t.declareSwitch, "oat", ""},
+		{t.declareSwitch, "onl", ""},
+		{t.declareSwitch, "otl", ""},
+		{t.declareSwitch, "onr", "only qserver repair repairs data"},
+		{t.declareSwitch, "ash", "qserver always syncs to the physical disk"},
+		{t.declareValue, "bgs", "messages are always stored on disk"},
+		{t.declareValue, "bgsi", ""},
+		{t.declareValue, "bgsc", ""},
 	} {
 		o.declare(o.name, func(string) error {
-			t.ignore("-"+o.name, o.why)
+			t.noteIgnored("-"+o.name, o.why)
 			return nil
 		})
 	}
@@ -89,33 +89,33 @@ func (t *tycoon) declareIgnored() {
 // declareRefused declares the options that would be harmful to ignore.
 func (t *tycoon) declareRefused() {
 	for _, o := range []unsupportedOption{
-		{t.toggle, "ord", "a queue can't be served from a read-only database"},
-		{t.value, "scr", "there are no Lua scripts"},
-		{t.toggle, "dmn", "run it under a service manager, or in the background with &"},
-		{t.value, "pldb", "there are no database plug-ins; messages are stored in the data directory"},
+		{t.declareSwitch, "ord", "a queue can't be served from a read-only database"},
+		{t.declareValue, "scr", "there are no Lua scripts"},
+		{t.declareSwitch, "dmn", "run it under a service manager, or in the background with &"},
+		{t.declareValue, "pldb", "there are no database plug-ins; messages are stored in the data directory"},
 	} {
 		o.declare(o.name, func(string) error { return errors.New("not supported: " + o.why) })
 	}
 }
 
-// value declares a ktserver option that takes a value.
-func (t *tycoon) value(name string, set func(string) error) {
+// declareValue declares a ktserver option that takes a value.
+func (t *tycoon) declareValue(name string, set func(string) error) {
 	t.flags.Func(name, "", func(s string) error {
-		t.used = true
+		t.isTycoonCommand = true
 		return set(s)
 	})
 }
 
-// toggle declares a ktserver option that takes no value.
-func (t *tycoon) toggle(name string, set func(string) error) {
+// declareSwitch declares a ktserver option that takes no value.
+func (t *tycoon) declareSwitch(name string, set func(string) error) {
 	t.flags.BoolFunc(name, "", func(s string) error {
-		t.used = true
+		t.isTycoonCommand = true
 		return set(s)
 	})
 }
 
-// ignore notes once that an option has no effect, and why.
-func (t *tycoon) ignore(what, why string) {
+// noteIgnored notes once that an option has no effect, and why.
+func (t *tycoon) noteIgnored(what, why string) {
 	if why != "" {
 		what += " (" + why + ")"
 	}
@@ -125,7 +125,7 @@ func (t *tycoon) ignore(what, why string) {
 }
 
 func (t *tycoon) note(format string, args ...any) {
-	t.c.Notes = append(t.c.Notes, fmt.Sprintf(format, args...))
+	t.config.Notes = append(t.config.Notes, fmt.Sprintf(format, args...))
 }
 
 func (t *tycoon) setSyncEvery(s string) error {
@@ -139,20 +139,20 @@ func (t *tycoon) setSyncEvery(s string) error {
 	return nil
 }
 
-func (t *tycoon) plugin(s string) error {
-	t.memcached = true
+func (t *tycoon) parsePlugin(s string) error {
+	t.hasMemcachedPlugin = true
 	why := "memcached's protocol is built in"
 	if !strings.Contains(filepath.Base(s), "memc") {
 		why = "there are no plug-ins, " + why
 	}
-	t.ignore("-plsv", why)
+	t.noteIgnored("-plsv", why)
 	return nil
 }
 
-// plex parses -plex, the options of ktserver's memcached plug-in: 'host=H#port=P#tout=S#th=N#opts=fq#qtout=S'. A comma
-// may stand for "#".
-func (t *tycoon) plex(s string) error {
-	t.memcached = true
+// parsePluginOptions parses -plex, the options of ktserver's memcached plug-in:
+// 'host=H#port=P#tout=S#th=N#opts=fq#qtout=S'. A comma may stand for "#".
+func (t *tycoon) parsePluginOptions(s string) error {
+	t.hasMemcachedPlugin = true
 	queueMode := false
 	for field := range strings.FieldsFuncSeq(s, func(r rune) bool { return r == '#' || r == ',' }) {
 		name, value, _ := strings.Cut(field, "=")
@@ -163,7 +163,7 @@ func (t *tycoon) plex(s string) error {
 		case "port":
 			err = port(&t.plexPort)(value)
 		case "tout":
-			err = decimal(&t.c.IdleTimeout, time.Second)(value)
+			err = decimal(&t.config.IdleTimeout, time.Second)(value)
 		case "qtout":
 			err = decimal(&t.queueWait, time.Second)(value)
 		case "opts":
@@ -172,7 +172,7 @@ func (t *tycoon) plex(s string) error {
 			}
 			queueMode = strings.Contains(value, "q")
 		default:
-			t.ignore("-plex "+name, "")
+			t.noteIgnored("-plex "+name, "")
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", field, err)
@@ -189,23 +189,23 @@ func (t *tycoon) plex(s string) error {
 func (t *tycoon) finish(operands []string) error {
 	given := make(map[string]bool)
 	t.flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
-	if err := t.database(given, operands); err != nil {
+	if err := t.applyDatabase(given, operands); err != nil {
 		return err
 	}
 
 	for _, name := range []string{"mport", "riv"} {
-		if t.c.MasterHost == "" && given[name] {
-			t.ignore("-"+name, "-mhost is not set")
+		if t.config.MasterHost == "" && given[name] {
+			t.noteIgnored("-"+name, "-mhost is not set")
 		}
 	}
 
 	if err := t.applyAddresses(given); err != nil {
 		return err
 	}
-	if t.memcached && !given["wait"] {
+	if t.hasMemcachedPlugin && !given["wait"] {
 		t.applyQueueWait()
 	}
-	t.c.TycoonExptime = t.used
+	t.config.TycoonExptime = t.isTycoonCommand
 	t.strengthenSync()
 
 	if len(t.ignored) > 0 {
@@ -216,15 +216,15 @@ func (t *tycoon) finish(operands []string) error {
 
 // applyAddresses sets -admin and -listen from ktserver's options. given holds the flags on the command line.
 func (t *tycoon) applyAddresses(given map[string]bool) error {
-	if err := join(&t.c.Admin, given["admin"], t.host, t.port, "-admin and -host, -port"); err != nil {
+	if err := setAddress(&t.config.Admin, given["admin"], t.host, t.port, "-admin and -host, -port"); err != nil {
 		return err
 	}
-	if err := join(&t.c.Listen, given["listen"], t.plexHost, t.plexPort, "-listen and -plex"); err != nil {
+	if err := setAddress(&t.config.Listen, given["listen"], t.plexHost, t.plexPort, "-listen and -plex"); err != nil {
 		return err
 	}
 
-	hostMissing := t.host == "" || (t.memcached && t.plexHost == "")
-	if t.used && hostMissing {
+	hostMissing := t.host == "" || (t.hasMemcachedPlugin && t.plexHost == "")
+	if t.isTycoonCommand && hostMissing {
 		t.note("without host it listens on loopback only (Kyoto Tycoon: on all addresses)")
 	}
 	return nil
@@ -234,15 +234,15 @@ func (t *tycoon) applyAddresses(given map[string]bool) error {
 func (t *tycoon) applyQueueWait() {
 	switch {
 	case t.queueWait >= 0: // qtout was given
-		t.c.Wait = t.queueWait
-	case t.c.Wait == 0:
-		t.c.Wait = 10 * time.Second // Kyoto Tycoon's default
+		t.config.Wait = t.queueWait
+	case t.config.Wait == 0:
+		t.config.Wait = 10 * time.Second // Kyoto Tycoon's default
 	}
 }
 
 // strengthenSync makes -sync as strong as -oas, -asi and -uasi ask for, never weaker.
 func (t *tycoon) strengthenSync() {
-	c := t.c
+	c := t.config
 	switch {
 	case t.syncAlways:
 		c.Sync, c.SyncInterval = storage.SyncAlways, 0
@@ -250,14 +250,14 @@ func (t *tycoon) strengthenSync() {
 	case c.Sync == storage.SyncNever, c.Sync == storage.SyncInterval && t.syncEvery < c.SyncInterval:
 		c.Sync, c.SyncInterval = storage.SyncInterval, t.syncEvery
 	default:
-		t.ignore("-asi, -uasi", "-sync "+c.SyncText()+" is at least as durable")
+		t.noteIgnored("-asi, -uasi", "-sync "+c.SyncText()+" is at least as durable")
 	}
 }
 
-// join sets the address *p from ktserver's host and port options, if either is set. The missing part is kept from *p,
-// except that a non-loopback host becomes 127.0.0.1. given means that qserver's own flag for this address was passed
-// too, which is an error. The parameter both is the flags' names for that error, as in "-listen and -plex".
-func join(p *string, given bool, host, port, both string) error {
+// setAddress sets the address *p from ktserver's host and port options, if either is set. The missing part is kept from
+// *p, except that a non-loopback host becomes 127.0.0.1. given means that qserver's own flag for this address was
+// passed too, which is an error. The parameter both is the flags' names for that error, as in "-listen and -plex".
+func setAddress(p *string, given bool, host, port, both string) error {
 	if host == "" && port == "" {
 		return nil
 	}
@@ -282,10 +282,10 @@ func join(p *string, given bool, host, port, both string) error {
 	return nil
 }
 
-// database reads ktserver's database argument, such as 'path/queue.kct#ktopts=p'. Its path becomes the data
+// applyDatabase reads ktserver's database argument, such as 'path/queue.kct#ktopts=p'. Its path becomes the data
 // directory, and ktopts is the only parameter with an effect. If nothing on the command line looks like Kyoto
 // Tycoon's, the argument is most likely a misspelled command, and the result is a WordError.
-func (t *tycoon) database(given map[string]bool, operands []string) error {
+func (t *tycoon) applyDatabase(given map[string]bool, operands []string) error {
 	if len(operands) == 0 {
 		return nil
 	}
@@ -293,9 +293,9 @@ func (t *tycoon) database(given map[string]bool, operands []string) error {
 	word := operands[0]
 	path, parameters, hasParameters := strings.Cut(word, "#")
 	inMemory := slices.Contains([]string{"-", "+", ":", "*", "%"}, path)
-	t.used = t.used || hasParameters || inMemory || strings.HasPrefix(filepath.Ext(path), ".kc")
+	t.isTycoonCommand = t.isTycoonCommand || hasParameters || inMemory || strings.HasPrefix(filepath.Ext(path), ".kc")
 	switch {
-	case !t.used:
+	case !t.isTycoonCommand:
 		return WordError(word)
 	case len(operands) > 1:
 		return fmt.Errorf("only one data directory is allowed, but %q and %q were given", word, operands[1])
@@ -304,7 +304,7 @@ func (t *tycoon) database(given map[string]bool, operands []string) error {
 	case inMemory:
 		t.note("database %s is in-memory in Kyoto Tycoon; qserver stores messages on disk", path)
 	case path != "":
-		t.c.Data = path
+		t.config.Data = path
 	}
 
 	t.applyDatabaseParameters(parameters, given)
@@ -318,9 +318,9 @@ func (t *tycoon) applyDatabaseParameters(parameters string, given map[string]boo
 		switch {
 		case name == "ktopts" && strings.Contains(value, "p"):
 			// ktopts=p turns expiry off, unless -ttl is given.
-			t.c.TTL = t.c.TTL && given["ttl"]
+			t.config.TTL = t.config.TTL && given["ttl"]
 		case parameter != "":
-			t.ignore("#"+name, "")
+			t.noteIgnored("#"+name, "")
 		}
 	}
 }

@@ -10,19 +10,19 @@ import (
 // jobClass is one of several kinds of job in a queue.
 type jobClass struct {
 	name, arguments string
-	work            time.Duration
+	meanRunTime     time.Duration
 	slows, breaks   bool // after the deploy, it runs slowly or always fails
 }
 
 const customer = `{"_aj_globalid":"gid://shop/Customer/USER"}`
 
 var defaultClasses = []jobClass{
-	{name: "AwardPointsJob", arguments: customer + ",N", work: 40 * time.Millisecond, breaks: true},
-	{name: "ChargeCardJob", arguments: customer + `,N,"JPY"`, work: 300 * time.Millisecond},
-	{name: "ExpireCacheJob", arguments: `"products/KB-N"`, work: 10 * time.Millisecond},
-	{name: "RecommendProductsJob", arguments: customer, work: 100 * time.Millisecond, slows: true},
-	{name: "SendReceiptJob", arguments: customer + ",ID", work: 150 * time.Millisecond},
-	{name: "SyncCrmJob", arguments: customer, work: 120 * time.Millisecond},
+	{name: "AwardPointsJob", arguments: customer + ",N", meanRunTime: 40 * time.Millisecond, breaks: true},
+	{name: "ChargeCardJob", arguments: customer + `,N,"JPY"`, meanRunTime: 300 * time.Millisecond},
+	{name: "ExpireCacheJob", arguments: `"products/KB-N"`, meanRunTime: 10 * time.Millisecond},
+	{name: "RecommendProductsJob", arguments: customer, meanRunTime: 100 * time.Millisecond, slows: true},
+	{name: "SendReceiptJob", arguments: customer + ",ID", meanRunTime: 150 * time.Millisecond},
+	{name: "SyncCrmJob", arguments: customer, meanRunTime: 120 * time.Millisecond},
 }
 
 // nextBody returns the body template for the queue's next job.
@@ -41,12 +41,12 @@ func (q *queue) behavior(body []byte, deployed bool) (work time.Duration, fails 
 		switch {
 		case c.name != name:
 		case deployed && c.slows:
-			return 15 * c.work, 0
+			return 15 * c.meanRunTime, 0
 		case deployed && c.breaks:
-			return c.work, 1
+			return c.meanRunTime, 1
 		default:
-			return c.work, 0
+			return c.meanRunTime, 0
 		}
 	}
-	return q.work, q.fails
+	return q.meanRunTime, q.failureRate
 }

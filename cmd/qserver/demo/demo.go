@@ -26,18 +26,18 @@ import (
 
 // queue describes one of the shop's queues, with its producer and workers.
 type queue struct {
-	name    string
-	perS    float64       // mean enqueues per second
-	work    time.Duration // mean run time of a job
-	workers int
-	body    string  // template in which ID, NAME, USER and N are replaced for each message
-	fails   float64 // fraction of jobs that fail permanently
-	reason  string  // template of a failed job's error
-	dead    int     // jobs that are failed during setup
+	name            string
+	perSecond       float64       // mean enqueues per second
+	meanRunTime     time.Duration // mean run time of a job
+	workers         int
+	body            string  // template in which ID, NAME, USER and N are replaced for each message
+	failureRate     float64 // fraction of jobs that fail permanently
+	reason          string  // template of a failed job's error
+	initialFailures int     // jobs that are failed during setup
 
-	retries float64 // fraction of attempts that fail and are retried after the queue's backoff
-	handled bool    // its framework stores failed jobs itself, so they do not become dead letters
-	sellers bool    // each job is in the message group of one of the marketplace's sellers
+	retryRate float64 // fraction of attempts that fail and are retried after the queue's backoff
+	handled   bool    // its framework stores failed jobs itself, so they do not become dead letters
+	sellers   bool    // each job is in the message group of one of the marketplace's sellers
 
 	classes []jobClass // if set, they replace body
 }
@@ -76,83 +76,83 @@ func railsJob(class, arguments string) string {
 // shop lists the queues, sorted by name.
 var shop = []queue{
 	{
-		name:    "default",
-		perS:    9,
-		work:    120 * time.Millisecond,
-		workers: 8,
-		handled: true,
-		classes: defaultClasses,
-		reason:  "KeyError: key not found: :tier\napp/jobs/award_points_job.rb:12:in `perform'",
+		name:        "default",
+		perSecond:   9,
+		meanRunTime: 120 * time.Millisecond,
+		workers:     8,
+		handled:     true,
+		classes:     defaultClasses,
+		reason:      "KeyError: key not found: :tier\napp/jobs/award_points_job.rb:12:in `perform'",
 	},
 	{
-		name:    "image.resize",
-		perS:    1.2,
-		work:    1400 * time.Millisecond,
-		workers: 4,
-		body:    railsJob("ResizeImageJob", `"s3://media/p/ID.jpg",[320,640,1280]`),
-		fails:   0.03,
-		dead:    27,
-		reason:  "Timeout: PUT https://media.shop.example/p/N.webp gave no answer in 30 s",
+		name:            "image.resize",
+		perSecond:       1.2,
+		meanRunTime:     1400 * time.Millisecond,
+		workers:         4,
+		body:            railsJob("ResizeImageJob", `"s3://media/p/ID.jpg",[320,640,1280]`),
+		failureRate:     0.03,
+		initialFailures: 27,
+		reason:          "Timeout: PUT https://media.shop.example/p/N.webp gave no answer in 30 s",
 	},
 	{
-		name:    "invoice.pdf",
-		perS:    0.6,
-		work:    1900 * time.Millisecond,
-		workers: 3,
-		body:    railsJob("RenderPdfJob", order),
-		fails:   0.08,
-		dead:    12,
-		handled: true,
-		reason:  "Prawn::Errors::CannotFit: the address of order ID does not fit\napp/pdfs/invoice.rb:41:in `address_box'\napp/jobs/render_pdf_job.rb:9:in `perform'",
+		name:            "invoice.pdf",
+		perSecond:       0.6,
+		meanRunTime:     1900 * time.Millisecond,
+		workers:         3,
+		body:            railsJob("RenderPdfJob", order),
+		failureRate:     0.08,
+		initialFailures: 12,
+		handled:         true,
+		reason:          "Prawn::Errors::CannotFit: the address of order ID does not fit\napp/pdfs/invoice.rb:41:in `address_box'\napp/jobs/render_pdf_job.rb:9:in `perform'",
 	},
 	{
-		name:    "mail",
-		perS:    6,
-		work:    190 * time.Millisecond,
-		workers: 8,
-		fails:   0.002,
-		dead:    3,
-		reason:  "SMTP 421 4.7.0 Too many connections from 203.0.113.N",
-		body:    `{"template":"newsletter_winter","to":"customer.N@example.jp","name":"NAME 様","order_id":ID,"items":[{"sku":"KB-204","qty":1}]}`,
+		name:            "mail",
+		perSecond:       6,
+		meanRunTime:     190 * time.Millisecond,
+		workers:         8,
+		failureRate:     0.002,
+		initialFailures: 3,
+		reason:          "SMTP 421 4.7.0 Too many connections from 203.0.113.N",
+		body:            `{"template":"newsletter_winter","to":"customer.N@example.jp","name":"NAME 様","order_id":ID,"items":[{"sku":"KB-204","qty":1}]}`,
 	},
 	{
-		name:    "mail.bounce",
-		perS:    0.2,
-		work:    35 * time.Millisecond,
-		workers: 1,
-		body:    `{"to":"customer.N@example.jp","code":550}`,
+		name:        "mail.bounce",
+		perSecond:   0.2,
+		meanRunTime: 35 * time.Millisecond,
+		workers:     1,
+		body:        `{"to":"customer.N@example.jp","code":550}`,
 	},
-	{name: "order.created", perS: 1.8, work: 120 * time.Millisecond, workers: 2, body: order},
-	{name: "order.paid", perS: 1.6, work: 240 * time.Millisecond, workers: 2, body: order},
+	{name: "order.created", perSecond: 1.8, meanRunTime: 120 * time.Millisecond, workers: 2, body: order},
+	{name: "order.paid", perSecond: 1.6, meanRunTime: 240 * time.Millisecond, workers: 2, body: order},
 	{
-		name:    "payment.capture",
-		perS:    1.5,
-		work:    820 * time.Millisecond,
-		workers: 3,
-		body:    order,
-		fails:   0.02,
-		dead:    8,
-		reason:  `KeyError: "tracking_url" in capture.py, line N`,
+		name:            "payment.capture",
+		perSecond:       1.5,
+		meanRunTime:     820 * time.Millisecond,
+		workers:         3,
+		body:            order,
+		failureRate:     0.02,
+		initialFailures: 8,
+		reason:          `KeyError: "tracking_url" in capture.py, line N`,
 	},
-	{name: "product.import", perS: 2, work: 700 * time.Millisecond, workers: 6, body: product, sellers: true},
+	{name: "product.import", perSecond: 2, meanRunTime: 700 * time.Millisecond, workers: 6, body: product, sellers: true},
 	{
-		name:    "search.index",
-		perS:    9,
-		work:    14 * time.Millisecond,
-		workers: 2,
-		body:    `a:2:{s:3:"sku";s:6:"KB-204";s:2:"id";i:ID;}`,
+		name:        "search.index",
+		perSecond:   9,
+		meanRunTime: 14 * time.Millisecond,
+		workers:     2,
+		body:        `a:2:{s:3:"sku";s:6:"KB-204";s:2:"id";i:ID;}`,
 	},
 	{
-		name:    "shipping.label",
-		perS:    2,
-		work:    150 * time.Millisecond,
-		workers: 2,
-		body:    railsJob("PrintLabelJob", order),
-		retries: 0.4,
-		reason:  "Faraday::ServerError: HTTP 503 from https://api.carrier.example/labels/N",
+		name:        "shipping.label",
+		perSecond:   2,
+		meanRunTime: 150 * time.Millisecond,
+		workers:     2,
+		body:        railsJob("PrintLabelJob", order),
+		retryRate:   0.4,
+		reason:      "Faraday::ServerError: HTTP 503 from https://api.carrier.example/labels/N",
 	},
-	{name: "stock.sync", perS: 4, work: 60 * time.Millisecond, workers: 2, body: `{"sku":"KB-N","left":N}`},
-	{name: "webhook.out", perS: 0.8, work: 310 * time.Millisecond, workers: 3, body: order},
+	{name: "stock.sync", perSecond: 4, meanRunTime: 60 * time.Millisecond, workers: 2, body: `{"sku":"KB-N","left":N}`},
+	{name: "webhook.out", perSecond: 0.8, meanRunTime: 310 * time.Millisecond, workers: 3, body: order},
 }
 
 // The demo's timeline, measured from its start.
@@ -166,7 +166,7 @@ const (
 // Run simulates the shop until ctx is canceled. memcached and http are the host:port of a server's two ports. It
 // returns an error only if the setup fails.
 func Run(ctx context.Context, memcached, http string) error {
-	r := &run{memcached: memcached, http: http, id: 9007199254740993}
+	r := &simulation{memcached: memcached, http: http, lastOrderID: 9007199254740993}
 	if err := r.setUp(ctx); err != nil {
 		return err
 	}
@@ -200,32 +200,32 @@ func Run(ctx context.Context, memcached, http string) error {
 	// Play the story: a newsletter adds to the mail, a deploy follows, and much later the workers return.
 	mail := &shop[slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })]
 	newsletter := *mail
-	newsletter.perS = 27
-	wait(ctx, newsletterAt)
+	newsletter.perSecond = 27
+	sleep(ctx, newsletterAt)
 	startProducer(&newsletter)
 
-	wait(ctx, deployAt-newsletterAt)
+	sleep(ctx, deployAt-newsletterAt)
 	r.callAPI(ctx, "POST marks", map[string]any{"text": "shop 2026.51.3"})
 	r.deployed.Store(true)
 
-	wait(ctx, comeBackAt-deployAt)
+	sleep(ctx, comeBackAt-deployAt)
 	startWorkers(ctx, mail)
 
 	<-ctx.Done()
 	return nil
 }
 
-// run is the state that the demo's goroutines share.
-type run struct {
+// simulation is the state that the demo's goroutines share.
+type simulation struct {
 	memcached, http string
 	deployed        atomic.Bool
 
-	mu sync.Mutex // guards id
-	id int64      // the last order ID, which is too large for a JavaScript number to hold exactly
+	mu          sync.Mutex // guards lastOrderID
+	lastOrderID int64      // the last order ID, which is too large for a JavaScript number to hold exactly
 }
 
 // setUp creates the initial state: queue settings, recurring jobs, delayed messages and failed jobs.
-func (r *run) setUp(ctx context.Context) error {
+func (r *simulation) setUp(ctx context.Context) error {
 	for _, call := range []struct {
 		request string
 		body    map[string]any
@@ -246,7 +246,7 @@ func (r *run) setUp(ctx context.Context) error {
 	}
 
 	for i := range 40 { // delayed reminders about abandoned carts
-		if err := r.callAPI(ctx, "POST queues/cart.abandoned/messages", map[string]any{"body": r.text(order), "delay": fmt.Sprintf("%ds", 600+71*i)}); err != nil {
+		if err := r.callAPI(ctx, "POST queues/cart.abandoned/messages", map[string]any{"body": r.fillTemplate(order), "delay": fmt.Sprintf("%ds", 600+71*i)}); err != nil {
 			return err
 		}
 	}
@@ -255,11 +255,11 @@ func (r *run) setUp(ctx context.Context) error {
 }
 
 // createFailures creates the initial failures by enqueuing, taking and failing one job at a time.
-func (r *run) createFailures(ctx context.Context) error {
+func (r *simulation) createFailures(ctx context.Context) error {
 	c := r.connect(ctx)
 	defer c.Close()
 	for i := range shop {
-		for range shop[i].dead {
+		for range shop[i].initialFailures {
 			if err := r.set(c, shop[i].name, shop[i].body); err != nil {
 				return err
 			}
@@ -275,7 +275,7 @@ func (r *run) createFailures(ctx context.Context) error {
 }
 
 // callAPI sends a request such as "POST marks" to the HTTP API, with body as JSON unless it is nil.
-func (r *run) callAPI(ctx context.Context, request string, body any) error {
+func (r *simulation) callAPI(ctx context.Context, request string, body any) error {
 	method, path, _ := strings.Cut(request, " ")
 	encoded, err := json.Marshal(body)
 	if err != nil {
@@ -303,38 +303,38 @@ func (r *run) callAPI(ctx context.Context, request string, body any) error {
 	return nil
 }
 
-// text replaces the placeholders in the template of a message body or error.
-func (r *run) text(form string) string {
+// fillTemplate replaces the placeholders in the template of a message body or error.
+func (r *simulation) fillTemplate(form string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.id += 1 + rand.Int64N(9999)
+	r.lastOrderID += 1 + rand.Int64N(9999)
 	names := []string{"佐藤", "鈴木", "高橋", "田中", "渡辺", "伊藤", "中村", "小林"}
-	return strings.NewReplacer("ID", fmt.Sprint(r.id), "NAME", names[r.id%8], "USER", fmt.Sprint(4700+r.id%40),
-		"N", fmt.Sprint(100+r.id%8999)).Replace(form)
+	return strings.NewReplacer("ID", fmt.Sprint(r.lastOrderID), "NAME", names[r.lastOrderID%8], "USER", fmt.Sprint(4700+r.lastOrderID%40),
+		"N", fmt.Sprint(100+r.lastOrderID%8999)).Replace(form)
 }
 
 // keepConnected calls use with a new connection, and again a second after each return, until ctx is canceled.
-func (r *run) keepConnected(ctx context.Context, use func(*memcache.Client) error) {
+func (r *simulation) keepConnected(ctx context.Context, use func(*memcache.Client) error) {
 	for ctx.Err() == nil {
 		attempt, disconnect := context.WithCancel(ctx)
 		use(r.connect(attempt))
 		disconnect()
-		wait(ctx, time.Second)
+		sleep(ctx, time.Second)
 	}
 }
 
-func (r *run) produce(ctx context.Context, c *memcache.Client, q *queue) error {
+func (r *simulation) produce(ctx context.Context, c *memcache.Client, q *queue) error {
 	for ctx.Err() == nil {
 		if err := r.set(c, q.enqueueKey(), q.nextBody()); err != nil {
 			return err
 		}
-		wait(ctx, time.Duration(rand.ExpFloat64()/q.perS*float64(time.Second)))
+		sleep(ctx, time.Duration(rand.ExpFloat64()/q.perSecond*float64(time.Second)))
 	}
 	return nil
 }
 
 // flood enqueues one seller's whole catalog. The other sellers' jobs do not wait for it.
-func (r *run) flood(ctx context.Context) {
+func (r *simulation) flood(ctx context.Context) {
 	c := r.connect(ctx)
 	defer c.Close()
 	for range floodJobs {
@@ -344,7 +344,7 @@ func (r *run) flood(ctx context.Context) {
 	}
 }
 
-func (r *run) work(ctx context.Context, c *memcache.Client, q *queue) error {
+func (r *simulation) work(ctx context.Context, c *memcache.Client, q *queue) error {
 	for ctx.Err() == nil {
 		item, err := c.Get(q.name + "/t=5000")
 		if errors.Is(err, memcache.ErrCacheMiss) {
@@ -354,12 +354,12 @@ func (r *run) work(ctx context.Context, c *memcache.Client, q *queue) error {
 		}
 
 		runTime, failureRate := q.behavior(item.Value, r.deployed.Load())
-		wait(ctx, time.Duration((0.5+rand.Float64())*float64(runTime)))
+		sleep(ctx, time.Duration((0.5+rand.Float64())*float64(runTime)))
 
 		switch roll := rand.Float64(); {
 		case roll < failureRate:
 			err = r.set(c, q.permanentFailureKey(), q.reason)
-		case roll < failureRate+q.retries:
+		case roll < failureRate+q.retryRate:
 			err = r.set(c, q.name+"/fail", q.reason)
 		default:
 			err = c.Delete(q.name)
@@ -371,7 +371,7 @@ func (r *run) work(ctx context.Context, c *memcache.Client, q *queue) error {
 	return nil
 }
 
-func wait(ctx context.Context, d time.Duration) {
+func sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(d):
@@ -380,7 +380,7 @@ func wait(ctx context.Context, d time.Duration) {
 
 // connect returns a client for one goroutine, so that an ack uses the connection that reserved the message. Canceling
 // ctx disconnects it.
-func (r *run) connect(ctx context.Context) *memcache.Client {
+func (r *simulation) connect(ctx context.Context) *memcache.Client {
 	c := memcache.New(r.memcached)
 	c.Timeout = time.Minute // longer than a get waits
 	c.DialContext = func(_ context.Context, network, address string) (net.Conn, error) {
@@ -393,6 +393,6 @@ func (r *run) connect(ctx context.Context) *memcache.Client {
 	return c
 }
 
-func (r *run) set(c *memcache.Client, key, form string) error {
-	return c.Set(&memcache.Item{Key: key, Value: []byte(r.text(form))})
+func (r *simulation) set(c *memcache.Client, key, form string) error {
+	return c.Set(&memcache.Item{Key: key, Value: []byte(r.fillTemplate(form))})
 }

@@ -26,7 +26,7 @@ func TestOtherSellersPassTheFlood(t *testing.T) {
 	flooded := func() bool { return p.State(t, "product.import").Ready > floodJobs/2 }
 	harness.Eventually(t, "the queue is flooded", flooded)
 
-	c := (&run{memcached: s.Addr()}).connect(ctx)
+	c := (&simulation{memcached: s.Addr()}).connect(ctx)
 	if err := c.Set(&memcache.Item{Key: "product.import/group=newcomer/key=probe"}); err != nil {
 		t.Fatal(err)
 	}
@@ -42,10 +42,10 @@ func TestOtherSellersPassTheFlood(t *testing.T) {
 func TestDeploySlowsOneClassAndBreaksAnother(t *testing.T) {
 	q, slower, broken := queue{classes: defaultClasses}, 0, 0
 	for _, c := range q.classes {
-		body := []byte(new(run).text(railsJob(c.name, c.arguments)))
+		body := []byte(new(simulation).fillTemplate(railsJob(c.name, c.arguments)))
 		before, failed := q.behavior(body, false)
 		after, fails := q.behavior(body, true)
-		if before != c.work || failed > 0 {
+		if before != c.meanRunTime || failed > 0 {
 			t.Errorf("before the deploy, %s takes %s and fails with probability %v", body, before, failed)
 		}
 		if after > before {

@@ -38,7 +38,7 @@ type past struct {
 	at     time.Time
 	queues []storage.QueueStats // in the order of shop
 	times  []storage.QueueTimes
-	all    storage.Stats
+	totals storage.Stats
 }
 
 // advanceTo advances the simulated statistics to the given time, and returns p.
@@ -49,20 +49,20 @@ func (p *past) advanceTo(at time.Time) *past {
 	}
 	p.at = at
 
-	p.all.QueueStats = storage.QueueStats{}
-	p.all.LogBytes = 4<<20 + int64(1e6*busy(at))
-	p.all.MemoryBytes = int64(4e5 * busy(at))
-	p.all.Commit.Add(time.Duration(3e5 * (1 + 2*noise(at, "disk"))))
+	p.totals.QueueStats = storage.QueueStats{}
+	p.totals.LogBytes = 4<<20 + int64(1e6*loadFactor(at))
+	p.totals.MemoryBytes = int64(4e5 * loadFactor(at))
+	p.totals.Commit.Add(time.Duration(3e5 * (1 + 2*noise(at, "disk"))))
 
 	for i := range shop {
 		stats := &p.queues[i]
 		simulateCounts(&shop[i], stats, at, elapsedSeconds)
 		p.sampleTimes(&shop[i], &p.times[i], at)
 
-		p.all.FailedAttempts += stats.FailedAttempts
-		p.all.TotalItems += stats.TotalItems
-		p.all.TotalAcked += stats.TotalAcked
-		p.all.Ready += stats.Ready
+		p.totals.FailedAttempts += stats.FailedAttempts
+		p.totals.TotalItems += stats.TotalItems
+		p.totals.TotalAcked += stats.TotalAcked
+		p.totals.Ready += stats.Ready
 	}
 	return p
 }
@@ -71,16 +71,16 @@ func (p *past) advanceTo(at time.Time) *past {
 func simulateCounts(q *queue, stats *storage.QueueStats, at time.Time, elapsedSeconds float64) {
 	// The number of jobs follows the time of day, give or take 15%. For failures, adding noise before truncating
 	// rounds at random, so that small rates do not always yield 0.
-	jobs := int64(q.perS * busy(at) * elapsedSeconds * (0.85 + 0.3*noise(at, q.name)))
+	jobs := int64(q.perSecond * loadFactor(at) * elapsedSeconds * (0.85 + 0.3*noise(at, q.name)))
 	stats.TotalItems += jobs
 	stats.TotalAcked = stats.TotalItems
-	failed := int64(float64(jobs)*(q.fails+q.retries/10) + noise(at, q.name+"fails"))
+	failed := int64(float64(jobs)*(q.failureRate+q.retryRate/10) + noise(at, q.name+"fails"))
 	stats.FailedAttempts += failed
 
-	stats.Ready = int64(3 * noise(at, q.name+"ready") * q.perS * q.work.Seconds())
+	stats.Ready = int64(3 * noise(at, q.name+"ready") * q.perSecond * q.meanRunTime.Seconds())
 	stats.Waiters = int64(q.workers)
 	stats.LastTaken = at
-	stats.Age = time.Duration(stats.Ready) * q.work
+	stats.Age = time.Duration(stats.Ready) * q.meanRunTime
 }
 
 // sampleTimes adds enough samples for percentiles. Waits spread exponentially from about 0.1% to 20% of the queue's
@@ -88,13 +88,13 @@ func simulateCounts(q *queue, stats *storage.QueueStats, at time.Time, elapsedSe
 func (p *past) sampleTimes(q *queue, times *storage.QueueTimes, at time.Time) {
 	for k := range 20 {
 		quantile := float64(k+1) / 21
-		times.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*quantile) * (0.6 + 0.8*noise(at, q.name))))
-		times.Work.Add(time.Duration(float64(q.work) * (0.5 + quantile)))
-		p.all.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*quantile)))
+		times.Wait.Add(time.Duration(float64(q.meanRunTime) * 0.001 * math.Exp(5.5*quantile) * (0.6 + 0.8*noise(at, q.name))))
+		times.Work.Add(time.Duration(float64(q.meanRunTime) * (0.5 + quantile)))
+		p.totals.Wait.Add(time.Duration(float64(q.meanRunTime) * 0.001 * math.Exp(5.5*quantile)))
 	}
 }
 
-func (p *past) Stats() storage.Stats { return p.all }
+func (p *past) Stats() storage.Stats { return p.totals }
 
 func (p *past) EachQueue(after string, use func(*storage.QueueStats) bool) {
 	for i := range p.queues {
@@ -112,8 +112,8 @@ func (p *past) QueueTimes(name []byte) (storage.QueueTimes, bool) {
 	return p.times[i], true
 }
 
-// busy returns the load factor for a time of day. It averages about 1, and peaks at noon and in the evening.
-func busy(at time.Time) float64 {
+// loadFactor returns the load factor for a time of day. It averages about 1, and peaks at noon and in the evening.
+func loadFactor(at time.Time) float64 {
 	hour := float64(at.Hour()) + float64(at.Minute())/60
 	peak := func(middle, width float64) float64 {
 		d := math.Mod(hour-middle+36, 24) - 12

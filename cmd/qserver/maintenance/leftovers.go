@@ -29,32 +29,32 @@ type leftover struct {
 // became of each message. The method each then rereads the file, and emits the remaining messages in their final
 // state.
 type leftovers struct {
-	path    string
-	start   uint64                         // the LSN at which the replay first began, before any interruption
-	removed map[uint64]bool                // by id
-	purged  map[uint32]uint64              // by queue: the highest purged id
-	buried  map[uint64]uint32              // by id: 0 for a dead letter, which survives purges; after a redrive, its queue
-	placed  map[uint64]uint64              // by id: LSN of the enqueue or of the last redrive
-	updates map[uint64]*leftover           // by id: the last update since then
-	limits  map[uint64]settings.GroupLimit // by id: a group limit that was corrected after both of those
-	due     map[uint64]int64               // by id: the due time, if a record after the enqueue has changed it
+	path          string
+	start         uint64                         // the LSN at which the replay first began, before any interruption
+	removed       map[uint64]bool                // by id
+	purgedThrough map[uint32]uint64              // by queue: the highest purged id
+	buried        map[uint64]uint32              // by id: 0 for a dead letter, which survives purges; after a redrive, its queue
+	enqueueLSN    map[uint64]uint64              // by id: LSN of the enqueue or of the last redrive
+	updates       map[uint64]*leftover           // by id: the last update since then
+	groupLimits   map[uint64]settings.GroupLimit // by id: a group limit that was corrected after both of those
+	due           map[uint64]int64               // by id: the due time, if a record after the enqueue has changed it
 }
 
 // findLeftovers works out which messages in a file saved by qserver rejoin remain to be enqueued. Reading the whole
 // file also verifies it, before anything is enqueued.
 func findLeftovers(path string) (*leftovers, error) {
 	l := &leftovers{
-		path:    path,
-		removed: map[uint64]bool{},
-		purged:  map[uint32]uint64{},
-		buried:  map[uint64]uint32{},
-		placed:  map[uint64]uint64{},
-		updates: map[uint64]*leftover{},
-		limits:  map[uint64]settings.GroupLimit{},
-		due:     map[uint64]int64{},
+		path:          path,
+		removed:       map[uint64]bool{},
+		purgedThrough: map[uint32]uint64{},
+		buried:        map[uint64]uint32{},
+		enqueueLSN:    map[uint64]uint64{},
+		updates:       map[uint64]*leftover{},
+		groupLimits:   map[uint64]settings.GroupLimit{},
+		due:           map[uint64]int64{},
 	}
 
-	return l, l.records(func(rec *offline.LogRecord) error {
+	return l, l.eachRecord(func(rec *offline.LogRecord) error {
 		l.track(rec)
 		return nil
 	})
@@ -64,14 +64,14 @@ func findLeftovers(path string) (*leftovers, error) {
 func (l *leftovers) track(rec *offline.LogRecord) {
 	switch op := &rec.Op; op.Kind {
 	case queue.KindEnqueue:
-		l.placed[op.ID] = rec.LSN
+		l.enqueueLSN[op.ID] = rec.LSN
 	case queue.KindRemove, queue.KindDiscard:
 		l.removed[op.ID] = true
-		delete(l.placed, op.ID)
+		delete(l.enqueueLSN, op.ID)
 		delete(l.due, op.ID)
 		delete(l.updates, op.ID)
 	case queue.KindPurge:
-		l.purged[op.Queue] = max(l.purged[op.Queue], op.ID)
+		l.purgedThrough[op.Queue] = max(l.purgedThrough[op.Queue], op.ID)
 
 		// A dead letter survives a purge, unless it was redriven into this queue before.
 		for id, redrivenTo := range l.buried {
@@ -81,7 +81,7 @@ func (l *leftovers) track(rec *offline.LogRecord) {
 		l.keepUpdate(rec)
 	case queue.KindCount:
 		if op.More != nil && op.More.GroupLimit != 0 {
-			l.limits[op.ID] = op.More.GroupLimit
+			l.groupLimits[op.ID] = op.More.GroupLimit
 		}
 	case queue.KindRelease:
 		// A retry becomes ready: as a delayed enqueue, it would let the rest of an ordered group overtake it.
@@ -96,15 +96,15 @@ func (l *leftovers) track(rec *offline.LogRecord) {
 		l.due[op.ID] = 0
 	case queue.KindRedrive:
 		l.buried[op.ID] = op.Queue
-		l.placed[op.ID] = rec.LSN
+		l.enqueueLSN[op.ID] = rec.LSN
 		l.due[op.ID] = 0 // op.Due is from the queue that it left; a move keeps it with a KindRelease
-		delete(l.limits, op.ID)
+		delete(l.groupLimits, op.ID)
 		delete(l.updates, op.ID)
 	}
 }
 
-// records calls fn for each record of the file, until fn fails. The record is valid only during the call.
-func (l *leftovers) records(fn func(*offline.LogRecord) error) error {
+// eachRecord calls fn for each record of the file, until fn fails. The record is valid only during the call.
+func (l *leftovers) eachRecord(fn func(*offline.LogRecord) error) error {
 	r, err := openLogFiles(l.path, 0)
 	if err != nil {
 		return err
@@ -132,7 +132,7 @@ func (l *leftovers) records(fn func(*offline.LogRecord) error) error {
 func (l *leftovers) keepUpdate(rec *offline.LogRecord) {
 	u := &leftover{lsn: rec.LSN, queue: rec.Name, op: rec.Op, body: bytes.Clone(rec.Body)}
 	if f := rec.Op.More; f != nil {
-		delete(l.limits, u.op.ID)
+		delete(l.groupLimits, u.op.ID)
 		u.op.More = new(*f)
 		u.op.More.Trace = bytes.Clone(f.Trace)
 	} else if earlier := l.updates[u.op.ID]; earlier != nil {
@@ -141,10 +141,10 @@ func (l *leftovers) keepUpdate(rec *offline.LogRecord) {
 	l.updates[u.op.ID] = u
 }
 
-// gone reports whether the file removes the message of op.
-func (l *leftovers) gone(op *queue.Op) bool {
+// isRemoved reports whether the file removes the message of op.
+func (l *leftovers) isRemoved(op *queue.Op) bool {
 	_, buried := l.buried[op.ID]
-	purged := op.ID <= l.purged[op.Queue] && !buried
+	purged := op.ID <= l.purgedThrough[op.Queue] && !buried
 	return l.removed[op.ID] || purged
 }
 
@@ -153,7 +153,7 @@ func (l *leftovers) gone(op *queue.Op) bool {
 func (l *leftovers) sharedJobs() (jobs []*leftover, others int) {
 	for id, u := range l.updates {
 		switch {
-		case l.placed[id] != 0 || l.gone(&u.op):
+		case l.enqueueLSN[id] != 0 || l.isRemoved(&u.op):
 		case u.op.More == nil || u.op.More.Key == "":
 			others++
 		default:
@@ -193,9 +193,9 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, sha
 	}
 
 	// Each other message is emitted at the record that last placed it in a queue.
-	err = l.records(func(rec *offline.LogRecord) error {
+	err = l.eachRecord(func(rec *offline.LogRecord) error {
 		op := rec.Op
-		if l.placed[op.ID] != rec.LSN || l.gone(&op) {
+		if l.enqueueLSN[op.ID] != rec.LSN || l.isRemoved(&op) {
 			return nil
 		}
 		return emit(leftover{lsn: rec.LSN, queue: rec.Name, op: op, body: rec.Body})
@@ -216,7 +216,7 @@ func (l *leftovers) applyLaterChanges(m *leftover) {
 		}
 	}
 
-	if limit := l.limits[m.op.ID]; limit != 0 {
+	if limit := l.groupLimits[m.op.ID]; limit != 0 {
 		m.op.More = m.op.More.With(&queue.Fields{GroupLimit: limit})
 	}
 	if redrivenTo, buried := l.buried[m.op.ID]; buried && redrivenTo == 0 {

@@ -86,7 +86,7 @@ func TestUlogOutputOfDeadLetters(t *testing.T) {
 	path := deadLettersFile(t)
 	for file, args := range map[string][]string{"ulog-dead.txt": {path}, "ulog-dead.json": {"-json", path}} {
 		var out bytes.Buffer
-		if err := printLog(t.Context(), args, nil, &out, io.Discard); err != nil {
+		if err := runUlog(t.Context(), args, nil, &out, io.Discard); err != nil {
 			t.Fatal(err)
 		}
 		golden.Equal(t, file, chainJSON.ReplaceAll(out.Bytes(), []byte(`"chain":SUM`)))

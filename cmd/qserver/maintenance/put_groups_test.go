@@ -50,7 +50,7 @@ func TestUlogOutputOfGroups(t *testing.T) {
 	path := groupsFile(t)
 	for file, args := range map[string][]string{"ulog-groups.txt": {path}, "ulog-groups.json": {"-json", path}} {
 		var out bytes.Buffer
-		if err := printLog(t.Context(), args, nil, &out, io.Discard); err != nil {
+		if err := runUlog(t.Context(), args, nil, &out, io.Discard); err != nil {
 			t.Fatal(err)
 		}
 		golden.Equal(t, file, chainJSON.ReplaceAll(out.Bytes(), []byte(`"chain":SUM`)))

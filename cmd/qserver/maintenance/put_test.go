@@ -28,17 +28,17 @@ func TestPutMark(t *testing.T) {
 	refused(0, "up to record 0; to resume, pass -from 1") // killed before the first was noted
 
 	m := begin(1, false)
-	if err := m.passed(7); err != nil {
+	if err := m.advanceTo(7); err != nil {
 		t.Fatal(err)
 	}
 	broken := errors.New("the connection ended")
-	if err := m.end(broken); !errors.Is(err, broken) {
+	if err := m.finish(broken); !errors.Is(err, broken) {
 		t.Errorf("got %v, want what went wrong", err)
 	}
 	refused(0, "to resume, pass -from 8")
 	refused(7, "to resume, pass -from 8")
 	m = begin(8, false)
-	if err := m.end(nil); err != nil {
+	if err := m.finish(nil); err != nil {
 		t.Fatal(err)
 	}
 	refused(0, "was already enqueued on a:1 at ")

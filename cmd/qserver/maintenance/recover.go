@@ -44,12 +44,12 @@ func RecoverNode(dir string, o RecoverOptions, stdout, stderr io.Writer) error {
 	_, err = fmt.Fprintf(stdout, "%s: its store has %d %s, up to LSN %d. Records that were only in the Raft log are missing, even acknowledged ones.\n",
 		dir, recovered.Messages, cli.Plural(int(recovered.Messages), "message"), recovered.LSN)
 	if err == nil && !o.Look {
-		_, err = fmt.Fprintf(stdout, "It no longer belongs to a cluster. The corrupt log is kept in %s.\n%s", recovered.Kept, startRecovered)
+		_, err = fmt.Fprintf(stdout, "It no longer belongs to a cluster. The corrupt log is kept in %s.\n%s", recovered.Kept, restartAdvice)
 	}
 	return err
 }
 
-const startRecovered = "Start it without -cluster, or start it with -cluster and the other servers with empty data directories.\n" +
+const restartAdvice = "Start it without -cluster, or start it with -cluster and the other servers with empty data directories.\n" +
 	"Move their old data away and keep it: it may have messages that are missing here.\n"
 
 // recoverWithLog implements RecoverNode for a node whose Raft log is intact. If the log is corrupt, the error wraps
@@ -72,6 +72,6 @@ func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 	}
 	_, err = fmt.Fprintf(stdout, `%s no longer belongs to a cluster. It has %d %s, up to entry %d of term %d.
 If another server of the cluster, even a lost one, had a later entry (qserver cluster recover -look DIR), messages may be missing here.
-`+startRecovered, dir, r.Messages, cli.Plural(int(r.Messages), "message"), r.Last.Index, r.Last.Term)
+`+restartAdvice, dir, r.Messages, cli.Plural(int(r.Messages), "message"), r.Last.Index, r.Last.Term)
 	return err
 }

@@ -54,7 +54,7 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 	return errors.Join(err, writeVerdict(stdout, report, verdict))
 }
 
-const startable = "the directory is ready to use"
+const readyVerdict = "the directory is ready to use"
 
 // nodeVerdict checks a cluster node whose store has been repaired, and returns the conclusion to print, even with
 // an error. Only other nodes can replace its Raft log.
@@ -72,10 +72,10 @@ func nodeVerdict(dir string, r offline.RepairReport, stderr io.Writer) (string, 
 	case len(r.Missing) > 0:
 		return "start the node, which fetches what it lacks from the others; if none survives, run qserver cluster recover " + shell.Quote(dir), nil
 	}
-	return startable, nil
+	return readyVerdict, nil
 }
 
-func writeRepair(w io.Writer, r offline.RepairReport) error { return writeVerdict(w, r, startable) }
+func writeRepair(w io.Writer, r offline.RepairReport) error { return writeVerdict(w, r, readyVerdict) }
 
 func writeVerdict(w io.Writer, r offline.RepairReport, verdict string) error {
 	for _, name := range r.Kept {
@@ -85,7 +85,7 @@ func writeVerdict(w io.Writer, r offline.RepairReport, verdict string) error {
 		fmt.Fprintf(w, "missing: %s\n", what)
 	}
 	if len(r.Kept) == 0 && len(r.Missing) == 0 { // a count of 0 would read like a total loss
-		if verdict == startable {
+		if verdict == readyVerdict {
 			fmt.Fprintln(w, "no corruption was found")
 		}
 		_, err := fmt.Fprintln(w, verdict)

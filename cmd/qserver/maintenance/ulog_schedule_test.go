@@ -14,7 +14,7 @@ func TestUlogShowsScheduleAsWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	op := queue.Op{Kind: queue.KindSchedule, Value: queue.AppendSchedule(nil, &queue.Schedule{Line: spec.Stored()})}
-	if got := lineOf(&op); got != line {
+	if got := describeSchedule(&op); got != line {
 		t.Errorf("got %q, want %q", got, line)
 	}
 }

@@ -62,7 +62,7 @@ func TestUlogOutput(t *testing.T) {
 	run := func(args ...string) string {
 		t.Helper()
 		var out bytes.Buffer
-		if err := printLog(t.Context(), append(args, dir), nil, &out, io.Discard); err != nil {
+		if err := runUlog(t.Context(), append(args, dir), nil, &out, io.Discard); err != nil {
 			t.Fatal(err)
 		}
 		return out.String()
@@ -96,7 +96,7 @@ func TestUlogFollow(t *testing.T) {
 	r, w := io.Pipe()
 	done := make(chan error, 1)
 	go func() {
-		err := printLog(ctx, []string{"-follow", dir}, nil, w, io.Discard)
+		err := runUlog(ctx, []string{"-follow", dir}, nil, w, io.Discard)
 		w.Close()
 		done <- err
 	}()
@@ -160,7 +160,7 @@ func TestUlogErrors(t *testing.T) {
 		{[]string{"-put", "127.0.0.1:1", dir}, "-put takes a file", cli.ExitUsage},
 		{[]string{"-put", "127.0.0.1:1", "-json", file}, "-put cannot be combined with -follow or -json", cli.ExitUsage},
 	} {
-		err := printLog(t.Context(), tt.args, nil, io.Discard, io.Discard)
+		err := runUlog(t.Context(), tt.args, nil, io.Discard, io.Discard)
 		if err == nil || !strings.Contains(err.Error(), tt.want) || cli.ExitCode(err) != tt.code {
 			t.Errorf("ulog %q: %v (exit code %d), want %q (%d)", tt.args, err, cli.ExitCode(err), tt.want, tt.code)
 		}

@@ -132,7 +132,7 @@ func (c *certificates) loadIssuer(cert, key []byte) (*loadedCertificates, error)
 func (c *certificates) namesToIssue() []string {
 	names := append([]string{"localhost", "127.0.0.1", "::1"}, c.settings.AdminHosts...)
 	for _, at := range c.endpoints {
-		names = append(names, ownNames(at)...)
+		names = append(names, hostsOf(at)...)
 	}
 	if host, _, err := net.SplitHostPort(c.settings.ClusterListen); err == nil {
 		names = append(names, host)

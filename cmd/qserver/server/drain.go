@@ -39,19 +39,19 @@ func (s *instance) drain(timeout time.Duration) {
 	s.log.Info("draining", "held", held, "limit", timeout)
 	var drained bool
 	if s.cluster == nil {
-		err := s.mc.Shutdown(ctx)
+		err := s.memcached.Shutdown(ctx)
 		drained = err == nil || held == 0
 	} else {
 		drained = s.drainFollower(ctx, timeout)
 		if s.cluster.Leads() { // it may have been elected meanwhile
-			drained = s.mc.DrainLeader(ctx)
+			drained = s.memcached.DrainLeader(ctx)
 		}
 
 		// The time for acks is over. Give up any leadership, and shut down with a canceled ctx so as not to wait again.
 		s.cluster.Detach()
 		s.store.EndWaits()
 		cancel()
-		_ = s.mc.Shutdown(ctx)
+		_ = s.memcached.Shutdown(ctx)
 	}
 
 	if !drained {
@@ -62,8 +62,8 @@ func (s *instance) drain(timeout time.Duration) {
 // drainFollower stops accepting clients, and drains the connections that this node forwards to the leader. It returns
 // false if they still held messages after timeout. If the request to the leader fails, it logs that and returns true.
 func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) bool {
-	s.mc.StopAccepting()
-	if !s.mc.Forwards() {
+	s.memcached.StopAccepting()
+	if !s.memcached.Forwards() {
 		return true
 	}
 
@@ -81,7 +81,7 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 	drained, err := s.cluster.Drain(requestCtx, timeout)
 	switch {
 	case errors.Is(err, cluster.ErrUnsupported):
-		return s.mc.DrainForwarded(ctx, s.unleasedHolders)
+		return s.memcached.DrainForwarded(ctx, s.unleasedHolders)
 	case err != nil:
 		s.log.Warn("the leader did not drain this node's clients", "error", err)
 		return true
@@ -91,7 +91,7 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 
 // awaitNoForwardedClients returns once this node forwards no connection to the leader, or ctx ends.
 func (s *instance) awaitNoForwardedClients(ctx context.Context) {
-	for ctx.Err() == nil && s.mc.Forwards() {
+	for ctx.Err() == nil && s.memcached.Forwards() {
 		select {
 		case <-ctx.Done():
 		case <-time.After(700 * time.Millisecond):

@@ -9,7 +9,7 @@ import (
 
 // hasData reports whether a server has used the data directory before.
 func (s *Server) hasData() bool {
-	_, err := os.Stat(folder.TreePath(s.data))
+	_, err := os.Stat(folder.TreePath(s.dataDir))
 	return err == nil
 }
 

@@ -25,7 +25,7 @@ func (g *credentials) expiries() (all []expiry) {
 			all = append(all, cas.expiry)
 		}
 	}
-	if p := g.peers; p != nil {
+	if p := g.peerCAs; p != nil {
 		all = append(all, expiry{"admin-ca", p.File, p.FirstToExpire()})
 	}
 	return slices.DeleteFunc(all, func(e expiry) bool { return e.Certificate == nil })

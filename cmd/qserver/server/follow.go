@@ -35,12 +35,12 @@ func (s *instance) serveFollow(ctx context.Context, r *http.Request) (replicatio
 
 // fetchPeerStatus requests the replication status of the server at address.
 func (s *instance) fetchPeerStatus(ctx context.Context, address string) (p remote.PeerStatus, err error) {
-	return p, remote.Ask(ctx, s.port(address), http.MethodGet, "/api/v1/replication", nil, &p)
+	return p, remote.Ask(ctx, s.peerClient(address), http.MethodGet, "/api/v1/replication", nil, &p)
 }
 
 // follow makes this server a slave of the one at address, which must have the same history. A slave just changes its
 // master. A master swaps roles with that server, which must be its slave; see transferMasterRole, which also explains
-// timeout. follow holds replica.change throughout.
+// timeout. follow holds replica.changeMu throughout.
 func (s *instance) follow(ctx context.Context, address string, timeout time.Duration) (replication.RoleAnswer, error) {
 	r := s.replica
 	result := replication.RoleAnswer{Role: "slave", Master: address}
@@ -54,7 +54,7 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 	result.Was = store.Master()
 	result.LSN = self.Position.LSN
 	result.Epoch = self.Epoch
-	if result.Was == address && r.following() != nil {
+	if result.Was == address && r.currentSlave() != nil {
 		return result, nil
 	}
 
@@ -88,7 +88,7 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 	return result, nil
 }
 
-// switchMaster makes a slave follow a different master, and sets result.Changed. The caller holds replica.change.
+// switchMaster makes a slave follow a different master, and sets result.Changed. The caller holds replica.changeMu.
 func (s *instance) switchMaster(store *storage.Store, address string, result *replication.RoleAnswer) error {
 	if err := s.writeRole(address); err != nil {
 		return fmt.Errorf("save the role in the data directory: %w", err)
@@ -107,14 +107,14 @@ func (s *instance) switchMaster(store *storage.Store, address string, result *re
 
 // transferMasterRole transfers the master role to the slave at address, and sets result.LSN and result.Epoch. It waits
 // until the slave has nearly caught up, stops writes, waits for the remaining records, saves its own new role, and
-// promotes the slave. timeout applies to each wait. The caller holds replica.change.
+// promotes the slave. timeout applies to each wait. The caller holds replica.changeMu.
 //
 // If a step fails, this server remains the master. The exception is when it cannot find out whether the slave was
 // promoted. It then keeps refusing writes, because there must never be two masters.
 func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store, address string, peer *remote.PeerStatus, timeout time.Duration, result *replication.RoleAnswer) error {
 	slaveName := fmt.Sprint(peer.SID)
 	lsn := store.SyncedLSN()
-	if err := s.waitFor(ctx, slaveName, lsn-min(lsn, switchoverLag), timeout); err != nil {
+	if err := s.waitForSlave(ctx, slaveName, lsn-min(lsn, switchoverLag), timeout); err != nil {
 		return err
 	}
 
@@ -124,7 +124,7 @@ func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store,
 	}
 	result.LSN = store.Position().LSN
 
-	if err := s.waitFor(ctx, slaveName, result.LSN, timeout); err != nil {
+	if err := s.waitForSlave(ctx, slaveName, result.LSN, timeout); err != nil {
 		return s.resumeAsMaster(store, err)
 	}
 	if err := s.writeRole(address); err != nil { // if this server crashes from here on, it restarts as a slave
@@ -149,7 +149,7 @@ func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store,
 // response may still take effect, even after the peer has reported that it is a slave.
 func (s *instance) promotePeer(ctx context.Context, store *storage.Store, address string, timeout time.Duration) (epoch uint64, err error) {
 	// Note whether a connection was ever made. Without one, the request cannot have reached the peer.
-	port := s.port(address)
+	port := s.peerClient(address)
 	connected := false
 	port.Connect = func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := s.dialer.Dial(ctx, address)
@@ -185,9 +185,9 @@ func (s *instance) resumeAsMaster(st *storage.Store, err error) error {
 	return errors.Join(err, s.writeRole(""), st.Promote())
 }
 
-// waitFor waits until a slave has all records up to lsn on disk. name is the slave's -sid. It fails at once if that
-// slave is not connected.
-func (s *instance) waitFor(ctx context.Context, name string, lsn uint64, timeout time.Duration) error {
+// waitForSlave waits until a slave has all records up to lsn on disk. name is the slave's -sid. It fails at once if
+// that slave is not connected.
+func (s *instance) waitForSlave(ctx context.Context, name string, lsn uint64, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {

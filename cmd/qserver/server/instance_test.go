@@ -23,18 +23,18 @@ func TestRecoveryText(t *testing.T) {
 }
 
 func TestOpenErrorExplainsPermission(t *testing.T) {
-	s := Server{data: t.TempDir()}
-	if err := s.openError(fs.ErrPermission); !strings.Contains(err.Error(), "chown -R USER "+s.data) || cli.ExitCode(err) != cli.ExitCreate {
+	s := Server{dataDir: t.TempDir()}
+	if err := s.openError(fs.ErrPermission); !strings.Contains(err.Error(), "chown -R USER "+s.dataDir) || cli.ExitCode(err) != cli.ExitCreate {
 		t.Errorf("%v with exit code %d, want what to do and %d", err, cli.ExitCode(err), cli.ExitCreate)
 	}
 }
 
 func TestOpenErrorAdvisesNoRepairOnClusterNode(t *testing.T) {
-	s := Server{data: t.TempDir()}
+	s := Server{dataDir: t.TempDir()}
 	if err := s.openError(storage.ErrDamaged); !strings.Contains(err.Error(), "qserver repair") {
 		t.Errorf("single server: got %v, want advice to repair", err)
 	}
-	if err := os.CopyFS(s.data, fstest.MapFS{"cluster/identity": {Data: []byte("corrupt")}}); err != nil {
+	if err := os.CopyFS(s.dataDir, fstest.MapFS{"cluster/identity": {Data: []byte("corrupt")}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.openError(storage.ErrDamaged); strings.Contains(err.Error(), "qserver repair") || !strings.Contains(err.Error(), "empty data directory") {

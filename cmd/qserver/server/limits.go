@@ -12,10 +12,10 @@ import (
 // being refused.
 const ownDescriptors = 128
 
-// boundConnections returns the connection limits of the memcached port and the HTTP port. It lowers them to fit the
+// connectionLimits returns the connection limits of the memcached port and the HTTP port. It lowers them to fit the
 // process's limit on open files, so that clients cannot use up the file descriptor that the next segment of the
 // update log needs. Go's runtime has already raised the soft limit to the hard one.
-func boundConnections(c *config.Config, log *slog.Logger) (memcached, http int) {
+func connectionLimits(c *config.Config, log *slog.Logger) (memcached, http int) {
 	var files syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
 		return c.MaxConns, maxAdminConns

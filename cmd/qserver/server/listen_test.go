@@ -26,7 +26,7 @@ func TestPprofGuard(t *testing.T) {
 		}
 		e, err := resolve("admin", c.Admin)
 		if err == nil {
-			err = guardPprof(c, e)
+			err = checkPprofExposure(c, e)
 		}
 		if got := cli.ExitCode(err); got != tt.code {
 			t.Errorf("%s: exit code %d (%v), want %d", tt.args, got, err, tt.code)
@@ -54,7 +54,7 @@ func TestEndpoint(t *testing.T) {
 	} {
 		e, err := resolve("listen", tt.text)
 		if err == nil {
-			err = e.guard(tt.insecure)
+			err = e.checkExposure(tt.insecure)
 		}
 		if got := cli.ExitCode(err); got != tt.code {
 			t.Errorf("%s, insecure %v: exit code %d (%v), want %d", tt.text, tt.insecure, got, err, tt.code)

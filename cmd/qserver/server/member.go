@@ -18,7 +18,7 @@ import (
 func (s *Server) clusterOptions() cluster.Options {
 	c := s.config
 	return cluster.Options{
-		Dir:     s.data,
+		Dir:     s.dataDir,
 		Address: c.ClusterListen,
 		Peers:   c.Cluster,
 		Secret:  s.clusterSecret,
@@ -36,8 +36,8 @@ func (s *Server) clusterOptions() cluster.Options {
 // directory does not belong to a cluster.
 func (s *Server) openCluster(ctx context.Context) error {
 	if len(s.config.Cluster) == 0 {
-		if cluster.IsMember(s.data) {
-			return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s belongs to a cluster: start it with -cluster, or convert it for standalone use with: qserver cluster recover %s", s.data, shell.Quote(s.data)))
+		if cluster.IsMember(s.dataDir) {
+			return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s belongs to a cluster: start it with -cluster, or convert it for standalone use with: qserver cluster recover %s", s.dataDir, shell.Quote(s.dataDir)))
 		}
 		return nil
 	}
@@ -100,19 +100,19 @@ func (s *instance) joinCluster() error {
 
 	err := s.cluster.Attach(cluster.Server{
 		Store:         s.store,
-		ServeClient:   func(nc net.Conn, c cluster.Client) { s.mc.ServeClient(nc, memcache.Client(c)) },
+		ServeClient:   func(nc net.Conn, c cluster.Client) { s.memcached.ServeClient(nc, memcache.Client(c)) },
 		API:           s.web.Trusted(),
-		FinishLeading: s.mc.FinishLeading,
-		DrainFollower: s.mc.DrainFollower,
-		FollowerLost:  s.mc.FollowerLost,
-		Accepts:       s.mc.Accepts,
+		FinishLeading: s.memcached.FinishLeading,
+		DrainFollower: s.memcached.DrainFollower,
+		FollowerLost:  s.memcached.FollowerLost,
+		Accepts:       s.memcached.Accepts,
 		ScanJobLog:    s.scanJobLogForPeer,
 		ReloadFailure: s.publicReloadFailure,
 		RoleChanged: func(leads bool) {
 			if leads {
 				s.markElection()
 			} else {
-				go s.mc.LeadEnded()
+				go s.memcached.LeadEnded()
 			}
 		},
 	})
@@ -171,10 +171,10 @@ func clusterError(err error) error {
 	return err
 }
 
-// replaceable reports whether err means that this cluster member's data is corrupt or has diverged, in which case
+// needsFreshData reports whether err means that this cluster member's data is corrupt or has diverged, in which case
 // the other nodes may be able to replace it.
-func (s *Server) replaceable(err error) bool {
-	return s.cluster != nil && (errors.Is(err, storage.ErrDamaged) || errors.Is(err, cluster.ErrDiverged)) && cluster.IsMember(s.data)
+func (s *Server) needsFreshData(err error) bool {
+	return s.cluster != nil && (errors.Is(err, storage.ErrDamaged) || errors.Is(err, cluster.ErrDiverged)) && cluster.IsMember(s.dataDir)
 }
 
 // rejoinEmpty moves this node's unusable data aside, provided that the cluster works without it. The node then joins as
@@ -192,7 +192,7 @@ func (s *Server) rejoinEmpty(ctx context.Context, why error) error {
 		return notReplaced(why, err)
 	}
 
-	aside, err := cluster.SetAsideFor(s.data, why)
+	aside, err := cluster.SetAsideFor(s.dataDir, why)
 	if err != nil {
 		return errors.Join(why, err)
 	}

@@ -7,7 +7,7 @@ import (
 
 // PortWarnings describes the settings of the ports that are valid, but probably not intended. Run logs them.
 func (s *Server) PortWarnings() (warnings []string) {
-	for _, e := range []endpoint{s.listenAt, s.adminAt} {
+	for _, e := range []endpoint{s.listenEndpoint, s.adminEndpoint} {
 		if e.loopbackByAccident() {
 			warnings = append(warnings, fmt.Sprintf("-%s %s resolves to the loopback address %s, so other machines cannot connect:"+
 				" use 0.0.0.0 or this machine's IP address, or correct /etc/hosts", e.flag, e.text, e.addr.IP))
@@ -17,11 +17,11 @@ func (s *Server) PortWarnings() (warnings []string) {
 	if s.config.AuthFile == "" {
 		return warnings
 	}
-	if !s.config.ListenTLS() && !s.listenAt.addr.IP.IsLoopback() {
-		warnings = append(warnings, s.unencryptedWarning(s.listenAt))
+	if !s.config.ListenTLS() && !s.listenEndpoint.addr.IP.IsLoopback() {
+		warnings = append(warnings, s.unencryptedWarning(s.listenEndpoint))
 	}
-	if !s.config.AdminTLS() && !s.adminAt.addr.IP.IsLoopback() {
-		warnings = append(warnings, s.unencryptedWarning(s.adminAt))
+	if !s.config.AdminTLS() && !s.adminEndpoint.addr.IP.IsLoopback() {
+		warnings = append(warnings, s.unencryptedWarning(s.adminEndpoint))
 	}
 	return warnings
 }

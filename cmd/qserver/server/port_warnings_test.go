@@ -33,7 +33,7 @@ func TestPortWarnings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := Server{config: c, listenAt: resolve("listen", c.Listen), adminAt: resolve("admin", c.Admin)}
+		s := Server{config: c, listenEndpoint: resolve("listen", c.Listen), adminEndpoint: resolve("admin", c.Admin)}
 		if got := strings.Join(s.PortWarnings(), "\n"); !regexp.MustCompile("^" + want + "$").MatchString(got) {
 			t.Errorf("%s: got %q, want a match of %q", args, got, want)
 		}

@@ -12,7 +12,7 @@ func TestLateCloseKeepsReopenedPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.keep()
+	p.keepOpen()
 	old.Close()
 	if _, err := p.listen(at); err != nil {
 		t.Fatal(err)

@@ -14,12 +14,12 @@ import (
 
 // describeProblem returns a problem's description, in the CLI's wording, and the command to suggest in the log.
 func (s *instance) describeProblem(p *api.Problem) (text, command string) {
-	return wording.Problem(p), s.forThisServer(p.Command)
+	return wording.Problem(p), s.withAdminFlag(p.Command)
 }
 
-// forThisServer inserts -admin ADDRESS after the subcommand of a suggested command, such as "qserver cluster", if
+// withAdminFlag inserts -admin ADDRESS after the subcommand of a suggested command, such as "qserver cluster", if
 // addressForCommands returns an address.
-func (s *instance) forThisServer(command string) string {
+func (s *instance) withAdminFlag(command string) string {
 	words := strings.SplitN(command, " ", 3)
 	if address := s.addressForCommands(); address != "" && len(words) > 1 {
 		words = slices.Insert(words, 2, "-admin", address)

@@ -5,7 +5,7 @@ import "strings"
 // Startup describes what a server that is not ready yet is doing. waitsForMaster is true for a new slave that needs its
 // first snapshot, which takes indefinitely long while the master is down.
 func (s *Server) Startup() (status string, waitsForMaster bool) {
-	if latest := s.latest.Load(); latest != nil {
+	if latest := s.latestInstance.Load(); latest != nil {
 		status = latest.recovery.text()
 	}
 	return status, strings.Contains(status, "first copy from the master")

@@ -48,22 +48,22 @@ The second command installs the bundle in /etc/qserver, checks it, and starts th
 Neither command replaces a secret, an edited file or data. See docs/production.md.
 `,
 		Run: func(ctx context.Context, args, _ []string, stdout, stderr io.Writer) error {
-			return run(ctx, args, os.Stdin, report{stdout, stderr})
+			return run(ctx, args, os.Stdin, reporter{stdout, stderr})
 		},
 	}
 }
 
-// report tells the user what a step has done. Secrets never go there.
-type report struct{ stdout, stderr io.Writer }
+// reporter tells the user what a step has done. Secrets never go there.
+type reporter struct{ stdout, stderr io.Writer }
 
-func (r report) say(format string, args ...any) { fmt.Fprintf(r.stdout, format+"\n", args...) }
+func (r reporter) printLine(format string, args ...any) { fmt.Fprintf(r.stdout, format+"\n", args...) }
 
-func (r report) warn(format string, args ...any) {
+func (r reporter) warn(format string, args ...any) {
 	fmt.Fprintf(r.stderr, "qserver: warning: "+format+"\n", args...)
 }
 
 // run implements qserver init. With -node it installs a bundle, and otherwise it prepares the setup directory.
-func run(ctx context.Context, args []string, stdin *os.File, out report) error {
+func run(ctx context.Context, args []string, stdin *os.File, out reporter) error {
 	flags := cli.NewFlags("init")
 	dir := flags.String("dir", "qserver-setup", "")
 	loadBalancer := flags.String("load-balancer", "", "")
@@ -122,7 +122,7 @@ func checkUsage(flags *flag.FlagSet, given map[string]bool, hosts []string) erro
 func isBoolean(word string) bool { return value.Bool(new(bool))(word) == nil }
 
 // runOnNode implements qserver init -node, which installs the bundle on stdin on this machine.
-func runOnNode(ctx context.Context, node, root string, stdin *os.File, out report) error {
+func runOnNode(ctx context.Context, node, root string, stdin *os.File, out reporter) error {
 	if term.IsTerminal(int(stdin.Fd())) {
 		return cli.UsageError("-node reads the bundle from standard input: add < qserver-setup/bundle")
 	}
@@ -131,7 +131,7 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 		return fmt.Errorf("standard input: %w; nothing was changed", err)
 	}
 
-	node, err = b.Plan.find(node)
+	node, err = b.Plan.findHost(node)
 	if err != nil {
 		return err
 	}

@@ -19,8 +19,8 @@ const stampFormat = "# qserver init: node %s revision %d checksum %s\n"
 // sampleChecksums identify the configuration files that the system packages have shipped.
 var sampleChecksums = []string{"1b735b7cf7bb1cd9", "9fc0b580905f4f3c", "2370228e72658ff1"}
 
-// configuration returns a node's configuration file.
-func configuration(p plan, node, data string) string {
+// renderConfiguration returns a node's configuration file.
+func renderConfiguration(p plan, node, data string) string {
 	tlsPorts := "both"
 	if p.PlainMemcached {
 		tlsPorts = "admin"
@@ -102,8 +102,8 @@ func (c installedConfiguration) omitsKey(setting string) bool {
 	return !strings.Contains("\n"+c.text, "\n"+key+":")
 }
 
-// lacks returns the settings of wanted that this file does not have, one per line.
-func (c installedConfiguration) lacks(wanted string) (settings []string) {
+// missingSettings returns the settings of wanted that this file does not have, one per line.
+func (c installedConfiguration) missingSettings(wanted string) (settings []string) {
 	present := strings.Split(strings.ReplaceAll(c.text, "\r", ""), "\n")
 	for line := range strings.SplitSeq(wanted, "\n") {
 		isSetting := line != "" && !strings.HasPrefix(line, "#")

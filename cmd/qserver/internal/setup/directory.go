@@ -139,8 +139,8 @@ func (d directory) createCA() error {
 	return errors.Join(d.write(caKeyFile, key), d.write(caFile, cert))
 }
 
-// pack returns the bundle of the directory's files, as they are now.
-func (d directory) pack(p plan) (*bundle, error) {
+// buildBundle returns the bundle of the directory's files, as they are now.
+func (d directory) buildBundle(p plan) (*bundle, error) {
 	b := bundle{Plan: p, Files: make(map[string][]byte)}
 	for _, name := range nodeFiles {
 		content, err := textfile.ReadBytes(d.path(name), textfile.MaxListSize)
@@ -164,7 +164,7 @@ func (d directory) pack(p plan) (*bundle, error) {
 }
 
 // checkPasswords warns of saved passwords that the auth file does not accept. Their files and users may be gone.
-func (d directory) checkPasswords(ctx context.Context, out report) error {
+func (d directory) checkPasswords(ctx context.Context, out reporter) error {
 	accounts, err := access.Open(d.path(usersFile))
 	if err != nil {
 		return err
@@ -186,7 +186,7 @@ func (d directory) checkPasswords(ctx context.Context, out report) error {
 }
 
 // updateAppEnvironment writes the application's variables, unless the file differs from what the previous plan gave.
-func (d directory) updateAppEnvironment(previous, next plan, out report) error {
+func (d directory) updateAppEnvironment(previous, next plan, out reporter) error {
 	path := d.path(appEnvironmentFile)
 	password, err := textfile.Read(d.path(appPasswordFile))
 	if err != nil {

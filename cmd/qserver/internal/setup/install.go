@@ -13,14 +13,14 @@ import (
 )
 
 // install makes the machine the bundle's host with the name node, and starts the server.
-func install(ctx context.Context, b *bundle, node string, m *machine, out report) error {
-	existing, err := inspect(b, m)
+func install(ctx context.Context, b *bundle, node string, m *machine, out reporter) error {
+	existing, err := compareInstalled(b, m)
 	if err != nil {
 		return err
 	}
-	newConfig := configuration(b.Plan, node, m.data())
-	changes := existing.config.lacks(newConfig)
-	if err := existing.conflict(b.Plan, node, changes, m); err != nil {
+	newConfig := renderConfiguration(b.Plan, node, m.dataPath())
+	changes := existing.config.missingSettings(newConfig)
+	if err := existing.checkConflict(b.Plan, node, changes, m); err != nil {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("nothing was changed, because %w", err))
 	}
 
@@ -31,7 +31,7 @@ func install(ctx context.Context, b *bundle, node string, m *machine, out report
 	// A configuration that was edited, or is already up to date, is only checked.
 	keepConfig := existing.config.edited || existing.config.text == newConfig
 	if keepConfig {
-		err = m.check(ctx, m.path(configFile))
+		err = m.checkConfig(ctx, m.configPath(configFile))
 	} else {
 		err = replaceConfiguration(ctx, m, existing.config, newConfig)
 	}
@@ -40,19 +40,19 @@ func install(ctx context.Context, b *bundle, node string, m *machine, out report
 	}
 
 	if keepConfig && len(changes) > 0 {
-		out.warn("kept %s, which was edited; a new one would have:\n  %s", m.path(configFile), strings.Join(changes, "\n  "))
+		out.warn("kept %s, which was edited; a new one would have:\n  %s", m.configPath(configFile), strings.Join(changes, "\n  "))
 	}
-	out.say("Installed %s in %s, for %s.", node, m.path(""), b.Plan)
+	out.printLine("Installed %s in %s, for %s.", node, m.configPath(""), b.Plan)
 
 	// A running cluster keeps its own list of members, so a new list alone needs no restart.
 	onlyMembers := len(changes) == 1 && strings.HasPrefix(changes[0], "cluster:")
 	hasNewSettings := !keepConfig && len(changes) > 0 && !onlyMembers
 	needsRestart := hasNewSettings || len(existing.missing) > 0
-	return m.start(ctx, needsRestart, out)
+	return m.startService(ctx, needsRestart, out)
 }
 
 // installMissingFiles writes the bundle's files that the machine lacks, and warns of those that differ.
-func installMissingFiles(b *bundle, existing findings, m *machine, out report) error {
+func installMissingFiles(b *bundle, existing installedFiles, m *machine, out reporter) error {
 	if err := m.makeDirectories(); err != nil {
 		return err
 	}
@@ -62,20 +62,20 @@ func installMissingFiles(b *bundle, existing findings, m *machine, out report) e
 		}
 	}
 	for _, name := range existing.different {
-		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same", m.path(name))
+		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same", m.configPath(name))
 	}
 	return nil
 }
 
-// findings is how the machine's files compare with a bundle's.
-type findings struct {
+// installedFiles is how the machine's files compare with a bundle's.
+type installedFiles struct {
 	missing, different []string // of the nodeFiles
 	config             installedConfiguration
 }
 
-func inspect(b *bundle, m *machine) (found findings, err error) {
+func compareInstalled(b *bundle, m *machine) (found installedFiles, err error) {
 	for _, name := range nodeFiles {
-		content, exists, err := readIfExists(m.path(name))
+		content, exists, err := readIfExists(m.configPath(name))
 		switch {
 		case err != nil:
 			return found, err
@@ -86,29 +86,29 @@ func inspect(b *bundle, m *machine) (found findings, err error) {
 		}
 	}
 
-	found.config, err = readConfiguration(m.path(configFile))
+	found.config, err = readConfiguration(m.configPath(configFile))
 	return found, err
 }
 
-// conflict returns why the bundle must not be installed, or nil. changes are the bundle's settings that the
+// checkConflict returns why the bundle must not be installed, or nil. changes are the bundle's settings that the
 // configuration lacks. Edits are a conflict only at the first installation, where they could leave a server without the
 // bundle's users or TLS.
-func (f findings) conflict(p plan, node string, changes []string, m *machine) error {
-	config := m.path(configFile)
+func (f installedFiles) checkConflict(p plan, node string, changes []string, m *machine) error {
+	config := m.configPath(configFile)
 	isFirst := slices.Contains(f.missing, secretFile)
 	wouldChange := !f.config.edited && len(changes) > 0
 	leavesCluster := !p.isCluster() && !f.config.omitsKey("cluster")
 
 	switch {
 	case slices.Contains(f.different, secretFile):
-		return fmt.Errorf("%s is another cluster's secret: use the bundle that this machine was set up with, or see docs/init.md#start-over", m.path(secretFile))
+		return fmt.Errorf("%s is another cluster's secret: use the bundle that this machine was set up with, or see docs/init.md#start-over", m.configPath(secretFile))
 	case leavesCluster:
 		return fmt.Errorf("%s belongs to a cluster, but the bundle is for %s: use the cluster's current bundle", config, p)
 	case isFirst && f.config.edited && slices.ContainsFunc(changes, f.config.omitsKey):
 		return fmt.Errorf("%s was edited. Put these settings into it, but keep your own data directory and ports,"+
 			" and repeat the command (docs/init.md#a-server-that-already-runs):\n%s", config, strings.Join(changes, "\n"))
 	case isFirst && len(f.different) > 0:
-		return fmt.Errorf("%s exists, and differs from the bundle's: see docs/init.md#a-server-that-already-runs", m.path(f.different[0]))
+		return fmt.Errorf("%s exists, and differs from the bundle's: see docs/init.md#a-server-that-already-runs", m.configPath(f.different[0]))
 	case f.config.node != "" && f.config.node != node:
 		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, move %s away and repeat the command", f.config.node, node, config)
 	case wouldChange && f.config.revision > p.Revision:
@@ -119,21 +119,21 @@ func (f findings) conflict(p plan, node string, changes []string, m *machine) er
 
 // replaceConfiguration installs a configuration once it has passed the check.
 func replaceConfiguration(ctx context.Context, m *machine, old installedConfiguration, text string) error {
-	candidate := m.path(configFile + ".init")
+	candidate := m.configPath(configFile + ".init")
 	if err := writeFile(candidate, []byte(text), 0o644, ownGroup); err != nil {
 		return err
 	}
 	defer os.Remove(candidate)
-	if err := m.check(ctx, candidate); err != nil {
+	if err := m.checkConfig(ctx, candidate); err != nil {
 		return err
 	}
 
 	// A server with the package's sample is stopped first, so that an interruption cannot leave it running without
 	// users under a configuration that has them.
 	if old.isSample() {
-		if err := m.stop(ctx); err != nil {
+		if err := m.stopService(ctx); err != nil {
 			return err
 		}
 	}
-	return folder.Install(candidate, m.path(configFile))
+	return folder.Install(candidate, m.configPath(configFile))
 }

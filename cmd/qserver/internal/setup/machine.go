@@ -78,17 +78,17 @@ func lookUpServiceUser() (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}, nil
 }
 
-// path returns the path of a file in the configuration directory.
-func (m *machine) path(name string) string { return filepath.Join(m.root, configDir, name) }
+// configPath returns the path of a file in the configuration directory.
+func (m *machine) configPath(name string) string { return filepath.Join(m.root, configDir, name) }
 
-func (m *machine) data() string { return filepath.Join(m.root, dataDir) }
+func (m *machine) dataPath() string { return filepath.Join(m.root, dataDir) }
 
 // makeDirectories creates the directories for the configuration and the data, if they are missing.
 func (m *machine) makeDirectories() error {
-	if err := makeDirectory(m.path(""), 0o755, nil); err != nil {
+	if err := makeDirectory(m.configPath(""), 0o755, nil); err != nil {
 		return err
 	}
-	return makeDirectory(m.data(), 0o750, m.user)
+	return makeDirectory(m.dataPath(), 0o750, m.user)
 }
 
 func makeDirectory(path string, mode fs.FileMode, owner *syscall.Credential) error {
@@ -108,16 +108,16 @@ func makeDirectory(path string, mode fs.FileMode, owner *syscall.Credential) err
 func (m *machine) write(name string, content []byte) error {
 	switch {
 	case name == caFile:
-		return writeFile(m.path(name), content, 0o644, ownGroup)
+		return writeFile(m.configPath(name), content, 0o644, ownGroup)
 	case m.user == nil:
-		return writeFile(m.path(name), content, 0o600, ownGroup)
+		return writeFile(m.configPath(name), content, 0o600, ownGroup)
 	default:
-		return writeFile(m.path(name), content, 0o640, int(m.user.Gid))
+		return writeFile(m.configPath(name), content, 0o640, int(m.user.Gid))
 	}
 }
 
-// check runs qserver config as the service's user, without the caller's environment.
-func (m *machine) check(ctx context.Context, file string) error {
+// checkConfig runs qserver config as the service's user, without the caller's environment.
+func (m *machine) checkConfig(ctx context.Context, file string) error {
 	var complaint bytes.Buffer
 	cmd := exec.CommandContext(ctx, m.program, "config", file)
 	cmd.Dir = "/"
@@ -135,22 +135,22 @@ func (m *machine) check(ctx context.Context, file string) error {
 	return cli.WithCode(cli.ExitConfig, fmt.Errorf("the server could not start: %w; correct that, and repeat the command", err))
 }
 
-func (m *machine) stop(ctx context.Context) error {
+func (m *machine) stopService(ctx context.Context) error {
 	if !m.systemd {
 		return nil
 	}
 	return systemctl(ctx, "stop")
 }
 
-// start starts the service, now and at every boot. It never restarts a running one: the command often runs on all nodes
-// at once, and the cluster would lose its majority.
-func (m *machine) start(ctx context.Context, needsRestart bool, out report) error {
+// startService starts the service, now and at every boot. It never restarts a running one: the command often runs on
+// all nodes at once, and the cluster would lose its majority.
+func (m *machine) startService(ctx context.Context, needsRestart bool, out reporter) error {
 	if !m.systemd {
-		command := shell.Quote(m.program) + " -config " + shell.Quote(m.path(configFile))
+		command := shell.Quote(m.program) + " -config " + shell.Quote(m.configPath(configFile))
 		if m.user != nil {
 			command = "runuser -u " + serviceUser + " -- " + command
 		}
-		out.say("No systemd service runs it. Start or restart the server with:\n\n  %s", command)
+		out.printLine("No systemd service runs it. Start or restart the server with:\n\n  %s", command)
 		return nil
 	}
 
@@ -161,11 +161,11 @@ func (m *machine) start(ctx context.Context, needsRestart bool, out report) erro
 
 	switch {
 	case wasRunning && needsRestart:
-		out.say("The service still runs with its previous settings. Restart it, one node at a time: systemctl restart qserver")
+		out.printLine("The service still runs with its previous settings. Restart it, one node at a time: systemctl restart qserver")
 	case wasRunning:
-		out.say("The service is running, and was not restarted. Restart it if its settings have changed since it started.")
+		out.printLine("The service is running, and was not restarted. Restart it if its settings have changed since it started.")
 	default:
-		out.say("The service is running, and starts at boot.")
+		out.printLine("The service is running, and starts at boot.")
 	}
 	return nil
 }

@@ -9,18 +9,18 @@ import (
 	"qserver/internal/shell"
 )
 
-func printFirstSteps(d directory, p plan, server string, out report) {
-	out.say("Created %s for %s. It holds the secrets, so keep it private, and keep a copy.", d, p)
-	out.say("\nInstall it on each host:\n")
+func printFirstSteps(d directory, p plan, server string, out reporter) {
+	out.printLine("Created %s for %s. It holds the secrets, so keep it private, and keep a copy.", d, p)
+	out.printLine("\nInstall it on each host:\n")
 	printInstall(d, p.Hosts, out)
 
-	out.say("\nThen, on a new server or cluster, set the retry limits:\n")
-	out.say("  qserver apply -yes %s -server %s", shell.Quote(d.path(settingsFile)), server)
+	out.printLine("\nThen, on a new server or cluster, set the retry limits:\n")
+	out.printLine("  qserver apply -yes %s -server %s", shell.Quote(d.path(settingsFile)), server)
 
-	out.say("\nApplications  %s, with %s copied to %s", d.path(appEnvironmentFile), caFile, filepath.Join(configDir, caFile))
-	out.say("Dashboard     %s, as %s with %s", httpURL(cmp.Or(p.LoadBalancer, p.Hosts[0])), operatorUser, d.path(operatorPasswordFile))
-	out.say("Prometheus    %s", d.path(prometheusTokenFile))
-	out.say("Backups, monitoring and workers: docs/production.md")
+	out.printLine("\nApplications  %s, with %s copied to %s", d.path(appEnvironmentFile), caFile, filepath.Join(configDir, caFile))
+	out.printLine("Dashboard     %s, as %s with %s", httpURL(cmp.Or(p.LoadBalancer, p.Hosts[0])), operatorUser, d.path(operatorPasswordFile))
+	out.printLine("Prometheus    %s", d.path(prometheusTokenFile))
+	out.printLine("Backups, monitoring and workers: docs/production.md")
 }
 
 // replacementGuides explain how to replace each of the nodeFiles on a running node.
@@ -33,7 +33,7 @@ var replacementGuides = map[string]string{
 
 // printLaterSteps prints what a repeated command has changed, and what the nodes need. It leaves out qserver apply,
 // which would remove the settings that a cluster has gained since.
-func printLaterSteps(d directory, previous, next *bundle, out report) {
+func printLaterSteps(d directory, previous, next *bundle, out reporter) {
 	changedFiles := slices.DeleteFunc(slices.Clone(nodeFiles), func(name string) bool {
 		return bytes.Equal(previous.Files[name], next.Files[name])
 	})
@@ -41,15 +41,15 @@ func printLaterSteps(d directory, previous, next *bundle, out report) {
 	changed := changedPlan || len(changedFiles) > 0
 
 	if previous.Files == nil || !changed {
-		out.say("%s is up to date for %s. Install it on the hosts that lack it:\n", d.path(bundleFile), next.Plan)
+		out.printLine("%s is up to date for %s. Install it on the hosts that lack it:\n", d.path(bundleFile), next.Plan)
 		printInstall(d, next.Plan.Hosts, out)
-		out.say("\nA new cluster continues with docs/production.md, and a changed one with docs/init.md#add-or-replace-a-node.")
+		out.printLine("\nA new cluster continues with docs/production.md, and a changed one with docs/init.md#add-or-replace-a-node.")
 		return
 	}
 
-	out.say("Updated %s for %s. Update your copies too: a new node must not get an old bundle.", d.path(bundleFile), next.Plan)
+	out.printLine("Updated %s for %s. Update your copies too: a new node must not get an old bundle.", d.path(bundleFile), next.Plan)
 	for _, name := range changedFiles {
-		out.say("%s has changed. Installed nodes keep theirs until you copy it to them: see %s", d.path(name), replacementGuides[name])
+		out.printLine("%s has changed. Installed nodes keep theirs until you copy it to them: see %s", d.path(name), replacementGuides[name])
 	}
 	if changedPlan {
 		printChangeSteps(d, previous.Plan, next.Plan, out)
@@ -57,44 +57,44 @@ func printLaterSteps(d directory, previous, next *bundle, out report) {
 }
 
 // printChangeSteps prints how to bring a running server or cluster from the previous plan to the next.
-func printChangeSteps(d directory, previous, next plan, out report) {
-	added := slices.DeleteFunc(slices.Clone(next.Hosts), previous.has)
-	removed := slices.DeleteFunc(slices.Clone(previous.Hosts), next.has)
-	staying := slices.DeleteFunc(slices.Clone(next.Hosts), func(host string) bool { return !previous.has(host) })
+func printChangeSteps(d directory, previous, next plan, out reporter) {
+	added := slices.DeleteFunc(slices.Clone(next.Hosts), previous.hasHost)
+	removed := slices.DeleteFunc(slices.Clone(previous.Hosts), next.hasHost)
+	staying := slices.DeleteFunc(slices.Clone(next.Hosts), func(host string) bool { return !previous.hasHost(host) })
 
-	out.say("\nInstall it on each host, and restart those that say so, one at a time:\n")
+	out.printLine("\nInstall it on each host, and restart those that say so, one at a time:\n")
 	printInstall(d, slices.Concat(staying, added), out)
 
 	if previous.isCluster() && len(added)+len(removed) > 0 {
 		printMembershipSteps(staying[0], added, removed, out)
 	}
 
-	out.say("\nThen give the applications the new %s.", d.path(appEnvironmentFile))
+	out.printLine("\nThen give the applications the new %s.", d.path(appEnvironmentFile))
 	if previous.PlainMemcached != next.PlainMemcached {
-		out.say("Until then, they cannot use a node that you have restarted.")
+		out.printLine("Until then, they cannot use a node that you have restarted.")
 	}
 	for _, host := range removed {
-		out.say("On %s, disable the service, and erase the secrets in %s. Delete it from your server list.", host, configDir)
+		out.printLine("On %s, disable the service, and erase the secrets in %s. Delete it from your server list.", host, configDir)
 	}
 }
 
 // printMembershipSteps prints the commands that add and remove cluster members. They run on stayingHost.
-func printMembershipSteps(stayingHost string, added, removed []string, out report) {
-	out.say("\nIf the cluster already runs, change its members:\n")
+func printMembershipSteps(stayingHost string, added, removed []string, out reporter) {
+	out.printLine("\nIf the cluster already runs, change its members:\n")
 	// A new node must have the leader in its list, so first move the leadership to a node that stays.
 	if len(removed) > 0 {
-		out.say("  ssh %s sudo qserver cluster lead %s", stayingHost, shell.Quote(clusterAddress(stayingHost)))
+		out.printLine("  ssh %s sudo qserver cluster lead %s", stayingHost, shell.Quote(clusterAddress(stayingHost)))
 	}
 	for _, host := range added {
-		out.say("  ssh %s sudo qserver cluster add %s", stayingHost, shell.Quote(clusterAddress(host)))
+		out.printLine("  ssh %s sudo qserver cluster add %s", stayingHost, shell.Quote(clusterAddress(host)))
 	}
 	for _, host := range removed {
-		out.say("  ssh %s sudo qserver cluster remove %s", stayingHost, shell.Quote(clusterAddress(host)))
+		out.printLine("  ssh %s sudo qserver cluster remove %s", stayingHost, shell.Quote(clusterAddress(host)))
 	}
 }
 
-func printInstall(d directory, hosts []string, out report) {
+func printInstall(d directory, hosts []string, out reporter) {
 	for _, host := range hosts {
-		out.say("  ssh %[1]s sudo qserver init -node %[1]s < %s", host, shell.Quote(d.path(bundleFile)))
+		out.printLine("  ssh %[1]s sudo qserver init -node %[1]s < %s", host, shell.Quote(d.path(bundleFile)))
 	}
 }

@@ -32,8 +32,8 @@ type planChange struct {
 	plainMemcached *bool
 }
 
-// with returns the changed plan. p is the zero plan for a new setup.
-func (p plan) with(change planChange) (next plan, err error) {
+// withChange returns the changed plan. p is the zero plan for a new setup.
+func (p plan) withChange(change planChange) (next plan, err error) {
 	next = p
 	if len(change.hosts) > 0 {
 		if next.Hosts, err = parseHosts(change.hosts); err != nil {
@@ -67,7 +67,7 @@ func (p plan) checkNewHosts(next plan) error {
 	switch {
 	case len(next.Hosts) == 0:
 		return cli.UsageError("HOST is missing, as in: qserver init q1 q2 q3")
-	case len(p.Hosts) > 0 && !slices.ContainsFunc(next.Hosts, p.has):
+	case len(p.Hosts) > 0 && !slices.ContainsFunc(next.Hosts, p.hasHost):
 		return cli.UsageError("the setup directory is for %s: to add a node, list all hosts; for a separate cluster, choose another -dir", p)
 	case p.isCluster() && !next.isCluster():
 		return cli.UsageError("the setup directory is for %s: list all its hosts, or use -node to install one", p)
@@ -84,12 +84,12 @@ func (p plan) String() string {
 	return "the single server " + strings.Join(p.Hosts, " ")
 }
 
-func (p plan) has(host string) bool { return slices.Contains(p.Hosts, host) }
+func (p plan) hasHost(host string) bool { return slices.Contains(p.Hosts, host) }
 
-// find returns the plan's spelling of the host that -node names.
-func (p plan) find(node string) (string, error) {
+// findHost returns the plan's spelling of the host that -node names.
+func (p plan) findHost(node string) (string, error) {
 	host, err := parseHost(node)
-	if err == nil && !p.has(host) {
+	if err == nil && !p.hasHost(host) {
 		err = cli.UsageError("the bundle has no host %[1]s, only %[2]s; nothing was changed."+
 			" To add it, first run this where you created the bundle: qserver init %[2]s %[1]s", host, strings.Join(p.Hosts, " "))
 	}

@@ -10,13 +10,13 @@ import (
 )
 
 // prepare creates or updates the setup directory, and prints the next steps.
-func prepare(ctx context.Context, d directory, change planChange, out report) error {
+func prepare(ctx context.Context, d directory, change planChange, out reporter) error {
 	saved, err := d.savedBundle()
 	if err != nil {
 		return err
 	}
 	previous := saved.Plan
-	next, err := previous.with(change)
+	next, err := previous.withChange(change)
 	if err != nil {
 		return err
 	}
@@ -30,7 +30,7 @@ func prepare(ctx context.Context, d directory, change planChange, out report) er
 		return err
 	}
 
-	packed, err := d.pack(next)
+	packed, err := d.buildBundle(next)
 	if err != nil {
 		return err
 	}
@@ -61,7 +61,7 @@ func prepare(ctx context.Context, d directory, change planChange, out report) er
 }
 
 // renewRemovedCA creates a new CA if the operator has asked for one, by removing the CA's two files.
-func renewRemovedCA(d directory, out report) error {
+func renewRemovedCA(d directory, out reporter) error {
 	onlyCAWasRemoved := d.lacks(caFile) && d.lacks(caKeyFile) && !d.lacks(secretFile) && !d.lacks(bundleFile)
 	if !onlyCAWasRemoved {
 		return nil
@@ -76,7 +76,7 @@ func renewRemovedCA(d directory, out report) error {
 
 // saveServers adds the hosts to the user's server list. It returns the name of an entry that leads to them, or a
 // placeholder. A failure is only a warning, because the nodes do not need the list.
-func saveServers(d directory, p plan, out report) (name string) {
+func saveServers(d directory, p plan, out reporter) (name string) {
 	for _, host := range p.withLoadBalancer(p.Hosts...) {
 		if err := saveServer(d, host); err != nil {
 			out.warn("%s was not added to your server list: %v", host, err)

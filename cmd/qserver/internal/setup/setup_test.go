@@ -24,7 +24,7 @@ func prepared(t *testing.T, args ...string) (d directory, output string) {
 	d = directory(filepath.Join(t.TempDir(), `my "setup" #1`))
 
 	var printed bytes.Buffer
-	if err := run(t.Context(), append(args, "-dir", string(d)), nil, report{&printed, &printed}); err != nil {
+	if err := run(t.Context(), append(args, "-dir", string(d)), nil, reporter{&printed, &printed}); err != nil {
 		t.Fatal(err)
 	}
 	return d, printed.String()
@@ -145,7 +145,7 @@ func TestHostsSurviveYAML(t *testing.T) {
 	p := plan{Hosts: []string{"null", "1e3", "2001:db8::1"}}
 	for _, node := range p.Hosts {
 		file := filepath.Join(t.TempDir(), configFile)
-		if err := os.WriteFile(file, []byte(configuration(p, node, dataDir)), 0o600); err != nil {
+		if err := os.WriteFile(file, []byte(renderConfiguration(p, node, dataDir)), 0o600); err != nil {
 			t.Fatal(err)
 		}
 
