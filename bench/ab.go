@@ -154,54 +154,67 @@ func (m *abMix) turn(ctx context.Context, e *env, targets []target, turn int, pr
 		}
 
 		profiled := make(chan error, 1)
-		go func() {
-			var b []byte
-			var err error
-			if profile != "" {
-				b, err = servers[0].http(ctx, http.MethodGet, fmt.Sprintf("/debug/pprof/profile?seconds=%d", max(int(e.window.Seconds()), 1)))
-				err = errors.Join(err, os.WriteFile(profile, b, 0o644))
-			}
-			profiled <- err
-		}()
+		go func() { profiled <- servers[0].writeCPUProfile(ctx, profile, e.window) }()
 
-		began := time.Now()
-		m.from = began.Add(e.warm)
-		distance := time.Duration(float64(time.Second) / m.rate) // between two operations
-		each := int(e.warm+e.window) / int(distance) / m.workers // operations of a worker
-		err = loads[0].each(func(s *session) error {
-			w := &abWorker{
-				abMix:    m,
-				random:   rand.New(rand.NewPCG(uint64(turn), uint64(s.i))),
-				sessions: [2]*session{s, loads[1].sessions[s.i]},
-			}
-			w.zipf = rand.NewZipf(w.random, 1.5, 1, uint64(m.queues-1))
-			done := 0
-			return paced(ctx, began.Add(distance*time.Duration(s.i)), distance*time.Duration(m.workers), func() (bool, error) {
-				side := (done + s.i) % 2
-				if err := w.operation(side); err != nil {
-					return false, fmt.Errorf("%s: %w", m.variants[side].name, err)
-				}
-				done++
-				return done < each, nil
-			})
-		})
+		err = m.sendTraffic(ctx, e, loads, turn)
 		if err := errors.Join(err, <-profiled); err != nil {
 			return err
 		}
 
-		for i, l := range loads {
-			cpu, err := l.proc.cpu()
-			memory, err2 := l.proc.memory()
-			if err := errors.Join(err, err2, l.finish(ctx)); err != nil {
-				return fmt.Errorf("%s: %w", m.variants[i].name, err)
-			}
-			side := &m.sides[i]
-			side.cpu = append(side.cpu, float64((cpu-before[i]).Microseconds())/float64(max(m.requests[i].Load(), 1)))
-			side.rss = append(side.rss, float64(memory.RSS)/(1<<20))
-			side.peak = append(side.peak, float64(memory.Peak)/(1<<20))
-		}
-		return nil
+		return m.recordUsage(ctx, loads, before)
 	}, flags...)
+}
+
+// writeCPUProfile profiles the server for d, but at least a second. It does nothing if file is empty.
+func (s *server) writeCPUProfile(ctx context.Context, file string, d time.Duration) error {
+	if file == "" {
+		return nil
+	}
+	profile, err := s.http(ctx, http.MethodGet, fmt.Sprintf("/debug/pprof/profile?seconds=%d", max(int(d.Seconds()), 1)))
+	return errors.Join(err, os.WriteFile(file, profile, 0o644))
+}
+
+// sendTraffic runs operations at m.rate through the warm-up and the window. Each worker alternates between the servers.
+func (m *abMix) sendTraffic(ctx context.Context, e *env, loads [2]*load, turn int) error {
+	began := time.Now()
+	m.from = began.Add(e.warm)
+	interval := time.Duration(float64(time.Second) / m.rate) // between two operations
+	perWorker := int(e.warm+e.window) / int(interval) / m.workers
+
+	return loads[0].each(func(s *session) error {
+		w := &abWorker{
+			abMix:    m,
+			random:   rand.New(rand.NewPCG(uint64(turn), uint64(s.i))),
+			sessions: [2]*session{s, loads[1].sessions[s.i]},
+		}
+		w.zipf = rand.NewZipf(w.random, 1.5, 1, uint64(m.queues-1))
+
+		done := 0
+		return paced(ctx, began.Add(interval*time.Duration(s.i)), interval*time.Duration(m.workers), func() (bool, error) {
+			side := (done + s.i) % 2
+			if err := w.operation(side); err != nil {
+				return false, fmt.Errorf("%s: %w", m.variants[side].name, err)
+			}
+			done++
+			return done < perWorker, nil
+		})
+	})
+}
+
+// recordUsage verifies both loads, and records each server's memory and CPU time per request.
+func (m *abMix) recordUsage(ctx context.Context, loads [2]*load, cpuBefore [2]time.Duration) error {
+	for i, l := range loads {
+		cpu, err := l.proc.cpu()
+		memory, err2 := l.proc.memory()
+		if err := errors.Join(err, err2, l.finish(ctx)); err != nil {
+			return fmt.Errorf("%s: %w", m.variants[i].name, err)
+		}
+		side := &m.sides[i]
+		side.cpu = append(side.cpu, float64((cpu-cpuBefore[i]).Microseconds())/float64(max(m.requests[i].Load(), 1)))
+		side.rss = append(side.rss, float64(memory.RSS)/(1<<20))
+		side.peak = append(side.peak, float64(memory.Peak)/(1<<20))
+	}
+	return nil
 }
 
 // abWorker has a connection to each server.

@@ -131,16 +131,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 		w.step("after a checkpoint", 0, func() (err error) { full, err = w.checkpoint(ctx, b.settle); return err }),
 		func() error { return w.restart(ctx, l, false) },
 		func() error { return l.checkCount(ctx, b.n) },
-		func() error {
-			if !b.hold {
-				return nil
-			}
-			id, err := holder.get(holder.name, 0)
-			if id < 0 && err == nil {
-				err = errMissing
-			}
-			return err
-		},
+		func() error { return b.holdMessage(holder) },
 		w.step("read from the head", 0, func() error { return b.heads(ctx, e, l, heads) }),
 		func() error { // the number of messages left is known only now
 			return w.phase("drained", b.n-l.seen.received(), func() error { return together(workers, (*session).drain) })
@@ -158,13 +149,30 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 		return err
 	}
 
-	after, err := s.disk()
-	t := e.table(s.name+": figures", "figure", "measured", "aim")
+	return b.reportFigures(e, w, full)
+}
+
+// reportFigures compares memory and disk usage with their targets. full is the disk usage of the whole backlog.
+func (b *backlogRun) reportFigures(e *env, w *watch, full usage) error {
+	after, err := w.disk()
+	t := e.table(w.name+": figures", "figure", "measured", "aim")
 	t.row("anonymous memory, highest, above -memory and an empty server's", w.most.Anon-w.empty.Anon-b.memory, "64 MiB at most")
 	t.row("RSS, highest, all told", w.most.RSS, "under 160 MB, 152.6 MiB (Kyoto Tycoon: 162,640 kB)")
 	t.row("bytes on disk after a checkpoint, without the log, by payload bytes", ratio(float64(full.Rest)/float64(b.n*int64(len(blogBody)))), "1.35 at most (Kyoto Tycoon: 1.11)")
 	t.row("log on disk after a checkpoint", full.Log, "two segments")
 	t.row("folder after all was acked", after.total(), "64 MiB and two segments at most")
+	return err
+}
+
+// holdMessage reserves the oldest message, if -hold is set.
+func (b *backlogRun) holdMessage(holder *session) error {
+	if !b.hold {
+		return nil
+	}
+	id, err := holder.get(holder.name, 0)
+	if id < 0 && err == nil {
+		err = errMissing
+	}
 	return err
 }
 

@@ -33,13 +33,7 @@ func serveBaseline(ctx context.Context, addr, dir string) error {
 	}
 	defer file.Close()
 
-	page := make([]byte, os.Getpagesize()) // larger writes would make larger pages in the cache, which each fsync writes whole
-	for range baselineFileBytes / len(page) {
-		if _, err := file.Write(page); err != nil {
-			return err
-		}
-	}
-	if err := file.Sync(); err != nil {
+	if err := preallocate(file); err != nil {
 		return err
 	}
 
@@ -62,6 +56,17 @@ func serveBaseline(ctx context.Context, addr, dir string) error {
 		return err
 	}
 	return s.serve(ctx)
+}
+
+// preallocate writes and syncs baselineFileBytes of zeros.
+func preallocate(file *os.File) error {
+	page := make([]byte, os.Getpagesize()) // larger writes would make larger pages in the cache, which each fsync writes whole
+	for range baselineFileBytes / len(page) {
+		if _, err := file.Write(page); err != nil {
+			return err
+		}
+	}
+	return file.Sync()
 }
 
 func (s *baselineServer) watch(fd int) error {

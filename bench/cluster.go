@@ -164,16 +164,21 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 				times.add(a.got.Sub(killed))
 			}
 
-			if err := leader.run(ctx, r.env); err != nil {
-				return err
-			}
-			now, err := r.members.awaitLeader(ctx)
-			if err != nil {
-				return err
-			}
-			return leader.caughtUp(ctx, now)
+			return r.rejoin(ctx, leader)
 		})
 	})
+}
+
+// rejoin starts a stopped node, and waits until it has caught up with the leader.
+func (r *clusterRun) rejoin(ctx context.Context, s *server) error {
+	if err := s.run(ctx, r.env); err != nil {
+		return err
+	}
+	leader, err := r.members.awaitLeader(ctx)
+	if err != nil {
+		return err
+	}
+	return s.caughtUp(ctx, leader)
 }
 
 // times adds rows for the median, p90 and maximum of l. The arguments median and most are the targets to print.
@@ -252,12 +257,14 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 			return err
 		}
 		c.latencies(before, began)
+
 		if err := follower.proc.stop(); err != nil {
 			return err
 		}
 		if err := backlog.sessions[0].fill(r.n); err != nil {
 			return fmt.Errorf("enqueue %v messages while a follower is away: %w", count(r.n), err)
 		}
+
 		began = time.Now()
 		if err := errors.Join(follower.run(ctx, r.env), follower.caughtUp(ctx, leader)); err != nil {
 			return err
@@ -269,22 +276,33 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.n)), span(took), "under 10 s")
 	r.figures.row("p99 of an enqueue before", span(before.at(99)), nil)
 	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", span(meanwhile.at(99)), float64(meanwhile.at(99))/float64(before.at(99))), "1.5 x")
-	// Make the follower the leader, and check that it has the whole backlog.
-	if leader, err = r.members.awaitLeader(ctx); err == nil {
-		err = leader.command(ctx, "cluster", "lead", follower.address)
-	}
-	if err == nil {
-		_, err = r.members.awaitLeader(ctx)
-	}
-	if err != nil {
+
+	if err := r.promoteAndCheckBacklog(ctx, follower); err != nil {
 		return err
-	}
-	if got, err := follower.queueItems(ctx, "backlog"); err != nil || got != r.n {
-		return errors.Join(err, fmt.Errorf("the follower counts %d messages of %d after it has caught up", got, r.n))
 	}
 	c.base += r.n
 	return r.check(ctx, c)
+}
+
+// promoteAndCheckBacklog makes the follower the leader, and checks that it has the whole backlog.
+func (r *clusterRun) promoteAndCheckBacklog(ctx context.Context, follower *server) error {
+	leader, err := r.members.awaitLeader(ctx)
+	if err != nil {
+		return err
+	}
+	if err := leader.command(ctx, "cluster", "lead", follower.address); err != nil {
+		return err
+	}
+	if _, err := r.members.awaitLeader(ctx); err != nil {
+		return err
+	}
+
+	if got, err := follower.queueItems(ctx, "backlog"); err != nil || got != r.n {
+		return errors.Join(err, fmt.Errorf("the follower counts %d messages of %d after it has caught up", got, r.n))
+	}
+	return nil
 }

@@ -84,20 +84,25 @@ func runDeploy(ctx context.Context, e *env, t target, names []string, o fleetOpt
 			return err
 		}
 
-		table := e.table(fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d rounds", t, o.workers, span(shortestJob), span(o.longest), e.turns),
-			"part", "jobs", "acked after a reconnect", "lost", "run twice", "dead", "longest wait for a worker")
-		for _, p := range parts {
-			r := &p.outcome
-			table.row(p.name, count(r.jobs), count(r.reconnected), count(r.lost), count(r.repeats), count(r.dead), span(r.longestWait))
-			if len(r.ages) > 0 {
-				e.note("%s: the leases of repeated jobs were at most %v old when their leader was killed", p.name, slices.Max(r.ages))
-			}
-			if r.lost+r.dead+r.unexplained > 0 {
-				err = errors.Join(err, fmt.Errorf("%s: %d jobs lost, %d dead, %d run twice outside the lease window", p.name, r.lost, r.dead, r.unexplained))
-			}
-		}
-		return err
+		return reportDeploy(e, t, parts, o)
 	})
+}
+
+// reportDeploy adds the table of outcomes. It returns an error if a job was lost, dead or repeated without a cause.
+func reportDeploy(e *env, t target, parts []*deployPart, o fleetOptions) (err error) {
+	table := e.table(fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d rounds", t, o.workers, span(shortestJob), span(o.longest), e.turns),
+		"part", "jobs", "acked after a reconnect", "lost", "run twice", "dead", "longest wait for a worker")
+	for _, p := range parts {
+		r := &p.outcome
+		table.row(p.name, count(r.jobs), count(r.reconnected), count(r.lost), count(r.repeats), count(r.dead), span(r.longestWait))
+		if len(r.ages) > 0 {
+			e.note("%s: the leases of repeated jobs were at most %v old when their leader was killed", p.name, slices.Max(r.ages))
+		}
+		if r.lost+r.dead+r.unexplained > 0 {
+			err = errors.Join(err, fmt.Errorf("%s: %d jobs lost, %d dead, %d run twice outside the lease window", p.name, r.lost, r.dead, r.unexplained))
+		}
+	}
+	return err
 }
 
 // run disturbs the servers under load, lets the workers empty the queue, and sets p.outcome.
@@ -119,9 +124,14 @@ func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress f
 	}
 
 	f.stopProducing()
+	return p.awaitOutcome(ctx, f)
+}
+
+// awaitOutcome waits until the queue is empty, stops the fleet, and sets p.outcome.
+func (p *deployPart) awaitOutcome(ctx context.Context, f *fleet) error {
 	// A job whose delivery was lost comes back only when its lease lapses.
-	for limit := time.Now().Add(o.lease + o.longest + time.Minute); ; {
-		page, _, err := getJSON[struct{ Queues []struct{ Items, Dead int } }](ctx, first, "/api/v1/queues")
+	for limit := time.Now().Add(f.lease + f.longest + time.Minute); ; {
+		page, _, err := getJSON[struct{ Queues []struct{ Items, Dead int } }](ctx, p.members[0], "/api/v1/queues")
 		if err == nil && (len(page.Queues) == 0 || page.Queues[0].Items == 0) {
 			err = f.stop()
 			p.outcome = judge(f.jobs, p.kills)
@@ -143,18 +153,7 @@ func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress f
 // disturb runs one round: it either kills and restarts the leader, or restarts all servers one after another.
 func (p *deployPart) disturb(ctx context.Context, e *env, f *fleet) error {
 	if p.name == "kill" {
-		if err := sleep(ctx, e.window); err != nil {
-			return err
-		}
-		leader, err := p.members.awaitLeader(ctx)
-		if err != nil {
-			return err
-		}
-
-		sent := time.Now()
-		leader.proc.kill()
-		p.kills = append(p.kills, kill{sent, time.Now()})
-		return p.startAgain(ctx, e, leader)
+		return p.killLeader(ctx, e)
 	}
 
 	for _, s := range p.members {
@@ -167,6 +166,22 @@ func (p *deployPart) disturb(ctx context.Context, e *env, f *fleet) error {
 	}
 	f.generation.Add(1)
 	return nil
+}
+
+// killLeader waits for one window, kills the leader and starts it again.
+func (p *deployPart) killLeader(ctx context.Context, e *env) error {
+	if err := sleep(ctx, e.window); err != nil {
+		return err
+	}
+	leader, err := p.members.awaitLeader(ctx)
+	if err != nil {
+		return err
+	}
+
+	sent := time.Now()
+	leader.proc.kill()
+	p.kills = append(p.kills, kill{sent, time.Now()})
+	return p.startAgain(ctx, e, leader)
 }
 
 // startAgain starts a stopped server and waits until it has caught up with its cluster.

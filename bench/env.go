@@ -94,7 +94,17 @@ func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 	}
 
 	e.Machine = thisMachine(e.dir)
-	e.Command = "go run ./bench " + s.name
+	e.Command = e.commandToRepeat(fs, s)
+
+	if busy := busy(e.idleCheck); busy > 0.05 {
+		e.note("the machine was not idle before the run: %.0f %% of its cores were busy; compare ratios only", 100*busy)
+	}
+	return nil
+}
+
+// commandToRepeat returns the run's command line, without the flags that concern only its output or this machine.
+func (e *env) commandToRepeat(fs *flag.FlagSet, s scenario) string {
+	command := "go run ./bench " + s.name
 	fs.Visit(func(f *flag.Flag) {
 		if slices.Contains([]string{"json", "markdown", "section", "tables", "server", "dir", "idle-check", "target"}, f.Name) {
 			return
@@ -103,16 +113,12 @@ func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 		if value == "" || strings.Contains(value, " ") {
 			value = "'" + value + "'"
 		}
-		e.Command += " -" + f.Name + "=" + value
+		command += " -" + f.Name + "=" + value
 	})
 	for _, t := range e.running {
-		e.Command += " -target " + t.running
+		command += " -target " + t.running
 	}
-
-	if busy := busy(e.idleCheck); busy > 0.05 {
-		e.note("the machine was not idle before the run: %.0f %% of its cores were busy; compare ratios only", 100*busy)
-	}
-	return nil
+	return command
 }
 
 // qserver returns the path of the server's binary, which is built on the first call unless one was given.
@@ -311,17 +317,7 @@ func inRounds[T any](turns int, all []T, do func(i int, one T) error) error {
 // thisMachine describes the machine for the report. As a side effect, it raises the open-file limit of this process
 // and its future children to the hard limit.
 func thisMachine(dir string) string {
-	var files unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) == nil {
-		files.Cur = files.Max
-		unix.Setrlimit(unix.RLIMIT_NOFILE, &files)
-	}
-
-	first := func(command string, args ...string) string {
-		out, _ := exec.Command(command, args...).Output()
-		line, _, _ := strings.Cut(string(out), "\n")
-		return strings.TrimSpace(line)
-	}
+	raiseOpenFileLimit()
 
 	words := []string{fmt.Sprintf("%d cores", runtime.NumCPU())}
 	if info, err := os.ReadFile("/proc/cpuinfo"); err == nil {
@@ -330,10 +326,25 @@ func thisMachine(dir string) string {
 		words = append(words, strings.TrimLeft(model, "\t :"))
 	}
 
-	kernel, _, _ := strings.Cut(first("uname", "-r"), "-")
+	kernel, _, _ := strings.Cut(firstLineOf("uname", "-r"), "-")
 	words = append(words, runtime.GOOS+"/"+runtime.GOARCH+" "+kernel)
 	if runtime.GOOS == "linux" {
-		words = append(words, first("findmnt", "-n", "-o", "FSTYPE", "-T", dir))
+		words = append(words, firstLineOf("findmnt", "-n", "-o", "FSTYPE", "-T", dir))
 	}
 	return strings.Join(append(words, runtime.Version()), ", ")
+}
+
+func raiseOpenFileLimit() {
+	var files unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) == nil {
+		files.Cur = files.Max
+		unix.Setrlimit(unix.RLIMIT_NOFILE, &files)
+	}
+}
+
+// firstLineOf runs a command and returns the first line of its output, if any.
+func firstLineOf(command string, args ...string) string {
+	out, _ := exec.Command(command, args...).Output()
+	line, _, _ := strings.Cut(string(out), "\n")
+	return strings.TrimSpace(line)
 }

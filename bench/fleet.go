@@ -23,7 +23,7 @@ type fleetOptions struct {
 }
 
 // A fleet is a producer and workers that outlive restarts of their servers. It records every run of every job.
-// Its goroutines take mu through locked. Callers, also of stop and stopProducing, must not hold mu.
+// Callers, also of stop and stopProducing, must not hold mu.
 type fleet struct {
 	fleetOptions
 	addresses     []string
@@ -88,23 +88,30 @@ func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 	defer c.Disconnect()
 
 	for ctx.Err() == nil && !enough.Load() {
-		id := -1
-		f.locked(func() {
-			if f.pending < f.workers-f.workers/10 {
-				id = len(f.jobs)
-				f.jobs = append(f.jobs, fleetJob{sent: time.Now()})
-			}
-		})
-
-		if id < 0 {
+		id, ok := f.addJobIfNeeded()
+		if !ok {
 			time.Sleep(5 * time.Millisecond)
-		} else if c.Try(ctx, func() error { return c.Set([]byte(fleetQueue), msg.flags, msg.number(int64(id))) }) {
+			continue
+		}
+
+		if c.Try(ctx, func() error { return c.Set([]byte(fleetQueue), msg.flags, msg.number(int64(id))) }) {
 			f.locked(func() {
 				f.jobs[id].stored = true
 				f.pending++
 			})
 		}
 	}
+}
+
+// addJobIfNeeded records a new job and returns its number, unless enough jobs are pending.
+func (f *fleet) addJobIfNeeded() (id int, ok bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.pending >= f.workers-f.workers/10 {
+		return 0, false
+	}
+	f.jobs = append(f.jobs, fleetJob{sent: time.Now()})
+	return len(f.jobs) - 1, true
 }
 
 // work leases, runs and acks jobs until ctx is canceled or a job is corrupt. It takes f.mu to record each run.
@@ -130,19 +137,7 @@ func (f *fleet) work(ctx context.Context, worker int) {
 			continue
 		}
 
-		id, err := msg.read(job.Body, job.Flags)
-		first := false
-		f.locked(func() {
-			if err == nil && id >= int64(len(f.jobs)) {
-				err = fmt.Errorf("job %d was never enqueued", id)
-			}
-			if err != nil {
-				f.corrupt = err
-				return
-			}
-			first = len(f.jobs[id].runs) == 0
-			f.jobs[id].runs = append(f.jobs[id].runs, jobRun{asked, time.Now()})
-		})
+		id, first, err := f.recordRun(msg, job, asked)
 
 		duration := float64(shortestJob) * math.Pow(float64(f.longest)/float64(shortestJob), random.Float64())
 		if err != nil || sleep(ctx, time.Duration(duration)) != nil {
@@ -158,4 +153,21 @@ func (f *fleet) work(ctx context.Context, worker int) {
 			}
 		})
 	}
+}
+
+// recordRun verifies and records a delivery. It returns the job's number, and whether this is its first run.
+func (f *fleet) recordRun(msg *message, job client.Leased, asked time.Time) (id int64, first bool, err error) {
+	id, err = msg.read(job.Body, job.Flags)
+	f.locked(func() {
+		if err == nil && id >= int64(len(f.jobs)) {
+			err = fmt.Errorf("job %d was never enqueued", id)
+		}
+		if err != nil {
+			f.corrupt = err
+			return
+		}
+		first = len(f.jobs[id].runs) == 0
+		f.jobs[id].runs = append(f.jobs[id].runs, jobRun{asked, time.Now()})
+	})
+	return id, first, err
 }

@@ -66,74 +66,87 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	for i := range loops {
 		loops[i] = make(map[string][]*openLoop)
 	}
-	shared := loadOptions{layout: oneQueue, queue: "bench", msg: msg, senders: f.producers}
-	spread := loadOptions{layout: manyQueues, queues: f.many, queue: "many", msg: msg, senders: f.producers}
 
 	err = e.started(ctx, all, func(servers []*server) error {
 		return inRounds(e.turns, servers, func(i int, s *server) error {
-			var most rate
+			most, err := f.measureRound(ctx, e, s, msg, loops[i])
 			if f.withHighest {
-				var err error
-				if most, err = f.highest(ctx, e, s, shared); err != nil {
-					return fmt.Errorf("highest rate: %w", err)
-				}
 				highest[i] = append(highest[i], most)
 			}
-
-			open := func(what string, perSecond float64, consumers int, o loadOptions) error {
-				l, err := s.open(ctx, f.producers+consumers, o)
-				if err != nil {
-					return err
-				}
-				defer l.close()
-				loop := l.newOpenLoop(e, f.how, perSecond)
-				loops[i][what] = append(loops[i][what], loop)
-				if err := loop.run(ctx); err != nil {
-					return fmt.Errorf("%s: %w", what, err)
-				}
-				return nil
-			}
-
-			for _, word := range f.rates {
-				number, percent := strings.CutSuffix(word, "%")
-				perSecond, _ := positiveFloat(number)
-				if percent {
-					perSecond *= float64(most) / 100
-				}
-				if err := open(word, perSecond, f.consumers, shared); err != nil {
-					return err
-				}
-			}
-
-			if f.many == 0 {
-				return nil
-			}
-			if s.protocol == "rabbitmq" {
-				e.note("%s is left out of -many: its client uses one queue per connection", s.name)
-				return nil
-			}
-			return open("many", f.manyRate, f.many, spread)
+			return err
 		})
 	})
 	if err != nil {
 		return err
 	}
 
-	who := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes", f.producers, f.consumers, f.how.mode, f.size)
+	f.report(e, all, highest, loops)
+	return nil
+}
+
+// measureRound returns one server's highest rate, or 0 without -highest. It adds a finished open loop to loops for each
+// word of -rates, and for "many".
+func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *message, loops map[string][]*openLoop) (most rate, err error) {
+	shared := loadOptions{layout: oneQueue, queue: "bench", msg: msg, senders: f.producers}
+	spread := loadOptions{layout: manyQueues, queues: f.many, queue: "many", msg: msg, senders: f.producers}
+
 	if f.withHighest {
-		table := e.compare(all, who+": highest rate")
+		if most, err = f.highest(ctx, e, s, shared); err != nil {
+			return 0, fmt.Errorf("highest rate: %w", err)
+		}
+	}
+
+	runAtRate := func(what string, perSecond float64, consumers int, o loadOptions) error {
+		l, err := s.open(ctx, f.producers+consumers, o)
+		if err != nil {
+			return err
+		}
+		defer l.close()
+		loop := l.newOpenLoop(e, f.how, perSecond)
+		loops[what] = append(loops[what], loop)
+		if err := loop.run(ctx); err != nil {
+			return fmt.Errorf("%s: %w", what, err)
+		}
+		return nil
+	}
+
+	for _, word := range f.rates {
+		number, percent := strings.CutSuffix(word, "%")
+		perSecond, _ := positiveFloat(number)
+		if percent {
+			perSecond *= float64(most) / 100
+		}
+		if err := runAtRate(word, perSecond, f.consumers, shared); err != nil {
+			return 0, err
+		}
+	}
+
+	if f.many == 0 {
+		return most, nil
+	}
+	if s.protocol == "rabbitmq" {
+		e.note("%s is left out of -many: its client uses one queue per connection", s.name)
+		return most, nil
+	}
+	return most, runAtRate("many", f.manyRate, f.many, spread)
+}
+
+// report adds the scenario's tables. highest and loops have an element for each server in all.
+func (f *flowRun) report(e *env, all []target, highest [][]rate, loops []map[string][]*openLoop) {
+	caption := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes", f.producers, f.consumers, f.how.mode, f.size)
+	if f.withHighest {
+		table := e.compare(all, caption+": highest rate")
 		table.add("jobs", f.size, f.producers+f.consumers, highest)
 		table.summary(e)
 	}
-	f.latencies(e, who, all, loops, f.rates)
+	f.latencies(e, caption, all, loops, f.rates)
 	if f.many > 0 {
 		f.latencies(e, fmt.Sprintf("%d producers, %d consumers (%s) on as many queues", f.producers, f.many, f.how.mode), all, loops, []string{"many"})
 	}
 
 	compared := e.pairUp(all)
-	f.cpu(e, who, compared, loops)
-	f.tails(e, who, compared, loops)
-	return nil
+	f.cpu(e, caption, compared, loops)
+	f.tails(e, caption, compared, loops)
 }
 
 // inSeconds is a duration of which spreads and ratios can be taken.
@@ -142,7 +155,7 @@ type inSeconds float64
 func (t inSeconds) String() string { return span(t * inSeconds(time.Second)).String() }
 
 // cpu writes a table of the servers' CPU time per message at each rate, with the ratios of the pairs that c compares.
-func (f *flowRun) cpu(e *env, who string, c *comparison, loops []map[string][]*openLoop) {
+func (f *flowRun) cpu(e *env, caption string, c *comparison, loops []map[string][]*openLoop) {
 	var rows [][]any
 	for _, word := range f.rates {
 		for _, row := range rowsByRound(c, loops, word, (*openLoop).cpuPerMessage) {
@@ -150,7 +163,7 @@ func (f *flowRun) cpu(e *env, who string, c *comparison, loops []map[string][]*o
 		}
 	}
 	if len(rows) > 0 {
-		e.table(who+": server CPU time per message", "rate", "server", "CPU time", "against", "ratio").Rows = rows
+		e.table(caption+": server CPU time per message", "rate", "server", "CPU time", "against", "ratio").Rows = rows
 	}
 }
 
@@ -164,7 +177,7 @@ func (o *openLoop) cpuPerMessage() time.Duration {
 }
 
 // tails writes a table of each round's p99. A stall changes only one round here, whereas it can decide the p99 of the joined rounds.
-func (f *flowRun) tails(e *env, who string, c *comparison, loops []map[string][]*openLoop) {
+func (f *flowRun) tails(e *env, caption string, c *comparison, loops []map[string][]*openLoop) {
 	var rows [][]any
 	for _, word := range f.rates {
 		for _, row := range rowsByRound(c, loops, word, func(o *openLoop) time.Duration { return o.started.at(99) }) {
@@ -175,7 +188,7 @@ func (f *flowRun) tails(e *env, who string, c *comparison, loops []map[string][]
 		}
 	}
 	if len(rows) > 0 {
-		e.table(who+": p99 by round", "rate", "latency", "server", "p99", "against", "ratio").Rows = rows
+		e.table(caption+": p99 by round", "rate", "latency", "server", "p99", "against", "ratio").Rows = rows
 	}
 }
 
@@ -232,15 +245,19 @@ func (f *flowRun) highest(ctx context.Context, e *env, s *server, o loadOptions)
 		}
 
 		for !l.stop.Load() {
-			if id, err := f.how.one(s, s.name); err != nil {
+			id, err := f.how.one(s, s.name)
+			if err != nil {
 				return 0, err
-			} else if id >= 0 {
-				<-inFlight
-				if f.how.mode != "close/open" {
-					err = s.ack(s.name)
-				}
-				return 1, err
 			}
+			if id < 0 {
+				continue
+			}
+
+			<-inFlight
+			if f.how.mode != "close/open" {
+				err = s.ack(s.name)
+			}
+			return 1, err
 		}
 		return 0, nil
 	})
@@ -252,8 +269,8 @@ func (f *flowRun) highest(ctx context.Context, e *env, s *server, o loadOptions)
 
 // latencies adds a table of the open loops' latency percentiles, with all rounds merged. The loops must have ended,
 // because their histograms are read without locking.
-func (f *flowRun) latencies(e *env, who string, all []target, loops []map[string][]*openLoop, rates []string) {
-	t := e.table(who+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
+func (f *flowRun) latencies(e *env, caption string, all []target, loops []map[string][]*openLoop, rates []string) {
+	t := e.table(caption+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
 	for i, c := range all {
 		for _, word := range rates {
 			if len(loops[i][word]) == 0 {

@@ -208,12 +208,13 @@ func (g *grown) row(ctx context.Context, t *table, a growAxis, first *grown, dra
 	t.row(g.name, count(g.n), spreadOf(g.rates[0]), span(g.times[0].at(99)), spreadOf(g.rates[1]), span(g.times[1].at(99)), spreadOf(g.rates[2]),
 		ratios(g.rates[0], first.rates[0]), ratios(g.rates[1], first.rates[1]), ratios(g.rates[2], first.rates[2]), aim, rss, onDisk)
 
-	left := int64(0)
-	for _, s := range g.sessions {
-		left += s.sent
-	}
-	left -= g.seen.received()
-	if left > drain {
+	return g.verifyRemaining(ctx, drain)
+}
+
+// verifyRemaining drains and verifies the messages that are left. If they exceed drainLimit, it only checks their count.
+func (g *grown) verifyRemaining(ctx context.Context, drainLimit int64) error {
+	left := g.totalSent() - g.seen.received()
+	if left > drainLimit {
 		return g.checkCount(ctx, left)
 	}
 

@@ -36,8 +36,8 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		return err
 	}
 
-	// look watches the server for a window, after a moment for it to settle, and adds a row.
-	look := func(what string, aim any) error {
+	// measure watches the server for a window, after a moment for it to settle, and adds a row.
+	measure := func(what string, aim any) error {
 		if err := sleep(ctx, e.warm); err != nil {
 			return err
 		}
@@ -59,7 +59,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		return errors.Join(err, err2)
 	}
 
-	if err := look("none", nil); err != nil {
+	if err := measure("none", nil); err != nil {
 		return err
 	}
 
@@ -73,26 +73,13 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 			return errors.Join(err, errors.New("an empty server has a message"))
 		}
 	}
-	if err := look(fmt.Sprintf("%s idle", count(n)), "RSS under 80 MB (76.3 MiB) at 10,000"); err != nil || !s.ours {
+	if err := measure(fmt.Sprintf("%s idle", count(n)), "RSS under 80 MB (76.3 MiB) at 10,000"); err != nil || !s.ours {
 		return err
 	}
 
 	waiting := make(chan error, 1)
-	go func() {
-		waiting <- together(l.sessions[1:], func(session *session) error {
-			key := session.numbered(int64((session.i - 1) % l.queues))
-			id, err := session.get(key, e.window+5*time.Minute)
-			if err == nil && id%int64(l.queues) != int64((session.i-1)%l.queues) {
-				err = fmt.Errorf("message %d came from queue %s", id, key)
-			}
-			if err != nil {
-				l.close() // This interrupts the other sessions' gets.
-				return err
-			}
-			return session.ack(key)
-		})
-	}()
-	err = look(fmt.Sprintf("%s waiting", count(n)), "RSS under 100 MB (95.4 MiB) at 10,000")
+	go func() { waiting <- l.awaitOneMessageEach(e.window + 5*time.Minute) }()
+	err = measure(fmt.Sprintf("%s waiting", count(n)), "RSS under 100 MB (95.4 MiB) at 10,000")
 
 	if err == nil {
 		err = l.sessions[0].repeat(int64(n), set)
@@ -108,4 +95,21 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 
 	l.close()
 	return errors.Join(err, fmt.Errorf("%d of %d connections got their message", l.seen.received(), n), <-waiting)
+}
+
+// awaitOneMessageEach makes every session but the first block on a queue, and ack the message that it receives.
+func (l *load) awaitOneMessageEach(timeout time.Duration) error {
+	return together(l.sessions[1:], func(session *session) error {
+		queue := int64((session.i - 1) % l.queues)
+		key := session.numbered(queue)
+		id, err := session.get(key, timeout)
+		if err == nil && id%int64(l.queues) != queue {
+			err = fmt.Errorf("message %d came from queue %s", id, key)
+		}
+		if err != nil {
+			l.close() // This interrupts the other sessions' gets.
+			return err
+		}
+		return session.ack(key)
+	})
 }

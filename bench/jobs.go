@@ -100,45 +100,54 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 			}
 
 			for _, n := range cores {
-				grid := j.grid
-				last := 0
-				for perSecond := j.ramp; perSecond <= j.most && len(grid) > 0; perSecond += j.ramp {
-					for passed := false; len(grid) > 0 && !passed; {
-						step := jobsStep{
-							jobsRun:   j,
-							kind:      kind,
-							cores:     n,
-							perSecond: perSecond,
-							force:     grid[0],
-							took:      waits + burns,
-						}
-
-						// By Little's law: are there enough workers, and enough cores?
-						enoughWorkers := step.busy() <= float64(grid[0].workers())
-						enoughCores := float64(perSecond)*burns.Seconds() <= float64(min(n, grid[0].processes))
-						if enoughWorkers && enoughCores {
-							err := e.started(ctx, []target{t}, func(s []*server) (err error) {
-								passed, err = step.run(ctx, e, s[0])
-								return err
-							})
-							if err != nil {
-								return fmt.Errorf("%v, %s, %d a second by %v: %w", t, kind, perSecond, grid[0], err)
-							}
-						}
-
-						if passed {
-							fewest.row(t.name, kind, count(n), rate(perSecond), grid[0])
-							last = perSecond
-						} else {
-							grid = grid[1:]
-						}
-					}
+				step := jobsStep{jobsRun: j, kind: kind, cores: n, took: waits + burns, cpuTime: burns}
+				passedRate, err := step.rampUp(ctx, e, t, fewest)
+				if err != nil {
+					return err
 				}
-				highest.row(t.name, kind, count(n), rate(last))
+				highest.row(t.name, kind, count(n), rate(passedRate))
 			}
 		}
 	}
 	return nil
+}
+
+// rampUp raises the rate until no workforce passes, and returns the highest rate that passed. For each rate, it adds the
+// smallest workforce that passed to the table fewest.
+func (j *jobsStep) rampUp(ctx context.Context, e *env, t target, fewest *table) (highest int, err error) {
+	candidates := j.grid
+	j.perSecond = j.ramp
+	for j.perSecond <= j.most && len(candidates) > 0 {
+		j.force = candidates[0]
+		passed, err := j.runIfFeasible(ctx, e, t)
+		if err != nil {
+			return 0, fmt.Errorf("%v, %s, %d a second by %v: %w", t, j.kind, j.perSecond, j.force, err)
+		}
+		if !passed {
+			candidates = candidates[1:]
+			continue
+		}
+
+		fewest.row(t.name, j.kind, count(j.cores), rate(j.perSecond), j.force)
+		highest = j.perSecond
+		j.perSecond += j.ramp
+	}
+	return highest, nil
+}
+
+// runIfFeasible runs the step on a new server, unless Little's law shows that it has too few workers or cores to pass.
+func (j *jobsStep) runIfFeasible(ctx context.Context, e *env, t target) (passed bool, err error) {
+	enoughWorkers := j.busy() <= float64(j.force.workers())
+	enoughCores := float64(j.perSecond)*j.cpuTime.Seconds() <= float64(min(j.cores, j.force.processes))
+	if !enoughWorkers || !enoughCores {
+		return false, nil
+	}
+
+	err = e.started(ctx, []target{t}, func(s []*server) (err error) {
+		passed, err = j.run(ctx, e, s[0])
+		return err
+	})
+	return passed, err
 }
 
 // ask is the part of a job that waits: an HTTP request.
@@ -164,6 +173,7 @@ type jobsStep struct {
 	cores, perSecond int
 	force            workforce
 	took             time.Duration // duration of one job without contention
+	cpuTime          time.Duration // the part of it that computes
 }
 
 // busy returns the mean number of busy workers according to Little's law.
@@ -189,19 +199,7 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 		o.frames = append(o.frames, newLatencies())
 	}
 
-	interpreters := make([]sync.Mutex, j.force.processes)
-	cores := make(chan struct{}, j.cores)
-	o.job = func(worker int) error {
-		if err := j.ask(ctx, j.kind); err != nil {
-			return err
-		}
-		interpreter := &interpreters[worker%len(interpreters)]
-		interpreter.Lock()
-		defer interpreter.Unlock()
-		cores <- struct{}{}
-		defer func() { <-cores }()
-		return j.compute(j.kind)
-	}
+	o.job = j.newHandler(ctx)
 
 	var worst time.Duration
 	var judging sync.WaitGroup
@@ -217,6 +215,23 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.force, ratio(j.busy()), span(o.started.at(50)), span(o.started.at(99)),
 		span(o.finished.at(50)), span(o.finished.at(99)), span(worst), map[bool]string{true: "yes", false: "no"}[passed])
 	return passed, err
+}
+
+// newHandler returns the function that runs a job. To compute, a worker needs its process's interpreter lock and a core.
+func (j *jobsStep) newHandler(ctx context.Context) func(worker int) error {
+	interpreters := make([]sync.Mutex, j.force.processes)
+	cores := make(chan struct{}, j.cores)
+	return func(worker int) error {
+		if err := j.ask(ctx, j.kind); err != nil {
+			return err
+		}
+		interpreter := &interpreters[worker%len(interpreters)]
+		interpreter.Lock()
+		defer interpreter.Unlock()
+		cores <- struct{}{}
+		defer func() { <-cores }()
+		return j.compute(j.kind)
+	}
 }
 
 // judge checks each frame once its jobs should have started, and stops the loop at the first that exceeds startLimit.

@@ -64,20 +64,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 			return nil, fmt.Errorf("connection %d: %w", i+1, err)
 		}
 
-		name := o.queue
-		switch o.layout {
-		case ownQueue:
-			if n > 1 {
-				name = fmt.Sprintf("%s-%d", name, i)
-			}
-		case manyQueues, keyEach:
-			name += "-0000000000"
-		}
-
-		session := &session{Conn: c, load: l, i: i, msg: o.msg.clone(), name: []byte(name)}
-		if !slices.Contains([]string{"queue", "memcached"}, s.protocol) {
-			session.msg.flags = 0 // Other protocols do not store client flags.
-		}
+		session := l.newSession(c, i, n)
 		l.sessions = append(l.sessions, session)
 		if err := errors.Join(session.greet(), session.prepare()); err != nil {
 			l.close()
@@ -90,6 +77,25 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 		l.close()
 	}
 	return l, err
+}
+
+// newSession returns session i of n, with the queue name that the layout gives it.
+func (l *load) newSession(c client.Conn, i, n int) *session {
+	name := l.queue
+	switch l.layout {
+	case ownQueue:
+		if n > 1 {
+			name = fmt.Sprintf("%s-%d", name, i)
+		}
+	case manyQueues, keyEach:
+		name += "-0000000000"
+	}
+
+	session := &session{Conn: c, load: l, i: i, msg: l.msg.clone(), name: []byte(name)}
+	if !slices.Contains([]string{"queue", "memcached"}, l.protocol) {
+		session.msg.flags = 0 // Other protocols do not store client flags.
+	}
+	return session
 }
 
 // prepare creates the session's queues on servers that require it before their first use.
@@ -180,11 +186,7 @@ func (l *load) finish(ctx context.Context) error {
 		return nil
 	}
 	if l.protocol == "baseline" { // it only counts its messages
-		var sent int64
-		for _, s := range l.sessions {
-			sent += s.sent
-		}
-		return l.checkCount(ctx, sent)
+		return l.checkCount(ctx, l.totalSent())
 	}
 
 	if err := l.each((*session).drain); err != nil {
@@ -199,6 +201,14 @@ func (l *load) finish(ctx context.Context) error {
 	}
 
 	return errors.Join(l.complete(), l.checkCount(ctx, 0))
+}
+
+// totalSent returns how many messages the sessions have stored.
+func (l *load) totalSent() (n int64) {
+	for _, s := range l.sessions {
+		n += s.sent
+	}
+	return n
 }
 
 // complete returns nil if every message that was stored was received once.
@@ -243,21 +253,8 @@ func (s *server) countAtLeader(ctx context.Context) (int64, error) {
 // checkCount returns an error unless the server counts want messages of this load in its protocol's statistics. If the
 // server has an HTTP port, and the load has one shared queue or one session, it also checks that queue's count there.
 func (l *load) checkCount(ctx context.Context, want int64) error {
-	limit := time.Now().Add(5 * time.Second)
-	for {
-		got, err := l.count(ctx)
-		if err != nil {
-			return err
-		}
-		if got == l.base+want {
-			break
-		}
-		if l.protocol != "jetstream" || time.Now().After(limit) { // JetStream removes a message shortly after confirming its ack.
-			return fmt.Errorf("the server counts %d messages, %d are there", got-l.base, want)
-		}
-		if err := sleep(ctx, 20*time.Millisecond); err != nil {
-			return err
-		}
+	if err := l.checkProtocolCount(ctx, want); err != nil {
+		return err
 	}
 
 	if l.admin == "" || (l.layout != oneQueue && len(l.sessions) > 1) {
@@ -269,6 +266,25 @@ func (l *load) checkCount(ctx context.Context, want int64) error {
 		err = fmt.Errorf("/api/v1/queues counts %d messages, %d are there", got, want)
 	}
 	return err
+}
+
+func (l *load) checkProtocolCount(ctx context.Context, want int64) error {
+	limit := time.Now().Add(5 * time.Second)
+	for {
+		got, err := l.count(ctx)
+		if err != nil {
+			return err
+		}
+		if got == l.base+want {
+			return nil
+		}
+		if l.protocol != "jetstream" || time.Now().After(limit) { // JetStream removes a message shortly after confirming its ack.
+			return fmt.Errorf("the server counts %d messages, %d are there", got-l.base, want)
+		}
+		if err := sleep(ctx, 20*time.Millisecond); err != nil {
+			return err
+		}
+	}
 }
 
 // queueItems asks the HTTP port how many messages a queue has; 0 if there is no such queue.

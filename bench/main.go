@@ -147,20 +147,9 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		return err
 	}
 
-	var sections []section
-	for file := range strings.SplitSeq(*files, ",") {
-		found, err := readSections(file)
-		if err != nil {
-			return err
-		}
-		sections = append(sections, found...)
-	}
-
-	wanted := strings.FieldsFunc(*only, func(r rune) bool { return r == ',' })
-	for _, name := range wanted {
-		if !slices.ContainsFunc(sections, func(s section) bool { return s.name == name }) {
-			return fmt.Errorf("-only: no section %q in %s", name, *files)
-		}
+	sections, err := selectSections(*files, *only)
+	if err != nil {
+		return err
 	}
 
 	dir, err := os.MkdirTemp("", "bench-")
@@ -174,10 +163,6 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 
 	var errs []error
 	for _, s := range sections {
-		if len(wanted) > 0 && !slices.Contains(wanted, s.name) {
-			continue
-		}
-
 		began := time.Now()
 		args := slices.Concat(s.args, fs.Args(), []string{"-markdown", s.file, "-section", s.name})
 		if !slices.ContainsFunc(args, serverFlag.MatchString) {
@@ -197,4 +182,27 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// selectSections returns the sections of files that only names, or all if it is empty. Both lists are comma separated.
+func selectSections(files, only string) ([]section, error) {
+	var sections []section
+	for file := range strings.SplitSeq(files, ",") {
+		found, err := readSections(file)
+		if err != nil {
+			return nil, err
+		}
+		sections = append(sections, found...)
+	}
+
+	wanted := strings.FieldsFunc(only, func(r rune) bool { return r == ',' })
+	for _, name := range wanted {
+		if !slices.ContainsFunc(sections, func(s section) bool { return s.name == name }) {
+			return nil, fmt.Errorf("-only: no section %q in %s", name, files)
+		}
+	}
+	if len(wanted) == 0 {
+		return sections, nil
+	}
+	return slices.DeleteFunc(sections, func(s section) bool { return !slices.Contains(wanted, s.name) }), nil
 }

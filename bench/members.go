@@ -55,16 +55,21 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 		leader, err = all.awaitLeader(ctx)
 	}
 	if err != nil {
-		for _, s := range all {
-			if s != nil && s.proc != nil {
-				s.proc.kill()
-			}
-		}
+		all.killStarted()
 		return nil, err
 	}
 
 	leader.others = slices.DeleteFunc(slices.Clone(all), func(s *server) bool { return s == leader })
 	return leader, nil
+}
+
+// killStarted kills the nodes that a failed start has left running.
+func (m members) killStarted() {
+	for _, s := range m {
+		if s != nil && s.proc != nil {
+			s.proc.kill()
+		}
+	}
 }
 
 // memberFlags returns the flags that make a server the cluster member at addresses[i].

@@ -112,20 +112,22 @@ func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 		return err
 	})
 
-	stored := int64(0)
-	for _, s := range o.sessions {
-		stored += s.sent
-	}
+	o.awaitConsumers(ctx)
+
+	o.quit.Store(true)
+	others.Wait()
+	return first
+}
+
+// awaitConsumers waits up to o.rest until all stored messages have been received.
+func (o *openLoop) awaitConsumers(ctx context.Context) {
+	stored := o.totalSent()
 	limit := time.Now().Add(o.rest)
 	for !o.stop.Load() && o.seen.received() < stored && time.Now().Before(limit) {
 		if sleep(ctx, 5*time.Millisecond) != nil {
 			break
 		}
 	}
-
-	o.quit.Store(true)
-	others.Wait()
-	return first
 }
 
 // store stores a sender's messages, each at its intended time, or at once if it is late.
@@ -245,13 +247,7 @@ func (o *openLoop) take(s *session, i int) error {
 		}
 
 		for _, id := range ids {
-			began := time.Now()
-			err := o.job(i)
-			o.mark(id, began, time.Now())
-			if err == nil && o.mode != "close/open" {
-				err = s.ack(key)
-			}
-			if err != nil {
+			if err := o.runJob(s, i, key, id); err != nil {
 				return err
 			}
 		}
@@ -262,4 +258,15 @@ func (o *openLoop) take(s *session, i int) error {
 		return s.ack(key)
 	}
 	return nil
+}
+
+// runJob runs and times the job of message id, and acks it unless the next get will.
+func (o *openLoop) runJob(s *session, worker int, key []byte, id int64) error {
+	began := time.Now()
+	err := o.job(worker)
+	o.mark(id, began, time.Now())
+	if err != nil || o.mode == "close/open" {
+		return err
+	}
+	return s.ack(key)
 }

@@ -122,22 +122,8 @@ func (s *server) payload(ctx context.Context, msg *message, turns int, rest time
 	defer l.close()
 
 	l.overwrites = false
-	one := l.sessions[0]
-	for turn := range turns {
-		key := one.key(one.took)
-		for i, do := range []func() error{
-			func() error { _, err := set(one); return err },
-			func() error { _, err := one.get(key, 0); return err },
-			func() error { return one.ack(key) },
-		} {
-			began := time.Now()
-			if err := do(); err != nil {
-				return best, resident, err
-			}
-			if took := time.Since(began); turn == 0 || took < best[i] {
-				best[i] = took
-			}
-		}
+	if best, err = l.sessions[0].fastestCommands(turns); err != nil {
+		return best, resident, err
 	}
 
 	if err := l.finish(ctx); err != nil || s.proc == nil {
@@ -148,6 +134,27 @@ func (s *server) payload(ctx context.Context, msg *message, turns int, rest time
 	return best, [3]any{before.RSS, after.Peak, after.RSS}, errors.Join(err, err2) // The peak may come after the last response.
 }
 
+// fastestCommands returns the shortest times of a set, a get and a delete in the given number of rounds.
+func (s *session) fastestCommands(turns int) (best [3]time.Duration, err error) {
+	for turn := range turns {
+		key := s.key(s.took)
+		for i, do := range []func() error{
+			func() error { _, err := set(s); return err },
+			func() error { _, err := s.get(key, 0); return err },
+			func() error { return s.ack(key) },
+		} {
+			began := time.Now()
+			if err := do(); err != nil {
+				return best, err
+			}
+			if took := time.Since(began); turn == 0 || took < best[i] {
+				best[i] = took
+			}
+		}
+	}
+	return best, nil
+}
+
 // onTheWire measures the transfer cost of body: the fastest of several sets to a local listener that discards them.
 func onTheWire(ctx context.Context, body []byte, turns int) (time.Duration, error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -156,20 +163,7 @@ func onTheWire(ctx context.Context, body []byte, turns int) (time.Duration, erro
 	}
 	defer ln.Close()
 
-	go func() {
-		conn, err := ln.Accept()
-		if err != nil {
-			return
-		}
-		defer conn.Close()
-		request := int64(len(fmt.Sprintf("set payload 0 0 %d\r\n\r\n", len(body))) + len(body))
-		for range turns {
-			if _, err := io.CopyN(io.Discard, conn, request); err != nil {
-				return
-			}
-			io.WriteString(conn, "STORED\r\n")
-		}
-	}()
+	go discardSets(ln, len(body), turns)
 
 	c, err := client.Dial(ctx, "queue", ln.Addr().String())
 	if err != nil {
@@ -177,4 +171,20 @@ func onTheWire(ctx context.Context, body []byte, turns int) (time.Duration, erro
 	}
 	defer c.Close()
 	return shortest(turns, func() error { return c.Set([]byte("payload"), 0, body) })
+}
+
+// discardSets accepts one connection, and acknowledges n sets without parsing them.
+func discardSets(ln net.Listener, bodyBytes, n int) {
+	conn, err := ln.Accept()
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	request := int64(len(fmt.Sprintf("set payload 0 0 %d\r\n\r\n", bodyBytes)) + bodyBytes)
+	for range n {
+		if _, err := io.CopyN(io.Discard, conn, request); err != nil {
+			return
+		}
+		io.WriteString(conn, "STORED\r\n")
+	}
 }

@@ -133,20 +133,7 @@ func cutRows(all []target, parts []string) (rows []*cutRow, err error) {
 var natsWithoutSyncInterval = regexp.MustCompile(`v2\.\d\.`)
 
 func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed uint64) error {
-	all, err := e.targets(func(t target) bool {
-		if t.running != "" || t.ours || !isQueue(t) {
-			return t.ours && !t.waits
-		}
-		version := peerVersion(t.protocol)
-		if t.protocol == "jetstream" && t.name != "jetstream/default" && natsWithoutSyncInterval.MatchString(version) {
-			e.note("sync_interval needs nats-server 2.10 or later")
-			return false
-		}
-		if version == "" {
-			e.note("%s is not installed", programs[t.protocol].path)
-		}
-		return version != "" && !t.clustered
-	})
+	all, err := e.targets(e.canCutPower)
 	if err != nil {
 		return err
 	}
@@ -164,7 +151,7 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 	slots := make(chan struct{}, parallel)
 	together(rows, func(r *cutRow) error {
 		random := rand.New(rand.NewPCG(seed, crc64.Checksum([]byte(r.String()), crc64.MakeTable(crc64.ISO))))
-		for ctx.Err() == nil && (r.cuts < e.turns || (r.inconclusive() != nil && r.cuts < e.turns+extraCuts)) {
+		for ctx.Err() == nil && r.needsCut(e.turns) {
 			slots <- struct{}{}
 			err := r.cut(ctx, e, random)
 			<-slots
@@ -176,6 +163,7 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 		}
 		return nil
 	})
+
 	reportCuts(e, rows)
 	err = context.Cause(ctx)
 	for _, r := range rows {
@@ -184,6 +172,27 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 		}
 	}
 	return err
+}
+
+// canCutPower reports whether a server can take part. It adds a note if a peer is missing or too old.
+func (e *env) canCutPower(t target) bool {
+	if t.running != "" || t.ours || !isQueue(t) {
+		return t.ours && !t.waits
+	}
+	version := peerVersion(t.protocol)
+	if t.protocol == "jetstream" && t.name != "jetstream/default" && natsWithoutSyncInterval.MatchString(version) {
+		e.note("sync_interval needs nats-server 2.10 or later")
+		return false
+	}
+	if version == "" {
+		e.note("%s is not installed", programs[t.protocol].path)
+	}
+	return version != "" && !t.clustered
+}
+
+// needsCut reports whether the row lacks some of the wanted cuts, or is inconclusive and has extra cuts left.
+func (r *cutRow) needsCut(wanted int) bool {
+	return r.cuts < wanted || (r.inconclusive() != nil && r.cuts < wanted+extraCuts)
 }
 
 func reportCuts(e *env, rows []*cutRow) {

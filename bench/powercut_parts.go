@@ -216,14 +216,7 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 	s.proc = proc
 	r.startLoad(ctx)
 
-	await := func(what string, condition func() bool) error {
-		err := poll(ctx, what, func() bool { return condition() || proc.exited() })
-		if err == nil && proc.exited() {
-			err = fmt.Errorf("the server exited: %s", proc.tail())
-		}
-		return err
-	}
-	if err := await("the format switches", func() bool { return logged(switched) }); err != nil {
+	if err := proc.pollWhileRunning(ctx, "the format switches", func() bool { return logged(switched) }); err != nil {
 		return err
 	}
 
@@ -231,14 +224,23 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 		return r.sleepUpTo(ctx, 5*time.Millisecond)
 	}
 
-	if err := await("the server is ready", func() bool { _, err := s.http(ctx, http.MethodGet, "/readyz"); return err == nil }); err != nil {
+	if err := proc.pollWhileRunning(ctx, "the server is ready", func() bool { _, err := s.http(ctx, http.MethodGet, "/readyz"); return err == nil }); err != nil {
 		return err
 	}
 	r.clients.Go(func() { s.http(ctx, http.MethodPost, checkpointNow) }) // the IDs are migrated from the first checkpoint on
-	if err := await("dedup IDs are migrated", func() bool { return logged(step) }); err != nil {
+	if err := proc.pollWhileRunning(ctx, "dedup IDs are migrated", func() bool { return logged(step) }); err != nil {
 		return err
 	}
 	return r.sleepUpTo(ctx, 20*time.Millisecond)
+}
+
+// pollWhileRunning is like poll, but fails if the server exits.
+func (p *process) pollWhileRunning(ctx context.Context, what string, condition func() bool) error {
+	err := poll(ctx, what, func() bool { return condition() || p.exited() })
+	if err == nil && p.exited() {
+		err = fmt.Errorf("the server exited: %s", p.tail())
+	}
+	return err
 }
 
 // duringBackup runs qserver backup onto the server's disk. A cut is inside if the command has written output, and has not exited.
@@ -246,21 +248,7 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 func (r *cutRun) duringBackup(ctx context.Context) error {
 	s := r.members[0]
 	var files []string
-	r.check = func(ctx context.Context) error {
-		for i, file := range files {
-			backup := r.others[i]
-			if backup.cmd.ProcessState.ExitCode() > 0 {
-				return fmt.Errorf("backup %d failed before the cut: %s", i+1, backup.tail())
-			}
-			if _, err := os.Stat(file); errors.Is(err, os.ErrNotExist) && backup.err != nil {
-				continue
-			}
-			if out, err := exec.CommandContext(ctx, s.binary, "check", file).CombinedOutput(); err != nil {
-				return fmt.Errorf("backup %d: qserver check: %w: %s", i+1, err, out)
-			}
-		}
-		return nil
-	}
+	r.check = func(ctx context.Context) error { return r.checkBackups(ctx, s.binary, files) }
 
 	return r.during(ctx, func() (func() bool, error) {
 		dir, err := os.MkdirTemp(r.disks[0].Path(), "backup-")
@@ -281,4 +269,21 @@ func (r *cutRun) duringBackup(ctx context.Context) error {
 			return written.total() > 0 || backup.exited()
 		})
 	})
+}
+
+// checkBackups verifies the output file of each backup process. Only an interrupted backup may have none.
+func (r *cutRun) checkBackups(ctx context.Context, binary string, files []string) error {
+	for i, file := range files {
+		backup := r.others[i]
+		if backup.cmd.ProcessState.ExitCode() > 0 {
+			return fmt.Errorf("backup %d failed before the cut: %s", i+1, backup.tail())
+		}
+		if _, err := os.Stat(file); errors.Is(err, os.ErrNotExist) && backup.err != nil {
+			continue
+		}
+		if out, err := exec.CommandContext(ctx, binary, "check", file).CombinedOutput(); err != nil {
+			return fmt.Errorf("backup %d: qserver check: %w: %s", i+1, err, out)
+		}
+	}
+	return nil
 }

@@ -78,21 +78,10 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 		return err
 	}
 
-	// A server that outlived its disk could acknowledge messages that no real power cut would let it receive.
-	if !part.keepsRunning {
-		if err := freeze(ctx, r.processes()); err != nil {
-			return err
-		}
-	}
-	at := time.Now()
-	if err := together(r.disks, (*loopfs.Disk).Cut); err != nil {
+	at, err := r.cutPower(ctx, part)
+	if err != nil {
 		return err
 	}
-	if part.keepsRunning {
-		time.Sleep(100 * time.Millisecond)
-	}
-
-	r.kill()
 	inside := part.hasActivity && r.inside()
 	if err := together(r.disks, (*loopfs.Disk).Remount); err != nil {
 		return err
@@ -112,12 +101,37 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 		return nil
 	}
 
-	counts := r.tally.Counts(at)
+	row.addCounts(r, at)
+	return nil
+}
+
+// cutPower cuts all disks, and ends the processes and the clients. It returns the time of the cut.
+func (r *cutRun) cutPower(ctx context.Context, part cutPart) (time.Time, error) {
+	// A server that outlived its disk could acknowledge messages that no real power cut would let it receive.
+	if !part.keepsRunning {
+		if err := freeze(ctx, r.processes()); err != nil {
+			return time.Time{}, err
+		}
+	}
+	at := time.Now()
+	if err := together(r.disks, (*loopfs.Disk).Cut); err != nil {
+		return time.Time{}, err
+	}
+	if part.keepsRunning {
+		time.Sleep(100 * time.Millisecond)
+	}
+
+	r.kill()
+	return at, nil
+}
+
+// addCounts adds the outcome of a run that has recovered from its cut.
+func (row *cutRow) addCounts(r *cutRun, cutAt time.Time) {
+	counts := r.tally.Counts(cutAt)
 	row.Add(counts)
 	r.groups.ordered, r.groups.misordered = r.order.Check(&r.tally)
 	row.groups.add(r.groups)
 	row.lossy += min(counts.Lost, 1)
-	return nil
 }
 
 // start starts the servers on new disks, and makes their initial state durable, as it would be on a server that has run for a while.
@@ -227,8 +241,14 @@ func (r *cutRun) startLoad(ctx context.Context) {
 		repeat(r.members[2%len(r.members)], r.keyProducer())
 	}
 
+	repeat(r.members[0], r.newWorker())
+}
+
+// newWorker returns a function that takes one message, unless half of them are taken. It acks the message or, in a load
+// with groups, sometimes fails it. Only one goroutine may call that function.
+func (r *cutRun) newWorker() func(client.Conn) error {
 	taken := 0
-	repeat(r.members[0], func(c client.Conn) error {
+	return func(c client.Conn) error {
 		if 2*taken >= r.tally.Acknowledged() {
 			return nil
 		}
@@ -245,7 +265,7 @@ func (r *cutRun) startLoad(ctx context.Context) {
 		r.finish(body)
 		_, err = c.Delete([]byte(cutQueue))
 		return err
-	})
+	}
 }
 
 // deliver records a delivery, and reports whether its body is intact. Only the single worker may call it while the load
@@ -323,23 +343,9 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 	key := []byte(queue)
 	// A miss in a pipeline is confirmed by a single get that waits.
 	for gets, wait := cutBatch, time.Duration(0); ; {
-		for range gets {
-			c.AppendGet(key, wait)
-		}
-		if err := c.Flush(); err != nil {
+		got, err := getBatch(c, key, gets, wait, finish)
+		if err != nil {
 			return err
-		}
-
-		got := 0
-		for range gets {
-			body, _, err := c.ReadValue()
-			if err != nil {
-				return err
-			}
-			if body != nil {
-				finish(body)
-				got++
-			}
 		}
 
 		if s.ours {
@@ -359,6 +365,29 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 			return nil
 		}
 	}
+}
+
+// getBatch pipelines gets, passes each body to receive, and returns the number of bodies.
+func getBatch(c client.Conn, key []byte, gets int, wait time.Duration, receive func(body []byte)) (int, error) {
+	for range gets {
+		c.AppendGet(key, wait)
+	}
+	if err := c.Flush(); err != nil {
+		return 0, err
+	}
+
+	got := 0
+	for range gets {
+		body, _, err := c.ReadValue()
+		if err != nil {
+			return 0, err
+		}
+		if body != nil {
+			receive(body)
+			got++
+		}
+	}
+	return got, nil
 }
 
 // pipelined sends n requests in batches, and reads their replies.

@@ -52,19 +52,18 @@ func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 		return func() error { return l.each(func(s *session) error { return s.repeat(s.share(n), do) }) }
 	}
 
-	for _, step := range []func() error{
-		func() error { return w.phase("empty", 0, func() error { return nil }) },
-		func() error { return w.phase("one message each", n, all(set)) },
+	err := inOrder(
+		w.step("empty", 0, func() error { return nil }),
+		w.step("one message each", n, all(set)),
 		func() error { return l.checkCount(ctx, n) },
 		func() error { return l.statistics(ctx, e, n) },
 		func() error { return l.meanwhile(ctx, e) },
 		func() error { return w.restart(ctx, l, true) },
 		func() error { return w.restart(ctx, l, false) },
-		func() error { return w.phase("all taken", n, all(getDelete)) },
-	} {
-		if err := step(); err != nil {
-			return err
-		}
+		w.step("all taken", n, all(getDelete)),
+	)
+	if err != nil {
+		return err
 	}
 
 	filled := w.t.Rows[1][slices.Index(w.t.Columns, "anonymous")].(size) - w.empty.Anon
@@ -88,22 +87,7 @@ func (l *load) statistics(ctx context.Context, e *env, n int64) error {
 	}{
 		{"stats", "lines", stats("")},
 		{"stats queues", "lines", stats("queues")},
-		{"GET /api/v1/queues, pages of 1,000", "bytes", func() (bytes int, err error) {
-			queues := int64(0)
-			for path := "/api/v1/queues?limit=1000"; path != ""; {
-				page, size, err := getJSON[queuesPage](ctx, l.server, path)
-				if err != nil {
-					return 0, err
-				}
-				queues += int64(len(page.Queues))
-				bytes += size
-				path = page.Next
-			}
-			if queues != n {
-				err = fmt.Errorf("%d queues are listed, %d are there", queues, n)
-			}
-			return bytes, err
-		}},
+		{"GET /api/v1/queues, pages of 1,000", "bytes", func() (int, error) { return l.listAllQueues(ctx, n) }},
 		{"GET " + oldestPage, "bytes", func() (int, error) {
 			_, size, err := getJSON[queuesPage](ctx, l.server, oldestPage)
 			return size, err
@@ -126,6 +110,24 @@ func (l *load) statistics(ctx context.Context, e *env, n int64) error {
 		t.row(command.name, span(spreadOf(took).Median), fmt.Sprintf("%s %s", count(answer), command.unit))
 	}
 	return nil
+}
+
+// listAllQueues reads all pages of the queue list, which must have n queues, and returns their total size.
+func (l *load) listAllQueues(ctx context.Context, n int64) (bytes int, err error) {
+	queues := int64(0)
+	for path := "/api/v1/queues?limit=1000"; path != ""; {
+		page, size, err := getJSON[queuesPage](ctx, l.server, path)
+		if err != nil {
+			return 0, err
+		}
+		queues += int64(len(page.Queues))
+		bytes += size
+		path = page.Next
+	}
+	if queues != n {
+		err = fmt.Errorf("%d queues are listed, %d are there", queues, n)
+	}
+	return bytes, err
 }
 
 const (

@@ -80,11 +80,12 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 		return err
 	}
 	defer work.close()
-	kept, err := master.open(ctx, 1, loadOptions{queue: "backlog", msg: msg})
+	backlog, err := master.open(ctx, 1, loadOptions{queue: "backlog", msg: msg})
 	if err != nil {
 		return err
 	}
-	defer kept.close()
+	defer backlog.close()
+
 	host, port, _ := net.SplitHostPort(master.admin)
 	var slaves []*server
 	defer func() {
@@ -92,6 +93,7 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 			err = errors.Join(err, s.stop())
 		}
 	}()
+
 	// follow starts a slave and waits until it follows its master. It returns the time that this took.
 	follow := func(sid string) (*server, time.Duration, error) {
 		began := time.Now()
@@ -123,41 +125,12 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 	t.row("the master's CPU time per job without a slave", aloneCPU.String(), nil)
 	t.row("the same with a slave", fmt.Sprintf("%v, %+.1f %%", withCPU, 100*(float64(withCPU)/float64(max(aloneCPU, 1))-1)), "+10 %")
 
-	applied, durable := newLatencies(), newLatencies()
-	asking, stop := context.WithCancel(ctx)
-	var asked sync.WaitGroup
-	asked.Go(func() {
-		for sleep(asking, 10*time.Millisecond) == nil {
-			if v, err := s.replication(asking); err == nil {
-				applied.add(time.Duration(v.Master.Seconds * float64(time.Second)))
-			}
-			if v, err := master.replication(asking); err == nil && len(v.Slaves) > 0 {
-				durable.add(time.Duration(v.Slaves[0].Seconds * float64(time.Second)))
-			}
-		}
-	})
-	half, _, err := work.replicated(ctx, e, float64(with)/2)
-	stop()
-	asked.Wait()
-	if err != nil {
+	if err := work.measureLag(ctx, e, t, s, float64(with)/2); err != nil {
 		return err
 	}
-	lag := func(l *latencies) string {
-		return fmt.Sprintf("p50 %v, p99 %v, max %v", span(l.at(50)), span(l.at(99)), span(l.at(100)))
-	}
-	t.row(fmt.Sprintf("lag at %v messages a second: applied on the slave", half), lag(applied), "10 ms")
-	t.row("the same: durable on the slave and acked", lag(durable), "10 ms")
 
-	if err := errors.Join(s.proc.stop(), kept.sessions[0].fill(r.n), s.run(ctx, e)); err != nil {
+	if err := r.measureCatchUp(ctx, e, t, s, backlog); err != nil {
 		return err
-	}
-	began := time.Now()
-	if err := s.caughtUp(ctx, master); err != nil {
-		return err
-	}
-	t.row(fmt.Sprintf("catch-up in records per second, for %v of them", count(r.n)), rate(float64(r.n)/time.Since(began).Seconds()), rate(500_000))
-	if got, err := s.queueItems(ctx, "backlog"); err != nil || got != r.n {
-		return errors.Join(err, fmt.Errorf("the slave counts %d messages of %d after it has caught up", got, r.n))
 	}
 
 	if alone, _, err = work.replicated(ctx, e, 0); err != nil {
@@ -179,9 +152,57 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 		return err
 	}
 	err = s.command(ctx, "promote", "-force")
-	kept.server = s
-	if err := errors.Join(err, kept.reconnect(ctx), kept.finish(ctx)); err != nil {
+	backlog.server = s
+	if err := errors.Join(err, backlog.reconnect(ctx), backlog.finish(ctx)); err != nil {
 		return fmt.Errorf("the promoted slave: %w", err)
+	}
+	return nil
+}
+
+// measureLag samples the slave's lag while the load runs on the master at the given rate, and adds rows to t.
+func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, perSecond float64) error {
+	applied, durable := newLatencies(), newLatencies()
+	sampling, stop := context.WithCancel(ctx)
+	var sampler sync.WaitGroup
+	sampler.Go(func() {
+		for sleep(sampling, 10*time.Millisecond) == nil {
+			if v, err := slave.replication(sampling); err == nil {
+				applied.add(time.Duration(v.Master.Seconds * float64(time.Second)))
+			}
+			if v, err := l.server.replication(sampling); err == nil && len(v.Slaves) > 0 {
+				durable.add(time.Duration(v.Slaves[0].Seconds * float64(time.Second)))
+			}
+		}
+	})
+
+	reached, _, err := l.replicated(ctx, e, perSecond)
+	stop()
+	sampler.Wait()
+	if err != nil {
+		return err
+	}
+
+	lag := func(l *latencies) string {
+		return fmt.Sprintf("p50 %v, p99 %v, max %v", span(l.at(50)), span(l.at(99)), span(l.at(100)))
+	}
+	t.row(fmt.Sprintf("lag at %v messages a second: applied on the slave", reached), lag(applied), "10 ms")
+	t.row("the same: durable on the slave and acked", lag(durable), "10 ms")
+	return nil
+}
+
+// measureCatchUp stops the slave while the master's backlog is filled, and adds the rate at which it catches up to t.
+func (r *replicateRun) measureCatchUp(ctx context.Context, e *env, t *table, slave *server, backlog *load) error {
+	if err := errors.Join(slave.proc.stop(), backlog.sessions[0].fill(r.n), slave.run(ctx, e)); err != nil {
+		return err
+	}
+
+	began := time.Now()
+	if err := slave.caughtUp(ctx, backlog.server); err != nil {
+		return err
+	}
+	t.row(fmt.Sprintf("catch-up in records per second, for %v of them", count(r.n)), rate(float64(r.n)/time.Since(began).Seconds()), rate(500_000))
+	if got, err := slave.queueItems(ctx, "backlog"); err != nil || got != r.n {
+		return errors.Join(err, fmt.Errorf("the slave counts %d messages of %d after it has caught up", got, r.n))
 	}
 	return nil
 }

@@ -109,17 +109,7 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 	release := keyOption{"/release=", "ms", func(*shapeWorker) int64 { return 1 + rand.Int64N(int64(w.retries.backoffMS)) }}
 	for key := []byte(w.queue); ; {
 		began := time.Now()
-		n := 0
-		for range shapeBatch {
-			c.AppendGet(key, 0)
-		}
-		err := worker.exchange(shapeBatch, func() error {
-			body, _, err := c.ReadValue()
-			if body != nil {
-				n++
-			}
-			return err
-		})
+		n, err := worker.reserveBatch(key)
 		if err != nil {
 			return err
 		}
@@ -134,6 +124,22 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 			time.Sleep(5 * time.Millisecond)
 		}
 	}
+}
+
+// reserveBatch pipelines shapeBatch gets, and returns how many messages arrived. It does not verify them.
+func (w *shapeWorker) reserveBatch(key []byte) (int, error) {
+	n := 0
+	for range shapeBatch {
+		w.AppendGet(key, 0)
+	}
+	err := w.exchange(shapeBatch, func() error {
+		body, _, err := w.ReadValue()
+		if body != nil {
+			n++
+		}
+		return err
+	})
+	return n, err
 }
 
 // around runs a worker on each survivor, from one window before the kill until a job is retried after it. The workers

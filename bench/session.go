@@ -316,24 +316,15 @@ func (s *session) drainFrom(key func(sequence int64) []byte, depth int64) error 
 		}
 
 		first := s.took
-		ids, err := s.getMany(n, func(i int64) []byte { return key(first + i) })
+		batchKey := func(i int64) []byte { return key(first + i) }
+		ids, err := s.getMany(n, batchKey)
 		if err != nil {
 			return err
 		}
 
 		took := int64(len(ids))
-		for i := range took {
-			s.AppendDelete(key(first + i))
-		}
-		if took > 0 {
-			if err := s.Flush(); err != nil {
-				return err
-			}
-		}
-		for range took {
-			if ok, err := s.ReadDeleted(); err != nil || !ok {
-				return errors.Join(err, errMissing)
-			}
+		if err := s.ackMany(took, batchKey); err != nil {
+			return err
 		}
 
 		if took < n {
@@ -343,6 +334,24 @@ func (s *session) drainFrom(key func(sequence int64) []byte, depth int64) error 
 			return nil
 		}
 	}
+}
+
+// ackMany pipelines n deletes, each of which must find a message.
+func (s *session) ackMany(n int64, key func(i int64) []byte) error {
+	for i := range n {
+		s.AppendDelete(key(i))
+	}
+	if n > 0 {
+		if err := s.Flush(); err != nil {
+			return err
+		}
+	}
+	for range n {
+		if ok, err := s.ReadDeleted(); err != nil || !ok {
+			return errors.Join(err, errMissing)
+		}
+	}
+	return nil
 }
 
 // getMany pipelines n gets, and returns the numbers of the messages that arrive. It does not ack them.

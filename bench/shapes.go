@@ -82,15 +82,7 @@ func (c *shapeCell) String() string {
 
 // measure runs one round.
 func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
-	t := c.target
-	if !t.ours {
-		t.flags = []string{"--auto-aof-rewrite-percentage", "0"}
-		e.note("Redis's log rewriting is off, because it takes a second process. That spares Redis memory and pauses, but slows its restart")
-		if c.shape.redis == redisSortedSet {
-			e.note("Sorted sets use ZADD and ZPOPMIN of 100, without acks")
-		}
-	}
-	s, err := t.start(ctx, e)
+	s, err := c.startServer(ctx, e)
 	if err != nil {
 		return err
 	}
@@ -98,11 +90,13 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 		s.proc.kill() // a clean shutdown would only take time
 		s.stop()
 	}()
+
 	l, err := openShape(ctx, s, shapeConnections, c.shape, c.n, msg)
 	if err != nil {
 		return err
 	}
 	defer l.close()
+
 	waits := newLatencies()
 	b, err := openBystander(ctx, s, waits)
 	if err != nil {
@@ -125,6 +119,7 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	if w.filled, err = s.proc.fileIO(); err != nil {
 		return err
 	}
+
 	if err := crashAndRestart(ctx, e, s); err != nil {
 		return err
 	}
@@ -135,6 +130,7 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	if err := errors.Join(err, l.reconnect(ctx), b.reconnect(ctx)); err != nil {
 		return err
 	}
+
 	drain, err := phase("drain", l.drain)
 	if err != nil {
 		return err
@@ -146,17 +142,36 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	if w.drained, err = s.proc.fileIO(); err != nil {
 		return err
 	}
+
 	c.writes = w
-	c.bystander.merge(waits)
-	c.p99 = append(c.p99, ratio(waits.at(99).Seconds()*1000))
 	c.fill = append(c.fill, fill)
 	c.drain = append(c.drain, drain)
 	c.restart = append(c.restart, ratio(restart.Seconds()))
+	c.recordPauses(l, waits)
+	return nil
+}
+
+// startServer starts the cell's server. For Redis, it notes how the setup differs.
+func (c *shapeCell) startServer(ctx context.Context, e *env) (*server, error) {
+	t := c.target
+	if !t.ours {
+		t.flags = []string{"--auto-aof-rewrite-percentage", "0"}
+		e.note("Redis's log rewriting is off, because it takes a second process. That spares Redis memory and pauses, but slows its restart")
+		if c.shape.redis == redisSortedSet {
+			e.note("Sorted sets use ZADD and ZPOPMIN of 100, without acks")
+		}
+	}
+	return t.start(ctx, e)
+}
+
+// recordPauses adds a round's slowest round trips and its bystander's waits to the results.
+func (c *shapeCell) recordPauses(l *shapeLoad, waits *latencies) {
+	c.bystander.merge(waits)
+	c.p99 = append(c.p99, ratio(waits.at(99).Seconds()*1000))
 	for _, w := range l.workers {
 		c.stall = max(c.stall, w.stall)
 		c.getStall = max(c.getStall, w.getStall)
 	}
-	return nil
 }
 
 // phase runs do while it samples memory and prints progress. It returns the server's CPU time per message in µs.

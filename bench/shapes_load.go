@@ -260,6 +260,11 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 		return more, err
 	}
 
+	return more, w.deleteHeld(n, o)
+}
+
+// deleteHeld deletes n reservations with the key option o: random ones if the shape holds any back, or else the oldest.
+func (w *shapeWorker) deleteHeld(n int, o keyOption) error {
 	for range n {
 		if w.of.shape.held > 0 {
 			i := w.random.IntN(len(w.held))
@@ -269,7 +274,7 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 		w.held = w.held[1:]
 	}
 	w.of.progress.Add(int64(n))
-	return more, w.exchange(n, func() error {
+	return w.exchange(n, func() error {
 		if ok, err := w.ReadDeleted(); !ok {
 			return cmp.Or(err, errMissing)
 		}

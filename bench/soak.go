@@ -103,25 +103,7 @@ func runSoak(ctx context.Context, e *env, single target, rate int) error {
 
 // run applies the workload for e.window while it samples resources and restarts servers. It then sets p.outcome.
 func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(string, ...any)) error {
-	first := p.members[0]
-	admin := first.admin
-	binary := first.binary
-	file := filepath.Join(e.dir, p.name+".backup")
-	o := soak.Options{Admin: admin, Rate: rate, Restarts: len(p.restarted) > 0, Backup: func(ctx context.Context) error {
-		defer os.Remove(file)
-		if out, err := exec.CommandContext(ctx, binary, "backup", file, "-admin", admin).CombinedOutput(); err != nil {
-			return fmt.Errorf("qserver backup: %w: %s", err, out)
-		}
-		if out, err := exec.CommandContext(ctx, binary, "check", file).CombinedOutput(); err != nil {
-			return fmt.Errorf("%w: qserver check: %w: %s", soak.ErrCorrupt, err, out)
-		}
-		return nil
-	}}
-	for _, s := range p.members {
-		o.Addresses = append(o.Addresses, s.addr)
-	}
-
-	work, err := soak.Start(ctx, o)
+	work, err := soak.Start(ctx, p.workloadOptions(e.dir, rate))
 	if err != nil {
 		return err
 	}
@@ -151,6 +133,28 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 	withBacklog := p.checkSlave(ctx)
 	p.outcome, err = work.Finish(ctx)
 	return errors.Join(err, withBacklog, p.checkSlave(ctx))
+}
+
+// workloadOptions returns the options for this deployment. Backups are written to dir, checked and removed.
+func (p *soakPart) workloadOptions(dir string, rate int) soak.Options {
+	first := p.members[0]
+	admin := first.admin
+	binary := first.binary
+	file := filepath.Join(dir, p.name+".backup")
+	o := soak.Options{Admin: admin, Rate: rate, Restarts: len(p.restarted) > 0, Backup: func(ctx context.Context) error {
+		defer os.Remove(file)
+		if out, err := exec.CommandContext(ctx, binary, "backup", file, "-admin", admin).CombinedOutput(); err != nil {
+			return fmt.Errorf("qserver backup: %w: %s", err, out)
+		}
+		if out, err := exec.CommandContext(ctx, binary, "check", file).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: qserver check: %w: %s", soak.ErrCorrupt, err, out)
+		}
+		return nil
+	}}
+	for _, s := range p.members {
+		o.Addresses = append(o.Addresses, s.addr)
+	}
+	return o
 }
 
 // checkSlave waits until the slave has had as many messages as its master in each queue.
@@ -249,6 +253,21 @@ func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
 	row("out of order", func(o soak.Outcome) int { return o.Misordered })
 	row("wrong results", func(o soak.Outcome) int { return o.Wrong })
 
+	err = reportResourceTrends(e, parts, judged)
+
+	work = e.table("Features used", columns...)
+	for _, feature := range soak.Features {
+		row(string(feature), func(o soak.Outcome) int { return o.Used[feature] })
+	}
+	if !judged {
+		e.note("the limits do not apply: with fewer than %v jobs, the servers are still warming up", count(soak.SteadyJobs))
+	}
+	return err
+}
+
+// reportResourceTrends adds the table of resources. If judged is set, it returns an error for each that keeps growing, and
+// for each deployment that ran too few jobs.
+func reportResourceTrends(e *env, parts []*soakPart, judged bool) (err error) {
 	resources := e.table("Median in each third of the run", "deployment", "resource", "first", "second", "last", "limit")
 	for _, p := range parts {
 		for _, r := range soakResources {
@@ -256,6 +275,7 @@ func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
 			if len(p.samples[r.metric]) < soakSamples || (p.name == "restarted" && r.metric != "disk") {
 				continue
 			}
+
 			value := func(n int64) any {
 				if r.bytes {
 					return size(n)
@@ -269,17 +289,11 @@ func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
 				err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", p.name, r.name, value(medians[1]), value(medians[2])))
 			}
 		}
+
 		used := p.outcome.Used
 		if n := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]; judged && n > 0 && n < soak.SteadyJobs {
 			err = errors.Join(err, fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", p.name, n))
 		}
-	}
-	work = e.table("Features used", columns...)
-	for _, feature := range soak.Features {
-		row(string(feature), func(o soak.Outcome) int { return o.Used[feature] })
-	}
-	if !judged {
-		e.note("the limits do not apply: with fewer than %v jobs, the servers are still warming up", count(soak.SteadyJobs))
 	}
 	return err
 }

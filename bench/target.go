@@ -29,8 +29,8 @@ type target struct {
 	keepsPorts bool   // it listens at the same addresses after a restart
 	binary     string // path of qserver; empty for the run's default build
 	flags      []string
-	args       func(e *env, host, port, data string) []string // returns a peer's command-line arguments
-	newData    func() (string, error)                         // returns an empty data directory; nil: one in the run's directory
+	args       peerArgs
+	newData    func() (string, error) // returns an empty data directory; nil: one in the run's directory
 
 	secure      bool         // clients use TLS and log in
 	credentials *credentials // set when a secure server starts
@@ -39,6 +39,9 @@ type target struct {
 	running     string // the value of -target; empty if bench starts the server
 	addr, admin string // admin is empty if it has no HTTP port
 }
+
+// peerArgs returns the command-line arguments of a peer.
+type peerArgs func(e *env, host, port, data string) []string
 
 func (t target) String() string { return t.name }
 
@@ -104,25 +107,9 @@ const beforeName = "before: "
 // targets returns the servers of -target, followed by those of -servers. It leaves out, with a note, those that do not
 // support the scenario or that the optional filter rejects. It returns an error if none remains.
 func (e *env) targets(filter func(t target) bool) (all []target, err error) {
-	words := strings.FieldsFunc(e.servers, func(r rune) bool { return r == ',' || r == ' ' })
-	if slices.Contains(words, "peers") {
-		words = slices.Concat(words, e.installed())
-	}
-
-	found := slices.Clone(e.running)
-	for i, word := range words {
-		if word == "peers" || slices.Contains(words[:i], word) {
-			continue
-		}
-		t, err := parseServer(word)
-		if err != nil {
-			return nil, err
-		}
-		found = append(found, t)
-		if t.ours && e.before != "" {
-			t.name, t.binary = beforeName+t.name, e.before
-			found = append(found, t)
-		}
+	found, err := e.namedTargets()
+	if err != nil {
+		return nil, err
 	}
 
 	for _, t := range found {
@@ -144,6 +131,31 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 	return all, nil
 }
 
+// namedTargets returns the servers of -target and -servers. With -before, each qserver is followed by that build.
+func (e *env) namedTargets() ([]target, error) {
+	words := strings.FieldsFunc(e.servers, func(r rune) bool { return r == ',' || r == ' ' })
+	if slices.Contains(words, "peers") {
+		words = slices.Concat(words, e.installed())
+	}
+
+	found := slices.Clone(e.running)
+	for i, word := range words {
+		if word == "peers" || slices.Contains(words[:i], word) {
+			continue
+		}
+		t, err := parseServer(word)
+		if err != nil {
+			return nil, err
+		}
+		found = append(found, t)
+		if t.ours && e.before != "" {
+			t.name, t.binary = beforeName+t.name, e.before
+			found = append(found, t)
+		}
+	}
+	return found, nil
+}
+
 func isQueue(t target) bool   { return !t.cache && t.protocol != "append" }
 func isOurs(t target) bool    { return t.ours && !t.clustered }
 func isStarted(t target) bool { return t.running == "" && t.protocol != "append" && !t.clustered }
@@ -154,33 +166,46 @@ const (
 	followerSuffix = "+follower"
 )
 
-// parseServer reads one word of -servers.
+// parseServer reads one word of -servers: [3x]KIND[/SETTING][+tls][+follower]. Examples are "memcached", "redis/always"
+// and "3xqserver/enqueue+tls".
 func parseServer(word string) (t target, err error) {
 	one, clustered := strings.CutPrefix(word, clusterPrefix)
 	one, viaFollower := strings.CutSuffix(one, followerSuffix)
 	one, secure := strings.CutSuffix(one, tlsSuffix)
 	kind, setting, _ := strings.Cut(one, "/")
-	t = target{
-		name:     word,
-		protocol: "queue",
-		ours:     true,
-		waits:    kind == "tycoon",
-		flags:    []string{"-sync", setting},
-	}
-	ok := setting != "" && !strings.Contains(setting, "+")
-	if kind != "qserver" && kind != "tycoon" {
-		t, ok = parsePeer(kind, setting)
-		t.name, t.protocol = word, kind
-	}
-	t.clustered, t.secure, t.viaFollower = clustered, secure, viaFollower
 
-	replicates := kind == "qserver" || kind == "jetstream" || kind == "rabbitmq" || (t.isRedis() && setting == "always")
-	encrypts := kind == "qserver" || (t.isRedis() && !clustered)
-	forwards := kind == "qserver" && clustered
-	if !ok || (clustered && !replicates) || (secure && !encrypts) || (viaFollower && !forwards) {
+	var known bool
+	if kind == "qserver" || kind == "tycoon" {
+		t = target{protocol: "queue", ours: true, waits: kind == "tycoon", flags: []string{"-sync", setting}}
+		known = setting != "" && !strings.Contains(setting, "+")
+	} else {
+		t, known = parsePeer(kind, setting)
+		t.protocol = kind
+	}
+	t.name = word
+	t.clustered = clustered
+	t.secure = secure
+	t.viaFollower = viaFollower
+
+	if !known || !t.supportsModifiers(kind, setting) {
 		err = fmt.Errorf("no server %q: -help lists the known ones", word)
 	}
 	return t, err
+}
+
+// supportsModifiers reports whether a kind of server can run with t's combination of 3x, +tls and +follower.
+func (t target) supportsModifiers(kind, setting string) bool {
+	switch {
+	case kind == "qserver":
+		return t.clustered || !t.viaFollower
+	case t.viaFollower:
+		return false
+	case t.secure:
+		return t.isRedis() && !t.clustered
+	case t.clustered:
+		return kind == "jetstream" || kind == "rabbitmq" || (t.isRedis() && setting == "always")
+	}
+	return true
 }
 
 const targetWords = `measure a running server too, as name=protocol@addr[+http-addr]; may be repeated. Protocols: queue (set enqueues,
@@ -232,24 +257,30 @@ func (t target) start(ctx context.Context, e *env, flags ...string) (s *server, 
 	case t.clustered:
 		return t.startCluster(ctx, e, flags...)
 	}
-	if t.newData != nil {
-		s.data, err = t.newData()
+	return s, s.startSingle(ctx, e, flags)
+}
+
+// startSingle creates the data directory of one node, and starts it. flags apply only to qserver.
+func (s *server) startSingle(ctx context.Context, e *env, flags []string) (err error) {
+	if s.newData != nil {
+		s.data, err = s.newData()
 	} else {
 		s.data, err = os.MkdirTemp(e.dir, "data-")
 	}
-	if err != nil || t.protocol == "append" {
-		return s, err
+	if err != nil || s.protocol == "append" {
+		return err
 	}
-	if t.ours {
+
+	if s.ours {
 		if s.binary == "" {
 			s.binary, err = e.qserver(ctx)
 		}
-		s.flags = slices.Concat(t.flags, strings.Fields(e.serverFlags), flags)
+		s.flags = slices.Concat(s.flags, strings.Fields(e.serverFlags), flags)
 	}
 	if err == nil {
 		err = s.run(ctx, e)
 	}
-	return s, err
+	return err
 }
 
 // runPeer starts a peer on its data directory.
@@ -448,55 +479,70 @@ func parsePeer(kind, setting string) (t target, ok bool) {
 		t.cache = true
 		t.overwrites = setting == ""
 		ok = setting == "" || setting == "each"
-		t.args = func(e *env, host, port, _ string) []string {
-			args := []string{"-l", host, "-p", port, "-m", "4096", "-t", "2", "-c", "16384", "-U", "0"}
-			if u, err := user.Current(); err == nil && u.Uid == "0" {
-				args = append(args, "-u", u.Username) // it refuses to run as root unless told to
-			}
-			if e.large {
-				args = append(args, "-I", "256m")
-			}
-			return args
-		}
+		t.args = memcachedArgs
 	case "beanstalkd":
-		sync := fmt.Sprintf("-f%d", interval.Milliseconds()) // -f0 syncs each job
-		if setting == "never" {
-			sync = "-F"
-		}
 		ok = isInterval || setting == "each" || setting == "never" || setting == "default"
-		t.args = func(e *env, host, port, data string) []string {
-			if setting == "default" {
-				return []string{"-l", host, "-p", port}
-			}
-			args := []string{"-l", host, "-p", port, "-b", data, "-z", "268435456", sync}
-			if e.large {
-				args = append(args, "-s", "536870912") // a job must fit into a file
-			}
-			return args
-		}
+		t.args = beanstalkdArgs(setting, interval)
 	case "rabbitmq":
 		ok = setting == "quorum"
 	case "redis", "valkey":
 		ok = slices.Contains([]string{"always", "everysec", "no", "default"}, setting)
-		t.args = func(_ *env, host, port, data string) []string {
-			if setting == "default" {
-				return []string{"--bind", host, "--port", port, "--dir", data}
-			}
-			return []string{"--bind", host, "--port", port, "--dir", data, "--save", "", "--appendonly", "yes",
-				"--appendfsync", setting, "--maxclients", "16000", "--loglevel", "warning"}
-		}
+		t.args = redisArgs(setting)
 	case "jetstream":
 		ok = isInterval || setting == "always" || setting == "default"
-		t.args = func(_ *env, host, port, data string) []string {
-			sync := ""
-			if setting != "default" {
-				sync = ", sync_interval: " + setting
-			}
-			config := fmt.Sprintf("listen: \"%s:%s\"\nmax_payload: 64MB\nmax_pending: 256MB\njetstream { store_dir: %q%s }\n", host, port, data, sync)
-			path := filepath.Join(data, "nats.conf")
-			os.WriteFile(path, []byte(config), 0o600) // If this fails, the server reports it at startup.
-			return []string{"-c", path}
-		}
+		t.args = jetStreamArgs(setting)
 	}
 	return t, ok
+}
+
+func memcachedArgs(e *env, host, port, _ string) []string {
+	args := []string{"-l", host, "-p", port, "-m", "4096", "-t", "2", "-c", "16384", "-U", "0"}
+	if u, err := user.Current(); err == nil && u.Uid == "0" {
+		args = append(args, "-u", u.Username) // it refuses to run as root unless told to
+	}
+	if e.large {
+		args = append(args, "-I", "256m")
+	}
+	return args
+}
+
+func beanstalkdArgs(setting string, interval time.Duration) peerArgs {
+	sync := fmt.Sprintf("-f%d", interval.Milliseconds()) // -f0 syncs each job
+	if setting == "never" {
+		sync = "-F"
+	}
+	return func(e *env, host, port, data string) []string {
+		if setting == "default" {
+			return []string{"-l", host, "-p", port}
+		}
+		args := []string{"-l", host, "-p", port, "-b", data, "-z", "268435456", sync}
+		if e.large {
+			args = append(args, "-s", "536870912") // a job must fit into a file
+		}
+		return args
+	}
+}
+
+func redisArgs(setting string) peerArgs {
+	return func(_ *env, host, port, data string) []string {
+		if setting == "default" {
+			return []string{"--bind", host, "--port", port, "--dir", data}
+		}
+		return []string{"--bind", host, "--port", port, "--dir", data, "--save", "", "--appendonly", "yes",
+			"--appendfsync", setting, "--maxclients", "16000", "--loglevel", "warning"}
+	}
+}
+
+// jetStreamArgs returns a function that also writes the configuration file.
+func jetStreamArgs(setting string) peerArgs {
+	return func(_ *env, host, port, data string) []string {
+		sync := ""
+		if setting != "default" {
+			sync = ", sync_interval: " + setting
+		}
+		config := fmt.Sprintf("listen: \"%s:%s\"\nmax_payload: 64MB\nmax_pending: 256MB\njetstream { store_dir: %q%s }\n", host, port, data, sync)
+		path := filepath.Join(data, "nats.conf")
+		os.WriteFile(path, []byte(config), 0o600) // If this fails, the server reports it at startup.
+		return []string{"-c", path}
+	}
 }

@@ -109,36 +109,39 @@ func (c *jetStream) reply() (status, ack string, body []byte, err error) {
 			return "", "", nil, err
 		}
 
-		words := bytes.Fields(line) // MSG subject sid [ack] size, or HMSG subject sid [ack] header size
+		words := bytes.Fields(line)
+		isMessage := len(words) >= 4 && (string(words[0]) == "MSG" || string(words[0]) == "HMSG")
 		switch {
+		case isMessage:
+			return c.readMessage(words)
+		case bytes.HasPrefix(line, []byte("-ERR")):
+			return "", "", nil, replyError("nats", line)
 		case string(line) == "PING":
 			if _, err := c.conn.Write([]byte("PONG\r\n")); err != nil {
 				return "", "", nil, err
 			}
-			continue
-		case len(words) < 4 || (string(words[0]) != "MSG" && string(words[0]) != "HMSG"):
-			if bytes.HasPrefix(line, []byte("-ERR")) {
-				return "", "", nil, replyError("nats", line)
-			}
-			continue
 		}
-
-		size, _ := strconv.ParseInt(string(words[len(words)-1]), 10, 64)
-		header := 0
-		if string(words[0]) == "HMSG" {
-			header, _ = strconv.Atoi(string(words[len(words)-2]))
-			words = words[:len(words)-1]
-		}
-		if len(words) == 5 {
-			ack = string(words[3])
-		}
-
-		if body, err = c.body("message", size, "\r\n"); err != nil {
-			return "", "", nil, err
-		}
-		head, _, _ := bytes.Cut(body[:min(header, len(body))], []byte("\r\n"))
-		return string(bytes.TrimPrefix(head, []byte("NATS/1.0"))), ack, body[min(header, len(body)):], nil
 	}
+}
+
+// readMessage reads the rest of a message for reply. words is its first line: "MSG subject sid [ack] size", or
+// "HMSG subject sid [ack] header-size size".
+func (c *jetStream) readMessage(words [][]byte) (status, ack string, body []byte, err error) {
+	size, _ := strconv.ParseInt(string(words[len(words)-1]), 10, 64)
+	header := 0
+	if string(words[0]) == "HMSG" {
+		header, _ = strconv.Atoi(string(words[len(words)-2]))
+		words = words[:len(words)-1]
+	}
+	if len(words) == 5 {
+		ack = string(words[3])
+	}
+
+	if body, err = c.body("message", size, "\r\n"); err != nil {
+		return "", "", nil, err
+	}
+	head, _, _ := bytes.Cut(body[:min(header, len(body))], []byte("\r\n"))
+	return string(bytes.TrimPrefix(head, []byte("NATS/1.0"))), ack, body[min(header, len(body)):], nil
 }
 
 func (c *jetStream) ReadStored() error {

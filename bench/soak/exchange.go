@@ -70,11 +70,7 @@ func play(send func(string) (string, error), steps []step, queue string, n int) 
 		request := expand(s.request)
 		want := regexp.MustCompile("^" + expand(s.want) + "$")
 
-		got, err := send(request)
-		for limit := time.Now().Add(patience); err == nil && strings.HasPrefix(request, "GET") && !want.MatchString(got) && time.Now().Before(limit); {
-			time.Sleep(pollEvery)
-			got, err = send(request)
-		}
+		got, err := sendOrPoll(send, request, want)
 		if err != nil {
 			return fmt.Errorf("%s: %w", request, err)
 		}
@@ -89,6 +85,21 @@ func play(send func(string) (string, error), steps []step, queue string, n int) 
 		}
 	}
 	return nil
+}
+
+// sendOrPoll sends a request. It repeats an HTTP GET until the response matches want or the time is up.
+func sendOrPoll(send func(string) (string, error), request string, want *regexp.Regexp) (string, error) {
+	got, err := send(request)
+	if !strings.HasPrefix(request, "GET") {
+		return got, err
+	}
+
+	deadline := time.Now().Add(patience)
+	for err == nil && !want.MatchString(got) && time.Now().Before(deadline) {
+		time.Sleep(pollEvery)
+		got, err = send(request)
+	}
+	return got, err
 }
 
 // send selects the protocol by the request's first word.

@@ -24,8 +24,10 @@ var groupKinds = []struct {
 // A groupRound enqueues keyed jobs into new groups and runs them, through any restarts.
 type groupRound struct {
 	trace
-	order  tally.Order
-	groups map[int]int // index into groupKinds, by job
+	order   tally.Order
+	groups  map[int]int  // index into groupKinds, by job
+	pending map[int]bool // jobs that are stored and not finished
+	failing map[int]bool // jobs whose next delivery fails
 }
 
 type heldJob struct {
@@ -37,32 +39,10 @@ type heldJob struct {
 // runGroups runs one groupRound. It leases all available jobs before it fails or acks any, so that it can check the
 // group limits. Finally, it checks the order of the deliveries.
 func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) {
-	r := groupRound{groups: make(map[int]int)}
-	send := func(request string) bool {
-		got, err := w.ask(ctx, c, groupJobs, request)
-		r.add("%.90s: %s, error %v", request, got, err)
-		if err == nil && !w.Restarts && strings.HasPrefix(request, "set") && got != "STORED" { // a restart may end a lease
-			w.record(ctx, groupJobs, 0, r.wrong("the last response is not STORED"))
-		}
-		return err == nil
-	}
+	r := &groupRound{groups: make(map[int]int), pending: make(map[int]bool), failing: make(map[int]bool)}
+	w.enqueueGroups(ctx, c, r, round)
 
-	pending, failing := make(map[int]bool), make(map[int]bool)
-	for i := range jobsPerRound {
-		n, body := w.tally.Next()
-		g := min(i%4, 2)
-		r.groups[n] = g
-		failing[n] = i%3 == 0
-		if groupKinds[g].option == "ordered" {
-			r.order.Assign(n, g)
-		}
-		if send(fmt.Sprintf("set %s/group=%d-%d/group_limit=%s/key=%d 0 0 %d|%s", grouped, round, g, groupKinds[g].option, n, len(body), body)) {
-			w.tally.Acknowledge(n)
-			pending[n] = true
-		}
-	}
-
-	for progress, connection := time.Now(), c.Next; len(pending) > 0 && ctx.Err() == nil; {
+	for progress, connection := time.Now(), c.Next; len(r.pending) > 0 && ctx.Err() == nil; {
 		began := time.Now()
 		var held []heldJob
 		for job := w.lease(ctx, c, grouped); job.Body != nil; job = w.lease(ctx, c, grouped) {
@@ -80,29 +60,63 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 
 		w.record(ctx, groupJobs, len(held), r.checkLimits(held, time.Since(began)))
 		if began.Sub(progress) > patience {
-			w.record(ctx, groupJobs, 0, r.wrong("jobs are not delivered: %v", pending))
+			w.record(ctx, groupJobs, 0, r.wrong("jobs are not delivered: %v", r.pending))
 			break
 		}
 
 		w.pace()
-		for _, job := range held {
-			if failing[job.n] {
-				for failing[job.n] && ctx.Err() == nil && time.Since(began) < lease {
-					failing[job.n] = !send(fmt.Sprintf("set %s/fail/id=%d/%s 0 0 1|e", grouped, job.receipt, groupKinds[r.groups[job.n]].failure))
-				}
-				continue
-			}
-			w.tally.Finish([]byte(job.body))
-			delete(pending, job.n)
-			c.Ack(ctx, []byte(grouped), job.receipt)
-			r.add("connection %d acked job %d", c.Next, job.n)
-		}
+		w.failOrAck(ctx, c, r, held, began)
 		if len(held) == 0 {
-			send("incr " + grouped + "/kick 100")
+			w.sendTraced(ctx, c, r, "incr "+grouped+"/kick 100")
 		}
 	}
 
-	w.checkOrder(ctx, &r)
+	w.checkOrder(ctx, r)
+}
+
+// sendTraced sends a request, adds it to the round's trace, and reports whether a response arrived.
+func (w *Workload) sendTraced(ctx context.Context, c *client.Roaming, r *groupRound, request string) bool {
+	got, err := w.ask(ctx, c, groupJobs, request)
+	r.add("%.90s: %s, error %v", request, got, err)
+	if err == nil && !w.Restarts && strings.HasPrefix(request, "set") && got != "STORED" { // a restart may end a lease
+		w.record(ctx, groupJobs, 0, r.wrong("the last response is not STORED"))
+	}
+	return err == nil
+}
+
+// enqueueGroups enqueues the jobs of a round, and chooses those that will fail.
+func (w *Workload) enqueueGroups(ctx context.Context, c *client.Roaming, r *groupRound, round int) {
+	for i := range jobsPerRound {
+		n, body := w.tally.Next()
+		g := min(i%4, 2)
+		r.groups[n] = g
+		r.failing[n] = i%3 == 0
+		if groupKinds[g].option == "ordered" {
+			r.order.Assign(n, g)
+		}
+		request := fmt.Sprintf("set %s/group=%d-%d/group_limit=%s/key=%d 0 0 %d|%s", grouped, round, g, groupKinds[g].option, n, len(body), body)
+		if w.sendTraced(ctx, c, r, request) {
+			w.tally.Acknowledge(n)
+			r.pending[n] = true
+		}
+	}
+}
+
+// failOrAck fails the held jobs that are due to fail, and acks the others. It repeats a failure while the lease lasts.
+func (w *Workload) failOrAck(ctx context.Context, c *client.Roaming, r *groupRound, held []heldJob, leasedAt time.Time) {
+	for _, job := range held {
+		if r.failing[job.n] {
+			for r.failing[job.n] && ctx.Err() == nil && time.Since(leasedAt) < lease {
+				request := fmt.Sprintf("set %s/fail/id=%d/%s 0 0 1|e", grouped, job.receipt, groupKinds[r.groups[job.n]].failure)
+				r.failing[job.n] = !w.sendTraced(ctx, c, r, request)
+			}
+			continue
+		}
+		w.tally.Finish([]byte(job.body))
+		delete(r.pending, job.n)
+		c.Ack(ctx, []byte(grouped), job.receipt)
+		r.add("connection %d acked job %d", c.Next, job.n)
+	}
 }
 
 // checkLimits returns an error if held has more jobs of a group than its limit. within is the time that leasing them

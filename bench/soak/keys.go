@@ -18,6 +18,26 @@ const (
 // runKey changes a new job key at random, and then checks which versions are delivered. Rounds must be numbered
 // consecutively from 0, because the number is an index into w.pastKeys.
 func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
+	k := w.changeKeyAtRandom(ctx, c, round)
+
+	var versions []int
+	w.drain(ctx, c, keyed, func(body []byte) {
+		var from, version int
+		if _, err := fmt.Sscanf(string(body), keyBody, &from, &version); err != nil {
+			w.tally.Identify(nil) // counts it as corrupt
+		} else if w.Restarts && from >= 0 && from < len(w.pastKeys) { // it may repeat, unless it was replaced or canceled
+			w.record(ctx, keyChanges, 0, w.pastKeys[from].check([]int{version}))
+		} else if !w.Restarts || !slices.Contains(versions, version) { // a restart may repeat a delivery
+			versions = append(versions, version)
+		}
+	})
+
+	w.record(ctx, keyChanges, 0, k.check(versions))
+	w.pastKeys = append(w.pastKeys, k)
+}
+
+// changeKeyAtRandom sends up to eight random commands for the round's key, and returns their history.
+func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, round int) jobKey {
 	var k jobKey
 	for version := 1; version <= 8; version++ {
 		command := []string{"set", "add", "replace", "delete"}[rand.N(4)]
@@ -35,21 +55,7 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 		}
 		w.pace()
 	}
-
-	var versions []int
-	w.drain(ctx, c, keyed, func(body []byte) {
-		var from, version int
-		if _, err := fmt.Sscanf(string(body), keyBody, &from, &version); err != nil {
-			w.tally.Identify(nil) // counts it as corrupt
-		} else if w.Restarts && from >= 0 && from < len(w.pastKeys) { // it may repeat, unless it was replaced or canceled
-			w.record(ctx, keyChanges, 0, w.pastKeys[from].check([]int{version}))
-		} else if !w.Restarts || !slices.Contains(versions, version) { // a restart may repeat a delivery
-			versions = append(versions, version)
-		}
-	})
-
-	w.record(ctx, keyChanges, 0, k.check(versions))
-	w.pastKeys = append(w.pastKeys, k)
+	return k
 }
 
 type jobKey struct {

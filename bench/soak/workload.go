@@ -79,15 +79,7 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 		outages:  make(map[Feature]outage),
 	}
 
-	settings := fmt.Sprintf(`{"max_deliveries": %d, "backoff": "fixed:200ms", "dedup_window": "1m"}`, maxDeliveries)
-	err := errors.Join(
-		w.http(ctx, "PATCH", jobsAPI+"/settings", settings, nil),
-		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-items*/settings", `{"max_items": 2}`, nil),
-		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-rate*/settings", `{"rate": 0.5}`, nil),
-		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-bytes*/settings", `{"max_bytes": 4}`, nil),
-		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-deliveries*/settings", `{"max_deliveries": 1}`, nil),
-		w.http(ctx, "PUT", "/api/v1/cron/tick", `{"queue": "ticks", "line": "every 1s", "body": "tick"}`, nil))
-	if err != nil {
+	if err := w.configureQueues(ctx); err != nil {
 		return nil, err
 	}
 
@@ -113,6 +105,18 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 		w.workers.Go(func() { w.work(ctx, i) })
 	}
 	return w, nil
+}
+
+// configureQueues creates the settings and the recurring job that the workload relies on.
+func (w *Workload) configureQueues(ctx context.Context) error {
+	settings := fmt.Sprintf(`{"max_deliveries": %d, "backoff": "fixed:200ms", "dedup_window": "1m"}`, maxDeliveries)
+	return errors.Join(
+		w.http(ctx, "PATCH", jobsAPI+"/settings", settings, nil),
+		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-items*/settings", `{"max_items": 2}`, nil),
+		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-rate*/settings", `{"rate": 0.5}`, nil),
+		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-bytes*/settings", `{"max_bytes": 4}`, nil),
+		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-deliveries*/settings", `{"max_deliveries": 1}`, nil),
+		w.http(ctx, "PUT", "/api/v1/cron/tick", `{"queue": "ticks", "line": "every 1s", "body": "tick"}`, nil))
 }
 
 // every calls do at once, and then each time that n more jobs are due, until ctx ends.
@@ -215,16 +219,15 @@ func (w *Workload) work(ctx context.Context, worker int) {
 		}
 
 		n, intact := w.tally.Identify(job.Body)
-		if intact && w.fails(n) {
+		switch {
+		case !intact:
+			c.Ack(ctx, []byte(jobs), job.Receipt)
+		case w.fails(n):
 			w.try(ctx, c, Failures, func() error {
 				return c.Set(fmt.Appendf(nil, "%s/fail/id=%d", jobs, job.Receipt), 0, fmt.Append(nil, "no user ", n))
 			})
-			continue
-		}
-		if intact {
+		default:
 			w.finish(ctx, c, job, n, disturbances)
-		} else {
-			c.Ack(ctx, []byte(jobs), job.Receipt)
 		}
 	}
 }
