@@ -55,11 +55,11 @@ for the version, 1 % for stats. -profile takes a CPU profile of A, from which Go
 				if turn > 0 {
 					file = ""
 				}
-				if err := m.turn(ctx, e, targets, turn, file); err != nil {
+				if err := m.measureRound(ctx, e, targets, turn, file); err != nil {
 					return fmt.Errorf("turn %d: %w", turn+1, err)
 				}
 			}
-			m.tables(e)
+			m.addTables(e)
 			return nil
 		}
 	},
@@ -113,7 +113,7 @@ type abMix struct {
 	sides           [2]abSide
 	rate            float64
 	workers, queues int
-	from            time.Time // end of the warm-up; earlier latencies are not recorded
+	warmUpEnd       time.Time // end of the warm-up; earlier latencies are not recorded
 	requests        [2]atomic.Int64
 }
 
@@ -130,8 +130,8 @@ func abLength(n int64) int64 {
 	return 64 << 10
 }
 
-// turn starts both servers and measures one round. Unless profile is empty, it writes A's CPU profile to that file.
-func (m *abMix) turn(ctx context.Context, e *env, targets []target, turn int, profile string) error {
+// measureRound starts both servers and measures one round. Unless profile is empty, it writes A's CPU profile to that file.
+func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn int, profile string) error {
 	msg := newMessage(64 << 10)
 	msg.length = abLength
 	var flags []string
@@ -139,7 +139,7 @@ func (m *abMix) turn(ctx context.Context, e *env, targets []target, turn int, pr
 		flags = []string{"-pprof"}
 	}
 
-	return e.started(ctx, targets, func(servers []*server) (err error) {
+	return e.withServers(ctx, targets, func(servers []*server) (err error) {
 		var loads [2]*load
 		var before [2]time.Duration
 		for i, s := range servers {
@@ -177,21 +177,21 @@ func (s *server) writeCPUProfile(ctx context.Context, file string, d time.Durati
 // sendTraffic runs operations at m.rate through the warm-up and the window. Each worker alternates between the servers.
 func (m *abMix) sendTraffic(ctx context.Context, e *env, loads [2]*load, turn int) error {
 	began := time.Now()
-	m.from = began.Add(e.warm)
+	m.warmUpEnd = began.Add(e.warm)
 	interval := time.Duration(float64(time.Second) / m.rate) // between two operations
 	perWorker := int(e.warm+e.window) / int(interval) / m.workers
 
-	return loads[0].each(func(s *session) error {
+	return loads[0].eachSession(func(s *session) error {
 		w := &abWorker{
 			abMix:    m,
-			random:   rand.New(rand.NewPCG(uint64(turn), uint64(s.i))),
-			sessions: [2]*session{s, loads[1].sessions[s.i]},
+			random:   rand.New(rand.NewPCG(uint64(turn), uint64(s.index))),
+			sessions: [2]*session{s, loads[1].sessions[s.index]},
 		}
 		w.zipf = rand.NewZipf(w.random, 1.5, 1, uint64(m.queues-1))
 
 		done := 0
-		return paced(ctx, began.Add(interval*time.Duration(s.i)), interval*time.Duration(m.workers), func() (bool, error) {
-			side := (done + s.i) % 2
+		return paced(ctx, began.Add(interval*time.Duration(s.index)), interval*time.Duration(m.workers), func() (bool, error) {
+			side := (done + s.index) % 2
 			if err := w.operation(side); err != nil {
 				return false, fmt.Errorf("%s: %w", m.variants[side].name, err)
 			}
@@ -206,7 +206,7 @@ func (m *abMix) recordUsage(ctx context.Context, loads [2]*load, cpuBefore [2]ti
 	for i, l := range loads {
 		cpu, err := l.proc.cpu()
 		memory, err2 := l.proc.memory()
-		if err := errors.Join(err, err2, l.finish(ctx)); err != nil {
+		if err := errors.Join(err, err2, l.drainAndCheck(ctx)); err != nil {
 			return fmt.Errorf("%s: %w", m.variants[i].name, err)
 		}
 		side := &m.sides[i]
@@ -230,7 +230,7 @@ func (w *abWorker) timed(side int, request func() (name string, err error)) erro
 	began := time.Now()
 	name, err := request()
 	w.requests[side].Add(1)
-	if err == nil && began.After(w.from) {
+	if err == nil && began.After(w.warmUpEnd) {
 		w.sides[side].times[name].add(time.Since(began))
 	}
 	return err
@@ -251,10 +251,10 @@ func (w *abWorker) operation(side int) error {
 				name = "set of 8 KiB or more"
 			}
 			s.sent++
-			return name, s.Set(s.numbered(queue), s.msg.flags, s.msg.number(id))
+			return name, s.Set(s.numberedKey(queue), s.msg.flags, s.msg.bodyOf(id))
 		})
 	case p < 94:
-		return w.take(side, s.numbered(queue), p >= 82)
+		return w.take(side, s.numberedKey(queue), p >= 82)
 	case p < 99:
 		return w.timed(side, func() (string, error) { _, err := s.memcache().Version(); return "version", err })
 	}
@@ -274,17 +274,17 @@ func (w *abWorker) take(side int, key []byte, chain bool) error {
 		return "get", err
 	})
 	for i := 0; chain && i < 2 && err == nil && id >= 0; i++ {
-		err = w.timed(side, func() (name string, err error) { id, err = s.next(key, 0); return "close/open", err })
+		err = w.timed(side, func() (name string, err error) { id, err = s.ackAndGet(key, 0); return "close/open", err })
 	}
-	s.holds = false
+	s.hasUnacked = false
 	if err != nil || id < 0 {
 		return err
 	}
 	return w.timed(side, func() (string, error) { return "delete", s.ack(key) })
 }
 
-// tables adds the latency and resource tables to the report.
-func (m *abMix) tables(e *env) {
+// addTables adds the latency and resource tables to the report.
+func (m *abMix) addTables(e *env) {
 	a, b := m.sides[0], m.sides[1]
 	what := fmt.Sprintf("A: %v; B: %v", m.variants[0], m.variants[1])
 	t := e.table(what+": time of a request", "request", "of A", "of B", "A p50", "B p50", "p50, B/A", "A p90", "B p90", "p90, B/A", "A p99", "B p99", "p99, B/A")

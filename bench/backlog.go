@@ -31,7 +31,7 @@ from an almost empty queue, and when drained. One message stays unacked until th
 		fs.DurationVar(&b.settle, "settle", time.Minute, "how long to wait for the data directory to shrink")
 		return func(ctx context.Context, e *env) error {
 			b.n = int64(n)
-			return e.withEachServer(ctx, isOurs, func(s *server) error { return b.run(ctx, e, s) }, "-memory", fmt.Sprintf("%dMiB", b.memory>>20))
+			return e.withEachServer(ctx, isSingleQserver, func(s *server) error { return b.run(ctx, e, s) }, "-memory", fmt.Sprintf("%dMiB", b.memory>>20))
 		}
 	},
 }
@@ -50,7 +50,7 @@ memory and disk when it is filled, after restarts by kill -9 and SIGTERM, after 
 		positiveVar(fs, &connections, "connections", 16, "connections")
 		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
 		return func(ctx context.Context, e *env) error {
-			return e.withEachServer(ctx, isOurs, func(s *server) error { return runDead(ctx, e, s, connections, int64(n), newMessage(bytes)) })
+			return e.withEachServer(ctx, isSingleQserver, func(s *server) error { return runDead(ctx, e, s, connections, int64(n), newMessage(bytes)) })
 		}
 	},
 }
@@ -61,7 +61,7 @@ func runDead(ctx context.Context, e *env, s *server, connections int, n int64, m
 		return err
 	}
 	defer l.close()
-	w := e.watch(s)
+	w := e.newPhaseRecorder(s)
 	return inOrder(
 		func() error { return w.fillAndCrash(ctx, l.load, "set, get, bury", n, 0, l.fill) },
 		func() error { return w.restart(ctx, l.load, false) },
@@ -69,7 +69,7 @@ func runDead(ctx context.Context, e *env, s *server, connections int, n int64, m
 		func() error { return l.checkCount(ctx, n) },
 		func() error { return l.reconnect(ctx) }, // the server closes a connection whose first command takes more than 10 seconds to come
 		w.step("all taken", n, l.drain),
-		func() error { return l.finish(ctx) },
+		func() error { return l.drainAndCheck(ctx) },
 	)
 }
 
@@ -84,13 +84,13 @@ func inOrder(steps ...func() error) error {
 }
 
 // step returns a function that runs one measured phase, for use with inOrder.
-func (w *watch) step(name string, n int64, do func() error) func() error {
+func (w *phaseRecorder) step(name string, n int64, do func() error) func() error {
 	return func() error { return w.phase(name, n, do) }
 }
 
 // fillAndCrash fills an empty server with n messages, checks that its message count equals live, and restarts it
 // after kill -9.
-func (w *watch) fillAndCrash(ctx context.Context, l *load, name string, n, live int64, fill func() error) error {
+func (w *phaseRecorder) fillAndCrash(ctx context.Context, l *load, name string, n, live int64, fill func() error) error {
 	return inOrder(
 		w.step("empty", 0, func() error { return nil }),
 		w.step(name, n, fill),
@@ -107,8 +107,8 @@ type backlogRun struct {
 	settle      time.Duration
 }
 
-// shrunk is the most that a data directory may occupy once all messages are acked: 64 MiB plus two log segments.
-const shrunk = size(3 * 64 << 20)
+// maxDrainedBytes is the most that a data directory may occupy once all messages are acked: 64 MiB plus two log segments.
+const maxDrainedBytes = size(3 * 64 << 20)
 
 func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	// The last session holds a message. It stores none.
@@ -119,11 +119,11 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	defer l.close()
 
 	workers, holder := l.sessions[:b.connections], l.sessions[b.connections]
-	w := e.watch(s)
+	w := e.newPhaseRecorder(s)
 	var full usage
 	heads := e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second", "connections", "backlog", "empty queue", "ratio", "aim")
 	fill := func() error {
-		return together(workers, func(s *session) error { return s.repeat(s.share(b.n), set) })
+		return inParallel(workers, func(s *session) error { return s.repeat(s.share(b.n), set) })
 	}
 
 	err = inOrder(
@@ -132,18 +132,18 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 		func() error { return w.restart(ctx, l, false) },
 		func() error { return l.checkCount(ctx, b.n) },
 		func() error { return b.holdMessage(holder) },
-		w.step("read from the head", 0, func() error { return b.heads(ctx, e, l, heads) }),
+		w.step("read from the head", 0, func() error { return b.compareHeadRates(ctx, e, l, heads) }),
 		func() error { // the number of messages left is known only now
-			return w.phase("drained", b.n-l.seen.received(), func() error { return together(workers, (*session).drain) })
+			return w.phase("drained", b.n-l.seen.received(), func() error { return inParallel(workers, (*session).drain) })
 		},
-		w.step("space reclaimed", 0, func() error { _, err := w.settle(ctx, shrunk, b.settle); return err }),
+		w.step("space reclaimed", 0, func() error { _, err := w.awaitStableDisk(ctx, maxDrainedBytes, b.settle); return err }),
 		func() error {
 			if !b.hold {
 				return nil
 			}
 			return errors.Join(l.checkCount(ctx, 1), holder.ack(holder.name))
 		},
-		func() error { return l.finish(ctx) },
+		func() error { return l.drainAndCheck(ctx) },
 	)
 	if err != nil {
 		return err
@@ -153,11 +153,11 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 }
 
 // reportFigures compares memory and disk usage with their targets. full is the disk usage of the whole backlog.
-func (b *backlogRun) reportFigures(e *env, w *watch, full usage) error {
-	after, err := w.disk()
+func (b *backlogRun) reportFigures(e *env, w *phaseRecorder, full usage) error {
+	after, err := w.diskUsage()
 	t := e.table(w.name+": figures", "figure", "measured", "aim")
-	t.row("anonymous memory, highest, above -memory and an empty server's", w.most.Anon-w.empty.Anon-b.memory, "64 MiB at most")
-	t.row("RSS, highest, all told", w.most.RSS, "under 160 MB, 152.6 MiB (Kyoto Tycoon: 162,640 kB)")
+	t.row("anonymous memory, highest, above -memory and an empty server's", w.peak.Anon-w.empty.Anon-b.memory, "64 MiB at most")
+	t.row("RSS, highest, all told", w.peak.RSS, "under 160 MB, 152.6 MiB (Kyoto Tycoon: 162,640 kB)")
 	t.row("bytes on disk after a checkpoint, without the log, by payload bytes", ratio(float64(full.Rest)/float64(b.n*int64(len(blogBody)))), "1.35 at most (Kyoto Tycoon: 1.11)")
 	t.row("log on disk after a checkpoint", full.Log, "two segments")
 	t.row("folder after all was acked", after.total(), "64 MiB and two segments at most")
@@ -191,9 +191,9 @@ func (s *session) repeat(n int64, do operation) error {
 	return nil
 }
 
-// heads compares the get+delete rate at the head of the backlog with that of an almost empty queue. It measures with
+// compareHeadRates compares the get+delete rate at the head of the backlog with that of an almost empty queue. It measures with
 // one connection, where the round trip dominates, and with 16, where the server's own work does.
-func (b *backlogRun) heads(ctx context.Context, e *env, l *load, t *table) error {
+func (b *backlogRun) compareHeadRates(ctx context.Context, e *env, l *load, t *table) error {
 	for _, n := range []int{1, 16} {
 		empty, err := l.open(ctx, n, loadOptions{layout: oneQueue, queue: "empty", msg: blogMessage()})
 		if err != nil {
@@ -206,12 +206,12 @@ func (b *backlogRun) heads(ctx context.Context, e *env, l *load, t *table) error
 		err = inRounds(e.turns, []*load{l, empty}, func(i int, one *load) error {
 			sessions := one.sessions[:min(n, len(one.sessions)-1+i)] // Skip the backlog's last session, which holds a message.
 			if one == empty {
-				if err := together(sessions, func(s *session) error { return s.fill(each) }); err != nil {
+				if err := inParallel(sessions, func(s *session) error { return s.fill(each) }); err != nil {
 					return err
 				}
 			}
 			began := time.Now()
-			err := together(sessions, func(s *session) error { return s.repeat(each, getDelete) })
+			err := inParallel(sessions, func(s *session) error { return s.repeat(each, getDelete) })
 			found[i] = append(found[i], rate(float64(each*int64(len(sessions)))/time.Since(began).Seconds()))
 			return err
 		})
@@ -220,7 +220,7 @@ func (b *backlogRun) heads(ctx context.Context, e *env, l *load, t *table) error
 		}
 
 		t.row(count(n), spreadOf(found[0]), spreadOf(found[1]), ratios(found[0], found[1]), "0.85 at least")
-		if err := empty.complete(); err != nil {
+		if err := empty.checkAllReceived(); err != nil {
 			return err
 		}
 	}

@@ -51,7 +51,7 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 	}
 
 	sets, takes := make([][]rate, len(all)), make([][]rate, len(all))
-	err = e.sideBySide(ctx, all, 1, loadOptions{queue: "testkey", msg: blogMessage()}, func(loads []*load) error {
+	err = e.withLoads(ctx, all, 1, loadOptions{queue: "testkey", msg: blogMessage()}, func(loads []*load) error {
 		for _, l := range loads {
 			if _, _, err := l.blogRound(ctx, min(n, 1000)); err != nil { // a warm-up
 				return fmt.Errorf("%v: %w", l, err)
@@ -76,7 +76,7 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 		t.row(c.name, set, ratio(set.Median/blogSet), take, ratio(take.Median/blogTake))
 	}
 
-	table := e.compare(all, "one connection")
+	table := e.newComparison(all, "one connection")
 	table.add("set", len(blogBody), 1, sets)
 	table.add("get+delete", len(blogBody), 1, takes)
 	table.summary(e)
@@ -119,13 +119,13 @@ func (l *load) phpRound(ctx context.Context, n int) (sets, takes float64, err er
 
 // runBlogBacklog fills each server with n messages and drains it. For qserver, it also times a defrag.
 func runBlogBacklog(ctx context.Context, e *env, n int64) error {
-	if _, err := e.targets(isStarted); err != nil { // The report already names the servers that were left out.
+	if _, err := e.targets(isSingleManaged); err != nil { // The report already names the servers that were left out.
 		return nil
 	}
 	t := e.table(fmt.Sprintf("a backlog of %s messages of %d bytes", count(n), len(blogBody)),
 		"server", "set a second", "RSS", "anonymous", "on disk", "on disk when all was taken", "defrag", "on disk then")
 	t.row("Kyoto Tycoon at 3,000,000, as published", blogSet, size(162<<20), nil, size(774<<20), size(813<<20), span(2*time.Second), nil)
-	return e.withEachServer(ctx, isStarted, func(s *server) error {
+	return e.withEachServer(ctx, isSingleManaged, func(s *server) error {
 		s.overwrites = false // else there is no backlog
 		row, err := s.blogBacklog(ctx, n)
 		t.row(row...)
@@ -148,14 +148,14 @@ func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
 	perSecond := rate(float64(n) / time.Since(began).Seconds())
 
 	m, err := s.proc.memory()
-	full, err2 := s.disk()
-	if err := errors.Join(err, err2, l.checkCount(ctx, n), l.finish(ctx)); err != nil {
+	full, err2 := s.diskUsage()
+	if err := errors.Join(err, err2, l.checkCount(ctx, n), l.drainAndCheck(ctx)); err != nil {
 		return nil, err
 	}
 
-	empty, err := s.disk()
+	empty, err := s.diskUsage()
 	row := []any{s.name, perSecond, m.RSS, m.Anon, full.total(), empty.total(), nil, nil}
-	if err != nil || !s.ours {
+	if err != nil || !s.isQserver {
 		return row, err
 	}
 
@@ -167,7 +167,7 @@ func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
 		return nil, fmt.Errorf("defrag: %w: %s", err, out)
 	}
 	row[6] = span(time.Since(began))
-	after, err := s.disk()
+	after, err := s.diskUsage()
 	row[7] = after.total()
 	return row, err
 }

@@ -36,8 +36,8 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 	o.begin = time.Now()
 	o.warm = 0
 	o.window = 365 * 24 * time.Hour
-	o.started = b.waits
-	o.rest = time.Minute
+	o.startLatency = b.waits
+	o.drainTimeout = time.Minute
 
 	done := make(chan error, 1)
 	go func() {
@@ -47,7 +47,7 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 
 	err := o.deliver(ctx, func() {})
 	if err == nil {
-		err = b.complete()
+		err = b.checkAllReceived()
 	}
 	if err != nil {
 		err = fmt.Errorf("bystander: %w", err)
@@ -60,8 +60,8 @@ func reportBystanders(e *env, cells []*shapeCell) {
 	t := e.table("The bystander's wait", slices.Concat(shapeColumns, []string{"p99 by round, ms", "ratio to Redis", "p99.9 of all rounds", "max"})...)
 	for _, c := range cells {
 		var toRedis any
-		i := slices.IndexFunc(cells, func(o *shapeCell) bool { return !o.target.ours && o.shape.name == c.shape.name && o.n == c.n })
-		if i >= 0 && c.target.ours {
+		i := slices.IndexFunc(cells, func(o *shapeCell) bool { return !o.target.isQserver && o.shape.name == c.shape.name && o.n == c.n })
+		if i >= 0 && c.target.isQserver {
 			toRedis = ratiosOrNone(c.p99, cells[i].p99)
 		}
 		t.row(c.shape.name, count(c.n), c.target.name, spreadOf(c.p99), toRedis, span(c.bystander.at(99.9)), span(c.bystander.at(100)))

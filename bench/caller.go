@@ -17,10 +17,10 @@ type caller struct {
 	*session
 	at *server
 
-	mu      sync.Mutex // guards answers and last while call runs
-	answers []answer
-	unsure  []int64 // messages that may or may not be stored; read only after call has returned
-	last    error   // the error of the latest attempt, or nil
+	mu          sync.Mutex // guards answers and last while call runs
+	answers     []answer
+	unconfirmed []int64 // messages that may or may not be stored; read only after call has returned
+	last        error   // the error of the latest attempt, or nil
 }
 
 // answer records when an enqueue was sent and when it was acknowledged.
@@ -32,8 +32,8 @@ type callers struct {
 	all []*caller
 }
 
-// callers opens a load with n callers. They enqueue only within during.
-func (s *server) callers(ctx context.Context, n int, o loadOptions) (*callers, error) {
+// openCallers opens a load with n callers. They enqueue only within enqueueDuring.
+func (s *server) openCallers(ctx context.Context, n int, o loadOptions) (*callers, error) {
 	l, err := s.open(ctx, n, o)
 	if err != nil {
 		return nil, err
@@ -45,9 +45,9 @@ func (s *server) callers(ctx context.Context, n int, o loadOptions) (*callers, e
 	return c, nil
 }
 
-// during makes caller i enqueue at server at[i] while do runs. It calls do only after every caller has had an enqueue
+// enqueueDuring makes caller i enqueue at server at[i] while do runs. It calls do only after every caller has had an enqueue
 // acknowledged.
-func (c *callers) during(ctx context.Context, at members, do func() error) error {
+func (c *callers) enqueueDuring(ctx context.Context, at members, do func() error) error {
 	calling, stop := context.WithCancel(ctx)
 	var ended sync.WaitGroup
 	for i, one := range c.all {
@@ -55,7 +55,7 @@ func (c *callers) during(ctx context.Context, at members, do func() error) error
 		one.answers = nil
 		ended.Go(func() { one.call(ctx, calling) })
 	}
-	_, err := c.answered(ctx, time.Now())
+	_, err := c.awaitAnswers(ctx, time.Now())
 	if err == nil {
 		err = do()
 	}
@@ -71,7 +71,7 @@ func (c *caller) call(ctx, calling context.Context) {
 			c.Close()
 			conn, err := c.at.dial(ctx)
 			if err != nil {
-				c.note(answer{}, err)
+				c.recordAttempt(answer{}, err)
 				continue
 			}
 			c.Conn = conn
@@ -81,15 +81,15 @@ func (c *caller) call(ctx, calling context.Context) {
 		sent := time.Now()
 		_, err := set(c.session)
 		if err != nil {
-			c.unsure = append(c.unsure, c.id(c.sent-1))
+			c.unconfirmed = append(c.unconfirmed, c.id(c.sent-1))
 			connected = false
 		}
-		c.note(answer{sent, time.Now()}, err)
+		c.recordAttempt(answer{sent, time.Now()}, err)
 	}
 }
 
-// note records an acknowledged enqueue, or the error of a failed attempt. It takes c.mu.
-func (c *caller) note(a answer, err error) {
+// recordAttempt records an acknowledged enqueue, or the error of a failed attempt. It takes c.mu.
+func (c *caller) recordAttempt(a answer, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last = err
@@ -98,13 +98,13 @@ func (c *caller) note(a answer, err error) {
 	}
 }
 
-// answered returns each caller's first acknowledged enqueue that was sent at or after since. It waits up to a minute
+// awaitAnswers returns each caller's first acknowledged enqueue that was sent at or after since. It waits up to a minute
 // for each.
-func (c *callers) answered(ctx context.Context, since time.Time) (first []answer, err error) {
+func (c *callers) awaitAnswers(ctx context.Context, since time.Time) (first []answer, err error) {
 	for _, one := range c.all {
 		var a answer
 		err := eventually(ctx, "every client gets an answer", func() (ok bool) {
-			a, ok = one.first(since)
+			a, ok = one.firstAnswerSince(since)
 			return ok
 		})
 		if err != nil {
@@ -122,8 +122,8 @@ func (c *caller) lastError() error {
 	return c.last
 }
 
-// first returns the first acknowledged enqueue that was sent at or after since, or false if there is none yet.
-func (c *caller) first(since time.Time) (answer, bool) {
+// firstAnswerSince returns the first acknowledged enqueue that was sent at or after since, or false if there is none yet.
+func (c *caller) firstAnswerSince(since time.Time) (answer, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, a := range c.answers {
@@ -146,9 +146,9 @@ func (c *caller) longestGap(since time.Time) (longest time.Duration) {
 	return longest
 }
 
-// latencies adds to the histogram `to` the latency of every acknowledged enqueue that was sent at or after the time
+// collectLatencies adds to the histogram `to` the latency of every acknowledged enqueue that was sent at or after the time
 // `since`. It takes each caller's mu in turn.
-func (c *callers) latencies(to *latencies, since time.Time) {
+func (c *callers) collectLatencies(to *latencies, since time.Time) {
 	for _, one := range c.all {
 		one.mu.Lock()
 		for _, a := range one.answers {
@@ -160,21 +160,21 @@ func (c *callers) latencies(to *latencies, since time.Time) {
 	}
 }
 
-// check drains the given server. Every acknowledged message must arrive exactly once, and any other at most once.
+// drainAndVerify drains the given server. Every acknowledged message must arrive exactly once, and any other at most once.
 // The callers must have stopped.
-func (c *callers) check(ctx context.Context, from *server) error {
+func (c *callers) drainAndVerify(ctx context.Context, from *server) error {
 	c.load.server = from
-	if err := errors.Join(c.reconnect(ctx), c.each((*session).drain)); err != nil {
+	if err := errors.Join(c.reconnect(ctx), c.eachSession((*session).drain)); err != nil {
 		return err
 	}
 	for _, one := range c.all {
-		for _, id := range one.unsure {
+		for _, id := range one.unconfirmed {
 			if !c.seen.has(id) {
 				c.seen.mark(id)
 			}
 		}
 	}
-	if err := c.finish(ctx); err != nil {
+	if err := c.drainAndCheck(ctx); err != nil {
 		return fmt.Errorf("some acknowledged messages are missing: %w", err)
 	}
 	return nil

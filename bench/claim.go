@@ -30,7 +30,7 @@ of the jobs ran and p99 to the start of a job is under a second.`,
 		parsedVar(fs, &modes, "modes", "poll,wait,batch", "how workers take jobs", listOf(oneOf("poll", "wait", "batch")))
 		fs.DurationVar(&how.poll, "poll", 100*time.Millisecond, "how long a polling worker sleeps")
 		fs.DurationVar(&how.wait, "wait", 500*time.Millisecond, "how long a get waits, in the modes wait and batch")
-		positiveVar(fs, &how.most, "k", 5, "jobs that a worker takes at once, in the mode batch")
+		positiveVar(fs, &how.batchSize, "k", 5, "jobs that a worker takes at once, in the mode batch")
 		return func(ctx context.Context, e *env) error {
 			all, err := e.targets(func(t target) bool { return isQueue(t) && t.protocol != "kestrel" && t.protocol != "tycoon" })
 			if err != nil {
@@ -38,7 +38,7 @@ of the jobs ran and p99 to the start of a job is under a second.`,
 			}
 			trial := func(t *table, perSecond, factor float64, mode string) error {
 				how.mode = mode
-				return e.started(ctx, all, func(servers []*server) error {
+				return e.withServers(ctx, all, func(servers []*server) error {
 					return inRounds(e.turns, servers, func(_ int, s *server) error { return s.claim(ctx, e, t, how, perSecond, factor, *job) })
 				})
 			}
@@ -79,22 +79,22 @@ func (s *server) claim(ctx context.Context, e *env, t *table, how taking, perSec
 	o := l.newOpenLoop(e, how, perSecond)
 	o.warm += job
 	o.job = func(int) error { time.Sleep(job); return nil }
-	o.rest = time.Second + 2*job
+	o.drainTimeout = time.Second + 2*job
 	if err := o.run(ctx); err != nil {
 		return err
 	}
 
-	through := rate(float64(o.through.Load()) / o.window.Seconds())
+	through := rate(float64(o.completed.Load()) / o.window.Seconds())
 	// Jobs that never started are recorded with the maximum latency.
-	for missing := o.messages(o.warm+o.window) - o.messages(o.warm) - o.started.count(); missing > 0; missing-- {
-		o.started.add(maxLatency)
+	for missing := o.messagesIn(o.warm+o.window) - o.messagesIn(o.warm) - o.startLatency.count(); missing > 0; missing-- {
+		o.startLatency.add(maxLatency)
 	}
 
 	keptUp := "yes"
-	if float64(through) < 0.95*perSecond || o.started.at(99) >= time.Second {
+	if float64(through) < 0.95*perSecond || o.startLatency.at(99) >= time.Second {
 		keptUp = fmt.Sprintf("no: %.0f %%", 100*float64(through)/perSecond)
 	}
-	t.row(s.name, rate(perSecond), ratio(busy), count(workers), how.mode, through, span(o.started.at(50)), span(o.started.at(99)),
-		span(o.started.at(100)), rate(float64(o.asked.Load())/o.window.Seconds()), o.cpu, keptUp)
+	t.row(s.name, rate(perSecond), ratio(busy), count(workers), how.mode, through, span(o.startLatency.at(50)), span(o.startLatency.at(99)),
+		span(o.startLatency.at(100)), rate(float64(o.getsInWindow.Load())/o.window.Seconds()), o.cpu, keptUp)
 	return nil
 }

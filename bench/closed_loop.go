@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// errShort means that the messages ran out too soon to measure a rate.
-var errShort = errors.New("the window is too short to measure a rate")
+// errWindowTooShort means that the messages ran out too soon to measure a rate.
+var errWindowTooShort = errors.New("the window is too short to measure a rate")
 
 // minWindow is the shortest window from which a rate is taken.
 const minWindow = 5 * time.Millisecond
@@ -21,10 +21,10 @@ func (t target) warmUp(wanted time.Duration) time.Duration {
 	return wanted
 }
 
-// rate repeats an operation on all sessions at once. It returns how many messages a second they handled in a window after a warm-up.
+// runClosedLoop repeats an operation on all sessions at once. It returns how many messages a second they handled in a window after a warm-up.
 // If a session runs out of messages the window ends early, and lasted is false.
 // Only one measurement may run on a load at a time, with sole use of its sessions.
-func (l *load) rate(ctx context.Context, e *env, sessions []*session, do operation) (perSecond rate, lasted bool, err error) {
+func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, do operation) (perSecond rate, lasted bool, err error) {
 	ended := make(chan struct{}, len(sessions)) // buffered, so that no session blocks
 	l.stopped = make(chan struct{})
 	l.stop.Store(false)
@@ -80,9 +80,9 @@ func (l *load) rate(ctx context.Context, e *env, sessions []*session, do operati
 	}
 
 	if took < min(e.window, minWindow) {
-		return 0, lasted, errShort
+		return 0, lasted, errWindowTooShort
 	}
-	l.cpuEach = microseconds(cpu.Microseconds()) / microseconds(max(done, 1))
+	l.cpuPerOperation = microseconds(cpu.Microseconds()) / microseconds(max(done, 1))
 	return rate(float64(done) / took.Seconds()), lasted, nil
 }
 
@@ -103,24 +103,24 @@ const maxPrefillBytes = 256 << 20
 func (l *load) measure(ctx context.Context, e *env, takes bool, do operation) (rate, error) {
 	most := max(int64(maxPrefillBytes/len(l.msg.body)/len(l.sessions)), 8)
 	for {
-		if err := l.stock(takes, most); err != nil {
+		if err := l.prefillQueues(takes, most); err != nil {
 			return 0, err
 		}
-		perSecond, lasted, err := l.rate(ctx, e, l.sessions, do)
+		perSecond, lasted, err := l.runClosedLoop(ctx, e, l.sessions, do)
 		hadEnough := lasted && !l.starved()
-		canStoreMore := takes && l.ready < most
-		failed := err != nil && !errors.Is(err, errShort)
+		canStoreMore := takes && l.prefillPerSession < most
+		failed := err != nil && !errors.Is(err, errWindowTooShort)
 		if hadEnough || !canStoreMore || failed {
 			return perSecond, err
 		}
-		l.ready = min(4*l.ready, most)
+		l.prefillPerSession = min(4*l.prefillPerSession, most)
 	}
 }
 
 // remaining returns how many messages were stored and not yet taken.
 func (l *load) remaining() (n int64) {
 	for _, s := range l.sessions {
-		n += s.sent - s.took
+		n += s.sent - s.taken
 	}
 	return n
 }
@@ -129,24 +129,24 @@ func (l *load) remaining() (n int64) {
 // which would understate the rate.
 func (l *load) starved() bool { return l.remaining() < l.prefetch()*int64(len(l.sessions)) }
 
-// stock prepares the queues for a window. It drains them if the messages per session exceed the limit `most`. If
-// `takes` is set, it then tops them up to l.ready messages per session.
-func (l *load) stock(takes bool, most int64) error {
+// prefillQueues prepares the queues for a window. It drains them if the messages per session exceed the limit `most`. If
+// `takes` is set, it then tops them up to l.prefillPerSession messages per session.
+func (l *load) prefillQueues(takes bool, most int64) error {
 	n := int64(len(l.sessions))
 	there := l.remaining()
 	if there > n*most {
-		if err := l.each((*session).drain); err != nil {
+		if err := l.eachSession((*session).drain); err != nil {
 			return err
 		}
 		there = 0
 	}
-	return l.each(func(s *session) error {
+	return l.eachSession(func(s *session) error {
 		if err := s.ackHeld(); err != nil || !takes {
 			return err
 		}
 		if l.ordered() {
-			return s.fill(l.ready - (s.sent - s.took))
+			return s.fill(l.prefillPerSession - (s.sent - s.taken))
 		}
-		return s.fill(l.ready - there/n)
+		return s.fill(l.prefillPerSession - there/n)
 	})
 }

@@ -33,13 +33,13 @@ qserver/enqueue,3xqserver/enqueue,3xjetstream/always -shared -connections 64,256
 		positiveVar(fs, &retries.jobs, "jobs", 100_000, "jobs that retry")
 		positiveVar(fs, &retries.backoffMS, "backoff-ms", 10_000, "longest random delay of a retry, in milliseconds")
 		return func(ctx context.Context, e *env) error {
-			return e.withEachServer(ctx, func(t target) bool { return t.ours && t.clustered }, func(s *server) error {
+			return e.withEachServer(ctx, func(t target) bool { return t.isQserver && t.clustered }, func(s *server) error {
 				r := &clusterRun{
-					env:     e,
-					members: append(members{s}, s.others...),
-					n:       int64(n),
-					retries: retries,
-					msg:     newMessage(200),
+					env:            e,
+					members:        append(members{s}, s.otherNodes...),
+					missedMessages: int64(n),
+					retries:        retries,
+					msg:            newMessage(200),
 				}
 				r.figures = e.table(fmt.Sprintf("%v, bodies of 200 bytes", s), "what", "figure", "aim")
 				for _, part := range []struct {
@@ -63,11 +63,11 @@ qserver/enqueue,3xqserver/enqueue,3xjetstream/always -shared -connections 64,256
 
 type clusterRun struct {
 	*env
-	members members
-	n       int64 // messages that the stopped follower misses
-	retries retryOptions
-	msg     *message
-	figures *table
+	members        members
+	missedMessages int64 // messages that the stopped follower misses
+	retries        retryOptions
+	msg            *message
+	figures        *table
 }
 
 // idle measures the CPU time of each server while nothing happens.
@@ -107,12 +107,12 @@ func (r *clusterRun) transferLeadership(ctx context.Context) error {
 	gaps := newLatencies()
 	err := r.disturb(ctx, "handover", len(r.members), func(leader *server, c *callers) error {
 		next := r.members[(slices.Index(r.members, leader)+1)%len(r.members)]
-		return c.during(ctx, r.members, func() error {
+		return c.enqueueDuring(ctx, r.members, func() error {
 			began := time.Now()
-			if err := leader.command(ctx, "cluster", "lead", next.address); err != nil {
+			if err := leader.command(ctx, "cluster", "lead", next.clusterAddr); err != nil {
 				return err
 			}
-			if _, err := c.answered(ctx, time.Now()); err != nil {
+			if _, err := c.awaitAnswers(ctx, time.Now()); err != nil {
 				return err
 			}
 
@@ -123,13 +123,13 @@ func (r *clusterRun) transferLeadership(ctx context.Context) error {
 		})
 	})
 
-	r.times(gaps, "leadership transfer: time without responses", "", "under 0.3 s")
+	r.addLatencyRows(gaps, "leadership transfer: time without responses", "", "under 0.3 s")
 	return err
 }
 
 func (r *clusterRun) failover(ctx context.Context) error {
 	times, err := r.failovers(ctx, killAtOnce)
-	r.times(times, "kill -9 of the leader to the next acknowledged enqueue", "under 0.8 s", "at most 1.2 s")
+	r.addLatencyRows(times, "kill -9 of the leader to the next acknowledged enqueue", "under 0.8 s", "at most 1.2 s")
 	return err
 }
 
@@ -145,7 +145,7 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 	times := newLatencies()
 	return times, r.disturb(ctx, "failover", len(r.members)-1, func(leader *server, c *callers) error {
 		others := slices.DeleteFunc(slices.Clone(r.members), func(s *server) bool { return s == leader })
-		return c.during(ctx, others, func() error {
+		return c.enqueueDuring(ctx, others, func() error {
 			var killed time.Time
 			err := around(ctx, others, func() time.Time {
 				killed = time.Now()
@@ -156,7 +156,7 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 				return err
 			}
 
-			answers, err := c.answered(ctx, killed)
+			answers, err := c.awaitAnswers(ctx, killed)
 			if err != nil {
 				return err
 			}
@@ -171,18 +171,18 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 
 // rejoin starts a stopped node, and waits until it has caught up with the leader.
 func (r *clusterRun) rejoin(ctx context.Context, s *server) error {
-	if err := s.run(ctx, r.env); err != nil {
+	if err := s.launch(ctx, r.env); err != nil {
 		return err
 	}
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	return s.caughtUp(ctx, leader)
+	return s.awaitCatchUp(ctx, leader)
 }
 
-// times adds rows for the median, p90 and maximum of l. The arguments median and most are the targets to print.
-func (r *clusterRun) times(l *latencies, what string, median, most any) {
+// addLatencyRows adds rows for the median, p90 and maximum of l. The arguments median and most are the targets to print.
+func (r *clusterRun) addLatencyRows(l *latencies, what string, median, most any) {
 	if n := l.count(); n > 0 {
 		r.figures.row(fmt.Sprintf("%s, median of %v", what, count(n)), span(l.at(50)), median)
 		r.figures.row("the same, p90", span(l.at(90)), nil)
@@ -197,7 +197,7 @@ func (r *clusterRun) disturb(ctx context.Context, part string, clients int, do f
 	if err != nil {
 		return err
 	}
-	c, err := leader.callers(ctx, clients, loadOptions{layout: oneQueue, queue: part, msg: r.msg})
+	c, err := leader.openCallers(ctx, clients, loadOptions{layout: oneQueue, queue: part, msg: r.msg})
 	if err != nil {
 		return err
 	}
@@ -216,16 +216,16 @@ func (r *clusterRun) disturb(ctx context.Context, part string, clients int, do f
 		}
 	}
 
-	return r.check(ctx, c)
+	return r.verifyAtLeader(ctx, c)
 }
 
-// check drains the current leader and verifies the callers' messages.
-func (r *clusterRun) check(ctx context.Context, c *callers) error {
+// verifyAtLeader drains the current leader and verifies the callers' messages.
+func (r *clusterRun) verifyAtLeader(ctx context.Context, c *callers) error {
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	return c.check(ctx, leader)
+	return c.drainAndVerify(ctx, leader)
 }
 
 // catchUpClients is the number of clients that enqueue while a follower catches up.
@@ -237,7 +237,7 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c, err := leader.callers(ctx, catchUpClients, loadOptions{layout: oneQueue, queue: "catchup", msg: r.msg})
+	c, err := leader.openCallers(ctx, catchUpClients, loadOptions{layout: oneQueue, queue: "catchup", msg: r.msg})
 	if err != nil {
 		return err
 	}
@@ -251,41 +251,41 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 
 	before, meanwhile := newLatencies(), newLatencies()
 	var took time.Duration
-	err = c.during(ctx, slices.Repeat(members{leader}, catchUpClients), func() error {
+	err = c.enqueueDuring(ctx, slices.Repeat(members{leader}, catchUpClients), func() error {
 		began := time.Now()
 		if err := sleep(ctx, r.window); err != nil {
 			return err
 		}
-		c.latencies(before, began)
+		c.collectLatencies(before, began)
 
 		if err := follower.proc.stop(); err != nil {
 			return err
 		}
-		if err := backlog.sessions[0].fill(r.n); err != nil {
-			return fmt.Errorf("enqueue %v messages while a follower is away: %w", count(r.n), err)
+		if err := backlog.sessions[0].fill(r.missedMessages); err != nil {
+			return fmt.Errorf("enqueue %v messages while a follower is away: %w", count(r.missedMessages), err)
 		}
 
 		began = time.Now()
-		if err := errors.Join(follower.run(ctx, r.env), follower.caughtUp(ctx, leader)); err != nil {
+		if err := errors.Join(follower.launch(ctx, r.env), follower.awaitCatchUp(ctx, leader)); err != nil {
 			return err
 		}
 		took = time.Since(began)
-		c.latencies(meanwhile, began)
+		c.collectLatencies(meanwhile, began)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
 
-	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.n)), span(took), "under 10 s")
+	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.missedMessages)), span(took), "under 10 s")
 	r.figures.row("p99 of an enqueue before", span(before.at(99)), nil)
 	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", span(meanwhile.at(99)), float64(meanwhile.at(99))/float64(before.at(99))), "1.5 x")
 
 	if err := r.promoteAndCheckBacklog(ctx, follower); err != nil {
 		return err
 	}
-	c.base += r.n
-	return r.check(ctx, c)
+	c.initialCount += r.missedMessages
+	return r.verifyAtLeader(ctx, c)
 }
 
 // promoteAndCheckBacklog makes the follower the leader, and checks that it has the whole backlog.
@@ -294,15 +294,15 @@ func (r *clusterRun) promoteAndCheckBacklog(ctx context.Context, follower *serve
 	if err != nil {
 		return err
 	}
-	if err := leader.command(ctx, "cluster", "lead", follower.address); err != nil {
+	if err := leader.command(ctx, "cluster", "lead", follower.clusterAddr); err != nil {
 		return err
 	}
 	if _, err := r.members.awaitLeader(ctx); err != nil {
 		return err
 	}
 
-	if got, err := follower.queueItems(ctx, "backlog"); err != nil || got != r.n {
-		return errors.Join(err, fmt.Errorf("the follower counts %d messages of %d after it has caught up", got, r.n))
+	if got, err := follower.queueItems(ctx, "backlog"); err != nil || got != r.missedMessages {
+		return errors.Join(err, fmt.Errorf("the follower counts %d messages of %d after it has caught up", got, r.missedMessages))
 	}
 	return nil
 }

@@ -32,15 +32,15 @@ func TestCallers(t *testing.T) {
 				deliver = wrongs[tt.wrong].with(message)
 			}
 			s := &server{target: target{protocol: "queue", addr: startFake(t, deliver)}}
-			c, err := s.callers(t.Context(), 1, loadOptions{layout: oneQueue, queue: "q", msg: newMessage(200)})
+			c, err := s.openCallers(t.Context(), 1, loadOptions{layout: oneQueue, queue: "q", msg: newMessage(200)})
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer c.close()
 			one := c.all[0]
 			for range 2 { // the second time on a new connection
-				err := c.during(t.Context(), members{s}, func() error {
-					_, err := c.answered(t.Context(), time.Now())
+				err := c.enqueueDuring(t.Context(), members{s}, func() error {
+					_, err := c.awaitAnswers(t.Context(), time.Now())
 					return err
 				})
 				if err != nil {
@@ -51,9 +51,9 @@ func TestCallers(t *testing.T) {
 				t.Fatalf("%d messages were sent", one.sent)
 			}
 			if !tt.answered {
-				one.unsure = []int64{message}
+				one.unconfirmed = []int64{message}
 			}
-			if err := c.check(t.Context(), s); (err == nil) != tt.passes {
+			if err := c.drainAndVerify(t.Context(), s); (err == nil) != tt.passes {
 				t.Errorf("check of %+v: got error %v, want passes = %t", tt, err, tt.passes)
 			}
 		})
@@ -68,7 +68,7 @@ func TestAnswers(t *testing.T) {
 		if gap := c.longestGap(at(tt.since)); gap != at(tt.gap).Sub(begin) {
 			t.Errorf("since %d ms: the longest gap is %v, want %d ms", tt.since, gap, tt.gap)
 		}
-		if a, ok := c.first(at(tt.since)); ok != (tt.first > 0) || ok && a.got != at(tt.first) {
+		if a, ok := c.firstAnswerSince(at(tt.since)); ok != (tt.first > 0) || ok && a.got != at(tt.first) {
 			t.Errorf("since %d ms: the first answer came at %v, want %d ms", tt.since, a.got.Sub(begin), tt.first)
 		}
 	}

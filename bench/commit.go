@@ -101,9 +101,9 @@ func newCommitTables(e *env, all []target) (*commitTables, error) {
 
 func (c *commitTables) measure(ctx context.Context, e *env, connections int) error {
 	found := make([][]rate, len(c.all))
-	err := e.sideBySide(ctx, c.all, connections, loadOptions{queue: "bench", msg: newMessage(200)}, func(loads []*load) error {
+	err := e.withLoads(ctx, c.all, connections, loadOptions{queue: "bench", msg: newMessage(200)}, func(loads []*load) error {
 		return inRounds(e.turns, loads, func(i int, l *load) error {
-			perSecond, _, err := l.rate(ctx, e, l.sessions, set)
+			perSecond, _, err := l.runClosedLoop(ctx, e, l.sessions, set)
 			found[i] = append(found[i], perSecond)
 			return err
 		})

@@ -56,8 +56,8 @@ type comparison struct {
 	all            []target
 	pairs          []pair
 	rates, ratios  *table
-	cpu, cpuRatios *table           // set by withCPU
-	cells          map[string]ratio // median ratio of this build to the -before build, by workload
+	cpu, cpuRatios *table           // set by addCPUTables
+	ratiosToBefore map[string]ratio // median ratio of this build to the -before build, by workload
 }
 
 var rateColumns = []string{"operation", "bytes", "connections", "server", "a second"}
@@ -66,7 +66,7 @@ var rateColumns = []string{"operation", "bytes", "connections", "server", "a sec
 // qserver is paired with its peers in pairs, with its -before build, and with every -target. A name with a suffix
 // is also paired with the name that lacks its last one.
 func (e *env) pairUp(all []target) *comparison {
-	c := &comparison{all: all, cells: make(map[string]ratio)}
+	c := &comparison{all: all, ratiosToBefore: make(map[string]ratio)}
 	there := func(name string) bool { return slices.ContainsFunc(all, func(t target) bool { return t.name == name }) }
 	for _, t := range all {
 		if e.against != "" {
@@ -87,7 +87,7 @@ func (e *env) pairUp(all []target) *comparison {
 		}
 
 		for _, other := range all {
-			if t.ours && (other.running != "" || other.name == beforeName+t.name) {
+			if t.isQserver && (other.externalSpec != "" || other.name == beforeName+t.name) {
 				c.pairs = append(c.pairs, pair{ours: t.name, theirs: other.name})
 			}
 		}
@@ -95,8 +95,8 @@ func (e *env) pairUp(all []target) *comparison {
 	return c
 }
 
-// compare pairs up the servers and makes the two tables.
-func (e *env) compare(all []target, what string) *comparison {
+// newComparison pairs up the servers and makes the two tables.
+func (e *env) newComparison(all []target, what string) *comparison {
 	c := e.pairUp(all)
 	c.rates = e.table(what+": operations per second", rateColumns...)
 	if len(c.pairs) > 0 {
@@ -121,7 +121,7 @@ func (c *comparison) add(operation string, bytes, connections int, found [][]rat
 		r := ratios(of[p.ours], of[p.theirs])
 		c.ratios.row(operation, count(bytes), count(connections), p.ours, p.theirs, r, p.aim(operation, bytes, connections))
 		if strings.HasPrefix(p.theirs, beforeName) {
-			c.cells[fmt.Sprintf("%s, %s, %d connections, %d bytes", p.ours, operation, connections, bytes)] = r.Median
+			c.ratiosToBefore[fmt.Sprintf("%s, %s, %d connections, %d bytes", p.ours, operation, connections, bytes)] = r.Median
 		}
 	}
 }
@@ -133,8 +133,8 @@ func (m microseconds) String() string { return fmt.Sprintf("%.1f", float64(m)) }
 
 var cpuColumns = []string{"operation", "bytes", "connections", "server", "µs"}
 
-// withCPU makes the tables of addCPU.
-func (c *comparison) withCPU(e *env, what string) {
+// addCPUTables makes the tables of addCPU.
+func (c *comparison) addCPUTables(e *env, what string) {
 	c.cpu = e.table(what+": server CPU time per operation, µs", cpuColumns...)
 	if len(c.pairs) > 0 {
 		c.cpuRatios = e.table(what+": ratios of CPU time by round", "operation", "bytes", "connections", "server", "against", "ratio")
@@ -160,12 +160,12 @@ func (c *comparison) addCPU(operation string, bytes, connections int, found [][]
 
 // summary notes how this build compares with the -before build over all workloads.
 func (c *comparison) summary(e *env) {
-	if len(c.cells) == 0 {
+	if len(c.ratiosToBefore) == 0 {
 		return
 	}
 	var all []ratio
 	var low []string
-	for name, r := range c.cells {
+	for name, r := range c.ratiosToBefore {
 		all = append(all, r)
 		if r < 0.9 {
 			low = append(low, fmt.Sprintf("%v %s", r, name))

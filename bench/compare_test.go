@@ -30,7 +30,7 @@ func TestPairs(t *testing.T) {
 	} {
 		e := &env{against: tt.against}
 		var got []string
-		for _, p := range e.compare(all, "").pairs {
+		for _, p := range e.newComparison(all, "").pairs {
 			got = append(got, p.ours+":"+p.theirs)
 		}
 		if s := strings.Join(got, " "); s != tt.want {
@@ -48,7 +48,7 @@ func TestBefore(t *testing.T) {
 	before := now
 	before.name = beforeName + now.name
 	e := &env{}
-	c := e.compare([]target{now, before}, "")
+	c := e.newComparison([]target{now, before}, "")
 	c.add("set", 200, 1, [][]rate{{10, 10, 50}, {10, 10, 10}})
 	c.add("set", 200, 8, [][]rate{{8, 5, 9}, {10, 10, 10}})
 	c.add("set", 200, 64, [][]rate{{12}, {10}})

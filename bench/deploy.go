@@ -31,7 +31,7 @@ of three gets kill -9. The run fails if a job is lost, dead or run twice, unless
 			if o.longest < shortestJob || o.lease.Truncate(time.Second) <= o.longest {
 				return fmt.Errorf("-longest must be at least %v, and shorter than -lease", shortestJob)
 			}
-			all, err := e.targets(func(t target) bool { return t.ours && !t.clustered && t.running == "" })
+			all, err := e.targets(func(t target) bool { return t.isQserver && !t.clustered && t.externalSpec == "" })
 			for _, t := range all {
 				err = errors.Join(err, runDeploy(ctx, e, t, parts, o))
 			}
@@ -62,14 +62,14 @@ func runDeploy(ctx context.Context, e *env, t target, names []string, o fleetOpt
 		targets = append(targets, t)
 	}
 
-	return e.started(ctx, targets, func(servers []*server) error {
+	return e.withServers(ctx, targets, func(servers []*server) error {
 		var parts []*deployPart
 		for i, s := range servers {
-			parts = append(parts, &deployPart{name: names[i], members: append(members{s}, s.others...)})
+			parts = append(parts, &deployPart{name: names[i], members: append(members{s}, s.otherNodes...)})
 		}
 
 		var printing sync.Mutex
-		err := together(parts, func(p *deployPart) error {
+		err := inParallel(parts, func(p *deployPart) error {
 			err := p.run(ctx, e, o, func(turn int) {
 				printing.Lock()
 				defer printing.Unlock()
@@ -134,7 +134,7 @@ func (p *deployPart) awaitOutcome(ctx context.Context, f *fleet) error {
 		page, _, err := getJSON[struct{ Queues []struct{ Items, Dead int } }](ctx, p.members[0], "/api/v1/queues")
 		if err == nil && (len(page.Queues) == 0 || page.Queues[0].Items == 0) {
 			err = f.stop()
-			p.outcome = judge(f.jobs, p.kills)
+			p.outcome = countOutcomes(f.jobs, p.kills)
 			for _, q := range page.Queues {
 				p.outcome.dead += q.Dead
 			}
@@ -186,14 +186,14 @@ func (p *deployPart) killLeader(ctx context.Context, e *env) error {
 
 // startAgain starts a stopped server and waits until it has caught up with its cluster.
 func (p *deployPart) startAgain(ctx context.Context, e *env, s *server) error {
-	if err := s.run(ctx, e); err != nil || len(p.members) == 1 {
+	if err := s.launch(ctx, e); err != nil || len(p.members) == 1 {
 		return err
 	}
 	leader, err := p.members.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	return s.caughtUp(ctx, leader)
+	return s.awaitCatchUp(ctx, leader)
 }
 
 type deployOutcome struct {
@@ -203,8 +203,8 @@ type deployOutcome struct {
 	longestWait                   time.Duration
 }
 
-// judge counts what happened to the jobs. kills are in order.
-func judge(jobs []fleetJob, kills []kill) (o deployOutcome) {
+// countOutcomes counts what happened to the jobs. kills are in order.
+func countOutcomes(jobs []fleetJob, kills []kill) (o deployOutcome) {
 	for _, j := range jobs {
 		if !j.stored && len(j.runs) == 0 {
 			continue

@@ -30,7 +30,7 @@ func TestJudge(t *testing.T) {
 			job.runs = append(job.runs, jobRun{at(ms - 50), at(ms)})
 			job.sent = job.runs[0].received
 		}
-		if got := judge([]fleetJob{job}, kills); !reflect.DeepEqual(got, tt.want) {
+		if got := countOutcomes([]fleetJob{job}, kills); !reflect.DeepEqual(got, tt.want) {
 			t.Errorf("%s: got %+v, want %+v", tt.name, got, tt.want)
 		}
 	}

@@ -24,19 +24,19 @@ type env struct {
 	stderr io.Writer
 	dir    string // temporary directory of this run
 
-	json         bool
-	sectionsFile string
-	servers      string
-	running      []target // servers named by -target
-	against      string
-	binary       string // path of qserver
-	before       string // path of another qserver build to compare with
-	serverFlags  string
-	fsyncDelay   time.Duration // added to each fsync of the servers that are started from now on
-	large        bool          // configure the peers to accept bodies above 1 MiB
-	turns        int
-	window, warm time.Duration
-	idleCheck    time.Duration
+	json            bool
+	sectionsFile    string
+	servers         string
+	externalTargets []target // servers named by -target
+	against         string
+	binary          string // path of qserver
+	before          string // path of another qserver build to compare with
+	serverFlags     string
+	fsyncDelay      time.Duration // added to each fsync of the servers that are started from now on
+	largeBodies     bool          // configure the peers to accept bodies above 1 MiB
+	turns           int
+	window, warm    time.Duration
+	idleCheck       time.Duration
 }
 
 // newEnv adds the flags that every scenario has.
@@ -50,10 +50,10 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 		return err
 	})
 
-	fs.StringVar(&e.servers, "servers", s.servers, serverWords)
-	fs.Func("target", targetWords, func(value string) error {
+	fs.StringVar(&e.servers, "servers", s.servers, serversUsage)
+	fs.Func("target", targetUsage, func(value string) error {
 		t, err := parseTarget(value)
-		e.running = append(e.running, t)
+		e.externalTargets = append(e.externalTargets, t)
 		return err
 	})
 	fs.StringVar(&e.against, "against", "", "`server` that all others are compared with; by default, each is compared with those that have the same fsync guarantee")
@@ -115,8 +115,8 @@ func (e *env) commandToRepeat(fs *flag.FlagSet, s scenario) string {
 		}
 		command += " -" + f.Name + "=" + value
 	})
-	for _, t := range e.running {
-		command += " -target " + t.running
+	for _, t := range e.externalTargets {
+		command += " -target " + t.externalSpec
 	}
 	return command
 }
@@ -153,8 +153,8 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// shortest calls do the given number of times, and returns the duration of the fastest call.
-func shortest(times int, do func() error) (least time.Duration, err error) {
+// fastestOf calls do the given number of times, and returns the duration of the fastest call.
+func fastestOf(times int, do func() error) (least time.Duration, err error) {
 	least = time.Hour
 	for range times {
 		began := time.Now()
@@ -238,8 +238,8 @@ func listOf[T any](parse func(string) (T, error)) func(string) ([]T, error) {
 	}
 }
 
-// started starts all servers, calls do, and stops them.
-func (e *env) started(ctx context.Context, all []target, do func(servers []*server) error, flags ...string) (err error) {
+// withServers starts all servers, calls do, and stops them.
+func (e *env) withServers(ctx context.Context, all []target, do func(servers []*server) error, flags ...string) (err error) {
 	var servers []*server
 	defer func() {
 		for _, s := range servers {
@@ -264,17 +264,17 @@ func (e *env) withEachServer(ctx context.Context, filter func(target) bool, do f
 		return err
 	}
 	for _, t := range all {
-		if err := e.started(ctx, []target{t}, func(s []*server) error { return do(s[0]) }, flags...); err != nil {
+		if err := e.withServers(ctx, []target{t}, func(s []*server) error { return do(s[0]) }, flags...); err != nil {
 			return fmt.Errorf("%v: %w", t, err)
 		}
 	}
 	return nil
 }
 
-// sideBySide starts all servers, opens a load of n sessions on each, and calls do. If that succeeds, it drains and
+// withLoads starts all servers, opens a load of n sessions on each, and calls do. If that succeeds, it drains and
 // verifies the remaining messages. It always stops the servers.
-func (e *env) sideBySide(ctx context.Context, all []target, n int, o loadOptions, do func(loads []*load) error) error {
-	return e.started(ctx, all, func(servers []*server) error {
+func (e *env) withLoads(ctx context.Context, all []target, n int, o loadOptions, do func(loads []*load) error) error {
+	return e.withServers(ctx, all, func(servers []*server) error {
 		var loads []*load
 		for _, s := range servers {
 			l, err := s.open(ctx, n, o)
@@ -290,7 +290,7 @@ func (e *env) sideBySide(ctx context.Context, all []target, n int, o loadOptions
 		}
 
 		for _, l := range loads {
-			if err := l.finish(ctx); err != nil {
+			if err := l.drainAndCheck(ctx); err != nil {
 				return fmt.Errorf("%v: %w", l, err)
 			}
 		}

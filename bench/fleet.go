@@ -94,7 +94,7 @@ func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 			continue
 		}
 
-		if c.Try(ctx, func() error { return c.Set([]byte(fleetQueue), msg.flags, msg.number(int64(id))) }) {
+		if c.Try(ctx, func() error { return c.Set([]byte(fleetQueue), msg.flags, msg.bodyOf(int64(id))) }) {
 			f.locked(func() {
 				f.jobs[id].stored = true
 				f.pending++
@@ -157,7 +157,7 @@ func (f *fleet) work(ctx context.Context, worker int) {
 
 // recordRun verifies and records a delivery. It returns the job's number, and whether this is its first run.
 func (f *fleet) recordRun(msg *message, job client.Leased, asked time.Time) (id int64, first bool, err error) {
-	id, err = msg.read(job.Body, job.Flags)
+	id, err = msg.verify(job.Body, job.Flags)
 	f.locked(func() {
 		if err == nil && id >= int64(len(f.jobs)) {
 			err = fmt.Errorf("job %d was never enqueued", id)

@@ -31,31 +31,31 @@ Targets with close/open: 40,000 a second, p99 under 2 ms at a quarter of the hig
 			_, err := positiveFloat(strings.TrimSuffix(s, "%"))
 			return s, err
 		}))
-		parsedVar(fs, &f.how.mode, "take", "wait", "how consumers take: wait, close/open or plain", oneOf("wait", "close/open", "plain"))
+		parsedVar(fs, &f.consumer.mode, "take", "wait", "how consumers take: wait, close/open or plain", oneOf("wait", "close/open", "plain"))
 		fs.BoolVar(&f.withHighest, "highest", true, "measure the highest rate; -highest=false skips this part and its tables")
 		many := fs.Uint("many", 1000, "consumers that each wait on their own queue; 0 skips this part")
 		parsedVar(fs, &f.manyRate, "many-rate", "2000", "messages per second for those consumers, in total", positiveFloat)
-		fs.DurationVar(&f.how.wait, "wait", time.Second, "how long a get waits")
+		fs.DurationVar(&f.consumer.wait, "wait", time.Second, "how long a get waits")
 		return func(ctx context.Context, e *env) error {
-			f.many = int(*many)
+			f.manyConsumers = int(*many)
 			return f.run(ctx, e)
 		}
 	},
 }
 
 type flowRun struct {
-	producers, consumers, size, outstanding, many int
-	rates                                         []string
-	manyRate                                      float64
-	how                                           taking
-	withHighest                                   bool
+	producers, consumers, size, outstanding, manyConsumers int
+	rates                                                  []string
+	manyRate                                               float64
+	consumer                                               taking
+	withHighest                                            bool
 }
 
 func (f *flowRun) run(ctx context.Context, e *env) error {
 	if !f.withHighest && slices.ContainsFunc(f.rates, func(word string) bool { return strings.HasSuffix(word, "%") }) {
 		return errors.New("-highest=false needs -rates in messages a second, not shares of the highest rate")
 	}
-	all, err := e.targets(func(t target) bool { return isQueue(t) && (f.how.mode != "close/open" || t.can("chain")) })
+	all, err := e.targets(func(t target) bool { return isQueue(t) && (f.consumer.mode != "close/open" || t.can("chain")) })
 	if err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 		loops[i] = make(map[string][]*openLoop)
 	}
 
-	err = e.started(ctx, all, func(servers []*server) error {
+	err = e.withServers(ctx, all, func(servers []*server) error {
 		return inRounds(e.turns, servers, func(i int, s *server) error {
 			most, err := f.measureRound(ctx, e, s, msg, loops[i])
 			if f.withHighest {
@@ -88,10 +88,10 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 // word of -rates, and for "many".
 func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *message, loops map[string][]*openLoop) (most rate, err error) {
 	shared := loadOptions{layout: oneQueue, queue: "bench", msg: msg, senders: f.producers}
-	spread := loadOptions{layout: manyQueues, queues: f.many, queue: "many", msg: msg, senders: f.producers}
+	spread := loadOptions{layout: manyQueues, queues: f.manyConsumers, queue: "many", msg: msg, senders: f.producers}
 
 	if f.withHighest {
-		if most, err = f.highest(ctx, e, s, shared); err != nil {
+		if most, err = f.measureHighestRate(ctx, e, s, shared); err != nil {
 			return 0, fmt.Errorf("highest rate: %w", err)
 		}
 	}
@@ -102,7 +102,7 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *mess
 			return err
 		}
 		defer l.close()
-		loop := l.newOpenLoop(e, f.how, perSecond)
+		loop := l.newOpenLoop(e, f.consumer, perSecond)
 		loops[what] = append(loops[what], loop)
 		if err := loop.run(ctx); err != nil {
 			return fmt.Errorf("%s: %w", what, err)
@@ -121,32 +121,32 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *mess
 		}
 	}
 
-	if f.many == 0 {
+	if f.manyConsumers == 0 {
 		return most, nil
 	}
 	if s.protocol == "rabbitmq" {
 		e.note("%s is left out of -many: its client uses one queue per connection", s.name)
 		return most, nil
 	}
-	return most, runAtRate("many", f.manyRate, f.many, spread)
+	return most, runAtRate("many", f.manyRate, f.manyConsumers, spread)
 }
 
 // report adds the scenario's tables. highest and loops have an element for each server in all.
 func (f *flowRun) report(e *env, all []target, highest [][]rate, loops []map[string][]*openLoop) {
-	caption := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes", f.producers, f.consumers, f.how.mode, f.size)
+	caption := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes", f.producers, f.consumers, f.consumer.mode, f.size)
 	if f.withHighest {
-		table := e.compare(all, caption+": highest rate")
+		table := e.newComparison(all, caption+": highest rate")
 		table.add("jobs", f.size, f.producers+f.consumers, highest)
 		table.summary(e)
 	}
-	f.latencies(e, caption, all, loops, f.rates)
-	if f.many > 0 {
-		f.latencies(e, fmt.Sprintf("%d producers, %d consumers (%s) on as many queues", f.producers, f.many, f.how.mode), all, loops, []string{"many"})
+	f.addLatencyTable(e, caption, all, loops, f.rates)
+	if f.manyConsumers > 0 {
+		f.addLatencyTable(e, fmt.Sprintf("%d producers, %d consumers (%s) on as many queues", f.producers, f.manyConsumers, f.consumer.mode), all, loops, []string{"many"})
 	}
 
 	compared := e.pairUp(all)
-	f.cpu(e, caption, compared, loops)
-	f.tails(e, caption, compared, loops)
+	f.addCPUTable(e, caption, compared, loops)
+	f.addP99Table(e, caption, compared, loops)
 }
 
 // inSeconds is a duration of which spreads and ratios can be taken.
@@ -154,8 +154,8 @@ type inSeconds float64
 
 func (t inSeconds) String() string { return span(t * inSeconds(time.Second)).String() }
 
-// cpu writes a table of the servers' CPU time per message at each rate, with the ratios of the pairs that c compares.
-func (f *flowRun) cpu(e *env, caption string, c *comparison, loops []map[string][]*openLoop) {
+// addCPUTable writes a table of the servers' CPU time per message at each rate, with the ratios of the pairs that c compares.
+func (f *flowRun) addCPUTable(e *env, caption string, c *comparison, loops []map[string][]*openLoop) {
 	var rows [][]any
 	for _, word := range f.rates {
 		for _, row := range rowsByRound(c, loops, word, (*openLoop).cpuPerMessage) {
@@ -169,21 +169,21 @@ func (f *flowRun) cpu(e *env, caption string, c *comparison, loops []map[string]
 
 // cpuPerMessage returns the servers' CPU time per completed message, or 0 if it is unknown.
 func (o *openLoop) cpuPerMessage() time.Duration {
-	through := o.through.Load()
+	through := o.completed.Load()
 	if through == 0 {
 		return 0
 	}
 	return o.cpuTime / time.Duration(through)
 }
 
-// tails writes a table of each round's p99. A stall changes only one round here, whereas it can decide the p99 of the joined rounds.
-func (f *flowRun) tails(e *env, caption string, c *comparison, loops []map[string][]*openLoop) {
+// addP99Table writes a table of each round's p99. A stall changes only one round here, whereas it can decide the p99 of the joined rounds.
+func (f *flowRun) addP99Table(e *env, caption string, c *comparison, loops []map[string][]*openLoop) {
 	var rows [][]any
 	for _, word := range f.rates {
-		for _, row := range rowsByRound(c, loops, word, func(o *openLoop) time.Duration { return o.started.at(99) }) {
+		for _, row := range rowsByRound(c, loops, word, func(o *openLoop) time.Duration { return o.startLatency.at(99) }) {
 			rows = append(rows, append([]any{word, "end to end"}, row...))
 		}
-		for _, row := range rowsByRound(c, loops, word, func(o *openLoop) time.Duration { return o.stored.at(99) }) {
+		for _, row := range rowsByRound(c, loops, word, func(o *openLoop) time.Duration { return o.setLatency.at(99) }) {
 			rows = append(rows, append([]any{word, "set response"}, row...))
 		}
 	}
@@ -225,8 +225,8 @@ func rowsByRound(c *comparison, loops []map[string][]*openLoop, word string, fig
 	return rows
 }
 
-// highest returns the end-to-end throughput while producers enqueue as fast as they can.
-func (f *flowRun) highest(ctx context.Context, e *env, s *server, o loadOptions) (rate, error) {
+// measureHighestRate returns the end-to-end throughput while producers enqueue as fast as they can.
+func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, o loadOptions) (rate, error) {
 	l, err := s.open(ctx, f.producers+f.consumers, o)
 	if err != nil {
 		return 0, err
@@ -234,8 +234,8 @@ func (f *flowRun) highest(ctx context.Context, e *env, s *server, o loadOptions)
 	defer l.close()
 
 	inFlight := make(chan struct{}, f.outstanding) // a semaphore that limits the messages in flight
-	both, _, err := l.rate(ctx, e, l.sessions, func(s *session) (int64, error) {
-		if s.i < f.producers {
+	both, _, err := l.runClosedLoop(ctx, e, l.sessions, func(s *session) (int64, error) {
+		if s.index < f.producers {
 			select {
 			case inFlight <- struct{}{}:
 				return set(s)
@@ -245,7 +245,7 @@ func (f *flowRun) highest(ctx context.Context, e *env, s *server, o loadOptions)
 		}
 
 		for !l.stop.Load() {
-			id, err := f.how.one(s, s.name)
+			id, err := f.consumer.getOne(s, s.name)
 			if err != nil {
 				return 0, err
 			}
@@ -254,7 +254,7 @@ func (f *flowRun) highest(ctx context.Context, e *env, s *server, o loadOptions)
 			}
 
 			<-inFlight
-			if f.how.mode != "close/open" {
+			if f.consumer.mode != "close/open" {
 				err = s.ack(s.name)
 			}
 			return 1, err
@@ -264,12 +264,12 @@ func (f *flowRun) highest(ctx context.Context, e *env, s *server, o loadOptions)
 	if err != nil {
 		return 0, err
 	}
-	return both / 2, l.finish(ctx) // Each message was counted by both its producer and its consumer.
+	return both / 2, l.drainAndCheck(ctx) // Each message was counted by both its producer and its consumer.
 }
 
-// latencies adds a table of the open loops' latency percentiles, with all rounds merged. The loops must have ended,
+// addLatencyTable adds a table of the open loops' latency percentiles, with all rounds merged. The loops must have ended,
 // because their histograms are read without locking.
-func (f *flowRun) latencies(e *env, caption string, all []target, loops []map[string][]*openLoop, rates []string) {
+func (f *flowRun) addLatencyTable(e *env, caption string, all []target, loops []map[string][]*openLoop, rates []string) {
 	t := e.table(caption+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
 	for i, c := range all {
 		for _, word := range rates {
@@ -281,9 +281,9 @@ func (f *flowRun) latencies(e *env, caption string, all []target, loops []map[st
 			started, stored := newLatencies(), newLatencies()
 			for _, o := range loops[i][word] {
 				wanted = append(wanted, rate(o.perSecond))
-				through = append(through, rate(float64(o.through.Load())/o.window.Seconds()))
-				started.h.Merge(o.started.h)
-				stored.h.Merge(o.stored.h)
+				through = append(through, rate(float64(o.completed.Load())/o.window.Seconds()))
+				started.h.Merge(o.startLatency.h)
+				stored.h.Merge(o.setLatency.h)
 			}
 
 			t.row(append([]any{c.name, spreadOf(wanted).Median, spreadOf(through).Median, "end to end"}, started.percentiles()...)...)

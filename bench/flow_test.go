@@ -10,7 +10,7 @@ import (
 func TestFlowCPUTable(t *testing.T) {
 	turn := func(cpu time.Duration, messages int64) *openLoop {
 		o := &openLoop{cpuTime: cpu}
-		o.through.Store(messages)
+		o.completed.Store(messages)
 		return o
 	}
 	e := &env{turns: 2}
@@ -20,7 +20,7 @@ func TestFlowCPUTable(t *testing.T) {
 		{"450": {turn(20*time.Millisecond, 100), turn(20*time.Millisecond, 100)}},
 		{"450": {turn(0, 100), turn(0, 100)}},
 	}
-	(&flowRun{rates: []string{"450"}}).cpu(e, "", e.compare(all, ""), loops)
+	(&flowRun{rates: []string{"450"}}).addCPUTable(e, "", e.newComparison(all, ""), loops)
 	want := "[[450 qserver/enqueue 400 µs (300 µs..500 µs) redis/always 2.00 (1.50..2.50)] [450 redis/always 200 µs (200 µs..200 µs) <nil> <nil>]]"
 	if got := fmt.Sprint(e.Tables[len(e.Tables)-1].Rows); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
@@ -29,14 +29,14 @@ func TestFlowCPUTable(t *testing.T) {
 
 func TestFlowTailTable(t *testing.T) {
 	round := func(latency time.Duration) *openLoop {
-		o := &openLoop{started: newLatencies(), stored: newLatencies()}
-		o.started.add(latency * time.Millisecond)
+		o := &openLoop{startLatency: newLatencies(), setLatency: newLatencies()}
+		o.startLatency.add(latency * time.Millisecond)
 		return o
 	}
 	e := &env{}
-	all := []target{{name: "q", ours: true}, {name: beforeName + "q", ours: true}}
+	all := []target{{name: "q", isQserver: true}, {name: beforeName + "q", isQserver: true}}
 	loops := []map[string][]*openLoop{{"450": {round(1), round(1), round(6)}}, {"450": {round(2), round(2), round(2)}}}
-	(&flowRun{rates: []string{"450"}}).tails(e, "", e.pairUp(all), loops)
+	(&flowRun{rates: []string{"450"}}).addP99Table(e, "", e.pairUp(all), loops)
 	want := "[450 end to end q 1.00 ms (1.00 ms..6.00 ms) before: q 0.50 (0.50..3.00)]"
 	if got := fmt.Sprint(e.Tables[0].Rows[0]); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)

@@ -13,7 +13,7 @@ import (
 // before the measurement. Its argument other is an extra session that is not measured.
 type growAxis struct {
 	word, title string
-	numbers     []int
+	sizes       []int
 	layout      layout
 	aims        map[int]string // by size: the target rate, relative to that at the smallest size
 	setUp       func(l *load, other *session, n int64) error
@@ -31,7 +31,7 @@ used round-robin, or the messages acked while an older one stays unacked. The se
 of workers divided by its mean latency. A backlog larger than -drain is only counted at the end, not drained.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		fill := func(l *load, _ *session, n int64) error {
-			return together(l.sessions[:l.senders], func(s *session) error { return s.fill(s.share(n)) })
+			return inParallel(l.sessions[:l.senders], func(s *session) error { return s.fill(s.share(n)) })
 		}
 		axes := []growAxis{
 			{word: "backlog", title: "messages of backlog in the queue", layout: oneQueue, setUp: fill, aims: map[int]string{10_000_000: "get 0.85"}},
@@ -41,7 +41,7 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 		}
 		defaults := []string{"10,10000,100000", "1,1000,10000", "1,64,1000", "1000,50000"}
 		for i := range axes {
-			parsedVar(fs, &axes[i].numbers, axes[i].word, defaults[i], axes[i].title, listOf(positive))
+			parsedVar(fs, &axes[i].sizes, axes[i].word, defaults[i], axes[i].title, listOf(positive))
 		}
 		var words []string
 		var workers, bytes, drain int
@@ -61,13 +61,13 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 				t := e.table(axis.title, "server", axis.word, "set a second", "set p99", "get a second", "get p99", "get+delete a second",
 					"set, of the first", "get, of the first", "get+delete, of the first", "aim", "RSS", "on disk")
 				for _, one := range all {
-					groups := [][]int{axis.numbers}
-					if one.running != "" { // There is only one such server, so measure one size at a time.
-						groups = slices.Collect(slices.Chunk(axis.numbers, 1))
+					groups := [][]int{axis.sizes}
+					if one.externalSpec != "" { // There is only one such server, so measure one size at a time.
+						groups = slices.Collect(slices.Chunk(axis.sizes, 1))
 					}
 					for _, sizes := range groups {
 						part := axis
-						part.numbers = sizes
+						part.sizes = sizes
 						if err := part.measure(ctx, e, t, one, workers, int64(drain), newMessage(bytes)); err != nil {
 							return fmt.Errorf("%v, %s: %w", one, axis.word, err)
 						}
@@ -96,8 +96,8 @@ func hold(l *load, other *session, n int64) error {
 	return nil
 }
 
-// grown is the load and the results of one server at size n of an axis.
-type grown struct {
+// growPoint is the load and the results of one server at size n of an axis.
+type growPoint struct {
 	*load
 	n     int
 	times [3]*latencies // of set, get, get+delete
@@ -106,11 +106,11 @@ type grown struct {
 
 // measure starts one server for each size, measures them in alternating rounds, and adds their rows to t.
 func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, workers int, drain int64, msg *message) error {
-	same := slices.Repeat([]target{one}, len(a.numbers))
-	return e.started(ctx, same, func(servers []*server) error {
-		var all []*grown
+	same := slices.Repeat([]target{one}, len(a.sizes))
+	return e.withServers(ctx, same, func(servers []*server) error {
+		var all []*growPoint
 		for i, s := range servers {
-			n := a.numbers[i]
+			n := a.sizes[i]
 			o := loadOptions{layout: a.layout, queues: n, queue: "grow", msg: msg, senders: workers}
 			connections := workers
 			if a.word == "connections" {
@@ -122,22 +122,22 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 			}
 			defer l.close()
 
-			g := &grown{load: l, n: n, times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()}}
+			g := &growPoint{load: l, n: n, times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()}}
 			if err := a.setUp(l, l.sessions[connections], int64(n)); err != nil {
 				return fmt.Errorf("fill %d: %w", n, err)
 			}
 			all = append(all, g)
 		}
 
-		if err := e.rest(ctx, servers); err != nil {
+		if err := e.awaitIdle(ctx, servers); err != nil {
 			return err
 		}
-		if err := inRounds(e.turns, all, func(_ int, g *grown) error { return g.turn(ctx, e, min(workers, g.senders)) }); err != nil {
+		if err := inRounds(e.turns, all, func(_ int, g *growPoint) error { return g.measureRound(ctx, e, min(workers, g.senders)) }); err != nil {
 			return err
 		}
 
 		for _, g := range all {
-			if err := g.row(ctx, t, a, all[0], drain); err != nil {
+			if err := g.reportAndVerify(ctx, t, a, all[0], drain); err != nil {
 				return fmt.Errorf("%d: %w", g.n, err)
 			}
 		}
@@ -145,16 +145,16 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 	})
 }
 
-// turn measures one round, in which each worker repeatedly stores a message and then gets and deletes one. A worker
+// measureRound measures one round, in which each worker repeatedly stores a message and then gets and deletes one. A worker
 // uses its connections round-robin.
-func (g *grown) turn(ctx context.Context, e *env, workers int) error {
+func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error {
 	times := [3]*latencies{newLatencies(), newLatencies(), newLatencies()}
 	next := make([]int, workers)
-	_, _, err := g.rate(ctx, e, g.sessions[:workers], func(worker *session) (int64, error) {
-		s := g.sessions[worker.i+next[worker.i]*workers]
-		next[worker.i]++
-		if worker.i+next[worker.i]*workers >= g.senders {
-			next[worker.i] = 0
+	_, _, err := g.runClosedLoop(ctx, e, g.sessions[:workers], func(worker *session) (int64, error) {
+		s := g.sessions[worker.index+next[worker.index]*workers]
+		next[worker.index]++
+		if worker.index+next[worker.index]*workers >= g.senders {
+			next[worker.index] = 0
 		}
 
 		began := time.Now()
@@ -176,7 +176,7 @@ func (g *grown) turn(ctx context.Context, e *env, workers int) error {
 		}
 		return 1, err
 	})
-	if err != nil && !errors.Is(err, errShort) {
+	if err != nil && !errors.Is(err, errWindowTooShort) {
 		return err
 	}
 
@@ -190,16 +190,16 @@ func (g *grown) turn(ctx context.Context, e *env, workers int) error {
 	return nil
 }
 
-// row adds the results to t and verifies the remaining messages. If more than drain remain, it only checks the count.
-func (g *grown) row(ctx context.Context, t *table, a growAxis, first *grown, drain int64) error {
+// reportAndVerify adds the results to t and verifies the remaining messages. If more than drain remain, it only checks the count.
+func (g *growPoint) reportAndVerify(ctx context.Context, t *table, a growAxis, first *growPoint, drain int64) error {
 	var aim, rss, onDisk any
-	if text := a.aims[g.n]; text != "" && g.ours {
+	if text := a.aims[g.n]; text != "" && g.isQserver {
 		aim = text
 	}
 
 	if g.proc != nil {
 		m, err := g.proc.memory()
-		disk, err2 := g.disk()
+		disk, err2 := g.diskUsage()
 		if err := errors.Join(err, err2); err != nil {
 			return err
 		}
@@ -212,22 +212,22 @@ func (g *grown) row(ctx context.Context, t *table, a growAxis, first *grown, dra
 }
 
 // verifyRemaining drains and verifies the messages that are left. If they exceed drainLimit, it only checks their count.
-func (g *grown) verifyRemaining(ctx context.Context, drainLimit int64) error {
+func (g *growPoint) verifyRemaining(ctx context.Context, drainLimit int64) error {
 	left := g.totalSent() - g.seen.received()
 	if left > drainLimit {
 		return g.checkCount(ctx, left)
 	}
 
-	if other := g.sessions[len(g.sessions)-1]; other.took > 0 { // It still holds its message.
+	if other := g.sessions[len(g.sessions)-1]; other.taken > 0 { // It still holds its message.
 		if err := errors.Join(g.checkCount(ctx, left+1), other.ack(other.name)); err != nil {
 			return err
 		}
 	}
-	return g.finish(ctx)
+	return g.drainAndCheck(ctx)
 }
 
-// rest waits up to a minute for the servers to become idle, because they may still be writing files after a fill.
-func (e *env) rest(ctx context.Context, all []*server) error {
+// awaitIdle waits up to a minute for the servers to become idle, because they may still be writing files after a fill.
+func (e *env) awaitIdle(ctx context.Context, all []*server) error {
 	const each, limit = 300 * time.Millisecond, time.Minute
 	last := make([]time.Duration, len(all))
 	for began := time.Now(); time.Since(began) < limit; {

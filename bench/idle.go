@@ -24,7 +24,7 @@ only, all block on -queues queues, and one message is enqueued for each. Target:
 			t := e.table(fmt.Sprintf("%s connections, watched for %s", count(n), span(e.window)),
 				"server", "connections", "RSS", "anonymous", "bytes a connection", "of a core", "aim")
 			o := loadOptions{layout: manyQueues, queues: queues, queue: "idle", msg: newMessage(minBody), senders: 1}
-			return e.withEachServer(ctx, isStarted, func(s *server) error { return s.idle(ctx, e, t, n, o) })
+			return e.withEachServer(ctx, isSingleManaged, func(s *server) error { return s.idle(ctx, e, t, n, o) })
 		}
 	},
 }
@@ -52,7 +52,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		if what != "none" {
 			each = count(m.RSS-empty.RSS) / count(n)
 		}
-		if !s.ours {
+		if !s.isQserver {
 			aim = nil
 		}
 		t.row(s.name, what, m.RSS, m.Anon, each, share(float64(after-before)/float64(e.window)), aim)
@@ -69,11 +69,11 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 	}
 	defer l.close()
 	for _, session := range l.sessions {
-		if body, _, err := session.Get(session.key(0), l.wait); err != nil || body != nil {
+		if body, _, err := session.Get(session.key(0), l.minGetTimeout); err != nil || body != nil {
 			return errors.Join(err, errors.New("an empty server has a message"))
 		}
 	}
-	if err := measure(fmt.Sprintf("%s idle", count(n)), "RSS under 80 MB (76.3 MiB) at 10,000"); err != nil || !s.ours {
+	if err := measure(fmt.Sprintf("%s idle", count(n)), "RSS under 80 MB (76.3 MiB) at 10,000"); err != nil || !s.isQserver {
 		return err
 	}
 
@@ -88,7 +88,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		got = l.seen.received()
 		select {
 		case err := <-waiting:
-			return errors.Join(err, l.finish(ctx))
+			return errors.Join(err, l.drainAndCheck(ctx))
 		case <-time.After(time.Second):
 		}
 	}
@@ -99,9 +99,9 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 
 // awaitOneMessageEach makes every session but the first block on a queue, and ack the message that it receives.
 func (l *load) awaitOneMessageEach(timeout time.Duration) error {
-	return together(l.sessions[1:], func(session *session) error {
-		queue := int64((session.i - 1) % l.queues)
-		key := session.numbered(queue)
+	return inParallel(l.sessions[1:], func(session *session) error {
+		queue := int64((session.index - 1) % l.queues)
+		key := session.numberedKey(queue)
 		id, err := session.get(key, timeout)
 		if err == nil && id%int64(l.queues) != queue {
 			err = fmt.Errorf("message %d came from queue %s", id, key)

@@ -39,7 +39,7 @@ most a second in every -frame. The rate goes up by -ramp from step to step, the 
 		positiveVar(fs, &j.cost, "cost", 7, "bcrypt's cost from 4 to 31; each increment doubles the time")
 		fs.DurationVar(&j.wait, "wait", 500*time.Millisecond, "how long a worker's get waits")
 		positiveVar(fs, &j.ramp, "ramp", 100, "jobs a second of the first step, and the increase with each further step")
-		positiveVar(fs, &j.most, "most", 2000, "jobs a second where the ramp ends")
+		positiveVar(fs, &j.maxRate, "most", 2000, "jobs a second where the ramp ends")
 		fs.DurationVar(&j.frame, "frame", 10*time.Second, "length of a frame")
 		return func(ctx context.Context, e *env) error {
 			if j.frame <= 0 || j.frame > e.window {
@@ -47,10 +47,10 @@ most a second in every -frame. The rate goes up by -ramp from step to step, the 
 			}
 			for _, p := range processes {
 				for _, t := range threads {
-					j.grid = append(j.grid, workforce{p, t})
+					j.workforces = append(j.workforces, workforce{p, t})
 				}
 			}
-			slices.SortFunc(j.grid, func(a, b workforce) int {
+			slices.SortFunc(j.workforces, func(a, b workforce) int {
 				return cmp.Or(a.workers()-b.workers(), a.processes-b.processes)
 			})
 			site := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -65,11 +65,11 @@ most a second in every -frame. The rate goes up by -ramp from step to step, the 
 }
 
 type jobsRun struct {
-	grid             []workforce // by number of workers
-	url              string
-	wait, frame      time.Duration
-	cost, ramp, most int
-	steps            *table
+	workforces          []workforce // by number of workers
+	url                 string
+	wait, frame         time.Duration
+	cost, ramp, maxRate int
+	steps               *table
 }
 
 // A workforce is a number of processes and of threads in each.
@@ -93,14 +93,14 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 
 	for _, t := range all {
 		for _, kind := range kinds {
-			waits, err := shortest(3, func() error { return j.ask(ctx, kind) })
-			burns, err2 := shortest(3, func() error { return j.compute(kind) })
+			waits, err := fastestOf(3, func() error { return j.doIO(ctx, kind) })
+			burns, err2 := fastestOf(3, func() error { return j.compute(kind) })
 			if err := errors.Join(err, err2); err != nil {
 				return fmt.Errorf("a job of kind %s: %w", kind, err)
 			}
 
 			for _, n := range cores {
-				step := jobsStep{jobsRun: j, kind: kind, cores: n, took: waits + burns, cpuTime: burns}
+				step := jobsStep{jobsRun: j, kind: kind, cores: n, jobTime: waits + burns, cpuTime: burns}
 				passedRate, err := step.rampUp(ctx, e, t, fewest)
 				if err != nil {
 					return err
@@ -115,20 +115,20 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 // rampUp raises the rate until no workforce passes, and returns the highest rate that passed. For each rate, it adds the
 // smallest workforce that passed to the table fewest.
 func (j *jobsStep) rampUp(ctx context.Context, e *env, t target, fewest *table) (highest int, err error) {
-	candidates := j.grid
+	candidates := j.workforces
 	j.perSecond = j.ramp
-	for j.perSecond <= j.most && len(candidates) > 0 {
-		j.force = candidates[0]
+	for j.perSecond <= j.maxRate && len(candidates) > 0 {
+		j.workforce = candidates[0]
 		passed, err := j.runIfFeasible(ctx, e, t)
 		if err != nil {
-			return 0, fmt.Errorf("%v, %s, %d a second by %v: %w", t, j.kind, j.perSecond, j.force, err)
+			return 0, fmt.Errorf("%v, %s, %d a second by %v: %w", t, j.kind, j.perSecond, j.workforce, err)
 		}
 		if !passed {
 			candidates = candidates[1:]
 			continue
 		}
 
-		fewest.row(t.name, j.kind, count(j.cores), rate(j.perSecond), j.force)
+		fewest.row(t.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce)
 		highest = j.perSecond
 		j.perSecond += j.ramp
 	}
@@ -137,21 +137,21 @@ func (j *jobsStep) rampUp(ctx context.Context, e *env, t target, fewest *table) 
 
 // runIfFeasible runs the step on a new server, unless Little's law shows that it has too few workers or cores to pass.
 func (j *jobsStep) runIfFeasible(ctx context.Context, e *env, t target) (passed bool, err error) {
-	enoughWorkers := j.busy() <= float64(j.force.workers())
-	enoughCores := float64(j.perSecond)*j.cpuTime.Seconds() <= float64(min(j.cores, j.force.processes))
+	enoughWorkers := j.meanBusyWorkers() <= float64(j.workforce.workers())
+	enoughCores := float64(j.perSecond)*j.cpuTime.Seconds() <= float64(min(j.cores, j.workforce.processes))
 	if !enoughWorkers || !enoughCores {
 		return false, nil
 	}
 
-	err = e.started(ctx, []target{t}, func(s []*server) (err error) {
+	err = e.withServers(ctx, []target{t}, func(s []*server) (err error) {
 		passed, err = j.run(ctx, e, s[0])
 		return err
 	})
 	return passed, err
 }
 
-// ask is the part of a job that waits: an HTTP request.
-func (j *jobsRun) ask(ctx context.Context, kind string) (err error) {
+// doIO is the part of a job that waits: an HTTP request.
+func (j *jobsRun) doIO(ctx context.Context, kind string) (err error) {
 	if kind != "cpu" {
 		err = httpDo(ctx, http.MethodGet, j.url, "", io.Discard)
 	}
@@ -171,13 +171,13 @@ type jobsStep struct {
 	*jobsRun
 	kind             string
 	cores, perSecond int
-	force            workforce
-	took             time.Duration // duration of one job without contention
+	workforce        workforce
+	jobTime          time.Duration // duration of one job without contention
 	cpuTime          time.Duration // the part of it that computes
 }
 
-// busy returns the mean number of busy workers according to Little's law.
-func (j *jobsStep) busy() float64 { return float64(j.perSecond) * j.took.Seconds() }
+// meanBusyWorkers returns the mean number of busy workers according to Little's law.
+func (j *jobsStep) meanBusyWorkers() float64 { return float64(j.perSecond) * j.jobTime.Seconds() }
 
 // startLimit is the highest p99 start latency with which a step passes.
 const startLimit = time.Second
@@ -185,16 +185,16 @@ const startLimit = time.Second
 // run measures the step, adds a row and reports whether the step passed.
 func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err error) {
 	const producers = 4
-	l, err := s.open(ctx, producers+j.force.workers(), loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
+	l, err := s.open(ctx, producers+j.workforce.workers(), loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
 	if err != nil {
 		return false, err
 	}
 	defer l.close()
 
 	o := l.newOpenLoop(e, taking{mode: "wait", wait: j.wait}, float64(j.perSecond))
-	o.warm += 2 * j.took
+	o.warm += 2 * j.jobTime
 	o.frame = j.frame
-	o.rest = startLimit + 4*j.took
+	o.drainTimeout = startLimit + 4*j.jobTime
 	for range o.window / o.frame {
 		o.frames = append(o.frames, newLatencies())
 	}
@@ -205,24 +205,24 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 	var judging sync.WaitGroup
 	judged, cancel := context.WithCancel(ctx)
 	defer cancel()
-	judging.Go(func() { worst = o.judge(judged) })
+	judging.Go(func() { worst = o.checkFrames(judged) })
 	if err = o.run(ctx); err != nil {
 		cancel()
 	}
 	judging.Wait()
 
 	passed = worst <= startLimit
-	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.force, ratio(j.busy()), span(o.started.at(50)), span(o.started.at(99)),
-		span(o.finished.at(50)), span(o.finished.at(99)), span(worst), map[bool]string{true: "yes", false: "no"}[passed])
+	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()), span(o.startLatency.at(50)), span(o.startLatency.at(99)),
+		span(o.jobDuration.at(50)), span(o.jobDuration.at(99)), span(worst), map[bool]string{true: "yes", false: "no"}[passed])
 	return passed, err
 }
 
 // newHandler returns the function that runs a job. To compute, a worker needs its process's interpreter lock and a core.
 func (j *jobsStep) newHandler(ctx context.Context) func(worker int) error {
-	interpreters := make([]sync.Mutex, j.force.processes)
+	interpreters := make([]sync.Mutex, j.workforce.processes)
 	cores := make(chan struct{}, j.cores)
 	return func(worker int) error {
-		if err := j.ask(ctx, j.kind); err != nil {
+		if err := j.doIO(ctx, j.kind); err != nil {
 			return err
 		}
 		interpreter := &interpreters[worker%len(interpreters)]
@@ -234,12 +234,12 @@ func (j *jobsStep) newHandler(ctx context.Context) func(worker int) error {
 	}
 }
 
-// judge checks each frame once its jobs should have started, and stops the loop at the first that exceeds startLimit.
+// checkFrames checks each frame once its jobs should have started, and stops the loop at the first that exceeds startLimit.
 // It returns the highest p99 of the checked frames, or maxLatency if ctx is canceled.
-func (o *openLoop) judge(ctx context.Context) (worst time.Duration) {
-	each := o.messages(o.frame)
+func (o *openLoop) checkFrames(ctx context.Context) (worst time.Duration) {
+	each := o.messagesIn(o.frame)
 	for i, frame := range o.frames {
-		end := o.due(o.messages(o.warm) + int64(i+1)*each)
+		end := o.due(o.messagesIn(o.warm) + int64(i+1)*each)
 		if sleep(ctx, time.Until(end)+startLimit+100*time.Millisecond) != nil {
 			return maxLatency
 		}
@@ -248,7 +248,7 @@ func (o *openLoop) judge(ctx context.Context) (worst time.Duration) {
 		}
 		worst = max(worst, frame.at(99))
 		if worst > startLimit {
-			o.stop.Store(true)
+			o.stopProducers.Store(true)
 			break
 		}
 	}

@@ -35,15 +35,15 @@ type loadOptions struct {
 type load struct {
 	*server
 	loadOptions
-	sessions []*session
-	seen     *ledger
-	base     int64         // the server's message count when the load was opened
-	wait     time.Duration // minimum timeout of a get; see target.wait
-	ready    int64         // messages to store per session before a window that consumes them
-	stop     atomic.Bool   // the window has ended
-	stopped  chan struct{} // closed when the window ends
+	sessions          []*session
+	seen              *ledger
+	initialCount      int64         // the server's message count when the load was opened
+	minGetTimeout     time.Duration // minimum timeout of a get; see target.nonBlockingTimeout
+	prefillPerSession int64         // messages to store per session before a window that consumes them
+	stop              atomic.Bool   // the window has ended
+	stopped           chan struct{} // closed when the window ends
 
-	cpuEach microseconds // CPU time of all nodes per message in the last window; 0 if unknown
+	cpuPerOperation microseconds // CPU time of all nodes per message in the last window; 0 if unknown
 }
 
 // open connects n sessions.
@@ -55,8 +55,8 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 		o.senders = n
 	}
 
-	l := &load{server: s, loadOptions: o, seen: newLedger(o.senders), ready: max(8, 4*s.prefetch())}
-	l.wait = s.wait(!l.ordered())
+	l := &load{server: s, loadOptions: o, seen: newLedger(o.senders), prefillPerSession: max(8, 4*s.prefetch())}
+	l.minGetTimeout = s.nonBlockingTimeout(!l.ordered())
 	for i := range n {
 		c, err := s.dial(ctx)
 		if err != nil {
@@ -73,7 +73,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 	}
 
 	var err error
-	if l.base, err = l.count(ctx); err != nil {
+	if l.initialCount, err = l.count(ctx); err != nil {
 		l.close()
 	}
 	return l, err
@@ -91,7 +91,7 @@ func (l *load) newSession(c client.Conn, i, n int) *session {
 		name += "-0000000000"
 	}
 
-	session := &session{Conn: c, load: l, i: i, msg: l.msg.clone(), name: []byte(name)}
+	session := &session{Conn: c, load: l, index: i, msg: l.msg.clone(), name: []byte(name)}
 	if !slices.Contains([]string{"queue", "memcached"}, l.protocol) {
 		session.msg.flags = 0 // Other protocols do not store client flags.
 	}
@@ -103,24 +103,24 @@ func (s *session) prepare() error {
 	p, ok := s.Protocol.(interface {
 		Prepare(key []byte, replicas int) error
 	})
-	if !ok || (s.load.layout == oneQueue && s.i > 0) { // the first session has made it
+	if !ok || (s.load.layout == oneQueue && s.index > 0) { // the first session has made it
 		return nil
 	}
-	replicas := 1 + len(s.load.others)
+	replicas := 1 + len(s.load.otherNodes)
 	if s.load.layout != manyQueues {
 		return p.Prepare(s.key(0), replicas)
 	}
-	for queue := s.i; queue < s.load.queues; queue += len(s.load.sessions) {
-		if err := p.Prepare(s.numbered(int64(queue)), replicas); err != nil {
+	for queue := s.index; queue < s.load.queues; queue += len(s.load.sessions) {
+		if err := p.Prepare(s.numberedKey(int64(queue)), replicas); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// wait returns the timeout for a get that is not meant to block. It is 0, except for servers that need a timeout even
+// nonBlockingTimeout returns the timeout for a get that is not meant to block. It is 0, except for servers that need a timeout even
 // then. mayBeEmpty tells whether the get can legitimately find no message.
-func (t target) wait(mayBeEmpty bool) time.Duration {
+func (t target) nonBlockingTimeout(mayBeEmpty bool) time.Duration {
 	switch {
 	case t.protocol == "jetstream": // It may report an empty queue just after an enqueue.
 		return time.Second
@@ -128,7 +128,7 @@ func (t target) wait(mayBeEmpty bool) time.Duration {
 		return 2 * time.Second
 	case t.prefetch() > 0:
 		return time.Minute
-	case t.waits && mayBeEmpty: // Without a timeout, it would wait for 10 s.
+	case t.blocksByDefault && mayBeEmpty: // Without a timeout, it would wait for 10 s.
 		return time.Millisecond
 	}
 	return 0
@@ -153,7 +153,7 @@ func (l *load) reconnect(ctx context.Context) error {
 // share is the session's part of n messages, so that all senders together store the numbers 0 to n-1.
 func (s *session) share(n int64) int64 {
 	senders := int64(s.load.senders)
-	return (n - int64(s.i) + senders - 1) / senders
+	return (n - int64(s.index) + senders - 1) / senders
 }
 
 func (l *load) close() {
@@ -165,11 +165,11 @@ func (l *load) close() {
 // ordered reports whether each session receives its own messages in the order in which it stored them.
 func (l *load) ordered() bool { return l.layout == ownQueue || l.layout == keyEach }
 
-// each runs do for all sessions at once, waits for all and returns their errors joined.
-func (l *load) each(do func(s *session) error) error { return together(l.sessions, do) }
+// eachSession runs do for all sessions at once, waits for all and returns their errors joined.
+func (l *load) eachSession(do func(s *session) error) error { return inParallel(l.sessions, do) }
 
-// together calls do concurrently for every element, waits for all calls, and joins their errors.
-func together[T any](all []T, do func(T) error) error {
+// inParallel calls do concurrently for every element, waits for all calls, and joins their errors.
+func inParallel[T any](all []T, do func(T) error) error {
 	errs := make([]error, len(all))
 	var wg sync.WaitGroup
 	for i, one := range all {
@@ -179,9 +179,9 @@ func together[T any](all []T, do func(T) error) error {
 	return errors.Join(errs...)
 }
 
-// finish drains the remaining messages. It checks that every message was received once and that the server has none of
+// drainAndCheck drains the remaining messages. It checks that every message was received once and that the server has none of
 // this load's left.
-func (l *load) finish(ctx context.Context) error {
+func (l *load) drainAndCheck(ctx context.Context) error {
 	if l.protocol == "append" {
 		return nil
 	}
@@ -189,7 +189,7 @@ func (l *load) finish(ctx context.Context) error {
 		return l.checkCount(ctx, l.totalSent())
 	}
 
-	if err := l.each((*session).drain); err != nil {
+	if err := l.eachSession((*session).drain); err != nil {
 		return err
 	}
 	if l.overwrites {
@@ -200,7 +200,7 @@ func (l *load) finish(ctx context.Context) error {
 		}
 	}
 
-	return errors.Join(l.complete(), l.checkCount(ctx, 0))
+	return errors.Join(l.checkAllReceived(), l.checkCount(ctx, 0))
 }
 
 // totalSent returns how many messages the sessions have stored.
@@ -211,8 +211,8 @@ func (l *load) totalSent() (n int64) {
 	return n
 }
 
-// complete returns nil if every message that was stored was received once.
-func (l *load) complete() error {
+// checkAllReceived returns nil if every message that was stored was received once.
+func (l *load) checkAllReceived() error {
 	sent := make([]int64, l.senders)
 	for i := range sent {
 		sent[i] = l.sessions[i].sent
@@ -275,11 +275,11 @@ func (l *load) checkProtocolCount(ctx context.Context, want int64) error {
 		if err != nil {
 			return err
 		}
-		if got == l.base+want {
+		if got == l.initialCount+want {
 			return nil
 		}
 		if l.protocol != "jetstream" || time.Now().After(limit) { // JetStream removes a message shortly after confirming its ack.
-			return fmt.Errorf("the server counts %d messages, %d are there", got-l.base, want)
+			return fmt.Errorf("the server counts %d messages, %d are there", got-l.initialCount, want)
 		}
 		if err := sleep(ctx, 20*time.Millisecond); err != nil {
 			return err
@@ -299,7 +299,7 @@ func (s *server) queueItems(ctx context.Context, queue string) (int64, error) {
 // clientAddr returns the address to which the measured clients connect.
 func (s *server) clientAddr() string {
 	if s.viaFollower {
-		return s.others[0].addr
+		return s.otherNodes[0].addr
 	}
 	return s.addr
 }

@@ -26,7 +26,7 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 	if err := os.WriteFile(secret, []byte("the servers of bench share it\n"), 0o600); err != nil {
 		return nil, err
 	}
-	if t.ours && t.binary == "" {
+	if t.isQserver && t.binary == "" {
 		if t.binary, err = e.qserver(ctx); err != nil { // Build it before the nodes start concurrently.
 			return nil, err
 		}
@@ -40,14 +40,14 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 		}
 	}
 
-	err = together(addresses, func(address string) (err error) {
+	err = inParallel(addresses, func(address string) (err error) {
 		i := slices.Index(addresses, address)
 		one := t
 		one.clustered = false
 		one.flags = slices.Concat(t.flags, t.memberFlags(addresses, i, secret))
 		if all[i], err = one.start(ctx, e, flags...); err == nil {
 			all[i].clustered = true
-			all[i].address = addresses[i]
+			all[i].clusterAddr = addresses[i]
 		}
 		return err
 	})
@@ -59,7 +59,7 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 		return nil, err
 	}
 
-	leader.others = slices.DeleteFunc(slices.Clone(all), func(s *server) bool { return s == leader })
+	leader.otherNodes = slices.DeleteFunc(slices.Clone(all), func(s *server) bool { return s == leader })
 	return leader, nil
 }
 
@@ -74,7 +74,7 @@ func (m members) killStarted() {
 
 // memberFlags returns the flags that make a server the cluster member at addresses[i].
 func (t target) memberFlags(addresses []string, i int, secret string) []string {
-	if t.ours {
+	if t.isQserver {
 		return []string{"-cluster", strings.Join(addresses, ","), "-cluster-listen", addresses[i], "-cluster-secret-file", secret}
 	}
 	routes := "nats://" + strings.Join(addresses, ",nats://")
@@ -105,7 +105,7 @@ type clusterStatus struct{ Role, Leader string }
 // awaitLeader waits until all nodes agree on a leader, and returns it. For JetStream, it waits until streams can be
 // created, and returns the first node.
 func (m members) awaitLeader(ctx context.Context) (leader *server, err error) {
-	if !m[0].ours {
+	if !m[0].isQserver {
 		return m[0], m[0].awaitStreams(ctx)
 	}
 	return leader, eventually(ctx, "a server leads that all others know", func() bool {
@@ -118,7 +118,7 @@ func (m members) awaitLeader(ctx context.Context) (leader *server, err error) {
 			}
 			known[c.Leader]++
 		}
-		return leader != nil && known[leader.address] == len(m)
+		return leader != nil && known[leader.clusterAddr] == len(m)
 	})
 }
 

@@ -13,10 +13,10 @@ import (
 // A message is a template for bodies, each of which contains a number that identifies it. The number has a fixed
 // width, so the next body is built in place. A message is not safe for concurrent use: clone it for each goroutine.
 type message struct {
-	body      []byte
-	flags     uint32
-	at, width int                 // where the decimal digits of the number are
-	length    func(n int64) int64 // returns the size of body n; if nil, all have len(body)
+	body                      []byte
+	flags                     uint32
+	numberOffset, numberWidth int                 // where the decimal digits of the number are
+	length                    func(n int64) int64 // returns the size of body n; if nil, all have len(body)
 }
 
 // minBody is the smallest body: it holds nothing but the number.
@@ -38,7 +38,7 @@ func newMessage(n int) *message {
 	for i := range body {
 		body[i] = byte('a' + random.IntN(26))
 	}
-	return &message{body: body, width: minBody}
+	return &message{body: body, numberWidth: minBody}
 }
 
 // blogBody is what PHP's Memcached sends for the array of the blog that this project starts from: 243 bytes.
@@ -49,7 +49,7 @@ const blogBody = `a:2:{s:4:"name";s:8:"testname";s:8:"testdata";a:13:{` +
 // blogMessage returns the blog's payload, with the message number as the userid. PHP's Memcached stores serialized
 // values with client flags 4.
 func blogMessage() *message {
-	return &message{body: []byte(blogBody), flags: 4, at: strings.Index(blogBody, "testuserid"), width: 10}
+	return &message{body: []byte(blogBody), flags: 4, numberOffset: strings.Index(blogBody, "testuserid"), numberWidth: 10}
 }
 
 func (m *message) clone() *message {
@@ -58,9 +58,9 @@ func (m *message) clone() *message {
 	return &c
 }
 
-// number returns the body of message n, which is valid until the next call.
-func (m *message) number(n int64) []byte {
-	putDigits(m.body[m.at:m.at+m.width], n)
+// bodyOf returns the body of message n, which is valid until the next call.
+func (m *message) bodyOf(n int64) []byte {
+	putDigits(m.body[m.numberOffset:m.numberOffset+m.numberWidth], n)
 	if m.length == nil {
 		return m.body
 	}
@@ -77,15 +77,15 @@ func putDigits(b []byte, n int64) {
 
 var errBody = errors.New("a message was delivered with a different body or flags than were stored")
 
-// read returns the number of a body that was received. It is an error if any other byte, the length or the flags are not
+// verify returns the number of a body that was received. It is an error if any other byte, the length or the flags are not
 // as they were stored.
-func (m *message) read(body []byte, flags uint32) (n int64, err error) {
-	end := m.at + m.width
+func (m *message) verify(body []byte, flags uint32) (n int64, err error) {
+	end := m.numberOffset + m.numberWidth
 	if len(body) < end || flags != m.flags {
 		return 0, errBody
 	}
 
-	for _, c := range body[m.at:end] {
+	for _, c := range body[m.numberOffset:end] {
 		if c < '0' || c > '9' {
 			return 0, errBody
 		}
@@ -96,7 +96,7 @@ func (m *message) read(body []byte, flags uint32) (n int64, err error) {
 	if m.length != nil {
 		want = want[:m.length(n)]
 	}
-	if len(body) != len(want) || !bytes.Equal(body[:m.at], want[:m.at]) || !bytes.Equal(body[end:], want[end:]) {
+	if len(body) != len(want) || !bytes.Equal(body[:m.numberOffset], want[:m.numberOffset]) || !bytes.Equal(body[end:], want[end:]) {
 		return 0, errBody
 	}
 	return n, nil

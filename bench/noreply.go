@@ -26,11 +26,11 @@ are taken, pipelined, which is timed, too. memcached overwrites one key; memcach
 			}
 			sets, takes := make([][]rate, len(all)), make([][]rate, len(all))
 			perSecond := func(began time.Time) rate { return rate(float64(n) / time.Since(began).Seconds()) }
-			err = e.sideBySide(ctx, all, 1, loadOptions{queue: "bench", msg: newMessage(bytes)}, func(loads []*load) error {
+			err = e.withLoads(ctx, all, 1, loadOptions{queue: "bench", msg: newMessage(bytes)}, func(loads []*load) error {
 				return inRounds(e.turns, loads, func(i int, l *load) error {
 					s := l.sessions[0]
 					began := time.Now()
-					if err := s.stream(int64(n)); err != nil {
+					if err := s.setNoreply(int64(n)); err != nil {
 						return err
 					}
 					sets[i] = append(sets[i], perSecond(began))
@@ -51,7 +51,7 @@ are taken, pipelined, which is timed, too. memcached overwrites one key; memcach
 			if err != nil {
 				return err
 			}
-			table := e.compare(all, fmt.Sprintf("%s messages on one connection", count(n)))
+			table := e.newComparison(all, fmt.Sprintf("%s messages on one connection", count(n)))
 			table.add("noreply set", bytes, 1, sets)
 			table.add("get+delete, pipelined", bytes, 1, takes)
 			table.summary(e)

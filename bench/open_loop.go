@@ -22,45 +22,45 @@ type openLoop struct {
 	warm, window time.Duration
 	frame        time.Duration          // length of the window's separately measured intervals; 0 for none
 	job          func(worker int) error // what is done with a message before it is acked
-	rest         time.Duration          // how long consumers may continue after the last enqueue
+	drainTimeout time.Duration          // how long consumers may continue after the last enqueue
 
-	begin    time.Time
-	stored   *latencies    // from the intended time until the set was acknowledged
-	started  *latencies    // from the intended time until a consumer started the job
-	frames   []*latencies  // the same, by frame
-	finished *latencies    // from the start of a job until its end
-	through  atomic.Int64  // messages that were finished within the window
-	gets     atomic.Int64  // all gets so far
-	asked    atomic.Int64  // gets within the window; set by watch
-	cpuTime  time.Duration // of all nodes within the window, 0 if it is not known
-	cpu      any           // the server's share of a core within the window, nil if it is not known
-	cutoff   atomic.Int64  // the first message that was not due at endWindow; 0 until then
-	stop     atomic.Bool   // tells the producers to stop
-	quit     atomic.Bool   // tells the consumers to stop
+	begin         time.Time
+	setLatency    *latencies    // from the intended time until the set was acknowledged
+	startLatency  *latencies    // from the intended time until a consumer started the job
+	frames        []*latencies  // the same, by frame
+	jobDuration   *latencies    // from the start of a job until its end
+	completed     atomic.Int64  // messages that were finished within the window
+	gets          atomic.Int64  // all gets so far
+	getsInWindow  atomic.Int64  // gets within the window; set by watch
+	cpuTime       time.Duration // of all nodes within the window, 0 if it is not known
+	cpu           any           // the server's share of a core within the window, nil if it is not known
+	cutoff        atomic.Int64  // the first message that was not due at endWindow; 0 until then
+	stopProducers atomic.Bool   // tells the producers to stop
+	stopConsumers atomic.Bool   // tells the consumers to stop
 }
 
 // taking configures how consumers get messages.
 type taking struct {
-	mode string        // wait, close/open, plain (a get that does not wait), poll (and a pause if there was none), batch
-	wait time.Duration // of a get, except in the modes plain and poll
-	poll time.Duration // pause of the mode poll
-	most int           // messages at once in the mode batch
+	mode      string        // wait, close/open, plain (a get that does not wait), poll (and a pause if there was none), batch
+	wait      time.Duration // of a get, except in the modes plain and poll
+	poll      time.Duration // pause of the mode poll
+	batchSize int           // messages at once in the mode batch
 }
 
 // newOpenLoop returns a loop with the warm-up and window of e. Its first message is due in 20 ms, so run it at once.
 func (l *load) newOpenLoop(e *env, how taking, perSecond float64) *openLoop {
 	return &openLoop{
-		load:      l,
-		taking:    how,
-		perSecond: perSecond,
-		warm:      e.warm,
-		window:    e.window,
-		job:       func(int) error { return nil },
-		rest:      5 * time.Second,
-		begin:     time.Now().Add(20 * time.Millisecond),
-		stored:    newLatencies(),
-		started:   newLatencies(),
-		finished:  newLatencies(),
+		load:         l,
+		taking:       how,
+		perSecond:    perSecond,
+		warm:         e.warm,
+		window:       e.window,
+		job:          func(int) error { return nil },
+		drainTimeout: 5 * time.Second,
+		begin:        time.Now().Add(20 * time.Millisecond),
+		setLatency:   newLatencies(),
+		startLatency: newLatencies(),
+		jobDuration:  newLatencies(),
 	}
 }
 
@@ -69,31 +69,31 @@ func (o *openLoop) due(id int64) time.Time {
 	return o.begin.Add(time.Duration(float64(id) / o.perSecond * float64(time.Second)))
 }
 
-// counts reports whether a message is due after the warm-up, and is therefore measured.
-func (o *openLoop) counts(id int64) bool { return id >= o.messages(o.warm) }
+// isMeasured reports whether a message is due after the warm-up, and is therefore measured.
+func (o *openLoop) isMeasured(id int64) bool { return id >= o.messagesIn(o.warm) }
 
-// messages returns the number of messages that come due in a period of d.
-func (o *openLoop) messages(d time.Duration) int64 { return int64(d.Seconds() * o.perSecond) }
+// messagesIn returns the number of messages that come due in a period of d.
+func (o *openLoop) messagesIn(d time.Duration) int64 { return int64(d.Seconds() * o.perSecond) }
 
-// endWindow ends the window early. Unlike with stop, overdue messages are still stored, so a stall at the end is measured.
-func (o *openLoop) endWindow() { o.cutoff.Store(o.messages(time.Since(o.begin)) + 1) }
+// endWindow ends the window early. Unlike with stopProducers, overdue messages are still stored, so a stall at the end is measured.
+func (o *openLoop) endWindow() { o.cutoff.Store(o.messagesIn(time.Since(o.begin)) + 1) }
 
 // run delivers all messages and checks them.
 func (o *openLoop) run(ctx context.Context) error {
 	if err := o.deliver(ctx, func() { o.watch(ctx) }); err != nil {
 		return err
 	}
-	return errors.Join(context.Cause(ctx), o.finish(ctx))
+	return errors.Join(context.Cause(ctx), o.drainAndCheck(ctx))
 }
 
 // deliver runs the producers, the consumers and watch concurrently, and waits for them. It stops the consumers once
-// they have all messages, or o.rest after the last enqueue. It returns the first error of any session.
+// they have all messages, or o.drainTimeout after the last enqueue. It returns the first error of any session.
 func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 	var once sync.Once
 	var first error
 	fail := func(err error) {
 		if err != nil {
-			o.stop.Store(true)
+			o.stopProducers.Store(true)
 			once.Do(func() {
 				first = err
 				o.close() // This interrupts all other sessions.
@@ -104,42 +104,42 @@ func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 	var others sync.WaitGroup
 	others.Go(watch)
 	for i, s := range o.sessions[o.senders:] {
-		others.Go(func() { fail(o.take(s, i)) })
+		others.Go(func() { fail(o.consume(s, i)) })
 	}
-	together(o.sessions[:o.senders], func(s *session) error {
-		err := o.store(ctx, s)
+	inParallel(o.sessions[:o.senders], func(s *session) error {
+		err := o.produce(ctx, s)
 		fail(err)
 		return err
 	})
 
 	o.awaitConsumers(ctx)
 
-	o.quit.Store(true)
+	o.stopConsumers.Store(true)
 	others.Wait()
 	return first
 }
 
-// awaitConsumers waits up to o.rest until all stored messages have been received.
+// awaitConsumers waits up to o.drainTimeout until all stored messages have been received.
 func (o *openLoop) awaitConsumers(ctx context.Context) {
 	stored := o.totalSent()
-	limit := time.Now().Add(o.rest)
-	for !o.stop.Load() && o.seen.received() < stored && time.Now().Before(limit) {
+	limit := time.Now().Add(o.drainTimeout)
+	for !o.stopProducers.Load() && o.seen.received() < stored && time.Now().Before(limit) {
 		if sleep(ctx, 5*time.Millisecond) != nil {
 			break
 		}
 	}
 }
 
-// store stores a sender's messages, each at its intended time, or at once if it is late.
-func (o *openLoop) store(ctx context.Context, s *session) error {
+// produce stores a sender's messages, each at its intended time, or at once if it is late.
+func (o *openLoop) produce(ctx context.Context, s *session) error {
 	return paced(ctx, o.due(s.id(0)), time.Duration(float64(o.senders)/o.perSecond*float64(time.Second)), func() (more bool, err error) {
 		id := s.id(s.sent)
-		if id >= cmp.Or(o.cutoff.Load(), o.messages(o.warm+o.window)) || o.stop.Load() {
+		if id >= cmp.Or(o.cutoff.Load(), o.messagesIn(o.warm+o.window)) || o.stopProducers.Load() {
 			return false, nil
 		}
 		_, err = set(s)
-		if o.counts(id) {
-			o.stored.add(time.Since(o.due(id)))
+		if o.isMeasured(id) {
+			o.setLatency.add(time.Since(o.due(id)))
 		}
 		return true, err
 	})
@@ -167,19 +167,19 @@ func paced(ctx context.Context, first time.Time, period time.Duration, do func()
 	}
 }
 
-// mark records the throughput and latencies of message id, whose job ran from began to ended.
-func (o *openLoop) mark(id int64, began, ended time.Time) {
+// recordJob records the throughput and latencies of message id, whose job ran from began to ended.
+func (o *openLoop) recordJob(id int64, began, ended time.Time) {
 	if at := ended.Sub(o.begin) - o.warm; at >= 0 && at < o.window {
-		o.through.Add(1)
+		o.completed.Add(1)
 	}
-	if !o.counts(id) {
+	if !o.isMeasured(id) {
 		return
 	}
 	late := began.Sub(o.due(id))
-	o.started.add(late)
-	o.finished.add(ended.Sub(began))
+	o.startLatency.add(late)
+	o.jobDuration.add(ended.Sub(began))
 	if o.frame > 0 {
-		if at := int((id - o.messages(o.warm)) / max(o.messages(o.frame), 1)); at < len(o.frames) {
+		if at := int((id - o.messagesIn(o.warm)) / max(o.messagesIn(o.frame), 1)); at < len(o.frames) {
 			o.frames[at].add(late)
 		}
 	}
@@ -196,35 +196,35 @@ func (o *openLoop) watch(ctx context.Context) {
 	}
 	before, asked, err := look(o.warm)
 	after, asked2, err2 := look(o.warm + o.window)
-	o.asked.Store(asked2 - asked)
+	o.getsInWindow.Store(asked2 - asked)
 	if errors.Join(err, err2) == nil && o.proc != nil {
 		o.cpuTime = after - before
 		o.cpu = share(o.cpuTime.Seconds() / o.window.Seconds())
 	}
 }
 
-// one takes a message. It returns its number, -1 if there was none.
-func (t taking) one(s *session, key []byte) (id int64, err error) {
+// getOne takes a message. It returns its number, -1 if there was none.
+func (t taking) getOne(s *session, key []byte) (id int64, err error) {
 	switch t.mode {
 	case "close/open":
-		return s.next(key, t.wait)
+		return s.ackAndGet(key, t.wait)
 	case "plain", "poll":
 		return s.get(key, 0)
 	}
 	return s.get(key, t.wait)
 }
 
-// take is the loop of consumer i: it gets a message, runs the job and acks it, until quit is set. With manyQueues, it
+// consume is the loop of consumer i: it gets a message, runs the job and acks it, until stopConsumers is set. With manyQueues, it
 // reads only queue i modulo the number of queues.
-func (o *openLoop) take(s *session, i int) error {
+func (o *openLoop) consume(s *session, i int) error {
 	key := s.name
 	if o.layout == manyQueues {
-		key = s.numbered(int64(i % o.queues))
+		key = s.numberedKey(int64(i % o.queues))
 	}
 
 	var ids []int64
-	for !o.quit.Load() {
-		id, err := o.one(s, key)
+	for !o.stopConsumers.Load() {
+		id, err := o.getOne(s, key)
 		o.gets.Add(1)
 		if err != nil {
 			return err
@@ -238,12 +238,12 @@ func (o *openLoop) take(s *session, i int) error {
 
 		ids = append(ids[:0], id)
 		if o.mode == "batch" {
-			more, err := s.getMany(int64(o.most-1), func(int64) []byte { return key })
+			more, err := s.getMany(int64(o.batchSize-1), func(int64) []byte { return key })
 			if err != nil {
 				return err
 			}
 			ids = append(ids, more...)
-			o.gets.Add(int64(o.most - 1))
+			o.gets.Add(int64(o.batchSize - 1))
 		}
 
 		for _, id := range ids {
@@ -253,8 +253,8 @@ func (o *openLoop) take(s *session, i int) error {
 		}
 	}
 
-	if s.holds {
-		s.holds = false
+	if s.hasUnacked {
+		s.hasUnacked = false
 		return s.ack(key)
 	}
 	return nil
@@ -264,7 +264,7 @@ func (o *openLoop) take(s *session, i int) error {
 func (o *openLoop) runJob(s *session, worker int, key []byte, id int64) error {
 	began := time.Now()
 	err := o.job(worker)
-	o.mark(id, began, time.Now())
+	o.recordJob(id, began, time.Now())
 	if err != nil || o.mode == "close/open" {
 		return err
 	}

@@ -18,14 +18,14 @@ func TestOpenLoopIgnoresGetsAfterTheWindow(t *testing.T) {
 	}
 	o := l.newOpenLoop(&env{}, taking{mode: "plain"}, 1)
 	o.job = func(int) error {
-		o.quit.Store(true)
+		o.stopConsumers.Store(true)
 		return nil
 	}
 	o.watch(t.Context())
-	if err := o.take(l.sessions[0], 0); err != nil {
+	if err := o.consume(l.sessions[0], 0); err != nil {
 		t.Fatal(err)
 	}
-	if got := o.asked.Load(); got != 0 {
+	if got := o.getsInWindow.Load(); got != 0 {
 		t.Errorf("counted %d gets in a window that had none", got)
 	}
 }

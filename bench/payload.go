@@ -36,7 +36,7 @@ deleted -turns times. The time on the wire is that of the same bytes to a progra
 }
 
 func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error {
-	e.large = true
+	e.largeBodies = true
 	all, err := e.targets(func(t target) bool { return t.can("take") })
 	if err != nil {
 		return err
@@ -74,7 +74,7 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 		encoded := time.Since(began)
 
 		debug.FreeOSMemory()
-		wire, err := onTheWire(ctx, body, e.turns)
+		wire, err := transferTime(ctx, body, e.turns)
 		if err != nil {
 			return fmt.Errorf("%s on the wire: %w", argument.name, err)
 		}
@@ -85,8 +85,8 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 			flags = []string{"-max-item-size", strconv.Itoa(len(body) + 1<<20), "-body-memory", strconv.Itoa(4 * len(body))}
 		}
 		// The message number replaces the digits of the first user name.
-		msg := &message{body: body, at: bytes.Index(body, []byte("user0000000")) + 4, width: 7}
-		err = e.started(ctx, all, func(servers []*server) error {
+		msg := &message{body: body, numberOffset: bytes.Index(body, []byte("user0000000")) + 4, numberWidth: 7}
+		err = e.withServers(ctx, all, func(servers []*server) error {
 			for _, s := range servers {
 				times, resident, err := s.payload(ctx, msg, e.turns, rest)
 				if err != nil {
@@ -126,7 +126,7 @@ func (s *server) payload(ctx context.Context, msg *message, turns int, rest time
 		return best, resident, err
 	}
 
-	if err := l.finish(ctx); err != nil || s.proc == nil {
+	if err := l.drainAndCheck(ctx); err != nil || s.proc == nil {
 		return best, resident, err
 	}
 	err = sleep(ctx, rest)
@@ -137,7 +137,7 @@ func (s *server) payload(ctx context.Context, msg *message, turns int, rest time
 // fastestCommands returns the shortest times of a set, a get and a delete in the given number of rounds.
 func (s *session) fastestCommands(turns int) (best [3]time.Duration, err error) {
 	for turn := range turns {
-		key := s.key(s.took)
+		key := s.key(s.taken)
 		for i, do := range []func() error{
 			func() error { _, err := set(s); return err },
 			func() error { _, err := s.get(key, 0); return err },
@@ -155,8 +155,8 @@ func (s *session) fastestCommands(turns int) (best [3]time.Duration, err error) 
 	return best, nil
 }
 
-// onTheWire measures the transfer cost of body: the fastest of several sets to a local listener that discards them.
-func onTheWire(ctx context.Context, body []byte, turns int) (time.Duration, error) {
+// transferTime measures the transfer cost of body: the fastest of several sets to a local listener that discards them.
+func transferTime(ctx context.Context, body []byte, turns int) (time.Duration, error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return 0, err
@@ -170,7 +170,7 @@ func onTheWire(ctx context.Context, body []byte, turns int) (time.Duration, erro
 		return 0, err
 	}
 	defer c.Close()
-	return shortest(turns, func() error { return c.Set([]byte("payload"), 0, body) })
+	return fastestOf(turns, func() error { return c.Set([]byte("payload"), 0, body) })
 }
 
 // discardSets accepts one connection, and acknowledges n sets without parsing them.

@@ -38,14 +38,14 @@ drain the queue the same way: a batch of gets, then a batch of deletes.`,
 			fills, drains := make([][]rate, len(all)), make([][]rate, len(all))
 			measure := func(l *load, do func(*session) error, rates *[]rate, left int) error {
 				began := time.Now()
-				if err := l.each(do); err != nil {
+				if err := l.eachSession(do); err != nil {
 					return err
 				}
 				*rates = append(*rates, rate(float64(n)/time.Since(began).Seconds()))
 				return l.checkCount(ctx, int64(left))
 			}
 			o := loadOptions{layout: oneQueue, queue: "bench", msg: newMessage(bytes)}
-			err = e.sideBySide(ctx, all, connections, o, func(loads []*load) error {
+			err = e.withLoads(ctx, all, connections, o, func(loads []*load) error {
 				return inRounds(e.turns, loads, func(i int, l *load) error {
 					if err := measure(l, fill, &fills[i], n); err != nil {
 						return err
@@ -56,7 +56,7 @@ drain the queue the same way: a batch of gets, then a batch of deletes.`,
 			if err != nil {
 				return err
 			}
-			table := e.compare(all, fmt.Sprintf("%s messages in batches of %d", count(n), batch))
+			table := e.newComparison(all, fmt.Sprintf("%s messages in batches of %d", count(n), batch))
 			table.add("fill", bytes, connections, fills)
 			table.add("drain", bytes, connections, drains)
 			table.summary(e)

@@ -71,11 +71,11 @@ func (r *cutRow) String() string { return r.name + ", " + r.part }
 
 func (r *cutRow) hasActivity() bool { return cutParts[r.part].hasActivity }
 
-func (r *cutRow) hasGroups() bool { return r.ours && !cutParts[r.part].oldFormat }
+func (r *cutRow) hasGroups() bool { return r.isQserver && !cutParts[r.part].oldFormat }
 
 // fsyncs reports whether t is a qserver that guarantees to keep every acknowledged enqueue.
 func fsyncs(t target) bool {
-	return t.ours && (strings.HasSuffix(t.name, "/enqueue") || strings.HasSuffix(t.name, "/always"))
+	return t.isQserver && (strings.HasSuffix(t.name, "/enqueue") || strings.HasSuffix(t.name, "/always"))
 }
 
 // inconclusive returns why the row's cuts prove nothing so far, or nil.
@@ -93,7 +93,7 @@ func (r *cutRow) inconclusive() error {
 
 // verdict returns an error if the row fails the run. The results of peers are only reported.
 func (r *cutRow) verdict() error {
-	if !r.ours {
+	if !r.isQserver {
 		return nil
 	}
 	err := errors.Join(r.inconclusive(), errors.Join(r.failures...))
@@ -149,7 +149,7 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 	defer cancel(nil)
 	progress := log.New(e.stderr, "powercut: ", 0)
 	slots := make(chan struct{}, parallel)
-	together(rows, func(r *cutRow) error {
+	inParallel(rows, func(r *cutRow) error {
 		random := rand.New(rand.NewPCG(seed, crc64.Checksum([]byte(r.String()), crc64.MakeTable(crc64.ISO))))
 		for ctx.Err() == nil && r.needsCut(e.turns) {
 			slots <- struct{}{}
@@ -176,8 +176,8 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 
 // canCutPower reports whether a server can take part. It adds a note if a peer is missing or too old.
 func (e *env) canCutPower(t target) bool {
-	if t.running != "" || t.ours || !isQueue(t) {
-		return t.ours && !t.waits
+	if t.externalSpec != "" || t.isQserver || !isQueue(t) {
+		return t.isQserver && !t.blocksByDefault
 	}
 	version := peerVersion(t.protocol)
 	if t.protocol == "jetstream" && t.name != "jetstream/default" && natsWithoutSyncInterval.MatchString(version) {
@@ -208,7 +208,7 @@ func reportCuts(e *env, rows []*cutRow) {
 		}
 		table.row(r.name, r.part, count(r.cuts), inside, count(r.Acknowledged), count(r.Lost), count(r.lossy), oldest,
 			count(r.Corrupt), count(len(r.failures)))
-		if len(r.failures) > 0 && !r.ours {
+		if len(r.failures) > 0 && !r.isQserver {
 			e.note("%s: first failed recovery, whose messages are not counted: %s", r.name, strings.Join(strings.Fields(r.failures[0].Error()), " "))
 		}
 	}

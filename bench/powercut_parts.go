@@ -17,15 +17,15 @@ import (
 )
 
 // An activity is the work that a cut should interrupt, such as a checkpoint. A cut is "inside" if it does interrupt
-// that work. The approach functions run on the goroutine of cutRow.cut, which owns r.random, r.inside and r.check, and
+// that work. The runUntilCut functions run on the goroutine of cutRow.cut, which owns r.random, r.inside and r.checkRecovery, and
 // they need no lock. cutRow.cut calls r.inside only after it has killed the processes and waited for r.clients, so
 // r.inside may read what those goroutines wrote.
 
 // A cutPart decides what a server is doing when the power fails.
 type cutPart struct {
 	flags        []string                             // of qserver
-	approach     func(*cutRun, context.Context) error // starts the load, and returns at the moment of the cut
-	hasActivity  bool                                 // approach sets cutRun.inside
+	runUntilCut  func(*cutRun, context.Context) error // starts the load, and returns at the moment of the cut
+	hasActivity  bool                                 // runUntilCut sets cutRun.inside
 	oldFormat    bool                                 // the data format has no groups or job keys
 	keepsRunning bool                                 // the server is not stopped first, so the cut can fall inside a write or an fsync
 }
@@ -33,12 +33,12 @@ type cutPart struct {
 var cutPartNames = []string{"load", "running", "checkpoint", "migration", "backup"}
 
 var cutParts = map[string]cutPart{
-	"load":       {approach: (*cutRun).underLoad},
-	"running":    {approach: (*cutRun).underLoad, keepsRunning: true},
-	"checkpoint": {approach: (*cutRun).duringCheckpoint, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
-	"migration":  {approach: (*cutRun).duringMigration, hasActivity: true, oldFormat: true, flags: []string{"-max-format", "2"}},
-	"backup":     {approach: (*cutRun).duringBackup, hasActivity: true},
-	"crowd":      {approach: (*cutRun).inCrowd, hasActivity: true, keepsRunning: true},
+	"load":       {runUntilCut: (*cutRun).underLoad},
+	"running":    {runUntilCut: (*cutRun).underLoad, keepsRunning: true},
+	"checkpoint": {runUntilCut: (*cutRun).duringCheckpoint, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
+	"migration":  {runUntilCut: (*cutRun).duringMigration, hasActivity: true, oldFormat: true, flags: []string{"-max-format", "2"}},
+	"backup":     {runUntilCut: (*cutRun).duringBackup, hasActivity: true},
+	"crowd":      {runUntilCut: (*cutRun).inCrowd, hasActivity: true, keepsRunning: true},
 }
 
 // cutBacklog is the number of messages that an activity works on.
@@ -110,9 +110,9 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 	return errors.Join(err1, err2, err3)
 }
 
-// during runs an activity twice under load, each time on a new backlog. It times the first, and returns at a random moment of the
+// duringActivity runs an activity twice under load, each time on a new backlog. It times the first, and returns at a random moment of the
 // second. begin returns once the activity has written something, with a function that reports whether it has ended.
-func (r *cutRun) during(ctx context.Context, begin func() (ended func() bool, err error)) error {
+func (r *cutRun) duringActivity(ctx context.Context, begin func() (ended func() bool, err error)) error {
 	r.startLoad(ctx)
 	var took time.Duration
 	for _, rehearsal := range []bool{true, false} {
@@ -150,11 +150,11 @@ func (s *server) treeWatcher() func() bool {
 }
 
 // duringCheckpoint requests two checkpoints under load, and returns when the power should be cut: a random time after
-// the second has begun to write the tree (see during). The cut is inside if that request gets no response, which the
+// the second has begun to write the tree (see duringActivity). The cut is inside if that request gets no response, which the
 // HTTP client reports as a *url.Error.
 func (r *cutRun) duringCheckpoint(ctx context.Context) error {
 	s := r.members[0]
-	return r.during(ctx, func() (func() bool, error) {
+	return r.duringActivity(ctx, func() (func() bool, error) {
 		var err error
 		written := s.treeWatcher()
 		done := make(chan struct{})
@@ -200,7 +200,7 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 	)
 
 	r.inside = func() bool { return logged(switched) && !logged(lastStep) }
-	r.check = func(ctx context.Context) error { // drain counts these bodies as corrupt if the server has forgotten their IDs
+	r.checkRecovery = func(ctx context.Context) error { // drain counts these bodies as corrupt if the server has forgotten their IDs
 		c, err := r.connect(ctx)
 		if err != nil {
 			return err
@@ -238,7 +238,7 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 func (p *process) pollWhileRunning(ctx context.Context, what string, condition func() bool) error {
 	err := poll(ctx, what, func() bool { return condition() || p.exited() })
 	if err == nil && p.exited() {
-		err = fmt.Errorf("the server exited: %s", p.tail())
+		err = fmt.Errorf("the server exited: %s", p.logTail())
 	}
 	return err
 }
@@ -248,9 +248,9 @@ func (p *process) pollWhileRunning(ctx context.Context, what string, condition f
 func (r *cutRun) duringBackup(ctx context.Context) error {
 	s := r.members[0]
 	var files []string
-	r.check = func(ctx context.Context) error { return r.checkBackups(ctx, s.binary, files) }
+	r.checkRecovery = func(ctx context.Context) error { return r.checkBackups(ctx, s.binary, files) }
 
-	return r.during(ctx, func() (func() bool, error) {
+	return r.duringActivity(ctx, func() (func() bool, error) {
 		dir, err := os.MkdirTemp(r.disks[0].Path(), "backup-")
 		if err != nil {
 			return nil, err
@@ -262,10 +262,10 @@ func (r *cutRun) duringBackup(ctx context.Context) error {
 			return nil, err
 		}
 
-		r.others = append(r.others, backup)
+		r.otherProcesses = append(r.otherProcesses, backup)
 		r.inside = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 } // killed by the cut
 		return backup.exited, poll(ctx, "the backup writes", func() bool {
-			written, _ := (&server{data: dir}).disk()
+			written, _ := (&server{data: dir}).diskUsage()
 			return written.total() > 0 || backup.exited()
 		})
 	})
@@ -274,9 +274,9 @@ func (r *cutRun) duringBackup(ctx context.Context) error {
 // checkBackups verifies the output file of each backup process. Only an interrupted backup may have none.
 func (r *cutRun) checkBackups(ctx context.Context, binary string, files []string) error {
 	for i, file := range files {
-		backup := r.others[i]
+		backup := r.otherProcesses[i]
 		if backup.cmd.ProcessState.ExitCode() > 0 {
-			return fmt.Errorf("backup %d failed before the cut: %s", i+1, backup.tail())
+			return fmt.Errorf("backup %d failed before the cut: %s", i+1, backup.logTail())
 		}
 		if _, err := os.Stat(file); errors.Is(err, os.ErrNotExist) && backup.err != nil {
 			continue

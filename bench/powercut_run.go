@@ -32,11 +32,11 @@ const (
 
 // A cutRun is one power cut, with its own servers and disks.
 type cutRun struct {
-	e       *env
-	random  *rand.Rand
-	members members
-	others  []*process // other processes that lose power with the servers
-	tally   tally.Tally
+	e              *env
+	random         *rand.Rand
+	members        members
+	otherProcesses []*process // other processes that lose power with the servers
+	tally          tally.Tally
 
 	hasGroups bool // the load includes message groups and job keys
 	order     tally.Order
@@ -50,8 +50,8 @@ type cutRun struct {
 	clients  sync.WaitGroup
 
 	// A part with an activity sets these.
-	inside func() bool                 // called after the cut: whether it interrupted the activity
-	check  func(context.Context) error // called after the restart
+	inside        func() bool                 // called after the cut: whether it interrupted the activity
+	checkRecovery func(context.Context) error // called after the restart
 }
 
 // cut runs one power cut and adds its outcome to the row. It returns an error only if the experiment itself fails.
@@ -68,13 +68,13 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 	defer func() {
 		r.kill()
 		cancel()
-		err = errors.Join(err, together(r.disks, (*loopfs.Disk).Close))
+		err = errors.Join(err, inParallel(r.disks, (*loopfs.Disk).Close))
 	}()
 
 	if err := r.start(ctx, row.target, part.flags); err != nil {
 		return err
 	}
-	if err := part.approach(r, ctx); err != nil {
+	if err := part.runUntilCut(r, ctx); err != nil {
 		return err
 	}
 
@@ -83,7 +83,7 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 		return err
 	}
 	inside := part.hasActivity && r.inside()
-	if err := together(r.disks, (*loopfs.Disk).Remount); err != nil {
+	if err := inParallel(r.disks, (*loopfs.Disk).Remount); err != nil {
 		return err
 	}
 
@@ -114,7 +114,7 @@ func (r *cutRun) cutPower(ctx context.Context, part cutPart) (time.Time, error) 
 		}
 	}
 	at := time.Now()
-	if err := together(r.disks, (*loopfs.Disk).Cut); err != nil {
+	if err := inParallel(r.disks, (*loopfs.Disk).Cut); err != nil {
 		return time.Time{}, err
 	}
 	if part.keepsRunning {
@@ -151,7 +151,7 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 
 	s, err := t.start(ctx, r.e, flags...)
 	if s != nil {
-		r.members = append(members{s}, s.others...)
+		r.members = append(members{s}, s.otherNodes...)
 	}
 	if err != nil {
 		return err
@@ -162,7 +162,7 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 		return err
 	}
 	c.Close()
-	return together(r.disks, (*loopfs.Disk).Sync)
+	return inParallel(r.disks, (*loopfs.Disk).Sync)
 }
 
 // connect waits until the server has loaded its data, and creates the queue if the server needs that.
@@ -183,13 +183,13 @@ func (r *cutRun) connect(ctx context.Context) (c client.Conn, err error) {
 		return err == nil
 	})
 	if err != nil {
-		err = fmt.Errorf("%w: %s", err, r.members[0].proc.tail())
+		err = fmt.Errorf("%w: %s", err, r.members[0].proc.logTail())
 	}
 	return c, errors.Join(timeout, err)
 }
 
 func (r *cutRun) processes() []*process {
-	all := slices.Clone(r.others)
+	all := slices.Clone(r.otherProcesses)
 	for _, s := range r.members {
 		if s.proc != nil {
 			all = append(all, s.proc)
@@ -233,7 +233,7 @@ func (r *cutRun) startLoad(ctx context.Context) {
 		})
 	}
 
-	if !r.members[0].ours {
+	if !r.members[0].isQserver {
 		return
 	}
 	if r.hasGroups {
@@ -259,18 +259,18 @@ func (r *cutRun) newWorker() func(client.Conn) error {
 
 		taken++
 		if r.hasGroups && taken%cutRetryEvery == 0 {
-			r.deliver(body)
+			r.recordDelivery(body)
 			return c.Set([]byte(cutQueue+"/fail/delay=300ms"), 0, []byte("failed"))
 		}
-		r.finish(body)
+		r.recordFinished(body)
 		_, err = c.Delete([]byte(cutQueue))
 		return err
 	}
 }
 
-// deliver records a delivery, and reports whether its body is intact. Only the single worker may call it while the load
+// recordDelivery records a delivery, and reports whether its body is intact. Only the single worker may call it while the load
 // runs.
-func (r *cutRun) deliver(body []byte) bool {
+func (r *cutRun) recordDelivery(body []byte) bool {
 	n, intact := r.tally.Identify(body)
 	if intact {
 		r.order.Deliver(n)
@@ -278,9 +278,9 @@ func (r *cutRun) deliver(body []byte) bool {
 	return intact
 }
 
-// finish records a delivery that will be acked.
-func (r *cutRun) finish(body []byte) {
-	if r.deliver(body) {
+// recordFinished records a delivery that will be acked.
+func (r *cutRun) recordFinished(body []byte) {
+	if r.recordDelivery(body) {
 		r.tally.Finish(body)
 	}
 }
@@ -303,7 +303,7 @@ func (r *cutRun) enqueue(c client.Conn, n int, key func(i, number int) []byte) e
 
 // recover restarts the servers, runs the part's check, and takes all messages.
 func (r *cutRun) recover(ctx context.Context) error {
-	if err := together(r.members, func(s *server) error { return s.run(ctx, r.e) }); err != nil {
+	if err := inParallel(r.members, func(s *server) error { return s.launch(ctx, r.e) }); err != nil {
 		return err
 	}
 	if len(r.members) > 1 {
@@ -311,13 +311,13 @@ func (r *cutRun) recover(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := together(r.members, func(s *server) error { return s.caughtUp(ctx, leader) }); err != nil {
+		if err := inParallel(r.members, func(s *server) error { return s.awaitCatchUp(ctx, leader) }); err != nil {
 			return err
 		}
 	}
 
-	if r.check != nil {
-		if err := r.check(ctx); err != nil {
+	if r.checkRecovery != nil {
+		if err := r.checkRecovery(ctx); err != nil {
 			return err
 		}
 	}
@@ -328,7 +328,7 @@ func (r *cutRun) recover(ctx context.Context) error {
 	}
 
 	r.order.Restart()
-	return r.drain(ctx, cutQueue, r.finish)
+	return r.drain(ctx, cutQueue, r.recordFinished)
 }
 
 // drain takes messages until none is left. Only qserver limits what a connection holds, so only its messages are acked.
@@ -348,7 +348,7 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 			return err
 		}
 
-		if s.ours {
+		if s.isQserver {
 			if err := pipelined(c, got, func(int) { c.AppendDelete(key) }, func(int) error { _, err := c.ReadDeleted(); return err }); err != nil {
 				return err
 			}
@@ -360,7 +360,7 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 		case gets > 1 && r.hasGroups && queue == cutQueue:
 			gets, wait = 1, time.Second // outlasts the delay of a retry
 		case gets > 1:
-			gets, wait = 1, s.wait(true)
+			gets, wait = 1, s.nonBlockingTimeout(true)
 		default:
 			return nil
 		}

@@ -61,12 +61,12 @@ func (p *process) await(ctx context.Context, ready func() bool) error {
 		case <-tick.C:
 			p.sampleAnon()
 		case <-p.done:
-			return fmt.Errorf("it exited at once (%v): %s", p.err, p.tail())
+			return fmt.Errorf("it exited at once (%v): %s", p.err, p.logTail())
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-limit:
 			p.kill()
-			return fmt.Errorf("not ready after %s: %s", startTimeout, p.tail())
+			return fmt.Errorf("not ready after %s: %s", startTimeout, p.logTail())
 		}
 	}
 	return nil
@@ -83,7 +83,7 @@ func (p *process) stop() error {
 		return fmt.Errorf("%s did not exit within a minute of SIGTERM", p.cmd.Path)
 	}
 	if code := p.cmd.ProcessState.ExitCode(); code > 0 && filepath.Base(p.cmd.Path) != "nats-server" { // It exits with 1 on SIGTERM.
-		return fmt.Errorf("%s: %w: %s", p.cmd.Path, p.err, p.tail())
+		return fmt.Errorf("%s: %w: %s", p.cmd.Path, p.err, p.logTail())
 	}
 	return nil
 }
@@ -99,7 +99,7 @@ func freeze(ctx context.Context, all []*process) error {
 	for _, p := range all {
 		p.cmd.Process.Signal(syscall.SIGSTOP)
 	}
-	return together(all, func(p *process) error {
+	return inParallel(all, func(p *process) error {
 		return eventually(ctx, p.cmd.Path+" stops", func() bool {
 			stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
 			if err != nil || bytes.Contains(stat, []byte(") T ")) {
@@ -131,8 +131,8 @@ func isClosed(done <-chan struct{}) bool {
 	}
 }
 
-// tail returns the last 1,000 bytes of what the process printed.
-func (p *process) tail() string {
+// logTail returns the last 1,000 bytes of what the process printed.
+func (p *process) logTail() string {
 	b, err := os.ReadFile(p.log)
 	if err != nil {
 		return err.Error()
@@ -178,8 +178,8 @@ type usage struct{ Log, Rest size }
 
 func (u usage) total() size { return u.Log + u.Rest }
 
-// disk returns the usage of the server's data directory. It skips files that are deleted during the scan.
-func (s *server) disk() (u usage, err error) {
+// diskUsage returns the usage of the server's data directory. It skips files that are deleted during the scan.
+func (s *server) diskUsage() (u usage, err error) {
 	err = filepath.WalkDir(s.data, func(path string, d fs.DirEntry, err error) error {
 		if os.IsNotExist(err) || (err == nil && d.IsDir()) {
 			return nil
@@ -268,22 +268,22 @@ func getJSON[T any](ctx context.Context, s *server, path string) (v T, bytes int
 	return v, len(body), err
 }
 
-// A watch adds a table row for each phase of a scenario, with its duration and the server's memory and disk usage.
-type watch struct {
+// A phaseRecorder adds a table row for each phase of a scenario, with its duration and the server's memory and disk usage.
+type phaseRecorder struct {
 	*server
 	e     *env
 	t     *table
 	empty memory // of the first phase
-	most  memory // highest of each figure
+	peak  memory // highest of each figure
 }
 
-func (e *env) watch(s *server) *watch {
-	return &watch{server: s, e: e, t: e.table(s.name+": memory and disk by phase", "phase", "messages", "took", "a second",
+func (e *env) newPhaseRecorder(s *server) *phaseRecorder {
+	return &phaseRecorder{server: s, e: e, t: e.table(s.name+": memory and disk by phase", "phase", "messages", "took", "a second",
 		"RSS", "anonymous", "peak RSS", "log on disk", "rest on disk")}
 }
 
 // phase runs do, which handles n messages (0: none), and adds a row.
-func (w *watch) phase(name string, n int64, do func() error) error {
+func (w *phaseRecorder) phase(name string, n int64, do func() error) error {
 	w.proc.resetPeak()
 	began := time.Now()
 	if err := do(); err != nil {
@@ -292,12 +292,12 @@ func (w *watch) phase(name string, n int64, do func() error) error {
 	return w.row(name, n, time.Since(began))
 }
 
-func (w *watch) row(name string, n int64, took time.Duration) error {
+func (w *phaseRecorder) row(name string, n int64, took time.Duration) error {
 	m, err := w.proc.memory()
 	if err != nil {
 		return err
 	}
-	disk, err := w.disk()
+	disk, err := w.diskUsage()
 	if err != nil {
 		return err
 	}
@@ -305,7 +305,7 @@ func (w *watch) row(name string, n int64, took time.Duration) error {
 	if len(w.t.Rows) == 0 {
 		w.empty = m
 	}
-	w.most = memory{RSS: max(w.most.RSS, m.Peak), Anon: max(w.most.Anon, m.Anon)}
+	w.peak = memory{RSS: max(w.peak.RSS, m.Peak), Anon: max(w.peak.Anon, m.Anon)}
 
 	var messages, perSecond any
 	if n > 0 {
@@ -317,24 +317,24 @@ func (w *watch) row(name string, n int64, took time.Duration) error {
 
 // restart stops the server, with SIGKILL if kill is set and otherwise with SIGTERM, and starts it on the same data. It
 // adds a row with the startup time and reconnects l.
-func (w *watch) restart(ctx context.Context, l *load, kill bool) error {
+func (w *phaseRecorder) restart(ctx context.Context, l *load, kill bool) error {
 	name := map[bool]string{true: "start after kill -9", false: "start after SIGTERM"}[kill]
 	if err := w.server.restart(ctx, w.e, kill); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	if err := w.row(name, 0, w.took); err != nil {
+	if err := w.row(name, 0, w.startupTime); err != nil {
 		return err
 	}
 	return l.reconnect(ctx)
 }
 
-// settle waits until the data directory has kept its size for two seconds and, unless want is 0, has at most want
+// awaitStableDisk waits until the data directory has kept its size for two seconds and, unless want is 0, has at most want
 // bytes. If limit passes first, it returns the latest usage without an error.
-func (w *watch) settle(ctx context.Context, want size, limit time.Duration) (u usage, err error) {
+func (w *phaseRecorder) awaitStableDisk(ctx context.Context, want size, limit time.Duration) (u usage, err error) {
 	const still = 2 * time.Second
 	began := time.Now()
 	for changed := began; time.Since(began) < limit && (time.Since(changed) < still || (want > 0 && u.total() > want)); {
-		now, err := w.disk()
+		now, err := w.diskUsage()
 		if err != nil {
 			return u, err
 		}
@@ -352,9 +352,9 @@ func (w *watch) settle(ctx context.Context, want size, limit time.Duration) (u u
 const checkpointNow = "/rpc/synchronize?hard=1"
 
 // checkpoint requests a checkpoint, and waits up to limit for the size of the data directory to settle.
-func (w *watch) checkpoint(ctx context.Context, limit time.Duration) (usage, error) {
+func (w *phaseRecorder) checkpoint(ctx context.Context, limit time.Duration) (usage, error) {
 	if _, err := w.http(ctx, http.MethodPost, checkpointNow); err != nil {
 		return usage{}, err
 	}
-	return w.settle(ctx, 0, limit)
+	return w.awaitStableDisk(ctx, 0, limit)
 }

@@ -29,11 +29,11 @@ start after kill -9 and after SIGTERM.`,
 		positiveVar(fs, &connections, "connections", 16, "connections")
 		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
 		return func(ctx context.Context, e *env) error {
-			all, err := e.targets(isOurs)
+			all, err := e.targets(isSingleQserver)
 			if err != nil {
 				return err
 			}
-			return e.sideBySide(ctx, all, connections, loadOptions{layout: keyEach, queue: "queue", msg: newMessage(bytes)}, func(loads []*load) error {
+			return e.withLoads(ctx, all, connections, loadOptions{layout: keyEach, queue: "queue", msg: newMessage(bytes)}, func(loads []*load) error {
 				for _, l := range loads {
 					if err := l.measureQueues(ctx, e, int64(n)); err != nil {
 						return fmt.Errorf("%v: %w", l, err)
@@ -47,17 +47,17 @@ start after kill -9 and after SIGTERM.`,
 
 // measureQueues runs all phases of the scenario on one server, with n queues of one message each.
 func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
-	w := e.watch(l.server)
+	w := e.newPhaseRecorder(l.server)
 	all := func(do operation) func() error {
-		return func() error { return l.each(func(s *session) error { return s.repeat(s.share(n), do) }) }
+		return func() error { return l.eachSession(func(s *session) error { return s.repeat(s.share(n), do) }) }
 	}
 
 	err := inOrder(
 		w.step("empty", 0, func() error { return nil }),
 		w.step("one message each", n, all(set)),
 		func() error { return l.checkCount(ctx, n) },
-		func() error { return l.statistics(ctx, e, n) },
-		func() error { return l.meanwhile(ctx, e) },
+		func() error { return l.timeStatistics(ctx, e, n) },
+		func() error { return l.measureInterference(ctx, e) },
 		func() error { return w.restart(ctx, l, true) },
 		func() error { return w.restart(ctx, l, false) },
 		w.step("all taken", n, all(getDelete)),
@@ -71,8 +71,8 @@ func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 	return nil
 }
 
-// statistics times the commands and endpoints that report on queues. The server must have exactly n queues.
-func (l *load) statistics(ctx context.Context, e *env, n int64) error {
+// timeStatistics times the commands and endpoints that report on queues. The server must have exactly n queues.
+func (l *load) timeStatistics(ctx context.Context, e *env, n int64) error {
 	stats := func(section string) func() (int, error) {
 		return func() (int, error) {
 			lines, err := l.sessions[0].memcache().Stats(section)
@@ -135,12 +135,12 @@ const (
 	scrape     = "/metrics?queue=queue-000000.*" // of 10,000 queues
 )
 
-// meanwhile reports how much continuous HTTP requests for statistics slow down queue commands.
-func (l *load) meanwhile(ctx context.Context, e *env) error {
+// measureInterference reports how much continuous HTTP requests for statistics slow down queue commands.
+func (l *load) measureInterference(ctx context.Context, e *env) error {
 	paths := []string{"", oldestPage, scrape}
 	took := make([][]float64, len(paths))
 	err := inRounds(e.turns, paths, func(i int, path string) error {
-		p99, err := l.commandsBeside(ctx, e, path)
+		p99, err := l.commandP99During(ctx, e, path)
 		took[i] = append(took[i], float64(p99))
 		return err
 	})
@@ -154,11 +154,11 @@ func (l *load) meanwhile(ctx context.Context, e *env) error {
 	return nil
 }
 
-// commandsBeside returns the p99 latency of set, get and delete while another client keeps requesting path. An empty
+// commandP99During returns the p99 latency of set, get and delete while another client keeps requesting path. An empty
 // path measures without that client. Up to four sessions each send the three commands once per millisecond, on a queue
 // of their own. Every command after the warm-up is one sample of a shared histogram, which does its own locking.
 // Nothing else may use those sessions during the call.
-func (l *load) commandsBeside(ctx context.Context, e *env, path string) (time.Duration, error) {
+func (l *load) commandP99During(ctx context.Context, e *env, path string) (time.Duration, error) {
 	until, stop := context.WithTimeout(ctx, e.warm+e.window)
 	defer stop()
 
@@ -172,8 +172,8 @@ func (l *load) commandsBeside(ctx context.Context, e *env, path string) (time.Du
 
 	all := newLatencies()
 	warm := time.Now().Add(e.warm)
-	err := together(l.sessions[:min(4, len(l.sessions))], func(s *session) error {
-		key := fmt.Appendf(nil, "beside%d", s.i)
+	err := inParallel(l.sessions[:min(4, len(l.sessions))], func(s *session) error {
+		key := fmt.Appendf(nil, "beside%d", s.index)
 		next := time.Now()
 		for until.Err() == nil {
 			next = next.Add(time.Millisecond)

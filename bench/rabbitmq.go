@@ -26,7 +26,7 @@ func (t target) startRabbitMQ(ctx context.Context, e *env) (*server, error) {
 	first := &server{target: t, helper: &server{target: target{name: "epmd for " + t.name}}}
 	if t.clustered {
 		for range clusterSize - 1 {
-			first.others = append(first.others, &server{target: t})
+			first.otherNodes = append(first.otherNodes, &server{target: t})
 		}
 	}
 	c := rabbitCluster{nodes: first.nodes(), epmd: first.helper}
@@ -43,7 +43,7 @@ func (c rabbitCluster) start(ctx context.Context, e *env) error {
 	if err := c.startPortMapper(ctx, e); err != nil {
 		return err
 	}
-	if err := together(c.nodes, func(s *server) error { return c.startNode(ctx, e, s) }); err != nil {
+	if err := inParallel(c.nodes, func(s *server) error { return c.startNode(ctx, e, s) }); err != nil {
 		return err
 	}
 	if err := c.awaitMembers(ctx); err != nil {
@@ -62,7 +62,7 @@ func (c rabbitCluster) start(ctx context.Context, e *env) error {
 func (c rabbitCluster) choosePorts() (err error) {
 	addresses := []*string{&c.epmd.addr}
 	for _, s := range c.nodes {
-		addresses = append(addresses, &s.addr, &s.address)
+		addresses = append(addresses, &s.addr, &s.clusterAddr)
 	}
 	var taken []string
 	for _, address := range addresses {
@@ -127,7 +127,7 @@ func (c rabbitCluster) envArgs(s *server, command ...string) []string {
 		"ERL_AFLAGS=-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}",
 		"ERL_CRASH_DUMP_SECONDS=0",
 		"RABBITMQ_NODENAME=" + rabbitName(s),
-		"RABBITMQ_DIST_PORT=" + portOf(s.address),
+		"RABBITMQ_DIST_PORT=" + portOf(s.clusterAddr),
 		"RABBITMQ_CTL_DIST_PORT_MIN=0",
 		"RABBITMQ_CTL_DIST_PORT_MAX=0",
 		"RABBITMQ_CONFIG_FILE=" + filepath.Join(s.data, "rabbitmq.conf"),
@@ -146,7 +146,7 @@ func (c rabbitCluster) envArgs(s *server, command ...string) []string {
 	}, command)
 }
 
-func rabbitName(s *server) string { return "bench" + portOf(s.address) + "@localhost" }
+func rabbitName(s *server) string { return "bench" + portOf(s.clusterAddr) + "@localhost" }
 
 func portOf(address string) string {
 	_, port, _ := net.SplitHostPort(address)

@@ -30,7 +30,7 @@ func (t target) startWithReplicas(ctx context.Context, e *env) (*server, error) 
 		if err != nil {
 			return nil, errors.Join(err, primary.stop())
 		}
-		primary.others = append(primary.others, replica)
+		primary.otherNodes = append(primary.otherNodes, replica)
 	}
 
 	if err := primary.awaitReplicas(ctx); err != nil {
@@ -46,5 +46,5 @@ func (s *server) awaitReplicas(ctx context.Context) error {
 		return err
 	}
 	defer c.Close()
-	return client.WithReplicas(c, len(s.others)).Set([]byte("readiness-probe"), 0, nil)
+	return client.WithReplicas(c, len(s.otherNodes)).Set([]byte("readiness-probe"), 0, nil)
 }

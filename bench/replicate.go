@@ -29,7 +29,7 @@ snapshot under load, is promoted, and must deliver all messages. Targets: lag un
 		positiveVar(fs, &n, "n", 1_000_000, "messages that the slave misses, and that its snapshot contains")
 		return func(ctx context.Context, e *env) error {
 			r.n = int64(n)
-			return e.withEachServer(ctx, isOurs, func(s *server) error { return r.run(ctx, e, s) }, "-sid", "1")
+			return e.withEachServer(ctx, isSingleQserver, func(s *server) error { return r.run(ctx, e, s) }, "-sid", "1")
 		}
 	},
 }
@@ -56,21 +56,21 @@ func (s *server) replication(ctx context.Context) (r replication, err error) {
 	return r, err
 }
 
-// await polls the slave's replication status until ready accepts it, for up to a minute.
-func (s *server) await(ctx context.Context, what string, ready func(r replication) bool) error {
+// awaitReplication polls the slave's replication status until ready accepts it, for up to a minute.
+func (s *server) awaitReplication(ctx context.Context, what string, ready func(r replication) bool) error {
 	return eventually(ctx, "the slave "+what, func() bool {
 		r, err := s.replication(ctx)
 		return err == nil && ready(r)
 	})
 }
 
-// caughtUp waits until a slave or follower has all records that master had at the time of the call.
-func (s *server) caughtUp(ctx context.Context, master *server) error {
+// awaitCatchUp waits until a slave or follower has all records that master had at the time of the call.
+func (s *server) awaitCatchUp(ctx context.Context, master *server) error {
 	m, err := master.replication(ctx)
 	if err != nil {
 		return err
 	}
-	return s.await(ctx, "catches up", func(r replication) bool { return r.LSN >= m.LSN })
+	return s.awaitReplication(ctx, "catches up", func(r replication) bool { return r.LSN >= m.LSN })
 }
 
 func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err error) {
@@ -102,13 +102,13 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 		s, err := t.start(ctx, e, "-sid", sid, "-mhost", host, "-mport", port)
 		if err == nil {
 			slaves = append(slaves, s)
-			err = s.await(ctx, "follows", func(r replication) bool { return r.Master.State == "following" && r.LSN > 0 })
+			err = s.awaitReplication(ctx, "follows", func(r replication) bool { return r.Master.State == "following" && r.LSN > 0 })
 		}
 		return s, time.Since(began), err
 	}
 	t := e.table(fmt.Sprintf("master and slave, %v, bodies of %d bytes, %d workers", master, r.size, r.workers), "what", "figure", "aim")
 
-	alone, aloneCPU, err := work.replicated(ctx, e, 0)
+	alone, aloneCPU, err := work.measureJobRate(ctx, e, 0)
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 	if err != nil {
 		return err
 	}
-	with, withCPU, err := work.replicated(ctx, e, 0)
+	with, withCPU, err := work.measureJobRate(ctx, e, 0)
 	if err != nil {
 		return err
 	}
@@ -133,14 +133,14 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 		return err
 	}
 
-	if alone, _, err = work.replicated(ctx, e, 0); err != nil {
+	if alone, _, err = work.measureJobRate(ctx, e, 0); err != nil {
 		return err
 	}
 	var took time.Duration
 	var snapshotErr error
 	var copying sync.WaitGroup
 	copying.Go(func() { s, took, snapshotErr = follow("3") })
-	with, _, err = work.replicated(ctx, e, 0)
+	with, _, err = work.measureJobRate(ctx, e, 0)
 	copying.Wait()
 	if err := errors.Join(err, snapshotErr); err != nil {
 		return err
@@ -148,12 +148,12 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 	t.row("jobs per second while a slave loads its snapshot", fmt.Sprintf("%v, %.0f %% of %v", with, 100*with/alone, alone), "80 %")
 	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(r.n)), span(took), nil)
 
-	if err := errors.Join(work.complete(), s.caughtUp(ctx, master), master.proc.stop()); err != nil {
+	if err := errors.Join(work.checkAllReceived(), s.awaitCatchUp(ctx, master), master.proc.stop()); err != nil {
 		return err
 	}
 	err = s.command(ctx, "promote", "-force")
 	backlog.server = s
-	if err := errors.Join(err, backlog.reconnect(ctx), backlog.finish(ctx)); err != nil {
+	if err := errors.Join(err, backlog.reconnect(ctx), backlog.drainAndCheck(ctx)); err != nil {
 		return fmt.Errorf("the promoted slave: %w", err)
 	}
 	return nil
@@ -175,7 +175,7 @@ func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, 
 		}
 	})
 
-	reached, _, err := l.replicated(ctx, e, perSecond)
+	reached, _, err := l.measureJobRate(ctx, e, perSecond)
 	stop()
 	sampler.Wait()
 	if err != nil {
@@ -192,12 +192,12 @@ func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, 
 
 // measureCatchUp stops the slave while the master's backlog is filled, and adds the rate at which it catches up to t.
 func (r *replicateRun) measureCatchUp(ctx context.Context, e *env, t *table, slave *server, backlog *load) error {
-	if err := errors.Join(slave.proc.stop(), backlog.sessions[0].fill(r.n), slave.run(ctx, e)); err != nil {
+	if err := errors.Join(slave.proc.stop(), backlog.sessions[0].fill(r.n), slave.launch(ctx, e)); err != nil {
 		return err
 	}
 
 	began := time.Now()
-	if err := slave.caughtUp(ctx, backlog.server); err != nil {
+	if err := slave.awaitCatchUp(ctx, backlog.server); err != nil {
 		return err
 	}
 	t.row(fmt.Sprintf("catch-up in records per second, for %v of them", count(r.n)), rate(float64(r.n)/time.Since(began).Seconds()), rate(500_000))
@@ -207,13 +207,13 @@ func (r *replicateRun) measureCatchUp(ctx context.Context, e *env, t *table, sla
 	return nil
 }
 
-// replicated makes each session store, get and delete messages. Unless most is 0, it limits their total rate. The
+// measureJobRate makes each session store, get and delete messages. Unless most is 0, it limits their total rate. The
 // results are the messages per second and the master's CPU time per message.
-func (l *load) replicated(ctx context.Context, e *env, most float64) (perSecond rate, cpu time.Duration, err error) {
+func (l *load) measureJobRate(ctx context.Context, e *env, most float64) (perSecond rate, cpu time.Duration, err error) {
 	before, err := l.proc.cpu()
 	began := time.Now()
 	var total atomic.Int64
-	perSecond, _, err2 := l.rate(ctx, e, l.sessions, func(s *session) (int64, error) {
+	perSecond, _, err2 := l.runClosedLoop(ctx, e, l.sessions, func(s *session) (int64, error) {
 		n := total.Add(1)
 		if most > 0 {
 			time.Sleep(time.Until(began.Add(time.Duration(float64(n) / most * float64(time.Second)))))

@@ -53,7 +53,7 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
 
-		times, err := r.failovers(ctx, w.around)
+		times, err := r.failovers(ctx, w.retryAcrossKill)
 		if err == nil {
 			err = w.finish(ctx)
 		}
@@ -91,7 +91,7 @@ func (w *retryLoad) fill(ctx context.Context, put keyOption) error {
 		return err
 	}
 	var failed atomic.Int64
-	return together(slices.Repeat(members{leader}, shapeConnections), func(s *server) error {
+	return inParallel(slices.Repeat(members{leader}, shapeConnections), func(s *server) error {
 		return w.work(ctx, s, func(_ time.Time, n int) bool { return failed.Add(int64(n)) < l.n })
 	})
 }
@@ -142,10 +142,10 @@ func (w *shapeWorker) reserveBatch(key []byte) (int, error) {
 	return n, err
 }
 
-// around runs a worker on each survivor, from one window before the kill until a job is retried after it. The workers
+// retryAcrossKill runs a worker on each survivor, from one window before the kill until a job is retried after it. The workers
 // need no lock: they read the time `killed` only after the atomic flag `down` is set, and the histogram does its own
 // locking.
-func (w *retryLoad) around(ctx context.Context, survivors members, kill func() time.Time) error {
+func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill func() time.Time) error {
 	working, stop := context.WithTimeout(ctx, w.window+time.Minute)
 	defer stop()
 

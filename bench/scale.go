@@ -54,14 +54,14 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 			if err != nil {
 				return err
 			}
-			table := e.compare(all, fmt.Sprintf("%s, %d rounds", what, e.turns))
-			table.withCPU(e, what)
+			table := e.newComparison(all, fmt.Sprintf("%s, %d rounds", what, e.turns))
+			table.addCPUTables(e, what)
 			for _, bytes := range sizes {
 				o.msg = newMessage(bytes)
 				for _, n := range connections {
-					err := e.sideBySide(ctx, all, n, o, func(loads []*load) error {
+					err := e.withLoads(ctx, all, n, o, func(loads []*load) error {
 						for _, l := range loads {
-							if *limit > 0 && l.ours && !strings.HasPrefix(l.name, beforeName) {
+							if *limit > 0 && l.isQserver && !strings.HasPrefix(l.name, beforeName) {
 								if err := l.limitDeliveries(ctx, *limit); err != nil {
 									return err
 								}
@@ -96,14 +96,14 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 			}
 
 			perSecond, err := l.measure(ctx, e, op.takes, op.do)
-			if errors.Is(err, errShort) {
+			if errors.Is(err, errWindowTooShort) {
 				e.note("%s, %s, %d connections, %d bytes: a turn is left out, %v", l.name, op.name, n, bytes, err)
 				return nil
 			}
 
 			found[i] = append(found[i], perSecond)
-			if l.cpuEach > 0 {
-				cpu[i] = append(cpu[i], l.cpuEach)
+			if l.cpuPerOperation > 0 {
+				cpu[i] = append(cpu[i], l.cpuPerOperation)
 			}
 			return err
 		})

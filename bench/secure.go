@@ -95,7 +95,7 @@ func (s *server) secureFlags() []string {
 	if c == nil {
 		return nil
 	}
-	if s.ours {
+	if s.isQserver {
 		return []string{"-tls-cert", c.certFile, "-tls-key", c.keyFile, "-auth-file", c.authFile}
 	}
 	_, port, _ := net.SplitHostPort(s.addr)

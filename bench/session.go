@@ -13,34 +13,34 @@ import (
 // use it at a time.
 type session struct {
 	client.Conn
-	load *load
-	i    int // index in load.sessions
-	msg  *message
-	name []byte // the key that was used last
-	sent int64  // messages stored, which is the sequence number of the next one
-	took int64  // messages taken
+	load  *load
+	index int // index in load.sessions
+	msg   *message
+	name  []byte // the key that was used last
+	sent  int64  // messages stored, which is the sequence number of the next one
+	taken int64  // messages taken
 
-	holds bool         // the last one that was taken by close/open is not acked yet
-	done  atomic.Int64 // messages handled in closed loops; load.rate reads it concurrently
-	_     [64]byte     // keeps done in a cache line of its own
+	hasUnacked bool         // the last one that was taken by close/open is not acked yet
+	done       atomic.Int64 // messages handled in closed loops; load.runClosedLoop reads it concurrently
+	_          [64]byte     // keeps done in a cache line of its own
 }
 
 // id converts one of the session's sequence numbers to a message number that is unique within the load.
-func (s *session) id(sequence int64) int64 { return s.load.seen.id(s.i, sequence) }
+func (s *session) id(sequence int64) int64 { return s.load.seen.id(s.index, sequence) }
 
 // key returns the key for the session's message with the given sequence number. It is valid until the next call.
 func (s *session) key(sequence int64) []byte {
 	switch s.load.layout {
 	case keyEach:
-		return s.numbered(s.id(sequence))
+		return s.numberedKey(s.id(sequence))
 	case manyQueues:
-		return s.numbered(s.id(sequence) % int64(s.load.queues))
+		return s.numberedKey(s.id(sequence) % int64(s.load.queues))
 	}
 	return s.name
 }
 
-// numbered overwrites the last ten bytes of s.name with n, and returns it. The layout must be manyQueues or keyEach.
-func (s *session) numbered(n int64) []byte {
+// numberedKey overwrites the last ten bytes of s.name with n, and returns it. The layout must be manyQueues or keyEach.
+func (s *session) numberedKey(n int64) []byte {
 	putDigits(s.name[len(s.name)-10:], n)
 	return s.name
 }
@@ -56,22 +56,22 @@ var errMissing = errors.New("a stored message is missing")
 // receive records a delivery and returns the message's number. It fails if the body or flags have changed, if the
 // message is a duplicate, or if the load is ordered and the message is out of order.
 func (s *session) receive(body []byte, flags uint32) (id int64, err error) {
-	if id, err = s.msg.read(body, flags); err != nil {
+	if id, err = s.msg.verify(body, flags); err != nil {
 		return 0, err
 	}
 	if err := s.load.seen.mark(id); err != nil {
 		return 0, err
 	}
-	if s.load.ordered() && id != s.id(s.took) {
-		return 0, fmt.Errorf("message %d came where %d was expected", id, s.id(s.took))
+	if s.load.ordered() && id != s.id(s.taken) {
+		return 0, fmt.Errorf("message %d came where %d was expected", id, s.id(s.taken))
 	}
-	s.took++
+	s.taken++
 	return id, nil
 }
 
 // get takes a message without acking it. It returns its number, -1 if there is none.
 func (s *session) get(key []byte, wait time.Duration) (id int64, err error) {
-	body, flags, err := s.Get(key, max(wait, s.load.wait))
+	body, flags, err := s.Get(key, max(wait, s.load.minGetTimeout))
 	if err != nil || body == nil {
 		return -1, err
 	}
@@ -87,34 +87,34 @@ func (s *session) ack(key []byte) error {
 	return err
 }
 
-// next acks the held message and gets another in one round trip. It returns the new number, or -1 if there is none.
-func (s *session) next(key []byte, wait time.Duration) (id int64, err error) {
-	s.memcache().AppendNext(key, max(wait, s.load.wait))
+// ackAndGet acks the held message and gets another in one round trip. It returns the new number, or -1 if there is none.
+func (s *session) ackAndGet(key []byte, wait time.Duration) (id int64, err error) {
+	s.memcache().AppendNext(key, max(wait, s.load.minGetTimeout))
 	if err := s.Flush(); err != nil {
 		return -1, err
 	}
 	body, flags, err := s.ReadValue()
-	s.holds = body != nil
-	if err != nil || !s.holds {
+	s.hasUnacked = body != nil
+	if err != nil || !s.hasUnacked {
 		return -1, err
 	}
 	return s.receive(body, flags)
 }
 
-// ackHeld acks the message that next has left unacked.
+// ackHeld acks the message that ackAndGet has left unacked.
 func (s *session) ackHeld() error {
-	if !s.holds {
+	if !s.hasUnacked {
 		return nil
 	}
-	s.holds = false
+	s.hasUnacked = false
 	return s.ack(s.key(0))
 }
 
-// left returns how many messages the session should try to get, up to most. Only in an ordered load does it know how
+// takeLimit returns how many messages the session should try to get, up to most. Only in an ordered load does it know how
 // many remain; otherwise the result is most.
-func (s *session) left(most int64) int64 {
+func (s *session) takeLimit(most int64) int64 {
 	if s.load.ordered() {
-		return min(most, s.sent-s.took)
+		return min(most, s.sent-s.taken)
 	}
 	return most
 }
@@ -122,8 +122,8 @@ func (s *session) left(most int64) int64 {
 // An operation of a closed loop returns how many messages it has stored or taken, 0 if none is left to take.
 type operation func(s *session) (int64, error)
 
-// stored advances the sequence number after a set, except for a cache in which each connection overwrites one key.
-func (s *session) stored() {
+// advanceSequence advances the sequence number after a set, except for a cache in which each connection overwrites one key.
+func (s *session) advanceSequence() {
 	if !s.load.overwrites {
 		s.sent++
 	}
@@ -131,16 +131,16 @@ func (s *session) stored() {
 
 // set is the operation that enqueues one message. Even a failed set uses up its sequence number.
 func set(s *session) (int64, error) {
-	err := s.Set(s.key(s.sent), s.msg.flags, s.msg.number(s.id(s.sent)))
-	s.stored()
+	err := s.Set(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
+	s.advanceSequence()
 	return 1, err
 }
 
 func getDelete(s *session) (int64, error) {
-	if s.left(1) == 0 {
+	if s.takeLimit(1) == 0 {
 		return 0, nil
 	}
-	key := s.key(s.took)
+	key := s.key(s.taken)
 	id, err := s.get(key, 0)
 	if err != nil || id < 0 {
 		if err == nil && s.load.ordered() {
@@ -153,11 +153,11 @@ func getDelete(s *session) (int64, error) {
 
 // leaseAck is the operation that leases one message and acks it by its receipt.
 func leaseAck(s *session) (int64, error) {
-	if s.left(1) == 0 {
+	if s.takeLimit(1) == 0 {
 		return 0, nil
 	}
 
-	key := s.key(s.took)
+	key := s.key(s.taken)
 	m, err := s.memcache().Lease(key, 0, time.Minute)
 	if err == nil && m.Body == nil && s.load.ordered() {
 		err = errMissing
@@ -177,10 +177,10 @@ func leaseAck(s *session) (int64, error) {
 
 // closeOpen is the operation that acks the previous message and gets the next in one round trip.
 func closeOpen(s *session) (int64, error) {
-	if s.left(1) == 0 {
+	if s.takeLimit(1) == 0 {
 		return 0, nil
 	}
-	id, err := s.next(s.key(s.took), 0)
+	id, err := s.ackAndGet(s.key(s.taken), 0)
 	if err != nil || id < 0 {
 		return 0, err
 	}
@@ -193,14 +193,14 @@ const sendBytes = 32 << 10
 // streamed stores some messages without replies, and returns when the server has read them.
 func streamed(s *session) (int64, error) {
 	n := max(min(256<<10, 2<<20/len(s.load.sessions))/(len(s.msg.body)+40), 1)
-	return int64(n), s.stream(int64(n))
+	return int64(n), s.setNoreply(int64(n))
 }
 
-// stream sends n noreply sets, and then a version command, whose response shows that the server has read them.
-func (s *session) stream(n int64) error {
+// setNoreply sends n noreply sets, and then a version command, whose response shows that the server has read them.
+func (s *session) setNoreply(n int64) error {
 	for range n {
-		s.memcache().AppendSetNoreply(s.key(s.sent), s.msg.flags, s.msg.number(s.id(s.sent)))
-		s.stored()
+		s.memcache().AppendSetNoreply(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
+		s.advanceSequence()
 		if s.Pending() >= sendBytes {
 			if err := s.Flush(); err != nil {
 				return err
@@ -218,8 +218,8 @@ func (s *session) metaBatch() int64 { return int64(max(min(64, 512<<10/len(s.msg
 func metaSet(s *session) (int64, error) {
 	n := s.metaBatch()
 	for range n {
-		s.memcache().AppendMetaSet(s.key(s.sent), s.msg.flags, s.msg.number(s.id(s.sent)))
-		s.stored()
+		s.memcache().AppendMetaSet(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
+		s.advanceSequence()
 	}
 	if err := s.memcache().FlushMeta(); err != nil {
 		return 0, err
@@ -233,13 +233,13 @@ func metaSet(s *session) (int64, error) {
 
 // metaTake is the operation that gets and deletes a batch with quiet meta commands.
 func metaTake(s *session) (int64, error) {
-	n := s.left(s.metaBatch())
+	n := s.takeLimit(s.metaBatch())
 	if n == 0 {
 		return 0, nil
 	}
 
 	for i := range n {
-		s.memcache().AppendMetaTake(s.key(s.took + i))
+		s.memcache().AppendMetaTake(s.key(s.taken + i))
 	}
 	if err := s.memcache().FlushMeta(); err != nil {
 		return 0, err
@@ -273,7 +273,7 @@ func (s *session) fill(n int64) error {
 // setMany stores n messages in one round trip.
 func (s *session) setMany(n int64) error {
 	for range n {
-		s.AppendSet(s.key(s.sent), s.msg.flags, s.msg.number(s.id(s.sent)))
+		s.AppendSet(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
 		s.sent++
 	}
 	if err := s.Flush(); err != nil {
@@ -295,8 +295,8 @@ func (s *session) drain() error {
 	if s.load.layout != manyQueues {
 		return s.drainFrom(s.key, 64)
 	}
-	for queue := s.i; queue < s.load.queues; queue += len(s.load.sessions) {
-		if err := s.drainFrom(func(int64) []byte { return s.numbered(int64(queue)) }, 4); err != nil {
+	for queue := s.index; queue < s.load.queues; queue += len(s.load.sessions) {
+		if err := s.drainFrom(func(int64) []byte { return s.numberedKey(int64(queue)) }, 4); err != nil {
 			return err
 		}
 	}
@@ -310,12 +310,12 @@ func (s *session) drainFrom(key func(sequence int64) []byte, depth int64) error 
 	}
 
 	for {
-		n := s.left(depth)
+		n := s.takeLimit(depth)
 		if n == 0 {
 			return nil
 		}
 
-		first := s.took
+		first := s.taken
 		batchKey := func(i int64) []byte { return key(first + i) }
 		ids, err := s.getMany(n, batchKey)
 		if err != nil {
@@ -357,7 +357,7 @@ func (s *session) ackMany(n int64, key func(i int64) []byte) error {
 // getMany pipelines n gets, and returns the numbers of the messages that arrive. It does not ack them.
 func (s *session) getMany(n int64, key func(i int64) []byte) (ids []int64, err error) {
 	for i := range n {
-		s.AppendGet(key(i), s.load.wait)
+		s.AppendGet(key(i), s.load.minGetTimeout)
 	}
 	if err := s.Flush(); err != nil {
 		return nil, err
@@ -381,7 +381,7 @@ func (s *session) getMany(n int64, key func(i int64) []byte) (ids []int64, err e
 
 // greet sends a first command to qserver, which would otherwise close a connection that stays unused during a long setup.
 func (s *session) greet() (err error) {
-	if c, ok := s.Protocol.(interface{ Version() (string, error) }); ok && s.load.ours {
+	if c, ok := s.Protocol.(interface{ Version() (string, error) }); ok && s.load.isQserver {
 		_, err = c.Version()
 	}
 	return err

@@ -32,7 +32,9 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 		fs.IntVar(&maxBytes, "max-size", 0, "if above -size, bodies have random sizes up to this many bytes")
 		settle := fs.Duration("settle", 0, "time to wait after the drain, so that the bytes written include the last checkpoint")
 		return func(ctx context.Context, e *env) error {
-			targets, err := e.targets(func(t target) bool { return isStarted(t) && ((t.ours && !t.waits) || t.protocol == "redis") })
+			targets, err := e.targets(func(t target) bool {
+				return isSingleManaged(t) && ((t.isQserver && !t.blocksByDefault) || t.protocol == "redis")
+			})
 			if err != nil {
 				return err
 			}
@@ -43,7 +45,7 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 						continue
 					}
 					for _, t := range targets {
-						if t.ours || s.redis != "" {
+						if t.isQserver || s.redis != "" {
 							cells = append(cells, &shapeCell{target: t, shape: s, n: int64(n), settle: *settle, bystander: newLatencies()})
 						}
 					}
@@ -135,7 +137,7 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(l.complete(), l.checkCount(ctx, 0)); err != nil {
+	if err := errors.Join(l.checkAllReceived(), l.checkCount(ctx, 0)); err != nil {
 		return err
 	}
 	time.Sleep(c.settle)
@@ -154,7 +156,7 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 // startServer starts the cell's server. For Redis, it notes how the setup differs.
 func (c *shapeCell) startServer(ctx context.Context, e *env) (*server, error) {
 	t := c.target
-	if !t.ours {
+	if !t.isQserver {
 		t.flags = []string{"--auto-aof-rewrite-percentage", "0"}
 		e.note("Redis's log rewriting is off, because it takes a second process. That spares Redis memory and pauses, but slows its restart")
 		if c.shape.redis == redisSortedSet {
@@ -207,7 +209,7 @@ func (c *shapeCell) phase(e *env, name string, l *shapeLoad, do func() error) (r
 
 // crashAndRestart kills qserver or Redis, and waits until it has recovered its data.
 func crashAndRestart(ctx context.Context, e *env, s *server) error {
-	if s.ours {
+	if s.isQserver {
 		return s.restart(ctx, e, true)
 	}
 	s.proc.kill()
@@ -245,7 +247,7 @@ func reportShapes(e *env, cells []*shapeCell) {
 
 	for _, c := range cells {
 		name := c.target.name
-		if !c.target.ours {
+		if !c.target.isQserver {
 			name += ", " + c.shape.redis
 		}
 		row := func(t *table, values ...any) { t.row(append([]any{c.shape.name, count(c.n), name}, values...)...) }

@@ -46,7 +46,7 @@ func TestShapeRatios(t *testing.T) {
 	cell := func(name string, n int64, fill, drain, restart ratio) *shapeCell {
 		waits := newLatencies()
 		waits.add(time.Duration(drain*drain) * time.Second / 10)
-		return &shapeCell{target: target{name: "q", ours: true}, shape: shape{name: name}, n: n, stall: time.Duration(fill * fill), bystander: waits,
+		return &shapeCell{target: target{name: "q", isQserver: true}, shape: shape{name: name}, n: n, stall: time.Duration(fill * fill), bystander: waits,
 			p99: []ratio{1}, fill: []ratio{fill}, drain: []ratio{drain}, restart: []ratio{restart}}
 	}
 	var e env

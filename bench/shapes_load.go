@@ -58,15 +58,15 @@ var allShapes = []shape{
 		put: delayOption("/delay=", func(*shapeWorker) time.Duration { return 24 * time.Hour })},
 	{name: "descending", about: "each delay shorter than the last", redis: redisSortedSet, kicked: true,
 		put: delayOption("/delay=", func(w *shapeWorker) time.Duration {
-			return 24*time.Hour + time.Duration(w.of.n-w.id(w.sent))*time.Second
+			return 24*time.Hour + time.Duration(w.backlog.n-w.id(w.sent))*time.Second
 		})},
-	{name: "delays", about: "random delays over 12 days", redis: redisSortedSet, kicked: true, put: delayOption("/delay=", (*shapeWorker).later)},
-	{name: "due", about: "random delays that end during the drain", put: delayOption("/delay=", (*shapeWorker).soon)},
+	{name: "delays", about: "random delays over 12 days", redis: redisSortedSet, kicked: true, put: delayOption("/delay=", (*shapeWorker).longDelay)},
+	{name: "due", about: "random delays that end during the drain", put: delayOption("/delay=", (*shapeWorker).shortDelay)},
 	{name: "priorities", about: "random priorities", put: randomPriority},
 	{name: "expiry", about: "random TTLs over 12 days", expires: true},
 	{name: "queues", about: "5,000 queues, filled and drained round-robin", redis: redisList, queues: 5000},
 	{name: "retries", about: "the fill also delivers each message and releases it with a random delay", kicked: true,
-		fail: delayOption("/release=", (*shapeWorker).later)},
+		fail: delayOption("/release=", (*shapeWorker).longDelay)},
 	{name: "dead", about: "random priorities; the fill also delivers and buries each message", kicked: true, put: randomPriority, fail: bury},
 	{name: "acks", about: "20,000 reservations, acked in random order", held: 5000},
 	{name: "group", about: "one message group", put: inGroups(1)},
@@ -96,7 +96,7 @@ type shapeLoad struct {
 // A shapeWorker is one connection of a shapeLoad.
 type shapeWorker struct {
 	*session
-	of       *shapeLoad
+	backlog  *shapeLoad
 	random   *rand.Rand
 	buffer   []byte  // for keys with options
 	gets     int64   // the number of the next get
@@ -120,11 +120,11 @@ func openShape(ctx context.Context, s *server, connections int, shape shape, n i
 		load:   opened,
 		shape:  shape,
 		n:      n,
-		sorted: !s.ours && shape.redis == redisSortedSet,
+		sorted: !s.isQserver && shape.redis == redisSortedSet,
 		began:  time.Now(),
 	}
 	for i, session := range l.sessions {
-		l.workers = append(l.workers, &shapeWorker{session: session, of: l, random: rand.New(rand.NewPCG(1, uint64(i)))})
+		l.workers = append(l.workers, &shapeWorker{session: session, backlog: l, random: rand.New(rand.NewPCG(1, uint64(i)))})
 	}
 	return l, nil
 }
@@ -137,7 +137,7 @@ func (l *shapeLoad) fill() error {
 	if err := l.pass(func(w *shapeWorker) (bool, error) { return w.consume(l.shape.fail) }); err != nil {
 		return err
 	}
-	err := l.complete()
+	err := l.checkAllReceived()
 	l.seen = newLedger(l.senders) // the drain delivers every message again
 	return err
 }
@@ -160,7 +160,7 @@ func (l *shapeLoad) drain() error {
 
 // pass repeats a step on every connection until it reports that no work is left.
 func (l *shapeLoad) pass(step func(w *shapeWorker) (more bool, err error)) error {
-	return together(l.workers, func(w *shapeWorker) error {
+	return inParallel(l.workers, func(w *shapeWorker) error {
 		for {
 			if more, err := step(w); !more || err != nil {
 				return err
@@ -169,17 +169,17 @@ func (l *shapeLoad) pass(step func(w *shapeWorker) (more bool, err error)) error
 	})
 }
 
-// later returns a random duration that outlasts the run.
-func (w *shapeWorker) later() time.Duration {
+// longDelay returns a random duration that outlasts the run.
+func (w *shapeWorker) longDelay() time.Duration {
 	return 24*time.Hour + time.Duration(w.random.Int64N(int64(12*24*time.Hour)))
 }
 
-// soon returns a random delay that should end shortly after the restart, and updates w.lastDue. It assumes that the
+// shortDelay returns a random delay that should end shortly after the restart, and updates w.lastDue. It assumes that the
 // fill and the restart take 8 µs per message, or 8 µs per KB if the bodies are larger than 1 KB.
-func (w *shapeWorker) soon() time.Duration {
+func (w *shapeWorker) shortDelay() time.Duration {
 	now := time.Now()
-	window := time.Duration(w.of.n) * time.Duration(max(1000, len(w.msg.body))) * 4
-	start := max(0, 2*window-now.Sub(w.of.began))
+	window := time.Duration(w.backlog.n) * time.Duration(max(1000, len(w.msg.body))) * 4
+	start := max(0, 2*window-now.Sub(w.backlog.began))
 	w.lastDue = now.Add(start + window)
 	return start + time.Duration(w.random.Int64N(int64(window)))
 }
@@ -193,9 +193,9 @@ func (w *shapeWorker) withOption(key []byte, o keyOption) []byte {
 	return w.buffer
 }
 
-// reservation returns the key of a get, and of the delete that belongs to it.
-func (w *shapeWorker) reservation(get int64) []byte {
-	if w.of.shape.held == 0 {
+// reservationKey returns the key of a get, and of the delete that belongs to it.
+func (w *shapeWorker) reservationKey(get int64) []byte {
+	if w.backlog.shape.held == 0 {
 		return w.key(get)
 	}
 	return w.withOption(w.key(get), keyOption{name: "/n=", value: func(*shapeWorker) int64 { return get }})
@@ -215,21 +215,21 @@ func (w *shapeWorker) exchange(n int, read func() error) error {
 
 // enqueue stores the worker's next batch. It returns false if the worker had already stored its share.
 func (w *shapeWorker) enqueue() (more bool, err error) {
-	shape := &w.of.shape
-	n := min(shapeBatch, w.share(w.of.n)-w.sent)
+	shape := &w.backlog.shape
+	n := min(shapeBatch, w.share(w.backlog.n)-w.sent)
 	for range n {
-		key, body := w.key(w.sent), w.msg.number(w.id(w.sent))
+		key, body := w.key(w.sent), w.msg.bodyOf(w.id(w.sent))
 		switch {
-		case w.of.sorted:
+		case w.backlog.sorted:
 			w.SortedSet().AppendAdd(key, shape.put.value(w), body)
 		case shape.expires:
-			w.memcache().AppendSetTTL(key, w.later(), body)
+			w.memcache().AppendSetTTL(key, w.longDelay(), body)
 		default:
 			w.AppendSet(w.withOption(key, shape.put), 0, body)
 		}
 		w.sent++
 	}
-	w.of.progress.Add(n)
+	w.backlog.progress.Add(n)
 	return n > 0, w.exchange(int(n), w.ReadStored)
 }
 
@@ -237,7 +237,7 @@ func (w *shapeWorker) enqueue() (more bool, err error) {
 // message arrives, it deletes all of them and returns false.
 func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 	for i := range int64(shapeBatch) {
-		w.AppendGet(w.reservation(w.gets+i), 0)
+		w.AppendGet(w.reservationKey(w.gets+i), 0)
 	}
 
 	keep := 0
@@ -246,7 +246,7 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 		body, flags, err := w.ReadValue()
 		if err == nil && body != nil {
 			w.held = append(w.held, w.gets)
-			keep = w.of.shape.held
+			keep = w.backlog.shape.held
 			more = true
 			_, err = w.receive(body, flags)
 		}
@@ -266,14 +266,14 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 // deleteHeld deletes n reservations with the key option o: random ones if the shape holds any back, or else the oldest.
 func (w *shapeWorker) deleteHeld(n int, o keyOption) error {
 	for range n {
-		if w.of.shape.held > 0 {
+		if w.backlog.shape.held > 0 {
 			i := w.random.IntN(len(w.held))
 			w.held[0], w.held[i] = w.held[i], w.held[0]
 		}
-		w.AppendDelete(w.withOption(w.reservation(w.held[0]), o))
+		w.AppendDelete(w.withOption(w.reservationKey(w.held[0]), o))
 		w.held = w.held[1:]
 	}
-	w.of.progress.Add(int64(n))
+	w.backlog.progress.Add(int64(n))
 	return w.exchange(n, func() error {
 		if ok, err := w.ReadDeleted(); !ok {
 			return cmp.Or(err, errMissing)
@@ -284,12 +284,12 @@ func (w *shapeWorker) deleteHeld(n int, o keyOption) error {
 
 // replenish kicks more messages or waits briefly for them to come due. It returns false if no more are expected.
 func (w *shapeWorker) replenish() (more bool, err error) {
-	if w.of.shape.kicked {
+	if w.backlog.shape.kicked {
 		defer w.recordStall(time.Now())
 		n, err := w.memcache().Kick(w.name, 100*shapeBatch)
 		return n > 0, err
 	}
-	if w.of.progress.Load() >= w.of.n || time.Since(w.lastDue) > startTimeout {
+	if w.backlog.progress.Load() >= w.backlog.n || time.Since(w.lastDue) > startTimeout {
 		return false, nil
 	}
 	time.Sleep(20 * time.Millisecond)
@@ -302,6 +302,6 @@ func (w *shapeWorker) pop() (more bool, err error) {
 		_, err := w.receive(body, 0)
 		return err
 	})
-	w.of.progress.Add(n)
+	w.backlog.progress.Add(n)
 	return n > 0, err
 }

@@ -60,7 +60,7 @@ func reportWrites(e *env, cells []*shapeCell) {
 	t := e.table("Bytes written per payload byte, and the work of the restart", "shape", "messages", "server", "payload",
 		"fill", "restart", "drain", "total", "restart reads", "restart writes")
 	for _, c := range cells {
-		if w := c.writes; w.payload > 0 && c.target.ours {
+		if w := c.writes; w.payload > 0 && c.target.isQserver {
 			per := func(written size) ratio { return ratio(written) / ratio(w.payload) }
 			t.row(c.shape.name, count(c.n), c.target.name, w.payload, per(w.filled.written), per(w.restarted.written),
 				per(w.drained.written-w.restarted.written), per(w.filled.written+w.drained.written), w.restarted.read, w.restarted.written)

@@ -51,8 +51,8 @@ func (e *env) checkFsyncDelay() error {
 	if wrapper == nil {
 		return nil
 	}
-	if len(e.running) > 0 {
-		return fmt.Errorf("-fsync-delay cannot slow down %s, which is already running: name it in -servers, or pass -fsync-delay 0", e.running[0].name)
+	if len(e.externalTargets) > 0 {
+		return fmt.Errorf("-fsync-delay cannot slow down %s, which is already running: name it in -servers, or pass -fsync-delay 0", e.externalTargets[0].name)
 	}
 	if _, err := exec.LookPath(wrapper[0]); err != nil {
 		return fmt.Errorf("-fsync-delay needs strace, on Linux: install it, or pass -fsync-delay 0 (%w)", err)

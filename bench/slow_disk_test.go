@@ -62,7 +62,7 @@ func testFreezeUnderStrace(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.kill()
-	if err := p.await(t.Context(), func() bool { return p.tail() == "ready" }); err != nil {
+	if err := p.await(t.Context(), func() bool { return p.logTail() == "ready" }); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

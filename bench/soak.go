@@ -33,7 +33,7 @@ or if memory, descriptors, goroutines or disk usage keep growing after the first
 		var rate int
 		positiveVar(fs, &rate, "rate", 15, "jobs per second in each deployment")
 		return func(ctx context.Context, e *env) error {
-			all, err := e.targets(func(t target) bool { return fsyncs(t) && !t.clustered && !t.waits })
+			all, err := e.targets(func(t target) bool { return fsyncs(t) && !t.clustered && !t.blocksByDefault })
 			for _, t := range all {
 				err = errors.Join(err, runSoak(ctx, e, t, rate))
 			}
@@ -76,7 +76,7 @@ func runSoak(ctx context.Context, e *env, single target, rate int) error {
 	master.flags = slices.Concat(single.flags, []string{"-sid", "1"})
 	flags := []string{"-pprof", "-memory", soak.Memory, "-allow-flush-all"}
 
-	return e.started(ctx, []target{master, single, clustered}, func(s []*server) error {
+	return e.withServers(ctx, []target{master, single, clustered}, func(s []*server) error {
 		host, port, _ := net.SplitHostPort(s[0].admin)
 		slave, err := single.start(ctx, e, append(flags, "-sid", "2", "-mhost", host, "-mport", port)...)
 		if err != nil {
@@ -86,11 +86,11 @@ func runSoak(ctx context.Context, e *env, single target, rate int) error {
 		parts := []*soakPart{
 			{name: "steady", members: s[:1], slave: slave},
 			{name: "restarted", members: s[1:2], restarted: s[1:2]},
-			{name: "cluster", members: append(members{s[2]}, s[2].others...), restarted: s[2].others},
+			{name: "cluster", members: append(members{s[2]}, s[2].otherNodes...), restarted: s[2].otherNodes},
 		}
 
 		progress := log.New(e.stderr, "soak: ", 0).Printf
-		err = together(parts, func(p *soakPart) error {
+		err = inParallel(parts, func(p *soakPart) error {
 			if err := p.run(ctx, e, rate, progress); err != nil {
 				progress("%s has failed: %v", p.name, err) // the others may run for a long time yet
 				return fmt.Errorf("%s: %w", p.name, err)
@@ -186,7 +186,7 @@ func (p *soakPart) restart(ctx context.Context, e *env, turn int) error {
 		return err
 	}
 	if s.proc.exited() {
-		return fmt.Errorf("the server has exited: %s", s.proc.tail())
+		return fmt.Errorf("the server has exited: %s", s.proc.logTail())
 	}
 	if err := s.restart(ctx, e, turn%2 == 1); err != nil {
 		return err
@@ -202,7 +202,7 @@ func (p *soakPart) lead(ctx context.Context, s *server) (err error) {
 	timeout := eventually(ctx, "the leadership is transferred", func() bool {
 		var leader *server
 		if leader, err = p.members.awaitLeader(ctx); err == nil && leader != s {
-			err = leader.command(ctx, "cluster", "lead", s.address)
+			err = leader.command(ctx, "cluster", "lead", s.clusterAddr)
 		}
 		return err == nil && leader == s
 	})
@@ -214,7 +214,7 @@ func (p *soakPart) sample(ctx context.Context) error {
 	_, gcErr := s.http(ctx, http.MethodGet, "/debug/pprof/heap?gc=1") // so that the heap holds only live objects
 	metrics, metricsErr := s.http(ctx, http.MethodGet, "/metrics")
 	memory, memoryErr := s.proc.memory()
-	disk, diskErr := s.disk()
+	disk, diskErr := s.diskUsage()
 	if err := errors.Join(gcErr, metricsErr, memoryErr, diskErr); err != nil {
 		return err
 	}

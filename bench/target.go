@@ -19,25 +19,25 @@ import (
 
 // A target is a server that can be measured: one to start, or one that is running.
 type target struct {
-	name       string
-	protocol   string // usually a name that client.Dial accepts; see server.dial
-	ours       bool   // it is a qserver that bench starts
-	cache      bool   // it keeps each message under a key of its own
-	overwrites bool   // each connection overwrites one key, which is a cache's best case
-	waits      bool   // a get on an empty queue waits for 10 s unless told otherwise
-	clustered  bool   // clusterSize of them form a cluster
-	keepsPorts bool   // it listens at the same addresses after a restart
-	binary     string // path of qserver; empty for the run's default build
-	flags      []string
-	args       peerArgs
-	newData    func() (string, error) // returns an empty data directory; nil: one in the run's directory
+	name            string
+	protocol        string // usually a name that client.Dial accepts; see server.dial
+	isQserver       bool   // it is a qserver that bench starts
+	cache           bool   // it keeps each message under a key of its own
+	overwrites      bool   // each connection overwrites one key, which is a cache's best case
+	blocksByDefault bool   // a get on an empty queue waits for 10 s unless told otherwise
+	clustered       bool   // clusterSize of them form a cluster
+	keepsPorts      bool   // it listens at the same addresses after a restart
+	binary          string // path of qserver; empty for the run's default build
+	flags           []string
+	args            peerArgs
+	newData         func() (string, error) // returns an empty data directory; nil: one in the run's directory
 
 	secure      bool         // clients use TLS and log in
 	credentials *credentials // set when a secure server starts
 	viaFollower bool         // clients connect to a follower instead of the leader
 
-	running     string // the value of -target; empty if bench starts the server
-	addr, admin string // admin is empty if it has no HTTP port
+	externalSpec string // the value of -target; empty if bench starts the server
+	addr, admin  string // admin is empty if it has no HTTP port
 }
 
 // peerArgs returns the command-line arguments of a peer.
@@ -77,17 +77,17 @@ func (t target) prefetch() int64 {
 // A server is a target that is running.
 type server struct {
 	target
-	proc *process      // nil if it was not started here
-	data string        // data directory, if any
-	took time.Duration // duration of the latest startup
+	proc        *process      // nil if it was not started here
+	data        string        // data directory, if any
+	startupTime time.Duration // duration of the latest startup
 
-	address string    // address for traffic within the cluster
-	others  []*server // the cluster's other nodes; set only on the initial leader
-	helper  *server   // a process that the nodes need, which is stopped after them and not measured
+	clusterAddr string    // address for traffic within the cluster
+	otherNodes  []*server // the cluster's other nodes; set only on the initial leader
+	helper      *server   // a process that the nodes need, which is stopped after them and not measured
 }
 
 // nodes returns the server and the others of its cluster.
-func (s *server) nodes() members { return append(members{s}, s.others...) }
+func (s *server) nodes() members { return append(members{s}, s.otherNodes...) }
 
 // totalCPU returns the CPU time of all nodes so far.
 func (s *server) totalCPU() (total time.Duration, err error) {
@@ -135,10 +135,10 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 func (e *env) namedTargets() ([]target, error) {
 	words := strings.FieldsFunc(e.servers, func(r rune) bool { return r == ',' || r == ' ' })
 	if slices.Contains(words, "peers") {
-		words = slices.Concat(words, e.installed())
+		words = slices.Concat(words, e.installedPeers())
 	}
 
-	found := slices.Clone(e.running)
+	found := slices.Clone(e.externalTargets)
 	for i, word := range words {
 		if word == "peers" || slices.Contains(words[:i], word) {
 			continue
@@ -148,7 +148,7 @@ func (e *env) namedTargets() ([]target, error) {
 			return nil, err
 		}
 		found = append(found, t)
-		if t.ours && e.before != "" {
+		if t.isQserver && e.before != "" {
 			t.name, t.binary = beforeName+t.name, e.before
 			found = append(found, t)
 		}
@@ -156,9 +156,11 @@ func (e *env) namedTargets() ([]target, error) {
 	return found, nil
 }
 
-func isQueue(t target) bool   { return !t.cache && t.protocol != "append" }
-func isOurs(t target) bool    { return t.ours && !t.clustered }
-func isStarted(t target) bool { return t.running == "" && t.protocol != "append" && !t.clustered }
+func isQueue(t target) bool         { return !t.cache && t.protocol != "append" }
+func isSingleQserver(t target) bool { return t.isQserver && !t.clustered }
+func isSingleManaged(t target) bool {
+	return t.externalSpec == "" && t.protocol != "append" && !t.clustered
+}
 
 // Suffixes of a word of -servers, in this order.
 const (
@@ -176,7 +178,7 @@ func parseServer(word string) (t target, err error) {
 
 	var known bool
 	if kind == "qserver" || kind == "tycoon" {
-		t = target{protocol: "queue", ours: true, waits: kind == "tycoon", flags: []string{"-sync", setting}}
+		t = target{protocol: "queue", isQserver: true, blocksByDefault: kind == "tycoon", flags: []string{"-sync", setting}}
 		known = setting != "" && !strings.Contains(setting, "+")
 	} else {
 		t, known = parsePeer(kind, setting)
@@ -208,7 +210,7 @@ func (t target) supportsModifiers(kind, setting string) bool {
 	return true
 }
 
-const targetWords = `measure a running server too, as name=protocol@addr[+http-addr]; may be repeated. Protocols: queue (set enqueues,
+const targetUsage = `measure a running server too, as name=protocol@addr[+http-addr]; may be repeated. Protocols: queue (set enqueues,
 get takes, delete acks), memcached, tycoon (Kyoto Tycoon's plug-in), kestrel (Kestrel, Darner, Siberite), beanstalkd,
 redis, valkey, jetstream`
 
@@ -226,14 +228,14 @@ func parseTarget(value string) (target, error) {
 
 	cache := protocol == "memcached"
 	return target{
-		name:       name,
-		protocol:   protocol,
-		cache:      cache,
-		overwrites: cache,
-		waits:      protocol == "tycoon",
-		running:    value,
-		addr:       addr,
-		admin:      admin,
+		name:            name,
+		protocol:        protocol,
+		cache:           cache,
+		overwrites:      cache,
+		blocksByDefault: protocol == "tycoon",
+		externalSpec:    value,
+		addr:            addr,
+		admin:           admin,
 	}, nil
 }
 
@@ -248,7 +250,7 @@ func (t target) start(ctx context.Context, e *env, flags ...string) (s *server, 
 
 	s = &server{target: t}
 	switch {
-	case t.running != "":
+	case t.externalSpec != "":
 		return s, nil
 	case t.protocol == "rabbitmq":
 		return t.startRabbitMQ(ctx, e)
@@ -271,14 +273,14 @@ func (s *server) startSingle(ctx context.Context, e *env, flags []string) (err e
 		return err
 	}
 
-	if s.ours {
+	if s.isQserver {
 		if s.binary == "" {
 			s.binary, err = e.qserver(ctx)
 		}
 		s.flags = slices.Concat(s.flags, strings.Fields(e.serverFlags), flags)
 	}
 	if err == nil {
-		err = s.run(ctx, e)
+		err = s.launch(ctx, e)
 	}
 	return err
 }
@@ -298,15 +300,15 @@ func (s *server) accepts() bool {
 	return err == nil
 }
 
-// run starts a server on its data directory, and waits until it is ready.
-func (s *server) run(ctx context.Context, e *env) (err error) {
+// launch starts a server on its data directory, and waits until it is ready.
+func (s *server) launch(ctx context.Context, e *env) (err error) {
 	if err := s.choosePorts(); err != nil {
 		return err
 	}
 	if s.protocol == "baseline" {
 		return s.startBaseline(ctx, e)
 	}
-	if !s.ours {
+	if !s.isQserver {
 		return s.runPeer(ctx, e)
 	}
 	ready := "/readyz"
@@ -322,7 +324,7 @@ func (s *server) run(ctx context.Context, e *env) (err error) {
 // commandLine returns the arguments of a qserver.
 func (s *server) commandLine() []string {
 	args := []string{"-listen", s.addr, "-admin", s.admin, "-data", s.data}
-	if s.waits {
+	if s.blocksByDefault {
 		host, port, _ := net.SplitHostPort(s.addr)
 		_, admin, _ := net.SplitHostPort(s.admin)
 		args = []string{"-host", host, "-port", admin, "-plsv", "ktplugservmemc.so",
@@ -340,7 +342,7 @@ func (s *server) choosePorts() (err error) {
 		}
 		choose = func() (string, error) { return nonEphemeralPort([]string{s.addr}) }
 	}
-	if s.addr, err = choose(); err == nil && s.ours {
+	if s.addr, err = choose(); err == nil && s.isQserver {
 		s.admin, err = choose()
 	}
 	return err
@@ -356,7 +358,7 @@ func (s *server) exec(ctx context.Context, e *env, path string, args []string, r
 	if err != nil {
 		return fmt.Errorf("start %s: %w", s.name, err)
 	}
-	s.took = time.Since(began)
+	s.startupTime = time.Since(began)
 	return nil
 }
 
@@ -367,12 +369,12 @@ func (s *server) restart(ctx context.Context, e *env, kill bool) error {
 	} else if err := s.proc.stop(); err != nil {
 		return err
 	}
-	return s.run(ctx, e)
+	return s.launch(ctx, e)
 }
 
 // stop shuts down the server and the rest of its cluster, and removes their data.
 func (s *server) stop() error {
-	err := together(s.nodes(), (*server).stopOne)
+	err := inParallel(s.nodes(), (*server).stopOne)
 	if s.helper != nil {
 		err = errors.Join(err, s.helper.stopOne())
 	}
@@ -411,7 +413,7 @@ func freePort() (string, error) {
 	return "", errors.New("no unused port was found")
 }
 
-const serverWords = `what to start and measure, comma separated:
+const serversUsage = `what to start and measure, comma separated:
 qserver/MODE with a mode of -sync; tycoon/MODE (qserver by Kyoto Tycoon's command line, where a get may wait 10 s);
 memcached (sets overwrite one key a connection), memcached/each (a key for each message);
 beanstalkd/each, /50ms (any interval), /never, /default (no log); redis/always, /everysec, /no, /default (snapshots only);
@@ -432,9 +434,9 @@ var programs = map[string]struct{ path, version, about string }{
 	"jetstream":  {"nats-server", "--version", "a work queue in a file; fetch of one message, and an ack that is answered"},
 }
 
-// installed expands "peers" in -servers: it returns each installed peer after the qserver that it is compared with.
+// installedPeers expands "peers" in -servers: it returns each installed peer after the qserver that it is compared with.
 // That qserver is listed even if its peer is missing, and the result can contain duplicates.
-func (e *env) installed() (words []string) {
+func (e *env) installedPeers() (words []string) {
 	for _, p := range pairs {
 		kind, setting, _ := strings.Cut(p.theirs, "/")
 		if p.theirs == "memcached/each" || strings.HasPrefix(p.ours, clusterPrefix) || strings.HasSuffix(p.ours, tlsSuffix) { // These must be named explicitly.
@@ -453,7 +455,7 @@ func (e *env) installed() (words []string) {
 // noteProgram adds a peer's version and usage note to the report.
 func (e *env) noteProgram(t target) {
 	p, ok := programs[t.protocol]
-	if !ok || t.running != "" || p.version == "" { // RabbitMQ reports its version once it runs
+	if !ok || t.externalSpec != "" || p.version == "" { // RabbitMQ reports its version once it runs
 		return
 	}
 	e.notePeer(peerVersion(t.protocol) + ": " + p.about)
@@ -500,7 +502,7 @@ func memcachedArgs(e *env, host, port, _ string) []string {
 	if u, err := user.Current(); err == nil && u.Uid == "0" {
 		args = append(args, "-u", u.Username) // it refuses to run as root unless told to
 	}
-	if e.large {
+	if e.largeBodies {
 		args = append(args, "-I", "256m")
 	}
 	return args
@@ -516,7 +518,7 @@ func beanstalkdArgs(setting string, interval time.Duration) peerArgs {
 			return []string{"-l", host, "-p", port}
 		}
 		args := []string{"-l", host, "-p", port, "-b", data, "-z", "268435456", sync}
-		if e.large {
+		if e.largeBodies {
 			args = append(args, "-s", "536870912") // a job must fit into a file
 		}
 		return args

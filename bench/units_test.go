@@ -68,21 +68,21 @@ func TestMessage(t *testing.T) {
 	mixed.length = func(n int64) int64 { return minBody + n%7 }
 	for _, m := range []*message{small, mixed, blogMessage()} {
 		for _, n := range []int64{0, 7, 1234567890} {
-			body := m.clone().number(n)
-			if got, err := m.read(body, m.flags); got != n || err != nil {
+			body := m.clone().bodyOf(n)
+			if got, err := m.verify(body, m.flags); got != n || err != nil {
 				t.Errorf("got %d, %v, want %d", got, err, n)
 			}
 			for name, wrong := range map[string][]byte{"longer": append([]byte("x"), body...), "shorter": body[:len(body)-1], "empty": nil} {
-				if _, err := m.read(wrong, m.flags); err == nil {
+				if _, err := m.verify(wrong, m.flags); err == nil {
 					t.Errorf("a body that is %s passes", name)
 				}
 			}
-			if _, err := m.read(body, m.flags+1); err == nil {
+			if _, err := m.verify(body, m.flags+1); err == nil {
 				t.Error("other flags pass")
 			}
 			for i := range body {
 				body[i] ^= 0x80
-				if _, err := m.read(body, m.flags); err == nil {
+				if _, err := m.verify(body, m.flags); err == nil {
 					t.Errorf("a changed byte %d passes", i)
 				}
 				body[i] ^= 0x80
@@ -138,11 +138,11 @@ func TestRate(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := &load{server: &server{}}
 				for i := range 4 {
-					l.sessions = append(l.sessions, &session{i: i})
+					l.sessions = append(l.sessions, &session{index: i})
 				}
-				got, lasted, err := l.rate(t.Context(), &env{warm: tt.warm, window: tt.window}, l.sessions, func(s *session) (int64, error) {
+				got, lasted, err := l.runClosedLoop(t.Context(), &env{warm: tt.warm, window: tt.window}, l.sessions, func(s *session) (int64, error) {
 					if s.sent == 0 {
-						time.Sleep(time.Duration(s.i+1) * time.Microsecond) // no two at the same moment
+						time.Sleep(time.Duration(s.index+1) * time.Microsecond) // no two at the same moment
 					}
 					if s.sent++; s.sent > tt.each {
 						return 0, nil
@@ -150,7 +150,7 @@ func TestRate(t *testing.T) {
 					time.Sleep(time.Millisecond)
 					return 1, nil
 				})
-				if errors.Is(err, errShort) != (tt.want == 0) || lasted != tt.lasted {
+				if errors.Is(err, errWindowTooShort) != (tt.want == 0) || lasted != tt.lasted {
 					t.Fatalf("lasted %t, error %v", lasted, err)
 				}
 				if got < tt.want-20 || got > tt.want+20 {
@@ -196,11 +196,11 @@ func TestOpenLoopBeginsLate(t *testing.T) {
 	}
 	defer l.close()
 	o := l.newOpenLoop(&env{window: 20 * time.Second}, taking{}, 1)
-	o.begin, o.rest = time.Now().Add(-time.Hour), 0
+	o.begin, o.drainTimeout = time.Now().Add(-time.Hour), 0
 	if err := o.run(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if n, least := o.stored.count(), o.stored.at(0); n != 20 || least < maxLatency-time.Second {
+	if n, least := o.setLatency.count(), o.setLatency.at(0); n != 20 || least < maxLatency-time.Second {
 		t.Errorf("%d messages were stored, the first %v late", n, least)
 	}
 }
@@ -269,7 +269,7 @@ func TestDiskUsage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if u, err := s.disk(); err != nil || u.Log > 1<<18 || u.total() > 1<<20 {
+	if u, err := s.diskUsage(); err != nil || u.Log > 1<<18 || u.total() > 1<<20 {
 		t.Errorf("got %+v, %v", u, err)
 	}
 }

@@ -20,16 +20,16 @@ qserver's package on qserver, and BullMQ or asynq on Redis and Valkey. npm and g
 		parsedVar(fs, &w.languages, "languages", "node,go", "packages to measure", listOf(oneOf("node", "go")))
 		parsedVar(fs, &w.concurrencies, "concurrency", "1,10,100", "numbers of jobs that a worker runs at once", listOf(positive))
 		fs.DurationVar(&w.latency, "latency", time.Millisecond, "`time` added to each round trip")
-		fs.StringVar(&w.control, "before-packages", "", "`directory` of another checkout, whose packages are measured beside these")
+		fs.StringVar(&w.beforeCheckout, "before-packages", "", "`directory` of another checkout, whose packages are measured beside these")
 		return w.run
 	},
 }
 
 type workersRun struct {
-	languages     []string
-	concurrencies []int
-	latency       time.Duration
-	control       string
+	languages      []string
+	concurrencies  []int
+	latency        time.Duration
+	beforeCheckout string
 }
 
 // A contender is a library on a server.
@@ -54,7 +54,7 @@ func (w *workersRun) run(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	return e.started(ctx, all, func(servers []*server) error {
+	return e.withServers(ctx, all, func(servers []*server) error {
 		for _, language := range w.languages {
 			if err := w.compare(ctx, e, language, servers); err != nil {
 				return fmt.Errorf("%s: %w", language, err)
@@ -93,8 +93,8 @@ func (w *workersRun) contenders(ctx context.Context, e *env, language string, se
 		return nil, err
 	}
 	var control *driver
-	if w.control != "" {
-		if control, err = buildDriver(ctx, e, language, w.control); err != nil {
+	if w.beforeCheckout != "" {
+		if control, err = buildDriver(ctx, e, language, w.beforeCheckout); err != nil {
 			return nil, err
 		}
 	}

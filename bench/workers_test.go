@@ -40,7 +40,7 @@ func TestSlowLinkDelaysARoundTrip(t *testing.T) {
 	defer c.Close()
 
 	began := time.Now()
-	err = c.Set([]byte("q"), 0, newMessage(200).number(0))
+	err = c.Set([]byte("q"), 0, newMessage(200).bodyOf(0))
 	if took := time.Since(began); err != nil || took < delay/2 {
 		t.Errorf("a set with a delay of %v: got %v after %v, want success after at least %v", delay, err, took, delay/2)
 	}

@@ -22,7 +22,7 @@ func (w *Workload) keepBacklog(ctx, producing context.Context) {
 	c := &client.Roaming{Addresses: w.Addresses}
 	defer c.Disconnect()
 	missing := backlogJobs
-	w.every(producing, 4, func(int) {
+	w.everyNJobs(producing, 4, func(int) {
 		if missing >= 10 {
 			missing -= w.refill(ctx, min(missing, 100))
 		} else if w.consume(ctx, c, backlog, w.finishCopies) {

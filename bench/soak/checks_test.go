@@ -22,7 +22,7 @@ func TestScriptIsJudgedUnlessInterrupted(t *testing.T) {
 		"restart":  {responses: []string{"STORED", "END", "STORED"}, restart: true},
 	} {
 		var w Workload
-		err := w.judge(func(string) (got string, err error) {
+		err := w.checkScript(func(string) (got string, err error) {
 			if tt.restart {
 				w.Disturb(func() error { return nil })
 			}
@@ -68,7 +68,7 @@ func TestWrongOrderFailsDespiteRestarts(t *testing.T) {
 func TestLastingOutageFailsDespiteRestarts(t *testing.T) {
 	for uses := range 2 {
 		w := Workload{Options: Options{Restarts: true}, used: make(map[Feature]int)}
-		w.outages = map[Feature]outage{Leases: {since: time.Now().Add(-2 * patience)}}
+		w.outages = map[Feature]outage{Leases: {since: time.Now().Add(-2 * progressTimeout)}}
 		w.record(t.Context(), Leases, uses, nil)
 		for range outageErrors {
 			w.record(t.Context(), Leases, 0, io.EOF)

@@ -14,7 +14,7 @@ import (
 	"qserver/bench/client"
 )
 
-// A chore is a short use of one feature. operate runs the chores one at a time, on its own connection.
+// A chore is a short use of one feature. runChores runs the chores one at a time, on its own connection.
 
 const (
 	jobsAPI       = "/api/v1/queues/" + jobs
@@ -41,12 +41,12 @@ var chores = []struct {
 	{Redrives, (*Workload).redrive},
 }
 
-// operate periodically sends a large message through a queue and runs the next chore, until producing is canceled.
-func (w *Workload) operate(ctx, producing context.Context) {
+// runChores periodically sends a large message through a queue and runs the next chore, until producing is canceled.
+func (w *Workload) runChores(ctx, producing context.Context) {
 	c := &client.Roaming{Addresses: w.Addresses}
 	defer c.Disconnect()
 
-	w.every(producing, jobsPerChore, func(i int) {
+	w.everyNJobs(producing, jobsPerChore, func(i int) {
 		w.try(ctx, c, LargeMessages, func() error {
 			queue := fmt.Append(nil, "large-", i%20) // empty, and so removed, between its uses
 			if err := c.Set(queue, 0, large); err != nil {

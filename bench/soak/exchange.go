@@ -27,21 +27,21 @@ func (w *Workload) Disturb(restart func() error) error {
 func (w *Workload) runScripts(ctx, producing context.Context) {
 	c := &client.Roaming{Addresses: w.Addresses}
 	abandoned := make(map[string]int) // an interrupted script leaves its queue in an unknown state
-	w.every(producing, jobsPerChore, func(i int) {
+	w.everyNJobs(producing, jobsPerChore, func(i int) {
 		defer c.Disconnect()
 		s := scripts[i%len(scripts)]
 		queue := fmt.Sprint("script-", s.queue, abandoned[s.queue])
 		send := func(request string) (string, error) { return w.send(ctx, c, request) }
-		if !w.try(ctx, c, s.feature, func() error { return w.judge(send, s.steps, queue, i) }) {
+		if !w.try(ctx, c, s.feature, func() error { return w.checkScript(send, s.steps, queue, i) }) {
 			abandoned[s.queue]++
 		}
 	})
 }
 
-// judge plays a script, and returns errWrong for an unexpected response unless the script overlapped Disturb. It
+// checkScript plays a script, and returns errWrong for an unexpected response unless the script overlapped Disturb. It
 // enqueues on the same connection before and after the script. If both enqueues succeed, there was no election, which
 // would have closed the connection, and the script's acks are durable.
-func (w *Workload) judge(send func(string) (string, error), steps []step, queue string, n int) error {
+func (w *Workload) checkScript(send func(string) (string, error), steps []step, queue string, n int) error {
 	const enqueue = "set " + expiring + " 0 2 1|x"
 	before := w.disturbances.Load()
 	if _, err := send(enqueue); err != nil {
@@ -78,7 +78,7 @@ func play(send func(string) (string, error), steps []step, queue string, n int) 
 		history.add("%s: %s", request, got)
 		match := want.FindStringSubmatch(got)
 		if match == nil {
-			return history.wrong("the last response does not match %s", want)
+			return history.wrongResult("the last response does not match %s", want)
 		}
 		if len(match) > 1 {
 			submatch = match[1]
@@ -94,7 +94,7 @@ func sendOrPoll(send func(string) (string, error), request string, want *regexp.
 		return got, err
 	}
 
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(progressTimeout)
 	for err == nil && !want.MatchString(got) && time.Now().Before(deadline) {
 		time.Sleep(pollEvery)
 		got, err = send(request)
@@ -123,7 +123,7 @@ func sendBinary(address, command, key, body string) (string, error) {
 		return "", err
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(progressTimeout))
 
 	op := map[string]struct{ code, extras byte }{"get": {0, 0}, "set": {1, 8}, "delete": {4, 0}}[command]
 	payload := append(make([]byte, op.extras), key+body...)

@@ -59,8 +59,8 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 		}
 
 		w.record(ctx, groupJobs, len(held), r.checkLimits(held, time.Since(began)))
-		if began.Sub(progress) > patience {
-			w.record(ctx, groupJobs, 0, r.wrong("jobs are not delivered: %v", r.pending))
+		if began.Sub(progress) > progressTimeout {
+			w.record(ctx, groupJobs, 0, r.wrongResult("jobs are not delivered: %v", r.pending))
 			break
 		}
 
@@ -76,10 +76,10 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 
 // sendTraced sends a request, adds it to the round's trace, and reports whether a response arrived.
 func (w *Workload) sendTraced(ctx context.Context, c *client.Roaming, r *groupRound, request string) bool {
-	got, err := w.ask(ctx, c, groupJobs, request)
+	got, err := w.sendRecorded(ctx, c, groupJobs, request)
 	r.add("%.90s: %s, error %v", request, got, err)
 	if err == nil && !w.Restarts && strings.HasPrefix(request, "set") && got != "STORED" { // a restart may end a lease
-		w.record(ctx, groupJobs, 0, r.wrong("the last response is not STORED"))
+		w.record(ctx, groupJobs, 0, r.wrongResult("the last response is not STORED"))
 	}
 	return err == nil
 }
@@ -127,7 +127,7 @@ func (r *groupRound) checkLimits(held []heldJob, within time.Duration) error {
 		if g, ok := r.groups[job.n]; ok && within < lease {
 			running[g]++
 			if running[g] > groupKinds[g].limit {
-				return r.wrong("job %d exceeds the limit of its group", job.n)
+				return r.wrongResult("job %d exceeds the limit of its group", job.n)
 			}
 		}
 	}
@@ -139,6 +139,6 @@ func (w *Workload) checkOrder(ctx context.Context, r *groupRound) {
 	w.record(ctx, orderedJobs, checked, nil)
 	w.misordered += wrong
 	if wrong > 0 {
-		w.record(ctx, orderedJobs, 0, r.wrong("%d deliveries are out of order", wrong))
+		w.record(ctx, orderedJobs, 0, r.wrongResult("%d deliveries are out of order", wrong))
 	}
 }

@@ -47,7 +47,7 @@ func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, rou
 			request += fmt.Sprintf("/group=%d-%d 0 0 %d|%s", round, rand.N(2), len(body), body) // the same group replaces in place
 		}
 
-		got, err := w.ask(ctx, c, keyChanges, request)
+		got, err := w.sendRecorded(ctx, c, keyChanges, request)
 		k.add("%s: %s, error %v", request, got, err)
 		w.record(ctx, keyChanges, 1, k.change(command, version, got, err))
 		if err != nil {
@@ -76,7 +76,7 @@ func (k *jobKey) change(command string, version int, got string, err error) erro
 		want, changes = "NOT_STORED", false
 	}
 	if err == nil && got != want {
-		return k.wrong("the last response is not %s", want)
+		return k.wrongResult("the last response is not %s", want)
 	}
 
 	if changes {
@@ -90,7 +90,7 @@ func (k *jobKey) change(command string, version int, got string, err error) erro
 
 func (k *jobKey) check(delivered []int) error {
 	if !k.versions.Allows(delivered) {
-		return k.wrong("the versions %v were delivered", delivered)
+		return k.wrongResult("the versions %v were delivered", delivered)
 	}
 	return nil
 }

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	patience   = lease + 2*time.Minute // how long to wait without progress before failing
-	pollEvery  = 50 * time.Millisecond
-	noMessages = "ready=0 reserved=0 delayed=0 dead=0"
+	progressTimeout = lease + 2*time.Minute // how long to wait without progress before failing
+	pollEvery       = 50 * time.Millisecond
+	noMessages      = "ready=0 reserved=0 delayed=0 dead=0"
 )
 
 // attempt connects if necessary, and sends requests without counting a use of the feature.
@@ -36,7 +36,7 @@ func (w *Workload) try(ctx context.Context, c *client.Roaming, feature Feature, 
 	return true
 }
 
-func (w *Workload) ask(ctx context.Context, c *client.Roaming, feature Feature, request string) (got string, err error) {
+func (w *Workload) sendRecorded(ctx context.Context, c *client.Roaming, feature Feature, request string) (got string, err error) {
 	err = w.attempt(ctx, c, feature, func() error {
 		got, err = w.send(ctx, c, request)
 		return err
@@ -69,11 +69,11 @@ func (w *Workload) drain(ctx context.Context, c *client.Roaming, queue string, r
 		for w.consume(ctx, c, queue, run) {
 			progress = time.Now()
 		}
-		got, err := w.ask(ctx, c, Leases, "me "+queue)
+		got, err := w.sendRecorded(ctx, c, Leases, "me "+queue)
 		if err == nil && (got == "EN" || strings.Contains(got, noMessages)) {
 			return
 		}
-		if time.Since(progress) > patience {
+		if time.Since(progress) > progressTimeout {
 			w.record(ctx, Leases, 0, fmt.Errorf("%w: the queue %s does not drain: %s, error %v", errWrong, queue, got, err))
 			return
 		}

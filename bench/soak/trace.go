@@ -17,6 +17,6 @@ func (t *trace) add(format string, args ...any) {
 	*t = append(*t, time.Now().Format("\n\t15:04:05.000 ")+fmt.Sprintf(format, args...))
 }
 
-func (t *trace) wrong(format string, args ...any) error {
+func (t *trace) wrongResult(format string, args ...any) error {
 	return fmt.Errorf("%w: %s%s", errWrong, fmt.Sprintf(format, args...), strings.Join(*t, ""))
 }

@@ -87,18 +87,18 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 	var producing context.Context
 	producing, w.stopProducing = context.WithCancel(ctx)
 	w.producers.Go(func() { w.produce(ctx, producing) })
-	w.producers.Go(func() { w.operate(ctx, producing) })
+	w.producers.Go(func() { w.runChores(ctx, producing) })
 	w.producers.Go(func() { w.runScripts(ctx, producing) })
 	w.producers.Go(func() { w.keepBacklog(ctx, producing) })
 	for _, round := range []func(context.Context, *client.Roaming, int){w.runGroups, w.runKey} {
 		w.producers.Go(func() {
 			c := &client.Roaming{Addresses: w.Addresses}
 			defer c.Disconnect()
-			w.every(producing, jobsPerChore, func(i int) { round(ctx, c, i) })
+			w.everyNJobs(producing, jobsPerChore, func(i int) { round(ctx, c, i) })
 		})
 	}
 	w.producers.Go(func() {
-		w.every(producing, jobsPerBackup, func(int) { w.record(ctx, Backups, 1, w.Backup(ctx)) })
+		w.everyNJobs(producing, jobsPerBackup, func(int) { w.record(ctx, Backups, 1, w.Backup(ctx)) })
 	})
 
 	for i := range workers {
@@ -119,8 +119,8 @@ func (w *Workload) configureQueues(ctx context.Context) error {
 		w.http(ctx, "PUT", "/api/v1/cron/tick", `{"queue": "ticks", "line": "every 1s", "body": "tick"}`, nil))
 }
 
-// every calls do at once, and then each time that n more jobs are due, until ctx ends.
-func (w *Workload) every(ctx context.Context, n int, do func(i int)) {
+// everyNJobs calls do at once, and then each time that n more jobs are due, until ctx ends.
+func (w *Workload) everyNJobs(ctx context.Context, n int, do func(i int)) {
 	tick := time.NewTicker(time.Duration(n) * time.Second / time.Duration(w.Rate))
 	defer tick.Stop()
 	for i := 0; ctx.Err() == nil; i++ {
@@ -160,7 +160,7 @@ func (w *Workload) extendOutageLocked(feature Feature, err error) error {
 	}
 	o.requests++
 	w.outages[feature] = o
-	if o.requests < outageErrors || time.Since(o.since) < patience {
+	if o.requests < outageErrors || time.Since(o.since) < progressTimeout {
 		return nil
 	}
 	return fmt.Errorf("%s: failing since %s: %w", feature, o.since.Format(time.TimeOnly), err)
@@ -173,7 +173,7 @@ func (w *Workload) produce(ctx, producing context.Context) {
 	c := &client.Roaming{Addresses: w.Addresses}
 	defer c.Disconnect()
 
-	w.every(producing, 1, func(i int) {
+	w.everyNJobs(producing, 1, func(i int) {
 		n, body := w.tally.Next()
 		feature, option := Priorities, fmt.Sprint("/pri=", i%7)
 		switch i % 4 {
@@ -222,7 +222,7 @@ func (w *Workload) work(ctx context.Context, worker int) {
 		switch {
 		case !intact:
 			c.Ack(ctx, []byte(jobs), job.Receipt)
-		case w.fails(n):
+		case w.shouldFail(n):
 			w.try(ctx, c, Failures, func() error {
 				return c.Set(fmt.Appendf(nil, "%s/fail/id=%d", jobs, job.Receipt), 0, fmt.Append(nil, "no user ", n))
 			})
@@ -250,8 +250,8 @@ func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Lea
 	}
 }
 
-// fails decides the outcome of an attempt: a tenth of the jobs fail once, and a fiftieth until they are dead letters.
-func (w *Workload) fails(job int) bool {
+// shouldFail decides the outcome of an attempt: a tenth of the jobs fail once, and a fiftieth until they are dead letters.
+func (w *Workload) shouldFail(job int) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if failed := w.failures[job]; (job%10 == 1 && failed < 1) || (job%50 == 2 && failed < maxDeliveries) {
