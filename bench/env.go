@@ -104,7 +104,8 @@ func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 
 // commandToRepeat returns the run's command line, without the flags that concern only its output or this machine.
 func (e *env) commandToRepeat(fs *flag.FlagSet, s scenario) string {
-	command := "go run ./bench " + s.name
+	var command strings.Builder
+	command.WriteString("go run ./bench " + s.name)
 	fs.Visit(func(f *flag.Flag) {
 		if slices.Contains([]string{"json", "markdown", "section", "tables", "server", "dir", "idle-check", "target"}, f.Name) {
 			return
@@ -113,12 +114,12 @@ func (e *env) commandToRepeat(fs *flag.FlagSet, s scenario) string {
 		if value == "" || strings.Contains(value, " ") {
 			value = "'" + value + "'"
 		}
-		command += " -" + f.Name + "=" + value
+		command.WriteString(" -" + f.Name + "=" + value)
 	})
 	for _, t := range e.externalTargets {
-		command += " -target " + t.externalSpec
+		command.WriteString(" -target " + t.externalSpec)
 	}
-	return command
+	return command.String()
 }
 
 // qserver returns the path of the server's binary, which is built on the first call unless one was given.
