@@ -15,6 +15,7 @@ final class AuthoritiesTest extends TestCase
 
     private const CONFIG = '
         [req]
+        default_bits = 2048 # PHP demands it even for an EC key
         distinguished_name = name
         x509_extensions = extensions
         [name]
@@ -128,6 +129,10 @@ final class AuthoritiesTest extends TestCase
                 [['middle', 'other'], ['namesake', 'other'], ['root', 'other'], 'refused, refused'],
             'the bundle leads to an unknown CA' =>
                 [['middle'], ['detour', 'root'], ['root', 'ours'], 'refused, refused'],
+            'a gap in the suffixes hides that CA' =>
+                [['middle'], ['detour', 'root'], ['middle', 'detour', 'root'], 'refused, refused', 'middle'],
+            'namesakes, whose order can matter' =>
+                [['middle'], ['namesake', 'root'], ['root', 'namesake'], 'trusted, trusted'],
         ];
     }
 
@@ -136,8 +141,9 @@ final class AuthoritiesTest extends TestCase
      * @param list<string> $sent what follows the server's own certificate
      * @param list<string> $bundle
      * @param list<string> $directory
+     * @param string $removed a CA that is deleted from the directory without a rehash
      */
-    public function testChain(array $sent, array $bundle, array $directory, string $want): void
+    public function testChain(array $sent, array $bundle, array $directory, string $want, string $removed = ''): void
     {
         self::writeCertificate('root', 'root');
         self::writeCertificate('middle', 'middle', issuer: 'root');
@@ -148,6 +154,9 @@ final class AuthoritiesTest extends TestCase
         self::writeCertificate('crossed', 'root', issuer: 'other', keyOf: 'root');
         self::writeCertificate('detour', 'middle', issuer: 'other', keyOf: 'middle');
         self::install($bundle, $directory);
+        if ($removed !== '') {
+            unlink('certs/' . openssl_x509_parse("file://$removed.pem")['hash'] . '.0');
+        }
 
         self::assertSame($want, self::connect(['ours', ...$sent]));
     }
@@ -219,13 +228,14 @@ final class AuthoritiesTest extends TestCase
 
     private static function writeCertificate(string $file, string $name, string $issuer = '', string $keyOf = ''): void
     {
-        $key = $keyOf === ''
-            ? openssl_pkey_new(['private_key_type' => OPENSSL_KEYTYPE_EC, 'curve_name' => 'prime256v1'])
-            : openssl_pkey_get_private("file://$keyOf.key");
-        openssl_pkey_export_to_file($key, "$file.key");
-
         file_put_contents('config', self::CONFIG);
         $options = ['digest_alg' => 'sha256', 'config' => 'config'];
+
+        $key = $keyOf === ''
+            ? openssl_pkey_new(['private_key_type' => OPENSSL_KEYTYPE_EC, 'curve_name' => 'prime256v1', ...$options])
+            : openssl_pkey_get_private("file://$keyOf.key");
+        openssl_pkey_export_to_file($key, "$file.key", options: $options);
+
         $request = openssl_csr_new(['commonName' => $name], $key, $options);
         [$parent, $signer] = $issuer === '' ? [null, $key] : ["file://$issuer.pem", "file://$issuer.key"];
         openssl_x509_export_to_file(openssl_csr_sign($request, $parent, $signer, 1, $options), "$file.pem");

@@ -44,8 +44,8 @@ final class SystemAuthorities
     }
 
     /**
-     * Reports whether the bundle has the same certificates as the directory, for each issuer that OpenSSL may have
-     * looked up to verify a server.
+     * Reports whether the bundle has the same certificate as the directory, for each issuer that OpenSSL may have
+     * looked up to verify a server. There must be at most one: among several, OpenSSL's choice depends on their order.
      *
      * @param list<OpenSSLCertificate> $chain what the server has sent
      */
@@ -103,7 +103,7 @@ final class SystemAuthorities
 
             $hashed = $this->inDirectory($certificate->issuerHash());
             $bundled = $this->inBundle($certificate->issuer);
-            if (array_diff($hashed, $bundled) !== [] || array_diff($bundled, $hashed) !== []) {
+            if (count($hashed) > 1 || $hashed !== array_values($bundled)) {
                 return false;
             }
 
@@ -113,17 +113,15 @@ final class SystemAuthorities
         return $compared !== [];
     }
 
-    /** @return list<string> */
+    /** @return list<string> those before the first missing suffix, where OpenSSL stops */
     private function inDirectory(string $hash): array
     {
         $certificates = [];
-        foreach ($this->files as $file) {
-            if (str_starts_with($file, $hash)) {
-                $pem = (string) file_get_contents("$this->directory/$file");
-                array_push($certificates, ...Certificate::decode($pem));
-            }
+        for ($suffix = 0; in_array("$hash.$suffix", $this->files, strict: true); $suffix++) {
+            $pem = (string) file_get_contents("$this->directory/$hash.$suffix");
+            array_push($certificates, ...Certificate::decode($pem));
         }
-        return $certificates;
+        return array_values(array_unique($certificates));
     }
 
     /** @return array<string> */
