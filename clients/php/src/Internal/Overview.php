@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver\Internal;
 
+use InvalidArgumentException;
 use Qserver\Exception\ConnectionException;
 use Qserver\Exception\PermissionException;
 use Qserver\Url;
@@ -30,7 +31,12 @@ final class Overview
      */
     public function queueNames(string $anyQueue): array
     {
-        $reachLeader = new Command('me', $this->url->storedName($anyQueue));
+        try {
+            $reachLeader = new Command('me', $this->url->storedName($anyQueue));
+        } catch (InvalidArgumentException) { // an application may never use its default queue
+            $reachLeader = new Command('me', $this->url->storedName('default'));
+        }
+
         $replies = [];
         $this->session->pipeline([$reachLeader, new Command('stats', 'queues')], $replies);
 

@@ -40,6 +40,9 @@ $tests['totals'] = function () use ($connect): void {
         $blog->pushOn("new$count", new Script());
         same($count, $blog->totalSize());
     }
+
+    $invalidDefault = $connect('odd', ['url' => getenv('QSERVER_URL') . '&prefix=blog.', 'queue' => 'high, low']);
+    same(3, $invalidDefault->totalSize());
 };
 
 $tests['unknown counts'] = function () use ($connect): void {
