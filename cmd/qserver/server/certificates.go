@@ -53,15 +53,18 @@ func (c *certificates) reload() error {
 		load = c.loadIssuer
 	}
 
-	var loaded *loadedCertificates
+	loadError := func(err error) error {
+		return fmt.Errorf("-%s: certificate %s with key %s: %w", flag, certFile, keyFile, err)
+	}
+
 	cert, certErr := textfile.Read(certFile)
 	key, keyErr := textfile.Read(keyFile)
-	err := cmp.Or(certErr, keyErr)
-	if err == nil {
-		loaded, err = load(cert, key)
+	if err := cmp.Or(certErr, keyErr); err != nil {
+		return loadError(err)
 	}
+	loaded, err := load(cert, key)
 	if err != nil {
-		return fmt.Errorf("-%s: certificate %s with key %s: %w", flag, certFile, keyFile, err)
+		return loadError(err)
 	}
 
 	c.current.Store(loaded)
@@ -91,10 +94,15 @@ func (c *certificates) loadPair(cert, key []byte) (*loadedCertificates, error) {
 		return nil, err
 	}
 
-	first := pair.Leaf
+	// The chain is valid only until one of its certificates expires.
+	firstToExpire := pair.Leaf
 	for _, der := range pair.Certificate[1:] {
-		if issuer, err := x509.ParseCertificate(der); err == nil && issuer.NotAfter.Before(first.NotAfter) {
-			first = issuer
+		issuer, err := x509.ParseCertificate(der)
+		if err != nil {
+			continue
+		}
+		if issuer.NotAfter.Before(firstToExpire.NotAfter) {
+			firstToExpire = issuer
 		}
 	}
 
@@ -102,7 +110,7 @@ func (c *certificates) loadPair(cert, key []byte) (*loadedCertificates, error) {
 	return &loadedCertificates{
 		config:   &tls.Config{GetCertificate: get, MinVersion: tls.VersionTLS12},
 		leaf:     pair.Leaf,
-		expiries: []expiry{{"tls-cert", c.settings.TLSCert, first}},
+		expiries: []expiry{{"tls-cert", c.settings.TLSCert, firstToExpire}},
 	}, nil
 }
 

@@ -29,23 +29,11 @@ func (s *instance) drain(timeout time.Duration) {
 		}
 	})
 
-	if s.cluster == nil {
-		s.store.EndWaits() // from here on, a get responds with END
-	} else if timeout > 0 { // a node that only reopens its store does not drain
-		s.cluster.AnnounceStop()
-	}
-
-	held := s.store.Held()
-	s.log.Info("draining", "held", held, "limit", timeout)
 	var drained bool
 	if s.cluster == nil {
-		err := s.memcached.Shutdown(ctx)
-		drained = err == nil || held == 0
+		drained = s.drainStandalone(ctx, timeout)
 	} else {
-		drained = s.drainFollower(ctx, timeout)
-		if s.cluster.Leads() { // it may have been elected meanwhile
-			drained = s.memcached.DrainLeader(ctx)
-		}
+		drained = s.drainNode(ctx, timeout)
 
 		// The time for acks is over. Give up any leadership, and shut down with a canceled ctx so as not to wait again.
 		s.cluster.Detach()
@@ -57,6 +45,31 @@ func (s *instance) drain(timeout time.Duration) {
 	if !drained {
 		s.log.Warn("drain ended with messages held; they will be redelivered")
 	}
+}
+
+// drainStandalone shuts down the memcached port of a server outside a cluster. It reports whether the workers finished
+// before ctx ended.
+func (s *instance) drainStandalone(ctx context.Context, timeout time.Duration) bool {
+	s.store.EndWaits() // from here on, a get responds with END
+	held := s.store.Held()
+	s.log.Info("draining", "held", held, "limit", timeout)
+
+	err := s.memcached.Shutdown(ctx)
+	return err == nil || held == 0
+}
+
+// drainNode waits for the workers of a cluster node, and reports whether they finished in time.
+func (s *instance) drainNode(ctx context.Context, timeout time.Duration) bool {
+	if timeout > 0 { // a node that only reopens its store does not drain
+		s.cluster.AnnounceStop()
+	}
+	s.log.Info("draining", "held", s.store.Held(), "limit", timeout)
+
+	drained := s.drainFollower(ctx, timeout)
+	if s.cluster.Leads() { // it may have been elected meanwhile
+		return s.memcached.DrainLeader(ctx)
+	}
+	return drained
 }
 
 // drainFollower stops accepting clients, and drains the connections that this node forwards to the leader. It returns
@@ -118,7 +131,8 @@ func (s *instance) unleasedHolders(ctx context.Context) (map[string]bool, error)
 	holders := make(map[string]bool)
 	for _, w := range list.Workers {
 		truncated := w.HeldCount > int64(len(w.Held)) // the messages that are not listed may have no lease
-		if truncated || slices.ContainsFunc(w.Held, func(h apitypes.Held) bool { return h.LeaseMS == 0 }) {
+		holdsUnleased := slices.ContainsFunc(w.Held, func(h apitypes.Held) bool { return h.LeaseMS == 0 })
+		if truncated || holdsUnleased {
 			holders[w.Address] = true
 		}
 	}

@@ -54,7 +54,8 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 	result.Was = store.Master()
 	result.LSN = self.Position.LSN
 	result.Epoch = self.Epoch
-	if result.Was == address && r.currentSlave() != nil {
+	alreadyFollows := result.Was == address && r.currentSlave() != nil
+	if alreadyFollows {
 		return result, nil
 	}
 
@@ -62,19 +63,23 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 		return result, refusal(http.StatusConflict, "this server needs -sid to become a slave")
 	}
 	peer, err := s.fetchPeerStatus(ctx, address)
-	switch {
-	case err != nil:
+	if err != nil {
 		return result, refusal(http.StatusBadGateway, "%v", err)
+	}
+	switch {
 	case peer.Node == self.Node:
 		return result, refusal(http.StatusConflict, "%s is this server itself", address)
 	case peer.History != self.History:
 		return result, refusal(http.StatusConflict, "%s has an unrelated history: neither server is a replica of the other", address)
 	}
 
-	if isSlave := result.Was != ""; isSlave {
-		return result, s.switchMaster(store, address, &result)
+	isSlave := result.Was != ""
+	if isSlave {
+		err := s.switchMaster(store, address, &result)
+		return result, err
 	}
 
+	// This server is a master, so the two swap roles.
 	if peer.Role != "slave" {
 		return result, refusal(http.StatusConflict, "%s is already a master: stop this server and start it as a slave; if it has divergent records, run qserver rejoin first", address)
 	}
@@ -114,7 +119,8 @@ func (s *instance) switchMaster(store *storage.Store, address string, result *re
 func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store, address string, peer *remote.PeerStatus, timeout time.Duration, result *replication.RoleAnswer) error {
 	slaveName := fmt.Sprint(peer.SID)
 	lsn := store.SyncedLSN()
-	if err := s.waitForSlave(ctx, slaveName, lsn-min(lsn, switchoverLag), timeout); err != nil {
+	nearlyCaughtUp := lsn - min(lsn, switchoverLag)
+	if err := s.waitForSlave(ctx, slaveName, nearlyCaughtUp, timeout); err != nil {
 		return err
 	}
 
@@ -134,9 +140,10 @@ func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store,
 		return s.resumeAsMaster(store, err)
 	}
 
-	// Canceling the request would leave its outcome unknown.
+	promoteCtx := context.WithoutCancel(ctx) // canceling the request would leave its outcome unknown
+	promoteTimeout := max(timeout, replication.HandOverTimeout)
 	var err error
-	result.Epoch, err = s.promotePeer(context.WithoutCancel(ctx), store, address, max(timeout, replication.HandOverTimeout))
+	result.Epoch, err = s.promotePeer(promoteCtx, store, address, promoteTimeout)
 	if err != nil {
 		return err
 	}
@@ -153,31 +160,39 @@ func (s *instance) promotePeer(ctx context.Context, store *storage.Store, addres
 	connected := false
 	port.Connect = func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := s.dialer.Dial(ctx, address)
-		connected = connected || err == nil
+		if err == nil {
+			connected = true
+		}
 		return conn, err
 	}
 
 	requestCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var response replication.RoleAnswer
-	if err = remote.Ask(requestCtx, port, http.MethodPost, replication.PromotePath+"?force=true", nil, &response); err == nil {
+	promoteErr := remote.Ask(requestCtx, port, http.MethodPost, replication.PromotePath+"?force=true", nil, &response)
+	if promoteErr == nil {
 		return response.Epoch, nil
 	}
 
-	// The peer may have been promoted despite the error, so ask for its role.
-	if connected {
-		_, refused := errors.AsType[*remote.RefusedError](err)
-		peer, statusErr := s.fetchPeerStatus(ctx, address)
-		switch {
-		case statusErr == nil && peer.Role == "master":
-			return peer.Epoch, nil
-		case statusErr != nil || !refused:
-			return 0, refusal(http.StatusBadGateway, "%s has all records, but may or may not have been promoted: %v. This server is not accepting writes."+
-				" When %[1]s is reachable again, run qserver promote -force on it unless it is the master, and repeat this command."+
-				" Or stop it, and promote this server", address, err)
-		}
+	notPromoted := refusal(http.StatusBadGateway, "%s has all records but was not promoted: %v", address, promoteErr)
+	if !connected {
+		return 0, s.resumeAsMaster(store, notPromoted)
 	}
-	return 0, s.resumeAsMaster(store, refusal(http.StatusBadGateway, "%s has all records but was not promoted: %v", address, err))
+
+	// The peer may have been promoted despite the error, so ask for its role.
+	peer, statusErr := s.fetchPeerStatus(ctx, address)
+	roleKnown := statusErr == nil
+	if roleKnown && peer.Role == "master" {
+		return peer.Epoch, nil
+	}
+	_, refused := errors.AsType[*remote.RefusedError](promoteErr)
+	if roleKnown && refused {
+		return 0, s.resumeAsMaster(store, notPromoted)
+	}
+
+	return 0, refusal(http.StatusBadGateway, "%s has all records, but may or may not have been promoted: %v. This server is not accepting writes."+
+		" When %[1]s is reachable again, run qserver promote -force on it unless it is the master, and repeat this command."+
+		" Or stop it, and promote this server", address, promoteErr)
 }
 
 // resumeAsMaster makes this server the master again after StepDown. It returns err, joined with any errors of its own.

@@ -38,16 +38,20 @@ func AwaitHostNames(ctx context.Context, c *config.Config, lookup func(context.C
 		}
 
 		_, err := lookup(ctx, host)
-		if err != nil {
-			fmt.Fprintf(stderr, "qserver: %v; retrying for up to %v\n", err, hostNameWait)
+		if err == nil {
+			continue
 		}
-		for err != nil {
+
+		fmt.Fprintf(stderr, "qserver: %v; retrying for up to %v\n", err, hostNameWait)
+		for {
 			select {
 			case <-ctx.Done():
 				return
 			case <-time.After(time.Second):
 			}
-			_, err = lookup(ctx, host)
+			if _, err := lookup(ctx, host); err == nil {
+				break
+			}
 		}
 	}
 }

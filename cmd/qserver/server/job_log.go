@@ -66,6 +66,7 @@ func (s *Server) closeJobLog(failed bool) {
 
 // searchJobLogs searches this server's job log, and those of its cluster.
 func (s *instance) searchJobLogs(ctx context.Context, q joblog.Query) (apitypes.JobHistory, error) {
+	// Take one of the slots that limit the number of concurrent searches.
 	select {
 	case s.jobSearches <- struct{}{}:
 		defer func() { <-s.jobSearches }()

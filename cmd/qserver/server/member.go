@@ -72,7 +72,8 @@ func (s *Server) listenCluster() (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	everywhere.text = address
+	everywhere.text = address // errors name the address as it was configured
+
 	if hostName(address) != "" { // it need not resolve yet: the other nodes look it up each time they connect
 		return s.ports.listen(everywhere)
 	}

@@ -48,12 +48,17 @@ func (s *instance) addressForCommands() string {
 // logMissingLeader logs when the cluster loses and regains its leader, until ctx ends. It needs two checks in a row, so
 // that an ordinary election is not reported.
 func logMissingLeader(ctx context.Context, log *slog.Logger, hasLeader func() bool, command string) {
-	const every, reportAt = 5 * time.Second, 2
-	for misses := 0; ; {
+	const (
+		interval = 5 * time.Second
+		reportAt = 2 // misses
+	)
+
+	misses := 0 // consecutive checks without a leader
+	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(every):
+		case <-time.After(interval):
 		}
 
 		if hasLeader() {

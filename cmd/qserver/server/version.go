@@ -19,19 +19,25 @@ func buildVersion(info *debug.BuildInfo, ok bool) string {
 	if !ok || info.Main.Path != "qserver" { // embedded: the tag and commit are another program's
 		return v
 	}
-	if tag := regexp.MustCompile(`^v(\d+\.\d+\.\d+)(\+|$)`).FindStringSubmatch(info.Main.Version); tag != nil {
-		v = tag[1]
+
+	releaseTag := regexp.MustCompile(`^v(\d+\.\d+\.\d+)(\+|$)`) // v1.6.0 or v1.6.0+dirty, but no pseudo-version
+	if match := releaseTag.FindStringSubmatch(info.Main.Version); match != nil {
+		v = match[1]
 	}
 
 	settings := make(map[string]string)
 	for _, s := range info.Settings {
 		settings[s.Key] = s.Value
 	}
-	if commit := settings["vcs.revision"]; commit != "" {
-		v += "+" + commit[:min(12, len(commit))]
-		if settings["vcs.modified"] == "true" {
-			v += ".dirty"
-		}
+	commit := settings["vcs.revision"]
+	if commit == "" {
+		return v
+	}
+
+	const shortHashLen = 12
+	v += "+" + commit[:min(shortHashLen, len(commit))]
+	if settings["vcs.modified"] == "true" {
+		v += ".dirty"
 	}
 	return v
 }
