@@ -28,10 +28,11 @@ type backupSource struct {
 func openBackup(ctx context.Context, name string) (*backupSource, error) {
 	in := os.Stdin
 	if name != "-" {
-		var err error
-		if in, err = os.Open(name); err != nil {
+		file, err := os.Open(name)
+		if err != nil {
 			return nil, cli.WithCode(cli.ExitNoInput, err)
 		}
+		in = file
 	}
 
 	// A read of standard input cannot be interrupted, so read through a pipe that the end of ctx closes.
@@ -47,7 +48,8 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 
 	info, err := in.Stat()
 	isDir := err == nil && info.IsDir()
-	if isDir || terminal.File(in) != nil {
+	isTerminal := terminal.File(in) != nil
+	if isDir || isTerminal {
 		source.close()
 		return nil, cli.UsageError("expected a backup, not a directory or terminal")
 	}
@@ -58,12 +60,15 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 		w.CloseWithError(err)
 	}()
 
+	// The first bytes tell a bare snapshot from a backup file.
 	buffered := bufio.NewReaderSize(r, 64<<10)
-	if head, _ := buffered.Peek(tree.HeadLen); tree.IsFile(head) {
+	head, _ := buffered.Peek(tree.HeadLen)
+	if tree.IsFile(head) {
 		source.snapshot = buffered
 		return source, nil
 	}
-	if source.file, err = backupfile.NewReader(buffered); err != nil {
+	source.file, err = backupfile.NewReader(buffered)
+	if err != nil {
 		source.close()
 		return nil, err
 	}
@@ -107,14 +112,16 @@ func DescribeBackup(file *backupfile.Reader) string {
 
 	h := file.Header
 	text := fmt.Sprintf("taken %s at LSN %d by qserver %s\n", h.Created.Format(time.RFC3339), h.LSN, cli.Printable(h.Version))
-	switch s := h.Slave; {
-	case s == nil:
-	case s.Connected:
-		text += fmt.Sprintf("from a slave that was %d %s (%v) behind its master %s\n", s.RecordsBehind, cli.Plural(int(s.RecordsBehind), "record"),
-			time.Duration(s.BehindMS)*time.Millisecond, cli.Printable(s.Master))
-	default:
-		text += fmt.Sprintf("warning: from a slave that was not connected to its master %s; it lacks everything that the master wrote after LSN %d\n",
-			cli.Printable(s.Master), h.LSN)
+	if slave := h.Slave; slave != nil {
+		master := cli.Printable(slave.Master)
+		if slave.Connected {
+			lag := time.Duration(slave.BehindMS) * time.Millisecond
+			text += fmt.Sprintf("from a slave that was %d %s (%v) behind its master %s\n",
+				slave.RecordsBehind, cli.Plural(int(slave.RecordsBehind), "record"), lag, master)
+		} else {
+			text += fmt.Sprintf("warning: from a slave that was not connected to its master %s; it lacks everything that the master wrote after LSN %d\n",
+				master, h.LSN)
+		}
 	}
 
 	if file.Tree.Salvaged {
@@ -150,7 +157,8 @@ func checkBackup(ctx context.Context, name string, asJSON bool, stdout, stderr i
 	source, err := openBackup(ctx, name)
 	if errors.Is(err, backupfile.ErrNoBackup) {
 		return cli.WithCode(cli.ExitNoInput, err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	defer source.close()
@@ -159,8 +167,10 @@ func checkBackup(ctx context.Context, name string, asJSON bool, stdout, stderr i
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, fmt.Errorf("%w; set TMPDIR to a writable directory", err))
 	}
-	report, err := source.unpack(ctx, temp, cli.NewTerminalProgress(stderr).Report)
-	if err = errors.Join(err, temp.Close(), os.Remove(temp.Name())); err != nil {
+	report, unpackErr := source.unpack(ctx, temp, cli.NewTerminalProgress(stderr).Report)
+	closeErr := temp.Close()
+	removeErr := os.Remove(temp.Name())
+	if err := errors.Join(unpackErr, closeErr, removeErr); err != nil {
 		return err
 	}
 

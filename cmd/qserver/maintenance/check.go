@@ -72,16 +72,18 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 		return dataDirError("check", path, err)
 	}
 
+	// A failure to print must not hide the corruption.
+	var writeErr error
 	if *asJSON {
-		err = json.NewEncoder(stdout).Encode(newCheckJSON(report))
+		writeErr = json.NewEncoder(stdout).Encode(newCheckJSON(report))
 	} else {
-		err = writeCheck(stdout, report)
+		writeErr = writeCheck(stdout, report)
 	}
 	if n := len(report.Problems); n > 0 {
 		damaged := fmt.Errorf("check %s: %w: %d %s", dir, storage.ErrDamaged, n, cli.Plural(n, "problem"))
-		return errors.Join(cli.WithCode(cli.ExitData, damaged), err)
+		return errors.Join(cli.WithCode(cli.ExitData, damaged), writeErr)
 	}
-	return err
+	return writeErr
 }
 
 // checkCluster verifies a cluster node's own files. It adds corruption to the report, and returns any other error.
@@ -107,6 +109,7 @@ func checkCluster(dir string, report *offline.CheckReport) error {
 	return nil
 }
 
+// writeCheck prints a table of the queues, the totals, and any warnings and problems.
 func writeCheck(w io.Writer, r offline.CheckReport) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprint(t, "messages\tready\tdelayed\tdead\tbytes\t  queue\n")
@@ -116,7 +119,7 @@ func writeCheck(w io.Writer, r offline.CheckReport) error {
 		// Reserved messages are counted as ready, because no server has the directory open.
 		fmt.Fprintf(t, "%d\t%d\t%d\t%d\t%d\t  %s\n", q.Items, q.Ready+q.Reserved, q.Delayed, q.Dead, q.Bytes, cli.Quoted(q.Name))
 	}
-	err := t.Flush()
+	tableErr := t.Flush()
 
 	fmt.Fprintf(w, "\n%d %s in %d %s; %d tree rows and %d log records read\n", live, cli.Plural(int(live), "message"),
 		len(r.Queues), cli.Plural(len(r.Queues), "queue"), r.TreeRows, r.Records)
@@ -127,13 +130,16 @@ func writeCheck(w io.Writer, r offline.CheckReport) error {
 		fmt.Fprintln(w, "warning: the last segment has no successor: this is harmless after a crash or a repair, but a copied directory may be incomplete")
 	}
 
-	conclusion := "no problem found"
 	for _, p := range r.Problems {
 		fmt.Fprintf(w, "\n%s\n", problemText(p))
+	}
+
+	conclusion := "no problem found"
+	if len(r.Problems) > 0 {
 		conclusion = "\n" + folder.BeforeRepair
 	}
 	_, writeErr := fmt.Fprintln(w, conclusion)
-	return errors.Join(err, writeErr)
+	return errors.Join(tableErr, writeErr)
 }
 
 func problemText(p offline.Problem) string {

@@ -64,11 +64,12 @@ func actAsOwner(path string) (string, error) {
 // relative to dir.
 func actAsOwnerOf(file, dir, path, relativePath string) (string, error) {
 	info, err := os.Lstat(file)
-	if err != nil || os.Geteuid() != 0 {
+	if err != nil {
 		return path, nil // if the file is missing, the command reports that later
 	}
+	const rootUID = 0
 	owner := info.Sys().(*syscall.Stat_t)
-	if owner.Uid == 0 {
+	if os.Geteuid() != rootUID || owner.Uid == rootUID {
 		return path, nil
 	}
 
@@ -80,17 +81,20 @@ func actAsOwnerOf(file, dir, path, relativePath string) (string, error) {
 	defer openDir.Close()
 
 	uid := int(owner.Uid)
-	err = switchUser(uid, int(owner.Gid))
-	if err == nil {
-		if _, statErr := os.Lstat(file); statErr != nil {
-			path = relativePath
-			err = openDir.Chdir()
-		}
+	switchError := func(err error) error {
+		return fmt.Errorf("switch to user %d, who owns %s: %w; run this command as that user", uid, file, err)
 	}
-	if err != nil {
-		return "", fmt.Errorf("switch to user %d, who owns %s: %w; run this command as that user", uid, file, err)
+	if err := switchUser(uid, int(owner.Gid)); err != nil {
+		return "", switchError(err)
 	}
-	return path, nil
+
+	if _, err := os.Lstat(file); err == nil { // the owner can reach it
+		return path, nil
+	}
+	if err := openDir.Chdir(); err != nil {
+		return "", switchError(err)
+	}
+	return relativePath, nil
 }
 
 // switchUser permanently changes the process's user and groups.

@@ -60,9 +60,15 @@ func findLeftovers(path string) (*leftovers, error) {
 	})
 }
 
+const (
+	notRedriven = 0 // in leftovers.buried: still a dead letter
+	dueNow      = 0 // in leftovers.due: ready, without a delay
+)
+
 // track notes what a log record does to its message.
 func (l *leftovers) track(rec *offline.LogRecord) {
-	switch op := &rec.Op; op.Kind {
+	op := &rec.Op
+	switch op.Kind {
 	case queue.KindEnqueue:
 		l.enqueueLSN[op.ID] = rec.LSN
 	case queue.KindRemove, queue.KindDiscard:
@@ -75,7 +81,9 @@ func (l *leftovers) track(rec *offline.LogRecord) {
 
 		// A dead letter survives a purge, unless it was redriven into this queue before.
 		for id, redrivenTo := range l.buried {
-			l.removed[id] = l.removed[id] || redrivenTo == op.Queue
+			if redrivenTo == op.Queue {
+				l.removed[id] = true
+			}
 		}
 	case queue.KindReplace:
 		l.keepUpdate(rec)
@@ -87,17 +95,17 @@ func (l *leftovers) track(rec *offline.LogRecord) {
 		// A retry becomes ready: as a delayed enqueue, it would let the rest of an ordered group overtake it.
 		isRetry := op.Count != 0 || (op.More != nil && op.More.Holds)
 		if isRetry {
-			l.due[op.ID] = 0
+			l.due[op.ID] = dueNow
 		} else {
 			l.due[op.ID] = op.NewDue
 		}
 	case queue.KindBury:
-		l.buried[op.ID] = 0
-		l.due[op.ID] = 0
+		l.buried[op.ID] = notRedriven
+		l.due[op.ID] = dueNow
 	case queue.KindRedrive:
 		l.buried[op.ID] = op.Queue
 		l.enqueueLSN[op.ID] = rec.LSN
-		l.due[op.ID] = 0 // op.Due is from the queue that it left; a move keeps it with a KindRelease
+		l.due[op.ID] = dueNow // op.Due is from the queue that it left; a move keeps it with a KindRelease
 		delete(l.groupLimits, op.ID)
 		delete(l.updates, op.ID)
 	}
@@ -105,12 +113,14 @@ func (l *leftovers) track(rec *offline.LogRecord) {
 
 // eachRecord calls fn for each record of the file, until fn fails. The record is valid only during the call.
 func (l *leftovers) eachRecord(fn func(*offline.LogRecord) error) error {
-	r, err := openLogFiles(l.path, 0)
+	const fromStart = 0
+	r, err := openLogFiles(l.path, fromStart)
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	if !r.Diverged() {
+	savedByRejoin := r.Diverged()
+	if !savedByRejoin {
 		return cli.UsageError("ulog: -put takes a file saved by qserver rejoin, but %s is a directory", l.path)
 	}
 
@@ -174,10 +184,11 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, sha
 	// emit brings a message to its final state, and passes it to fn unless it is skipped.
 	emit := func(m leftover) error {
 		l.applyLaterChanges(&m)
-		switch {
-		case m.lsn < fromLSN:
+		if m.lsn < fromLSN {
 			return nil
-		case m.op.Expire != 0 && m.op.Expire <= time.Now().UnixMilli():
+		}
+		hasExpired := m.op.Expire != 0 && m.op.Expire <= time.Now().UnixMilli()
+		if hasExpired {
 			expired++
 			return nil
 		}
@@ -195,7 +206,8 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, sha
 	// Each other message is emitted at the record that last placed it in a queue.
 	err = l.eachRecord(func(rec *offline.LogRecord) error {
 		op := rec.Op
-		if l.enqueueLSN[op.ID] != rec.LSN || l.isRemoved(&op) {
+		isLastEnqueue := l.enqueueLSN[op.ID] == rec.LSN
+		if !isLastEnqueue || l.isRemoved(&op) {
 			return nil
 		}
 		return emit(leftover{lsn: rec.LSN, queue: rec.Name, op: op, body: rec.Body})
@@ -210,6 +222,8 @@ func (l *leftovers) applyLaterChanges(m *leftover) {
 		m.op.Expire = update.op.Expire
 		m.op.More = cmp.Or(update.op.More, m.op.More)
 		m.body = update.body
+
+		// If the replay starts between the enqueue and the update, move the message there so that it is not skipped.
 		if m.lsn < l.start && l.start <= update.lsn {
 			m.lsn = l.start
 			m.early = true
@@ -219,7 +233,7 @@ func (l *leftovers) applyLaterChanges(m *leftover) {
 	if limit := l.groupLimits[m.op.ID]; limit != 0 {
 		m.op.More = m.op.More.With(&queue.Fields{GroupLimit: limit})
 	}
-	if redrivenTo, buried := l.buried[m.op.ID]; buried && redrivenTo == 0 {
+	if redrivenTo, buried := l.buried[m.op.ID]; buried && redrivenTo == notRedriven {
 		m.op.Expire = 0 // a burial ends the TTL, as it does in the store
 	}
 	if due, changed := l.due[m.op.ID]; changed {

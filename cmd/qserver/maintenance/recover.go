@@ -28,7 +28,11 @@ func RecoverNode(dir string, o RecoverOptions, stdout, stderr io.Writer) error {
 		return err
 	}
 
-	if err = recoverWithLog(dir, o.Look, stdout, stderr); !errors.Is(err, cluster.ErrLogCorrupt) {
+	err = recoverWithLog(dir, o.Look, stdout, stderr)
+	if err == nil {
+		return nil
+	}
+	if !errors.Is(err, cluster.ErrLogCorrupt) {
 		return err
 	}
 	if !o.FromStore {
@@ -36,16 +40,25 @@ func RecoverNode(dir string, o RecoverOptions, stdout, stderr io.Writer) error {
 	}
 
 	fmt.Fprintf(stderr, "qserver: %v\n", err)
-	recovered, err := cluster.RecoverStore(dir, o.Look, cli.NewProgress(stderr).Report)
+	return recoverFromStore(dir, o.Look, stdout, stderr)
+}
+
+// recoverFromStore implements RecoverNode for a node whose Raft log is corrupt. With look, it only reports.
+func recoverFromStore(dir string, look bool, stdout, stderr io.Writer) error {
+	recovered, err := cluster.RecoverStore(dir, look, cli.NewProgress(stderr).Report)
 	if err != nil {
 		return dataDirError("cluster recover", dir, err)
 	}
 
 	_, err = fmt.Fprintf(stdout, "%s: its store has %d %s, up to LSN %d. Records that were only in the Raft log are missing, even acknowledged ones.\n",
 		dir, recovered.Messages, cli.Plural(int(recovered.Messages), "message"), recovered.LSN)
-	if err == nil && !o.Look {
-		_, err = fmt.Fprintf(stdout, "It no longer belongs to a cluster. The corrupt log is kept in %s.\n%s", recovered.Kept, restartAdvice)
+	if err != nil {
+		return err
 	}
+	if look {
+		return nil
+	}
+	_, err = fmt.Fprintf(stdout, "It no longer belongs to a cluster. The corrupt log is kept in %s.\n%s", recovered.Kept, restartAdvice)
 	return err
 }
 
@@ -53,7 +66,7 @@ const restartAdvice = "Start it without -cluster, or start it with -cluster and 
 	"Move their old data away and keep it: it may have messages that are missing here.\n"
 
 // recoverWithLog implements RecoverNode for a node whose Raft log is intact. If the log is corrupt, the error wraps
-// cluster.ErrLogCorrupt.
+// cluster.ErrLogCorrupt. With look, it only prints where the log ends.
 func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 	if look {
 		at, err := cluster.LastEntry(dir)

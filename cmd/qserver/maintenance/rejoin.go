@@ -75,12 +75,14 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return err
 	}
 
-	dir := operands[0]
 	var master string
-	if err := config.Address(&master)(operands[1]); err != nil {
+	setMaster := config.Address(&master)
+	if err := setMaster(operands[1]); err != nil {
 		return cli.UsageError("rejoin %s: %w", operands[1], err)
 	}
-	if r.Admin != master { // otherwise -admin only repeats the operand
+
+	// Reject the connection flags that do not apply here, unless -admin only repeats the operand.
+	if r.Admin != master {
 		if err := cli.OnlyFlags(flags, "rejoin", "server admin-ca repl-secret-file"); err != nil {
 			return err
 		}
@@ -90,7 +92,8 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if err != nil {
 		return err
 	}
-	if dir, err = useDataDir(dir); err != nil {
+	dir, err := useDataDir(operands[0])
+	if err != nil {
 		return err
 	}
 	return rejoinDir(ctx, dir, master, port, stdout, stderr)
@@ -123,18 +126,18 @@ func rejoinDir(ctx context.Context, dir, master string, port replication.Client,
 	if divergence.Diverged {
 		divergentCount = local.Position.LSN - divergence.Common
 		commonLSN = divergence.Common
-	}
-
-	switch {
-	case divergence.Diverged && !divergence.Known:
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it and %s have different records in the same epoch, already at %d, and one of the update logs"+
-			" does not go back further; nothing was changed; to keep its data, move the directory away and start with an empty one", dir, master, commonLSN))
-	case divergentCount == 0 && local.Position.LSN > peer.LSN:
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it is at record %d, but %s is only at %d in the same epoch: that server is not a new master, or is"+
-			" behind; nothing was changed", dir, local.Position.LSN, master, peer.LSN))
+		if !divergence.Known {
+			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it and %s have different records in the same epoch, already at %d, and one of the update logs"+
+				" does not go back further; nothing was changed; to keep its data, move the directory away and start with an empty one", dir, master, commonLSN))
+		}
 	}
 
 	if divergentCount == 0 {
+		if local.Position.LSN > peer.LSN {
+			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it is at record %d, but %s is only at %d in the same epoch: that server is not a new master, or is"+
+				" behind; nothing was changed", dir, local.Position.LSN, master, peer.LSN))
+		}
+
 		if err := RemoveRole(dir); err != nil { // the role file could make the server a master again
 			return dataDirError("rejoin", dir, err)
 		}
@@ -144,11 +147,12 @@ func rejoinDir(ctx context.Context, dir, master string, port replication.Client,
 
 	// Save the divergent records before discarding the data.
 	path := exportPath(dir, commonLSN+1, local.Position.LSN)
-	if err := offline.ExportDiverged(dir, path, local.History, commonLSN, local.Position, local.Names); err != nil {
-		if errors.Is(err, offline.ErrLogTooShort) {
-			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: %d divergent records after %d: %w; nothing was changed; to keep its data, move the directory"+
-				" away and start with an empty one", dir, divergentCount, commonLSN, err))
-		}
+	err = offline.ExportDiverged(dir, path, local.History, commonLSN, local.Position, local.Names)
+	if errors.Is(err, offline.ErrLogTooShort) {
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: %d divergent records after %d: %w; nothing was changed; to keep its data, move the directory"+
+			" away and start with an empty one", dir, divergentCount, commonLSN, err))
+	}
+	if err != nil {
 		return dataDirError("rejoin", dir, err)
 	}
 	if err := folder.Discard(dir); err != nil {

@@ -50,8 +50,11 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 	if !cluster.IsMember(dir) {
 		return writeRepair(stdout, report)
 	}
-	verdict, err := nodeVerdict(dir, report, stderr)
-	return errors.Join(err, writeVerdict(stdout, report, verdict))
+
+	// A cluster node needs a further check. Its verdict is printed even if the check fails.
+	verdict, checkErr := nodeVerdict(dir, report, stderr)
+	writeErr := writeVerdict(stdout, report, verdict)
+	return errors.Join(checkErr, writeErr)
 }
 
 const readyVerdict = "the directory is ready to use"

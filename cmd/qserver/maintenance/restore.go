@@ -45,17 +45,21 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	ctx, stop := cli.Interruptible(ctx)
 	defer stop()
 
-	var report offline.SnapshotReport
-	source, err := openBackup(ctx, name) // before root's privileges are dropped
-	if err == nil {
-		defer source.close()
-		report, err = restoreInto(ctx, source, dir, cli.NewProgress(stderr).Report)
+	notRestored := func(err error) error {
+		return fmt.Errorf("restore %s into %s: %w; nothing was restored", name, dir, err)
 	}
+	source, err := openBackup(ctx, name) // before root's privileges are dropped
+	if err != nil {
+		return notRestored(err)
+	}
+	defer source.close()
+
+	report, err := restoreInto(ctx, source, dir, cli.NewProgress(stderr).Report)
 	if errors.Is(err, folder.ErrNotEmpty) {
-		err = cli.WithCode(cli.ExitCreate, err)
+		return notRestored(cli.WithCode(cli.ExitCreate, err))
 	}
 	if err != nil {
-		return fmt.Errorf("restore %s into %s: %w; nothing was restored", name, dir, err)
+		return notRestored(err)
 	}
 
 	var messages, dead int64
@@ -63,15 +67,19 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 		messages += q.Items
 		dead += q.Dead
 	}
-	_, err = fmt.Fprintf(stdout, "restored %d %s and %d dead %s in %d %s to %s\n%s", messages, cli.Plural(int(messages), "message"),
-		dead, cli.Plural(int(dead), "letter"), len(report.Queues), cli.Plural(len(report.Queues), "queue"), dir, source.describe(report))
+	_, err = fmt.Fprintf(stdout, "restored %d %s and %d dead %s in %d %s to %s\n%s",
+		messages, cli.Plural(int(messages), "message"),
+		dead, cli.Plural(int(dead), "letter"),
+		len(report.Queues), cli.Plural(len(report.Queues), "queue"),
+		dir, source.describe(report))
 	return err
 }
 
 // restoreInto unpacks and verifies source in dir, and only then commits it as a data directory. It locks dir itself,
 // from BeginRestore until it returns.
 func restoreInto(ctx context.Context, source *backupSource, dir string, progress offline.Progress) (report offline.SnapshotReport, err error) {
-	if dir, err = actAsOwnerOfNew(dir); err != nil {
+	dir, err = actAsOwnerOfNew(dir)
+	if err != nil {
 		return report, err
 	}
 	target, err := folder.BeginRestore(dir)
@@ -81,8 +89,9 @@ func restoreInto(ctx context.Context, source *backupSource, dir string, progress
 	defer func() { err = errors.Join(err, target.Close()) }()
 
 	finishSync := syncInBackground(target.File)
-	report, err = source.unpack(ctx, target.File, progress)
-	if err = errors.Join(err, finishSync()); err != nil {
+	report, unpackErr := source.unpack(ctx, target.File, progress)
+	syncErr := finishSync()
+	if err := errors.Join(unpackErr, syncErr); err != nil {
 		return report, err
 	}
 
