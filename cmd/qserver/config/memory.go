@@ -42,8 +42,7 @@ func (c *Config) MemoryWarning() string {
 		return ""
 	}
 
-	var reductions []string
-	for _, s := range []struct {
+	limits := []struct {
 		flag       string
 		size, most int64
 	}{
@@ -51,7 +50,10 @@ func (c *Config) MemoryWarning() string {
 		{"memory", c.Memory, max(minMemory, containerShare(c.ContainerMemory, 2))},
 		{"body-memory", c.BodyMemory, containerShare(c.ContainerMemory, 2)},
 		{"max-item-size", c.MaxItemSize, containerShare(c.ContainerMemory, itemCopies)},
-	} {
+	}
+
+	var reductions []string
+	for _, s := range limits {
 		if s.size > s.most {
 			reductions = append(reductions, fmt.Sprintf("-%s from %s to at most %s", s.flag, settings.FormatSize(s.size), settings.FormatSize(s.most)))
 		}

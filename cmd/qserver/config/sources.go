@@ -83,29 +83,32 @@ func loadWithFile(file string, args, environ []string) (*loader, error) {
 	return l, err
 }
 
+// readArgs applies the command line, which may mix qserver's flags with those of Kyoto Tycoon's ktserver.
 func (l *loader) readArgs(args []string) error {
 	flags := flag.NewFlagSet("qserver", flag.ContinueOnError)
 	flags.BoolVar(&l.config.Version, "version", false, "")
 	for _, f := range l.specs {
 		set := func(text string) error {
-			if earlier := l.settings[f.Name]; f.accumulates() && earlier.source == flagSource {
+			earlier := l.settings[f.Name]
+			repeated := earlier.source == flagSource
+			if repeated && f.accumulates() {
 				text = earlier.text + "," + text
 			}
 			return l.set(f, text, flagSource)
 		}
-		if f.Unit == "" {
+		if f.Unit == "" { // the flag takes no value
 			flags.BoolFunc(f.Name, "", set)
 		} else {
 			flags.Func(f.Name, "", set)
 		}
 	}
-	kt := newTycoon(l.config, flags)
+	tycoonOptions := newTycoon(l.config, flags)
 
 	operands, err := ParseArgs(flags, args)
 	if err != nil {
 		return err
 	}
-	return kt.finish(operands)
+	return tycoonOptions.finish(operands)
 }
 
 // ParseHTTPPort reads from a configuration file and the environment only what a client needs to reach the server:
@@ -175,7 +178,8 @@ func yamlValue(f Spec, text string) (value string, err error) {
 		return "", nil
 	}
 	if f.isPath(text) {
-		if text, err = filepath.Abs(text); err != nil {
+		text, err = filepath.Abs(text)
+		if err != nil {
 			return "", err
 		}
 	}
@@ -189,7 +193,10 @@ func yamlValue(f Spec, text string) (value string, err error) {
 	}
 
 	encoded, err := yaml.Marshal(node)
-	return strings.TrimSpace(string(encoded)), err
+	if err != nil {
+		return "", err
+	}
+	return strings.TrimSpace(string(encoded)), nil
 }
 
 func yamlScalar(text string) *yaml.Node {

@@ -37,7 +37,8 @@ type tycoon struct {
 
 // newTycoon declares ktserver's options in flags. Call finish after parsing them.
 func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
-	t := &tycoon{config: c, flags: flags, queueWait: -1}
+	const notGiven = -1
+	t := &tycoon{config: c, flags: flags, queueWait: notGiven}
 	t.declareValue("host", text(&t.host, "a host"))
 	t.declareValue("port", port(&t.port))
 	t.declareValue("tout", decimal(&c.AdminIdleTimeout, time.Second))
@@ -46,7 +47,9 @@ func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
 	t.declareValue("asi", t.setSyncEvery)
 	t.declareValue("uasi", t.setSyncEvery)
 	t.declareSwitch("oas", value.Bool(&t.syncAlways))
-	for name, level := range map[string]slog.Level{"li": slog.LevelInfo, "ls": slog.LevelInfo, "le": slog.LevelError, "lz": LevelOff} {
+
+	logLevels := map[string]slog.Level{"li": slog.LevelInfo, "ls": slog.LevelInfo, "le": slog.LevelError, "lz": LevelOff}
+	for name, level := range logLevels {
 		t.declareSwitch(name, func(string) error {
 			c.LogLevel = level
 			return nil
@@ -66,7 +69,7 @@ type unsupportedOption struct {
 
 // declareIgnored declares the options that are accepted, but have no effect.
 func (t *tycoon) declareIgnored() {
-	for _, o := range []unsupportedOption{
+	ignored := []unsupportedOption{
 		{t.declareValue, "rts", "a slave's position is stored in its data directory"},
 		{t.declareValue, "th", "connections do not need a thread each"},
 		{t.declareValue, "ulog", "the update log is in the data directory"},
@@ -78,7 +81,9 @@ func (t *tycoon) declareIgnored() {
 		{t.declareValue, "bgs", "messages are always stored on disk"},
 		{t.declareValue, "bgsi", ""},
 		{t.declareValue, "bgsc", ""},
-	} {
+	}
+
+	for _, o := range ignored {
 		o.declare(o.name, func(string) error {
 			t.noteIgnored("-"+o.name, o.why)
 			return nil
@@ -154,33 +159,40 @@ func (t *tycoon) parsePlugin(s string) error {
 func (t *tycoon) parsePluginOptions(s string) error {
 	t.hasMemcachedPlugin = true
 	queueMode := false
-	for field := range strings.FieldsFuncSeq(s, func(r rune) bool { return r == '#' || r == ',' }) {
+	isSeparator := func(r rune) bool { return r == '#' || r == ',' }
+	for field := range strings.FieldsFuncSeq(s, isSeparator) {
 		name, value, _ := strings.Cut(field, "=")
-		var err error
-		switch name {
-		case "host":
-			t.plexHost = value
-		case "port":
-			err = port(&t.plexPort)(value)
-		case "tout":
-			err = decimal(&t.config.IdleTimeout, time.Second)(value)
-		case "qtout":
-			err = decimal(&t.queueWait, time.Second)(value)
-		case "opts":
-			if strings.Contains(value, "r") {
-				err = errors.New("r is not supported: a queue can't be read-only")
-			}
-			queueMode = strings.Contains(value, "q")
-		default:
-			t.noteIgnored("-plex "+name, "")
-		}
-		if err != nil {
+		if err := t.setPluginOption(name, value); err != nil {
 			return fmt.Errorf("%s: %w", field, err)
+		}
+		if name == "opts" {
+			queueMode = strings.Contains(value, "q")
 		}
 	}
 
 	if !queueMode {
 		t.note("-plex without opts=q: qserver is always a queue, so get reserves and delete acks")
+	}
+	return nil
+}
+
+// setPluginOption checks and applies one NAME=VALUE of -plex.
+func (t *tycoon) setPluginOption(name, value string) error {
+	switch name {
+	case "host":
+		t.plexHost = value
+	case "port":
+		return port(&t.plexPort)(value)
+	case "tout":
+		return decimal(&t.config.IdleTimeout, time.Second)(value)
+	case "qtout":
+		return decimal(&t.queueWait, time.Second)(value)
+	case "opts":
+		if strings.Contains(value, "r") {
+			return errors.New("r is not supported: a queue can't be read-only")
+		}
+	default:
+		t.noteIgnored("-plex "+name, "")
 	}
 	return nil
 }
@@ -254,18 +266,18 @@ func (t *tycoon) strengthenSync() {
 	}
 }
 
-// setAddress sets the address *p from ktserver's host and port options, if either is set. The missing part is kept from
-// *p, except that a non-loopback host becomes 127.0.0.1. given means that qserver's own flag for this address was
-// passed too, which is an error. The parameter both is the flags' names for that error, as in "-listen and -plex".
-func setAddress(p *string, given bool, host, port, both string) error {
+// setAddress sets *address from ktserver's host and port options, if either is set. The missing part is kept, except
+// that a non-loopback host becomes 127.0.0.1. If qserver's own flag for this address was given too, the error cites
+// flagNames, such as "-listen and -plex".
+func setAddress(address *string, ownFlagGiven bool, host, port, flagNames string) error {
 	if host == "" && port == "" {
 		return nil
 	}
-	if given {
-		return fmt.Errorf("%s name the same address: give one of them", both)
+	if ownFlagGiven {
+		return fmt.Errorf("%s name the same address: give one of them", flagNames)
 	}
 
-	oldHost, oldPort, err := net.SplitHostPort(*p)
+	oldHost, oldPort, err := net.SplitHostPort(*address)
 	if err != nil {
 		return err
 	}
@@ -278,7 +290,7 @@ func setAddress(p *string, given bool, host, port, both string) error {
 	if port == "" {
 		port = oldPort
 	}
-	*p = net.JoinHostPort(host, port)
+	*address = net.JoinHostPort(host, port)
 	return nil
 }
 
@@ -293,7 +305,11 @@ func (t *tycoon) applyDatabase(given map[string]bool, operands []string) error {
 	word := operands[0]
 	path, parameters, hasParameters := strings.Cut(word, "#")
 	inMemory := slices.Contains([]string{"-", "+", ":", "*", "%"}, path)
-	t.isTycoonCommand = t.isTycoonCommand || hasParameters || inMemory || strings.HasPrefix(filepath.Ext(path), ".kc")
+	isCabinetFile := strings.HasPrefix(filepath.Ext(path), ".kc")
+	if hasParameters || inMemory || isCabinetFile {
+		t.isTycoonCommand = true
+	}
+
 	switch {
 	case !t.isTycoonCommand:
 		return WordError(word)
@@ -301,9 +317,11 @@ func (t *tycoon) applyDatabase(given map[string]bool, operands []string) error {
 		return fmt.Errorf("only one data directory is allowed, but %q and %q were given", word, operands[1])
 	case given["data"]:
 		return fmt.Errorf("-data and the argument %q both set the data directory: give one of them", word)
-	case inMemory:
+	}
+
+	if inMemory {
 		t.note("database %s is in-memory in Kyoto Tycoon; qserver stores messages on disk", path)
-	case path != "":
+	} else if path != "" {
 		t.config.Data = path
 	}
 
