@@ -82,18 +82,21 @@ func run(ctx context.Context, args []string, stdin *os.File, out reporter) error
 	}
 
 	if given["node"] {
-		err = runOnNode(ctx, *node, *root, stdin, out)
-	} else {
-		wanted := planChange{hosts: hosts}
-		if given["load-balancer"] {
-			wanted.loadBalancer = loadBalancer
+		if err := runOnNode(ctx, *node, *root, stdin, out); err != nil {
+			return fmt.Errorf("init: %w", err)
 		}
-		if given["plain-memcached"] {
-			wanted.plainMemcached = plainMemcached
-		}
-		err = prepare(ctx, directory(*dir), wanted, out)
+		return nil
 	}
-	if err != nil {
+
+	// An option that is omitted stays as it was.
+	wanted := planChange{hosts: hosts}
+	if given["load-balancer"] {
+		wanted.loadBalancer = loadBalancer
+	}
+	if given["plain-memcached"] {
+		wanted.plainMemcached = plainMemcached
+	}
+	if err := prepare(ctx, directory(*dir), wanted, out); err != nil {
 		return fmt.Errorf("init: %w", err)
 	}
 	return nil
@@ -141,7 +144,9 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 	}
 
 	hostname, _ := os.Hostname()
-	if other := b.Plan.likelierHost(node, hostname); other != "" && root == "" {
+	other := b.Plan.likelierHost(node, hostname)
+	systemWide := root == ""
+	if systemWide && other != "" {
 		out.warn("you gave -node %s, but by its name this machine is %s; to correct that, see docs/init.md#on-a-node", node, other)
 	}
 	return install(ctx, b, node, m, out)

@@ -73,24 +73,32 @@ type installedConfiguration struct {
 	revision int
 }
 
+// readConfiguration reads a node's configuration file, if it exists, and finds out whether it was edited. A file from
+// qserver init starts with a stamp that has the checksum of the rest. Any other must match a packaged sample.
 func readConfiguration(path string) (c installedConfiguration, err error) {
 	content, exists, err := readIfExists(path)
-	if err != nil || !exists {
+	if err != nil {
 		return c, err
+	}
+	if !exists {
+		return c, nil
 	}
 	c.text = string(textfile.DecodeLines(content))
 
 	_, err = os.Readlink(path)
 	isLink := err == nil // another tool manages the file
 
-	var stamped string
-	if _, err := fmt.Sscanf(c.text, stampFormat, &c.node, &c.revision, &stamped); err != nil {
-		c.edited = isLink || !slices.Contains(sampleChecksums, checksum(c.text))
+	var stampedChecksum string
+	_, err = fmt.Sscanf(c.text, stampFormat, &c.node, &c.revision, &stampedChecksum)
+	hasStamp := err == nil
+	if !hasStamp {
+		isSample := slices.Contains(sampleChecksums, checksum(c.text))
+		c.edited = isLink || !isSample
 		return c, nil
 	}
 
 	_, body, _ := strings.Cut(c.text, "\n")
-	c.edited = isLink || stamped != checksum(body)
+	c.edited = isLink || stampedChecksum != checksum(body)
 	return c, nil
 }
 

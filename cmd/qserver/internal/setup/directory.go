@@ -101,22 +101,26 @@ func (d directory) create() (created bool, err error) {
 		return false, cli.WithCode(cli.ExitCreate, err)
 	}
 	entries, err := os.ReadDir(string(d))
-	if err != nil || len(entries) > 0 {
+	if err != nil {
 		return false, err
+	}
+	if len(entries) > 0 {
+		return false, nil
 	}
 
 	if err := os.Chmod(string(d), 0o700); err != nil {
 		return false, err
 	}
-	err = errors.Join(
-		d.write(settingsFile, startingSettings),
-		d.createUsers(),
-		d.createCA(),
-	)
-	if err != nil {
+	settingsErr := d.write(settingsFile, startingSettings)
+	usersErr := d.createUsers()
+	caErr := d.createCA()
+	if err := errors.Join(settingsErr, usersErr, caErr); err != nil {
 		return false, err
 	}
-	return true, d.write(secretFile, []byte(rand.Text()+rand.Text()+"\n")) // last, as it marks the directory complete
+
+	// The secret comes last, as it marks the directory complete.
+	secret := rand.Text() + rand.Text()
+	return true, d.write(secretFile, []byte(secret+"\n"))
 }
 
 func (d directory) createUsers() error {
@@ -171,13 +175,17 @@ func (d directory) checkPasswords(ctx context.Context, out reporter) error {
 	}
 
 	for _, user := range startingUsers {
-		password, err := textfile.Read(d.path(user.tokenFile))
-		_, exists := accounts.User(user.name)
-		if err != nil || !exists {
+		content, err := textfile.Read(d.path(user.tokenFile))
+		if err != nil {
+			continue
+		}
+		if _, exists := accounts.User(user.name); !exists {
 			continue
 		}
 
-		_, err = accounts.Login(ctx, "", user.name, string(textfile.FirstLine(password)))
+		const noAddress = ""
+		password := string(textfile.FirstLine(content))
+		_, err = accounts.Login(ctx, noAddress, user.name, password)
 		if errors.Is(err, access.ErrWrongLogin) {
 			out.warn("%s is no longer the password of %s: see %s", d.path(user.tokenFile), user.name, replacementGuides[usersFile])
 		}
@@ -197,10 +205,15 @@ func (d directory) updateAppEnvironment(previous, next plan, out reporter) error
 	wanted := next.appEnvironment(login)
 
 	current, exists, err := readIfExists(path)
-	if err != nil || bytes.Equal(current, wanted) {
+	if err != nil {
 		return err
 	}
-	if exists && !bytes.Equal(current, previous.appEnvironment(login)) {
+	if bytes.Equal(current, wanted) {
+		return nil
+	}
+
+	edited := exists && !bytes.Equal(current, previous.appEnvironment(login))
+	if edited {
 		out.warn("kept %s, because it or %s was edited; to get a current one, remove it and repeat this command", path, appPasswordFile)
 		return nil
 	}

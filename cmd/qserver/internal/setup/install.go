@@ -31,16 +31,14 @@ func install(ctx context.Context, b *bundle, node string, m *machine, out report
 	// A configuration that was edited, or is already up to date, is only checked.
 	keepConfig := existing.config.edited || existing.config.text == newConfig
 	if keepConfig {
-		err = m.checkConfig(ctx, m.configPath(configFile))
-	} else {
-		err = replaceConfiguration(ctx, m, existing.config, newConfig)
-	}
-	if err != nil {
+		if err := m.checkConfig(ctx, m.configPath(configFile)); err != nil {
+			return err
+		}
+		if len(changes) > 0 {
+			out.warn("kept %s, which was edited; a new one would have:\n  %s", m.configPath(configFile), strings.Join(changes, "\n  "))
+		}
+	} else if err := replaceConfiguration(ctx, m, existing.config, newConfig); err != nil {
 		return err
-	}
-
-	if keepConfig && len(changes) > 0 {
-		out.warn("kept %s, which was edited; a new one would have:\n  %s", m.configPath(configFile), strings.Join(changes, "\n  "))
 	}
 	out.printLine("Installed %s in %s, for %s.", node, m.configPath(""), b.Plan)
 
@@ -98,6 +96,8 @@ func (f installedFiles) checkConflict(p plan, node string, changes []string, m *
 	isFirst := slices.Contains(f.missing, secretFile)
 	wouldChange := !f.config.edited && len(changes) > 0
 	leavesCluster := !p.isCluster() && !f.config.omitsKey("cluster")
+	isOtherNode := f.config.node != "" && f.config.node != node
+	bundleIsOlder := p.Revision < f.config.revision
 
 	switch {
 	case slices.Contains(f.different, secretFile):
@@ -109,9 +109,9 @@ func (f installedFiles) checkConflict(p plan, node string, changes []string, m *
 			" and repeat the command (docs/init.md#a-server-that-already-runs):\n%s", config, strings.Join(changes, "\n"))
 	case isFirst && len(f.different) > 0:
 		return fmt.Errorf("%s exists, and differs from the bundle's: see docs/init.md#a-server-that-already-runs", m.configPath(f.different[0]))
-	case f.config.node != "" && f.config.node != node:
+	case isOtherNode:
 		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, move %s away and repeat the command", f.config.node, node, config)
-	case wouldChange && f.config.revision > p.Revision:
+	case wouldChange && bundleIsOlder:
 		return fmt.Errorf("%s is from a newer bundle: use that one, or move the file away and repeat the command", config)
 	}
 	return nil

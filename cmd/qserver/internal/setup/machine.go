@@ -34,25 +34,32 @@ type machine struct {
 	systemd bool                // systemd runs, and has the service's unit
 }
 
-func findMachine(ctx context.Context, root string) (m *machine, err error) {
-	m = &machine{root: "/"}
-	if m.program, err = os.Executable(); err != nil {
+// findMachine returns where to install: under root for the current user or, if root is "", system-wide for the
+// service's user.
+func findMachine(ctx context.Context, root string) (*machine, error) {
+	program, err := os.Executable()
+	if err != nil {
 		return nil, err
 	}
 	if root != "" {
-		m.root, err = filepath.Abs(root)
-		return m, err
+		absRoot, err := filepath.Abs(root)
+		if err != nil {
+			return nil, err
+		}
+		return &machine{root: absRoot, program: program}, nil
 	}
 
 	if os.Geteuid() != 0 {
 		return nil, cli.WithCode(cli.ExitCreate, fmt.Errorf("-node writes to %s: run it with sudo, or install for yourself with -root DIR", configDir))
 	}
-	if m.user, err = lookUpServiceUser(); err != nil {
+	credential, err := lookUpServiceUser()
+	if err != nil {
 		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%w: install the package first, or use -root DIR", err))
 	}
 
-	if _, err := os.Stat("/run/systemd/system"); err == nil {
-		m.systemd = systemctl(ctx, "cat") == nil
+	m := &machine{root: "/", program: program, user: credential}
+	if _, err := os.Stat("/run/systemd/system"); err == nil { // systemd is running
+		m.systemd = systemctl(ctx, "cat") == nil // fails unless the unit is installed
 	}
 	return m, nil
 }
@@ -67,8 +74,10 @@ func lookUpServiceUser() (*syscall.Credential, error) {
 		return nil, err
 	}
 
+	// Convert all IDs to numbers: the user's, its primary group's, and then those of its groups.
+	texts := append([]string{u.Uid, u.Gid}, groups...)
 	var ids []uint32
-	for _, text := range append([]string{u.Uid, u.Gid}, groups...) {
+	for _, text := range texts {
 		id, err := strconv.ParseUint(text, 10, 32)
 		if err != nil {
 			return nil, err

@@ -34,13 +34,17 @@ var replacementGuides = map[string]string{
 // printLaterSteps prints what a repeated command has changed, and what the nodes need. It leaves out qserver apply,
 // which would remove the settings that a cluster has gained since.
 func printLaterSteps(d directory, previous, next *bundle, out reporter) {
-	changedFiles := slices.DeleteFunc(slices.Clone(nodeFiles), func(name string) bool {
-		return bytes.Equal(previous.Files[name], next.Files[name])
-	})
+	var changedFiles []string
+	for _, name := range nodeFiles {
+		if !bytes.Equal(previous.Files[name], next.Files[name]) {
+			changedFiles = append(changedFiles, name)
+		}
+	}
 	changedPlan := previous.Plan.Revision != next.Plan.Revision
 	changed := changedPlan || len(changedFiles) > 0
 
-	if previous.Files == nil || !changed {
+	hadBundle := previous.Files != nil
+	if !hadBundle || !changed {
 		out.printLine("%s is up to date for %s. Install it on the hosts that lack it:\n", d.path(bundleFile), next.Plan)
 		printInstall(d, next.Plan.Hosts, out)
 		out.printLine("\nA new cluster continues with docs/production.md, and a changed one with docs/init.md#add-or-replace-a-node.")
@@ -58,14 +62,25 @@ func printLaterSteps(d directory, previous, next *bundle, out reporter) {
 
 // printChangeSteps prints how to bring a running server or cluster from the previous plan to the next.
 func printChangeSteps(d directory, previous, next plan, out reporter) {
-	added := slices.DeleteFunc(slices.Clone(next.Hosts), previous.hasHost)
-	removed := slices.DeleteFunc(slices.Clone(previous.Hosts), next.hasHost)
-	staying := slices.DeleteFunc(slices.Clone(next.Hosts), func(host string) bool { return !previous.hasHost(host) })
+	var staying, added, removed []string
+	for _, host := range next.Hosts {
+		if previous.hasHost(host) {
+			staying = append(staying, host)
+		} else {
+			added = append(added, host)
+		}
+	}
+	for _, host := range previous.Hosts {
+		if !next.hasHost(host) {
+			removed = append(removed, host)
+		}
+	}
 
 	out.printLine("\nInstall it on each host, and restart those that say so, one at a time:\n")
 	printInstall(d, slices.Concat(staying, added), out)
 
-	if previous.isCluster() && len(added)+len(removed) > 0 {
+	hostsChanged := len(added) > 0 || len(removed) > 0
+	if previous.isCluster() && hostsChanged {
 		printMembershipSteps(staying[0], added, removed, out)
 	}
 

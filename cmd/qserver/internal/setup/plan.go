@@ -36,7 +36,8 @@ type planChange struct {
 func (p plan) withChange(change planChange) (next plan, err error) {
 	next = p
 	if len(change.hosts) > 0 {
-		if next.Hosts, err = parseHosts(change.hosts); err != nil {
+		next.Hosts, err = parseHosts(change.hosts)
+		if err != nil {
 			return next, err
 		}
 	}
@@ -47,7 +48,8 @@ func (p plan) withChange(change planChange) (next plan, err error) {
 		next.LoadBalancer = *change.loadBalancer
 	}
 	if next.LoadBalancer != "" {
-		if next.LoadBalancer, err = parseHost(next.LoadBalancer); err != nil {
+		next.LoadBalancer, err = parseHost(next.LoadBalancer)
+		if err != nil {
 			return next, err
 		}
 	}
