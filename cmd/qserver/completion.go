@@ -62,9 +62,12 @@ qserver completion words LINE prints the completions for a partial command line,
 	}
 }
 
+// completion implements qserver completion SHELL, which prints a script, and qserver completion words LINE, with which
+// that script asks for the completions of a partial command line.
 func completion(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	if len(args) == 2 && args[0] == "words" { // LINE may contain flags, so it must bypass the flag parser
-		found := candidates(ctx, args[1], environ)
+		line := args[1]
+		found := candidates(ctx, line, environ)
 		if len(found) == 0 {
 			return cli.WithCode(cli.ExitNotDone, errors.New("no completions found"))
 		}
@@ -77,9 +80,10 @@ func completion(ctx context.Context, args, environ []string, stdout, _ io.Writer
 		return err
 	}
 
-	script, ok := completionScripts[operands[0]]
+	shell := operands[0]
+	script, ok := completionScripts[shell]
 	if !ok {
-		return cli.UsageError("completion: unknown shell %q: use bash, zsh or fish (qserver completion -help)", operands[0])
+		return cli.UsageError("completion: unknown shell %q: use bash, zsh or fish (qserver completion -help)", shell)
 	}
 	_, err = io.WriteString(stdout, script)
 	return err
@@ -131,17 +135,20 @@ var flagLine = regexp.MustCompile(`(?m)^  (-[\w-]+)(?: (\S+))?(?:  |$)`)
 //
 // The placeholder at the position of word, in the command's usage or help, determines the candidates. For example,
 // QUEUE completes to the server's queue names, and "bash|zsh|fish" to those three words.
-func argumentCandidates(ctx context.Context, c cli.Command, before []string, word string, environ []string) (flagNames []string) {
+func argumentCandidates(ctx context.Context, c cli.Command, before []string, word string, environ []string) []string {
+	var flagNames []string
 	flagPlaceholders := make(map[string]string) // "" for a flag that takes no value
-	for _, m := range flagLine.FindAllStringSubmatch(c.Help, -1) {
-		flagPlaceholders[m[1]] = m[2]
-		flagNames = append(flagNames, m[1])
+	for _, match := range flagLine.FindAllStringSubmatch(c.Help, -1) {
+		name, placeholder := match[1], match[2]
+		flagPlaceholders[name] = placeholder
+		flagNames = append(flagNames, name)
 	}
 	if strings.HasPrefix(word, "-") {
 		return flagNames
 	}
 
-	placeholder := lastPlaceholder(append(slices.Clone(before), word), operandPlaceholders(c.Usage), flagPlaceholders)
+	args := append(slices.Clone(before), word)
+	placeholder := lastPlaceholder(args, operandPlaceholders(c.Usage), flagPlaceholders)
 	switch {
 	case placeholder == "QUEUE" || placeholder == "TO" || placeholder == "FILTER":
 		environ, err := withLocalServer(before, environ, systemConfigFile)

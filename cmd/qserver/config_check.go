@@ -48,7 +48,7 @@ override the environment, which overrides the file.
 // checkConfig implements qserver config. It prints the effective values only if the whole configuration is valid.
 func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
-		args = append([]string{"-config"}, args...)
+		args = append([]string{"-config"}, args...) // FILE is short for -config FILE
 	}
 	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultConfigFile(environ, systemConfigFile))
 
@@ -62,8 +62,10 @@ func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Wr
 		return settingsError(err)
 	}
 
-	s, err := server.New(c, server.Options{})
-	if err := errors.Join(err, checkPaths(c)); err != nil {
+	// Report the mistakes of both checks at once. The server is never run.
+	s, serverErr := server.New(c, server.Options{})
+	pathsErr := checkPaths(c)
+	if err := errors.Join(serverErr, pathsErr); err != nil {
 		return err
 	}
 
@@ -92,29 +94,36 @@ func settingsError(err error) error {
 // checkPaths checks the paths that server.New does not, because the server uses them only later.
 func checkPaths(c *config.Config) error {
 	var errs []error
-	check := func(flag, path string, err error) {
-		if err != nil {
-			errs = append(errs, fmt.Errorf("-%s %s: %w", flag, path, err))
-		}
-	}
 
 	// The server creates missing directories, so check the nearest one that exists.
 	if c.CheckData() == nil { // server.New reports a regular file
-		check("data", c.Data, checkDirectory(nearestExisting(c.Data), unix.W_OK))
+		if err := checkDirectory(nearestExisting(c.Data), unix.W_OK); err != nil {
+			errs = append(errs, fmt.Errorf("-data %s: %w", c.Data, err))
+		}
 	}
 
-	if c.Log != "" && c.Log != "-" {
-		check("log", c.Log, checkWritable(c.Log))
+	logsToFile := c.Log != "" && c.Log != "-"
+	if logsToFile {
+		if err := checkWritable(c.Log); err != nil {
+			errs = append(errs, fmt.Errorf("-log %s: %w", c.Log, err))
+		}
 	}
-	// The data directory exists by the time these are created.
-	for _, f := range []struct{ flag, path string }{{"pid", c.PIDFile}, {"socket", c.Socket}} {
-		if f.path != "" && filepath.Dir(f.path) != filepath.Clean(c.Data) {
-			check(f.flag, f.path, checkWritable(f.path))
+
+	runtimeFiles := []struct{ flag, path string }{{"pid", c.PIDFile}, {"socket", c.Socket}}
+	for _, f := range runtimeFiles {
+		inDataDir := filepath.Dir(f.path) == filepath.Clean(c.Data) // which exists by the time these are created
+		if f.path == "" || inDataDir {
+			continue
+		}
+		if err := checkWritable(f.path); err != nil {
+			errs = append(errs, fmt.Errorf("-%s %s: %w", f.flag, f.path, err))
 		}
 	}
 
 	if c.Programs != "" {
-		check("cmd", c.Programs, checkDirectory(c.Programs, unix.X_OK))
+		if err := checkDirectory(c.Programs, unix.X_OK); err != nil {
+			errs = append(errs, fmt.Errorf("-cmd %s: %w", c.Programs, err))
+		}
 	}
 	return cli.WithCode(cli.ExitCreate, errors.Join(errs...))
 }

@@ -64,29 +64,40 @@ func runDemo(ctx context.Context, address string, stdout io.Writer) (err error) 
 		return err
 	}
 
-	c, err := config.Parse([]string{"-data", data, "-admin", availableAddress(address), "-listen", "127.0.0.1:0", "-drain", "1s",
-		"-job-log", "64MiB", "-log", filepath.Join(dir, "log")}, nil)
+	args := []string{
+		"-data", data,
+		"-admin", availableAddress(address),
+		"-listen", "127.0.0.1:0",
+		"-drain", "1s",
+		"-job-log", "64MiB",
+		"-log", filepath.Join(dir, "log"),
+	}
+	c, err := config.Parse(args, nil) // ignore the environment
 	if err != nil {
 		return cli.WithCode(cli.ExitUsage, err)
 	}
 
 	ctx, cancel := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT)
 	defer cancel()
+
+	// The simulation starts once the server is ready. When either ends, it stops the other.
 	var simulation sync.WaitGroup
 	var simulationErr error
-	err = serve(ctx, c, io.Discard, io.Discard, func(s *server.Server) {
+	startSimulation := func(s *server.Server) {
 		fmt.Fprintf(stdout, "Open http://%s in a browser.\nMemcached clients connect to %s.\nA simulated outage begins in about a minute. Press Ctrl-C to stop the demo.\n", s.AdminAddr(), s.Addr())
 		simulation.Go(func() {
 			defer cancel()
-			if err := demo.Run(ctx, s.Addr(), s.AdminAddr()); ctx.Err() == nil { // an interrupted setup is no error
+			err := demo.Run(ctx, s.Addr(), s.AdminAddr())
+			if ctx.Err() == nil { // an interrupted setup is no error
 				simulationErr = err
 			}
 		})
-	})
+	}
+	serveErr := serve(ctx, c, io.Discard, io.Discard, startSimulation)
 
 	cancel()
 	simulation.Wait()
-	return errors.Join(simulationErr, err)
+	return errors.Join(simulationErr, serveErr)
 }
 
 // availableAddress returns address if it can be listened on, and otherwise a loopback address that selects a free port.

@@ -51,21 +51,29 @@ func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err != nil {
 		return err
 	}
-	path, state := "/readyz", "ready"
-	if *live {
+
+	var path, state string
+	switch {
+	case *live:
 		path, state = "/healthz", "live"
-	} else if *workers {
+	case *workers:
 		path, state = "/readyz?for=workers", "ready for workers"
+	default:
+		path, state = "/readyz", "ready"
+	}
+	unhealthy := func(err error) error {
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s is not %s: %w", port.Address, state, err))
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()
-	code, body, err := port.Ask(ctx, http.MethodGet, path, nil, 4096)
-	if err == nil {
-		err = checkHealthResponse(code, body)
-	}
+	const maxResponseBytes = 4096
+	code, body, err := port.Ask(ctx, http.MethodGet, path, nil, maxResponseBytes)
 	if err != nil {
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s is not %s: %w", port.Address, state, err))
+		return unhealthy(err)
+	}
+	if err := checkHealthResponse(code, body); err != nil {
+		return unhealthy(err)
 	}
 
 	_, err = fmt.Fprintln(stdout, state)

@@ -103,10 +103,11 @@ func (q *logQueue) drain() {
 func (q *logQueue) writeBatch(batch []byte, dropped int) int {
 	var notice bytes.Buffer
 	if q.midLine {
-		notice.WriteByte('\n')
+		notice.WriteByte('\n') // end the line that the last write cut off
 	}
 	if dropped > 0 {
-		slog.New(slog.NewTextHandler(&notice, nil)).Warn("log lines dropped", "lines", dropped)
+		logger := slog.New(slog.NewTextHandler(&notice, nil))
+		logger.Warn("log lines dropped", "lines", dropped)
 	}
 
 	text := append(notice.Bytes(), batch...)
@@ -116,17 +117,20 @@ func (q *logQueue) writeBatch(batch []byte, dropped int) int {
 	}
 
 	// If the notice was written, the earlier losses are reported. Keep only the lines that were not written whole.
+	unreported := dropped
+	unwritten := batch
 	if n >= notice.Len() {
-		dropped = 0
+		unreported = 0
 		written := batch[:n-notice.Len()]
-		batch = batch[bytes.LastIndexByte(written, '\n')+1:]
+		wholeLinesEnd := bytes.LastIndexByte(written, '\n') + 1
+		unwritten = batch[wholeLinesEnd:]
 	}
 
 	if err != nil && q.fallback != nil {
-		q.writeToFallback(batch, err)
+		q.writeToFallback(unwritten, err)
 	}
 	q.failing = err != nil
-	return dropped + bytes.Count(batch, []byte("\n"))
+	return unreported + bytes.Count(unwritten, []byte("\n"))
 }
 
 // writeToFallback redirects lines whose write has failed with err. It reports only the first of consecutive failures.

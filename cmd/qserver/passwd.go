@@ -80,7 +80,8 @@ func parsePasswdArgs(args []string) (options passwdFlags, path, user string, err
 	if err := access.CheckName(user); err != nil {
 		return options, "", "", cli.UsageError("passwd: %w", err)
 	}
-	if options.remove && options != (passwdFlags{remove: true}) {
+	onlyRemoves := options == passwdFlags{remove: true}
+	if options.remove && !onlyRemoves {
 		return options, "", "", cli.UsageError("passwd: -delete cannot be combined with other flags")
 	}
 	return options, path, user, nil
@@ -96,7 +97,8 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target // replace the file, not the link to it
 	}
-	file, err := readUsers(path, !options.remove)
+	mayCreate := !options.remove
+	file, err := readUsers(path, mayCreate)
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
 	}
@@ -105,7 +107,8 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	token := ""
 	// Ask for the password before updateAuthFile takes the lock, because a prompt may stay open for long.
 	if !options.remove {
-		if change, token, err = options.buildChange(file.Has(user), stdin, stderr); err != nil {
+		change, token, err = options.buildChange(file.Has(user), stdin, stderr)
+		if err != nil {
 			return fmt.Errorf("passwd: %w", err)
 		}
 	}
@@ -133,14 +136,15 @@ func (o *passwdFlags) updateAuthFile(path, user string, change access.Change) (o
 	// Lock the directory, because the file is replaced and may not exist yet.
 	lock, err := lockDirectory(filepath.Dir(path))
 	if errors.Is(err, fs.ErrNotExist) {
-		err = cli.WithCode(cli.ExitCreate, err)
+		return "", cli.WithCode(cli.ExitCreate, err)
 	}
 	if err != nil {
 		return "", err
 	}
 	defer lock.Close()
 
-	file, err := readUsers(path, !o.remove)
+	mayCreate := !o.remove
+	file, err := readUsers(path, mayCreate)
 	if err != nil {
 		return "", err
 	}
@@ -149,7 +153,8 @@ func (o *passwdFlags) updateAuthFile(path, user string, change access.Change) (o
 		return "", cli.WithCode(cli.ExitNoInput, fmt.Errorf("no user %s in %s", user, path))
 	}
 	if o.remove {
-		return "removed", folder.WriteFile(path, file.Remove(user))
+		text := file.Remove(user)
+		return "removed", folder.WriteFile(path, text)
 	}
 
 	text := file.Set(user, change)
@@ -230,10 +235,13 @@ func askPassword(stdin *os.File, stderr io.Writer) ([]byte, error) {
 	}
 
 	repeated, err := ask("Repeat password: ")
-	if err == nil && !bytes.Equal(password, repeated) {
-		err = cli.UsageError("the passwords do not match; nothing was changed")
+	if err != nil {
+		return nil, err
 	}
-	return password, err
+	if !bytes.Equal(password, repeated) {
+		return nil, cli.UsageError("the passwords do not match; nothing was changed")
+	}
+	return password, nil
 }
 
 // readPasswordLine reads and validates the password on the first line of stdin.

@@ -38,10 +38,15 @@ const (
 // while systemd's socket is full, and a stalled systemd must not prevent a reload or a shutdown. Notifications keep
 // their order. The returned function is not safe for concurrent use.
 func inBackground(send func(state string)) func(state string) {
-	pending := make(chan func(), maxNotifications)
+	type notification struct {
+		state string
+		sent  chan struct{}
+	}
+	pending := make(chan notification, maxNotifications)
 	go func() {
-		for next := range pending {
-			next()
+		for n := range pending {
+			send(n.state)
+			close(n.sent)
 		}
 	}()
 
@@ -55,10 +60,7 @@ func inBackground(send func(state string)) func(state string) {
 		}
 
 		sent := make(chan struct{})
-		pending <- func() {
-			send(state)
-			close(sent)
-		}
+		pending <- notification{state: state, sent: sent}
 
 		select {
 		case <-sent:

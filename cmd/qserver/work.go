@@ -137,8 +137,11 @@ func runWorker(ctx context.Context, options workOptions, environ []string, stdou
 	}
 	defer client.Close()
 
-	if err := cmp.Or(jobcommand.Check(options.command[0]), jobcommand.CheckScript(options.command)); err != nil {
-		return cli.WithCode(cli.ExitNoInput, fmt.Errorf("work: cannot start %q: %w", options.command[0], err))
+	program := options.command[0]
+	programErr := jobcommand.Check(program)
+	scriptErr := jobcommand.CheckScript(options.command)
+	if err := cmp.Or(programErr, scriptErr); err != nil {
+		return cli.WithCode(cli.ExitNoInput, fmt.Errorf("work: cannot start %q: %w", program, err))
 	}
 	if options.url != "" { // so that a command that uses a client package enqueues on the same server
 		environ = append(slices.Clone(environ), "QSERVER_URL="+options.url)
@@ -171,6 +174,7 @@ func runWorker(ctx context.Context, options workOptions, environ []string, stdou
 		Lease:       options.lease,
 		Logger:      logger,
 	}
+
 	logger.Info("worker starting", "server", client.String(), "queues", strings.Join(options.queues, ","), "concurrency", options.concurrency)
 	err = runWhileGuarded(ctx, worker, guard)
 	if errors.Is(err, qserver.ErrAuth) {

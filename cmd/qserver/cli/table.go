@@ -57,26 +57,28 @@ func (t *Table) Style(column int, style Style) { t.rows[len(t.rows)-1][column].s
 // not fit, columns whose cells are all empty get the width 0, which hides them.
 func (t *Table) columnWidths(s Screen) (widths []int, excess int) {
 	widths = make([]int, len(t.headings))
-	excess = -len(columnGap) - s.Width // the last column has no gap
+	tableWidth := -len(columnGap) // the last column has no gap
 	for i, head := range t.headings {
 		for _, row := range t.rows {
 			widths[i] = max(widths[i], displayWidth(row[i].text))
 		}
 		widths[i] = max(widths[i], displayWidth(head))
-		excess += widths[i] + len(columnGap)
+		tableWidth += widths[i] + len(columnGap)
 	}
-	if s.Width == 0 || excess <= 0 {
+
+	unlimited := s.Width == 0
+	if unlimited || tableWidth <= s.Width {
 		return widths, 0
 	}
 
 	for i := range t.headings {
 		hasText := slices.ContainsFunc(t.rows, func(row []cell) bool { return row[i].text != "" })
 		if !hasText {
-			excess -= widths[i] + len(columnGap)
+			tableWidth -= widths[i] + len(columnGap)
 			widths[i] = 0
 		}
 	}
-	return widths, max(excess, 0)
+	return widths, max(tableWidth-s.Width, 0)
 }
 
 // Write prints the table, truncated to the screen's width. If s.Width is 0, as for a pipe, nothing is truncated.
@@ -84,11 +86,16 @@ func (t *Table) Write(s Screen) error {
 	widths, excess := t.columnWidths(s)
 	if t.truncatedColumn >= 0 {
 		// This column gives up the excess width, but is not cut below a fifth of the screen or 8 cells.
-		widths[t.truncatedColumn] = min(widths[t.truncatedColumn], max(widths[t.truncatedColumn]-excess, s.Width/5, 8))
+		fullWidth := widths[t.truncatedColumn]
+		minWidth := max(s.Width/5, 8)
+		if fullWidth > minWidth {
+			widths[t.truncatedColumn] = max(fullWidth-excess, minWidth)
+		}
 	}
 
 	var b strings.Builder
-	if strings.Join(t.headings, "") != "" {
+	hasHeadings := strings.Join(t.headings, "") != ""
+	if hasHeadings {
 		heads := make([]cell, len(t.headings))
 		for i, head := range t.headings {
 			heads[i] = cell{head, Bold}
@@ -123,7 +130,8 @@ func (t *Table) formatRow(s Screen, row []cell, widths []int) string {
 		}
 		text = Shorten(text, remaining)
 		textWidth := displayWidth(text)
-		pad := strings.Repeat(" ", max(min(widths[i], remaining)-textWidth, 0))
+		cellWidth := min(widths[i], remaining)
+		pad := strings.Repeat(" ", max(cellWidth-textWidth, 0))
 		remaining -= textWidth + len(pad)
 
 		text = s.Paint(c.style, text)

@@ -166,7 +166,8 @@ const (
 // Run simulates the shop until ctx is canceled. memcached and http are the host:port of a server's two ports. It
 // returns an error only if the setup fails.
 func Run(ctx context.Context, memcached, http string) error {
-	r := &simulation{memcached: memcached, http: http, lastOrderID: 9007199254740993}
+	const tooLargeForJavaScript = 1<<53 + 1
+	r := &simulation{memcached: memcached, http: http, lastOrderID: tooLargeForJavaScript}
 	if err := r.setUp(ctx); err != nil {
 		return err
 	}
@@ -177,11 +178,13 @@ func Run(ctx context.Context, memcached, http string) error {
 	defer wg.Wait()
 
 	startProducer := func(q *queue) {
-		wg.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, q) }) })
+		produce := func(c *memcache.Client) error { return r.produce(ctx, c, q) }
+		wg.Go(func() { r.keepConnected(ctx, produce) })
 	}
 	startWorkers := func(ctx context.Context, q *queue) {
+		work := func(c *memcache.Client) error { return r.work(ctx, c, q) }
 		for range q.workers {
-			wg.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.work(ctx, c, q) }) })
+			wg.Go(func() { r.keepConnected(ctx, work) })
 		}
 	}
 
@@ -198,7 +201,8 @@ func Run(ctx context.Context, memcached, http string) error {
 	wg.Go(func() { r.flood(ctx) })
 
 	// Play the story: a newsletter adds to the mail, a deploy follows, and much later the workers return.
-	mail := &shop[slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })]
+	mailIndex := slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })
+	mail := &shop[mailIndex]
 	newsletter := *mail
 	newsletter.perSecond = 27
 	sleep(ctx, newsletterAt)
@@ -226,7 +230,7 @@ type simulation struct {
 
 // setUp creates the initial state: queue settings, recurring jobs, delayed messages and failed jobs.
 func (r *simulation) setUp(ctx context.Context) error {
-	for _, call := range []struct {
+	calls := []struct {
 		request string
 		body    map[string]any
 	}{
@@ -239,14 +243,16 @@ func (r *simulation) setUp(ctx context.Context) error {
 		{"PUT cron/currency-rates", map[string]any{"queue": "order.paid", "line": "5 */2 * * *", "body": `{"rates":"ECB"}`}},
 		{"PUT cron/sitemap", map[string]any{"queue": "search.index", "line": "15 4 * * *", "body": `{"sitemap":true}`}},
 		{"POST cron/sitemap/pause", nil},
-	} {
+	}
+	for _, call := range calls {
 		if err := r.callAPI(ctx, call.request, call.body); err != nil {
 			return err
 		}
 	}
 
 	for i := range 40 { // delayed reminders about abandoned carts
-		if err := r.callAPI(ctx, "POST queues/cart.abandoned/messages", map[string]any{"body": r.fillTemplate(order), "delay": fmt.Sprintf("%ds", 600+71*i)}); err != nil {
+		reminder := map[string]any{"body": r.fillTemplate(order), "delay": fmt.Sprintf("%ds", 600+71*i)}
+		if err := r.callAPI(ctx, "POST queues/cart.abandoned/messages", reminder); err != nil {
 			return err
 		}
 	}
@@ -277,12 +283,13 @@ func (r *simulation) createFailures(ctx context.Context) error {
 // callAPI sends a request such as "POST marks" to the HTTP API, with body as JSON unless it is nil.
 func (r *simulation) callAPI(ctx context.Context, request string, body any) error {
 	method, path, _ := strings.Cut(request, " ")
-	encoded, err := json.Marshal(body)
-	if err != nil {
-		return err
-	}
-	if body == nil {
-		encoded = nil
+	var encoded []byte
+	if body != nil {
+		var err error
+		encoded, err = json.Marshal(body)
+		if err != nil {
+			return err
+		}
 	}
 
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+r.http+"/api/v1/"+path, bytes.NewReader(encoded))
@@ -344,19 +351,23 @@ func (r *simulation) flood(ctx context.Context) {
 	}
 }
 
+// work simulates one worker of q: it takes a job, waits for its run time, and then fails or acks it at random.
 func (r *simulation) work(ctx context.Context, c *memcache.Client, q *queue) error {
 	for ctx.Err() == nil {
 		item, err := c.Get(q.name + "/t=5000")
 		if errors.Is(err, memcache.ErrCacheMiss) {
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 
 		runTime, failureRate := q.behavior(item.Value, r.deployed.Load())
-		sleep(ctx, time.Duration((0.5+rand.Float64())*float64(runTime)))
+		jitter := 0.5 + rand.Float64()
+		sleep(ctx, time.Duration(jitter*float64(runTime)))
 
-		switch roll := rand.Float64(); {
+		roll := rand.Float64()
+		switch {
 		case roll < failureRate:
 			err = r.set(c, q.permanentFailureKey(), q.reason)
 		case roll < failureRate+q.retryRate:

@@ -49,10 +49,14 @@ func (p *past) advanceTo(at time.Time) *past {
 	}
 	p.at = at
 
-	p.totals.QueueStats = storage.QueueStats{}
-	p.totals.LogBytes = 4<<20 + int64(1e6*loadFactor(at))
-	p.totals.MemoryBytes = int64(4e5 * loadFactor(at))
-	p.totals.Commit.Add(time.Duration(3e5 * (1 + 2*noise(at, "disk"))))
+	p.totals.QueueStats = storage.QueueStats{} // summed up afresh below
+
+	// The constants only have to look plausible on the dashboard.
+	load := loadFactor(at)
+	p.totals.LogBytes = 4<<20 + int64(1e6*load)
+	p.totals.MemoryBytes = int64(4e5 * load)
+	commitTime := time.Duration(3e5 * (1 + 2*noise(at, "disk")))
+	p.totals.Commit.Add(commitTime)
 
 	for i := range shop {
 		stats := &p.queues[i]

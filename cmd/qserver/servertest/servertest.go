@@ -32,7 +32,8 @@ func Start(t testing.TB, flags ...string) *Server {
 		}
 	}
 
-	c, err := config.Parse(append([]string{"-data", t.TempDir(), "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0", "-drain", "0s"}, flags...), nil)
+	defaults := []string{"-data", t.TempDir(), "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0", "-drain", "0s"}
+	c, err := config.Parse(append(defaults, flags...), nil) // ignore the environment
 	check(err)
 
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
@@ -56,7 +57,7 @@ func Start(t testing.TB, flags ...string) *Server {
 	ctx, cancel := context.WithCancel(context.Background()) // not t.Context: the test's cleanups may still need the server
 	go func() {
 		runErr <- s.Run(ctx)
-		close(runErr)
+		close(runErr) // so that a repeated stop does not block
 	}()
 	stop := func() {
 		cancel()
@@ -73,5 +74,5 @@ func Start(t testing.TB, flags ...string) *Server {
 	case <-time.After(time.Minute):
 		t.Fatal("qserver is not ready after a minute")
 	}
-	return &Server{s, c.Data, stop}
+	return &Server{Server: s, Dir: c.Data, Stop: stop}
 }

@@ -29,7 +29,7 @@ func Problem(p *api.Problem) string {
 	} else if p.Class != "" {
 		text += ", job class " + cli.Printable(p.Class)
 	}
-	if p.QuietRefused > 0 && p.Error != "" {
+	if p.QuietRefused > 0 && p.Error != "" { // the producer did not wait for the reply, so it never saw this error
 		text += " (" + cli.Printable(p.Error) + ")"
 	}
 	if p.SinceMS > 0 {
