@@ -12,6 +12,7 @@ const maxClassRead = 1 << 20
 // AckFailed is Ack for a job that has failed and whose failure is handled elsewhere, such as in a framework's own
 // store. The message is removed, and the failure is counted with its reason and its job class.
 func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
+	const failed = true
 	s := c.s
 	r, skipped, err := c.lockAndPickForAck(failedRecords, queue.ToAck, name, p)
 	if err != nil {
@@ -20,7 +21,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	if skipped {
 		keptReason := s.truncateErrorLocked(reason)
 		s.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason)
-		c.burySkippedLocked(r, true, keptReason)
+		c.burySkippedLocked(r, failed, keptReason)
 		s.unlockIndex()
 		return nil
 	}
@@ -39,18 +40,22 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	defer s.unlockIndex()
 
 	// The reservation may have ended meanwhile, so pick it again. ToAck would count as a second reply.
-	if r, err = c.pickLocked(queue.ToTouch, name, Pick{Receipt: reserved.holder.Receipt}); err != nil {
+	r, err = c.pickLocked(queue.ToTouch, name, Pick{Receipt: reserved.holder.Receipt})
+	if err != nil {
 		return err
 	}
 
 	// If the log is short of space, the ack goes ahead without the class.
-	if !s.admission.acksFitLocked(failedRecords + int64(len(class))/ackBytes + int64(len(reason))/ackBytes) {
+	sizeInAcks := failedRecords + int64(len(class))/ackBytes + int64(len(reason))/ackBytes
+	if !s.admission.acksFitLocked(sizeInAcks) {
 		class = nil
 	}
+
 	loggedReason := s.truncateErrorLocked(reason)
 	s.ix.CountWork(r)
-	s.ix.Record(r, apitypes.OutcomeHandled, true, loggedReason)
-	c.stageAckLocked(r, s.ix.ProposeAckFailed(r, loggedReason, class))
+	s.ix.Record(r, apitypes.OutcomeHandled, failed, loggedReason)
+	op := s.ix.ProposeAckFailed(r, loggedReason, class)
+	c.stageAckLocked(r, op)
 	s.stageProvenAcksLocked(&c.pending)
 	return nil
 }

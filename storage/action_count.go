@@ -18,14 +18,17 @@ type actionCount struct {
 // *ChangedError if req expects another number. Otherwise it calls registerDelete, so that a delete spares the jobs that
 // were updated by job key. The index must not be locked.
 func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (count actionCount, err error) {
+	hasToken := req.Selection != ""
+	expectsCount := req.Expect >= 0
+
 	// A cutoff does not keep older messages from joining the selection, by failing or by getting a new body. Where that
 	// matters, list the counted IDs, unless a token or the filter has chosen them already.
 	canGrow := mv.state == Delayed || (mv.deletesWaiting() && mv.filter.readsBodies())
-	listsIDs := req.Selection == "" && mv.ids == nil && canGrow
+	listsIDs := !hasToken && mv.ids == nil && canGrow
 
 	// If any count is acceptable, register first. During a long count, updates by job key could exceed updatedIDsKept
 	// and fail the delete.
-	registersFirst := !listsIDs && req.Expect < 0 && mv.deletesWaiting()
+	registersFirst := !listsIDs && !expectsCount && mv.deletesWaiting()
 	if registersFirst {
 		if err := s.registerDelete(mv, confirm); err != nil {
 			return count, err
@@ -33,15 +36,18 @@ func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, mv *mo
 	}
 
 	sel := mv.selection // registerDelete publishes mv, which must not be written afterwards
-	if req.Selection != "" {
+	if hasToken {
 		count, err = s.recount(ctx, &sel, confirm)
 	} else {
 		count, err = s.countUnconfirmed(ctx, &sel, listsIDs)
 	}
-	if err != nil || registersFirst {
+	if err != nil {
 		return count, err
 	}
-	if req.Expect >= 0 && req.Expect != count.matches {
+	if registersFirst {
+		return count, nil
+	}
+	if expectsCount && req.Expect != count.matches {
 		return count, &ChangedError{count.matches}
 	}
 

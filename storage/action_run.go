@@ -104,8 +104,9 @@ func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Act
 	s.pruneActionsLocked(existing)
 	run.actionProgress = progress
 	run.saveLocked()
-	run.launchLocked(func() error { return run.runPasses(false) })
+	run.launchLocked(run.runPasses)
 	s.unlockIndex()
+
 	req.Filter.IDs = nil
 	return progress.action(req), s.commitAdmin()
 }
@@ -193,6 +194,7 @@ type actionRun struct {
 	interrupt context.CancelFunc
 	mv        *move // constant once the action runs
 	rate      float64
+	resumed   bool // it continues after a restart or a change of master
 
 	request, ids []byte // as stored
 }
@@ -205,11 +207,13 @@ func (s *Store) resumeLocked(p actionProgress) {
 		s:              s,
 		request:        s.ix.Admin(requestPrefix + p.id),
 		ids:            s.ix.Admin(idsPrefix + p.id),
+		resumed:        true,
 	}
 
-	request, err := decodeRequest(run.request)
+	// An action with an unreadable request is launched too, so that its failure is recorded like any other.
+	request, requestErr := decodeRequest(run.request)
 	spared, idsErr := decodeIDs(run.ids, &request)
-	err = cmp.Or(err, idsErr, request.check())
+	readErr := cmp.Or(requestErr, idsErr, request.check())
 
 	run.mv = request.move()
 	run.rate = request.Rate
@@ -220,11 +224,11 @@ func (s *Store) resumeLocked(p actionProgress) {
 	}
 
 	run.launchLocked(func() error {
-		if err != nil {
-			return fmt.Errorf("cannot read the stored request: %w", err)
+		if readErr != nil {
+			return fmt.Errorf("cannot read the stored request: %w", readErr)
 		}
 		s.log.Info("resuming an action", "id", run.id, "queue", request.Queue, "done", run.Done, "total", run.Total)
-		return run.runPasses(true)
+		return run.runPasses()
 	})
 }
 
@@ -237,16 +241,23 @@ func (r *actionRun) launchLocked(run func() error) {
 }
 
 // runPasses moves the remaining messages. An action on a single state takes one pass. An action on several states takes
-// rounds of three passes (ready, delayed, and ready again) until no message is left, or for at most maxRounds. resumed
-// is true if the action continues after a restart or a change of master.
-func (r *actionRun) runPasses(resumed bool) error {
+// rounds of three passes (ready, delayed, and ready again) until no message is left, or for at most maxRounds.
+func (r *actionRun) runPasses() error {
 	for {
-		if err := r.runPass(resumed); err != nil || !r.mv.spansStates() {
+		if err := r.runPass(); err != nil {
 			return err
 		}
+		if !r.mv.spansStates() {
+			return nil
+		}
+
 		if r.Pass%passesPerRound == passCameDue {
-			if again, err := r.endRound(); !again {
+			again, err := r.endRound()
+			if err != nil {
 				return err
+			}
+			if !again {
+				return nil
 			}
 		}
 
@@ -256,26 +267,33 @@ func (r *actionRun) runPasses(resumed bool) error {
 }
 
 // runPass moves the remaining messages of the current pass.
-func (r *actionRun) runPass(resumed bool) (err error) {
+func (r *actionRun) runPass() error {
 	mv := *r.mv
+	isFirstPass := r.Pass == passReady
+	mv.skipReserved = isFirstPass && mv.do == Delete
 	pass := r.Pass % passesPerRound
-	mv.skipReserved = r.Pass == passReady && mv.do == Delete
 	if pass == passDelayed {
 		mv.state = Delayed
 	}
 
-	// The steps search the tree, so bring it up to date. For the first pass of a new action, the count has done so.
-	switch {
-	case pass == passCameDue && !mv.filter.Live:
-		err = r.s.awaitDue(r.ctx, mv.selection)
-	case pass != passReady, resumed && mv.state != Reserved:
-		_, err = r.s.checkpointForSearch([]byte(mv.queue), lanes[mv.state])
-	}
-	if err != nil && !errors.Is(err, ErrNotFound) {
+	if err := r.updateTreeForPass(&mv, pass); err != nil && !errors.Is(err, ErrNotFound) {
 		return err
 	}
-
 	return r.runSteps(&mv)
+}
+
+// updateTreeForPass brings the tree up to date, because the steps of the pass search it.
+func (r *actionRun) updateTreeForPass(mv *move, pass int) error {
+	if pass == passCameDue && !mv.filter.Live {
+		return r.s.awaitDue(r.ctx, mv.selection)
+	}
+
+	// A new action's count has just updated the tree, and reservations are not in it.
+	if pass == passReady && (!r.resumed || mv.state == Reserved) {
+		return nil
+	}
+	_, err := r.s.checkpointForSearch([]byte(mv.queue), lanes[mv.state])
+	return err
 }
 
 // endRound reports whether messages remain for another round. Those that workers have taken out of the selected states
@@ -316,10 +334,13 @@ func (r *actionRun) runSteps(mv *move) error {
 		switch {
 		case errors.Is(err, ErrFewSlaves): // normal around a restart or a promotion
 			nextStepAt = time.Now().Add(time.Second)
-		case err != nil || done:
+		case err != nil:
 			return err
+		case done:
+			return nil
 		case r.rate > 0:
-			nextStepAt = nextStepAt.Add(time.Duration(float64(moved) / r.rate * float64(time.Second)))
+			seconds := float64(moved) / r.rate
+			nextStepAt = nextStepAt.Add(time.Duration(seconds * float64(time.Second)))
 		}
 
 		select {

@@ -45,15 +45,18 @@ var ErrBadAction = errors.New("invalid action")
 // check returns an error that wraps ErrBadAction if the fields of r are invalid or cannot be combined.
 func (r *ActionRequest) check() error {
 	toOtherQueue := r.To != "" && r.To != r.Queue
-	deletesOrLimits := r.Do == Delete || r.GroupLimit != 0
+	changesLimit := r.GroupLimit != 0
+	allowsLive := r.State == Ready && !toOtherQueue && (r.Do == Delete || changesLimit)
+	oneStateInPlace := !toOtherQueue && !r.Filter.Live
+
 	switch {
 	case r.Do > MarkDead || r.State > Dead || !r.GroupLimit.Valid():
 		return ErrBadAction
-	case r.GroupLimit != 0 && r.Do != Redrive:
+	case changesLimit && r.Do != Redrive:
 		return fmt.Errorf("%w: only a move or a redrive can change the group limit", ErrBadAction)
-	case r.GroupLimit != 0 && !toOtherQueue && !r.Filter.Live && r.State != Dead:
+	case changesLimit && oneStateInPlace && r.State != Dead:
 		return fmt.Errorf("%w: to change the group limit within a queue, select the state live", ErrBadAction)
-	case r.Filter.Live && (r.State != Ready || toOtherQueue || !deletesOrLimits):
+	case r.Filter.Live && !allowsLive:
 		return fmt.Errorf("%w: the state live applies only to a delete, or to a change of the group limit within a queue", ErrBadAction)
 	case r.Filter.AndDelayed && (r.Do != Delete || r.State != Ready):
 		return fmt.Errorf("%w: only a delete can cover both ready and delayed messages", ErrBadAction)
@@ -65,7 +68,7 @@ func (r *ActionRequest) check() error {
 		return fmt.Errorf("%w: reserved messages can only be released; do that first", ErrBadAction)
 	case r.Do != Redrive && toOtherQueue:
 		return fmt.Errorf("%w: only a redrive can have a destination queue", ErrBadAction)
-	case r.Do == Redrive && r.State == Ready && !toOtherQueue && !r.Filter.Live:
+	case r.Do == Redrive && r.State == Ready && oneStateInPlace:
 		return fmt.Errorf("%w: these messages are already ready; the destination must be another queue", ErrBadAction)
 	}
 	return nil
@@ -105,7 +108,10 @@ func (e *ChangedError) Error() string {
 // Errors: ErrBadAction, ErrBadOption, ErrOldFormat, ErrNotFound if there is no such queue, settings.ErrName if r.To is
 // not a valid name, a *ChangedError, and those of Kick.
 func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Action, err error) {
-	if err := cmp.Or(r.check(), s.checkFilter(&r.Filter)); err != nil {
+	if err := r.check(); err != nil {
+		return Action{}, err
+	}
+	if err := s.checkFilter(&r.Filter); err != nil {
 		return Action{}, err
 	}
 

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -78,7 +77,10 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 	} else {
 		next, err = s.listLane(&page, &sel, from, limit)
 	}
-	if err := cmp.Or(err, ctx.Err()); err != nil {
+	if err != nil {
+		return page, err
+	}
+	if err := ctx.Err(); err != nil {
 		return page, err
 	}
 
@@ -97,16 +99,18 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 	name := []byte(sel.queue)
 	queueNum, err := s.checkpointForSearch(name, lanes[sel.state])
 	if err != nil {
-		return next, err
+		return checkpoint.Place{}, err
 	}
 
 	query := sel.laneRange(queueNum, from, s.Now())
-	query.Bytes, query.Cut = pageBytes, shownBytes
-	for scanned := int64(0); ; {
+	query.Bytes = pageBytes
+	query.Cut = shownBytes
+	var scanned int64
+	for {
 		query.Rows = limit - len(page.Messages)
 		found, read, err := s.searchQueue(name, query, &sel.filter)
 		if err != nil {
-			return next, err
+			return checkpoint.Place{}, err
 		}
 
 		page.Searched += found.Searched
@@ -116,8 +120,11 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 			page.Messages = append(page.Messages, messageOf(sel.state, row))
 			query.Bytes -= int64(len(row.Body))
 		})
-		if err != nil || found.Done {
-			return next, err
+		if err != nil {
+			return checkpoint.Place{}, err
+		}
+		if found.Done {
+			return checkpoint.Place{}, nil
 		}
 
 		pageFull := len(page.Messages) >= limit || query.Bytes <= 0
@@ -137,9 +144,11 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 	}
 
 	s.mu.Lock()
-	_, to := s.ix.LastDeath()
-	if lane != queue.LaneDead {
-		to = s.applied.Load()
+	var neededLSN uint64
+	if lane == queue.LaneDead {
+		_, neededLSN = s.ix.LastDeath() // the last change to any dead letter
+	} else {
+		neededLSN = s.applied.Load()
 	}
 	if q := s.ix.Created(name); q != nil {
 		num = q.Num
@@ -149,10 +158,13 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 		return 0, ErrNotFound
 	}
 
-	if err := s.checkpointer.catchUpTo(to); err != nil || lane != queue.LaneReady {
+	if err := s.checkpointer.catchUpTo(neededLSN); err != nil {
 		return num, err
 	}
-	return num, s.checkpointer.moveLanes()
+	if lane == queue.LaneReady {
+		return num, s.checkpointer.moveLanes()
+	}
+	return num, nil
 }
 
 // search calls File.Search while holding turn, which limits concurrent searches. Pass its results to eachCurrent or
@@ -252,7 +264,7 @@ const findAttempts = 4
 // Message returns the message with this ID in the named queue, whatever its state. The parameter most limits the
 // returned body, in bytes. It returns ErrNotFound if there is no such message.
 func (s *Store) Message(name []byte, id uint64, most int) (Message, error) {
-	return s.findMessage(name, id, most, false, checkpoint.AllOrders)
+	return s.findMessage(name, messageLookup{id: id, maxBody: most, orders: checkpoint.AllOrders})
 }
 
 // MessageID names a message.
@@ -270,7 +282,7 @@ func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 	}
 	states := make(map[MessageID]MessageState, len(of))
 	for _, m := range of {
-		found, err := s.findMessage([]byte(m.Queue), m.ID, 0, true, groupOrders(0))
+		found, err := s.findMessage([]byte(m.Queue), messageLookup{id: m.ID, orders: groupOrders(0), treeUpToDate: true})
 		switch {
 		case err == nil:
 			states[m] = found.State
@@ -281,23 +293,29 @@ func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 	return states, nil
 }
 
-// findMessage finds a message by its ID. It looks among the reservations, and then in the tree. If upToDate is true,
-// the caller has just brought the tree up to date, so the first attempt needs no checkpoint. orders is the part of the
-// ready lane to search.
-func (s *Store) findMessage(name []byte, id uint64, maxBody int, upToDate bool, orders checkpoint.Orders) (Message, error) {
+// messageLookup describes a search for one message.
+type messageLookup struct {
+	id           uint64
+	maxBody      int               // how many bytes of the body to return
+	orders       checkpoint.Orders // the part of the ready lane to search
+	treeUpToDate bool              // the caller has just run a checkpoint, so the first attempt needs none
+}
+
+// findMessage finds a message by its ID. It looks among the reservations, and then in the tree.
+func (s *Store) findMessage(name []byte, lookup messageLookup) (Message, error) {
 	for range findAttempts {
-		if m, ok := s.findReserved(name, id, maxBody); ok {
+		if m, ok := s.findReserved(name, lookup.id, lookup.maxBody); ok {
 			return m, nil
 		}
 
-		m, hasRow, err := s.findInTree(name, id, maxBody, upToDate, orders)
+		m, hasRow, err := s.findInTree(name, lookup)
 		if err != nil || m.ID != 0 {
 			return m, err
 		}
 		if !hasRow {
 			break
 		}
-		upToDate = false
+		lookup.treeUpToDate = false
 	}
 	return Message{}, ErrNotFound
 }
@@ -319,11 +337,10 @@ func (s *Store) findReserved(name []byte, id uint64, maxBody int) (m Message, ok
 	return reserved.message(), true
 }
 
-// findInTree looks for an unreserved message; the parameters are those of findMessage. m.ID is 0 if it finds none. The
-// result hasRow reports whether the tree had a row for it. A row without a message means that its state has just
-// changed, so the caller should retry.
-func (s *Store) findInTree(name []byte, id uint64, maxBody int, upToDate bool, orders checkpoint.Orders) (m Message, hasRow bool, err error) {
-	if !upToDate {
+// findInTree looks for an unreserved message. m.ID is 0 if it finds none. hasRow reports whether the tree had a row for
+// it. A row without a message means that its state has just changed, so the caller should retry.
+func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, hasRow bool, err error) {
+	if !lookup.treeUpToDate {
 		if _, err := s.checkpointForSearch(name, queue.LaneReady); err != nil {
 			return m, false, err
 		}
@@ -343,7 +360,7 @@ func (s *Store) findInTree(name []byte, id uint64, maxBody int, upToDate bool, o
 		return m, false, ErrNotFound
 	}
 
-	row, lane, found, err := s.checkpointer.file.FindIn(queueNum, id, maxBody, orders)
+	row, lane, found, err := s.checkpointer.file.FindIn(queueNum, lookup.id, lookup.maxBody, lookup.orders)
 	if err != nil {
 		return m, false, s.noteCorruption(err)
 	}
@@ -352,17 +369,21 @@ func (s *Store) findInTree(name []byte, id uint64, maxBody int, upToDate bool, o
 	}
 
 	// The tree lags behind the index, so ask the index whether the row is still current, and in which state.
-	r := checkpoint.LaneRange{Queue: queueNum, Lane: lane, Cut: maxBody}
+	r := checkpoint.LaneRange{Queue: queueNum, Lane: lane, Cut: lookup.maxBody}
 	rows, err := s.lockAndRefreshRows(r, []queue.Row{row}, read, s.lockForBrowsing)
 	if err != nil {
 		return m, false, err
 	}
 	defer s.unlockIndex()
 
-	if q := s.ix.Created(name); q != nil && q.Num == queueNum && len(rows) > 0 {
-		if currentLane, ok := s.ix.LaneNow(q, lane, &rows[0]); ok {
-			m = messageOf(stateOf(currentLane), &rows[0])
-		}
+	q := s.ix.Created(name)
+	sameQueue := q != nil && q.Num == queueNum
+	if !sameQueue || len(rows) == 0 {
+		return m, true, nil
 	}
-	return m, true, nil
+	currentLane, ok := s.ix.LaneNow(q, lane, &rows[0])
+	if !ok {
+		return m, true, nil
+	}
+	return messageOf(stateOf(currentLane), &rows[0]), true, nil
 }

@@ -86,7 +86,7 @@ func (s *Store) searchReserved(name []byte, r reservedQuery) (found reservedResu
 	buf := make([]reservedMessage, 0, reservedBatch+1)
 	for {
 		batch, err := s.appendReserved(buf, name, &r)
-		if err != nil || len(batch) == 0 {
+		if err != nil {
 			return found, err
 		}
 
@@ -107,7 +107,7 @@ func (s *Store) searchReserved(name []byte, r reservedQuery) (found reservedResu
 
 			found.searched++
 			if r.loadBodies {
-				if !h.loadBody(s.loader, math.MaxInt) {
+				if loaded := h.loadBody(s.loader, math.MaxInt); !loaded {
 					continue
 				}
 				found.bytesSearched += bodyCost
@@ -121,10 +121,10 @@ func (s *Store) searchReserved(name []byte, r reservedQuery) (found reservedResu
 			}
 		}
 
-		r.from = nextReceipt
 		if nextReceipt == 0 {
 			return found, nil
 		}
+		r.from = nextReceipt
 	}
 }
 
@@ -139,7 +139,7 @@ func (s *Store) appendReserved(dst []reservedMessage, name []byte, r *reservedQu
 		return nil, ErrNotFound
 	}
 
-	add := func(res *queue.Reservation) bool {
+	add := func(res *queue.Reservation) (more bool) {
 		if res.Receipt > r.until {
 			return false
 		}
@@ -152,7 +152,10 @@ func (s *Store) appendReserved(dst []reservedMessage, name []byte, r *reservedQu
 	}
 
 	for _, listed := range s.ix.ReservationsOf(q, r.ids) {
-		if listed.Receipt >= r.from && !add(listed) {
+		if listed.Receipt < r.from {
+			continue
+		}
+		if more := add(listed); !more {
 			break
 		}
 	}

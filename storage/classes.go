@@ -88,6 +88,9 @@ type classTally struct {
 	partial bool
 }
 
+// ungrouped is the error group of every message in a classTally without groupOf.
+const ungrouped = 0
+
 // tallied is the error group and job class of one message.
 type tallied struct {
 	group uint64
@@ -181,7 +184,7 @@ func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageStat
 		t.partial = true
 		err = nil
 	}
-	return apitypes.Backlog{Breakdown: t.breakdown(0), Scanned: n, Total: max(n, total)}, err
+	return apitypes.Backlog{Breakdown: t.breakdown(ungrouped), Scanned: n, Total: max(n, total)}, err
 }
 
 // SelectClasses is SelectMessages that also returns the job classes of the selected messages. For all live messages of

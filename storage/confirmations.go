@@ -133,16 +133,20 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 	r.SelectedMS = 0
 	if r.Selection == "" {
 		mv := r.move()
-		return mv, s.beginConfirmation(&mv.selection), nil
+		confirm := s.beginConfirmation(&mv.selection)
+		return mv, confirm, nil
 	}
+
 	s.mu.Lock()
 	confirm, err := s.actions.confirmationLocked(r)
-	if err == nil && confirm.outdated {
-		err = errSelectionExpired
-	}
-	s.mu.Unlock()
 	if err != nil {
+		s.mu.Unlock()
 		return nil, nil, err
+	}
+	outdated := confirm.outdated
+	s.mu.Unlock()
+	if outdated {
+		return nil, nil, errSelectionExpired
 	}
 
 	// Put the counted IDs into the request, so that they survive a restart. A full disk needs its log space for

@@ -46,12 +46,17 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 		return err
 	}
 
-	mv := move{selection: newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}}), do: Delete, reason: queue.Deleted}
+	const limit = 1
+	sel := newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}})
+	mv := move{selection: sel, do: Delete, reason: queue.Deleted}
 	var cursor checkpoint.Place
 	for {
-		deleted, next, done, err := c.moveBatch(&mv, cursor, 1)
-		if err != nil || deleted > 0 {
+		deleted, next, done, err := c.moveBatch(&mv, cursor, limit)
+		if err != nil {
 			return err
+		}
+		if deleted > 0 {
+			return nil
 		}
 		if done {
 			return ErrNotFound
@@ -124,23 +129,28 @@ func (s *Store) expireDeadLoop(ctx context.Context) {
 // trusted.
 func (s *Store) expireDead(ctx context.Context) error {
 	c := s.internalSession()
-	for after, lastBatch := "", false; !lastBatch; {
+	after := ""
+	for {
 		now := s.lockIndex()
-		var expired []queue.OldDead
-		lastBatch = s.checkAcceptsChangesLocked() != nil || s.ix.ExpirySuspended()
-		if !lastBatch {
-			expired, after = s.ix.OldDead(after)
-			lastBatch = after == ""
+		if s.checkAcceptsChangesLocked() != nil || s.ix.ExpirySuspended() {
+			s.unlockIndex()
+			return nil
 		}
+		queues, next := s.ix.OldDead(after)
 		s.unlockIndex()
 
-		for _, o := range expired {
-			if err := c.expireDeadBefore(ctx, o.Queue, now-o.TTL.Milliseconds()); err != nil {
+		for _, q := range queues {
+			diedBefore := now - q.TTL.Milliseconds()
+			if err := c.expireDeadBefore(ctx, q.Queue, diedBefore); err != nil {
 				return err
 			}
 		}
+
+		if next == "" {
+			return nil
+		}
+		after = next
 	}
-	return nil
 }
 
 // expireDeadBefore deletes the named queue's dead letters that died no later than diedBefore, in Unix ms.

@@ -33,32 +33,46 @@ func (c *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, 
 // unlocked if it fails. After an error, the index is not locked.
 func (c *Session) lockAndLookUpDedup(name []byte, p *PutRequest, lock func() (int64, error)) (now int64, duplicate bool, err error) {
 	s, file := c.s, c.s.checkpointer.file
-	if now, err = lock(); err != nil || len(p.Dedup) == 0 {
+	now, err = lock()
+	if err != nil {
 		return now, false, err
+	}
+	if len(p.Dedup) == 0 {
+		return now, false, nil
 	}
 
 	hash := queue.HashDedup(string(name), p.Dedup)
-	duplicate = s.ix.DuplicateInMemory(s.ix.Lookup(name), p.Dedup, hash)
-	if duplicate || !file.MayHaveDedup(hash) {
-		return now, duplicate, nil
+	if s.ix.DuplicateInMemory(s.ix.Lookup(name), p.Dedup, hash) {
+		return now, true, nil
+	}
+	if !file.MayHaveDedup(hash) {
+		return now, false, nil
 	}
 
 	// Only the tree can tell. While it is read without the lock, the watch catches other enqueues of the same ID.
 	s.ix.WatchDedup(hash)
 	s.unlockIndex()
 	c.beforeBlocking()
-	expiresAt, err := s.readDedupExpiry(hash)
-	if err == nil {
-		now, err = lock()
+	storedExpiry, err := s.readDedupExpiry(hash)
+	if err != nil {
+		s.cancelDedupWatch(hash)
+		return now, false, err
 	}
 
-	// The watch must end even after an error, and that needs the lock.
+	now, err = lock()
 	if err != nil {
-		s.lockIndex()
-		defer s.unlockIndex()
+		s.cancelDedupWatch(hash)
+		return now, false, err
 	}
-	expiresAt = max(expiresAt, s.ix.UnwatchDedup(hash))
-	return now, expiresAt > now, err
+	watchedExpiry := s.ix.UnwatchDedup(hash)
+	return now, max(storedExpiry, watchedExpiry) > now, nil
+}
+
+// cancelDedupWatch ends the watch of a lookup that has failed. It takes the index lock.
+func (s *Store) cancelDedupWatch(hash queue.DedupHash) {
+	s.lockIndex()
+	defer s.unlockIndex()
+	s.ix.UnwatchDedup(hash)
 }
 
 // readDedupExpiry reads from the tree until when a dedup ID is remembered, in Unix ms. A corrupt entry counts as
@@ -121,13 +135,15 @@ func (cp *checkpointer) migrateDedup() (more bool) {
 		return false
 	}
 
-	m.done = left == 0
-	if m.done {
-		cp.mu.Lock()
-		cp.ix.DropLegacyDedup()
-		cp.publishMemoryUseLocked()
-		cp.mu.Unlock()
-		cp.admission.wake()
+	if left != 0 {
+		return true
 	}
-	return !m.done
+
+	m.done = true
+	cp.mu.Lock()
+	cp.ix.DropLegacyDedup()
+	cp.publishMemoryUseLocked()
+	cp.mu.Unlock()
+	cp.admission.wake()
+	return false
 }

@@ -56,8 +56,10 @@ func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 			if cp.drained() && cp.admission.uncheckpointedBytes.Load() <= size/2 {
 				release()
 			}
-		case reserve == nil && !cp.admission.filesRemoved.Load() && cp.admission.diskBudget.Load() > 2*size:
-			reserve, _ = allocateUnlinked(folder.OutgoingPath(cp.admission.dir), size) // retried at the next tick
+		case reserve == nil && !cp.admission.filesRemoved.Load():
+			if hasRoom := cp.admission.diskBudget.Load() > 2*size; hasRoom {
+				reserve, _ = allocateUnlinked(folder.OutgoingPath(cp.admission.dir), size) // retried at the next tick
+			}
 		}
 	}
 }

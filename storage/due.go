@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"slices"
+
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
 )
@@ -30,7 +32,8 @@ func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 			continue
 		}
 		var err error
-		if rows[i], next[i], err = t.file.ReadDelayed(ranges[i]); err != nil {
+		rows[i], next[i], err = t.file.ReadDelayed(ranges[i])
+		if err != nil {
 			_ = t.noteCorruption(err)
 			turns[i].Cold = false
 			ranges[i].Rows = shortBatch
@@ -44,12 +47,12 @@ func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 				t.ix.FillDelayed(&turns[i], rows[i], next[i])
 			}
 			t.ix.MakeReady(turns[i].Queue, ranges[i].Rows)
-
-			// A queue that was slowed down is no reason to run the next batch at once.
-			more = more || ranges[i].Rows > shortBatch
 		}
 		t.checkPressureLocked()
 	})
+
+	// A queue that was slowed down is no reason to run the next batch at once.
+	more = slices.ContainsFunc(ranges, func(r checkpoint.DelayedRange) bool { return r.Rows > shortBatch })
 	return more, postponed
 }
 
@@ -88,7 +91,8 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (turns []queue.DueTu
 			r.Horizon = now
 			r.Bodies = false
 		}
-		if throttleAll || (checkpointDue && turn.InMemory >= t.opts.Window) {
+		hasPlentyReady := turn.InMemory >= t.opts.Window
+		if throttleAll || (checkpointDue && hasPlentyReady) {
 			r.Rows = max(1, shortBatch/len(turns))
 			postponed = true
 		}

@@ -62,7 +62,7 @@ func (cm *committer) ackLoop(ctx context.Context) {
 		case <-cm.earlyAckTimer.due.C:
 		}
 
-		if cm.awaitStagedAs(&w) != nil {
+		if err := cm.awaitStagedAs(&w); err != nil {
 			return
 		}
 

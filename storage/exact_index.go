@@ -17,12 +17,17 @@ func (cp *checkpointer) preloads() bool {
 func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 	cp.lockIndex()
 	defer cp.unlockIndex()
-	if cp.master == "" || cp.checkOpenLocked() != nil {
+	isMaster := cp.master == ""
+	if isMaster || cp.checkOpenLocked() != nil {
 		return func() {}
 	}
 
 	p := cp.ix.BeginPreload(ops)
-	for try := 0; len(p.Cold) > 0 && try < loadAttempts; try++ {
+	for range loadAttempts {
+		if len(p.Cold) == 0 {
+			break
+		}
+
 		read := cp.beginTreeReadLocked()
 		cp.unlockIndex()
 		rows, err := cp.file.RowsOf(p.Cold) // the checkpoint reads the same rows, and reports an error
@@ -88,13 +93,16 @@ func (cp *checkpointer) unloadIndex() error {
 
 	cp.lockIndex()
 	defer cp.unlockIndex()
-	if cp.ix.Approximate() && cp.ix.Following() && cp.tree.lsn == cp.stagedLSN {
-		cp.ix.Unload(rows)
-		for _, h := range holds {
-			cp.ix.RestoreHold(h)
-		}
-		cp.tree.generation++ // reads in progress are for the old windows
-		cp.publishMemoryUseLocked()
+	treeHasAll := cp.tree.lsn == cp.stagedLSN
+	if !cp.ix.Approximate() || !cp.ix.Following() || !treeHasAll {
+		return nil
 	}
+
+	cp.ix.Unload(rows)
+	for _, h := range holds {
+		cp.ix.RestoreHold(h)
+	}
+	cp.tree.generation++ // reads in progress are for the old windows
+	cp.publishMemoryUseLocked()
 	return nil
 }

@@ -63,8 +63,8 @@ func (p *gatherPolicy) roundTime() time.Duration {
 // or 0. It reports whether that ends the wait.
 func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool) {
 	p.pending = append(p.pending, lsn)
-	returns := previous > p.prevDurable && previous <= p.durable
-	if returns {
+	wasInLastRound := previous > p.prevDurable && previous <= p.durable
+	if wasInLastRound {
 		p.returned++
 	}
 
@@ -72,16 +72,18 @@ func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool)
 	if !t.open {
 		return false
 	}
-	if now <= t.deadline {
-		t.joined++
-		if returns {
-			t.returned++
-		}
-		if t.present+t.joined < p.target {
-			return false
-		}
+	if now > t.deadline {
+		p.scoreTrial(now)
+		return true
 	}
 
+	t.joined++
+	if wasInLastRound {
+		t.returned++
+	}
+	if t.present+t.joined < p.target {
+		return false
+	}
 	p.scoreTrial(now)
 	return true
 }

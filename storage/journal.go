@@ -1,10 +1,6 @@
 package storage
 
-import (
-	"cmp"
-
-	"qserver/storage/queue"
-)
+import "qserver/storage/queue"
 
 // JournalEntry belongs to a journal: a named, replicated set that keeps the entries with the greatest keys. Value must
 // not be modified.
@@ -42,21 +38,26 @@ func (s *Store) JournalVersion() uint64 {
 // 3, and when the log has no space.
 func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 	prefix := journalPrefix(name)
-	if len(prefix+e.Key) > maxJournalKey || len(e.Value) > maxJournalValue {
+	key := prefix + e.Key
+	if len(key) > maxJournalKey || len(e.Value) > maxJournalValue {
 		return ErrTooLarge
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := cmp.Or(s.checkFormatLocked(queue.Format3), s.checkAcceptsChangesLocked()); err != nil {
+	if err := s.checkFormatLocked(queue.Format3); err != nil {
 		return err
 	}
-	if s.ix.Admin(prefix+e.Key) != nil {
+	if err := s.checkAcceptsChangesLocked(); err != nil {
+		return err
+	}
+	if s.ix.Admin(key) != nil {
 		return nil
 	}
 
 	// The log needs space for the value and two keys: those of the new entry and of an evicted one.
-	if s.admission.diskFull.Load() || !s.admission.bodyFitsLocked(int64(len(e.Value)+2*maxJournalKey)) {
+	logBytes := int64(len(e.Value) + 2*maxJournalKey)
+	if s.admission.diskFull.Load() || !s.admission.bodyFitsLocked(logBytes) {
 		return ErrDiskFull
 	}
 
@@ -66,10 +67,10 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 		if e.Key < firstKey {
 			return nil
 		}
-		s.setAdminLocked(prefix+firstKey, nil)
+		s.setAdminLocked(prefix+firstKey, nil) // deletes the entry
 	}
 
-	s.setAdminLocked(prefix+e.Key, e.Value)
+	s.setAdminLocked(key, e.Value)
 	s.wakeTimekeeper.notify()
 	return nil
 }

@@ -29,10 +29,12 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	}
 
 	var now int64
-	m, err := c.lockAndFindKey(name, &keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToShow}}, func() (bool, error) {
+	lock := func() (searchNeeded bool, err error) {
 		now = s.lockIndex()
 		return true, s.unlockOnError(s.checkOpenLocked())
-	})
+	}
+	search := keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToShow}}
+	m, err := c.lockAndFindKey(name, &search, lock)
 	if err != nil {
 		return KeyInfo{}, err
 	}
@@ -45,11 +47,14 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	}
 
 	info := KeyInfo{ID: m.ID, Deliveries: m.Deliveries}
-	switch r := s.ix.HeldMessage(m.Queue(), m.ID); {
-	case r != nil:
-		info.State, info.Deliveries = Reserved, r.Earlier()
+	reservation := s.ix.HeldMessage(m.Queue(), m.ID)
+	switch {
+	case reservation != nil:
+		info.State = Reserved
+		info.Deliveries = reservation.Earlier()
 	case m.State() != queue.Ready && m.Due > now:
-		info.State, info.Due = Delayed, timeOf(m.Due)
+		info.State = Delayed
+		info.Due = timeOf(m.Due)
 	}
 	return info, nil
 }
@@ -79,7 +84,7 @@ const cancelStep = 1024
 func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 	s := c.s
 	search := keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToRemove}}
-	lock := func() (bool, error) {
+	lock := func() (searchNeeded bool, err error) {
 		if err := c.lockForAck(); err != nil {
 			return false, err
 		}
@@ -230,7 +235,8 @@ func (k *keySearch) dropOutdatedLocked(q *queue.Queue, cm *committer) {
 //
 // It locks the index by calling lock, which can skip the search by returning false. It unlocks the index to read the
 // tree or to wait, and then calls lock again. After an error, the index is not locked.
-func (c *Session) lockAndFindKey(name []byte, search *keySearch, lock func() (needed bool, err error)) (none queue.Keyed, err error) {
+func (c *Session) lockAndFindKey(name []byte, search *keySearch, lock func() (needed bool, err error)) (queue.Keyed, error) {
+	var none queue.Keyed
 	s := c.s
 	if err := value.CheckName([]byte(search.Key)); err != nil {
 		return none, fmt.Errorf("%w: key: %w", ErrBadOption, err)
@@ -241,7 +247,8 @@ func (c *Session) lockAndFindKey(name []byte, search *keySearch, lock func() (ne
 		if err != nil {
 			return none, err
 		}
-		if err := s.unlockOnError(s.checkFormatLocked(queue.Format4)); err != nil {
+		if err := s.checkFormatLocked(queue.Format4); err != nil {
+			s.unlockIndex()
 			return none, fmt.Errorf("key is %w", err)
 		}
 

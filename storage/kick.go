@@ -28,8 +28,11 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	}
 
 	kick, ok, err := c.s.planKick(name)
-	if err != nil || !ok {
+	if err != nil {
 		return 0, err
+	}
+	if !ok {
+		return 0, nil
 	}
 
 	// Later records have added nothing to the chosen lane, so the tree does not need them.
@@ -84,24 +87,30 @@ func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
 func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Place, n int) (moved int, next checkpoint.Place, err error) {
 	mv := move{selection: newSelection(string(name), state, MessageFilter{}), to: string(name)}
 	stepsWithoutMove := 0 // steps that found only what others have moved already
-	for done := false; !done && moved < n; {
+	for moved < n {
 		if mv.state == Delayed && cursor.Order <= uint64(c.Now().UnixMilli()) {
 			cursor = checkpoint.Place{} // starts after the rows that are due
 		}
 
-		var stepMoved int
-		if stepMoved, cursor, done, err = c.moveBatch(&mv, cursor, min(n-moved, moveStep)); err != nil {
+		limit := min(n-moved, moveStep)
+		stepMoved, stepEnd, done, err := c.moveBatch(&mv, cursor, limit)
+		cursor = stepEnd
+		if err != nil {
 			return moved, cursor, err
 		}
 		runtime.Gosched()
 		moved += stepMoved
+		if done {
+			break
+		}
 		if stepMoved > 0 {
 			continue
 		}
 
+		// A checkpoint removes the rows that others have moved from this lane.
 		stepsWithoutMove++
-		if stepsWithoutMove%emptySteps == 0 && !done {
-			if _, err = c.s.checkpointForSearch(name, lanes[mv.state]); err != nil { // removes the moved rows from this lane
+		if stepsWithoutMove%emptySteps == 0 {
+			if _, err := c.s.checkpointForSearch(name, lanes[mv.state]); err != nil {
 				return moved, cursor, err
 			}
 		}

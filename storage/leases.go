@@ -89,9 +89,10 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 			batchSize = 0
 		}
 
-		more := cm.ix.AgeLeases(age+cm.ix.Mono()-begin, int(batchSize))
-		fits := cm.stageLeasesLocked(&waiter, leaseBatch) && batchSize > 0
-		more = more || cm.ix.LeaseChanges() > 0
+		elapsed := cm.ix.Mono() - begin
+		moreToAge := cm.ix.AgeLeases(age+elapsed, int(batchSize))
+		fits := cm.stageLeasesLocked(&waiter, leaseBatch)
+		more := moreToAge || cm.ix.LeaseChanges() > 0
 		if waiter.applied == 0 { // otherwise a lease record has just logged the clock
 			cm.stageLeaseClockLocked(&waiter, clockAge)
 		}
@@ -100,7 +101,7 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 		if !more {
 			return cm.commit(&waiter)
 		}
-		if !fits {
+		if !fits || batchSize <= 0 {
 			if err := cm.makeLogSpace(logBytes); err != nil {
 				return err
 			}

@@ -28,19 +28,28 @@ type logLag struct {
 // record left to write. If waited is true, the record has already waited, and gets the threshold for small bodies.
 func (cm *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct{}) {
 	a := cm.admission
+
+	// Measure the lag only when the credit from the last measurement is spent.
 	a.lag.credit -= n + messageCost
 	if a.lag.credit >= 0 {
 		return nil
 	}
 	eighth := cm.opts.SegmentBytes / 8
+	largeBodyLimit := largeLagEighths * eighth
 	behind := cm.ulog.Behind(cm.tree.place)
-	a.lag.credit = min(largeLagEighths*eighth-behind, eighth/8) // records without a body are not charged
-	countsAsSmall := n < largeBodyBytes || waited
-	if behind <= largeLagEighths*eighth || (countsAsSmall && behind <= smallLagEighths*eighth) {
+	a.lag.credit = min(largeBodyLimit-behind, eighth/8) // records without a body are not charged
+
+	limit := largeBodyLimit
+	if n < largeBodyBytes || waited {
+		limit = smallLagEighths * eighth
+	}
+	if behind <= limit {
 		return nil
 	}
+
 	advanced, _ = a.watchCapacity()
-	if !a.lag.checkpointerRuns.Load() || a.checkpointFailed.Load() || cm.tree.lsn >= cm.applied.Load() {
+	checkpointsWork := a.lag.checkpointerRuns.Load() && !a.checkpointFailed.Load()
+	if !checkpointsWork || cm.tree.lsn >= cm.applied.Load() {
 		return nil
 	}
 	a.wakeCheckpointer.notify()

@@ -29,8 +29,9 @@ const (
 // rankedGroup is a MessageGroup that is being put together.
 type rankedGroup struct {
 	MessageGroup
-	hash, heldBy uint64
-	weight       int64 // its messages, or an estimate if there are too many to count
+	hash    uint64
+	retryID uint64 // the ID of the message that holds the group, or 0
+	weight  int64  // its messages, or an estimate if there are too many to count
 }
 
 // MessageGroups returns up to limit groups of a queue, those with the most ready and reserved messages first. Up to
@@ -48,28 +49,29 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 		return nil, false, err
 	}
 
-	heldSlots := 0
+	// Set aside up to half of the entries for groups that a retry holds.
+	heldTotal := 0
 	for _, g := range all {
-		if g.heldBy != 0 {
-			heldSlots++
+		if g.retryID != 0 {
+			heldTotal++
 		}
 	}
+	heldQuota := min(heldTotal, (limit+1)/2)
 
-	// Set aside up to half of the entries for held groups. A group that is not held is left out if it would take one of
-	// them.
-	heldSlots = min(heldSlots, (limit+1)/2)
-	for ; len(all) > 0 && len(groups) < limit; all = all[1:] {
-		g := all[0]
-		if g.heldBy != 0 {
-			heldSlots--
-			m, err := s.findMessage(name, g.heldBy, 0, true, groupOrders(g.hash))
-			if err != nil && !errors.Is(err, ErrNotFound) {
+	heldSeen := 0
+	for _, g := range all {
+		freeEntries := limit - len(groups)
+		if freeEntries <= 0 {
+			complete = false
+			break
+		}
+
+		if g.retryID != 0 {
+			heldSeen++
+			if err := s.loadHoldingRetry(name, g); err != nil {
 				return nil, false, err
 			}
-			if err == nil {
-				g.Name, g.HeldBy = m.GroupName, &m
-			}
-		} else if len(groups)+heldSlots >= limit {
+		} else if freeEntries <= heldQuota-heldSeen { // the rest is set aside
 			complete = false
 			continue
 		}
@@ -78,7 +80,23 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 			groups = append(groups, g.MessageGroup)
 		}
 	}
-	return groups, complete && len(all) == 0, nil
+	return groups, complete, nil
+}
+
+// loadHoldingRetry sets g.HeldBy and g.Name from the retry that holds g, unless that has just gone. The tree must be up
+// to date.
+func (s *Store) loadHoldingRetry(name []byte, g *rankedGroup) error {
+	retry, err := s.findMessage(name, messageLookup{id: g.retryID, orders: groupOrders(g.hash), treeUpToDate: true})
+	if errors.Is(err, ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	g.Name = retry.GroupName
+	g.HeldBy = &retry
+	return nil
 }
 
 // readGroups returns the busy groups and those whose messages it finds in the tree, the largest first.
@@ -108,10 +126,9 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedG
 	query.PurgedID = q.PurgedID()
 	s.unlockIndex()
 
-	// Choose the busy groups that are counted in any case: the oldest holds, then the most reservations. Subtracting 1
-	// wraps a HeldBy of 0 around, so that groups without a hold sort last.
+	// Choose the busy groups that are counted in any case: the oldest holds, then the most reservations.
 	slices.SortFunc(busy, func(a, b queue.BusyGroup) int {
-		return cmp.Or(cmp.Compare(a.HeldBy-1, b.HeldBy-1), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
+		return cmp.Or(compareHolds(a.HeldBy, b.HeldBy), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
 	})
 	for _, b := range busy[:min(len(busy), 2*limit)] {
 		query.Wanted = append(query.Wanted, b.Hash)
@@ -124,19 +141,24 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedG
 		return nil, false, s.noteCorruption(err)
 	}
 
-	all, sizesComplete = rankGroups(busy, sizes, sizesComplete, ready, queueLimit)
-	return all, busyComplete && sizesComplete, nil
+	all, rankingComplete := rankGroups(busy, sizes, sizesComplete, ready, queueLimit)
+	return all, busyComplete && rankingComplete, nil
+}
+
+// compareHolds orders groups by the IDs of the retries that hold them. A group without a hold has 0, and sorts last.
+func compareHolds(a, b uint64) int {
+	return cmp.Compare(a-1, b-1) // 0 wraps around
 }
 
 // rankGroups merges the index's busy groups with the tree's sizes, which it consumes, and sorts them largest first. A
 // partly counted group is ranked by its estimated share of the queue's ready messages. complete is sizesComplete,
 // unless a group that may have ready messages is left out.
 func rankGroups(busy []queue.BusyGroup, sizes map[uint64]*checkpoint.GroupSize, sizesComplete bool, ready int64, queueLimit settings.GroupLimit) (all []*rankedGroup, complete bool) {
-	add := func(b queue.BusyGroup, size *checkpoint.GroupSize) {
+	merge := func(b queue.BusyGroup, size *checkpoint.GroupSize) *rankedGroup {
 		g := &rankedGroup{
-			hash:   b.Hash,
-			heldBy: b.HeldBy,
-			weight: size.Ready + b.Reserved,
+			hash:    b.Hash,
+			retryID: b.HeldBy,
+			weight:  size.Ready + b.Reserved,
 			MessageGroup: MessageGroup{
 				Name:     cmp.Or(b.Name, size.Name),
 				Limit:    cmp.Or(b.Limit, size.Limit, queueLimit, settings.GroupUnlimited),
@@ -149,53 +171,62 @@ func rankGroups(busy []queue.BusyGroup, sizes map[uint64]*checkpoint.GroupSize, 
 		if size.Partial {
 			g.weight = max(g.weight, int64(size.Share*float64(ready)))
 		}
-		all = append(all, g)
+		return g
 	}
 
 	for _, b := range busy {
-		add(b, cmp.Or(sizes[b.Hash], &checkpoint.GroupSize{Partial: !sizesComplete}))
+		size := sizes[b.Hash]
+		if size == nil {
+			size = &checkpoint.GroupSize{Partial: !sizesComplete}
+		}
+		all = append(all, merge(b, size))
 		delete(sizes, b.Hash)
 	}
+
+	complete = sizesComplete
 	for hash, size := range sizes {
 		if size.Ready > 0 {
-			add(queue.BusyGroup{Hash: hash}, size)
+			all = append(all, merge(queue.BusyGroup{Hash: hash}, size))
 		} else if size.Partial {
-			sizesComplete = false
+			complete = false
 		}
 	}
 
 	slices.SortFunc(all, func(a, b *rankedGroup) int {
-		return cmp.Or(cmp.Compare(b.weight, a.weight), cmp.Compare(a.heldBy-1, b.heldBy-1), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(cmp.Compare(b.weight, a.weight), compareHolds(a.retryID, b.retryID), cmp.Compare(a.Name, b.Name))
 	})
-	return all, sizesComplete
+	return all, complete
 }
 
 // reservedIDs returns the IDs of the reserved messages of q, a few under each lock.
 func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 	ids := make(map[uint64]bool)
 	s.mu.Lock()
-	_, last := s.ix.Latest()
+	_, lastReceipt := s.ix.Latest()
 	s.mu.Unlock()
 
-	for from, more := uint64(0), true; more; {
-		more = false
-		left := busySlots
+	var cursor uint64 // a receipt
+	for {
+		visited := 0
 		s.lockIndex()
-		s.ix.Reservations(q, from, func(r *queue.Reservation) bool {
+		s.ix.Reservations(q, cursor, func(r *queue.Reservation) bool {
 			ids[r.Msg.ID] = true
-			left--
-			from = r.Receipt
-			more = left == 0 && r.Receipt < last
-			return left > 0
+			cursor = r.Receipt
+			visited++
+			return visited < busySlots
 		})
 		s.unlockIndex()
+
+		if visited < busySlots || cursor >= lastReceipt {
+			return ids
+		}
 	}
-	return ids
 }
 
 // MessageInGroup is Message for a message of a known group. Message has to look into every group for a ready one.
 func (s *Store) MessageInGroup(name []byte, group string, id uint64, most int) (Message, error) {
-	m, err := s.findMessage(name, id, most, false, groupOrders(queue.HashGroup(group)))
+	orders := groupOrders(queue.HashGroup(group))
+	m, err := s.findMessage(name, messageLookup{id: id, maxBody: most, orders: orders})
 	if err == nil && m.GroupName != group {
 		return Message{}, ErrNotFound
 	}

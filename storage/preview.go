@@ -54,10 +54,13 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 	}
 
 	p, err := s.preview(ctx, &sel, o)
-	if err == nil && o.Select {
+	if err != nil {
+		return p, err
+	}
+	if o.Select {
 		p.Token = s.issueToken(confirm, &sel, &p)
 	}
-	return p, err
+	return p, nil
 }
 
 // preview describes the messages of sel, and narrows sel to them.
@@ -90,7 +93,7 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 	sel.findings.locateMatches(candidates)
 	p.Samples = chooseSamples(candidates, o.Samples)
 	if sel.tally != nil {
-		p.Classes = sel.tally.breakdown(0)
+		p.Classes = sel.tally.breakdown(ungrouped)
 	}
 	return p, nil
 }

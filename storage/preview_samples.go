@@ -47,12 +47,13 @@ func (k sampleKind) repetition(shown []sampleKind) []int {
 // chooseSamples returns up to n candidates in their order, and prefers those that differ.
 func chooseSamples(candidates []Message, n int) (samples []Message) {
 	var kinds []sampleKind
-	var remaining []int
+	var remaining []int // indexes into candidates and kinds
 	for i := range candidates {
 		kinds = append(kinds, sampleKindOf(&candidates[i]))
 		remaining = append(remaining, i)
 	}
 
+	// Each round takes the candidate that least repeats those chosen so far.
 	var chosenKinds []sampleKind
 	var chosen []int
 	for range min(n, len(candidates)) {

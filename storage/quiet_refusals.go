@@ -53,7 +53,8 @@ func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
 	byQueue := s.quiet.byQueue
 	if byQueue[entry.Queue] == nil {
 		maps.DeleteFunc(byQueue, func(_ string, old *QuietRefusals) bool { return entry.Last.Sub(old.Last) > quietKept })
-		if len(byQueue) >= maxQuietQueues || (settings.Scope{Name: entry.Queue}).Check() != nil {
+		scope := settings.Scope{Name: entry.Queue}
+		if len(byQueue) >= maxQuietQueues || scope.Check() != nil {
 			entry.Queue = ""
 		}
 	}

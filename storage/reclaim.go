@@ -109,17 +109,19 @@ func (cp *checkpointer) rotateLog() bool {
 		return false
 	}
 
-	var rotation *ulog.Batch
 	cp.mu.Lock()
-	if cp.logUnusedLocked() && cp.retention.CaughtUp(cp.stagedLSN) {
-		rotation = cp.ulog.Rotate()
+	if !cp.logUnusedLocked() || !cp.retention.CaughtUp(cp.stagedLSN) {
+		cp.mu.Unlock()
+		return false
 	}
+	rotation := cp.ulog.Rotate()
 	if rotation == nil {
 		cp.mu.Unlock()
 		return false
 	}
 
-	cp.writeAloneAndUnlock(func() error { return cp.ulog.Write(rotation, false) })
+	const fsync = false
+	cp.writeAloneAndUnlock(func() error { return cp.ulog.Write(rotation, fsync) })
 	cp.streams.Synced() // they leave the old segment
 	return true
 }

@@ -61,8 +61,9 @@ func (s *Store) ApplyMaster(b *replica.Batch) error {
 	defer s.checkpointer.rotateMu.Unlock()
 
 	for from := 0; from < len(b.Ops); {
-		to, n := s.nextChunk(b, from)
-		if err := s.admitChunk(n, addedBytes(b, from, to)); err != nil {
+		to, logBytes := s.nextChunk(b, from)
+		backlogBytes := addedBytes(b, from, to)
+		if err := s.admitChunk(logBytes, backlogBytes); err != nil {
 			return err
 		}
 		if err := s.applyChunk(b, from, to); err != nil {
@@ -157,7 +158,8 @@ func addedBytes(b *replica.Batch, from, to int) (n int64) {
 func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	a := s.admission
 	s.awaitCheckpoint(logBytes)
-	if a.spendDisk(logBytes) && !a.diskFull.Load() { // the timekeeper watches a full disk
+	budgetUsedUp := a.spendDisk(logBytes)
+	if budgetUsedUp && !a.diskFull.Load() { // the timekeeper watches a full disk
 		a.refreshDiskBudget()
 	}
 	usesAckSpace, err := s.makeLogSpaceForChunk(logBytes)
@@ -166,7 +168,8 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	}
 
 	err = s.awaitMemoryForChunk()
-	if err != nil && !errors.Is(err, ErrDiskFull) {
+	lacksMemory := errors.Is(err, ErrDiskFull) // no checkpoint can free any
+	if err != nil && !lacksMemory {
 		return err
 	}
 	if backlogBytes == 0 {
@@ -175,7 +178,7 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 
 	// A chunk for which the disk lacks room is charged to a limited overdraft, which is cleared as soon as one fits
 	// again.
-	fitsMemoryAndLog := err == nil && !usesAckSpace
+	fitsMemoryAndLog := !lacksMemory && !usesAckSpace
 	if fitsMemoryAndLog && (!a.diskFull.Load() || a.checkpointFits(backlogBytes)) {
 		a.overdraft = 0
 		return nil
@@ -191,22 +194,25 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 // checkpoints fail on a full disk.
 func (s *Store) awaitMemoryForChunk() error {
 	a := s.admission
-	err := a.awaitMemory(func() error {
+	checkCanWait := func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		err := s.checkOpenLocked()
-		if err == nil && a.diskFull.Load() && a.checkpointFailed.Load() {
+		if err := s.checkOpenLocked(); err != nil {
+			return err
+		}
+		if a.diskFull.Load() && a.checkpointFailed.Load() {
 			return ErrDiskFull // waiting frees no memory
 		}
-		return err
-	})
+		return nil
+	}
+	err := a.awaitMemory(checkCanWait)
 
 	// Go on although memory is exhausted: only later records can free it, and the master's limits bound its use.
 	if errors.Is(err, ErrNoMemory) {
-		err = nil
 		if a.uncheckpointedBytes.Load() > chunkBytes {
 			s.checkpointer.catchUpIfMemoryLow()
 		}
+		return nil
 	}
 	return err
 }

@@ -31,13 +31,18 @@ func (s *Store) Settings(of settings.Scope) []Setting {
 	for _, name := range settings.Names() {
 		setting := Setting{Name: name, Value: defaults.Text(name), From: "default"}
 		for i := range scopes {
-			if text := explicit[i].Text(name); text != "" {
-				setting.Value, setting.From = text, "queue"
-				if scopes[i].Prefix {
-					setting.From = "pattern " + scopes[i].String()
-				}
-				break
+			text := explicit[i].Text(name)
+			if text == "" {
+				continue
 			}
+
+			setting.Value = text
+			if scopes[i].Prefix {
+				setting.From = "pattern " + scopes[i].String()
+			} else {
+				setting.From = "queue"
+			}
+			break // the first scope that sets it wins
 		}
 		out = append(out, setting)
 	}
@@ -113,7 +118,7 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 	}
 
 	c := s.internalSession()
-	for stored := false; !stored; {
+	for {
 		s.mu.Lock()
 		old := s.ix.OwnSettings(of)
 		s.mu.Unlock()
@@ -130,13 +135,14 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 			return ErrBadReason
 		}
 
-		var err error
-		if stored, err = c.storeSettings(of, old, updated); err != nil {
+		stored, err := c.storeSettings(of, old, updated)
+		if err != nil {
 			return err
 		}
+		if stored {
+			return c.Commit()
+		}
 	}
-
-	return c.Commit()
 }
 
 // storeSettings stages the record that changes a scope's settings from old to updated. stored is false if the settings
@@ -155,13 +161,14 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 		return false, err
 	}
 
+	isNewScope := old.Has == 0
 	switch {
 	case s.ix.OwnSettings(scope) != old:
 		return false, nil
 	case updated == old:
 		c.dependOnLocked(s.stagedLSN) // it may be set by a record that is not committed yet
 		return true, nil
-	case old.Has == 0 && !s.settingsFitLocked(scope):
+	case isNewScope && !s.settingsFitLocked(scope):
 		return false, ErrNoMemory
 	}
 

@@ -118,10 +118,10 @@ func msOf(t time.Time) int64 {
 // time: setting the same interval repeatedly does not restart it. The error for an invalid job wraps ErrBadSchedule.
 func (s *Store) SetSchedule(v Schedule) error {
 	spec, err := v.check(s.Now())
-	if err == nil {
-		err = s.checkMessage([]byte(v.Queue), &PutRequest{Body: v.Body})
-	}
 	if err != nil {
+		return fmt.Errorf("%w: %w", ErrBadSchedule, err)
+	}
+	if err := s.checkMessage([]byte(v.Queue), &PutRequest{Body: v.Body}); err != nil {
 		return fmt.Errorf("%w: %w", ErrBadSchedule, err)
 	}
 
@@ -143,9 +143,10 @@ func (s *Store) SetSchedule(v Schedule) error {
 			updated.Runs = old.Runs
 		}
 
+		sameTimes := old != nil && old.Line == updated.Line
 		switch {
-		case updated.Paused:
-		case old != nil && old.Line == updated.Line && old.Next != 0:
+		case updated.Paused: // it has no next run
+		case sameTimes && old.Next != 0:
 			updated.Next = old.Next
 		default:
 			updated.Next = msOf(spec.Next(s.Now()))
@@ -248,24 +249,26 @@ func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (st
 	}
 	defer s.unlockIndex()
 
-	var op queue.Op
-	switch {
-	case s.ix.Schedule(name) != old:
+	if s.ix.Schedule(name) != old {
 		return false, nil
-	case updated == old:
+	}
+	if updated == old {
 		c.dependOnLocked(s.stagedLSN) // its record may not be committed yet
 		return true, nil
-	case updated == nil:
-		op = s.ix.ProposeUnschedule(name)
-	case old == nil && s.ix.ScheduleCount() >= maxSchedules:
-		return false, fmt.Errorf("%w: the limit of %d recurring jobs is reached", ErrBadSchedule, maxSchedules)
-	default:
-		if err := s.admitScheduleLocked(old, updated); err != nil {
-			return false, err
-		}
-		op = s.ix.ProposeSchedule(updated)
+	}
+	if updated == nil {
+		op := s.ix.ProposeUnschedule(name)
+		c.stageLocked(&op, nil)
+		return true, nil
 	}
 
+	if old == nil && s.ix.ScheduleCount() >= maxSchedules {
+		return false, fmt.Errorf("%w: the limit of %d recurring jobs is reached", ErrBadSchedule, maxSchedules)
+	}
+	if err := s.admitScheduleLocked(old, updated); err != nil {
+		return false, err
+	}
+	op := s.ix.ProposeSchedule(updated)
 	c.stageLocked(&op, nil)
 	return true, nil
 }
@@ -338,7 +341,7 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 
 		rewinder.check(c)
 		wait := c.runSchedules()
-		if s.commit(&c.pending) != nil {
+		if err := s.commit(&c.pending); err != nil {
 			return
 		}
 
@@ -352,7 +355,8 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 // runSchedules runs all schedules that are due. It returns how long to sleep, or 0 to sleep until wakeSchedules is set.
 // The caller must commit.
 func (c *Session) runSchedules() time.Duration {
-	for stagedBytes := 0; ; {
+	stagedBytes := 0
+	for {
 		schedule := c.s.nextScheduleToRun()
 		if schedule == nil {
 			return 0
@@ -362,7 +366,8 @@ func (c *Session) runSchedules() time.Duration {
 		if now.UnixMilli() < schedule.Next {
 			// A second reading of the clock could be past schedule.Next, and a wait that is not positive stops the
 			// timer.
-			return min(time.UnixMilli(schedule.Next).Sub(now), scheduleRetry) // not longer, since the clock may be set
+			untilDue := time.UnixMilli(schedule.Next).Sub(now)
+			return min(untilDue, scheduleRetry) // not longer, since the clock may be set
 		}
 
 		if err := c.runSchedule(schedule, now); err != nil && !errors.Is(err, errScheduleChanged) {
@@ -371,7 +376,7 @@ func (c *Session) runSchedules() time.Duration {
 		stagedBytes += len(schedule.Body)
 		if stagedBytes >= scheduleStep {
 			stagedBytes = 0
-			if c.s.commit(&c.pending) != nil {
+			if err := c.s.commit(&c.pending); err != nil {
 				return scheduleRetry
 			}
 		}
@@ -402,22 +407,30 @@ func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 		return err
 	}
 
-	// A run that its queue refuses is skipped, not retried. It is recorded with its time and a message ID of 0.
-	lastRun, lastID := sched.Last, sched.LastID
-	if enqueue {
-		_, err = c.enqueueRun(sched, next)
-		c.pending.replicated = 0 // no client waits for a response
-		refused := errors.Is(err, ErrNotStored) || errors.Is(err, ErrNoMemory)
-		if !refused {
-			return err
-		}
-		if sched.LastID != 0 || sched.Last == 0 { // warn only for the first of consecutive skipped runs
-			c.s.log.Warn("recurring job skipped: its queue is paused or full", "schedule", sched.Name, "queue", sched.Queue, "err", err)
-		}
-		lastRun, lastID = now.UnixMilli(), 0
+	if !enqueue {
+		advanced := sched.Moved(next, sched.Last, sched.LastID)
+		_, err = c.replaceSchedule(sched.Name, sched, advanced)
+		return err
 	}
 
-	_, err = c.replaceSchedule(sched.Name, sched, sched.Moved(next, lastRun, lastID))
+	_, err = c.enqueueRun(sched, next)
+	c.pending.replicated = 0 // no client waits for a response
+	if errors.Is(err, ErrNotStored) || errors.Is(err, ErrNoMemory) {
+		return c.skipRefusedRun(sched, now, next, err)
+	}
+	return err
+}
+
+// skipRefusedRun advances sched to next, past a run that its queue has refused. The run is recorded, and not retried.
+func (c *Session) skipRefusedRun(sched *queue.Schedule, now time.Time, next int64, refusal error) error {
+	const noMessageID = 0
+	previousSkipped := sched.Last != 0 && sched.LastID == noMessageID
+	if !previousSkipped {
+		c.s.log.Warn("recurring job skipped: its queue is paused or full", "schedule", sched.Name, "queue", sched.Queue, "err", refusal)
+	}
+
+	advanced := sched.Moved(next, now.UnixMilli(), noMessageID)
+	_, err := c.replaceSchedule(sched.Name, sched, advanced)
 	return err
 }
 

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"time"
 
 	"qserver/internal/wallclock"
@@ -61,8 +60,11 @@ func (c *Session) rewindSchedules(now time.Time) error {
 		rewound := *schedule
 		rewound.Next = msOf(spec.Next(now))
 		stored, err := c.replaceSchedule(schedule.Name, schedule, &rewound)
+		if err != nil {
+			return err
+		}
 		if !stored {
-			return cmp.Or(err, errScheduleChanged)
+			return errScheduleChanged
 		}
 		c.s.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
 			"schedule", schedule.Name, "planned", planned, "next", timeOf(rewound.Next))

@@ -224,11 +224,13 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 		r.MaxLooked = parsedBytes
 	}
 
+	fromStart := from == checkpoint.Place{}
 	switch {
 	case sel.state == Dead:
-		r.Until, r.Match = sel.cutoff.deathLSN, sel.match
+		r.Until = sel.cutoff.deathLSN
+		r.Match = sel.match
 		return r
-	case sel.state == Delayed && !sel.includeOverdue && from == checkpoint.Place{}:
+	case sel.state == Delayed && !sel.includeOverdue && fromStart:
 		// The delayed lane is ordered by due time. Start after the rows that are due already.
 		r.From.Order = uint64(now.UnixMilli()) + 1
 	case sel.state == Ready && sel.filter.GroupName != "":
@@ -285,13 +287,15 @@ func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 
 // countReserved counts the selected reservations.
 func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err error) {
-	for from := uint64(0); ; {
+	var from uint64
+	for {
 		r := sel.reservedQuery(from, moveStep)
 		r.maxBytes = pageBytes
 		r.maxBody = sel.beginSearch(Reserved)
 		r.loadBodies = r.loadBodies || r.maxBody > 0
-		found, err := s.searchReserved([]byte(sel.queue), r)
 
+		// Account for what the search has found, even if it then failed.
+		found, searchErr := s.searchReserved([]byte(sel.queue), r)
 		n += int64(len(found.messages))
 		for i := range found.messages {
 			h := &found.messages[i]
@@ -305,8 +309,11 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 
 		done := found.next == 0
 		tallyErr := sel.tally.endSearch(found.searched, found.bytesSearched, done)
-		if err := cmp.Or(err, ctx.Err(), tallyErr); err != nil || done {
+		if err := cmp.Or(searchErr, ctx.Err(), tallyErr); err != nil {
 			return n, err
+		}
+		if done {
+			return n, nil
 		}
 		from = found.next
 	}
@@ -315,17 +322,20 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 // countRows counts the selected rows of queue num in the tree.
 func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n int64, err error) {
 	dueBefore := int64(math.MaxInt64)
-	countLane := func(r checkpoint.LaneRange) error {
-		return s.scan(ctx, sel, r, func(row *queue.Row) {
-			if sel.listing.has(row.ID) || (sel.listing == nil && row.Due >= dueBefore) {
-				return // counted while it was delayed
-			}
-			n++
-			sel.addToListing(row.ID)
-			sel.skipped.remove(row.ID)
-			sel.tally.add(row.ID)
-			s.previewRowLocked(sel, stateOf(r.Lane), row)
-		})
+	countRow := func(state MessageState, row *queue.Row) {
+		countedAsDelayed := sel.listing.has(row.ID) || (sel.listing == nil && row.Due >= dueBefore)
+		if countedAsDelayed {
+			return
+		}
+		n++
+		sel.addToListing(row.ID)
+		sel.skipped.remove(row.ID)
+		sel.tally.add(row.ID)
+		s.previewRowLocked(sel, state, row)
+	}
+	countLane := func(part *selection, now time.Time) error {
+		r := part.laneRange(num, checkpoint.Place{}, now)
+		return s.scan(ctx, sel, r, func(row *queue.Row) { countRow(stateOf(r.Lane), row) })
 	}
 
 	// Count the delayed lane first. A message that comes due meanwhile shows up again in the ready lane, where the list
@@ -335,7 +345,7 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n in
 		delayed := *sel
 		delayed.state = Delayed
 		delayed.includeOverdue = sel.includeOverdue || sel.listing != nil // the list prevents counting them twice
-		if err := countLane(delayed.laneRange(num, checkpoint.Place{}, now)); err != nil {
+		if err := countLane(&delayed, now); err != nil {
 			return n, err
 		}
 		if !sel.filter.Live {
@@ -346,7 +356,7 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n in
 		}
 	}
 
-	err = countLane(sel.laneRange(num, checkpoint.Place{}, s.Now()))
+	err = countLane(sel, s.Now())
 	return n, err
 }
 
@@ -391,22 +401,35 @@ func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange
 	for {
 		r.MaxSearched = sel.maxSearched()
 		r.Cut = sel.beginSearch(stateOf(r.Lane))
-		found, read, err := s.searchQueue([]byte(sel.queue), r, &sel.filter)
-		if err == nil && sel.filter.Live {
-			s.eachUnpurged(sel.queue, found.Rows, use)
-		} else if err == nil {
-			err = s.eachCurrent([]byte(sel.queue), r, found, read, use)
-		}
+
+		// Account for what the search has found, even if it then failed.
+		found, searchErr := s.scanBatch(sel, r, use)
 		sel.findings.noteCorrupt(found.Corrupt)
 		s.countUnread(sel, stateOf(r.Lane))
 		sel.preview.endSearch(found.Searched)
 
 		tallyErr := sel.tally.endSearch(found.Searched, found.Looked, found.Done)
-		if err := cmp.Or(err, ctx.Err(), tallyErr); err != nil || found.Done {
+		if err := cmp.Or(searchErr, ctx.Err(), tallyErr); err != nil {
 			return err
+		}
+		if found.Done {
+			return nil
 		}
 		r.From = found.Next
 	}
+}
+
+// scanBatch runs one search of scan, and calls use for the rows that are still current.
+func (s *Store) scanBatch(sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) (checkpoint.Found, error) {
+	found, read, err := s.searchQueue([]byte(sel.queue), r, &sel.filter)
+	if err != nil {
+		return found, err
+	}
+	if sel.filter.Live {
+		s.eachUnpurged(sel.queue, found.Rows, use)
+		return found, nil
+	}
+	return found, s.eachCurrent([]byte(sel.queue), r, found, read, use)
 }
 
 // eachUnpurged is eachCurrent for live messages. It accepts rows that have changed since the checkpoint, so that a
@@ -449,8 +472,12 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 		time.Sleep(50 * time.Millisecond) // the timekeeper is behind
 	}
 
-	if _, err = s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err == nil {
-		_, err = s.checkpointer.checkpointBatch(0) // waits for a checkpoint that is moving some of the rows
+	if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
+		return err
 	}
+
+	// Wait for a checkpoint that is still moving some of the rows.
+	const noNewRecords = 0
+	_, err = s.checkpointer.checkpointBatch(noNewRecords)
 	return err
 }

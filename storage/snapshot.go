@@ -117,19 +117,23 @@ func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 	path := filepath.Join(dir, "tree-"+rand.Text())
 	defer os.Remove(path)
 
-	err := p.store.checkpointer.file.CopyFileAt(func(use func(*tree.View) error) error { return use(p.view) }, path, progress)
-	if err == nil {
-		p.file, err = os.Open(path)
+	withView := func(use func(*tree.View) error) error { return use(p.view) }
+	err := p.store.checkpointer.file.CopyFileAt(withView, path, progress)
+	if err != nil {
+		return err
 	}
+	p.file, err = os.Open(path)
 	if err != nil {
 		return err
 	}
 
 	info, err := p.file.Stat()
-	if err == nil {
-		p.Size, p.Salvaged = info.Size(), true
+	if err != nil {
+		return err
 	}
-	return err
+	p.Size = info.Size()
+	p.Salvaged = true
+	return nil
 }
 
 // WriteTo writes the snapshot as a tree file, for RenewSnapshot. The time spent in w counts as work.

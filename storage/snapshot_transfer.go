@@ -2,7 +2,6 @@ package storage
 
 import (
 	"bufio"
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -33,15 +32,19 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 	if err := s.delayClose(); err != nil {
 		return "", err
 	}
-	defer s.wg.Done()
+	defer s.wg.Done() // lets Close continue
 
-	report := progress
-	progress = func(done, total int64) error { return cmp.Or(report(done, total), s.checkOpen()) }
+	progressWhileOpen := func(done, total int64) error {
+		if err := progress(done, total); err != nil {
+			return err
+		}
+		return s.checkOpen()
+	}
 	if name != "" {
 		s.retention.Retain(name, s.checkpointer.treeLSN())
 	}
 
-	corrupt, err := s.verifyTree(progress)
+	corrupt, err := s.verifyTree(progressWhileOpen)
 	if err != nil {
 		return "", err
 	}
@@ -55,17 +58,29 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 		return "", err
 	}
 
-	err = s.writeSnapshot(f, name, progress)
-	if err == nil && corrupt {
-		err = s.checkpointer.file.SalvageCopy(f.Name(), func(done, total int64) { _ = progress(done, total) })
-	}
-	if err == nil { // the snapshot's records must be durable here before another node has them
-		err = s.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return "", errors.Join(fmt.Errorf("create a snapshot for a slave: %w", err), os.Remove(f.Name()))
+	writeErr := s.writeSendableSnapshot(f, name, corrupt, progressWhileOpen)
+	closeErr := f.Close()
+	if err := errors.Join(writeErr, closeErr); err != nil {
+		removeErr := os.Remove(f.Name())
+		return "", errors.Join(fmt.Errorf("create a snapshot for a slave: %w", err), removeErr)
 	}
 	return f.Name(), nil
+}
+
+// writeSendableSnapshot writes a snapshot to f, salvages it if the tree is corrupt, and syncs the log.
+func (s *Store) writeSendableSnapshot(f *os.File, slave string, corrupt bool, progress func(done, total int64) error) error {
+	if err := s.writeSnapshot(f, slave, progress); err != nil {
+		return err
+	}
+	if corrupt {
+		report := func(done, total int64) { _ = progress(done, total) }
+		if err := s.checkpointer.file.SalvageCopy(f.Name(), report); err != nil {
+			return err
+		}
+	}
+
+	// The snapshot's records must be durable here before another node has them.
+	return s.Sync()
 }
 
 // writeSnapshot writes a tree that is consistent without the log: the slave may be backed up or promoted before it gets
@@ -79,11 +94,12 @@ func (s *Store) writeSnapshot(f *os.File, slave string, progress func(done, tota
 	}
 
 	cp := s.checkpointer
-	for end := s.AppliedLSN(); cp.treeLSN() < end; {
+	end := s.AppliedLSN()
+	for cp.treeLSN() < end {
 		if _, err := cp.checkpointBatch(end); err != nil {
 			return err
 		}
-		if err := progress(0, 0); err != nil {
+		if err := progress(0, 0); err != nil { // nothing is copied yet, but the caller may want to stop
 			return err
 		}
 	}

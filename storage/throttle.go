@@ -49,7 +49,7 @@ func (c *Session) throttle() {
 
 	// Write the session's records before sleeping, because others may wait for them. If that fails, the request meets
 	// the error in its next step.
-	if c.s.awaitApplied(&c.pending) != nil {
+	if err := c.s.awaitApplied(&c.pending); err != nil {
 		return
 	}
 	select {
