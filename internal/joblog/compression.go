@@ -96,8 +96,10 @@ func (w *writer) compress(fill func(io.Writer) error) (size int64, err error) {
 	defer out.Close()
 
 	w.encoder.Reset(out)
-	err = fill(w.encoder)
-	if err := errors.Join(err, w.encoder.Close(), out.Sync()); err != nil {
+	fillErr := fill(w.encoder)
+	flushErr := w.encoder.Close()
+	syncErr := out.Sync()
+	if err := errors.Join(fillErr, flushErr, syncErr); err != nil {
 		return 0, err
 	}
 	return out.Seek(0, io.SeekCurrent)

@@ -31,22 +31,26 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.
 	for _, election := range elections {
 		term := apitypes.Gap{From: election.At, To: termEnd, Reason: apitypes.GapRemoved}
 		termEnd = election.At
-		if !term.To.After(from) || !term.From.Before(to) {
+		overlapsPage := term.To.After(from) && term.From.Before(to)
+		if !overlapsPage {
 			continue
 		}
 
 		isLeader := func(c apitypes.Coverage) bool { return c.Node == election.Node }
 		if i := slices.IndexFunc(logs, isLeader); i >= 0 {
-			if logs[i].From.Before(earlier(term.To, to)) {
+			logStart := logs[i].From
+			if logStart.Before(term.To) && logStart.Before(to) {
 				continue // its own coverage says how much of the term was searched
 			}
-			term.To = earlier(term.To, logs[i].From)
+			term.To = earlier(term.To, logStart)
 		}
 
-		if !slices.ContainsFunc(page, isLeader) {
+		leaderIndex := slices.IndexFunc(page, isLeader)
+		if leaderIndex < 0 {
+			leaderIndex = len(page)
 			page = append(page, apitypes.Coverage{Node: election.Node, Error: "it was the leader, but no member has this address now"})
 		}
-		leader := &page[slices.IndexFunc(page, isLeader)]
+		leader := &page[leaderIndex]
 		leader.Gaps = withGap(leader.Gaps, term)
 	}
 	return page

@@ -37,7 +37,8 @@ func describe(ended *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
 		attempt.QueueEscaped = escaped
 	}
 
-	switch job, recognized := masker.Summarize(ended.Body); {
+	job, recognized := masker.Summarize(ended.Body)
+	switch {
 	case recognized:
 		attempt.Class = job.Class
 		attempt.JobID = job.ID

@@ -47,29 +47,37 @@ func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 		}
 		return ctx.Err()
 	})
+	if err != nil {
+		return err
+	}
 
-	truncated := bytesRead == 0 || (!f.compressed && bytesRead < f.size)
-	if err == nil && (corrupt || truncated) {
+	truncated := !f.compressed && bytesRead < f.size
+	if corrupt || truncated || bytesRead == 0 {
 		return errCorrupt
 	}
-	return err
+	return nil
 }
 
 // open points r.lines at a file's entries. If a plain file has been compressed in the meantime, it opens the compressed
 // one. The caller must close the result.
 func (r *fileReader) open(f file) (io.Closer, error) {
-	name := f.compressedName()
-	limit := int64(maxFileBytes)
-	if !f.compressed {
-		limit = f.size
-		in, err := openFile(r.dir, f.plainName(), os.O_RDONLY)
-		if !errors.Is(err, fs.ErrNotExist) {
-			r.lines.Reset(&yieldingReader{Reader: io.LimitReader(in, limit)})
-			return in, err
-		}
-		name = r.rotatedName(f)
+	if f.compressed {
+		return r.openCompressed(f.compressedName(), maxFileBytes)
 	}
 
+	in, err := openFile(r.dir, f.plainName(), os.O_RDONLY)
+	if errors.Is(err, fs.ErrNotExist) {
+		return r.openCompressed(r.rotatedName(f), f.size)
+	}
+	if err != nil {
+		return nil, err
+	}
+	r.lines.Reset(&yieldingReader{Reader: io.LimitReader(in, f.size)})
+	return in, nil
+}
+
+// openCompressed points r.lines at up to limit decompressed bytes of a file. The caller must close the result.
+func (r *fileReader) openCompressed(name string, limit int64) (io.Closer, error) {
 	in, err := openFile(r.dir, name, os.O_RDONLY)
 	if err != nil {
 		return nil, err

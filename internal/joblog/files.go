@@ -3,7 +3,6 @@ package joblog
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -115,7 +114,9 @@ func (w *writer) remove(name string) error {
 
 // open locks and reads the directory, and repairs what a crash or a failed write has left.
 func (w *writer) open() (err error) {
-	if _, err := os.Stat(w.path(stateName)); err != nil && !w.hasFreeSpace(stateBytes) {
+	_, statErr := os.Stat(w.path(stateName))
+	mustCreateState := statErr != nil
+	if mustCreateState && !w.hasFreeSpace(stateBytes) {
 		return errNoFreeSpace
 	}
 	if err := os.Mkdir(w.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -137,7 +138,11 @@ func (w *writer) open() (err error) {
 		w.loadState()
 	}
 	w.recordMissingFiles()
-	return errors.Join(w.remove(tempName), w.enforceSizeLimit(), w.saveState())
+
+	removeErr := w.remove(tempName)
+	limitErr := w.enforceSizeLimit()
+	saveErr := w.saveState()
+	return errors.Join(removeErr, limitErr, saveErr)
 }
 
 // loadFiles finds the closed files and the active one, which need not exist.
@@ -147,10 +152,15 @@ func (w *writer) loadFiles() error {
 		return err
 	}
 
-	active := file{number: 1}
-	if last := len(files) - 1; last >= 0 && files[last].compressed {
-		active.number = files[last].number + 1
-	} else if last >= 0 {
+	// Continue the newest file, unless it is already compressed.
+	var active file
+	last := len(files) - 1
+	switch {
+	case len(files) == 0:
+		active = file{number: 1}
+	case files[last].compressed:
+		active = file{number: files[last].number + 1}
+	default:
 		active = files[last]
 		files = files[:last]
 	}
@@ -195,13 +205,13 @@ func (w *writer) listFiles() (files []file, err error) {
 		// recordMissingFiles reports the hole that the latter leaves.
 		isDuplicate := len(files) > 0 && files[len(files)-1].number == f.number
 		isLost := f.size == 0 && i < len(entries)-1
-		if !isDuplicate && !isLost {
-			files = append(files, f)
+		if isDuplicate || isLost {
+			if err := w.remove(f.name()); err != nil {
+				return nil, err
+			}
 			continue
 		}
-		if err := w.remove(f.name()); err != nil {
-			return nil, err
-		}
+		files = append(files, f)
 	}
 	return files, nil
 }
@@ -217,11 +227,13 @@ func (w *writer) repair(plain *file) error {
 	var offset int64
 	err = eachLine(bufio.NewReaderSize(f, maxLine), func(l line) error {
 		offset += int64(len(l))
-		if l.wellFormed() {
-			if ns, ok := l.nanos(); ok {
-				plain.extendPeriod(gapAt(ns/1e6, ""))
-				plain.size = offset
-			}
+		if !l.wellFormed() {
+			return nil
+		}
+		if ns, ok := l.nanos(); ok {
+			const noReason = "" // only the gap's period is used
+			plain.extendPeriod(gapAt(ns/1e6, noReason))
+			plain.size = offset
 		}
 		return nil
 	})
@@ -238,7 +250,8 @@ func (w *writer) loadState() {
 	w.stateLoaded = true
 	sinceStart := w.state
 	var saved state
-	if err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&saved); err != nil || saved.From.IsZero() {
+	err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&saved)
+	if err != nil || saved.From.IsZero() {
 		w.markFilesUnreadable(sinceStart.From)
 		return
 	}
@@ -252,9 +265,10 @@ func (w *writer) loadState() {
 	w.state.From = earlier(saved.From, sinceStart.From)
 	w.state.To = sinceStart.To
 	w.state.Stopped = false
-	for _, g := range append(slices.Clone(sinceStart.Gaps), downtime) {
+	for _, g := range sinceStart.Gaps {
 		w.addGap(g)
 	}
+	w.addGap(downtime)
 }
 
 // markFilesUnreadable extends the log back to its oldest file, and records the period from there to end as a gap.
@@ -275,12 +289,12 @@ func (w *writer) recordMissingFiles() {
 	saved := &w.state
 	now := time.Now().UTC()
 
-	// The log has lost its end if the active file has a lower number than was saved, or the same number and fewer
-	// bytes.
-	tailLost := cmp.Or(cmp.Compare(w.active.number, saved.Active), cmp.Compare(w.active.size, saved.ActiveSize)) < 0
+	activeMissing := w.active.number < saved.Active
+	activeTruncated := w.active.number == saved.Active && w.active.size < saved.ActiveSize
 
+	files := append(slices.Clone(w.closed), w.active)
 	prevNumber, prevEnd := saved.Removed, saved.From
-	for i, f := range append(slices.Clone(w.closed), w.active) {
+	for i, f := range files {
 		from, to := fromNanos(f.from), fromNanos(f.to)
 
 		// An empty file has no period. A hole before it lasts until now, and prevEnd stays as it is.
@@ -297,7 +311,7 @@ func (w *writer) recordMissingFiles() {
 		}
 		prevNumber, prevEnd = f.number, to
 	}
-	if tailLost {
+	if activeMissing || activeTruncated {
 		// prevEnd is exclusive, and lost entries may share the millisecond of the last one that remains.
 		w.addGap(unreadableGap(prevEnd.Add(-time.Millisecond), now))
 	}
@@ -317,8 +331,12 @@ func (w *writer) saveState() error {
 		return err
 	}
 
-	lastClosed := w.closed[max(0, len(w.closed)-1):]
-	for _, f := range slices.Concat(lastClosed, []file{w.active}) {
+	var recent []file
+	if len(w.closed) > 0 {
+		recent = append(recent, w.closed[len(w.closed)-1])
+	}
+	recent = append(recent, w.active)
+	for _, f := range recent {
 		if f.compressed || f.size == 0 {
 			continue
 		}
@@ -332,8 +350,10 @@ func (w *writer) saveState() error {
 		return err
 	}
 	padding := bytes.Repeat([]byte(" "), max(0, stateBytes-len(text)))
-	_, err = w.stateFile.WriteAt(append(text, padding...), 0)
-	return errors.Join(err, w.stateFile.Sync())
+	text = append(text, padding...)
+	_, writeErr := w.stateFile.WriteAt(text, 0)
+	syncErr := w.stateFile.Sync()
+	return errors.Join(writeErr, syncErr)
 }
 
 // unlockDir unlocks the directory. Closing is not enough, because a child process may have the file open for a moment.

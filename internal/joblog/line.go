@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 	"unicode/utf8"
 
 	"qserver/internal/apitypes"
@@ -37,31 +38,46 @@ const (
 // line is the JSON of an apitypes.Attempt and a newline. Each value has one spelling, so a search need not decode it.
 type line []byte
 
+// appendLine appends an attempt as one line of JSON.
 func appendLine(b []byte, a *apitypes.Attempt) line {
-	appendString := func(key, value string) {
-		if value != "" {
-			b = append(appendEscaped(append(append(b, key...), '"'), value), '"')
-		}
-	}
+	b = append(b, linePrefix...)
+	b = a.Time.UTC().AppendFormat(b, timeLayout)
+	b = append(b, '"')
 
-	b = append(a.Time.UTC().AppendFormat(append(b, linePrefix...), timeLayout), '"')
-	appendString(queueKey, a.Queue)
-	appendString(escapedKey, a.QueueEscaped)
-	b = strconv.AppendUint(append(b, idKey...), a.ID, 10)
-	appendString(jobIDKey, a.JobID)
-	b = strconv.AppendUint(append(b, `,"attempt":`...), uint64(a.Attempt), 10)
-	appendString(classKey, a.Class)
-	appendString(outcomeKey, a.Outcome)
-	appendString(errorKey, a.Error)
-	b = strconv.AppendInt(append(b, `,"wait_ms":`...), a.WaitMS, 10)
-	b = strconv.AppendFloat(append(b, `,"run_ms":`...), a.RunMS, 'f', -1, 64)
-	appendString(`,"worker":`, a.Worker)
-	appendString(traceKey, a.Trace)
-	appendString(argumentsKey, a.Arguments)
+	b = appendStringField(b, queueKey, a.Queue)
+	b = appendStringField(b, escapedKey, a.QueueEscaped)
+	b = append(b, idKey...)
+	b = strconv.AppendUint(b, a.ID, 10)
+	b = appendStringField(b, jobIDKey, a.JobID)
+	b = append(b, `,"attempt":`...)
+	b = strconv.AppendUint(b, uint64(a.Attempt), 10)
+	b = appendStringField(b, classKey, a.Class)
+
+	b = appendStringField(b, outcomeKey, a.Outcome)
+	b = appendStringField(b, errorKey, a.Error)
+	b = append(b, `,"wait_ms":`...)
+	b = strconv.AppendInt(b, a.WaitMS, 10)
+	b = append(b, `,"run_ms":`...)
+	b = strconv.AppendFloat(b, a.RunMS, 'f', -1, 64)
+
+	b = appendStringField(b, `,"worker":`, a.Worker)
+	b = appendStringField(b, traceKey, a.Trace)
+	b = appendStringField(b, argumentsKey, a.Arguments)
 	if a.Truncated {
 		b = append(b, truncatedField...)
 	}
 	return append(b, "}\n"...)
+}
+
+// appendStringField appends key and the quoted value, unless the value is empty.
+func appendStringField(b []byte, key, value string) []byte {
+	if value == "" {
+		return b
+	}
+	b = append(b, key...)
+	b = append(b, '"')
+	b = appendEscaped(b, value)
+	return append(b, '"')
 }
 
 // appendEscaped appends text as the contents of a JSON string, using only escapes that JSON and Go share. It replaces
@@ -84,7 +100,7 @@ func appendEscaped(b []byte, text string) []byte {
 			b = append(b, '\\', byte(r))
 		case r == '\n':
 			b = append(b, `\n`...)
-		case r < ' ' || (r >= 0x7f && r < 0xa0):
+		case unicode.IsControl(r):
 			b = fmt.Appendf(b, `\u%04x`, r)
 		default:
 			b = utf8.AppendRune(b, r)

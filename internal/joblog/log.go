@@ -114,7 +114,8 @@ func (l *Log) Stats() Stats {
 // lock, so it never waits for the writer goroutine's I/O.
 func (l *Log) Add(ended *attempts.Ended) {
 	attempt := *ended
-	attempt.Error = bytes.Clone(attempt.Error[:min(len(attempt.Error), maxText)])
+	errorLen := min(len(attempt.Error), maxText)
+	attempt.Error = bytes.Clone(attempt.Error[:errorLen])
 
 	// The body may be the start of a much larger buffer, which the queue should not keep alive.
 	if cap(attempt.Body) > 2*jobinfo.MaxInput {
@@ -126,16 +127,19 @@ func (l *Log) Add(ended *attempts.Ended) {
 
 	// Bodies may fill only three quarters of the memory, which leaves room to record further attempts without theirs.
 	if len(attempt.Body) > 0 && l.queuedBytes+retainedBytes(&attempt) > maxQueuedBytes*3/4 {
-		attempt.Body, attempt.NoBody = nil, true
+		attempt.Body = nil
+		attempt.NoBody = true
 	}
-	if len(l.queue) == maxQueued || l.queuedBytes+retainedBytes(&attempt) > maxQueuedBytes {
+
+	size := retainedBytes(&attempt)
+	if len(l.queue) == maxQueued || l.queuedBytes+size > maxQueuedBytes {
 		l.stats.Dropped++
 		l.overflow = mergeGaps(l.overflow, gapAt(attempt.Time, apitypes.GapDropped))
 		return
 	}
 
 	l.queue = append(l.queue, attempt)
-	l.queuedBytes += retainedBytes(&attempt)
+	l.queuedBytes += size
 
 	// The first attempt starts the writer's delay, so that a batch can gather. At an eighth of either limit, wake the
 	// writer at once, long before anything must be dropped.
@@ -185,7 +189,8 @@ func (l *Log) run(w *writer) {
 			close(flushed)
 		case <-syncTicker.C:
 			spareQueue = l.writeQueued(w, spareQueue)
-			w.handleResult(w.saveState())
+			err := w.saveState()
+			w.handleResult(err)
 		case <-expiry:
 			w.expire()
 			spareQueue = l.writeQueued(w, spareQueue)

@@ -102,6 +102,8 @@ func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
 	}
 }
 
+func (s *scan) pastDeadline() bool { return !time.Now().Before(s.deadline) }
+
 // findNewest collects the newest matches before the end of the page in s.Lines. If it reaches a limit or the deadline,
 // it sets s.Floor. Entries that might have matched, had they been recorded in full and unmasked, are reported as gaps.
 func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
@@ -118,14 +120,17 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 
 		// Stop at the deadline, but only after one file and with a floor below the page's end. Otherwise the next page
 		// would not advance.
-		if i > 0 && f.to < pageEnd && !time.Now().Before(s.deadline) {
+		madeProgress := i > 0 && f.to < pageEnd
+		if madeProgress && s.pastDeadline() {
 			s.Floor = f.to
 			break
 		}
 
-		low, high := timestampOf(max(s.Floor, m.Since)), timestampOf(pageEnd)
+		low := timestampOf(max(s.Floor, m.Since))
+		high := timestampOf(pageEnd)
 		s.read(ctx, f, func(l line) {
-			if bytes.Compare(l.timestamp(), low) < 0 || bytes.Compare(l.timestamp(), high) >= 0 {
+			onPage := bytes.Compare(l.timestamp(), low) >= 0 && bytes.Compare(l.timestamp(), high) < 0
+			if !onPage {
 				return
 			}
 
@@ -180,20 +185,22 @@ func (s *scan) prune(limit int) {
 // findRelated collects the attempts with the IDs of r in s.Lines. It sets s.Floor to floorIncomplete if any may be
 // missing because of a limit, the deadline or an unreadable file.
 func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Related) {
-	// Job IDs are compared in the escaped form that lines have.
-	countByMessage, countByJob := make(map[uint64]*int), make(map[string]*int)
+	// Each wanted ID has a counter of the attempts found. Job IDs are compared in the escaped form that lines have.
+	countByMessage := make(map[uint64]*int)
 	for _, id := range r.Messages {
 		countByMessage[id] = new(int)
 	}
+	countByJob := make(map[string]*int)
 	for _, id := range r.Jobs {
-		countByJob[string(appendEscaped(nil, id))] = new(int)
+		escaped := appendEscaped(nil, id)
+		countByJob[string(escaped)] = new(int)
 	}
 
 	// Read the files nearest to r.Around first, in case time runs out.
 	distance := func(f file) int64 { return max(f.from-r.Around, r.Around-f.to) }
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(distance(a), distance(b)) })
 	for i, f := range files {
-		outOfTime := i > 0 && !time.Now().Before(s.deadline)
+		outOfTime := i > 0 && s.pastDeadline()
 		if ctx.Err() != nil || outOfTime {
 			s.Floor = floorIncomplete
 			break
@@ -201,8 +208,11 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 
 		fullyRead := s.read(ctx, f, func(l line) {
 			messageID, jobID := l.ids()
-			count := cmp.Or(countByJob[string(jobID)], countByMessage[messageID])
-			if count == nil || !m.permits(l) || !m.inRange(l) {
+			count, wanted := countByJob[string(jobID)]
+			if !wanted {
+				count, wanted = countByMessage[messageID]
+			}
+			if !wanted || !m.permits(l) || !m.inRange(l) {
 				return
 			}
 			if *count == maxRelated || s.bytes+len(l) > 2*maxResultBytes {

@@ -57,12 +57,16 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	page = newestFirst(page)
 	page, floor = limitPage(page, floor, q.Limit)
 
-	history := apitypes.JobHistory{Jobs: s.groupByJob(page, s.withRelated(ctx, page))}
+	entries := s.withRelated(ctx, page)
+	history := apitypes.JobHistory{Jobs: s.groupByJob(page, entries)}
 
 	// With a time range, any job may have further attempts outside it.
 	hasRange := q.Since != 0 || q.Until != 0
 	history.Partial = s.partial || (hasRange && len(history.Jobs) > 0)
-	history.Coverage = pageCoverage(s.coverage, q.Elections, fromNanos(max(floor, q.Since)), fromNanos(q.pageEnd()))
+
+	from := fromNanos(max(floor, q.Since))
+	to := fromNanos(q.pageEnd())
+	history.Coverage = pageCoverage(s.coverage, q.Elections, from, to)
 
 	// Matches below the floor were omitted, so the next page ends there.
 	if floor > q.Since {
@@ -154,8 +158,8 @@ func scanNode(ctx context.Context, node Node, r Request) Result {
 func (s *search) withRelated(ctx context.Context, page []entry) []entry {
 	entries := slices.Clone(page)
 
-	// The empty job ID counts as requested, so that it never is.
-	requestedMessages, requestedJobs := make(map[uint64]bool), map[string]bool{"": true}
+	requestedMessages := make(map[uint64]bool)
+	requestedJobs := make(map[string]bool)
 	for range 2 {
 		var related Related
 		for _, e := range entries {
@@ -163,9 +167,9 @@ func (s *search) withRelated(ctx context.Context, page []entry) []entry {
 				requestedMessages[e.ID] = true
 				related.Messages = append(related.Messages, e.ID)
 			}
-			if id := e.JobID; !requestedJobs[id] {
-				requestedJobs[id] = true
-				related.Jobs = append(related.Jobs, id)
+			if e.JobID != "" && !requestedJobs[e.JobID] {
+				requestedJobs[e.JobID] = true
+				related.Jobs = append(related.Jobs, e.JobID)
 			}
 		}
 		if s.partial || len(related.Messages)+len(related.Jobs) == 0 {
@@ -206,12 +210,13 @@ func (s *search) groupByJob(page, entries []entry) []apitypes.LoggedJob {
 
 	// A job with a match in the period of the earlier pages was listed there. Repeat it only if those pages may have
 	// lacked some of its attempts.
-	onEarlierPage := func(e entry) bool {
-		return e.matches && e.Time.UnixNano() >= s.After.Before && e.Time.UnixNano() <= s.After.Newest
-	}
-	for _, e := range entries {
-		if onEarlierPage(e) && !s.After.Partial {
-			delete(wanted, keyOf(e))
+	if !s.After.Partial {
+		for _, e := range entries {
+			at := e.Time.UnixNano()
+			onEarlierPage := at >= s.After.Before && at <= s.After.Newest
+			if e.matches && onEarlierPage {
+				delete(wanted, keyOf(e))
+			}
 		}
 	}
 

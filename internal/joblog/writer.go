@@ -98,7 +98,8 @@ func (w *writer) warn(next *time.Time, message string, err error) {
 func (w *writer) write(batch []attempts.Ended) (written int64) {
 	if w.stateFile == nil && time.Since(w.openedAt) >= reopenDelay {
 		w.openedAt = time.Now()
-		if w.handleResult(w.open()) {
+		err := w.open()
+		if opened := w.handleResult(err); opened {
 			w.expire()
 		}
 	}
@@ -109,7 +110,8 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 
 		appended := false
 		if buffered.Entries > 0 && w.stateFile != nil {
-			appended = w.handleResult(w.appendBuffer())
+			err := w.appendBuffer()
+			appended = w.handleResult(err)
 		}
 		if appended {
 			written += buffered.Entries
@@ -172,12 +174,15 @@ func (w *writer) appendBuffer() error {
 		return err
 	}
 	defer f.Close()
-	if size, err := f.Seek(0, io.SeekEnd); err != nil || size != w.active.size {
+
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil || size != w.active.size {
 		return errors.Join(err, fmt.Errorf("another program has changed %s", f.Name()))
 	}
 
 	if _, err := f.Write(w.buffer); err != nil {
-		return errors.Join(err, f.Truncate(w.active.size))
+		undoErr := f.Truncate(w.active.size)
+		return errors.Join(err, undoErr)
 	}
 	w.active.size += newBytes
 	w.state.Active, w.state.ActiveSize = w.active.number, w.active.size
