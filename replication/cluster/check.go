@@ -29,42 +29,63 @@ const catchUpAttempts = 3
 // more can lose any one node.
 func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 	s, err := ask()
-	var targetLSN uint64
-
-	// Each attempt takes the leader's current LSN as the target, and polls until every member has reached it. An
-	// attempt ends early if the elected node starts leading, so that the next one sees it in office.
-	for attempt := 0; attempt < catchUpAttempts && err == nil && s.Err() == nil; attempt++ {
-		leader := *s.member(s.Leader)
-		targetLSN = leader.LSN
-		pending := func(m MemberStatus) bool {
-			return m.LSN < targetLSN || m.State == StateElecting || leader.State == StateElecting
-		}
-
-		timeout := applyTimeout(cmp.Or(time.Duration(s.TimeoutMS)*time.Millisecond, time.Second))
-		begin := time.Now()
-		for pause := 5 * time.Millisecond; err == nil && s.Err() == nil; pause = min(2*pause, 100*time.Millisecond) {
-			if !slices.ContainsFunc(s.Members, pending) {
-				return s, nil
-			}
-			startedLeading := leader.State == StateElecting && s.member(s.Leader).State != StateElecting
-			if time.Since(begin) > timeout || startedLeading {
-				break
-			}
-
-			select {
-			case <-ctx.Done():
-				return s, ctx.Err()
-			case <-time.After(pause):
-			}
-			s, err = ask()
-		}
-	}
-	if err != nil || s.Err() != nil {
+	if err != nil {
 		return s, err
+	}
+	if s.Err() != nil {
+		return s, nil
+	}
+
+	// Each attempt takes the leader's current LSN as the target.
+	var targetLSN uint64
+	for range catchUpAttempts {
+		targetLSN = s.member(s.Leader).LSN
+
+		var decided bool
+		s, decided, err = pollMembers(ctx, s, targetLSN, ask)
+		if err != nil {
+			return s, err
+		}
+		if decided {
+			return s, nil
+		}
 	}
 
 	s.markPending(targetLSN)
 	return s, nil
+}
+
+// pollMembers refreshes s, which must have a leader, until every member has reached targetLSN or the status shows a
+// problem. It gives up undecided after a timeout, or if the elected node starts leading, so that the next attempt sees
+// it in office.
+func pollMembers(ctx context.Context, s Status, targetLSN uint64, ask func() (Status, error)) (last Status, decided bool, err error) {
+	wasElecting := s.member(s.Leader).State == StateElecting
+	pending := func(m MemberStatus) bool {
+		return m.LSN < targetLSN || m.State == StateElecting || wasElecting
+	}
+
+	nodeTimeout := cmp.Or(time.Duration(s.TimeoutMS)*time.Millisecond, time.Second)
+	begin := time.Now()
+	pause := 5 * time.Millisecond
+	for s.Err() == nil && slices.ContainsFunc(s.Members, pending) {
+		startedLeading := wasElecting && s.member(s.Leader).State != StateElecting
+		if time.Since(begin) > applyTimeout(nodeTimeout) || startedLeading {
+			return s, false, nil
+		}
+
+		select {
+		case <-ctx.Done():
+			return s, false, ctx.Err()
+		case <-time.After(pause):
+		}
+		pause = min(2*pause, 100*time.Millisecond)
+
+		s, err = ask()
+		if err != nil {
+			return s, false, err
+		}
+	}
+	return s, true, nil
 }
 
 // markPending gives an error to the members that are still in an election, or have not reached targetLSN.
@@ -95,10 +116,13 @@ func (s *Status) member(address string) *MemberStatus {
 func (s *Status) Err() error {
 	faulty, behind := 0, 0
 	for _, m := range s.Members {
-		if m.State == StateCatchingUp || (m.Error == "" && !m.Voter) {
+		switch {
+		case m.State == StateCatchingUp:
 			behind++
-		} else if m.Error != "" {
+		case m.Error != "":
 			faulty++
+		case !m.Voter:
+			behind++
 		}
 	}
 
@@ -134,17 +158,19 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 		return ErrNoLeader
 	}
 
-	leader := n.queryAll(ctx, []string{address})[0]
+	leader := n.queryOne(ctx, address)
+	isSelfAsVoter := func(m Member) bool { return m.ID == n.self.ID && m.Voter }
 	switch {
 	case leader.Err != nil:
 		return fmt.Errorf("the leader does not respond: %w", leader.Err)
 	case !leader.Info.Leader:
 		return ErrNoLeader
-	case !slices.ContainsFunc(leader.Info.Members, func(m Member) bool { return m.ID == n.self.ID && m.Voter }):
+	case !slices.ContainsFunc(leader.Info.Members, isSelfAsVoter):
 		return errors.New("catching up: not a voter yet")
 	}
 
-	for begin := time.Now(); ; {
+	begin := time.Now()
+	for {
 		store := n.attachedStore()
 		if err := storeProblem(store); err != nil {
 			return err
@@ -153,7 +179,9 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 		if lsn >= leader.Info.LSN {
 			return nil
 		}
-		if time.Since(begin) > applyTimeout(n.Timeout) || ctx.Err() != nil || !n.sleep(10*time.Millisecond) {
+
+		outOfTime := time.Since(begin) > applyTimeout(n.Timeout) || ctx.Err() != nil
+		if outOfTime || !n.sleep(10*time.Millisecond) {
 			return fmt.Errorf("catching up: %d records behind", leader.Info.LSN-lsn)
 		}
 	}

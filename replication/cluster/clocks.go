@@ -126,11 +126,12 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 		if i < 0 {
 			continue
 		}
-		if p := &peers[i]; p.Info.Clock == nil {
+		report := peers[i].Info.Clock
+		if report == nil { // an older release
 			round.withoutTime++
-		} else {
-			round.readings[hostPort(voter.Address)] = *p.Info.Clock
+			continue
 		}
+		round.readings[hostPort(voter.Address)] = *report
 	}
 
 	round.at = time.Now()
@@ -215,7 +216,8 @@ func (r *clockRound) remembered(now time.Time) (_ time.Time, known bool) {
 
 // setClock sets the node's time, and whether to trust it. It returns the time at r.at. The caller holds n.offsets.mu.
 func (n *Node) setClock(r *clockRound) time.Time {
-	clock, disputed := &n.clock, &n.offsets.disputed
+	clock := &n.clock
+	disputed := &n.offsets.disputed
 	if r.alone { // a majority's time would only lag behind the system clock, as after a suspend
 		clock.TrustSystem()
 		disputed.Store(false)
@@ -230,7 +232,8 @@ func (n *Node) setClock(r *clockRound) time.Time {
 	}
 	median, agreed := r.majority(now)
 	if agreed {
-		now, known = median, true
+		now = median
+		known = true
 	}
 
 	// Older releases respond, but report no time.
@@ -240,7 +243,8 @@ func (n *Node) setClock(r *clockRound) time.Time {
 		clock.SetExpiryMargin(r.furthestAhead(now))
 	}
 	if known && quorumReportedTime {
-		disputed.Store(!agreed && !r.upholds(now))
+		supported := agreed || r.upholds(now)
+		disputed.Store(!supported)
 	}
 
 	switch {
@@ -252,7 +256,8 @@ func (n *Node) setClock(r *clockRound) time.Time {
 		clock.SetDoubted(true)
 	case quorumResponded:
 		// Among older nodes there may never be a majority of readings, so it is enough that none contradicts this node.
-		clock.SetDoubted(r.agreeing(now) < len(r.readings))
+		contradicted := r.agreeing(now) < len(r.readings)
+		clock.SetDoubted(contradicted)
 	}
 	return now
 }
@@ -306,8 +311,9 @@ func (n *Node) wrongClockLoop() {
 			continue
 		}
 
-		n.Log.Warn("transferring leadership to another server", "server", peers[i].Address, "reason", "this server's clock is wrong")
-		if err := n.HandOver(peers[i].Address); err != nil {
+		successor := peers[i].Address
+		n.Log.Warn("transferring leadership to another server", "server", successor, "reason", "this server's clock is wrong")
+		if err := n.HandOver(successor); err != nil {
 			n.Log.Warn("leadership transfer failed", "error", err)
 		}
 		n.sleep(clockTransferPause)

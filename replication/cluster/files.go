@@ -48,19 +48,23 @@ func (f files) write(name string, v any) error {
 	}
 
 	path := filepath.Join(f.dir, name)
-	file, err := f.fs.OpenFile(path+".tmp", os.O_RDWR|os.O_CREATE|os.O_TRUNC)
+	tempPath := path + ".tmp"
+	file, err := f.fs.OpenFile(tempPath, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return err
 	}
 
-	_, err = file.WriteAt(b, 0)
-	if err == nil {
-		err = file.Sync()
+	if _, err := file.WriteAt(b, 0); err != nil {
+		closeErr := file.Close()
+		return fmt.Errorf("write %s: %w", path, errors.Join(err, closeErr))
 	}
-	if err = errors.Join(err, file.Close()); err == nil {
-		err = f.fs.Rename(path+".tmp", path)
+	syncErr := file.Sync()
+	closeErr := file.Close()
+	if err := errors.Join(syncErr, closeErr); err != nil {
+		return fmt.Errorf("write %s: %w", path, err)
 	}
-	if err != nil {
+
+	if err := f.fs.Rename(tempPath, path); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	return f.fs.SyncDir(f.dir)
@@ -91,8 +95,10 @@ func (f files) read(name string, v any) (found bool, err error) {
 		return false, fmt.Errorf("read %s: %w", path, err)
 	}
 
+	// Check the format first, since a newer file may not decode into v.
 	var header struct{ Format int }
-	if decodeChecksummed(b, &header) && header.Format > fileFormat {
+	intact := decodeChecksummed(b, &header)
+	if intact && header.Format > fileFormat {
 		return false, fmt.Errorf("%s: %w (cluster format %d; this version reads up to %d)", path, folder.ErrNewerFormat, header.Format, fileFormat)
 	}
 	if !decodeChecksummed(b, v) {

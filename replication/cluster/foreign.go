@@ -20,16 +20,21 @@ func (n *Node) inOtherCluster(p *Peer) bool {
 // adviseOnForeign says which side is stale if some members belong to another cluster. peers are in the order of
 // s.Members.
 func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
+	isForeign := func(p Peer) bool { return n.inOtherCluster(&p) }
+	if !slices.ContainsFunc(peers, isForeign) {
+		return
+	}
+
+	// A witness is a node of the other cluster that leads it, or knows of its leader.
 	witness := slices.IndexFunc(peers, func(p Peer) bool {
 		hasLeader := p.Info.HasLeader != nil && *p.Info.HasLeader
-		return n.inOtherCluster(&p) && (p.Info.Leader || hasLeader)
+		return isForeign(p) && (p.Info.Leader || hasLeader)
 	})
-	weHaveLeader, theyHaveLeader := s.Leader != "", witness >= 0
+	weHaveLeader := s.Leader != ""
+	theyHaveLeader := witness >= 0
 
-	var advice string
+	var advice string // for the foreign members
 	switch {
-	case !slices.ContainsFunc(peers, func(p Peer) bool { return n.inOtherCluster(&p) }):
-		return
 	case weHaveLeader && theyHaveLeader:
 		advice = "two clusters are serving clients. Delete nothing: stop the nodes of the one that was replaced, and keep their data until its messages are processed"
 	case weHaveLeader:
@@ -41,8 +46,8 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 		s.Advice = "the nodes belong to different clusters, and none has a leader. Delete nothing: start the remaining nodes, and run qserver cluster again"
 	}
 
-	for i := range peers {
-		if n.inOtherCluster(&peers[i]) {
+	for i, p := range peers {
+		if isForeign(p) {
 			s.Members[i].Advice = advice
 		}
 	}

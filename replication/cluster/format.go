@@ -24,7 +24,7 @@ func (n *Node) upgradeFormat() {
 	common := records.NewestFormat
 	for i, p := range peers {
 		if p.Err != nil || p.Info.ID != members[i].ID {
-			return
+			return // this member's format is unknown
 		}
 		common = min(common, p.Info.Reads)
 	}
@@ -32,7 +32,7 @@ func (n *Node) upgradeFormat() {
 	n.formatMu.Lock()
 	defer n.formatMu.Unlock()
 	if !slices.Equal(members, n.members()) {
-		return
+		return // the membership has changed during the query
 	}
 	if err := store.UpgradeFormatTo(common); err != nil {
 		n.Log.Warn("cannot upgrade the data format", "error", err)

@@ -85,11 +85,15 @@ func (n *Node) silentForwarders() (lost []string, onLost func(string)) {
 		address, _, _ := strings.Cut(via, "/")
 		lastContact := n.lastContactLocked(members, address)
 
-		f.silentFor += tickInterval
-		if lastContact != f.lastContact {
-			f.lastContact, f.silentFor = lastContact, 0
+		if lastContact == f.lastContact {
+			f.silentFor += tickInterval
+		} else {
+			f.lastContact = lastContact
+			f.silentFor = 0
 		}
-		f.hasClients = f.hasClients && n.leading.Load()
+		if !n.leading.Load() {
+			f.hasClients = false
+		}
 		n.forwarders[via] = f
 
 		if f.silentFor >= aliveTimeout+n.Timeout {

@@ -18,24 +18,26 @@ const jobLogPath = ownPaths + "job-log"
 // OtherJobLogs returns a handle for searching the job log of each other member. Until this node knows the members, it
 // uses Options.Peers. A search goes directly to its node, so it works without a leader.
 func (n *Node) OtherJobLogs() (logs []joblog.Node) {
-	var addresses []string
-	for _, m := range n.members() {
-		addresses = append(addresses, m.Address)
+	addresses := addressesOf(n.members())
+	if len(addresses) == 0 {
+		addresses = slices.Clone(n.Peers)
 	}
-	if addresses == nil {
-		addresses = n.Peers
-	}
+	slices.Sort(addresses)
+	addresses = slices.Compact(addresses)
 
-	for _, address := range slices.Compact(slices.Sorted(slices.Values(addresses))) {
+	for _, address := range addresses {
 		if address == n.Address {
 			continue
 		}
-		logs = append(logs, joblog.Node{Name: address, Scan: func(ctx context.Context, r joblog.Request) (result joblog.Result, err error) {
-			if err = n.callPeer(ctx, http.MethodGet, address, jobLogPath, r, &result); errors.Is(err, ErrUnsupported) {
-				err = n.explainNoJobLog(ctx, address)
+		scan := func(ctx context.Context, r joblog.Request) (joblog.Result, error) {
+			var result joblog.Result
+			err := n.callPeer(ctx, http.MethodGet, address, jobLogPath, r, &result)
+			if errors.Is(err, ErrUnsupported) {
+				return result, n.explainNoJobLog(ctx, address)
 			}
 			return result, err
-		}})
+		}
+		logs = append(logs, joblog.Node{Name: address, Scan: scan})
 	}
 	return logs
 }
@@ -43,7 +45,7 @@ func (n *Node) OtherJobLogs() (logs []joblog.Node) {
 // explainNoJobLog returns the error for a node whose release has no job log.
 func (n *Node) explainNoJobLog(ctx context.Context, address string) error {
 	release := "an older release"
-	if version := n.queryAll(ctx, []string{address})[0].Info.Version; version != "" {
+	if version := n.queryOne(ctx, address).Info.Version; version != "" {
 		release = "qserver " + version
 	}
 	return fmt.Errorf("it runs %s, which has no job log", release)
@@ -57,7 +59,7 @@ func (n *Node) serveJobLog(w http.ResponseWriter, r *http.Request) {
 	var request joblog.Request
 	if scan == nil {
 		respond(w, errors.New("it is starting"))
-	} else if err := json.NewDecoder(io.LimitReader(r.Body, 1<<20)).Decode(&request); err != nil {
+	} else if err := json.NewDecoder(io.LimitReader(r.Body, maxPeerJSONBytes)).Decode(&request); err != nil {
 		respond(w, err)
 	} else if result, err := scan(r.Context(), request); err != nil {
 		respond(w, err)

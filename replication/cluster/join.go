@@ -186,7 +186,8 @@ func (n *Node) createCluster(peers []Peer) error {
 	if len(peers) == 2 {
 		n.Log.Warn("a cluster of two servers stops if either one fails: use three to tolerate a failure")
 	}
-	return n.adoptCluster(rand.Text()[:12])
+	clusterID := rand.Text()[:12]
+	return n.adoptCluster(clusterID)
 }
 
 // adoptCluster durably records the cluster's ID in this node's identity, and starts Raft.
@@ -219,12 +220,15 @@ func AwaitOthers(ctx context.Context, o Options) error {
 
 	others := slices.DeleteFunc(slices.Clone(o.Peers), func(at string) bool { return at == o.Address })
 	// The first pause lets any lease expire that this node has helped to confirm.
-	for pause := o.Timeout; n.sleep(pause); pause = o.Timeout / 4 {
-		for _, p := range n.queryAll(ctx, others) {
+	pause := o.Timeout
+	for n.sleep(pause) {
+		peers := n.queryAll(ctx, others)
+		for _, p := range peers {
 			if p.Err == nil && p.Info.Leader {
 				return nil
 			}
 		}
+		pause = o.Timeout / 4
 	}
 	return fmt.Errorf("%w: a majority of the servers must be running without this one", ErrNoLeader)
 }

@@ -84,24 +84,27 @@ func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint
 		if m.ID == n.self.ID {
 			continue
 		}
-		progress[m.ID] = previous[m.ID]
-		if previous[m.ID] == nil {
-			progress[m.ID] = &followerProgress{keptUpAt: time.Since(n.startedAt)}
+		p := previous[m.ID]
+		if p == nil {
+			p = &followerProgress{keptUpAt: time.Since(n.startedAt)}
 		}
-		if progress[m.ID].lsn < lsn {
+		progress[m.ID] = p
+		if p.lsn < lsn {
 			ids = append(ids, m.ID)
 			addresses = append(addresses, m.Address)
 		}
 	}
 
-	for i, peer := range n.queryAll(n.ctx, addresses) {
-		p := progress[ids[i]]
+	peers := n.queryAll(n.ctx, addresses)
+	for i, peer := range peers {
+		id := ids[i]
 		now := time.Since(n.startedAt)
-		if peer.Err != nil || peer.Info.ID != ids[i] || peer.Info.problem() == problemOpening {
-			p.advancedAt = now // Status reports these cases, and the node needs time once it is back
-		} else {
-			p.observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(ids[i])))
+		responded := peer.Err == nil && peer.Info.ID == id
+		if !responded || peer.Info.problem() == problemOpening {
+			progress[id].advancedAt = now // Status reports these cases, and the node needs time once it is back
+			continue
 		}
+		progress[id].observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(id)))
 	}
 
 	n.publishLags(progress, lsn, index)

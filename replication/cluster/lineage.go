@@ -169,7 +169,8 @@ func (n *Node) checkFork() error {
 	errs := make([]error, len(members))
 	var wg sync.WaitGroup
 	for i, m := range members {
-		if m.Address == n.Address || (leader != "" && m.Address != leader) {
+		mayLead := leader == "" || m.Address == leader
+		if m.Address == n.Address || !mayLead {
 			continue
 		}
 		wg.Go(func() {
@@ -198,21 +199,25 @@ func (n *Node) checkForkAt(address string, own lineage) error {
 // leads.
 func (n *Node) forkLoop() {
 	const first, longest = 100 * time.Millisecond, 10 * time.Second
-	elected, lost := n.watchLeader()
-	for wait := first; ; {
+	elected, leaderLostAt := n.watchLeader()
+	wait := first
+	for {
 		select {
 		case <-n.ctx.Done():
 			return
 		case <-elected:
-			elected, lost = n.watchLeader()
+			elected, leaderLostAt = n.watchLeader()
 			wait = first
 		case <-time.After(wait):
 			if err := n.checkFork(); err != nil {
 				n.requestStop(err)
 				return
 			}
-			wait = min(2*wait, longest)
-			if !lost.IsZero() {
+
+			hasLeader := leaderLostAt.IsZero()
+			if hasLeader {
+				wait = min(2*wait, longest)
+			} else {
 				wait = tickInterval
 			}
 		}

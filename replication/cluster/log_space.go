@@ -48,12 +48,7 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 		return nil
 	}
 
-	err := l.ulog.PrepareFor(size + reserve)
-	if errors.Is(err, syscall.ENOSPC) {
-		if err = l.compact(0); err == nil {
-			err = l.ulog.PrepareFor(size + reserve)
-		}
-	}
+	err := l.allocate(size + reserve)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -63,6 +58,18 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 	l.deletedFrom = 0 // the entries that Raft has deleted were not replaced, so they still apply
 	if errors.Is(err, syscall.ENOSPC) {
 		return fmt.Errorf("%w: %w", errLogFull, err)
+	}
+	return err
+}
+
+// allocate allocates size bytes in the log. On a full disk, it compacts the log and tries again.
+func (l *entryLog) allocate(size int64) error {
+	err := l.ulog.PrepareFor(size)
+	if errors.Is(err, syscall.ENOSPC) {
+		if err := l.compact(keepNothing); err != nil {
+			return err
+		}
+		return l.ulog.PrepareFor(size)
 	}
 	return err
 }

@@ -127,9 +127,11 @@ func (n *Node) info() Info {
 
 	// Unlike store, lastStore stays set while the store is reopened, so the format is unknown only before the first
 	// Attach.
-	info.FormatHeldBy = "starting"
-	if lastStore != nil {
-		info.Reads, info.FormatHeldBy = lastStore.Reads(), lastStore.FormatHeldBy()
+	if lastStore == nil {
+		info.FormatHeldBy = "starting"
+	} else {
+		info.Reads = lastStore.Reads()
+		info.FormatHeldBy = lastStore.FormatHeldBy()
 	}
 	return info
 }
@@ -253,6 +255,9 @@ func respond(w http.ResponseWriter, err error) {
 	}
 }
 
+// maxPeerJSONBytes limits the size of a request or response from another node.
+const maxPeerJSONBytes = 1 << 20
+
 // callPeer sends request as JSON to the node at address, and decodes the response into result. If the response to a
 // POST is lost, the error wraps storage.ErrUnknownOutcome. If the node lacks the endpoint, it wraps ErrUnsupported.
 func (n *Node) callPeer(ctx context.Context, method, address, path string, request, result any) error {
@@ -263,7 +268,10 @@ func (n *Node) callPeer(ctx context.Context, method, address, path string, reque
 
 	// A POST may have taken effect once it has had a connection. An earlier failure is known to have changed nothing.
 	var connected atomic.Bool
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
+	trace := &httptrace.ClientTrace{
+		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
+	}
+	ctx = httptrace.WithClientTrace(ctx, trace)
 	transportError := func(err error) error {
 		if method == http.MethodPost && connected.Load() {
 			return classifyChangeError(shortNetError(err))
@@ -281,7 +289,7 @@ func (n *Node) callPeer(ctx context.Context, method, address, path string, reque
 	}
 	defer resp.Body.Close()
 
-	respBody, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+	respBody, err := io.ReadAll(io.LimitReader(resp.Body, maxPeerJSONBytes))
 	if err != nil {
 		return transportError(err)
 	}
@@ -343,6 +351,11 @@ func (n *Node) queryAll(ctx context.Context, addresses []string) []Peer {
 	return n.queryExcept(ctx, addresses, n.Address)
 }
 
+// queryOne is queryAll for a single node.
+func (n *Node) queryOne(ctx context.Context, address string) Peer {
+	return n.queryAll(ctx, []string{address})[0]
+}
+
 // queryExcept implements queryAll. For the address own, it uses the local Info instead of sending a request.
 func (n *Node) queryExcept(ctx context.Context, addresses []string, own string) []Peer {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
@@ -388,32 +401,28 @@ func (n *Node) admit(m Member) error {
 		return ErrNotLeader
 	}
 
-	knownAddress := false
-	moved := false // the member with this ID has another address
-	knownID := false
-	for _, old := range n.members() {
-		knownAddress = knownAddress || old.Address == m.Address
-		knownID = knownID || old.ID == m.ID
-		if old.ID == m.ID && old.Address != m.Address {
-			if err := n.requireVacated(old, m.Address); err != nil {
-				return err
-			}
-			moved = true
-		}
-	}
+	members := n.members()
+	byID := slices.IndexFunc(members, func(old Member) bool { return old.ID == m.ID })
+	knownID := byID >= 0
+	knownAddress := slices.Contains(addressesOf(members), m.Address)
 	if !knownID && !knownAddress {
 		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, shell.Quote(m.Address))
 	}
 
-	if moved || !knownID {
+	switch {
+	case !knownID:
 		if err := n.verifyAndAdd(m); err != nil {
 			return err
 		}
-		if moved {
-			n.Log.Info("a member's address has changed", "address", m.Address)
-		} else {
-			n.Log.Warn("a member has lost its data or was replaced: it will get a snapshot", "address", m.Address)
+		n.Log.Warn("a member has lost its data or was replaced: it will get a snapshot", "address", m.Address)
+	case members[byID].Address != m.Address:
+		if err := n.requireVacated(members[byID], m.Address); err != nil {
+			return err
 		}
+		if err := n.verifyAndAdd(m); err != nil {
+			return err
+		}
+		n.Log.Info("a member's address has changed", "address", m.Address)
 	}
 
 	return n.removeReplaced()
@@ -421,7 +430,7 @@ func (n *Node) admit(m Member) error {
 
 // verifyAndAdd adds m to the configuration, provided that its address really leads to the node with its ID.
 func (n *Node) verifyAndAdd(m Member) error {
-	p := n.queryAll(n.ctx, []string{m.Address})[0]
+	p := n.queryOne(n.ctx, m.Address)
 	if p.Err != nil || p.Info.ID != m.ID {
 		return fmt.Errorf("%s is unreachable or belongs to another server: -cluster-listen must be this server's own address", m.Address)
 	}
@@ -435,7 +444,7 @@ func (n *Node) Add(ctx context.Context, address string) error {
 		return ErrNotLeader
 	}
 
-	p := n.queryAll(ctx, []string{address})[0]
+	p := n.queryOne(ctx, address)
 	switch {
 	case p.Err != nil:
 		return fmt.Errorf("start the new server first, with the same -cluster list plus its own address: %w", p.Err)
@@ -462,7 +471,7 @@ func (n *Node) Remove(address string) error {
 	}
 	members := n.membersAt(address)
 	if len(members) > 1 { // keep the one that runs there
-		p := n.queryAll(n.ctx, []string{address})[0]
+		p := n.queryOne(n.ctx, address)
 		members = slices.DeleteFunc(members, func(m Member) bool { return m.ID == p.Info.ID })
 	}
 	switch {
@@ -481,22 +490,27 @@ func (n *Node) memberLoop() {
 		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+seeMoved)
 	}
 
-	leaderSeenAt, lastLeader := time.Now(), ""
+	leaderSeenAt := time.Now()
+	lastLeader := ""
 	for n.awaitTick() {
 		if leader := n.leaderAddress(); leader != "" {
 			if leader == lastLeader { // connections to the old leader may have been opened during the election
 				n.closeForwardedExcept(leader)
 			}
-			leaderSeenAt, lastLeader = time.Now(), leader
+			leaderSeenAt = time.Now()
+			lastLeader = leader
 		} else if time.Since(leaderSeenAt) > n.Wait {
-			n.closeForwardedExcept("")
+			n.closeForwardedExcept("") // all of them
 		}
 
-		switch {
-		case n.leading.Load():
+		if n.leading.Load() {
 			n.maintainMembers()
-		case time.Since(leaderSeenAt) > 2*time.Second && n.checkRemoved():
-			// The leader sends nothing to a removed node, which therefore has to ask once it hears of no leader.
+			continue
+		}
+
+		// The leader sends nothing to a removed node, which therefore has to ask once it hears of no leader.
+		leaderSilent := time.Since(leaderSeenAt) > 2*time.Second
+		if leaderSilent && n.checkRemoved() {
 			n.requestStop(ErrRemoved)
 			return
 		}

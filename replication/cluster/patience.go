@@ -26,32 +26,45 @@ func (t *transport) callWhileProgressing(id raft.ServerID, target raft.ServerAdd
 	defer conn.Close()
 
 	// This transport uses only that connection and has no timeout. Closing the connection aborts the request.
-	dedicated := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &singleConnLayer{newConnQueue(n.Address), conn}, Logger: newLogger(n.Log)})
+	dedicated := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: &singleConnLayer{connQueue: newConnQueue(n.Address), conn: conn},
+		Logger: newLogger(n.Log),
+	})
 	defer dedicated.Close()
 
 	done := make(chan error, 1)
 	go func() { done <- request(dedicated) }()
-	for begin := time.Since(n.startedAt); err == nil; {
+
+	begin := time.Since(n.startedAt)
+	for {
 		select {
 		case err := <-done:
 			return err
 		case <-time.After(tickInterval):
 		}
 
-		// An accepted heartbeat (c.lastAckedSend) shows only that the follower is alive.
-		now := time.Since(n.startedAt)
-		c := n.contactWith(id)
-		switch lastProgress := max(begin, c.advancedAt); {
-		case now-max(lastProgress, c.lastAckedSend) > stallTimeout+n.Timeout: // the interval of heartbeats grows with Timeout
-			err = errFollowerSilent
-		case now-lastProgress > patience():
-			err = errors.New("the follower is making no progress")
+		if err := n.checkProgress(id, begin, patience); err != nil {
+			conn.Close()
+			<-done
+			return err
 		}
 	}
+}
 
-	conn.Close()
-	<-done
-	return err
+// checkProgress returns why a request to a follower must be aborted, or nil. begin is the node's uptime at its start.
+func (n *Node) checkProgress(id raft.ServerID, begin time.Duration, patience func() time.Duration) error {
+	now := time.Since(n.startedAt)
+	c := n.contactWith(id)
+	lastProgress := max(begin, c.advancedAt)
+	lastAlive := max(lastProgress, c.lastAckedSend) // an accepted heartbeat is no progress
+
+	if now-lastAlive > stallTimeout+n.Timeout { // the interval of heartbeats grows with Timeout
+		return errFollowerSilent
+	}
+	if now-lastProgress > patience() {
+		return errors.New("the follower is making no progress")
+	}
+	return nil
 }
 
 // singleConnLayer is a raft.StreamLayer for one connection that exists already.

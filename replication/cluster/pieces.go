@@ -54,15 +54,13 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 
 	piece := *args
 	unsent := args.Entries
-	skip := func(count int) {
-		piece.PrevLogEntry, piece.PrevLogTerm = unsent[count-1].Index, unsent[count-1].Term
-		unsent = unsent[count:]
-	}
 
 	// Skip what the follower accepted before the last request failed. If it has lost those entries since, it rejects
 	// the piece.
 	if pacing.resumeAfter > args.PrevLogEntry {
-		skip(min(int(pacing.resumeAfter-args.PrevLogEntry), len(unsent)))
+		accepted := min(int(pacing.resumeAfter-args.PrevLogEntry), len(unsent))
+		continueAfter(&piece, unsent[accepted-1])
+		unsent = unsent[accepted:]
 	}
 
 	for {
@@ -86,7 +84,9 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 			// Raft would take this for a conflict, and go back until it sends a snapshot. The follower has also ignored
 			// the commit index, which it needs to free its log.
 			piece.Entries = nil
-			return errors.Join(errors.New("the follower could not store the entries"), t.sendPiece(id, target, piece, resp, false))
+			const slow = false
+			sendErr := t.sendPiece(id, target, piece, resp, slow)
+			return errors.Join(errors.New("the follower could not store the entries"), sendErr)
 		}
 		if !resp.Success {
 			// Leave every other rejection to Raft, whatever its term. Raft takes a success to cover the whole request.
@@ -99,9 +99,16 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 			pacing.resumeAfter = 0
 			return nil
 		}
-		skip(count)
+		continueAfter(&piece, unsent[count-1])
+		unsent = unsent[count:]
 		pacing.resumeAfter = piece.PrevLogEntry
 	}
+}
+
+// continueAfter makes a request continue the log after the entry previous.
+func continueAfter(request *raft.AppendEntriesRequest, previous *raft.Log) {
+	request.PrevLogEntry = previous.Index
+	request.PrevLogTerm = previous.Term
 }
 
 // sendPiece sends one piece. If slow is set, it waits for up to busyTimeout instead of the transport's usual deadline.

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -58,7 +59,8 @@ func (n *Node) remoteLeader() string {
 
 // probe requests a member's Info on a new connection. It waits about as long as a client would.
 func (n *Node) probe(ctx context.Context, address string) (info Info, err error) {
-	ctx, cancel := context.WithTimeout(ctx, min(max(n.Wait, time.Second), handshakeTimeout))
+	timeout := min(max(n.Wait, time.Second), handshakeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	request, err := http.NewRequest(http.MethodGet, "https://"+address+infoPath, nil)
@@ -71,12 +73,14 @@ func (n *Node) probe(ctx context.Context, address string) (info Info, err error)
 		return info, err
 	}
 	defer c.NetConn().Close()
-	defer context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })()
+	stop := interruptWhenDone(ctx, c)
+	defer stop()
 
 	if err := request.Write(c); err != nil {
 		return info, err
 	}
-	response, err := http.ReadResponse(bufio.NewReader(io.LimitReader(c, 1<<20)), request)
+	reader := bufio.NewReader(io.LimitReader(c, maxPeerJSONBytes))
+	response, err := http.ReadResponse(reader, request)
 	if err != nil {
 		return info, err
 	}
@@ -178,27 +182,35 @@ func (n *Node) ReachesLeader() bool { return n.HasLeader() && n.forwardFault() =
 
 // probeLoop keeps forwardFault current without any client traffic.
 func (n *Node) probeLoop() {
-	var failed string // the leader at the last probe, if that failed
-	for n.sleep(probeInterval - time.Since(n.startedAt)%tickInterval) {
-		var err error
+	var failedLeader string // the leader at the last probe, if that failed
+	for n.sleep(probeInterval - n.sinceTick()) {
 		leader := n.remoteLeader()
-		if leader != "" {
-			p, _ := n.probeLeader(leader)
-			<-p.done
-			err = p.err
+		if leader == "" {
+			failedLeader = ""
+			if n.Leads() {
+				n.clearForwardFault()
+			}
+			continue
 		}
 
+		probe, _ := n.probeLeader(leader)
+		<-probe.done
 		switch {
-		case err == nil:
-			failed = ""
-			if (leader != "" || n.Leads()) && n.lastForwardFault.Swap(nil) != nil {
-				n.Log.Info("this server serves new clients again")
-			}
-		case failed != leader: // a single failure is normal just before an election
-			failed = leader
+		case probe.err == nil:
+			failedLeader = ""
+			n.clearForwardFault()
+		case failedLeader != leader: // a single failure is normal just before an election
+			failedLeader = leader
 		case n.ctx.Err() == nil && leader == n.leaderAddress():
-			n.noteForwardFault(leader, err)
+			n.noteForwardFault(leader, probe.err)
 		}
+	}
+}
+
+// clearForwardFault forgets the last failure to reach the leader, if any, and logs the recovery.
+func (n *Node) clearForwardFault() {
+	if previous := n.lastForwardFault.Swap(nil); previous != nil {
+		n.Log.Info("this server serves new clients again")
 	}
 }
 
@@ -219,30 +231,32 @@ func (n *Node) noteForwardFault(leader string, err error) {
 // reachesMajorityWithout reports whether this node can connect to enough voters to replace the leader.
 func (n *Node) reachesMajorityWithout(leader string) bool {
 	voters := n.voters()
-	reached := make(chan struct{}, len(voters))
+	var reached atomic.Int32
 	var wg sync.WaitGroup
 	for _, v := range voters {
-		switch address := hostPort(v.Address); address {
-		case leader:
-		case n.Address:
-			reached <- struct{}{}
-		default:
-			wg.Go(func() {
-				if _, err := n.probe(n.ctx, address); err == nil {
-					reached <- struct{}{}
-				}
-			})
+		address := hostPort(v.Address)
+		if address == leader {
+			continue
 		}
+		if address == n.Address {
+			reached.Add(1)
+			continue
+		}
+		wg.Go(func() {
+			if _, err := n.probe(n.ctx, address); err == nil {
+				reached.Add(1)
+			}
+		})
 	}
 
 	wg.Wait()
-	return len(reached) > len(voters)/2
+	return int(reached.Load()) > len(voters)/2
 }
 
 // unreachableLoop transfers leadership if a majority can connect to each other, but not to this node. Raft would keep
 // it in office, because the connections that it opens itself still work.
 func (n *Node) unreachableLoop() {
-	for n.sleep(probeInterval - time.Since(n.startedAt)%tickInterval) {
+	for n.sleep(probeInterval - n.sinceTick()) {
 		if !n.Leads() {
 			continue
 		}

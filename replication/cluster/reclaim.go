@@ -48,7 +48,7 @@ func (n *Node) compactForSpace() int64 {
 	if n.raftLog.outOfSpace() {
 		// Retain nothing: this node needs the space more than a future follower does.
 		thresholdBytes = 0
-		err = errors.Join(err, n.raftLog.compact(0))
+		err = errors.Join(err, n.raftLog.compact(keepNothing))
 	} else if n.diskFull() && !n.followerCatchesUp() {
 		// Retain little: acks must reuse the log's space, because the store needs the rest of the disk to drain.
 		thresholdBytes = segmentBytes / 4
@@ -85,30 +85,42 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 	l := n.raftLog
 
 	firstNeeded, err := firstNeededIndex(l, store, snapshot.meta.Index)
-
-	// The snapshot will end at firstNeeded-1, and that entry stays in the log. Give up if there is none before it to
-	// release, or if the snapshot's membership comes from a later entry.
-	if first, _ := l.FirstIndex(); err != nil || firstNeeded <= first+1 || firstNeeded <= snapshot.meta.ConfigurationIndex {
+	if err != nil {
 		return err
 	}
 
-	// The store must have the records on disk before the log drops them. Term 0 marks a placeholder of GetLog, at which
-	// no snapshot can end.
+	// The snapshot will end at firstNeeded-1, and that entry stays in the log.
+	first, _ := l.FirstIndex()
+	nothingToRelease := firstNeeded <= first+1
+	membershipIsLater := firstNeeded <= snapshot.meta.ConfigurationIndex
+	if nothingToRelease || membershipIsLater {
+		return nil
+	}
+
+	// The store must have the records on disk before the log drops them.
 	var last raft.Log
-	if err := errors.Join(l.GetLog(firstNeeded-1, &last), store.Sync()); err != nil || last.Term == 0 {
+	readErr := l.GetLog(firstNeeded-1, &last)
+	syncErr := store.Sync()
+	if err := errors.Join(readErr, syncErr); err != nil {
 		return err
+	}
+	if last.Term == 0 {
+		return nil // a placeholder of GetLog, at which no snapshot can end
 	}
 
 	// Save the snapshot in the space of the reserve file, which is created again once the entries are released.
 	snapshot.meta.Index, snapshot.meta.Term = last.Index, last.Term
 	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
 	defer n.ensureReserveFile()
-	if err = snapshot.Close(); err == nil {
+	saveErr := snapshot.Close()
+	if saveErr == nil {
 		l.mu.Lock()
 		l.releasable = max(l.releasable, last.Index-1)
 		l.mu.Unlock()
 	}
-	return errors.Join(err, l.compact(0))
+
+	compactErr := l.compact(keepNothing)
+	return errors.Join(saveErr, compactErr)
 }
 
 // firstNeededIndex returns the first entry up to last that the store still needs, or last+1. It skips entries without

@@ -73,7 +73,11 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 	// given ones to get past indexBefore.
 	r.Barrier(majorityProbeTimeout)
 
-	for n.sleep(5*time.Millisecond) && r.State() == raft.Leader && r.CurrentTerm() == term {
+	for n.sleep(5 * time.Millisecond) {
+		if r.State() != raft.Leader || r.CurrentTerm() != term {
+			break
+		}
+
 		var missing []string
 		for _, s := range voters {
 			if string(s.ID) != n.self.ID && n.contactWith(s.ID).matchIndex <= indexBefore {
@@ -131,7 +135,7 @@ func (n *Node) removeReplaced() error {
 			if m.Voter || m.Address != old.Address || m.ID == old.ID || old.ID == n.self.ID {
 				continue
 			}
-			if p := n.queryAll(n.ctx, []string{m.Address})[0]; p.Err == nil && p.Info.ID == m.ID {
+			if p := n.queryOne(n.ctx, m.Address); p.Err == nil && p.Info.ID == m.ID {
 				if err := n.removeServer(raft.ServerID(old.ID)); err != nil {
 					return err
 				}

@@ -91,7 +91,7 @@ func openStopped(dir string) (*stoppedNode, error) {
 	node := &stoppedNode{dir: f.dir, lock: lock}
 	node.log, err = openEntryLog(filepath.Join(f.dir, logDirName), logOptions{
 		fs:        f.fs,
-		keepBytes: 1 << 62,
+		keepBytes: 1 << 62, // never compact
 		log:       slog.New(slog.DiscardHandler),
 		leads:     func() bool { return false },
 	})
@@ -140,16 +140,18 @@ func (m *stoppedNode) findLast(f files) error {
 		m.log.rebaseOnSnapshot(s.Index, s.Term)
 	}
 
-	m.last = Position{s.Term, s.Index}
-	last, _ := m.log.LastIndex()
-	if last <= s.Index {
+	lastIndex, _ := m.log.LastIndex()
+	if lastIndex <= s.Index {
+		m.last = Position{Term: s.Term, Index: s.Index}
 		return nil
 	}
 
 	var e raft.Log
-	err = m.log.GetLog(last, &e)
-	m.last = Position{e.Term, last}
-	return err
+	if err := m.log.GetLog(lastIndex, &e); err != nil {
+		return err
+	}
+	m.last = Position{Term: e.Term, Index: lastIndex}
+	return nil
 }
 
 func (m *stoppedNode) close() error { return errors.Join(m.log.close(), m.lock.Close()) }
@@ -227,12 +229,18 @@ func RecoverStore(dir string, look bool, progress func(step string, done, total 
 	if err != nil {
 		return r, err
 	}
-	r.LSN, r.Messages = store.AppliedLSN(), store.Stats().Items
-	if err := store.Close(); err != nil || look {
+	r.LSN = store.AppliedLSN()
+	r.Messages = store.Stats().Items
+	if err := store.Close(); err != nil {
 		return r, err
 	}
+	if look {
+		return r, nil
+	}
 
-	r.Kept = filepath.Join(dir, folder.CorruptClusterPrefix+time.Now().UTC().Format("-20060102-150405"))
+	// Leave the cluster by moving its files aside.
+	suffix := time.Now().UTC().Format("-20060102-150405")
+	r.Kept = filepath.Join(dir, folder.CorruptClusterPrefix+suffix)
 	if err := os.Rename(f.dir, r.Kept); err != nil {
 		return r, err
 	}

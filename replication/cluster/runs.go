@@ -89,11 +89,13 @@ func (a *runAssembler) add(p part) (r replica.Run, complete bool) {
 		return p.Run, true
 	}
 
+	sameRun := a.term == p.term && a.After == p.After
 	switch {
 	case p.number == 1:
 		a.part = p
-		a.Records = append(bulk.Make(int(p.total) * maxPart)[:0], p.Records...)
-	case a.number+1 == p.number && a.term == p.term && a.After == p.After:
+		buffer := bulk.Make(int(p.total) * maxPart)
+		a.Records = append(buffer[:0], p.Records...)
+	case sameRun && p.number == a.number+1:
 		a.number = p.number
 		a.Records = append(a.Records, p.Records...)
 	default:

@@ -61,12 +61,14 @@ func deriveKey(secret []byte) (k key, err error) {
 	}
 
 	// scrypt is slow on purpose, because anyone who can connect could try to guess the secret.
-	keyMaterial, err := scrypt.Key(secret, []byte("qserver cluster"), scryptCost, 8, 1, 64)
+	const blockSize, parallelism, macKeySize = 8, 1, 32
+	salt := []byte("qserver cluster")
+	keyMaterial, err := scrypt.Key(secret, salt, scryptCost, blockSize, parallelism, ed25519.SeedSize+macKeySize)
 	if err != nil {
 		return k, err
 	}
-	private := ed25519.NewKeyFromSeed(keyMaterial[:32])
-	k.mac = keyMaterial[32:]
+	private := ed25519.NewKeyFromSeed(keyMaterial[:ed25519.SeedSize])
+	k.mac = keyMaterial[ed25519.SeedSize:]
 	k.publicKey = private.Public().(ed25519.PublicKey)
 
 	template := &x509.Certificate{

@@ -1,11 +1,9 @@
 package cluster
 
-import "time"
-
 // movedSlaveLoop makes the store forget the slaves that now read from another member. It sends no request while all of
 // this node's slaves are connected.
 func (n *Node) movedSlaveLoop() {
-	for n.sleep(probeInterval - time.Since(n.startedAt)%tickInterval) {
+	for n.sleep(probeInterval - n.sinceTick()) {
 		if store := n.attachedStore(); store != nil {
 			store.Retention().ForgetMoved(n.slavesOfOthers)
 		}

@@ -83,11 +83,17 @@ func (s *sink) Write(b []byte) (int, error) {
 
 	written, err := s.file.Write(b[headLen:])
 	s.size += int64(written)
-	if err == nil && s.size-s.synced >= storage.SyncEvery {
-		err = s.file.Sync()
-		s.synced = s.size
+	if err != nil {
+		return headLen + written, err
 	}
-	return headLen + written, err
+
+	if s.size-s.synced >= storage.SyncEvery {
+		s.synced = s.size
+		if err := s.file.Sync(); err != nil {
+			return len(b), err
+		}
+	}
+	return len(b), nil
 }
 
 // createFile waits until a store is attached, and creates the incoming tree file.
@@ -150,11 +156,13 @@ func (s *sink) commit() error {
 		return nil // a later snapshot was received while this one was being taken
 	}
 
-	err = s.n.files.write(snapshotFile, &s.meta)
-	if err == nil && s.file != nil { // after an error, Raft still relies on its old entries
+	if err := s.n.files.write(snapshotFile, &s.meta); err != nil {
+		return err // Raft still relies on its old entries
+	}
+	if s.file != nil {
 		s.n.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term)
 	}
-	return err
+	return nil
 }
 
 // finishFile fsyncs, closes and verifies the received tree, which the store installs when it is next opened.
@@ -179,26 +187,35 @@ func (s *sink) finishFile() error {
 // it is reopened.
 func (s *snapshots) Open(string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if r := s.raft.Load(); r != nil && r.State() == raft.Leader {
-		// Take a new snapshot, so that the follower needs no entry that this node lacks or cannot read. If that fails,
-		// the previous one is used.
-		if err := r.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
-			// Raft takes none right after a membership change, which is when a new member needs it.
-			ctx, cancel := context.WithTimeout(s.ctx, majorityProbeTimeout)
-			defer cancel()
-			if awaitFuture(ctx, r.Barrier(majorityProbeTimeout)) == nil {
-				_ = r.Snapshot().Error()
-			}
-		}
+		s.refresh(r)
 	}
 
 	list, err := s.List()
-	if err == nil && len(list) == 0 {
-		err = errors.New("there is no snapshot")
-	}
 	if err != nil {
 		return nil, nil, err
 	}
+	if len(list) == 0 {
+		return nil, nil, errors.New("there is no snapshot")
+	}
 	return list[0], io.NopCloser(eof{}), nil
+}
+
+// refresh takes a new snapshot, so that a follower needs no entry that this node lacks or cannot read. If that fails,
+// the previous one remains.
+func (s *snapshots) refresh(r *raft.Raft) {
+	err := r.Snapshot().Error()
+	if err == nil || errors.Is(err, raft.ErrNothingNewToSnapshot) {
+		return
+	}
+
+	// Raft takes none right after a membership change, which is when a new member needs it. Commit an entry, and retry.
+	ctx, cancel := context.WithTimeout(s.ctx, majorityProbeTimeout)
+	defer cancel()
+	barrier := r.Barrier(majorityProbeTimeout)
+	if err := awaitFuture(ctx, barrier); err != nil {
+		return
+	}
+	_ = r.Snapshot().Error()
 }
 
 type eof struct{}
@@ -227,10 +244,10 @@ func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
 	}
 
 	n.snapshotSendMu.Lock()
-	release := n.raftLog.pauseCompaction()
+	resumeCompaction := n.raftLog.pauseCompaction()
 	c := &snapshotReader{
 		release: func() {
-			release()
+			resumeCompaction()
 			n.snapshotSendMu.Unlock()
 		},
 		pace:       store.NewPacer(),
@@ -247,7 +264,8 @@ func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
 
 // open writes the temporary copy of the tree and opens it. It aborts if the store is detached meanwhile.
 func (c *snapshotReader) open(n *Node, store *storage.Store) error {
-	path, err := store.WriteCopy("", func(int64, int64) error {
+	const noSlave = "" // a follower does not need the update log to be retained
+	path, err := store.WriteCopy(noSlave, func(int64, int64) error {
 		if n.attachedStore() != store {
 			return errNoStore // the store is about to close, and would wait for this snapshot
 		}

@@ -26,8 +26,8 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 		return err
 	}
 
-	defer n.noteSnapshot(id, args.Term, false)
-	snapshot, err := n.snapshotStore(func() { n.noteSnapshot(id, args.Term, true) })
+	defer n.noteSnapshotEnd(id, args.Term)
+	snapshot, err := n.snapshotStore(func() { n.noteSnapshotProgress(id, args.Term) })
 	if err != nil {
 		return err
 	}
@@ -46,15 +46,18 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	err = t.callWhileProgressing(id, target, patience, func(via *raft.NetworkTransport) error {
 		return via.InstallSnapshot(id, target, &request, resp, snapshot)
 	})
+	if err != nil {
+		return err
+	}
 
-	if err == nil && resp.Success {
-		release := n.raftLog.pauseCompaction()
+	if resp.Success {
+		resumeCompaction := n.raftLog.pauseCompaction()
 		n.wg.Go(func() {
-			defer release()
+			defer resumeCompaction()
 			n.awaitReplay(id, args.LastLogIndex)
 		})
 	}
-	return err
+	return nil
 }
 
 // awaitReplay waits while a follower works through the entries after its snapshot, which ended at the index `from`. If

@@ -191,19 +191,25 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 // explainUnreachable sets the error and advice of a member that has not responded. If p has no error, a node with
 // another ID has responded at its address.
 func (n *Node) explainUnreachable(m *MemberStatus, p *Peer, hasLeader bool) {
+	isRespondingVoter := func(other Member) bool { return other.Voter && other.ID == p.Info.ID }
+	hasMessages := !p.Info.Empty && p.Info.LSN > 0
+
 	switch {
 	case errors.Is(p.Err, errSecret):
-		m.Error, m.Advice = "it has a different secret", "give it the same -cluster-secret-file, and start it again"
+		m.Error = "it has a different secret"
+		m.Advice = "give it the same -cluster-secret-file, and start it again"
 	case p.Err != nil:
-		m.Error, m.Advice = "it is not responding: "+p.Err.Error(), "start it again"
+		m.Error = "it is not responding: " + p.Err.Error()
+		m.Advice = "start it again"
 		if hasLeader {
 			m.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. If the machine is permanently lost, run qserver cluster remove " + shell.Quote(m.Address)
 		}
-	case slices.ContainsFunc(n.members(), func(other Member) bool { return other.Voter && other.ID == p.Info.ID }):
-		m.Error, m.Advice = "another member now has its address", "start it at a new address, or remove it. See "+seeMoved
+	case slices.ContainsFunc(n.members(), isRespondingVoter):
+		m.Error = "another member now has its address"
+		m.Advice = "start it at a new address, or remove it. See " + seeMoved
 	case n.inOtherCluster(p):
 		m.Error = "it belongs to another cluster"
-	case p.Info.Cluster == "" && !p.Info.Empty && p.Info.LSN > 0:
+	case p.Info.Cluster == "" && hasMessages:
 		m.Error = "it is not in a cluster, and has messages of its own"
 		m.Advice = "to complete a restore, stop the other nodes and move their data away; to keep the cluster's messages instead, " + adviceStartEmpty
 	default:
@@ -230,17 +236,21 @@ func (n *Node) addReportedProblems(m *MemberStatus, p *Peer) {
 
 // deriveState sets the member's State from its Error and its response p. leader is the leader's address.
 func (m *MemberStatus) deriveState(p *Peer, leader string) {
+	elected := m.Address == leader
+	unconfirmedLeader := elected && !p.Info.Leader
+	knowsNoLeader := p.Info.HasLeader != nil && !*p.Info.HasLeader
+	openingStore := m.Reachable && p.Info.problem() == problemOpening
+
 	switch {
 	case p.Err != nil:
 		m.State = StateUnreachable
-	case m.Reachable && p.Info.problem() == problemOpening && m.Address != leader:
+	case openingStore && !elected:
 		m.State = StateCatchingUp
 	case m.Error != "":
 		m.State = StateFaulty
 	case !m.Voter:
 		m.markCatchingUp()
-	case m.Address == leader && !p.Info.Leader, p.Info.HasLeader != nil && !*p.Info.HasLeader:
-		// It was elected but is not a confirmed leader, or it knows of no leader.
+	case unconfirmedLeader || knowsNoLeader:
 		m.State = StateElecting
 	default:
 		m.State = StateOK
@@ -320,25 +330,28 @@ func (n *Node) change(ctx context.Context, c change) error {
 
 // changeHere performs c on this node, which should be the leader.
 func (n *Node) changeHere(ctx context.Context, c change) error {
-	var err error
 	switch c.Action {
 	case "add":
-		err = n.Add(ctx, c.Address)
+		if err := n.Add(ctx, c.Address); err != nil {
+			return err
+		}
 	case "remove":
-		err = n.Remove(c.Address)
+		if err := n.Remove(c.Address); err != nil {
+			return err
+		}
 	case "lead":
 		if c.Address == n.Address {
 			return nil
 		}
-		err = n.HandOver(c.Address)
+		if err := n.HandOver(c.Address); err != nil {
+			return err
+		}
 	default:
-		err = fmt.Errorf("no such action: %q", c.Action)
+		return fmt.Errorf("no such action: %q", c.Action)
 	}
 
-	if err == nil {
-		n.Log.Info("the cluster was changed", "action", c.Action, "address", c.Address)
-	}
-	return err
+	n.Log.Info("the cluster was changed", "action", c.Action, "address", c.Address)
+	return nil
 }
 
 // serveChange performs a change that another node has forwarded. It waits up to Options.Wait for this node to start

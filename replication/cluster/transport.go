@@ -163,7 +163,7 @@ func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) 
 		return nil, errors.Join(net.ErrClosed, c.Close())
 	}
 	w.conns[c.NetConn()] = struct{}{}
-	return &trackedConn{c, w, c.NetConn()}, nil
+	return &trackedConn{Conn: c, w: w, conn: c.NetConn()}, nil
 }
 
 // checkTarget reads the first line of an incoming Raft connection, and fails unless it names this cluster and this

@@ -70,23 +70,28 @@ func (v *inventory) verify(store *folder.Extent) error {
 		return err
 	}
 
-	entries := &v.log.entries
-	logTerm := v.snapshot.Term
-	if len(entries.list) > 0 {
-		logTerm = max(logTerm, entries.list[len(entries.list)-1].term)
+	entries := v.log.entries.list
+	if !v.member {
+		if len(entries) > 0 {
+			return mismatch(filepath.Join(v.dir, identityFile), "it is older than the Raft log: it names no cluster")
+		}
+		return nil
 	}
 
-	switch {
-	case !v.member && len(entries.list) > 0:
-		return mismatch(filepath.Join(v.dir, identityFile), "it is older than the Raft log: it names no cluster")
-	case !v.member:
-		return nil
-	case v.term < logTerm: // a term is durable before any of its entries is accepted
+	// A term is durable before any of its entries is accepted.
+	logTerm := v.snapshot.Term
+	if len(entries) > 0 {
+		logTerm = max(logTerm, entries[len(entries)-1].term)
+	}
+	if v.term < logTerm {
 		return mismatch(filepath.Join(v.dir, votesFile), "it is older than the Raft log: it has term %d, and the log has term %d", v.term, logTerm)
 	}
 
-	if err := v.verifyStart(); err != nil || store == nil {
+	if err := v.verifyStart(); err != nil {
 		return err
+	}
+	if store == nil {
+		return nil
 	}
 	return v.verifyStore(*store)
 }
@@ -174,8 +179,12 @@ func (n *Node) VerifyStore(store folder.Extent) error {
 func CheckFiles(dir string, store *folder.Extent) error {
 	f := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}
 	var self identity
-	if found, err := f.read(identityFile, &self); err != nil || !found {
+	found, err := f.read(identityFile, &self)
+	if err != nil {
 		return err
+	}
+	if !found {
+		return nil // not a node of a cluster
 	}
 
 	lock, err := folder.Acquire(f.dir)
@@ -199,7 +208,8 @@ func CheckFiles(dir string, store *folder.Extent) error {
 		}
 	}
 
-	if err := ulog.CheckAll(filepath.Join(f.dir, logDirName), f.fs, v.log.replay); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err = ulog.CheckAll(filepath.Join(f.dir, logDirName), f.fs, v.log.replay)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return folder.Classify(err)
 	}
 	return v.verify(store)

@@ -59,7 +59,6 @@ var errNoVotes = fmt.Errorf("%w: it is missing", folder.ErrDamaged)
 // readVotes opens the existing file with the given os.OpenFile flag, and loads the newer of its intact halves. The
 // caller must close the result.
 func readVotes(f files, flag int) (*votes, error) {
-	v := new(votes)
 	path := filepath.Join(f.dir, votesFile)
 	file, err := f.fs.OpenFile(path, flag)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -68,7 +67,6 @@ func readVotes(f files, flag int) (*votes, error) {
 	if err != nil {
 		return nil, err
 	}
-	v.file = file
 
 	b := make([]byte, 2*ballotLen)
 	if n, err := file.ReadAt(b, 0); n < len(b) {
@@ -78,16 +76,18 @@ func readVotes(f files, flag int) (*votes, error) {
 		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), file.Close())
 	}
 
+	var newest ballot
 	for _, half := range [][]byte{b[:ballotLen], b[ballotLen:]} {
 		var found ballot
-		if decodeChecksummed(half, &found) && found.Number > v.current.Number {
-			v.current = found
+		intact := decodeChecksummed(half, &found)
+		if intact && found.Number > newest.Number {
+			newest = found
 		}
 	}
-	if v.current.Number == 0 {
+	if newest.Number == 0 {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, errFileCorrupt), file.Close())
 	}
-	return v, nil
+	return &votes{file: file, current: newest}, nil
 }
 
 // create creates the file atomically, with both halves written, and leaves it open.
