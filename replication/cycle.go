@@ -25,21 +25,28 @@ func (s *Slave) noteUpstream(hops []string) error {
 		s.id = rand.Text()
 	}
 
-	// Put this server in front of the list. If it is already listed, cut the list there, which leaves one lap of the
-	// cycle.
+	// Each hop has the form "ID ADDRESS". If this server is already listed, cut the list there, which leaves one lap of
+	// the cycle.
 	selfIndex := slices.IndexFunc(hops, func(hop string) bool { return strings.HasPrefix(hop, s.id) })
-	if selfIndex >= 0 {
+	inCycle := selfIndex >= 0
+	if inCycle {
 		hops = hops[:selfIndex]
 	}
-	hops = append([]string{s.id + " " + s.address()}, hops[:min(len(hops), maxUpstream)]...)
-	s.Serves.upstream.Store(&hops)
-	if selfIndex < 0 {
+	if len(hops) > maxUpstream {
+		hops = hops[:maxUpstream]
+	}
+
+	ownHop := s.id + " " + s.address()
+	upstream := append([]string{ownHop}, hops...)
+	s.Serves.upstream.Store(&upstream)
+	if !inCycle {
 		return nil
 	}
 
-	addresses := make([]string, len(hops))
-	for i, hop := range hops {
-		_, addresses[i], _ = strings.Cut(hop, " ")
+	var addresses []string
+	for _, hop := range upstream {
+		_, address, _ := strings.Cut(hop, " ")
+		addresses = append(addresses, address)
 	}
 	return fmt.Errorf("replication cycle: this server follows %s, which is this server, so there is no master; dual masters are not supported: "+
 		"start one server without -mhost, or promote it if it has data", strings.Join(addresses, ", which follows "))

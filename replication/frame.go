@@ -84,11 +84,16 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 
 	header := f.header[:]
 	kind = header[0]
+	version := header[1]
+	reserved := binary.LittleEndian.Uint16(header[2:])
 	size := int64(binary.LittleEndian.Uint32(header[4:]))
+	checksum := binary.LittleEndian.Uint32(header[8:])
+
+	knownKind := kind != 0 && kind <= kindSums
 	switch {
-	case header[1] != frameVersion:
-		return kind, nil, fmt.Errorf("%w: version %d; this server speaks %d", ErrFrame, header[1], frameVersion)
-	case header[2] != 0 || header[3] != 0 || kind == 0 || kind > kindSums:
+	case version != frameVersion:
+		return kind, nil, fmt.Errorf("%w: version %d; this server speaks %d", ErrFrame, version, frameVersion)
+	case reserved != 0 || !knownKind:
 		return kind, nil, fmt.Errorf("%w: kind %d", ErrFrame, kind)
 	case size > f.maxPayload:
 		return kind, nil, fmt.Errorf("%w: %d bytes for kind %d", ErrFrame, size, kind)
@@ -97,13 +102,14 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 	if payload, err = f.read(size); err != nil {
 		return kind, nil, err
 	}
-	if frameChecksum(header, payload) != binary.LittleEndian.Uint32(header[8:]) {
+	if frameChecksum(header, payload) != checksum {
 		return kind, nil, errSum
 	}
 	return kind, payload, nil
 }
 
-// read reads the next n bytes into the buffer, and returns them.
+// read reads the next n bytes into the buffer, and returns them. The buffer grows only as they arrive, since n may be
+// corrupt.
 func (f *frameReader) read(n int64) ([]byte, error) {
 	b := f.buf[:0]
 	for int64(len(b)) < n {
@@ -232,16 +238,21 @@ func (c *connection) expectWithin(within time.Duration, kind byte, m parser) (pa
 		return nil, err
 	}
 	if got == kindRefused {
-		r := new(Refused)
-		if err := r.parse(payload); err != nil {
-			return nil, err
-		}
-		return nil, r
+		return nil, refusalError(payload)
 	}
 	if got != kind {
 		return nil, fmt.Errorf("%w: got kind %d, expected %d", ErrFrame, got, kind)
 	}
 	return payload, m.parse(payload)
+}
+
+// refusalError returns the *Refused in a frame's payload, or the error from parsing it.
+func refusalError(payload []byte) error {
+	refusal := new(Refused)
+	if err := refusal.parse(payload); err != nil {
+		return err
+	}
+	return refusal
 }
 
 // loopback reports whether addr is a TCP loopback address.

@@ -1,7 +1,6 @@
 package replication
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 
@@ -34,8 +33,11 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 
 	// Refuse a slave that has records that this master lacks, be they from another epoch or beyond the end of its log.
 	slaveOnly, commonLSN := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
-	if slaveOnly > 0 || h.position.LSN > masterPos.LSN {
-		return 0, nil, m.refuseExtraRecords(st, h, min(commonLSN, masterPos.LSN), slaveOnly > 0, slaveSums)
+	diverged := slaveOnly > 0
+	ahead := h.position.LSN > masterPos.LSN
+	if diverged || ahead {
+		commonLSN = min(commonLSN, masterPos.LSN)
+		return 0, nil, m.refuseExtraRecords(st, h, commonLSN, diverged, slaveSums)
 	}
 
 	// A stream cannot cross a gap that a repair has left in the log.
@@ -51,9 +53,12 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 	case errors.Is(err, replica.ErrPositionGone):
 		return modeSnapshot, nil, checkReplaceable(st, h, name)
 	case errors.Is(err, replica.ErrDiverged):
-		return 0, nil, m.refuseExtraRecords(st, h, h.position.LSN, true, slaveSums)
+		diverged = true // the epochs agree, but the checksums do not
+		return 0, nil, m.refuseExtraRecords(st, h, h.position.LSN, diverged, slaveSums)
+	case err != nil:
+		return 0, nil, err
 	}
-	return modeStream, records, err
+	return modeStream, records, nil
 }
 
 // checkReplaceable returns a *Refused if a snapshot could destroy records that only the slave has.
@@ -153,8 +158,7 @@ func (s *Slave) awaitWelcome(c *connection, w *welcome) error {
 				return err
 			}
 		case kindRefused:
-			r := new(Refused)
-			return cmp.Or[error](r.parse(payload), r)
+			return refusalError(payload)
 		case kindWelcome:
 			return w.parse(payload)
 		default:

@@ -57,8 +57,9 @@ func (sl *connectedSlave) withLock(change func()) {
 }
 
 const (
-	targetFrameBytes = 256 << 10            // target size of the records in a frame
-	syncWithin       = 3 * time.Millisecond // how long records wait for a client's fsync before sendRecords starts one
+	targetFrameBytes = 256 << 10             // target size of the records in a frame
+	maxReusedBytes   = 16 * targetFrameBytes // a larger buffer is not kept for the next frame
+	syncWithin       = 3 * time.Millisecond  // how long records wait for a client's fsync before sendRecords starts one
 )
 
 // serveStream sends records to a slave and reads its acks, until either fails. It closes the connection.
@@ -92,7 +93,8 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 		var head recordsHead
 		var count int
 		var err error
-		buf, count, head.end, err = records.Append(beginRecords(buf[:0]), targetFrameBytes)
+		buf = beginRecords(buf[:0])
+		buf, count, head.end, err = records.Append(buf, targetFrameBytes)
 		if err != nil {
 			return err
 		}
@@ -114,7 +116,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			syncDeadline = time.Time{}
 
 			frameFull := len(buf) >= targetFrameBytes
-			if cap(buf) > 16*targetFrameBytes {
+			if cap(buf) > maxReusedBytes {
 				buf = nil // do not keep the memory of a large body
 			}
 			if frameFull {
@@ -125,12 +127,14 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			newRecords = nil
 			wait = m.batchDelay()
 		case !st.Unsynced():
+			// Everything is fsynced and sent.
 			syncDeadline = time.Time{}
 		case syncDeadline.IsZero():
 			// Records are written but not fsynced. Give a client's fsync the chance to cover them.
 			syncDeadline = time.Now().Add(syncWithin)
 			wait = syncWithin
 		default:
+			// Wait out the deadline, and then fsync here.
 			wait = time.Until(syncDeadline)
 			if wait <= 0 {
 				syncDeadline = time.Time{}
@@ -191,7 +195,8 @@ func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replic
 
 		sl.measureClock(&a, time.UnixMilli(heartbeatTime(st)))
 		advanced := sl.recordAck(&a.ack)
-		if advanced || sl.maxFormat < queue.NewestFormat { // a slave that holds back the format must be seen even while idle
+		holdsBackFormat := sl.maxFormat < queue.NewestFormat // such a slave must be seen even while idle
+		if advanced || holdsBackFormat {
 			st.Retention().Retain(sl.name, a.durable)
 			m.mu.Lock()
 			m.notifyChangeLocked()
@@ -256,10 +261,10 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 
 	path, err := st.WriteCopy(sl.name, func(done, total int64) error { return progress("writing", done, total) })
 	stopHeartbeats()
+	if isConnClosed(err) || errors.Is(err, os.ErrDeadlineExceeded) {
+		return err
+	}
 	if err != nil {
-		if isConnClosed(err) || errors.Is(err, os.ErrDeadlineExceeded) {
-			return err
-		}
 		return &Refused{Code: CodeCopy, Text: "the master cannot create a snapshot: " + err.Error()}
 	}
 	defer os.Remove(path)
@@ -280,7 +285,8 @@ func startHeartbeats(st *storage.Store, c *connection) (stop func(), failure fun
 	stopped := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for tick := time.Tick(heartbeatEvery); ; {
+		tick := time.Tick(heartbeatEvery)
+		for {
 			select {
 			case <-stopped:
 				return
@@ -321,7 +327,7 @@ func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, pr
 		return 0, err
 	}
 	size = fi.Size()
-	header := snapshotBegin{st.History(), uint64(size)}
+	header := snapshotBegin{history: st.History(), size: uint64(size)}
 	if err := sl.conn.send(header.append(nil)); err != nil {
 		return 0, err
 	}
@@ -332,11 +338,13 @@ func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, pr
 	for sent := int64(0); sent < size; {
 		readStart := time.Now()
 		n := min(snapshotPiece, size-sent)
-		buf = beginFrame(buf[:0], kindSnapshotData)[:frameHeaderLen+n]
-		if _, err := io.ReadFull(f, buf[frameHeaderLen:]); err != nil {
+		buf = beginFrame(buf[:0], kindSnapshotData)
+		buf = buf[:frameHeaderLen+n]
+		payload := buf[frameHeaderLen:]
+		if _, err := io.ReadFull(f, payload); err != nil {
 			return 0, err
 		}
-		sum = crc32.Update(sum, castagnoli, buf[frameHeaderLen:])
+		sum = crc32.Update(sum, castagnoli, payload)
 		endFrame(buf)
 		readTime := time.Since(readStart)
 
@@ -350,6 +358,6 @@ func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, pr
 		pacer.Rest(2 * readTime) // the kernel needs about as long again to send it
 	}
 
-	trailer := snapshotEnd{uint64(size), sum}
+	trailer := snapshotEnd{size: uint64(size), sum: sum}
 	return size, sl.conn.send(trailer.append(nil))
 }
