@@ -197,7 +197,8 @@ func (a *Accounts) checkHash(name, password string) bool {
 	// All wrong logins must take as long as one hash of the file's highest cost. Each step of the cost doubles the
 	// time, so dummy hashes make up the difference. For example, if the user's cost is 10 and the highest is 12, the
 	// real hash and dummies of cost 10 and 11 together take as long as one of cost 12.
-	for cost, _ := bcrypt.Cost(hash); cost < file.highestCost; cost++ {
+	userCost, _ := bcrypt.Cost(hash)
+	for cost := userCost; cost < file.highestCost; cost++ {
 		matchesHash(dummyHash(cost), password)
 	}
 	return false

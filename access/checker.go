@@ -72,13 +72,16 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 	defer c.leaveQueue(from, loginQueue)
 
 	// Remembered credentials need no turn, unless the queue is crowded.
-	if refused == nil && c.mayBypass(loginQueue) && c.Passwords.Remembers(user, password) {
+	queueFull := refused != nil
+	if !queueFull && c.mayBypass(loginQueue) && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
 
-	if err := loginQueue.awaitTurn(ctx, refused); err == ErrTooManyLogins {
+	err = loginQueue.awaitTurn(ctx, refused)
+	if err == ErrTooManyLogins {
 		return false, err // even for a correct password, which a quick success would reveal
-	} else if err != nil {
+	}
+	if err != nil {
 		c.noteAbandoned(from, loginQueue)
 		return false, err
 	}
@@ -91,15 +94,17 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 
 	// A timer ends the turn of a failed login, so a client gains nothing by leaving before the delayed response.
 	c.penalize(loginQueue)
-	if err == nil {
-		select {
-		case <-time.After(penalty):
-			return false, nil
-		case <-ctx.Done():
-		}
+	if err != nil {
+		c.noteAbandoned(from, loginQueue)
+		return false, err
 	}
-	c.noteAbandoned(from, loginQueue)
-	return false, err
+
+	select {
+	case <-time.After(penalty):
+	case <-ctx.Done():
+		c.noteAbandoned(from, loginQueue)
+	}
+	return false, nil
 }
 
 // penalize ends the turn of a wrong login after the penalty.

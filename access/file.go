@@ -64,7 +64,7 @@ func ParseFile(path string, text []byte) (*File, error) {
 	return f, nil
 }
 
-// addUser adds the user of a line.
+// addUser adds the user of a line, which is NAME:HASH or NAME:HASH:PERMISSIONS.
 func (f *File) addUser(line string) (err error) {
 	name, rest, _ := strings.Cut(line, ":")
 	if err := CheckName(name); err != nil {
@@ -148,20 +148,19 @@ type Change struct {
 
 // Set returns the file's text with a user changed or added. Other lines stay as they are.
 func (f *File) Set(name string, c Change) []byte {
-	hash, rights := c.Hash, c.Rights
-	if c.Close {
+	old := f.accounts[name]
+
+	hash, revokesOldLogins := c.Hash, c.Close
+	if hash == "" && old != nil {
+		hash, revokesOldLogins = old.hash, old.revokesOldLogins
+	}
+	if revokesOldLogins {
 		hash = closeMark + hash
 	}
-	if old := f.accounts[name]; old != nil {
-		if c.Hash == "" {
-			hash = old.hash
-			if old.revokesOldLogins {
-				hash = closeMark + hash
-			}
-		}
-		if rights == nil {
-			rights = old.Rights
-		}
+
+	rights := c.Rights
+	if rights == nil && old != nil {
+		rights = old.Rights
 	}
 
 	line := name + ":" + hash

@@ -65,8 +65,13 @@ func (g *grant) covers(queue string) bool {
 // Parse parses permissions in the syntax of the package comment. Empty text is an error, since that user could do
 // nothing.
 func Parse(text string) (*Rights, error) {
-	r := &Rights{text: strings.Join(strings.Fields(text), " ")}
-	for part := range strings.FieldsSeq(text) {
+	parts := strings.Fields(text)
+	if len(parts) == 0 {
+		return nil, errors.New("no permissions given: write VERBS=QUEUES, such as put,see=mail.*")
+	}
+
+	r := &Rights{text: strings.Join(parts, " ")}
+	for _, part := range parts {
 		verbList, queueList, ok := strings.Cut(part, "=")
 		if !ok || queueList == "" {
 			return nil, fmt.Errorf("%q is not a permission: write VERBS=QUEUES, such as put,see=mail.*", part)
@@ -76,22 +81,17 @@ func Parse(text string) (*Rights, error) {
 			return nil, err
 		}
 
-		for name := range strings.SplitSeq(queueList, ",") {
-			g := grant{rights: rights}
-			g.name, g.prefix = strings.CutSuffix(name, "*")
-			if g.name == "" && !g.prefix {
+		for pattern := range strings.SplitSeq(queueList, ",") {
+			switch pattern {
+			case "":
 				return nil, fmt.Errorf("%q names no queue: write VERBS=QUEUES, such as put,see=mail.*", part)
-			}
-			if g.name == "" {
+			case "*":
 				r.everywhere |= rights
-			} else {
-				r.grants = append(r.grants, g)
+			default:
+				name, isPrefix := strings.CutSuffix(pattern, "*")
+				r.grants = append(r.grants, grant{rights: rights, name: name, prefix: isPrefix})
 			}
 		}
-	}
-
-	if r.text == "" {
-		return nil, errors.New("no permissions given: write VERBS=QUEUES, such as put,see=mail.*")
 	}
 	return r, nil
 }
