@@ -32,10 +32,13 @@ func (a *actionRequest) read(r *request) error {
 	if err := r.readJSON(maxBodyBytes, &raw); err != nil {
 		return err
 	}
+	if err := decodeStrict(raw, a); err != nil {
+		return badRequest{fmt.Errorf("invalid body: %w", err)}
+	}
 
 	// The raw fields tell a null or empty value from one that was left out, which the decoded request cannot.
 	var rawFields struct{ IDs, Filter, Selection json.RawMessage }
-	if err := cmp.Or(decodeStrict(raw, a), json.Unmarshal(raw, &rawFields)); err != nil {
+	if err := json.Unmarshal(raw, &rawFields); err != nil {
 		return badRequest{fmt.Errorf("invalid body: %w", err)}
 	}
 
@@ -113,7 +116,7 @@ func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue stri
 		Do:        actionKinds[a.Do],
 		State:     state,
 		To:        a.To,
-		Expect:    -1,
+		Expect:    -1, // any number
 		Rate:      a.Rate,
 		Filter:    filter,
 		KeepDue:   a.Do == "move" && state == storage.Delayed,
@@ -143,15 +146,16 @@ func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue stri
 	if a.Filter.Error == nil {
 		return request, nil
 	}
-	err = addErrorFilter(ctx, st, queue, *a.Filter.Error, &request.Filter)
-
-	// If no message has this error any more, a client that counted them first is told that the count is now 0.
-	countedFirst := a.Expect != nil || a.Selection != ""
-	if countedFirst && errors.Is(err, errNoSuchErrorGroup) {
-		err = &storage.ChangedError{Now: 0}
+	if err := addErrorFilter(ctx, st, queue, *a.Filter.Error, &request.Filter); err != nil {
+		// If no message has this error any more, a client that counted them first is told that the count is now 0.
+		countedFirst := a.Expect != nil || a.Selection != ""
+		if countedFirst && errors.Is(err, errNoSuchErrorGroup) {
+			return request, &storage.ChangedError{Now: 0}
+		}
+		return request, err
 	}
 	request.Filter.HasGroup = true
-	return request, err
+	return request, nil
 }
 
 // validate checks that the action, its options and its filter go together for messages in the given state. onlyRetries
@@ -273,7 +277,8 @@ func startAction(r *request) error {
 	if body.To, err = queueName(body.To, body.ToEscaped); err != nil {
 		return err
 	}
-	r.change.Do, r.change.Text = body.Do, body.String()
+	r.change.Do = body.Do
+	r.change.Text = body.String()
 
 	if _, exists := r.store.Queue([]byte(r.scope.Name)); !exists {
 		return r.queueNotFound()
@@ -281,10 +286,16 @@ func startAction(r *request) error {
 
 	if body.Do == "purge" {
 		err := purge(r, &body)
-		if _, queueChanged := errors.AsType[*storage.ChangedError](err); !queueChanged || body.Selection == "" {
+		if err == nil {
+			return nil
+		}
+		_, queueChanged := errors.AsType[*storage.ChangedError](err)
+		deleteInstead := queueChanged && body.Selection != ""
+		if !deleteInstead {
 			return err
 		}
-		body.Do, body.State = "delete", apitypes.Live
+		body.Do = "delete"
+		body.State = apitypes.Live
 	}
 
 	request, err := body.toStoreRequest(r.Context(), r.store, r.scope.Name)
@@ -298,7 +309,7 @@ func startAction(r *request) error {
 	}
 
 	action, err := r.store.StartAction(r.Context(), request) // may be slow: it counts the messages first
-	r.resetWriteDeadline(0)
+	r.resetWriteDeadline()
 	if err != nil {
 		return err
 	}
@@ -317,15 +328,16 @@ func purge(r *request, body *actionRequest) (err error) {
 		return badRequest{errors.New("purge deletes all live messages in a queue and accepts only reason, and expect or selection; to filter messages, use delete")}
 	}
 
+	const anyCount = -1
+	name := []byte(r.scope.Name)
 	var purged storage.Purged
-	if body.Selection != "" {
-		purged, err = withFallbacks(r.store).PurgeSelected([]byte(r.scope.Name), body.Selection)
-	} else {
-		expected := int64(-1) // any number
-		if body.Expect != nil {
-			expected = *body.Expect
-		}
-		purged, err = r.store.PurgeExpected([]byte(r.scope.Name), expected)
+	switch {
+	case body.Selection != "":
+		purged, err = withFallbacks(r.store).PurgeSelected(name, body.Selection)
+	case body.Expect != nil:
+		purged, err = r.store.PurgeExpected(name, *body.Expect)
+	default:
+		purged, err = r.store.PurgeExpected(name, anyCount)
 	}
 	if err != nil {
 		return err
@@ -375,10 +387,12 @@ func (r *request) authorizedAction(need access.Right) (storage.Action, error) {
 
 func showAction(r *request) error {
 	action, err := r.authorizedAction(access.Count)
-	if err == nil {
-		WriteJSON(r.w, http.StatusOK, actionToJSON(&action))
+	if err != nil {
+		return err
 	}
-	return err
+
+	WriteJSON(r.w, http.StatusOK, actionToJSON(&action))
+	return nil
 }
 
 func stopAction(r *request) error {

@@ -295,17 +295,19 @@ func listChanges(r *request) error {
 	}
 	after := int64(0)
 	if v := query.Get("after"); v != "" {
-		if after, err = strconv.ParseInt(v, 10, 64); err != nil || after < 1 {
+		after, err = strconv.ParseInt(v, 10, 64)
+		if err != nil || after < 1 {
 			return badRequest{errors.New("after is invalid: use the value from the URL of the next page")}
 		}
 	}
 
 	nextURL := ""
 	var rows []*Change
-	if err := r.h.scanTurns.Take(r.Context(), func() error {
+	err = r.h.scanTurns.Take(r.Context(), func() error {
 		rows, nextURL = r.auditPage(query, after, limit)
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 

@@ -24,8 +24,11 @@ var errTwoBodies = errors.New("give one body or body_base64, not several")
 // removes the decoded part from it in place, and returns the rest.
 func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	start, isBase64, err := findBody(text)
-	if err != nil || start == 0 {
+	if err != nil {
 		return text, err
+	}
+	if start == 0 { // the body has not begun
+		return text, nil
 	}
 
 	// Close the string after its last whole character, so that package json can decode it. The capped capacity makes
@@ -42,17 +45,21 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 
 	var piece []byte
 	undecoded := ""
-	if !isBase64 {
+	if isBase64 {
+		piece, undecoded, err = cutBase64(value)
+		if err != nil {
+			return nil, fmt.Errorf("body_base64: %w", err)
+		}
+	} else {
 		piece = []byte(value)
-	} else if piece, undecoded, err = cutBase64(value); err != nil {
-		return nil, fmt.Errorf("body_base64: %w", err)
 	}
 	b.pieces = append(b.pieces, piece)
 	b.size += int64(len(piece))
 
 	// Put the undecoded end of the base64 text back, escaped but without quotes. A plain body leaves nothing.
 	requoted := marshal(undecoded)
-	return slices.Replace(text, start, end, requoted[1:len(requoted)-1]...), nil
+	escaped := requoted[1 : len(requoted)-1]
+	return slices.Replace(text, start, end, escaped...), nil
 }
 
 // restore puts the extracted pieces in front of the body of m, which was decoded from the remaining text.
@@ -94,7 +101,7 @@ func findBody(text []byte) (start int, isBase64 bool, err error) {
 		token, _ := decoder.Token()
 		name, ok := token.(string)
 		if !ok {
-			return start, isBase64, nil
+			break
 		}
 
 		value := bytes.TrimLeft(text[decoder.InputOffset():], ": \t\r\n")
@@ -104,41 +111,53 @@ func findBody(text []byte) (start int, isBase64 bool, err error) {
 			if start != 0 {
 				return 0, false, errTwoBodies
 			}
-			start, isBase64 = len(text)-len(value)+1, isBase64Field
+			openingQuote := len(text) - len(value)
+			start = openingQuote + 1
+			isBase64 = isBase64Field
 		}
 
 		// Skip the value to reach the next name. With fewer than two quotes left there is none, which saves parsing a
 		// long, unfinished body.
-		if bytes.Count(value, []byte{'"'}) < 2 || decoder.Decode(new(json.RawMessage)) != nil {
-			return start, isBase64, nil
+		if bytes.Count(value, []byte{'"'}) < 2 {
+			break
+		}
+		var skipped json.RawMessage
+		if err := decoder.Decode(&skipped); err != nil {
+			break
 		}
 	}
+	return start, isBase64, nil
 }
 
 // wholeCharacters returns how much of s, which starts inside a JSON string, can be decoded alone: up to the closing
 // quote, or else to a point that splits no UTF-8 sequence, escape or surrogate pair.
-func wholeCharacters(s []byte) (n int) {
+func wholeCharacters(s []byte) int {
+	const lowerCaseBit = 0x20
+
+	lastStart := 0 // of a character, which may be incomplete
 	for i := 0; i < len(s); i++ {
 		switch c := s[i]; {
 		case c == '"':
 			return i
 		case c != '\\':
 			if utf8.RuneStart(c) {
-				n = i
+				lastStart = i
 			}
 		case i+1 < len(s) && s[i+1] != 'u': // a short escape, such as \n
-			n = i
+			lastStart = i
 			i++
-		case i+5 >= len(s): // an incomplete escape
-			return n
-		default: // \uXXXX; low surrogates are DC00 to DFFF, in either case
-			if lowSurrogate := s[i+2]|0x20 == 'd' && s[i+3]|0x20 >= 'c'; !lowSurrogate {
-				n = i
+		case i+len("uXXXX") >= len(s): // an incomplete escape
+			return lastStart
+		default: // \uXXXX
+			firstDigit, secondDigit := s[i+2]|lowerCaseBit, s[i+3]|lowerCaseBit
+			isLowSurrogate := firstDigit == 'd' && secondDigit >= 'c' // DC00 to DFFF
+			if !isLowSurrogate {
+				lastStart = i
 			}
-			i += 5
+			i += len("uXXXX")
 		}
 	}
-	return n
+	return lastStart
 }
 
 // cutBase64 decodes all but the last group of s, which may be incomplete or padded.

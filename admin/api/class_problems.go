@@ -46,7 +46,8 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 	classes := s.failingClasses[q.Name]
 	if !withDetails {
 		problem.Error = ""
-	} else if kind == apitypes.ProblemFailing && len(classes) == 1 {
+	}
+	if withDetails && kind == apitypes.ProblemFailing && len(classes) == 1 {
 		problem.Class = classes[0].Class
 	}
 	if kind != apitypes.ProblemClassFailing {
@@ -56,10 +57,10 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 	for _, c := range classes[:min(len(classes), maxProblemsPerKind)] {
 		problem.SinceMS = c.FailingSince
 		problem.Failures = c.FailedInARow
-		problem.Text = problem.Queue + ": a job class is failing"
 
 		// Without their class names the problems would read the same, so one stands for all.
 		if !withDetails {
+			problem.Text = problem.Queue + ": a job class is failing"
 			return []Problem{problem}
 		}
 		problem.Class = c.Class

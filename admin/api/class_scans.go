@@ -131,25 +131,26 @@ func (h *Handler) versionOf(key scanKey) scanVersion {
 // cachedScan returns the cached scan for key. On a miss, it waits for its turn among the requests that read messages,
 // calls read to fill in a new scan, and caches that. The caller must not already have a turn of Handler.readTurns. The
 // function read runs without the cache's lock. Requests share the result's maps and slices, and must not modify them.
-func (r *request) cachedScan(key scanKey, read func(*classScan) error) (s classScan, err error) {
-	s, ok := r.h.scans.get(key, r.h.versionOf(key))
-	if ok {
-		return s, nil
+func (r *request) cachedScan(key scanKey, read func(*classScan) error) (classScan, error) {
+	if cached, ok := r.h.scans.get(key, r.h.versionOf(key)); ok {
+		return cached, nil
 	}
 
-	err = r.inTurn(r.h.readTurns, func() error {
+	var scan classScan
+	err := r.inTurn(r.h.readTurns, func() error {
 		version := r.h.versionOf(key)
-		if s, ok = r.h.scans.get(key, version); ok { // another request has cached it meanwhile
+		if cached, ok := r.h.scans.get(key, version); ok { // another request has cached it meanwhile
+			scan = cached
 			return nil
 		}
 
-		s = classScan{version: version}
-		if err := read(&s); err != nil {
+		scan.version = version
+		if err := read(&scan); err != nil {
 			return err
 		}
-		s.at = time.Now()
-		r.h.scans.set(key, s)
+		scan.at = time.Now()
+		r.h.scans.set(key, scan)
 		return nil
 	})
-	return s, err
+	return scan, err
 }

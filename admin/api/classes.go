@@ -52,6 +52,7 @@ func addJobFilter(st Store, class, search *string, ignoreCase bool, f *storage.M
 		f.IgnoreCase = ignoreCase
 	}
 
+	// A custom store may support neither filter.
 	_, err := asClassStore(st)
 	return err
 }
@@ -92,10 +93,10 @@ func listClasses(r *request) error {
 	// Collect the rows of all queues that the user may see, or of the one in the path.
 	classes := st.Classes()
 	allQueues := r.URL.Path == Prefix+"/classes"
-	hasAnyClass := false // even one that ?class= excludes
 	var list apitypes.ClassList
 	err = r.inTurn(r.h.scanTurns, func() error {
 		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
+		hasAnyClass := false // even one that ?class= excludes
 		for _, c := range classes.List() {
 			if !r.inListScope(c.Queue, allQueues) {
 				continue
@@ -117,14 +118,15 @@ func listClasses(r *request) error {
 	}
 
 	// Only a request for one class gets its time series.
-	page.write("classes", func(row *apitypes.Class) any {
+	toJSON := func(row *apitypes.Class) any {
 		c := *row
 		if jobFilter.Class != "" {
 			c.Series = classes.Series(c.Queue, c.Class)
 		}
 		c.Queue, c.QueueEscaped = validUTF8(c.Queue), escapeName(c.Queue)
 		return c
-	}, list)
+	}
+	page.write("classes", toJSON, list)
 	return nil
 }
 
@@ -140,8 +142,11 @@ func (r *request) inListScope(queue string, allQueues bool) bool {
 // showBacklog responds with the number of messages per job class, for one state of the queue in the path. The result
 // may come from the scan cache.
 func showBacklog(r *request) error {
+	if err := r.checkQueueExists(); err != nil {
+		return err
+	}
 	st, err := asClassStore(r.store)
-	if err = cmp.Or(r.checkQueueExists(), err); err != nil {
+	if err != nil {
 		return err
 	}
 	query, err := r.parseQuery()
@@ -153,12 +158,15 @@ func showBacklog(r *request) error {
 		return badRequest{err}
 	}
 
-	found, err := r.cachedScan(scanKey{queue: r.scope.Name, state: state}, func(s *classScan) (err error) {
+	key := scanKey{queue: r.scope.Name, state: state}
+	found, err := r.cachedScan(key, func(s *classScan) (err error) {
 		s.backlog, err = st.CountClasses(r.Context(), []byte(r.scope.Name), state, storage.MessageFilter{}, scanLimit)
 		return ignoreNotFound(err)
 	})
-	if err == nil {
-		WriteJSON(r.w, http.StatusOK, found.backlog)
+	if err != nil {
+		return err
 	}
-	return err
+
+	WriteJSON(r.w, http.StatusOK, found.backlog)
+	return nil
 }

@@ -71,18 +71,22 @@ func countMessages(r *request) error {
 	}
 
 	count, err := r.count(query, options)
-	if err == nil {
-		WriteJSON(r.w, http.StatusOK, count)
+	if err != nil {
+		return err
 	}
-	return err
+
+	WriteJSON(r.w, http.StatusOK, count)
+	return nil
 }
 
 // count waits for its turn, and counts the messages that query selects.
 func (r *request) count(query url.Values, o countOptions) (count apitypes.Count, err error) {
-	st, previews := r.store.(previewStore)
-	detailed := o.preview || o.progress || query.Has("search")
+	st, canPreview := r.store.(previewStore)
+	needsPreview := o.preview || o.progress || query.Has("search")
+	usePreview := canPreview && needsPreview
+
 	err = r.scanMatching(query, r.h.countTurns, func(state storage.MessageState, f storage.MessageFilter) (err error) {
-		if !previews || !detailed {
+		if !usePreview {
 			count, err = r.countWithoutPreview(state, f, o)
 			return err
 		}
@@ -120,21 +124,27 @@ func (r *request) previewToJSON(p *storage.Preview, o countOptions) apitypes.Cou
 func (r *request) countWithoutPreview(state storage.MessageState, f storage.MessageFilter, o countOptions) (count apitypes.Count, err error) {
 	name := []byte(r.scope.Name)
 	st, hasClasses := r.store.(classStore)
-	switch classes := hasClasses && o.Classes; {
-	case classes && o.Select:
+	byClass := hasClasses && o.Classes
+
+	switch {
+	case o.Select && byClass:
 		count.Count, count.Selection, count.Breakdown, err = st.SelectClasses(r.Context(), name, state, f)
-	case classes: // creates no selection, because an unused one would evict another
-		var b apitypes.Backlog
-		b, err = st.CountClasses(r.Context(), name, state, f, scanLimit)
-		count.Count, count.Breakdown = b.Scanned, b.Breakdown
-		if err == nil && b.ClassesPartial {
-			count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
-		}
+		return count, err
 	case o.Select:
 		count.Count, count.Selection, err = withFallbacks(r.store).SelectMessages(r.Context(), name, state, f)
-	default:
-		count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
+		return count, err
+	case byClass: // creates no selection, because an unused one would evict another
+		backlog, err := st.CountClasses(r.Context(), name, state, f, scanLimit)
+		count.Count, count.Breakdown = backlog.Scanned, backlog.Breakdown
+		if err != nil {
+			return count, err
+		}
+		if !backlog.ClassesPartial { // the scan has seen every message
+			return count, nil
+		}
 	}
+
+	count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
 	return count, err
 }
 

@@ -68,7 +68,7 @@ func (p *countProgress) writeLine(v any) {
 		p.started = true
 	}
 
-	p.r.resetWriteDeadline(0)
+	p.r.resetWriteDeadline()
 	w.Write(append(marshal(v), '\n'))
 	http.NewResponseController(w).Flush()
 }

@@ -62,6 +62,20 @@ func scheduleToJSON(job *storage.Schedule) scheduleJSON {
 // toSchedule validates j and converts it into the store's form. name is the job's name from the URL.
 func (j *scheduleJSON) toSchedule(name string) (storage.Schedule, error) {
 	queue, err := queueName(j.Queue, j.Escaped)
+	if err != nil {
+		return storage.Schedule{}, err
+	}
+	switch {
+	case j.Name != "" && j.Name != name:
+		return storage.Schedule{}, errors.New("the name in the body does not match the name in the URL")
+	case j.Body != "" && len(j.Base64) > 0:
+		return storage.Schedule{}, errors.New("give body or body_base64, not both")
+	case j.TTLMS < 0 || j.TTLMS > hundredYears.Milliseconds():
+		return storage.Schedule{}, errors.New("ttl_ms must be 0 to 100 years")
+	case j.Missed != "" && j.Missed != "once" && j.Missed != "skip":
+		return storage.Schedule{}, errors.New("missed must be once or skip")
+	}
+
 	job := storage.Schedule{
 		Name:       name,
 		Queue:      queue,
@@ -79,23 +93,11 @@ func (j *scheduleJSON) toSchedule(name string) (storage.Schedule, error) {
 		job.Body = j.Base64
 	}
 
-	switch {
-	case err != nil:
-		return job, err
-	case j.Name != "" && j.Name != name:
-		return job, errors.New("the name in the body does not match the name in the URL")
-	case j.Body != "" && len(j.Base64) > 0:
-		return job, errors.New("give body or body_base64, not both")
-	case j.TTLMS < 0 || j.TTLMS > hundredYears.Milliseconds():
-		return job, errors.New("ttl_ms must be 0 to 100 years")
-	case j.Missed != "" && j.Missed != "once" && j.Missed != "skip":
-		return job, errors.New("missed must be once or skip")
+	spec, err := job.Spec()
+	if err != nil {
+		return job, nil // the store reports an invalid line
 	}
-
-	if spec, err := job.Spec(); err == nil { // the store reports an invalid line
-		return job, spec.CheckZone()
-	}
-	return job, nil
+	return job, spec.CheckZone()
 }
 
 // authorizedSchedule returns the recurring job named in the path, or an error if the sender lacks the permission for
@@ -118,10 +120,12 @@ func showJob(r *request) error {
 		return err
 	}
 	states, err := r.statesOfRuns(&v)
-	if err == nil {
-		WriteJSON(r.w, http.StatusOK, withRuns(&v, states))
+	if err != nil {
+		return err
 	}
-	return err
+
+	WriteJSON(r.w, http.StatusOK, withRuns(&v, states))
+	return nil
 }
 
 type runStates map[storage.MessageID]storage.MessageState
@@ -183,7 +187,8 @@ func putJob(r *request) error {
 		return err
 	}
 	old, err := r.authorizedSchedule(access.Manage)
-	if _, isNew := errors.AsType[notFound](err); err != nil && !isNew {
+	_, isNew := errors.AsType[notFound](err)
+	if err != nil && !isNew {
 		return err
 	}
 
@@ -192,7 +197,8 @@ func putJob(r *request) error {
 		job.Paused = *body.Paused
 	}
 
-	r.change.Queue, r.change.Text = job.Queue, r.id+": "+job.Line
+	r.change.Queue = job.Queue
+	r.change.Text = r.id + ": " + job.Line
 	if err := r.store.SetSchedule(job); err != nil {
 		return err
 	}
@@ -217,10 +223,12 @@ func runJob(r *request) error {
 		return err
 	}
 	id, err := r.store.RunSchedule(r.id)
-	if err == nil {
-		WriteJSON(r.w, http.StatusOK, map[string]uint64{"id": id})
+	if err != nil {
+		return err
 	}
-	return err
+
+	WriteJSON(r.w, http.StatusOK, map[string]uint64{"id": id})
+	return nil
 }
 
 func pauseJob(r *request) error  { return setJobPaused(r, true) }

@@ -21,10 +21,12 @@ func ack(r *request) error {
 		return err
 	}
 	n, err := r.endDeliveries(body.Receipts, (*storage.Session).Ack)
-	if err == nil {
-		WriteJSON(r.w, http.StatusOK, apitypes.Acked{Acked: n})
+	if err != nil {
+		return err
 	}
-	return err
+
+	WriteJSON(r.w, http.StatusOK, apitypes.Acked{Acked: n})
+	return nil
 }
 
 // requeue returns reserved messages to their queue, and responds with {"requeued": …}.
@@ -38,10 +40,12 @@ func requeue(r *request) error {
 		return err
 	}
 	n, err := r.endDeliveries(body.Receipts, func(s *storage.Session, name []byte, p storage.Pick) error { return s.End(name, p, e) })
-	if err == nil {
-		WriteJSON(r.w, http.StatusOK, apitypes.Requeued{Requeued: n})
+	if err != nil {
+		return err
 	}
-	return err
+
+	WriteJSON(r.w, http.StatusOK, apitypes.Requeued{Requeued: n})
+	return nil
 }
 
 // failJobs reports failed attempts, and responds with {"failed": …}. If the body sets ack, the messages are also
@@ -51,7 +55,8 @@ func failJobs(r *request) error {
 	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
-	if body.Ack && body.Delay+body.Position != "" {
+	hasRetryOptions := body.Delay != "" || body.Position != ""
+	if body.Ack && hasRetryOptions {
 		return badRequest{errors.New("ack removes the messages, so it cannot be combined with delay or position")}
 	}
 	failure, err := parseReport(queue.CauseFailed, body.Delay, body.Position)
@@ -66,10 +71,12 @@ func failJobs(r *request) error {
 		}
 		return s.End(name, pick, failure)
 	})
-	if err == nil {
-		WriteJSON(r.w, http.StatusOK, apitypes.Failed{Failed: count})
+	if err != nil {
+		return err
 	}
-	return err
+
+	WriteJSON(r.w, http.StatusOK, apitypes.Failed{Failed: count})
+	return nil
 }
 
 // parseReport parses the optional fields delay and position.
@@ -100,12 +107,14 @@ func (r *request) endDeliveries(receipts []uint64, end func(*storage.Session, []
 			continue
 		}
 		err := end(s, []byte(r.scope.Name), storage.Pick{Receipt: receipt})
-		if err != nil && !errors.Is(err, storage.ErrNotFound) {
-			return 0, errors.Join(err, s.Commit())
+		if errors.Is(err, storage.ErrNotFound) {
+			continue
 		}
-		if err == nil {
-			n++
+		if err != nil {
+			commitErr := s.Commit() // for the deliveries that have already ended
+			return 0, errors.Join(err, commitErr)
 		}
+		n++
 	}
 
 	return n, s.Commit()

@@ -59,7 +59,7 @@ func newGroupClasses(r *request, query url.Values, state storage.MessageState, a
 // queuesWithErrors returns the visible queues that have dead letters or, if state is Delayed, retries.
 func (r *request) queuesWithErrors(state storage.MessageState) (queues []string, err error) {
 	err = r.inTurn(r.h.scanTurns, func() error {
-		r.store.EachQueue("", func(q *storage.QueueStats) bool {
+		r.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 			hasMessages := (state == storage.Dead && q.Dead > 0) || (state == storage.Delayed && q.Retrying > 0)
 			if hasMessages && r.canSee(q.Name) {
 				queues = append(queues, q.Name)
@@ -143,7 +143,11 @@ func (c *groupClasses) describe(id errorGroupID, count, selected int64) (string,
 // sample returns the ID of a message in the group that has the requested job class, or 0 if it finds none. count is the
 // size of the group, selected is how many of its messages have that class, and ofGroup is the group's own sample.
 func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup uint64) uint64 {
-	if c.class == "" || (selected == count && !c.breakdown(id, count).ClassesPartial) {
+	if c.class == "" {
+		return ofGroup
+	}
+	allHaveClass := selected == count && !c.breakdown(id, count).ClassesPartial
+	if allHaveClass {
 		return ofGroup
 	}
 	if selected == 0 || c.spent > classScanBudget {
@@ -154,7 +158,7 @@ func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup ui
 	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.class, group: id.group}
 	found, _ := c.r.cachedScan(key, func(s *classScan) error {
 		f := storage.MessageFilter{Class: c.class, HasGroup: true, Group: id.group, Retrying: c.state == storage.Delayed}
-		page, err := c.r.store.Messages([]byte(id.queue), c.state, f, "", 1)
+		page, err := c.r.store.Messages([]byte(id.queue), c.state, f, fromStart, 1)
 		if len(page.Messages) > 0 {
 			s.sample = page.Messages[0].ID
 		}
@@ -166,13 +170,21 @@ func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup ui
 
 // firstPageClasses approximates ErrorClasses for a custom Store that lacks it, from the first page of messages.
 func firstPageClasses(st Store, queue string, state storage.MessageState) (map[uint64]apitypes.Breakdown, error) {
-	page, err := st.Messages([]byte(queue), state, storage.MessageFilter{Retrying: state == storage.Delayed}, "", maxLimit)
+	isRetries := state == storage.Delayed
+	page, err := st.Messages([]byte(queue), state, storage.MessageFilter{Retrying: isRetries}, fromStart, maxLimit)
+	if err != nil {
+		return nil, err
+	}
+
 	groups := make(map[uint64]apitypes.Breakdown)
 	for _, m := range page.Messages {
-		if state == storage.Delayed {
+		if isRetries {
 			m.Group = storage.RetryGroupOf(string(m.Error))
 		}
-		class := cmp.Or(jobinfo.Describe(m.Body), new(apitypes.Job)).Class
+		class := ""
+		if job := jobinfo.Describe(m.Body); job != nil {
+			class = job.Class
+		}
 
 		counts := groups[m.Group].Classes
 		i := slices.IndexFunc(counts, func(c apitypes.ClassCount) bool { return c.Class == class })
@@ -187,5 +199,5 @@ func firstPageClasses(st Store, queue string, state storage.MessageState) (map[u
 	for _, b := range groups {
 		slices.SortStableFunc(b.Classes, func(x, y apitypes.ClassCount) int { return cmp.Compare(y.Count, x.Count) })
 	}
-	return groups, err
+	return groups, nil
 }

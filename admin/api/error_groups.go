@@ -44,7 +44,8 @@ func listErrors(r *request) error {
 		// The callback runs under the store's search lock, so it must neither block nor search the store.
 		return r.store.ErrorGroups(name, func(g storage.ErrorGroup) {
 			id := errorGroupID{g.Queue, g.Group}
-			if count, ok := classes.match(id, g.Text, g.Count); ok && r.canSee(g.Queue) {
+			count, matches := classes.match(id, g.Text, g.Count)
+			if matches && r.canSee(g.Queue) {
 				page.add(newErrorGroupRow(g, count))
 			}
 		})
@@ -53,6 +54,7 @@ func listErrors(r *request) error {
 		return err
 	}
 
+	// Add the job classes and a sample message to the rows of this page.
 	page.each(func(g *errorGroupJSON) {
 		g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
 		g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)

@@ -87,15 +87,20 @@ func errorReadings(st Store, name, errorText string) (readings []errorReading, h
 		}
 
 		// Group 0 is "other errors": the dead letters whose own group is not listed.
-		hasUnlisted = hasUnlisted || g.Group == 0
+		if g.Group == 0 {
+			hasUnlisted = true
+		}
 	})
+	if err != nil {
+		return nil, false, err
+	}
 
 	// A text that names no listed group and has no mask such as ‹n› is a literal error. The other readings would only
 	// add scans.
 	if exact.listed == nil && !strings.Contains(errorText, "‹") {
-		return []errorReading{literal}, hasUnlisted, err
+		return []errorReading{literal}, hasUnlisted, nil
 	}
-	return []errorReading{exact, pattern, literal}, hasUnlisted, err
+	return []errorReading{exact, pattern, literal}, hasUnlisted, nil
 }
 
 // matchesUnlisted reads a queue's dead letters until it finds one that e selects.

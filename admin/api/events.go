@@ -61,8 +61,8 @@ func streamEvents(r *request) error {
 	tick := time.NewTicker(eventsEvery)
 	defer tick.Stop()
 	for {
-		if s.sendUpdates() != nil {
-			return nil
+		if err := s.sendUpdates(); err != nil {
+			return nil // an event stream has no error response, and just ends
 		}
 		select {
 		case <-tick.C:
@@ -91,8 +91,9 @@ var errNoUser = errors.New("the user's account has been removed")
 func (s *stream) sendUpdates() error {
 	r, h := s.r, s.r.h
 	if h.Renew != nil {
-		var ok bool
-		if r.user, ok = h.Renew(r.user); !ok {
+		var userExists bool
+		r.user, userExists = h.Renew(r.user)
+		if !userExists {
 			return errNoUser
 		}
 	}

@@ -133,12 +133,16 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	err := serve(req)
-	audited := match.Audit != "" || req.change.Do != ""
+
 	// A ChangedError only tells the client the current count. Nothing was modified, so it is not audited.
-	if _, staleCount := errors.AsType[*storage.ChangedError](err); audited && !staleCount {
+	_, staleCount := errors.AsType[*storage.ChangedError](err)
+	audited := match.Audit != "" || req.change.Do != ""
+	if audited && !staleCount {
 		req.audit(match.Audit, err)
 	}
-	if _, written := errors.AsType[alreadyResponded](err); err != nil && !written {
+
+	_, responded := errors.AsType[alreadyResponded](err)
+	if err != nil && !responded {
 		writeError(w, err)
 	}
 }

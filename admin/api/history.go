@@ -35,14 +35,17 @@ func showHistory(r *request) error {
 	if r.h.History == nil {
 		return errNoHistory
 	}
-	timeRange, ok := map[string]history.Range{
-		"":     history.Hour,
-		"hour": history.Hour,
-		"day":  history.Day,
-		"week": history.Week,
-	}[r.URL.Query().Get("range")]
-	if !ok {
-		return badRequest{fmt.Errorf("range is %q; it can be hour, day or week", r.URL.Query().Get("range"))}
+
+	var timeRange history.Range
+	switch name := r.URL.Query().Get("range"); name {
+	case "", "hour":
+		timeRange = history.Hour
+	case "day":
+		timeRange = history.Day
+	case "week":
+		timeRange = history.Week
+	default:
+		return badRequest{fmt.Errorf("range is %q; it can be hour, day or week", name)}
 	}
 
 	var series history.Series

@@ -38,7 +38,7 @@ func (in *input) next() ([]byte, error) {
 	}
 
 	for {
-		piece, err := in.readChunk()
+		piece, readErr := in.readChunk()
 		in.part = append(in.part, piece...)
 		if len(in.part) > in.limit && in.shrink != nil {
 			shorter, err := in.shrink(in.part)
@@ -47,16 +47,20 @@ func (in *input) next() ([]byte, error) {
 			}
 			in.part = shorter
 		}
-
-		complete := (err == nil && in.byLine) || (err == io.EOF && len(in.part) > 0)
-		switch {
-		case len(in.part) > in.limit:
+		if len(in.part) > in.limit {
 			return nil, errLongLine
-		case complete:
+		}
+
+		endOfLine := readErr == nil && in.byLine
+		endOfBody := readErr == io.EOF && len(in.part) > 0
+		if endOfLine || endOfBody {
 			return in.part, nil
-		case err != nil && err != bufio.ErrBufferFull:
-			return nil, err
-		case len(in.part) > smallBody && !in.r.holds(in.r.h.largeRequestSlots):
+		}
+		if readErr != nil && readErr != bufio.ErrBufferFull {
+			return nil, readErr
+		}
+
+		if len(in.part) > smallBody && !in.r.holds(in.r.h.largeRequestSlots) {
 			if err := in.r.acquire(in.r.h.largeRequestSlots); err != nil {
 				return nil, err
 			}

@@ -17,6 +17,7 @@ import (
 	"qserver/internal/value"
 )
 
+// searchJobLog responds with the logged jobs that match the query, or with none if the job log is off.
 func searchJobLog(r *request) error {
 	q, err := r.jobLogQuery()
 	if err != nil {
@@ -32,10 +33,11 @@ func searchJobLog(r *request) error {
 	}
 	found.Ignored = routes.Find(r.Method, r.URL).UnusedParameters(r.URL.Query())
 
+	// Take a token again for writing the list. It is released when the request ends.
 	if err := r.acquire(r.h.listSlots); err != nil {
 		return err
 	}
-	r.resetWriteDeadline(0)
+	r.resetWriteDeadline()
 	WriteJSON(r.w, http.StatusOK, found)
 	return nil
 }
@@ -61,20 +63,27 @@ func (r *request) jobLogQuery() (q joblog.Query, err error) {
 	if emptyClass || emptySearch {
 		return q, badRequest{errors.New("class and search must not be empty; omit them to list all jobs")}
 	}
+
 	if id := params.Get("id"); id != "" {
-		if q.ID, err = strconv.ParseUint(id, 10, 64); err != nil || q.ID == 0 {
+		q.ID, err = strconv.ParseUint(id, 10, 64)
+		if err != nil || q.ID == 0 {
 			return q, badRequest{fmt.Errorf("id is %q; it must be the number of a message; use search for a framework's job ID", id)}
 		}
 	}
 	if q.After, err = joblog.ParseCursor(params.Get("after")); err != nil {
 		return q, badRequest{err}
 	}
-	if err := errors.Join(readTimeRange(params, &q), readAttemptSelectors(params, &q)); err != nil {
+
+	rangeErr := readTimeRange(params, &q)
+	selectorErr := readAttemptSelectors(params, &q)
+	if err := errors.Join(rangeErr, selectorErr); err != nil {
 		return q, badRequest{err}
 	}
 
 	if len(q.Queue) > 0 {
-		return q, r.checkPermission(r.permission, string(q.Queue))
+		if err := r.checkPermission(r.permission, string(q.Queue)); err != nil {
+			return q, err
+		}
 	}
 	return q, nil
 }

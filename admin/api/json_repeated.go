@@ -23,8 +23,11 @@ func checkRepeatedFields(object []byte, depth int) error {
 	for decoder.More() {
 		token, _ := decoder.Token()
 		name, ok := token.(string)
+		if !ok {
+			break
+		}
 		var value json.RawMessage
-		if !ok || decoder.Decode(&value) != nil {
+		if err := decoder.Decode(&value); err != nil {
 			break
 		}
 

@@ -24,18 +24,20 @@ func (r *request) withKey(noun string, do func(s *storage.Session, key string) (
 
 	s := r.store.NewSession()
 	defer s.Close()
-	response, err := do(s, key)
+	response, doErr := do(s, key)
 	if err := s.Commit(); err != nil {
 		return err
 	}
 
-	if errors.Is(err, storage.ErrNotFound) {
+	if errors.Is(doErr, storage.ErrNotFound) {
 		return notFound{fmt.Errorf("there is no %s with the key %q in queue %q", noun, key, r.scope.Name)}
 	}
-	if err == nil {
-		WriteJSON(r.w, http.StatusOK, response)
+	if doErr != nil {
+		return doErr
 	}
-	return err
+
+	WriteJSON(r.w, http.StatusOK, response)
+	return nil
 }
 
 func showKeyedJob(r *request) error {

@@ -29,12 +29,11 @@ func listMessageGroups(r *request) error {
 		groups, list.Complete, err = withFallbacks(r.store).MessageGroups([]byte(r.scope.Name), limit)
 		return err
 	})
-	if ignoreNotFound(err) != nil {
+	if errors.Is(err, storage.ErrNotFound) {
+		list.Complete = true // a queue that is not in the store has no groups
+	} else if err != nil {
 		return err
 	}
-
-	// The only error left is that the store has no such queue, and then the empty list is complete.
-	list.Complete = list.Complete || err != nil
 
 	for _, g := range groups {
 		list.Groups = append(list.Groups, messageGroupToJSON(g))

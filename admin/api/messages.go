@@ -105,14 +105,15 @@ func listMessages(r *request) error {
 	if page.Next != "" {
 		nextURL = r.nextPageURL(query, page.Next)
 	}
-	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageToJSON(m, r.h.now()) }, nextURL,
-		apitypes.MessageList{
-			Searched:   page.Searched,
-			Unread:     r.unreadField(query.Get("search"), page.Unread),
-			Class:      query.Get("class"),
-			Search:     query.Get("search"),
-			IgnoreCase: searchIgnoresCase(query),
-		})
+	toJSON := func(m *storage.Message) any { return messageToJSON(m, r.h.now()) }
+	searchFields := apitypes.MessageList{
+		Searched:   page.Searched,
+		Unread:     r.unreadField(query.Get("search"), page.Unread),
+		Class:      query.Get("class"),
+		Search:     query.Get("search"),
+		IgnoreCase: searchIgnoresCase(query),
+	}
+	writeList(r.w, "messages", page.Messages, toJSON, nextURL, searchFields)
 	return nil
 }
 
@@ -139,13 +140,13 @@ func (r *request) scanMatching(query url.Values, limiter *turns.Turns, scan func
 		return err
 	}
 
-	return r.inTurn(limiter, func() (err error) {
+	return r.inTurn(limiter, func() error {
 		if filter.HasGroup {
-			err = addErrorFilter(r.Context(), r.store, r.scope.Name, query.Get("error"), &filter)
+			if err := addErrorFilter(r.Context(), r.store, r.scope.Name, query.Get("error"), &filter); err != nil {
+				return ignoreNotFound(err)
+			}
 		}
-		if err == nil {
-			err = scan(state, filter)
-		}
+		err := scan(state, filter)
 		return ignoreNotFound(err)
 	})
 }
@@ -175,8 +176,10 @@ func (r *request) parseMessageSelection(query url.Values) (state storage.Message
 	if filter.Until, err = parseFailedUntil(query, state); err != nil {
 		return state, filter, err
 	}
+
 	filter.HasGroup = query.Has("error")
-	if filter.HasGroup && state != storage.Dead && !filter.Retrying {
+	selectsFailed := state == storage.Dead || filter.Retrying
+	if filter.HasGroup && !selectsFailed {
 		return state, filter, badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
 	}
 	return state, filter, nil
@@ -216,57 +219,66 @@ func parseIDs(list string) (ids []uint64, err error) {
 // shownBytes is how much of a body the JSON of a single message includes.
 const shownBytes = 64 << 10
 
-// withMessage loads the message named in the path and passes it to use. The body is truncated to shownBytes unless
-// wholeBody is true. Loading a longer body waits for a token of Handler.largeResponseSlots.
-func (r *request) withMessage(wholeBody bool, use func(*storage.Message)) error {
+// readMessage returns the message named in the path, with at most maxBytes of its body.
+func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
 	id, err := strconv.ParseUint(r.id, 10, 64)
 	if err != nil {
-		return badRequest{errors.New("the message ID must be a number")}
+		return nil, badRequest{errors.New("the message ID must be a number")}
 	}
 	group, err := queriedName(r.URL.Query(), "group")
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	var m storage.Message
-	load := func(maxBytes int) error {
-		return r.inTurn(r.h.readTurns, func() (err error) {
-			m, err = r.loadMessage(group, id, maxBytes)
-			return err
-		})
-	}
-	err = load(shownBytes)
-	if err == nil && wholeBody && m.Size > len(m.Body) {
-		if err := r.acquire(r.h.largeResponseSlots); err != nil {
-			return err
-		}
-		err = load(math.MaxInt)
-		r.resetWriteDeadline(m.Size)
-	}
-
-	if errors.Is(err, storage.ErrNotFound) && group != "" {
-		return notFound{fmt.Errorf("there is no message %d in group %q of queue %q", id, group, r.scope.Name)}
-	}
+	err = r.inTurn(r.h.readTurns, func() (err error) {
+		m, err = r.loadMessage(group, id, maxBytes)
+		return err
+	})
 	if errors.Is(err, storage.ErrNotFound) {
-		return notFound{fmt.Errorf("there is no message %d in queue %q: it was acked, deleted or moved, or never existed", id, r.scope.Name)}
+		if group != "" {
+			return nil, notFound{fmt.Errorf("there is no message %d in group %q of queue %q", id, group, r.scope.Name)}
+		}
+		return nil, notFound{fmt.Errorf("there is no message %d in queue %q: it was acked, deleted or moved, or never existed", id, r.scope.Name)}
 	}
+	if err != nil {
+		return nil, err
+	}
+	return &m, nil
+}
+
+func showMessage(r *request) error {
+	m, err := r.readMessage(shownBytes)
 	if err != nil {
 		return err
 	}
 
-	use(&m)
+	WriteJSON(r.w, http.StatusOK, messageToJSON(m, r.h.now()))
 	return nil
 }
 
-func showMessage(r *request) error {
-	return r.withMessage(false, func(m *storage.Message) { WriteJSON(r.w, http.StatusOK, messageToJSON(m, r.h.now())) })
-}
-
+// showBody responds with the whole body of the message named in the path, as a download.
 func showBody(r *request) error {
-	return r.withMessage(true, func(m *storage.Message) {
-		r.w.Header().Set("Content-Type", "application/octet-stream")
-		r.w.Header().Set("Content-Disposition", "attachment; filename="+r.id)
-		r.w.Header().Set("Content-Length", strconv.Itoa(len(m.Body)))
-		r.w.Write(m.Body)
-	})
+	m, err := r.readMessage(shownBytes)
+	if err != nil {
+		return err
+	}
+
+	// To limit memory, reading a longer body needs a token. It is released when the request ends.
+	if m.Size > len(m.Body) {
+		if err := r.acquire(r.h.largeResponseSlots); err != nil {
+			return err
+		}
+		m, err = r.readMessage(math.MaxInt)
+		if err != nil {
+			return err
+		}
+		r.resetWriteDeadlineFor(m.Size)
+	}
+
+	r.w.Header().Set("Content-Type", "application/octet-stream")
+	r.w.Header().Set("Content-Disposition", "attachment; filename="+r.id)
+	r.w.Header().Set("Content-Length", strconv.Itoa(len(m.Body)))
+	r.w.Write(m.Body)
+	return nil
 }

@@ -6,6 +6,9 @@ import (
 	"strings"
 )
 
+// fromStart is the cursor at which the store's lists of queues and messages begin.
+const fromStart = ""
+
 // pager selects one page of a sorted list from rows that are added in any order. To bound its memory, it discards rows
 // that cannot be on the page. Call add for every row, and then write.
 type pager[T any] struct {

@@ -27,22 +27,36 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 		return
 	}
 
-	var memory atomic.Pointer[[]Problem]
-	memory.Store(new([]Problem))
+	// watchServer hands its memory problems over, so that they are logged together with the store's.
+	var serverMemoryProblems atomic.Pointer[[]Problem]
+	serverMemoryProblems.Store(new([]Problem))
 	if h.Problems != nil {
-		go h.watchServer(ctx, newProblemLog(log, describe), &memory)
+		go h.watchServer(ctx, newProblemLog(log, describe), &serverMemoryProblems)
 	}
 
 	l := newProblemLog(log, describe)
-	var last, previous time.Duration // the faster scan counts, so that one stall does not silence the log
-	for sleepUnlessDone(ctx, max(watchQueuesEvery, 100*min(last, previous))) {
-		l.beginRound(h.isLeader())
-		unnamed, lastRefused, took := h.observeQueues(l)
-		last, previous = took, last
-		if ctx.Err() == nil && h.isLeader() == l.leads {
-			h.observeStore(l, lastRefused, append(unnamed, *memory.Load()...))
-			l.endRound()
+	var lastScan, previousScan time.Duration
+	for {
+		// Scan for at most 1% of the time. The faster of two scans counts, so that one stall does not silence the log.
+		scanTime := min(lastScan, previousScan)
+		pause := max(watchQueuesEvery, 100*scanTime)
+		if !sleepUnlessDone(ctx, pause) {
+			return
 		}
+
+		l.beginRound(h.isLeader())
+		problems, lastRefused, took := h.observeQueues(l)
+		previousScan, lastScan = lastScan, took
+		if ctx.Err() != nil {
+			return
+		}
+		if h.isLeader() != l.leads { // the role changed during the scan
+			continue
+		}
+
+		problems = append(problems, *serverMemoryProblems.Load()...)
+		h.observeStore(l, lastRefused, problems)
+		l.endRound()
 	}
 }
 
@@ -143,7 +157,9 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 	now := h.now()
 	state := h.currentState()
 	observe := func(kind string, q *storage.QueueStats) {
-		l.observe(problemKey{kind: kind, queue: q.Name}, explain, state.problems(q, kind, now, true)...)
+		const withDetails = true
+		problems := state.problems(q, kind, now, withDetails)
+		l.observe(problemKey{kind: kind, queue: q.Name}, explain, problems...)
 	}
 
 	var kinds []string
@@ -159,20 +175,21 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 
 		kinds = h.appendShownKinds(kinds[:0], q, now, state)
 		for _, kind := range kinds {
-			if q.Name == "" {
+			switch {
+			case q.Name == "":
 				p := queueProblem(q, kind, now)
 				explain(&p)
 				unnamed = append(unnamed, p)
-			} else if l.isOpen(problemKey{kind: kind, queue: q.Name}) {
+			case l.isOpen(problemKey{kind: kind, queue: q.Name}):
 				observe(kind, q)
-			} else {
+			default:
 				newByKind[kind].add(q)
 			}
 		}
 		return true
 	}
 
-	h.Store.EachQueue("", visit)
+	h.Store.EachQueue(fromStart, visit)
 	for _, q := range h.missingQueues(state) {
 		visit(&q)
 	}

@@ -60,7 +60,8 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemUnsafeAcks:
 		return hasUnsafeAcks(q, now)
 	case apitypes.ProblemRefused:
-		return (q.Refused > 0 && now.Sub(q.LastRefused) < refusedFor) || hasQuietRefusals(q, now)
+		refusedRecently := q.Refused > 0 && now.Sub(q.LastRefused) < refusedFor
+		return refusedRecently || hasQuietRefusals(q, now)
 	case apitypes.ProblemCorrupt:
 		return q.Unreadable > 0
 	case apitypes.ProblemGrowing:
@@ -74,7 +75,8 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemHeld:
 		return hasBacklog && q.HeldAge > heldFor
 	case apitypes.ProblemPaused:
-		return (q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0) || q.Pause.Enqueue
+		withholdsMessages := q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0
+		return withholdsMessages || q.Pause.Enqueue
 	case apitypes.ProblemClassFailing:
 		return len(state.failingClasses[q.Name]) > 0
 	case apitypes.ProblemDead:
@@ -151,8 +153,7 @@ func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
 			Refused: stats.NoMemory,
 			Text:    fmt.Sprintf("enqueues refused for lack of memory: %d; %s", stats.NoMemory, advice),
 		})
-	}
-	if stats.QueuesFull && !isRecent(stats.LastNoMemory) {
+	} else if stats.QueuesFull {
 		problems = append(problems, Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn, Text: queuesFull})
 	}
 

@@ -212,10 +212,11 @@ func listQueues(r *request) error {
 
 	var rows []rankedQueue
 	var hasMore bool
-	if err := r.h.scanTurns.Take(r.Context(), func() error {
+	err = r.h.scanTurns.Take(r.Context(), func() error {
 		rows, hasMore = list.readPage(r)
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 
@@ -342,10 +343,10 @@ func (l *queueList) compare(a, b *rankedQueue) int {
 // readPage returns the page, and whether another one follows.
 func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
 	seesAll := r.user.Rights.MayAll(access.Count, "")
-	startAfter := ""
 
 	// If every queue is visible and matches, the store already knows the counts.
-	if l.ascendsByName() && l.filter == "" && l.prefix == "" && seesAll {
+	listsAll := seesAll && l.filter == "" && l.prefix == ""
+	if listsAll && l.ascendsByName() {
 		l.total = r.store.Stats().Queues
 		l.matching = l.total
 		l.countsKnown = true
@@ -353,10 +354,11 @@ func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
 
 	// With known counts, which implies the order by name, the scan starts at the cursor and stops one row past the
 	// page. Otherwise it must visit every queue.
-	var total, matching int64
+	startAfter := fromStart
 	if l.countsKnown && l.after != nil {
 		startAfter = l.after.queue.Name
 	}
+	var total, matching int64
 	r.store.EachQueue(startAfter, func(q *storage.QueueStats) bool {
 		if !seesAll && !r.canSee(q.Name) {
 			return true
@@ -366,7 +368,8 @@ func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
 			matching++
 			l.add(q)
 		}
-		return !l.countsKnown || len(l.candidates) <= l.limit
+		done := l.countsKnown && len(l.candidates) > l.limit
+		return !done
 	})
 
 	if !l.countsKnown {

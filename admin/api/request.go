@@ -100,7 +100,7 @@ func (r *request) beginList() (query url.Values, limit int, err error) {
 	if err := r.acquire(r.h.listSlots); err != nil {
 		return nil, 0, err
 	}
-	r.resetWriteDeadline(0)
+	r.resetWriteDeadline()
 	limit = defaultLimit
 	if v := query.Get("limit"); v != "" {
 		limit, err = value.ParseCount(v, 1, maxLimit)
@@ -179,7 +179,8 @@ func writeList[T any](w http.ResponseWriter, name string, rows []T, toJSON func(
 		if i > 0 {
 			io.WriteString(w, ",")
 		}
-		if _, err := w.Write(marshal(toJSON(&rows[i]))); err != nil {
+		row := marshal(toJSON(&rows[i]))
+		if _, err := w.Write(row); err != nil {
 			return
 		}
 	}
@@ -188,7 +189,7 @@ func writeList[T any](w http.ResponseWriter, name string, rows []T, toJSON func(
 	for _, fields := range extras {
 		if object := marshal(fields); len(object) > len("{}") {
 			io.WriteString(w, ",")
-			w.Write(object[1 : len(object)-1])
+			w.Write(object[1 : len(object)-1]) // without its braces
 		}
 	}
 	if nextURL != "" {

@@ -30,7 +30,9 @@ func listRetries(r *request) error {
 	}
 	addQueue := func(queue string) {
 		groups, complete := withFallbacks(r.store).RetryGroups([]byte(queue))
-		listing.Partial = listing.Partial || !complete
+		if !complete {
+			listing.Partial = true
+		}
 		for _, g := range groups {
 			id := errorGroupID{queue, g.Group}
 			if count, ok := classes.match(id, g.Text, g.Count); ok {
@@ -46,9 +48,10 @@ func listRetries(r *request) error {
 			addQueue(r.scope.Name)
 			return r.checkQueueExists()
 		}
-		r.store.EachQueue("", func(q *storage.QueueStats) bool {
+		r.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 			// Retrying counts only the tracked retries, so any queue with delayed messages may have more.
-			if (q.Retrying > 0 || q.Delayed > 0) && r.canSee(q.Name) {
+			mayHaveRetries := q.Retrying > 0 || q.Delayed > 0
+			if mayHaveRetries && r.canSee(q.Name) {
 				addQueue(q.Name)
 			}
 			return true
@@ -59,10 +62,13 @@ func listRetries(r *request) error {
 		return err
 	}
 
+	// Add the job classes and a sample message to the rows of this page.
 	page.each(func(g *retryGroupJSON) {
 		g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
 		g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
-		g.Partial = g.Partial || (classes.class != "" && g.ClassesPartial)
+		if classes.class != "" && g.ClassesPartial {
+			g.Partial = true
+		}
 	})
 	page.write("retries", func(g *retryGroupJSON) any { return g }, listing)
 	return nil

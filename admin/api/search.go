@@ -64,19 +64,21 @@ func (p *searchPage) searchQueue(q *storage.QueueStats, cursor searchCursor) boo
 
 	// Go through the states in order, of which Dead is the last.
 	for cursor.state <= storage.Dead {
-		next := ""
-		if messagesIn(q, cursor.state) > 0 {
-			if p.budgetSpent() {
-				p.next = cursor.String()
-				return false
-			}
-			if next, p.err = p.searchBatch(q.Name, cursor); p.err != nil {
-				return false
-			}
+		if messagesIn(q, cursor.state) <= 0 {
+			cursor.state++
+			cursor.after = fromStart
+			continue
+		}
+		if p.budgetSpent() {
+			p.next = cursor.String()
+			return false
 		}
 
-		cursor.after = next
-		if next == "" {
+		cursor.after, p.err = p.searchBatch(q.Name, cursor)
+		if p.err != nil {
+			return false
+		}
+		if cursor.after == "" { // that was the last batch of this state
 			cursor.state++
 		}
 	}
@@ -130,15 +132,16 @@ func searchQueues(r *request) error {
 		return err
 	}
 
+	nextURL := ""
 	if page.next != "" {
-		page.next = r.nextPageURL(query, page.next)
+		nextURL = r.nextPageURL(query, page.next)
 	}
 	toJSON := func(m *keyed[storage.Message]) any {
 		row := messageToJSON(&m.row, r.h.now())
 		row.Queue, row.QueueEscaped = validUTF8(m.key), escapeName(m.key)
 		return row
 	}
-	writeList(r.w, "messages", page.found, toJSON, page.next, apitypes.MessageList{
+	writeList(r.w, "messages", page.found, toJSON, nextURL, apitypes.MessageList{
 		Searched:   page.searched,
 		Unread:     r.unreadField(filter.Search, page.unread),
 		Class:      filter.Class,

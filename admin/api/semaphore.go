@@ -54,12 +54,15 @@ func (r *request) releaseAll() {
 // inTurn calls read when it is the request's turn. The write timeout starts afterwards, since read may wait minutes for
 // the checkpoint. The caller must not already have a turn of t, because it would wait for itself.
 func (r *request) inTurn(t *turns.Turns, read func() error) error {
-	defer r.resetWriteDeadline(0)
+	defer r.resetWriteDeadline()
 	return t.Take(r.Context(), read)
 }
 
-// resetWriteDeadline sets the write deadline to transferTimeout from now, plus one second per MiB of large, which is
-// the size of the message bodies in the response.
-func (r *request) resetWriteDeadline(large int) {
-	http.NewResponseController(r.w).SetWriteDeadline(time.Now().Add(transferTimeout + time.Duration(large/minBytesPerSecond)*time.Second))
+// resetWriteDeadline sets the write deadline to transferTimeout from now.
+func (r *request) resetWriteDeadline() { r.resetWriteDeadlineFor(0) }
+
+// resetWriteDeadlineFor is like resetWriteDeadline, but adds one second per MiB of message bodies in the response.
+func (r *request) resetWriteDeadlineFor(bodyBytes int) {
+	timeout := transferTimeout + time.Duration(bodyBytes/minBytesPerSecond)*time.Second
+	http.NewResponseController(r.w).SetWriteDeadline(time.Now().Add(timeout))
 }

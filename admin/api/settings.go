@@ -47,10 +47,10 @@ func changeSettings(r *request) error {
 		var assignments []string
 		for _, name := range slices.Sorted(maps.Keys(body)) {
 			value, err := settingText(body[name])
-			if err == nil {
-				err = v.Parse(name, value)
-			}
 			if err != nil {
+				return badRequest{err}
+			}
+			if err := v.Parse(name, value); err != nil {
 				return badRequest{err}
 			}
 			assignments = append(assignments, name+"="+cmp.Or(value, "none"))
@@ -158,14 +158,16 @@ type pauseRequest apitypes.PauseRequest
 
 // toPause validates the request and converts it into a pause that starts at now.
 func (p *pauseRequest) toPause(now time.Time) (settings.Pause, error) {
-	pause := settings.Pause{
-		Enqueue: p.What == "enqueue" || p.What == "both",
-		Reserve: p.What != "enqueue",
-		Reason:  p.Reason,
-		By:      p.By,
-		Since:   now.UnixMilli(),
-	}
-	if p.What != "" && p.What != "reserve" && p.What != "enqueue" && p.What != "both" {
+	pause := settings.Pause{Reason: p.Reason, By: p.By, Since: now.UnixMilli()}
+	switch p.What {
+	case "", "reserve":
+		pause.Reserve = true
+	case "enqueue":
+		pause.Enqueue = true
+	case "both":
+		pause.Reserve = true
+		pause.Enqueue = true
+	default:
 		return pause, fmt.Errorf("what is %q; it can be reserve, enqueue or both", p.What)
 	}
 

@@ -98,7 +98,7 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 
 	// Add up the visible queues. The overall failure rate is the mean of theirs, weighted by recent attempts.
 	var failed, attempts float64
-	st.EachQueue("", func(q *storage.QueueStats) bool {
+	st.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 		lastRefused = later(lastRefused, q.LastRefused)
 		if !isVisible(q.Name) {
 			return true
@@ -107,7 +107,7 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 		addQueueCounts(summary, q)
 		failed += q.FailureRate * q.RateWeight
 		attempts += q.RateWeight
-		if !seesAll {
+		if !seesAll { // otherwise the history has the total rates
 			recent := h.recentActivity(q.Name)
 			summary.InPerS += recent.In
 			summary.OutPerS += recent.Out

@@ -28,6 +28,10 @@ type newMessage apitypes.NewMessage
 
 // toPutRequest validates m and converts it into the store's request. The TTL starts at now.
 func (m *newMessage) toPutRequest(now time.Time) (req storage.PutRequest, err error) {
+	if m.Body != nil && m.Base64 != nil {
+		return req, badRequest{errors.New("give body or body_base64, not both")}
+	}
+
 	req = storage.PutRequest{Body: m.Base64, Flags: m.Flags, Priority: storage.DefaultPriority, Trace: []byte(m.Trace)}
 	if m.Body != nil {
 		req.Body = []byte(*m.Body)
@@ -36,14 +40,19 @@ func (m *newMessage) toPutRequest(now time.Time) (req storage.PutRequest, err er
 		req.Dedup = []byte(m.Dedup)
 	}
 
-	var delayErr, ttlErr, leaseErr error
-	req.Delay, delayErr = parseDurationField("delay", m.Delay, 0, hundredYears)
-	req.Lease, leaseErr = parseDurationField("lease", m.Lease, time.Second, 30*24*time.Hour)
-	lifetime, ttlErr := parseDurationField("ttl", m.TTL, time.Millisecond, hundredYears)
-	if m.Body != nil && m.Base64 != nil {
-		return req, badRequest{errors.New("give body or body_base64, not both")}
+	req.Delay, err = parseDurationField("delay", m.Delay, 0, hundredYears)
+	if err != nil {
+		return req, err
 	}
-	if err := cmp.Or(delayErr, ttlErr, leaseErr, m.copyGroupAndKey(&req)); err != nil {
+	lifetime, err := parseDurationField("ttl", m.TTL, time.Millisecond, hundredYears)
+	if err != nil {
+		return req, err
+	}
+	req.Lease, err = parseDurationField("lease", m.Lease, time.Second, 30*24*time.Hour)
+	if err != nil {
+		return req, err
+	}
+	if err := m.copyGroupAndKey(&req); err != nil {
 		return req, err
 	}
 
@@ -84,72 +93,88 @@ func enqueue(r *request) error {
 	}
 
 	ids, line, err := r.storeMessages(session, messages)
-	switch {
-	case err == io.EOF:
-		WriteJSON(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
-		return nil
-	case len(ids) == 0:
-		return err
+	if err != nil {
+		if len(ids) == 0 {
+			return err
+		}
+		failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, validUTF8(err.Error()))
+		WriteJSON(r.w, statusOf(err), apitypes.Error{Error: failure.Error(), IDs: ids})
+		return alreadyResponded{failure}
 	}
 
-	failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, validUTF8(err.Error()))
-	WriteJSON(r.w, statusOf(err), apitypes.Error{Error: failure.Error(), IDs: ids})
-	return alreadyResponded{failure}
+	WriteJSON(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
+	return nil
 }
 
-// storeMessages enqueues messages and commits them in batches, until an error occurs. It returns the committed IDs, the
-// line of the error, and the error, which is io.EOF if all messages are stored.
-func (r *request) storeMessages(session *storage.Session, messages *messageReader) ([]uint64, int, error) {
-	ids := []uint64{}
-	var committed, batchCount, batchBytes int
-	batchFirstLine := 0
+// storeMessages enqueues all messages, commits them in batches, and returns their IDs. After an error, it returns the
+// IDs that are committed and the line that failed. For a failed commit, that is the first line of the batch.
+func (r *request) storeMessages(session *storage.Session, messages *messageReader) (committed []uint64, failedLine int, err error) {
+	committed = []uint64{}
 	for {
-		m, err := messages.next()
-		line := messages.line
-		if batchCount == 0 {
-			batchFirstLine = line
-		}
-
-		if err == nil && len(ids) == maxStreamMessages {
-			err = badRequest{fmt.Errorf("a request may have at most %d messages: send the rest in another request", maxStreamMessages)}
-		}
-		if err == nil {
-			var id uint64
-			var size int
-			if id, size, err = r.enqueueMessage(session, m); err == nil {
-				ids = append(ids, id)
-				batchCount++
-				batchBytes += size
-			}
-		}
-
-		if errors.Is(err, storage.ErrNotStored) {
-			err = fmt.Errorf("%w: the queue is paused, or has reached max_items or max_bytes; resume it, raise the limit or try again later", err)
-		}
-		if errors.Is(err, storage.ErrTooLarge) {
+		enqueued, firstLine, batchErr := r.enqueueBatch(session, messages, committed)
+		if errors.Is(batchErr, storage.ErrTooLarge) {
 			session.CountTooLarge([]byte(r.scope.Name))
-			err = badRequest{err}
 		}
 
-		// Commit at the end of the input (io.EOF), after an error, when the batch is full, and before a read that may
-		// block. If the commit fails, the error is reported for the first line of the batch.
-		batchFull := batchCount == commitMessages || batchBytes > commitBytes
-		if err != nil || batchFull || messages.mayBlock() {
-			if commitErr := session.Commit(); commitErr != nil {
-				err = commitErr
-				ids = ids[:committed]
-				line = batchFirstLine
-			}
-			committed = len(ids)
-			batchCount = 0
-			batchBytes = 0
-			r.extendStreamDeadlines()
+		// The messages before an error are committed too.
+		commitErr := session.Commit()
+		r.extendStreamDeadlines()
+		if commitErr != nil {
+			return committed, firstLine, commitErr
 		}
+		committed = enqueued
 
-		if err != nil {
-			return ids, line, err
+		if batchErr == io.EOF {
+			return committed, 0, nil
+		}
+		if batchErr != nil {
+			return committed, messages.line, explainEnqueueError(batchErr)
 		}
 	}
+}
+
+// enqueueBatch enqueues messages without committing them, until the batch is full or the next read may block. It
+// returns earlierIDs with the new IDs appended, and the line of the batch's first message. Both are valid even with an
+// error, which is io.EOF at the end of the input.
+func (r *request) enqueueBatch(session *storage.Session, messages *messageReader, earlierIDs []uint64) (ids []uint64, firstLine int, err error) {
+	ids = earlierIDs
+	var count, bodyBytes int
+	for {
+		m, err := messages.next()
+		if count == 0 {
+			firstLine = messages.line
+		}
+		if err != nil {
+			return ids, firstLine, err
+		}
+		if len(ids) == maxStreamMessages {
+			return ids, firstLine, badRequest{fmt.Errorf("a request may have at most %d messages: send the rest in another request", maxStreamMessages)}
+		}
+
+		id, size, err := r.enqueueMessage(session, m)
+		if err != nil {
+			return ids, firstLine, err
+		}
+		ids = append(ids, id)
+		count++
+		bodyBytes += size
+
+		isFull := count == commitMessages || bodyBytes > commitBytes
+		if isFull || messages.mayBlock() {
+			return ids, firstLine, nil
+		}
+	}
+}
+
+// explainEnqueueError adds advice or an HTTP status to the store's refusal of a message.
+func explainEnqueueError(err error) error {
+	if errors.Is(err, storage.ErrNotStored) {
+		err = fmt.Errorf("%w: the queue is paused, or has reached max_items or max_bytes; resume it, raise the limit or try again later", err)
+	}
+	if errors.Is(err, storage.ErrTooLarge) {
+		return badRequest{err}
+	}
+	return err
 }
 
 // enqueueMessage enqueues m without committing it, and returns its ID and the size of its body. A taken key gives the
@@ -192,13 +217,16 @@ func reserve(r *request) error {
 	session.OnBody = func(int) {
 		if !r.holds(r.h.largeResponseSlots) {
 			r.h.largeResponseSlots <- struct{}{}
-			r.tokens = append(r.tokens, r.h.largeResponseSlots)
+			r.tokens = append(r.tokens, r.h.largeResponseSlots) // released when the request ends
 		}
 	}
+
 	session.SetClient(storage.Client{Address: r.RemoteAddr, User: r.user.Name, Brief: true})
-	if err := session.SetName(params.worker); errors.Is(err, storage.ErrWorkerName) {
+	err = session.SetName(params.worker)
+	if errors.Is(err, storage.ErrWorkerName) {
 		return badRequest{fmt.Errorf("worker: %w", err)}
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 
@@ -217,10 +245,10 @@ func reserve(r *request) error {
 		return err
 	}
 
-	r.resetWriteDeadline(3 * batch.bodyBytes) // each body is sent both as text and as base64
-	writeList(r.w, "messages", batch.deliveries, func(d *storage.Delivery) any {
-		return deliveryToJSON(d, batch.infos[d.Receipt])
-	}, "")
+	const noNextPage = ""
+	toJSON := func(d *storage.Delivery) any { return deliveryToJSON(d, batch.infos[d.Receipt]) }
+	r.resetWriteDeadlineFor(3 * batch.bodyBytes) // each body is sent both as text and as base64
+	writeList(r.w, "messages", batch.deliveries, toJSON, noNextPage)
 	return nil
 }
 
@@ -269,7 +297,8 @@ func (r *request) reserveBatch(session *storage.Session, params reserveParams) (
 	for len(deliveries) < params.count && bodyBytes < maxReservedBytes {
 		isFirst := len(deliveries) == 0
 		d, ok, err := session.Reserve(name, options)
-		if err == nil && !ok && isFirst && params.wait > 0 {
+		nothingReady := err == nil && !ok
+		if nothingReady && isFirst && params.wait > 0 {
 			d, ok, err = r.awaitDelivery(session, options, params.wait)
 		}
 		if err != nil && isFirst {
