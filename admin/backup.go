@@ -41,29 +41,33 @@ func (s *Server) backupHandler(action string) http.Handler {
 			writeError(w, r, http.StatusConflict, "this server's store does not support backups")
 			return
 		}
-		clientConfirms, err := strconv.ParseBool(cmp.Or(r.URL.Query().Get("confirm"), "false"))
+		confirm := cmp.Or(r.URL.Query().Get("confirm"), "false")
+		clientConfirms, err := strconv.ParseBool(confirm)
 		if err != nil {
 			writeError(w, r, http.StatusBadRequest, "confirm: expected true or false")
 			return
 		}
 
+		running := s.runningBackups.Add(1)
 		defer s.runningBackups.Add(-1)
-		if s.runningBackups.Add(1) > maxBackups {
+		if running > maxBackups {
 			writeError(w, r, http.StatusServiceUnavailable, fmt.Sprintf("%d other backups are running: try again later", maxBackups))
 			return
 		}
 
 		source := &salvageWatcher{snapshotter: st}
 		sent, err := s.sendAuditedBackup(w, r, source, backend.audit, action)
-
-		// Once bytes are sent, the status cannot change, so a failure breaks the connection instead. A salvaged backup
-		// lacks the corrupt messages, and is not recorded as the last backup.
-		switch {
-		case err != nil && sent == 0:
+		if err != nil && sent == 0 {
 			writeError(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
-		case err != nil:
-			abortResponse(w)
-		case !clientConfirms && !source.salvaged:
+			return
+		}
+		if err != nil {
+			abortResponse(w) // the status has been sent, so only a broken connection can show the failure
+			return
+		}
+
+		// A salvaged backup lacks the corrupt messages, and is not recorded as the last backup.
+		if !clientConfirms && !source.salvaged {
 			s.recordBackup()
 		}
 	})
@@ -139,6 +143,8 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from writing messages to its own disk
 	out := flushingWriter{streamingWriter{w}}
 	sent, err = io.CopyBuffer(out, buffer, make([]byte, 256<<10))
+
+	// Stop the goroutine in case the copy ended early, and wait for it.
 	cancel()
 	if frame := <-failureFrame; frame != nil {
 		_, _ = out.Write(frame) // the client may be gone
@@ -176,10 +182,11 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		if err := ensureHeader(startLSN); err != nil {
 			return err
 		}
-		return file.Checkpointing(stats.LSN - min(stats.TreeLSN, stats.LSN))
+		recordsLeft := stats.LSN - min(stats.TreeLSN, stats.LSN)
+		return file.Checkpointing(recordsLeft)
 	})
 
-	err = st.Snapshot(ctx, func(snapshot *storage.Snapshot) (err error) {
+	err = st.Snapshot(ctx, func(snapshot *storage.Snapshot) error {
 		if err := stopReports(); err != nil {
 			return err
 		}

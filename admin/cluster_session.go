@@ -64,17 +64,19 @@ func (s *Sessions) sign(user access.User, id string, began time.Time) string {
 func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session, ok bool) {
 	parts := strings.Split(value, ".")
 	if s.key == nil || len(parts) != 4 {
-		return signed, false
+		return session{}, false
 	}
+	beganText, encodedName, nonce := parts[0], parts[1], parts[2] // the last part is the signature
 
 	// A part that cannot be parsed fails the comparison, which also allows only one spelling of a cookie.
-	ms, _ := strconv.ParseInt(parts[0], 10, 64)
-	name, _ := cookieEncoding.DecodeString(parts[1])
-	user, exists := accounts.User(string(name))
+	ms, _ := strconv.ParseInt(beganText, 10, 64)
 	began := time.UnixMilli(ms)
-	expected := s.sign(user, parts[2], began)
+	name, _ := cookieEncoding.DecodeString(encodedName)
+	user, exists := accounts.User(string(name))
+
+	expected := s.sign(user, nonce, began)
 	if !hmac.Equal([]byte(value), []byte(expected)) || !exists {
-		return signed, false
+		return session{}, false
 	}
 
 	return session{

@@ -50,8 +50,13 @@ func (t *connTable) recordState(c net.Conn, state http.ConnState) (oldest net.Co
 	if len(t.open) <= t.limit {
 		return nil
 	}
+
+	// Evict the connection whose state has been unchanged for longest.
 	for other, changedAt := range t.open {
-		if other != c && (oldest == nil || changedAt.Before(t.open[oldest])) {
+		if other == c {
+			continue
+		}
+		if oldest == nil || changedAt.Before(t.open[oldest]) {
 			oldest = other
 		}
 	}

@@ -45,7 +45,7 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 	}
 
 	if reason != "" {
-		api.WriteJSON(w, http.StatusServiceUnavailable, healthJSON{"unavailable", reason, advice})
+		api.WriteJSON(w, http.StatusServiceUnavailable, healthJSON{Status: "unavailable", Error: reason, Advice: advice})
 		return
 	}
 	api.WriteJSON(w, http.StatusOK, healthJSON{Status: "ok"})
@@ -134,8 +134,8 @@ func (s *Server) notReadyForRestart(ctx context.Context) string {
 	return reason
 }
 
-// notReadyExcept is like notReady, but ignores the tolerated errors of Store.Writable. A cluster follower is ready while
-// there is a leader.
+// notReadyExcept returns why the server is not ready, or "" if it is. It ignores the tolerated errors of
+// Store.Writable. A cluster follower is ready while there is a leader.
 func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 	if s.draining.Load() {
 		return "shutdown"

@@ -26,17 +26,22 @@ type sender struct {
 func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.Flags) (caller sender, ok bool) {
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	scheme = strings.ToLower(scheme)
-	switch {
-	case s.Accounts != nil && scheme == "bearer":
-		if caller.User, ok = s.Accounts.Token(strings.TrimSpace(token)); !ok {
-			s.writeUnauthorized(w, r, "no user has this token")
-		}
-		return caller, ok
-	case s.Accounts != nil && scheme == "basic":
-		return s.authenticatePassword(w, r)
-	case s.Accounts != nil && scheme == "":
-		if caller, ok = s.sessions.authenticate(s.Accounts, r); ok {
-			return caller, true
+
+	if s.Accounts != nil {
+		switch scheme {
+		case "bearer":
+			user, ok := s.Accounts.Token(strings.TrimSpace(token))
+			if !ok {
+				s.writeUnauthorized(w, r, "no user has this token")
+				return sender{}, false
+			}
+			return sender{User: user}, true
+		case "basic":
+			return s.authenticatePassword(w, r)
+		case "":
+			if loggedIn, ok := s.sessions.authenticate(s.Accounts, r); ok {
+				return loggedIn, true
+			}
 		}
 	}
 
@@ -44,17 +49,17 @@ func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.F
 		return s.authenticateSecret(w, r)
 	}
 	if !s.mustLogin(r, route) {
-		return caller, true
+		return sender{}, true // anonymous
 	}
 
 	// Ask for the server's secret, except in a browser where the challenge would block the page on a password prompt.
 	switch {
 	case s.Accounts != nil && fromBrowser(r):
 		s.writeUnauthorized(w, r, "log in as a user of this server")
-		return caller, false
+		return sender{}, false
 	case fromBrowser(r) && proxied(r):
 		s.writeUnauthorized(w, r, "requests through a proxy need a login, and the server has no users: start it with -auth-file, or with -insecure to show statistics only")
-		return caller, false
+		return sender{}, false
 	}
 	return s.authenticateSecret(w, r)
 }

@@ -40,13 +40,15 @@ func peekFields(r *http.Request) url.Values {
 	if err != nil {
 		return nil
 	}
+
+	// Put back what was read.
 	r.Body = struct {
 		io.Reader
 		io.Closer
 	}{io.MultiReader(bytes.NewReader(body), r.Body), r.Body}
 
 	var object map[string]json.RawMessage
-	if json.Unmarshal(body, &object) != nil {
+	if err := json.Unmarshal(body, &object); err != nil {
 		if bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) { // truncated JSON, or NDJSON
 			return nil
 		}
@@ -56,8 +58,8 @@ func peekFields(r *http.Request) url.Values {
 	fields := url.Values{}
 	for name, raw := range object {
 		var text string
-		if json.Unmarshal(raw, &text) != nil {
-			text = string(raw)
+		if err := json.Unmarshal(raw, &text); err != nil {
+			text = string(raw) // not a JSON string
 		}
 		fields.Set(name, text)
 	}

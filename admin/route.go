@@ -56,7 +56,8 @@ var countOnly, _ = access.Parse("count=*")
 // it checks the permission and calls the handler, with auditing where the route requires it.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, caller sender) {
 	// An anonymous sender who may not read messages gets the response without their errors and job classes.
-	if route.Has(routes.MayShowErrors) && caller.Name == "" && !caller.secret && s.mustLogin(r, routes.ShowsMessages) {
+	anonymous := caller.Name == "" && !caller.secret
+	if anonymous && route.Has(routes.MayShowErrors) && s.mustLogin(r, routes.ShowsMessages) {
 		caller.Rights = countOnly
 	}
 
@@ -65,26 +66,40 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, c
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)
 		defer cancel()
-		defer context.AfterFunc(caller.session, cancel)() // a logout ends the session's event streams
+		stopWatching := context.AfterFunc(caller.session, cancel) // a logout ends the session's event streams
+		defer stopWatching()
 	}
 	r = r.WithContext(ctx)
 
-	// In the empty cases, the call in the condition has already written the response.
-	switch h := s.handlerOf(route); {
-	case h == nil:
+	h := s.handlerOf(route)
+	if h == nil {
 		writeNoRoute(w, r, route)
-	case route.Has(routes.Leader) && !s.checkForwardedSession(w, r, caller):
-	case route.Has(routes.Leader) && s.forwardToLeader(w, r, route.Flags, caller):
-	case route.Handler == routes.API: // it applies the row's permission and audit name per queue
-		h.ServeHTTP(w, r)
-	case !s.checkPermission(w, r, caller, route):
-	case route.Handler == routes.Backup: // it writes its own audit entry: a backup can fail after its status is sent
-		h.ServeHTTP(w, r)
-	case route.Audit != "":
-		s.audit().Recorded(route.Audit, caller.Name, h).ServeHTTP(w, r)
-	default:
-		h.ServeHTTP(w, r)
+		return
 	}
+
+	if route.Has(routes.Leader) {
+		if ok := s.checkForwardedSession(w, r, caller); !ok {
+			return
+		}
+		if responded := s.forwardToLeader(w, r, route.Flags, caller); responded {
+			return
+		}
+	}
+
+	// The API checks permissions and audits by itself, per queue.
+	if route.Handler == routes.API {
+		h.ServeHTTP(w, r)
+		return
+	}
+	if ok := s.checkPermission(w, r, caller, route); !ok {
+		return
+	}
+
+	// A backup writes its own audit entry, because it can fail after its status is sent.
+	if route.Audit != "" && route.Handler != routes.Backup {
+		h = s.audit().Recorded(route.Audit, caller.Name, h)
+	}
+	h.ServeHTTP(w, r)
 }
 
 // handlerOf returns the handler of e, or nil if no route matched or this server does not offer the endpoint.

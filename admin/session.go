@@ -165,7 +165,7 @@ func sessionCookie(r *http.Request, id string, age time.Duration) *http.Cookie {
 func (s *Sessions) authenticate(accounts Accounts, r *http.Request) (caller sender, ok bool) {
 	cookieValues := s.cookies(r)
 	if len(cookieValues) == 0 {
-		return caller, false
+		return sender{}, false
 	}
 
 	sharesSessions := s.sharesLogouts()
@@ -173,14 +173,18 @@ func (s *Sessions) authenticate(accounts Accounts, r *http.Request) (caller send
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, value := range cookieValues {
-		sess, known := s.open[hashCookie(value)]
-		if !known && sharesSessions {
-			sess, known = s.verifyCookie(accounts, value)
-			if known && !s.isOverLocked(sess) {
-				sess = s.openLocked(sess)
+		sess, isOpen := s.open[hashCookie(value)]
+		if !isOpen {
+			if !sharesSessions {
+				continue
 			}
+			signed, valid := s.verifyCookie(accounts, value)
+			if !valid || s.isOverLocked(signed) {
+				continue
+			}
+			sess = s.openLocked(signed)
 		}
-		if !known || s.isOverLocked(sess) {
+		if s.isOverLocked(sess) {
 			continue
 		}
 
@@ -188,7 +192,7 @@ func (s *Sessions) authenticate(accounts Accounts, r *http.Request) (caller send
 			return sender{User: user, session: sess.ctx, logoutKey: sess.logoutKey}, true
 		}
 	}
-	return caller, false
+	return sender{}, false
 }
 
 // RenewUsers revokes the browser sessions that the auth file no longer allows, such as those of removed users. Call it

@@ -57,6 +57,7 @@ func newSpool(data string) (*spool, error) {
 
 // Write appends all of p, or nothing.
 func (s *spool) Write(p []byte) (int, error) {
+	// Once the reader has caught up with a long file, start again at its beginning.
 	s.mu.Lock()
 	rewind := s.read == s.written && s.written >= spoolRewind
 	if rewind {
@@ -74,19 +75,23 @@ func (s *spool) Write(p []byte) (int, error) {
 	// A file this large means that the reader lags. It must not take the disk space that the store needs.
 	end := offset + int64(len(p))
 	if end > 2*spoolRewind {
-		if free, total, err := s.space(s.dir); err == nil && free < min(spoolReserve, total/10) {
+		free, total, err := s.space(s.dir)
+		lowOnSpace := err == nil && free < min(spoolReserve, total/10)
+		if lowOnSpace {
 			return 0, errSpoolFull
 		}
 	}
 
-	// Sync a large spool whenever it passes a multiple of SyncEvery. More unsynced data would delay the log's fsyncs.
-	needsSync := end > spoolUnsynced && end/storage.SyncEvery != offset/storage.SyncEvery
-	_, err := s.file.WriteAt(p, offset)
-	if err == nil && needsSync {
-		err = s.file.Sync()
-	}
-	if err != nil {
+	if _, err := s.file.WriteAt(p, offset); err != nil {
 		return 0, err
+	}
+
+	// Sync a large spool whenever it passes a multiple of SyncEvery. More unsynced data would delay the log's fsyncs.
+	passesMultiple := end/storage.SyncEvery != offset/storage.SyncEvery
+	if end > spoolUnsynced && passesMultiple {
+		if err := s.file.Sync(); err != nil {
+			return 0, err
+		}
 	}
 
 	s.mu.Lock()

@@ -221,6 +221,7 @@ type plainView struct {
 func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string, answer any) error) {
 	params := r.URL.Query()
 	page := plainPages[r.URL.Path]
+	isOverview := r.URL.Path == "/"
 	translate := textsFor(r)
 
 	data := plainView{
@@ -233,27 +234,31 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 		Head:   page.headings(r.URL.Path, params, translate),
 	}
 
-	if r.URL.Path == "/" {
+	if isOverview {
 		data.Form = "queues" // that page lists all queues
 	}
 
 	var response map[string]any
-	if err := ask(page.apiPath(params), &response); err != nil {
+	err := ask(page.apiPath(params), &response)
+	searchedExactText := response["search"] != nil && response["ignore_case"] != true
+	switch {
+	case err != nil:
 		data.Error = showControlChars(err.Error())
-	} else if response["search"] != nil && ignoresCase(params) && response["ignore_case"] != true {
-		// An older leader does not know how to ignore case, and has searched for the exact text.
+	case searchedExactText && ignoresCase(params): // an older leader does not know how to ignore case
 		data.Error = translate("find.words.case")
-	} else if page.rowsField == "retries" && response["partial"] == true {
+	case page.rowsField == "retries" && response["partial"] == true:
 		data.Error = translate("retry.partial")
 	}
 
 	data.Rows = page.tableRows(response)
 
 	// Carry the API's cursor over to this page's URL. The overview links to the full list of queues instead.
-	if next, err := url.Parse(fmt.Sprint(response["next"])); err == nil && next.Query().Has("after") {
+	next, err := url.Parse(fmt.Sprint(response["next"]))
+	hasNextPage := err == nil && next.Query().Has("after")
+	if hasNextPage {
 		params.Set("after", next.Query().Get("after"))
 		data.Next = "?" + params.Encode()
-		if r.URL.Path == "/" {
+		if isOverview {
 			data.Next = plainLink(params, "queues", url.Values{})
 		}
 	}

@@ -113,14 +113,16 @@ func checkMagic(f io.ReaderAt) error {
 // fit the longest frame of that kind.
 func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	n, err := f.ReadAt(buf[:frameHead], offset)
-	pastEnd := err == io.EOF && n == 0
-	if err != nil && !pastEnd {
+	if err == io.EOF && n == 0 { // past the end of the file
+		return nil, nil
+	}
+	if err != nil {
 		return nil, err
 	}
 
 	checksum := binary.LittleEndian.Uint32(buf)
 	length := binary.LittleEndian.Uint32(buf[4:])
-	neverWritten := n == 0 || (length == 0 && checksum == 0)
+	neverWritten := length == 0 && checksum == 0
 	if neverWritten {
 		return nil, nil
 	}
@@ -129,13 +131,14 @@ func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	}
 
 	frame := buf[:frameHead+length]
-	if n, err := f.ReadAt(frame[frameHead:], offset+frameHead); n < int(length) {
+	payload := frame[frameHead:]
+	if n, err := f.ReadAt(payload, offset+frameHead); n < len(payload) {
 		return nil, err
 	}
 	if crc32.Checksum(frame[4:], castagnoli) != checksum {
 		return nil, errCorrupt
 	}
-	return frame[frameHead:], nil
+	return payload, nil
 }
 
 // finishFrame fills in the length and checksum of a frame, and returns b. The payload must start at b[frameHead].
@@ -290,6 +293,7 @@ func (r *Recorder) flushLoop() {
 
 	var stopping, alreadyWarned bool
 	for !stopping {
+		// Wait for a change, and then let more accumulate.
 		select {
 		case <-r.changed:
 		case <-r.stopped:
@@ -312,19 +316,24 @@ func (r *Recorder) flushLoop() {
 
 // flush writes the unsaved frames. It takes r.mu, but does not hold it during I/O. After an error, the remaining frames
 // are kept for the next call, unless newer ones have replaced them.
-func (r *Recorder) flush() (err error) {
+func (r *Recorder) flush() error {
 	r.mu.Lock()
 	frames := r.unsaved
 	r.unsaved = make(map[int64][]byte)
 	r.mu.Unlock()
 
 	for offset, frame := range frames {
-		if _, err = r.file.WriteAt(frame, offset); err != nil {
-			break
+		if _, err := r.file.WriteAt(frame, offset); err != nil {
+			r.requeueFrames(frames)
+			return err
 		}
 		delete(frames, offset)
 	}
+	return nil
+}
 
+// requeueFrames queues frames for saving again, except those that newer ones have replaced.
+func (r *Recorder) requeueFrames(frames map[int64][]byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for offset, frame := range frames {
@@ -332,5 +341,4 @@ func (r *Recorder) flush() (err error) {
 			r.queueFrame(offset, frame)
 		}
 	}
-	return err
 }

@@ -163,12 +163,16 @@ func (r *Recorder) Mark(text, by string) (Mark, error) {
 		m.Number = r.marks[n-1].Number + 1
 	}
 	r.marks = append(r.marks, m)
-	r.marks = r.marks[max(0, len(r.marks)-marksKept):]
+	if excess := len(r.marks) - marksKept; excess > 0 {
+		r.marks = r.marks[excess:]
+	}
 	r.queueFrame(markOffset(m.Number), m.encode())
 	r.mu.Unlock()
 
-	if r.shared != nil && r.shared.Marks.Add(m.entry()) {
-		_ = r.shared.Marks.Commit() // after a failure, the next start publishes it from the file
+	if r.shared != nil {
+		if added := r.shared.Marks.Add(m.entry()); added {
+			_ = r.shared.Marks.Commit() // after a failure, the next start publishes it from the file
+		}
 	}
 	return m.Mark, nil
 }

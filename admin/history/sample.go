@@ -54,12 +54,17 @@ type candidate struct {
 // then, or 0 for the first sample. Only one goroutine may sample. It takes r.mu, but never holds it while calling
 // source, whose EachQueue must list the queues sorted by name.
 func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
+	isFirst := elapsed <= 0
 	_, threshold := r.nextTrackerIndex()
+
+	// Clear what the previous sample left in the trackers.
 	for index := range r.tracked {
 		t := &r.tracked[index]
 		t.current = values{}
 		t.exists = false
-		t.hasLastTimes = t.hasLastTimes && elapsed > 0
+		if isFirst {
+			t.hasLastTimes = false
+		}
 	}
 
 	stats := source.Stats()
@@ -78,7 +83,8 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.all = totalCounters
-	r.queues, r.spare = queues, r.queues
+	r.spare = r.queues // the next sample reuses this slice
+	r.queues = queues
 	r.lastSampleAt = now.Add(-min(elapsed, time.Nanosecond)) // the last moment that the sample covers
 	for timeRange := range r.rings {
 		r.record(Range(timeRange), float32(elapsed.Seconds()))
@@ -107,18 +113,23 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 		queues = append(queues, current)
 		totalValues[oldest] = max(totalValues[oldest], measured[oldest])
 
-		// An untracked queue competes for a tracker. At most maxQueues can win, so the list is cut whenever it has
-		// twice as many, and later queues must beat the weakest that is left.
-		if index, ok := r.indexes[q.Name]; ok {
+		if index, isTracked := r.indexes[q.Name]; isTracked {
 			r.tracked[index].current = measured
 			r.tracked[index].exists = true
-		} else if score := measured.score(float32(elapsed.Seconds())); score > threshold {
+			return true
+		}
+
+		// An untracked queue competes for a tracker.
+		score := measured.score(float32(elapsed.Seconds()))
+		if score > threshold {
 			isNew := !sampledBefore && elapsed > 0
 			candidates = append(candidates, candidate{name: q.Name, score: score, current: measured, created: isNew})
-			if len(candidates) == 2*maxQueues {
-				candidates = topCandidates(candidates)
-				threshold = candidates[len(candidates)-1].score
-			}
+		}
+
+		// At most maxQueues can win, so cut a long list. Later queues must beat the weakest that is left.
+		if len(candidates) == 2*maxQueues {
+			candidates = topCandidates(candidates)
+			threshold = candidates[len(candidates)-1].score
 		}
 		return true
 	})
@@ -184,7 +195,9 @@ func (c *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Du
 		measured[in] = float32(counterIncrease(current.in, c.in))
 
 		// The store's acks include the handled failures, which the column out does not.
-		measured[out] = max(0, float32(counterIncrease(current.out, c.out))-measured[handled])
+		acked := float32(counterIncrease(current.out, c.out))
+		measured[out] = max(0, acked-measured[handled])
+
 		seconds := float32(elapsed.Seconds())
 		current.inRate = measured[in] / seconds
 		current.outRate = measured[out] / seconds
@@ -192,7 +205,8 @@ func (c *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Du
 	}
 
 	// A worker that polls may be neither working nor waiting right now, but a recent delivery shows that there is one.
-	if measured[workers] == 0 && !q.LastTaken.IsZero() && now.Sub(q.LastTaken) <= elapsed+time.Second {
+	deliveredRecently := !q.LastTaken.IsZero() && now.Sub(q.LastTaken) <= elapsed+time.Second
+	if measured[workers] == 0 && deliveredRecently {
 		measured[workers] = 1
 	}
 	return current, measured
@@ -313,7 +327,9 @@ func (r *Recorder) startTracking(candidates []candidate) {
 		t.hasLastTimes = c.created
 		r.tracked[index] = t
 		r.indexes[c.name] = index
-		r.queueFrame(nameOffset(index), finishFrame(append(make([]byte, frameHead), c.name...)))
+
+		nameFrame := append(make([]byte, frameHead), c.name...)
+		r.queueFrame(nameOffset(index), finishFrame(nameFrame))
 	}
 }
 
@@ -329,7 +345,9 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 		*current = slot{step: step, rows: current.rows[:0]}
 	}
 	current.seconds += seconds
-	current.rows = append(current.rows, make([]row, max(0, len(r.tracked)-len(current.rows)))...)
+	if missing := len(r.tracked) - len(current.rows); missing > 0 {
+		current.rows = append(current.rows, make([]row, missing)...)
+	}
 
 	for index := range r.tracked {
 		t := &r.tracked[index]
@@ -343,10 +361,14 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 		t.peakScore = max(t.peakScore, t.current.score(seconds))
 	}
 
-	offset := slotOffset(timeRange, slotIndex)
-	r.queueFrame(offset, current.encode(r.unsaved[offset][:0]))
+	// Each frame reuses the buffer of the unsaved one that it replaces.
+	slotAt := slotOffset(timeRange, slotIndex)
+	slotFrame := current.encode(r.unsaved[slotAt][:0])
+	r.queueFrame(slotAt, slotFrame)
+
 	failuresAt := failuresOffset(timeRange, slotIndex)
-	r.queueFrame(failuresAt, current.encodeFailures(r.unsaved[failuresAt][:0], r.unsaved[offset]))
+	failuresFrame := current.encodeFailures(r.unsaved[failuresAt][:0], slotFrame)
+	r.queueFrame(failuresAt, failuresFrame)
 }
 
 // addToRow adds the tracker's current sample to dst, its row in the newest step of a range.

@@ -128,26 +128,33 @@ func (r *Recorder) newSeries(over Range) Series {
 // fill adds the given series of one tracker to s. For the index -1, all values are NaN. The caller must hold r.mu.
 func (r *Recorder) fill(s Series, over Range, index int, series []seriesColumn) {
 	for _, c := range series {
-		s.Values[c.name] = make([]float64, ranges[over].points)
-		for i := range s.Values[c.name] {
-			s.Values[c.name][i] = math.NaN()
-		}
+		s.Values[c.name] = slices.Repeat([]float64{math.NaN()}, int(ranges[over].points))
 	}
 
 	for i, known := range r.steps(over, index) {
 		for _, c := range series {
-			v := float64(known.values[c.column])
-			switch {
-			case c.name == "failure_rate":
-				v /= v + float64(known.values[out]) // NaN without attempts
-			case c.column == in, c.column == out, c.column == failed:
-				v /= float64(known.seconds) // NaN if nothing but the first sample is there
-			case (c.column == p50 || c.column == p99) && v == 0: // nothing was measured
-				v = math.NaN()
-			}
-			s.Values[c.name][i] = v
+			s.Values[c.name][i] = c.valueAt(known)
 		}
 	}
+}
+
+// valueAt returns the point of the series for a recorded step.
+func (c seriesColumn) valueAt(s step) float64 {
+	recorded := float64(s.values[c.column])
+	if c.name == "failure_rate" {
+		attempts := recorded + float64(s.values[out])
+		return recorded / attempts // NaN without attempts
+	}
+
+	switch c.column {
+	case in, out, failed:
+		return recorded / float64(s.seconds) // NaN if nothing but the first sample is there
+	case p50, p99:
+		if recorded == 0 { // nothing was measured
+			return math.NaN()
+		}
+	}
+	return recorded
 }
 
 // step is a row and how many seconds of its step were recorded.
@@ -221,8 +228,8 @@ func (r *Recorder) recent(index int, latest *counters) Recent {
 		if summary.Ready == nil {
 			summary.Ready = slices.Repeat([]int64{-1}, recentPoints)
 		}
-		point := &summary.Ready[i*recentPoints/stepCount]
-		*point = max(*point, int64(s.values[ready]))
+		point := i * recentPoints / stepCount
+		summary.Ready[point] = max(summary.Ready[point], int64(s.values[ready]))
 		lastHour.add(&s.values)
 
 		// The rates come from the last two steps, of 30 seconds each.
@@ -244,7 +251,8 @@ func (r *Recorder) recent(index int, latest *counters) Recent {
 		summary.Handled = float64(lastMinute[handled] / seconds)
 	}
 	if lastHour[worked] > 0 {
-		summary.Work = time.Duration(float64(lastHour[work]) / float64(lastHour[worked]) * float64(time.Second))
+		meanSeconds := float64(lastHour[work]) / float64(lastHour[worked])
+		summary.Work = time.Duration(meanSeconds * float64(time.Second))
 	}
 	summary.Workers = int64(lastHour[workers])
 	return summary

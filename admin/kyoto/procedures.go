@@ -78,7 +78,8 @@ func logicError(message string) *rpcError {
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	name := strings.TrimPrefix(r.URL.Path, Prefix)
 	proc, ok := procedures[name]
-	if route := findRoute(r.Method, name); !ok || route.Handler != routes.RPC {
+	route := findRoute(r.Method, name)
+	if !ok || route.Handler != routes.RPC {
 		status, reason := route.Refusal(w.Header())
 		Refuse(w, status, reason)
 		return
@@ -86,22 +87,28 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	c := &call{h: h, w: w, r: r, out: map[string]string{}, slot: &slot{pool: h.large}}
 	defer c.slot.release()
-	err := c.prepare(proc, name)
-	if err == nil {
-		err = proc.run(r.Context(), c)
+	if err := c.prepare(proc, name); err != nil {
+		c.writeError(name, err)
+		return
 	}
-	if err != nil {
-		// An rpcError keeps its own status and message. Any other error is reported as a system error.
-		rpcErr := systemError(err)
-		errors.As(err, &rpcErr)
-		if rpcErr.code == http.StatusInternalServerError {
-			h.Log.Error("procedure failed", "procedure", name, "peer", r.RemoteAddr, "error", err)
-		}
-		Refuse(w, rpcErr.code, rpcErr.message)
+	if err := proc.run(r.Context(), c); err != nil {
+		c.writeError(name, err)
 		return
 	}
 
 	writeTSV(w, http.StatusOK, c.out)
+}
+
+// writeError responds with the status and message of an rpcError. Any other error is reported as a system error.
+func (c *call) writeError(procedure string, err error) {
+	rpcErr, ok := errors.AsType[*rpcError](err)
+	if !ok {
+		rpcErr = systemError(err)
+	}
+	if rpcErr.code == http.StatusInternalServerError {
+		c.h.Log.Error("procedure failed", "procedure", procedure, "peer", c.r.RemoteAddr, "error", err)
+	}
+	Refuse(c.w, rpcErr.code, rpcErr.message)
 }
 
 // Refuse writes an error response, which is a single record with the key ERROR.

@@ -22,7 +22,8 @@ func status(_ context.Context, c *call) error {
 	stats := c.store.Stats()
 	c.out["path"] = printable(stats.Path)
 	c.out["type"] = "queue"
-	for key, n := range map[string]int64{
+
+	numbers := map[string]int64{
 		"count":    stats.Items,
 		"size":     diskBytes(stats),
 		"queues":   stats.Queues,
@@ -45,7 +46,8 @@ func status(_ context.Context, c *call) error {
 		"total_acked":   stats.TotalAcked,
 		"total_purged":  stats.TotalPurged,
 		"total_expired": stats.TotalExpired,
-	} {
+	}
+	for key, n := range numbers {
 		c.out[key] = strconv.FormatInt(n, 10)
 	}
 	return nil
@@ -58,7 +60,7 @@ func report(_ context.Context, c *call) error {
 	now := time.Now()
 	c.out["db_0"] = printable(fmt.Sprintf("count=%d size=%d path=%s", stats.Items, diskBytes(stats), stats.Path))
 
-	for key, n := range map[string]int64{
+	numbers := map[string]int64{
 		"db_total_count": stats.Items,
 		"db_total_size":  diskBytes(stats),
 
@@ -75,7 +77,8 @@ func report(_ context.Context, c *call) error {
 		"cnt_get_misses":    traffic.GetMisses,
 		"cnt_script":        0,
 		"cnt_misc":          traffic.Misc,
-	} {
+	}
+	for key, n := range numbers {
 		c.out[key] = strconv.FormatInt(n, 10)
 	}
 

@@ -99,11 +99,13 @@ func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
 	}
 	defer os.Remove(snapshotPath)
 
-	err = h.execute(ctx, program, snapshotPath)
-	if err == nil && h.BackedUp != nil {
+	if err := h.execute(ctx, program, snapshotPath); err != nil {
+		return err
+	}
+	if h.BackedUp != nil {
 		h.BackedUp()
 	}
-	return err
+	return nil
 }
 
 // writeSnapshot writes the snapshot for a command, replacing any older one, and returns its absolute path. The caller

@@ -14,11 +14,12 @@ import (
 func systemUsage() map[string]string {
 	m := map[string]string{}
 	var u syscall.Rusage
-	if syscall.Getrusage(syscall.RUSAGE_SELF, &u) == nil {
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err == nil {
 		m["sys_ru_utime"] = formatSeconds(time.Duration(u.Utime.Nano()))
 		m["sys_ru_stime"] = formatSeconds(time.Duration(u.Stime.Nano()))
 	}
 
+	// Start with the Go runtime's figures. Where /proc exists, the kernel's replace them.
 	total, rss := runtimeMemory()
 	m["sys_mem_peak"] = total
 	m["sys_mem_size"] = total

@@ -77,6 +77,7 @@ func decodeBase64(s string) string {
 // unescape decodes escapes that consist of mark and two hex digits. It keeps incomplete escapes and drops control
 // bytes. If mark is '%', it also drops spaces and decodes '+' as a space.
 func unescape(s string, mark byte) string {
+	isURL := mark == '%'
 	out := make([]byte, 0, len(s))
 	for i := 0; i < len(s); i++ {
 		if s[i] == mark && i+2 < len(s) {
@@ -88,15 +89,18 @@ func unescape(s string, mark byte) string {
 		}
 
 		switch c := s[i]; {
-		case mark == '%' && c == '+':
+		case isControl(c), isURL && c == ' ':
+			continue
+		case isURL && c == '+':
 			out = append(out, ' ')
-		case c < ' ' || c == 0x7f || (mark == '%' && c == ' '): // dropped
 		default:
 			out = append(out, c)
 		}
 	}
 	return string(out)
 }
+
+func isControl(c byte) bool { return c < ' ' || c == 0x7f }
 
 // decodeForm calls add for each pair of a query string or form. It never fails.
 func decodeForm(add func(key, value string), form string) {
@@ -135,38 +139,44 @@ func mediaType(header string) (kind string, codec byte) {
 // control byte. Otherwise it picks the shorter of base64 and percent-encoding, estimated from the first 255 bytes of
 // each string.
 func chooseCodec(m map[string]string) byte {
-	needsEncoding := false
-	base64Size := 0
-	urlSize := 0
-	measure := func(s string) {
-		if len(s) > maxPlain {
-			s = s[:maxPlain]
-			needsEncoding = true
-		}
-		base64Size += len(s)*6/4 + 3
-		for i := range len(s) {
-			switch c := s[i]; {
-			case isPlainURL(c), strings.IndexByte("!*'()", c) >= 0:
-				urlSize++
-			default:
-				urlSize += 3
-				needsEncoding = needsEncoding || c < ' ' || c == 0x7f
-			}
-		}
-	}
-
+	var estimate codecEstimate
 	for key, value := range m {
-		measure(key)
-		measure(value)
+		estimate.add(key)
+		estimate.add(value)
 	}
 
 	switch {
-	case !needsEncoding:
+	case !estimate.needsEncoding:
 		return plain
-	case base64Size < urlSize:
+	case estimate.base64Size < estimate.urlSize:
 		return base64B
 	}
 	return urlU
+}
+
+// codecEstimate adds up the sizes of strings in each encoding.
+type codecEstimate struct {
+	needsEncoding       bool
+	base64Size, urlSize int
+}
+
+func (e *codecEstimate) add(s string) {
+	if len(s) > maxPlain {
+		s = s[:maxPlain]
+		e.needsEncoding = true
+	}
+	e.base64Size += len(s)*6/4 + 3
+
+	for _, c := range []byte(s) {
+		if isControl(c) {
+			e.needsEncoding = true
+		}
+		if isPlainURL(c) || strings.IndexByte("!*'()", c) >= 0 {
+			e.urlSize++
+		} else {
+			e.urlSize += len("%XX")
+		}
+	}
 }
 
 func isPlainURL(c byte) bool {

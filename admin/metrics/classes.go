@@ -60,20 +60,26 @@ func listClasses(from Source, wanted filter, rights *access.Rights) (t classTabl
 		return t
 	}
 
-	t.named.families, t.failing.families = classFamilies, failingFamilies
-	failing := make(map[string]float64)
+	t.named.families = classFamilies
+	t.failing.families = failingFamilies
+	failing := make(map[string]float64) // the number of failing classes, by queue label
 	source.Classes().Each(func(c attempts.Stats) {
-		if name := labelText(c.Queue); wanted.match(name) {
-			queue := labelPair("queue", name)
-			failing[queue] += boolToFloat(c.FailingSince != 0)
-			if rights.May(access.See, c.Queue) {
-				t.named.add(queue+","+labelPair("class", labelText(c.Class)), &c)
-			}
+		name := labelText(c.Queue)
+		if !wanted.match(name) {
+			return
+		}
+
+		queueLabel := labelPair("queue", name)
+		failing[queueLabel] += boolToFloat(c.FailingSince != 0)
+		if rights.May(access.See, c.Queue) {
+			classLabel := labelPair("class", labelText(c.Class))
+			t.named.add(queueLabel+","+classLabel, &c)
 		}
 	})
 
-	for _, queue := range slices.Sorted(maps.Keys(failing)) {
-		t.failing.add(queue, new(failing[queue]))
+	for _, queueLabel := range slices.Sorted(maps.Keys(failing)) {
+		count := failing[queueLabel]
+		t.failing.add(queueLabel, &count)
 	}
 	return t
 }

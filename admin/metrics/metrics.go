@@ -104,7 +104,9 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// Only a server that has no master exports metrics by queue, and only for the requested queues.
 	queues := table[storage.QueueStats]{families: queueFamilies}
 	var classes classTables
-	if source := h.source(); source != nil && source.Master() == "" && len(queueFilter) > 0 {
+	source := h.source()
+	leads := source != nil && source.Master() == ""
+	if leads && len(queueFilter) > 0 {
 		select {
 		case h.scrapes <- struct{}{}:
 			defer func() { <-h.scrapes }()
@@ -114,7 +116,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		ctx, cancel := context.WithDeadline(r.Context(), deadline)
 		defer cancel()
-		if h.collectQueues(ctx, source, queueFilter, &queues, &classes) != nil {
+		if err := h.collectQueues(ctx, source, queueFilter, &queues, &classes); err != nil {
 			writeError(w, http.StatusServiceUnavailable, "listing the queues took too long: request fewer queues, or use a simpler expression")
 			return
 		}
@@ -140,9 +142,16 @@ func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.Queu
 
 	// The tables can be very long, so write them aside from the threads that serve workers and producers.
 	turns.Aside(func() {
-		if queues.write(out) == nil && classes.failing.write(out) == nil && classes.named.write(out) == nil {
-			out.Flush()
+		if err := queues.write(out); err != nil {
+			return
 		}
+		if err := classes.failing.write(out); err != nil {
+			return
+		}
+		if err := classes.named.write(out); err != nil {
+			return
+		}
+		out.Flush()
 	})
 }
 
