@@ -25,11 +25,15 @@ func (f *File) AdoptOldBackup() (bool, error) {
 	}
 
 	fromLaterRelease := indexed || repaired
-	if fromLaterRelease || f.base.Place == (ulog.Place{}) {
+	alreadyDetached := f.base.Place == ulog.Place{}
+	if fromLaterRelease || alreadyDetached {
 		return false, nil
 	}
 
 	f.base.Place = ulog.Place{}
 	err = f.Update(func(tx *tree.Tx) error { return putBase(tx, &f.base) })
-	return err == nil, err
+	if err != nil {
+		return false, err
+	}
+	return true, nil
 }

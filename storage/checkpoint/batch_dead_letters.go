@@ -26,11 +26,15 @@ func (b *batch) applyToDeadLetter(op *queue.Op) error {
 	}
 
 	pending, err := b.loadRow(op)
-	if err != nil || pending == nil {
+	if err != nil {
 		return err
 	}
+	if pending == nil {
+		return nil
+	}
 
-	pending.encoded, pending.pastDue = nil, 0
+	pending.encoded = nil // the row changes, so it must be encoded again
+	pending.pastDue = 0
 	row := &pending.Row
 	switch op.Kind {
 	case queue.KindBury:
@@ -82,7 +86,8 @@ func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGrou
 	}
 
 	if c.changed == nil {
-		c.changed, c.groupsPerQueue = make(map[errorGroupKey]*schema.ErrorGroup), make(map[uint32]uint64)
+		c.changed = make(map[errorGroupKey]*schema.ErrorGroup)
+		c.groupsPerQueue = make(map[uint32]uint64)
 	}
 	if _, known := c.groupsPerQueue[queueNum]; !known {
 		n, err := c.tx.Count(schema.Errors, schema.QueueKey(queueNum))
@@ -95,11 +100,14 @@ func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGrou
 	key := schema.ErrorGroupKey(queueNum, group)
 	g := schema.ErrorGroup{Queue: queueNum, Group: group}
 	value, found, err := c.tx.Get(schema.Errors, key)
-	if err == nil && found {
-		g, err = schema.DecodeErrorGroup(key, value)
-	}
 	if err != nil {
 		return nil, err
+	}
+	if found {
+		g, err = schema.DecodeErrorGroup(key, value)
+		if err != nil {
+			return nil, err
+		}
 	}
 
 	c.changed[errorGroupKey{queueNum, group}] = &g
@@ -118,8 +126,10 @@ func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
 }
 
 // addDeadLetter counts the dead letter of op, a KindBury record, and returns its error group. Once the queue has
-// queue.MaxErrorGroups groups, new error classes go to the catch-all group 0.
+// queue.MaxErrorGroups groups, new error classes go to the catch-all group.
 func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (group uint64, err error) {
+	const catchAllGroup = 0
+
 	var fields queue.Fields
 	if op.More != nil {
 		fields = *op.More
@@ -129,9 +139,9 @@ func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (group uint64, err error)
 	if err != nil {
 		return 0, err
 	}
-	isNewClass := g.Count == 0 && g.Group != 0
+	isNewClass := g.Count == 0 && g.Group != catchAllGroup
 	if isNewClass && c.groupsPerQueue[op.Queue] >= queue.MaxErrorGroups {
-		if g, err = c.get(op.Queue, 0); err != nil {
+		if g, err = c.get(op.Queue, catchAllGroup); err != nil {
 			return 0, err
 		}
 	}
@@ -139,12 +149,13 @@ func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (group uint64, err error)
 	if g.Count == 0 {
 		c.groupsPerQueue[op.Queue]++
 		g.First = fields.Died
-		if g.Group != 0 {
+		if g.Group != catchAllGroup {
 			g.Text = string(fields.GroupText)
 		}
 	}
 	g.Count++
-	g.Last, g.Sample = fields.Died, op.ID
+	g.Last = fields.Died
+	g.Sample = op.ID
 	return g.Group, nil
 }
 
@@ -202,11 +213,12 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 		return nil // the recurring job has been removed
 	}
 
-	v, err := queue.DecodeSchedule(k.key, value)
+	schedule, err := queue.DecodeSchedule(k.key, value)
 	if err != nil {
 		return err
 	}
 	b.heldBytes += int64(len(value))
-	b.latest[k] = queue.AppendSchedule(nil, v.Moved(op.More.Next, op.Enqueued, op.ID))
+	advanced := schedule.Moved(op.More.Next, op.Enqueued, op.ID)
+	b.latest[k] = queue.AppendSchedule(nil, advanced)
 	return nil
 }

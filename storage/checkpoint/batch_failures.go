@@ -39,10 +39,10 @@ func (c *failureChanges) load(tx *tree.Tx) error {
 		}
 
 		_, g, err := schema.DecodeFailureGroup(key, value)
-		c.groups.Restore(slot, g)
 		if err != nil {
 			return err
 		}
+		c.groups.Restore(slot, g)
 	}
 	return nil
 }

@@ -69,8 +69,11 @@ func (b *batch) applyToLiveMessage(op *queue.Op) error {
 	}
 
 	pending, err := b.loadRow(op)
-	if err != nil || pending == nil {
+	if err != nil {
 		return err
+	}
+	if pending == nil {
+		return nil
 	}
 	if op.Kind == queue.KindRemove {
 		pending.removed = true
@@ -78,7 +81,7 @@ func (b *batch) applyToLiveMessage(op *queue.Op) error {
 	}
 
 	row := &pending.Row
-	pending.encoded = nil
+	pending.encoded = nil // the row changes, so it must be encoded again
 	row.Deliveries = op.Count
 	row.More = row.More.After(op)
 	switch op.Kind {
@@ -112,14 +115,16 @@ func (b *batch) loadRow(op *queue.Op) (row *newRow, err error) {
 
 	for _, key := range possibleKeys(op) {
 		value, found, err := b.tx.Get(schema.Messages, key)
-		switch corrupt := isCorrupt(err); {
-		case corrupt && found:
-			return b.standInForCorruptRow(op, key), nil
-		case corrupt:
+		if isCorrupt(err) {
+			if found {
+				return b.standInForCorruptRow(op, key), nil
+			}
 			continue // the corruption is nearby, and the row may be intact under the next key
-		case err != nil:
+		}
+		if err != nil {
 			return nil, err
-		case found:
+		}
+		if found {
 			return b.addChangedRow(op, key, value)
 		}
 	}
@@ -137,7 +142,8 @@ func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (row *newRow, err
 	b.heldBytes += loaded.More.Bytes()
 	if schema.LaneOf(key) == queue.LaneReady {
 		// The message has come due. Clearing Due keeps it in the ready lane, where readers look for it.
-		loaded.pastDue, loaded.Due = loaded.Due, 0
+		loaded.pastDue = loaded.Due
+		loaded.Due = 0
 	}
 
 	// These records rewrite the row with its old body. The others replace the body or remove the message.
@@ -154,6 +160,12 @@ func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (row *newRow, err
 // standInForCorruptRow returns a stand-in for the corrupt row under key, if op discards the message or supplies a new
 // body. For any other record it returns nil, and the row stays unchanged.
 func (b *batch) standInForCorruptRow(op *queue.Op, key []byte) *newRow {
+	dropsOldBody := op.Kind == queue.KindRedrive || op.Kind == queue.KindDiscard || op.Kind == queue.KindReplace
+	if !dropsOldBody {
+		return nil
+	}
+
+	// Rebuild the row from what its key and op tell.
 	r := &changedRow{oldKey: key}
 	r.Row, _ = schema.DecodeMessage(key, schema.NoMessage)
 	r.Pri = op.Pri
@@ -162,12 +174,8 @@ func (b *batch) standInForCorruptRow(op *queue.Op, key []byte) *newRow {
 	r.old.Apart = true // unknown, so assume that the table Bodies has a row to delete
 	r.Enqueued = b.now // stays zero in r.old, which is how deleteHold recognizes a stand-in
 
-	switch op.Kind {
-	case queue.KindRedrive, queue.KindDiscard:
-	case queue.KindReplace:
+	if op.Kind == queue.KindReplace {
 		r.old.Expire = op.OldExpire
-	default:
-		return nil
 	}
 	if schema.LaneOf(key) == queue.LaneReady {
 		r.Due = 0
@@ -241,10 +249,12 @@ func (b *batch) putChanged(r *changedRow) {
 	}
 
 	leftQueue := r.removed || r.Queue != r.old.Queue
-	if schema.NeedsIDRow(r.oldKey) && (leftQueue || !schema.NeedsIDRow(newKey)) {
+	keepsIDRow := !leftQueue && schema.NeedsIDRow(newKey)
+	if schema.NeedsIDRow(r.oldKey) && !keepsIDRow {
 		b.del(schema.IDs, b.idKey(&r.old))
 	}
-	if leftQueue || !schema.HasHold(newKey, &r.Row) {
+	keepsHold := !leftQueue && schema.HasHold(newKey, &r.Row)
+	if !keepsHold {
 		b.deleteHold(r.oldKey, &r.old)
 	}
 	b.releaseJobKey(r)
@@ -254,7 +264,7 @@ func (b *batch) putChanged(r *changedRow) {
 	}
 
 	// addChangedRow cleared Due to keep the key in the ready lane, but the stored value must still have the due time.
-	var value []byte
+	var value []byte // if it stays nil, putMessage encodes the row
 	if r.Due == 0 && r.pastDue != 0 {
 		row := r.Row
 		row.Due = r.pastDue
@@ -316,10 +326,13 @@ func (b *batch) moveToReadyLane(move queue.LaneMove) error {
 	delayed := queue.Row{ID: move.ID, Queue: move.Queue, Due: move.Due}
 	delayedKey := schema.MessageKey(move.Queue, queue.LaneDelayed, uint64(move.Due), move.ID)
 	value, found, err := b.tx.Get(schema.Messages, delayedKey)
-	if err != nil && !isCorrupt(err) {
+	if isCorrupt(err) {
+		return nil
+	}
+	if err != nil {
 		return err
 	}
-	if err != nil || !found {
+	if !found {
 		return nil
 	}
 
@@ -332,10 +345,14 @@ func (b *batch) moveToReadyLane(move queue.LaneMove) error {
 		b.del(schema.Holds, b.idKey(&delayed))
 	}
 	b.del(schema.Times, b.timeKey(queue.TimeKey{At: move.Due, ID: move.ID, Kind: queue.TimeDue}))
+
+	idKey := b.idKey(&delayed)
 	if schema.NeedsIDRow(readyKey) {
-		b.put(schema.IDs, b.idKey(&delayed), b.takeAppended(schema.AppendID(b.reserveSmall(), readyKey)))
+		buf := schema.AppendID(b.reserveSmall(), readyKey)
+		idValue := b.takeAppended(buf)
+		b.put(schema.IDs, idKey, idValue)
 	} else {
-		b.del(schema.IDs, b.idKey(&delayed))
+		b.del(schema.IDs, idKey)
 	}
 
 	b.heldBytes += int64(len(value))

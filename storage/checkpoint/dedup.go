@@ -114,6 +114,7 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 
 	// Visit each shard at most once, starting where the previous call stopped.
 	var sweptShards []int
+	var sweepErr error // the first one; the other shards are still swept
 	for range filters.shards {
 		more = sweep.rowsRead >= dedupSweepReads || len(sweep.expired) == sweep.maxDeletes
 		if more {
@@ -123,7 +124,8 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 		filters.next = (i + 1) % shardCount
 		if filters.shards[i].needsSweep(now) {
 			sweptShards = append(sweptShards, i)
-			err = cmp.Or(err, f.sweepShard(&sweep, i))
+			err := f.sweepShard(&sweep, i)
+			sweepErr = cmp.Or(sweepErr, err)
 		}
 	}
 
@@ -133,7 +135,8 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 		defer f.DropPages()
 	}
 
-	if err = cmp.Or(f.deleteDedup(sweep.expired), err); err != nil {
+	deleteErr := f.deleteDedup(sweep.expired)
+	if err := cmp.Or(deleteErr, sweepErr); err != nil {
 		filters.retryLater(sweptShards, now)
 		return false, f.skipCorrupt(err)
 	}
@@ -148,9 +151,12 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 	err := f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.DedupHashes, shardStart(i), shardStart(i+1), func(key, value []byte) error {
 			s.rowsRead++
-			switch r, err := schema.DecodeDedupHash(key, value); {
-			case err != nil:
+			r, err := schema.DecodeDedupHash(key, value)
+			if err != nil {
 				return f.skipCorrupt(f.corruptError("dedup hash row", err))
+			}
+
+			switch {
 			case r.Until > s.now:
 				s.live = append(s.live, r)
 			case len(s.expired) < s.maxDeletes:
@@ -170,7 +176,7 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 		shard.add(r)
 	}
 	if !allExpiredFit {
-		shard.room = 0
+		shard.room = 0 // a full shard is due for a sweep
 	}
 	f.dedup.replace(i, shard)
 	return nil

@@ -12,11 +12,15 @@ import (
 // Each call is one transaction, so a crash leaves every ID in one of the two tables. now is in Unix ms. The tree
 // must be in format 3, and the caller must hold the writer lock (see File).
 func (f *File) MigrateDedup(now int64) (left uint64, err error) {
+	var total uint64
 	var oldKeys [][]byte
 	var newRows []schema.DedupHashRow
-	err = f.View(func(v *tree.View) error {
-		if left, err = v.Count(schema.Dedup, nil); err != nil || left == 0 {
+	err = f.View(func(v *tree.View) (err error) {
+		if total, err = v.Count(schema.Dedup, nil); err != nil {
 			return err
+		}
+		if total == 0 {
+			return nil
 		}
 
 		if oldKeys, err = firstDedupKeys(v, f.maxBytes/4); err != nil {
@@ -25,8 +29,11 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 		newRows, err = f.convertDedup(v, oldKeys, now)
 		return err
 	})
-	if err != nil || len(oldKeys) == 0 {
+	if err != nil {
 		return 0, err
+	}
+	if len(oldKeys) == 0 {
+		return 0, nil
 	}
 
 	err = f.Update(func(tx *tree.Tx) error {
@@ -45,7 +52,7 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 	}
 
 	f.merge(len(newRows) * dedupRowBytes)
-	left -= uint64(len(oldKeys))
+	left = total - uint64(len(oldKeys))
 	f.log.Info("migrating dedup IDs to data format 3", "migrated", len(oldKeys), "remaining", left)
 	return left, nil
 }
@@ -78,14 +85,18 @@ func (f *File) convertDedup(v *tree.View, keys [][]byte, now int64) ([]schema.De
 				return nil, err
 			}
 		}
-		if name := queueNames[num]; name != "" && until > now {
+
+		name := queueNames[num]
+		queueExists := name != ""
+		if queueExists && until > now {
 			rows = append(rows, schema.DedupHashRow{Hash: queue.HashDedup(name, id), Until: until})
 		}
 	}
 
 	// An ID that was renewed in format 3 already has a row in DedupHashes, whose later end must not be overwritten.
+	rows = sortDedup(rows)
 	latest := rows[:0]
-	for _, r := range sortDedup(rows) {
+	for _, r := range rows {
 		storedUntil, err := f.dedupUntil(v, r.Hash)
 		if err = f.skipCorrupt(err); err != nil {
 			return nil, err

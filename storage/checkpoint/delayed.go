@@ -23,7 +23,7 @@ type DelayedRange struct {
 func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey, err error) {
 	next = queue.TimesEnd
 
-	// Deleted rows are charged as well as live ones.
+	// chargeRow deducts a live or deleted row from r.ReadBytes, or ends the page before that row.
 	chargeRow := func(key []byte, size int) error {
 		due, id, err := schema.DecodeMessageKey(key)
 		if err != nil {

@@ -149,7 +149,7 @@ func (g *groupCounter) countGroup(hash uint64, lastSampledKey []byte, budget int
 func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 	maxSpent := g.spent + budget
 	from := groupStart(g.Queue, queue.FirstGroupHash)
-	var current *GroupSize
+	var current *GroupSize // the group that the scan has reached
 	sizeOf := func(hash uint64) *GroupSize {
 		current = g.sizes[hash]
 		if current == nil {
@@ -160,15 +160,19 @@ func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 		return current
 	}
 
-	// Scan the gaps between the groups that are already counted. The final 0 stands for the end of the lane.
-	for _, countedHash := range append(slices.Sorted(maps.Keys(g.sizes)), 0) {
+	// Scan the gaps between the groups that are already counted.
+	const endOfLane = 0
+	gapEnds := slices.Sorted(maps.Keys(g.sizes))
+	gapEnds = append(gapEnds, endOfLane)
+	for _, countedHash := range gapEnds {
 		to := groupStart(g.Queue, countedHash)
-		if countedHash == 0 {
+		if countedHash == endOfLane {
 			to = schema.LaneGroup(g.Queue, queue.LaneReady+1)
 		}
 
 		current = nil
-		if reachedEnd, err := g.scan(from, to, maxSpent, sizeOf); !reachedEnd || err != nil {
+		reachedEnd, err := g.scan(from, to, maxSpent, sizeOf)
+		if err != nil || !reachedEnd {
 			if current != nil {
 				current.Partial = true
 			}
@@ -191,14 +195,15 @@ func (g *groupCounter) scan(from, to []byte, maxSpent int64, sizeOf func(hash ui
 		return nil
 	}
 
-	err = g.view.ScanWithDeleted(schema.Messages, from, to, func(key, value []byte) error {
+	chargeAndCountRow := func(key, value []byte) error {
 		if err := chargeRow(key, len(value)); err != nil {
 			return err
 		}
-
 		return g.countRow(key, value, sizeOf)
-	}, chargeRow, g.file.logCorrupt)
+	}
 
+	// Deleted rows are only charged.
+	err = g.view.ScanWithDeleted(schema.Messages, from, to, chargeAndCountRow, chargeRow, g.file.logCorrupt)
 	g.spent += countSeekCost
 	return complete, err
 }

@@ -65,7 +65,8 @@ func groupStart(q uint32, hash uint64) []byte {
 // limit ends the read of this group, it sets rows.Next to where the next read resumes.
 func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key, value []byte, size int) error {
 	deleted := value == nil
-	full := len(rows.Rows) == g.read.Each || (len(rows.Rows) > 0 && g.budget.Bytes <= 0)
+	outOfBytes := len(rows.Rows) > 0 && g.budget.Bytes <= 0 // a group's first row is always read
+	full := len(rows.Rows) == g.read.Each || outOfBytes
 	if full && !deleted {
 		rows.Next = at
 		return nil
@@ -83,7 +84,8 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key
 
 	// If key and fields disagree, the index would put the message into one group and take it out of another.
 	if row.Order() != at.Order {
-		return g.file.skipCorrupt(g.file.corruptError("message row", fmt.Errorf("message %d is stored outside its group or priority", row.ID)))
+		err := fmt.Errorf("message %d is stored outside its group or priority", row.ID)
+		return g.file.skipCorrupt(g.file.corruptError("message row", err))
 	}
 	if row.Stamp() <= g.budget.PurgedID {
 		g.chargeSkippedRow(rows, at, size)
@@ -94,7 +96,8 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key
 		return g.file.skipCorrupt(err)
 	}
 	g.budget.Rows--
-	rows.Rows = append(rows.Rows, g.budget.copyAndCharge(row))
+	copied := g.budget.copyAndCharge(row)
+	rows.Rows = append(rows.Rows, copied)
 	return nil
 }
 

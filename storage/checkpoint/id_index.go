@@ -30,18 +30,23 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 		_, complete, err = v.Get(schema.Meta, schema.IDsKey)
 		return err
 	})
-	if err != nil || complete {
+	if err != nil {
 		return err
+	}
+	if complete {
+		return nil
 	}
 
 	var rows []idRow
 	var indexed int64
-	for from := []byte{}; from != nil; {
+	from := []byte{} // the first key of the next chunk, or nil after the last chunk
+	for from != nil {
 		if rows, from, err = f.readSortedIDRows(rows[:0], from); err != nil {
 			return err
 		}
 
-		for unwritten := rows; len(unwritten) > 0; {
+		unwritten := rows
+		for len(unwritten) > 0 {
 			n, err := f.putIDRows(unwritten)
 			if err != nil {
 				return err

@@ -33,23 +33,8 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 
 	for {
 		var found Found
-		err := f.View(func(v *tree.View) error {
-			key, err := f.keyByID(v, num, id)
-
-			// If the table IDs has the message, search from that exact place. Otherwise key is nil and fails to decode.
-			if order, _, decodeErr := schema.DecodeMessageKey(key); decodeErr == nil {
-				exactRange := readyRange
-				exactRange.Lane = schema.LaneOf(key)
-				exactRange.From = Place{order, schema.PlaceInOrder(key)}
-				exactRange.Until = order
-				found, err = f.search(v, exactRange)
-				lane = exactRange.Lane
-			}
-
-			if err == nil && len(found.Rows) == 0 {
-				found, err = f.search(v, readyRange)
-				lane = queue.LaneReady
-			}
+		err := f.View(func(v *tree.View) (err error) {
+			found, lane, err = f.searchByID(v, id, readyRange)
 			return err
 		})
 		if err != nil {
@@ -67,6 +52,30 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 	}
 }
 
+// searchByID looks for a message at the place that the table IDs has for it, and then in readyRange.
+func (f *File) searchByID(v *tree.View, id uint64, readyRange LaneRange) (Found, queue.TreeLane, error) {
+	key, err := f.keyByID(v, readyRange.Queue, id)
+	if err != nil {
+		return Found{}, queue.LaneReady, err
+	}
+
+	order, _, err := schema.DecodeMessageKey(key)
+	indexed := err == nil // otherwise key is nil
+	if indexed {
+		exactRange := readyRange
+		exactRange.Lane = schema.LaneOf(key)
+		exactRange.From = Place{order, schema.PlaceInOrder(key)}
+		exactRange.Until = order
+		found, err := f.search(v, exactRange)
+		if err != nil || len(found.Rows) > 0 {
+			return found, exactRange.Lane, err
+		}
+	}
+
+	found, err := f.search(v, readyRange)
+	return found, queue.LaneReady, err
+}
+
 // nextPlace returns the first place, not before at, where a wanted message may be stored. ok is false if there is
 // none.
 type nextPlace func(at Place) (next Place, ok bool)
@@ -81,22 +90,27 @@ func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 		return nil, err
 	}
 
-	return func(at Place) (next Place, ok bool) {
+	return func(at Place) (Place, bool) {
 		// In the ready lane, try the next wanted ID at this priority, or else the lowest one at the next priority.
-		ok = r.Lane == queue.LaneReady && len(ids) > 0
-		if ok {
-			next = Place{at.Order + 1, ids[0]}
+		var guess Place
+		hasGuess := r.Lane == queue.LaneReady && len(ids) > 0
+		if hasGuess {
 			if i, _ := slices.BinarySearch(ids, at.ID); i < len(ids) {
-				next = Place{at.Order, ids[i]}
+				guess = Place{at.Order, ids[i]}
+			} else {
+				guess = Place{at.Order + 1, ids[0]}
 			}
 		}
 
-		// An exact place wins if it comes earlier.
+		// Return the guess or the next exact place, whichever comes first.
 		i, _ := slices.BinarySearchFunc(exactPlaces, at, comparePlaces)
-		if i < len(exactPlaces) && (!ok || comparePlaces(exactPlaces[i], next) < 0) {
-			return exactPlaces[i], true
+		if i == len(exactPlaces) {
+			return guess, hasGuess
 		}
-		return next, ok
+		if hasGuess && comparePlaces(guess, exactPlaces[i]) <= 0 {
+			return guess, true
+		}
+		return exactPlaces[i], true
 	}, nil
 }
 

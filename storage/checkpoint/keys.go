@@ -48,7 +48,7 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 
 	// The flag makes the next SweepDedup release the pages that this read maps.
 	defer f.lookupMappedPages.Store(true)
-	return page, f.View(func(v *tree.View) error {
+	err := f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.Keys, startKey, endKey, func(key, value []byte) error {
 			_, id, order, err := schema.DecodeKeyRow(key, value)
 			if err != nil {
@@ -62,12 +62,16 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 			}
 
 			row, err := f.keyedMessage(v, num, id, order)
-			if err == nil && schema.HasKeyRow(&row.Row) && row.More.Key == jobKey {
+			if err != nil {
+				return f.skipCorrupt(err)
+			}
+			if schema.HasKeyRow(&row.Row) && row.More.Key == jobKey {
 				page.Rows = append(page.Rows, row)
 			}
-			return f.skipCorrupt(err)
+			return nil
 		}, f.logCorrupt)
 	})
+	return page, err
 }
 
 // keyedMessage reads a message without its body. The row is zero if there is none.

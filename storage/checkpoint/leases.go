@@ -46,10 +46,11 @@ func (b *batch) applyToLeases(op *queue.Op) error {
 		rows[leaseClockID] = queue.AppendLease(rows[leaseClockID][:0], &queue.Lease{Clock: int64(op.ID)})
 	case op.Kind.EndsLease():
 		delete(rows, op.ID)
-		mayBeInTree := b.leases.stored && (op.ID < b.firstNewID || op.Kind == queue.KindLeaseEnd)
-		if mayBeInTree {
-			if _, found, _ := b.tx.Get(schema.Leases, schema.LeaseKey(op.ID)); found { // corrupt or not
-				rows[op.ID] = nil
+		mayPredateBatch := op.ID < b.firstNewID || op.Kind == queue.KindLeaseEnd
+		if b.leases.stored && mayPredateBatch {
+			_, inTree, _ := b.tx.Get(schema.Leases, schema.LeaseKey(op.ID))
+			if inTree {
+				rows[op.ID] = nil // deletes the stored row, even a corrupt one
 			}
 		}
 	}

@@ -70,7 +70,7 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 		}
 		s.cursor, s.mustSeek = s.nextCandidate(s.cursor)
 	}
-	s.found.Done = true
+	s.found.Done = true // unless visitRow stops at a limit
 
 	// End the scan by its key range, because the first row past r.Until may lie behind many deleted ones.
 	end := schema.LaneGroup(r.Queue, r.Lane+1)
@@ -79,13 +79,15 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 	}
 
 	// Each round is one seek and a scan. Only a search by ID needs more than one.
-	for s.mustSeek && err == nil && s.cursor.Order <= r.Until {
+	for s.mustSeek && s.cursor.Order <= r.Until {
 		s.mustSeek = false
 		s.skippedRows = 0
 		from := schema.MessageKey(r.Queue, r.Lane, s.cursor.Order, s.cursor.ID)
-		err = v.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt)
+		if err := v.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt); err != nil {
+			return s.found, err
+		}
 	}
-	return s.found, err
+	return s.found, nil
 }
 
 // laneSearch is the state of one File.search.
@@ -120,14 +122,20 @@ func (s *laneSearch) visitRow(key, value []byte) error {
 
 	row, matches, err := s.file.decodeIfMatching(s.view, &s.query, key, value, s.noteCorrupt)
 	s.found.Looked += max(int64(len(value)), int64(row.Size))
-	if matches {
-		s.query.Bytes -= int64(len(row.Body))
-		if s.found.Rows == nil {
-			s.found.Rows = make([]queue.Row, 0, min(max(s.query.Rows, 1), usualRows))
-		}
-		s.found.Rows = append(s.found.Rows, row)
+	if err != nil {
+		return err
 	}
-	return err
+	if !matches {
+		return nil
+	}
+
+	s.query.Bytes -= int64(len(row.Body))
+	if s.found.Rows == nil {
+		capacity := min(max(s.query.Rows, 1), usualRows)
+		s.found.Rows = make([]queue.Row, 0, capacity)
+	}
+	s.found.Rows = append(s.found.Rows, row)
+	return nil
 }
 
 func (s *laneSearch) limitReached() bool {
@@ -186,7 +194,7 @@ func (f *File) decodeIfMatching(v *tree.View, r *LaneRange, key, value []byte, d
 
 // Reread returns the current state of rows that Search found for r. It omits those that are gone or no longer
 // match.
-func (f *File) Reread(r LaneRange, rows []queue.Row) (now []queue.Row, err error) {
+func (f *File) Reread(r LaneRange, rows []queue.Row) (current []queue.Row, err error) {
 	err = f.View(func(v *tree.View) error {
 		for i := range rows {
 			key := keyInLane(r.Queue, r.Lane, &rows[i])
@@ -203,12 +211,12 @@ func (f *File) Reread(r LaneRange, rows []queue.Row) (now []queue.Row, err error
 				return err
 			}
 			if chosen {
-				now = append(now, row)
+				current = append(current, row)
 			}
 		}
 		return nil
 	})
-	return now, err
+	return current, err
 }
 
 func keyInLane(q uint32, lane queue.TreeLane, row *queue.Row) []byte {

@@ -75,7 +75,8 @@ func detachFromLog(path string, change func(*tree.Tx, *schema.Base) error) (posi
 
 		return putBase(tx, &base)
 	})
-	if err = errors.Join(err, t.Close()); err != nil {
+	closeErr := t.Close()
+	if err := errors.Join(err, closeErr); err != nil {
 		return position, fmt.Errorf("prepare the snapshot: %w", err)
 	}
 	return position, nil
@@ -94,24 +95,35 @@ func EditAdmin(path string, edit func(key string, value []byte) []byte) error {
 		return fmt.Errorf("open the tree: %w", err)
 	}
 
+	err = editAdminRows(t, edit)
+	return errors.Join(err, t.Close())
+}
+
+// editAdminRows is EditAdmin for an open tree.
+func editAdminRows(t *tree.Tree, edit func(key string, value []byte) []byte) error {
 	changed := make(map[string][]byte)
-	err = t.View(func(v *tree.View) error {
+	err := t.View(func(v *tree.View) error {
 		return v.Scan(schema.Admin, nil, nil, func(key, value []byte) error {
-			value = edit(string(key), value)
-			if value != nil {
-				changed[string(key)] = value
+			if edited := edit(string(key), value); edited != nil {
+				changed[string(key)] = edited
 			}
 			return nil
 		})
 	})
-
-	if err == nil && len(changed) > 0 {
-		err = t.Update(func(tx *tree.Tx) (err error) {
-			for key, value := range changed {
-				err = errors.Join(err, tx.Put(schema.Admin, []byte(key), value))
-			}
-			return err
-		})
+	if err != nil {
+		return err
 	}
-	return errors.Join(err, t.Close())
+	if len(changed) == 0 {
+		return nil
+	}
+
+	return t.Update(func(tx *tree.Tx) error {
+		var errs []error
+		for key, value := range changed {
+			if err := tx.Put(schema.Admin, []byte(key), value); err != nil {
+				errs = append(errs, err)
+			}
+		}
+		return errors.Join(errs...)
+	})
 }

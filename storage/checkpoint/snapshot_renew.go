@@ -20,10 +20,15 @@ func Renew(path string, receipts uint64, recount bool) error {
 	}
 
 	leaseKeys, err := f.leaseKeys()
-	if err == nil && recount {
-		err = f.forceRecount()
+	if err != nil {
+		return errors.Join(err, f.Close())
 	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	if recount {
+		if err := f.forceRecount(); err != nil {
+			return errors.Join(err, f.Close())
+		}
+	}
+	if err := f.Close(); err != nil {
 		return err
 	}
 
@@ -37,8 +42,9 @@ func Renew(path string, receipts uint64, recount bool) error {
 
 		var history [16]byte
 		rand.Read(history[:])
-		_, _, err := tx.Delete(schema.Meta, schema.MasterKey)
-		return errors.Join(err, tx.Put(schema.Meta, schema.HistoryKey, history[:]))
+		_, _, deleteErr := tx.Delete(schema.Meta, schema.MasterKey)
+		putErr := tx.Put(schema.Meta, schema.HistoryKey, history[:])
+		return errors.Join(deleteErr, putErr)
 	})
 	return err
 }

@@ -40,12 +40,12 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		// The budget for skipped rows is spent. If no message was found, report this row's place, so that the next read
 		// can continue behind it.
 		row, err := schema.DecodeMessage(key, schema.NoMessage)
-		pri, _, _ := schema.DecodeMessageKey(key)
 		if err != nil {
 			return f.corruptError("message row", err)
 		}
 		window.Complete = false
 		if len(window.Rows) == 0 {
+			pri, _, _ := schema.DecodeMessageKey(key)
 			window.Skipped = &queue.Row{Pri: uint32(pri), ID: row.ID, More: row.More}
 		}
 		return tree.ErrStop
@@ -69,7 +69,8 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		if err := f.attachBody(view, &row); err != nil {
 			return f.skipCorrupt(err)
 		}
-		window.Rows = append(window.Rows, r.copyAndCharge(row))
+		copied := r.copyAndCharge(row)
+		window.Rows = append(window.Rows, copied)
 		return nil
 	}
 
