@@ -31,7 +31,7 @@ func Check(path string, o Options, progress func(done, total int64), fn func(tab
 	if err != nil {
 		return Report{}, err
 	}
-	if err := lock(f, false); err != nil {
+	if err := lock(f, syscall.LOCK_SH); err != nil {
 		return Report{}, errors.Join(err, f.Close())
 	}
 
@@ -40,7 +40,8 @@ func Check(path string, o Options, progress func(done, total int64), fn func(tab
 	c.packed.checker = c
 	c.report.Rows = make([]int64, len(o.Tables))
 
-	err = c.recordIfCorrupt(c.checkFile(f))
+	err = c.checkFile(f)
+	err = c.recordIfCorrupt(err)
 	if err != nil {
 		err = fmt.Errorf("check %s: %w", path, err)
 	}
@@ -173,14 +174,10 @@ func (c *checker) checkPageUse() error {
 // reportUnclaimedPages reports the pages that belong to neither the free list nor the tree.
 func (c *checker) reportUnclaimedPages() error {
 	img := c.image
-	for id := uint64(2); id < img.pages; id++ {
+	for id := uint64(2); id < img.pages; id++ { // pages 0 and 1 are the meta pages
 		// A leaf that was not read has claimed only its first page. Read it now, since this may be its overflow.
 		if c.pageUses[id] == useNone && c.pageUses[id-1] == useLeaf {
-			p, err := img.load(id-1, nil)
-			c.noteBytesRead(len(p.buf))
-			if err == nil {
-				err = img.claim(c.pageUses, id, uint64(len(p.buf)/img.pageSize)-1, useSome)
-			}
+			err := c.claimOverflow(id - 1)
 			if err := c.recordIfCorrupt(err); err != nil {
 				return err
 			}
@@ -192,11 +189,24 @@ func (c *checker) reportUnclaimedPages() error {
 	return nil
 }
 
+// claimOverflow reads a leaf and claims its pages after the first.
+func (c *checker) claimOverflow(leafID uint64) error {
+	p, err := c.image.load(leafID, nil)
+	c.noteBytesRead(len(p.buf))
+	if err != nil {
+		return err
+	}
+	pageCount := uint64(len(p.buf) / c.image.pageSize)
+	return c.image.claim(c.pageUses, leafID+1, pageCount-1, useSome)
+}
+
 // checkSubtree checks page id and its descendants, whose keys must lie in [first, end). A nil bound is open.
 func (c *checker) checkSubtree(id uint64, first, end []byte, depth int) error {
 	img := c.image
-	if depth+1 == c.skipLevel {
-		return c.recordIfCorrupt(img.claim(c.pageUses, id, 1, useLeaf))
+	isSkippedLeaf := depth+1 == c.skipLevel
+	if isSkippedLeaf {
+		err := img.claim(c.pageUses, id, 1, useLeaf)
+		return c.recordIfCorrupt(err)
 	}
 
 	p, err := img.load(id, first)
@@ -206,7 +216,8 @@ func (c *checker) checkSubtree(id uint64, first, end []byte, depth int) error {
 	if depth == maxDepth {
 		return c.recordIfCorrupt(img.corruptError(id, "the tree is deeper than %d levels", maxDepth))
 	}
-	if err := img.claim(c.pageUses, id, uint64(len(p.buf)/img.pageSize), useSome); err != nil {
+	pageCount := uint64(len(p.buf) / img.pageSize)
+	if err := img.claim(c.pageUses, id, pageCount, useSome); err != nil {
 		return c.recordIfCorrupt(err) // do not descend into a page twice
 	}
 
@@ -265,7 +276,10 @@ func (c *checker) checkLeaf(p *page) error {
 	for i := range p.count {
 		key := p.key(i)
 		value, sum, ok := verifyValue(key, p.value(i))
-		if !ok || !c.tally.add(key, value, sum) {
+		if ok {
+			ok = c.tally.add(key, value, sum)
+		}
+		if !ok {
 			c.addProblem(c.image.corruptError(p.id, "row %d of page %d fails its checksum", i, p.id))
 			continue
 		}
@@ -273,14 +287,16 @@ func (c *checker) checkLeaf(p *page) error {
 			continue
 		}
 
-		if err := c.recordIfCorrupt(c.packed.deliverBefore(key)); err != nil {
+		err := c.packed.deliverBefore(key)
+		if err := c.recordIfCorrupt(err); err != nil {
 			return err
 		}
 		if c.view.isMarkedDeleted(key) {
 			c.tally.rows[key[0]]--
 			continue
 		}
-		if err := c.deliver(int(key[0]-prefixTable), key[1:], value); err != nil {
+		table := int(key[0] - prefixTable)
+		if err := c.deliver(table, key[1:], value); err != nil {
 			return err
 		}
 	}
@@ -319,30 +335,33 @@ func (t *tally) add(key, value []byte, sum uint32) bool {
 		return true
 	}
 
-	t.rows[key[0]]++
-	switch {
-	case key[0] == prefixFormat:
+	prefix := key[0]
+	t.rows[prefix]++
+	switch prefix {
+	case prefixFormat:
 		return bytes.Equal(key, formatKey)
-	case key[0] == prefixGroup:
+	case prefixGroup:
 		record, ok := parseGroup(value)
-		ok = ok && t.isGroup(key[1:])
-		if ok {
-			t.group(key[1:]).record = record
+		if !ok || !t.isGroup(key[1:]) {
+			return false
 		}
-		return ok
-	case key[0] == prefixManifest:
+		t.group(key[1:]).record = record
+		return true
+	case prefixManifest:
 		return t.addManifest(key, value)
-	case key[0] == prefixBlock:
+	case prefixBlock:
 		return t.addBlock(key, value, sum)
-	case !t.isTable(key[0]):
+	}
+	if !t.isTable(prefix) {
 		return false
 	}
 
-	groupLen := t.tables[key[0]-prefixTable].GroupLen
+	groupLen := t.tables[prefix-prefixTable].GroupLen
 	if len(key) < 1+groupLen {
 		return false
 	}
-	t.group(key[:1+groupLen]).rows.add(rowHash(sum, len(value)))
+	group := t.group(key[:1+groupLen])
+	group.rows.add(rowHash(sum, len(value)))
 	return true
 }
 

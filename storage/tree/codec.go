@@ -120,15 +120,21 @@ func parseFormat(value []byte) ([]TableSpec, error) {
 		return nil, fmt.Errorf("%w (tree format %d; this version reads up to %d)", ErrNewerFormat, v, formatVersion)
 	}
 
-	tables := make([]TableSpec, 0, value[2])
+	tableCount := value[2]
+	tables := make([]TableSpec, 0, tableCount)
 	rest := value[3:]
-	for range value[2] {
-		if len(rest) < 2 || len(rest) < 2+int(rest[1]) {
+	for range tableCount {
+		if len(rest) < 2 {
 			return nil, errFormatRow
 		}
-		end := 2 + int(rest[1])
-		tables = append(tables, TableSpec{Name: string(rest[2:end]), GroupLen: int(rest[0])})
-		rest = rest[end:]
+		groupLen, nameLen := int(rest[0]), int(rest[1])
+		rest = rest[2:]
+
+		if len(rest) < nameLen {
+			return nil, errFormatRow
+		}
+		tables = append(tables, TableSpec{Name: string(rest[:nameLen]), GroupLen: groupLen})
+		rest = rest[nameLen:]
 	}
 	if len(rest) > 0 {
 		return nil, errFormatRow

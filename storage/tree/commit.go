@@ -32,12 +32,15 @@ func (t *Tree) commit(tx *bbolt.Tx) error {
 	committed, syncErr := t.syncAfterFailedCommit(id)
 	if syncErr != nil {
 		t.failed = fmt.Errorf("the tree must be reopened: %w", syncErr)
-	} else if committed {
-		t.handle.readersExposed = true
-		t.opts.Log.Warn("the tree's meta page was written again after a disk error", "file", t.path, "err", err)
-		return nil
+		return fmt.Errorf("update %s: %w", t.path, err)
 	}
-	return fmt.Errorf("update %s: %w", t.path, err)
+	if !committed {
+		return fmt.Errorf("update %s: %w", t.path, err)
+	}
+
+	t.handle.readersExposed = true
+	t.opts.Log.Warn("the tree's meta page was written again after a disk error", "file", t.path, "err", err)
+	return nil
 }
 
 // syncAfterFailedCommit makes the visible state durable after transaction id has failed to commit, and reports whether

@@ -27,6 +27,7 @@ type copier struct {
 	done, total int64
 }
 
+// copy writes the rows of c.view to c.dest: first the plain rows, then the runs of each packed table.
 func (c *copier) copy() error {
 	c.total = usedSize(c.view.tx)
 	c.tally.tables = c.view.tables
@@ -41,7 +42,8 @@ func (c *copier) copy() error {
 		}
 		if p != nil {
 			packed = append(packed, p)
-			c.tally.addManifest(manifestKey(table), p.append(nil))
+			encodedManifest := p.append(nil)
+			c.tally.addManifest(manifestKey(table), encodedManifest)
 			c.manifests[byte(prefixTable+table)] = &manifest{losses: p.losses, runs: []runInfo{{}}}
 		}
 	}
@@ -81,15 +83,7 @@ func (c *copier) copyPlain() error {
 		return err
 	}
 
-	err := c.runBatches(func() (more bool, err error) {
-		err = guarded(c.tree.path, "copy", func() error {
-			return c.dest.handle.db.Update(func(tx *bbolt.Tx) error {
-				more, err = c.copyPlainBatch(tx.Cursor().Bucket(), &cur)
-				return err
-			})
-		})
-		return more, err
-	})
+	err := c.runBatches(func() (more bool, err error) { return c.commitPlainBatch(&cur) })
 	if err != nil {
 		return err
 	}
@@ -98,16 +92,28 @@ func (c *copier) copyPlain() error {
 	if c.skipped > 0 {
 		return c.firstCorrupt
 	}
-	if mismatches := c.tally.mismatches(false); len(mismatches) > 0 {
+	const packedRowsCounted = false
+	if mismatches := c.tally.mismatches(packedRowsCounted); len(mismatches) > 0 {
 		return &CorruptError{File: c.tree.path, Offset: -1, What: mismatches[0]}
 	}
 	return nil
 }
 
+// commitPlainBatch runs copyPlainBatch in a transaction of the copy.
+func (c *copier) commitPlainBatch(cur *cursor) (more bool, err error) {
+	copyRows := func(tx *bbolt.Tx) (err error) {
+		more, err = c.copyPlainBatch(tx.Cursor().Bucket(), cur)
+		return err
+	}
+	err = guarded(c.tree.path, "copy", func() error { return c.dest.handle.db.Update(copyRows) })
+	return more, err
+}
+
 // copyPlainBatch reads about copyBatch bytes of rows from cur, and writes those that belong in the copy to bucket.
 func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err error) {
 	bucket.FillPercent = 1
-	for batchEnd := c.done + copyBatch; err == nil; err = cur.next() {
+	batchEnd := c.done + copyBatch
+	for {
 		key, stored, ok := cur.row()
 		if !ok {
 			return false, nil
@@ -124,14 +130,16 @@ func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, e
 		}
 		c.done += size
 
-		stored = c.verifyRow(cur)
-		if stored != nil {
-			if err := bucket.Put(key, stored); err != nil {
+		toCopy := c.verifyRow(cur)
+		if toCopy != nil {
+			if err := bucket.Put(key, toCopy); err != nil {
 				return false, err
 			}
 		}
+		if err := cur.next(); err != nil {
+			return true, err
+		}
 	}
-	return true, err
 }
 
 // verifyRow tallies the cursor's row. It returns the stored value for the copy, or nil if the row is not copied.
@@ -144,15 +152,26 @@ func (c *copier) verifyRow(cur *cursor) []byte {
 		return nil
 	case isSpacer(c.view.tables, key):
 		return withChecksum(key, make([]byte, len(value)))
-	case !intact || !c.tally.add(key, value, sum):
+	}
+
+	tallied := false
+	if intact {
+		tallied = c.tally.add(key, value, sum)
+	}
+	if !tallied {
 		// A block that can be salvaged still counts toward its run's record. Any other corrupt row is skipped.
 		c.firstCorrupt = cmp.Or(c.firstCorrupt, cur.checksumError(cur.leaf().index))
 		if _, _, salvaged := openBlock(key, stored); salvaged && !intact {
-			c.tally.group(key[:runPrefixLen]).rows.add(rowHash(originalChecksum(key, value, sum), len(value)))
+			run := c.tally.group(key[:runPrefixLen])
+			originalSum := originalChecksum(key, value, sum)
+			run.rows.add(rowHash(originalSum, len(value)))
 		} else {
 			c.skipped++
 		}
 		return nil
+	}
+
+	switch {
 	case key[0] == prefixBlock || bytes.HasPrefix(key, []byte{prefixGroup, prefixBlock}):
 		// Blocks and their records are only tallied here, because copyRuns builds new ones.
 		return nil
@@ -160,7 +179,9 @@ func (c *copier) verifyRow(cur *cursor) []byte {
 		return c.adjustedGroupRecord(key)
 	case c.view.isMarkedDeleted(key):
 		// The row is marked as deleted. Leave it out, and let adjustedGroupRecord subtract it from its group.
-		c.tally.group(key[:1+c.view.tables[key[0]-prefixTable].GroupLen]).hidden.add(rowHash(sum, len(value)))
+		groupLen := c.view.tables[key[0]-prefixTable].GroupLen
+		group := c.tally.group(key[:1+groupLen])
+		group.hidden.add(rowHash(sum, len(value)))
 		return nil
 	}
 	return stored
@@ -215,7 +236,7 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 // Blocks are read twice, by copyPlainBatch and here, so each pass adds half of their size to the progress, c.done.
 func (c *copier) copyRunBatch(p *packedTx, scan *packedScan) error {
 	p.changed = true // makes the commit store the manifest
-	w := p.newRunWriter(0)
+	w := p.newRunWriter(baseRun)
 	batchEnd := c.done + copyBatch/2
 
 	for c.done < batchEnd && len(scan.heads) > 0 {

@@ -69,14 +69,17 @@ func (s *source) load(id uint64, firstKey []byte) (page, error) {
 	_, verified := s.verified[id]
 	verified = verified || slices.Contains(s.recentLeaves[:], id)
 	if s.noReadAhead && !verified {
-		defer s.endLoad(s.beginLoad(id))
+		began := s.beginLoad(id)
+		defer s.endLoad(began)
 	}
 
 	raw, err := s.rawPage(id)
 	if err != nil {
 		return page{}, err
 	}
-	p := page{id: id, buf: raw, count: int(byteOrder.Uint16(raw[10:])), leaf: byteOrder.Uint16(raw[8:]) == flagLeaf}
+	flags := byteOrder.Uint16(raw[8:])
+	count := byteOrder.Uint16(raw[10:])
+	p := page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
 
 	if !verified {
 		if err := s.verifyAndPatch(&p, firstKey); err != nil {
@@ -211,15 +214,18 @@ func (c *cursor) push(id uint64, first []byte) (*level, error) {
 		c.path = append(c.path, level{})
 	}
 	l := &c.path[c.depth]
-	if l.page.buf == nil || l.page.id != id {
+	alreadyLoaded := l.page.buf != nil && l.page.id == id
+	if alreadyLoaded {
+		if err := c.src.checkFirstKey(&l.page, first); err != nil {
+			return nil, err
+		}
+	} else {
 		p, err := c.src.load(id, first)
 		if err != nil {
 			l.page.buf = nil
 			return nil, err
 		}
 		l.page = p
-	} else if err := c.src.checkFirstKey(&l.page, first); err != nil {
-		return nil, err
 	}
 
 	l.index = 0
@@ -372,22 +378,23 @@ func (c *cursor) checksumError(i int) *CorruptError {
 // them. Together with checkKeyNotHidden, it proves that a key missing from the leaf is missing from the tree.
 func (c *cursor) verifySiblings() error {
 	for d := range c.depth - 1 {
-		l, below := &c.path[d], &c.path[d+1].page
-		for _, i := range [2]int{l.index - 1, l.index + 1} {
-			if i < 0 || i >= l.page.count {
+		parent := &c.path[d]
+		child := &c.path[d+1].page
+		for _, i := range [2]int{parent.index - 1, parent.index + 1} {
+			if i < 0 || i >= parent.page.count {
 				continue
 			}
-			p, err := c.src.load(l.page.child(i), l.page.key(i))
+			sibling, err := c.src.load(parent.page.child(i), parent.page.key(i))
 			if err != nil {
 				return err
 			}
 
-			left, right := &p, below
-			if i > l.index {
-				left, right = below, &p
+			left, right := &sibling, child
+			if i > parent.index {
+				left, right = child, &sibling
 			}
-			if p.leaf != below.leaf || !c.src.inOrder(left, right) {
-				return c.src.corruptError(p.id, "page %d is inconsistent with its neighbor, page %d", p.id, below.id)
+			if sibling.leaf != child.leaf || !c.src.inOrder(left, right) {
+				return c.src.corruptError(sibling.id, "page %d is inconsistent with its neighbor, page %d", sibling.id, child.id)
 			}
 		}
 	}

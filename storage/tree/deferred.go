@@ -69,8 +69,8 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	if p.probe == nil {
 		p.probe = &writeCursor{cur: cursor{src: &x.src}}
 	}
-	if p.probe.moveTo(storedKey) != nil {
-		return false, nil
+	if err := p.probe.moveTo(storedKey); err != nil {
+		return false, nil // the leaf is corrupt
 	}
 
 	leaf := &p.probe.cur.leaf().page
@@ -81,7 +81,7 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	switch {
 	case leafDirty: // the leaf is rewritten anyway
 	case !found:
-		deadKeys = deadKeys[:1]
+		deadKeys = deadKeys[:1] // only storedKey
 	case !mostlyDead && p.forcedSweepBytes == 0:
 		return false, nil
 	case len(deadKeys) == leaf.count:
@@ -174,25 +174,29 @@ func (p *packedTx) nextMarkedKeys() [][]byte {
 	}
 
 	// The scan also passes the tombstones of removed marks, so the number of entries visited is limited as well.
-	visited, maxMarks := 0, sweptMarks
+	maxMarks := sweptMarks
 	if p.forcedSweepBytes > 0 {
 		maxMarks = forcedMarks
 	}
+	maxVisited := 64 * maxMarks
+	visited := 0
 	stopAtLimit := func(key []byte, _ int) error {
 		visited++
-		if len(markedKeys) < maxMarks && visited < 64*maxMarks {
+		if len(markedKeys) < maxMarks && visited < maxVisited {
 			return nil
 		}
 		*resumeKey = bytes.Clone(key)
 		return ErrStop
 	}
+
 	scan.onDeleted = stopAtLimit
 	_ = scan.yieldBefore(nil, func(key, _ []byte) error {
-		err := stopAtLimit(key, 0)
-		if err == nil {
-			markedKeys = append(markedKeys, slices.Concat([]byte{byte(prefixTable + p.table)}, key))
+		if err := stopAtLimit(key, 0); err != nil {
+			return err
 		}
-		return err
+		storedKey := slices.Concat([]byte{byte(prefixTable + p.table)}, key)
+		markedKeys = append(markedKeys, storedKey)
+		return nil
 	})
 	return markedKeys
 }
@@ -227,6 +231,7 @@ func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more boo
 			return false, err
 		}
 
+		// Give up while sweeps remove nothing. They may start anywhere, so a full round passes the table's end twice.
 		futile := &t.futile[table]
 		if futile.marks != marks {
 			*futile = futileSweeps{marks: marks}
@@ -349,17 +354,20 @@ func (v *View) readAhead(stored []byte) (err error) {
 	ascends := parent.index > 0 && parent.page.child(parent.index-1) == v.lastLeaf
 	v.lastLeaf = leaf.id
 
-	size := v.src.pageSize
-	if _, value, ok := c.row(); ok && !ascends {
-		start := cap(leaf.buf) - cap(value) // offset of the value in the leaf
-		firstPage := leaf.id + uint64(start/size)
-		pageCount := uint64((start%size+len(value))/size + 1)
-		v.src.willNeed(firstPage, pageCount)
-	} else if ascends {
+	pageSize := v.src.pageSize
+	if ascends {
 		c.prefetcher.next(v.src, parent)
-		if len(leaf.buf) > size {
-			v.src.willNeed(leaf.id, uint64(len(leaf.buf)/size))
+		if len(leaf.buf) > pageSize {
+			v.src.willNeed(leaf.id, uint64(len(leaf.buf)/pageSize))
 		}
+		return nil
+	}
+
+	if _, value, ok := c.row(); ok {
+		start := cap(leaf.buf) - cap(value) // offset of the value in the leaf
+		firstPage := leaf.id + uint64(start/pageSize)
+		pageCount := uint64((start%pageSize+len(value))/pageSize + 1)
+		v.src.willNeed(firstPage, pageCount)
 	}
 	return nil
 }

@@ -26,6 +26,7 @@ type freePageZeroer struct {
 	err    error
 }
 
+// Write passes on the next bytes of the file, with zeros in place of free pages. The first call must get a meta page.
 func (b *freePageZeroer) Write(p []byte) (int, error) {
 	if b.free == nil {
 		b.err = b.findFree(p)
@@ -35,10 +36,13 @@ func (b *freePageZeroer) Write(p []byte) (int, error) {
 	}
 
 	b.buf = append(b.buf[:0], p...)
-	size := int64(b.image.pageSize)
-	for rest := b.buf; len(rest) > 0; {
-		n := min(int64(len(rest)), size-b.offset%size)
-		if b.free[b.offset/size] != useNone {
+	pageSize := int64(b.image.pageSize)
+	rest := b.buf
+	for len(rest) > 0 {
+		leftInPage := pageSize - b.offset%pageSize
+		n := min(int64(len(rest)), leftInPage)
+		isFree := b.free[b.offset/pageSize] != useNone
+		if isFree {
 			clear(rest[:n])
 		}
 		rest = rest[n:]

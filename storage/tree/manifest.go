@@ -13,6 +13,9 @@ type manifest struct {
 	rebuilt bool // the stored manifest is corrupt; see rebuildManifest
 }
 
+// baseRun is the index of the base run in manifest.runs.
+const baseRun = 0
+
 type runInfo struct {
 	id      uint64
 	merging bool // its entries are being moved into the nearest older run that is not merging
@@ -95,7 +98,9 @@ const fanIn = 6
 // smaller than minBytes count as that size.
 func (m *manifest) planMerge(minBytes int64) {
 	_, first := m.newestMerge(len(m.runs))
-	target := len(m.runs)
+
+	// Find the oldest run that the newer ones far outweigh.
+	target := len(m.runs) // none
 	var newer blockStats
 	for i := len(m.runs) - 1; i >= first; i-- {
 		r := &m.runs[i]
@@ -110,7 +115,7 @@ func (m *manifest) planMerge(minBytes int64) {
 
 	noMergeRunning := first == 0
 	if noMergeRunning && 3*newer.tombstones >= newer.rows {
-		target = 0
+		target = baseRun
 	}
 
 	for i := target + 1; i < len(m.runs); i++ {

@@ -61,14 +61,17 @@ func (t *Tree) Merge(maxBytes int) (merged bool, err error) {
 // hold t.merging but not t.writer.
 func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 	next, found, err := t.nextMerge()
-	if !found {
+	if !found { // otherwise err concerns another table
 		return false, err
 	}
 
 	err = t.Update(func(x *Tx) error {
 		p, err := x.packed(next.table)
-		if p == nil {
+		if err != nil {
 			return err
+		}
+		if p == nil {
+			return nil
 		}
 		for target, end := range p.merges {
 			if p.runs[target].id == next.target {
@@ -77,13 +80,15 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 		}
 		return nil
 	})
-
-	if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
-		t.mergeFailures[next]++
-	} else if err == nil {
-		delete(t.mergeFailures, next)
+	if err != nil {
+		if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
+			t.mergeFailures[next]++
+		}
+		return false, err
 	}
-	return err == nil, err
+
+	delete(t.mergeFailures, next)
+	return true, nil
 }
 
 type mergeID struct {
@@ -100,7 +105,7 @@ func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 	err = t.View(func(v *View) (unreadable error) {
 		for table := range t.tables {
 			p, err := v.packed(table)
-			if p == nil {
+			if p == nil { // not packed, or unreadable
 				unreadable = errors.Join(unreadable, err)
 				continue
 			}
@@ -109,8 +114,10 @@ func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 				id := mergeID{table, p.runs[target].id}
 				size := p.runs[target+1].bytes
 				failures[id] = t.mergeFailures[id]
+
+				failedLess := failures[id] < failures[next]
 				winsTie := failures[id] == failures[next] && table != next.table && size < nextSize
-				if !found || failures[id] < failures[next] || winsTie {
+				if !found || failedLess || winsTie {
 					next = id
 					nextSize = size
 					found = true
@@ -209,23 +216,30 @@ func (r *rewrite) apply(span []edit) error {
 // put removes the key of e from all runs, and adds e to the target.
 func (r *rewrite) put(e entry) error {
 	target, key := r.runs[0], e.key()
-	if err := r.heads.advancePast(key, func(c *runCursor) error { return r.runs[c.age-target.age].dropEntry() }); err != nil {
+	dropFromRun := func(c *runCursor) error { return r.runs[c.age-target.age].dropEntry() }
+	if err := r.heads.advancePast(key, dropFromRun); err != nil {
 		return err
 	}
 	if err := target.skipTo(key); err != nil {
 		return err
 	}
 
-	keep := e.live() || target.age > 0 // in the base run, a tombstone has nothing to hide
-	var err error
-	if target.entry != nil && bytes.Equal(target.entry.key(), key) {
-		err = target.dropEntry()
-	} else if target.entry != nil && keep {
-		err = target.openForRewrite()
+	replacesEntry := target.entry != nil && bytes.Equal(target.entry.key(), key)
+	keep := e.live() || target.age > baseRun // in the base run, a tombstone has nothing to hide
+	if replacesEntry {
+		if err := target.dropEntry(); err != nil {
+			return err
+		}
+	}
+	if !keep {
+		return nil
 	}
 
-	if err != nil || !keep {
-		return err
+	insertsBeforeEntry := !replacesEntry && target.entry != nil
+	if insertsBeforeEntry {
+		if err := target.openForRewrite(); err != nil {
+			return err
+		}
 	}
 	return target.write(e)
 }

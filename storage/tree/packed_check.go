@@ -73,11 +73,13 @@ func (r *packedRows) findRuns() *packedTable {
 		if !ok {
 			break
 		}
-		if _, _, ok := openBlock(key, stored); !ok || bytes.Compare(key, seekKey) < 0 {
+		_, _, keyTrusted := openBlock(key, stored)
+		if !keyTrusted || bytes.Compare(key, seekKey) < 0 {
 			_ = c.next()
 			continue
 		}
-		if len(key) < runPrefixLen || !bytes.HasPrefix(key, seekKey[:2]) {
+		isBlockOfTable := len(key) >= runPrefixLen && bytes.HasPrefix(key, seekKey[:2])
+		if !isBlockOfTable {
 			break
 		}
 

@@ -219,28 +219,37 @@ func (s *packedScan) report(damage *CorruptError) error {
 }
 
 // yieldBefore calls fn for the rows before the key end (nil: all).
-func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) (err error) {
-	for err == nil && len(s.heads) > 0 {
-		s.heads[0].pages.src.yielder.Step()
-		e := s.heads[0].entry
-		switch {
-		case end != nil && bytes.Compare(e.key(), end) >= 0:
-			return nil
-		case e.kind() == kindValue:
+func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) error {
+	for len(s.heads) > 0 {
+		head := s.heads[0]
+		head.pages.src.yielder.Step()
+		e := head.entry
+		if end != nil && bytes.Compare(e.key(), end) >= 0 {
+			break
+		}
+
+		switch e.kind() {
+		case kindValue:
 			s.rows++
-			err = fn(e.key(), e.value())
-		case e.kind() == kindCorrupt:
-			err = s.report(s.heads[0].corruptRowError(e.key()))
+			if err := fn(e.key(), e.value()); err != nil {
+				return err
+			}
+		case kindCorrupt:
+			if err := s.report(head.corruptRowError(e.key())); err != nil {
+				return err
+			}
 		default:
-			err = s.skipTombstone(e.key())
+			if err := s.skipTombstone(e.key()); err != nil {
+				return err
+			}
 			continue
 		}
 
-		if err == nil {
-			err = s.heads.advancePast(e.key(), (*runCursor).next)
+		if err := s.heads.advancePast(e.key(), (*runCursor).next); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // skipTombstone skips the current key, which is deleted, and reports it to s.onDeleted.

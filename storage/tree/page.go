@@ -146,11 +146,13 @@ func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {
 		if i > 0 && bytes.Compare(prevKey, key) >= 0 {
 			return fmt.Errorf("page %d: key %d is out of order", p.id, i)
 		}
-		prevKey, contentEnd = key, elementEnd
+		prevKey = key
+		contentEnd = elementEnd
 	}
 
 	// The content, rounded up to whole pages, must equal the length that the header claims.
-	if len(p.buf) != (contentEnd+pageSize-1)/pageSize*pageSize {
+	pagesNeeded := (contentEnd + pageSize - 1) / pageSize
+	if len(p.buf) != pagesNeeded*pageSize {
 		return fmt.Errorf("page %d takes %d bytes but claims %d", p.id, contentEnd, len(p.buf))
 	}
 	return nil

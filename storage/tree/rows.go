@@ -24,7 +24,8 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 	}
 
 	spec := &x.tree.tables[table]
-	if packed == nil && spec.Packable && spec.Stage > 0 {
+	packsOnFirstWrite := spec.Packable && spec.Stage > 0
+	if packed == nil && packsOnFirstWrite {
 		if packed, err = x.pack(table); err != nil {
 			return err
 		}
@@ -38,7 +39,8 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 			return err
 		}
 	}
-	return x.put(x.key, value, x.groupDelta(table, x.key))
+	totals := x.groupDelta(table, x.key)
+	return x.put(x.key, value, totals)
 }
 
 // selectKey sets x.key to the stored form of key, and returns the table if it is packed.
@@ -99,16 +101,18 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 	}
 
 	if p.hasPlain {
-		if old, found, err = x.removePlain(table, x.key); err != nil || found {
+		old, found, err = x.removePlain(table, x.key)
+		if err != nil || found {
 			return old, found, err
 		}
 	}
 
 	if len(key) > maxPackedKey {
-		return nil, false, nil
+		return nil, false, nil // no run can have this key
 	}
 	if blind && !p.keepsCounts() {
-		p.addTombstone(key, 0)
+		const unknownSize = 0
+		p.addTombstone(key, unknownSize)
 		return nil, false, nil
 	}
 	return p.delete(key)
@@ -133,11 +137,17 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 	}
 
 	e, corruptErr, err := packed.find(key)
-	switch {
-	case e.live() && corruptErr == nil:
+	if err != nil {
+		return nil, false, err
+	}
+	if e.live() {
+		if corruptErr != nil {
+			return nil, true, corruptErr
+		}
 		return e.value(), true, nil
-	case e.live() || err != nil || !packed.hasPlain:
-		return nil, e.live(), cmp.Or(err, corruptErr)
+	}
+	if !packed.hasPlain {
+		return nil, false, corruptErr
 	}
 
 	// The runs have no live entry, but the row may be stored plain. If it is, damage in the runs does not matter.

@@ -64,14 +64,16 @@ func (c *runCursor) search(key []byte) error {
 	c.entry = nil
 
 	if err := c.pages.descend(c.sought); err != nil {
-		return c.load(c.pages.skipCorrupt(err))
+		moveErr := c.pages.skipCorrupt(err)
+		return c.load(moveErr)
 	}
-	leaf := *c.pages.leaf()
-	var err error
+
+	leaf := *c.pages.leaf() // a copy, because the cursor may move on
+	var moveErr error       // load decides whether the search can go on
 	if leaf.index == leaf.page.count {
-		err = c.pages.nextLeaf()
+		moveErr = c.pages.nextLeaf()
 	}
-	if err := c.load(err); err != nil {
+	if err := c.load(moveErr); err != nil {
 		return err
 	}
 
@@ -81,7 +83,8 @@ func (c *runCursor) search(key []byte) error {
 	}
 
 	// The entry could be in the block to the left, if corruption has lowered that block's key.
-	if mayBeMisplacedBlock(leaf.page.key(leaf.index-1), leaf.page.value(leaf.index-1)) {
+	left := leaf.index - 1
+	if mayBeMisplacedBlock(leaf.page.key(left), leaf.page.value(left)) {
 		return c.skipIfCorrupt(c.misplacedBlockError(leaf.page.id))
 	}
 	return nil
@@ -107,15 +110,15 @@ func (c *runCursor) next() error {
 	return c.load(c.pages.next())
 }
 
-// load moves to the first entry of the block at c.pages, or sets c.entry to nil at the end of the run. err is the
+// load moves to the first entry of the block at c.pages, or sets c.entry to nil at the end of the run. moveErr is the
 // result of moving c.pages there, as in c.load(c.pages.next()). Unusable blocks are skipped if skipIfCorrupt allows it.
-func (c *runCursor) load(err error) error {
+func (c *runCursor) load(moveErr error) error {
 	c.entry = nil
 	c.offset = 0
 
 	// Each row of c.pages stores one block. Advance until a block is usable, which the first normally is.
-	for ; ; err = c.pages.next() {
-		if err := c.skipIfCorrupt(err); err != nil {
+	for {
+		if err := c.skipIfCorrupt(moveErr); err != nil {
 			return err
 		}
 
@@ -129,6 +132,7 @@ func (c *runCursor) load(err error) error {
 		if err := c.skipIfCorrupt(c.misplacedBlockError(c.page)); err != nil {
 			return err
 		}
+		moveErr = c.pages.next()
 	}
 }
 

@@ -17,16 +17,20 @@ func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 		return nil, false, intact
 	}
 
-	entries, t := splitBlock(value)
+	entries, blockTrailer := splitBlock(value)
 	if intact {
-		return entries, false, t != nil
+		return entries, false, blockTrailer != nil
 	}
 
+	// Locate the entries by the trailer if it has survived, and otherwise by their own headers.
 	s := salvage{last: key[runPrefixLen:]}
-	if t.matches(key) {
-		s.byTrailer(entries, t)
-	} else if !s.byHeaders(value) {
-		return nil, true, false
+	if blockTrailer.matches(key) {
+		s.byTrailer(entries, blockTrailer)
+	} else {
+		keyTrusted := s.byHeaders(value)
+		if !keyTrusted {
+			return nil, true, false
+		}
 	}
 	if !s.complete() { // a block must end with its key
 		s.entries = appendEntry(s.entries, kindCorrupt, s.last, nil)
@@ -142,15 +146,21 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 	m := &manifest{runs: []runInfo{{}}, rebuilt: true}
 	prefix := []byte{prefixGroup, prefixBlock, byte(prefixTable + table)}
 	found, err := v.seekPrefix(prefix)
-	if !found {
+	if err != nil {
 		return nil, err
 	}
+	if !found {
+		return nil, nil
+	}
 
-	for ; err == nil; err = v.cur.next() {
+	for {
 		key, stored, ok := v.cur.row()
+		if !ok {
+			break
+		}
 		value, _, intact := verifyValue(key, stored)
-		if !ok || (intact && !bytes.HasPrefix(key, prefix)) {
-			return m, nil
+		if intact && !bytes.HasPrefix(key, prefix) {
+			break
 		}
 
 		record, ok := parseGroup(value)
@@ -163,8 +173,12 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 			m.runs = append(m.runs, runInfo{id: id})
 		}
 		m.runs[len(m.runs)-1].blocks = int64(record.count)
+
+		if err := v.cur.next(); err != nil {
+			return nil, err
+		}
 	}
-	return nil, err
+	return m, nil
 }
 
 // recount completes a rebuilt manifest by reading every block.

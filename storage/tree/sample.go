@@ -23,18 +23,23 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 
 	// The rows may be stored plain or in any run, and each of these places has its own key prefix.
 	first, end := scanRange(table, from, to)
-	ranges := []storedRange{{first, end, 1}}
+	ranges := []storedRange{{first: first, end: end, prefix: 1}}
 	if packed != nil {
 		for _, run := range packed.runs {
 			prefix := runPrefix(table, run.id)
-			ranges = append(ranges, storedRange{slices.Concat(prefix, from), slices.Concat(prefix, to), len(prefix)})
+			ranges = append(ranges, storedRange{
+				first:  slices.Concat(prefix, from),
+				end:    slices.Concat(prefix, to),
+				prefix: len(prefix),
+			})
 		}
 	}
 
 	// spreadKeys may return more than n keys, so pick from them at even intervals.
 	keys, err := v.spreadKeys(ranges, n)
-	for i := range min(n, len(keys)) {
-		key := keys[i*len(keys)/min(n, len(keys))]
+	sampleSize := min(n, len(keys)) // the keys found before an error are used too
+	for i := range sampleSize {
+		key := keys[i*len(keys)/sampleSize]
 		for _, r := range ranges {
 			if r.overlaps(key, key) {
 				fn(key[r.prefix:])
@@ -55,7 +60,11 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 	defer v.src.recoverCorrupt(&err, v.src.beginRead())
 
 	pages := []uint64{v.src.root}
-	for depth := 0; len(pages) > 0 && len(keys) < n && depth < maxDepth; depth++ {
+	for range maxDepth {
+		if len(pages) == 0 || len(keys) >= n {
+			break
+		}
+
 		var children []uint64
 		keys = keys[:0]
 		for _, id := range pages {

@@ -15,6 +15,7 @@ import (
 // using the old file. If the final directory sync fails, the tree must be reopened.
 func (t *Tree) Shrink() error { return t.shrink(nil) }
 
+// shrink copies the rows to a new file, renames it over the old one, and switches the tree to it.
 func (t *Tree) shrink(progress func(done, total int64) error) error {
 	t.writer.Lock()
 	defer t.writer.Unlock()
@@ -34,7 +35,9 @@ func (t *Tree) shrink(progress func(done, total int64) error) error {
 
 	t.testHook("rename")
 	if err := os.Rename(tempPath, t.path); err != nil {
-		return fmt.Errorf("shrink %s: %w", t.path, errors.Join(err, newHandle.db.Close(), os.RemoveAll(tempPath)))
+		closeErr := newHandle.db.Close()
+		removeErr := os.RemoveAll(tempPath)
+		return fmt.Errorf("shrink %s: %w", t.path, errors.Join(err, closeErr, removeErr))
 	}
 
 	t.testHook("sync directory")
@@ -50,7 +53,8 @@ func (t *Tree) shrink(progress func(done, total int64) error) error {
 	t.mu.Unlock()
 	t.testHook("swapped")
 
-	if err := errors.Join(t.failed, t.closeAfterReaders(oldHandle)); err != nil {
+	closeErr := t.closeAfterReaders(oldHandle)
+	if err := errors.Join(t.failed, closeErr); err != nil {
 		return fmt.Errorf("shrink %s: %w", t.path, err)
 	}
 	return nil
@@ -81,7 +85,8 @@ func (t *Tree) copyTo(view Viewer, tempPath string, progress func(done, total in
 	t.mu.RLock()
 	pageSize := t.handle.pageSize
 	t.mu.RUnlock()
-	h, err := openHandle(tempPath, pageSize, true, t.opts.Log)
+	const create = true
+	h, err := openHandle(tempPath, pageSize, create, t.opts.Log)
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(tempPath))
 	}
@@ -92,13 +97,13 @@ func (t *Tree) copyTo(view Viewer, tempPath string, progress func(done, total in
 		c := copier{tree: t, view: v, dest: to, progress: progress}
 		return c.copy()
 	})
-
-	if err == nil {
-		t.testHook("sync")
-		h.db.NoSync = false
-		err = h.file.Sync()
-	}
 	if err != nil {
+		return nil, errors.Join(err, h.db.Close(), os.RemoveAll(tempPath))
+	}
+
+	t.testHook("sync")
+	h.db.NoSync = false
+	if err := h.file.Sync(); err != nil {
 		return nil, errors.Join(err, h.db.Close(), os.RemoveAll(tempPath))
 	}
 	return h, nil
@@ -132,8 +137,12 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 		releaseInterval  = 16 << 20 // bounds the resident memory of the mapped pages
 	)
 
+	if err := v.cur.descend(nil); err != nil {
+		return err
+	}
+
 	var done, reported int64
-	for err = v.cur.descend(nil); err == nil; err = v.cur.next() {
+	for {
 		key, stored, ok := v.cur.row()
 		if !ok {
 			break
@@ -143,18 +152,22 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 		}
 
 		done += int64(elementLen + len(key) + len(stored))
-		if done/progressInterval == reported/progressInterval {
-			continue
+		progressDue := done/progressInterval != reported/progressInterval
+		if progressDue {
+			if done/releaseInterval != reported/releaseInterval {
+				dropPages(v.src.data)
+			}
+			reported = done
+			if err := progress(done, v.tx.Size()); err != nil {
+				return err
+			}
 		}
-		if done/releaseInterval != reported/releaseInterval {
-			dropPages(v.src.data)
-		}
-		reported = done
-		if err := progress(done, v.tx.Size()); err != nil {
+
+		if err := v.cur.next(); err != nil {
 			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // CopyFile verifies the last committed rows and writes them to a synced file without free pages. Once complete, that

@@ -45,8 +45,9 @@ func (m *image) corruptFile(format string, args ...any) *CorruptError {
 // findMeta selects the newest valid meta page, as bbolt does, and checks that a file of size bytes has all its pages.
 func (m *image) findMeta(size int64) error {
 	parsed := m.parseMetaPages(size)
+	secondIsNewer := m.metaValid[1] && parsed[1].txid > parsed[0].txid
 	switch {
-	case m.metaValid[0] && (!m.metaValid[1] || parsed[0].txid >= parsed[1].txid):
+	case m.metaValid[0] && !secondIsNewer:
 		m.meta = parsed[0]
 	case m.metaValid[1]:
 		m.meta = parsed[1]
@@ -77,8 +78,9 @@ func (m *image) parseMetaPages(size int64) [2]meta {
 	} else {
 		// Without the first meta page, the page size is unknown. Look for the second at each size from 1 KiB to 16 MiB.
 		for guess := int64(1024); guess <= 1<<24 && guess < size && !m.metaValid[1]; guess *= 2 {
-			parsed[1], m.metaValid[1] = parseMeta(m.data[guess:])
-			m.metaValid[1] = m.metaValid[1] && int64(parsed[1].pageSize) == guess
+			second, ok := parseMeta(m.data[guess:])
+			parsed[1] = second
+			m.metaValid[1] = ok && int64(second.pageSize) == guess
 		}
 	}
 
@@ -138,9 +140,11 @@ func (m *image) claimListedPages(uses, raw []byte) error {
 	id := m.meta.freelist
 
 	// If the count does not fit the header's 16 bits, bbolt writes 0xffff there and the count before the list.
-	count, listOffset := uint64(byteOrder.Uint16(raw[10:])), headerLen
+	count := uint64(byteOrder.Uint16(raw[10:]))
+	listOffset := headerLen
 	if count == 0xffff {
-		count, listOffset = byteOrder.Uint64(raw[headerLen:]), headerLen+8
+		count = byteOrder.Uint64(raw[headerLen:])
+		listOffset += 8
 	}
 	if count > uint64(len(raw)-listOffset)/8 {
 		return m.corruptError(id, "page %d: a list of %d free pages does not fit", id, count)

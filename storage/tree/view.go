@@ -93,17 +93,19 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 		return v.getRaw(v.key)
 	}
 
-	e, corruptErr, err := packed.get(key)
+	e, corruptErr, pageErr := packed.get(key)
 	if e.live() && corruptErr == nil {
 		return e.value(), true, nil
 	}
 
+	// The row may be stored plain. If it is, damage in the runs does not matter.
 	if packed.hasPlain {
-		if value, found, err := v.getRaw(v.key); found || err != nil {
+		value, found, err = v.getRaw(v.key)
+		if found || err != nil {
 			return value, found, err
 		}
 	}
-	return nil, false, cmp.Or(err, corruptErr)
+	return nil, false, cmp.Or(pageErr, corruptErr)
 }
 
 // getRaw returns the verified value under a stored key. It ignores sorted runs and deferred deletes.
@@ -179,55 +181,77 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		v.src.inCallback = true
 		err := fn(key, value)
 		v.src.inCallback = false
-		if err == nil && v.src.data == nil {
+		if err != nil {
+			return err
+		}
+		if v.src.data == nil {
 			return ErrClosed
 		}
-		return err
+		return nil
 	}
 
-	if p != nil && !p.hasPlain {
-		return ignoreStop(runScan.yieldBefore(to, yield))
+	allRowsPacked := p != nil && !p.hasPlain
+	if allRowsPacked {
+		err = runScan.yieldBefore(to, yield)
+	} else {
+		err = v.scanMerged(table, p, runScan, from, to, yield)
 	}
-
-	return ignoreStop(v.scanMerged(table, p, runScan, from, to, yield))
+	return ignoreStop(err)
 }
 
 // scanMerged yields a table's plain rows and those of runScan in key order: before each plain row, the packed rows that
 // precede it. p is nil if the table is not packed.
-func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, to []byte, yield func(key, value []byte) error) (err error) {
+func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, to []byte, yield func(key, value []byte) error) error {
 	first, end := scanRange(table, from, to)
 	plain := cursor{src: v.src, onCorrupt: runScan.onCorrupt}
-	for err = plain.seek(first); err == nil; err = plain.next() {
+	if err := plain.seek(first); err != nil {
+		return err
+	}
+
+	for {
 		key, stored, ok := plain.row()
-		if !ok || bytes.Compare(key, end) >= 0 {
-			if err = runScan.yieldBefore(to, yield); err == nil && ok {
-				err = plain.checkScanEnd(first[0], end)
+		if !ok {
+			return runScan.yieldBefore(to, yield)
+		}
+		if bytes.Compare(key, end) >= 0 {
+			break
+		}
+
+		if !v.isHidden(table, p, key) {
+			if err := runScan.yieldBefore(key[1:], yield); err != nil {
+				return err
 			}
-			return err
+
+			var err error
+			if value, _, intact := verifyValue(key, stored); intact {
+				err = yield(key[1:], value)
+			} else {
+				damage := plain.checksumError(plain.leaf().index)
+				damage.Key = bytes.Clone(key[1:])
+				err = runScan.report(damage)
+			}
+			if err != nil {
+				return err
+			}
 		}
 
-		if isSpacer(v.tables, key) {
-			continue
-		}
-		if len(key) > v.tables[table].GroupLen && p.isMarkedDeleted(key[1:]) {
-			continue
-		}
-		if err = runScan.yieldBefore(key[1:], yield); err != nil {
-			return err
-		}
-
-		if value, _, ok := verifyValue(key, stored); ok {
-			err = yield(key[1:], value)
-		} else {
-			damage := plain.checksumError(plain.leaf().index)
-			damage.Key = bytes.Clone(key[1:])
-			err = runScan.report(damage)
-		}
-		if err != nil {
+		if err := plain.next(); err != nil {
 			return err
 		}
 	}
-	return err
+
+	if err := runScan.yieldBefore(to, yield); err != nil {
+		return err
+	}
+	return plain.checkScanEnd(first[0], end)
+}
+
+// isHidden reports whether a plain row of table is a spacer or marked as deleted. p is nil if the table is not packed.
+func (v *View) isHidden(table int, p *packedTable, storedKey []byte) bool {
+	if isSpacer(v.tables, storedKey) {
+		return true
+	}
+	return len(storedKey) > v.tables[table].GroupLen && p.isMarkedDeleted(storedKey[1:])
 }
 
 // checkScanEnd returns an error if the cursor's row is beyond the end of a scan only because its key may be corrupt.
