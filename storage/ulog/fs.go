@@ -106,8 +106,11 @@ func (f osFile) Size() (int64, error) {
 // extend makes the file at least size bytes long. It writes zeros, because a hole would reserve no blocks.
 func (f osFile) extend(size int64) error {
 	have, err := f.Size()
-	if err != nil || have >= size {
+	if err != nil {
 		return err
+	}
+	if have >= size {
+		return nil
 	}
 
 	// Callers retry while the disk is full, and each attempt would briefly take the last free blocks from other writers.
@@ -116,13 +119,15 @@ func (f osFile) extend(size int64) error {
 	}
 
 	chunk := make([]byte, min(size-have, 256<<10))
-	for at := have; at < size && err == nil; at += int64(len(chunk)) {
-		_, err = f.WriteAt(chunk[:min(int64(len(chunk)), size-at)], at)
+	for at := have; at < size; at += int64(len(chunk)) {
+		n := min(int64(len(chunk)), size-at)
+		if _, err := f.WriteAt(chunk[:n], at); err != nil {
+			return errors.Join(err, f.Truncate(have))
+		}
 	}
-	if err == nil {
-		err = f.Sync() // a network file system may report a full disk only now
-	}
-	if err != nil {
+
+	// A network file system may report a full disk only now.
+	if err := f.Sync(); err != nil {
 		return errors.Join(err, f.Truncate(have))
 	}
 	return nil

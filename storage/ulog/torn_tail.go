@@ -124,7 +124,9 @@ func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tor
 		}
 
 		w.frames.reset(s.file, s.size)
-		for searchFrom := offset; ; {
+		isSuccessor := j > i
+		searchFrom := offset
+		for {
 			frameOffset, f, err := w.frames.findFrame(searchFrom, s.crcState, w.pos.LSN)
 			if errors.Is(err, io.EOF) {
 				break
@@ -141,12 +143,12 @@ func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tor
 				tail.frames++
 				tail.found = true
 			}
-			if f.kind == kindStart && j > i && frameOffset == segmentHeaderLen {
+			if isSuccessor && f.kind == kindStart && frameOffset == segmentHeaderLen {
 				successorBegun = true
 			}
 
 			searchFrom = frameOffset + f.len()
-			if j == i {
+			if !isSuccessor {
 				tail.bytes = searchFrom - offset
 			}
 		}
@@ -184,7 +186,8 @@ func (w *scan) measureTorn(s *segment, offset int64, t *tornTail) error {
 	t.found = true
 	t.bytes = max(t.bytes, frameHeaderLen)
 	h, err := decodeFrameHeader(b, s.crcState)
-	if err == nil && offset+h.len() <= s.size {
+	lengthKnown := err == nil && offset+h.len() <= s.size
+	if lengthKnown {
 		t.bytes = max(t.bytes, h.len())
 	}
 	t.frames++
