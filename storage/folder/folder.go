@@ -72,11 +72,13 @@ func Acquire(dir string) (*Lock, error) {
 		return nil, fmt.Errorf("lock %s: %w", name, err)
 	}
 
+	// Record this process's ID, for the error above.
 	l := &Lock{f}
 	if err := f.Truncate(0); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
-	if _, err := f.WriteAt(fmt.Appendf(nil, "%d\n", os.Getpid()), 0); err != nil {
+	pidLine := fmt.Appendf(nil, "%d\n", os.Getpid())
+	if _, err := f.WriteAt(pidLine, 0); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil

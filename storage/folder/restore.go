@@ -67,7 +67,9 @@ func (r *Restore) begin() error {
 	}
 	r.lock = lock
 
-	if r.File, err = os.OpenFile(filepath.Join(r.dir, restoringFile), os.O_RDWR|os.O_CREATE|os.O_TRUNC|syscall.O_NOFOLLOW, 0o600); err != nil {
+	path := filepath.Join(r.dir, restoringFile)
+	r.File, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC|syscall.O_NOFOLLOW, 0o600)
+	if err != nil {
 		return err
 	}
 	return ulog.OS{}.SyncDir(r.dir)
