@@ -169,6 +169,8 @@ func (b *bulkRequest) incompleteError(queue string, action apitypes.Action) (err
 	return err
 }
 
+var pastParticiples = map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}
+
 // printResult prints the result of an action in one line. For the state waiting, it prints one line for the ready messages
 // and one for the delayed ones.
 func (b *bulkRequest) printResult(w io.Writer, queue string, result apitypes.Action, asJSON bool) error {
@@ -184,11 +186,14 @@ func (b *bulkRequest) printResult(w io.Writer, queue string, result apitypes.Act
 		return err
 	}
 
-	verb := map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}[b.Do]
-	if b.onlySetsGroupLimit() {
+	var verb string
+	switch {
+	case b.onlySetsGroupLimit():
 		verb = "changed to " + b.groupLimitText()
-	} else if b.To != "" {
+	case b.To != "":
 		verb = "moved to " + b.destinationText()
+	default:
+		verb = pastParticiples[b.Do]
 	}
 	_, err := fmt.Fprintf(w, "%s %s\n", b.describeCount(queue, result.Done), verb)
 	return err

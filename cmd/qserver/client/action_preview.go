@@ -42,13 +42,17 @@ func (c *bulkCommand) preview(ctx context.Context, b *bulkRequest) (*actionPrevi
 	} else {
 		p.Count, err = c.countSelected(ctx, b)
 	}
+	if err != nil {
+		return nil, err
+	}
+
 	if !c.showsSamples() {
 		p.Samples = nil
 	}
-	if err == nil && b.To != "" {
+	if b.To != "" {
 		p.newDestination = c.queueMissing(ctx, b.To)
 	}
-	return p, err
+	return p, nil
 }
 
 // queueMissing reports whether the server says that it has no such queue.

@@ -107,9 +107,10 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, b *bulkRequest) error {
 	}
 	fmt.Fprint(c.stderr, p.text())
 
-	n := p.Count.Count
-	if n == 0 && b.Do != "purge" {
-		return c.finish(ctx, b, n, apitypes.Action{Queue: c.queue, Do: b.Do, State: b.State, Unread: p.Unread, Ended: true})
+	previewed := p.Count.Count
+	if previewed == 0 && b.Do != "purge" {
+		nothingDone := apitypes.Action{Queue: c.queue, Do: b.Do, State: b.State, Unread: p.Unread, Ended: true}
+		return c.finish(ctx, b, previewed, nothingDone)
 	}
 	if err := c.checkServer(ctx, b); err != nil {
 		return err
@@ -118,12 +119,14 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, b *bulkRequest) error {
 		return err
 	}
 
+	// Limit the action to the previewed messages. An older server returns no selection, and can only check that their
+	// number is the same.
 	b.Selection = p.Selection
 	mayIncludeNewMessages := b.Selection == "" && b.IDs == nil
-	if mayIncludeNewMessages && !b.onlySetsGroupLimit() { // an older server can only check that the count is the same
-		b.Expect = &n
+	if mayIncludeNewMessages && !b.onlySetsGroupLimit() {
+		b.Expect = &previewed
 	}
-	return c.perform(ctx, b, n)
+	return c.perform(ctx, b, previewed)
 }
 
 // runWithoutConfirmation prints the preview and goes on. Nobody decides on this preview, so its failure must not fail a script. The

@@ -37,26 +37,22 @@ func (w actionWatcher) watch(ctx context.Context, actionName string, action *api
 	ctxDone := ctx.Done()
 	maxOutage := outageLimit
 	outageStart := time.Now()
-	interrupted := false
-	interrupt := func() {
-		if interrupted {
-			maxOutage = 0
-			return
-		}
-		interrupted = true
-		method = http.MethodDelete
-		ctxDone = nil
-		maxOutage = cancelLimit
-		outageStart = time.Now()
-	}
+	canceling := false
+	pause := 10 * time.Millisecond
 
-	for pause := 10 * time.Millisecond; !action.Ended; pause = min(2*pause, 500*time.Millisecond) {
-		select {
-		case <-time.After(pause):
-		case <-ctxDone:
-			interrupt()
-		case <-w.interrupts:
-			interrupt()
+	for !action.Ended {
+		interrupted := w.sleep(pause, ctxDone)
+		pause = min(2*pause, 500*time.Millisecond)
+
+		switch {
+		case interrupted && canceling:
+			maxOutage = 0
+		case interrupted:
+			canceling = true
+			method = http.MethodDelete
+			ctxDone = nil // it stays closed, which must not count as a second interrupt
+			maxOutage = cancelLimit
+			outageStart = time.Now()
 		}
 
 		// The request must outlive ctx, because it may be the one that cancels the action.
@@ -80,6 +76,18 @@ func (w actionWatcher) watch(ctx context.Context, actionName string, action *api
 		w.progress.Report(status, action.Done, total)
 	}
 	return nil
+}
+
+// sleep waits for d, and reports whether an interrupt or the closing of done has cut that short.
+func (w actionWatcher) sleep(d time.Duration, done <-chan struct{}) (interrupted bool) {
+	select {
+	case <-time.After(d):
+		return false
+	case <-done:
+		return true
+	case <-w.interrupts:
+		return true
+	}
 }
 
 // isOutage reports whether a request may succeed once the server has restarted or has a leader.

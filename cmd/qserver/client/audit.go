@@ -78,7 +78,8 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 
 	var events *http.Response
 	if *follow { // subscribe before reading the list, so that no change is missed in between
-		if events, err = r.Open(ctx, http.MethodGet, "/api/v1/events", "", nil); err != nil {
+		events, err = r.Open(ctx, http.MethodGet, "/api/v1/events", "", nil)
+		if err != nil {
 			return err
 		}
 		defer events.Body.Close()
@@ -88,17 +89,21 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	if err != nil {
 		return err
 	}
-	if limit > 0 && len(rows) == limit && !*follow {
+	reachedLimit := limit > 0 && len(rows) == limit
+	if reachedLimit && !*follow {
 		fmt.Fprintf(stderr, "showing the last %d, and there may be older entries; raise -n to list them\n", limit)
 	}
 
-	slices.Reverse(rows)
-	write := writeJSONLines
-	if !*asJSON {
-		write = writeAuditEntries
+	slices.Reverse(rows) // oldest first
+	write := writeAuditEntries
+	if *asJSON {
+		write = writeJSONLines
 	}
-	if err := write(stdout, rows); err != nil || !*follow {
+	if err := write(stdout, rows); err != nil {
 		return err
+	}
+	if !*follow {
+		return nil
 	}
 
 	return followAudit(ctx, events.Body, filter, rows, func(entry json.RawMessage) error {
@@ -109,7 +114,7 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 // fetchAuditEntries requests up to limit entries that match filter, newest first.
 func fetchAuditEntries(ctx context.Context, r *remote.Server, filter string, limit int) ([]json.RawMessage, error) {
 	var rows []json.RawMessage
-	query := url.Values{"limit": {strconv.Itoa(min(max(limit, 1), 1000))}}
+	query := url.Values{"limit": {strconv.Itoa(min(max(limit, 1), maxPageSize))}}
 	if filter != "" {
 		query.Set("filter", filter)
 	}
@@ -144,16 +149,16 @@ func writeAuditEntries(w io.Writer, rows []json.RawMessage) error {
 		return err
 	}
 
-	for _, c := range all {
-		words := []string{wording.Moment(c.AtMS), c.who() + ":", c.Do}
-		if c.Queue != "" {
-			words = append(words, cli.Quoted(c.Queue))
+	for _, entry := range all {
+		words := []string{wording.Moment(entry.AtMS), entry.who() + ":", entry.Do}
+		if entry.Queue != "" {
+			words = append(words, cli.Quoted(entry.Queue))
 		}
-		if c.Text != "" {
-			words = append(words, cli.Printable(c.Text))
+		if entry.Text != "" {
+			words = append(words, cli.Printable(entry.Text))
 		}
-		if c.Result != "ok" {
-			words = append(words, "- "+cli.Printable(c.Result))
+		if entry.Result != "ok" {
+			words = append(words, "- "+cli.Printable(entry.Result))
 		}
 
 		if _, err := fmt.Fprintln(w, strings.Join(words, " ")); err != nil {

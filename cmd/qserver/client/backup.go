@@ -60,10 +60,13 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	var file *backupfile.Reader
 	err = writeOutput(ctx, operands[0], stdout, func(ctx context.Context, w io.Writer) (err error) {
 		file, err = download(ctx, server, w, cli.NewProgress(statusOutput).Report)
-		if err == nil && file.Tree.Salvaged {
+		if err != nil {
+			return err
+		}
+		if file.Tree.Salvaged {
 			return errSalvaged
 		}
-		return err
+		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("backup failed: %w", err)
@@ -111,15 +114,18 @@ func download(ctx context.Context, server *remote.Server, w io.Writer, progress 
 
 	file, err := backupfile.NewReader(watchedReader{response.Body, watchdog})
 	if err != nil {
-		return file, explainDownloadError(ctx, err)
+		return nil, explainDownloadError(ctx, err)
 	}
-	return file, explainDownloadError(ctx, file.Copy(w, progress))
+	if err := file.Copy(w, progress); err != nil {
+		return nil, explainDownloadError(ctx, err)
+	}
+	return file, nil
 }
 
-// explainDownloadError rewords err, which may be nil, for the user.
+// explainDownloadError rewords err for the user.
 func explainDownloadError(ctx context.Context, err error) error {
 	switch {
-	case err != nil && ctx.Err() != nil:
+	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case refusedWith(err, http.StatusNotFound):
 		return cli.WithCode(cli.ExitNotDone, errors.New("the server, or its cluster's leader, is too old for this command: use /rpc/synchronize"))

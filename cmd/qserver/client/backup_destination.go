@@ -20,19 +20,22 @@ func resolveDestination(name string) (string, error) {
 	if err != nil {
 		// The file may not exist yet, so resolve only its directory.
 		dir, base := filepath.Split(name)
-		if path, err = filepath.EvalSymlinks(cmp.Or(dir, ".")); err != nil {
+		resolvedDir, err := filepath.EvalSymlinks(cmp.Or(dir, "."))
+		if err != nil {
 			return "", directoryError(filepath.Dir(name), err)
 		}
-		path = filepath.Join(path, base)
+		path = filepath.Join(resolvedDir, base)
 	}
 
 	if dir := folder.Owner(physicalPath(path)); dir != "" {
 		return "", fmt.Errorf("%s belongs to the data directory %s: choose a file outside it", name, dir)
 	}
 
-	if ok, err := replaceable(path); err != nil {
+	ok, err := replaceable(path)
+	if err != nil {
 		return "", fmt.Errorf("cannot check whether %s is a backup: %w", name, err)
-	} else if !ok {
+	}
+	if !ok {
 		return "", fmt.Errorf("%s exists and is not a backup: choose another name, or delete it first", name)
 	}
 	return path, nil

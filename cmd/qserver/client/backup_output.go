@@ -26,7 +26,9 @@ func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(
 
 	info, _ := os.Stat(name)
 	exists := info != nil
-	if name == "" || os.IsPathSeparator(name[len(name)-1]) || (exists && info.IsDir()) {
+	lacksBaseName := name == "" || os.IsPathSeparator(name[len(name)-1])
+	isDir := exists && info.IsDir()
+	if lacksBaseName || isDir {
 		return cli.UsageError("%q is not a file name", name)
 	}
 	if !exists || info.Mode().IsRegular() {
@@ -64,29 +66,37 @@ func replaceWithPrivateFile(ctx context.Context, path string, write func(context
 		return cli.WithCode(cli.ExitCreate, directoryError(filepath.Dir(path), err))
 	}
 
-	var salvagedErr error
-	if err = write(ctx, &syncingFile{f: temp}); errors.Is(err, errSalvaged) {
-		if salvagedPath, pathErr := resolveDestination(path + ".salvaged"); pathErr != nil {
-			err = fmt.Errorf("%w; nothing was saved: %v", err, pathErr)
-		} else {
-			path = salvagedPath
-			salvagedErr = fmt.Errorf("%w; all other messages are in %s", err, salvagedPath)
-			err = nil
-		}
+	discard := func(cause error) error {
+		closeErr := temp.Close()
+		removeErr := os.Remove(temp.Name())
+		return errors.Join(cause, closeErr, removeErr)
 	}
 
-	if err == nil {
-		err = temp.Sync()
+	var salvagedErr error
+	writeErr := write(ctx, &syncingFile{f: temp})
+	if errors.Is(writeErr, errSalvaged) {
+		path, err = resolveDestination(path + ".salvaged")
+		if err != nil {
+			return discard(fmt.Errorf("%w; nothing was saved: %v", writeErr, err))
+		}
+		salvagedErr = fmt.Errorf("%w; all other messages are in %s", writeErr, path)
+	} else if writeErr != nil {
+		return discard(writeErr)
 	}
-	if err = errors.Join(err, temp.Close()); err == nil {
-		err = os.Rename(temp.Name(), path)
+
+	if err := temp.Sync(); err != nil {
+		return discard(err)
 	}
-	if err != nil {
+	if err := temp.Close(); err != nil {
+		return errors.Join(err, os.Remove(temp.Name()))
+	}
+	if err := os.Rename(temp.Name(), path); err != nil {
 		return errors.Join(err, os.Remove(temp.Name()))
 	}
 
 	// Make the rename durable. A write-only directory cannot be synced, which is not an error.
-	if err := (ulog.OS{}).SyncDir(filepath.Dir(path)); !errors.Is(err, os.ErrPermission) {
+	err = ulog.OS{}.SyncDir(filepath.Dir(path))
+	if err != nil && !errors.Is(err, os.ErrPermission) {
 		return errors.Join(salvagedErr, err)
 	}
 	return salvagedErr

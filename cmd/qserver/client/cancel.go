@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -38,8 +39,17 @@ func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer)
 	if err := nameFlag(&key)(operands[1]); err != nil {
 		return cli.UsageError("cancel: KEY: %w", err)
 	}
+
+	raw, err := requestJSON(ctx, r, http.MethodDelete, keyPath(operands[0], *key), nil)
+	if err != nil {
+		return err
+	}
+	if *asJSON {
+		return json.NewEncoder(stdout).Encode(raw)
+	}
+
 	var answer apitypes.Canceled
-	if err := fetchOrPrintJSON(ctx, r, http.MethodDelete, keyPath(operands[0], *key), nil, &answer, *asJSON, stdout); err != nil || *asJSON {
+	if err := json.Unmarshal(raw, &answer); err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(stdout, "%d %s canceled in %s\n", answer.Canceled, cli.Plural(answer.Canceled, "message"), cli.Quoted(operands[0]))

@@ -82,10 +82,12 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	selected.registerJobFlags(flags)
 	selected.registerIgnoreCaseFlag(flags)
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
+	if err != nil {
+		return err
+	}
+
 	sortKey := classSortKeys[*sort]
 	switch {
-	case err != nil:
-		return err
 	case selected.Filter.IgnoreCase && selected.Filter.Search == nil:
 		return errCaseWithoutSearch
 	case sortKey == nil:
@@ -109,7 +111,10 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return json.NewEncoder(stdout).Encode(report)
 	}
 	s := withoutWidthLimit(cli.NewScreen(stdout, environ))
-	return errors.Join(writeClasses(s, report), writeComparison(s, report), writeBacklog(s, report.Backlog, *state))
+	classesErr := writeClasses(s, report)
+	comparisonErr := writeComparison(s, report)
+	backlogErr := writeBacklog(s, report.Backlog, *state)
+	return errors.Join(classesErr, comparisonErr, backlogErr)
 }
 
 func (r *classReport) sortBy(key func(apitypes.Class) float64) {
@@ -140,7 +145,8 @@ func (r *classReport) keepSelected(selected *bulkRequest, limit int, stderr io.W
 // queue's, and adds its backlog in the given state.
 func readClasses(ctx context.Context, r *remote.Server, operands []string, state string) (*classReport, error) {
 	report := &classReport{Classes: []apitypes.Class{}}
-	for uri := withQuery(listPath("classes", operands), url.Values{"limit": {"1000"}}); uri != ""; {
+	uri := withQuery(listPath("classes", operands), fullPageQuery())
+	for uri != "" {
 		var page struct {
 			classReport
 			Next string
@@ -159,12 +165,15 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 	if len(operands) == 0 {
 		return report, nil
 	}
+
 	report.Backlog = new(apitypes.Backlog)
-	err := r.Send(ctx, http.MethodGet, withQuery(queuePath(operands[0], "backlog"), url.Values{"state": {state}}), nil, report.Backlog)
-	if refusedWith(err, http.StatusNotFound) { // an empty queue is removed, but its statistics remain
-		err = nil
+	backlogURI := withQuery(queuePath(operands[0], "backlog"), url.Values{"state": {state}})
+	err := r.Send(ctx, http.MethodGet, backlogURI, nil, report.Backlog)
+	queueRemoved := refusedWith(err, http.StatusNotFound) // an empty queue is removed, but its statistics remain
+	if err != nil && !queueRemoved {
+		return nil, err
 	}
-	return report, err
+	return report, nil
 }
 
 // lacksClassesEndpoint tells an older server from an unknown queue, which both cause 404, by a request without a queue.
@@ -185,8 +194,10 @@ func writeClasses(s cli.Screen, report *classReport) error {
 	if anySkipped {
 		headers = append(headers, ">skipped")
 	}
+	headers = append(headers, ">wait", ">run", ">p95", "trouble", "queue", "class")
+	troubleColumn := slices.Index(headers, "trouble")
 
-	t := cli.NewTable(append(headers, ">wait", ">run", ">p95", "trouble", "queue", "class")...)
+	t := cli.NewTable(headers...)
 	for _, c := range report.Classes {
 		trouble := ""
 		if c.FailingSinceMS != 0 {
@@ -197,10 +208,16 @@ func writeClasses(s cli.Screen, report *classReport) error {
 		if anySkipped {
 			row = append(row, countText(c.Skipped))
 		}
-		row = append(row, measuredTime(c.WaitMeanMS, c.Succeeded+c.Failed))
-		row = append(row, measuredTime(c.RunMeanMS, c.Succeeded), measuredTime(c.RunP95MS, c.Succeeded))
-		t.Row(append(row, trouble, queueName(c.QueueEscaped), classLabel(c))...)
-		t.Style(len(row), cli.Yellow)
+		row = append(row,
+			measuredTime(c.WaitMeanMS, c.Succeeded+c.Failed),
+			measuredTime(c.RunMeanMS, c.Succeeded),
+			measuredTime(c.RunP95MS, c.Succeeded),
+			trouble,
+			queueName(c.QueueEscaped),
+			classLabel(c),
+		)
+		t.Row(row...)
+		t.Style(troubleColumn, cli.Yellow)
 	}
 	return t.Write(s)
 }

@@ -80,18 +80,21 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 	}
 
 	action := operands[0]
-	_, known := membershipChanges[action]
-	switch {
-	case action == "recover" && len(operands) == 2:
+	_, changesMembership := membershipChanges[action]
+	if !changesMembership && action != "recover" {
+		return cli.UsageError("cluster %s: expected add, remove, lead or recover (qserver cluster -help)", action)
+	}
+	if len(operands) != 2 {
+		return cli.UsageError("cluster %s: expected one address, or a data directory for recover (qserver cluster -help)", action)
+	}
+
+	if action == "recover" {
 		if err := cli.OnlyFlags(flags, "cluster recover", "look from-store"); err != nil {
 			return err
 		}
 		return maintenance.RecoverNode(operands[1], recovery, stdout, stderr)
-	case !known && action != "recover":
-		return cli.UsageError("cluster %s: expected add, remove, lead or recover (qserver cluster -help)", action)
-	case len(operands) != 2:
-		return cli.UsageError("cluster %s: expected one address, or a data directory for recover (qserver cluster -help)", action)
 	}
+
 	if err := cli.OnlyFlags(flags, "cluster "+action, remote.Flags+" json"); err != nil {
 		return err
 	}
@@ -114,13 +117,17 @@ var membershipChanges = map[string]struct{ method, path, done string }{
 func changeMembership(ctx context.Context, r *remote.Server, action, address string, asJSON bool, stdout io.Writer) error {
 	change := membershipChanges[action]
 	uri := change.path + "?" + url.Values{"address": {address}}.Encode()
-	err := fetchOrPrintJSON(ctx, r, change.method, uri, nil, new(any), asJSON, stdout)
+	raw, err := requestJSON(ctx, r, change.method, uri, nil)
 	if refusedWith(err, http.StatusNotFound) {
 		// Only the nodes of a cluster have these endpoints.
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("cluster %s: this server was started without -cluster; select a cluster node with -admin", action))
 	}
-	if err != nil || asJSON {
+	if err != nil {
 		return err
+	}
+
+	if asJSON {
+		return json.NewEncoder(stdout).Encode(raw)
 	}
 	_, err = fmt.Fprintf(stdout, change.done, address)
 	return err
@@ -128,7 +135,11 @@ func changeMembership(ctx context.Context, r *remote.Server, action, address str
 
 func printClusterText(ctx context.Context, r *remote.Server, environ []string, stdout io.Writer) error {
 	s, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
-		err = fetchOrPrintJSON(ctx, r, http.MethodGet, cluster.StatusPath, nil, &s, false, stdout)
+		raw, err := requestJSON(ctx, r, http.MethodGet, cluster.StatusPath, nil)
+		if err != nil {
+			return s, err
+		}
+		err = json.Unmarshal(raw, &s)
 		return s, err
 	})
 	if err != nil {
@@ -140,25 +151,31 @@ func printClusterText(ctx context.Context, r *remote.Server, environ []string, s
 // printClusterJSON prints the server's status of the cluster, followed by the verdict that the text form gives as its
 // exit code.
 func printClusterJSON(ctx context.Context, r *remote.Server, stdout io.Writer) error {
+	// Check may ask several times. Keep the last response for printing.
 	var response json.RawMessage
-	s, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
-		if err = r.Send(ctx, http.MethodGet, cluster.StatusPath, nil, &response); err == nil {
-			err = json.Unmarshal(response, &s)
+	fetch := func() (cluster.Status, error) {
+		var status cluster.Status
+		if err := r.Send(ctx, http.MethodGet, cluster.StatusPath, nil, &response); err != nil {
+			return status, err
 		}
-		return s, err
-	})
+		err := json.Unmarshal(response, &status)
+		return status, err
+	}
+	status, checkErr := cluster.Check(ctx, fetch)
 	if response == nil { // not even the first request succeeded
-		return err
+		return checkErr
 	}
 
 	added := `"healthy":true`
-	if problem := cmp.Or(err, s.Err()); problem != nil && s.Role != "alone" {
+	problem := cmp.Or(checkErr, status.Err())
+	if problem != nil && status.Role != "alone" {
 		text, _ := json.Marshal(problem.Error()) // cannot fail for a string
 		added = `"healthy":false,"problem":` + string(text)
 	}
 
 	// Appending keeps the order of the server's fields, and those that only a newer server knows.
-	response = fmt.Appendf(bytes.TrimSuffix(response, []byte("}")), ",%s}", added)
+	unclosed := bytes.TrimSuffix(response, []byte("}"))
+	response = fmt.Appendf(unclosed, ",%s}", added)
 	return json.NewEncoder(stdout).Encode(response)
 }
 

@@ -29,15 +29,20 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
-	rows, _, err := fetchQueues(ctx, r, url.Values{"prefix": {prefix}}, 100)
+	const maxNames = 100
+	rows, _, err := fetchQueues(ctx, r, url.Values{"prefix": {prefix}}, maxNames)
 	if err != nil {
 		return nil
 	}
 
 	all, _ := remote.Decode[apitypes.Queue](rows)
 	for _, q := range all {
+		name, err := url.PathUnescape(q.NameEscaped)
+		if err != nil {
+			continue
+		}
 		// Older servers ignore the prefix parameter, so check it here too.
-		if name, err := url.PathUnescape(q.NameEscaped); err == nil && strings.HasPrefix(name, prefix) && plainName.MatchString(name) {
+		if strings.HasPrefix(name, prefix) && plainName.MatchString(name) {
 			names = append(names, name)
 		}
 	}

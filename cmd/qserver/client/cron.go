@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -98,31 +99,35 @@ const maxScheduleBody = 64 << 10
 func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *apitypes.Schedule, err error) {
 	schedule = new(apitypes.Schedule)
 	var ttl time.Duration
-	flags.StringVar(&schedule.Escaped, "queue", "", "")
+	queue := flags.String("queue", "", "")
 	flags.Func("body", "", func(text string) error { schedule.Base64 = []byte(text); return nil })
 	bodyFile := flags.String("body-file", "", "")
 	flags.StringVar(&schedule.Missed, "missed", "once", "")
 	flags.Func("pri", "", optionalNumber(&schedule.Priority))
-	flags.Func("ttl", "", value.Duration(&ttl, 0, 100*365*24*time.Hour))
+	flags.Func("ttl", "", value.Duration(&ttl, 0, maxDelayOrTTL))
 
 	operands, err := cli.Parse(flags, args, "NAME", "TIMES")
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", nil, err
-	case schedule.Escaped == "":
+	}
+
+	hasBody := schedule.Base64 != nil
+	hasBodyFile := *bodyFile != ""
+	switch {
+	case *queue == "":
 		return "", nil, cli.UsageError("cron: -queue is missing (qserver cron -help)")
-	case schedule.Base64 == nil && *bodyFile == "":
+	case !hasBody && !hasBodyFile:
 		return "", nil, cli.UsageError("cron: -body or -body-file is missing (qserver cron -help)")
-	case schedule.Base64 != nil && *bodyFile != "":
+	case hasBody && hasBodyFile:
 		return "", nil, cli.UsageError("cron: give -body or -body-file, not both")
 	case !slices.Contains([]string{"", "once", "skip"}, schedule.Missed):
 		return "", nil, cli.UsageError("cron: -missed must be once or skip, not %q", schedule.Missed)
 	}
 
-	schedule.Escaped = url.PathEscape(schedule.Escaped)
+	schedule.Escaped = url.PathEscape(*queue)
 	schedule.Line = operands[1]
 	schedule.TTLMS = ttl.Milliseconds()
-	if *bodyFile != "" {
+	if hasBodyFile {
 		schedule.Base64, err = textfile.ReadBytes(*bodyFile, maxScheduleBody)
 		if _, ok := errors.AsType[textfile.TooLargeError](err); ok {
 			return "", nil, cli.WithCode(cli.ExitNotDone, err) // as when the server refuses the body
@@ -149,15 +154,23 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 		path += "/" + action
 	}
 
+	raw, err := requestJSON(ctx, r, method, path, body)
+	if err != nil {
+		return err
+	}
+	if asJSON {
+		return json.NewEncoder(stdout).Encode(raw)
+	}
+
 	var response struct {
 		apitypes.Schedule
 		ID uint64 // of the message that run has enqueued
 	}
-	if err := fetchOrPrintJSON(ctx, r, method, path, body, &response, asJSON, stdout); err != nil || asJSON {
+	if err := json.Unmarshal(raw, &response); err != nil {
 		return err
 	}
 
-	text := "is due next at " + clockText(response.Next)
+	var text string
 	switch {
 	case action == "remove":
 		text = "is removed"
@@ -169,14 +182,20 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 		text = "is still paused: " + commandLine("cron resume", name)
 	case response.Next.IsZero():
 		text = "is finished: its time has passed"
+	default:
+		text = "is due next at " + clockText(response.Next)
 	}
-	_, err := fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), text)
+	_, err = fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), text)
 	return err
 }
 
 func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
-	schedules, err := listOrPrintJSON[apitypes.Schedule](ctx, r, cronPath, "schedules", asJSON, s)
-	if err != nil || asJSON {
+	if asJSON {
+		return printListJSON(ctx, r, cronPath, "schedules", s)
+	}
+
+	schedules, err := fetchList[apitypes.Schedule](ctx, r, cronPath, "schedules")
+	if err != nil {
 		return err
 	}
 	if len(schedules) == 0 {

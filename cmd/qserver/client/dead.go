@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
 
@@ -58,23 +59,35 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
 		}
 		found, err := body.writeSelected(ctx, r, operands[0], limit, *asJSON, stdout, stderr)
-		if err == nil && found == 0 && !*asJSON {
-			_, err = fmt.Fprintf(stdout, "no dead message in %s matches\n", cli.Quoted(operands[0]))
-			body.hintWiderSearch(stderr)
+		if err != nil {
+			return err
 		}
+		if found > 0 || *asJSON {
+			return nil
+		}
+		_, err = fmt.Fprintf(stdout, "no dead message in %s matches\n", cli.Quoted(operands[0]))
+		body.hintWiderSearch(stderr)
 		return err
 	}
 
-	scopeText := ofClassText(body.Filter.Class)
-	if len(operands) == 1 {
-		scopeText += " in " + cli.Quoted(operands[0])
-	}
-	groups, err := listErrorGroups[apitypes.ErrorGroup](ctx, r, "errors", operands, body.Filter.Class, limit, *asJSON, stdout, stderr)
-	if err != nil || *asJSON {
+	query := errorQuery{endpoint: "errors", queues: operands, class: body.Filter.Class, limit: limit}
+	list, err := fetchErrorGroups(ctx, r, query, stderr)
+	if err != nil {
 		return err
 	}
+	if *asJSON {
+		return list.writeJSON(stdout)
+	}
 
+	groups, err := remote.Decode[apitypes.ErrorGroup](list.rows)
+	if err != nil {
+		return err
+	}
 	if len(groups) == 0 {
+		scopeText := ofClassText(body.Filter.Class)
+		if len(operands) == 1 {
+			scopeText += " in " + cli.Quoted(operands[0])
+		}
 		_, err := fmt.Fprintf(stdout, "no dead messages%s\n", scopeText)
 		return err
 	}

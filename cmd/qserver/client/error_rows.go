@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net/url"
 	"slices"
 
 	"qserver/cmd/qserver/cli"
@@ -22,31 +21,52 @@ func listPath(name string, operands []string) string {
 	return "/api/v1/" + name
 }
 
-// listErrorGroups requests the list name, which is "errors", "retries" or "failures", and decodes its first n rows, or
-// all if n is 0. Each row summarizes the messages that share an error. operands may name a queue, and class a job
-// class. With asJSON it prints the rows instead and returns none.
-func listErrorGroups[T any](ctx context.Context, r *remote.Server, name string, operands []string, class *string, n int, asJSON bool, stdout, stderr io.Writer) ([]T, error) {
-	query := url.Values{"limit": {"1000"}}
-	if class != nil {
-		query.Set("class", *class)
+// errorQuery selects error groups. Each group summarizes the messages that share an error.
+type errorQuery struct {
+	endpoint string   // "errors", "retries" or "failures"
+	queues   []string // one queue, or none for all
+	class    *string  // a job class, or nil for all
+	limit    int      // the number of groups, or allRows
+}
+
+// errorList is the result of an errorQuery.
+type errorList struct {
+	endpoint string
+	rows     []json.RawMessage
+	partial  bool // the server has not counted all messages
+}
+
+// fetchErrorGroups requests the groups that q selects. It warns on stderr if the list is incomplete.
+func fetchErrorGroups(ctx context.Context, r *remote.Server, q errorQuery, stderr io.Writer) (errorList, error) {
+	params := fullPageQuery()
+	if q.class != nil {
+		params.Set("class", *q.class)
 	}
-	rows, partial, err := r.ListPartial(ctx, withQuery(listPath(name, operands), query), name)
-	if err == nil && class != nil {
-		err = checkClassOfRows(rows, name, *class)
-	}
+	uri := withQuery(listPath(q.endpoint, q.queues), params)
+	rows, partial, err := r.ListPartial(ctx, uri, q.endpoint)
 	if err != nil {
-		return nil, err
+		return errorList{}, err
 	}
 
+	if q.class != nil {
+		if err := checkClassOfRows(rows, q.endpoint, *q.class); err != nil {
+			return errorList{}, err
+		}
+	}
 	if partial || slices.ContainsFunc(rows, isPartialRow) { // only retries have these fields
 		fmt.Fprintln(stderr, "not all retries were counted, so errors may be missing; -messages lists every retry of a queue")
 	}
 
-	rows = limitRows(rows, n, stderr)
-	if partial && asJSON {
-		return nil, json.NewEncoder(stdout).Encode(map[string]any{name: rows, "partial": true})
+	rows = limitRows(rows, q.limit, stderr)
+	return errorList{endpoint: q.endpoint, rows: rows, partial: partial}, nil
+}
+
+func (l errorList) writeJSON(w io.Writer) error {
+	output := map[string]any{l.endpoint: l.rows}
+	if l.partial {
+		output["partial"] = true
 	}
-	return decodeOrPrintRows[T](rows, name, asJSON, stdout)
+	return json.NewEncoder(w).Encode(output)
 }
 
 func isPartialRow(row json.RawMessage) bool {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
 
@@ -49,24 +50,34 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 		return cli.UsageError("failures: handled failures keep no arguments to search; use -class, or qserver history -search")
 	}
 
-	groups, err := listErrorGroups[apitypes.FailureGroup](ctx, r, "failures", operands, selected.Filter.Class, limit, *asJSON, stdout, stderr)
-	if len(groups) > 0 {
-		defer fmt.Fprintln(stderr, "the server keeps a limited number of errors, so old or rare ones may be missing")
+	query := errorQuery{endpoint: "failures", queues: operands, class: selected.Filter.Class, limit: limit}
+	list, err := fetchErrorGroups(ctx, r, query, stderr)
+	if err != nil {
+		return err
+	}
+	if *asJSON {
+		return list.writeJSON(stdout)
 	}
 
-	switch {
-	case err != nil || *asJSON:
+	groups, err := remote.Decode[apitypes.FailureGroup](list.rows)
+	if err != nil {
 		return err
-	case len(groups) == 0:
-		_, err = fmt.Fprintln(stdout, "no handled failures"+ofClassText(selected.Filter.Class))
+	}
+	if len(groups) == 0 {
+		_, err := fmt.Fprintln(stdout, "no handled failures"+ofClassText(selected.Filter.Class))
 		return err
-	case *full:
+	}
+
+	defer fmt.Fprintln(stderr, "the server keeps a limited number of errors, so old or rare ones may be missing")
+	if *full {
 		return writeFullFailures(stdout, groups)
 	}
 
 	t := cli.NewTable(">failures", "first", "last", "queue", "error")
 	for _, g := range groups {
-		t.Row(fmt.Sprint(g.Count), g.First.Local().Format(time.DateTime), g.Last.Local().Format(time.DateTime), cli.Quoted(g.Queue), errorLabel(g.Class, g.Error))
+		first := g.First.Local().Format(time.DateTime)
+		last := g.Last.Local().Format(time.DateTime)
+		t.Row(fmt.Sprint(g.Count), first, last, cli.Quoted(g.Queue), errorLabel(g.Class, g.Error))
 	}
 	return t.Write(withoutWidthLimit(cli.NewScreen(stdout, environ)))
 }

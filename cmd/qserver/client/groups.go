@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -99,25 +98,34 @@ func groupStateText(g *apitypes.MessageGroup) string {
 // purgeSelected deletes the ready and delayed messages that match a message group, a job class or a search. If the
 // server is too old to select both states at once, it runs one action for each.
 func (c *bulkCommand) purgeSelected(ctx context.Context, selected bulkRequest) error {
-	purge := func(state string) error {
-		return c.run(ctx, &bulkRequest{Do: "delete", State: state, Filter: selected.Filter})
+	err := c.run(ctx, &bulkRequest{Do: "delete", State: apitypes.Waiting, Filter: selected.Filter})
+	if isUnknownStateError(err) {
+		return c.purgeEachState(ctx, selected)
+	}
+	if err != nil {
+		return err
 	}
 
-	err := purge(apitypes.Waiting)
 	// Report what the purge has left. For a search, run has already done so.
-	if err == nil && !c.dryRun && selected.Filter.Search == nil {
+	if !c.dryRun && selected.Filter.Search == nil {
 		c.hintUnpurged(ctx, selected)
 	}
-	if !isUnknownStateError(err) {
-		return err
-	}
+	return nil
+}
 
+// purgeEachState is purgeSelected for an older server. Skipped messages do not stop it, but are reported at the end.
+func (c *bulkCommand) purgeEachState(ctx context.Context, selected bulkRequest) error {
 	fmt.Fprintln(c.stderr, "this server is older and misses messages that come due during the purge; check the group afterwards")
+
 	// Delete the ready messages first: deleting a retry that holds the group would let them run.
-	if err = purge("ready"); err != nil && !errors.Is(err, errSkipped) {
+	readyErr := c.run(ctx, &bulkRequest{Do: "delete", State: "ready", Filter: selected.Filter})
+	if readyErr != nil && !errors.Is(readyErr, errSkipped) {
+		return readyErr
+	}
+	if err := c.run(ctx, &bulkRequest{Do: "delete", State: "delayed", Filter: selected.Filter}); err != nil {
 		return err
 	}
-	return cmp.Or(purge("delayed"), err)
+	return readyErr
 }
 
 // hintUnpurged prints how many live messages still match after a purge, if any do.

@@ -69,11 +69,11 @@ func (b *bulkRequest) hintWiderSearch(stderr io.Writer) {
 // hintRemainingMatches says where the text may remain after a delete by -search, which may be meant to erase a
 // person's data. b.Filter.Search must not be nil. A failed count is only printed, because the delete has succeeded.
 func (b *bulkRequest) hintRemainingMatches(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) {
-	flags := []string{"-search", *b.Filter.Search}
+	flags := []string{"-state", "all", "-search", *b.Filter.Search}
 	if b.Filter.IgnoreCase {
 		flags = append(flags, "-ignore-case")
 	}
-	peekCommandLine := commandLine("peek", queue, append([]string{"-state", "all"}, flags...)...)
+	peekCommandLine := commandLine("peek", queue, flags...)
 
 	for _, state := range []string{apitypes.Waiting, "reserved", "dead"} {
 		selection := bulkRequest{State: state}
@@ -102,7 +102,7 @@ func (b *bulkRequest) hintRemainingMatches(ctx context.Context, r *remote.Server
 
 // hintRecurringMatches names the recurring jobs, of any queue, that would enqueue the text of -search again.
 func (b *bulkRequest) hintRecurringMatches(ctx context.Context, r *remote.Server, stderr io.Writer) {
-	schedules, err := listOrPrintJSON[apitypes.Schedule](ctx, r, cronPath, "schedules", false, io.Discard)
+	schedules, err := fetchList[apitypes.Schedule](ctx, r, cronPath, "schedules")
 	if err != nil {
 		fmt.Fprintf(stderr, "cannot search the recurring jobs: %s\n", cli.Printable(err.Error()))
 		return

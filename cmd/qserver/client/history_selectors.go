@@ -48,7 +48,8 @@ func (s *attemptSelectors) registerFlags(flags *flag.FlagSet) {
 	})
 }
 
-// query returns the endpoint's parameters. Its times are absolute, so that all pages have the same range.
+// query returns the endpoint's parameters. Its times are absolute, so that all pages have the same range. It also
+// describes that range in s.rangeText.
 func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
 	if len(s.job.IDs) > 1 {
 		return nil, cli.UsageError("history: -id takes the ID of one message (qserver history -help)")
@@ -64,7 +65,9 @@ func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
 
 	var since time.Time
 	if s.since != nil {
-		if since, err = parseRangeTime(*s.since, now, time.Time{}); err != nil {
+		var noStart time.Time
+		since, err = parseRangeTime(*s.since, now, noStart)
+		if err != nil {
 			return nil, cli.UsageError("history: -since %q: %v", *s.since, err)
 		}
 		s.rangeText = " since " + since.Local().Format(time.DateTime)
@@ -108,7 +111,8 @@ func (s *attemptSelectors) maskNote(jobs []apitypes.LoggedJob) string {
 // advice returns lines that say how to find what the selectors may have left out.
 func (s *attemptSelectors) advice(found bool) string {
 	var b strings.Builder
-	if slices.Contains(s.outcomes, apitypes.OutcomeFailed) && len(s.outcomes) == 1 {
+	onlyFailed := len(s.outcomes) == 1 && s.outcomes[0] == apitypes.OutcomeFailed
+	if onlyFailed {
 		b.WriteString("for all failures, including dead letters and those that a framework handled, pass -outcome failed,handled,dead\n")
 	}
 

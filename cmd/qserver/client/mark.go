@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -32,8 +33,13 @@ func mark(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 	if err != nil {
 		return err
 	}
-	if err := fetchOrPrintJSON(ctx, r, http.MethodPost, "/api/v1/marks", apitypes.MarkRequest{Text: operands[0]}, new(any), *asJSON, stdout); err != nil || *asJSON {
+
+	raw, err := requestJSON(ctx, r, http.MethodPost, "/api/v1/marks", apitypes.MarkRequest{Text: operands[0]})
+	if err != nil {
 		return err
+	}
+	if *asJSON {
+		return json.NewEncoder(stdout).Encode(raw)
 	}
 	_, err = fmt.Fprintf(stdout, "marked: %s\n", cli.Printable(operands[0]))
 	return err

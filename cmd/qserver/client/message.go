@@ -22,7 +22,7 @@ import (
 // writeMessages prints the first n messages that query selects, or all if n is 0. It returns how many it printed.
 func writeMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, n int, asJSON bool, stdout, stderr io.Writer) (int, error) {
 	if n > 0 {
-		query.Set("limit", strconv.Itoa(min(n, 1000)))
+		query.Set("limit", strconv.Itoa(min(n, maxPageSize)))
 	}
 	write := writeJSONLines
 	if !asJSON {
@@ -42,7 +42,9 @@ func writeMessages(ctx context.Context, r *remote.Server, queue string, query ur
 func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, stderr io.Writer, use func([]json.RawMessage) error) (n int, more bool, err error) {
 	// unread counts the bodies that a search could not read. It becomes nil if any page omits that number.
 	unread := new(int64)
-	for uri := withQuery(queuePath(queue, "messages"), query); uri != "" && n < limit && err == nil; {
+	var useErr error
+	uri := withQuery(queuePath(queue, "messages"), query)
+	for uri != "" && n < limit {
 		var page struct {
 			Messages []json.RawMessage
 			Next     string
@@ -62,13 +64,17 @@ func readMessages(ctx context.Context, r *remote.Server, queue string, query url
 		n += len(rows)
 		uri = remote.NextPage(uri, page.Next)
 		more = uri != "" || len(rows) < len(page.Messages)
-		err = use(rows)
+		useErr = use(rows)
+		if useErr != nil {
+			break
+		}
 	}
 
-	if query.Has("search") && (unread == nil || *unread > 0) {
+	mayHaveUnread := unread == nil || *unread > 0
+	if query.Has("search") && mayHaveUnread {
 		fmt.Fprintln(stderr, unreadText(unread, query.Get("state")))
 	}
-	return n, more, err
+	return n, more, useErr
 }
 
 // writeMessageTexts decodes messages and prints them as text.

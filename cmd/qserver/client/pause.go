@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -55,8 +56,9 @@ func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) err
 	var body apitypes.PauseRequest
 	flags.StringVar(&body.What, "what", "reserve", "")
 	flags.StringVar(&body.Reason, "reason", "", "")
+	const maxLength = 10 * 365 * 24 * time.Hour
 	var length time.Duration
-	flags.Func("for", "", config.Duration(&length, time.Second, 10*365*24*time.Hour))
+	flags.Func("for", "", config.Duration(&length, time.Second, maxLength))
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
@@ -88,17 +90,25 @@ func changePause(ctx context.Context, r *remote.Server, queue, action string, bo
 		return cli.UsageError("%s: %w", action, err)
 	}
 
+	raw, err := requestJSON(ctx, r, http.MethodPost, scopePath(scope, action), body)
+	if err != nil {
+		return err
+	}
+	if asJSON {
+		return json.NewEncoder(stdout).Encode(raw)
+	}
+
 	var q struct {
 		apitypes.Queue
 		Items *int64 `json:"items"` // absent for a pattern
 	}
-	if err := fetchOrPrintJSON(ctx, r, http.MethodPost, scopePath(scope, action), body, &q, asJSON, stdout); err != nil || asJSON {
+	if err := json.Unmarshal(raw, &q); err != nil {
 		return err
 	}
 
 	text := cli.Quoted(queue) + " is " + cmp.Or(wording.Pause(q.Paused), "resumed")
 	switch {
-	case q.Items == nil:
+	case q.Items == nil: // a pattern has no counts
 	case q.EnqueuedTotal == 0: // perhaps the name is wrong
 		text += " (it has never had a message)"
 	default:

@@ -66,23 +66,25 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	p.queue = operands[0]
 	p.stateGiven = isSet(flags, "state")
 
+	hasKey := key != nil
 	hasID := len(operands) == 2
-	if p.selected.hasJobFilter() && (key != nil || hasID) {
+	if p.selected.hasJobFilter() && (hasKey || hasID) {
 		return cli.UsageError("peek: -class and -search cannot be combined with ID or -key")
 	}
 	if err := checkGroupFilter(ctx, p.server, p.selected.Filter.Group); err != nil {
 		return err
 	}
-	if key != nil && hasID {
+	if hasKey && hasID {
 		return cli.UsageError("peek: give ID or -key, not both")
 	}
 
-	if key != nil {
+	if hasKey {
 		return p.printByKey(ctx, *key)
 	}
 	if hasID {
 		var ids []uint64
-		if err := messageIDsFlag(&ids)(operands[1]); err != nil || len(ids) != 1 {
+		parseIDs := messageIDsFlag(&ids)
+		if err := parseIDs(operands[1]); err != nil || len(ids) != 1 {
 			return cli.UsageError("peek: expected the ID of one message, not %q (qserver peek -help)", operands[1])
 		}
 		return p.printByID(ctx, ids[0])
@@ -121,9 +123,16 @@ func (p *peeker) printByID(ctx context.Context, id uint64) error {
 		return writeBody(ctx, p.server, p.queue, group, id, p.stdout)
 	}
 
+	raw, err := requestJSON(ctx, p.server, http.MethodGet, messagePath(p.queue, group, id, ""), nil)
+	if err != nil {
+		return err
+	}
+	if p.asJSON {
+		return json.NewEncoder(p.stdout).Encode(raw)
+	}
+
 	var m apitypes.Message
-	err := fetchOrPrintJSON(ctx, p.server, http.MethodGet, messagePath(p.queue, group, id, ""), nil, &m, p.asJSON, p.stdout)
-	if err != nil || p.asJSON {
+	if err := json.Unmarshal(raw, &m); err != nil {
 		return err
 	}
 	return writeMessage(p.stdout, &m)

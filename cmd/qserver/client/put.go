@@ -62,10 +62,14 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	var message newMessage
 	message.registerFlags(flags)
 	operands, err := cli.Parse(flags, args, "QUEUE", "[BODY]")
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case *lines && len(operands) == 2:
+	}
+	queue := operands[0]
+	hasBody := len(operands) == 2
+
+	switch {
+	case *lines && hasBody:
 		return cli.UsageError("put: give BODY or -lines, not both")
 	case *lines && message.Dedup != "":
 		return cli.UsageError("put: -dedup with -lines would keep only the first line")
@@ -80,7 +84,7 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		defer stop()
 		sender := lineSender{
 			server:   r,
-			queue:    operands[0],
+			queue:    queue,
 			template: message,
 			raw:      *raw,
 			asJSON:   *asJSON,
@@ -90,15 +94,19 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		return sender.run(ctx, os.Stdin)
 	}
 
-	if len(operands) == 2 {
+	if hasBody {
 		message.Base64 = []byte(operands[1])
 		if operands[1] == "-" {
 			fmt.Fprintln(stderr, `qserver: warning: the body is the character "-"; to enqueue standard input, omit BODY`)
 		}
-	} else if message.Base64, err = readBody(os.Stdin, newBodyLimit(ctx, r, operands[0])); err != nil {
-		return err
+	} else {
+		limit := newBodyLimit(ctx, r, queue)
+		message.Base64, err = readBody(os.Stdin, limit)
+		if err != nil {
+			return err
+		}
 	}
-	return putMessage(ctx, r, operands[0], message, *asJSON, stdout)
+	return putMessage(ctx, r, queue, message, *asJSON, stdout)
 }
 
 // putMessage enqueues one message and prints the result.

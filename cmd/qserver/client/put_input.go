@@ -63,8 +63,9 @@ func readBody(stdin *os.File, limit bodyLimit) ([]byte, error) {
 // with io.EOF. A line longer than smallBody is checked against limit.
 func readLine(stdin *bufio.Reader, lineNumber int, limit bodyLimit) ([]byte, error) {
 	var pieces [][]byte
-	for size := int64(0); ; {
-		piece, err := stdin.ReadSlice('\n')
+	var size int64
+	for {
+		piece, readErr := stdin.ReadSlice('\n')
 		size += int64(len(piece))
 		if size > smallBody {
 			maxSize, err := limit()
@@ -77,13 +78,14 @@ func readLine(stdin *bufio.Reader, lineNumber int, limit bodyLimit) ([]byte, err
 			}
 		}
 
-		switch err {
-		case bufio.ErrBufferFull:
+		switch readErr {
+		case bufio.ErrBufferFull: // the line continues
 			pieces = append(pieces, bytes.Clone(piece))
 		case nil, io.EOF:
-			return bytes.Join(append(pieces, piece), nil), err
+			pieces = append(pieces, piece)
+			return bytes.Join(pieces, nil), readErr
 		default:
-			return nil, inputError("standard input", err)
+			return nil, inputError("standard input", readErr)
 		}
 	}
 }

@@ -141,7 +141,8 @@ func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReade
 		if err := s.addToBatch(line); err != nil {
 			return err
 		}
-		batchFull := s.linesRead-s.linesStored == batchLines || s.batch.Len() >= batchBytes
+		unsentLines := s.linesRead - s.linesStored
+		batchFull := unsentLines == batchLines || s.batch.Len() >= batchBytes
 		if batchFull {
 			if err := s.flush(sendCtx); err != nil {
 				return err
@@ -155,13 +156,16 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 	if len(line) == 0 {
 		return nil
 	}
-	if s.linesRead == 0 && !s.raw && bytes.ContainsRune(textfile.FirstLine(line), '\r') {
+	isOnlyLine := s.linesRead == 0
+	if isOnlyLine && !s.raw && bytes.ContainsRune(textfile.FirstLine(line), '\r') {
 		return errCRLines
 	}
 
 	// Ctrl-C also kills the program that writes to the pipe, often in the middle of a line. The end of the input can
 	// then arrive just before this process has handled the signal, and that fragment must not become a job.
-	if info, err := stdin.Stat(); err == nil && !info.Mode().IsRegular() {
+	info, err := stdin.Stat()
+	isStream := err == nil && !info.Mode().IsRegular()
+	if isStream {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)

@@ -68,7 +68,8 @@ func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Wr
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(report)
 	}
-	if max(len(report.Groups), len(report.Reserved), len(report.Errors)) >= shownRows {
+	longestTable := max(len(report.Groups), len(report.Reserved), len(report.Errors))
+	if longestTable >= shownRows {
 		defer fmt.Fprintf(stderr, "each table shows at most %d rows; qserver peek and qserver dead list more\n", shownRows)
 	}
 	return writeQueue(cli.NewScreen(stdout, environ), name, &report)
@@ -110,9 +111,11 @@ func firstPage(ctx context.Context, r *remote.Server, uri string, query url.Valu
 func writeQueue(s cli.Screen, name string, report *queueReport) error {
 	var q apitypes.Queue
 	var queueSettings map[string]apitypes.Setting
-	errorGroups, err := remote.Decode[apitypes.ErrorGroup](report.Errors)
+	errorGroups, groupsErr := remote.Decode[apitypes.ErrorGroup](report.Errors)
 	reserved, reservedErr := remote.Decode[apitypes.Message](report.Reserved)
-	if err := errors.Join(err, reservedErr, json.Unmarshal(report.Queue, &q), json.Unmarshal(report.Settings, &queueSettings)); err != nil {
+	queueErr := json.Unmarshal(report.Queue, &q)
+	settingsErr := json.Unmarshal(report.Settings, &queueSettings)
+	if err := errors.Join(groupsErr, reservedErr, queueErr, settingsErr); err != nil {
 		return err
 	}
 
@@ -121,7 +124,9 @@ func writeQueue(s cli.Screen, name string, report *queueReport) error {
 	}
 
 	trouble, style := problemLabel(&q)
-	fmt.Fprintln(s, s.Paint(cli.Bold, cli.Quoted(name))+strings.TrimRight("  "+s.Paint(style, trouble), " "))
+	title := s.Paint(cli.Bold, cli.Quoted(name))
+	troubleSuffix := strings.TrimRight("  "+s.Paint(style, trouble), " ")
+	fmt.Fprintln(s, title+troubleSuffix)
 	writeQueueProblems(row, &q)
 	writeQueueBacklog(row, &q)
 	writeQueueActivity(row, &q)

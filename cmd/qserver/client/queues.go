@@ -1,12 +1,12 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
 	"math"
+	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
@@ -73,15 +73,18 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err != nil {
 		return err
 	}
-	if len(operands) == 0 && limit == 0 {
+	isOverview := len(operands) == 0 && limit == allRows
+	if isOverview {
 		listed = slices.DeleteFunc(listed, isHealthyControlQueue)
 	}
 	if err := writeQueues(cli.NewScreen(stdout, environ), listed, about); err != nil {
 		return err
 	}
-	if len(listed) < len(rows) {
-		_, err = fmt.Fprintln(stdout, "to list Celery's control queues, run: qserver queues .pidbox")
+
+	if len(listed) == len(rows) { // no queue was hidden
+		return nil
 	}
+	_, err = fmt.Fprintln(stdout, "to list Celery's control queues, run: qserver queues .pidbox")
 	return err
 }
 
@@ -106,7 +109,7 @@ func writeQueues(s cli.Screen, all []apitypes.Queue, about apitypes.QueueList) e
 
 	for _, p := range about.PausedPatterns {
 		pattern := p.Pattern
-		p.Pattern = ""
+		p.Pattern = "" // or wording.Pause would name it again
 		if _, err := fmt.Fprintf(s, "pattern %s is %s\n", cli.Quoted(pattern), wording.Pause(&p)); err != nil {
 			return err
 		}
@@ -114,54 +117,68 @@ func writeQueues(s cli.Screen, all []apitypes.Queue, about apitypes.QueueList) e
 	return nil
 }
 
-// fetchQueues requests the first n queues that match query, or all if n is 0. about holds the number of matching queues
-// and the paused patterns.
-func fetchQueues(ctx context.Context, r *remote.Server, query url.Values, n int) (rows []json.RawMessage, about apitypes.QueueList, err error) {
-	const page = 1000
-	uri := "/api/v1/queues"
-	n = cmp.Or(n, math.MaxInt)
-	query.Set("limit", strconv.Itoa(min(n, page)))
+// fetchQueues requests up to limit queues that match query, or all for allRows. about holds the number of matching
+// queues and the paused patterns.
+func fetchQueues(ctx context.Context, r *remote.Server, query url.Values, limit int) (rows []json.RawMessage, about apitypes.QueueList, err error) {
+	if limit == allRows {
+		limit = math.MaxInt
+	}
+	query.Set("limit", strconv.Itoa(min(limit, maxPageSize)))
 
-	for uri = withQuery(uri, query); uri != "" && len(rows) < n; {
+	uri := withQuery("/api/v1/queues", query)
+	for uri != "" && len(rows) < limit {
 		var answer struct {
 			Queues []json.RawMessage
 			apitypes.QueueList
 			Next string
 		}
-		if err := r.Send(ctx, "GET", uri, nil, &answer); err != nil {
+		if err := r.Send(ctx, http.MethodGet, uri, nil, &answer); err != nil {
 			return nil, about, err
 		}
 
 		rows = append(rows, answer.Queues...)
 		about = answer.QueueList
-		uri = remote.NextPage(uri, answer.Next)
 		about.Matching = max(about.Matching, int64(len(rows)))
+		uri = remote.NextPage(uri, answer.Next)
 	}
-	return rows[:min(n, len(rows))], about, nil
+	return firstRows(rows, limit), about, nil
 }
 
 // queueTable builds the table of queues. It adds columns for the failure rate and the retries only if a queue has any,
 // so that the usual table stays narrow.
 func queueTable(all []apitypes.Queue) *cli.Table {
 	head := []string{"~queue", ">ready", ">reserved", ">delayed", ">dead", ">oldest", ">in/s", ">out/s", ">workers"}
-	failures := slices.ContainsFunc(all, func(q apitypes.Queue) bool { return q.FailureRate > 0 || q.Retrying > 0 })
-	if failures {
+	anyFailures := slices.ContainsFunc(all, func(q apitypes.Queue) bool { return q.FailureRate > 0 || q.Retrying > 0 })
+	if anyFailures {
 		head = append(head, ">failed", ">retries")
 	}
-	t := cli.NewTable(append(head, "trouble")...)
+	head = append(head, "trouble")
+	deadColumn := slices.Index(head, ">dead")
+	troubleColumn := slices.Index(head, "trouble")
 
+	t := cli.NewTable(head...)
 	for i := range all {
 		q := &all[i]
-		row := []string{queueName(q.NameEscaped), fmt.Sprint(q.Ready), countText(q.Reserved), countText(q.Delayed), countText(q.Dead), wording.Age(q.OldestMS),
-			rateText(q.InPerS), rateText(q.OutPerS), countText(q.ConsumersWaiting + q.ConsumersWorking)}
-		if failures {
+		row := []string{
+			queueName(q.NameEscaped),
+			fmt.Sprint(q.Ready),
+			countText(q.Reserved),
+			countText(q.Delayed),
+			countText(q.Dead),
+			wording.Age(q.OldestMS),
+			rateText(q.InPerS),
+			rateText(q.OutPerS),
+			countText(q.ConsumersWaiting + q.ConsumersWorking),
+		}
+		if anyFailures {
 			row = append(row, wording.Percent(q.FailureRate), retriesText(q))
 		}
 		trouble, style := problemLabel(q)
-		t.Row(append(row, trouble)...)
-		const deadColumn = 4
+		row = append(row, trouble)
+
+		t.Row(row...)
 		t.Style(deadColumn, cli.Yellow)
-		t.Style(len(row), style)
+		t.Style(troubleColumn, style)
 	}
 	return t
 }

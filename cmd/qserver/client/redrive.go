@@ -43,7 +43,7 @@ not undone. Releasing a reserved message does not count as a failed attempt.
 
 func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, bulk := bulkFlags("redrive", environ, stdout, stderr)
-	body := bulkRequest{Do: "redrive"}
+	var body bulkRequest
 	body.registerFlags(flags)
 	flags.StringVar(&body.To, "to", "", "")
 	flags.StringVar(&body.State, "state", "dead", "")
@@ -62,16 +62,20 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return stopActions(ctx, bulk.server, bulk.queue, bulk.asJSON, stdout)
 	}
 
-	if *remove {
+	switch {
+	case *remove:
 		body.Do = "delete"
-	}
-	if body.State == "reserved" && body.Do == "redrive" && body.To == "" {
+	case body.State == "reserved" && body.To == "":
 		body.Do = "release"
+	default:
+		body.Do = "redrive"
 	}
 
 	// Ask before deleting, and before releasing jobs without -id, because workers may still be running them.
 	needsConfirmation := body.Do == "delete" || (body.Do == "release" && body.IDs == nil)
-	bulk.yes = bulk.yes || !needsConfirmation
+	if !needsConfirmation {
+		bulk.yes = true
+	}
 	return bulk.run(ctx, &body)
 }
 
@@ -88,7 +92,8 @@ func stopActions(ctx context.Context, r *remote.Server, queue string, asJSON boo
 
 	stopped := 0
 	for _, a := range actions {
-		if name, _ := url.PathUnescape(a.Escaped); name != queue || a.Ended {
+		actionQueue, _ := url.PathUnescape(a.Escaped)
+		if actionQueue != queue || a.Ended {
 			continue
 		}
 		if err := r.Send(ctx, http.MethodDelete, "/api/v1/actions/"+a.ID, nil, &a); err != nil {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/url"
+	"strconv"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
@@ -32,16 +33,13 @@ func isSet(flags *flag.FlagSet, name string) (set bool) {
 	return set
 }
 
-// fetchOrPrintJSON sends a request and decodes the response into v. With asJSON it prints the response instead.
-func fetchOrPrintJSON(ctx context.Context, r *remote.Server, method, uri string, body, v any, asJSON bool, stdout io.Writer) error {
+// requestJSON sends a request and returns the response undecoded, so that -json can print all of its fields.
+func requestJSON(ctx context.Context, r *remote.Server, method, uri string, body any) (json.RawMessage, error) {
 	var response json.RawMessage
 	if err := r.Send(ctx, method, uri, body, &response); err != nil {
-		return err
+		return nil, err
 	}
-	if asJSON {
-		return json.NewEncoder(stdout).Encode(response)
-	}
-	return json.Unmarshal(response, v)
+	return response, nil
 }
 
 // errEnough stops the paging in readRows once it has reached its limit.
@@ -64,21 +62,31 @@ func readRows(ctx context.Context, r *remote.Server, uri, name string, limit int
 	return n, err
 }
 
-// listOrPrintJSON requests all pages of a list and decodes the rows in the field name. With asJSON it prints them instead
-// and returns none.
-func listOrPrintJSON[T any](ctx context.Context, r *remote.Server, uri, name string, asJSON bool, stdout io.Writer) ([]T, error) {
-	rows, err := r.List(ctx, withQuery(uri, url.Values{"limit": {"1000"}}), name)
+// fetchList requests all pages of a list and decodes the rows, which are in the named field of each response.
+func fetchList[T any](ctx context.Context, r *remote.Server, path, field string) ([]T, error) {
+	rows, err := r.List(ctx, withQuery(path, fullPageQuery()), field)
 	if err != nil {
 		return nil, err
 	}
-	return decodeOrPrintRows[T](rows, name, asJSON, stdout)
+	return remote.Decode[T](rows)
 }
 
-func decodeOrPrintRows[T any](rows []json.RawMessage, name string, asJSON bool, stdout io.Writer) ([]T, error) {
-	if asJSON {
-		return nil, json.NewEncoder(stdout).Encode(map[string]any{name: rows})
+// printListJSON requests all pages of a list and prints them as one object, with the rows in the named field.
+func printListJSON(ctx context.Context, r *remote.Server, path, field string, stdout io.Writer) error {
+	rows, err := r.List(ctx, withQuery(path, fullPageQuery()), field)
+	if err != nil {
+		return err
 	}
-	return remote.Decode[T](rows)
+	return json.NewEncoder(stdout).Encode(map[string]any{field: rows})
+}
+
+const (
+	maxPageSize = 1000 // the most rows that one request asks for
+	allRows     = 0    // as a limit on the number of rows
+)
+
+func fullPageQuery() url.Values {
+	return url.Values{"limit": {strconv.Itoa(maxPageSize)}}
 }
 
 // firstRows returns the first n rows, or all for 0.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
 
@@ -67,41 +68,58 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		}
 		body.Do = action
 	}
-	if bulk.dryRun && body.Do == "" {
+	hasAction := body.Do != ""
+	if bulk.dryRun && !hasAction {
 		return cli.UsageError("retries: -dry-run needs the action to preview: add -now, -bury or -delete")
 	}
 
-	needsQueue := body.Do != "" || *listMessages || body.hasPerMessageFilter()
+	wantsMessages := *listMessages || body.hasPerMessageFilter()
+	needsQueue := hasAction || wantsMessages
 	if needsQueue && len(operands) == 0 {
 		return cli.UsageError("retries: name a QUEUE to list or change messages (qserver retries -help)")
 	}
 
-	switch {
-	case body.Do != "":
+	if hasAction {
 		bulk.queue = operands[0]
-		// Only -bury and -delete ask for confirmation.
-		bulk.yes = bulk.yes || body.Do == "redrive"
-		return bulk.run(ctx, &body)
-	case *listMessages || body.hasPerMessageFilter():
-		found, err := body.writeSelected(ctx, bulk.server, operands[0], limit, bulk.asJSON, stdout, stderr)
-		if err != nil || found > 0 {
-			return err
+		if body.Do == "redrive" { // only -bury and -delete ask for confirmation
+			bulk.yes = true
 		}
-	default:
-		groups, err := listErrorGroups[apitypes.RetryGroup](ctx, bulk.server, "retries", operands, body.Filter.Class, limit, bulk.asJSON, stdout, stderr)
+		return bulk.run(ctx, &body)
+	}
+
+	if wantsMessages {
+		found, err := body.writeSelected(ctx, bulk.server, operands[0], limit, bulk.asJSON, stdout, stderr)
 		if err != nil {
 			return err
 		}
-		if len(groups) > 0 {
-			return writeRetries(cli.NewScreen(stdout, environ), groups, body.Filter.Class)
+		if found == 0 && !bulk.asJSON {
+			return writeNoRetries(&body, stdout, stderr)
 		}
-	}
-
-	if bulk.asJSON {
 		return nil
 	}
-	_, err = fmt.Fprintln(stdout, "no retries found")
-	body.hintWiderSearch(stderr)
+
+	query := errorQuery{endpoint: "retries", queues: operands, class: body.Filter.Class, limit: limit}
+	list, err := fetchErrorGroups(ctx, bulk.server, query, stderr)
+	if err != nil {
+		return err
+	}
+	if bulk.asJSON {
+		return list.writeJSON(stdout)
+	}
+
+	groups, err := remote.Decode[apitypes.RetryGroup](list.rows)
+	if err != nil {
+		return err
+	}
+	if len(groups) == 0 {
+		return writeNoRetries(&body, stdout, stderr)
+	}
+	return writeRetries(cli.NewScreen(stdout, environ), groups, body.Filter.Class)
+}
+
+func writeNoRetries(selected *bulkRequest, stdout, stderr io.Writer) error {
+	_, err := fmt.Fprintln(stdout, "no retries found")
+	selected.hintWiderSearch(stderr)
 	return err
 }
 

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -54,8 +55,17 @@ func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 	if *force {
 		path += "?force=true"
 	}
+
+	raw, err := requestJSON(ctx, server, http.MethodPost, path, nil)
+	if err != nil {
+		return err
+	}
+	if *asJSON {
+		return json.NewEncoder(stdout).Encode(raw)
+	}
+
 	var result RoleAnswer
-	if err := fetchOrPrintJSON(ctx, server, http.MethodPost, path, nil, &result, *asJSON, stdout); err != nil || *asJSON {
+	if err := json.Unmarshal(raw, &result); err != nil {
 		return err
 	}
 
@@ -103,9 +113,18 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return cli.UsageError("follow %s: %w", operands[0], err)
 	}
 
+	query := url.Values{"master": {to}, "timeout": {timeout.String()}}
+	uri := FollowPath + "?" + query.Encode()
+	raw, err := requestJSON(ctx, r, http.MethodPost, uri, nil)
+	if err != nil {
+		return err
+	}
+	if *asJSON {
+		return json.NewEncoder(stdout).Encode(raw)
+	}
+
 	var got RoleAnswer
-	uri := FollowPath + "?" + url.Values{"master": {to}, "timeout": {timeout.String()}}.Encode()
-	if err := fetchOrPrintJSON(ctx, r, http.MethodPost, uri, nil, &got, *asJSON, stdout); err != nil || *asJSON {
+	if err := json.Unmarshal(raw, &got); err != nil {
 		return err
 	}
 

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -83,7 +82,13 @@ func (b *bulkRequest) hasPerMessageFilter() bool {
 // query returns the selectors of b as the URL parameters of a list or count request.
 func (b *bulkRequest) query() url.Values {
 	query := url.Values{}
-	for name, text := range map[string]*string{"error": b.Filter.Error, "group": b.Filter.Group, "class": b.Filter.Class, "search": b.Filter.Search} {
+	filters := map[string]*string{
+		"error":  b.Filter.Error,
+		"group":  b.Filter.Group,
+		"class":  b.Filter.Class,
+		"search": b.Filter.Search,
+	}
+	for name, text := range filters {
 		if text != nil {
 			query.Set(name, *text)
 		}
@@ -91,15 +96,19 @@ func (b *bulkRequest) query() url.Values {
 	if b.Filter.IgnoreCase {
 		query.Set("ignore_case", "true")
 	}
+	if b.Filter.Text != "" {
+		query.Set("filter", b.Filter.Text)
+	}
+	if b.State != "" {
+		query.Set("state", b.State)
+	}
 
 	var ids []string
 	for _, id := range b.IDs {
 		ids = append(ids, strconv.FormatUint(id, 10))
 	}
-	for name, text := range map[string]string{"state": b.State, "filter": b.Filter.Text, "id": strings.Join(ids, ",")} {
-		if text != "" {
-			query.Set(name, text)
-		}
+	if len(ids) > 0 {
+		query.Set("id", strings.Join(ids, ","))
 	}
 	return query
 }
@@ -154,26 +163,39 @@ func (b *bulkRequest) checkJobSelectors(ctx context.Context, r *remote.Server, q
 	return getSelected(ctx, r, withQuery(queuePath(queue, "messages"), query), query, new(struct{}))
 }
 
+// errorEndpoints maps a message state to the endpoint that lists its errors.
+var errorEndpoints = map[string]string{"dead": "errors", apitypes.Retrying: "retries"}
+
 // resolveErrorFilter handles an -error that was copied from a listing, including its "[CLASS] " prefix and escapes. It finds
 // the listed row, and sets b.Filter to that row's error and job class. If an error has exactly the given text, or no
 // row matches, the filter is unchanged.
 func (b *bulkRequest) resolveErrorFilter(ctx context.Context, r *remote.Server, queue string) error {
-	endpoint := map[string]string{"dead": "errors", apitypes.Retrying: "retries"}[b.State]
-	// Text without a bracket or a backslash has neither a class prefix nor an escape.
-	if b.Filter.Error == nil || endpoint == "" || !strings.ContainsAny(*b.Filter.Error, `[\`) {
+	endpoint, hasListing := errorEndpoints[b.State]
+	if b.Filter.Error == nil || !hasListing {
+		return nil
+	}
+	pasted := *b.Filter.Error
+	if !strings.ContainsAny(pasted, `[\`) { // it has neither a class prefix nor an escape
 		return nil
 	}
 
-	pasted := *b.Filter.Error
-	groups, err := listErrorGroups[apitypes.ErrorGroup](ctx, r, endpoint, []string{queue}, nil, 0, false, io.Discard, io.Discard)
+	list, err := fetchErrorGroups(ctx, r, errorQuery{endpoint: endpoint, queues: []string{queue}}, io.Discard)
 	// A user who may change messages but not list them has no listing to copy from.
 	if refusedWith(err, http.StatusForbidden) {
 		return nil
 	}
-	if err != nil || slices.ContainsFunc(groups, func(g apitypes.ErrorGroup) bool { return g.Error == pasted }) {
+	if err != nil {
+		return err
+	}
+	groups, err := remote.Decode[apitypes.ErrorGroup](list.rows)
+	if err != nil {
 		return err
 	}
 
+	isExact := slices.ContainsFunc(groups, func(g apitypes.ErrorGroup) bool { return g.Error == pasted })
+	if isExact {
+		return nil
+	}
 	class, message, found := findListedError(groups, pasted)
 	if !found {
 		return nil
@@ -182,8 +204,9 @@ func (b *bulkRequest) resolveErrorFilter(ctx context.Context, r *remote.Server, 
 	if class == "" {
 		return nil
 	}
-	b.Filter.Class = cmp.Or(b.Filter.Class, &class)
-	if *b.Filter.Class != class {
+	if b.Filter.Class == nil {
+		b.Filter.Class = &class
+	} else if *b.Filter.Class != class {
 		return cli.UsageError("-error names the job class %s, but -class names another", cli.Printable(class))
 	}
 	return nil

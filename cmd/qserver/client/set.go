@@ -73,7 +73,9 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 	}
 
 	// A first operand such as lease=30s means that the queue was forgotten. With "--", it counts as a queue's name.
-	if name, _, ok := strings.Cut(operands[0], "="); ok && slices.Contains(settings.Names(), name) && !slices.Contains(args, "--") {
+	name, _, hasValue := strings.Cut(operands[0], "=")
+	isAssignment := hasValue && slices.Contains(settings.Names(), name)
+	if isAssignment && !slices.Contains(args, "--") {
 		return cli.UsageError("set: QUEUE is missing before %s (qserver set -help)", operands[0])
 	}
 	scope, err := parseScope(operands[0])
@@ -85,13 +87,22 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 	var change any
 	if len(operands) > 1 {
 		method = http.MethodPatch
-		if change, err = parseAssignments(operands[1:]); err != nil {
+		change, err = parseAssignments(operands[1:])
+		if err != nil {
 			return err
 		}
 	}
 
+	raw, err := requestJSON(ctx, r, method, scopePath(scope, "settings"), change)
+	if err != nil {
+		return err
+	}
+	if *asJSON {
+		return json.NewEncoder(stdout).Encode(raw)
+	}
+
 	var effective map[string]apitypes.Setting
-	if err := fetchOrPrintJSON(ctx, r, method, scopePath(scope, "settings"), change, &effective, *asJSON, stdout); err != nil || *asJSON {
+	if err := json.Unmarshal(raw, &effective); err != nil {
 		return err
 	}
 	return writeSettings(cli.NewScreen(stdout, environ), effective)
@@ -141,8 +152,12 @@ func settingText(value json.RawMessage) string {
 }
 
 func listSettings(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
-	entries, err := listOrPrintJSON[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings", asJSON, s)
-	if err != nil || asJSON {
+	if asJSON {
+		return printListJSON(ctx, r, "/api/v1/settings", "settings", s)
+	}
+
+	entries, err := fetchList[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings")
+	if err != nil {
 		return err
 	}
 	if len(entries) == 0 {
@@ -150,7 +165,7 @@ func listSettings(ctx context.Context, r *remote.Server, asJSON bool, s cli.Scre
 		return err
 	}
 
-	t := cli.NewTable("", "")
+	t := cli.NewTable("", "") // two columns without headings
 	for _, entry := range entries {
 		var words []string
 		for _, name := range settings.Names() {

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -78,7 +77,7 @@ func fetchStatus(ctx context.Context, r *remote.Server) (statusReport, error) {
 	if recovering := state.Messages == nil; recovering {
 		return answer, nil
 	}
-	rows, about, err := fetchQueues(ctx, r, url.Values{}, 0)
+	rows, about, err := fetchQueues(ctx, r, url.Values{}, allRows)
 	answer.queueSummary = about
 	answer.Queues = append(answer.Queues, rows...)
 	return answer, err
@@ -100,17 +99,23 @@ func writeStatus(w cli.Screen, report statusReport, fetchErr error) error {
 	for _, text := range s.Warnings {
 		fmt.Fprintf(w, "warning      %s\n", cli.Printable(text))
 	}
-	fetchErr = cmp.Or(fetchErr, writeReplication(w, report.Replication))
-
+	replicationErr := writeReplication(w, report.Replication)
 	recovering := s.Log == nil || s.Tree == nil || s.Memory == nil
-	if recovering {
-		return fetchErr
+	if !recovering {
+		writeServerFigures(w, &s)
 	}
 
-	writeServerFigures(w, &s)
+	// Errors are returned only now, so that the status above is always shown.
 	if fetchErr != nil {
 		return fetchErr
 	}
+	if replicationErr != nil {
+		return replicationErr
+	}
+	if recovering {
+		return nil
+	}
+
 	all, err := remote.Decode[apitypes.Queue](report.Queues)
 	if err != nil {
 		return err

@@ -30,21 +30,26 @@ var (
 // recent occurrence if start is zero.
 func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 	text = strings.TrimSpace(text)
-	if ago, err := value.ParseDuration(strings.TrimSuffix(text, " ago")); err == nil && ago >= 0 {
+	ago, err := value.ParseDuration(strings.TrimSuffix(text, " ago"))
+	if err == nil && ago >= 0 {
 		return now.Add(-ago), nil
 	}
+
 	text = timeWords.Replace(strings.ToUpper(text))
 	if text == "NOW" {
 		return now, nil
 	}
 
-	// 09:00-10:00 may be a range or a time with a UTC offset. Text that fits both is judged below, once it is parsed.
-	mayBeRange := timeRange.MatchString(text)
-	if mayBeRange && !attachedOffset.MatchString(text) {
+	if timeRange.MatchString(text) && !attachedOffset.MatchString(text) {
 		return time.Time{}, errTimeRange
 	}
+	return parseDateAndTime(text, now, start)
+}
 
-	day, rest, hasDate := cutDate(withNumericZone(text, now), now)
+// parseDateAndTime is parseRangeTime for upper-case text that has a date, a time of day or both.
+func parseDateAndTime(text string, now, start time.Time) (time.Time, error) {
+	normalized := withNumericZone(text, now)
+	day, rest, hasDate := cutDate(normalized, now)
 	if hasDate && rest == "" {
 		rest = "00:00"
 	}
@@ -56,40 +61,49 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 	var parsed time.Time
 	switch {
 	case hasDate:
-		parsed = clockOnDay(clock, zone, day, 0)
+		parsed = clockOnDay(clock, zone, day)
 	case start.IsZero():
 		parsed = latestOccurrence(clock, zone, now)
 	default:
 		parsed = nextOccurrence(clock, zone, start)
 	}
 
-	if mayBeRange && !isClearlyOffset(parsed, now.Location(), hasDate) {
+	// 09:00-10:00 was parsed as a time with a UTC offset, but the user may have meant a range.
+	if timeRange.MatchString(text) && !isClearlyOffset(parsed, now.Location(), hasDate) {
 		return time.Time{}, errTimeRange
 	}
-	return parsed, checkClockChange(parsed, clock)
+	if err := checkClockChange(parsed, clock); err != nil {
+		return time.Time{}, err
+	}
+	return parsed, nil
 }
 
-// clockOnDay returns the time of day clock in zone, daysLater days after the date of day.
-func clockOnDay(clock time.Time, zone *time.Location, day time.Time, daysLater int) time.Time {
+// clockOnDay returns the time of day clock in zone, on the date of day.
+func clockOnDay(clock time.Time, zone *time.Location, day time.Time) time.Time {
+	return clockDaysLater(clock, zone, day, 0)
+}
+
+// clockDaysLater returns the time of day clock in zone, daysLater days after the date of day.
+func clockDaysLater(clock time.Time, zone *time.Location, day time.Time, daysLater int) time.Time {
 	return time.Date(day.Year(), day.Month(), day.Day()+daysLater, clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), zone)
 }
 
 // latestOccurrence returns the last time, up to now, at which the time of day in zone was clock.
 func latestOccurrence(clock time.Time, zone *time.Location, now time.Time) time.Time {
-	today := clockOnDay(clock, zone, now.In(zone), 0)
+	today := clockOnDay(clock, zone, now.In(zone))
 	if today.After(now) {
-		return clockOnDay(clock, zone, now.In(zone), -1)
+		return clockDaysLater(clock, zone, now.In(zone), -1)
 	}
 	return today
 }
 
 // nextOccurrence returns the first time after start at which the time of day in zone is clock.
 func nextOccurrence(clock time.Time, zone *time.Location, start time.Time) time.Time {
-	sameDay := clockOnDay(clock, zone, start.In(zone), 0)
+	sameDay := clockOnDay(clock, zone, start.In(zone))
 	if sameDay.After(start) {
 		return sameDay
 	}
-	return clockOnDay(clock, zone, start.In(zone), 1)
+	return clockDaysLater(clock, zone, start.In(zone), 1)
 }
 
 // isClearlyOffset reports whether the negative offset of at can be trusted not to be the end of a range. Either it is the

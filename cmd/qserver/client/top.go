@@ -116,7 +116,7 @@ func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, e
 	reports := make(chan topReport, 1)
 	sort := initial.sort
 	displayed := initial
-	startRefresh := func() { go func(sort string) { reports <- fetchTop(ctx, r, sort) }(sort) }
+	refresh := func(sort string) { reports <- fetchTop(ctx, r, sort) }
 	refreshTimer := time.NewTimer(topInterval)
 	defer refreshTimer.Stop()
 	for {
@@ -128,9 +128,9 @@ func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, e
 			return nil
 		case <-stopSignals:
 			return nil
-		case <-resized:
+		case <-resized: // only redraw
 		case <-refreshTimer.C:
-			startRefresh()
+			go refresh(sort)
 		case report := <-reports:
 			if report.err != nil { // keep showing the last successful refresh
 				displayed.err = report.err
@@ -140,7 +140,7 @@ func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, e
 
 			// If the user changed the order during this refresh, fetch again at once.
 			if report.sort != sort {
-				startRefresh()
+				go refresh(sort)
 				continue
 			}
 			refreshTimer.Reset(topInterval)
@@ -149,11 +149,14 @@ func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, e
 			if !ok || key == 'q' || key == ctrlC {
 				return nil
 			}
-			if newSort := sortKeys[key]; newSort != "" {
-				sort = newSort
-				if refreshTimer.Stop() { // otherwise a refresh is in flight, and its response triggers the next
-					startRefresh()
-				}
+			newSort := sortKeys[key]
+			if newSort == "" {
+				continue
+			}
+			sort = newSort
+			wasIdle := refreshTimer.Stop()
+			if wasIdle { // otherwise a refresh is in flight, and its response triggers the next
+				go refresh(sort)
 			}
 		}
 	}
@@ -214,16 +217,18 @@ func writeTop(s cli.Screen, address string, report *topReport) error {
 		writeLine(cli.Red, "cannot refresh: "+report.err.Error())
 	}
 
+	const unstyled cli.Style = ""
+	levelStyles := map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}
 	for i := range sum.Problems {
 		p := &sum.Problems[i]
-		writeLine(map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}[p.Level], wording.Problem(p))
+		writeLine(levelStyles[p.Level], wording.Problem(p))
 		if p.Job != 0 {
-			writeLine("", "  to "+cli.Printable(p.Advice)+":")
-			writeLine("", "    "+cli.Printable(p.Command))
+			writeLine(unstyled, "  to "+cli.Printable(p.Advice)+":")
+			writeLine(unstyled, "    "+cli.Printable(p.Command))
 		}
 	}
 	if len(sum.Problems) == 0 {
-		writeLine("", "no problems")
+		writeLine(unstyled, "no problems")
 	}
 
 	fmt.Fprintln(s)

@@ -15,30 +15,33 @@ import (
 
 // problemLabel returns a short label and a style for a queue's pause or problem, or "" if it has none.
 func problemLabel(q *apitypes.Queue) (string, cli.Style) {
-	switch {
-	case q.Paused != nil:
+	if q.Paused != nil {
 		return wording.Pause(q.Paused), cli.Yellow
-	case q.Problem == apitypes.ProblemNoWorker:
+	}
+
+	switch q.Problem {
+	case apitypes.ProblemNoWorker:
 		return "no worker", cli.Red
-	case q.Problem == apitypes.ProblemStuck && q.GroupsFull:
-		return "groups blocked", cli.Red
-	case q.Problem == apitypes.ProblemStuck:
+	case apitypes.ProblemStuck:
+		if q.GroupsFull {
+			return "groups blocked", cli.Red
+		}
 		return "none done", cli.Red
-	case q.Problem == apitypes.ProblemFailing:
+	case apitypes.ProblemFailing:
 		return "failing", cli.Red
-	case q.Problem == apitypes.ProblemClassFailing:
+	case apitypes.ProblemClassFailing:
 		return "job class failing", cli.Yellow
-	case q.Problem == apitypes.ProblemUnsafeAcks:
+	case apitypes.ProblemUnsafeAcks:
 		return "unsafe acks", cli.Yellow
-	case q.Problem == apitypes.ProblemHeld:
+	case apitypes.ProblemHeld:
 		return "groups held", cli.Yellow
-	case q.Problem == apitypes.ProblemRefused:
+	case apitypes.ProblemRefused:
 		return "enqueues refused", cli.Yellow
-	case q.Problem == apitypes.ProblemGrowing, q.Problem == apitypes.ProblemCorrupt, q.Problem == apitypes.ProblemExpired, q.Problem == apitypes.ProblemOverdue:
+	case apitypes.ProblemGrowing, apitypes.ProblemCorrupt, apitypes.ProblemExpired, apitypes.ProblemOverdue:
 		return q.Problem, cli.Yellow
-	case q.Problem == apitypes.ProblemExpiredEarly:
+	case apitypes.ProblemExpiredEarly:
 		return "expired before due", cli.Yellow
-	case q.Problem == apitypes.ProblemDead:
+	case apitypes.ProblemDead:
 		return "dead messages", cli.Yellow
 	}
 	return "", ""
