@@ -45,10 +45,12 @@ func SaveServer(name, url, user, passwordFile, caFile string) error {
 	if len(text) > 0 && !bytes.HasSuffix(text, []byte("\n")) {
 		text = append(text, '\n')
 	}
+	text = append(text, entry+"\n"...)
+
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return folder.WriteFile(path, append(text, entry+"\n"...))
+	return folder.WriteFile(path, text)
 }
 
 // quotePath quotes a path if splitEntry would otherwise divide it.
