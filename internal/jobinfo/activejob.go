@@ -31,14 +31,17 @@ func recognizeActiveJob(payload *node) *parsedJob {
 
 	// A mail job's arguments are the mailer, its method, the delivery method and, usually, a hash whose "args" are the
 	// arguments of the mailer's method.
-	mailer, action := arguments.at(0).completeString(), arguments.at(1).completeString()
-	isMail := slices.Contains(mailJobs, job.class) || slices.Contains(deliveryMethods, arguments.at(2).completeString())
+	mailer := arguments.at(0).completeString()
+	action := arguments.at(1).completeString()
+	delivery := arguments.at(2).completeString()
+	hasMailClass := slices.Contains(mailJobs, job.class)
+	isMail := hasMailClass || slices.Contains(deliveryMethods, delivery)
 	if isMail && mailer != "" && action != "" {
 		job.class = mailer + "#" + action
 		if args := arguments.at(3).get("args"); args.is(list) {
 			positional = args
 		}
-	} else if slices.Contains(mailJobs, job.class) && job.incomplete {
+	} else if hasMailClass && job.incomplete {
 		// The body is cut off before the names that make up the class.
 		return nil
 	}
@@ -90,12 +93,14 @@ func nameArguments(parameters *node, arguments []field) (named []field) {
 	}
 
 	for i, argument := range arguments {
-		name := shorten(names[min(i, len(names)-1)], maxTextName)
+		nameIndex := min(i, len(names)-1)
+		name := shorten(names[nameIndex], maxTextName)
 		if argument.value.is(unparsed) && i < len(names) {
 			name = strings.Join(names[i:], " ")
 		}
 
-		if argument.value.get("_aj_ruby2_keywords") == nil {
+		isKeywordHash := argument.value.get("_aj_ruby2_keywords") != nil
+		if !isKeywordHash {
 			named = append(named, field{name, argument.value})
 			continue
 		}
@@ -115,10 +120,13 @@ func deserialize(n *node) {
 		deserialize(f.value)
 	}
 
-	globalID, serializer := n.get("_aj_globalid").str(), n.get("_aj_serialized").str()
+	// Read the markers, and then remove them.
+	globalID := n.get("_aj_globalid").str()
+	serializer := n.get("_aj_serialized").str()
 	n.fields = slices.DeleteFunc(n.fields, func(f field) bool { return strings.HasPrefix(f.name, "_aj_") })
-	class := strings.TrimSuffix(strings.TrimPrefix(serializer, "ActiveJob::Serializers::"), "Serializer")
 
+	class := strings.TrimPrefix(serializer, "ActiveJob::Serializers::")
+	class = strings.TrimSuffix(class, "Serializer")
 	value := n.get("value")
 	valueSuffices := value != nil && (len(n.fields) == 1 || class == "Duration" || class == "TimeWithZone")
 	switch {

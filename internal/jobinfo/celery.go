@@ -39,16 +39,21 @@ func (c *parsedJob) addCeleryArguments(headers *node, body *celeryBody) {
 		if hasEllipsis && canListBody && !isMasked(payload.get("properties"), part.repr) {
 			bodyValue = markPythonSyntax(body.value().at(i))
 		}
-		if !bodyValue.incomplete() && isShortened(repr.text, bodyValue) {
+		hasWholeValue := bodyValue != nil && !bodyValue.partial
+		if hasWholeValue && isShortened(repr.text, bodyValue) {
 			c.arguments = append(c.arguments, field{part.name, bodyValue})
 			c.replacedHeaders = append(c.replacedHeaders, repr.text)
 			continue
 		}
 
 		// Otherwise display the header, unless it is empty. A search still covers the body's value, if that was read.
-		c.incomplete = c.incomplete || repr.incomplete() || hasEllipsis
-		if !slices.Contains([]string{"", "()", "[]", "{}"}, repr.str()) {
-			c.arguments = append(c.arguments, field{part.name, &node{text: repr.text, partial: repr.partial, omitted: bodyValue}})
+		if repr.incomplete() || hasEllipsis {
+			c.incomplete = true
+		}
+		isEmpty := slices.Contains([]string{"", "()", "[]", "{}"}, repr.str())
+		if !isEmpty {
+			header := &node{text: repr.text, partial: repr.partial, omitted: bodyValue}
+			c.arguments = append(c.arguments, field{part.name, header})
 		}
 	}
 }

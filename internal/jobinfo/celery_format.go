@@ -24,6 +24,8 @@ func pythonValue(n *node) *node {
 	if n.is(literal) && pythonLiterals[n.text] != "" {
 		return &node{text: pythonLiterals[n.text]}
 	}
+
+	// kombu writes {"__type__": …, "__value__": …}.
 	if !n.is(object) || len(n.fields) != 2 || n.partial {
 		return n
 	}
@@ -35,7 +37,8 @@ func pythonValue(n *node) *node {
 	case class == "decimal" && value != nil:
 		return &node{kind: instance, text: "Decimal", fields: []field{{value: value}}}
 	case class == "uuid" && len(hex) == 32:
-		uuid := &node{kind: quoted, text: strings.Join([]string{hex[:8], hex[8:12], hex[12:16], hex[16:20], hex[20:]}, "-")}
+		dashed := strings.Join([]string{hex[:8], hex[8:12], hex[12:16], hex[16:20], hex[20:]}, "-")
+		uuid := &node{kind: quoted, text: dashed}
 		return &node{kind: instance, text: "UUID", fields: []field{{value: uuid}}, omitted: &node{text: hex}}
 	}
 	return n
@@ -51,7 +54,7 @@ func (s Search) findInCeleryHeaders(c *parsedJob) occurrence {
 	headers := cutWord.ReplaceAllString(strings.Join(c.replacedHeaders, "\n"), "...")
 	if s.hasEncoding {
 		l := lineWriter{limit: maxOutput}
-		l.writeEscaped(headers, "")
+		l.writeUnquoted(headers)
 		return s.findInDisplay(l.String())
 	}
 	return s.findInValues(headers)

@@ -57,7 +57,8 @@ func (d *decoder) decodeText(text string, escaped bool) {
 
 		switch c := text[0]; c {
 		case '"', '\'':
-			if c == '"' && (escaped || jsonDepth > 0) {
+			stringsHaveEscapes := escaped || jsonDepth > 0
+			if c == '"' && stringsHaveEscapes {
 				text = d.decodeQuoted(text[1:])
 				continue
 			}
@@ -140,19 +141,29 @@ func writeEscape(b *strings.Builder, text string) (rest string) {
 		return text[size:]
 	}
 
-	if text != "" {
-		if i := strings.IndexByte(`"\/'nrtbfav`, text[0]); i >= 0 {
-			b.WriteByte("\"\\/'\n\r\t\b\f\a\v"[i])
-			return text[1:]
-		}
-		for _, shape := range []string{"xXX", "uXXXX", "UXXXXXXXX"} { // an invisible character, or a part of one
-			if text[0] == shape[0] && hexDigits.prefixLen(text[1:]) >= len(shape)-1 {
-				b.WriteRune(unprintable)
-				return text[len(shape):]
-			}
+	if text == "" {
+		b.WriteByte('\\')
+		return ""
+	}
+
+	// Each letter stands for the character at the same index.
+	const letters = `"\/'nrtbfav`
+	const characters = "\"\\/'\n\r\t\b\f\a\v"
+	if i := strings.IndexByte(letters, text[0]); i >= 0 {
+		b.WriteByte(characters[i])
+		return text[1:]
+	}
+
+	// A hexadecimal escape stands for an invisible character, or a part of one.
+	for _, shape := range []string{"xXX", "uXXXX", "UXXXXXXXX"} {
+		digitCount := len(shape) - 1
+		if text[0] == shape[0] && hexDigits.prefixLen(text[1:]) >= digitCount {
+			b.WriteRune(unprintable)
+			return text[len(shape):]
 		}
 	}
 
+	// The backslash starts no escape.
 	b.WriteByte('\\')
 	return text
 }

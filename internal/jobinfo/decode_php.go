@@ -35,12 +35,13 @@ func phpHeader(text string) phpToken {
 		return phpToken{}
 	}
 
-	size := numberBytes.prefixLen(text[2:])
-	rest, ok := strings.CutPrefix(text[2+size:], terminator)
+	afterTag := text[2:]
+	size := numberBytes.prefixLen(afterTag)
+	rest, ok := strings.CutPrefix(afterTag[size:], terminator)
 	if !ok || size == 0 {
 		return phpToken{}
 	}
-	return phpToken{text[0], text[2 : 2+size], rest}
+	return phpToken{tag: text[0], text: afterTag[:size], rest: rest}
 }
 
 var phpNumberBytes = newByteSet("0123456789+-.EINFA") // with INF and NAN
@@ -94,10 +95,14 @@ type phpLevel struct {
 // decodePHP copies the classes, keys, strings and numbers of the serialized value with which text starts, and returns the text after it.
 // For example, a:1:{s:3:"ids";a:1:{i:0;i:18;}} becomes {"ids";{18;}}.
 func (d *decoder) decodePHP(text string) (rest string) {
-	levels := make([]phpLevel, 1, 16)
-	for text != "" && (len(levels) > 1 || levels[0].tokens == 0) {
+	levels := make([]phpLevel, 1, 16) // the top level, and then each open container
+	for text != "" {
 		depth := len(levels) - 1
 		level := &levels[depth]
+		if depth == 0 && level.tokens > 0 { // the value is complete
+			break
+		}
+		afterKey := level.tokens%2 == 1 // keys and values alternate
 		token := nextPHPToken(text)
 
 		// Copy what is not a token byte by byte, such as a closing brace or the job log's mask. A mask after a key
@@ -108,8 +113,8 @@ func (d *decoder) decodePHP(text string) (rest string) {
 			}
 			if text[0] == '}' {
 				levels = levels[:depth]
-			} else if strings.HasPrefix(text, Mask) {
-				level.tokens += level.tokens % 2
+			} else if afterKey && strings.HasPrefix(text, Mask) {
+				level.tokens++
 			}
 			d.out.WriteByte(text[0])
 			text = text[1:]
@@ -118,10 +123,13 @@ func (d *decoder) decodePHP(text string) (rest string) {
 
 		text = token.rest
 
-		// Keys and values alternate. An array counts as a list for as long as each key equals its position.
-		isKey := depth > 0 && level.tokens%2 == 0
-		if isKey && (token.tag != 'i' || token.text != strconv.Itoa(level.tokens/2)) {
-			level.isMap = true
+		// An array counts as a list for as long as each key equals its position.
+		isKey := depth > 0 && !afterKey
+		if isKey {
+			equalsPosition := token.tag == 'i' && token.text == strconv.Itoa(level.tokens/2)
+			if !equalsPosition {
+				level.isMap = true
+			}
 		}
 		level.tokens++
 

@@ -15,37 +15,42 @@ const ellipsis = "…"
 func (c *parsedJob) format() *apitypes.Job {
 	job := &apitypes.Job{
 		Framework: c.framework,
+		Class:     printableName(c.class),
+		ID:        printableName(c.id),
 		Arguments: make([]apitypes.Argument, 0, min(len(c.arguments), maxArguments)),
 		Encrypted: c.encrypted,
 		Truncated: c.incomplete,
 	}
 
 	outputBytes := 0
-	render := func(n *node, limit int) string {
-		// A plain literal needs no formatting. It is cloned so that the result does not keep the parsed text alive.
-		if n.kind == literal && !n.partial && isPlain(n.text, limit) {
-			outputBytes += len(n.text)
-			return strings.Clone(n.text)
-		}
-		l := lineWriter{limit: limit}
-		l.Grow(64)
-		l.writeValue(n)
-		job.Truncated = job.Truncated || l.full
-		outputBytes += l.Len()
-		return l.String()
-	}
-
-	job.Class = printableName(c.class)
-	job.ID = printableName(c.id)
 	for i, f := range c.arguments {
 		if i == maxArguments || outputBytes >= maxOutput {
 			job.Truncated = true
 			break
 		}
-		job.Arguments = append(job.Arguments, apitypes.Argument{Name: printableName(f.name), Value: render(f.value, maxValue)})
-		outputBytes += len(job.Arguments[i].Name)
+
+		name := printableName(f.name)
+		value, truncated := formatArgument(f.value)
+		if truncated {
+			job.Truncated = true
+		}
+		job.Arguments = append(job.Arguments, apitypes.Argument{Name: name, Value: value})
+		outputBytes += len(name) + len(value)
 	}
 	return job
+}
+
+// formatArgument renders n within maxValue.
+func formatArgument(n *node) (text string, truncated bool) {
+	// A plain literal needs no formatting. It is cloned so that the result does not keep the parsed text alive.
+	if n.kind == literal && !n.partial && isPlain(n.text, maxValue) {
+		return strings.Clone(n.text), false
+	}
+
+	l := lineWriter{limit: maxValue}
+	l.Grow(64)
+	l.writeValue(n)
+	return l.String(), l.full
 }
 
 // printableName returns a copy of name with unprintable characters escaped, shortened after maxName bytes.
@@ -54,7 +59,7 @@ func printableName(name string) string {
 		return strings.Clone(name)
 	}
 	l := lineWriter{limit: maxName}
-	l.writeEscaped(name, "")
+	l.writeUnquoted(name)
 	return l.String()
 }
 
@@ -99,7 +104,8 @@ func (l *lineWriter) writeValue(n *node) {
 	}
 
 	// References can repeat a value many times. A search needs it only once, so a long line skips the repetitions.
-	if l.repeatLimit > 0 {
+	forSearch := l.repeatLimit > 0
+	if forSearch {
 		if n.written && l.Len() > l.repeatLimit {
 			return
 		}
@@ -111,18 +117,18 @@ func (l *lineWriter) writeValue(n *node) {
 
 	switch n.kind {
 	case literal:
-		l.writeEscaped(l.maskedText(n), "")
+		l.writeUnquoted(l.maskedText(n))
 		l.closeValue(n, "")
 	case quoted:
 		l.writeQuoted(n)
 	case list:
 		l.writeContainer(n, "[", "]")
 	case instance:
-		l.writeEscaped(n.text, "")
+		l.writeUnquoted(n.text)
 		l.writeContainer(n, "(", ")")
 	case object:
 		if n.text != "" {
-			l.writeEscaped(n.text, "")
+			l.writeUnquoted(n.text)
 			l.writePunctuation(" ")
 		}
 		l.writeContainer(n, "{", "}")
@@ -147,7 +153,7 @@ func (l *lineWriter) writeKey(name string) {
 	if l.python {
 		l.writeQuoted(&node{text: name})
 	} else {
-		l.writeEscaped(l.maskedText(&node{text: name}), "")
+		l.writeUnquoted(l.maskedText(&node{text: name}))
 	}
 	l.writePunctuation(": ")
 }
@@ -170,7 +176,7 @@ func (l *lineWriter) maskedText(n *node) string {
 func (l *lineWriter) writeContainer(n *node, opening, closing string) {
 	l.writePunctuation(opening)
 	if n.beingWritten || l.depth > 2*maxDepth { // references can form cycles and long chains
-		l.writeEscaped(ellipsis+closing, "")
+		l.writeUnquoted(ellipsis + closing)
 		return
 	}
 	n.beingWritten = true
@@ -206,7 +212,7 @@ func (l *lineWriter) writeFields(n *node) {
 		tooLongForJobLog := l.masker != nil && l.depth > 0 && count > l.detail.elements
 		if tooLongForJobLog {
 			l.shortened = true
-			l.writeEscaped(ellipsis, "")
+			l.writeUnquoted(ellipsis)
 			break
 		}
 
@@ -225,7 +231,7 @@ func (l *lineWriter) writeFields(n *node) {
 // writePunctuation is writeEscaped for text that needs no escapes.
 func (l *lineWriter) writePunctuation(text string) {
 	if l.full || l.Len()+len(text) > l.limit {
-		l.writeEscaped(text, "")
+		l.writeUnquoted(text)
 		return
 	}
 	l.WriteString(text)
@@ -246,6 +252,9 @@ func (l *lineWriter) endWithEllipsis() {
 	}
 }
 
+// writeUnquoted is writeEscaped for text outside of quotes, in which no visible character needs an escape.
+func (l *lineWriter) writeUnquoted(text string) { l.writeEscaped(text, "") }
+
 // writeEscaped appends text up to the line's limit. It escapes invalid UTF-8, invisible characters and those in special.
 func (l *lineWriter) writeEscaped(text, special string) {
 	if l.decoded {
@@ -263,7 +272,9 @@ func (l *lineWriter) writeEscaped(text, special string) {
 
 	for text != "" && !l.full {
 		// Copy a run of bytes that need no escape, as far as it fits.
-		if n := verbatim.prefixLen(text[:min(len(text), l.limit-l.Len())]); n > 0 {
+		room := l.limit - l.Len()
+		fitting := text[:min(len(text), room)]
+		if n := verbatim.prefixLen(fitting); n > 0 {
 			l.WriteString(text[:n])
 			text = text[n:]
 			continue
@@ -277,9 +288,9 @@ func (l *lineWriter) writeEscaped(text, special string) {
 			char = `\'`
 		} else if !utf8.ValidString(char) || isInvisible(r) || strings.ContainsRune(special, r) {
 			escaped := strconv.AppendQuote(make([]byte, 0, 16), char)
-			char = string(escaped[1 : len(escaped)-1])
+			char = string(escaped[1 : len(escaped)-1]) // without the quotes
 		}
-		if l.Len()+len(char) > l.limit {
+		if len(char) > room {
 			l.endWithEllipsis()
 			return
 		}

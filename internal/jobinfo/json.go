@@ -85,9 +85,6 @@ func (p *jsonParser) readContainer(k kind, closing byte, depth int) *node {
 		if len(fields) > 0 && !p.consume(',') {
 			return n
 		}
-		if k == object && !p.consume('"') {
-			return n
-		}
 
 		// Once a third of the allowed values is used, the rest of every inner list stays unparsed. That leaves room for
 		// the fields after it.
@@ -99,6 +96,9 @@ func (p *jsonParser) readContainer(k kind, closing byte, depth int) *node {
 
 		var f field
 		if k == object {
+			if !p.consume('"') {
+				return n
+			}
 			f.name, _ = p.readString()
 			if !p.consume(':') {
 				return n
@@ -209,8 +209,8 @@ func (n *node) allFields(yield func(field) bool) {
 		}
 
 		p := jsonParser{rest: f.value.text, limit: int(f.value.limit)}
-		for more := true; more; more = p.consume(',') {
-			p.values = 0
+		for {
+			p.values = 0 // the limit applies to each element
 			element := p.readValue(int(f.value.depth))
 			if element == nil {
 				yield(unreadRest())
@@ -218,8 +218,15 @@ func (n *node) allFields(yield func(field) bool) {
 			}
 			deserialize(element) // in case the list is ActiveJob's
 			element.secret = f.value.secret
-			if !yield(field{value: element}) || element.partial {
+			if !yield(field{value: element}) {
 				return
+			}
+
+			if element.partial {
+				return
+			}
+			if !p.consume(',') {
+				break
 			}
 		}
 	}

@@ -26,7 +26,8 @@ func recognizeLaravel(payload *node) *parsedJob {
 	}
 
 	data := payload.get("data")
-	switch command := data.get("command").str(); {
+	command := data.get("command").str()
+	switch {
 	case data.get("commandName") == nil: // Queue::push('Class@method', $data)
 		result.incomplete = data.incomplete()
 		isEmptyString := data.is(quoted) && data.text == ""

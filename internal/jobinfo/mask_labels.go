@@ -73,7 +73,8 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 		return 0, 0
 	}
 
-	value := rest[1+spaces.prefixLen(rest[1:]):]
+	delimiter, value := rest[0], rest[1:]
+	value = value[spaces.prefixLen(value):]
 	if value == "" || strings.IndexByte("-=:", value[0]) >= 0 {
 		return 0, 0 // nothing or a separator follows
 	}
@@ -82,13 +83,14 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	}
 
 	switch {
-	case rest[0] == ',' && isQuoted:
-		if m.labelsNext(strings.TrimRight(name, `\`), isFirstInList(beforeName)) {
+	case delimiter == ',' && isQuoted: // ["Authorization", "S"]
+		label := strings.TrimRight(name, `\`)
+		if m.labelsNext(label, isFirstInList(beforeName)) {
 			return elementAfter(name, rest)
 		}
-	case rest[0] == ' ' && isOption(name):
+	case delimiter == ' ' && isOption(name): // --password S
 		return optionValue(rest)
-	case rest[0] == ' ' && !isQuoted && opensString(value):
+	case delimiter == ' ' && !isQuoted && opensString(value): // password 'S'
 		return m.quotedSecretRange(rest)
 	}
 	return 0, 0

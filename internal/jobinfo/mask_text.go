@@ -56,21 +56,26 @@ func (m *Masker) Text(text string) string {
 			before = text[max(copied, i-maxTextName):i]
 		}
 		start, end := m.secretAfter(nearby, before, text[i:])
-		if start >= end || m.keepsAddressInText(before, text[i+start:min(i+end, len(text))]) {
+		if start >= end {
+			continue
+		}
+		secretStart, secretEnd := i+start, i+end
+		secret := text[secretStart:min(secretEnd, len(text))]
+		if m.keepsAddressInText(before, secret) {
 			continue
 		}
 
 		// A secret that touches or overlaps the previous one shares its mask.
-		if i+start > copied {
-			masked = append(masked, text[copied:i+start]...)
+		if secretStart > copied {
+			masked = append(masked, text[copied:secretStart]...)
 			masked = append(masked, Mask...)
 		}
-		copied = max(copied, i+end)
+		copied = max(copied, secretEnd)
 
 		// Skip the secret, unless it follows a label. Its end is then a guess, so it may include the next secret's
 		// name.
 		if !afterLabel {
-			i += end - 1
+			i = secretEnd - 1
 		}
 	}
 
@@ -113,14 +118,14 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 		return elementRange(rest, name)
 	case rest[0] == ';' && isQuoted: // s:8:"password";s:1:"S";
 		return serializedRange(rest)
-	case strings.HasPrefix(rest, "=>"):
+	case strings.HasPrefix(rest, "=>"): // "password"=>"S"
 		return valueRange(rest, len("=>"), literalEnds)
-	case rest[0] == '=':
-		return valueRange(rest, 1, parameterEnds)
-	case rest[0] == ':' && isQuoted:
-		return valueRange(rest, 1, literalEnds)
-	case rest[0] == ':' && !isClassOrFileName(beforeName, name, rest):
-		return valueRange(rest, 1, headerEnds)
+	case rest[0] == '=': // password=S
+		return valueRange(rest, len("="), parameterEnds)
+	case rest[0] == ':' && isQuoted: // "password":"S"
+		return valueRange(rest, len(":"), literalEnds)
+	case rest[0] == ':' && !isClassOrFileName(beforeName, name, rest): // Authorization: S
+		return valueRange(rest, len(":"), headerEnds)
 	}
 	return 0, 0
 }
@@ -167,10 +172,13 @@ func valueRange(text string, from int, ends *byteSet) (start, end int) {
 	isString := fromQuote != "" && (fromQuote[0] == '"' || fromQuote[0] == '\'')
 	if isString {
 		backslashes := len(value) - len(fromQuote)
-		start = len(text) - len(fromQuote) + 1
-		return start, start + closingNestedQuote(fromQuote[1:], fromQuote[0], backslashes)
+		quote, contents := fromQuote[0], fromQuote[1:]
+		start = len(text) - len(contents)
+		length := closingNestedQuote(contents, quote, backslashes)
+		return start, start + length
 	}
 
+	// The space after an authentication scheme does not end the value.
 	end = start
 	for _, scheme := range []string{"Bearer ", "Basic "} {
 		if strings.HasPrefix(text[start:], scheme) {

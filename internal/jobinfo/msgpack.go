@@ -17,7 +17,8 @@ type msgpackParser struct{ binaryReader }
 // to uint 64, each code has twice the size of the one before.
 func (p *msgpackParser) readValue(depth int) *node {
 	p.countValue()
-	switch code := p.readBigEndian(1); {
+	code := p.readBigEndian(1)
+	switch {
 	case code <= 0x7f || code >= 0xe0: // fixint
 		return signedNode(code, 1)
 	case code <= 0x8f: // fixmap
@@ -31,28 +32,37 @@ func (p *msgpackParser) readValue(depth int) *node {
 	case code <= 0xc3: // bool
 		return boolNode(code == 0xc3)
 	case code <= 0xc6: // bin
-		return p.readString(p.readBigEndian(1 << (code - 0xc4)))
+		length := p.readBigEndian(1 << (code - 0xc4))
+		return p.readString(length)
 	case code <= 0xc9: // ext
-		p.take(1 + p.readBigEndian(1<<(code-0xc7)))
+		length := p.readBigEndian(1 << (code - 0xc7))
+		p.take(1 + length) // the type and the data
+		return p.markSkipped()
 	case code == 0xca: // float 32, which Celery does not write
 		p.take(4)
+		return p.markSkipped()
 	case code == 0xcb: // float 64
 		return p.readFloat64()
 	case code <= 0xcf: // uint
-		return unsignedNode(p.readBigEndian(1 << (code - 0xcc)))
+		size := uint64(1) << (code - 0xcc)
+		return unsignedNode(p.readBigEndian(size))
 	case code <= 0xd3: // int
 		size := uint64(1) << (code - 0xd0)
 		return signedNode(p.readBigEndian(size), size)
 	case code <= 0xd8: // fixext
-		p.take(1 + 1<<(code-0xd4))
+		length := uint64(1) << (code - 0xd4)
+		p.take(1 + length) // the type and the data
+		return p.markSkipped()
 	case code <= 0xdb: // str
-		return p.readString(p.readBigEndian(1 << (code - 0xd9)))
+		length := p.readBigEndian(1 << (code - 0xd9))
+		return p.readString(length)
 	case code <= 0xdd: // array
-		return p.readContainer(list, p.readBigEndian(2<<(code-0xdc)), depth)
+		count := p.readBigEndian(2 << (code - 0xdc))
+		return p.readContainer(list, count, depth)
 	default: // map
-		return p.readContainer(object, p.readBigEndian(2<<(code-0xde)), depth)
+		count := p.readBigEndian(2 << (code - 0xde))
+		return p.readContainer(object, count, depth)
 	}
-	return p.markSkipped()
 }
 
 func (p *msgpackParser) readContainer(k kind, count uint64, depth int) *node {

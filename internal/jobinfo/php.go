@@ -27,7 +27,10 @@ func (p *phpParser) parse(text string) *node {
 // array or object, marked partial.
 func (p *phpParser) readValue(depth int) *node {
 	p.values++
-	p.failed = p.failed || len(p.rest) < 2 || depth == maxDepth || p.values > maxValues
+	overLimit := depth == maxDepth || p.values > maxValues
+	if overLimit || len(p.rest) < 2 {
+		p.failed = true
+	}
 	if p.failed {
 		return nil
 	}
@@ -46,7 +49,7 @@ func (p *phpParser) readValue(depth int) *node {
 	}
 
 	switch tag {
-	case "r:", "R:":
+	case "r:", "R:": // read above
 	case "N;":
 		n.text = "null"
 	case "b:":
@@ -54,15 +57,19 @@ func (p *phpParser) readValue(depth int) *node {
 	case "i:", "d:":
 		n.text = p.readUntil(";")
 	case "s:":
-		n.kind, n.text = quoted, p.readLengthPrefixed(`"`, `";`)
+		n.kind = quoted
+		n.text = p.readLengthPrefixed(`"`, `";`)
 		n.partial = p.failed
 		return n
 	case "E:": // an enum case, written as Class:Case
-		n.text = strings.Replace(p.readLengthPrefixed(`"`, `";`), ":", "::", 1)
+		enumCase := p.readLengthPrefixed(`"`, `";`)
+		n.text = strings.Replace(enumCase, ":", "::", 1)
 	case "C:": // a Serializable object, whose contents have a format of its own
-		n.text = p.readLengthPrefixed(`"`, `":`) + " {" + ellipsis + "}"
+		class := p.readLengthPrefixed(`"`, `":`)
+		contents := p.readLengthPrefixed("{", "}")
+		n.text = class + " {" + ellipsis + "}"
+		n.omitted = &node{kind: quoted, text: contents}
 		p.numberingUnknown = true
-		n.omitted = &node{kind: quoted, text: p.readLengthPrefixed("{", "}")}
 	case "a:":
 		p.readMembers(n, depth)
 		return n
@@ -98,7 +105,9 @@ func (p *phpParser) readReference() *node {
 // readMembers reads the rest of an array or object into n. An array with the keys 0, 1, … becomes a list.
 func (p *phpParser) readMembers(n *node, depth int) {
 	n.kind = object
-	isList := n.text == "" // an object has its class there
+	hasClass := n.text != ""
+	isList := !hasClass
+
 	count := p.readNumber(":{")
 	n.fields = make([]field, 0, min(count, 32))
 	for i := 0; i < count && !p.failed; i++ {
@@ -106,9 +115,14 @@ func (p *phpParser) readMembers(n *node, depth int) {
 		if n.text != "" {
 			name = propertyName(name)
 		}
-		if value := p.readValue(depth + 1); value != nil {
-			n.fields = append(n.fields, field{name, value})
-			isList = isList && name == strconv.Itoa(i)
+		value := p.readValue(depth + 1)
+		if value == nil {
+			continue
+		}
+
+		n.fields = append(n.fields, field{name, value})
+		if isList && name != strconv.Itoa(i) {
+			isList = false
 		}
 	}
 	p.expect("}")
@@ -205,16 +219,15 @@ func abbreviateModel(n *node) {
 		return
 	}
 
-	displayed := attributes.get(n.get("primaryKey").str())
-	if displayed != nil {
+	keyName := n.get("primaryKey").str()
+	if key := attributes.get(keyName); key != nil {
 		n.omitted = attributes
+		n.fields = []field{{value: key}}
 	} else {
-		displayed = attributes
 		markHiddenAttributes(n, attributes)
+		n.fields = []field{{value: attributes}}
 	}
-
 	n.kind = instance
-	n.fields = []field{{value: displayed}}
 }
 
 // markHiddenAttributes marks the attributes in the list "hidden" of the model n as secrets. If the body is cut off

@@ -135,7 +135,7 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 		d := decoder{out: new(strings.Builder), assumeEscapes: assumeEscapes}
 		d.out.Grow(len(text))
 		if escaped {
-			d.decodeText(text, true)
+			d.decodeText(text, escaped)
 		} else {
 			d.decodeValue(text)
 		}
@@ -226,7 +226,9 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 	}
 
 	matched := 0 // bytes of the pattern before end
-	for end := 0; end < len(line); {
+	end := 0
+	for end < len(line) {
+		// Extend a partial match by one byte, or else jump to the next complete match.
 		if matched > 0 {
 			matched = s.advance(matched, line[end])
 			end++
@@ -246,7 +248,7 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 		start := end - matched
 		isWholeWords := isBoundary(line, start, s.hasAddress) && (s.openEnded || isBoundary(line, end, s.hasAddress))
 		if !isWholeWords {
-			matched = s.borders[matched]
+			matched = s.borders[matched] // the longest suffix that can begin another match
 			continue
 		}
 		base64Left, inBase64 := insideBase64(line, start, end)

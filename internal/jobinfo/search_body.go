@@ -37,25 +37,41 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 	found = s.findInValues(parsed.decodedText(len(body)))
 
 	// An incomplete Celery task does not count as unread, because Celery shortens only its headers.
-	unread = parsed.partlyUnread || parsed.encrypted || (parsed.incomplete && parsed.framework != "Celery")
+	cutOff := parsed.incomplete && parsed.framework != "Celery"
+	unread = parsed.partlyUnread || parsed.encrypted || cutOff
 
-	// If the values do not match, try the other spellings of the job from which the text may have been copied.
-	if !found.ok() {
-		found = s.findInCeleryHeaders(parsed)
+	if found.ok() {
+		return found, unread
 	}
-	if !found.ok() && s.hasEncoding {
-		// Parse again, because the first search has marked the nodes as written.
+	return s.findInOtherSpellings(parsed, body), unread
+}
+
+// findInOtherSpellings searches the forms of a job from which the text may have been copied, such as a listing.
+func (s Search) findInOtherSpellings(parsed *parsedJob, body []byte) occurrence {
+	if found := s.findInCeleryHeaders(parsed); found.ok() {
+		return found
+	}
+
+	if s.hasEncoding {
+		// Parse again, because the search of the values has marked the nodes as written.
 		parsed = parse(body)
-		found = s.findInDisplay(parsed.fullText(len(body), &lineWriter{}))
+		displayed := parsed.fullText(len(body), &lineWriter{})
+		if found := s.findInDisplay(displayed); found.ok() {
+			return found
+		}
 	}
-	if !found.ok() && s.hasNeutralSyntax && parsed.wrotePython {
-		found = s.findInNeutralSyntax(body)
+
+	if s.hasNeutralSyntax && parsed.wrotePython {
+		if found := s.findInNeutralSyntax(body); found.ok() {
+			return found
+		}
 	}
-	if !found.ok() && strings.Contains(s.text, ellipsis) { // it may span a shortened argument and the next one
+
+	if strings.Contains(s.text, ellipsis) { // it may span a shortened argument and the next one
 		job := parsed.format()
-		found = s.findInDisplay(job.Class + " " + Arguments(job))
+		return s.findInDisplay(job.Class + " " + Arguments(job))
 	}
-	return found, unread
+	return occurrence{}
 }
 
 // decodedText returns the fullText of a job with decoded strings.
@@ -67,13 +83,15 @@ func (c *parsedJob) fullText(size int, l *lineWriter) string {
 	l.limit = maxFullText(size)
 	l.repeatLimit = 2 * maxOutput
 	l.Grow(min(size/2, maxOutput))
-	l.writeEscaped(shorten(c.class, maxName), "")
+	l.writeUnquoted(shorten(c.class, maxName))
 	l.writePunctuation(" ")
 	l.writeArguments(c.arguments)
 
 	if c.searchOnlyArguments != nil {
 		l.omitted = append(l.omitted, c.searchOnlyArguments()...)
 	}
+
+	// Writing the omitted values can add further ones to l.omitted.
 	for len(l.omitted) > 0 {
 		omitted := l.omitted
 		l.omitted = nil

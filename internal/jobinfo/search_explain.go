@@ -31,9 +31,10 @@ type explainer struct {
 	excerpt string
 }
 
+// findInBody reports whether a part of the body matches, and records that part's location in e.path.
 func (e *explainer) findInBody(body []byte) bool {
-	c := parse(body)
-	if c == nil {
+	job := parse(body)
+	if job == nil {
 		text := string(body)
 		if startsPHP(text) {
 			return e.findInValue(parsePHP(text))
@@ -42,14 +43,20 @@ func (e *explainer) findInBody(body []byte) bool {
 		return len(root.members()) > 0 && e.findInValue(root)
 	}
 
-	if e.search.isID(printableName(c.id)) {
+	if e.search.isID(printableName(job.id)) {
 		e.path = []string{"(id)"}
 		return true
 	}
-	if e.findInField(field{"(class)", &node{text: c.class}}) || e.findInValue(&node{fields: c.arguments}) {
+	if e.findInField(field{"(class)", &node{text: job.class}}) {
 		return true
 	}
-	return c.searchOnlyArguments != nil && e.findInValue(&node{fields: c.searchOnlyArguments()})
+	if e.findInValue(&node{fields: job.arguments}) {
+		return true
+	}
+	if job.searchOnlyArguments == nil {
+		return false
+	}
+	return e.findInValue(&node{fields: job.searchOnlyArguments()})
 }
 
 func (e *explainer) findInField(f field) bool {

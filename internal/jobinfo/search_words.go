@@ -42,10 +42,12 @@ func isInnerPunctuation(line string, i int, address bool) bool {
 	if address && strings.IndexByte("-.+'", line[i]) >= 0 {
 		before, _ := utf8.DecodeLastRuneInString(line[:i])
 		after, _ := utf8.DecodeRuneInString(line[i+1:])
-		pythonQuote := line[i] == '\'' && (before == 'b' || before == 'u') && (i == 1 || !wordBytes[line[i-2]])
+		afterStringPrefix := (before == 'b' || before == 'u') && (i == 1 || !wordBytes[line[i-2]])
+		pythonQuote := line[i] == '\'' && afterStringPrefix // as in b'text'
 		return isWordRune(before) && isWordRune(after) && !pythonQuote
 	}
 
+	// Each offset is where the shape would start if line[i] were one of its punctuation marks.
 	switch line[i] {
 	case '.':
 		return hasShape(line, "d.d", i-1)

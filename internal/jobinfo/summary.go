@@ -39,7 +39,9 @@ func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
 	// Positional arguments are written without names, so mark the secret ones now, by their parameters' names.
 	m = cmp.Or(m, defaultMasker)
 	for _, f := range job.parameters {
-		f.value.secret = f.value.secret || m.mustMaskByName(f)
+		if !f.value.secret {
+			f.value.secret = m.mustMaskByName(f)
+		}
 	}
 
 	// Write the arguments with less and less detail until they fit.
@@ -90,9 +92,12 @@ func shortenJSON(text string, limit int) string {
 			openBrackets = openBrackets[:max(0, len(openBrackets)-1)]
 		case ',':
 			// Skip the rest of an inner list once it has taken half of the limit.
-			last := len(openBrackets) - 1
-			inInnerList := last > 0 && out[openBrackets[last]] == '['
-			if inInnerList && len(out)-openBrackets[last] > limit/2 {
+			if len(openBrackets) < 2 {
+				continue
+			}
+			innermost := openBrackets[len(openBrackets)-1]
+			isLongList := out[innermost] == '[' && len(out)-innermost > limit/2
+			if isLongList {
 				out = append(out, ellipsis...)
 				text = text[closingBracket(text):]
 			}

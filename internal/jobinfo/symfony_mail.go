@@ -10,13 +10,15 @@ import (
 // abbreviateMail reduces an object of Symfony's Mime component to what the application has put in it, with the headers first.
 // A search for a number would otherwise match the indexes and line lengths in every mail. It reports whether it knows the class.
 func abbreviateMail(n *node) bool {
-	switch class := strings.TrimPrefix(n.text, `Symfony\Component\Mime\`); {
+	class := strings.TrimPrefix(n.text, `Symfony\Component\Mime\`)
+	switch {
 	case class == "Email":
 		n.fields = emailFields(n)
 	case class == `Symfony\Bridge\Twig\Mime\TemplatedEmail`:
 		n.fields = templatedEmailFields(n)
 	case class == `Symfony\Bridge\Twig\Mime\NotificationEmail` && len(n.fields) > 1:
-		n.fields = append(templatedEmailFields(n.element(len(n.fields)-1)), field{"options", n.element(0)})
+		parent := n.element(len(n.fields) - 1)
+		n.fields = append(templatedEmailFields(parent), field{"options", n.element(0)})
 	case class == "Address":
 		n.text = ""
 	case class == `Header\Headers` && !n.get("headers").isShared():

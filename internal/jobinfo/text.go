@@ -83,11 +83,13 @@ func closingBracket(text string) int {
 		}
 		switch c {
 		case '"', '\'':
+			// Skip the string. Its closing quote has as many backslashes before it as the opening one.
 			backslashes := i - len(strings.TrimRight(text[:i], `\`))
-			i += 1 + closingNestedQuote(text[i+1:], c, backslashes) + backslashes
+			length := closingNestedQuote(text[i+1:], c, backslashes)
+			i += 1 + length + backslashes
 		case '(', '[', '{':
 			depth++
-		default:
+		case ')', ']', '}':
 			if depth == 0 {
 				return i
 			}
@@ -127,7 +129,10 @@ func unescape(text string) string {
 		if r, size := unicodeEscape(text); size > 0 {
 			b.WriteRune(r)
 			text = text[size:]
-		} else if text == "" || strings.IndexByte(`'"/`, text[0]) < 0 {
+			continue
+		}
+		escapesNext := text != "" && strings.IndexByte(`'"/`, text[0]) >= 0
+		if !escapesNext {
 			b.WriteByte('\\')
 		}
 	}
