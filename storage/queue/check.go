@@ -142,8 +142,9 @@ func (c *checker) checkRing(r *ring) {
 		}
 		deliverable++
 		idle, _ := r.idle.Get(hash)
-		getsTurn := idle == g || (g.busyHeapPos != 0 && r.busy[g.busyHeapPos-1] == g)
-		if !getsTurn {
+		listedAsIdle := idle == g
+		listedAsBusy := g.busyHeapPos != 0 && r.busy[g.busyHeapPos-1] == g
+		if !listedAsIdle && !listedAsBusy {
 			c.fail("group %x can deliver, but gets no turn", hash)
 		}
 	}

@@ -66,41 +66,53 @@ func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
 	if m == nil || !m.Suspect() {
 		return m, refill
 	}
-	m, refill, cold, sweep := q.searchUnsuspected()
-	return m, refill || cold != nil || sweep
+	result := q.searchUnsuspected()
+	return result.message, result.readUngrouped || result.readGroup != nil || result.sweep
 }
 
-// searchUnsuspected returns the first message that is no suspect, or else what must be read to find it: the ungrouped
-// messages (refill), coldGroup, or further groups (sweep).
-func (q *Queue) searchUnsuspected() (m *Message, refill bool, coldGroup *group, sweep bool) {
+// searchResult is a message, or else what must be read from the tree to find one.
+type searchResult struct {
+	message       *Message
+	readUngrouped bool   // read more of the ungrouped messages
+	readGroup     *group // read more of this group
+	sweep         bool   // look for further groups
+}
+
+// searchUnsuspected looks for the first message that is no suspect.
+func (q *Queue) searchUnsuspected() searchResult {
 	var cost uint32 // of all lanes together
-	m, blocked := q.searchLane(&q.ready, &cost)
-	if !blocked && q.mayHaveColdBefore(m) {
-		return nil, true, nil, false
+	ungrouped, blocked := q.searchLane(&q.ready, &cost)
+	if !blocked && q.mayHaveColdBefore(ungrouped) {
+		return searchResult{readUngrouped: true}
 	}
 
+	result := searchResult{message: ungrouped}
 	r := q.ring
-	if r == nil || (m != nil && r.ungroupedNext) {
-		return m, false, nil, false
+	if r == nil {
+		return result
+	}
+	if ungrouped != nil && r.ungroupedNext {
+		return result
 	}
 
 	// Try the groups in turn. A message counts only if none of its group's cold messages may come before it.
-	r.eachInTurn(maxSuspectCost, func(g *group) bool {
-		switch found, blocked := q.searchLane(&g.ready, &cost); {
-		case g.coldFrom.isAfter(found):
-			m = found
-		case !blocked && g.coldFrom != noCold:
-			m, coldGroup = nil, g
-		default:
-			return cost < maxSuspectCost
+	r.eachInTurn(maxSuspectCost, func(g *group) (more bool) {
+		found, blocked := q.searchLane(&g.ready, &cost)
+		if g.coldFrom.isAfter(found) {
+			result = searchResult{message: found}
+			return false
 		}
-		return false
+		if !blocked && g.coldFrom != noCold {
+			result = searchResult{readGroup: g}
+			return false
+		}
+		return cost < maxSuspectCost
 	})
 
 	// A sweep is needed if the known groups gave nothing, some budget is left, and the tree may have further groups.
-	foundNothing := m == nil && coldGroup == nil
-	sweep = foundNothing && cost < maxSuspectCost && !r.allGroupsKnown()
-	return m, false, coldGroup, sweep
+	foundNothing := result.message == nil && result.readGroup == nil
+	result.sweep = foundNothing && cost < maxSuspectCost && !r.allGroupsKnown()
+	return result
 }
 
 // searchLane returns the first message of l that is no suspect, and adds its work to cost. blocked means that reading

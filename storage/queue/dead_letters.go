@@ -20,11 +20,16 @@ type Dying struct {
 	failure bool   // the backoff follows an attempt that counts as a failure
 }
 
-// addToStagedTotals adds n messages of the given size to q's staged totals, which include unapplied records. n may be
-// negative.
-func (q *Queue) addToStagedTotals(n int64, size uint32) {
-	q.stagedLive += n
-	q.stagedBytes += n * int64(size)
+// addToStagedTotals adds a message of the given size to q's staged totals, which include unapplied records.
+func (q *Queue) addToStagedTotals(size uint32) {
+	q.stagedLive++
+	q.stagedBytes += int64(size)
+}
+
+// subtractFromStagedTotals is the reverse of addToStagedTotals.
+func (q *Queue) subtractFromStagedTotals(size uint32) {
+	q.stagedLive--
+	q.stagedBytes -= int64(size)
 }
 
 // retireAsDead ends r and queues its message to become a dead letter. text is the worker's error, and why is the
@@ -86,7 +91,7 @@ func (ix *Index) proposeBury(d Dying) Op {
 	fields := ix.deadLetterFields(&d)
 
 	ix.memory.keys.remove(m)
-	q.addToStagedTotals(-1, m.Size)
+	q.subtractFromStagedTotals(m.Size)
 	q.unappliedOps++
 	q.consumers.stagedBurials++
 	q.lastUsed = ix.now
@@ -102,7 +107,12 @@ func (ix *Index) proposeBury(d Dying) Op {
 // deadLetterFields returns the fields that say when, where and why d's message has died.
 func (ix *Index) deadLetterFields(d *Dying) *Fields {
 	m, q := d.m, d.m.queue
-	fields := &Fields{First: cmp.Or(m.firstDelivery(), d.lastDelivery), Last: d.lastDelivery, Died: ix.timeOfDeath(q), Error: d.error}
+	fields := &Fields{
+		First: cmp.Or(m.firstDelivery(), d.lastDelivery),
+		Last:  d.lastDelivery,
+		Died:  ix.timeOfDeath(q),
+		Error: d.error,
+	}
 	if d.worker != "" && ix.Format() >= Format3 {
 		fields.Worker = []byte(d.worker[:min(len(d.worker), MaxWorkerName)])
 	}
@@ -127,6 +137,7 @@ func (ix *Index) LastDeath() (lsn, changed uint64) {
 	return ix.lastBuryLSN, max(ix.lastBuryLSN, ix.lastDeadRemoval)
 }
 
+// applyBury makes op's message a dead letter. The index forgets it, because dead letters are kept only in the tree.
 func (ix *Index) applyBury(q *Queue, op *Op) {
 	ix.lastBuryLSN = op.LSN
 	ix.catalog.updateTotals(q, op)
@@ -138,7 +149,7 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 	if op.Staged {
 		q.consumers.stagedBurials--
 	} else {
-		q.addToStagedTotals(-1, op.Size)
+		q.subtractFromStagedTotals(op.Size)
 	}
 	ix.memory.markMoved(op.ID, op.LSN)
 	ix.provisional.apply(op.ID, &ix.memory)
@@ -158,15 +169,18 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 // The delivery count is reset, except for a delayed message that stays in its queue. ok is false if the message is no
 // longer in that lane.
 func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op, ok bool) {
-	// old is the live message that is replaced. It stays nil for a dead letter, which the index does not keep.
+	isDeadLetter := lane == LaneDead
+	if isDeadLetter && ix.memory.isStale(row.ID) {
+		return Op{}, false
+	}
+
+	// old is the live message that is replaced. The index does not keep dead letters.
 	var old *Message
-	if lane != LaneDead {
+	if !isDeadLetter {
 		old = ix.takeOutOfLane(from, lane, row)
 		if old == nil {
 			return Op{}, false
 		}
-	} else if ix.memory.isStale(row.ID) {
-		return Op{}, false
 	}
 
 	m := newRedrivenMessage(to, row, ix.nextID)
@@ -179,7 +193,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	op.DiedAt = row.Died
 	op.setContent(m)
 	switch {
-	case old == nil:
+	case isDeadLetter:
 		// A dead letter's age restarts, and it leaves its error group.
 		fields.Back = ix.now
 		if row.More != nil {
@@ -191,16 +205,17 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 		fields.Suspect = old.Suspect()
 	}
 
-	if old != nil {
+	// Count the message out of its source and into its destination.
+	if !isDeadLetter {
 		op.Position = row.Position()
-		from.addToStagedTotals(-1, m.Size)
+		from.subtractFromStagedTotals(m.Size)
 		ix.memory.keys.remove(old)
 	}
 	ix.memory.keys.add(m)
 	ix.memory.markLeaving(m.ID)
 	ix.nextID++
 	to.stagedStamp = fields.Stamp
-	to.addToStagedTotals(1, m.Size)
+	to.addToStagedTotals(m.Size)
 	to.unappliedOps++
 	return op, true
 }
@@ -259,7 +274,7 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	}
 
 	switch {
-	case m == nil:
+	case m == nil: // only the tree has it
 		m = q.messageFromRow(row, lane)
 		m.Body = nil
 		ix.memory.track(m)
@@ -282,13 +297,16 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	ix.lastDeadRemoval = op.LSN
 	ix.provisional.forget(op.ID)
 
+	// A record from replication or recovery has no messages attached, so do the work of ProposeRedrive here.
 	if !op.Staged {
 		m = q.messageFromOp(op)
-		q.addToStagedTotals(1, m.Size)
+		q.addToStagedTotals(m.Size)
 		ix.nextID = max(ix.nextID, m.stamp()+1)
+
+		source := ix.catalog.byNumber[op.From]
 		wasLive := op.DiedAt == 0
-		if source := ix.catalog.byNumber[op.From]; source != nil && wasLive {
-			source.addToStagedTotals(-1, m.Size)
+		if source != nil && wasLive {
+			source.subtractFromStagedTotals(m.Size)
 			old = ix.findInMemory(source, op.address(), op.Due, op.ID)
 			if old == nil {
 				ix.uncountColdDelayed(source, op.Due, op.ID)
@@ -360,21 +378,25 @@ func (ix *Index) OldDead(after string) (found []OldDead, next string) {
 		return nil, ""
 	}
 
-	n := 0
-	ix.Queues(after, func(q *Queue) bool {
-		if n == maxQueuesPerScan {
+	scanned := 0
+	lastName := ""
+	ix.Queues(after, func(q *Queue) (more bool) {
+		if scanned == maxQueuesPerScan {
 			return false
 		}
-		n++
-		next = q.Name
-		if r := ix.rules.forQueue(q); q.totals.Dead > 0 && r != nil && r.DeadTTL > 0 {
-			found = append(found, OldDead{q.Name, r.DeadTTL})
+		scanned++
+		lastName = q.Name
+
+		rules := ix.rules.forQueue(q)
+		hasTTL := rules != nil && rules.DeadTTL > 0
+		if hasTTL && q.totals.Dead > 0 {
+			found = append(found, OldDead{q.Name, rules.DeadTTL})
 		}
 		return true
 	})
 
-	if n < maxQueuesPerScan {
-		next = ""
+	if scanned < maxQueuesPerScan {
+		return found, ""
 	}
-	return found, next
+	return found, lastName
 }

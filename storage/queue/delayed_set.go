@@ -53,15 +53,20 @@ func (s *delayedSet) Set(m *Message) {
 	if s.buckets == nil {
 		s.buckets = make(map[uint64][]delayedItem)
 	}
-	g := append(s.buckets[m.ID/delayedBucket], item)
-	s.buckets[m.ID/delayedBucket] = g
+	key := m.ID / delayedBucket
+	bucket := append(s.buckets[key], item)
+	s.buckets[key] = bucket
 
-	if len(g) == 1 {
+	// A bucket's earliest item comes first in it, and is the only one that s.items has.
+	if len(bucket) == 1 {
 		s.items.Set(item)
-	} else if item.less(g[0]) {
-		s.items.Delete(g[0])
+		return
+	}
+	if first := bucket[0]; item.less(first) {
+		s.items.Delete(first)
 		s.items.Set(item)
-		g[0], g[len(g)-1] = item, g[0]
+		bucket[0] = item
+		bucket[len(bucket)-1] = first
 	}
 }
 
@@ -71,14 +76,14 @@ func (s *delayedSet) bucket(due int64, id uint64) ([]delayedItem, int) {
 	return g, slices.IndexFunc(g, func(item delayedItem) bool { return item.id == id && item.due == due })
 }
 
+// Delete removes m, if it is in the set.
 func (s *delayedSet) Delete(m *Message) {
-	g, i := s.bucket(m.Due, m.ID)
+	bucket, i := s.bucket(m.Due, m.ID)
 	inBucket := i >= 0
 	leadsBucket := i == 0
 	if !inBucket || leadsBucket { // only these are in s.items
-		if first, _ := s.Min(); first == m {
-			s.items.PopMin()
-		} else if _, found := s.items.Delete(delayedItem{due: m.Due, id: m.ID}); !found {
+		found := s.deleteFromItems(m)
+		if !found {
 			return
 		}
 	}
@@ -87,12 +92,24 @@ func (s *delayedSet) Delete(m *Message) {
 		return
 	}
 
-	last := len(g) - 1
-	g[i], g[last] = g[last], delayedItem{}
-	g = s.setBucket(m.ID/delayedBucket, g[:last])
+	// Fill the gap with the bucket's last item.
+	last := len(bucket) - 1
+	bucket[i] = bucket[last]
+	bucket[last] = delayedItem{}
+	bucket = s.setBucket(m.ID/delayedBucket, bucket[:last])
 	if leadsBucket {
-		s.indexEarliest(g)
+		s.indexEarliest(bucket)
 	}
+}
+
+// deleteFromItems removes m from s.items. The earliest message needs no search.
+func (s *delayedSet) deleteFromItems(m *Message) (found bool) {
+	if first, _ := s.Min(); first == m {
+		s.items.PopMin()
+		return true
+	}
+	_, found = s.items.Delete(delayedItem{due: m.Due, id: m.ID})
+	return found
 }
 
 // setBucket stores a bucket that has shrunk, and returns it.

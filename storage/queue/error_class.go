@@ -32,11 +32,12 @@ func maskLine(line []byte, keepHosts bool) []byte {
 	masked := make([]byte, 0, len(line)+16)
 	for len(line) > 0 {
 		// Keep the host of a URL, except for its numbers, and mask the path.
-		if n := hostEnd(line); n > 0 && keepHosts {
-			masked, line = appendMasked(masked, line[:n]), line[n:]
-			n = prefixLen(line, isPathByte)
-			if n > 1 {
-				masked, line = append(masked, "/‹path›"...), line[n:]
+		if hostLen := hostEnd(line); hostLen > 0 && keepHosts {
+			masked = appendMasked(masked, line[:hostLen])
+			line = line[hostLen:]
+			if pathLen := prefixLen(line, isPathByte); pathLen > 1 {
+				masked = append(masked, "/‹path›"...)
+				line = line[pathLen:]
 			}
 			continue
 		}
@@ -48,9 +49,11 @@ func maskLine(line []byte, keepHosts bool) []byte {
 		line = line[wordLen:]
 
 		// A word followed by "@domain" is an email address.
-		if wordLen > 1 || isPathByte(word[0]) {
+		isWord := wordLen > 1 || isPathByte(word[0])
+		if isWord {
 			if domainLen := addressEnd(line); domainLen > 0 {
-				masked, line = append(masked, "‹address›"...), line[domainLen:]
+				masked = append(masked, "‹address›"...)
+				line = line[domainLen:]
 				continue
 			}
 		}
@@ -59,13 +62,15 @@ func maskLine(line []byte, keepHosts bool) []byte {
 		if wordLen > 1 && bytes.IndexByte(word, '/') >= 0 {
 			masked = append(masked, "‹path›"...)
 			if len(line) > 1 && line[0] == ':' {
-				line = line[1+prefixLen(line[1:], isDigit):]
+				digits := prefixLen(line[1:], isDigit)
+				line = line[1+digits:]
 			}
 			continue
 		}
 
 		if hasStatusCode {
-			masked, word = append(masked, word[:statusLen]...), word[statusLen:]
+			masked = append(masked, word[:statusLen]...)
+			word = word[statusLen:]
 		}
 		masked = appendMasked(masked, word)
 	}
@@ -120,20 +125,24 @@ func hostEnd(b []byte) int {
 		return 0
 	}
 
-	for rest := host; ; {
-		inName := len(rest) > 0 && isPathByte(rest[0]) && rest[0] != '/'
-		startsPort := len(rest) > 1 && rest[0] == ':' && isDigit(rest[1])
-		switch {
-		case bytes.HasPrefix(rest, []byte("‹n›")):
-			rest = rest[len("‹n›"):]
-		case inName, startsPort:
-			rest = rest[1:]
-		case len(rest) == len(host):
-			return 0
-		default:
-			return len(b) - len(rest)
+	rest := host
+	for len(rest) > 0 {
+		if after, isMask := bytes.CutPrefix(rest, []byte("‹n›")); isMask {
+			rest = after
+			continue
 		}
+		inName := isPathByte(rest[0]) && rest[0] != '/'
+		startsPort := len(rest) > 1 && rest[0] == ':' && isDigit(rest[1])
+		if !inName && !startsPort {
+			break
+		}
+		rest = rest[1:]
 	}
+
+	if len(rest) == len(host) { // the host is empty
+		return 0
+	}
+	return len(b) - len(rest)
 }
 
 // maskHosts masks the hosts of URLs in a group's text.

@@ -39,7 +39,9 @@ func isStatusCode(before, rest []byte) bool {
 	if numberContinues && !hasSMTPCode {
 		return false
 	}
-	if slices.Contains(units, strings.ToLower(string(nextWords[:prefixLen(nextWords, isAlnum)]))) {
+	nextWord := nextWords[:prefixLen(nextWords, isAlnum)]
+	isQuantity := slices.Contains(units, strings.ToLower(string(nextWord)))
+	if isQuantity {
 		return false
 	}
 

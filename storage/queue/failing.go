@@ -103,7 +103,8 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	if q.ring != nil {
 		health.GroupsFull = ix.GroupsFull(q)
 		health.HeldGroups = q.ring.holds
-		if heldSince := q.ring.heldAges.oldest(q.ColdReady() > 0); heldSince != 0 {
+		hasCold := q.ColdReady() > 0
+		if heldSince := q.ring.heldAges.oldest(hasCold); heldSince != 0 {
 			health.HeldAge = time.Duration(max(0, now-heldSince)) * time.Millisecond
 		}
 	}
@@ -122,10 +123,13 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 		health.Failures = s.failures
 		health.TopError = s.topError()
 		if ix.hasSpinningJob(s) {
-			health.SpinningJob, health.SpinningAttempts = s.spinID, int64(s.spinAttempts)
+			health.SpinningJob = s.spinID
+			health.SpinningAttempts = int64(s.spinAttempts)
 		}
 	}
-	if health.FailingSince != 0 || now-consumers.rate.at < streakIdle {
+
+	rateIsRecent := now-consumers.rate.at < streakIdle
+	if health.FailingSince != 0 || rateIsRecent {
 		health.FailureRate = consumers.rate.share()
 		health.RateWeight = consumers.rate.attempts * consumers.rate.decayFactor(now)
 	}
@@ -205,7 +209,11 @@ func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *stre
 func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *streak {
 	ft.bytes.ensureConsumers(q)
 	s := q.streak()
-	wentIdle := s != nil && now-max(s.lastActive, q.consumers.rate.at) >= streakIdle && !q.hasRetries(now)
+	wentIdle := false
+	if s != nil {
+		lastActive := max(s.lastActive, q.consumers.rate.at)
+		wentIdle = now-lastActive >= streakIdle && !q.hasRetries(now)
+	}
 	if s == nil || wentIdle {
 		ft.endStreak(q)
 		s = &streak{since: now}
@@ -234,25 +242,26 @@ func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *s
 // is twice as long as any other in the streak also shows that the queue has recovered.
 func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	ft.bytes.ensureConsumers(q) // a replica has made no delivery
-	use := q.consumers
-	use.LastAcked = now // also for a get that acks at once
-	use.rate.add(now, false)
+	consumers := q.consumers
+	consumers.LastAcked = now // also for a get that acks at once
+	consumers.rate.add(now, false /* failed */)
 
-	s := use.streak
+	s := consumers.streak
 	if s == nil {
 		return
 	}
-	s.score -= (s.score + 4) / 5
+	s.score -= (s.score + 4) / 5 // a fifth, rounded up so that the score reaches 0
 	s.successRun = min(s.successRun+1, longestRun)
 	s.hasAcks = true
 
-	low := use.rate.share() < lowRate
-	longRun := s.successRun >= max(recoveryRun, 2*s.longestSuccessRun)
-	if s.rateIsHigh && (low || longRun) {
+	rateIsLow := consumers.rate.share() < lowRate
+	runIsLong := s.successRun >= max(recoveryRun, 2*s.longestSuccessRun)
+	recovered := rateIsLow || runIsLong
+	if s.rateIsHigh && recovered {
 		s.rateIsHigh = false
 		s.grace = highFailures
 	}
-	if low && s.score == 0 {
+	if rateIsLow && s.score == 0 {
 		ft.endStreak(q)
 	}
 }
@@ -296,7 +305,8 @@ func (ft *failureTracker) countError(s *streak, text []byte) {
 	s.counts[index]++
 
 	// Halve all counts now and then, so that old errors fade.
-	if s.counts[index] == 512 {
+	const halveAt = 512
+	if s.counts[index] == halveAt {
 		for i := range s.counts {
 			s.counts[i] /= 2
 		}

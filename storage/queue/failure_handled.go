@@ -70,7 +70,7 @@ func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
 	}
 	g.Count++
 	g.Last = max(g.Last, f.Died)
-	if g.Error != string(f.Error) {
+	if g.Error != string(f.Error) { // the comparison saves an allocation
 		g.Error = string(f.Error)
 	}
 	return slot
@@ -84,24 +84,25 @@ func failureGroupKey(queue string, class, text []byte) uint64 {
 
 // slotFor returns the slot for a new group of queue: the next one, or at a limit that of the group to evict.
 func (s FailureGroups) slotFor(queue string) int {
-	lowest := 0
-	lowestOwn := 0
-	own := 0
+	lowest := 0        // the slot with the lowest rank
+	lowestOfQueue := 0 // the same among the groups of queue
+	groupsOfQueue := 0
 	for i := range s {
 		if s[i].rank() < s[lowest].rank() {
 			lowest = i
 		}
-		if s[i].Queue == queue {
-			own++
-			if own == 1 || s[i].rank() < s[lowestOwn].rank() {
-				lowestOwn = i
-			}
+		if s[i].Queue != queue {
+			continue
 		}
+		if groupsOfQueue == 0 || s[i].rank() < s[lowestOfQueue].rank() {
+			lowestOfQueue = i
+		}
+		groupsOfQueue++
 	}
 
 	switch {
-	case own >= queueFailureGroups:
-		return lowestOwn
+	case groupsOfQueue >= queueFailureGroups:
+		return lowestOfQueue
 	case len(s) >= MaxFailureGroups:
 		return lowest
 	}

@@ -10,25 +10,27 @@ const maxQueuesPerScan = 5000
 // kept. Each call continues where the last one stopped.
 func (ix *Index) ProposeForget(before int64, limit int) []Op {
 	var ops []Op
-	for _, of := range ix.obsoletePatterns(before, limit/2) {
-		ops = append(ops, ix.ProposeSettings(of, settings.Values{}))
+	for _, scope := range ix.obsoletePatterns(before, limit/2) {
+		op := ix.ProposeSettings(scope, settings.Values{})
+		ops = append(ops, op)
 	}
 
-	n, last := 0, ""
-	ix.Queues(ix.catalog.forgetFrom, func(q *Queue) bool {
-		n++
-		last = q.Name
+	scanned := 0
+	resumeAfter := "" // stays empty if the scan passes the last queue
+	ix.Queues(ix.catalog.forgetFrom, func(q *Queue) (more bool) {
 		q.lastUsed = min(q.lastUsed, ix.now) // the clock may have been ahead
 		if op, ok := ix.proposeForgetQueue(q, before); ok {
 			ops = append(ops, op)
 		}
-		return n < maxQueuesPerScan && len(ops) < limit
-	})
 
-	if n < maxQueuesPerScan && len(ops) < limit {
-		last = "" // that was the last queue
-	}
-	ix.catalog.forgetFrom = last
+		scanned++
+		if scanned >= maxQueuesPerScan || len(ops) >= limit {
+			resumeAfter = q.Name
+			return false
+		}
+		return true
+	})
+	ix.catalog.forgetFrom = resumeAfter
 	return ops
 }
 
@@ -52,26 +54,28 @@ func (ix *Index) proposeForgetQueue(q *Queue, before int64) (op Op, ok bool) {
 	return Op{Kind: KindForget, Queue: q.Num}, true
 }
 
-// obsoletePatterns returns up to limit patterns that have only a pause which ended by before.
+// obsoletePatterns returns up to limit patterns that have only a pause which ended by before. Each call continues where
+// the last one stopped.
 func (ix *Index) obsoletePatterns(before int64, limit int) (found []settings.Scope) {
-	t := ix.rules
-	if t == nil {
+	rules := ix.rules
+	if rules == nil {
 		return nil
 	}
 
-	n, next := 0, ""
-	entriesOf(t.patterns).Ascend(t.forgetFrom, func(prefix string, p *pattern) bool {
-		if n == maxQueuesPerScan || len(found) == limit {
-			next = prefix
+	scanned := 0
+	resumeAt := "" // stays empty if the scan passes the last pattern
+	entriesOf(rules.patterns).Ascend(rules.forgetFrom, func(prefix string, p *pattern) (more bool) {
+		if scanned == maxQueuesPerScan || len(found) == limit {
+			resumeAt = prefix
 			return false
 		}
-		n++
+		scanned++
 		if ix.onlyEndedPause(&p.own, before) {
 			found = append(found, settings.Scope{Name: prefix, Prefix: true})
 		}
 		return true
 	})
-	t.forgetFrom = next
+	rules.forgetFrom = resumeAt
 	return found
 }
 

@@ -46,22 +46,28 @@ func (g *gates) mayDeliver(q *Queue, r *Rules, now int64, mono time.Duration) bo
 // time alone will not open the gate.
 func (q *Queue) checkGate(r *Rules, now int64, mono time.Duration) (open bool, until time.Duration) {
 	if len(r.pauses) > 0 {
-		if p := r.Pause(now); p.Reserve {
-			if p.Until != 0 {
-				until = mono + time.Duration(p.Until-now)*time.Millisecond
-			}
-			return false, until
+		pause := r.Pause(now)
+		if pause.Reserve && pause.Until == 0 {
+			return false, 0
+		}
+		if pause.Reserve {
+			timeLeft := time.Duration(pause.Until-now) * time.Millisecond
+			return false, mono + timeLeft
 		}
 	}
 
-	use := q.consumers
-	switch {
-	case use == nil:
+	consumers := q.consumers
+	if consumers == nil {
 		return true, 0
-	case r.MaxReserved > 0 && int64(q.reserved)-int64(use.quarantined) >= int64(r.MaxReserved):
+	}
+
+	inProgress := int64(q.reserved) - int64(consumers.quarantined)
+	if r.MaxReserved > 0 && inProgress >= int64(r.MaxReserved) {
 		return false, 0
-	case r.Rate > 0 && use.nextDeliveryAt > mono:
-		return false, (use.nextDeliveryAt/openEvery + 1) * openEvery
+	}
+	if r.Rate > 0 && consumers.nextDeliveryAt > mono {
+		nextTick := (consumers.nextDeliveryAt/openEvery + 1) * openEvery
+		return false, nextTick
 	}
 	return true, 0
 }

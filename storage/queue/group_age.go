@@ -35,8 +35,10 @@ func (r *ring) updateAgeHeap(g *group) {
 		}
 	}
 
+	// Held and running groups have separate heaps. ageHeapPos counts from 1, and is 0 for a group in neither.
 	held := g.holds > 0 && r.atLimit(g)
-	if g.ageHeapPos != 0 && (oldestReady == 0 || held != g.isHeld) {
+	leavesHeap := oldestReady == 0 || held != g.isHeld
+	if g.ageHeapPos != 0 && leavesHeap {
 		heap.Remove(r.agesOf(g), int(g.ageHeapPos-1))
 	}
 	g.isHeld = held
@@ -48,8 +50,9 @@ func (r *ring) updateAgeHeap(g *group) {
 	if g.ageHeapPos == 0 {
 		ages.Push(g)
 	}
-	(*ages)[g.ageHeapPos-1].since = oldestReady
-	heap.Fix(ages, int(g.ageHeapPos-1))
+	i := int(g.ageHeapPos - 1)
+	(*ages)[i].since = oldestReady
+	heap.Fix(ages, i)
 }
 
 func (g *group) oldestCold() int64 {
@@ -166,7 +169,7 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 		case found.Next == ReadyPlace{}: // the group has ended
 			g.coldFrom = noCold
 			g.ageUnsure = false
-		default:
+		default: // no row was cold, so the next read continues behind them
 			_, g.coldFrom = found.Next.split()
 		}
 		r.endUpdate(g)

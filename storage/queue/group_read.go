@@ -60,10 +60,11 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	read.Groups = append(read.Groups, firstGroup.nextRead())
 
 	// Use the same read for the idle groups whose turns come next, if they need a refill too.
+	maxGroups := min(maxGroupsPerRead, rows/read.Each)
 	examined := 0
-	r.eachIdle(func(g *group) bool {
+	r.eachIdle(func(g *group) (more bool) {
 		examined++
-		if examined > 2*maxGroupsPerRead || len(read.Groups) >= min(maxGroupsPerRead, rows/read.Each) {
+		if examined > 2*maxGroupsPerRead || len(read.Groups) >= maxGroups {
 			return false
 		}
 		if g != firstGroup && g.needsRefill() {
@@ -120,8 +121,8 @@ func (q *Queue) groupToRead() (g *group, sweep bool) {
 		return nil, false
 	}
 	if m, _ := q.firstReady(); m != nil { // a suspect
-		_, _, g, sweep = q.searchUnsuspected()
-		return g, sweep
+		result := q.searchUnsuspected()
+		return result.readGroup, result.sweep
 	}
 	if _, refill := q.firstUngrouped(); refill && q.ring.ungroupedNext {
 		return nil, false
@@ -143,7 +144,8 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	}
 
 	if read.Sweep {
-		continuesKnownArc := !r.allGroupsKnown() && (r.cursor+r.knownAhead)%ringSize == read.From
+		knownArcEnd := (r.cursor + r.knownAhead) % ringSize
+		continuesKnownArc := !r.allGroupsKnown() && read.From == knownArcEnd
 		if !continuesKnownArc {
 			return
 		}
@@ -181,10 +183,12 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	r := q.ring
 	hash, readFrom := read.From.split()
 	g := r.groups[hash]
-	if !sweep && (g == nil || g.coldFrom != readFrom) {
+	isNew := g == nil
+	outdated := isNew || g.coldFrom != readFrom
+	if outdated && !sweep {
 		return
 	}
-	if g != nil && r.atLimit(g) {
+	if !isNew && r.atLimit(g) {
 		// After a start, nothing else tells how long the group's messages have waited.
 		if g.coldSince == 0 && len(read.Rows) > 0 {
 			g.coldSince = read.Rows[0].Since()
@@ -197,7 +201,6 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	if read.Next != (ReadyPlace{}) {
 		_, nextCold = read.Next.split()
 	}
-	isNew := g == nil
 	g = r.beginUpdate(hash)
 	if isNew || g.coldFrom.less(nextCold) {
 		g.coldFrom = nextCold

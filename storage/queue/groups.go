@@ -159,13 +159,17 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 
 	setsGroupLimit := op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0
 	switch {
-	case op.Kind == KindRelease && op.More.holds():
-		ix.groups.ringOf(q, ix.rules).takeSlot(op.ID, op.GroupHash, op.NewDue, op.More)
+	case op.Kind == KindRelease && op.More.holds(): // a retry that keeps its group waiting
+		r := ix.groups.ringOf(q, ix.rules)
+		r.takeSlot(op.ID, op.GroupHash, op.NewDue, op.More)
 	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
 		q.ring.markAgeUnsure(op)
 		q.ring.freeSlot(op.ID)
-	case op.Kind == KindRedrive && ix.catalog.byNumber[op.From] != nil:
-		q = ix.catalog.byNumber[op.From]
+	case op.Kind == KindRedrive:
+		q = ix.catalog.byNumber[op.From] // the slot is in the source queue
+		if q == nil {
+			return nil
+		}
 		q.ring.markAgeUnsure(op)
 		q.ring.freeSlot(op.ID)
 	case setsGroupLimit && q.ring != nil:
@@ -225,14 +229,15 @@ func (ix *Index) FreeLostHolds() (freed int) {
 				break
 			}
 		}
+		if len(lostIDs) == 0 {
+			continue
+		}
 
 		for _, id := range lostIDs {
 			q.ring.freeSlot(id)
 		}
 		freed += len(lostIDs)
-		if lostIDs != nil {
-			ix.groupsChanged(q)
-		}
+		ix.groupsChanged(q)
 	}
 	return freed
 }
@@ -262,13 +267,14 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 		return nil, true
 	}
 
-	q.ring.setLimit(ix.rules.settingsOf(q).GroupLimit)
+	r.setLimit(ix.rules.settingsOf(q).GroupLimit)
 	indexOf := make(map[*group]int)
+	examined := 0
 	for id, s := range r.slots {
-		limit--
-		if limit < 0 {
+		if examined >= limit {
 			return busy, false
 		}
+		examined++
 
 		g := s.group
 		i, known := indexOf[g]
@@ -283,9 +289,13 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 				Full:     r.atLimit(g),
 			})
 		}
+
+		// A slot that a retry holds is no reservation. Report the lowest ID among such retries.
 		if s.held() {
 			busy[i].Reserved--
-			busy[i].HeldBy = min(id, cmp.Or(busy[i].HeldBy, id))
+			if busy[i].HeldBy == 0 || id < busy[i].HeldBy {
+				busy[i].HeldBy = id
+			}
 		}
 	}
 	return busy, true

@@ -16,7 +16,9 @@ func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (now TreeLane, ok bo
 	return now, ok
 }
 
-// locate returns the current lane of row's message (see LaneNow), and the message if it is live and in memory.
+// locate returns the current lane of row's message (see LaneNow), and the message if it is live and in memory. In that
+// case it also updates row's delivery count and first delivery. ok is false if row is outdated or purged, or if the
+// message is in no lane.
 func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, currentLane TreeLane, ok bool) {
 	if ix.memory.isStale(row.ID) {
 		return nil, lane, false

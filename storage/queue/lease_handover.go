@@ -104,24 +104,28 @@ func (lr *LeaseResumer) inMemory(l *Lease) *Message {
 // since. A lease without a message ends.
 func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 	ix := lr.ix
-	for ; n > 0 && len(lr.pending) > 0; n-- {
-		l := lr.pending[0]
-		m := lr.inMemory(l)
+	for range min(n, len(lr.pending)) {
+		lease := lr.pending[0]
+
+		// Take the message out of its lane, or load it.
+		m := lr.inMemory(lease)
 		if m != nil {
 			if m.state == Delayed { // by this node's clock
 				ix.memory.noteLaneMove(m)
 			}
 			ix.detach(m)
-		} else if found, ok := rows[l.ID]; ok {
-			m = ix.loadLeased(ix.catalog.byNumber[l.Queue], found)
 		} else {
-			return
+			row, wasRead := rows[lease.ID]
+			if !wasRead {
+				return
+			}
+			m = ix.loadLeased(ix.catalog.byNumber[lease.Queue], row)
 		}
 
 		if m == nil {
-			ix.leases.log.changed.push(l.ID)
+			ix.leases.log.changed.push(lease.ID) // ProposeLease will log its end
 		} else {
-			lr.reserve(m, l)
+			lr.reserve(m, lease)
 		}
 		lr.pending = lr.pending[1:]
 	}
@@ -152,6 +156,8 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 		lr.holders[owner] = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true}
 	}
 
+	heldFor := time.Duration(max(0, ix.now-lease.Taken)) * time.Millisecond
+	waitedFor := time.Duration(lease.Taken-m.deliverableSince()) * time.Millisecond
 	r := &Reservation{
 		Msg:            m,
 		Receipt:        lease.Receipt,
@@ -159,17 +165,17 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 		holder:         lr.holders[owner],
 		counted:        m.Deliveries > lease.Earlier,
 		excused:        true,
-		since:          ix.mono - time.Duration(max(0, ix.now-lease.Taken))*time.Millisecond,
+		since:          ix.mono - heldFor,
 		reservedAtUnix: uint32(lease.Taken / 1000),
 	}
-	r.note = attempts.NewNote(time.Duration(lease.Taken-m.deliverableSince()) * time.Millisecond)
+	r.note = attempts.NewNote(waitedFor)
 	if m.Deliveries < lease.Earlier {
 		m.Deliveries = lease.Earlier
 		m.countUnsaved = true
 	}
 
 	ix.groups.takeSlot(m, ix.rules)
-	ix.registerReservation(r, 0)
+	ix.registerReservation(r, 0 /* request */)
 	if isNewHolder {
 		ix.limit.chargeHolder(r)
 	}

@@ -110,33 +110,35 @@ func (ix *Index) LeaseChanges() int { return ix.leases.log.changed.len() }
 // message's lease as it is now, so it is correct however long the change had to wait for room in the log.
 func (ix *Index) ProposeLease() Op {
 	log := &ix.leases.log
-	op := Op{Kind: KindLeaseEnd, ID: log.changed.pop()}
-	m := ix.reservedByID[op.ID]
+	id := log.changed.pop()
+	m := ix.reservedByID[id]
 	if m == nil {
-		return op
+		return Op{Kind: KindLeaseEnd, ID: id}
 	}
 
 	r := m.reservation
 	r.log.changed = false
 	r.log.logged = r.log.aged && r.belongsInLog()
-	if r.log.logged {
-		op.Kind = KindLease
-		op.Value = AppendLease(make([]byte, 0, 64), &Lease{
-			Queue:     m.queue.Num,
-			Pri:       m.Pri,
-			Position:  m.fields.position(),
-			GroupHash: m.fields.groupHash(),
-			Due:       m.Due,
-			Receipt:   r.Receipt,
-			Earlier:   r.Earlier(),
-			Clock:     ix.leases.log.clockAt(ix.leaseNow),
-			Deadline:  r.deadlineOn(log.offset),
-			Taken:     max(0, ix.Since(r).UnixMilli()),
-			Tag:       r.Tag,
-			Client:    r.Client(),
-		})
+	if !r.log.logged {
+		return Op{Kind: KindLeaseEnd, ID: id}
 	}
-	return op
+
+	lease := Lease{
+		Queue:     m.queue.Num,
+		Pri:       m.Pri,
+		Position:  m.fields.position(),
+		GroupHash: m.fields.groupHash(),
+		Due:       m.Due,
+		Receipt:   r.Receipt,
+		Earlier:   r.Earlier(),
+		Clock:     log.clockAt(ix.leaseNow),
+		Deadline:  r.deadlineOn(log.offset),
+		Taken:     max(0, ix.Since(r).UnixMilli()),
+		Tag:       r.Tag,
+		Client:    r.Client(),
+	}
+	value := AppendLease(make([]byte, 0, 64), &lease)
+	return Op{Kind: KindLease, ID: id, Value: value}
 }
 
 // clockAt returns the lease clock, in ms, at a time of Index.leaseNow.

@@ -38,22 +38,19 @@ func AppendLease(b []byte, l *Lease) []byte {
 // DecodeLease decodes the lease on message id. The result does not refer to b.
 func DecodeLease(id uint64, b []byte) (*Lease, error) {
 	d := decoder{b: b}
-	var groupHash uint64
-	lease := &Lease{
-		ID:       id,
-		Queue:    d.u32(),
-		Pri:      d.order(&groupHash),
-		Due:      d.time(),
-		Receipt:  d.u64(),
-		Earlier:  d.u32(),
-		Clock:    d.time(),
-		Deadline: d.time(),
-		Taken:    d.time(),
-	}
-	lease.GroupHash = groupHash
-	for _, s := range [...]*string{&lease.Tag, &lease.Client.Address, &lease.Client.User, &lease.Client.Name} {
-		*s = string(d.bytes())
-	}
+	lease := &Lease{ID: id}
+	lease.Queue = d.u32()
+	lease.Pri = d.order(&lease.GroupHash)
+	lease.Due = d.time()
+	lease.Receipt = d.u64()
+	lease.Earlier = d.u32()
+	lease.Clock = d.time()
+	lease.Deadline = d.time()
+	lease.Taken = d.time()
+	lease.Tag = string(d.bytes())
+	lease.Client.Address = string(d.bytes())
+	lease.Client.User = string(d.bytes())
+	lease.Client.Name = string(d.bytes())
 
 	// The position is optional and never encoded as 0, so a zero byte counts as trailing data.
 	if len(d.b) != 0 && d.b[0] != 0 {

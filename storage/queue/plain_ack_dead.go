@@ -85,15 +85,20 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 
 	m.state = Leaving
 	op := ix.proposeBury(Dying{m: m, lastDelivery: r.reservedAtUnix, error: []byte(text), worker: r.Client().Name})
-	switch {
-	case parks:
-		ix.park(l, r, ix.provisional.add(m, &op, stage))
+	if parks {
+		letter := ix.provisional.add(m, &op, stage)
+		ix.park(l, r, letter)
 		return
-	case l.sign != nil || !ix.provisional.hasRoom(provisionalShare, ix.limit.total):
+	}
+
+	// The dead letter is provisional, unless the client has shown a sign of unsafe acks or memory is short.
+	isFinal := l.sign != nil || !ix.provisional.hasRoom(provisionalShare, ix.limit.total)
+	if isFinal {
 		ix.stats.countDeath(q)
 		stage(&op)
-	default:
-		l.provisional = append(l.provisional, ix.provisional.add(m, &op, stage))
+	} else {
+		letter := ix.provisional.add(m, &op, stage)
+		l.provisional = append(l.provisional, letter)
 	}
 	ix.removeFromHolder(r)
 }

@@ -116,7 +116,9 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 	}
 
 	s.catalog.bytes.ensureConsumers(q)
-	if interval := now / unsafeReportEvery; interval != q.consumers.signLogged && len(s.unlogged) < maxUnsafeReports {
+	interval := now / unsafeReportEvery
+	alreadyLogged := interval == q.consumers.signLogged
+	if !alreadyLogged && len(s.unlogged) < maxUnsafeReports {
 		s.unlogged = append(s.unlogged, latest)
 		q.consumers.signLogged = interval
 	}

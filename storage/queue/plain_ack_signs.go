@@ -94,24 +94,26 @@ func (l *heldList) watchAck(now, elapsed time.Duration) (sign string) {
 	if watch.lastGetMissed || watch.acksAtDepth == levelAcks {
 		return noSign
 	}
-	watch.serial = watch.serial || watch.depth == 1
-
-	growing := false
+	if watch.depth == 1 {
+		watch.serial = true
+	}
 	watch.acksAtDepth++
+
 	switch watch.acksAtDepth {
 	case 1:
 		// The depth has just risen. A client that prefetches would have reached its full depth within fillTime.
-		growing = l.maySkipJobs() && now > watch.fillDeadline
+		if l.maySkipJobs() && now > watch.fillDeadline {
+			return signGrowing
+		}
 	case levelAcks:
 		// The client has settled on a level. One that used to take a job at a time should not hold several, and no
 		// client should settle on many levels without catching up.
 		watch.levels = min(watch.levels+1, growingLevels)
 		noLongerSerial := watch.serial && l.maySkipJobs() && l.working > 1
-		tooManyLevels := min(int(watch.levels), len(l.items)) == growingLevels
-		growing = noLongerSerial || tooManyLevels
-	}
-	if growing {
-		return signGrowing
+		tooManyLevels := watch.levels == growingLevels && len(l.items) >= growingLevels
+		if noLongerSerial || tooManyLevels {
+			return signGrowing
+		}
 	}
 	return noSign
 }

@@ -25,23 +25,26 @@ func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 		if q == nil || isDeadLetter {
 			continue
 		}
-		if p.pin(ix.messageOf(q, op)) {
+		if m := ix.messageOf(q, op); m != nil {
+			p.pin(m)
 			continue
 		}
-		if changes || (op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID)) { // uncountColdDelayed would have to guess its lane
+
+		// A message that only leaves need not be loaded, unless uncountColdDelayed would have to guess its lane.
+		laneUnknown := op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID)
+		if changes || laneUnknown {
 			p.Cold = append(p.Cold, op)
 		}
 	}
 	return p
 }
 
-// pin prevents the eviction of m until EndPreload. It returns false if m is nil.
-func (p *Preload) pin(m *Message) bool {
+// pin prevents the eviction of m until EndPreload. m may be nil.
+func (p *Preload) pin(m *Message) {
 	if m != nil {
 		m.pinCount++
 		p.pinned = append(p.pinned, m)
 	}
-	return m != nil
 }
 
 // FillPreload loads and pins the messages of p.Cold, whose rows must be in the same order. The tree must not have

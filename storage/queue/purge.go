@@ -22,7 +22,10 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 	}
 
 	ix.delayed.dropAll(q, ix.memory.purge)
-	q.scanReady(func(m *Message) bool { ix.memory.purge(m); return true })
+	q.scanReady(func(m *Message) (more bool) {
+		ix.memory.purge(m)
+		return true
+	})
 	const delayedRows, firstDue = 0, 0 // the purge also covers the delayed messages in the tree
 	ix.resetLanes(q, delayedRows, firstDue)
 	q.leaving = 0
@@ -52,17 +55,21 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 		}
 	}
 
-	unchained := false // such as corrupt messages
+	someLeft := false
 	for _, q := range queues {
-		for r := q.consumers.held.first; r != nil; {
-			m := r.Msg
-			r = r.links[queueChain].next
-			purge(m)
+		r := q.consumers.held.first
+		for r != nil {
+			next := r.links[queueChain].next // purge unlinks r
+			purge(r.Msg)
+			r = next
 		}
-		unchained = unchained || q.reserved > 0
+		if q.reserved > 0 {
+			someLeft = true
+		}
 	}
 
-	if unchained {
+	// Some reservations, such as those of corrupt messages, are not in their queue's chain.
+	if someLeft {
 		for _, m := range ix.reservedByID {
 			purge(m)
 		}

@@ -163,15 +163,18 @@ func (r *ring) beginUpdate(hash uint64) *group {
 // can deliver. A group with neither slots nor messages in memory is dropped if it has no cold messages either, or if
 // memory for such groups is short.
 func (r *ring) endUpdate(g *group) {
-	isBare := g.slots == 0 && g.ready.head == nil
+	hasLoaded := g.ready.head != nil
 	hasCold := g.coldFrom != noCold
+	isBare := g.slots == 0 && !hasLoaded
 
 	// A queue's bare groups may number queueShare times the unused part of the limit. A group whose last read was stale
 	// stays even beyond that, or the same stale rows would be read forever.
-	tooManyBare := int64(r.bareGroups) >= queueShare*(r.all.maxBare-r.all.bare)
-	forget := isBare && (!hasCold || (tooManyBare && g.staleReads == 0))
-	canDeliver := !forget && (hasCold || g.ready.head != nil) && !r.atLimit(g)
+	roomForBare := int64(r.bareGroups) < queueShare*(r.all.maxBare-r.all.bare)
+	keepIfBare := hasCold && (roomForBare || g.staleReads != 0)
+	forget := isBare && !keepIfBare
 
+	hasMessages := hasLoaded || hasCold
+	canDeliver := !forget && hasMessages && !r.atLimit(g)
 	r.setIdle(g, canDeliver && g.slots == 0)
 	r.setBusy(g, canDeliver && g.slots > 0)
 	r.updateAgeHeap(g)

@@ -80,22 +80,33 @@ func (t *ruleTable) longestPattern(name string, below int) (beginning string, p 
 	if below == 0 {
 		return "", nil
 	}
-	for name = name[:min(len(name), below-1)]; ; {
-		p = nil
-		entriesOf(t.patterns).Descend(name, func(last string, v *pattern) bool {
-			beginning, p = last, v
-			return false
-		})
-		if p == nil || strings.HasPrefix(name, beginning) {
+
+	name = name[:min(len(name), below-1)]
+	for {
+		beginning, p = t.patternAtOrBefore(name)
+		if p == nil {
+			return "", nil
+		}
+		if strings.HasPrefix(name, beginning) {
 			return beginning, p
 		}
 
-		same := 0 // a longer pattern would come behind this one
-		for same < len(beginning) && beginning[same] == name[same] {
-			same++
+		// Only the part that name shares with this pattern can still match. A longer match would sort after it.
+		shared := 0
+		for shared < len(beginning) && beginning[shared] == name[shared] {
+			shared++
 		}
-		name = name[:same]
+		name = name[:shared]
 	}
+}
+
+// patternAtOrBefore returns the last pattern whose prefix does not sort after name, or nil.
+func (t *ruleTable) patternAtOrBefore(name string) (prefix string, p *pattern) {
+	entriesOf(t.patterns).Descend(name, func(key string, value *pattern) (more bool) {
+		prefix, p = key, value
+		return false
+	})
+	return prefix, p
 }
 
 // resolve computes the effective settings of the named queue, or returns nil if none apply.
@@ -176,6 +187,7 @@ func (ix *Index) setRules(of settings.Scope, v settings.Values) {
 	ix.catalog.bytes.created += scopeCost(of, &v) - scopeCost(of, &old)
 	ix.rules.set(of, v)
 
+	// The new settings may let the waiters of the affected queues be served.
 	if of.Prefix {
 		for q := range ix.rules.blocked {
 			if strings.HasPrefix(q.Name, of.Name) {
