@@ -89,11 +89,11 @@ func (l *bodyLedger) missing() (refs []bodyRef) {
 // problems describes missing and orphaned bodies.
 func (l *bodyLedger) problems() (found []Problem) {
 	if missing := l.missing(); len(missing) > 0 {
-		found = append(found, Problem{Offset: -1, Messages: int64(len(missing)),
+		found = append(found, Problem{Offset: unknown, Messages: int64(len(missing)),
 			What: fmt.Sprintf("the bodies of %d messages are missing, starting with message %d", len(missing), missing[0].id)})
 	}
 	if l.orphans > 0 {
-		found = append(found, Problem{Offset: -1,
+		found = append(found, Problem{Offset: unknown,
 			What: fmt.Sprintf("%d bodies belong to no message, starting with that of message %d", l.orphans, l.firstOrphanID)})
 	}
 	return found

@@ -40,15 +40,20 @@ func DefragWithLog(dir string, progress Progress, log *slog.Logger) (before, aft
 	}
 
 	treeBytes, logBytes, err := fileSizes(dir)
+	if err != nil {
+		return 0, 0, folder.Classify(err)
+	}
 	before = treeBytes + logBytes
 
-	if err == nil {
-		err = compactFiles(dir, logBytes, progress, log)
+	if err := compactFiles(dir, logBytes, progress, log); err != nil {
+		return before, before, folder.Classify(err)
 	}
-	if err == nil {
-		treeBytes, logBytes, err = fileSizes(dir)
+
+	treeBytes, logBytes, err = fileSizes(dir)
+	if err != nil {
+		return before, 0, folder.Classify(err)
 	}
-	return before, treeBytes + logBytes, folder.Classify(err)
+	return before, treeBytes + logBytes, nil
 }
 
 // compactFiles trims the update log and compacts the tree. The caller must hold the directory's lock.
@@ -115,8 +120,8 @@ func trimLog(dir string, progress Progress) (err error) {
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 
-	log, _, err := ulog.Open(folder.LogPath(dir), file.Base().Position, file.Base().Place,
-		ulog.Options{KeepOld: true, Progress: stepProgress(progress, "reading the update log")}, nil)
+	opts := ulog.Options{KeepOld: true, Progress: stepProgress(progress, "reading the update log")}
+	log, _, err := ulog.Open(folder.LogPath(dir), file.Base().Position, file.Base().Place, opts, nil /* replay */)
 	if err != nil {
 		return err
 	}
@@ -137,10 +142,17 @@ func trimLog(dir string, progress Progress) (err error) {
 	if err != nil {
 		return err
 	}
-	if sum := ix.Summary(); replicated && sum.Live+sum.Dead > 0 { // a rejoin saves unreplicated messages from the log
+	summary := ix.Summary()
+	hasMessages := summary.Live+summary.Dead > 0
+	if replicated && hasMessages { // keep the log: a rejoin saves unreplicated messages from it
 		return log.Seal()
 	}
-	return errors.Join(file.UnpinLog(), log.Release(retention.Needed(file.Base().Place)), log.Seal())
+
+	unpinErr := file.UnpinLog()
+	keepFrom := retention.Needed(file.Base().Place)
+	releaseErr := log.Release(keepFrom)
+	sealErr := log.Seal()
+	return errors.Join(unpinErr, releaseErr, sealErr)
 }
 
 // distrustReplicasClock keeps a replay from dropping the dedup IDs of a slave or cluster node by this machine's clock.

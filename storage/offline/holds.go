@@ -99,7 +99,7 @@ func (g *groupCheck) report(rep *tree.Report, path string) {
 		return
 	}
 	for _, what := range g.problems(nil) {
-		rep.Problems = append(rep.Problems, &tree.CorruptError{File: path, Offset: -1, What: what})
+		rep.Problems = append(rep.Problems, &tree.CorruptError{File: path, Offset: unknown, What: what})
 	}
 }
 

@@ -44,7 +44,7 @@ func (c *checker) checkKeyRow(key, value []byte) error {
 
 func (c *checker) compareKeys(q *checkedQueue) {
 	if q.wantKeys != q.haveKeys {
-		c.addProblem(Problem{File: folder.TreePath(c.dir), Offset: -1,
+		c.addProblem(Problem{File: folder.TreePath(c.dir), Offset: unknown,
 			What: fmt.Sprintf("queue %q: its %d messages with a job key do not match the %d rows of its key index", q.Name, q.wantKeys.rows, q.haveKeys.rows)})
 	}
 }
@@ -73,6 +73,6 @@ func (l *keyLedger) addRow(table int, key, value []byte) {
 // report adds a mismatch to rep, unless that has other damage to explain it.
 func (l *keyLedger) report(rep *tree.Report, path string) {
 	if l.want != l.have && len(rep.Problems) == 0 {
-		rep.Problems = append(rep.Problems, &tree.CorruptError{File: path, Offset: -1, What: "the index of job keys does not match the messages"})
+		rep.Problems = append(rep.Problems, &tree.CorruptError{File: path, Offset: unknown, What: "the index of job keys does not match the messages"})
 	}
 }

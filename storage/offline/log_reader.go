@@ -57,7 +57,7 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 		return nil, folder.Classify(err)
 	}
 
-	tailer, err := ulog.OpenTailer(dir, nil, from)
+	tailer, err := ulog.OpenTailer(dir, ulog.OS{}, from)
 	if err != nil {
 		return nil, err
 	}
@@ -83,16 +83,17 @@ func queueNames(dir string) (map[uint32]string, error) {
 		return names, err
 	}
 
-	err = t.View(func(v *tree.View) error {
-		return v.Scan(schema.Queues, nil, nil, func(key, value []byte) error {
-			r, err := schema.DecodeQueue(key, value)
-			if err == nil {
-				names[r.Num] = r.Name
-			}
-			return nil
-		})
+	addName := func(key, value []byte) error {
+		if row, err := schema.DecodeQueue(key, value); err == nil { // a damaged row only costs its name
+			names[row.Num] = row.Name
+		}
+		return nil
+	}
+	scanErr := t.View(func(v *tree.View) error {
+		return v.Scan(schema.Queues, nil, nil, addName)
 	})
-	return names, errors.Join(err, t.Close())
+	closeErr := t.Close()
+	return names, errors.Join(scanErr, closeErr)
 }
 
 // Diverged reports whether r reads a file of diverged records rather than a data directory.

@@ -27,29 +27,51 @@ type tableRow struct {
 	key, value []byte
 }
 
+// copyTree copies the usable rows of the tree at path to the new tree, and completes it.
+func (s *salvage) copyTree(path string, opts tree.Options, progress Progress) error {
+	_, err := tree.Check(path, opts, stepProgress(progress, "saving the tree's rows"), s.copyRow)
+	if err != nil {
+		return err
+	}
+	return s.finish()
+}
+
 // copyRow copies an intact row to the new tree, unless it is obsolete or is rebuilt from the messages. It is a callback
 // for tree.Check.
 func (s *salvage) copyRow(table int, key, value []byte) error {
-	switch {
-	case table == schema.Messages:
-		if row, err := schema.DecodeMessage(key, value); err == nil {
-			if !s.keepMessage(key, &row) {
-				return nil
-			}
-			key = correctKey(key, &row)
+	switch table {
+	case schema.Messages:
+		row, err := schema.DecodeMessage(key, value)
+		if err != nil {
+			break // copy it as it is
 		}
-	case table == schema.Bodies && !s.bodies.keepsBody(key, value):
-		return nil
-	case table == schema.Times && s.rebuildsTimes():
-		return nil
-	case table == schema.IDs || (table == schema.Meta && bytes.Equal(key, schema.IDsKey)):
+		if !s.keepMessage(key, &row) {
+			return nil
+		}
+		key = correctKey(key, &row)
+	case schema.Bodies:
+		if !s.bodies.keepsBody(key, value) {
+			return nil
+		}
+	case schema.Times:
+		if s.rebuildsTimes() {
+			return nil
+		}
+	case schema.IDs:
 		return nil // the next start makes them from the messages that are left
-	case table == schema.Keys || table == schema.Holds:
+	case schema.Keys, schema.Holds:
 		return nil // see rebuildKey and rebuildHold
-	case table == schema.Meta && bytes.Equal(key, schema.RecordsKey):
-		s.format, _ = schema.DecodeRecords(value) // the first pass has decoded it
-	case table == schema.Format && bytes.Equal(key, schema.RecordsKey):
-		s.put(schema.Meta, schema.RecordsKey, bytes.Clone(value)) // in case the original is lost
+	case schema.Meta:
+		if bytes.Equal(key, schema.IDsKey) {
+			return nil // it says that the table IDs is complete
+		}
+		if bytes.Equal(key, schema.RecordsKey) {
+			s.format, _ = schema.DecodeRecords(value) // the first pass has decoded it
+		}
+	case schema.Format:
+		if bytes.Equal(key, schema.RecordsKey) {
+			s.put(schema.Meta, schema.RecordsKey, bytes.Clone(value)) // in case the original is lost
+		}
 	}
 
 	s.put(table, bytes.Clone(key), bytes.Clone(value))
@@ -88,6 +110,7 @@ func (s *salvage) put(table int, key, value []byte) {
 	s.size += len(key) + len(value)
 }
 
+// flush writes the batch to the new tree, and then merges until the tree has nothing left to merge.
 func (s *salvage) flush() error {
 	err := s.newTree.Update(func(tx *tree.Tx) error {
 		if s.format >= queue.Format3 {
@@ -104,11 +127,19 @@ func (s *salvage) flush() error {
 	})
 	s.written += int64(len(s.batch))
 	s.batch, s.size = nil, 0
-
-	for more := true; more && err == nil; {
-		more, err = s.newTree.Merge(checkpoint.BatchBytes)
+	if err != nil {
+		return err
 	}
-	return err
+
+	for {
+		more, err := s.newTree.Merge(checkpoint.BatchBytes)
+		if err != nil {
+			return err
+		}
+		if !more {
+			return nil
+		}
+	}
 }
 
 // finish writes the last rows, and notes that the next start has to count the messages.

@@ -20,6 +20,9 @@ type SnapshotReport struct {
 // CheckSnapshot verifies every row of a tree file that has no update log. The error for a corrupt one wraps folder.ErrDamaged.
 func CheckSnapshot(ctx context.Context, path string, progress Progress) (SnapshotReport, error) {
 	c := &checker{queues: make(map[uint32]*checkedQueue), noLog: true}
+
+	// Now and then, report progress and look for a cancellation.
+	const rowsPerReport = 4096
 	var rows, messages int64
 	err := c.checkTree(path, progress, func(table int) error {
 		if table == schema.Messages {
@@ -27,11 +30,11 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 		}
 
 		rows++
-		if rows%4096 != 0 {
+		if rows%rowsPerReport != 0 {
 			return nil
 		}
 		if progress != nil && table == schema.Messages {
-			progress("messages verified", messages, 0)
+			progress("messages verified", messages, 0 /* total unknown */)
 		}
 		return context.Cause(ctx)
 	})
@@ -47,7 +50,11 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 
 	// Wrong counters only call for a recount. The report gives the numbers of the actual rows.
 	c.compareCounters()
-	r := SnapshotReport{NeedsLog: c.needsLog(), Recount: c.recount || len(c.report.Problems) > 0, Lossy: c.lossProblems > 0}
+	r := SnapshotReport{
+		NeedsLog: c.needsLog(),
+		Recount:  c.recount || len(c.report.Problems) > 0,
+		Lossy:    c.lossProblems > 0,
+	}
 	for _, q := range c.queues {
 		q.Totals.Live = q.rows
 		q.Totals.Bytes = q.bytes
@@ -55,7 +62,8 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 	}
 
 	c.reportQueues()
-	r.CheckReport, r.Problems = c.report, nil
+	r.CheckReport = c.report
+	r.Problems = nil
 	return r, nil
 }
 
