@@ -60,36 +60,37 @@ func (b Backoff) String() string {
 
 var errBackoff = errors.New("expected none, fixed:10s, double:10s..1h or sidekiq")
 
+// parseBackoff parses "none", "sidekiq", "fixed:DELAY" or "double:SHORTEST..LONGEST".
 func parseBackoff(text string) (Backoff, error) {
-	kind, rest, _ := strings.Cut(text, ":")
-	from, to, isRange := strings.Cut(rest, "..")
-	b := Backoff{}
-	switch {
-	case value.IsNone(text):
-		return b, nil
-	case value.Word(text) == "sidekiq":
+	if value.IsNone(text) {
+		return Backoff{}, nil
+	}
+	if value.Word(text) == "sidekiq" {
 		return Backoff{Kind: BackoffSidekiq}, nil
-	case value.Word(kind) == "fixed" && !isRange:
-		b.Kind = BackoffFixed
-		to = from
-	case value.Word(kind) == "double" && isRange:
-		b.Kind = BackoffDouble
-	default:
+	}
+
+	kind, delays, _ := strings.Cut(text, ":")
+	fromText, toText, isRange := strings.Cut(delays, "..")
+	isFixed := value.Word(kind) == "fixed" && !isRange
+	isDouble := value.Word(kind) == "double" && isRange
+	if !isFixed && !isDouble {
 		return Backoff{}, errBackoff
 	}
 
-	var err, errTo error
-	b.From, err = parseDuration(from, maxDuration)
-	b.To, errTo = parseDuration(to, maxDuration)
-	if err = errors.Join(err, errTo); err != nil || b.From == 0 || b.To == 0 {
+	from, err := parseDuration(fromText, maxDuration)
+	if err != nil || from == 0 {
 		return Backoff{}, errBackoff
 	}
-	if b.To < b.From {
-		return Backoff{}, fmt.Errorf("expected the shorter delay first: double:%s..%s", to, from)
+	if isFixed {
+		return Backoff{Kind: BackoffFixed, From: from}, nil
 	}
 
-	if b.Kind == BackoffFixed {
-		b.To = 0
+	to, err := parseDuration(toText, maxDuration)
+	if err != nil || to == 0 {
+		return Backoff{}, errBackoff
 	}
-	return b, nil
+	if to < from {
+		return Backoff{}, fmt.Errorf("expected the shorter delay first: double:%s..%s", toText, fromText)
+	}
+	return Backoff{Kind: BackoffDouble, From: from, To: to}, nil
 }

@@ -30,7 +30,8 @@ func Append(b []byte, v *Values) []byte {
 		case *float64:
 			b = binary.AppendUvarint(b, math.Float64bits(*p))
 		case *Backoff:
-			b = appendBytes(b, appendNumbers(nil, uint64(p.Kind), uint64(p.From.Milliseconds()), uint64(p.To.Milliseconds())))
+			nested := appendNumbers(nil, uint64(p.Kind), uint64(p.From.Milliseconds()), uint64(p.To.Milliseconds()))
+			b = appendBytes(b, nested)
 		case *Position:
 			b = appendBytes(b, appendNumbers(nil, uint64(*p)))
 		case *GroupLimit:
@@ -75,8 +76,8 @@ func appendBytes(b, s []byte) []byte {
 func Decode(b []byte) (Values, error) {
 	var v Values
 	d := decoder{b: b}
-	next := 0
-	for len(d.b) > 0 && d.err == nil {
+	next := 0 // index in table, whose order the tags must follow
+	for len(d.b) > 0 {
 		tag := d.b[0]
 		d.b = d.b[1:]
 		for next < len(table) && table[next].tag != tag {
@@ -86,13 +87,13 @@ func Decode(b []byte) (Values, error) {
 			return Values{}, fmt.Errorf("setting with tag %d is unknown, or out of order", tag)
 		}
 
-		d.readSetting(table[next].at(&v))
+		field := table[next].at(&v)
+		d.readSetting(field)
+		if d.err != nil {
+			return Values{}, fmt.Errorf("settings: %w", d.err)
+		}
 		v.Has |= 1 << next
 		next++
-	}
-
-	if d.err != nil {
-		return Values{}, fmt.Errorf("settings: %w", d.err)
 	}
 	return v, nil
 }
@@ -113,24 +114,27 @@ func (d *decoder) readSetting(field any) {
 	case *int64:
 		*p = int64(d.numberUpTo(math.MaxInt64))
 	case *float64:
-		f := math.Float64frombits(d.numberUpTo(math.MaxUint64))
-		if f != 0 && !(f >= minRate && f <= maxRate) {
+		rate := math.Float64frombits(d.numberUpTo(math.MaxUint64))
+		inRange := rate >= minRate && rate <= maxRate // false for NaN
+		if rate != 0 && !inRange {
 			d.fail(errors.New("rate out of range"))
 		}
-		*p = f
+		*p = rate
 	case *Backoff:
 		d.readBackoff(p)
 	case *Position:
-		in := decoder{b: d.bytes(), err: d.err}
-		*p = Position(in.numberUpTo(uint64(PositionBack)))
-		d.finishNested(in)
+		nested := decoder{b: d.bytes(), err: d.err}
+		*p = Position(nested.numberUpTo(uint64(PositionBack)))
+		d.finishNested(nested)
 	case *GroupLimit:
-		in := decoder{b: d.bytes(), err: d.err}
-		var err error
-		if *p, err = GroupLimitOf(in.numberUpTo(math.MaxUint64)); err != nil {
-			in.fail(err)
+		nested := decoder{b: d.bytes(), err: d.err}
+		number := nested.numberUpTo(math.MaxUint64)
+		limit, err := GroupLimitOf(number)
+		if err != nil {
+			nested.fail(err)
 		}
-		d.finishNested(in)
+		*p = limit
+		d.finishNested(nested)
 	case *Pause:
 		d.readPause(p)
 	}
