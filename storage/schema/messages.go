@@ -119,8 +119,9 @@ func AppendMessage(b []byte, r *queue.Row) []byte {
 	b = appendUvarints(b, r.Order(), flags, uint64(r.Deliveries))
 	b = appendUvarints(b, uint64(r.Enqueued), uint64(r.Due), uint64(r.Expire))
 	if r.More != nil {
-		more := queue.AppendFields(make([]byte, 0, 128), r.More)
-		b = append(appendUvarints(b, uint64(len(more))), more...)
+		fields := queue.AppendFields(make([]byte, 0, 128), r.More)
+		b = appendUvarints(b, uint64(len(fields)))
+		b = append(b, fields...)
 	}
 
 	if r.Apart {
@@ -140,10 +141,11 @@ func DecodeMessage(key, b []byte) (queue.Row, error) {
 	}
 
 	r := queue.Row{ID: id, Queue: binary.BigEndian.Uint32(key)}
-	d := decoder{rest: b}
 	if LaneOf(key) == queue.LaneDead {
 		r.Died = order
 	}
+
+	d := decoder{rest: b}
 	_, r.Pri = queue.SplitOrder(d.uvarint())
 	flags := d.uvarint()
 	r.Flags = uint32(flags)
@@ -154,17 +156,18 @@ func DecodeMessage(key, b []byte) (queue.Row, error) {
 
 	if flags&hasFields != 0 {
 		r.More = d.messageFields()
-	} else if len(key) == positionedKeyLen { // NoMessage
+	} else if len(key) == positionedKeyLen { // b is NoMessage, so only the key has the position
 		r.More = &queue.Fields{Position: PlaceInOrder(key)}
 	}
 
 	r.Apart = flags&bodyApart != 0
 	if r.Apart {
 		r.Size = uint32(d.uvarint())
-		return r, d.finish("message row")
+	} else {
+		r.Body = d.rest
+		r.Size = uint32(len(r.Body))
+		d.rest = nil
 	}
-	r.Body, r.Size = d.rest, uint32(len(d.rest))
-	d.rest = nil
 	return r, d.finish("message row")
 }
 
@@ -191,7 +194,8 @@ func AppendTime(b []byte, row *queue.Row) []byte {
 
 // DecodeTime decodes a row of the table Times.
 func DecodeTime(key, b []byte) (queue.TimeRow, error) {
-	if len(key) != 17 {
+	const keyLen = 8 + 8 + 1 // time, ID, kind
+	if len(key) != keyLen {
 		return queue.TimeRow{}, errors.New("time row: wrong key length")
 	}
 
