@@ -75,54 +75,61 @@ func lineError(line string, err error) error {
 }
 
 // parse reads the stored form of a line. Its grammar is part of the data format: a new spelling belongs in respell.
-func parse(line string) (spec Spec, err error) {
+func parse(line string) (Spec, error) {
 	if len(line) > MaxLine {
-		return spec, errLong
+		return Spec{}, errLong
 	}
 
-	spec.stored = line
 	words := strings.Fields(line)
 	switch {
 	case len(words) == 2 && words[0] == "every":
-		if spec.every, err = time.ParseDuration(words[1]); err != nil || spec.every < time.Second {
-			err = intervalError(words[1])
+		interval, err := time.ParseDuration(words[1])
+		if err != nil || interval < time.Second {
+			return Spec{}, intervalError(words[1])
 		}
-		return spec, err
+		return Spec{stored: line, every: interval}, nil
 	case len(words) == 2 && words[0] == "at":
-		if spec.at, err = time.Parse(time.RFC3339, words[1]); err != nil || spec.at.UTC().Year() > 9999 {
-			err = fmt.Errorf("write the time as 2030-01-02T03:04:05Z, not %q", words[1])
+		at, err := time.Parse(time.RFC3339, words[1])
+		if err != nil || at.UTC().Year() > 9999 {
+			return Spec{}, fmt.Errorf("write the time as 2030-01-02T03:04:05Z, not %q", words[1])
 		}
-		return spec, err
+		return Spec{stored: line, at: at}, nil
 	case len(words) > 0 && shortForms[words[0]] != "":
-		words = append(strings.Fields(shortForms[words[0]]), words[1:]...)
+		fields := strings.Fields(shortForms[words[0]])
+		words = append(fields, words[1:]...)
 	}
 
 	return parseCrontab(line, words)
 }
 
 // parseCrontab reads a stored line whose words are five fields and an optional time zone.
-func parseCrontab(line string, words []string) (spec Spec, err error) {
-	spec.stored = line
+func parseCrontab(line string, words []string) (Spec, error) {
 	if strings.Contains(line, "TZ=") {
-		return spec, errors.New("write the time zone after the fields, without TZ=")
+		return Spec{}, errors.New("write the time zone after the fields, without TZ=")
 	}
 	if len(words) != 5 && len(words) != 6 {
-		return spec, errForm
+		return Spec{}, errForm
 	}
 
-	spec.zone = time.UTC
+	spec := Spec{stored: line, zone: time.UTC}
 	if len(words) == 6 {
-		if spec.zone, err = time.LoadLocation(words[5]); err != nil || spec.zone == time.Local {
-			return spec, fmt.Errorf("unknown time zone %q: write one like Europe/Berlin", words[5])
+		zone, err := time.LoadLocation(words[5])
+		if err != nil || zone == time.Local {
+			return Spec{}, fmt.Errorf("unknown time zone %q: write one like Europe/Berlin", words[5])
 		}
+		spec.zone = zone
 	}
 
-	if spec.fields, err = parseFields(words[:5]); err != nil {
-		return spec, fieldError(words, err)
+	fields, err := parseFields(words[:5])
+	if err != nil {
+		return Spec{}, fieldError(words, err)
 	}
-	spec.fields.DowOrDom = !strings.HasSuffix(line, bothDays)
-	if spec.Next(time.Unix(0, 0)).IsZero() {
-		return spec, errors.New("that date never occurs")
+	fields.DowOrDom = !strings.HasSuffix(line, bothDays) // whether one matching day field suffices
+	spec.fields = fields
+
+	firstRun := spec.Next(time.Unix(0, 0))
+	if firstRun.IsZero() {
+		return Spec{}, errors.New("that date never occurs")
 	}
 	return spec, nil
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -23,24 +22,26 @@ var wholeSteps = [...]map[string]string{
 }
 
 // respell rewrites the spellings of other schedulers into the forms that parse reads. It may modify words.
-func respell(words []string) (_ []string, err error) {
+func respell(words []string) ([]string, error) {
 	zone, words, hasZone := cutZoneVariable(words)
 	if len(words) == 0 {
 		return nil, errForm
 	}
 
-	if words, err = respellKeyword(words); err != nil {
+	words, err := respellKeyword(words)
+	if err != nil {
 		return nil, err
+	}
+	if words[0] == "every" || words[0] == "at" {
+		if hasZone {
+			return nil, errors.New("an interval or a single time takes no time zone")
+		}
+		return words, nil
 	}
 
 	// zoneAt is the index of the optional time zone, which follows the five fields or the short form.
 	zoneAt := 5
 	switch {
-	case words[0] == "every" || words[0] == "at":
-		if hasZone {
-			return nil, errors.New("an interval or a single time takes no time zone")
-		}
-		return words, nil
 	case shortForms[words[0]] != "":
 		zoneAt = 1
 	case len(words) < 5:
@@ -48,8 +49,11 @@ func respell(words []string) (_ []string, err error) {
 	case len(words) > 5 && resemblesField(words[5]):
 		return nil, errors.New("it has more than five fields, and seconds and years are not supported: write 'MINUTE HOUR DAY MONTH WEEKDAY [ZONE]' or 'every 30s'")
 	default:
+		// Replace a step that spans its whole field, such as "*/60", by the one value that it selects.
 		for i, steps := range wholeSteps {
-			words[i] = cmp.Or(steps[words[i]], words[i])
+			if single, ok := steps[words[i]]; ok {
+				words[i] = single
+			}
 		}
 	}
 
@@ -59,8 +63,11 @@ func respell(words []string) (_ []string, err error) {
 		}
 		words = append(words, zone)
 	}
-	if len(words) > zoneAt && slices.Contains([]string{"utc", "gmt"}, value.Word(words[zoneAt])) {
-		words[zoneAt] = strings.ToUpper(words[zoneAt])
+	if len(words) > zoneAt {
+		name := value.Word(words[zoneAt])
+		if name == "utc" || name == "gmt" {
+			words[zoneAt] = strings.ToUpper(words[zoneAt])
+		}
 	}
 	return words, nil
 }
