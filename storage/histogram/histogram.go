@@ -71,7 +71,7 @@ func (c *Counts[T]) Quantile(q float64) time.Duration {
 			below += float64(n)
 			continue
 		}
-		if i == len(Bounds) {
+		if i == len(Bounds) { // the last bucket has no upper bound
 			return Bounds[i-1]
 		}
 
@@ -79,10 +79,13 @@ func (c *Counts[T]) Quantile(q float64) time.Duration {
 		if i > 0 {
 			low = Bounds[i-1]
 		}
-		if c.Max > 0 || i == 0 {
-			high = min(high, max(low, c.Max))
+		maxIsKnown := c.Max > 0 || i == 0 // in the first bucket, the maximum may really be 0
+		if maxIsKnown && c.Max < high {
+			high = max(low, c.Max)
 		}
-		return low + time.Duration((rank-below)/float64(n)*float64(high-low))
+
+		fraction := (rank - below) / float64(n)
+		return low + time.Duration(fraction*float64(high-low))
 	}
 	return 0
 }
