@@ -1,6 +1,9 @@
 package wire
 
-import "bytes"
+import (
+	"bytes"
+	"math"
+)
 
 // Protocol identifies one of memcached's protocols. A reply uses the protocol of its request.
 type Protocol uint8
@@ -109,11 +112,7 @@ func (c *Command) BodyLength() (int64, error) {
 // ParseStore parses `<key> <flags> <exptime> <length> [<cas>] [noreply]`. It returns ErrTooLarge if the length exceeds
 // Key.MaxBody(maxItem).
 func (c *Command) ParseStore(allowed OptionSet, plain bool, maxItem int64) error {
-	key, rest := CutWord(c.Args)
-	flags, rest := CutWord(rest)
-	exptime, rest := CutWord(rest)
-	length, rest := CutWord(rest)
-	if err := c.parseStore(key, flags, exptime, length, rest, allowed, plain); err != nil {
+	if err := c.parseStore(allowed, plain); err != nil {
 		c.takeNoReply()
 		return err
 	}
@@ -123,24 +122,31 @@ func (c *Command) ParseStore(allowed OptionSet, plain bool, maxItem int64) error
 	return nil
 }
 
-func (c *Command) parseStore(key, flags, exptime, length, rest []byte, allowed OptionSet, plain bool) error {
-	var ok bool
-	if c.Length, ok = parseLength(length); !ok {
-		return ErrLength
-	}
-
-	word, rest := CutWord(rest)
+// parseStore parses the arguments for ParseStore. It checks the length first, which the caller needs to discard the
+// body after any other error.
+func (c *Command) parseStore(allowed OptionSet, plain bool) error {
+	key, rest := CutWord(c.Args)
+	flags, rest := CutWord(rest)
+	exptime, rest := CutWord(rest)
+	length, rest := CutWord(rest)
 	var cas []byte
 	if c.Verb == VerbCas {
-		cas = word
-		word, rest = CutWord(rest)
+		cas, rest = CutWord(rest)
 	}
-	if err := c.parseNoReply(word, rest); err != nil {
+	noReply, rest := CutWord(rest)
+
+	var ok bool
+	c.Length, ok = parseLength(length)
+	if !ok {
+		return ErrLength
+	}
+	if err := c.parseNoReply(noReply, rest); err != nil {
 		return err
 	}
 
 	if c.Verb == VerbCas {
-		if c.CAS, ok = parseUint(cas); !ok {
+		c.CAS, ok = parseUint(cas)
+		if !ok {
 			return ErrFormat
 		}
 	}
@@ -149,11 +155,13 @@ func (c *Command) parseStore(key, flags, exptime, length, rest []byte, allowed O
 	}
 
 	bits, ok := parseUint(flags)
-	if !ok || bits > 1<<32-1 {
+	if !ok || bits > math.MaxUint32 {
 		return ErrFormat
 	}
 	c.Flags = uint32(bits)
-	if c.Exptime, ok = parseExptime(exptime); !ok {
+
+	c.Exptime, ok = parseExptime(exptime)
+	if !ok {
 		return ErrFormat
 	}
 	return nil

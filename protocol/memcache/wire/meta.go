@@ -3,6 +3,7 @@ package wire
 import (
 	"bytes"
 	"encoding/base64"
+	"math"
 	"strconv"
 	"time"
 )
@@ -72,7 +73,8 @@ func (m *Meta) Parse(verb Verb, args []byte) error {
 		var length []byte
 		var ok bool
 		length, m.flagWords = CutWord(m.flagWords)
-		if m.Length, ok = parseLength(length); !ok {
+		m.Length, ok = parseLength(length)
+		if !ok {
 			return ErrLength
 		}
 	} else if len(m.Key) == 0 {
@@ -80,15 +82,17 @@ func (m *Meta) Parse(verb Verb, args []byte) error {
 	}
 
 	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
-		flag := letter(word[0])
-		switch {
-		case flag&metaFlags[verb] == 0:
+		flag, value := word[0], word[1:]
+		bit := letter(flag)
+		if allowed := metaFlags[verb]; allowed&bit == 0 {
 			return ErrFlag
-		case m.givenFlags&flag != 0:
+		}
+		if m.givenFlags&bit != 0 {
 			return ErrDuplicateFlag
 		}
-		m.givenFlags |= flag
-		if err := m.parseFlag(verb, word[0], word[1:]); err != nil {
+
+		m.givenFlags |= bit
+		if err := m.parseFlag(verb, flag, value); err != nil {
 			return err
 		}
 	}
@@ -105,12 +109,12 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 		var n uint64
 		n, ok = parseUint(value)
 		m.Flags = uint32(n)
-		ok = ok && n <= 1<<32-1
+		ok = ok && n <= math.MaxUint32
 	case 'C':
 		m.Receipt, ok = parseUint(value)
 	case 'D':
 		m.Delta, ok = parseUint(value)
-	case 'J', 'N', 'E':
+	case 'J', 'N', 'E': // validated, but their values are not used
 		_, ok = parseUint(value)
 	case 'L':
 		m.options = value
@@ -122,9 +126,9 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 		}
 	case 'M':
 		if verb == VerbMetaSet {
-			return m.parseMode(value, "EAPRS", ErrSetMode)
+			return m.parseMode(value, "EAPRS", ErrSetMode) // add, append, prepend, replace or set
 		}
-		return m.parseMode(value, "ID+-", ErrArithmeticMode)
+		return m.parseMode(value, "ID+-", ErrArithmeticMode) // increment or decrement
 	case 't', 'l', 'I': // reject typos such as t60 for T60, or I60 for I T60, whose value would be ignored
 		ok = len(value) == 0
 	case 'c': // with a value, it is a typo for C, which makes ms replace a message
@@ -157,13 +161,22 @@ func (m *Meta) parseMode(value []byte, modes string, wrong error) error {
 // ParseKey parses the command's key into k, together with the options of L. k is valid until the next call.
 func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 	// The flag I releases the message, so the options of a release are valid with it. With T-1 it buries instead.
-	if m.Has('I') && allowed&OptRelease != 0 && m.Exptime != -1 {
+	releases := m.Has('I') && m.Exptime != -1
+	if releases && allowed&OptRelease != 0 {
 		allowed |= impliedRelease
 	}
 
 	// With plain keys, a flag L that names no known option is a hint for a proxy, and is ignored.
-	hasOptionList := len(m.options) > 0 && (!plain || firstOption(m.options, ^optionBits(0)) != "")
-	if !hasOptionList && !plain && !m.Has('b') {
+	hasOptionList := len(m.options) > 0
+	if hasOptionList && plain {
+		const anyOption = ^optionBits(0)
+		hasOptionList = firstOption(m.options, anyOption) != ""
+	}
+
+	// Usually the key can be parsed in place.
+	isBase64 := m.Has('b')
+	needsCopy := hasOptionList || plain || isBase64
+	if !needsCopy {
 		return k.Parse(m.Key, allowed, plain)
 	}
 
@@ -187,7 +200,8 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		m.keyBuffer = key
 	}
 
-	err = k.parseLong(key[:len(key):len(key)], allowed, plain && !hasOptionList)
+	nameOnly := plain && !hasOptionList
+	err = k.parseLong(key[:len(key):len(key)], allowed, nameOnly)
 	if plain {
 		k.Name = k.Raw[:nameLength] // plain keys keep the braces of {NAME}
 	}
@@ -255,14 +269,18 @@ func (m *Meta) AppendValue(b []byte, it *Item) []byte {
 	return append(m.appendFlags(b, it), '\r', '\n')
 }
 
+// appendFlags appends the flags that the request asks for, in its order. Those that describe a message need an item.
 func (m *Meta) appendFlags(b []byte, item *Item) []byte {
 	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
-		switch word[0] {
-		case 'O':
-			b = append(append(b, ' '), word...)
+		flag := word[0]
+		switch flag {
+		case 'O': // the opaque token is echoed
+			b = append(b, ' ')
+			b = append(b, word...)
 		case 'k':
-			b = append(append(b, ' ', 'k'), m.Key...)
-			if m.Has('b') {
+			b = append(b, ' ', 'k')
+			b = append(b, m.Key...)
+			if isBase64 := m.Has('b'); isBase64 {
 				b = append(b, ' ', 'b')
 			}
 		}
@@ -270,8 +288,9 @@ func (m *Meta) appendFlags(b []byte, item *Item) []byte {
 		if item == nil {
 			continue
 		}
-		if value, ok := item.flagValue(word[0]); ok {
-			b = strconv.AppendInt(append(b, ' ', word[0]), value, 10)
+		if value, ok := item.flagValue(flag); ok {
+			b = append(b, ' ', flag)
+			b = strconv.AppendInt(b, value, 10)
 		}
 	}
 	return b
