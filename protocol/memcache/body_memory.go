@@ -53,12 +53,14 @@ type bodyWaiter struct {
 // caller must not hold dispatcher.mu, which c.prepareToBlock may take.
 func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 	m.mu.Lock()
-	if m.closed || c == m.overdraftPeer || m.shortfallLocked(n, m.held[c]+n) <= 0 {
+	mayExceedBudget := m.closed || c == m.overdraftPeer
+	if mayExceedBudget || m.shortfallLocked(n, m.held[c]+n) <= 0 {
 		defer m.mu.Unlock()
 		m.grantLocked(c, n)
 		return !m.closed
 	}
 
+	// Queue up. While anyone waits, a watchdog disconnects slow peers to free their memory.
 	waiter := m.addWaiterLocked(c, n)
 	m.serveWaitersLocked()
 	if len(m.waiting) > 0 && !m.watching {
@@ -198,9 +200,13 @@ func (m *bodyMemory) slowPeersLocked() (slow []bodyPeer) {
 			slow = append(slow, c)
 		}
 	}
-	slices.SortFunc(slow, func(a, b bodyPeer) int { return cmp.Compare(a.transferDeadline().Load(), b.transferDeadline().Load()) })
+	slices.SortFunc(slow, func(a, b bodyPeer) int {
+		return cmp.Compare(a.transferDeadline().Load(), b.transferDeadline().Load())
+	})
 
-	missing := m.shortfallLocked(m.waiting[0].n, m.waiting[0].size)
+	// The waiter can proceed once enough memory is free, or once it can take over the right to exceed the budget.
+	first := m.waiting[0]
+	missing := m.shortfallLocked(first.n, first.size)
 	for i, c := range slow {
 		missing -= m.held[c]
 		if missing <= 0 || c == m.overdraftPeer {

@@ -34,7 +34,8 @@ func orderingKey(queue []byte, p *storage.PutRequest) uint64 {
 // group or key are refused too, so that they cannot overtake it.
 func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, error) {
 	bulkName := c.hint("bulk=")
-	if bulkName == nil || (req.Group == "" && req.Key == "") {
+	hasOrder := req.Group != "" || req.Key != ""
+	if bulkName == nil || !hasOrder {
 		return c.session.Enqueue(queue, *req)
 	}
 

@@ -62,8 +62,9 @@ func (c *conn) busyPollInput() bool {
 
 	if !c.lowWaterRaised {
 		// Otherwise each command would also wake threads that wait for sockets, on a core that the client may need.
+		const wakeAtBytes = 32 << 10
 		c.lowWaterRaised = true
-		c.sock.setLowWater(1 << 15)
+		c.sock.setLowWater(wakeAtBytes)
 	}
 
 	if c.spinUntilInput(d.busyPoller) {
@@ -71,6 +72,7 @@ func (c *conn) busyPollInput() bool {
 		return true
 	}
 
+	// Nothing arrived in time, so give up the role of the polling connection.
 	c.resetLowWater()
 	d.busyPoller.pollingConn.CompareAndSwap(c, nil)
 	d.recordFailedPoll(c)

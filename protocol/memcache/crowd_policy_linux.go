@@ -55,9 +55,10 @@ const (
 // recordCommit records a group commit, and decides whether producers now share one dispatcher or stay spread.
 // worthGathering means that the group is large and the disk fast.
 func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Duration) arrangement {
-	if now-p.suitableUntil > crowdMemory {
+	if now-p.suitableUntil > crowdMemory { // earlier trials are too old to count
 		*p = crowdPolicy{}
 	}
+
 	p.windowConns += conns
 	if now >= p.suitableUntil { // an interrupted trial begins again
 		p.windowStart = now
@@ -74,16 +75,21 @@ func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Dura
 	if worthGathering && conns >= crowdMax {
 		p.spread = true
 		p.wonLastTrial = false
-		p.step = -crowdPause << crowdDoublings
+		p.scheduleTrial(crowdPause << crowdDoublings)
 	}
 
 	if took := now - p.windowStart; took >= crowdWindow {
-		p.endWindow(float64(p.windowConns) / took.Seconds())
-		p.windowStart, p.windowConns = now, 0
+		connsPerSecond := float64(p.windowConns) / took.Seconds()
+		p.endWindow(connsPerSecond)
+		p.windowStart = now
+		p.windowConns = 0
 	}
 
 	return p.arrangementAt(now)
 }
+
+// scheduleTrial makes the next trial start after this many windows.
+func (p *crowdPolicy) scheduleTrial(windows int) { p.step = -windows }
 
 // arrangementAt returns the arrangement in effect. A trial uses the opposite of the one that p.spread selects.
 func (p *crowdPolicy) arrangementAt(now time.Duration) arrangement {
@@ -105,7 +111,8 @@ func (p *crowdPolicy) arrangementAt(now time.Duration) arrangement {
 // arrangement with the mean of the windows before and after. A first win repeats the trial, a second switches the
 // arrangement, and a loss postpones the next trial.
 func (p *crowdPolicy) endWindow(rate float64) {
-	if p.step >= 0 {
+	inTrial := p.step >= 0
+	if inTrial {
 		p.rates[p.step] = rate
 	}
 	p.step++
@@ -113,19 +120,20 @@ func (p *crowdPolicy) endWindow(rate float64) {
 		return
 	}
 
-	wins := p.rates[stepOther] > crowdMargin*(p.rates[stepBefore]+p.rates[stepAfter])/2
+	usualRate := (p.rates[stepBefore] + p.rates[stepAfter]) / 2
+	wins := p.rates[stepOther] > crowdMargin*usualRate
 	switch {
 	case wins && p.wonLastTrial:
 		p.spread = !p.spread
 		p.wonLastTrial = false
 		p.trialsLost = 0
-		p.step = -crowdPause
+		p.scheduleTrial(crowdPause)
 	case wins:
 		p.wonLastTrial = true
 		p.step = stepBefore
 	default:
 		p.wonLastTrial = false
-		p.step = -crowdPause << p.trialsLost
+		p.scheduleTrial(crowdPause << p.trialsLost)
 		p.trialsLost = min(p.trialsLost+1, crowdDoublings)
 	}
 }

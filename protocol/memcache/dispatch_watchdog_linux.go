@@ -15,16 +15,18 @@ func (d *dispatcher) watch() {
 
 	var load saturation
 	lastServed, idlePeriods := -1, 0
-	for watching := true; watching; {
+	for {
 		now := time.Now()
-		time.Sleep(now.Round(period).Add(period).Sub(now)) // aligned, so that all watchdogs share one wake-up
+		wakeAt := now.Round(period).Add(period) // aligned, so that all watchdogs share one wake-up
+		time.Sleep(wakeAt.Sub(now))
 
 		d.mu.Lock()
 		if d.served != lastServed {
-			lastServed, idlePeriods = d.served, 0
+			lastServed = d.served
+			idlePeriods = 0
 		} else {
 			idlePeriods++
-			if d.serving {
+			if d.serving { // still the same connection
 				d.turnOverran.Store(true)
 				d.passTurnLocked()
 			}
@@ -32,10 +34,18 @@ func (d *dispatcher) watch() {
 
 		// Keep watching while this round has work left, because only the next round would start another watchdog.
 		workLeft := len(d.ready)+len(d.awaitingReply)+len(d.unsynced) > 0
-		d.watching = (idlePeriods < 3 || workLeft) && !d.closed
-		watching = d.watching
-		d.saturated.Store(load.sample(!d.polling) && watching)
+		active := idlePeriods < 3 || workLeft
+		keepWatching := active && !d.closed
+		d.watching = keepWatching
+
+		awake := !d.polling
+		saturated := load.sample(awake)
+		d.saturated.Store(saturated && keepWatching)
 		d.mu.Unlock()
+
+		if !keepWatching {
+			return
+		}
 	}
 }
 

@@ -37,53 +37,58 @@ func (c *conn) metaTouch(m *wire.Meta) {
 		c.rejectCommand(wire.ErrFlag)
 		return
 	}
-	err := c.parseMetaKey(wire.TouchOptions)
+	if err := c.parseMetaKey(wire.TouchOptions); err != nil {
+		c.rejectCommand(err)
+		return
+	}
 	lease, ok := c.leaseTime(m.Exptime)
-	if err == nil && !ok {
-		err = wire.ErrExptime
+	if !ok {
+		c.rejectCommand(wire.ErrExptime)
+		return
 	}
-	if err == nil {
-		err = c.checkPermission(access.Take)
-	}
-	if err != nil {
+	if err := c.checkPermission(access.Take); err != nil {
 		c.rejectCommand(err)
 		return
 	}
 
 	c.counts[cmdTouch]++
-	switch err := c.renew(lease); {
-	case err == nil:
-		c.counts[touchHits]++
-		c.replyMeta("HD", &wire.Item{Lease: lease}) // q hides only the miss of mg
-	case errors.Is(err, storage.ErrNotFound):
+	err := c.renew(lease)
+	if errors.Is(err, storage.ErrNotFound) {
 		c.counts[touchMisses]++
 		c.replyMetaMiss(m)
-	default:
-		c.replyStoreError(err)
+		return
 	}
+	if err != nil {
+		c.replyStoreError(err)
+		return
+	}
+
+	c.counts[touchHits]++
+	c.replyMeta("HD", &wire.Item{Lease: lease}) // q hides only the miss of mg
 }
 
 // replyMetaMiss replies EN to a get that found nothing, unless the get is quiet.
 func (c *conn) replyMetaMiss(m *wire.Meta) {
 	if !m.Has('q') {
-		c.replyMeta("EN", nil)
+		c.replyMetaCode("EN")
 	}
 }
 
 // metaPeek replies with the message at the head of the queue, without reserving it. With the option close or abort, it
 // ends a reservation instead and replies with a miss.
 func (c *conn) metaPeek(m *wire.Meta) {
-	err := c.parseMetaKey(wire.LookOptions)
+	if err := c.parseMetaKey(wire.LookOptions); err != nil {
+		c.rejectCommand(err)
+		return
+	}
+
 	k := &c.cmd.Key
 	endsReservation := k.Options&(wire.OptClose|wire.OptAbort) != 0
 	permission := access.See
 	if endsReservation {
 		permission = access.Take
 	}
-	if err == nil {
-		err = c.checkPermission(permission)
-	}
-	if err != nil {
+	if err := c.checkPermission(permission); err != nil {
 		c.rejectCommand(err)
 		return
 	}
@@ -105,7 +110,7 @@ func (c *conn) metaPeek(m *wire.Meta) {
 func (c *conn) replyMetaResult(m *wire.Meta, d storage.Delivery, found bool, err error) {
 	switch {
 	case err != nil:
-		c.checkStoreResult(err)
+		c.replyStoreError(err)
 	case found:
 		c.counts[getHits]++
 		if m.Has('q') {
@@ -153,6 +158,8 @@ func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 	key := &c.cmd.Key
 	gets := &c.ext.gets
 	quiet := m.Has('q')
+
+	// A repeated get in a pipeline takes no second message if the client could not tell the replies apart.
 	skipRepeats := quiet && metaForm{}.skipsRepeats(c)
 	if skipRepeats && gets.servedRequests.has(c.cmd.Args) {
 		c.counts[getMisses]++
@@ -171,10 +178,14 @@ func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 	}
 
 	delivery, found, err := c.fetchOne(line, key, lease)
-	if err == nil && !found && (quiet || c.waitTimeout(key) > 0) {
-		c.metaWait(m, quiet)
-		return
+	if missed := err == nil && !found; missed {
+		mayWait := quiet || c.waitTimeout(key) > 0
+		if mayWait {
+			c.metaWait(m, quiet)
+			return
+		}
 	}
+
 	c.replyMetaResult(m, delivery, found, err)
 	if skipRepeats && found {
 		gets.servedRequests.add(bytes.Clone(c.cmd.Args))
@@ -229,5 +240,5 @@ func (metaForm) miss(c *conn) {
 		c.out.text(wire.Noop)
 		return
 	}
-	c.replyMeta("EN", nil)
+	c.replyMetaCode("EN")
 }

@@ -108,11 +108,13 @@ func (c *conn) purgeQueue() (n int, ok bool) {
 // otherwise deleteDead has replied with the error or "not found".
 func (c *conn) deleteDead() bool {
 	k := &c.cmd.Key
-	err := c.checkPermission(access.Manage)
-	if err == nil && (k.Options != wire.OptDead || k.Receipt != 0) { // from meta flags or the binary CAS
-		err = k.Refuse(wire.OptDead, "cannot be combined with a receipt or the flag I")
+	if err := c.checkPermission(access.Manage); err != nil {
+		c.rejectCommand(err)
+		return false
 	}
-	if err != nil {
+	hasOtherOptions := k.Options != wire.OptDead || k.Receipt != 0 // from meta flags or the binary CAS
+	if hasOtherOptions {
+		err := k.Refuse(wire.OptDead, "cannot be combined with a receipt or the flag I")
 		c.rejectCommand(err)
 		return false
 	}
@@ -120,7 +122,7 @@ func (c *conn) deleteDead() bool {
 	if !c.commit() {
 		return false
 	}
-	err = c.session.DeleteDead(k.Name, k.DeadID)
+	err := c.session.DeleteDead(k.Name, k.DeadID)
 	if errors.Is(err, storage.ErrNotFound) {
 		c.counts[deleteMisses]++
 		c.replyNoEffect(wire.NotFound)
@@ -130,5 +132,8 @@ func (c *conn) deleteDead() bool {
 	if err == nil {
 		c.counts[deleteHits]++
 	}
-	return c.auditAndCheck("delete", k.Name, fmt.Sprintf("dead letter %d", k.DeadID), err)
+
+	// A failed deletion is audited too.
+	detail := fmt.Sprintf("dead letter %d", k.DeadID)
+	return c.auditAndCheck("delete", k.Name, detail, err)
 }

@@ -29,9 +29,10 @@ type unpolledConn struct {
 // off its dispatcher's list.
 func (c *conn) leavePoller() {
 	switch nc := c.nc.(type) {
-	case *net.TCPConn, *net.UnixConn:
+	case *net.TCPConn, *net.UnixConn: // always in the poller
 	case *unpolledConn:
-		if nc.direct(func(uintptr) {}) {
+		alreadyLeft := nc.direct(func(uintptr) {})
+		if alreadyLeft {
 			return
 		}
 	default: // closing another listener's connection may have further effects
@@ -39,9 +40,11 @@ func (c *conn) leavePoller() {
 	}
 
 	var dup int
-	var err error
-	closed := c.sock.Control(func(fd uintptr) { dup, err = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) })
-	if closed != nil || err != nil {
+	var dupErr error
+	err := c.sock.Control(func(fd uintptr) {
+		dup, dupErr = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
+	})
+	if err != nil || dupErr != nil {
 		return
 	}
 

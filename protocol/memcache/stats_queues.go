@@ -24,11 +24,17 @@ func (c *conn) eachQueue(fn func(q *storage.QueueStats)) bool {
 			return true
 		}
 		after = queues[len(queues)-1].Name
-		if c.out.size >= flushAt && !c.commitAndFlush() {
+		if !c.flushIfFull() {
 			return false
 		}
 	}
 }
+
+// The variants of a queue's statistics; see queueNumbers.
+const (
+	kestrelStyle   = true
+	memcachedStyle = false
+)
 
 // queueStats replies with the statistics of all visible queues, in Kestrel's variant if kestrel is true. It returns
 // false if the connection is closing.
@@ -48,29 +54,27 @@ func (c *conn) statQueueName(q *storage.QueueStats) { c.stat(q.Name, "") }
 // namedQueueStats replies with the statistics of the named queues that exist, or of all queues if names is empty. If it
 // returns false, it has replied with an error or the connection is closing.
 func (c *conn) namedQueueStats(names []byte) bool {
-	word, rest := wire.CutWord(names)
-	if len(word) == 0 {
-		return c.queueStats(false)
-	}
-
 	var queues [][]byte
-	for ; len(word) > 0; word, rest = wire.CutWord(rest) {
-		err := c.cmd.Key.Parse(word, 0, c.srv.NoKeyOptions)
-		if err == nil {
-			err = c.checkPermission(access.Count)
+	for word, rest := wire.CutWord(names); len(word) > 0; word, rest = wire.CutWord(rest) {
+		if err := c.cmd.Key.Parse(word, noOptions, c.srv.NoKeyOptions); err != nil {
+			c.rejectCommand(err)
+			return false
 		}
-		if err != nil {
+		if err := c.checkPermission(access.Count); err != nil {
 			c.rejectCommand(err)
 			return false
 		}
 		queues = append(queues, c.cmd.Key.Name)
 	}
+	if len(queues) == 0 {
+		return c.queueStats(memcachedStyle)
+	}
 
 	for _, name := range queues {
 		if q, ok := c.srv.Store.Queue(name); ok {
-			c.statQueue(&q, false)
+			c.statQueue(&q, memcachedStyle)
 		}
-		if c.out.size >= flushAt && !c.commitAndFlush() {
+		if !c.flushIfFull() {
 			return false
 		}
 	}
@@ -85,7 +89,7 @@ func (c *conn) dumpStats() {
 	whole := c.eachQueue(func(q *storage.QueueStats) {
 		b := append(c.out.begin(), "queue '"...)
 		b = append(append(b, q.Name...), "' {\r\n"...)
-		queueNumbers(q, true, func(name string, n int64) {
+		queueNumbers(q, kestrelStyle, func(name string, n int64) {
 			b = append(append(append(b, "  "...), name...), '=')
 			b = append(strconv.AppendInt(b, n, 10), '\r', '\n')
 		})
@@ -110,7 +114,11 @@ func queueNumbers(q *storage.QueueStats, kestrel bool, emit func(name string, n 
 		emit("discarded", 0) // a full queue refuses new messages and never discards old ones
 	} else {
 		emit("age", int64(q.Age/time.Second))
-		emit("paused", map[bool]int64{true: 1}[q.Pause.Enqueue || q.Pause.Reserve])
+		var paused int64
+		if q.Pause.Enqueue || q.Pause.Reserve {
+			paused = 1
+		}
+		emit("paused", paused)
 	}
 	emit("age_msec", int64(q.Age/time.Millisecond))
 	emit("waiters", q.Waiters)

@@ -50,19 +50,26 @@ func (r *records) read(p []byte, try bool) (n int, err error) {
 	}
 
 	r.raw.drained = false
-	for err == nil && n < len(p) {
-		r.raw.try = try || n > 0
-		var k int
-		k, err = r.conn.Read(p[n:])
-		n += k
+	for n < len(p) {
+		r.raw.try = try || n > 0 // wait for the first record at most
+		var count int
+		count, err = r.conn.Read(p[n:])
+		n += count
+		if err != nil {
+			break
+		}
 	}
 	r.raw.try = false
 
-	if errors.Is(err, syscall.EAGAIN) {
+	switch {
+	case errors.Is(err, syscall.EAGAIN):
 		err = errAgain
-	} else if !errors.Is(err, os.ErrDeadlineExceeded) {
+	case errors.Is(err, os.ErrDeadlineExceeded):
+	// A later read may succeed.
+	case err != nil:
 		r.err = err
 	}
+
 	if n > 0 {
 		return n, nil
 	}
