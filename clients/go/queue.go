@@ -14,7 +14,7 @@ type Counts struct{ Ready, Reserved, Delayed, Dead int64 }
 // Counts returns a queue's counts, which are zero if it does not exist.
 func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 	var n Counts
-	req, err := c.config.newRequest("me", queue, "", nil)
+	req, err := c.config.newRequest("me", queue, "", nil) // meta debug, without flags or a body
 	if err != nil {
 		return n, err
 	}
@@ -24,10 +24,15 @@ func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 		r, err = cn.roundTrip(ctx, req)
 		return err
 	})
-	if err == nil && r.code != "EN" {
-		_, fields, _ := strings.Cut(r.rest, " ")
-		_, err = fmt.Sscanf(fields, "ready=%d reserved=%d delayed=%d dead=%d", &n.Ready, &n.Reserved, &n.Delayed, &n.Dead)
+	if err != nil {
+		return n, fmt.Errorf("count %q: %w", queue, err)
 	}
+	if r.code == "EN" { // no such queue
+		return n, nil
+	}
+
+	_, fields, _ := strings.Cut(r.rest, " ") // skip the queue's name
+	_, err = fmt.Sscanf(fields, "ready=%d reserved=%d delayed=%d dead=%d", &n.Ready, &n.Reserved, &n.Delayed, &n.Dead)
 	if err != nil {
 		return n, fmt.Errorf("count %q: %w", queue, err)
 	}

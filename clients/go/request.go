@@ -43,7 +43,9 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 		}
 	}
 
-	key := strings.Join(slices.Concat([]string{queue}, options[:optionsInKey]), "/")
+	keyOptions, flagOptions := options[:optionsInKey], options[optionsInKey:]
+	keyParts := slices.Concat([]string{queue}, keyOptions)
+	key := strings.Join(keyParts, "/")
 	if len(key) > maxKey {
 		return request{}, invalid("names and options that contain commas are limited to %d bytes in total", maxKey)
 	}
@@ -55,8 +57,8 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 	if flags != "" {
 		r.line += " " + flags
 	}
-	if optionsInKey < len(options) {
-		r.line += " L" + strings.Join(options[optionsInKey:], ",")
+	if len(flagOptions) > 0 {
+		r.line += " L" + strings.Join(flagOptions, ",")
 	}
 	if len(r.line) > maxLine {
 		return request{}, invalid("the command with its names and options exceeds %d bytes", maxLine)

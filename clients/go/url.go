@@ -30,10 +30,10 @@ type config struct {
 func parseURL(raw string) (*config, error) {
 	c := &config{timeout: 10 * time.Second, retry: 15 * time.Second}
 	raw = strings.TrimSpace(raw) // a secret from a file often ends in a line break
-	if strings.IndexAny(raw, `"'`) == 0 {
+	if strings.HasPrefix(raw, `"`) || strings.HasPrefix(raw, "'") {
 		return nil, errors.New("expected no quotes around it")
 	}
-	if strings.HasPrefix(raw, "/") {
+	if strings.HasPrefix(raw, "/") { // a Unix socket
 		c.hosts = []string{raw}
 		return c, nil
 	}
@@ -50,8 +50,8 @@ func parseURL(raw string) (*config, error) {
 		return nil, err
 	}
 
-	raw, query, _ := strings.Cut(raw, "?")
-	authority, path, _ := strings.Cut(raw, "/")
+	location, query, _ := strings.Cut(raw, "?")
+	authority, path, _ := strings.Cut(location, "/")
 	if path != "" {
 		return nil, errors.New("a path such as /0 is not allowed")
 	}
@@ -60,7 +60,10 @@ func parseURL(raw string) (*config, error) {
 		return nil, err
 	}
 
-	for option := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' }) {
+	for option := range strings.SplitSeq(query, "&") {
+		if option == "" {
+			continue
+		}
 		name, value, _ := strings.Cut(option, "=")
 		if err := c.setOption(name, unescape(value)); err != nil {
 			return nil, err
