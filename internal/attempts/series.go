@@ -28,18 +28,19 @@ type point struct {
 // must be true if the series is empty. markedAt is the time of the last mark, in Unix ms.
 func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
 	at := max(e.Time, markedAt+1)
-	if n := len(*s); n > 0 {
-		at = max(at, (*s)[n-1].at) // the clock may step back
+	if len(*s) > 0 {
+		at = max(at, s.newest().at) // the clock may step back
 	}
 
-	if firstSinceMark || at/pointEvery != (*s)[len(*s)-1].at/pointEvery {
+	startsPoint := firstSinceMark || at/pointEvery != s.newest().at/pointEvery
+	if startsPoint {
 		if len(*s) == maxPoints {
 			*s = s.shrink(at, markedAt)
 		}
 		*s = append(*s, point{})
 	}
 
-	p := &(*s)[len(*s)-1]
+	p := s.newest()
 	p.at = at
 	if failed {
 		p.failed++
@@ -48,6 +49,9 @@ func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
 		p.runMS += milliseconds(e.Run)
 	}
 }
+
+// newest returns the last point of a series that is not empty.
+func (s series) newest() *point { return &s[len(s)-1] }
 
 // shrink drops an expired point, or merges the two neighbors whose interval is the shortest for its age.
 func (s series) shrink(now, markedAt int64) series {

@@ -49,8 +49,10 @@ func (q *queueRows) isIdle(now int64) bool { return now-q.lastAttempt >= idleAft
 func (t *table) rowFor(queue string, class *name, now int64) *row {
 	q := t.queues[queue]
 	if q == nil {
-		if len(t.queues) == maxQueues && !t.evictQueue(now) {
-			return nil
+		if len(t.queues) == maxQueues {
+			if evicted := t.evictQueue(now); !evicted {
+				return nil
+			}
 		}
 		q = &queueRows{name: queue}
 		t.queues[queue] = q
@@ -65,6 +67,7 @@ func (t *table) rowFor(queue string, class *name, now int64) *row {
 		return r
 	}
 
+	// The classes that get no row of their own share one.
 	if q.other == nil {
 		q.other = &row{rowKey: rowKey{q, &t.names.unknown}}
 	}

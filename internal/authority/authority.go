@@ -106,8 +106,11 @@ func (ca *CA) issue(names []string, now time.Time) (*tls.Certificate, error) {
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 		BasicConstraintsValid: true,
 	}
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
-		if ip, err := netip.ParseAddr(strings.Trim(name, "[]")); err == nil {
+
+	sorted := slices.Sorted(slices.Values(names))
+	for _, name := range slices.Compact(sorted) {
+		unbracketed := strings.Trim(name, "[]")
+		if ip, err := netip.ParseAddr(unbracketed); err == nil {
 			template.IPAddresses = append(template.IPAddresses, ip.AsSlice())
 		} else {
 			template.DNSNames = append(template.DNSNames, strings.TrimSuffix(name, "."))

@@ -72,7 +72,10 @@ func NewReader(from io.Reader) (*Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	if kind != kindHeader || json.Unmarshal(payload, &r.Header) != nil {
+	if kind != kindHeader {
+		return nil, r.corrupt("it has no header")
+	}
+	if err := json.Unmarshal(payload, &r.Header); err != nil {
 		return nil, r.corrupt("it has no header")
 	}
 	r.head = append(r.head, r.buf...)
@@ -145,30 +148,39 @@ func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
 // the whole file is valid. size is the uncompressed size of a data frame, and 0 for other frames. step is the name that
 // progress gets for data frames.
 func (r *Reader) forEachFrame(step string, progress Progress, use func(payload []byte, size int) error) error {
-	for treeOffset := int64(0); ; {
+	const progressSize = 2 * 8 // a count and a total
+
+	// The tree frame announces the tree's size, data frames carry the tree, and the end frame follows.
+	var treeOffset int64
+	for {
 		kind, payload, err := r.readFrame()
 		if err != nil {
 			return err
 		}
 
+		treeAnnounced := r.Tree.Bytes != 0
+		treeComplete := treeOffset > 0 && treeOffset == r.Tree.Bytes
 		size := 0
 		switch {
 		case kind == kindFailure:
 			return fmt.Errorf("%w: %s", ErrFailed, payload)
-		case kind == kindProgress && len(payload) == 16:
+		case kind == kindProgress && len(payload) == progressSize:
 			reportServerProgress(payload, progress)
-		case kind == kindTree && r.Tree.Bytes == 0 && json.Unmarshal(payload, &r.Tree) == nil:
+		case kind == kindTree && !treeAnnounced:
+			if err := json.Unmarshal(payload, &r.Tree); err != nil {
+				return r.corrupt("unexpected frame")
+			}
 			// A header that was sent before the snapshot existed has only a lower bound of the LSN.
 			r.Header.LSN = max(r.Header.LSN, r.Tree.LSN)
 		case kind == kindData && treeOffset < r.Tree.Bytes:
 			size = int(min(chunkSize, r.Tree.Bytes-treeOffset))
 			treeOffset += int64(size)
 			progress(step, treeOffset, r.Tree.Bytes)
-		case kind == kindEnd && treeOffset == r.Tree.Bytes && treeOffset > 0:
+		case kind == kindEnd && treeComplete:
 			if err := r.expectEOF(); err != nil {
 				return err
 			}
-			return use(payload, 0)
+			return use(payload, size)
 		default:
 			return r.corrupt("unexpected frame")
 		}
@@ -236,18 +248,18 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 
 	var offset int64
 	err = r.forEachFrame("unpacking", progress, func(payload []byte, size int) error {
-		if size == 0 {
+		if size == 0 { // not a data frame
 			return nil
 		}
 
 		buf := <-freeBuffers
-		chunkOffset := offset
-		if buf.err != nil {
+		if buf.err != nil { // from the buffer's previous chunk
 			freeBuffers <- buf
 			return buf.err
 		}
 
 		buf.packed = append(buf.packed[:0], payload...)
+		chunkOffset := offset
 		offset += int64(size)
 		go func() {
 			defer func() { freeBuffers <- buf }()

@@ -44,18 +44,21 @@ func PostponeGC(size int64) (resume func()) {
 	p.Lock()
 	defer p.Unlock()
 	p.calls++
-	if p.calls == 1 {
-		p.raised = memoryInUse() + slack + size
-		p.limit = debug.SetMemoryLimit(-1)
-		if p.limit != math.MaxInt64 {
-			p.raised = max(p.raised, p.limit) // a lower limit would cause collections instead of postponing them
-		}
-		debug.SetMemoryLimit(p.raised)
-		p.percent = debug.SetGCPercent(-1) // waits for a collection in progress
-	} else {
+	if p.calls > 1 { // already postponed, so only make room for this copy
 		p.raised += size
 		debug.SetMemoryLimit(p.raised)
+		return resumeGC
 	}
+
+	// Turn the collector off, so that only the memory limit triggers it. Save both settings for resumeGC.
+	const queryOnly, noLimit, gcOff = -1, math.MaxInt64, -1
+	p.raised = memoryInUse() + slack + size
+	p.limit = debug.SetMemoryLimit(queryOnly)
+	if p.limit != noLimit {
+		p.raised = max(p.raised, p.limit) // a lower limit would cause collections instead of postponing them
+	}
+	debug.SetMemoryLimit(p.raised)
+	p.percent = debug.SetGCPercent(gcOff) // waits for a collection in progress
 	return resumeGC
 }
 

@@ -55,7 +55,8 @@ func fillPipe(pipe *os.File, body []byte) (rest []byte) {
 	return body[max(written, 0):]
 }
 
-// startFeeding returns an input's feed.
+// startFeeding arranges for the rest of a body to be written to pipe, by a cat process if possible. The function that
+// it returns blocks until all is written, or the pipe has no reader left.
 func startFeeding(pipe *os.File, rest []byte) func() error {
 	if len(rest) == 0 {
 		return func() error { return nil }
@@ -70,7 +71,8 @@ func startFeeding(pipe *os.File, rest []byte) func() error {
 	}
 
 	return func() error {
-		if err := cat.Wait(); err != nil && !isDisconnected(pipe) {
+		err := cat.Wait()
+		if err != nil && !isDisconnected(pipe) {
 			return fmt.Errorf("cannot pass the body to the command: cat: %v", err)
 		}
 		return nil

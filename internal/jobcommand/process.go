@@ -80,10 +80,12 @@ func (p *process) copyStderr(job context.Context, to *Output) {
 		}
 		p.stderrTail.add(buffer[:n])
 
+		// After a write has been given up, drop the text until the output is free again.
 		if blocked && to.busy() {
 			continue
 		}
-		blocked = !to.write(job, buffer[:n])
+		written := to.write(job, buffer[:n])
+		blocked = !written
 		if blocked {
 			p.stderrLost.Store(true)
 		}
@@ -102,13 +104,14 @@ func (p *process) wait(ctx context.Context) error {
 		defer p.stdin.writeEnd.Close()
 		if err := p.stdin.feed(); err != nil {
 			abort(err)
-			<-exited // or the command would take a part of the body for all of it
+			<-exited // keep the pipe open, or the command would take a part of the body for all of it
 		}
 	}()
 
 	cancelTermination := context.AfterFunc(ctx, p.terminate)
 	err := p.cmd.Wait()
-	if !cancelTermination() {
+	exitedByItself := cancelTermination()
+	if !exitedByItself {
 		return context.Cause(ctx)
 	}
 	return err

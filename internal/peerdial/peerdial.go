@@ -58,14 +58,17 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 	}
 
 	h, l := d.startLookup(name)
+	hasAddresses := func() bool { return len(d.untriedAddresses(h, nil)) > 0 }
+
+	// Wait for the lookup, but only briefly if an earlier one has left addresses to try.
 	var graceOver <-chan time.Time
-	if len(d.untriedAddresses(h, nil)) > 0 {
+	if hasAddresses() {
 		graceOver = time.After(lookupGrace - time.Since(l.began))
 	}
 	select {
 	case <-graceOver:
 	case <-l.done:
-		if len(d.untriedAddresses(h, nil)) == 0 {
+		if !hasAddresses() {
 			return nil, l.err
 		}
 	case <-ctx.Done():
@@ -111,14 +114,14 @@ func (d *Dialer) startLookup(name string) (*host, *lookup) {
 // runLookup resolves name, stores the addresses in h, and closes l.done. After a failure, h keeps its previous
 // addresses, or is forgotten if it has none.
 func (d *Dialer) runLookup(name string, h *host, l *lookup) {
-	ips, err := d.resolve(name)
+	resolved, err := d.resolve(name)
 
 	var shouldWarn, recovered bool
 	d.mu.Lock()
 	switch {
 	case err == nil:
 		recovered = h.warned
-		h.ips = ips
+		h.ips = resolved
 		h.warned = false
 	case len(h.ips) == 0: // the caller reports the error
 		delete(d.hosts, name)
@@ -127,14 +130,16 @@ func (d *Dialer) runLookup(name string, h *host, l *lookup) {
 		h.warnedAt = time.Now()
 		h.warned = true
 	}
-	ips = h.ips
+	ips := h.ips
 	h.pending = nil
 	l.err = err
 	d.mu.Unlock()
 	close(l.done)
 
+	if d.Log == nil {
+		return
+	}
 	switch {
-	case d.Log == nil:
 	case shouldWarn:
 		d.Log.Warn("cannot resolve a peer's host name: using its last known address", "host", name, "addresses", ips, "error", err)
 	case recovered:
@@ -200,17 +205,22 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 
 	var tried []string
 	var firstErr error
-	for failures := 0; ; {
+	failures := 0
+	for {
+		untried := d.untriedAddresses(h, tried)
+		running := len(tried) - failures
+		if len(untried) == 0 && running == 0 {
+			return nil, firstErr
+		}
+
 		// Dial one more address in each round, and give it a head start that any failure cuts short. With none left,
 		// wait for the running attempts, or for the lookup to bring new addresses.
 		var nextDialDue <-chan time.Time
 		var lookupDone <-chan struct{}
-		if ips := d.untriedAddresses(h, tried); len(ips) > 0 {
-			tried = append(tried, ips[0])
+		if len(untried) > 0 {
+			tried = append(tried, untried[0])
 			nextDialDue = time.After(headStart)
-			go dial(ips[0])
-		} else if failures == len(tried) {
-			return nil, firstErr
+			go dial(untried[0])
 		} else {
 			lookupDone = resolved
 		}

@@ -82,11 +82,12 @@ func (r Route) TakesBody() bool { return r.input() == jsonBody }
 func (m Match) CheckQuery(query url.Values, inBody func(name string) string) error {
 	for _, name := range slices.Sorted(maps.Keys(query)) {
 		for _, value := range query[name] {
+			namesOtherQueue := name == "name" && m.changesQueue() && value != m.Scope.String()
 			switch {
-			case name == "name" && m.changesQueue() && value != m.Scope.String():
+			case namesOtherQueue:
 				return fmt.Errorf("query parameter name would be ignored; the request is for the queue %q", m.Scope)
 			case m.takesParameter(name):
-				if value != "" && value != query.Get(name) {
+				if first := query.Get(name); value != "" && value != first {
 					return fmt.Errorf("query parameter %s has several values: give one", name)
 				}
 			case m.isUnsafeToIgnore(name, value):
@@ -164,23 +165,26 @@ func (m Match) isUnsafeToIgnore(name, value string) bool {
 		name = baseName(name)
 	}
 
+	isAction := strings.HasSuffix(m.Path, "/actions")
+	hasQueue := m.Scoped
 	switch {
 	case m.AsksForDryRun(name, value):
 		return true
 	case value == "": // perhaps a script's variable is not set
-		return m.changesQueue() && strings.HasSuffix(m.Path, "/actions") && IsSelector(name)
+		return m.changesQueue() && isAction && IsSelector(name)
 	case m.repeatsPath(name, value):
 		return false
 	case name == "class", name == "search": // elsewhere, as on an enqueue, they cannot be meant to select jobs
 		return m.listsJobs() || m.changesQueue()
 	case name == "ignore_case":
-		return value != "false" && m.Scoped && strings.HasSuffix(m.Path, "/actions")
+		return value != "false" && hasQueue && isAction
 	case name == "state" && m.takesParameter("search"):
 		return true
 	case !m.Has(Mutates): // a list that does not take a state implies it
-		return (m.takesParameter("filter") || m.listsJobs()) && name != "state" && slices.Contains(selectors, name)
+		isList := m.takesParameter("filter") || m.listsJobs()
+		return isList && name != "state" && slices.Contains(selectors, name)
 	case strings.HasSuffix(m.Path, "/resume"): // a client may repeat the options of its pause
-		return m.Scoped && slices.Contains(selectors, name)
+		return hasQueue && slices.Contains(selectors, name)
 	case m.Methods[0] == http.MethodDelete && m.ID != "": // a client may send the object that it deletes
 		return false
 	case strings.HasSuffix(m.Path, "{job}/pause"):

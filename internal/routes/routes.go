@@ -93,6 +93,7 @@ type Match struct {
 }
 
 // Find looks up a request by its path as sent. It does not clean the path, because ".." and "a//b" are valid queue names.
+// If no route fits, the result describes how to refuse the request.
 func Find(method string, u *url.URL) Match {
 	path, byQuery := canonical(u)
 	refusal := Match{Route: Route{Flags: MethodFlags(method)}, path: u.EscapedPath()}
@@ -109,7 +110,9 @@ func Find(method string, u *url.URL) Match {
 
 		// A fallback row serves only its own methods, on a path that no earlier row has and that was not built from
 		// ?name=.
-		if route.Fallback() && (!methodAllowed || byQuery || refusal.allowed != nil) {
+		pathHasEarlierRow := refusal.allowed != nil
+		mayFallBack := methodAllowed && !pathHasEarlierRow && !byQuery
+		if route.Fallback() && !mayFallBack {
 			continue
 		}
 		if methodAllowed {
@@ -146,16 +149,21 @@ func (r Route) match(path string) (m Match, ok bool) {
 	m.Route = r
 
 	// Each round consumes the pattern's literal text up to the next variable, and then that variable's value.
-	for pattern := r.Path; ; {
+	pattern := r.Path
+	for {
 		literal, rest, hasVariable := strings.Cut(pattern, "{")
 		path, ok = strings.CutPrefix(path, literal)
-		if !ok || !hasVariable {
-			return m, ok && path == ""
+		if !ok {
+			return m, false
+		}
+		if !hasVariable {
+			return m, path == ""
 		}
 
-		var variable string
-		variable, pattern, _ = strings.Cut(rest, "}")
-		variable, isCatchAll := strings.CutSuffix(variable, "...")
+		// {name} takes one segment of the path, and {name...} all the rest.
+		placeholder, afterPlaceholder, _ := strings.Cut(rest, "}")
+		pattern = afterPlaceholder
+		variable, isCatchAll := strings.CutSuffix(placeholder, "...")
 		end := strings.IndexByte(path, '/')
 		if end < 0 || isCatchAll {
 			end = len(path)

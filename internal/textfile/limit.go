@@ -46,24 +46,41 @@ func ReadBytes(path string, limit int64) ([]byte, error) {
 // size, and stops reading a pipe or device just past the limit.
 func ReadRest(head []byte, f *os.File, limit int64) ([]byte, error) {
 	size := int64(len(head))
-	if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
-		if offset, err := f.Seek(0, io.SeekCurrent); err == nil && size+info.Size()-offset > limit {
-			return nil, TooLargeError{limit}
-		}
+	if unread, known := unreadSize(f); known && size+unread > limit {
+		return nil, TooLargeError{limit}
 	}
 
 	pieces := [][]byte{head} // a growing buffer would take several times the limit
 	for size <= limit {
 		piece := make([]byte, 64<<10)
 		n, err := io.ReadFull(f, piece)
-		if err != nil && err != io.EOF && err != io.ErrUnexpectedEOF {
+		atEnd := err == io.EOF || err == io.ErrUnexpectedEOF
+		if err != nil && !atEnd {
 			return nil, err
 		}
+
 		pieces = append(pieces, piece[:n])
 		size += int64(n)
-		if err != nil && size <= limit {
-			return bytes.Join(pieces, nil), nil
+		if atEnd {
+			break
 		}
 	}
-	return nil, TooLargeError{limit}
+
+	if size > limit {
+		return nil, TooLargeError{limit}
+	}
+	return bytes.Join(pieces, nil), nil
+}
+
+// unreadSize returns the number of bytes after f's offset, which is known only for a regular file.
+func unreadSize(f *os.File) (size int64, known bool) {
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		return 0, false
+	}
+	offset, err := f.Seek(0, io.SeekCurrent)
+	if err != nil {
+		return 0, false
+	}
+	return info.Size() - offset, true
 }

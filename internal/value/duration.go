@@ -46,18 +46,22 @@ func ParseDuration(text string) (time.Duration, error) {
 		return d, nil
 	}
 
+	// Add up the parts, such as "1 h" and "30 min". There must be at least one.
 	rest, negative := cutSign(text)
 	var totalNanos int64
 	var hasCapitalM, hasClockUnit bool
-	for part := 0; part == 0 || rest != ""; part++ {
+	for part := 0; ; part++ {
 		var number, unitName string
 		number, unitName, rest = cutQuantity(rest)
 		unit := durationUnit(unitName)
 		nanos, err := scale(number, int64(unit), ErrDuration)
-		switch {
-		case err != nil:
+		if err != nil {
 			return 0, err
-		case part == 0 && unitName == "" && rest == "":
+		}
+
+		isBareNumber := part == 0 && unitName == "" && rest == ""
+		switch {
+		case isBareNumber:
 			return 0, fmt.Errorf("the unit is missing: %ss or %sms", text, text)
 		case unit == 0 || part == maxParts:
 			return 0, ErrDuration
@@ -68,6 +72,9 @@ func ParseDuration(text string) (time.Duration, error) {
 		totalNanos += nanos
 		hasCapitalM = hasCapitalM || unitName == "M"
 		hasClockUnit = hasClockUnit || unit == time.Hour || unit == time.Second
+		if rest == "" {
+			break
+		}
 	}
 
 	if hasCapitalM && !hasClockUnit {
