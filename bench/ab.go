@@ -37,31 +37,8 @@ for the version, 1 % for stats. -profile takes a CPU profile of A, from which Go
 		positiveVar(fs, &m.workers, "workers", 16, "connections to each server")
 		positiveVar(fs, &m.queues, "queues", 20, "queues")
 		profile := fs.String("profile", "", "write a CPU profile of A to this `file`")
-		return func(ctx context.Context, e *env) error {
-			var targets []target
-			for i, v := range m.variants {
-				t, err := v.target(ctx, e, *sync)
-				if err != nil {
-					return err
-				}
-				targets = append(targets, t)
-				m.sides[i].times = make(map[string]*latencies)
-				for _, name := range abRequests {
-					m.sides[i].times[name] = newLatencies()
-				}
-			}
-			for turn := range e.turns {
-				file := *profile
-				if turn > 0 {
-					file = ""
-				}
-				if err := m.measureRound(ctx, e, targets, turn, file); err != nil {
-					return fmt.Errorf("turn %d: %w", turn+1, err)
-				}
-			}
-			m.addTables(e)
-			return nil
-		}
+
+		return func(ctx context.Context, e *env) error { return m.run(ctx, e, *sync, *profile) }
 	},
 }
 
@@ -130,6 +107,36 @@ func abLength(n int64) int64 {
 	return 64 << 10
 }
 
+// run measures all rounds and reports them. Only the first round is profiled.
+func (m *abMix) run(ctx context.Context, e *env, syncMode, profile string) error {
+	var targets []target
+	for i, v := range m.variants {
+		t, err := v.target(ctx, e, syncMode)
+		if err != nil {
+			return err
+		}
+		targets = append(targets, t)
+
+		m.sides[i].times = make(map[string]*latencies)
+		for _, name := range abRequests {
+			m.sides[i].times[name] = newLatencies()
+		}
+	}
+
+	for turn := range e.turns {
+		var roundProfile string
+		if turn == 0 {
+			roundProfile = profile
+		}
+		if err := m.measureRound(ctx, e, targets, turn, roundProfile); err != nil {
+			return fmt.Errorf("turn %d: %w", turn+1, err)
+		}
+	}
+
+	m.addTables(e)
+	return nil
+}
+
 // measureRound starts both servers and measures one round. Unless profile is empty, it writes A's CPU profile to that file.
 func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn int, profile string) error {
 	msg := newMessage(64 << 10)
@@ -139,15 +146,16 @@ func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn
 		flags = []string{"-pprof"}
 	}
 
+	options := loadOptions{layout: manyQueues, queues: m.queues, queue: "ab", msg: msg}
 	return e.withServers(ctx, targets, func(servers []*server) (err error) {
 		var loads [2]*load
-		var before [2]time.Duration
+		var cpuBefore [2]time.Duration
 		for i, s := range servers {
-			if loads[i], err = s.open(ctx, m.workers, loadOptions{layout: manyQueues, queues: m.queues, queue: "ab", msg: msg}); err != nil {
+			if loads[i], err = s.open(ctx, m.workers, options); err != nil {
 				return err
 			}
 			defer loads[i].close()
-			if before[i], err = s.proc.cpu(); err != nil {
+			if cpuBefore[i], err = s.proc.cpu(); err != nil {
 				return err
 			}
 			m.requests[i].Store(0)
@@ -156,12 +164,13 @@ func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn
 		profiled := make(chan error, 1)
 		go func() { profiled <- servers[0].writeCPUProfile(ctx, profile, e.window) }()
 
-		err = m.sendTraffic(ctx, e, loads, turn)
-		if err := errors.Join(err, <-profiled); err != nil {
+		trafficErr := m.sendTraffic(ctx, e, loads, turn)
+		profileErr := <-profiled
+		if err := errors.Join(trafficErr, profileErr); err != nil {
 			return err
 		}
 
-		return m.recordUsage(ctx, loads, before)
+		return m.recordUsage(ctx, loads, cpuBefore)
 	}, flags...)
 }
 
@@ -189,8 +198,10 @@ func (m *abMix) sendTraffic(ctx context.Context, e *env, loads [2]*load, turn in
 		}
 		w.zipf = rand.NewZipf(w.random, 1.5, 1, uint64(m.queues-1))
 
+		firstTick := began.Add(interval * time.Duration(s.index))
+		period := interval * time.Duration(m.workers)
 		done := 0
-		return paced(ctx, began.Add(interval*time.Duration(s.index)), interval*time.Duration(m.workers), func() (bool, error) {
+		return paced(ctx, firstTick, period, func() (bool, error) {
 			side := (done + s.index) % 2
 			if err := w.operation(side); err != nil {
 				return false, fmt.Errorf("%s: %w", m.variants[side].name, err)
@@ -239,11 +250,11 @@ func (w *abWorker) timed(side int, request func() (name string, err error)) erro
 // operation runs one random operation of the workload against the given server.
 func (w *abWorker) operation(side int) error {
 	s := w.sessions[side]
-	p := w.random.IntN(100)
+	percentile := w.random.IntN(100)
 	queue := int64(w.zipf.Uint64())
 
 	switch {
-	case p < 46:
+	case percentile < 46:
 		return w.timed(side, func() (string, error) {
 			name := "set"
 			id := s.id(s.sent)
@@ -253,12 +264,20 @@ func (w *abWorker) operation(side int) error {
 			s.sent++
 			return name, s.Set(s.numberedKey(queue), s.msg.flags, s.msg.bodyOf(id))
 		})
-	case p < 94:
-		return w.take(side, s.numberedKey(queue), p >= 82)
-	case p < 99:
-		return w.timed(side, func() (string, error) { _, err := s.memcache().Version(); return "version", err })
+	case percentile < 94:
+		useCloseOpen := percentile >= 82
+		return w.take(side, s.numberedKey(queue), useCloseOpen)
+	case percentile < 99:
+		return w.timed(side, func() (string, error) {
+			_, err := s.memcache().Version()
+			return "version", err
+		})
+	default:
+		return w.timed(side, func() (string, error) {
+			_, err := s.memcache().Stats("")
+			return "stats", err
+		})
 	}
-	return w.timed(side, func() (string, error) { _, err := s.memcache().Stats(""); return "stats", err })
 }
 
 // take gets a message and deletes it. With chain set, it first gets up to two more by close/open, each of which acks
@@ -267,14 +286,14 @@ func (w *abWorker) take(side int, key []byte, chain bool) error {
 	s := w.sessions[side]
 	id := int64(-1)
 	err := w.timed(side, func() (name string, err error) {
-		id, err = s.get(key, 0)
+		id, err = s.get(key, noWait)
 		if id < 0 {
 			return "get, none there", err
 		}
 		return "get", err
 	})
 	for i := 0; chain && i < 2 && err == nil && id >= 0; i++ {
-		err = w.timed(side, func() (name string, err error) { id, err = s.ackAndGet(key, 0); return "close/open", err })
+		err = w.timed(side, func() (name string, err error) { id, err = s.ackAndGet(key, noWait); return "close/open", err })
 	}
 	s.hasUnacked = false
 	if err != nil || id < 0 {
@@ -300,12 +319,12 @@ func (m *abMix) addTables(e *env) {
 		t.row(row...)
 	}
 
-	t = e.table(what+": what it costs the server", "figure", "A", "B", "B/A")
-	for _, figure := range []struct {
-		name string
-		a, b []float64
-	}{{"CPU time by request, µs", a.cpu, b.cpu}, {"RSS at the end, MiB", a.rss, b.rss}, {"peak RSS, MiB", a.peak, b.peak}} {
-		x, y := spreadOf(figure.a), spreadOf(figure.b)
-		t.row(figure.name, ratio(x.Median), ratio(y.Median), ratio(y.Median/x.Median))
+	costs := e.table(what+": what it costs the server", "figure", "A", "B", "B/A")
+	addCost := func(name string, ofA, ofB []float64) {
+		medianA, medianB := spreadOf(ofA).Median, spreadOf(ofB).Median
+		costs.row(name, ratio(medianA), ratio(medianB), ratio(medianB/medianA))
 	}
+	addCost("CPU time by request, µs", a.cpu, b.cpu)
+	addCost("RSS at the end, MiB", a.rss, b.rss)
+	addCost("peak RSS, MiB", a.peak, b.peak)
 }

@@ -64,7 +64,7 @@ func runDead(ctx context.Context, e *env, s *server, connections int, n int64, m
 	w := e.newPhaseRecorder(s)
 	return inOrder(
 		func() error { return w.fillAndCrash(ctx, l.load, "set, get, bury", n, 0, l.fill) },
-		func() error { return w.restart(ctx, l.load, false) },
+		func() error { return w.restart(ctx, l.load, withSIGTERM) },
 		w.step("kicked", n, func() error { _, err := l.sessions[0].memcache().Kick(l.sessions[0].name, n); return err }),
 		func() error { return l.checkCount(ctx, n) },
 		func() error { return l.reconnect(ctx) }, // the server closes a connection whose first command takes more than 10 seconds to come
@@ -92,10 +92,10 @@ func (w *phaseRecorder) step(name string, n int64, do func() error) func() error
 // after kill -9.
 func (w *phaseRecorder) fillAndCrash(ctx context.Context, l *load, name string, n, live int64, fill func() error) error {
 	return inOrder(
-		w.step("empty", 0, func() error { return nil }),
+		w.step("empty", noMessages, func() error { return nil }),
 		w.step(name, n, fill),
 		func() error { return l.checkCount(ctx, live) },
-		func() error { return w.restart(ctx, l, true) },
+		func() error { return w.restart(ctx, l, withSIGKILL) },
 	)
 }
 
@@ -120,32 +120,58 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 
 	workers, holder := l.sessions[:b.connections], l.sessions[b.connections]
 	w := e.newPhaseRecorder(s)
-	var full usage
 	heads := e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second", "connections", "backlog", "empty queue", "ratio", "aim")
 	fill := func() error {
 		return inParallel(workers, func(s *session) error { return s.repeat(s.share(b.n), set) })
 	}
 
-	err = inOrder(
-		func() error { return w.fillAndCrash(ctx, l, "filled", b.n, b.n, fill) },
-		w.step("after a checkpoint", 0, func() (err error) { full, err = w.checkpoint(ctx, b.settle); return err }),
-		func() error { return w.restart(ctx, l, false) },
-		func() error { return l.checkCount(ctx, b.n) },
-		func() error { return b.holdMessage(holder) },
-		w.step("read from the head", 0, func() error { return b.compareHeadRates(ctx, e, l, heads) }),
-		func() error { // the number of messages left is known only now
-			return w.phase("drained", b.n-l.seen.received(), func() error { return inParallel(workers, (*session).drain) })
-		},
-		w.step("space reclaimed", 0, func() error { _, err := w.awaitStableDisk(ctx, maxDrainedBytes, b.settle); return err }),
-		func() error {
-			if !b.hold {
-				return nil
-			}
-			return errors.Join(l.checkCount(ctx, 1), holder.ack(holder.name))
-		},
-		func() error { return l.drainAndCheck(ctx) },
-	)
+	if err := w.fillAndCrash(ctx, l, "filled", b.n, b.n, fill); err != nil {
+		return err
+	}
+
+	// Measure the full backlog's size, and a clean restart.
+	var full usage
+	err = w.phase("after a checkpoint", noMessages, func() (err error) {
+		full, err = w.checkpoint(ctx, b.settle)
+		return err
+	})
 	if err != nil {
+		return err
+	}
+	if err := w.restart(ctx, l, withSIGTERM); err != nil {
+		return err
+	}
+	if err := l.checkCount(ctx, b.n); err != nil {
+		return err
+	}
+
+	// Drain all but the held message.
+	if err := b.holdMessage(holder); err != nil {
+		return err
+	}
+	if err := w.phase("read from the head", noMessages, func() error { return b.compareHeadRates(ctx, e, l, heads) }); err != nil {
+		return err
+	}
+	left := b.n - l.seen.received()
+	if err := w.phase("drained", left, func() error { return inParallel(workers, (*session).drain) }); err != nil {
+		return err
+	}
+	err = w.phase("space reclaimed", noMessages, func() error {
+		_, err := w.awaitStableDisk(ctx, maxDrainedBytes, b.settle)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	if b.hold {
+		countErr := l.checkCount(ctx, 1)
+		ackErr := holder.ack(holder.name)
+		if err := errors.Join(countErr, ackErr); err != nil {
+			return err
+		}
+	}
+	if err := l.drainAndCheck(ctx); err != nil {
 		return err
 	}
 
@@ -169,7 +195,7 @@ func (b *backlogRun) holdMessage(holder *session) error {
 	if !b.hold {
 		return nil
 	}
-	id, err := holder.get(holder.name, 0)
+	id, err := holder.get(holder.name, noWait)
 	if id < 0 && err == nil {
 		err = errMissing
 	}
@@ -201,19 +227,27 @@ func (b *backlogRun) compareHeadRates(ctx context.Context, e *env, l *load, t *t
 		}
 		defer empty.close()
 
-		each := max(min(20_000, b.n/int64(8*e.turns))/int64(n), 1)
+		perRound := min(20_000, b.n/int64(8*e.turns))
+		each := max(perRound/int64(n), 1)
 		found := make([][]rate, 2)
 		err = inRounds(e.turns, []*load{l, empty}, func(i int, one *load) error {
-			sessions := one.sessions[:min(n, len(one.sessions)-1+i)] // Skip the backlog's last session, which holds a message.
+			usable := len(one.sessions)
+			if one == l {
+				usable-- // The backlog's last session holds a message.
+			}
+			sessions := one.sessions[:min(n, usable)]
 			if one == empty {
 				if err := inParallel(sessions, func(s *session) error { return s.fill(each) }); err != nil {
 					return err
 				}
 			}
+
 			began := time.Now()
-			err := inParallel(sessions, func(s *session) error { return s.repeat(each, getDelete) })
-			found[i] = append(found[i], rate(float64(each*int64(len(sessions)))/time.Since(began).Seconds()))
-			return err
+			if err := inParallel(sessions, func(s *session) error { return s.repeat(each, getDelete) }); err != nil {
+				return err
+			}
+			found[i] = append(found[i], rateSince(began, each*int64(len(sessions))))
+			return nil
 		})
 		if err != nil {
 			return err

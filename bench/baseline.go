@@ -55,18 +55,19 @@ func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
 			continue
 		}
 
-		n, err := strconv.Atoi(string(line[bytes.LastIndexByte(line, ' ')+1:]))
+		lastWord := line[bytes.LastIndexByte(line, ' ')+1:]
+		n, err := strconv.Atoi(string(lastWord))
 		if !bytes.HasPrefix(line, []byte("set ")) || err != nil || n < 0 {
 			return fmt.Errorf("expected set or stats, got %.80q", line)
 		}
-		if len(after)-2 < n {
-			break
+		if len(after)-len("\r\n") < n {
+			break // The body is incomplete.
 		}
 
 		b.bodies = append(b.bodies, after[:n]...)
 		b.stored++
 		c.out = append(c.out, "STORED\r\n"...)
-		rest = after[n+2:]
+		rest = after[n+len("\r\n"):]
 	}
 
 	c.in = append(c.in[:0], rest...)

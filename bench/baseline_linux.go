@@ -74,15 +74,18 @@ func (s *baselineServer) watch(fd int) error {
 }
 
 func (s *baselineServer) serve(ctx context.Context) error {
+	const timeoutMS = 100
 	events := make([]unix.EpollEvent, 1024)
 	input := make([]byte, 64<<10)
 	for ctx.Err() == nil {
-		n, err := unix.EpollWait(s.epoll, events, 100)
+		n, err := unix.EpollWait(s.epoll, events, timeoutMS)
 		if errors.Is(err, unix.EINTR) {
 			continue
 		} else if err != nil {
 			return os.NewSyscallError("epoll_wait", err)
 		}
+
+		// One fsync covers all requests that have arrived.
 		for _, e := range events[:n] {
 			if err := s.read(int(e.Fd), input); err != nil {
 				return err

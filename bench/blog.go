@@ -41,13 +41,18 @@ after the drain, and how long defrag takes.`,
 }
 
 func runBlog(ctx context.Context, e *env, n int, php bool) error {
-	all, err := e.targets(func(t target) bool { return t.can("take") && (isQueue(t) || !php) })
+	all, err := e.targets(func(t target) bool {
+		if php && !isQueue(t) {
+			return false
+		}
+		return t.can("take")
+	})
 	if err != nil {
 		return err
 	}
-	turn := (*load).blogRound
+	runRound := (*load).blogRound
 	if php {
-		turn = (*load).phpRound
+		runRound = (*load).phpRound
 	}
 
 	sets, takes := make([][]rate, len(all)), make([][]rate, len(all))
@@ -58,10 +63,14 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 			}
 		}
 		return inRounds(e.turns, loads, func(i int, l *load) error {
-			set, take, err := turn(l, ctx, n)
-			sets[i] = append(sets[i], rate(float64(n)/set))
-			takes[i] = append(takes[i], rate(float64(n)/take))
-			return errors.Join(err, l.checkCount(ctx, 0))
+			setSeconds, takeSeconds, roundErr := runRound(l, ctx, n)
+			countErr := l.checkCount(ctx, 0)
+			if err := errors.Join(roundErr, countErr); err != nil {
+				return err
+			}
+			sets[i] = append(sets[i], rate(float64(n)/setSeconds))
+			takes[i] = append(takes[i], rate(float64(n)/takeSeconds))
+			return nil
 		})
 	})
 	if err != nil {
@@ -145,18 +154,21 @@ func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
 	if err := l.sessions[0].repeat(n, set); err != nil {
 		return nil, err
 	}
-	perSecond := rate(float64(n) / time.Since(began).Seconds())
+	perSecond := rateSince(began, n)
 
-	m, err := s.proc.memory()
-	full, err2 := s.diskUsage()
-	if err := errors.Join(err, err2, l.checkCount(ctx, n), l.drainAndCheck(ctx)); err != nil {
+	m, memoryErr := s.proc.memory()
+	full, diskErr := s.diskUsage()
+	countErr := l.checkCount(ctx, n)
+	drainErr := l.drainAndCheck(ctx)
+	if err := errors.Join(memoryErr, diskErr, countErr, drainErr); err != nil {
 		return nil, err
 	}
 
+	// The caller reports the row even if a later reading of the disk usage fails.
 	empty, err := s.diskUsage()
-	row := []any{s.name, perSecond, m.RSS, m.Anon, full.total(), empty.total(), nil, nil}
+	row := []any{s.name, perSecond, m.RSS, m.Anon, full.total(), empty.total()}
 	if err != nil || !s.isQserver {
-		return row, err
+		return append(row, nil, nil), err // without the figures of defrag
 	}
 
 	if err := s.proc.stop(); err != nil {
@@ -166,8 +178,8 @@ func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
 	if out, err := exec.CommandContext(ctx, s.proc.cmd.Path, "defrag", s.data).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("defrag: %w: %s", err, out)
 	}
-	row[6] = span(time.Since(began))
-	after, err := s.diskUsage()
-	row[7] = after.total()
-	return row, err
+	defragTime := time.Since(began)
+
+	defragmented, err := s.diskUsage()
+	return append(row, span(defragTime), defragmented.total()), err
 }

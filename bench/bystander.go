@@ -35,7 +35,7 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 	o := b.newOpenLoop(e, taking{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
 	o.begin = time.Now()
 	o.warm = 0
-	o.window = 365 * 24 * time.Hour
+	o.window = 365 * 24 * time.Hour // until endWindow
 	o.startLatency = b.waits
 	o.drainTimeout = time.Minute
 
@@ -45,14 +45,13 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 		done <- do()
 	}()
 
-	err := o.deliver(ctx, func() {})
-	if err == nil {
-		err = b.checkAllReceived()
+	if err := o.deliver(ctx, func() {}); err != nil {
+		return errors.Join(<-done, fmt.Errorf("bystander: %w", err))
 	}
-	if err != nil {
-		err = fmt.Errorf("bystander: %w", err)
+	if err := b.checkAllReceived(); err != nil {
+		return errors.Join(<-done, fmt.Errorf("bystander: %w", err))
 	}
-	return errors.Join(<-done, err)
+	return <-done
 }
 
 // reportBystanders compares the rounds' p99, which varies far less than the extremes.

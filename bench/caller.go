@@ -66,7 +66,12 @@ func (c *callers) enqueueDuring(ctx context.Context, at members, do func() error
 
 // call enqueues until calling is canceled. Its connections use ctx, so a request in flight can still finish.
 func (c *caller) call(ctx, calling context.Context) {
-	for connected := false; sleep(calling, callPause) == nil; {
+	connected := false
+	for {
+		if err := sleep(calling, callPause); err != nil {
+			return
+		}
+
 		if !connected {
 			c.Close()
 			conn, err := c.at.dial(ctx)
@@ -84,7 +89,7 @@ func (c *caller) call(ctx, calling context.Context) {
 			c.unconfirmed = append(c.unconfirmed, c.id(c.sent-1))
 			connected = false
 		}
-		c.recordAttempt(answer{sent, time.Now()}, err)
+		c.recordAttempt(answer{sent: sent, got: time.Now()}, err)
 	}
 }
 

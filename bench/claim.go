@@ -20,55 +20,71 @@ Then, at the first rate, L times each of -crowd in each of -modes: poll (a get, 
 wait (a get that waits), batch (waits for one, then takes up to -k at once). A rate counts as sustained if at least 95 %
 of the jobs ran and p99 to the start of a job is under a second.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
-		var rates, headroom, crowd []float64
-		var modes []string
-		var how taking
-		job := fs.Duration("job", 300*time.Millisecond, "how long a job takes")
-		parsedVar(fs, &rates, "rates", "450,1000,2000", "jobs a second, comma separated", listOf(positiveFloat))
-		parsedVar(fs, &headroom, "headroom", "1,1.1,1.33", "workers for each rate, as multiples of L", listOf(positiveFloat))
-		parsedVar(fs, &crowd, "crowd", "1.33,4", "workers for the comparison of modes, as multiples of the first rate's L", listOf(positiveFloat))
-		parsedVar(fs, &modes, "modes", "poll,wait,batch", "how workers take jobs", listOf(oneOf("poll", "wait", "batch")))
-		fs.DurationVar(&how.poll, "poll", 100*time.Millisecond, "how long a polling worker sleeps")
-		fs.DurationVar(&how.wait, "wait", 500*time.Millisecond, "how long a get waits, in the modes wait and batch")
-		positiveVar(fs, &how.batchSize, "k", 5, "jobs that a worker takes at once, in the mode batch")
-		return func(ctx context.Context, e *env) error {
-			all, err := e.targets(func(t target) bool { return isQueue(t) && t.protocol != "kestrel" && t.protocol != "tycoon" })
-			if err != nil {
+		c := &claimRun{}
+		fs.DurationVar(&c.job, "job", 300*time.Millisecond, "how long a job takes")
+		parsedVar(fs, &c.rates, "rates", "450,1000,2000", "jobs a second, comma separated", listOf(positiveFloat))
+		parsedVar(fs, &c.headroom, "headroom", "1,1.1,1.33", "workers for each rate, as multiples of L", listOf(positiveFloat))
+		parsedVar(fs, &c.crowd, "crowd", "1.33,4", "workers for the comparison of modes, as multiples of the first rate's L", listOf(positiveFloat))
+		parsedVar(fs, &c.modes, "modes", "poll,wait,batch", "how workers take jobs", listOf(oneOf("poll", "wait", "batch")))
+		fs.DurationVar(&c.how.poll, "poll", 100*time.Millisecond, "how long a polling worker sleeps")
+		fs.DurationVar(&c.how.wait, "wait", 500*time.Millisecond, "how long a get waits, in the modes wait and batch")
+		positiveVar(fs, &c.how.batchSize, "k", 5, "jobs that a worker takes at once, in the mode batch")
+		return c.run
+	},
+}
+
+// claimRun holds the scenario's flags.
+type claimRun struct {
+	job                    time.Duration
+	rates, headroom, crowd []float64
+	modes                  []string
+	how                    taking
+}
+
+// run measures how many workers each rate needs, and then compares the ways to take jobs.
+func (c *claimRun) run(ctx context.Context, e *env) error {
+	all, err := e.targets(func(t target) bool { return isQueue(t) && t.protocol != "kestrel" && t.protocol != "tycoon" })
+	if err != nil {
+		return err
+	}
+
+	trial := func(t *table, perSecond, factor float64, mode string) error {
+		how := c.how
+		how.mode = mode
+		return e.withServers(ctx, all, func(servers []*server) error {
+			return inRounds(e.turns, servers, func(_ int, s *server) error {
+				return s.claim(ctx, e, t, how, perSecond, factor, c.job)
+			})
+		})
+	}
+	columns := []string{"server", "jobs a second", "L = λW", "workers", "mode", "through a second", "p50", "p99", "max", "gets a second", "server's cores", "kept up"}
+
+	needed := e.table(fmt.Sprintf("jobs of %s: workers needed; latency until a job starts", span(c.job)), columns...)
+	for _, perSecond := range c.rates {
+		for _, factor := range c.headroom {
+			if err := trial(needed, perSecond, factor, "wait"); err != nil {
 				return err
 			}
-			trial := func(t *table, perSecond, factor float64, mode string) error {
-				how.mode = mode
-				return e.withServers(ctx, all, func(servers []*server) error {
-					return inRounds(e.turns, servers, func(_ int, s *server) error { return s.claim(ctx, e, t, how, perSecond, factor, *job) })
-				})
-			}
-			columns := []string{"server", "jobs a second", "L = λW", "workers", "mode", "through a second", "p50", "p99", "max", "gets a second", "server's cores", "kept up"}
-			t := e.table(fmt.Sprintf("jobs of %s: workers needed; latency until a job starts", span(*job)), columns...)
-			for _, perSecond := range rates {
-				for _, factor := range headroom {
-					if err := trial(t, perSecond, factor, "wait"); err != nil {
-						return err
-					}
-				}
-			}
-			t = e.table(fmt.Sprintf("jobs of %s: what taking them costs as workers grow", span(*job)), columns...)
-			for _, factor := range crowd {
-				for _, mode := range modes {
-					if err := trial(t, rates[0], factor, mode); err != nil {
-						return err
-					}
-				}
-			}
-			return nil
 		}
-	},
+	}
+
+	costs := e.table(fmt.Sprintf("jobs of %s: what taking them costs as workers grow", span(c.job)), columns...)
+	for _, factor := range c.crowd {
+		for _, mode := range c.modes {
+			if err := trial(costs, c.rates[0], factor, mode); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // claim measures one server and adds a row to t. The number of workers is factor times the minimum that Little's law
 // gives: for example, 450 jobs per second of 300 ms each keep 135 workers busy.
 func (s *server) claim(ctx context.Context, e *env, t *table, how taking, perSecond, factor float64, job time.Duration) error {
+	const roundingError = 1e-9
 	busy := perSecond * job.Seconds()
-	workers := max(int(math.Ceil(busy*factor-1e-9)), 1)
+	workers := max(int(math.Ceil(busy*factor-roundingError)), 1)
 	const producers = 4
 	l, err := s.open(ctx, producers+workers, loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
 	if err != nil {
@@ -84,17 +100,20 @@ func (s *server) claim(ctx context.Context, e *env, t *table, how taking, perSec
 		return err
 	}
 
-	through := rate(float64(o.completed.Load()) / o.window.Seconds())
 	// Jobs that never started are recorded with the maximum latency.
-	for missing := o.messagesIn(o.warm+o.window) - o.messagesIn(o.warm) - o.startLatency.count(); missing > 0; missing-- {
+	due := o.messagesIn(o.warm+o.window) - o.messagesIn(o.warm)
+	neverStarted := due - o.startLatency.count()
+	for range neverStarted {
 		o.startLatency.add(maxLatency)
 	}
 
+	through := rate(float64(o.completed.Load()) / o.window.Seconds())
+	getRate := rate(float64(o.getsInWindow.Load()) / o.window.Seconds())
 	keptUp := "yes"
 	if float64(through) < 0.95*perSecond || o.startLatency.at(99) >= time.Second {
 		keptUp = fmt.Sprintf("no: %.0f %%", 100*float64(through)/perSecond)
 	}
 	t.row(s.name, rate(perSecond), ratio(busy), count(workers), how.mode, through, span(o.startLatency.at(50)), span(o.startLatency.at(99)),
-		span(o.startLatency.at(100)), rate(float64(o.getsInWindow.Load())/o.window.Seconds()), o.cpu, keptUp)
+		span(o.startLatency.at(100)), getRate, o.cpu, keptUp)
 	return nil
 }

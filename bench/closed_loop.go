@@ -37,13 +37,14 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, d
 		}
 		return total
 	}
+	// wait returns false if a session or ctx ends before d has passed.
 	wait := func(d time.Duration) bool {
 		select {
 		case <-time.After(d):
 			return true
 		case <-ctx.Done():
 		case <-ended:
-			ended <- struct{}{}
+			ended <- struct{}{} // for the next wait
 		}
 		return false
 	}
@@ -62,14 +63,18 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, d
 		})
 	}
 
-	lasted = wait(l.warmUp(e.warm))
+	warmedUp := wait(l.warmUp(e.warm))
+
 	cpuBefore := l.cpuIfKnown()
-	from, began := sum(), time.Now()
-	lasted = wait(e.window) && lasted
+	from := sum()
+	began := time.Now()
+	fullWindow := wait(e.window)
+	lasted = warmedUp && fullWindow
 	for lasted && sum() == from { // a stall covered the window, and other rates cannot be derived from zero
 		lasted = wait(e.window)
 	}
-	done, took := sum()-from, time.Since(began)
+	done := sum() - from
+	took := time.Since(began)
 	cpu := l.cpuIfKnown() - cpuBefore
 
 	l.stop.Store(true)
@@ -84,6 +89,11 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, d
 	}
 	l.cpuPerOperation = microseconds(cpu.Microseconds()) / microseconds(max(done, 1))
 	return rate(float64(done) / took.Seconds()), lasted, nil
+}
+
+// rateSince returns the rate of n operations that took from began until now.
+func rateSince(began time.Time, n int64) rate {
+	return rate(float64(n) / time.Since(began).Seconds())
 }
 
 // cpuIfKnown returns the CPU time of all nodes so far, or 0 if it cannot be measured.

@@ -41,21 +41,7 @@ qserver/enqueue,3xqserver/enqueue,3xjetstream/always -shared -connections 64,256
 					retries:        retries,
 					msg:            newMessage(200),
 				}
-				r.figures = e.table(fmt.Sprintf("%v, bodies of 200 bytes", s), "what", "figure", "aim")
-				for _, part := range []struct {
-					name string
-					run  func(context.Context) error
-				}{{"idle", r.idle}, {"handover", r.transferLeadership}, {"failover", r.failover}, {"retrying", r.retrying}, {"catchup", r.catchUp}} {
-					if !slices.Contains(parts, part.name) {
-						continue
-					}
-					fmt.Fprintf(e.stderr, "cluster: %s\n", part.name)
-					if err := part.run(ctx); err != nil {
-						return fmt.Errorf("%s: %w", part.name, err)
-					}
-				}
-				e.Tables = slices.DeleteFunc(e.Tables, func(t *table) bool { return len(t.Rows) == 0 })
-				return nil
+				return r.run(ctx, parts)
 			})
 		}
 	},
@@ -70,10 +56,41 @@ type clusterRun struct {
 	figures        *table
 }
 
+// run measures the selected parts, always in the same order.
+func (r *clusterRun) run(ctx context.Context, selected []string) error {
+	parts := []struct {
+		name string
+		run  func(context.Context) error
+	}{
+		{"idle", r.idle},
+		{"handover", r.transferLeadership},
+		{"failover", r.failover},
+		{"retrying", r.retrying},
+		{"catchup", r.catchUp},
+	}
+
+	r.figures = r.table(fmt.Sprintf("%v, bodies of 200 bytes", r.members[0]), "what", "figure", "aim")
+	for _, part := range parts {
+		if !slices.Contains(selected, part.name) {
+			continue
+		}
+		fmt.Fprintf(r.stderr, "cluster: %s\n", part.name)
+		if err := part.run(ctx); err != nil {
+			return fmt.Errorf("%s: %w", part.name, err)
+		}
+	}
+
+	r.Tables = slices.DeleteFunc(r.Tables, func(t *table) bool { return len(t.Rows) == 0 })
+	return nil
+}
+
 // idle measures the CPU time of each server while nothing happens.
 func (r *clusterRun) idle(ctx context.Context) error {
 	leader, err := r.members.awaitLeader(ctx)
-	if err := errors.Join(err, sleep(ctx, r.warm)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := sleep(ctx, r.warm); err != nil {
 		return err
 	}
 
@@ -106,7 +123,7 @@ func (r *clusterRun) idle(ctx context.Context) error {
 func (r *clusterRun) transferLeadership(ctx context.Context) error {
 	gaps := newLatencies()
 	err := r.disturb(ctx, "handover", len(r.members), func(leader *server, c *callers) error {
-		next := r.members[(slices.Index(r.members, leader)+1)%len(r.members)]
+		next := r.members.after(leader)
 		return c.enqueueDuring(ctx, r.members, func() error {
 			began := time.Now()
 			if err := leader.command(ctx, "cluster", "lead", next.clusterAddr); err != nil {
@@ -143,16 +160,16 @@ func killAtOnce(_ context.Context, _ members, kill func() time.Time) error {
 // returns the time of the signal.
 func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Context, survivors members, kill func() time.Time) error) (*latencies, error) {
 	times := newLatencies()
-	return times, r.disturb(ctx, "failover", len(r.members)-1, func(leader *server, c *callers) error {
-		others := slices.DeleteFunc(slices.Clone(r.members), func(s *server) bool { return s == leader })
+	err := r.disturb(ctx, "failover", len(r.members)-1, func(leader *server, c *callers) error {
+		others := r.members.without(leader)
 		return c.enqueueDuring(ctx, others, func() error {
 			var killed time.Time
-			err := around(ctx, others, func() time.Time {
+			kill := func() time.Time {
 				killed = time.Now()
 				leader.proc.kill()
 				return killed
-			})
-			if err != nil {
+			}
+			if err := around(ctx, others, kill); err != nil {
 				return err
 			}
 
@@ -167,6 +184,7 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 			return r.rejoin(ctx, leader)
 		})
 	})
+	return times, err
 }
 
 // rejoin starts a stopped node, and waits until it has caught up with the leader.
@@ -205,10 +223,10 @@ func (r *clusterRun) disturb(ctx context.Context, part string, clients int, do f
 
 	for turn := range r.turns {
 		leader, err := r.members.awaitLeader(ctx)
-		if err == nil {
-			err = do(leader, c)
-		}
 		if err != nil {
+			return fmt.Errorf("turn %d: %w", turn+1, err)
+		}
+		if err := do(leader, c); err != nil {
 			return fmt.Errorf("turn %d: %w", turn+1, err)
 		}
 		if done := turn + 1; done%10 == 0 && done < r.turns {
@@ -247,7 +265,7 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 		return err
 	}
 	defer backlog.close()
-	follower := r.members[(slices.Index(r.members, leader)+1)%len(r.members)]
+	follower := r.members.after(leader)
 
 	before, meanwhile := newLatencies(), newLatencies()
 	var took time.Duration
@@ -265,12 +283,15 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 			return fmt.Errorf("enqueue %v messages while a follower is away: %w", count(r.missedMessages), err)
 		}
 
-		began = time.Now()
-		if err := errors.Join(follower.launch(ctx, r.env), follower.awaitCatchUp(ctx, leader)); err != nil {
+		restarted := time.Now()
+		if err := follower.launch(ctx, r.env); err != nil {
 			return err
 		}
-		took = time.Since(began)
-		c.collectLatencies(meanwhile, began)
+		if err := follower.awaitCatchUp(ctx, leader); err != nil {
+			return err
+		}
+		took = time.Since(restarted)
+		c.collectLatencies(meanwhile, restarted)
 		return nil
 	})
 	if err != nil {
@@ -279,7 +300,8 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 
 	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.missedMessages)), span(took), "under 10 s")
 	r.figures.row("p99 of an enqueue before", span(before.at(99)), nil)
-	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", span(meanwhile.at(99)), float64(meanwhile.at(99))/float64(before.at(99))), "1.5 x")
+	slowdown := float64(meanwhile.at(99)) / float64(before.at(99))
+	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", span(meanwhile.at(99)), slowdown), "1.5 x")
 
 	if err := r.promoteAndCheckBacklog(ctx, follower); err != nil {
 		return err

@@ -25,39 +25,49 @@ another build: -servers 3xqserver/enqueue -before PATH -local= -slow 8.`,
 		var local, slow []int
 		parsedVar(fs, &local, "local", "8,64", "numbers of connections without a delay; empty: none", listOf(positive))
 		parsedVar(fs, &slow, "slow", "2,8,64", "numbers of connections with -fsync-delay; empty: none", listOf(positive))
-		return func(ctx context.Context, e *env) error {
-			if e.fsyncDelay == 0 { // both lists are then for the same disk
-				slow = slices.DeleteFunc(slow, func(n int) bool { return slices.Contains(local, n) })
-			}
-			if len(slow) > 0 {
-				if err := e.checkFsyncDelay(); err != nil {
-					return err
-				}
-			} else if len(local) == 0 {
-				return errors.New("nothing to measure: expected a number of connections in -local or -slow")
-			}
-			all, err := e.targets(func(t target) bool { return t.protocol != "append" })
-			if err != nil {
-				return err
-			}
-			c, err := newCommitTables(e, all)
-			if err != nil {
-				return err
-			}
-			for _, disk := range []struct {
-				delay       time.Duration
-				connections []int
-			}{{0, local}, {e.fsyncDelay, slow}} {
-				e.fsyncDelay = disk.delay
-				for _, n := range disk.connections {
-					if err := c.measure(ctx, e, n); err != nil {
-						return fmt.Errorf("%d connections, %s disk: %w", n, diskName(disk.delay), err)
-					}
-				}
-			}
-			return nil
-		}
+		return func(ctx context.Context, e *env) error { return runCommit(ctx, e, local, slow) }
 	},
+}
+
+// runCommit measures each number of connections in local without an fsync delay, and each in slow with it.
+func runCommit(ctx context.Context, e *env, local, slow []int) error {
+	if e.fsyncDelay == 0 { // both lists are then for the same disk
+		slow = slices.DeleteFunc(slow, func(n int) bool { return slices.Contains(local, n) })
+	}
+	if len(local) == 0 && len(slow) == 0 {
+		return errors.New("nothing to measure: expected a number of connections in -local or -slow")
+	}
+	if len(slow) > 0 {
+		if err := e.checkFsyncDelay(); err != nil {
+			return err
+		}
+	}
+
+	all, err := e.targets(func(t target) bool { return t.protocol != "append" })
+	if err != nil {
+		return err
+	}
+	c, err := newCommitTables(e, all)
+	if err != nil {
+		return err
+	}
+
+	disks := []struct {
+		delay       time.Duration
+		connections []int
+	}{
+		{delay: 0, connections: local},
+		{delay: e.fsyncDelay, connections: slow},
+	}
+	for _, disk := range disks {
+		e.fsyncDelay = disk.delay
+		for _, n := range disk.connections {
+			if err := c.measure(ctx, e, n); err != nil {
+				return fmt.Errorf("%d connections, %s disk: %w", n, diskName(disk.delay), err)
+			}
+		}
+	}
+	return nil
 }
 
 // commitTargetRatios are the targets for the ratio of one server to another, by connections and disk.

@@ -67,27 +67,32 @@ var rateColumns = []string{"operation", "bytes", "connections", "server", "a sec
 // is also paired with the name that lacks its last one.
 func (e *env) pairUp(all []target) *comparison {
 	c := &comparison{all: all, ratiosToBefore: make(map[string]ratio)}
-	there := func(name string) bool { return slices.ContainsFunc(all, func(t target) bool { return t.name == name }) }
+	isMeasured := func(name string) bool { return slices.ContainsFunc(all, func(t target) bool { return t.name == name }) }
 	for _, t := range all {
 		if e.against != "" {
-			if there(e.against) && t.name != e.against {
+			if isMeasured(e.against) && t.name != e.against {
 				c.pairs = append(c.pairs, pair{ours: t.name, theirs: e.against})
 			}
 			continue
 		}
 
 		for _, p := range pairs {
-			if t.name == p.ours && there(p.theirs) {
+			if t.name == p.ours && isMeasured(p.theirs) {
 				c.pairs = append(c.pairs, p)
 			}
 		}
 
-		if last := strings.LastIndex(t.name, "+"); last >= 0 && there(t.name[:last]) {
+		if last := strings.LastIndex(t.name, "+"); last >= 0 && isMeasured(t.name[:last]) {
 			c.pairs = append(c.pairs, pair{ours: t.name, theirs: t.name[:last]})
 		}
 
+		if !t.isQserver {
+			continue
+		}
 		for _, other := range all {
-			if t.isQserver && (other.externalSpec != "" || other.name == beforeName+t.name) {
+			isExternal := other.externalSpec != ""
+			isEarlierBuild := other.name == beforeName+t.name
+			if isExternal || isEarlierBuild {
 				c.pairs = append(c.pairs, pair{ours: t.name, theirs: other.name})
 			}
 		}

@@ -70,12 +70,12 @@ func runDeploy(ctx context.Context, e *env, t target, names []string, o fleetOpt
 
 		var printing sync.Mutex
 		err := inParallel(parts, func(p *deployPart) error {
-			err := p.run(ctx, e, o, func(turn int) {
+			progress := func(turn int) {
 				printing.Lock()
 				defer printing.Unlock()
 				fmt.Fprintf(e.stderr, "deploy: %s %d of %d\n", p.name, turn, e.turns)
-			})
-			if err != nil {
+			}
+			if err := p.run(ctx, e, o, progress); err != nil {
 				return fmt.Errorf("%s: %w", p.name, err)
 			}
 			return nil
@@ -130,24 +130,31 @@ func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress f
 // awaitOutcome waits until the queue is empty, stops the fleet, and sets p.outcome.
 func (p *deployPart) awaitOutcome(ctx context.Context, f *fleet) error {
 	// A job whose delivery was lost comes back only when its lease lapses.
-	for limit := time.Now().Add(f.lease + f.longest + time.Minute); ; {
+	limit := time.Now().Add(f.lease + f.longest + time.Minute)
+	var queues []struct{ Items, Dead int }
+	for {
 		page, _, err := getJSON[struct{ Queues []struct{ Items, Dead int } }](ctx, p.members[0], "/api/v1/queues")
-		if err == nil && (len(page.Queues) == 0 || page.Queues[0].Items == 0) {
-			err = f.stop()
-			p.outcome = countOutcomes(f.jobs, p.kills)
-			for _, q := range page.Queues {
-				p.outcome.dead += q.Dead
-			}
-			return err
+		queues = page.Queues
+		empty := len(queues) == 0 || queues[0].Items == 0
+		if err == nil && empty {
+			break
 		}
 
 		if time.Now().After(limit) {
-			return errors.Join(err, f.stop(), fmt.Errorf("the workers did not empty the queue: %+v", page.Queues))
+			stopErr := f.stop()
+			return errors.Join(err, stopErr, fmt.Errorf("the workers did not empty the queue: %+v", queues))
 		}
 		if err := sleep(ctx, 100*time.Millisecond); err != nil {
 			return err
 		}
 	}
+
+	stopErr := f.stop()
+	p.outcome = countOutcomes(f.jobs, p.kills)
+	for _, q := range queues {
+		p.outcome.dead += q.Dead
+	}
+	return stopErr
 }
 
 // disturb runs one round: it either kills and restarts the leader, or restarts all servers one after another.

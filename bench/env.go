@@ -66,10 +66,14 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 	seconds := func(p *time.Duration, name string, value float64, usage string) {
 		parsedVar(fs, p, name, fmt.Sprint(value), usage, func(s string) (time.Duration, error) {
 			f, err := strconv.ParseFloat(s, 64)
-			if err == nil && (f < 0 || (f == 0 && name == "seconds")) {
-				err = errors.New("must be above 0")
+			if err != nil {
+				return 0, err
 			}
-			return time.Duration(f * float64(time.Second)), err
+			emptyWindow := name == "seconds" && f == 0
+			if f < 0 || emptyWindow {
+				return 0, errors.New("must be above 0")
+			}
+			return time.Duration(f * float64(time.Second)), nil
 		})
 	}
 	seconds(&e.window, "seconds", s.seconds, "length of each measured window")

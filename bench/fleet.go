@@ -94,7 +94,8 @@ func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 			continue
 		}
 
-		if c.Try(ctx, func() error { return c.Set([]byte(fleetQueue), msg.flags, msg.bodyOf(int64(id))) }) {
+		stored := c.Try(ctx, func() error { return c.Set([]byte(fleetQueue), msg.flags, msg.bodyOf(int64(id))) })
+		if stored {
 			f.locked(func() {
 				f.jobs[id].stored = true
 				f.pending++
@@ -121,7 +122,8 @@ func (f *fleet) work(ctx context.Context, worker int) {
 	defer c.Disconnect()
 	random := rand.New(rand.NewPCG(1, uint64(worker)))
 
-	for generation := int64(0); ctx.Err() == nil; {
+	var generation int64
+	for ctx.Err() == nil {
 		if now := f.generation.Load(); now != generation {
 			generation = now
 			c.Disconnect()
@@ -138,9 +140,13 @@ func (f *fleet) work(ctx context.Context, worker int) {
 		}
 
 		id, first, err := f.recordRun(msg, job, asked)
+		if err != nil {
+			return
+		}
 
+		// Job durations are log-uniform between shortestJob and f.longest.
 		duration := float64(shortestJob) * math.Pow(float64(f.longest)/float64(shortestJob), random.Float64())
-		if err != nil || sleep(ctx, time.Duration(duration)) != nil {
+		if err := sleep(ctx, time.Duration(duration)); err != nil {
 			return
 		}
 

@@ -52,10 +52,17 @@ type flowRun struct {
 }
 
 func (f *flowRun) run(ctx context.Context, e *env) error {
-	if !f.withHighest && slices.ContainsFunc(f.rates, func(word string) bool { return strings.HasSuffix(word, "%") }) {
+	hasShares := slices.ContainsFunc(f.rates, func(word string) bool { return strings.HasSuffix(word, "%") })
+	if hasShares && !f.withHighest {
 		return errors.New("-highest=false needs -rates in messages a second, not shares of the highest rate")
 	}
-	all, err := e.targets(func(t target) bool { return isQueue(t) && (f.consumer.mode != "close/open" || t.can("chain")) })
+
+	all, err := e.targets(func(t target) bool {
+		if f.consumer.mode == "close/open" && !t.can("chain") {
+			return false
+		}
+		return isQueue(t)
+	})
 	if err != nil {
 		return err
 	}
@@ -70,10 +77,13 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	err = e.withServers(ctx, all, func(servers []*server) error {
 		return inRounds(e.turns, servers, func(i int, s *server) error {
 			most, err := f.measureRound(ctx, e, s, msg, loops[i])
+			if err != nil {
+				return err
+			}
 			if f.withHighest {
 				highest[i] = append(highest[i], most)
 			}
-			return err
+			return nil
 		})
 	})
 	if err != nil {
@@ -212,13 +222,14 @@ func rowsByRound(c *comparison, loops []map[string][]*openLoop, word string, fig
 			continue
 		}
 
-		before := len(rows)
+		paired := false
 		for _, p := range c.pairs {
 			if p.ours == s.name && figures[p.theirs] != nil {
 				rows = append(rows, []any{s.name, spreadOf(own), p.theirs, ratios(own, figures[p.theirs])})
+				paired = true
 			}
 		}
-		if len(rows) == before {
+		if !paired {
 			rows = append(rows, []any{s.name, spreadOf(own), nil, nil})
 		}
 	}
@@ -234,16 +245,15 @@ func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, o l
 	defer l.close()
 
 	inFlight := make(chan struct{}, f.outstanding) // a semaphore that limits the messages in flight
-	both, _, err := l.runClosedLoop(ctx, e, l.sessions, func(s *session) (int64, error) {
-		if s.index < f.producers {
-			select {
-			case inFlight <- struct{}{}:
-				return set(s)
-			case <-l.stopped:
-				return 0, nil
-			}
+	produce := func(s *session) (int64, error) {
+		select {
+		case inFlight <- struct{}{}:
+			return set(s)
+		case <-l.stopped:
+			return 0, nil
 		}
-
+	}
+	consume := func(s *session) (int64, error) {
 		for !l.stop.Load() {
 			id, err := f.consumer.getOne(s, s.name)
 			if err != nil {
@@ -254,12 +264,19 @@ func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, o l
 			}
 
 			<-inFlight
-			if f.consumer.mode != "close/open" {
-				err = s.ack(s.name)
+			if f.consumer.mode == "close/open" {
+				return 1, nil // The next get acks the message.
 			}
-			return 1, err
+			return 1, s.ack(s.name)
 		}
 		return 0, nil
+	}
+
+	both, _, err := l.runClosedLoop(ctx, e, l.sessions, func(s *session) (int64, error) {
+		if s.index < f.producers {
+			return produce(s)
+		}
+		return consume(s)
 	})
 	if err != nil {
 		return 0, err

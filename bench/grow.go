@@ -43,17 +43,20 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 		for i := range axes {
 			parsedVar(fs, &axes[i].sizes, axes[i].word, defaults[i], axes[i].title, listOf(positive))
 		}
+
 		var words []string
 		var workers, bytes, drain int
 		parsedVar(fs, &words, "axes", "backlog,queues,connections,held", "dimensions to vary", listOf(oneOf("backlog", "queues", "connections", "held")))
 		positiveVar(fs, &workers, "workers", 8, "goroutines that store and take")
 		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
 		positiveVar(fs, &drain, "drain", 1_000_000, "largest backlog that is drained and checked in the end")
+
 		return func(ctx context.Context, e *env) error {
 			all, err := e.targets(func(t target) bool { return isQueue(t) && t.can("chain") })
 			if err != nil {
 				return err
 			}
+
 			for _, axis := range axes {
 				if !slices.Contains(words, axis.word) {
 					continue
@@ -61,13 +64,7 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 				t := e.table(axis.title, "server", axis.word, "set a second", "set p99", "get a second", "get p99", "get+delete a second",
 					"set, of the first", "get, of the first", "get+delete, of the first", "aim", "RSS", "on disk")
 				for _, one := range all {
-					groups := [][]int{axis.sizes}
-					if one.externalSpec != "" { // There is only one such server, so measure one size at a time.
-						groups = slices.Collect(slices.Chunk(axis.sizes, 1))
-					}
-					for _, sizes := range groups {
-						part := axis
-						part.sizes = sizes
+					for _, part := range axis.partsFor(one) {
 						if err := part.measure(ctx, e, t, one, workers, int64(drain), newMessage(bytes)); err != nil {
 							return fmt.Errorf("%v, %s: %w", one, axis.word, err)
 						}
@@ -85,7 +82,7 @@ func hold(l *load, other *session, n int64) error {
 	if _, err := set(first); err != nil {
 		return err
 	}
-	if id, err := other.get(other.name, 0); err != nil || id < 0 {
+	if id, err := other.get(other.name, noWait); err != nil || id < 0 {
 		return errors.Join(err, errMissing)
 	}
 	for ; n > 0; n -= 10_000 {
@@ -122,8 +119,9 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 			}
 			defer l.close()
 
+			spare := l.sessions[connections]
 			g := &growPoint{load: l, n: n, times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()}}
-			if err := a.setUp(l, l.sessions[connections], int64(n)); err != nil {
+			if err := a.setUp(l, spare, int64(n)); err != nil {
 				return fmt.Errorf("fill %d: %w", n, err)
 			}
 			all = append(all, g)
@@ -132,7 +130,10 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 		if err := e.awaitIdle(ctx, servers); err != nil {
 			return err
 		}
-		if err := inRounds(e.turns, all, func(_ int, g *growPoint) error { return g.measureRound(ctx, e, min(workers, g.senders)) }); err != nil {
+		err := inRounds(e.turns, all, func(_ int, g *growPoint) error {
+			return g.measureRound(ctx, e, min(workers, g.senders))
+		})
+		if err != nil {
 			return err
 		}
 
@@ -145,16 +146,33 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 	})
 }
 
+// partsFor divides the axis into parts whose sizes can be measured side by side. An external server exists only once, so
+// it gets one size at a time.
+func (a growAxis) partsFor(t target) []growAxis {
+	if t.externalSpec == "" {
+		return []growAxis{a}
+	}
+
+	var parts []growAxis
+	for _, n := range a.sizes {
+		part := a
+		part.sizes = []int{n}
+		parts = append(parts, part)
+	}
+	return parts
+}
+
 // measureRound measures one round, in which each worker repeatedly stores a message and then gets and deletes one. A worker
 // uses its connections round-robin.
 func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error {
-	times := [3]*latencies{newLatencies(), newLatencies(), newLatencies()}
-	next := make([]int, workers)
+	sets, gets, getDeletes := newLatencies(), newLatencies(), newLatencies()
+	offsets := make([]int, workers) // from each worker's first session to its next one
 	_, _, err := g.runClosedLoop(ctx, e, g.sessions[:workers], func(worker *session) (int64, error) {
-		s := g.sessions[worker.index+next[worker.index]*workers]
-		next[worker.index]++
-		if worker.index+next[worker.index]*workers >= g.senders {
-			next[worker.index] = 0
+		i := worker.index
+		s := g.sessions[i+offsets[i]]
+		offsets[i] += workers
+		if i+offsets[i] >= g.senders {
+			offsets[i] = 0
 		}
 
 		began := time.Now()
@@ -164,23 +182,26 @@ func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error
 
 		stored := time.Now()
 		key := s.key(s.sent - 1)
-		id, err := s.get(key, 0)
+		id, err := s.get(key, noWait)
 		if err != nil || id < 0 {
 			return 1, err
 		}
 
 		got := time.Now()
-		err = s.ack(key)
-		for i, took := range []time.Duration{stored.Sub(began), got.Sub(stored), time.Since(stored)} {
-			times[i].add(took)
+		if err := s.ack(key); err != nil {
+			return 1, err
 		}
-		return 1, err
+
+		getDeletes.add(time.Since(stored))
+		gets.add(got.Sub(stored))
+		sets.add(stored.Sub(began))
+		return 1, nil
 	})
 	if err != nil && !errors.Is(err, errWindowTooShort) {
 		return err
 	}
 
-	for i, l := range times {
+	for i, l := range []*latencies{sets, gets, getDeletes} {
 		if l.count() == 0 {
 			return errors.New("nothing was done within the window")
 		}
@@ -228,7 +249,11 @@ func (g *growPoint) verifyRemaining(ctx context.Context, drainLimit int64) error
 
 // awaitIdle waits up to a minute for the servers to become idle, because they may still be writing files after a fill.
 func (e *env) awaitIdle(ctx context.Context, all []*server) error {
-	const each, limit = 300 * time.Millisecond, time.Minute
+	const (
+		interval   = 300 * time.Millisecond
+		maxIdleCPU = interval / 20
+		limit      = time.Minute
+	)
 	last := make([]time.Duration, len(all))
 	for began := time.Now(); time.Since(began) < limit; {
 		busy := false
@@ -237,14 +262,16 @@ func (e *env) awaitIdle(ctx context.Context, all []*server) error {
 				continue
 			}
 			now, err := s.proc.cpu()
-			busy = busy || (err == nil && now-last[i] > each/20)
+			if err == nil && now-last[i] > maxIdleCPU {
+				busy = true
+			}
 			last[i] = now
 		}
 
 		if !busy {
 			return nil
 		}
-		if err := sleep(ctx, each); err != nil {
+		if err := sleep(ctx, interval); err != nil {
 			return err
 		}
 	}

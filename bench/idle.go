@@ -42,11 +42,20 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 			return err
 		}
 		before, err := s.proc.cpu()
-		if err := errors.Join(err, sleep(ctx, e.window)); err != nil {
+		if err != nil {
+			return err
+		}
+		if err := sleep(ctx, e.window); err != nil {
 			return err
 		}
 		after, err := s.proc.cpu()
-		m, err2 := s.proc.memory()
+		if err != nil {
+			return err
+		}
+		m, err := s.proc.memory()
+		if err != nil {
+			return err
+		}
 
 		var each any
 		if what != "none" {
@@ -56,7 +65,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 			aim = nil
 		}
 		t.row(s.name, what, m.RSS, m.Anon, each, share(float64(after-before)/float64(e.window)), aim)
-		return errors.Join(err, err2)
+		return nil
 	}
 
 	if err := measure("none", nil); err != nil {
@@ -73,28 +82,38 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 			return errors.Join(err, errors.New("an empty server has a message"))
 		}
 	}
-	if err := measure(fmt.Sprintf("%s idle", count(n)), "RSS under 80 MB (76.3 MiB) at 10,000"); err != nil || !s.isQserver {
+	if err := measure(fmt.Sprintf("%s idle", count(n)), "RSS under 80 MB (76.3 MiB) at 10,000"); err != nil {
 		return err
+	}
+	if !s.isQserver {
+		return nil
 	}
 
 	waiting := make(chan error, 1)
 	go func() { waiting <- l.awaitOneMessageEach(e.window + 5*time.Minute) }()
-	err = measure(fmt.Sprintf("%s waiting", count(n)), "RSS under 100 MB (95.4 MiB) at 10,000")
-
-	if err == nil {
-		err = l.sessions[0].repeat(int64(n), set)
+	abort := func(cause error) error {
+		l.close()
+		return errors.Join(cause, fmt.Errorf("%d of %d connections got their message", l.seen.received(), n), <-waiting)
 	}
-	for got := int64(-1); err == nil && got < l.seen.received(); {
-		got = l.seen.received()
+	if err := measure(fmt.Sprintf("%s waiting", count(n)), "RSS under 100 MB (95.4 MiB) at 10,000"); err != nil {
+		return abort(err)
+	}
+
+	// Send each connection a message, and wait for as long as some arrive every second.
+	if err := l.sessions[0].repeat(int64(n), set); err != nil {
+		return abort(err)
+	}
+	for {
+		before := l.seen.received()
 		select {
 		case err := <-waiting:
 			return errors.Join(err, l.drainAndCheck(ctx))
 		case <-time.After(time.Second):
 		}
+		if l.seen.received() == before {
+			return abort(nil)
+		}
 	}
-
-	l.close()
-	return errors.Join(err, fmt.Errorf("%d of %d connections got their message", l.seen.received(), n), <-waiting)
 }
 
 // awaitOneMessageEach makes every session but the first block on a queue, and ack the message that it receives.

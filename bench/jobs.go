@@ -41,10 +41,13 @@ most a second in every -frame. The rate goes up by -ramp from step to step, the 
 		positiveVar(fs, &j.ramp, "ramp", 100, "jobs a second of the first step, and the increase with each further step")
 		positiveVar(fs, &j.maxRate, "most", 2000, "jobs a second where the ramp ends")
 		fs.DurationVar(&j.frame, "frame", 10*time.Second, "length of a frame")
+
 		return func(ctx context.Context, e *env) error {
 			if j.frame <= 0 || j.frame > e.window {
 				return errors.New("-frame must be above 0, and not above -seconds")
 			}
+
+			// Try the smallest workforces first.
 			for _, p := range processes {
 				for _, t := range threads {
 					j.workforces = append(j.workforces, workforce{p, t})
@@ -53,6 +56,7 @@ most a second in every -frame. The rate goes up by -ramp from step to step, the 
 			slices.SortFunc(j.workforces, func(a, b workforce) int {
 				return cmp.Or(a.workers()-b.workers(), a.processes-b.processes)
 			})
+
 			site := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				time.Sleep(*delay)
 				io.WriteString(w, "done\n")
@@ -93,14 +97,14 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 
 	for _, t := range all {
 		for _, kind := range kinds {
-			waits, err := fastestOf(3, func() error { return j.doIO(ctx, kind) })
-			burns, err2 := fastestOf(3, func() error { return j.compute(kind) })
-			if err := errors.Join(err, err2); err != nil {
+			ioTime, ioErr := fastestOf(3, func() error { return j.doIO(ctx, kind) })
+			cpuTime, cpuErr := fastestOf(3, func() error { return j.compute(kind) })
+			if err := errors.Join(ioErr, cpuErr); err != nil {
 				return fmt.Errorf("a job of kind %s: %w", kind, err)
 			}
 
 			for _, n := range cores {
-				step := jobsStep{jobsRun: j, kind: kind, cores: n, jobTime: waits + burns, cpuTime: burns}
+				step := jobsStep{jobsRun: j, kind: kind, cores: n, jobTime: ioTime + cpuTime, cpuTime: cpuTime}
 				passedRate, err := step.rampUp(ctx, e, t, fewest)
 				if err != nil {
 					return err
@@ -212,8 +216,12 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 	judging.Wait()
 
 	passed = worst <= startLimit
+	verdict := "no"
+	if passed {
+		verdict = "yes"
+	}
 	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()), span(o.startLatency.at(50)), span(o.startLatency.at(99)),
-		span(o.jobDuration.at(50)), span(o.jobDuration.at(99)), span(worst), map[bool]string{true: "yes", false: "no"}[passed])
+		span(o.jobDuration.at(50)), span(o.jobDuration.at(99)), span(worst), verdict)
 	return passed, err
 }
 

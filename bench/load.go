@@ -56,7 +56,8 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 	}
 
 	l := &load{server: s, loadOptions: o, seen: newLedger(o.senders), prefillPerSession: max(8, 4*s.prefetch())}
-	l.minGetTimeout = s.nonBlockingTimeout(!l.ordered())
+	mayBeEmpty := !l.ordered()
+	l.minGetTimeout = s.nonBlockingTimeout(mayBeEmpty)
 	for i := range n {
 		c, err := s.dial(ctx)
 		if err != nil {
@@ -66,17 +67,23 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 
 		session := l.newSession(c, i, n)
 		l.sessions = append(l.sessions, session)
-		if err := errors.Join(session.greet(), session.prepare()); err != nil {
+		if err := session.greet(); err != nil {
+			l.close()
+			return nil, err
+		}
+		if err := session.prepare(); err != nil {
 			l.close()
 			return nil, err
 		}
 	}
 
-	var err error
-	if l.initialCount, err = l.count(ctx); err != nil {
+	initialCount, err := l.count(ctx)
+	if err != nil {
 		l.close()
+		return nil, err
 	}
-	return l, err
+	l.initialCount = initialCount
+	return l, nil
 }
 
 // newSession returns session i of n, with the queue name that the layout gives it.
@@ -321,8 +328,11 @@ func (s *server) dial(ctx context.Context) (client.Conn, error) {
 	}
 
 	c, err := client.Dial(ctx, s.protocol, s.clientAddr())
-	if err == nil && s.clustered && s.isRedis() {
+	if err != nil {
+		return c, err
+	}
+	if s.clustered && s.isRedis() {
 		c = client.WithReplicas(c, clusterSize/2) // a majority, with the primary
 	}
-	return c, err
+	return c, nil
 }

@@ -130,7 +130,10 @@ func runScenario(ctx context.Context, s scenario, args []string, stdout, stderr 
 	if err != nil {
 		e.Failure = err.Error()
 	}
-	return errors.Join(err, e.write(stdout, err == nil))
+
+	succeeded := err == nil
+	writeErr := e.write(stdout, succeeded)
+	return errors.Join(err, writeErr)
 }
 
 // resultFiles hold the published results.

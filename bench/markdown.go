@@ -26,7 +26,9 @@ func (r *report) markdown(introduction string) string {
 	b.WriteString("\n\n")
 
 	for _, note := range r.Notes {
-		if slices.Contains(r.peers, note) || (!strings.Contains(introduction, note) && !strings.Contains(note, targetsAre)) {
+		isPeerVersion := slices.Contains(r.peers, note)
+		omit := strings.Contains(introduction, note) || strings.Contains(note, targetsAre)
+		if isPeerVersion || !omit {
 			fmt.Fprintf(&b, "- %s\n", note)
 		}
 	}
@@ -97,7 +99,11 @@ func (t *table) narrowed() *table {
 		if slices.Contains(unpublished, column) {
 			continue
 		}
-		if values := t.distinct(at); len(t.Rows) > 1 && len(values) == 1 && slices.Contains(parameters, column) {
+
+		// A parameter that is the same in all rows moves to the table's name.
+		values := t.distinct(at)
+		isConstant := len(t.Rows) > 1 && len(values) == 1
+		if isConstant && slices.Contains(parameters, column) {
 			constants = append(constants, column+": "+values[0])
 			continue
 		}
@@ -164,7 +170,9 @@ func (t *table) byServer() *table {
 				pivot.Rows[i] = append(pivot.Rows[i], nil)
 			}
 		}
-		pivot.Rows[slices.Index(servers, text[server])][slices.Index(pivot.Columns, workload)] = row[perSecond]
+		serverRow := slices.Index(servers, text[server])
+		workloadColumn := slices.Index(pivot.Columns, workload)
+		pivot.Rows[serverRow][workloadColumn] = row[perSecond]
 	}
 	return pivot
 }

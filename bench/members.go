@@ -45,22 +45,36 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 		one := t
 		one.clustered = false
 		one.flags = slices.Concat(t.flags, t.memberFlags(addresses, i, secret))
-		if all[i], err = one.start(ctx, e, flags...); err == nil {
-			all[i].clustered = true
-			all[i].clusterAddr = addresses[i]
+		if all[i], err = one.start(ctx, e, flags...); err != nil {
+			return err
 		}
-		return err
+		all[i].clustered = true
+		all[i].clusterAddr = addresses[i]
+		return nil
 	})
-	if err == nil {
-		leader, err = all.awaitLeader(ctx)
-	}
 	if err != nil {
 		all.killStarted()
 		return nil, err
 	}
 
-	leader.otherNodes = slices.DeleteFunc(slices.Clone(all), func(s *server) bool { return s == leader })
+	leader, err = all.awaitLeader(ctx)
+	if err != nil {
+		all.killStarted()
+		return nil, err
+	}
+
+	leader.otherNodes = all.without(leader)
 	return leader, nil
+}
+
+// after returns the member that follows s, or the first if s is the last.
+func (m members) after(s *server) *server {
+	return m[(slices.Index(m, s)+1)%len(m)]
+}
+
+// without returns a copy of m that lacks s.
+func (m members) without(s *server) members {
+	return slices.DeleteFunc(slices.Clone(m), func(member *server) bool { return member == s })
 }
 
 // killStarted kills the nodes that a failed start has left running.

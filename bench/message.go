@@ -96,7 +96,13 @@ func (m *message) verify(body []byte, flags uint32) (n int64, err error) {
 	if m.length != nil {
 		want = want[:m.length(n)]
 	}
-	if len(body) != len(want) || !bytes.Equal(body[:m.numberOffset], want[:m.numberOffset]) || !bytes.Equal(body[end:], want[end:]) {
+	if len(body) != len(want) {
+		return 0, errBody
+	}
+
+	samePrefix := bytes.Equal(body[:m.numberOffset], want[:m.numberOffset])
+	sameSuffix := bytes.Equal(body[end:], want[end:])
+	if !samePrefix || !sameSuffix {
 		return 0, errBody
 	}
 	return n, nil
@@ -154,22 +160,23 @@ func (l *ledger) received() (n int64) {
 
 // complete returns nil if exactly the messages 0 to sent[s]-1 of every sender s were received.
 func (l *ledger) complete(sent []int64) error {
-	var total, missing int64
-	first := int64(-1)
+	var total, missing, firstMissing int64
 	for s, n := range sent {
 		total += n
 		for sequence := range n {
-			if id := l.id(s, sequence); !l.has(id) {
-				missing++
-				if first < 0 {
-					first = id
-				}
+			id := l.id(s, sequence)
+			if l.has(id) {
+				continue
 			}
+			if missing == 0 {
+				firstMissing = id
+			}
+			missing++
 		}
 	}
 
 	if missing > 0 {
-		return fmt.Errorf("%d of %d messages were not received, the first of them number %d", missing, total, first)
+		return fmt.Errorf("%d of %d messages were not received, the first of them number %d", missing, total, firstMissing)
 	}
 	if got := l.received(); got != total {
 		return fmt.Errorf("%d messages were received and %d stored", got, total)

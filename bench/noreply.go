@@ -19,43 +19,61 @@ are taken, pipelined, which is timed, too. memcached overwrites one key; memcach
 		var n, bytes int
 		positiveVar(fs, &n, "n", 500_000, "messages")
 		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
-		return func(ctx context.Context, e *env) error {
-			all, err := e.targets(func(t target) bool { return t.can("noreply") })
-			if err != nil {
-				return err
-			}
-			sets, takes := make([][]rate, len(all)), make([][]rate, len(all))
-			perSecond := func(began time.Time) rate { return rate(float64(n) / time.Since(began).Seconds()) }
-			err = e.withLoads(ctx, all, 1, loadOptions{queue: "bench", msg: newMessage(bytes)}, func(loads []*load) error {
-				return inRounds(e.turns, loads, func(i int, l *load) error {
-					s := l.sessions[0]
-					began := time.Now()
-					if err := s.setNoreply(int64(n)); err != nil {
-						return err
-					}
-					sets[i] = append(sets[i], perSecond(began))
-					if l.overwrites {
-						if err := s.fill(int64(n)); err != nil {
-							return err
-						}
-					}
-					if err := l.checkCount(ctx, int64(n)); err != nil {
-						return err
-					}
-					began = time.Now()
-					err := s.drain()
-					takes[i] = append(takes[i], perSecond(began))
-					return err
-				})
-			})
-			if err != nil {
-				return err
-			}
-			table := e.newComparison(all, fmt.Sprintf("%s messages on one connection", count(n)))
-			table.add("noreply set", bytes, 1, sets)
-			table.add("get+delete, pipelined", bytes, 1, takes)
-			table.summary(e)
-			return nil
-		}
+		return func(ctx context.Context, e *env) error { return runNoreply(ctx, e, int64(n), bytes) }
 	},
+}
+
+// runNoreply compares the servers with n messages of the given size.
+func runNoreply(ctx context.Context, e *env, n int64, bytes int) error {
+	all, err := e.targets(func(t target) bool { return t.can("noreply") })
+	if err != nil {
+		return err
+	}
+
+	sets, takes := make([][]rate, len(all)), make([][]rate, len(all))
+	err = e.withLoads(ctx, all, 1, loadOptions{queue: "bench", msg: newMessage(bytes)}, func(loads []*load) error {
+		return inRounds(e.turns, loads, func(i int, l *load) error {
+			setRate, takeRate, err := l.noreplyRound(ctx, n)
+			if err != nil {
+				return err
+			}
+			sets[i] = append(sets[i], setRate)
+			takes[i] = append(takes[i], takeRate)
+			return nil
+		})
+	})
+	if err != nil {
+		return err
+	}
+
+	table := e.newComparison(all, fmt.Sprintf("%s messages on one connection", count(n)))
+	table.add("noreply set", bytes, 1, sets)
+	table.add("get+delete, pipelined", bytes, 1, takes)
+	table.summary(e)
+	return nil
+}
+
+// noreplyRound stores n messages with noreply, and then drains them.
+func (l *load) noreplyRound(ctx context.Context, n int64) (setRate, takeRate rate, err error) {
+	s := l.sessions[0]
+	setStart := time.Now()
+	if err := s.setNoreply(n); err != nil {
+		return 0, 0, err
+	}
+	setRate = rateSince(setStart, n)
+
+	if l.overwrites { // Those sets have left no backlog to drain.
+		if err := s.fill(n); err != nil {
+			return 0, 0, err
+		}
+	}
+	if err := l.checkCount(ctx, n); err != nil {
+		return 0, 0, err
+	}
+
+	drainStart := time.Now()
+	if err := s.drain(); err != nil {
+		return 0, 0, err
+	}
+	return setRate, rateSince(drainStart, n), nil
 }

@@ -92,25 +92,32 @@ func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 	var once sync.Once
 	var first error
 	fail := func(err error) {
-		if err != nil {
-			o.stopProducers.Store(true)
-			once.Do(func() {
-				first = err
-				o.close() // This interrupts all other sessions.
-			})
-		}
+		o.stopProducers.Store(true)
+		once.Do(func() {
+			first = err
+			o.close() // This interrupts all other sessions.
+		})
 	}
 
 	var others sync.WaitGroup
 	others.Go(watch)
 	for i, s := range o.sessions[o.senders:] {
-		others.Go(func() { fail(o.consume(s, i)) })
+		others.Go(func() {
+			if err := o.consume(s, i); err != nil {
+				fail(err)
+			}
+		})
 	}
-	inParallel(o.sessions[:o.senders], func(s *session) error {
-		err := o.produce(ctx, s)
-		fail(err)
-		return err
-	})
+
+	var producers sync.WaitGroup
+	for _, s := range o.sessions[:o.senders] {
+		producers.Go(func() {
+			if err := o.produce(ctx, s); err != nil {
+				fail(err)
+			}
+		})
+	}
+	producers.Wait()
 
 	o.awaitConsumers(ctx)
 
@@ -209,7 +216,7 @@ func (t taking) getOne(s *session, key []byte) (id int64, err error) {
 	case "close/open":
 		return s.ackAndGet(key, t.wait)
 	case "plain", "poll":
-		return s.get(key, 0)
+		return s.get(key, noWait)
 	}
 	return s.get(key, t.wait)
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -56,7 +55,7 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 	stored := e.table("stored, got and deleted, one at a time (best of the turns)", "server", "encoding", "bytes", "set", "in the server", "get", "delete",
 		"RSS before", "peak", fmt.Sprintf("after %s", rest))
 
-	for _, argument := range []struct {
+	arguments := []struct {
 		name      string
 		encode    func() ([]byte, error)
 		published any
@@ -65,7 +64,8 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 		{"YAML", func() ([]byte, error) { return yaml.Marshal(triples) }, span(33 * time.Second)},
 		{"JSON in a YAML string", func() ([]byte, error) { return yaml.Marshal(map[string]string{"rows": string(text)}) }, nil},
 		{"path of a file", func() ([]byte, error) { return yaml.Marshal(map[string]string{"path": "/srv/user0000000.csv"}) }, nil},
-	} {
+	}
+	for _, argument := range arguments {
 		began := time.Now()
 		body, err := argument.encode()
 		if err != nil {
@@ -85,15 +85,15 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 			flags = []string{"-max-item-size", strconv.Itoa(len(body) + 1<<20), "-body-memory", strconv.Itoa(4 * len(body))}
 		}
 		// The message number replaces the digits of the first user name.
-		msg := &message{body: body, numberOffset: bytes.Index(body, []byte("user0000000")) + 4, numberWidth: 7}
+		msg := &message{body: body, numberOffset: bytes.Index(body, []byte("user0000000")) + len("user"), numberWidth: 7}
 		err = e.withServers(ctx, all, func(servers []*server) error {
 			for _, s := range servers {
-				times, resident, err := s.payload(ctx, msg, e.turns, rest)
+				r, err := s.payload(ctx, msg, e.turns, rest)
 				if err != nil {
 					return fmt.Errorf("%v, %s: %w", s, argument.name, err)
 				}
-				stored.row(s.name, argument.name, size(len(body)), span(times[0]), span(max(times[0]-wire, 0)), span(times[1]), span(times[2]),
-					resident[0], resident[1], resident[2])
+				stored.row(s.name, argument.name, size(len(body)), span(r.set), span(max(r.set-wire, 0)), span(r.get), span(r.delete),
+					r.rssBefore, r.rssPeak, r.rssAfter)
 			}
 			return nil
 		}, flags...)
@@ -104,34 +104,53 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 	return nil
 }
 
-// payload stores, gets and deletes a message once per round, and returns the best time of each of these commands. It
-// also returns the RSS before, at the peak and after idling for rest; these are nil if bench did not start the server.
-func (s *server) payload(ctx context.Context, msg *message, turns int, rest time.Duration) (best [3]time.Duration, resident [3]any, err error) {
-	var before, after memory
+// A payloadResult has the best time of each command, and the server's memory.
+type payloadResult struct {
+	set, get, delete             time.Duration
+	rssBefore, rssPeak, rssAfter any // nil if bench did not start the server
+}
+
+// payload stores, gets and deletes a message once per round, and then lets the server idle for rest.
+func (s *server) payload(ctx context.Context, msg *message, turns int, rest time.Duration) (r payloadResult, err error) {
 	if s.proc != nil {
-		if before, err = s.proc.memory(); err != nil {
-			return best, resident, err
+		before, err := s.proc.memory()
+		if err != nil {
+			return r, err
 		}
+		r.rssBefore = before.RSS
 		s.proc.resetPeak()
 	}
 
 	l, err := s.open(ctx, 1, loadOptions{queue: "payload", msg: msg})
 	if err != nil {
-		return best, resident, err
+		return r, err
 	}
 	defer l.close()
 
 	l.overwrites = false
-	if best, err = l.sessions[0].fastestCommands(turns); err != nil {
-		return best, resident, err
+	best, err := l.sessions[0].fastestCommands(turns)
+	if err != nil {
+		return r, err
+	}
+	r.set, r.get, r.delete = best[0], best[1], best[2]
+
+	if err := l.drainAndCheck(ctx); err != nil {
+		return r, err
+	}
+	if s.proc == nil {
+		return r, nil
 	}
 
-	if err := l.drainAndCheck(ctx); err != nil || s.proc == nil {
-		return best, resident, err
+	if err := sleep(ctx, rest); err != nil {
+		return r, err
 	}
-	err = sleep(ctx, rest)
-	after, err2 := s.proc.memory()
-	return best, [3]any{before.RSS, after.Peak, after.RSS}, errors.Join(err, err2) // The peak may come after the last response.
+	after, err := s.proc.memory()
+	if err != nil {
+		return r, err
+	}
+	r.rssPeak = after.Peak // The peak may come after the last response.
+	r.rssAfter = after.RSS
+	return r, nil
 }
 
 // fastestCommands returns the shortest times of a set, a get and a delete in the given number of rounds.
@@ -140,7 +159,7 @@ func (s *session) fastestCommands(turns int) (best [3]time.Duration, err error) 
 		key := s.key(s.taken)
 		for i, do := range []func() error{
 			func() error { _, err := set(s); return err },
-			func() error { _, err := s.get(key, 0); return err },
+			func() error { _, err := s.get(key, noWait); return err },
 			func() error { return s.ack(key) },
 		} {
 			began := time.Now()

@@ -16,51 +16,67 @@ var pipeline = scenario{
 	about: `-connections clients enqueue -n messages in one queue. Each sends -batch sets and then reads their responses. They
 drain the queue the same way: a batch of gets, then a batch of deletes.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
-		var n, connections, batch, bytes int
-		positiveVar(fs, &n, "n", 1_000_000, "messages")
-		positiveVar(fs, &connections, "connections", 4, "clients")
-		positiveVar(fs, &batch, "batch", 100, "commands per round trip")
-		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
-		fill := func(s *session) error {
-			for left := s.share(int64(n)); left > 0; left -= int64(batch) {
-				if err := s.setMany(min(left, int64(batch))); err != nil {
-					return err
-				}
-			}
-			return nil
-		}
-		drain := func(s *session) error { return s.drainFrom(s.key, int64(batch)) }
-		return func(ctx context.Context, e *env) error {
-			all, err := e.targets(func(t target) bool { return t.protocol != "memcached" && t.can("take") })
-			if err != nil {
-				return err
-			}
-			fills, drains := make([][]rate, len(all)), make([][]rate, len(all))
-			measure := func(l *load, do func(*session) error, rates *[]rate, left int) error {
-				began := time.Now()
-				if err := l.eachSession(do); err != nil {
-					return err
-				}
-				*rates = append(*rates, rate(float64(n)/time.Since(began).Seconds()))
-				return l.checkCount(ctx, int64(left))
-			}
-			o := loadOptions{layout: oneQueue, queue: "bench", msg: newMessage(bytes)}
-			err = e.withLoads(ctx, all, connections, o, func(loads []*load) error {
-				return inRounds(e.turns, loads, func(i int, l *load) error {
-					if err := measure(l, fill, &fills[i], n); err != nil {
-						return err
-					}
-					return measure(l, drain, &drains[i], 0)
-				})
-			})
-			if err != nil {
-				return err
-			}
-			table := e.newComparison(all, fmt.Sprintf("%s messages in batches of %d", count(n), batch))
-			table.add("fill", bytes, connections, fills)
-			table.add("drain", bytes, connections, drains)
-			table.summary(e)
-			return nil
-		}
+		p := &pipelineRun{}
+		positiveVar(fs, &p.n, "n", 1_000_000, "messages")
+		positiveVar(fs, &p.connections, "connections", 4, "clients")
+		positiveVar(fs, &p.batch, "batch", 100, "commands per round trip")
+		parsedVar(fs, &p.bytes, "size", "200", "bytes of a body", bodySize)
+		return p.run
 	},
+}
+
+// pipelineRun holds the scenario's flags.
+type pipelineRun struct{ n, connections, batch, bytes int }
+
+func (p *pipelineRun) run(ctx context.Context, e *env) error {
+	all, err := e.targets(func(t target) bool { return t.protocol != "memcached" && t.can("take") })
+	if err != nil {
+		return err
+	}
+
+	fills, drains := make([][]rate, len(all)), make([][]rate, len(all))
+	o := loadOptions{layout: oneQueue, queue: "bench", msg: newMessage(p.bytes)}
+	err = e.withLoads(ctx, all, p.connections, o, func(loads []*load) error {
+		return inRounds(e.turns, loads, func(i int, l *load) error {
+			fillStart := time.Now()
+			if err := l.eachSession(p.fill); err != nil {
+				return err
+			}
+			fills[i] = append(fills[i], rateSince(fillStart, int64(p.n)))
+			if err := l.checkCount(ctx, int64(p.n)); err != nil {
+				return err
+			}
+
+			drainStart := time.Now()
+			if err := l.eachSession(p.drain); err != nil {
+				return err
+			}
+			drains[i] = append(drains[i], rateSince(drainStart, int64(p.n)))
+			return l.checkCount(ctx, 0)
+		})
+	})
+	if err != nil {
+		return err
+	}
+
+	table := e.newComparison(all, fmt.Sprintf("%s messages in batches of %d", count(p.n), p.batch))
+	table.add("fill", p.bytes, p.connections, fills)
+	table.add("drain", p.bytes, p.connections, drains)
+	table.summary(e)
+	return nil
+}
+
+// fill stores the session's share of the messages.
+func (p *pipelineRun) fill(s *session) error {
+	batch := int64(p.batch)
+	for left := s.share(int64(p.n)); left > 0; left -= batch {
+		if err := s.setMany(min(left, batch)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *pipelineRun) drain(s *session) error {
+	return s.drainFrom(s.key, int64(p.batch))
 }

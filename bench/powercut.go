@@ -150,7 +150,8 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 	progress := log.New(e.stderr, "powercut: ", 0)
 	slots := make(chan struct{}, parallel)
 	inParallel(rows, func(r *cutRow) error {
-		random := rand.New(rand.NewPCG(seed, crc64.Checksum([]byte(r.String()), crc64.MakeTable(crc64.ISO))))
+		rowSeed := crc64.Checksum([]byte(r.String()), crc64.MakeTable(crc64.ISO))
+		random := rand.New(rand.NewPCG(seed, rowSeed))
 		for ctx.Err() == nil && r.needsCut(e.turns) {
 			slots <- struct{}{}
 			err := r.cut(ctx, e, random)
@@ -165,13 +166,15 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 	})
 
 	reportCuts(e, rows)
-	err = context.Cause(ctx)
-	for _, r := range rows {
-		if ctx.Err() == nil {
-			err = errors.Join(err, r.verdict())
-		}
+	if err := context.Cause(ctx); err != nil {
+		return err
 	}
-	return err
+
+	var verdicts []error
+	for _, r := range rows {
+		verdicts = append(verdicts, r.verdict())
+	}
+	return errors.Join(verdicts...)
 }
 
 // canCutPower reports whether a server can take part. It adds a note if a peer is missing or too old.
@@ -209,14 +212,16 @@ func reportCuts(e *env, rows []*cutRow) {
 		table.row(r.name, r.part, count(r.cuts), inside, count(r.Acknowledged), count(r.Lost), count(r.lossy), oldest,
 			count(r.Corrupt), count(len(r.failures)))
 		if len(r.failures) > 0 && !r.isQserver {
-			e.note("%s: first failed recovery, whose messages are not counted: %s", r.name, strings.Join(strings.Fields(r.failures[0].Error()), " "))
+			oneLine := strings.Join(strings.Fields(r.failures[0].Error()), " ")
+			e.note("%s: first failed recovery, whose messages are not counted: %s", r.name, oneLine)
 		}
 	}
 
-	table = e.table("Ordered groups and job keys after the same cuts", "server", "part", "ordered deliveries", "out of order", "key changes", "wrong keys")
+	groupTable := e.table("Ordered groups and job keys after the same cuts", "server", "part", "ordered deliveries", "out of order", "key changes", "wrong keys")
 	for _, r := range rows {
-		if g := r.groups; r.hasGroups() {
-			table.row(r.name, r.part, count(g.ordered), count(g.misordered), count(g.keyChanges), count(g.wrongKeys))
+		if r.hasGroups() {
+			g := r.groups
+			groupTable.row(r.name, r.part, count(g.ordered), count(g.misordered), count(g.keyChanges), count(g.wrongKeys))
 		}
 	}
 }

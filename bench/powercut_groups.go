@@ -63,22 +63,26 @@ func jobKey(k int) []byte { return fmt.Appendf(nil, "%s/key=%d", cutKeyQueue, k)
 func (r *cutRun) keyProducer() func(client.Conn) error {
 	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
 	version := tally.Canceled
-	return func(c client.Conn) (err error) {
+	return func(c client.Conn) error {
 		k := random.IntN(cutKeys)
 		if random.IntN(8) == 0 {
 			r.keys[k].Send(tally.Canceled)
-			_, err = c.Delete(jobKey(k))
+			if _, err := c.Delete(jobKey(k)); err != nil {
+				return err
+			}
 		} else {
 			version++
 			r.keys[k].Send(version)
-			err = c.Set(fmt.Appendf(jobKey(k), "/group=%d", random.IntN(2)), 0, fmt.Appendf(nil, cutKeyBody, k, version))
+			key := fmt.Appendf(jobKey(k), "/group=%d", random.IntN(2))
+			body := fmt.Appendf(nil, cutKeyBody, k, version)
+			if err := c.Set(key, noFlags, body); err != nil {
+				return err
+			}
 		}
 
-		if err == nil {
-			r.keys[k].Confirm()
-			r.groups.keyChanges++
-		}
-		return err
+		r.keys[k].Confirm()
+		r.groups.keyChanges++
+		return nil
 	}
 }
 
@@ -93,7 +97,7 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 
 	var found [cutKeys]bool
 	for k := range found {
-		info, _, err := c.Get(append(jobKey(k), "/info"...), 0)
+		info, _, err := c.Get(append(jobKey(k), "/info"...), noWait)
 		if err != nil {
 			return err
 		}
@@ -109,11 +113,15 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 		}
 		waiting[k] = append(waiting[k], version)
 	})
+	if err != nil {
+		return err
+	}
 
 	for k, versions := range waiting {
-		if !r.keys[k].Allows(versions) || found[k] != (len(versions) > 0) {
+		delivered := len(versions) > 0
+		if !r.keys[k].Allows(versions) || found[k] != delivered {
 			r.groups.wrongKeys++
 		}
 	}
-	return err
+	return nil
 }

@@ -88,7 +88,10 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 		}
 		r.clients.Go(func() {
 			defer c.Close()
-			for r.enqueue(c, 1, r.tenantKey) == nil { // until the cut
+			for {
+				if err := r.enqueue(c, 1, r.tenantKey); err != nil {
+					return // The cut has closed the connection.
+				}
 			}
 		})
 	}
@@ -103,36 +106,49 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 	}
 	defer c.Close()
 
-	before, err1 := c.Protocol.(*client.Memcache).Stats("")
-	err2 := sleep(ctx, 10*time.Millisecond)
-	after, err3 := c.Protocol.(*client.Memcache).Stats("")
+	memcache := c.Protocol.(*client.Memcache)
+	before, err := memcache.Stats("")
+	if err != nil {
+		return err
+	}
+	if err := sleep(ctx, 10*time.Millisecond); err != nil {
+		return err
+	}
+	after, err := memcache.Stats("")
+	if err != nil {
+		return err
+	}
+
 	r.inside = func() bool { return after["crowd_commits"] != before["crowd_commits"] }
-	return errors.Join(err1, err2, err3)
+	return nil
 }
 
 // duringActivity runs an activity twice under load, each time on a new backlog. It times the first, and returns at a random moment of the
 // second. begin returns once the activity has written something, with a function that reports whether it has ended.
 func (r *cutRun) duringActivity(ctx context.Context, begin func() (ended func() bool, err error)) error {
 	r.startLoad(ctx)
-	var took time.Duration
-	for _, rehearsal := range []bool{true, false} {
-		if err := r.fill(ctx, cutBacklog, r.tenantKey); err != nil {
-			return err
-		}
 
-		ended, err := begin()
-		if err != nil {
-			return err
-		}
-		began := time.Now()
-		if rehearsal {
-			if err := poll(ctx, "the first run ends", ended); err != nil {
-				return err
-			}
-			took = time.Since(began)
-		}
+	// Time the first run.
+	if err := r.fill(ctx, cutBacklog, r.tenantKey); err != nil {
+		return err
 	}
+	ended, err := begin()
+	if err != nil {
+		return err
+	}
+	began := time.Now()
+	if err := poll(ctx, "the first run ends", ended); err != nil {
+		return err
+	}
+	took := time.Since(began)
 
+	// Return during the second.
+	if err := r.fill(ctx, cutBacklog, r.tenantKey); err != nil {
+		return err
+	}
+	if _, err := begin(); err != nil {
+		return err
+	}
 	return r.sleepUpTo(ctx, took)
 }
 
@@ -206,7 +222,9 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 			return err
 		}
 		defer c.Close()
-		return pipelined(c, ids, func(i int) { c.AppendSet(key(i, 0), 0, []byte("duplicate")) }, func(int) error { return c.ReadStored() })
+		sendDuplicate := func(i int) { c.AppendSet(key(i, 0), noFlags, []byte("duplicate")) }
+		readReply := func(int) error { return c.ReadStored() }
+		return pipelined(c, ids, sendDuplicate, readReply)
 	}
 
 	proc, err := r.e.startServer(ctx, log, s.binary, s.commandLine()...)
@@ -220,11 +238,16 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 		return err
 	}
 
-	if r.random.IntN(3) == 0 {
+	cutAtSwitch := r.random.IntN(3) == 0
+	if cutAtSwitch {
 		return r.sleepUpTo(ctx, 5*time.Millisecond)
 	}
 
-	if err := proc.pollWhileRunning(ctx, "the server is ready", func() bool { _, err := s.http(ctx, http.MethodGet, "/readyz"); return err == nil }); err != nil {
+	isReady := func() bool {
+		_, err := s.http(ctx, http.MethodGet, "/readyz")
+		return err == nil
+	}
+	if err := proc.pollWhileRunning(ctx, "the server is ready", isReady); err != nil {
 		return err
 	}
 	r.clients.Go(func() { s.http(ctx, http.MethodPost, checkpointNow) }) // the IDs are migrated from the first checkpoint on
@@ -255,19 +278,22 @@ func (r *cutRun) duringBackup(ctx context.Context) error {
 		if err != nil {
 			return nil, err
 		}
-		files = append(files, filepath.Join(dir, "queues.backup"))
+		file := filepath.Join(dir, "queues.backup")
+		files = append(files, file)
 		log := filepath.Join(filepath.Dir(r.disks[0].Path()), "backup.log")
-		backup, err := startProcess(ctx, log, s.binary, "backup", files[len(files)-1], "-admin", s.admin)
+		backup, err := startProcess(ctx, log, s.binary, "backup", file, "-admin", s.admin)
 		if err != nil {
 			return nil, err
 		}
 
 		r.otherProcesses = append(r.otherProcesses, backup)
 		r.inside = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 } // killed by the cut
-		return backup.exited, poll(ctx, "the backup writes", func() bool {
+
+		err = poll(ctx, "the backup writes", func() bool {
 			written, _ := (&server{data: dir}).diskUsage()
 			return written.total() > 0 || backup.exited()
 		})
+		return backup.exited, err
 	})
 }
 

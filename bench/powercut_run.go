@@ -68,7 +68,8 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 	defer func() {
 		r.kill()
 		cancel()
-		err = errors.Join(err, inParallel(r.disks, (*loopfs.Disk).Close))
+		closeErr := inParallel(r.disks, (*loopfs.Disk).Close)
+		err = errors.Join(err, closeErr)
 	}()
 
 	if err := r.start(ctx, row.target, part.flags); err != nil {
@@ -78,7 +79,7 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 		return err
 	}
 
-	at, err := r.cutPower(ctx, part)
+	cutTime, err := r.cutPower(ctx, part)
 	if err != nil {
 		return err
 	}
@@ -101,7 +102,7 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 		return nil
 	}
 
-	row.addCounts(r, at)
+	row.addCounts(r, cutTime)
 	return nil
 }
 
@@ -167,9 +168,9 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 
 // connect waits until the server has loaded its data, and creates the queue if the server needs that.
 func (r *cutRun) connect(ctx context.Context) (c client.Conn, err error) {
-	timeout := eventually(ctx, "the server answers", func() bool {
+	waitErr := eventually(ctx, "the server answers", func() bool {
 		if c, err = r.members[0].dial(ctx); err != nil {
-			return r.members[0].proc.exited()
+			return r.members[0].proc.exited() // Stop waiting for a server that has died.
 		}
 
 		if p, ok := c.Protocol.(interface{ Prepare([]byte, int) error }); ok {
@@ -185,7 +186,7 @@ func (r *cutRun) connect(ctx context.Context) (c client.Conn, err error) {
 	if err != nil {
 		err = fmt.Errorf("%w: %s", err, r.members[0].proc.logTail())
 	}
-	return c, errors.Join(timeout, err)
+	return c, errors.Join(waitErr, err)
 }
 
 func (r *cutRun) processes() []*process {
@@ -213,23 +214,15 @@ func (r *cutRun) startLoad(ctx context.Context) {
 	var loading context.Context
 	loading, r.stopLoad = context.WithCancel(ctx)
 	repeat := func(s *server, request func(client.Conn) error) {
-		r.clients.Go(func() {
-			for sleep(loading, cutPause) == nil {
-				if c, err := s.dial(ctx); err == nil {
-					for request(c) == nil && sleep(loading, cutPause) == nil {
-					}
-					c.Close()
-				}
-			}
-		})
+		r.clients.Go(func() { s.repeatRequest(ctx, loading, request) })
 	}
 
 	for i := range cutProducers {
 		last := time.Now()
 		repeat(r.members[i%len(r.members)], func(c client.Conn) error {
-			due := min(max(1, int(time.Since(last)/cutPause)), cutBurst)
+			due := max(1, int(time.Since(last)/cutPause))
 			last = time.Now()
-			return r.enqueue(c, due, r.tenantKey)
+			return r.enqueue(c, min(due, cutBurst), r.tenantKey)
 		})
 	}
 
@@ -244,6 +237,29 @@ func (r *cutRun) startLoad(ctx context.Context) {
 	repeat(r.members[0], r.newWorker())
 }
 
+// repeatRequest calls request after every cutPause until loading is canceled. It reconnects after an error.
+func (s *server) repeatRequest(ctx, loading context.Context, request func(client.Conn) error) {
+	for {
+		if err := sleep(loading, cutPause); err != nil {
+			return
+		}
+		c, err := s.dial(ctx)
+		if err != nil {
+			continue
+		}
+
+		for {
+			if err := request(c); err != nil {
+				break
+			}
+			if err := sleep(loading, cutPause); err != nil {
+				break
+			}
+		}
+		c.Close()
+	}
+}
+
 // newWorker returns a function that takes one message, unless half of them are taken. It acks the message or, in a load
 // with groups, sometimes fails it. Only one goroutine may call that function.
 func (r *cutRun) newWorker() func(client.Conn) error {
@@ -252,7 +268,7 @@ func (r *cutRun) newWorker() func(client.Conn) error {
 		if 2*taken >= r.tally.Acknowledged() {
 			return nil
 		}
-		body, _, err := c.Get([]byte(cutQueue), 0)
+		body, _, err := c.Get([]byte(cutQueue), noWait)
 		if body == nil {
 			return err
 		}
@@ -260,7 +276,7 @@ func (r *cutRun) newWorker() func(client.Conn) error {
 		taken++
 		if r.hasGroups && taken%cutRetryEvery == 0 {
 			r.recordDelivery(body)
-			return c.Set([]byte(cutQueue+"/fail/delay=300ms"), 0, []byte("failed"))
+			return c.Set([]byte(cutQueue+"/fail/delay=300ms"), noFlags, []byte("failed"))
 		}
 		r.recordFinished(body)
 		_, err = c.Delete([]byte(cutQueue))
@@ -341,26 +357,37 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 
 	s := r.members[0]
 	key := []byte(queue)
+	sendAck := func(int) { c.AppendDelete(key) }
+	readAck := func(int) error {
+		_, err := c.ReadDeleted()
+		return err
+	}
+
 	// A miss in a pipeline is confirmed by a single get that waits.
-	for gets, wait := cutBatch, time.Duration(0); ; {
+	const mayBeEmpty = true
+	confirmWait := s.nonBlockingTimeout(mayBeEmpty)
+	if r.hasGroups && queue == cutQueue {
+		confirmWait = time.Second // outlasts the delay of a retry
+	}
+
+	gets, wait := cutBatch, noWait
+	for {
 		got, err := getBatch(c, key, gets, wait, finish)
 		if err != nil {
 			return err
 		}
 
 		if s.isQserver {
-			if err := pipelined(c, got, func(int) { c.AppendDelete(key) }, func(int) error { _, err := c.ReadDeleted(); return err }); err != nil {
+			if err := pipelined(c, got, sendAck, readAck); err != nil {
 				return err
 			}
 		}
 
 		switch {
 		case got > 0:
-			gets, wait = cutBatch, 0
-		case gets > 1 && r.hasGroups && queue == cutQueue:
-			gets, wait = 1, time.Second // outlasts the delay of a retry
+			gets, wait = cutBatch, noWait
 		case gets > 1:
-			gets, wait = 1, s.nonBlockingTimeout(true)
+			gets, wait = 1, confirmWait
 		default:
 			return nil
 		}

@@ -181,18 +181,22 @@ func (u usage) total() size { return u.Log + u.Rest }
 // diskUsage returns the usage of the server's data directory. It skips files that are deleted during the scan.
 func (s *server) diskUsage() (u usage, err error) {
 	err = filepath.WalkDir(s.data, func(path string, d fs.DirEntry, err error) error {
-		if os.IsNotExist(err) || (err == nil && d.IsDir()) {
+		if os.IsNotExist(err) {
 			return nil
 		}
 		if err != nil {
 			return err
+		}
+		if d.IsDir() {
+			return nil
 		}
 
 		info, err := d.Info()
 		if err != nil {
 			return nil // The file was deleted after it was listed.
 		}
-		n := size(info.Sys().(*syscall.Stat_t).Blocks) * 512
+		const blockSize = 512
+		n := size(info.Sys().(*syscall.Stat_t).Blocks) * blockSize
 		if filepath.Base(filepath.Dir(path)) == "ulog" {
 			u.Log += n
 		} else {
@@ -282,7 +286,10 @@ func (e *env) newPhaseRecorder(s *server) *phaseRecorder {
 		"RSS", "anonymous", "peak RSS", "log on disk", "rest on disk")}
 }
 
-// phase runs do, which handles n messages (0: none), and adds a row.
+// noMessages is the count of a phase that has no rate to report.
+const noMessages = 0
+
+// phase runs do, which handles n messages, and adds a row.
 func (w *phaseRecorder) phase(name string, n int64, do func() error) error {
 	w.proc.resetPeak()
 	began := time.Now()
@@ -315,6 +322,12 @@ func (w *phaseRecorder) row(name string, n int64, took time.Duration) error {
 	return nil
 }
 
+// Values for the parameter kill of restart.
+const (
+	withSIGKILL = true
+	withSIGTERM = false
+)
+
 // restart stops the server, with SIGKILL if kill is set and otherwise with SIGTERM, and starts it on the same data. It
 // adds a row with the startup time and reconnects l.
 func (w *phaseRecorder) restart(ctx context.Context, l *load, kill bool) error {
@@ -322,7 +335,7 @@ func (w *phaseRecorder) restart(ctx context.Context, l *load, kill bool) error {
 	if err := w.server.restart(ctx, w.e, kill); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	if err := w.row(name, 0, w.startupTime); err != nil {
+	if err := w.row(name, noMessages, w.startupTime); err != nil {
 		return err
 	}
 	return l.reconnect(ctx)

@@ -53,21 +53,23 @@ func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 	}
 
 	err := inOrder(
-		w.step("empty", 0, func() error { return nil }),
+		w.step("empty", noMessages, func() error { return nil }),
 		w.step("one message each", n, all(set)),
 		func() error { return l.checkCount(ctx, n) },
 		func() error { return l.timeStatistics(ctx, e, n) },
 		func() error { return l.measureInterference(ctx, e) },
-		func() error { return w.restart(ctx, l, true) },
-		func() error { return w.restart(ctx, l, false) },
+		func() error { return w.restart(ctx, l, withSIGKILL) },
+		func() error { return w.restart(ctx, l, withSIGTERM) },
 		w.step("all taken", n, all(getDelete)),
 	)
 	if err != nil {
 		return err
 	}
 
-	filled := w.t.Rows[1][slices.Index(w.t.Columns, "anonymous")].(size) - w.empty.Anon
-	e.note("%s: %d bytes of anonymous memory per queue with its message, %d of them its body", l.name, int64(filled)/n, len(l.msg.body))
+	filledRow := w.t.Rows[1] // "one message each"
+	filled := filledRow[slices.Index(w.t.Columns, "anonymous")].(size)
+	perQueue := int64(filled-w.empty.Anon) / n
+	e.note("%s: %d bytes of anonymous memory per queue with its message, %d of them its body", l.name, perQueue, len(l.msg.body))
 	return nil
 }
 
@@ -80,8 +82,7 @@ func (l *load) timeStatistics(ctx context.Context, e *env, n int64) error {
 		}
 	}
 
-	t := e.table(fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(n), e.turns), "command", "took", "answer")
-	for _, command := range []struct {
+	commands := []struct {
 		name, unit string
 		run        func() (int, error)
 	}{
@@ -96,7 +97,10 @@ func (l *load) timeStatistics(ctx context.Context, e *env, n int64) error {
 			body, err := l.http(ctx, http.MethodGet, scrape)
 			return len(body), err
 		}},
-	} {
+	}
+
+	t := e.table(fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(n), e.turns), "command", "took", "answer")
+	for _, command := range commands {
 		var took []float64
 		var answer int
 		for range e.turns {
@@ -163,31 +167,38 @@ func (l *load) commandP99During(ctx context.Context, e *env, path string) (time.
 	defer stop()
 
 	var asking sync.WaitGroup
-	var failed error
-	asking.Go(func() {
-		for path != "" && failed == nil && until.Err() == nil {
-			failed = httpDo(ctx, http.MethodGet, "http://"+l.admin+path, "", io.Discard)
-		}
-	})
+	var httpErr error
+	if path != "" {
+		asking.Go(func() {
+			for until.Err() == nil {
+				httpErr = httpDo(ctx, http.MethodGet, "http://"+l.admin+path, "", io.Discard)
+				if httpErr != nil {
+					return
+				}
+			}
+		})
+	}
 
 	all := newLatencies()
-	warm := time.Now().Add(e.warm)
+	warmUpEnd := time.Now().Add(e.warm)
 	err := inParallel(l.sessions[:min(4, len(l.sessions))], func(s *session) error {
 		key := fmt.Appendf(nil, "beside%d", s.index)
+		commands := []func() error{
+			func() error { return s.Set(key, s.msg.flags, s.msg.body) },
+			func() error { _, _, err := s.Get(key, noWait); return err },
+			func() error { _, err := s.Delete(key); return err },
+		}
+
 		next := time.Now()
 		for until.Err() == nil {
 			next = next.Add(time.Millisecond)
 			time.Sleep(time.Until(next))
-			for _, command := range []func() error{
-				func() error { return s.Set(key, s.msg.flags, s.msg.body) },
-				func() error { _, _, err := s.Get(key, 0); return err },
-				func() error { _, err := s.Delete(key); return err },
-			} {
+			for _, command := range commands {
 				began := time.Now()
 				if err := command(); err != nil {
 					return err
 				}
-				if began.After(warm) {
+				if began.After(warmUpEnd) {
 					all.add(time.Since(began))
 				}
 			}
@@ -196,5 +207,5 @@ func (l *load) commandP99During(ctx context.Context, e *env, path string) (time.
 	})
 
 	asking.Wait()
-	return all.at(99), errors.Join(err, failed)
+	return all.at(99), errors.Join(err, httpErr)
 }

@@ -100,63 +100,87 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 		t := master.target
 		t.flags = t.flags[:2] // Keep only -sync and its value.
 		s, err := t.start(ctx, e, "-sid", sid, "-mhost", host, "-mport", port)
-		if err == nil {
-			slaves = append(slaves, s)
-			err = s.awaitReplication(ctx, "follows", func(r replication) bool { return r.Master.State == "following" && r.LSN > 0 })
+		if err != nil {
+			return nil, 0, err
 		}
+		slaves = append(slaves, s)
+		err = s.awaitReplication(ctx, "follows", func(r replication) bool { return r.Master.State == "following" && r.LSN > 0 })
 		return s, time.Since(began), err
 	}
 	t := e.table(fmt.Sprintf("master and slave, %v, bodies of %d bytes, %d workers", master, r.size, r.workers), "what", "figure", "aim")
 
-	alone, aloneCPU, err := work.measureJobRate(ctx, e, 0)
+	// Measure what the first slave costs the master, its lag and its catch-up.
+	alone, aloneCPU, err := work.measureJobRate(ctx, e, noLimit)
 	if err != nil {
 		return err
 	}
-	s, _, err := follow("2")
+	first, _, err := follow("2")
 	if err != nil {
 		return err
 	}
-	with, withCPU, err := work.measureJobRate(ctx, e, 0)
+	with, withCPU, err := work.measureJobRate(ctx, e, noLimit)
 	if err != nil {
 		return err
 	}
 	t.row("jobs per second without a slave", alone, nil)
 	t.row("the same with a slave", with, nil)
 	t.row("the master's CPU time per job without a slave", aloneCPU.String(), nil)
-	t.row("the same with a slave", fmt.Sprintf("%v, %+.1f %%", withCPU, 100*(float64(withCPU)/float64(max(aloneCPU, 1))-1)), "+10 %")
+	extraCPU := float64(withCPU)/float64(max(aloneCPU, 1)) - 1
+	t.row("the same with a slave", fmt.Sprintf("%v, %+.1f %%", withCPU, 100*extraCPU), "+10 %")
 
-	if err := work.measureLag(ctx, e, t, s, float64(with)/2); err != nil {
+	if err := work.measureLag(ctx, e, t, first, float64(with)/2); err != nil {
 		return err
 	}
 
-	if err := r.measureCatchUp(ctx, e, t, s, backlog); err != nil {
+	if err := r.measureCatchUp(ctx, e, t, first, backlog); err != nil {
 		return err
 	}
 
-	if alone, _, err = work.measureJobRate(ctx, e, 0); err != nil {
+	// Start a second slave under load.
+	before, _, err := work.measureJobRate(ctx, e, noLimit)
+	if err != nil {
 		return err
 	}
+	var second *server
 	var took time.Duration
 	var snapshotErr error
 	var copying sync.WaitGroup
-	copying.Go(func() { s, took, snapshotErr = follow("3") })
-	with, _, err = work.measureJobRate(ctx, e, 0)
+	copying.Go(func() { second, took, snapshotErr = follow("3") })
+	during, _, loadErr := work.measureJobRate(ctx, e, noLimit)
 	copying.Wait()
-	if err := errors.Join(err, snapshotErr); err != nil {
+	if err := errors.Join(loadErr, snapshotErr); err != nil {
 		return err
 	}
-	t.row("jobs per second while a slave loads its snapshot", fmt.Sprintf("%v, %.0f %% of %v", with, 100*with/alone, alone), "80 %")
+	t.row("jobs per second while a slave loads its snapshot", fmt.Sprintf("%v, %.0f %% of %v", during, 100*during/before, before), "80 %")
 	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(r.n)), span(took), nil)
 
-	if err := errors.Join(work.checkAllReceived(), s.awaitCatchUp(ctx, master), master.proc.stop()); err != nil {
+	// Fail over to it.
+	if err := work.checkAllReceived(); err != nil {
 		return err
 	}
-	err = s.command(ctx, "promote", "-force")
-	backlog.server = s
-	if err := errors.Join(err, backlog.reconnect(ctx), backlog.drainAndCheck(ctx)); err != nil {
+	if err := second.awaitCatchUp(ctx, master); err != nil {
+		return err
+	}
+	if err := master.proc.stop(); err != nil {
+		return err
+	}
+	if err := second.promoteAndDrain(ctx, backlog); err != nil {
 		return fmt.Errorf("the promoted slave: %w", err)
 	}
 	return nil
+}
+
+// promoteAndDrain promotes a slave, and checks that it delivers the whole backlog.
+func (s *server) promoteAndDrain(ctx context.Context, backlog *load) error {
+	if err := s.command(ctx, "promote", "-force"); err != nil {
+		return err
+	}
+
+	backlog.server = s
+	if err := backlog.reconnect(ctx); err != nil {
+		return err
+	}
+	return backlog.drainAndCheck(ctx)
 }
 
 // measureLag samples the slave's lag while the load runs on the master at the given rate, and adds rows to t.
@@ -207,7 +231,9 @@ func (r *replicateRun) measureCatchUp(ctx context.Context, e *env, t *table, sla
 	return nil
 }
 
-// measureJobRate makes each session store, get and delete messages. Unless most is 0, it limits their total rate. The
+const noLimit = 0
+
+// measureJobRate makes each session store, get and delete messages. Unless most is noLimit, it limits their total rate. The
 // results are the messages per second and the master's CPU time per message.
 func (l *load) measureJobRate(ctx context.Context, e *env, most float64) (perSecond rate, cpu time.Duration, err error) {
 	before, err := l.proc.cpu()

@@ -131,13 +131,15 @@ type section struct {
 	to   int
 }
 
+// readSections returns the parts of a Markdown file between the lines "<!-- begin NAME: ARGS -->" and "<!-- end NAME -->".
 func readSections(file string) (all []section, err error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
 
-	for at := 0; ; {
+	at := 0
+	for {
 		_, rest, ok := bytes.Cut(text[at:], []byte("<!-- begin "))
 		if !ok {
 			return all, nil

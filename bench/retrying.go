@@ -2,12 +2,10 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -29,10 +27,10 @@ type retryOptions struct {
 
 // retrying compares failovers of an idle cluster with those during which workers keep failing a backlog of jobs.
 func (r *clusterRun) retrying(ctx context.Context) error {
+	const firstFormatWithGroups = 4
 	err := eventually(ctx, "the cluster accepts groups", func() bool {
-		var status struct{ Format int }
-		body, err := r.members[0].http(ctx, http.MethodGet, "/api/v1/status")
-		return err == nil && json.Unmarshal(body, &status) == nil && status.Format >= 4
+		status, _, err := getJSON[struct{ Format int }](ctx, r.members[0], "/api/v1/status")
+		return err == nil && status.Format >= firstFormatWithGroups
 	})
 	if err != nil {
 		return err
@@ -54,10 +52,10 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 		}
 
 		times, err := r.failovers(ctx, w.retryAcrossKill)
-		if err == nil {
-			err = w.finish(ctx)
-		}
 		if err != nil {
+			return fmt.Errorf("%s: %w", kind, err)
+		}
+		if err := w.finish(ctx); err != nil {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
 
@@ -106,8 +104,15 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 	defer c.Close()
 
 	worker := shapeWorker{session: &session{Conn: c}}
-	release := keyOption{"/release=", "ms", func(*shapeWorker) int64 { return 1 + rand.Int64N(int64(w.retries.backoffMS)) }}
-	for key := []byte(w.queue); ; {
+	backoff := func(*shapeWorker) int64 { return 1 + rand.Int64N(int64(w.retries.backoffMS)) }
+	release := keyOption{name: "/release=", unit: "ms", value: backoff}
+	readReleased := func() error {
+		_, err := c.ReadDeleted()
+		return err
+	}
+
+	key := []byte(w.queue)
+	for {
 		began := time.Now()
 		n, err := worker.reserveBatch(key)
 		if err != nil {
@@ -117,8 +122,12 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 		for range n {
 			c.AppendDelete(worker.withOption(key, release))
 		}
-		if err := worker.exchange(n, func() error { _, err := c.ReadDeleted(); return err }); err != nil || !more(began, n) {
+		if err := worker.exchange(n, readReleased); err != nil {
 			return err
+		}
+
+		if !more(began, n) {
+			return nil
 		}
 		if n < shapeBatch {
 			time.Sleep(5 * time.Millisecond)
@@ -153,7 +162,8 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill
 	var down, resumed atomic.Bool
 	more := func(began time.Time, n int) bool {
 		w.retried.Add(int64(n))
-		if n > 0 && down.Load() && began.After(killed) && !resumed.Swap(true) {
+		retriedAfterKill := n > 0 && down.Load() && began.After(killed)
+		if retriedAfterKill && resumed.CompareAndSwap(false, true) {
 			w.resumed.add(time.Since(killed))
 			stop()
 		}
@@ -163,7 +173,14 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill
 	var workers sync.WaitGroup
 	for _, s := range survivors {
 		workers.Go(func() {
-			for w.work(ctx, s, more) != nil && sleep(working, callPause) == nil { // the kill closes the connection
+			for {
+				if err := w.work(ctx, s, more); err == nil {
+					return
+				}
+				// The kill closes the connection, so try again.
+				if err := sleep(working, callPause); err != nil {
+					return
+				}
 			}
 		})
 	}
@@ -173,10 +190,13 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill
 	down.Store(true)
 	workers.Wait()
 
-	if err == nil && !resumed.Load() {
-		err = errors.New("no job was retried within a minute of the kill")
+	if err != nil {
+		return err
 	}
-	return err
+	if !resumed.Load() {
+		return errors.New("no job was retried within a minute of the kill")
+	}
+	return nil
 }
 
 // finish checks that the leader counts every job, and purges them.

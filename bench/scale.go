@@ -44,28 +44,27 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 			listOf(oneOf("set", "take", "lease", "chain", "noreply", "meta", "all")))
 		shared := fs.Bool("shared", false, "all connections share one queue")
 		limit := fs.Int("max-deliveries", 0, "the setting max_deliveries of all queues, but not with -before; 0: none")
+
 		return func(ctx context.Context, e *env) error {
 			o := loadOptions{queue: "bench"}
 			what := "a queue each"
 			if *shared {
 				o.layout, what = oneQueue, "one queue"
 			}
+
 			all, err := e.targets(nil)
 			if err != nil {
 				return err
 			}
+
 			table := e.newComparison(all, fmt.Sprintf("%s, %d rounds", what, e.turns))
 			table.addCPUTables(e, what)
 			for _, bytes := range sizes {
 				o.msg = newMessage(bytes)
 				for _, n := range connections {
 					err := e.withLoads(ctx, all, n, o, func(loads []*load) error {
-						for _, l := range loads {
-							if *limit > 0 && l.isQserver && !strings.HasPrefix(l.name, beforeName) {
-								if err := l.limitDeliveries(ctx, *limit); err != nil {
-									return err
-								}
-							}
+						if err := applyDeliveryLimit(ctx, loads, *limit); err != nil {
+							return err
 						}
 						return scaleCell(ctx, e, table, loads, ops)
 					})
@@ -80,6 +79,23 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 	},
 }
 
+// applyDeliveryLimit sets max_deliveries, if limit is positive, on each qserver except the -before build.
+func applyDeliveryLimit(ctx context.Context, loads []*load, limit int) error {
+	if limit <= 0 {
+		return nil
+	}
+
+	for _, l := range loads {
+		if !l.isQserver || strings.HasPrefix(l.name, beforeName) {
+			continue
+		}
+		if err := l.limitDeliveries(ctx, limit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // scaleCell measures all operations with one number of connections and size of bodies.
 func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, ops []string) error {
 	n, bytes := len(loads[0].sessions), len(loads[0].msg.body)
@@ -91,7 +107,8 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 		found := make([][]rate, len(loads))
 		cpu := make([][]microseconds, len(loads))
 		err := inRounds(e.turns, loads, func(i int, l *load) error {
-			if !l.can(op.word) || (l.protocol == "append" && n > 1) {
+			concurrentAppend := l.protocol == "append" && n > 1
+			if !l.can(op.word) || concurrentAppend {
 				return nil
 			}
 
@@ -100,12 +117,15 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 				e.note("%s, %s, %d connections, %d bytes: a turn is left out, %v", l.name, op.name, n, bytes, err)
 				return nil
 			}
+			if err != nil {
+				return err
+			}
 
 			found[i] = append(found[i], perSecond)
 			if l.cpuPerOperation > 0 {
 				cpu[i] = append(cpu[i], l.cpuPerOperation)
 			}
-			return err
+			return nil
 		})
 		if err != nil {
 			return fmt.Errorf("%s: %w", op.name, err)

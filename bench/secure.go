@@ -8,7 +8,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -86,7 +85,11 @@ func (c *credentials) issueCertificate() error {
 	keyPEM := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
 	c.tls = &tls.Config{RootCAs: x509.NewCertPool()}
 	c.tls.RootCAs.AppendCertsFromPEM(certPEM)
-	return errors.Join(os.WriteFile(c.certFile, certPEM, 0o600), os.WriteFile(c.keyFile, keyPEM, 0o600))
+
+	if err := os.WriteFile(c.certFile, certPEM, 0o600); err != nil {
+		return err
+	}
+	return os.WriteFile(c.keyFile, keyPEM, 0o600)
 }
 
 // secureFlags returns the flags that make the server require TLS and a login; nil for a plaintext server.

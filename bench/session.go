@@ -9,6 +9,11 @@ import (
 	"qserver/bench/client"
 )
 
+const (
+	noWait  time.Duration = 0 // the timeout of a get that does not block
+	noFlags uint32        = 0 // the client flags of a set
+)
+
 // A session is one connection of a load, and counts the messages that it stores and receives. Only one goroutine may
 // use it at a time.
 type session struct {
@@ -141,7 +146,7 @@ func getDelete(s *session) (int64, error) {
 		return 0, nil
 	}
 	key := s.key(s.taken)
-	id, err := s.get(key, 0)
+	id, err := s.get(key, noWait)
 	if err != nil || id < 0 {
 		if err == nil && s.load.ordered() {
 			err = errMissing
@@ -158,12 +163,15 @@ func leaseAck(s *session) (int64, error) {
 	}
 
 	key := s.key(s.taken)
-	m, err := s.memcache().Lease(key, 0, time.Minute)
-	if err == nil && m.Body == nil && s.load.ordered() {
-		err = errMissing
-	}
-	if err != nil || m.Body == nil {
+	m, err := s.memcache().Lease(key, noWait, time.Minute)
+	if err != nil {
 		return 0, err
+	}
+	if m.Body == nil {
+		if s.load.ordered() {
+			return 0, errMissing
+		}
+		return 0, nil
 	}
 
 	if _, err := s.receive(m.Body, m.Flags); err != nil {
@@ -180,7 +188,7 @@ func closeOpen(s *session) (int64, error) {
 	if s.takeLimit(1) == 0 {
 		return 0, nil
 	}
-	id, err := s.ackAndGet(s.key(s.taken), 0)
+	id, err := s.ackAndGet(s.key(s.taken), noWait)
 	if err != nil || id < 0 {
 		return 0, err
 	}
@@ -245,18 +253,25 @@ func metaTake(s *session) (int64, error) {
 		return 0, err
 	}
 
-	for took := int64(0); ; took++ {
+	var took int64
+	for {
 		body, flags, err := s.ReadValue()
-		if err == nil && body == nil && took < n && s.load.ordered() {
-			err = errMissing
-		}
-		if err != nil || body == nil {
+		if err != nil {
 			return took, err
+		}
+		if body == nil { // the end of the batch
+			break
 		}
 		if _, err := s.receive(body, flags); err != nil {
 			return took, err
 		}
+		took++
 	}
+
+	if took < n && s.load.ordered() {
+		return took, errMissing
+	}
+	return took, nil
 }
 
 // fill stores n messages in pipelined batches.

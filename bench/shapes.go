@@ -24,6 +24,7 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 		for _, s := range allShapes {
 			names = append(names, s.name)
 		}
+
 		var sizes []int
 		var bytes, maxBytes int
 		parsedVar(fs, &selected, "shapes", strings.Join(names, ","), "shapes to measure", listOf(oneOf(names...)))
@@ -31,13 +32,16 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 		parsedVar(fs, &bytes, "size", "100", "bytes of a body", bodySize)
 		fs.IntVar(&maxBytes, "max-size", 0, "if above -size, bodies have random sizes up to this many bytes")
 		settle := fs.Duration("settle", 0, "time to wait after the drain, so that the bytes written include the last checkpoint")
+
 		return func(ctx context.Context, e *env) error {
 			targets, err := e.targets(func(t target) bool {
-				return isSingleManaged(t) && ((t.isQserver && !t.blocksByDefault) || t.protocol == "redis")
+				nonBlockingQserver := t.isQserver && !t.blocksByDefault
+				return isSingleManaged(t) && (nonBlockingQserver || t.protocol == "redis")
 			})
 			if err != nil {
 				return err
 			}
+
 			var cells []*shapeCell
 			for _, n := range sizes {
 				for _, s := range allShapes {
@@ -54,8 +58,11 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 			if len(cells) == 0 {
 				return errors.New("nothing to measure: no server supports these shapes and sizes")
 			}
+
+			// Report what was measured even if a round fails.
 			err = inRounds(e.turns, cells, func(_ int, c *shapeCell) error { return c.measure(ctx, e, mixedMessage(bytes, maxBytes)) })
-			reportShapes(e, slices.DeleteFunc(cells, func(c *shapeCell) bool { return len(c.drain) == 0 }))
+			measured := slices.DeleteFunc(cells, func(c *shapeCell) bool { return len(c.drain) == 0 })
+			reportShapes(e, measured)
 			return err
 		}
 	},
@@ -129,7 +136,13 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 		return err
 	}
 	restart, err := s.proc.cpu()
-	if err := errors.Join(err, l.reconnect(ctx), b.reconnect(ctx)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := l.reconnect(ctx); err != nil {
+		return err
+	}
+	if err := b.reconnect(ctx); err != nil {
 		return err
 	}
 
@@ -201,8 +214,11 @@ func (c *shapeCell) phase(e *env, name string, l *shapeLoad, do func() error) (r
 			}
 			c.peak = max(c.peak, l.proc.sampleAnon())
 			after, err := l.proc.cpu()
+			if err != nil {
+				return 0, err
+			}
 			fmt.Fprintf(e.stderr, "shapes: %v: %s took %v, CPU %v, peak %v\n", c, name, span(time.Since(began)), span(after-before), l.proc.peakAnon)
-			return ratio((after - before).Microseconds()) / ratio(c.n), err
+			return ratio((after - before).Microseconds()) / ratio(c.n), nil
 		}
 	}
 }
@@ -210,7 +226,7 @@ func (c *shapeCell) phase(e *env, name string, l *shapeLoad, do func() error) (r
 // crashAndRestart kills qserver or Redis, and waits until it has recovered its data.
 func crashAndRestart(ctx context.Context, e *env, s *server) error {
 	if s.isQserver {
-		return s.restart(ctx, e, true)
+		return s.restart(ctx, e, withSIGKILL)
 	}
 	s.proc.kill()
 	return s.exec(ctx, e, s.proc.cmd.Path, s.proc.cmd.Args[1:], func() bool {
@@ -219,7 +235,7 @@ func crashAndRestart(ctx context.Context, e *env, s *server) error {
 			return false
 		}
 		defer c.Close()
-		_, _, err = c.Get([]byte("absent"), 0) // fails while Redis is loading
+		_, _, err = c.Get([]byte("absent"), noWait) // fails while Redis is loading
 		return err == nil
 	})
 }
@@ -262,11 +278,13 @@ func reportShapes(e *env, cells []*shapeCell) {
 
 		compare := func(t *table, shape string, n int64, targets string) {
 			for _, base := range cells {
-				if base != c && base.target.name == c.target.name && base.shape.name == shape && base.n == n {
-					row(t, ratio(c.stall)/ratio(base.stall), ratio(tail)/ratio(base.bystander.at(99.9)), ratiosOrNone(c.cpu(), base.cpu()),
-						ratiosOrNone(c.fill, base.fill), ratiosOrNone(c.drain, base.drain), ratiosOrNone(c.restart, base.restart))
-					e.note("%s, %s at most %s", t.Name, targetsAre, targets)
+				matches := base.target.name == c.target.name && base.shape.name == shape && base.n == n
+				if !matches || base == c {
+					continue
 				}
+				row(t, ratio(c.stall)/ratio(base.stall), ratio(tail)/ratio(base.bystander.at(99.9)), ratiosOrNone(c.cpu(), base.cpu()),
+					ratiosOrNone(c.fill, base.fill), ratiosOrNone(c.drain, base.drain), ratiosOrNone(c.restart, base.restart))
+				e.note("%s, %s at most %s", t.Name, targetsAre, targets)
 			}
 		}
 		compare(byShape, "ready", c.n, "4 for the slowest round trip, 2 for the bystander, and in CPU time 4 for groups100k and 3 for delays and restarts")

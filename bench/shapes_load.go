@@ -237,27 +237,34 @@ func (w *shapeWorker) enqueue() (more bool, err error) {
 // message arrives, it deletes all of them and returns false.
 func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 	for i := range int64(shapeBatch) {
-		w.AppendGet(w.reservationKey(w.gets+i), 0)
+		w.AppendGet(w.reservationKey(w.gets+i), noWait)
 	}
 
-	keep := 0
+	heldBefore := len(w.held)
 	began := time.Now()
 	err = w.exchange(shapeBatch, func() error {
 		body, flags, err := w.ReadValue()
-		if err == nil && body != nil {
-			w.held = append(w.held, w.gets)
-			keep = w.backlog.shape.held
-			more = true
-			_, err = w.receive(body, flags)
-		}
+		get := w.gets
 		w.gets++
+		if err != nil || body == nil {
+			return err
+		}
+		w.held = append(w.held, get)
+		_, err = w.receive(body, flags)
 		return err
 	})
 	w.getStall = max(w.getStall, time.Since(began))
-
-	n := len(w.held) - keep
-	if err != nil || n <= 0 {
+	more = len(w.held) > heldBefore
+	if err != nil {
 		return more, err
+	}
+
+	n := len(w.held)
+	if more {
+		n -= w.backlog.shape.held
+	}
+	if n <= 0 {
+		return more, nil
 	}
 
 	return more, w.deleteHeld(n, o)

@@ -76,17 +76,18 @@ func runSoak(ctx context.Context, e *env, single target, rate int) error {
 	master.flags = slices.Concat(single.flags, []string{"-sid", "1"})
 	flags := []string{"-pprof", "-memory", soak.Memory, "-allow-flush-all"}
 
-	return e.withServers(ctx, []target{master, single, clustered}, func(s []*server) error {
-		host, port, _ := net.SplitHostPort(s[0].admin)
+	return e.withServers(ctx, []target{master, single, clustered}, func(servers []*server) error {
+		steady, restarted, leader := servers[0], servers[1], servers[2]
+		host, port, _ := net.SplitHostPort(steady.admin)
 		slave, err := single.start(ctx, e, append(flags, "-sid", "2", "-mhost", host, "-mport", port)...)
 		if err != nil {
 			return err
 		}
 
 		parts := []*soakPart{
-			{name: "steady", members: s[:1], slave: slave},
-			{name: "restarted", members: s[1:2], restarted: s[1:2]},
-			{name: "cluster", members: append(members{s[2]}, s[2].otherNodes...), restarted: s[2].otherNodes},
+			{name: "steady", members: members{steady}, slave: slave},
+			{name: "restarted", members: members{restarted}, restarted: members{restarted}},
+			{name: "cluster", members: append(members{leader}, leader.otherNodes...), restarted: leader.otherNodes},
 		}
 
 		progress := log.New(e.stderr, "soak: ", 0).Printf
@@ -97,7 +98,11 @@ func runSoak(ctx context.Context, e *env, single target, rate int) error {
 			}
 			return nil
 		})
-		return errors.Join(err, slave.stop(), reportSoak(e, single, parts, float64(rate)*e.window.Seconds() >= soak.SteadyJobs))
+		stopErr := slave.stop()
+
+		longEnough := float64(rate)*e.window.Seconds() >= soak.SteadyJobs
+		growthErr := reportSoak(e, single, parts, longEnough)
+		return errors.Join(err, stopErr, growthErr)
 	}, flags...)
 }
 
@@ -113,26 +118,34 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 	began := time.Now()
 	restarts := 0
 	for i := 1; i <= soakSamples; i++ {
-		if err := sleep(ctx, time.Until(began.Add(e.window*time.Duration(i)/soakSamples))); err != nil {
+		sampleTime := began.Add(e.window * time.Duration(i) / soakSamples)
+		if err := sleep(ctx, time.Until(sampleTime)); err != nil {
 			return err
 		}
 		if err := p.sample(ctx); err != nil {
 			return err
 		}
 
-		for ; len(p.restarted) > 0 && restarts < i*e.turns/soakSamples; restarts++ {
+		restartsDue := 0
+		if len(p.restarted) > 0 {
+			restartsDue = i * e.turns / soakSamples
+		}
+		for restarts < restartsDue {
 			if err := work.Disturb(func() error { return p.restart(ctx, e, restarts) }); err != nil {
 				return fmt.Errorf("restart %d: %w", restarts+1, err)
 			}
+			restarts++
 		}
 		if len(p.restarted) == 0 && i%3 == 0 {
 			progress("%v of %v", time.Since(began).Round(time.Second), e.window)
 		}
 	}
 
-	withBacklog := p.checkSlave(ctx)
+	// Check the slave both with the backlog and after it is drained.
+	backlogErr := p.checkSlave(ctx)
 	p.outcome, err = work.Finish(ctx)
-	return errors.Join(err, withBacklog, p.checkSlave(ctx))
+	drainedErr := p.checkSlave(ctx)
+	return errors.Join(err, backlogErr, drainedErr)
 }
 
 // workloadOptions returns the options for this deployment. Backups are written to dir, checked and removed.
@@ -141,7 +154,7 @@ func (p *soakPart) workloadOptions(dir string, rate int) soak.Options {
 	admin := first.admin
 	binary := first.binary
 	file := filepath.Join(dir, p.name+".backup")
-	o := soak.Options{Admin: admin, Rate: rate, Restarts: len(p.restarted) > 0, Backup: func(ctx context.Context) error {
+	backup := func(ctx context.Context) error {
 		defer os.Remove(file)
 		if out, err := exec.CommandContext(ctx, binary, "backup", file, "-admin", admin).CombinedOutput(); err != nil {
 			return fmt.Errorf("qserver backup: %w: %s", err, out)
@@ -150,7 +163,9 @@ func (p *soakPart) workloadOptions(dir string, rate int) soak.Options {
 			return fmt.Errorf("%w: qserver check: %w: %s", soak.ErrCorrupt, err, out)
 		}
 		return nil
-	}}
+	}
+
+	o := soak.Options{Admin: admin, Rate: rate, Restarts: len(p.restarted) > 0, Backup: backup}
 	for _, s := range p.members {
 		o.Addresses = append(o.Addresses, s.addr)
 	}
@@ -219,6 +234,7 @@ func (p *soakPart) sample(ctx context.Context) error {
 		return err
 	}
 
+	// Append memory and disk usage as metrics, so that all resources are read alike.
 	text := fmt.Sprintf("%s\nanon %d\ndisk %d\n", metrics, int64(memory.Anon), int64(disk.total()))
 	for _, r := range soakResources {
 		_, rest, _ := strings.Cut(text, "\n"+r.metric+" ")
@@ -239,25 +255,25 @@ func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
 		columns = append(columns, p.name)
 	}
 	work := e.table(fmt.Sprintf("%v, %v, %d restarts", t, e.window, e.turns), columns...)
-	row := func(name string, value func(soak.Outcome) int) {
+	row := func(to *table, name string, value func(soak.Outcome) int) {
 		cells := []any{name}
 		for _, p := range parts {
 			cells = append(cells, count(value(p.outcome)))
 		}
-		work.row(cells...)
+		to.row(cells...)
 	}
-	row("acknowledged jobs", func(o soak.Outcome) int { return o.Acknowledged })
-	row("lost", func(o soak.Outcome) int { return o.Lost })
-	row("corrupt", func(o soak.Outcome) int { return o.Corrupt })
-	row("run twice", func(o soak.Outcome) int { return o.Repeated })
-	row("out of order", func(o soak.Outcome) int { return o.Misordered })
-	row("wrong results", func(o soak.Outcome) int { return o.Wrong })
+	row(work, "acknowledged jobs", func(o soak.Outcome) int { return o.Acknowledged })
+	row(work, "lost", func(o soak.Outcome) int { return o.Lost })
+	row(work, "corrupt", func(o soak.Outcome) int { return o.Corrupt })
+	row(work, "run twice", func(o soak.Outcome) int { return o.Repeated })
+	row(work, "out of order", func(o soak.Outcome) int { return o.Misordered })
+	row(work, "wrong results", func(o soak.Outcome) int { return o.Wrong })
 
 	err = reportResourceTrends(e, parts, judged)
 
-	work = e.table("Features used", columns...)
+	features := e.table("Features used", columns...)
 	for _, feature := range soak.Features {
-		row(string(feature), func(o soak.Outcome) int { return o.Used[feature] })
+		row(features, string(feature), func(o soak.Outcome) int { return o.Used[feature] })
 	}
 	if !judged {
 		e.note("the limits do not apply: with fewer than %v jobs, the servers are still warming up", count(soak.SteadyJobs))
@@ -271,8 +287,9 @@ func reportResourceTrends(e *env, parts []*soakPart, judged bool) (err error) {
 	resources := e.table("Median in each third of the run", "deployment", "resource", "first", "second", "last", "limit")
 	for _, p := range parts {
 		for _, r := range soakResources {
-			// A restart resets everything but the disk usage.
-			if len(p.samples[r.metric]) < soakSamples || (p.name == "restarted" && r.metric != "disk") {
+			incomplete := len(p.samples[r.metric]) < soakSamples
+			resetByRestarts := p.name == "restarted" && r.metric != "disk"
+			if incomplete || resetByRestarts {
 				continue
 			}
 
@@ -282,7 +299,8 @@ func reportResourceTrends(e *env, parts []*soakPart, judged bool) (err error) {
 				}
 				return count(n)
 			}
-			trend := soak.TrendOf(p.samples[r.metric], r.slack, r.metric == "disk")
+			cyclic := r.metric == "disk"
+			trend := soak.TrendOf(p.samples[r.metric], r.slack, cyclic)
 			medians := trend.Medians
 			resources.row(p.name, r.name, value(medians[0]), value(medians[1]), value(medians[2]), value(trend.Limit))
 			if judged && !trend.Flat() {
@@ -291,7 +309,9 @@ func reportResourceTrends(e *env, parts []*soakPart, judged bool) (err error) {
 		}
 
 		used := p.outcome.Used
-		if n := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]; judged && n > 0 && n < soak.SteadyJobs {
+		n := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]
+		tooFewJobs := n > 0 && n < soak.SteadyJobs
+		if judged && tooFewJobs {
 			err = errors.Join(err, fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", p.name, n))
 		}
 	}

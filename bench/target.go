@@ -117,7 +117,8 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 			e.note("append is left out: it is no server, so -fsync-delay does not apply to it")
 			continue
 		}
-		if !t.supports(e.Scenario) || (filter != nil && !filter(t)) {
+		rejected := filter != nil && !filter(t)
+		if !t.supports(e.Scenario) || rejected {
 			e.note("%s is left out: it does not support this scenario", t.name)
 			continue
 		}
@@ -190,9 +191,9 @@ func parseServer(word string) (t target, err error) {
 	t.viaFollower = viaFollower
 
 	if !known || !t.supportsModifiers(kind, setting) {
-		err = fmt.Errorf("no server %q: -help lists the known ones", word)
+		return t, fmt.Errorf("no server %q: -help lists the known ones", word)
 	}
-	return t, err
+	return t, nil
 }
 
 // supportsModifiers reports whether a kind of server can run with t's combination of 3x, +tls and +follower.
@@ -214,12 +215,12 @@ const targetUsage = `measure a running server too, as name=protocol@addr[+http-a
 get takes, delete acks), memcached, tycoon (Kyoto Tycoon's plug-in), kestrel (Kestrel, Darner, Siberite), beanstalkd,
 redis, valkey, jetstream`
 
-// parseTarget reads a -target.
+// parseTarget reads a -target: NAME=PROTOCOL@ADDRESS[+ADMIN_ADDRESS].
 func parseTarget(value string) (target, error) {
-	name, rest, ok := strings.Cut(value, "=")
-	protocol, addr, ok2 := strings.Cut(rest, "@")
+	name, rest, hasProtocol := strings.Cut(value, "=")
+	protocol, addr, hasAddr := strings.Cut(rest, "@")
 	addr, admin, _ := strings.Cut(addr, "+")
-	if !ok || !ok2 || name == "" || addr == "" {
+	if !hasProtocol || !hasAddr || name == "" || addr == "" {
 		return target{}, fmt.Errorf("%q is not of the form name=protocol@addr", value)
 	}
 	if !slices.Contains(client.Protocols(), protocol) {
@@ -269,20 +270,22 @@ func (s *server) startSingle(ctx context.Context, e *env, flags []string) (err e
 	} else {
 		s.data, err = os.MkdirTemp(e.dir, "data-")
 	}
-	if err != nil || s.protocol == "append" {
+	if err != nil {
 		return err
+	}
+	if s.protocol == "append" {
+		return nil // It is only a file, with no process to start.
 	}
 
 	if s.isQserver {
 		if s.binary == "" {
-			s.binary, err = e.qserver(ctx)
+			if s.binary, err = e.qserver(ctx); err != nil {
+				return err
+			}
 		}
 		s.flags = slices.Concat(s.flags, strings.Fields(e.serverFlags), flags)
 	}
-	if err == nil {
-		err = s.launch(ctx, e)
-	}
-	return err
+	return s.launch(ctx, e)
 }
 
 // runPeer starts a peer on its data directory.

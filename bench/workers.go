@@ -119,7 +119,8 @@ func (w *workersRun) contenders(ctx context.Context, e *env, language string, se
 func measureWorkers(ctx context.Context, e *env, t *table, all []contender, concurrency int) error {
 	last := make([]workerRound, len(all))
 	err := inRounds(1, all, func(i int, c contender) (err error) {
-		last[i], err = c.drain(ctx, concurrency, 2*concurrency, 100+10*concurrency)
+		untimed, timed := 2*concurrency, 100+10*concurrency
+		last[i], err = c.drain(ctx, concurrency, untimed, timed)
 		return err
 	})
 	if err != nil {
@@ -130,9 +131,12 @@ func measureWorkers(ctx context.Context, e *env, t *table, all []contender, conc
 	err = inRounds(e.turns, all, func(i int, c contender) (err error) {
 		jobsIn := func(d time.Duration) int { return max(2*concurrency, int(float64(last[i].rate)*d.Seconds())) }
 		last[i], err = c.drain(ctx, concurrency, jobsIn(e.warm), jobsIn(e.window))
+		if err != nil {
+			return err
+		}
 		rates[i] = append(rates[i], last[i].rate)
 		cpu[i] = append(cpu[i], last[i].cpu)
-		return err
+		return nil
 	})
 	if err != nil {
 		return err
@@ -163,9 +167,13 @@ func (c contender) drain(ctx context.Context, concurrency, untimed, timed int) (
 	if err != nil {
 		return workerRound{}, err
 	}
+	if err := r.verify(bodies); err != nil {
+		return workerRound{}, err
+	}
+
 	return workerRound{
 		library: r.Library,
 		rate:    rate(float64(timed) / (r.End.Seconds - r.Start.Seconds)),
 		cpu:     microseconds((r.End.CPUMicros - r.Start.CPUMicros) / float64(timed)),
-	}, r.verify(bodies)
+	}, nil
 }

@@ -20,12 +20,17 @@ func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (m Leased, err e
 	}
 
 	line, err := c.line()
-	if err != nil || string(line) == "END" {
+	if err != nil {
 		return m, err
 	}
+	if string(line) == "END" {
+		return m, nil
+	}
 
+	// VALUE KEY FLAGS LENGTH RECEIPT
 	rest, ok := bytes.CutPrefix(line, []byte("VALUE "))
-	flags, rest := number(rest[bytes.IndexByte(rest, ' ')+1:])
+	afterKey := rest[bytes.IndexByte(rest, ' ')+1:]
+	flags, rest := number(afterKey)
 	n, rest := number(rest)
 	receipt, rest := number(rest)
 	hasNumbers := flags >= 0 && n >= 0 && receipt >= 0

@@ -111,28 +111,34 @@ func (c *Memcache) ReadDeleted() (bool, error) {
 // ReadValue reads the reply of a get, or the next value of a batch of meta commands.
 func (c *Memcache) ReadValue() (body []byte, flags uint32, err error) {
 	line, err := c.line()
-	if err != nil || string(line) == "END" || string(line) == "MN" {
+	if err != nil {
 		return nil, 0, err
 	}
+	if string(line) == "END" || string(line) == "MN" {
+		return nil, 0, nil
+	}
 
-	var f, n int64
+	var rawFlags, length int64
 	end := "\r\n"
 	rest, ok := bytes.CutPrefix(line, []byte("VA ")) // VA 2 f4
 	if ok {
-		n, rest = number(rest)
+		length, rest = number(rest)
 		rest, ok = bytes.CutPrefix(rest, []byte(" f"))
-		f, rest = number(rest)
-	} else if rest, ok = bytes.CutPrefix(line, []byte("VALUE ")); ok { // VALUE key 4 2
-		f, rest = number(rest[bytes.IndexByte(rest, ' ')+1:])
-		n, rest = number(rest)
+		rawFlags, rest = number(rest)
+	} else { // VALUE key 4 2
+		rest, ok = bytes.CutPrefix(line, []byte("VALUE "))
+		afterKey := rest[bytes.IndexByte(rest, ' ')+1:]
+		rawFlags, rest = number(afterKey)
+		length, rest = number(rest)
 		end = "\r\nEND\r\n"
 	}
-	if !ok || f < 0 || n < 0 || len(rest) != 0 {
+	hasNumbers := rawFlags >= 0 && length >= 0
+	if !ok || !hasNumbers || len(rest) != 0 {
 		return nil, 0, replyError("get", line)
 	}
 
-	body, err = c.body("get", n, end)
-	return body, uint32(f), err
+	body, err = c.body("get", length, end)
+	return body, uint32(rawFlags), err
 }
 
 // AppendMetaSet buffers a meta set that gets a reply only if it fails.

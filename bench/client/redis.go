@@ -105,10 +105,14 @@ func (c *redis) Count() (sum int64, err error) {
 		return 0, err
 	}
 	lists, err := c.reply("KEYS", '*')
-	if err != nil || lists <= 0 {
+	if err != nil {
 		return 0, err
 	}
+	if lists <= 0 {
+		return 0, nil
+	}
 
+	// Pipeline an LLEN for each key.
 	for range lists {
 		n, err := c.reply("KEYS", '$')
 		if err != nil {

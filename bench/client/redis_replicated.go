@@ -33,14 +33,18 @@ func (c *replicatedRedis) Flush() error {
 
 func (c *replicatedRedis) ReadStored() error {
 	c.unread--
-	if err := c.redis.ReadStored(); err != nil || c.unread > 0 {
+	if err := c.redis.ReadStored(); err != nil {
 		return err
+	}
+	if c.unread > 0 {
+		return nil // WAIT and WAITAOF follow only the last enqueue of a pipeline.
 	}
 
 	if _, err := c.reply("WAIT", ':'); err != nil {
 		return err
 	}
 
+	// WAITAOF returns the number of fsyncs on the primary, and then on replicas.
 	if _, err := c.reply("WAITAOF", '*'); err != nil {
 		return err
 	}

@@ -26,20 +26,27 @@ func (c SortedSet) Pop(key []byte, n int64, receive func(body []byte) error) (in
 	}
 
 	items, err := c.reply("ZPOPMIN", '*')
+	if err != nil {
+		return 0, err
+	}
+
 	for i := range items { // members alternate with scores
 		length, err := c.reply("ZPOPMIN", '$')
 		if err != nil {
 			return 0, err
 		}
 		body, err := c.body("ZPOPMIN", length, "\r\n")
-		if err == nil && i%2 == 0 {
-			err = receive(body)
-		}
 		if err != nil {
 			return 0, err
 		}
+		if isScore := i%2 == 1; isScore {
+			continue
+		}
+		if err := receive(body); err != nil {
+			return 0, err
+		}
 	}
-	return items / 2, err
+	return items / 2, nil
 }
 
 func (c SortedSet) bulkNumber(n int64) {

@@ -160,20 +160,30 @@ func (d *Disk) openRoot() (*os.File, error) {
 		return nil, err
 	}
 
-	var path, image, device unix.Stat_t
-	loop, err := unix.IoctlLoopGetStatus64(int(d.device.Fd()))
-	err = errors.Join(err, unix.Fstat(int(root.Fd()), &path), unix.Stat(d.image(), &image), unix.Fstat(int(d.device.Fd()), &device))
-	if err == nil {
-		err = identity{
-			path: fileID{uint64(path.Dev), path.Ino}, image: fileID{uint64(image.Dev), image.Ino},
-			device: uint64(device.Rdev), backing: fileID{loop.Device, loop.Inode},
-		}.verify()
-	}
-	if err != nil {
+	if err := d.verifyRoot(root); err != nil {
 		root.Close()
 		return nil, fmt.Errorf("refusing to touch %s: %w", d.Path(), err)
 	}
 	return root, nil
+}
+
+// verifyRoot checks that root is the root directory of this disk's file system.
+func (d *Disk) verifyRoot(root *os.File) error {
+	var path, image, device unix.Stat_t
+	loop, loopErr := unix.IoctlLoopGetStatus64(int(d.device.Fd()))
+	pathErr := unix.Fstat(int(root.Fd()), &path)
+	imageErr := unix.Stat(d.image(), &image)
+	deviceErr := unix.Fstat(int(d.device.Fd()), &device)
+	if err := errors.Join(loopErr, pathErr, imageErr, deviceErr); err != nil {
+		return err
+	}
+
+	return identity{
+		path:    fileID{uint64(path.Dev), path.Ino},
+		image:   fileID{uint64(image.Dev), image.Ino},
+		device:  uint64(device.Rdev),
+		backing: fileID{loop.Device, loop.Inode},
+	}.verify()
 }
 
 // Sync makes all writes so far durable.
@@ -213,7 +223,9 @@ func (d *Disk) Remount() error {
 
 	// A mount namespace that was created meanwhile has a copy of the mount, which would keep the old page cache alive. Removing the
 	// mount point detaches such copies, and an exclusive open proves that none is left.
-	if err := errors.Join(os.Remove(d.Path()), os.Mkdir(d.Path(), 0o700)); err != nil {
+	removeErr := os.Remove(d.Path())
+	mkdirErr := os.Mkdir(d.Path(), 0o700)
+	if err := errors.Join(removeErr, mkdirErr); err != nil {
 		return err
 	}
 	err := whileBusy(func() error {

@@ -168,11 +168,14 @@ func (w *Workload) http(ctx context.Context, method, path, body string, v any) e
 	defer resp.Body.Close()
 
 	answer, err := io.ReadAll(resp.Body)
-	if err == nil && resp.StatusCode/100 != 2 {
-		err = fmt.Errorf("%s %s: %s: %.200s", method, path, resp.Status, answer)
-	}
-	if err != nil || v == nil {
+	if err != nil {
 		return err
+	}
+	if resp.StatusCode/100 != 2 {
+		return fmt.Errorf("%s %s: %s: %.200s", method, path, resp.Status, answer)
+	}
+	if v == nil {
+		return nil
 	}
 	return json.Unmarshal(answer, v)
 }

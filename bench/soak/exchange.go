@@ -125,9 +125,15 @@ func sendBinary(address, command, key, body string) (string, error) {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(progressTimeout))
 
-	op := map[string]struct{ code, extras byte }{"get": {0, 0}, "set": {1, 8}, "delete": {4, 0}}[command]
+	ops := map[string]struct{ code, extras byte }{"get": {0, 0}, "set": {1, 8}, "delete": {4, 0}}
+	op := ops[command]
 	payload := append(make([]byte, op.extras), key+body...)
-	header := []byte{0x80, op.code, 3: byte(len(key)), 4: op.extras, 11: byte(len(payload)), 23: 0}
+	header := make([]byte, 24)
+	header[0] = 0x80 // marks a request
+	header[1] = op.code
+	header[3] = byte(len(key))
+	header[4] = op.extras
+	header[11] = byte(len(payload))
 	if _, err := conn.Write(append(header, payload...)); err != nil {
 		return "", err
 	}
@@ -137,9 +143,12 @@ func sendBinary(address, command, key, body string) (string, error) {
 	}
 	payload = make([]byte, binary.BigEndian.Uint32(header[8:]))
 	_, err = io.ReadFull(conn, payload)
+
+	const firstServerError = 0x82
 	extras, status := header[4], header[7]
-	if status >= 0x82 {
+	if status >= firstServerError {
 		err = fmt.Errorf("server error %#x: %s", status, payload)
 	}
-	return fmt.Sprintf("status %d cas %d %q", status, binary.BigEndian.Uint64(header[16:]), payload[extras:]), err
+	cas := binary.BigEndian.Uint64(header[16:])
+	return fmt.Sprintf("status %d cas %d %q", status, cas, payload[extras:]), err
 }

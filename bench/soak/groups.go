@@ -42,24 +42,34 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 	r := &groupRound{groups: make(map[int]int), pending: make(map[int]bool), failing: make(map[int]bool)}
 	w.enqueueGroups(ctx, c, r, round)
 
-	for progress, connection := time.Now(), c.Next; len(r.pending) > 0 && ctx.Err() == nil; {
+	lastDelivery := time.Now()
+	connection := c.Next
+	for len(r.pending) > 0 && ctx.Err() == nil {
 		began := time.Now()
 		var held []heldJob
-		for job := w.lease(ctx, c, grouped); job.Body != nil; job = w.lease(ctx, c, grouped) {
+		for {
+			job := w.lease(ctx, c, grouped)
+			if job.Body == nil {
+				break
+			}
 			if c.Next != connection && len(w.Addresses) > 1 { // only a failover may undo acks
 				r.order.Restart()
 			}
 			connection = c.Next
-			if n, intact := w.tally.Identify(job.Body); intact {
-				r.add("connection %d leased job %d with receipt %d", connection, n, job.Receipt)
-				r.order.Deliver(n)
-				held = append(held, heldJob{n, job.Receipt, string(job.Body)})
-				progress = time.Now()
+
+			n, intact := w.tally.Identify(job.Body)
+			if !intact {
+				continue
 			}
+			r.add("connection %d leased job %d with receipt %d", connection, n, job.Receipt)
+			r.order.Deliver(n)
+			held = append(held, heldJob{n, job.Receipt, string(job.Body)})
+			lastDelivery = time.Now()
 		}
 
-		w.record(ctx, groupJobs, len(held), r.checkLimits(held, time.Since(began)))
-		if began.Sub(progress) > progressTimeout {
+		limitErr := r.checkLimits(held, time.Since(began))
+		w.record(ctx, groupJobs, len(held), limitErr)
+		if began.Sub(lastDelivery) > progressTimeout {
 			w.record(ctx, groupJobs, 0, r.wrongResult("jobs are not delivered: %v", r.pending))
 			break
 		}

@@ -49,7 +49,8 @@ func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, rou
 
 		got, err := w.sendRecorded(ctx, c, keyChanges, request)
 		k.add("%s: %s, error %v", request, got, err)
-		w.record(ctx, keyChanges, 1, k.change(command, version, got, err))
+		changeErr := k.change(command, version, got, err)
+		w.record(ctx, keyChanges, 1, changeErr)
 		if err != nil {
 			break // the key may have two jobs now, of which a set would replace only one
 		}
@@ -65,27 +66,33 @@ type jobKey struct {
 
 // change records a command and checks its response. After an error, the outcome is unknown.
 func (k *jobKey) change(command string, version int, got string, err error) error {
-	free := k.versions.Allows(nil)
+	free := k.versions.Allows(nil) // The key has no job.
 	want, changes := "STORED", true
 	switch {
 	case command == "delete" && free:
 		want, changes = "NOT_FOUND", false
 	case command == "delete":
-		want, version = "DELETED", tally.Canceled
+		want = "DELETED"
+		version = tally.Canceled
 	case command == "add" && !free, command == "replace" && free:
 		want, changes = "NOT_STORED", false
 	}
-	if err == nil && got != want {
+
+	if err != nil {
+		if changes {
+			k.versions.Send(version) // It may have taken effect.
+		}
+		return err
+	}
+	if got != want {
 		return k.wrongResult("the last response is not %s", want)
 	}
 
 	if changes {
 		k.versions.Send(version)
-		if err == nil {
-			k.versions.Confirm()
-		}
+		k.versions.Confirm()
 	}
-	return err
+	return nil
 }
 
 func (k *jobKey) check(delivered []int) error {

@@ -90,21 +90,26 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 	w.producers.Go(func() { w.runChores(ctx, producing) })
 	w.producers.Go(func() { w.runScripts(ctx, producing) })
 	w.producers.Go(func() { w.keepBacklog(ctx, producing) })
-	for _, round := range []func(context.Context, *client.Roaming, int){w.runGroups, w.runKey} {
-		w.producers.Go(func() {
-			c := &client.Roaming{Addresses: w.Addresses}
-			defer c.Disconnect()
-			w.everyNJobs(producing, jobsPerChore, func(i int) { round(ctx, c, i) })
-		})
-	}
+	w.producers.Go(func() { w.repeatRounds(ctx, producing, w.runGroups) })
+	w.producers.Go(func() { w.repeatRounds(ctx, producing, w.runKey) })
 	w.producers.Go(func() {
-		w.everyNJobs(producing, jobsPerBackup, func(int) { w.record(ctx, Backups, 1, w.Backup(ctx)) })
+		w.everyNJobs(producing, jobsPerBackup, func(int) {
+			err := w.Backup(ctx)
+			w.record(ctx, Backups, 1, err)
+		})
 	})
 
 	for i := range workers {
 		w.workers.Go(func() { w.work(ctx, i) })
 	}
 	return w, nil
+}
+
+// repeatRounds periodically calls round, with a connection of its own, until producing is canceled.
+func (w *Workload) repeatRounds(ctx, producing context.Context, round func(context.Context, *client.Roaming, int)) {
+	c := &client.Roaming{Addresses: w.Addresses}
+	defer c.Disconnect()
+	w.everyNJobs(producing, jobsPerChore, func(i int) { round(ctx, c, i) })
 }
 
 // configureQueues creates the settings and the recurring job that the workload relies on.
@@ -175,12 +180,15 @@ func (w *Workload) produce(ctx, producing context.Context) {
 
 	w.everyNJobs(producing, 1, func(i int) {
 		n, body := w.tally.Next()
-		feature, option := Priorities, fmt.Sprint("/pri=", i%7)
+		var feature Feature
+		var option string
 		switch i % 4 {
 		case 1:
 			feature, option = Delays, fmt.Sprintf("/delay=%dms", 100+i%3000)
 		case 2:
 			feature, option = Duplicates, fmt.Sprint("/dedup=", n)
+		default:
+			feature, option = Priorities, fmt.Sprint("/pri=", i%7)
 		}
 
 		key := []byte(jobs + option)
@@ -211,7 +219,11 @@ func (w *Workload) work(ctx context.Context, worker int) {
 		disturbances := w.disturbances.Load()
 		ok := c.Try(ctx, func() (err error) {
 			job, err = c.Memcache().Lease([]byte(jobs), time.Second, lease)
-			w.record(ctx, Leases, min(1, len(job.Body)), err)
+			leased := 0
+			if len(job.Body) > 0 {
+				leased = 1
+			}
+			w.record(ctx, Leases, leased, err)
 			return err
 		})
 		if !ok || job.Body == nil {
@@ -224,7 +236,9 @@ func (w *Workload) work(ctx context.Context, worker int) {
 			c.Ack(ctx, []byte(jobs), job.Receipt)
 		case w.shouldFail(n):
 			w.try(ctx, c, Failures, func() error {
-				return c.Set(fmt.Appendf(nil, "%s/fail/id=%d", jobs, job.Receipt), 0, fmt.Append(nil, "no user ", n))
+				key := fmt.Appendf(nil, "%s/fail/id=%d", jobs, job.Receipt)
+				reason := fmt.Append(nil, "no user ", n)
+				return c.Set(key, 0, reason)
 			})
 		default:
 			w.finish(ctx, c, job, n, disturbances)
@@ -286,8 +300,10 @@ func (w *Workload) Finish(ctx context.Context) (Outcome, error) {
 	return o, errors.Join(err, w.err, errors.Join(w.wrong[:min(o.Wrong, wrongShown)]...), o.verdict(w.Restarts))
 }
 
+// awaitEmpty waits until the queues jobs and expiring are empty. Meanwhile, it redrives dead jobs.
 func (w *Workload) awaitEmpty(ctx context.Context) error {
-	for limit := time.Now().Add(lease + time.Minute); ; time.Sleep(200 * time.Millisecond) {
+	limit := time.Now().Add(lease + time.Minute)
+	for {
 		var page struct {
 			Queues []struct {
 				Name        string
@@ -300,7 +316,8 @@ func (w *Workload) awaitEmpty(ctx context.Context) error {
 				n, err := w.redrive(ctx, nil, 0)
 				w.record(ctx, Redrives, n, err)
 			}
-			if (q.Name == jobs || q.Name == expiring) && q.Items+q.Dead > 0 {
+			mustDrain := q.Name == jobs || q.Name == expiring
+			if mustDrain && q.Items+q.Dead > 0 {
 				err = errors.Join(err, fmt.Errorf("%d messages remain in the queue %s", q.Items+q.Dead, q.Name))
 			}
 		}
@@ -308,6 +325,7 @@ func (w *Workload) awaitEmpty(ctx context.Context) error {
 		if err == nil || ctx.Err() != nil || time.Now().After(limit) {
 			return err
 		}
+		time.Sleep(200 * time.Millisecond)
 	}
 }
 

@@ -41,11 +41,12 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 	type progress struct{ position, restarts int }
 	reached := make(map[int]progress)
 	for _, d := range o.deliveries {
-		position := positions[d.n]
-		last := reached[o.groups[d.n]]
-		if position == 0 {
+		position, tracked := positions[d.n]
+		if !tracked {
 			continue
 		}
+		group := o.groups[d.n]
+		last := reached[group]
 
 		checked++
 		skipped := position > last.position+1
@@ -53,7 +54,7 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 		if skipped || wentBack {
 			wrong++
 		}
-		reached[o.groups[d.n]] = progress{position, d.restarts}
+		reached[group] = progress{position, d.restarts}
 	}
 	return checked, wrong
 }
