@@ -117,8 +117,8 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 			e.note("append is left out: it is no server, so -fsync-delay does not apply to it")
 			continue
 		}
-		rejected := filter != nil && !filter(t)
-		if !t.supports(e.Scenario) || rejected {
+		suitable := t.supports(e.Scenario) && (filter == nil || filter(t))
+		if !suitable {
 			e.note("%s is left out: it does not support this scenario", t.name)
 			continue
 		}
