@@ -147,7 +147,7 @@ func (w *writer) open() (err error) {
 
 // loadFiles finds the closed files and the active one, which need not exist.
 func (w *writer) loadFiles() error {
-	files, err := w.listFiles()
+	files, err := w.repairAndPruneFiles()
 	if err != nil {
 		return err
 	}
@@ -174,9 +174,9 @@ func (w *writer) loadFiles() error {
 	return nil
 }
 
-// listFiles returns the files of entries, oldest first. It repairs the plain ones, and removes those that are no longer
-// needed.
-func (w *writer) listFiles() (files []file, err error) {
+// repairAndPruneFiles repairs the plain log files, and removes those that are duplicates or have lost their contents.
+// It returns the log files that remain, oldest first.
+func (w *writer) repairAndPruneFiles() (files []file, err error) {
 	entries, err := os.ReadDir(w.Dir) // sorted, so a compressed file precedes the plain file that it was made from
 	if err != nil {
 		return nil, err
