@@ -55,8 +55,7 @@ func (f file) compressedName() string {
 	return fmt.Sprintf("%010d-%s-%s%s", f.number, fromNanos(f.from).Format(nameLayout), fromNanos(f.to).Format(nameLayout), compressedSuffix)
 }
 
-// parseName extracts the number and period from a file name. It does not validate: the name belongs to the log only if
-// it equals f.name().
+// parseName extracts the number and period from a file name. It does not validate: see isLogFileName.
 func parseName(name string) (f file) {
 	parts := strings.Split(strings.TrimSuffix(strings.TrimSuffix(name, compressedSuffix), plainSuffix), "-")
 	f.number, _ = strconv.ParseInt(parts[0], 10, 64)
@@ -68,6 +67,10 @@ func parseName(name string) (f file) {
 	}
 	return f
 }
+
+// isLogFileName reports whether name is that of a plain or compressed log file. Only such a name is unchanged by
+// parsing it and formatting the result.
+func isLogFileName(name string) bool { return parseName(name).name() == name }
 
 // extendPeriod extends the file's period to cover that of g.
 func (f *file) extendPeriod(g apitypes.Gap) {
@@ -177,15 +180,13 @@ func (w *writer) loadFiles() error {
 // repairAndPruneFiles repairs the plain log files, and removes those that are duplicates or have lost their contents.
 // It returns the log files that remain, oldest first.
 func (w *writer) repairAndPruneFiles() (files []file, err error) {
-	entries, err := os.ReadDir(w.Dir) // sorted, so a compressed file precedes the plain file that it was made from
+	listing, err := os.ReadDir(w.Dir) // sorted, so a compressed file precedes the plain file that it was made from
 	if err != nil {
 		return nil, err
 	}
+	listing = slices.DeleteFunc(listing, func(e fs.DirEntry) bool { return !isLogFileName(e.Name()) })
 
-	// Ignore files whose names are not of the log's making.
-	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return e.Name() != parseName(e.Name()).name() })
-
-	for i, e := range entries {
+	for i, e := range listing {
 		f := parseName(e.Name())
 		if f.compressed {
 			info, err := e.Info()
@@ -201,10 +202,12 @@ func (w *writer) repairAndPruneFiles() (files []file, err error) {
 			return nil, err
 		}
 
-		// Remove a plain file that has already been compressed, or that is empty without being the newest.
-		// recordMissingFiles reports the hole that the latter leaves.
+		// The file was compressed, but its plain original was left behind.
 		isDuplicate := len(files) > 0 && files[len(files)-1].number == f.number
-		isLost := f.size == 0 && i < len(entries)-1
+
+		// Only the newest file may be empty. recordMissingFiles reports the hole that removing an older one leaves.
+		isLost := f.size == 0 && i < len(listing)-1
+
 		if isDuplicate || isLost {
 			if err := w.remove(f.name()); err != nil {
 				return nil, err
