@@ -62,7 +62,7 @@ func (c *Counts[T]) Total() (n uint64) {
 }
 
 // Quantile estimates the q-quantile, for q from 0 to 1, by linear interpolation within its bucket. The result is 0
-// for an empty histogram, and never exceeds a known Max.
+// for an empty histogram, and exceeds a known Max only if the whole bucket does: see bucketRange.
 func (c *Counts[T]) Quantile(q float64) time.Duration {
 	rank := q * float64(c.Total())
 	below := 0.0
@@ -75,19 +75,28 @@ func (c *Counts[T]) Quantile(q float64) time.Duration {
 			return Bounds[i-1]
 		}
 
-		low, high := time.Duration(0), Bounds[i]
-		if i > 0 {
-			low = Bounds[i-1]
-		}
-		maxIsKnown := c.Max > 0 || i == 0 // in the first bucket, the maximum may really be 0
-		if maxIsKnown && c.Max < high {
-			high = max(low, c.Max)
-		}
-
+		low, high := c.bucketRange(i)
 		fraction := (rank - below) / float64(n)
 		return low + time.Duration(fraction*float64(high-low))
 	}
 	return 0
+}
+
+// bucketRange returns the bounds of bucket i, which must not be the last, with the upper one lowered to Max.
+//
+// Add keeps Max exact, but a histogram that was assembled from bucket counts may lack it, as that of Shared.Counts
+// does, or have one that was sampled separately. If such a Max is below the bucket, the range is just the lower bound.
+func (c *Counts[T]) bucketRange(i int) (low, high time.Duration) {
+	if i > 0 {
+		low = Bounds[i-1]
+	}
+	high = Bounds[i]
+
+	maxIsKnown := c.Max > 0 || i == 0 // in the first bucket, the maximum may really be 0
+	if maxIsKnown && c.Max < high {
+		high = max(low, c.Max)
+	}
+	return low, high
 }
 
 // Shared is a histogram that is safe for concurrent use. The zero value is empty.
