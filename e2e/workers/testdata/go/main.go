@@ -34,21 +34,36 @@ func main() {
 		})
 	}
 	flag.Parse()
-	if flag.Arg(0) == "handle" {
-		body, err := io.ReadAll(os.Stdin)
-		check(err)
-		check(handle(context.Background(), &qserver.Job{Body: body}))
-		return
+
+	switch flag.Arg(0) {
+	case "handle":
+		handleStdin()
+	case "produce":
+		produce(newClient(*url))
+	default: // "work"
+		w.Client = newClient(*url)
+		w.Queues = flag.Args()[1:]
+		w.Handler = handle
+		workUntilSignal(&w)
 	}
-	client, err := qserver.NewClient(*url)
+}
+
+func newClient(url string) *qserver.Client {
+	client, err := qserver.NewClient(url)
 	check(err)
-	if flag.Arg(0) == "produce" {
-		produce(client)
-		return
-	}
+	return client
+}
+
+// handleStdin handles one job, whose body is the standard input.
+func handleStdin() {
+	body, err := io.ReadAll(os.Stdin)
+	check(err)
+	check(handle(context.Background(), &qserver.Job{Body: body}))
+}
+
+func workUntilSignal(w *qserver.Worker) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
-	w.Client, w.Queues, w.Handler = client, flag.Args()[1:], handle
 	check(w.Run(ctx))
 }
 
