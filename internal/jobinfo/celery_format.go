@@ -14,9 +14,6 @@ func markPythonSyntax(n *node) *node {
 	return n
 }
 
-// pythonBytes need no escape in a string. Celery does not escape a backslash.
-var pythonBytes = newByteSet(strings.ReplaceAll(plainASCII, "'", "") + `"\`)
-
 var pythonLiterals = map[string]string{"null": "None", "true": "True", "false": "False"}
 
 // pythonValue returns what Python writes for a constant, or for kombu's JSON of a Decimal or UUID. For other values it returns n.

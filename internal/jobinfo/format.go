@@ -64,7 +64,7 @@ func printableName(name string) string {
 }
 
 func isPlain(text string, limit int) bool {
-	return len(text) <= limit && printableBytes.prefixLen(text) == len(text)
+	return len(text) <= limit && unquotedBytes.prefixLen(text) == len(text)
 }
 
 // lineWriter formats values as one line of printable text. It ends with an ellipsis after limit bytes, which also bounds the work
@@ -138,13 +138,13 @@ func (l *lineWriter) writeValue(n *node) {
 func (l *lineWriter) writeQuoted(n *node) {
 	if l.python {
 		l.writePunctuation("'")
-		l.writeEscaped(l.maskedText(n), "'")
+		l.writeEscaped(l.maskedText(n), singleQuoted)
 		l.closeValue(n, "'")
 		return
 	}
 
 	l.writePunctuation(`"`)
-	l.writeEscaped(l.maskedText(n), `"\`)
+	l.writeEscaped(l.maskedText(n), doubleQuoted)
 	l.closeValue(n, `"`)
 }
 
@@ -253,21 +253,35 @@ func (l *lineWriter) endWithEllipsis() {
 }
 
 // writeUnquoted is writeEscaped for text outside of quotes, in which no visible character needs an escape.
-func (l *lineWriter) writeUnquoted(text string) { l.writeEscaped(text, "") }
+func (l *lineWriter) writeUnquoted(text string) { l.writeEscaped(text, unquoted) }
 
-// writeEscaped appends text up to the line's limit. It escapes invalid UTF-8, invisible characters and those in special.
-func (l *lineWriter) writeEscaped(text, special string) {
+// quoteStyle is how a text is quoted. Its value lists the visible characters that need an escape.
+type quoteStyle string
+
+const (
+	unquoted     quoteStyle = ""
+	doubleQuoted quoteStyle = `"\`
+	singleQuoted quoteStyle = "'" // as in Celery's headers, which do not escape a backslash
+)
+
+// writeEscaped appends text up to the line's limit. It escapes invalid UTF-8, invisible characters and those that style
+// lists. The caller writes the quotes.
+//
+// If l.decoded is set, the line is for a search. Then nothing is escaped, and JSON or serialized PHP in text is decoded.
+func (l *lineWriter) writeEscaped(text string, style quoteStyle) {
 	if l.decoded {
 		l.writeDecoded(text)
 		return
 	}
 
-	verbatim := plainBytes
-	switch special {
-	case "":
-		verbatim = printableBytes
-	case "'":
-		verbatim = pythonBytes
+	var verbatim *byteSet
+	switch style {
+	case unquoted:
+		verbatim = unquotedBytes
+	case doubleQuoted:
+		verbatim = doubleQuotedBytes
+	case singleQuoted:
+		verbatim = singleQuotedBytes
 	}
 
 	for text != "" && !l.full {
@@ -284,9 +298,9 @@ func (l *lineWriter) writeEscaped(text, special string) {
 		r, size := utf8.DecodeRuneInString(text)
 		char := text[:size]
 		text = text[size:]
-		if r == '\'' && special == "'" {
+		if r == '\'' && style == singleQuoted {
 			char = `\'`
-		} else if !utf8.ValidString(char) || isInvisible(r) || strings.ContainsRune(special, r) {
+		} else if !utf8.ValidString(char) || isInvisible(r) || strings.ContainsRune(string(style), r) {
 			escaped := strconv.AppendQuote(make([]byte, 0, 16), char)
 			char = string(escaped[1 : len(escaped)-1]) // without the quotes
 		}

@@ -132,7 +132,7 @@ func (p *jsonParser) skipElements(depth int) *node {
 // readString reads a string after its opening quote. If the string is incomplete, nothing remains to be read.
 func (p *jsonParser) readString() (text string, complete bool) {
 	raw := p.rest
-	end := plainBytes.prefixLen(raw)
+	end := doubleQuotedBytes.prefixLen(raw)
 	if end < len(raw) && raw[end] == '"' {
 		p.rest = raw[end+1:]
 		return raw[:end], true

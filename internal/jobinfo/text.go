@@ -15,12 +15,17 @@ const (
 )
 
 var (
-	digits         = newByteSet("0123456789")
-	hexDigits      = newByteSet("0123456789ABCDEFabcdef")
-	wordBytes      = newByteSet(alphanumerics + "_")
-	plainBytes     = newByteSet(plainASCII) // need no escape in a string
-	printableBytes = newByteSet(plainASCII + `"\`)
-	nestingBytes   = newByteSet(`"'()[]{}`)
+	digits       = newByteSet("0123456789")
+	hexDigits    = newByteSet("0123456789ABCDEFabcdef")
+	wordBytes    = newByteSet(alphanumerics + "_")
+	nestingBytes = newByteSet(`"'()[]{}`)
+)
+
+// The ASCII characters that need no escape, for each quoteStyle.
+var (
+	unquotedBytes     = newByteSet(plainASCII + `"\`) // all printable ones
+	doubleQuotedBytes = newByteSet(plainASCII)
+	singleQuotedBytes = newByteSet(strings.ReplaceAll(plainASCII, "'", "") + `"\`)
 )
 
 func newByteSet(members string) *byteSet {
