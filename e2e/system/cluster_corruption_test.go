@@ -22,13 +22,22 @@ func TestClusterDamage(t *testing.T) {
 	}
 	harness.PipeTo(t, lines.String(), "put", "jobs", "-lines", "-admin", c.leader().admin)
 	c.work(clusterProducers, 4)
+
+	const someBytes, allBytes = 8192, 1 << 30
+	const afterMetaPages = 2 * 16384
 	for _, tt := range []struct {
 		files string
 		at    int
+		size  int
 		copy  bool // it needs one; false: the file itself has what replaces the damaged part
 	}{
-		{"tree", 0, false}, {"tree", 65536, true}, {"ulog/*.ulog", 5000, true}, {"cluster/log/*.ulog", 5000, true}, {"cluster/votes", 0, true},
-		{"cluster/identity", 20, true}, {"cluster/snapshot", 20, true},
+		{"tree", 0, someBytes, false},
+		{"tree", afterMetaPages, allBytes, true}, // any single page may be free, because each checkpoint moves the root
+		{"ulog/*.ulog", 5000, someBytes, true},
+		{"cluster/log/*.ulog", 5000, someBytes, true},
+		{"cluster/votes", 0, someBytes, true},
+		{"cluster/identity", 20, someBytes, true},
+		{"cluster/snapshot", 20, someBytes, true},
 	} {
 		m := c.followers()[0]
 		for range 2 { // its logs are new after a copy, and must reach beyond the damage
@@ -45,7 +54,7 @@ func TestClusterDamage(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for i := tt.at; i < min(tt.at+8192, len(b)); i++ {
+			for i := tt.at; i < min(tt.at+tt.size, len(b)); i++ {
 				b[i] ^= 0x55
 			}
 			if err := os.WriteFile(path, b, 0o600); err != nil {
