@@ -147,11 +147,11 @@ func (a passwords) Remembers(name, password string) bool {
 	return ok && hmac.Equal(known[:], sum[:])
 }
 
-// Verify reports whether the password is the user's. It waits for the semaphore a.hashSlots, and returns false if ctx
-// is done first.
+// Verify reports whether the password is the user's. Hashing is slow, so the semaphore a.hashSlots limits how many
+// logins do it at once. Verify returns false if ctx is done while it waits for the semaphore.
 func (a passwords) Verify(ctx context.Context, name, password string) bool {
-	// After a restart, many clients send the same login at once. Another may have verified it while this one waited for
-	// its turn in the Checker. The check is repeated below, after the wait for the semaphore.
+	// After a restart, many clients send the same login at once, and only the first needs a hash. So look among the
+	// verified passwords both before and after the wait.
 	if a.Remembers(name, password) {
 		return true
 	}

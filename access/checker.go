@@ -63,15 +63,19 @@ type queue struct {
 	jammed    chan struct{} // closed while penalized is maxGuesses
 }
 
-// Check reports whether the credentials are correct. It may block while it waits for a turn, hashes the password,
-// or delays a wrong login. If it cannot decide, it returns the error of ctx or ErrTooManyLogins.
+// Check reports whether the credentials are correct, and slows down password guessing. Logins with the same address and
+// user name queue for one of maxGuesses turns, and a wrong login keeps its turn for an extra second. If Check cannot
+// decide, it returns the error of ctx or ErrTooManyLogins.
 func (c *Checker) Check(ctx context.Context, address, user, password string) (correct bool, err error) {
 	address = clientNetwork(address)
 	from := loginSource{address: address, user: user}
+
+	// The channel refused is non-nil only if the queue is full. It is closed once wrong logins hold every turn.
 	loginQueue, refused := c.joinQueue(from, maxGuesses)
 	defer c.leaveQueue(from, loginQueue)
 
-	// Remembered credentials need no turn, unless the queue is crowded.
+	// Credentials that were verified earlier skip the queue, unless it is crowded. Abandoned logins count toward the
+	// crowd, or a guesser could hang up whenever the response is not immediate, and try again.
 	queueFull := refused != nil
 	if !queueFull && c.mayBypass(loginQueue) && c.Passwords.Remembers(user, password) {
 		return true, nil

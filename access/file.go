@@ -64,7 +64,9 @@ func ParseFile(path string, text []byte) (*File, error) {
 	return f, nil
 }
 
-// addUser adds the user of a line, which is NAME:HASH or NAME:HASH:PERMISSIONS.
+// addUser parses a line of the auth file, NAME:HASH or NAME:HASH:PERMISSIONS, and adds its user to f. HASH is that of a
+// token if it starts with {SHA256}, and otherwise that of a password. A ! before it revokes the logins that used other
+// credentials.
 func (f *File) addUser(line string) (err error) {
 	name, rest, _ := strings.Cut(line, ":")
 	if err := CheckName(name); err != nil {
@@ -146,7 +148,8 @@ type Change struct {
 	Rights *Rights // nil keeps the current permissions
 }
 
-// Set returns the file's text with a user changed or added. Other lines stay as they are.
+// Set returns the file's text with a user changed or added. If c has no hash or no permissions, the user keeps the
+// current ones. Other lines stay as they are.
 func (f *File) Set(name string, c Change) []byte {
 	old := f.accounts[name]
 

@@ -62,8 +62,8 @@ func (g *grant) covers(queue string) bool {
 	return g.name == queue || (g.prefix && strings.HasPrefix(queue, g.name))
 }
 
-// Parse parses permissions in the syntax of the package comment. Empty text is an error, since that user could do
-// nothing.
+// Parse parses a space-separated list of VERBS=QUEUES, such as "put,see=mail.* take=sms,push". A queue name that ends
+// in * is a prefix. Empty text is an error, since that user could do nothing.
 func Parse(text string) (*Rights, error) {
 	parts := strings.Fields(text)
 	if len(parts) == 0 {
@@ -96,6 +96,8 @@ func Parse(text string) (*Rights, error) {
 	return r, nil
 }
 
+// parseVerbs converts a list such as "put,see" into a set of permissions. It includes the implied ones: manage implies
+// see, which implies count.
 func parseVerbs(list string) (rights Right, err error) {
 	for verb := range strings.SplitSeq(list, ",") {
 		if verb == "all" {

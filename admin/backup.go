@@ -27,8 +27,10 @@ type snapshotter interface {
 	Stats() storage.Stats
 }
 
-// backupHandler streams a backup, and audits it under the name action. It records a backup that was sent whole, unless
-// the client announces with ?confirm=true that it will do so once it has saved the file.
+// backupHandler returns the handler that streams a backup to the client. action is its name in the audit log.
+//
+// A complete backup updates the server's time of the last backup. With ?confirm=true, that is left to a second request,
+// which the client sends once it has saved the file.
 func (s *Server) backupHandler(action string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		backend := s.attached.Load()
@@ -55,6 +57,8 @@ func (s *Server) backupHandler(action string) http.Handler {
 			return
 		}
 
+		// If the store is corrupt, its snapshot may have only the messages that could be salvaged. The wrapper notes
+		// that.
 		source := &salvageWatcher{snapshotter: st}
 		sent, err := s.sendAuditedBackup(w, r, source, backend.audit, action)
 		if err != nil && sent == 0 {
@@ -66,7 +70,7 @@ func (s *Server) backupHandler(action string) http.Handler {
 			return
 		}
 
-		// A salvaged backup lacks the corrupt messages, and is not recorded as the last backup.
+		// A backup that lacks messages does not count as the last backup.
 		if !clientConfirms && !source.salvaged {
 			s.recordBackup()
 		}
@@ -117,7 +121,7 @@ func abortResponse(w http.ResponseWriter) {
 }
 
 // sendBackup streams a backup as the response body, and returns the number of bytes sent. The backup passes through a
-// spool in dataDir, so that a slow client does not keep the snapshot open.
+// spool, a temporary file in dataDir, so that a slow client does not keep the snapshot open.
 func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snapshotter, dataDir string) (sent int64, err error) {
 	buffer, err := newSpool(dataDir)
 	if err != nil {
@@ -127,8 +131,8 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	// Fill the spool in the background. The frame that explains a failure bypasses it, because the spool itself may be
-	// what has failed.
+	// Fill the spool in the background. A failed backup ends with a frame that tells the client why. That frame
+	// bypasses the spool, which may itself be what has failed.
 	failureFrame := make(chan []byte, 1)
 	go func() {
 		file, err := s.writeBackup(ctx, buffer, st)
@@ -152,9 +156,11 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 	return sent, err
 }
 
-// writeBackup takes a snapshot of st, verifies it and writes it to w in the backup format. It writes progress frames
-// during the checkpoint and the verification. file is nil if it fails before the header is written. The reporting
-// goroutine owns file and header until stopReports returns, so they need no lock.
+// writeBackup takes a snapshot of st, verifies it and writes it to w in the backup format. The snapshot has to wait for
+// a checkpoint, so progress frames show the client that the server is still working.
+//
+// It returns the file's writer even with an error, so that the caller can encode that error for the client. file is nil
+// only if the header was not written.
 func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (file *backupfile.Writer, err error) {
 	header := backupfile.Header{Created: time.Now().UTC().Truncate(time.Second), Version: s.Version}
 	var master Master
@@ -176,7 +182,8 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		return err
 	}
 
-	// Until the snapshot exists, report how many records the checkpoint has yet to write.
+	// Until the snapshot exists, report how many records the checkpoint has yet to write. The reporting goroutine owns
+	// file and header until stopReports returns, so they need no lock.
 	startLSN := st.Stats().LSN
 	stopReports := reportCheckpoint(st, func(stats storage.Stats) error {
 		if err := ensureHeader(startLSN); err != nil {
@@ -238,8 +245,9 @@ func writeTree(file *backupfile.Writer, snapshot *storage.Snapshot, headerLSN ui
 // its client gives up.
 const checkpointStall = 10 * time.Minute
 
-// reportCheckpoint calls report every second, in another goroutine, until it fails or stop is called. It skips the
-// calls while the checkpoint is stalled. stop waits for the goroutine and returns report's error; it is idempotent.
+// reportCheckpoint starts a goroutine that passes the store's statistics to report every second, while a backup waits
+// for its checkpoint. The goroutine ends when report fails or stop is called. stop waits for it and returns report's
+// error, and may be called more than once.
 func reportCheckpoint(st snapshotter, report func(storage.Stats) error) (stop func() error) {
 	stopped := make(chan struct{})
 	result := make(chan error, 1)
@@ -257,6 +265,7 @@ func reportCheckpoint(st snapshotter, report func(storage.Stats) error) (stop fu
 			case <-tick.C:
 			}
 
+			// Stay silent while the checkpoint is stalled, so that the client gives up.
 			stats := st.Stats()
 			if stats.Checkpoints != checkpoints {
 				checkpoints, lastProgress = stats.Checkpoints, time.Now()

@@ -60,7 +60,9 @@ func (s *Sessions) sign(user access.User, id string, began time.Time) string {
 }
 
 // verifyCookie returns the session that a signed cookie describes, or false if the signature or the user is invalid. It
-// does not check whether the session has expired or been revoked.
+// does not check whether the session has expired or been revoked. The cookie has the form
+//
+//	LOGIN_TIME_MS.BASE64_USER.NONCE.SIGNATURE
 func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session, ok bool) {
 	parts := strings.Split(value, ".")
 	if s.key == nil || len(parts) != 4 {
@@ -68,7 +70,8 @@ func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session
 	}
 	beganText, encodedName, nonce := parts[0], parts[1], parts[2] // the last part is the signature
 
-	// A part that cannot be parsed fails the comparison, which also allows only one spelling of a cookie.
+	// Rebuild the whole cookie from its parts, and compare the two. Parse errors need no check, because a malformed
+	// part fails that comparison.
 	ms, _ := strconv.ParseInt(beganText, 10, 64)
 	began := time.UnixMilli(ms)
 	name, _ := cookieEncoding.DecodeString(encodedName)

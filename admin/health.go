@@ -134,8 +134,8 @@ func (s *Server) notReadyForRestart(ctx context.Context) string {
 	return reason
 }
 
-// notReadyExcept returns why the server is not ready, or "" if it is. It ignores the tolerated errors of
-// Store.Writable. A cluster follower is ready while there is a leader.
+// notReadyExcept returns why the server is not ready, or "" if it is. A store that refuses writes is a reason, unless
+// tolerated returns true for its error.
 func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 	if s.draining.Load() {
 		return "shutdown"
@@ -154,6 +154,7 @@ func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 	case err == nil, tolerated(err):
 		return ""
 	case errors.Is(err, storage.ErrReadOnly) && s.Cluster != nil:
+		// A follower's own store is read-only, but it can forward writes to a leader.
 		if s.Cluster.HasLeader() {
 			return ""
 		}

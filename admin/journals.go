@@ -12,9 +12,11 @@ import (
 	"qserver/storage/folder"
 )
 
-// shareJournals replicates the entries of a journal.Group until ctx ends, if the store supports that. It
-// starts a goroutine and returns. It modifies its argument a, which must have a history and must not be visible to
-// requests yet.
+// shareJournals starts to share the audit log, the charts' marks and events, the time of the last backup, and logouts
+// with the other servers. Each goes into a journal, a list of entries that the store replicates. Sharing lasts until
+// ctx ends, and is skipped if the store does not support journals.
+//
+// It modifies a, which must have a history and must not be visible to requests yet.
 func (s *Server) shareJournals(ctx context.Context, a *attached) {
 	st, ok := a.Store.(journal.Store)
 	if !ok {
@@ -28,6 +30,7 @@ func (s *Server) shareJournals(ctx context.Context, a *attached) {
 	sharedLogouts := &logouts{Journal: a.journals.Logouts, store: st}
 	s.sessions.logouts.Store(sharedLogouts)
 
+	// Every second, send this server's pending entries, and pick up the others' logouts and audit entries.
 	a.sharing.Go(func() {
 		defer s.sessions.logouts.CompareAndSwap(sharedLogouts, nil)
 		for {

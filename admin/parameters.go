@@ -29,8 +29,8 @@ func checkInput(r *http.Request, m routes.Match) error {
 	return err
 }
 
-// peekFields returns the fields of a small JSON object or form in the body, which it leaves for the handler or the
-// leader to read.
+// peekFields returns the fields of a small JSON object or form in the body, so that the caller can refuse input that
+// the endpoint would ignore. Both {"rate": 5} and rate=5 give the same result. The body can still be read afterwards.
 func peekFields(r *http.Request) url.Values {
 	if r.ContentLength == 0 {
 		return nil

@@ -55,7 +55,8 @@ var countOnly, _ = access.Parse("count=*")
 // serve handles an authenticated request. It forwards the request to the leader if the route requires that. Otherwise
 // it checks the permission and calls the handler, with auditing where the route requires it.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, caller sender) {
-	// An anonymous sender who may not read messages gets the response without their errors and job classes.
+	// Errors and job classes reveal what messages contain. If reading messages would need a login, limit an anonymous
+	// sender to the counts.
 	anonymous := caller.Name == "" && !caller.secret
 	if anonymous && route.Has(routes.MayShowErrors) && s.mustLogin(r, routes.ShowsMessages) {
 		caller.Rights = countOnly
@@ -77,6 +78,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, c
 		return
 	}
 
+	// The leader checks a forwarded session again, since it may know of a logout that the forwarding node does not.
 	if route.Has(routes.Leader) {
 		if ok := s.checkForwardedSession(w, r, caller); !ok {
 			return

@@ -168,6 +168,7 @@ func (s *Sessions) authenticate(accounts Accounts, r *http.Request) (caller send
 		return sender{}, false
 	}
 
+	// Another node's cookie is safe to accept only if this node would also learn of its logout.
 	sharesSessions := s.sharesLogouts()
 	s.refreshLogouts()
 	s.mu.Lock()
@@ -188,6 +189,7 @@ func (s *Sessions) authenticate(accounts Accounts, r *http.Request) (caller send
 			continue
 		}
 
+		// The auth file may have changed since the login, so look the user up again.
 		if user, ok := s.renewLocked(accounts, sess); ok {
 			return sender{User: user, session: sess.ctx, logoutKey: sess.logoutKey}, true
 		}

@@ -55,7 +55,8 @@ func newSpool(data string) (*spool, error) {
 	return s, nil
 }
 
-// Write appends all of p, or nothing.
+// Write appends all of p to the spool's file, or nothing, and wakes the reader. It never waits for a slow reader, but
+// returns errSpoolFull if the unread data threatens to fill the disk.
 func (s *spool) Write(p []byte) (int, error) {
 	// Once the reader has caught up with a long file, start again at its beginning.
 	s.mu.Lock()

@@ -10,6 +10,8 @@ import (
 	"qserver/internal/apitypes"
 )
 
+// serveStatus responds with the server's version, readiness and connections. Once recovery has finished, it adds the
+// store's statistics.
 func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 	reason := s.notReady()
 	traffic := s.traffic()

@@ -25,8 +25,8 @@ func (a *actionRequest) filtersContent() bool {
 	return a.Filter.Error != nil || a.Filter.Text != "" || a.Filter.FailedUntil != 0 || a.Filter.Class != nil || a.Filter.Search != nil
 }
 
-// read decodes the request body into a. It refuses an empty selection, and null ids or an empty filter unless the other
-// one is given. They would select all messages, and are what a script sends when a variable is unset.
+// read decodes and checks the body of a request for a bulk action. It refuses empty and null fields that would widen
+// the action to more messages, because a script sends those by mistake when a variable is unset.
 func (a *actionRequest) read(r *request) error {
 	var raw json.RawMessage
 	if err := r.readJSON(maxBodyBytes, &raw); err != nil {
@@ -60,8 +60,8 @@ func (a *actionRequest) read(r *request) error {
 	return nil
 }
 
-// checkEmptyFields returns an error if raw, the JSON form of a, has an empty field whose default would select other
-// messages. A field that is null counts as left out.
+// checkEmptyFields refuses a field such as "text": "", which looks like a restriction but would be treated as left out.
+// raw is the JSON that a was decoded from. Fields that are null are accepted.
 func (a *actionRequest) checkEmptyFields(raw []byte) error {
 	var given struct {
 		State  *string
@@ -190,8 +190,8 @@ func (a *actionRequest) validate(state storage.MessageState, onlyRetries bool) e
 	return nil
 }
 
-// String describes the request for the audit log. It omits the texts that are searched for, which are often personal
-// data.
+// String describes the request for the audit log, as in `dead to mail with error "timeout": outage is over`. It omits
+// the texts that are searched for, which are often personal data.
 func (a *actionRequest) String() string {
 	var b strings.Builder
 	b.WriteString(a.state())
@@ -228,7 +228,7 @@ func (a *actionRequest) String() string {
 // pasteable quotes a text without doubling its backslashes, so that a search of the audit log finds App\Jobs\Mail.
 func pasteable(s string) string { return strings.ReplaceAll(strconv.Quote(s), `\\`, `\`) }
 
-// actionToJSON converts an action to its JSON form.
+// actionToJSON converts a bulk action and its progress to their JSON form.
 func actionToJSON(action *storage.Action) apitypes.Action {
 	result := apitypes.Action{
 		ID:      action.ID,
@@ -243,6 +243,8 @@ func actionToJSON(action *storage.Action) apitypes.Action {
 		Ended:   action.Ended,
 		Error:   action.Error,
 	}
+
+	// An action can span several states: all but dead (Live), or ready and delayed (AndDelayed).
 	if action.Filter.Live {
 		result.State = apitypes.Live
 	} else if action.Filter.AndDelayed {
@@ -266,8 +268,8 @@ func actionVerb(action *storage.Action) string {
 	return "redrive"
 }
 
-// startAction starts a bulk action on the queue in the path, and responds with 202. If a purge has a selection and the
-// queue has changed since, the selected messages are removed by a delete action instead.
+// startAction starts a bulk action, such as a redrive or a delete, on the queue in the path, and responds with 202. It
+// describes the action in r.change, for the audit log.
 func startAction(r *request) error {
 	var body actionRequest
 	if err := body.read(r); err != nil {
@@ -284,6 +286,8 @@ func startAction(r *request) error {
 		return r.queueNotFound()
 	}
 
+	// A purge removes all live messages at once, and cannot spare any. A selection limits it to those that the client
+	// has counted, so if the queue has changed since that count, fall back to a delete action.
 	if body.Do == "purge" {
 		err := purge(r, &body)
 		if err == nil {
@@ -319,7 +323,10 @@ func startAction(r *request) error {
 	return nil
 }
 
-// purge removes all live messages of a queue.
+// purge removes a queue's ready, delayed and reserved messages, and responds with their counts.
+//
+// The client can guard against removing more than it has seen, with the number that it expects or with the selection
+// token of an earlier count. If the queue no longer matches, purge returns a *storage.ChangedError.
 func purge(r *request, body *actionRequest) (err error) {
 	selectsSome := body.State != "" || body.IDs != nil || body.filtered()
 	hasOptions := body.To != "" || body.Rate != 0 || body.GroupLimit != nil

@@ -237,10 +237,11 @@ func (a *Audit) shouldRecordRefusal(who string) bool {
 	return true
 }
 
-// audit audits the change that the request made or attempted. do is the default name of the action, and err its result.
-// Denied requests, and those of users who manage no queue, are recorded at most once a minute per user, so that they
-// cannot push other entries out of the log.
+// audit completes r.change, the change that the request made or attempted, and adds it to the audit log. do names the
+// action unless the handler has done so, and err is the request's result.
 func (r *request) audit(do string, err error) {
+	// Denied requests, and those of users who manage no queue, are recorded at most once a minute per user, so that
+	// they cannot push other entries out of the log.
 	_, denied := errors.AsType[permissionDenied](err)
 	rateLimited := denied || !r.user.Rights.MaySome(access.Manage)
 	if rateLimited && !r.h.Audit.shouldRecordRefusal(r.user.Name) {
@@ -262,6 +263,7 @@ func (r *request) audit(do string, err error) {
 		c.Result = err.Error()
 	}
 
+	// Anyone can cause an anonymous denial, so those are not replicated to other servers.
 	localOnly := denied && c.Who == ""
 	r.h.Audit.add(*c, localOnly)
 }
@@ -287,7 +289,7 @@ func (c *Change) Matches(filter string) bool {
 	return coversQueue || bytes.Contains(entry, []byte(filter)) || bytes.Contains(entry, quoted[1:len(quoted)-1])
 }
 
-// listChanges responds with {"audit": […], "next": "…"}, newest first.
+// listChanges responds with a page of the audit log, newest first: {"audit": […], "next": "…"}.
 func listChanges(r *request) error {
 	query, limit, err := r.beginList()
 	if err != nil {

@@ -20,8 +20,9 @@ type bodyPieces struct {
 
 var errTwoBodies = errors.New("give one body or body_base64, not several")
 
-// extract decodes and keeps the part of the body that has arrived. text is the start of a message's JSON. extract
-// removes the decoded part from it in place, and returns the rest.
+// extract moves the body received so far out of text, the incomplete JSON of a message, so that a large message need
+// not be buffered whole. For example, given `{"body":"hello`, it adds "hell" to b.pieces and returns `{"body":"o`. The
+// last character stays, because it may be incomplete. text is modified in place.
 func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	start, isBase64, err := findBody(text)
 	if err != nil {
@@ -56,13 +57,14 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	b.pieces = append(b.pieces, piece)
 	b.size += int64(len(piece))
 
-	// Put the undecoded end of the base64 text back, escaped but without quotes. A plain body leaves nothing.
+	// Base64 decodes in groups of four characters, so some may be left over. Put them back, escaped but without quotes.
 	requoted := marshal(undecoded)
 	escaped := requoted[1 : len(requoted)-1]
 	return slices.Replace(text, start, end, escaped...), nil
 }
 
-// restore puts the extracted pieces in front of the body of m, which was decoded from the remaining text.
+// restore reassembles a large body, whose beginning was moved into b.pieces while it arrived. text is the JSON that
+// remained, and m was decoded from it. The whole body ends up in m.Base64, which holds raw bytes.
 func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 	if b.pieces == nil {
 		return nil
@@ -89,8 +91,9 @@ func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 	return nil
 }
 
-// findBody returns the offset after the opening quote of the body in text, or 0, and whether it is base64. text may be
-// incomplete.
+// findBody locates the value of "body" or "body_base64" in text, the JSON of a message, which may be incomplete. start
+// is the offset after the opening quote, such as 9 for `{"body":"hel`, or 0 if the body has not begun. A second body is
+// an error.
 func findBody(text []byte) (start int, isBase64 bool, err error) {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	if open, _ := decoder.Token(); open != json.Delim('{') {

@@ -39,8 +39,9 @@ func (s serverState) showsFailingClasses(q *storage.QueueStats) bool {
 	return len(s.failingClasses[q.Name]) > 0 && q.FailingSince == 0 && !hiddenByPause(q, apitypes.ProblemClassFailing)
 }
 
-// problems returns a queue's problem of one kind. For failing job classes, it returns one per class, up to
-// maxProblemsPerKind. Error texts and class names are included only if withDetails is true.
+// problems describes a kind of problem that q is known to have. The result has one entry, except that failing job
+// classes get one each, up to maxProblemsPerKind. withDetails adds error texts and class names, which only users who
+// may read messages should see.
 func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, withDetails bool) (list []Problem) {
 	problem := queueProblem(q, kind, now)
 	classes := s.failingClasses[q.Name]

@@ -128,9 +128,12 @@ func (h *Handler) versionOf(key scanKey) scanVersion {
 	return v
 }
 
-// cachedScan returns the cached scan for key. On a miss, it waits for its turn among the requests that read messages,
-// calls read to fill in a new scan, and caches that. The caller must not already have a turn of Handler.readTurns. The
-// function read runs without the cache's lock. Requests share the result's maps and slices, and must not modify them.
+// cachedScan returns the result of scanning messages for their job classes, from the cache if possible. On a miss, it
+// calls read to fill in a new result, and caches that. Requests share the result's maps and slices, and must not modify
+// them.
+//
+// read runs without the cache's lock, but under Handler.readTurns, which admits one reader of messages at a time. A
+// caller that is already running under readTurns would wait for itself.
 func (r *request) cachedScan(key scanKey, read func(*classScan) error) (classScan, error) {
 	if cached, ok := r.h.scans.get(key, r.h.versionOf(key)); ok {
 		return cached, nil

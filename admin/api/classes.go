@@ -31,7 +31,8 @@ func asClassStore(st Store) (classStore, error) {
 	return nil, badRequest{errors.New("this server's store supports neither job classes nor search")}
 }
 
-// addJobFilter adds a job class and a search to f, unless they are nil.
+// addJobFilter restricts f to the jobs of a class, and to those that match a search. A nil class or search means that
+// the request has none. An empty one is an error, because it would select all messages.
 func addJobFilter(st Store, class, search *string, ignoreCase bool, f *storage.MessageFilter) error {
 	if class == nil && search == nil {
 		return nil

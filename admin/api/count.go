@@ -50,7 +50,8 @@ func (r *request) countOptions(query url.Values) (countOptions, error) {
 	return o, nil
 }
 
-// countMessages responds with the number of matching messages. With progress=true, progress lines may come first.
+// countMessages responds with the number of a queue's messages that match the query. That can take minutes, so with
+// ?progress=true it streams lines of progress before the result.
 func countMessages(r *request) error {
 	if err := r.checkQueueExists(); err != nil {
 		return err
@@ -79,8 +80,10 @@ func countMessages(r *request) error {
 	return nil
 }
 
-// count waits for its turn, and counts the messages that query selects.
+// count counts the messages that query selects. It first waits for other counts, which run one at a time.
 func (r *request) count(query url.Values, o countOptions) (count apitypes.Count, err error) {
+	// Only a preview can provide samples, progress, and the number of bodies that a search could not read. A custom
+	// Store may not support it.
 	st, canPreview := r.store.(previewStore)
 	needsPreview := o.preview || o.progress || query.Has("search")
 	usePreview := canPreview && needsPreview
@@ -97,6 +100,7 @@ func (r *request) count(query url.Values, o countOptions) (count apitypes.Count,
 		return err
 	})
 
+	// Echo the selectors, so that the client can tell that this server has applied them.
 	count.Class = query.Get("class")
 	count.Search = query.Get("search")
 	count.IgnoreCase = searchIgnoresCase(query)
@@ -120,7 +124,9 @@ func (r *request) previewToJSON(p *storage.Preview, o countOptions) apitypes.Cou
 	return count
 }
 
-// countWithoutPreview counts with the methods that a Store of an earlier release has.
+// countWithoutPreview counts the messages in a state that match f. With o.Classes, it breaks the count down by job
+// class, if the store can. With o.Select, it adds a selection: a token that limits a later bulk action to the counted
+// messages.
 func (r *request) countWithoutPreview(state storage.MessageState, f storage.MessageFilter, o countOptions) (count apitypes.Count, err error) {
 	name := []byte(r.scope.Name)
 	st, hasClasses := r.store.(classStore)
@@ -144,6 +150,7 @@ func (r *request) countWithoutPreview(state storage.MessageState, f storage.Mess
 		}
 	}
 
+	// Either only the number is needed, or the scan by class has stopped before the end.
 	count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
 	return count, err
 }

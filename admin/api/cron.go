@@ -52,6 +52,8 @@ func scheduleToJSON(job *storage.Schedule) scheduleJSON {
 	if job.SkipMissed {
 		result.Missed = "skip"
 	}
+
+	// A body that is not valid UTF-8 has no text, and is sent as base64.
 	result.Body = bodyText(job.Body)
 	if result.Body == "" {
 		result.Base64 = job.Body

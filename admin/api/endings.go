@@ -94,7 +94,8 @@ func parseReport(cause queue.Cause, delay, position string) (e queue.Report, err
 	return e, err
 }
 
-// endDeliveries calls end for each receipt, commits, and returns how many receipts were valid.
+// endDeliveries ends the deliveries with the given receipts, and commits. end decides how, for example by an ack, and
+// receives the queue's name. Invalid and stale receipts are skipped, and n counts the others.
 func (r *request) endDeliveries(receipts []uint64, end func(*storage.Session, []byte, storage.Pick) error) (n int, err error) {
 	if len(receipts) == 0 || len(receipts) > maxLimit {
 		return 0, badRequest{fmt.Errorf("receipts must have 1 to %d entries", maxLimit)}

@@ -140,8 +140,11 @@ func (c *groupClasses) describe(id errorGroupID, count, selected int64) (string,
 	return "", apitypes.Breakdown{ClassesPartial: b.ClassesPartial}
 }
 
-// sample returns the ID of a message in the group that has the requested job class, or 0 if it finds none. count is the
-// size of the group, selected is how many of its messages have that class, and ofGroup is the group's own sample.
+// sample chooses the message to show as an example of a group of messages with the same error. If the request names a
+// job class, the example must have that class. It returns the message's ID, or 0 if it finds none.
+//
+// count is the size of the group, selected is how many of its messages have the class, and ofGroup is the example that
+// the store has chosen regardless of class.
 func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup uint64) uint64 {
 	if c.class == "" {
 		return ofGroup
@@ -154,6 +157,7 @@ func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup ui
 		return 0
 	}
 
+	// Search the group, and charge the time to the request's budget. An error only leaves the group without an example.
 	began := time.Now()
 	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.class, group: id.group}
 	found, _ := c.r.cachedScan(key, func(s *classScan) error {
@@ -168,7 +172,9 @@ func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup ui
 	return found.sample
 }
 
-// firstPageClasses approximates ErrorClasses for a custom Store that lacks it, from the first page of messages.
+// firstPageClasses counts the job classes of a queue's dead letters or retries, for each group of similar errors. The
+// result is keyed by group number, and lists the most frequent class first. It is the fallback for a custom Store that
+// cannot count them itself, and reads only the first page of messages.
 func firstPageClasses(st Store, queue string, state storage.MessageState) (map[uint64]apitypes.Breakdown, error) {
 	isRetries := state == storage.Delayed
 	page, err := st.Messages([]byte(queue), state, storage.MessageFilter{Retrying: isRetries}, fromStart, maxLimit)

@@ -35,10 +35,11 @@ func (e *errorReading) apply(f *storage.MessageFilter, hasUnlisted bool) {
 	f.Error = e.literal
 }
 
-// addErrorFilter makes f select dead letters by error, whether or not their group is listed. The text of a group
-// selects exactly that group. Otherwise "HTTP ‹n›" selects the groups of every status code, "https:‹path›" those of
-// every host, and a literal error selects the messages that have it, including those that an earlier release grouped
-// without its code or host.
+// addErrorFilter restricts f to the dead letters or retries of the named queue that failed with errorText.
+//
+// Dead letters are grouped by their error, with variable parts masked. errorText can thus be the text of one group, a
+// pattern for several such as "HTTP ‹n›", or a literal error. The first of these readings that matches is used. If none
+// does, the result is errNoSuchErrorGroup.
 func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *storage.MessageFilter) error {
 	if f.Retrying {
 		addRetryErrorFilter(st, name, errorText, f)
@@ -50,6 +51,7 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 		return err
 	}
 
+	// The store lists only a limited number of groups. The remaining, unlisted dead letters have to be searched.
 	for _, reading := range readings {
 		found := reading.listed != nil
 		if !found && hasUnlisted {
@@ -65,7 +67,11 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 	return errNoSuchErrorGroup
 }
 
-// errorReadings returns the ways to interpret errorText, by precedence: as a group's text, a pattern or a literal.
+// errorReadings returns the ways to interpret errorText as a selector of dead letters, in the order to try them: as the
+// exact text of an error group, as a pattern such as "HTTP ‹n›", or as a literal error. Each reading has the groups of
+// the named queue that it matches.
+//
+// The store lists only a limited number of groups. hasUnlisted reports whether there are dead letters beyond those.
 func errorReadings(st Store, name, errorText string) (readings []errorReading, hasUnlisted bool, err error) {
 	masked, group := queue.GroupOf([]byte(errorText))
 	exact := errorReading{unlisted: queue.GroupNumber([]byte(errorText))}

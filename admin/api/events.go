@@ -38,7 +38,8 @@ type stream struct {
 	lastWrite       time.Time
 }
 
-// streamEvents sends server-sent events until the client disconnects or the Handler is closed.
+// streamEvents sends changes to the summary, the audit log and the bulk actions as server-sent events, until the client
+// disconnects or the Handler is closed.
 func streamEvents(r *request) error {
 	// A client that announced a body and never sent it would hold its stream for ever.
 	if r.ContentLength != 0 {

@@ -9,7 +9,8 @@ import (
 	"qserver/storage"
 )
 
-// listFailures responds with a page of handled failures, grouped by job class and error, for one queue or for all.
+// listFailures responds with a page of handled failures: jobs that failed but were acked, because their framework keeps
+// or retries them itself. They are grouped by job class and error, for the queue in the path or for all queues.
 func listFailures(r *request) error {
 	page, err := newPager(r, func(g *storage.FailureGroup) string { return errorGroupKey(g.Count, "", g.Key) })
 	if err != nil {

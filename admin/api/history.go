@@ -30,7 +30,8 @@ func markToJSON(m history.Mark) markJSON {
 
 var errNoHistory = errors.New("this server records no history")
 
-// showHistory responds with the series of the queue in the path, or of all queues together.
+// showHistory responds with the chart data of the last hour, day or week, for the queue in the path or for all queues
+// together.
 func showHistory(r *request) error {
 	if r.h.History == nil {
 		return errNoHistory
@@ -87,7 +88,8 @@ func nullableSeries(series history.Series) map[string][]*float64 {
 	return result
 }
 
-// marksSince returns the users' marks and the servers' events from start on, newest first.
+// marksSince returns the annotations for a chart that begins at start, newest first. They are the marks that users have
+// added, such as deploys, and the servers' events, such as elections.
 func (h *Handler) marksSince(start time.Time) []markJSON {
 	marks := []markJSON{}
 	for _, m := range h.History.Marks() {

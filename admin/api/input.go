@@ -24,13 +24,12 @@ type input struct {
 
 var errLongLine = errors.New("the line is too long")
 
-// next returns the next line or the whole body, and io.EOF at the end. The result is valid until the next call. To read
-// more than smallBody, it waits for a token of Handler.largeRequestSlots and shortens the read deadline, so that a slow
-// client cannot keep the token for long.
+// next returns the next part of the request: a line if in.byLine is set, or else the whole body. It returns io.EOF at
+// the end. The result is valid until the next call.
 func (in *input) next() ([]byte, error) {
 	in.part = in.part[:0]
 
-	// After a large part, give up its buffer and its token, and return to the deadline of a stream.
+	// If the previous part was large, free its buffer, let another large request in, and restore the usual deadline.
 	if cap(in.part) > 2*smallBody {
 		in.part = nil
 		in.r.release(in.r.h.largeRequestSlots)
@@ -60,6 +59,8 @@ func (in *input) next() ([]byte, error) {
 			return nil, readErr
 		}
 
+		// To limit memory, only a few requests may read a large part at once. The shorter deadline keeps a slow client
+		// from holding up the others.
 		if len(in.part) > smallBody && !in.r.holds(in.r.h.largeRequestSlots) {
 			if err := in.r.acquire(in.r.h.largeRequestSlots); err != nil {
 				return nil, err

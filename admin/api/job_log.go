@@ -24,7 +24,9 @@ func searchJobLog(r *request) error {
 		return err
 	}
 
-	r.releaseAll() // a search can wait for a silent node, which must not hold up other lists
+	// Parsing the query took one of the slots that limit concurrent listings. Free it during the search, which can wait
+	// for an unresponsive node.
+	r.releaseAll()
 	found := apitypes.JobHistory{Jobs: []apitypes.LoggedJob{}, Coverage: []apitypes.Coverage{{Off: true}}}
 	if r.h.JobLog != nil {
 		if found, err = r.h.JobLog(r.Context(), q); err != nil {
@@ -33,7 +35,7 @@ func searchJobLog(r *request) error {
 	}
 	found.Ignored = routes.Find(r.Method, r.URL).UnusedParameters(r.URL.Query())
 
-	// Take a token again for writing the list. It is released when the request ends.
+	// Take a slot again for writing the list. It is released when the request ends.
 	if err := r.acquire(r.h.listSlots); err != nil {
 		return err
 	}

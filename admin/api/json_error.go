@@ -29,7 +29,7 @@ func explainJSON(err error) error {
 	return fmt.Errorf("field %q: %w", strings.ToLower(wrong.Field), mismatch)
 }
 
-// jsonType describes the JSON values that decode into t.
+// jsonType describes the JSON values that decode into t, for the error message about a field of the wrong type.
 func jsonType(t reflect.Type) string {
 	switch zero := reflect.Zero(t); {
 	case t.Kind() == reflect.Pointer:

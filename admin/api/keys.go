@@ -9,10 +9,10 @@ import (
 	"qserver/storage"
 )
 
-// withKey calls do with a new session and the job key from the query, commits, and responds with the result. The key is
-// a query parameter because a path cannot carry keys such as "..". If do returns storage.ErrNotFound, noun says what is
-// missing in the error message, such as "waiting message".
+// withKey serves a request about the job whose key is in ?key=. It calls do in a new session, commits, and responds
+// with do's result as JSON. If do returns storage.ErrNotFound, noun says what is missing, such as "waiting message".
 func (r *request) withKey(noun string, do func(s *storage.Session, key string) (any, error)) error {
+	// The key is in the query because a path cannot carry keys such as "..".
 	query, err := r.parseQuery()
 	if err != nil {
 		return err

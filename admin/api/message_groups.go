@@ -13,7 +13,8 @@ import (
 	"qserver/storage/settings"
 )
 
-// listMessageGroups responds with a queue's message groups, their counts, and any retry that holds each of them.
+// listMessageGroups responds with a queue's message groups and their counts. If a group waits for the retry of a failed
+// job, its row describes that retry.
 func listMessageGroups(r *request) error {
 	if err := r.checkQueueExists(); err != nil {
 		return err

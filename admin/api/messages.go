@@ -17,6 +17,7 @@ import (
 	"qserver/storage"
 )
 
+// messageToJSON converts a message to its JSON form. If it is reserved, that includes the worker that holds it.
 func messageToJSON(m *storage.Message, now time.Time) apitypes.Message {
 	result := apitypes.Message{
 		ID:         m.ID,
@@ -88,6 +89,7 @@ func listMessages(r *request) error {
 		return badRequest{fmt.Errorf("%s messages cannot be listed together; use state=ready, delayed or reserved", state)}
 	}
 
+	// Listings run one at a time. Text searches can be slow, so they wait in a separate line.
 	limiter := r.h.readTurns
 	if query.Has("search") || query.Get("filter") != "" {
 		limiter = r.h.searchTurns
@@ -264,7 +266,8 @@ func showBody(r *request) error {
 		return err
 	}
 
-	// To limit memory, reading a longer body needs a token. It is released when the request ends.
+	// The first read truncates a long body. To limit memory, only a few requests may hold a whole one, so wait for a
+	// slot before reading it again. The slot is released when the request ends.
 	if m.Size > len(m.Body) {
 		if err := r.acquire(r.h.largeResponseSlots); err != nil {
 			return err

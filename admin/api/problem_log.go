@@ -110,7 +110,8 @@ func (l *problemLog) keepOpen(key problemKey) {
 	}
 }
 
-// observe logs the problems that have one key, if they are new or have changed. addDetails may be nil.
+// observe notes that the problems under key, such as the failing job classes of one queue, exist now. It logs them if
+// they are new or have changed. addDetails, if not nil, completes each problem just before it is logged.
 func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems ...Problem) {
 	l.keepOpen(key)
 
@@ -134,8 +135,9 @@ func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems
 	}
 }
 
-// track records that a problem has begun or changed, and returns the message for the log. shouldLog is false if there
-// is nothing new, or if a rate limit applies.
+// track records that a problem has begun or changed, and returns the message for the log. fingerprint stands for the
+// problem's details, so a different one means a change. shouldLog is false if there is nothing new, or if a rate limit
+// applies.
 func (l *problemLog) track(key problemKey, fingerprint string) (message string, shouldLog bool) {
 	logged := l.problems[key]
 	if l.isOpen(key) {
@@ -147,6 +149,7 @@ func (l *problemLog) track(key problemKey, fingerprint string) (message string, 
 		return "problem changed", true
 	}
 
+	// The problem is new, or has returned. Each kind has a quota, so that many affected queues cannot flood the log.
 	if l.capacity(key.kind) == 0 {
 		return "", false
 	}

@@ -20,14 +20,15 @@ const (
 // Describer returns a problem as a sentence, and its command as the log should show it.
 type Describer = func(*Problem) (text, command string)
 
-// LogProblems logs each problem when it begins and when it ends, until ctx ends. It does not wait for a call of
-// Options.Problems, which silent servers can delay.
+// LogProblems watches for problems, such as a queue without a worker, and logs when each begins, changes and ends. It
+// returns when ctx ends, without waiting for a running call of Options.Problems.
 func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe Describer) {
 	if !log.Enabled(ctx, slog.LevelWarn) {
 		return
 	}
 
-	// watchServer hands its memory problems over, so that they are logged together with the store's.
+	// Unresponsive servers can delay h.Problems, so another goroutine calls it. That goroutine hands its memory
+	// problems over, so that they are logged together with the store's.
 	var serverMemoryProblems atomic.Pointer[[]Problem]
 	serverMemoryProblems.Store(new([]Problem))
 	if h.Problems != nil {
@@ -44,6 +45,8 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 			return
 		}
 
+		// A round reports every current problem to l. At its end, l logs the end of those that it has not seen for a
+		// while.
 		l.beginRound(h.isLeader())
 		problems, lastRefused, took := h.observeQueues(l)
 		previousScan, lastScan = lastScan, took
@@ -144,8 +147,9 @@ func (n *unloggedQueues) add(q *storage.QueueStats) {
 	}
 }
 
-// observeQueues observes the problems of all queues. It returns the problems that name no queue, the latest refusal by
-// any queue, and how long the scan took.
+// observeQueues scans all queues and reports their problems to l, which logs the new and changed ones. It returns the
+// problems that name no queue, for the caller to report, the last time that any queue refused an enqueue, and how long
+// the scan took.
 func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused time.Time, took time.Duration) {
 	loggedKinds := l.kindsByQueue()
 	newByKind := make(map[string]*unloggedQueues)
@@ -173,6 +177,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 			}
 		}
 
+		// Update the problems that are already in the log, and put new ones aside until the scan is over.
 		kinds = h.appendShownKinds(kinds[:0], q, now, state)
 		for _, kind := range kinds {
 			switch {
@@ -189,6 +194,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 		return true
 	}
 
+	// Even a queue that does not exist can have a problem, for example if its first enqueue was refused.
 	h.Store.EachQueue(fromStart, visit)
 	for _, q := range h.missingQueues(state) {
 		visit(&q)

@@ -45,12 +45,13 @@ func (h *Handler) worstProblemKind(q *storage.QueueStats, now time.Time, state s
 	return ""
 }
 
-// hasProblem reports whether the condition of a problem holds, whatever other problems the queue has.
+// hasProblem reports whether q has the given kind of problem, even if a more severe one would be shown instead.
 func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, state serverState) bool {
+	// Ready messages are a concern only if this server should be delivering them.
 	hasBacklog := state.leads && q.Ready > 0 && !q.Pause.Reserve
 	switch kind {
 	case apitypes.ProblemNoWorker:
-		// Workers that poll a queue whose groups are full take nothing, so they would seem to be absent.
+		// If every message group is at its limit of running jobs, workers that poll get nothing, and only seem absent.
 		workersAbsent := !q.GroupsFull && q.Waiters+q.Working == 0
 		return hasBacklog && workersAbsent && q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
 	case apitypes.ProblemFailing:
@@ -114,8 +115,8 @@ func problemSince(q *storage.QueueStats, kind string, now time.Time) time.Time {
 	return time.Time{}
 }
 
-// storeProblems returns the problems of the store that belong to no queue. lastRefused is the latest refusal by any
-// existing queue.
+// storeProblems returns the problems of the store that belong to no queue. lastRefused is the last time that an
+// existing queue refused an enqueue.
 func storeProblems(stats *storage.Stats, lastRefused, now time.Time) (problems []Problem) {
 	problems = memoryProblems(stats, now)
 	if stats.Damaged {

@@ -206,6 +206,8 @@ func listQueues(r *request) error {
 	if err := list.parseCursor(query.Get("after")); err != nil {
 		return err
 	}
+
+	// The URL of a later page can carry the totals from the first, which saves counting the queues again.
 	if err := list.parseCounts(query.Get("counted")); err != nil {
 		return err
 	}
@@ -340,7 +342,8 @@ func (l *queueList) compare(a, b *rankedQueue) int {
 	return c
 }
 
-// readPage returns the page, and whether another one follows.
+// readPage returns the requested page of queues in sorted order, and whether another page follows. It also sets l.total
+// to the number of queues that the user may see, and l.matching to how many of those pass the filters.
 func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
 	seesAll := r.user.Rights.MayAll(access.Count, "")
 

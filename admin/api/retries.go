@@ -28,6 +28,8 @@ func listRetries(r *request) error {
 	var listing struct {
 		Partial bool `json:"partial,omitempty"` // error classes may be missing
 	}
+
+	// addQueue adds a row for each of a queue's error groups that passes ?filter= and ?class=.
 	addQueue := func(queue string) {
 		groups, complete := withFallbacks(r.store).RetryGroups([]byte(queue))
 		if !complete {

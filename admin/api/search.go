@@ -56,7 +56,9 @@ type searchPage struct {
 	err      error
 }
 
-// searchQueue searches a queue from a cursor on, and reports whether the page continues with the next queue.
+// searchQueue adds the matching messages of q to the page, starting at cursor. It returns true if the search should go
+// on to the next queue. Otherwise it has set either p.err, or p.next if the page has reached its limit on size or
+// effort.
 func (p *searchPage) searchQueue(q *storage.QueueStats, cursor searchCursor) bool {
 	if !p.r.canSee(q.Name) {
 		return true

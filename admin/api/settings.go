@@ -96,11 +96,14 @@ func listSettings(r *request) error {
 	}
 
 	for scope, values := range withFallbacks(r.store).EachSettings() {
+		// A pattern such as mail* is visible only to a user who may count every queue that it could match.
 		hiddenQueue := !r.canSee(scope.Name) && !scope.Prefix
 		hiddenPattern := scope.Prefix && !r.user.Rights.MayAll(access.Count, scope.Name)
 		if hiddenQueue || hiddenPattern {
 			continue
 		}
+
+		// Do not build a row whose name falls outside this page.
 		row := ownSettingsJSON{NameEscaped: escapeName(scope.String()), Pattern: scope.Prefix}
 		if !page.wants(row.key()) {
 			continue

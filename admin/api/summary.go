@@ -89,6 +89,7 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	stats := st.Stats()
 	lastRefused := time.Time{}
 
+	// addProblems offers a queue's problems to worst, which keeps only the most severe few of each kind.
 	addProblems := func(q *storage.QueueStats) {
 		for _, kind := range h.appendShownKinds(nil, q, now, state) {
 			withDetails := rights.May(access.See, q.Name)
@@ -116,6 +117,8 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 		addProblems(q)
 		return true
 	})
+
+	// Add the problems of queues that were never created, or were removed while idle.
 	for _, q := range h.missingQueues(state) {
 		if isVisible(q.Name) {
 			addProblems(&q)
@@ -140,6 +143,7 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	workers, departed := st.Workers()
 	summary.Workers = countActiveWorkers(workers, now)
 
+	// List the problems of the server, the store and the queues, and any paused pattern that those do not mention.
 	summary.Problems = append(summary.Problems, serverProblems...)
 	summary.Problems = append(summary.Problems, storeProblems(&stats, lastRefused, now)...)
 	summary.Problems = append(summary.Problems, h.explainWorst(worst, departed)...)
@@ -221,9 +225,8 @@ func compareSeverity(a, b Problem) int {
 	return cmp.Or(cmp.Compare(b.Ready+b.Retrying, a.Ready+a.Retrying), cmp.Compare(b.Failures, a.Failures), cmp.Compare(b.Dead, a.Dead))
 }
 
-// explain adds context to a queue's problem: advice, recent rates and the pattern that paused it. If the queue has no
-// worker, it names the last one in departed that served it. For missing workers and failures, it also adds the latest
-// mark from the 15 minutes before the problem began.
+// explain adds context to a queue's problem: advice, recent rates and the pattern that paused it. departed lists the
+// workers that have left.
 func (h *Handler) explain(p *Problem, departed []storage.Departure) {
 	name, _ := url.PathUnescape(p.QueueEscaped) // no error: escapeName has written it
 	recent := h.recentActivity(name)
@@ -238,6 +241,8 @@ func (h *Handler) explain(p *Problem, departed []storage.Departure) {
 	}
 	h.addAdvice(p, name)
 
+	// Point to a likely cause: the last worker that left the queue, or a mark on the charts, such as a deploy, from the
+	// 15 minutes before the problem began.
 	switch p.Kind {
 	case apitypes.ProblemNoWorker:
 		p.setLastWorker(departed)

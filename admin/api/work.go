@@ -56,6 +56,7 @@ func (m *newMessage) toPutRequest(now time.Time) (req storage.PutRequest, err er
 		return req, err
 	}
 
+	// Flag the fields that were left out, so that the store applies the queue's defaults.
 	if m.Priority != nil {
 		req.Priority = *m.Priority
 	} else {
@@ -88,6 +89,8 @@ func enqueue(r *request) error {
 	defer session.Close()
 	messages := newMessageReader(r, session)
 	defer messages.release()
+
+	// Tell the sender of a stream how large a message may be.
 	if messages.in.byLine && r.h.MaxItemSize > 0 {
 		r.w.Header().Set(apitypes.MaxItemSizeHeader, strconv.FormatInt(r.h.MaxItemSize, 10))
 	}
@@ -212,8 +215,8 @@ func reserve(r *request) error {
 	session := r.store.NewSession()
 	defer session.Close()
 
-	// A large body needs a token, which limits memory. Wait for it even if the client has disconnected, because the
-	// delivery cannot be aborted.
+	// The store calls OnBody before it returns a large body. To limit memory, only a few responses may hold such
+	// bodies. Wait for a slot even if the client has disconnected, because the delivery cannot be aborted.
 	session.OnBody = func(int) {
 		if !r.holds(r.h.largeResponseSlots) {
 			r.h.largeResponseSlots <- struct{}{}
@@ -221,6 +224,7 @@ func reserve(r *request) error {
 		}
 	}
 
+	// Identify the client for the list of workers.
 	session.SetClient(storage.Client{Address: r.RemoteAddr, User: r.user.Name, Brief: true})
 	err = session.SetName(params.worker)
 	if errors.Is(err, storage.ErrWorkerName) {

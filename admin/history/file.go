@@ -109,8 +109,8 @@ func checkMagic(f io.ReaderAt) error {
 	return err
 }
 
-// readFrame reads the frame at offset into buf, and returns its payload, or nil if no frame was written there. buf must
-// fit the longest frame of that kind.
+// readFrame reads the frame at offset into buf, and returns its payload, or nil if no frame was written there. A frame
+// is a 4-byte checksum, a 4-byte length and the payload. One that does not fit into buf counts as corrupt.
 func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	n, err := f.ReadAt(buf[:frameHead], offset)
 	if err == io.EOF && n == 0 { // past the end of the file
@@ -286,8 +286,8 @@ func (r *Recorder) queueFrame(offset int64, frame []byte) {
 	}
 }
 
-// flushLoop is the goroutine that flushes frames once a minute, while there are any. After r.stop, it flushes once more
-// and closes the file.
+// flushLoop saves the history's changes to its file, at most once a minute. When the recorder stops, it saves them once
+// more and closes the file.
 func (r *Recorder) flushLoop() {
 	defer close(r.flusherDone)
 

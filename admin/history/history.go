@@ -147,8 +147,8 @@ const (
 	longestText = 200 // characters
 )
 
-// Mark adds a mark at the current time on behalf of the user `by`. text must have 1 to 200 characters. The latest 200
-// marks are kept.
+// Mark adds an annotation, such as "deploy", to the charts at the current time. by is the user who adds it, and text
+// must have 1 to 200 characters. The latest 200 marks are kept.
 func (r *Recorder) Mark(text, by string) (Mark, error) {
 	if n := utf8.RuneCountInString(text); n == 0 || n > longestText {
 		return Mark{}, fmt.Errorf("the text of a mark has %d characters, but must have 1 to %d", n, longestText)
@@ -169,6 +169,7 @@ func (r *Recorder) Mark(text, by string) (Mark, error) {
 	r.queueFrame(markOffset(m.Number), m.encode())
 	r.mu.Unlock()
 
+	// Replicate the mark, so that the other servers' charts show it too.
 	if r.shared != nil {
 		if added := r.shared.Marks.Add(m.entry()); added {
 			_ = r.shared.Marks.Commit() // after a failure, the next start publishes it from the file

@@ -55,6 +55,9 @@ type candidate struct {
 // source, whose EachQueue must list the queues sorted by name.
 func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 	isFirst := elapsed <= 0
+
+	// Only the busiest queues have a tracker, which records their history. threshold is the activity score that another
+	// queue must exceed to get one.
 	_, threshold := r.nextTrackerIndex()
 
 	// Clear what the previous sample left in the trackers.
@@ -78,8 +81,10 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 	queues, candidates := r.sampleQueues(source, now, elapsed, threshold)
 	r.startTracking(topCandidates(candidates))
 
+	// Measure how long jobs have waited and run.
 	r.sampleTimes(source, &stats)
 
+	// Keep the counters for the next sample, and add this one to the hour, the day and the week.
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.all = totalCounters
@@ -91,8 +96,11 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 	}
 }
 
-// sampleQueues measures every queue, and updates the trackers, including the total's oldest age. It returns the
-// counters of all queues, and the untracked queues whose score exceeds threshold.
+// sampleQueues measures every queue, and stores the values of those whose history is recorded in r.tracked. It also
+// sets the age of the oldest message overall.
+//
+// It returns the counters of all queues, from which the next sample computes differences, and the candidates for
+// recording: the other queues whose activity score exceeds threshold.
 func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Duration, threshold float32) ([]counters, []candidate) {
 	totalValues := &r.tracked[totalIndex].current
 
@@ -119,7 +127,7 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 			return true
 		}
 
-		// An untracked queue competes for a tracker.
+		// The more messages and traffic a queue has, the higher is its score.
 		score := measured.score(float32(elapsed.Seconds()))
 		if score > threshold {
 			isNew := !sampledBefore && elapsed > 0
@@ -172,7 +180,8 @@ func (r *Recorder) boundWaits(s Source) {
 	}
 }
 
-// measure returns the current counters of q, and its values for the interval since c was sampled.
+// measure compares q with c, the queue's counters at the previous sample. It returns the new counters, and the values
+// to chart for the elapsed time. elapsed is 0 for the first sample, which has no differences or rates.
 func (c *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Duration) (counters, values) {
 	current := counters{
 		name:    q.Name,
@@ -194,7 +203,7 @@ func (c *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Du
 		measured[handled] = float32(counterIncrease(current.handled, c.handled))
 		measured[in] = float32(counterIncrease(current.in, c.in))
 
-		// The store's acks include the handled failures, which the column out does not.
+		// A handled failure is a job that failed but was acked. The store counts it as an ack, but the chart does not.
 		acked := float32(counterIncrease(current.out, c.out))
 		measured[out] = max(0, acked-measured[handled])
 
@@ -271,17 +280,14 @@ func topCandidates(candidates []candidate) []candidate {
 	return candidates[:min(len(candidates), maxQueues)]
 }
 
-// nextTrackerIndex returns the index for the next tracked queue, and the score that the queue must exceed, or -1 if any
-// will do.
-//
-// A full table gives up its quietest queue, for twice its peak. Without that margin, two queues could keep evicting each
-// other, and neither would have a history. Removed queues may return, as that of a nightly job does, but give way to
-// any other while they take over half of the table.
+// nextTrackerIndex chooses a place in r.tracked for one more queue whose history is to be recorded. threshold is the
+// activity score that the queue must exceed to take that place, or -1 if any queue may.
 func (r *Recorder) nextTrackerIndex() (index int, threshold float32) {
 	if len(r.tracked) < firstQueue+maxQueues {
 		return len(r.tracked), -1
 	}
 
+	// The table is full. Find its quietest queue, and the quietest of those that no longer exist.
 	quietest := firstQueue
 	var removedCount, quietestRemoved int
 	for i := firstQueue; i < len(r.tracked); i++ {
@@ -298,14 +304,18 @@ func (r *Recorder) nextTrackerIndex() (index int, threshold float32) {
 		removedCount++
 	}
 
+	// A removed queue may return, as that of a nightly job does. It is evicted first only while such queues take over
+	// half of the table.
 	if removedCount > maxQueues/2 {
 		return quietestRemoved, -1
 	}
+
+	// Without this margin, two queues could keep evicting each other, and neither would have a history.
 	return quietest, 2 * r.tracked[quietest].peakScore
 }
 
-// startTracking starts tracking the candidates above the threshold, and evicts the quietest queues if necessary.
-// candidates must be sorted by descending score. It takes r.mu.
+// startTracking starts to record the history of the candidate queues. Once the table is full, it takes only those that
+// are busy enough to evict another queue. candidates must be sorted by descending score. It takes r.mu.
 func (r *Recorder) startTracking(candidates []candidate) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -328,15 +338,17 @@ func (r *Recorder) startTracking(candidates []candidate) {
 		r.tracked[index] = t
 		r.indexes[c.name] = index
 
+		// Save which queue now has this index, because the rows in the file carry no names.
 		nameFrame := append(make([]byte, frameHead), c.name...)
 		r.queueFrame(nameOffset(index), finishFrame(nameFrame))
 	}
 }
 
-// record adds the current sample, which covers the given seconds, to one range, and queues the changed frames for
-// saving. The sample goes into the step in which it ended, so that no step includes later activity. The caller must
-// hold r.mu.
+// record adds the current sample, which covers the given seconds, to the history of the hour, the day or the week. The
+// caller must hold r.mu.
 func (r *Recorder) record(timeRange Range, seconds float32) {
+	// A range is a ring buffer with a slot for each time step, and a slot has a row for each recorded queue. The sample
+	// goes into the step in which it ended, so that no step includes later activity.
 	step := timeRange.stepAt(r.lastSampleAt)
 	slotIndex := step % ranges[timeRange].points
 	current := &r.rings[timeRange][slotIndex]
@@ -353,15 +365,16 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 		t := &r.tracked[index]
 		t.addToRow(&current.rows[index], timeRange)
 
-		// A step of the week begins every hour, so the peak halves in 34 hours. A queue that was once busy can thus
-		// lose its tracker.
+		// Let the peak fade, so that a queue that was busy long ago can be evicted. A step of the week begins every
+		// hour, so the peak halves in 34 hours.
 		if isNewStep && timeRange == Week {
 			t.peakScore *= 0.98
 		}
 		t.peakScore = max(t.peakScore, t.current.score(seconds))
 	}
 
-	// Each frame reuses the buffer of the unsaved one that it replaces.
+	// Schedule the slot for saving. Its failure counts have a separate frame in the file. Each frame reuses the buffer
+	// of the unsaved one that it replaces.
 	slotAt := slotOffset(timeRange, slotIndex)
 	slotFrame := current.encode(r.unsaved[slotAt][:0])
 	r.queueFrame(slotAt, slotFrame)

@@ -215,15 +215,17 @@ func (r *Recorder) Total() Recent {
 	return r.recent(totalIndex, &r.all)
 }
 
-// recent summarizes the last hour of one tracker. If index is -1, it uses only the latest counters. The caller must
-// hold r.mu.
+// recent summarizes the activity of r.tracked[index]: its rates in the last minute, and its backlog, run time and
+// workers in the last hour. index is -1 for a queue without a history, which gets only the rates of the latest sample.
+// The caller must hold r.mu.
 func (r *Recorder) recent(index int, latest *counters) Recent {
 	summary := Recent{In: float64(latest.inRate), Out: float64(latest.outRate), Handled: float64(latest.handledRate)}
 	var lastHour, lastMinute values
 	var seconds float32
 	stepCount := int(ranges[Hour].points)
 
-	// Several steps share a point of Ready, which shows their maximum. A point without any sample stays at -1.
+	// Ready is a small chart of the backlog, in which each point shows the maximum of several time steps. A point
+	// without any sample stays at -1 until fillGaps replaces it.
 	for i, s := range r.steps(Hour, index) {
 		if summary.Ready == nil {
 			summary.Ready = slices.Repeat([]int64{-1}, recentPoints)

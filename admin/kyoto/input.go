@@ -49,8 +49,10 @@ func (in *input) refuse(key, why string) {
 	in.err = &rpcError{http.StatusBadRequest, "parameter " + key + " " + why}
 }
 
-// readInput merges the query with the body of a POST, which takes precedence.
+// readInput returns the parameters of a call to the named procedure. They come from the query and from the body of a
+// POST, which takes precedence.
 func (c *call) readInput(procedure string) (map[string]string, error) {
+	// in.add collects the parameters, and sets in.err for one that would be unsafe to ignore.
 	in := input{route: findRoute(http.MethodPost, procedure).Route, values: map[string]string{}}
 	decodeForm(in.add, c.r.URL.RawQuery)
 	if c.r.Method != http.MethodPost {
@@ -67,6 +69,7 @@ func (c *call) readInput(procedure string) (map[string]string, error) {
 	case tsvType:
 		decodeTSV(in.add, body, codec)
 	default:
+		// Other bodies are ignored, unless they seem to have a parameter that would alter a change, such as a dry run.
 		if in.route.Has(routes.Mutates) && in.hasInstruction(body) {
 			return nil, &rpcError{http.StatusBadRequest, "the body would be ignored: its Content-Type must be " + formType + " or " + tsvType}
 		}

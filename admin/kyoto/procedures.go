@@ -126,12 +126,15 @@ func findRoute(method, procedure string) routes.Match {
 	return routes.Find(method, &url.URL{Path: Prefix + procedure})
 }
 
-// prepare reads the input, and checks that the procedure has what it needs.
+// prepare reads the call's parameters into c.in, and sets c.store if the procedure needs it. It returns an error if the
+// procedure cannot run, for example during recovery.
 func (c *call) prepare(p procedure, name string) error {
 	var err error
 	if c.in, err = c.readInput(name); err != nil {
 		return err
 	}
+
+	// In Kyoto Tycoon, these parameters make a call wait on a condition variable or signal one.
 	for _, key := range []string{"WAIT", "SIGNAL"} {
 		if _, ok := c.in[key]; ok && name != "echo" {
 			return &rpcError{http.StatusNotImplemented, "not implemented: " + key}

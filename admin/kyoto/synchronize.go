@@ -108,8 +108,8 @@ func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
 	return nil
 }
 
-// writeSnapshot writes the snapshot for a command, replacing any older one, and returns its absolute path. The caller
-// must hold the token of h.commandSlot, because every snapshot has the same path.
+// writeSnapshot copies the store to a file for a backup command to read, and returns the file's absolute path. Every
+// snapshot has the same path and replaces the previous one, so the caller must hold the semaphore h.commandSlot.
 func (h *Handler) writeSnapshot(ctx context.Context, st Store) (string, error) {
 	data := st.Stats().Path
 	dir := h.CopyDir

@@ -74,8 +74,8 @@ func decodeBase64(s string) string {
 	return string(out)
 }
 
-// unescape decodes escapes that consist of mark and two hex digits. It keeps incomplete escapes and drops control
-// bytes. If mark is '%', it also drops spaces and decodes '+' as a space.
+// unescape decodes URL encoding ("a%20b") if mark is '%', or quoted-printable ("a=20b") if it is '='. It keeps
+// incomplete escapes and drops control bytes. In URL encoding, it also drops literal spaces and decodes '+' as a space.
 func unescape(s string, mark byte) string {
 	isURL := mark == '%'
 	out := make([]byte, 0, len(s))

@@ -85,6 +85,8 @@ func Handler(o Options) http.Handler {
 	return h
 }
 
+// ServeHTTP responds to a Prometheus scrape with the server's metrics, and those of the queues that match a regular
+// expression in ?queue=.
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		w.Header().Set("Allow", "GET, HEAD")
@@ -97,7 +99,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	// A slow reader holds a token of h.scrapes, so the response needs a deadline.
+	// Only a few scrapes may list queues at once, so a slow client must not be able to stay for ever.
 	deadline := time.Now().Add(maxTime)
 	_ = http.NewResponseController(w).SetWriteDeadline(deadline.Add(time.Second)) // leaves time to report a timeout
 
@@ -140,7 +142,7 @@ func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.Queu
 		}
 	}
 
-	// The tables can be very long, so write them aside from the threads that serve workers and producers.
+	// The tables can be very long, so write them on a low-priority thread.
 	turns.Aside(func() {
 		if err := queues.write(out); err != nil {
 			return

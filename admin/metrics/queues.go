@@ -122,7 +122,12 @@ func (t *table[T]) add(labels string, v *T) {
 // rowsAtOnce is how many rows are written before yielding the CPU. They take tens of microseconds.
 const rowsAtOnce = 128
 
-// write writes the table in Prometheus's text format.
+// write writes the table in Prometheus's text format. Each metric family has a header, and then a line for every series
+// and row:
+//
+//	# HELP NAME TEXT
+//	# TYPE NAME gauge
+//	NAME{queue="mail",state="ready"} 3
 func (t *table[T]) write(out *bufio.Writer) error {
 	if len(t.rows) == 0 {
 		return nil
@@ -211,7 +216,8 @@ func matchCost(e *syntax.Regexp) int {
 	return n
 }
 
-// parseFilter compiles the expressions to match whole names. It refuses those that are too long or too costly.
+// parseFilter compiles the regular expressions of ?queue=, such as "mail.*", to match whole queue names. They run
+// against every queue, so it refuses those that are too long or too costly.
 func parseFilter(expressions []string) (filter, error) {
 	var f filter
 	total := 0

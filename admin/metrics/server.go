@@ -192,6 +192,8 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 	s.collectStorage(e, source)
 }
 
+// collectStorage emits the metrics of the store and its disk. Only a server without a master emits those of messages,
+// so that a sum over all servers counts each message once.
 func (s server) collectStorage(e emitter, source Source) {
 	leads := source.Master() == ""
 	stats := source.Stats()
@@ -222,6 +224,8 @@ func (s server) collectStorage(e emitter, source Source) {
 	}
 }
 
+// collectReplication emits the connection state and lag of this server's replicas, or its own if it is a slave, and the
+// clock offsets. It omits a replica's lag if that is negative, which means unknown.
 func (s server) collectReplication(e emitter) {
 	if s.Replicas != nil {
 		for _, r := range s.Replicas() {
