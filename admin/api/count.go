@@ -89,21 +89,30 @@ func (r *request) count(query url.Values, o countOptions) (count apitypes.Count,
 	usePreview := canPreview && needsPreview
 
 	err = r.scanMatching(query, r.h.countTurns, func(state storage.MessageState, f storage.MessageFilter) (err error) {
-		if !usePreview {
+		if usePreview {
+			count, err = r.countWithPreview(st, state, f, o)
+		} else {
 			count, err = r.countWithoutPreview(state, f, o)
-			return err
 		}
-
-		p, err := st.PreviewMessages(r.Context(), []byte(r.scope.Name), state, f, o.PreviewOptions)
-		count = r.previewToJSON(&p, o)
-		count.Unread = r.unreadField(f.Search, p.Unread)
 		return err
 	})
+	if err != nil {
+		return apitypes.Count{}, err
+	}
 
 	// Echo the selectors, so that the client can tell that this server has applied them.
 	count.Class = query.Get("class")
 	count.Search = query.Get("search")
 	count.IgnoreCase = searchIgnoresCase(query)
+	return count, nil
+}
+
+// countWithPreview counts the messages in a state that match f, with the details that o asks for. It returns the count
+// even with an error, because after storage.ErrNotFound its zeros are the response for an empty queue.
+func (r *request) countWithPreview(st previewStore, state storage.MessageState, f storage.MessageFilter, o countOptions) (apitypes.Count, error) {
+	p, err := st.PreviewMessages(r.Context(), []byte(r.scope.Name), state, f, o.PreviewOptions)
+	count := r.previewToJSON(&p, o)
+	count.Unread = r.unreadField(f.Search, p.Unread)
 	return count, err
 }
 
