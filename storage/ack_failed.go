@@ -9,8 +9,9 @@ import (
 // maxClassRead is the largest body that is read from disk only to find its job class.
 const maxClassRead = 1 << 20
 
-// AckFailed is Ack for a job that has failed and whose failure is handled elsewhere, such as in a framework's own
-// store. The message is removed, and the failure is counted with its reason and its job class.
+// AckFailed removes the picked message, whose job has failed, and counts the failure with its reason and job class. It
+// is for failures that are handled elsewhere, such as in a framework's own store. The caller may reply once Commit has
+// returned nil.
 func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	const failed = true
 	s := c.s
@@ -18,6 +19,8 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	if err != nil {
 		return err
 	}
+
+	// An ack without a receipt or tag may have been meant for another job. Keep such a message as a dead letter.
 	if skipped {
 		keptReason := s.truncateErrorLocked(reason)
 		s.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason)
@@ -51,6 +54,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 		class = nil
 	}
 
+	// Record the failure and remove the message, along with any dead letters that have since proven to be acked.
 	loggedReason := s.truncateErrorLocked(reason)
 	s.ix.CountWork(r)
 	s.ix.Record(r, apitypes.OutcomeHandled, failed, loggedReason)

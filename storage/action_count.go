@@ -14,15 +14,15 @@ type actionCount struct {
 	uncounted map[uint64]bool
 }
 
-// countAndRegister counts the messages of an action, and adds to req what identifies them after a restart. It returns a
-// *ChangedError if req expects another number. Otherwise it calls registerDelete, so that a delete spares the jobs that
-// were updated by job key. The index must not be locked.
+// countAndRegister counts the messages of a bulk action that is about to start, and adds to req what identifies them
+// after a restart. It returns a *ChangedError if req expects another number. A delete is also registered with the
+// store, so that it spares the jobs that producers update by job key meanwhile. The index must not be locked.
 func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (count actionCount, err error) {
-	hasToken := req.Selection != ""
+	hasToken := req.Selection != "" // the user has confirmed an earlier preview
 	expectsCount := req.Expect >= 0
 
-	// A cutoff does not keep older messages from joining the selection, by failing or by getting a new body. Where that
-	// matters, list the counted IDs, unless a token or the filter has chosen them already.
+	// Messages that arrive after the count are excluded anyway. But older ones can start to match, by failing or by
+	// getting a new body. Where that matters, list the counted IDs, unless a token or the filter has chosen them.
 	canGrow := mv.state == Delayed || (mv.deletesWaiting() && mv.filter.readsBodies())
 	listsIDs := !hasToken && mv.ids == nil && canGrow
 

@@ -72,7 +72,8 @@ func (s *Store) admitAction() error {
 	return nil
 }
 
-// beginAction records and starts an action for the counted messages of mv.
+// beginAction saves a bulk action whose messages have been counted, and starts it in the background. It returns the
+// action's initial state, without waiting for the messages to be moved.
 func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Action, error) {
 	encoded, err := encodeRequest(req)
 	if err != nil {
@@ -96,12 +97,12 @@ func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Act
 
 	existing := s.allProgressLocked()
 	progress := newActionProgress(mv, count, existing)
-	progress.Volatile = !s.canLogActionLocked(size)
+	progress.Volatile = !s.canLogActionLocked(size) // then it does not survive a restart
 	if req.Filter.Search != "" {
 		progress.Unread = new(count.unread)
 	}
 
-	s.pruneActionsLocked(existing)
+	s.pruneActionsLocked(existing) // drops the oldest ended actions to make room
 	run.actionProgress = progress
 	run.saveLocked()
 	run.launchLocked(run.runPasses)
@@ -199,8 +200,9 @@ type actionRun struct {
 	request, ids []byte // as stored
 }
 
-// resumeLocked continues a stored action. It decodes the request under the lock, because the next update by job key
-// depends on it.
+// resumeLocked continues an unfinished bulk action from its saved progress p, after a restart or a promotion. It
+// decodes the request under the lock, because a delete must be registered before the next update by job key, in order
+// to spare that job.
 func (s *Store) resumeLocked(p actionProgress) {
 	run := &actionRun{
 		actionProgress: p,
@@ -215,6 +217,7 @@ func (s *Store) resumeLocked(p actionProgress) {
 	spared, idsErr := decodeIDs(run.ids, &request)
 	readErr := cmp.Or(requestErr, idsErr, request.check())
 
+	// Rebuild the move with its original cutoff, so that it leaves out the messages that have arrived since.
 	run.mv = request.move()
 	run.rate = request.Rate
 	*run.mv.cutoff.forState(run.mv.state) = p.Until
@@ -251,6 +254,7 @@ func (r *actionRun) runPasses() error {
 			return nil
 		}
 
+		// After the last pass of a round, count what is left to decide whether another round is needed.
 		if r.Pass%passesPerRound == passCameDue {
 			again, err := r.endRound()
 			if err != nil {
@@ -262,7 +266,7 @@ func (r *actionRun) runPasses() error {
 		}
 
 		r.Pass++
-		r.At = checkpoint.Place{}
+		r.At = checkpoint.Place{} // each pass starts from the beginning
 	}
 }
 

@@ -115,12 +115,14 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 		return Action{}, err
 	}
 
+	// If r has the token of a preview, limit the action to the messages that the preview counted.
 	mv, confirm, err := s.confirmedMove(&r)
 	if err != nil {
 		return Action{}, err
 	}
 	defer s.endConfirmation(confirm)
 
+	// The destination must be a valid name and, if it is another queue, one that workers can address.
 	if err := (settings.Scope{Name: mv.to}).Check(); err != nil {
 		return Action{}, err
 	}
@@ -130,6 +132,7 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 		}
 	}
 
+	// Only so many actions may run at once, and this one takes its place among them before it counts its messages.
 	if err := s.admitAction(); err != nil {
 		return Action{}, err
 	}

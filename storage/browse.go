@@ -66,11 +66,14 @@ func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageS
 	return s.listPage(ctx, sel, from, limit)
 }
 
-// listPage returns up to limit selected messages of the state sel.state, starting at the position `from`.
+// listPage returns up to limit selected messages of the state sel.state, starting at the position `from`. If more may
+// follow, page.Next has the position of the next page, as "ORDER.ID".
 func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Place, limit int) (page MessagePage, err error) {
+	// Have the search note where the filter's text matches, and which bodies it cannot read completely.
 	sel.collectFindings(ctx)
 	sel.findings.displays = true
 
+	// Reservations are listed from memory, and all other states from the tree.
 	var next checkpoint.Place
 	if sel.state == Reserved {
 		next.Order, err = s.listReserved(&page, &sel, from.Order, limit)
@@ -94,7 +97,7 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 }
 
 // listLane fills page with up to limit selected messages from the tree, starting at the position `from`. It returns
-// where the next page starts, or zero at the end of the lane.
+// where the next page starts, or zero if no more messages are in the state sel.state.
 func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Place, limit int) (next checkpoint.Place, err error) {
 	name := []byte(sel.queue)
 	queueNum, err := s.checkpointForSearch(name, lanes[sel.state])
@@ -102,9 +105,10 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 		return checkpoint.Place{}, err
 	}
 
+	// Search in steps until the page is full. A filter may match few messages, so the work per page is limited too.
 	query := sel.laneRange(queueNum, from, s.Now())
 	query.Bytes = pageBytes
-	query.Cut = shownBytes
+	query.Cut = shownBytes // bodies are truncated to this length
 	var scanned int64
 	for {
 		query.Rows = limit - len(page.Messages)
@@ -116,6 +120,8 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 		page.Searched += found.Searched
 		scanned += found.Looked
 		sel.findings.noteCorrupt(found.Corrupt)
+
+		// The tree lags behind the index, so list only the messages that are still in this state.
 		err = s.eachCurrent(name, query, found, read, func(row *queue.Row) {
 			page.Messages = append(page.Messages, messageOf(sel.state, row))
 			query.Bytes -= int64(len(row.Body))
@@ -136,8 +142,9 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 	}
 }
 
-// checkpointForSearch runs checkpoints until the tree has everything that a search of this lane must find. It returns
-// the named queue's number, 0 if name is nil, or ErrNotFound if the queue does not exist. The index must not be locked.
+// checkpointForSearch runs checkpoints until the tree has everything that a search of the ready, delayed or dead
+// messages must find, as chosen by lane. It returns the named queue's number, 0 if name is nil, or ErrNotFound if the
+// queue does not exist. The index must not be locked.
 func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint32, err error) {
 	if err := s.awaitStaged(); err != nil {
 		return 0, err
@@ -161,6 +168,8 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 	if err := s.checkpointer.catchUpTo(neededLSN); err != nil {
 		return num, err
 	}
+
+	// Messages that have come due are ready, but the tree may still store them among the delayed ones.
 	if lane == queue.LaneReady {
 		return num, s.checkpointer.moveLanes()
 	}
@@ -227,6 +236,7 @@ func (s *Store) lockAndRefreshRows(r checkpoint.LaneRange, rows []queue.Row, rea
 	}
 }
 
+// messageOf converts a stored row to the Message that listings show. The result shares the row's body.
 func messageOf(state MessageState, row *queue.Row) Message {
 	m := Message{
 		ID:         row.ID,

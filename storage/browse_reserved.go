@@ -83,7 +83,7 @@ const bodyCost = 4 << 10
 // searchReserved returns the reserved messages that r selects, oldest reservation first. It stops at the limits of r,
 // possibly before it has found any; continue at found.next. It locks the index for one batch at a time.
 func (s *Store) searchReserved(name []byte, r reservedQuery) (found reservedResult, err error) {
-	buf := make([]reservedMessage, 0, reservedBatch+1)
+	buf := make([]reservedMessage, 0, reservedBatch+1) // the extra entry shows whether another batch follows
 	for {
 		batch, err := s.appendReserved(buf, name, &r)
 		if err != nil {

@@ -127,8 +127,9 @@ func (as *actions) confirmationLocked(r *ActionRequest) (*confirmation, error) {
 	return nil, errSelectionExpired
 }
 
-// confirmedMove returns the move for r, and its confirmation. If r has a token, it narrows r to the messages that were
-// counted for that token. Otherwise it begins a new confirmation. After success, the caller must call endConfirmation.
+// confirmedMove returns the operation that r asks for, and the confirmation that remembers which messages were counted
+// for it. If r has the token of a preview, it narrows r to that preview's messages. Otherwise it begins a new
+// confirmation, for a count that is still to come. After success, the caller must call endConfirmation.
 func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 	r.SelectedMS = 0
 	if r.Selection == "" {
@@ -143,7 +144,7 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 		s.mu.Unlock()
 		return nil, nil, err
 	}
-	outdated := confirm.outdated
+	outdated := confirm.outdated // there has been another master since the preview
 	s.mu.Unlock()
 	if outdated {
 		return nil, nil, errSelectionExpired

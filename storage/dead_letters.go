@@ -46,6 +46,7 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 		return err
 	}
 
+	// Run a bulk delete that selects only this ID. One step may end before it has reached the message.
 	const limit = 1
 	sel := newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}})
 	mv := move{selection: sel, do: Delete, reason: queue.Deleted}

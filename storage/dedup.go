@@ -119,8 +119,9 @@ type dedupMigration struct {
 	retryAt time.Time
 }
 
-// migrateDedup takes one step and reports whether another is due. The index keeps all old IDs until the last step, so a
-// failure need not stop checkpoints. The caller holds treeMu.
+// migrateDedup moves one batch of dedup IDs from the table of formats 1 and 2 to that of format 3, and reports whether
+// to call it again at once. A failure is only logged, because the index keeps all old IDs until the last batch is
+// moved. The caller must hold treeMu.
 func (cp *checkpointer) migrateDedup() (more bool) {
 	m := &cp.dedupMigration
 	now := time.Now()
@@ -139,6 +140,7 @@ func (cp *checkpointer) migrateDedup() (more bool) {
 		return true
 	}
 
+	// The new table has every ID, so free their memory and wake the enqueues that wait for some.
 	m.done = true
 	cp.mu.Lock()
 	cp.ix.DropLegacyDedup()

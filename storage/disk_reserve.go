@@ -22,7 +22,9 @@ const (
 	drainedMessages = 10_000
 )
 
-// diskReserveLoop checks every second whether to allocate or release the reserve, until ctx is canceled.
+// diskReserveLoop keeps some disk space in reserve, as an unlinked file, because shrinking the store's files takes
+// space too. On a full disk, it releases the reserve once most messages are gone. It checks every second, until ctx is
+// canceled.
 func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 	_, total, err := folder.Space(cp.admission.dir)
 	if err != nil {
@@ -49,7 +51,7 @@ func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 		}
 
 		switch {
-		case cp.diskBytes() < size:
+		case cp.diskBytes() < size: // a store this small needs no reserve
 			release()
 		case cp.admission.diskFull.Load():
 			// Keep the reserve while over half its size waits for a checkpoint, which would use up the freed space.

@@ -41,6 +41,7 @@ func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 		}
 	}
 
+	// Under the lock, load the rows unless a checkpoint has outdated them, and make the due messages ready.
 	t.runBackgroundBatch(func() {
 		for i := range turns {
 			if turns[i].Cold && read.validLocked(t.committer) {
@@ -56,8 +57,8 @@ func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	return more, postponed
 }
 
-// planDueLocked chooses the queues for one batch of runDue, and the range of delayed messages to read for each.
-// postponed reports that a queue gets less than its share.
+// planDueLocked chooses the queues whose due messages are made ready next. ranges[i] limits what is read for the queue
+// of turns[i]. postponed reports that a queue gets less than its share, because memory or log space is short.
 func (t *timekeeper) planDueLocked(now int64, logFull bool) (turns []queue.DueTurn, ranges []checkpoint.DelayedRange, postponed bool) {
 	used, budget := t.ix.Bytes(), t.memoryBudgetLocked()
 	checkpointDue := used > budget/8*5

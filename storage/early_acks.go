@@ -49,8 +49,8 @@ func (a *ackTimer) stop() {
 	}
 }
 
-// ackLoop commits the early acks that no other commit has taken within maxAckDelay. It runs until ctx ends or the log
-// fails. It takes the index lock for each commit.
+// ackLoop commits the acks that a cluster has confirmed to clients before replicating them, if no other commit has
+// included them within maxAckDelay. It runs until ctx ends or the log fails. It takes the index lock for each commit.
 func (cm *committer) ackLoop(ctx context.Context) {
 	w := commitWaiter{waitsForGroup: true, wake: make(chan struct{}, 1)}
 	for {
@@ -66,6 +66,7 @@ func (cm *committer) ackLoop(ctx context.Context) {
 			return
 		}
 
+		// Acks that arrived during this commit get the full delay, or a steady stream would cause commits back to back.
 		cm.mu.Lock()
 		cm.earlyAckTimer.restart()
 		cm.mu.Unlock()

@@ -12,8 +12,9 @@ func (cp *checkpointer) preloads() bool {
 	return cp.opts.Consensus != nil && !cp.admission.checkpointFailed.Load()
 }
 
-// preload keeps the messages of a replica's next records in memory until release is called. The caller holds
-// Store.roleMu.
+// preload loads the messages that a replica's next records refer to, and keeps them in memory until release is called.
+// The index then need not guess their state when it applies ops. Messages that cannot be loaded are left out. The
+// caller must hold Store.roleMu.
 func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 	cp.lockIndex()
 	defer cp.unlockIndex()
@@ -22,6 +23,8 @@ func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 		return func() {}
 	}
 
+	// p.Cold lists the messages that are only on disk. Read them without the lock, and again if a checkpoint
+	// intervenes.
 	p := cp.ix.BeginPreload(ops)
 	for range loadAttempts {
 		if len(p.Cold) == 0 {
@@ -73,8 +76,9 @@ func (cp *checkpointer) indexIsApproximate() bool {
 	return cp.ix.Approximate()
 }
 
-// unloadIndex corrects an approximate index, if the tree has every record. See queue.Index.Unload. It takes treeMu and
-// the index lock.
+// unloadIndex corrects a replica's index that may have outdated copies of messages. It drops all messages from memory,
+// so that they are read from the tree again, as after a restart. It does nothing unless the tree has every record. It
+// takes treeMu and the index lock.
 func (cp *checkpointer) unloadIndex() error {
 	if !cp.indexIsApproximate() {
 		return nil
@@ -86,7 +90,7 @@ func (cp *checkpointer) unloadIndex() error {
 	if err != nil {
 		return err
 	}
-	holds, err := cp.file.Holds()
+	holds, err := cp.file.Holds() // the retries that block their ordered groups
 	if err != nil {
 		return err
 	}
@@ -102,7 +106,7 @@ func (cp *checkpointer) unloadIndex() error {
 	for _, h := range holds {
 		cp.ix.RestoreHold(h)
 	}
-	cp.tree.generation++ // reads in progress are for the old windows
+	cp.tree.generation++ // invalidates the reads in progress
 	cp.publishMemoryUseLocked()
 	return nil
 }

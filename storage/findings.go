@@ -129,10 +129,12 @@ func (f *findings) locate(m *Message) *apitypes.Match {
 	return nil
 }
 
-// excerpt returns the n bytes at an offset of value with their surroundings, as a short printable line.
+// excerpt returns the match value[at:at+n] with its surroundings, as a short printable line. An ellipsis marks each
+// side that was cut, as in "…before MATCH after…".
 func excerpt(value []byte, at, n int) string {
 	const margin, longest = 20, 80 // bytes
 
+	// Shrink the margins so that they do not split a UTF-8 character.
 	start := max(0, at-margin)
 	for start < at && !utf8.RuneStart(value[start]) {
 		start++

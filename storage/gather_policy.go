@@ -59,8 +59,9 @@ func (p *gatherPolicy) roundTime() time.Duration {
 	return max(min(a, b), min(max(a, b), c))
 }
 
-// join notes a session that needs a round for the record at lsn. previous is the last record for which it needed one,
-// or 0. It reports whether that ends the wait.
+// join notes that a session needs the record at lsn made durable by a round, which is one fsync or one commit of the
+// cluster. previous is the last record for which it needed one, or 0. join returns true if a round that waits for more
+// sessions should start now, because enough have joined or its time is up.
 func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool) {
 	p.pending = append(p.pending, lsn)
 	wasInLastRound := previous > p.prevDurable && previous <= p.durable
@@ -68,6 +69,7 @@ func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool)
 		p.returned++
 	}
 
+	// While a trial is open, count the arrivals. Its score decides whether later rounds wait.
 	t := &p.trial
 	if !t.open {
 		return false

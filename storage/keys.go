@@ -24,10 +24,14 @@ type KeyInfo struct {
 // Commit must precede the answer. Errors: ErrNotFound, ErrBadOption, ErrOldFormat, ErrDamaged, ErrClosed, ErrFailed.
 func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	s := c.s
+
+	// On a replica, the rows of messages that are only on disk may be out of date until a checkpoint.
 	if err := c.checkpointColdChanges(); err != nil {
 		return KeyInfo{}, err
 	}
 
+	// The search unlocks the index to read the tree, so it may call lock several times. It returns with the index
+	// locked.
 	var now int64
 	lock := func() (searchNeeded bool, err error) {
 		now = s.lockIndex()
@@ -105,6 +109,8 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 		c.cancelLocked(m)
 		s.unlockIndex()
 		removed++
+
+		// Commit now and then, so that a key with many messages cannot fill the memory with removals.
 		if removed%cancelStep == 0 {
 			c.beforeBlocking()
 			if err := c.Commit(); err != nil {
@@ -116,7 +122,7 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 	defer s.unlockIndex()
 
 	if removed == 0 {
-		c.dependOnKeyLocked()
+		c.dependOnKeyLocked() // the answer may rest on another session's uncommitted removal
 		return 0, ErrNotFound
 	}
 	return removed, nil
@@ -256,12 +262,15 @@ func (c *Session) lockAndFindKey(name []byte, search *keySearch, lock func() (ne
 		if !needed || q == nil {
 			return none, nil
 		}
+
+		// Search the index, together with the last page of keys from the tree if that is still valid.
 		search.dropOutdatedLocked(q, s.committer)
 		m, step := s.ix.FindKey(q, &search.KeySearch)
 		if step == queue.KeyDone {
 			return m, nil
 		}
 
+		// The index cannot tell yet. It needs either the staged records to be applied, or another page from the tree.
 		queueNum := q.Num
 		s.unlockIndex()
 		c.beforeBlocking()

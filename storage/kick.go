@@ -35,7 +35,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 		return 0, nil
 	}
 
-	// Later records have added nothing to the chosen lane, so the tree does not need them.
+	// The messages are looked up in the tree, so it needs every record that may have added one.
 	if err := c.s.checkpointer.catchUpTo(kick.until); err != nil {
 		return 0, err
 	}
@@ -45,6 +45,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 		return moved, err
 	}
 
+	// The tree keeps the kicked rows until a checkpoint. Remember the position, so that the next kick can skip them.
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
 	c.s.lastKick = kick
@@ -68,6 +69,7 @@ func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
 		return kick, false, nil
 	}
 
+	// Dead letters come first. until is the last record that may have put a message into the chosen state.
 	if counts.Dead == 0 {
 		kick = kickCursor{queue: q.Num, state: Delayed, until: min(s.lastDelayLSN, s.applied.Load())}
 	} else {
@@ -75,7 +77,7 @@ func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
 		kick = kickCursor{queue: q.Num, state: Dead, until: lastDeathLSN}
 	}
 
-	// Continue where the previous kick stopped, if it was in the same lane and nothing has been added since.
+	// Continue where the previous kick stopped, if it had the same queue and state, and nothing has been added since.
 	previous := s.lastKick
 	if previous.queue == kick.queue && previous.state == kick.state && previous.until == kick.until {
 		kick.at = previous.at
@@ -88,8 +90,9 @@ func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Pl
 	mv := move{selection: newSelection(string(name), state, MessageFilter{}), to: string(name)}
 	stepsWithoutMove := 0 // steps that found only what others have moved already
 	for moved < n {
+		// Delayed rows are ordered by due time, and those that are due need no kick. A zero cursor starts after them.
 		if mv.state == Delayed && cursor.Order <= uint64(c.Now().UnixMilli()) {
-			cursor = checkpoint.Place{} // starts after the rows that are due
+			cursor = checkpoint.Place{} // the clock has passed it
 		}
 
 		limit := min(n-moved, moveStep)
@@ -107,7 +110,7 @@ func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Pl
 			continue
 		}
 
-		// A checkpoint removes the rows that others have moved from this lane.
+		// The tree still has the rows of messages that others have moved. If they keep turning up, run a checkpoint.
 		stepsWithoutMove++
 		if stepsWithoutMove%emptySteps == 0 {
 			if _, err := c.s.checkpointForSearch(name, lanes[mv.state]); err != nil {

@@ -65,8 +65,8 @@ func (cm *committer) hasLeasesLocked() bool {
 // leadsLocked reports whether the store is an open master or leader whose log works.
 func (cm *committer) leadsLocked() bool { return cm.err == nil && !cm.closed && cm.master == "" }
 
-// logLeases commits the leases that are at least age old, and the lease clock if its logged value is at least clockAge
-// old.
+// logLeases writes the leases that are at least age old to the log, in batches, so that they survive a restart. It also
+// logs the clock by which leases expire, if its logged value is at least clockAge old. It does nothing on a replica.
 func (cm *committer) logLeases(age, clockAge time.Duration) error {
 	if !cm.hasLeases() {
 		return nil
@@ -81,14 +81,14 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 			return nil
 		}
 
-		// New leases leave the room that is reserved for acks. Their age is as of begin, so that later ones can't
-		// prolong the loop.
+		// Log no new leases if they would take the log space that is reserved for acks.
 		batchSize := min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
 		logBytes := batchSize * leaseBytes
 		if !cm.admission.bodyFitsLocked(logBytes) {
 			batchSize = 0
 		}
 
+		// Choose and stage the next batch. Ages are as of begin, so that newer leases cannot prolong the loop.
 		elapsed := cm.ix.Mono() - begin
 		moreToAge := cm.ix.AgeLeases(age+elapsed, int(batchSize))
 		fits := cm.stageLeasesLocked(&waiter, leaseBatch)
@@ -228,7 +228,7 @@ func (cm *committer) suspendLeasesLocked() {
 // resumeLeases reserves the messages of the logged leases, before the store serves clients as a master. Except during
 // recovery, the caller must hold roleMu.
 func (s *Store) resumeLeases() {
-	s.Classes().Restart()
+	s.Classes().Restart() // the statistics by job class lack what a former master has seen
 	s.lockIndex()
 	leases := s.ix.ResumeLeases()
 	s.mu.Unlock()
@@ -240,13 +240,14 @@ func (s *Store) resumeLeases() {
 		s.resumeLeaseBatch(leases)
 	}
 
+	// A job with a key may have been superseded by a newer one while it was running.
 	for _, r := range leases.Keyed() {
 		if err := s.findSuccessor(leases, r); err != nil {
 			_ = s.noteCorruption(err)
 		}
 	}
 
-	s.classifyResumed()
+	s.classifyResumed() // reads the bodies to find their job classes
 	s.checkpointer.file.DropPages()
 }
 

@@ -23,9 +23,9 @@ type logLag struct {
 	credit           int64       // bytes that may be staged before the lag is measured again; guarded by the index lock
 }
 
-// laggingLocked returns nil if a record with a body of n bytes may be staged now. Otherwise it requests a checkpoint,
-// and returns a channel to wait on before checking again. Nothing waits for a checkpoint that fails, or that has no
-// record left to write. If waited is true, the record has already waited, and gets the threshold for small bodies.
+// laggingLocked holds producers back while the tree is too far behind the log, which bounds what a restart must replay.
+// It returns nil if a record with a body of n bytes may be staged now. Otherwise it requests a checkpoint, and returns
+// a channel to wait on before checking again. waited reports that the record has already waited.
 func (cm *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct{}) {
 	a := cm.admission
 
@@ -39,6 +39,7 @@ func (cm *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct
 	behind := cm.ulog.Behind(cm.tree.place)
 	a.lag.credit = min(largeBodyLimit-behind, eighth/8) // records without a body are not charged
 
+	// Large bodies are held back first. Once they have waited, they count as small, so that they cannot starve.
 	limit := largeBodyLimit
 	if n < largeBodyBytes || waited {
 		limit = smallLagEighths * eighth
@@ -47,6 +48,7 @@ func (cm *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct
 		return nil
 	}
 
+	// Do not wait for a checkpoint that fails, or that has no record left to write.
 	advanced, _ = a.watchCapacity()
 	checkpointsWork := a.lag.checkpointerRuns.Load() && !a.checkpointFailed.Load()
 	if !checkpointsWork || cm.tree.lsn >= cm.applied.Load() {

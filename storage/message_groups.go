@@ -42,14 +42,16 @@ func (s *Store) MessageGroups(name []byte, limit int) (groups []MessageGroup, co
 	return s.messageGroups(name, limit, groupCountBytes)
 }
 
-// messageGroups lists up to limit message groups of a queue, reading about budget bytes of the tree at most.
+// messageGroups lists up to limit message groups of a queue, the largest first, reading about budget bytes of the tree
+// at most. complete is false if a group may have been left out.
 func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []MessageGroup, complete bool, err error) {
 	all, complete, err := s.readGroups(name, limit, budget)
 	if err != nil {
 		return nil, false, err
 	}
 
-	// Set aside up to half of the entries for groups that a retry holds.
+	// A group is held while it waits for the retry of a failed message. Set aside up to half of the entries for such
+	// groups, however small they are.
 	heldTotal := 0
 	for _, g := range all {
 		if g.retryID != 0 {
@@ -99,7 +101,9 @@ func (s *Store) loadHoldingRetry(name []byte, g *rankedGroup) error {
 	return nil
 }
 
-// readGroups returns the busy groups and those whose messages it finds in the tree, the largest first.
+// readGroups returns a queue's message groups, the largest first. It combines the busy groups, which have reserved
+// messages or wait for a retry, with those that it finds in about budget bytes of the tree, where the limit seemingly
+// largest are counted first. complete is false if there may be others.
 func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedGroup, complete bool, err error) {
 	s.mu.Lock()
 	q := s.ix.Created(name)
@@ -126,7 +130,8 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedG
 	query.PurgedID = q.PurgedID()
 	s.unlockIndex()
 
-	// Choose the busy groups that are counted in any case: the oldest holds, then the most reservations.
+	// Choose the busy groups that are counted whatever their size: first those that wait for the oldest retries, then
+	// those with the most reservations.
 	slices.SortFunc(busy, func(a, b queue.BusyGroup) int {
 		return cmp.Or(compareHolds(a.HeldBy, b.HeldBy), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
 	})
@@ -150,9 +155,10 @@ func compareHolds(a, b uint64) int {
 	return cmp.Compare(a-1, b-1) // 0 wraps around
 }
 
-// rankGroups merges the index's busy groups with the tree's sizes, which it consumes, and sorts them largest first. A
-// partly counted group is ranked by its estimated share of the queue's ready messages. complete is sizesComplete,
-// unless a group that may have ready messages is left out.
+// rankGroups merges what the index (busy) and the tree (sizes) know about a queue's message groups into one list, the
+// largest first. It modifies sizes. A partly counted group is ranked by its estimated share of ready, the number of
+// ready messages in the queue. complete is true if sizes was complete, and no group that may have ready messages is
+// left out.
 func rankGroups(busy []queue.BusyGroup, sizes map[uint64]*checkpoint.GroupSize, sizesComplete bool, ready int64, queueLimit settings.GroupLimit) (all []*rankedGroup, complete bool) {
 	merge := func(b queue.BusyGroup, size *checkpoint.GroupSize) *rankedGroup {
 		g := &rankedGroup{
@@ -183,6 +189,7 @@ func rankGroups(busy []queue.BusyGroup, sizes map[uint64]*checkpoint.GroupSize, 
 		delete(sizes, b.Hash)
 	}
 
+	// Add the groups that only the tree knows.
 	complete = sizesComplete
 	for hash, size := range sizes {
 		if size.Ready > 0 {
@@ -198,7 +205,8 @@ func rankGroups(busy []queue.BusyGroup, sizes map[uint64]*checkpoint.GroupSize, 
 	return all, complete
 }
 
-// reservedIDs returns the IDs of the reserved messages of q, a few under each lock.
+// reservedIDs returns the IDs of the reserved messages of q. It locks the index for one batch at a time, and stops once
+// it reaches the receipt that was newest at the start, so that busy workers cannot prolong it.
 func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 	ids := make(map[uint64]bool)
 	s.mu.Lock()

@@ -40,9 +40,11 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 	sel := newSelection(string(name), state, f)
 	sel.collectFindings(ctx)
 	if o.Classes {
-		sel.tally = newClassTally(math.MaxInt64, math.MaxInt64)
+		sel.tally = newClassTally(math.MaxInt64, math.MaxInt64) // no limit on the rows or bytes that are read
 	}
 
+	// Leave out the messages that arrive from now on. With o.Select, also remember what is counted, so that an action
+	// with the token takes the same messages.
 	var confirm *confirmation
 	if o.Select {
 		confirm = s.beginConfirmation(&sel)
@@ -63,7 +65,8 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 	return p, nil
 }
 
-// preview describes the messages of sel, and narrows sel to them.
+// preview counts the messages of sel by state and, if requested, by job class, and chooses samples. It narrows sel to
+// the messages that it has counted.
 func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (p Preview, err error) {
 	if err := s.awaitStaged(); err != nil { // the cutoff includes staged messages, but the queue's counters do not
 		return p, err
@@ -76,6 +79,7 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 	}
 	p.States = tally.states
 
+	// If every live message is selected, the queue's counters have the numbers. Otherwise it takes a search.
 	if exists && sel.isPurge() {
 		p.Count = stats.Items
 		sel.selectedMS = s.Now().UnixMilli()

@@ -44,7 +44,8 @@ func (k sampleKind) repetition(shown []sampleKind) []int {
 	return []int{state, field, errorClass, same}
 }
 
-// chooseSamples returns up to n candidates in their order, and prefers those that differ.
+// chooseSamples returns up to n of the candidates for a preview, in their original order. To show a variety, it prefers
+// messages that differ in their state, the field that matched, or the class of their error.
 func chooseSamples(candidates []Message, n int) (samples []Message) {
 	var kinds []sampleKind
 	var remaining []int // indexes into candidates and kinds

@@ -90,7 +90,8 @@ func (s *Store) purgeChecked(name []byte, checkLocked func(*queue.Queue) error) 
 	return p, s.flush()
 }
 
-// proposePurge is the part of purgeChecked that locks the index and stages the record.
+// proposePurge stages the record that purges the named queue, unless checkLocked returns an error, and returns how many
+// messages of each state it removes. It takes the index lock. The caller must commit.
 func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) (p Purged, err error) {
 	s.lockIndex()
 	defer s.unlockIndex()
@@ -110,7 +111,7 @@ func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) 
 	op, total := s.ix.ProposePurge(q)
 	s.stageSystemLocked(&op)
 
-	// Records that were staged a moment ago are in total, and not in counts.
+	// total reflects the records that are not applied yet, but counts does not. Make the parts add up to total.
 	p.Reserved = min(counts.Reserved, total)
 	p.Delayed = min(counts.Delayed, total-p.Reserved)
 	p.Ready = total - p.Reserved - p.Delayed

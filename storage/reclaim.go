@@ -97,10 +97,11 @@ func (cp *checkpointer) mayReclaimLog() bool {
 	return sum.Live+sum.Dead == 0
 }
 
-// rotateLog continues the log in a small segment, and reports whether it did. It does not while a slave lags: nothing
-// could be released, and the unused space would count against Options.LogKeep. The caller must hold treeMu.
+// rotateLog continues the log in a new, small segment, so that the current one can be deleted, and reports whether it
+// did. It does nothing while records are being written, or while a slave lags: nothing could be released, and the
+// unused space would count against Options.LogKeep. The caller must hold treeMu.
 func (cp *checkpointer) rotateLog() bool {
-	if !cp.rotateMu.TryLock() {
+	if !cp.rotateMu.TryLock() { // a replica holds it while it applies its master's records
 		return false
 	}
 	defer cp.rotateMu.Unlock()
@@ -122,6 +123,6 @@ func (cp *checkpointer) rotateLog() bool {
 
 	const fsync = false
 	cp.writeAloneAndUnlock(func() error { return cp.ulog.Write(rotation, fsync) })
-	cp.streams.Synced() // they leave the old segment
+	cp.streams.Synced() // wakes the slaves' streams, so that they leave the old segment
 	return true
 }

@@ -60,6 +60,7 @@ func (s *Store) ApplyMaster(b *replica.Batch) error {
 	s.checkpointer.rotateMu.Lock()
 	defer s.checkpointer.rotateMu.Unlock()
 
+	// Apply the batch in chunks, each of which waits for its own memory and log space.
 	for from := 0; from < len(b.Ops); {
 		to, logBytes := s.nextChunk(b, from)
 		backlogBytes := addedBytes(b, from, to)
@@ -99,6 +100,7 @@ const (
 // applyChunk stages b.Records[from:to], and waits until they are applied. The caller must hold roleMu and
 // checkpointer.rotateMu, and have called admitChunk.
 func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
+	// A cluster's follower first loads the affected messages from disk, so that it is ready to lead after an election.
 	if s.checkpointer.preloads() {
 		release := s.checkpointer.preload(b.Ops[from:to])
 		defer release()
@@ -157,7 +159,7 @@ func addedBytes(b *replica.Batch, from, to int) (n int64) {
 // The caller must hold roleMu and checkpointer.rotateMu.
 func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	a := s.admission
-	s.awaitCheckpoint(logBytes)
+	s.awaitCheckpoint(logBytes) // if the tree is too far behind the log
 	budgetUsedUp := a.spendDisk(logBytes)
 	if budgetUsedUp && !a.diskFull.Load() { // the timekeeper watches a full disk
 		a.refreshDiskBudget()
@@ -172,7 +174,7 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	if err != nil && !lacksMemory {
 		return err
 	}
-	if backlogBytes == 0 {
+	if backlogBytes == 0 { // records such as acks go ahead even without memory
 		return nil
 	}
 

@@ -127,6 +127,8 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 		if err := change(&updated); err != nil {
 			return err
 		}
+
+		// A pause that stops nothing is removed, together with its reason.
 		if !updated.Pause.Enqueue && !updated.Pause.Reserve {
 			updated.Has &^= settings.HasPause
 			updated.Pause = settings.Pause{}

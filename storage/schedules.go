@@ -76,6 +76,7 @@ func (s *Store) ScheduleByName(name string) (_ Schedule, ok bool) {
 	return Schedule{}, false
 }
 
+// describeSchedule converts a recurring job from the index's form to the one that the store's callers see.
 func describeSchedule(v *queue.Schedule) Schedule {
 	out := Schedule{
 		Name:       v.Name,
@@ -321,11 +322,14 @@ func noSchedule(name string) error {
 	return fmt.Errorf("%w: there is no recurring job %q", ErrNotFound, name)
 }
 
-// scheduleLoop enqueues the messages of schedules when they are due. Unlike the timekeeper it may wait for room.
+// scheduleLoop enqueues the messages of recurring jobs when they are due, until ctx ends or the log fails. It has its
+// own goroutine because an enqueue may wait for memory or log space, which must not delay the store's other timers.
 func (s *Store) scheduleLoop(ctx context.Context) {
 	c := s.internalSession()
+
+	// Start the first pass by the signal, since an already expired timer can crash the race detector in tests.
 	s.wakeSchedules.notify()
-	timer := time.NewTimer(time.Hour) // not 0: see timekeeper.loop
+	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 
 	var rewinder scheduleRewinder
@@ -339,7 +343,7 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 		case <-timer.C:
 		}
 
-		rewinder.check(c)
+		rewinder.check(c) // plans runs again if the clock was set back
 		wait := c.runSchedules()
 		if err := s.commit(&c.pending); err != nil {
 			return
@@ -364,10 +368,10 @@ func (c *Session) runSchedules() time.Duration {
 
 		now := c.Now()
 		if now.UnixMilli() < schedule.Next {
-			// A second reading of the clock could be past schedule.Next, and a wait that is not positive stops the
-			// timer.
+			// Use now, and not a new reading of the clock, so that the result is positive. Limit the sleep, because the
+			// clock may be changed meanwhile.
 			untilDue := time.UnixMilli(schedule.Next).Sub(now)
-			return min(untilDue, scheduleRetry) // not longer, since the clock may be set
+			return min(untilDue, scheduleRetry)
 		}
 
 		if err := c.runSchedule(schedule, now); err != nil && !errors.Is(err, errScheduleChanged) {
@@ -414,7 +418,7 @@ func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 	}
 
 	_, err = c.enqueueRun(sched, next)
-	c.pending.replicated = 0 // no client waits for a response
+	c.pending.replicated = 0 // the commit need not wait for slaves, since no client awaits a response
 	if errors.Is(err, ErrNotStored) || errors.Is(err, ErrNoMemory) {
 		return c.skipRefusedRun(sched, now, next, err)
 	}

@@ -31,7 +31,9 @@ func (r *scheduleRewinder) check(c *Session) {
 	}
 }
 
-// rewindSchedules restarts the frequent schedules that are ahead of now, and warns of the others.
+// rewindSchedules handles the recurring jobs whose next run is too far ahead because the clock was set back. Those that
+// run more often than hourly and would miss several runs are planned again from now. That may repeat runs, so the
+// others only get a warning. The caller must commit.
 func (c *Session) rewindSchedules(now time.Time) error {
 	c.s.mu.Lock()
 	all := c.s.ix.Schedules()

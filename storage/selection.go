@@ -173,9 +173,11 @@ const parsedRows = 10_000
 // must be able to parse the matches again between two checkpoints.
 const parsedBytes = 4 << 20
 
-// rememberLargeMatch wraps check so that it recognizes the last matching body of parsedBytes or more by its hash.
-// Parsing such a body can outlast the interval between checkpoints, so lockAndRefreshRows might never finish. Each call
-// of Store.search reads at most one.
+// rememberLargeMatch wraps check with a cache of the last large body that matched.
+//
+// A matching row is checked again whenever a checkpoint has run since it was read. Parsing a large body can outlast the
+// interval between checkpoints, so without the cache that might never end. One entry is enough, because each step of a
+// search reads at most one such body.
 func rememberLargeMatch(check func(body []byte, flags uint32) jobinfo.Result) func([]byte, uint32) jobinfo.Result {
 	seed := maphash.MakeSeed()
 	var last atomic.Uint64
@@ -226,7 +228,7 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 
 	fromStart := from == checkpoint.Place{}
 	switch {
-	case sel.state == Dead:
+	case sel.state == Dead: // ordered by the LSN of their death, so the range itself excludes later ones
 		r.Until = sel.cutoff.deathLSN
 		r.Match = sel.match
 		return r
@@ -285,13 +287,14 @@ func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 	return s.countRows(ctx, sel, num)
 }
 
-// countReserved counts the selected reservations.
+// countReserved counts the reserved messages that sel selects, in batches. It also adds them to sel's tally of job
+// classes and to its preview, if it has those.
 func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err error) {
 	var from uint64
 	for {
 		r := sel.reservedQuery(from, moveStep)
 		r.maxBytes = pageBytes
-		r.maxBody = sel.beginSearch(Reserved)
+		r.maxBody = sel.beginSearch(Reserved) // 0 unless a preview still needs samples
 		r.loadBodies = r.loadBodies || r.maxBody > 0
 
 		// Account for what the search has found, even if it then failed.
@@ -308,7 +311,7 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 		sel.preview.endSearch(found.searched)
 
 		done := found.next == 0
-		tallyErr := sel.tally.endSearch(found.searched, found.bytesSearched, done)
+		tallyErr := sel.tally.endSearch(found.searched, found.bytesSearched, done) // fails once its read budget is spent
 		if err := cmp.Or(searchErr, ctx.Err(), tallyErr); err != nil {
 			return n, err
 		}
@@ -319,9 +322,10 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 	}
 }
 
-// countRows counts the selected rows of queue num in the tree.
+// countRows counts the messages that sel selects among the tree's rows for queue number num. It also adds them to sel's
+// list of IDs, its tally of job classes and its preview, if it has those.
 func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n int64, err error) {
-	dueBefore := int64(math.MaxInt64)
+	dueBefore := int64(math.MaxInt64) // rows that are due at or after this time have been counted already
 	countRow := func(state MessageState, row *queue.Row) {
 		countedAsDelayed := sel.listing.has(row.ID) || (sel.listing == nil && row.Due >= dueBefore)
 		if countedAsDelayed {
@@ -350,7 +354,9 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n in
 		}
 		if !sel.filter.Live {
 			dueBefore = now.UnixMilli() + 1
-			if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil { // some came due during the first checkpoint
+
+			// Messages that came due since the last checkpoint were not counted above. Move them to the ready lane.
+			if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
 				return 0, err
 			}
 		}
@@ -391,7 +397,9 @@ func (sel *selection) needsList() bool {
 	return sel.selectsWaiting() && (!sel.filter.Live || sel.filter.readsBodies() || sel.filter.testsFailure())
 }
 
-// scan calls use, with the index locked, for each message in r, which is a range of sel.
+// scan searches the range r of the tree in batches, and calls use, with the index locked, for each message that it
+// finds. r must have been built from sel, in which scan records its progress and the bodies that it could not read. It
+// stops with an error if ctx ends, or if sel's tally of job classes has spent its read budget.
 func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) error {
 	r.Rows, r.Bytes = moveStep, pageBytes
 	if sel.tally != nil {
@@ -400,7 +408,7 @@ func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange
 
 	for {
 		r.MaxSearched = sel.maxSearched()
-		r.Cut = sel.beginSearch(stateOf(r.Lane))
+		r.Cut = sel.beginSearch(stateOf(r.Lane)) // bodies are returned only while a preview needs samples
 
 		// Account for what the search has found, even if it then failed.
 		found, searchErr := s.scanBatch(sel, r, use)
@@ -445,13 +453,15 @@ func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.
 	}
 }
 
-// awaitDue returns when the selected messages that are due now have their rows in the ready lane.
+// awaitDue waits until the selected delayed messages that are due by now are stored as ready in the tree, so that a
+// search of the ready messages finds them.
 func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 	num, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneDelayed)
 	if err != nil {
 		return err
 	}
 
+	// Poll until the timekeeper has made all of them ready in the index.
 	sel.state = Delayed
 	sel.includeOverdue = true
 	r := sel.laneRange(num, checkpoint.Place{}, s.Now())
@@ -472,6 +482,7 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 		time.Sleep(50 * time.Millisecond) // the timekeeper is behind
 	}
 
+	// Move their rows in the tree.
 	if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
 		return err
 	}

@@ -108,14 +108,14 @@ func (p *Snapshot) Verify(progress func(done, total int64) error) error {
 	return p.salvage(step)
 }
 
-// salvage copies the intact rows to a file.
+// salvage copies the intact rows of a corrupt tree to a temporary file, which becomes the snapshot's content.
 func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 	dir := folder.OutgoingPath(p.store.dir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	path := filepath.Join(dir, "tree-"+rand.Text())
-	defer os.Remove(path)
+	defer os.Remove(path) // the open file stays readable
 
 	withView := func(use func(*tree.View) error) error { return use(p.view) }
 	err := p.store.checkpointer.file.CopyFileAt(withView, path, progress)

@@ -44,6 +44,7 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 		s.retention.Retain(name, s.checkpointer.treeLSN())
 	}
 
+	// Find out first whether the tree is corrupt, because the receiver would reject a plain copy of such a tree.
 	corrupt, err := s.verifyTree(progressWhileOpen)
 	if err != nil {
 		return "", err
@@ -83,8 +84,8 @@ func (s *Store) writeSendableSnapshot(f *os.File, slave string, corrupt bool, pr
 	return s.Sync()
 }
 
-// writeSnapshot writes a tree that is consistent without the log: the slave may be backed up or promoted before it gets
-// another record.
+// writeSnapshot writes a copy of the tree to f, and retains the log after it for the named slave, if any. The copy is
+// consistent without the log, because the slave may be backed up or promoted before it gets another record.
 func (s *Store) writeSnapshot(f *os.File, slave string, progress func(done, total int64) error) error {
 	// Do not flush in a cluster, where staged records may be waiting for the very follower that needs this snapshot.
 	if s.opts.Consensus == nil {
@@ -93,6 +94,7 @@ func (s *Store) writeSnapshot(f *os.File, slave string, progress func(done, tota
 		}
 	}
 
+	// Bring the tree nearly up to date first, because viewStandalone blocks other checkpoints while it does the rest.
 	cp := s.checkpointer
 	end := s.AppliedLSN()
 	for cp.treeLSN() < end {

@@ -23,18 +23,21 @@ type burst struct {
 	spent   time.Duration // how far the session has used its slowRecord allowance, measured from the store's start
 }
 
-// throttle delays a fast session. Call it before a request that takes memory.
+// throttle delays a session that writes fast while memory is short, so that memory does not reach the limit at which
+// every enqueue must wait. Call it before a request that takes memory.
 func (c *Session) throttle() {
-	records := c.burst.records
+	records := c.burst.records // staged since the last check
 	if records < burstRecords {
 		return
 	}
 
+	// Each session may write at a modest rate without any delay.
 	now := time.Since(c.s.start)
 	if overdrawn := c.burst.spendAllowance(now); !overdrawn {
 		return
 	}
 
+	// Faster sessions share a rate that falls with the free memory.
 	delay, freed := c.s.admission.chargeBurst(records, now)
 	if delay < minThrottle {
 		return

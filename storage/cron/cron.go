@@ -74,7 +74,8 @@ func lineError(line string, err error) error {
 	return fmt.Errorf("%.*q is not a valid schedule: %w", MaxLine, line, err)
 }
 
-// parse reads the stored form of a line. Its grammar is part of the data format: a new spelling belongs in respell.
+// parse reads a schedule in its stored form, such as "every 30s", "at 2030-01-02T03:04:05Z", "@daily" or "0 9 * * 1-5
+// Europe/Berlin". This grammar is part of the data format, so a new spelling belongs in respell.
 func parse(line string) (Spec, error) {
 	if len(line) > MaxLine {
 		return Spec{}, errLong
@@ -102,7 +103,8 @@ func parse(line string) (Spec, error) {
 	return parseCrontab(line, words)
 }
 
-// parseCrontab reads a stored line whose words are five fields and an optional time zone.
+// parseCrontab reads a stored line whose words are five fields and an optional time zone, such as "0 9 * * 1-5
+// Europe/Berlin".
 func parseCrontab(line string, words []string) (Spec, error) {
 	if strings.Contains(line, "TZ=") {
 		return Spec{}, errors.New("write the time zone after the fields, without TZ=")
@@ -124,7 +126,9 @@ func parseCrontab(line string, words []string) (Spec, error) {
 	if err != nil {
 		return Spec{}, fieldError(words, err)
 	}
-	fields.DowOrDom = !strings.HasSuffix(line, bothDays) // whether one matching day field suffices
+
+	// One matching day field, of the month or of the week, suffices unless the line ends with the marker bothDays.
+	fields.DowOrDom = !strings.HasSuffix(line, bothDays)
 	spec.fields = fields
 
 	firstRun := spec.Next(time.Unix(0, 0))

@@ -26,8 +26,9 @@ func Defrag(dir string, progress Progress) (before, after int64, err error) {
 	return DefragWithLog(dir, progress, slog.New(slog.DiscardHandler))
 }
 
-// DefragWithLog is Defrag with a logger, which gets an error if the compacted tree omits corrupt rows. The caller must
-// not hold the directory's lock, which DefragWithLog acquires.
+// DefragWithLog shrinks the update log and the tree of a data directory that no server has open, and returns their
+// total size in bytes before and after. log gets an error if the compacted tree omits corrupt rows. The caller must not
+// hold the directory's lock, which DefragWithLog acquires.
 func DefragWithLog(dir string, progress Progress, log *slog.Logger) (before, after int64, err error) {
 	lock, err := folder.AcquireExisting(dir)
 	if err != nil {
@@ -108,7 +109,8 @@ func fileSizes(dir string) (treeBytes, logBytes int64, err error) {
 // format stay unchanged. The caller must hold the directory's lock.
 func trimLog(dir string, progress Progress) (err error) {
 	discard := slog.New(slog.DiscardHandler)
-	// Only the server knows its limit for lagging slaves.
+
+	// Keep the log for every slave, however far it lags, because only the server knows the limit for that.
 	retention, err := replica.LoadRetention(folder.SlavesPath(dir), replica.Limits{Bytes: math.MaxInt64}, discard)
 	if err != nil {
 		return err
@@ -127,6 +129,7 @@ func trimLog(dir string, progress Progress) (err error) {
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
 
+	// Replay the log. A replica's dedup IDs must not expire by this machine's clock meanwhile.
 	file.Follow(log)
 	if err := distrustReplicasClock(file); err != nil {
 		return err
@@ -138,16 +141,19 @@ func trimLog(dir string, progress Progress) (err error) {
 		return err
 	}
 
+	// A node that has had a master or a slave keeps its log while it has messages, because a later rejoin saves the
+	// unreplicated ones from it.
 	replicated, err := hasReplicated(dir, file)
 	if err != nil {
 		return err
 	}
 	summary := ix.Summary()
 	hasMessages := summary.Live+summary.Dead > 0
-	if replicated && hasMessages { // keep the log: a rejoin saves unreplicated messages from it
+	if replicated && hasMessages {
 		return log.Seal()
 	}
 
+	// Close the tree's reader of the log, and delete the segments that neither the tree nor a slave needs.
 	unpinErr := file.UnpinLog()
 	keepFrom := retention.Needed(file.Base().Place)
 	releaseErr := log.Release(keepFrom)

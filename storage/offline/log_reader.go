@@ -109,10 +109,11 @@ func (r *LogReader) Next() (*LogRecord, error) {
 		}
 
 		r.rec = LogRecord{Position: rec.Position, Gap: rec.Gap}
-		if rec.Gap > 0 {
+		if rec.Gap > 0 { // it stands for lost records, and has nothing to decode
 			return &r.rec, nil
 		}
 
+		// Decode the records before r.from too, to learn the names of the queues that they create.
 		if err := r.decode(rec); err != nil {
 			return nil, folder.Classify(err)
 		}

@@ -45,7 +45,7 @@ func (s *salvage) copyRow(table int, key, value []byte) error {
 		if err != nil {
 			break // copy it as it is
 		}
-		if !s.keepMessage(key, &row) {
+		if !s.keepMessage(key, &row) { // it is an outdated version, or its body is lost
 			return nil
 		}
 		key = correctKey(key, &row)
@@ -60,7 +60,7 @@ func (s *salvage) copyRow(table int, key, value []byte) error {
 	case schema.IDs:
 		return nil // the next start makes them from the messages that are left
 	case schema.Keys, schema.Holds:
-		return nil // see rebuildKey and rebuildHold
+		return nil // keepMessage rebuilds them from the messages
 	case schema.Meta:
 		if bytes.Equal(key, schema.IDsKey) {
 			return nil // it says that the table IDs is complete
@@ -110,9 +110,10 @@ func (s *salvage) put(table int, key, value []byte) {
 	s.size += len(key) + len(value)
 }
 
-// flush writes the batch to the new tree, and then merges until the tree has nothing left to merge.
+// flush writes the collected rows to the new tree in one transaction, and then merges the tree's sorted runs.
 func (s *salvage) flush() error {
 	err := s.newTree.Update(func(tx *tree.Tx) error {
+		// Store small rows in sorted runs only from format 3 on, because older releases cannot read those.
 		if s.format >= queue.Format3 {
 			if err := tx.Pack(); err != nil {
 				return err

@@ -106,9 +106,13 @@ func PossibleKeys(q uint32, order, position uint64, due int64, id uint64) [][]by
 	return [][]byte{MessageKey(q, queue.LaneDelayed, uint64(due), id), ready}
 }
 
-// AppendMessage appends the value of a message's row.
+// AppendMessage appends the value of a message's row to b. All numbers are unsigned varints:
+//
+//	order, flags, deliveries, enqueue time, due time, expiry time
+//	the length of the optional fields, and those fields    (only with hasFields)
+//	the body, or only its size if the table Bodies has it  (bodyApart)
 func AppendMessage(b []byte, r *queue.Row) []byte {
-	flags := uint64(r.Flags)
+	flags := uint64(r.Flags) // the lower 32 bits are the client's
 	if r.More != nil {
 		flags |= hasFields
 	}
@@ -133,7 +137,8 @@ func AppendMessage(b []byte, r *queue.Row) []byte {
 // NoMessage is a value for DecodeMessage where only the key is of interest.
 var NoMessage = make([]byte, 6)
 
-// DecodeMessage decodes a message; Body points into b, or is nil if it is stored apart.
+// DecodeMessage decodes the key and the value b of a row of the table Messages. The result's Body points into b, or is
+// nil if the body is stored apart, in the table Bodies.
 func DecodeMessage(key, b []byte) (queue.Row, error) {
 	order, id, err := DecodeMessageKey(key)
 	if err != nil {
@@ -142,7 +147,7 @@ func DecodeMessage(key, b []byte) (queue.Row, error) {
 
 	r := queue.Row{ID: id, Queue: binary.BigEndian.Uint32(key)}
 	if LaneOf(key) == queue.LaneDead {
-		r.Died = order
+		r.Died = order // dead letters are ordered by the LSN of their death
 	}
 
 	d := decoder{rest: b}
@@ -192,7 +197,7 @@ func AppendTime(b []byte, row *queue.Row) []byte {
 	return b
 }
 
-// DecodeTime decodes a row of the table Times.
+// DecodeTime decodes the key and the value b of a row of the table Times, which says when a message expires or is due.
 func DecodeTime(key, b []byte) (queue.TimeRow, error) {
 	const keyLen = 8 + 8 + 1 // time, ID, kind
 	if len(key) != keyLen {

@@ -72,7 +72,8 @@ func appendBytes(b, s []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// Decode is the reverse of Append. An unknown tag is an error, because no server may ignore part of a record.
+// Decode reads settings that Append has encoded, each as a tag byte and a value. An unknown tag is an error, because no
+// server may ignore part of a record.
 func Decode(b []byte) (Values, error) {
 	var v Values
 	d := decoder{b: b}
