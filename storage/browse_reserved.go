@@ -97,27 +97,27 @@ func (s *Store) searchReserved(name []byte, r reservedQuery) (found reservedResu
 		}
 
 		for i := range batch {
-			h := &batch[i]
+			reserved := &batch[i]
 			pageFull := len(found.messages) >= r.maxMessages || r.maxBytes <= 0
 			budgetSpent := found.searched >= r.maxSearched || found.bytesSearched >= checkpoint.SearchBytes
 			if pageFull || budgetSpent {
-				found.next = h.holder.Receipt
+				found.next = reserved.holder.Receipt
 				return found, nil
 			}
 
 			found.searched++
 			if r.loadBodies {
-				if loaded := h.loadBody(s.loader, math.MaxInt); !loaded {
+				if loaded := reserved.loadBody(s.loader, math.MaxInt); !loaded {
 					continue
 				}
 				found.bytesSearched += bodyCost
 			}
-			found.bytesSearched += int64(len(h.row.Body))
+			found.bytesSearched += int64(len(reserved.row.Body))
 
-			if r.match == nil || r.match(&h.row) {
-				h.truncateBody(r.maxBody)
-				r.maxBytes -= len(h.row.Body)
-				found.messages = append(found.messages, *h)
+			if r.match == nil || r.match(&reserved.row) {
+				reserved.truncateBody(r.maxBody)
+				r.maxBytes -= len(reserved.row.Body)
+				found.messages = append(found.messages, *reserved)
 			}
 		}
 

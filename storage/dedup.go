@@ -123,16 +123,16 @@ type dedupMigration struct {
 // to call it again at once. A failure is only logged, because the index keeps all old IDs until the last batch is
 // moved. The caller must hold treeMu.
 func (cp *checkpointer) migrateDedup() (more bool) {
-	m := &cp.dedupMigration
+	migration := &cp.dedupMigration
 	now := time.Now()
-	if m.done || cp.file.Records() < queue.Format3 || now.Before(m.retryAt) {
+	if migration.done || cp.file.Records() < queue.Format3 || now.Before(migration.retryAt) {
 		return false
 	}
 
 	left, err := cp.file.MigrateDedup(cp.wall.ExpiredUpTo())
 	if err != nil {
 		cp.log.Warn("migration of dedup IDs failed and will be retried", "err", err)
-		m.retryAt = now.Add(10 * time.Second)
+		migration.retryAt = now.Add(10 * time.Second)
 		return false
 	}
 
@@ -141,7 +141,7 @@ func (cp *checkpointer) migrateDedup() (more bool) {
 	}
 
 	// The new table has every ID, so free their memory and wake the enqueues that wait for some.
-	m.done = true
+	migration.done = true
 	cp.mu.Lock()
 	cp.ix.DropLegacyDedup()
 	cp.publishMemoryUseLocked()

@@ -70,20 +70,20 @@ func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool)
 	}
 
 	// While a trial is open, count the arrivals. Its score decides whether later rounds wait.
-	t := &p.trial
-	if !t.open {
+	trial := &p.trial
+	if !trial.open {
 		return false
 	}
-	if now > t.deadline {
+	if now > trial.deadline {
 		p.scoreTrial(now)
 		return true
 	}
 
-	t.joined++
+	trial.joined++
 	if wasInLastRound {
-		t.returned++
+		trial.returned++
 	}
-	if t.present+t.joined < p.target {
+	if trial.present+trial.joined < p.target {
 		return false
 	}
 	p.scoreTrial(now)

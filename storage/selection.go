@@ -301,10 +301,10 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 		found, searchErr := s.searchReserved([]byte(sel.queue), r)
 		n += int64(len(found.messages))
 		for i := range found.messages {
-			h := &found.messages[i]
-			sel.tally.add(h.row.ID)
+			reserved := &found.messages[i]
+			sel.tally.add(reserved.row.ID)
 			if sel.preview != nil {
-				sel.preview.add(Reserved, &h.row, func() Holder { return h.holder })
+				sel.preview.add(Reserved, &reserved.row, func() Holder { return reserved.holder })
 			}
 		}
 		s.countUnread(sel, Reserved)
