@@ -107,8 +107,10 @@ func abLength(n int64) int64 {
 	return 64 << 10
 }
 
-// run measures all rounds and reports them. Only the first round is profiled.
+// run compares the two server variants, A and B, under the same traffic for e.turns rounds, and reports the results.
+// Unless profile is empty, it writes a CPU profile of A's first round to that file.
 func (m *abMix) run(ctx context.Context, e *env, syncMode, profile string) error {
+	// Build each variant if necessary, and give it a latency histogram for each type of request.
 	var targets []target
 	for i, v := range m.variants {
 		t, err := v.target(ctx, e, syncMode)
@@ -139,6 +141,7 @@ func (m *abMix) run(ctx context.Context, e *env, syncMode, profile string) error
 
 // measureRound starts both servers and measures one round. Unless profile is empty, it writes A's CPU profile to that file.
 func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn int, profile string) error {
+	// Each body is a prefix of this template, with the length that abLength picks.
 	msg := newMessage(64 << 10)
 	msg.length = abLength
 	var flags []string
@@ -148,6 +151,7 @@ func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn
 
 	options := loadOptions{layout: manyQueues, queues: m.queues, queue: "ab", msg: msg}
 	return e.withServers(ctx, targets, func(servers []*server) (err error) {
+		// Connect to both servers, and note their CPU time so far, so that the startup does not count.
 		var loads [2]*load
 		var cpuBefore [2]time.Duration
 		for i, s := range servers {
@@ -183,7 +187,9 @@ func (s *server) writeCPUProfile(ctx context.Context, file string, d time.Durati
 	return errors.Join(err, os.WriteFile(file, profile, 0o644))
 }
 
-// sendTraffic runs operations at m.rate through the warm-up and the window. Each worker alternates between the servers.
+// sendTraffic sends m.rate random operations per second, through the warm-up and the measured window. loads holds the
+// connections to A and to B. Each worker has one of each, and alternates between them. turn is the number of the round,
+// and seeds the random choices.
 func (m *abMix) sendTraffic(ctx context.Context, e *env, loads [2]*load, turn int) error {
 	began := time.Now()
 	m.warmUpEnd = began.Add(e.warm)
@@ -196,8 +202,11 @@ func (m *abMix) sendTraffic(ctx context.Context, e *env, loads [2]*load, turn in
 			random:   rand.New(rand.NewPCG(uint64(turn), uint64(s.index))),
 			sessions: [2]*session{s, loads[1].sessions[s.index]},
 		}
+
+		// A Zipf distribution gives a few queues most of the traffic.
 		w.zipf = rand.NewZipf(w.random, 1.5, 1, uint64(m.queues-1))
 
+		// Stagger the workers, so that together they send one operation per interval.
 		firstTick := began.Add(interval * time.Duration(s.index))
 		period := interval * time.Duration(m.workers)
 		done := 0
@@ -247,7 +256,9 @@ func (w *abWorker) timed(side int, request func() (name string, err error)) erro
 	return err
 }
 
-// operation runs one random operation of the workload against the given server.
+// operation runs one random operation against server A (side 0) or B (side 1), and records its latency by type of
+// request. Of 100 operations, 46 enqueue, 36 get and delete a message, 12 take up to three messages by close/open, 5
+// ask for the version and 1 for the statistics.
 func (w *abWorker) operation(side int) error {
 	s := w.sessions[side]
 	percentile := w.random.IntN(100)
@@ -302,7 +313,8 @@ func (w *abWorker) take(side int, key []byte, chain bool) error {
 	return w.timed(side, func() (string, error) { return "delete", s.ack(key) })
 }
 
-// addTables adds the latency and resource tables to the report.
+// addTables adds two tables that compare server B with server A: the latency percentiles of each type of request, and
+// the CPU time and memory as medians of the rounds.
 func (m *abMix) addTables(e *env) {
 	a, b := m.sides[0], m.sides[1]
 	what := fmt.Sprintf("A: %v; B: %v", m.variants[0], m.variants[1])

@@ -110,8 +110,11 @@ type backlogRun struct {
 // maxDrainedBytes is the most that a data directory may occupy once all messages are acked: 64 MiB plus two log segments.
 const maxDrainedBytes = size(3 * 64 << 20)
 
+// run measures what a backlog of b.n messages costs one server. It fills a queue, restarts the server after kill -9 and
+// after SIGTERM, and drains the queue. Each phase adds a table row with its duration and the memory and disk usage.
 func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
-	// The last session holds a message. It stores none.
+	// The extra session stores nothing. With -hold, it keeps the oldest message unacked during the drain, to show
+	// whether that keeps the server from reclaiming disk space.
 	l, err := s.open(ctx, b.connections+1, loadOptions{layout: oneQueue, queue: "backlog", msg: blogMessage(), senders: b.connections})
 	if err != nil {
 		return err
@@ -164,6 +167,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 		return err
 	}
 
+	// Only the held message may be left. Ack it, and verify that every message was delivered once.
 	if b.hold {
 		countErr := l.checkCount(ctx, 1)
 		ackErr := holder.ack(holder.name)
@@ -227,8 +231,12 @@ func (b *backlogRun) compareHeadRates(ctx context.Context, e *env, l *load, t *t
 		}
 		defer empty.close()
 
+		// Limit each round, so that all of them together take at most about a quarter of the backlog.
 		perRound := min(20_000, b.n/int64(8*e.turns))
 		each := max(perRound/int64(n), 1)
+
+		// Alternate between the backlog (found[0]) and the empty queue (found[1]), which gets only the messages that
+		// one round takes.
 		found := make([][]rate, 2)
 		err = inRounds(e.turns, []*load{l, empty}, func(i int, one *load) error {
 			usable := len(one.sessions)

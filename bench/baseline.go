@@ -39,7 +39,9 @@ type baselineBatch struct {
 // baselineConn holds a connection's incomplete request, and the replies that wait for the fsync.
 type baselineConn struct{ in, out []byte }
 
-// receive handles the requests that input completes.
+// receive adds input to the connection's buffer, and handles each complete request in it. It accepts only "stats" and
+// sets such as "set jobs 0 0 5\r\nhello\r\n". It collects the bodies in b and the replies in c.out, which the caller
+// must not send before b is synced.
 func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
 	c.in = append(c.in, input...)
 	rest := c.in
@@ -70,6 +72,7 @@ func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
 		rest = after[n+len("\r\n"):]
 	}
 
+	// Keep an incomplete request for the next call.
 	c.in = append(c.in[:0], rest...)
 	return nil
 }

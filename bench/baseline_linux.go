@@ -25,7 +25,8 @@ type baselineServer struct {
 	batch           baselineBatch
 }
 
-// serveBaseline serves until ctx ends.
+// serveBaseline runs the baseline server at addr until ctx ends. That server shows the least that a durable enqueue can
+// cost: it only writes the bodies to a file in dir, syncs the file and replies.
 func serveBaseline(ctx context.Context, addr, dir string) error {
 	file, err := os.Create(filepath.Join(dir, "appended"))
 	if err != nil {
@@ -37,6 +38,7 @@ func serveBaseline(ctx context.Context, addr, dir string) error {
 		return err
 	}
 
+	// The server runs its own epoll loop, so it keeps only a duplicate of the listener's descriptor.
 	ln, err := net.Listen("tcp", addr)
 	if err != nil {
 		return err
@@ -73,6 +75,8 @@ func (s *baselineServer) watch(fd int) error {
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(s.epoll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(fd)}))
 }
 
+// serve is the server's event loop. Until ctx ends, it reads from all ready sockets, syncs the bodies that arrived, and
+// then sends the replies.
 func (s *baselineServer) serve(ctx context.Context) error {
 	const timeoutMS = 100
 	events := make([]unix.EpollEvent, 1024)

@@ -40,6 +40,9 @@ after the drain, and how long defrag takes.`,
 	},
 }
 
+// runBlog repeats the experiment of the blog post about Kyoto Tycoon, and reports each server's rates beside the
+// published ones. In each round, one connection stores n messages one by one, and then gets and deletes them. If php is
+// set, the client is PHP's Memcached.
 func runBlog(ctx context.Context, e *env, n int, php bool) error {
 	all, err := e.targets(func(t target) bool {
 		if php && !isQueue(t) {
@@ -55,6 +58,7 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 		runRound = (*load).phpRound
 	}
 
+	// Collect the rates of both phases, by server and round.
 	sets, takes := make([][]rate, len(all)), make([][]rate, len(all))
 	err = e.withLoads(ctx, all, 1, loadOptions{queue: "testkey", msg: blogMessage()}, func(loads []*load) error {
 		for _, l := range loads {
@@ -85,6 +89,7 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 		t.row(c.name, set, ratio(set.Median/blogSet), take, ratio(take.Median/blogTake))
 	}
 
+	// Also compare the servers with each other.
 	table := e.newComparison(all, "one connection")
 	table.add("set", len(blogBody), 1, sets)
 	table.add("get+delete", len(blogBody), 1, takes)
@@ -142,7 +147,9 @@ func runBlogBacklog(ctx context.Context, e *env, n int64) error {
 	})
 }
 
-// blogBacklog measures one server for runBlogBacklog, and returns its table row.
+// blogBacklog fills the server with n messages and drains it. It returns a table row with the server's name, the
+// enqueue rate, the resident and anonymous memory when full, and the disk usage when full and when drained. The last
+// two cells, which only qserver fills, are the duration of a defrag and the disk usage after it.
 func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
 	l, err := s.open(ctx, 1, loadOptions{queue: "testkey", msg: blogMessage()})
 	if err != nil {
@@ -156,6 +163,7 @@ func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
 	}
 	perSecond := rateSince(began, n)
 
+	// Measure the full server, and then drain it.
 	m, memoryErr := s.proc.memory()
 	full, diskErr := s.diskUsage()
 	countErr := l.checkCount(ctx, n)

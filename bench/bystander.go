@@ -24,9 +24,11 @@ func openBystander(ctx context.Context, s *server, waits *latencies) (bystander,
 	return bystander{l, waits}, err
 }
 
-// during runs the callback `do` on a new goroutine, and measures and verifies every job that comes due until the
-// callback returns. Calls must not overlap, because each resets the load's ledger and uses all its sessions.
+// during measures how much the callback `do` delays unrelated jobs. While the callback runs on a new goroutine, it
+// sends jobs through the bystander's own queue at a fixed rate, and adds each job's wait for a worker to b.waits. It
+// fails if the callback does, or if a job is lost. Calls must not overlap.
 func (b bystander) during(ctx context.Context, e *env, do func() error) error {
+	// Forget the previous call. Message numbers must start at 0, because they determine when each job is due.
 	b.seen = newLedger(b.senders)
 	for _, s := range b.sessions {
 		s.sent = 0

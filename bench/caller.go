@@ -64,7 +64,8 @@ func (c *callers) enqueueDuring(ctx context.Context, at members, do func() error
 	return err
 }
 
-// call enqueues until calling is canceled. Its connections use ctx, so a request in flight can still finish.
+// call keeps enqueuing at the server c.at, records the result of each attempt, and reconnects after an error. It stops
+// when `calling` is canceled. Its connections use ctx, so a request in flight can still finish.
 func (c *caller) call(ctx, calling context.Context) {
 	connected := false
 	for {
@@ -86,6 +87,7 @@ func (c *caller) call(ctx, calling context.Context) {
 		sent := time.Now()
 		_, err := set(c.session)
 		if err != nil {
+			// The server may or may not have stored the message, so the final check must accept both.
 			c.unconfirmed = append(c.unconfirmed, c.id(c.sent-1))
 			connected = false
 		}

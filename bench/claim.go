@@ -48,6 +48,8 @@ func (c *claimRun) run(ctx context.Context, e *env) error {
 		return err
 	}
 
+	// trial adds a row to t for each server and round. The workers take jobs in the given mode, and there are factor
+	// times as many of them as the rate keeps busy (L in Little's law).
 	trial := func(t *table, perSecond, factor float64, mode string) error {
 		how := c.how
 		how.mode = mode
@@ -68,6 +70,7 @@ func (c *claimRun) run(ctx context.Context, e *env) error {
 		}
 	}
 
+	// Stay at the first rate, and see what surplus workers cost the server in each mode.
 	costs := e.table(fmt.Sprintf("jobs of %s: what taking them costs as workers grow", span(c.job)), columns...)
 	for _, factor := range c.crowd {
 		for _, mode := range c.modes {
@@ -92,6 +95,7 @@ func (s *server) claim(ctx context.Context, e *env, t *table, how taking, perSec
 	}
 	defer l.close()
 
+	// Enqueue at the fixed rate. The warm-up is one job longer, because no job can finish before then.
 	o := l.newOpenLoop(e, how, perSecond)
 	o.warm += job
 	o.job = func(int) error { time.Sleep(job); return nil }
@@ -107,6 +111,7 @@ func (s *server) claim(ctx context.Context, e *env, t *table, how taking, perSec
 		o.startLatency.add(maxLatency)
 	}
 
+	// The workers have kept up if they completed 95% of the rate, and 99% of the jobs started within a second.
 	through := rate(float64(o.completed.Load()) / o.window.Seconds())
 	getRate := rate(float64(o.getsInWindow.Load()) / o.window.Seconds())
 	keptUp := "yes"

@@ -49,6 +49,7 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, d
 		return false
 	}
 
+	// Each session works until it is stopped, fails or finds no message left.
 	for i, s := range sessions {
 		working.Go(func() {
 			for !l.stop.Load() {
@@ -65,6 +66,7 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, d
 
 	warmedUp := wait(l.warmUp(e.warm))
 
+	// Measure the window as the difference between the counters before and after it.
 	cpuBefore := l.cpuIfKnown()
 	from := sum()
 	began := time.Now()

@@ -56,7 +56,8 @@ type clusterRun struct {
 	figures        *table
 }
 
-// run measures the selected parts, always in the same order.
+// run measures the parts of the cluster scenario that are named in selected, always in the same order. It drops the
+// tables that remain empty from the report.
 func (r *clusterRun) run(ctx context.Context, selected []string) error {
 	parts := []struct {
 		name string
@@ -129,6 +130,8 @@ func (r *clusterRun) transferLeadership(ctx context.Context) error {
 			if err := leader.command(ctx, "cluster", "lead", next.clusterAddr); err != nil {
 				return err
 			}
+
+			// The interruption is over once every client has had a new enqueue acknowledged.
 			if _, err := c.awaitAnswers(ctx, time.Now()); err != nil {
 				return err
 			}
@@ -155,9 +158,12 @@ func killAtOnce(_ context.Context, _ members, kill func() time.Time) error {
 	return nil
 }
 
-// failovers kills and restarts the leader in each round. It returns the times from each kill until the next
-// acknowledged enqueue at each surviving node. around can add work before and after the kill. It must call kill, which
-// returns the time of the signal.
+// failovers measures how long clients cannot enqueue after a crash of the leader. In each round, a client enqueues at
+// each follower while the leader is killed and restarted. The result holds the times from each kill until each client's
+// next acknowledged enqueue.
+//
+// The callback `around` can add work before and after the kill. It must call kill, which returns the time of the
+// signal.
 func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Context, survivors members, kill func() time.Time) error) (*latencies, error) {
 	times := newLatencies()
 	err := r.disturb(ctx, "failover", len(r.members)-1, func(leader *server, c *callers) error {
@@ -208,8 +214,9 @@ func (r *clusterRun) addLatencyRows(l *latencies, what string, median, most any)
 	}
 }
 
-// disturb calls do once per round to disrupt the cluster while clients enqueue. Afterwards, it checks that every
-// acknowledged message has survived.
+// disturb opens the given number of clients for a queue named part. Once per round, it passes them and the current
+// leader to `do`, which should disrupt the cluster while they enqueue. Afterwards, it checks that every acknowledged
+// message has survived.
 func (r *clusterRun) disturb(ctx context.Context, part string, clients int, do func(leader *server, c *callers) error) error {
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
@@ -249,7 +256,8 @@ func (r *clusterRun) verifyAtLeader(ctx context.Context, c *callers) error {
 // catchUpClients is the number of clients that enqueue while a follower catches up.
 const catchUpClients = 8
 
-// catchUp stops a follower, enqueues messages and starts it again.
+// catchUp measures how long a follower needs to catch up after it has missed r.missedMessages messages, and how much
+// that slows down the clients that enqueue at the leader.
 func (r *clusterRun) catchUp(ctx context.Context) error {
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
@@ -270,12 +278,14 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	before, meanwhile := newLatencies(), newLatencies()
 	var took time.Duration
 	err = c.enqueueDuring(ctx, slices.Repeat(members{leader}, catchUpClients), func() error {
+		// Measure the latency of the undisturbed cluster first.
 		began := time.Now()
 		if err := sleep(ctx, r.window); err != nil {
 			return err
 		}
 		c.collectLatencies(before, began)
 
+		// Make the follower fall behind.
 		if err := follower.proc.stop(); err != nil {
 			return err
 		}
@@ -306,6 +316,8 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	if err := r.promoteAndCheckBacklog(ctx, follower); err != nil {
 		return err
 	}
+
+	// The backlog stays on the servers, so the check of the clients' messages must not count it.
 	c.initialCount += r.missedMessages
 	return r.verifyAtLeader(ctx, c)
 }

@@ -29,7 +29,8 @@ another build: -servers 3xqserver/enqueue -before PATH -local= -slow 8.`,
 	},
 }
 
-// runCommit measures each number of connections in local without an fsync delay, and each in slow with it.
+// runCommit compares the servers' rates of durable enqueues. local lists the numbers of connections to measure on the
+// disk as it is, and slow those to measure with -fsync-delay added to every fsync.
 func runCommit(ctx context.Context, e *env, local, slow []int) error {
 	if e.fsyncDelay == 0 { // both lists are then for the same disk
 		slow = slices.DeleteFunc(slow, func(n int) bool { return slices.Contains(local, n) })
@@ -60,6 +61,7 @@ func runCommit(ctx context.Context, e *env, local, slow []int) error {
 		{delay: e.fsyncDelay, connections: slow},
 	}
 	for _, disk := range disks {
+		// measure starts new servers, which get this delay.
 		e.fsyncDelay = disk.delay
 		for _, n := range disk.connections {
 			if err := c.measure(ctx, e, n); err != nil {

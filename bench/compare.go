@@ -62,13 +62,13 @@ type comparison struct {
 
 var rateColumns = []string{"operation", "bytes", "connections", "server", "a second"}
 
-// pairUp returns a comparison without tables. With -against, every server is paired with that one. Otherwise, each
-// qserver is paired with its peers in pairs, with its -before build, and with every -target. A name with a suffix
-// is also paired with the name that lacks its last one.
+// pairUp decides which of the servers are compared with each other. It returns a comparison that has these pairs, but
+// no tables yet.
 func (e *env) pairUp(all []target) *comparison {
 	c := &comparison{all: all, ratiosToBefore: make(map[string]ratio)}
 	isMeasured := func(name string) bool { return slices.ContainsFunc(all, func(t target) bool { return t.name == name }) }
 	for _, t := range all {
+		// With -against, every server is compared with that one only.
 		if e.against != "" {
 			if isMeasured(e.against) && t.name != e.against {
 				c.pairs = append(c.pairs, pair{ours: t.name, theirs: e.against})
@@ -76,16 +76,19 @@ func (e *env) pairUp(all []target) *comparison {
 			continue
 		}
 
+		// The fixed list pairs servers that have the same fsync guarantee.
 		for _, p := range pairs {
 			if t.name == p.ours && isMeasured(p.theirs) {
 				c.pairs = append(c.pairs, p)
 			}
 		}
 
+		// Show what a modifier costs: compare "qserver/enqueue+tls" with "qserver/enqueue", for example.
 		if last := strings.LastIndex(t.name, "+"); last >= 0 && isMeasured(t.name[:last]) {
 			c.pairs = append(c.pairs, pair{ours: t.name, theirs: t.name[:last]})
 		}
 
+		// A qserver is also compared with every -target, and with its own -before build.
 		if !t.isQserver {
 			continue
 		}

@@ -54,6 +54,9 @@ type deployPart struct {
 // A kill is the interval between sending SIGKILL to a leader and its exit.
 type kill struct{ sent, exited time.Time }
 
+// runDeploy checks that running jobs survive restarts of the server t, and reports what became of them. names selects
+// the parts: "rolling" restarts a cluster node by node, "single" restarts a single server, and "kill" kills a cluster's
+// leader. The parts run at the same time, each with its own servers and workers.
 func runDeploy(ctx context.Context, e *env, t target, names []string, o fleetOptions) error {
 	var targets []target
 	for _, name := range names {
@@ -105,8 +108,10 @@ func reportDeploy(e *env, t target, parts []*deployPart, o fleetOptions) (err er
 	return err
 }
 
-// run disturbs the servers under load, lets the workers empty the queue, and sets p.outcome.
+// run restarts or kills the part's servers in each of e.turns rounds, while a producer and workers use them. It then
+// lets the workers empty the queue, and sets p.outcome. It calls progress after every fifth round.
 func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress func(turn int)) error {
+	// With only one attempt allowed, a restart that wrongly uses up an attempt shows as a dead letter.
 	first := p.members[0]
 	if err := first.command(ctx, "set", fleetQueue, "max_deliveries=1"); err != nil {
 		return err
@@ -127,7 +132,8 @@ func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress f
 	return p.awaitOutcome(ctx, f)
 }
 
-// awaitOutcome waits until the queue is empty, stops the fleet, and sets p.outcome.
+// awaitOutcome waits until the workers of f have emptied the servers' only queue, and stops them. It then counts the
+// lost, repeated and dead jobs in p.outcome.
 func (p *deployPart) awaitOutcome(ctx context.Context, f *fleet) error {
 	// A job whose delivery was lost comes back only when its lease lapses.
 	limit := time.Now().Add(f.lease + f.longest + time.Minute)
@@ -210,9 +216,11 @@ type deployOutcome struct {
 	longestWait                   time.Duration
 }
 
-// countOutcomes counts what happened to the jobs. kills are in order.
+// countOutcomes counts the jobs that were lost or ran more than once, and finds the longest wait for a worker. kills
+// lists when leaders were killed, oldest first.
 func countOutcomes(jobs []fleetJob, kills []kill) (o deployOutcome) {
 	for _, j := range jobs {
+		// A job whose enqueue was never acknowledged need not run.
 		if !j.stored && len(j.runs) == 0 {
 			continue
 		}
@@ -227,6 +235,8 @@ func countOutcomes(jobs []fleetJob, kills []kill) (o deployOutcome) {
 		}
 		o.longestWait = max(o.longestWait, j.runs[0].received.Sub(j.sent))
 
+		// A repeat is excused only if the leader was killed while the previous run's lease was younger than
+		// leaseWindow. Such a lease is not guaranteed to survive a crash.
 		for i, next := range j.runs[1:] {
 			o.repeats++
 			age, killed := leaseAge(j.runs[i], next, kills)

@@ -39,7 +39,8 @@ type env struct {
 	idleCheck       time.Duration
 }
 
-// newEnv adds the flags that every scenario has.
+// newEnv returns the environment for one run of the scenario s. It defines on fs the flags that all scenarios share,
+// with the defaults of s. Parsing fs then fills in the environment.
 func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 	e := &env{stderr: stderr, report: report{Scenario: s.name, Title: s.title}}
 	fs.BoolVar(&e.json, "json", false, "print the report as JSON")
@@ -50,6 +51,7 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 		return err
 	})
 
+	// These flags select and configure the servers.
 	fs.StringVar(&e.servers, "servers", s.servers, serversUsage)
 	fs.Func("target", targetUsage, func(value string) error {
 		t, err := parseTarget(value)
@@ -63,6 +65,7 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 	fs.StringVar(&e.dir, "dir", os.TempDir(), "`directory` for the servers' data; its file system is measured")
 	parsedVar(fs, &e.fsyncDelay, "fsync-delay", s.fsyncDelay.String(), "`time` added to every fsync of every server, as on network block storage; needs strace", parseFsyncDelay)
 
+	// seconds defines a duration flag that is written as a number of seconds, such as 0.5.
 	seconds := func(p *time.Duration, name string, value float64, usage string) {
 		parsedVar(fs, p, name, fmt.Sprint(value), usage, func(s string) (time.Duration, error) {
 			f, err := strconv.ParseFloat(s, 64)
@@ -86,7 +89,8 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 // open creates the run's temporary directory, which the caller must remove. It records the machine and the command
 // line in the report.
 func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
-	// A scenario with a delay of its own applies it to only some rows, and checks it if it has any.
+	// Fail early if -fsync-delay cannot work here. A scenario that has a delay by default checks this itself, because
+	// the selected measurements may not need the delay.
 	if s.fsyncDelay == 0 {
 		if err := e.checkFsyncDelay(); err != nil {
 			return err

@@ -47,6 +47,8 @@ type fleetJob struct {
 // A jobRun is one delivery: when its get was sent, and when the response arrived.
 type jobRun struct{ asked, received time.Time }
 
+// startFleet starts one producer and o.workers workers, which reconnect to the next of the servers after an error. The
+// caller must end them with the fleet's stop. To let the queue drain first, call stopProducing.
 func startFleet(ctx context.Context, servers members, o fleetOptions) *fleet {
 	f := &fleet{fleetOptions: o}
 	for _, s := range servers {
@@ -81,7 +83,9 @@ func (f *fleet) locked(do func()) {
 	do()
 }
 
-// produce keeps nine tenths of the workers busy, so that a restart also meets waiting gets, and a lost lease is redelivered at once.
+// produce enqueues jobs until ctx ends or enough is set. It supplies only as many as keep nine tenths of the workers
+// busy. The others wait in a get, so a restart also interrupts waiting gets, and a job whose lease is lost is
+// redelivered at once.
 func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 	c := &client.Roaming{Addresses: f.addresses}
 	msg := newMessage(200)
@@ -124,6 +128,7 @@ func (f *fleet) work(ctx context.Context, worker int) {
 
 	var generation int64
 	for ctx.Err() == nil {
+		// The generation changes after each round of restarts. Reconnect then, as a redeployed worker would.
 		if now := f.generation.Load(); now != generation {
 			generation = now
 			c.Disconnect()
@@ -150,6 +155,7 @@ func (f *fleet) work(ctx context.Context, worker int) {
 			return
 		}
 
+		// Ack retries until some node responds. Only a job's first run makes room for the producer's next job.
 		reconnected := c.Ack(ctx, []byte(fleetQueue), job.Receipt)
 		f.locked(func() {
 			j := &f.jobs[id]

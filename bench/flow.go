@@ -51,12 +51,15 @@ type flowRun struct {
 	withHighest                                            bool
 }
 
+// run measures producers and consumers that work at the same time. For each server, it reports the highest throughput,
+// unless -highest=false, and the latencies at each of -rates.
 func (f *flowRun) run(ctx context.Context, e *env) error {
 	hasShares := slices.ContainsFunc(f.rates, func(word string) bool { return strings.HasSuffix(word, "%") })
 	if hasShares && !f.withHighest {
 		return errors.New("-highest=false needs -rates in messages a second, not shares of the highest rate")
 	}
 
+	// Leave out the servers that are not queues, or that lack the consumers' way of taking messages.
 	all, err := e.targets(func(t target) bool {
 		if f.consumer.mode == "close/open" && !t.can("chain") {
 			return false
@@ -68,8 +71,10 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	}
 
 	msg := newMessage(f.size)
+
+	// Both results are indexed by server. loops maps each entry of -rates, and "many", to its runs in all rounds.
 	highest := make([][]rate, len(all))
-	loops := make([]map[string][]*openLoop, len(all)) // by what is measured
+	loops := make([]map[string][]*openLoop, len(all))
 	for i := range loops {
 		loops[i] = make(map[string][]*openLoop)
 	}
@@ -94,8 +99,9 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	return nil
 }
 
-// measureRound returns one server's highest rate, or 0 without -highest. It adds a finished open loop to loops for each
-// word of -rates, and for "many".
+// measureRound runs one round on one server, and returns its highest throughput, or 0 with -highest=false. It also
+// measures the latencies at each fixed rate, and appends each finished run to loops under its entry of -rates. The run
+// in which every consumer has its own queue goes under "many".
 func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *message, loops map[string][]*openLoop) (most rate, err error) {
 	shared := loadOptions{layout: oneQueue, queue: "bench", msg: msg, senders: f.producers}
 	spread := loadOptions{layout: manyQueues, queues: f.manyConsumers, queue: "many", msg: msg, senders: f.producers}
@@ -120,6 +126,8 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *mess
 		return nil
 	}
 
+	// An entry is messages per second, as in "10000", or a share of the highest throughput, as in "25%". The flag's
+	// parser has already validated it.
 	for _, word := range f.rates {
 		number, percent := strings.CutSuffix(word, "%")
 		perSecond, _ := positiveFloat(number)
@@ -202,9 +210,11 @@ func (f *flowRun) addP99Table(e *env, caption string, c *comparison, loops []map
 	}
 }
 
-// rowsByRound compares a figure at one rate. Each row has a server, its figure, and any paired server with the ratio to it.
-// A server is left out if its figure is unknown (0) in any round.
+// rowsByRound returns table rows that compare the servers by one figure, such as the p99 latency. loops holds each
+// server's runs, and word is the entry of -rates whose runs are compared. A row has four cells: a server, the spread of
+// its figure over the rounds, the server that it is compared with, and the ratio between them.
 func rowsByRound(c *comparison, loops []map[string][]*openLoop, word string, figure func(*openLoop) time.Duration) (rows [][]any) {
+	// Leave out a server whose figure is unknown (0) in any round.
 	figures := make(map[string][]inSeconds)
 	for i, s := range c.all {
 		var rounds []inSeconds
@@ -216,6 +226,7 @@ func rowsByRound(c *comparison, loops []map[string][]*openLoop, word string, fig
 		}
 	}
 
+	// A server gets one row for each comparison, or else a single row without a ratio.
 	for _, s := range c.all {
 		own := figures[s.name]
 		if own == nil {
@@ -244,7 +255,9 @@ func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, o l
 	}
 	defer l.close()
 
-	inFlight := make(chan struct{}, f.outstanding) // a semaphore that limits the messages in flight
+	// produce and consume each handle one message and return 1, or 0 once the measurement has ended. The semaphore
+	// inFlight limits how far the producers get ahead of the consumers.
+	inFlight := make(chan struct{}, f.outstanding)
 	produce := func(s *session) (int64, error) {
 		select {
 		case inFlight <- struct{}{}:
@@ -284,8 +297,9 @@ func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, o l
 	return both / 2, l.drainAndCheck(ctx) // Each message was counted by both its producer and its consumer.
 }
 
-// addLatencyTable adds a table of the open loops' latency percentiles, with all rounds merged. The loops must have ended,
-// because their histograms are read without locking.
+// addLatencyTable adds a table of latency percentiles, with all rounds merged. Each server and rate gets two rows: the
+// time until a consumer had the message, and the time until its set was acknowledged. loops[i] holds the runs of server
+// all[i] by rate. They must have ended, because their histograms are read without locking.
 func (f *flowRun) addLatencyTable(e *env, caption string, all []target, loops []map[string][]*openLoop, rates []string) {
 	t := e.table(caption+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
 	for i, c := range all {

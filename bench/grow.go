@@ -101,7 +101,9 @@ type growPoint struct {
 	rates [3][]rate     // of the same operations, by round
 }
 
-// measure starts one server for each size, measures them in alternating rounds, and adds their rows to t.
+// measure shows how the server `one` slows down as one dimension grows, such as its backlog. It starts an instance for
+// each of a.sizes, measures them in alternating rounds, and adds a row for each to t. The remaining messages are then
+// verified, or only counted if there are more than drain.
 func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, workers int, drain int64, msg *message) error {
 	same := slices.Repeat([]target{one}, len(a.sizes))
 	return e.withServers(ctx, same, func(servers []*server) error {
@@ -119,6 +121,7 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 			}
 			defer l.close()
 
+			// Bring the server to size n. The spare session is not measured, so setUp can use it to hold a message.
 			spare := l.sessions[connections]
 			g := &growPoint{load: l, n: n, times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()}}
 			if err := a.setUp(l, spare, int64(n)); err != nil {
@@ -137,6 +140,7 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 			return err
 		}
 
+		// Report each size relative to the first.
 		for _, g := range all {
 			if err := g.reportAndVerify(ctx, t, a, all[0], drain); err != nil {
 				return fmt.Errorf("%d: %w", g.n, err)
@@ -168,6 +172,7 @@ func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error
 	sets, gets, getDeletes := newLatencies(), newLatencies(), newLatencies()
 	offsets := make([]int, workers) // from each worker's first session to its next one
 	_, _, err := g.runClosedLoop(ctx, e, g.sessions[:workers], func(worker *session) (int64, error) {
+		// Worker i rotates through the sessions i, i+workers, i+2*workers and so on.
 		i := worker.index
 		s := g.sessions[i+offsets[i]]
 		offsets[i] += workers
@@ -201,6 +206,7 @@ func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error
 		return err
 	}
 
+	// The operations were interleaved, so derive each one's rate from its mean latency.
 	for i, l := range []*latencies{sets, gets, getDeletes} {
 		if l.count() == 0 {
 			return errors.New("nothing was done within the window")

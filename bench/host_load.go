@@ -52,13 +52,17 @@ func busy(d time.Duration) float64 {
 	return share
 }
 
-// watchSteal samples the steal time until stop is called, which adds a note if it was high enough to distort results.
+// watchSteal samples the steal time, which is the CPU time that the host of a virtual machine gives to other guests.
+// Calling stop ends that, and adds a note to the report if a quarter or more of any second was stolen. With
+// -idle-check=0, it does nothing.
 func (e *env) watchSteal(read func() cpuTimes) (stop func()) {
 	if e.idleCheck == 0 {
 		return func() {}
 	}
 
 	first := read()
+
+	// The goroutine samples once a second, until stop receives the worst share from it.
 	result := make(chan float64)
 	go func() {
 		last, worst := first, 0.0

@@ -29,7 +29,8 @@ only, all block on -queues queues, and one message is enqueued for each. Target:
 	},
 }
 
-// idle measures one server. The first session of the load stores, n others wait.
+// idle measures the memory and CPU time that n inactive connections cost a server. It adds a row to t for the server
+// without connections, one with idle connections and, for qserver, one with all of them blocked in a get.
 func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOptions) error {
 	empty, err := s.proc.memory()
 	if err != nil {
@@ -72,6 +73,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		return err
 	}
 
+	// Open the connections, and use each once. The first session is an extra one, which enqueues at the end.
 	l, err := s.open(ctx, n+1, o)
 	if err != nil {
 		return err
@@ -89,6 +91,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		return nil
 	}
 
+	// Block the n connections in gets. Closing them, as abort does, ends those gets.
 	waiting := make(chan error, 1)
 	go func() { waiting <- l.awaitOneMessageEach(e.window + 5*time.Minute) }()
 	abort := func(cause error) error {

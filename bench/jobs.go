@@ -82,8 +82,8 @@ type workforce struct{ processes, threads int }
 func (w workforce) workers() int   { return w.processes * w.threads }
 func (w workforce) String() string { return fmt.Sprintf("%d/%d", w.processes, w.threads) }
 
-// run raises the rate step by step for each server, kind of job and core count, and reports the smallest workforce
-// that passes each step. A workforce that fails is not retried at higher rates.
+// run finds how many workers each rate of jobs needs, for each server, kind of job and number of cores. It raises the
+// rate in steps, and reports the fewest processes and threads that keep up with each, and the highest rate reached.
 func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) error {
 	all, err := e.targets(isQueue)
 	if err != nil {
@@ -97,6 +97,7 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 
 	for _, t := range all {
 		for _, kind := range kinds {
+			// Time a job without contention, so that steps with too few workers or cores can be skipped.
 			ioTime, ioErr := fastestOf(3, func() error { return j.doIO(ctx, kind) })
 			cpuTime, cpuErr := fastestOf(3, func() error { return j.compute(kind) })
 			if err := errors.Join(ioErr, cpuErr); err != nil {
@@ -116,9 +117,11 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 	return nil
 }
 
-// rampUp raises the rate until no workforce passes, and returns the highest rate that passed. For each rate, it adds the
-// smallest workforce that passed to the table fewest.
+// rampUp raises the rate of jobs in steps of j.ramp, until it exceeds j.maxRate or no workforce (a number of processes
+// and threads) keeps up. For each rate, it adds the smallest workforce that keeps up to the table fewest. It returns
+// the highest such rate, or 0 if there is none.
 func (j *jobsStep) rampUp(ctx context.Context, e *env, t target, fewest *table) (highest int, err error) {
+	// The smallest workforce comes first. One that fails is not tried again at a higher rate.
 	candidates := j.workforces
 	j.perSecond = j.ramp
 	for j.perSecond <= j.maxRate && len(candidates) > 0 {
@@ -186,7 +189,9 @@ func (j *jobsStep) meanBusyWorkers() float64 { return float64(j.perSecond) * j.j
 // startLimit is the highest p99 start latency with which a step passes.
 const startLimit = time.Second
 
-// run measures the step, adds a row and reports whether the step passed.
+// run sends j.perSecond jobs per second through s to the workers of j.workforce, and adds a row to j.steps. The
+// measurement is divided into intervals, called frames. It has passed if, in every frame, 99% of the jobs started
+// within startLimit.
 func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err error) {
 	const producers = 4
 	l, err := s.open(ctx, producers+j.workforce.workers(), loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
@@ -205,6 +210,7 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 
 	o.job = j.newHandler(ctx)
 
+	// Check the frames during the run, so that the first one that fails stops the producers.
 	var worst time.Duration
 	var judging sync.WaitGroup
 	judged, cancel := context.WithCancel(ctx)

@@ -46,8 +46,10 @@ type load struct {
 	cpuPerOperation microseconds // CPU time of all nodes per message in the last window; 0 if unknown
 }
 
-// open connects n sessions.
+// open returns a load: n connections to the server, ready for use, whose messages are tracked so that their delivery
+// can be verified. The caller must close it.
 func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) {
+	// A cache has no queues, so each message needs its own key.
 	if s.cache {
 		o.layout = keyEach
 	}
@@ -56,6 +58,8 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 	}
 
 	l := &load{server: s, loadOptions: o, seen: newLedger(o.senders), prefillPerSession: max(8, 4*s.prefetch())}
+
+	// Sessions that share a queue may find it empty. Some servers need a timeout to report that.
 	mayBeEmpty := !l.ordered()
 	l.minGetTimeout = s.nonBlockingTimeout(mayBeEmpty)
 	for i := range n {
@@ -65,6 +69,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 			return nil, fmt.Errorf("connection %d: %w", i+1, err)
 		}
 
+		// greet keeps qserver from closing the unused connection. prepare creates the queues on servers that need it.
 		session := l.newSession(c, i, n)
 		l.sessions = append(l.sessions, session)
 		if err := session.greet(); err != nil {
@@ -77,6 +82,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 		}
 	}
 
+	// Later checks of the message count leave out what the server already has.
 	initialCount, err := l.count(ctx)
 	if err != nil {
 		l.close()
@@ -189,6 +195,7 @@ func inParallel[T any](all []T, do func(T) error) error {
 // drainAndCheck drains the remaining messages. It checks that every message was received once and that the server has none of
 // this load's left.
 func (l *load) drainAndCheck(ctx context.Context) error {
+	// A plain file and the baseline server cannot deliver messages.
 	if l.protocol == "append" {
 		return nil
 	}
@@ -199,6 +206,8 @@ func (l *load) drainAndCheck(ctx context.Context) error {
 	if err := l.eachSession((*session).drain); err != nil {
 		return err
 	}
+
+	// On a cache, each session has kept overwriting one key, which drain does not know about.
 	if l.overwrites {
 		for _, s := range l.sessions {
 			if _, err := s.Delete(s.key(s.sent)); err != nil {
@@ -311,7 +320,8 @@ func (s *server) clientAddr() string {
 	return s.addr
 }
 
-// dial opens a connection.
+// dial opens a client connection in the server's protocol. For the target "append", which has no server, the connection
+// writes to a file.
 func (s *server) dial(ctx context.Context) (client.Conn, error) {
 	if s.protocol == "append" {
 		return client.OpenAppend(s.data)

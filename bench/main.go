@@ -70,6 +70,8 @@ var scenarios = []scenario{
 	powercut, soakScenario, workersScenario,
 }
 
+// run executes a command line without the program's name, such as "scale -turns 3". The first argument names a scenario
+// or another command. Without arguments, it lists the scenarios.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	name := "list"
 	if len(args) > 0 {
@@ -81,6 +83,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		list(stdout)
 		return nil
 	case baselineCommand:
+		// bench starts a copy of itself with this command, as one of the servers to measure.
 		return runBaseline(ctx, args)
 	case "report":
 		return runReport(ctx, args, stdout, stderr)
@@ -124,6 +127,7 @@ func runScenario(ctx context.Context, s scenario, args []string, stdout, stderr 
 	}
 	defer os.RemoveAll(e.dir)
 
+	// Note in the report if other virtual machines take much of the CPU time during the run.
 	noteSteal := e.watchSteal(readCPUTimes)
 	err := work(ctx, e)
 	noteSteal()
@@ -139,8 +143,9 @@ func runScenario(ctx context.Context, s scenario, args []string, stdout, stderr 
 // resultFiles hold the published results.
 const resultFiles = "bench/RESULTS.md"
 
-// runReport runs sections of a Markdown file again. A section begins with the line "<!-- begin NAME: SCENARIO FLAGS -->".
-// One that fails does not keep the others from being measured.
+// runReport implements "bench report", which measures published results again. Each section of a Markdown file names
+// its command in a line "<!-- begin NAME: SCENARIO FLAGS -->", and is replaced by the new results. A section that fails
+// does not keep the others from being measured.
 func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	fs := flag.NewFlagSet("bench report", flag.ContinueOnError)
 	fs.SetOutput(stderr)

@@ -8,8 +8,9 @@ import (
 	"strings"
 )
 
-// markdown returns the report as a section of RESULTS.md: fewer and narrower tables than the text, and no targets. It leaves
-// out the machine and the notes if the file's introduction already states them, except for the peers' versions.
+// markdown returns the report as a section of RESULTS.md: its tables, a line with the command and the commit, and a
+// list of notes. introduction is the text at the top of that file. The section does not repeat the machine if it is
+// named there.
 func (r *report) markdown(introduction string) string {
 	var b strings.Builder
 	for _, t := range r.publishedTables() {
@@ -25,6 +26,8 @@ func (r *report) markdown(introduction string) string {
 	}
 	b.WriteString("\n\n")
 
+	// Leave out the notes that the introduction has, and those that state performance targets. Keep the other servers'
+	// versions, because the sections are measured at different times.
 	for _, note := range r.Notes {
 		isPeerVersion := slices.Contains(r.peers, note)
 		omit := strings.Contains(introduction, note) || strings.Contains(note, targetsAre)
@@ -91,7 +94,8 @@ func (r *report) publishedTables() (all []*table) {
 	return all
 }
 
-// narrowed returns a copy of t with the published columns and headings.
+// narrowed returns a copy of t for publication in Markdown. It drops the columns that are listed in unpublished, and
+// renames those that are listed in headings.
 func (t *table) narrowed() *table {
 	var constants []string
 	narrow := &table{Name: t.Name, Rows: make([][]any, len(t.Rows))}
@@ -100,7 +104,7 @@ func (t *table) narrowed() *table {
 			continue
 		}
 
-		// A parameter that is the same in all rows moves to the table's name.
+		// A parameter that is the same in all rows moves to the table's name, as in "Pauses (messages: 1,000)".
 		values := t.distinct(at)
 		isConstant := len(t.Rows) > 1 && len(values) == 1
 		if isConstant && slices.Contains(parameters, column) {
@@ -135,8 +139,10 @@ func (t *table) distinct(column int) (texts []string) {
 	return texts
 }
 
-// byServer pivots a table with rateColumns or cpuColumns, so that it has a row for each server and a column for each workload.
+// byServer pivots a table that has one measurement per row. The result has a row for each server, and a column for each
+// workload, such as "set, 8 connections".
 func (t *table) byServer() *table {
+	// These are the columns of t, which must be rateColumns or cpuColumns.
 	const (
 		operation = iota
 		bytes
@@ -152,6 +158,7 @@ func (t *table) byServer() *table {
 	}
 
 	for _, row := range t.Rows {
+		// A heading names the connections and the body size only if they vary.
 		text := cells(row)
 		workload := text[operation]
 		if len(t.distinct(connections)) > 1 {

@@ -32,6 +32,7 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 		}
 	}
 
+	// Every node must know all cluster addresses when it starts.
 	all := make(members, clusterSize)
 	addresses := make([]string, clusterSize)
 	for i := range addresses {
@@ -42,6 +43,8 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 
 	err = inParallel(addresses, func(address string) (err error) {
 		i := slices.Index(addresses, address)
+
+		// Start the node as a single server, or start would create another cluster.
 		one := t
 		one.clustered = false
 		one.flags = slices.Concat(t.flags, t.memberFlags(addresses, i, secret))

@@ -77,8 +77,8 @@ func putDigits(b []byte, n int64) {
 
 var errBody = errors.New("a message was delivered with a different body or flags than were stored")
 
-// verify returns the number of a body that was received. It is an error if any other byte, the length or the flags are not
-// as they were stored.
+// verify checks a received body against the template m, and returns the message number that is embedded in it as
+// fixed-width digits. It returns errBody if any other byte, the length or the flags differ from what was stored.
 func (m *message) verify(body []byte, flags uint32) (n int64, err error) {
 	end := m.numberOffset + m.numberWidth
 	if len(body) < end || flags != m.flags {
@@ -92,6 +92,7 @@ func (m *message) verify(body []byte, flags uint32) (n int64, err error) {
 		n = n*10 + int64(c-'0')
 	}
 
+	// If the sizes vary, the message number determines how much of the template was sent.
 	want := m.body
 	if m.length != nil {
 		want = want[:m.length(n)]
@@ -158,7 +159,8 @@ func (l *ledger) received() (n int64) {
 	return n
 }
 
-// complete returns nil if exactly the messages 0 to sent[s]-1 of every sender s were received.
+// complete returns an error unless exactly the messages that were sent have been received. sent[s] is the number of
+// messages that sender s has stored.
 func (l *ledger) complete(sent []int64) error {
 	var total, missing, firstMissing int64
 	for s, n := range sent {

@@ -23,7 +23,8 @@ are taken, pipelined, which is timed, too. memcached overwrites one key; memcach
 	},
 }
 
-// runNoreply compares the servers with n messages of the given size.
+// runNoreply compares how fast the servers accept n sets with noreply on one connection, and how fast they then deliver
+// those messages. bytes is the size of each body.
 func runNoreply(ctx context.Context, e *env, n int64, bytes int) error {
 	all, err := e.targets(func(t target) bool { return t.can("noreply") })
 	if err != nil {
@@ -53,7 +54,7 @@ func runNoreply(ctx context.Context, e *env, n int64, bytes int) error {
 	return nil
 }
 
-// noreplyRound stores n messages with noreply, and then drains them.
+// noreplyRound stores n messages with noreply, and then drains them. It returns the messages per second of each phase.
 func (l *load) noreplyRound(ctx context.Context, n int64) (setRate, takeRate rate, err error) {
 	s := l.sessions[0]
 	setStart := time.Now()
@@ -62,7 +63,8 @@ func (l *load) noreplyRound(ctx context.Context, n int64) (setRate, takeRate rat
 	}
 	setRate = rateSince(setStart, n)
 
-	if l.overwrites { // Those sets have left no backlog to drain.
+	// If the sets have only overwritten one key of a cache, store n separate messages for the drain.
+	if l.overwrites {
 		if err := s.fill(n); err != nil {
 			return 0, 0, err
 		}

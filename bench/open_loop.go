@@ -236,6 +236,8 @@ func (o *openLoop) consume(s *session, i int) error {
 		if err != nil {
 			return err
 		}
+
+		// A negative number means that no message was ready.
 		if id < 0 {
 			if o.mode == "poll" {
 				time.Sleep(o.poll)
@@ -243,6 +245,7 @@ func (o *openLoop) consume(s *session, i int) error {
 			continue
 		}
 
+		// In batch mode, also take the messages that are ready behind the first.
 		ids = append(ids[:0], id)
 		if o.mode == "batch" {
 			more, err := s.getMany(int64(o.batchSize-1), func(int64) []byte { return key })
@@ -260,6 +263,7 @@ func (o *openLoop) consume(s *session, i int) error {
 		}
 	}
 
+	// With close/open, each get acks the previous message, so the last one still needs its ack.
 	if s.hasUnacked {
 		s.hasUnacked = false
 		return s.ack(key)

@@ -25,8 +25,9 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 		return nil, os.NewSyscallError("timerfd_create", err)
 	}
 
-	// A preemption between the two clock readings would make every tick early, so take the latest of several results.
-	at := int64(1) // 0 would be no timer
+	// Convert first to the kernel's monotonic clock. A preemption between the two clock readings would make every tick
+	// early, so take the latest of several results. The minimum is 1, because 0 would disarm the timer.
+	at := int64(1)
 	for range 5 {
 		var now unix.Timespec
 		if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {

@@ -34,6 +34,9 @@ deleted -turns times. The time on the wire is that of the same bytes to a progra
 	},
 }
 
+// runPayload measures where the time goes for one job whose argument is an array with the given number of rows. For
+// each encoding, it times the encoder, the bare transfer, and each server's set, get and delete. It also reports each
+// server's memory, the last time after it has been idle for rest.
 func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error {
 	e.largeBodies = true
 	all, err := e.targets(func(t target) bool { return t.can("take") })
@@ -55,6 +58,7 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 	stored := e.table("stored, got and deleted, one at a time (best of the turns)", "server", "encoding", "bytes", "set", "in the server", "get", "delete",
 		"RSS before", "peak", fmt.Sprintf("after %s", rest))
 
+	// published is the time that the post about delayed_job gives for an encoding, if any.
 	arguments := []struct {
 		name      string
 		encode    func() ([]byte, error)
@@ -73,6 +77,8 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 		}
 		encoded := time.Since(began)
 
+		// Collect the encoder's garbage, and time a set to a listener that discards it. Whatever a real set takes
+		// beyond that is spent in the server.
 		debug.FreeOSMemory()
 		wire, err := transferTime(ctx, body, e.turns)
 		if err != nil {
@@ -110,7 +116,9 @@ type payloadResult struct {
 	rssBefore, rssPeak, rssAfter any // nil if bench did not start the server
 }
 
-// payload stores, gets and deletes a message once per round, and then lets the server idle for rest.
+// payload stores, gets and deletes msg in each of turns rounds, and returns the fastest time of each command. If bench
+// has started the server (s.proc is set), the result also has its memory: before, at the peak, and after it has been
+// idle for rest.
 func (s *server) payload(ctx context.Context, msg *message, turns int, rest time.Duration) (r payloadResult, err error) {
 	if s.proc != nil {
 		before, err := s.proc.memory()
@@ -127,6 +135,7 @@ func (s *server) payload(ctx context.Context, msg *message, turns int, rest time
 	}
 	defer l.close()
 
+	// Even a cache must store each message under a new key, so that it can be verified.
 	l.overwrites = false
 	best, err := l.sessions[0].fastestCommands(turns)
 	if err != nil {

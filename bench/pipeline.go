@@ -28,12 +28,15 @@ drain the queue the same way: a batch of gets, then a batch of deletes.`,
 // pipelineRun holds the scenario's flags.
 type pipelineRun struct{ n, connections, batch, bytes int }
 
+// run compares how fast the servers fill and drain one queue of p.n messages, when the clients pipeline p.batch
+// commands per round trip.
 func (p *pipelineRun) run(ctx context.Context, e *env) error {
 	all, err := e.targets(func(t target) bool { return t.protocol != "memcached" && t.can("take") })
 	if err != nil {
 		return err
 	}
 
+	// Collect the rates of both phases, by server and round.
 	fills, drains := make([][]rate, len(all)), make([][]rate, len(all))
 	o := loadOptions{layout: oneQueue, queue: "bench", msg: newMessage(p.bytes)}
 	err = e.withLoads(ctx, all, p.connections, o, func(loads []*load) error {

@@ -132,6 +132,9 @@ func cutRows(all []target, parts []string) (rows []*cutRow, err error) {
 
 var natsWithoutSyncInterval = regexp.MustCompile(`v2\.\d\.`)
 
+// runPowercut simulates power cuts, and reports how many acknowledged messages each server loses. parts names what the
+// servers are doing at the cut, such as "checkpoint". A row is one server with one part, and up to parallel rows are
+// cut at once. It fails if a qserver breaks its guarantees, or if its cuts prove nothing.
 func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed uint64) error {
 	all, err := e.targets(e.canCutPower)
 	if err != nil {
@@ -150,6 +153,7 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 	progress := log.New(e.stderr, "powercut: ", 0)
 	slots := make(chan struct{}, parallel)
 	inParallel(rows, func(r *cutRow) error {
+		// Each row has its own generator, so that its random choices do not depend on the other rows.
 		rowSeed := crc64.Checksum([]byte(r.String()), crc64.MakeTable(crc64.ISO))
 		random := rand.New(rand.NewPCG(seed, rowSeed))
 		for ctx.Err() == nil && r.needsCut(e.turns) {
@@ -165,6 +169,7 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 		return nil
 	})
 
+	// Report the finished cuts even if an error has canceled the rest.
 	reportCuts(e, rows)
 	if err := context.Cause(ctx); err != nil {
 		return err
@@ -198,10 +203,13 @@ func (r *cutRow) needsCut(wanted int) bool {
 	return r.cuts < wanted || (r.inconclusive() != nil && r.cuts < wanted+extraCuts)
 }
 
+// reportCuts adds two tables with the outcome of the power cuts: one of lost and corrupt messages, and one of ordered
+// groups and job keys.
 func reportCuts(e *env, rows []*cutRow) {
 	table := e.table("Acknowledged enqueues after power cuts", "server", "part", "cuts", "inside", "acknowledged", "lost",
 		"cuts with a loss", "oldest loss", "corrupt", "failed recoveries")
 	for _, r := range rows {
+		// inside counts the cuts that interrupted the intended activity, such as a checkpoint. A nil cell stays empty.
 		var inside, oldest any
 		if r.hasActivity() {
 			inside = count(r.inside)
@@ -211,6 +219,8 @@ func reportCuts(e *env, rows []*cutRow) {
 		}
 		table.row(r.name, r.part, count(r.cuts), inside, count(r.Acknowledged), count(r.Lost), count(r.lossy), oldest,
 			count(r.Corrupt), count(len(r.failures)))
+
+		// A failed recovery of qserver fails the whole run. That of another server only gets a note.
 		if len(r.failures) > 0 && !r.isQserver {
 			oneLine := strings.Join(strings.Fields(r.failures[0].Error()), " ")
 			e.note("%s: first failed recovery, whose messages are not counted: %s", r.name, oneLine)

@@ -64,6 +64,8 @@ func (r *cutRun) keyProducer() func(client.Conn) error {
 	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
 	version := tally.Canceled
 	return func(c client.Conn) error {
+		// Each change is recorded before it is sent, and confirmed after its reply. If the power fails in between, the
+		// final check accepts both outcomes.
 		k := random.IntN(cutKeys)
 		if random.IntN(8) == 0 {
 			r.keys[k].Send(tally.Canceled)
@@ -86,8 +88,8 @@ func (r *cutRun) keyProducer() func(client.Conn) error {
 	}
 }
 
-// checkKeys drains cutKeyQueue. It counts a key in r.groups.wrongKeys if the requests that were sent do not explain its
-// waiting versions, or if a lookup by key disagrees with what the queue delivers. The load must have stopped.
+// checkKeys verifies after a power cut that each job key has the right job. It drains cutKeyQueue, and counts the keys
+// that are wrong in r.groups.wrongKeys. The load must have stopped.
 func (r *cutRun) checkKeys(ctx context.Context) error {
 	c, err := r.connect(ctx)
 	if err != nil {
@@ -95,6 +97,7 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 	}
 	defer c.Close()
 
+	// Ask the server which keys have a job.
 	var found [cutKeys]bool
 	for k := range found {
 		info, _, err := c.Get(append(jobKey(k), "/info"...), noWait)
@@ -104,6 +107,7 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 		found[k] = info != nil
 	}
 
+	// Collect the versions that it really delivers for each key.
 	var waiting [cutKeys][]int
 	err = r.drain(ctx, cutKeyQueue, func(body []byte) {
 		var k, version int
@@ -117,6 +121,7 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 		return err
 	}
 
+	// Both answers must agree, and each version must be the last confirmed one or come from an unanswered request.
 	for k, versions := range waiting {
 		delivered := len(versions) > 0
 		if !r.keys[k].Allows(versions) || found[k] != delivered {

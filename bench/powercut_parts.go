@@ -78,8 +78,8 @@ func (r *cutRun) underLoad(ctx context.Context) error {
 	return r.sleepUpTo(ctx, r.e.window)
 }
 
-// inCrowd adds 64 producers that never pause, so that the server handles them as a crowd, with one dispatcher. A cut
-// counts as inside the activity if the statistic crowd_commits has grown in the 10 ms or so before it.
+// inCrowd sets up a power cut under heavy load, and returns when the power should be cut. It adds 64 producers that
+// never pause, so that the server handles them with one dispatcher, which it calls serving a crowd.
 func (r *cutRun) inCrowd(ctx context.Context) error {
 	for range 64 {
 		c, err := r.connect(ctx)
@@ -96,6 +96,7 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 		})
 	}
 
+	// Add the usual load, and let it run for a random time.
 	if err := r.underLoad(ctx); err != nil {
 		return err
 	}
@@ -106,6 +107,7 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 	}
 	defer c.Close()
 
+	// The cut counts as having hit a crowd if the statistic crowd_commits was still growing just before it.
 	memcache := c.Protocol.(*client.Memcache)
 	before, err := memcache.Stats("")
 	if err != nil {
@@ -123,8 +125,11 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 	return nil
 }
 
-// duringActivity runs an activity twice under load, each time on a new backlog. It times the first, and returns at a random moment of the
-// second. begin returns once the activity has written something, with a function that reports whether it has ended.
+// duringActivity returns at a random moment of an activity such as a checkpoint, so that the caller can cut the power
+// then. To learn how long the activity takes, it runs it twice under load, each time after enqueuing a new backlog.
+//
+// begin must start the activity and wait for its first write. The function that it returns reports whether the activity
+// has ended.
 func (r *cutRun) duringActivity(ctx context.Context, begin func() (ended func() bool, err error)) error {
 	r.startLoad(ctx)
 
@@ -187,9 +192,11 @@ func (r *cutRun) duringCheckpoint(ctx context.Context) error {
 	})
 }
 
-// duringMigration starts the server on data in format 2, with enough dedup IDs for several steps of their migration. It cuts soon after
-// the switch of the format, or during those steps. A cut is inside if the server has logged the switch, but not the last step.
+// duringMigration sets up a power cut during the upgrade from data format 2 to 3, and returns when the power should be
+// cut. In a third of the cases, that is just after the format switches. Otherwise it is while the dedup IDs are
+// migrated.
 func (r *cutRun) duringMigration(ctx context.Context) error {
+	// Store enough dedup IDs in format 2 that their migration takes several steps.
 	s := r.members[0]
 	const ids = 2 * cutBacklog
 	key := func(i, _ int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQueue, i) }
@@ -203,6 +210,7 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 		return err
 	}
 
+	// Allow the upgrade at the next start, and follow its progress in the server's log.
 	s.flags = slices.Concat(s.flags, []string{"-max-format", "3"})
 	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
 	logged := func(text string) bool {
@@ -215,8 +223,12 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 		lastStep = "remaining=0"
 	)
 
+	// This tells afterwards whether the cut has interrupted the upgrade.
 	r.inside = func() bool { return logged(switched) && !logged(lastStep) }
-	r.checkRecovery = func(ctx context.Context) error { // drain counts these bodies as corrupt if the server has forgotten their IDs
+
+	// After the recovery, send every dedup ID again. If the server has forgotten one, it stores the body "duplicate",
+	// which the final drain counts as corrupt.
+	r.checkRecovery = func(ctx context.Context) error {
 		c, err := r.connect(ctx)
 		if err != nil {
 			return err
@@ -266,8 +278,9 @@ func (p *process) pollWhileRunning(ctx context.Context, what string, condition f
 	return err
 }
 
-// duringBackup runs qserver backup onto the server's disk. A cut is inside if the command has written output, and has not exited.
-// Afterwards, every backup that has succeeded must exist, and every one that exists must pass qserver check.
+// duringBackup sets up a power cut while "qserver backup" writes to the server's disk, and returns when the power
+// should be cut. After the recovery, every backup that had succeeded must exist, and every one that exists must pass
+// "qserver check".
 func (r *cutRun) duringBackup(ctx context.Context) error {
 	s := r.members[0]
 	var files []string
@@ -286,6 +299,7 @@ func (r *cutRun) duringBackup(ctx context.Context) error {
 			return nil, err
 		}
 
+		// The backup process is killed with the server. If it has no exit code, the cut has interrupted it.
 		r.otherProcesses = append(r.otherProcesses, backup)
 		r.inside = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 } // killed by the cut
 

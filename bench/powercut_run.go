@@ -54,7 +54,9 @@ type cutRun struct {
 	checkRecovery func(context.Context) error // called after the restart
 }
 
-// cut runs one power cut and adds its outcome to the row. It returns an error only if the experiment itself fails.
+// cut simulates one power cut: it starts servers on new disks, cuts the power under load, restarts them and looks for
+// every acknowledged message. It adds the outcome to the row, even a failed recovery, and returns an error only if the
+// experiment itself fails.
 func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err error) {
 	part := cutParts[row.part]
 	// A separate generator keeps later cuts independent of how many random numbers this one draws.
@@ -83,6 +85,8 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 	if err != nil {
 		return err
 	}
+
+	// Note whether the cut has interrupted the intended activity, such as a checkpoint.
 	inside := part.hasActivity && r.inside()
 	if err := inParallel(r.disks, (*loopfs.Disk).Remount); err != nil {
 		return err
@@ -138,6 +142,8 @@ func (row *cutRow) addCounts(r *cutRun, cutAt time.Time) {
 // start starts the servers on new disks, and makes their initial state durable, as it would be on a server that has run for a while.
 func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 	t.keepsPorts = true
+
+	// Each node calls this for its data directory, and so gets its own disk.
 	t.newData = func() (string, error) {
 		r.disksMu.Lock()
 		defer r.disksMu.Unlock()
@@ -150,6 +156,7 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 		return data, os.Mkdir(data, 0o700)
 	}
 
+	// Record the servers even after an error, so that the caller kills them.
 	s, err := t.start(ctx, r.e, flags...)
 	if s != nil {
 		r.members = append(members{s}, s.otherNodes...)
@@ -158,6 +165,7 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 		return err
 	}
 
+	// connect waits until the server is ready, and creates the queue, which the sync must include.
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
@@ -166,13 +174,16 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 	return inParallel(r.disks, (*loopfs.Disk).Sync)
 }
 
-// connect waits until the server has loaded its data, and creates the queue if the server needs that.
+// connect returns a connection to the first server, once that has loaded its data. It retries for up to a minute. An
+// error includes that of the last attempt, and the end of the server's log.
 func (r *cutRun) connect(ctx context.Context) (c client.Conn, err error) {
 	waitErr := eventually(ctx, "the server answers", func() bool {
 		if c, err = r.members[0].dial(ctx); err != nil {
 			return r.members[0].proc.exited() // Stop waiting for a server that has died.
 		}
 
+		// A server may accept connections while it is still loading, so send a request: create the queue if the server
+		// needs that, and otherwise ask for its message count.
 		if p, ok := c.Protocol.(interface{ Prepare([]byte, int) error }); ok {
 			err = p.Prepare([]byte(cutQueue), 1)
 		} else {
@@ -208,8 +219,8 @@ func (r *cutRun) kill() {
 	r.clients.Wait()
 }
 
-// startLoad starts the producers and, for qserver, a worker that takes up to half of their messages. The peers get no worker: they keep
-// a delivery that the cut interrupts where drain would not find it.
+// startLoad starts the clients that run until the power cut, and sets r.stopLoad to stop them. These are producers and,
+// for qserver, a worker that takes up to half of the messages.
 func (r *cutRun) startLoad(ctx context.Context) {
 	var loading context.Context
 	loading, r.stopLoad = context.WithCancel(ctx)
@@ -220,12 +231,15 @@ func (r *cutRun) startLoad(ctx context.Context) {
 	for i := range cutProducers {
 		last := time.Now()
 		repeat(r.members[i%len(r.members)], func(c client.Conn) error {
+			// Enqueue one message per cutPause, and catch up after a slow reply.
 			due := max(1, int(time.Since(last)/cutPause))
 			last = time.Now()
 			return r.enqueue(c, min(due, cutBurst), r.tenantKey)
 		})
 	}
 
+	// Other servers get no worker. They may keep an interrupted delivery out of the queue, where it would count as
+	// lost.
 	if !r.members[0].isQserver {
 		return
 	}
@@ -260,11 +274,12 @@ func (s *server) repeatRequest(ctx, loading context.Context, request func(client
 	}
 }
 
-// newWorker returns a function that takes one message, unless half of them are taken. It acks the message or, in a load
-// with groups, sometimes fails it. Only one goroutine may call that function.
+// newWorker returns a function that takes one message per call. It acks the message or, in a load with groups,
+// sometimes fails it so that it is retried. Only one goroutine may call that function.
 func (r *cutRun) newWorker() func(client.Conn) error {
 	taken := 0
 	return func(c client.Conn) error {
+		// Leave half of the messages in the queue, so that the power cut has something to lose.
 		if 2*taken >= r.tally.Acknowledged() {
 			return nil
 		}
@@ -317,7 +332,8 @@ func (r *cutRun) enqueue(c client.Conn, n int, key func(i, number int) []byte) e
 	})
 }
 
-// recover restarts the servers, runs the part's check, and takes all messages.
+// recover restarts the servers after a power cut, and drains the queue to record which messages have survived. An error
+// means that the servers have not recovered properly.
 func (r *cutRun) recover(ctx context.Context) error {
 	if err := inParallel(r.members, func(s *server) error { return s.launch(ctx, r.e) }); err != nil {
 		return err
@@ -332,6 +348,7 @@ func (r *cutRun) recover(ctx context.Context) error {
 		}
 	}
 
+	// Some kinds of cut have a check of their own, such as that of the backup files.
 	if r.checkRecovery != nil {
 		if err := r.checkRecovery(ctx); err != nil {
 			return err
@@ -343,11 +360,13 @@ func (r *cutRun) recover(ctx context.Context) error {
 		}
 	}
 
+	// The cut may have undone the last acks, so allow each ordered group to resume at an earlier message.
 	r.order.Restart()
 	return r.drain(ctx, cutQueue, r.recordFinished)
 }
 
-// drain takes messages until none is left. Only qserver limits what a connection holds, so only its messages are acked.
+// drain takes all messages of a queue, and passes each body to finish. It acks them only on qserver, because no other
+// server limits how many unacked messages a connection may hold.
 func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byte)) error {
 	c, err := r.connect(ctx)
 	if err != nil {
@@ -363,7 +382,8 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 		return err
 	}
 
-	// A miss in a pipeline is confirmed by a single get that waits.
+	// An empty batch does not prove that the queue is empty. The drain ends only if a single get that waits for
+	// confirmWait finds nothing either.
 	const mayBeEmpty = true
 	confirmWait := s.nonBlockingTimeout(mayBeEmpty)
 	if r.hasGroups && queue == cutQueue {

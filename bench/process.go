@@ -178,7 +178,8 @@ type usage struct{ Log, Rest size }
 
 func (u usage) total() size { return u.Log + u.Rest }
 
-// diskUsage returns the usage of the server's data directory. It skips files that are deleted during the scan.
+// diskUsage returns the disk space that is allocated to the server's data directory, split into qserver's update log
+// and the rest. It skips files that are deleted during the scan.
 func (s *server) diskUsage() (u usage, err error) {
 	err = filepath.WalkDir(s.data, func(path string, d fs.DirEntry, err error) error {
 		if os.IsNotExist(err) {
@@ -299,6 +300,8 @@ func (w *phaseRecorder) phase(name string, n int64, do func() error) error {
 	return w.row(name, n, time.Since(began))
 }
 
+// row adds a table row for a finished phase that handled n messages, with the server's current memory and disk usage.
+// If n is 0, the cells for the count and the rate stay empty.
 func (w *phaseRecorder) row(name string, n int64, took time.Duration) error {
 	m, err := w.proc.memory()
 	if err != nil {
@@ -309,6 +312,7 @@ func (w *phaseRecorder) row(name string, n int64, took time.Duration) error {
 		return err
 	}
 
+	// Keep the memory of the first phase, in which the server is empty, and the peak of all phases.
 	if len(w.t.Rows) == 0 {
 		w.empty = m
 	}

@@ -45,9 +45,12 @@ start after kill -9 and after SIGTERM.`,
 	},
 }
 
-// measureQueues runs all phases of the scenario on one server, with n queues of one message each.
+// measureQueues measures what n queues of one message each cost a server: its memory and disk usage, the time of
+// statistics and restarts, and the rates of filling and draining.
 func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 	w := e.newPhaseRecorder(l.server)
+
+	// all returns a step that runs an operation n times, divided among the sessions.
 	all := func(do operation) func() error {
 		return func() error { return l.eachSession(func(s *session) error { return s.repeat(s.share(n), do) }) }
 	}
@@ -66,7 +69,8 @@ func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 		return err
 	}
 
-	filledRow := w.t.Rows[1] // "one message each"
+	// Derive the memory per queue from the table's second row, "one message each".
+	filledRow := w.t.Rows[1]
 	filled := filledRow[slices.Index(w.t.Columns, "anonymous")].(size)
 	perQueue := int64(filled-w.empty.Anon) / n
 	e.note("%s: %d bytes of anonymous memory per queue with its message, %d of them its body", l.name, perQueue, len(l.msg.body))
@@ -82,6 +86,7 @@ func (l *load) timeStatistics(ctx context.Context, e *env, n int64) error {
 		}
 	}
 
+	// Each run returns the size of its response, in the command's unit.
 	commands := []struct {
 		name, unit string
 		run        func() (int, error)

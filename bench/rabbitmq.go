@@ -36,6 +36,8 @@ func (t target) startRabbitMQ(ctx context.Context, e *env) (*server, error) {
 	return first, nil
 }
 
+// start starts Erlang's port mapper and all RabbitMQ nodes, and waits until they form a cluster. The caller must stop
+// them, even after an error.
 func (c rabbitCluster) start(ctx context.Context, e *env) error {
 	if err := c.choosePorts(); err != nil {
 		return err
@@ -50,6 +52,7 @@ func (c rabbitCluster) start(ctx context.Context, e *env) error {
 		return err
 	}
 
+	// Connect once, to get the server's version for the report.
 	conn, err := client.DialRabbitMQ(ctx, c.nodes[0].addr)
 	if err != nil {
 		return err

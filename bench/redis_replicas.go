@@ -15,6 +15,8 @@ func (t target) isRedis() bool { return t.protocol == "redis" || t.protocol == "
 // startWithReplicas starts a Redis or Valkey primary and its replicas, and returns the primary.
 func (t target) startWithReplicas(ctx context.Context, e *env) (*server, error) {
 	e.note("%s: each enqueue is pipelined with WAIT 1 and WAITAOF 1 1; acks wait for no replica", t.name)
+
+	// Start each node as a single server, or start would call this function again.
 	t.clustered = false
 	t.flags = []string{"--repl-diskless-sync-delay", "0"}
 	primary, err := t.start(ctx, e)

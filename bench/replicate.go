@@ -73,7 +73,11 @@ func (s *server) awaitCatchUp(ctx context.Context, master *server) error {
 	return s.awaitReplication(ctx, "catches up", func(r replication) bool { return r.LSN >= m.LSN })
 }
 
+// run measures replication from master: what a slave costs it, how far the slave lags, how fast it catches up, and how
+// long a new slave takes to load its snapshot. Finally, it promotes the new slave, which must deliver the whole
+// backlog.
 func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err error) {
+	// work is the measured traffic. backlog is a queue that is filled while the first slave is stopped.
 	msg := newMessage(r.size)
 	work, err := master.open(ctx, r.workers, loadOptions{queue: "work", msg: msg})
 	if err != nil {
@@ -185,6 +189,8 @@ func (s *server) promoteAndDrain(ctx context.Context, backlog *load) error {
 
 // measureLag samples the slave's lag while the load runs on the master at the given rate, and adds rows to t.
 func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, perSecond float64) error {
+	// The slave reports its lag in applying records. The master reports the lag until the slave has confirmed them as
+	// durable.
 	applied, durable := newLatencies(), newLatencies()
 	sampling, stop := context.WithCancel(ctx)
 	var sampler sync.WaitGroup

@@ -25,8 +25,11 @@ type retryOptions struct {
 	backoffMS int // the longest
 }
 
-// retrying compares failovers of an idle cluster with those during which workers keep failing a backlog of jobs.
+// retrying measures whether retrying jobs slow down a failover. It kills the leader of an idle cluster, and then does
+// the same for each kind of job while workers keep failing a backlog. It reports the times until the next enqueue and
+// the next retry.
 func (r *clusterRun) retrying(ctx context.Context) error {
+	// Grouped jobs are refused until the cluster has switched to a data format that has groups.
 	const firstFormatWithGroups = 4
 	err := eventually(ctx, "the cluster accepts groups", func() bool {
 		status, _, err := getJSON[struct{ Format int }](ctx, r.members[0], "/api/v1/status")
@@ -103,6 +106,7 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 	}
 	defer c.Close()
 
+	// A delete with a key such as "jobs/release=250ms" returns the job to its queue after that delay.
 	worker := shapeWorker{session: &session{Conn: c}}
 	backoff := func(*shapeWorker) int64 { return 1 + rand.Int64N(int64(w.retries.backoffMS)) }
 	release := keyOption{name: "/release=", unit: "ms", value: backoff}
@@ -129,6 +133,8 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 		if !more(began, n) {
 			return nil
 		}
+
+		// A short batch means that no more jobs are ready yet.
 		if n < shapeBatch {
 			time.Sleep(5 * time.Millisecond)
 		}
@@ -151,13 +157,14 @@ func (w *shapeWorker) reserveBatch(key []byte) (int, error) {
 	return n, err
 }
 
-// retryAcrossKill runs a worker on each survivor, from one window before the kill until a job is retried after it. The workers
-// need no lock: they read the time `killed` only after the atomic flag `down` is set, and the histogram does its own
-// locking.
+// retryAcrossKill measures how soon retries resume after a crash of the leader. It runs a worker that fails jobs on
+// each surviving node, and calls kill after w.window. It adds the time from the kill until the next retry to w.resumed.
 func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill func() time.Time) error {
 	working, stop := context.WithTimeout(ctx, w.window+time.Minute)
 	defer stop()
 
+	// The workers call more after each batch of n jobs. The first batch that began after the kill and has a job stops
+	// them all. They read killed only after down is set, so it needs no lock.
 	var killed time.Time
 	var down, resumed atomic.Bool
 	more := func(began time.Time, n int) bool {

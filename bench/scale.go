@@ -96,7 +96,8 @@ func applyDeliveryLimit(ctx context.Context, loads []*load, limit int) error {
 	return nil
 }
 
-// scaleCell measures all operations with one number of connections and size of bodies.
+// scaleCell measures the operations that ops selects, and adds each server's rates and CPU times to table. loads has
+// one element per server, all with the same number of connections and size of bodies.
 func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, ops []string) error {
 	n, bytes := len(loads[0].sessions), len(loads[0].msg.body)
 	for _, op := range scaleOperations {
@@ -104,6 +105,7 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 			continue
 		}
 
+		// Collect the results by server and round. A server that cannot run the operation gets none.
 		found := make([][]rate, len(loads))
 		cpu := make([][]microseconds, len(loads))
 		err := inRounds(e.turns, loads, func(i int, l *load) error {

@@ -43,6 +43,8 @@ func (t target) newCredentials(ctx context.Context, e *env) (*credentials, error
 	if err := c.issueCertificate(); err != nil {
 		return nil, err
 	}
+
+	// Redis gets its password on the command line. qserver needs a file of users, which "qserver passwd" writes.
 	if t.isRedis() {
 		c.password = rand.Text()
 		return c, nil

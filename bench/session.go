@@ -156,7 +156,8 @@ func getDelete(s *session) (int64, error) {
 	return 1, s.ack(key)
 }
 
-// leaseAck is the operation that leases one message and acks it by its receipt.
+// leaseAck leases one message, verifies it and acks it by its receipt. It returns the number of messages taken: 1, or 0
+// if none is left.
 func leaseAck(s *session) (int64, error) {
 	if s.takeLimit(1) == 0 {
 		return 0, nil
@@ -168,6 +169,7 @@ func leaseAck(s *session) (int64, error) {
 		return 0, err
 	}
 	if m.Body == nil {
+		// In an ordered load, no other session can have taken the message, so it is lost.
 		if s.load.ordered() {
 			return 0, errMissing
 		}
@@ -239,7 +241,8 @@ func metaSet(s *session) (int64, error) {
 	return n, err
 }
 
-// metaTake is the operation that gets and deletes a batch with quiet meta commands.
+// metaTake gets, verifies and deletes a batch of messages in one round trip, with memcached's meta commands. It returns
+// how many it took, which is 0 if none is left.
 func metaTake(s *session) (int64, error) {
 	n := s.takeLimit(s.metaBatch())
 	if n == 0 {
@@ -268,6 +271,7 @@ func metaTake(s *session) (int64, error) {
 		took++
 	}
 
+	// In an ordered load, takeLimit knows how many messages remain, so all n must arrive.
 	if took < n && s.load.ordered() {
 		return took, errMissing
 	}
@@ -318,7 +322,8 @@ func (s *session) drain() error {
 	return nil
 }
 
-// drainFrom gets, verifies and acks messages in pipelined batches of depth, until none is left.
+// drainFrom gets, verifies and acks messages in pipelined batches of depth, until none is left. key returns the key to
+// get, given the number of messages that the session has taken before.
 func (s *session) drainFrom(key func(sequence int64) []byte, depth int64) error {
 	if s.load.protocol == "kestrel" {
 		depth = 1 // these servers let a connection hold one message
@@ -342,6 +347,8 @@ func (s *session) drainFrom(key func(sequence int64) []byte, depth int64) error 
 			return err
 		}
 
+		// A short batch is the normal end of a shared queue. In an ordered load, the session has asked only for
+		// messages that it stored itself, so some are lost.
 		if took < n {
 			if s.load.ordered() {
 				return errMissing

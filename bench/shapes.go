@@ -89,7 +89,8 @@ func (c *shapeCell) String() string {
 	return fmt.Sprintf("%v, %s, %v messages", c.target, c.shape.name, count(c.n))
 }
 
-// measure runs one round.
+// measure runs one round on a new server: it fills it with c.n messages, restarts it after kill -9 and drains it. It
+// adds each phase's CPU time, disk writes and pauses to the results in c.
 func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	s, err := c.startServer(ctx, e)
 	if err != nil {
@@ -106,6 +107,8 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	}
 	defer l.close()
 
+	// During the fill and the drain, a bystander sends jobs through another queue, to show how long unrelated jobs
+	// wait. phase returns the server's CPU time per message.
 	waits := newLatencies()
 	b, err := openBystander(ctx, s, waits)
 	if err != nil {
@@ -129,6 +132,7 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 		return err
 	}
 
+	// The new process's counters start at zero, so they show what the recovery has cost.
 	if err := crashAndRestart(ctx, e, s); err != nil {
 		return err
 	}
@@ -153,6 +157,8 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	if err := errors.Join(l.checkAllReceived(), l.checkCount(ctx, 0)); err != nil {
 		return err
 	}
+
+	// Wait, so that the bytes written can include the last checkpoint.
 	time.Sleep(c.settle)
 	if w.drained, err = s.proc.fileIO(); err != nil {
 		return err
@@ -252,6 +258,9 @@ func (c *shapeCell) cpu() []ratio {
 // shapeColumns identify the rows of every table of shapes.
 var shapeColumns = []string{"shape", "messages", "server"}
 
+// reportShapes adds the tables of the shapes scenario. Each element of cells holds the results of one server with one
+// size and one shape, which is an order in which messages arrive and leave. Besides the absolute figures, it shows each
+// relative to the plain FIFO shape, "ready", and to the first size.
 func reportShapes(e *env, cells []*shapeCell) {
 	newTable := func(name string, columns ...string) *table {
 		return e.table(name, slices.Concat(shapeColumns, columns)...)
@@ -276,6 +285,8 @@ func reportShapes(e *env, cells []*shapeCell) {
 		row(costs, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak)
 		row(pauses, span(c.stall), gets, span(tail), span(c.bystander.at(100)), count(c.bystander.count()))
 
+		// compare adds a row to t with the ratios of c to the same server's results for the given shape and size, if
+		// those were measured. It also notes the target ratios.
 		compare := func(t *table, shape string, n int64, targets string) {
 			for _, base := range cells {
 				matches := base.target.name == c.target.name && base.shape.name == shape && base.n == n

@@ -106,6 +106,8 @@ type shapeWorker struct {
 	getStall time.Duration // the longest one of gets
 }
 
+// openShape opens connections to s that can fill and drain a backlog of n messages. shape determines the order in which
+// these arrive and leave. Nothing is enqueued yet, and the caller must close the result.
 func openShape(ctx context.Context, s *server, connections int, shape shape, n int64, msg *message) (*shapeLoad, error) {
 	o := loadOptions{layout: oneQueue, queue: "shapes", queues: shape.queues, msg: msg}
 	if shape.queues > 0 {
@@ -233,13 +235,14 @@ func (w *shapeWorker) enqueue() (more bool, err error) {
 	return n > 0, w.exchange(int(n), w.ReadStored)
 }
 
-// consume gets a batch of messages, and deletes all but shape.held of its reservations with the key option o. If no
-// message arrives, it deletes all of them and returns false.
+// consume reserves and verifies a batch of messages, and then deletes reserved messages with the key option o, such as
+// "/bury". It returns false if no message arrived.
 func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 	for i := range int64(shapeBatch) {
 		w.AppendGet(w.reservationKey(w.gets+i), noWait)
 	}
 
+	// Remember the number of each get that found a message, because its delete needs the same key.
 	heldBefore := len(w.held)
 	began := time.Now()
 	err = w.exchange(shapeBatch, func() error {
@@ -259,6 +262,7 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 		return more, err
 	}
 
+	// While messages keep coming, leave shape.held of them reserved, so that they can be acked in random order.
 	n := len(w.held)
 	if more {
 		n -= w.backlog.shape.held

@@ -67,6 +67,9 @@ type soakPart struct {
 	outcome   soak.Outcome
 }
 
+// runSoak looks for lost jobs and resource leaks in three deployments of the server `single`: a master and a slave that
+// stay up, a server that keeps restarting, and a cluster in which two nodes do. They run at the same time, each with
+// rate jobs per second.
 func runSoak(ctx context.Context, e *env, single target, rate int) error {
 	single.keepsPorts = true
 	clustered := single
@@ -100,6 +103,7 @@ func runSoak(ctx context.Context, e *env, single target, rate int) error {
 		})
 		stopErr := slave.stop()
 
+		// In a short run, logs and caches are still filling, so growth is no sign of a leak.
 		longEnough := float64(rate)*e.window.Seconds() >= soak.SteadyJobs
 		growthErr := reportSoak(e, single, parts, longEnough)
 		return errors.Join(err, stopErr, growthErr)
@@ -126,6 +130,7 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 			return err
 		}
 
+		// Spread e.turns restarts evenly over the run. Disturb tells the workload that a restart is under way.
 		restartsDue := 0
 		if len(p.restarted) > 0 {
 			restartsDue = i * e.turns / soakSamples
@@ -136,6 +141,8 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 			}
 			restarts++
 		}
+
+		// The deployments run side by side, so only the one without restarts prints the progress.
 		if len(p.restarted) == 0 && i%3 == 0 {
 			progress("%v of %v", time.Since(began).Round(time.Second), e.window)
 		}
@@ -224,6 +231,8 @@ func (p *soakPart) lead(ctx context.Context, s *server) (err error) {
 	return errors.Join(timeout, err)
 }
 
+// sample appends the first server's current use of each of soakResources, such as its heap and goroutines, to
+// p.samples.
 func (p *soakPart) sample(ctx context.Context) error {
 	s := p.members[0]
 	_, gcErr := s.http(ctx, http.MethodGet, "/debug/pprof/heap?gc=1") // so that the heap holds only live objects
@@ -234,7 +243,7 @@ func (p *soakPart) sample(ctx context.Context) error {
 		return err
 	}
 
-	// Append memory and disk usage as metrics, so that all resources are read alike.
+	// Append memory and disk usage as metrics, so that each resource has a line such as "go_goroutines 42".
 	text := fmt.Sprintf("%s\nanon %d\ndisk %d\n", metrics, int64(memory.Anon), int64(disk.total()))
 	for _, r := range soakResources {
 		_, rest, _ := strings.Cut(text, "\n"+r.metric+" ")
@@ -248,13 +257,16 @@ func (p *soakPart) sample(ctx context.Context) error {
 	return nil
 }
 
-// reportSoak adds the tables. If the run is long enough to judge, it returns an error for each resource that keeps growing.
+// reportSoak adds tables of each deployment's job counts, resource usage and used features. judged says that the run
+// was long enough to show leaks. In that case, it returns an error for each resource that keeps growing.
 func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
 	columns := []string{"count"}
 	for _, p := range parts {
 		columns = append(columns, p.name)
 	}
 	work := e.table(fmt.Sprintf("%v, %v, %d restarts", t, e.window, e.turns), columns...)
+
+	// row adds a row with one count for each deployment.
 	row := func(to *table, name string, value func(soak.Outcome) int) {
 		cells := []any{name}
 		for _, p := range parts {
@@ -299,6 +311,8 @@ func reportResourceTrends(e *env, parts []*soakPart, judged bool) (err error) {
 				}
 				return count(n)
 			}
+
+			// Disk usage rises and falls, so its limit is based on an earlier peak instead of a median.
 			cyclic := r.metric == "disk"
 			trend := soak.TrendOf(p.samples[r.metric], r.slack, cyclic)
 			medians := trend.Medians
@@ -308,6 +322,7 @@ func reportResourceTrends(e *env, parts []*soakPart, judged bool) (err error) {
 			}
 		}
 
+		// Each job of the main producer uses exactly one of these three features, so their sum counts its jobs.
 		used := p.outcome.Used
 		n := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]
 		tooFewJobs := n > 0 && n < soak.SteadyJobs

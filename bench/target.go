@@ -134,6 +134,7 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 
 // namedTargets returns the servers of -target and -servers. With -before, each qserver is followed by that build.
 func (e *env) namedTargets() ([]target, error) {
+	// The word "peers" stands for all installed competitors and the qservers that they are compared with.
 	words := strings.FieldsFunc(e.servers, func(r rune) bool { return r == ',' || r == ' ' })
 	if slices.Contains(words, "peers") {
 		words = slices.Concat(words, e.installedPeers())
@@ -177,6 +178,7 @@ func parseServer(word string) (t target, err error) {
 	one, secure := strings.CutSuffix(one, tlsSuffix)
 	kind, setting, _ := strings.Cut(one, "/")
 
+	// "tycoon" is a qserver too, started with Kyoto Tycoon's command line.
 	var known bool
 	if kind == "qserver" || kind == "tycoon" {
 		t = target{protocol: "queue", isQserver: true, blocksByDefault: kind == "tycoon", flags: []string{"-sync", setting}}
@@ -215,7 +217,8 @@ const targetUsage = `measure a running server too, as name=protocol@addr[+http-a
 get takes, delete acks), memcached, tycoon (Kyoto Tycoon's plug-in), kestrel (Kestrel, Darner, Siberite), beanstalkd,
 redis, valkey, jetstream`
 
-// parseTarget reads a -target: NAME=PROTOCOL@ADDRESS[+ADMIN_ADDRESS].
+// parseTarget parses a value of -target, which describes a server that is already running. The form is
+// NAME=PROTOCOL@ADDRESS[+ADMIN_ADDRESS], as in "mine=queue@127.0.0.1:11211".
 func parseTarget(value string) (target, error) {
 	name, rest, hasProtocol := strings.Cut(value, "=")
 	protocol, addr, hasAddr := strings.Cut(rest, "@")
@@ -472,7 +475,8 @@ func peerVersion(protocol string) string {
 	return version
 }
 
-// parsePeer returns the target for a server other than qserver. ok is false if the kind or setting is unknown.
+// parsePeer returns the target for a server other than qserver, given the two halves of a name such as "redis/always"
+// or "beanstalkd/50ms". The setting usually says when the server fsyncs. ok is false if the kind or setting is unknown.
 func parsePeer(kind, setting string) (t target, ok bool) {
 	interval, err := time.ParseDuration(setting)
 	isInterval := err == nil && interval > 0

@@ -64,8 +64,10 @@ func (w *workersRun) run(ctx context.Context, e *env) error {
 	})
 }
 
-// compare adds the table of one language.
+// compare measures the worker libraries of one language, "go" or "node", at each concurrency, and adds a table of their
+// rates and CPU times.
 func (w *workersRun) compare(ctx context.Context, e *env, language string, servers []*server) error {
+	// Each library reaches its server through a proxy that adds w.latency. Canceling ctx stops the proxies.
 	ctx, closeLinks := context.WithCancel(ctx)
 	defer closeLinks()
 	all, err := w.contenders(ctx, e, language, servers)
@@ -87,6 +89,8 @@ func (w *workersRun) compare(ctx context.Context, e *env, language string, serve
 	return nil
 }
 
+// contenders returns the combinations of worker program and server to measure for one language. Each server gets the
+// program that is built from this checkout. With -before-packages, each qserver also gets that of the other checkout.
 func (w *workersRun) contenders(ctx context.Context, e *env, language string, servers []*server) (all []contender, err error) {
 	current, err := buildDriver(ctx, e, language, ".")
 	if err != nil {
@@ -106,6 +110,7 @@ func (w *workersRun) contenders(ctx context.Context, e *env, language string, se
 		}
 	}
 
+	// Give each its own proxy, which simulates network latency until ctx ends.
 	for i, c := range all {
 		if all[i].link, err = startSlowLink(ctx, c.server.addr, w.latency); err != nil {
 			return nil, err
@@ -114,9 +119,11 @@ func (w *workersRun) contenders(ctx context.Context, e *env, language string, se
 	return all, nil
 }
 
-// measureWorkers adds a row for each contender. Their rates differ widely, so each backlog is sized by the rate of the round before,
-// starting with a small round that does not count.
+// measureWorkers measures how fast each worker library drains a backlog at the given concurrency, and adds a row for
+// each to t.
 func measureWorkers(ctx context.Context, e *env, t *table, all []contender, concurrency int) error {
+	// The rates differ widely, so each backlog is sized by the library's rate in the previous round. Get a first
+	// estimate from a small round that does not count.
 	last := make([]workerRound, len(all))
 	err := inRounds(1, all, func(i int, c contender) (err error) {
 		untimed, timed := 2*concurrency, 100+10*concurrency
@@ -143,6 +150,7 @@ func measureWorkers(ctx context.Context, e *env, t *table, all []contender, conc
 	}
 
 	for i, c := range all {
+		// lead is how many times as fast as this library the first one is.
 		var lead any
 		if i > 0 {
 			lead = ratios(rates[0], rates[i])
@@ -152,12 +160,16 @@ func measureWorkers(ctx context.Context, e *env, t *table, all []contender, conc
 	return nil
 }
 
-// drain enqueues jobs of 200 bytes, and has a new worker run them.
+// drain enqueues untimed+timed jobs of 200 bytes, and has a new worker process run them. The untimed jobs are its
+// warm-up. It returns the worker's rate and its CPU time per job for the others.
 func (c contender) drain(ctx context.Context, concurrency, untimed, timed int) (workerRound, error) {
 	bodies := make([]string, untimed+timed)
 	for i := range bodies {
 		bodies[i] = fmt.Sprintf("%0200d", i)
 	}
+
+	// On Redis, the driver program uses the rival library, BullMQ or asynq. It enqueues directly at the server, but
+	// runs the jobs through the proxy that adds latency.
 	rival := c.server.isRedis()
 	if _, err := c.driver.run(ctx, driverTask{Rival: rival, Address: c.server.addr, Fill: bodies}); err != nil {
 		return workerRound{}, err

@@ -40,7 +40,8 @@ type driverResult struct {
 	Left       int                                  // jobs in the queue after the worker has stopped
 }
 
-// buildDriver builds the driver for "go" or "node" in the run's directory, with the package of a checkout.
+// buildDriver builds the program that enqueues and runs jobs in a language, "go" or "node". It works in a temporary
+// directory, with a copy of qserver's client package from the repository at the path checkout.
 func buildDriver(ctx context.Context, e *env, language, checkout string) (*driver, error) {
 	dir, err := os.MkdirTemp(e.dir, "driver-")
 	if err != nil {
@@ -59,6 +60,7 @@ func buildDriver(ctx context.Context, e *env, language, checkout string) (*drive
 		return &driver{dir, []string{"node", "driver.cjs"}}, err
 	}
 
+	// The Go package is part of the repository's module, so its copy needs a go.mod of its own.
 	if err := os.WriteFile(filepath.Join(ours, "go.mod"), []byte("module qserver/clients/go\ngo 1.26\n"), 0o600); err != nil {
 		return nil, err
 	}

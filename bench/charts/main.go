@@ -57,6 +57,8 @@ var throughputSeries = []struct {
 	{"qserver/always", "qserver -sync always", false},
 }
 
+// throughput builds the chart of operations per second from the section "scale" of results, the text of RESULTS.md.
+// Each workload, a column of that table, becomes a group with one bar per server.
 func throughput(results string) (*chart, error) {
 	t, err := firstTable(results, "scale")
 	if err != nil {

@@ -108,6 +108,7 @@ func (c *beanstalk) Count() (sum int64, err error) {
 		return 0, err
 	}
 
+	// The reply is "OK LENGTH", followed by lines such as "current-jobs-ready: 12".
 	rest, err := c.expect("stats", "OK ")
 	if err != nil {
 		return 0, err

@@ -12,7 +12,8 @@ type Leased struct {
 	Receipt int64
 }
 
-// Lease takes a message for a whole number of seconds. Only qserver supports it.
+// Lease reserves a message of the queue key for the duration lease, rounded down to seconds. If none arrives within
+// wait, the result's Body is nil. Only qserver supports it.
 func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (m Leased, err error) {
 	c.text("gets ").data(key).text("/t=").number(wait.Milliseconds()).text("/lease=").number(int64(lease / time.Second)).text("\r\n")
 	if err := c.Flush(); err != nil {

@@ -108,7 +108,8 @@ func (c *Memcache) ReadDeleted() (bool, error) {
 	return false, replyError("delete", line)
 }
 
-// ReadValue reads the reply of a get, or the next value of a batch of meta commands.
+// ReadValue reads the reply to a get, or the next value of a batch of meta commands. body is nil if the get found no
+// message (END) or the batch has ended (MN). Otherwise it is valid until the next read.
 func (c *Memcache) ReadValue() (body []byte, flags uint32, err error) {
 	line, err := c.line()
 	if err != nil {
@@ -118,6 +119,8 @@ func (c *Memcache) ReadValue() (body []byte, flags uint32, err error) {
 		return nil, 0, nil
 	}
 
+	// The header is "VA LENGTH fFLAGS" for a meta command, and otherwise "VALUE KEY FLAGS LENGTH". number returns -1
+	// for a field that is missing.
 	var rawFlags, length int64
 	end := "\r\n"
 	rest, ok := bytes.CutPrefix(line, []byte("VA ")) // VA 2 f4

@@ -100,6 +100,7 @@ func (c *redis) ReadValue() (body []byte, flags uint32, err error) {
 
 // Count returns the sum of the lengths of all lists.
 func (c *redis) Count() (sum int64, err error) {
+	// Send "KEYS *". In Redis's replies, '*' precedes the length of an array, '$' that of a string, and ':' an integer.
 	c.text("*2\r\n$4\r\nKEYS\r\n$1\r\n*\r\n")
 	if err := c.Flush(); err != nil {
 		return 0, err

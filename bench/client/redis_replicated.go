@@ -31,6 +31,9 @@ func (c *replicatedRedis) Flush() error {
 	return c.redis.Flush()
 }
 
+// ReadStored reads the reply to one enqueue. After the last enqueue of a pipeline, it also reads the replies to the
+// WAIT and WAITAOF that Flush has added, and fails unless the primary and c.replicas replicas have fsynced the
+// messages.
 func (c *replicatedRedis) ReadStored() error {
 	c.unread--
 	if err := c.redis.ReadStored(); err != nil {

@@ -110,11 +110,14 @@ func (c *stream) body(command string, n int64, end string) ([]byte, error) {
 	return body, nil
 }
 
-// fill reads from the connection once. If the input buffer is full, it first compacts or grows it.
+// fill reads from the connection once, and adds the bytes to the unread input, c.in[c.r:c.w].
 func (c *stream) fill() error {
 	if c.r == c.w {
 		c.r, c.w = 0, 0
 	}
+
+	// If there is no room at the end, move the unread input to the front. Also double the buffer if it is still small,
+	// or if moving would free nothing.
 	if c.w == len(c.in) {
 		in := c.in
 		if c.r == 0 || len(in) < maxBuffer {

@@ -82,7 +82,8 @@ func (d *Disk) create(size int64) error {
 	return d.mount()
 }
 
-// attach binds a free loop device to the image.
+// attach binds a free loop device to the image file, so that it can be mounted, and returns the open device. The kernel
+// detaches it once it is closed and unmounted.
 func attach(image *os.File) (device *os.File, err error) {
 	control, err := os.OpenFile(loopControl, os.O_RDWR, 0)
 	if err != nil {

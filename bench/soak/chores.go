@@ -41,12 +41,14 @@ var chores = []struct {
 	{Redrives, (*Workload).redrive},
 }
 
-// runChores periodically sends a large message through a queue and runs the next chore, until producing is canceled.
+// runChores periodically runs the next chore, which is a short use of one feature such as TTLs or redrives, until
+// producing is canceled.
 func (w *Workload) runChores(ctx, producing context.Context) {
 	c := &client.Roaming{Addresses: w.Addresses}
 	defer c.Disconnect()
 
 	w.everyNJobs(producing, jobsPerChore, func(i int) {
+		// Also pass a large message through a queue, so that the server's logs reach their full size early in the run.
 		w.try(ctx, c, LargeMessages, func() error {
 			queue := fmt.Append(nil, "large-", i%20) // empty, and so removed, between its uses
 			if err := c.Set(queue, 0, large); err != nil {
@@ -150,7 +152,8 @@ func (w *Workload) redrive(ctx context.Context, _ *client.Roaming, _ int) (int, 
 	return action.Done + action.Left, err
 }
 
-// http sends a request, and decodes the response into v unless that is nil.
+// http sends a request to the server's HTTP API, and decodes the JSON response into v unless that is nil. A body that
+// ends in a newline is sent as NDJSON. Any status outside 2xx is an error.
 func (w *Workload) http(ctx context.Context, method, path, body string, v any) error {
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+w.Admin+path, strings.NewReader(body))
 	if err != nil {

@@ -60,8 +60,9 @@ func (w *Workload) checkScript(send func(string) (string, error), steps []step, 
 	return result
 }
 
-// play sends each step's request, with queue as $Q and n as $N. An unexpected response yields an error that wraps
-// errWrong and lists the exchange so far.
+// play runs a script: it sends each step's request, and matches the response against the step's regular expression. In
+// both, $Q stands for queue, $N for n, and $R for the text that an earlier step captured last, such as a receipt. An
+// unexpected response yields an error that wraps errWrong and lists the exchange so far.
 func play(send func(string) (string, error), steps []step, queue string, n int) error {
 	var submatch string
 	var history trace
@@ -115,8 +116,8 @@ func (w *Workload) send(ctx context.Context, c *client.Roaming, request string) 
 	return c.Memcache().Exchange(strings.ReplaceAll(request, "|", "\r\n"))
 }
 
-// sendBinary sends one binary-protocol request on a new connection, and returns the response as text. The extras, key
-// and body must total less than 256 bytes.
+// sendBinary sends a get, set or delete in memcached's binary protocol, on a new connection. It returns the response as
+// text, such as `status 0 cas 7 "body"`. The extras, key and body must total less than 256 bytes.
 func sendBinary(address, command, key, body string) (string, error) {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
@@ -125,6 +126,8 @@ func sendBinary(address, command, key, body string) (string, error) {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(progressTimeout))
 
+	// A request is a header of 24 bytes, the extras, the key and the body. Only a set has extras: its flags and expiry,
+	// which are zero here. Only the lowest byte of each length is filled in.
 	ops := map[string]struct{ code, extras byte }{"get": {0, 0}, "set": {1, 8}, "delete": {4, 0}}
 	op := ops[command]
 	payload := append(make([]byte, op.extras), key+body...)
@@ -138,6 +141,7 @@ func sendBinary(address, command, key, body string) (string, error) {
 		return "", err
 	}
 
+	// The response has the same layout.
 	if _, err := io.ReadFull(conn, header); err != nil {
 		return "", err
 	}

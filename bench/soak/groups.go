@@ -36,8 +36,9 @@ type heldJob struct {
 	body    string
 }
 
-// runGroups runs one groupRound. It leases all available jobs before it fails or acks any, so that it can check the
-// group limits. Finally, it checks the order of the deliveries.
+// runGroups enqueues a few jobs into new message groups, and runs them until all are finished. Some fail once. It
+// records a wrong result if a group exceeds its limit of running jobs, or if an ordered group's jobs arrive out of
+// order.
 func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) {
 	r := &groupRound{groups: make(map[int]int), pending: make(map[int]bool), failing: make(map[int]bool)}
 	w.enqueueGroups(ctx, c, r, round)
@@ -45,6 +46,7 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 	lastDelivery := time.Now()
 	connection := c.Next
 	for len(r.pending) > 0 && ctx.Err() == nil {
+		// Lease all available jobs before settling any, so that a group over its limit would show.
 		began := time.Now()
 		var held []heldJob
 		for {
@@ -52,7 +54,9 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 			if job.Body == nil {
 				break
 			}
-			if c.Next != connection && len(w.Addresses) > 1 { // only a failover may undo acks
+
+			// c.Next changes with each reconnect. In a cluster, that may mean a failover, which can undo acks.
+			if c.Next != connection && len(w.Addresses) > 1 {
 				r.order.Restart()
 			}
 			connection = c.Next
@@ -76,6 +80,8 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 
 		w.pace()
 		w.failOrAck(ctx, c, r, held, began)
+
+		// Some jobs fail by being buried. Make them ready again once nothing else is delivered.
 		if len(held) == 0 {
 			w.sendTraced(ctx, c, r, "incr "+grouped+"/kick 100")
 		}

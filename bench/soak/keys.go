@@ -36,10 +36,12 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 	w.pastKeys = append(w.pastKeys, k)
 }
 
-// changeKeyAtRandom sends up to eight random commands for the round's key, and returns their history.
+// changeKeyAtRandom sends up to eight random commands for one job key, which is the number of the round, and checks
+// each response. Each body has a new version number. The result tells which versions may now be waiting in the queue.
 func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, round int) jobKey {
 	var k jobKey
 	for version := 1; version <= 8; version++ {
+		// An example is "set keyed/key=3/group=3-0 0 0 17|round 3 version 1", where | stands for a line break.
 		command := []string{"set", "add", "replace", "delete"}[rand.N(4)]
 		request := fmt.Sprintf("%s %s/key=%d", command, keyed, round)
 		body := fmt.Sprintf(keyBody, round, version)
@@ -64,7 +66,9 @@ type jobKey struct {
 	versions tally.Key
 }
 
-// change records a command and checks its response. After an error, the outcome is unknown.
+// change applies a set, add, replace or delete to k, the expected state of a job key. got and err are the results of
+// sending that command with the given version of the job. It returns err if that is set, and otherwise an error if got
+// is not the response that the state predicts.
 func (k *jobKey) change(command string, version int, got string, err error) error {
 	free := k.versions.Allows(nil) // The key has no job.
 	want, changes := "STORED", true

@@ -69,7 +69,8 @@ type outage struct {
 	requests int
 }
 
-// Start configures the queues and starts the work.
+// Start configures the queues, and starts the producers and workers in the background. The caller must end them with
+// [Workload.Finish] or [Workload.Stop].
 func Start(ctx context.Context, o Options) (*Workload, error) {
 	w := &Workload{
 		Options:  o,
@@ -83,6 +84,7 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 		return nil, err
 	}
 
+	// The producers have a context of their own, so that Finish can stop them while the workers drain the queue.
 	ctx, w.stopWorking = context.WithCancel(ctx)
 	var producing context.Context
 	producing, w.stopProducing = context.WithCancel(ctx)
@@ -174,6 +176,8 @@ func (w *Workload) extendOutageLocked(feature Feature, err error) error {
 // pace separates the steps of a round, so that restarts fall between them.
 func (w *Workload) pace() { time.Sleep(jobsPerChore * time.Second / time.Duration(w.Rate)) }
 
+// produce enqueues w.Rate jobs per second until producing is canceled. A quarter of them have a delay, a quarter a
+// dedup ID, and the rest a priority. It records each acknowledged job in w.tally, so that a loss is noticed.
 func (w *Workload) produce(ctx, producing context.Context) {
 	c := &client.Roaming{Addresses: w.Addresses}
 	defer c.Disconnect()
@@ -200,11 +204,15 @@ func (w *Workload) produce(ctx, producing context.Context) {
 			if feature != Duplicates {
 				return nil
 			}
+
+			// Repeat the dedup ID. The server must discard this message.
 			return c.Set(key, 0, []byte("counts as corrupt if it is delivered"))
 		})
 	})
 }
 
+// work is the loop of one worker. Until ctx ends, it leases jobs, fails some on purpose and acks the others. It also
+// reconnects regularly, so that a leak per connection would show.
 func (w *Workload) work(ctx context.Context, worker int) {
 	c := &client.Roaming{Addresses: w.Addresses, Next: worker}
 	defer c.Disconnect()
@@ -215,6 +223,8 @@ func (w *Workload) work(ctx context.Context, worker int) {
 			w.record(ctx, Reconnects, 1, nil)
 		}
 
+		// Note the counter of restarts before the lease. A job may run again only if a restart has been under way
+		// since.
 		var job client.Leased
 		disturbances := w.disturbances.Load()
 		ok := c.Try(ctx, func() (err error) {
@@ -230,6 +240,7 @@ func (w *Workload) work(ctx context.Context, worker int) {
 			continue
 		}
 
+		// Identify returns the job's number, and counts a damaged body as corrupt.
 		n, intact := w.tally.Identify(job.Body)
 		switch {
 		case !intact:
@@ -300,7 +311,8 @@ func (w *Workload) Finish(ctx context.Context) (Outcome, error) {
 	return o, errors.Join(err, w.err, errors.Join(w.wrong[:min(o.Wrong, wrongShown)]...), o.verdict(w.Restarts))
 }
 
-// awaitEmpty waits until the queues jobs and expiring are empty. Meanwhile, it redrives dead jobs.
+// awaitEmpty waits until the workers have finished all jobs and the messages with a TTL have expired. Meanwhile, it
+// returns dead jobs to their queue. If ctx ends or the time is up first, the error says what remains.
 func (w *Workload) awaitEmpty(ctx context.Context) error {
 	limit := time.Now().Add(lease + time.Minute)
 	for {

@@ -24,13 +24,15 @@ func (o *Order) Deliver(n int) { o.deliveries = append(o.deliveries, delivery{n,
 // Restart records a crash. It may undo the last acks, so each group may resume at an earlier message.
 func (o *Order) Restart() { o.restarts++ }
 
-// Check counts the deliveries of acknowledged messages that were assigned to a group, and those that are out of order:
-// they skip a message of their group, or go back without a restart. It must not run concurrently with other methods.
+// Check verifies that each group's messages were delivered in the order of their enqueues. It returns how many
+// deliveries it checked, and how many of them were wrong: they skipped a message of their group, or went back without a
+// restart. It must not run concurrently with other methods.
 func (o *Order) Check(t *Tally) (checked, wrong int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	positions, sizes := make(map[int]int), make(map[int]int) // positions count from 1 in each group
+	// Number each group's messages from 1. Leave out those whose enqueue was not acknowledged, which may not exist.
+	positions, sizes := make(map[int]int), make(map[int]int)
 	for n, m := range t.messages {
 		if group, ok := o.groups[n]; ok && !m.acknowledged.IsZero() {
 			sizes[group]++
@@ -38,6 +40,7 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 		}
 	}
 
+	// Compare each delivery with the previous one of its group.
 	type progress struct{ position, restarts int }
 	reached := make(map[int]progress)
 	for _, d := range o.deliveries {

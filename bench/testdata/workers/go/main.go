@@ -56,6 +56,8 @@ func main() {
 	check(json.NewEncoder(os.Stdout).Encode(r))
 }
 
+// work runs a worker of the library until it has received t.Jobs jobs. The result has their bodies, the clock readings
+// after the t.Untimed jobs of the warm-up and after the last job, and the number of jobs left in the queue.
 func work(l library, t task) result {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
