@@ -106,6 +106,8 @@ func (d *disk) clone() *disk {
 	return c
 }
 
+// apply performs one operation on the simulated disk. Reads see a change at once, but a crash may undo it until it is
+// synced: by Sync for a file's contents, and by SyncDir for its name.
 func (d *disk) apply(s step) {
 	switch s.kind {
 	case Create:
@@ -118,6 +120,7 @@ func (d *disk) apply(s step) {
 		d.rename(d.names, s)
 		d.pending = append(d.pending, s)
 	case SyncDir:
+		// Make this directory's pending changes durable, and keep those of the others.
 		var rest []step
 		for _, p := range d.pending {
 			if filepath.Dir(p.name) == s.name {
@@ -285,17 +288,21 @@ func (d *disk) crashNames(p Policy, rng *rand.Rand) map[string]*inode {
 	return names
 }
 
-// crash returns a file's bytes after a crash.
+// crash returns the bytes that the file could hold after a power cut. Synced changes always survive, and the policy p
+// decides which of the unsynced ones do.
 func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 	if p == Mixed {
 		p = Policy(rng.IntN(int(Mixed)))
 	}
 
+	// Bring the durable contents up to date. Sync puts this work off, because most files never see a crash.
 	for i := range n.synced {
 		n.durable = n.synced[i].apply(n.durable)
 	}
 	n.synced = nil
 
+	// A change whose Sync failed survives at random, and one that was synced after it always does. Those that no Sync
+	// has covered (open) are left to the policy.
 	b := append([]byte(nil), n.durable...)
 	var pending []change
 	for _, c := range n.pending {
@@ -316,6 +323,7 @@ func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 			b = pending[i].apply(b)
 		}
 	case TornSectors, TornBytes:
+		// The power fails during change k: the earlier ones survive, and a part of this one.
 		k := rng.IntN(len(pending))
 		for i := range pending[:k] {
 			b = pending[i].apply(b)
@@ -350,9 +358,13 @@ func torn(c *change, b []byte, p Policy, rng *rand.Rand) []byte {
 	return b
 }
 
-// scattered gives each block of the file one of the versions it went through, and the file one of its lengths.
+// scattered returns a file's bytes after a crash of a disk that writes blocks in any order. durable is the synced
+// contents, pending the changes since then, and block the size of a block in bytes. Each block ends up in one of the
+// versions that it went through, and the file with one of its lengths.
 func scattered(pending []change, durable []byte, block int64, rng *rand.Rand) []byte {
 	versions := make(map[int64]int) // block number to how many of the changes it has seen
+
+	// Choose the length that the file had after a random number of the changes.
 	size := len(durable)
 	lengths := rng.IntN(len(pending) + 1)
 	var whole []byte
@@ -364,6 +376,7 @@ func scattered(pending []change, durable []byte, block int64, rng *rand.Rand) []
 		}
 	}
 
+	// Choose for each block how many of the changes have reached it.
 	longest := int64(max(len(whole), len(durable)))
 	b := append([]byte(nil), durable...)
 	b = resize(b, longest)
@@ -372,6 +385,7 @@ func scattered(pending []change, durable []byte, block int64, rng *rand.Rand) []
 	}
 
 	for i := range pending {
+		// Copy this write into the blocks that it has reached.
 		c := &pending[i]
 		if c.resize {
 			continue

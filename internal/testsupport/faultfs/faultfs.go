@@ -199,6 +199,8 @@ func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 	if n == nil && flag&os.O_CREATE != 0 {
 		kind = Create
 	}
+
+	// Record the operation, and fail if the test has injected an error for it.
 	if err := f.begin(Op{Kind: kind, Name: name}); err != nil {
 		return nil, err
 	}
@@ -313,6 +315,8 @@ func (h *file) ReadAt(p []byte, off int64) (int, error) {
 	return n, nil
 }
 
+// WriteAt implements io.WriterAt, with simulated faults. At the limit of SetSpace, it writes what fits and returns
+// ENOSPC. With an injected error, it writes nothing, or half of p if [Short] wraps that error.
 func (h *file) WriteAt(p []byte, off int64) (int, error) {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()

@@ -99,6 +99,8 @@ func (d *Description) Check(method, target string, status int, contentType strin
 		return
 	}
 
+	// The spec lists the successful responses by status, and all errors under "default". A 503 from /readyz is a
+	// regular answer.
 	code := map[int]string{200: "200", 202: "202"}[status]
 	if path == "/readyz" && status == 503 {
 		code = "503"
@@ -109,6 +111,7 @@ func (d *Description) Check(method, target string, status int, contentType strin
 		d.called[method+" "+path] = true
 	}
 
+	// If the spec has no JSON schema for the response, only its media type can be checked.
 	schema, where := d.at("paths", path, strings.ToLower(method), "responses", code, "content", "application/json", "schema")
 	if schema == nil {
 		content, _ := d.at("paths", path, strings.ToLower(method), "responses", code, "content")
@@ -134,8 +137,10 @@ func (d *Description) Check(method, target string, status int, contentType strin
 	d.markSeen(schema, where, value)
 }
 
-// markSeen recursively records in d.seen which properties of schema occur in value. where is the schema's JSON pointer.
+// markSeen records in d.seen which properties of schema occur in the decoded JSON value, at any depth, so that Unseen
+// can list those that no test has covered. where is the schema's JSON pointer within the spec.
 func (d *Description) markSeen(schema map[string]any, where string, value any) {
+	// Follow a reference. Of several alternatives, only the first is tracked.
 	if ref, ok := schema["$ref"].(string); ok {
 		schema, where = d.at(strings.Split(strings.TrimPrefix(ref, "#/"), "/")...)
 	}
@@ -165,7 +170,8 @@ func (d *Description) markSeen(schema map[string]any, where string, value any) {
 	}
 }
 
-// Unseen lists the properties in components/schemas that occurred in no checked response.
+// Unseen lists the properties in components/schemas that occurred in no checked response, in the form
+// "schemas/NAME/PROPERTY". It does not list those that are nested in an unseen property.
 func (d *Description) Unseen() (list []string) {
 	var visit func(schema map[string]any, where string)
 	visit = func(schema map[string]any, where string) {

@@ -75,13 +75,15 @@ type Loss struct {
 	Image Image
 }
 
-// Losses returns variants of m. For each file, one variant lacks it, and another has its version from older, if that
-// differs. For each log, further variants lack its first or last segments, lack the whole log, or have the older log.
+// Losses returns damaged copies of the data directory m, in which files are missing or come from the earlier snapshot
+// older.
 func (m Image) Losses(older Image) (losses []Loss) {
+	// add adds a copy in which the files with these prefixes come from other, or are missing if other is nil.
 	add := func(name string, other Image, prefixes ...string) {
 		losses = append(losses, Loss{strings.ReplaceAll(name, "/", ":"), m.Replace(other, prefixes...)})
 	}
 
+	// Remove each file by itself, and revert it if it has changed. Also collect the log segments by directory.
 	logs := make(map[string][]string)
 	for _, name := range m.Names("") {
 		add("no "+name, nil, name)
@@ -93,6 +95,7 @@ func (m Image) Losses(older Image) (losses []Loss) {
 		}
 	}
 
+	// Remove several segments from either end of each log, and remove or revert the whole log.
 	for _, dir := range slices.Sorted(maps.Keys(logs)) {
 		segments := logs[dir]
 		for n := 2; n < len(segments); n++ {

@@ -93,8 +93,9 @@ var groupNames = sync.OnceValue(func() (names []string) {
 	return names
 })
 
-// Apply returns p with the group and key of the current shape. It returns p unchanged if no shape is active, if p
-// already has a group or key, or if its mode or priority rules them out.
+// Apply adds a group, a key or both to an enqueue, as the shape of the running test demands, so that a test for plain
+// jobs also covers those. It returns p unchanged outside of [Run], if p already has a group or key, or if its mode or
+// priority rules them out.
 func Apply(p storage.PutRequest) storage.PutRequest {
 	r := current.Load()
 	hasShape := p.Group != "" || p.Key != ""
@@ -103,6 +104,7 @@ func Apply(p storage.PutRequest) storage.PutRequest {
 		return p
 	}
 
+	// Number the jobs, so that each gets its own key and the groups are used in rotation.
 	n := int(r.jobs.Add(1) - 1)
 	names := groupNames()
 	key := strconv.Itoa(n)
