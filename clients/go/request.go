@@ -24,7 +24,10 @@ type request struct {
 	fallback *request // if set, replaces this request on a server that lacks one of its options
 }
 
-// newRequest validates and formats a command. Only the verb "ms" has a body.
+// newRequest validates and formats a command of memcached's meta protocol. It adds the URL's prefix to the queue's
+// name. Only the verb "ms" has a body. With the flag "c", two options and a body of 5 bytes, the line is:
+//
+//	ms mail 5 c Ldedup=a1,pri=3
 func (c *config) newRequest(verb, queue, flags string, body []byte, options ...string) (request, error) {
 	queue, err := c.storedName(queue)
 	if err != nil {

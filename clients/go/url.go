@@ -25,8 +25,9 @@ type config struct {
 	prefix         string // of every queue name
 }
 
-// parseURL parses the URL that NewClient documents; net/url cannot parse a list of hosts. Its errors quote only
-// option names, because any other part of a malformed URL can be the password.
+// parseURL parses a URL such as "qserver://user:password@host1,host2:11211?timeout=5", or the path of a Unix socket. It
+// does not use url.Parse, which cannot parse a list of hosts. Its errors quote only option names, because any other
+// part of a malformed URL can be the password.
 func parseURL(raw string) (*config, error) {
 	c := &config{timeout: 10 * time.Second, retry: 15 * time.Second}
 	raw = strings.TrimSpace(raw) // a secret from a file often ends in a line break
