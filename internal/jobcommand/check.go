@@ -81,7 +81,8 @@ func hasByteOrderMark(head []byte) bool {
 	return false
 }
 
-// checkInterpreter checks the rest of a script's first line, after "#!".
+// checkInterpreter returns an error unless a script's interpreter exists and is executable. line is the script's first
+// line after "#!", such as "/bin/sh -e". For "/usr/bin/env python3", it checks both programs.
 func checkInterpreter(line string) error {
 	// The kernel splits at these two characters only, so a CR becomes part of the last word.
 	words := strings.FieldsFunc(line, func(r rune) bool { return r == ' ' || r == '\t' })

@@ -84,7 +84,9 @@ func (g *Guard) send(verb string, group int) {
 	}
 }
 
-// RunGuard is the main function of the guard process. It returns when the worker has ended.
+// RunGuard is the main function of the guard process, which kills the running commands if the worker dies. The worker
+// sends it lines such as "add 4711" and "remove 4711", with the process group of each command that starts or ends. It
+// returns when the worker has ended.
 func RunGuard(worker io.Reader, stderr io.Writer) error {
 	// A service manager may signal all processes at once, and the worker then still finishes its jobs.
 	signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)

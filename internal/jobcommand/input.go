@@ -55,13 +55,15 @@ func fillPipe(pipe *os.File, body []byte) (rest []byte) {
 	return body[max(written, 0):]
 }
 
-// startFeeding arranges for the rest of a body to be written to pipe, by a cat process if possible. The function that
-// it returns blocks until all is written, or the pipe has no reader left.
+// startFeeding arranges for rest, the part of a job's body that did not fit into pipe, to be written to it. The
+// function that it returns blocks until all is written, or the pipe has no reader left.
 func startFeeding(pipe *os.File, rest []byte) func() error {
 	if len(rest) == 0 {
 		return func() error { return nil }
 	}
 
+	// Prefer a cat process, which outlives the worker. If the worker died while writing, the command would take a part
+	// of the body for all of it.
 	cat, err := startCat(pipe, rest)
 	if err != nil { // a minimal container has no cat
 		return func() error {

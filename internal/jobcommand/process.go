@@ -65,7 +65,9 @@ func (p *process) group() int { return p.cmd.Process.Pid }
 // copyBuffers hold as much as a pipe does. A read then takes whole writes, so the lines of concurrent commands stay intact.
 var copyBuffers = sync.Pool{New: func() any { return new([64 << 10]byte) }}
 
-// copyStderr reads standard error to its end. The tail also gets the parts that a blocked output misses.
+// copyStderr copies the command's standard error to the worker's output until the pipe is closed, and keeps its end in
+// p.stderrTail for the job's error message. Once the job's context has ended or the worker is stopping, it gives up on
+// an output that blocks, and sets p.stderrLost.
 func (p *process) copyStderr(job context.Context, to *Output) {
 	defer close(p.stderrEnded)
 	defer p.stderrPipe.Close()

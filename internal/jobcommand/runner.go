@@ -58,6 +58,8 @@ func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", qserver.ErrCannotWork, err)
 	}
+
+	// Have the guard process kill the command and its children if the worker dies meanwhile.
 	r.Guard.add(proc.group())
 	defer r.Guard.remove(proc.group())
 
