@@ -320,13 +320,13 @@ func (m *abMix) addTables(e *env) {
 	what := fmt.Sprintf("A: %v; B: %v", m.variants[0], m.variants[1])
 	t := e.table(what+": time of a request", "request", "of A", "of B", "A p50", "B p50", "p50, B/A", "A p90", "B p90", "p90, B/A", "A p99", "B p99", "p99, B/A")
 	for _, name := range abRequests {
-		x, y := a.times[name], b.times[name]
-		if x.count() == 0 || y.count() == 0 {
+		timesA, timesB := a.times[name], b.times[name]
+		if timesA.count() == 0 || timesB.count() == 0 {
 			continue
 		}
-		row := []any{name, count(x.count()), count(y.count())}
+		row := []any{name, count(timesA.count()), count(timesB.count())}
 		for _, p := range []float64{50, 90, 99} {
-			row = append(row, span(x.at(p)), span(y.at(p)), ratio(y.at(p))/ratio(x.at(p)))
+			row = append(row, span(timesA.at(p)), span(timesB.at(p)), ratio(timesB.at(p))/ratio(timesA.at(p)))
 		}
 		t.row(row...)
 	}

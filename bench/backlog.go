@@ -122,26 +122,26 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	defer l.close()
 
 	workers, holder := l.sessions[:b.connections], l.sessions[b.connections]
-	w := e.newPhaseRecorder(s)
+	recorder := e.newPhaseRecorder(s)
 	heads := e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second", "connections", "backlog", "empty queue", "ratio", "aim")
 	fill := func() error {
 		return inParallel(workers, func(s *session) error { return s.repeat(s.share(b.n), set) })
 	}
 
-	if err := w.fillAndCrash(ctx, l, "filled", b.n, b.n, fill); err != nil {
+	if err := recorder.fillAndCrash(ctx, l, "filled", b.n, b.n, fill); err != nil {
 		return err
 	}
 
 	// Measure the full backlog's size, and a clean restart.
 	var full usage
-	err = w.phase("after a checkpoint", noMessages, func() (err error) {
-		full, err = w.checkpoint(ctx, b.settle)
+	err = recorder.phase("after a checkpoint", noMessages, func() (err error) {
+		full, err = recorder.checkpoint(ctx, b.settle)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	if err := w.restart(ctx, l, withSIGTERM); err != nil {
+	if err := recorder.restart(ctx, l, withSIGTERM); err != nil {
 		return err
 	}
 	if err := l.checkCount(ctx, b.n); err != nil {
@@ -152,15 +152,15 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	if err := b.holdMessage(holder); err != nil {
 		return err
 	}
-	if err := w.phase("read from the head", noMessages, func() error { return b.compareHeadRates(ctx, e, l, heads) }); err != nil {
+	if err := recorder.phase("read from the head", noMessages, func() error { return b.compareHeadRates(ctx, e, l, heads) }); err != nil {
 		return err
 	}
 	left := b.n - l.seen.received()
-	if err := w.phase("drained", left, func() error { return inParallel(workers, (*session).drain) }); err != nil {
+	if err := recorder.phase("drained", left, func() error { return inParallel(workers, (*session).drain) }); err != nil {
 		return err
 	}
-	err = w.phase("space reclaimed", noMessages, func() error {
-		_, err := w.awaitStableDisk(ctx, maxDrainedBytes, b.settle)
+	err = recorder.phase("space reclaimed", noMessages, func() error {
+		_, err := recorder.awaitStableDisk(ctx, maxDrainedBytes, b.settle)
 		return err
 	})
 	if err != nil {
@@ -179,7 +179,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 		return err
 	}
 
-	return b.reportFigures(e, w, full)
+	return b.reportFigures(e, recorder, full)
 }
 
 // reportFigures compares memory and disk usage with their targets. full is the disk usage of the whole backlog.

@@ -34,20 +34,20 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 		s.sent = 0
 	}
 
-	o := b.newOpenLoop(e, taking{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
-	o.begin = time.Now()
-	o.warm = 0
-	o.window = 365 * 24 * time.Hour // until endWindow
-	o.startLatency = b.waits
-	o.drainTimeout = time.Minute
+	loop := b.newOpenLoop(e, taking{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
+	loop.begin = time.Now()
+	loop.warm = 0
+	loop.window = 365 * 24 * time.Hour // until endWindow
+	loop.startLatency = b.waits
+	loop.drainTimeout = time.Minute
 
 	done := make(chan error, 1)
 	go func() {
-		defer o.endWindow()
+		defer loop.endWindow()
 		done <- do()
 	}()
 
-	if err := o.deliver(ctx, func() {}); err != nil {
+	if err := loop.deliver(ctx, func() {}); err != nil {
 		return errors.Join(<-done, fmt.Errorf("bystander: %w", err))
 	}
 	if err := b.checkAllReceived(); err != nil {

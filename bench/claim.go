@@ -96,29 +96,29 @@ func (s *server) claim(ctx context.Context, e *env, t *table, how taking, perSec
 	defer l.close()
 
 	// Enqueue at the fixed rate. The warm-up is one job longer, because no job can finish before then.
-	o := l.newOpenLoop(e, how, perSecond)
-	o.warm += job
-	o.job = func(int) error { time.Sleep(job); return nil }
-	o.drainTimeout = time.Second + 2*job
-	if err := o.run(ctx); err != nil {
+	loop := l.newOpenLoop(e, how, perSecond)
+	loop.warm += job
+	loop.job = func(int) error { time.Sleep(job); return nil }
+	loop.drainTimeout = time.Second + 2*job
+	if err := loop.run(ctx); err != nil {
 		return err
 	}
 
 	// Jobs that never started are recorded with the maximum latency.
-	due := o.messagesIn(o.warm+o.window) - o.messagesIn(o.warm)
-	neverStarted := due - o.startLatency.count()
+	due := loop.messagesIn(loop.warm+loop.window) - loop.messagesIn(loop.warm)
+	neverStarted := due - loop.startLatency.count()
 	for range neverStarted {
-		o.startLatency.add(maxLatency)
+		loop.startLatency.add(maxLatency)
 	}
 
 	// The workers have kept up if they completed 95% of the rate, and 99% of the jobs started within a second.
-	through := rate(float64(o.completed.Load()) / o.window.Seconds())
-	getRate := rate(float64(o.getsInWindow.Load()) / o.window.Seconds())
+	through := rate(float64(loop.completed.Load()) / loop.window.Seconds())
+	getRate := rate(float64(loop.getsInWindow.Load()) / loop.window.Seconds())
 	keptUp := "yes"
-	if float64(through) < 0.95*perSecond || o.startLatency.at(99) >= time.Second {
+	if float64(through) < 0.95*perSecond || loop.startLatency.at(99) >= time.Second {
 		keptUp = fmt.Sprintf("no: %.0f %%", 100*float64(through)/perSecond)
 	}
-	t.row(s.name, rate(perSecond), ratio(busy), count(workers), how.mode, through, span(o.startLatency.at(50)), span(o.startLatency.at(99)),
-		span(o.startLatency.at(100)), getRate, o.cpu, keptUp)
+	t.row(s.name, rate(perSecond), ratio(busy), count(workers), how.mode, through, span(loop.startLatency.at(50)), span(loop.startLatency.at(99)),
+		span(loop.startLatency.at(100)), getRate, loop.cpu, keptUp)
 	return nil
 }

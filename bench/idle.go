@@ -58,14 +58,14 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 			return err
 		}
 
-		var each any
+		var bytesPerConnection any
 		if what != "none" {
-			each = count(m.RSS-empty.RSS) / count(n)
+			bytesPerConnection = count(m.RSS-empty.RSS) / count(n)
 		}
 		if !s.isQserver {
 			aim = nil
 		}
-		t.row(s.name, what, m.RSS, m.Anon, each, share(float64(after-before)/float64(e.window)), aim)
+		t.row(s.name, what, m.RSS, m.Anon, bytesPerConnection, share(float64(after-before)/float64(e.window)), aim)
 		return nil
 	}
 

@@ -200,23 +200,23 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 	}
 	defer l.close()
 
-	o := l.newOpenLoop(e, taking{mode: "wait", wait: j.wait}, float64(j.perSecond))
-	o.warm += 2 * j.jobTime
-	o.frame = j.frame
-	o.drainTimeout = startLimit + 4*j.jobTime
-	for range o.window / o.frame {
-		o.frames = append(o.frames, newLatencies())
+	loop := l.newOpenLoop(e, taking{mode: "wait", wait: j.wait}, float64(j.perSecond))
+	loop.warm += 2 * j.jobTime
+	loop.frame = j.frame
+	loop.drainTimeout = startLimit + 4*j.jobTime
+	for range loop.window / loop.frame {
+		loop.frames = append(loop.frames, newLatencies())
 	}
 
-	o.job = j.newHandler(ctx)
+	loop.job = j.newHandler(ctx)
 
 	// Check the frames during the run, so that the first one that fails stops the producers.
 	var worst time.Duration
 	var judging sync.WaitGroup
 	judged, cancel := context.WithCancel(ctx)
 	defer cancel()
-	judging.Go(func() { worst = o.checkFrames(judged) })
-	if err = o.run(ctx); err != nil {
+	judging.Go(func() { worst = loop.checkFrames(judged) })
+	if err = loop.run(ctx); err != nil {
 		cancel()
 	}
 	judging.Wait()
@@ -226,8 +226,8 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 	if passed {
 		verdict = "yes"
 	}
-	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()), span(o.startLatency.at(50)), span(o.startLatency.at(99)),
-		span(o.jobDuration.at(50)), span(o.jobDuration.at(99)), span(worst), verdict)
+	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()), span(loop.startLatency.at(50)), span(loop.startLatency.at(99)),
+		span(loop.jobDuration.at(50)), span(loop.jobDuration.at(99)), span(worst), verdict)
 	return passed, err
 }
 

@@ -48,7 +48,7 @@ start after kill -9 and after SIGTERM.`,
 // measureQueues measures what n queues of one message each cost a server: its memory and disk usage, the time of
 // statistics and restarts, and the rates of filling and draining.
 func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
-	w := e.newPhaseRecorder(l.server)
+	recorder := e.newPhaseRecorder(l.server)
 
 	// all returns a step that runs an operation n times, divided among the sessions.
 	all := func(do operation) func() error {
@@ -56,23 +56,23 @@ func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 	}
 
 	err := inOrder(
-		w.step("empty", noMessages, func() error { return nil }),
-		w.step("one message each", n, all(set)),
+		recorder.step("empty", noMessages, func() error { return nil }),
+		recorder.step("one message each", n, all(set)),
 		func() error { return l.checkCount(ctx, n) },
 		func() error { return l.timeStatistics(ctx, e, n) },
 		func() error { return l.measureInterference(ctx, e) },
-		func() error { return w.restart(ctx, l, withSIGKILL) },
-		func() error { return w.restart(ctx, l, withSIGTERM) },
-		w.step("all taken", n, all(getDelete)),
+		func() error { return recorder.restart(ctx, l, withSIGKILL) },
+		func() error { return recorder.restart(ctx, l, withSIGTERM) },
+		recorder.step("all taken", n, all(getDelete)),
 	)
 	if err != nil {
 		return err
 	}
 
 	// Derive the memory per queue from the table's second row, "one message each".
-	filledRow := w.t.Rows[1]
-	filled := filledRow[slices.Index(w.t.Columns, "anonymous")].(size)
-	perQueue := int64(filled-w.empty.Anon) / n
+	filledRow := recorder.t.Rows[1]
+	filled := filledRow[slices.Index(recorder.t.Columns, "anonymous")].(size)
+	perQueue := int64(filled-recorder.empty.Anon) / n
 	e.note("%s: %d bytes of anonymous memory per queue with its message, %d of them its body", l.name, perQueue, len(l.msg.body))
 	return nil
 }

@@ -49,21 +49,21 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 
 	for _, kind := range r.retries.kinds {
 		fmt.Fprintf(r.stderr, "cluster: %s retries\n", kind)
-		w := &retryLoad{clusterRun: r, resumed: newLatencies()}
-		if err := w.fill(ctx, retryShapes[kind]); err != nil {
+		backlog := &retryLoad{clusterRun: r, resumed: newLatencies()}
+		if err := backlog.fill(ctx, retryShapes[kind]); err != nil {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
 
-		times, err := r.failovers(ctx, w.retryAcrossKill)
+		loaded, err := r.failovers(ctx, backlog.retryAcrossKill)
 		if err != nil {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
-		if err := w.finish(ctx); err != nil {
+		if err := backlog.finish(ctx); err != nil {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
 
-		perSecond := rate(float64(w.retried.Load()) / r.window.Seconds() / float64(r.turns))
-		t.row(kind, perSecond, span(times.at(50)), span(times.at(100)), ratio(times.at(50))/ratio(idle.at(50)), span(w.resumed.at(50)), "2 at most")
+		perSecond := rate(float64(backlog.retried.Load()) / r.window.Seconds() / float64(r.turns))
+		t.row(kind, perSecond, span(loaded.at(50)), span(loaded.at(100)), ratio(loaded.at(50))/ratio(idle.at(50)), span(backlog.resumed.at(50)), "2 at most")
 	}
 	return nil
 }

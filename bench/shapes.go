@@ -123,12 +123,12 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 		return cpu, err
 	}
 
-	fill, err := phase("fill", l.fill)
+	fillCPU, err := phase("fill", l.fill)
 	if err != nil {
 		return err
 	}
-	w := shapeWrites{payload: msg.payload(c.n)}
-	if w.filled, err = s.proc.fileIO(); err != nil {
+	writes := shapeWrites{payload: msg.payload(c.n)}
+	if writes.filled, err = s.proc.fileIO(); err != nil {
 		return err
 	}
 
@@ -136,10 +136,10 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	if err := crashAndRestart(ctx, e, s); err != nil {
 		return err
 	}
-	if w.restarted, err = s.proc.fileIO(); err != nil {
+	if writes.restarted, err = s.proc.fileIO(); err != nil {
 		return err
 	}
-	restart, err := s.proc.cpu()
+	restartCPU, err := s.proc.cpu()
 	if err != nil {
 		return err
 	}
@@ -150,7 +150,7 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 		return err
 	}
 
-	drain, err := phase("drain", l.drain)
+	drainCPU, err := phase("drain", l.drain)
 	if err != nil {
 		return err
 	}
@@ -160,14 +160,14 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 
 	// Wait, so that the bytes written can include the last checkpoint.
 	time.Sleep(c.settle)
-	if w.drained, err = s.proc.fileIO(); err != nil {
+	if writes.drained, err = s.proc.fileIO(); err != nil {
 		return err
 	}
 
-	c.writes = w
-	c.fill = append(c.fill, fill)
-	c.drain = append(c.drain, drain)
-	c.restart = append(c.restart, ratio(restart.Seconds()))
+	c.writes = writes
+	c.fill = append(c.fill, fillCPU)
+	c.drain = append(c.drain, drainCPU)
+	c.restart = append(c.restart, ratio(restartCPU.Seconds()))
 	c.recordPauses(l, waits)
 	return nil
 }

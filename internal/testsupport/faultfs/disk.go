@@ -366,12 +366,12 @@ func scattered(pending []change, durable []byte, block int64, rng *rand.Rand) []
 
 	// Choose the length that the file had after a random number of the changes.
 	size := len(durable)
-	lengths := rng.IntN(len(pending) + 1)
+	changesInSize := rng.IntN(len(pending) + 1)
 	var whole []byte
 	whole = append(whole, durable...)
 	for i := range pending {
 		whole = pending[i].apply(whole)
-		if i < lengths {
+		if i < changesInSize {
 			size = len(whole)
 		}
 	}
