@@ -43,9 +43,10 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t := r.table(fmt.Sprintf("%v: from kill -9 of the leader, with %v jobs retrying", r.members[0], count(r.retries.jobs)),
-		"jobs", "retries/s", "next enqueue, median", "max", "median to idle", "next retry, median", "aim")
-	t.row("none", nil, span(idle.at(50)), span(idle.at(100)), nil, nil, nil)
+
+	title := fmt.Sprintf("%v: from kill -9 of the leader, with %v jobs retrying", r.members[0], count(r.retries.jobs))
+	t := r.table(title, retryColumns...)
+	addRetryRow(t, retryRow{kind: "none", enqueueMedian: span(idle.at(50)), enqueueMax: span(idle.at(100))})
 
 	for _, kind := range r.retries.kinds {
 		fmt.Fprintf(r.stderr, "cluster: %s retries\n", kind)
@@ -62,10 +63,36 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
 
-		perSecond := rate(float64(backlog.retried.Load()) / r.window.Seconds() / float64(r.turns))
-		t.row(kind, perSecond, span(loaded.at(50)), span(loaded.at(100)), ratio(loaded.at(50))/ratio(idle.at(50)), span(backlog.resumed.at(50)), "2 at most")
+		addRetryRow(t, retryRow{
+			kind:          kind,
+			retryRate:     rate(float64(backlog.retried.Load()) / r.window.Seconds() / float64(r.turns)),
+			enqueueMedian: span(loaded.at(50)),
+			enqueueMax:    span(loaded.at(100)),
+			ratioToIdle:   ratio(loaded.at(50)) / ratio(idle.at(50)),
+			retryMedian:   span(backlog.resumed.at(50)),
+			aim:           "2 at most",
+		})
 	}
 	return nil
+}
+
+// A retryRow holds the results for one kind of job. Times count from the kill of the leader. A nil cell stays empty.
+type retryRow struct {
+	kind                      string
+	retryRate                 any
+	enqueueMedian, enqueueMax span // until the next acknowledged enqueue
+	ratioToIdle               any  // enqueueMedian divided by that of the idle cluster
+	retryMedian               any  // until the next retry
+	aim                       any  // the target for ratioToIdle
+}
+
+var retryColumns = []string{
+	"jobs", "retries/s", "next enqueue, median", "max", "median to idle", "next retry, median", "aim",
+}
+
+// addRetryRow adds r to a table that has retryColumns.
+func addRetryRow(t *table, r retryRow) {
+	t.row(r.kind, r.retryRate, r.enqueueMedian, r.enqueueMax, r.ratioToIdle, r.retryMedian, r.aim)
 }
 
 // A retryLoad is a backlog of jobs that always fail.
