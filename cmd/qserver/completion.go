@@ -105,7 +105,8 @@ func candidates(ctx context.Context, line string, environ []string) []string {
 	return slices.DeleteFunc(choices, func(s string) bool { return !strings.HasPrefix(s, word) })
 }
 
-// choicesFor returns everything that may stand in the place of word. before holds the arguments that precede it.
+// choicesFor returns the shell completions for word, the argument that the user is typing: server flags, command names
+// or a command's arguments. before holds the arguments that precede it. The caller filters the result by prefix.
 func choicesFor(ctx context.Context, before []string, word string, environ []string) []string {
 	switch {
 	case len(before) == 0 && strings.HasPrefix(word, "-"):
@@ -136,6 +137,7 @@ var flagLine = regexp.MustCompile(`(?m)^  (-[\w-]+)(?: (\S+))?(?:  |$)`)
 // The placeholder at the position of word, in the command's usage or help, determines the candidates. For example,
 // QUEUE completes to the server's queue names, and "bash|zsh|fish" to those three words.
 func argumentCandidates(ctx context.Context, c cli.Command, before []string, word string, environ []string) []string {
+	// Read the command's flags from the lines of its help, such as "  -queue QUEUE     destination queue".
 	var flagNames []string
 	flagPlaceholders := make(map[string]string) // "" for a flag that takes no value
 	for _, match := range flagLine.FindAllStringSubmatch(c.Help, -1) {
@@ -151,6 +153,7 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 	placeholder := lastPlaceholder(args, operandPlaceholders(c.Usage), flagPlaceholders)
 	switch {
 	case placeholder == "QUEUE" || placeholder == "TO" || placeholder == "FILTER":
+		// Ask the server that the command would use, which may be the one in this machine's configuration file.
 		environ, err := withLocalServer(before, environ, systemConfigFile)
 		if err != nil {
 			return nil
@@ -171,15 +174,18 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 	return nil
 }
 
-// lastPlaceholder returns the placeholder that the last of args stands for, or "" if there is none. A flag's value
-// takes the flag's placeholder, and an operand takes the next of operands. One that ends in … repeats.
+// lastPlaceholder returns the word of a command's help, such as QUEUE, that the last of args stands for, or "" if there
+// is none. operands holds these placeholders for the positional arguments, in order; one that ends in … repeats.
+// flagPlaceholders holds them for the flags' values.
+//
+// For example, with the operands QUEUE and TO, the arguments "mail -yes slow" give TO.
 func lastPlaceholder(args, operands []string, flagPlaceholders map[string]string) string {
 	var placeholder, previous string
 	for _, arg := range args {
 		isFlagValue := flagPlaceholders[previous] != ""
 		switch {
 		case isFlagValue && previous == "-server":
-			placeholder = "SERVER"
+			placeholder = "SERVER" // its help says NAME, as that of other flags does
 		case isFlagValue:
 			placeholder = flagPlaceholders[previous]
 		case strings.HasPrefix(arg, "-"): // a flag uses up no operand

@@ -35,6 +35,8 @@ with 1. It needs no credentials.
 	}
 }
 
+// health implements qserver health, which asks a server whether it is ready or, with -live, whether it responds at all.
+// It prints that state, or fails with ExitNotDone if the server is not in it.
 func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags := cli.NewFlags("health")
 	r := remote.NewServer(flags, environ)
@@ -47,7 +49,7 @@ func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return cli.UsageError("health: use either -live or -workers")
 	}
 
-	port, err := r.Port("")
+	port, err := r.Port("") // a client for the server that the flags and environment select
 	if err != nil {
 		return err
 	}

@@ -86,7 +86,10 @@ func writeHelp(w io.Writer) error {
 	return err
 }
 
-// writeServerFlags lists the server's flags under their headings, in two columns.
+// writeServerFlags lists the server's flags for qserver -help, under their headings and in two columns:
+//
+//	Data:
+//	  -data DIR              data directory, created if missing (default ./qserver-data)
 func writeServerFlags(b *strings.Builder) {
 	const nameWidth = 22
 	nextLine := "\n  " + strings.Repeat(" ", nameWidth) // continues at the end of the name's column

@@ -97,9 +97,9 @@ func (q *logQueue) drain() {
 	q.drained = nil
 }
 
-// writeBatch writes a batch of lines, after a warning if dropped is positive. Lines that it cannot write go to the
-// fallback, if there is one. It returns the number of lost lines that the next warning must report. Only drain calls
-// it, without holding q.mu.
+// writeBatch writes a batch of log lines to their destination. dropped is the number of lines that were lost earlier,
+// which it reports in a notice before the batch. Lines that it cannot write go to the fallback, if there is one. It
+// returns the number of lost lines that the next notice must report. Only drain calls it, without holding q.mu.
 func (q *logQueue) writeBatch(batch []byte, dropped int) int {
 	var notice bytes.Buffer
 	if q.midLine {
@@ -116,7 +116,8 @@ func (q *logQueue) writeBatch(batch []byte, dropped int) int {
 		q.midLine = text[n-1] != '\n'
 	}
 
-	// If the notice was written, the earlier losses are reported. Keep only the lines that were not written whole.
+	// The write may have stopped anywhere. If it got past the notice, the earlier losses have been reported, and the
+	// only new ones are the lines of the batch that were not written whole.
 	unreported := dropped
 	unwritten := batch
 	if n >= notice.Len() {

@@ -112,6 +112,8 @@ func (o *serverOutput) close(failure error) {
 		printError(o.stderrAt(journald.Error), failure)
 	}
 
+	// The log has a queue of its own only with -log. Standard error is flushed last, because it gets any error from
+	// closing the file.
 	if o.lines != o.stderr {
 		o.lines.flush(wait)
 	}

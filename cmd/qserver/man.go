@@ -26,8 +26,10 @@ func manCommand() cli.Command {
 	}
 }
 
-// manPage renders the help texts, the flag table and the command list.
+// manPage returns the manual page qserver(1) in roff format. It is built from the same texts as the help.
 func manPage() string {
+	// In roff, .SH and .SS begin a section and a subsection, .PP a paragraph, and .TP a list item. .B is bold, and text
+	// between .nf and .fi keeps its line breaks.
 	var b strings.Builder
 	macro := func(name, argument string) { fmt.Fprintf(&b, ".%s \"%s\"\n", name, escapeRoff(argument)) }
 	verbatim := func(text string) { fmt.Fprintf(&b, ".nf\n%s\n.fi\n", escapeRoff(strings.Trim(text, "\n"))) }

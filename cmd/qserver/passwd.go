@@ -103,9 +103,10 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 		return fmt.Errorf("passwd: %w", err)
 	}
 
+	// Ask for the password or generate the token now, because a prompt may stay open for long. updateAuthFile then
+	// takes a lock, and reads the file again.
 	var change access.Change
 	token := ""
-	// Ask for the password before updateAuthFile takes the lock, because a prompt may stay open for long.
 	if !options.remove {
 		change, token, err = options.buildChange(file.Has(user), stdin, stderr)
 		if err != nil {

@@ -52,7 +52,8 @@ func listenForReloads() (net.Listener, error) {
 	return ln, nil
 }
 
-// serveReloads calls reload for each connection until ctx ends, and then closes ln.
+// serveReloads serves the socket to which systemctl reload connects. For each connection, it calls reload and replies
+// with reloadSucceeded or the error's text. When ctx ends, it closes ln and returns.
 func serveReloads(ctx context.Context, ln net.Listener, reload func() error) {
 	defer ln.Close()
 	context.AfterFunc(ctx, func() { ln.Close() })

@@ -67,6 +67,8 @@ type workOptions struct {
 // maxConcurrency stays well below Go's limit of 10,000 threads, because each running command occupies one.
 const maxConcurrency = 4096
 
+// parseWorkOptions parses the arguments of qserver work, such as "mail -concurrency 4 -- ./send-mail --live".
+// Everything after "--" is the command to run for each job.
 func parseWorkOptions(args, environ []string) (workOptions, error) {
 	const month = 30 * 24 * time.Hour
 	o := workOptions{concurrency: 1}
@@ -81,6 +83,8 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 		o.command = args[separator+1:]
 		args = args[:separator]
 	}
+
+	// Explain two likely mistakes before the flag parser rejects them with a general error.
 	if hasFlag(args, "admin", "server") {
 		return o, cli.UsageError("work: a worker uses the memcached port, not the HTTP port: select the server with -url or QSERVER_URL")
 	}
@@ -137,6 +141,7 @@ func runWorker(ctx context.Context, options workOptions, environ []string, stdou
 	}
 	defer client.Close()
 
+	// Refuse a command that cannot start now, rather than fail every job with it.
 	program := options.command[0]
 	programErr := jobcommand.Check(program)
 	scriptErr := jobcommand.CheckScript(options.command)
@@ -147,6 +152,7 @@ func runWorker(ctx context.Context, options workOptions, environ []string, stdou
 		environ = append(slices.Clone(environ), "QSERVER_URL="+options.url)
 	}
 
+	// The guard is a second process, which kills the running commands if this one dies.
 	guard, err := jobcommand.StartGuard(stderr)
 	if err != nil {
 		return fmt.Errorf("work: cannot start the guard process: %w", err)

@@ -113,7 +113,7 @@ func (t *Table) Write(s Screen) error {
 // formatRow returns one line of the table. Its cells are padded to widths, and truncated at the screen's edge.
 func (t *Table) formatRow(s Screen, row []cell, widths []int) string {
 	var line strings.Builder
-	remaining := cmp.Or(s.Width, math.MaxInt)
+	remaining := cmp.Or(s.Width, math.MaxInt) // the room that is left on the line
 	for i, c := range row {
 		// A width of 0 hides the column.
 		if widths[i] == 0 {
@@ -124,6 +124,7 @@ func (t *Table) formatRow(s Screen, row []cell, widths []int) string {
 			remaining -= len(columnGap)
 		}
 
+		// Cut the text to fit, and measure it before Paint adds escape sequences, which take no room.
 		text := c.text
 		if i == t.truncatedColumn {
 			text = Shorten(text, widths[i])

@@ -171,8 +171,8 @@ func (b *bulkRequest) incompleteError(queue string, action apitypes.Action) (err
 
 var pastParticiples = map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}
 
-// printResult prints the result of an action in one line. For the state waiting, it prints one line for the ready messages
-// and one for the delayed ones.
+// printResult prints what the bulk action b has done, as in "12 dead messages in mail deleted". The state waiting
+// covers both ready and delayed messages, which get a line each.
 func (b *bulkRequest) printResult(w io.Writer, queue string, result apitypes.Action, asJSON bool) error {
 	if b.State == apitypes.Waiting {
 		return b.printReadyAndDelayed(w, queue, result, asJSON)

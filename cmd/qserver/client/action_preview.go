@@ -26,7 +26,8 @@ type actionPreview struct {
 	newDestination bool // action.To does not exist
 }
 
-// preview asks the server for the messages that b selects.
+// preview finds out what the bulk action b would affect, without changing anything: the number of selected messages,
+// samples of them, and whether the destination queue is new. It fails if b is not a valid action.
 func (c *bulkCommand) preview(ctx context.Context, b *bulkRequest) (*actionPreview, error) {
 	if err := b.check(c.queue); err != nil {
 		return nil, err
@@ -46,7 +47,7 @@ func (c *bulkCommand) preview(ctx context.Context, b *bulkRequest) (*actionPrevi
 		return nil, err
 	}
 
-	if !c.showsSamples() {
+	if !c.showsSamples() { // keep the jobs' contents out of a script's log
 		p.Samples = nil
 	}
 	if b.To != "" {

@@ -99,7 +99,7 @@ func (c *bulkCommand) runDry(ctx context.Context, b *bulkRequest) error {
 	return err
 }
 
-// runConfirmed asks the user between the preview and the action.
+// runConfirmed shows which messages the bulk action b selects, asks the user for confirmation, and then performs it.
 func (c *bulkCommand) runConfirmed(ctx context.Context, b *bulkRequest) error {
 	p, err := c.preview(ctx, b)
 	if err != nil {
@@ -112,6 +112,8 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, b *bulkRequest) error {
 		nothingDone := apitypes.Action{Queue: c.queue, Do: b.Do, State: b.State, Unread: p.Unread, Ended: true}
 		return c.finish(ctx, b, previewed, nothingDone)
 	}
+
+	// Do not ask about an action that the server would refuse, as for lack of permission.
 	if err := c.checkServer(ctx, b); err != nil {
 		return err
 	}
@@ -119,8 +121,8 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, b *bulkRequest) error {
 		return err
 	}
 
-	// Limit the action to the previewed messages. An older server returns no selection, and can only check that their
-	// number is the same.
+	// Limit the action to the previewed messages, which the server identifies by the token Selection. An older server
+	// returns no token, and can only check that their number is still the same.
 	b.Selection = p.Selection
 	mayIncludeNewMessages := b.Selection == "" && b.IDs == nil
 	if mayIncludeNewMessages && !b.onlySetsGroupLimit() {

@@ -62,6 +62,8 @@ func (c *auditEntry) who() string {
 	return c.From + " (says " + cli.Printable(says) + ")"
 }
 
+// audit implements qserver audit, which prints the latest entries of the server's audit log. With -f, it then prints
+// new entries as they arrive, until it is interrupted.
 func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("audit", environ)
 	follow := flags.Bool("f", false, "")
@@ -143,6 +145,10 @@ func followAudit(ctx context.Context, events io.Reader, filter string, listed []
 	})
 }
 
+// writeAuditEntries decodes entries of the audit log, and prints a line for each. The result appears only if it is not
+// "ok":
+//
+//	TIME ann at ADDRESS: ACTION QUEUE DETAILS - RESULT
 func writeAuditEntries(w io.Writer, rows []json.RawMessage) error {
 	all, err := remote.Decode[auditEntry](rows)
 	if err != nil {
@@ -168,7 +174,11 @@ func writeAuditEntries(w io.Writer, rows []json.RawMessage) error {
 	return nil
 }
 
-// readEvents calls use with the data of each server-sent event of this kind, until ctx ends.
+// readEvents calls use with the data of each server-sent event of this kind, until ctx ends. It is an error if the
+// stream ends first. An event of the kind "audit" looks like this:
+//
+//	event: audit
+//	data: {…}
 func readEvents(ctx context.Context, stream io.Reader, kind string, use func(data []byte) error) error {
 	lines := bufio.NewScanner(stream)
 	lines.Buffer(nil, 1<<20)

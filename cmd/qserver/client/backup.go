@@ -43,6 +43,7 @@ and warnings, unless -verbose is given.
 // backupIdleTimeout is how long a backup waits for the server's next bytes.
 const backupIdleTimeout = 2 * time.Minute
 
+// backup implements qserver backup, which downloads a backup from a running server to a file or standard output.
 func backup(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("backup")
 	server := remote.NewServer(flags, environ)
@@ -63,7 +64,7 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		if err != nil {
 			return err
 		}
-		if file.Tree.Salvaged {
+		if file.Tree.Salvaged { // it omits corrupt messages, so it must not replace an earlier backup
 			return errSalvaged
 		}
 		return nil
@@ -72,6 +73,7 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return fmt.Errorf("backup failed: %w", err)
 	}
 
+	// Tell the server that the backup is saved, which it cannot know from having sent it.
 	if err := confirmBackup(ctx, server); err != nil {
 		fmt.Fprintf(stderr, "warning: the backup is complete, but the server's metrics may not show it: %v\n", err)
 	}
@@ -97,7 +99,8 @@ func confirmBackup(ctx context.Context, server *remote.Server) error {
 	return err
 }
 
-// download copies a backup from the server to w and verifies it on the way.
+// download copies a backup from the server to w and verifies it on the way. It gives up if the server sends nothing for
+// backupIdleTimeout. The returned reader has been read to its end, and serves to describe the backup.
 func download(ctx context.Context, server *remote.Server, w io.Writer, progress backupfile.Progress) (*backupfile.Reader, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

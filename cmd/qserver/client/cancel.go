@@ -29,12 +29,15 @@ Fails if no message with the key is waiting.
 	}
 }
 
+// cancelJob implements qserver cancel, which deletes a queue's ready and delayed messages that have a given job key.
 func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, r, asJSON := commonFlags("cancel", environ)
 	operands, err := cli.Parse(flags, args, "QUEUE", "KEY")
 	if err != nil {
 		return err
 	}
+
+	// Validate KEY with the parser that other commands use for -key.
 	var key *string
 	if err := nameFlag(&key)(operands[1]); err != nil {
 		return cli.UsageError("cancel: KEY: %w", err)

@@ -72,6 +72,8 @@ type classReport struct {
 	Backlog *apitypes.Backlog `json:"backlog,omitempty"`
 }
 
+// classes implements qserver classes. It prints up to three tables by job class: the attempts, their change since the
+// last qserver mark and, if a queue is named, its backlog.
 func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("classes", environ)
 	sort := flags.String("sort", "name", "")
@@ -79,7 +81,7 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
 	var selected bulkRequest
-	selected.registerJobFlags(flags)
+	selected.registerJobFlags(flags) // -class and -search
 	selected.registerIgnoreCaseFlag(flags)
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
@@ -104,6 +106,7 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	report.sortBy(sortKey)
 	report.keepSelected(&selected, limit, stderr)
 	if len(report.Classes) == 0 && selected.Filter.Search != nil {
+		// Deferred, so that the hint follows the output.
 		defer fmt.Fprintln(stderr, "-search matches whole words of a name, in the same case unless you add -ignore-case; omit it to list all")
 	}
 
@@ -152,6 +155,7 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 			Next string
 		}
 		if err := r.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
+			// 404 may mean an unknown queue or an older server. A second request tells them apart.
 			if refusedWith(err, http.StatusNotFound) && lacksClassesEndpoint(ctx, r) {
 				return nil, tooOldError("count job classes")
 			}
@@ -182,6 +186,10 @@ func lacksClassesEndpoint(ctx context.Context, r *remote.Server) bool {
 	return refusedWith(err, http.StatusNotFound)
 }
 
+// writeClasses prints the attempts of each job class. The column "skipped" appears only if a class has any.
+//
+//	succeeded  failed  wait    run   p95  trouble  queue  class
+//	       40       2  1m1s  800ms  1.6s           mail   App\Sync
 func writeClasses(s cli.Screen, report *classReport) error {
 	if len(report.Classes) == 0 {
 		_, err := fmt.Fprintf(s, "no attempts found since %s\n", wording.Moment(report.SinceMS))
@@ -222,7 +230,11 @@ func writeClasses(s cli.Screen, report *classReport) error {
 	return t.Write(s)
 }
 
-// writeComparison prints each job class's run time and failure rate before and after the last mark, if there is one.
+// writeComparison prints each job class's run time and failure rate before and after the last mark, which is an event
+// such as a deploy that qserver mark has recorded. Without a mark, it prints nothing.
+//
+//	run before  after  change  failed before  after  queue  class
+//	     100ms   1.5s  15.00x             0%     0%  mail   App\Sync
 func writeComparison(s cli.Screen, report *classReport) error {
 	if report.Mark == nil || len(report.Classes) == 0 {
 		return nil

@@ -62,6 +62,8 @@ ADDRESS is the node's -cluster-listen address.
 	}
 }
 
+// runCluster implements qserver cluster. Without operands, it prints the cluster's status. The actions add, remove and
+// lead are requests to a running node, whereas recover works on a stopped node's data directory.
 func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("cluster", environ)
 	var recovery maintenance.RecoverOptions
@@ -148,10 +150,10 @@ func printClusterText(ctx context.Context, r *remote.Server, environ []string, s
 	return writeCluster(cli.NewScreen(stdout, environ), &s)
 }
 
-// printClusterJSON prints the server's status of the cluster, followed by the verdict that the text form gives as its
-// exit code.
+// printClusterJSON prints the cluster's status as the server sends it, with the added field "healthy" and, if that is
+// false, "problem". An unhealthy cluster is not an error.
 func printClusterJSON(ctx context.Context, r *remote.Server, stdout io.Writer) error {
-	// Check may ask several times. Keep the last response for printing.
+	// cluster.Check polls until it knows whether the followers keep up. Keep the last response for printing.
 	var response json.RawMessage
 	fetch := func() (cluster.Status, error) {
 		var status cluster.Status
@@ -168,7 +170,7 @@ func printClusterJSON(ctx context.Context, r *remote.Server, stdout io.Writer) e
 
 	added := `"healthy":true`
 	problem := cmp.Or(checkErr, status.Err())
-	if problem != nil && status.Role != "alone" {
+	if problem != nil && status.Role != "alone" { // a server without a cluster counts as healthy
 		text, _ := json.Marshal(problem.Error()) // cannot fail for a string
 		added = `"healthy":false,"problem":` + string(text)
 	}

@@ -57,7 +57,8 @@ Common flags:
 	}
 }
 
-// cron implements qserver cron ACTION.
+// cron implements qserver cron, which lists and changes recurring jobs. The first argument is the action, which
+// determines the other flags and operands.
 func cron(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	action := ""
 	if len(args) > 0 {
@@ -189,6 +190,7 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 	return err
 }
 
+// listSchedules implements qserver cron list, which prints each recurring job with its next and last run.
 func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
 	if asJSON {
 		return printListJSON(ctx, r, cronPath, "schedules", s)
@@ -212,10 +214,10 @@ func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Scr
 		} else if schedule.Next.IsZero() {
 			next = "finished"
 		}
-		if !schedule.Last.IsZero() && schedule.LastID == 0 {
+		if !schedule.Last.IsZero() && schedule.LastID == 0 { // it was due, but its queue was paused or full
 			last += " (not stored)"
 		}
-		if schedule.LegacyDays {
+		if schedule.LegacyDays { // it keeps an earlier release's rule for days, which the note explains
 			schedule.Line += " (legacy)"
 			note = legacyDaysNote
 		}

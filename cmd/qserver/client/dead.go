@@ -38,11 +38,12 @@ Use qserver redrive QUEUE to retry them.
 	}
 }
 
+// dead implements qserver dead, which lists dead letters, either one by one or grouped by error.
 func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("dead", environ)
 	listMessages := flags.Bool("messages", false, "")
 	body := bulkRequest{State: "dead"}
-	body.registerJobFlags(flags)
+	body.registerJobFlags(flags) // -class and -search
 	body.registerIgnoreCaseFlag(flags)
 	flags.Func("error", "", func(text string) error { body.Filter.Error = &text; return nil })
 	flags.Func("group", "", nameFlag(&body.Filter.Group))
@@ -54,6 +55,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return err
 	}
 
+	// List single messages on request, or for a filter such as -search, which cannot be applied to the groups.
 	if *listMessages || body.hasPerMessageFilter() {
 		if len(operands) != 1 {
 			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
@@ -70,6 +72,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return err
 	}
 
+	// Otherwise print one row for each error.
 	query := errorQuery{endpoint: "errors", queues: operands, class: body.Filter.Class, limit: limit}
 	list, err := fetchErrorGroups(ctx, r, query, stderr)
 	if err != nil {

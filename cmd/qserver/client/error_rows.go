@@ -36,7 +36,8 @@ type errorList struct {
 	partial  bool // the server has not counted all messages
 }
 
-// fetchErrorGroups requests the groups that q selects. It warns on stderr if the list is incomplete.
+// fetchErrorGroups requests the dead letters, retries or handled failures that q selects, summarized as one row for
+// each error. It warns on stderr if the list is incomplete.
 func fetchErrorGroups(ctx context.Context, r *remote.Server, q errorQuery, stderr io.Writer) (errorList, error) {
 	params := fullPageQuery()
 	if q.class != nil {
@@ -49,6 +50,7 @@ func fetchErrorGroups(ctx context.Context, r *remote.Server, q errorQuery, stder
 	}
 
 	if q.class != nil {
+		// An older server ignores the class parameter. Fail rather than show the errors of other classes.
 		if err := checkClassOfRows(rows, q.endpoint, *q.class); err != nil {
 			return errorList{}, err
 		}

@@ -34,13 +34,15 @@ message. The message is gone from qserver, so retry it with the framework's tool
 	}
 }
 
+// failures implements qserver failures, which lists the job failures that a worker's framework has handled itself,
+// grouped by job class and error.
 func failures(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("failures", environ)
 	full := flags.Bool("full", false, "")
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
 	var selected bulkRequest
-	selected.registerJobFlags(flags)
+	selected.registerJobFlags(flags) // -class and -search
 	selected.registerIgnoreCaseFlag(flags)
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
@@ -68,6 +70,7 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 		return err
 	}
 
+	// Deferred, so that the note follows the output.
 	defer fmt.Fprintln(stderr, "the server keeps a limited number of errors, so old or rare ones may be missing")
 	if *full {
 		return writeFullFailures(stdout, groups)

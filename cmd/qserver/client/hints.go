@@ -75,6 +75,7 @@ func (b *bulkRequest) hintRemainingMatches(ctx context.Context, r *remote.Server
 	}
 	peekCommandLine := commandLine("peek", queue, flags...)
 
+	// Repeat the search in every state of this queue, and then in the recurring jobs.
 	for _, state := range []string{apitypes.Waiting, "reserved", "dead"} {
 		selection := bulkRequest{State: state}
 		selection.Filter.Search = b.Filter.Search
@@ -94,6 +95,7 @@ func (b *bulkRequest) hintRemainingMatches(ctx context.Context, r *remote.Server
 	}
 	b.hintRecurringMatches(ctx, r, stderr)
 
+	// Name the places that were not searched.
 	fmt.Fprintln(stderr, "the text may remain in other queues, the job log (qserver history), handled failures (qserver failures -full)\n"+
 		"and unused disk space; to erase it, see docs/erasure.md")
 	fmt.Fprintln(stderr, "it may also remain in", unsearchable)

@@ -48,8 +48,9 @@ func (s *attemptSelectors) registerFlags(flags *flag.FlagSet) {
 	})
 }
 
-// query returns the endpoint's parameters. Its times are absolute, so that all pages have the same range. It also
-// describes that range in s.rangeText.
+// query validates the flags of qserver history, and converts them to the URL parameters of a job log search. A relative
+// time, as in -since 2h, becomes absolute, so that all pages cover the same range. query also describes that range in
+// s.rangeText.
 func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
 	if len(s.job.IDs) > 1 {
 		return nil, cli.UsageError("history: -id takes the ID of one message (qserver history -help)")
@@ -108,7 +109,8 @@ func (s *attemptSelectors) maskNote(jobs []apitypes.LoggedJob) string {
 	return ""
 }
 
-// advice returns lines that say how to find what the selectors may have left out.
+// advice returns the hints that follow the output of qserver history, on how to find jobs that its flags may have
+// excluded. found says whether the search has found any job.
 func (s *attemptSelectors) advice(found bool) string {
 	var b strings.Builder
 	onlyFailed := len(s.outcomes) == 1 && s.outcomes[0] == apitypes.OutcomeFailed

@@ -19,7 +19,8 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// writeMessages prints the first n messages that query selects, or all if n is 0. It returns how many it printed.
+// writeMessages prints the messages of a queue that match query, and returns how many it printed. Unless limit is 0, it
+// stops after that many, and says on stderr if there may be more. It modifies query.
 func writeMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, n int, asJSON bool, stdout, stderr io.Writer) (int, error) {
 	if n > 0 {
 		query.Set("limit", strconv.Itoa(min(n, maxPageSize)))
@@ -37,8 +38,9 @@ func writeMessages(ctx context.Context, r *remote.Server, queue string, query ur
 	return written, err
 }
 
-// readMessages passes the first limit messages that a query selects to use, page by page, and returns their number.
-// more reports whether it stopped before the end of the list. If a search could not read some bodies, it says so.
+// readMessages requests up to limit messages of a queue that match query, and calls use with each page of them. n is
+// their number, and more reports whether it stopped before the end of the list. It warns on stderr if a search may have
+// missed messages because the server could not read their bodies.
 func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, stderr io.Writer, use func([]json.RawMessage) error) (n int, more bool, err error) {
 	// unread counts the bodies that a search could not read. It becomes nil if any page omits that number.
 	unread := new(int64)
@@ -86,6 +88,14 @@ func writeMessageTexts(w io.Writer, rows []json.RawMessage) error {
 	return err
 }
 
+// writeMessage prints a message's attributes, one per line, followed by its body and a blank line:
+//
+//	message     17
+//	state       ready
+//	failed      never
+//	enqueued    2026-01-02 03:04:05
+//	body        7 bytes
+//	to: ann
 func writeMessage(w io.Writer, m *apitypes.Message) error {
 	var b strings.Builder
 	row := func(name, value string) { fmt.Fprintf(&b, "%-12s%s\n", name, value) }

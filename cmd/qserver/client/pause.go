@@ -51,6 +51,7 @@ func resumeCommand() cli.Command {
 	}
 }
 
+// pause implements qserver pause, which stops the deliveries, the enqueues or both for a queue or a pattern of queues.
 func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, r, asJSON := commonFlags("pause", environ)
 	var body apitypes.PauseRequest
@@ -67,7 +68,7 @@ func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) err
 		return cli.UsageError("pause: -what must be reserve, enqueue or both, not %q", body.What)
 	}
 
-	body.By = remote.Operator(environ)
+	body.By = remote.Operator(environ) // the local user and host
 	if length > 0 {
 		body.Until = length.String()
 	}

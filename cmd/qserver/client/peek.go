@@ -53,6 +53,8 @@ type peeker struct {
 	stdout, stderr io.Writer
 }
 
+// peek implements qserver peek, which prints messages without reserving them: one by its job key or ID, or else those
+// that match the flags.
 func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("peek")
 	p := peeker{server: remote.NewServer(flags, environ), limit: 10, stdout: stdout, stderr: stderr}
@@ -71,6 +73,8 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if p.selected.hasJobFilter() && (hasKey || hasID) {
 		return cli.UsageError("peek: -class and -search cannot be combined with ID or -key")
 	}
+
+	// An older server would silently ignore -group.
 	if err := checkGroupFilter(ctx, p.server, p.selected.Filter.Group); err != nil {
 		return err
 	}
@@ -114,6 +118,7 @@ func (p *peeker) printByKey(ctx context.Context, key string) error {
 	return p.printByID(ctx, job.ID)
 }
 
+// printByID requests one message of p.queue, and prints it as text, as JSON or, with -raw, as its exact body.
 func (p *peeker) printByID(ctx context.Context, id uint64) error {
 	group := ""
 	if p.selected.Filter.Group != nil {
@@ -165,6 +170,8 @@ func (p *peeker) printMatches(ctx context.Context) error {
 		written += found
 	}
 
+	// qserver purge takes the same filters, but also deletes delayed messages. Warn a user who may take this list for
+	// its preview.
 	selectsLikePurge := p.selected.hasJobFilter() || p.selected.Filter.Group != nil
 	if selectsLikePurge && !p.stateGiven {
 		fmt.Fprintln(p.stderr, "only ready messages are listed; add -state all for the others, or preview a purge with qserver purge -dry-run")

@@ -55,6 +55,8 @@ A shell's "while read" skips a body without a line end, so let the worker add it
 	}
 }
 
+// put implements qserver put. It enqueues one message, whose body is an operand or all of standard input. With -lines,
+// it enqueues one for each line of standard input.
 func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("put", environ)
 	lines := flags.Bool("lines", false, "")

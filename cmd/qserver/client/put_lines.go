@@ -73,6 +73,7 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 	sendCtx, cancel := withGracePeriod(ctx, sendGrace)
 	defer cancel()
 
+	// Lines are sent in batches. The stream sends the current one when the input pauses, and the last is sent here.
 	stream := &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(sendCtx) }}
 	readErr := s.readLines(ctx, sendCtx, stream)
 	sendErr := s.flush(sendCtx)
@@ -156,6 +157,8 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 	if len(line) == 0 {
 		return nil
 	}
+
+	// Input whose lines end in CR alone arrives here as one long line.
 	isOnlyLine := s.linesRead == 0
 	if isOnlyLine && !s.raw && bytes.ContainsRune(textfile.FirstLine(line), '\r') {
 		return errCRLines

@@ -52,6 +52,7 @@ type queueReport struct {
 // shownRows limits the tables of qserver queue, and the table of disconnected workers.
 const shownRows = 10
 
+// showQueue implements qserver queue, which prints the details of one queue.
 func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("queue", environ)
 	operands, err := cli.Parse(flags, args, "QUEUE")
@@ -108,6 +109,9 @@ func firstPage(ctx context.Context, r *remote.Server, uri string, query url.Valu
 	return rows, err
 }
 
+// writeQueue decodes the server's responses about one queue and prints them. A title with the queue's name and any
+// problem comes first, then labeled rows such as "oldest    3h12m", and then tables of its message groups, reserved
+// messages and dead letters' errors.
 func writeQueue(s cli.Screen, name string, report *queueReport) error {
 	var q apitypes.Queue
 	var queueSettings map[string]apitypes.Setting

@@ -42,6 +42,8 @@ attempts and the number of retries.
 	}
 }
 
+// queues implements qserver queues, which lists the queues with their counts and problems. An operand such as mail.*
+// selects names by prefix, and any other by substring.
 func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, r, asJSON := commonFlags("queues", environ)
 	sort := flags.String("sort", "name", "")
@@ -73,6 +75,8 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err != nil {
 		return err
 	}
+
+	// The unfiltered list hides Celery's control queues, unless they are paused or have a problem.
 	isOverview := len(operands) == 0 && limit == allRows
 	if isOverview {
 		listed = slices.DeleteFunc(listed, isHealthyControlQueue)

@@ -41,6 +41,9 @@ not undone. Releasing a reserved message does not count as a failed attempt.
 	}
 }
 
+// redrive implements qserver redrive, which makes a queue's dead letters, or its messages in another -state, ready
+// again. With -delete it deletes them instead, and with -stop it cancels the bulk actions that are running on the
+// queue.
 func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, bulk := bulkFlags("redrive", environ, stdout, stderr)
 	var body bulkRequest

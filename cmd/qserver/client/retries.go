@@ -42,11 +42,13 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
 	}
 }
 
+// retries implements qserver retries, for the failed messages that wait for another attempt. With -now, -bury or
+// -delete, it changes them. Otherwise it lists them, either one by one or grouped by error.
 func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, bulk := bulkFlags("retries", environ, stdout, stderr)
 	body := bulkRequest{State: apitypes.Retrying}
 	body.registerFlags(flags)
-	actionFlags := map[string]*bool{
+	actionFlags := map[string]*bool{ // by the action's name in the API
 		"redrive": flags.Bool("now", false, ""),
 		"bury":    flags.Bool("bury", false, ""),
 		"delete":  flags.Bool("delete", false, ""),
@@ -59,6 +61,7 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return err
 	}
 
+	// Find the requested action. There may be at most one.
 	for action, given := range actionFlags {
 		if !*given {
 			continue
@@ -73,6 +76,7 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return cli.UsageError("retries: -dry-run needs the action to preview: add -now, -bury or -delete")
 	}
 
+	// A filter such as -search implies -messages, because it cannot be applied to the groups.
 	wantsMessages := *listMessages || body.hasPerMessageFilter()
 	needsQueue := hasAction || wantsMessages
 	if needsQueue && len(operands) == 0 {
@@ -98,6 +102,7 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return nil
 	}
 
+	// By default, print one row for each error.
 	query := errorQuery{endpoint: "retries", queues: operands, class: body.Filter.Class, limit: limit}
 	list, err := fetchErrorGroups(ctx, bulk.server, query, stderr)
 	if err != nil {

@@ -44,6 +44,8 @@ Promotion fails if the lag exceeds -promote-lag records or is unknown.
 	}
 }
 
+// promote implements qserver promote, which asks a slave to become the master. It prints the log record at which the
+// server took over, and how many of the old master's records it is known to lack.
 func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, server, asJSON := commonFlags("promote", environ)
 	force := flags.Bool("force", false, "")
@@ -100,6 +102,8 @@ Run it against a slave to select a different master, which must share the same h
 	}
 }
 
+// follow implements qserver follow, which asks a server to become a slave of the one at HOST:PORT. If it is the master,
+// the two swap roles. The server does the work; this only sends the request and prints the result.
 func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, r, asJSON := commonFlags("follow", environ)
 	timeout := HandOverTimeout

@@ -166,9 +166,10 @@ func (b *bulkRequest) checkJobSelectors(ctx context.Context, r *remote.Server, q
 // errorEndpoints maps a message state to the endpoint that lists its errors.
 var errorEndpoints = map[string]string{"dead": "errors", apitypes.Retrying: "retries"}
 
-// resolveErrorFilter handles an -error that was copied from a listing, including its "[CLASS] " prefix and escapes. It finds
-// the listed row, and sets b.Filter to that row's error and job class. If an error has exactly the given text, or no
-// row matches, the filter is unchanged.
+// resolveErrorFilter lets the user paste a row of qserver dead or qserver retries into -error. Such a row, as in
+// "[SendInvoice] Timeout", may have a job class and escapes that the stored error lacks. resolveErrorFilter requests
+// the same listing, finds the row, and sets b.Filter to its error and job class. If an error has exactly the given
+// text, or no row matches, the filter is unchanged.
 func (b *bulkRequest) resolveErrorFilter(ctx context.Context, r *remote.Server, queue string) error {
 	endpoint, hasListing := errorEndpoints[b.State]
 	if b.Filter.Error == nil || !hasListing {
@@ -225,11 +226,15 @@ func findListedError(groups []apitypes.ErrorGroup, label string) (class, message
 	return "", "", false
 }
 
-// writeSelected prints at most n of the messages that b selects, or all for 0, and returns their number.
+// writeSelected prints the messages of a queue that match b's filters, and returns how many it printed. It stops after
+// limit messages, unless that is 0.
 func (b *bulkRequest) writeSelected(ctx context.Context, r *remote.Server, queue string, n int, asJSON bool, stdout, stderr io.Writer) (int, error) {
+	// An older server would silently ignore -group.
 	if err := checkGroupFilter(ctx, r, b.Filter.Group); err != nil {
 		return 0, err
 	}
+
+	// If -error was pasted from a listing, convert it to the text that the server stores.
 	if err := b.resolveErrorFilter(ctx, r, queue); err != nil {
 		return 0, err
 	}

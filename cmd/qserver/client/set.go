@@ -62,6 +62,8 @@ Use "none" to disable a limit or default inherited from a pattern.
 	}
 }
 
+// set implements qserver set. Without operands, it lists all explicit settings. Given a queue or pattern, it applies
+// any NAME=VALUE operands to it, and prints the settings that are then in effect.
 func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, r, asJSON := commonFlags("set", environ)
 	operands, err := cli.ParseOperands(flags, args)
@@ -151,6 +153,7 @@ func settingText(value json.RawMessage) string {
 	return string(value)
 }
 
+// listSettings prints a line for each queue or pattern that has settings of its own, as in "mail.*  lease=30s".
 func listSettings(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
 	if asJSON {
 		return printListJSON(ctx, r, "/api/v1/settings", "settings", s)

@@ -46,9 +46,11 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 	return parseDateAndTime(text, now, start)
 }
 
-// parseDateAndTime is parseRangeTime for upper-case text that has a date, a time of day or both.
+// parseDateAndTime parses upper-case text that has a date, a time of day or both, such as "2026-01-02", "14:00" or
+// "YESTERDAY 14:00". The time zone is now's, unless the text names another. A time without a date means its first
+// occurrence after start or, if start is zero, its most recent one.
 func parseDateAndTime(text string, now, start time.Time) (time.Time, error) {
-	normalized := withNumericZone(text, now)
+	normalized := withNumericZone(text, now) // a zone such as GMT+9 becomes +09
 	day, rest, hasDate := cutDate(normalized, now)
 	if hasDate && rest == "" {
 		rest = "00:00"
@@ -72,6 +74,8 @@ func parseDateAndTime(text string, now, start time.Time) (time.Time, error) {
 	if timeRange.MatchString(text) && !isClearlyOffset(parsed, now.Location(), hasDate) {
 		return time.Time{}, errTimeRange
 	}
+
+	// Refuse a time that daylight saving time skips or repeats.
 	if err := checkClockChange(parsed, clock); err != nil {
 		return time.Time{}, err
 	}

@@ -194,6 +194,8 @@ func draw(s cli.Screen, address string, a *topReport) error {
 	return err
 }
 
+// writeTop prints one screen of qserver top for the server at address: a headline, the current problems, and the table
+// of queues.
 func writeTop(s cli.Screen, address string, report *topReport) error {
 	var sum apitypes.Summary[api.Problem]
 	if err := json.Unmarshal(report.Summary, &sum); err != nil {
@@ -203,7 +205,7 @@ func writeTop(s cli.Screen, address string, report *topReport) error {
 	if err != nil {
 		return err
 	}
-	countPollers(&sum, queueRows)
+	countPollers(&sum, queueRows) // count a worker for each queue that shows none, but has just delivered a message
 
 	writeLine := func(style cli.Style, text string) {
 		if s.Width > 0 {
@@ -222,7 +224,7 @@ func writeTop(s cli.Screen, address string, report *topReport) error {
 	for i := range sum.Problems {
 		p := &sum.Problems[i]
 		writeLine(levelStyles[p.Level], wording.Problem(p))
-		if p.Job != 0 {
+		if p.Job != 0 { // one job keeps failing without a delay, so show the command that deals with it
 			writeLine(unstyled, "  to "+cli.Printable(p.Advice)+":")
 			writeLine(unstyled, "    "+cli.Printable(p.Command))
 		}

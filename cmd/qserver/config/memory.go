@@ -42,6 +42,7 @@ func (c *Config) MemoryWarning() string {
 		return ""
 	}
 
+	// containerShare(limit, n) is 1/n of the memory that the container leaves for data.
 	limits := []struct {
 		flag       string
 		size, most int64

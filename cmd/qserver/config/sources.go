@@ -89,6 +89,7 @@ func (l *loader) readArgs(args []string) error {
 	flags.BoolVar(&l.config.Version, "version", false, "")
 	for _, f := range l.specs {
 		set := func(text string) error {
+			// Repeating a flag usually replaces its value, but a flag that accumulates adds to its list.
 			earlier := l.settings[f.Name]
 			repeated := earlier.source == flagSource
 			if repeated && f.accumulates() {
@@ -172,7 +173,8 @@ func (l *loader) formatYAML() (string, error) {
 	return b.String()[1:], nil
 }
 
-// yamlValue formats a flag's value as one line of YAML. It is the inverse of flagText.
+// yamlValue converts a flag's command-line text to one line of YAML for a configuration file. For example, the list
+// "a,b" becomes [a, b]. A path becomes absolute, so that it means the same wherever the file is saved.
 func yamlValue(f Spec, text string) (value string, err error) {
 	if text == "" {
 		return "", nil

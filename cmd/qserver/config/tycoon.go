@@ -35,16 +35,17 @@ type tycoon struct {
 	syncEvery          time.Duration // shortest of -asi and -uasi; 0: none
 }
 
-// newTycoon declares ktserver's options in flags. Call finish after parsing them.
+// newTycoon adds the options of Kyoto Tycoon's ktserver to flags, so that qserver can start with a ktserver command
+// line. After parsing the flags, call finish on the result to complete c.
 func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
 	const notGiven = -1
 	t := &tycoon{config: c, flags: flags, queueWait: notGiven}
 	t.declareValue("host", text(&t.host, "a host"))
 	t.declareValue("port", port(&t.port))
 	t.declareValue("tout", decimal(&c.AdminIdleTimeout, time.Second))
-	t.declareValue("plsv", t.parsePlugin)
+	t.declareValue("plsv", t.parsePlugin) // the server plug-in, which serves the memcached protocol
 	t.declareValue("plex", t.parsePluginOptions)
-	t.declareValue("asi", t.setSyncEvery)
+	t.declareValue("asi", t.setSyncEvery) // -asi and -uasi are intervals between syncs
 	t.declareValue("uasi", t.setSyncEvery)
 	t.declareSwitch("oas", value.Bool(&t.syncAlways))
 
@@ -67,7 +68,8 @@ type unsupportedOption struct {
 	name, why string
 }
 
-// declareIgnored declares the options that are accepted, but have no effect.
+// declareIgnored declares the options of Kyoto Tycoon's ktserver that qserver accepts, but only notes as ignored. Each
+// row says whether the option takes a value, and gives its name and any reason to show.
 func (t *tycoon) declareIgnored() {
 	ignored := []unsupportedOption{
 		{t.declareValue, "rts", "a slave's position is stored in its data directory"},
@@ -197,7 +199,8 @@ func (t *tycoon) setPluginOption(name, value string) error {
 	return nil
 }
 
-// finish applies ktserver's options and database argument to the Config, after all flags have been read.
+// finish applies the options and the database argument of Kyoto Tycoon's ktserver to the Config. It runs after all
+// flags have been parsed, because their effect depends on which of qserver's own flags were given.
 func (t *tycoon) finish(operands []string) error {
 	given := make(map[string]bool)
 	t.flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
@@ -215,10 +218,10 @@ func (t *tycoon) finish(operands []string) error {
 		return err
 	}
 	if t.hasMemcachedPlugin && !given["wait"] {
-		t.applyQueueWait()
+		t.applyQueueWait() // -wait comes from the plug-in's qtout, or its default
 	}
-	t.config.TycoonExptime = t.isTycoonCommand
-	t.strengthenSync()
+	t.config.TycoonExptime = t.isTycoonCommand // read expiry times as Kyoto Tycoon does
+	t.strengthenSync()                         // -oas, -asi and -uasi can only make -sync more durable
 
 	if len(t.ignored) > 0 {
 		t.note("ignored: %s", strings.Join(t.ignored, ", "))
@@ -295,8 +298,9 @@ func setAddress(address *string, ownFlagGiven bool, host, port, flagNames string
 }
 
 // applyDatabase reads ktserver's database argument, such as 'path/queue.kct#ktopts=p'. Its path becomes the data
-// directory, and ktopts is the only parameter with an effect. If nothing on the command line looks like Kyoto
-// Tycoon's, the argument is most likely a misspelled command, and the result is a WordError.
+// directory, and ktopts is the only parameter with an effect. If nothing on the command line looks like Kyoto Tycoon's,
+// the argument is most likely a misspelled command, and the result is a WordError. given holds the names of the flags
+// on the command line.
 func (t *tycoon) applyDatabase(given map[string]bool, operands []string) error {
 	if len(operands) == 0 {
 		return nil

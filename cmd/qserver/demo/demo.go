@@ -354,7 +354,7 @@ func (r *simulation) flood(ctx context.Context) {
 // work simulates one worker of q: it takes a job, waits for its run time, and then fails or acks it at random.
 func (r *simulation) work(ctx context.Context, c *memcache.Client, q *queue) error {
 	for ctx.Err() == nil {
-		item, err := c.Get(q.name + "/t=5000")
+		item, err := c.Get(q.name + "/t=5000") // wait up to 5 seconds for a job
 		if errors.Is(err, memcache.ErrCacheMiss) {
 			continue
 		}
@@ -366,6 +366,7 @@ func (r *simulation) work(ctx context.Context, c *memcache.Client, q *queue) err
 		jitter := 0.5 + rand.Float64()
 		sleep(ctx, time.Duration(jitter*float64(runTime)))
 
+		// In the memcached protocol, a set with the option /fail reports a failure, and a delete acks the job.
 		roll := rand.Float64()
 		switch {
 		case roll < failureRate:

@@ -41,10 +41,11 @@ type past struct {
 	totals storage.Stats
 }
 
-// advanceTo advances the simulated statistics to the given time, and returns p.
+// advanceTo makes up the shop's statistics for a time before the demo began, so that the dashboard's charts have a
+// history. The counters grow by the traffic since the previous call. It returns p.
 func (p *past) advanceTo(at time.Time) *past {
 	elapsedSeconds := at.Sub(p.at).Seconds()
-	if p.at.IsZero() || elapsedSeconds < 0 {
+	if p.at.IsZero() || elapsedSeconds < 0 { // the first sample of a series
 		elapsedSeconds = 1
 	}
 	p.at = at

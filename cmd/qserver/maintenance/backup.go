@@ -24,7 +24,8 @@ type backupSource struct {
 	close    func()
 }
 
-// openBackup opens the file of this name, or standard input for "-", and reads its header. Canceling ctx ends any read.
+// openBackup opens the named backup, or standard input for "-". It accepts a file from qserver backup, whose header it
+// reads, or a bare snapshot from /rpc/synchronize. Canceling ctx ends any read. The caller must close the result.
 func openBackup(ctx context.Context, name string) (*backupSource, error) {
 	in := os.Stdin
 	if name != "-" {

@@ -41,7 +41,8 @@ It unpacks the backup into TMPDIR, which needs as much free space as the restore
 	}
 }
 
-// check implements qserver check. offline.Check locks the data directory while it reads.
+// check implements qserver check, which verifies a backup or a stopped server's data directory, and prints what it
+// contains. It fails with ExitData if it finds corruption. offline.Check locks the data directory while it reads.
 func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("check")
 	asJSON := flags.Bool("json", false, "")
@@ -57,7 +58,7 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 		return checkBackup(ctx, path, *asJSON, stdout, stderr)
 	}
 
-	dir, err := useDataDir(path)
+	dir, err := useDataDir(path) // if run as root, this switches to the data's owner
 	if err != nil {
 		return err
 	}

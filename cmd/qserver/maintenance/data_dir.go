@@ -59,9 +59,12 @@ func actAsOwner(path string) (string, error) {
 	return actAsOwnerOf(file, dir, path, within)
 }
 
-// actAsOwnerOf permanently switches to the owner of file, if the process runs as root. It normally returns path. If the
-// owner cannot reach file, it changes the working directory to dir and returns relativePath, which must be path
-// relative to dir.
+// actAsOwnerOf permanently switches a process that runs as root to the owner of file, so that the server can use the
+// files that the command creates.
+//
+// It returns the name by which the caller must refer to path from then on. That is normally path itself. If the owner
+// cannot reach file, as below a private parent directory, it changes the working directory to dir and returns
+// relativePath, which must be path relative to dir.
 func actAsOwnerOf(file, dir, path, relativePath string) (string, error) {
 	info, err := os.Lstat(file)
 	if err != nil {

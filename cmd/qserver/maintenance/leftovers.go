@@ -65,7 +65,8 @@ const (
 	dueNow      = 0 // in leftovers.due: ready, without a delay
 )
 
-// track notes what a log record does to its message.
+// track notes what one log record does to its message. Once it has seen all records of the file in order, l knows which
+// messages are unfinished, and how they have changed since they were enqueued.
 func (l *leftovers) track(rec *offline.LogRecord) {
 	op := &rec.Op
 	switch op.Kind {
@@ -76,7 +77,7 @@ func (l *leftovers) track(rec *offline.LogRecord) {
 		delete(l.enqueueLSN, op.ID)
 		delete(l.due, op.ID)
 		delete(l.updates, op.ID)
-	case queue.KindPurge:
+	case queue.KindPurge: // op.ID is the highest ID that was purged
 		l.purgedThrough[op.Queue] = max(l.purgedThrough[op.Queue], op.ID)
 
 		// A dead letter survives a purge, unless it was redriven into this queue before.
@@ -85,24 +86,25 @@ func (l *leftovers) track(rec *offline.LogRecord) {
 				l.removed[id] = true
 			}
 		}
-	case queue.KindReplace:
+	case queue.KindReplace: // the message has new content
 		l.keepUpdate(rec)
-	case queue.KindCount:
+	case queue.KindCount: // besides a delivery count, it may carry a new group limit
 		if op.More != nil && op.More.GroupLimit != 0 {
 			l.groupLimits[op.ID] = op.More.GroupLimit
 		}
 	case queue.KindRelease:
-		// A retry becomes ready: as a delayed enqueue, it would let the rest of an ordered group overtake it.
+		// A retry has been delivered before, or holds its place in an ordered group. It loses its delay, because a
+		// delayed enqueue would let the rest of such a group overtake it.
 		isRetry := op.Count != 0 || (op.More != nil && op.More.Holds)
 		if isRetry {
 			l.due[op.ID] = dueNow
 		} else {
 			l.due[op.ID] = op.NewDue
 		}
-	case queue.KindBury:
+	case queue.KindBury: // the message has become a dead letter
 		l.buried[op.ID] = notRedriven
 		l.due[op.ID] = dueNow
-	case queue.KindRedrive:
+	case queue.KindRedrive: // the message starts afresh in op.Queue
 		l.buried[op.ID] = op.Queue
 		l.enqueueLSN[op.ID] = rec.LSN
 		l.due[op.ID] = dueNow // op.Due is from the queue that it left; a move keeps it with a KindRelease
@@ -176,10 +178,12 @@ func (l *leftovers) sharedJobs() (jobs []*leftover, others int) {
 	return jobs, others
 }
 
-// each calls fn for the leftover messages whose lsn is at least fromLSN, in enqueue order and with their latest
-// content. A message that was enqueued before l.start, but updated at or after it, is marked early and gets l.start as
-// its lsn. each returns the numbers that it skipped: messages that have since expired, and updates without a job key to
-// messages that both servers have.
+// each calls fn for the unfinished messages in a file saved by qserver rejoin, in enqueue order and with their latest
+// content. It begins at the log position fromLSN. A message that was enqueued before the replay's start (l.start), but
+// updated at or after it, counts as enqueued at that start.
+//
+// The results count what it skipped. expired is the number of messages whose TTL has passed. shared is the number of
+// updates without a job key to messages that the new master also has.
 func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, shared int, err error) {
 	// emit brings a message to its final state, and passes it to fn unless it is skipped.
 	emit := func(m leftover) error {
@@ -195,7 +199,8 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, sha
 		return fn(&m)
 	}
 
-	// Jobs that were enqueued before the file begins come first.
+	// Both servers have the messages from before the file begins. But an update by job key makes such a message a new
+	// job, so those come first.
 	jobs, shared := l.sharedJobs()
 	for _, job := range jobs {
 		if err := emit(leftover{queue: job.queue, op: job.op}); err != nil {
@@ -215,7 +220,8 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, sha
 	return expired, shared, err
 }
 
-// applyLaterChanges brings m from the state in which it was enqueued to its state at the end of the file.
+// applyLaterChanges updates m, a message as it was enqueued, with what later log records have changed: its content,
+// group limit, expiry and due time.
 func (l *leftovers) applyLaterChanges(m *leftover) {
 	if update := l.updates[m.op.ID]; update != nil {
 		m.op.Flags = update.op.Flags

@@ -21,7 +21,9 @@ type RecoverOptions struct {
 	FromStore bool // continue without a corrupt Raft log
 }
 
-// RecoverNode implements qserver cluster recover, which converts a stopped node's data directory for standalone use.
+// RecoverNode implements qserver cluster recover, which converts a stopped node's data directory for standalone use. It
+// uses the node's Raft log. If that is corrupt, it continues from the store alone, but only with o.FromStore. With
+// o.Look, it only reports what the node has.
 func RecoverNode(dir string, o RecoverOptions, stdout, stderr io.Writer) error {
 	dir, err := useDataDir(dir)
 	if err != nil {
@@ -65,8 +67,9 @@ func recoverFromStore(dir string, look bool, stdout, stderr io.Writer) error {
 const restartAdvice = "Start it without -cluster, or start it with -cluster and the other servers with empty data directories.\n" +
 	"Move their old data away and keep it: it may have messages that are missing here.\n"
 
-// recoverWithLog implements RecoverNode for a node whose Raft log is intact. If the log is corrupt, the error wraps
-// cluster.ErrLogCorrupt. With look, it only prints where the log ends.
+// recoverWithLog converts a cluster node's data directory for standalone use, including the entries of its Raft log,
+// and prints the result. If the log is corrupt, the error wraps cluster.ErrLogCorrupt. With look, it only prints where
+// the log ends.
 func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 	if look {
 		at, err := cluster.LastEntry(dir)

@@ -99,8 +99,9 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	return rejoinDir(ctx, dir, master, port, stdout, stderr)
 }
 
-// rejoinDir finds the last record that dir shares with the new master, first by epochs and then by log checksums. If
-// the directory has later records, it exports them and discards the data. port is a client for the address master.
+// rejoinDir prepares dir, a former master's data directory, to follow the new master. If dir has log records that the
+// new master lacks, it saves them to a file and discards the data. port is a client for the address master.
+//
 // ReadState, ExportDiverged and Discard each lock the directory; no lock is held between them.
 func rejoinDir(ctx context.Context, dir, master string, port replication.Client, stdout, stderr io.Writer) error {
 	peer, epochs, err := fetchEpochs(ctx, port)
@@ -115,7 +116,8 @@ func rejoinDir(ctx context.Context, dir, master string, port replication.Client,
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, master))
 	}
 
-	// The checksums correct the result from the epochs if the servers wrote different records within one epoch.
+	// Find the last record that both servers have. Each promotion begins an epoch, so their lists of epochs usually
+	// show it. The logs' checksums correct that result if the servers wrote different records within one epoch.
 	divergentCount, commonLSN := replication.OwnRecords(epochs, local.Epochs, local.Position.LSN)
 	localSums := func(lsns []uint64) (ulog.Sums, error) { return ulog.SumsOf(folder.LogPath(dir), local.Position, lsns) }
 	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, port, lsns) }
@@ -132,6 +134,7 @@ func rejoinDir(ctx context.Context, dir, master string, port replication.Client,
 		}
 	}
 
+	// Without records of its own, the directory keeps its data.
 	if divergentCount == 0 {
 		if local.Position.LSN > peer.LSN {
 			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it is at record %d, but %s is only at %d in the same epoch: that server is not a new master, or is"+

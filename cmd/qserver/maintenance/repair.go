@@ -30,6 +30,8 @@ Exits with status 75 if a server is using DIR.
 	}
 }
 
+// repair implements qserver repair, which recovers the intact messages of a stopped server's corrupt data directory,
+// and prints what was lost.
 func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("repair")
 	cut := flags.Bool("cut", false, "")
@@ -51,7 +53,8 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 		return writeRepair(stdout, report)
 	}
 
-	// A cluster node needs a further check. Its verdict is printed even if the check fails.
+	// The repair does not cover a cluster node's Raft log, so check whether the node can rejoin. The verdict is printed
+	// even if that check fails.
 	verdict, checkErr := nodeVerdict(dir, report, stderr)
 	writeErr := writeVerdict(stdout, report, verdict)
 	return errors.Join(checkErr, writeErr)

@@ -32,6 +32,8 @@ Run as root, the command creates the files as the owner of DIR, or of its parent
 	}
 }
 
+// restore implements qserver restore, which creates a data directory from a backup and prints how many messages it has.
+// It refuses a directory that already has data.
 func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) error {
 	operands, err := cli.Parse(cli.NewFlags("restore"), args, "FILE", "DIR")
 	if err != nil {
@@ -78,7 +80,7 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 // restoreInto unpacks and verifies source in dir, and only then commits it as a data directory. It locks dir itself,
 // from BeginRestore until it returns.
 func restoreInto(ctx context.Context, source *backupSource, dir string, progress offline.Progress) (report offline.SnapshotReport, err error) {
-	dir, err = actAsOwnerOfNew(dir)
+	dir, err = actAsOwnerOfNew(dir) // if run as root, switch to the owner of dir or its nearest existing parent
 	if err != nil {
 		return report, err
 	}
@@ -95,10 +97,12 @@ func restoreInto(ctx context.Context, source *backupSource, dir string, progress
 		return report, err
 	}
 
+	// Turn the verified snapshot into the tree file of a new data directory.
 	if err := offline.PrepareSnapshot(target.File.Name(), report, progress); err != nil {
 		return report, err
 	}
 
+	// This is the last point at which an interrupt cancels the restore.
 	if err := context.Cause(ctx); err != nil {
 		return report, err
 	}

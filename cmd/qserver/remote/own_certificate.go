@@ -26,8 +26,9 @@ type ownCertificate struct {
 	roots *x509.CertPool      // those of -admin-ca, and chain
 }
 
-// trustOwnCertificate makes config, which is for address, verify as ownCertificate does. If the file is unknown or
-// unreadable, the usual verification remains.
+// trustOwnCertificate makes config, the TLS configuration for address, trust the certificate file of the server on this
+// machine. A command reaches that server at an address such as 127.0.0.1, which few certificates cover, so any name in
+// the file is accepted too. If the file is unknown or unreadable, the usual verification remains.
 func (r *Server) trustOwnCertificate(config *tls.Config, address string) {
 	chain := readChain(r.ownCert)
 	if len(chain) == 0 {

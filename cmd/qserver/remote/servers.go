@@ -112,8 +112,10 @@ func splitEntry(line string) (words []string) {
 	return words
 }
 
-// applySavedEntry configures r from one line of the server list at path. words are the fields after the server's name. Its
-// errors never show a password.
+// applySavedEntry configures r from one line of the server list at path. Its errors never show a password. words are
+// the fields after the server's name, such as:
+//
+//	https://10.0.0.5:1978 user=ops password-file=prod.password ca=prod-ca.pem
 func (r *Server) applySavedEntry(path string, words []string) error {
 	if len(words) == 0 {
 		return errors.New("the address is missing")

@@ -44,7 +44,8 @@ func openCertificates(settings *config.Config, endpoints []endpoint) (*certifica
 	return c, cmp.Or(c.reload(), c.reloadClientCAs())
 }
 
-// reload reads the certificate and its key again. After an error the old ones stay in use.
+// reload reads the server's TLS certificate and key again or, with -tls-issuer-cert, those of the CA from which it
+// issues its own. After an error the old ones stay in use.
 func (c *certificates) reload() error {
 	flag, certFile, keyFile := "tls-cert", c.settings.TLSCert, c.settings.TLSKey
 	load := c.loadPair
@@ -87,7 +88,8 @@ func (c *certificates) reloadClientCAs() error {
 	return nil
 }
 
-// loadPair loads the content of -tls-cert and -tls-key.
+// loadPair parses the PEM content of -tls-cert and -tls-key. The result has a TLS configuration that presents this
+// chain, and the certificate whose expiry the server must warn of.
 func (c *certificates) loadPair(cert, key []byte) (*loadedCertificates, error) {
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {

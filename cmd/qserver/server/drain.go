@@ -13,9 +13,10 @@ import (
 	"qserver/replication/cluster"
 )
 
-// drain gives workers time to finish, and then closes the memcached port. It serves acks and sets until clients hold no
-// unleased message, timeout has elapsed, or the update log fails. A cluster node keeps its role until then, and a
-// leader transfers its leadership afterward.
+// drain gives workers time to finish before a shutdown, and then closes the memcached port. A message that is reserved
+// without a lease would be redelivered once its connection closes. So drain serves acks and sets until clients hold no
+// such message, timeout has elapsed, or the update log fails. A cluster node keeps its role until then, and a leader
+// transfers its leadership afterward.
 func (s *instance) drain(timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	var wg sync.WaitGroup
@@ -72,16 +73,17 @@ func (s *instance) drainNode(ctx context.Context, timeout time.Duration) bool {
 	return drained
 }
 
-// drainFollower stops accepting clients, and drains the connections that this node forwards to the leader. It returns
-// false if they still held messages after timeout. If the request to the leader fails, it logs that and returns true.
+// drainFollower stops accepting clients, and waits until those that this cluster node forwards to the leader have
+// finished their jobs. Only the leader knows what they hold, so it is asked to do the waiting. The result is false if
+// they still held messages after timeout. If the request to the leader fails, drainFollower logs that and returns true.
 func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) bool {
 	s.memcached.StopAccepting()
 	if !s.memcached.Forwards() {
 		return true
 	}
 
-	// The leader enforces the timeout. If it hangs, the next election closes the connections, and there is nothing left
-	// to wait for.
+	// The leader enforces the timeout, so the request is canceled only when no forwarded client is left. That also
+	// covers a leader that hangs, because the next election closes their connections.
 	requestCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -93,7 +95,7 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 
 	drained, err := s.cluster.Drain(requestCtx, timeout)
 	switch {
-	case errors.Is(err, cluster.ErrUnsupported):
+	case errors.Is(err, cluster.ErrUnsupported): // an older leader: ask it who holds messages, and wait here
 		return s.memcached.DrainForwarded(ctx, s.unleasedHolders)
 	case err != nil:
 		s.log.Warn("the leader did not drain this node's clients", "error", err)

@@ -38,9 +38,9 @@ func (s *instance) fetchPeerStatus(ctx context.Context, address string) (p remot
 	return p, remote.Ask(ctx, s.peerClient(address), http.MethodGet, "/api/v1/replication", nil, &p)
 }
 
-// follow makes this server a slave of the one at address, which must have the same history. A slave just changes its
-// master. A master swaps roles with that server, which must be its slave; see transferMasterRole, which also explains
-// timeout. follow holds replica.changeMu throughout.
+// follow handles qserver follow: it makes this server a slave of the one at address, which must be a replica of the
+// same data. A slave just changes its master. A master swaps roles with that server, which must be its slave; timeout
+// then limits each wait for that slave to catch up. follow holds replica.changeMu throughout.
 func (s *instance) follow(ctx context.Context, address string, timeout time.Duration) (replication.RoleAnswer, error) {
 	r := s.replica
 	result := replication.RoleAnswer{Role: "slave", Master: address}
@@ -51,7 +51,7 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 	defer endChange()
 
 	self := replication.IdentityOf(store)
-	result.Was = store.Master()
+	result.Was = store.Master() // "" if this server is a master
 	result.LSN = self.Position.LSN
 	result.Epoch = self.Epoch
 	alreadyFollows := result.Was == address && r.currentSlave() != nil
@@ -151,9 +151,12 @@ func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store,
 	return nil
 }
 
-// promotePeer promotes the slave at address and returns its epoch. This server must already have stepped down.
-// After a failure, it resumes as master only if the request was never sent, or was refused. A request without a
-// response may still take effect, even after the peer has reported that it is a slave.
+// promotePeer asks the slave at address to become the master, and returns the number of the epoch that its promotion
+// begins. This server must already have stopped accepting writes.
+//
+// After a failure, this server resumes as master only if the request was never sent, or was refused. A request without
+// a response may still take effect, even after the peer has reported that it is a slave, and there would be two
+// masters.
 func (s *instance) promotePeer(ctx context.Context, store *storage.Store, address string, timeout time.Duration) (epoch uint64, err error) {
 	// Note whether a connection was ever made. Without one, the request cannot have reached the peer.
 	port := s.peerClient(address)
@@ -206,6 +209,7 @@ func (s *instance) waitForSlave(ctx context.Context, name string, lsn uint64, ti
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
+		// durable has the last LSN on each connected slave's disk, and changed signals when to look again.
 		durable, changed := s.replica.master.Acked()
 		have, connected := durable[name]
 		switch {

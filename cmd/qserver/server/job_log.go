@@ -64,7 +64,8 @@ func (s *Server) closeJobLog(failed bool) {
 	s.jobLog.Close(ctx)
 }
 
-// searchJobLogs searches this server's job log, and those of its cluster.
+// searchJobLogs searches this server's job log and, in a cluster, those of the other nodes. A master and its slaves do
+// not search each other's logs, so there the result notes that it may be incomplete.
 func (s *instance) searchJobLogs(ctx context.Context, q joblog.Query) (apitypes.JobHistory, error) {
 	// Take one of the slots that limit the number of concurrent searches.
 	select {

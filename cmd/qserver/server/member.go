@@ -31,9 +31,9 @@ func (s *Server) clusterOptions() cluster.Options {
 	}
 }
 
-// openCluster opens this server's cluster node and cluster port. joinCluster attaches the store later. If the
-// node's files are corrupt, it returns the result of rejoinEmpty. Without -cluster, it only checks that the data
-// directory does not belong to a cluster.
+// openCluster opens this server's cluster node, and serves the cluster port in the background. The store is attached
+// later. If the node's files are corrupt and the cluster works without them, it moves them aside, opens an empty node
+// and returns errReopen. Without -cluster, it only checks that the data directory does not belong to a cluster.
 func (s *Server) openCluster(ctx context.Context) error {
 	if len(s.config.Cluster) == 0 {
 		if cluster.IsMember(s.dataDir) {
@@ -95,6 +95,8 @@ func (s *instance) joinCluster() error {
 	if s.cluster == nil {
 		return nil
 	}
+
+	// Report an incomplete store as damaged, so that the server tries to replace it with the other nodes' data.
 	if s.store.NeedsCopy() {
 		return fmt.Errorf("%w: a repair dropped some records", storage.ErrDamaged)
 	}
@@ -111,9 +113,9 @@ func (s *instance) joinCluster() error {
 		ReloadFailure: s.publicReloadFailure,
 		RoleChanged: func(leads bool) {
 			if leads {
-				s.markElection()
+				s.markElection() // on the dashboard's charts
 			} else {
-				go s.memcached.LeadEnded()
+				go s.memcached.LeadEnded() // ends the connections that this node served as the leader
 			}
 		},
 	})

@@ -45,8 +45,9 @@ func (s *instance) addressForCommands() string {
 	}
 }
 
-// logMissingLeader logs when the cluster loses and regains its leader, until ctx ends. It needs two checks in a row, so
-// that an ordinary election is not reported.
+// logMissingLeader logs when the cluster loses and regains its leader, until ctx ends. The leader must be missing at
+// two checks in a row, so that an ordinary election is not reported. command is what the warning tells the operator to
+// run.
 func logMissingLeader(ctx context.Context, log *slog.Logger, hasLeader func() bool, command string) {
 	const (
 		interval = 5 * time.Second

@@ -66,7 +66,8 @@ func readBundle(r io.Reader) (*bundle, error) {
 	return &b, cli.WithCode(cli.ExitData, b.validate())
 }
 
-// unwrapBundle verifies a bundle's checksum, and returns its JSON.
+// unwrapBundle verifies a bundle, the file that qserver init prepares for the nodes, and returns its JSON. text is a
+// PEM block that holds the JSON followed by its SHA-256.
 func unwrapBundle(text []byte) ([]byte, error) {
 	if len(text) == 0 {
 		return nil, errors.New("the bundle is empty")

@@ -124,7 +124,9 @@ func checkUsage(flags *flag.FlagSet, given map[string]bool, hosts []string) erro
 
 func isBoolean(word string) bool { return value.Bool(new(bool))(word) == nil }
 
-// runOnNode implements qserver init -node, which installs the bundle on stdin on this machine.
+// runOnNode implements qserver init -node. It reads the bundle of hosts and secrets that qserver init has prepared from
+// stdin, and sets this machine up as the host named node. root is the directory to install under, or "" for
+// system-wide.
 func runOnNode(ctx context.Context, node, root string, stdin *os.File, out reporter) error {
 	if term.IsTerminal(int(stdin.Fd())) {
 		return cli.UsageError("-node reads the bundle from standard input: add < qserver-setup/bundle")
@@ -143,6 +145,7 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 		return err
 	}
 
+	// Warn if the machine's name suggests that the command was meant for another of the hosts.
 	hostname, _ := os.Hostname()
 	other := b.Plan.likelierHost(node, hostname)
 	systemWide := root == ""

@@ -19,7 +19,8 @@ const stampFormat = "# qserver init: node %s revision %d checksum %s\n"
 // sampleChecksums identify the configuration files that the system packages have shipped.
 var sampleChecksums = []string{"1b735b7cf7bb1cd9", "9fc0b580905f4f3c", "2370228e72658ff1"}
 
-// renderConfiguration returns a node's configuration file.
+// renderConfiguration returns the configuration file for the host named node, whose data directory is data. Its first
+// line has a checksum of the rest, by which a later qserver init recognizes edits.
 func renderConfiguration(p plan, node, data string) string {
 	tlsPorts := "both"
 	if p.PlainMemcached {

@@ -94,8 +94,9 @@ func (d directory) saveBundle(b *bundle) error {
 	return d.write(bundleFile, text)
 }
 
-// create fills the directory if it is missing or empty. It never adds a lost secret to an existing one, because the
-// nodes would not know the new secret.
+// create fills a missing or empty setup directory with starting settings, users, a CA and the cluster's secret, and
+// reports whether it did. It leaves any other directory alone, even if its secret is lost, because the nodes would not
+// know a new one.
 func (d directory) create() (created bool, err error) {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return false, cli.WithCode(cli.ExitCreate, err)
@@ -143,7 +144,8 @@ func (d directory) createCA() error {
 	return errors.Join(d.write(caKeyFile, key), d.write(caFile, cert))
 }
 
-// buildBundle returns the bundle of the directory's files, as they are now.
+// buildBundle collects what each node needs: the plan, and the current users, CA and secret of the setup directory. It
+// fails if one of these files is missing or invalid.
 func (d directory) buildBundle(p plan) (*bundle, error) {
 	b := bundle{Plan: p, Files: make(map[string][]byte)}
 	for _, name := range nodeFiles {
@@ -161,13 +163,16 @@ func (d directory) buildBundle(p plan) (*bundle, error) {
 	if err := b.validate(); err != nil {
 		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%s: %w", d, err))
 	}
+
+	// Read the secret as a server would, only to check it.
 	if _, err := remote.ReadSecret("cluster-secret-file", d.path(secretFile)); err != nil {
 		return nil, err
 	}
 	return &b, nil
 }
 
-// checkPasswords warns of saved passwords that the auth file does not accept. Their files and users may be gone.
+// checkPasswords warns if a password that qserver init has saved in the setup directory no longer matches the auth file
+// there. It skips a password whose file or user has been removed.
 func (d directory) checkPasswords(ctx context.Context, out reporter) error {
 	accounts, err := access.Open(d.path(usersFile))
 	if err != nil {
@@ -193,7 +198,9 @@ func (d directory) checkPasswords(ctx context.Context, out reporter) error {
 	return nil
 }
 
-// updateAppEnvironment writes the application's variables, unless the file differs from what the previous plan gave.
+// updateAppEnvironment writes the file of environment variables, such as QSERVER_URL, with which applications connect
+// to the hosts of next. A file that differs from what the previous plan would produce counts as edited, and is kept
+// with a warning.
 func (d directory) updateAppEnvironment(previous, next plan, out reporter) error {
 	path := d.path(appEnvironmentFile)
 	password, err := textfile.Read(d.path(appPasswordFile))

@@ -12,8 +12,10 @@ import (
 	"qserver/storage/folder"
 )
 
-// install makes the machine the bundle's host with the name node, and starts the server.
+// install sets the machine up as the bundle's host named node. It adds the bundle's files that are missing, writes the
+// configuration unless the operator has edited it, and starts the service.
 func install(ctx context.Context, b *bundle, node string, m *machine, out reporter) error {
+	// Before changing anything, check that the bundle agrees with what is already installed.
 	existing, err := compareInstalled(b, m)
 	if err != nil {
 		return err

@@ -64,6 +64,7 @@ func findMachine(ctx context.Context, root string) (*machine, error) {
 	return m, nil
 }
 
+// lookUpServiceUser returns the user and group IDs of the account under which the packaged service runs.
 func lookUpServiceUser() (*syscall.Credential, error) {
 	u, err := user.Lookup(serviceUser)
 	if err != nil {
@@ -152,7 +153,8 @@ func (m *machine) stopService(ctx context.Context) error {
 }
 
 // startService starts the service, now and at every boot. It never restarts a running one: the command often runs on
-// all nodes at once, and the cluster would lose its majority.
+// all nodes at once, and the cluster would lose its majority. needsRestart only makes it ask the operator for a
+// restart. Without systemd, it prints the command that starts the server.
 func (m *machine) startService(ctx context.Context, needsRestart bool, out reporter) error {
 	if !m.systemd {
 		command := shell.Quote(m.program) + " -config " + shell.Quote(m.configPath(configFile))

@@ -31,8 +31,9 @@ var replacementGuides = map[string]string{
 	secretFile: "docs/security.md#clusters",
 }
 
-// printLaterSteps prints what a repeated command has changed, and what the nodes need. It leaves out qserver apply,
-// which would remove the settings that a cluster has gained since.
+// printLaterSteps tells the operator what to do after qserver init has run on an existing setup directory. previous and
+// next are the directory's bundle before and after that run. Unlike the steps for a new setup, these leave out qserver
+// apply, which would remove the settings that a cluster has gained since.
 func printLaterSteps(d directory, previous, next *bundle, out reporter) {
 	var changedFiles []string
 	for _, name := range nodeFiles {
@@ -81,7 +82,7 @@ func printChangeSteps(d directory, previous, next plan, out reporter) {
 
 	hostsChanged := len(added) > 0 || len(removed) > 0
 	if previous.isCluster() && hostsChanged {
-		printMembershipSteps(staying[0], added, removed, out)
+		printMembershipSteps(staying[0], added, removed, out) // checkNewHosts has ensured that a host stays
 	}
 
 	out.printLine("\nThen give the applications the new %s.", d.path(appEnvironmentFile))

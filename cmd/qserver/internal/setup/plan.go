@@ -32,7 +32,8 @@ type planChange struct {
 	plainMemcached *bool
 }
 
-// withChange returns the changed plan. p is the zero plan for a new setup.
+// withChange returns a copy of p with the hosts and options that were given to qserver init; the others stay as they
+// are. If anything differs, the copy has the next revision. p is the zero plan for a new setup.
 func (p plan) withChange(change planChange) (next plan, err error) {
 	next = p
 	if len(change.hosts) > 0 {
@@ -54,6 +55,7 @@ func (p plan) withChange(change planChange) (next plan, err error) {
 		}
 	}
 
+	// An existing setup must keep at least one of its hosts, and a cluster must remain a cluster.
 	if err := p.checkNewHosts(next); err != nil {
 		return next, err
 	}

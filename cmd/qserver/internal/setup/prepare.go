@@ -9,8 +9,10 @@ import (
 	"qserver/cmd/qserver/remote"
 )
 
-// prepare creates or updates the setup directory, and prints the next steps.
+// prepare implements qserver init without -node. It creates or updates the setup directory, including the bundle that
+// the operator then installs on each node, and prints the next steps.
 func prepare(ctx context.Context, d directory, change planChange, out reporter) error {
+	// Apply the command line to the hosts and options of the previous run, if there was one.
 	saved, err := d.savedBundle()
 	if err != nil {
 		return err
@@ -26,6 +28,7 @@ func prepare(ctx context.Context, d directory, change planChange, out reporter) 
 		return err
 	}
 
+	// The operator asks for a new CA by removing the old one's files.
 	if err := renewRemovedCA(d, out); err != nil {
 		return err
 	}
@@ -43,6 +46,8 @@ func prepare(ctx context.Context, d directory, change planChange, out reporter) 
 	if err := d.saveBundle(packed); err != nil {
 		return err
 	}
+
+	// Add the hosts to the user's server list, so that the printed commands can use -server.
 	server := saveServers(d, next, out)
 
 	if len(next.Hosts) == 2 {

@@ -17,7 +17,8 @@ func SpinningJob(id uint64, attempts int64) string {
 	return fmt.Sprintf("job %d has failed %d times and is retried without a delay", id, attempts)
 }
 
-// Problem describes p in one line. If the server has supplied p.Text, that replaces the description of its kind.
+// Problem describes p in one line, as in "mail: 3 dead messages; 2 more queues like this". The line begins with p.Text
+// if the server has supplied it, and otherwise with the wording for p's kind.
 func Problem(p *api.Problem) string {
 	text := describeKind(p)
 	if p.Text != "" {
