@@ -65,7 +65,7 @@ func (c *auditEntry) who() string {
 // audit implements qserver audit, which prints the latest entries of the server's audit log. With -f, it then prints
 // new entries as they arrive, until it is interrupted.
 func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, r, asJSON := commonFlags("audit", environ)
+	flags, server, asJSON := commonFlags("audit", environ)
 	follow := flags.Bool("f", false, "")
 	limit := 20
 	flags.Func("n", "", cli.Number(&limit, 0))
@@ -80,14 +80,14 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 
 	var events *http.Response
 	if *follow { // subscribe before reading the list, so that no change is missed in between
-		events, err = r.Open(ctx, http.MethodGet, "/api/v1/events", "", nil)
+		events, err = server.Open(ctx, http.MethodGet, "/api/v1/events", "", nil)
 		if err != nil {
 			return err
 		}
 		defer events.Body.Close()
 	}
 
-	rows, err := fetchAuditEntries(ctx, r, filter, limit)
+	rows, err := fetchAuditEntries(ctx, server, filter, limit)
 	if err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ Fails if no message with the key is waiting.
 
 // cancelJob implements qserver cancel, which deletes a queue's ready and delayed messages that have a given job key.
 func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, r, asJSON := commonFlags("cancel", environ)
+	flags, server, asJSON := commonFlags("cancel", environ)
 	operands, err := cli.Parse(flags, args, "QUEUE", "KEY")
 	if err != nil {
 		return err
@@ -43,7 +43,7 @@ func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer)
 		return cli.UsageError("cancel: KEY: %w", err)
 	}
 
-	raw, err := requestJSON(ctx, r, http.MethodDelete, keyPath(operands[0], *key), nil)
+	raw, err := requestJSON(ctx, server, http.MethodDelete, keyPath(operands[0], *key), nil)
 	if err != nil {
 		return err
 	}

@@ -75,7 +75,7 @@ type classReport struct {
 // classes implements qserver classes. It prints up to three tables by job class: the attempts, their change since the
 // last qserver mark and, if a queue is named, its backlog.
 func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, r, asJSON := commonFlags("classes", environ)
+	flags, server, asJSON := commonFlags("classes", environ)
 	sort := flags.String("sort", "name", "")
 	state := flags.String("state", "ready", "")
 	limit := 0
@@ -98,7 +98,7 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return cli.UsageError("classes: name a QUEUE with -state (qserver classes -help)")
 	}
 
-	report, err := readClasses(ctx, r, operands, *state)
+	report, err := readClasses(ctx, server, operands, *state)
 	if err != nil {
 		return err
 	}

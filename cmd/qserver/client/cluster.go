@@ -65,7 +65,7 @@ ADDRESS is the node's -cluster-listen address.
 // runCluster implements qserver cluster. Without operands, it prints the cluster's status. The actions add, remove and
 // lead are requests to a running node, whereas recover works on a stopped node's data directory.
 func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, r, asJSON := commonFlags("cluster", environ)
+	flags, server, asJSON := commonFlags("cluster", environ)
 	var recovery maintenance.RecoverOptions
 	flags.BoolVar(&recovery.Look, "look", false, "")
 	flags.BoolVar(&recovery.FromStore, "from-store", false, "")
@@ -76,9 +76,9 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 
 	if len(operands) == 0 {
 		if *asJSON {
-			return printClusterJSON(ctx, r, stdout)
+			return printClusterJSON(ctx, server, stdout)
 		}
-		return printClusterText(ctx, r, environ, stdout)
+		return printClusterText(ctx, server, environ, stdout)
 	}
 
 	action := operands[0]
@@ -105,7 +105,7 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 	if err := config.Address(&address)(operands[1]); err != nil {
 		return cli.UsageError("cluster %s %s: %w", action, operands[1], err)
 	}
-	return changeMembership(ctx, r, action, address, *asJSON, stdout)
+	return changeMembership(ctx, server, action, address, *asJSON, stdout)
 }
 
 // membershipChanges maps an action of qserver cluster to its request and the format of its confirmation.

@@ -22,7 +22,7 @@ var plainName = regexp.MustCompile(`^[\w.:/@%+,=-]+$`)
 // or if the server takes more than half a second.
 func QueueNames(ctx context.Context, words, environ []string, prefix string) (names []string) {
 	flags := cli.NewFlags("completion")
-	r := remote.NewServer(flags, environ)
+	server := remote.NewServer(flags, environ)
 	if err := setKnownFlags(flags, words); err != nil {
 		return nil
 	}
@@ -30,7 +30,7 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
 	const maxNames = 100
-	rows, _, err := fetchQueues(ctx, r, url.Values{"prefix": {prefix}}, maxNames)
+	rows, _, err := fetchQueues(ctx, server, url.Values{"prefix": {prefix}}, maxNames)
 	if err != nil {
 		return nil
 	}

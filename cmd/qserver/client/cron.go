@@ -64,26 +64,26 @@ func cron(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 	if len(args) > 0 {
 		action, args = args[0], args[1:]
 	}
-	flags, r, asJSON := commonFlags("cron", environ)
+	flags, server, asJSON := commonFlags("cron", environ)
 
 	switch action {
 	case "list":
 		if _, err := cli.Parse(flags, args); err != nil {
 			return err
 		}
-		return listSchedules(ctx, r, *asJSON, cli.NewScreen(stdout, environ))
+		return listSchedules(ctx, server, *asJSON, cli.NewScreen(stdout, environ))
 	case "add":
 		name, schedule, err := parseSchedule(flags, args)
 		if err != nil {
 			return err
 		}
-		return changeSchedule(ctx, r, action, name, schedule, *asJSON, stdout)
+		return changeSchedule(ctx, server, action, name, schedule, *asJSON, stdout)
 	case "remove", "run", "pause", "resume":
 		operands, err := cli.Parse(flags, args, "NAME")
 		if err != nil {
 			return err
 		}
-		return changeSchedule(ctx, r, action, operands[0], nil, *asJSON, stdout)
+		return changeSchedule(ctx, server, action, operands[0], nil, *asJSON, stdout)
 	case "-h", "-help", "--help":
 		return flag.ErrHelp
 	case "":

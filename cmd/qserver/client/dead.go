@@ -40,14 +40,14 @@ Use qserver redrive QUEUE to retry them.
 
 // dead implements qserver dead, which lists dead letters, either one by one or grouped by error.
 func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, r, asJSON := commonFlags("dead", environ)
+	flags, server, asJSON := commonFlags("dead", environ)
 	listMessages := flags.Bool("messages", false, "")
-	body := bulkRequest{State: "dead"}
-	body.registerJobFlags(flags) // -class and -search
-	body.registerIgnoreCaseFlag(flags)
-	flags.Func("error", "", func(text string) error { body.Filter.Error = &text; return nil })
-	flags.Func("group", "", nameFlag(&body.Filter.Group))
-	flags.Func("id", "", messageIDsFlag(&body.IDs))
+	selected := bulkRequest{State: "dead"}
+	selected.registerJobFlags(flags) // -class and -search
+	selected.registerIgnoreCaseFlag(flags)
+	flags.Func("error", "", func(text string) error { selected.Filter.Error = &text; return nil })
+	flags.Func("group", "", nameFlag(&selected.Filter.Group))
+	flags.Func("id", "", messageIDsFlag(&selected.IDs))
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
@@ -56,11 +56,11 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	}
 
 	// List single messages on request, or for a filter such as -search, which cannot be applied to the groups.
-	if *listMessages || body.hasPerMessageFilter() {
+	if *listMessages || selected.hasPerMessageFilter() {
 		if len(operands) != 1 {
 			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
 		}
-		found, err := body.writeSelected(ctx, r, operands[0], limit, *asJSON, stdout, stderr)
+		found, err := selected.writeSelected(ctx, server, operands[0], limit, *asJSON, stdout, stderr)
 		if err != nil {
 			return err
 		}
@@ -68,13 +68,13 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 			return nil
 		}
 		_, err = fmt.Fprintf(stdout, "no dead message in %s matches\n", cli.Quoted(operands[0]))
-		body.hintWiderSearch(stderr)
+		selected.hintWiderSearch(stderr)
 		return err
 	}
 
 	// Otherwise print one row for each error.
-	query := errorQuery{endpoint: "errors", queues: operands, class: body.Filter.Class, limit: limit}
-	list, err := fetchErrorGroups(ctx, r, query, stderr)
+	query := errorQuery{endpoint: "errors", queues: operands, class: selected.Filter.Class, limit: limit}
+	list, err := fetchErrorGroups(ctx, server, query, stderr)
 	if err != nil {
 		return err
 	}
@@ -87,14 +87,14 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return err
 	}
 	if len(groups) == 0 {
-		scopeText := ofClassText(body.Filter.Class)
+		scopeText := ofClassText(selected.Filter.Class)
 		if len(operands) == 1 {
 			scopeText += " in " + cli.Quoted(operands[0])
 		}
 		_, err := fmt.Fprintf(stdout, "no dead messages%s\n", scopeText)
 		return err
 	}
-	return writeErrors(cli.NewScreen(stdout, environ), groups, body.Filter.Class)
+	return writeErrors(cli.NewScreen(stdout, environ), groups, selected.Filter.Class)
 }
 
 func writeErrors(s cli.Screen, groups []apitypes.ErrorGroup, class *string) error {

@@ -37,7 +37,7 @@ message. The message is gone from qserver, so retry it with the framework's tool
 // failures implements qserver failures, which lists the job failures that a worker's framework has handled itself,
 // grouped by job class and error.
 func failures(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, r, asJSON := commonFlags("failures", environ)
+	flags, server, asJSON := commonFlags("failures", environ)
 	full := flags.Bool("full", false, "")
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
@@ -53,7 +53,7 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 	}
 
 	query := errorQuery{endpoint: "failures", queues: operands, class: selected.Filter.Class, limit: limit}
-	list, err := fetchErrorGroups(ctx, r, query, stderr)
+	list, err := fetchErrorGroups(ctx, server, query, stderr)
 	if err != nil {
 		return err
 	}

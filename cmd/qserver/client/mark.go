@@ -28,13 +28,13 @@ disappear shortly afterwards, qserver top mentions the marker.
 }
 
 func mark(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, r, asJSON := commonFlags("mark", environ)
+	flags, server, asJSON := commonFlags("mark", environ)
 	operands, err := cli.Parse(flags, args, "TEXT")
 	if err != nil {
 		return err
 	}
 
-	raw, err := requestJSON(ctx, r, http.MethodPost, "/api/v1/marks", apitypes.MarkRequest{Text: operands[0]})
+	raw, err := requestJSON(ctx, server, http.MethodPost, "/api/v1/marks", apitypes.MarkRequest{Text: operands[0]})
 	if err != nil {
 		return err
 	}

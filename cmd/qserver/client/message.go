@@ -21,15 +21,15 @@ import (
 
 // writeMessages prints the messages of a queue that match query, and returns how many it printed. Unless limit is 0, it
 // stops after that many, and says on stderr if there may be more. It modifies query.
-func writeMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, n int, asJSON bool, stdout, stderr io.Writer) (int, error) {
-	if n > 0 {
-		query.Set("limit", strconv.Itoa(min(n, maxPageSize)))
+func writeMessages(ctx context.Context, server *remote.Server, queue string, query url.Values, limit int, asJSON bool, stdout, stderr io.Writer) (int, error) {
+	if limit > 0 {
+		query.Set("limit", strconv.Itoa(min(limit, maxPageSize)))
 	}
 	write := writeJSONLines
 	if !asJSON {
 		write = writeMessageTexts
 	}
-	written, more, err := readMessages(ctx, r, queue, query, cmp.Or(n, math.MaxInt), stderr, func(rows []json.RawMessage) error {
+	written, more, err := readMessages(ctx, server, queue, query, cmp.Or(limit, math.MaxInt), stderr, func(rows []json.RawMessage) error {
 		return write(stdout, rows)
 	})
 	if err == nil && more {

@@ -53,7 +53,7 @@ func resumeCommand() cli.Command {
 
 // pause implements qserver pause, which stops the deliveries, the enqueues or both for a queue or a pattern of queues.
 func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, r, asJSON := commonFlags("pause", environ)
+	flags, server, asJSON := commonFlags("pause", environ)
 	var body apitypes.PauseRequest
 	flags.StringVar(&body.What, "what", "reserve", "")
 	flags.StringVar(&body.Reason, "reason", "", "")
@@ -72,16 +72,16 @@ func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) err
 	if length > 0 {
 		body.Until = length.String()
 	}
-	return changePause(ctx, r, operands[0], "pause", body, *asJSON, stdout)
+	return changePause(ctx, server, operands[0], "pause", body, *asJSON, stdout)
 }
 
 func resume(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, r, asJSON := commonFlags("resume", environ)
+	flags, server, asJSON := commonFlags("resume", environ)
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
 	}
-	return changePause(ctx, r, operands[0], "resume", nil, *asJSON, stdout)
+	return changePause(ctx, server, operands[0], "resume", nil, *asJSON, stdout)
 }
 
 // changePause pauses or resumes a queue or pattern, and prints its new state. action is "pause" or "resume".

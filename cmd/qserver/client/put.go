@@ -58,7 +58,7 @@ A shell's "while read" skips a body without a line end, so let the worker add it
 // put implements qserver put. It enqueues one message, whose body is an operand or all of standard input. With -lines,
 // it enqueues one for each line of standard input.
 func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, r, asJSON := commonFlags("put", environ)
+	flags, server, asJSON := commonFlags("put", environ)
 	lines := flags.Bool("lines", false, "")
 	raw := flags.Bool("raw", false, "")
 	var message newMessage
@@ -85,7 +85,7 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		ctx, stop := cli.Stoppable(ctx)
 		defer stop()
 		sender := lineSender{
-			server:   r,
+			server:   server,
 			queue:    queue,
 			template: message,
 			raw:      *raw,
@@ -102,13 +102,13 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 			fmt.Fprintln(stderr, `qserver: warning: the body is the character "-"; to enqueue standard input, omit BODY`)
 		}
 	} else {
-		limit := newBodyLimit(ctx, r, queue)
+		limit := newBodyLimit(ctx, server, queue)
 		message.Base64, err = readBody(os.Stdin, limit)
 		if err != nil {
 			return err
 		}
 	}
-	return putMessage(ctx, r, queue, message, *asJSON, stdout)
+	return putMessage(ctx, server, queue, message, *asJSON, stdout)
 }
 
 // putMessage enqueues one message and prints the result.

@@ -54,7 +54,7 @@ const shownRows = 10
 
 // showQueue implements qserver queue, which prints the details of one queue.
 func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, r, asJSON := commonFlags("queue", environ)
+	flags, server, asJSON := commonFlags("queue", environ)
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Wr
 	name := operands[0]
 
 	var report queueReport
-	if err := report.fetch(ctx, r, name); err != nil {
+	if err := report.fetch(ctx, server, name); err != nil {
 		return err
 	}
 

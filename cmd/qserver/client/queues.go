@@ -45,7 +45,7 @@ attempts and the number of retries.
 // queues implements qserver queues, which lists the queues with their counts and problems. An operand such as mail.*
 // selects names by prefix, and any other by substring.
 func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, r, asJSON := commonFlags("queues", environ)
+	flags, server, asJSON := commonFlags("queues", environ)
 	sort := flags.String("sort", "name", "")
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
@@ -62,7 +62,7 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 			query.Set("filter", operands[0])
 		}
 	}
-	rows, about, err := fetchQueues(ctx, r, query, limit)
+	rows, about, err := fetchQueues(ctx, server, query, limit)
 	if err != nil {
 		return err
 	}

@@ -46,10 +46,10 @@ not undone. Releasing a reserved message does not count as a failed attempt.
 // queue.
 func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, bulk := bulkFlags("redrive", environ, stdout, stderr)
-	var body bulkRequest
-	body.registerFlags(flags)
-	flags.StringVar(&body.To, "to", "", "")
-	flags.StringVar(&body.State, "state", "dead", "")
+	var request bulkRequest
+	request.registerFlags(flags)
+	flags.StringVar(&request.To, "to", "", "")
+	flags.StringVar(&request.State, "state", "dead", "")
 	remove := flags.Bool("delete", false, "")
 	stop := flags.Bool("stop", false, "")
 	operands, err := cli.Parse(flags, args, "QUEUE")
@@ -67,19 +67,19 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 
 	switch {
 	case *remove:
-		body.Do = "delete"
-	case body.State == "reserved" && body.To == "":
-		body.Do = "release"
+		request.Do = "delete"
+	case request.State == "reserved" && request.To == "":
+		request.Do = "release"
 	default:
-		body.Do = "redrive"
+		request.Do = "redrive"
 	}
 
 	// Ask before deleting, and before releasing jobs without -id, because workers may still be running them.
-	needsConfirmation := body.Do == "delete" || (body.Do == "release" && body.IDs == nil)
+	needsConfirmation := request.Do == "delete" || (request.Do == "release" && request.IDs == nil)
 	if !needsConfirmation {
 		bulk.yes = true
 	}
-	return bulk.run(ctx, &body)
+	return bulk.run(ctx, &request)
 }
 
 // stopActions cancels every running bulk action on a queue, and prints how many there were.

@@ -46,8 +46,8 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
 // -delete, it changes them. Otherwise it lists them, either one by one or grouped by error.
 func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, bulk := bulkFlags("retries", environ, stdout, stderr)
-	body := bulkRequest{State: apitypes.Retrying}
-	body.registerFlags(flags)
+	request := bulkRequest{State: apitypes.Retrying}
+	request.registerFlags(flags)
 	actionFlags := map[string]*bool{ // by the action's name in the API
 		"redrive": flags.Bool("now", false, ""),
 		"bury":    flags.Bool("bury", false, ""),
@@ -66,18 +66,18 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		if !*given {
 			continue
 		}
-		if body.Do != "" || *listMessages || limit > 0 {
+		if request.Do != "" || *listMessages || limit > 0 {
 			return cli.UsageError("retries: -now, -bury and -delete cannot be combined with each other, -messages or -n")
 		}
-		body.Do = action
+		request.Do = action
 	}
-	hasAction := body.Do != ""
+	hasAction := request.Do != ""
 	if bulk.dryRun && !hasAction {
 		return cli.UsageError("retries: -dry-run needs the action to preview: add -now, -bury or -delete")
 	}
 
 	// A filter such as -search implies -messages, because it cannot be applied to the groups.
-	wantsMessages := *listMessages || body.hasPerMessageFilter()
+	wantsMessages := *listMessages || request.hasPerMessageFilter()
 	needsQueue := hasAction || wantsMessages
 	if needsQueue && len(operands) == 0 {
 		return cli.UsageError("retries: name a QUEUE to list or change messages (qserver retries -help)")
@@ -85,25 +85,25 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 
 	if hasAction {
 		bulk.queue = operands[0]
-		if body.Do == "redrive" { // only -bury and -delete ask for confirmation
+		if request.Do == "redrive" { // only -bury and -delete ask for confirmation
 			bulk.yes = true
 		}
-		return bulk.run(ctx, &body)
+		return bulk.run(ctx, &request)
 	}
 
 	if wantsMessages {
-		found, err := body.writeSelected(ctx, bulk.server, operands[0], limit, bulk.asJSON, stdout, stderr)
+		found, err := request.writeSelected(ctx, bulk.server, operands[0], limit, bulk.asJSON, stdout, stderr)
 		if err != nil {
 			return err
 		}
 		if found == 0 && !bulk.asJSON {
-			return writeNoRetries(&body, stdout, stderr)
+			return writeNoRetries(&request, stdout, stderr)
 		}
 		return nil
 	}
 
 	// By default, print one row for each error.
-	query := errorQuery{endpoint: "retries", queues: operands, class: body.Filter.Class, limit: limit}
+	query := errorQuery{endpoint: "retries", queues: operands, class: request.Filter.Class, limit: limit}
 	list, err := fetchErrorGroups(ctx, bulk.server, query, stderr)
 	if err != nil {
 		return err
@@ -117,9 +117,9 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return err
 	}
 	if len(groups) == 0 {
-		return writeNoRetries(&body, stdout, stderr)
+		return writeNoRetries(&request, stdout, stderr)
 	}
-	return writeRetries(cli.NewScreen(stdout, environ), groups, body.Filter.Class)
+	return writeRetries(cli.NewScreen(stdout, environ), groups, request.Filter.Class)
 }
 
 func writeNoRetries(selected *bulkRequest, stdout, stderr io.Writer) error {

@@ -105,7 +105,7 @@ Run it against a slave to select a different master, which must share the same h
 // follow implements qserver follow, which asks a server to become a slave of the one at HOST:PORT. If it is the master,
 // the two swap roles. The server does the work; this only sends the request and prints the result.
 func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, r, asJSON := commonFlags("follow", environ)
+	flags, server, asJSON := commonFlags("follow", environ)
 	timeout := HandOverTimeout
 	flags.Func("timeout", "", config.Duration(&timeout, time.Millisecond, time.Minute))
 	operands, err := cli.Parse(flags, args, "HOST:PORT")
@@ -119,7 +119,7 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 
 	query := url.Values{"master": {to}, "timeout": {timeout.String()}}
 	uri := FollowPath + "?" + query.Encode()
-	raw, err := requestJSON(ctx, r, http.MethodPost, uri, nil)
+	raw, err := requestJSON(ctx, server, http.MethodPost, uri, nil)
 	if err != nil {
 		return err
 	}
@@ -132,6 +132,6 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return err
 	}
 
-	_, err = fmt.Fprintf(stdout, "%s (data directory %s) follows %s from record %d\n", r.Admin, got.Path, got.Master, got.LSN)
+	_, err = fmt.Fprintf(stdout, "%s (data directory %s) follows %s from record %d\n", server.Admin, got.Path, got.Master, got.LSN)
 	return err
 }

@@ -228,15 +228,15 @@ func findListedError(groups []apitypes.ErrorGroup, label string) (class, message
 
 // writeSelected prints the messages of a queue that match b's filters, and returns how many it printed. It stops after
 // limit messages, unless that is 0.
-func (b *bulkRequest) writeSelected(ctx context.Context, r *remote.Server, queue string, n int, asJSON bool, stdout, stderr io.Writer) (int, error) {
+func (b *bulkRequest) writeSelected(ctx context.Context, server *remote.Server, queue string, limit int, asJSON bool, stdout, stderr io.Writer) (int, error) {
 	// An older server would silently ignore -group.
-	if err := checkGroupFilter(ctx, r, b.Filter.Group); err != nil {
+	if err := checkGroupFilter(ctx, server, b.Filter.Group); err != nil {
 		return 0, err
 	}
 
 	// If -error was pasted from a listing, convert it to the text that the server stores.
-	if err := b.resolveErrorFilter(ctx, r, queue); err != nil {
+	if err := b.resolveErrorFilter(ctx, server, queue); err != nil {
 		return 0, err
 	}
-	return writeMessages(ctx, r, queue, b.query(), n, asJSON, stdout, stderr)
+	return writeMessages(ctx, server, queue, b.query(), limit, asJSON, stdout, stderr)
 }

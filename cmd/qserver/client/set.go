@@ -65,13 +65,13 @@ Use "none" to disable a limit or default inherited from a pattern.
 // set implements qserver set. Without operands, it lists all explicit settings. Given a queue or pattern, it applies
 // any NAME=VALUE operands to it, and prints the settings that are then in effect.
 func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, r, asJSON := commonFlags("set", environ)
+	flags, server, asJSON := commonFlags("set", environ)
 	operands, err := cli.ParseOperands(flags, args)
 	if err != nil {
 		return err
 	}
 	if len(operands) == 0 {
-		return listSettings(ctx, r, *asJSON, cli.NewScreen(stdout, environ))
+		return listSettings(ctx, server, *asJSON, cli.NewScreen(stdout, environ))
 	}
 
 	// A first operand such as lease=30s means that the queue was forgotten. With "--", it counts as a queue's name.
@@ -95,7 +95,7 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 		}
 	}
 
-	raw, err := requestJSON(ctx, r, method, scopePath(scope, "settings"), change)
+	raw, err := requestJSON(ctx, server, method, scopePath(scope, "settings"), change)
 	if err != nil {
 		return err
 	}

@@ -33,11 +33,11 @@ the output of qserver queues. For the nodes of a cluster, use qserver cluster.
 }
 
 func status(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, r, asJSON := commonFlags("status", environ)
+	flags, server, asJSON := commonFlags("status", environ)
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}
-	answer, err := fetchStatus(remote.ReportingOutages(ctx), r)
+	answer, err := fetchStatus(remote.ReportingOutages(ctx), server)
 	switch {
 	case answer.Status != nil && !*asJSON: // without a leader the queues are unavailable, but the node's status is still shown
 		return writeStatus(cli.NewScreen(stdout, environ), answer, err)

@@ -49,22 +49,22 @@ var sortKeys = map[byte]string{'t': "trouble", 'n': "name", 'r': "ready", 'd': "
 const topInterval = 2 * time.Second
 
 func top(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, r, asJSON := commonFlags("top", environ)
+	flags, server, asJSON := commonFlags("top", environ)
 	sort := flags.String("sort", "trouble", "")
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}
 	screen := cli.NewScreen(stdout, environ)
-	a := fetchTop(ctx, r, *sort)
+	a := fetchTop(ctx, server, *sort)
 	switch {
 	case a.err != nil:
 		return a.err
 	case *asJSON:
 		return json.NewEncoder(stdout).Encode(a)
 	case screen.Width == 0 || !term.IsTerminal(int(os.Stdin.Fd())):
-		return writeTop(screen, r.Admin, &a)
+		return writeTop(screen, server.Admin, &a)
 	}
-	return runTopDisplay(ctx, r, a, environ, stdout)
+	return runTopDisplay(ctx, server, a, environ, stdout)
 }
 
 // topReport is the result of one refresh: the server's responses or an error, and the requested sort order.
