@@ -25,17 +25,23 @@ func writeMessages(ctx context.Context, server *remote.Server, queue string, que
 	if limit > 0 {
 		query.Set("limit", strconv.Itoa(min(limit, maxPageSize)))
 	}
-	write := writeJSONLines
-	if !asJSON {
-		write = writeMessageTexts
+
+	writePage := func(rows []json.RawMessage) error {
+		if asJSON {
+			return writeJSONLines(stdout, rows)
+		}
+		return writeMessageTexts(stdout, rows)
 	}
-	written, more, err := readMessages(ctx, server, queue, query, cmp.Or(limit, math.MaxInt), stderr, func(rows []json.RawMessage) error {
-		return write(stdout, rows)
-	})
-	if err == nil && more {
+	maxMessages := cmp.Or(limit, math.MaxInt)
+	written, more, err := readMessages(ctx, server, queue, query, maxMessages, stderr, writePage)
+	if err != nil {
+		return written, err
+	}
+
+	if more {
 		fmt.Fprintf(stderr, "stopped after %d %s %s, and there may be more; -n 0 lists all\n", written, query.Get("state"), cli.Plural(written, "message"))
 	}
-	return written, err
+	return written, nil
 }
 
 // readMessages requests up to limit messages of a queue that match query, and calls use with each page of them. n is
