@@ -49,10 +49,13 @@ type bodyWaiter struct {
 	ready chan struct{} // closed when the memory is granted or the server closes
 }
 
-// take charges n more bytes to c, and blocks until they are available. It returns false if the server is closing. The
-// caller must not hold dispatcher.mu, which c.prepareToBlock may take.
+// take charges n more bytes of the memory budget to the client c, and blocks until they are available. It returns false
+// if the server is closing. The caller must not hold dispatcher.mu, which c.prepareToBlock may take.
 func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 	m.mu.Lock()
+
+	// Grant the bytes at once if they fit. One peer at a time may exceed the budget, because half-received bodies that
+	// all wait for more memory would deadlock.
 	mayExceedBudget := m.closed || c == m.overdraftPeer
 	if mayExceedBudget || m.shortfallLocked(n, m.held[c]+n) <= 0 {
 		defer m.mu.Unlock()
@@ -187,8 +190,9 @@ func (m *bodyMemory) watch() {
 	}
 }
 
-// slowPeersLocked returns the overdue peers to disconnect, furthest behind first, but no more than the first waiter
-// needs.
+// slowPeersLocked chooses which clients to disconnect so that the first one that waits for memory can proceed. The
+// candidates hold memory and have missed their transfer deadline. It returns only as many as are needed, the most
+// overdue first.
 func (m *bodyMemory) slowPeersLocked() (slow []bodyPeer) {
 	if len(m.waiting) == 0 {
 		return nil

@@ -39,6 +39,7 @@ func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, er
 		return c.session.Enqueue(queue, *req)
 	}
 
+	// The connection remembers the refusals of its latest bulk only.
 	bulkID := maphash.Bytes(bulkSeed, bulkName)
 	refused := &c.ext.refused
 	if refused.id != bulkID {

@@ -51,8 +51,9 @@ func (d *dispatcher) countSingleConnRounds() {
 	}
 }
 
-// busyPollInput busy polls for up to busyPollTime if c is the only busy connection, and reports whether it read any
-// input. It runs on c's own goroutine, without a lock. c must have a dispatcher.
+// busyPollInput spins for up to busyPollTime until c's next command arrives, which saves the cost of waking a sleeping
+// thread. It does so only if c is the server's one busy connection, and reports whether it read any input. It runs on
+// c's own goroutine, without a lock. c must have a dispatcher.
 func (c *conn) busyPollInput() bool {
 	d := c.dispatcher
 	if d.busyPoller.pollingConn.Load() != c {
@@ -61,7 +62,8 @@ func (c *conn) busyPollInput() bool {
 	}
 
 	if !c.lowWaterRaised {
-		// Otherwise each command would also wake threads that wait for sockets, on a core that the client may need.
+		// Raise the socket's low-water mark, so that epoll ignores small commands. Each would otherwise wake a thread,
+		// on a core that the client may need.
 		const wakeAtBytes = 32 << 10
 		c.lowWaterRaised = true
 		c.sock.setLowWater(wakeAtBytes)

@@ -52,15 +52,20 @@ const (
 	crowdDoublings = 3
 )
 
-// recordCommit records a group commit, and decides whether producers now share one dispatcher or stay spread.
-// worthGathering means that the group is large and the disk fast.
+// recordCommit records that conns connections have shared a commit, and returns whether producers should now gather on
+// one event loop or stay spread over all. worthGathering means that the group is large and the disk fast. now is the
+// time since the server's start.
+//
+// The policy finds the faster arrangement by trials: it measures throughput in short windows, and now and then uses the
+// other arrangement for comparison.
 func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Duration) arrangement {
 	if now-p.suitableUntil > crowdMemory { // earlier trials are too old to count
 		*p = crowdPolicy{}
 	}
 
+	// Count the commit, unless no recent group was worth gathering. In that case, restart the window and any trial.
 	p.windowConns += conns
-	if now >= p.suitableUntil { // an interrupted trial begins again
+	if now >= p.suitableUntil {
 		p.windowStart = now
 		p.windowConns = 0
 		p.step = min(p.step, stepBefore-1)
@@ -107,11 +112,12 @@ func (p *crowdPolicy) arrangementAt(now time.Duration) arrangement {
 	return crowdGathered
 }
 
-// endWindow records a window's throughput and advances the trial. After the last window, it compares the other
-// arrangement with the mean of the windows before and after. A first win repeats the trial, a second switches the
-// arrangement, and a loss postpones the next trial.
+// endWindow records the throughput of a finished measuring window. A trial is a series of windows that finds out
+// whether producers are faster on one event loop or spread over all: it measures the usual arrangement, the other one,
+// and the usual one again. If the other one wins, the trial is repeated, and a second win makes it the usual one. A
+// loss postpones the next trial.
 func (p *crowdPolicy) endWindow(rate float64) {
-	inTrial := p.step >= 0
+	inTrial := p.step >= 0 // a negative step counts down to the next trial
 	if inTrial {
 		p.rates[p.step] = rate
 	}

@@ -5,11 +5,14 @@ package memcache
 import "time"
 
 // watch is the dispatcher's watchdog goroutine. If one connection has occupied the event loop for a whole period, it
-// starts a new goroutine for the loop. It also updates d.saturated. It exits after three idle periods, and the next
-// round restarts it.
+// starts a new goroutine for the loop. It also sets d.saturated if the loop never gets to sleep. It exits after three
+// idle periods, and startRound restarts it.
 func (d *dispatcher) watch() {
 	period := maxTurn
-	if d.crowd != nil { // the runtime may need another 20 ms to replace a thread that is in an fsync
+
+	// Check the producers' dedicated loop more often. It runs fsyncs itself, and the runtime may need another 20 ms to
+	// replace a thread that is in one.
+	if d.crowd != nil {
 		period /= 2
 	}
 
@@ -26,7 +29,7 @@ func (d *dispatcher) watch() {
 			idlePeriods = 0
 		} else {
 			idlePeriods++
-			if d.serving { // still the same connection
+			if d.serving { // stuck on the same connection, so hand the loop to a new goroutine
 				d.turnOverran.Store(true)
 				d.passTurnLocked()
 			}

@@ -31,8 +31,10 @@ func (c *conn) metaGet(m *wire.Meta) {
 	}
 }
 
-// metaTouch sets the lease of a reserved message. It does not load the message, so it refuses flags that describe it.
+// metaTouch handles a meta get that has a time but asks for no value, such as `mg jobs T60`. It sets the lease of a
+// message that is already reserved.
 func (c *conn) metaTouch(m *wire.Meta) {
+	// The message is not loaded, so refuse the flags that ask for its properties or for a peek.
 	if m.HasAny("cfhlsu") {
 		c.rejectCommand(wire.ErrFlag)
 		return
@@ -64,7 +66,7 @@ func (c *conn) metaTouch(m *wire.Meta) {
 	}
 
 	c.counts[touchHits]++
-	c.replyMeta("HD", &wire.Item{Lease: lease}) // q hides only the miss of mg
+	c.replyMeta("HD", &wire.Item{Lease: lease}) // success, which even a quiet mg reports
 }
 
 // replyMetaMiss replies EN to a get that found nothing, unless the get is quiet.
@@ -153,7 +155,9 @@ func (c *conn) metaReserve(m *wire.Meta) {
 	c.runMetaReserve(m, lease)
 }
 
-// runMetaReserve fetches the message for a valid mg, whose key is in c.cmd.Key. It replies, or sets up a wait.
+// runMetaReserve serves a validated meta get, such as `mg jobs v`, whose key is in c.cmd.Key. It replies with a message
+// or a miss, or sets up a wait for a message. A quiet get is one part of a pipelined multi-get, whose state is in
+// c.ext.gets.
 func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 	key := &c.cmd.Key
 	gets := &c.ext.gets
@@ -166,6 +170,7 @@ func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 		return
 	}
 
+	// Apply close, abort or open, which ack or release this connection's earlier messages.
 	line := gets.lineFor(quiet)
 	fetchesNothing, ok := c.endEarlierReservations(line, key)
 	if !ok {
@@ -179,7 +184,7 @@ func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 
 	delivery, found, err := c.fetchOne(line, key, lease)
 	if missed := err == nil && !found; missed {
-		mayWait := quiet || c.waitTimeout(key) > 0
+		mayWait := quiet || c.waitTimeout(key) > 0 // a quiet get may wait later, at the mn that ends its pipeline
 		if mayWait {
 			c.metaWait(m, quiet)
 			return

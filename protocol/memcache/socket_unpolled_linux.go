@@ -24,14 +24,14 @@ type unpolledConn struct {
 	raw  syscall.RawConn // of file
 }
 
-// leavePoller takes c's socket out of the runtime's poller. Go does that only when it closes a descriptor, so the
-// socket moves to a duplicate. If none is available, it stays. The caller owns c, holds c.handoffMu, and has taken c
-// off its dispatcher's list.
+// leavePoller takes c's socket out of the Go runtime's network poller, where each packet would wake an idle thread. Go
+// does that only when it closes a descriptor, so c switches to a duplicate and closes the original. If duplicating
+// fails, nothing changes. The caller owns c, holds c.handoffMu, and has taken c off its dispatcher's list.
 func (c *conn) leavePoller() {
 	switch nc := c.nc.(type) {
 	case *net.TCPConn, *net.UnixConn: // always in the poller
 	case *unpolledConn:
-		alreadyLeft := nc.direct(func(uintptr) {})
+		alreadyLeft := nc.direct(func(uintptr) {}) // a direct call succeeds only outside the poller
 		if alreadyLeft {
 			return
 		}

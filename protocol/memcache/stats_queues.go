@@ -51,8 +51,8 @@ func (c *conn) statQueue(q *storage.QueueStats, kestrel bool) {
 // for part of the name. The space before it must stay, because python-memcached expects three fields.
 func (c *conn) statQueueName(q *storage.QueueStats) { c.stat(q.Name, "") }
 
-// namedQueueStats replies with the statistics of the named queues that exist, or of all queues if names is empty. If it
-// returns false, it has replied with an error or the connection is closing.
+// namedQueueStats handles `stats queues [NAME...]`. It replies with the statistics of the named queues that exist, or
+// of all queues if names is empty. If it returns false, it has replied with an error or the connection is closing.
 func (c *conn) namedQueueStats(names []byte) bool {
 	var queues [][]byte
 	for word, rest := wire.CutWord(names); len(word) > 0; word, rest = wire.CutWord(rest) {
@@ -100,8 +100,8 @@ func (c *conn) dumpStats() {
 	}
 }
 
-// queueNumbers emits a queue's statistics, using Kestrel's names where they exist. If kestrel is true, age is in
-// milliseconds, as Kestrel's clients and monitors expect. Otherwise it is in seconds, as in memcached.
+// queueNumbers emits a queue's statistics, using the names of the queue server Kestrel where they exist. If kestrel is
+// true, age is in milliseconds, as Kestrel's clients and monitors expect. Otherwise it is in seconds, as in memcached.
 func queueNumbers(q *storage.QueueStats, kestrel bool, emit func(name string, n int64)) {
 	emit("items", q.Items)
 	emit("ready", q.Ready)

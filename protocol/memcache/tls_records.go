@@ -42,8 +42,8 @@ func recordsOf(nc net.Conn) *records {
 	return r
 }
 
-// read fills p from the complete records that have arrived. If there is none, it waits for one, or returns errAgain if
-// try is true. An error that follows some input is left for the next call.
+// read fills p with the plaintext of the complete TLS records that have arrived. If there is none, it waits for one, or
+// returns errAgain if try is true. An error that follows some input is left for the next call.
 func (r *records) read(p []byte, try bool) (n int, err error) {
 	if r.err != nil {
 		return 0, r.err
@@ -67,7 +67,7 @@ func (r *records) read(p []byte, try bool) (n int, err error) {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 	// A later read may succeed.
 	case err != nil:
-		r.err = err
+		r.err = err // crypto/tls reports some errors only once
 	}
 
 	if n > 0 {

@@ -122,8 +122,9 @@ func (c *Command) ParseStore(allowed OptionSet, plain bool, maxItem int64) error
 	return nil
 }
 
-// parseStore parses the arguments for ParseStore. It checks the length first, which the caller needs to discard the
-// body after any other error.
+// parseStore parses the arguments of a set or a similar command into c:
+// `<key> <flags> <exptime> <length> [<cas>] [noreply]`. The key may have the options in allowed. If plain is true, the
+// whole key is the queue's name.
 func (c *Command) parseStore(allowed OptionSet, plain bool) error {
 	key, rest := CutWord(c.Args)
 	flags, rest := CutWord(rest)
@@ -135,6 +136,7 @@ func (c *Command) parseStore(allowed OptionSet, plain bool) error {
 	}
 	noReply, rest := CutWord(rest)
 
+	// Check the length first: the caller needs it to discard the body after any other error.
 	var ok bool
 	c.Length, ok = parseLength(length)
 	if !ok {

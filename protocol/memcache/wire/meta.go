@@ -65,7 +65,8 @@ func (m *Meta) Hint() []byte { return m.hint }
 // HasAny reports whether the command has at least one of the flags.
 func (m *Meta) HasAny(flags string) bool { return m.givenFlags&lettersOf(flags) != 0 }
 
-// Parse parses `<key> <flag>*`, or `<key> <length> <flag>*` for ms. Call ParseKey afterwards to validate the key.
+// Parse parses the arguments of a meta command into m: `<key> <flag>*`, or `<key> <length> <flag>*` for ms. A flag is a
+// letter with an optional value, as in `jobs v T60`. Call ParseKey afterwards to validate the key.
 func (m *Meta) Parse(verb Verb, args []byte) error {
 	*m = Meta{keyBuffer: m.keyBuffer, Delta: 1}
 	m.Key, m.flagWords = CutWord(args)
@@ -99,7 +100,7 @@ func (m *Meta) Parse(verb Verb, args []byte) error {
 	return nil
 }
 
-// parseFlag parses the value of one flag.
+// parseFlag validates the value of one flag of a meta command, such as the 60 of T60, and stores it in m.
 func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 	ok := true
 	switch flag {
@@ -120,7 +121,7 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 		m.options = value
 	case 'P':
 		m.hint = value
-	case 'O':
+	case 'O': // an opaque token, which the reply echoes
 		if len(value) > maxOpaque {
 			return ErrOpaque
 		}
@@ -158,7 +159,9 @@ func (m *Meta) parseMode(value []byte, modes string, wrong error) error {
 	return wrong
 }
 
-// ParseKey parses the command's key into k, together with the options of L. k is valid until the next call.
+// ParseKey parses the command's key into k, together with the options that the flag L lists: `jobs Lt=500,open` means
+// the same as `jobs/t=500/open`. An option that is not in allowed is an error. plain means that the server takes the
+// whole key as the queue's name, so that only L can give options. k is valid until the next call.
 func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 	// The flag I releases the message, so the options of a release are valid with it. With T-1 it buries instead.
 	releases := m.Has('I') && m.Exptime != -1
@@ -180,6 +183,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		return k.Parse(m.Key, allowed, plain)
 	}
 
+	// Otherwise assemble the full key in a buffer that is reused between commands.
 	key, err := m.appendDecodedKey(m.keyBuffer[:0])
 	if err != nil {
 		return err
@@ -189,6 +193,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		return ErrFormat
 	}
 
+	// Refuse a client that relies on options in a plain key, because it would silently use the wrong queue.
 	nameLength := len(key)
 	if plain && needsKeyOptions(key, m.options, hasOptionList) {
 		*k = Key{Raw: key, Name: key}
@@ -269,7 +274,8 @@ func (m *Meta) AppendValue(b []byte, it *Item) []byte {
 	return append(m.appendFlags(b, it), '\r', '\n')
 }
 
-// appendFlags appends the flags that the request asks for, in its order. Those that describe a message need an item.
+// appendFlags appends to a reply the flags that the request asks for, in its order. For `mg jobs k s`, that may be "
+// kjobs s5": the key and the message's size. If item is nil, the flags that describe a message are left out.
 func (m *Meta) appendFlags(b []byte, item *Item) []byte {
 	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
 		flag := word[0]

@@ -54,7 +54,7 @@ func verbOf(word []byte) Verb {
 	return lowerVerb(lower[:len(word)])
 }
 
-// lowerVerb is verbOf for lower-case words only.
+// lowerVerb returns the verb for a command's lower-case name, or VerbUnknown if there is no such command.
 func lowerVerb(word []byte) Verb {
 	switch string(word) {
 	case "":
