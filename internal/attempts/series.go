@@ -24,8 +24,9 @@ type point struct {
 	runMS             float64 // of the successes
 }
 
-// add counts an attempt in the newest point. It starts a new point every pointEvery, and after a mark. firstSinceMark
-// must be true if the series is empty. markedAt is the time of the last mark, in Unix ms.
+// add counts a finished attempt in the newest point of a job class's history. It starts a new point every pointEvery
+// ms, and after a mark, which records a deploy, so that no point mixes attempts from before and after it. markedAt is
+// the time of the last mark, in Unix ms. firstSinceMark must also be true if the series is empty.
 func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
 	at := max(e.Time, markedAt+1)
 	if len(*s) > 0 {
@@ -35,7 +36,7 @@ func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
 	startsPoint := firstSinceMark || at/pointEvery != s.newest().at/pointEvery
 	if startsPoint {
 		if len(*s) == maxPoints {
-			*s = s.shrink(at, markedAt)
+			*s = s.shrink(at, markedAt) // drops an expired point, or merges two
 		}
 		*s = append(*s, point{})
 	}

@@ -45,7 +45,8 @@ type queueRows struct {
 
 func (q *queueRows) isIdle(now int64) bool { return now-q.lastAttempt >= idleAfter }
 
-// rowFor returns the row that counts an attempt, or nil if too many queues are active.
+// rowFor returns the row of statistics in which to count an attempt of this queue and job class, and creates it if
+// necessary. It returns nil if the queue is new, and the table is full of queues that cannot be evicted.
 func (t *table) rowFor(queue string, class *name, now int64) *row {
 	q := t.queues[queue]
 	if q == nil {
@@ -67,7 +68,7 @@ func (t *table) rowFor(queue string, class *name, now int64) *row {
 		return r
 	}
 
-	// The classes that get no row of their own share one.
+	// The class is unknown, or the table has no room for it. All such classes of a queue share one row.
 	if q.other == nil {
 		q.other = &row{rowKey: rowKey{q, &t.names.unknown}}
 	}
@@ -103,6 +104,7 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 		return false
 	}
 
+	// Each row yields only to a class with enough attempts. Choose among the rows for which this class has enough.
 	var victim *row
 	minNeeded := int64(maxWeight)
 	for _, r := range t.rows {

@@ -68,6 +68,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 	}
 	r.head = slices.Clone(r.buf)
 
+	// The first frame is the header, in JSON. r.head keeps the raw bytes up to its end, for Copy.
 	kind, payload, err := r.readFrame()
 	if err != nil {
 		return nil, err
@@ -150,7 +151,8 @@ func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
 func (r *Reader) forEachFrame(step string, progress Progress, use func(payload []byte, size int) error) error {
 	const progressSize = 2 * 8 // a count and a total
 
-	// The tree frame announces the tree's size, data frames carry the tree, and the end frame follows.
+	// A backup holds the store's tree file. The tree frame announces its size, data frames carry it in chunks, and the
+	// end frame follows.
 	var treeOffset int64
 	for {
 		kind, payload, err := r.readFrame()
@@ -231,7 +233,8 @@ const unpackers = 4
 // decoderSlack keeps the decoder on its fast path, which needs room for another whole block unless the frame states its size.
 const decoderSlack = 128<<10 + 64
 
-// Unpack writes the tree to w. No write is in progress when it returns.
+// Unpack decompresses the store's tree file from the backup, and writes it to w. No write is in progress when it
+// returns.
 func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(unpackers), zstd.WithDecoderMaxMemory(maxPayload))
 	if err != nil {

@@ -30,10 +30,12 @@ var enabled atomic.Bool
 // settings belong to the program, so only package main may call this.
 func EnablePostponeGC(on bool) (was bool) { return enabled.Swap(on) }
 
-// PostponeGC is for large copies inside a library, which cannot be split into chunks. It completes a garbage collection
-// and starts no other until resume is called, or until the process has grown by size bytes plus some slack and has
-// reached its memory limit, if it has one. It does nothing without EnablePostponeGC. It is safe for concurrent use.
-// Call resume exactly once.
+// PostponeGC keeps the garbage collector from running during a large copy that cannot be split into chunks, such as one
+// inside a library. A collection would stop all goroutines until that copy ends.
+//
+// It completes a garbage collection and starts no other until resume is called, or until the process has grown by size
+// bytes plus some slack and has reached its memory limit, if it has one. It does nothing without EnablePostponeGC. It
+// is safe for concurrent use. Call resume exactly once.
 func PostponeGC(size int64) (resume func()) {
 	if !enabled.Load() {
 		return func() {}

@@ -11,13 +11,15 @@ var mailJobs = []string{"ActionMailer::MailDeliveryJob", "ActionMailer::Delivery
 // deliveryMethods are the third argument of every delivery job, and so identify one that an application has defined.
 var deliveryMethods = []string{"deliver_now", "deliver_now!"}
 
-// recognizeActiveJob returns the job in an ActiveJob payload, or nil if it finds none. A mail job gets the class Mailer#method.
+// recognizeActiveJob returns the job in a payload of Rails' ActiveJob, such as
+// `{"job_class":"SyncJob","job_id":"…","arguments":[7]}`, or nil if it finds none. A mail job gets the class
+// Mailer#method.
 func recognizeActiveJob(payload *node) *parsedJob {
 	job := &parsedJob{framework: "ActiveJob", class: payload.get("job_class").completeString(), id: payload.get("job_id").completeString()}
 	if job.class == "" || payload.get("job_id") == nil {
 		return nil
 	}
-	// A recurring task's trigger from clients/ruby runs this class.
+	// clients/ruby starts a recurring task through a wrapper job. Report the class that the wrapper runs.
 	if class := payload.get("qserver_class").completeString(); class != "" {
 		job.setRecurringTask(class, payload.get("arguments"))
 		return job
@@ -45,6 +47,8 @@ func recognizeActiveJob(payload *node) *parsedJob {
 		// The body is cut off before the names that make up the class.
 		return nil
 	}
+
+	// The parameters' names later decide which positional arguments are masked as secrets.
 	job.parameters = nameArguments(payload.get("qserver_parameters"), positional.members())
 
 	job.addActiveJobArguments(arguments)
@@ -78,8 +82,9 @@ func (c *parsedJob) addActiveJobArguments(arguments *node) {
 	}
 }
 
-// nameArguments pairs arguments with the list of their parameters' names that clients/ruby adds. The last name applies
-// to all further arguments. The unparsed rest of a long list gets the names of all its elements.
+// nameArguments gives a job's positional arguments the names of their parameters, so that secrets can be masked by
+// name. parameters is the list that clients/ruby adds to the payload, such as ["user", "password"]. Its last name
+// applies to all further arguments.
 func nameArguments(parameters *node, arguments []field) (named []field) {
 	var names []string
 	for f := range parameters.allFields {
@@ -95,6 +100,9 @@ func nameArguments(parameters *node, arguments []field) (named []field) {
 	for i, argument := range arguments {
 		nameIndex := min(i, len(names)-1)
 		name := shorten(names[nameIndex], maxTextName)
+
+		// The rest of a long list is a single unparsed value. It gets all the remaining names, since any may be a
+		// secret's.
 		if argument.value.is(unparsed) && i < len(names) {
 			name = strings.Join(names[i:], " ")
 		}
@@ -111,7 +119,8 @@ func nameArguments(parameters *node, arguments []field) (named []field) {
 	return named
 }
 
-// deserialize replaces ActiveJob's markers with the values that they stand for.
+// deserialize rewrites n and its descendants for display, replacing ActiveJob's "_aj_" markers with the Ruby values
+// that they stand for. For example, {"_aj_globalid":"gid://app/User/7"} becomes gid://app/User/7.
 func deserialize(n *node) {
 	if len(n.fields) == 0 {
 		return
@@ -134,11 +143,11 @@ func deserialize(n *node) {
 		n.kind, n.text = literal, globalID
 	case class == "Symbol" && value != nil:
 		n.kind, n.text = literal, ":"+value.text
-	case class != "" && valueSuffices:
+	case class != "" && valueSuffices: // displayed as Class(value)
 		n.kind = instance
 		n.text = class
 		n.fields = []field{{value: value}}
-	case class != "":
+	case class != "": // displayed as Class {name: value}
 		n.text = class
 	}
 }

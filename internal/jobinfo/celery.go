@@ -26,10 +26,12 @@ func recognizeCelery(payload *node) *parsedJob {
 	return task
 }
 
-// addCeleryArguments adds a task's positional and keyword arguments, each from its header or else from the body.
+// addCeleryArguments adds a Celery task's positional and keyword arguments to c. A message has both twice: as values in
+// its body, and as text for display, such as "(7, 'a')", in the headers argsrepr and kwargsrepr. The headers are
+// preferred, because the producer may have masked secrets in them.
 func (c *parsedJob) addCeleryArguments(headers *node, body *celeryBody) {
 	payload := body.payload
-	canListBody := !payload.partial && body.binaryParser() == nil
+	canListBody := !payload.partial && body.binaryParser() == nil // complete, and neither pickle nor msgpack
 	for i, part := range celeryParts {
 		// Celery writes "..." where it shortens a header. The body's value replaces such a header only if the two agree
 		// otherwise, because any other difference may be a mask.

@@ -16,13 +16,14 @@ func markPythonSyntax(n *node) *node {
 
 var pythonLiterals = map[string]string{"null": "None", "true": "True", "false": "False"}
 
-// pythonValue returns what Python writes for a constant, or for kombu's JSON of a Decimal or UUID. For other values it returns n.
+// pythonValue converts a JSON value of a Celery task to the form in which Python prints it, such as None for null, or
+// Decimal('1.5') for an encoded decimal. It handles constants, decimals and UUIDs, and returns any other n unchanged.
 func pythonValue(n *node) *node {
 	if n.is(literal) && pythonLiterals[n.text] != "" {
 		return &node{text: pythonLiterals[n.text]}
 	}
 
-	// kombu writes {"__type__": …, "__value__": …}.
+	// kombu, Celery's messaging library, encodes such types as {"__type__": …, "__value__": …}.
 	if !n.is(object) || len(n.fields) != 2 || n.partial {
 		return n
 	}

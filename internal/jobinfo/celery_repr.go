@@ -76,8 +76,8 @@ func (m *reprMatcher) matchValue(n *node, level int) bool {
 	return m.consume("(") && m.matchElements(n, level) && (m.consume(")") || m.consume(",)"))
 }
 
-// matchElements consumes the comma-separated elements of the container n, and reports whether they match. At the
-// nesting level reprLevels, Celery writes "..." in their place.
+// matchElements reports whether the Python text in m continues with the elements of the list or object n, such as
+// `1, 2` or `'a': 1`, and consumes them. level is n's nesting depth. At reprLevels, Celery writes "..." in their place.
 func (m *reprMatcher) matchElements(n *node, level int) bool {
 	if level == reprLevels {
 		m.shortened = true

@@ -43,11 +43,14 @@ func (d *decoder) decodeNested(text string) {
 
 var syntaxBytes = newByteSet(`"'\[]{}aOC`)
 
-// decodeText copies free text and the JSON and serialized PHP in it. With escaped, strings have escapes even outside of JSON.
+// decodeText copies text to d.out, and decodes any JSON strings and serialized PHP in it, so that a search sees values
+// rather than their encoding. For example, `got {"a":"caf\u00e9"}` becomes `got {"a":"café"}`. escaped means that
+// double-quoted strings have backslash escapes even outside of JSON.
 func (d *decoder) decodeText(text string, escaped bool) {
 	jsonDepth := 0
 	afterQuote := escaped
 	for {
+		// Copy up to the next byte that may belong to an encoding.
 		plainLen := syntaxBytes.index(text)
 		d.out.WriteString(text[:plainLen])
 		text = text[plainLen:]
@@ -134,7 +137,8 @@ func decodeEscapes(text string) string {
 	}
 }
 
-// writeEscape decodes the escape of JSON or of a listing that follows a backslash, and returns the text after it.
+// writeEscape decodes one backslash escape, writes its character to b, and returns the text after it. text starts after
+// the backslash, as in `n…` or `u00e9…`. It knows the escapes of JSON and those of Go, which job listings use.
 func writeEscape(b *strings.Builder, text string) (rest string) {
 	if r, size := unicodeEscape(text); size > 0 {
 		b.WriteRune(r)

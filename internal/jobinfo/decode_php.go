@@ -12,7 +12,8 @@ type phpToken struct {
 	rest string // what follows the token
 }
 
-// phpHeader reads the start of a token, such as `i:18;` or `s:4:"`. The result's text is the number in it.
+// phpHeader reads the start of a value in PHP's serialize format, such as `i:18;` or `s:4:"`. The result holds the
+// type's letter, the number and the remaining text. It is the zero phpToken if text starts with anything else.
 func phpHeader(text string) phpToken {
 	if strings.HasPrefix(text, "N;") {
 		return phpToken{tag: 'N', rest: text[2:]}
@@ -92,8 +93,9 @@ type phpLevel struct {
 	isMap  bool // its keys are not 0, 1, …
 }
 
-// decodePHP copies the classes, keys, strings and numbers of the serialized value with which text starts, and returns the text after it.
-// For example, a:1:{s:3:"ids";a:1:{i:0;i:18;}} becomes {"ids";{18;}}.
+// decodePHP writes to d.out the classes, keys, strings and numbers of the serialized PHP value with which text starts,
+// and returns the text after it. For example, a:1:{s:3:"ids";a:1:{i:0;i:18;}} becomes {"ids";{18;}}. A search then
+// cannot match a length or a list's index.
 func (d *decoder) decodePHP(text string) (rest string) {
 	levels := make([]phpLevel, 1, 16) // the top level, and then each open container
 	for text != "" {
@@ -108,7 +110,7 @@ func (d *decoder) decodePHP(text string) (rest string) {
 		// Copy what is not a token byte by byte, such as a closing brace or the job log's mask. A mask after a key
 		// counts as that key's value.
 		if token.tag == 0 {
-			if isCutHeader(text) {
+			if isCutHeader(text) { // the text was cut off inside a token, as in s:18
 				return ""
 			}
 			if text[0] == '}' {

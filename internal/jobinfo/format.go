@@ -11,7 +11,8 @@ import (
 
 const ellipsis = "…"
 
-// format renders the job for listings, within maxArguments, maxValue and maxOutput.
+// format converts the job to the printable form that the API lists. It limits the number of arguments, the length of
+// each and their total length, and sets Truncated if anything is left out.
 func (c *parsedJob) format() *apitypes.Job {
 	job := &apitypes.Job{
 		Framework: c.framework,
@@ -89,7 +90,8 @@ type lineWriter struct {
 	omitted     []field // what the abbreviations have left out
 }
 
-// writeValue writes n, which must not be nil. For a search, it also collects n.omitted in l.omitted.
+// writeValue appends a parsed value to the line, as in "text", [1, 2], User(7) or Point {x: 1}. n must not be nil. If
+// the line is built for a search, it also collects in l.omitted the parts that this short form leaves out.
 func (l *lineWriter) writeValue(n *node) {
 	// Switch to Python's syntax for this value and all that it contains.
 	if n.python && !l.python && !l.neutral {
@@ -118,7 +120,7 @@ func (l *lineWriter) writeValue(n *node) {
 	switch n.kind {
 	case literal:
 		l.writeUnquoted(l.maskedText(n))
-		l.closeValue(n, "")
+		l.closeValue(n, "") // adds an ellipsis if the value was cut off
 	case quoted:
 		l.writeQuoted(n)
 	case list:
@@ -192,7 +194,8 @@ func (l *lineWriter) writeArguments(arguments []field) {
 	l.writeFields(&node{kind: list, fields: arguments})
 }
 
-// writeFields writes the fields of n, separated by commas. With a masker, it replaces secrets and shortens long containers.
+// writeFields writes the contents of a list or object without its brackets, as in `1, 2` or `x: 1, y: 2`. If l has a
+// masker, the line is for the job log, so it also replaces secrets and shortens long containers.
 func (l *lineWriter) writeFields(n *node) {
 	count := 0
 	var previous *node

@@ -35,7 +35,9 @@ func (p *jsonParser) consume(c byte) bool {
 	return true
 }
 
-// readValue reads the next value. It returns nil if none starts here, if it is nested too deeply, or at p.limit.
+// readValue parses the next JSON value, which lies inside depth containers. A string or container that is cut off is
+// marked partial. It returns nil if no value starts here, if it is nested too deeply, or once p.limit values have been
+// read.
 func (p *jsonParser) readValue(depth int) *node {
 	p.values++
 	switch {
@@ -50,6 +52,7 @@ func (p *jsonParser) readValue(depth int) *node {
 		return p.readContainer(object, '}', depth)
 	}
 
+	// Anything else must be a number, true, false or null.
 	end := literalBytes.prefixLen(p.rest)
 	if end == len(p.rest) && depth > 0 { // a number at the end may lack digits
 		return nil
@@ -208,12 +211,13 @@ func (n *node) allFields(yield func(field) bool) {
 			continue
 		}
 
+		// This field holds the remaining elements as JSON text, such as `4,5,6`.
 		p := jsonParser{rest: f.value.text, limit: int(f.value.limit)}
 		for {
 			p.values = 0 // the limit applies to each element
 			element := p.readValue(int(f.value.depth))
 			if element == nil {
-				yield(unreadRest())
+				yield(unreadRest()) // a placeholder that shows that elements are missing
 				return
 			}
 			deserialize(element) // in case the list is ActiveJob's

@@ -18,7 +18,8 @@ var (
 // encryptedPrefix is {"iv": in base64.
 const encryptedPrefix = "eyJpdiI6"
 
-// recognizeLaravel returns the job in a Laravel payload, or nil if it finds none.
+// recognizeLaravel returns the job in a Laravel payload, or nil if it finds none. A payload looks like
+// `{"uuid":…,"displayName":CLASS,"job":…,"data":{"commandName":…,"command":…}}`.
 func recognizeLaravel(payload *node) *parsedJob {
 	result := &parsedJob{framework: "Laravel", class: payload.get("displayName").completeString(), id: payload.get("uuid").completeString()}
 	if result.class == "" || payload.get("uuid") == nil || !payload.get("job").is(quoted) {
@@ -36,7 +37,7 @@ func recognizeLaravel(payload *node) *parsedJob {
 		}
 	case strings.HasPrefix(command, encryptedPrefix):
 		result.encrypted = true
-	default:
+	default: // the command is the job object in serialized PHP
 		parser := new(phpParser)
 		job := parser.parse(command)
 		result.arguments = laravelArguments(parser, job)
@@ -60,12 +61,16 @@ func (c *parsedJob) laravelChain(p *phpParser, job *node) (arguments []field) {
 	return arguments
 }
 
-// laravelArguments returns the application's arguments of a job. It unwraps the jobs in which Laravel queues mailables,
-// notifications, listeners, events and closures. It parses a signed closure with p.
+// laravelArguments returns the properties of a Laravel job object that the application has set. Laravel queues
+// mailables, notifications, listeners, events and closures inside jobs of its own, which it unwraps. A signed closure
+// is serialized once more, and is parsed with p.
 func laravelArguments(p *phpParser, job *node) []field {
 	if job == nil {
 		return nil
 	}
+
+	// job.text is the object's class. The names passed to ownProperties are inherited from Laravel, and left out if
+	// empty.
 	switch job.text {
 	case `Illuminate\Mail\SendQueuedMailable`:
 		return ownProperties(job.get("mailable"), mailableProperties...)

@@ -62,8 +62,9 @@ func (m *Masker) inSecretRecord(before, after string) bool {
 	return slices.ContainsFunc(recordLabel.FindAllStringSubmatch(record, -1), func(match []string) bool { return m.isSecret(match[1]) })
 }
 
-// secretAfterLabel returns the range of a secret in rest if before ends with its label, and an empty range otherwise.
-// rest must start with a comma or a space.
+// secretAfterLabel finds a secret that only a comma or a space separates from its name, as in `--password S`. before is
+// the text up to that delimiter, and rest starts with it. The secret is rest[start:end], which is empty if there is
+// none.
 func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	if strings.HasSuffix(before, " ") {
 		return 0, 0

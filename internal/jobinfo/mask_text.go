@@ -23,8 +23,9 @@ var (
 	authorityEnds = newByteSet("/? \t\r\n\"")
 )
 
-// Text masks the secrets in text of any format, which may be cut off. It finds names as JSON, forms, URLs, HTTP headers, XML and
-// serialized PHP write them, and as Python, Ruby and PHP print them. It also masks the password in scheme://user:password@host.
+// Text masks the secrets in text of any format, which may be cut off. For example, it replaces the S in password=S with
+// Mask. It recognizes a secret by its name, as JSON, forms, URLs, HTTP headers, XML and serialized PHP write it, and as
+// Python, Ruby and PHP print it. It also masks the password in scheme://user:password@host.
 func (m *Masker) Text(text string) string {
 	m = cmp.Or(m, defaultMasker)
 
@@ -45,11 +46,15 @@ func (m *Masker) Text(text string) string {
 		if i == len(text) {
 			break
 		}
+
+		// A label is a name that only a comma or space follows, as in `--password S`. Ignore one inside a masked
+		// secret.
 		afterLabel := labelEnds[text[i]]
 		if afterLabel && i < copied {
 			continue
 		}
 
+		// Look back for the name. Unlike nearby, before does not reach into a secret that has already ended.
 		nearby := text[max(0, i-maxTextName):i]
 		before := nearby
 		if copied <= i {
@@ -61,7 +66,7 @@ func (m *Masker) Text(text string) string {
 		}
 		secretStart, secretEnd := i+start, i+end
 		secret := text[secretStart:min(secretEnd, len(text))]
-		if m.keepsAddressInText(before, secret) {
+		if m.keepsAddressInText(before, secret) { // an address is no secret, despite its name
 			continue
 		}
 
@@ -85,13 +90,16 @@ func (m *Masker) Text(text string) string {
 	return string(masked) + text[copied:]
 }
 
-// secretAfter returns the range of a secret in rest, if before ends with its name and rest starts with a separator. before starts
-// after the previous secret, whereas nearby, which may hold a record's label, can include it.
+// secretAfter checks whether a secret follows a separator, such as the = of password=S. rest starts with the separator,
+// and the secret is rest[start:end], which is empty if there is none.
+//
+// before and nearby both end at the separator. before holds the name, and starts after the previous secret. nearby may
+// reach further back, to recognize a record such as {"name":"password","value":"S"}.
 func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 	if strings.HasPrefix(rest, "://") || strings.HasPrefix(rest, `:\/\/`) {
 		return urlPassword(rest)
 	}
-	if labelEnds[rest[0]] {
+	if labelEnds[rest[0]] { // a comma or a space
 		return m.secretAfterLabel(before, rest)
 	}
 
@@ -166,6 +174,7 @@ func isClassOrFileName(lead, name, rest string) bool {
 // valueRange returns the range of the value that starts at the offset from. For a string, that is the text between its
 // quotes. Any other value extends to the first byte of ends that is outside brackets.
 func valueRange(text string, from int, ends *byteSet) (start, end int) {
+	// A string's quotes may be escaped, as in \"S\", if it lies inside another string.
 	start = from + spaces.prefixLen(text[from:])
 	value := strings.TrimPrefix(text[start:], "b") // Python's bytes
 	fromQuote := strings.TrimLeft(value, `\`)

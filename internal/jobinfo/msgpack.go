@@ -13,8 +13,8 @@ func parseMsgpack(data string) *node {
 
 type msgpackParser struct{ binaryReader }
 
-// readValue reads the next value, or sets p.failed. It computes sizes from the type codes: within a family, such as uint 8
-// to uint 64, each code has twice the size of the one before.
+// readValue reads the next MessagePack value, or sets p.failed. It computes sizes from the type codes: within a family,
+// such as uint 8 to uint 64, each code has twice the size of the one before.
 func (p *msgpackParser) readValue(depth int) *node {
 	p.countValue()
 	code := p.readBigEndian(1)

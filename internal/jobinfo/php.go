@@ -23,8 +23,8 @@ func (p *phpParser) parse(text string) *node {
 	return p.readValue(0)
 }
 
-// readValue reads the next value. On an error it sets p.failed, and returns either nil or what it has read of a string,
-// array or object, marked partial.
+// readValue reads the next value in PHP's serialize format, such as `i:7;` or `s:2:"hi";`. On an error it sets
+// p.failed, and returns either nil or what it has read of a string, array or object, marked partial.
 func (p *phpParser) readValue(depth int) *node {
 	p.values++
 	overLimit := depth == maxDepth || p.values > maxValues
@@ -43,7 +43,8 @@ func (p *phpParser) readValue(depth int) *node {
 		n = p.readReference()
 	}
 
-	// PHP numbers all values, including object references (r), but not references made with & (R).
+	// A later reference names its target by number. PHP numbers all values, including object references (r), but not
+	// references made with & (R).
 	if tag != "R:" && !p.numberingUnknown {
 		p.targets = append(p.targets, n)
 	}
@@ -69,17 +70,17 @@ func (p *phpParser) readValue(depth int) *node {
 		contents := p.readLengthPrefixed("{", "}")
 		n.text = class + " {" + ellipsis + "}"
 		n.omitted = &node{kind: quoted, text: contents}
-		p.numberingUnknown = true
-	case "a:":
+		p.numberingUnknown = true // the contents may hold any number of values
+	case "a:": // an array
 		p.readMembers(n, depth)
 		return n
-	case "O:":
+	case "O:": // an object, which starts with its class
 		n.text = p.readLengthPrefixed(`"`, `":`)
 		if p.failed {
 			return nil
 		}
 		p.readMembers(n, depth)
-		abbreviate(n)
+		abbreviate(n) // reduces models, dates and the like to what identifies them
 		return n
 	default:
 		p.failed = true
@@ -102,7 +103,9 @@ func (p *phpParser) readReference() *node {
 	return target
 }
 
-// readMembers reads the rest of an array or object into n. An array with the keys 0, 1, … becomes a list.
+// readMembers reads the count and the key-value pairs of a serialized PHP array or object into n, as in
+// `1:{s:2:"id";i:7;}`. For an object, n.text must already hold the class. An array with the keys 0, 1, … becomes a
+// list.
 func (p *phpParser) readMembers(n *node, depth int) {
 	n.kind = object
 	hasClass := n.text != ""

@@ -27,7 +27,9 @@ type pickleParser struct {
 	memo  []*node
 }
 
-// step interprets an opcode. The comments give the names from Python's pickletools.
+// step runs one opcode of a Python pickle, which is a program for a stack machine. It only collects values: where
+// Python would construct an object, it builds a list of the operands. An unknown opcode sets p.failed. The comments
+// give the names from Python's pickletools.
 func (p *pickleParser) step(code byte) {
 	switch code {
 	case 0x80: // PROTO

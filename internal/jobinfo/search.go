@@ -121,12 +121,14 @@ func wholeLineOccurrence(line string) occurrence { return occurrence{line, 0, le
 
 func (o occurrence) ok() bool { return o.end > 0 }
 
-// findInText decodes and searches a text. With escaped, it is a job as listings display it.
+// findInText returns an occurrence of the search text in text, after decoding any JSON or serialized PHP there. The
+// result is zero if there is none. escaped means that text is a job as listings display it, whose strings have
+// backslash escapes.
 func (s Search) findInText(text string, escaped bool) occurrence {
 	if !mayBeEncoded(text) {
 		return s.findInValues(text)
 	}
-	if !s.mayOccurIn(text) {
+	if !s.mayOccurIn(text) { // a cheap test that usually saves the decoding
 		return occurrence{}
 	}
 
@@ -147,7 +149,7 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 		}
 	}
 
-	// A search text that has encoding of its own may have been copied from a listing.
+	// A search text such as i:18; may have been copied from a listing, so compare it with the undecoded text too.
 	if s.hasEncoding {
 		return s.findInDisplay(text)
 	}
@@ -218,8 +220,9 @@ func prefixLike(text, other string) (length int) {
 	return length
 }
 
-// index returns the offset of the pattern between two boundaries, or -1. After an occurrence inside a word, it continues as
-// Knuth-Morris-Pratt does, so overlapping occurrences take linear time too.
+// index returns the offset in line of the first occurrence of s.pattern as whole words, or -1. isBoundary decides where
+// words start and end. After an occurrence inside a word, it continues as Knuth-Morris-Pratt does, so overlapping
+// occurrences take linear time too.
 func (s Search) index(line string, isBoundary boundaryFunc) int {
 	if s.pattern == "" {
 		return -1

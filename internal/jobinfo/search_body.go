@@ -24,7 +24,9 @@ func (s Search) Check(body []byte, flags uint32) Result {
 	return Result{Matched: found.ok(), Unread: unread && !found.ok()}
 }
 
-// findInBody returns the first occurrence in a body. If there is none, unread reports whether one may have been missed.
+// findInBody returns the first occurrence of the search text in a message's body. For a framework's job, it searches
+// the ID, class and arguments. flags are the message's memcached flags. If it finds nothing, unread reports whether a
+// part of the body could not be searched, for example because it is encrypted.
 func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread bool) {
 	parsed := parse(body)
 	if parsed == nil {
@@ -46,12 +48,14 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 	return s.findInOtherSpellings(parsed, body), unread
 }
 
-// findInOtherSpellings searches the forms of a job from which the text may have been copied, such as a listing.
+// findInOtherSpellings is the fallback for a search text that is not among a job's decoded values. The user may have
+// copied it from a display of the job, so this renders the job in each form that could contain it, and searches that.
 func (s Search) findInOtherSpellings(parsed *parsedJob, body []byte) occurrence {
 	if found := s.findInCeleryHeaders(parsed); found.ok() {
 		return found
 	}
 
+	// The text has escapes or serialized PHP, which listings display undecoded.
 	if s.hasEncoding {
 		// Parse again, because the search of the values has marked the nodes as written.
 		parsed = parse(body)
@@ -61,6 +65,7 @@ func (s Search) findInOtherSpellings(parsed *parsedJob, body []byte) occurrence 
 		}
 	}
 
+	// The job was searched in Python's syntax, but the text uses that of the other frameworks, such as null for None.
 	if s.hasNeutralSyntax && parsed.wrotePython {
 		if found := s.findInNeutralSyntax(body); found.ok() {
 			return found
@@ -77,8 +82,9 @@ func (s Search) findInOtherSpellings(parsed *parsedJob, body []byte) occurrence 
 // decodedText returns the fullText of a job with decoded strings.
 func (c *parsedJob) decodedText(size int) string { return c.fullText(size, &lineWriter{decoded: true}) }
 
-// fullText returns the class and the displayed arguments at full length, and then the application's other values in a body of the
-// given size, as the empty line l writes them. It sets c.partlyUnread if any are missing.
+// fullText renders the job as the text that a search reads: its class and unshortened arguments and, on further lines,
+// the values that listings leave out. l must be empty, and determines the syntax. size is the length of the job's body,
+// from which the text's limit follows. It sets c.partlyUnread if any values are missing.
 func (c *parsedJob) fullText(size int, l *lineWriter) string {
 	l.limit = maxFullText(size)
 	l.repeatLimit = 2 * maxOutput

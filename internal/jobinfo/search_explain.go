@@ -31,10 +31,11 @@ type explainer struct {
 	excerpt string
 }
 
-// findInBody reports whether a part of the body matches, and records that part's location in e.path.
+// findInBody finds out where in a message's body the search text occurs. It reports whether a single name or value
+// matches, and records the names of the fields that lead to it in e.path.
 func (e *explainer) findInBody(body []byte) bool {
 	job := parse(body)
-	if job == nil {
+	if job == nil { // not a known framework's job, but it may still have fields
 		text := string(body)
 		if startsPHP(text) {
 			return e.findInValue(parsePHP(text))

@@ -33,7 +33,8 @@ func isSpaceEscape(text string) bool {
 	return len(text) >= 2 && text[0] == '\\' && strings.IndexByte("nrt", text[1]) >= 0
 }
 
-// isInnerPunctuation reports whether line[i] is punctuation inside a number, time, date, UUID or address.
+// isInnerPunctuation reports whether line[i] is punctuation inside a number, time, date, UUID or mail address, where it
+// does not end a word. address means that the search text is a mail address.
 func isInnerPunctuation(line string, i int, address bool) bool {
 	if i < 1 || i+1 >= len(line) {
 		return false
@@ -47,7 +48,8 @@ func isInnerPunctuation(line string, i int, address bool) bool {
 		return isWordRune(before) && isWordRune(after) && !pythonQuote
 	}
 
-	// Each offset is where the shape would start if line[i] were one of its punctuation marks.
+	// In a shape, the letters stand for digits. Each offset is where the shape would start if line[i] were one of its
+	// punctuation marks.
 	switch line[i] {
 	case '.':
 		return hasShape(line, "d.d", i-1)

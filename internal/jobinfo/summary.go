@@ -21,8 +21,9 @@ const shortText = 100
 // detailLevels are tried in order until the arguments fit, so long values make way for short ones.
 var detailLevels = []detail{{maxValue, 1000}, {shortText, 1000}, {shortText, 50}, {shortText, 10}}
 
-// Summarize returns the job in the first MaxInput bytes of a body, if it recognizes one. Secrets in its arguments are
-// masked. A nil m masks the default names.
+// Summarize describes the job in the first MaxInput bytes of a body for the job log: its class, its ID and one line of
+// arguments, with secrets masked. ok is false if the body is not a known framework's job. A nil m masks the default
+// names.
 func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
 	job := parse(body[:min(len(body), MaxInput)])
 	if job == nil {
@@ -72,7 +73,8 @@ func (m *Masker) SummarizePlain(body []byte, limit int) string {
 	return strings.TrimSuffix(m.Text(text+ellipsis), ellipsis) // the ellipsis tells Text that a URL may be incomplete
 }
 
-// shortenJSON returns up to limit bytes of text, in which long strings and inner lists end early to leave room for what follows them.
+// shortenJSON abbreviates JSON text to at most limit bytes, for display. It cuts long strings and long inner lists
+// short with an ellipsis, to leave room for the fields after them. The result need not be valid JSON.
 func shortenJSON(text string, limit int) string {
 	out := make([]byte, 0, limit+2*shortText)
 	var openBrackets []int // offsets in out

@@ -49,7 +49,8 @@ func recognizeSymfonyPHP(body []byte) *parsedJob {
 	return &parsedJob{framework: "Symfony", class: message.text, arguments: arguments, incomplete: message.partial}
 }
 
-// recognizeSymfonyJSON reads the headers and body of Symfony's Serializer, as the transport in clients/php stores them.
+// recognizeSymfonyJSON returns the job in a Symfony Messenger payload, or nil if it finds none. The transport in
+// clients/php writes `{"headers":{"type":CLASS,"Content-Type":…},"body":…}`, or has "base64" in place of "body".
 func recognizeSymfonyJSON(payload *node) *parsedJob {
 	c := &parsedJob{framework: "Symfony", class: payload.get("headers", "type").completeString()}
 	format := payload.get("headers", "Content-Type").str()
@@ -69,6 +70,8 @@ func recognizeSymfonyJSON(payload *node) *parsedJob {
 	if format == "application/json" {
 		body = parseJSON(body.str())
 	}
+
+	// A retried message carries its earlier errors in a header. Show the last one before the arguments.
 	stamps := parseJSON(payload.get("headers", "X-Message-Stamp-"+errorStamp).str())
 	c.arguments = append(lastError(stamps), body.arguments()...)
 	c.incomplete = body.incomplete()

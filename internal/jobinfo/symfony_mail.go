@@ -10,6 +10,7 @@ import (
 // abbreviateMail reduces an object of Symfony's Mime component to what the application has put in it, with the headers first.
 // A search for a number would otherwise match the indexes and line lengths in every mail. It reports whether it knows the class.
 func abbreviateMail(n *node) bool {
+	// n.text is the object's class. Clearing it displays the object without that name.
 	class := strings.TrimPrefix(n.text, `Symfony\Component\Mime\`)
 	switch {
 	case class == "Email":

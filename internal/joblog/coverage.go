@@ -13,15 +13,18 @@ type Election struct {
 	At   time.Time
 }
 
-// pageCoverage returns what each node's log covers of the period between from and to. It adds a gap for each term
-// whose leader has left the cluster, or whose leader's log begins too late. elections must be sorted newest first.
+// pageCoverage tells which parts of the period between from and to a search could see, with one element for each node.
+// logs describes the nodes' whole job logs. elections must be sorted newest first.
+//
+// An attempt is logged by the node that leads at the time. A leader's term is therefore reported as a gap if that node
+// has left the cluster, or if its log begins too late.
 func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.Time) (page []apitypes.Coverage) {
 	for _, c := range logs {
 		page = append(page, clipCoverage(c, from, to))
 	}
 
 	oldest, ok := clusterStart(logs)
-	if !ok {
+	if !ok { // not a cluster, or no log was searched
 		return page
 	}
 	from = later(from, oldest) // the response makes no claim about earlier times
@@ -45,6 +48,7 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.
 			term.To = earlier(term.To, logStart)
 		}
 
+		// Report the gap under that leader, which needs an element of its own if it has left.
 		leaderIndex := slices.IndexFunc(page, isLeader)
 		if leaderIndex < 0 {
 			leaderIndex = len(page)

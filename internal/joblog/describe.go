@@ -45,9 +45,9 @@ func describe(ended *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
 		attempt.Arguments = job.Arguments
 		attempt.Truncated = job.Truncated
 		if job.Framework == "Symfony" {
-			attempt.JobID = symfonyJobID(ended)
+			attempt.JobID = symfonyJobID(ended) // Symfony has no job IDs, so derive one from the job's first message
 		} else if job.Class == recurringClass {
-			attempt.JobID = ""
+			attempt.JobID = "" // all runs have the same ID, and would appear as one job
 		}
 	case ended.NoBody || ended.Class != "" || jobinfo.MayBeFramework(ended.Body):
 		// The body is missing, or may be a framework's payload whose raw bytes would reveal masked arguments.

@@ -28,7 +28,8 @@ func newFileReader(dir string) *fileReader {
 
 func (r *fileReader) close() { r.decoder.Close() }
 
-// read calls use with the entries of a file. It returns an error unless it could read them all.
+// read calls use with each well-formed line of a log file. If the file has other lines, or is empty or shorter than
+// expected, it returns errCorrupt after reading what it can.
 func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 	in, err := r.open(f)
 	if err != nil {

@@ -115,7 +115,8 @@ func (w *writer) remove(name string) error {
 	return nil
 }
 
-// open locks and reads the directory, and repairs what a crash or a failed write has left.
+// open locks and reads the job log's directory, which it creates if necessary, and repairs what a crash or a failed
+// write has left.
 func (w *writer) open() (err error) {
 	_, statErr := os.Stat(w.path(stateName))
 	mustCreateState := statErr != nil
@@ -129,7 +130,7 @@ func (w *writer) open() (err error) {
 	if w.stateFile, err = openFile(w.Dir, stateName, os.O_RDWR|os.O_CREATE); err != nil {
 		return err
 	}
-	// The previous process releases the data directory before it has closed its job log.
+	// The job log needs its own lock: the previous process releases the data directory before it has closed the log.
 	if err := syscall.Flock(int(w.stateFile.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		return fmt.Errorf("lock %s: %w", w.stateFile.Name(), err)
 	}
@@ -142,13 +143,14 @@ func (w *writer) open() (err error) {
 	}
 	w.recordMissingFiles()
 
-	removeErr := w.remove(tempName)
+	removeErr := w.remove(tempName) // left by an interrupted compression
 	limitErr := w.enforceSizeLimit()
 	saveErr := w.saveState()
 	return errors.Join(removeErr, limitErr, saveErr)
 }
 
-// loadFiles finds the closed files and the active one, which need not exist.
+// loadFiles reads the directory, and sets w.active to the log file that takes new entries and w.closed to the older
+// ones. The active file need not exist yet.
 func (w *writer) loadFiles() error {
 	files, err := w.repairAndPruneFiles()
 	if err != nil {
@@ -177,8 +179,8 @@ func (w *writer) loadFiles() error {
 	return nil
 }
 
-// repairAndPruneFiles repairs the plain log files, and removes those that are duplicates or have lost their contents.
-// It returns the log files that remain, oldest first.
+// repairAndPruneFiles cuts half-written lines off the plain (uncompressed) log files, and removes those that are
+// duplicates or have lost their contents. It returns the log files that remain, oldest first.
 func (w *writer) repairAndPruneFiles() (files []file, err error) {
 	listing, err := os.ReadDir(w.Dir) // sorted, so a compressed file precedes the plain file that it was made from
 	if err != nil {
@@ -219,7 +221,8 @@ func (w *writer) repairAndPruneFiles() (files []file, err error) {
 	return files, nil
 }
 
-// repair finds the size and period of a plain file, and cuts off a torn end.
+// repair truncates an uncompressed log file after its last valid line, since a crash may have left half of one. It
+// stores the resulting size, and the period that the entries span, in plain.
 func (w *writer) repair(plain *file) error {
 	f, err := openFile(w.Dir, plain.name(), os.O_RDWR)
 	if err != nil {
@@ -247,11 +250,12 @@ func (w *writer) repair(plain *file) error {
 	return f.Truncate(plain.size)
 }
 
-// loadState merges the state saved by the previous process into w.state, and records the downtime as a gap. If the
-// saved state is unreadable, the whole period of the existing files becomes a gap.
+// loadState merges the state saved by the previous process into w.state, and records the downtime as a gap, a period
+// for which entries may be missing. If the saved state is unreadable, the whole period of the existing files becomes a
+// gap.
 func (w *writer) loadState() {
 	w.stateLoaded = true
-	sinceStart := w.state
+	sinceStart := w.state // what this process has recorded before it could open the directory
 	var saved state
 	err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&saved)
 	if err != nil || saved.From.IsZero() {
@@ -286,8 +290,9 @@ func (w *writer) markFilesUnreadable(end time.Time) {
 	}
 }
 
-// recordMissingFiles detects lost log data. It records a gap for each hole in the files' numbering and for a truncated
-// active file. If the oldest files are missing, it moves the start of the log forward instead.
+// recordMissingFiles compares the log files with the saved state, so that searches can report the periods whose entries
+// were lost. It records such a gap for each hole in the files' numbering, and if the active (newest) file is missing or
+// truncated. If the oldest files are missing, it moves the start of the log forward instead.
 func (w *writer) recordMissingFiles() {
 	saved := &w.state
 	now := time.Now().UTC()
@@ -295,6 +300,7 @@ func (w *writer) recordMissingFiles() {
 	activeMissing := w.active.number < saved.Active
 	activeTruncated := w.active.number == saved.Active && w.active.size < saved.ActiveSize
 
+	// Files are numbered consecutively, starting after the last one that the log itself has removed.
 	files := append(slices.Clone(w.closed), w.active)
 	prevNumber, prevEnd := saved.Removed, saved.From
 	for i, f := range files {
@@ -319,21 +325,26 @@ func (w *writer) recordMissingFiles() {
 		w.addGap(unreadableGap(prevEnd.Add(-time.Millisecond), now))
 	}
 
+	// Make the state match the files that exist now.
 	saved.Removed = min(saved.Removed, w.active.number-1)
 	saved.Active = w.active.number
 	saved.ActiveSize = w.active.size
 }
 
-// saveState fsyncs the entries, and only then writes and fsyncs the state, which claims that they exist. It does
+// saveState writes w.state, the period that the log covers and its gaps, to the state file and fsyncs it. It does
 // nothing if the directory is not open.
 func (w *writer) saveState() error {
 	if w.stateFile == nil {
 		return nil
 	}
+
+	// Notice if another program has removed the file. Writing to the open descriptor would still succeed.
 	if _, err := os.Stat(w.path(stateName)); err != nil {
 		return err
 	}
 
+	// The state claims that the entries exist, so fsync the newest files first. Compressing a file has already synced
+	// it.
 	var recent []file
 	if len(w.closed) > 0 {
 		recent = append(recent, w.closed[len(w.closed)-1])
@@ -348,6 +359,7 @@ func (w *writer) saveState() error {
 		}
 	}
 
+	// The file has a fixed size and is overwritten in place, so that gaps can be recorded on a full disk.
 	text, err := json.Marshal(w.state)
 	if err != nil {
 		return err

@@ -38,7 +38,8 @@ const (
 // line is the JSON of an apitypes.Attempt and a newline. Each value has one spelling, so a search need not decode it.
 type line []byte
 
-// appendLine appends an attempt as one line of JSON.
+// appendLine appends an attempt as one line of JSON. Searches match these bytes without decoding them, so each value
+// must have only one spelling.
 func appendLine(b []byte, a *apitypes.Attempt) line {
 	b = append(b, linePrefix...)
 	b = a.Time.UTC().AppendFormat(b, timeLayout)

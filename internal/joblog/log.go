@@ -110,8 +110,9 @@ func (l *Log) Stats() Stats {
 	return l.stats
 }
 
-// Add queues an attempt. If memory is short, it omits first the body and then the attempt. It runs under the store's
-// lock, so it never waits for the writer goroutine's I/O.
+// Add queues a finished attempt at a job, for the writer goroutine to append to the log. If memory is short, it omits
+// first the body and then the attempt. It runs under the store's lock, so it never waits for the writer goroutine's
+// I/O.
 func (l *Log) Add(ended *attempts.Ended) {
 	attempt := *ended
 	errorLen := min(len(attempt.Error), maxText)
@@ -131,6 +132,7 @@ func (l *Log) Add(ended *attempts.Ended) {
 		attempt.NoBody = true
 	}
 
+	// If it still does not fit, drop it and note its time, so that searches can report the gap.
 	size := retainedBytes(&attempt)
 	if len(l.queue) == maxQueued || l.queuedBytes+size > maxQueuedBytes {
 		l.stats.Dropped++
@@ -162,7 +164,8 @@ func signal(c chan struct{}) {
 	}
 }
 
-// run is the writer goroutine, the only one that uses w. It returns after Close.
+// run is the writer goroutine, the only one that uses w. It writes the attempts that Add has queued, and periodically
+// syncs the log and removes expired entries. It returns after Close.
 func (l *Log) run(w *writer) {
 	defer close(l.done)
 	defer w.unlockDir()
@@ -174,6 +177,7 @@ func (l *Log) run(w *writer) {
 		expiry = time.Tick(w.expiryInterval())
 	}
 
+	// Two slices take turns as the queue: Add fills one while the other is written.
 	spareQueue := l.writeQueued(w, make([]attempts.Ended, 0, maxQueued))
 	var writeDue <-chan time.Time
 	for {
@@ -202,8 +206,9 @@ func (l *Log) run(w *writer) {
 	}
 }
 
-// writeQueued swaps the queue for the empty slice spare, writes the queued attempts, and publishes a new view. It
-// returns the emptied batch as the next spare. It runs on the writer goroutine, and takes l.mu itself.
+// writeQueued writes the queued attempts to the log, and makes them visible to searches. The empty slice spare becomes
+// the new queue, and the old one is emptied and returned as the next spare. It runs on the writer goroutine, and takes
+// l.mu itself.
 func (l *Log) writeQueued(w *writer, spare []attempts.Ended) []attempts.Ended {
 	now := time.Now().UTC()
 	l.mu.Lock()
@@ -214,10 +219,10 @@ func (l *Log) writeQueued(w *writer, spare []attempts.Ended) []attempts.Ended {
 	l.overflow = apitypes.Gap{}
 	l.mu.Unlock()
 
-	w.addGap(overflow)
+	w.addGap(overflow) // the period in which Add had to drop attempts, if any
 	written := w.write(batch)
 	w.state.To = now
-	clear(batch)
+	clear(batch) // lets the bodies be garbage collected
 
 	l.mu.Lock()
 	defer l.mu.Unlock()

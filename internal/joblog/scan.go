@@ -43,7 +43,8 @@ type Result struct {
 	Revision int               `json:"revision"` // the node's queryRevision
 }
 
-// Scan searches this node's files. It returns when ctx ends, even if the disk hangs. A nil Log reports that it is off.
+// Scan searches this node's job log for the attempts that r asks for. It returns when ctx ends, even if the disk hangs.
+// A nil Log reports that it is off.
 func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	if l == nil {
 		return Result{Coverage: apitypes.Coverage{Off: true}}, nil
@@ -53,6 +54,7 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 		return Result{}, err
 	}
 
+	// Have the queued attempts written first, so that the scan sees them.
 	s := &scan{log: l, deadline: time.Now().Add(r.Budget)}
 	flushCtx, cancel := context.WithTimeout(ctx, r.Budget)
 	defer cancel()
@@ -68,7 +70,7 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	go func() {
 		defer close(done)
 		defer func() { <-l.scanning }()
-		turns.Aside(func() { s.run(ctx, m, r.Related) })
+		turns.Aside(func() { s.run(ctx, m, r.Related) }) // on a thread of low priority
 	}()
 
 	select {
@@ -104,8 +106,9 @@ func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
 
 func (s *scan) pastDeadline() bool { return !time.Now().Before(s.deadline) }
 
-// findNewest collects the newest matches before the end of the page in s.Lines. If it reaches a limit or the deadline,
-// it sets s.Floor. Entries that might have matched, had they been recorded in full and unmasked, are reported as gaps.
+// findNewest collects in s.Lines the newest entries that match m, for one page of results. Pages go back in time. If it
+// reaches a limit or the deadline, it sets s.Floor to the time before which matches are omitted, where the next page
+// continues. Entries that might have matched, had they been recorded in full and unmasked, are reported as gaps.
 func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 	pageEnd := m.pageEnd()
 	limit := max(1, m.Limit)
@@ -126,6 +129,7 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 			break
 		}
 
+		// Timestamps sort as text, so the lines need not be parsed.
 		low := timestampOf(max(s.Floor, m.Since))
 		high := timestampOf(pageEnd)
 		s.read(ctx, f, func(l line) {
@@ -182,8 +186,9 @@ func (s *scan) prune(limit int) {
 	}
 }
 
-// findRelated collects the attempts with the IDs of r in s.Lines. It sets s.Floor to floorIncomplete if any may be
-// missing because of a limit, the deadline or an unreadable file.
+// findRelated completes the history of the jobs that a search has found: it collects in s.Lines the attempts that have
+// one of r's message IDs or job IDs. It sets s.Floor to floorIncomplete if any may be missing because of a limit, the
+// deadline or an unreadable file.
 func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Related) {
 	// Each wanted ID has a counter of the attempts found. Job IDs are compared in the escaped form that lines have.
 	countByMessage := make(map[uint64]*int)

@@ -40,23 +40,25 @@ type search struct {
 	partial  bool
 }
 
-// Search returns one page of jobs. A page is a period, the same on all nodes. One pass finds its matching attempts, and another
-// the other attempts of their jobs, on any node and in the whole time range. A node that fails is reported in the coverage.
+// Search searches the job logs of all nodes, and returns one page of the jobs that match q, newest first. A page covers
+// the same period on every node. A node that fails is reported in the result's Coverage.
 func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, error) {
 	m, err := newMatcher(q, nil)
 	if err != nil {
 		return apitypes.JobHistory{}, err
 	}
 
+	// Find the matching attempts. floor is the time before which matches were omitted, or 0 if none were.
 	s := &search{matcher: m, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
 	firstPass := Request{Query: q, Budget: matchBudget}
-	firstPass.After.Before = q.pageEnd() // makes a node of 1.4 apply Until
+	firstPass.After.Before = q.pageEnd() // makes a node of version 1.4 apply q.Until
 	page, floor := s.scanNodes(ctx, firstPass)
 
 	// Each node has applied the limit only to its own matches.
 	page = newestFirst(page)
 	page, floor = limitPage(page, floor, q.Limit)
 
+	// Add the other attempts of the same jobs, from any node and from the query's whole time range.
 	entries := s.withRelated(ctx, page)
 	history := apitypes.JobHistory{Jobs: s.groupByJob(page, entries)}
 
@@ -199,8 +201,9 @@ type jobKey struct {
 	message      uint64
 }
 
-// groupByJob returns the jobs of the page's entries, except those that an earlier page has listed in full. The slice
-// entries is the result of withRelated, and determines the order of the jobs and their attempts.
+// groupByJob groups attempts into the jobs of one page of results, except those that an earlier page has listed in
+// full. page holds the attempts that matched. entries also holds the other attempts of their jobs, and determines the
+// order of the result.
 func (s *search) groupByJob(page, entries []entry) []apitypes.LoggedJob {
 	keyOf := jobKeyFunc(entries)
 	wanted := make(map[jobKey]bool)

@@ -94,8 +94,9 @@ func (w *writer) warn(next *time.Time, message string, err error) {
 }
 
 // write appends a batch to the log, opening the directory if necessary, and returns how many attempts it has written.
-// The others become gaps.
+// The others are dropped, and their period is recorded as a gap in the log.
 func (w *writer) write(batch []attempts.Ended) (written int64) {
+	// The directory is closed at the start, and after an I/O error.
 	if w.stateFile == nil && time.Since(w.openedAt) >= reopenDelay {
 		w.openedAt = time.Now()
 		err := w.open()
@@ -119,7 +120,7 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 		} else {
 			w.addGap(buffered)
 		}
-		runtime.Gosched()
+		runtime.Gosched() // a large batch must not keep the core from clients
 	}
 	return written
 }

@@ -41,18 +41,20 @@ func (s *Sorter) Order(n int, key func(i int) []byte) iter.Seq[int] {
 	}
 }
 
-// sort radix-sorts items by the first four key bytes that vary, and then recursively sorts each run of ties.
+// sort radix-sorts items by the first four key bytes that vary, and then recursively sorts each run of ties. key
+// returns the key for an item's index.
 func (s *Sorter) sort(items []item, key func(int) []byte) {
 	compare := func(a, b item) int { return bytes.Compare(key(int(a.index)), key(int(b.index))) }
 	if slices.IsSortedFunc(items, compare) {
 		return
 	}
 	offsets := varyingOffsets(items, key)
-	if len(offsets) == 0 {
+	if len(offsets) == 0 { // the keys do not suit a radix sort
 		slices.SortFunc(items, compare)
 		return
 	}
 
+	// Copy the varying bytes into the items, as the digits to sort by.
 	for i := range items {
 		k := key(int(items[i].index))
 		for d, offset := range offsets {
@@ -85,7 +87,8 @@ func (s *Sorter) sortTies(items []item, key func(int) []byte) {
 	}
 }
 
-// varyingOffsets returns the first offsets at which the keys differ, or nil if they do not suit a radix sort.
+// varyingOffsets returns the first byte offsets at which the items' keys are not all equal, at most as many as an item
+// has digits. It returns nil if the keys do not suit a radix sort: they are too few, too long or of different lengths.
 func varyingOffsets(items []item, key func(int) []byte) (offsets []int) {
 	first := key(int(items[0].index))
 	if len(items) < minRadix || len(first) > maxKeyLen {

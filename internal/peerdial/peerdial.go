@@ -50,10 +50,11 @@ type lookup struct {
 	err   error // valid once done is closed
 }
 
-// Dial connects to HOST:PORT over TCP. Only ctx limits how long that takes.
+// Dial connects to HOST:PORT over TCP. If DNS is slow or fails, it uses the host's last known addresses. Only ctx
+// limits how long that takes.
 func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 	name, port, ok := splitName(address)
-	if !ok {
+	if !ok { // there is no name to look up, as with an IP address
 		return d.connect(ctx, address)
 	}
 
@@ -178,8 +179,9 @@ func (d *Dialer) untriedAddresses(h *host, tried []string) (ips []string) {
 	return ips
 }
 
-// connectAny returns the first connection to any of the host's addresses, including those that arrive when resolved is closed.
-// Attempts overlap, because an address that is out of use may never respond.
+// connectAny dials the host's IP addresses, and returns the first connection that succeeds, or the first error if all
+// fail. Attempts overlap, because an address that is out of use may never respond. resolved is closed when the current
+// DNS lookup ends, which may bring further addresses.
 func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved <-chan struct{}) (net.Conn, error) {
 	type result struct {
 		ip   string

@@ -77,8 +77,9 @@ func (r Route) input() string { return inputs[r.Methods[0]+" "+strings.TrimPrefi
 // TakesBody reports whether an endpoint of the API reads the request's body.
 func (r Route) TakesBody() bool { return r.input() == jsonBody }
 
-// CheckQuery returns an error if the endpoint would ignore a parameter that changes the meaning of the request. Any other parameter may be
-// meant for a cache or a proxy. inBody returns a field of the request's body, which a parameter may repeat.
+// CheckQuery returns an error if the endpoint would ignore a query parameter that changes the meaning of the request,
+// such as a filter on a deletion that supports none. Other unknown parameters pass, because they may be meant for a
+// cache or a proxy. inBody returns a field of the request's body, which a parameter may repeat.
 func (m Match) CheckQuery(query url.Values, inBody func(name string) string) error {
 	for _, name := range slices.Sorted(maps.Keys(query)) {
 		for _, value := range query[name] {
@@ -159,10 +160,12 @@ func (r Route) AsksForDryRun(name, text string) bool {
 	return false
 }
 
-// isUnsafeToIgnore reports whether the result could be wrong if the endpoint ignored this parameter or field.
+// isUnsafeToIgnore reports whether a request must be refused for a parameter or body field that its endpoint does not
+// take, because ignoring it could give a wrong result. For example, ignoring a selector such as class=Mail would apply
+// a deletion to the whole queue.
 func (m Match) isUnsafeToIgnore(name, value string) bool {
 	if m.changesQueue() {
-		name = baseName(name)
+		name = baseName(name) // also catch spellings such as ID and id[]
 	}
 
 	isAction := strings.HasSuffix(m.Path, "/actions")

@@ -92,10 +92,11 @@ type Match struct {
 	allowed []string // methods of the other rows with this path
 }
 
-// Find looks up a request by its path as sent. It does not clean the path, because ".." and "a//b" are valid queue names.
-// If no route fits, the result describes how to refuse the request.
+// Find returns the row of Table that serves an HTTP request, with the variables of its path. It does not clean the
+// path, because ".." and "a//b" are valid queue names. If no route fits, the result describes how to refuse the
+// request.
 func Find(method string, u *url.URL) Match {
-	path, byQuery := canonical(u)
+	path, byQuery := canonical(u) // byQuery: /queue?name=Q was rewritten to /queues/Q
 	refusal := Match{Route: Route{Flags: MethodFlags(method)}, path: u.EscapedPath()}
 	if strings.HasPrefix(path, RPCPrefix) {
 		refusal.Flags = OpenLocally // procedures read by POST too
@@ -108,8 +109,8 @@ func Find(method string, u *url.URL) Match {
 		}
 		methodAllowed := slices.Contains(route.Methods, method)
 
-		// A fallback row serves only its own methods, on a path that no earlier row has and that was not built from
-		// ?name=.
+		// A fallback row, whose pattern ends in a catch-all, serves only its own methods, on a path that no earlier row
+		// has and that was not built from ?name=.
 		pathHasEarlierRow := refusal.allowed != nil
 		mayFallBack := methodAllowed && !pathHasEarlierRow && !byQuery
 		if route.Fallback() && !mayFallBack {

@@ -14,7 +14,8 @@ var ErrDuration = errors.New("expected a duration such as 250ms, 5s or 1m30s")
 // maxParts is the most numbers in one duration: one for each unit.
 const maxParts = 8
 
-// durationUnit returns 0 for an unknown unit. Months and years have no fixed length, so they are not units.
+// durationUnit returns the length of a unit such as "ms" or "days", or 0 if it is unknown. Months and years have no
+// fixed length, so they are not units.
 func durationUnit(name string) time.Duration {
 	switch Word(name) {
 	case "ns":
