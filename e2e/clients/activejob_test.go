@@ -15,7 +15,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -116,7 +115,7 @@ func testRailsLayout(t *testing.T, more map[string]string) {
 	}
 	s := harness.StartProgram(t, harness.Binary(t))
 	environment := filepath.Join(dir, "config/environment.rb")
-	enqueue := exec.CommandContext(t.Context(), ruby, "-I", gem, "-r", environment, "-e", `NoteJob.perform_later("done\n")`)
+	enqueue := harness.BoundedCommand(t, ruby, "-I", gem, "-r", environment, "-e", `NoteJob.perform_later("done\n")`)
 	enqueue.Env = append(os.Environ(), "SERVER="+s.Addr)
 	if out, err := enqueue.CombinedOutput(); err != nil {
 		t.Fatalf("enqueue: %v\n%s", err, out)
@@ -134,7 +133,7 @@ type rails struct{ ruby, log string }
 // command makes a command of activejob_enqueue.rb.
 func (r rails) command(t *testing.T, addr string, args ...string) *exec.Cmd {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), r.ruby, append([]string{"testdata/activejob_enqueue.rb"}, args...)...)
+	cmd := harness.BoundedCommand(t, r.ruby, append([]string{"testdata/activejob_enqueue.rb"}, args...)...)
 	cmd.Env = append(os.Environ(), "SERVER="+addr, "LOG="+r.log)
 	return cmd
 }
@@ -266,7 +265,7 @@ func testActiveJobRoundTrip(t *testing.T, _ string, r rails) {
 
 func testActiveJobIdle(t *testing.T, program string, r rails) {
 	data := t.TempDir()
-	s := harness.StartProgram(t, program, "-data", data)
+	s := harness.StartProgram(t, program, "-data", data, "-listen", harness.FreeAddress(t))
 	cmd := r.command(t, s.Addr, "idle")
 	in, err := cmd.StdinPipe()
 	if err != nil {
@@ -284,8 +283,7 @@ func testActiveJobIdle(t *testing.T, program string, r rails) {
 	if line, err := bufio.NewReader(out).ReadString('\n'); line != "before\n" {
 		t.Fatalf("got %q, %v, want before", line, err)
 	}
-	s.Cmd.Process.Signal(syscall.SIGTERM)
-	<-s.Ended
+	s.Stop()
 	s = harness.StartProgram(t, program, "-data", data, "-listen", s.Addr)
 	io.WriteString(in, "go on\n")
 	if err := cmd.Wait(); err != nil {

@@ -116,7 +116,7 @@ func startDriverAt(t *testing.T, command []string, port string, timeout time.Dur
 // startDriver starts a client with all its arguments.
 func startDriver(t *testing.T, args ...string) *driverProgram {
 	t.Helper()
-	p := &driverProgram{cmd: exec.Command(args[0], args[1:]...)}
+	p := &driverProgram{cmd: harness.BoundedCommand(t, args[0], args[1:]...)}
 	p.cmd.Stderr = &p.err
 	in, err := p.cmd.StdinPipe()
 	if err != nil {

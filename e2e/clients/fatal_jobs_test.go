@@ -4,7 +4,6 @@ package clients
 
 import (
 	"fmt"
-	"os/exec"
 	"slices"
 	"testing"
 
@@ -91,7 +90,7 @@ func supervise(t *testing.T, s *harness.Process, command, good []string) (done [
 	const maxCrashes = 30
 	for slices.ContainsFunc(good, func(job string) bool { return !slices.Contains(done, job) }) {
 		harness.Eventually(t, "a ready job", func() bool { return s.State(t, "mail").Ready > 0 })
-		printed, err := exec.CommandContext(t.Context(), command[0], command[1:]...).CombinedOutput()
+		printed, err := harness.BoundedCommand(t, command[0], command[1:]...).CombinedOutput()
 		done = append(done, slices.DeleteFunc(completedJobs(string(printed)), func(job string) bool { return job == exampleJob })...)
 		if err != nil {
 			crashes++

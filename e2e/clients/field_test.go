@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -112,7 +111,7 @@ func TestTypesComeBack(t *testing.T) {
 	n.Start()
 	run("get")
 	n.Stop()
-	if out, err := exec.Command(n.Cmd.Path, "defrag", n.Dir).CombinedOutput(); err != nil {
+	if out, err := harness.BoundedCommand(t, n.Cmd.Path, "defrag", n.Dir).CombinedOutput(); err != nil {
 		t.Fatalf("defrag: %v\n%s", err, out)
 	}
 	n.Start()

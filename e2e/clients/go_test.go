@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/bradfitz/gomemcache/memcache"
 
@@ -182,9 +183,10 @@ func testPool(t *testing.T, s *harness.Process, a, b goClient) {
 	}
 	var mu sync.Mutex // guards done
 	done := make(map[string]int)
+	deadline := time.Now().Add(clientTimeout)
 	for range workers {
 		wg.Go(func() {
-			for {
+			for time.Now().Before(deadline) {
 				mu.Lock()
 				enough := len(done) == n
 				mu.Unlock()
@@ -209,6 +211,10 @@ func testPool(t *testing.T, s *harness.Process, a, b goClient) {
 		})
 	}
 	wg.Wait()
+
+	if len(done) != n {
+		t.Errorf("%d messages were worked on, want %d", len(done), n)
+	}
 	for body, times := range done {
 		if times != 1 {
 			t.Errorf("%s was worked on %d times", body, times)

@@ -6,7 +6,6 @@ import (
 	"bufio"
 	"fmt"
 	"io"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -24,7 +23,7 @@ type asker struct {
 
 func startAsker(t *testing.T, command ...string) *asker {
 	t.Helper()
-	cmd := exec.Command(command[0], command[1:]...)
+	cmd := harness.BoundedCommand(t, command[0], command[1:]...)
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)

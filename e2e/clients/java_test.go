@@ -5,7 +5,6 @@ package clients
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 	"time"
@@ -28,7 +27,7 @@ func TestJavaClients(t *testing.T) {
 	}
 
 	classes := t.TempDir()
-	if out, err := exec.Command("javac", "-cp", spymemcached, "-d", classes, "testdata/Driver.java").CombinedOutput(); err != nil {
+	if out, err := harness.BoundedCommand(t, "javac", "-cp", spymemcached, "-d", classes, "testdata/Driver.java").CombinedOutput(); err != nil {
 		t.Fatalf("javac: %v\n%s", err, out)
 	}
 	for _, c := range []clientCase{

@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -81,7 +80,7 @@ func TestLoginClients(t *testing.T) {
 		if got := output(t, append(command, clientCert, clientKey)...); got != "body\n" {
 			t.Errorf("got %q, want body", got)
 		}
-		if out, err := exec.Command(command[0], command[1:]...).Output(); err == nil || len(out) > 0 {
+		if out, err := harness.BoundedCommand(t, command[0], command[1:]...).Output(); err == nil || len(out) > 0 {
 			t.Errorf("without a certificate: got %s, want an error", out)
 		}
 	})
@@ -105,7 +104,7 @@ func TestLoginClients(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			testmode.NeedProgram(t, command[0])
-			cmd := exec.Command(command[0], command[1:]...)
+			cmd := harness.BoundedCommand(t, command[0], command[1:]...)
 			cmd.Stdin = strings.NewReader("set x 0 0 10\r\nann secret\r\nget nothing\r\nquit\r\n")
 			if got, err := cmd.Output(); err != nil || string(got) != want {
 				t.Errorf("got %q, %v, want %q", got, err, want)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -166,7 +165,7 @@ func completedJobs(printed string) []string {
 // wantLoudFailure checks that a command prints text and exits with a nonzero status.
 func wantLoudFailure(t *testing.T, text string, command []string) {
 	t.Helper()
-	out, err := exec.CommandContext(t.Context(), command[0], command[1:]...).CombinedOutput()
+	out, err := harness.BoundedCommand(t, command[0], command[1:]...).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), text) {
 		t.Fatalf("got the error %v, want a failure with %q in\n%s", err, text, out)
 	}

@@ -32,7 +32,7 @@ func TestPrometheus(t *testing.T) {
 		testmode.NeedProgram(t, tool)
 	}
 	for _, check := range [][]string{{"check", "config", "prometheus.yml"}, {"test", "rules", "alerts_test.yml"}} {
-		cmd := exec.CommandContext(t.Context(), "promtool", check...)
+		cmd := harness.BoundedCommand(t, "promtool", check...)
 		cmd.Dir = monitoring
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("promtool %s: %v\n%s", strings.Join(check, " "), err, out)
@@ -51,7 +51,7 @@ func TestPrometheus(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	cmd := exec.CommandContext(t.Context(), "promtool", "check", "metrics")
+	cmd := harness.BoundedCommand(t, "promtool", "check", "metrics")
 	cmd.Stdin = strings.NewReader(string(s.Fetch(t, "/metrics?queue=.*")))
 	if out, err := cmd.CombinedOutput(); err != nil || len(out) > 0 {
 		t.Errorf("promtool check metrics: %v\n%s", err, out)

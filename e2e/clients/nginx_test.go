@@ -4,7 +4,6 @@ package clients
 
 import (
 	"os"
-	"os/exec"
 	"strings"
 	"testing"
 
@@ -31,7 +30,7 @@ func TestNginx(t *testing.T) {
 		{"GET", "", "403"},
 		{"DELETE", "", "403"},
 	} {
-		curl := exec.CommandContext(t.Context(), "curl", "-s", "-o", os.DevNull, "-w", "%{http_code}", "-H", "Expect:", "-X", tt.method, "--data-binary", "@-", "http://"+address+"/q/mail")
+		curl := harness.BoundedCommand(t, "curl", "-s", "-o", os.DevNull, "-w", "%{http_code}", "-H", "Expect:", "-X", tt.method, "--data-binary", "@-", "http://"+address+"/q/mail")
 		curl.Stdin = strings.NewReader(tt.body)
 		if status, err := curl.Output(); string(status) != tt.status {
 			t.Errorf("%s of %d bytes: got status %s (%v), want %s", tt.method, len(tt.body), status, err, tt.status)

@@ -4,7 +4,6 @@ package clients
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -41,7 +40,7 @@ func needNode(t *testing.T, module string) []string {
 		modules := filepath.Join(cache, "qserver-tests", "node_modules") + string(os.PathListSeparator) + os.Getenv("NODE_PATH")
 		command = []string{"env", "NODE_PATH=" + modules, "node"}
 	}
-	if exec.Command(command[0], append(command[1:], "-e", "require('"+module+"')")...).Run() != nil {
+	if harness.BoundedCommand(t, command[0], append(command[1:], "-e", "require('"+module+"')")...).Run() != nil {
 		t.Skipf("node with %s is not installed: scripts/install-test-tools installs it", module)
 	}
 	return command

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"net"
-	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -22,7 +21,7 @@ func enqueueExample(t *testing.T, page, language string, replacements ...string)
 	blocks := harness.CodeBlocks(t, "../../"+page)
 	b := blocks[slices.IndexFunc(blocks, func(b harness.CodeBlock) bool { return b.Language == language })]
 	program := regexp.MustCompile(`\n(while|def) `).Split(b.Text, 2)[0]
-	cmd := exec.CommandContext(t.Context(), exampleCommand(t, b)[0])
+	cmd := harness.BoundedCommand(t, exampleCommand(t, b)[0])
 	cmd.Stdin = strings.NewReader(rewrite(t, program, replacements...))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)

@@ -96,8 +96,7 @@ func TestPostgres(t *testing.T) {
 		}
 	}
 	useServer(s.Addr)
-	s.Cmd.Process.Signal(syscall.SIGTERM)
-	<-s.Ended
+	s.Stop()
 	if out, err := p.PSQL("shop", "insert into orders (item) values ('refused')").CombinedOutput(); err == nil || !strings.Contains(string(out), "is not enqueued") {
 		t.Errorf("without the queue server: got %v, %s, want an error", err, out)
 	}

@@ -97,7 +97,7 @@ func runBlocks(t *testing.T, s *harness.Process, dir string, blocks []harness.Co
 	replace := strings.NewReplacer(append(ports, "11211", s.Port(), "1978", s.HTTPPort())...).Replace
 	run := func(t *testing.T, want string, command ...string) {
 		t.Helper()
-		cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
+		cmd := harness.BoundedCommand(t, command[0], command[1:]...)
 		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "QSERVER_ADMIN="+s.HTTP, "QSERVER_URL="+s.Addr)
 		if command[0] == "bash" {
 			cmd.Dir = dir

@@ -4,7 +4,6 @@ package clients
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -72,7 +71,7 @@ func TestShellExamplesReportRefusals(t *testing.T) {
 		for _, marker := range markers {
 			line := shellLine(t, page, marker)
 			for name, s := range refusing {
-				cmd := exec.CommandContext(t.Context(), "sh", "-c", strings.NewReplacer("11211", s.Port(), "1978", s.HTTPPort()).Replace(line))
+				cmd := harness.BoundedCommand(t, "sh", "-c", strings.NewReplacer("11211", s.Port(), "1978", s.HTTPPort()).Replace(line))
 				cmd.Dir = dir
 				cmd.Env = append(harness.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "QSERVER_ADMIN="+s.HTTP,
 					"queue=http://"+s.HTTP+"/api/v1/queues/sms")

@@ -4,7 +4,6 @@ package clients
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -31,7 +30,7 @@ func testTools(t *testing.T, s *harness.Process) {
 	// run wants the exit code and, unless it is -, the output.
 	run := func(code int, want string, tool string, args ...string) string {
 		t.Helper()
-		cmd := exec.CommandContext(t.Context(), tool, append([]string{"--servers=127.0.0.1:" + s.Port()}, args...)...)
+		cmd := harness.BoundedCommand(t, tool, append([]string{"--servers=127.0.0.1:" + s.Port()}, args...)...)
 		cmd.Dir = dir
 		out, err := cmd.CombinedOutput()
 		if got := cmd.ProcessState.ExitCode(); got != code || want != "-" && string(out) != want {

@@ -20,7 +20,7 @@ case "$1 $2 $3" in
 'list ./... ') printf 'qserver/%s\n' admin storage/queue ;;
 'run honnef.co/go/tools/cmd/staticcheck '*) [ -z "$FINDING" ] || { echo "$FINDING"; exit 1; } ;;
 'run gotest.tools/gotestsum --format')
-	echo "${QSERVER_TEST_MATRIX:+matrix }go-only=$QSERVER_TEST_GO_ONLY $*" | sed 's/ run .* -timeout 60m//' >>calls
+	echo "${QSERVER_TEST_MATRIX:+matrix }go-only=$QSERVER_TEST_GO_ONLY $*" | sed 's/ run .* -timeout [0-9]*m//' >>calls
 	touch "$TMPDIR/leftover"
 	while [ "$1" != --jsonfile ]; do shift; done
 	case "$*" in *-race* | *-short*' ./...')
