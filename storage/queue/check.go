@@ -90,12 +90,14 @@ func (c *checker) checkMessage(m *Message, state State) {
 	}
 }
 
+// checkQueue checks each ready and delayed message that q has in memory, and reports the counters of q and of its
+// message groups that disagree with a recount.
 func (c *checker) checkQueue(q *Queue) {
 	var ready, warm int
 	q.scanReady(func(m *Message) bool {
 		c.checkMessage(m, Ready)
 		ready++
-		if m.LSN == 0 {
+		if m.LSN == 0 { // warm means that its copy on disk is current
 			warm++
 		}
 		return true
@@ -115,8 +117,10 @@ func (c *checker) checkQueue(q *Queue) {
 	}
 }
 
-// checkRing recounts the slots, ages and turns of r's groups in a scratch ring, and reports any difference.
+// checkRing verifies the bookkeeping of r, which schedules the message groups of one queue. It recomputes the counters
+// in a scratch ring, and reports any difference.
 func (c *checker) checkRing(r *ring) {
+	// Recount the slots of each group: one for each reserved message, and one for each retry that blocks it (a hold).
 	scratch := ring{all: &c.groups, limit: r.limit}
 	copies := make(map[*group]group)
 	for id, s := range r.slots {
@@ -128,6 +132,8 @@ func (c *checker) checkRing(r *ring) {
 		copies[s.group] = recounted
 	}
 
+	// Check each group. One that has messages and is below its limit must be listed in r.idle or r.busy, or it would
+	// never be served.
 	c.groups.rings++
 	deliverable := 0
 	for hash, g := range r.groups {

@@ -78,14 +78,18 @@ type searchResult struct {
 	sweep         bool   // look for further groups
 }
 
-// searchUnsuspected looks for the first message that is no suspect.
+// searchUnsuspected looks for the first ready message of q that is not suspected of crashing a worker. If memory alone
+// cannot tell which that is, the result says what to read from disk first. The result is empty if there is no such
+// message, or if the search gives up at maxSuspectCost.
 func (q *Queue) searchUnsuspected() searchResult {
-	var cost uint32 // of all lanes together
+	// Search the messages without a group. One that is only on disk (cold) may come before those in memory.
+	var cost uint32 // of the whole search
 	ungrouped, blocked := q.searchLane(&q.ready, &cost)
 	if !blocked && q.mayHaveColdBefore(ungrouped) {
 		return searchResult{readUngrouped: true}
 	}
 
+	// Deliveries alternate between these messages and the groups, if q has any.
 	result := searchResult{message: ungrouped}
 	r := q.ring
 	if r == nil {
@@ -95,7 +99,8 @@ func (q *Queue) searchUnsuspected() searchResult {
 		return result
 	}
 
-	// Try the groups in turn. A message counts only if none of its group's cold messages may come before it.
+	// Try the groups in the order in which they are served. Here too, a message counts only if none of its group's cold
+	// messages may come before it.
 	r.eachInTurn(maxSuspectCost, func(g *group) (more bool) {
 		found, blocked := q.searchLane(&g.ready, &cost)
 		if g.coldFrom.isAfter(found) {
@@ -109,7 +114,7 @@ func (q *Queue) searchUnsuspected() searchResult {
 		return cost < maxSuspectCost
 	})
 
-	// A sweep is needed if the known groups gave nothing, some budget is left, and the tree may have further groups.
+	// If the groups in memory gave nothing and some budget is left, ask for a sweep, which finds further ones on disk.
 	foundNothing := result.message == nil && result.readGroup == nil
 	result.sweep = foundNothing && cost < maxSuspectCost && !r.allGroupsKnown()
 	return result

@@ -145,16 +145,19 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 		ix.timers.expiries.Delete(Timer{At: op.Expire, ID: op.ID})
 	}
 
+	// If this index proposed op (op.Staged), the message was subtracted from the staged totals then.
 	m := ix.messageOf(q, op)
 	if op.Staged {
 		q.consumers.stagedBurials--
 	} else {
 		q.subtractFromStagedTotals(op.Size)
 	}
-	ix.memory.markMoved(op.ID, op.LSN)
-	ix.provisional.apply(op.ID, &ix.memory)
 
-	if m == nil {
+	// Until the next checkpoint, the tree may still have the message as a live one. Keep that row from being loaded.
+	ix.memory.markMoved(op.ID, op.LSN)
+	ix.provisional.apply(op.ID, &ix.memory) // in case it is a dead letter that a later ack may remove
+
+	if m == nil { // only the tree has it
 		ix.uncountColdDelayed(q, op.Due, op.ID)
 		return
 	}
@@ -163,11 +166,11 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 }
 
 // ProposeRedrive returns the Op that takes a message from one queue and makes it ready in another. The two may be the
-// same queue, unless the message is already ready. row is the message, including its body, as read from the given lane
-// of the tree.
+// same queue, unless the message is already ready. row is the message, including its body, as read from the tree, and
+// lane says whether it was stored as ready, delayed or dead.
 //
-// The delivery count is reset, except for a delayed message that stays in its queue. ok is false if the message is no
-// longer in that lane.
+// The delivery count is reset, except for a delayed message that stays in its queue. ok is false if the message has
+// changed or left that state since row was read.
 func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op, ok bool) {
 	isDeadLetter := lane == LaneDead
 	if isDeadLetter && ix.memory.isStale(row.ID) {
@@ -212,16 +215,19 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 		ix.memory.keys.remove(old)
 	}
 	ix.memory.keys.add(m)
-	ix.memory.markLeaving(m.ID)
-	ix.nextID++
+	ix.memory.markLeaving(m.ID) // keeps the old row from being loaded or redriven again
+	ix.nextID++                 // newRedrivenMessage has used this number
 	to.stagedStamp = fields.Stamp
 	to.addToStagedTotals(m.Size)
 	to.unappliedOps++
 	return op, true
 }
 
-// newRedrivenMessage builds the message that row becomes in the queue to. Its new stamp protects it from earlier purges
-// of that queue.
+// newRedrivenMessage builds the message that row becomes when it is moved to the queue to. The message keeps its ID and
+// content, but not its delay, delivery count or position.
+//
+// stamp is an unused number from the sequence of IDs. A purge removes all messages up to some ID, and compares the
+// stamp instead if there is one, so that earlier purges of the destination do not cover the message.
 func newRedrivenMessage(to *Queue, row *Row, stamp uint64) *Message {
 	fields := Fields{Stamp: stamp}
 	if row.More != nil {
@@ -264,8 +270,9 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 	return op
 }
 
-// takeOutOfLane removes the live message that row describes from its lane and marks it as Leaving, so that it cannot be
-// delivered. It returns nil if the message is no longer in that lane, or is delayed but already due.
+// takeOutOfLane withdraws the message that row describes from delivery and returns it, so that the caller can propose
+// to move or remove it. lane says whether row was read as ready or as delayed. The result is nil if the message is no
+// longer in that state, or is delayed but already due.
 func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	m, currentLane, ok := ix.locate(q, lane, row)
 	cameDue := lane == LaneDelayed && row.Due <= ix.now
@@ -279,7 +286,7 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 		m.Body = nil
 		ix.memory.track(m)
 		if lane == LaneDelayed {
-			ix.delayed.addCold(q, -1)
+			ix.delayed.addCold(q, -1) // it no longer counts as being only on disk
 		}
 	case lane == LaneDelayed:
 		ix.delayed.remove(m)
@@ -291,11 +298,11 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	return m
 }
 
-// applyRedrive removes op's message from its source and adds it to q, the destination.
+// applyRedrive moves op's message, a dead letter or a live one, from its source queue to q, and makes it ready there.
 func (ix *Index) applyRedrive(q *Queue, op *Op) {
-	m, old := op.Msg, op.Old
+	m, old := op.Msg, op.Old // the message in q and, if it was live, in the source
 	ix.lastDeadRemoval = op.LSN
-	ix.provisional.forget(op.ID)
+	ix.provisional.forget(op.ID) // a later ack can no longer remove it as a dead letter
 
 	// A record from replication or recovery has no messages attached, so do the work of ProposeRedrive here.
 	if !op.Staged {
@@ -308,7 +315,7 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 		if source != nil && wasLive {
 			source.subtractFromStagedTotals(m.Size)
 			old = ix.findInMemory(source, op.address(), op.Due, op.ID)
-			if old == nil {
+			if old == nil { // only the tree has it
 				ix.uncountColdDelayed(source, op.Due, op.ID)
 			}
 		}
@@ -322,7 +329,8 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	ix.memory.markMoved(op.ID, op.LSN)
 	ix.registerMessage(m, op)
 
-	if m.state == Leaving { // the record of ProposeKeepDue follows: no waiter may get it
+	// If the message is to keep its delay, a second record follows (see ProposeKeepDue). No get may take it meanwhile.
+	if m.state == Leaving {
 		q.leaving++
 		return
 	}

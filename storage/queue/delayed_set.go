@@ -40,12 +40,15 @@ func (s *delayedSet) bytes() int64 {
 
 func (s *delayedSet) Len() int { return s.n }
 
-// Set adds m, which must not be in the set.
+// Set adds m, which must not be in the set. To save sorting, a large set collects new messages in unsorted buckets of
+// neighboring IDs, and keeps only the earliest of each bucket in the sorted s.items.
 func (s *delayedSet) Set(m *Message) {
 	s.n++
 	item := delayedItem{m.Due, m.ID, m}
 	fromTree := m.LSN == 0
-	if fromTree || s.n <= delayedBucket { // the tree is read in due order
+
+	// Sorting is cheap in a small set, and for messages from disk, which are read in due order.
+	if fromTree || s.n <= delayedBucket {
 		s.items.Load(item)
 		return
 	}
@@ -57,7 +60,7 @@ func (s *delayedSet) Set(m *Message) {
 	bucket := append(s.buckets[key], item)
 	s.buckets[key] = bucket
 
-	// A bucket's earliest item comes first in it, and is the only one that s.items has.
+	// If m is now the earliest of its bucket, it goes to the bucket's front and represents it in s.items.
 	if len(bucket) == 1 {
 		s.items.Set(item)
 		return
@@ -78,10 +81,11 @@ func (s *delayedSet) bucket(due int64, id uint64) ([]delayedItem, int) {
 
 // Delete removes m, if it is in the set.
 func (s *delayedSet) Delete(m *Message) {
+	// A message is in the sorted s.items, in an unsorted bucket, or in both if it is the earliest of its bucket.
 	bucket, i := s.bucket(m.Due, m.ID)
 	inBucket := i >= 0
 	leadsBucket := i == 0
-	if !inBucket || leadsBucket { // only these are in s.items
+	if !inBucket || leadsBucket {
 		found := s.deleteFromItems(m)
 		if !found {
 			return

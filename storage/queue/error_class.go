@@ -27,7 +27,9 @@ func GroupNumber(text []byte) uint64 {
 	return max(1, h.Sum64())
 }
 
-// maskLine returns the text of the error class for the first line of an error.
+// maskLine replaces the variable parts of an error's first line by placeholders, so that similar errors get the same
+// text. For example, "user 17 not found in app/job.rb:9" becomes "user ‹n› not found in ‹path›". With keepHosts, the
+// hosts of URLs stay readable.
 func maskLine(line []byte, keepHosts bool) []byte {
 	masked := make([]byte, 0, len(line)+16)
 	for len(line) > 0 {
@@ -68,6 +70,7 @@ func maskLine(line []byte, keepHosts bool) []byte {
 			continue
 		}
 
+		// Keep an HTTP or SMTP status code, which tells errors apart, and mask all other numbers and IDs.
 		if hasStatusCode {
 			masked = append(masked, word[:statusLen]...)
 			word = word[statusLen:]
@@ -112,9 +115,8 @@ func isHexID(word []byte) bool {
 	return len(word) >= 8 && prefixLen(word, isHex) == len(word) && bytes.ContainsAny(word, "0123456789")
 }
 
-// hostEnd returns the offset in b at which a URL's host and port end. It returns 0 if b does not start with "://" and a
-// host, or if the URL has credentials. Masked numbers count as part of the host, so that masking a text twice changes
-// nothing.
+// hostEnd returns the offset in b at which a URL's host and port end. For "://example.com:80/path", that is the offset
+// of "/path". It returns 0 if b does not start with "://" and a host, or if the URL has credentials.
 func hostEnd(b []byte) int {
 	host, ok := bytes.CutPrefix(b, []byte("://"))
 	if !ok {
@@ -125,6 +127,7 @@ func hostEnd(b []byte) int {
 		return 0
 	}
 
+	// Skip the host and port. Masked numbers count as part of them, so that masking a text twice changes nothing.
 	rest := host
 	for len(rest) > 0 {
 		if after, isMask := bytes.CutPrefix(rest, []byte("‹n›")); isMask {

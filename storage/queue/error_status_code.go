@@ -23,7 +23,9 @@ const (
 	punctuation = " \t:=,(['\""
 )
 
-// isStatusCode reports whether rest begins with a status code. before is the masked text that precedes it.
+// isStatusCode reports whether rest, the remainder of an error message, begins with an HTTP or SMTP status code. before
+// is the text that precedes it, with its numbers masked. For example, 404 is a status code in "HTTP 404", but not in
+// "user 404".
 func isStatusCode(before, rest []byte) bool {
 	isThreeDigits := prefixLen(rest, isDigit) == statusLen && prefixLen(rest, isAlnum) == statusLen
 	if !isThreeDigits || !strings.Contains(statusCodes, string(rest[:statusLen])) {

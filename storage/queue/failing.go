@@ -97,13 +97,14 @@ type Health struct {
 	HeldAge    time.Duration // of the oldest ready message behind a retry that holds its group
 }
 
-// HealthOf returns the health of q at now, Unix ms.
+// HealthOf describes the work that q is not getting done: blocked message groups, unreadable messages, pending retries
+// and failing jobs. now is in Unix ms.
 func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	health := Health{Unreadable: q.unreadable}
-	if q.ring != nil {
+	if q.ring != nil { // q has message groups
 		health.GroupsFull = ix.GroupsFull(q)
 		health.HeldGroups = q.ring.holds
-		hasCold := q.ColdReady() > 0
+		hasCold := q.ColdReady() > 0 // some ready messages are only on disk
 		if heldSince := q.ring.heldAges.oldest(hasCold); heldSince != 0 {
 			health.HeldAge = time.Duration(max(0, now-heldSince)) * time.Millisecond
 		}
@@ -118,6 +119,7 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 		health.Retrying = int64(consumers.retries.byDue.Len())
 	}
 
+	// A streak is a period of failures. It is reported only if it is long and severe enough.
 	if s := consumers.streak; s != nil && ix.isFailing(q, s, now) {
 		health.FailingSince = s.since
 		health.Failures = s.failures
@@ -128,6 +130,7 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 		}
 	}
 
+	// Leave out the old failure rate of an idle queue, unless the queue still counts as failing.
 	rateIsRecent := now-consumers.rate.at < streakIdle
 	if health.FailingSince != 0 || rateIsRecent {
 		health.FailureRate = consumers.rate.share()
@@ -205,7 +208,9 @@ func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *stre
 	return s
 }
 
-// extendStreak adds a failure to q's streak. It starts a new streak if there is none or the old one has gone idle.
+// extendStreak adds a failed attempt to q's streak, the record of its current period of failures, and returns the
+// streak. It starts a new one if there is none, or if q has been idle for streakIdle and has no retry pending. now is
+// in Unix ms.
 func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *streak {
 	ft.bytes.ensureConsumers(q)
 	s := q.streak()
@@ -221,7 +226,8 @@ func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *s
 		ft.bytes.statistics += streakCost
 	}
 
-	// If both signs of failing had cleared, the wait of failingAfter starts over.
+	// A queue is reported as failing only once its score or its failure rate has been raised for some time. If both had
+	// returned to normal, that time starts over.
 	if s.score == 0 && !s.rateIsHigh {
 		s.noticedAt = now
 	}
@@ -238,10 +244,10 @@ func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *s
 	return s
 }
 
-// countSuccess counts an ack without a failure. The rate takes minutes to fall after a fix, so a run of successes that
-// is twice as long as any other in the streak also shows that the queue has recovered.
+// countSuccess records a successful job of q at now, in Unix ms. It lowers the queue's failure rate and, if the queue
+// is in a period of failures (a streak), checks whether it has recovered.
 func (ft *failureTracker) countSuccess(q *Queue, now int64) {
-	ft.bytes.ensureConsumers(q) // a replica has made no delivery
+	ft.bytes.ensureConsumers(q) // q.consumers may still be nil on a replica, which makes no deliveries
 	consumers := q.consumers
 	consumers.LastAcked = now // also for a get that acks at once
 	consumers.rate.add(now, false /* failed */)
@@ -254,12 +260,14 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	s.successRun = min(s.successRun+1, longestRun)
 	s.hasAcks = true
 
+	// The rate takes minutes to fall after a fix, so a run of successes that is twice as long as any other in the
+	// streak also shows a recovery.
 	rateIsLow := consumers.rate.share() < lowRate
 	runIsLong := s.successRun >= max(recoveryRun, 2*s.longestSuccessRun)
 	recovered := rateIsLow || runIsLong
 	if s.rateIsHigh && recovered {
 		s.rateIsHigh = false
-		s.grace = highFailures
+		s.grace = highFailures // it takes this many failures before the rate counts as high again
 	}
 	if rateIsLow && s.score == 0 {
 		ft.endStreak(q)

@@ -51,7 +51,9 @@ func (s *FailureGroups) Restore(slot int, g FailureGroup) {
 	(*s)[slot] = g
 }
 
-// Add counts the failure that f describes with Error, Class and Died, and returns the slot of its group.
+// Add counts a failure that a worker has reported with its ack, and returns the index in s of the group that counts it.
+// Failures share a group if they have the same queue, the same job class (f.Class) and a similar error (f.Error).
+// f.Died is the time of the failure. If s is full, a new group replaces an old one.
 func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
 	text, _ := GroupOf(f.Error)
 	key := failureGroupKey(queue, f.Class, text)
@@ -65,7 +67,7 @@ func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
 	}
 
 	g := &(*s)[slot]
-	if g.Class == "" && g.Text == "" { // new or erased
+	if g.Class == "" && g.Text == "" { // the group is new, or EraseIfExpired has cleared its texts
 		g.Class, g.Text = string(f.Class), string(text)
 	}
 	g.Count++
@@ -82,7 +84,9 @@ func failureGroupKey(queue string, class, text []byte) uint64 {
 	return GroupNumber(append(b, text...))
 }
 
-// slotFor returns the slot for a new group of queue: the next one, or at a limit that of the group to evict.
+// slotFor returns the index in s at which to store a new failure group of queue. That is len(s) while there is room. If
+// the queue or s as a whole has reached its limit, it is the index of the group to replace: the one with the lowest
+// rank, which reflects how recent and frequent its failures are.
 func (s FailureGroups) slotFor(queue string) int {
 	lowest := 0        // the slot with the lowest rank
 	lowestOfQueue := 0 // the same among the groups of queue

@@ -9,6 +9,7 @@ const maxQueuesPerScan = 5000
 // settings that consist of an ended pause. Queues that are paused, or have waiters or other settings of their own, are
 // kept. Each call continues where the last one stopped.
 func (ix *Index) ProposeForget(before int64, limit int) []Op {
+	// Begin with the settings for name prefixes, and leave at least half of the limit to the queues.
 	var ops []Op
 	for _, scope := range ix.obsoletePatterns(before, limit/2) {
 		op := ix.ProposeSettings(scope, settings.Values{})
@@ -54,8 +55,9 @@ func (ix *Index) proposeForgetQueue(q *Queue, before int64) (op Op, ok bool) {
 	return Op{Kind: KindForget, Queue: q.Num}, true
 }
 
-// obsoletePatterns returns up to limit patterns that have only a pause which ended by before. Each call continues where
-// the last one stopped.
+// obsoletePatterns returns up to limit patterns (prefixes of queue names) whose settings can be deleted, because they
+// consist only of a pause that ended by before, in Unix ms. Each call examines a limited number of patterns, and
+// continues where the last one stopped.
 func (ix *Index) obsoletePatterns(before int64, limit int) (found []settings.Scope) {
 	rules := ix.rules
 	if rules == nil {

@@ -42,12 +42,13 @@ func (g *gates) mayDeliver(q *Queue, r *Rules, now int64, mono time.Duration) bo
 	return open
 }
 
-// checkGate reports whether q may deliver now. If not, until is the monotonic time at which to check again, or 0 if
-// time alone will not open the gate.
+// checkGate reports whether q's pauses, its max_reserved and its rate limit allow a delivery. If not, until is the
+// monotonic time at which to check again, or 0 if waiting alone will not help. now is the wall clock in Unix ms, and
+// mono is the monotonic clock.
 func (q *Queue) checkGate(r *Rules, now int64, mono time.Duration) (open bool, until time.Duration) {
 	if len(r.pauses) > 0 {
 		pause := r.Pause(now)
-		if pause.Reserve && pause.Until == 0 {
+		if pause.Reserve && pause.Until == 0 { // deliveries are paused indefinitely
 			return false, 0
 		}
 		if pause.Reserve {
@@ -61,11 +62,13 @@ func (q *Queue) checkGate(r *Rules, now int64, mono time.Duration) (open bool, u
 		return true, 0
 	}
 
+	// Quarantined messages are unreadable. They count as reserved, but no worker has them.
 	inProgress := int64(q.reserved) - int64(consumers.quarantined)
 	if r.MaxReserved > 0 && inProgress >= int64(r.MaxReserved) {
 		return false, 0
 	}
 	if r.Rate > 0 && consumers.nextDeliveryAt > mono {
+		// Round up, so that several deliveries share one wake-up.
 		nextTick := (consumers.nextDeliveryAt/openEvery + 1) * openEvery
 		return false, nextTick
 	}

@@ -24,18 +24,20 @@ func (r *ring) agesOf(g *group) *groupAges {
 	return &r.runningAges
 }
 
-// updateAgeHeap adds g to the appropriate age heap, updates its entry, or removes it if g has no slots or no ready
-// messages.
+// updateAgeHeap updates the entry of the message group g in the heaps that sort groups by their oldest ready message.
+// They let monitoring see the age of messages that wait behind their group's limit. A group is listed only while it has
+// ready messages and uses some of that limit (g.slots > 0).
 func (r *ring) updateAgeHeap(g *group) {
 	var oldestReady int64
 	if g.slots > 0 {
-		oldestReady = g.oldestCold()
+		oldestReady = g.oldestCold() // among the messages that are only on disk
 		if g.ready.head != nil {
 			oldestReady = earlier(oldestReady, g.ready.head.deliverableSince())
 		}
 	}
 
-	// Held and running groups have separate heaps. ageHeapPos counts from 1, and is 0 for a group in neither.
+	// Groups that a delayed retry blocks (held groups) have a heap of their own. ageHeapPos counts from 1, and is 0 for
+	// a group in neither heap.
 	held := g.holds > 0 && r.atLimit(g)
 	leavesHeap := oldestReady == 0 || held != g.isHeld
 	if g.ageHeapPos != 0 && leavesHeap {
@@ -149,24 +151,27 @@ func (r *ring) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 	return reads, sampled
 }
 
-// FillAges updates the ages of groups from a read that PlanAgeRead planned. It loads no messages. The tree must not
-// have changed since the read.
+// FillAges corrects, for some message groups of q, the age of the oldest message that is only on disk (cold). read is a
+// read that PlanAgeRead planned and the caller has performed. The tree must not have changed since. FillAges loads no
+// messages.
 func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 	r := q.ring
 	for _, found := range read.Groups {
+		// Skip a group that has left memory, or whose cold messages no longer begin where the read did.
 		hash, from := found.From.split()
 		outdated := r == nil || r.groups[hash] == nil || r.groups[hash].coldFrom != from
 		if outdated {
 			continue
 		}
 
+		// The age is that of the first row which is neither in memory nor outdated.
 		g := r.beginUpdate(hash)
 		firstCold := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&g.ready, &row) })
 		switch {
 		case firstCold >= 0:
 			g.coldSince = found.Rows[firstCold].Since()
 			g.ageUnsure = false
-		case found.Next == ReadyPlace{}: // the group has ended
+		case found.Next == ReadyPlace{}: // the group has no further rows
 			g.coldFrom = noCold
 			g.ageUnsure = false
 		default: // no row was cold, so the next read continues behind them

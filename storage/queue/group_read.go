@@ -36,30 +36,33 @@ const (
 	groupReadCost    = maxSkipCost / 32 // of a read after which the next message is still unknown; see SkipBudget
 )
 
-// PlanGroupRead plans the read that NeedsRefill asks for. It returns nil if no group needs one, as when the ungrouped
-// messages must be refilled instead. rows limits the messages of one read, and room limits those in the windows of all
-// groups.
+// PlanGroupRead says what to read from disk so that q's message groups can deliver their next message. The caller
+// performs the read and passes it to FillGroups. The result is nil if no group needs a read, as when the messages
+// without a group must be read instead.
+//
+// rows limits the messages of one read, and room limits those that all groups together read ahead.
 func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	r := q.ring
 	firstGroup, sweep := q.groupToRead()
-	if sweep {
+	if sweep { // the next group is unknown, and must itself be found on disk
 		return r.planSweep()
 	}
 	if firstGroup == nil {
 		return nil
 	}
 
-	// Each read that found only stale rows quadruples the rows per group, up to 4096, to get past them.
+	// Start with one row per group. Each read that found only outdated rows quadruples that, up to 4096, to get past
+	// them.
 	read := &GroupRead{Each: 1 << min(2*firstGroup.staleReads, 12), MaxTime: r.readTime()}
 
-	// Read ahead only if all groups are in memory. Otherwise most are forgotten before their next turn.
+	// Read ahead only if all groups are in memory. Otherwise most are dropped from it before they are served again.
 	if r.allGroupsKnown() {
 		read.Each = max(read.Each, r.rowsPerGroup(rows, room))
 	}
 
 	read.Groups = append(read.Groups, firstGroup.nextRead())
 
-	// Use the same read for the idle groups whose turns come next, if they need a refill too.
+	// Use the same read for the groups that are served next, if their first message may be on disk too.
 	maxGroups := min(maxGroupsPerRead, rows/read.Each)
 	examined := 0
 	r.eachIdle(func(g *group) (more bool) {
@@ -135,14 +138,17 @@ func (q *Queue) groupToRead() (g *group, sweep bool) {
 // count may be inexact.
 func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.following }
 
-// FillGroups loads the result of a GroupRead, ignoring the parts that are outdated, and serves q's waiters. The tree
-// must not have changed since the read.
+// FillGroups loads the messages that were read from disk for q's message groups, as planned by PlanGroupRead, and
+// offers them to waiting gets. It ignores the parts of the read that are outdated. The tree must not have changed since
+// the read.
 func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	r := q.ring
 	if r == nil {
 		return
 	}
 
+	// Memory knows all groups only within one range of their hashes, the known arc. A sweep has looked for the groups
+	// that follow it, and is of no use if the end of the arc has moved meanwhile.
 	if read.Sweep {
 		knownArcEnd := (r.cursor + r.knownAhead) % ringSize
 		continuesKnownArc := !r.allGroupsKnown() && read.From == knownArcEnd
@@ -156,7 +162,8 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 		ix.fillGroup(q, &read.Groups[i], read.Sweep)
 	}
 
-	// If the next message is still unknown, charge this read to the SkipBudget, so that a get's search is bounded.
+	// If the next message is still unknown, charge this read to the SkipBudget, so that a get does not search forever,
+	// and continue the search in the background.
 	r.searching = q.NeedsRefill() && !ix.NothingCold(q)
 	if _, refill := q.firstReady(); refill && r.searching {
 		ix.catalog.bytes.ensureConsumers(q)
@@ -177,8 +184,9 @@ func (r *ring) extendKnownArc(read *GroupRead) {
 	}
 }
 
-// fillGroup loads the rows of one group. It loads nothing if the group is at its limit or, outside a sweep, if the
-// group's cold messages no longer begin where the read did.
+// fillGroup loads the rows that were read from disk for one message group of q. sweep means that the read was a search
+// for groups, so this one need not be in memory yet. Any other read is ignored unless it began at g.coldFrom, the start
+// of the group's messages that are only on disk.
 func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	r := q.ring
 	hash, readFrom := read.From.split()
@@ -188,8 +196,10 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	if outdated && !sweep {
 		return
 	}
+
+	// A group at its limit cannot deliver, so its messages stay on disk.
 	if !isNew && r.atLimit(g) {
-		// After a start, nothing else tells how long the group's messages have waited.
+		// Note their age, though. After a restart, nothing else tells how long they have waited.
 		if g.coldSince == 0 && len(read.Rows) > 0 {
 			g.coldSince = read.Rows[0].Since()
 			r.updateAgeHeap(g)
@@ -197,6 +207,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 		return
 	}
 
+	// Move g.coldFrom past the rows that were read, and load them.
 	nextCold := noCold
 	if read.Next != (ReadyPlace{}) {
 		_, nextCold = read.Next.split()
@@ -212,7 +223,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	}
 	r.endUpdate(g)
 
-	// If the read reached its limit without finding a row, end the group's turn so that it does not hold up the others.
+	// If the read reached its limit without finding a row, let the next group go first so that it is not held up.
 	if len(read.Rows) > 0 || nextCold == noCold {
 		return
 	}
@@ -221,11 +232,13 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	}
 }
 
-// loadGroupRows adds the rows that are current and not yet in memory to the ready messages of g.
+// loadGroupRows adds the rows that were read from disk to the ready messages of the group g. It skips those that are
+// outdated or already in memory.
 func (ix *Index) loadGroupRows(q *Queue, g *group, read *GroupRows) {
 	ix.noteLoaded(len(read.Rows))
 
-	// Count the read as stale until a row proves usable. The cap keeps the uint8 from overflowing, even when doubled.
+	// staleReads counts consecutive reads without a usable row, and makes the next read larger. Count this one until a
+	// row proves usable. The cap keeps the uint8 from overflowing, even when doubled.
 	g.staleReads = min(g.staleReads+1, 100)
 	for i := range read.Rows {
 		row := &read.Rows[i]
@@ -238,7 +251,7 @@ func (ix *Index) loadGroupRows(q *Queue, g *group, read *GroupRows) {
 		g.staleReads = 0
 		g.coldSince = m.deliverableSince()
 		g.ready.put(m)
-		q.warm++
+		q.warm++ // it is now both in memory and on disk
 	}
 	if !g.needsRefill() {
 		g.staleReads = 0

@@ -150,8 +150,10 @@ func (t *ruleTable) withHoldIfOrdered(m *Message, f *Fields) *Fields {
 	return f
 }
 
-// applyToSlots updates the slot of op's message, before op changes anything else. It returns the queue that had the
-// slot, if that has groups; the caller must then call groupsChanged.
+// applyToSlots applies op to the concurrency limit of its message's group, and must run before op changes anything
+// else. A message takes one slot of that limit while it is reserved, or while its retry blocks an ordered group.
+//
+// It returns the queue whose groups may have changed, which the caller must pass to groupsChanged, or nil.
 func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	if op.GroupHash == 0 {
 		return nil
@@ -163,7 +165,7 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 		r := ix.groups.ringOf(q, ix.rules)
 		r.takeSlot(op.ID, op.GroupHash, op.NewDue, op.More)
 	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
-		q.ring.markAgeUnsure(op)
+		q.ring.markAgeUnsure(op) // the message may have been its group's oldest
 		q.ring.freeSlot(op.ID)
 	case op.Kind == KindRedrive:
 		q = ix.catalog.byNumber[op.From] // the slot is in the source queue
@@ -182,6 +184,7 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 		return nil
 	}
 
+	// A search for a deliverable group that had given up may succeed now.
 	ix.limit.resumeSearch(op.Msg, ix.rules)
 	return q
 }
@@ -206,8 +209,9 @@ func (ix *Index) RestoreHold(h Hold) {
 // sample.
 const maxSamples = 2048
 
-// FreeLostHolds frees slots whose retries are due, but were not found in the tree. Only damage causes that, and it
-// would otherwise block their groups until a repair. It returns how many it has freed.
+// FreeLostHolds unblocks ordered message groups that wait for a retry which is due, but was not found on disk. Only
+// corruption causes that, and the groups would otherwise be blocked until a repair. Each call examines a random sample
+// of the queues and their slots, and returns how many of these blocks (holds) it has removed.
 func (ix *Index) FreeLostHolds() (freed int) {
 	samplesLeft := maxSamples
 	for _, q := range ix.catalog.byNumber {
@@ -259,7 +263,8 @@ type BusyGroup struct {
 	Full     bool   // its limit allows no further delivery
 }
 
-// BusyGroups returns the busy groups of q in no particular order. It examines at most limit slots. complete is false if
+// BusyGroups returns, in no particular order, the message groups of q that have reserved messages or are blocked by a
+// retry. Each such message has one slot in q.ring. BusyGroups examines at most limit of them, and complete is false if
 // there were more.
 func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete bool) {
 	r := q.ring
@@ -267,7 +272,7 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 		return nil, true
 	}
 
-	r.setLimit(ix.rules.settingsOf(q).GroupLimit)
+	r.setLimit(ix.rules.settingsOf(q).GroupLimit) // the setting may have changed
 	indexOf := make(map[*group]int)
 	examined := 0
 	for id, s := range r.slots {

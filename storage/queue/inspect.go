@@ -16,9 +16,11 @@ func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (now TreeLane, ok bo
 	return now, ok
 }
 
-// locate returns the current lane of row's message (see LaneNow), and the message if it is live and in memory. In that
-// case it also updates row's delivery count and first delivery. ok is false if row is outdated or purged, or if the
-// message is in no lane.
+// locate checks a row that was read from disk against memory, which may be newer. lane says whether the row was stored
+// as ready, delayed or dead, and currentLane says which of these the message is now. ok is false if the row is
+// outdated, or if the message is purged, reserved, or about to be moved or removed.
+//
+// m is the message if it is live and in memory. locate then also updates row's delivery count and first delivery.
 func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, currentLane TreeLane, ok bool) {
 	if ix.memory.isStale(row.ID) {
 		return nil, lane, false
@@ -26,7 +28,7 @@ func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, currentL
 	if lane == LaneDead {
 		return nil, lane, true
 	}
-	if row.Stamp() <= q.stagedPurgeID {
+	if row.Stamp() <= q.stagedPurgeID { // purged
 		return nil, lane, false
 	}
 
@@ -34,7 +36,7 @@ func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, currentL
 	if m == nil {
 		return nil, lane, true
 	}
-	if m.BodyLSN > ix.lsn { // an update is staged
+	if m.BodyLSN > ix.lsn { // a record with a new body is still being written
 		return m, lane, false
 	}
 

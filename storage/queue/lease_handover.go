@@ -100,18 +100,21 @@ func (lr *LeaseResumer) inMemory(l *Lease) *Message {
 	return nil
 }
 
-// Resume resumes up to n leases, given the rows for Cold(n) by message ID. It stops early at a message that was evicted
-// since. A lease without a message ends.
+// Resume turns up to n logged leases back into reservations, so that workers keep their jobs across a restart or
+// failover. A lease whose message no longer exists ends.
+//
+// rows has, by ID, the messages that Cold(n) reported as not in memory. Resume stops early at a message that has left
+// memory since, so that the caller can read that one too.
 func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 	ix := lr.ix
 	for range min(n, len(lr.pending)) {
 		lease := lr.pending[0]
 
-		// Take the message out of its lane, or load it.
+		// Take the message out of the ready or delayed ones in memory, or else build it from its row.
 		m := lr.inMemory(lease)
 		if m != nil {
-			if m.state == Delayed { // by this node's clock
-				ix.memory.noteLaneMove(m)
+			if m.state == Delayed { // it was due by the clock of the node that delivered it
+				ix.memory.noteLaneMove(m) // a checkpoint must store it as ready
 			}
 			ix.detach(m)
 		} else {
@@ -145,7 +148,8 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	return m
 }
 
-// reserve recreates the reservation of a lease. It is excused: its worker may have finished, and been unable to ack.
+// reserve recreates the reservation of m from its logged lease, after a restart or failover. The reservation is
+// excused, so its expiry costs no attempt: its worker may have finished, and been unable to ack.
 func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	ix := lr.ix
 
@@ -169,23 +173,25 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 		reservedAtUnix: uint32(lease.Taken / 1000),
 	}
 	r.note = attempts.NewNote(waitedFor)
-	if m.Deliveries < lease.Earlier {
+	if m.Deliveries < lease.Earlier { // the lease knows of attempts that were not saved with the message
 		m.Deliveries = lease.Earlier
 		m.countUnsaved = true
 	}
 
+	// Count the reservation against the limits of its message group and of the server.
 	ix.groups.takeSlot(m, ix.rules)
 	ix.registerReservation(r, 0 /* request */)
 	if isNewHolder {
 		ix.limit.chargeHolder(r)
 	}
 
-	// Convert the deadline on the lease clock to the time left. An expired lease gets 1 ns, because 0 means no lease.
+	// The deadline is on the lease clock, which stands still while there is no master. Convert it to the time left. An
+	// expired lease gets 1 ns, because 0 means no lease.
 	timeLeft := time.Duration(lease.Deadline)*time.Millisecond - ix.leases.log.offset - ix.leaseNow
 	ix.leases.add(r, max(1, timeLeft), ix.leaseNow)
 	r.log = leaseState{aged: true, logged: true}
 	if m.Key() != "" {
-		lr.keyed = append(lr.keyed, r)
+		lr.keyed = append(lr.keyed, r) // FindSuccessor will look for a newer message with this job key
 	}
 }
 

@@ -106,8 +106,9 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 // LeaseChanges is how many records ProposeLease has to make.
 func (ix *Index) LeaseChanges() int { return ix.leases.log.changed.len() }
 
-// ProposeLease returns the record for the next pending change. LeaseChanges must be positive. It describes the
-// message's lease as it is now, so it is correct however long the change had to wait for room in the log.
+// ProposeLease returns the record that logs the next changed lease, so that leases survive a restart or failover.
+// LeaseChanges must be positive. The record describes the lease as it is now, so it is correct however long the change
+// had to wait for room in the log.
 func (ix *Index) ProposeLease() Op {
 	log := &ix.leases.log
 	id := log.changed.pop()
@@ -116,6 +117,8 @@ func (ix *Index) ProposeLease() Op {
 		return Op{Kind: KindLeaseEnd, ID: id}
 	}
 
+	// Only reservations that have lasted a while (aged) are logged. If the current one does not qualify, just end the
+	// lease that the log may have for the message.
 	r := m.reservation
 	r.log.changed = false
 	r.log.logged = r.log.aged && r.belongsInLog()

@@ -72,8 +72,12 @@ func (h *Holder) MaySkip(q *Queue) bool {
 	return l != nil && l.maySkipJobs()
 }
 
-// ProposeSkipped is ProposeAck for a skipped delivery, or one from PickToPark.
-// It calls stage with the Op that makes the message a dead letter; stage must set the LSN.
+// ProposeSkipped handles an ack without a receipt that may or may not mean the delivery r. The job may be unfinished,
+// so its message becomes a dead letter instead of being deleted. A provisional dead letter is removed again if the
+// client later proves that it finished the job.
+//
+// r is a delivery that its client seems to have skipped, or a result of PickToPark. stage must queue the Op for the log
+// and set its LSN.
 func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	m, q := r.Msg, r.Msg.queue
 	l := r.holder.listFor(q)
@@ -87,7 +91,7 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	op := ix.proposeBury(Dying{m: m, lastDelivery: r.reservedAtUnix, error: []byte(text), worker: r.Client().Name})
 	if parks {
 		letter := ix.provisional.add(m, &op, stage)
-		ix.park(l, r, letter)
+		ix.park(l, r, letter) // leaves a placeholder in l, whose ack is that proof
 		return
 	}
 

@@ -95,8 +95,8 @@ func (s *signReports) reportIfAny(h *Holder, q *Queue, sign string, now int64) {
 	}
 }
 
-// report counts a sign of unsafe acks by h's client on q, and queues it for rate-limited logging. It makes the client's
-// provisional dead letters final, except that signIdle only reveals them.
+// report records a sign that the acks of h's client on q may delete the wrong jobs. sign says what the client did, in
+// words for operators, and now is in Unix ms.
 func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 	latest := &UnsafeAck{Queue: q.Name, Sign: sign, At: now}
 	if h.Client != nil {
@@ -108,6 +108,9 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 		previous = l.sign
 		l.sign = latest
 		l.evidenceNeeded = max(l.evidenceNeeded, disproof(sign))
+
+		// The jobs that the client seemed to skip were kept as provisional dead letters, which raise no alert. Make
+		// them ordinary ones. After signIdle they count as such too, but the client may still prove them finished.
 		if sign != signIdle {
 			s.provisional.finalizeList(l)
 		} else if previous == nil {
@@ -115,6 +118,7 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 		}
 	}
 
+	// Log at most one sign per queue and interval.
 	s.catalog.bytes.ensureConsumers(q)
 	interval := now / unsafeReportEvery
 	alreadyLogged := interval == q.consumers.signLogged
@@ -125,7 +129,7 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 
 	q.consumers.UnsafeAcks++
 	s.stats.UnsafeAcks++
-	s.replace(q, previous, latest)
+	s.replace(q, previous, latest) // only a client's latest sign is shown
 }
 
 // withdraw is called when l's client has disproved its signs.

@@ -78,8 +78,11 @@ func (w *ackWatch) noteDelivery(n int, now time.Duration) {
 
 func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.slowestAck) }
 
-// watchAck records a plain ack for a delivery in l. It returns signGrowing if the client keeps falling further behind,
-// and otherwise noSign. elapsed is the time since the previous delivery or reply.
+// watchAck records an ack without a receipt or tag, to detect a client that skips jobs. It returns signGrowing if the
+// client keeps falling further behind, and otherwise noSign. elapsed is the time since the previous delivery or reply.
+//
+// A client's depth is the most deliveries that it has had unanswered. A client that prefetches soon reaches a fixed
+// depth, whereas one that skips jobs goes deeper with each. A depth that lasts for levelAcks acks is called a level.
 func (l *heldList) watchAck(now, elapsed time.Duration) (sign string) {
 	watch := &l.watch
 	watch.usesPlainAcks = true

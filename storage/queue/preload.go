@@ -7,7 +7,9 @@ type Preload struct {
 	pinned []*Message
 }
 
-// BeginPreload pins the messages of ops that are in memory, and lists the others. EndPreload must follow.
+// BeginPreload prepares a replica to apply ops, whose messages must be in memory for the index to stay exact. It pins
+// those that are, so that they are not evicted. It lists the records of the others in p.Cold, for the caller to read
+// from disk and pass to FillPreload. EndPreload must follow.
 func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 	seen := make(map[uint64]bool) // only the first record of a message says where it is now
 	for i := range ops {
@@ -30,7 +32,8 @@ func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 			continue
 		}
 
-		// A message that only leaves need not be loaded, unless uncountColdDelayed would have to guess its lane.
+		// A message that only leaves need not be loaded, unless its row alone tells whether it counts as delayed or
+		// ready.
 		laneUnknown := op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID)
 		if changes || laneUnknown {
 			p.Cold = append(p.Cold, op)

@@ -6,8 +6,10 @@ type pendingPurges struct {
 	timers   int64 // an upper bound
 }
 
-// applyPurge drops the ready and delayed messages of q. endPurges must follow for its reservations and timers.
+// applyPurge drops the ready and delayed messages of q. The caller must then call endPurges, which drops their expiry
+// timers and the reserved messages.
 func (ix *Index) applyPurge(q *Queue, op *Op) {
+	// Note the work for endPurges. Each message has at most one timer.
 	ix.purges.timers += q.totals.Live
 	if q.reserved > 0 {
 		ix.purges.reserved = append(ix.purges.reserved, q)
@@ -15,12 +17,13 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 
 	ix.catalog.updateTotals(q, op)
 	q.purgedID = max(q.purgedID, op.ID)
-	if !op.Staged {
+	if !op.Staged { // for this index's own records, ProposePurge has done this
 		q.stagedLive = 0
 		q.stagedBytes = 0
 		q.stagedPurgeID = q.purgedID
 	}
 
+	// Drop the messages in memory. Those on disk are ignored from now on, because q.purgedID covers them.
 	ix.delayed.dropAll(q, ix.memory.purge)
 	q.scanReady(func(m *Message) (more bool) {
 		ix.memory.purge(m)

@@ -159,16 +159,18 @@ func (r *ring) beginUpdate(hash uint64) *group {
 	return g
 }
 
-// endUpdate puts g back into the delivery order after a change that beginUpdate began. It lists g as idle or busy if g
-// can deliver. A group with neither slots nor messages in memory is dropped if it has no cold messages either, or if
-// memory for such groups is short.
+// endUpdate puts the message group g back into the delivery order after a change that beginUpdate began. If g can
+// deliver, it is listed as busy or idle, depending on whether any of its messages count against its limit (g.slots).
+//
+// A bare group, which has neither slots nor messages in memory, is dropped from memory if it has no messages on disk
+// (cold) either, or if there are too many such groups.
 func (r *ring) endUpdate(g *group) {
 	hasLoaded := g.ready.head != nil
 	hasCold := g.coldFrom != noCold
 	isBare := g.slots == 0 && !hasLoaded
 
-	// A queue's bare groups may number queueShare times the unused part of the limit. A group whose last read was stale
-	// stays even beyond that, or the same stale rows would be read forever.
+	// A queue may have queueShare times as many bare groups as the server still has room for. A group whose last read
+	// found only outdated rows stays even beyond that, or the same rows would be read forever.
 	roomForBare := int64(r.bareGroups) < queueShare*(r.all.maxBare-r.all.bare)
 	keepIfBare := hasCold && (roomForBare || g.staleReads != 0)
 	forget := isBare && !keepIfBare

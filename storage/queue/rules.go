@@ -75,7 +75,9 @@ type pattern struct {
 	rules *Rules
 }
 
-// longestPattern returns the longest pattern of fewer than `below` bytes that name begins with, or nil.
+// longestPattern returns the longest prefix of name that has settings and is shorter than `below` bytes, together with
+// those settings. p is nil if there is none. For example, given settings for "m" and "mail.", the name "mail.eu" yields
+// "mail.", or "m" if below is 5.
 func (t *ruleTable) longestPattern(name string, below int) (beginning string, p *pattern) {
 	if below == 0 {
 		return "", nil
@@ -83,6 +85,7 @@ func (t *ruleTable) longestPattern(name string, below int) (beginning string, p 
 
 	name = name[:min(len(name), below-1)]
 	for {
+		// A prefix of name sorts at or before it, so try the nearest such pattern.
 		beginning, p = t.patternAtOrBefore(name)
 		if p == nil {
 			return "", nil
@@ -174,7 +177,8 @@ func scopeCost(of settings.Scope, v *settings.Values) int64 {
 	return int64(unsafe.Sizeof(Rules{})+unsafe.Sizeof(*v)) + 200 + int64(len(of.Name)+len(v.Pause.Reason)+len(v.Pause.By))
 }
 
-// setRules replaces the settings of one scope. It does not look at the queues, of which there may be very many.
+// setRules replaces the settings of one scope, which is a queue or a prefix of queue names. It does not visit all the
+// affected queues, of which there may be very many: each looks up its settings again when it next needs them.
 func (ix *Index) setRules(of settings.Scope, v settings.Values) {
 	if ix.rules == nil {
 		ix.rules = newRuleTable()
