@@ -6,12 +6,13 @@ import (
 	"qserver/storage/ulog"
 )
 
-// AdoptOldBackup lets a backup made by release ae20f92 start a log of its own, and reports whether the tree is such a backup. Call it
-// before Follow, and only if the data directory has no log.
+// AdoptOldBackup reports whether the tree is a backup made by release ae20f92, and if so lets it start a log of its
+// own. Call it before Follow, and only if the data directory has no log.
 //
-// That release did not mark its backups (see detachFromLog), so any tree that it wrote last is accepted. Every later
-// release writes schema.IDsKey when it starts; a repair replaces that row with schema.RecountKey.
+// A tree without its log normally counts as corrupt, unless a zero Base.Place marks it as a backup. That release did
+// not set the mark, so AdoptOldBackup sets it on any tree that the release wrote last.
 func (f *File) AdoptOldBackup() (bool, error) {
+	// Every later release writes schema.IDsKey when it starts. A repair replaces that row with schema.RecountKey.
 	var indexed, repaired bool
 	err := f.View(func(v *tree.View) (err error) {
 		if _, indexed, err = v.Get(schema.Meta, schema.IDsKey); err != nil {

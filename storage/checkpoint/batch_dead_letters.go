@@ -16,10 +16,11 @@ func possibleKeys(op *queue.Op) [][]byte {
 	return schema.PossibleKeys(op.Source(), op.Order(), op.Position, op.Due, op.ID)
 }
 
-// applyToDeadLetter applies a bury, redrive or discard record. It updates the error groups even if the message has no
-// row because a later record removes it. Every node therefore has the same error groups, wherever its batches end
-// (invariant I2 of package storage).
+// applyToDeadLetter applies a record that makes a message a dead letter (bury), makes it ready in some queue (redrive),
+// or deletes a dead letter (discard).
 func (b *batch) applyToDeadLetter(op *queue.Op) error {
+	// Error groups count the dead letters by error. Update them even if the message has no row because a later record
+	// removes it, so that every node has the same groups, wherever its batches end.
 	group, err := b.errorGroups.apply(op)
 	if err != nil {
 		return err
@@ -79,7 +80,8 @@ type errorGroupCounts struct {
 	groupsPerQueue map[uint32]uint64 // how many groups a queue has
 }
 
-// get returns the batch's mutable copy of a queue's error group. Its Count is 0 if it does not exist.
+// get returns the batch's mutable copy of an error group, which counts a queue's dead letters with similar errors. It
+// loads the group from the tree on first use. Its Count is 0 if it does not exist.
 func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGroup, error) {
 	if g := c.changed[errorGroupKey{queueNum, group}]; g != nil {
 		return g, nil
@@ -89,6 +91,8 @@ func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGrou
 		c.changed = make(map[errorGroupKey]*schema.ErrorGroup)
 		c.groupsPerQueue = make(map[uint32]uint64)
 	}
+
+	// addDeadLetter limits the groups of a queue, and needs their number for that.
 	if _, known := c.groupsPerQueue[queueNum]; !known {
 		n, err := c.tx.Count(schema.Errors, schema.QueueKey(queueNum))
 		if err != nil {

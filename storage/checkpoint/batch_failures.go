@@ -25,7 +25,8 @@ func (b *batch) countHandledFailure(queueName string, op *queue.Op) error {
 	return nil
 }
 
-// load reads the stored failure groups.
+// load reads into c.groups the stored counts of the failures that workers have reported with their acks. Each group of
+// similar failures has a numbered row in the table Admin.
 func (c *failureChanges) load(tx *tree.Tx) error {
 	c.changed = make(map[int]bool)
 	for slot := range queue.MaxFailureGroups {

@@ -13,7 +13,8 @@ import (
 
 // This file applies the records of live messages to a batch, and writes the rows of live and dead messages.
 
-// applyEnqueue applies an enqueue record. Its dedup ID and recurring job are updated even if the message is skipped.
+// applyEnqueue adds the message of an enqueue record to the batch, and updates its dedup ID and its recurring job if it
+// has them.
 func (b *batch) applyEnqueue(op *queue.Op) error {
 	if len(op.Dedup) > 0 {
 		b.addDedup(op)
@@ -25,6 +26,7 @@ func (b *batch) applyEnqueue(op *queue.Op) error {
 		}
 	}
 
+	// A message that a later record is known to remove need not be written at all.
 	if b.skip.Has(op.ID) {
 		return nil
 	}
@@ -43,7 +45,8 @@ func (b *batch) applyEnqueue(op *queue.Op) error {
 		More:     queue.KeptFields(op.More),
 	}}
 
-	// op.Body is valid only during this call. Unless the body is stored apart, the encoded row ends with a copy of it.
+	// op.Body is valid only during this call, so the row needs a copy. A large body is stored apart, in a table of its
+	// own. Any other is copied to the end of the encoded row.
 	row.Apart = b.storesApart(op.Body)
 	row.encoded = b.encode(&row.Row)
 	if row.Apart {
@@ -72,7 +75,7 @@ func (b *batch) applyToLiveMessage(op *queue.Op) error {
 	if err != nil {
 		return err
 	}
-	if pending == nil {
+	if pending == nil { // it has no row, normally because a later record removes it
 		return nil
 	}
 	if op.Kind == queue.KindRemove {
@@ -91,14 +94,15 @@ func (b *batch) applyToLiveMessage(op *queue.Op) error {
 		row.Flags, row.Expire = op.Flags, op.Expire
 		row.Body = b.copyToSlab(op.Body)
 		row.Size = op.Size
-		row.Apart = false
+		row.Apart = false // whether the new body needs a row of its own is decided when it is written
 		b.heldBytes += int64(len(op.Body))
 	}
 	return nil
 }
 
 // loadRow returns the batch's mutable copy of op's message, and loads it from the tree on first use. It returns nil if
-// the message has no row, normally because a later record removes it. For a corrupt row, see standInForCorruptRow.
+// the message has no row, normally because a later record removes it. A corrupt row also yields nil, unless op does not
+// need the old body, in which case a stand-in is returned.
 func (b *batch) loadRow(op *queue.Op) (row *newRow, err error) {
 	// A message that this batch has enqueued can only be in newRows.
 	if op.ID >= b.firstNewID {
@@ -113,6 +117,7 @@ func (b *batch) loadRow(op *queue.Op) (row *newRow, err error) {
 		return &r.newRow, nil
 	}
 
+	// A message with a due time may be stored as delayed or as ready, under different keys.
 	for _, key := range possibleKeys(op) {
 		value, found, err := b.tx.Get(schema.Messages, key)
 		if isCorrupt(err) {
@@ -131,7 +136,8 @@ func (b *batch) loadRow(op *queue.Op) (row *newRow, err error) {
 	return nil, nil
 }
 
-// addChangedRow decodes the stored row of op's message, and returns the batch's mutable copy of it.
+// addChangedRow decodes the stored row of op's message, adds a mutable copy to the batch, and returns that. It also
+// keeps the old state, from which putChanged later tells which rows to delete.
 func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (row *newRow, err error) {
 	loaded := &changedRow{oldKey: key}
 	if loaded.Row, err = schema.DecodeMessage(key, value); err != nil {
@@ -141,7 +147,8 @@ func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (row *newRow, err
 	loaded.old.Body = nil
 	b.heldBytes += loaded.More.Bytes()
 	if schema.LaneOf(key) == queue.LaneReady {
-		// The message has come due. Clearing Due keeps it in the ready lane, where readers look for it.
+		// The message is stored as ready, so any due time has passed. Set that time aside, or the row would be written
+		// back under a delayed key, where readers no longer look for it.
 		loaded.pastDue = loaded.Due
 		loaded.Due = 0
 	}
@@ -236,7 +243,9 @@ func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 	}
 }
 
-// putChanged replaces or removes a message's rows.
+// putChanged queues the writes that take a stored message from its old state, r.old, to its new one, or that delete it
+// if r.removed is set. They cover its own row, its body, and its rows in the tables that index messages by time, ID and
+// job key.
 func (b *batch) putChanged(r *changedRow) {
 	b.putChangedBody(r)
 
@@ -253,6 +262,8 @@ func (b *batch) putChanged(r *changedRow) {
 	if schema.NeedsIDRow(r.oldKey) && !keepsIDRow {
 		b.del(schema.IDs, b.idKey(&r.old))
 	}
+
+	// A hold is the row by which a delayed retry blocks its ordered group.
 	keepsHold := !leftQueue && schema.HasHold(newKey, &r.Row)
 	if !keepsHold {
 		b.deleteHold(r.oldKey, &r.old)
@@ -263,7 +274,8 @@ func (b *batch) putChanged(r *changedRow) {
 		return
 	}
 
-	// addChangedRow cleared Due to keep the key in the ready lane, but the stored value must still have the due time.
+	// For a message that has come due, addChangedRow cleared Due so that its key stays among the ready ones. The stored
+	// value must still have the due time.
 	var value []byte // if it stays nil, putMessage encodes the row
 	if r.Due == 0 && r.pastDue != 0 {
 		row := r.Row
@@ -321,7 +333,8 @@ func (b *batch) moveRows(maxBytes int64) error {
 	return b.flush()
 }
 
-// moveToReadyLane moves one delayed row and updates its index rows. It does nothing if the row is missing or corrupt.
+// moveToReadyLane moves the row of a message that has come due from its queue's delayed key range (lane) to the ready
+// one, and updates the tables that refer to it. It does nothing if the row is missing or corrupt.
 func (b *batch) moveToReadyLane(move queue.LaneMove) error {
 	delayed := queue.Row{ID: move.ID, Queue: move.Queue, Due: move.Due}
 	delayedKey := schema.MessageKey(move.Queue, queue.LaneDelayed, uint64(move.Due), move.ID)
@@ -341,11 +354,12 @@ func (b *batch) moveToReadyLane(move queue.LaneMove) error {
 	}
 
 	readyKey := b.readyKey(move.Queue, queue.OrderOf(move.GroupHash, move.Pri), move.Position, move.ID)
-	if move.Holds {
+	if move.Holds { // it was a retry that blocked its ordered group
 		b.del(schema.Holds, b.idKey(&delayed))
 	}
 	b.del(schema.Times, b.timeKey(queue.TimeKey{At: move.Due, ID: move.ID, Kind: queue.TimeDue}))
 
+	// The index by ID has all delayed messages, but only those ready ones that were sent to the back of their queue.
 	idKey := b.idKey(&delayed)
 	if schema.NeedsIDRow(readyKey) {
 		buf := schema.AppendID(b.reserveSmall(), readyKey)

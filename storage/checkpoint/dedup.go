@@ -101,9 +101,11 @@ type dedupSweep struct {
 	expired    []queue.DedupHash
 }
 
-// SweepDedup reads some of the shards that are due, deletes their expired IDs and rebuilds their Bloom filters.
-// filterBytes is the approximate limit for all filters together, and now is in Unix ms. It reports whether more
-// shards may be due. The caller must hold the writer lock (see File).
+// SweepDedup deletes some expired dedup IDs from the tree, and reports whether more work may be due. The IDs are
+// divided by hash into shards, each with a Bloom filter in memory, which is rebuilt when its shard is swept.
+//
+// filterBytes is the approximate limit for all filters together, and now is in Unix ms. The caller must hold the writer
+// lock (see File).
 func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 	filters := &f.dedup
 	sweep := dedupSweep{
@@ -143,8 +145,9 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 	return more, nil
 }
 
-// sweepShard rebuilds the filter of shard i from its unexpired IDs, and adds the expired ones to s.expired. If they do
-// not all fit, the shard stays due. The caller must hold the writer lock (see File).
+// sweepShard reads the dedup IDs of shard i, which is one range of their hashes. It rebuilds the shard's Bloom filter
+// from the unexpired ones, and adds the others to s.expired for the caller to delete. If they do not all fit, the shard
+// will be swept again. The caller must hold the writer lock (see File).
 func (f *File) sweepShard(s *dedupSweep, i int) error {
 	s.live = s.live[:0]
 	allExpiredFit := true

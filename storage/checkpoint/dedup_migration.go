@@ -12,6 +12,7 @@ import (
 // Each call is one transaction, so a crash leaves every ID in one of the two tables. now is in Unix ms. The tree
 // must be in format 3, and the caller must hold the writer lock (see File).
 func (f *File) MigrateDedup(now int64) (left uint64, err error) {
+	// Read and convert the first rows of the old table.
 	var total uint64
 	var oldKeys [][]byte
 	var newRows []schema.DedupHashRow
@@ -36,6 +37,7 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 		return 0, nil
 	}
 
+	// Replace them by the new rows. Pack makes the tree store those in sorted runs, which f.merge then combines.
 	err = f.Update(func(tx *tree.Tx) error {
 		if err := tx.Pack(); err != nil {
 			return err
@@ -71,7 +73,8 @@ func firstDedupKeys(v *tree.View, maxBytes int64) (keys [][]byte, err error) {
 	return keys, err
 }
 
-// convertDedup returns the sorted rows for keys of the table Dedup. It omits IDs that have expired, have been renewed, or ended with their queue.
+// convertDedup converts keys of the old table Dedup into rows for the table DedupHashes, sorted by hash. It omits the
+// IDs that have expired by now (Unix ms), have been renewed, or whose queue no longer exists.
 func (f *File) convertDedup(v *tree.View, keys [][]byte, now int64) ([]schema.DedupHashRow, error) {
 	var rows []schema.DedupHashRow
 	queueNames := make(map[uint32]string)

@@ -19,7 +19,8 @@ type DelayedRange struct {
 	Bodies    bool  // keep small bodies, which saves a lookup for each delivery
 }
 
-// ReadDelayed reads a page of a queue's delayed messages, skipping corrupt ones. next is where the next page begins.
+// ReadDelayed reads a page of a queue's delayed messages in due order, within the limits of r. It skips purged and
+// corrupt ones. next is where the following page begins, or queue.TimesEnd if there is none.
 func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey, err error) {
 	next = queue.TimesEnd
 
@@ -50,6 +51,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 			return nil
 		}
 
+		// Copying a small body now saves a lookup when the message is delivered.
 		hasSmallBody := len(row.Body) < smallBody && !row.Apart
 		if r.Bodies && hasSmallBody {
 			row.Body = append([]byte{}, row.Body...)

@@ -29,14 +29,20 @@ func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, max int, budget
 	return f.ReadTimes(from, horizon, max, math.MaxInt64, budget)
 }
 
-// ReadTimes is TimesAndBodies that also stops after about fieldBytes of errors and traces.
+// ReadTimes reads up to max due and expiry times, from the key from up to horizon (Unix ms). next is where the
+// following read begins, and more reports that further rows up to horizon remain.
+//
+// Each due time comes with its message. Small bodies are included while they fit into *budget, from which their sizes
+// are subtracted. The read stops early after about fieldBytes of optional fields, such as errors and traces.
 //
 // Deprecated: use Expiries and ReadDelayed.
 func (f *File) ReadTimes(from queue.TimeKey, horizon int64, max int, fieldBytes int64, budget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
 	err = f.View(func(v *tree.View) (err error) {
 		rows, next, more, err = f.scanTimes(v, from, horizon, max)
+
+		// Attach the messages. After an error no more are read, and the rows are returned together with it.
 		for i := range rows {
-			if fieldBytes < 0 {
+			if fieldBytes < 0 { // leave this row and the rest to the next read
 				next = rows[i].TimeKey
 				rows = rows[:i]
 				more = true

@@ -145,7 +145,9 @@ func (g *groupCounter) countGroup(hash uint64, lastSampledKey []byte, budget int
 	return err
 }
 
-// countOthers counts the remaining groups in the order of their hashes, and reports whether it has reached the last.
+// countOthers counts the ready messages of the message groups that g.sizes does not have yet, in the order of their
+// hashes. It reads about budget bytes at most, and reports whether that was enough for all groups. If not, the group at
+// which it stopped is marked as Partial.
 func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 	maxSpent := g.spent + budget
 	from := groupStart(g.Queue, queue.FirstGroupHash)
@@ -161,7 +163,7 @@ func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 	}
 
 	// Scan the gaps between the groups that are already counted.
-	const endOfLane = 0
+	const endOfLane = 0 // no group has this hash, so it stands for the end of the queue's ready messages
 	gapEnds := slices.Sorted(maps.Keys(g.sizes))
 	gapEnds = append(gapEnds, endOfLane)
 	for _, countedHash := range gapEnds {
@@ -183,7 +185,8 @@ func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 	return true, nil
 }
 
-// scan adds the ready messages of a key range to the sizes of their groups. It stops once g.spent exceeds maxSpent.
+// scan counts the ready messages with keys in [from, to), each in the GroupSize that sizeOf returns for its message
+// group. It adds the cost of the read, in bytes, to g.spent. Once that exceeds maxSpent, it stops and returns false.
 func (g *groupCounter) scan(from, to []byte, maxSpent int64, sizeOf func(hash uint64) *GroupSize) (complete bool, err error) {
 	complete = true
 	chargeRow := func(_ []byte, size int) error {
@@ -202,13 +205,14 @@ func (g *groupCounter) scan(from, to []byte, maxSpent int64, sizeOf func(hash ui
 		return g.countRow(key, value, sizeOf)
 	}
 
-	// Deleted rows are only charged.
+	// Deleted rows take time to step over, so they are charged too.
 	err = g.view.ScanWithDeleted(schema.Messages, from, to, chargeAndCountRow, chargeRow, g.file.logCorrupt)
 	g.spent += countSeekCost
 	return complete, err
 }
 
-// countRow adds a message to the size of its group, unless it is purged or reserved.
+// countRow counts the stored message in the GroupSize that sizeOf returns for its message group, unless it is purged or
+// reserved.
 func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *GroupSize) error {
 	order, id, err := schema.DecodeMessageKey(key)
 	if err != nil {
@@ -217,8 +221,8 @@ func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *Gro
 	hash, _ := queue.SplitOrder(order)
 	size := sizeOf(hash)
 
-	// Decode the row only to learn the group's name, or if it may be purged. A stamp is never less than the ID, so
-	// a higher ID rules that out.
+	// Decode the row only to learn the group's name, or if it may be purged. A purge goes by row.Stamp, which is never
+	// less than the ID, so a message with a higher ID is safe.
 	if size.Name == "" || id <= g.PurgedID {
 		row, err := schema.DecodeMessage(key, value)
 		if err != nil {

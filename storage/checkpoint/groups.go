@@ -61,8 +61,9 @@ func groupStart(q uint32, hash uint64) []byte {
 	return schema.MessageKey(q, queue.LaneReady, queue.OrderOf(hash, 0), 0)
 }
 
-// collectRow appends a message to rows, unless it is deleted, purged, corrupt or reported by g.read.Removed. When a
-// limit ends the read of this group, it sets rows.Next to where the next read resumes.
+// collectRow handles one row in the scan of a message group. at is the row's place, size is the bytes read for it, and
+// value is nil if it is deleted. The message is appended to rows, unless it is removed, purged or corrupt. When a limit
+// ends the read of this group, collectRow sets rows.Next to where the next read resumes.
 func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key, value []byte, size int) error {
 	deleted := value == nil
 	outOfBytes := len(rows.Rows) > 0 && g.budget.Bytes <= 0 // a group's first row is always read
@@ -72,6 +73,7 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key
 		return nil
 	}
 
+	// g.removed knows of the removals that have not reached the tree yet.
 	if deleted || g.removed(key) {
 		g.chargeSkippedRow(rows, at, size)
 		return nil
@@ -118,8 +120,8 @@ func (g *groupReader) removed(key []byte) bool {
 // hitLimit reports whether a limit has stopped the read of a group, which may therefore have more rows.
 func hitLimit(rows *queue.GroupRows) bool { return rows.Next != queue.ReadyPlace{} }
 
-// refill reads the next messages of each group in g.read.Groups. If it runs into its limits, it truncates that list
-// to the groups that it has read.
+// refill reads the next ready messages of each message group in g.read.Groups into that group's entry. If it runs out
+// of rows, bytes or time, it truncates the list to the groups that it has read, which always include the first.
 func (g *groupReader) refill() error {
 	for i := range g.read.Groups {
 		if i > 0 && g.budgetSpent() {
@@ -127,6 +129,7 @@ func (g *groupReader) refill() error {
 			break
 		}
 
+		// Messages are sorted by their group's hash, so this group ends where hash+1 begins.
 		rows := &g.read.Groups[i]
 		hash, _ := queue.SplitOrder(rows.From.Order)
 		err := g.scan(rows.From, hash+1, func(at queue.ReadyPlace, key, value []byte, size int) error {

@@ -21,9 +21,9 @@ type idRow struct {
 	lane                queue.TreeLane
 }
 
-// IndexIDs builds the table IDs unless it is complete. It is incomplete after a repair, and in a tree from an older
-// release. If IndexIDs is interrupted, the next call starts over. progress is called after each batch of rows, with the
-// number of messages so far. Call it during recovery, before f is shared.
+// IndexIDs builds the table IDs, which finds a message's row by its ID, unless that table is complete. It is incomplete
+// after a repair, and in a tree from an older release. If IndexIDs is interrupted, the next call starts over. progress
+// is called after each batch of rows, with the number of messages so far. Call it during recovery, before f is shared.
 func (f *File) IndexIDs(progress func(done int64)) error {
 	complete := false
 	err := f.View(func(v *tree.View) (err error) {
@@ -37,6 +37,7 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 		return nil
 	}
 
+	// Read and sort the messages in large chunks, and write each chunk in as many transactions as it takes.
 	var rows []idRow
 	var indexed int64
 	from := []byte{} // the first key of the next chunk, or nil after the last chunk
@@ -54,11 +55,12 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 			unwritten = unwritten[n:]
 			indexed += int64(n)
 			f.merge(n * writeOverhead)
-			f.DropPages()
+			f.DropPages() // keeps the resident memory small
 			progress(indexed)
 		}
 	}
 
+	// Mark the table as complete.
 	return f.Update(func(tx *tree.Tx) error { return tx.Put(schema.Meta, schema.IDsKey, nil) })
 }
 
@@ -74,8 +76,9 @@ func (f *File) readSortedIDRows(rows []idRow, from []byte) (_ []idRow, next []by
 	return rows, from, nil
 }
 
-// appendIDRows appends the messages that need a row from the given key on. Before format 4, it skips ready lanes. next is where the
-// following call begins, or nil at the end.
+// appendIDRows scans some messages, starting at the key from, and appends an entry for each that belongs in the index
+// by ID: those that are delayed, dead, or were sent to the back of their queue. next is where the following call
+// begins, or nil at the end.
 func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, err error) {
 	bytesRead := 0
 	err = f.View(func(v *tree.View) error {
@@ -86,6 +89,7 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 				return f.corruptError("message row", err)
 			}
 
+			// Before format 4, no message is sent to the back, so skip all ready messages of this queue.
 			lane := schema.LaneOf(key)
 			if lane == queue.LaneReady && f.format < queue.Format4 {
 				next = schema.LaneGroup(queueNum, queue.LaneDelayed)
@@ -105,7 +109,7 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 	})
 
 	if bytesRead >= BatchBytes {
-		f.DropPages()
+		f.DropPages() // keeps the resident memory small
 	}
 	return rows, next, err
 }

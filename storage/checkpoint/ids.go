@@ -17,9 +17,9 @@ type Orders struct{ From, Until uint64 }
 // AllOrders is a whole lane.
 var AllOrders = Orders{0, math.MaxUint64}
 
-// FindIn looks up a message by ID like Find, but in only the given part of the ready lane. The search needs a seek for
-// each priority of each message group, so it uses many short transactions. Each consults the table IDs first, since the
-// message may have left the ready lane meanwhile. It needs no lock.
+// FindIn reads the message id of queue num, with its body truncated to cut bytes. lane says whether it is stored as
+// ready, delayed or dead, and ok is false if no such intact message is found. Most ready messages are not indexed by
+// ID, and are searched for only among the groups and priorities that `in` covers. It needs no lock.
 func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
 	readyRange := LaneRange{
 		Queue: num,
@@ -31,6 +31,8 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 		Cut:   cut,
 	}
 
+	// The search needs a seek for each priority of each message group, so it uses many short transactions. Each
+	// consults the index by ID first, since the message may have been delayed or buried meanwhile.
 	for {
 		var found Found
 		err := f.View(func(v *tree.View) (err error) {
@@ -52,7 +54,9 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 	}
 }
 
-// searchByID looks for a message at the place that the table IDs has for it, and then in readyRange.
+// searchByID looks for the message id, and also returns whether it is stored as ready, delayed or dead. It first tries
+// the place that the index by ID has for it. Most ready messages are not in that index, so it then searches readyRange,
+// which may stop at a limit before Found.Done is set.
 func (f *File) searchByID(v *tree.View, id uint64, readyRange LaneRange) (Found, queue.TreeLane, error) {
 	key, err := f.keyByID(v, readyRange.Queue, id)
 	if err != nil {
@@ -80,8 +84,10 @@ func (f *File) searchByID(v *tree.View, id uint64, readyRange LaneRange) (Found,
 // none.
 type nextPlace func(at Place) (next Place, ok bool)
 
-// placesOf returns a function that tells a search where to seek for the messages in r.IDs. The table IDs has their
-// exact places, except for ready messages without a position. Those are sorted by ID within each priority, so the
+// placesOf lets a search skip ahead to the messages in r.IDs. The function that it returns gives the first place, not
+// before at, where one of them may be stored, or false if there is none.
+//
+// The table IDs has exact places, but lacks most ready messages. Those are sorted by ID within each priority, so the
 // search must try each priority.
 func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 	ids := slices.Sorted(maps.Keys(r.IDs))

@@ -65,6 +65,9 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 			if err != nil {
 				return f.skipCorrupt(err)
 			}
+
+			// The table Keys has only a hash of the job key, so check it against the message, which may also be
+			// missing.
 			if schema.HasKeyRow(&row.Row) && row.More.Key == jobKey {
 				page.Rows = append(page.Rows, row)
 			}

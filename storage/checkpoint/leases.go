@@ -31,7 +31,8 @@ func (b *batch) beginLeases() error {
 	return err
 }
 
-// applyToLeases applies a record of any kind to the leases.
+// applyToLeases notes in the batch the lease that op stores or ends, if any. The row leaseClockID is no lease: it keeps
+// the latest value of the clock on which the deadlines are measured.
 func (b *batch) applyToLeases(op *queue.Op) error {
 	rows := b.leases.rows
 	switch {
@@ -42,9 +43,10 @@ func (b *batch) applyToLeases(op *queue.Op) error {
 		}
 		rows[op.ID] = bytes.Clone(op.Value)
 		rows[leaseClockID] = queue.AppendLease(rows[leaseClockID][:0], &queue.Lease{Clock: l.Clock})
-	case op.Kind == queue.KindLeaseClock:
+	case op.Kind == queue.KindLeaseClock: // op.ID is the clock's value
 		rows[leaseClockID] = queue.AppendLease(rows[leaseClockID][:0], &queue.Lease{Clock: int64(op.ID)})
 	case op.Kind.EndsLease():
+		// Most messages have no stored lease, so look in the tree only if it can have one.
 		delete(rows, op.ID)
 		mayPredateBatch := op.ID < b.firstNewID || op.Kind == queue.KindLeaseEnd
 		if b.leases.stored && mayPredateBatch {

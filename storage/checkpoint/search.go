@@ -61,10 +61,12 @@ func (f *File) Search(r LaneRange) (found Found, err error) {
 	return found, err
 }
 
-// search is Search within an open view.
+// search reads from v the messages that r selects, in key order. If it stops at one of r's limits, found.Done is false
+// and found.Next says where to continue.
 func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 	s := laneSearch{file: f, view: v, query: r, cursor: r.From, mustSeek: true}
 	if r.IDs != nil {
+		// A search by ID jumps between the places where those messages may be stored.
 		if s.nextCandidate, err = f.placesOf(v, &r); err != nil {
 			return found, err
 		}
@@ -103,7 +105,8 @@ type laneSearch struct {
 	skippedRows   int       // unwanted rows since the last seek
 }
 
-// visitRow adds a message to s.found if the query selects it. It stops the scan at a limit, or for a seek.
+// visitRow is called for each message that the search scans, and adds it to s.found if the query selects it. It returns
+// tree.ErrStop at a limit, or when a search by ID has passed so many unwanted rows that it should seek instead.
 func (s *laneSearch) visitRow(key, value []byte) error {
 	order, id, err := schema.DecodeMessageKey(key)
 	if err != nil {

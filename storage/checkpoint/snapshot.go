@@ -99,7 +99,8 @@ func EditAdmin(path string, edit func(key string, value []byte) []byte) error {
 	return errors.Join(err, t.Close())
 }
 
-// editAdminRows is EditAdmin for an open tree.
+// editAdminRows calls edit for each row of the table Admin, and stores the changes in one transaction. edit returns the
+// row's new value, or nil to keep it.
 func editAdminRows(t *tree.Tree, edit func(key string, value []byte) []byte) error {
 	changed := make(map[string][]byte)
 	err := t.View(func(v *tree.View) error {

@@ -10,9 +10,10 @@ import (
 	"qserver/storage/tree"
 )
 
-// Renew makes the verified snapshot at path the start of a new history, without a master or leases, and advances its
-// receipt counter by receipts. With recount, the queues' counters are recomputed from their rows. Renew opens and locks
-// the file itself, so the file must not be open.
+// Renew turns the verified snapshot at path into the tree of a new, independent data directory, without a master or
+// leases. It skips the given number of receipts, which the original server may have issued since the snapshot. With
+// recount, the queues' counters are recomputed from their rows. Renew opens and locks the file itself, so the file must
+// not be open.
 func Renew(path string, receipts uint64, recount bool) error {
 	f, err := Open(path, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -32,6 +33,7 @@ func Renew(path string, receipts uint64, recount bool) error {
 		return err
 	}
 
+	// Make the changes in the transaction that marks the snapshot as needing no log. That opens the file again.
 	_, err = detachFromLog(path, func(tx *tree.Tx, base *schema.Base) error {
 		base.Receipts += receipts
 		for _, key := range leaseKeys {
@@ -40,6 +42,7 @@ func Renew(path string, receipts uint64, recount bool) error {
 			}
 		}
 
+		// A new history ID keeps replication from mistaking this data for that of the original server.
 		var history [16]byte
 		rand.Read(history[:])
 		_, _, deleteErr := tx.Delete(schema.Meta, schema.MasterKey)

@@ -28,9 +28,12 @@ type Window struct {
 	Skipped  *queue.Row // if SkipBytes ran out before the first message: Pri, ID and position of the last row skipped
 }
 
-// ReadWindow reads a page of a queue's ungrouped ready messages, skipping corrupt ones.
+// ReadWindow reads the next page of a queue's ready messages that have no message group, with their bodies, in delivery
+// order and within the limits of r. It skips purged and corrupt ones.
 func (f *File) ReadWindow(r WindowRange) (Window, error) {
 	window := Window{Rows: make([]queue.Row, 0, r.Rows), Complete: true}
+
+	// skipRow charges a deleted or purged row to r.SkipBytes, so that a long run of them cannot stall the read.
 	skipRow := func(key []byte, size int) error {
 		r.SkipBytes -= int64(skipOverhead + size)
 		if r.SkipBytes > 0 {
@@ -75,7 +78,7 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 	}
 
 	from := schema.MessageKey(r.Queue, queue.LaneReady, uint64(r.Pri), r.ID)
-	to := groupStart(r.Queue, queue.FirstGroupHash)
+	to := groupStart(r.Queue, queue.FirstGroupHash) // grouped messages sort after all others
 	err := f.View(func(v *tree.View) error {
 		view = v
 		return v.ScanWithDeleted(schema.Messages, from, to, collectRow, skipRow, f.logCorrupt)
