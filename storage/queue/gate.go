@@ -45,9 +45,9 @@ func (g *gates) mayDeliver(q *Queue, r *Rules, now int64, mono time.Duration) bo
 // checkGate reports whether q's pauses, its max_reserved and its rate limit allow a delivery. If not, until is the
 // monotonic time at which to check again, or 0 if waiting alone will not help. now is the wall clock in Unix ms, and
 // mono is the monotonic clock.
-func (q *Queue) checkGate(r *Rules, now int64, mono time.Duration) (open bool, until time.Duration) {
-	if len(r.pauses) > 0 {
-		pause := r.Pause(now)
+func (q *Queue) checkGate(rules *Rules, now int64, mono time.Duration) (open bool, until time.Duration) {
+	if len(rules.pauses) > 0 {
+		pause := rules.Pause(now)
 		if pause.Reserve && pause.Until == 0 { // deliveries are paused indefinitely
 			return false, 0
 		}
@@ -64,10 +64,10 @@ func (q *Queue) checkGate(r *Rules, now int64, mono time.Duration) (open bool, u
 
 	// Quarantined messages are unreadable. They count as reserved, but no worker has them.
 	inProgress := int64(q.reserved) - int64(consumers.quarantined)
-	if r.MaxReserved > 0 && inProgress >= int64(r.MaxReserved) {
+	if rules.MaxReserved > 0 && inProgress >= int64(rules.MaxReserved) {
 		return false, 0
 	}
-	if r.Rate > 0 && consumers.nextDeliveryAt > mono {
+	if rules.Rate > 0 && consumers.nextDeliveryAt > mono {
 		// Round up, so that several deliveries share one wake-up.
 		nextTick := (consumers.nextDeliveryAt/openEvery + 1) * openEvery
 		return false, nextTick

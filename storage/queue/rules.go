@@ -78,7 +78,7 @@ type pattern struct {
 // longestPattern returns the longest prefix of name that has settings and is shorter than `below` bytes, together with
 // those settings. p is nil if there is none. For example, given settings for "m" and "mail.", the name "mail.eu" yields
 // "mail.", or "m" if below is 5.
-func (t *ruleTable) longestPattern(name string, below int) (beginning string, p *pattern) {
+func (t *ruleTable) longestPattern(name string, below int) (prefix string, p *pattern) {
 	if below == 0 {
 		return "", nil
 	}
@@ -86,17 +86,17 @@ func (t *ruleTable) longestPattern(name string, below int) (beginning string, p 
 	name = name[:min(len(name), below-1)]
 	for {
 		// A prefix of name sorts at or before it, so try the nearest such pattern.
-		beginning, p = t.patternAtOrBefore(name)
+		prefix, p = t.patternAtOrBefore(name)
 		if p == nil {
 			return "", nil
 		}
-		if strings.HasPrefix(name, beginning) {
-			return beginning, p
+		if strings.HasPrefix(name, prefix) {
+			return prefix, p
 		}
 
 		// Only the part that name shares with this pattern can still match. A longer match would sort after it.
 		shared := 0
-		for shared < len(beginning) && beginning[shared] == name[shared] {
+		for shared < len(prefix) && prefix[shared] == name[shared] {
 			shared++
 		}
 		name = name[:shared]
@@ -179,26 +179,26 @@ func scopeCost(of settings.Scope, v *settings.Values) int64 {
 
 // setRules replaces the settings of one scope, which is a queue or a prefix of queue names. It does not visit all the
 // affected queues, of which there may be very many: each looks up its settings again when it next needs them.
-func (ix *Index) setRules(of settings.Scope, v settings.Values) {
+func (ix *Index) setRules(scope settings.Scope, values settings.Values) {
 	if ix.rules == nil {
 		ix.rules = newRuleTable()
 	}
-	if v.Has&settings.HasWait != 0 {
+	if values.Has&settings.HasWait != 0 {
 		ix.waitsSet.Store(true)
 	}
 
-	old := ix.rules.ownSettings(of)
-	ix.catalog.bytes.created += scopeCost(of, &v) - scopeCost(of, &old)
-	ix.rules.set(of, v)
+	old := ix.rules.ownSettings(scope)
+	ix.catalog.bytes.created += scopeCost(scope, &values) - scopeCost(scope, &old)
+	ix.rules.set(scope, values)
 
 	// The new settings may let the waiters of the affected queues be served.
-	if of.Prefix {
+	if scope.Prefix {
 		for q := range ix.rules.blocked {
-			if strings.HasPrefix(q.Name, of.Name) {
+			if strings.HasPrefix(q.Name, scope.Name) {
 				ix.rules.scheduleRecheck(q)
 			}
 		}
-	} else if q := ix.catalog.byName[of.Name]; q != nil {
+	} else if q := ix.catalog.byName[scope.Name]; q != nil {
 		q.lastUsed = ix.now // one that has lost its settings is not forgotten at once
 		ix.rules.scheduleRecheck(q)
 	}
@@ -269,20 +269,24 @@ func (ix *Index) applySettings(op *Op) {
 }
 
 // RestoreSettings adds the settings of a scope that were read from the tree. Call it before RestoreQueue.
-func (ix *Index) RestoreSettings(of settings.Scope, v settings.Values) { ix.setRules(of, v) }
+func (ix *Index) RestoreSettings(scope settings.Scope, values settings.Values) {
+	ix.setRules(scope, values)
+}
 
 // OwnSettings returns what is set for this scope itself.
-func (ix *Index) OwnSettings(of settings.Scope) settings.Values { return ix.rules.ownSettings(of) }
+func (ix *Index) OwnSettings(scope settings.Scope) settings.Values {
+	return ix.rules.ownSettings(scope)
+}
 
-func (t *ruleTable) ownSettings(of settings.Scope) settings.Values {
+func (t *ruleTable) ownSettings(scope settings.Scope) settings.Values {
 	switch {
 	case t == nil:
-	case !of.Prefix:
-		if own, ok := t.queues.Get(of.Name); ok {
+	case !scope.Prefix:
+		if own, ok := t.queues.Get(scope.Name); ok {
 			return *own
 		}
 	default:
-		if p, ok := t.patterns.Get(of.Name); ok {
+		if p, ok := t.patterns.Get(scope.Name); ok {
 			return p.own
 		}
 	}
