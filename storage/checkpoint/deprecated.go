@@ -42,18 +42,20 @@ func (f *File) ReadTimes(from queue.TimeKey, horizon int64, max int, fieldBytes 
 
 		// Attach the messages. After an error no more are read, and the rows are returned together with it.
 		for i := range rows {
+			entry := &rows[i]
 			if fieldBytes < 0 { // leave this row and the rest to the next read
-				next = rows[i].TimeKey
+				next = entry.TimeKey
 				rows = rows[:i]
 				more = true
 				break
 			}
 
-			if err == nil && rows[i].Kind == queue.TimeDue {
-				err = f.skipCorrupt(readDelayed(v, &rows[i], budget))
+			if err == nil && entry.Kind == queue.TimeDue {
+				readErr := readDelayed(v, entry, budget) // sets entry.Row
+				err = f.skipCorrupt(readErr)
 			}
-			if row := rows[i].Row; row != nil {
-				fieldBytes -= row.More.Bytes()
+			if entry.Row != nil {
+				fieldBytes -= entry.Row.More.Bytes()
 			}
 		}
 		return err
