@@ -125,7 +125,8 @@ func (m members) awaitLeader(ctx context.Context) (leader *server, err error) {
 	if !m[0].isQserver {
 		return m[0], m[0].awaitStreams(ctx)
 	}
-	return leader, eventually(ctx, "a server leads that all others know", func() bool {
+
+	err = eventually(ctx, "a server leads that all others know", func() bool {
 		leader = nil
 		known := make(map[string]int)
 		for _, s := range m {
@@ -137,6 +138,7 @@ func (m members) awaitLeader(ctx context.Context) (leader *server, err error) {
 		}
 		return leader != nil && known[leader.clusterAddr] == len(m)
 	})
+	return leader, err
 }
 
 // streamAdmin is a connection to JetStream.
