@@ -91,6 +91,9 @@ func runExamples(t *testing.T, s *harness.Process, page string, ports ...string)
 	runBlocks(t, s, dir, harness.CodeBlocks(t, page), languages, ports...)
 }
 
+// progressLine matches what a command prints in addition if it takes more than a second.
+var progressLine = regexp.MustCompile(`(?m)^qserver: .*: \d+( %)?\n`)
+
 // runBlocks is runExamples for the given blocks and languages. Commands run in dir.
 func runBlocks(t *testing.T, s *harness.Process, dir string, blocks []harness.CodeBlock, languages []string, ports ...string) {
 	t.Helper()
@@ -109,6 +112,7 @@ func runBlocks(t *testing.T, s *harness.Process, dir string, blocks []harness.Co
 		}
 		out, err := cmd.CombinedOutput()
 		got := strings.ReplaceAll(string(out), "\r\n", "\n")
+		got = progressLine.ReplaceAllString(got, "")
 		if !readmePattern(replace(want)).MatchString(got) {
 			t.Errorf("%s (%v): got\n%s\nwant\n%s", strings.Join(command, " "), err, got, replace(want))
 		}
