@@ -200,9 +200,13 @@ func (c *checker) claimOverflow(leafID uint64) error {
 	return c.image.claim(c.pageUses, leafID+1, pageCount-1, useSome)
 }
 
-// checkSubtree checks page id and its descendants, whose keys must lie in [first, end). A nil bound is open.
+// checkSubtree checks page id and its descendants, whose keys must lie in [first, end). A nil bound is open, and the
+// root has depth 0. Each page is claimed in c.pageUses, which reveals one that is used twice. Corruption is added to
+// the report instead of being returned, so that the check continues.
 func (c *checker) checkSubtree(id uint64, first, end []byte, depth int) error {
 	img := c.image
+
+	// Open checks only the file's structure, and saves time by claiming the leaves without reading them.
 	isSkippedLeaf := depth+1 == c.skipLevel
 	if isSkippedLeaf {
 		err := img.claim(c.pageUses, id, 1, useLeaf)
@@ -266,9 +270,10 @@ func (c *checker) noteBytesRead(bytes int) {
 	}
 }
 
-// checkLeaf verifies and tallies the rows of a leaf. It delivers the live plain rows, each after the packed rows that
-// precede it.
+// checkLeaf verifies and counts the rows of a leaf, reports the corrupt ones, and passes the tables' live rows to
+// Check's callback.
 func (c *checker) checkLeaf(p *page) error {
+	// Loading the page has corrected a key, but only in memory. The file is still corrupt.
 	if p.restored {
 		c.addProblem(c.image.corruptBlockKey(p.id))
 	}
@@ -283,16 +288,20 @@ func (c *checker) checkLeaf(p *page) error {
 			c.addProblem(c.image.corruptError(p.id, "row %d of page %d fails its checksum", i, p.id))
 			continue
 		}
+
+		// The callback does not see the tree's own metadata and padding rows.
 		if !c.tally.isTable(key[0]) || isSpacer(c.tally.tables, key) {
 			continue
 		}
 
+		// A table's small rows may be packed into blocks elsewhere in the file. Deliver those with lower keys first, so
+		// that the callback gets all rows in key order.
 		err := c.packed.deliverBefore(key)
 		if err := c.recordIfCorrupt(err); err != nil {
 			return err
 		}
 		if c.view.isMarkedDeleted(key) {
-			c.tally.rows[key[0]]--
+			c.tally.rows[key[0]]-- // it was counted above
 			continue
 		}
 		table := int(key[0] - prefixTable)
@@ -329,12 +338,15 @@ type tallied struct {
 	listed       uint64      // blocks of a run, according to the manifest
 }
 
-// add counts a row that has passed its checksum sum. It returns false if the stored key or the value is malformed.
+// add counts a stored row, so that the rows found can later be compared with the totals that the file records. sum is
+// the row's checksum, which the caller has verified. It returns false if the key or the value is malformed.
 func (t *tally) add(key, value []byte, sum uint32) bool {
+	// Spacers are only padding, and belong to no total.
 	if isSpacer(t.tables, key) {
 		return true
 	}
 
+	// The key's first byte tells the tree's internal rows from those of a table.
 	prefix := key[0]
 	t.rows[prefix]++
 	switch prefix {
@@ -356,6 +368,7 @@ func (t *tally) add(key, value []byte, sum uint32) bool {
 		return false
 	}
 
+	// A table's row counts toward its group: the rows whose keys share their first GroupLen bytes.
 	groupLen := t.tables[prefix-prefixTable].GroupLen
 	if len(key) < 1+groupLen {
 		return false

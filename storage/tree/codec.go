@@ -111,7 +111,11 @@ func appendFormat(dst []byte, tables []TableSpec) []byte {
 	return dst
 }
 
-// parseFormat decodes the content of the format row. The error wraps ErrNewerFormat or says what is wrong.
+// parseFormat returns the tables that the file's format row lists. Its value has these fields, with sizes in bytes:
+//
+//	version 2 | number of tables 1 | per table: GroupLen 1, length of name 1, name
+//
+// The error wraps ErrNewerFormat for a later version, and is errFormatRow for a malformed value.
 func parseFormat(value []byte) ([]TableSpec, error) {
 	if len(value) < 3 {
 		return nil, errFormatRow

@@ -14,7 +14,7 @@ import (
 // uncertain, it sets t.failed, which blocks updates until the tree is reopened. The caller must hold t.writer.
 func (t *Tree) commit(tx *bbolt.Tx) error {
 	id := tx.ID()
-	err := guarded(t.path, "commit", tx.Commit)
+	err := guarded(t.path, "commit", tx.Commit) // turns a panic into a *CorruptError
 	if err == nil {
 		return nil
 	}
@@ -29,6 +29,8 @@ func (t *Tree) commit(tx *bbolt.Tx) error {
 		return fmt.Errorf("update %s: %w", t.path, err)
 	}
 
+	// The disk has failed, possibly after bbolt wrote the meta page that makes the transaction visible. Sync whichever
+	// state is visible now.
 	committed, syncErr := t.syncAfterFailedCommit(id)
 	if syncErr != nil {
 		t.failed = fmt.Errorf("the tree must be reopened: %w", syncErr)
@@ -38,6 +40,8 @@ func (t *Tree) commit(tx *bbolt.Tx) error {
 		return fmt.Errorf("update %s: %w", t.path, err)
 	}
 
+	// The transaction took effect although bbolt rolled it back. bbolt could now reuse pages that open readers still
+	// see, so the next Update must wait for them.
 	t.handle.readersExposed = true
 	t.opts.Log.Warn("the tree's meta page was written again after a disk error", "file", t.path, "err", err)
 	return nil

@@ -27,13 +27,15 @@ type copier struct {
 	done, total int64
 }
 
-// copy writes the rows of c.view to c.dest: first the plain rows, then the runs of each packed table.
+// copy writes the live rows of c.view to the empty tree c.dest. It first copies the plain rows, which bbolt stores one
+// by one. Then, for each table that packs its small rows into sorted runs, it merges these into a single run.
 func (c *copier) copy() error {
 	c.total = usedSize(c.view.tx)
 	c.tally.tables = c.view.tables
 	c.manifests = make(map[byte]*manifest)
 
-	// In the copy, each packed table starts with an empty base run, and keeps its count of earlier losses.
+	// A manifest lists a packed table's runs. The old one tells the tally how many blocks to expect. The new one starts
+	// with one empty run, and inherits the count of earlier losses to corruption.
 	var packed []*packedTable
 	for table := range c.view.tables {
 		p, err := c.view.packed(table)
@@ -75,8 +77,8 @@ func (c *copier) runBatches(batch func() (more bool, err error)) (err error) {
 	return err
 }
 
-// copyPlain verifies every stored row, copies those outside sorted runs, and compares the rows with their group
-// records.
+// copyPlain is the first pass of a copy. It verifies every stored row, and copies those that are not packed into sorted
+// runs. It fails if the rows found differ from the counts and digests that the file records.
 func (c *copier) copyPlain() error {
 	cur := cursor{src: c.view.src}
 	if err := cur.descend(nil); err != nil {
@@ -88,10 +90,13 @@ func (c *copier) copyPlain() error {
 		return err
 	}
 
-	// adjustedGroupRecord has deducted the corrupt rows that a manifest can record as lost. Any other one fails the copy.
+	// A packed table can record its corrupt rows as lost, and those are already deducted from c.skipped. Any other
+	// corrupt row fails the copy.
 	if c.skipped > 0 {
 		return c.firstCorrupt
 	}
+
+	// This pass has counted the runs' blocks, but not the rows inside them.
 	const packedRowsCounted = false
 	if mismatches := c.tally.mismatches(packedRowsCounted); len(mismatches) > 0 {
 		return &CorruptError{File: c.tree.path, Offset: -1, What: mismatches[0]}
@@ -109,9 +114,10 @@ func (c *copier) commitPlainBatch(cur *cursor) (more bool, err error) {
 	return more, err
 }
 
-// copyPlainBatch reads about copyBatch bytes of rows from cur, and writes those that belong in the copy to bucket.
+// copyPlainBatch reads about copyBatch bytes of rows from cur, and writes those that belong in the copy to bucket. more
+// reports whether cur has rows left.
 func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err error) {
-	bucket.FillPercent = 1
+	bucket.FillPercent = 1 // the keys ascend, so pages need no room for inserts
 	batchEnd := c.done + copyBatch
 	for {
 		key, stored, ok := cur.row()
@@ -119,14 +125,16 @@ func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, e
 			return false, nil
 		}
 
-		// Never end a batch before a spacer. Without its spacers, the next batch would rewrite a huge row.
+		// Spacers are padding rows that keep other rows out of a huge row's leaf. Never end a batch before one, or the
+		// next batch would rewrite the huge row.
 		if c.done >= batchEnd && !isSpacer(c.view.tables, key) {
 			return true, nil
 		}
 
+		// Count the progress. copyRuns reads each block a second time, and counts the other half.
 		size := int64(elementLen + len(key) + len(stored))
 		if key[0] == prefixBlock {
-			size /= 2 // copyRuns reads it again
+			size /= 2
 		}
 		c.done += size
 
@@ -142,7 +150,8 @@ func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, e
 	}
 }
 
-// verifyRow tallies the cursor's row. It returns the stored value for the copy, or nil if the row is not copied.
+// verifyRow checks the cursor's row and adds it to c.tally. It returns the value to store in the copy, or nil if the
+// row is left out because it is corrupt, is deleted, or will be rebuilt by copyRuns.
 func (c *copier) verifyRow(cur *cursor) []byte {
 	key, stored, _ := cur.row()
 	value, sum, intact := verifyValue(key, stored)
@@ -151,6 +160,7 @@ func (c *copier) verifyRow(cur *cursor) []byte {
 		// copyRuns writes new manifests and row counts.
 		return nil
 	case isSpacer(c.view.tables, key):
+		// A spacer is only padding, so even a corrupt one can be recreated.
 		return withChecksum(key, make([]byte, len(value)))
 	}
 
@@ -159,7 +169,8 @@ func (c *copier) verifyRow(cur *cursor) []byte {
 		tallied = c.tally.add(key, value, sum)
 	}
 	if !tallied {
-		// A block that can be salvaged still counts toward its run's record. Any other corrupt row is skipped.
+		// The row is corrupt. If it is a block of packed rows that copyRuns can salvage, count it as it was written, so
+		// that its run's totals still match. Skip any other row.
 		c.firstCorrupt = cmp.Or(c.firstCorrupt, cur.checksumError(cur.leaf().index))
 		if _, _, salvaged := openBlock(key, stored); salvaged && !intact {
 			run := c.tally.group(key[:runPrefixLen])
@@ -176,6 +187,7 @@ func (c *copier) verifyRow(cur *cursor) []byte {
 		// Blocks and their records are only tallied here, because copyRuns builds new ones.
 		return nil
 	case key[0] == prefixGroup && c.manifests[key[1]] != nil:
+		// The row holds totals of a packed table, which must not include the rows that were left out.
 		return c.adjustedGroupRecord(key)
 	case c.view.isMarkedDeleted(key):
 		// The row is marked as deleted. Leave it out, and let adjustedGroupRecord subtract it from its group.
@@ -230,8 +242,8 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 	})
 }
 
-// copyRunBatch appends the next batch of live entries from scan to the base run of p. It omits deferred-delete marks,
-// because their rows were not copied.
+// copyRunBatch appends the next batch of live rows from scan to the only run of p, a table in the copy. If the table
+// defers deletes, its entries merely mark rows as deleted. They are omitted, because those rows were not copied.
 //
 // Blocks are read twice, by copyPlainBatch and here, so each pass adds half of their size to the progress, c.done.
 func (c *copier) copyRunBatch(p *packedTx, scan *packedScan) error {
@@ -240,7 +252,7 @@ func (c *copier) copyRunBatch(p *packedTx, scan *packedScan) error {
 	batchEnd := c.done + copyBatch/2
 
 	for c.done < batchEnd && len(scan.heads) > 0 {
-		e := scan.heads[0].entry
+		e := scan.heads[0].entry // the newest version of the lowest key
 		if e.live() && !p.defersDeletes {
 			if err := w.write(e); err != nil {
 				return err

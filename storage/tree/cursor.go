@@ -66,6 +66,7 @@ func (s *source) rawPage(id uint64) ([]byte, error) {
 
 // load verifies and returns the page with this id. Unless firstKey is nil, the page must begin with that key.
 func (s *source) load(id uint64, firstKey []byte) (page, error) {
+	// The first access to a page may read the disk. Time it, so that a slow load turns on prefetching.
 	_, verified := s.verified[id]
 	verified = verified || slices.Contains(s.recentLeaves[:], id)
 	if s.noReadAhead && !verified {
@@ -77,6 +78,8 @@ func (s *source) load(id uint64, firstKey []byte) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
+
+	// A page's header begins with its ID (8 bytes), its flags (2) and its number of elements (2).
 	flags := byteOrder.Uint16(raw[8:])
 	count := byteOrder.Uint16(raw[10:])
 	p := page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
@@ -204,7 +207,8 @@ func (c *cursor) descend(key []byte) error {
 	}
 }
 
-// push adds page id to the path. A page that was there before is not verified again.
+// push descends to page id: it adds the page to the cursor's path, and returns that level, positioned at the first
+// element. Unless first is nil, the page must begin with that key.
 func (c *cursor) push(id uint64, first []byte) (*level, error) {
 	if c.depth == maxDepth {
 		return nil, c.src.corruptError(id, "the tree is deeper than %d levels", maxDepth)
@@ -213,6 +217,8 @@ func (c *cursor) push(id uint64, first []byte) (*level, error) {
 	if c.depth == len(c.path) {
 		c.path = append(c.path, level{})
 	}
+
+	// Levels beyond c.depth keep the pages of the previous descent, which need not be verified again.
 	l := &c.path[c.depth]
 	alreadyLoaded := l.page.buf != nil && l.page.id == id
 	if alreadyLoaded {
@@ -374,8 +380,9 @@ func (c *cursor) checksumError(i int) *CorruptError {
 	return c.src.corruptError(l.page.id, "row %d of page %d fails its checksum", i, l.page.id)
 }
 
-// verifySiblings verifies the left and right siblings of each page on the path, so that bbolt can safely merge with
-// them. Together with checkKeyNotHidden, it proves that a key missing from the leaf is missing from the tree.
+// verifySiblings verifies the left and right sibling of each page from the root down to the cursor's leaf. A write
+// needs this because bbolt may merge a page with a sibling, which it does not check. A lookup that finds nothing needs
+// it because a corrupt branch may have led to the wrong leaf.
 func (c *cursor) verifySiblings() error {
 	for d := range c.depth - 1 {
 		parent := &c.path[d]
@@ -389,6 +396,7 @@ func (c *cursor) verifySiblings() error {
 				return err
 			}
 
+			// Siblings must be both leaves or both branches, and their keys must not overlap.
 			left, right := &sibling, child
 			if i > parent.index {
 				left, right = child, &sibling

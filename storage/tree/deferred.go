@@ -57,10 +57,13 @@ func (p *packedTx) discardLater(stored []byte) error {
 	return nil
 }
 
-// reclaim removes a deleted row and the marked rows of its leaf, if that is cheap enough. removed is also true if there
-// is no such row. A corrupt leaf is left alone.
+// reclaim frees the space of a deleted row, together with the other rows of its leaf that are marked as deleted. That
+// rewrites the leaf, so it does nothing if too little would be gained, or if the leaf is corrupt. removed reports
+// whether the row is gone, which is also the case if it did not exist.
 func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	x := p.tx
+
+	// Visited leaves count toward the process's resident memory, so release them periodically.
 	p.visits++
 	if p.visits%dropAfter == 0 {
 		dropPages(x.src.data)
@@ -81,11 +84,11 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	switch {
 	case leafDirty: // the leaf is rewritten anyway
 	case !found:
-		deadKeys = deadKeys[:1] // only storedKey
+		deadKeys = deadKeys[:1] // only storedKey, so that the leaf stays unchanged
 	case !mostlyDead && p.forcedSweepBytes == 0:
 		return false, nil
 	case len(deadKeys) == leaf.count:
-		x.willFree(&p.probe.cur)
+		x.willFree(&p.probe.cur) // an empty leaf is freed without a write
 	}
 
 	for _, key := range deadKeys {
@@ -137,9 +140,9 @@ func (x *Tx) willFree(c *cursor) {
 	}
 }
 
-// sweepMarks revisits the leaves of a few marks, in rotation. When bbolt splits or joins leaves, it can form one that
-// has only marked rows, which no later delete would reach. It resumes at Tree.sweptTo, and reports whether it removed
-// any mark. It runs inside Update, which holds Tree.writer.
+// sweepMarks tries to free a few rows that are only marked as deleted, and reports whether it freed any. Successive
+// calls take the marked rows in rotation. This is needed because bbolt, when it splits or joins leaves, can form one
+// that has only marked rows, which no later delete would reach.
 func (p *packedTx) sweepMarks() (removed bool, err error) {
 	defer p.src.recoverCorrupt(&err, p.src.beginRead())
 
@@ -148,6 +151,8 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 		if !p.hasDeleteMark(storedKey[1:]) {
 			continue
 		}
+
+		// A forced sweep may rewrite only so many bytes. The next sweep resumes at this row.
 		budgetSpent := p.forcedSweepBytes > 0 && p.tx.dirtyPages*p.src.pageSize >= p.forcedSweepBytes
 		if budgetSpent {
 			p.tx.tree.sweptTo[p.table] = storedKey[1:]
@@ -163,12 +168,13 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 	return removed, nil
 }
 
-// nextMarkedKeys returns the stored keys of the next few marked rows, and advances Tree.sweptTo past them.
+// nextMarkedKeys returns the stored keys of the next few rows that are marked as deleted, for a sweep to free. It
+// continues from the key in Tree.sweptTo, and saves there where it stopped.
 func (p *packedTx) nextMarkedKeys() [][]byte {
 	resumeKey := &p.tx.tree.sweptTo[p.table]
 	var markedKeys [][]byte
 	scan, err := p.scan(*resumeKey, func(*CorruptError) {})
-	*resumeKey = nil
+	*resumeKey = nil // start over next time, unless a limit stops the scan
 	if err != nil {
 		return nil // a read that needs these marks reports the error
 	}
@@ -189,6 +195,7 @@ func (p *packedTx) nextMarkedKeys() [][]byte {
 		return ErrStop
 	}
 
+	// The scan yields the keys of the marks. A stored key has the table's byte in front.
 	scan.onDeleted = stopAtLimit
 	_ = scan.yieldBefore(nil, func(key, _ []byte) error {
 		if err := stopAtLimit(key, 0); err != nil {
@@ -214,9 +221,9 @@ func (t *Tree) RemoveAnyDeleted() (more bool, err error) {
 	return t.removeDeleted(func(marks, _ uint64) bool { return marks > 0 })
 }
 
-// removeDeleted frees the space of rows marked as deleted. It runs forceSweep on each table with DeferDeletes for which
-// needsSweep returns true; rows includes the marked rows. more reports whether any table was swept. It acquires
-// t.merging and t.writer, so the caller must hold neither.
+// removeDeleted frees the space of some rows that are only marked as deleted. It sweeps once in each table for which
+// needsSweep returns true, given the number of marked rows and that of all rows. more reports whether any table was
+// swept. It acquires t.merging and t.writer, so the caller must hold neither.
 func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more bool, err error) {
 	t.merging.Lock()
 	defer t.merging.Unlock()
@@ -231,7 +238,8 @@ func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more boo
 			return false, err
 		}
 
-		// Give up while sweeps remove nothing. They may start anywhere, so a full round passes the table's end twice.
+		// Rows in corrupt leaves cannot be removed. After a full round without progress, give up until the number of
+		// marks changes. A round may start anywhere, so it is full only when it has reached the table's end twice.
 		futile := &t.futile[table]
 		if futile.marks != marks {
 			*futile = futileSweeps{marks: marks}
@@ -350,6 +358,7 @@ func (v *View) readAhead(stored []byte) (err error) {
 		return nil
 	}
 
+	// Lookups ascend if the previous one ended in the leaf just left of this one.
 	leaf, parent := &c.leaf().page, &c.path[c.depth-2]
 	ascends := parent.index > 0 && parent.page.child(parent.index-1) == v.lastLeaf
 	v.lastLeaf = leaf.id
@@ -357,12 +366,13 @@ func (v *View) readAhead(stored []byte) (err error) {
 	pageSize := v.src.pageSize
 	if ascends {
 		c.prefetcher.next(v.src, parent)
-		if len(leaf.buf) > pageSize {
+		if len(leaf.buf) > pageSize { // the prefetcher requests only each leaf's first page
 			v.src.willNeed(leaf.id, uint64(len(leaf.buf)/pageSize))
 		}
 		return nil
 	}
 
+	// For a random lookup, request only the pages that the value occupies.
 	if _, value, ok := c.row(); ok {
 		start := cap(leaf.buf) - cap(value) // offset of the value in the leaf
 		firstPage := leaf.id + uint64(start/pageSize)

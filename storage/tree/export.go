@@ -26,7 +26,8 @@ type freePageZeroer struct {
 	err    error
 }
 
-// Write passes on the next bytes of the file, with zeros in place of free pages. The first call must get a meta page.
+// Write forwards the next bytes of a tree file to b.w. It replaces free pages with zeros, because they may hold deleted
+// rows. The first call must get the meta page, which locates the list of free pages.
 func (b *freePageZeroer) Write(p []byte) (int, error) {
 	if b.free == nil {
 		b.err = b.findFree(p)
@@ -35,6 +36,7 @@ func (b *freePageZeroer) Write(p []byte) (int, error) {
 		}
 	}
 
+	// A Writer must not modify p, so work on a copy. It may begin and end in the middle of a page.
 	b.buf = append(b.buf[:0], p...)
 	pageSize := int64(b.image.pageSize)
 	rest := b.buf
@@ -49,6 +51,7 @@ func (b *freePageZeroer) Write(p []byte) (int, error) {
 		b.offset += n
 	}
 
+	// Keep the error in b.err too, because bbolt, the caller, does not wrap it.
 	var n int
 	n, b.err = b.w.Write(b.buf)
 	return n, b.err

@@ -93,13 +93,13 @@ func (m *manifest) newestMerge(n int) (target, end int) {
 // fanIn is how many runs of equal size are merged. A row is rewritten once each time its table grows by this factor.
 const fanIn = 6
 
-// planMerge starts a merge among the runs that are newer than all merges in progress, if one is due: runs are merged
-// into an older one that they far outweigh, and everything is merged once tombstones hide a third of the rows. Runs
-// smaller than minBytes count as that size.
+// planMerge decides whether some of a table's sorted runs should be merged, and flags them for Tree.Merge, which does
+// the work. Runs smaller than minBytes count as that size.
 func (m *manifest) planMerge(minBytes int64) {
+	// The runs are listed oldest first. Consider only those after the last merge in progress.
 	_, first := m.newestMerge(len(m.runs))
 
-	// Find the oldest run that the newer ones far outweigh.
+	// The target is the oldest run that the newer ones together far outweigh.
 	target := len(m.runs) // none
 	var newer blockStats
 	for i := len(m.runs) - 1; i >= first; i-- {
@@ -113,6 +113,7 @@ func (m *manifest) planMerge(minBytes int64) {
 		newer.tombstones += r.tombstones
 	}
 
+	// Once tombstones hide a third of the rows, merge everything into the oldest run, which frees their space.
 	noMergeRunning := first == 0
 	if noMergeRunning && 3*newer.tombstones >= newer.rows {
 		target = baseRun

@@ -57,11 +57,12 @@ func (t *Tree) Merge(maxBytes int) (merged bool, err error) {
 	return merged || compacted, errors.Join(err, compactErr)
 }
 
-// mergeRuns advances the merge that nextMerge chooses by about maxBytes, and reports whether it did. The caller must
-// hold t.merging but not t.writer.
+// mergeRuns advances the most urgent merge of sorted runs by about maxBytes, in one transaction. It returns false if no
+// merge is due or the transaction fails. The caller must hold t.merging but not t.writer.
 func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
+	// If a merge is found, ignore err: one unreadable table must not stop the merges of the others.
 	next, found, err := t.nextMerge()
-	if !found { // otherwise err concerns another table
+	if !found {
 		return false, err
 	}
 
@@ -73,6 +74,8 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 		if p == nil {
 			return nil
 		}
+
+		// Find the merge again by its target's ID, because another Update may have changed the list of runs.
 		for target, end := range p.merges {
 			if p.runs[target].id == next.target {
 				return p.merge(target, end, min(maxBytes, t.packing.stepBytes))
@@ -82,7 +85,7 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 	})
 	if err != nil {
 		if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
-			t.mergeFailures[next]++
+			t.mergeFailures[next]++ // lets the other merges go first
 		}
 		return false, err
 	}
@@ -96,11 +99,13 @@ type mergeID struct {
 	target uint64 // ID of the run
 }
 
-// nextMerge chooses among the merges with the fewest failures. It prefers a table's newest merge, and between tables
-// the smallest, which removes runs soonest. It may find one despite an error, which then concerns another table. The
-// caller must hold t.merging.
+// nextMerge chooses the unfinished merge of sorted runs to work on next. It takes the one that has failed least often,
+// so that a corrupt run cannot block the others. In a tie, it prefers a table's newest merge, and between tables the
+// smallest, which removes runs soonest.
+//
+// err reports unreadable tables, and found may be true despite it. The caller must hold t.merging.
 func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
-	failures := make(map[mergeID]int) // without the merges that have ended
+	failures := make(map[mergeID]int) // replaces t.mergeFailures, to forget the merges that have ended
 	var nextSize int64
 	err = t.View(func(v *View) (unreadable error) {
 		for table := range t.tables {
@@ -110,9 +115,9 @@ func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 				continue
 			}
 
-			for target := range p.merges {
+			for target := range p.merges { // newest first
 				id := mergeID{table, p.runs[target].id}
-				size := p.runs[target+1].bytes
+				size := p.runs[target+1].bytes // of the oldest run that moves into the target
 				failures[id] = t.mergeFailures[id]
 
 				failedLess := failures[id] < failures[next]
@@ -213,7 +218,8 @@ func (r *rewrite) apply(span []edit) error {
 	return nil
 }
 
-// put removes the key of e from all runs, and adds e to the target.
+// put makes e, a row or a tombstone, the only version of its key in the runs that are being merged. It removes the key
+// from all of them, and writes e to the oldest, the target. Successive keys must ascend.
 func (r *rewrite) put(e entry) error {
 	target, key := r.runs[0], e.key()
 	dropFromRun := func(c *runCursor) error { return r.runs[c.age-target.age].dropEntry() }
@@ -225,7 +231,7 @@ func (r *rewrite) put(e entry) error {
 	}
 
 	replacesEntry := target.entry != nil && bytes.Equal(target.entry.key(), key)
-	keep := e.live() || target.age > baseRun // in the base run, a tombstone has nothing to hide
+	keep := e.live() || target.age > baseRun // in the table's oldest run, a tombstone has nothing to hide
 	if replacesEntry {
 		if err := target.dropEntry(); err != nil {
 			return err
@@ -235,6 +241,8 @@ func (r *rewrite) put(e entry) error {
 		return nil
 	}
 
+	// Entries are stored in blocks, and one can be inserted only by rewriting its block. After a replacement, dropEntry
+	// has already begun that.
 	insertsBeforeEntry := !replacesEntry && target.entry != nil
 	if insertsBeforeEntry {
 		if err := target.openForRewrite(); err != nil {

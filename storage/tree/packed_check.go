@@ -55,8 +55,8 @@ func (r *packedRows) deliverRow(key, value []byte) error {
 	return err
 }
 
-// findRuns returns the runs that the manifest lists or that have blocks, so that a repair does not depend on the
-// manifest.
+// findRuns returns a reader for the sorted runs of r.table. The stored list of runs, the manifest, may be corrupt, so
+// it also searches the file for the runs' blocks. It ignores errors, which the check of the pages reports.
 func (r *packedRows) findRuns() *packedTable {
 	v := newView(r.checker.tally.tables, &r.checker.image.source)
 	p, _ := v.packed(r.table)
@@ -64,7 +64,8 @@ func (r *packedRows) findRuns() *packedTable {
 		p = v.newPackedTable(r.table, &manifest{})
 	}
 
-	// Find one usable block of each run, read the run's ID from its key, and seek to the next ID.
+	// A block's key begins with prefixBlock, the table's byte and the run's 8-byte ID. Find one usable block of each
+	// run, and then seek to the next ID.
 	c := cursor{src: p.src, onCorrupt: func(*CorruptError) {}}
 	seekKey := runPrefix(r.table, 0)
 	_ = c.seek(seekKey)

@@ -105,22 +105,23 @@ func (p *packedTable) cursor(age int) *runCursor {
 	return &runCursor{pages: &cursor{src: p.src}, prefix: runPrefix(p.table, p.runs[age].id), age: age}
 }
 
-// get returns the newest entry for key, or nil. corrupt is set if that entry is corrupt, or if there is none and it may
-// have been lost. err is set for an unreadable page.
+// get looks key up in the table's sorted runs. It returns the newest entry, which may be a tombstone, or nil. corrupt
+// is set if that entry is corrupt, or if there is none and it may have been lost. err is set for an unreadable page.
 func (p *packedTable) get(key []byte) (e entry, corrupt, err error) {
 	defer p.src.recoverCorrupt(&err, p.src.beginRead())
 
+	// A newer run overrides an older one, so search from the newest.
 	cursors := p.lookupCursors(key[:p.groupLen])
 	for i := len(cursors) - 1; i >= 0; i-- {
 		c := &cursors[i]
 		if err := c.seek(key); err != nil {
 			return nil, nil, err
 		}
-		if c.entry == nil {
+		if c.entry == nil { // the run ends before key
 			continue
 		}
 		if !bytes.Equal(c.entry.key(), key) {
-			if c.lostEntries {
+			if c.lostEntries { // key belongs in a block that was only partly salvaged
 				corrupt = c.corruptRowError(nil)
 			}
 			continue
@@ -134,7 +135,8 @@ func (p *packedTable) get(key []byte) (e entry, corrupt, err error) {
 	return nil, corrupt, nil
 }
 
-// lookupCursors returns the cached cursors for lookups under a key prefix: one per run, oldest first.
+// lookupCursors returns one cursor per sorted run, oldest first, for looking up keys with the prefix group. Lookups
+// tend to ascend within a group, so each group keeps its own cursors, which are then often in the right block already.
 func (p *packedTable) lookupCursors(group []byte) []runCursor {
 	if cursors, ok := p.lookups[string(group)]; ok {
 		return cursors
@@ -147,9 +149,10 @@ func (p *packedTable) lookupCursors(group []byte) []runCursor {
 		}
 	}
 	if len(p.lookups)*len(p.shared) >= maxLookupCursors {
-		clear(p.lookups)
+		clear(p.lookups) // bounds the cache's memory
 	}
 
+	// The copies are shallow: each has its own position in the run, but they share the cursor that searches the pages.
 	cursors := make([]runCursor, len(p.shared))
 	for i, c := range p.shared {
 		cursors[i] = *c
@@ -181,9 +184,10 @@ func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedSca
 	return s, nil
 }
 
-// start positions a cursor at from in each run, reusing those of the last scan. onLoss is called for each block that
-// has lost entries.
+// start begins a scan of p at the key from. It positions a cursor in each sorted run, and orders the cursors by key in
+// s.heads. onLoss is called for each block that has lost entries to corruption.
 func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptError) error) error {
+	// Take over the cursors of the previous scan, which are often in the right block already.
 	s.cursors = p.idleCursors
 	p.idleCursors = nil
 	s.heads = make(merger, 0, len(p.runs))
@@ -193,8 +197,10 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 
 	requested := false
 	for i, c := range s.cursors {
-		p.src.yielder.Step()
-		if !requested { // any run may be the first with an uncached page
+		p.src.yielder.Step() // lets other goroutines run
+
+		// As soon as a seek has had to wait for the disk, prefetch for all remaining runs, so that their reads overlap.
+		if !requested {
 			requested = p.src.prefetchForSeek(s.cursors[i:], from)
 		}
 
@@ -218,11 +224,13 @@ func (s *packedScan) report(damage *CorruptError) error {
 	return nil
 }
 
-// yieldBefore calls fn for the rows before the key end (nil: all).
+// yieldBefore advances the scan up to, but not including, the key end, and calls fn for each live row in key order. If
+// end is nil, it reads all remaining rows.
 func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) error {
 	for len(s.heads) > 0 {
+		// s.heads has a cursor for each unfinished run. The first is at the newest version of the lowest key.
 		head := s.heads[0]
-		head.pages.src.yielder.Step()
+		head.pages.src.yielder.Step() // lets other goroutines run
 		e := head.entry
 		if end != nil && bytes.Compare(e.key(), end) >= 0 {
 			break
@@ -245,6 +253,7 @@ func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) e
 			continue
 		}
 
+		// Move on in every run that has this key, which skips its older versions.
 		if err := s.heads.advancePast(e.key(), (*runCursor).next); err != nil {
 			return err
 		}

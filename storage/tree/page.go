@@ -136,8 +136,8 @@ func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {
 			return fmt.Errorf("page %d: element %d is at the wrong offset", p.id, i)
 		}
 
-		// This row's own key may be corrupt, so the previous key tells whether it can be a block. Blocks follow the
-		// manifests.
+		// A block (a row that packs many small ones) has enough redundancy to restore a corrupt key. Blocks sort after
+		// the manifests. Test the previous key for that, because this row's own cannot be trusted yet.
 		mayBeBlock := p.leaf && len(prevKey) > 0 && prevKey[0] >= prefixManifest
 		if mayBeBlock {
 			p.restoreBlockKey(i)

@@ -13,9 +13,10 @@ func (x *Tx) Put(table int, key, value []byte) error { return x.store(table, key
 // Insert is Put for a key that the table must not have. It saves a packed table the search through its runs.
 func (x *Tx) Insert(table int, key, value []byte) error { return x.store(table, key, value, true) }
 
-// store implements Put and Insert. isNew means that the key is known not to exist.
+// store adds or replaces a row, for Put and Insert. isNew promises that the key does not exist, which saves a packed
+// table (one that keeps its small rows in sorted runs) the search for an old version.
 func (x *Tx) store(table int, key, value []byte, isNew bool) error {
-	packed, err := x.selectKey(table, key)
+	packed, err := x.selectKey(table, key) // sets x.key to the key that bbolt sees
 	if err != nil {
 		return err
 	}
@@ -23,6 +24,7 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 		return fmt.Errorf("table %s: key %x is reserved for spacers", x.tree.tables[table].Name, key)
 	}
 
+	// Tx.Pack leaves out the tables that later versions have added, so they are packed here.
 	spec := &x.tree.tables[table]
 	packsOnFirstWrite := spec.Packable && spec.Stage > 0
 	if packed == nil && packsOnFirstWrite {
@@ -34,6 +36,7 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 		return packed.put(x.key, value, isNew)
 	}
 
+	// The file lists a lazy table only from its first write on, so that older versions can open it until then.
 	if spec.Lazy {
 		if err := x.listLazyTables(spec.Stage); err != nil {
 			return err
@@ -83,8 +86,10 @@ func (x *Tx) Discard(table int, key []byte) error {
 	return err
 }
 
-// delete implements Delete and Discard. blind means that the caller needs neither old nor found.
+// delete removes a row, for Delete and Discard, and returns its value. blind means that the caller needs neither old
+// nor found, which may then be left unset.
 func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, err error) {
+	// This sets x.key to the key that bbolt sees. p is nil unless the table packs its small rows into sorted runs.
 	p, err := x.selectKey(table, key)
 	if err != nil {
 		return nil, false, err
@@ -100,6 +105,7 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 		return nil, false, p.discardLater(x.key)
 	}
 
+	// The row is either plain (a bbolt row of its own) or in the runs, never both.
 	if p.hasPlain {
 		old, found, err = x.removePlain(table, x.key)
 		if err != nil || found {
@@ -110,6 +116,8 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 	if len(key) > maxPackedKey {
 		return nil, false, nil // no run can have this key
 	}
+
+	// If neither the caller nor a row count depends on whether the row exists, skip the search through the runs.
 	if blind && !p.keepsCounts() {
 		const unknownSize = 0
 		p.addTombstone(key, unknownSize)
@@ -118,14 +126,17 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 	return p.delete(key)
 }
 
-// Get is like View.Get, but sees this transaction's writes. found is meaningful even with a *CorruptError: true means
-// that the row exists and is corrupt, and false that corruption may be hiding it.
+// Get returns the value of a row, including this transaction's writes. The value is valid during the transaction and
+// must not be modified. found is meaningful even with a *CorruptError: true means that the row exists and is corrupt,
+// and false that corruption may be hiding it.
 func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
-	packed, err := x.selectKey(table, key)
+	packed, err := x.selectKey(table, key) // sets x.key, which getPlain looks up
 	if err != nil {
 		return nil, false, err
 	}
 
+	// A row is either plain (a bbolt row of its own) or packed into its table's sorted runs. In a table that defers
+	// deletes, all rows are plain, and the runs only mark the deleted ones.
 	if packed == nil {
 		return x.getPlain()
 	}

@@ -57,20 +57,23 @@ func (c *runCursor) needsSearch(key []byte) bool {
 	return c.entry != nil && bytes.Compare(key, c.entry.key()) > 0 && bytes.Compare(key, c.blockKey[runPrefixLen:]) > 0
 }
 
-// search goes to the first block whose last key is not below key.
+// search moves the cursor to the start of the block in which key belongs: the run's first block whose last key is not
+// below key. If there is none, c.entry becomes nil.
 func (c *runCursor) search(key []byte) error {
+	// A block is stored under the run's prefix followed by the key of its last entry.
 	c.sought = append(append(c.sought[:0], c.prefix...), key...)
 	c.prevKey = nil
 	c.entry = nil
 
+	// If a page on the way is corrupt and the cursor may skip it, continue in the next readable leaf.
 	if err := c.pages.descend(c.sought); err != nil {
 		moveErr := c.pages.skipCorrupt(err)
 		return c.load(moveErr)
 	}
 
-	leaf := *c.pages.leaf() // a copy, because the cursor may move on
-	var moveErr error       // load decides whether the search can go on
-	if leaf.index == leaf.page.count {
+	leaf := *c.pages.leaf()            // a copy, because the cursor may move on
+	var moveErr error                  // load decides whether the search can go on
+	if leaf.index == leaf.page.count { // all rows of this leaf precede key
 		moveErr = c.pages.nextLeaf()
 	}
 	if err := c.load(moveErr); err != nil {
@@ -136,7 +139,8 @@ func (c *runCursor) load(moveErr error) error {
 	}
 }
 
-// readBlock opens the row at c.pages as the current block. A row that is neither usable nor ends the run is corrupt.
+// readBlock makes the stored row at c.pages the cursor's current block of entries. usable means that it is the next
+// block of this run, and runEnded that the run has no more. If both are false, the row is corrupt or misplaced.
 func (c *runCursor) readBlock() (usable, runEnded bool) {
 	key, value, ok := c.pages.row()
 	if !ok {
@@ -151,11 +155,12 @@ func (c *runCursor) readBlock() (usable, runEnded bool) {
 		return false, false
 	}
 
-	// A key outside the run ends it, unless it belongs to a later leaf.
+	// A key with another prefix ends the run, unless a misdirected write has put the row into the wrong leaf.
 	if !bytes.HasPrefix(key, c.prefix) {
 		return false, c.pages.checkWithinLeaf(key) == nil
 	}
 
+	// The block must begin after the last entry that the cursor has passed.
 	inKeyOrder := c.prevKey == nil || bytes.Compare(c.prevKey, firstEntry(c.block).key()) < 0
 	return inKeyOrder, false
 }

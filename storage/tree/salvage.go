@@ -7,10 +7,11 @@ import (
 	"slices"
 )
 
-// openBlock returns the entries of the block with this stored key and value, and salvages them if it fails its
-// checksum. lost means that entries may be missing without a trace; an entry whose key survived is returned as
-// kindCorrupt instead. ok is false if the stored key cannot be trusted. For a row that is not a block, there are no
-// entries, and ok reports whether its checksum matches.
+// openBlock returns the encoded entries of a block, a stored row that packs many small rows. If the block fails its
+// checksum, it salvages what it can. An entry of which only the key survived is then returned as kindCorrupt.
+//
+// lost means that entries may be missing without a trace. ok is false if the block's key cannot be trusted. For a row
+// that is not a block, there are no entries, and ok reports whether its checksum matches.
 func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 	value, _, intact := verifyValue(key, stored)
 	if key[0] != prefixBlock || len(key) < runPrefixLen {
@@ -22,7 +23,8 @@ func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 		return entries, false, blockTrailer != nil
 	}
 
-	// Locate the entries by the trailer if it has survived, and otherwise by their own headers.
+	// Locate the entries by the offsets in the block's trailer if that has survived, and otherwise by their own
+	// headers.
 	s := salvage{last: key[runPrefixLen:]}
 	if blockTrailer.matches(key) {
 		s.byTrailer(entries, blockTrailer)
@@ -32,7 +34,9 @@ func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 			return nil, true, false
 		}
 	}
-	if !s.complete() { // a block must end with its key
+
+	// A block is stored under the key of its last entry. If that entry is gone, add a placeholder for it.
+	if !s.complete() {
 		s.entries = appendEntry(s.entries, kindCorrupt, s.last, nil)
 		s.lost = true
 	}
@@ -140,10 +144,13 @@ func (t *Tree) patchPage(offset int64, mapped, restored []byte) error {
 	return nil
 }
 
-// rebuildManifest lists a table's runs from their group records, with block counts only. It forgets unfinished merges,
-// which are consistent after every step. The result is nil if the table has no blocks.
+// rebuildManifest reconstructs a table's list of sorted runs when the stored list is corrupt. It recovers only each
+// run's ID and number of blocks. Unfinished merges are forgotten, which is safe because every step of a merge leaves
+// the runs consistent. The result is nil if the table has no blocks.
 func (v *View) rebuildManifest(table int) (*manifest, error) {
 	m := &manifest{runs: []runInfo{{}}, rebuilt: true}
+
+	// Each run has a record that counts its blocks, whose key is this prefix followed by the run's ID.
 	prefix := []byte{prefixGroup, prefixBlock, byte(prefixTable + table)}
 	found, err := v.seekPrefix(prefix)
 	if err != nil {
@@ -158,6 +165,8 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 		if !ok {
 			break
 		}
+
+		// Only an intact row can end the search, because a corrupt one may be a record with a damaged key.
 		value, _, intact := verifyValue(key, stored)
 		if intact && !bytes.HasPrefix(key, prefix) {
 			break
@@ -168,7 +177,7 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 			return nil, v.cur.checksumError(v.cur.leaf().index)
 		}
 
-		// The base run has ID 0, and is already listed.
+		// The oldest run has ID 0, and was listed above.
 		if id := binary.BigEndian.Uint64(key[len(prefix):]); id != 0 {
 			m.runs = append(m.runs, runInfo{id: id})
 		}

@@ -54,8 +54,9 @@ func (r storedRange) overlaps(low, high []byte) bool {
 	return bytes.Compare(low, r.end) < 0 && (high == nil || bytes.Compare(high, r.first) >= 0)
 }
 
-// spreadKeys descends the tree level by level until a level has at least n keys that overlap ranges, or it reaches the
-// leaves. It returns that level's overlapping keys.
+// spreadKeys returns stored keys that are spread over ranges, for sampling them without reading all their rows. It
+// descends the tree level by level, and returns the overlapping keys of the first level that has at least n, or else
+// those of the leaves.
 func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error) {
 	defer v.src.recoverCorrupt(&err, v.src.beginRead())
 
@@ -66,7 +67,7 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 		}
 
 		var children []uint64
-		keys = keys[:0]
+		keys = keys[:0] // this level's keys replace those of the level above
 		for _, id := range pages {
 			p, err := v.src.load(id, nil)
 			if err != nil {

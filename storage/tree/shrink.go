@@ -15,7 +15,8 @@ import (
 // using the old file. If the final directory sync fails, the tree must be reopened.
 func (t *Tree) Shrink() error { return t.shrink(nil) }
 
-// shrink copies the rows to a new file, renames it over the old one, and switches the tree to it.
+// shrink gives the file's free pages back to the file system. It copies the rows to a new file, renames that over the
+// old one, and switches the tree to it. Updates wait meanwhile, but reads continue. progress may be nil.
 func (t *Tree) shrink(progress func(done, total int64) error) error {
 	t.writer.Lock()
 	defer t.writer.Unlock()
@@ -130,7 +131,8 @@ func (t *Tree) VerifyRows(progress func(done, total int64) error) error {
 	return t.View(func(v *View) error { return v.VerifyRows(progress) })
 }
 
-// VerifyRows is Tree.VerifyRows for this state.
+// VerifyRows reads every row in the view, and returns a *CorruptError for the first corrupt page or row. progress,
+// which must not be nil, is called with byte counts after every 64 KiB, and its error ends the call.
 func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 	const (
 		progressInterval = 64 << 10
@@ -147,6 +149,8 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 		if !ok {
 			break
 		}
+
+		// A restored page has a corrupt key that was corrected only in memory.
 		if _, _, intact := verifyValue(key, stored); !intact || v.cur.leaf().page.restored {
 			return v.cur.checksumError(v.cur.leaf().index)
 		}

@@ -135,7 +135,9 @@ func (m *image) claimFree(uses []byte) error {
 	return m.claimListedPages(uses, raw)
 }
 
-// claimListedPages claims the pages in the free list, whose own page is raw.
+// claimListedPages marks the pages in bbolt's free list in uses, which has one byte per page of the file. raw is the
+// list's own page: a header, followed by 8-byte page IDs. It fails if the list is malformed or names a page that is
+// already marked.
 func (m *image) claimListedPages(uses, raw []byte) error {
 	id := m.meta.freelist
 

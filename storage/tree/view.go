@@ -80,9 +80,12 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 		return nil, false, err
 	}
 
+	// v.key is the key of a plain row, one that bbolt stores individually. A table that is not packed has no others.
 	if packed == nil {
 		return v.getRaw(v.key)
 	}
+
+	// Neither has a table that defers deletes, but its deleted rows may still be stored.
 	if packed.defersDeletes {
 		if packed.isMarkedDeleted(key) {
 			return nil, false, nil
@@ -93,6 +96,7 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 		return v.getRaw(v.key)
 	}
 
+	// Any other packed table keeps its small rows in sorted runs.
 	e, corruptErr, pageErr := packed.get(key)
 	if e.live() && corruptErr == nil {
 		return e.value(), true, nil
@@ -140,11 +144,15 @@ func (v *View) ScanIntact(table int, from, to []byte, fn func(key, value []byte)
 	return v.ScanWithDeleted(table, from, to, fn, nil, damaged)
 }
 
-// ScanWithDeleted is ScanIntact that also calls deleted for each deleted row that it has to skip, with the bytes read
-// for it. By returning ErrStop from there, a caller can bound the time of a scan.
+// ScanWithDeleted calls fn, in key order, for each row of the table in the range [from, to). A nil bound is open. It
+// stops at fn's first error and returns it, or nil for ErrStop.
+//
+// deleted, unless nil, is called for each tombstone that the scan skips, with the bytes read for it. By returning
+// ErrStop from there, a caller can bound the time of a scan. damaged is called for each corrupt row or page, which is
+// then skipped. If it is nil, corruption is an error.
 func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []byte) error, deleted func(key []byte, size int) error,
 	damaged func(*CorruptError)) (err error) {
-	p, err := v.packed(table)
+	p, err := v.packed(table) // nil unless the table packs its small rows into sorted runs
 	if err != nil {
 		return err
 	}
@@ -174,9 +182,9 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		return err
 	}
 	runScan.onDeleted = deleted
-	defer v.deleted.note(table, runScan)
+	defer v.deleted.note(table, runScan) // has Merge compact the range if it was mostly tombstones
 
-	// yield marks the time in fn, so that a panic there is not mistaken for corruption.
+	// recoverCorrupt takes a panic for corruption, so tell it when the caller's code is running.
 	yield := func(key, value []byte) error {
 		v.src.inCallback = true
 		err := fn(key, value)
@@ -199,8 +207,8 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 	return ignoreStop(err)
 }
 
-// scanMerged yields a table's plain rows and those of runScan in key order: before each plain row, the packed rows that
-// precede it. p is nil if the table is not packed.
+// scanMerged calls yield, in key order, for a table's rows in [from, to). It interleaves the plain rows, which bbolt
+// stores one by one, with the packed rows from runScan. p is nil if the table is not packed.
 func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, to []byte, yield func(key, value []byte) error) error {
 	first, end := scanRange(table, from, to)
 	plain := cursor{src: v.src, onCorrupt: runScan.onCorrupt}
@@ -217,6 +225,7 @@ func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, 
 			break
 		}
 
+		// Skip padding and rows that are marked as deleted. key[1:] is the key without the table's byte.
 		if !v.isHidden(table, p, key) {
 			if err := runScan.yieldBefore(key[1:], yield); err != nil {
 				return err
@@ -243,6 +252,8 @@ func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, 
 	if err := runScan.yieldBefore(to, yield); err != nil {
 		return err
 	}
+
+	// The row that ended the loop may lie beyond the range only because its key is corrupt.
 	return plain.checkScanEnd(first[0], end)
 }
 
