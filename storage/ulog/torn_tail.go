@@ -44,11 +44,14 @@ func (w *scan) describeDamage(i int, e *CorruptError) error {
 	return e
 }
 
-// neverWritten reports whether a segment's file is shorter than a header block or contains only zeros.
+// neverWritten reports whether a segment with an unusable header holds no data: its file is shorter than a header
+// block, or contains only zeros.
 func neverWritten(s *segment) (bool, error) {
 	if s.size < segmentHeaderLen {
 		return true, nil
 	}
+
+	// With any other error, the header could be decoded, so it was written.
 	if s.headerErr != errHeader {
 		return false, nil
 	}
@@ -86,12 +89,15 @@ func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
 func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) error {
 	s := w.segments[i]
 	corruptErr := w.corruptError(s.path, offset, cause)
+
+	// Intact frames further on tell how far the log was synced, which scanRest records in corruptErr.Highest.
 	tail, successorBegun, err := w.scanRest(i, offset, corruptErr)
 	if err != nil {
 		return err
 	}
 
-	// A segment is begun only when the one before it is finished and synced, so then all of it must be there.
+	// A segment is begun only when the one before it is finished and synced, so then all of it must be there. The log
+	// must also reach w.after, the position of the checkpoint in the tree file.
 	wasSynced := successorBegun || corruptErr.LSN <= corruptErr.Highest
 	endsBeforeTree := w.posKnown && w.pos.LSN < w.after.LSN
 	if wasSynced || endsBeforeTree {
@@ -105,6 +111,7 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 		}
 	}
 
+	// The write was interrupted. Note how much is discarded, for the recovery's report.
 	tail.index, tail.offset = i, offset
 	if err := w.measureTorn(s, offset, &tail); err != nil {
 		return err
@@ -113,9 +120,11 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 	return w.checkComplete(*end)
 }
 
-// scanRest searches the rest of the log, from offset in segment i, for intact frames. It records in corruptErr how many
-// later records exist and the highest LSN known to be synced. tail describes the same frames as a torn tail, and
-// successorBegun reports whether a later segment begins with a start frame.
+// scanRest searches for intact frames after an invalid one, at offset in segment i, so that the caller can tell
+// corruption from an interrupted write.
+//
+// It records in corruptErr how many later records exist, and the highest LSN known to be synced. tail is what would be
+// discarded if the log ended at offset. successorBegun reports whether a later segment has its start frame.
 func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tornTail, successorBegun bool, err error) {
 	for j := i; j < len(w.segments); j++ {
 		s := w.segments[j]
@@ -152,7 +161,7 @@ func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tor
 				tail.bytes = searchFrom - offset
 			}
 		}
-		offset = segmentHeaderLen
+		offset = segmentHeaderLen // search the later segments from their first frame
 	}
 
 	w.highestSynced = max(w.highestSynced, corruptErr.Highest)
@@ -168,7 +177,8 @@ func (h *frameHeader) provenSyncedLSN() uint64 {
 	return h.synced
 }
 
-// measureTorn adds the partial frame at offset to t. It leaves t unchanged if nothing was written there.
+// measureTorn adds the partly written frame at offset to t, the count of frames and bytes that recovery discards. It
+// leaves t unchanged if nothing was written there.
 func (w *scan) measureTorn(s *segment, offset int64, t *tornTail) error {
 	w.frames.reset(s.file, s.size)
 	b, err := w.frames.readBytes(offset, frameHeaderLen)
@@ -184,6 +194,8 @@ func (w *scan) measureTorn(s *segment, offset int64, t *tornTail) error {
 	}
 
 	t.found = true
+
+	// Count at least the header, or the whole frame if the header is intact. t.bytes may already cover later frames.
 	t.bytes = max(t.bytes, frameHeaderLen)
 	h, err := decodeFrameHeader(b, s.crcState)
 	lengthKnown := err == nil && offset+h.len() <= s.size
