@@ -36,7 +36,8 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 		return s, nil
 	}
 
-	// Each attempt takes the leader's current LSN as the target.
+	// Under load, even a healthy follower is always behind. It keeps up if it soon reaches the LSN that the leader has
+	// now. A slow fsync can cost it one attempt, so it gets several.
 	var targetLSN uint64
 	for range catchUpAttempts {
 		targetLSN = s.member(s.Leader).LSN
@@ -51,14 +52,17 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 		}
 	}
 
+	// Report the members that are still behind, or still in an election.
 	s.markPending(targetLSN)
 	return s, nil
 }
 
-// pollMembers refreshes s, which must have a leader, until every member has reached targetLSN or the status shows a
-// problem. It gives up undecided after a timeout, or if the elected node starts leading, so that the next attempt sees
-// it in office.
+// pollMembers refreshes s, which must have a leader, by calling ask, and returns the last status. decided is true once
+// every member has reached targetLSN, or the status shows a problem. It is false if the caller should try again with a
+// new target, as after a timeout.
 func pollMembers(ctx context.Context, s Status, targetLSN uint64, ask func() (Status, error)) (last Status, decided bool, err error) {
+	// targetLSN is the leader's LSN, which proves nothing if that node was elected but not leading yet. In that case,
+	// only wait for it to start leading, and return undecided.
 	wasElecting := s.member(s.Leader).State == StateElecting
 	pending := func(m MemberStatus) bool {
 		return m.LSN < targetLSN || m.State == StateElecting || wasElecting
@@ -169,6 +173,8 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 		return errors.New("catching up: not a voter yet")
 	}
 
+	// Under load a follower is always a little behind, so it passes if it soon reaches the LSN that the leader has just
+	// reported.
 	begin := time.Now()
 	for {
 		store := n.attachedStore()

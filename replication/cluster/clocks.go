@@ -110,12 +110,14 @@ type clockRound struct {
 	alone       bool                   // this node is the only voter
 }
 
-// newClockRound collects this node's time, and the responses of the other voters among peers.
+// newClockRound gathers the input for one comparison of the voters' clocks: this node's time, and the times in the
+// responses of peers. It leaves out nodes that have no vote or did not respond.
 func (n *Node) newClockRound(peers []Peer) clockRound {
 	voters := n.voters()
 	round := clockRound{quorum: len(voters)/2 + 1, readings: make(map[string]clockReport)}
 	round.alone = len(voters) == 1 && string(voters[0].ID) == n.self.ID
 
+	// Treat this node's own time as one more response, with a round trip of almost zero.
 	sent := time.Now()
 	own := Peer{Info: Info{ID: n.self.ID, Clock: n.reportClock()}}
 	own.Info.Clock.noteRoundTrip(sent)
@@ -214,7 +216,9 @@ func (r *clockRound) remembered(now time.Time) (_ time.Time, known bool) {
 	return now, false
 }
 
-// setClock sets the node's time, and whether to trust it. It returns the time at r.at. The caller holds n.offsets.mu.
+// setClock sets the node's clock from the voters' readings in r, and returns its time at the moment r.at. The node
+// follows the majority's time, so that one wrong system clock cannot expire messages early. If the readings do not
+// support that time, the clock is marked as doubted, which suspends expiry. The caller holds n.offsets.mu.
 func (n *Node) setClock(r *clockRound) time.Time {
 	clock := &n.clock
 	disputed := &n.offsets.disputed
@@ -240,8 +244,12 @@ func (n *Node) setClock(r *clockRound) time.Time {
 	quorumReportedTime := len(r.readings) >= r.quorum
 	quorumResponded := len(r.readings)+r.withoutTime >= r.quorum
 	if quorumResponded {
+		// While the time is doubted, expiry times get this margin, so that a correction cannot shorten them.
 		clock.SetExpiryMargin(r.furthestAhead(now))
 	}
+
+	// Without agreement in this round, a remembered time holds only if some system clock shows it, and a majority
+	// remembers no other.
 	if known && quorumReportedTime {
 		supported := agreed || r.upholds(now)
 		disputed.Store(!supported)
@@ -302,10 +310,13 @@ func (n *Node) wrongClockLoop() {
 			continue
 		}
 
+		// The query also compares the clocks again, which may show that the others were set to the same time.
 		peers, _, _ := n.queryVoters()
-		if !n.reportClock().farOff() { // the other clocks were stepped too
+		if !n.reportClock().farOff() {
 			continue
 		}
+
+		// The successor must be healthy and caught up, and have a correct clock.
 		i := slices.IndexFunc(peers, n.canLeadOnTime)
 		if i < 0 {
 			continue
@@ -316,7 +327,7 @@ func (n *Node) wrongClockLoop() {
 		if err := n.HandOver(successor); err != nil {
 			n.Log.Warn("leadership transfer failed", "error", err)
 		}
-		n.sleep(clockTransferPause)
+		n.sleep(clockTransferPause) // limits the disruption if leadership keeps returning
 	}
 }
 

@@ -40,7 +40,8 @@ type files struct {
 	dir string
 }
 
-// write replaces the named file with v, atomically and durably. Writes of the same file must not overlap.
+// write atomically and durably replaces the named file with a line that holds v as JSON, and a line with its checksum.
+// Writes of the same file must not overlap.
 func (f files) write(name string, v any) error {
 	b, err := encodeChecksummed(v)
 	if err != nil {
@@ -73,8 +74,8 @@ func (f files) write(name string, v any) error {
 // errFileCorrupt is wrapped by the error for a small file that is corrupt.
 var errFileCorrupt = fmt.Errorf("%w: checksum mismatch", folder.ErrDamaged)
 
-// read verifies the named file and decodes it into v. A missing file yields false and no error, except as
-// checkMayBeMissing describes.
+// read verifies the checksum of the named state file, and decodes its JSON into v. A missing file yields false and no
+// error, unless it is the identity file and other files show that the node must have had one.
 func (f files) read(name string, v any) (found bool, err error) {
 	path := filepath.Join(f.dir, name)
 	file, err := f.fs.OpenFile(path, os.O_RDONLY)

@@ -17,8 +17,9 @@ func (n *Node) inOtherCluster(p *Peer) bool {
 	return p.Err == nil && p.Info.Cluster != "" && p.Info.Cluster != n.clusterID()
 }
 
-// adviseOnForeign says which side is stale if some members belong to another cluster. peers are in the order of
-// s.Members.
+// adviseOnForeign adds advice for the operator to s if nodes of another cluster respond at some members' addresses.
+// That happens when a restore has founded a new cluster there, and a node returns with its old data. The side that has
+// a leader counts as the live one. peers holds the responses, in the order of s.Members.
 func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 	isForeign := func(p Peer) bool { return n.inOtherCluster(&p) }
 	if !slices.ContainsFunc(peers, isForeign) {

@@ -13,10 +13,11 @@ import (
 // The leader activates a new record format once every member, with or without a vote, responds that it and its slaves
 // accept that format. Nothing is remembered about a member that is down, because it may come back with an older binary.
 
-// upgradeFormat activates the newest format that all members accept.
+// upgradeFormat switches the leader's store to the newest record format that all members can read. It does nothing
+// while one is unreachable, because that one may return with an older binary.
 func (n *Node) upgradeFormat() {
 	store := n.attachedStore()
-	if store == nil || store.Format() >= store.Reads() {
+	if store == nil || store.Format() >= store.Reads() { // Reads is the newest format that a node accepts
 		return
 	}
 
@@ -29,6 +30,7 @@ func (n *Node) upgradeFormat() {
 		common = min(common, p.Info.Reads)
 	}
 
+	// No member can be added while this lock is held.
 	n.formatMu.Lock()
 	defer n.formatMu.Unlock()
 	if !slices.Equal(members, n.members()) {

@@ -73,8 +73,11 @@ func (n *Node) forwarderLoop() {
 	}
 }
 
-// silentForwarders finds the followers that forwarded clients here and have stopped responding, and aborts their
-// requests. It returns those that had memcached connections, each once, and Server.FollowerLost. It runs once per tick.
+// silentForwarders finds the followers that forward clients to this node and have stopped responding, and aborts their
+// HTTP requests. lost lists those that also have memcached connections here, whose jobs would otherwise stay reserved.
+// The caller closes these by passing each to onLost, unless that is nil.
+//
+// It must be called once per tick. Silence is counted in ticks, so that a pause of this process does not add to it.
 func (n *Node) silentForwarders() (lost []string, onLost func(string)) {
 	members := n.members()
 	n.mu.Lock()
@@ -82,7 +85,7 @@ func (n *Node) silentForwarders() (lost []string, onLost func(string)) {
 
 	for via, f := range n.forwarders {
 		// The follower is silent for as long as its last contact stays the same.
-		address, _, _ := strings.Cut(via, "/")
+		address, _, _ := strings.Cut(via, "/") // via is "ADDRESS/START-TIME"
 		lastContact := n.lastContactLocked(members, address)
 
 		if lastContact == f.lastContact {

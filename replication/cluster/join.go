@@ -24,7 +24,8 @@ import (
 //
 // A cluster is therefore never created while a node is unreachable that might have messages, or know of a cluster.
 
-// join repeats tryJoin until this node belongs to a cluster or closes. An error stops the node.
+// join keeps trying to join or create a cluster, until that succeeds or the node closes. Meanwhile it shows what it is
+// waiting for in the node's status and log. An error stops the node.
 func (n *Node) join() {
 	loggedReason := ""
 	for {
@@ -37,7 +38,7 @@ func (n *Node) join() {
 		n.mu.Lock()
 		n.notJoinedReason = reason
 		n.mu.Unlock()
-		if reason == "" {
+		if reason == "" { // joined
 			return
 		}
 
@@ -169,7 +170,8 @@ func (n *Node) createCluster(peers []Peer) error {
 		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(p.Info.ID), Address: peerAddress(p.Info.ID, p.Address)})
 	}
 
-	// Raft treats index 1 as the start of the log, and would send the others no snapshot. So foundingIndex is 2.
+	// Record the first membership in a Raft snapshot, which needs no data because the store has it. Its index,
+	// foundingIndex, is 2: Raft treats index 1 as the start of the log, and would send the others no snapshot.
 	const term, configurationIndex = 1, 1
 	s, err := (*snapshots)(n).Create(raft.SnapshotVersionMax, foundingIndex, term, c, configurationIndex, nil)
 	if err != nil {
@@ -187,7 +189,7 @@ func (n *Node) createCluster(peers []Peer) error {
 		n.Log.Warn("a cluster of two servers stops if either one fails: use three to tolerate a failure")
 	}
 	clusterID := rand.Text()[:12]
-	return n.adoptCluster(clusterID)
+	return n.adoptCluster(clusterID) // saves the ID and starts Raft
 }
 
 // adoptCluster durably records the cluster's ID in this node's identity, and starts Raft.
@@ -210,6 +212,7 @@ func AwaitOthers(ctx context.Context, o Options) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second+8*o.Timeout) // an election can take several rounds
 	defer cancel()
 
+	// Querying the others needs only a node's key and network, without its files or Raft.
 	n := &Node{Options: o, ctx: ctx}
 	var err error
 	if n.key, err = newKey(o.Secret); err != nil {
@@ -219,7 +222,9 @@ func AwaitOthers(ctx context.Context, o Options) error {
 	defer n.network.close()
 
 	others := slices.DeleteFunc(slices.Clone(o.Peers), func(at string) bool { return at == o.Address })
-	// The first pause lets any lease expire that this node has helped to confirm.
+
+	// Wait a full election timeout first. Until then, a leader's confirmation may still rest on this node's last
+	// response.
 	pause := o.Timeout
 	for n.sleep(pause) {
 		peers := n.queryAll(ctx, others)

@@ -75,9 +75,11 @@ func (n *Node) lagLoop() {
 	}
 }
 
-// measureLag measures replication lag: it queries the followers that may lack records up to lsn, and updates n.lags. It
-// returns each follower's progress, for the next call.
+// measureLag runs on the leader, and records in n.lags which followers do not keep up. lsn and index are the ends of
+// the leader's store and Raft log. It returns each follower's progress by member ID, which the next call takes as
+// previous.
 func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint64) map[string]*followerProgress {
+	// Carry over the progress of the current followers. Only those that may be behind need a query.
 	progress := make(map[string]*followerProgress)
 	var ids, addresses []string
 	for _, m := range n.members() {
@@ -101,7 +103,8 @@ func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint
 		now := time.Since(n.startedAt)
 		responded := peer.Err == nil && peer.Info.ID == id
 		if !responded || peer.Info.problem() == problemOpening {
-			progress[id].advancedAt = now // Status reports these cases, and the node needs time once it is back
+			// Status reports these problems separately. Do not count this time as a stall once the node is back.
+			progress[id].advancedAt = now
 			continue
 		}
 		progress[id].observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(id)))

@@ -151,14 +151,16 @@ func (n *Node) loggedLSN() uint64 {
 	return 0
 }
 
-// checkFork returns errForked if this node has forked from a confirmed leader.
+// checkFork returns errForked if this node's store and that of a confirmed leader each have records that the other
+// lacks. Raft does not notice such a fork, which starting an old copy of a data directory can cause. It returns nil if
+// no leader responds.
 func (n *Node) checkFork() error {
 	store := n.attachedStore()
 	if store == nil || n.leading.Load() {
 		return nil
 	}
 
-	own := n.lineage()
+	own := n.lineage() // which leader wrote which of the store's records
 	leader := n.leaderAddress()
 	if folder.CopyReady(n.Dir) || n.attachedStore() != store {
 		return nil // a snapshot replaces the store
@@ -195,8 +197,8 @@ func (n *Node) checkForkAt(address string, own lineage) error {
 	return nil
 }
 
-// forkLoop ends the node when it has forked. Forks begin with a new leader, so it checks less often the longer one
-// leads.
+// forkLoop stops the node if its committed records conflict with the leader's. Such a fork begins with a new leader, so
+// it checks soon after each election, and less often the longer that leader stays.
 func (n *Node) forkLoop() {
 	const first, longest = 100 * time.Millisecond, 10 * time.Second
 	elected, leaderLostAt := n.watchLeader()

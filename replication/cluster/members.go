@@ -78,7 +78,8 @@ type Member struct {
 	Voter   bool   `json:"voter"` // it counts toward majorities; a new member does once it has caught up
 }
 
-// info returns this node's current Info. It takes n.mu.
+// info returns the state that this node reports to other nodes: its identity, role, progress and problems. It takes
+// n.mu.
 func (n *Node) info() Info {
 	n.mu.Lock()
 	info := Info{
@@ -99,6 +100,8 @@ func (n *Node) info() Info {
 	info.Process = n.processID()
 	info.Last = n.lastEntry()
 	info.Members = n.members()
+
+	// List the directories to which this node has moved earlier data that it could not go on using.
 	info.Diverged = diverged.list(n.Dir)
 	info.Aside = unusable.list(n.Dir)
 
@@ -125,8 +128,8 @@ func (n *Node) info() Info {
 		info.describeStore(store)
 	}
 
-	// Unlike store, lastStore stays set while the store is reopened, so the format is unknown only before the first
-	// Attach.
+	// Report the newest record format that this node accepts, and what holds back a newer one. Unlike store, lastStore
+	// stays set while the store is reopened.
 	if lastStore == nil {
 		info.FormatHeldBy = "starting"
 	} else {
@@ -195,8 +198,8 @@ const (
 	refusalPath = ownPaths + "refusal"
 )
 
-// handler serves the HTTP requests of other nodes, which the cluster port has authenticated. Paths outside ownPaths go
-// to Server.API.
+// handler serves the HTTP requests of other nodes, which the cluster port has authenticated. Paths under ownPaths are
+// the cluster's own protocol. All others are API requests, which go to Server.API.
 func (n *Node) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+infoPath, n.serveInfo)
@@ -222,6 +225,7 @@ func (n *Node) handler() http.Handler {
 			return
 		}
 
+		// The header names the follower that forwards the request. Let the API check whether that one is still alive.
 		if via := r.Header.Get(viaHeader); via != "" {
 			r = r.WithContext(followers.With(r.Context(), via))
 		}
@@ -274,7 +278,7 @@ func (n *Node) callPeer(ctx context.Context, method, address, path string, reque
 	ctx = httptrace.WithClientTrace(ctx, trace)
 	transportError := func(err error) error {
 		if method == http.MethodPost && connected.Load() {
-			return classifyChangeError(shortNetError(err))
+			return classifyChangeError(shortNetError(err)) // wraps storage.ErrUnknownOutcome
 		}
 		return shortNetError(err)
 	}
@@ -356,7 +360,8 @@ func (n *Node) queryOne(ctx context.Context, address string) Peer {
 	return n.queryAll(ctx, []string{address})[0]
 }
 
-// queryExcept implements queryAll. For the address own, it uses the local Info instead of sending a request.
+// queryExcept requests the Info of the nodes at addresses concurrently, and returns each response or error in the same
+// order. For the address own, it uses this node's Info instead of sending a request.
 func (n *Node) queryExcept(ctx context.Context, addresses []string, own string) []Peer {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
@@ -373,7 +378,7 @@ func (n *Node) queryExcept(ctx context.Context, addresses []string, own string) 
 			p := &peers[i]
 			sent := time.Now()
 			p.Err = n.callPeer(ctx, http.MethodGet, at, infoPath, nil, &p.Info)
-			p.Info.Clock.noteRoundTrip(sent)
+			p.Info.Clock.noteRoundTrip(sent) // bounds the moment at which the peer read its clock
 		})
 	}
 	wg.Wait()
@@ -416,6 +421,7 @@ func (n *Node) admit(m Member) error {
 		}
 		n.Log.Warn("a member has lost its data or was replaced: it will get a snapshot", "address", m.Address)
 	case members[byID].Address != m.Address:
+		// If the member still runs at its old address, m is a copy of it.
 		if err := n.requireVacated(members[byID], m.Address); err != nil {
 			return err
 		}
@@ -425,6 +431,7 @@ func (n *Node) admit(m Member) error {
 		n.Log.Info("a member's address has changed", "address", m.Address)
 	}
 
+	// A replacement was added beside the old member with the same address, which can go now.
 	return n.removeReplaced()
 }
 
@@ -483,8 +490,8 @@ func (n *Node) Remove(address string) error {
 	return n.removeServer(raft.ServerID(members[0].ID))
 }
 
-// memberLoop calls maintainMembers on the leader at every tick. Any other node stops if it has been removed. The loop
-// also closes connections that are forwarded to a former leader, or all of them after Options.Wait without a leader.
+// memberLoop does the periodic upkeep of the membership. The leader gives new members their votes and removes replaced
+// ones. Any other node stops if it has been removed.
 func (n *Node) memberLoop() {
 	if n.addressChanged() {
 		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+seeMoved)
@@ -493,6 +500,8 @@ func (n *Node) memberLoop() {
 	leaderSeenAt := time.Now()
 	lastLeader := ""
 	for n.awaitTick() {
+		// Disconnect the clients that are forwarded to a former leader, or all of them after Options.Wait without a
+		// leader.
 		if leader := n.leaderAddress(); leader != "" {
 			if leader == lastLeader { // connections to the old leader may have been opened during the election
 				n.closeForwardedExcept(leader)

@@ -44,10 +44,11 @@ func (p *pace) measure(bytes int, took time.Duration) {
 	}
 }
 
-// sendPieces sends the entries of a request in pieces, and leaves the last response in resp. After a failed request, it
-// resumes after the last accepted piece. Raft has one such request in flight per follower. The entries must have
-// consecutive indexes.
+// sendPieces sends the entries of a Raft request to a follower as several smaller requests, each sized to meet its
+// deadline even over a slow link. It leaves the last response in resp. Raft has one such request in flight per
+// follower. The entries must have consecutive indexes.
 func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	// Load what earlier calls have learned about this follower's speed, and save it again on return.
 	var pacing pace
 	t.n.updateContact(id, args.Term, func(c *contact) { pacing = c.pace })
 	defer t.n.updateContact(id, args.Term, func(c *contact) { c.pace = pacing })
@@ -74,15 +75,15 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 		// more time.
 		pacing.slow = took > 2*pieceTime
 		if err != nil {
-			pacing.maxBytes = 0
+			pacing.maxBytes = 0 // start again with the smallest piece
 			return err
 		}
 
 		// If the follower rejects a piece that continues its log, it has failed to store it.
 		logsMatch := !resp.NoRetryBackoff && resp.Term == piece.Term && resp.LastLog == piece.PrevLogEntry
 		if !resp.Success && logsMatch {
-			// Raft would take this for a conflict, and go back until it sends a snapshot. The follower has also ignored
-			// the commit index, which it needs to free its log.
+			// Return an error, because Raft would take a rejection for a conflict, and go back until it sends a
+			// snapshot. First send the commit index alone, which the follower has ignored but needs to free its log.
 			piece.Entries = nil
 			const slow = false
 			sendErr := t.sendPiece(id, target, piece, resp, slow)
@@ -94,7 +95,7 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 			return nil
 		}
 
-		pacing.measure(bytes, took)
+		pacing.measure(bytes, took) // adapts the size of the next piece
 		if count == len(unsent) {
 			pacing.resumeAfter = 0
 			return nil

@@ -57,7 +57,9 @@ func (n *Node) remoteLeader() string {
 	return ""
 }
 
-// probe requests a member's Info on a new connection. It waits about as long as a client would.
+// probe tests whether this node can connect to the member at address, and returns that member's Info. It opens a new
+// connection, because a pooled one can outlive a DNS outage or a new firewall rule. It waits about as long as a client
+// would.
 func (n *Node) probe(ctx context.Context, address string) (info Info, err error) {
 	timeout := min(max(n.Wait, time.Second), handshakeTimeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -126,14 +128,15 @@ func (n *Node) runLeaderProbe(p *leaderProbe) {
 	}
 }
 
-// checkLeader returns why a follower's leader would not serve a new client, or nil. Health checks must not time out, so
-// it uses the previous probe if the current one is slow.
+// checkLeader returns an error if this node's leader cannot be reached on a new connection, or reports that its writes
+// hang. It returns nil if no other node is the leader.
 func (n *Node) checkLeader() error {
 	leader := n.remoteLeader()
 	if leader == "" {
 		return nil
 	}
 
+	// Health checks must not time out, so fall back on the previous probe, if there is one, when this one is slow.
 	p, last := n.probeLeader(leader)
 	select {
 	case <-p.done:
@@ -180,7 +183,9 @@ func (n *Node) forwardFault() *forwardFault {
 // ReachesLeader reports whether this node leads, or has a leader to which it can forward clients. It does not block.
 func (n *Node) ReachesLeader() bool { return n.HasLeader() && n.forwardFault() == nil }
 
-// probeLoop keeps forwardFault current without any client traffic.
+// probeLoop periodically tests whether this follower can connect to its leader, as it must to forward clients.
+// Heartbeats do not show that, because the leader opens their connections. After two failures in a row it records a
+// fault, which the node reports until a probe succeeds or the leader changes.
 func (n *Node) probeLoop() {
 	var failedLeader string // the leader at the last probe, if that failed
 	for n.sleep(probeInterval - n.sinceTick()) {

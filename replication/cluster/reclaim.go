@@ -77,9 +77,10 @@ func (n *Node) ensureReserveFile() {
 	}
 }
 
-// releaseApplied releases the entries that a store without disk space has applied. Raft takes snapshots only at its
-// commit index, which the store may not reach without that space. So this saves the pending snapshot with an earlier
-// index, which only Raft's next start needs.
+// releaseApplied frees space on a full disk by dropping the Raft entries that the store has already applied. Entries
+// may go only once a snapshot covers them. But Raft takes snapshots only at its commit index, which the store may not
+// reach without that space. So this saves the pending snapshot with an earlier index, which only Raft's next start
+// needs.
 func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
 	snapshot := pending.(*sink)
 	l := n.raftLog
@@ -89,7 +90,8 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 		return err
 	}
 
-	// The snapshot will end at firstNeeded-1, and that entry stays in the log.
+	// The snapshot will end at firstNeeded-1, and that entry stays in the log. It must not end before the membership
+	// change that it records.
 	first, _ := l.FirstIndex()
 	nothingToRelease := firstNeeded <= first+1
 	membershipIsLater := firstNeeded <= snapshot.meta.ConfigurationIndex
@@ -105,10 +107,10 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 		return err
 	}
 	if last.Term == 0 {
-		return nil // a placeholder of GetLog, at which no snapshot can end
+		return nil // GetLog has made up this entry, so no snapshot can end at it
 	}
 
-	// Save the snapshot in the space of the reserve file, which is created again once the entries are released.
+	// Saving the snapshot needs a little space too. Borrow it from the reserve file, which exists for this purpose.
 	snapshot.meta.Index, snapshot.meta.Term = last.Index, last.Term
 	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
 	defer n.ensureReserveFile()

@@ -61,8 +61,9 @@ func (n *Node) reconfigure(promoted, removed raft.ServerID, submit func(*raft.Ra
 	return classifyChangeError(awaitFuture(ctx, future))
 }
 
-// probeMajority appends an empty entry and waits until a majority of voters has stored it. Heartbeats would not prove
-// enough: a node whose disk is full or hangs responds to them.
+// probeMajority checks, before a membership change, that a majority of the future voters works. It appends an empty
+// entry and waits until they have stored it. Heartbeats would not prove enough: a node whose disk is full or hangs
+// responds to them.
 func (n *Node) probeMajority(voters []raft.Server) error {
 	r := n.raft.Load()
 	term := r.CurrentTerm()

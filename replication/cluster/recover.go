@@ -78,12 +78,15 @@ func lockStopped(dir string) (files, *folder.Lock, error) {
 	return f, lock, err
 }
 
-// openStopped locks and opens the Raft log in the data directory dir. The caller must close the result.
+// openStopped locks and opens the Raft log of a node that is not running, for inspection or recovery, and finds its
+// last entry. dir is the node's data directory. The caller must close the result.
 func openStopped(dir string) (*stoppedNode, error) {
 	f, lock, err := lockStopped(dir)
 	if err != nil {
 		return nil, err
 	}
+
+	// Opening a deleted log would silently create an empty one.
 	if err := requireSegment(f); err != nil {
 		return nil, errors.Join(logError(err), lock.Close())
 	}
@@ -137,7 +140,7 @@ func (m *stoppedNode) findLast(f files) error {
 		return err
 	}
 	if found {
-		m.log.rebaseOnSnapshot(s.Index, s.Term)
+		m.log.rebaseOnSnapshot(s.Index, s.Term) // discards entries that do not connect to the snapshot
 	}
 
 	lastIndex, _ := m.log.LastIndex()
@@ -213,7 +216,8 @@ type RecoveredStore struct {
 	Kept     string // where the cluster's files are now
 }
 
-// RecoverStore is like Recover, but ignores the Raft log. Records that had not reached the store are lost, even
+// RecoverStore converts the data directory of a stopped node into that of a standalone server. Unlike Recover, it
+// ignores the Raft log, so it works if that is corrupt. Records that had not reached the store are lost, even
 // acknowledged ones. If look is set, it only reports what the store has, and the node remains a member.
 func RecoverStore(dir string, look bool, progress func(step string, done, total int64)) (r RecoveredStore, err error) {
 	f, lock, err := lockStopped(dir)

@@ -81,14 +81,16 @@ func parsePart(b []byte) (p part, err error) {
 // runAssembler collects the parts of a run. The zero value is ready for use.
 type runAssembler struct{ part }
 
-// add adds the next part, and returns the run and true once it is complete. A first part, or a part out of sequence,
-// discards what was collected before.
+// add reassembles a run, a batch of the store's records that may be split over several Raft entries. It takes the next
+// part, and returns the run and true once that is complete. A leader can be lost in the middle of a run, so a first
+// part, or a part out of sequence, discards what was collected before.
 func (a *runAssembler) add(p part) (r replica.Run, complete bool) {
 	if p.total == 1 {
 		*a = runAssembler{}
 		return p.Run, true
 	}
 
+	// A run is identified by its term and the log position that it follows.
 	sameRun := a.term == p.term && a.After == p.After
 	switch {
 	case p.number == 1:

@@ -66,8 +66,9 @@ type sink struct {
 
 func (s *sink) ID() string { return s.meta.ID }
 
-// Write keeps the first historyLen bytes as the history's ID, and appends the rest to the incoming tree file, which it
-// fsyncs periodically. Before it creates that file, it waits until a store is attached.
+// Write receives the next bytes of a snapshot from the leader. The first historyLen bytes identify the data's history,
+// and are kept in memory. The rest is the store's tree file, which goes to disk and is fsynced periodically. Creating
+// that file waits until a store is attached.
 func (s *sink) Write(b []byte) (int, error) {
 	headLen := min(historyLen-len(s.history), len(b))
 	s.history = append(s.history, b[:headLen]...)
@@ -137,9 +138,11 @@ func (s *sink) Close() error {
 	return err
 }
 
-// commit fsyncs and verifies the received tree, if there is one. It then writes the metadata to snapshotFile, unless
-// that names a later snapshot. It takes n.mu, and later n.snapshotFileMu.
+// commit makes this the node's latest Raft snapshot, by writing its metadata to snapshotFile. It takes n.mu, and later
+// n.snapshotFileMu.
 func (s *sink) commit() error {
+	// Only a snapshot from the leader has a file, which must be fsynced and verified first. For a local snapshot, the
+	// store already has the data.
 	if s.file != nil {
 		if err := s.finishFile(); err != nil {
 			return err
@@ -160,7 +163,7 @@ func (s *sink) commit() error {
 		return err // Raft still relies on its old entries
 	}
 	if s.file != nil {
-		s.n.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term)
+		s.n.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term) // discards entries that do not connect to it
 	}
 	return nil
 }
@@ -234,9 +237,11 @@ type snapshotReader struct {
 	allRead    atomic.Bool
 }
 
-// snapshotStore writes a copy of the tree that covers at least the last Raft snapshot, and calls moved whenever it
-// makes progress. The caller must close the result. Until then n.snapshotSendMu stays locked, and the Raft log is
-// retained.
+// snapshotStore writes a temporary copy of the store for a follower, and returns a reader for it. The copy covers at
+// least the last Raft snapshot. moved is called whenever writing or reading it makes progress.
+//
+// The caller must close the result. Until then no other snapshot can be sent, and the Raft log is not compacted,
+// because the follower will need the entries after the snapshot.
 func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
 	store := n.attachedStore()
 	if store == nil {
@@ -262,7 +267,8 @@ func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
 	return c, nil
 }
 
-// open writes the temporary copy of the tree and opens it. It aborts if the store is detached meanwhile.
+// open writes a temporary copy of the store's tree file, and sets c up to read the store's history ID followed by that
+// file. It aborts if the store is detached meanwhile.
 func (c *snapshotReader) open(n *Node, store *storage.Store) error {
 	const noSlave = "" // a follower does not need the update log to be retained
 	path, err := store.WriteCopy(noSlave, func(int64, int64) error {

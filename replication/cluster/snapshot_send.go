@@ -18,6 +18,8 @@ const (
 // while the follower catches up.
 func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, _ io.Reader) error {
 	n := t.n
+
+	// Copying the store is expensive, so first wait until the follower is reachable. The term may end meanwhile.
 	t.awaitPeer(id, target, args.Term)
 	if err := n.requireTerm(args.Term); err != nil {
 		return err

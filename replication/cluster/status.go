@@ -93,7 +93,7 @@ func (n *Node) Status(ctx context.Context) Status {
 	for i, p := range peers {
 		m := n.memberStatus(members[i], &p, s.Leader)
 		if m.Reachable && m.Address != n.Address {
-			n.markIfForked(ctx, &m)
+			n.markIfForked(ctx, &m) // its committed records may conflict with this node's
 		}
 
 		if m.Address == s.Leader {
@@ -104,9 +104,10 @@ func (n *Node) Status(ctx context.Context) Status {
 
 	n.adviseOnLostMajority(ctx, &s)
 	s.addLags(&leader)
-	n.adviseOnForeign(&s, peers)
+	n.adviseOnForeign(&s, peers) // on members that now belong to another cluster
 
-	// Refused copies and wrong clocks yield advice but no Error: the member works, and a rolling restart is safe.
+	// A wrong clock, or an attempt to start a copy of a member's data directory, yields advice but no Error: the member
+	// works, and a rolling restart is safe.
 	s.addAdvice(n.RefusedCopies())
 	s.addAdvice(n.WrongClocks())
 
@@ -248,7 +249,7 @@ func (m *MemberStatus) deriveState(p *Peer, leader string) {
 		m.State = StateCatchingUp
 	case m.Error != "":
 		m.State = StateFaulty
-	case !m.Voter:
+	case !m.Voter: // a new member gets its vote once it has caught up
 		m.markCatchingUp()
 	case unconfirmedLeader || knowsNoLeader:
 		m.State = StateElecting
@@ -328,7 +329,8 @@ func (n *Node) change(ctx context.Context, c change) error {
 	return n.changeHere(ctx, c)
 }
 
-// changeHere performs c on this node, which should be the leader.
+// changeHere carries out an operator's request to add or remove a member, or to transfer leadership. It does not
+// forward the request, so this node should be the leader.
 func (n *Node) changeHere(ctx context.Context, c change) error {
 	switch c.Action {
 	case "add":

@@ -138,11 +138,13 @@ func (s *streamLayer) Dial(target raft.ServerAddress, timeout time.Duration) (ne
 	return c, nil
 }
 
-// connect opens a Raft connection and sends its first line, unless checkConnectable rejects the target. The connection
-// is closed with the network, at the latest.
+// connect opens a Raft connection to target, which has the form ID@HOST:PORT. The connection is closed with the
+// network, at the latest.
 func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.n.ctx, min(timeout, 2*time.Second))
 	defer cancel()
+
+	// Raft must not reach a node whose committed records conflict with this one's, or that cannot read their format.
 	if err := s.n.checkConnectable(ctx, hostPort(target)); err != nil {
 		return nil, err
 	}
@@ -151,6 +153,7 @@ func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) 
 		return nil, err
 	}
 
+	// Name the cluster and the intended node, so that another node at this address can refuse the connection.
 	id, _, _ := strings.Cut(string(target), "@")
 	if _, err := fmt.Fprintf(c, "%s %s\n", s.n.clusterID(), id); err != nil {
 		return nil, errors.Join(err, c.Close())

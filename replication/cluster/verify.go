@@ -63,8 +63,9 @@ func storeAhead(log, format string, args ...any) error {
 	return fmt.Errorf("%w, or a leader has truncated it; %w", mismatch(log, format, args...), errStoreAhead)
 }
 
-// verify compares the node's files with each other and with the store, and returns the first contradiction. store is
-// nil if its extent is unknown.
+// verify detects a missing or outdated file, with which the node would vote and lead without records that it has
+// confirmed. It compares the node's files with each other, and returns the first contradiction. store tells how far the
+// store's records reach, and is nil if that is unknown.
 func (v *inventory) verify(store *folder.Extent) error {
 	if _, err := v.read(snapshotFile, &v.snapshot); err != nil {
 		return err
@@ -87,6 +88,7 @@ func (v *inventory) verify(store *folder.Extent) error {
 		return mismatch(filepath.Join(v.dir, votesFile), "it is older than the Raft log: it has term %d, and the log has term %d", v.term, logTerm)
 	}
 
+	// No entry may be missing between the snapshot and the start of the log.
 	if err := v.verifyStart(); err != nil {
 		return err
 	}
@@ -108,9 +110,9 @@ func (v *inventory) verifyStart() error {
 // foundingIndex is the index of a cluster's first snapshot, whose records were never in a Raft log.
 const foundingIndex = 2
 
-// verifyStore checks that the store and the log meet. A record is durable in the log before the store gets it, and
-// durable in the store before a snapshot covers it. Only a store that was installed from a snapshot can be ahead of the
-// log.
+// verifyStore returns an error if the store and the Raft log do not fit together, which means that one has lost files.
+// Two rules hold after any crash: a record is durable in the log before the store gets it, and durable in the store
+// before a snapshot covers it. Only a store that was installed from a snapshot can be ahead of the log.
 func (v *inventory) verifyStore(store folder.Extent) error {
 	dataDir := filepath.Dir(v.dir)
 	logDir := filepath.Join(v.dir, logDirName)
@@ -129,6 +131,7 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 		return nil
 	}
 
+	// The store must have all records that precede the log, or that the snapshot covers.
 	minStoreLSN, logEndLSN := v.lsnBounds()
 	switch {
 	case store.LSN < minStoreLSN:
@@ -175,7 +178,8 @@ func (n *Node) VerifyStore(store folder.Extent) error {
 }
 
 // CheckFiles verifies the cluster files in the data directory of a stopped node as a start does, without changing them.
-// store is nil if its extent is unknown. The error for missing or corrupt files wraps storage.ErrDamaged.
+// store tells how far the store's records reach, and is nil if that is unknown. The error for missing or corrupt files
+// wraps storage.ErrDamaged.
 func CheckFiles(dir string, store *folder.Extent) error {
 	f := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}
 	var self identity
@@ -193,6 +197,7 @@ func CheckFiles(dir string, store *folder.Extent) error {
 	}
 	defer lock.Close()
 
+	// A node that has joined a cluster must have a Raft log and a votes file.
 	v := inventory{files: f, member: self.Cluster != "", log: new(entryLog)}
 	if v.member {
 		if err := requireSegment(f); err != nil {
@@ -208,6 +213,7 @@ func CheckFiles(dir string, store *folder.Extent) error {
 		}
 	}
 
+	// Verify the Raft log while indexing its entries, and then compare the files with each other.
 	err = ulog.CheckAll(filepath.Join(f.dir, logDirName), f.fs, v.log.replay)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return folder.Classify(err)

@@ -56,8 +56,8 @@ func openVotes(f files, fresh bool, failed func(error)) (*votes, error) {
 
 var errNoVotes = fmt.Errorf("%w: it is missing", folder.ErrDamaged)
 
-// readVotes opens the existing file with the given os.OpenFile flag, and loads the newer of its intact halves. The
-// caller must close the result.
+// readVotes loads the node's Raft term and last vote from their file, which it opens with the given os.OpenFile flag.
+// The caller must close the result.
 func readVotes(f files, flag int) (*votes, error) {
 	path := filepath.Join(f.dir, votesFile)
 	file, err := f.fs.OpenFile(path, flag)
@@ -76,6 +76,7 @@ func readVotes(f files, flag int) (*votes, error) {
 		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), file.Close())
 	}
 
+	// The file holds two copies, so that one survives a crash during a write. Number counts the writes, from 1.
 	var newest ballot
 	for _, half := range [][]byte{b[:ballotLen], b[ballotLen:]} {
 		var found ballot
