@@ -15,9 +15,11 @@ const upstreamHeader = "Qserver-Upstream"
 // maxUpstream limits that list.
 const maxUpstream = 16
 
-// noteUpstream detects replication cycles, for which it returns an error. It records the upstream servers that the
-// master has listed, for this server's own slaves. Only Run's goroutine calls it, so s.id needs no lock.
+// noteUpstream returns an error if servers follow each other in a cycle. hops, sent by the server that this one
+// follows, lists the slaves further up the chain, nearest first. It stores that list, with this server in front, to be
+// sent on to this server's own slaves. Only Run's goroutine calls it, so s.id needs no lock.
 func (s *Slave) noteUpstream(hops []string) error {
+	// A server that serves no slaves cannot be part of a cycle.
 	if s.Serves == nil {
 		return nil
 	}
@@ -25,8 +27,8 @@ func (s *Slave) noteUpstream(hops []string) error {
 		s.id = rand.Text()
 	}
 
-	// Each hop has the form "ID ADDRESS". If this server is already listed, cut the list there, which leaves one lap of
-	// the cycle.
+	// Each hop has the form "ID ADDRESS": a slave's random ID, and the address that it follows. If this server is
+	// already listed, cut the list there, which leaves one lap of the cycle.
 	selfIndex := slices.IndexFunc(hops, func(hop string) bool { return strings.HasPrefix(hop, s.id) })
 	inCycle := selfIndex >= 0
 	if inCycle {

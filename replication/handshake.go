@@ -20,7 +20,7 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 		return 0, nil, &Refused{Code: CodeSID, Text: fmt.Sprintf("master and slave both have -sid %d: give each its own", m.SID)}
 	case masterPos.LSN == 0:
 		return 0, nil, &Refused{Code: CodeNotReady, Text: "this server has no data yet: it is waiting for a snapshot itself"}
-	case h.position.LSN == 0:
+	case h.position.LSN == 0: // the slave has no usable data
 		return modeSnapshot, nil, nil
 	case h.history != st.History():
 		return 0, nil, &Refused{
@@ -31,7 +31,8 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 		}
 	}
 
-	// Refuse a slave that has records that this master lacks, be they from another epoch or beyond the end of its log.
+	// Refuse a slave that has records that this master lacks. Every promotion begins an epoch, so comparing the lists
+	// of epochs reveals records that another master wrote.
 	slaveOnly, commonLSN := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
 	diverged := slaveOnly > 0
 	ahead := h.position.LSN > masterPos.LSN
@@ -40,7 +41,8 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 		return 0, nil, m.refuseExtraRecords(st, h, commonLSN, diverged, slaveSums)
 	}
 
-	// A stream cannot cross a gap that a repair has left in the log.
+	// The slave needs a snapshot if its next records are gone, because a repair dropped them or the log was trimmed.
+	// checkReplaceable refuses that if it could destroy records that only the slave has.
 	m.mu.Lock()
 	gap := m.logGapEnd
 	m.mu.Unlock()
@@ -143,8 +145,9 @@ func (s *Slave) handshake(c *connection) (*welcome, error) {
 	return w, s.awaitWelcome(c, w)
 }
 
-// awaitWelcome serves the master's requests for checksums until it receives the welcome, which it parses into w, or a
-// refusal, which it returns as a *Refused.
+// awaitWelcome waits for the master's response to the slave's hello. It parses an acceptance into w, and returns a
+// refusal as a *Refused. Before it decides, the master may ask for checksums of this slave's log, to find where the two
+// logs diverge.
 func (s *Slave) awaitWelcome(c *connection, w *welcome) error {
 	for range maxHandshakeFrames {
 		kind, payload, err := c.nextWithin(searchTimeout)

@@ -64,7 +64,8 @@ func (s *Slave) watchMovedSlaves(ctx context.Context) (stop func()) {
 	}
 }
 
-// slavesOfMaster returns the sids of the slaves that are connected to this slave's master, or nil if they are unknown.
+// slavesOfMaster asks this slave's master which slaves are connected to it, so that this server can stop retaining its
+// log for those that have moved there. It returns their server IDs (-sid), or nil on any failure.
 func (s *Slave) slavesOfMaster(ctx context.Context) (names []string) {
 	master := s.Status()
 	if master.State != StateFollowing {

@@ -77,9 +77,11 @@ func (m *Master) serveStream(st *storage.Store, sl *connectedSlave, records *rep
 	return err
 }
 
-// sendRecords sends records and heartbeats until an error occurs, or until readAcks sends its error to ackErr. It
-// puts that error back for the caller. Only fsynced records are sent, so it fsyncs the log itself if no client does so
-// within syncWithin.
+// sendRecords streams the log to a slave, with heartbeats in between, until sending fails or the goroutine that reads
+// the slave's acks sends its error to ackErr.
+//
+// Only fsynced records are sent, so that the slave never has one that the master could lose in a crash. If no client
+// causes an fsync within syncWithin, sendRecords starts one itself.
 func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *replica.Stream, ackErr chan error) error {
 	heartbeatTimer := time.NewTimer(0) // the slave reports that it follows only after the first frame
 	defer heartbeatTimer.Stop()
@@ -90,6 +92,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 	var buf []byte
 	var syncDeadline time.Time // zero if no records are waiting for an fsync
 	for {
+		// Fill a frame with the next fsynced records. There may be none.
 		var head recordsHead
 		var count int
 		var err error
@@ -158,10 +161,10 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 				return err
 			}
 			heartbeatTimer.Reset(heartbeatEvery)
-		case <-records.Lost():
+		case <-records.Lost(): // the slave is too far behind
 			return errLogNotRetained
 		case err := <-ackErr:
-			ackErr <- err
+			ackErr <- err // the caller receives from ackErr too
 			return err
 		}
 	}
@@ -195,7 +198,10 @@ func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replic
 
 		sl.measureClock(&a, time.UnixMilli(heartbeatTime(st)))
 		advanced := sl.recordAck(&a.ack)
-		holdsBackFormat := sl.maxFormat < queue.NewestFormat // such a slave must be seen even while idle
+
+		// Retain lets the log be trimmed up to the ack, and notes that the slave was seen. The latter matters even for
+		// an idle slave if it cannot read the newest record format.
+		holdsBackFormat := sl.maxFormat < queue.NewestFormat
 		if advanced || holdsBackFormat {
 			st.Retention().Retain(sl.name, a.durable)
 			m.mu.Lock()
@@ -232,15 +238,18 @@ func (sl *connectedSlave) readAck(st *storage.Store) (a timedAck, err error) {
 	return a, nil
 }
 
-// sendSnapshot writes a snapshot of the tree to a temporary file and sends it. The slave then installs it and
-// reconnects. It takes m.snapshotMu, so it first waits for any other slave's snapshot.
+// sendSnapshot writes a snapshot of the store to a temporary file and sends it. The slave then installs it and
+// reconnects. Only one snapshot is made at a time, under m.snapshotMu.
 func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.Logger) error {
 	sl.withLock(func() { sl.state = StateCopying })
 	var lastLogged time.Time
 	begin := time.Now()
+
+	// Until the file is ready, heartbeats keep the slave from timing out.
 	stopHeartbeats, heartbeatErr := startHeartbeats(st, sl.conn)
 	defer stopHeartbeats()
 
+	// progress updates the slave's status. Its error aborts the current step once a heartbeat has failed.
 	progress := func(step string, done, total int64) error {
 		sl.withLock(func() { sl.copied, sl.copySize = done, total })
 		now := time.Now()
@@ -251,6 +260,7 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 		return heartbeatErr()
 	}
 
+	// Poll for the lock, so that the wait ends if the slave disconnects.
 	for !m.snapshotMu.TryLock() {
 		if err := progress("waiting for another slave's snapshot", 0, 0); err != nil {
 			return err
@@ -274,14 +284,15 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 		return err
 	}
 	log.Info("snapshot sent to the slave", "bytes", size, "seconds", time.Since(begin).Seconds())
-	drainBeforeClose(sl.conn)
+	drainBeforeClose(sl.conn) // closing with unread input could lose the snapshot's end
 	return nil
 }
 
-// startHeartbeats sends heartbeats until stop is called, because a snapshot reports no progress while it waits for a
-// checkpoint. failure returns the error that has stopped the heartbeats, if any.
+// startHeartbeats sends heartbeats in the background, so that the slave does not time out while its snapshot is
+// prepared. stop ends them and waits for that, and may be called more than once. failure returns the error of a failed
+// send, or nil.
 func startHeartbeats(st *storage.Store, c *connection) (stop func(), failure func() error) {
-	errCtx, fail := context.WithCancelCause(context.Background())
+	errCtx, fail := context.WithCancelCause(context.Background()) // only passes the error between goroutines
 	stopped := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
