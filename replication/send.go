@@ -88,9 +88,8 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 	waitTimer := time.NewTimer(0)
 	defer waitTimer.Stop()
 
-	const noTimeout = time.Duration(-1)
 	var buf []byte
-	var syncDeadline time.Time // zero if no records are waiting for an fsync
+	var untilSync syncCountdown
 	for {
 		// Fill a frame with the next fsynced records. There may be none.
 		var head recordsHead
@@ -104,9 +103,8 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 
 		// Send the records, if there are any, and decide what to wait for.
 		newRecords := records.More()
-		wait := noTimeout
-		switch {
-		case count > 0:
+		var wait time.Duration
+		if count > 0 {
 			head.count = uint32(count)
 			if err := sl.sendBatch(st, records, head, buf); err != nil {
 				return err
@@ -116,7 +114,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			if !sl.sendsTimes.Load() {
 				heartbeatTimer.Reset(heartbeatEvery)
 			}
-			syncDeadline = time.Time{}
+			untilSync.stop()
 
 			frameFull := len(buf) >= targetFrameBytes
 			if cap(buf) > maxReusedBytes {
@@ -129,18 +127,11 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			// The frame was not full. Ignore new records for a moment, so that they share a frame.
 			newRecords = nil
 			wait = m.batchDelay()
-		case !st.Unsynced():
-			// Everything is fsynced and sent.
-			syncDeadline = time.Time{}
-		case syncDeadline.IsZero():
-			// Records are written but not fsynced. Give a client's fsync the chance to cover them.
-			syncDeadline = time.Now().Add(syncWithin)
-			wait = syncWithin
-		default:
-			// Wait out the deadline, and then fsync here.
-			wait = time.Until(syncDeadline)
-			if wait <= 0 {
-				syncDeadline = time.Time{}
+		} else {
+			// Any further records still lack an fsync. Give a client's the chance to cover them, and then fsync here.
+			wait = untilSync.remaining(st)
+			if wait == 0 {
+				untilSync.stop()
 				if err := st.SyncWritten(head.end.LSN); err != nil {
 					return err
 				}
@@ -149,7 +140,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 		}
 
 		var waitElapsed <-chan time.Time
-		if wait >= 0 {
+		if wait != noTimeout {
 			waitTimer.Reset(wait)
 			waitElapsed = waitTimer.C
 		}
@@ -167,6 +158,29 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			ackErr <- err // the caller receives from ackErr too
 			return err
 		}
+	}
+}
+
+// noTimeout stands for a wait without a time limit.
+const noTimeout = time.Duration(-1)
+
+// syncCountdown limits how long written records wait for a client's fsync. The zero value is stopped.
+type syncCountdown struct{ deadline time.Time }
+
+func (c *syncCountdown) stop() { c.deadline = time.Time{} }
+
+// remaining returns how much longer the unsynced records of st may wait, or 0 if their fsync is due. It starts the
+// countdown when it first sees such records. If there are none, it returns noTimeout.
+func (c *syncCountdown) remaining(st *storage.Store) time.Duration {
+	switch {
+	case !st.Unsynced():
+		c.stop()
+		return noTimeout
+	case c.deadline.IsZero():
+		c.deadline = time.Now().Add(syncWithin)
+		return syncWithin
+	default:
+		return max(0, time.Until(c.deadline))
 	}
 }
 
