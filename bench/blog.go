@@ -163,7 +163,6 @@ func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
 	}
 	perSecond := rateSince(began, n)
 
-	// Measure the full server, and then drain it.
 	m, memoryErr := s.proc.memory()
 	full, diskErr := s.diskUsage()
 	countErr := l.checkCount(ctx, n)

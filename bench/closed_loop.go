@@ -66,7 +66,6 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, d
 
 	warmedUp := wait(l.warmUp(e.warm))
 
-	// Measure the window as the difference between the counters before and after it.
 	cpuBefore := l.cpuIfKnown()
 	from := sum()
 	began := time.Now()

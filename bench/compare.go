@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// A pair is two servers with the same fsync guarantee. aims holds the target ratios of ours to theirs for 200-byte
-// bodies on two cores. Its keys are an operation with a connection count ("set 64"), an operation, or "" for all.
+// A pair is two servers to compare, usually with the same fsync guarantee. aims holds the target ratios of ours to
+// theirs for 200-byte bodies on two cores. Its keys are an operation with a connection count ("set 64"), an operation,
+// or "" for all.
 type pair struct {
 	ours, theirs string
 	aims         map[string]string
@@ -76,7 +77,6 @@ func (e *env) pairUp(all []target) *comparison {
 			continue
 		}
 
-		// The fixed list pairs servers that have the same fsync guarantee.
 		for _, p := range pairs {
 			if t.name == p.ours && isMeasured(p.theirs) {
 				c.pairs = append(c.pairs, p)

@@ -207,7 +207,7 @@ func (l *load) drainAndCheck(ctx context.Context) error {
 		return err
 	}
 
-	// On a cache, each session has kept overwriting one key, which drain does not know about.
+	// If each session has kept overwriting one key of a cache, drain has left that key behind.
 	if l.overwrites {
 		for _, s := range l.sessions {
 			if _, err := s.Delete(s.key(s.sent)); err != nil {

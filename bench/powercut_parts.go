@@ -301,7 +301,7 @@ func (r *cutRun) duringBackup(ctx context.Context) error {
 
 		// The backup process is killed with the server. If it has no exit code, the cut has interrupted it.
 		r.otherProcesses = append(r.otherProcesses, backup)
-		r.inside = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 } // killed by the cut
+		r.inside = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 }
 
 		err = poll(ctx, "the backup writes", func() bool {
 			written, _ := (&server{data: dir}).diskUsage()

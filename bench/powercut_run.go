@@ -165,7 +165,7 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 		return err
 	}
 
-	// connect waits until the server is ready, and creates the queue, which the sync must include.
+	// connect waits until the server is ready. On some servers it also creates the queue, which the sync must include.
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
@@ -274,7 +274,7 @@ func (s *server) repeatRequest(ctx, loading context.Context, request func(client
 	}
 }
 
-// newWorker returns a function that takes one message per call. It acks the message or, in a load with groups,
+// newWorker returns a function that takes at most one message per call. It acks the message or, in a load with groups,
 // sometimes fails it so that it is retried. Only one goroutine may call that function.
 func (r *cutRun) newWorker() func(client.Conn) error {
 	taken := 0

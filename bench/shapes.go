@@ -90,7 +90,7 @@ func (c *shapeCell) String() string {
 }
 
 // measure runs one round on a new server: it fills it with c.n messages, restarts it after kill -9 and drains it. It
-// adds each phase's CPU time, disk writes and pauses to the results in c.
+// adds the CPU times and pauses to the results in c, which keeps only the latest round's disk writes.
 func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	s, err := c.startServer(ctx, e)
 	if err != nil {

@@ -223,8 +223,8 @@ func (w *Workload) work(ctx context.Context, worker int) {
 			w.record(ctx, Reconnects, 1, nil)
 		}
 
-		// Note the counter of restarts before the lease. A job may run again only if a restart has been under way
-		// since.
+		// Note the counter of restarts before the lease. A finished job may run again only if a restart has been under
+		// way since.
 		var job client.Leased
 		disturbances := w.disturbances.Load()
 		ok := c.Try(ctx, func() (err error) {
