@@ -20,7 +20,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 		return err
 	}
 
-	// An ack without a receipt or tag may have been meant for another job. Keep such a message as a dead letter.
+	// The worker seems to have skipped this job, so the ack may be meant for another. Keep it as a dead letter.
 	if skipped {
 		keptReason := s.truncateErrorLocked(reason)
 		s.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason)

@@ -15,8 +15,9 @@ type actionCount struct {
 }
 
 // countAndRegister counts the messages of a bulk action that is about to start, and adds to req what identifies them
-// after a restart. It returns a *ChangedError if req expects another number. A delete is also registered with the
-// store, so that it spares the jobs that producers update by job key meanwhile. The index must not be locked.
+// after a restart. It returns a *ChangedError if req expects another number. A delete of ready or delayed messages is
+// also registered with the store, so that it spares the jobs that producers update by job key meanwhile. The index must
+// not be locked.
 func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (count actionCount, err error) {
 	hasToken := req.Selection != "" // the user has confirmed an earlier preview
 	expectsCount := req.Expect >= 0

@@ -266,7 +266,7 @@ func (r *actionRun) runPasses() error {
 		}
 
 		r.Pass++
-		r.At = checkpoint.Place{} // each pass starts from the beginning
+		r.At = checkpoint.Place{}
 	}
 }
 

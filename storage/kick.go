@@ -92,7 +92,7 @@ func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Pl
 	for moved < n {
 		// Delayed rows are ordered by due time, and those that are due need no kick. A zero cursor starts after them.
 		if mv.state == Delayed && cursor.Order <= uint64(c.Now().UnixMilli()) {
-			cursor = checkpoint.Place{} // the clock has passed it
+			cursor = checkpoint.Place{}
 		}
 
 		limit := min(n-moved, moveStep)

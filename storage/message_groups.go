@@ -50,8 +50,8 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 		return nil, false, err
 	}
 
-	// A group is held while it waits for the retry of a failed message. Set aside up to half of the entries for such
-	// groups, however small they are.
+	// An ordered group is held while it waits for the retry of a failed message. Set aside up to half of the entries
+	// for such groups, however small they are.
 	heldTotal := 0
 	for _, g := range all {
 		if g.retryID != 0 {

@@ -32,8 +32,8 @@ func (r *scheduleRewinder) check(c *Session) {
 }
 
 // rewindSchedules handles the recurring jobs whose next run is too far ahead because the clock was set back. Those that
-// run more often than hourly and would miss several runs are planned again from now. That may repeat runs, so the
-// others only get a warning. The caller must commit.
+// run more often than hourly are planned again from now, unless the wait is short (see cron.Spec.TooFar). That may
+// repeat runs, so the others only get a warning. The caller must commit.
 func (c *Session) rewindSchedules(now time.Time) error {
 	c.s.mu.Lock()
 	all := c.s.ix.Schedules()

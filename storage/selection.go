@@ -355,7 +355,7 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n in
 		if !sel.filter.Live {
 			dueBefore = now.UnixMilli() + 1
 
-			// Messages that came due since the last checkpoint were not counted above. Move them to the ready lane.
+			// Messages that came due since the last checkpoint may be uncounted. Move them to the ready lane.
 			if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
 				return 0, err
 			}

@@ -26,7 +26,7 @@ type burst struct {
 // throttle delays a session that writes fast while memory is short, so that memory does not reach the limit at which
 // every enqueue must wait. Call it before a request that takes memory.
 func (c *Session) throttle() {
-	records := c.burst.records // staged since the last check
+	records := c.burst.records
 	if records < burstRecords {
 		return
 	}

@@ -74,8 +74,8 @@ func lineError(line string, err error) error {
 	return fmt.Errorf("%.*q is not a valid schedule: %w", MaxLine, line, err)
 }
 
-// parse reads a schedule in its stored form, such as "every 30s", "at 2030-01-02T03:04:05Z", "@daily" or "0 9 * * 1-5
-// Europe/Berlin". This grammar is part of the data format, so a new spelling belongs in respell.
+// parse reads a schedule in its stored form, such as "every 30s", "at 2030-01-02T03:04:05Z", "@daily" or
+// "0 9 * * 1-5 Europe/Berlin". This grammar is part of the data format, so a new spelling belongs in respell.
 func parse(line string) (Spec, error) {
 	if len(line) > MaxLine {
 		return Spec{}, errLong
@@ -103,8 +103,8 @@ func parse(line string) (Spec, error) {
 	return parseCrontab(line, words)
 }
 
-// parseCrontab reads a stored line whose words are five fields and an optional time zone, such as "0 9 * * 1-5
-// Europe/Berlin".
+// parseCrontab reads a stored line whose words are five fields and an optional time zone, such as
+// "0 9 * * 1-5 Europe/Berlin".
 func parseCrontab(line string, words []string) (Spec, error) {
 	if strings.Contains(line, "TZ=") {
 		return Spec{}, errors.New("write the time zone after the fields, without TZ=")

@@ -21,8 +21,8 @@ var wholeSteps = [...]map[string]string{
 	3: {"*/12": "1", "1/12": "1", "1-12/12": "1"},
 }
 
-// respell rewrites the spellings of other schedulers into the forms that parse reads. For example, "CRON_TZ=utc */60 9
-// * * *" becomes "0 9 * * * UTC". It may modify words.
+// respell rewrites the spellings of other schedulers into the forms that parse reads. For example,
+// "CRON_TZ=utc */60 9 * * *" becomes "0 9 * * * UTC". It may modify words.
 func respell(words []string) ([]string, error) {
 	zone, words, hasZone := cutZoneVariable(words)
 	if len(words) == 0 {

@@ -141,8 +141,8 @@ func trimLog(dir string, progress Progress) (err error) {
 		return err
 	}
 
-	// A node that has had a master or a slave keeps its log while it has messages, because a later rejoin saves the
-	// unreplicated ones from it.
+	// Outside a cluster, a node that has had a master or a slave keeps its log while it has messages, because a later
+	// rejoin saves the unreplicated ones from it.
 	replicated, err := hasReplicated(dir, file)
 	if err != nil {
 		return err
