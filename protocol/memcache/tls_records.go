@@ -67,7 +67,7 @@ func (r *records) read(p []byte, try bool) (n int, err error) {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 	// A later read may succeed.
 	case err != nil:
-		r.err = err // crypto/tls reports some errors only once
+		r.err = err
 	}
 
 	if n > 0 {

@@ -274,8 +274,8 @@ func (m *Meta) AppendValue(b []byte, it *Item) []byte {
 	return append(m.appendFlags(b, it), '\r', '\n')
 }
 
-// appendFlags appends to a reply the flags that the request asks for, in its order. For `mg jobs k s`, that may be "
-// kjobs s5": the key and the message's size. If item is nil, the flags that describe a message are left out.
+// appendFlags appends to a reply the flags that the request asks for, in its order. For `mg jobs k s`, that may be
+// " kjobs s5": the key and the message's size. If item is nil, the flags that describe a message are left out.
 func (m *Meta) appendFlags(b []byte, item *Item) []byte {
 	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
 		flag := word[0]
