@@ -25,7 +25,7 @@ type point struct {
 }
 
 // add counts a finished attempt in the newest point of a job class's history. It starts a new point every pointEvery
-// ms, and after a mark, which records a deploy, so that no point mixes attempts from before and after it. markedAt is
+// ms, and after a mark, which records a deploy, to keep the attempts before and after it apart. markedAt is
 // the time of the last mark, in Unix ms. firstSinceMark must also be true if the series is empty.
 func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
 	at := max(e.Time, markedAt+1)

@@ -138,7 +138,8 @@ func decodeEscapes(text string) string {
 }
 
 // writeEscape decodes one backslash escape, writes its character to b, and returns the text after it. text starts after
-// the backslash, as in `n…` or `u00e9…`. It knows the escapes of JSON and those of Go, which job listings use.
+// the backslash, as in `n…` or `u00e9…`. It knows the escapes of JSON and of job listings. One such as `x00`, which
+// stands for an invisible character, becomes a placeholder.
 func writeEscape(b *strings.Builder, text string) (rest string) {
 	if r, size := unicodeEscape(text); size > 0 {
 		b.WriteRune(r)

@@ -28,8 +28,8 @@ func newFileReader(dir string) *fileReader {
 
 func (r *fileReader) close() { r.decoder.Close() }
 
-// read calls use with each well-formed line of a log file. If the file has other lines, or is empty or shorter than
-// expected, it returns errCorrupt after reading what it can.
+// read calls use with each well-formed line of a log file. It returns an error unless it could read the whole file:
+// for example errCorrupt, after reading what it can, if the file has other lines, or is empty or shorter than expected.
 func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 	in, err := r.open(f)
 	if err != nil {

@@ -54,7 +54,6 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 		return
 	}
 
-	// Copy the varying bytes into the items, as the digits to sort by.
 	for i := range items {
 		k := key(int(items[i].index))
 		for d, offset := range offsets {

@@ -120,7 +120,7 @@ func (d *disk) apply(s step) {
 		d.rename(d.names, s)
 		d.pending = append(d.pending, s)
 	case SyncDir:
-		// Make this directory's pending changes durable, and keep those of the others.
+		// Make this directory's pending changes durable. Those of other directories stay pending.
 		var rest []step
 		for _, p := range d.pending {
 			if filepath.Dir(p.name) == s.name {
