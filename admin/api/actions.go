@@ -61,7 +61,8 @@ func (a *actionRequest) read(r *request) error {
 }
 
 // checkEmptyFields refuses a field such as "text": "", which looks like a restriction but would be treated as left out.
-// raw is the JSON that a was decoded from. Fields that are null are accepted.
+// raw is the JSON that a was decoded from. Null fields are accepted. So are empty ones if ids, selection or expect
+// already limits the action.
 func (a *actionRequest) checkEmptyFields(raw []byte) error {
 	var given struct {
 		State  *string
@@ -286,7 +287,7 @@ func startAction(r *request) error {
 		return r.queueNotFound()
 	}
 
-	// A purge removes all live messages at once, and cannot spare any. A selection limits it to those that the client
+	// A purge removes all live messages at once, and cannot spare any. A selection asks for only those that the client
 	// has counted, so if the queue has changed since that count, fall back to a delete action.
 	if body.Do == "purge" {
 		err := purge(r, &body)

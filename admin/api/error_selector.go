@@ -39,7 +39,7 @@ func (e *errorReading) apply(f *storage.MessageFilter, hasUnlisted bool) {
 //
 // Dead letters are grouped by their error, with variable parts masked. errorText can thus be the text of one group, a
 // pattern for several such as "HTTP ‹n›", or a literal error. The first of these readings that matches is used. If none
-// does, the result is errNoSuchErrorGroup.
+// does, the result is errNoSuchErrorGroup. For retries, an errorText without a match is no error.
 func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *storage.MessageFilter) error {
 	if f.Retrying {
 		addRetryErrorFilter(st, name, errorText, f)
