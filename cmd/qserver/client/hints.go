@@ -95,7 +95,6 @@ func (b *bulkRequest) hintRemainingMatches(ctx context.Context, r *remote.Server
 	}
 	b.hintRecurringMatches(ctx, r, stderr)
 
-	// Name the places that were not searched.
 	fmt.Fprintln(stderr, "the text may remain in other queues, the job log (qserver history), handled failures (qserver failures -full)\n"+
 		"and unused disk space; to erase it, see docs/erasure.md")
 	fmt.Fprintln(stderr, "it may also remain in", unsearchable)

@@ -60,8 +60,8 @@ func readBody(stdin *os.File, limit bodyLimit) ([]byte, error) {
 }
 
 // readLine returns the next line of standard input, including its line end. The last line has none, and is returned
-// with io.EOF. It fails if the line exceeds the server's maximum message size. limit has to ask the server for that
-// size, so it is called only for a line longer than smallBody.
+// with io.EOF. A line longer than smallBody is checked against the server's maximum message size. Shorter ones are not,
+// because limit has to ask the server for that size.
 func readLine(stdin *bufio.Reader, lineNumber int, limit bodyLimit) ([]byte, error) {
 	var pieces [][]byte
 	var size int64

@@ -61,7 +61,6 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return err
 	}
 
-	// Find the requested action. There may be at most one.
 	for action, given := range actionFlags {
 		if !*given {
 			continue

@@ -200,7 +200,7 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, sha
 	}
 
 	// Both servers have the messages from before the file begins. But an update by job key makes such a message a new
-	// job, so those come first.
+	// job. Those come first, because they were enqueued first.
 	jobs, shared := l.sharedJobs()
 	for _, job := range jobs {
 		if err := emit(leftover{queue: job.queue, op: job.op}); err != nil {

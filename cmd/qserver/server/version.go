@@ -14,7 +14,6 @@ var version = buildVersion(debug.ReadBuildInfo())
 
 // buildVersion returns a semantic version: the release number, then as build metadata the commit and whether the work
 // tree was modified, as in 1.6.0+0123456789ab.dirty. A build without version control information has the number only.
-// The arguments are the results of debug.ReadBuildInfo.
 func buildVersion(info *debug.BuildInfo, ok bool) string {
 	v := nextRelease
 	if !ok || info.Main.Path != "qserver" { // embedded: the tag and commit are another program's
