@@ -53,7 +53,7 @@ func (s *FailureGroups) Restore(slot int, g FailureGroup) {
 
 // Add counts a failure that a worker has reported with its ack, and returns the index in s of the group that counts it.
 // Failures share a group if they have the same queue, the same job class (f.Class) and a similar error (f.Error).
-// f.Died is the time of the failure. If s is full, a new group replaces an old one.
+// f.Died is the time of the failure. At the limit of s or of the queue, a new group replaces an old one.
 func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
 	text, _ := GroupOf(f.Error)
 	key := failureGroupKey(queue, f.Class, text)

@@ -149,7 +149,7 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 }
 
 // reserve recreates the reservation of m from its logged lease, after a restart or failover. The reservation is
-// excused, so its expiry costs no attempt: its worker may have finished, and been unable to ack.
+// excused: if it expires untouched, that costs no attempt, because its worker may have finished and been unable to ack.
 func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	ix := lr.ix
 
