@@ -51,7 +51,6 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 			return nil
 		}
 
-		// Copying a small body now saves a lookup when the message is delivered.
 		hasSmallBody := len(row.Body) < smallBody && !row.Apart
 		if r.Bodies && hasSmallBody {
 			row.Body = append([]byte{}, row.Body...)
