@@ -84,9 +84,12 @@ class NodeMemcached {
 }
 
 // memjs: the binary protocol, all callers on one connection. It does not show the CAS.
+//
+// A client must send nothing after a timeout, not even a retry. If its old socket closes while the new one connects, it
+// forgets the new one and never settles the request.
 class MemJS {
   open() {
-    this.client = require('memjs').Client.create(`127.0.0.1:${port}`, { timeout: timeout / 1000, logger: { log() {} } });
+    this.client = require('memjs').Client.create(`127.0.0.1:${port}`, { retries: 1, timeout: timeout / 1000, logger: { log() {} } });
   }
 
   close() { this.client.close(); }
@@ -142,6 +145,7 @@ async function run(line) {
 async function main() {
   for await (const line of readline.createInterface({ input: process.stdin })) {
     const answer = await run(line).catch((error) => `error ${error.message || error}`.replaceAll('\n', ' '));
+    if (client instanceof MemJS && answer.startsWith('error socket timed out')) await run('close');
     process.stdout.write(`${answer}\n`);
   }
   process.exit();
