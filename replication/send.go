@@ -128,7 +128,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			newRecords = nil
 			wait = m.batchDelay()
 		} else {
-			// Any further records still lack an fsync. Give a client's the chance to cover them, and then fsync here.
+			// If records are written but not fsynced, wait briefly for a client's fsync, and then fsync here.
 			wait = untilSync.remaining(st)
 			if wait == 0 {
 				untilSync.stop()

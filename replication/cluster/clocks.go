@@ -327,7 +327,7 @@ func (n *Node) wrongClockLoop() {
 		if err := n.HandOver(successor); err != nil {
 			n.Log.Warn("leadership transfer failed", "error", err)
 		}
-		n.sleep(clockTransferPause) // limits the disruption if leadership keeps returning
+		n.sleep(clockTransferPause)
 	}
 }
 

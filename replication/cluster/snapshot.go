@@ -240,8 +240,8 @@ type snapshotReader struct {
 // snapshotStore writes a temporary copy of the store for a follower, and returns a reader for it. The copy covers at
 // least the last Raft snapshot. moved is called whenever writing or reading it makes progress.
 //
-// The caller must close the result. Until then no other snapshot can be sent, and the Raft log is not compacted,
-// because the follower will need the entries after the snapshot.
+// The caller must close the result. Until then n.snapshotSendMu stays locked. The follower will need the entries after
+// the snapshot, so the Raft log is compacted meanwhile only if the store is out of disk space.
 func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
 	store := n.attachedStore()
 	if store == nil {
