@@ -58,8 +58,8 @@ func (p *packedTx) discardLater(stored []byte) error {
 }
 
 // reclaim frees the space of a deleted row, together with the other rows of its leaf that are marked as deleted. That
-// rewrites the leaf, so it does nothing if too little would be gained, or if the leaf is corrupt. removed reports
-// whether the row is gone, which is also the case if it did not exist.
+// rewrites the leaf, so outside a forced sweep it does nothing if too little would be gained. A corrupt leaf is left
+// alone. removed reports whether the row is gone, which is also the case if it did not exist.
 func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	x := p.tx
 
@@ -142,7 +142,7 @@ func (x *Tx) willFree(c *cursor) {
 
 // sweepMarks tries to free a few rows that are only marked as deleted, and reports whether it freed any. Successive
 // calls take the marked rows in rotation. This is needed because bbolt, when it splits or joins leaves, can form one
-// that has only marked rows, which no later delete would reach.
+// that has only marked rows, which no later delete would reach. It runs inside Update, which holds Tree.writer.
 func (p *packedTx) sweepMarks() (removed bool, err error) {
 	defer p.src.recoverCorrupt(&err, p.src.beginRead())
 
