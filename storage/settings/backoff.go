@@ -71,24 +71,35 @@ func parseBackoff(text string) (Backoff, error) {
 
 	kind, delays, _ := strings.Cut(text, ":")
 	fromText, toText, isRange := strings.Cut(delays, "..")
-	isFixed := value.Word(kind) == "fixed" && !isRange
-	isDouble := value.Word(kind) == "double" && isRange
-	if !isFixed && !isDouble {
+	switch {
+	case value.Word(kind) == "fixed" && !isRange:
+		return parseFixedBackoff(fromText)
+	case value.Word(kind) == "double" && isRange:
+		return parseDoubleBackoff(fromText, toText)
+	}
+	return Backoff{}, errBackoff
+}
+
+// parseFixedBackoff parses the delay of a BackoffFixed.
+func parseFixedBackoff(text string) (Backoff, error) {
+	delay, err := parseDuration(text, maxDuration)
+	if err != nil || delay == 0 {
 		return Backoff{}, errBackoff
 	}
+	return Backoff{Kind: BackoffFixed, From: delay}, nil
+}
 
+// parseDoubleBackoff parses the shortest and the longest delay of a BackoffDouble.
+func parseDoubleBackoff(fromText, toText string) (Backoff, error) {
 	from, err := parseDuration(fromText, maxDuration)
 	if err != nil || from == 0 {
 		return Backoff{}, errBackoff
 	}
-	if isFixed {
-		return Backoff{Kind: BackoffFixed, From: from}, nil
-	}
-
 	to, err := parseDuration(toText, maxDuration)
 	if err != nil || to == 0 {
 		return Backoff{}, errBackoff
 	}
+
 	if to < from {
 		return Backoff{}, fmt.Errorf("expected the shorter delay first: double:%s..%s", toText, fromText)
 	}

@@ -15,30 +15,36 @@ import (
 // in the order of the tags. Durations are in ms, and the rate is the bits of a float64. An empty v appends nothing.
 func Append(b []byte, v *Values) []byte {
 	for i := range table {
-		if v.Has&(1<<i) == 0 {
+		if !v.isSet(i) {
 			continue
 		}
 
 		b = append(b, table[i].tag)
-		switch p := table[i].at(v).(type) {
-		case *time.Duration:
-			b = binary.AppendUvarint(b, uint64(p.Milliseconds()))
-		case *uint32:
-			b = binary.AppendUvarint(b, uint64(*p))
-		case *int64:
-			b = binary.AppendUvarint(b, uint64(*p))
-		case *float64:
-			b = binary.AppendUvarint(b, math.Float64bits(*p))
-		case *Backoff:
-			nested := appendNumbers(nil, uint64(p.Kind), uint64(p.From.Milliseconds()), uint64(p.To.Milliseconds()))
-			b = appendBytes(b, nested)
-		case *Position:
-			b = appendBytes(b, appendNumbers(nil, uint64(*p)))
-		case *GroupLimit:
-			b = appendBytes(b, appendNumbers(nil, p.Number()))
-		case *Pause:
-			b = appendBytes(b, encodePause(p))
-		}
+		b = appendSetting(b, table[i].at(v))
+	}
+	return b
+}
+
+// appendSetting appends the encoding of field, a pointer to a field of Values.
+func appendSetting(b []byte, field any) []byte {
+	switch p := field.(type) {
+	case *time.Duration:
+		b = binary.AppendUvarint(b, uint64(p.Milliseconds()))
+	case *uint32:
+		b = binary.AppendUvarint(b, uint64(*p))
+	case *int64:
+		b = binary.AppendUvarint(b, uint64(*p))
+	case *float64:
+		b = binary.AppendUvarint(b, math.Float64bits(*p))
+	case *Backoff:
+		nested := appendNumbers(nil, uint64(p.Kind), uint64(p.From.Milliseconds()), uint64(p.To.Milliseconds()))
+		b = appendBytes(b, nested)
+	case *Position:
+		b = appendBytes(b, appendNumbers(nil, uint64(*p)))
+	case *GroupLimit:
+		b = appendBytes(b, appendNumbers(nil, p.Number()))
+	case *Pause:
+		b = appendBytes(b, encodePause(p))
 	}
 	return b
 }
@@ -81,22 +87,30 @@ func Decode(b []byte) (Values, error) {
 	for len(d.b) > 0 {
 		tag := d.b[0]
 		d.b = d.b[1:]
-		for next < len(table) && table[next].tag != tag {
-			next++
-		}
-		if next == len(table) {
+		i, ok := indexOfTag(tag, next)
+		if !ok {
 			return Values{}, fmt.Errorf("setting with tag %d is unknown, or out of order", tag)
 		}
 
-		field := table[next].at(&v)
+		field := table[i].at(&v)
 		d.readSetting(field)
 		if d.err != nil {
 			return Values{}, fmt.Errorf("settings: %w", d.err)
 		}
-		v.Has |= 1 << next
-		next++
+		v.markSet(i)
+		next = i + 1
 	}
 	return v, nil
+}
+
+// indexOfTag searches table[from:] for the setting with this tag, and returns its index in table.
+func indexOfTag(tag byte, from int) (int, bool) {
+	for i := from; i < len(table); i++ {
+		if table[i].tag == tag {
+			return i, true
+		}
+	}
+	return 0, false
 }
 
 // decoder reads values; after its first error it returns zeros.
@@ -115,30 +129,45 @@ func (d *decoder) readSetting(field any) {
 	case *int64:
 		*p = int64(d.numberUpTo(math.MaxInt64))
 	case *float64:
-		rate := math.Float64frombits(d.numberUpTo(math.MaxUint64))
-		inRange := rate >= minRate && rate <= maxRate // false for NaN
-		if rate != 0 && !inRange {
-			d.fail(errors.New("rate out of range"))
-		}
-		*p = rate
+		d.readRate(p)
 	case *Backoff:
 		d.readBackoff(p)
 	case *Position:
-		nested := decoder{b: d.bytes(), err: d.err}
-		*p = Position(nested.numberUpTo(uint64(PositionBack)))
-		d.finishNested(nested)
+		d.readPosition(p)
 	case *GroupLimit:
-		nested := decoder{b: d.bytes(), err: d.err}
-		number := nested.numberUpTo(math.MaxUint64)
-		limit, err := GroupLimitOf(number)
-		if err != nil {
-			nested.fail(err)
-		}
-		*p = limit
-		d.finishNested(nested)
+		d.readGroupLimit(p)
 	case *Pause:
 		d.readPause(p)
 	}
+}
+
+// readRate decodes a rate, which must be 0 or from minRate to maxRate.
+func (d *decoder) readRate(p *float64) {
+	rate := math.Float64frombits(d.numberUpTo(math.MaxUint64))
+	inRange := rate >= minRate && rate <= maxRate // false for NaN
+	if rate != 0 && !inRange {
+		d.fail(errors.New("rate out of range"))
+	}
+	*p = rate
+}
+
+// readPosition decodes a nested Position.
+func (d *decoder) readPosition(p *Position) {
+	nested := decoder{b: d.bytes(), err: d.err}
+	*p = Position(nested.numberUpTo(uint64(PositionBack)))
+	d.finishNested(nested)
+}
+
+// readGroupLimit decodes a nested GroupLimit.Number.
+func (d *decoder) readGroupLimit(p *GroupLimit) {
+	nested := decoder{b: d.bytes(), err: d.err}
+	number := nested.numberUpTo(math.MaxUint64)
+	limit, err := GroupLimitOf(number)
+	if err != nil {
+		nested.fail(err)
+	}
+	*p = limit
+	d.finishNested(nested)
 }
 
 func (d *decoder) readBackoff(p *Backoff) {
