@@ -217,27 +217,41 @@ func (c *checker) checkSubtree(id uint64, first, end []byte, depth int) error {
 	if err != nil {
 		return c.recordIfCorrupt(err)
 	}
+	if err := c.visitPage(&p, end, depth); err != nil {
+		return c.recordIfCorrupt(err)
+	}
+
+	if p.leaf {
+		return c.checkLeaf(&p)
+	}
+	return c.checkChildren(&p, end, depth)
+}
+
+// visitPage claims p and checks that it fits its place in the tree. After an error, its content must be skipped.
+func (c *checker) visitPage(p *page, end []byte, depth int) error {
+	img, id := c.image, p.id
 	if depth == maxDepth {
-		return c.recordIfCorrupt(img.corruptError(id, "the tree is deeper than %d levels", maxDepth))
+		return img.corruptError(id, "the tree is deeper than %d levels", maxDepth)
 	}
 	pageCount := uint64(len(p.buf) / img.pageSize)
 	if err := img.claim(c.pageUses, id, pageCount, useSome); err != nil {
-		return c.recordIfCorrupt(err) // do not descend into a page twice
+		return err // do not descend into a page twice
 	}
 
 	readsLeaves := c.skipLevel == 0
 	if !readsLeaves && p.leaf {
-		return c.recordIfCorrupt(img.corruptError(id, "page %d is a leaf among branches", id))
+		return img.corruptError(id, "page %d is a leaf among branches", id)
 	}
 	if readsLeaves && end != nil && !p.endsBefore(end) {
 		c.addProblem(img.corruptError(id, "page %d overlaps the key range of the next page", id))
 	}
 
 	c.notePageRead(len(p.buf))
+	return nil
+}
 
-	if p.leaf {
-		return c.checkLeaf(&p)
-	}
+// checkChildren checks each subtree of the branch p, which is at depth and whose keys must precede end.
+func (c *checker) checkChildren(p *page, end []byte, depth int) error {
 	for i := range p.count {
 		childEnd := end
 		if i+1 < p.count {
@@ -289,27 +303,33 @@ func (c *checker) checkLeaf(p *page) error {
 			continue
 		}
 
-		// The callback does not see the tree's own metadata and padding rows.
-		if !c.tally.isTable(key[0]) || isSpacer(c.tally.tables, key) {
-			continue
-		}
-
-		// A table's small rows may be packed into blocks elsewhere in the file. Deliver those with lower keys first, so
-		// that the callback gets all rows in key order.
-		err := c.packed.deliverBefore(key)
-		if err := c.recordIfCorrupt(err); err != nil {
-			return err
-		}
-		if c.view.isMarkedDeleted(key) {
-			c.tally.rows[key[0]]-- // it was counted above
-			continue
-		}
-		table := int(key[0] - prefixTable)
-		if err := c.deliver(table, key[1:], value); err != nil {
+		if err := c.deliverPlainRow(key, value); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// deliverPlainRow passes a verified and tallied row to the callback, if it is a live row of a table.
+func (c *checker) deliverPlainRow(key, value []byte) error {
+	// The callback does not see the tree's own metadata and padding rows.
+	if !c.tally.isTable(key[0]) || isSpacer(c.tally.tables, key) {
+		return nil
+	}
+
+	// A table's small rows may be packed into blocks elsewhere in the file. Deliver those with lower keys first, so
+	// that the callback gets all rows in key order.
+	err := c.packed.deliverBefore(key)
+	if err := c.recordIfCorrupt(err); err != nil {
+		return err
+	}
+
+	if c.view.isMarkedDeleted(key) {
+		c.tally.rows[key[0]]-- // the tally has counted it
+		return nil
+	}
+	table := int(key[0] - prefixTable)
+	return c.deliver(table, key[1:], value)
 }
 
 // deliver passes an intact row to the callback.
@@ -353,17 +373,28 @@ func (t *tally) add(key, value []byte, sum uint32) bool {
 	case prefixFormat:
 		return bytes.Equal(key, formatKey)
 	case prefixGroup:
-		record, ok := parseGroup(value)
-		if !ok || !t.isGroup(key[1:]) {
-			return false
-		}
-		t.group(key[1:]).record = record
-		return true
+		return t.addGroupRecord(key, value)
 	case prefixManifest:
 		return t.addManifest(key, value)
 	case prefixBlock:
 		return t.addBlock(key, value, sum)
 	}
+	return t.addPlainRow(key, value, sum)
+}
+
+// addGroupRecord notes the totals that a group should have, and reports whether their record is well-formed.
+func (t *tally) addGroupRecord(key, value []byte) bool {
+	record, ok := parseGroup(value)
+	if !ok || !t.isGroup(key[1:]) {
+		return false
+	}
+	t.group(key[1:]).record = record
+	return true
+}
+
+// addPlainRow counts a table's row, and reports whether its key is well-formed.
+func (t *tally) addPlainRow(key, value []byte, sum uint32) bool {
+	prefix := key[0]
 	if !t.isTable(prefix) {
 		return false
 	}

@@ -29,22 +29,29 @@ func (t *Tree) commit(tx *bbolt.Tx) error {
 		return fmt.Errorf("update %s: %w", t.path, err)
 	}
 
-	// The disk has failed, possibly after bbolt wrote the meta page that makes the transaction visible. Sync whichever
-	// state is visible now.
-	committed, syncErr := t.syncAfterFailedCommit(id)
-	if syncErr != nil {
-		t.failed = fmt.Errorf("the tree must be reopened: %w", syncErr)
+	if !t.rescueCommit(id) {
 		return fmt.Errorf("update %s: %w", t.path, err)
 	}
-	if !committed {
-		return fmt.Errorf("update %s: %w", t.path, err)
-	}
-
-	// The transaction took effect although bbolt rolled it back. bbolt could now reuse pages that open readers still
-	// see, so the next Update must wait for them.
-	t.handle.readersExposed = true
 	t.opts.Log.Warn("the tree's meta page was written again after a disk error", "file", t.path, "err", err)
 	return nil
+}
+
+// rescueCommit handles a disk error in the commit of transaction id, and reports whether the transaction is durable
+// nevertheless. If that is uncertain, it sets t.failed. The caller must hold t.writer.
+func (t *Tree) rescueCommit(id int) bool {
+	// bbolt may already have written the meta page that makes the transaction visible.
+	committed, err := t.syncAfterFailedCommit(id)
+	if err != nil {
+		t.failed = fmt.Errorf("the tree must be reopened: %w", err)
+		return false
+	}
+
+	if committed {
+		// The transaction took effect although bbolt rolled it back. bbolt could now reuse pages that open readers still
+		// see, so the next Update must wait for them.
+		t.handle.readersExposed = true
+	}
+	return committed
 }
 
 // syncAfterFailedCommit makes the visible state durable after transaction id has failed to commit, and reports whether

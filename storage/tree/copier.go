@@ -32,22 +32,9 @@ type copier struct {
 func (c *copier) copy() error {
 	c.total = usedSize(c.view.tx)
 	c.tally.tables = c.view.tables
-	c.manifests = make(map[byte]*manifest)
-
-	// A manifest lists a packed table's runs. The old one tells the tally how many blocks to expect. The new one starts
-	// with one empty run, and inherits the count of earlier losses to corruption.
-	var packed []*packedTable
-	for table := range c.view.tables {
-		p, err := c.view.packed(table)
-		if err != nil {
-			return err
-		}
-		if p != nil {
-			packed = append(packed, p)
-			encodedManifest := p.append(nil)
-			c.tally.addManifest(manifestKey(table), encodedManifest)
-			c.manifests[byte(prefixTable+table)] = &manifest{losses: p.losses, runs: []runInfo{{}}}
-		}
+	packed, err := c.prepareManifests()
+	if err != nil {
+		return err
 	}
 
 	if err := c.copyPlain(); err != nil {
@@ -63,6 +50,28 @@ func (c *copier) copy() error {
 		c.tree.opts.Log.Error("the copy of the tree omits corrupt data: run qserver check", "err", c.firstCorrupt)
 	}
 	return nil
+}
+
+// prepareManifests fills c.manifests, and returns the view's packed tables.
+func (c *copier) prepareManifests() ([]*packedTable, error) {
+	c.manifests = make(map[byte]*manifest)
+
+	// A manifest lists a packed table's runs. The old one tells the tally how many blocks to expect. The new one starts
+	// with one empty run, and inherits the count of earlier losses to corruption.
+	var packed []*packedTable
+	for table := range c.view.tables {
+		p, err := c.view.packed(table)
+		if err != nil {
+			return nil, err
+		}
+		if p != nil {
+			packed = append(packed, p)
+			encodedManifest := p.append(nil)
+			c.tally.addManifest(manifestKey(table), encodedManifest)
+			c.manifests[byte(prefixTable+table)] = &manifest{losses: p.losses, runs: []runInfo{{}}}
+		}
+	}
+	return packed, nil
 }
 
 // runBatches calls batch until it fails or has nothing left, and reports progress after each call.
@@ -131,13 +140,7 @@ func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, e
 			return true, nil
 		}
 
-		// Count the progress. copyRuns reads each block a second time, and counts the other half.
-		size := int64(elementLen + len(key) + len(stored))
-		if key[0] == prefixBlock {
-			size /= 2
-		}
-		c.done += size
-
+		c.done += plainPassProgress(key, stored)
 		toCopy := c.verifyRow(cur)
 		if toCopy != nil {
 			if err := bucket.Put(key, toCopy); err != nil {
@@ -148,6 +151,15 @@ func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, e
 			return true, err
 		}
 	}
+}
+
+// plainPassProgress returns the bytes that a stored row adds to the progress of copyPlain.
+func plainPassProgress(key, stored []byte) int64 {
+	size := int64(elementLen + len(key) + len(stored))
+	if key[0] == prefixBlock {
+		return size / 2 // copyRuns reads each block a second time, and counts the other half
+	}
+	return size
 }
 
 // verifyRow checks the cursor's row and adds it to c.tally. It returns the value to store in the copy, or nil if the
@@ -164,24 +176,30 @@ func (c *copier) verifyRow(cur *cursor) []byte {
 		return withChecksum(key, make([]byte, len(value)))
 	}
 
-	tallied := false
-	if intact {
-		tallied = c.tally.add(key, value, sum)
-	}
-	if !tallied {
-		// The row is corrupt. If it is a block of packed rows that copyRuns can salvage, count it as it was written, so
-		// that its run's totals still match. Skip any other row.
+	if !intact || !c.tally.add(key, value, sum) {
 		c.firstCorrupt = cmp.Or(c.firstCorrupt, cur.checksumError(cur.leaf().index))
-		if _, _, salvaged := openBlock(key, stored); salvaged && !intact {
-			run := c.tally.group(key[:runPrefixLen])
-			originalSum := originalChecksum(key, value, sum)
-			run.rows.add(rowHash(originalSum, len(value)))
-		} else {
-			c.skipped++
-		}
+		c.countCorruptRow(key, stored, intact)
 		return nil
 	}
+	return c.valueToCopy(key, stored)
+}
 
+// countCorruptRow counts a row as skipped, unless it is a block of packed rows that copyRuns can salvage.
+func (c *copier) countCorruptRow(key, stored []byte, checksumMatches bool) {
+	if _, _, salvaged := openBlock(key, stored); !salvaged || checksumMatches {
+		c.skipped++
+		return
+	}
+
+	// Count the block as it was written, so that its run's totals still match.
+	value, sum := splitChecksum(stored)
+	run := c.tally.group(key[:runPrefixLen])
+	originalSum := originalChecksum(key, value, sum)
+	run.rows.add(rowHash(originalSum, len(value)))
+}
+
+// valueToCopy returns what the copy stores for an intact, tallied row, or nil to leave the row out.
+func (c *copier) valueToCopy(key, stored []byte) []byte {
 	switch {
 	case key[0] == prefixBlock || bytes.HasPrefix(key, []byte{prefixGroup, prefixBlock}):
 		// Blocks and their records are only tallied here, because copyRuns builds new ones.
@@ -193,6 +211,7 @@ func (c *copier) verifyRow(cur *cursor) []byte {
 		// The row is marked as deleted. Leave it out, and let adjustedGroupRecord subtract it from its group.
 		groupLen := c.view.tables[key[0]-prefixTable].GroupLen
 		group := c.tally.group(key[:1+groupLen])
+		value, sum := splitChecksum(stored)
 		group.hidden.add(rowHash(sum, len(value)))
 		return nil
 	}

@@ -67,8 +67,7 @@ func (s *source) rawPage(id uint64) ([]byte, error) {
 // load verifies and returns the page with this id. Unless firstKey is nil, the page must begin with that key.
 func (s *source) load(id uint64, firstKey []byte) (page, error) {
 	// The first access to a page may read the disk. Time it, so that a slow load turns on prefetching.
-	_, verified := s.verified[id]
-	verified = verified || slices.Contains(s.recentLeaves[:], id)
+	verified := s.isVerified(id)
 	if s.noReadAhead && !verified {
 		began := s.beginLoad(id)
 		defer s.endLoad(began)
@@ -79,11 +78,7 @@ func (s *source) load(id uint64, firstKey []byte) (page, error) {
 		return page{}, err
 	}
 
-	// A page's header begins with its ID (8 bytes), its flags (2) and its number of elements (2).
-	flags := byteOrder.Uint16(raw[8:])
-	count := byteOrder.Uint16(raw[10:])
-	p := page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
-
+	p := parsePageHeader(id, raw)
 	if !verified {
 		if err := s.verifyAndPatch(&p, firstKey); err != nil {
 			return page{}, err
@@ -92,6 +87,20 @@ func (s *source) load(id uint64, firstKey []byte) (page, error) {
 	}
 
 	return p, s.checkFirstKey(&p, firstKey)
+}
+
+// isVerified reports whether page id can be loaded without verification.
+func (s *source) isVerified(id uint64) bool {
+	_, verified := s.verified[id]
+	return verified || slices.Contains(s.recentLeaves[:], id)
+}
+
+// parsePageHeader returns the unverified page whose bytes are raw.
+func parsePageHeader(id uint64, raw []byte) page {
+	// A page's header begins with its ID (8 bytes), its flags (2) and its number of elements (2).
+	flags := byteOrder.Uint16(raw[8:])
+	count := byteOrder.Uint16(raw[10:])
+	return page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
 }
 
 // verifyAndPatch verifies p. In a write transaction, it also stores any block key that the verification has corrected.
@@ -387,24 +396,33 @@ func (c *cursor) verifySiblings() error {
 	for d := range c.depth - 1 {
 		parent := &c.path[d]
 		child := &c.path[d+1].page
-		for _, i := range [2]int{parent.index - 1, parent.index + 1} {
-			if i < 0 || i >= parent.page.count {
-				continue
-			}
-			sibling, err := c.src.load(parent.page.child(i), parent.page.key(i))
-			if err != nil {
-				return err
-			}
-
-			// Siblings must be both leaves or both branches, and their keys must not overlap.
-			left, right := &sibling, child
-			if i > parent.index {
-				left, right = child, &sibling
-			}
-			if sibling.leaf != child.leaf || !c.src.inOrder(left, right) {
-				return c.src.corruptError(sibling.id, "page %d is inconsistent with its neighbor, page %d", sibling.id, child.id)
-			}
+		if err := c.src.verifySibling(parent, parent.index-1, child); err != nil {
+			return err
 		}
+		if err := c.src.verifySibling(parent, parent.index+1, child); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// verifySibling verifies child i of parent, if there is one, and checks that it fits beside child, the current one.
+func (s *source) verifySibling(parent *level, i int, child *page) error {
+	if i < 0 || i >= parent.page.count {
+		return nil
+	}
+	sibling, err := s.load(parent.page.child(i), parent.page.key(i))
+	if err != nil {
+		return err
+	}
+
+	// Siblings must be both leaves or both branches, and their keys must not overlap.
+	left, right := &sibling, child
+	if i > parent.index {
+		left, right = child, &sibling
+	}
+	if sibling.leaf != child.leaf || !s.inOrder(left, right) {
+		return s.corruptError(sibling.id, "page %d is inconsistent with its neighbor, page %d", sibling.id, child.id)
 	}
 	return nil
 }

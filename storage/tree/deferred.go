@@ -63,16 +63,7 @@ func (p *packedTx) discardLater(stored []byte) error {
 func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	x := p.tx
 
-	// Visited leaves count toward the process's resident memory, so release them periodically.
-	p.visits++
-	if p.visits%dropAfter == 0 {
-		dropPages(x.src.data)
-	}
-
-	if p.probe == nil {
-		p.probe = &writeCursor{cur: cursor{src: &x.src}}
-	}
-	if err := p.probe.moveTo(storedKey); err != nil {
+	if err := p.probeLeaf(storedKey); err != nil {
 		return false, nil // the leaf is corrupt
 	}
 
@@ -91,13 +82,35 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 		x.willFree(&p.probe.cur) // an empty leaf is freed without a write
 	}
 
+	if err := p.removeDeadRows(deadKeys); err != nil {
+		return false, err
+	}
+	return true, nil
+}
+
+// probeLeaf moves p.probe to the leaf in which storedKey belongs.
+func (p *packedTx) probeLeaf(storedKey []byte) error {
+	// Visited leaves count toward the process's resident memory, so release them periodically.
+	p.visits++
+	if p.visits%dropAfter == 0 {
+		dropPages(p.tx.src.data)
+	}
+
+	if p.probe == nil {
+		p.probe = &writeCursor{cur: cursor{src: &p.tx.src}}
+	}
+	return p.probe.moveTo(storedKey)
+}
+
+// removeDeadRows removes the plain rows with these stored keys, and their deletion marks.
+func (p *packedTx) removeDeadRows(deadKeys [][]byte) error {
 	for _, key := range deadKeys {
-		if _, _, err := x.removePlain(p.table, key); err != nil {
-			return false, err
+		if _, _, err := p.tx.removePlain(p.table, key); err != nil {
+			return err
 		}
 		p.unmark(key[1:])
 	}
-	return true, nil
+	return nil
 }
 
 // appendMarkedKeys appends the stored keys of the marked rows in leaf, other than deletedKey. It reports whether the
@@ -172,40 +185,52 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 // continues from the key in Tree.sweptTo, and saves there where it stopped.
 func (p *packedTx) nextMarkedKeys() [][]byte {
 	resumeKey := &p.tx.tree.sweptTo[p.table]
-	var markedKeys [][]byte
 	scan, err := p.scan(*resumeKey, func(*CorruptError) {})
 	*resumeKey = nil // start over next time, unless a limit stops the scan
 	if err != nil {
 		return nil // a read that needs these marks reports the error
 	}
 
-	// The scan also passes the tombstones of removed marks, so the number of entries visited is limited as well.
-	maxMarks := sweptMarks
+	marks := markCollector{table: p.table, maxMarks: sweptMarks, resumeKey: resumeKey}
 	if p.forcedSweepBytes > 0 {
-		maxMarks = forcedMarks
+		marks.maxMarks = forcedMarks
 	}
-	maxVisited := 64 * maxMarks
-	visited := 0
-	stopAtLimit := func(key []byte, _ int) error {
-		visited++
-		if len(markedKeys) < maxMarks && visited < maxVisited {
-			return nil
-		}
-		*resumeKey = bytes.Clone(key)
-		return ErrStop
-	}
+	scan.onDeleted = marks.visit
+	_ = scan.yieldBefore(nil, marks.add)
+	return marks.storedKeys
+}
 
-	// The scan yields the keys of the marks. A stored key has the table's byte in front.
-	scan.onDeleted = stopAtLimit
-	_ = scan.yieldBefore(nil, func(key, _ []byte) error {
-		if err := stopAtLimit(key, 0); err != nil {
-			return err
-		}
-		storedKey := slices.Concat([]byte{byte(prefixTable + p.table)}, key)
-		markedKeys = append(markedKeys, storedKey)
+// markCollector gathers a limited number of deletion marks from a scan of a table's runs.
+type markCollector struct {
+	table     int
+	maxMarks  int
+	resumeKey *[]byte // receives the key at which a limit stops the scan
+
+	storedKeys [][]byte // of the marked rows
+	visited    int
+}
+
+// add collects the mark with this key, or returns ErrStop at a limit.
+func (c *markCollector) add(key, _ []byte) error {
+	if err := c.visit(key, 0); err != nil {
+		return err
+	}
+	storedKey := slices.Concat([]byte{byte(prefixTable + c.table)}, key)
+	c.storedKeys = append(c.storedKeys, storedKey)
+	return nil
+}
+
+// visit counts an entry of the scan, and returns ErrStop at a limit.
+func (c *markCollector) visit(key []byte, _ int) error {
+	// The scan also passes the tombstones of removed marks, so the number of entries visited is limited as well.
+	const visitsPerMark = 64
+
+	c.visited++
+	if len(c.storedKeys) < c.maxMarks && c.visited < visitsPerMark*c.maxMarks {
 		return nil
-	})
-	return markedKeys
+	}
+	*c.resumeKey = bytes.Clone(key)
+	return ErrStop
 }
 
 // RemoveDeleted rewrites some leaves of each table with DeferDeletes in which the marked rows outnumber the live ones.
@@ -239,13 +264,10 @@ func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more boo
 		}
 
 		// Rows in corrupt leaves cannot be removed. After a full round without progress, give up until the number of
-		// marks changes. A round may start anywhere, so it is full only when it has reached the table's end twice.
+		// marks changes.
 		futile := &t.futile[table]
-		if futile.marks != marks {
-			*futile = futileSweeps{marks: marks}
-		}
-		triedEveryMark := futile.ends >= 2
-		if !needsSweep(marks, rows) || triedEveryMark {
+		futile.resetIfChanged(marks)
+		if !needsSweep(marks, rows) || futile.triedEveryMark() {
 			continue
 		}
 
@@ -288,8 +310,19 @@ func (t *Tree) sweepTable(table int) error {
 // changes.
 type futileSweeps struct {
 	marks uint64
-	ends  int // sweeps that reached the last mark since a row was removed; after two, every mark has been tried
+	ends  int // sweeps that reached the last mark since a row was removed
 }
+
+// resetIfChanged forgets the earlier sweeps if the table's number of marks has changed.
+func (f *futileSweeps) resetIfChanged(marks uint64) {
+	if f.marks != marks {
+		*f = futileSweeps{marks: marks}
+	}
+}
+
+// triedEveryMark reports whether a full round of sweeps has made no progress. A round may start anywhere, so it is full
+// only when it has reached the table's end twice.
+func (f *futileSweeps) triedEveryMark() bool { return f.ends >= 2 }
 
 // forceSweep removes the next marked rows in one transaction, which rewrites up to about maxBytes of leaves. ended
 // reports whether it reached the last mark. It takes t.writer, and does not need t.merging.
@@ -363,21 +396,26 @@ func (v *View) readAhead(stored []byte) (err error) {
 	ascends := parent.index > 0 && parent.page.child(parent.index-1) == v.lastLeaf
 	v.lastLeaf = leaf.id
 
-	pageSize := v.src.pageSize
 	if ascends {
 		c.prefetcher.next(v.src, parent)
-		if len(leaf.buf) > pageSize { // the prefetcher requests only each leaf's first page
-			v.src.willNeed(leaf.id, uint64(len(leaf.buf)/pageSize))
-		}
-		return nil
-	}
-
-	// For a random lookup, request only the pages that the value occupies.
-	if _, value, ok := c.row(); ok {
-		start := cap(leaf.buf) - cap(value) // offset of the value in the leaf
-		firstPage := leaf.id + uint64(start/pageSize)
-		pageCount := uint64((start%pageSize+len(value))/pageSize + 1)
-		v.src.willNeed(firstPage, pageCount)
+		v.src.willNeedOverflow(leaf) // the prefetcher requests only each leaf's first page
+	} else if _, value, ok := c.row(); ok {
+		v.src.willNeedValue(leaf, value)
 	}
 	return nil
+}
+
+// willNeedOverflow requests all pages of leaf, if it has more than one.
+func (s *source) willNeedOverflow(leaf *page) {
+	if len(leaf.buf) > s.pageSize {
+		s.willNeed(leaf.id, uint64(len(leaf.buf)/s.pageSize))
+	}
+}
+
+// willNeedValue requests only the pages that value, a slice of leaf, occupies.
+func (s *source) willNeedValue(leaf *page, value []byte) {
+	start := cap(leaf.buf) - cap(value) // offset of the value in the leaf
+	firstPage := leaf.id + uint64(start/s.pageSize)
+	pageCount := uint64((start%s.pageSize+len(value))/s.pageSize + 1)
+	s.willNeed(firstPage, pageCount)
 }

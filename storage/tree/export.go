@@ -36,8 +36,18 @@ func (b *freePageZeroer) Write(p []byte) (int, error) {
 		}
 	}
 
-	// A Writer must not modify p, so work on a copy. It may begin and end in the middle of a page.
+	// A Writer must not modify p, so work on a copy.
 	b.buf = append(b.buf[:0], p...)
+	b.zeroFreePages()
+
+	// Keep the error in b.err too, because bbolt, the caller, does not wrap it.
+	var n int
+	n, b.err = b.w.Write(b.buf)
+	return n, b.err
+}
+
+// zeroFreePages clears the free pages in b.buf, which may begin and end in the middle of a page, and advances b.offset.
+func (b *freePageZeroer) zeroFreePages() {
 	pageSize := int64(b.image.pageSize)
 	rest := b.buf
 	for len(rest) > 0 {
@@ -50,11 +60,6 @@ func (b *freePageZeroer) Write(p []byte) (int, error) {
 		rest = rest[n:]
 		b.offset += n
 	}
-
-	// Keep the error in b.err too, because bbolt, the caller, does not wrap it.
-	var n int
-	n, b.err = b.w.Write(b.buf)
-	return n, b.err
 }
 
 // findFree fills b.free from the free list that metaPage refers to.

@@ -96,30 +96,40 @@ const fanIn = 6
 // planMerge decides whether some of a table's sorted runs should be merged, and flags them for Tree.Merge, which does
 // the work. Runs smaller than minBytes count as that size.
 func (m *manifest) planMerge(minBytes int64) {
-	// The runs are listed oldest first. Consider only those after the last merge in progress.
-	_, first := m.newestMerge(len(m.runs))
-
-	// The target is the oldest run that the newer ones together far outweigh.
-	target := len(m.runs) // none
-	var newer blockStats
-	for i := len(m.runs) - 1; i >= first; i-- {
-		r := &m.runs[i]
-		size := max(r.bytes, minBytes)
-		if newer.bytes >= (fanIn-1)*size {
-			target = i
-		}
-		newer.bytes += size
-		newer.rows += r.rows
-		newer.tombstones += r.tombstones
-	}
-
-	// Once tombstones hide a third of the rows, merge everything into the oldest run, which frees their space.
-	noMergeRunning := first == 0
-	if noMergeRunning && 3*newer.tombstones >= newer.rows {
-		target = baseRun
-	}
-
+	target := m.chooseMergeTarget(minBytes)
 	for i := target + 1; i < len(m.runs); i++ {
 		m.runs[i].merging = true
 	}
+}
+
+// chooseMergeTarget returns the index of the run into which all newer ones should move, or len(m.runs) for none.
+func (m *manifest) chooseMergeTarget(minBytes int64) int {
+	// The runs are listed oldest first. Consider only those after the last merge in progress.
+	_, first := m.newestMerge(len(m.runs))
+	noMergeRunning := first == 0
+	if noMergeRunning && m.hasManyTombstones() {
+		return baseRun // only a merge into the oldest run frees their space
+	}
+
+	// The target is the oldest run that the newer ones together far outweigh.
+	target := len(m.runs)
+	var newerBytes int64
+	for i := len(m.runs) - 1; i >= first; i-- {
+		size := max(m.runs[i].bytes, minBytes)
+		if newerBytes >= (fanIn-1)*size {
+			target = i
+		}
+		newerBytes += size
+	}
+	return target
+}
+
+// hasManyTombstones reports whether tombstones hide at least a third of the table's rows.
+func (m *manifest) hasManyTombstones() bool {
+	var rows, tombstones int64
+	for _, r := range m.runs {
+		rows += r.rows
+		tombstones += r.tombstones
+	}
+	return 3*tombstones >= rows
 }

@@ -66,23 +66,7 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 		return false, err
 	}
 
-	err = t.Update(func(x *Tx) error {
-		p, err := x.packed(next.table)
-		if err != nil {
-			return err
-		}
-		if p == nil {
-			return nil
-		}
-
-		// Find the merge again by its target's ID, because another Update may have changed the list of runs.
-		for target, end := range p.merges {
-			if p.runs[target].id == next.target {
-				return p.merge(target, end, min(maxBytes, t.packing.stepBytes))
-			}
-		}
-		return nil
-	})
+	err = t.Update(func(x *Tx) error { return x.advanceMerge(next, min(maxBytes, t.packing.stepBytes)) })
 	if err != nil {
 		if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
 			t.mergeFailures[next]++ // lets the other merges go first
@@ -92,6 +76,25 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 
 	delete(t.mergeFailures, next)
 	return true, nil
+}
+
+// advanceMerge moves about maxBytes in the merge with this ID, unless it has ended.
+func (x *Tx) advanceMerge(id mergeID, maxBytes int) error {
+	p, err := x.packed(id.table)
+	if err != nil {
+		return err
+	}
+	if p == nil {
+		return nil
+	}
+
+	// Find the merge again by its target's ID, because another Update may have changed the list of runs.
+	for target, end := range p.merges {
+		if p.runs[target].id == id.target {
+			return p.merge(target, end, maxBytes)
+		}
+	}
+	return nil
 }
 
 type mergeID struct {
@@ -105,8 +108,37 @@ type mergeID struct {
 //
 // err reports unreadable tables, and found may be true despite it. The caller must hold t.merging.
 func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
-	failures := make(map[mergeID]int) // replaces t.mergeFailures, to forget the merges that have ended
-	var nextSize int64
+	candidates, err := t.unfinishedMerges()
+
+	var best mergeCandidate
+	t.mergeFailures = make(map[mergeID]int) // forgets the merges that have ended
+	for i, c := range candidates {
+		t.mergeFailures[c.id] = c.failures
+		if i == 0 || c.outranks(best) {
+			best = c
+		}
+	}
+	return best.id, len(candidates) > 0, err
+}
+
+// mergeCandidate is an unfinished merge, with the numbers by which nextMerge ranks it.
+type mergeCandidate struct {
+	id       mergeID
+	failures int
+	size     int64 // of the oldest run that moves into the target
+}
+
+// outranks reports whether c is more urgent than a merge that unfinishedMerges lists before it.
+func (c mergeCandidate) outranks(earlier mergeCandidate) bool {
+	if c.failures != earlier.failures {
+		return c.failures < earlier.failures
+	}
+	return c.id.table != earlier.id.table && c.size < earlier.size
+}
+
+// unfinishedMerges lists the merges of each readable table, newest first, and reports the other tables in err. The
+// caller must hold t.merging.
+func (t *Tree) unfinishedMerges() (merges []mergeCandidate, err error) {
 	err = t.View(func(v *View) (unreadable error) {
 		for table := range t.tables {
 			p, err := v.packed(table)
@@ -115,25 +147,14 @@ func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 				continue
 			}
 
-			for target := range p.merges { // newest first
+			for target := range p.merges {
 				id := mergeID{table, p.runs[target].id}
-				size := p.runs[target+1].bytes // of the oldest run that moves into the target
-				failures[id] = t.mergeFailures[id]
-
-				failedLess := failures[id] < failures[next]
-				winsTie := failures[id] == failures[next] && table != next.table && size < nextSize
-				if !found || failedLess || winsTie {
-					next = id
-					nextSize = size
-					found = true
-				}
+				merges = append(merges, mergeCandidate{id: id, failures: t.mergeFailures[id], size: p.runs[target+1].bytes})
 			}
 		}
 		return unreadable
 	})
-
-	t.mergeFailures = failures
-	return next, found, err
+	return merges, err
 }
 
 // merge moves the first entries of runs[target+1:end] into runs[target]. The sources shrink from the front, so a merge
@@ -229,27 +250,25 @@ func (r *rewrite) put(e entry) error {
 	if err := target.skipTo(key); err != nil {
 		return err
 	}
+	return target.putAtCursor(e)
+}
 
-	replacesEntry := target.entry != nil && bytes.Equal(target.entry.key(), key)
-	keep := e.live() || target.age > baseRun // in the table's oldest run, a tombstone has nothing to hide
-	if replacesEntry {
-		if err := target.dropEntry(); err != nil {
-			return err
-		}
-	}
-	if !keep {
-		return nil
-	}
+// putAtCursor replaces the current entry with e if their keys are equal, and otherwise inserts e before it.
+func (w *runWriter) putAtCursor(e entry) error {
+	keep := e.live() || w.age > baseRun // in the table's oldest run, a tombstone has nothing to hide
 
-	// Entries are stored in blocks, and one can be inserted only by rewriting its block. After a replacement, dropEntry
-	// has already begun that.
-	insertsBeforeEntry := !replacesEntry && target.entry != nil
-	if insertsBeforeEntry {
-		if err := target.openForRewrite(); err != nil {
-			return err
-		}
+	var err error
+	switch {
+	case w.entry == nil: // at the end of the run
+	case bytes.Equal(w.entry.key(), e.key()):
+		err = w.dropEntry()
+	case keep:
+		err = w.openForRewrite() // an entry can be inserted only by rewriting its block
 	}
-	return target.write(e)
+	if err != nil || !keep {
+		return err
+	}
+	return w.write(e)
 }
 
 func (r *rewrite) finish() error {

@@ -64,37 +64,44 @@ func (r *packedRows) findRuns() *packedTable {
 		p = v.newPackedTable(r.table, &manifest{})
 	}
 
-	// A block's key begins with prefixBlock, the table's byte and the run's 8-byte ID. Find one usable block of each
-	// run, and then seek to the next ID.
 	c := cursor{src: p.src, onCorrupt: func(*CorruptError) {}}
-	seekKey := runPrefix(r.table, 0)
-	_ = c.seek(seekKey)
+	id, found := c.seekRun(r.table, 0)
+	for found {
+		p.ensureRun(id)
+		if id == math.MaxUint64 { // id+1 would wrap around
+			break
+		}
+		id, found = c.seekRun(r.table, id+1)
+	}
+	return p
+}
+
+// seekRun returns the ID of the table's first run from minID on that has a usable block. It ignores errors.
+func (c *cursor) seekRun(table int, minID uint64) (id uint64, found bool) {
+	// A block's key begins with prefixBlock, the table's byte and the run's 8-byte ID.
+	const idOffset = 2
+
+	prefix := runPrefix(table, minID)
+	key := c.seekTrustedKey(prefix)
+	if len(key) < runPrefixLen || !bytes.HasPrefix(key, prefix[:idOffset]) {
+		return 0, false
+	}
+	return binary.BigEndian.Uint64(key[idOffset:]), true
+}
+
+// seekTrustedKey returns the first stored key that is not below from and not corrupt, or nil. It ignores errors.
+func (c *cursor) seekTrustedKey(from []byte) []byte {
+	_ = c.seek(from)
 	for {
 		key, stored, ok := c.row()
 		if !ok {
-			break
+			return nil
 		}
-		_, _, keyTrusted := openBlock(key, stored)
-		if !keyTrusted || bytes.Compare(key, seekKey) < 0 {
-			_ = c.next()
-			continue
+		if _, _, keyTrusted := openBlock(key, stored); keyTrusted && bytes.Compare(key, from) >= 0 {
+			return key
 		}
-		isBlockOfTable := len(key) >= runPrefixLen && bytes.HasPrefix(key, seekKey[:2])
-		if !isBlockOfTable {
-			break
-		}
-
-		id := binary.BigEndian.Uint64(key[2:])
-		p.ensureRun(id)
-
-		// No run can follow the largest ID, and the seek would wrap around.
-		if id == math.MaxUint64 {
-			break
-		}
-		seekKey = runPrefix(r.table, id+1)
-		_ = c.seek(seekKey)
+		_ = c.next()
 	}
-	return p
 }
 
 // ensureRun adds a run with this ID to the list, unless it is there.

@@ -187,13 +187,8 @@ func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedSca
 // start begins a scan of p at the key from. It positions a cursor in each sorted run, and orders the cursors by key in
 // s.heads. onLoss is called for each block that has lost entries to corruption.
 func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptError) error) error {
-	// Take over the cursors of the previous scan, which are often in the right block already.
-	s.cursors = p.idleCursors
-	p.idleCursors = nil
+	s.cursors = p.takeScanCursors()
 	s.heads = make(merger, 0, len(p.runs))
-	for age := len(s.cursors); age < len(p.runs); age++ {
-		s.cursors = append(s.cursors, p.cursor(age))
-	}
 
 	requested := false
 	for i, c := range s.cursors {
@@ -213,6 +208,17 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 		s.heads.add(c)
 	}
 	return nil
+}
+
+// takeScanCursors returns one cursor per run. It takes over those of the previous scan, which are often in the right
+// block already.
+func (p *packedTable) takeScanCursors() []*runCursor {
+	cursors := p.idleCursors
+	p.idleCursors = nil
+	for age := len(cursors); age < len(p.runs); age++ {
+		cursors = append(cursors, p.cursor(age))
+	}
+	return cursors
 }
 
 // report passes corruption to s.onCorrupt, or returns it as an error if that is nil.

@@ -124,16 +124,31 @@ func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {
 		return err
 	}
 
+	contentEnd, err := p.verifyElements(firstKey)
+	if err != nil {
+		return err
+	}
+
+	// The content, rounded up to whole pages, must equal the length that the header claims.
+	pagesNeeded := (contentEnd + pageSize - 1) / pageSize
+	if len(p.buf) != pagesNeeded*pageSize {
+		return fmt.Errorf("page %d takes %d bytes but claims %d", p.id, contentEnd, len(p.buf))
+	}
+	return nil
+}
+
+// verifyElements checks that the elements are contiguous and in key order, and returns where their content ends.
+func (p *page) verifyElements(firstKey []byte) (int, error) {
 	contentEnd := headerLen + elementLen*p.count
 	if contentEnd > len(p.buf) {
-		return fmt.Errorf("page %d: %d elements do not fit in the page", p.id, p.count)
+		return 0, fmt.Errorf("page %d: %d elements do not fit in the page", p.id, p.count)
 	}
 
 	prevKey := firstKey
 	for i := range p.count {
 		key, elementEnd, ok := p.verifyElement(i, contentEnd)
 		if !ok {
-			return fmt.Errorf("page %d: element %d is at the wrong offset", p.id, i)
+			return 0, fmt.Errorf("page %d: element %d is at the wrong offset", p.id, i)
 		}
 
 		// A block (a row that packs many small ones) has enough redundancy to restore a corrupt key. Blocks sort after
@@ -144,18 +159,12 @@ func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {
 			key = p.key(i)
 		}
 		if i > 0 && bytes.Compare(prevKey, key) >= 0 {
-			return fmt.Errorf("page %d: key %d is out of order", p.id, i)
+			return 0, fmt.Errorf("page %d: key %d is out of order", p.id, i)
 		}
 		prevKey = key
 		contentEnd = elementEnd
 	}
-
-	// The content, rounded up to whole pages, must equal the length that the header claims.
-	pagesNeeded := (contentEnd + pageSize - 1) / pageSize
-	if len(p.buf) != pagesNeeded*pageSize {
-		return fmt.Errorf("page %d takes %d bytes but claims %d", p.id, contentEnd, len(p.buf))
-	}
-	return nil
+	return contentEnd, nil
 }
 
 // verifyHeader checks the page's ID and kind, and that only a root leaf is empty.

@@ -113,6 +113,11 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 		}
 	}
 
+	return p.deleteFromRuns(key, blind)
+}
+
+// deleteFromRuns is Tx.delete for a row that is not plain. It searches the runs only if it has to.
+func (p *packedTx) deleteFromRuns(key []byte, blind bool) (old []byte, found bool, err error) {
 	if len(key) > maxPackedKey {
 		return nil, false, nil // no run can have this key
 	}
@@ -147,6 +152,11 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 		return x.getPlain()
 	}
 
+	return x.getPackedOrPlain(packed, key)
+}
+
+// getPackedOrPlain is Get for a row that may be stored either way. x.key must be the stored form of key.
+func (x *Tx) getPackedOrPlain(packed *packedTx, key []byte) (value []byte, found bool, err error) {
 	e, corruptErr, err := packed.find(key)
 	if err != nil {
 		return nil, false, err

@@ -71,23 +71,31 @@ func (c *runCursor) search(key []byte) error {
 		return c.load(moveErr)
 	}
 
-	leaf := *c.pages.leaf()            // a copy, because the cursor may move on
-	var moveErr error                  // load decides whether the search can go on
-	if leaf.index == leaf.page.count { // all rows of this leaf precede key
-		moveErr = c.pages.nextLeaf()
-	}
-	if err := c.load(moveErr); err != nil {
+	leaf := *c.pages.leaf() // a copy, because the cursor may move on
+	if err := c.load(c.pages.leaveFinishedLeaf()); err != nil {
 		return err
 	}
 
 	blockCoversKey := c.entry != nil && bytes.Compare(c.entry.key(), key) <= 0
-	if leaf.index == 0 || blockCoversKey {
+	if blockCoversKey {
 		return nil
 	}
+	return c.checkLeftBlock(&leaf)
+}
 
-	// The entry could be in the block to the left, if corruption has lowered that block's key.
+// leaveFinishedLeaf goes to the next leaf if the cursor is past the last row of its own.
+func (c *cursor) leaveFinishedLeaf() error {
+	if l := c.leaf(); l.index == l.page.count {
+		return c.nextLeaf()
+	}
+	return nil
+}
+
+// checkLeftBlock checks the row before the one at which a search ended in leaf. It could be the block with the entry
+// sought, if corruption has lowered its key.
+func (c *runCursor) checkLeftBlock(leaf *level) error {
 	left := leaf.index - 1
-	if mayBeMisplacedBlock(leaf.page.key(left), leaf.page.value(left)) {
+	if left >= 0 && mayBeMisplacedBlock(leaf.page.key(left), leaf.page.value(left)) {
 		return c.skipIfCorrupt(c.misplacedBlockError(leaf.page.id))
 	}
 	return nil

@@ -18,16 +18,20 @@ func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 		return nil, false, intact
 	}
 
-	entries, blockTrailer := splitBlock(value)
-	if intact {
-		return entries, false, blockTrailer != nil
+	if !intact {
+		return salvageBlock(key, value)
 	}
+	entries, blockTrailer := splitBlock(value)
+	return entries, false, blockTrailer != nil
+}
 
+// salvageBlock is openBlock for the value of a block that fails its checksum.
+func salvageBlock(key, value []byte) (entries []byte, lost, ok bool) {
 	// Locate the entries by the offsets in the block's trailer if that has survived, and otherwise by their own
 	// headers.
 	s := salvage{last: key[runPrefixLen:]}
-	if blockTrailer.matches(key) {
-		s.byTrailer(entries, blockTrailer)
+	if damaged, blockTrailer := splitBlock(value); blockTrailer.matches(key) {
+		s.byTrailer(damaged, blockTrailer)
 	} else {
 		keyTrusted := s.byHeaders(value)
 		if !keyTrusted {
@@ -148,8 +152,6 @@ func (t *Tree) patchPage(offset int64, mapped, restored []byte) error {
 // run's ID and number of blocks. Unfinished merges are forgotten, which is safe because every step of a merge leaves
 // the runs consistent. The result is nil if the table has no blocks.
 func (v *View) rebuildManifest(table int) (*manifest, error) {
-	m := &manifest{runs: []runInfo{{}}, rebuilt: true}
-
 	// Each run has a record that counts its blocks, whose key is this prefix followed by the run's ID.
 	prefix := []byte{prefixGroup, prefixBlock, byte(prefixTable + table)}
 	found, err := v.seekPrefix(prefix)
@@ -160,34 +162,49 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 		return nil, nil
 	}
 
+	m := &manifest{runs: []runInfo{{}}, rebuilt: true}
 	for {
-		key, stored, ok := v.cur.row()
+		run, ok, err := v.cur.readRunRecord(prefix)
+		if err != nil {
+			return nil, err
+		}
 		if !ok {
 			break
 		}
 
-		// Only an intact row can end the search, because a corrupt one may be a record with a damaged key.
-		value, _, intact := verifyValue(key, stored)
-		if intact && !bytes.HasPrefix(key, prefix) {
-			break
-		}
-
-		record, ok := parseGroup(value)
-		if !intact || !ok {
-			return nil, v.cur.checksumError(v.cur.leaf().index)
-		}
-
 		// The oldest run has ID 0, and was listed above.
-		if id := binary.BigEndian.Uint64(key[len(prefix):]); id != 0 {
-			m.runs = append(m.runs, runInfo{id: id})
+		if run.id != 0 {
+			m.runs = append(m.runs, run)
 		}
-		m.runs[len(m.runs)-1].blocks = int64(record.count)
+		m.runs[len(m.runs)-1].blocks = run.blocks
 
 		if err := v.cur.next(); err != nil {
 			return nil, err
 		}
 	}
 	return m, nil
+}
+
+// readRunRecord returns a run's ID and number of blocks from the cursor's row, or false past the records with prefix.
+func (c *cursor) readRunRecord(prefix []byte) (run runInfo, ok bool, err error) {
+	key, stored, ok := c.row()
+	if !ok {
+		return runInfo{}, false, nil
+	}
+
+	// Only an intact row can end the search, because a corrupt one may be a record with a damaged key.
+	value, _, intact := verifyValue(key, stored)
+	if intact && !bytes.HasPrefix(key, prefix) {
+		return runInfo{}, false, nil
+	}
+
+	record, wellFormed := parseGroup(value)
+	if !intact || !wellFormed {
+		return runInfo{}, false, c.checksumError(c.leaf().index)
+	}
+	run.id = binary.BigEndian.Uint64(key[len(prefix):])
+	run.blocks = int64(record.count)
+	return run, true, nil
 }
 
 // recount completes a rebuilt manifest by reading every block.

@@ -21,19 +21,7 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 		return err
 	}
 
-	// The rows may be stored plain or in any run, and each of these places has its own key prefix.
-	first, end := scanRange(table, from, to)
-	ranges := []storedRange{{first: first, end: end, prefix: 1}}
-	if packed != nil {
-		for _, run := range packed.runs {
-			prefix := runPrefix(table, run.id)
-			ranges = append(ranges, storedRange{
-				first:  slices.Concat(prefix, from),
-				end:    slices.Concat(prefix, to),
-				prefix: len(prefix),
-			})
-		}
-	}
+	ranges := storedRanges(table, packed, from, to)
 
 	// spreadKeys may return more than n keys, so pick from them at even intervals.
 	keys, err := v.spreadKeys(ranges, n)
@@ -47,6 +35,24 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 		}
 	}
 	return err
+}
+
+// storedRanges returns where a table's rows with keys in [from, to) are stored. packed is nil if it has no runs.
+func storedRanges(table int, packed *packedTable, from, to []byte) []storedRange {
+	// The rows may be stored plain or in any run, and each of these places has its own key prefix.
+	first, end := scanRange(table, from, to)
+	ranges := []storedRange{{first: first, end: end, prefix: 1}}
+	if packed != nil {
+		for _, run := range packed.runs {
+			prefix := runPrefix(table, run.id)
+			ranges = append(ranges, storedRange{
+				first:  slices.Concat(prefix, from),
+				end:    slices.Concat(prefix, to),
+				prefix: len(prefix),
+			})
+		}
+	}
+	return ranges
 }
 
 // overlaps reports whether r has a key from low to high. A nil high has no end.

@@ -30,15 +30,8 @@ func (t *Tree) shrink(progress func(done, total int64) error) error {
 	if err != nil {
 		return fmt.Errorf("shrink %s: %w", t.path, err)
 	}
-	if info, err := os.Stat(t.path); err == nil { // keep any permissions that an operator has granted
-		_ = newHandle.file.Chmod(info.Mode().Perm())
-	}
-
-	t.testHook("rename")
-	if err := os.Rename(tempPath, t.path); err != nil {
-		closeErr := newHandle.db.Close()
-		removeErr := os.RemoveAll(tempPath)
-		return fmt.Errorf("shrink %s: %w", t.path, errors.Join(err, closeErr, removeErr))
+	if err := t.renameOverFile(newHandle, tempPath); err != nil {
+		return fmt.Errorf("shrink %s: %w", t.path, err)
 	}
 
 	t.testHook("sync directory")
@@ -47,18 +40,38 @@ func (t *Tree) shrink(progress func(done, total int64) error) error {
 		t.failed = fmt.Errorf("the tree must be reopened: sync directory: %w", err)
 	}
 
+	oldHandle := t.swapHandle(newHandle)
+	closeErr := t.closeAfterReaders(oldHandle)
+	if err := errors.Join(t.failed, closeErr); err != nil {
+		return fmt.Errorf("shrink %s: %w", t.path, err)
+	}
+	return nil
+}
+
+// renameOverFile replaces the tree's file with the copy at tempPath. If that fails, it closes and removes the copy.
+func (t *Tree) renameOverFile(newHandle *handle, tempPath string) error {
+	if info, err := os.Stat(t.path); err == nil { // keep any permissions that an operator has granted
+		_ = newHandle.file.Chmod(info.Mode().Perm())
+	}
+
+	t.testHook("rename")
+	if err := os.Rename(tempPath, t.path); err != nil {
+		closeErr := newHandle.db.Close()
+		removeErr := os.RemoveAll(tempPath)
+		return errors.Join(err, closeErr, removeErr)
+	}
+	return nil
+}
+
+// swapHandle makes new transactions use newHandle, and returns the previous handle. The caller must hold t.writer.
+func (t *Tree) swapHandle(newHandle *handle) *handle {
 	t.testHook("swap")
 	t.mu.Lock()
 	oldHandle := t.handle
 	t.handle = newHandle
 	t.mu.Unlock()
 	t.testHook("swapped")
-
-	closeErr := t.closeAfterReaders(oldHandle)
-	if err := errors.Join(t.failed, closeErr); err != nil {
-		return fmt.Errorf("shrink %s: %w", t.path, err)
-	}
-	return nil
+	return oldHandle
 }
 
 // closeAfterReaders closes a replaced file. It does not wait for readers: a snapshot may take minutes, and would block
@@ -92,22 +105,27 @@ func (t *Tree) copyTo(view Viewer, tempPath string, progress func(done, total in
 		return nil, errors.Join(err, os.RemoveAll(tempPath))
 	}
 
-	h.db.NoSync = true // one sync at the end is enough
-	err = view(func(v *View) error {
-		to := &Tree{path: tempPath, tables: t.tables, opts: t.opts, handle: h, packing: defaultPacking(pageSize)}
-		c := copier{tree: t, view: v, dest: to, progress: progress}
-		return c.copy()
-	})
-	if err != nil {
-		return nil, errors.Join(err, h.db.Close(), os.RemoveAll(tempPath))
-	}
-
-	t.testHook("sync")
-	h.db.NoSync = false
-	if err := h.file.Sync(); err != nil {
+	dest := &Tree{path: tempPath, tables: t.tables, opts: t.opts, handle: h, packing: defaultPacking(pageSize)}
+	if err := t.copyAndSync(view, dest, progress); err != nil {
 		return nil, errors.Join(err, h.db.Close(), os.RemoveAll(tempPath))
 	}
 	return h, nil
+}
+
+// copyAndSync writes the rows that view selects to the empty tree dest, and makes them durable.
+func (t *Tree) copyAndSync(view Viewer, dest *Tree, progress func(done, total int64) error) error {
+	dest.handle.db.NoSync = true // one sync at the end is enough
+	err := view(func(v *View) error {
+		c := copier{tree: t, view: v, dest: dest, progress: progress}
+		return c.copy()
+	})
+	if err != nil {
+		return err
+	}
+
+	t.testHook("sync")
+	dest.handle.db.NoSync = false
+	return dest.handle.file.Sync()
 }
 
 // Copy writes the last committed state of the file to w, page by page and unverified. Open verifies the structure of
@@ -134,16 +152,11 @@ func (t *Tree) VerifyRows(progress func(done, total int64) error) error {
 // VerifyRows reads every row in the view, and returns a *CorruptError for the first corrupt page or row. progress,
 // which must not be nil, is called with byte counts after every 64 KiB, and its error ends the call.
 func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
-	const (
-		progressInterval = 64 << 10
-		releaseInterval  = 16 << 20 // bounds the resident memory of the mapped pages
-	)
-
 	if err := v.cur.descend(nil); err != nil {
 		return err
 	}
 
-	var done, reported int64
+	meter := verifyMeter{view: v, progress: progress}
 	for {
 		key, stored, ok := v.cur.row()
 		if !ok {
@@ -155,23 +168,40 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 			return v.cur.checksumError(v.cur.leaf().index)
 		}
 
-		done += int64(elementLen + len(key) + len(stored))
-		progressDue := done/progressInterval != reported/progressInterval
-		if progressDue {
-			if done/releaseInterval != reported/releaseInterval {
-				dropPages(v.src.data)
-			}
-			reported = done
-			if err := progress(done, v.tx.Size()); err != nil {
-				return err
-			}
+		if err := meter.add(elementLen + len(key) + len(stored)); err != nil {
+			return err
 		}
-
 		if err := v.cur.next(); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// verifyMeter counts the bytes that VerifyRows has read.
+type verifyMeter struct {
+	view           *View
+	progress       func(done, total int64) error
+	done, reported int64
+}
+
+// add counts a row of size bytes, and periodically releases the mapped pages and reports progress.
+func (m *verifyMeter) add(size int) error {
+	const (
+		progressInterval = 64 << 10
+		releaseInterval  = 16 << 20 // bounds the resident memory of the mapped pages
+	)
+
+	m.done += int64(size)
+	if m.done/progressInterval == m.reported/progressInterval {
+		return nil
+	}
+
+	if m.done/releaseInterval != m.reported/releaseInterval {
+		dropPages(m.view.src.data)
+	}
+	m.reported = m.done
+	return m.progress(m.done, m.view.tx.Size())
 }
 
 // CopyFile verifies the last committed rows and writes them to a synced file without free pages. Once complete, that
