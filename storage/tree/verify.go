@@ -76,12 +76,7 @@ func (m *image) parseMetaPages(size int64) [2]meta {
 			parsed[1], m.metaValid[1] = parseMeta(m.data[offset:])
 		}
 	} else {
-		// Without the first meta page, the page size is unknown. Look for the second at each size from 1 KiB to 16 MiB.
-		for guess := int64(1024); guess <= 1<<24 && guess < size && !m.metaValid[1]; guess *= 2 {
-			second, ok := parseMeta(m.data[guess:])
-			parsed[1] = second
-			m.metaValid[1] = ok && int64(second.pageSize) == guess
-		}
+		parsed[1], m.metaValid[1] = m.searchSecondMeta(size)
 	}
 
 	// Identical meta pages result from a misdirected write. Both headers then have the page number of the original, and
@@ -91,6 +86,18 @@ func (m *image) parseMetaPages(size int64) [2]meta {
 		m.metaValid = [2]bool{original == 0, original != 0}
 	}
 	return parsed
+}
+
+// searchSecondMeta looks for the second meta page at every possible page size, for a file that has lost the first.
+func (m *image) searchSecondMeta(fileSize int64) (meta, bool) {
+	const smallestPage, largestPage = 1 << 10, 16 << 20
+	for guess := int64(smallestPage); guess <= largestPage && guess < fileSize; guess *= 2 {
+		second, ok := parseMeta(m.data[guess:])
+		if ok && int64(second.pageSize) == guess {
+			return second, true
+		}
+	}
+	return meta{}, false
 }
 
 // These values record how each page is used while a file is checked.
@@ -140,22 +147,15 @@ func (m *image) claimFree(uses []byte) error {
 // already marked.
 func (m *image) claimListedPages(uses, raw []byte) error {
 	id := m.meta.freelist
-
-	// If the count does not fit the header's 16 bits, bbolt writes 0xffff there and the count before the list.
-	count := uint64(byteOrder.Uint16(raw[10:]))
-	listOffset := headerLen
-	if count == 0xffff {
-		count = byteOrder.Uint64(raw[headerLen:])
-		listOffset += 8
-	}
-	if count > uint64(len(raw)-listOffset)/8 {
+	count, list := splitFreelistPage(raw)
+	if count > uint64(len(list))/8 {
 		return m.corruptError(id, "page %d: a list of %d free pages does not fit", id, count)
 	}
 
 	// The IDs must ascend, and begin after the meta pages 0 and 1.
 	prevID := uint64(1)
 	for i := range int(count) {
-		freeID := byteOrder.Uint64(raw[listOffset+8*i:])
+		freeID := byteOrder.Uint64(list[8*i:])
 		if freeID <= prevID || freeID >= m.pages {
 			return m.corruptError(id, "page %d: entry %d of the list of free pages is wrong", id, i)
 		}
@@ -165,6 +165,19 @@ func (m *image) claimListedPages(uses, raw []byte) error {
 		prevID = freeID
 	}
 	return nil
+}
+
+// splitFreelistPage returns the number of page IDs that the free list declares, and the bytes from the first ID on.
+func splitFreelistPage(raw []byte) (count uint64, list []byte) {
+	const countOffset = 10 // after the page's ID and flags
+	count = uint64(byteOrder.Uint16(raw[countOffset:]))
+	list = raw[headerLen:]
+
+	// If the count does not fit the header's 16 bits, bbolt writes 0xffff there and the count before the list.
+	if count == 0xffff {
+		return byteOrder.Uint64(list), list[8:]
+	}
+	return count, list
 }
 
 // verify checks that every page is either free or used exactly once, so that a corrupt free list cannot make bbolt

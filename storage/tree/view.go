@@ -80,23 +80,29 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 		return nil, false, err
 	}
 
-	// v.key is the key of a plain row, one that bbolt stores individually. A table that is not packed has no others.
-	if packed == nil {
+	switch {
+	case packed == nil:
 		return v.getRaw(v.key)
+	case packed.defersDeletes:
+		return v.getUnlessMarkedDeleted(packed, key)
+	default:
+		return v.getFromRunsOrPlain(packed, key)
 	}
+}
 
-	// Neither has a table that defers deletes, but its deleted rows may still be stored.
-	if packed.defersDeletes {
-		if packed.isMarkedDeleted(key) {
-			return nil, false, nil
-		}
-		if err := v.readAhead(v.key); err != nil {
-			return nil, false, err
-		}
-		return v.getRaw(v.key)
+// getUnlessMarkedDeleted is Get for a table whose deleted rows may still be stored. v.key must be key's stored form.
+func (v *View) getUnlessMarkedDeleted(packed *packedTable, key []byte) (value []byte, found bool, err error) {
+	if packed.isMarkedDeleted(key) {
+		return nil, false, nil
 	}
+	if err := v.readAhead(v.key); err != nil {
+		return nil, false, err
+	}
+	return v.getRaw(v.key)
+}
 
-	// Any other packed table keeps its small rows in sorted runs.
+// getFromRunsOrPlain is Get for a table that keeps its small rows in sorted runs. v.key must be key's stored form.
+func (v *View) getFromRunsOrPlain(packed *packedTable, key []byte) (value []byte, found bool, err error) {
 	e, corruptErr, pageErr := packed.get(key)
 	if e.live() && corruptErr == nil {
 		return e.value(), true, nil
@@ -184,6 +190,12 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 	runScan.onDeleted = deleted
 	defer v.deleted.note(table, runScan) // has Merge compact the range if it was mostly tombstones
 
+	return ignoreStop(v.yieldRange(table, p, runScan, from, to, fn))
+}
+
+// yieldRange calls fn for a table's rows in [from, to): those of runScan, and any plain ones. p is nil if the table is
+// not packed.
+func (v *View) yieldRange(table int, p *packedTable, runScan *packedScan, from, to []byte, fn func(key, value []byte) error) error {
 	// recoverCorrupt takes a panic for corruption, so tell it when the caller's code is running.
 	yield := func(key, value []byte) error {
 		v.src.inCallback = true
@@ -200,11 +212,9 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 
 	allRowsPacked := p != nil && !p.hasPlain
 	if allRowsPacked {
-		err = runScan.yieldBefore(to, yield)
-	} else {
-		err = v.scanMerged(table, p, runScan, from, to, yield)
+		return runScan.yieldBefore(to, yield)
 	}
-	return ignoreStop(err)
+	return v.scanMerged(table, p, runScan, from, to, yield)
 }
 
 // scanMerged calls yield, in key order, for a table's rows in [from, to). It interleaves the plain rows, which bbolt
@@ -225,25 +235,11 @@ func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, 
 			break
 		}
 
-		// Skip padding and rows that are marked as deleted. key[1:] is the key without the table's byte.
 		if !v.isHidden(table, p, key) {
-			if err := runScan.yieldBefore(key[1:], yield); err != nil {
-				return err
-			}
-
-			var err error
-			if value, _, intact := verifyValue(key, stored); intact {
-				err = yield(key[1:], value)
-			} else {
-				damage := plain.checksumError(plain.leaf().index)
-				damage.Key = bytes.Clone(key[1:])
-				err = runScan.report(damage)
-			}
-			if err != nil {
+			if err := runScan.yieldThroughPlainRow(&plain, key, stored, yield); err != nil {
 				return err
 			}
 		}
-
 		if err := plain.next(); err != nil {
 			return err
 		}
@@ -255,6 +251,23 @@ func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, 
 
 	// The row that ended the loop may lie beyond the range only because its key is corrupt.
 	return plain.checkScanEnd(first[0], end)
+}
+
+// yieldThroughPlainRow yields the packed rows before the row at the cursor plain, and then that row, which it reports
+// instead if it is corrupt.
+func (s *packedScan) yieldThroughPlainRow(plain *cursor, storedKey, stored []byte, yield func(key, value []byte) error) error {
+	key := storedKey[1:] // without the table's byte
+	if err := s.yieldBefore(key, yield); err != nil {
+		return err
+	}
+
+	value, _, intact := verifyValue(storedKey, stored)
+	if !intact {
+		damage := plain.checksumError(plain.leaf().index)
+		damage.Key = bytes.Clone(key)
+		return s.report(damage)
+	}
+	return yield(key, value)
 }
 
 // isHidden reports whether a plain row of table is a spacer or marked as deleted. p is nil if the table is not packed.
