@@ -38,10 +38,11 @@ func (w *scan) handleBadHeader(i int, end *logEnd) error {
 
 // describeDamage adds the details of the intact records from segment i on to e, and returns e or an I/O error.
 func (w *scan) describeDamage(i int, e *CorruptError) error {
-	if _, _, err := w.scanRest(i, segmentHeaderLen, e); err != nil {
+	rest, err := w.scanRest(i, segmentHeaderLen)
+	if err != nil {
 		return err
 	}
-	return e
+	return rest.addTo(e)
 }
 
 // neverWritten reports whether a segment with an unusable header holds no data: its file is shorter than a header
@@ -83,89 +84,120 @@ func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
 	return w.checkComplete(*end)
 }
 
-// tornOrCorrupt tells an interrupted write from corruption, when the frame at offset in segment i fails with cause. If
-// there is evidence that the missing data was synced, it returns a *CorruptError. Otherwise the log ends here, and any
-// torn tail is recorded in end. See "Torn tail or damage" in doc.go.
-func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) error {
-	s := w.segments[i]
-	corruptErr := w.corruptError(s.path, offset, cause)
-
-	// Intact frames further on tell how far the log was synced, which scanRest records in corruptErr.Highest.
-	tail, successorBegun, err := w.scanRest(i, offset, corruptErr)
+// handleBadFrame ends the log at the frame at offset in segment i, which fails with cause. That is normal after a
+// crash, but it returns a *CorruptError if the log must have been longer.
+func (w *scan) handleBadFrame(i int, offset int64, cause error, end *logEnd) error {
+	tail, err := w.tornOrCorrupt(i, offset, cause)
 	if err != nil {
-		return err
-	}
-
-	// A segment is begun only when the one before it is finished and synced, so then all of it must be there. The log
-	// must also reach w.after, the position of the checkpoint in the tree file.
-	wasSynced := successorBegun || corruptErr.LSN <= corruptErr.Highest
-	endsBeforeTree := w.posKnown && w.pos.LSN < w.after.LSN
-	if wasSynced || endsBeforeTree {
-		return corruptErr
-	}
-
-	// The scan began in the middle of this segment and found no record, so the file may be an outdated copy.
-	if i == 0 && w.pos == w.after && offset > firstRecordOffset {
-		if err := w.checkReaches(s, offset); err != nil {
-			return err
-		}
-	}
-
-	// The write was interrupted. Note how much is discarded, for the recovery's report.
-	tail.index, tail.offset = i, offset
-	if err := w.measureTorn(s, offset, &tail); err != nil {
 		return err
 	}
 	end.torn = tail
 	return w.checkComplete(*end)
 }
 
+// tornOrCorrupt tells an interrupted write from corruption, when the frame at offset in segment i fails with cause. If
+// there is evidence that the missing data was synced, it returns a *CorruptError. Otherwise it returns what recovery
+// discards. See "Torn tail or damage" in doc.go.
+func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error) {
+	s := w.segments[i]
+	rest, err := w.scanRest(i, offset)
+	if err != nil {
+		return tornTail{}, err
+	}
+	if w.lacksSyncedData(rest) {
+		return tornTail{}, rest.addTo(w.corruptError(s.path, offset, cause))
+	}
+
+	// If the scan began in the middle of this segment and found no record, the file may be an outdated copy.
+	stoppedWhereItBegan := i == 0 && w.pos == w.after && offset > firstRecordOffset
+	if stoppedWhereItBegan {
+		if err := w.checkReaches(s, offset); err != nil {
+			return tornTail{}, err
+		}
+	}
+	return w.measureTorn(i, offset, rest)
+}
+
+// lacksSyncedData reports whether ending the log at w.pos would lose data that is known to have been durable.
+func (w *scan) lacksSyncedData(rest laterFrames) bool {
+	// A segment is begun only when the one before it is finished and synced, so then all of it must be there. The log
+	// must also reach w.after, the position of the checkpoint in the tree file.
+	missingLSN := w.pos.LSN + 1
+	wasSynced := rest.successorBegun || missingLSN <= rest.highestSynced
+	endsBeforeTree := w.posKnown && w.pos.LSN < w.after.LSN
+	return wasSynced || endsBeforeTree
+}
+
+// laterFrames sums up the intact frames that follow an invalid one.
+type laterFrames struct {
+	records        int    // records and gaps after the scan's position
+	firstLSN       uint64 // of the first of those
+	highestSynced  uint64 // highest LSN known to have been synced
+	bytes          int64  // from the invalid frame to the end of the last intact one in the same segment
+	successorBegun bool   // a later segment has its start frame
+}
+
+// count adds f to the sums. reachedLSN is the LSN before the invalid frame.
+func (l *laterFrames) count(f *frameHeader, reachedLSN uint64) {
+	l.highestSynced = max(l.highestSynced, f.provenSyncedLSN())
+	if (f.kind == kindRecord || f.kind == kindGap) && f.lsn > reachedLSN {
+		l.records++
+		l.firstLSN = cmp.Or(l.firstLSN, f.lsn)
+	}
+}
+
+// addTo fills in e's details about the later frames, and returns e.
+func (l *laterFrames) addTo(e *CorruptError) error {
+	e.Highest = l.highestSynced
+	e.Later = l.records
+	e.LaterLSN = l.firstLSN
+	return e
+}
+
 // scanRest searches for intact frames after an invalid one, at offset in segment i, so that the caller can tell
-// corruption from an interrupted write.
-//
-// It records in corruptErr how many later records exist, and the highest LSN known to be synced. tail is what would be
-// discarded if the log ended at offset. successorBegun reports whether a later segment has its start frame.
-func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tornTail, successorBegun bool, err error) {
-	for j := i; j < len(w.segments); j++ {
-		s := w.segments[j]
+// corruption from an interrupted write. It raises w.highestSynced to what they prove.
+func (w *scan) scanRest(i int, offset int64) (laterFrames, error) {
+	rest := laterFrames{highestSynced: w.highestSynced}
+	from := offset
+	for j, s := range w.segments[i:] {
 		if s.headerErr != nil {
 			continue
 		}
 
-		w.frames.reset(s.file, s.size)
-		isSuccessor := j > i
-		searchFrom := offset
-		for {
-			frameOffset, f, err := w.frames.findFrame(searchFrom, s.crcState, w.pos.LSN)
-			if errors.Is(err, io.EOF) {
-				break
-			}
-			if err != nil {
-				return tail, successorBegun, fmt.Errorf("segment %s: %w", s.path, err)
-			}
-
-			corruptErr.Highest = max(corruptErr.Highest, f.provenSyncedLSN())
-			isLaterRecord := (f.kind == kindRecord || f.kind == kindGap) && f.lsn > w.pos.LSN
-			if isLaterRecord {
-				corruptErr.Later++
-				corruptErr.LaterLSN = cmp.Or(corruptErr.LaterLSN, f.lsn)
-				tail.frames++
-				tail.found = true
-			}
-			if isSuccessor && f.kind == kindStart && frameOffset == segmentHeaderLen {
-				successorBegun = true
-			}
-
-			searchFrom = frameOffset + f.len()
+		isSuccessor := j > 0
+		err := w.eachIntactFrame(s, from, func(at int64, f frameHeader) {
+			rest.count(&f, w.pos.LSN)
 			if !isSuccessor {
-				tail.bytes = searchFrom - offset
+				rest.bytes = at + f.len() - offset
+			} else if f.kind == kindStart && at == segmentHeaderLen {
+				rest.successorBegun = true
 			}
+		})
+		if err != nil {
+			return laterFrames{}, err
 		}
-		offset = segmentHeaderLen // search the later segments from their first frame
+		from = segmentHeaderLen // search the later segments from their first frame
 	}
 
-	w.highestSynced = max(w.highestSynced, corruptErr.Highest)
-	return tail, successorBegun, nil
+	w.highestSynced = rest.highestSynced
+	return rest, nil
+}
+
+// eachIntactFrame searches s from the offset from, and calls visit for each intact frame that is not older than w.pos.
+func (w *scan) eachIntactFrame(s *segment, from int64, visit func(offset int64, f frameHeader)) error {
+	w.frames.reset(s.file, s.size)
+	for {
+		offset, f, err := w.frames.findFrame(from, s.crcState, w.pos.LSN)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("segment %s: %w", s.path, err)
+		}
+
+		visit(offset, f.frameHeader)
+		from = offset + f.len()
+	}
 }
 
 // provenSyncedLSN returns the highest LSN that the frame shows to have been synced. A start frame or a seal also
@@ -177,31 +209,31 @@ func (h *frameHeader) provenSyncedLSN() uint64 {
 	return h.synced
 }
 
-// measureTorn adds the partly written frame at offset to t, the count of frames and bytes that recovery discards. It
-// leaves t unchanged if nothing was written there.
-func (w *scan) measureTorn(s *segment, offset int64, t *tornTail) error {
+// measureTorn returns what recovery discards: the frame at offset in segment i, if any of it was written, and rest.
+func (w *scan) measureTorn(i int, offset int64, rest laterFrames) (tornTail, error) {
+	s := w.segments[i]
+	tail := tornTail{index: i, offset: offset, frames: rest.records, bytes: rest.bytes, found: rest.records > 0}
+
 	w.frames.reset(s.file, s.size)
-	b, err := w.frames.readBytes(offset, frameHeaderLen)
-	if errors.Is(err, errShort) {
-		t.found = true // a complete segment has space for a header after its last record
-		return nil
+	header, err := w.frames.readBytes(offset, frameHeaderLen)
+	switch {
+	case errors.Is(err, errShort):
+		tail.found = true // a complete segment has space for a header after its last record
+	case err != nil:
+		return tornTail{}, fmt.Errorf("segment %s: %w", s.path, err)
+	case [frameHeaderLen]byte(header) != zeroFrame:
+		tail.found = true
+		tail.frames++
+		tail.bytes = max(tail.bytes, s.tornFrameLen(offset, header))
 	}
-	if err != nil {
-		return fmt.Errorf("segment %s: %w", s.path, err)
-	}
-	if [frameHeaderLen]byte(b) == zeroFrame {
-		return nil
-	}
+	return tail, nil
+}
 
-	t.found = true
-
-	// Count at least the header, or the whole frame if the header is intact. t.bytes may already cover later frames.
-	t.bytes = max(t.bytes, frameHeaderLen)
-	h, err := decodeFrameHeader(b, s.crcState)
-	lengthKnown := err == nil && offset+h.len() <= s.size
-	if lengthKnown {
-		t.bytes = max(t.bytes, h.len())
+// tornFrameLen returns the length of the partly written frame at offset or, if that is unknown, of its header.
+func (s *segment) tornFrameLen(offset int64, header []byte) int64 {
+	h, err := decodeFrameHeader(header, s.crcState)
+	if err != nil || offset+h.len() > s.size {
+		return frameHeaderLen
 	}
-	t.frames++
-	return nil
+	return h.len()
 }
