@@ -34,17 +34,9 @@ func (cm *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct
 	if a.lag.credit >= 0 {
 		return nil
 	}
-	eighth := cm.opts.SegmentBytes / 8
-	largeBodyLimit := largeLagEighths * eighth
 	behind := cm.ulog.Behind(cm.tree.place)
-	a.lag.credit = min(largeBodyLimit-behind, eighth/8) // records without a body are not charged
-
-	// Large bodies are held back first. Once they have waited, they count as small, so that they cannot starve.
-	limit := largeBodyLimit
-	if n < largeBodyBytes || waited {
-		limit = smallLagEighths * eighth
-	}
-	if behind <= limit {
+	a.lag.credit = cm.lagCredit(behind)
+	if behind <= cm.lagLimit(n, waited) {
 		return nil
 	}
 
@@ -56,6 +48,22 @@ func (cm *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct
 	}
 	a.wakeCheckpointer.notify()
 	return advanced
+}
+
+// lagCredit returns how many bytes may be staged before the lag, now behind, is measured again.
+func (cm *committer) lagCredit(behind int64) int64 {
+	eighth := cm.opts.SegmentBytes / 8
+	return min(largeLagEighths*eighth-behind, eighth/8) // records without a body are not charged
+}
+
+// lagLimit returns the lag in bytes above which a body of n bytes waits. Large bodies are held back first. Once they
+// have waited, they count as small, so that they cannot starve.
+func (cm *committer) lagLimit(n int64, waited bool) int64 {
+	eighth := cm.opts.SegmentBytes / 8
+	if n < largeBodyBytes || waited {
+		return smallLagEighths * eighth
+	}
+	return largeLagEighths * eighth
 }
 
 // awaitCheckpoint waits until a record with a body of n bytes need not wait for the checkpoint.

@@ -50,30 +50,19 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 		return nil, false, err
 	}
 
-	// An ordered group is held while it waits for the retry of a failed message. Set aside up to half of the entries
-	// for such groups, however small they are.
-	heldTotal := 0
-	for _, g := range all {
-		if g.retryID != 0 {
-			heldTotal++
-		}
-	}
-	heldQuota := min(heldTotal, (limit+1)/2)
-
-	heldSeen := 0
+	setAside := entriesForHeldGroups(all, limit)
 	for _, g := range all {
 		freeEntries := limit - len(groups)
 		if freeEntries <= 0 {
-			complete = false
-			break
+			return groups, false, nil
 		}
 
 		if g.retryID != 0 {
-			heldSeen++
+			setAside--
 			if err := s.loadHoldingRetry(name, g); err != nil {
 				return nil, false, err
 			}
-		} else if freeEntries <= heldQuota-heldSeen { // the rest is set aside
+		} else if freeEntries <= setAside {
 			complete = false
 			continue
 		}
@@ -83,6 +72,18 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 		}
 	}
 	return groups, complete, nil
+}
+
+// entriesForHeldGroups returns how many of limit entries, up to half, are set aside for the ordered groups that wait
+// for the retry of a failed message, however small they are.
+func entriesForHeldGroups(all []*rankedGroup, limit int) int {
+	held := 0
+	for _, g := range all {
+		if g.retryID != 0 {
+			held++
+		}
+	}
+	return min(held, (limit+1)/2)
 }
 
 // loadHoldingRetry sets g.HeldBy and g.Name from the retry that holds g, unless that has just gone. The tree must be up
@@ -118,26 +119,15 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedG
 	if _, err := s.checkpointForSearch(name, queue.LaneReady); err != nil {
 		return nil, false, err
 	}
+	return s.measureGroups(q, limit, budget)
+}
 
+// measureGroups is readGroups for a queue whose ready messages are in the tree.
+func (s *Store) measureGroups(q *queue.Queue, limit int, budget int64) (all []*rankedGroup, complete bool, err error) {
 	query := checkpoint.GroupCount{Queue: q.Num, Reserved: s.reservedIDs(q), Largest: limit, Budget: budget}
-	s.lockIndex()
-	busy, busyComplete := s.ix.BusyGroups(q, busySlots)
-	ready := q.Counts().Ready
-	queueLimit := settings.GroupLimit(0)
-	if rules := s.ix.RulesOf(q); rules != nil {
-		queueLimit = rules.GroupLimit
-	}
-	query.PurgedID = q.PurgedID()
-	s.unlockIndex()
-
-	// Choose the busy groups that are counted whatever their size: first those that wait for the oldest retries, then
-	// those with the most reservations.
-	slices.SortFunc(busy, func(a, b queue.BusyGroup) int {
-		return cmp.Or(compareHolds(a.HeldBy, b.HeldBy), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
-	})
-	for _, b := range busy[:min(len(busy), 2*limit)] {
-		query.Wanted = append(query.Wanted, b.Hash)
-	}
+	indexed := s.groupsInIndex(q)
+	query.PurgedID = indexed.purgedID
+	query.Wanted = chooseBusyGroups(indexed.busy, 2*limit)
 
 	s.searchMu.Lock()
 	sizes, sizesComplete, err := s.checkpointer.file.GroupSizes(query)
@@ -146,8 +136,43 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedG
 		return nil, false, s.noteCorruption(err)
 	}
 
-	all, rankingComplete := rankGroups(busy, sizes, sizesComplete, ready, queueLimit)
-	return all, busyComplete && rankingComplete, nil
+	all, rankingComplete := rankGroups(indexed, sizes, sizesComplete)
+	return all, indexed.busyComplete && rankingComplete, nil
+}
+
+// indexedGroups is what the index knows about a queue's message groups at one moment.
+type indexedGroups struct {
+	busy         []queue.BusyGroup
+	busyComplete bool
+	ready        int64               // messages in the whole queue
+	queueLimit   settings.GroupLimit // zero: the queue sets none
+	purgedID     uint64
+}
+
+// groupsInIndex takes the index lock, and copies what the index knows about the message groups of q.
+func (s *Store) groupsInIndex(q *queue.Queue) (indexed indexedGroups) {
+	s.lockIndex()
+	defer s.unlockIndex()
+
+	indexed.busy, indexed.busyComplete = s.ix.BusyGroups(q, busySlots)
+	indexed.ready = q.Counts().Ready
+	if rules := s.ix.RulesOf(q); rules != nil {
+		indexed.queueLimit = rules.GroupLimit
+	}
+	indexed.purgedID = q.PurgedID()
+	return indexed
+}
+
+// chooseBusyGroups sorts busy, and returns up to n groups to count whatever their size: first those that wait for the
+// oldest retries, then those with the most reservations.
+func chooseBusyGroups(busy []queue.BusyGroup, n int) (hashes []uint64) {
+	slices.SortFunc(busy, func(a, b queue.BusyGroup) int {
+		return cmp.Or(compareHolds(a.HeldBy, b.HeldBy), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
+	})
+	for _, b := range busy[:min(len(busy), n)] {
+		hashes = append(hashes, b.Hash)
+	}
+	return hashes
 }
 
 // compareHolds orders groups by the IDs of the retries that hold them. A group without a hold has 0, and sorts last.
@@ -155,37 +180,16 @@ func compareHolds(a, b uint64) int {
 	return cmp.Compare(a-1, b-1) // 0 wraps around
 }
 
-// rankGroups merges what the index (busy) and the tree (sizes) know about a queue's message groups into one list, the
-// largest first. It modifies sizes. A partly counted group is ranked by its estimated share of ready, the number of
-// ready messages in the queue. complete is true if sizes was complete, and no group that may have ready messages is
-// left out.
-func rankGroups(busy []queue.BusyGroup, sizes map[uint64]*checkpoint.GroupSize, sizesComplete bool, ready int64, queueLimit settings.GroupLimit) (all []*rankedGroup, complete bool) {
-	merge := func(b queue.BusyGroup, size *checkpoint.GroupSize) *rankedGroup {
-		g := &rankedGroup{
-			hash:    b.Hash,
-			retryID: b.HeldBy,
-			weight:  size.Ready + b.Reserved,
-			MessageGroup: MessageGroup{
-				Name:     cmp.Or(b.Name, size.Name),
-				Limit:    cmp.Or(b.Limit, size.Limit, queueLimit, settings.GroupUnlimited),
-				Ready:    size.Ready,
-				Partial:  size.Partial,
-				Reserved: b.Reserved,
-				Full:     b.Full,
-			},
-		}
-		if size.Partial {
-			g.weight = max(g.weight, int64(size.Share*float64(ready)))
-		}
-		return g
-	}
-
-	for _, b := range busy {
+// rankGroups merges what the index and the tree (sizes) know about a queue's message groups into one list, the largest
+// first. It modifies sizes. complete is true if sizes was complete, and no group that may have ready messages is left
+// out.
+func rankGroups(indexed indexedGroups, sizes map[uint64]*checkpoint.GroupSize, sizesComplete bool) (all []*rankedGroup, complete bool) {
+	for _, b := range indexed.busy {
 		size := sizes[b.Hash]
 		if size == nil {
 			size = &checkpoint.GroupSize{Partial: !sizesComplete}
 		}
-		all = append(all, merge(b, size))
+		all = append(all, indexed.merge(b, size))
 		delete(sizes, b.Hash)
 	}
 
@@ -193,7 +197,7 @@ func rankGroups(busy []queue.BusyGroup, sizes map[uint64]*checkpoint.GroupSize, 
 	complete = sizesComplete
 	for hash, size := range sizes {
 		if size.Ready > 0 {
-			all = append(all, merge(queue.BusyGroup{Hash: hash}, size))
+			all = append(all, indexed.merge(queue.BusyGroup{Hash: hash}, size))
 		} else if size.Partial {
 			complete = false
 		}
@@ -203,6 +207,28 @@ func rankGroups(busy []queue.BusyGroup, sizes map[uint64]*checkpoint.GroupSize, 
 		return cmp.Or(cmp.Compare(b.weight, a.weight), compareHolds(a.retryID, b.retryID), cmp.Compare(a.Name, b.Name))
 	})
 	return all, complete
+}
+
+// merge combines what the index and the tree know about one group. A partly counted group is weighted by its estimated
+// share of the queue's ready messages.
+func (indexed indexedGroups) merge(b queue.BusyGroup, size *checkpoint.GroupSize) *rankedGroup {
+	g := &rankedGroup{
+		hash:    b.Hash,
+		retryID: b.HeldBy,
+		weight:  size.Ready + b.Reserved,
+		MessageGroup: MessageGroup{
+			Name:     cmp.Or(b.Name, size.Name),
+			Limit:    cmp.Or(b.Limit, size.Limit, indexed.queueLimit, settings.GroupUnlimited),
+			Ready:    size.Ready,
+			Partial:  size.Partial,
+			Reserved: b.Reserved,
+			Full:     b.Full,
+		},
+	}
+	if size.Partial {
+		g.weight = max(g.weight, int64(size.Share*float64(indexed.ready)))
+	}
+	return g
 }
 
 // reservedIDs returns the IDs of the reserved messages of q. It locks the index for one batch at a time, and stops once

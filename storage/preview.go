@@ -72,11 +72,7 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 		return p, err
 	}
 	stats, exists := s.Queue([]byte(sel.queue))
-	tally := &previewTally{PreviewOptions: o, states: map[MessageState]int64{}}
-	for _, state := range sel.states() {
-		tally.states[state] = 0
-		tally.total += stats.inState(state)
-	}
+	tally := newPreviewTally(o, sel.states(), &stats)
 	p.States = tally.states
 
 	// If every live message is selected, the queue's counters have the numbers. Otherwise it takes a search.
@@ -93,9 +89,7 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 	}
 
 	p.Unread = sel.findings.unread
-	candidates := slices.Concat(tally.candidates[:]...)
-	sel.findings.locateMatches(candidates)
-	p.Samples = chooseSamples(candidates, o.Samples)
+	p.Samples = tally.samplesOf(sel)
 	if sel.tally != nil {
 		p.Classes = sel.tally.breakdown(ungrouped)
 	}
@@ -128,6 +122,23 @@ type previewTally struct {
 	candidateBytes [Dead + 1]int
 
 	searched, total, matches int64
+}
+
+// newPreviewTally returns an empty tally for a search of these states of the queue q.
+func newPreviewTally(o PreviewOptions, states []MessageState, q *QueueStats) *previewTally {
+	t := &previewTally{PreviewOptions: o, states: map[MessageState]int64{}}
+	for _, state := range states {
+		t.states[state] = 0
+		t.total += q.inState(state)
+	}
+	return t
+}
+
+// samplesOf chooses the samples among t's candidates, each with the place where the filter of sel matched.
+func (t *previewTally) samplesOf(sel *selection) []Message {
+	candidates := slices.Concat(t.candidates[:]...)
+	sel.findings.locateMatches(candidates)
+	return chooseSamples(candidates, t.Samples)
 }
 
 func (t *previewTally) lacksCandidates(state MessageState) bool {

@@ -48,27 +48,31 @@ func (k sampleKind) repetition(shown []sampleKind) []int {
 // messages that differ in their state, the field that matched, or the class of their error.
 func chooseSamples(candidates []Message, n int) (samples []Message) {
 	var kinds []sampleKind
-	var remaining []int // indexes into candidates and kinds
 	for i := range candidates {
 		kinds = append(kinds, sampleKindOf(&candidates[i]))
-		remaining = append(remaining, i)
 	}
-
-	// Each round takes the candidate that least repeats those chosen so far.
-	var chosenKinds []sampleKind
-	var chosen []int
-	for range min(n, len(candidates)) {
-		best := slices.MinFunc(remaining, func(a, b int) int {
-			return slices.Compare(kinds[a].repetition(chosenKinds), kinds[b].repetition(chosenKinds))
-		})
-		chosenKinds = append(chosenKinds, kinds[best])
-		chosen = append(chosen, best)
-		remaining = slices.DeleteFunc(remaining, func(i int) bool { return i == best })
-	}
-
-	slices.Sort(chosen)
-	for _, i := range chosen {
+	for _, i := range mostVariedKinds(kinds, n) {
 		samples = append(samples, candidates[i])
 	}
 	return samples
+}
+
+// mostVariedKinds returns the ascending indexes of up to n kinds, each of which least repeats those chosen before it.
+func mostVariedKinds(kinds []sampleKind, n int) (chosen []int) {
+	var remaining []int
+	for i := range kinds {
+		remaining = append(remaining, i)
+	}
+
+	var shown []sampleKind
+	for range min(n, len(kinds)) {
+		best := slices.MinFunc(remaining, func(a, b int) int {
+			return slices.Compare(kinds[a].repetition(shown), kinds[b].repetition(shown))
+		})
+		shown = append(shown, kinds[best])
+		chosen = append(chosen, best)
+		remaining = slices.DeleteFunc(remaining, func(i int) bool { return i == best })
+	}
+	slices.Sort(chosen)
+	return chosen
 }

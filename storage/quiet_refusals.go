@@ -49,21 +49,27 @@ func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
 		s.quiet.byQueue = make(map[string]*QuietRefusals)
 	}
 
-	// A new name first clears out old entries. Invalid names, and those beyond the limit, share the entry "".
-	byQueue := s.quiet.byQueue
-	if byQueue[entry.Queue] == nil {
-		maps.DeleteFunc(byQueue, func(_ string, old *QuietRefusals) bool { return entry.Last.Sub(old.Last) > quietKept })
-		scope := settings.Scope{Name: entry.Queue}
-		if len(byQueue) >= maxQuietQueues || scope.Check() != nil {
-			entry.Queue = ""
-		}
-	}
-
-	if old := byQueue[entry.Queue]; old != nil {
+	entry.Queue = s.quiet.admitName(entry.Queue, entry.Last)
+	if old := s.quiet.byQueue[entry.Queue]; old != nil {
 		entry.Count += old.Count
 	}
-	byQueue[entry.Queue] = entry
+	s.quiet.byQueue[entry.Queue] = entry
 	s.quiet.total++
+}
+
+// admitName returns the key under which a queue's refusals are counted. A new name first clears out old entries.
+// Invalid names, and those beyond the limit, share the key "".
+func (r *quietRefusals) admitName(name string, now time.Time) string {
+	if r.byQueue[name] != nil {
+		return name
+	}
+
+	maps.DeleteFunc(r.byQueue, func(_ string, old *QuietRefusals) bool { return now.Sub(old.Last) > quietKept })
+	scope := settings.Scope{Name: name}
+	if len(r.byQueue) >= maxQuietQueues || scope.Check() != nil {
+		return ""
+	}
+	return name
 }
 
 // QuietRefusalsWithoutQueue returns, by name, the refusals that no QueueStats has because their queue does not exist.

@@ -160,10 +160,7 @@ func addedBytes(b *replica.Batch, from, to int) (n int64) {
 func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	a := s.admission
 	s.awaitCheckpoint(logBytes) // if the tree is too far behind the log
-	budgetUsedUp := a.spendDisk(logBytes)
-	if budgetUsedUp && !a.diskFull.Load() { // the timekeeper watches a full disk
-		a.refreshDiskBudget()
-	}
+	a.spendDiskForChunk(logBytes)
 	usesAckSpace, err := s.makeLogSpaceForChunk(logBytes)
 	if err != nil {
 		return err
@@ -185,6 +182,20 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 		a.overdraft = 0
 		return nil
 	}
+	return s.chargeOverdraft(backlogBytes)
+}
+
+// spendDiskForChunk charges logBytes to the disk budget, and refreshes a budget that is used up.
+func (a *admission) spendDiskForChunk(logBytes int64) {
+	budgetUsedUp := a.spendDisk(logBytes)
+	if budgetUsedUp && !a.diskFull.Load() { // the timekeeper watches a full disk
+		a.refreshDiskBudget()
+	}
+}
+
+// chargeOverdraft adds backlogBytes to a replica's overdraft, or returns ErrDiskFull if that would exceed its limit.
+func (s *Store) chargeOverdraft(backlogBytes int64) error {
+	a := s.admission
 	if a.overdraft+backlogBytes > min(maxOverdraft, s.opts.SegmentBytes/4) {
 		return ErrDiskFull
 	}
@@ -196,18 +207,7 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 // checkpoints fail on a full disk.
 func (s *Store) awaitMemoryForChunk() error {
 	a := s.admission
-	checkCanWait := func() error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if err := s.checkOpenLocked(); err != nil {
-			return err
-		}
-		if a.diskFull.Load() && a.checkpointFailed.Load() {
-			return ErrDiskFull // waiting frees no memory
-		}
-		return nil
-	}
-	err := a.awaitMemory(checkCanWait)
+	err := a.awaitMemory(s.checkChunkCanWait)
 
 	// Go on although memory is exhausted: only later records can free it, and the master's limits bound its use.
 	if errors.Is(err, ErrNoMemory) {
@@ -217,6 +217,19 @@ func (s *Store) awaitMemoryForChunk() error {
 		return nil
 	}
 	return err
+}
+
+// checkChunkCanWait takes the index lock, and returns an error if waiting would free no memory.
+func (s *Store) checkChunkCanWait() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.checkOpenLocked(); err != nil {
+		return err
+	}
+	if s.admission.diskFull.Load() && s.admission.checkpointFailed.Load() {
+		return ErrDiskFull
+	}
+	return nil
 }
 
 // maxOverdraft is how many bytes of messages a replica accepts although its disk is exhausted. It covers those that

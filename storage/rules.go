@@ -29,24 +29,30 @@ func (s *Store) Settings(of settings.Scope) []Setting {
 	defaults := settings.Values{Has: settings.All, Wait: s.opts.Wait, DedupWindow: s.opts.DedupWindow, Priority: DefaultPriority}
 	var out []Setting
 	for _, name := range settings.Names() {
-		setting := Setting{Name: name, Value: defaults.Text(name), From: "default"}
-		for i := range scopes {
-			text := explicit[i].Text(name)
-			if text == "" {
-				continue
-			}
-
-			setting.Value = text
-			if scopes[i].Prefix {
-				setting.From = "pattern " + scopes[i].String()
-			} else {
-				setting.From = "queue"
-			}
-			break // the first scope that sets it wins
+		setting, found := firstExplicitSetting(name, scopes, explicit)
+		if !found {
+			setting = Setting{Name: name, Value: defaults.Text(name), From: "default"}
 		}
 		out = append(out, setting)
 	}
 	return out
+}
+
+// firstExplicitSetting returns the named setting of the first scope that sets it. explicit has each scope's values.
+func firstExplicitSetting(name string, scopes []settings.Scope, explicit []settings.Values) (_ Setting, found bool) {
+	for i, scope := range scopes {
+		text := explicit[i].Text(name)
+		if text == "" {
+			continue
+		}
+
+		from := "queue"
+		if scope.Prefix {
+			from = "pattern " + scope.String()
+		}
+		return Setting{Name: name, Value: text, From: from}, true
+	}
+	return Setting{}, false
 }
 
 // AllSettings returns the explicit settings of every queue and prefix that has any.
@@ -108,13 +114,8 @@ var ErrBadReason = fmt.Errorf("the reason and the author of a pause may have at 
 // queue that does not exist. change edits a copy of the current settings, and is called again if they change
 // concurrently. If it fails, nothing changes, and its error is returned as it is.
 func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) error) error {
-	if err := of.Check(); err != nil {
+	if err := s.checkSettingsScope(of); err != nil {
 		return err
-	}
-	if _, exists := s.Queue([]byte(of.Name)); !of.Prefix && !exists {
-		if err := s.checkQueueName([]byte(of.Name)); err != nil {
-			return err
-		}
 	}
 
 	c := s.internalSession()
@@ -123,20 +124,10 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 		old := s.ix.OwnSettings(of)
 		s.mu.Unlock()
 
-		updated := old
-		if err := change(&updated); err != nil {
+		updated, err := editedSettings(old, change)
+		if err != nil {
 			return err
 		}
-
-		// A pause that stops nothing is removed, together with its reason.
-		if !updated.Pause.Enqueue && !updated.Pause.Reserve {
-			updated.Has &^= settings.HasPause
-			updated.Pause = settings.Pause{}
-		}
-		if len(updated.Pause.Reason) > maxReasonBytes || len(updated.Pause.By) > maxReasonBytes {
-			return ErrBadReason
-		}
-
 		stored, err := c.storeSettings(of, old, updated)
 		if err != nil {
 			return err
@@ -145,6 +136,34 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 			return c.Commit()
 		}
 	}
+}
+
+// checkSettingsScope returns an error if a scope is invalid, or names a new queue that may not be created.
+func (s *Store) checkSettingsScope(of settings.Scope) error {
+	if err := of.Check(); err != nil {
+		return err
+	}
+	if _, exists := s.Queue([]byte(of.Name)); !of.Prefix && !exists {
+		return s.checkQueueName([]byte(of.Name))
+	}
+	return nil
+}
+
+// editedSettings returns v as change leaves it, or ErrBadReason if the texts of its pause are too long.
+func editedSettings(v settings.Values, change func(*settings.Values) error) (settings.Values, error) {
+	if err := change(&v); err != nil {
+		return settings.Values{}, err
+	}
+
+	// A pause that stops nothing is removed, together with its reason.
+	if !v.Pause.Enqueue && !v.Pause.Reserve {
+		v.Has &^= settings.HasPause
+		v.Pause = settings.Pause{}
+	}
+	if len(v.Pause.Reason) > maxReasonBytes || len(v.Pause.By) > maxReasonBytes {
+		return settings.Values{}, ErrBadReason
+	}
+	return v, nil
 }
 
 // storeSettings stages the record that changes a scope's settings from old to updated. stored is false if the settings

@@ -127,23 +127,7 @@ func (s *Store) SetSchedule(v Schedule) error {
 	}
 
 	return s.changeSchedule(v.Name, func(old *queue.Schedule) (*queue.Schedule, error) {
-		updated := &queue.Schedule{
-			Name:       v.Name,
-			Queue:      v.Queue,
-			Line:       spec.Stored(),
-			Body:       v.Body,
-			Flags:      v.Flags,
-			Pri:        v.Priority,
-			TTL:        v.TTL.Milliseconds(),
-			SkipMissed: v.SkipMissed,
-			Paused:     v.Paused,
-		}
-		if old != nil {
-			updated.Last = old.Last
-			updated.LastID = old.LastID
-			updated.Runs = old.Runs
-		}
-
+		updated := v.forIndex(spec, old)
 		sameTimes := old != nil && old.Line == updated.Line
 		switch {
 		case updated.Paused: // it has no next run
@@ -154,6 +138,27 @@ func (s *Store) SetSchedule(v Schedule) error {
 		}
 		return updated, nil
 	})
+}
+
+// forIndex converts v, whose parsed Line is spec, to the index's form, with the past runs of old, if any.
+func (v *Schedule) forIndex(spec cron.Spec, old *queue.Schedule) *queue.Schedule {
+	updated := &queue.Schedule{
+		Name:       v.Name,
+		Queue:      v.Queue,
+		Line:       spec.Stored(),
+		Body:       v.Body,
+		Flags:      v.Flags,
+		Pri:        v.Priority,
+		TTL:        v.TTL.Milliseconds(),
+		SkipMissed: v.SkipMissed,
+		Paused:     v.Paused,
+	}
+	if old != nil {
+		updated.Last = old.Last
+		updated.LastID = old.LastID
+		updated.Runs = old.Runs
+	}
+	return updated
 }
 
 // check validates v, and returns its parsed Line, which must have a run after now.
