@@ -12,20 +12,11 @@ import (
 // A tree without its log normally counts as corrupt, unless a zero Base.Place marks it as a backup. That release did
 // not set the mark, so AdoptOldBackup sets it on any tree that the release wrote last.
 func (f *File) AdoptOldBackup() (bool, error) {
-	// Every later release writes schema.IDsKey when it starts. A repair replaces that row with schema.RecountKey.
-	var indexed, repaired bool
-	err := f.View(func(v *tree.View) (err error) {
-		if _, indexed, err = v.Get(schema.Meta, schema.IDsKey); err != nil {
-			return err
-		}
-		_, repaired, err = v.Get(schema.Meta, schema.RecountKey)
-		return err
-	})
+	fromLaterRelease, err := f.writtenByLaterRelease()
 	if err != nil {
 		return false, err
 	}
 
-	fromLaterRelease := indexed || repaired
 	alreadyDetached := f.base.Place == ulog.Place{}
 	if fromLaterRelease || alreadyDetached {
 		return false, nil
@@ -37,4 +28,18 @@ func (f *File) AdoptOldBackup() (bool, error) {
 		return false, err
 	}
 	return true, nil
+}
+
+// writtenByLaterRelease reports whether a release after ae20f92 has written the tree.
+func (f *File) writtenByLaterRelease() (bool, error) {
+	// Every later release writes schema.IDsKey when it starts. A repair replaces that row with schema.RecountKey.
+	var indexed, repaired bool
+	err := f.View(func(v *tree.View) (err error) {
+		if _, indexed, err = v.Get(schema.Meta, schema.IDsKey); err != nil {
+			return err
+		}
+		_, repaired, err = v.Get(schema.Meta, schema.RecountKey)
+		return err
+	})
+	return indexed || repaired, err
 }

@@ -36,35 +36,44 @@ func (b *batch) applyToDeadLetter(op *queue.Op) error {
 
 	pending.encoded = nil // the row changes, so it must be encoded again
 	pending.pastDue = 0
-	row := &pending.Row
 	switch op.Kind {
 	case queue.KindBury:
-		row.Deliveries = op.Count
-		row.Died = op.LSN
-		row.Due = 0
-		row.Expire = 0
-		row.More = row.More.With(op.More)
-		if row.More != nil {
-			row.More.Group = group
-		}
+		buryRow(&pending.Row, op, group)
 	case queue.KindRedrive:
-		b.heldBytes += int64(len(op.Body))
-		*row = queue.Row{
-			ID:         op.ID,
-			Queue:      op.Queue,
-			Pri:        op.Pri,
-			Flags:      op.Flags,
-			Size:       op.Size,
-			Deliveries: op.Count,
-			Enqueued:   op.Enqueued,
-			Expire:     op.Expire,
-			Body:       b.copyToSlab(op.Body),
-			More:       queue.KeptFields(op.More),
-		}
+		b.redriveRow(&pending.Row, op)
 	case queue.KindDiscard:
 		pending.removed = true
 	}
 	return nil
+}
+
+// buryRow turns row into the dead letter of op, a KindBury record, in the given error group.
+func buryRow(row *queue.Row, op *queue.Op, group uint64) {
+	row.Deliveries = op.Count
+	row.Died = op.LSN
+	row.Due = 0
+	row.Expire = 0
+	row.More = row.More.With(op.More)
+	if row.More != nil {
+		row.More.Group = group
+	}
+}
+
+// redriveRow replaces row with the ready message that op, a KindRedrive record, describes.
+func (b *batch) redriveRow(row *queue.Row, op *queue.Op) {
+	b.heldBytes += int64(len(op.Body))
+	*row = queue.Row{
+		ID:         op.ID,
+		Queue:      op.Queue,
+		Pri:        op.Pri,
+		Flags:      op.Flags,
+		Size:       op.Size,
+		Deliveries: op.Count,
+		Enqueued:   op.Enqueued,
+		Expire:     op.Expire,
+		Body:       b.copyToSlab(op.Body),
+		More:       queue.KeptFields(op.More),
+	}
 }
 
 type errorGroupKey struct {
@@ -92,30 +101,39 @@ func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGrou
 		c.groupsPerQueue = make(map[uint32]uint64)
 	}
 
-	// addDeadLetter limits the groups of a queue, and needs their number for that.
-	if _, known := c.groupsPerQueue[queueNum]; !known {
-		n, err := c.tx.Count(schema.Errors, schema.QueueKey(queueNum))
-		if err != nil {
-			return nil, err
-		}
-		c.groupsPerQueue[queueNum] = n
+	if err := c.loadGroupCount(queueNum); err != nil {
+		return nil, err
 	}
 
-	key := schema.ErrorGroupKey(queueNum, group)
-	g := schema.ErrorGroup{Queue: queueNum, Group: group}
-	value, found, err := c.tx.Get(schema.Errors, key)
+	g, err := c.readGroup(queueNum, group)
 	if err != nil {
 		return nil, err
 	}
-	if found {
-		g, err = schema.DecodeErrorGroup(key, value)
-		if err != nil {
-			return nil, err
-		}
-	}
-
 	c.changed[errorGroupKey{queueNum, group}] = &g
 	return &g, nil
+}
+
+// loadGroupCount makes sure that c.groupsPerQueue has the queue, so that its groups can be limited.
+func (c *errorGroupCounts) loadGroupCount(queueNum uint32) error {
+	if _, known := c.groupsPerQueue[queueNum]; known {
+		return nil
+	}
+	n, err := c.tx.Count(schema.Errors, schema.QueueKey(queueNum))
+	if err != nil {
+		return err
+	}
+	c.groupsPerQueue[queueNum] = n
+	return nil
+}
+
+// readGroup returns an error group from the tree, or an empty one if it has no row.
+func (c *errorGroupCounts) readGroup(queueNum uint32, group uint64) (schema.ErrorGroup, error) {
+	key := schema.ErrorGroupKey(queueNum, group)
+	value, found, err := c.tx.Get(schema.Errors, key)
+	if err != nil || !found {
+		return schema.ErrorGroup{Queue: queueNum, Group: group}, err
+	}
+	return schema.DecodeErrorGroup(key, value)
 }
 
 // apply counts a bury, redrive or discard record, and returns the error group of its message.
@@ -132,22 +150,14 @@ func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
 // addDeadLetter counts the dead letter of op, a KindBury record, and returns its error group. Once the queue has
 // queue.MaxErrorGroups groups, new error classes go to the catch-all group.
 func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (group uint64, err error) {
-	const catchAllGroup = 0
-
 	var fields queue.Fields
 	if op.More != nil {
 		fields = *op.More
 	}
 
-	g, err := c.get(op.Queue, fields.Group)
+	g, err := c.getOrCatchAll(op.Queue, fields.Group)
 	if err != nil {
 		return 0, err
-	}
-	isNewClass := g.Count == 0 && g.Group != catchAllGroup
-	if isNewClass && c.groupsPerQueue[op.Queue] >= queue.MaxErrorGroups {
-		if g, err = c.get(op.Queue, catchAllGroup); err != nil {
-			return 0, err
-		}
 	}
 
 	if g.Count == 0 {
@@ -161,6 +171,22 @@ func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (group uint64, err error)
 	g.Last = fields.Died
 	g.Sample = op.ID
 	return g.Group, nil
+}
+
+// catchAllGroup is the error group of the dead letters that have none of their own.
+const catchAllGroup = 0
+
+// getOrCatchAll is get that returns the catch-all group instead of exceeding the queue's limit on groups.
+func (c *errorGroupCounts) getOrCatchAll(queueNum uint32, group uint64) (*schema.ErrorGroup, error) {
+	g, err := c.get(queueNum, group)
+	if err != nil {
+		return nil, err
+	}
+	isNewClass := g.Count == 0 && g.Group != catchAllGroup
+	if isNewClass && c.groupsPerQueue[queueNum] >= queue.MaxErrorGroups {
+		return c.get(queueNum, catchAllGroup)
+	}
+	return g, nil
 }
 
 // removeDeadLetter takes a dead letter out of its group.

@@ -27,10 +27,14 @@ func (b *batch) applyEnqueue(op *queue.Op) error {
 	}
 
 	// A message that a later record is known to remove need not be written at all.
-	if b.skip.Has(op.ID) {
-		return nil
+	if !b.skip.Has(op.ID) {
+		b.addNewRow(op)
 	}
+	return nil
+}
 
+// addNewRow adds the row of an enqueue record to b.newRows.
+func (b *batch) addNewRow(op *queue.Op) {
 	b.heldBytes += int64(len(op.Body))
 	row := newRow{Row: queue.Row{
 		ID:       op.ID,
@@ -56,7 +60,6 @@ func (b *batch) applyEnqueue(op *queue.Op) error {
 	}
 
 	b.newRows = append(b.newRows, row)
-	return nil
 }
 
 // applyToLiveMessage applies a remove, release, replace or count record to its message's row.
@@ -80,13 +83,18 @@ func (b *batch) applyToLiveMessage(op *queue.Op) error {
 	}
 	if op.Kind == queue.KindRemove {
 		pending.removed = true
-		return nil
+	} else {
+		b.updateLiveRow(pending, op)
 	}
+	return nil
+}
 
-	row := &pending.Row
-	pending.encoded = nil // the row changes, so it must be encoded again
+// updateLiveRow applies a release, replace or count record to row.
+func (b *batch) updateLiveRow(row *newRow, op *queue.Op) {
+	row.encoded = nil // the row changes, so it must be encoded again
 	row.Deliveries = op.Count
 	row.More = row.More.After(op)
+
 	switch op.Kind {
 	case queue.KindRelease:
 		row.Due = op.NewDue
@@ -97,7 +105,6 @@ func (b *batch) applyToLiveMessage(op *queue.Op) error {
 		row.Apart = false // whether the new body needs a row of its own is decided when it is written
 		b.heldBytes += int64(len(op.Body))
 	}
-	return nil
 }
 
 // loadRow returns the batch's mutable copy of op's message, and loads it from the tree on first use. It returns nil if
@@ -117,6 +124,11 @@ func (b *batch) loadRow(op *queue.Op) (row *newRow, err error) {
 		return &r.newRow, nil
 	}
 
+	return b.loadStoredRow(op)
+}
+
+// loadStoredRow is loadRow for a message that the batch has not met yet.
+func (b *batch) loadStoredRow(op *queue.Op) (*newRow, error) {
 	// A message with a due time may be stored as delayed or as ready, under different keys.
 	for _, key := range possibleKeys(op) {
 		value, found, err := b.tx.Get(schema.Messages, key)
@@ -256,7 +268,18 @@ func (b *batch) putChanged(r *changedRow) {
 	if r.removed || keyChanged {
 		b.del(schema.Messages, r.oldKey)
 	}
+	b.deleteStaleIDAndHold(r, newKey)
+	b.releaseJobKey(r)
 
+	if r.removed {
+		return
+	}
+
+	b.putMessage(&r.Row, b.encodeWithPastDue(r), keyChanged)
+}
+
+// deleteStaleIDAndHold deletes the message's rows in the tables IDs and Holds, unless it needs them under newKey.
+func (b *batch) deleteStaleIDAndHold(r *changedRow, newKey []byte) {
 	leftQueue := r.removed || r.Queue != r.old.Queue
 	keepsIDRow := !leftQueue && schema.NeedsIDRow(newKey)
 	if schema.NeedsIDRow(r.oldKey) && !keepsIDRow {
@@ -268,21 +291,17 @@ func (b *batch) putChanged(r *changedRow) {
 	if !keepsHold {
 		b.deleteHold(r.oldKey, &r.old)
 	}
-	b.releaseJobKey(r)
+}
 
-	if r.removed {
-		return
+// encodeWithPastDue returns the value of a message that has come due, with the due time that addChangedRow set aside
+// to keep its key among the ready ones. It returns nil for any other message, which putMessage then encodes.
+func (b *batch) encodeWithPastDue(r *changedRow) []byte {
+	if r.Due != 0 || r.pastDue == 0 {
+		return nil
 	}
-
-	// For a message that has come due, addChangedRow cleared Due so that its key stays among the ready ones. The stored
-	// value must still have the due time.
-	var value []byte // if it stays nil, putMessage encodes the row
-	if r.Due == 0 && r.pastDue != 0 {
-		row := r.Row
-		row.Due = r.pastDue
-		value = b.encode(&row)
-	}
-	b.putMessage(&r.Row, value, keyChanged)
+	row := r.Row
+	row.Due = r.pastDue
+	return b.encode(&row)
 }
 
 // deleteStaleTimes deletes the rows of the due and expiry times that the message no longer has.
@@ -336,7 +355,6 @@ func (b *batch) moveRows(maxBytes int64) error {
 // moveToReadyLane moves the row of a message that has come due from its queue's delayed key range (lane) to the ready
 // one, and updates the tables that refer to it. It does nothing if the row is missing or corrupt.
 func (b *batch) moveToReadyLane(move queue.LaneMove) error {
-	delayed := queue.Row{ID: move.ID, Queue: move.Queue, Due: move.Due}
 	delayedKey := schema.MessageKey(move.Queue, queue.LaneDelayed, uint64(move.Due), move.ID)
 	value, found, err := b.tx.Get(schema.Messages, delayedKey)
 	if isCorrupt(err) {
@@ -354,6 +372,16 @@ func (b *batch) moveToReadyLane(move queue.LaneMove) error {
 	}
 
 	readyKey := b.readyKey(move.Queue, queue.OrderOf(move.GroupHash, move.Pri), move.Position, move.ID)
+	b.reindexAsReady(move, readyKey)
+
+	b.heldBytes += int64(len(value))
+	b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: readyKey, value: value, isNew: true})
+	return nil
+}
+
+// reindexAsReady updates the tables Holds, Times and IDs for a delayed message that moves to readyKey.
+func (b *batch) reindexAsReady(move queue.LaneMove, readyKey []byte) {
+	delayed := queue.Row{ID: move.ID, Queue: move.Queue, Due: move.Due}
 	if move.Holds { // it was a retry that blocked its ordered group
 		b.del(schema.Holds, b.idKey(&delayed))
 	}
@@ -368,8 +396,4 @@ func (b *batch) moveToReadyLane(move queue.LaneMove) error {
 	} else {
 		b.del(schema.IDs, idKey)
 	}
-
-	b.heldBytes += int64(len(value))
-	b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: readyKey, value: value, isNew: true})
-	return nil
 }

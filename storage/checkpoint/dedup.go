@@ -107,29 +107,13 @@ type dedupSweep struct {
 // filterBytes is the approximate limit for all filters together, and now is in Unix ms. The caller must hold the writer
 // lock (see File).
 func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
-	filters := &f.dedup
 	sweep := dedupSweep{
 		now:        now,
 		maxWords:   int(filterBytes / 8 / shardCount),
 		maxDeletes: min(dedupSweepDeletes, int(f.maxBytes/dedupRowBytes)),
 	}
 
-	// Visit each shard at most once, starting where the previous call stopped.
-	var sweptShards []int
-	var sweepErr error // the first one; the other shards are still swept
-	for range filters.shards {
-		more = sweep.rowsRead >= dedupSweepReads || len(sweep.expired) == sweep.maxDeletes
-		if more {
-			break
-		}
-		i := filters.next
-		filters.next = (i + 1) % shardCount
-		if filters.shards[i].needsSweep(now) {
-			sweptShards = append(sweptShards, i)
-			err := f.sweepShard(&sweep, i)
-			sweepErr = cmp.Or(sweepErr, err)
-		}
-	}
+	sweptShards, more, sweepErr := f.sweepDueShards(&sweep)
 
 	// Release the mapped pages that this sweep, or the lookups since the last one, have touched.
 	wasRead := f.lookupMappedPages.Swap(false)
@@ -139,19 +123,56 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 
 	deleteErr := f.deleteDedup(sweep.expired)
 	if err := cmp.Or(deleteErr, sweepErr); err != nil {
-		filters.retryLater(sweptShards, now)
+		f.dedup.retryLater(sweptShards, now)
 		return false, f.skipCorrupt(err)
 	}
 	return more, nil
+}
+
+// sweepDueShards sweeps the shards that need it, each at most once, starting where the previous call stopped. more
+// reports that s reached its bounds first. An error does not keep the other shards from being swept.
+func (f *File) sweepDueShards(s *dedupSweep) (swept []int, more bool, firstErr error) {
+	for range f.dedup.shards {
+		if s.rowsRead >= dedupSweepReads || len(s.expired) == s.maxDeletes {
+			return swept, true, firstErr
+		}
+
+		i := f.dedup.next
+		f.dedup.next = (i + 1) % shardCount
+		if f.dedup.shards[i].needsSweep(s.now) {
+			swept = append(swept, i)
+			err := f.sweepShard(s, i)
+			firstErr = cmp.Or(firstErr, err)
+		}
+	}
+	return swept, false, firstErr
 }
 
 // sweepShard reads the dedup IDs of shard i, which is one range of their hashes. It rebuilds the shard's Bloom filter
 // from the unexpired ones, and adds the others to s.expired for the caller to delete. If they do not all fit, the shard
 // will be swept again. The caller must hold the writer lock (see File).
 func (f *File) sweepShard(s *dedupSweep, i int) error {
+	allExpiredFit, err := f.scanShard(s, i)
+	if err != nil {
+		return err
+	}
+
+	shard := newShard(len(s.live), s.maxWords, s.now)
+	for _, r := range s.live {
+		shard.add(r)
+	}
+	if !allExpiredFit {
+		shard.room = 0 // a full shard is due for a sweep
+	}
+	f.dedup.replace(i, shard)
+	return nil
+}
+
+// scanShard sets s.live to the unexpired IDs of shard i, and adds as many of the others to s.expired as fit.
+func (f *File) scanShard(s *dedupSweep, i int) (allExpiredFit bool, err error) {
 	s.live = s.live[:0]
-	allExpiredFit := true
-	err := f.View(func(v *tree.View) error {
+	allExpiredFit = true
+	err = f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.DedupHashes, shardStart(i), shardStart(i+1), func(key, value []byte) error {
 			s.rowsRead++
 			r, err := schema.DecodeDedupHash(key, value)
@@ -170,19 +191,7 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 			return nil
 		}, f.logCorrupt)
 	})
-	if err != nil {
-		return err
-	}
-
-	shard := newShard(len(s.live), s.maxWords, s.now)
-	for _, r := range s.live {
-		shard.add(r)
-	}
-	if !allExpiredFit {
-		shard.room = 0 // a full shard is due for a sweep
-	}
-	f.dedup.replace(i, shard)
-	return nil
+	return allExpiredFit, err
 }
 
 // deleteDedup deletes the rows of these hashes. The caller must hold the writer lock (see File).

@@ -12,10 +12,26 @@ import (
 // Each call is one transaction, so a crash leaves every ID in one of the two tables. now is in Unix ms. The tree
 // must be in format 3, and the caller must hold the writer lock (see File).
 func (f *File) MigrateDedup(now int64) (left uint64, err error) {
-	// Read and convert the first rows of the old table.
-	var total uint64
-	var oldKeys [][]byte
-	var newRows []schema.DedupHashRow
+	oldKeys, newRows, total, err := f.readOldDedup(now)
+	if err != nil {
+		return 0, err
+	}
+	if len(oldKeys) == 0 {
+		return 0, nil
+	}
+
+	if err := f.replaceOldDedup(oldKeys, newRows); err != nil {
+		return 0, err
+	}
+
+	f.merge(len(newRows) * dedupRowBytes)
+	left = total - uint64(len(oldKeys))
+	f.log.Info("migrating dedup IDs to data format 3", "migrated", len(oldKeys), "remaining", left)
+	return left, nil
+}
+
+// readOldDedup returns the first keys of the table Dedup, the rows that replace them, and the table's number of rows.
+func (f *File) readOldDedup(now int64) (oldKeys [][]byte, newRows []schema.DedupHashRow, total uint64, err error) {
 	err = f.View(func(v *tree.View) (err error) {
 		if total, err = v.Count(schema.Dedup, nil); err != nil {
 			return err
@@ -30,15 +46,13 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 		newRows, err = f.convertDedup(v, oldKeys, now)
 		return err
 	})
-	if err != nil {
-		return 0, err
-	}
-	if len(oldKeys) == 0 {
-		return 0, nil
-	}
+	return oldKeys, newRows, total, err
+}
 
-	// Replace them by the new rows. Pack makes the tree store those in sorted runs, which f.merge then combines.
-	err = f.Update(func(tx *tree.Tx) error {
+// replaceOldDedup deletes oldKeys from the table Dedup and writes newRows, in one transaction.
+func (f *File) replaceOldDedup(oldKeys [][]byte, newRows []schema.DedupHashRow) error {
+	return f.Update(func(tx *tree.Tx) error {
+		// Pack makes the tree store the new rows in sorted runs, which f.merge later combines.
 		if err := tx.Pack(); err != nil {
 			return err
 		}
@@ -49,14 +63,6 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 		}
 		return f.putDedup(tx, newRows)
 	})
-	if err != nil {
-		return 0, err
-	}
-
-	f.merge(len(newRows) * dedupRowBytes)
-	left = total - uint64(len(oldKeys))
-	f.log.Info("migrating dedup IDs to data format 3", "migrated", len(oldKeys), "remaining", left)
-	return left, nil
 }
 
 // firstDedupKeys returns as many keys of the table Dedup as can be deleted with about maxBytes of writes.
@@ -96,8 +102,12 @@ func (f *File) convertDedup(v *tree.View, keys [][]byte, now int64) ([]schema.De
 		}
 	}
 
-	// An ID that was renewed in format 3 already has a row in DedupHashes, whose later end must not be overwritten.
-	rows = sortDedup(rows)
+	return f.dropRenewedDedup(v, sortDedup(rows))
+}
+
+// dropRenewedDedup removes from rows, in place, the IDs that were renewed in format 3. These already have a row in
+// DedupHashes, whose later end must not be overwritten.
+func (f *File) dropRenewedDedup(v *tree.View, rows []schema.DedupHashRow) ([]schema.DedupHashRow, error) {
 	latest := rows[:0]
 	for _, r := range rows {
 		storedUntil, err := f.dedupUntil(v, r.Hash)

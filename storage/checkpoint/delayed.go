@@ -22,50 +22,59 @@ type DelayedRange struct {
 // ReadDelayed reads a page of a queue's delayed messages in due order, within the limits of r. It skips purged and
 // corrupt ones. next is where the following page begins, or queue.TimesEnd if there is none.
 func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey, err error) {
-	next = queue.TimesEnd
-
-	// chargeRow deducts a live or deleted row from r.ReadBytes, or ends the page before that row.
-	chargeRow := func(key []byte, size int) error {
-		due, id, err := schema.DecodeMessageKey(key)
-		if err != nil {
-			return f.corruptError("message row", err)
-		}
-		pageFull := len(rows) == r.Rows || r.Bytes <= 0 || r.ReadBytes <= 0
-		if pageFull || int64(due) > r.Horizon {
-			next = queue.TimeKey{At: int64(due), ID: id}
-			return tree.ErrStop
-		}
-		r.ReadBytes -= int64(skipOverhead + size)
-		return nil
-	}
-
-	collectRow := func(key, value []byte) error {
-		if err := chargeRow(key, len(value)); err != nil {
-			return err
-		}
-		row, err := schema.DecodeMessage(key, value)
-		if err != nil {
-			return f.corruptError("message row", err)
-		}
-		if row.Stamp() <= r.PurgedID {
-			return nil
-		}
-
-		hasSmallBody := len(row.Body) < smallBody && !row.Apart
-		if r.Bodies && hasSmallBody {
-			row.Body = append([]byte{}, row.Body...)
-		} else {
-			row.Body = nil
-		}
-		r.Bytes -= int64(len(row.Body)) + row.More.Bytes()
-		rows = append(rows, row)
-		return nil
-	}
+	page := delayedPage{file: f, limits: r, next: queue.TimesEnd}
 
 	from := schema.MessageKey(r.Queue, queue.LaneDelayed, uint64(r.From.At), r.From.ID)
 	to := schema.LaneGroup(r.Queue, queue.LaneDelayed+1)
 	err = f.View(func(v *tree.View) error {
-		return v.ScanWithDeleted(schema.Messages, from, to, collectRow, chargeRow, f.logCorrupt)
+		return v.ScanWithDeleted(schema.Messages, from, to, page.collectRow, page.chargeRow, f.logCorrupt)
 	})
-	return rows, next, err
+	return page.rows, page.next, err
+}
+
+// delayedPage is the state of one ReadDelayed.
+type delayedPage struct {
+	file   *File
+	limits DelayedRange // Bytes and ReadBytes count down
+	rows   []queue.Row
+	next   queue.TimeKey
+}
+
+// chargeRow deducts a live or deleted row from p.limits.ReadBytes, or ends the page before that row.
+func (p *delayedPage) chargeRow(key []byte, size int) error {
+	due, id, err := schema.DecodeMessageKey(key)
+	if err != nil {
+		return p.file.corruptError("message row", err)
+	}
+	pageFull := len(p.rows) == p.limits.Rows || p.limits.Bytes <= 0 || p.limits.ReadBytes <= 0
+	if pageFull || int64(due) > p.limits.Horizon {
+		p.next = queue.TimeKey{At: int64(due), ID: id}
+		return tree.ErrStop
+	}
+	p.limits.ReadBytes -= int64(skipOverhead + size)
+	return nil
+}
+
+// collectRow adds a live row to the page, unless it is purged or the page ends before it.
+func (p *delayedPage) collectRow(key, value []byte) error {
+	if err := p.chargeRow(key, len(value)); err != nil {
+		return err
+	}
+	row, err := schema.DecodeMessage(key, value)
+	if err != nil {
+		return p.file.corruptError("message row", err)
+	}
+	if row.Stamp() <= p.limits.PurgedID {
+		return nil
+	}
+
+	hasSmallBody := len(row.Body) < smallBody && !row.Apart
+	if p.limits.Bodies && hasSmallBody {
+		row.Body = append([]byte{}, row.Body...)
+	} else {
+		row.Body = nil
+	}
+	p.limits.Bytes -= int64(len(row.Body)) + row.More.Bytes()
+	p.rows = append(p.rows, row)
+	return nil
 }
