@@ -47,11 +47,7 @@ func (c *Session) rewindSchedules(now time.Time) error {
 		}
 
 		planned := timeOf(schedule.Next)
-
-		// latest is the furthest run that another node with a good clock could have planned. Each of the two clocks may
-		// be off by the tolerance.
-		latest := spec.Next(now.Add(2 * wallclock.Tolerance))
-		if latest.IsZero() || !planned.After(latest) {
+		if !plannedByFastClock(spec, planned, now) {
 			continue
 		}
 		if !spec.TooFar(planned, now) {
@@ -59,22 +55,38 @@ func (c *Session) rewindSchedules(now time.Time) error {
 			continue
 		}
 
-		rewound := *schedule
-		rewound.Next = msOf(spec.Next(now))
-		stored, err := c.replaceSchedule(schedule.Name, schedule, &rewound)
-		if err != nil {
+		if err := c.rewindScheduleTo(schedule, spec.Next(now)); err != nil {
 			return err
 		}
-		if !stored {
-			return errScheduleChanged
-		}
-		c.s.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
-			"schedule", schedule.Name, "planned", planned, "next", timeOf(rewound.Next))
 	}
 
 	for _, job := range waiting { // last, so that retries do not repeat the warnings
 		c.s.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
 			"schedule", job.Name, "next", timeOf(job.Next))
 	}
+	return nil
+}
+
+// plannedByFastClock reports whether planned is later than any run that a node with a good clock could have planned.
+func plannedByFastClock(spec cron.Spec, planned, now time.Time) bool {
+	latest := spec.Next(now.Add(2 * wallclock.Tolerance)) // that node's clock and ours may each be off
+	return !latest.IsZero() && planned.After(latest)
+}
+
+// rewindScheduleTo moves the next run of a recurring job back to next, and warns about it.
+func (c *Session) rewindScheduleTo(schedule *queue.Schedule, next time.Time) error {
+	planned := timeOf(schedule.Next)
+	rewound := *schedule
+	rewound.Next = msOf(next)
+	stored, err := c.replaceSchedule(schedule.Name, schedule, &rewound)
+	if err != nil {
+		return err
+	}
+	if !stored {
+		return errScheduleChanged
+	}
+
+	c.s.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
+		"schedule", schedule.Name, "planned", planned, "next", timeOf(rewound.Next))
 	return nil
 }

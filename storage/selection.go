@@ -292,21 +292,12 @@ func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err error) {
 	var from uint64
 	for {
-		r := sel.reservedQuery(from, moveStep)
-		r.maxBytes = pageBytes
-		r.maxBody = sel.beginSearch(Reserved) // 0 unless a preview still needs samples
-		r.loadBodies = r.loadBodies || r.maxBody > 0
+		r := sel.beginReservedSearch(from)
 
 		// Account for what the search has found, even if it then failed.
 		found, searchErr := s.searchReserved([]byte(sel.queue), r)
 		n += int64(len(found.messages))
-		for i := range found.messages {
-			reserved := &found.messages[i]
-			sel.tally.add(reserved.row.ID)
-			if sel.preview != nil {
-				sel.preview.add(Reserved, &reserved.row, func() Holder { return reserved.holder })
-			}
-		}
+		sel.tallyReserved(found.messages)
 		s.countUnread(sel, Reserved)
 		sel.preview.endSearch(found.searched)
 
@@ -322,11 +313,73 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 	}
 }
 
+// beginReservedSearch begins the batch of a count that starts at the receipt from, and returns its query.
+func (sel *selection) beginReservedSearch(from uint64) reservedQuery {
+	r := sel.reservedQuery(from, moveStep)
+	r.maxBytes = pageBytes
+	r.maxBody = sel.beginSearch(Reserved) // 0 unless a preview still needs samples
+	r.loadBodies = r.loadBodies || r.maxBody > 0
+	return r
+}
+
+// tallyReserved adds messages to sel's tally of job classes and to its preview, if it has those.
+func (sel *selection) tallyReserved(messages []reservedMessage) {
+	for i := range messages {
+		reserved := &messages[i]
+		sel.tally.add(reserved.row.ID)
+		if sel.preview != nil {
+			sel.preview.add(Reserved, &reserved.row, func() Holder { return reserved.holder })
+		}
+	}
+}
+
 // countRows counts the messages that sel selects among the tree's rows for queue number num. It also adds them to sel's
 // list of IDs, its tally of job classes and its preview, if it has those.
 func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n int64, err error) {
-	dueBefore := int64(math.MaxInt64) // rows that are due at or after this time have been counted already
-	countRow := func(state MessageState, row *queue.Row) {
+	if sel.spansStates() && sel.state == Ready {
+		return s.countDelayedAndReady(ctx, sel, num)
+	}
+	return s.countLane(ctx, sel, sel.laneRange(num, checkpoint.Place{}, s.Now()), anyDueTime)
+}
+
+// countDelayedAndReady is countRows for both lanes of waiting messages. A delayed message that comes due meanwhile
+// shows up again in the ready lane, where countLane leaves it out.
+func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, num uint32) (int64, error) {
+	now := s.Now()
+	delayed, err := s.countLane(ctx, sel, sel.delayedLaneRange(num, now), anyDueTime)
+	if err != nil {
+		return delayed, err
+	}
+
+	dueBefore := anyDueTime
+	if !sel.filter.Live {
+		dueBefore = now.UnixMilli() + 1
+
+		// Messages that came due since the last checkpoint may be uncounted. Move them to the ready lane.
+		if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
+			return 0, err
+		}
+	}
+
+	ready, err := s.countLane(ctx, sel, sel.laneRange(num, checkpoint.Place{}, s.Now()), dueBefore)
+	return delayed + ready, err
+}
+
+// delayedLaneRange is laneRange for counting the delayed part of a selection that spans states.
+func (sel *selection) delayedLaneRange(num uint32, now time.Time) checkpoint.LaneRange {
+	delayed := *sel
+	delayed.state = Delayed
+	delayed.includeOverdue = sel.includeOverdue || sel.listing != nil // the list prevents counting them twice
+	return delayed.laneRange(num, checkpoint.Place{}, now)
+}
+
+// anyDueTime makes countLane count rows whenever they are due.
+const anyDueTime int64 = math.MaxInt64
+
+// countLane is countRows for the range r. It leaves out the rows that are counted already: those in sel's list of IDs
+// or, without a list, those due at or after dueBefore.
+func (s *Store) countLane(ctx context.Context, sel *selection, r checkpoint.LaneRange, dueBefore int64) (n int64, err error) {
+	err = s.scan(ctx, sel, r, func(row *queue.Row) {
 		countedAsDelayed := sel.listing.has(row.ID) || (sel.listing == nil && row.Due >= dueBefore)
 		if countedAsDelayed {
 			return
@@ -335,34 +388,8 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n in
 		sel.addToListing(row.ID)
 		sel.skipped.remove(row.ID)
 		sel.tally.add(row.ID)
-		s.previewRowLocked(sel, state, row)
-	}
-	countLane := func(part *selection, now time.Time) error {
-		r := part.laneRange(num, checkpoint.Place{}, now)
-		return s.scan(ctx, sel, r, func(row *queue.Row) { countRow(stateOf(r.Lane), row) })
-	}
-
-	// Count the delayed lane first. A message that comes due meanwhile shows up again in the ready lane, where the list
-	// of IDs, or else dueBefore, keeps it from being counted twice.
-	if sel.spansStates() && sel.state == Ready {
-		now := s.Now()
-		delayed := *sel
-		delayed.state = Delayed
-		delayed.includeOverdue = sel.includeOverdue || sel.listing != nil // the list prevents counting them twice
-		if err := countLane(&delayed, now); err != nil {
-			return n, err
-		}
-		if !sel.filter.Live {
-			dueBefore = now.UnixMilli() + 1
-
-			// Messages that came due since the last checkpoint may be uncounted. Move them to the ready lane.
-			if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
-				return 0, err
-			}
-		}
-	}
-
-	err = countLane(sel, s.Now())
+		s.previewRowLocked(sel, stateOf(r.Lane), row)
+	})
 	return n, err
 }
 
@@ -461,25 +488,8 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 		return err
 	}
 
-	// Poll until the timekeeper has made all of them ready in the index.
-	sel.state = Delayed
-	sel.includeOverdue = true
-	r := sel.laneRange(num, checkpoint.Place{}, s.Now())
-	r.Until = uint64(s.Now().UnixMilli())
-	for {
-		s.mu.Lock()
-		refused := s.checkAcceptsChangesLocked()
-		s.mu.Unlock()
-
-		stillDelayed := false
-		scanErr := s.scan(ctx, &sel, r, func(*queue.Row) { stillDelayed = true })
-		if err := cmp.Or(refused, scanErr); err != nil {
-			return err
-		}
-		if !stillDelayed {
-			break
-		}
-		time.Sleep(50 * time.Millisecond) // the timekeeper is behind
+	if err := s.awaitDueInIndex(ctx, sel, num); err != nil {
+		return err
 	}
 
 	// Move their rows in the tree.
@@ -491,4 +501,28 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 	const noNewRecords = 0
 	_, err = s.checkpointer.checkpointBatch(noNewRecords)
 	return err
+}
+
+// awaitDueInIndex polls until the timekeeper has made the selected messages of queue num ready that are due by now.
+func (s *Store) awaitDueInIndex(ctx context.Context, sel selection, num uint32) error {
+	sel.state = Delayed
+	sel.includeOverdue = true
+	r := sel.laneRange(num, checkpoint.Place{}, s.Now())
+	r.Until = uint64(s.Now().UnixMilli())
+
+	for {
+		s.mu.Lock()
+		refused := s.checkAcceptsChangesLocked()
+		s.mu.Unlock()
+
+		stillDelayed := false
+		scanErr := s.scan(ctx, &sel, r, func(*queue.Row) { stillDelayed = true })
+		if err := cmp.Or(refused, scanErr); err != nil {
+			return err
+		}
+		if !stillDelayed {
+			return nil
+		}
+		time.Sleep(50 * time.Millisecond) // the timekeeper is behind
+	}
 }

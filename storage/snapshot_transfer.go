@@ -50,6 +50,11 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 		return "", err
 	}
 
+	return s.createOutgoingSnapshot(name, corrupt, progressWhileOpen)
+}
+
+// createOutgoingSnapshot writes a snapshot to a new file in outgoing/, which it removes again after a failure.
+func (s *Store) createOutgoingSnapshot(slave string, corrupt bool, progress func(done, total int64) error) (path string, err error) {
 	dir := folder.OutgoingPath(s.dir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
@@ -59,7 +64,7 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 		return "", err
 	}
 
-	writeErr := s.writeSendableSnapshot(f, name, corrupt, progressWhileOpen)
+	writeErr := s.writeSendableSnapshot(f, slave, corrupt, progress)
 	closeErr := f.Close()
 	if err := errors.Join(writeErr, closeErr); err != nil {
 		removeErr := os.Remove(f.Name())
@@ -87,6 +92,26 @@ func (s *Store) writeSendableSnapshot(f *os.File, slave string, corrupt bool, pr
 // writeSnapshot writes a copy of the tree to f, and retains the log after it for the named slave, if any. The copy is
 // consistent without the log, because the slave may be backed up or promoted before it gets another record.
 func (s *Store) writeSnapshot(f *os.File, slave string, progress func(done, total int64) error) error {
+	// Bring the tree nearly up to date first, because viewStandalone blocks other checkpoints while it does the rest.
+	if err := s.catchUpForSnapshot(progress); err != nil {
+		return err
+	}
+
+	return s.checkpointer.viewStandalone(func(v *tree.View, lsn uint64) error {
+		// Do not start a copy that cannot fit, because the attempt would take the space that acks need.
+		if free, _, err := folder.Space(s.dir); err == nil && free < v.Size() {
+			return fmt.Errorf("it needs %d MiB: %w", v.Size()>>20+1, syscall.ENOSPC)
+		}
+		if slave != "" {
+			s.retention.Retain(slave, lsn)
+		}
+
+		return s.writeViewPaced(f, v, progress)
+	})
+}
+
+// catchUpForSnapshot brings the tree up to the log's current end, and calls progress after each batch.
+func (s *Store) catchUpForSnapshot(progress func(done, total int64) error) error {
 	// Do not flush in a cluster, where staged records may be waiting for the very follower that needs this snapshot.
 	if s.opts.Consensus == nil {
 		if err := s.flush(); err != nil {
@@ -94,7 +119,6 @@ func (s *Store) writeSnapshot(f *os.File, slave string, progress func(done, tota
 		}
 	}
 
-	// Bring the tree nearly up to date first, because viewStandalone blocks other checkpoints while it does the rest.
 	cp := s.checkpointer
 	end := s.AppliedLSN()
 	for cp.treeLSN() < end {
@@ -105,23 +129,17 @@ func (s *Store) writeSnapshot(f *os.File, slave string, progress func(done, tota
 			return err
 		}
 	}
+	return nil
+}
 
-	return cp.viewStandalone(func(v *tree.View, lsn uint64) error {
-		// Do not start a copy that cannot fit, because the attempt would take the space that acks need.
-		if free, _, err := folder.Space(s.dir); err == nil && free < v.Size() {
-			return fmt.Errorf("it needs %d MiB: %w", v.Size()>>20+1, syscall.ENOSPC)
-		}
-		if slave != "" {
-			s.retention.Retain(slave, lsn)
-		}
-
-		paced := &pacedFile{f: f, pace: s.NewPacer(), since: time.Now(), total: v.Size(), progress: progress}
-		w := bufio.NewWriterSize(paced, snapshotChunkBytes)
-		if _, err := v.WriteTo(w); err != nil {
-			return err
-		}
-		return w.Flush()
-	})
+// writeViewPaced writes v to f in chunks, and yields to clients between them.
+func (s *Store) writeViewPaced(f *os.File, v *tree.View, progress func(done, total int64) error) error {
+	paced := &pacedFile{f: f, pace: s.NewPacer(), since: time.Now(), total: v.Size(), progress: progress}
+	w := bufio.NewWriterSize(paced, snapshotChunkBytes)
+	if _, err := v.WriteTo(w); err != nil {
+		return err
+	}
+	return w.Flush()
 }
 
 // verifyTree reports whether the tree is corrupt. A receiver would reject a plain copy of it as corrupted in transit.

@@ -43,6 +43,11 @@ func (c *Session) throttle() {
 		return
 	}
 
+	c.sleepThrottled(delay, freed)
+}
+
+// sleepThrottled waits for delay or until freed is closed, and counts the session as throttled meanwhile.
+func (c *Session) sleepThrottled(delay time.Duration, freed <-chan struct{}) {
 	a := c.s.admission
 	a.throttleDelays.Add(1)
 	a.throttled.Add(1)
