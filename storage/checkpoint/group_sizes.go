@@ -150,39 +150,43 @@ func (g *groupCounter) countGroup(hash uint64, lastSampledKey []byte, budget int
 // which it stopped is marked as Partial.
 func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 	maxSpent := g.spent + budget
+
+	// Scan the gap before each group that is already counted, and then the rest of the lane.
 	from := groupStart(g.Queue, queue.FirstGroupHash)
-	var current *GroupSize // the group that the scan has reached
-	sizeOf := func(hash uint64) *GroupSize {
-		current = g.sizes[hash]
-		if current == nil {
-			current = new(GroupSize)
-			g.sizes[hash] = current
-			g.spent += countedGroupCost
-		}
-		return current
-	}
-
-	// Scan the gaps between the groups that are already counted.
-	const endOfLane = 0 // no group has this hash, so it stands for the end of the queue's ready messages
-	gapEnds := slices.Sorted(maps.Keys(g.sizes))
-	gapEnds = append(gapEnds, endOfLane)
-	for _, countedHash := range gapEnds {
-		to := groupStart(g.Queue, countedHash)
-		if countedHash == endOfLane {
-			to = schema.LaneGroup(g.Queue, queue.LaneReady+1)
-		}
-
-		current = nil
-		reachedEnd, err := g.scan(from, to, maxSpent, sizeOf)
+	for _, countedHash := range slices.Sorted(maps.Keys(g.sizes)) {
+		reachedEnd, err := g.countGap(from, groupStart(g.Queue, countedHash), maxSpent)
 		if err != nil || !reachedEnd {
-			if current != nil {
-				current.Partial = true
-			}
 			return false, err
 		}
 		from = groupStart(g.Queue, countedHash+1)
 	}
-	return true, nil
+	return g.countGap(from, schema.LaneGroup(g.Queue, queue.LaneReady+1), maxSpent)
+}
+
+// countGap adds the groups with keys in [from, to) to g.sizes, and marks the last as Partial if it stops early.
+func (g *groupCounter) countGap(from, to []byte, maxSpent int64) (complete bool, err error) {
+	var current *GroupSize // the group that the scan has reached
+	reachedEnd, err := g.scan(from, to, maxSpent, func(hash uint64) *GroupSize {
+		current = g.findOrAddSize(hash)
+		return current
+	})
+
+	complete = err == nil && reachedEnd
+	if !complete && current != nil {
+		current.Partial = true
+	}
+	return complete, err
+}
+
+// findOrAddSize returns a group's entry in g.sizes, and charges a new one to the budget.
+func (g *groupCounter) findOrAddSize(hash uint64) *GroupSize {
+	size := g.sizes[hash]
+	if size == nil {
+		size = new(GroupSize)
+		g.sizes[hash] = size
+		g.spent += countedGroupCost
+	}
+	return size
 }
 
 // scan counts the ready messages with keys in [from, to), each in the GroupSize that sizeOf returns for its message

@@ -66,9 +66,7 @@ func groupStart(q uint32, hash uint64) []byte {
 // ends the read of this group, collectRow sets rows.Next to where the next read resumes.
 func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key, value []byte, size int) error {
 	deleted := value == nil
-	outOfBytes := len(rows.Rows) > 0 && g.budget.Bytes <= 0 // a group's first row is always read
-	full := len(rows.Rows) == g.read.Each || outOfBytes
-	if full && !deleted {
+	if !deleted && g.hasEnough(rows) {
 		rows.Next = at
 		return nil
 	}
@@ -94,13 +92,24 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key
 		return nil
 	}
 
-	if err := g.file.attachBody(g.view, &row); err != nil {
+	return g.appendWithBody(rows, &row)
+}
+
+// appendWithBody appends a copy of the message to rows and charges it to the budget, unless its body is corrupt.
+func (g *groupReader) appendWithBody(rows *queue.GroupRows, row *queue.Row) error {
+	if err := g.file.attachBody(g.view, row); err != nil {
 		return g.file.skipCorrupt(err)
 	}
 	g.budget.Rows--
-	copied := g.budget.copyAndCharge(row)
+	copied := g.budget.copyAndCharge(*row)
 	rows.Rows = append(rows.Rows, copied)
 	return nil
+}
+
+// hasEnough reports whether a group has reached the limit on rows or bytes.
+func (g *groupReader) hasEnough(rows *queue.GroupRows) bool {
+	outOfBytes := len(rows.Rows) > 0 && g.budget.Bytes <= 0 // a group's first row is always read
+	return len(rows.Rows) == g.read.Each || outOfBytes
 }
 
 // chargeSkippedRow ends the read of a group once the budget for skipped rows is spent. That bounds the time taken by a
@@ -129,23 +138,26 @@ func (g *groupReader) refill() error {
 			break
 		}
 
-		// Messages are sorted by their group's hash, so this group ends where hash+1 begins.
-		rows := &g.read.Groups[i]
-		hash, _ := queue.SplitOrder(rows.From.Order)
-		err := g.scan(rows.From, hash+1, func(at queue.ReadyPlace, key, value []byte, size int) error {
-			if err := g.collectRow(rows, at, key, value, size); err != nil {
-				return err
-			}
-			if hitLimit(rows) {
-				return tree.ErrStop
-			}
-			return nil
-		})
-		if err != nil {
+		if err := g.refillGroup(&g.read.Groups[i]); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// refillGroup reads one group's messages into rows, from rows.From to the group's end or a limit.
+func (g *groupReader) refillGroup(rows *queue.GroupRows) error {
+	// Messages are sorted by their group's hash, so this group ends where hash+1 begins.
+	hash, _ := queue.SplitOrder(rows.From.Order)
+	return g.scan(rows.From, hash+1, func(at queue.ReadyPlace, key, value []byte, size int) error {
+		if err := g.collectRow(rows, at, key, value, size); err != nil {
+			return err
+		}
+		if hitLimit(rows) {
+			return tree.ErrStop
+		}
+		return nil
+	})
 }
 
 // longNeighbors is how many groups after a long one a sweep assumes to be long too, and seeks past at once.

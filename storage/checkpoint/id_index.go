@@ -25,11 +25,7 @@ type idRow struct {
 // after a repair, and in a tree from an older release. If IndexIDs is interrupted, the next call starts over. progress
 // is called after each batch of rows, with the number of messages so far. Call it during recovery, before f is shared.
 func (f *File) IndexIDs(progress func(done int64)) error {
-	complete := false
-	err := f.View(func(v *tree.View) (err error) {
-		_, complete, err = v.Get(schema.Meta, schema.IDsKey)
-		return err
-	})
+	complete, err := f.hasCompleteIDIndex()
 	if err != nil {
 		return err
 	}
@@ -37,7 +33,6 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 		return nil
 	}
 
-	// Read and sort the messages in large chunks, and write each chunk in as many transactions as it takes.
 	var rows []idRow
 	var indexed int64
 	from := []byte{} // the first key of the next chunk, or nil after the last chunk
@@ -45,23 +40,38 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 		if rows, from, err = f.readSortedIDRows(rows[:0], from); err != nil {
 			return err
 		}
-
-		unwritten := rows
-		for len(unwritten) > 0 {
-			n, err := f.putIDRows(unwritten)
-			if err != nil {
-				return err
-			}
-			unwritten = unwritten[n:]
-			indexed += int64(n)
-			f.merge(n * writeOverhead)
-			f.DropPages() // keeps the resident memory small
-			progress(indexed)
+		if indexed, err = f.writeIDChunk(rows, indexed, progress); err != nil {
+			return err
 		}
 	}
 
 	// Mark the table as complete.
 	return f.Update(func(tx *tree.Tx) error { return tx.Put(schema.Meta, schema.IDsKey, nil) })
+}
+
+// hasCompleteIDIndex reports whether the table IDs is marked as complete.
+func (f *File) hasCompleteIDIndex() (complete bool, err error) {
+	err = f.View(func(v *tree.View) (err error) {
+		_, complete, err = v.Get(schema.Meta, schema.IDsKey)
+		return err
+	})
+	return complete, err
+}
+
+// writeIDChunk writes rows in as many transactions as it takes, and returns indexed plus the number written.
+func (f *File) writeIDChunk(rows []idRow, indexed int64, progress func(done int64)) (int64, error) {
+	for len(rows) > 0 {
+		n, err := f.putIDRows(rows)
+		if err != nil {
+			return indexed, err
+		}
+		rows = rows[n:]
+		indexed += int64(n)
+		f.merge(n * writeOverhead)
+		f.DropPages() // keeps the resident memory small
+		progress(indexed)
+	}
+	return indexed, nil
 }
 
 // readSortedIDRows fills the empty slice rows with a large chunk of messages, starting at the key from, and sorts them

@@ -97,16 +97,7 @@ func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 	}
 
 	return func(at Place) (Place, bool) {
-		// In the ready lane, try the next wanted ID at this priority, or else the lowest one at the next priority.
-		var guess Place
-		hasGuess := r.Lane == queue.LaneReady && len(ids) > 0
-		if hasGuess {
-			if i, _ := slices.BinarySearch(ids, at.ID); i < len(ids) {
-				guess = Place{at.Order, ids[i]}
-			} else {
-				guess = Place{at.Order + 1, ids[0]}
-			}
-		}
+		guess, hasGuess := nextUnindexedPlace(r.Lane, ids, at)
 
 		// Return the guess or the next exact place, whichever comes first.
 		i, _ := slices.BinarySearchFunc(exactPlaces, at, comparePlaces)
@@ -118,6 +109,20 @@ func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 		}
 		return exactPlaces[i], true
 	}, nil
+}
+
+// nextUnindexedPlace returns the first place, not before at, that one of the sorted ids may have without a row in the
+// table IDs, which only ready messages can lack.
+func nextUnindexedPlace(lane queue.TreeLane, ids []uint64, at Place) (next Place, ok bool) {
+	if lane != queue.LaneReady || len(ids) == 0 {
+		return Place{}, false
+	}
+
+	// Try the next wanted ID at this priority, or else the lowest one at the next priority.
+	if i, _ := slices.BinarySearch(ids, at.ID); i < len(ids) {
+		return Place{at.Order, ids[i]}, true
+	}
+	return Place{at.Order + 1, ids[0]}, true
 }
 
 // indexedPlaces returns the sorted places that the table IDs has for these messages in the queue and lane of r.

@@ -31,32 +31,41 @@ func (b *batch) beginLeases() error {
 	return err
 }
 
-// applyToLeases notes in the batch the lease that op stores or ends, if any. The row leaseClockID is no lease: it keeps
-// the latest value of the clock on which the deadlines are measured.
+// applyToLeases notes in the batch the lease that op stores or ends, if any.
 func (b *batch) applyToLeases(op *queue.Op) error {
-	rows := b.leases.rows
 	switch {
 	case op.Kind == queue.KindLease:
 		l, err := queue.DecodeLease(op.ID, op.Value)
 		if err != nil {
 			return err
 		}
-		rows[op.ID] = bytes.Clone(op.Value)
-		rows[leaseClockID] = queue.AppendLease(rows[leaseClockID][:0], &queue.Lease{Clock: l.Clock})
+		b.leases.rows[op.ID] = bytes.Clone(op.Value)
+		b.leases.setClock(l.Clock)
 	case op.Kind == queue.KindLeaseClock: // op.ID is the clock's value
-		rows[leaseClockID] = queue.AppendLease(rows[leaseClockID][:0], &queue.Lease{Clock: int64(op.ID)})
+		b.leases.setClock(int64(op.ID))
 	case op.Kind.EndsLease():
-		// Most messages have no stored lease, so look in the tree only if it can have one.
-		delete(rows, op.ID)
-		mayPredateBatch := op.ID < b.firstNewID || op.Kind == queue.KindLeaseEnd
-		if b.leases.stored && mayPredateBatch {
-			_, inTree, _ := b.tx.Get(schema.Leases, schema.LeaseKey(op.ID))
-			if inTree {
-				rows[op.ID] = nil // deletes the stored row, even a corrupt one
-			}
-		}
+		b.endLease(op)
 	}
 	return nil
+}
+
+// setClock replaces the row leaseClockID, which keeps the latest value of the clock on which deadlines are measured.
+func (c *leaseChanges) setClock(clock int64) {
+	c.rows[leaseClockID] = queue.AppendLease(c.rows[leaseClockID][:0], &queue.Lease{Clock: clock})
+}
+
+// endLease drops the lease of op's message, whether it is in the batch or in the tree.
+func (b *batch) endLease(op *queue.Op) {
+	delete(b.leases.rows, op.ID)
+
+	// Most messages have no stored lease, so look in the tree only if it can have one.
+	mayPredateBatch := op.ID < b.firstNewID || op.Kind == queue.KindLeaseEnd
+	if !b.leases.stored || !mayPredateBatch {
+		return
+	}
+	if _, inTree, _ := b.tx.Get(schema.Leases, schema.LeaseKey(op.ID)); inTree {
+		b.leases.rows[op.ID] = nil // deletes the stored row, even a corrupt one
+	}
 }
 
 func (b *batch) writeLeases() {

@@ -74,22 +74,8 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 	}
 	s.found.Done = true // unless visitRow stops at a limit
 
-	// End the scan by its key range, because the first row past r.Until may lie behind many deleted ones.
-	end := schema.LaneGroup(r.Queue, r.Lane+1)
-	if r.Until < math.MaxUint64 {
-		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
-	}
-
-	// Each round is one seek and a scan. Only a search by ID needs more than one.
-	for s.mustSeek && s.cursor.Order <= r.Until {
-		s.mustSeek = false
-		s.skippedRows = 0
-		from := schema.MessageKey(r.Queue, r.Lane, s.cursor.Order, s.cursor.ID)
-		if err := v.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt); err != nil {
-			return s.found, err
-		}
-	}
-	return s.found, nil
+	err = s.scanLane()
+	return s.found, err
 }
 
 // laneSearch is the state of one File.search.
@@ -103,6 +89,28 @@ type laneSearch struct {
 	cursor        Place
 	nextCandidate nextPlace // set for a search by ID
 	skippedRows   int       // unwanted rows since the last seek
+}
+
+// scanLane visits the rows from s.cursor to the end of the query's range, or to a limit.
+func (s *laneSearch) scanLane() error {
+	r := &s.query
+
+	// End the scan by its key range, because the first row past r.Until may lie behind many deleted ones.
+	end := schema.LaneGroup(r.Queue, r.Lane+1)
+	if r.Until < math.MaxUint64 {
+		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
+	}
+
+	// Each round is one seek and a scan. Only a search by ID needs more than one.
+	for s.mustSeek && s.cursor.Order <= r.Until {
+		s.mustSeek = false
+		s.skippedRows = 0
+		from := schema.MessageKey(r.Queue, r.Lane, s.cursor.Order, s.cursor.ID)
+		if err := s.view.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // visitRow is called for each message that the search scans, and adds it to s.found if the query selects it. It returns
@@ -122,7 +130,11 @@ func (s *laneSearch) visitRow(key, value []byte) error {
 	if s.query.IDs != nil && !s.query.IDs[id] {
 		return s.skipRow(key, order)
 	}
+	return s.collectIfMatching(key, value)
+}
 
+// collectIfMatching adds a message to s.found if the query's filter accepts it, and charges its bytes to the limits.
+func (s *laneSearch) collectIfMatching(key, value []byte) error {
 	row, matches, err := s.file.decodeIfMatching(s.view, &s.query, key, value, s.noteCorrupt)
 	s.found.Looked += max(int64(len(value)), int64(row.Size))
 	if err != nil {

@@ -55,16 +55,9 @@ func detachFromLog(path string, change func(*tree.Tx, *schema.Base) error) (posi
 	}
 
 	err = t.Update(func(tx *tree.Tx) error {
-		base := schema.Base{}
-		base.NextID, base.NextQueue = 1, 1
-		value, found, err := tx.Get(schema.Meta, schema.BaseKey)
+		base, err := storedOrInitialBase(tx)
 		if err != nil {
 			return err
-		}
-		if found {
-			if base, err = schema.DecodeBase(bytes.Clone(value)); err != nil {
-				return err
-			}
 		}
 
 		base.Place = ulog.Place{}
@@ -80,6 +73,19 @@ func detachFromLog(path string, change func(*tree.Tx, *schema.Base) error) (posi
 		return position, fmt.Errorf("prepare the snapshot: %w", err)
 	}
 	return position, nil
+}
+
+// storedOrInitialBase returns the tree's log position and counters, or those of an empty tree if it has stored none.
+func storedOrInitialBase(tx *tree.Tx) (base schema.Base, err error) {
+	value, found, err := tx.Get(schema.Meta, schema.BaseKey)
+	if err != nil {
+		return base, err
+	}
+	if !found {
+		base.NextID, base.NextQueue = 1, 1
+		return base, nil
+	}
+	return schema.DecodeBase(bytes.Clone(value))
 }
 
 // putBase writes both copies of the row that holds the log position and the counters.

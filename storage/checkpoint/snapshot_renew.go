@@ -15,21 +15,8 @@ import (
 // recount, the queues' counters are recomputed from their rows. Renew opens and locks the file itself, so the file must
 // not be open.
 func Renew(path string, receipts uint64, recount bool) error {
-	f, err := Open(path, slog.New(slog.DiscardHandler))
+	leaseKeys, err := prepareRenewal(path, recount)
 	if err != nil {
-		return err
-	}
-
-	leaseKeys, err := f.leaseKeys()
-	if err != nil {
-		return errors.Join(err, f.Close())
-	}
-	if recount {
-		if err := f.forceRecount(); err != nil {
-			return errors.Join(err, f.Close())
-		}
-	}
-	if err := f.Close(); err != nil {
 		return err
 	}
 
@@ -41,15 +28,38 @@ func Renew(path string, receipts uint64, recount bool) error {
 				return err
 			}
 		}
-
-		// A new history ID keeps replication from mistaking this data for that of the original server.
-		var history [16]byte
-		rand.Read(history[:])
-		_, _, deleteErr := tx.Delete(schema.Meta, schema.MasterKey)
-		putErr := tx.Put(schema.Meta, schema.HistoryKey, history[:])
-		return errors.Join(deleteErr, putErr)
+		return startOwnHistory(tx)
 	})
 	return err
+}
+
+// prepareRenewal returns the keys of the leases in the snapshot at path, and recounts its messages if recount is set.
+func prepareRenewal(path string, recount bool) ([][]byte, error) {
+	f, err := Open(path, slog.New(slog.DiscardHandler))
+	if err != nil {
+		return nil, err
+	}
+
+	leaseKeys, err := f.leaseKeys()
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	if recount {
+		if err := f.forceRecount(); err != nil {
+			return nil, errors.Join(err, f.Close())
+		}
+	}
+	return leaseKeys, f.Close()
+}
+
+// startOwnHistory makes the tree forget its master, and gives it a random history ID.
+func startOwnHistory(tx *tree.Tx) error {
+	// A new history ID keeps replication from mistaking this data for that of the original server.
+	var history [16]byte
+	rand.Read(history[:])
+	_, _, deleteErr := tx.Delete(schema.Meta, schema.MasterKey)
+	putErr := tx.Put(schema.Meta, schema.HistoryKey, history[:])
+	return errors.Join(deleteErr, putErr)
 }
 
 // leaseKeys returns the keys of all leases, without that of the lease clock.

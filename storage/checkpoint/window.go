@@ -31,59 +31,67 @@ type Window struct {
 // ReadWindow reads the next page of a queue's ready messages that have no message group, with their bodies, in delivery
 // order and within the limits of r. It skips purged and corrupt ones.
 func (f *File) ReadWindow(r WindowRange) (Window, error) {
-	window := Window{Rows: make([]queue.Row, 0, r.Rows), Complete: true}
+	w := windowReader{file: f, limits: r, window: Window{Rows: make([]queue.Row, 0, r.Rows), Complete: true}}
+	from := schema.MessageKey(r.Queue, queue.LaneReady, uint64(r.Pri), r.ID)
+	to := groupStart(r.Queue, queue.FirstGroupHash) // grouped messages sort after all others
 
-	// skipRow charges a deleted or purged row to r.SkipBytes, so that a long run of them cannot stall the read.
-	skipRow := func(key []byte, size int) error {
-		r.SkipBytes -= int64(skipOverhead + size)
-		if r.SkipBytes > 0 {
-			return nil
-		}
+	err := f.View(func(v *tree.View) error {
+		w.view = v
+		return v.ScanWithDeleted(schema.Messages, from, to, w.collectRow, w.skipRow, f.logCorrupt)
+	})
+	return w.window, err
+}
 
-		// The budget for skipped rows is spent. If no message was found, report this row's place, so that the next read
-		// can continue behind it.
-		row, err := schema.DecodeMessage(key, schema.NoMessage)
-		if err != nil {
-			return f.corruptError("message row", err)
-		}
-		window.Complete = false
-		if len(window.Rows) == 0 {
-			pri, _, _ := schema.DecodeMessageKey(key)
-			window.Skipped = &queue.Row{Pri: uint32(pri), ID: row.ID, More: row.More}
-		}
+// windowReader is the state of one ReadWindow call.
+type windowReader struct {
+	file   *File
+	view   *tree.View
+	limits WindowRange // Bytes and SkipBytes are what is left of those limits
+	window Window
+}
+
+// collectRow adds a message to the window unless it is purged or corrupt, or stops the scan if the window is full.
+func (w *windowReader) collectRow(key, value []byte) error {
+	if len(w.window.Rows) == w.limits.Rows || w.limits.Bytes <= 0 {
+		w.window.Complete = false
 		return tree.ErrStop
 	}
 
-	var view *tree.View
-	collectRow := func(key, value []byte) error {
-		if len(window.Rows) == r.Rows || r.Bytes <= 0 {
-			window.Complete = false
-			return tree.ErrStop
-		}
+	row, err := schema.DecodeMessage(key, value)
+	if err != nil {
+		return w.file.corruptError("message row", err)
+	}
+	if row.Stamp() <= w.limits.PurgedID {
+		return w.skipRow(key, len(value))
+	}
 
-		row, err := schema.DecodeMessage(key, value)
-		if err != nil {
-			return f.corruptError("message row", err)
-		}
-		if row.Stamp() <= r.PurgedID {
-			return skipRow(key, len(value))
-		}
+	if err := w.file.attachBody(w.view, &row); err != nil {
+		return w.file.skipCorrupt(err)
+	}
+	copied := w.limits.copyAndCharge(row)
+	w.window.Rows = append(w.window.Rows, copied)
+	return nil
+}
 
-		if err := f.attachBody(view, &row); err != nil {
-			return f.skipCorrupt(err)
-		}
-		copied := r.copyAndCharge(row)
-		window.Rows = append(window.Rows, copied)
+// skipRow charges a deleted or purged row to SkipBytes, so that a long run of them cannot stall the read.
+func (w *windowReader) skipRow(key []byte, size int) error {
+	w.limits.SkipBytes -= int64(skipOverhead + size)
+	if w.limits.SkipBytes > 0 {
 		return nil
 	}
 
-	from := schema.MessageKey(r.Queue, queue.LaneReady, uint64(r.Pri), r.ID)
-	to := groupStart(r.Queue, queue.FirstGroupHash) // grouped messages sort after all others
-	err := f.View(func(v *tree.View) error {
-		view = v
-		return v.ScanWithDeleted(schema.Messages, from, to, collectRow, skipRow, f.logCorrupt)
-	})
-	return window, err
+	// The budget for skipped rows is spent. If no message was found, report this row's place, so that the next read
+	// can continue behind it.
+	row, err := schema.DecodeMessage(key, schema.NoMessage)
+	if err != nil {
+		return w.file.corruptError("message row", err)
+	}
+	w.window.Complete = false
+	if len(w.window.Rows) == 0 {
+		pri, _, _ := schema.DecodeMessageKey(key)
+		w.window.Skipped = &queue.Row{Pri: uint32(pri), ID: row.ID, More: row.More}
+	}
+	return tree.ErrStop
 }
 
 // copyAndCharge returns row with a copy of its body, and subtracts the size of its body and fields from r.Bytes.
