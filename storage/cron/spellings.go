@@ -40,22 +40,12 @@ func respell(words []string) ([]string, error) {
 		return words, nil
 	}
 
-	// zoneAt is the index of the optional time zone, which follows the five fields or the short form.
-	zoneAt := 5
-	switch {
-	case shortForms[words[0]] != "":
-		zoneAt = 1
-	case len(words) < 5:
-		return nil, errForm
-	case len(words) > 5 && resemblesField(words[5]):
-		return nil, errors.New("it has more than five fields, and seconds and years are not supported: write 'MINUTE HOUR DAY MONTH WEEKDAY [ZONE]' or 'every 30s'")
-	default:
-		// Replace a step that spans its whole field, such as "*/60", by the one value that it selects.
-		for i, steps := range wholeSteps {
-			if single, ok := steps[words[i]]; ok {
-				words[i] = single
-			}
+	zoneAt := 1 // the index of the optional time zone, which follows the short form or the five fields
+	if shortForms[words[0]] == "" {
+		if err := respellFields(words); err != nil {
+			return nil, err
 		}
+		zoneAt = 5
 	}
 
 	if hasZone {
@@ -65,12 +55,35 @@ func respell(words []string) ([]string, error) {
 		words = append(words, zone)
 	}
 	if len(words) > zoneAt {
-		name := value.Word(words[zoneAt])
-		if name == "utc" || name == "gmt" {
-			words[zoneAt] = strings.ToUpper(words[zoneAt])
-		}
+		words[zoneAt] = respellZone(words[zoneAt])
 	}
 	return words, nil
+}
+
+// respellFields checks that words starts with exactly five fields, and replaces each step that spans its whole field,
+// such as "*/60", by the one value that it selects.
+func respellFields(words []string) error {
+	if len(words) < 5 {
+		return errForm
+	}
+	if len(words) > 5 && resemblesField(words[5]) {
+		return errors.New("it has more than five fields, and seconds and years are not supported: write 'MINUTE HOUR DAY MONTH WEEKDAY [ZONE]' or 'every 30s'")
+	}
+
+	for i, steps := range wholeSteps {
+		if single, ok := steps[words[i]]; ok {
+			words[i] = single
+		}
+	}
+	return nil
+}
+
+// respellZone returns UTC and GMT in upper case, and other zones unchanged.
+func respellZone(zone string) string {
+	if name := value.Word(zone); name == "utc" || name == "gmt" {
+		return strings.ToUpper(zone)
+	}
+	return zone
 }
 
 // respellKeyword normalizes a line that starts with "every", "at" or a short form. It may modify words.
