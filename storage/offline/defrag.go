@@ -141,20 +141,31 @@ func trimLog(dir string, progress Progress) (err error) {
 		return err
 	}
 
-	// Outside a cluster, a node that has had a master or a slave keeps its log while it has messages, because a later
-	// rejoin saves the unreplicated ones from it.
-	replicated, err := hasReplicated(dir, file)
+	needed, err := rejoinNeedsLog(dir, file, ix)
 	if err != nil {
 		return err
 	}
-	summary := ix.Summary()
-	hasMessages := summary.Live+summary.Dead > 0
-	if replicated && hasMessages {
+	if needed {
 		return log.Seal()
 	}
+	return releaseAndSeal(log, file, retention)
+}
 
-	// Close the tree's reader of the log, and delete the segments that neither the tree nor a slave needs.
-	unpinErr := file.UnpinLog()
+// rejoinNeedsLog reports whether the whole log must stay. Outside a cluster, a node that has had a master or a slave
+// keeps it while it has messages, because a later rejoin saves the unreplicated ones from it.
+func rejoinNeedsLog(dir string, file *checkpoint.File, ix *queue.Index) (bool, error) {
+	replicated, err := hasReplicated(dir, file)
+	if err != nil {
+		return false, err
+	}
+	summary := ix.Summary()
+	hasMessages := summary.Live+summary.Dead > 0
+	return replicated && hasMessages, nil
+}
+
+// releaseAndSeal deletes the segments that neither the tree nor a slave needs, and seals the log.
+func releaseAndSeal(log *ulog.Log, file *checkpoint.File, retention *replica.Retention) error {
+	unpinErr := file.UnpinLog() // closes the tree's reader of the log
 	keepFrom := retention.Needed(file.Base().Place)
 	releaseErr := log.Release(keepFrom)
 	sealErr := log.Seal()
