@@ -37,13 +37,20 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 		class = c.classOf(&reserved)
 	}
 
+	return c.ackFailedWithClass(name, reserved.holder.Receipt, reason, class)
+}
+
+// ackFailedWithClass locks the index again, and completes AckFailed for the reservation with this receipt.
+func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class []byte) error {
+	const failed = true
+	s := c.s
 	if err := c.lockForAcks(failedRecords); err != nil {
 		return err
 	}
 	defer s.unlockIndex()
 
 	// The reservation may have ended meanwhile, so pick it again. ToAck would count as a second reply.
-	r, err = c.pickLocked(queue.ToTouch, name, Pick{Receipt: reserved.holder.Receipt})
+	r, err := c.pickLocked(queue.ToTouch, name, Pick{Receipt: receipt})
 	if err != nil {
 		return err
 	}

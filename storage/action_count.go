@@ -19,25 +19,17 @@ type actionCount struct {
 // also registered with the store, so that it spares the jobs that producers update by job key meanwhile. The index must
 // not be locked.
 func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (count actionCount, err error) {
-	hasToken := req.Selection != "" // the user has confirmed an earlier preview
 	expectsCount := req.Expect >= 0
-
-	// Messages that arrive after the count are excluded anyway. But older ones can start to match, by failing or by
-	// getting a new body. Where that matters, list the counted IDs, unless a token or the filter has chosen them.
-	canGrow := mv.state == Delayed || (mv.deletesWaiting() && mv.filter.readsBodies())
-	listsIDs := !hasToken && mv.ids == nil && canGrow
+	listsIDs := mustListCountedIDs(req, mv)
 
 	// If any count is acceptable, register first. During a long count, updates by job key could exceed updatedIDsKept
 	// and fail the delete.
-	registersFirst := !listsIDs && !expectsCount && mv.deletesWaiting()
-	if registersFirst {
-		if err := s.registerDelete(mv, confirm); err != nil {
-			return count, err
-		}
+	if !listsIDs && !expectsCount && mv.deletesWaiting() {
+		return s.registerThenCount(ctx, req, mv, confirm)
 	}
 
-	sel := mv.selection // registerDelete publishes mv, which must not be written afterwards
-	if hasToken {
+	sel := mv.selection
+	if req.hasToken() {
 		count, err = s.recount(ctx, &sel, confirm)
 	} else {
 		count, err = s.countUnconfirmed(ctx, &sel, listsIDs)
@@ -45,23 +37,48 @@ func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, mv *mo
 	if err != nil {
 		return count, err
 	}
-	if registersFirst {
-		return count, nil
-	}
 	if expectsCount && req.Expect != count.matches {
 		return count, &ChangedError{count.matches}
 	}
 
-	// Limit the move to what was counted.
-	mv.cutoff = sel.cutoff
-	mv.counted = sel.counted
-	mv.running = sel.running
-	mv.selectedMS = sel.selectedMS
+	mv.limitToCounted(&sel)
 	req.SelectedMS = sel.selectedMS
 	if listsIDs && !s.admission.diskFull.Load() { // a full disk needs its log space for removals, not IDs
 		req.Filter.IDs = mv.counted.list(maxStoredIDs)
 	}
 	return count, s.registerDelete(mv, confirm)
+}
+
+// hasToken reports whether r confirms an earlier preview.
+func (r *ActionRequest) hasToken() bool { return r.Selection != "" }
+
+// mustListCountedIDs reports whether mv needs a list of IDs, and neither a token nor the filter provides one. Messages
+// that arrive after the count are excluded anyway, but older ones can start to match by failing or getting a new body.
+func mustListCountedIDs(req *ActionRequest, mv *move) bool {
+	canGrow := mv.state == Delayed || (mv.deletesWaiting() && mv.filter.readsBodies())
+	return !req.hasToken() && mv.ids == nil && canGrow
+}
+
+// registerThenCount is countAndRegister for a delete that does not depend on the result of its count.
+func (s *Store) registerThenCount(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (actionCount, error) {
+	if err := s.registerDelete(mv, confirm); err != nil {
+		return actionCount{}, err
+	}
+
+	sel := mv.selection // registerDelete publishes mv, which must not be written afterwards
+	if req.hasToken() {
+		return s.recount(ctx, &sel, confirm)
+	}
+	const listsIDs = false
+	return s.countUnconfirmed(ctx, &sel, listsIDs)
+}
+
+// limitToCounted narrows mv to the messages that a count of sel has found.
+func (mv *move) limitToCounted(sel *selection) {
+	mv.cutoff = sel.cutoff
+	mv.counted = sel.counted
+	mv.running = sel.running
+	mv.selectedMS = sel.selectedMS
 }
 
 // countUnconfirmed counts the messages of an action without a token. If lists is true, it narrows sel to them.

@@ -75,16 +75,10 @@ func (s *Store) admitAction() error {
 // beginAction saves a bulk action whose messages have been counted, and starts it in the background. It returns the
 // action's initial state, without waiting for the messages to be moved.
 func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Action, error) {
-	encoded, err := encodeRequest(req)
+	run, err := s.newActionRun(&req, mv, count)
 	if err != nil {
-		return Action{}, fmt.Errorf("%w: %w", ErrBadAction, err)
+		return Action{}, err
 	}
-
-	// Store the IDs to leave alone with the request, so that they are also spared after a restart.
-	spared := map[uint64]bool{}
-	maps.Copy(spared, mv.spared)
-	maps.Copy(spared, count.uncounted)
-	run := &actionRun{s: s, mv: mv, rate: req.Rate, request: encoded, ids: encodeIDs(&req, spared)}
 	size := run.size()
 
 	if err := s.internalSession().lockForAcks(requestRecords(size)); err != nil {
@@ -110,6 +104,20 @@ func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Act
 
 	req.Filter.IDs = nil
 	return progress.action(req), s.commitAdmin()
+}
+
+// newActionRun returns the run of a new action, with its request and IDs encoded for storage.
+func (s *Store) newActionRun(req *ActionRequest, mv *move, count actionCount) (*actionRun, error) {
+	encoded, err := encodeRequest(*req)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrBadAction, err)
+	}
+
+	// Store the IDs to leave alone with the request, so that they are also spared after a restart.
+	spared := map[uint64]bool{}
+	maps.Copy(spared, mv.spared)
+	maps.Copy(spared, count.uncounted)
+	return &actionRun{s: s, mv: mv, rate: req.Rate, request: encoded, ids: encodeIDs(req, spared)}, nil
 }
 
 // checkActionStartLocked returns an error if an action cannot start now that its messages are counted.
@@ -314,14 +322,8 @@ func (r *actionRun) endRound() (again bool, err error) {
 // runSteps moves the remaining messages of one pass in batches, and sleeps between them to keep to the action's rate.
 func (r *actionRun) runSteps(mv *move) error {
 	s := r.s
-
-	// With a rate, a step moves about a tenth of a second's worth of messages.
-	batchSize := moveStep
-	if r.rate > 0 {
-		batchSize = int(max(1, min(moveStep, r.rate/10)))
-	}
-
 	session := s.internalSession()
+	batchSize := r.stepSize()
 	nextStepAt := time.Now()
 	for r.ctx.Err() == nil {
 		// Stop at the counted total, because a selection by times can include a message that has failed since the
@@ -343,8 +345,7 @@ func (r *actionRun) runSteps(mv *move) error {
 		case done:
 			return nil
 		case r.rate > 0:
-			seconds := float64(moved) / r.rate
-			nextStepAt = nextStepAt.Add(time.Duration(seconds * float64(time.Second)))
+			nextStepAt = nextStepAt.Add(r.timeToMove(moved))
 		}
 
 		select {
@@ -353,6 +354,20 @@ func (r *actionRun) runSteps(mv *move) error {
 		}
 	}
 	return r.ctx.Err()
+}
+
+// stepSize returns how many messages one step may move: with a rate, about a tenth of a second's worth.
+func (r *actionRun) stepSize() int {
+	if r.rate > 0 {
+		return int(max(1, min(moveStep, r.rate/10)))
+	}
+	return moveStep
+}
+
+// timeToMove returns how long n messages take at the action's rate, which must be positive.
+func (r *actionRun) timeToMove(n int) time.Duration {
+	seconds := float64(n) / r.rate
+	return time.Duration(seconds * float64(time.Second))
 }
 
 // interrupted returns an error if no further step may run. Like beginStepLocked and endStepLocked, it does nothing if r

@@ -44,18 +44,35 @@ var ErrBadAction = errors.New("invalid action")
 
 // check returns an error that wraps ErrBadAction if the fields of r are invalid or cannot be combined.
 func (r *ActionRequest) check() error {
-	toOtherQueue := r.To != "" && r.To != r.Queue
-	changesLimit := r.GroupLimit != 0
-	allowsLive := r.State == Ready && !toOtherQueue && (r.Do == Delete || changesLimit)
-	oneStateInPlace := !toOtherQueue && !r.Filter.Live
-
-	switch {
-	case r.Do > MarkDead || r.State > Dead || !r.GroupLimit.Valid():
+	if r.Do > MarkDead || r.State > Dead || !r.GroupLimit.Valid() {
 		return ErrBadAction
-	case changesLimit && r.Do != Redrive:
+	}
+	if err := r.checkGroupLimit(); err != nil {
+		return err
+	}
+	if err := r.checkState(); err != nil {
+		return err
+	}
+	return r.checkDestination()
+}
+
+// checkGroupLimit returns an error if r changes the group limit where that is not possible.
+func (r *ActionRequest) checkGroupLimit() error {
+	switch {
+	case r.GroupLimit == 0:
+		return nil
+	case r.Do != Redrive:
 		return fmt.Errorf("%w: only a move or a redrive can change the group limit", ErrBadAction)
-	case changesLimit && oneStateInPlace && r.State != Dead:
+	case r.oneStateInPlace() && r.State != Dead:
 		return fmt.Errorf("%w: to change the group limit within a queue, select the state live", ErrBadAction)
+	}
+	return nil
+}
+
+// checkState returns an error if r's operation does not apply to the selected states.
+func (r *ActionRequest) checkState() error {
+	allowsLive := r.State == Ready && !r.toOtherQueue() && (r.Do == Delete || r.GroupLimit != 0)
+	switch {
 	case r.Filter.Live && !allowsLive:
 		return fmt.Errorf("%w: the state live applies only to a delete, or to a change of the group limit within a queue", ErrBadAction)
 	case r.Filter.AndDelayed && (r.Do != Delete || r.State != Ready):
@@ -66,13 +83,26 @@ func (r *ActionRequest) check() error {
 		return fmt.Errorf("%w: only reserved messages can be released", ErrBadAction)
 	case r.Do != Release && r.State == Reserved:
 		return fmt.Errorf("%w: reserved messages can only be released; do that first", ErrBadAction)
-	case r.Do != Redrive && toOtherQueue:
+	}
+	return nil
+}
+
+// checkDestination returns an error if r has a destination queue that it cannot use, or lacks one that it needs.
+func (r *ActionRequest) checkDestination() error {
+	switch {
+	case r.Do != Redrive && r.toOtherQueue():
 		return fmt.Errorf("%w: only a redrive can have a destination queue", ErrBadAction)
-	case r.Do == Redrive && r.State == Ready && oneStateInPlace:
+	case r.Do == Redrive && r.State == Ready && r.oneStateInPlace():
 		return fmt.Errorf("%w: these messages are already ready; the destination must be another queue", ErrBadAction)
 	}
 	return nil
 }
+
+// toOtherQueue reports whether r's destination differs from its source.
+func (r *ActionRequest) toOtherQueue() bool { return r.To != "" && r.To != r.Queue }
+
+// oneStateInPlace reports whether r stays within its queue, and does not select the state live.
+func (r *ActionRequest) oneStateInPlace() bool { return !r.toOtherQueue() && !r.Filter.Live }
 
 // keepsDue reports whether KeepDue takes effect, which it does only when delayed messages move to another queue.
 func (r *ActionRequest) keepsDue() bool {

@@ -151,15 +151,8 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 	}
 
 	s.mu.Lock()
-	var neededLSN uint64
-	if lane == queue.LaneDead {
-		_, neededLSN = s.ix.LastDeath() // the last change to any dead letter
-	} else {
-		neededLSN = s.applied.Load()
-	}
-	if q := s.ix.Created(name); q != nil {
-		num = q.Num
-	}
+	neededLSN := s.lastLaneChangeLocked(lane)
+	num = s.queueNumberLocked(name)
 	s.mu.Unlock()
 	if name != nil && num == 0 {
 		return 0, ErrNotFound
@@ -174,6 +167,23 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 		return num, s.checkpointer.moveLanes()
 	}
 	return num, nil
+}
+
+// lastLaneChangeLocked returns the LSN of the last record that may have changed this lane of any queue.
+func (s *Store) lastLaneChangeLocked(lane queue.TreeLane) uint64 {
+	if lane == queue.LaneDead {
+		_, changed := s.ix.LastDeath()
+		return changed
+	}
+	return s.applied.Load()
+}
+
+// queueNumberLocked returns the number of the named queue, or 0 if it does not exist.
+func (s *Store) queueNumberLocked(name []byte) uint32 {
+	if q := s.ix.Created(name); q != nil {
+		return q.Num
+	}
+	return 0
 }
 
 // search calls File.Search while holding turn, which limits concurrent searches. Pass its results to eachCurrent or
@@ -361,10 +371,7 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, hasRow
 
 	s.mu.Lock()
 	read := s.beginTreeReadLocked()
-	queueNum := uint32(0)
-	if q := s.ix.Created(name); q != nil {
-		queueNum = q.Num
-	}
+	queueNum := s.queueNumberLocked(name)
 	s.mu.Unlock()
 	if queueNum == 0 {
 		return m, false, ErrNotFound
@@ -378,22 +385,31 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, hasRow
 		return m, false, nil
 	}
 
-	// The tree lags behind the index, so ask the index whether the row is still current, and in which state.
 	r := checkpoint.LaneRange{Queue: queueNum, Lane: lane, Cut: lookup.maxBody}
-	rows, err := s.lockAndRefreshRows(r, []queue.Row{row}, read, s.lockForBrowsing)
+	m, err = s.currentMessageOf(name, r, row, read)
 	if err != nil {
 		return m, false, err
+	}
+	return m, true, nil
+}
+
+// currentMessageOf returns the message for a row that was read from r, or the zero Message if the row is outdated. It
+// takes the state from the index, because the tree lags behind.
+func (s *Store) currentMessageOf(name []byte, r checkpoint.LaneRange, row queue.Row, read treeRead) (Message, error) {
+	rows, err := s.lockAndRefreshRows(r, []queue.Row{row}, read, s.lockForBrowsing)
+	if err != nil {
+		return Message{}, err
 	}
 	defer s.unlockIndex()
 
 	q := s.ix.Created(name)
-	sameQueue := q != nil && q.Num == queueNum
+	sameQueue := q != nil && q.Num == r.Queue
 	if !sameQueue || len(rows) == 0 {
-		return m, true, nil
+		return Message{}, nil
 	}
-	currentLane, ok := s.ix.LaneNow(q, lane, &rows[0])
+	currentLane, ok := s.ix.LaneNow(q, r.Lane, &rows[0])
 	if !ok {
-		return m, true, nil
+		return Message{}, nil
 	}
-	return messageOf(stateOf(currentLane), &rows[0]), true, nil
+	return messageOf(stateOf(currentLane), &rows[0]), nil
 }

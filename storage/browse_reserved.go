@@ -71,6 +71,7 @@ type reservedResult struct {
 	messages      []reservedMessage
 	searched      int64
 	bytesSearched int64  // bytes
+	bytesReturned int    // in the bodies of messages
 	next          uint64 // where the following search begins; 0: there are no more
 }
 
@@ -90,41 +91,53 @@ func (s *Store) searchReserved(name []byte, r reservedQuery) (found reservedResu
 			return found, err
 		}
 
-		nextReceipt := uint64(0)
-		if len(batch) > reservedBatch { // start the next batch at an existing receipt, which is quick to find
-			nextReceipt = batch[reservedBatch].holder.Receipt
-			batch = batch[:reservedBatch]
-		}
-
+		batch, nextReceipt := cutReservedBatch(batch)
 		for i := range batch {
-			reserved := &batch[i]
-			pageFull := len(found.messages) >= r.maxMessages || r.maxBytes <= 0
-			budgetSpent := found.searched >= r.maxSearched || found.bytesSearched >= checkpoint.SearchBytes
-			if pageFull || budgetSpent {
-				found.next = reserved.holder.Receipt
+			if found.reachedLimit(&r) {
+				found.next = batch[i].holder.Receipt
 				return found, nil
 			}
-
-			found.searched++
-			if r.loadBodies {
-				if loaded := reserved.loadBody(s.loader, math.MaxInt); !loaded {
-					continue
-				}
-				found.bytesSearched += bodyCost
-			}
-			found.bytesSearched += int64(len(reserved.row.Body))
-
-			if r.match == nil || r.match(&reserved.row) {
-				reserved.truncateBody(r.maxBody)
-				r.maxBytes -= len(reserved.row.Body)
-				found.messages = append(found.messages, *reserved)
-			}
+			found.addIfMatches(&batch[i], &r, s.loader)
 		}
 
 		if nextReceipt == 0 {
 			return found, nil
 		}
 		r.from = nextReceipt
+	}
+}
+
+// cutReservedBatch limits copies to reservedBatch entries. It also returns the receipt of the next entry, or 0: a batch
+// that starts at an existing receipt is quick to find.
+func cutReservedBatch(copies []reservedMessage) (batch []reservedMessage, nextReceipt uint64) {
+	if len(copies) <= reservedBatch {
+		return copies, 0
+	}
+	return copies[:reservedBatch], copies[reservedBatch].holder.Receipt
+}
+
+// reachedLimit reports whether the search has found or examined as much as r allows.
+func (found *reservedResult) reachedLimit(r *reservedQuery) bool {
+	pageFull := len(found.messages) >= r.maxMessages || found.bytesReturned >= r.maxBytes
+	budgetSpent := found.searched >= r.maxSearched || found.bytesSearched >= checkpoint.SearchBytes
+	return pageFull || budgetSpent
+}
+
+// addIfMatches counts reserved as searched, and adds it to the result if r matches it.
+func (found *reservedResult) addIfMatches(reserved *reservedMessage, r *reservedQuery, l *loader) {
+	found.searched++
+	if r.loadBodies {
+		if loaded := reserved.loadBody(l, math.MaxInt); !loaded {
+			return
+		}
+		found.bytesSearched += bodyCost
+	}
+	found.bytesSearched += int64(len(reserved.row.Body))
+
+	if r.match == nil || r.match(&reserved.row) {
+		reserved.truncateBody(r.maxBody)
+		found.bytesReturned += len(reserved.row.Body)
+		found.messages = append(found.messages, *reserved)
 	}
 }
 

@@ -138,16 +138,9 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 		return mv, confirm, nil
 	}
 
-	s.mu.Lock()
-	confirm, err := s.actions.confirmationLocked(r)
+	confirm, err := s.currentConfirmation(r)
 	if err != nil {
-		s.mu.Unlock()
 		return nil, nil, err
-	}
-	outdated := confirm.outdated // there has been another master since the preview
-	s.mu.Unlock()
-	if outdated {
-		return nil, nil, errSelectionExpired
 	}
 
 	// Put the counted IDs into the request, so that they survive a restart. A full disk needs its log space for
@@ -162,6 +155,21 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 	mv.counted = confirm.counted
 	mv.running = confirm.running
 	return mv, confirm, nil
+}
+
+// currentConfirmation returns the confirmation for r's token, or errSelectionExpired if it is no longer valid.
+func (s *Store) currentConfirmation(r *ActionRequest) (*confirmation, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	confirm, err := s.actions.confirmationLocked(r)
+	if err != nil {
+		return nil, err
+	}
+	if confirm.outdated { // there has been another master since the preview
+		return nil, errSelectionExpired
+	}
+	return confirm, nil
 }
 
 // deletesWaiting reports whether mv deletes ready or delayed messages.

@@ -28,21 +28,7 @@ func ErrorText(message string) string {
 // live message has the ID.
 func (c *Session) DeleteDead(name []byte, id uint64) error {
 	c.beforeBlocking()
-	if err := c.s.awaitStaged(); err != nil {
-		return err
-	}
-
-	c.s.mu.Lock()
-	err := c.s.checkAcceptsChangesLocked()
-	lastDeathLSN, _ := c.s.ix.LastDeath()
-	c.s.mu.Unlock()
-	if err != nil {
-		return err
-	}
-
-	// The tree only needs to have every dead letter. checkpointForSearch would also wait for earlier deletions, and so
-	// run a checkpoint for each one of a series.
-	if err := c.s.checkpointer.catchUpTo(lastDeathLSN); err != nil {
+	if err := c.s.checkpointDeaths(); err != nil {
 		return err
 	}
 
@@ -66,6 +52,24 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 	}
 }
 
+// checkpointDeaths brings every dead letter into the tree, or fails if the store accepts no changes.
+// checkpointForSearch would also wait for earlier deletions, and so run a checkpoint for each one of a series.
+func (s *Store) checkpointDeaths() error {
+	if err := s.awaitStaged(); err != nil {
+		return err
+	}
+
+	s.mu.Lock()
+	err := s.checkAcceptsChangesLocked()
+	lastDeathLSN, _ := s.ix.LastDeath()
+	s.mu.Unlock()
+	if err != nil {
+		return err
+	}
+
+	return s.checkpointer.catchUpTo(lastDeathLSN)
+}
+
 // ErrorGroups calls each for every error group of the named queue's dead letters. A nil name selects all queues, which
 // may have millions of groups. each must not block, because other searches wait meanwhile. ErrorGroups returns
 // ErrNotFound if the queue does not exist. The callback runs under Store.searchMu, so it must not start a search.
@@ -85,24 +89,29 @@ func (s *Store) ErrorGroups(name []byte, each func(ErrorGroup)) error {
 			queueNum, queueName = g.Queue, s.ix.NameOf(g.Queue)
 			s.mu.Unlock()
 		}
-
-		if g.Group == 0 {
-			g.Text = "other errors"
-		}
-		each(ErrorGroup{
-			Queue:  queueName,
-			Text:   g.Text,
-			Group:  g.Group,
-			Count:  int64(g.Count),
-			First:  time.UnixMilli(g.First),
-			Last:   time.UnixMilli(g.Last),
-			Sample: g.Sample,
-		})
+		each(errorGroupOf(queueName, g))
 	})
 	if err != nil {
 		return s.noteCorruption(err)
 	}
 	return nil
+}
+
+// errorGroupOf converts a stored error group of the named queue to the form that listings show.
+func errorGroupOf(queueName string, g *schema.ErrorGroup) ErrorGroup {
+	text := g.Text
+	if g.Group == 0 {
+		text = "other errors"
+	}
+	return ErrorGroup{
+		Queue:  queueName,
+		Text:   text,
+		Group:  g.Group,
+		Count:  int64(g.Count),
+		First:  time.UnixMilli(g.First),
+		Last:   time.UnixMilli(g.Last),
+		Sample: g.Sample,
+	}
 }
 
 // expireDeadEvery is how often the store checks for dead letters that have outlived their queue's dead_ttl.

@@ -48,15 +48,22 @@ func (c *Session) lockAndLookUpDedup(name []byte, p *PutRequest, lock func() (in
 	if !file.MayHaveDedup(hash) {
 		return now, false, nil
 	}
+	return c.lookUpDedupInTree(hash, now, lock)
+}
 
-	// Only the tree can tell. While it is read without the lock, the watch catches other enqueues of the same ID.
+// lookUpDedupInTree completes lockAndLookUpDedup for an ID that only the tree can know. The caller must have locked the
+// index at the time lockedAt.
+func (c *Session) lookUpDedupInTree(hash queue.DedupHash, lockedAt int64, lock func() (int64, error)) (now int64, duplicate bool, err error) {
+	s := c.s
+
+	// While the tree is read without the lock, the watch catches other enqueues of the same ID.
 	s.ix.WatchDedup(hash)
 	s.unlockIndex()
 	c.beforeBlocking()
 	storedExpiry, err := s.readDedupExpiry(hash)
 	if err != nil {
 		s.cancelDedupWatch(hash)
-		return now, false, err
+		return lockedAt, false, err
 	}
 
 	now, err = lock()

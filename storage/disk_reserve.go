@@ -30,16 +30,8 @@ func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	size := min(diskReserveBytes, total/32)
-
-	var reserve ulog.File
-	release := func() {
-		if reserve != nil {
-			_ = reserve.Close() // it has no data
-			reserve = nil
-		}
-	}
-	defer release()
+	reserve := diskReserve{size: min(diskReserveBytes, total/32)}
+	defer reserve.release()
 
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -48,21 +40,40 @@ func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
+			cp.adjustDiskReserve(&reserve)
 		}
+	}
+}
 
-		switch {
-		case cp.diskBytes() < size: // a store this small needs no reserve
-			release()
-		case cp.admission.diskFull.Load():
-			// Keep the reserve while over half its size waits for a checkpoint, which would use up the freed space.
-			if cp.drained() && cp.admission.uncheckpointedBytes.Load() <= size/2 {
-				release()
-			}
-		case reserve == nil && !cp.admission.filesRemoved.Load():
-			if hasRoom := cp.admission.diskBudget.Load() > 2*size; hasRoom {
-				reserve, _ = allocateUnlinked(folder.OutgoingPath(cp.admission.dir), size) // retried at the next tick
-			}
+// adjustDiskReserve allocates or releases the reserve, as the store's size and the free space require.
+func (cp *checkpointer) adjustDiskReserve(reserve *diskReserve) {
+	size := reserve.size
+	switch {
+	case cp.diskBytes() < size: // a store this small needs no reserve
+		reserve.release()
+	case cp.admission.diskFull.Load():
+		// Keep the reserve while over half its size waits for a checkpoint, which would use up the freed space.
+		if cp.drained() && cp.admission.uncheckpointedBytes.Load() <= size/2 {
+			reserve.release()
 		}
+	case reserve.file == nil && !cp.admission.filesRemoved.Load():
+		if hasRoom := cp.admission.diskBudget.Load() > 2*size; hasRoom {
+			reserve.file, _ = allocateUnlinked(folder.OutgoingPath(cp.admission.dir), size) // retried at the next tick
+		}
+	}
+}
+
+// diskReserve is disk space that an unlinked file holds.
+type diskReserve struct {
+	size int64
+	file ulog.File // nil while the space is not held
+}
+
+// release frees the space, if it is held.
+func (r *diskReserve) release() {
+	if r.file != nil {
+		_ = r.file.Close() // it has no data
+		r.file = nil
 	}
 }
 

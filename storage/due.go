@@ -10,6 +10,14 @@ import (
 // dueTurns is how many queues share one batch of due messages.
 const dueTurns = 50
 
+// dueShare is one queue's part of a batch of due messages.
+type dueShare struct {
+	turn   queue.DueTurn
+	limits checkpoint.DelayedRange // what to read, and how many messages to make ready
+	rows   []queue.Row             // read from the tree, if turn.Cold
+	next   queue.TimeKey           // where that read has stopped
+}
+
 // runDue makes one batch of delayed messages ready, divided evenly among the queues that have due ones. If logFull is
 // true, the batch is small, because messages that turn out to have expired need log space.
 //
@@ -17,49 +25,57 @@ const dueTurns = 50
 // share, for lack of capacity or because a read failed.
 func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	now := t.lockIndex()
-	turns, ranges, postponed := t.planDueLocked(now, logFull)
+	shares, throttled := t.planDueLocked(now, logFull)
 	read := t.beginTreeReadLocked()
 	t.unlockIndex()
-	if len(turns) == 0 {
+	if len(shares) == 0 {
 		return false, false
 	}
 
-	// Read the delayed messages that are only in the tree, without the lock.
-	rows := make([][]queue.Row, len(turns))
-	next := make([]queue.TimeKey, len(turns))
-	for i := range turns {
-		if !turns[i].Cold {
-			continue
-		}
-		var err error
-		rows[i], next[i], err = t.file.ReadDelayed(ranges[i])
-		if err != nil {
-			_ = t.noteCorruption(err)
-			turns[i].Cold = false
-			ranges[i].Rows = shortBatch
-			postponed = true // the read is repeated after a pause
-		}
-	}
-
-	// Under the lock, load the rows unless a checkpoint has outdated them, and make the due messages ready.
-	t.runBackgroundBatch(func() {
-		for i := range turns {
-			if turns[i].Cold && read.validLocked(t.committer) {
-				t.ix.FillDelayed(&turns[i], rows[i], next[i])
-			}
-			t.ix.MakeReady(turns[i].Queue, ranges[i].Rows)
-		}
-		t.checkPressureLocked()
-	})
+	readFailed := t.readDueRows(shares)
+	t.runBackgroundBatch(func() { t.makeDueReadyLocked(shares, read) })
 
 	// A queue that was slowed down is no reason to run the next batch at once.
-	more = slices.ContainsFunc(ranges, func(r checkpoint.DelayedRange) bool { return r.Rows > shortBatch })
-	return more, postponed
+	more = slices.ContainsFunc(shares, func(s dueShare) bool { return s.limits.Rows > shortBatch })
+	return more, throttled || readFailed
 }
 
-// planDueLocked chooses the queues whose due messages are made ready next. ranges[i] limits what is read for the queue
-// of turns[i]. postponed reports that a queue gets less than its share, because memory or log space is short.
-func (t *timekeeper) planDueLocked(now int64, logFull bool) (turns []queue.DueTurn, ranges []checkpoint.DelayedRange, postponed bool) {
+// readDueRows fills shares with the delayed messages that are only in the tree. A share whose read fails is cut to a
+// short batch from memory, and is read again after a pause. The index must not be locked.
+func (t *timekeeper) readDueRows(shares []dueShare) (failed bool) {
+	for i := range shares {
+		share := &shares[i]
+		if !share.turn.Cold {
+			continue
+		}
+
+		var err error
+		share.rows, share.next, err = t.file.ReadDelayed(share.limits)
+		if err != nil {
+			_ = t.noteCorruption(err)
+			share.turn.Cold = false
+			share.limits.Rows = shortBatch
+			failed = true
+		}
+	}
+	return failed
+}
+
+// makeDueReadyLocked loads the rows of shares unless a checkpoint has outdated them, and makes the due messages ready.
+func (t *timekeeper) makeDueReadyLocked(shares []dueShare, read treeRead) {
+	for i := range shares {
+		share := &shares[i]
+		if share.turn.Cold && read.validLocked(t.committer) {
+			t.ix.FillDelayed(&share.turn, share.rows, share.next)
+		}
+		t.ix.MakeReady(share.turn.Queue, share.limits.Rows)
+	}
+	t.checkPressureLocked()
+}
+
+// planDueLocked chooses the queues whose due messages are made ready next. postponed reports that a queue gets less
+// than its share, because memory or log space is short.
+func (t *timekeeper) planDueLocked(now int64, logFull bool) (shares []dueShare, postponed bool) {
 	used, budget := t.ix.Bytes(), t.memoryBudgetLocked()
 	checkpointDue := used > budget/8*5
 
@@ -70,22 +86,11 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (turns []queue.DueTu
 	if throttleAll {
 		maxQueues = shortBatch
 	}
-	turns = t.ix.DueTurns(maxQueues)
+	turns := t.ix.DueTurns(maxQueues)
 
-	// Plan each queue's share. One queue gets at most a quarter of the batch's rows, and all of them together load
-	// about 1/64 of the memory budget.
-	ranges = make([]checkpoint.DelayedRange, len(turns))
+	shares = make([]dueShare, len(turns))
 	for i, turn := range turns {
-		r := checkpoint.DelayedRange{
-			Queue:     turn.Queue.Num,
-			From:      turn.From,
-			Horizon:   now + timesAhead.Milliseconds(),
-			PurgedID:  turn.PurgedID,
-			Rows:      timeBatch / max(len(turns), 4),
-			Bytes:     budget / 64 / int64(len(turns)),
-			ReadBytes: skipBytes / int64(len(turns)),
-			Bodies:    true,
-		}
+		r := fullDueRange(turn, len(turns), now, budget)
 
 		// Save memory: load neither bodies nor rows that are not due yet.
 		if checkpointDue {
@@ -97,7 +102,22 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (turns []queue.DueTu
 			r.Rows = max(1, shortBatch/len(turns))
 			postponed = true
 		}
-		ranges[i] = r
+		shares[i] = dueShare{turn: turn, limits: r}
 	}
-	return turns, ranges, postponed
+	return shares, postponed
+}
+
+// fullDueRange returns what an unthrottled turn may read if this many queues share the batch. One queue gets at most a
+// quarter of the batch's rows, and all of them together load about 1/64 of the memory budget.
+func fullDueRange(turn queue.DueTurn, queues int, now, budget int64) checkpoint.DelayedRange {
+	return checkpoint.DelayedRange{
+		Queue:     turn.Queue.Num,
+		From:      turn.From,
+		Horizon:   now + timesAhead.Milliseconds(),
+		PurgedID:  turn.PurgedID,
+		Rows:      timeBatch / max(queues, 4),
+		Bytes:     budget / 64 / int64(queues),
+		ReadBytes: skipBytes / int64(queues),
+		Bodies:    true,
+	}
 }

@@ -23,12 +23,21 @@ func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 		return func() {}
 	}
 
-	// p.Cold lists the messages that are only on disk. Read them without the lock, and again if a checkpoint
-	// intervenes.
 	p := cp.ix.BeginPreload(ops)
+	cp.loadColdLocked(&p)
+	return func() {
+		cp.mu.Lock()
+		defer cp.mu.Unlock()
+		cp.ix.EndPreload(&p)
+	}
+}
+
+// loadColdLocked loads p.Cold, the messages that are only on disk. It releases the index lock while it reads them, and
+// reads them again if a checkpoint intervenes.
+func (cp *checkpointer) loadColdLocked(p *queue.Preload) {
 	for range loadAttempts {
 		if len(p.Cold) == 0 {
-			break
+			return
 		}
 
 		read := cp.beginTreeReadLocked()
@@ -36,14 +45,8 @@ func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 		rows, err := cp.file.RowsOf(p.Cold) // the checkpoint reads the same rows, and reports an error
 		cp.lockIndex()
 		if err == nil && read.validLocked(cp.committer) {
-			cp.ix.FillPreload(&p, rows)
+			cp.ix.FillPreload(p, rows)
 		}
-	}
-
-	return func() {
-		cp.mu.Lock()
-		defer cp.mu.Unlock()
-		cp.ix.EndPreload(&p)
 	}
 }
 

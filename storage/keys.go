@@ -49,7 +49,11 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	if m.Message == nil {
 		return KeyInfo{}, ErrNotFound
 	}
+	return s.describeKeyedLocked(m, now), nil
+}
 
+// describeKeyedLocked returns the KeyInfo for m at now, Unix ms.
+func (s *Store) describeKeyedLocked(m queue.Keyed, now int64) KeyInfo {
 	info := KeyInfo{ID: m.ID, Deliveries: m.Deliveries}
 	reservation := s.ix.HeldMessage(m.Queue(), m.ID)
 	switch {
@@ -60,7 +64,7 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 		info.State = Delayed
 		info.Due = timeOf(m.Due)
 	}
-	return info, nil
+	return info
 }
 
 // checkpointColdChanges brings the rows of cold (on-disk) messages up to date. A replica applies records to such
@@ -88,16 +92,10 @@ const cancelStep = 1024
 func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 	s := c.s
 	search := keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToRemove}}
-	lock := func() (searchNeeded bool, err error) {
-		if err := c.lockForAck(); err != nil {
-			return false, err
-		}
-		return true, s.unlockOnError(s.checkAcceptsChangesLocked())
-	}
 
 	// Remove the messages from the newest to the oldest. The search that finds no more leaves the index locked.
 	for {
-		m, err := c.lockAndFindKey(name, &search, lock)
+		m, err := c.lockAndFindKey(name, &search, c.lockForCancel)
 		if err != nil {
 			return removed, err
 		}
@@ -110,13 +108,10 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 		s.unlockIndex()
 		removed++
 
-		// Commit now and then, so that a key with many messages cannot fill the memory with removals.
 		if removed%cancelStep == 0 {
-			c.beforeBlocking()
-			if err := c.Commit(); err != nil {
+			if err := c.commitCancelStep(); err != nil {
 				return removed, err
 			}
-			s.checkpointer.catchUpIfMemoryLow()
 		}
 	}
 	defer s.unlockIndex()
@@ -126,6 +121,24 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 		return 0, ErrNotFound
 	}
 	return removed, nil
+}
+
+// lockForCancel is the lock function of lockAndFindKey for a caller that stages one removal.
+func (c *Session) lockForCancel() (searchNeeded bool, err error) {
+	if err := c.lockForAck(); err != nil {
+		return false, err
+	}
+	return true, c.s.unlockOnError(c.s.checkAcceptsChangesLocked())
+}
+
+// commitCancelStep commits the removals so far, so that a key with many messages cannot fill the memory with them.
+func (c *Session) commitCancelStep() error {
+	c.beforeBlocking()
+	if err := c.Commit(); err != nil {
+		return err
+	}
+	c.s.checkpointer.catchUpIfMemoryLow()
+	return nil
 }
 
 // cancelLocked stages the removal of a waiting message, and makes Commit wait until it is as durable as an enqueue.
@@ -270,22 +283,27 @@ func (c *Session) lockAndFindKey(name []byte, search *keySearch, lock func() (ne
 			return m, nil
 		}
 
-		// The index cannot tell yet. It needs either the staged records to be applied, or another page from the tree.
 		queueNum := q.Num
 		s.unlockIndex()
-		c.beforeBlocking()
-		if step == queue.KeyAwaitStaged {
-			if err := s.awaitStaged(); err != nil {
-				return none, err
-			}
-			continue
-		}
-
-		search.Page, err = s.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
-		if err != nil {
-			return none, s.noteCorruption(err)
+		if err := c.advanceKeySearch(search, step, queueNum); err != nil {
+			return none, err
 		}
 	}
+}
+
+// advanceKeySearch does the step that the index needs to continue a search: it either waits until the staged records
+// are applied, or reads another page from the tree. The index must not be locked.
+func (c *Session) advanceKeySearch(search *keySearch, step queue.KeyStep, queueNum uint32) (err error) {
+	c.beforeBlocking()
+	if step == queue.KeyAwaitStaged {
+		return c.s.awaitStaged()
+	}
+
+	search.Page, err = c.s.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
+	if err != nil {
+		return c.s.noteCorruption(err)
+	}
+	return nil
 }
 
 // unlockOnError unlocks the index if err is not nil, and returns err. The caller must hold the index lock.

@@ -81,18 +81,10 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 			return nil
 		}
 
-		// Log no new leases if they would take the log space that is reserved for acks.
-		batchSize := min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
-		logBytes := batchSize * leaseBytes
-		if !cm.admission.bodyFitsLocked(logBytes) {
-			batchSize = 0
-		}
-
-		// Choose and stage the next batch. Ages are as of begin, so that newer leases cannot prolong the loop.
+		// Ages are as of begin, so that newer leases cannot prolong the loop.
 		elapsed := cm.ix.Mono() - begin
-		moreToAge := cm.ix.AgeLeases(age+elapsed, int(batchSize))
-		fits := cm.stageLeasesLocked(&waiter, leaseBatch)
-		more := moreToAge || cm.ix.LeaseChanges() > 0
+		batchSize := min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
+		more, logFull := cm.stageAgedLeasesLocked(&waiter, age+elapsed, batchSize)
 		if waiter.applied == 0 { // otherwise a lease record has just logged the clock
 			cm.stageLeaseClockLocked(&waiter, clockAge)
 		}
@@ -101,12 +93,27 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 		if !more {
 			return cm.commit(&waiter)
 		}
-		if !fits || batchSize <= 0 {
-			if err := cm.makeLogSpace(logBytes); err != nil {
+		if logFull {
+			if err := cm.makeLogSpace(batchSize * leaseBytes); err != nil {
 				return err
 			}
 		}
 	}
+}
+
+// stageAgedLeasesLocked chooses up to limit leases that are at least age old, and stages a batch of lease records for
+// w. It reports whether more remain, and whether the log was short of space.
+func (cm *committer) stageAgedLeasesLocked(w *commitWaiter, age time.Duration, limit int64) (more, logFull bool) {
+	// Log no new leases if they would take the log space that is reserved for acks.
+	if !cm.admission.bodyFitsLocked(limit * leaseBytes) {
+		limit = 0
+	}
+
+	moreToAge := cm.ix.AgeLeases(age, int(limit))
+	fits := cm.stageLeasesLocked(w, leaseBatch)
+	more = moreToAge || cm.ix.LeaseChanges() > 0
+	logFull = !fits || limit <= 0
+	return more, logFull
 }
 
 // stageLeasesLocked stages up to limit pending lease records for w. It returns false if the log ran out of room.
