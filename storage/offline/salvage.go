@@ -112,26 +112,34 @@ func (s *salvage) put(table int, key, value []byte) {
 
 // flush writes the collected rows to the new tree in one transaction, and then merges the tree's sorted runs.
 func (s *salvage) flush() error {
-	err := s.newTree.Update(func(tx *tree.Tx) error {
-		// Store small rows in sorted runs only from format 3 on, because older releases cannot read those.
-		if s.format >= queue.Format3 {
-			if err := tx.Pack(); err != nil {
-				return err
-			}
-		}
-		for _, w := range s.batch {
-			if err := tx.Put(w.table, w.key, w.value); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	err := s.newTree.Update(s.putBatch)
 	s.written += int64(len(s.batch))
 	s.batch, s.size = nil, 0
 	if err != nil {
 		return err
 	}
+	return s.mergeRuns()
+}
 
+// putBatch adds the collected rows to tx.
+func (s *salvage) putBatch(tx *tree.Tx) error {
+	// Store small rows in sorted runs only from format 3 on, because older releases cannot read those.
+	if s.format >= queue.Format3 {
+		if err := tx.Pack(); err != nil {
+			return err
+		}
+	}
+
+	for _, w := range s.batch {
+		if err := tx.Put(w.table, w.key, w.value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mergeRuns merges the new tree's sorted runs until no such work is left.
+func (s *salvage) mergeRuns() error {
 	for {
 		more, err := s.newTree.Merge(checkpoint.BatchBytes)
 		if err != nil {

@@ -20,11 +20,23 @@ type SnapshotReport struct {
 // CheckSnapshot verifies every row of a tree file that has no update log. The error for a corrupt one wraps folder.ErrDamaged.
 func CheckSnapshot(ctx context.Context, path string, progress Progress) (SnapshotReport, error) {
 	c := &checker{queues: make(map[uint32]*checkedQueue), noLog: true}
+	if err := c.checkSnapshotRows(ctx, path, progress); err != nil {
+		return SnapshotReport{}, folder.Classify(err)
+	}
 
-	// Now and then, report progress and look for a cancellation.
+	// Rows that the server had already lost do not make the snapshot corrupt. tree.Check lists them last, so the first
+	// problem is a real one.
+	if problems := c.report.Problems; len(problems) > c.lossProblems {
+		return SnapshotReport{}, fmt.Errorf("%w: %s", folder.ErrDamaged, problems[0].What)
+	}
+	return c.snapshotReport(), nil
+}
+
+// checkSnapshotRows checks the tree at path, and now and then reports progress and looks for a cancellation.
+func (c *checker) checkSnapshotRows(ctx context.Context, path string, progress Progress) error {
 	const rowsPerReport = 4096
 	var rows, messages int64
-	err := c.checkTree(path, progress, func(table int) error {
+	return c.checkTree(path, progress, func(table int) error {
 		if table == schema.Messages {
 			messages++
 		}
@@ -38,16 +50,10 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 		}
 		return context.Cause(ctx)
 	})
-	if err != nil {
-		return SnapshotReport{}, folder.Classify(err)
-	}
+}
 
-	// Rows that the server had already lost do not make the snapshot corrupt. tree.Check lists them last, so the first
-	// problem is a real one.
-	if problems := c.report.Problems; len(problems) > c.lossProblems {
-		return SnapshotReport{}, fmt.Errorf("%w: %s", folder.ErrDamaged, problems[0].What)
-	}
-
+// snapshotReport finishes the check of a snapshot whose rows are intact.
+func (c *checker) snapshotReport() SnapshotReport {
 	// Wrong counters only call for a recount. The report gives the numbers of the actual rows.
 	c.compareCounters()
 	r := SnapshotReport{
@@ -64,7 +70,7 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 	c.reportQueues()
 	r.CheckReport = c.report
 	r.Problems = nil
-	return r, nil
+	return r
 }
 
 // PrepareSnapshot turns the snapshot that CheckSnapshot has verified into the tree of a new data directory: see storage.RenewSnapshot.
