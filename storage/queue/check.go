@@ -120,38 +120,21 @@ func (c *checker) checkQueue(q *Queue) {
 // checkRing verifies the bookkeeping of r, which schedules the message groups of one queue. It recomputes the counters
 // in a scratch ring, and reports any difference.
 func (c *checker) checkRing(r *ring) {
-	// Recount the slots of each group: one for each reserved message, and one for each retry that blocks it (a hold).
 	scratch := ring{all: &c.groups, limit: r.limit}
-	copies := make(map[*group]group)
-	for id, s := range r.slots {
-		if r.groups[s.group.hash] != s.group {
-			c.fail("message %d has a slot in a forgotten group", id)
-		}
-		recounted := copies[s.group]
-		scratch.countSlot(slot{&recounted, s.due}, 1)
-		copies[s.group] = recounted
-	}
-
-	// Check each group. One that has messages and is below its limit must be listed in r.idle or r.busy, or it would
-	// never be served.
+	recounted := c.recountSlots(r, &scratch)
 	c.groups.rings++
+
 	deliverable := 0
 	for hash, g := range r.groups {
 		scratch.account(g, 1)
-		c.checkCount("slots of a group", int(g.slots), int(copies[g].slots))
-		c.checkCount("holds of a group", int(g.holds), int(copies[g].holds))
+		c.checkCount("slots of a group", int(g.slots), int(recounted[g].slots))
+		c.checkCount("holds of a group", int(g.holds), int(recounted[g].holds))
 		c.checkAge(r, &scratch, g, hash)
 
 		empty := g.ready.head == nil && g.coldFrom == noCold
-		if r.atLimit(g) || empty {
-			continue
-		}
-		deliverable++
-		idle, _ := r.idle.Get(hash)
-		listedAsIdle := idle == g
-		listedAsBusy := g.busyHeapPos != 0 && r.busy[g.busyHeapPos-1] == g
-		if !listedAsIdle && !listedAsBusy {
-			c.fail("group %x can deliver, but gets no turn", hash)
+		if !r.atLimit(g) && !empty {
+			deliverable++
+			c.checkGetsTurn(r, g, hash)
 		}
 	}
 
@@ -161,6 +144,31 @@ func (c *checker) checkRing(r *ring) {
 	c.checkCount("bare groups", r.bareGroups, scratch.bareGroups)
 	c.checkCount("cold groups", r.coldGroups, scratch.coldGroups)
 	c.checkCount("holds", int(r.holds), int(scratch.holds))
+}
+
+// recountSlots counts r's slots in scratch, and returns the counts by group. There is one slot for each reserved
+// message, and one for each retry that blocks its group (a hold).
+func (c *checker) recountSlots(r, scratch *ring) map[*group]group {
+	counts := make(map[*group]group)
+	for id, s := range r.slots {
+		if r.groups[s.group.hash] != s.group {
+			c.fail("message %d has a slot in a forgotten group", id)
+		}
+		recounted := counts[s.group]
+		scratch.countSlot(slot{&recounted, s.due}, 1)
+		counts[s.group] = recounted
+	}
+	return counts
+}
+
+// checkGetsTurn verifies that g, which can deliver, is listed in r.idle or r.busy. Otherwise it would never be served.
+func (c *checker) checkGetsTurn(r *ring, g *group, hash uint64) {
+	idle, _ := r.idle.Get(hash)
+	listedAsIdle := idle == g
+	listedAsBusy := g.busyHeapPos != 0 && r.busy[g.busyHeapPos-1] == g
+	if !listedAsIdle && !listedAsBusy {
+		c.fail("group %x can deliver, but gets no turn", hash)
+	}
 }
 
 // checkAge compares g's entry in the age heaps of r with the one that a copy of g gets in the scratch ring.

@@ -90,34 +90,35 @@ func (q *Queue) searchUnsuspected() searchResult {
 	}
 
 	// Deliveries alternate between these messages and the groups, if q has any.
-	result := searchResult{message: ungrouped}
-	r := q.ring
-	if r == nil {
-		return result
-	}
-	if ungrouped != nil && r.ungroupedNext {
-		return result
+	if q.ring == nil || (ungrouped != nil && q.ring.ungroupedNext) {
+		return searchResult{message: ungrouped}
 	}
 
-	// Try the groups in the order in which they are served. Here too, a message counts only if none of its group's cold
-	// messages may come before it.
-	r.eachInTurn(maxSuspectCost, func(g *group) (more bool) {
-		found, blocked := q.searchLane(&g.ready, &cost)
-		if g.coldFrom.isAfter(found) {
-			result = searchResult{message: found}
-			return false
-		}
-		if !blocked && g.coldFrom != noCold {
-			result = searchResult{readGroup: g}
-			return false
-		}
-		return cost < maxSuspectCost
-	})
+	result, decided := q.searchGroupsInTurn(&cost)
+	if !decided {
+		result.message = ungrouped
+	}
 
 	// If the groups in memory gave nothing and some budget is left, ask for a sweep, which finds further ones on disk.
 	foundNothing := result.message == nil && result.readGroup == nil
-	result.sweep = foundNothing && cost < maxSuspectCost && !r.allGroupsKnown()
+	result.sweep = foundNothing && cost < maxSuspectCost && !q.ring.allGroupsKnown()
 	return result
+}
+
+// searchGroupsInTurn tries q's groups in the order in which they are served, until one has an unsuspected message or
+// must be read from disk. It adds its work to cost, and gives up at maxSuspectCost.
+func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided bool) {
+	q.ring.eachInTurn(maxSuspectCost, func(g *group) (more bool) {
+		found, blocked := q.searchLane(&g.ready, cost)
+		switch {
+		case g.coldFrom.isAfter(found): // none of the group's cold messages can come before it
+			result, decided = searchResult{message: found}, true
+		case !blocked && g.coldFrom != noCold:
+			result, decided = searchResult{readGroup: g}, true
+		}
+		return !decided && *cost < maxSuspectCost
+	})
+	return result, decided
 }
 
 // searchLane returns the first message of l that is no suspect, and adds its work to cost. blocked means that reading

@@ -172,55 +172,68 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 // The delivery count is reset, except for a delayed message that stays in its queue. ok is false if the message has
 // changed or left that state since row was read.
 func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op, ok bool) {
-	isDeadLetter := lane == LaneDead
-	if isDeadLetter && ix.memory.isStale(row.ID) {
+	if lane == LaneDead {
+		return ix.proposeRedriveOfDead(from, to, row)
+	}
+
+	old := ix.takeOutOfLane(from, lane, row)
+	if old == nil {
 		return Op{}, false
 	}
 
-	// old is the live message that is replaced. The index does not keep dead letters.
-	var old *Message
-	if !isDeadLetter {
-		old = ix.takeOutOfLane(from, lane, row)
-		if old == nil {
-			return Op{}, false
-		}
+	m := newRedrivenMessage(to, row, ix.nextID)
+	op = m.newRedriveOp(from, row)
+	op.Old = old
+	op.Position = row.Position()
+	if from == to {
+		m.Deliveries = row.Deliveries
+		op.Count = row.Deliveries
+		m.fields.Suspect = old.Suspect()
+	}
+
+	from.subtractFromStagedTotals(m.Size)
+	ix.memory.keys.remove(old)
+	ix.stageRedriven(m)
+	return op, true
+}
+
+// proposeRedriveOfDead is ProposeRedrive for a dead letter, which the index does not keep.
+func (ix *Index) proposeRedriveOfDead(from, to *Queue, row *Row) (op Op, ok bool) {
+	if ix.memory.isStale(row.ID) {
+		return Op{}, false
 	}
 
 	m := newRedrivenMessage(to, row, ix.nextID)
-	fields := m.fields
+	op = m.newRedriveOp(from, row)
+	m.fields.Back = ix.now // its age restarts
+	if row.More != nil {
+		op.Group = row.More.Group // the error group that it leaves
+	}
 
-	op = m.newOp(KindRedrive)
-	op.Old = old
+	ix.stageRedriven(m)
+	return op, true
+}
+
+// newRedriveOp returns the Op that replaces row, in the queue from, by m.
+func (m *Message) newRedriveOp(from *Queue, row *Row) Op {
+	op := m.newOp(KindRedrive)
 	op.From = from.Num
 	op.Due = row.Due
 	op.DiedAt = row.Died
 	op.setContent(m)
-	switch {
-	case isDeadLetter:
-		// A dead letter's age restarts, and it leaves its error group.
-		fields.Back = ix.now
-		if row.More != nil {
-			op.Group = row.More.Group
-		}
-	case from == to:
-		m.Deliveries = row.Deliveries
-		op.Count = row.Deliveries
-		fields.Suspect = old.Suspect()
-	}
+	return op
+}
 
-	// Count the message out of its source and into its destination.
-	if !isDeadLetter {
-		op.Position = row.Position()
-		from.subtractFromStagedTotals(m.Size)
-		ix.memory.keys.remove(old)
-	}
+// stageRedriven counts m, a result of newRedrivenMessage, into its destination while its record is being written.
+func (ix *Index) stageRedriven(m *Message) {
 	ix.memory.keys.add(m)
 	ix.memory.markLeaving(m.ID) // keeps the old row from being loaded or redriven again
-	ix.nextID++                 // newRedrivenMessage has used this number
-	to.stagedStamp = fields.Stamp
+	ix.nextID++                 // m's stamp has used this number
+
+	to := m.queue
+	to.stagedStamp = m.fields.Stamp
 	to.addToStagedTotals(m.Size)
 	to.unappliedOps++
-	return op, true
 }
 
 // newRedrivenMessage builds the message that row becomes when it is moved to the queue to. The message keeps its ID and
@@ -304,21 +317,8 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	ix.lastDeadRemoval = op.LSN
 	ix.provisional.forget(op.ID) // a later ack can no longer remove it as a dead letter
 
-	// A record from replication or recovery has no messages attached, so do the work of ProposeRedrive here.
 	if !op.Staged {
-		m = q.messageFromOp(op)
-		q.addToStagedTotals(m.Size)
-		ix.nextID = max(ix.nextID, m.stamp()+1)
-
-		source := ix.catalog.byNumber[op.From]
-		wasLive := op.DiedAt == 0
-		if source != nil && wasLive {
-			source.subtractFromStagedTotals(m.Size)
-			old = ix.findInMemory(source, op.address(), op.Due, op.ID)
-			if old == nil { // only the tree has it
-				ix.uncountColdDelayed(source, op.Due, op.ID)
-			}
-		}
+		m, old = ix.replayRedrive(q, op)
 	}
 	if old != nil {
 		ix.dropMessage(old)
@@ -336,6 +336,27 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	}
 	ix.addToReadyLane(m)
 	ix.serveWaiters(q)
+}
+
+// replayRedrive does the work of ProposeRedrive for a record from replication or recovery, which has no messages
+// attached. It returns the message in q, and the one in the source queue if that is live and in memory.
+func (ix *Index) replayRedrive(q *Queue, op *Op) (m, old *Message) {
+	m = q.messageFromOp(op)
+	q.addToStagedTotals(m.Size)
+	ix.nextID = max(ix.nextID, m.stamp()+1)
+
+	source := ix.catalog.byNumber[op.From]
+	wasDead := op.DiedAt != 0
+	if source == nil || wasDead {
+		return m, op.Old
+	}
+
+	source.subtractFromStagedTotals(m.Size)
+	old = ix.findInMemory(source, op.address(), op.Due, op.ID)
+	if old == nil { // only the tree has it
+		ix.uncountColdDelayed(source, op.Due, op.ID)
+	}
+	return m, old
 }
 
 // ProposeDiscard returns the Op that permanently removes an unreserved message of q. row is the message as read from

@@ -81,29 +81,31 @@ func (s *delayedSet) bucket(due int64, id uint64) ([]delayedItem, int) {
 
 // Delete removes m, if it is in the set.
 func (s *delayedSet) Delete(m *Message) {
-	// A message is in the sorted s.items, in an unsorted bucket, or in both if it is the earliest of its bucket.
 	bucket, i := s.bucket(m.Due, m.ID)
-	inBucket := i >= 0
-	leadsBucket := i == 0
-	if !inBucket || leadsBucket {
-		found := s.deleteFromItems(m)
-		if !found {
-			return
+	switch {
+	case i < 0: // in no bucket, so at most in the sorted s.items
+		if s.deleteFromItems(m) {
+			s.n--
 		}
+	case i == 0: // the earliest of its bucket, which it represents in s.items
+		if s.deleteFromItems(m) {
+			s.n--
+			rest := s.deleteFromBucket(bucket, i)
+			s.indexEarliest(rest)
+		}
+	default: // only in its bucket
+		s.n--
+		s.deleteFromBucket(bucket, i)
 	}
-	s.n--
-	if !inBucket {
-		return
-	}
+}
 
-	// Fill the gap with the bucket's last item.
+// deleteFromBucket removes item i of bucket, fills the gap with the last item, and returns the shortened bucket.
+func (s *delayedSet) deleteFromBucket(bucket []delayedItem, i int) []delayedItem {
+	number := bucket[i].id / delayedBucket
 	last := len(bucket) - 1
 	bucket[i] = bucket[last]
 	bucket[last] = delayedItem{}
-	bucket = s.setBucket(m.ID/delayedBucket, bucket[:last])
-	if leadsBucket {
-		s.indexEarliest(bucket)
-	}
+	return s.setBucket(number, bucket[:last])
 }
 
 // deleteFromItems removes m from s.items. The earliest message needs no search.

@@ -33,51 +33,52 @@ func GroupNumber(text []byte) uint64 {
 func maskLine(line []byte, keepHosts bool) []byte {
 	masked := make([]byte, 0, len(line)+16)
 	for len(line) > 0 {
-		// Keep the host of a URL, except for its numbers, and mask the path.
 		if hostLen := hostEnd(line); hostLen > 0 && keepHosts {
-			masked = appendMasked(masked, line[:hostLen])
-			line = line[hostLen:]
-			if pathLen := prefixLen(line, isPathByte); pathLen > 1 {
-				masked = append(masked, "/‹path›"...)
-				line = line[pathLen:]
-			}
-			continue
+			masked = appendMasked(masked, line[:hostLen]) // masks only the host's numbers
+			masked, line = maskURLPath(masked, line[hostLen:])
+		} else {
+			masked, line = maskNextWord(masked, line)
 		}
-
-		// Take the next word, or a single byte if no word starts here.
-		wordLen := max(1, prefixLen(line, isPathByte))
-		word := line[:wordLen]
-		hasStatusCode := isStatusCode(masked, line)
-		line = line[wordLen:]
-
-		// A word followed by "@domain" is an email address.
-		isWord := wordLen > 1 || isPathByte(word[0])
-		if isWord {
-			if domainLen := addressEnd(line); domainLen > 0 {
-				masked = append(masked, "‹address›"...)
-				line = line[domainLen:]
-				continue
-			}
-		}
-
-		// A word with a slash is a path. A line number after it, as in "app/job.rb:17", is masked with it.
-		if wordLen > 1 && bytes.IndexByte(word, '/') >= 0 {
-			masked = append(masked, "‹path›"...)
-			if len(line) > 1 && line[0] == ':' {
-				digits := prefixLen(line[1:], isDigit)
-				line = line[1+digits:]
-			}
-			continue
-		}
-
-		// Keep an HTTP or SMTP status code, which tells errors apart, and mask all other numbers and IDs.
-		if hasStatusCode {
-			masked = append(masked, word[:statusLen]...)
-			word = word[statusLen:]
-		}
-		masked = appendMasked(masked, word)
 	}
 	return masked
+}
+
+// maskURLPath appends a placeholder to dst if line, which follows a URL's host, starts with a path. rest follows that.
+func maskURLPath(dst, line []byte) (masked, rest []byte) {
+	pathLen := prefixLen(line, isPathByte)
+	if pathLen <= 1 {
+		return dst, line
+	}
+	return append(dst, "/‹path›"...), line[pathLen:]
+}
+
+// maskNextWord masks the first word of line, or a single byte if no word starts there, and appends it to dst, the text
+// so far. rest is what remains of line.
+func maskNextWord(dst, line []byte) (masked, rest []byte) {
+	wordLen := max(1, prefixLen(line, isPathByte))
+	word, rest := line[:wordLen], line[wordLen:]
+	domainLen := addressEnd(rest)
+
+	switch {
+	case isPathByte(word[0]) && domainLen > 0: // "word@domain"
+		return append(dst, "‹address›"...), rest[domainLen:]
+	case wordLen > 1 && bytes.IndexByte(word, '/') >= 0:
+		return append(dst, "‹path›"...), skipLineNumber(rest)
+	case isStatusCode(dst, line): // keep it, because it tells errors apart
+		dst = append(dst, word[:statusLen]...)
+		return appendMasked(dst, word[statusLen:]), rest
+	default:
+		return appendMasked(dst, word), rest
+	}
+}
+
+// skipLineNumber returns b, the text after a path, without a leading line number such as ":17".
+func skipLineNumber(b []byte) []byte {
+	if len(b) < 2 || b[0] != ':' {
+		return b
+	}
+	digits := prefixLen(b[1:], isDigit)
+	return b[1+digits:]
 }
 
 // appendMasked appends word with its numbers and ids masked: digits, UUIDs, and hexadecimal words of eight or more
@@ -127,8 +128,16 @@ func hostEnd(b []byte) int {
 		return 0
 	}
 
-	// Skip the host and port. Masked numbers count as part of them, so that masking a text twice changes nothing.
-	rest := host
+	rest := skipHostAndPort(host)
+	if len(rest) == len(host) { // the host is empty
+		return 0
+	}
+	return len(b) - len(rest)
+}
+
+// skipHostAndPort removes a host and port from the start of rest. Masked numbers count as part of them, so that masking
+// a text twice changes nothing.
+func skipHostAndPort(rest []byte) []byte {
 	for len(rest) > 0 {
 		if after, isMask := bytes.CutPrefix(rest, []byte("‹n›")); isMask {
 			rest = after
@@ -141,11 +150,7 @@ func hostEnd(b []byte) int {
 		}
 		rest = rest[1:]
 	}
-
-	if len(rest) == len(host) { // the host is empty
-		return 0
-	}
-	return len(b) - len(rest)
+	return rest
 }
 
 // maskHosts masks the hosts of URLs in a group's text.

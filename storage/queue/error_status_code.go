@@ -36,18 +36,27 @@ func isStatusCode(before, rest []byte) bool {
 	// separate word or as an enhanced SMTP code ("550-5.1.1").
 	after := rest[statusLen:]
 	nextWords := bytes.TrimLeft(after, " -")
-	hasSMTPCode := len(nextWords) > 3 && nextWords[0] == rest[0] && nextWords[1] == '.' && nextWords[3] == '.'
+	hasSMTPCode := startsWithEnhancedCode(nextWords, rest[0])
 	numberContinues := len(after) > 1 && after[0] != ' ' && isDigit(after[1])
 	if numberContinues && !hasSMTPCode {
 		return false
 	}
-	nextWord := nextWords[:prefixLen(nextWords, isAlnum)]
-	isQuantity := slices.Contains(units, strings.ToLower(string(nextWord)))
-	if isQuantity {
+	if startsWithUnit(nextWords) {
 		return false
 	}
 
 	return hasSMTPCode || contextSuggestsStatus(before, nextWords)
+}
+
+// startsWithEnhancedCode reports whether b begins like the enhanced SMTP code "5.1.1", with class as its first digit.
+func startsWithEnhancedCode(b []byte, class byte) bool {
+	return len(b) >= len("5.1.") && b[0] == class && b[1] == '.' && b[3] == '.'
+}
+
+// startsWithUnit reports whether the first word of b is a unit, such as "ms".
+func startsWithUnit(b []byte) bool {
+	word := b[:prefixLen(b, isAlnum)]
+	return slices.Contains(units, strings.ToLower(string(word)))
 }
 
 // contextSuggestsStatus reports whether the text before and after a number marks it as a status code.

@@ -104,10 +104,7 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	if q.ring != nil { // q has message groups
 		health.GroupsFull = ix.GroupsFull(q)
 		health.HeldGroups = q.ring.holds
-		hasCold := q.ColdReady() > 0 // some ready messages are only on disk
-		if heldSince := q.ring.heldAges.oldest(hasCold); heldSince != 0 {
-			health.HeldAge = time.Duration(max(0, now-heldSince)) * time.Millisecond
-		}
+		health.HeldAge = q.heldGroupAge(now)
 	}
 
 	consumers := q.consumers
@@ -137,6 +134,16 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 		health.RateWeight = consumers.rate.attempts * consumers.rate.decayFactor(now)
 	}
 	return health
+}
+
+// heldGroupAge returns the age at now of q's oldest ready message whose group is blocked by a retry, or 0.
+func (q *Queue) heldGroupAge(now int64) time.Duration {
+	hasCold := q.ColdReady() > 0 // some ready messages are only on disk
+	since := q.ring.heldAges.oldest(hasCold)
+	if since == 0 {
+		return 0
+	}
+	return time.Duration(max(0, now-since)) * time.Millisecond
 }
 
 // isFailing reports whether q, whose streak is s, has a sign of failing that still matters at now.
@@ -214,18 +221,30 @@ func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *stre
 func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *streak {
 	ft.bytes.ensureConsumers(q)
 	s := q.streak()
-	wentIdle := false
-	if s != nil {
-		lastActive := max(s.lastActive, q.consumers.rate.at)
-		wentIdle = now-lastActive >= streakIdle && !q.hasRetries(now)
-	}
-	if s == nil || wentIdle {
+	if s == nil || q.streakWentIdle(s, now) {
 		ft.endStreak(q)
 		s = &streak{since: now}
 		q.consumers.streak = s
 		ft.bytes.statistics += streakCost
 	}
 
+	s.addFailure(now)
+
+	if len(errorText) > 0 {
+		errorClass, _ := GroupOf(errorText)
+		ft.countError(s, errorClass)
+	}
+	return s
+}
+
+// streakWentIdle reports whether q, whose streak is s, has been idle for streakIdle and has no retry pending.
+func (q *Queue) streakWentIdle(s *streak, now int64) bool {
+	lastActive := max(s.lastActive, q.consumers.rate.at)
+	return now-lastActive >= streakIdle && !q.hasRetries(now)
+}
+
+// addFailure raises the score of s for an attempt that failed at now, and ends its run of successes.
+func (s *streak) addFailure(now int64) {
 	// A queue is reported as failing only once its score or its failure rate has been raised for some time. If both had
 	// returned to normal, that time starts over.
 	if s.score == 0 && !s.rateIsHigh {
@@ -236,12 +255,6 @@ func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *s
 	s.longestSuccessRun = max(s.longestSuccessRun, s.successRun)
 	s.successRun = 0
 	s.failures++
-
-	if len(errorText) > 0 {
-		errorClass, _ := GroupOf(errorText)
-		ft.countError(s, errorClass)
-	}
-	return s
 }
 
 // countSuccess records a successful job of q at now, in Unix ms. It lowers the queue's failure rate and, if the queue
@@ -256,15 +269,10 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	if s == nil {
 		return
 	}
-	s.score -= (s.score + 4) / 5 // a fifth, rounded up so that the score reaches 0
-	s.successRun = min(s.successRun+1, longestRun)
-	s.hasAcks = true
+	s.addSuccess()
 
-	// The rate takes minutes to fall after a fix, so a run of successes that is twice as long as any other in the
-	// streak also shows a recovery.
 	rateIsLow := consumers.rate.share() < lowRate
-	runIsLong := s.successRun >= max(recoveryRun, 2*s.longestSuccessRun)
-	recovered := rateIsLow || runIsLong
+	recovered := rateIsLow || s.hasRecoveryRun()
 	if s.rateIsHigh && recovered {
 		s.rateIsHigh = false
 		s.grace = highFailures // it takes this many failures before the rate counts as high again
@@ -272,6 +280,19 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	if rateIsLow && s.score == 0 {
 		ft.endStreak(q)
 	}
+}
+
+// addSuccess lowers the score of s, and extends its run of successes.
+func (s *streak) addSuccess() {
+	s.score -= (s.score + 4) / 5 // a fifth, rounded up so that the score reaches 0
+	s.successRun = min(s.successRun+1, longestRun)
+	s.hasAcks = true
+}
+
+// hasRecoveryRun reports whether the current run of successes is long, and twice as long as any other in s. That shows
+// a recovery sooner than the failure rate, which takes minutes to fall after a fix.
+func (s *streak) hasRecoveryRun() bool {
+	return s.successRun >= max(recoveryRun, 2*s.longestSuccessRun)
 }
 
 func (ft *failureTracker) endStreak(q *Queue) {

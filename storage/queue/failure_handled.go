@@ -66,7 +66,12 @@ func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
 		s.Restore(slot, FailureGroup{Key: key, Queue: queue, First: f.Died})
 	}
 
-	g := &(*s)[slot]
+	(*s)[slot].addFailure(f, text)
+	return slot
+}
+
+// addFailure counts the failure f in g. text is its error as GroupOf returns it.
+func (g *FailureGroup) addFailure(f *Fields, text []byte) {
 	if g.Class == "" && g.Text == "" { // the group is new, or EraseIfExpired has cleared its texts
 		g.Class, g.Text = string(f.Class), string(text)
 	}
@@ -75,7 +80,6 @@ func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
 	if g.Error != string(f.Error) { // the comparison saves an allocation
 		g.Error = string(f.Error)
 	}
-	return slot
 }
 
 func failureGroupKey(queue string, class, text []byte) uint64 {
@@ -88,29 +92,29 @@ func failureGroupKey(queue string, class, text []byte) uint64 {
 // the queue or s as a whole has reached its limit, it is the index of the group to replace: the one with the lowest
 // rank, which reflects how recent and frequent its failures are.
 func (s FailureGroups) slotFor(queue string) int {
-	lowest := 0        // the slot with the lowest rank
-	lowestOfQueue := 0 // the same among the groups of queue
-	groupsOfQueue := 0
+	lowestOfQueue, groupsOfQueue := s.lowestRanked(func(g *FailureGroup) bool { return g.Queue == queue })
+	if groupsOfQueue >= queueFailureGroups {
+		return lowestOfQueue
+	}
+	if len(s) < MaxFailureGroups {
+		return len(s)
+	}
+	lowest, _ := s.lowestRanked(func(*FailureGroup) bool { return true })
+	return lowest
+}
+
+// lowestRanked returns the first slot of the lowest rank among the groups that match, and how many match.
+func (s FailureGroups) lowestRanked(match func(*FailureGroup) bool) (slot, matches int) {
 	for i := range s {
-		if s[i].rank() < s[lowest].rank() {
-			lowest = i
-		}
-		if s[i].Queue != queue {
+		if !match(&s[i]) {
 			continue
 		}
-		if groupsOfQueue == 0 || s[i].rank() < s[lowestOfQueue].rank() {
-			lowestOfQueue = i
+		if matches == 0 || s[i].rank() < s[slot].rank() {
+			slot = i
 		}
-		groupsOfQueue++
+		matches++
 	}
-
-	switch {
-	case groupsOfQueue >= queueFailureGroups:
-		return lowestOfQueue
-	case len(s) >= MaxFailureGroups:
-		return lowest
-	}
-	return len(s)
+	return slot, matches
 }
 
 // countHandled counts op, a KindRemove of q that reports a failure. Before Format4 it is logged as a successful ack, so

@@ -28,13 +28,7 @@ func (r *ring) agesOf(g *group) *groupAges {
 // They let monitoring see the age of messages that wait behind their group's limit. A group is listed only while it has
 // ready messages and uses some of that limit (g.slots > 0).
 func (r *ring) updateAgeHeap(g *group) {
-	var oldestReady int64
-	if g.slots > 0 {
-		oldestReady = g.oldestCold() // among the messages that are only on disk
-		if g.ready.head != nil {
-			oldestReady = earlier(oldestReady, g.ready.head.deliverableSince())
-		}
-	}
+	oldestReady := g.waitingBehindSlotsSince()
 
 	// Groups that a delayed retry blocks (held groups) have a heap of their own. ageHeapPos counts from 1, and is 0 for
 	// a group in neither heap.
@@ -44,17 +38,31 @@ func (r *ring) updateAgeHeap(g *group) {
 		heap.Remove(r.agesOf(g), int(g.ageHeapPos-1))
 	}
 	g.isHeld = held
-	if oldestReady == 0 {
-		return
+	if oldestReady != 0 {
+		r.agesOf(g).setSince(g, oldestReady)
 	}
+}
 
-	ages := r.agesOf(g)
+// waitingBehindSlotsSince returns when g's oldest ready message became deliverable, or 0 if g has none or uses no slot.
+func (g *group) waitingBehindSlotsSince() int64 {
+	if g.slots <= 0 {
+		return 0
+	}
+	since := g.oldestCold() // among the messages that are only on disk
+	if g.ready.head != nil {
+		since = earlier(since, g.ready.head.deliverableSince())
+	}
+	return since
+}
+
+// setSince sorts g into the heap by since, and adds it first if it is in no heap.
+func (h *groupAges) setSince(g *group, since int64) {
 	if g.ageHeapPos == 0 {
-		ages.Push(g)
+		h.Push(g)
 	}
 	i := int(g.ageHeapPos - 1)
-	(*ages)[i].since = oldestReady
-	heap.Fix(ages, i)
+	(*h)[i].since = since
+	heap.Fix(h, i)
 }
 
 func (g *group) oldestCold() int64 {
@@ -164,23 +172,27 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 			continue
 		}
 
-		// The age is that of the first row which is neither in memory nor outdated.
 		g := r.beginUpdate(hash)
-		firstCold := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&g.ready, &row) })
-		switch {
-		case firstCold >= 0:
-			g.coldSince = found.Rows[firstCold].Since()
-			g.ageUnsure = false
-		case found.Next == ReadyPlace{}: // the group has no further rows
-			g.coldFrom = noCold
-			g.ageUnsure = false
-		default: // no row was cold, so the next read continues behind them
-			_, g.coldFrom = found.Next.split()
-		}
+		ix.correctColdAge(g, &found)
 		r.endUpdate(g)
 	}
 
 	ix.groupsChanged(q)
+}
+
+// correctColdAge takes the age of g's cold messages from the first row found that is neither in memory nor outdated.
+func (ix *Index) correctColdAge(g *group, found *GroupRows) {
+	firstCold := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&g.ready, &row) })
+	switch {
+	case firstCold >= 0:
+		g.coldSince = found.Rows[firstCold].Since()
+		g.ageUnsure = false
+	case found.Next == ReadyPlace{}: // the group has no further rows
+		g.coldFrom = noCold
+		g.ageUnsure = false
+	default: // no row was cold, so the next read continues behind them
+		_, g.coldFrom = found.Next.split()
+	}
 }
 
 func (h groupAges) Len() int           { return len(h) }

@@ -51,31 +51,41 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 		return nil
 	}
 
-	// Start with one row per group. Each read that found only outdated rows quadruples that, up to 4096, to get past
-	// them.
-	read := &GroupRead{Each: 1 << min(2*firstGroup.staleReads, 12), MaxTime: r.readTime()}
+	read := &GroupRead{Each: firstGroup.minRowsToRead(), MaxTime: r.readTime()}
 
 	// Read ahead only if all groups are in memory. Otherwise most are dropped from it before they are served again.
 	if r.allGroupsKnown() {
 		read.Each = max(read.Each, r.rowsPerGroup(rows, room))
 	}
 
-	read.Groups = append(read.Groups, firstGroup.nextRead())
-
-	// Use the same read for the groups that are served next, if their first message may be on disk too.
 	maxGroups := min(maxGroupsPerRead, rows/read.Each)
+	read.Groups = r.readsStartingWith(firstGroup, maxGroups)
+	return read
+}
+
+// minRowsToRead returns the fewest rows that g's next read should ask for. That is one at first. Each read that found
+// only outdated rows quadruples it, to get past them.
+func (g *group) minRowsToRead() int {
+	const maxDoublings = 12 // 4096 rows
+	return 1 << min(2*g.staleReads, maxDoublings)
+}
+
+// readsStartingWith returns the next read of first. Up to maxGroups in all, it adds those of the groups that are served
+// next, if their first message may be on disk too.
+func (r *ring) readsStartingWith(first *group, maxGroups int) []GroupRows {
+	reads := []GroupRows{first.nextRead()}
 	examined := 0
 	r.eachIdle(func(g *group) (more bool) {
 		examined++
-		if examined > 2*maxGroupsPerRead || len(read.Groups) >= maxGroups {
+		if examined > 2*maxGroupsPerRead || len(reads) >= maxGroups {
 			return false
 		}
-		if g != firstGroup && g.needsRefill() {
-			read.Groups = append(read.Groups, g.nextRead())
+		if g != first && g.needsRefill() {
+			reads = append(reads, g.nextRead())
 		}
 		return true
 	})
-	return read
+	return reads
 }
 
 // planSweep plans to read the first message of each group beyond the known arc, up to the arc's other end or the last
@@ -147,12 +157,8 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 		return
 	}
 
-	// Memory knows all groups only within one range of their hashes, the known arc. A sweep has looked for the groups
-	// that follow it, and is of no use if the end of the arc has moved meanwhile.
 	if read.Sweep {
-		knownArcEnd := (r.cursor + r.knownAhead) % ringSize
-		continuesKnownArc := !r.allGroupsKnown() && read.From == knownArcEnd
-		if !continuesKnownArc {
+		if !r.continuesKnownArc(read) {
 			return
 		}
 		r.extendKnownArc(read)
@@ -162,15 +168,27 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 		ix.fillGroup(q, &read.Groups[i], read.Sweep)
 	}
 
-	// If the next message is still unknown, charge this read to the SkipBudget, so that a get does not search forever,
-	// and continue the search in the background.
+	ix.continueGroupSearch(q)
+	ix.groupsChanged(q)
+}
+
+// continuesKnownArc reports whether sweep began at the end of the known arc, the range of hashes within which memory
+// knows all groups. A sweep is of no use if that end has moved since it was planned.
+func (r *ring) continuesKnownArc(sweep *GroupRead) bool {
+	knownArcEnd := (r.cursor + r.knownAhead) % ringSize
+	return !r.allGroupsKnown() && sweep.From == knownArcEnd
+}
+
+// continueGroupSearch searches on in the background if q's next message is still unknown after a read. It then charges
+// that read to the SkipBudget, so that a get does not search forever.
+func (ix *Index) continueGroupSearch(q *Queue) {
+	r := q.ring
 	r.searching = q.NeedsRefill() && !ix.NothingCold(q)
 	if _, refill := q.firstReady(); refill && r.searching {
 		ix.catalog.bytes.ensureConsumers(q)
 		q.consumers.skipCost += groupReadCost
 	}
 	ix.refills.findNextGroup(q)
-	ix.groupsChanged(q)
 }
 
 // extendKnownArc adds the hashes that a sweep has covered to the known arc.
@@ -199,19 +217,12 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 
 	// A group at its limit cannot deliver, so its messages stay on disk.
 	if !isNew && r.atLimit(g) {
-		// Note their age, though. After a restart, nothing else tells how long they have waited.
-		if g.coldSince == 0 && len(read.Rows) > 0 {
-			g.coldSince = read.Rows[0].Since()
-			r.updateAgeHeap(g)
-		}
+		r.noteColdAge(g, read.Rows)
 		return
 	}
 
 	// Move g.coldFrom past the rows that were read, and load them.
-	nextCold := noCold
-	if read.Next != (ReadyPlace{}) {
-		_, nextCold = read.Next.split()
-	}
+	nextCold := read.nextCold()
 	g = r.beginUpdate(hash)
 	if isNew || g.coldFrom.less(nextCold) {
 		g.coldFrom = nextCold
@@ -223,10 +234,32 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	}
 	r.endUpdate(g)
 
-	// If the read reached its limit without finding a row, let the next group go first so that it is not held up.
-	if len(read.Rows) > 0 || nextCold == noCold {
-		return
+	gaveUp := len(read.Rows) == 0 && nextCold != noCold // the read reached its limit without finding a row
+	if gaveUp {
+		r.yieldTurnAfterRead(g, hash)
 	}
+}
+
+// noteColdAge takes the age of g's cold messages from their first rows, unless it is known. After a restart, nothing
+// else tells how long they have waited.
+func (r *ring) noteColdAge(g *group, rows []Row) {
+	if g.coldSince == 0 && len(rows) > 0 {
+		g.coldSince = rows[0].Since()
+		r.updateAgeHeap(g)
+	}
+}
+
+// nextCold returns where the group's unread rows begin, or noCold if it has none.
+func (read *GroupRows) nextCold() laneKey {
+	if read.Next == (ReadyPlace{}) {
+		return noCold
+	}
+	_, next := read.Next.split()
+	return next
+}
+
+// yieldTurnAfterRead lets the next group go first if it is g's turn, so that g's fruitless reads do not hold it up.
+func (r *ring) yieldTurnAfterRead(g *group, hash uint64) {
 	if first, _ := r.nextGroup(); first == g {
 		r.skipTurn(hash, groupReadCost)
 	}

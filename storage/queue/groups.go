@@ -165,21 +165,15 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 		r := ix.groups.ringOf(q, ix.rules)
 		r.takeSlot(op.ID, op.GroupHash, op.NewDue, op.More)
 	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
-		q.ring.markAgeUnsure(op) // the message may have been its group's oldest
-		q.ring.freeSlot(op.ID)
+		q.ring.applyDeparture(op)
 	case op.Kind == KindRedrive:
 		q = ix.catalog.byNumber[op.From] // the slot is in the source queue
 		if q == nil {
 			return nil
 		}
-		q.ring.markAgeUnsure(op)
-		q.ring.freeSlot(op.ID)
+		q.ring.applyDeparture(op)
 	case setsGroupLimit && q.ring != nil:
-		if _, hasSlot := q.ring.slots[op.ID]; hasSlot {
-			g := q.ring.beginUpdate(op.GroupHash)
-			g.limit = op.More.GroupLimit
-			q.ring.endUpdate(g)
-		}
+		q.ring.applyGroupLimit(op)
 	default:
 		return nil
 	}
@@ -187,6 +181,22 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	// A search for a deliverable group that had given up may succeed now.
 	ix.limit.resumeSearch(op.Msg, ix.rules)
 	return q
+}
+
+// applyDeparture frees the slot, if any, of the message that op releases, moves or removes. r may be nil.
+func (r *ring) applyDeparture(op *Op) {
+	r.markAgeUnsure(op) // the message may have been its group's oldest
+	r.freeSlot(op.ID)
+}
+
+// applyGroupLimit gives the limit in op to the group of op's message, provided that the message has a slot.
+func (r *ring) applyGroupLimit(op *Op) {
+	if _, hasSlot := r.slots[op.ID]; !hasSlot {
+		return
+	}
+	g := r.beginUpdate(op.GroupHash)
+	g.limit = op.More.GroupLimit
+	r.endUpdate(g)
 }
 
 // groupsChanged serves the waiters of q, whose groups may have a free slot, and forgets its ring once that is empty.
@@ -223,16 +233,8 @@ func (ix *Index) FreeLostHolds() (freed int) {
 			continue
 		}
 
-		var lostIDs []uint64
-		for id, s := range q.ring.slots {
-			if ix.isLostHold(q, id, s) {
-				lostIDs = append(lostIDs, id)
-			}
-			samplesLeft--
-			if samplesLeft < 0 {
-				break
-			}
-		}
+		lostIDs, sampled := ix.sampleLostHolds(q, samplesLeft)
+		samplesLeft -= sampled
 		if len(lostIDs) == 0 {
 			continue
 		}
@@ -244,6 +246,20 @@ func (ix *Index) FreeLostHolds() (freed int) {
 		ix.groupsChanged(q)
 	}
 	return freed
+}
+
+// sampleLostHolds examines q's slots until it has exceeded budget, and returns the IDs of the lost holds among them.
+func (ix *Index) sampleLostHolds(q *Queue, budget int) (lostIDs []uint64, sampled int) {
+	for id, s := range q.ring.slots {
+		if ix.isLostHold(q, id, s) {
+			lostIDs = append(lostIDs, id)
+		}
+		sampled++
+		if sampled > budget {
+			break
+		}
+	}
+	return lostIDs, sampled
 }
 
 // isLostHold reports whether s belongs to a retry that is due but missing: its part of the delayed lane has been read,
@@ -281,29 +297,30 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 		}
 		examined++
 
-		g := s.group
-		i, known := indexOf[g]
+		i, known := indexOf[s.group]
 		if !known {
 			i = len(busy)
-			indexOf[g] = i
-			busy = append(busy, BusyGroup{
-				Hash:     g.hash,
-				Name:     g.name,
-				Limit:    r.limitOf(g),
-				Reserved: int64(g.slots),
-				Full:     r.atLimit(g),
-			})
+			indexOf[s.group] = i
+			busy = append(busy, r.newBusyGroup(s.group))
 		}
-
-		// A slot that a retry holds is no reservation. Report the lowest ID among such retries.
 		if s.held() {
-			busy[i].Reserved--
-			if busy[i].HeldBy == 0 || id < busy[i].HeldBy {
-				busy[i].HeldBy = id
-			}
+			busy[i].noteHold(id)
 		}
 	}
 	return busy, true
+}
+
+// newBusyGroup describes g as if all its slots were reservations.
+func (r *ring) newBusyGroup(g *group) BusyGroup {
+	return BusyGroup{Hash: g.hash, Name: g.name, Limit: r.limitOf(g), Reserved: int64(g.slots), Full: r.atLimit(g)}
+}
+
+// noteHold records that one slot of b is no reservation, but held by the retry id. b reports the lowest such ID.
+func (b *BusyGroup) noteHold(id uint64) {
+	b.Reserved--
+	if b.HeldBy == 0 || id < b.HeldBy {
+		b.HeldBy = id
+	}
 }
 
 // GroupsFull reports whether q has ready messages, but only behind the limits of their groups.

@@ -106,32 +106,39 @@ func (lr *LeaseResumer) inMemory(l *Lease) *Message {
 // rows has, by ID, the messages that Cold(n) reported as not in memory. Resume stops early at a message that has left
 // memory since, so that the caller can read that one too.
 func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
-	ix := lr.ix
 	for range min(n, len(lr.pending)) {
 		lease := lr.pending[0]
-
-		// Take the message out of the ready or delayed ones in memory, or else build it from its row.
-		m := lr.inMemory(lease)
-		if m != nil {
-			if m.state == Delayed { // it was due by the clock of the node that delivered it
-				ix.memory.noteLaneMove(m) // a checkpoint must store it as ready
-			}
-			ix.detach(m)
-		} else {
-			row, wasRead := rows[lease.ID]
-			if !wasRead {
-				return
-			}
-			m = ix.loadLeased(ix.catalog.byNumber[lease.Queue], row)
+		m, needsRow := lr.takeMessage(lease, rows)
+		if needsRow {
+			return
 		}
 
 		if m == nil {
-			ix.leases.log.changed.push(lease.ID) // ProposeLease will log its end
+			lr.ix.leases.log.changed.push(lease.ID) // ProposeLease will log its end
 		} else {
 			lr.reserve(m, lease)
 		}
 		lr.pending = lr.pending[1:]
 	}
+}
+
+// takeMessage takes lease's message out of the ready or delayed ones in memory, or else builds it from rows. m is nil
+// if the message no longer exists, or if its row must be read first.
+func (lr *LeaseResumer) takeMessage(lease *Lease, rows map[uint64]LeasedRow) (m *Message, needsRow bool) {
+	ix := lr.ix
+	if m := lr.inMemory(lease); m != nil {
+		if m.state == Delayed { // it was due by the clock of the node that delivered it
+			ix.memory.noteLaneMove(m) // a checkpoint must store it as ready
+		}
+		ix.detach(m)
+		return m, false
+	}
+
+	row, wasRead := rows[lease.ID]
+	if !wasRead {
+		return nil, true
+	}
+	return ix.loadLeased(ix.catalog.byNumber[lease.Queue], row), false
 }
 
 // loadLeased brings a cold message into memory, in no lane. It returns nil if the message no longer exists.
@@ -152,27 +159,8 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 // excused: if it expires untouched, that costs no attempt, because its worker may have finished and been unable to ack.
 func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	ix := lr.ix
-
-	// The original sessions are gone, so the leases of one client in one queue share a holder that is already closed.
-	owner := leaseOwner{lease.Client, lease.Queue}
-	isNewHolder := lr.holders[owner] == nil
-	if isNewHolder {
-		lr.holders[owner] = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true}
-	}
-
-	heldFor := time.Duration(max(0, ix.now-lease.Taken)) * time.Millisecond
-	waitedFor := time.Duration(lease.Taken-m.deliverableSince()) * time.Millisecond
-	r := &Reservation{
-		Msg:            m,
-		Receipt:        lease.Receipt,
-		Tag:            lease.Tag,
-		holder:         lr.holders[owner],
-		counted:        m.Deliveries > lease.Earlier,
-		excused:        true,
-		since:          ix.mono - heldFor,
-		reservedAtUnix: uint32(lease.Taken / 1000),
-	}
-	r.note = attempts.NewNote(waitedFor)
+	holder, isNewHolder := lr.ensureHolder(lease)
+	r := ix.reservationFromLease(m, lease, holder)
 	if m.Deliveries < lease.Earlier { // the lease knows of attempts that were not saved with the message
 		m.Deliveries = lease.Earlier
 		m.countUnsaved = true
@@ -185,14 +173,48 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 		ix.limit.chargeHolder(r)
 	}
 
-	// The deadline is on the lease clock, which stands still while there is no master. Convert it to the time left. An
-	// expired lease gets 1 ns, because 0 means no lease.
-	timeLeft := time.Duration(lease.Deadline)*time.Millisecond - ix.leases.log.offset - ix.leaseNow
-	ix.leases.add(r, max(1, timeLeft), ix.leaseNow)
+	ix.leases.add(r, ix.timeLeftOfLogged(lease), ix.leaseNow)
 	r.log = leaseState{aged: true, logged: true}
 	if m.Key() != "" {
 		lr.keyed = append(lr.keyed, r) // FindSuccessor will look for a newer message with this job key
 	}
+}
+
+// ensureHolder returns the holder for lease. The original sessions are gone, so the leases of one client in one queue
+// share a holder that is already closed.
+func (lr *LeaseResumer) ensureHolder(lease *Lease) (h *Holder, isNew bool) {
+	owner := leaseOwner{lease.Client, lease.Queue}
+	if h := lr.holders[owner]; h != nil {
+		return h, false
+	}
+	h = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true}
+	lr.holders[owner] = h
+	return h, true
+}
+
+// reservationFromLease builds the excused reservation of m that lease describes, without registering it.
+func (ix *Index) reservationFromLease(m *Message, lease *Lease, holder *Holder) *Reservation {
+	heldFor := time.Duration(max(0, ix.now-lease.Taken)) * time.Millisecond
+	waitedFor := time.Duration(lease.Taken-m.deliverableSince()) * time.Millisecond
+	r := &Reservation{
+		Msg:            m,
+		Receipt:        lease.Receipt,
+		Tag:            lease.Tag,
+		holder:         holder,
+		counted:        m.Deliveries > lease.Earlier,
+		excused:        true,
+		since:          ix.mono - heldFor,
+		reservedAtUnix: uint32(lease.Taken / 1000),
+	}
+	r.note = attempts.NewNote(waitedFor)
+	return r
+}
+
+// timeLeftOfLogged returns the time until lease's deadline on the lease clock, which stands still while there is no
+// master. An expired lease gets 1 ns, because 0 means no lease.
+func (ix *Index) timeLeftOfLogged(lease *Lease) time.Duration {
+	deadline := time.Duration(lease.Deadline)*time.Millisecond - ix.leases.log.offset
+	return max(1, deadline-ix.leaseNow)
 }
 
 // SkipReceipts leaves out the next n receipts. The record of ProposeReceipts must follow.
