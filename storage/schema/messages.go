@@ -138,7 +138,12 @@ func AppendMessage(b []byte, r *queue.Row) []byte {
 var NoMessage = make([]byte, 6)
 
 // DecodeMessage decodes the key and the value b of a row of the table Messages. The result's Body points into b, or is
-// nil if the body is stored apart, in the table Bodies.
+// nil if the body is stored apart, in the table Bodies. The value's numbers are unsigned varints:
+//
+//	key:    queue[4] lane[1] order[8], an optional position[8], ID[8]
+//	value:  order, flags, deliveries, enqueue time, due time, expiry time
+//	        the length of the optional fields, and those fields  (only with hasFields)
+//	        the body, or only its size                           (bodyApart)
 func DecodeMessage(key, b []byte) (queue.Row, error) {
 	order, id, err := DecodeMessageKey(key)
 	if err != nil {
