@@ -110,8 +110,7 @@ func (ix *Index) LeaseChanges() int { return ix.leases.log.changed.len() }
 // LeaseChanges must be positive. The record describes the lease as it is now, so it is correct however long the change
 // had to wait for room in the log.
 func (ix *Index) ProposeLease() Op {
-	log := &ix.leases.log
-	id := log.changed.pop()
+	id := ix.leases.log.changed.pop()
 	m := ix.reservedByID[id]
 	if m == nil {
 		return Op{Kind: KindLeaseEnd, ID: id}
@@ -126,6 +125,12 @@ func (ix *Index) ProposeLease() Op {
 		return Op{Kind: KindLeaseEnd, ID: id}
 	}
 
+	return Op{Kind: KindLease, ID: id, Value: ix.encodeLeaseOf(m)}
+}
+
+// encodeLeaseOf returns the current lease on the reserved message m, as the value of a log record.
+func (ix *Index) encodeLeaseOf(m *Message) []byte {
+	r := m.reservation
 	lease := Lease{
 		Queue:     m.queue.Num,
 		Pri:       m.Pri,
@@ -134,14 +139,13 @@ func (ix *Index) ProposeLease() Op {
 		Due:       m.Due,
 		Receipt:   r.Receipt,
 		Earlier:   r.Earlier(),
-		Clock:     log.clockAt(ix.leaseNow),
-		Deadline:  r.deadlineOn(log.offset),
+		Clock:     ix.leases.log.clockAt(ix.leaseNow),
+		Deadline:  r.deadlineOn(ix.leases.log.offset),
 		Taken:     max(0, ix.Since(r).UnixMilli()),
 		Tag:       r.Tag,
 		Client:    r.Client(),
 	}
-	value := AppendLease(make([]byte, 0, 64), &lease)
-	return Op{Kind: KindLease, ID: id, Value: value}
+	return AppendLease(make([]byte, 0, 64), &lease)
 }
 
 // clockAt returns the lease clock, in ms, at a time of Index.leaseNow.

@@ -81,21 +81,15 @@ func (h *Holder) MaySkip(q *Queue) bool {
 func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	m, q := r.Msg, r.Msg.queue
 	l := r.holder.listFor(q)
-	parks := !r.skipped
-	text := skippedError
-	if parks {
-		text = parkedError
-	}
-
-	m.state = Leaving
-	op := ix.proposeBury(Dying{m: m, lastDelivery: r.reservedAtUnix, error: []byte(text), worker: r.Client().Name})
-	if parks {
+	if !r.skipped {
+		op := ix.proposeBuryUnfinished(r, parkedError)
 		letter := ix.provisional.add(m, &op, stage)
 		ix.park(l, r, letter) // leaves a placeholder in l, whose ack is that proof
 		return
 	}
 
 	// The dead letter is provisional, unless the client has shown a sign of unsafe acks or memory is short.
+	op := ix.proposeBuryUnfinished(r, skippedError)
 	isFinal := l.sign != nil || !ix.provisional.hasRoom(provisionalShare, ix.limit.total)
 	if isFinal {
 		ix.stats.countDeath(q)
@@ -105,6 +99,12 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 		l.provisional = append(l.provisional, letter)
 	}
 	ix.removeFromHolder(r)
+}
+
+// proposeBuryUnfinished marks r's message as leaving, and returns the Op that makes it a dead letter with this error.
+func (ix *Index) proposeBuryUnfinished(r *Reservation, text string) Op {
+	r.Msg.state = Leaving
+	return ix.proposeBury(Dying{m: r.Msg, lastDelivery: r.reservedAtUnix, error: []byte(text), worker: r.Client().Name})
 }
 
 // hasRoom reports whether the provisional dead letters take less than limit/share, where limit is that on reservations.

@@ -105,31 +105,40 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 
 	var previous *UnsafeAck
 	if l := h.listFor(q); l != nil {
-		previous = l.sign
-		l.sign = latest
-		l.evidenceNeeded = max(l.evidenceNeeded, disproof(sign))
-
-		// The jobs that the client seemed to skip were kept as provisional dead letters, which raise no alert. Make
-		// them ordinary ones. After signIdle they count as such too, but the client may still prove them finished.
-		if sign != signIdle {
-			s.provisional.finalizeList(l)
-		} else if previous == nil {
-			s.provisional.revealList(l)
-		}
+		previous = s.attachSign(l, latest)
 	}
 
-	// Log at most one sign per queue and interval.
 	s.catalog.bytes.ensureConsumers(q)
-	interval := now / unsafeReportEvery
-	alreadyLogged := interval == q.consumers.signLogged
-	if !alreadyLogged && len(s.unlogged) < maxUnsafeReports {
-		s.unlogged = append(s.unlogged, latest)
-		q.consumers.signLogged = interval
-	}
-
+	s.queueForLog(q, latest)
 	q.consumers.UnsafeAcks++
 	s.stats.UnsafeAcks++
 	s.replace(q, previous, latest) // only a client's latest sign is shown
+}
+
+// attachSign makes latest the sign that stands against l's client, and returns the one that it replaces, or nil.
+func (s *signReports) attachSign(l *heldList, latest *UnsafeAck) (previous *UnsafeAck) {
+	previous = l.sign
+	l.sign = latest
+	l.evidenceNeeded = max(l.evidenceNeeded, disproof(latest.Sign))
+
+	// The jobs that the client seemed to skip were kept as provisional dead letters, which raise no alert. Make
+	// them ordinary ones. After signIdle they count as such too, but the client may still prove them finished.
+	if latest.Sign != signIdle {
+		s.provisional.finalizeList(l)
+	} else if previous == nil {
+		s.provisional.revealList(l)
+	}
+	return previous
+}
+
+// queueForLog adds sign to those that are yet to be logged, at most once per queue and interval.
+func (s *signReports) queueForLog(q *Queue, sign *UnsafeAck) {
+	interval := sign.At / unsafeReportEvery
+	alreadyLogged := interval == q.consumers.signLogged
+	if !alreadyLogged && len(s.unlogged) < maxUnsafeReports {
+		s.unlogged = append(s.unlogged, sign)
+		q.consumers.signLogged = interval
+	}
 }
 
 // withdraw is called when l's client has disproved its signs.

@@ -87,11 +87,7 @@ func (l *heldList) watchAck(now, elapsed time.Duration) (sign string) {
 	watch := &l.watch
 	watch.usesPlainAcks = true
 	watch.slowestAck = max(watch.slowestAck, elapsed)
-	if !l.maySkipJobs() {
-		watch.fillDeadline = 0
-	} else if watch.fillDeadline == 0 {
-		watch.fillDeadline = now + fillTime
-	}
+	l.updateFillDeadline(now)
 
 	// Count the acks at the current depth, unless the last get found nothing or this level is already counted.
 	if watch.lastGetMissed || watch.acksAtDepth == levelAcks {
@@ -109,16 +105,30 @@ func (l *heldList) watchAck(now, elapsed time.Duration) (sign string) {
 			return signGrowing
 		}
 	case levelAcks:
-		// The client has settled on a level. One that used to take a job at a time should not hold several, and no
-		// client should settle on many levels without catching up.
 		watch.levels = min(watch.levels+1, growingLevels)
-		noLongerSerial := watch.serial && l.maySkipJobs() && l.working > 1
-		tooManyLevels := watch.levels == growingLevels && len(l.items) >= growingLevels
-		if noLongerSerial || tooManyLevels {
+		if l.levelSuggestsSkipping() {
 			return signGrowing
 		}
 	}
 	return noSign
+}
+
+// updateFillDeadline gives a client fillTime to reach its full depth, from the first ack at which it may be skipping
+// jobs.
+func (l *heldList) updateFillDeadline(now time.Duration) {
+	if !l.maySkipJobs() {
+		l.watch.fillDeadline = 0
+	} else if l.watch.fillDeadline == 0 {
+		l.watch.fillDeadline = now + fillTime
+	}
+}
+
+// levelSuggestsSkipping judges the level on which the client has just settled. One that used to take a job at a time
+// should not hold several, and no client should settle on many levels without catching up.
+func (l *heldList) levelSuggestsSkipping() bool {
+	noLongerSerial := l.watch.serial && l.maySkipJobs() && l.working > 1
+	tooManyLevels := l.watch.levels == growingLevels && len(l.items) >= growingLevels
+	return noLongerSerial || tooManyLevels
 }
 
 // watchGet records a get before its result is known, and returns signIdle, signNoAcks or noSign. The get counts as a

@@ -14,32 +14,44 @@ func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 	seen := make(map[uint64]bool) // only the first record of a message says where it is now
 	for i := range ops {
 		op := &ops[i]
-		changes := op.Kind == KindRelease || op.Kind == KindReplace || op.Kind == KindCount
-		leaves := op.Kind == KindBury || op.Kind == KindRedrive || (op.Kind == KindRemove && op.Due != 0)
-		affectsExisting := (changes || leaves) && op.ID < ix.nextID
+		affectsExisting := (op.changesInPlace() || op.leavesLane()) && op.ID < ix.nextID
 		if !affectsExisting || seen[op.ID] {
 			continue
 		}
 		seen[op.ID] = true
-
-		q := ix.catalog.byNumber[op.Source()]
-		isDeadLetter := op.DiedAt != 0
-		if q == nil || isDeadLetter {
-			continue
-		}
-		if m := ix.messageOf(q, op); m != nil {
-			p.pin(m)
-			continue
-		}
-
-		// A message that only leaves need not be loaded, unless its row alone tells whether it counts as delayed or
-		// ready.
-		laneUnknown := op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID)
-		if changes || laneUnknown {
-			p.Cold = append(p.Cold, op)
-		}
+		ix.pinOrListCold(&p, op)
 	}
 	return p
+}
+
+// pinOrListCold pins op's message if it is in memory, and otherwise adds op to p.Cold if the message must be read.
+func (ix *Index) pinOrListCold(p *Preload, op *Op) {
+	q := ix.catalog.byNumber[op.Source()]
+	isDeadLetter := op.DiedAt != 0
+	if q == nil || isDeadLetter {
+		return
+	}
+	if m := ix.messageOf(q, op); m != nil {
+		p.pin(m)
+		return
+	}
+
+	// A message that only leaves need not be loaded, unless its row alone tells whether it counts as delayed or
+	// ready.
+	laneUnknown := op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID)
+	if op.changesInPlace() || laneUnknown {
+		p.Cold = append(p.Cold, op)
+	}
+}
+
+// changesInPlace reports whether op changes a message that stays in its queue.
+func (op *Op) changesInPlace() bool {
+	return op.Kind == KindRelease || op.Kind == KindReplace || op.Kind == KindCount
+}
+
+// leavesLane reports whether op buries or moves a message, or removes one that has a due time.
+func (op *Op) leavesLane() bool {
+	return op.Kind == KindBury || op.Kind == KindRedrive || (op.Kind == KindRemove && op.Due != 0)
 }
 
 // pin prevents the eviction of m until EndPreload. m may be nil.

@@ -23,7 +23,12 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 		q.stagedPurgeID = q.purgedID
 	}
 
-	// Drop the messages in memory. Those on disk are ignored from now on, because q.purgedID covers them.
+	ix.dropPurgedLanes(q)
+}
+
+// dropPurgedLanes drops the ready and delayed messages of q from memory. Those on disk are ignored from now on, because
+// q.purgedID covers them.
+func (ix *Index) dropPurgedLanes(q *Queue) {
 	ix.delayed.dropAll(q, ix.memory.purge)
 	q.scanReady(func(m *Message) (more bool) {
 		ix.memory.purge(m)
@@ -51,21 +56,9 @@ func (m *Message) purged() bool { return m.stamp() <= m.queue.purgedID }
 // purgeReserved ends the reservations of purged messages. They stay in their holders' lists as placeholders, so a later
 // ack gets NOT_FOUND.
 func (ix *Index) purgeReserved(queues []*Queue) {
-	purge := func(m *Message) {
-		if m.purged() {
-			ix.endReservation(m)
-			ix.memory.purge(m)
-		}
-	}
-
 	someLeft := false
 	for _, q := range queues {
-		r := q.consumers.held.first
-		for r != nil {
-			next := r.links[queueChain].next // purge unlinks r
-			purge(r.Msg)
-			r = next
-		}
+		ix.purgeHeldChain(q)
 		if q.reserved > 0 {
 			someLeft = true
 		}
@@ -74,8 +67,26 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 	// Some reservations, such as those of corrupt messages, are not in their queue's chain.
 	if someLeft {
 		for _, m := range ix.reservedByID {
-			purge(m)
+			ix.dropReservedIfPurged(m)
 		}
+	}
+}
+
+// purgeHeldChain drops the purged messages in q's chain of reservations.
+func (ix *Index) purgeHeldChain(q *Queue) {
+	r := q.consumers.held.first
+	for r != nil {
+		next := r.links[queueChain].next // r may be unlinked
+		ix.dropReservedIfPurged(r.Msg)
+		r = next
+	}
+}
+
+// dropReservedIfPurged ends the reservation of m and drops m, if it has been purged.
+func (ix *Index) dropReservedIfPurged(m *Message) {
+	if m.purged() {
+		ix.endReservation(m)
+		ix.memory.purge(m)
 	}
 }
 

@@ -161,21 +161,9 @@ func (r *ring) beginUpdate(hash uint64) *group {
 
 // endUpdate puts the message group g back into the delivery order after a change that beginUpdate began. If g can
 // deliver, it is listed as busy or idle, depending on whether any of its messages count against its limit (g.slots).
-//
-// A bare group, which has neither slots nor messages in memory, is dropped from memory if it has no messages on disk
-// (cold) either, or if there are too many such groups.
 func (r *ring) endUpdate(g *group) {
-	hasLoaded := g.ready.head != nil
-	hasCold := g.coldFrom != noCold
-	isBare := g.slots == 0 && !hasLoaded
-
-	// A queue may have queueShare times as many bare groups as the server still has room for. A group whose last read
-	// found only outdated rows stays even beyond that, or the same rows would be read forever.
-	roomForBare := int64(r.bareGroups) < queueShare*(r.all.maxBare-r.all.bare)
-	keepIfBare := hasCold && (roomForBare || g.staleReads != 0)
-	forget := isBare && !keepIfBare
-
-	hasMessages := hasLoaded || hasCold
+	forget := r.shouldForget(g)
+	hasMessages := g.ready.head != nil || g.coldFrom != noCold
 	canDeliver := !forget && hasMessages && !r.atLimit(g)
 	r.setIdle(g, canDeliver && g.slots == 0)
 	r.setBusy(g, canDeliver && g.slots > 0)
@@ -189,6 +177,23 @@ func (r *ring) endUpdate(g *group) {
 	} else {
 		r.account(g, 1)
 	}
+}
+
+// shouldForget reports whether to drop g from memory. A bare group, which has neither slots nor messages in memory, is
+// dropped if it has no messages on disk (cold) either, or if there are too many such groups.
+func (r *ring) shouldForget(g *group) bool {
+	isBare := g.slots == 0 && g.ready.head == nil
+	if !isBare {
+		return false
+	}
+	if g.coldFrom == noCold {
+		return true
+	}
+
+	// A queue may have queueShare times as many bare groups as the server still has room for. A group whose last read
+	// found only outdated rows stays even beyond that, or the same rows would be read forever.
+	roomForBare := int64(r.bareGroups) < queueShare*(r.all.maxBare-r.all.bare)
+	return !roomForBare && g.staleReads == 0
 }
 
 // setIdle adds g to the idle groups, or removes it.

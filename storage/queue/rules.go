@@ -190,8 +190,11 @@ func (ix *Index) setRules(scope settings.Scope, values settings.Values) {
 	old := ix.rules.ownSettings(scope)
 	ix.catalog.bytes.created += scopeCost(scope, &values) - scopeCost(scope, &old)
 	ix.rules.set(scope, values)
+	ix.recheckScope(scope)
+}
 
-	// The new settings may let the waiters of the affected queues be served.
+// recheckScope schedules another try for the waiters of the queues in scope, whose settings have changed.
+func (ix *Index) recheckScope(scope settings.Scope) {
 	if scope.Prefix {
 		for q := range ix.rules.blocked {
 			if strings.HasPrefix(q.Name, scope.Name) {
