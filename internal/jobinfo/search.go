@@ -133,20 +133,14 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 	}
 
 	// Read ambiguous backslashes literally first, as in 'C:\new'. If there were any, try them as escapes too.
-	for _, assumeEscapes := range []bool{false, true} {
-		d := decoder{out: new(strings.Builder), assumeEscapes: assumeEscapes}
-		d.out.Grow(len(text))
-		if escaped {
-			d.decodeText(text, escaped)
-		} else {
-			d.decodeValue(text)
-		}
-		if found := s.findInValues(d.out.String()); found.ok() {
-			return found
-		}
-		if !d.ambiguous {
-			break
-		}
+	decoded, ambiguous := decodeForSearch(text, escaped, decoder{})
+	found := s.findInValues(decoded)
+	if !found.ok() && ambiguous {
+		decoded, _ = decodeForSearch(text, escaped, decoder{assumeEscapes: true})
+		found = s.findInValues(decoded)
+	}
+	if found.ok() {
+		return found
 	}
 
 	// A search text such as i:18; may have been copied from a listing, so compare it with the undecoded text too.
@@ -154,6 +148,18 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 		return s.findInDisplay(text)
 	}
 	return occurrence{}
+}
+
+// decodeForSearch decodes the text of findInText with d, and reports whether it has ambiguous backslashes.
+func decodeForSearch(text string, escaped bool, d decoder) (decoded string, ambiguous bool) {
+	d.out = new(strings.Builder)
+	d.out.Grow(len(text))
+	if escaped {
+		d.decodeText(text, escaped)
+	} else {
+		d.decodeValue(text)
+	}
+	return d.out.String(), d.ambiguous
 }
 
 // mayOccurIn rules out most encoded texts without decoding them, because they lack the pattern's first word.
@@ -228,40 +234,40 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 		return -1
 	}
 
-	matched := 0 // bytes of the pattern before end
-	end := 0
-	for end < len(line) {
-		// Extend a partial match by one byte, or else jump to the next complete match.
-		if matched > 0 {
-			matched = s.advance(matched, line[end])
-			end++
-		} else {
-			i := strings.Index(line[end:], s.pattern)
-			if i < 0 {
-				return -1
-			}
-			matched = len(s.pattern)
-			end += i + matched
-		}
-
-		if matched < len(s.pattern) {
-			continue
-		}
-
-		start := end - matched
+	start := s.nextCandidate(line, 0, 0)
+	for start >= 0 {
+		end := start + len(s.pattern)
 		isWholeWords := isBoundary(line, start, s.hasAddress) && (s.openEnded || isBoundary(line, end, s.hasAddress))
 		if !isWholeWords {
-			matched = s.borders[matched] // the longest suffix that can begin another match
+			overlap := s.borders[len(s.pattern)] // the longest suffix that can begin another match
+			start = s.nextCandidate(line, end, overlap)
 			continue
 		}
+
 		base64Left, inBase64 := insideBase64(line, start, end)
 		if !inBase64 {
 			return start
 		}
 
 		// The match is an accident of base64 data, so skip the rest of that data.
-		end += base64Left
-		matched = 0
+		start = s.nextCandidate(line, end+base64Left, 0)
+	}
+	return -1
+}
+
+// nextCandidate returns the start of the next occurrence of s.pattern, even inside a word, or -1. It resumes at offset,
+// before which matched bytes of the pattern have already been seen.
+func (s *Search) nextCandidate(line string, offset, matched int) int {
+	for matched > 0 && offset < len(line) {
+		matched = s.advance(matched, line[offset])
+		offset++
+		if matched == len(s.pattern) {
+			return offset - matched
+		}
+	}
+
+	if i := strings.Index(line[offset:], s.pattern); i >= 0 {
+		return offset + i
 	}
 	return -1
 }

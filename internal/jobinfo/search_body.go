@@ -96,18 +96,21 @@ func (c *parsedJob) fullText(size int, l *lineWriter) string {
 	if c.searchOnlyArguments != nil {
 		l.omitted = append(l.omitted, c.searchOnlyArguments()...)
 	}
+	l.writeOmittedLines()
 
-	// Writing the omitted values can add further ones to l.omitted.
+	c.partlyUnread = c.partlyUnread || l.full
+	c.wrotePython = l.wrotePython
+	return l.String()
+}
+
+// writeOmittedLines empties l.omitted onto further lines. Writing those values can add new ones to it.
+func (l *lineWriter) writeOmittedLines() {
 	for len(l.omitted) > 0 {
 		omitted := l.omitted
 		l.omitted = nil
 		l.writePunctuation("\n")
 		l.writeArguments(omitted)
 	}
-
-	c.partlyUnread = c.partlyUnread || l.full
-	c.wrotePython = l.wrotePython
-	return l.String()
 }
 
 // findInPlainBody is findInBody for a body in which no framework's job was recognized.

@@ -6,9 +6,14 @@ import (
 	"unicode/utf8"
 )
 
+// The shapes of words that contain punctuation. Their letters stand for digits: see placeholders.
 const (
-	uuidShape  = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx"
-	uuidLength = len(uuidShape)
+	decimalShape     = "d.d"
+	timeShape        = "dd:dd:dd"
+	dateShape        = "20dd-Md-Dd"
+	lastCenturyShape = "19dd-Md-Dd"
+	uuidShape        = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx"
+	uuidLength       = len(uuidShape)
 )
 
 type boundaryFunc func(line string, i int, address bool) bool
@@ -41,23 +46,35 @@ func isInnerPunctuation(line string, i int, address bool) bool {
 	}
 
 	if address && strings.IndexByte("-.+'", line[i]) >= 0 {
-		before, _ := utf8.DecodeLastRuneInString(line[:i])
-		after, _ := utf8.DecodeRuneInString(line[i+1:])
-		afterStringPrefix := (before == 'b' || before == 'u') && (i == 1 || !wordBytes[line[i-2]])
-		pythonQuote := line[i] == '\'' && afterStringPrefix // as in b'text'
-		return isWordRune(before) && isWordRune(after) && !pythonQuote
+		return insideMailAddress(line, i)
 	}
 
-	// In a shape, the letters stand for digits. Each offset is where the shape would start if line[i] were one of its
-	// punctuation marks.
 	switch line[i] {
 	case '.':
-		return hasShape(line, "d.d", i-1)
+		return insideShape(line, i, decimalShape)
 	case ':':
-		return hasShape(line, "dd:dd:dd", i-2, i-5)
+		return insideShape(line, i, timeShape)
 	case '-':
-		return hasShape(line, "20dd-Md-Dd", i-4, i-7) || hasShape(line, "19dd-Md-Dd", i-4, i-7) ||
-			hasShape(line, uuidShape, i-8, i-13, i-18, i-23)
+		return insideShape(line, i, dateShape) || insideShape(line, i, lastCenturyShape) || insideShape(line, i, uuidShape)
+	}
+	return false
+}
+
+// insideMailAddress reports whether the punctuation mark line[i] joins two words, as in ann.lee or o'brien.
+func insideMailAddress(line string, i int) bool {
+	before, _ := utf8.DecodeLastRuneInString(line[:i])
+	after, _ := utf8.DecodeRuneInString(line[i+1:])
+	afterStringPrefix := (before == 'b' || before == 'u') && (i == 1 || !wordBytes[line[i-2]])
+	pythonQuote := line[i] == '\'' && afterStringPrefix // as in b'text'
+	return isWordRune(before) && isWordRune(after) && !pythonQuote
+}
+
+// insideShape reports whether the punctuation mark line[i] belongs to a part of line that has the shape.
+func insideShape(line string, i int, shape string) bool {
+	for offset := range len(shape) {
+		if shape[offset] == line[i] && hasShape(line, i-offset, shape) {
+			return true
+		}
 	}
 	return false
 }
@@ -65,22 +82,18 @@ func isInnerPunctuation(line string, i int, address bool) bool {
 // placeholders are the letters of a shape. Its other bytes stand for themselves.
 var placeholders = [256]*byteSet{'d': digits, 'x': hexDigits, 'M': newByteSet("01"), 'D': newByteSet("0123")}
 
-// hasShape reports whether line has the shape at one of the offsets.
-func hasShape(line, shape string, offsets ...int) bool {
-next:
-	for _, start := range offsets {
-		if start < 0 || start+len(shape) > len(line) {
-			continue
-		}
-		for i := range len(shape) {
-			c := line[start+i]
-			if set := placeholders[shape[i]]; (set == nil && c != shape[i]) || (set != nil && !set[c]) {
-				continue next
-			}
-		}
-		return true
+// hasShape reports whether line has the shape at the offset start.
+func hasShape(line string, start int, shape string) bool {
+	if start < 0 || start+len(shape) > len(line) {
+		return false
 	}
-	return false
+	for i := range len(shape) {
+		c := line[start+i]
+		if set := placeholders[shape[i]]; (set == nil && c != shape[i]) || (set != nil && !set[c]) {
+			return false
+		}
+	}
+	return true
 }
 
 // isWordRune reports whether r is a word character. It is false for scripts without spaces, in which a word can begin at

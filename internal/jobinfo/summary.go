@@ -37,28 +37,37 @@ func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
 		return s, true
 	}
 
-	// Positional arguments are written without names, so mark the secret ones now, by their parameters' names.
 	m = cmp.Or(m, defaultMasker)
+	m.markSecretParameters(job)
+	arguments, shortened := m.fitArguments(job, len(body))
+	s.Arguments = arguments
+	s.Truncated = job.incomplete || shortened
+	return s, true
+}
+
+// markSecretParameters marks the positional arguments whose names are secret, since they are written without names.
+func (m *Masker) markSecretParameters(job *parsedJob) {
 	for _, f := range job.parameters {
 		if !f.value.secret {
 			f.value.secret = m.mustMaskByName(f)
 		}
 	}
+}
 
-	// Write the arguments with less and less detail until they fit.
+// fitArguments writes a job's masked arguments with less and less detail, until they fit in maxOutput bytes.
+func (m *Masker) fitArguments(job *parsedJob, bodySize int) (line string, shortened bool) {
 	for _, level := range detailLevels {
 		l := lineWriter{limit: maxOutput, masker: m, detail: level}
-		l.Grow(min(len(body)/4, maxOutput))
+		l.Grow(min(bodySize/4, maxOutput))
 		l.writeArguments(job.arguments)
-		s.Arguments = l.String()
-		s.Truncated = job.incomplete || l.shortened || l.full
+		line, shortened = l.String(), l.shortened || l.full
 
 		// If even the longest escape sequence would still fit, the limit has not cut the line off.
 		if l.Len() < maxOutput-len(`\U00000000`) {
 			break
 		}
 	}
-	return s, true
+	return line, shortened
 }
 
 // SummarizePlain returns about limit bytes of a body that is not a framework's job, with secrets masked.
@@ -93,17 +102,20 @@ func shortenJSON(text string, limit int) string {
 		case ']', '}':
 			openBrackets = openBrackets[:max(0, len(openBrackets)-1)]
 		case ',':
-			// Skip the rest of an inner list once it has taken half of the limit.
-			if len(openBrackets) < 2 {
-				continue
-			}
-			innermost := openBrackets[len(openBrackets)-1]
-			isLongList := out[innermost] == '[' && len(out)-innermost > limit/2
-			if isLongList {
+			if endsInLongInnerList(out, openBrackets, limit/2) {
 				out = append(out, ellipsis...)
 				text = text[closingBracket(text):]
 			}
 		}
 	}
 	return string(out[:min(len(out), limit)])
+}
+
+// endsInLongInnerList reports whether the last open bracket in out begins a nested list of more than maxBytes.
+func endsInLongInnerList(out []byte, openBrackets []int, maxBytes int) bool {
+	if len(openBrackets) < 2 {
+		return false
+	}
+	innermost := openBrackets[len(openBrackets)-1]
+	return out[innermost] == '[' && len(out)-innermost > maxBytes
 }
