@@ -39,25 +39,43 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.
 			continue
 		}
 
-		isLeader := func(c apitypes.Coverage) bool { return c.Node == election.Node }
-		if i := slices.IndexFunc(logs, isLeader); i >= 0 {
-			logStart := logs[i].From
-			if logStart.Before(term.To) && logStart.Before(to) {
-				continue // its own coverage says how much of the term was searched
-			}
-			term.To = earlier(term.To, logStart)
+		if gap, ok := unloggedTerm(logs, election.Node, term, to); ok {
+			page = withLeaderGap(page, election.Node, gap)
 		}
-
-		// Report the gap under that leader, which needs an element of its own if it has left.
-		leaderIndex := slices.IndexFunc(page, isLeader)
-		if leaderIndex < 0 {
-			leaderIndex = len(page)
-			page = append(page, apitypes.Coverage{Node: election.Node, Error: "it was the leader, but no member has this address now"})
-		}
-		leader := &page[leaderIndex]
-		leader.Gaps = withGap(leader.Gaps, term)
 	}
 	return page
+}
+
+// unloggedTerm returns the part of a leader's term that precedes its log, or all of it if the leader has left. ok is
+// false if the leader's own coverage says how much of the term was searched.
+func unloggedTerm(logs []apitypes.Coverage, leader string, term apitypes.Gap, pageEnd time.Time) (gap apitypes.Gap, ok bool) {
+	i := indexOfNode(logs, leader)
+	if i < 0 {
+		return term, true
+	}
+
+	logStart := logs[i].From
+	if logStart.Before(term.To) && logStart.Before(pageEnd) {
+		return apitypes.Gap{}, false
+	}
+	term.To = earlier(term.To, logStart)
+	return term, true
+}
+
+// withLeaderGap adds a gap to a leader's element of page, which it appends if that node has left.
+func withLeaderGap(page []apitypes.Coverage, leader string, gap apitypes.Gap) []apitypes.Coverage {
+	i := indexOfNode(page, leader)
+	if i < 0 {
+		i = len(page)
+		page = append(page, apitypes.Coverage{Node: leader, Error: "it was the leader, but no member has this address now"})
+	}
+	page[i].Gaps = withGap(page[i].Gaps, gap)
+	return page
+}
+
+// indexOfNode returns the index of a node's coverage, or -1.
+func indexOfNode(list []apitypes.Coverage, node string) int {
+	return slices.IndexFunc(list, func(c apitypes.Coverage) bool { return c.Node == node })
 }
 
 // clusterStart returns when the oldest log of a cluster begins. ok is false outside a cluster, and if no log was searched.

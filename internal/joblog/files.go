@@ -117,7 +117,27 @@ func (w *writer) remove(name string) error {
 
 // open locks and reads the job log's directory, which it creates if necessary, and repairs what a crash or a failed
 // write has left.
-func (w *writer) open() (err error) {
+func (w *writer) open() error {
+	if err := w.lockDir(); err != nil {
+		return err
+	}
+
+	if err := w.loadFiles(); err != nil {
+		return err
+	}
+	if !w.stateLoaded {
+		w.loadState()
+	}
+	w.recordMissingFiles()
+
+	removeErr := w.remove(tempName) // left by an interrupted compression
+	limitErr := w.enforceSizeLimit()
+	saveErr := w.saveState()
+	return errors.Join(removeErr, limitErr, saveErr)
+}
+
+// lockDir opens and locks w.stateFile, creating it and the directory if necessary.
+func (w *writer) lockDir() (err error) {
 	_, statErr := os.Stat(w.path(stateName))
 	mustCreateState := statErr != nil
 	if mustCreateState && !w.hasFreeSpace(stateBytes) {
@@ -134,19 +154,7 @@ func (w *writer) open() (err error) {
 	if err := syscall.Flock(int(w.stateFile.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		return fmt.Errorf("lock %s: %w", w.stateFile.Name(), err)
 	}
-
-	if err := w.loadFiles(); err != nil {
-		return err
-	}
-	if !w.stateLoaded {
-		w.loadState()
-	}
-	w.recordMissingFiles()
-
-	removeErr := w.remove(tempName) // left by an interrupted compression
-	limitErr := w.enforceSizeLimit()
-	saveErr := w.saveState()
-	return errors.Join(removeErr, limitErr, saveErr)
+	return nil
 }
 
 // loadFiles reads the directory, and sets w.active to the log file that takes new entries and w.closed to the older
@@ -189,18 +197,8 @@ func (w *writer) repairAndPruneFiles() (files []file, err error) {
 	listing = slices.DeleteFunc(listing, func(e fs.DirEntry) bool { return !isLogFileName(e.Name()) })
 
 	for i, e := range listing {
-		f := parseName(e.Name())
-		if f.compressed {
-			info, err := e.Info()
-			if err != nil {
-				return nil, err
-			}
-			f.size = info.Size()
-			files = append(files, f)
-			continue
-		}
-
-		if err := w.repair(&f); err != nil {
+		f, err := w.loadFile(e)
+		if err != nil {
 			return nil, err
 		}
 
@@ -210,7 +208,7 @@ func (w *writer) repairAndPruneFiles() (files []file, err error) {
 		// Only the newest file may be empty. recordMissingFiles reports the hole that removing an older one leaves.
 		isLost := f.size == 0 && i < len(listing)-1
 
-		if isDuplicate || isLost {
+		if !f.compressed && (isDuplicate || isLost) {
 			if err := w.remove(f.name()); err != nil {
 				return nil, err
 			}
@@ -221,17 +219,43 @@ func (w *writer) repairAndPruneFiles() (files []file, err error) {
 	return files, nil
 }
 
+// loadFile returns a log file with its size and period, after repairing it if it is plain.
+func (w *writer) loadFile(e fs.DirEntry) (file, error) {
+	f := parseName(e.Name())
+	if !f.compressed {
+		return w.repair(f)
+	}
+
+	info, err := e.Info()
+	if err != nil {
+		return file{}, err
+	}
+	f.size = info.Size()
+	return f, nil
+}
+
 // repair truncates an uncompressed log file after its last valid line, since a crash may have left half of one. It
-// stores the resulting size, and the period that the entries span, in plain.
-func (w *writer) repair(plain *file) error {
+// returns the file with the resulting size, and the period that the entries span.
+func (w *writer) repair(plain file) (file, error) {
 	f, err := openFile(w.Dir, plain.name(), os.O_RDWR)
 	if err != nil {
-		return err
+		return file{}, err
 	}
 	defer f.Close()
 
+	valid, err := measureValidLines(f, plain.number)
+	if err != nil {
+		return file{}, err
+	}
+	return valid, f.Truncate(valid.size)
+}
+
+// measureValidLines reads the plain file with that number from r, and returns its period and its size up to the end of
+// the last valid line.
+func measureValidLines(r io.Reader, number int64) (file, error) {
+	plain := file{number: number}
 	var offset int64
-	err = eachLine(bufio.NewReaderSize(f, maxLine), func(l line) error {
+	err := eachLine(bufio.NewReaderSize(r, maxLine), func(l line) error {
 		offset += int64(len(l))
 		if !l.wellFormed() {
 			return nil
@@ -243,11 +267,7 @@ func (w *writer) repair(plain *file) error {
 		}
 		return nil
 	})
-	if err != nil {
-		return err
-	}
-
-	return f.Truncate(plain.size)
+	return plain, err
 }
 
 // loadState merges the state saved by the previous process into w.state, and records the downtime as a gap, a period
@@ -292,7 +312,7 @@ func (w *writer) markFilesUnreadable(end time.Time) {
 
 // recordMissingFiles compares the log files with the saved state, so that searches can report the periods whose entries
 // were lost. It records such a gap for each hole in the files' numbering, and if the active (newest) file is missing or
-// truncated. If the oldest files are missing, it moves the start of the log forward instead.
+// truncated.
 func (w *writer) recordMissingFiles() {
 	saved := &w.state
 	now := time.Now().UTC()
@@ -300,9 +320,24 @@ func (w *writer) recordMissingFiles() {
 	activeMissing := w.active.number < saved.Active
 	activeTruncated := w.active.number == saved.Active && w.active.size < saved.ActiveSize
 
+	entriesEnd := w.recordNumberingHoles(now)
+	if activeMissing || activeTruncated {
+		// entriesEnd is exclusive, and lost entries may share the millisecond of the last one that remains.
+		w.addGap(unreadableGap(entriesEnd.Add(-time.Millisecond), now))
+	}
+
+	// Make the state match the files that exist now.
+	saved.Removed = min(saved.Removed, w.active.number-1)
+	saved.Active = w.active.number
+	saved.ActiveSize = w.active.size
+}
+
+// recordNumberingHoles records a gap for each hole in the files' numbering, and returns the time at which their entries
+// end. If the oldest files are missing, it moves the start of the log forward instead.
+func (w *writer) recordNumberingHoles(now time.Time) time.Time {
 	// Files are numbered consecutively, starting after the last one that the log itself has removed.
 	files := append(slices.Clone(w.closed), w.active)
-	prevNumber, prevEnd := saved.Removed, saved.From
+	prevNumber, prevEnd := w.state.Removed, w.state.From
 	for i, f := range files {
 		from, to := fromNanos(f.from), fromNanos(f.to)
 
@@ -313,22 +348,14 @@ func (w *writer) recordMissingFiles() {
 
 		followsHole := f.number > prevNumber+1
 		if followsHole && i == 0 {
-			saved.From = from
-			saved.Removed = f.number - 1
+			w.state.From = from
+			w.state.Removed = f.number - 1
 		} else if followsHole {
 			w.addGap(unreadableGap(prevEnd, from))
 		}
 		prevNumber, prevEnd = f.number, to
 	}
-	if activeMissing || activeTruncated {
-		// prevEnd is exclusive, and lost entries may share the millisecond of the last one that remains.
-		w.addGap(unreadableGap(prevEnd.Add(-time.Millisecond), now))
-	}
-
-	// Make the state match the files that exist now.
-	saved.Removed = min(saved.Removed, w.active.number-1)
-	saved.Active = w.active.number
-	saved.ActiveSize = w.active.size
+	return prevEnd
 }
 
 // saveState writes w.state, the period that the log covers and its gaps, to the state file and fsyncs it. It does
@@ -343,8 +370,16 @@ func (w *writer) saveState() error {
 		return err
 	}
 
-	// The state claims that the entries exist, so fsync the newest files first. Compressing a file has already synced
-	// it.
+	// The state claims that the entries exist, so fsync them first.
+	if err := w.syncNewestFiles(); err != nil {
+		return err
+	}
+
+	return w.overwriteStateFile()
+}
+
+// syncNewestFiles fsyncs the last closed file and the active one. Compressing a file has already synced it.
+func (w *writer) syncNewestFiles() error {
 	var recent []file
 	if len(w.closed) > 0 {
 		recent = append(recent, w.closed[len(w.closed)-1])
@@ -358,8 +393,11 @@ func (w *writer) saveState() error {
 			return err
 		}
 	}
+	return nil
+}
 
-	// The file has a fixed size and is overwritten in place, so that gaps can be recorded on a full disk.
+// overwriteStateFile writes and fsyncs w.state in place and at a fixed size, so that gaps can be recorded on a full disk.
+func (w *writer) overwriteStateFile() error {
 	text, err := json.Marshal(w.state)
 	if err != nil {
 		return err

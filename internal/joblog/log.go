@@ -115,13 +115,7 @@ func (l *Log) Stats() Stats {
 // I/O.
 func (l *Log) Add(ended *attempts.Ended) {
 	attempt := *ended
-	errorLen := min(len(attempt.Error), maxText)
-	attempt.Error = bytes.Clone(attempt.Error[:errorLen])
-
-	// The body may be the start of a much larger buffer, which the queue should not keep alive.
-	if cap(attempt.Body) > 2*jobinfo.MaxInput {
-		attempt.Body = bytes.Clone(attempt.Body)
-	}
+	detachBuffers(&attempt)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -142,7 +136,22 @@ func (l *Log) Add(ended *attempts.Ended) {
 
 	l.queue = append(l.queue, attempt)
 	l.queuedBytes += size
+	l.wakeWriterLocked()
+}
 
+// detachBuffers replaces an attempt's error with a shortened copy, and its body with a copy if its buffer is large.
+func detachBuffers(attempt *attempts.Ended) {
+	errorLen := min(len(attempt.Error), maxText)
+	attempt.Error = bytes.Clone(attempt.Error[:errorLen])
+
+	// The body may be the start of a much larger buffer, which the queue should not keep alive.
+	if cap(attempt.Body) > 2*jobinfo.MaxInput {
+		attempt.Body = bytes.Clone(attempt.Body)
+	}
+}
+
+// wakeWriterLocked tells the writer goroutine that the queue has grown.
+func (l *Log) wakeWriterLocked() {
 	// The first attempt starts the writer's delay, so that a batch can gather. At an eighth of either limit, wake the
 	// writer at once, long before anything must be dropped.
 	if len(l.queue) >= maxQueued/8 || l.queuedBytes >= maxQueuedBytes/8 {
@@ -211,15 +220,9 @@ func (l *Log) run(w *writer) {
 // l.mu itself.
 func (l *Log) writeQueued(w *writer, spare []attempts.Ended) []attempts.Ended {
 	now := time.Now().UTC()
-	l.mu.Lock()
-	batch := l.queue
-	size := l.queuedBytes
-	overflow := l.overflow
-	l.queue = spare
-	l.overflow = apitypes.Gap{}
-	l.mu.Unlock()
+	batch, size, overflow := l.swapQueue(spare)
 
-	w.addGap(overflow) // the period in which Add had to drop attempts, if any
+	w.addGap(overflow)
 	written := w.write(batch)
 	w.state.To = now
 	clear(batch) // lets the bodies be garbage collected
@@ -232,6 +235,16 @@ func (l *Log) writeQueued(w *writer, spare []attempts.Ended) []attempts.Ended {
 	l.stats.Bytes = w.size()
 	l.view = w.view()
 	return batch[:0]
+}
+
+// swapQueue replaces the queue with spare. It returns the old queue, the bytes that it retains, and the period in which
+// Add had to drop attempts, if any.
+func (l *Log) swapQueue(spare []attempts.Ended) (batch []attempts.Ended, size int, overflow apitypes.Gap) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	batch, l.queue = l.queue, spare
+	overflow, l.overflow = l.overflow, apitypes.Gap{}
+	return batch, l.queuedBytes, overflow
 }
 
 // flush waits until the attempts added so far can be searched, or ctx ends. Either way, it returns the latest view.

@@ -60,17 +60,22 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	defer cancel()
 	s.view = l.flush(flushCtx)
 
-	// One scan runs at a time. Its goroutine holds the semaphore until it ends, even if the caller has given up.
+	return s.runInTurn(ctx, m, r.Related)
+}
+
+// runInTurn waits for the log's other scans, runs s in a goroutine, and waits for its result, all only until ctx ends.
+func (s *scan) runInTurn(ctx context.Context, m *matcher, related *Related) (Result, error) {
+	// The goroutine holds the semaphore until it ends, even if the caller has given up.
 	select {
-	case l.scanning <- struct{}{}:
+	case s.log.scanning <- struct{}{}:
 	case <-ctx.Done():
 		return Result{}, ctx.Err()
 	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		defer func() { <-l.scanning }()
-		turns.Aside(func() { s.run(ctx, m, r.Related) }) // on a thread of low priority
+		defer func() { <-s.log.scanning }()
+		turns.Aside(func() { s.run(ctx, m, related) }) // on a thread of low priority
 	}()
 
 	select {
@@ -89,6 +94,9 @@ type scan struct {
 	deadline time.Time
 	bytes    int // of Lines
 	reader   *fileReader
+
+	// The entries that might have matched, had they been recorded in full or unmasked.
+	noArgumentsGap, maskedGap apitypes.Gap
 }
 
 func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
@@ -111,11 +119,9 @@ func (s *scan) pastDeadline() bool { return !time.Now().Before(s.deadline) }
 // continues. Entries that might have matched, had they been recorded in full and unmasked, are reported as gaps.
 func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 	pageEnd := m.pageEnd()
-	limit := max(1, m.Limit)
 	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= pageEnd })
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
 
-	var noArgumentsGap, maskedGap apitypes.Gap
 	for i, f := range files {
 		if f.to <= s.Floor || ctx.Err() != nil {
 			break
@@ -129,38 +135,46 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 			break
 		}
 
-		// Timestamps sort as text, so the lines need not be parsed.
-		low := timestampOf(max(s.Floor, m.Since))
-		high := timestampOf(pageEnd)
-		s.read(ctx, f, func(l line) {
-			onPage := bytes.Compare(l.timestamp(), low) >= 0 && bytes.Compare(l.timestamp(), high) < 0
-			if !onPage {
-				return
-			}
-
-			switch {
-			case m.matches(l):
-				s.keep(l)
-
-				// Bound the memory within a file too. Pruning sorts, so let twice the result's size gather first.
-				if s.bytes > 2*maxResultBytes {
-					s.prune(limit)
-				}
-			case m.mightMatchUntruncated(l):
-				ns, _ := l.nanos()
-				noArgumentsGap = mergeGaps(noArgumentsGap, gapAt(ns/1e6, apitypes.GapNoArguments))
-			case m.mightMatchUnmasked(l):
-				ns, _ := l.nanos()
-				maskedGap = mergeGaps(maskedGap, gapAt(ns/1e6, apitypes.GapMasked))
-			}
-		})
-		s.prune(limit)
+		s.searchFile(ctx, f, m)
 	}
 
-	for _, gap := range []apitypes.Gap{noArgumentsGap, maskedGap} {
+	for _, gap := range []apitypes.Gap{s.noArgumentsGap, s.maskedGap} {
 		if gap.Entries > 0 {
 			s.Coverage.Gaps = withGap(s.Coverage.Gaps, gap)
 		}
+	}
+}
+
+// searchFile adds to s.Lines the matches in f that belong on the page.
+func (s *scan) searchFile(ctx context.Context, f file, m *matcher) {
+	// Timestamps sort as text, so the lines need not be parsed.
+	low := timestampOf(max(s.Floor, m.Since))
+	high := timestampOf(m.pageEnd())
+	s.read(ctx, f, func(l line) {
+		onPage := bytes.Compare(l.timestamp(), low) >= 0 && bytes.Compare(l.timestamp(), high) < 0
+		if onPage {
+			s.searchLine(l, m)
+		}
+	})
+	s.prune(m.Limit)
+}
+
+// searchLine keeps an entry that matches, and notes the time of one that might have.
+func (s *scan) searchLine(l line, m *matcher) {
+	switch {
+	case m.matches(l):
+		s.keep(l)
+
+		// Bound the memory within a file too. Pruning sorts, so let twice the result's size gather first.
+		if s.bytes > 2*maxResultBytes {
+			s.prune(m.Limit)
+		}
+	case m.mightMatchUntruncated(l):
+		ns, _ := l.nanos()
+		s.noArgumentsGap = mergeGaps(s.noArgumentsGap, gapAt(ns/1e6, apitypes.GapNoArguments))
+	case m.mightMatchUnmasked(l):
+		ns, _ := l.nanos()
+		s.maskedGap = mergeGaps(s.maskedGap, gapAt(ns/1e6, apitypes.GapMasked))
 	}
 }
 
@@ -170,12 +184,12 @@ func (s *scan) keep(l line) {
 }
 
 // prune sorts s.Lines newest first, drops those beyond limit or maxResultBytes, and raises s.Floor above the dropped
-// ones. Lines with the same time stay together, because pages are delimited by time. limit must be at least 1.
+// ones. Lines with the same time stay together, because pages are delimited by time. A limit below 1 counts as 1.
 func (s *scan) prune(limit int) {
 	slices.SortFunc(s.Lines, func(a, b []byte) int { return bytes.Compare(line(b).timestamp(), line(a).timestamp()) })
 	s.bytes = 0
 	for i, l := range s.Lines {
-		full := i >= limit || s.bytes+len(l) > maxResultBytes
+		full := i >= max(1, limit) || s.bytes+len(l) > maxResultBytes
 		if full && !bytes.Equal(line(l).timestamp(), line(s.Lines[i-1]).timestamp()) {
 			ns, _ := line(l).nanos()
 			s.Lines = slices.Delete(s.Lines, i, len(s.Lines))
@@ -190,16 +204,7 @@ func (s *scan) prune(limit int) {
 // one of r's message IDs or job IDs. It sets s.Floor to floorIncomplete if any may be missing because of a limit, the
 // deadline or an unreadable file.
 func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Related) {
-	// Each wanted ID has a counter of the attempts found. Job IDs are compared in the escaped form that lines have.
-	countByMessage := make(map[uint64]*int)
-	for _, id := range r.Messages {
-		countByMessage[id] = new(int)
-	}
-	countByJob := make(map[string]*int)
-	for _, id := range r.Jobs {
-		escaped := appendEscaped(nil, id)
-		countByJob[string(escaped)] = new(int)
-	}
+	counters := newRelatedCounters(r)
 
 	// Read the files nearest to r.Around first, in case time runs out.
 	distance := func(f file) int64 { return max(f.from-r.Around, r.Around-f.to) }
@@ -211,26 +216,53 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 			break
 		}
 
-		fullyRead := s.read(ctx, f, func(l line) {
-			messageID, jobID := l.ids()
-			count, wanted := countByJob[string(jobID)]
-			if !wanted {
-				count, wanted = countByMessage[messageID]
-			}
-			if !wanted || !m.permits(l) || !m.inRange(l) {
-				return
-			}
-			if *count == maxRelated || s.bytes+len(l) > 2*maxResultBytes {
-				s.Floor = floorIncomplete
-				return
-			}
-			*count++
-			s.keep(l)
-		})
+		fullyRead := s.read(ctx, f, func(l line) { s.keepIfRelated(l, m, counters) })
 		if !fullyRead {
 			s.Floor = floorIncomplete
 		}
 	}
+}
+
+// keepIfRelated keeps and counts an entry with a wanted ID, or marks the result incomplete if that would exceed a limit.
+func (s *scan) keepIfRelated(l line, m *matcher, counters relatedCounters) {
+	count := counters.find(l)
+	if count == nil || !m.permits(l) || !m.inRange(l) {
+		return
+	}
+	if *count == maxRelated || s.bytes+len(l) > 2*maxResultBytes {
+		s.Floor = floorIncomplete
+		return
+	}
+	*count++
+	s.keep(l)
+}
+
+// relatedCounters counts the attempts found for each wanted ID.
+type relatedCounters struct {
+	byMessage map[uint64]*int
+	byJob     map[string]*int // by the escaped form that lines have
+}
+
+// newRelatedCounters returns a counter at zero for each of r's IDs.
+func newRelatedCounters(r *Related) relatedCounters {
+	c := relatedCounters{byMessage: make(map[uint64]*int), byJob: make(map[string]*int)}
+	for _, id := range r.Messages {
+		c.byMessage[id] = new(int)
+	}
+	for _, id := range r.Jobs {
+		escaped := appendEscaped(nil, id)
+		c.byJob[string(escaped)] = new(int)
+	}
+	return c
+}
+
+// find returns the counter of an entry's job, or else that of its message, or nil if neither is wanted.
+func (c relatedCounters) find(l line) *int {
+	messageID, jobID := l.ids()
+	if count, ok := c.byJob[string(jobID)]; ok {
+		return count
+	}
+	return c.byMessage[messageID]
 }
 
 // read calls use with the entries of a file. If some are unreadable, it records the file's period as a gap and returns

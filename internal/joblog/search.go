@@ -48,15 +48,8 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 		return apitypes.JobHistory{}, err
 	}
 
-	// Find the matching attempts. floor is the time before which matches were omitted, or 0 if none were.
 	s := &search{matcher: m, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
-	firstPass := Request{Query: q, Budget: matchBudget}
-	firstPass.After.Before = q.pageEnd() // makes a node of version 1.4 apply q.Until
-	page, floor := s.scanNodes(ctx, firstPass)
-
-	// Each node has applied the limit only to its own matches.
-	page = newestFirst(page)
-	page, floor = limitPage(page, floor, q.Limit)
+	page, floor := s.findPage(ctx, q)
 
 	// Add the other attempts of the same jobs, from any node and from the query's whole time range.
 	entries := s.withRelated(ctx, page)
@@ -75,6 +68,18 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 		history.Next = s.nextCursor(page, floor).String()
 	}
 	return history, ctx.Err()
+}
+
+// findPage returns one page of matching attempts from all nodes, newest first. floor is the time before which matches
+// were omitted, or 0 if none were.
+func (s *search) findPage(ctx context.Context, q Query) (page []entry, floor int64) {
+	firstPass := Request{Query: q, Budget: matchBudget}
+	firstPass.After.Before = q.pageEnd() // makes a node of version 1.4 apply q.Until
+	page, floor = s.scanNodes(ctx, firstPass)
+
+	// Each node has applied the limit only to its own matches.
+	page = newestFirst(page)
+	return limitPage(page, floor, q.Limit)
 }
 
 // limitPage raises floor so that about limit entries of the sorted page remain, and returns these and the new floor.
@@ -160,20 +165,9 @@ func scanNode(ctx context.Context, node Node, r Request) Result {
 func (s *search) withRelated(ctx context.Context, page []entry) []entry {
 	entries := slices.Clone(page)
 
-	requestedMessages := make(map[uint64]bool)
-	requestedJobs := make(map[string]bool)
+	requested := requestedIDs{messages: make(map[uint64]bool), jobs: make(map[string]bool)}
 	for range 2 {
-		var related Related
-		for _, e := range entries {
-			if !requestedMessages[e.ID] {
-				requestedMessages[e.ID] = true
-				related.Messages = append(related.Messages, e.ID)
-			}
-			if e.JobID != "" && !requestedJobs[e.JobID] {
-				requestedJobs[e.JobID] = true
-				related.Jobs = append(related.Jobs, e.JobID)
-			}
-		}
+		related := requested.addNew(entries)
 		if s.partial || len(related.Messages)+len(related.Jobs) == 0 {
 			break
 		}
@@ -183,6 +177,27 @@ func (s *search) withRelated(ctx context.Context, page []entry) []entry {
 		entries = newestFirst(append(entries, found...))
 	}
 	return entries
+}
+
+// requestedIDs is the set of IDs whose attempts a search has already asked for.
+type requestedIDs struct {
+	messages map[uint64]bool
+	jobs     map[string]bool
+}
+
+// addNew adds the entries' IDs to the set, and returns those that it lacked.
+func (r requestedIDs) addNew(entries []entry) (added Related) {
+	for _, e := range entries {
+		if !r.messages[e.ID] {
+			r.messages[e.ID] = true
+			added.Messages = append(added.Messages, e.ID)
+		}
+		if e.JobID != "" && !r.jobs[e.JobID] {
+			r.jobs[e.JobID] = true
+			added.Jobs = append(added.Jobs, e.JobID)
+		}
+	}
+	return added
 }
 
 // newestFirst sorts entries and removes duplicates, both in place, and returns the shortened slice.
@@ -206,22 +221,7 @@ type jobKey struct {
 // order of the result.
 func (s *search) groupByJob(page, entries []entry) []apitypes.LoggedJob {
 	keyOf := jobKeyFunc(entries)
-	wanted := make(map[jobKey]bool)
-	for _, e := range page {
-		wanted[keyOf(e)] = true
-	}
-
-	// A job with a match in the period of the earlier pages was listed there. Repeat it only if those pages may have
-	// lacked some of its attempts.
-	if !s.After.Partial {
-		for _, e := range entries {
-			at := e.Time.UnixNano()
-			onEarlierPage := at >= s.After.Before && at <= s.After.Newest
-			if e.matches && onEarlierPage {
-				delete(wanted, keyOf(e))
-			}
-		}
-	}
+	wanted := s.jobsToList(page, entries, keyOf)
 
 	jobs := []apitypes.LoggedJob{}
 	jobIndex := make(map[jobKey]int)
@@ -238,6 +238,27 @@ func (s *search) groupByJob(page, entries []entry) []apitypes.LoggedJob {
 		job.Attempts = append(job.Attempts, *e.Attempt)
 	}
 	return jobs
+}
+
+// jobsToList returns the set of the page's jobs, without those that an earlier page has listed in full.
+func (s *search) jobsToList(page, entries []entry, keyOf func(entry) jobKey) map[jobKey]bool {
+	wanted := make(map[jobKey]bool)
+	for _, e := range page {
+		wanted[keyOf(e)] = true
+	}
+	if s.After.Partial { // the earlier pages may have lacked some attempts of their jobs
+		return wanted
+	}
+
+	// A job with a match in the period of the earlier pages was listed there.
+	for _, e := range entries {
+		at := e.Time.UnixNano()
+		onEarlierPage := at >= s.After.Before && at <= s.After.Newest
+		if e.matches && onEarlierPage {
+			delete(wanted, keyOf(e))
+		}
+	}
+	return wanted
 }
 
 // jobKeyFunc returns a function that identifies the job of any of the entries. An entry without a job ID takes it from

@@ -96,25 +96,13 @@ func (w *writer) warn(next *time.Time, message string, err error) {
 // write appends a batch to the log, opening the directory if necessary, and returns how many attempts it has written.
 // The others are dropped, and their period is recorded as a gap in the log.
 func (w *writer) write(batch []attempts.Ended) (written int64) {
-	// The directory is closed at the start, and after an I/O error.
-	if w.stateFile == nil && time.Since(w.openedAt) >= reopenDelay {
-		w.openedAt = time.Now()
-		err := w.open()
-		if opened := w.handleResult(err); opened {
-			w.expire()
-		}
-	}
+	w.openIfDue()
 
 	for len(batch) > 0 {
 		var buffered apitypes.Gap // the entries' period and count; it becomes a gap only if the write fails
 		buffered, batch = w.fillBuffer(batch)
 
-		appended := false
-		if buffered.Entries > 0 && w.stateFile != nil {
-			err := w.appendBuffer()
-			appended = w.handleResult(err)
-		}
-		if appended {
+		if buffered.Entries > 0 && w.tryAppendBuffer() {
 			written += buffered.Entries
 			w.active.extendPeriod(buffered)
 		} else {
@@ -123,6 +111,28 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 		runtime.Gosched() // a large batch must not keep the core from clients
 	}
 	return written
+}
+
+// openIfDue opens the directory if it is closed, as at the start and after an I/O error, at most once per reopenDelay.
+func (w *writer) openIfDue() {
+	if w.stateFile != nil || time.Since(w.openedAt) < reopenDelay {
+		return
+	}
+
+	w.openedAt = time.Now()
+	err := w.open()
+	if opened := w.handleResult(err); opened {
+		w.expire()
+	}
+}
+
+// tryAppendBuffer calls appendBuffer if the directory is open, and reports whether the entries were written.
+func (w *writer) tryAppendBuffer() bool {
+	if w.stateFile == nil {
+		return false
+	}
+	err := w.appendBuffer()
+	return w.handleResult(err)
 }
 
 // fillBuffer encodes attempts from the start of batch into w.buffer until that is full. It returns their period and
