@@ -54,6 +54,16 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 		return
 	}
 
+	s.sortByOffsets(items, key, offsets)
+
+	// Later bytes break the ties. If fewer bytes vary than an item holds, tied keys are equal.
+	if len(offsets) == digits {
+		s.sortTies(items, key)
+	}
+}
+
+// sortByOffsets copies the key bytes at the offsets into the items' digits, and sorts the items by them.
+func (s *Sorter) sortByOffsets(items []item, key func(int) []byte, offsets []int) {
 	for i := range items {
 		k := key(int(items[i].index))
 		for d, offset := range offsets {
@@ -64,11 +74,6 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 	// Each pass is stable, so sorting from the last digit to the first orders the items by all of them.
 	for d := range slices.Backward(offsets) {
 		s.sortByDigit(items, d)
-	}
-
-	// Later bytes break the ties. If fewer bytes vary than an item holds, tied keys are equal.
-	if len(offsets) == digits {
-		s.sortTies(items, key)
 	}
 }
 
