@@ -59,9 +59,17 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 	}
 
 	h, l := d.startLookup(name)
+	if err := d.awaitAddresses(ctx, name, h, l); err != nil {
+		return nil, err
+	}
+
+	return d.connectAny(ctx, h, port, l.done)
+}
+
+// awaitAddresses waits for the lookup, but only briefly if an earlier one has left addresses to try.
+func (d *Dialer) awaitAddresses(ctx context.Context, name string, h *host, l *lookup) error {
 	hasAddresses := func() bool { return len(d.untriedAddresses(h, nil)) > 0 }
 
-	// Wait for the lookup, but only briefly if an earlier one has left addresses to try.
 	var graceOver <-chan time.Time
 	if hasAddresses() {
 		graceOver = time.After(lookupGrace - time.Since(l.began))
@@ -70,13 +78,12 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 	case <-graceOver:
 	case <-l.done:
 		if !hasAddresses() {
-			return nil, l.err
+			return l.err
 		}
 	case <-ctx.Done():
-		return nil, &net.DNSError{Name: name, Err: "DNS did not respond in time", IsTimeout: true}
+		return &net.DNSError{Name: name, Err: "DNS did not respond in time", IsTimeout: true}
 	}
-
-	return d.connectAny(ctx, h, port, l.done)
+	return nil
 }
 
 // Prefetch looks up the host of HOST:PORT in the background, so that even the first dial can do without DNS.
@@ -117,20 +124,8 @@ func (d *Dialer) startLookup(name string) (*host, *lookup) {
 func (d *Dialer) runLookup(name string, h *host, l *lookup) {
 	resolved, err := d.resolve(name)
 
-	var shouldWarn, recovered bool
 	d.mu.Lock()
-	switch {
-	case err == nil:
-		recovered = h.warned
-		h.ips = resolved
-		h.warned = false
-	case len(h.ips) == 0: // the caller reports the error
-		delete(d.hosts, name)
-	case time.Since(h.warnedAt) >= warnInterval:
-		shouldWarn = true
-		h.warnedAt = time.Now()
-		h.warned = true
-	}
+	shouldWarn, recovered := d.updateHostLocked(name, h, resolved, err)
 	ips := h.ips
 	h.pending = nil
 	l.err = err
@@ -146,6 +141,23 @@ func (d *Dialer) runLookup(name string, h *host, l *lookup) {
 	case recovered:
 		d.Log.Info("a peer's host name resolves again", "host", name, "addresses", ips)
 	}
+}
+
+// updateHostLocked applies the result of a lookup to h, and reports whether to log a failure or a recovery.
+func (d *Dialer) updateHostLocked(name string, h *host, resolved []string, err error) (shouldWarn, recovered bool) {
+	switch {
+	case err == nil:
+		recovered = h.warned
+		h.ips = resolved
+		h.warned = false
+	case len(h.ips) == 0: // the caller reports the error
+		delete(d.hosts, name)
+	case time.Since(h.warnedAt) >= warnInterval:
+		shouldWarn = true
+		h.warnedAt = time.Now()
+		h.warned = true
+	}
+	return shouldWarn, recovered
 }
 
 // resolve returns at least one address, or an error.
@@ -183,27 +195,10 @@ func (d *Dialer) untriedAddresses(h *host, tried []string) (ips []string) {
 // fail. Attempts overlap, because an address that is out of use may never respond. resolved is closed when the current
 // DNS lookup ends, which may bring further addresses.
 func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved <-chan struct{}) (net.Conn, error) {
-	type result struct {
-		ip   string
-		conn net.Conn
-		err  error
-	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	results := make(chan result)
-	returned := make(chan struct{})
-	defer close(returned)
-
-	dial := func(ip string) {
-		conn, err := d.connect(ctx, net.JoinHostPort(ip, port))
-		select {
-		case results <- result{ip, conn, err}:
-		case <-returned:
-			if err == nil {
-				conn.Close()
-			}
-		}
-	}
+	race := dialRace{dialer: d, port: port, results: make(chan dialResult), over: make(chan struct{})}
+	defer close(race.over)
 
 	var tried []string
 	var firstErr error
@@ -222,7 +217,7 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 		if len(untried) > 0 {
 			tried = append(tried, untried[0])
 			nextDialDue = time.After(headStart)
-			go dial(untried[0])
+			go race.dial(ctx, untried[0])
 		} else {
 			lookupDone = resolved
 		}
@@ -231,13 +226,40 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 		case <-nextDialDue:
 		case <-lookupDone:
 			resolved = nil // a closed channel would be ready in every round
-		case r := <-results:
+		case r := <-race.results:
 			if r.err == nil {
 				d.preferAddress(h, r.ip)
 				return r.conn, nil
 			}
 			failures++
 			firstErr = cmp.Or(firstErr, r.err)
+		}
+	}
+}
+
+// dialRace carries the results of overlapping dials to connectAny.
+type dialRace struct {
+	dialer  *Dialer
+	port    string
+	results chan dialResult
+	over    chan struct{} // closed once nobody receives results
+}
+
+// dialResult is the outcome of dialing one IP address.
+type dialResult struct {
+	ip   string
+	conn net.Conn
+	err  error
+}
+
+// dial connects to ip and sends the result, or closes the connection if the race is over.
+func (r dialRace) dial(ctx context.Context, ip string) {
+	conn, err := r.dialer.connect(ctx, net.JoinHostPort(ip, r.port))
+	select {
+	case r.results <- dialResult{ip, conn, err}:
+	case <-r.over:
+		if err == nil {
+			conn.Close()
 		}
 	}
 }
