@@ -83,20 +83,28 @@ func (r Route) TakesBody() bool { return r.input() == jsonBody }
 func (m Match) CheckQuery(query url.Values, inBody func(name string) string) error {
 	for _, name := range slices.Sorted(maps.Keys(query)) {
 		for _, value := range query[name] {
-			namesOtherQueue := name == "name" && m.changesQueue() && value != m.Scope.String()
-			switch {
-			case namesOtherQueue:
-				return fmt.Errorf("query parameter name would be ignored; the request is for the queue %q", m.Scope)
-			case m.takesParameter(name):
-				if first := query.Get(name); value != "" && value != first {
-					return fmt.Errorf("query parameter %s has several values: give one", name)
-				}
-			case m.isUnsafeToIgnore(name, value):
-				repeatsBody := m.TakesBody() && value != "" && inBody(name) == value
-				if !repeatsBody {
-					return m.ignoredPartError("query parameter " + name)
-				}
+			if err := m.checkParameter(name, value, query, inBody); err != nil {
+				return err
 			}
+		}
+	}
+	return nil
+}
+
+// checkParameter is CheckQuery for one value of one parameter.
+func (m Match) checkParameter(name, value string, query url.Values, inBody func(name string) string) error {
+	namesOtherQueue := name == "name" && m.changesQueue() && value != m.Scope.String()
+	switch {
+	case namesOtherQueue:
+		return fmt.Errorf("query parameter name would be ignored; the request is for the queue %q", m.Scope)
+	case m.takesParameter(name):
+		if first := query.Get(name); value != "" && value != first {
+			return fmt.Errorf("query parameter %s has several values: give one", name)
+		}
+	case m.isUnsafeToIgnore(name, value):
+		repeatsBody := m.TakesBody() && value != "" && inBody(name) == value
+		if !repeatsBody {
+			return m.ignoredPartError("query parameter " + name)
 		}
 	}
 	return nil
@@ -183,17 +191,30 @@ func (m Match) isUnsafeToIgnore(name, value string) bool {
 		return value != "false" && hasQueue && isAction
 	case name == "state" && m.takesParameter("search"):
 		return true
-	case !m.Has(Mutates): // a list that does not take a state implies it
-		isList := m.takesParameter("filter") || m.listsJobs()
-		return isList && name != "state" && slices.Contains(selectors, name)
+	case m.Has(Mutates):
+		return m.couldAlterWrite(name)
+	}
+	return m.couldNarrowList(name)
+}
+
+// couldAlterWrite reports whether a parameter of this name may be meant to change what the endpoint writes.
+func (m Match) couldAlterWrite(name string) bool {
+	switch {
 	case strings.HasSuffix(m.Path, "/resume"): // a client may repeat the options of its pause
-		return hasQueue && slices.Contains(selectors, name)
+		return m.Scoped && slices.Contains(selectors, name)
 	case m.Methods[0] == http.MethodDelete && m.ID != "": // a client may send the object that it deletes
 		return false
 	case strings.HasSuffix(m.Path, "{job}/pause"):
 		return name == "until"
 	}
 	return IsInstruction(name)
+}
+
+// couldNarrowList reports whether the endpoint is a list, whose rows a parameter of this name may be meant to select.
+// A list that does not take a state implies it.
+func (m Match) couldNarrowList(name string) bool {
+	isList := m.takesParameter("filter") || m.listsJobs()
+	return isList && name != "state" && slices.Contains(selectors, name)
 }
 
 // repeatsPath reports whether a parameter only repeats the message ID or the queue in the request's path.

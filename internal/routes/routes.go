@@ -97,10 +97,7 @@ type Match struct {
 // request.
 func Find(method string, u *url.URL) Match {
 	path, byQuery := canonical(u) // byQuery: /queue?name=Q was rewritten to /queues/Q
-	refusal := Match{Route: Route{Flags: MethodFlags(method)}, path: u.EscapedPath()}
-	if strings.HasPrefix(path, RPCPrefix) {
-		refusal.Flags = OpenLocally // procedures read by POST too
-	}
+	refusal := Match{Route: Route{Flags: refusalFlags(method, path)}, path: u.EscapedPath()}
 
 	for _, route := range Table {
 		m, ok := route.match(path)
@@ -121,12 +118,24 @@ func Find(method string, u *url.URL) Match {
 			return m
 		}
 
-		// Only the method is wrong. Collect the right ones for the Allow header, and the row's rules on who must
-		// authenticate to see the refusal.
-		refusal.allowed = append(refusal.allowed, route.Methods...)
-		refusal.Flags |= route.Flags & (Public | NeverAnonymous | SecretOnly)
+		refusal.noteOtherMethods(route)
 	}
 	return refusal
+}
+
+// refusalFlags returns the flags to assume for a request that has no row.
+func refusalFlags(method, path string) Flags {
+	if strings.HasPrefix(path, RPCPrefix) {
+		return OpenLocally // procedures read by POST too
+	}
+	return MethodFlags(method)
+}
+
+// noteOtherMethods adds to a refusal a row that fits but for the method: its methods for the Allow header, and its rules
+// on who must authenticate to see the refusal.
+func (m *Match) noteOtherMethods(route Route) {
+	m.allowed = append(m.allowed, route.Methods...)
+	m.Flags |= route.Flags & (Public | NeverAnonymous | SecretOnly)
 }
 
 // canonical returns the path as Table spells it. Many clients rewrite the segments "." and "..", so /queue/settings?name=.. stands for
@@ -161,24 +170,29 @@ func (r Route) match(path string) (m Match, ok bool) {
 			return m, path == ""
 		}
 
-		// {name} takes one segment of the path, and {name...} all the rest.
-		placeholder, afterPlaceholder, _ := strings.Cut(rest, "}")
-		pattern = afterPlaceholder
-		variable, isCatchAll := strings.CutSuffix(placeholder, "...")
-		end := strings.IndexByte(path, '/')
-		if end < 0 || isCatchAll {
-			end = len(path)
-		}
-		value, err := url.PathUnescape(path[:end])
-		if err != nil {
-			return m, false
-		}
-		path = path[end:]
-
-		if !m.setVariable(variable, value) {
+		var placeholder string
+		placeholder, pattern, _ = strings.Cut(rest, "}")
+		path, ok = m.consumeVariable(placeholder, path)
+		if !ok {
 			return m, false
 		}
 	}
+}
+
+// consumeVariable stores the value at the start of path, and returns what follows it. The placeholder "name" takes one
+// segment, and "name..." the whole path. ok is false if the value is invalid.
+func (m *Match) consumeVariable(placeholder, path string) (rest string, ok bool) {
+	variable, isCatchAll := strings.CutSuffix(placeholder, "...")
+	end := strings.IndexByte(path, '/')
+	if end < 0 || isCatchAll {
+		end = len(path)
+	}
+
+	value, err := url.PathUnescape(path[:end])
+	if err != nil {
+		return "", false
+	}
+	return path[end:], m.setVariable(variable, value)
 }
 
 // setVariable stores the value of one of the path's variables, and reports whether it is valid there.
