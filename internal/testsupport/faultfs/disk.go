@@ -120,16 +120,7 @@ func (d *disk) apply(s step) {
 		d.rename(d.names, s)
 		d.pending = append(d.pending, s)
 	case SyncDir:
-		// Make this directory's pending changes durable. Those of other directories stay pending.
-		var rest []step
-		for _, p := range d.pending {
-			if filepath.Dir(p.name) == s.name {
-				d.rename(d.durable, p)
-			} else {
-				rest = append(rest, p)
-			}
-		}
-		d.pending = rest
+		d.syncDir(s.name)
 	case Write:
 		d.inodes[s.inode].change(change{offset: s.offset, data: s.data})
 	case Truncate:
@@ -137,6 +128,19 @@ func (d *disk) apply(s step) {
 	case Sync:
 		d.inodes[s.inode].sync(s.failed)
 	}
+}
+
+// syncDir makes a directory's pending changes durable. Those of other directories stay pending.
+func (d *disk) syncDir(dir string) {
+	var rest []step
+	for _, p := range d.pending {
+		if filepath.Dir(p.name) == dir {
+			d.rename(d.durable, p)
+		} else {
+			rest = append(rest, p)
+		}
+	}
+	d.pending = rest
 }
 
 // rename applies a Create, Rename or Remove step to names.
@@ -295,44 +299,50 @@ func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 		p = Policy(rng.IntN(int(Mixed)))
 	}
 
-	// Bring the durable contents up to date. Sync puts this work off, because most files never see a crash.
-	for i := range n.synced {
-		n.durable = n.synced[i].apply(n.durable)
-	}
-	n.synced = nil
-
-	// A change whose Sync failed survives at random, and one that was synced after it always does. Those that no Sync
-	// has covered (open) are left to the policy.
-	b := append([]byte(nil), n.durable...)
-	var pending []change
-	for _, c := range n.pending {
-		switch {
-		case c.fate == open:
-			pending = append(pending, c)
-		case c.fate == durable || rng.IntN(2) == 0:
-			b = c.apply(b)
-		}
-	}
+	b, pending := n.settleSyncs(rng)
 	if len(pending) == 0 {
 		return b
 	}
 
 	switch p {
 	case Kept:
-		for i := range pending {
-			b = pending[i].apply(b)
-		}
+		b = applyChanges(pending, b)
 	case TornSectors, TornBytes:
 		// The power fails during change k: the earlier ones survive, and a part of this one.
 		k := rng.IntN(len(pending))
-		for i := range pending[:k] {
-			b = pending[i].apply(b)
-		}
+		b = applyChanges(pending[:k], b)
 		b = torn(&pending[k], b, p, rng)
 	case Reordered:
 		b = scattered(pending, b, 4096, rng)
 	case Scattered:
 		b = scattered(pending, b, 512, rng)
+	}
+	return b
+}
+
+// settleSyncs returns the contents that the file's Syncs leave after a crash, and the changes that no Sync has covered.
+func (n *inode) settleSyncs(rng *rand.Rand) (b []byte, unsynced []change) {
+	// Bring the durable contents up to date. Sync puts this work off, because most files never see a crash.
+	n.durable = applyChanges(n.synced, n.durable)
+	n.synced = nil
+
+	// A change whose Sync failed survives at random, and one that was synced after it always does.
+	b = append([]byte(nil), n.durable...)
+	for _, c := range n.pending {
+		switch {
+		case c.fate == open:
+			unsynced = append(unsynced, c)
+		case c.fate == durable || rng.IntN(2) == 0:
+			b = c.apply(b)
+		}
+	}
+	return b, unsynced
+}
+
+// applyChanges returns the file contents b after all the changes. It may modify b.
+func applyChanges(changes []change, b []byte) []byte {
+	for i := range changes {
+		b = changes[i].apply(b)
 	}
 	return b
 }
@@ -362,42 +372,42 @@ func torn(c *change, b []byte, p Policy, rng *rand.Rand) []byte {
 // contents, pending the changes since then, and block the size of a block in bytes. Each block ends up in one of the
 // versions that it went through, and the file with one of its lengths.
 func scattered(pending []change, durable []byte, block int64, rng *rand.Rand) []byte {
-	versions := make(map[int64]int) // block number to how many of the changes it has seen
+	size, finalSize := chooseCrashSize(pending, durable, rng)
+	longest := int64(max(finalSize, len(durable)))
 
-	// Choose the length that the file had after a random number of the changes.
-	size := len(durable)
-	changesInSize := rng.IntN(len(pending) + 1)
-	var whole []byte
-	whole = append(whole, durable...)
-	for i := range pending {
-		whole = pending[i].apply(whole)
-		if i < changesInSize {
-			size = len(whole)
-		}
-	}
-
-	// Choose for each block how many of the changes have reached it.
-	longest := int64(max(len(whole), len(durable)))
-	b := append([]byte(nil), durable...)
-	b = resize(b, longest)
+	versions := make(map[int64]int) // block number to how many of the changes have reached it
 	for n := int64(0); n*block < longest; n++ {
 		versions[n] = rng.IntN(len(pending) + 1)
 	}
 
-	for i := range pending {
-		// Copy this write into the blocks that it has reached.
-		c := &pending[i]
-		if c.resize {
-			continue
-		}
-		end := c.offset + int64(len(c.data))
-		for from := c.offset; from < end; {
-			to := min(end, from/block*block+block)
-			if i < versions[from/block] && to <= int64(len(b)) {
-				copy(b[from:to], c.data[from-c.offset:to-c.offset])
-			}
-			from = to
+	b := append([]byte(nil), durable...)
+	b = resize(b, longest)
+	for i, c := range pending {
+		if !c.resize {
+			c.copyToBlocks(b, block, func(n int64) bool { return i < versions[n] })
 		}
 	}
 	return resize(b, int64(size))
+}
+
+// chooseCrashSize returns the file's length after a random number of the pending changes, and after all of them.
+func chooseCrashSize(pending []change, durable []byte, rng *rand.Rand) (chosen, final int) {
+	k := rng.IntN(len(pending) + 1)
+	b := append([]byte(nil), durable...)
+	b = applyChanges(pending[:k], b)
+	chosen = len(b)
+	b = applyChanges(pending[k:], b)
+	return chosen, len(b)
+}
+
+// copyToBlocks copies a write into those blocks of b, of block bytes each, that it has reached. It never extends b.
+func (c *change) copyToBlocks(b []byte, block int64, reached func(number int64) bool) {
+	end := c.offset + int64(len(c.data))
+	for from := c.offset; from < end; {
+		to := min(end, from/block*block+block)
+		if reached(from/block) && to <= int64(len(b)) {
+			copy(b[from:to], c.data[from-c.offset:to-c.offset])
+		}
+		from = to
+	}
 }

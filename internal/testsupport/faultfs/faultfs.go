@@ -321,23 +321,27 @@ func (h *file) WriteAt(p []byte, off int64) (int, error) {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
 
-	err := h.begin(Write, off, int64(len(p)))
-	if err == nil {
-		if maxSize := h.fs.maxSize(h.inode); off+int64(len(p)) > maxSize {
-			p = p[:max(0, min(int64(len(p)), maxSize-off))]
-			err = pathError("write", h.name, syscall.ENOSPC)
-		}
-	} else {
-		if _, ok := errors.AsType[*short](err); !ok {
-			return 0, err
-		}
-		p = p[:len(p)/2]
+	n, err := h.beginWrite(off, int64(len(p)))
+	if n > 0 {
+		h.fs.do(step{kind: Write, inode: h.inode.id, offset: off, data: append([]byte(nil), p[:n]...)})
+	}
+	return int(n), err
+}
+
+// beginWrite is begin for a write of n bytes. It also returns how many of them to store, even beside an error.
+func (h *file) beginWrite(off, n int64) (int64, error) {
+	err := h.begin(Write, off, n)
+	if _, isShort := errors.AsType[*short](err); isShort {
+		return n / 2, err
+	}
+	if err != nil {
+		return 0, err
 	}
 
-	if len(p) > 0 {
-		h.fs.do(step{kind: Write, inode: h.inode.id, offset: off, data: append([]byte(nil), p...)})
+	if maxSize := h.fs.maxSize(h.inode); off+n > maxSize {
+		return max(0, min(n, maxSize-off)), pathError("write", h.name, syscall.ENOSPC)
 	}
-	return len(p), err
+	return n, nil
 }
 
 // maxSize returns the size to which n may grow under the limit of SetSpace. The caller must hold f.mu.
