@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -99,15 +100,8 @@ func (d *Description) Check(method, target string, status int, contentType strin
 		return
 	}
 
-	// The spec lists the successful responses by status, and all errors under "default". A 503 from /readyz is a
-	// regular answer.
-	code := map[int]string{200: "200", 202: "202"}[status]
-	if path == "/readyz" && status == 503 {
-		code = "503"
-	}
-	if code == "" {
-		code = "default"
-	} else {
+	code := responseKey(path, status)
+	if code != "default" {
 		d.called[method+" "+path] = true
 	}
 
@@ -127,14 +121,28 @@ func (d *Description) Check(method, target string, status int, contentType strin
 		d.t.Errorf("%s %s: %v in %s", method, target, err, body)
 		return
 	}
-	compiled, err := d.schemas.Compile("openapi.json#" + where)
-	if err == nil {
-		err = compiled.Validate(value)
-	}
-	if err != nil {
+	if err := d.validate(where, value); err != nil {
 		d.t.Errorf("%s %s: %d %s: %v", method, target, status, body, err)
 	}
 	d.markSeen(schema, where, value)
+}
+
+// responseKey returns the key under which the spec lists a response: its status, or "default" for an error. A 503 from
+// /readyz is a regular answer.
+func responseKey(path string, status int) string {
+	if status == 200 || status == 202 || (path == "/readyz" && status == 503) {
+		return strconv.Itoa(status)
+	}
+	return "default"
+}
+
+// validate checks a decoded JSON value against the schema at the JSON pointer where.
+func (d *Description) validate(where string, value any) error {
+	compiled, err := d.schemas.Compile("openapi.json#" + where)
+	if err != nil {
+		return err
+	}
+	return compiled.Validate(value)
 }
 
 // markSeen records in d.seen which properties of schema occur in the decoded JSON value, at any depth, so that Unseen
@@ -150,17 +158,7 @@ func (d *Description) markSeen(schema map[string]any, where string, value any) {
 
 	switch value := value.(type) {
 	case map[string]any:
-		properties, _ := schema["properties"].(map[string]any)
-		others, _ := schema["additionalProperties"].(map[string]any)
-		for name, v := range value {
-			if others != nil {
-				d.markSeen(others, where+"/additionalProperties", v)
-			}
-			if p, ok := properties[name].(map[string]any); ok {
-				d.seen[where+"/properties/"+name] = true
-				d.markSeen(p, where+"/properties/"+name, v)
-			}
-		}
+		d.markPropertiesSeen(schema, where, value)
 	case []any:
 		if items, ok := schema["items"].(map[string]any); ok {
 			for _, v := range value {
@@ -170,29 +168,45 @@ func (d *Description) markSeen(schema map[string]any, where string, value any) {
 	}
 }
 
+// markPropertiesSeen is markSeen for the members of a JSON object.
+func (d *Description) markPropertiesSeen(schema map[string]any, where string, object map[string]any) {
+	properties, _ := schema["properties"].(map[string]any)
+	others, _ := schema["additionalProperties"].(map[string]any)
+	for name, v := range object {
+		if others != nil {
+			d.markSeen(others, where+"/additionalProperties", v)
+		}
+		if p, ok := properties[name].(map[string]any); ok {
+			d.seen[where+"/properties/"+name] = true
+			d.markSeen(p, where+"/properties/"+name, v)
+		}
+	}
+}
+
 // Unseen lists the properties in components/schemas that occurred in no checked response, in the form
 // "schemas/NAME/PROPERTY". It does not list those that are nested in an unseen property.
 func (d *Description) Unseen() (list []string) {
-	var visit func(schema map[string]any, where string)
-	visit = func(schema map[string]any, where string) {
-		properties, _ := schema["properties"].(map[string]any)
-		for name, p := range properties {
-			if at := where + "/properties/" + name; !d.seen[at] {
-				list = append(list, strings.TrimPrefix(strings.ReplaceAll(at, "/properties", ""), "/components/"))
-			} else {
-				visit(p.(map[string]any), at)
-			}
-		}
-		if items, ok := schema["items"].(map[string]any); ok {
-			visit(items, where+"/items")
-		}
-	}
-
 	schemas, _ := d.at("components", "schemas")
 	for name, s := range schemas {
-		visit(s.(map[string]any), "/components/schemas/"+name)
+		list = d.appendUnseen(list, s.(map[string]any), "/components/schemas/"+name)
 	}
 	slices.Sort(list)
+	return list
+}
+
+// appendUnseen appends the unseen properties of one schema, whose JSON pointer is where.
+func (d *Description) appendUnseen(list []string, schema map[string]any, where string) []string {
+	properties, _ := schema["properties"].(map[string]any)
+	for name, p := range properties {
+		if at := where + "/properties/" + name; d.seen[at] {
+			list = d.appendUnseen(list, p.(map[string]any), at)
+		} else {
+			list = append(list, strings.TrimPrefix(strings.ReplaceAll(at, "/properties", ""), "/components/"))
+		}
+	}
+	if items, ok := schema["items"].(map[string]any); ok {
+		list = d.appendUnseen(list, items, where+"/items")
+	}
 	return list
 }
 
