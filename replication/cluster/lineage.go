@@ -166,21 +166,25 @@ func (n *Node) checkFork() error {
 		return nil // a snapshot replaces the store
 	}
 
-	// Ask the leader or, if this node knows of none, every other member.
-	members := n.members()
-	errs := make([]error, len(members))
+	addresses := n.possibleLeaders(leader)
+	errs := make([]error, len(addresses))
 	var wg sync.WaitGroup
-	for i, m := range members {
-		mayLead := leader == "" || m.Address == leader
-		if m.Address == n.Address || !mayLead {
-			continue
-		}
-		wg.Go(func() {
-			errs[i] = n.checkForkAt(m.Address, own)
-		})
+	for i, address := range addresses {
+		wg.Go(func() { errs[i] = n.checkForkAt(address, own) })
 	}
 	wg.Wait()
 	return errors.Join(errs...)
+}
+
+// possibleLeaders returns the addresses of the other members that may lead: leader or, if that is "", all of them.
+func (n *Node) possibleLeaders(leader string) (addresses []string) {
+	for _, m := range n.members() {
+		mayLead := leader == "" || m.Address == leader
+		if mayLead && m.Address != n.Address {
+			addresses = append(addresses, m.Address)
+		}
+	}
+	return addresses
 }
 
 // checkForkAt returns errForked if own has forked from the node at address, and that node or its leader proves it.

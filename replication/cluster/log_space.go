@@ -36,14 +36,7 @@ const controlBytes = 4 << 10
 // It never refuses entries that change the membership, because Raft would use a membership that differs from its log's.
 // If their write fails, that is final: the node exits, and its next start reads the membership from the log.
 func (l *entryLog) ensureSpace(logs []*raft.Log) error {
-	// Entries with records must leave a reserve for elections and membership changes.
-	var size, reserve int64
-	for _, e := range logs {
-		size += int64(len(e.Data)) + entryCost
-		if e.Type == raft.LogCommand {
-			reserve = controlBytes
-		}
-	}
+	size, reserve := spaceForEntries(logs)
 	if l.ulog.Fits(size, reserve) {
 		return nil
 	}
@@ -60,6 +53,18 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 		return fmt.Errorf("%w: %w", errLogFull, err)
 	}
 	return err
+}
+
+// spaceForEntries returns the bytes that logs take, and those that must stay free after them: entries with records
+// leave a reserve for elections and membership changes.
+func spaceForEntries(logs []*raft.Log) (size, reserve int64) {
+	for _, e := range logs {
+		size += int64(len(e.Data)) + entryCost
+		if e.Type == raft.LogCommand {
+			reserve = controlBytes
+		}
+	}
+	return size, reserve
 }
 
 // allocate allocates size bytes in the log. On a full disk, it compacts the log and tries again.

@@ -91,9 +91,7 @@ func (n *Node) info() Info {
 		Reason:  n.notJoinedReason,
 	}
 	store := n.store
-	lastStore := n.server.Store
-	accepts := n.server.Accepts
-	reloadFailure := n.server.ReloadFailure
+	server := n.server
 	n.mu.Unlock()
 
 	info.Leader = n.leading.Load() && n.Confirmed()
@@ -109,8 +107,8 @@ func (n *Node) info() Info {
 		info.setProblem(problem)
 	}
 	info.Stalled = failureText(n.stalledHere)
-	info.Refuses = failureText(accepts)
-	info.ReloadError = failureText(reloadFailure)
+	info.Refuses = failureText(server.Accepts)
+	info.ReloadError = failureText(server.ReloadFailure)
 	info.ForwardFault = n.forwardFault()
 	info.Clock = n.reportClock()
 	if n.stopping.Load() {
@@ -118,25 +116,34 @@ func (n *Node) info() Info {
 	}
 
 	info.HasLeader = new(n.HasLeader())
-	if n.leading.Load() {
-		if lags := n.lags.Load(); lags != nil {
-			info.Lags = *lags
-		}
-	}
-
+	info.Lags = n.lagsIfLeading()
 	if store != nil {
 		info.describeStore(store)
 	}
-
-	// Report the newest record format that this node accepts, and what holds back a newer one. Unlike store, lastStore
-	// stays set while the store is reopened.
-	if lastStore == nil {
-		info.FormatHeldBy = "starting"
-	} else {
-		info.Reads = lastStore.Reads()
-		info.FormatHeldBy = lastStore.FormatHeldBy()
-	}
+	info.describeFormat(server.Store) // unlike store, it stays set while the store is reopened
 	return info
+}
+
+// lagsIfLeading returns the followers that do not keep up, or nil unless this node leads.
+func (n *Node) lagsIfLeading() map[string]lag {
+	if !n.leading.Load() {
+		return nil
+	}
+	if lags := n.lags.Load(); lags != nil {
+		return *lags
+	}
+	return nil
+}
+
+// describeFormat sets the newest record format that the node accepts, and what holds back a newer one. store is nil
+// until one has been attached.
+func (i *Info) describeFormat(store *storage.Store) {
+	if store == nil {
+		i.FormatHeldBy = "starting"
+		return
+	}
+	i.Reads = store.Reads()
+	i.FormatHeldBy = store.FormatHeldBy()
 }
 
 // failureText returns the text of the error from check, or "" if check is nil or passes.
@@ -217,20 +224,25 @@ func (n *Node) handler() http.Handler {
 			return
 		}
 
-		n.mu.Lock()
-		api := n.server.API
-		n.mu.Unlock()
-		if api == nil {
-			respond(w, errors.New("this server is starting"))
-			return
-		}
-
-		// The header names the follower that forwards the request. Let the API check whether that one is still alive.
-		if via := r.Header.Get(viaHeader); via != "" {
-			r = r.WithContext(followers.With(r.Context(), via))
-		}
-		api.ServeHTTP(w, r)
+		n.serveForwardedAPI(w, r, followers)
 	})
+}
+
+// serveForwardedAPI passes an API request to Server.API, or refuses it while the server is starting.
+func (n *Node) serveForwardedAPI(w http.ResponseWriter, r *http.Request, followers *relay.Prober) {
+	n.mu.Lock()
+	api := n.server.API
+	n.mu.Unlock()
+	if api == nil {
+		respond(w, errors.New("this server is starting"))
+		return
+	}
+
+	// The header names the follower that forwards the request. Let the API check whether that one is still alive.
+	if via := r.Header.Get(viaHeader); via != "" {
+		r = r.WithContext(followers.With(r.Context(), via))
+	}
+	api.ServeHTTP(w, r)
 }
 
 // serveJoin is the leader's side of requestAdmission.
@@ -270,38 +282,48 @@ func (n *Node) callPeer(ctx context.Context, method, address, path string, reque
 		return err
 	}
 
-	// A POST may have taken effect once it has had a connection. An earlier failure is known to have changed nothing.
-	var connected atomic.Bool
-	trace := &httptrace.ClientTrace{
-		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
-	}
-	ctx = httptrace.WithClientTrace(ctx, trace)
-	transportError := func(err error) error {
-		if method == http.MethodPost && connected.Load() {
-			return classifyChangeError(shortNetError(err)) // wraps storage.ErrUnknownOutcome
-		}
-		return shortNetError(err)
-	}
-
 	req, err := http.NewRequestWithContext(ctx, method, "https://"+address+path, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
-	resp, err := n.network.client.Do(req)
+
+	status, respBody, err := n.exchangeWithPeer(req)
 	if err != nil {
-		return transportError(err)
+		return err
+	}
+	if status != http.StatusOK {
+		return responseError(address, status, respBody)
+	}
+	return json.Unmarshal(respBody, result)
+}
+
+// exchangeWithPeer sends req to another node, and returns the status and body of its response.
+func (n *Node) exchangeWithPeer(req *http.Request) (status int, body []byte, err error) {
+	var connected atomic.Bool
+	ctx := httptrace.WithClientTrace(req.Context(), &httptrace.ClientTrace{
+		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
+	})
+
+	resp, err := n.network.client.Do(req.WithContext(ctx))
+	if err != nil {
+		return 0, nil, peerTransportError(err, req.Method, connected.Load())
 	}
 	defer resp.Body.Close()
 
-	respBody, err := io.ReadAll(io.LimitReader(resp.Body, maxPeerJSONBytes))
+	body, err = io.ReadAll(io.LimitReader(resp.Body, maxPeerJSONBytes))
 	if err != nil {
-		return transportError(err)
+		return 0, nil, peerTransportError(err, req.Method, connected.Load())
 	}
+	return resp.StatusCode, body, nil
+}
 
-	if resp.StatusCode != http.StatusOK {
-		return responseError(address, resp.StatusCode, respBody)
+// peerTransportError describes a request that got no complete response. A POST may have taken effect once it has had a
+// connection. An earlier failure is known to have changed nothing.
+func peerTransportError(err error, method string, connected bool) error {
+	if method == http.MethodPost && connected {
+		return classifyChangeError(shortNetError(err)) // wraps storage.ErrUnknownOutcome
 	}
-	return json.Unmarshal(respBody, result)
+	return shortNetError(err)
 }
 
 // responseError converts the response to a failed request back to an error of the kind that respond was given.
@@ -408,31 +430,45 @@ func (n *Node) admit(m Member) error {
 
 	members := n.members()
 	byID := slices.IndexFunc(members, func(old Member) bool { return old.ID == m.ID })
-	knownID := byID >= 0
-	knownAddress := slices.Contains(addressesOf(members), m.Address)
-	if !knownID && !knownAddress {
-		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, shell.Quote(m.Address))
-	}
 
+	var err error
 	switch {
-	case !knownID:
-		if err := n.verifyAndAdd(m); err != nil {
-			return err
-		}
-		n.Log.Warn("a member has lost its data or was replaced: it will get a snapshot", "address", m.Address)
+	case byID < 0:
+		err = n.admitReplacement(m, members)
 	case members[byID].Address != m.Address:
-		// If the member still runs at its old address, m is a copy of it.
-		if err := n.requireVacated(members[byID], m.Address); err != nil {
-			return err
-		}
-		if err := n.verifyAndAdd(m); err != nil {
-			return err
-		}
-		n.Log.Info("a member's address has changed", "address", m.Address)
+		err = n.admitMoved(m, members[byID])
+	}
+	if err != nil {
+		return err
 	}
 
 	// A replacement was added beside the old member with the same address, which can go now.
 	return n.removeReplaced()
+}
+
+// admitReplacement adds m, whose ID is new, provided that it has the address of one of the members.
+func (n *Node) admitReplacement(m Member, members []Member) error {
+	if !slices.Contains(addressesOf(members), m.Address) {
+		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, shell.Quote(m.Address))
+	}
+	if err := n.verifyAndAdd(m); err != nil {
+		return err
+	}
+	n.Log.Warn("a member has lost its data or was replaced: it will get a snapshot", "address", m.Address)
+	return nil
+}
+
+// admitMoved records that the member old now has m's address.
+func (n *Node) admitMoved(m, old Member) error {
+	// If the member still runs at its old address, m is a copy of it.
+	if err := n.requireVacated(old, m.Address); err != nil {
+		return err
+	}
+	if err := n.verifyAndAdd(m); err != nil {
+		return err
+	}
+	n.Log.Info("a member's address has changed", "address", m.Address)
+	return nil
 }
 
 // verifyAndAdd adds m to the configuration, provided that its address really leads to the node with its ID.
@@ -497,20 +533,9 @@ func (n *Node) memberLoop() {
 		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+seeMoved)
 	}
 
-	leaderSeenAt := time.Now()
-	lastLeader := ""
+	lastLeader := leaderSighting{at: time.Now()}
 	for n.awaitTick() {
-		// Disconnect the clients that are forwarded to a former leader, or all of them after Options.Wait without a
-		// leader.
-		if leader := n.leaderAddress(); leader != "" {
-			if leader == lastLeader { // connections to the old leader may have been opened during the election
-				n.closeForwardedExcept(leader)
-			}
-			leaderSeenAt = time.Now()
-			lastLeader = leader
-		} else if time.Since(leaderSeenAt) > n.Wait {
-			n.closeForwardedExcept("") // all of them
-		}
+		lastLeader = n.disconnectStrandedClients(lastLeader)
 
 		if n.leading.Load() {
 			n.maintainMembers()
@@ -518,12 +543,35 @@ func (n *Node) memberLoop() {
 		}
 
 		// The leader sends nothing to a removed node, which therefore has to ask once it hears of no leader.
-		leaderSilent := time.Since(leaderSeenAt) > 2*time.Second
+		leaderSilent := time.Since(lastLeader.at) > 2*time.Second
 		if leaderSilent && n.checkRemoved() {
 			n.requestStop(ErrRemoved)
 			return
 		}
 	}
+}
+
+// leaderSighting is the last leader that a node has known, and when it last did.
+type leaderSighting struct {
+	address string
+	at      time.Time
+}
+
+// disconnectStrandedClients disconnects the clients that are forwarded to a former leader, or all of them after
+// Options.Wait without a leader. It returns the sighting for the next call.
+func (n *Node) disconnectStrandedClients(last leaderSighting) leaderSighting {
+	leader := n.leaderAddress()
+	if leader == "" {
+		if time.Since(last.at) > n.Wait {
+			n.closeForwardedExcept("") // all of them
+		}
+		return last
+	}
+
+	if leader == last.address { // connections to the old leader may have been opened during the election
+		n.closeForwardedExcept(leader)
+	}
+	return leaderSighting{address: leader, at: time.Now()}
 }
 
 // maintainMembers records the leader's own new address, removes replaced members, and makes new ones voters once they

@@ -25,11 +25,7 @@ func (t *transport) callWhileProgressing(id raft.ServerID, target raft.ServerAdd
 	}
 	defer conn.Close()
 
-	// This transport uses only that connection and has no timeout. Closing the connection aborts the request.
-	dedicated := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: &singleConnLayer{connQueue: newConnQueue(n.Address), conn: conn},
-		Logger: newLogger(n.Log),
-	})
+	dedicated := n.singleConnTransport(conn)
 	defer dedicated.Close()
 
 	done := make(chan error, 1)
@@ -44,11 +40,19 @@ func (t *transport) callWhileProgressing(id raft.ServerID, target raft.ServerAdd
 		}
 
 		if err := n.checkProgress(id, begin, patience); err != nil {
-			conn.Close()
+			conn.Close() // aborts the request
 			<-done
 			return err
 		}
 	}
+}
+
+// singleConnTransport returns a Raft transport that uses only conn, and has no timeout.
+func (n *Node) singleConnTransport(conn net.Conn) *raft.NetworkTransport {
+	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: &singleConnLayer{connQueue: newConnQueue(n.Address), conn: conn},
+		Logger: newLogger(n.Log),
+	})
 }
 
 // checkProgress returns why a request to a follower must be aborted, or nil. begin is the node's uptime at its start.

@@ -12,8 +12,9 @@ import (
 // advances. Written bytes would not show that: socket buffers hold megabytes.
 
 const (
-	pieceTime   = stallTimeout * 2 / 5 // how long a piece should take at most
-	pieceGrowth = 4                    // the factor by which a piece may exceed the largest before it
+	pieceTime     = stallTimeout * 2 / 5 // how long a piece should take at most
+	closeCallTime = 2 * pieceTime        // after a piece that takes longer, the next one gets more time
+	pieceGrowth   = 4                    // the factor by which a piece may exceed the largest before it
 )
 
 // pace is what the leader has learned from sending entries to a follower. The zero value starts with the smallest
@@ -53,61 +54,75 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 	t.n.updateContact(id, args.Term, func(c *contact) { pacing = c.pace })
 	defer t.n.updateContact(id, args.Term, func(c *contact) { c.pace = pacing })
 
-	piece := *args
-	unsent := args.Entries
+	unsent := *args
 
 	// Skip what the follower accepted before the last request failed. If it has lost those entries since, it rejects
 	// the piece.
 	if pacing.resumeAfter > args.PrevLogEntry {
-		accepted := min(int(pacing.resumeAfter-args.PrevLogEntry), len(unsent))
-		continueAfter(&piece, unsent[accepted-1])
-		unsent = unsent[accepted:]
+		accepted := min(int(pacing.resumeAfter-args.PrevLogEntry), len(unsent.Entries))
+		skipEntries(&unsent, accepted)
 	}
 
 	for {
-		count, bytes := pacing.next(unsent)
-		piece.Entries = unsent[:count]
-		begin := time.Now()
-		err := t.sendPiece(id, target, piece, resp, pacing.slow)
-		took := time.Since(begin)
-
-		// Twice pieceTime is four fifths of the deadline, stallTimeout. After such a close call, the next piece gets
-		// more time.
-		pacing.slow = took > 2*pieceTime
+		count, err := t.sendNextPiece(id, target, unsent, resp, &pacing)
 		if err != nil {
-			pacing.maxBytes = 0 // start again with the smallest piece
 			return err
 		}
-
-		// If the follower rejects a piece that continues its log, it has failed to store it.
-		logsMatch := !resp.NoRetryBackoff && resp.Term == piece.Term && resp.LastLog == piece.PrevLogEntry
-		if !resp.Success && logsMatch {
+		if failedToStore(&unsent, resp) {
 			// Return an error, because Raft would take a rejection for a conflict, and go back until it sends a
 			// snapshot. First send the commit index alone, which the follower has ignored but needs to free its log.
-			piece.Entries = nil
-			const slow = false
-			sendErr := t.sendPiece(id, target, piece, resp, slow)
+			sendErr := t.sendWithoutEntries(id, target, unsent, resp)
 			return errors.Join(errors.New("the follower could not store the entries"), sendErr)
 		}
-		if !resp.Success {
-			// Leave every other rejection to Raft, whatever its term. Raft takes a success to cover the whole request.
-			pacing.resumeAfter = 0
-			return nil
-		}
 
-		pacing.measure(bytes, took) // adapts the size of the next piece
-		if count == len(unsent) {
+		// Leave every other rejection to Raft, whatever its term. Raft takes a success to cover the whole request.
+		if !resp.Success || count == len(unsent.Entries) {
 			pacing.resumeAfter = 0
 			return nil
 		}
-		continueAfter(&piece, unsent[count-1])
-		unsent = unsent[count:]
-		pacing.resumeAfter = piece.PrevLogEntry
+		skipEntries(&unsent, count)
+		pacing.resumeAfter = unsent.PrevLogEntry
 	}
 }
 
-// continueAfter makes a request continue the log after the entry previous.
-func continueAfter(request *raft.AppendEntriesRequest, previous *raft.Log) {
+// sendNextPiece sends as many of request's entries as pacing allows, adapts pacing to the outcome, and returns their
+// number.
+func (t *transport) sendNextPiece(id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
+	resp *raft.AppendEntriesResponse, pacing *pace) (int, error) {
+	count, bytes := pacing.next(request.Entries)
+	request.Entries = request.Entries[:count]
+	begin := time.Now()
+	err := t.sendPiece(id, target, request, resp, pacing.slow)
+	took := time.Since(begin)
+
+	pacing.slow = took > closeCallTime
+	if err != nil {
+		pacing.maxBytes = 0 // start again with the smallest piece
+		return 0, err
+	}
+	if resp.Success {
+		pacing.measure(bytes, took)
+	}
+	return count, nil
+}
+
+// failedToStore reports whether a follower has rejected a request although it continues the follower's log.
+func failedToStore(request *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) bool {
+	logsMatch := !resp.NoRetryBackoff && resp.Term == request.Term && resp.LastLog == request.PrevLogEntry
+	return !resp.Success && logsMatch
+}
+
+// sendWithoutEntries sends only the commit index of request, with the usual deadline.
+func (t *transport) sendWithoutEntries(id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
+	resp *raft.AppendEntriesResponse) error {
+	request.Entries = nil
+	return t.sendEntries(t.NetworkTransport, id, target, request, resp)
+}
+
+// skipEntries makes a request continue the log after its first count entries. count must be positive.
+func skipEntries(request *raft.AppendEntriesRequest, count int) {
+	previous := request.Entries[count-1]
+	request.Entries = request.Entries[count:]
 	request.PrevLogEntry = previous.Index
 	request.PrevLogTerm = previous.Term
 }

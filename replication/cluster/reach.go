@@ -78,6 +78,19 @@ func (n *Node) probe(ctx context.Context, address string) (info Info, err error)
 	stop := interruptWhenDone(ctx, c)
 	defer stop()
 
+	info, err = requestInfoOver(c, request)
+	if err != nil {
+		return info, err
+	}
+
+	if !slices.ContainsFunc(n.membersAt(address), func(m Member) bool { return m.ID == info.ID }) {
+		return info, fmt.Errorf("its address leads to another node, %s", info.Address)
+	}
+	return info, nil
+}
+
+// requestInfoOver sends request on c, and decodes the Info in the response.
+func requestInfoOver(c io.ReadWriter, request *http.Request) (info Info, err error) {
 	if err := request.Write(c); err != nil {
 		return info, err
 	}
@@ -86,14 +99,8 @@ func (n *Node) probe(ctx context.Context, address string) (info Info, err error)
 	if err != nil {
 		return info, err
 	}
-	if err := json.NewDecoder(response.Body).Decode(&info); err != nil {
-		return info, err
-	}
-
-	if !slices.ContainsFunc(n.membersAt(address), func(m Member) bool { return m.ID == info.ID }) {
-		return info, fmt.Errorf("its address leads to another node, %s", info.Address)
-	}
-	return info, nil
+	err = json.NewDecoder(response.Body).Decode(&info)
+	return info, err
 }
 
 // probeLeader returns the running probe of the leader, which it starts if necessary, and the last finished one or nil.

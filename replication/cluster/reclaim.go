@@ -110,19 +110,29 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 		return nil // GetLog has made up this entry, so no snapshot can end at it
 	}
 
-	// Saving the snapshot needs a little space too. Borrow it from the reserve file, which exists for this purpose.
 	snapshot.meta.Index, snapshot.meta.Term = last.Index, last.Term
+	return n.saveAndCompact(snapshot)
+}
+
+// saveAndCompact saves a snapshot on a full disk, and drops the entries before its last one.
+func (n *Node) saveAndCompact(snapshot *sink) error {
+	// Saving the snapshot needs a little space too. Borrow it from the reserve file, which exists for this purpose.
 	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
 	defer n.ensureReserveFile()
+
 	saveErr := snapshot.Close()
 	if saveErr == nil {
-		l.mu.Lock()
-		l.releasable = max(l.releasable, last.Index-1)
-		l.mu.Unlock()
+		n.raftLog.markReleasable(snapshot.meta.Index - 1)
 	}
-
-	compactErr := l.compact(keepNothing)
+	compactErr := n.raftLog.compact(keepNothing)
 	return errors.Join(saveErr, compactErr)
+}
+
+// markReleasable allows compact to drop the entries up to index.
+func (l *entryLog) markReleasable(index uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.releasable = max(l.releasable, index)
 }
 
 // firstNeededIndex returns the first entry up to last that the store still needs, or last+1. It skips entries without

@@ -79,13 +79,7 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 			break
 		}
 
-		var missing []string
-		for _, s := range voters {
-			if string(s.ID) != n.self.ID && n.contactWith(s.ID).matchIndex <= indexBefore {
-				missing = append(missing, hostPort(s.Address))
-			}
-		}
-
+		missing := n.votersNotPast(voters, indexBefore)
 		working := len(voters) - len(missing)
 		if working > len(voters)/2 {
 			return nil
@@ -96,6 +90,17 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 		}
 	}
 	return ErrNotLeader
+}
+
+// votersNotPast returns the addresses of the voters, other than this node, that have confirmed no entry after index.
+func (n *Node) votersNotPast(voters []raft.Server, index uint64) []string {
+	var missing []string
+	for _, s := range voters {
+		if string(s.ID) != n.self.ID && n.contactWith(s.ID).matchIndex <= index {
+			missing = append(missing, hostPort(s.Address))
+		}
+	}
+	return missing
 }
 
 // classifyChangeError classifies the error of a membership change or leadership transfer. Raft returns only a few

@@ -226,16 +226,8 @@ func RecoverStore(dir string, look bool, progress func(step string, done, total 
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
 
-	if _, err := os.Stat(folder.TreePath(dir)); err != nil { // opening would create an empty store
-		return r, err
-	}
-	store, err := openFollower(dir, progress)
+	r, err = inspectStoppedStore(dir, progress)
 	if err != nil {
-		return r, err
-	}
-	r.LSN = store.AppliedLSN()
-	r.Messages = store.Stats().Items
-	if err := store.Close(); err != nil {
 		return r, err
 	}
 	if look {
@@ -249,4 +241,18 @@ func RecoverStore(dir string, look bool, progress func(step string, done, total 
 		return r, err
 	}
 	return r, ulog.OS{}.SyncDir(dir)
+}
+
+// inspectStoppedStore opens the existing store in dir, reads its LSN and number of messages, and closes it.
+func inspectStoppedStore(dir string, progress func(step string, done, total int64)) (r RecoveredStore, err error) {
+	if _, err := os.Stat(folder.TreePath(dir)); err != nil { // opening would create an empty store
+		return r, err
+	}
+	store, err := openFollower(dir, progress)
+	if err != nil {
+		return r, err
+	}
+	r.LSN = store.AppliedLSN()
+	r.Messages = store.Stats().Items
+	return r, store.Close()
 }

@@ -60,24 +60,14 @@ func deriveKey(secret []byte) (k key, err error) {
 		return k, errors.New("the cluster needs a secret")
 	}
 
-	// scrypt is slow on purpose, because anyone who can connect could try to guess the secret.
-	const blockSize, parallelism, macKeySize = 8, 1, 32
-	salt := []byte("qserver cluster")
-	keyMaterial, err := scrypt.Key(secret, salt, scryptCost, blockSize, parallelism, ed25519.SeedSize+macKeySize)
+	private, mac, err := stretchSecret(secret)
 	if err != nil {
 		return k, err
 	}
-	private := ed25519.NewKeyFromSeed(keyMaterial[:ed25519.SeedSize])
-	k.mac = keyMaterial[ed25519.SeedSize:]
+	k.mac = mac
 	k.publicKey = private.Public().(ed25519.PublicKey)
 
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1),
-		Subject:      pkix.Name{CommonName: "qserver cluster"},
-		NotBefore:    time.Unix(0, 0),
-		NotAfter:     time.Unix(1<<34, 0),
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, k.publicKey, private)
+	der, err := selfSignCertificate(private)
 	if err != nil {
 		return k, err
 	}
@@ -92,6 +82,30 @@ func deriveKey(secret []byte) (k key, err error) {
 		DynamicRecordSizingDisabled: true,
 	}
 	return k, nil
+}
+
+// stretchSecret computes the private TLS key and the HMAC key for a secret.
+func stretchSecret(secret []byte) (private ed25519.PrivateKey, mac []byte, err error) {
+	// scrypt is slow on purpose, because anyone who can connect could try to guess the secret.
+	const blockSize, parallelism, macKeySize = 8, 1, 32
+	salt := []byte("qserver cluster")
+	keyMaterial, err := scrypt.Key(secret, salt, scryptCost, blockSize, parallelism, ed25519.SeedSize+macKeySize)
+	if err != nil {
+		return nil, nil, err
+	}
+	private = ed25519.NewKeyFromSeed(keyMaterial[:ed25519.SeedSize])
+	return private, keyMaterial[ed25519.SeedSize:], nil
+}
+
+// selfSignCertificate returns a DER certificate for a key, valid for centuries.
+func selfSignCertificate(private ed25519.PrivateKey) ([]byte, error) {
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1),
+		Subject:      pkix.Name{CommonName: "qserver cluster"},
+		NotBefore:    time.Unix(0, 0),
+		NotAfter:     time.Unix(1<<34, 0),
+	}
+	return x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
 }
 
 // errSecret means that the other node has a different secret.

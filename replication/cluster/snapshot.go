@@ -82,19 +82,23 @@ func (s *sink) Write(b []byte) (int, error) {
 		}
 	}
 
-	written, err := s.file.Write(b[headLen:])
+	written, err := s.writeTree(b[headLen:])
+	return headLen + written, err
+}
+
+// writeTree appends b to the incoming tree file, and fsyncs that after every storage.SyncEvery bytes.
+func (s *sink) writeTree(b []byte) (int, error) {
+	written, err := s.file.Write(b)
 	s.size += int64(written)
 	if err != nil {
-		return headLen + written, err
+		return written, err
 	}
 
-	if s.size-s.synced >= storage.SyncEvery {
-		s.synced = s.size
-		if err := s.file.Sync(); err != nil {
-			return len(b), err
-		}
+	if s.size-s.synced < storage.SyncEvery {
+		return written, nil
 	}
-	return len(b), nil
+	s.synced = s.size
+	return written, s.file.Sync()
 }
 
 // createFile waits until a store is attached, and creates the incoming tree file.

@@ -35,17 +35,9 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	}
 	defer snapshot.Close()
 
-	// Once the whole snapshot is sent, the follower verifies it without showing progress. The time allowed for that
-	// grows with the size.
-	patience := func() time.Duration {
-		if snapshot.allRead.Load() {
-			return verifyTimeout + time.Duration(snapshot.size/slowestVerify)*time.Second
-		}
-		return busyTimeout
-	}
 	request := *args
 	request.Size = snapshot.size
-	err = t.callWhileProgressing(id, target, patience, func(via *raft.NetworkTransport) error {
+	err = t.callWhileProgressing(id, target, snapshot.patience, func(via *raft.NetworkTransport) error {
 		return via.InstallSnapshot(id, target, &request, resp, snapshot)
 	})
 	if err != nil {
@@ -53,13 +45,27 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	}
 
 	if resp.Success {
-		resumeCompaction := n.raftLog.pauseCompaction()
-		n.wg.Go(func() {
-			defer resumeCompaction()
-			n.awaitReplay(id, args.LastLogIndex)
-		})
+		n.retainLogForReplay(id, args.LastLogIndex)
 	}
 	return nil
+}
+
+// patience returns how long the follower may show no progress. Once the whole snapshot is sent, the follower verifies
+// it silently, and the time allowed for that grows with the size.
+func (c *snapshotReader) patience() time.Duration {
+	if c.allRead.Load() {
+		return verifyTimeout + time.Duration(c.size/slowestVerify)*time.Second
+	}
+	return busyTimeout
+}
+
+// retainLogForReplay pauses compaction while a follower catches up from the index `from`. It does not wait for that.
+func (n *Node) retainLogForReplay(id raft.ServerID, from uint64) {
+	resumeCompaction := n.raftLog.pauseCompaction()
+	n.wg.Go(func() {
+		defer resumeCompaction()
+		n.awaitReplay(id, from)
+	})
 }
 
 // awaitReplay waits while a follower works through the entries after its snapshot, which ended at the index `from`. If

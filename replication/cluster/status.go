@@ -89,18 +89,8 @@ func (n *Node) Status(ctx context.Context) Status {
 		s.FormatHeldBy = strings.Join(formatBlockers(members, peers), ", ")
 	}
 
-	var leader Info
-	for i, p := range peers {
-		m := n.memberStatus(members[i], &p, s.Leader)
-		if m.Reachable && m.Address != n.Address {
-			n.markIfForked(ctx, &m) // its committed records may conflict with this node's
-		}
-
-		if m.Address == s.Leader {
-			leader = p.Info
-		}
-		s.Members = append(s.Members, m)
-	}
+	s.Members = n.memberStatuses(ctx, members, peers, s.Leader)
+	leader := infoAtAddress(peers, s.Leader)
 
 	n.adviseOnLostMajority(ctx, &s)
 	s.addLags(&leader)
@@ -113,6 +103,28 @@ func (n *Node) Status(ctx context.Context) Status {
 
 	slices.SortFunc(s.Members, func(a, b MemberStatus) int { return strings.Compare(a.Address, b.Address) })
 	return s
+}
+
+// memberStatuses returns the status of each member, given their responses in the same order and the leader's address.
+func (n *Node) memberStatuses(ctx context.Context, members []Member, peers []Peer, leader string) (list []MemberStatus) {
+	for i, p := range peers {
+		m := n.memberStatus(members[i], &p, leader)
+		if m.Reachable && m.Address != n.Address {
+			n.markIfForked(ctx, &m) // its committed records may conflict with this node's
+		}
+		list = append(list, m)
+	}
+	return list
+}
+
+// infoAtAddress returns the last response from address, or the zero Info.
+func infoAtAddress(peers []Peer, address string) Info {
+	for _, p := range slices.Backward(peers) {
+		if p.Address == address {
+			return p.Info
+		}
+	}
+	return Info{}
 }
 
 // markIfForked marks a member as faulty if its records have diverged from this node's.

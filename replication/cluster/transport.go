@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -159,7 +160,11 @@ func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) 
 		return nil, errors.Join(err, c.Close())
 	}
 
-	w := s.n.network
+	return s.n.network.trackOutgoing(c)
+}
+
+// trackOutgoing registers c to be closed with the network. If that is closed already, it closes c and fails.
+func (w *network) trackOutgoing(c *tls.Conn) (net.Conn, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.closed {

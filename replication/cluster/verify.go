@@ -71,24 +71,16 @@ func (v *inventory) verify(store *folder.Extent) error {
 		return err
 	}
 
-	entries := v.log.entries.list
 	if !v.member {
-		if len(entries) > 0 {
+		if len(v.log.entries.list) > 0 {
 			return mismatch(filepath.Join(v.dir, identityFile), "it is older than the Raft log: it names no cluster")
 		}
 		return nil
 	}
 
-	// A term is durable before any of its entries is accepted.
-	logTerm := v.snapshot.Term
-	if len(entries) > 0 {
-		logTerm = max(logTerm, entries[len(entries)-1].term)
+	if err := v.verifyTerm(); err != nil {
+		return err
 	}
-	if v.term < logTerm {
-		return mismatch(filepath.Join(v.dir, votesFile), "it is older than the Raft log: it has term %d, and the log has term %d", v.term, logTerm)
-	}
-
-	// No entry may be missing between the snapshot and the start of the log.
 	if err := v.verifyStart(); err != nil {
 		return err
 	}
@@ -96,6 +88,19 @@ func (v *inventory) verify(store *folder.Extent) error {
 		return nil
 	}
 	return v.verifyStore(*store)
+}
+
+// verifyTerm checks that the votes file has reached the log's term, which is durable before any of its entries is
+// accepted.
+func (v *inventory) verifyTerm() error {
+	logTerm := v.snapshot.Term
+	if entries := v.log.entries.list; len(entries) > 0 {
+		logTerm = max(logTerm, entries[len(entries)-1].term)
+	}
+	if v.term < logTerm {
+		return mismatch(filepath.Join(v.dir, votesFile), "it is older than the Raft log: it has term %d, and the log has term %d", v.term, logTerm)
+	}
+	return nil
 }
 
 // verifyStart checks that no entry is missing after the snapshot, which is durable before the log is compacted.
@@ -203,12 +208,7 @@ func CheckFiles(dir string, store *folder.Extent) error {
 		if err := requireSegment(f); err != nil {
 			return err
 		}
-		votes, err := readVotes(f, os.O_RDONLY)
-		if err != nil {
-			return err
-		}
-		v.term = votes.current.Term
-		if err := votes.close(); err != nil {
+		if v.term, err = readStoredTerm(f); err != nil {
 			return err
 		}
 	}
@@ -219,4 +219,14 @@ func CheckFiles(dir string, store *folder.Extent) error {
 		return folder.Classify(err)
 	}
 	return v.verify(store)
+}
+
+// readStoredTerm returns the term in the votes file, without changing the file.
+func readStoredTerm(f files) (uint64, error) {
+	votes, err := readVotes(f, os.O_RDONLY)
+	if err != nil {
+		return 0, err
+	}
+	term := votes.current.Term
+	return term, votes.close()
 }

@@ -76,8 +76,16 @@ func readVotes(f files, flag int) (*votes, error) {
 		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), file.Close())
 	}
 
+	newest, ok := newestBallot(b)
+	if !ok {
+		return nil, errors.Join(fmt.Errorf("%s: %w", path, errFileCorrupt), file.Close())
+	}
+	return &votes{file: file, current: newest}, nil
+}
+
+// newestBallot decodes the later of the intact halves of the votes file b. ok is false if neither is intact.
+func newestBallot(b []byte) (newest ballot, ok bool) {
 	// The file holds two copies, so that one survives a crash during a write. Number counts the writes, from 1.
-	var newest ballot
 	for _, half := range [][]byte{b[:ballotLen], b[ballotLen:]} {
 		var found ballot
 		intact := decodeChecksummed(half, &found)
@@ -85,10 +93,7 @@ func readVotes(f files, flag int) (*votes, error) {
 			newest = found
 		}
 	}
-	if newest.Number == 0 {
-		return nil, errors.Join(fmt.Errorf("%s: %w", path, errFileCorrupt), file.Close())
-	}
-	return &votes{file: file, current: newest}, nil
+	return newest, newest.Number > 0
 }
 
 // create creates the file atomically, with both halves written, and leaves it open.
