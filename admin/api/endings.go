@@ -55,15 +55,10 @@ func failJobs(r *request) error {
 	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
-	hasRetryOptions := body.Delay != "" || body.Position != ""
-	if body.Ack && hasRetryOptions {
-		return badRequest{errors.New("ack removes the messages, so it cannot be combined with delay or position")}
-	}
-	failure, err := parseReport(queue.CauseFailed, body.Delay, body.Position)
+	failure, err := parseFailure(&body)
 	if err != nil {
 		return err
 	}
-	failure.Error = []byte(body.Error)
 
 	count, err := r.endDeliveries(body.Receipts, func(s *storage.Session, name []byte, pick storage.Pick) error {
 		if body.Ack {
@@ -77,6 +72,21 @@ func failJobs(r *request) error {
 
 	WriteJSON(r.w, http.StatusOK, apitypes.Failed{Failed: count})
 	return nil
+}
+
+// parseFailure validates body and converts it into the report of a failed attempt.
+func parseFailure(body *apitypes.FailRequest) (queue.Report, error) {
+	hasRetryOptions := body.Delay != "" || body.Position != ""
+	if body.Ack && hasRetryOptions {
+		return queue.Report{}, badRequest{errors.New("ack removes the messages, so it cannot be combined with delay or position")}
+	}
+
+	failure, err := parseReport(queue.CauseFailed, body.Delay, body.Position)
+	if err != nil {
+		return queue.Report{}, err
+	}
+	failure.Error = []byte(body.Error)
+	return failure, nil
 }
 
 // parseReport parses the optional fields delay and position.

@@ -157,7 +157,12 @@ func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup ui
 		return 0
 	}
 
-	// Search the group, and charge the time to the request's budget. An error only leaves the group without an example.
+	return c.searchSample(id)
+}
+
+// searchSample returns the ID of a message in the group that has the requested job class, and charges the time to the
+// request's budget. An error only leaves the group without an example.
+func (c *groupClasses) searchSample(id errorGroupID) uint64 {
 	began := time.Now()
 	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.class, group: id.group}
 	found, _ := c.r.cachedScan(key, func(s *classScan) error {
@@ -187,18 +192,7 @@ func firstPageClasses(st Store, queue string, state storage.MessageState) (map[u
 		if isRetries {
 			m.Group = storage.RetryGroupOf(string(m.Error))
 		}
-		class := ""
-		if job := jobinfo.Describe(m.Body); job != nil {
-			class = job.Class
-		}
-
-		counts := groups[m.Group].Classes
-		i := slices.IndexFunc(counts, func(c apitypes.ClassCount) bool { return c.Class == class })
-		if i < 0 {
-			i = len(counts)
-			counts = append(counts, apitypes.ClassCount{Class: class})
-		}
-		counts[i].Count++
+		counts := countClassOf(groups[m.Group].Classes, m.Body)
 		groups[m.Group] = apitypes.Breakdown{Classes: counts}
 	}
 
@@ -206,4 +200,20 @@ func firstPageClasses(st Store, queue string, state storage.MessageState) (map[u
 		slices.SortStableFunc(b.Classes, func(x, y apitypes.ClassCount) int { return cmp.Compare(y.Count, x.Count) })
 	}
 	return groups, nil
+}
+
+// countClassOf adds one to the count for the job class of body, or for "" if it has none, and returns the counts.
+func countClassOf(counts []apitypes.ClassCount, body []byte) []apitypes.ClassCount {
+	class := ""
+	if job := jobinfo.Describe(body); job != nil {
+		class = job.Class
+	}
+
+	i := slices.IndexFunc(counts, func(c apitypes.ClassCount) bool { return c.Class == class })
+	if i < 0 {
+		i = len(counts)
+		counts = append(counts, apitypes.ClassCount{Class: class})
+	}
+	counts[i].Count++
+	return counts
 }

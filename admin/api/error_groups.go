@@ -40,16 +40,7 @@ func listErrors(r *request) error {
 		return err
 	}
 
-	err = r.inTurn(r.h.readTurns, func() error {
-		// The callback runs under the store's search lock, so it must neither block nor search the store.
-		return r.store.ErrorGroups(name, func(g storage.ErrorGroup) {
-			id := errorGroupID{g.Queue, g.Group}
-			count, matches := classes.match(id, g.Text, g.Count)
-			if matches && r.canSee(g.Queue) {
-				page.add(newErrorGroupRow(g, count))
-			}
-		})
-	})
+	err = r.inTurn(r.h.readTurns, func() error { return r.addErrorGroups(page, name, classes) })
 	if err := ignoreNotFound(err); err != nil {
 		return err
 	}
@@ -61,6 +52,18 @@ func listErrors(r *request) error {
 	})
 	page.write("errors", func(g *errorGroupJSON) any { return g })
 	return nil
+}
+
+// addErrorGroups adds to page the visible, matching error groups of the named queue, or of all if name is nil.
+func (r *request) addErrorGroups(page *pager[errorGroupJSON], name []byte, classes *groupClasses) error {
+	// The callback runs under the store's search lock, so it must neither block nor search the store.
+	return r.store.ErrorGroups(name, func(g storage.ErrorGroup) {
+		id := errorGroupID{g.Queue, g.Group}
+		count, matches := classes.match(id, g.Text, g.Count)
+		if matches && r.canSee(g.Queue) {
+			page.add(newErrorGroupRow(g, count))
+		}
+	})
 }
 
 // newErrorGroupRow returns the row for g. count is how many of its dead letters the request selects.

@@ -51,13 +51,10 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 		return err
 	}
 
-	// The store lists only a limited number of groups. The remaining, unlisted dead letters have to be searched.
 	for _, reading := range readings {
-		found := reading.listed != nil
-		if !found && hasUnlisted {
-			if found, err = reading.matchesUnlisted(ctx, st, name); err != nil {
-				return err
-			}
+		found, err := reading.matchesAny(ctx, st, name, hasUnlisted)
+		if err != nil {
+			return err
 		}
 		if found {
 			reading.apply(f, hasUnlisted)
@@ -65,6 +62,18 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 		}
 	}
 	return errNoSuchErrorGroup
+}
+
+// matchesAny reports whether e selects a dead letter of the named queue. The store lists only a limited number of
+// groups, so the remaining, unlisted dead letters have to be searched.
+func (e *errorReading) matchesAny(ctx context.Context, st Store, name string, hasUnlisted bool) (bool, error) {
+	if e.listed != nil {
+		return true, nil
+	}
+	if !hasUnlisted {
+		return false, nil
+	}
+	return e.matchesUnlisted(ctx, st, name)
 }
 
 // errorReadings returns the ways to interpret errorText as a selector of dead letters, in the order to try them: as the

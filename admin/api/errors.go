@@ -39,26 +39,30 @@ func writeError(w http.ResponseWriter, err error) {
 
 // statusOf returns the HTTP status code for err, or 503 for an unknown error.
 func statusOf(err error) int {
-	is := func(kinds ...error) bool {
-		return slices.ContainsFunc(kinds, func(kind error) bool { return errors.Is(err, kind) })
-	}
-	_, invalid := errors.AsType[badRequest](err)
-	_, missing := errors.AsType[notFound](err)
-	_, conflicts := errors.AsType[conflict](err)
-	_, denied := errors.AsType[permissionDenied](err)
-	_, changed := errors.AsType[*storage.ChangedError](err)
-
 	switch {
-	case denied:
+	case hasErrorType[permissionDenied](err):
 		return http.StatusForbidden
-	case invalid || is(storage.ErrBadSchedule, settings.ErrName, storage.ErrBadReason, storage.ErrBadPage, storage.ErrBadAction, storage.ErrBadOption):
+	case hasErrorType[badRequest](err),
+		isAnyError(err, storage.ErrBadSchedule, settings.ErrName, storage.ErrBadReason, storage.ErrBadPage, storage.ErrBadAction, storage.ErrBadOption):
 		return http.StatusBadRequest
-	case missing || is(storage.ErrNotFound):
+	case hasErrorType[notFound](err), errors.Is(err, storage.ErrNotFound):
 		return http.StatusNotFound
-	case conflicts || changed || is(storage.ErrOldFormat, storage.ErrNotStored):
+	case hasErrorType[conflict](err), hasErrorType[*storage.ChangedError](err),
+		isAnyError(err, storage.ErrOldFormat, storage.ErrNotStored):
 		return http.StatusConflict
-	case is(storage.ErrReadOnly):
+	case errors.Is(err, storage.ErrReadOnly):
 		return http.StatusMisdirectedRequest
 	}
 	return http.StatusServiceUnavailable
+}
+
+// hasErrorType reports whether err is or wraps an error of type E.
+func hasErrorType[E error](err error) bool {
+	_, ok := errors.AsType[E](err)
+	return ok
+}
+
+// isAnyError reports whether err is or wraps one of the targets.
+func isAnyError(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }

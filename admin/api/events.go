@@ -52,25 +52,36 @@ func streamEvents(r *request) error {
 		return fmt.Errorf("%d clients are already reading events: close some, or poll /summary instead", maxStreams)
 	}
 
+	s := openEventStream(r)
+	s.run()
+	return nil // an event stream has no error response, and just ends
+}
+
+// openEventStream prepares the response to r for the events from now on.
+func openEventStream(r *request) *stream {
 	s := &stream{r: r, control: http.NewResponseController(r.w), sentActions: make(map[string]apitypes.Action)}
 	s.control.SetReadDeadline(time.Time{}) // the request has been read
 	s.skipPastEvents()
 
 	r.w.Header().Set("Content-Type", "text/event-stream")
 	r.w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx holds events until its buffer is full
+	return s
+}
 
+// run sends updates until that fails, the client disconnects or the Handler is closed.
+func (s *stream) run() {
 	tick := time.NewTicker(eventsEvery)
 	defer tick.Stop()
 	for {
 		if err := s.sendUpdates(); err != nil {
-			return nil // an event stream has no error response, and just ends
+			return
 		}
 		select {
 		case <-tick.C:
-		case <-r.Context().Done():
-			return nil
-		case <-r.h.events.done:
-			return nil
+		case <-s.r.Context().Done():
+			return
+		case <-s.r.h.events.done:
+			return
 		}
 	}
 }
@@ -90,13 +101,8 @@ var errNoUser = errors.New("the user's account has been removed")
 // sendUpdates sends the summary, audit entries and actions that have changed since its last call. It first refreshes
 // the user's permissions. After an error, the stream must be closed.
 func (s *stream) sendUpdates() error {
-	r, h := s.r, s.r.h
-	if h.Renew != nil {
-		var userExists bool
-		r.user, userExists = h.Renew(r.user)
-		if !userExists {
-			return errNoUser
-		}
+	if err := s.renewUser(); err != nil {
+		return err
 	}
 
 	var out bytes.Buffer
@@ -112,9 +118,28 @@ func (s *stream) sendUpdates() error {
 		out.WriteString(":\n\n")
 	}
 
+	return s.send(out.Bytes())
+}
+
+// renewUser refreshes the user's permissions, and returns errNoUser if the login is revoked.
+func (s *stream) renewUser() error {
+	if s.r.h.Renew == nil {
+		return nil
+	}
+
+	user, exists := s.r.h.Renew(s.r.user)
+	s.r.user = user
+	if !exists {
+		return errNoUser
+	}
+	return nil
+}
+
+// send writes and flushes data within eventDeadline.
+func (s *stream) send(data []byte) error {
 	s.lastWrite = time.Now()
 	s.control.SetWriteDeadline(s.lastWrite.Add(eventDeadline))
-	if _, err := r.w.Write(out.Bytes()); err != nil {
+	if _, err := s.r.w.Write(data); err != nil {
 		return err
 	}
 	return s.control.Flush()

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 
@@ -113,15 +112,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	req := &request{
-		Request:    r,
-		w:          w,
-		h:          h,
-		store:      h.Store,
-		user:       access.UserOf(r.Context()),
-		names:      names{match.Scope, match.ID},
-		permission: match.Permission,
-	}
+	req := h.newRequest(w, r, match)
 	defer req.releaseAll()
 
 	if err := req.authorize(match); err != nil {
@@ -133,18 +124,34 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	err := serve(req)
-
-	// A ChangedError only tells the client the current count. Nothing was modified, so it is not audited.
-	_, staleCount := errors.AsType[*storage.ChangedError](err)
-	audited := match.Audit != "" || req.change.Do != ""
-	if audited && !staleCount {
+	if req.needsAudit(match, err) {
 		req.audit(match.Audit, err)
 	}
-
-	_, responded := errors.AsType[alreadyResponded](err)
-	if err != nil && !responded {
+	if err != nil && !hasErrorType[alreadyResponded](err) {
 		writeError(w, err)
 	}
+}
+
+// newRequest returns the state for serving r by the route that it matches.
+func (h *Handler) newRequest(w http.ResponseWriter, r *http.Request, match routes.Match) *request {
+	return &request{
+		Request:    r,
+		w:          w,
+		h:          h,
+		store:      h.Store,
+		user:       access.UserOf(r.Context()),
+		names:      names{match.Scope, match.ID},
+		permission: match.Permission,
+	}
+}
+
+// needsAudit reports whether a request whose endpoint has returned err belongs in the audit log.
+func (r *request) needsAudit(match routes.Match, err error) bool {
+	// A ChangedError only tells the client the current count. Nothing was modified.
+	if hasErrorType[*storage.ChangedError](err) {
+		return false
+	}
+	return match.Audit != "" || r.change.Do != ""
 }
 
 // writeNoRoute writes the error for an unknown endpoint or an unsupported method.

@@ -37,29 +37,13 @@ func showHistory(r *request) error {
 		return errNoHistory
 	}
 
-	var timeRange history.Range
-	switch name := r.URL.Query().Get("range"); name {
-	case "", "hour":
-		timeRange = history.Hour
-	case "day":
-		timeRange = history.Day
-	case "week":
-		timeRange = history.Week
-	default:
-		return badRequest{fmt.Errorf("range is %q; it can be hour, day or week", name)}
+	timeRange, err := parseHistoryRange(r.URL.Query().Get("range"))
+	if err != nil {
+		return err
 	}
-
-	var series history.Series
-	if r.URL.Path == Prefix+"/history" {
-		if err := r.checkSeesAll(); err != nil {
-			return err
-		}
-		series = r.h.History.TotalSeries(timeRange)
-	} else {
-		if err := r.checkQueueExists(); err != nil {
-			return err
-		}
-		series = r.h.History.Series(r.scope.Name, timeRange)
+	series, err := r.historySeries(timeRange)
+	if err != nil {
+		return err
 	}
 
 	response := historyJSON{
@@ -71,6 +55,34 @@ func showHistory(r *request) error {
 
 	WriteJSON(r.w, http.StatusOK, response)
 	return nil
+}
+
+// parseHistoryRange parses the parameter range, whose default is an hour.
+func parseHistoryRange(name string) (history.Range, error) {
+	switch name {
+	case "", "hour":
+		return history.Hour, nil
+	case "day":
+		return history.Day, nil
+	case "week":
+		return history.Week, nil
+	}
+	return 0, badRequest{fmt.Errorf("range is %q; it can be hour, day or week", name)}
+}
+
+// historySeries returns the series of the queue in the path, or the totals if the path names none.
+func (r *request) historySeries(timeRange history.Range) (history.Series, error) {
+	if r.URL.Path == Prefix+"/history" {
+		if err := r.checkSeesAll(); err != nil {
+			return history.Series{}, err
+		}
+		return r.h.History.TotalSeries(timeRange), nil
+	}
+
+	if err := r.checkQueueExists(); err != nil {
+		return history.Series{}, err
+	}
+	return r.h.History.Series(r.scope.Name, timeRange), nil
 }
 
 // nullableSeries replaces the unknown values, which are NaN, with nil. JSON has no NaN.

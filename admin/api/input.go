@@ -27,27 +27,11 @@ var errLongLine = errors.New("the line is too long")
 // next returns the next part of the request: a line if in.byLine is set, or else the whole body. It returns io.EOF at
 // the end. The result is valid until the next call.
 func (in *input) next() ([]byte, error) {
-	in.part = in.part[:0]
-
-	// If the previous part was large, free its buffer, let another large request in, and restore the usual deadline.
-	if cap(in.part) > 2*smallBody {
-		in.part = nil
-		in.r.release(in.r.h.largeRequestSlots)
-		in.setReadTimeout(streamTimeout)
-	}
-
+	in.resetPart()
 	for {
 		piece, readErr := in.readChunk()
-		in.part = append(in.part, piece...)
-		if len(in.part) > in.limit && in.shrink != nil {
-			shorter, err := in.shrink(in.part)
-			if err != nil {
-				return nil, err
-			}
-			in.part = shorter
-		}
-		if len(in.part) > in.limit {
-			return nil, errLongLine
+		if err := in.appendToPart(piece); err != nil {
+			return nil, err
 		}
 
 		endOfLine := readErr == nil && in.byLine
@@ -59,15 +43,52 @@ func (in *input) next() ([]byte, error) {
 			return nil, readErr
 		}
 
-		// To limit memory, only a few requests may read a large part at once. The shorter deadline keeps a slow client
-		// from holding up the others.
-		if len(in.part) > smallBody && !in.r.holds(in.r.h.largeRequestSlots) {
-			if err := in.r.acquire(in.r.h.largeRequestSlots); err != nil {
-				return nil, err
-			}
-			in.setReadTimeout(transferTimeout)
+		if err := in.acquireSlotIfLarge(); err != nil {
+			return nil, err
 		}
 	}
+}
+
+// resetPart empties the part. After a large one, it frees the buffer, lets another large request in, and restores the
+// usual deadline.
+func (in *input) resetPart() {
+	in.part = in.part[:0]
+	if cap(in.part) > 2*smallBody {
+		in.part = nil
+		in.r.release(in.r.h.largeRequestSlots)
+		in.setReadTimeout(streamTimeout)
+	}
+}
+
+// appendToPart adds piece to the part, and returns an error if the result cannot be kept within in.limit.
+func (in *input) appendToPart(piece []byte) error {
+	in.part = append(in.part, piece...)
+	if len(in.part) > in.limit && in.shrink != nil {
+		shorter, err := in.shrink(in.part)
+		if err != nil {
+			return err
+		}
+		in.part = shorter
+	}
+	if len(in.part) > in.limit {
+		return errLongLine
+	}
+	return nil
+}
+
+// acquireSlotIfLarge waits for a slot once the part is large. To limit memory, only a few requests may read such a part
+// at once.
+func (in *input) acquireSlotIfLarge() error {
+	slots := in.r.h.largeRequestSlots
+	if len(in.part) <= smallBody || in.r.holds(slots) {
+		return nil
+	}
+
+	if err := in.r.acquire(slots); err != nil {
+		return err
+	}
+	in.setReadTimeout(transferTimeout) // shorter, so that a slow client does not hold up the others
+	return nil
 }
 
 // discardRest discards the rest of a refused line or body, within the read deadline. A client that is still sending

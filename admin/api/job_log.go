@@ -60,17 +60,11 @@ func (r *request) jobLogQuery() (q joblog.Query, err error) {
 		Rights:    r.user.Rights.String(),
 		Elections: r.clusterElections(),
 	}
-	emptyClass := params.Has("class") && q.Class == ""
-	emptySearch := params.Has("search") && jobinfo.NewSearch(q.Search).Text() == ""
-	if emptyClass || emptySearch {
-		return q, badRequest{errors.New("class and search must not be empty; omit them to list all jobs")}
+	if err := checkClassAndSearch(params); err != nil {
+		return q, badRequest{err}
 	}
-
-	if id := params.Get("id"); id != "" {
-		q.ID, err = strconv.ParseUint(id, 10, 64)
-		if err != nil || q.ID == 0 {
-			return q, badRequest{fmt.Errorf("id is %q; it must be the number of a message; use search for a framework's job ID", id)}
-		}
+	if q.ID, err = parseLoggedJobID(params.Get("id")); err != nil {
+		return q, badRequest{err}
 	}
 	if q.After, err = joblog.ParseCursor(params.Get("after")); err != nil {
 		return q, badRequest{err}
@@ -82,12 +76,33 @@ func (r *request) jobLogQuery() (q joblog.Query, err error) {
 		return q, badRequest{err}
 	}
 
-	if len(q.Queue) > 0 {
-		if err := r.checkPermission(r.permission, string(q.Queue)); err != nil {
-			return q, err
-		}
+	if len(q.Queue) == 0 {
+		return q, nil
 	}
-	return q, nil
+	return q, r.checkPermission(r.permission, string(q.Queue))
+}
+
+// checkClassAndSearch returns an error if the parameter class or search is given but empty.
+func checkClassAndSearch(params url.Values) error {
+	emptyClass := params.Has("class") && params.Get("class") == ""
+	emptySearch := params.Has("search") && jobinfo.NewSearch(params.Get("search")).Text() == ""
+	if emptyClass || emptySearch {
+		return errors.New("class and search must not be empty; omit them to list all jobs")
+	}
+	return nil
+}
+
+// parseLoggedJobID parses the parameter id, and returns 0 if it is empty.
+func parseLoggedJobID(text string) (uint64, error) {
+	if text == "" {
+		return 0, nil
+	}
+
+	id, err := strconv.ParseUint(text, 10, 64)
+	if err != nil || id == 0 {
+		return id, fmt.Errorf("id is %q; it must be the number of a message; use search for a framework's job ID", text)
+	}
+	return id, nil
 }
 
 func readAttemptSelectors(query url.Values, q *joblog.Query) (err error) {

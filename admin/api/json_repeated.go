@@ -21,13 +21,8 @@ func checkRepeatedFields(object []byte, depth int) error {
 
 	seen := map[string]json.RawMessage{}
 	for decoder.More() {
-		token, _ := decoder.Token()
-		name, ok := token.(string)
+		name, value, ok := nextJSONField(decoder)
 		if !ok {
-			break
-		}
-		var value json.RawMessage
-		if err := decoder.Decode(&value); err != nil {
 			break
 		}
 
@@ -42,4 +37,17 @@ func checkRepeatedFields(object []byte, depth int) error {
 		}
 	}
 	return nil
+}
+
+// nextJSONField reads one field of an object, and returns false after a syntax error.
+func nextJSONField(decoder *json.Decoder) (name string, value json.RawMessage, ok bool) {
+	token, _ := decoder.Token()
+	name, ok = token.(string)
+	if !ok {
+		return "", nil, false
+	}
+	if err := decoder.Decode(&value); err != nil {
+		return "", nil, false
+	}
+	return name, value, true
 }

@@ -24,24 +24,30 @@ func listMessageGroups(r *request) error {
 		return err
 	}
 
-	var groups []storage.MessageGroup
-	list := apitypes.MessageGroups{Groups: []apitypes.MessageGroup{}}
-	err = r.inTurn(r.h.readTurns, func() (err error) {
-		groups, list.Complete, err = withFallbacks(r.store).MessageGroups([]byte(r.scope.Name), limit)
-		return err
-	})
-	if errors.Is(err, storage.ErrNotFound) {
-		list.Complete = true // a queue that is not in the store has no groups
-	} else if err != nil {
+	groups, complete, err := r.readMessageGroups(limit)
+	if err != nil {
 		return err
 	}
 
+	list := apitypes.MessageGroups{Groups: []apitypes.MessageGroup{}, Complete: complete}
 	for _, g := range groups {
 		list.Groups = append(list.Groups, messageGroupToJSON(g))
 	}
 
 	WriteJSON(r.w, http.StatusOK, list)
 	return nil
+}
+
+// readMessageGroups returns up to limit message groups of the queue in the path, and whether those are all.
+func (r *request) readMessageGroups(limit int) (groups []storage.MessageGroup, complete bool, err error) {
+	err = r.inTurn(r.h.readTurns, func() (err error) {
+		groups, complete, err = withFallbacks(r.store).MessageGroups([]byte(r.scope.Name), limit)
+		return err
+	})
+	if errors.Is(err, storage.ErrNotFound) {
+		return groups, true, nil // a queue that is not in the store has no groups
+	}
+	return groups, complete, err
 }
 
 func messageGroupToJSON(g storage.MessageGroup) apitypes.MessageGroup {

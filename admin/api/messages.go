@@ -89,24 +89,37 @@ func listMessages(r *request) error {
 		return badRequest{fmt.Errorf("%s messages cannot be listed together; use state=ready, delayed or reserved", state)}
 	}
 
+	page, err := r.readMatchingPage(query, limit)
+	if err != nil {
+		return err
+	}
+
+	r.writeMessagePage(query, page)
+	return nil
+}
+
+// readMatchingPage waits for its turn, and returns up to limit messages that match query.
+func (r *request) readMatchingPage(query url.Values, limit int) (page storage.MessagePage, err error) {
 	// Listings run one at a time. Text searches can be slow, so they wait in a separate line.
 	limiter := r.h.readTurns
 	if query.Has("search") || query.Get("filter") != "" {
 		limiter = r.h.searchTurns
 	}
-	var page storage.MessagePage
+
 	err = r.scanMatching(query, limiter, func(state storage.MessageState, f storage.MessageFilter) (err error) {
 		page, err = r.messagePage(r.scope.Name, state, f, query.Get("after"), limit)
 		return err
 	})
-	if err != nil {
-		return err
-	}
+	return page, err
+}
 
+// writeMessagePage responds with the messages of page, and with what query has searched for.
+func (r *request) writeMessagePage(query url.Values, page storage.MessagePage) {
 	nextURL := ""
 	if page.Next != "" {
 		nextURL = r.nextPageURL(query, page.Next)
 	}
+
 	toJSON := func(m *storage.Message) any { return messageToJSON(m, r.h.now()) }
 	searchFields := apitypes.MessageList{
 		Searched:   page.Searched,
@@ -116,7 +129,6 @@ func listMessages(r *request) error {
 		IgnoreCase: searchIgnoresCase(query),
 	}
 	writeList(r.w, "messages", page.Messages, toJSON, nextURL, searchFields)
-	return nil
 }
 
 func searchIgnoresCase(query url.Values) bool {

@@ -124,36 +124,52 @@ func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems
 		if addDetails != nil {
 			addDetails(&p)
 		}
-		level := slog.LevelWarn
-		if p.Level == apitypes.LevelNote {
-			level = slog.LevelInfo
-		}
-
-		text, command := l.describe(&p)
-		l.write(level, message, key, slog.String("class", p.Class), slog.String("problem", text),
-			slog.String("advice", p.Advice), slog.String("command", command))
+		l.writeProblem(message, key, &p)
 	}
+}
+
+// writeProblem logs p with its description and advice.
+func (l *problemLog) writeProblem(message string, key problemKey, p *Problem) {
+	level := slog.LevelWarn
+	if p.Level == apitypes.LevelNote {
+		level = slog.LevelInfo
+	}
+
+	text, command := l.describe(p)
+	l.write(level, message, key, slog.String("class", p.Class), slog.String("problem", text),
+		slog.String("advice", p.Advice), slog.String("command", command))
 }
 
 // track records that a problem has begun or changed, and returns the message for the log. fingerprint stands for the
 // problem's details, so a different one means a change. shouldLog is false if there is nothing new, or if a rate limit
 // applies.
 func (l *problemLog) track(key problemKey, fingerprint string) (message string, shouldLog bool) {
-	logged := l.problems[key]
 	if l.isOpen(key) {
-		if fingerprint == logged.fingerprint || l.now.Sub(logged.changed) < logPeriod {
-			return "", false
-		}
-		logged.fingerprint = fingerprint
-		logged.changed = l.now
-		return "problem changed", true
+		return l.trackChange(key, fingerprint)
+	}
+	return l.trackBeginning(key, fingerprint)
+}
+
+// trackChange is track for an open problem, which may change once in each logPeriod.
+func (l *problemLog) trackChange(key problemKey, fingerprint string) (message string, shouldLog bool) {
+	logged := l.problems[key]
+	if fingerprint == logged.fingerprint || l.now.Sub(logged.changed) < logPeriod {
+		return "", false
 	}
 
-	// The problem is new, or has returned. Each kind has a quota, so that many affected queues cannot flood the log.
+	logged.fingerprint = fingerprint
+	logged.changed = l.now
+	return "problem changed", true
+}
+
+// trackBeginning is track for a problem that is new or has returned. Each kind has a quota, so that many affected
+// queues cannot flood the log.
+func (l *problemLog) trackBeginning(key problemKey, fingerprint string) (message string, shouldLog bool) {
 	if l.capacity(key.kind) == 0 {
 		return "", false
 	}
-	endedRecently := logged != nil
+
+	endedRecently := l.problems[key] != nil
 	quota := l.limit(key.kind)
 	quota.begins++
 	if !endedRecently {

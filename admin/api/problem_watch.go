@@ -35,18 +35,13 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 		go h.watchServer(ctx, newProblemLog(log, describe), &serverMemoryProblems)
 	}
 
-	l := newProblemLog(log, describe)
-	var lastScan, previousScan time.Duration
-	for {
-		// Scan for at most 1% of the time. The faster of two scans counts, so that one stall does not silence the log.
-		scanTime := min(lastScan, previousScan)
-		pause := max(watchQueuesEvery, 100*scanTime)
-		if !sleepUnlessDone(ctx, pause) {
-			return
-		}
+	h.watchQueues(ctx, newProblemLog(log, describe), &serverMemoryProblems)
+}
 
-		// A round reports every current problem to l. At its end, l logs the end of those that it has not seen for a
-		// while.
+// watchQueues logs the problems of the queues and the store, and those in serverMemory, until ctx ends.
+func (h *Handler) watchQueues(ctx context.Context, l *problemLog, serverMemory *atomic.Pointer[[]Problem]) {
+	var lastScan, previousScan time.Duration
+	for sleepUnlessDone(ctx, pauseAfterScans(lastScan, previousScan)) {
 		l.beginRound(h.isLeader())
 		problems, lastRefused, took := h.observeQueues(l)
 		previousScan, lastScan = lastScan, took
@@ -57,10 +52,16 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 			continue
 		}
 
-		problems = append(problems, *serverMemoryProblems.Load()...)
+		problems = append(problems, *serverMemory.Load()...)
 		h.observeStore(l, lastRefused, problems)
 		l.endRound()
 	}
+}
+
+// pauseAfterScans returns a pause that limits scanning to 1% of the time. The faster of two scans counts, so that one
+// stall does not silence the log.
+func pauseAfterScans(last, previous time.Duration) time.Duration {
+	return max(watchQueuesEvery, 100*min(last, previous))
 }
 
 // sleepUnlessDone waits for d, and returns false as soon as ctx is done.
@@ -151,65 +152,101 @@ func (n *unloggedQueues) add(q *storage.QueueStats) {
 // problems that name no queue, for the caller to report, the last time that any queue refused an enqueue, and how long
 // the scan took.
 func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused time.Time, took time.Duration) {
+	scan := h.newProblemScan(l)
+	h.Store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
+		scan.visit(q)
+		return true
+	})
+
+	// Even a queue that does not exist can have a problem, for example if its first enqueue was refused.
+	for _, q := range h.missingQueues(scan.state) {
+		scan.visit(&q)
+	}
+	took = time.Since(l.now)
+
+	scan.logNewProblems()
+	return scan.unnamed, scan.lastRefused, took
+}
+
+// problemScan is one pass over all queues for the problem log.
+type problemScan struct {
+	h           *Handler
+	log         *problemLog
+	loggedKinds map[string][]string // by queue, as of the start
+	explain     func(*Problem)
+	now         time.Time
+	state       serverState
+	kinds       []string // reused for each queue
+
+	newByKind   map[string]*unloggedQueues
+	unnamed     []Problem // that name no queue
+	lastRefused time.Time // the latest refusal of an enqueue by any queue
+}
+
+// newProblemScan prepares a scan for the current round of l.
+func (h *Handler) newProblemScan(l *problemLog) *problemScan {
 	loggedKinds := l.kindsByQueue()
 	newByKind := make(map[string]*unloggedQueues)
 	for _, kind := range kindsOfProblems {
 		newByKind[kind] = &unloggedQueues{capacity: l.capacity(kind)}
 	}
 
-	explain := h.newExplainer()
-	now := h.now()
-	state := h.currentState()
-	observe := func(kind string, q *storage.QueueStats) {
-		const withDetails = true
-		problems := state.problems(q, kind, now, withDetails)
-		l.observe(problemKey{kind: kind, queue: q.Name}, explain, problems...)
+	return &problemScan{
+		h:           h,
+		log:         l,
+		loggedKinds: loggedKinds,
+		explain:     h.newExplainer(),
+		now:         h.now(),
+		state:       h.currentState(),
+		newByKind:   newByKind,
 	}
+}
 
-	var kinds []string
-	visit := func(q *storage.QueueStats) bool {
-		lastRefused = later(lastRefused, q.LastRefused)
+// visit updates the problems of q that are already in the log, and puts new ones aside until the scan is over.
+func (s *problemScan) visit(q *storage.QueueStats) {
+	s.lastRefused = later(s.lastRefused, q.LastRefused)
+	s.keepHiddenOpen(q)
 
-		// A logged problem stays open while another problem or a pause only hides it.
-		for _, kind := range loggedKinds[q.Name] {
-			if h.hasProblem(q, kind, now, state) || hiddenByPause(q, kind) {
-				l.keepOpen(problemKey{kind: kind, queue: q.Name})
-			}
+	s.kinds = s.h.appendShownKinds(s.kinds[:0], q, s.now, s.state)
+	for _, kind := range s.kinds {
+		switch {
+		case q.Name == "":
+			p := queueProblem(q, kind, s.now)
+			s.explain(&p)
+			s.unnamed = append(s.unnamed, p)
+		case s.log.isOpen(problemKey{kind: kind, queue: q.Name}):
+			s.observe(kind, q)
+		default:
+			s.newByKind[kind].add(q)
 		}
+	}
+}
 
-		// Update the problems that are already in the log, and put new ones aside until the scan is over.
-		kinds = h.appendShownKinds(kinds[:0], q, now, state)
-		for _, kind := range kinds {
-			switch {
-			case q.Name == "":
-				p := queueProblem(q, kind, now)
-				explain(&p)
-				unnamed = append(unnamed, p)
-			case l.isOpen(problemKey{kind: kind, queue: q.Name}):
-				observe(kind, q)
-			default:
-				newByKind[kind].add(q)
-			}
+// keepHiddenOpen keeps each logged problem of q open while another problem or a pause only hides it.
+func (s *problemScan) keepHiddenOpen(q *storage.QueueStats) {
+	for _, kind := range s.loggedKinds[q.Name] {
+		if s.h.hasProblem(q, kind, s.now, s.state) || hiddenByPause(q, kind) {
+			s.log.keepOpen(problemKey{kind: kind, queue: q.Name})
 		}
-		return true
 	}
+}
 
-	// Even a queue that does not exist can have a problem, for example if its first enqueue was refused.
-	h.Store.EachQueue(fromStart, visit)
-	for _, q := range h.missingQueues(state) {
-		visit(&q)
-	}
-	took = time.Since(l.now)
-
-	// Only so many problems of a kind may begin now. Log those of the largest queues, and count the rest.
+// logNewProblems logs those of the largest queues and counts the rest, because only so many of a kind may begin now.
+func (s *problemScan) logNewProblems() {
 	for _, kind := range kindsOfProblems {
-		candidates := newByKind[kind]
+		candidates := s.newByKind[kind]
 		for i := range candidates.largest {
-			observe(kind, &candidates.largest[i])
+			s.observe(kind, &candidates.largest[i])
 		}
-		l.countUnnamed(kind, candidates.count-len(candidates.largest))
+		s.log.countUnnamed(kind, candidates.count-len(candidates.largest))
 	}
-	return unnamed, lastRefused, took
+}
+
+// observe reports q's problems of one kind to the log.
+func (s *problemScan) observe(kind string, q *storage.QueueStats) {
+	const withDetails = true
+	problems := s.state.problems(q, kind, s.now, withDetails)
+	s.log.observe(problemKey{kind: kind, queue: q.Name}, s.explain, problems...)
 }
 
 // newExplainer returns a function that calls Handler.explain. It fetches the departed workers at most once, and only if

@@ -51,9 +51,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	hasBacklog := state.leads && q.Ready > 0 && !q.Pause.Reserve
 	switch kind {
 	case apitypes.ProblemNoWorker:
-		// If every message group is at its limit of running jobs, workers that poll get nothing, and only seem absent.
-		workersAbsent := !q.GroupsFull && q.Waiters+q.Working == 0
-		return hasBacklog && workersAbsent && q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
+		return hasBacklog && lacksWorkers(q, now)
 	case apitypes.ProblemFailing:
 		return q.FailingSince != 0
 	case apitypes.ProblemStuck:
@@ -85,6 +83,13 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 		return q.Dead > q.Provisional
 	}
 	return false
+}
+
+// lacksWorkers reports whether q has no worker, and its messages have waited untouched for longer than noWorkerFor.
+func lacksWorkers(q *storage.QueueStats, now time.Time) bool {
+	// If every message group is at its limit of running jobs, workers that poll get nothing, and only seem absent.
+	workersAbsent := !q.GroupsFull && q.Waiters+q.Working == 0
+	return workersAbsent && q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
 }
 
 // hiddenByPause reports whether the queue is paused, and only deliveries could show if it has this problem.
@@ -142,46 +147,53 @@ func storeProblems(stats *storage.Stats, lastRefused, now time.Time) (problems [
 func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
 	isRecent := func(t time.Time) bool { return now.Sub(t) < refusedFor }
 
-	const queuesFull = "the limit on queues, settings and recurring jobs is reached: remove some, or raise -memory"
 	if isRecent(stats.LastNoMemory) {
-		advice := "raise -memory"
-		if stats.QueuesFull {
-			advice = queuesFull
-		}
-		problems = append(problems, Problem{
-			Kind:    apitypes.ProblemOutOfMemory,
-			Level:   apitypes.LevelStop,
-			Refused: stats.NoMemory,
-			Text:    fmt.Sprintf("enqueues refused for lack of memory: %d; %s", stats.NoMemory, advice),
-		})
+		problems = append(problems, outOfMemoryProblem(stats))
 	} else if stats.QueuesFull {
-		problems = append(problems, Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn, Text: queuesFull})
+		problems = append(problems, memoryWarning(queuesFullText))
 	}
 
 	if isRecent(stats.LastHoldLimit) {
-		problems = append(problems, Problem{
-			Kind:       apitypes.ProblemMemory,
-			Level:      apitypes.LevelWarn,
-			HeldGroups: stats.Holds,
-			Text: fmt.Sprintf("ordered jobs wait because too many groups are held by retries (%d now, and %d reservations): "+
-				"fix the failures and run qserver retries QUEUE -now, or raise -memory", stats.Holds, stats.Reserved),
-		})
+		problems = append(problems, holdLimitProblem(stats))
 	}
 	if isRecent(stats.LastReservationLimit) && stats.LastReservationLimit.After(stats.LastHoldLimit) {
-		problems = append(problems, Problem{
-			Kind:  apitypes.ProblemMemory,
-			Level: apitypes.LevelWarn,
-			Text:  fmt.Sprintf("gets refused because too many messages are reserved (%d now): ack or release them, or raise -memory", stats.Reserved),
-		})
+		text := fmt.Sprintf("gets refused because too many messages are reserved (%d now): ack or release them, or raise -memory", stats.Reserved)
+		problems = append(problems, memoryWarning(text))
 	}
 	if isRecent(stats.LastWaitLimit) {
-		problems = append(problems, Problem{
-			Kind:  apitypes.ProblemMemory,
-			Level: apitypes.LevelWarn,
-			Text:  "gets wait for too many nonexistent queues, so some are not woken: wait for fewer, or raise -memory",
-		})
+		text := "gets wait for too many nonexistent queues, so some are not woken: wait for fewer, or raise -memory"
+		problems = append(problems, memoryWarning(text))
 	}
 	return problems
+}
+
+const queuesFullText = "the limit on queues, settings and recurring jobs is reached: remove some, or raise -memory"
+
+// outOfMemoryProblem describes the enqueues that were refused for lack of memory.
+func outOfMemoryProblem(stats *storage.Stats) Problem {
+	advice := "raise -memory"
+	if stats.QueuesFull {
+		advice = queuesFullText
+	}
+	return Problem{
+		Kind:    apitypes.ProblemOutOfMemory,
+		Level:   apitypes.LevelStop,
+		Refused: stats.NoMemory,
+		Text:    fmt.Sprintf("enqueues refused for lack of memory: %d; %s", stats.NoMemory, advice),
+	}
+}
+
+// holdLimitProblem describes that the limit on held message groups was reached.
+func holdLimitProblem(stats *storage.Stats) Problem {
+	p := memoryWarning(fmt.Sprintf("ordered jobs wait because too many groups are held by retries (%d now, and %d reservations): "+
+		"fix the failures and run qserver retries QUEUE -now, or raise -memory", stats.Holds, stats.Reserved))
+	p.HeldGroups = stats.Holds
+	return p
+}
+
+// memoryWarning returns a warning about a limit on memory.
+func memoryWarning(text string) Problem {
+	return Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn, Text: text}
 }
 
 func later(a, b time.Time) time.Time {

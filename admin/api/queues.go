@@ -198,17 +198,8 @@ func listQueues(r *request) error {
 	if err != nil {
 		return err
 	}
-	list := queueList{limit: limit, prefix: query.Get("prefix"), filter: strings.ToLower(query.Get("filter"))}
-
-	if err := list.parseOrder(r.h, query); err != nil {
-		return err
-	}
-	if err := list.parseCursor(query.Get("after")); err != nil {
-		return err
-	}
-
-	// The URL of a later page can carry the totals from the first, which saves counting the queues again.
-	if err := list.parseCounts(query.Get("counted")); err != nil {
+	list, err := r.h.parseQueueList(query, limit)
+	if err != nil {
 		return err
 	}
 
@@ -228,16 +219,37 @@ func listQueues(r *request) error {
 		nextURL = list.urlAfter(r, query, &rows[len(rows)-1])
 	}
 
-	toJSON := func(q *rankedQueue) any {
-		row := r.h.queueToJSON(&q.queue, state)
-		if row.Paused != nil {
-			r.h.setPausingPattern(row.Paused, q.queue.Name)
-		}
-		return row
-	}
+	toJSON := func(q *rankedQueue) any { return r.h.listedQueueToJSON(&q.queue, state) }
 	totals := apitypes.QueueList{PausedPatterns: r.patternPauses(), Total: list.total, Matching: list.matching}
 	writeList(r.w, "queues", rows, toJSON, nextURL, totals)
 	return nil
+}
+
+// parseQueueList returns an empty list with the filters, order and cursor that query asks for.
+func (h *Handler) parseQueueList(query url.Values, limit int) (*queueList, error) {
+	list := &queueList{limit: limit, prefix: query.Get("prefix"), filter: strings.ToLower(query.Get("filter"))}
+
+	if err := list.parseOrder(h, query); err != nil {
+		return nil, err
+	}
+	if err := list.parseCursor(query.Get("after")); err != nil {
+		return nil, err
+	}
+
+	// The URL of a later page can carry the totals from the first, which saves counting the queues again.
+	if err := list.parseCounts(query.Get("counted")); err != nil {
+		return nil, err
+	}
+	return list, nil
+}
+
+// listedQueueToJSON is queueToJSON, and also names the pattern that pauses the queue.
+func (h *Handler) listedQueueToJSON(q *storage.QueueStats, state serverState) apitypes.Queue {
+	row := h.queueToJSON(q, state)
+	if row.Paused != nil {
+		h.setPausingPattern(row.Paused, q.Name)
+	}
+	return row
 }
 
 // queueList reads one page of a sorted list of queues. There may be very many, so it keeps only those that can be on
@@ -355,13 +367,21 @@ func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
 		l.countsKnown = true
 	}
 
-	// With known counts, which implies the order by name, the scan starts at the cursor and stops one row past the
-	// page. Otherwise it must visit every queue.
+	total, matching := l.collectCandidates(r, seesAll)
+	if !l.countsKnown {
+		l.total, l.matching = total, matching
+	}
+	return l.trimToPage()
+}
+
+// collectCandidates adds the visible queues that match, and returns how many it found visible and matching. With known
+// counts, which implies the order by name, it starts at the cursor and stops one row past the page.
+func (l *queueList) collectCandidates(r *request, seesAll bool) (total, matching int64) {
 	startAfter := fromStart
 	if l.countsKnown && l.after != nil {
 		startAfter = l.after.queue.Name
 	}
-	var total, matching int64
+
 	r.store.EachQueue(startAfter, func(q *storage.QueueStats) bool {
 		if !seesAll && !r.canSee(q.Name) {
 			return true
@@ -374,11 +394,11 @@ func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
 		done := l.countsKnown && len(l.candidates) > l.limit
 		return !done
 	})
+	return total, matching
+}
 
-	if !l.countsKnown {
-		l.total, l.matching = total, matching
-	}
-
+// trimToPage reduces the candidates to the sorted rows of the page, and reports whether another page follows.
+func (l *queueList) trimToPage() (rows []rankedQueue, hasMore bool) {
 	l.sortAndTrim()
 	hasMore = len(l.candidates) > l.limit
 	if hasMore {

@@ -175,28 +175,41 @@ func marshal(v any) []byte {
 func writeList[T any](w http.ResponseWriter, name string, rows []T, toJSON func(*T) any, nextURL string, extras ...any) {
 	w.Header().Set("Content-Type", "application/json")
 	io.WriteString(w, `{"`+name+`":[`)
-	for i := range rows {
-		if i > 0 {
-			io.WriteString(w, ",")
-		}
-		row := marshal(toJSON(&rows[i]))
-		if _, err := w.Write(row); err != nil {
-			return
-		}
+	if err := writeListRows(w, rows, toJSON); err != nil {
+		return
 	}
 	io.WriteString(w, "]")
 
-	for _, fields := range extras {
-		if object := marshal(fields); len(object) > len("{}") {
-			io.WriteString(w, ",")
-			w.Write(object[1 : len(object)-1]) // without its braces
-		}
+	for _, extra := range extras {
+		writeFieldsOf(w, extra)
 	}
 	if nextURL != "" {
 		io.WriteString(w, `,"next":`)
 		w.Write(marshal(nextURL))
 	}
 	io.WriteString(w, "}\n")
+}
+
+// writeListRows writes the rows as JSON, separated by commas.
+func writeListRows[T any](w io.Writer, rows []T, toJSON func(*T) any) error {
+	for i := range rows {
+		if i > 0 {
+			io.WriteString(w, ",")
+		}
+		row := marshal(toJSON(&rows[i]))
+		if _, err := w.Write(row); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// writeFieldsOf continues an open JSON object with the fields of v, if it has any.
+func writeFieldsOf(w io.Writer, v any) {
+	if object := marshal(v); len(object) > len("{}") {
+		io.WriteString(w, ",")
+		w.Write(object[1 : len(object)-1]) // without its braces
+	}
 }
 
 // queueName returns the queue that a request names as text, in percent-encoded form, or both. The encoded form can

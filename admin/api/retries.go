@@ -25,55 +25,76 @@ func listRetries(r *request) error {
 		return err
 	}
 
-	var listing struct {
-		Partial bool `json:"partial,omitempty"` // error classes may be missing
-	}
-
-	// addQueue adds a row for each of a queue's error groups that passes ?filter= and ?class=.
-	addQueue := func(queue string) {
-		groups, complete := withFallbacks(r.store).RetryGroups([]byte(queue))
-		if !complete {
-			listing.Partial = true
-		}
-		for _, g := range groups {
-			id := errorGroupID{queue, g.Group}
-			if count, ok := classes.match(id, g.Text, g.Count); ok {
-				row := newRetryGroupRow(queue, g, count)
-				row.Partial = !complete
-				page.add(row)
-			}
-		}
-	}
-
+	list := retryList{r: r, page: page, classes: classes}
 	err = r.inTurn(r.h.scanTurns, func() error {
-		if !allQueues {
-			addQueue(r.scope.Name)
-			return r.checkQueueExists()
+		if allQueues {
+			list.addVisibleQueues()
+			return nil
 		}
-		r.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
-			// Retrying counts only the tracked retries, so any queue with delayed messages may have more.
-			mayHaveRetries := q.Retrying > 0 || q.Delayed > 0
-			if mayHaveRetries && r.canSee(q.Name) {
-				addQueue(q.Name)
-			}
-			return true
-		})
-		return nil
+		list.addQueue(r.scope.Name)
+		return r.checkQueueExists()
 	})
 	if err != nil {
 		return err
 	}
 
-	// Add the job classes and a sample message to the rows of this page.
-	page.each(func(g *retryGroupJSON) {
-		g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
-		g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
-		if classes.class != "" && g.ClassesPartial {
-			g.Partial = true
-		}
-	})
-	page.write("retries", func(g *retryGroupJSON) any { return g }, listing)
+	page.each(list.addClassesAndSample)
+	list.write()
 	return nil
+}
+
+// retryList collects one page of retries, grouped by error.
+type retryList struct {
+	r       *request
+	page    *pager[retryGroupJSON]
+	classes *groupClasses
+	partial bool // error classes may be missing
+}
+
+// addVisibleQueues adds the rows of every queue that the user may see.
+func (l *retryList) addVisibleQueues() {
+	l.r.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
+		// Retrying counts only the tracked retries, so any queue with delayed messages may have more.
+		mayHaveRetries := q.Retrying > 0 || q.Delayed > 0
+		if mayHaveRetries && l.r.canSee(q.Name) {
+			l.addQueue(q.Name)
+		}
+		return true
+	})
+}
+
+// addQueue adds a row for each of a queue's error groups that passes ?filter= and ?class=.
+func (l *retryList) addQueue(queue string) {
+	groups, complete := withFallbacks(l.r.store).RetryGroups([]byte(queue))
+	if !complete {
+		l.partial = true
+	}
+
+	for _, g := range groups {
+		id := errorGroupID{queue, g.Group}
+		if count, ok := l.classes.match(id, g.Text, g.Count); ok {
+			row := newRetryGroupRow(queue, g, count)
+			row.Partial = !complete
+			l.page.add(row)
+		}
+	}
+}
+
+// addClassesAndSample completes a row with its job classes and a sample message.
+func (l *retryList) addClassesAndSample(g *retryGroupJSON) {
+	g.Class, g.Breakdown = l.classes.describe(g.id, g.total, g.Count)
+	g.Sample = l.classes.sample(g.id, g.total, g.Count, g.Sample)
+	if l.classes.class != "" && g.ClassesPartial {
+		g.Partial = true
+	}
+}
+
+// write responds with the page.
+func (l *retryList) write() {
+	extra := struct {
+		Partial bool `json:"partial,omitempty"`
+	}{l.partial}
+	l.page.write("retries", func(g *retryGroupJSON) any { return g }, extra)
 }
 
 // newRetryGroupRow returns the row for g. count is how many of its retries the request selects.

@@ -134,23 +134,29 @@ func searchQueues(r *request) error {
 		return err
 	}
 
+	page.write(query)
+	return nil
+}
+
+// write responds with the messages found, and the URL that continues query.
+func (p *searchPage) write(query url.Values) {
 	nextURL := ""
-	if page.next != "" {
-		nextURL = r.nextPageURL(query, page.next)
+	if p.next != "" {
+		nextURL = p.r.nextPageURL(query, p.next)
 	}
+
 	toJSON := func(m *keyed[storage.Message]) any {
-		row := messageToJSON(&m.row, r.h.now())
+		row := messageToJSON(&m.row, p.r.h.now())
 		row.Queue, row.QueueEscaped = validUTF8(m.key), escapeName(m.key)
 		return row
 	}
-	writeList(r.w, "messages", page.found, toJSON, nextURL, apitypes.MessageList{
-		Searched:   page.searched,
-		Unread:     r.unreadField(filter.Search, page.unread),
-		Class:      filter.Class,
-		Search:     filter.Search,
-		IgnoreCase: filter.IgnoreCase,
+	writeList(p.r.w, "messages", p.found, toJSON, nextURL, apitypes.MessageList{
+		Searched:   p.searched,
+		Unread:     p.r.unreadField(p.filter.Search, p.unread),
+		Class:      p.filter.Class,
+		Search:     p.filter.Search,
+		IgnoreCase: p.filter.IgnoreCase,
 	})
-	return nil
 }
 
 // fill searches the queues in order from cursor on, until the page ends.

@@ -44,16 +44,9 @@ func changeSettings(r *request) error {
 
 	// The store runs change without its lock, and runs it again if the settings have changed meanwhile.
 	change := func(v *settings.Values) error {
-		var assignments []string
-		for _, name := range slices.Sorted(maps.Keys(body)) {
-			value, err := settingText(body[name])
-			if err != nil {
-				return badRequest{err}
-			}
-			if err := v.Parse(name, value); err != nil {
-				return badRequest{err}
-			}
-			assignments = append(assignments, name+"="+cmp.Or(value, "none"))
+		assignments, err := assignSettings(v, body)
+		if err != nil {
+			return badRequest{err}
 		}
 		r.change.Text = strings.Join(assignments, " ")
 		return nil
@@ -63,6 +56,22 @@ func changeSettings(r *request) error {
 		return err
 	}
 	return showSettings(r)
+}
+
+// assignSettings applies body to v in the order of the names, and returns each assignment as NAME=VALUE.
+func assignSettings(v *settings.Values, body map[string]json.RawMessage) ([]string, error) {
+	var assignments []string
+	for _, name := range slices.Sorted(maps.Keys(body)) {
+		value, err := settingText(body[name])
+		if err != nil {
+			return nil, err
+		}
+		if err := v.Parse(name, value); err != nil {
+			return nil, err
+		}
+		assignments = append(assignments, name+"="+cmp.Or(value, "none"))
+	}
+	return assignments, nil
 }
 
 // settingText converts a JSON string or number to the text of a setting. It returns "" for null.
@@ -96,10 +105,7 @@ func listSettings(r *request) error {
 	}
 
 	for scope, values := range withFallbacks(r.store).EachSettings() {
-		// A pattern such as mail* is visible only to a user who may count every queue that it could match.
-		hiddenQueue := !r.canSee(scope.Name) && !scope.Prefix
-		hiddenPattern := scope.Prefix && !r.user.Rights.MayAll(access.Count, scope.Name)
-		if hiddenQueue || hiddenPattern {
+		if !r.canSeeSettingsOf(scope) {
 			continue
 		}
 
@@ -110,13 +116,8 @@ func listSettings(r *request) error {
 		}
 
 		row.Name = validUTF8(scope.String())
-		row.Settings = make(map[string]json.RawMessage)
 		row.Paused = pauseToJSON(values.Pause, r.h.now())
-		for _, name := range settings.Names() {
-			if value := values.Text(name); value != "" {
-				row.Settings[name] = settingValue(value)
-			}
-		}
+		row.Settings = settingValuesToJSON(&values)
 		if len(row.Settings) > 0 || row.Paused != nil {
 			page.add(row)
 		}
@@ -124,6 +125,26 @@ func listSettings(r *request) error {
 
 	page.write("settings", func(o *ownSettingsJSON) any { return o })
 	return nil
+}
+
+// canSeeSettingsOf reports whether a queue or pattern is visible. A pattern such as mail* is visible only to a user who
+// may count every queue that it could match.
+func (r *request) canSeeSettingsOf(scope settings.Scope) bool {
+	if scope.Prefix {
+		return r.user.Rights.MayAll(access.Count, scope.Name)
+	}
+	return r.canSee(scope.Name)
+}
+
+// settingValuesToJSON returns the values that are set, by name.
+func settingValuesToJSON(values *settings.Values) map[string]json.RawMessage {
+	byName := make(map[string]json.RawMessage)
+	for _, name := range settings.Names() {
+		if value := values.Text(name); value != "" {
+			byName[name] = settingValue(value)
+		}
+	}
+	return byName
 }
 
 // pauseToJSON returns the JSON form of a pause, or nil if nothing is paused or the pause has expired.

@@ -79,78 +79,122 @@ const maxProblemsPerKind = 5
 // summarize builds the totals and problems of all queues that are visible with the given permissions. It scans every
 // queue, so requests use the cached Handler.summary instead.
 func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *summaryJSON {
-	now := h.now()
-	st := h.Store
-	state := h.currentState()
-	summary := &summaryJSON{NowMS: now.UnixMilli(), Master: st.Master(), Problems: []Problem{}}
-	worst := worstProblems{byKind: make(map[string][]Problem), queuesAffected: make(map[string]int)}
-	seesAll := rights.MayAll(access.Count, "")
-	isVisible := func(queue string) bool { return seesAll || rights.May(access.Count, queue) }
-	stats := st.Stats()
-	lastRefused := time.Time{}
+	b := h.newSummaryBuilder(rights)
+	stats := h.Store.Stats()
+	b.addExistingQueues()
+	b.addMissingQueues()
+	b.finishRates()
+	b.addHandledFailures()
 
-	// addProblems offers a queue's problems to worst, which keeps only the most severe few of each kind.
-	addProblems := func(q *storage.QueueStats) {
-		for _, kind := range h.appendShownKinds(nil, q, now, state) {
-			withDetails := rights.May(access.See, q.Name)
-			worst.addQueue(kind, state.problems(q, kind, now, withDetails))
-		}
-	}
-
-	// Add up the visible queues. The overall failure rate is the mean of theirs, weighted by recent attempts.
-	var failed, attempts float64
-	st.EachQueue(fromStart, func(q *storage.QueueStats) bool {
-		lastRefused = later(lastRefused, q.LastRefused)
-		if !isVisible(q.Name) {
-			return true
-		}
-
-		addQueueCounts(summary, q)
-		failed += q.FailureRate * q.RateWeight
-		attempts += q.RateWeight
-		if !seesAll { // otherwise the history has the total rates
-			recent := h.recentActivity(q.Name)
-			summary.InPerS += recent.In
-			summary.OutPerS += recent.Out
-		}
-
-		addProblems(q)
-		return true
-	})
-
-	// Add the problems of queues that were never created, or were removed while idle.
-	for _, q := range h.missingQueues(state) {
-		if isVisible(q.Name) {
-			addProblems(&q)
-		}
-	}
-
-	if seesAll && h.History != nil {
-		total := h.History.Total()
-		summary.InPerS, summary.OutPerS = total.In, total.Out
-	}
-	summary.InPerS, summary.OutPerS = roundRate(summary.InPerS), roundRate(summary.OutPerS)
-	if attempts > 0 {
-		summary.FailureRate = roundRate(failed / attempts)
-	}
-
-	for _, g := range withFallbacks(st).FailureGroups() {
-		if isVisible(g.Queue) {
-			summary.HandledFailures += g.Count
-		}
-	}
-
-	workers, departed := st.Workers()
-	summary.Workers = countActiveWorkers(workers, now)
+	summary := b.summary
+	workers, departed := h.Store.Workers()
+	summary.Workers = countActiveWorkers(workers, b.now)
 
 	// List the problems of the server, the store and the queues, and any paused pattern that those do not mention.
 	summary.Problems = append(summary.Problems, serverProblems...)
-	summary.Problems = append(summary.Problems, storeProblems(&stats, lastRefused, now)...)
-	summary.Problems = append(summary.Problems, h.explainWorst(worst, departed)...)
-	summary.Problems = append(summary.Problems, h.patternProblems(rights, summary.Problems, now)...)
+	summary.Problems = append(summary.Problems, storeProblems(&stats, b.lastRefused, b.now)...)
+	summary.Problems = append(summary.Problems, h.explainWorst(b.worst, departed)...)
+	summary.Problems = append(summary.Problems, h.patternProblems(rights, summary.Problems, b.now)...)
 
 	sortByLevel(summary.Problems)
 	return summary
+}
+
+// summaryBuilder adds up the queues that are visible with one set of permissions.
+type summaryBuilder struct {
+	h       *Handler
+	rights  *access.Rights
+	seesAll bool
+	now     time.Time
+	state   serverState
+
+	summary          *summaryJSON
+	worst            worstProblems
+	lastRefused      time.Time // the latest refusal of an enqueue by any existing queue, visible or not
+	failed, attempts float64   // recent ones, for the failure rate
+}
+
+// newSummaryBuilder begins a summary of the present moment.
+func (h *Handler) newSummaryBuilder(rights *access.Rights) *summaryBuilder {
+	now := h.now()
+	return &summaryBuilder{
+		h:       h,
+		rights:  rights,
+		seesAll: rights.MayAll(access.Count, ""),
+		now:     now,
+		state:   h.currentState(),
+		summary: &summaryJSON{NowMS: now.UnixMilli(), Master: h.Store.Master(), Problems: []Problem{}},
+		worst:   worstProblems{byKind: make(map[string][]Problem), queuesAffected: make(map[string]int)},
+	}
+}
+
+// addExistingQueues adds the counts, rates and problems of the queues in the store.
+func (b *summaryBuilder) addExistingQueues() {
+	b.h.Store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
+		b.lastRefused = later(b.lastRefused, q.LastRefused)
+		if b.isVisible(q.Name) {
+			addQueueCounts(b.summary, q)
+			b.addRates(q)
+			b.addProblems(q)
+		}
+		return true
+	})
+}
+
+// addMissingQueues adds the problems of queues that were never created, or were removed while idle.
+func (b *summaryBuilder) addMissingQueues() {
+	for _, q := range b.h.missingQueues(b.state) {
+		if b.isVisible(q.Name) {
+			b.addProblems(&q)
+		}
+	}
+}
+
+// addProblems offers the problems of q to b.worst, which keeps only the most severe few of each kind.
+func (b *summaryBuilder) addProblems(q *storage.QueueStats) {
+	for _, kind := range b.h.appendShownKinds(nil, q, b.now, b.state) {
+		withDetails := b.rights.May(access.See, q.Name)
+		b.worst.addQueue(kind, b.state.problems(q, kind, b.now, withDetails))
+	}
+}
+
+// addRates adds the recent failures and throughput of q.
+func (b *summaryBuilder) addRates(q *storage.QueueStats) {
+	b.failed += q.FailureRate * q.RateWeight
+	b.attempts += q.RateWeight
+	if !b.seesAll { // otherwise the history has the total rates
+		recent := b.h.recentActivity(q.Name)
+		b.summary.InPerS += recent.In
+		b.summary.OutPerS += recent.Out
+	}
+}
+
+// finishRates sets the overall rates. That of failures is the mean of the queues' rates, weighted by recent attempts.
+func (b *summaryBuilder) finishRates() {
+	summary := b.summary
+	if b.seesAll && b.h.History != nil {
+		total := b.h.History.Total()
+		summary.InPerS, summary.OutPerS = total.In, total.Out
+	}
+	summary.InPerS, summary.OutPerS = roundRate(summary.InPerS), roundRate(summary.OutPerS)
+
+	if b.attempts > 0 {
+		summary.FailureRate = roundRate(b.failed / b.attempts)
+	}
+}
+
+// addHandledFailures counts the jobs that failed but were acked.
+func (b *summaryBuilder) addHandledFailures() {
+	for _, g := range withFallbacks(b.h.Store).FailureGroups() {
+		if b.isVisible(g.Queue) {
+			b.summary.HandledFailures += g.Count
+		}
+	}
+}
+
+// isVisible reports whether a queue belongs in the summary.
+func (b *summaryBuilder) isVisible(queue string) bool {
+	return b.seesAll || b.rights.May(access.Count, queue)
 }
 
 func addQueueCounts(summary *summaryJSON, q *storage.QueueStats) {
@@ -360,6 +404,13 @@ func (s *summaries) serverProblems(fetch func() []Problem) []Problem {
 		return s.server
 	}
 
+	refreshed := s.startRefreshLocked(fetch)
+	s.awaitRefreshLocked(refreshed)
+	return s.server
+}
+
+// startRefreshLocked calls fetch in the background, and returns a channel that is closed once s.server has the result.
+func (s *summaries) startRefreshLocked(fetch func() []Problem) <-chan struct{} {
 	s.refreshing = true
 	refreshed := make(chan struct{})
 	go func() {
@@ -371,19 +422,23 @@ func (s *summaries) serverProblems(fetch func() []Problem) []Problem {
 		s.refreshing = false
 		s.refreshed = time.Now()
 	}()
+	return refreshed
+}
 
+// awaitRefreshLocked waits a limited time for refreshed to be closed, and releases s.mu meanwhile.
+func (s *summaries) awaitRefreshLocked(refreshed <-chan struct{}) {
 	// Wait longer if the previous result is stale. Otherwise an occasional caller would never learn of a hung server.
 	timeout := 100 * time.Millisecond
 	if time.Since(s.refreshed) > 10*time.Second {
 		timeout = 2 * time.Second
 	}
+
 	s.mu.Unlock()
 	select {
 	case <-refreshed:
 	case <-time.After(timeout):
 	}
 	s.mu.Lock()
-	return s.server
 }
 
 func showSummary(r *request) error {

@@ -56,21 +56,28 @@ func (m *newMessage) toPutRequest(now time.Time) (req storage.PutRequest, err er
 		return req, err
 	}
 
-	// Flag the fields that were left out, so that the store applies the queue's defaults.
 	if m.Priority != nil {
 		req.Priority = *m.Priority
-	} else {
-		req.Unset |= storage.UnsetPriority
 	}
-	if m.Delay == "" {
-		req.Unset |= storage.UnsetDelay
-	}
-	if m.TTL == "" {
-		req.Unset |= storage.UnsetExpire
-	} else {
+	if m.TTL != "" {
 		req.Expire = now.Add(lifetime)
 	}
+	req.Unset = m.unsetFields()
 	return req, nil
+}
+
+// unsetFields returns the fields that m leaves out, for which the store applies the queue's defaults.
+func (m *newMessage) unsetFields() (unset storage.Unset) {
+	if m.Priority == nil {
+		unset |= storage.UnsetPriority
+	}
+	if m.Delay == "" {
+		unset |= storage.UnsetDelay
+	}
+	if m.TTL == "" {
+		unset |= storage.UnsetExpire
+	}
+	return unset
 }
 
 // enqueue stores one JSON message, or an NDJSON stream of them, and responds with {"ids": […]}. A stream is committed
@@ -100,13 +107,18 @@ func enqueue(r *request) error {
 		if len(ids) == 0 {
 			return err
 		}
-		failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, validUTF8(err.Error()))
-		WriteJSON(r.w, statusOf(err), apitypes.Error{Error: failure.Error(), IDs: ids})
-		return alreadyResponded{failure}
+		return r.writePartialEnqueue(ids, line, err)
 	}
 
 	WriteJSON(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
 	return nil
+}
+
+// writePartialEnqueue responds that a stream failed at line after ids were stored, and returns the error to audit.
+func (r *request) writePartialEnqueue(ids []uint64, line int, err error) error {
+	failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, validUTF8(err.Error()))
+	WriteJSON(r.w, statusOf(err), apitypes.Error{Error: failure.Error(), IDs: ids})
+	return alreadyResponded{failure}
 }
 
 // storeMessages enqueues all messages, commits them in batches, and returns their IDs. After an error, it returns the
@@ -214,23 +226,8 @@ func reserve(r *request) error {
 
 	session := r.store.NewSession()
 	defer session.Close()
-
-	// The store calls OnBody before it returns a large body. To limit memory, only a few responses may hold such
-	// bodies. Wait for a slot even if the client has disconnected, because the delivery cannot be aborted.
-	session.OnBody = func(int) {
-		if !r.holds(r.h.largeResponseSlots) {
-			r.h.largeResponseSlots <- struct{}{}
-			r.tokens = append(r.tokens, r.h.largeResponseSlots) // released when the request ends
-		}
-	}
-
-	// Identify the client for the list of workers.
-	session.SetClient(storage.Client{Address: r.RemoteAddr, User: r.user.Name, Brief: true})
-	err = session.SetName(params.worker)
-	if errors.Is(err, storage.ErrWorkerName) {
-		return badRequest{fmt.Errorf("worker: %w", err)}
-	}
-	if err != nil {
+	session.OnBody = func(int) { r.awaitLargeResponseSlot() } // called before the store returns a large body
+	if err := r.identifyWorker(session, params.worker); err != nil {
 		return err
 	}
 
@@ -249,11 +246,35 @@ func reserve(r *request) error {
 		return err
 	}
 
+	r.writeReservedBatch(batch)
+	return nil
+}
+
+// awaitLargeResponseSlot takes one of the slots that limit the memory for large bodies, unless r has one. It waits even
+// if the client has disconnected, because a delivery cannot be aborted.
+func (r *request) awaitLargeResponseSlot() {
+	if !r.holds(r.h.largeResponseSlots) {
+		r.h.largeResponseSlots <- struct{}{}
+		r.tokens = append(r.tokens, r.h.largeResponseSlots) // released when the request ends
+	}
+}
+
+// identifyWorker gives session the client's address, user and name, for the list of workers.
+func (r *request) identifyWorker(session *storage.Session, name string) error {
+	session.SetClient(storage.Client{Address: r.RemoteAddr, User: r.user.Name, Brief: true})
+	err := session.SetName(name)
+	if errors.Is(err, storage.ErrWorkerName) {
+		return badRequest{fmt.Errorf("worker: %w", err)}
+	}
+	return err
+}
+
+// writeReservedBatch responds with the messages of batch.
+func (r *request) writeReservedBatch(batch reservedBatch) {
 	const noNextPage = ""
 	toJSON := func(d *storage.Delivery) any { return deliveryToJSON(d, batch.infos[d.Receipt]) }
 	r.resetWriteDeadlineFor(3 * batch.bodyBytes) // each body is sent both as text and as base64
 	writeList(r.w, "messages", batch.deliveries, toJSON, noNextPage)
-	return nil
 }
 
 // reserveParams is a validated apitypes.TakeRequest.
@@ -294,31 +315,37 @@ type reservedBatch struct {
 func (r *request) reserveBatch(session *storage.Session, params reserveParams) (reservedBatch, error) {
 	name := []byte(r.scope.Name)
 	options := storage.ReserveOptions{Lease: params.lease}
-	deliveries := []storage.Delivery{}
-	bodyBytes := 0
-	infos := make(map[uint64]storage.Info)
+	batch := reservedBatch{deliveries: []storage.Delivery{}, infos: make(map[uint64]storage.Info)}
 
-	for len(deliveries) < params.count && bodyBytes < maxReservedBytes {
-		isFirst := len(deliveries) == 0
+	first, ok, err := session.Reserve(name, options)
+	nothingReady := err == nil && !ok
+	if nothingReady && params.wait > 0 {
+		first, ok, err = r.awaitDelivery(session, options, params.wait)
+	}
+	if err != nil {
+		return reservedBatch{}, err
+	}
+	if !ok {
+		return batch, nil
+	}
+	batch.add(session, name, &first)
+
+	for len(batch.deliveries) < params.count && batch.bodyBytes < maxReservedBytes {
 		d, ok, err := session.Reserve(name, options)
-		nothingReady := err == nil && !ok
-		if nothingReady && isFirst && params.wait > 0 {
-			d, ok, err = r.awaitDelivery(session, options, params.wait)
-		}
-		if err != nil && isFirst {
-			return reservedBatch{}, err
-		}
 		if err != nil || !ok { // return the messages reserved so far
 			break
 		}
-
-		// An error from Info means that the delivery has already ended. The message is then sent without its group and
-		// key.
-		infos[d.Receipt], _ = session.Info(name, storage.Pick{Receipt: d.Receipt})
-		deliveries = append(deliveries, d)
-		bodyBytes += len(d.Body)
+		batch.add(session, name, &d)
 	}
-	return reservedBatch{deliveries: deliveries, infos: infos, bodyBytes: bodyBytes}, nil
+	return batch, nil
+}
+
+// add appends d, which session has reserved from queue, and looks up its group and key.
+func (b *reservedBatch) add(session *storage.Session, queue []byte, d *storage.Delivery) {
+	// An error means that the delivery has already ended. The message is then sent without its group and key.
+	b.infos[d.Receipt], _ = session.Info(queue, storage.Pick{Receipt: d.Receipt})
+	b.deliveries = append(b.deliveries, *d)
+	b.bodyBytes += len(d.Body)
 }
 
 func deliveryToJSON(d *storage.Delivery, info storage.Info) apitypes.TakenMessage {
