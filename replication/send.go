@@ -83,82 +83,110 @@ func (m *Master) serveStream(st *storage.Store, sl *connectedSlave, records *rep
 // Only fsynced records are sent, so that the slave never has one that the master could lose in a crash. If no client
 // causes an fsync within syncWithin, sendRecords starts one itself.
 func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *replica.Stream, ackErr chan error) error {
-	heartbeatTimer := time.NewTimer(0) // the slave reports that it follows only after the first frame
-	defer heartbeatTimer.Stop()
-	waitTimer := time.NewTimer(0)
-	defer waitTimer.Stop()
+	s := recordSender{
+		store:          st,
+		slave:          sl,
+		records:        records,
+		ackErr:         ackErr,
+		batchDelay:     m.batchDelay(),
+		heartbeatTimer: time.NewTimer(0), // the slave reports that it follows only after the first frame
+		waitTimer:      time.NewTimer(0),
+	}
+	defer s.heartbeatTimer.Stop()
+	defer s.waitTimer.Stop()
 
-	var buf []byte
-	var untilSync syncCountdown
 	for {
-		// Fill a frame with the next fsynced records. There may be none.
-		var head recordsHead
-		var count int
-		var err error
-		buf = beginRecords(buf[:0])
-		buf, count, head.end, err = records.Append(buf, targetFrameBytes)
-		if err != nil {
-			return err
-		}
-
-		// Send the records, if there are any, and decide what to wait for.
-		newRecords := records.More()
-		var wait time.Duration
-		if count > 0 {
-			head.count = uint32(count)
-			if err := sl.sendBatch(st, records, head, buf); err != nil {
-				return err
-			}
-
-			// Records make a heartbeat unnecessary, unless heartbeats also measure this slave's clock.
-			if !sl.sendsTimes.Load() {
-				heartbeatTimer.Reset(heartbeatEvery)
-			}
-			untilSync.stop()
-
-			frameFull := len(buf) >= targetFrameBytes
-			if cap(buf) > maxReusedBytes {
-				buf = nil // do not keep the memory of a large body
-			}
-			if frameFull {
-				continue
-			}
-
-			// The frame was not full. Ignore new records for a moment, so that they share a frame.
-			newRecords = nil
-			wait = m.batchDelay()
-		} else {
-			// If records are written but not fsynced, wait briefly for a client's fsync, and then fsync here.
-			wait = untilSync.remaining(st)
-			if wait == 0 {
-				untilSync.stop()
-				if err := st.SyncWritten(head.end.LSN); err != nil {
-					return err
-				}
-				continue
-			}
-		}
-
-		var waitElapsed <-chan time.Time
-		if wait != noTimeout {
-			waitTimer.Reset(wait)
-			waitElapsed = waitTimer.C
-		}
-		select {
-		case <-newRecords:
-		case <-waitElapsed:
-		case <-heartbeatTimer.C:
-			if err := sl.sendHeartbeat(st, records); err != nil {
-				return err
-			}
-			heartbeatTimer.Reset(heartbeatEvery)
-		case <-records.Lost(): // the slave is too far behind
-			return errLogNotRetained
-		case err := <-ackErr:
-			ackErr <- err // the caller receives from ackErr too
+		if err := s.sendOrWait(); err != nil {
 			return err
 		}
 	}
+}
+
+// recordSender is the state of one call of sendRecords.
+type recordSender struct {
+	store      *storage.Store
+	slave      *connectedSlave
+	records    *replica.Stream
+	ackErr     chan error
+	batchDelay time.Duration
+
+	heartbeatTimer *time.Timer
+	waitTimer      *time.Timer
+	untilSync      syncCountdown
+	buf            []byte // reused for the next frame
+}
+
+// sendOrWait sends one frame of fsynced records or, if there are none, waits for some.
+func (s *recordSender) sendOrWait() error {
+	frame, count, end, err := s.records.Append(beginRecords(s.buf[:0]), targetFrameBytes)
+	if err != nil {
+		return err
+	}
+	s.buf = frame
+	if count == 0 {
+		return s.awaitRecordsAfter(end.LSN)
+	}
+
+	head := recordsHead{end: end, count: uint32(count)}
+	if err := s.slave.sendBatch(s.store, s.records, head, frame); err != nil {
+		return err
+	}
+	s.resetAfterBatch()
+	if len(frame) >= targetFrameBytes {
+		return nil
+	}
+
+	// The frame was not full. Ignore new records for a moment, so that they share a frame.
+	return s.wait(nil, s.batchDelay)
+}
+
+// awaitRecordsAfter waits for records after lsn. If some are written but no client has fsynced them in time, it fsyncs
+// them instead.
+func (s *recordSender) awaitRecordsAfter(lsn uint64) error {
+	remaining := s.untilSync.remaining(s.store)
+	if remaining == 0 {
+		s.untilSync.stop()
+		return s.store.SyncWritten(lsn)
+	}
+	return s.wait(s.records.More(), remaining)
+}
+
+// resetAfterBatch prepares the timers and the buffer for the next frame.
+func (s *recordSender) resetAfterBatch() {
+	// Records make a heartbeat unnecessary, unless heartbeats also measure this slave's clock.
+	if !s.slave.sendsTimes.Load() {
+		s.heartbeatTimer.Reset(heartbeatEvery)
+	}
+	s.untilSync.stop()
+	if cap(s.buf) > maxReusedBytes {
+		s.buf = nil // do not keep the memory of a large body
+	}
+}
+
+// wait returns after a signal on wake, which may be nil, after the timeout, or after sending a heartbeat that is due.
+// It returns an error if the stream must end.
+func (s *recordSender) wait(wake <-chan struct{}, timeout time.Duration) error {
+	var elapsed <-chan time.Time
+	if timeout != noTimeout {
+		s.waitTimer.Reset(timeout)
+		elapsed = s.waitTimer.C
+	}
+
+	select {
+	case <-wake:
+	case <-elapsed:
+	case <-s.heartbeatTimer.C:
+		if err := s.slave.sendHeartbeat(s.store, s.records); err != nil {
+			return err
+		}
+		s.heartbeatTimer.Reset(heartbeatEvery)
+	case <-s.records.Lost(): // the slave is too far behind
+		return errLogNotRetained
+	case err := <-s.ackErr:
+		s.ackErr <- err // serveStream receives from ackErr too
+		return err
+	}
+	return nil
 }
 
 // noTimeout stands for a wait without a time limit.
@@ -256,34 +284,19 @@ func (sl *connectedSlave) readAck(st *storage.Store) (a timedAck, err error) {
 // reconnects. Only one snapshot is made at a time, under m.snapshotMu.
 func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.Logger) error {
 	sl.withLock(func() { sl.state = StateCopying })
-	var lastLogged time.Time
 	begin := time.Now()
 
 	// Until the file is ready, heartbeats keep the slave from timing out.
 	stopHeartbeats, heartbeatErr := startHeartbeats(st, sl.conn)
 	defer stopHeartbeats()
 
-	// progress updates the slave's status. Its error aborts the current step once a heartbeat has failed.
-	progress := func(step string, done, total int64) error {
-		sl.withLock(func() { sl.copied, sl.copySize = done, total })
-		now := time.Now()
-		if now.Sub(lastLogged) > progressLogInterval {
-			lastLogged = now
-			log.Info("preparing a snapshot for the slave", "step", step, "bytes", done, "of", total)
-		}
-		return heartbeatErr()
-	}
-
-	// Poll for the lock, so that the wait ends if the slave disconnects.
-	for !m.snapshotMu.TryLock() {
-		if err := progress("waiting for another slave's snapshot", 0, 0); err != nil {
-			return err
-		}
-		time.Sleep(100 * time.Millisecond)
+	progress := &snapshotReporter{slave: sl, log: log, heartbeatErr: heartbeatErr}
+	if err := m.lockSnapshot(progress); err != nil {
+		return err
 	}
 	defer m.snapshotMu.Unlock()
 
-	path, err := st.WriteCopy(sl.name, func(done, total int64) error { return progress("writing", done, total) })
+	path, err := st.WriteCopy(sl.name, progress.writing)
 	stopHeartbeats()
 	if isConnClosed(err) || errors.Is(err, os.ErrDeadlineExceeded) {
 		return err
@@ -293,13 +306,45 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 	}
 	defer os.Remove(path)
 
-	size, err := m.sendFile(st, sl, path, func(done, total int64) error { return progress("sending", done, total) })
+	size, err := m.sendFile(st, sl, path, progress.sending)
 	if err != nil {
 		return err
 	}
 	log.Info("snapshot sent to the slave", "bytes", size, "seconds", time.Since(begin).Seconds())
 	drainBeforeClose(sl.conn) // closing with unread input could lose the snapshot's end
 	return nil
+}
+
+// lockSnapshot takes m.snapshotMu, or fails if the slave disconnects first.
+func (m *Master) lockSnapshot(progress *snapshotReporter) error {
+	for !m.snapshotMu.TryLock() {
+		if err := progress.report("waiting for another slave's snapshot", 0, 0); err != nil {
+			return err
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	return nil
+}
+
+// snapshotReporter shows a snapshot's progress in the slave's status and in the log.
+type snapshotReporter struct {
+	slave        *connectedSlave
+	log          *slog.Logger
+	heartbeatErr func() error
+	lastLogged   time.Time
+}
+
+func (r *snapshotReporter) writing(done, total int64) error { return r.report("writing", done, total) }
+func (r *snapshotReporter) sending(done, total int64) error { return r.report("sending", done, total) }
+
+// report records the progress of a step, in bytes. Its error aborts the step once a heartbeat has failed.
+func (r *snapshotReporter) report(step string, done, total int64) error {
+	r.slave.withLock(func() { r.slave.copied, r.slave.copySize = done, total })
+	if now := time.Now(); now.Sub(r.lastLogged) > progressLogInterval {
+		r.lastLogged = now
+		r.log.Info("preparing a snapshot for the slave", "step", step, "bytes", done, "of", total)
+	}
+	return r.heartbeatErr()
 }
 
 // startHeartbeats sends heartbeats in the background, so that the slave does not time out while its snapshot is
@@ -310,18 +355,8 @@ func startHeartbeats(st *storage.Store, c *connection) (stop func(), failure fun
 	stopped := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		tick := time.Tick(heartbeatEvery)
-		for {
-			select {
-			case <-stopped:
-				return
-			case now := <-tick:
-				h := heartbeat{synced: st.SyncedLSN(), time: uint64(now.UnixMilli())}
-				if err := c.send(h.append(nil)); err != nil {
-					fail(err)
-					return
-				}
-			}
+		if err := sendHeartbeatsUntil(stopped, st, c); err != nil {
+			fail(err)
 		}
 	})
 
@@ -333,13 +368,28 @@ func startHeartbeats(st *storage.Store, c *connection) (stop func(), failure fun
 	return stop, failure
 }
 
+// sendHeartbeatsUntil sends heartbeats on c until stopped is closed or a send fails.
+func sendHeartbeatsUntil(stopped <-chan struct{}, st *storage.Store, c *connection) error {
+	tick := time.Tick(heartbeatEvery)
+	for {
+		select {
+		case <-stopped:
+			return nil
+		case now := <-tick:
+			h := heartbeat{synced: st.SyncedLSN(), time: uint64(now.UnixMilli())}
+			if err := c.send(h.append(nil)); err != nil {
+				return err
+			}
+		}
+	}
+}
+
 const (
 	progressLogInterval = 5 * time.Second
 	snapshotPiece       = 256 << 10
 )
 
-// sendFile sends the snapshot at path in pieces, and pauses after each so as not to slow down clients. The pauses
-// depend on the time spent reading, not on the time spent waiting for the network.
+// sendFile sends the snapshot at path as a header frame, data frames and a trailer frame.
 func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, progress func(done, total int64) error) (size int64, err error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -357,23 +407,31 @@ func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, pr
 		return 0, err
 	}
 
-	var sum uint32
+	sum, err := sl.sendPieces(st, f, size, progress)
+	if err != nil {
+		return 0, err
+	}
+
+	trailer := snapshotEnd{size: uint64(size), sum: sum}
+	return size, sl.conn.send(trailer.append(nil))
+}
+
+// sendPieces sends size bytes of f, and returns their checksum. It pauses after each piece so as not to slow down
+// clients. The pauses depend on the time spent reading, not on the time spent waiting for the network.
+func (sl *connectedSlave) sendPieces(st *storage.Store, f io.Reader, size int64, progress func(done, total int64) error) (sum uint32, err error) {
 	pacer := st.NewPacer()
 	buf := make([]byte, 0, frameHeaderLen+snapshotPiece)
 	for sent := int64(0); sent < size; {
 		readStart := time.Now()
 		n := min(snapshotPiece, size-sent)
-		buf = beginFrame(buf[:0], kindSnapshotData)
-		buf = buf[:frameHeaderLen+n]
-		payload := buf[frameHeaderLen:]
-		if _, err := io.ReadFull(f, payload); err != nil {
+		frame, err := readPieceAsFrame(buf, f, n)
+		if err != nil {
 			return 0, err
 		}
-		sum = crc32.Update(sum, castagnoli, payload)
-		endFrame(buf)
+		sum = crc32.Update(sum, castagnoli, frame[frameHeaderLen:])
 		readTime := time.Since(readStart)
 
-		if err := sl.conn.send(buf); err != nil {
+		if err := sl.conn.send(frame); err != nil {
 			return 0, err
 		}
 		sent += n
@@ -382,7 +440,15 @@ func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, pr
 		}
 		pacer.Rest(2 * readTime) // the kernel needs about as long again to send it
 	}
+	return sum, nil
+}
 
-	trailer := snapshotEnd{size: uint64(size), sum: sum}
-	return size, sl.conn.send(trailer.append(nil))
+// readPieceAsFrame builds a data frame with the next n bytes of f in buf, which must have the capacity for it.
+func readPieceAsFrame(buf []byte, f io.Reader, n int64) ([]byte, error) {
+	frame := beginFrame(buf[:0], kindSnapshotData)
+	frame = frame[:frameHeaderLen+n]
+	if _, err := io.ReadFull(f, frame[frameHeaderLen:]); err != nil {
+		return nil, err
+	}
+	return endFrame(frame), nil
 }

@@ -63,17 +63,32 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 func pollMembers(ctx context.Context, s Status, targetLSN uint64, ask func() (Status, error)) (last Status, decided bool, err error) {
 	// targetLSN is the leader's LSN, which proves nothing if that node was elected but not leading yet. In that case,
 	// only wait for it to start leading, and return undecided.
-	wasElecting := s.member(s.Leader).State == StateElecting
-	pending := func(m MemberStatus) bool {
-		return m.LSN < targetLSN || m.State == StateElecting || wasElecting
+	if !s.leaderHasStarted() {
+		last, _, err = pollStatusUntil(ctx, s, ask, (*Status).leaderHasStarted)
+		if err != nil {
+			return last, false, err
+		}
+		return last, last.Err() != nil, nil
 	}
+	return pollStatusUntil(ctx, s, ask, func(s *Status) bool { return s.allReached(targetLSN) })
+}
 
+// leaderHasStarted reports whether the leader, which must exist, is past its election.
+func (s *Status) leaderHasStarted() bool { return s.member(s.Leader).State != StateElecting }
+
+// allReached reports whether every member has the records up to lsn, and none is in an election.
+func (s *Status) allReached(lsn uint64) bool {
+	return !slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.LSN < lsn || m.State == StateElecting })
+}
+
+// pollStatusUntil refreshes s by calling ask until it shows a problem or satisfies done. inTime reports whether either
+// has happened within applyTimeout.
+func pollStatusUntil(ctx context.Context, s Status, ask func() (Status, error), done func(*Status) bool) (last Status, inTime bool, err error) {
 	nodeTimeout := cmp.Or(time.Duration(s.TimeoutMS)*time.Millisecond, time.Second)
 	begin := time.Now()
 	pause := 5 * time.Millisecond
-	for s.Err() == nil && slices.ContainsFunc(s.Members, pending) {
-		startedLeading := wasElecting && s.member(s.Leader).State != StateElecting
-		if time.Since(begin) > applyTimeout(nodeTimeout) || startedLeading {
+	for s.Err() == nil && !done(&s) {
+		if time.Since(begin) > applyTimeout(nodeTimeout) {
 			return s, false, nil
 		}
 
@@ -175,6 +190,11 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 
 	// Under load a follower is always a little behind, so it passes if it soon reaches the LSN that the leader has just
 	// reported.
+	return n.awaitLeaderLSN(ctx, leader.Info.LSN)
+}
+
+// awaitLeaderLSN waits for at most applyTimeout until the store has applied the records up to leaderLSN.
+func (n *Node) awaitLeaderLSN(ctx context.Context, leaderLSN uint64) error {
 	begin := time.Now()
 	for {
 		store := n.attachedStore()
@@ -182,13 +202,13 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 			return err
 		}
 		lsn := store.AppliedLSN()
-		if lsn >= leader.Info.LSN {
+		if lsn >= leaderLSN {
 			return nil
 		}
 
 		outOfTime := time.Since(begin) > applyTimeout(n.Timeout) || ctx.Err() != nil
 		if outOfTime || !n.sleep(10*time.Millisecond) {
-			return fmt.Errorf("catching up: %d records behind", leader.Info.LSN-lsn)
+			return fmt.Errorf("catching up: %d records behind", leaderLSN-lsn)
 		}
 	}
 }

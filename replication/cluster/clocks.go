@@ -182,7 +182,7 @@ func (r *clockRound) medianRange(now time.Time) (least, most time.Duration) {
 // possible medians, it takes the nearest to now. The time therefore moves only if a majority is ahead of it, or a
 // majority is behind.
 func (r *clockRound) majority(now time.Time) (median time.Time, agreed bool) {
-	if len(r.readings) < r.quorum {
+	if !r.quorumReportedTime() {
 		return time.Time{}, false
 	}
 
@@ -228,47 +228,49 @@ func (n *Node) setClock(r *clockRound) time.Time {
 		return clock.System(r.at)
 	}
 
-	// Start from the majority's time as this node or another voter remembers it, or else from the system clock. A
-	// median on which a majority agrees in this round overrides that.
-	now, known := clock.Majority(r.at)
-	if !known {
-		now, known = r.remembered(clock.System(r.at))
-	}
-	median, agreed := r.majority(now)
-	if agreed {
-		now = median
-		known = true
-	}
-
-	// Older releases respond, but report no time.
-	quorumReportedTime := len(r.readings) >= r.quorum
-	quorumResponded := len(r.readings)+r.withoutTime >= r.quorum
-	if quorumResponded {
+	now, known, agreed := r.bestTime(clock)
+	if r.quorumResponded() {
 		// While the time is doubted, expiry times get this margin, so that a correction cannot shorten them.
 		clock.SetExpiryMargin(r.furthestAhead(now))
 	}
 
-	// Without agreement in this round, a remembered time holds only if some system clock shows it, and a majority
-	// remembers no other.
-	if known && quorumReportedTime {
-		supported := agreed || r.upholds(now)
-		disputed.Store(!supported)
-	}
-
 	switch {
 	case known:
+		if r.quorumReportedTime() {
+			supported := agreed || r.upholds(now)
+			disputed.Store(!supported)
+		}
 		clock.SetMajority(now, r.at)
 		clock.SetDoubted(disputed.Load())
-	case quorumReportedTime:
+	case r.quorumReportedTime():
 		// The clocks disagree, and there is no earlier majority's time to fall back on.
 		clock.SetDoubted(true)
-	case quorumResponded:
+	case r.quorumResponded():
 		// Among older nodes there may never be a majority of readings, so it is enough that none contradicts this node.
 		contradicted := r.agreeing(now) < len(r.readings)
 		clock.SetDoubted(contradicted)
 	}
 	return now
 }
+
+// bestTime returns the median on which a majority agrees in this round, or else the majority's time as clock or another
+// voter remembers it. With neither, known is false and now is the system's time.
+func (r *clockRound) bestTime(clock *wallclock.Clock) (now time.Time, known, agreed bool) {
+	now, known = clock.Majority(r.at)
+	if !known {
+		now, known = r.remembered(clock.System(r.at))
+	}
+	if median, ok := r.majority(now); ok {
+		return median, true, true
+	}
+	return now, known, false
+}
+
+// quorumReportedTime reports whether a majority of the voters has responded with a time.
+func (r *clockRound) quorumReportedTime() bool { return len(r.readings) >= r.quorum }
+
+// quorumResponded is like quorumReportedTime, but also counts older releases, which report no time.
+func (r *clockRound) quorumResponded() bool { return len(r.readings)+r.withoutTime >= r.quorum }
 
 // compareClocks updates the node's clock and the offsets, given the responses of the other voters in peers. It takes
 // n.offsets.mu.

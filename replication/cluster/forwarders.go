@@ -62,7 +62,12 @@ func (n *Node) trackRequests(next http.Handler) http.Handler {
 // forwarderLoop tells the server of forwarders that have fallen silent.
 func (n *Node) forwarderLoop() {
 	for n.awaitTick() {
-		lost, tell := n.silentForwarders()
+		members := n.members()
+		n.mu.Lock()
+		lost := n.dropSilentForwardersLocked(members)
+		tell := n.server.FollowerLost
+		n.mu.Unlock()
+
 		for _, via := range lost {
 			address, _, _ := strings.Cut(via, "/")
 			n.Log.Warn("a follower does not respond: closing the connections that it forwards, and releasing their unleased jobs", "follower", address)
@@ -73,27 +78,13 @@ func (n *Node) forwarderLoop() {
 	}
 }
 
-// silentForwarders finds the followers that forward clients to this node and have stopped responding, and aborts their
-// HTTP requests. lost lists those that also have memcached connections here, whose jobs would otherwise stay reserved.
-// The caller closes these by passing each to onLost, unless that is nil.
-//
-// It must be called once per tick. Silence is counted in ticks, so that a pause of this process does not add to it.
-func (n *Node) silentForwarders() (lost []string, onLost func(string)) {
-	members := n.members()
-	n.mu.Lock()
-	defer n.mu.Unlock()
-
+// dropSilentForwardersLocked forgets the forwarders that have stopped responding, and aborts their HTTP requests. It
+// returns those that also have memcached connections, which the caller must close to release their jobs. It must be
+// called once per tick, with n.mu held.
+func (n *Node) dropSilentForwardersLocked(members []Member) (lost []string) {
 	for via, f := range n.forwarders {
-		// The follower is silent for as long as its last contact stays the same.
 		address, _, _ := strings.Cut(via, "/") // via is "ADDRESS/START-TIME"
-		lastContact := n.lastContactLocked(members, address)
-
-		if lastContact == f.lastContact {
-			f.silentFor += tickInterval
-		} else {
-			f.lastContact = lastContact
-			f.silentFor = 0
-		}
+		f.tick(n.lastContactLocked(members, address))
 		if !n.leading.Load() {
 			f.hasClients = false
 		}
@@ -107,7 +98,17 @@ func (n *Node) silentForwarders() (lost []string, onLost func(string)) {
 			n.abortRequestsLocked(via)
 		}
 	}
-	return lost, n.server.FollowerLost
+	return lost
+}
+
+// tick adds one tick to the follower's silence, or resets it if lastContact has changed.
+func (f *forwarder) tick(lastContact time.Duration) {
+	if lastContact == f.lastContact {
+		f.silentFor += tickInterval
+		return
+	}
+	f.lastContact = lastContact
+	f.silentFor = 0
 }
 
 // lastContactLocked returns the send time of the last Raft request that a member at address has accepted. The caller

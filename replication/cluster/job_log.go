@@ -30,16 +30,21 @@ func (n *Node) OtherJobLogs() (logs []joblog.Node) {
 			continue
 		}
 		scan := func(ctx context.Context, r joblog.Request) (joblog.Result, error) {
-			var result joblog.Result
-			err := n.callPeer(ctx, http.MethodGet, address, jobLogPath, r, &result)
-			if errors.Is(err, ErrUnsupported) {
-				return result, n.explainNoJobLog(ctx, address)
-			}
-			return result, err
+			return n.scanJobLogAt(ctx, address, r)
 		}
 		logs = append(logs, joblog.Node{Name: address, Scan: scan})
 	}
 	return logs
+}
+
+// scanJobLogAt searches the job log of the node at address.
+func (n *Node) scanJobLogAt(ctx context.Context, address string, r joblog.Request) (joblog.Result, error) {
+	var result joblog.Result
+	err := n.callPeer(ctx, http.MethodGet, address, jobLogPath, r, &result)
+	if errors.Is(err, ErrUnsupported) {
+		return result, n.explainNoJobLog(ctx, address)
+	}
+	return result, err
 }
 
 // explainNoJobLog returns the error for a node whose release has no job log.

@@ -69,20 +69,24 @@ func (n *Node) tryJoin() (reason string, err error) {
 
 	// Otherwise ask a leader for admission, if there is one. A later attempt then finds this node listed.
 	for _, p := range peers {
-		if p.Err != nil || !p.Info.Leader {
-			continue
+		if p.Err == nil && p.Info.Leader {
+			return n.applyForMembership(p.Address), nil
 		}
-		if !n.info().Empty {
-			return fmt.Sprintf("%s belongs to a cluster, and this server has messages of its own: move its data directory away, or enqueue them in the cluster; "+
-				"to replace the cluster's messages with these, as after a restore, stop all other nodes and move their data away", p.Address), nil
-		}
-		if err := n.requestAdmission(p.Address); err != nil {
-			return err.Error(), nil
-		}
-		return "the leader is adding this server", nil
 	}
 
 	return n.tryCreateCluster(peers)
+}
+
+// applyForMembership asks the leader to admit this node, unless it has messages, and returns what it now waits for.
+func (n *Node) applyForMembership(leader string) (reason string) {
+	if !n.info().Empty {
+		return fmt.Sprintf("%s belongs to a cluster, and this server has messages of its own: move its data directory away, or enqueue them in the cluster; "+
+			"to replace the cluster's messages with these, as after a restore, stop all other nodes and move their data away", leader)
+	}
+	if err := n.requestAdmission(leader); err != nil {
+		return err.Error()
+	}
+	return "the leader is adding this server"
 }
 
 // requestAdmission asks the leader to admit this node at its current address.

@@ -79,9 +79,8 @@ func (n *Node) lagLoop() {
 // the leader's store and Raft log. It returns each follower's progress by member ID, which the next call takes as
 // previous.
 func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint64) map[string]*followerProgress {
-	// Carry over the progress of the current followers. Only those that may be behind need a query.
 	progress := make(map[string]*followerProgress)
-	var ids, addresses []string
+	var behind []Member // as last seen; only these need a query
 	for _, m := range n.members() {
 		if m.ID == n.self.ID {
 			continue
@@ -92,26 +91,29 @@ func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint
 		}
 		progress[m.ID] = p
 		if p.lsn < lsn {
-			ids = append(ids, m.ID)
-			addresses = append(addresses, m.Address)
+			behind = append(behind, m)
 		}
 	}
 
-	peers := n.queryAll(n.ctx, addresses)
-	for i, peer := range peers {
-		id := ids[i]
-		now := time.Since(n.startedAt)
-		responded := peer.Err == nil && peer.Info.ID == id
-		if !responded || peer.Info.problem() == problemOpening {
-			// Status reports these problems separately. Do not count this time as a stall once the node is back.
-			progress[id].advancedAt = now
-			continue
-		}
-		progress[id].observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(id)))
+	for i, peer := range n.queryAll(n.ctx, addressesOf(behind)) {
+		id := behind[i].ID
+		n.observeFollower(progress[id], id, &peer)
 	}
 
 	n.publishLags(progress, lsn, index)
 	return progress
+}
+
+// observeFollower updates p with the response from the address of the member id.
+func (n *Node) observeFollower(p *followerProgress, id string, peer *Peer) {
+	now := time.Since(n.startedAt)
+	responded := peer.Err == nil && peer.Info.ID == id
+	if !responded || peer.Info.problem() == problemOpening {
+		// Status reports these problems separately. Do not count this time as a stall once the node is back.
+		p.advancedAt = now
+		return
+	}
+	p.observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(id)))
 }
 
 // publishLags moves the followers' targets toward the leader's lsn and index, and stores in n.lags those that have not
