@@ -155,7 +155,11 @@ func (c *Command) parseStore(allowed OptionSet, plain bool) error {
 	if err := c.Key.Parse(key, allowed, plain); err != nil {
 		return err
 	}
+	return c.parseFlagsAndExptime(flags, exptime)
+}
 
+// parseFlagsAndExptime parses those two words of a storage command into c.
+func (c *Command) parseFlagsAndExptime(flags, exptime []byte) error {
 	bits, ok := parseUint(flags)
 	if !ok || bits > math.MaxUint32 {
 		return ErrFormat

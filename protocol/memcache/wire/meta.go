@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"math"
+	"slices"
 	"strconv"
 	"time"
 )
@@ -81,7 +82,11 @@ func (m *Meta) Parse(verb Verb, args []byte) error {
 	} else if len(m.Key) == 0 {
 		return ErrUnknown
 	}
+	return m.parseFlags(verb)
+}
 
+// parseFlags parses m.flagWords, and refuses a flag that is repeated or that verb does not take.
+func (m *Meta) parseFlags(verb Verb) error {
 	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
 		flag, value := word[0], word[1:]
 		bit := letter(flag)
@@ -163,27 +168,71 @@ func (m *Meta) parseMode(value []byte, modes string, wrong error) error {
 // the same as `jobs/t=500/open`. An option that is not in allowed is an error. plain means that the server takes the
 // whole key as the queue's name, so that only L can give options. k is valid until the next call.
 func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
-	// The flag I releases the message, so the options of a release are valid with it. With T-1 it buries instead.
+	allowed = m.allowedOptions(allowed)
+	if plain {
+		return m.parsePlainKey(k, allowed)
+	}
+	return m.parseKeyWithOptions(k, allowed)
+}
+
+// allowedOptions adds impliedRelease to allowed if the flag I releases the message. With T-1 it buries instead.
+func (m *Meta) allowedOptions(allowed OptionSet) OptionSet {
 	releases := m.Has('I') && m.Exptime != -1
 	if releases && allowed&OptRelease != 0 {
-		allowed |= impliedRelease
+		return allowed | impliedRelease
 	}
+	return allowed
+}
 
-	// With plain keys, a flag L that names no known option is a hint for a proxy, and is ignored.
+// parseKeyWithOptions is ParseKey where both the key and the flag L can give options.
+func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
+	const plain = false
 	hasOptionList := len(m.options) > 0
-	if hasOptionList && plain {
-		const anyOption = ^optionBits(0)
-		hasOptionList = firstOption(m.options, anyOption) != ""
-	}
-
-	// Usually the key can be parsed in place.
 	isBase64 := m.Has('b')
-	needsCopy := hasOptionList || plain || isBase64
-	if !needsCopy {
+	if !hasOptionList && !isBase64 { // usually the key can be parsed in place
 		return k.Parse(m.Key, allowed, plain)
 	}
 
-	// Otherwise assemble the full key in a buffer that is reused between commands.
+	if err := m.fillKeyBuffer(); err != nil {
+		return err
+	}
+	if hasOptionList {
+		m.keyBuffer = m.appendOptionList(m.keyBuffer)
+	}
+	return k.parseLong(slices.Clip(m.keyBuffer), allowed, plain)
+}
+
+// parsePlainKey is ParseKey where the whole key is the queue's name.
+func (m *Meta) parsePlainKey(k *Key, allowed OptionSet) error {
+	if err := m.fillKeyBuffer(); err != nil {
+		return err
+	}
+	name := m.keyBuffer
+
+	// Refuse a client that relies on options in a plain key, because it would silently use the wrong queue.
+	hasOptionList := m.listsKnownOption()
+	if needsKeyOptions(name, m.options, hasOptionList) {
+		*k = Key{Raw: name, Name: name}
+		return ErrOptionsOff
+	}
+
+	if hasOptionList {
+		m.keyBuffer = m.appendOptionList(name)
+	}
+	nameOnly := !hasOptionList
+	err := k.parseLong(slices.Clip(m.keyBuffer), allowed, nameOnly)
+	k.Name = k.Raw[:len(name)] // plain keys keep the braces of {NAME}
+	return err
+}
+
+// listsKnownOption reports whether the flag L names an option. With plain keys, any other L is a hint for a proxy.
+func (m *Meta) listsKnownOption() bool {
+	const anyOption = ^optionBits(0)
+	return len(m.options) > 0 && firstOption(m.options, anyOption) != ""
+}
+
+// fillKeyBuffer sets m.keyBuffer to the decoded key, and checks its length.
+func (m *Meta) fillKeyBuffer() error {
 	key, err := m.appendDecodedKey(m.keyBuffer[:0])
 	if err != nil {
 		return err
@@ -192,25 +241,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 	if len(key) == 0 || len(key) > maxKey {
 		return ErrFormat
 	}
-
-	// Refuse a client that relies on options in a plain key, because it would silently use the wrong queue.
-	nameLength := len(key)
-	if plain && needsKeyOptions(key, m.options, hasOptionList) {
-		*k = Key{Raw: key, Name: key}
-		return ErrOptionsOff
-	}
-
-	if hasOptionList {
-		key = m.appendOptionList(key)
-		m.keyBuffer = key
-	}
-
-	nameOnly := plain && !hasOptionList
-	err = k.parseLong(key[:len(key):len(key)], allowed, nameOnly)
-	if plain {
-		k.Name = k.Raw[:nameLength] // plain keys keep the braces of {NAME}
-	}
-	return err
+	return nil
 }
 
 // appendDecodedKey appends the key to b. With the flag b, it decodes the key from base64.

@@ -63,6 +63,9 @@ func (k *Key) unknownOptionError(name []byte, valued bool) error {
 // excludes returns an error if the key combines opt with any of others.
 func (k *Key) excludes(opt, others OptionSet) error { return k.conflict(opt, optionBits(others)) }
 
+// atMostOne returns an error if the key has several of the options in set.
+func (k *Key) atMostOne(set OptionSet) error { return k.excludes(set, set) }
+
 // allowsOnly returns an error if the key combines opt with an option that is not in others.
 func (k *Key) allowsOnly(opt, others OptionSet) error { return k.conflict(opt, ^optionBits(others)) }
 
