@@ -34,27 +34,14 @@ func (c *conn) metaGet(m *wire.Meta) {
 // metaTouch handles a meta get that has a time but asks for no value, such as `mg jobs T60`. It sets the lease of a
 // message that is already reserved.
 func (c *conn) metaTouch(m *wire.Meta) {
-	// The message is not loaded, so refuse the flags that ask for its properties or for a peek.
-	if m.HasAny("cfhlsu") {
-		c.rejectCommand(wire.ErrFlag)
-		return
-	}
-	if err := c.parseMetaKey(wire.TouchOptions); err != nil {
-		c.rejectCommand(err)
-		return
-	}
-	lease, ok := c.leaseTime(m.Exptime)
-	if !ok {
-		c.rejectCommand(wire.ErrExptime)
-		return
-	}
-	if err := c.checkPermission(access.Take); err != nil {
+	lease, err := c.parseMetaTouch(m)
+	if err != nil {
 		c.rejectCommand(err)
 		return
 	}
 
 	c.counts[cmdTouch]++
-	err := c.renew(lease)
+	err = c.renew(lease)
 	if errors.Is(err, storage.ErrNotFound) {
 		c.counts[touchMisses]++
 		c.replyMetaMiss(m)
@@ -67,6 +54,22 @@ func (c *conn) metaTouch(m *wire.Meta) {
 
 	c.counts[touchHits]++
 	c.replyMeta("HD", &wire.Item{Lease: lease}) // success, which even a quiet mg reports
+}
+
+// parseMetaTouch parses the key of a touch into c.cmd.Key, checks the flags and the permission, and returns the lease.
+func (c *conn) parseMetaTouch(m *wire.Meta) (time.Duration, error) {
+	// The message is not loaded, so refuse the flags that ask for its properties or for a peek.
+	if m.HasAny("cfhlsu") {
+		return 0, wire.ErrFlag
+	}
+	if err := c.parseMetaKey(wire.TouchOptions); err != nil {
+		return 0, err
+	}
+	lease, ok := c.leaseTime(m.Exptime)
+	if !ok {
+		return 0, wire.ErrExptime
+	}
+	return lease, c.checkPermission(access.Take)
 }
 
 // replyMetaMiss replies EN to a get that found nothing, unless the get is quiet.
@@ -84,28 +87,32 @@ func (c *conn) metaPeek(m *wire.Meta) {
 		return
 	}
 
-	k := &c.cmd.Key
-	endsReservation := k.Options&(wire.OptClose|wire.OptAbort) != 0
-	permission := access.See
-	if endsReservation {
-		permission = access.Take
+	if c.cmd.Key.Options&(wire.OptClose|wire.OptAbort) != 0 {
+		c.metaEndReservation(m)
+		return
 	}
-	if err := c.checkPermission(permission); err != nil {
+	if err := c.checkPermission(access.See); err != nil {
 		c.rejectCommand(err)
 		return
 	}
 
 	c.counts[cmdGet]++
-	if endsReservation {
-		if _, ok := c.endEarlierReservations(&getLine{}, k); ok {
-			c.counts[getMisses]++
-			c.replyMetaMiss(m)
-		}
+	d, found, err := c.session.Peek(c.cmd.Key.Name)
+	c.replyMetaResult(m, d, found, err)
+}
+
+// metaEndReservation applies the option close or abort of c.cmd.Key, and replies with a miss.
+func (c *conn) metaEndReservation(m *wire.Meta) {
+	if err := c.checkPermission(access.Take); err != nil {
+		c.rejectCommand(err)
 		return
 	}
 
-	d, found, err := c.session.Peek(k.Name)
-	c.replyMetaResult(m, d, found, err)
+	c.counts[cmdGet]++
+	if _, ok := c.endEarlierReservations(&getLine{}, &c.cmd.Key); ok {
+		c.counts[getMisses]++
+		c.replyMetaMiss(m)
+	}
 }
 
 // replyMetaResult counts the result of a get, and replies with the error, the message or a miss.
@@ -159,27 +166,36 @@ func (c *conn) metaReserve(m *wire.Meta) {
 // or a miss, or sets up a wait for a message. A quiet get is one part of a pipelined multi-get, whose state is in
 // c.ext.gets.
 func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
-	key := &c.cmd.Key
 	gets := &c.ext.gets
-	quiet := m.Has('q')
 
 	// A repeated get in a pipeline takes no second message if the client could not tell the replies apart.
-	skipRepeats := quiet && metaForm{}.skipsRepeats(c)
+	skipRepeats := m.Has('q') && metaForm{}.skipsRepeats(c)
 	if skipRepeats && gets.servedRequests.has(c.cmd.Args) {
 		c.counts[getMisses]++
 		return
 	}
 
+	found := c.metaFetch(m, lease)
+	if skipRepeats && found {
+		gets.servedRequests.add(bytes.Clone(c.cmd.Args))
+	}
+}
+
+// metaFetch replies with a message or a miss, or sets up a wait. It reports whether it found a message.
+func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
+	key := &c.cmd.Key
+	quiet := m.Has('q')
+
 	// Apply close, abort or open, which ack or release this connection's earlier messages.
-	line := gets.lineFor(quiet)
+	line := c.ext.gets.lineFor(quiet)
 	fetchesNothing, ok := c.endEarlierReservations(line, key)
 	if !ok {
-		return
+		return false
 	}
 	if fetchesNothing {
 		c.counts[getMisses]++
 		c.replyMetaMiss(m)
-		return
+		return false
 	}
 
 	delivery, found, err := c.fetchOne(line, key, lease)
@@ -187,14 +203,12 @@ func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 		mayWait := quiet || c.waitTimeout(key) > 0 // a quiet get may wait later, at the mn that ends its pipeline
 		if mayWait {
 			c.metaWait(m, quiet)
-			return
+			return false
 		}
 	}
 
 	c.replyMetaResult(m, delivery, found, err)
-	if skipRepeats && found {
-		gets.servedRequests.add(bytes.Clone(c.cmd.Args))
-	}
+	return found
 }
 
 // metaLease returns the lease that the flag T requests, or leaseUnspecified without T. ok is false if the expiry is in

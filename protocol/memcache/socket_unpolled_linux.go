@@ -28,23 +28,11 @@ type unpolledConn struct {
 // does that only when it closes a descriptor, so c switches to a duplicate and closes the original. If duplicating
 // fails, nothing changes. The caller owns c, holds c.handoffMu, and has taken c off its dispatcher's list.
 func (c *conn) leavePoller() {
-	switch nc := c.nc.(type) {
-	case *net.TCPConn, *net.UnixConn: // always in the poller
-	case *unpolledConn:
-		alreadyLeft := nc.direct(func(uintptr) {}) // a direct call succeeds only outside the poller
-		if alreadyLeft {
-			return
-		}
-	default: // closing another listener's connection may have further effects
+	if !canLeavePoller(c.nc) {
 		return
 	}
-
-	var dup int
-	var dupErr error
-	err := c.sock.Control(func(fd uintptr) {
-		dup, dupErr = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
-	})
-	if err != nil || dupErr != nil {
+	dup, ok := c.sock.duplicate()
+	if !ok {
 		return
 	}
 
@@ -53,6 +41,28 @@ func (c *conn) leavePoller() {
 	c.nc = u
 	c.in.nc = u
 	c.sock.RawConn = unpolledSocket{u}
+}
+
+// canLeavePoller reports whether nc is in the runtime's poller, and can safely be replaced by a duplicate.
+func canLeavePoller(nc net.Conn) bool {
+	switch nc := nc.(type) {
+	case *net.TCPConn, *net.UnixConn: // always in the poller
+		return true
+	case *unpolledConn:
+		alreadyLeft := nc.direct(func(uintptr) {}) // a direct call succeeds only outside the poller
+		return !alreadyLeft
+	default: // closing another listener's connection may have further effects
+		return false
+	}
+}
+
+// duplicate returns a new descriptor for the socket.
+func (s *socket) duplicate() (dup int, ok bool) {
+	var dupErr error
+	err := s.Control(func(fd uintptr) {
+		dup, dupErr = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
+	})
+	return dup, err == nil && dupErr == nil
 }
 
 // direct calls f with the descriptor, unless the socket is in the poller. f runs with u.mu held, so it must not block

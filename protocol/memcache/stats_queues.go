@@ -54,17 +54,10 @@ func (c *conn) statQueueName(q *storage.QueueStats) { c.stat(q.Name, "") }
 // namedQueueStats handles `stats queues [NAME...]`. It replies with the statistics of the named queues that exist, or
 // of all queues if names is empty. If it returns false, it has replied with an error or the connection is closing.
 func (c *conn) namedQueueStats(names []byte) bool {
-	var queues [][]byte
-	for word, rest := wire.CutWord(names); len(word) > 0; word, rest = wire.CutWord(rest) {
-		if err := c.cmd.Key.Parse(word, noOptions, c.srv.NoKeyOptions); err != nil {
-			c.rejectCommand(err)
-			return false
-		}
-		if err := c.checkPermission(access.Count); err != nil {
-			c.rejectCommand(err)
-			return false
-		}
-		queues = append(queues, c.cmd.Key.Name)
+	queues, err := c.parseStatsQueues(names)
+	if err != nil {
+		c.rejectCommand(err)
+		return false
 	}
 	if len(queues) == 0 {
 		return c.queueStats(memcachedStyle)
@@ -79,6 +72,21 @@ func (c *conn) namedQueueStats(names []byte) bool {
 		}
 	}
 	return true
+}
+
+// parseStatsQueues splits names into queue names, and checks that the user may count each queue's messages.
+func (c *conn) parseStatsQueues(names []byte) ([][]byte, error) {
+	var queues [][]byte
+	for word, rest := wire.CutWord(names); len(word) > 0; word, rest = wire.CutWord(rest) {
+		if err := c.cmd.Key.Parse(word, noOptions, c.srv.NoKeyOptions); err != nil {
+			return nil, err
+		}
+		if err := c.checkPermission(access.Count); err != nil {
+			return nil, err
+		}
+		queues = append(queues, c.cmd.Key.Name)
+	}
+	return queues, nil
 }
 
 // dumpStats handles Kestrel's DUMP_STATS, which prints one block per queue.

@@ -49,18 +49,7 @@ func (r *records) read(p []byte, try bool) (n int, err error) {
 		return 0, r.err
 	}
 
-	r.raw.drained = false
-	for n < len(p) {
-		r.raw.try = try || n > 0 // wait for the first record at most
-		var count int
-		count, err = r.conn.Read(p[n:])
-		n += count
-		if err != nil {
-			break
-		}
-	}
-	r.raw.try = false
-
+	n, err = r.readArrived(p, try)
 	switch {
 	case errors.Is(err, syscall.EAGAIN):
 		err = errAgain
@@ -74,6 +63,22 @@ func (r *records) read(p []byte, try bool) (n int, err error) {
 		return n, nil
 	}
 	return 0, err
+}
+
+// readArrived reads records until p is full or a read fails, as it does with EAGAIN when no more have arrived.
+func (r *records) readArrived(p []byte, try bool) (n int, err error) {
+	r.raw.drained = false
+	for n < len(p) {
+		r.raw.try = try || n > 0 // wait for the first record at most
+		var count int
+		count, err = r.conn.Read(p[n:])
+		n += count
+		if err != nil {
+			break
+		}
+	}
+	r.raw.try = false
+	return n, err
 }
 
 // ciphertext reads the socket beneath a tls.Conn. It obeys the read deadline even if it does not block, so that a
