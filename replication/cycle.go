@@ -27,24 +27,29 @@ func (s *Slave) noteUpstream(hops []string) error {
 		s.id = rand.Text()
 	}
 
-	// Each hop has the form "ID ADDRESS": a slave's random ID, and the address that it follows. If this server is
-	// already listed, cut the list there, which leaves one lap of the cycle.
-	selfIndex := slices.IndexFunc(hops, func(hop string) bool { return strings.HasPrefix(hop, s.id) })
-	inCycle := selfIndex >= 0
-	if inCycle {
-		hops = hops[:selfIndex]
-	}
-	if len(hops) > maxUpstream {
-		hops = hops[:maxUpstream]
-	}
-
+	hops, inCycle := hopsBefore(hops, s.id)
+	hops = hops[:min(len(hops), maxUpstream)]
 	ownHop := s.id + " " + s.address()
 	upstream := append([]string{ownHop}, hops...)
 	s.Serves.upstream.Store(&upstream)
-	if !inCycle {
-		return nil
-	}
 
+	if inCycle {
+		return upstreamCycleError(upstream)
+	}
+	return nil
+}
+
+// hopsBefore cuts hops at the slave with this ID, if it is listed, which leaves one lap of the cycle.
+func hopsBefore(hops []string, id string) (before []string, found bool) {
+	i := slices.IndexFunc(hops, func(hop string) bool { return strings.HasPrefix(hop, id) })
+	if i < 0 {
+		return hops, false
+	}
+	return hops[:i], true
+}
+
+// upstreamCycleError describes one lap of a cycle, whose hops have the form "ID ADDRESS".
+func upstreamCycleError(upstream []string) error {
 	var addresses []string
 	for _, hop := range upstream {
 		_, address, _ := strings.Cut(hop, " ")

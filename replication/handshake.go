@@ -23,12 +23,7 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 	case h.position.LSN == 0: // the slave has no usable data
 		return modeSnapshot, nil, nil
 	case h.history != st.History():
-		return 0, nil, &Refused{
-			Code: CodeHistory,
-			Own:  h.position.LSN,
-			Text: fmt.Sprintf("the slave's data directory has %d records from an unrelated history: it was never a replica of this master; "+
-				"if the master has lost its data, the slave may have the only copy: stop the master and run qserver promote -force on the slave", h.position.LSN),
-		}
+		return 0, nil, refuseUnrelatedHistory(h)
 	}
 
 	// Refuse a slave that has records that this master lacks. Every promotion begins an epoch, so comparing the lists
@@ -40,9 +35,22 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 		commonLSN = min(commonLSN, masterPos.LSN)
 		return 0, nil, m.refuseExtraRecords(st, h, commonLSN, diverged, slaveSums)
 	}
+	return m.streamOrSnapshot(st, h, name, slaveSums)
+}
 
-	// The slave needs a snapshot if its next records are gone, because a repair dropped them or the log was trimmed.
-	// checkReplaceable refuses that if it could destroy records that only the slave has.
+// refuseUnrelatedHistory returns the *Refused for a slave whose data does not stem from this master's history.
+func refuseUnrelatedHistory(h *hello) error {
+	return &Refused{
+		Code: CodeHistory,
+		Own:  h.position.LSN,
+		Text: fmt.Sprintf("the slave's data directory has %d records from an unrelated history: it was never a replica of this master; "+
+			"if the master has lost its data, the slave may have the only copy: stop the master and run qserver promote -force on the slave", h.position.LSN),
+	}
+}
+
+// streamOrSnapshot is negotiate for a slave whose epochs agree with the master's. It streams unless the slave's next
+// records are gone, because a repair dropped them or the log was trimmed.
+func (m *Master) streamOrSnapshot(st *storage.Store, h *hello, name string, slaveSums AskSums) (mode byte, records *replica.Stream, err error) {
 	m.mu.Lock()
 	gap := m.logGapEnd
 	m.mu.Unlock()
@@ -55,7 +63,7 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 	case errors.Is(err, replica.ErrPositionGone):
 		return modeSnapshot, nil, checkReplaceable(st, h, name)
 	case errors.Is(err, replica.ErrDiverged):
-		diverged = true // the epochs agree, but the checksums do not
+		const diverged = true // the epochs agree, but the checksums do not
 		return 0, nil, m.refuseExtraRecords(st, h, h.position.LSN, diverged, slaveSums)
 	case err != nil:
 		return 0, nil, err
