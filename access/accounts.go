@@ -162,19 +162,22 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 		return false
 	}
 
-	// A wrong login keeps the semaphore for twice as long as it took, so that a flood of them cannot use all the CPU.
 	start := time.Now()
 	correct := false
-	defer func() {
-		if correct {
-			<-a.hashSlots
-			return
-		}
-		time.AfterFunc(time.Since(start), func() { <-a.hashSlots })
-	}()
+	defer func() { a.releaseHashSlot(start, correct) }()
 
 	correct = a.Remembers(name, password) || a.checkHash(name, password)
 	return correct
+}
+
+// releaseHashSlot frees the slot that a login took at start. A wrong login keeps it for twice as long as it took, so
+// that a flood of them cannot use all the CPU.
+func (a *Accounts) releaseHashSlot(start time.Time, correct bool) {
+	if correct {
+		<-a.hashSlots
+		return
+	}
+	time.AfterFunc(time.Since(start), func() { <-a.hashSlots })
 }
 
 // checkHash compares password with the user's bcrypt hash, and remembers it if it matches. Every failure takes the same

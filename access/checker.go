@@ -67,8 +67,7 @@ type queue struct {
 // user name queue for one of maxGuesses turns, and a wrong login keeps its turn for an extra second. If Check cannot
 // decide, it returns the error of ctx or ErrTooManyLogins.
 func (c *Checker) Check(ctx context.Context, address, user, password string) (correct bool, err error) {
-	address = clientNetwork(address)
-	from := loginSource{address: address, user: user}
+	from := loginSource{address: clientNetwork(address), user: user}
 
 	// The channel refused is non-nil only if the queue is full. It is closed once wrong logins hold every turn.
 	loginQueue, refused := c.joinQueue(from, maxGuesses)
@@ -90,23 +89,29 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 		return false, err
 	}
 
-	correct, err = c.verify(ctx, address, user, password)
+	return c.useTurn(ctx, from, loginQueue, password)
+}
+
+// useTurn verifies a login that holds a turn of q, and ends the turn: at once if the password is correct, and otherwise
+// after the penalty.
+func (c *Checker) useTurn(ctx context.Context, from loginSource, q *queue, password string) (correct bool, err error) {
+	correct, err = c.verify(ctx, from.address, from.user, password)
 	if correct {
-		loginQueue.endTurn()
+		q.endTurn()
 		return true, nil
 	}
 
 	// A timer ends the turn of a failed login, so a client gains nothing by leaving before the delayed response.
-	c.penalize(loginQueue)
+	c.penalize(q)
 	if err != nil {
-		c.noteAbandoned(from, loginQueue)
+		c.noteAbandoned(from, q)
 		return false, err
 	}
 
 	select {
 	case <-time.After(penalty):
 	case <-ctx.Done():
-		c.noteAbandoned(from, loginQueue)
+		c.noteAbandoned(from, q)
 	}
 	return false, nil
 }

@@ -64,9 +64,7 @@ func ParseFile(path string, text []byte) (*File, error) {
 	return f, nil
 }
 
-// addUser parses a line of the auth file, NAME:HASH or NAME:HASH:PERMISSIONS, and adds its user to f. HASH is that of a
-// token if it starts with {SHA256}, and otherwise that of a password. A ! before it revokes the logins that used other
-// credentials.
+// addUser parses a line of the auth file, NAME:HASH or NAME:HASH:PERMISSIONS, and adds its user to f.
 func (f *File) addUser(line string) (err error) {
 	name, rest, _ := strings.Cut(line, ":")
 	if err := CheckName(name); err != nil {
@@ -75,13 +73,7 @@ func (f *File) addUser(line string) (err error) {
 
 	hash, rights, restricted := strings.Cut(rest, ":")
 	user := &account{User: User{Name: name}}
-	user.hash, user.revokesOldLogins = strings.CutPrefix(hash, closeMark)
-	if sum, ok := strings.CutPrefix(user.hash, tokenMark); ok {
-		err = f.addToken(user, sum)
-	} else {
-		err = f.addPassword(user.hash)
-	}
-	if err != nil {
+	if err := f.addCredential(user, hash); err != nil {
 		return err
 	}
 
@@ -97,6 +89,16 @@ func (f *File) addUser(line string) (err error) {
 	}
 	f.accounts[name] = user
 	return nil
+}
+
+// addCredential parses the HASH field of user's line. It is that of a token if it starts with {SHA256}, and otherwise
+// that of a password. A ! before it revokes the logins that used other credentials.
+func (f *File) addCredential(user *account, field string) error {
+	user.hash, user.revokesOldLogins = strings.CutPrefix(field, closeMark)
+	if sum, isToken := strings.CutPrefix(user.hash, tokenMark); isToken {
+		return f.addToken(user, sum)
+	}
+	return f.addPassword(user.hash)
 }
 
 func (f *File) addToken(a *account, text string) error {

@@ -72,28 +72,36 @@ func Parse(text string) (*Rights, error) {
 
 	r := &Rights{text: strings.Join(parts, " ")}
 	for _, part := range parts {
-		verbList, queueList, ok := strings.Cut(part, "=")
-		if !ok || queueList == "" {
-			return nil, fmt.Errorf("%q is not a permission: write VERBS=QUEUES, such as put,see=mail.*", part)
-		}
-		rights, err := parseVerbs(verbList)
-		if err != nil {
+		if err := r.addGrants(part); err != nil {
 			return nil, err
-		}
-
-		for pattern := range strings.SplitSeq(queueList, ",") {
-			switch pattern {
-			case "":
-				return nil, fmt.Errorf("%q names no queue: write VERBS=QUEUES, such as put,see=mail.*", part)
-			case "*":
-				r.everywhere |= rights
-			default:
-				name, isPrefix := strings.CutSuffix(pattern, "*")
-				r.grants = append(r.grants, grant{rights: rights, name: name, prefix: isPrefix})
-			}
 		}
 	}
 	return r, nil
+}
+
+// addGrants parses one VERBS=QUEUES and adds its permissions to r.
+func (r *Rights) addGrants(part string) error {
+	verbList, queueList, ok := strings.Cut(part, "=")
+	if !ok || queueList == "" {
+		return fmt.Errorf("%q is not a permission: write VERBS=QUEUES, such as put,see=mail.*", part)
+	}
+	rights, err := parseVerbs(verbList)
+	if err != nil {
+		return err
+	}
+
+	for pattern := range strings.SplitSeq(queueList, ",") {
+		switch pattern {
+		case "":
+			return fmt.Errorf("%q names no queue: write VERBS=QUEUES, such as put,see=mail.*", part)
+		case "*":
+			r.everywhere |= rights
+		default:
+			name, isPrefix := strings.CutSuffix(pattern, "*")
+			r.grants = append(r.grants, grant{rights: rights, name: name, prefix: isPrefix})
+		}
+	}
+	return nil
 }
 
 // parseVerbs converts a list such as "put,see" into a set of permissions. It includes the implied ones: manage implies
