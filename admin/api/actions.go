@@ -36,26 +36,33 @@ func (a *actionRequest) read(r *request) error {
 		return badRequest{fmt.Errorf("invalid body: %w", err)}
 	}
 
+	if err := a.checkSelectors(raw); err != nil {
+		return badRequest{err}
+	}
+	if err := a.checkEmptyFields(raw); err != nil {
+		return badRequest{err}
+	}
+	return nil
+}
+
+// checkSelectors refuses an expect, selection, ids or filter that is present in raw but would not limit the action.
+func (a *actionRequest) checkSelectors(raw []byte) error {
 	// The raw fields tell a null or empty value from one that was left out, which the decoded request cannot.
 	var rawFields struct{ IDs, Filter, Selection json.RawMessage }
 	if err := json.Unmarshal(raw, &rawFields); err != nil {
-		return badRequest{fmt.Errorf("invalid body: %w", err)}
+		return fmt.Errorf("invalid body: %w", err)
 	}
 
 	selectsAll := a.IDs == nil && !a.filtered()
 	switch {
 	case a.Expect != nil && *a.Expect < 0:
-		return badRequest{errors.New("expect must not be negative")}
+		return errors.New("expect must not be negative")
 	case rawFields.Selection != nil && a.Selection == "":
-		return badRequest{errors.New("selection is empty; to select all messages, leave it out")}
+		return errors.New("selection is empty; to select all messages, leave it out")
 	case selectsAll && rawFields.IDs != nil:
-		return badRequest{errors.New("ids is null; to select all messages, leave it out")}
+		return errors.New("ids is null; to select all messages, leave it out")
 	case selectsAll && rawFields.Filter != nil:
-		return badRequest{errors.New("filter is empty; to select all messages, leave it out")}
-	}
-
-	if err := a.checkEmptyFields(raw); err != nil {
-		return badRequest{err}
+		return errors.New("filter is empty; to select all messages, leave it out")
 	}
 	return nil
 }
@@ -144,25 +151,44 @@ func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue stri
 		request.Filter.Until = time.UnixMilli(a.Filter.FailedUntil)
 	}
 
+	err = a.restrictToError(ctx, st, queue, &request.Filter)
+	return request, err
+}
+
+// restrictToError limits f to the error group that a names, if any.
+func (a *actionRequest) restrictToError(ctx context.Context, st Store, queue string, f *storage.MessageFilter) error {
 	if a.Filter.Error == nil {
-		return request, nil
+		return nil
 	}
-	if err := addErrorFilter(ctx, st, queue, *a.Filter.Error, &request.Filter); err != nil {
+	if err := addErrorFilter(ctx, st, queue, *a.Filter.Error, f); err != nil {
 		// If no message has this error any more, a client that counted them first is told that the count is now 0.
 		countedFirst := a.Expect != nil || a.Selection != ""
 		if countedFirst && errors.Is(err, errNoSuchErrorGroup) {
-			return request, &storage.ChangedError{Now: 0}
+			return &storage.ChangedError{Now: 0}
 		}
-		return request, err
+		return err
 	}
-	request.Filter.HasGroup = true
-	return request, nil
+	f.HasGroup = true
+	return nil
 }
 
 // validate checks that the action, its options and its filter go together for messages in the given state. onlyRetries
 // means that the request selects only those delayed messages that wait for a retry.
 func (a *actionRequest) validate(state storage.MessageState, onlyRetries bool) error {
-	hasDeadFilter := (a.Filter.Error != nil && !onlyRetries) || a.Filter.FailedUntil != 0
+	if err := a.validateVerb(state); err != nil {
+		return err
+	}
+	if err := a.validateFilter(state, onlyRetries); err != nil {
+		return err
+	}
+	if a.Rate != 0 && (a.Rate < 0.001 || a.Rate > 1e6) {
+		return errors.New("rate must be 0.001 to 1000000 messages a second")
+	}
+	return nil
+}
+
+// validateVerb checks that a.Do is known, and suits the destination and the state.
+func (a *actionRequest) validateVerb(state storage.MessageState) error {
 	_, knownAction := actionKinds[a.Do]
 	switch {
 	case !knownAction:
@@ -179,14 +205,20 @@ func (a *actionRequest) validate(state storage.MessageState, onlyRetries bool) e
 		return errors.New("only retrying and delayed messages can be buried")
 	case a.Do == "redrive" && a.To == "" && state == storage.Ready:
 		return errors.New("these messages are already ready")
+	}
+	return nil
+}
+
+// validateFilter checks that the filter suits the state and the IDs.
+func (a *actionRequest) validateFilter(state storage.MessageState, onlyRetries bool) error {
+	hasDeadFilter := (a.Filter.Error != nil && !onlyRetries) || a.Filter.FailedUntil != 0
+	switch {
 	case hasDeadFilter && state != storage.Dead:
 		return errors.New("error and failed_until_ms apply only to dead messages")
 	case a.IDs != nil && len(a.IDs) == 0: // an empty list must not select all messages
 		return errors.New("ids is empty")
 	case a.IDs != nil && a.filtersContent(): // a group is allowed: it tells the store where to look
 		return errors.New("give ids or a filter, not both")
-	case a.Rate != 0 && (a.Rate < 0.001 || a.Rate > 1e6):
-		return errors.New("rate must be 0.001 to 1000000 messages a second")
 	}
 	return nil
 }
@@ -287,22 +319,27 @@ func startAction(r *request) error {
 		return r.queueNotFound()
 	}
 
-	// A purge removes all live messages at once, and cannot spare any. A selection asks for only those that the client
-	// has counted, so if the queue has changed since that count, fall back to a delete action.
 	if body.Do == "purge" {
-		err := purge(r, &body)
-		if err == nil {
-			return nil
-		}
-		_, queueChanged := errors.AsType[*storage.ChangedError](err)
-		deleteInstead := queueChanged && body.Selection != ""
-		if !deleteInstead {
-			return err
-		}
+		return purgeOrDelete(r, &body)
+	}
+	return startStoreAction(r, &body)
+}
+
+// purgeOrDelete serves a request for a purge, which removes all live messages at once and cannot spare any. A selection
+// asks for only those that the client has counted, so if the queue has changed since, a delete action runs instead.
+func purgeOrDelete(r *request, body *actionRequest) error {
+	err := purge(r, body)
+	_, queueChanged := errors.AsType[*storage.ChangedError](err)
+	if queueChanged && body.Selection != "" {
 		body.Do = "delete"
 		body.State = apitypes.Live
+		return startStoreAction(r, body)
 	}
+	return err
+}
 
+// startStoreAction has the store start any action but a purge, and responds with its progress.
+func startStoreAction(r *request, body *actionRequest) error {
 	request, err := body.toStoreRequest(r.Context(), r.store, r.scope.Name)
 	if err != nil {
 		return err
@@ -328,25 +365,12 @@ func startAction(r *request) error {
 //
 // The client can guard against removing more than it has seen, with the number that it expects or with the selection
 // token of an earlier count. If the queue no longer matches, purge returns a *storage.ChangedError.
-func purge(r *request, body *actionRequest) (err error) {
-	selectsSome := body.State != "" || body.IDs != nil || body.filtered()
-	hasOptions := body.To != "" || body.Rate != 0 || body.GroupLimit != nil
-	hasBothGuards := body.Selection != "" && body.Expect != nil
-	if selectsSome || hasOptions || hasBothGuards {
-		return badRequest{errors.New("purge deletes all live messages in a queue and accepts only reason, and expect or selection; to filter messages, use delete")}
+func purge(r *request, body *actionRequest) error {
+	if err := body.validatePurge(); err != nil {
+		return badRequest{err}
 	}
 
-	const anyCount = -1
-	name := []byte(r.scope.Name)
-	var purged storage.Purged
-	switch {
-	case body.Selection != "":
-		purged, err = withFallbacks(r.store).PurgeSelected(name, body.Selection)
-	case body.Expect != nil:
-		purged, err = r.store.PurgeExpected(name, *body.Expect)
-	default:
-		purged, err = r.store.PurgeExpected(name, anyCount)
-	}
+	purged, err := body.purgeGuarded(r.store, []byte(r.scope.Name))
 	if err != nil {
 		return err
 	}
@@ -365,6 +389,30 @@ func purge(r *request, body *actionRequest) (err error) {
 		States:  map[string]int64{"ready": purged.Ready, "delayed": purged.Delayed, "reserved": purged.Reserved},
 	})
 	return nil
+}
+
+// validatePurge refuses the fields that a purge cannot honor.
+func (a *actionRequest) validatePurge() error {
+	selectsSome := a.State != "" || a.IDs != nil || a.filtered()
+	hasOptions := a.To != "" || a.Rate != 0 || a.GroupLimit != nil
+	hasBothGuards := a.Selection != "" && a.Expect != nil
+	if selectsSome || hasOptions || hasBothGuards {
+		return errors.New("purge deletes all live messages in a queue and accepts only reason, and expect or selection; to filter messages, use delete")
+	}
+	return nil
+}
+
+// purgeGuarded purges a queue if it still matches the request's selection or expected count, if any.
+func (a *actionRequest) purgeGuarded(st Store, queue []byte) (storage.Purged, error) {
+	const anyCount = -1
+	switch {
+	case a.Selection != "":
+		return withFallbacks(st).PurgeSelected(queue, a.Selection)
+	case a.Expect != nil:
+		return st.PurgeExpected(queue, *a.Expect)
+	default:
+		return st.PurgeExpected(queue, anyCount)
+	}
 }
 
 // listActions responds with {"actions": […]}: those of the last hundred actions that the sender may see.

@@ -162,15 +162,9 @@ func (a *Audit) write(line []byte) error {
 	}
 
 	if a.file == nil {
-		f, err := os.OpenFile(a.path, os.O_APPEND|os.O_CREATE|os.O_RDWR, 0o600)
-		if err != nil {
+		if err := a.openFile(); err != nil {
 			return err
 		}
-		info, err := f.Stat()
-		if err != nil {
-			return errors.Join(err, f.Close())
-		}
-		a.file, a.size = f, info.Size()
 		if !a.atLineStart() { // a crash or a failed write has truncated the last line
 			line = append([]byte{'\n'}, line...)
 		}
@@ -179,6 +173,20 @@ func (a *Audit) write(line []byte) error {
 	n, err := a.file.Write(line)
 	a.size += int64(n)
 	return err
+}
+
+// openFile opens or creates the file for appending. The caller must hold a.writing.
+func (a *Audit) openFile() error {
+	f, err := os.OpenFile(a.path, os.O_APPEND|os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return err
+	}
+	info, err := f.Stat()
+	if err != nil {
+		return errors.Join(err, f.Close())
+	}
+	a.file, a.size = f, info.Size()
+	return nil
 }
 
 // atLineStart reports whether the open file is known to be empty or to end with a newline. The caller must hold
@@ -248,6 +256,15 @@ func (r *request) audit(do string, err error) {
 		return
 	}
 
+	r.completeChange(do, err)
+
+	// Anyone can cause an anonymous denial, so those are not replicated to other servers.
+	localOnly := denied && r.change.Who == ""
+	r.h.Audit.add(r.change, localOnly)
+}
+
+// completeChange sets the sender and result of r.change, and its action and queue unless the handler has done so.
+func (r *request) completeChange(do string, err error) {
 	c := &r.change
 	c.Who = r.user.Name
 	c.From = r.RemoteAddr
@@ -262,10 +279,6 @@ func (r *request) audit(do string, err error) {
 	if err != nil {
 		c.Result = err.Error()
 	}
-
-	// Anyone can cause an anonymous denial, so those are not replicated to other servers.
-	localOnly := denied && c.Who == ""
-	r.h.Audit.add(*c, localOnly)
 }
 
 // mayRead reports whether the sender may see an entry. That requires the manage permission for the entry's queue or
@@ -295,12 +308,9 @@ func listChanges(r *request) error {
 	if err != nil {
 		return err
 	}
-	after := int64(0)
-	if v := query.Get("after"); v != "" {
-		after, err = strconv.ParseInt(v, 10, 64)
-		if err != nil || after < 1 {
-			return badRequest{errors.New("after is invalid: use the value from the URL of the next page")}
-		}
+	after, err := parseAuditCursor(query.Get("after"))
+	if err != nil {
+		return err
 	}
 
 	nextURL := ""
@@ -315,6 +325,18 @@ func listChanges(r *request) error {
 
 	writeList(r.w, "audit", rows, func(c **Change) any { return *c }, nextURL)
 	return nil
+}
+
+// parseAuditCursor returns the entry number in the parameter after, or 0 if that is empty.
+func parseAuditCursor(after string) (int64, error) {
+	if after == "" {
+		return 0, nil
+	}
+	number, err := strconv.ParseInt(after, 10, 64)
+	if err != nil || number < 1 {
+		return 0, badRequest{errors.New("after is invalid: use the value from the URL of the next page")}
+	}
+	return number, nil
 }
 
 // auditPage returns up to limit entries that the sender may read and that match ?filter=, newest first. They are older

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -32,35 +33,51 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 		return text, nil
 	}
 
-	// Close the string after its last whole character, so that package json can decode it. The capped capacity makes
-	// append copy instead of overwriting text.
+	openingQuote := start - 1
 	end := start + wholeCharacters(text[start:])
-	quoted := append(text[start-1:end:end], '"')
-	if !utf8.Valid(quoted) {
-		return nil, errNotUTF8
-	}
-	var value string
-	if err := json.Unmarshal(quoted, &value); err != nil {
+	value, err := decodeOpenString(text[openingQuote:end])
+	if err != nil {
 		return nil, err
 	}
 
+	leftover, err := b.addPiece(value, isBase64)
+	if err != nil {
+		return nil, err
+	}
+	return slices.Replace(text, start, end, escapeUnquoted(leftover)...), nil
+}
+
+// decodeOpenString decodes a JSON string that lacks its closing quote.
+func decodeOpenString(open []byte) (value string, err error) {
+	quoted := append(slices.Clip(open), '"') // a copy, so that the text after open stays intact
+	if !utf8.Valid(quoted) {
+		return "", errNotUTF8
+	}
+	err = json.Unmarshal(quoted, &value)
+	return value, err
+}
+
+// addPiece appends value to the body. Base64 decodes in groups of four characters, so some may be left over.
+func (b *bodyPieces) addPiece(value string, isBase64 bool) (leftover string, err error) {
 	var piece []byte
-	undecoded := ""
 	if isBase64 {
-		piece, undecoded, err = cutBase64(value)
+		piece, leftover, err = cutBase64(value)
 		if err != nil {
-			return nil, fmt.Errorf("body_base64: %w", err)
+			return "", fmt.Errorf("body_base64: %w", err)
 		}
 	} else {
 		piece = []byte(value)
 	}
+
 	b.pieces = append(b.pieces, piece)
 	b.size += int64(len(piece))
+	return leftover, nil
+}
 
-	// Base64 decodes in groups of four characters, so some may be left over. Put them back, escaped but without quotes.
-	requoted := marshal(undecoded)
-	escaped := requoted[1 : len(requoted)-1]
-	return slices.Replace(text, start, end, escaped...), nil
+// escapeUnquoted returns s as it appears between the quotes of a JSON string.
+func escapeUnquoted(s string) []byte {
+	quoted := marshal(s)
+	return quoted[1 : len(quoted)-1]
 }
 
 // restore reassembles a large body, whose beginning was moved into b.pieces while it arrived. text is the JSON that
@@ -95,48 +112,58 @@ func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 // is the offset after the opening quote, such as 9 for `{"body":"hel`, or 0 if the body has not begun. A second body is
 // an error.
 func findBody(text []byte) (start int, isBase64 bool, err error) {
-	decoder := json.NewDecoder(bytes.NewReader(text))
-	if open, _ := decoder.Token(); open != json.Delim('{') {
-		return 0, false, nil
-	}
-
-	for {
-		token, _ := decoder.Token()
-		name, ok := token.(string)
-		if !ok {
-			break
-		}
-
-		value := bytes.TrimLeft(text[decoder.InputOffset():], ": \t\r\n")
+	for name, rest := range partialObjectFields(text) {
 		isBase64Field := strings.EqualFold(name, "body_base64")
 		isBodyField := isBase64Field || strings.EqualFold(name, "body")
-		if isBodyField && bytes.HasPrefix(value, []byte{'"'}) {
-			if start != 0 {
-				return 0, false, errTwoBodies
-			}
-			openingQuote := len(text) - len(value)
-			start = openingQuote + 1
-			isBase64 = isBase64Field
+		afterQuote, isString := bytes.CutPrefix(rest, []byte{'"'})
+		if !isBodyField || !isString {
+			continue
 		}
 
-		// Skip the value to reach the next name. With fewer than two quotes left there is none, which saves parsing a
-		// long, unfinished body.
-		if bytes.Count(value, []byte{'"'}) < 2 {
-			break
+		if start != 0 {
+			return 0, false, errTwoBodies
 		}
-		var skipped json.RawMessage
-		if err := decoder.Decode(&skipped); err != nil {
-			break
-		}
+		start, isBase64 = len(text)-len(afterQuote), isBase64Field
 	}
 	return start, isBase64, nil
+}
+
+// partialObjectFields yields each field of a JSON object that may be incomplete: its name, and all the text from its
+// value on.
+func partialObjectFields(text []byte) iter.Seq2[string, []byte] {
+	return func(yield func(name string, rest []byte) bool) {
+		decoder := json.NewDecoder(bytes.NewReader(text))
+		if open, _ := decoder.Token(); open != json.Delim('{') {
+			return
+		}
+
+		for {
+			token, _ := decoder.Token()
+			name, ok := token.(string)
+			if !ok {
+				return
+			}
+			rest := bytes.TrimLeft(text[decoder.InputOffset():], ": \t\r\n")
+			if !yield(name, rest) || !skipFieldValue(decoder, rest) {
+				return
+			}
+		}
+	}
+}
+
+// skipFieldValue moves decoder past the value with which rest begins, and reports whether another field may follow.
+func skipFieldValue(decoder *json.Decoder, rest []byte) bool {
+	// With fewer than two quotes left there is no further name, which saves parsing a long, unfinished body.
+	if bytes.Count(rest, []byte{'"'}) < 2 {
+		return false
+	}
+	var skipped json.RawMessage
+	return decoder.Decode(&skipped) == nil
 }
 
 // wholeCharacters returns how much of s, which starts inside a JSON string, can be decoded alone: up to the closing
 // quote, or else to a point that splits no UTF-8 sequence, escape or surrogate pair.
 func wholeCharacters(s []byte) int {
-	const lowerCaseBit = 0x20
-
 	lastStart := 0 // of a character, which may be incomplete
 	for i := 0; i < len(s); i++ {
 		switch c := s[i]; {
@@ -152,15 +179,20 @@ func wholeCharacters(s []byte) int {
 		case i+len("uXXXX") >= len(s): // an incomplete escape
 			return lastStart
 		default: // \uXXXX
-			firstDigit, secondDigit := s[i+2]|lowerCaseBit, s[i+3]|lowerCaseBit
-			isLowSurrogate := firstDigit == 'd' && secondDigit >= 'c' // DC00 to DFFF
-			if !isLowSurrogate {
+			if !isLowSurrogateEscape(s[i:]) {
 				lastStart = i
 			}
 			i += len("uXXXX")
 		}
 	}
 	return lastStart
+}
+
+// isLowSurrogateEscape reports whether the \uXXXX at the start of s is the second half of a pair, DC00 to DFFF.
+func isLowSurrogateEscape(s []byte) bool {
+	const lowerCaseBit = 0x20
+	digits := s[len(`\u`):]
+	return digits[0]|lowerCaseBit == 'd' && digits[1]|lowerCaseBit >= 'c'
 }
 
 // cutBase64 decodes all but the last group of s, which may be incomplete or padded.

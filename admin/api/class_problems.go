@@ -42,7 +42,7 @@ func (s serverState) showsFailingClasses(q *storage.QueueStats) bool {
 // problems describes a kind of problem that q is known to have. The result has one entry, except that failing job
 // classes get one each, up to maxProblemsPerKind. withDetails adds error texts and class names, which only users who
 // may read messages should see.
-func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, withDetails bool) (list []Problem) {
+func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, withDetails bool) []Problem {
 	problem := queueProblem(q, kind, now)
 	classes := s.failingClasses[q.Name]
 	if !withDetails {
@@ -51,10 +51,14 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 	if withDetails && kind == apitypes.ProblemFailing && len(classes) == 1 {
 		problem.Class = classes[0].Class
 	}
-	if kind != apitypes.ProblemClassFailing {
-		return []Problem{problem}
+	if kind == apitypes.ProblemClassFailing {
+		return problemsPerClass(problem, classes, withDetails)
 	}
+	return []Problem{problem}
+}
 
+// problemsPerClass returns a copy of problem for each failing job class, up to maxProblemsPerKind.
+func problemsPerClass(problem Problem, classes []attempts.Stats, withDetails bool) (list []Problem) {
 	for _, c := range classes[:min(len(classes), maxProblemsPerKind)] {
 		problem.SinceMS = c.FailingSince
 		problem.Failures = c.FailedInARow

@@ -140,20 +140,25 @@ func (r *request) cachedScan(key scanKey, read func(*classScan) error) (classSca
 	}
 
 	var scan classScan
-	err := r.inTurn(r.h.readTurns, func() error {
-		version := r.h.versionOf(key)
-		if cached, ok := r.h.scans.get(key, version); ok { // another request has cached it meanwhile
-			scan = cached
-			return nil
-		}
-
-		scan.version = version
-		if err := read(&scan); err != nil {
-			return err
-		}
-		scan.at = time.Now()
-		r.h.scans.set(key, scan)
-		return nil
+	err := r.inTurn(r.h.readTurns, func() (err error) {
+		scan, err = r.h.refreshScan(key, read)
+		return err
 	})
 	return scan, err
+}
+
+// refreshScan calls read and caches its result, unless another request has done so while this one waited for its turn.
+func (h *Handler) refreshScan(key scanKey, read func(*classScan) error) (classScan, error) {
+	version := h.versionOf(key)
+	if cached, ok := h.scans.get(key, version); ok {
+		return cached, nil
+	}
+
+	scan := classScan{version: version}
+	if err := read(&scan); err != nil {
+		return scan, err
+	}
+	scan.at = time.Now()
+	h.scans.set(key, scan)
+	return scan, nil
 }

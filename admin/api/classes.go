@@ -91,44 +91,50 @@ func listClasses(r *request) error {
 		return err
 	}
 
-	// Collect the rows of all queues that the user may see, or of the one in the path.
 	classes := st.Classes()
-	allQueues := r.URL.Path == Prefix+"/classes"
 	var list apitypes.ClassList
 	err = r.inTurn(r.h.scanTurns, func() error {
 		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
-		hasAnyClass := false // even one that ?class= excludes
-		for _, c := range classes.List() {
-			if !r.inListScope(c.Queue, allQueues) {
-				continue
-			}
-			hasAnyClass = true
-			if jobFilter.Class == "" || c.Class == jobFilter.Class {
-				page.add(c)
-			}
-		}
-
-		// The counts outlive an idle queue, so a missing queue is an error only if it has no rows either.
-		if allQueues || hasAnyClass {
-			return nil
-		}
-		return r.checkQueueExists()
+		return r.addClassRows(page, classes.List(), jobFilter.Class)
 	})
 	if err != nil {
 		return err
 	}
 
-	// Only a request for one class gets its time series.
-	toJSON := func(row *apitypes.Class) any {
-		c := *row
-		if jobFilter.Class != "" {
-			c.Series = classes.Series(c.Queue, c.Class)
-		}
-		c.Queue, c.QueueEscaped = validUTF8(c.Queue), escapeName(c.Queue)
-		return c
-	}
+	withSeries := jobFilter.Class != ""
+	toJSON := func(c *apitypes.Class) any { return classRowToJSON(*c, classes, withSeries) }
 	page.write("classes", toJSON, list)
 	return nil
+}
+
+// addClassRows adds to page the rows that are in the request's scope and, unless onlyClass is empty, of that job class.
+func (r *request) addClassRows(page *pager[apitypes.Class], rows []apitypes.Class, onlyClass string) error {
+	allQueues := r.URL.Path == Prefix+"/classes"
+	hasAnyClass := false // even one that ?class= excludes
+	for _, c := range rows {
+		if !r.inListScope(c.Queue, allQueues) {
+			continue
+		}
+		hasAnyClass = true
+		if onlyClass == "" || c.Class == onlyClass {
+			page.add(c)
+		}
+	}
+
+	// The counts outlive an idle queue, so a missing queue is an error only if it has no rows either.
+	if allQueues || hasAnyClass {
+		return nil
+	}
+	return r.checkQueueExists()
+}
+
+// classRowToJSON returns the JSON form of c, optionally with its time series.
+func classRowToJSON(c apitypes.Class, classes *attempts.Classes, withSeries bool) apitypes.Class {
+	if withSeries {
+		c.Series = classes.Series(c.Queue, c.Class)
+	}
+	c.Queue, c.QueueEscaped = validUTF8(c.Queue), escapeName(c.Queue)
+	return c
 }
 
 // inListScope reports whether a list covers queue. It covers either all queues that the sender may see, or the one in

@@ -144,23 +144,28 @@ func (r *request) countWithoutPreview(state storage.MessageState, f storage.Mess
 	switch {
 	case o.Select && byClass:
 		count.Count, count.Selection, count.Breakdown, err = st.SelectClasses(r.Context(), name, state, f)
-		return count, err
 	case o.Select:
 		count.Count, count.Selection, err = withFallbacks(r.store).SelectMessages(r.Context(), name, state, f)
+	case byClass:
+		count, err = r.countByClass(st, name, state, f)
+	default:
+		count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
+	}
+	return count, err
+}
+
+// countByClass counts messages with a breakdown by job class. It creates no selection, because an unused one would
+// evict another.
+func (r *request) countByClass(st classStore, name []byte, state storage.MessageState, f storage.MessageFilter) (apitypes.Count, error) {
+	backlog, err := st.CountClasses(r.Context(), name, state, f, scanLimit)
+	count := apitypes.Count{Count: backlog.Scanned, Breakdown: backlog.Breakdown}
+	if err != nil {
 		return count, err
-	case byClass: // creates no selection, because an unused one would evict another
-		backlog, err := st.CountClasses(r.Context(), name, state, f, scanLimit)
-		count.Count, count.Breakdown = backlog.Scanned, backlog.Breakdown
-		if err != nil {
-			return count, err
-		}
-		if !backlog.ClassesPartial { // the scan has seen every message
-			return count, nil
-		}
 	}
 
-	// Either only the number is needed, or the scan by class has stopped before the end.
-	count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
+	if backlog.ClassesPartial { // the scan has stopped before the end
+		count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
+	}
 	return count, err
 }
 

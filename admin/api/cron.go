@@ -67,15 +67,8 @@ func (j *scheduleJSON) toSchedule(name string) (storage.Schedule, error) {
 	if err != nil {
 		return storage.Schedule{}, err
 	}
-	switch {
-	case j.Name != "" && j.Name != name:
-		return storage.Schedule{}, errors.New("the name in the body does not match the name in the URL")
-	case j.Body != "" && len(j.Base64) > 0:
-		return storage.Schedule{}, errors.New("give body or body_base64, not both")
-	case j.TTLMS < 0 || j.TTLMS > hundredYears.Milliseconds():
-		return storage.Schedule{}, errors.New("ttl_ms must be 0 to 100 years")
-	case j.Missed != "" && j.Missed != "once" && j.Missed != "skip":
-		return storage.Schedule{}, errors.New("missed must be once or skip")
+	if err := j.validate(name); err != nil {
+		return storage.Schedule{}, err
 	}
 
 	job := storage.Schedule{
@@ -100,6 +93,21 @@ func (j *scheduleJSON) toSchedule(name string) (storage.Schedule, error) {
 		return job, nil // the store reports an invalid line
 	}
 	return job, spec.CheckZone()
+}
+
+// validate checks that the fields of j are in range, and agree with each other and with the name from the URL.
+func (j *scheduleJSON) validate(name string) error {
+	switch {
+	case j.Name != "" && j.Name != name:
+		return errors.New("the name in the body does not match the name in the URL")
+	case j.Body != "" && len(j.Base64) > 0:
+		return errors.New("give body or body_base64, not both")
+	case j.TTLMS < 0 || j.TTLMS > hundredYears.Milliseconds():
+		return errors.New("ttl_ms must be 0 to 100 years")
+	case j.Missed != "" && j.Missed != "once" && j.Missed != "skip":
+		return errors.New("missed must be once or skip")
+	}
+	return nil
 }
 
 // authorizedSchedule returns the recurring job named in the path, or an error if the sender lacks the permission for
