@@ -57,24 +57,27 @@ func (s *Server) backupHandler(action string) http.Handler {
 			return
 		}
 
-		// If the store is corrupt, its snapshot may have only the messages that could be salvaged. The wrapper notes
-		// that.
-		source := &salvageWatcher{snapshotter: st}
-		sent, err := s.sendAuditedBackup(w, r, source, backend.audit, action)
-		if err != nil && sent == 0 {
-			writeError(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
-			return
-		}
-		if err != nil {
-			abortResponse(w) // the status has been sent, so only a broken connection can show the failure
-			return
-		}
-
-		// A backup that lacks messages does not count as the last backup.
-		if !clientConfirms && !source.salvaged {
+		complete := s.respondWithBackup(w, r, st, backend.audit, action)
+		if complete && !clientConfirms {
 			s.recordBackup()
 		}
 	})
+}
+
+// respondWithBackup sends a backup or an error, and reports whether the client got all messages. If the store is
+// corrupt, even a successful backup may have only those that could be salvaged.
+func (s *Server) respondWithBackup(w http.ResponseWriter, r *http.Request, st snapshotter, audit *api.Audit, action string) (complete bool) {
+	source := &salvageWatcher{snapshotter: st}
+	sent, err := s.sendAuditedBackup(w, r, source, audit, action)
+	if err != nil && sent == 0 {
+		writeError(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
+		return false
+	}
+	if err != nil {
+		abortResponse(w) // the status has been sent, so only a broken connection can show the failure
+		return false
+	}
+	return !source.salvaged
 }
 
 // sendAuditedBackup calls sendBackup, and adds the result to the audit log under the name action.
@@ -131,8 +134,25 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	// Fill the spool in the background. A failed backup ends with a frame that tells the client why. That frame
-	// bypasses the spool, which may itself be what has failed.
+	failureFrame := s.startSpooling(ctx, buffer, st)
+
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from writing messages to its own disk
+	out := flushingWriter{streamingWriter{w}}
+	sent, err = io.CopyBuffer(out, buffer, make([]byte, 256<<10))
+
+	// Stop the spooling in case the copy ended early, and wait for it.
+	cancel()
+	if frame := <-failureFrame; frame != nil {
+		_, _ = out.Write(frame) // the client may be gone
+	}
+	return sent, err
+}
+
+// startSpooling writes a backup to buffer in the background, and closes the returned channel when done. If the backup
+// fails after its header, the channel first delivers a frame that tells the client why. That frame bypasses the spool,
+// which may itself be what has failed.
+func (s *Server) startSpooling(ctx context.Context, buffer *spool, st snapshotter) <-chan []byte {
 	failureFrame := make(chan []byte, 1)
 	go func() {
 		file, err := s.writeBackup(ctx, buffer, st)
@@ -142,18 +162,7 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 		}
 		close(failureFrame)
 	}()
-
-	w.Header().Set("Content-Type", "application/octet-stream")
-	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from writing messages to its own disk
-	out := flushingWriter{streamingWriter{w}}
-	sent, err = io.CopyBuffer(out, buffer, make([]byte, 256<<10))
-
-	// Stop the goroutine in case the copy ended early, and wait for it.
-	cancel()
-	if frame := <-failureFrame; frame != nil {
-		_, _ = out.Write(frame) // the client may be gone
-	}
-	return sent, err
+	return failureFrame
 }
 
 // writeBackup takes a snapshot of st, verifies it and writes it to w in the backup format. The snapshot has to wait for
@@ -162,55 +171,82 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 // It returns the file's writer even with an error, so that the caller can encode that error for the client. file is nil
 // only if the header was not written.
 func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (file *backupfile.Writer, err error) {
-	header := backupfile.Header{Created: time.Now().UTC().Truncate(time.Second), Version: s.Version}
-	var master Master
-	var isSlave bool
-	if s.Master != nil {
-		master, isSlave = s.Master()
-	}
+	stream := s.newBackupStream(w)
 
-	// The header is written once: for the first progress frame, or else when the snapshot exists.
-	ensureHeader := func(lsn uint64) (err error) {
-		if file != nil {
-			return nil
-		}
-		header.LSN = lsn
-		if isSlave {
-			header.Slave = slaveLag(master, lsn)
-		}
-		file, err = backupfile.NewWriter(w, header)
-		return err
-	}
-
-	// Until the snapshot exists, report how many records the checkpoint has yet to write. The reporting goroutine owns
-	// file and header until stopReports returns, so they need no lock.
+	// The reporting goroutine owns stream until stopReports returns, so it needs no lock.
 	startLSN := st.Stats().LSN
 	stopReports := reportCheckpoint(st, func(stats storage.Stats) error {
-		if err := ensureHeader(startLSN); err != nil {
-			return err
-		}
-		recordsLeft := stats.LSN - min(stats.TreeLSN, stats.LSN)
-		return file.Checkpointing(recordsLeft)
+		return stream.writeCheckpointProgress(startLSN, stats)
 	})
 
 	err = st.Snapshot(ctx, func(snapshot *storage.Snapshot) error {
 		if err := stopReports(); err != nil {
 			return err
 		}
-		if err := ensureHeader(snapshot.LSN); err != nil {
-			return err
-		}
-		if err := verifyWithProgress(snapshot, file); err != nil {
-			return err
-		}
-		return writeTree(file, snapshot, header.LSN)
+		return stream.writeSnapshot(snapshot)
 	})
 	_ = stopReports() // already stopped, unless the snapshot failed
 
 	if errors.Is(err, storage.ErrDamaged) {
 		err = fmt.Errorf("%w; stop the server and run qserver check", err)
 	}
-	return file, err
+	return stream.file, err
+}
+
+// backupStream writes a backup whose header is delayed until the first progress frame, or else the snapshot.
+type backupStream struct {
+	out    io.Writer
+	header backupfile.Header
+	file   *backupfile.Writer // nil until the header is written
+
+	master  Master // as of the start of the backup
+	isSlave bool
+}
+
+// newBackupStream prepares a backup of this server, and writes nothing yet.
+func (s *Server) newBackupStream(out io.Writer) *backupStream {
+	b := &backupStream{
+		out:    out,
+		header: backupfile.Header{Created: time.Now().UTC().Truncate(time.Second), Version: s.Version},
+	}
+	if s.Master != nil {
+		b.master, b.isSlave = s.Master()
+	}
+	return b
+}
+
+// writeCheckpointProgress reports how many records the checkpoint has yet to write.
+func (b *backupStream) writeCheckpointProgress(startLSN uint64, stats storage.Stats) error {
+	if err := b.ensureHeader(startLSN); err != nil {
+		return err
+	}
+	recordsLeft := stats.LSN - min(stats.TreeLSN, stats.LSN)
+	return b.file.Checkpointing(recordsLeft)
+}
+
+// writeSnapshot verifies and writes the snapshot, which finishes the backup.
+func (b *backupStream) writeSnapshot(snapshot *storage.Snapshot) error {
+	if err := b.ensureHeader(snapshot.LSN); err != nil {
+		return err
+	}
+	if err := verifyWithProgress(snapshot, b.file); err != nil {
+		return err
+	}
+	return writeTree(b.file, snapshot, b.header.LSN)
+}
+
+// ensureHeader writes the header with this LSN, unless one has been written.
+func (b *backupStream) ensureHeader(lsn uint64) (err error) {
+	if b.file != nil {
+		return nil
+	}
+
+	b.header.LSN = lsn
+	if b.isSlave {
+		b.header.Slave = slaveLag(b.master, lsn)
+	}
+	b.file, err = backupfile.NewWriter(b.out, b.header)
+	return err
 }
 
 // verifyWithProgress verifies a snapshot, and writes a progress frame to file at most once a second.
@@ -252,39 +288,42 @@ func reportCheckpoint(st snapshotter, report func(storage.Stats) error) (stop fu
 	stopped := make(chan struct{})
 	result := make(chan error, 1)
 	go func() {
-		defer close(result)
-		tick := time.NewTicker(time.Second)
-		defer tick.Stop()
-
-		var checkpoints int64
-		lastProgress := time.Now()
-		for {
-			select {
-			case <-stopped:
-				return
-			case <-tick.C:
-			}
-
-			// Stay silent while the checkpoint is stalled, so that the client gives up.
-			stats := st.Stats()
-			if stats.Checkpoints != checkpoints {
-				checkpoints, lastProgress = stats.Checkpoints, time.Now()
-			}
-			if time.Since(lastProgress) > checkpointStall {
-				continue
-			}
-
-			if err := report(stats); err != nil {
-				result <- err
-				return
-			}
-		}
+		result <- pollCheckpoint(st, report, stopped)
 	}()
 
 	return sync.OnceValue(func() error {
 		close(stopped)
 		return <-result
 	})
+}
+
+// pollCheckpoint calls report every second, until it fails or stopped is closed.
+func pollCheckpoint(st snapshotter, report func(storage.Stats) error, stopped <-chan struct{}) error {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+
+	var checkpoints int64
+	lastProgress := time.Now()
+	for {
+		select {
+		case <-stopped:
+			return nil
+		case <-tick.C:
+		}
+
+		// Stay silent while the checkpoint is stalled, so that the client gives up.
+		stats := st.Stats()
+		if stats.Checkpoints != checkpoints {
+			checkpoints, lastProgress = stats.Checkpoints, time.Now()
+		}
+		if time.Since(lastProgress) > checkpointStall {
+			continue
+		}
+
+		if err := report(stats); err != nil {
+			return err
+		}
+	}
 }
 
 // slaveLag describes how far a snapshot at lsn is behind the master. m was read before the snapshot was taken, so the

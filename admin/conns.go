@@ -51,7 +51,13 @@ func (t *connTable) recordState(c net.Conn, state http.ConnState) (oldest net.Co
 		return nil
 	}
 
-	// Evict the connection whose state has been unchanged for longest.
+	oldest = t.oldestExceptLocked(c)
+	delete(t.open, oldest)
+	return oldest
+}
+
+// oldestExceptLocked returns the connection other than c whose state has been unchanged for longest.
+func (t *connTable) oldestExceptLocked(c net.Conn) (oldest net.Conn) {
 	for other, changedAt := range t.open {
 		if other == c {
 			continue
@@ -60,7 +66,6 @@ func (t *connTable) recordState(c net.Conn, state http.ConnState) (oldest net.Co
 			oldest = other
 		}
 	}
-	delete(t.open, oldest)
 	return oldest
 }
 

@@ -150,9 +150,15 @@ func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 		}
 	}
 
-	switch err := st.Writable(); {
-	case err == nil, tolerated(err):
-		return ""
+	if err := st.Writable(); err != nil && !tolerated(err) {
+		return s.unwritableReason(err)
+	}
+	return ""
+}
+
+// unwritableReason converts an error of Store.Writable into the reason why the server is not ready, or "" if it is.
+func (s *Server) unwritableReason(err error) string {
+	switch {
 	case errors.Is(err, storage.ErrReadOnly) && s.Cluster != nil:
 		// A follower's own store is read-only, but it can forward writes to a leader.
 		if s.Cluster.HasLeader() {

@@ -30,21 +30,26 @@ func (s *Server) shareJournals(ctx context.Context, a *attached) {
 	sharedLogouts := &logouts{Journal: a.journals.Logouts, store: st}
 	s.sessions.logouts.Store(sharedLogouts)
 
-	// Every second, send this server's pending entries, and pick up the others' logouts and audit entries.
 	a.sharing.Go(func() {
 		defer s.sessions.logouts.CompareAndSwap(sharedLogouts, nil)
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(time.Second):
-			}
-
-			s.sessions.exchangeLogouts()
-			a.journals.Publish(ctx, s.leaderProxy)
-			a.audit.Sync()
-		}
+		s.exchangeJournals(ctx, a)
 	})
+}
+
+// exchangeJournals sends this server's pending entries and picks up the others' logouts and audit entries, every second
+// until ctx ends.
+func (s *Server) exchangeJournals(ctx context.Context, a *attached) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(time.Second):
+		}
+
+		s.sessions.exchangeLogouts()
+		a.journals.Publish(ctx, s.leaderProxy)
+		a.audit.Sync()
+	}
 }
 
 // leaderProxy returns a proxy to the cluster's leader, or nil if this server leads or belongs to no cluster.

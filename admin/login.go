@@ -30,12 +30,7 @@ func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.F
 	if s.Accounts != nil {
 		switch scheme {
 		case "bearer":
-			user, ok := s.Accounts.Token(strings.TrimSpace(token))
-			if !ok {
-				s.writeUnauthorized(w, r, "no user has this token")
-				return sender{}, false
-			}
-			return sender{User: user}, true
+			return s.authenticateToken(w, r, token)
 		case "basic":
 			return s.authenticatePassword(w, r)
 		case "":
@@ -51,8 +46,12 @@ func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.F
 	if !s.mustLogin(r, route) {
 		return sender{}, true // anonymous
 	}
+	return s.demandLogin(w, r)
+}
 
-	// Ask for the server's secret, except in a browser where the challenge would block the page on a password prompt.
+// demandLogin asks an unidentified sender for the server's secret, except in a browser where that challenge would block
+// the page on a password prompt. If ok is false, it has already written the error response.
+func (s *Server) demandLogin(w http.ResponseWriter, r *http.Request) (from sender, ok bool) {
 	switch {
 	case s.Accounts != nil && fromBrowser(r):
 		s.writeUnauthorized(w, r, "log in as a user of this server")
@@ -62,6 +61,16 @@ func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.F
 		return sender{}, false
 	}
 	return s.authenticateSecret(w, r)
+}
+
+// authenticateToken authenticates a request with a bearer token. If ok is false, it has already responded with 401.
+func (s *Server) authenticateToken(w http.ResponseWriter, r *http.Request, token string) (from sender, ok bool) {
+	user, ok := s.Accounts.Token(strings.TrimSpace(token))
+	if !ok {
+		s.writeUnauthorized(w, r, "no user has this token")
+		return sender{}, false
+	}
+	return sender{User: user}, true
 }
 
 // authenticatePassword authenticates a request with HTTP Basic credentials. The response to a wrong password is

@@ -36,23 +36,39 @@ func peekFields(r *http.Request) url.Values {
 		return nil
 	}
 
-	body, err := io.ReadAll(io.LimitReader(r.Body, maxPeek))
+	body, err := peekBody(r)
 	if err != nil {
 		return nil
 	}
 
-	// Put back what was read.
+	if fields, err := parseJSONFields(body); err == nil {
+		return fields
+	}
+	if bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) { // truncated JSON, or NDJSON
+		return nil
+	}
+	return parseForm(string(body))
+}
+
+// peekBody returns up to maxPeek bytes of the body, and puts them back for the next reader.
+func peekBody(r *http.Request) ([]byte, error) {
+	body, err := io.ReadAll(io.LimitReader(r.Body, maxPeek))
+	if err != nil {
+		return nil, err
+	}
+
 	r.Body = struct {
 		io.Reader
 		io.Closer
 	}{io.MultiReader(bytes.NewReader(body), r.Body), r.Body}
+	return body, nil
+}
 
+// parseJSONFields returns the fields of a JSON object as text.
+func parseJSONFields(body []byte) (url.Values, error) {
 	var object map[string]json.RawMessage
 	if err := json.Unmarshal(body, &object); err != nil {
-		if bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) { // truncated JSON, or NDJSON
-			return nil
-		}
-		return parseForm(string(body))
+		return nil, err
 	}
 
 	fields := url.Values{}
@@ -63,7 +79,7 @@ func peekFields(r *http.Request) url.Values {
 		}
 		fields.Set(name, text)
 	}
-	return fields
+	return fields, nil
 }
 
 // parseForm is url.ParseQuery, except that it keeps malformed values.

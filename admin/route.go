@@ -52,24 +52,11 @@ func escapeRest(raw string) string {
 // countOnly holds the permissions of an anonymous sender when reading messages requires authentication.
 var countOnly, _ = access.Parse("count=*")
 
-// serve handles an authenticated request. It forwards the request to the leader if the route requires that. Otherwise
-// it checks the permission and calls the handler, with auditing where the route requires it.
+// serve handles an authenticated request. It forwards the request to the leader if the route requires that.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, caller sender) {
-	// Errors and job classes reveal what messages contain. If reading messages would need a login, limit an anonymous
-	// sender to the counts.
-	anonymous := caller.Name == "" && !caller.secret
-	if anonymous && route.Has(routes.MayShowErrors) && s.mustLogin(r, routes.ShowsMessages) {
-		caller.Rights = countOnly
-	}
-
-	ctx := access.WithUser(r.Context(), caller.User)
-	if caller.session != nil {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithCancel(ctx)
-		defer cancel()
-		stopWatching := context.AfterFunc(caller.session, cancel) // a logout ends the session's event streams
-		defer stopWatching()
-	}
+	caller.Rights = s.effectiveRights(r, route, caller)
+	ctx, release := caller.requestContext(r.Context())
+	defer release()
 	r = r.WithContext(ctx)
 
 	h := s.handlerOf(route)
@@ -88,6 +75,37 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, c
 		}
 	}
 
+	s.serveLocally(w, r, h, route, caller)
+}
+
+// effectiveRights returns the caller's permissions for this request. Errors and job classes reveal what messages
+// contain, so an anonymous sender is limited to the counts if reading messages would need a login.
+func (s *Server) effectiveRights(r *http.Request, route endpoint, caller sender) *access.Rights {
+	anonymous := caller.Name == "" && !caller.secret
+	if anonymous && route.Has(routes.MayShowErrors) && s.mustLogin(r, routes.ShowsMessages) {
+		return countOnly
+	}
+	return caller.Rights
+}
+
+// requestContext returns a context that carries the sender's user and ends with its session, so that a logout ends its
+// event streams. Call release when the request is done.
+func (from sender) requestContext(parent context.Context) (ctx context.Context, release func()) {
+	ctx = access.WithUser(parent, from.User)
+	if from.session == nil {
+		return ctx, func() {}
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	stopWatching := context.AfterFunc(from.session, cancel)
+	return ctx, func() {
+		stopWatching()
+		cancel()
+	}
+}
+
+// serveLocally checks the permission and calls h, with auditing where the route requires it.
+func (s *Server) serveLocally(w http.ResponseWriter, r *http.Request, h http.Handler, route endpoint, caller sender) {
 	// The API checks permissions and audits by itself, per queue.
 	if route.Handler == routes.API {
 		h.ServeHTTP(w, r)

@@ -175,17 +175,10 @@ func (s *Sessions) authenticate(accounts Accounts, r *http.Request) (caller send
 	defer s.mu.Unlock()
 	for _, value := range cookieValues {
 		sess, isOpen := s.open[hashCookie(value)]
-		if !isOpen {
-			if !sharesSessions {
-				continue
-			}
-			signed, valid := s.verifyCookie(accounts, value)
-			if !valid || s.isOverLocked(signed) {
-				continue
-			}
-			sess = s.openLocked(signed)
+		if !isOpen && sharesSessions {
+			sess, isOpen = s.adoptLocked(accounts, value)
 		}
-		if s.isOverLocked(sess) {
+		if !isOpen || s.isOverLocked(sess) {
 			continue
 		}
 
@@ -195,6 +188,15 @@ func (s *Sessions) authenticate(accounts Accounts, r *http.Request) (caller send
 		}
 	}
 	return sender{}, false
+}
+
+// adoptLocked opens the session of a signed cookie on this node, unless the cookie is invalid or the session is over.
+func (s *Sessions) adoptLocked(accounts Accounts, value string) (session, bool) {
+	signed, valid := s.verifyCookie(accounts, value)
+	if !valid || s.isOverLocked(signed) {
+		return session{}, false
+	}
+	return s.openLocked(signed), true
 }
 
 // RenewUsers revokes the browser sessions that the auth file no longer allows, such as those of removed users. Call it

@@ -58,38 +58,22 @@ func newSpool(data string) (*spool, error) {
 // Write appends all of p to the spool's file, or nothing, and wakes the reader. It never waits for a slow reader, but
 // returns errSpoolFull if the unread data threatens to fill the disk.
 func (s *spool) Write(p []byte) (int, error) {
-	// Once the reader has caught up with a long file, start again at its beginning.
-	s.mu.Lock()
-	rewind := s.read == s.written && s.written >= spoolRewind
-	if rewind {
-		s.read, s.written = 0, 0
-	}
-	offset := s.written
-	s.mu.Unlock()
-
-	if rewind {
+	offset, rewound := s.rewindIfDrained()
+	if rewound {
 		if err := s.file.Truncate(0); err != nil {
 			return 0, err
 		}
 	}
 
-	// A file this large means that the reader lags. It must not take the disk space that the store needs.
 	end := offset + int64(len(p))
-	if end > 2*spoolRewind {
-		free, total, err := s.space(s.dir)
-		lowOnSpace := err == nil && free < min(spoolReserve, total/10)
-		if lowOnSpace {
-			return 0, errSpoolFull
-		}
+	if s.threatensDisk(end) {
+		return 0, errSpoolFull
 	}
 
 	if _, err := s.file.WriteAt(p, offset); err != nil {
 		return 0, err
 	}
-
-	// Sync a large spool whenever it passes a multiple of SyncEvery. More unsynced data would delay the log's fsyncs.
-	passesMultiple := end/storage.SyncEvery != offset/storage.SyncEvery
-	if end > spoolUnsynced && passesMultiple {
+	if spoolSyncDue(offset, end) {
 		if err := s.file.Sync(); err != nil {
 			return 0, err
 		}
@@ -100,6 +84,34 @@ func (s *spool) Write(p []byte) (int, error) {
 	s.written = end
 	s.changed.Signal()
 	return len(p), nil
+}
+
+// rewindIfDrained starts again at the beginning of a long file once the reader has caught up, and returns the offset of
+// the next write.
+func (s *spool) rewindIfDrained() (offset int64, rewound bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.read == s.written && s.written >= spoolRewind {
+		s.read, s.written = 0, 0
+		return 0, true
+	}
+	return s.written, false
+}
+
+// threatensDisk reports whether a file of this size would take disk space that the store needs.
+func (s *spool) threatensDisk(size int64) bool {
+	if size <= 2*spoolRewind { // the reader keeps up
+		return false
+	}
+	free, total, err := s.space(s.dir)
+	return err == nil && free < min(spoolReserve, total/10)
+}
+
+// spoolSyncDue reports whether a write from offset to end takes a large spool past a multiple of SyncEvery. More
+// unsynced data would delay the log's fsyncs.
+func spoolSyncDue(offset, end int64) bool {
+	passesMultiple := end/storage.SyncEvery != offset/storage.SyncEvery
+	return end > spoolUnsynced && passesMultiple
 }
 
 // finish makes Read return err, or io.EOF for nil, after the remaining bytes.
