@@ -4,12 +4,16 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 )
 
 // ErrDuration is returned for text that does not resemble a duration.
 var ErrDuration = errors.New("expected a duration such as 250ms, 5s or 1m30s")
+
+// errBareNumber refuses a duration that is only a number.
+var errBareNumber = errors.New("the unit is missing")
 
 // maxParts is the most numbers in one duration: one for each unit.
 const maxParts = 8
@@ -47,44 +51,55 @@ func ParseDuration(text string) (time.Duration, error) {
 		return d, nil
 	}
 
-	// Add up the parts, such as "1 h" and "30 min". There must be at least one.
-	rest, negative := cutSign(text)
-	var totalNanos int64
-	var hasCapitalM, hasClockUnit bool
-	for part := 0; ; part++ {
-		var number, unitName string
-		number, unitName, rest = cutQuantity(rest)
+	parts, negative := cutSign(text)
+	total, units, err := sumDurationParts(parts)
+	switch {
+	case err == errBareNumber:
+		return 0, fmt.Errorf("%v: %ss or %sms", err, text, text)
+	case err != nil:
+		return 0, err
+	case mayMeanMonths(units):
+		return 0, errors.New("the unit M is ambiguous: write m for minutes, or 30d for a month")
+	case negative:
+		return -total, nil
+	}
+	return total, nil
+}
+
+// sumDurationParts adds up one or more parts, such as "1 h" and "30 min", and also returns their units as written.
+func sumDurationParts(text string) (total time.Duration, units []string, err error) {
+	for {
+		number, unitName, rest := cutQuantity(text)
 		unit := durationUnit(unitName)
 		nanos, err := scale(number, int64(unit), ErrDuration)
-		if err != nil {
-			return 0, err
-		}
-
-		isBareNumber := part == 0 && unitName == "" && rest == ""
 		switch {
-		case isBareNumber:
-			return 0, fmt.Errorf("the unit is missing: %ss or %sms", text, text)
-		case unit == 0 || part == maxParts:
-			return 0, ErrDuration
-		case nanos > math.MaxInt64-totalNanos:
-			return 0, errTooLarge
+		case err != nil:
+			return 0, nil, err
+		case len(units) == 0 && unitName == "" && rest == "":
+			return 0, nil, errBareNumber
+		case unit == 0 || len(units) == maxParts:
+			return 0, nil, ErrDuration
+		case time.Duration(nanos) > math.MaxInt64-total:
+			return 0, nil, errTooLarge
 		}
 
-		totalNanos += nanos
-		hasCapitalM = hasCapitalM || unitName == "M"
-		hasClockUnit = hasClockUnit || unit == time.Hour || unit == time.Second
+		total += time.Duration(nanos)
+		units = append(units, unitName)
 		if rest == "" {
-			break
+			return total, units, nil
+		}
+		text = rest
+	}
+}
+
+// mayMeanMonths reports whether units has a capital M, but neither hours nor seconds.
+func mayMeanMonths(units []string) bool {
+	for _, name := range units {
+		if unit := durationUnit(name); unit == time.Hour || unit == time.Second {
+			return false
 		}
 	}
-
-	if hasCapitalM && !hasClockUnit {
-		return 0, errors.New("the unit M is ambiguous: write m for minutes, or 30d for a month")
-	}
-	if negative {
-		totalNanos = -totalNanos
-	}
-	return time.Duration(totalNanos), nil
+	return slices.Contains(units, "M")
 }
 
 // ParsePeriod parses what follows "per" or "every": a duration, or a unit alone.

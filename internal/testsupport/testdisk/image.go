@@ -78,32 +78,44 @@ type Loss struct {
 // Losses returns damaged copies of the data directory m, in which files are missing or come from the earlier snapshot
 // older.
 func (m Image) Losses(older Image) (losses []Loss) {
-	// add adds a copy in which the files with these prefixes come from other, or are missing if other is nil.
-	add := func(name string, other Image, prefixes ...string) {
-		losses = append(losses, Loss{strings.ReplaceAll(name, "/", ":"), m.Replace(other, prefixes...)})
+	for _, name := range m.Names("") {
+		losses = append(losses, m.loss("no "+name, nil, name))
+		if old, found := older[name]; found && !bytes.Equal(old, m[name]) {
+			losses = append(losses, m.loss("older "+name, older, name))
+		}
 	}
 
-	// Remove each file by itself, and revert it if it has changed. Also collect the log segments by directory.
+	logs := m.segmentsByDir()
+	for _, dir := range slices.Sorted(maps.Keys(logs)) {
+		losses = append(losses, m.logLosses(older, dir, logs[dir])...)
+	}
+	return losses
+}
+
+// segmentsByDir returns the sorted paths of the log segments in each directory.
+func (m Image) segmentsByDir() map[string][]string {
 	logs := make(map[string][]string)
 	for _, name := range m.Names("") {
-		add("no "+name, nil, name)
-		if old, found := older[name]; found && !bytes.Equal(old, m[name]) {
-			add("older "+name, older, name)
-		}
 		if path.Ext(name) == ".ulog" {
 			logs[path.Dir(name)] = append(logs[path.Dir(name)], name)
 		}
 	}
+	return logs
+}
 
-	// Remove several segments from either end of each log, and remove or revert the whole log.
-	for _, dir := range slices.Sorted(maps.Keys(logs)) {
-		segments := logs[dir]
-		for n := 2; n < len(segments); n++ {
-			add(fmt.Sprintf("%s without its first %d", dir, n), nil, segments[:n]...)
-			add(fmt.Sprintf("%s without its last %d", dir, n), nil, segments[len(segments)-n:]...)
-		}
-		add("no "+dir, nil, dir+"/")
-		add("older "+dir, older, dir+"/")
+// logLosses returns copies of m in which the log in dir lacks several segments at either end, is missing, or comes from
+// older.
+func (m Image) logLosses(older Image, dir string, segments []string) (losses []Loss) {
+	for n := 2; n < len(segments); n++ {
+		losses = append(losses,
+			m.loss(fmt.Sprintf("%s without its first %d", dir, n), nil, segments[:n]...),
+			m.loss(fmt.Sprintf("%s without its last %d", dir, n), nil, segments[len(segments)-n:]...),
+		)
 	}
-	return losses
+	return append(losses, m.loss("no "+dir, nil, dir+"/"), m.loss("older "+dir, older, dir+"/"))
+}
+
+// loss returns a named copy of m in which the files with these prefixes come from other, or are missing if it is nil.
+func (m Image) loss(name string, other Image, prefixes ...string) Loss {
+	return Loss{Name: strings.ReplaceAll(name, "/", ":"), Image: m.Replace(other, prefixes...)}
 }
