@@ -52,25 +52,10 @@ type bodyWaiter struct {
 // take charges n more bytes of the memory budget to the client c, and blocks until they are available. It returns false
 // if the server is closing. The caller must not hold dispatcher.mu, which c.prepareToBlock may take.
 func (m *bodyMemory) take(c bodyPeer, n int64) bool {
-	m.mu.Lock()
-
-	// Grant the bytes at once if they fit. One peer at a time may exceed the budget, because half-received bodies that
-	// all wait for more memory would deadlock.
-	mayExceedBudget := m.closed || c == m.overdraftPeer
-	if mayExceedBudget || m.shortfallLocked(n, m.held[c]+n) <= 0 {
-		defer m.mu.Unlock()
-		m.grantLocked(c, n)
-		return !m.closed
+	waiter, open := m.grantOrQueue(c, n)
+	if waiter == nil {
+		return open
 	}
-
-	// Queue up. While anyone waits, a watchdog disconnects slow peers to free their memory.
-	waiter := m.addWaiterLocked(c, n)
-	m.serveWaitersLocked()
-	if len(m.waiting) > 0 && !m.watching {
-		m.watching = true
-		go m.watch()
-	}
-	m.mu.Unlock()
 
 	c.prepareToBlock()
 	<-waiter.ready
@@ -78,6 +63,27 @@ func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return !m.closed
+}
+
+// grantOrQueue charges n bytes to c if it may have them now, and otherwise returns its queued request. open is false if
+// the server is closing.
+func (m *bodyMemory) grantOrQueue(c bodyPeer, n int64) (waiter *bodyWaiter, open bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	mayExceedBudget := m.closed || c == m.overdraftPeer
+	if mayExceedBudget || m.shortfallLocked(n, m.held[c]+n) <= 0 {
+		m.grantLocked(c, n)
+		return nil, !m.closed
+	}
+
+	waiter = m.addWaiterLocked(c, n)
+	m.serveWaitersLocked()
+	if len(m.waiting) > 0 && !m.watching {
+		m.watching = true
+		go m.watch() // disconnects slow peers to free their memory
+	}
+	return waiter, true
 }
 
 // addWaiterLocked queues c's request for n more bytes, in order of size.
@@ -190,23 +196,14 @@ func (m *bodyMemory) watch() {
 	}
 }
 
-// slowPeersLocked chooses which clients to disconnect so that the first one that waits for memory can proceed. The
-// candidates hold memory and have missed their transfer deadline. It returns only as many as are needed, the most
-// overdue first.
-func (m *bodyMemory) slowPeersLocked() (slow []bodyPeer) {
+// slowPeersLocked chooses which clients to disconnect so that the first one that waits for memory can proceed.
+// It returns only as many overdue peers as are needed.
+func (m *bodyMemory) slowPeersLocked() []bodyPeer {
 	if len(m.waiting) == 0 {
 		return nil
 	}
 
-	now := int64(time.Since(m.started))
-	for c := range m.held {
-		if c.transferDeadline().Load() < now {
-			slow = append(slow, c)
-		}
-	}
-	slices.SortFunc(slow, func(a, b bodyPeer) int {
-		return cmp.Compare(a.transferDeadline().Load(), b.transferDeadline().Load())
-	})
+	slow := m.overduePeersLocked()
 
 	// The waiter can proceed once enough memory is free, or once it can take over the right to exceed the budget.
 	first := m.waiting[0]
@@ -217,6 +214,20 @@ func (m *bodyMemory) slowPeersLocked() (slow []bodyPeer) {
 			return slow[:i+1]
 		}
 	}
+	return slow
+}
+
+// overduePeersLocked returns the peers that hold memory and have missed their transfer deadline, the most overdue first.
+func (m *bodyMemory) overduePeersLocked() (slow []bodyPeer) {
+	now := int64(time.Since(m.started))
+	for c := range m.held {
+		if c.transferDeadline().Load() < now {
+			slow = append(slow, c)
+		}
+	}
+	slices.SortFunc(slow, func(a, b bodyPeer) int {
+		return cmp.Compare(a.transferDeadline().Load(), b.transferDeadline().Load())
+	})
 	return slow
 }
 

@@ -39,25 +39,33 @@ func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, er
 		return c.session.Enqueue(queue, *req)
 	}
 
-	// The connection remembers the refusals of its latest bulk only.
-	bulkID := maphash.Bytes(bulkSeed, bulkName)
 	refused := &c.ext.refused
-	if refused.id != bulkID {
-		*refused = refusedBulk{id: bulkID}
-	}
+	refused.selectBulk(bulkName)
 	if refused.blocks(queue, req) {
 		return 0, refused.err
 	}
 
 	id, err := c.session.Enqueue(queue, *req)
 	if isOutOfSpace(err) {
-		if refused.orders == nil {
-			refused.orders = make(map[uint64]bool)
-		}
-		refused.orders[orderingKey(queue, req)] = true
-		refused.err = err
+		refused.add(queue, req, err)
 	}
 	return id, err
+}
+
+// selectBulk makes the named bulk the latest one, and forgets the refusals of any other.
+func (r *refusedBulk) selectBulk(name []byte) {
+	if id := maphash.Bytes(bulkSeed, name); r.id != id {
+		*r = refusedBulk{id: id}
+	}
+}
+
+// add records that req was refused with err.
+func (r *refusedBulk) add(queue []byte, req *storage.PutRequest, err error) {
+	if r.orders == nil {
+		r.orders = make(map[uint64]bool)
+	}
+	r.orders[orderingKey(queue, req)] = true
+	r.err = err
 }
 
 // blocks reports whether req could overtake a job that was refused.

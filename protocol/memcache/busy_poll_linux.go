@@ -61,14 +61,7 @@ func (c *conn) busyPollInput() bool {
 		return false
 	}
 
-	if !c.lowWaterRaised {
-		// Raise the socket's low-water mark, so that epoll ignores small commands. Each would otherwise wake a thread,
-		// on a core that the client may need.
-		const wakeAtBytes = 32 << 10
-		c.lowWaterRaised = true
-		c.sock.setLowWater(wakeAtBytes)
-	}
-
+	c.raiseLowWater()
 	if c.spinUntilInput(d.busyPoller) {
 		c.failedPolls = 0
 		return true
@@ -79,6 +72,16 @@ func (c *conn) busyPollInput() bool {
 	d.busyPoller.pollingConn.CompareAndSwap(c, nil)
 	d.recordFailedPoll(c)
 	return false
+}
+
+// raiseLowWater raises the socket's low-water mark, so that epoll ignores small commands. Each would otherwise wake a
+// thread, on a core that the client may need.
+func (c *conn) raiseLowWater() {
+	const wakeAtBytes = 32 << 10
+	if !c.lowWaterRaised {
+		c.lowWaterRaised = true
+		c.sock.setLowWater(wakeAtBytes)
+	}
 }
 
 // spinUntilInput alternately yields the CPU and tries to read, and reports whether it read any input. It gives up after
@@ -124,8 +127,7 @@ func (l *busyPoller) recordSlowYield(now, took time.Duration) {
 	}
 }
 
-// resetLowWater restores the low-water mark that busyPollInput raised, so that epoll reports any input again. Only the
-// goroutine that owns c may call it.
+// resetLowWater undoes raiseLowWater, so that epoll reports any input again. Only the goroutine that owns c may call it.
 func (c *conn) resetLowWater() {
 	if c.lowWaterRaised {
 		c.lowWaterRaised = false

@@ -66,31 +66,36 @@ func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Dura
 	// Count the commit, unless no recent group was worth gathering. In that case, restart the window and any trial.
 	p.windowConns += conns
 	if now >= p.suitableUntil {
-		p.windowStart = now
-		p.windowConns = 0
+		p.startWindow(now)
 		p.step = min(p.step, stepBefore-1)
 	}
 
 	if worthGathering {
 		p.suitableUntil = max(p.suitableUntil, now+crowdLinger)
-	}
-
-	// A group this large saturates the crowd's dispatcher. Spread without a trial, and put the next trial off for the
-	// longest pause.
-	if worthGathering && conns >= crowdMax {
-		p.spread = true
-		p.wonLastTrial = false
-		p.scheduleTrial(crowdPause << crowdDoublings)
+		if conns >= crowdMax { // saturates the crowd's dispatcher
+			p.spreadWithoutTrial()
+		}
 	}
 
 	if took := now - p.windowStart; took >= crowdWindow {
 		connsPerSecond := float64(p.windowConns) / took.Seconds()
 		p.endWindow(connsPerSecond)
-		p.windowStart = now
-		p.windowConns = 0
+		p.startWindow(now)
 	}
-
 	return p.arrangementAt(now)
+}
+
+// startWindow starts an empty measuring window.
+func (p *crowdPolicy) startWindow(now time.Duration) {
+	p.windowStart = now
+	p.windowConns = 0
+}
+
+// spreadWithoutTrial spreads the producers, and puts the next trial off for the longest pause.
+func (p *crowdPolicy) spreadWithoutTrial() {
+	p.spread = true
+	p.wonLastTrial = false
+	p.scheduleTrial(crowdPause << crowdDoublings)
 }
 
 // scheduleTrial makes the next trial start after this many windows.
@@ -114,18 +119,21 @@ func (p *crowdPolicy) arrangementAt(now time.Duration) arrangement {
 
 // endWindow records the throughput of a finished measuring window. A trial is a series of windows that finds out
 // whether producers are faster on one event loop or spread over all: it measures the usual arrangement, the other one,
-// and the usual one again. If the other one wins, the trial is repeated, and a second win makes it the usual one. A
-// loss postpones the next trial.
+// and the usual one again.
 func (p *crowdPolicy) endWindow(rate float64) {
 	inTrial := p.step >= 0 // a negative step counts down to the next trial
 	if inTrial {
 		p.rates[p.step] = rate
 	}
 	p.step++
-	if p.step < trialSteps {
-		return
+	if p.step >= trialSteps {
+		p.endTrial()
 	}
+}
 
+// endTrial acts on the rates of a finished trial. If the other arrangement wins, the trial is repeated, and a second win
+// makes it the usual one. A loss postpones the next trial.
+func (p *crowdPolicy) endTrial() {
 	usualRate := (p.rates[stepBefore] + p.rates[stepAfter]) / 2
 	wins := p.rates[stepOther] > crowdMargin*usualRate
 	switch {

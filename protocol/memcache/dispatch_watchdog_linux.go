@@ -5,8 +5,8 @@ package memcache
 import "time"
 
 // watch is the dispatcher's watchdog goroutine. If one connection has occupied the event loop for a whole period, it
-// starts a new goroutine for the loop. It also sets d.saturated if the loop never gets to sleep. It exits after three
-// idle periods, and startRound restarts it.
+// starts a new goroutine for the loop. It also sets d.saturated if the loop never gets to sleep. It exits after
+// maxIdlePeriods, and startRound restarts it.
 func (d *dispatcher) watch() {
 	period := maxTurn
 
@@ -16,40 +16,58 @@ func (d *dispatcher) watch() {
 		period /= 2
 	}
 
-	var load saturation
-	lastServed, idlePeriods := -1, 0
+	w := loopWatchdog{lastServed: -1}
 	for {
 		now := time.Now()
 		wakeAt := now.Round(period).Add(period) // aligned, so that all watchdogs share one wake-up
 		time.Sleep(wakeAt.Sub(now))
 
-		d.mu.Lock()
-		if d.served != lastServed {
-			lastServed = d.served
-			idlePeriods = 0
-		} else {
-			idlePeriods++
-			if d.serving { // stuck on the same connection, so hand the loop to a new goroutine
-				d.turnOverran.Store(true)
-				d.passTurnLocked()
-			}
-		}
-
-		// Keep watching while this round has work left, because only the next round would start another watchdog.
-		workLeft := len(d.ready)+len(d.awaitingReply)+len(d.unsynced) > 0
-		active := idlePeriods < 3 || workLeft
-		keepWatching := active && !d.closed
-		d.watching = keepWatching
-
-		awake := !d.polling
-		saturated := load.sample(awake)
-		d.saturated.Store(saturated && keepWatching)
-		d.mu.Unlock()
-
-		if !keepWatching {
+		if keepWatching := w.tick(d); !keepWatching {
 			return
 		}
 	}
+}
+
+// maxIdlePeriods is the number of periods in a row without a newly served connection after which watch may exit.
+const maxIdlePeriods = 3
+
+// loopWatchdog is what watch remembers from one period to the next.
+type loopWatchdog struct {
+	lastServed  int // dispatcher.served at the last tick, or -1
+	idlePeriods int // ticks since that changed
+	load        saturation
+}
+
+// tick does the work of watch at the end of one period.
+func (w *loopWatchdog) tick(d *dispatcher) (keepWatching bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	progressed := w.recordServed(d.served)
+	if !progressed && d.serving { // stuck on the same connection, so hand the loop to a new goroutine
+		d.turnOverran.Store(true)
+		d.passTurnLocked()
+	}
+
+	// Keep watching while this round has work left, because only the next round would start another watchdog.
+	workLeft := len(d.ready)+len(d.awaitingReply)+len(d.unsynced) > 0
+	d.watching = (w.idlePeriods < maxIdlePeriods || workLeft) && !d.closed
+
+	awake := !d.polling
+	saturated := w.load.sample(awake)
+	d.saturated.Store(saturated && d.watching)
+	return d.watching
+}
+
+// recordServed records the loop's count of served connections, and reports whether it has changed in this period.
+func (w *loopWatchdog) recordServed(served int) (progressed bool) {
+	if served == w.lastServed {
+		w.idlePeriods++
+		return false
+	}
+	w.lastServed = served
+	w.idlePeriods = 0
+	return true
 }
 
 // saturation finds out whether a dispatcher never sleeps. Its CPU time does not show that if it waits for a core or for
