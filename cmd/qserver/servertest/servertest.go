@@ -38,33 +38,16 @@ func Start(t testing.TB, flags ...string) *Server {
 
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	check(err)
-	t.Cleanup(func() {
-		log.Close()
-		if t.Failed() {
-			text, _ := os.ReadFile(log.Name())
-			t.Logf("log of qserver %q:\n%s", flags, text)
-		}
-	})
+	t.Cleanup(func() { finishLog(t, log, flags) })
 
 	ready := make(chan struct{})
-	runErr := make(chan error, 1)
 	s, err := server.New(c, server.Options{
 		Log:     slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: c.LogLevel})),
 		OnReady: func(*server.Server) { close(ready) },
 	})
 	check(err)
 
-	ctx, cancel := context.WithCancel(context.Background()) // not t.Context: the test's cleanups may still need the server
-	go func() {
-		runErr <- s.Run(ctx)
-		close(runErr) // so that a repeated stop does not block
-	}()
-	stop := func() {
-		cancel()
-		if err := <-runErr; err != nil {
-			t.Errorf("qserver: %v", err)
-		}
-	}
+	runErr, stop := runInBackground(t, s)
 	t.Cleanup(stop)
 
 	select {
@@ -75,4 +58,30 @@ func Start(t testing.TB, flags ...string) *Server {
 		t.Fatal("qserver is not ready after a minute")
 	}
 	return &Server{Server: s, Dir: c.Data, Stop: stop}
+}
+
+// finishLog closes the server's log, and prints it if the test has failed.
+func finishLog(t testing.TB, log *os.File, flags []string) {
+	log.Close()
+	if t.Failed() {
+		text, _ := os.ReadFile(log.Name())
+		t.Logf("log of qserver %q:\n%s", flags, text)
+	}
+}
+
+// runInBackground runs s, and sends its result on the channel. stop shuts s down, and fails the test on an error.
+func runInBackground(t testing.TB, s *server.Server) (result <-chan error, stop func()) {
+	runErr := make(chan error, 1)
+	ctx, cancel := context.WithCancel(context.Background()) // not t.Context: the test's cleanups may still need the server
+	go func() {
+		runErr <- s.Run(ctx)
+		close(runErr) // so that a repeated stop does not block
+	}()
+
+	return runErr, func() {
+		cancel()
+		if err := <-runErr; err != nil {
+			t.Errorf("qserver: %v", err)
+		}
+	}
 }
