@@ -48,15 +48,9 @@ func (q *queueRows) isIdle(now int64) bool { return now-q.lastAttempt >= idleAft
 // rowFor returns the row of statistics in which to count an attempt of this queue and job class, and creates it if
 // necessary. It returns nil if the queue is new, and the table is full of queues that cannot be evicted.
 func (t *table) rowFor(queue string, class *name, now int64) *row {
-	q := t.queues[queue]
+	q := t.findOrAddQueue(queue, now)
 	if q == nil {
-		if len(t.queues) == maxQueues {
-			if evicted := t.evictQueue(now); !evicted {
-				return nil
-			}
-		}
-		q = &queueRows{name: queue}
-		t.queues[queue] = q
+		return nil
 	}
 	q.lastAttempt = now
 
@@ -73,6 +67,20 @@ func (t *table) rowFor(queue string, class *name, now int64) *row {
 		q.other = &row{rowKey: rowKey{q, &t.names.unknown}}
 	}
 	return q.other
+}
+
+// findOrAddQueue returns a queue's entry, or nil if the queue is new and no room can be made for it.
+func (t *table) findOrAddQueue(queue string, now int64) *queueRows {
+	if q := t.queues[queue]; q != nil {
+		return q
+	}
+	if len(t.queues) == maxQueues && !t.evictQueue(now) {
+		return nil
+	}
+
+	q := &queueRows{name: queue}
+	t.queues[queue] = q
+	return q
 }
 
 func searchedRecently(searched, now int64) bool { return searched <= now && now < searched+searchEvery }
@@ -104,9 +112,21 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 		return false
 	}
 
-	// Each row yields only to a class with enough attempts. Choose among the rows for which this class has enough.
-	var victim *row
-	minNeeded := int64(maxWeight)
+	victim, minNeeded := t.chooseVictim(q, attempts, now)
+	if victim == nil {
+		q.lastFailedSearch = now
+		q.attemptsNeeded = minNeeded
+		return false
+	}
+
+	t.evict(victim)
+	return true
+}
+
+// chooseVictim returns the first row in eviction order that a class of q has enough attempts to replace, or nil.
+// minNeeded is the fewest attempts that would replace any row.
+func (t *table) chooseVictim(q *queueRows, attempts, now int64) (victim *row, minNeeded int64) {
+	minNeeded = maxWeight
 	for _, r := range t.rows {
 		needed := q.attemptsToReplace(r, now)
 		minNeeded = min(minNeeded, needed)
@@ -117,14 +137,7 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 			victim = r
 		}
 	}
-	if victim == nil {
-		q.lastFailedSearch = now
-		q.attemptsNeeded = minNeeded
-		return false
-	}
-
-	t.evict(victim)
-	return true
+	return victim, minNeeded
 }
 
 // The ranks of rows, in the order of their eviction.
