@@ -98,6 +98,26 @@ func (ca *CA) issue(names []string, now time.Time) (*tls.Certificate, error) {
 		return nil, err
 	}
 
+	template := serverTemplate(names, now)
+	der, err := x509.CreateCertificate(rand.Reader, template, ca.Certificate, key.Public(), ca.key)
+	if err != nil {
+		return nil, err
+	}
+	leaf, err := x509.ParseCertificate(der)
+	if err != nil {
+		return nil, err
+	}
+
+	chain := [][]byte{der}
+	isRoot := bytes.Equal(ca.Certificate.RawIssuer, ca.Certificate.RawSubject)
+	if !isRoot {
+		chain = append(chain, ca.Certificate.Raw)
+	}
+	return &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}, nil
+}
+
+// serverTemplate returns the contents of a server's certificate for these host names and IP addresses.
+func serverTemplate(names []string, now time.Time) *x509.Certificate {
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: "qserver node " + rand.Text()[:8]},
 		NotBefore:             now.Add(-clockMargin),
@@ -116,20 +136,5 @@ func (ca *CA) issue(names []string, now time.Time) (*tls.Certificate, error) {
 			template.DNSNames = append(template.DNSNames, strings.TrimSuffix(name, "."))
 		}
 	}
-
-	der, err := x509.CreateCertificate(rand.Reader, template, ca.Certificate, key.Public(), ca.key)
-	if err != nil {
-		return nil, err
-	}
-	leaf, err := x509.ParseCertificate(der)
-	if err != nil {
-		return nil, err
-	}
-
-	chain := [][]byte{der}
-	isRoot := bytes.Equal(ca.Certificate.RawIssuer, ca.Certificate.RawSubject)
-	if !isRoot {
-		chain = append(chain, ca.Certificate.Raw)
-	}
-	return &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}, nil
+	return template
 }
