@@ -58,29 +58,41 @@ func NewReader(from io.Reader) (*Reader, error) {
 	if err := r.checkMagic(); err != nil {
 		return nil, err
 	}
-
-	// The preamble is the magic and a 4-byte format version.
-	if err := r.readChecksummed(len(magic) + 4); err != nil {
+	if err := r.readPreamble(); err != nil {
 		return nil, err
+	}
+	if err := r.readHeader(); err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+// readPreamble reads the magic and the 4-byte format version, and keeps their raw bytes in r.head for Copy.
+func (r *Reader) readPreamble() error {
+	if err := r.readChecksummed(len(magic) + 4); err != nil {
+		return err
 	}
 	if v := le.Uint32(r.buf[len(magic):]); v > version {
-		return nil, fmt.Errorf("%w (backup format %d; this version reads up to %d)", folder.ErrNewerFormat, v, version)
+		return fmt.Errorf("%w (backup format %d; this version reads up to %d)", folder.ErrNewerFormat, v, version)
 	}
 	r.head = slices.Clone(r.buf)
+	return nil
+}
 
-	// The first frame is the header, in JSON. r.head keeps the raw bytes up to its end, for Copy.
+// readHeader decodes the first frame, which is JSON, into r.Header, and appends its raw bytes to r.head.
+func (r *Reader) readHeader() error {
 	kind, payload, err := r.readFrame()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if kind != kindHeader {
-		return nil, r.corrupt("it has no header")
+		return r.corrupt("it has no header")
 	}
 	if err := json.Unmarshal(payload, &r.Header); err != nil {
-		return nil, r.corrupt("it has no header")
+		return r.corrupt("it has no header")
 	}
 	r.head = append(r.head, r.buf...)
-	return r, nil
+	return nil
 }
 
 // checkMagic returns an error unless the input starts like a backup. It consumes nothing.
@@ -149,48 +161,64 @@ func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
 // the whole file is valid. size is the uncompressed size of a data frame, and 0 for other frames. step is the name that
 // progress gets for data frames.
 func (r *Reader) forEachFrame(step string, progress Progress, use func(payload []byte, size int) error) error {
-	const progressSize = 2 * 8 // a count and a total
-
-	// A backup holds the store's tree file. The tree frame announces its size, data frames carry it in chunks, and the
-	// end frame follows.
 	var treeOffset int64
 	for {
 		kind, payload, err := r.readFrame()
 		if err != nil {
 			return err
 		}
+		if err := r.acceptFrame(kind, payload, treeOffset); err != nil {
+			return err
+		}
 
-		treeAnnounced := r.Tree.Bytes != 0
-		treeComplete := treeOffset > 0 && treeOffset == r.Tree.Bytes
 		size := 0
-		switch {
-		case kind == kindFailure:
-			return fmt.Errorf("%w: %s", ErrFailed, payload)
-		case kind == kindProgress && len(payload) == progressSize:
+		switch kind {
+		case kindProgress:
 			reportServerProgress(payload, progress)
-		case kind == kindTree && !treeAnnounced:
-			if err := json.Unmarshal(payload, &r.Tree); err != nil {
-				return r.corrupt("unexpected frame")
-			}
-			// A header that was sent before the snapshot existed has only a lower bound of the LSN.
-			r.Header.LSN = max(r.Header.LSN, r.Tree.LSN)
-		case kind == kindData && treeOffset < r.Tree.Bytes:
+		case kindData:
 			size = int(min(chunkSize, r.Tree.Bytes-treeOffset))
 			treeOffset += int64(size)
 			progress(step, treeOffset, r.Tree.Bytes)
-		case kind == kindEnd && treeComplete:
-			if err := r.expectEOF(); err != nil {
-				return err
-			}
-			return use(payload, size)
-		default:
-			return r.corrupt("unexpected frame")
+		case kindEnd:
+			return use(payload, 0)
 		}
 
 		if err := use(payload, size); err != nil {
 			return err
 		}
 	}
+}
+
+// acceptFrame returns an error unless a frame is valid after treeOffset bytes of the store's tree file. The tree frame,
+// which it decodes into r.Tree, announces the file's size. Data frames carry it in chunks, and the end frame follows.
+func (r *Reader) acceptFrame(kind byte, payload []byte, treeOffset int64) error {
+	const progressSize = 2 * 8 // a count and a total
+	treeAnnounced := r.Tree.Bytes != 0
+	treeComplete := treeOffset > 0 && treeOffset == r.Tree.Bytes
+
+	switch {
+	case kind == kindFailure:
+		return fmt.Errorf("%w: %s", ErrFailed, payload)
+	case kind == kindProgress && len(payload) == progressSize:
+		return nil
+	case kind == kindTree && !treeAnnounced:
+		return r.decodeTreeFrame(payload)
+	case kind == kindData && treeOffset < r.Tree.Bytes:
+		return nil
+	case kind == kindEnd && treeComplete:
+		return r.expectEOF()
+	}
+	return r.corrupt("unexpected frame")
+}
+
+// decodeTreeFrame sets r.Tree, and raises the header's LSN to the tree's.
+func (r *Reader) decodeTreeFrame(payload []byte) error {
+	if err := json.Unmarshal(payload, &r.Tree); err != nil {
+		return r.corrupt("unexpected frame")
+	}
+	// A header that was sent before the snapshot existed has only a lower bound of the LSN.
+	r.Header.LSN = max(r.Header.LSN, r.Tree.LSN)
+	return nil
 }
 
 // reportServerProgress passes the two numbers of a progress frame to progress.
@@ -242,40 +270,63 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 	}
 	defer decoder.Close()
 
-	// Chunks are decompressed and written in parallel. Each goroutine borrows one of freeBuffers, which limits their
-	// number, and returns it with its error.
-	freeBuffers := make(chan *chunkBuffer, unpackers)
-	for range unpackers {
-		freeBuffers <- &chunkBuffer{chunk: make([]byte, 0, chunkSize+decoderSlack)}
-	}
-
-	var offset int64
+	chunks := newChunkUnpacker(w, decoder)
 	err = r.forEachFrame("unpacking", progress, func(payload []byte, size int) error {
 		if size == 0 { // not a data frame
 			return nil
 		}
-
-		buf := <-freeBuffers
-		if buf.err != nil { // from the buffer's previous chunk
-			freeBuffers <- buf
-			return buf.err
-		}
-
-		buf.packed = append(buf.packed[:0], payload...)
-		chunkOffset := offset
-		offset += int64(size)
-		go func() {
-			defer func() { freeBuffers <- buf }()
-			buf.err = buf.unpackTo(w, decoder, chunkOffset, size)
-		}()
-		return nil
+		return chunks.start(payload, size)
 	})
 
-	// Wait for the remaining writes by taking back every buffer.
+	waitErr := chunks.wait()
+	if err != nil {
+		return err
+	}
+	return waitErr
+}
+
+// chunkUnpacker decompresses and writes consecutive chunks in parallel. Each goroutine borrows one of freeBuffers,
+// which limits their number, and returns it with its error.
+type chunkUnpacker struct {
+	w           io.WriterAt
+	decoder     *zstd.Decoder
+	freeBuffers chan *chunkBuffer
+	offset      int64 // in w, of the next chunk
+}
+
+// newChunkUnpacker returns a chunkUnpacker that starts at offset 0 of w.
+func newChunkUnpacker(w io.WriterAt, decoder *zstd.Decoder) *chunkUnpacker {
+	freeBuffers := make(chan *chunkBuffer, unpackers)
 	for range unpackers {
-		returned := <-freeBuffers
+		freeBuffers <- &chunkBuffer{chunk: make([]byte, 0, chunkSize+decoderSlack)}
+	}
+	return &chunkUnpacker{w: w, decoder: decoder, freeBuffers: freeBuffers}
+}
+
+// start unpacks the next chunk in the background once a buffer is free, or returns the error of an earlier chunk.
+func (u *chunkUnpacker) start(packed []byte, size int) error {
+	buf := <-u.freeBuffers
+	if buf.err != nil {
+		u.freeBuffers <- buf
+		return buf.err
+	}
+
+	buf.packed = append(buf.packed[:0], packed...)
+	offset := u.offset
+	u.offset += int64(size)
+	go func() {
+		defer func() { u.freeBuffers <- buf }()
+		buf.err = buf.unpackTo(u.w, u.decoder, offset, size)
+	}()
+	return nil
+}
+
+// wait waits for the remaining writes by taking back every buffer, and returns the first error among them.
+func (u *chunkUnpacker) wait() (err error) {
+	for range unpackers {
+		buf := <-u.freeBuffers
 		if err == nil {
-			err = returned.err
+			err = buf.err
 		}
 	}
 	return err
