@@ -102,13 +102,7 @@ func (p *process) wait(ctx context.Context) error {
 	exited := make(chan struct{})
 	defer close(exited)
 
-	go func() {
-		defer p.stdin.writeEnd.Close()
-		if err := p.stdin.feed(); err != nil {
-			abort(err)
-			<-exited // keep the pipe open, or the command would take a part of the body for all of it
-		}
-	}()
+	go p.feedInput(abort, exited)
 
 	cancelTermination := context.AfterFunc(ctx, p.terminate)
 	err := p.cmd.Wait()
@@ -117,6 +111,15 @@ func (p *process) wait(ctx context.Context) error {
 		return context.Cause(ctx)
 	}
 	return err
+}
+
+// feedInput writes the rest of the body and closes the command's input. If the write fails, it calls abort.
+func (p *process) feedInput(abort context.CancelCauseFunc, exited <-chan struct{}) {
+	defer p.stdin.writeEnd.Close()
+	if err := p.stdin.feed(); err != nil {
+		abort(err)
+		<-exited // keep the pipe open, or the command would take a part of the body for all of it
+	}
 }
 
 // awaitOutput waits until all of standard error has been copied. It gives up and returns false if a background process keeps it open.
