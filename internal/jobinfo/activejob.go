@@ -30,22 +30,10 @@ func recognizeActiveJob(payload *node) *parsedJob {
 	job.private = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false
 
 	positional := arguments
-
-	// A mail job's arguments are the mailer, its method, the delivery method and, usually, a hash whose "args" are the
-	// arguments of the mailer's method.
-	mailer := arguments.at(0).completeString()
-	action := arguments.at(1).completeString()
-	delivery := arguments.at(2).completeString()
-	hasMailClass := slices.Contains(mailJobs, job.class)
-	isMail := hasMailClass || slices.Contains(deliveryMethods, delivery)
-	if isMail && mailer != "" && action != "" {
-		job.class = mailer + "#" + action
-		if args := arguments.at(3).get("args"); args.is(list) {
-			positional = args
-		}
-	} else if hasMailClass && job.incomplete {
-		// The body is cut off before the names that make up the class.
-		return nil
+	if class, mailArguments := mailerCall(job.class, arguments); class != "" {
+		job.class, positional = class, mailArguments
+	} else if job.incomplete && slices.Contains(mailJobs, job.class) {
+		return nil // the body is cut off before the names that make up the class
 	}
 
 	// The parameters' names later decide which positional arguments are masked as secrets.
@@ -53,6 +41,24 @@ func recognizeActiveJob(payload *node) *parsedJob {
 
 	job.addActiveJobArguments(arguments)
 	return job
+}
+
+// mailerCall returns Mailer#method and the positional arguments of a mail job, or "" for any other job. A mail job's
+// arguments are the mailer, its method, the delivery method and, usually, a hash whose "args" go to the mailer's method.
+func mailerCall(jobClass string, arguments *node) (class string, positional *node) {
+	mailer := arguments.at(0).completeString()
+	action := arguments.at(1).completeString()
+	delivery := arguments.at(2).completeString()
+	isMail := slices.Contains(mailJobs, jobClass) || slices.Contains(deliveryMethods, delivery)
+	if !isMail || mailer == "" || action == "" {
+		return "", nil
+	}
+
+	class = mailer + "#" + action
+	if args := arguments.at(3).get("args"); args.is(list) {
+		return class, args
+	}
+	return class, arguments
 }
 
 // setRecurringTask makes the job stand for the class that a recurring task's trigger runs.
@@ -98,15 +104,7 @@ func nameArguments(parameters *node, arguments []field) (named []field) {
 	}
 
 	for i, argument := range arguments {
-		nameIndex := min(i, len(names)-1)
-		name := shorten(names[nameIndex], maxTextName)
-
-		// The rest of a long list is a single unparsed value. It gets all the remaining names, since any may be a
-		// secret's.
-		if argument.value.is(unparsed) && i < len(names) {
-			name = strings.Join(names[i:], " ")
-		}
-
+		name := parameterName(names, i, argument.value)
 		isKeywordHash := argument.value.get("_aj_ruby2_keywords") != nil
 		if !isKeywordHash {
 			named = append(named, field{name, argument.value})
@@ -117,6 +115,16 @@ func nameArguments(parameters *node, arguments []field) (named []field) {
 		}
 	}
 	return named
+}
+
+// parameterName returns the name for the argument at index i. names must not be empty.
+func parameterName(names []string, i int, argument *node) string {
+	// The rest of a long list is a single unparsed value. It gets all the remaining names, since any may be a secret's.
+	if argument.is(unparsed) && i < len(names) {
+		return strings.Join(names[i:], " ")
+	}
+	last := len(names) - 1
+	return shorten(names[min(i, last)], maxTextName)
 }
 
 // deserialize rewrites n and its descendants for display, replacing ActiveJob's "_aj_" markers with the Ruby values
@@ -134,13 +142,21 @@ func deserialize(n *node) {
 	serializer := n.get("_aj_serialized").str()
 	n.fields = slices.DeleteFunc(n.fields, func(f field) bool { return strings.HasPrefix(f.name, "_aj_") })
 
+	if globalID != "" {
+		n.kind, n.text = literal, globalID
+		return
+	}
+	applySerializer(n, serializer)
+}
+
+// applySerializer rewrites n as the Ruby value that the named ActiveJob serializer, if any, has encoded in its fields.
+func applySerializer(n *node, serializer string) {
 	class := strings.TrimPrefix(serializer, "ActiveJob::Serializers::")
 	class = strings.TrimSuffix(class, "Serializer")
 	value := n.get("value")
 	valueSuffices := value != nil && (len(n.fields) == 1 || class == "Duration" || class == "TimeWithZone")
+
 	switch {
-	case globalID != "":
-		n.kind, n.text = literal, globalID
 	case class == "Symbol" && value != nil:
 		n.kind, n.text = literal, ":"+value.text
 	case class != "" && valueSuffices: // displayed as Class(value)

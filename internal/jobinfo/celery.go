@@ -30,33 +30,42 @@ func recognizeCelery(payload *node) *parsedJob {
 // its body, and as text for display, such as "(7, 'a')", in the headers argsrepr and kwargsrepr. The headers are
 // preferred, because the producer may have masked secrets in them.
 func (c *parsedJob) addCeleryArguments(headers *node, body *celeryBody) {
-	payload := body.payload
-	canListBody := !payload.partial && body.binaryParser() == nil // complete, and neither pickle nor msgpack
 	for i, part := range celeryParts {
-		// Celery writes "..." where it shortens a header. The body's value replaces such a header only if the two agree
-		// otherwise, because any other difference may be a mask.
 		repr := headers.get(part.repr)
-		hasEllipsis := strings.Contains(repr.str(), "...")
 		var bodyValue *node
-		if hasEllipsis && canListBody && !isMasked(payload.get("properties"), part.repr) {
+		if hasCeleryEllipsis(repr) && body.mayReplaceHeader(part.repr) {
 			bodyValue = markPythonSyntax(body.value().at(i))
 		}
-		hasWholeValue := bodyValue != nil && !bodyValue.partial
-		if hasWholeValue && isShortened(repr.text, bodyValue) {
+
+		// The body's value replaces a shortened header only if the two agree otherwise, because any other difference
+		// may be a mask.
+		if !bodyValue.incomplete() && isShortened(repr.text, bodyValue) {
 			c.arguments = append(c.arguments, field{part.name, bodyValue})
 			c.replacedHeaders = append(c.replacedHeaders, repr.text)
-			continue
+		} else {
+			c.addCeleryHeader(part.name, repr, bodyValue)
 		}
+	}
+}
 
-		// Otherwise display the header, unless it is empty. A search still covers the body's value, if that was read.
-		if repr.incomplete() || hasEllipsis {
-			c.incomplete = true
-		}
-		isEmpty := slices.Contains([]string{"", "()", "[]", "{}"}, repr.str())
-		if !isEmpty {
-			header := &node{text: repr.text, partial: repr.partial, omitted: bodyValue}
-			c.arguments = append(c.arguments, field{part.name, header})
-		}
+// hasCeleryEllipsis reports whether a header contains "...", which Celery writes where it shortens one.
+func hasCeleryEllipsis(repr *node) bool { return strings.Contains(repr.str(), "...") }
+
+// mayReplaceHeader reports whether the body's values may be displayed in place of the named header.
+func (b *celeryBody) mayReplaceHeader(header string) bool {
+	canList := !b.payload.partial && b.binaryParser() == nil // complete, and neither pickle nor msgpack
+	return canList && !isMasked(b.payload.get("properties"), header)
+}
+
+// addCeleryHeader adds the header repr as an argument, unless it is empty. A search also covers bodyValue, if not nil.
+func (c *parsedJob) addCeleryHeader(name string, repr, bodyValue *node) {
+	if repr.incomplete() || hasCeleryEllipsis(repr) {
+		c.incomplete = true
+	}
+	isEmpty := slices.Contains([]string{"", "()", "[]", "{}"}, repr.str())
+	if !isEmpty {
+		header := &node{text: repr.text, partial: repr.partial, omitted: bodyValue}
+		c.arguments = append(c.arguments, field{name, header})
 	}
 }
 

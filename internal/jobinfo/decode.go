@@ -47,8 +47,7 @@ var syntaxBytes = newByteSet(`"'\[]{}aOC`)
 // rather than their encoding. For example, `got {"a":"caf\u00e9"}` becomes `got {"a":"café"}`. escaped means that
 // double-quoted strings have backslash escapes even outside of JSON.
 func (d *decoder) decodeText(text string, escaped bool) {
-	jsonDepth := 0
-	afterQuote := escaped
+	syntax := textSyntax{escaped: escaped, afterQuote: escaped}
 	for {
 		// Copy up to the next byte that may belong to an encoding.
 		plainLen := syntaxBytes.index(text)
@@ -58,40 +57,54 @@ func (d *decoder) decodeText(text string, escaped bool) {
 			return
 		}
 
-		switch c := text[0]; c {
-		case '"', '\'':
-			stringsHaveEscapes := escaped || jsonDepth > 0
-			if c == '"' && stringsHaveEscapes {
-				text = d.decodeQuoted(text[1:])
-				continue
-			}
-			afterQuote = true
-			escaped = false // Celery's strings are in single quotes, and their backslashes are not escaped
-		case '[', '{':
-			if jsonDepth > 0 || startsJSON(text) {
-				jsonDepth++
-			}
-		case ']', '}':
-			jsonDepth = max(0, jsonDepth-1)
-		case '\\':
-			// After a quote outside of JSON, a backslash may or may not start an escape. Record that, so that the
-			// caller can try both readings.
-			if afterQuote && d.level == 0 {
-				d.ambiguous = true
-				if d.assumeEscapes {
-					text = writeEscape(d.out, text[1:])
-					continue
-				}
-			}
+		switch c := text[0]; {
+		case c == '"' && syntax.stringsHaveEscapes():
+			text = d.decodeQuoted(text[1:])
+		case c == '\\' && syntax.afterQuote && d.level == 0:
+			text = d.decodeAmbiguousBackslash(text[1:])
+		case isPHPContainerTag(c) && startsPHP(text):
+			text = d.decodePHP(text)
 		default:
-			// The letters a, O and C can start a serialized array or object.
-			if startsPHP(text) {
-				text = d.decodePHP(text)
-				continue
-			}
+			syntax.track(text)
+			d.out.WriteByte(c)
+			text = text[1:]
 		}
-		d.out.WriteByte(text[0])
-		text = text[1:]
+	}
+}
+
+// decodeAmbiguousBackslash copies or decodes the backslash before text, which may or may not start an escape, and
+// returns the remaining text. It sets d.ambiguous, so that the search can try both readings.
+func (d *decoder) decodeAmbiguousBackslash(text string) (rest string) {
+	d.ambiguous = true
+	if d.assumeEscapes {
+		return writeEscape(d.out, text)
+	}
+	d.out.WriteByte('\\')
+	return text
+}
+
+// textSyntax is what decodeText has learned from the quotes and brackets so far.
+type textSyntax struct {
+	jsonDepth  int  // open JSON lists and objects
+	escaped    bool // double-quoted strings have escapes even outside of JSON
+	afterQuote bool // a quote has occurred outside of JSON
+}
+
+// stringsHaveEscapes reports whether a double-quoted string that starts here has backslash escapes.
+func (s *textSyntax) stringsHaveEscapes() bool { return s.escaped || s.jsonDepth > 0 }
+
+// track records the quote or bracket with which text starts, if any.
+func (s *textSyntax) track(text string) {
+	switch text[0] {
+	case '"', '\'':
+		s.afterQuote = true
+		s.escaped = false // Celery's strings are in single quotes, and their backslashes are not escaped
+	case '[', '{':
+		if s.jsonDepth > 0 || startsJSON(text) {
+			s.jsonDepth++
+		}
+	case ']', '}':
+		s.jsonDepth = max(0, s.jsonDepth-1)
 	}
 }
 

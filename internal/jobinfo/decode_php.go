@@ -97,48 +97,26 @@ type phpLevel struct {
 // and returns the text after it. For example, a:1:{s:3:"ids";a:1:{i:0;i:18;}} becomes {"ids";{18;}}. A search then
 // cannot match a length or a list's index.
 func (d *decoder) decodePHP(text string) (rest string) {
-	levels := make([]phpLevel, 1, 16) // the top level, and then each open container
-	for text != "" {
-		depth := len(levels) - 1
-		level := &levels[depth]
-		if depth == 0 && level.tokens > 0 { // the value is complete
-			break
-		}
-		afterKey := level.tokens%2 == 1 // keys and values alternate
+	levels := make(phpLevels, 1, 16)
+	for text != "" && !levels.complete() {
 		token := nextPHPToken(text)
 
-		// Copy what is not a token byte by byte, such as a closing brace or the job log's mask. A mask after a key
-		// counts as that key's value.
+		// Copy what is not a token byte by byte, such as a closing brace or the job log's mask.
 		if token.tag == 0 {
 			if isCutHeader(text) { // the text was cut off inside a token, as in s:18
 				return ""
 			}
-			if text[0] == '}' {
-				levels = levels[:depth]
-			} else if afterKey && strings.HasPrefix(text, Mask) {
-				level.tokens++
-			}
+			levels = levels.afterNonToken(text)
 			d.out.WriteByte(text[0])
 			text = text[1:]
 			continue
 		}
 
 		text = token.rest
-
-		// An array counts as a list for as long as each key equals its position.
-		isKey := depth > 0 && !afterKey
-		if isKey {
-			equalsPosition := token.tag == 'i' && token.text == strconv.Itoa(level.tokens/2)
-			if !equalsPosition {
-				level.isMap = true
-			}
-		}
-		level.tokens++
-
-		if isListIndex := isKey && !level.isMap; isListIndex {
+		isKey, isListIndex := levels.countToken(token)
+		if isListIndex {
 			continue
 		}
-
 		d.writePHPToken(token, isKey)
 		if token.opensContainer() && len(levels) <= maxPHPDepth {
 			levels = append(levels, phpLevel{})
@@ -147,8 +125,48 @@ func (d *decoder) decodePHP(text string) (rest string) {
 	return text
 }
 
+// phpLevels holds the top level, and then each open container.
+type phpLevels []phpLevel
+
+// complete reports whether the top-level value has been read to its end.
+func (ls phpLevels) complete() bool { return len(ls) == 1 && ls[0].tokens > 0 }
+
+// afterNonToken returns the levels after the first byte of text, which starts no token. A brace closes a container, and
+// a mask after a key counts as that key's value.
+func (ls phpLevels) afterNonToken(text string) phpLevels {
+	last := len(ls) - 1
+	if text[0] == '}' {
+		return ls[:last]
+	}
+	if ls[last].afterKey() && strings.HasPrefix(text, Mask) {
+		ls[last].tokens++
+	}
+	return ls
+}
+
+// countToken adds a token to the innermost level, and reports its role there. An array counts as a list for as long as
+// each key equals its position.
+func (ls phpLevels) countToken(token phpToken) (isKey, isListIndex bool) {
+	level := &ls[len(ls)-1]
+	isKey = len(ls) > 1 && !level.afterKey()
+	if isKey {
+		equalsPosition := token.tag == 'i' && token.text == strconv.Itoa(level.tokens/2)
+		if !equalsPosition {
+			level.isMap = true
+		}
+	}
+	level.tokens++
+	return isKey, isKey && !level.isMap
+}
+
+// afterKey reports whether the last token was a key. Keys and values alternate.
+func (l phpLevel) afterKey() bool { return l.tokens%2 == 1 }
+
 // opensContainer reports whether t is the start of an array or object.
-func (t phpToken) opensContainer() bool { return t.tag == 'a' || t.tag == 'O' || t.tag == 'C' }
+func (t phpToken) opensContainer() bool { return isPHPContainerTag(t.tag) }
+
+// isPHPContainerTag reports whether tag is the letter that starts a serialized array or object.
+func isPHPContainerTag(tag byte) bool { return tag == 'a' || tag == 'O' || tag == 'C' }
 
 // writePHPToken writes a token without its type and length.
 func (d *decoder) writePHPToken(token phpToken, isKey bool) {

@@ -93,12 +93,8 @@ type lineWriter struct {
 // writeValue appends a parsed value to the line, as in "text", [1, 2], User(7) or Point {x: 1}. n must not be nil. If
 // the line is built for a search, it also collects in l.omitted the parts that this short form leaves out.
 func (l *lineWriter) writeValue(n *node) {
-	// Switch to Python's syntax for this value and all that it contains.
 	if n.python && !l.python && !l.neutral {
-		l.wrotePython = true
-		l.python = true
-		l.writeValue(n)
-		l.python = false
+		l.writeAsPython(n)
 		return
 	}
 	if l.python {
@@ -111,12 +107,30 @@ func (l *lineWriter) writeValue(n *node) {
 		if n.written && l.Len() > l.repeatLimit {
 			return
 		}
-		if !n.written && n.omitted != nil {
-			l.omitted = append(l.omitted, field{value: n.omitted})
-		}
-		n.written = true
+		l.markWritten(n)
 	}
 
+	l.writeByKind(n)
+}
+
+// writeAsPython writes n, and all that it contains, in Python's syntax.
+func (l *lineWriter) writeAsPython(n *node) {
+	l.wrotePython = true
+	l.python = true
+	l.writeValue(n)
+	l.python = false
+}
+
+// markWritten records that a search covers n. The first time, it also collects what n's short form leaves out.
+func (l *lineWriter) markWritten(n *node) {
+	if !n.written && n.omitted != nil {
+		l.omitted = append(l.omitted, field{value: n.omitted})
+	}
+	n.written = true
+}
+
+// writeByKind writes n with the class, quotes or brackets that its kind calls for.
+func (l *lineWriter) writeByKind(n *node) {
 	switch n.kind {
 	case literal:
 		l.writeUnquoted(l.maskedText(n))
@@ -199,10 +213,6 @@ func (l *lineWriter) writeArguments(arguments []field) {
 func (l *lineWriter) writeFields(n *node) {
 	count := 0
 	var previous *node
-
-	// In a pair such as ["Authorization", "S"], the first element can mark the second as a secret. The job's own
-	// arguments, at depth 0, are not a pair.
-	isPair := l.depth > 0 && n.kind == list && len(n.fields) == 2
 	for f := range n.allFields {
 		if count > 0 {
 			l.writePunctuation(", ")
@@ -222,13 +232,25 @@ func (l *lineWriter) writeFields(n *node) {
 		if n.kind == object || f.name != "" {
 			l.writeKey(f.name)
 		}
-		isSecret := l.masker != nil && (l.masker.mustMask(n, f) || l.masker.followsLabel(f, previous, isPair))
+		l.writeValue(l.maskedValue(n, f, previous))
 		previous = f.value
-		if isSecret {
-			f.value = l.masker.replacement(f)
-		}
-		l.writeValue(f.value)
 	}
+}
+
+// maskedValue returns the value of a container's field f, or its replacement if the job log must hide it. previous is
+// the value of the field before f, or nil.
+func (l *lineWriter) maskedValue(container *node, f field, previous *node) *node {
+	if l.masker == nil {
+		return f.value
+	}
+
+	// In a pair such as ["Authorization", "S"], the first element can mark the second as a secret. The job's own
+	// arguments, at depth 0, are not a pair.
+	isPair := l.depth > 0 && container.kind == list && len(container.fields) == 2
+	if l.masker.mustMask(container, f) || l.masker.followsLabel(f, previous, isPair) {
+		return l.masker.replacement(f)
+	}
+	return f.value
 }
 
 // writePunctuation is writeEscaped for text that needs no escapes.
@@ -277,42 +299,48 @@ func (l *lineWriter) writeEscaped(text string, style quoteStyle) {
 		return
 	}
 
-	var verbatim *byteSet
-	switch style {
-	case unquoted:
-		verbatim = unquotedBytes
-	case doubleQuoted:
-		verbatim = doubleQuotedBytes
-	case singleQuoted:
-		verbatim = singleQuotedBytes
-	}
-
+	verbatim := style.verbatimBytes()
 	for text != "" && !l.full {
-		// Copy a run of bytes that need no escape, as far as it fits.
 		room := l.limit - l.Len()
 		fitting := text[:min(len(text), room)]
 		if n := verbatim.prefixLen(fitting); n > 0 {
 			l.WriteString(text[:n])
 			text = text[n:]
-			continue
+		} else {
+			text = l.writeCharacter(text, style)
 		}
+	}
+}
 
-		// The next character, or its escape, is written whole or not at all.
-		r, size := utf8.DecodeRuneInString(text)
-		char := text[:size]
-		text = text[size:]
-		if r == '\'' && style == singleQuoted {
-			char = `\'`
-		} else if !utf8.ValidString(char) || isInvisible(r) || strings.ContainsRune(string(style), r) {
-			escaped := strconv.AppendQuote(make([]byte, 0, 16), char)
-			char = string(escaped[1 : len(escaped)-1]) // without the quotes
-		}
-		if len(char) > room {
-			l.endWithEllipsis()
-			return
-		}
+// verbatimBytes returns the bytes that never need an escape in this style.
+func (s quoteStyle) verbatimBytes() *byteSet {
+	switch s {
+	case doubleQuoted:
+		return doubleQuotedBytes
+	case singleQuoted:
+		return singleQuotedBytes
+	}
+	return unquotedBytes
+}
+
+// writeCharacter writes the first character of text or its escape, and returns the text after it. If that does not fit
+// whole, it ends the line instead.
+func (l *lineWriter) writeCharacter(text string, style quoteStyle) (rest string) {
+	r, size := utf8.DecodeRuneInString(text)
+	char := text[:size]
+	if r == '\'' && style == singleQuoted {
+		char = `\'`
+	} else if !utf8.ValidString(char) || isInvisible(r) || strings.ContainsRune(string(style), r) {
+		escaped := strconv.AppendQuote(make([]byte, 0, 16), char)
+		char = string(escaped[1 : len(escaped)-1]) // without the quotes
+	}
+
+	if len(char) > l.limit-l.Len() {
+		l.endWithEllipsis()
+	} else {
 		l.WriteString(char)
 	}
+	return text[size:]
 }
 
 // isInvisible reports whether r has no glyph, and does not join the glyphs around it either.

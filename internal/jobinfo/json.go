@@ -89,25 +89,12 @@ func (p *jsonParser) readContainer(k kind, closing byte, depth int) *node {
 			return n
 		}
 
-		// Once a third of the allowed values is used, the rest of every inner list stays unparsed. That leaves room for
-		// the fields after it.
-		tooMany := p.values > p.limit/3 && depth > 0 && len(fields) > 0
-		if k == list && (len(fields) == maxParsedElements || tooMany) {
+		if k == list && p.isLongList(len(fields), depth) {
 			fields = append(fields, field{value: p.skipElements(depth + 1)})
 			continue
 		}
 
-		var f field
-		if k == object {
-			if !p.consume('"') {
-				return n
-			}
-			f.name, _ = p.readString()
-			if !p.consume(':') {
-				return n
-			}
-		}
-		f.value = p.readValue(depth + 1)
+		f := p.readField(k, depth+1)
 		if f.value == nil {
 			return n
 		}
@@ -119,6 +106,28 @@ func (p *jsonParser) readContainer(k kind, closing byte, depth int) *node {
 
 	n.partial = false
 	return n
+}
+
+// isLongList reports whether a list's elements after the first count should stay unparsed. Once a third of the allowed
+// values is used, that holds for every inner list, to leave room for the fields after it.
+func (p *jsonParser) isLongList(count, depth int) bool {
+	tooManyValues := p.values > p.limit/3 && depth > 0 && count > 0
+	return count == maxParsedElements || tooManyValues
+}
+
+// readField reads an element of a list, or a member of an object with its name. Its value is nil if there is none.
+func (p *jsonParser) readField(container kind, depth int) (f field) {
+	if container == object {
+		if !p.consume('"') {
+			return field{}
+		}
+		f.name, _ = p.readString()
+		if !p.consume(':') {
+			return field{}
+		}
+	}
+	f.value = p.readValue(depth)
+	return f
 }
 
 // skipElements advances to the closing bracket of a list, and returns the elements before it as one unparsed node.
@@ -204,34 +213,37 @@ func unterminatedString(raw string) string {
 // allFields yields the fields of n. It parses the unparsed rest of a long list on demand, one element at a time.
 func (n *node) allFields(yield func(field) bool) {
 	for _, f := range n.members() {
-		if f.value.kind != unparsed {
-			if !yield(f) {
-				return
-			}
-			continue
+		var more bool
+		if f.value.kind == unparsed {
+			more = f.value.yieldUnparsed(yield)
+		} else {
+			more = yield(f)
+		}
+		if !more {
+			return
+		}
+	}
+}
+
+// yieldUnparsed parses and yields the elements that n holds as JSON text, such as `4,5,6`. It returns false if yield
+// does, or if an element is incomplete.
+func (n *node) yieldUnparsed(yield func(field) bool) bool {
+	p := jsonParser{rest: n.text, limit: int(n.limit)}
+	for {
+		p.values = 0 // the limit applies to each element
+		element := p.readValue(int(n.depth))
+		if element == nil {
+			yield(unreadRest()) // a placeholder that shows that elements are missing
+			return false
 		}
 
-		// This field holds the remaining elements as JSON text, such as `4,5,6`.
-		p := jsonParser{rest: f.value.text, limit: int(f.value.limit)}
-		for {
-			p.values = 0 // the limit applies to each element
-			element := p.readValue(int(f.value.depth))
-			if element == nil {
-				yield(unreadRest()) // a placeholder that shows that elements are missing
-				return
-			}
-			deserialize(element) // in case the list is ActiveJob's
-			element.secret = f.value.secret
-			if !yield(field{value: element}) {
-				return
-			}
-
-			if element.partial {
-				return
-			}
-			if !p.consume(',') {
-				break
-			}
+		deserialize(element) // in case the list is ActiveJob's
+		element.secret = n.secret
+		if !yield(field{value: element}) || element.partial {
+			return false
+		}
+		if !p.consume(',') {
+			return true
 		}
 	}
 }

@@ -76,11 +76,8 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 
 	delimiter, value := rest[0], rest[1:]
 	value = value[spaces.prefixLen(value):]
-	if value == "" || strings.IndexByte("-=:", value[0]) >= 0 {
-		return 0, 0 // nothing or a separator follows
-	}
-	if isOption(name) && strings.HasPrefix(strings.TrimLeft(value, `\"'`), "--") {
-		return 0, 0 // another option follows
+	if !startsLabeledValue(name, value) {
+		return 0, 0
 	}
 
 	switch {
@@ -95,6 +92,15 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 		return m.quotedSecretRange(rest)
 	}
 	return 0, 0
+}
+
+// startsLabeledValue reports whether the text after a label starts with a value, not a separator or another option.
+func startsLabeledValue(label, text string) bool {
+	if text == "" || strings.IndexByte("-=:", text[0]) >= 0 {
+		return false
+	}
+	isNextOption := isOption(label) && strings.HasPrefix(strings.TrimLeft(text, `\"'`), "--")
+	return !isNextOption
 }
 
 // quotedSecretRange returns the range of the quoted value after the space with which rest starts, as in token 'S'. The

@@ -29,58 +29,40 @@ var (
 func (m *Masker) Text(text string) string {
 	m = cmp.Or(m, defaultMasker)
 
-	// Without a secret's name in the text, only a URL can hold a secret, so only colons need a look.
-	separators := separatorStarts
-	if !m.mayNameSecret(text) {
-		if !mayHaveURLPassword(text) {
-			return text
-		}
-		separators = schemeEnds
+	switch {
+	case m.mayNameSecret(text):
+		return m.maskAfterSeparators(text, separatorStarts)
+	case mayHaveURLPassword(text): // without a secret's name, only a URL can hold a secret
+		return m.maskAfterSeparators(text, schemeEnds)
 	}
+	return text
+}
 
-	// At each separator, check whether the text before it names a secret. masked is the output for text[:copied].
-	var masked []byte
+// maskAfterSeparators masks each secret in text that follows one of the separators.
+func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
+	var masked []byte // the output for text[:copied]
 	copied := 0
 	for i := 0; i < len(text); i++ {
 		i += separators.index(text[i:])
 		if i == len(text) {
 			break
 		}
-
-		// A label is a name that only a comma or space follows, as in `--password S`. Ignore one inside a masked
-		// secret.
-		afterLabel := labelEnds[text[i]]
-		if afterLabel && i < copied {
-			continue
-		}
-
-		// Look back for the name. Unlike nearby, before does not reach into a secret that has already ended.
-		nearby := text[max(0, i-maxTextName):i]
-		before := nearby
-		if copied <= i {
-			before = text[max(copied, i-maxTextName):i]
-		}
-		start, end := m.secretAfter(nearby, before, text[i:])
+		start, end := m.secretAtSeparator(text, i, copied)
 		if start >= end {
-			continue
-		}
-		secretStart, secretEnd := i+start, i+end
-		secret := text[secretStart:min(secretEnd, len(text))]
-		if m.keepsAddressInText(before, secret) { // an address is no secret, despite its name
 			continue
 		}
 
 		// A secret that touches or overlaps the previous one shares its mask.
-		if secretStart > copied {
-			masked = append(masked, text[copied:secretStart]...)
+		if start > copied {
+			masked = append(masked, text[copied:start]...)
 			masked = append(masked, Mask...)
 		}
-		copied = max(copied, secretEnd)
+		copied = max(copied, end)
 
-		// Skip the secret, unless it follows a label. Its end is then a guess, so it may include the next secret's
-		// name.
-		if !afterLabel {
-			i = secretEnd - 1
+		// Skip the secret, unless it follows a label, as in `--password S`. Its end is then a guess, so it may include
+		// the next secret's name.
+		if !labelEnds[text[i]] {
+			i = end - 1
 		}
 	}
 
@@ -88,6 +70,33 @@ func (m *Masker) Text(text string) string {
 		return text
 	}
 	return string(masked) + text[copied:]
+}
+
+// secretAtSeparator returns the range in text of the secret after the separator text[i], which is empty if there is
+// none. previousEnd is where the previous secret ends.
+func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end int) {
+	insideSecret := i < previousEnd
+	if insideSecret && labelEnds[text[i]] {
+		return 0, 0 // a label does not count there
+	}
+
+	// Look back for the name. Unlike nearby, before does not reach into a secret that has already ended.
+	nearby := text[max(0, i-maxTextName):i]
+	before := nearby
+	if !insideSecret {
+		before = text[max(previousEnd, i-maxTextName):i]
+	}
+	rest := text[i:]
+	start, end = m.secretAfter(nearby, before, rest)
+	if start >= end {
+		return 0, 0
+	}
+
+	secret := rest[start:min(end, len(rest))]
+	if m.keepsAddressInText(before, secret) { // an address is no secret, despite its name
+		return 0, 0
+	}
+	return i + start, i + end
 }
 
 // secretAfter checks whether a secret follows a separator, such as the = of password=S. rest starts with the separator,
@@ -116,7 +125,12 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 	if !namesSecret {
 		return 0, 0
 	}
+	return namedValueRange(beforeName, name, rest, isQuoted)
+}
 
+// namedValueRange returns the range in rest of a name's value, in the format that the separator at the start of rest
+// implies. The other parameters are the results of cutName.
+func namedValueRange(beforeName, name, rest string, isQuoted bool) (start, end int) {
 	switch {
 	case rest[0] == '/': // /reset-password/S
 		return pathToken(rest)
@@ -174,32 +188,45 @@ func isClassOrFileName(lead, name, rest string) bool {
 // valueRange returns the range of the value that starts at the offset from. For a string, that is the text between its
 // quotes. Any other value extends to the first byte of ends that is outside brackets.
 func valueRange(text string, from int, ends *byteSet) (start, end int) {
-	// A string's quotes may be escaped, as in \"S\", if it lies inside another string.
 	start = from + spaces.prefixLen(text[from:])
-	value := strings.TrimPrefix(text[start:], "b") // Python's bytes
-	fromQuote := strings.TrimLeft(value, `\`)
-	isString := fromQuote != "" && (fromQuote[0] == '"' || fromQuote[0] == '\'')
-	if isString {
-		backslashes := len(value) - len(fromQuote)
-		quote, contents := fromQuote[0], fromQuote[1:]
-		start = len(text) - len(contents)
-		length := closingNestedQuote(contents, quote, backslashes)
+	if rest, length, ok := cutOpeningQuote(text[start:]); ok {
+		start = len(text) - len(rest)
 		return start, start + length
 	}
+	return start, start + unquotedValueLen(text[start:], ends)
+}
 
+// cutOpeningQuote reports whether value starts with a string, whose contents are then rest[:length]. The quotes may be
+// escaped, as in \"S\", if the string lies inside another.
+func cutOpeningQuote(value string) (rest string, length int, ok bool) {
+	value = strings.TrimPrefix(value, "b") // Python's bytes
+	fromQuote := strings.TrimLeft(value, `\`)
+	isString := fromQuote != "" && (fromQuote[0] == '"' || fromQuote[0] == '\'')
+	if !isString {
+		return "", 0, false
+	}
+
+	backslashes := len(value) - len(fromQuote)
+	quote, rest := fromQuote[0], fromQuote[1:]
+	return rest, closingNestedQuote(rest, quote, backslashes), true
+}
+
+// unquotedValueLen returns the length of text up to the first byte of ends that is outside brackets.
+func unquotedValueLen(text string, ends *byteSet) int {
 	// The space after an authentication scheme does not end the value.
-	end = start
+	end := 0
 	for _, scheme := range []string{"Bearer ", "Basic "} {
-		if strings.HasPrefix(text[start:], scheme) {
+		if strings.HasPrefix(text, scheme) {
 			end += len(scheme)
 		}
 	}
+
 	for ; end < len(text) && !ends[text[end]]; end++ {
 		if c := text[end]; c == '(' || c == '[' || c == '{' {
 			end += 1 + closingBracket(text[end+1:])
 		}
 	}
-	return start, min(end, len(text))
+	return min(end, len(text))
 }
 
 // serializedRange returns the range of the serialized PHP value after the semicolon with which text starts.

@@ -11,6 +11,37 @@ func parseMsgpack(data string) *node {
 	return value
 }
 
+// The type codes at which MessagePack's families of types start or end, in ascending order.
+const (
+	msgpackMaxFixint         = 0x7f
+	msgpackFixmap0           = 0x80
+	msgpackFixmap15          = 0x8f
+	msgpackFixarray0         = 0x90
+	msgpackFixarray15        = 0x9f
+	msgpackFixstr0           = 0xa0
+	msgpackFixstr31          = 0xbf
+	msgpackUnused            = 0xc1
+	msgpackTrue              = 0xc3
+	msgpackBin8              = 0xc4
+	msgpackBin32             = 0xc6
+	msgpackExt8              = 0xc7
+	msgpackExt32             = 0xc9
+	msgpackFloat32           = 0xca
+	msgpackFloat64           = 0xcb
+	msgpackUint8             = 0xcc
+	msgpackUint64            = 0xcf
+	msgpackInt8              = 0xd0
+	msgpackInt64             = 0xd3
+	msgpackFixext1           = 0xd4
+	msgpackFixext16          = 0xd8
+	msgpackStr8              = 0xd9
+	msgpackStr32             = 0xdb
+	msgpackArray16           = 0xdc
+	msgpackArray32           = 0xdd
+	msgpackMap16             = 0xde
+	msgpackMinNegativeFixint = 0xe0
+)
+
 type msgpackParser struct{ binaryReader }
 
 // readValue reads the next MessagePack value, or sets p.failed. It computes sizes from the type codes: within a family,
@@ -19,48 +50,48 @@ func (p *msgpackParser) readValue(depth int) *node {
 	p.countValue()
 	code := p.readBigEndian(1)
 	switch {
-	case code <= 0x7f || code >= 0xe0: // fixint
+	case code <= msgpackMaxFixint || code >= msgpackMinNegativeFixint:
 		return signedNode(code, 1)
-	case code <= 0x8f: // fixmap
-		return p.readContainer(object, code-0x80, depth)
-	case code <= 0x9f: // fixarray
-		return p.readContainer(list, code-0x90, depth)
-	case code <= 0xbf: // fixstr
-		return p.readString(code - 0xa0)
-	case code <= 0xc1: // nil
+	case code <= msgpackFixmap15:
+		return p.readContainer(object, code-msgpackFixmap0, depth)
+	case code <= msgpackFixarray15:
+		return p.readContainer(list, code-msgpackFixarray0, depth)
+	case code <= msgpackFixstr31:
+		return p.readString(code - msgpackFixstr0)
+	case code <= msgpackUnused: // nil, or the unused code after it
 		return &node{text: "null"}
-	case code <= 0xc3: // bool
-		return boolNode(code == 0xc3)
-	case code <= 0xc6: // bin
-		length := p.readBigEndian(1 << (code - 0xc4))
+	case code <= msgpackTrue: // false or true
+		return boolNode(code == msgpackTrue)
+	case code <= msgpackBin32:
+		length := p.readBigEndian(1 << (code - msgpackBin8))
 		return p.readString(length)
-	case code <= 0xc9: // ext
-		length := p.readBigEndian(1 << (code - 0xc7))
+	case code <= msgpackExt32:
+		length := p.readBigEndian(1 << (code - msgpackExt8))
 		p.take(1 + length) // the type and the data
 		return p.markSkipped()
-	case code == 0xca: // float 32, which Celery does not write
+	case code == msgpackFloat32: // which Celery does not write
 		p.take(4)
 		return p.markSkipped()
-	case code == 0xcb: // float 64
+	case code == msgpackFloat64:
 		return p.readFloat64()
-	case code <= 0xcf: // uint
-		size := uint64(1) << (code - 0xcc)
+	case code <= msgpackUint64:
+		size := uint64(1) << (code - msgpackUint8)
 		return unsignedNode(p.readBigEndian(size))
-	case code <= 0xd3: // int
-		size := uint64(1) << (code - 0xd0)
+	case code <= msgpackInt64:
+		size := uint64(1) << (code - msgpackInt8)
 		return signedNode(p.readBigEndian(size), size)
-	case code <= 0xd8: // fixext
-		length := uint64(1) << (code - 0xd4)
+	case code <= msgpackFixext16:
+		length := uint64(1) << (code - msgpackFixext1)
 		p.take(1 + length) // the type and the data
 		return p.markSkipped()
-	case code <= 0xdb: // str
-		length := p.readBigEndian(1 << (code - 0xd9))
+	case code <= msgpackStr32:
+		length := p.readBigEndian(1 << (code - msgpackStr8))
 		return p.readString(length)
-	case code <= 0xdd: // array
-		count := p.readBigEndian(2 << (code - 0xdc))
+	case code <= msgpackArray32:
+		count := p.readBigEndian(2 << (code - msgpackArray16))
 		return p.readContainer(list, count, depth)
 	default: // map
-		count := p.readBigEndian(2 << (code - 0xde))
+		count := p.readBigEndian(2 << (code - msgpackMap16))
 		return p.readContainer(object, count, depth)
 	}
 }

@@ -37,43 +37,39 @@ func (p *phpParser) readValue(depth int) *node {
 
 	tag := p.rest[:2]
 	p.rest = p.rest[2:]
-	n := p.nodes.add(node{})
-
-	if tag == "r:" || tag == "R:" {
-		n = p.readReference()
+	if tag != "r:" && tag != "R:" {
+		return p.readTagged(tag, depth)
 	}
 
-	// A later reference names its target by number. PHP numbers all values, including object references (r), but not
-	// references made with & (R).
-	if tag != "R:" && !p.numberingUnknown {
+	target := p.readReference()
+	if tag == "r:" { // PHP numbers an object reference like any value, but not a reference made with &
+		p.addTarget(target)
+	}
+	if p.failed {
+		return nil
+	}
+	return target
+}
+
+// addTarget gives n the next number by which a later reference can name it.
+func (p *phpParser) addTarget(n *node) {
+	if !p.numberingUnknown {
 		p.targets = append(p.targets, n)
 	}
+}
+
+// readTagged is readValue for what follows a tag such as "s:", other than that of a reference.
+func (p *phpParser) readTagged(tag string, depth int) *node {
+	n := p.nodes.add(node{})
+	p.addTarget(n)
 
 	switch tag {
-	case "r:", "R:": // read above
-	case "N;":
-		n.text = "null"
-	case "b:":
-		n.text = strconv.FormatBool(p.readNumber(";") != 0)
-	case "i:", "d:":
-		n.text = p.readUntil(";")
 	case "s:":
 		n.kind = quoted
 		n.text = p.readLengthPrefixed(`"`, `";`)
 		n.partial = p.failed
-		return n
-	case "E:": // an enum case, written as Class:Case
-		enumCase := p.readLengthPrefixed(`"`, `";`)
-		n.text = strings.Replace(enumCase, ":", "::", 1)
-	case "C:": // a Serializable object, whose contents have a format of its own
-		class := p.readLengthPrefixed(`"`, `":`)
-		contents := p.readLengthPrefixed("{", "}")
-		n.text = class + " {" + ellipsis + "}"
-		n.omitted = &node{kind: quoted, text: contents}
-		p.numberingUnknown = true // the contents may hold any number of values
 	case "a:": // an array
 		p.readMembers(n, depth)
-		return n
 	case "O:": // an object, which starts with its class
 		n.text = p.readLengthPrefixed(`"`, `":`)
 		if p.failed {
@@ -81,15 +77,35 @@ func (p *phpParser) readValue(depth int) *node {
 		}
 		p.readMembers(n, depth)
 		abbreviate(n) // reduces models, dates and the like to what identifies them
-		return n
 	default:
-		p.failed = true
-	}
-
-	if p.failed {
-		return nil
+		n.text, n.omitted = p.readLiteral(tag)
+		if p.failed {
+			return nil
+		}
 	}
 	return n
+}
+
+// readLiteral reads a value that is displayed as plain text, and returns that text and anything that it leaves out.
+func (p *phpParser) readLiteral(tag string) (text string, omitted *node) {
+	switch tag {
+	case "N;":
+		return "null", nil
+	case "b:":
+		return strconv.FormatBool(p.readNumber(";") != 0), nil
+	case "i:", "d:":
+		return p.readUntil(";"), nil
+	case "E:": // an enum case, written as Class:Case
+		enumCase := p.readLengthPrefixed(`"`, `";`)
+		return strings.Replace(enumCase, ":", "::", 1), nil
+	case "C:": // a Serializable object, whose contents have a format of its own
+		class := p.readLengthPrefixed(`"`, `":`)
+		contents := p.readLengthPrefixed("{", "}")
+		p.numberingUnknown = true // the contents may hold any number of values
+		return class + " {" + ellipsis + "}", &node{kind: quoted, text: contents}
+	}
+	p.failed = true
+	return "", nil
 }
 
 // readReference reads the number of an earlier value, and returns that value, or an ellipsis if it is unknown.
