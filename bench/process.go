@@ -192,20 +192,24 @@ func (s *server) diskUsage() (u usage, err error) {
 			return nil
 		}
 
-		info, err := d.Info()
-		if err != nil {
-			return nil // The file was deleted after it was listed.
-		}
-		const blockSize = 512
-		n := size(info.Sys().(*syscall.Stat_t).Blocks) * blockSize
 		if filepath.Base(filepath.Dir(path)) == "ulog" {
-			u.Log += n
+			u.Log += allocatedSize(d)
 		} else {
-			u.Rest += n
+			u.Rest += allocatedSize(d)
 		}
 		return nil
 	})
 	return u, err
+}
+
+// allocatedSize returns the disk space of a file's blocks, or 0 if the file was deleted after it was listed.
+func allocatedSize(file fs.DirEntry) size {
+	info, err := file.Info()
+	if err != nil {
+		return 0
+	}
+	const blockSize = 512
+	return size(info.Sys().(*syscall.Stat_t).Blocks) * blockSize
 }
 
 // http sends a request to the server's HTTP port and returns the response body. Any status but 200 is an error.

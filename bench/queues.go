@@ -50,35 +50,58 @@ start after kill -9 and after SIGTERM.`,
 func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 	recorder := e.newPhaseRecorder(l.server)
 
-	// all returns a step that runs an operation n times, divided among the sessions.
-	all := func(do operation) func() error {
-		return func() error { return l.eachSession(func(s *session) error { return s.repeat(s.share(n), do) }) }
-	}
-
 	err := inOrder(
 		recorder.step("empty", noMessages, func() error { return nil }),
-		recorder.step("one message each", n, all(set)),
+		recorder.step("one message each", n, func() error { return l.repeatAcrossSessions(n, set) }),
 		func() error { return l.checkCount(ctx, n) },
 		func() error { return l.timeStatistics(ctx, e, n) },
 		func() error { return l.measureInterference(ctx, e) },
 		func() error { return recorder.restart(ctx, l, withSIGKILL) },
 		func() error { return recorder.restart(ctx, l, withSIGTERM) },
-		recorder.step("all taken", n, all(getDelete)),
+		recorder.step("all taken", n, func() error { return l.repeatAcrossSessions(n, getDelete) }),
 	)
 	if err != nil {
 		return err
 	}
 
-	// Derive the memory per queue from the table's second row, "one message each".
-	filledRow := recorder.t.Rows[1]
-	filled := filledRow[slices.Index(recorder.t.Columns, "anonymous")].(size)
-	perQueue := int64(filled-recorder.empty.Anon) / n
+	const filledRow = 1 // "one message each"
+	perQueue := int64(recorder.anonGrowthAt(filledRow)) / n
 	e.note("%s: %d bytes of anonymous memory per queue with its message, %d of them its body", l.name, perQueue, len(l.msg.body))
 	return nil
 }
 
+// repeatAcrossSessions runs an operation n times, divided among the sessions.
+func (l *load) repeatAcrossSessions(n int64, do operation) error {
+	return l.eachSession(func(s *session) error { return s.repeat(s.share(n), do) })
+}
+
+// anonGrowthAt returns how much more anonymous memory a row of the table shows than the empty server had.
+func (w *phaseRecorder) anonGrowthAt(row int) size {
+	column := slices.Index(w.t.Columns, "anonymous")
+	return w.t.Rows[row][column].(size) - w.empty.Anon
+}
+
 // timeStatistics times the commands and endpoints that report on queues. The server must have exactly n queues.
 func (l *load) timeStatistics(ctx context.Context, e *env, n int64) error {
+	t := e.table(fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(n), e.turns), "command", "took", "answer")
+	for _, command := range l.statisticsCommands(ctx, n) {
+		took, answer, err := command.medianTime(e.turns)
+		if err != nil {
+			return fmt.Errorf("%s: %w", command.name, err)
+		}
+		t.row(command.name, took, fmt.Sprintf("%s %s", count(answer), command.unit))
+	}
+	return nil
+}
+
+// A statisticsCommand is a command or an HTTP request that reports on queues.
+type statisticsCommand struct {
+	name, unit string
+	run        func() (int, error) // returns the size of the response, in unit
+}
+
+// statisticsCommands returns the commands to time on a server that has n queues.
+func (l *load) statisticsCommands(ctx context.Context, n int64) []statisticsCommand {
 	stats := func(section string) func() (int, error) {
 		return func() (int, error) {
 			lines, err := l.sessions[0].memcache().Stats(section)
@@ -86,11 +109,7 @@ func (l *load) timeStatistics(ctx context.Context, e *env, n int64) error {
 		}
 	}
 
-	// Each run returns the size of its response, in the command's unit.
-	commands := []struct {
-		name, unit string
-		run        func() (int, error)
-	}{
+	return []statisticsCommand{
 		{"stats", "lines", stats("")},
 		{"stats queues", "lines", stats("queues")},
 		{"GET /api/v1/queues, pages of 1,000", "bytes", func() (int, error) { return l.listAllQueues(ctx, n) }},
@@ -103,22 +122,19 @@ func (l *load) timeStatistics(ctx context.Context, e *env, n int64) error {
 			return len(body), err
 		}},
 	}
+}
 
-	t := e.table(fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(n), e.turns), "command", "took", "answer")
-	for _, command := range commands {
-		var took []float64
-		var answer int
-		for range e.turns {
-			began := time.Now()
-			var err error
-			if answer, err = command.run(); err != nil {
-				return fmt.Errorf("%s: %w", command.name, err)
-			}
-			took = append(took, float64(time.Since(began)))
+// medianTime runs the command turns times, and returns its median duration and the size of its last response.
+func (c statisticsCommand) medianTime(turns int) (median span, answer int, err error) {
+	var took []float64
+	for range turns {
+		began := time.Now()
+		if answer, err = c.run(); err != nil {
+			return 0, 0, err
 		}
-		t.row(command.name, span(spreadOf(took).Median), fmt.Sprintf("%s %s", count(answer), command.unit))
+		took = append(took, float64(time.Since(began)))
 	}
-	return nil
+	return span(spreadOf(took).Median), answer, nil
 }
 
 // listAllQueues reads all pages of the queue list, which must have n queues, and returns their total size.
@@ -164,9 +180,7 @@ func (l *load) measureInterference(ctx context.Context, e *env) error {
 }
 
 // commandP99During returns the p99 latency of set, get and delete while another client keeps requesting path. An empty
-// path measures without that client. Up to four sessions each send the three commands once per millisecond, on a queue
-// of their own. Every command after the warm-up is one sample of a shared histogram, which does its own locking.
-// Nothing else may use those sessions during the call.
+// path measures without that client. It uses up to four sessions, which nothing else may use during the call.
 func (l *load) commandP99During(ctx context.Context, e *env, path string) (time.Duration, error) {
 	until, stop := context.WithTimeout(ctx, e.warm+e.window)
 	defer stop()
@@ -174,43 +188,52 @@ func (l *load) commandP99During(ctx context.Context, e *env, path string) (time.
 	var asking sync.WaitGroup
 	var httpErr error
 	if path != "" {
-		asking.Go(func() {
-			for until.Err() == nil {
-				httpErr = httpDo(ctx, http.MethodGet, "http://"+l.admin+path, "", io.Discard)
-				if httpErr != nil {
-					return
-				}
-			}
-		})
+		asking.Go(func() { httpErr = l.keepRequesting(ctx, path, until.Done()) })
 	}
 
 	all := newLatencies()
 	warmUpEnd := time.Now().Add(e.warm)
 	err := inParallel(l.sessions[:min(4, len(l.sessions))], func(s *session) error {
-		key := fmt.Appendf(nil, "beside%d", s.index)
-		commands := []func() error{
-			func() error { return s.Set(key, s.msg.flags, s.msg.body) },
-			func() error { _, _, err := s.Get(key, noWait); return err },
-			func() error { _, err := s.Delete(key); return err },
-		}
-
-		next := time.Now()
-		for until.Err() == nil {
-			next = next.Add(time.Millisecond)
-			time.Sleep(time.Until(next))
-			for _, command := range commands {
-				began := time.Now()
-				if err := command(); err != nil {
-					return err
-				}
-				if began.After(warmUpEnd) {
-					all.add(time.Since(began))
-				}
-			}
-		}
-		return nil
+		return s.timePacedCommands(until, warmUpEnd, all)
 	})
 
 	asking.Wait()
 	return all.at(99), errors.Join(err, httpErr)
+}
+
+// keepRequesting repeats a GET of path until it fails or stop is closed, which lets the current request finish.
+func (l *load) keepRequesting(ctx context.Context, path string, stop <-chan struct{}) error {
+	for !isClosed(stop) {
+		if err := httpDo(ctx, http.MethodGet, "http://"+l.admin+path, "", io.Discard); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// timePacedCommands sends set, get and delete once per millisecond, on a queue of its own, until ctx ends. Each command
+// after warmUpEnd is one sample of took.
+func (s *session) timePacedCommands(ctx context.Context, warmUpEnd time.Time, took *latencies) error {
+	key := fmt.Appendf(nil, "beside%d", s.index)
+	commands := []func() error{
+		func() error { return s.Set(key, s.msg.flags, s.msg.body) },
+		func() error { _, _, err := s.Get(key, noWait); return err },
+		func() error { _, err := s.Delete(key); return err },
+	}
+
+	next := time.Now()
+	for ctx.Err() == nil {
+		next = next.Add(time.Millisecond)
+		time.Sleep(time.Until(next))
+		for _, command := range commands {
+			began := time.Now()
+			if err := command(); err != nil {
+				return err
+			}
+			if began.After(warmUpEnd) {
+				took.add(time.Since(began))
+			}
+		}
+	}
+	return nil
 }

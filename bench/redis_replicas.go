@@ -16,19 +16,15 @@ func (t target) isRedis() bool { return t.protocol == "redis" || t.protocol == "
 func (t target) startWithReplicas(ctx context.Context, e *env) (*server, error) {
 	e.note("%s: each enqueue is pipelined with WAIT 1 and WAITAOF 1 1; acks wait for no replica", t.name)
 
-	// Start each node as a single server, or start would call this function again.
-	t.clustered = false
-	t.flags = []string{"--repl-diskless-sync-delay", "0"}
-	primary, err := t.start(ctx, e)
+	primary, err := t.startRedisNode(ctx, e, "--repl-diskless-sync-delay", "0")
 	if err != nil {
 		return nil, err
 	}
 	primary.clustered = true
 
 	host, port, _ := net.SplitHostPort(primary.addr)
-	t.flags = []string{"--replicaof", host, port}
 	for range clusterSize - 1 {
-		replica, err := t.start(ctx, e)
+		replica, err := t.startRedisNode(ctx, e, "--replicaof", host, port)
 		if err != nil {
 			return nil, errors.Join(err, primary.stop())
 		}
@@ -39,6 +35,13 @@ func (t target) startWithReplicas(ctx context.Context, e *env) (*server, error) 
 		return nil, errors.Join(fmt.Errorf("start %s, which needs version 7.2 or later: %w", t.name, err), primary.stop())
 	}
 	return primary, nil
+}
+
+// startRedisNode starts one node as a single server, with flags in place of the target's own.
+func (t target) startRedisNode(ctx context.Context, e *env, flags ...string) (*server, error) {
+	t.clustered = false // or start would call startWithReplicas again
+	t.flags = flags
+	return t.start(ctx, e)
 }
 
 // awaitReplicas waits until every replica has fsynced a write.

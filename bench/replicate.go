@@ -90,85 +90,117 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 	}
 	defer backlog.close()
 
-	host, port, _ := net.SplitHostPort(master.admin)
-	var slaves []*server
-	defer func() {
-		for _, s := range slaves {
-			err = errors.Join(err, s.stop())
-		}
-	}()
-
-	// follow starts a slave and waits until it follows its master. It returns the time that this took.
-	follow := func(sid string) (*server, time.Duration, error) {
-		began := time.Now()
-		t := master.target
-		t.flags = t.flags[:2] // Keep only -sync and its value.
-		s, err := t.start(ctx, e, "-sid", sid, "-mhost", host, "-mport", port)
-		if err != nil {
-			return nil, 0, err
-		}
-		slaves = append(slaves, s)
-		err = s.awaitReplication(ctx, "follows", func(r replication) bool { return r.Master.State == "following" && r.LSN > 0 })
-		return s, time.Since(began), err
-	}
+	m := &masterWithSlaves{master: master, work: work}
+	defer func() { err = errors.Join(err, m.stopSlaves()) }()
 	t := e.table(fmt.Sprintf("master and slave, %v, bodies of %d bytes, %d workers", master, r.size, r.workers), "what", "figure", "aim")
 
-	// Measure what the first slave costs the master, its lag and its catch-up.
-	alone, aloneCPU, err := work.measureJobRate(ctx, e, noLimit)
+	first, fullRate, err := m.measureFirstSlave(ctx, e, t)
 	if err != nil {
 		return err
 	}
-	first, _, err := follow("2")
+	if err := work.measureLag(ctx, e, t, first, float64(fullRate)/2); err != nil {
+		return err
+	}
+	if err := r.measureCatchUp(ctx, e, t, first, backlog); err != nil {
+		return err
+	}
+
+	second, err := m.measureSnapshot(ctx, e, t, r.n)
 	if err != nil {
 		return err
 	}
-	with, withCPU, err := work.measureJobRate(ctx, e, noLimit)
+	return m.failOverTo(ctx, second, backlog)
+}
+
+// A masterWithSlaves is a master, the measured traffic on it, and the slaves that have been started so far.
+type masterWithSlaves struct {
+	master *server
+	work   *load
+	slaves []*server
+}
+
+// measureFirstSlave starts a slave, and adds what it costs the master to t. It returns the slave and the job rate with it.
+func (m *masterWithSlaves) measureFirstSlave(ctx context.Context, e *env, t *table) (*server, rate, error) {
+	alone, aloneCPU, err := m.work.measureJobRate(ctx, e, noLimit)
 	if err != nil {
-		return err
+		return nil, 0, err
 	}
+	slave, _, err := m.startSlave(ctx, e, "2")
+	if err != nil {
+		return nil, 0, err
+	}
+	with, withCPU, err := m.work.measureJobRate(ctx, e, noLimit)
+	if err != nil {
+		return nil, 0, err
+	}
+
 	t.row("jobs per second without a slave", alone, nil)
 	t.row("the same with a slave", with, nil)
 	t.row("the master's CPU time per job without a slave", aloneCPU.String(), nil)
 	extraCPU := float64(withCPU)/float64(max(aloneCPU, 1)) - 1
 	t.row("the same with a slave", fmt.Sprintf("%v, %+.1f %%", withCPU, 100*extraCPU), "+10 %")
+	return slave, with, nil
+}
 
-	if err := work.measureLag(ctx, e, t, first, float64(with)/2); err != nil {
-		return err
-	}
-
-	if err := r.measureCatchUp(ctx, e, t, first, backlog); err != nil {
-		return err
-	}
-
-	// Start a second slave under load.
-	before, _, err := work.measureJobRate(ctx, e, noLimit)
+// measureSnapshot starts and returns a second slave under load, and adds the cost of its snapshot of n messages to t.
+func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table, n int64) (*server, error) {
+	before, _, err := m.work.measureJobRate(ctx, e, noLimit)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	var second *server
+
+	var slave *server
 	var took time.Duration
 	var snapshotErr error
 	var copying sync.WaitGroup
-	copying.Go(func() { second, took, snapshotErr = follow("3") })
-	during, _, loadErr := work.measureJobRate(ctx, e, noLimit)
+	copying.Go(func() { slave, took, snapshotErr = m.startSlave(ctx, e, "3") })
+	during, _, loadErr := m.work.measureJobRate(ctx, e, noLimit)
 	copying.Wait()
 	if err := errors.Join(loadErr, snapshotErr); err != nil {
-		return err
+		return nil, err
 	}
-	t.row("jobs per second while a slave loads its snapshot", fmt.Sprintf("%v, %.0f %% of %v", during, 100*during/before, before), "80 %")
-	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(r.n)), span(took), nil)
 
-	// Fail over to it.
-	if err := work.checkAllReceived(); err != nil {
+	t.row("jobs per second while a slave loads its snapshot", fmt.Sprintf("%v, %.0f %% of %v", during, 100*during/before, before), "80 %")
+	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(n)), span(took), nil)
+	return slave, nil
+}
+
+// startSlave starts a slave, and returns it with the time that it took to follow the master.
+func (m *masterWithSlaves) startSlave(ctx context.Context, e *env, sid string) (*server, time.Duration, error) {
+	host, port, _ := net.SplitHostPort(m.master.admin)
+	began := time.Now()
+	t := m.master.target
+	t.flags = t.flags[:2] // Keep only -sync and its value.
+	s, err := t.start(ctx, e, "-sid", sid, "-mhost", host, "-mport", port)
+	if err != nil {
+		return nil, 0, err
+	}
+	m.slaves = append(m.slaves, s)
+
+	err = s.awaitReplication(ctx, "follows", func(r replication) bool { return r.Master.State == "following" && r.LSN > 0 })
+	return s, time.Since(began), err
+}
+
+// stopSlaves stops every slave, even if some fail to.
+func (m *masterWithSlaves) stopSlaves() (err error) {
+	for _, s := range m.slaves {
+		err = errors.Join(err, s.stop())
+	}
+	return err
+}
+
+// failOverTo stops the master once slave has caught up, and checks that slave then delivers the whole backlog.
+func (m *masterWithSlaves) failOverTo(ctx context.Context, slave *server, backlog *load) error {
+	if err := m.work.checkAllReceived(); err != nil {
 		return err
 	}
-	if err := second.awaitCatchUp(ctx, master); err != nil {
+	if err := slave.awaitCatchUp(ctx, m.master); err != nil {
 		return err
 	}
-	if err := master.proc.stop(); err != nil {
+	if err := m.master.proc.stop(); err != nil {
 		return err
 	}
-	if err := second.promoteAndDrain(ctx, backlog); err != nil {
+	if err := slave.promoteAndDrain(ctx, backlog); err != nil {
 		return fmt.Errorf("the promoted slave: %w", err)
 	}
 	return nil
@@ -189,21 +221,10 @@ func (s *server) promoteAndDrain(ctx context.Context, backlog *load) error {
 
 // measureLag samples the slave's lag while the load runs on the master at the given rate, and adds rows to t.
 func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, perSecond float64) error {
-	// The slave reports its lag in applying records. The master reports the lag until the slave has confirmed them as
-	// durable.
-	applied, durable := newLatencies(), newLatencies()
+	var applied, durable *latencies
 	sampling, stop := context.WithCancel(ctx)
 	var sampler sync.WaitGroup
-	sampler.Go(func() {
-		for sleep(sampling, 10*time.Millisecond) == nil {
-			if v, err := slave.replication(sampling); err == nil {
-				applied.add(time.Duration(v.Master.Seconds * float64(time.Second)))
-			}
-			if v, err := l.server.replication(sampling); err == nil && len(v.Slaves) > 0 {
-				durable.add(time.Duration(v.Slaves[0].Seconds * float64(time.Second)))
-			}
-		}
-	})
+	sampler.Go(func() { applied, durable = sampleSlaveLag(sampling, l.server, slave) })
 
 	reached, _, err := l.measureJobRate(ctx, e, perSecond)
 	stop()
@@ -218,6 +239,21 @@ func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, 
 	t.row(fmt.Sprintf("lag at %v messages a second: applied on the slave", reached), lag(applied), "10 ms")
 	t.row("the same: durable on the slave and acked", lag(durable), "10 ms")
 	return nil
+}
+
+// sampleSlaveLag samples two lags until ctx ends: the slave reports its lag in applying records, and the master the lag
+// until the slave has confirmed them as durable.
+func sampleSlaveLag(ctx context.Context, master, slave *server) (applied, durable *latencies) {
+	applied, durable = newLatencies(), newLatencies()
+	for sleep(ctx, 10*time.Millisecond) == nil {
+		if v, err := slave.replication(ctx); err == nil {
+			applied.add(time.Duration(v.Master.Seconds * float64(time.Second)))
+		}
+		if v, err := master.replication(ctx); err == nil && len(v.Slaves) > 0 {
+			durable.add(time.Duration(v.Slaves[0].Seconds * float64(time.Second)))
+		}
+	}
+	return applied, durable
 }
 
 // measureCatchUp stops the slave while the master's backlog is filled, and adds the rate at which it catches up to t.

@@ -140,28 +140,34 @@ func readSections(file string) (all []section, err error) {
 
 	at := 0
 	for {
-		_, rest, ok := bytes.Cut(text[at:], []byte("<!-- begin "))
+		s, ok := nextSectionHead(text, at)
 		if !ok {
 			return all, nil
 		}
-
-		head, _, _ := bytes.Cut(rest, []byte(" -->\n"))
-		name, args, _ := strings.Cut(string(head), ": ")
-		s := section{
-			file: file,
-			name: name,
-			args: strings.Fields(args),
-			from: len(text) - len(rest) + len(head) + len(" -->\n"),
+		length := bytes.Index(text[s.from:], []byte("<!-- end "+s.name+" -->\n"))
+		if length < 0 {
+			return nil, fmt.Errorf("%s: section %q has no end", file, s.name)
 		}
 
-		end := bytes.Index(text[s.from:], []byte("<!-- end "+name+" -->\n"))
-		if end < 0 {
-			return nil, fmt.Errorf("%s: section %q has no end", file, name)
-		}
-		s.to = s.from + end
+		s.file = file
+		s.to = s.from + length
 		all = append(all, s)
 		at = s.to
 	}
+}
+
+// nextSectionHead returns the name, args and start of the first section that begins in text[at:], if there is one.
+func nextSectionHead(text []byte, at int) (s section, ok bool) {
+	const opening, closing = "<!-- begin ", " -->\n"
+	skipped, rest, ok := bytes.Cut(text[at:], []byte(opening))
+	if !ok {
+		return section{}, false
+	}
+
+	head, _, _ := bytes.Cut(rest, []byte(closing))
+	name, args, _ := strings.Cut(string(head), ": ")
+	lineLength := len(opening) + len(head) + len(closing)
+	return section{name: name, args: strings.Fields(args), from: at + len(skipped) + lineLength}, true
 }
 
 // replaceIn replaces the text of the report's section in a Markdown file. The section must exist.

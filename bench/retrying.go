@@ -29,13 +29,7 @@ type retryOptions struct {
 // the same for each kind of job while workers keep failing a backlog. It reports the times until the next enqueue and
 // the next retry.
 func (r *clusterRun) retrying(ctx context.Context) error {
-	// Grouped jobs are refused until the cluster has switched to a data format that has groups.
-	const firstFormatWithGroups = 4
-	err := eventually(ctx, "the cluster accepts groups", func() bool {
-		status, _, err := getJSON[struct{ Format int }](ctx, r.members[0], "/api/v1/status")
-		return err == nil && status.Format >= firstFormatWithGroups
-	})
-	if err != nil {
+	if err := r.awaitGroupFormat(ctx); err != nil {
 		return err
 	}
 
@@ -50,30 +44,48 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 
 	for _, kind := range r.retries.kinds {
 		fmt.Fprintf(r.stderr, "cluster: %s retries\n", kind)
-		backlog := &retryLoad{clusterRun: r, resumed: newLatencies()}
-		if err := backlog.fill(ctx, retryShapes[kind]); err != nil {
-			return fmt.Errorf("%s: %w", kind, err)
-		}
-
-		loaded, err := r.failovers(ctx, backlog.retryAcrossKill)
+		row, err := r.measureRetryKind(ctx, kind, idle)
 		if err != nil {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
-		if err := backlog.finish(ctx); err != nil {
-			return fmt.Errorf("%s: %w", kind, err)
-		}
-
-		addRetryRow(t, retryRow{
-			kind:          kind,
-			retryRate:     rate(float64(backlog.retried.Load()) / r.window.Seconds() / float64(r.turns)),
-			enqueueMedian: span(loaded.at(50)),
-			enqueueMax:    span(loaded.at(100)),
-			ratioToIdle:   ratio(loaded.at(50)) / ratio(idle.at(50)),
-			retryMedian:   span(backlog.resumed.at(50)),
-			aim:           "2 at most",
-		})
+		addRetryRow(t, row)
 	}
 	return nil
+}
+
+// awaitGroupFormat waits until the cluster has switched to a data format that has groups. It refuses grouped jobs before.
+func (r *clusterRun) awaitGroupFormat(ctx context.Context) error {
+	const firstFormatWithGroups = 4
+	return eventually(ctx, "the cluster accepts groups", func() bool {
+		status, _, err := getJSON[struct{ Format int }](ctx, r.members[0], "/api/v1/status")
+		return err == nil && status.Format >= firstFormatWithGroups
+	})
+}
+
+// measureRetryKind times failovers while one kind of job is retrying, and compares them with those of the idle cluster.
+func (r *clusterRun) measureRetryKind(ctx context.Context, kind string, idle *latencies) (retryRow, error) {
+	backlog := &retryLoad{clusterRun: r, resumed: newLatencies()}
+	if err := backlog.fill(ctx, retryShapes[kind]); err != nil {
+		return retryRow{}, err
+	}
+
+	loaded, err := r.failovers(ctx, backlog.retryAcrossKill)
+	if err != nil {
+		return retryRow{}, err
+	}
+	if err := backlog.finish(ctx); err != nil {
+		return retryRow{}, err
+	}
+
+	return retryRow{
+		kind:          kind,
+		retryRate:     rate(float64(backlog.retried.Load()) / r.window.Seconds() / float64(r.turns)),
+		enqueueMedian: span(loaded.at(50)),
+		enqueueMax:    span(loaded.at(100)),
+		ratioToIdle:   ratio(loaded.at(50)) / ratio(idle.at(50)),
+		retryMedian:   span(backlog.resumed.at(50)),
+		aim:           "2 at most",
+	}, nil
 }
 
 // A retryRow holds the results for one kind of job. Times count from the kill of the leader. A nil cell stays empty.
@@ -133,15 +145,8 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 	}
 	defer c.Close()
 
-	// A delete with a key such as "jobs/release=250ms" returns the job to its queue after that delay.
 	worker := shapeWorker{session: &session{Conn: c}}
-	backoff := func(*shapeWorker) int64 { return 1 + rand.Int64N(int64(w.retries.backoffMS)) }
-	release := keyOption{name: "/release=", unit: "ms", value: backoff}
-	readReleased := func() error {
-		_, err := c.ReadDeleted()
-		return err
-	}
-
+	release := randomRelease(w.retries.backoffMS)
 	key := []byte(w.queue)
 	for {
 		began := time.Now()
@@ -149,11 +154,7 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 		if err != nil {
 			return err
 		}
-
-		for range n {
-			c.AppendDelete(worker.withOption(key, release))
-		}
-		if err := worker.exchange(n, readReleased); err != nil {
+		if err := worker.releaseBatch(key, n, release); err != nil {
 			return err
 		}
 
@@ -166,6 +167,13 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 			time.Sleep(5 * time.Millisecond)
 		}
 	}
+}
+
+// randomRelease returns the option that makes a delete return its job to the queue after 1 to mostMS milliseconds, as
+// in "jobs/release=250ms".
+func randomRelease(mostMS int) keyOption {
+	backoff := func(*shapeWorker) int64 { return 1 + rand.Int64N(int64(mostMS)) }
+	return keyOption{name: "/release=", unit: "ms", value: backoff}
 }
 
 // reserveBatch pipelines shapeBatch gets, and returns how many messages arrived. It does not verify them.
@@ -184,21 +192,29 @@ func (w *shapeWorker) reserveBatch(key []byte) (int, error) {
 	return n, err
 }
 
+// releaseBatch pipelines n deletes with the option release. It does not check that they find a message.
+func (w *shapeWorker) releaseBatch(key []byte, n int, release keyOption) error {
+	for range n {
+		w.AppendDelete(w.withOption(key, release))
+	}
+	return w.exchange(n, func() error {
+		_, err := w.ReadDeleted()
+		return err
+	})
+}
+
 // retryAcrossKill measures how soon retries resume after a crash of the leader. It runs a worker that fails jobs on
 // each surviving node, and calls kill after w.window. It adds the time from the kill until the next retry to w.resumed.
 func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill func() time.Time) error {
 	working, stop := context.WithTimeout(ctx, w.window+time.Minute)
 	defer stop()
 
-	// The workers call more after each batch of n jobs. The first batch that began after the kill and has a job stops
-	// them all. They read killed only after down is set, so it needs no lock.
-	var killed time.Time
-	var down, resumed atomic.Bool
+	// The workers call more after each batch of n jobs. The first retry after the kill stops them all.
+	var watch retryWatch
 	more := func(began time.Time, n int) bool {
 		w.retried.Add(int64(n))
-		retriedAfterKill := n > 0 && down.Load() && began.After(killed)
-		if retriedAfterKill && resumed.CompareAndSwap(false, true) {
-			w.resumed.add(time.Since(killed))
+		if n > 0 && watch.claimFirstRetry(began) {
+			w.resumed.add(time.Since(watch.killed))
 			stop()
 		}
 		return working.Err() == nil
@@ -207,30 +223,48 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill
 	var workers sync.WaitGroup
 	for _, s := range survivors {
 		workers.Go(func() {
-			for {
-				if err := w.work(ctx, s, more); err == nil {
-					return
-				}
-				// The kill closes the connection, so try again.
-				if err := sleep(working, callPause); err != nil {
-					return
-				}
-			}
+			repeatUntilSuccess(working, func() error { return w.work(ctx, s, more) }) // The kill closes the connection.
 		})
 	}
 
 	err := sleep(ctx, w.window)
-	killed = kill()
-	down.Store(true)
+	watch.recordKill(kill())
 	workers.Wait()
 
 	if err != nil {
 		return err
 	}
-	if !resumed.Load() {
+	if !watch.resumed.Load() {
 		return errors.New("no job was retried within a minute of the kill")
 	}
 	return nil
+}
+
+// A retryWatch finds the first batch of retries that began after the leader was killed.
+type retryWatch struct {
+	killed        time.Time // read only after down is set, so it needs no lock
+	down, resumed atomic.Bool
+}
+
+// recordKill publishes the time of the kill to the workers.
+func (r *retryWatch) recordKill(at time.Time) {
+	r.killed = at
+	r.down.Store(true)
+}
+
+// claimFirstRetry returns true only once, to the first caller whose batch began after the kill.
+func (r *retryWatch) claimFirstRetry(began time.Time) bool {
+	afterKill := r.down.Load() && began.After(r.killed)
+	return afterKill && r.resumed.CompareAndSwap(false, true)
+}
+
+// repeatUntilSuccess calls do until it succeeds or ctx ends, with callPause between the attempts.
+func repeatUntilSuccess(ctx context.Context, do func() error) {
+	for do() != nil {
+		if err := sleep(ctx, callPause); err != nil {
+			return
+		}
+	}
 }
 
 // finish checks that the leader counts every job, and purges them.

@@ -9,12 +9,15 @@ import (
 	"strings"
 )
 
-// scaleOperations lists the operations in the order in which they are measured. -ops selects them by word.
-var scaleOperations = []struct {
+// A scaleOperation is an operation that the scale scenario measures.
+type scaleOperation struct {
 	word, name string
 	takes      bool
 	do         operation
-}{
+}
+
+// scaleOperations lists the operations in the order in which they are measured. -ops selects them by word.
+var scaleOperations = []scaleOperation{
 	{"set", "set", false, set},
 	{"take", "get+delete", true, getDelete},
 	{"lease", "leased get+delete", true, leaseAck},
@@ -105,36 +108,42 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 			continue
 		}
 
-		// Collect the results by server and round. A server that cannot run the operation gets none.
-		found := make([][]rate, len(loads))
-		cpu := make([][]microseconds, len(loads))
-		err := inRounds(e.turns, loads, func(i int, l *load) error {
-			concurrentAppend := l.protocol == "append" && n > 1
-			if !l.can(op.word) || concurrentAppend {
-				return nil
-			}
-
-			perSecond, err := l.measure(ctx, e, op.takes, op.do)
-			if errors.Is(err, errWindowTooShort) {
-				e.note("%s, %s, %d connections, %d bytes: a turn is left out, %v", l.name, op.name, n, bytes, err)
-				return nil
-			}
-			if err != nil {
-				return err
-			}
-
-			found[i] = append(found[i], perSecond)
-			if l.cpuPerOperation > 0 {
-				cpu[i] = append(cpu[i], l.cpuPerOperation)
-			}
-			return nil
-		})
+		rates, cpu, err := op.measureRounds(ctx, e, loads)
 		if err != nil {
 			return fmt.Errorf("%s: %w", op.name, err)
 		}
 
-		table.add(op.name, bytes, n, found)
+		table.add(op.name, bytes, n, rates)
 		table.addCPU(op.name, bytes, n, cpu)
 	}
 	return nil
+}
+
+// measureRounds returns the operation's results by server and round. A server that cannot run it gets none.
+func (op scaleOperation) measureRounds(ctx context.Context, e *env, loads []*load) ([][]rate, [][]microseconds, error) {
+	n, bytes := len(loads[0].sessions), len(loads[0].msg.body)
+	rates := make([][]rate, len(loads))
+	cpu := make([][]microseconds, len(loads))
+	err := inRounds(e.turns, loads, func(i int, l *load) error {
+		concurrentAppend := l.protocol == "append" && n > 1
+		if !l.can(op.word) || concurrentAppend {
+			return nil
+		}
+
+		perSecond, err := l.measure(ctx, e, op.takes, op.do)
+		if errors.Is(err, errWindowTooShort) {
+			e.note("%s, %s, %d connections, %d bytes: a turn is left out, %v", l.name, op.name, n, bytes, err)
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+
+		rates[i] = append(rates[i], perSecond)
+		if l.cpuPerOperation > 0 {
+			cpu[i] = append(cpu[i], l.cpuPerOperation)
+		}
+		return nil
+	})
+	return rates, cpu, err
 }

@@ -44,22 +44,27 @@ func (t target) newCredentials(ctx context.Context, e *env) (*credentials, error
 		return nil, err
 	}
 
-	// Redis gets its password on the command line. qserver needs a file of users, which "qserver passwd" writes.
 	if t.isRedis() {
-		c.password = rand.Text()
+		c.password = rand.Text() // Redis gets it on the command line.
 		return c, nil
 	}
-
-	binary, err := e.qserver(ctx)
-	if err != nil {
+	if c.password, err = e.createLoginToken(ctx, c.authFile); err != nil {
 		return nil, err
 	}
-	token, err := exec.CommandContext(ctx, binary, "passwd", "-token", c.authFile, loginUser).Output()
-	if err != nil {
-		return nil, fmt.Errorf("qserver passwd: %w", err)
-	}
-	c.password = strings.TrimSpace(string(token))
 	return c, nil
+}
+
+// createLoginToken adds loginUser to qserver's file of users, and returns the user's token.
+func (e *env) createLoginToken(ctx context.Context, authFile string) (string, error) {
+	binary, err := e.qserver(ctx)
+	if err != nil {
+		return "", err
+	}
+	token, err := exec.CommandContext(ctx, binary, "passwd", "-token", authFile, loginUser).Output()
+	if err != nil {
+		return "", fmt.Errorf("qserver passwd: %w", err)
+	}
+	return strings.TrimSpace(string(token)), nil
 }
 
 // issueCertificate writes a self-signed certificate for 127.0.0.1 and its key, and sets c.tls.

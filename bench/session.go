@@ -169,11 +169,7 @@ func leaseAck(s *session) (int64, error) {
 		return 0, err
 	}
 	if m.Body == nil {
-		// In an ordered load, no other session can have taken the message, so it is lost.
-		if s.load.ordered() {
-			return 0, errMissing
-		}
-		return 0, nil
+		return 0, s.shortfallError()
 	}
 
 	if _, err := s.receive(m.Body, m.Flags); err != nil {
@@ -183,6 +179,15 @@ func leaseAck(s *session) (int64, error) {
 		return 0, errors.Join(err, errMissing)
 	}
 	return 1, nil
+}
+
+// shortfallError judges a get that found fewer messages than takeLimit allowed. That is the normal end of a shared
+// queue. In an ordered load, the session asks only for messages that it stored itself, so some are lost.
+func (s *session) shortfallError() error {
+	if s.load.ordered() {
+		return errMissing
+	}
+	return nil
 }
 
 // closeOpen is the operation that acks the previous message and gets the next in one round trip.
@@ -256,26 +261,31 @@ func metaTake(s *session) (int64, error) {
 		return 0, err
 	}
 
-	var took int64
+	took, err := s.receiveMetaBatch()
+	if err != nil {
+		return took, err
+	}
+	if took < n {
+		return took, s.shortfallError()
+	}
+	return took, nil
+}
+
+// receiveMetaBatch reads and verifies messages until the batch ends, and returns their number, even with an error.
+func (s *session) receiveMetaBatch() (took int64, err error) {
 	for {
 		body, flags, err := s.ReadValue()
 		if err != nil {
 			return took, err
 		}
 		if body == nil { // the end of the batch
-			break
+			return took, nil
 		}
 		if _, err := s.receive(body, flags); err != nil {
 			return took, err
 		}
 		took++
 	}
-
-	// In an ordered load, takeLimit knows how many messages remain, so all n must arrive.
-	if took < n && s.load.ordered() {
-		return took, errMissing
-	}
-	return took, nil
 }
 
 // fill stores n messages in pipelined batches.
@@ -335,27 +345,27 @@ func (s *session) drainFrom(key func(sequence int64) []byte, depth int64) error 
 			return nil
 		}
 
-		first := s.taken
-		batchKey := func(i int64) []byte { return key(first + i) }
-		ids, err := s.getMany(n, batchKey)
+		took, err := s.takeMany(n, key)
 		if err != nil {
 			return err
 		}
-
-		took := int64(len(ids))
-		if err := s.ackMany(took, batchKey); err != nil {
-			return err
-		}
-
-		// A short batch is the normal end of a shared queue. In an ordered load, the session has asked only for
-		// messages that it stored itself, so some are lost.
 		if took < n {
-			if s.load.ordered() {
-				return errMissing
-			}
-			return nil
+			return s.shortfallError()
 		}
 	}
+}
+
+// takeMany gets, verifies and acks up to n of the session's next messages, and returns how many arrived.
+func (s *session) takeMany(n int64, key func(sequence int64) []byte) (int64, error) {
+	first := s.taken
+	batchKey := func(i int64) []byte { return key(first + i) }
+	ids, err := s.getMany(n, batchKey)
+	if err != nil {
+		return 0, err
+	}
+
+	took := int64(len(ids))
+	return took, s.ackMany(took, batchKey)
 }
 
 // ackMany pipelines n deletes, each of which must find a message.

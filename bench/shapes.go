@@ -107,51 +107,73 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	}
 	defer l.close()
 
-	// During the fill and the drain, a bystander sends jobs through another queue, to show how long unrelated jobs
-	// wait. phase returns the server's CPU time per message.
-	waits := newLatencies()
-	b, err := openBystander(ctx, s, waits)
+	b, err := openBystander(ctx, s, newLatencies())
 	if err != nil {
 		return err
 	}
 	defer b.close()
-	phase := func(name string, do func() error) (cpu ratio, err error) {
-		err = b.during(ctx, e, func() (err error) {
-			cpu, err = c.phase(e, name, l, do)
-			return err
-		})
-		return cpu, err
-	}
 
-	fillCPU, err := phase("fill", l.fill)
-	if err != nil {
+	round := &shapeRound{cell: c, backlog: l, bystander: b}
+	if err := round.fill(ctx, e); err != nil {
 		return err
 	}
-	writes := shapeWrites{payload: msg.payload(c.n)}
-	if writes.filled, err = s.proc.fileIO(); err != nil {
+	if err := round.restart(ctx, e); err != nil {
+		return err
+	}
+	if err := round.drain(ctx, e); err != nil {
+		return err
+	}
+	c.record(round)
+	return nil
+}
+
+// A shapeRound is one fill, restart and drain of a server. Each step stores its CPU time and I/O counters here.
+type shapeRound struct {
+	cell      *shapeCell
+	backlog   *shapeLoad
+	bystander bystander // sends jobs through another queue, to show how long unrelated jobs wait
+
+	fillCPU, drainCPU ratio // µs per message
+	restartCPU        time.Duration
+	writes            shapeWrites
+}
+
+// fill enqueues the backlog.
+func (r *shapeRound) fill(ctx context.Context, e *env) (err error) {
+	l := r.backlog
+	if r.fillCPU, err = r.phaseWithBystander(ctx, e, "fill", l.fill); err != nil {
+		return err
+	}
+	r.writes.payload = l.msg.payload(l.n)
+	r.writes.filled, err = l.proc.fileIO()
+	return err
+}
+
+// restart kills the server, starts it again and reconnects.
+func (r *shapeRound) restart(ctx context.Context, e *env) (err error) {
+	s := r.backlog.server
+	if err := crashAndRestart(ctx, e, s); err != nil {
 		return err
 	}
 
 	// The new process's counters start at zero, so they show what the recovery has cost.
-	if err := crashAndRestart(ctx, e, s); err != nil {
+	if r.writes.restarted, err = s.proc.fileIO(); err != nil {
 		return err
 	}
-	if writes.restarted, err = s.proc.fileIO(); err != nil {
-		return err
-	}
-	restartCPU, err := s.proc.cpu()
-	if err != nil {
-		return err
-	}
-	if err := l.reconnect(ctx); err != nil {
-		return err
-	}
-	if err := b.reconnect(ctx); err != nil {
+	if r.restartCPU, err = s.proc.cpu(); err != nil {
 		return err
 	}
 
-	drainCPU, err := phase("drain", l.drain)
-	if err != nil {
+	if err := r.backlog.reconnect(ctx); err != nil {
+		return err
+	}
+	return r.bystander.reconnect(ctx)
+}
+
+// drain consumes the backlog, and checks that no message is lost or left.
+func (r *shapeRound) drain(ctx context.Context, e *env) (err error) {
+	l := r.backlog
+	if r.drainCPU, err = r.phaseWithBystander(ctx, e, "drain", l.drain); err != nil {
 		return err
 	}
 	if err := errors.Join(l.checkAllReceived(), l.checkCount(ctx, 0)); err != nil {
@@ -159,17 +181,18 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	}
 
 	// Wait, so that the bytes written can include the last checkpoint.
-	time.Sleep(c.settle)
-	if writes.drained, err = s.proc.fileIO(); err != nil {
-		return err
-	}
+	time.Sleep(r.cell.settle)
+	r.writes.drained, err = l.proc.fileIO()
+	return err
+}
 
-	c.writes = writes
-	c.fill = append(c.fill, fillCPU)
-	c.drain = append(c.drain, drainCPU)
-	c.restart = append(c.restart, ratio(restartCPU.Seconds()))
-	c.recordPauses(l, waits)
-	return nil
+// phaseWithBystander runs do while the bystander sends jobs, and returns the server's CPU time per message in µs.
+func (r *shapeRound) phaseWithBystander(ctx context.Context, e *env, name string, do func() error) (cpu ratio, err error) {
+	err = r.bystander.during(ctx, e, func() (err error) {
+		cpu, err = r.cell.phase(e, name, r.backlog, do)
+		return err
+	})
+	return cpu, err
 }
 
 // startServer starts the cell's server. For Redis, it notes how the setup differs.
@@ -183,6 +206,15 @@ func (c *shapeCell) startServer(ctx context.Context, e *env) (*server, error) {
 		}
 	}
 	return t.start(ctx, e)
+}
+
+// record adds a finished round to the results.
+func (c *shapeCell) record(r *shapeRound) {
+	c.writes = r.writes
+	c.fill = append(c.fill, r.fillCPU)
+	c.drain = append(c.drain, r.drainCPU)
+	c.restart = append(c.restart, ratio(r.restartCPU.Seconds()))
+	c.recordPauses(r.backlog, r.bystander.waits)
 }
 
 // recordPauses adds a round's slowest round trips and its bystander's waits to the results.
@@ -203,6 +235,21 @@ func (c *shapeCell) phase(e *env, name string, l *shapeLoad, do func() error) (r
 	}
 
 	began := time.Now()
+	if err := c.runSampled(e, name, l, do); err != nil {
+		return 0, fmt.Errorf("%s: %w", name, err)
+	}
+	c.peak = max(c.peak, l.proc.sampleAnon())
+
+	after, err := l.proc.cpu()
+	if err != nil {
+		return 0, err
+	}
+	fmt.Fprintf(e.stderr, "shapes: %v: %s took %v, CPU %v, peak %v\n", c, name, span(time.Since(began)), span(after-before), l.proc.peakAnon)
+	return ratio((after - before).Microseconds()) / ratio(c.n), nil
+}
+
+// runSampled samples the server's memory and prints the progress of the phase name until do returns.
+func (c *shapeCell) runSampled(e *env, name string, l *shapeLoad, do func() error) error {
 	done := make(chan error)
 	go func() { done <- do() }()
 
@@ -215,16 +262,7 @@ func (c *shapeCell) phase(e *env, name string, l *shapeLoad, do func() error) (r
 		case <-progress:
 			fmt.Fprintf(e.stderr, "shapes: %v: %s at %v\n", c, name, count(l.progress.Load()))
 		case err := <-done:
-			if err != nil {
-				return 0, fmt.Errorf("%s: %w", name, err)
-			}
-			c.peak = max(c.peak, l.proc.sampleAnon())
-			after, err := l.proc.cpu()
-			if err != nil {
-				return 0, err
-			}
-			fmt.Fprintf(e.stderr, "shapes: %v: %s took %v, CPU %v, peak %v\n", c, name, span(time.Since(began)), span(after-before), l.proc.peakAnon)
-			return ratio((after - before).Microseconds()) / ratio(c.n), nil
+			return err
 		}
 	}
 }
@@ -270,41 +308,64 @@ func reportShapes(e *env, cells []*shapeCell) {
 	relative := []string{"slowest round trip", "bystander p99.9", "CPU, fill + drain", "fill", "drain", "restart"}
 	byShape, bySize := newTable("Relative to ready", relative...), newTable("Relative to the first size", relative...)
 
+	const (
+		shapeTargets = "4 for the slowest round trip, 2 for the bystander, and in CPU time 4 for groups100k and 3 for delays and restarts"
+		sizeTargets  = "1.5 in CPU time"
+	)
 	for _, c := range cells {
-		name := c.target.name
-		if !c.target.isQserver {
-			name += ", " + c.shape.redis
-		}
-		row := func(t *table, values ...any) { t.row(append([]any{c.shape.name, count(c.n), name}, values...)...) }
-
-		var gets any // a sorted set has none
-		if c.getStall > 0 {
-			gets = span(c.getStall)
-		}
-		tail := c.bystander.at(99.9)
-		row(costs, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak)
-		row(pauses, span(c.stall), gets, span(tail), span(c.bystander.at(100)), count(c.bystander.count()))
-
-		// compare adds a row to t with the ratios of c to the same server's results for the given shape and size, if
-		// those were measured. It also notes the target ratios.
-		compare := func(t *table, shape string, n int64, targets string) {
-			for _, base := range cells {
-				matches := base.target.name == c.target.name && base.shape.name == shape && base.n == n
-				if !matches || base == c {
-					continue
-				}
-				row(t, ratio(c.stall)/ratio(base.stall), ratio(tail)/ratio(base.bystander.at(99.9)), ratiosOrNone(c.cpu(), base.cpu()),
-					ratiosOrNone(c.fill, base.fill), ratiosOrNone(c.drain, base.drain), ratiosOrNone(c.restart, base.restart))
-				e.note("%s, %s at most %s", t.Name, targetsAre, targets)
-			}
-		}
-		compare(byShape, "ready", c.n, "4 for the slowest round trip, 2 for the bystander, and in CPU time 4 for groups100k and 3 for delays and restarts")
-		compare(bySize, c.shape.name, cells[0].n, "1.5 in CPU time")
+		c.addRow(costs, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak)
+		c.addPauseRow(pauses)
+		c.addRatioRows(e, byShape, c.baselines(cells, "ready", c.n), shapeTargets)
+		c.addRatioRows(e, bySize, c.baselines(cells, c.shape.name, cells[0].n), sizeTargets)
 	}
 
 	reportWrites(e, cells)
 	reportBystanders(e, cells)
 	e.Tables = slices.DeleteFunc(e.Tables, func(t *table) bool { return len(t.Rows) == 0 })
+}
+
+// addPauseRow adds the slowest round trips and the bystander's waits to t.
+func (c *shapeCell) addPauseRow(t *table) {
+	var gets any // a sorted set has none
+	if c.getStall > 0 {
+		gets = span(c.getStall)
+	}
+	c.addRow(t, span(c.stall), gets, span(c.bystander.at(99.9)), span(c.bystander.at(100)), count(c.bystander.count()))
+}
+
+// baselines returns the other cells of the same server that have the given shape and size.
+func (c *shapeCell) baselines(cells []*shapeCell, shape string, n int64) (found []*shapeCell) {
+	for _, base := range cells {
+		matches := base.target.name == c.target.name && base.shape.name == shape && base.n == n
+		if matches && base != c {
+			found = append(found, base)
+		}
+	}
+	return found
+}
+
+// addRatioRows adds the ratios of c to each of baselines to t, with a note on the target ratios.
+func (c *shapeCell) addRatioRows(e *env, t *table, baselines []*shapeCell, targets string) {
+	for _, base := range baselines {
+		c.addRow(t,
+			ratio(c.stall)/ratio(base.stall),
+			ratio(c.bystander.at(99.9))/ratio(base.bystander.at(99.9)),
+			ratiosOrNone(c.cpu(), base.cpu()),
+			ratiosOrNone(c.fill, base.fill),
+			ratiosOrNone(c.drain, base.drain),
+			ratiosOrNone(c.restart, base.restart),
+		)
+		e.note("%s, %s at most %s", t.Name, targetsAre, targets)
+	}
+}
+
+// addRow adds a row to t with the cell's shapeColumns, followed by values.
+func (c *shapeCell) addRow(t *table, values ...any) {
+	name := c.target.name
+	if !c.target.isQserver {
+		name += ", " + c.shape.redis
+	}
+	t.row(append([]any{c.shape.name, count(c.n), name}, values...)...)
 }
 
 // ratiosOrNone returns an empty cell if a round of the baseline was too short to measure.

@@ -238,25 +238,8 @@ func (w *shapeWorker) enqueue() (more bool, err error) {
 // consume reserves and verifies a batch of messages, and then deletes reserved messages with the key option o, such as
 // "/bury". It returns false if no message arrived.
 func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
-	for i := range int64(shapeBatch) {
-		w.AppendGet(w.reservationKey(w.gets+i), noWait)
-	}
-
-	// Remember the number of each get that found a message, because its delete needs the same key.
 	heldBefore := len(w.held)
-	began := time.Now()
-	err = w.exchange(shapeBatch, func() error {
-		body, flags, err := w.ReadValue()
-		get := w.gets
-		w.gets++
-		if err != nil || body == nil {
-			return err
-		}
-		w.held = append(w.held, get)
-		_, err = w.receive(body, flags)
-		return err
-	})
-	w.getStall = max(w.getStall, time.Since(began))
+	err = w.holdBatch()
 	more = len(w.held) > heldBefore
 	if err != nil {
 		return more, err
@@ -272,6 +255,29 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 	}
 
 	return more, w.deleteHeld(n, o)
+}
+
+// holdBatch reserves and verifies a batch of messages. It appends the number of each get that found one to w.held,
+// because its delete needs the same key.
+func (w *shapeWorker) holdBatch() error {
+	for i := range int64(shapeBatch) {
+		w.AppendGet(w.reservationKey(w.gets+i), noWait)
+	}
+
+	began := time.Now()
+	err := w.exchange(shapeBatch, func() error {
+		body, flags, err := w.ReadValue()
+		get := w.gets
+		w.gets++
+		if err != nil || body == nil {
+			return err
+		}
+		w.held = append(w.held, get)
+		_, err = w.receive(body, flags)
+		return err
+	})
+	w.getStall = max(w.getStall, time.Since(began))
+	return err
 }
 
 // deleteHeld deletes n reservations with the key option o: random ones if the shape holds any back, or else the oldest.

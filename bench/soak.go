@@ -44,12 +44,15 @@ or if memory, descriptors, goroutines or disk usage keep growing after the first
 
 const soakSamples = 90
 
-// soakResources are sampled on the first server of each deployment. slack is the growth that counts as noise.
-var soakResources = []struct {
+// A soakResource is something that a server could leak.
+type soakResource struct {
 	name, metric string // read from /metrics, or measured here
-	slack        int64
+	slack        int64  // the growth that counts as noise
 	bytes        bool
-}{
+}
+
+// soakResources are sampled on the first server of each deployment.
+var soakResources = []soakResource{
 	{"live heap", "go_memstats_heap_alloc_bytes", 1 << 20, true},
 	{"anonymous memory", "anon", 8 << 20, true},
 	{"descriptors", "process_open_fds", 5, false},
@@ -72,14 +75,9 @@ type soakPart struct {
 // rate jobs per second.
 func runSoak(ctx context.Context, e *env, single target, rate int) error {
 	single.keepsPorts = true
-	clustered := single
-	clustered.clustered = true
-	clustered.flags = slices.Concat(single.flags, []string{"-cluster-timeout", "1s"}) // an election changes the sampled node's role
-	master := single
-	master.flags = slices.Concat(single.flags, []string{"-sid", "1"})
 	flags := []string{"-pprof", "-memory", soak.Memory, "-allow-flush-all"}
 
-	return e.withServers(ctx, []target{master, single, clustered}, func(servers []*server) error {
+	return e.withServers(ctx, soakTargets(single), func(servers []*server) error {
 		steady, restarted, leader := servers[0], servers[1], servers[2]
 		host, port, _ := net.SplitHostPort(steady.admin)
 		slave, err := single.start(ctx, e, append(flags, "-sid", "2", "-mhost", host, "-mport", port)...)
@@ -93,21 +91,37 @@ func runSoak(ctx context.Context, e *env, single target, rate int) error {
 			{name: "cluster", members: append(members{leader}, leader.otherNodes...), restarted: leader.otherNodes},
 		}
 
-		progress := log.New(e.stderr, "soak: ", 0).Printf
-		err = inParallel(parts, func(p *soakPart) error {
-			if err := p.run(ctx, e, rate, progress); err != nil {
-				progress("%s has failed: %v", p.name, err) // the others may run for a long time yet
-				return fmt.Errorf("%s: %w", p.name, err)
-			}
-			return nil
-		})
+		runErr := runSoakParts(ctx, e, parts, rate)
 		stopErr := slave.stop()
 
 		// In a short run, logs and caches are still filling, so growth is no sign of a leak.
 		longEnough := float64(rate)*e.window.Seconds() >= soak.SteadyJobs
 		growthErr := reportSoak(e, single, parts, longEnough)
-		return errors.Join(err, stopErr, growthErr)
+		return errors.Join(runErr, stopErr, growthErr)
 	}, flags...)
+}
+
+// soakTargets returns three variants of a server: a master, the server as it is, and a cluster.
+func soakTargets(single target) []target {
+	master := single
+	master.flags = slices.Concat(single.flags, []string{"-sid", "1"})
+
+	clustered := single
+	clustered.clustered = true
+	clustered.flags = slices.Concat(single.flags, []string{"-cluster-timeout", "1s"}) // an election changes the sampled node's role
+	return []target{master, single, clustered}
+}
+
+// runSoakParts runs the deployments at the same time, and prints each failure at once.
+func runSoakParts(ctx context.Context, e *env, parts []*soakPart, rate int) error {
+	progress := log.New(e.stderr, "soak: ", 0).Printf
+	return inParallel(parts, func(p *soakPart) error {
+		if err := p.run(ctx, e, rate, progress); err != nil {
+			progress("%s has failed: %v", p.name, err) // the others may run for a long time yet
+			return fmt.Errorf("%s: %w", p.name, err)
+		}
+		return nil
+	})
 }
 
 // run applies the workload for e.window while it samples resources and restarts servers. It then sets p.outcome.
@@ -118,34 +132,8 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 	}
 	defer work.Stop()
 
-	p.samples = make(map[string][]int64)
-	began := time.Now()
-	restarts := 0
-	for i := 1; i <= soakSamples; i++ {
-		sampleTime := began.Add(e.window * time.Duration(i) / soakSamples)
-		if err := sleep(ctx, time.Until(sampleTime)); err != nil {
-			return err
-		}
-		if err := p.sample(ctx); err != nil {
-			return err
-		}
-
-		// Spread e.turns restarts evenly over the run. Disturb tells the workload that a restart is under way.
-		restartsDue := 0
-		if len(p.restarted) > 0 {
-			restartsDue = i * e.turns / soakSamples
-		}
-		for restarts < restartsDue {
-			if err := work.Disturb(func() error { return p.restart(ctx, e, restarts) }); err != nil {
-				return fmt.Errorf("restart %d: %w", restarts+1, err)
-			}
-			restarts++
-		}
-
-		// The deployments run side by side, so only the one without restarts prints the progress.
-		if len(p.restarted) == 0 && i%3 == 0 {
-			progress("%v of %v", time.Since(began).Round(time.Second), e.window)
-		}
+	if err := p.sampleAndRestart(ctx, e, work, progress); err != nil {
+		return err
 	}
 
 	// Check the slave both with the backlog and after it is drained.
@@ -155,28 +143,72 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 	return errors.Join(err, backlogErr, drainedErr)
 }
 
+// sampleAndRestart takes soakSamples samples over e.window, each followed by the restarts that are due.
+func (p *soakPart) sampleAndRestart(ctx context.Context, e *env, work *soak.Workload, progress func(string, ...any)) error {
+	p.samples = make(map[string][]int64)
+	began := time.Now()
+	for i := 1; i <= soakSamples; i++ {
+		sampleTime := began.Add(e.window * time.Duration(i) / soakSamples)
+		if err := sleep(ctx, time.Until(sampleTime)); err != nil {
+			return err
+		}
+		if err := p.sample(ctx); err != nil {
+			return err
+		}
+		if err := p.restartAfterSample(ctx, e, work, i); err != nil {
+			return err
+		}
+
+		// The deployments run side by side, so only the one without restarts prints the progress.
+		if len(p.restarted) == 0 && i%3 == 0 {
+			progress("%v of %v", time.Since(began).Round(time.Second), e.window)
+		}
+	}
+	return nil
+}
+
+// restartAfterSample does the restarts that are due after sample i, from 1, so that e.turns are spread evenly over the run.
+func (p *soakPart) restartAfterSample(ctx context.Context, e *env, work *soak.Workload, i int) error {
+	if len(p.restarted) == 0 {
+		return nil
+	}
+
+	done := (i - 1) * e.turns / soakSamples
+	due := i * e.turns / soakSamples
+	for turn := done; turn < due; turn++ {
+		// Disturb tells the workload that a restart is under way.
+		if err := work.Disturb(func() error { return p.restart(ctx, e, turn) }); err != nil {
+			return fmt.Errorf("restart %d: %w", turn+1, err)
+		}
+	}
+	return nil
+}
+
 // workloadOptions returns the options for this deployment. Backups are written to dir, checked and removed.
 func (p *soakPart) workloadOptions(dir string, rate int) soak.Options {
 	first := p.members[0]
 	admin := first.admin
 	binary := first.binary
 	file := filepath.Join(dir, p.name+".backup")
-	backup := func(ctx context.Context) error {
-		defer os.Remove(file)
-		if out, err := exec.CommandContext(ctx, binary, "backup", file, "-admin", admin).CombinedOutput(); err != nil {
-			return fmt.Errorf("qserver backup: %w: %s", err, out)
-		}
-		if out, err := exec.CommandContext(ctx, binary, "check", file).CombinedOutput(); err != nil {
-			return fmt.Errorf("%w: qserver check: %w: %s", soak.ErrCorrupt, err, out)
-		}
-		return nil
-	}
+	backup := func(ctx context.Context) error { return backUpAndCheck(ctx, binary, admin, file) }
 
 	o := soak.Options{Admin: admin, Rate: rate, Restarts: len(p.restarted) > 0, Backup: backup}
 	for _, s := range p.members {
 		o.Addresses = append(o.Addresses, s.addr)
 	}
 	return o
+}
+
+// backUpAndCheck writes a backup of the server at admin to file, checks it and removes it.
+func backUpAndCheck(ctx context.Context, binary, admin, file string) error {
+	defer os.Remove(file)
+	if out, err := exec.CommandContext(ctx, binary, "backup", file, "-admin", admin).CombinedOutput(); err != nil {
+		return fmt.Errorf("qserver backup: %w: %s", err, out)
+	}
+	if out, err := exec.CommandContext(ctx, binary, "check", file).CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: qserver check: %w: %s", soak.ErrCorrupt, err, out)
+	}
+	return nil
 }
 
 // checkSlave waits until the slave has had as many messages as its master in each queue.
@@ -234,21 +266,13 @@ func (p *soakPart) lead(ctx context.Context, s *server) (err error) {
 // sample appends the first server's current use of each of soakResources, such as its heap and goroutines, to
 // p.samples.
 func (p *soakPart) sample(ctx context.Context) error {
-	s := p.members[0]
-	_, gcErr := s.http(ctx, http.MethodGet, "/debug/pprof/heap?gc=1") // so that the heap holds only live objects
-	metrics, metricsErr := s.http(ctx, http.MethodGet, "/metrics")
-	memory, memoryErr := s.proc.memory()
-	disk, diskErr := s.diskUsage()
-	if err := errors.Join(gcErr, metricsErr, memoryErr, diskErr); err != nil {
+	text, err := p.members[0].soakMetrics(ctx)
+	if err != nil {
 		return err
 	}
 
-	// Append memory and disk usage as metrics, so that each resource has a line such as "go_goroutines 42".
-	text := fmt.Sprintf("%s\nanon %d\ndisk %d\n", metrics, int64(memory.Anon), int64(disk.total()))
 	for _, r := range soakResources {
-		_, rest, _ := strings.Cut(text, "\n"+r.metric+" ")
-		line, _, _ := strings.Cut(rest, "\n")
-		value, err := strconv.ParseFloat(line, 64)
+		value, err := r.valueIn(text)
 		if err != nil {
 			return fmt.Errorf("metric %s: %w", r.metric, err)
 		}
@@ -257,40 +281,59 @@ func (p *soakPart) sample(ctx context.Context) error {
 	return nil
 }
 
+// soakMetrics returns the server's /metrics, followed by the metrics "anon" and "disk" for its memory and disk usage.
+func (s *server) soakMetrics(ctx context.Context) (string, error) {
+	_, gcErr := s.http(ctx, http.MethodGet, "/debug/pprof/heap?gc=1") // so that the heap holds only live objects
+	metrics, metricsErr := s.http(ctx, http.MethodGet, "/metrics")
+	memory, memoryErr := s.proc.memory()
+	disk, diskErr := s.diskUsage()
+	if err := errors.Join(gcErr, metricsErr, memoryErr, diskErr); err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("%s\nanon %d\ndisk %d\n", metrics, int64(memory.Anon), int64(disk.total())), nil
+}
+
+// valueIn parses the resource's line of metrics, such as "go_goroutines 42".
+func (r soakResource) valueIn(metrics string) (float64, error) {
+	_, rest, _ := strings.Cut(metrics, "\n"+r.metric+" ")
+	line, _, _ := strings.Cut(rest, "\n")
+	return strconv.ParseFloat(line, 64)
+}
+
 // reportSoak adds tables of each deployment's job counts, resource usage and used features. judged says that the run
 // was long enough to show leaks. In that case, it returns an error for each resource that keeps growing.
-func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
+func reportSoak(e *env, t target, parts []*soakPart, judged bool) error {
 	columns := []string{"count"}
 	for _, p := range parts {
 		columns = append(columns, p.name)
 	}
 	work := e.table(fmt.Sprintf("%v, %v, %d restarts", t, e.window, e.turns), columns...)
+	addOutcomeRow(work, parts, "acknowledged jobs", func(o soak.Outcome) int { return o.Acknowledged })
+	addOutcomeRow(work, parts, "lost", func(o soak.Outcome) int { return o.Lost })
+	addOutcomeRow(work, parts, "corrupt", func(o soak.Outcome) int { return o.Corrupt })
+	addOutcomeRow(work, parts, "run twice", func(o soak.Outcome) int { return o.Repeated })
+	addOutcomeRow(work, parts, "out of order", func(o soak.Outcome) int { return o.Misordered })
+	addOutcomeRow(work, parts, "wrong results", func(o soak.Outcome) int { return o.Wrong })
 
-	// row adds a row with one count for each deployment.
-	row := func(to *table, name string, value func(soak.Outcome) int) {
-		cells := []any{name}
-		for _, p := range parts {
-			cells = append(cells, count(value(p.outcome)))
-		}
-		to.row(cells...)
-	}
-	row(work, "acknowledged jobs", func(o soak.Outcome) int { return o.Acknowledged })
-	row(work, "lost", func(o soak.Outcome) int { return o.Lost })
-	row(work, "corrupt", func(o soak.Outcome) int { return o.Corrupt })
-	row(work, "run twice", func(o soak.Outcome) int { return o.Repeated })
-	row(work, "out of order", func(o soak.Outcome) int { return o.Misordered })
-	row(work, "wrong results", func(o soak.Outcome) int { return o.Wrong })
-
-	err = reportResourceTrends(e, parts, judged)
+	growthErr := reportResourceTrends(e, parts, judged)
 
 	features := e.table("Features used", columns...)
 	for _, feature := range soak.Features {
-		row(features, string(feature), func(o soak.Outcome) int { return o.Used[feature] })
+		addOutcomeRow(features, parts, string(feature), func(o soak.Outcome) int { return o.Used[feature] })
 	}
 	if !judged {
 		e.note("the limits do not apply: with fewer than %v jobs, the servers are still warming up", count(soak.SteadyJobs))
 	}
-	return err
+	return growthErr
+}
+
+// addOutcomeRow adds a row to t with one count for each deployment.
+func addOutcomeRow(t *table, parts []*soakPart, name string, value func(soak.Outcome) int) {
+	cells := []any{name}
+	for _, p := range parts {
+		cells = append(cells, count(value(p.outcome)))
+	}
+	t.row(cells...)
 }
 
 // reportResourceTrends adds the table of resources. If judged is set, it returns an error for each that keeps growing, and
@@ -298,37 +341,59 @@ func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
 func reportResourceTrends(e *env, parts []*soakPart, judged bool) (err error) {
 	resources := e.table("Median in each third of the run", "deployment", "resource", "first", "second", "last", "limit")
 	for _, p := range parts {
-		for _, r := range soakResources {
-			incomplete := len(p.samples[r.metric]) < soakSamples
-			resetByRestarts := p.name == "restarted" && r.metric != "disk"
-			if incomplete || resetByRestarts {
-				continue
-			}
-
-			value := func(n int64) any {
-				if r.bytes {
-					return size(n)
-				}
-				return count(n)
-			}
-
-			// Disk usage rises and falls, so its limit is based on an earlier peak instead of a median.
-			cyclic := r.metric == "disk"
-			trend := soak.TrendOf(p.samples[r.metric], r.slack, cyclic)
-			medians := trend.Medians
-			resources.row(p.name, r.name, value(medians[0]), value(medians[1]), value(medians[2]), value(trend.Limit))
-			if judged && !trend.Flat() {
-				err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", p.name, r.name, value(medians[1]), value(medians[2])))
-			}
-		}
-
-		// Each job of the main producer uses exactly one of these three features, so their sum counts its jobs.
-		used := p.outcome.Used
-		n := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]
-		tooFewJobs := n > 0 && n < soak.SteadyJobs
-		if judged && tooFewJobs {
-			err = errors.Join(err, fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", p.name, n))
+		growthErr := p.addTrendRows(resources)
+		if judged {
+			err = errors.Join(err, growthErr, p.checkEnoughJobs())
 		}
 	}
 	return err
+}
+
+// addTrendRows adds a row to t for each resource that has a trend, and returns an error for each that keeps growing.
+func (p *soakPart) addTrendRows(t *table) (err error) {
+	for _, r := range soakResources {
+		trend, ok := p.trendOf(r)
+		if !ok {
+			continue
+		}
+
+		first, second, last := r.cell(trend.Medians[0]), r.cell(trend.Medians[1]), r.cell(trend.Medians[2])
+		t.row(p.name, r.name, first, second, last, r.cell(trend.Limit))
+		if !trend.Flat() {
+			err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", p.name, r.name, second, last))
+		}
+	}
+	return err
+}
+
+// trendOf returns the trend of a resource, or false if its samples cannot show one.
+func (p *soakPart) trendOf(r soakResource) (soak.Trend, bool) {
+	incomplete := len(p.samples[r.metric]) < soakSamples
+	resetByRestarts := p.name == "restarted" && r.metric != "disk"
+	if incomplete || resetByRestarts {
+		return soak.Trend{}, false
+	}
+
+	// Disk usage rises and falls, so its limit is based on an earlier peak instead of a median.
+	cyclic := r.metric == "disk"
+	return soak.TrendOf(p.samples[r.metric], r.slack, cyclic), true
+}
+
+// cell returns an amount of the resource as a table cell in its unit.
+func (r soakResource) cell(n int64) any {
+	if r.bytes {
+		return size(n)
+	}
+	return count(n)
+}
+
+// checkEnoughJobs returns an error if the deployment ran jobs, but too few to show leaks.
+func (p *soakPart) checkEnoughJobs() error {
+	// Each job of the main producer uses exactly one of these three features, so their sum counts its jobs.
+	used := p.outcome.Used
+	n := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]
+	if n > 0 && n < soak.SteadyJobs {
+		return fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", p.name, n)
+	}
+	return nil
 }

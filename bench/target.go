@@ -134,17 +134,8 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 
 // namedTargets returns the servers of -target and -servers. With -before, each qserver is followed by that build.
 func (e *env) namedTargets() ([]target, error) {
-	// The word "peers" stands for all installed competitors and the qservers that they are compared with.
-	words := strings.FieldsFunc(e.servers, func(r rune) bool { return r == ',' || r == ' ' })
-	if slices.Contains(words, "peers") {
-		words = slices.Concat(words, e.installedPeers())
-	}
-
 	found := slices.Clone(e.externalTargets)
-	for i, word := range words {
-		if word == "peers" || slices.Contains(words[:i], word) {
-			continue
-		}
+	for _, word := range e.serverWords() {
 		t, err := parseServer(word)
 		if err != nil {
 			return nil, err
@@ -156,6 +147,22 @@ func (e *env) namedTargets() ([]target, error) {
 		}
 	}
 	return found, nil
+}
+
+// serverWords returns the words of -servers, each once. It replaces "peers" with all installed competitors and the
+// qservers that they are compared with, which come last.
+func (e *env) serverWords() (distinct []string) {
+	words := strings.FieldsFunc(e.servers, func(r rune) bool { return r == ',' || r == ' ' })
+	if slices.Contains(words, "peers") {
+		words = slices.Concat(words, e.installedPeers())
+	}
+
+	for _, word := range words {
+		if word != "peers" && !slices.Contains(distinct, word) {
+			distinct = append(distinct, word)
+		}
+	}
+	return distinct
 }
 
 func isQueue(t target) bool         { return !t.cache && t.protocol != "append" }
@@ -178,15 +185,7 @@ func parseServer(word string) (t target, err error) {
 	one, secure := strings.CutSuffix(one, tlsSuffix)
 	kind, setting, _ := strings.Cut(one, "/")
 
-	// "tycoon" is a qserver too, started with Kyoto Tycoon's command line.
-	var known bool
-	if kind == "qserver" || kind == "tycoon" {
-		t = target{protocol: "queue", isQserver: true, blocksByDefault: kind == "tycoon", flags: []string{"-sync", setting}}
-		known = setting != "" && !strings.Contains(setting, "+")
-	} else {
-		t, known = parsePeer(kind, setting)
-		t.protocol = kind
-	}
+	t, known := parseServerKind(kind, setting)
 	t.name = word
 	t.clustered = clustered
 	t.secure = secure
@@ -196,6 +195,20 @@ func parseServer(word string) (t target, err error) {
 		return t, fmt.Errorf("no server %q: -help lists the known ones", word)
 	}
 	return t, nil
+}
+
+// parseServerKind returns the target for KIND/SETTING, and whether both are known.
+func parseServerKind(kind, setting string) (t target, known bool) {
+	// "tycoon" is a qserver too, started with Kyoto Tycoon's command line.
+	if kind == "qserver" || kind == "tycoon" {
+		t = target{protocol: "queue", isQserver: true, blocksByDefault: kind == "tycoon", flags: []string{"-sync", setting}}
+		known = setting != "" && !strings.Contains(setting, "+")
+		return t, known
+	}
+
+	t, known = parsePeer(kind, setting)
+	t.protocol = kind
+	return t, known
 }
 
 // supportsModifiers reports whether a kind of server can run with t's combination of 3x, +tls and +follower.
@@ -268,12 +281,7 @@ func (t target) start(ctx context.Context, e *env, flags ...string) (s *server, 
 
 // startSingle creates the data directory of one node, and starts it. flags apply only to qserver.
 func (s *server) startSingle(ctx context.Context, e *env, flags []string) (err error) {
-	if s.newData != nil {
-		s.data, err = s.newData()
-	} else {
-		s.data, err = os.MkdirTemp(e.dir, "data-")
-	}
-	if err != nil {
+	if s.data, err = s.emptyDataDir(e); err != nil {
 		return err
 	}
 	if s.protocol == "append" {
@@ -289,6 +297,14 @@ func (s *server) startSingle(ctx context.Context, e *env, flags []string) (err e
 		s.flags = slices.Concat(s.flags, strings.Fields(e.serverFlags), flags)
 	}
 	return s.launch(ctx, e)
+}
+
+// emptyDataDir creates a data directory with t.newData, or else in the run's directory.
+func (t target) emptyDataDir(e *env) (string, error) {
+	if t.newData != nil {
+		return t.newData()
+	}
+	return os.MkdirTemp(e.dir, "data-")
 }
 
 // runPeer starts a peer on its data directory.

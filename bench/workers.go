@@ -122,41 +122,50 @@ func (w *workersRun) contenders(ctx context.Context, e *env, language string, se
 // measureWorkers measures how fast each worker library drains a backlog at the given concurrency, and adds a row for
 // each to t.
 func measureWorkers(ctx context.Context, e *env, t *table, all []contender, concurrency int) error {
-	// The rates differ widely, so each backlog is sized by the library's rate in the previous round. Get a first
-	// estimate from a small round that does not count.
-	last := make([]workerRound, len(all))
-	err := inRounds(1, all, func(i int, c contender) (err error) {
-		untimed, timed := 2*concurrency, 100+10*concurrency
-		last[i], err = c.drain(ctx, concurrency, untimed, timed)
+	results := make([]workerResults, len(all))
+	err := inRounds(1, all, func(i int, c contender) error { return results[i].estimate(ctx, c, concurrency) })
+	if err != nil {
 		return err
-	})
+	}
+	err = inRounds(e.turns, all, func(i int, c contender) error { return results[i].addRound(ctx, e, c, concurrency) })
 	if err != nil {
 		return err
 	}
 
-	rates, cpu := make([][]rate, len(all)), make([][]microseconds, len(all))
-	err = inRounds(e.turns, all, func(i int, c contender) (err error) {
-		jobsIn := func(d time.Duration) int { return max(2*concurrency, int(float64(last[i].rate)*d.Seconds())) }
-		last[i], err = c.drain(ctx, concurrency, jobsIn(e.warm), jobsIn(e.window))
-		if err != nil {
-			return err
-		}
-		rates[i] = append(rates[i], last[i].rate)
-		cpu[i] = append(cpu[i], last[i].cpu)
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-
-	for i, c := range all {
+	for i, r := range results {
 		// lead is how many times as fast as this library the first one is.
 		var lead any
 		if i > 0 {
-			lead = ratios(rates[0], rates[i])
+			lead = ratios(results[0].rates, r.rates)
 		}
-		t.row(count(concurrency), last[i].library, c.name, spreadOf(rates[i]), spreadOf(cpu[i]), lead)
+		t.row(count(concurrency), r.last.library, all[i].name, spreadOf(r.rates), spreadOf(r.cpu), lead)
 	}
+	return nil
+}
+
+// workerResults are the rounds of one contender at one concurrency.
+type workerResults struct {
+	last  workerRound // sizes the next backlog, because the libraries' rates differ widely
+	rates []rate
+	cpu   []microseconds
+}
+
+// estimate sets r.last from a small round that does not count.
+func (r *workerResults) estimate(ctx context.Context, c contender, concurrency int) (err error) {
+	untimed, timed := 2*concurrency, 100+10*concurrency
+	r.last, err = c.drain(ctx, concurrency, untimed, timed)
+	return err
+}
+
+// addRound measures a backlog that lasts for e.warm and e.window at the previous round's rate.
+func (r *workerResults) addRound(ctx context.Context, e *env, c contender, concurrency int) (err error) {
+	jobsIn := func(d time.Duration) int { return max(2*concurrency, int(float64(r.last.rate)*d.Seconds())) }
+	r.last, err = c.drain(ctx, concurrency, jobsIn(e.warm), jobsIn(e.window))
+	if err != nil {
+		return err
+	}
+	r.rates = append(r.rates, r.last.rate)
+	r.cpu = append(r.cpu, r.last.cpu)
 	return nil
 }
 

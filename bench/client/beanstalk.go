@@ -103,18 +103,7 @@ func (c *beanstalk) ReadDeleted() (bool, error) {
 
 // Count returns the sum of the jobs in all states.
 func (c *beanstalk) Count() (sum int64, err error) {
-	c.text("stats\r\n")
-	if err := c.Flush(); err != nil {
-		return 0, err
-	}
-
-	// The reply is "OK LENGTH", followed by lines such as "current-jobs-ready: 12".
-	rest, err := c.expect("stats", "OK ")
-	if err != nil {
-		return 0, err
-	}
-	n, _ := number(rest)
-	text, err := c.body("stats", n, "\r\n")
+	text, err := c.statsText()
 	if err != nil {
 		return 0, err
 	}
@@ -126,4 +115,20 @@ func (c *beanstalk) Count() (sum int64, err error) {
 		}
 	}
 	return sum, nil
+}
+
+// statsText requests the server's statistics, which are lines such as "current-jobs-ready: 12".
+func (c *beanstalk) statsText() ([]byte, error) {
+	c.text("stats\r\n")
+	if err := c.Flush(); err != nil {
+		return nil, err
+	}
+
+	// The reply is "OK LENGTH", followed by the text.
+	rest, err := c.expect("stats", "OK ")
+	if err != nil {
+		return nil, err
+	}
+	n, _ := number(rest)
+	return c.body("stats", n, "\r\n")
 }
