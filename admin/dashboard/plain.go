@@ -96,6 +96,15 @@ func jobOrPreview(r row) (text, link string) {
 		return r.text("preview"), ""
 	}
 
+	text = strings.TrimSpace(row(job).text("class") + " " + jobArguments(job))
+	if runes := []rune(text); len(runes) > maxJobText {
+		text = string(runes[:maxJobText]) + "…"
+	}
+	return text, ""
+}
+
+// jobArguments lists a job's arguments, as in "42, locale: en".
+func jobArguments(job row) string {
 	arguments, _ := job["arguments"].([]any)
 	var shown []string
 	for _, a := range arguments {
@@ -106,12 +115,7 @@ func jobOrPreview(r row) (text, link string) {
 		}
 		shown = append(shown, value)
 	}
-
-	text = strings.TrimSpace(row(job).text("class") + " " + strings.Join(shown, ", "))
-	if runes := []rune(text); len(runes) > maxJobText {
-		text = string(runes[:maxJobText]) + "…"
-	}
-	return text, ""
+	return strings.Join(shown, ", ")
 }
 
 // classCounts names each job class of an error class with its count.
@@ -221,7 +225,6 @@ type plainView struct {
 func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string, answer any) error) {
 	params := r.URL.Query()
 	page := plainPages[r.URL.Path]
-	isOverview := r.URL.Path == "/"
 	translate := textsFor(r)
 
 	data := plainView{
@@ -234,38 +237,49 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 		Head:   page.headings(r.URL.Path, params, translate),
 	}
 
-	if isOverview {
+	if r.URL.Path == "/" {
 		data.Form = "queues" // that page lists all queues
 	}
 
 	var response map[string]any
-	err := ask(page.apiPath(params), &response)
-	searchedExactText := response["search"] != nil && response["ignore_case"] != true
-	switch {
-	case err != nil:
+	if err := ask(page.apiPath(params), &response); err != nil {
 		data.Error = showControlChars(err.Error())
-	case searchedExactText && ignoresCase(params): // an older leader does not know how to ignore case
-		data.Error = translate("find.words.case")
-	case page.rowsField == "retries" && response["partial"] == true:
-		data.Error = translate("retry.partial")
+	} else if key := page.warningKey(params, response); key != "" {
+		data.Error = translate(key)
 	}
-
 	data.Rows = page.tableRows(response)
-
-	// Carry the API's cursor over to this page's URL. The overview links to the full list of queues instead.
-	next, err := url.Parse(fmt.Sprint(response["next"]))
-	hasNextPage := err == nil && next.Query().Has("after")
-	if hasNextPage {
-		params.Set("after", next.Query().Get("after"))
-		data.Next = "?" + params.Encode()
-		if isOverview {
-			data.Next = plainLink(params, "queues", url.Values{})
-		}
-	}
+	data.Next = nextPageLink(r.URL, response)
 
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", contentSecurityPolicy)
 	plainTemplate().Execute(w, data) // fails if the client has disconnected
+}
+
+// warningKey returns the key in texts.js of a warning that the response is incomplete, or "" if it needs none.
+func (p plainPage) warningKey(params url.Values, response map[string]any) string {
+	searchedExactText := response["search"] != nil && response["ignore_case"] != true
+	switch {
+	case searchedExactText && ignoresCase(params): // an older leader does not know how to ignore case
+		return "find.words.case"
+	case p.rowsField == "retries" && response["partial"] == true:
+		return "retry.partial"
+	}
+	return ""
+}
+
+// nextPageLink returns a link that continues the current page at the response's cursor, or "" on the last page.
+func nextPageLink(current *url.URL, response map[string]any) string {
+	next, err := url.Parse(fmt.Sprint(response["next"]))
+	if err != nil || !next.Query().Has("after") {
+		return ""
+	}
+
+	params := current.Query()
+	if current.Path == "/" { // the overview links to the full list of queues instead
+		return plainLink(params, "queues", url.Values{})
+	}
+	params.Set("after", next.Query().Get("after"))
+	return "?" + params.Encode()
 }
 
 // plainLink returns a link that stays on the pages without JavaScript. It keeps the language of params, which are the

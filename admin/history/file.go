@@ -293,17 +293,7 @@ func (r *Recorder) flushLoop() {
 
 	var stopping, alreadyWarned bool
 	for !stopping {
-		// Wait for a change, and then let more accumulate.
-		select {
-		case <-r.changed:
-		case <-r.stopped:
-		}
-		select {
-		case <-time.After(time.Minute):
-		case <-r.stopped:
-			stopping = true
-		}
-
+		stopping = r.awaitNextFlush()
 		err := r.flush()
 		if err != nil && !alreadyWarned {
 			r.log.Warn("cannot write the history: keeping it in memory and retrying", "err", err)
@@ -312,6 +302,20 @@ func (r *Recorder) flushLoop() {
 	}
 
 	r.fileErr = r.file.Close()
+}
+
+// awaitNextFlush waits for a change, and then a minute for more to accumulate, unless the recorder is stopping.
+func (r *Recorder) awaitNextFlush() (stopping bool) {
+	select {
+	case <-r.changed:
+	case <-r.stopped:
+	}
+	select {
+	case <-time.After(time.Minute):
+		return false
+	case <-r.stopped:
+		return true
+	}
 }
 
 // flush writes the unsaved frames. It takes r.mu, but does not hold it during I/O. After an error, the remaining frames

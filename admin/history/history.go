@@ -157,7 +157,22 @@ func (r *Recorder) Mark(text, by string) (Mark, error) {
 		by = string(runes[:longestText])
 	}
 
+	m := r.addLocalMark(text, by)
+
+	// Replicate the mark, so that the other servers' charts show it too.
+	if r.shared != nil {
+		if added := r.shared.Marks.Add(m.entry()); added {
+			_ = r.shared.Marks.Commit() // after a failure, the next start publishes it from the file
+		}
+	}
+	return m.Mark, nil
+}
+
+// addLocalMark adds a mark with the next number to this server's history, and drops those beyond marksKept.
+func (r *Recorder) addLocalMark(text, by string) mark {
 	r.mu.Lock()
+	defer r.mu.Unlock()
+
 	m := mark{Mark: Mark{At: time.Now().Round(0), Text: text, By: by}} // Round takes the monotonic clock off
 	if n := len(r.marks); n > 0 {
 		m.Number = r.marks[n-1].Number + 1
@@ -167,15 +182,7 @@ func (r *Recorder) Mark(text, by string) (Mark, error) {
 		r.marks = r.marks[excess:]
 	}
 	r.queueFrame(markOffset(m.Number), m.encode())
-	r.mu.Unlock()
-
-	// Replicate the mark, so that the other servers' charts show it too.
-	if r.shared != nil {
-		if added := r.shared.Marks.Add(m.entry()); added {
-			_ = r.shared.Marks.Commit() // after a failure, the next start publishes it from the file
-		}
-	}
-	return m.Mark, nil
+	return m
 }
 
 // Marks returns the marks, newest first.

@@ -54,13 +54,27 @@ type candidate struct {
 // then, or 0 for the first sample. Only one goroutine may sample. It takes r.mu, but never holds it while calling
 // source, whose EachQueue must list the queues sorted by name.
 func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
-	isFirst := elapsed <= 0
-
 	// Only the busiest queues have a tracker, which records their history. threshold is the activity score that another
 	// queue must exceed to get one.
 	_, threshold := r.nextTrackerIndex()
 
-	// Clear what the previous sample left in the trackers.
+	isFirst := elapsed <= 0
+	r.clearTrackers(isFirst)
+
+	stats := source.Stats()
+	totalCounters, totalValues := r.all.measure(&stats.QueueStats, now, elapsed)
+	r.tracked[totalIndex].current = totalValues
+	r.tracked[serverIndex].current = serverValues(&stats)
+
+	queues, candidates := r.sampleQueues(source, now, elapsed, threshold)
+	r.startTracking(topCandidates(candidates))
+	r.sampleTimes(source, &stats)
+
+	r.publishSample(totalCounters, queues, now, elapsed)
+}
+
+// clearTrackers discards the previous sample's values and, for a first sample, its histograms too.
+func (r *Recorder) clearTrackers(isFirst bool) {
 	for index := range r.tracked {
 		t := &r.tracked[index]
 		t.current = values{}
@@ -69,25 +83,18 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 			t.hasLastTimes = false
 		}
 	}
+}
 
-	stats := source.Stats()
-	totalCounters, totalValues := r.all.measure(&stats.QueueStats, now, elapsed)
-	r.tracked[totalIndex].current = totalValues
+// serverValues returns the server's row, which reuses two columns of queues for the bytes on disk and in memory.
+func serverValues(stats *storage.Stats) values {
+	return values{ready: float32(stats.LogBytes + stats.TreeBytes), dead: float32(stats.MemoryBytes)}
+}
 
-	// The server's row reuses the columns of queues: ready holds the bytes on disk, and dead those in memory.
-	r.tracked[serverIndex].current[ready] = float32(stats.LogBytes + stats.TreeBytes)
-	r.tracked[serverIndex].current[dead] = float32(stats.MemoryBytes)
-
-	queues, candidates := r.sampleQueues(source, now, elapsed, threshold)
-	r.startTracking(topCandidates(candidates))
-
-	// Measure how long jobs have waited and run.
-	r.sampleTimes(source, &stats)
-
-	// Keep the counters for the next sample, and add this one to the hour, the day and the week.
+// publishSample keeps the counters for the next sample, and adds the trackers' values to the hour, the day and the week.
+func (r *Recorder) publishSample(total counters, queues []counters, now time.Time, elapsed time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.all = totalCounters
+	r.all = total
 	r.spare = r.queues // the next sample reuses this slice
 	r.queues = queues
 	r.lastSampleAt = now.Add(-min(elapsed, time.Nanosecond)) // the last moment that the sample covers
@@ -103,20 +110,12 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 // recording: the other queues whose activity score exceeds threshold.
 func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Duration, threshold float32) ([]counters, []candidate) {
 	totalValues := &r.tracked[totalIndex].current
-
-	// The old and new queues are sorted by name, so one pass pairs each queue with its previous counters.
 	queues := r.spare[:0]
-	previous := r.queues
-	var candidates []candidate
+	previous := countersCursor{rest: r.queues}
+	busiest := shortlist{threshold: threshold}
+
 	source.EachQueue("", func(q *storage.QueueStats) bool {
-		for len(previous) > 0 && previous[0].name < q.Name {
-			previous = previous[1:]
-		}
-		var last counters
-		sampledBefore := len(previous) > 0 && previous[0].name == q.Name
-		if sampledBefore {
-			last = previous[0]
-		}
+		last, sampledBefore := previous.seek(q.Name)
 		current, measured := last.measure(q, now, elapsed)
 		queues = append(queues, current)
 		totalValues[oldest] = max(totalValues[oldest], measured[oldest])
@@ -127,21 +126,48 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 			return true
 		}
 
-		// The more messages and traffic a queue has, the higher is its score.
-		score := measured.score(float32(elapsed.Seconds()))
-		if score > threshold {
-			isNew := !sampledBefore && elapsed > 0
-			candidates = append(candidates, candidate{name: q.Name, score: score, current: measured, created: isNew})
-		}
-
-		// At most maxQueues can win, so cut a long list. Later queues must beat the weakest that is left.
-		if len(candidates) == 2*maxQueues {
-			candidates = topCandidates(candidates)
-			threshold = candidates[len(candidates)-1].score
-		}
+		busiest.offer(candidate{
+			name:    q.Name,
+			score:   measured.score(float32(elapsed.Seconds())),
+			current: measured,
+			created: !sampledBefore && elapsed > 0,
+		})
 		return true
 	})
-	return queues, candidates
+	return queues, busiest.candidates
+}
+
+// countersCursor finds the counters of queues in one pass over a list that is sorted by name.
+type countersCursor struct{ rest []counters }
+
+// seek returns the counters of the named queue, which must not sort before that of the previous call.
+func (c *countersCursor) seek(name string) (counters, bool) {
+	for len(c.rest) > 0 && c.rest[0].name < name {
+		c.rest = c.rest[1:]
+	}
+	if len(c.rest) == 0 || c.rest[0].name != name {
+		return counters{}, false
+	}
+	return c.rest[0], true
+}
+
+// shortlist collects the candidates with the highest scores.
+type shortlist struct {
+	candidates []candidate
+	threshold  float32
+}
+
+// offer adds c if its score exceeds the threshold.
+func (s *shortlist) offer(c candidate) {
+	if c.score > s.threshold {
+		s.candidates = append(s.candidates, c)
+	}
+
+	// At most maxQueues can win, so cut a long list. Later queues must beat the weakest that is left.
+	if len(s.candidates) == 2*maxQueues {
+		s.candidates = topCandidates(s.candidates)
+		s.threshold = s.candidates[len(s.candidates)-1].score
+	}
 }
 
 // sampleTimes updates the wait and run times of every tracker. The server's wait times are those of its commits.
@@ -194,7 +220,7 @@ func (c *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Du
 	measured := values{
 		ready:   float32(q.Ready),
 		dead:    float32(q.Dead),
-		workers: float32(q.Working + q.Waiters),
+		workers: float32(activeWorkers(q, now, elapsed)),
 		oldest:  milliseconds(q.Age),
 	}
 
@@ -212,13 +238,19 @@ func (c *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Du
 		current.outRate = measured[out] / seconds
 		current.handledRate = measured[handled] / seconds
 	}
+	return current, measured
+}
+
+// activeWorkers estimates how many workers a queue has, at a sample that covers the elapsed time.
+func activeWorkers(q *storage.QueueStats, now time.Time, elapsed time.Duration) int64 {
+	present := q.Working + q.Waiters
 
 	// A worker that polls may be neither working nor waiting right now, but a recent delivery shows that there is one.
 	deliveredRecently := !q.LastTaken.IsZero() && now.Sub(q.LastTaken) <= elapsed+time.Second
-	if measured[workers] == 0 && deliveredRecently {
-		measured[workers] = 1
+	if present == 0 && deliveredRecently {
+		return 1
 	}
-	return current, measured
+	return present
 }
 
 // counterIncrease returns the increase of a counter that may wrap around. A decrease means that the queue was
@@ -287,31 +319,40 @@ func (r *Recorder) nextTrackerIndex() (index int, threshold float32) {
 		return len(r.tracked), -1
 	}
 
-	// The table is full. Find its quietest queue, and the quietest of those that no longer exist.
-	quietest := firstQueue
-	var removedCount, quietestRemoved int
-	for i := firstQueue; i < len(r.tracked); i++ {
-		t := &r.tracked[i]
-		if t.peakScore < r.tracked[quietest].peakScore {
-			quietest = i
-		}
-		if t.exists {
-			continue
-		}
-		if removedCount == 0 || t.peakScore < r.tracked[quietestRemoved].peakScore {
-			quietestRemoved = i
-		}
-		removedCount++
-	}
-
 	// A removed queue may return, as that of a nightly job does. It is evicted first only while such queues take over
 	// half of the table.
-	if removedCount > maxQueues/2 {
-		return quietestRemoved, -1
+	if quietest, removed := r.quietestRemovedQueue(); removed > maxQueues/2 {
+		return quietest, -1
 	}
 
 	// Without this margin, two queues could keep evicting each other, and neither would have a history.
+	quietest := r.quietestQueue()
 	return quietest, 2 * r.tracked[quietest].peakScore
+}
+
+// quietestRemovedQueue counts the tracked queues that no longer exist, and finds the one with the lowest peak score.
+func (r *Recorder) quietestRemovedQueue() (index, removed int) {
+	for i := firstQueue; i < len(r.tracked); i++ {
+		if r.tracked[i].exists {
+			continue
+		}
+		if removed == 0 || r.tracked[i].peakScore < r.tracked[index].peakScore {
+			index = i
+		}
+		removed++
+	}
+	return index, removed
+}
+
+// quietestQueue returns the index of the tracked queue with the lowest peak score.
+func (r *Recorder) quietestQueue() int {
+	quietest := firstQueue
+	for i := firstQueue; i < len(r.tracked); i++ {
+		if r.tracked[i].peakScore < r.tracked[quietest].peakScore {
+			quietest = i
+		}
+	}
+	return quietest
 }
 
 // startTracking starts to record the history of the candidate queues. Once the table is full, it takes only those that
@@ -324,24 +365,29 @@ func (r *Recorder) startTracking(candidates []candidate) {
 		if c.score <= threshold {
 			return
 		}
-
-		if index == len(r.tracked) {
-			r.tracked = append(r.tracked, tracker{})
-		} else {
-			delete(r.indexes, r.tracked[index].name)
-		}
-		t := newTracker(c.name)
-		t.peakScore = c.score
-		t.exists = true
-		t.current = c.current
-		t.hasLastTimes = c.created
-		r.tracked[index] = t
-		r.indexes[c.name] = index
+		r.assignTracker(index, c)
 
 		// Save which queue now has this index, because the rows in the file carry no names.
 		nameFrame := append(make([]byte, frameHead), c.name...)
 		r.queueFrame(nameOffset(index), finishFrame(nameFrame))
 	}
+}
+
+// assignTracker gives c the tracker at index, which is new or taken from another queue. The caller must hold r.mu.
+func (r *Recorder) assignTracker(index int, c candidate) {
+	if index == len(r.tracked) {
+		r.tracked = append(r.tracked, tracker{})
+	} else {
+		delete(r.indexes, r.tracked[index].name)
+	}
+
+	t := newTracker(c.name)
+	t.peakScore = c.score
+	t.exists = true
+	t.current = c.current
+	t.hasLastTimes = c.created
+	r.tracked[index] = t
+	r.indexes[c.name] = index
 }
 
 // record adds the current sample, which covers the given seconds, to the history of the hour, the day or the week. The
@@ -352,14 +398,8 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 	step := timeRange.stepAt(r.lastSampleAt)
 	slotIndex := step % ranges[timeRange].points
 	current := &r.rings[timeRange][slotIndex]
-	isNewStep := current.step != step
-	if isNewStep {
-		*current = slot{step: step, rows: current.rows[:0]}
-	}
+	isNewStep := current.advanceTo(step, len(r.tracked))
 	current.seconds += seconds
-	if missing := len(r.tracked) - len(current.rows); missing > 0 {
-		current.rows = append(current.rows, make([]row, missing)...)
-	}
 
 	for index := range r.tracked {
 		t := &r.tracked[index]
@@ -373,8 +413,26 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 		t.peakScore = max(t.peakScore, t.current.score(seconds))
 	}
 
-	// Schedule the slot for saving. Its failure counts have a separate frame in the file. Each frame reuses the buffer
-	// of the unsaved one that it replaces.
+	r.queueSlotFrames(timeRange, slotIndex)
+}
+
+// advanceTo prepares the slot to hold rowCount rows of a step, and reports whether it discarded another step for that.
+func (s *slot) advanceTo(step uint64, rowCount int) bool {
+	isNewStep := s.step != step
+	if isNewStep {
+		*s = slot{step: step, rows: s.rows[:0]}
+	}
+	if missing := rowCount - len(s.rows); missing > 0 {
+		s.rows = append(s.rows, make([]row, missing)...)
+	}
+	return isNewStep
+}
+
+// queueSlotFrames queues the frame of a slot and that of its failure counts for saving. The caller must hold r.mu.
+func (r *Recorder) queueSlotFrames(timeRange Range, slotIndex uint64) {
+	current := &r.rings[timeRange][slotIndex]
+
+	// Each frame reuses the buffer of the unsaved one that it replaces.
 	slotAt := slotOffset(timeRange, slotIndex)
 	slotFrame := current.encode(r.unsaved[slotAt][:0])
 	r.queueFrame(slotAt, slotFrame)

@@ -219,45 +219,69 @@ func (r *Recorder) Total() Recent {
 // workers in the last hour. index is -1 for a queue without a history, which gets only the rates of the latest sample.
 // The caller must hold r.mu.
 func (r *Recorder) recent(index int, latest *counters) Recent {
-	summary := Recent{In: float64(latest.inRate), Out: float64(latest.outRate), Handled: float64(latest.handledRate)}
-	var lastHour, lastMinute values
-	var seconds float32
+	var hour hourSummary
+	for position, s := range r.steps(Hour, index) {
+		hour.add(position, s)
+	}
+
+	summary := Recent{
+		In:      float64(latest.inRate),
+		Out:     float64(latest.outRate),
+		Handled: float64(latest.handledRate),
+		Work:    hour.total.meanWork(),
+		Ready:   hour.finishBacklog(int64(latest.ready)),
+		Workers: int64(hour.total[workers]),
+	}
+	if seconds := hour.lastMinuteSeconds; seconds > 0 {
+		summary.In = float64(hour.lastMinute[in] / seconds)
+		summary.Out = float64(hour.lastMinute[out] / seconds)
+		summary.Handled = float64(hour.lastMinute[handled] / seconds)
+	}
+	return summary
+}
+
+// hourSummary adds up a tracker's steps of the last hour.
+type hourSummary struct {
+	total, lastMinute values
+	lastMinuteSeconds float32 // how much of that minute was sampled
+	backlog           []int64 // each point is the most ready messages in several steps, or -1 without a sample
+}
+
+// add includes the step at the given position in the hour.
+func (h *hourSummary) add(position int, s step) {
+	const stepsPerMinute = 2
 	stepCount := int(ranges[Hour].points)
 
-	// Ready is a small chart of the backlog, in which each point shows the maximum of several time steps. A point
-	// without any sample stays at -1 until fillGaps replaces it.
-	for i, s := range r.steps(Hour, index) {
-		if summary.Ready == nil {
-			summary.Ready = slices.Repeat([]int64{-1}, recentPoints)
-		}
-		point := i * recentPoints / stepCount
-		summary.Ready[point] = max(summary.Ready[point], int64(s.values[ready]))
-		lastHour.add(&s.values)
+	if h.backlog == nil {
+		h.backlog = slices.Repeat([]int64{-1}, recentPoints)
+	}
+	point := position * recentPoints / stepCount
+	h.backlog[point] = max(h.backlog[point], int64(s.values[ready]))
 
-		// The rates come from the last two steps, of 30 seconds each.
-		if i >= stepCount-2 {
-			lastMinute.add(&s.values)
-			seconds += s.seconds
-		}
+	h.total.add(&s.values)
+	if position >= stepCount-stepsPerMinute {
+		h.lastMinute.add(&s.values)
+		h.lastMinuteSeconds += s.seconds
 	}
+}
 
-	// End with the current count.
-	if summary.Ready != nil {
-		summary.Ready[recentPoints-1] = int64(latest.ready)
+// finishBacklog returns the backlog without gaps and ending in the current count, or nil if no step was added.
+func (h *hourSummary) finishBacklog(current int64) []int64 {
+	if h.backlog == nil {
+		return nil
 	}
-	fillGaps(summary.Ready)
+	h.backlog[recentPoints-1] = current
+	fillGaps(h.backlog)
+	return h.backlog
+}
 
-	if seconds > 0 {
-		summary.In = float64(lastMinute[in] / seconds)
-		summary.Out = float64(lastMinute[out] / seconds)
-		summary.Handled = float64(lastMinute[handled] / seconds)
+// meanWork returns the mean time from delivery to ack, or 0 if nothing was acked.
+func (v *values) meanWork() time.Duration {
+	if v[worked] > 0 {
+		meanSeconds := float64(v[work]) / float64(v[worked])
+		return time.Duration(meanSeconds * float64(time.Second))
 	}
-	if lastHour[worked] > 0 {
-		meanSeconds := float64(lastHour[work]) / float64(lastHour[worked])
-		summary.Work = time.Duration(meanSeconds * float64(time.Second))
-	}
-	summary.Workers = int64(lastHour[workers])
-	return summary
+	return 0
 }
 
 // fillGaps replaces each negative point with the one before it, or with 0 at the start.

@@ -75,15 +75,9 @@ func isBareName(name string) bool {
 // Unix ns. It then removes the snapshot, but not other files that the command has created. It fails if another command
 // is running.
 func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
-	if h.CmdDir == "" {
-		return logicError("this server runs no commands: start it with -cmd DIR")
-	}
-	program, err := filepath.Abs(filepath.Join(h.CmdDir, name))
+	program, err := h.findCommand(name)
 	if err != nil {
-		return systemError(err)
-	}
-	if info, err := os.Stat(program); err != nil || !info.Mode().IsRegular() {
-		return logicError("no such command: " + name)
+		return err
 	}
 
 	select {
@@ -106,6 +100,21 @@ func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
 		h.BackedUp()
 	}
 	return nil
+}
+
+// findCommand returns the absolute path of the named program in CmdDir.
+func (h *Handler) findCommand(name string) (string, error) {
+	if h.CmdDir == "" {
+		return "", logicError("this server runs no commands: start it with -cmd DIR")
+	}
+	program, err := filepath.Abs(filepath.Join(h.CmdDir, name))
+	if err != nil {
+		return "", systemError(err)
+	}
+	if info, err := os.Stat(program); err != nil || !info.Mode().IsRegular() {
+		return "", logicError("no such command: " + name)
+	}
+	return program, nil
 }
 
 // writeSnapshot copies the store to a file for a backup command to read, and returns the file's absolute path. Every
@@ -139,15 +148,8 @@ func (h *Handler) writeSnapshot(ctx context.Context, st Store) (string, error) {
 // because the others may hold secrets. The caller must hold the token of h.commandSlot, for which Close waits.
 func (h *Handler) execute(ctx context.Context, program, snapshotPath string) error {
 	var output tailWriter
-	cmd := exec.CommandContext(ctx, program, snapshotPath, fmt.Sprintf("%020d", time.Now().UnixNano()))
-	cmd.Dir = filepath.Dir(snapshotPath)
-	cmd.Env = commandEnvironment()
+	cmd := snapshotCommand(ctx, program, snapshotPath)
 	cmd.Stdout, cmd.Stderr = &output, &output
-	cmd.WaitDelay = 5 * time.Second
-
-	// Canceling the context also kills the processes that the command has started.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 
 	started := time.Now()
 	err := cmd.Run()
@@ -166,6 +168,19 @@ func (h *Handler) execute(ctx context.Context, program, snapshotPath string) err
 	}
 	h.Log.Info("command finished", "command", name, "copy", snapshotPath, "seconds", time.Since(started).Seconds())
 	return nil
+}
+
+// snapshotCommand prepares the program to run on a snapshot, in a process group of its own.
+func snapshotCommand(ctx context.Context, program, snapshotPath string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, program, snapshotPath, fmt.Sprintf("%020d", time.Now().UnixNano()))
+	cmd.Dir = filepath.Dir(snapshotPath)
+	cmd.Env = commandEnvironment()
+	cmd.WaitDelay = 5 * time.Second
+
+	// Canceling the context also kills the processes that the command has started.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	return cmd
 }
 
 // commandEnvironment returns the few environment variables that a command inherits.

@@ -104,26 +104,33 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = http.NewResponseController(w).SetWriteDeadline(deadline.Add(time.Second)) // leaves time to report a timeout
 
 	// Only a server that has no master exports metrics by queue, and only for the requested queues.
-	queues := table[storage.QueueStats]{families: queueFamilies}
-	var classes classTables
 	source := h.source()
 	leads := source != nil && source.Master() == ""
-	if leads && len(queueFilter) > 0 {
-		select {
-		case h.scrapes <- struct{}{}:
-			defer func() { <-h.scrapes }()
-		default:
-			writeError(w, http.StatusServiceUnavailable, fmt.Sprintf("%d other requests are listing queues: try again later", maxScrapes))
-			return
-		}
-		ctx, cancel := context.WithDeadline(r.Context(), deadline)
-		defer cancel()
-		if err := h.collectQueues(ctx, source, queueFilter, &queues, &classes); err != nil {
-			writeError(w, http.StatusServiceUnavailable, "listing the queues took too long: request fewer queues, or use a simpler expression")
-			return
-		}
+	if !leads || len(queueFilter) == 0 {
+		h.writeMetrics(w, &table[storage.QueueStats]{}, &classTables{})
+		return
 	}
+	h.serveWithQueues(r.Context(), w, source, queueFilter, deadline)
+}
 
+// serveWithQueues responds to a scrape that lists queues, unless too many others do or the listing takes too long.
+func (h *handler) serveWithQueues(ctx context.Context, w http.ResponseWriter, source Source, queueFilter filter, deadline time.Time) {
+	select {
+	case h.scrapes <- struct{}{}:
+		defer func() { <-h.scrapes }()
+	default:
+		writeError(w, http.StatusServiceUnavailable, fmt.Sprintf("%d other requests are listing queues: try again later", maxScrapes))
+		return
+	}
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+
+	queues := table[storage.QueueStats]{families: queueFamilies}
+	var classes classTables
+	if err := h.collectQueues(ctx, source, queueFilter, &queues, &classes); err != nil {
+		writeError(w, http.StatusServiceUnavailable, "listing the queues took too long: request fewer queues, or use a simpler expression")
+		return
+	}
 	h.writeMetrics(w, &queues, &classes)
 }
 

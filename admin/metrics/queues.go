@@ -137,17 +137,9 @@ func (t *table[T]) write(out *bufio.Writer) error {
 	column := 0
 	for i := range t.families {
 		f := &t.families[i]
-		kind := "gauge"
-		if f.kind == counter {
-			kind = "counter"
-		}
-		fmt.Fprintf(out, "# HELP %s %s\n# TYPE %s %s\n", f.name, f.help, f.name, kind)
-
+		f.writeHeader(out)
 		for _, s := range f.series {
-			prefix, suffix := f.name+"{", "} "
-			if f.label != "" {
-				suffix = "," + labelPair(f.label, s.value) + "} "
-			}
+			prefix, suffix := f.aroundRowLabels(s)
 			if err := t.writeColumn(out, column, prefix, suffix); err != nil {
 				return err
 			}
@@ -155,6 +147,23 @@ func (t *table[T]) write(out *bufio.Writer) error {
 		}
 	}
 	return nil
+}
+
+// writeHeader writes the family's HELP and TYPE lines.
+func (f *family[T]) writeHeader(out *bufio.Writer) {
+	kind := "gauge"
+	if f.kind == counter {
+		kind = "counter"
+	}
+	fmt.Fprintf(out, "# HELP %s %s\n# TYPE %s %s\n", f.name, f.help, f.name, kind)
+}
+
+// aroundRowLabels returns the text before and after a row's labels, in each line of the series s.
+func (f *family[T]) aroundRowLabels(s series[T]) (prefix, suffix string) {
+	if f.label == "" {
+		return f.name + "{", "} "
+	}
+	return f.name + "{", "," + labelPair(f.label, s.value) + "} "
 }
 
 // writeColumn writes one line per row: prefix, the row's labels, suffix, and its value in the column.

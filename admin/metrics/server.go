@@ -153,25 +153,9 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 	if s.HTTPConnections != nil {
 		e.number("qserver_http_connections", "Open HTTP connections.", gauge, float64(s.HTTPConnections()))
 	}
-	if s.Certificates != nil {
-		for flag, expiry := range s.Certificates() {
-			e.number("qserver_certificate_expiry_timestamp_seconds", "Earliest expiry of the certificates loaded from tls-cert, tls-ca or admin-ca.",
-				gauge, float64(expiry.Unix()), "flag", flag)
-		}
-	}
-	if s.ReloadFailure != nil {
-		e.number("qserver_reload_failed", "1 from a failed reload of this server's users or certificates until one succeeds.",
-			gauge, boolToFloat(s.ReloadFailure() != nil))
-	}
-
+	s.collectCredentials(e)
 	if s.Clients != nil {
-		clients := s.Clients()
-		e.number("qserver_connections", "Open memcached connections.", gauge, float64(clients.Connections))
-		emit(e, clientFamilies, &clients)
-		for kind, times := range clients.Commands {
-			e.histogram("qserver_command_seconds", "Command latency from request to response, excluding the time a get waits for a message.",
-				&times, "command", kind)
-		}
+		s.collectClients(e)
 	}
 	if s.JobLog != nil {
 		emit(e, jobLogFamilies, new(s.JobLog()))
@@ -190,6 +174,31 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 	}
 	s.collectReplication(e)
 	s.collectStorage(e, source)
+}
+
+// collectCredentials emits when the certificates expire, and whether reloading them or the users has failed.
+func (s server) collectCredentials(e emitter) {
+	if s.Certificates != nil {
+		for flag, expiry := range s.Certificates() {
+			e.number("qserver_certificate_expiry_timestamp_seconds", "Earliest expiry of the certificates loaded from tls-cert, tls-ca or admin-ca.",
+				gauge, float64(expiry.Unix()), "flag", flag)
+		}
+	}
+	if s.ReloadFailure != nil {
+		e.number("qserver_reload_failed", "1 from a failed reload of this server's users or certificates until one succeeds.",
+			gauge, boolToFloat(s.ReloadFailure() != nil))
+	}
+}
+
+// collectClients emits the metrics of the memcached port.
+func (s server) collectClients(e emitter) {
+	clients := s.Clients()
+	e.number("qserver_connections", "Open memcached connections.", gauge, float64(clients.Connections))
+	emit(e, clientFamilies, &clients)
+	for kind, times := range clients.Commands {
+		e.histogram("qserver_command_seconds", "Command latency from request to response, excluding the time a get waits for a message.",
+			&times, "command", kind)
+	}
 }
 
 // collectStorage emits the metrics of the store and its disk. Only a server without a master emits those of messages,
@@ -225,18 +234,11 @@ func (s server) collectStorage(e emitter, source Source) {
 }
 
 // collectReplication emits the connection state and lag of this server's replicas, or its own if it is a slave, and the
-// clock offsets. It omits a replica's lag if that is negative, which means unknown.
+// clock offsets.
 func (s server) collectReplication(e emitter) {
 	if s.Replicas != nil {
 		for _, r := range s.Replicas() {
-			e.number("qserver_replica_connected", "1 if the slave or cluster node is connected.", gauge, boolToFloat(r.Connected), "replica", r.Name)
-			if r.Records >= 0 {
-				e.number("qserver_replica_lag_records", "Replication lag of the slave or "+
-					"cluster node, in records.", gauge, float64(r.Records), "replica", r.Name)
-			}
-			if r.Lag >= 0 {
-				e.number("qserver_replica_lag_seconds", "How long the slave or cluster node has been behind.", gauge, r.Lag.Seconds(), "replica", r.Name)
-			}
+			e.replica(r)
 		}
 	}
 
@@ -253,6 +255,18 @@ func (s server) collectReplication(e emitter) {
 	if m, ok := s.Master(); ok {
 		e.number("qserver_master_connected", "1 if this slave is replicating from its master.", gauge, boolToFloat(m.Connected))
 		e.number("qserver_master_lag_seconds", "How long this slave has been behind its master, as far as it knows.", gauge, m.Lag.Seconds())
+	}
+}
+
+// replica emits a replica's connection state, and its lag unless that is negative, which means unknown.
+func (e emitter) replica(r Replica) {
+	e.number("qserver_replica_connected", "1 if the slave or cluster node is connected.", gauge, boolToFloat(r.Connected), "replica", r.Name)
+	if r.Records >= 0 {
+		e.number("qserver_replica_lag_records", "Replication lag of the slave or "+
+			"cluster node, in records.", gauge, float64(r.Records), "replica", r.Name)
+	}
+	if r.Lag >= 0 {
+		e.number("qserver_replica_lag_seconds", "How long the slave or cluster node has been behind.", gauge, r.Lag.Seconds(), "replica", r.Name)
 	}
 }
 
