@@ -141,15 +141,12 @@ func (m *abMix) run(ctx context.Context, e *env, syncMode, profile string) error
 
 // measureRound starts both servers and measures one round. Unless profile is empty, it writes A's CPU profile to that file.
 func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn int, profile string) error {
-	// Each body is a prefix of this template, with the length that abLength picks.
-	msg := newMessage(64 << 10)
-	msg.length = abLength
 	var flags []string
 	if profile != "" {
 		flags = []string{"-pprof"}
 	}
 
-	options := loadOptions{layout: manyQueues, queues: m.queues, queue: "ab", msg: msg}
+	options := m.loadOptions()
 	return e.withServers(ctx, targets, func(servers []*server) (err error) {
 		// Connect to both servers, and note their CPU time so far, so that the startup does not count.
 		var loads [2]*load
@@ -165,17 +162,28 @@ func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn
 			m.requests[i].Store(0)
 		}
 
-		profiled := make(chan error, 1)
-		go func() { profiled <- servers[0].writeCPUProfile(ctx, profile, e.window) }()
-
-		trafficErr := m.sendTraffic(ctx, e, loads, turn)
-		profileErr := <-profiled
-		if err := errors.Join(trafficErr, profileErr); err != nil {
+		traffic := func() error { return m.sendTraffic(ctx, e, loads, turn) }
+		if err := servers[0].profileDuring(ctx, profile, e.window, traffic); err != nil {
 			return err
 		}
-
 		return m.recordUsage(ctx, loads, cpuBefore)
 	}, flags...)
+}
+
+// loadOptions returns the queues and messages of one round.
+func (m *abMix) loadOptions() loadOptions {
+	// Each body is a prefix of this template, with the length that abLength picks.
+	msg := newMessage(64 << 10)
+	msg.length = abLength
+	return loadOptions{layout: manyQueues, queues: m.queues, queue: "ab", msg: msg}
+}
+
+// profileDuring runs writeCPUProfile and do at the same time, and waits for both.
+func (s *server) profileDuring(ctx context.Context, file string, d time.Duration, do func() error) error {
+	profiled := make(chan error, 1)
+	go func() { profiled <- s.writeCPUProfile(ctx, file, d) }()
+	err := do()
+	return errors.Join(err, <-profiled)
 }
 
 // writeCPUProfile profiles the server for d, but at least a second. It does nothing if file is empty.
@@ -197,14 +205,7 @@ func (m *abMix) sendTraffic(ctx context.Context, e *env, loads [2]*load, turn in
 	perWorker := int(e.warm+e.window) / int(interval) / m.workers
 
 	return loads[0].eachSession(func(s *session) error {
-		w := &abWorker{
-			abMix:    m,
-			random:   rand.New(rand.NewPCG(uint64(turn), uint64(s.index))),
-			sessions: [2]*session{s, loads[1].sessions[s.index]},
-		}
-
-		// A Zipf distribution gives a few queues most of the traffic.
-		w.zipf = rand.NewZipf(w.random, 1.5, 1, uint64(m.queues-1))
+		w := m.newWorker([2]*session{s, loads[1].sessions[s.index]}, turn)
 
 		// Stagger the workers, so that together they send one operation per interval.
 		firstTick := began.Add(interval * time.Duration(s.index))
@@ -219,6 +220,13 @@ func (m *abMix) sendTraffic(ctx context.Context, e *env, loads [2]*load, turn in
 			return done < perWorker, nil
 		})
 	})
+}
+
+// newWorker returns a worker whose random choices depend only on the round and on its sessions' index.
+func (m *abMix) newWorker(sessions [2]*session, turn int) *abWorker {
+	random := rand.New(rand.NewPCG(uint64(turn), uint64(sessions[0].index)))
+	zipf := rand.NewZipf(random, 1.5, 1, uint64(m.queues-1)) // gives a few queues most of the traffic
+	return &abWorker{abMix: m, sessions: sessions, random: random, zipf: zipf}
 }
 
 // recordUsage verifies both loads, and records each server's memory and CPU time per request.
@@ -260,25 +268,23 @@ func (w *abWorker) timed(side int, request func() (name string, err error)) erro
 // request. Of 100 operations, 46 enqueue, 36 get and delete a message, 12 take up to three messages by close/open, 5
 // ask for the version and 1 for the statistics.
 func (w *abWorker) operation(side int) error {
+	const (
+		enqueueEnd   = 46
+		getDeleteEnd = enqueueEnd + 36
+		closeOpenEnd = getDeleteEnd + 12
+		versionEnd   = closeOpenEnd + 5
+	)
 	s := w.sessions[side]
 	percentile := w.random.IntN(100)
 	queue := int64(w.zipf.Uint64())
 
 	switch {
-	case percentile < 46:
-		return w.timed(side, func() (string, error) {
-			name := "set"
-			id := s.id(s.sent)
-			if abLength(id) >= 8<<10 {
-				name = "set of 8 KiB or more"
-			}
-			s.sent++
-			return name, s.Set(s.numberedKey(queue), s.msg.flags, s.msg.bodyOf(id))
-		})
-	case percentile < 94:
-		useCloseOpen := percentile >= 82
+	case percentile < enqueueEnd:
+		return w.enqueue(side, queue)
+	case percentile < closeOpenEnd:
+		useCloseOpen := percentile >= getDeleteEnd
 		return w.take(side, s.numberedKey(queue), useCloseOpen)
-	case percentile < 99:
+	case percentile < versionEnd:
 		return w.timed(side, func() (string, error) {
 			_, err := s.memcache().Version()
 			return "version", err
@@ -289,6 +295,20 @@ func (w *abWorker) operation(side int) error {
 			return "stats", err
 		})
 	}
+}
+
+// enqueue stores the next message in the numbered queue, and records the latency by the size of the body.
+func (w *abWorker) enqueue(side int, queue int64) error {
+	s := w.sessions[side]
+	return w.timed(side, func() (string, error) {
+		name := "set"
+		id := s.id(s.sent)
+		if abLength(id) >= 8<<10 {
+			name = "set of 8 KiB or more"
+		}
+		s.sent++
+		return name, s.Set(s.numberedKey(queue), s.msg.flags, s.msg.bodyOf(id))
+	})
 }
 
 // take gets a message and deletes it. With chain set, it first gets up to two more by close/open, each of which acks
@@ -318,6 +338,12 @@ func (w *abWorker) take(side int, key []byte, chain bool) error {
 func (m *abMix) addTables(e *env) {
 	a, b := m.sides[0], m.sides[1]
 	what := fmt.Sprintf("A: %v; B: %v", m.variants[0], m.variants[1])
+	addABLatencyTable(e, what, a, b)
+	addABCostTable(e, what, a, b)
+}
+
+// addABLatencyTable compares the latencies of each type of request that both servers have handled.
+func addABLatencyTable(e *env, what string, a, b abSide) {
 	t := e.table(what+": time of a request", "request", "of A", "of B", "A p50", "B p50", "p50, B/A", "A p90", "B p90", "p90, B/A", "A p99", "B p99", "p99, B/A")
 	for _, name := range abRequests {
 		timesA, timesB := a.times[name], b.times[name]
@@ -330,7 +356,10 @@ func (m *abMix) addTables(e *env) {
 		}
 		t.row(row...)
 	}
+}
 
+// addABCostTable compares the servers' CPU time and memory.
+func addABCostTable(e *env, what string, a, b abSide) {
 	costs := e.table(what+": what it costs the server", "figure", "A", "B", "B/A")
 	addCost := func(name string, ofA, ofB []float64) {
 		medianA, medianB := spreadOf(ofA).Median, spreadOf(ofB).Median

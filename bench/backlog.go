@@ -131,43 +131,56 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	if err := recorder.fillAndCrash(ctx, l, "filled", b.n, b.n, fill); err != nil {
 		return err
 	}
-
-	// Measure the full backlog's size, and a clean restart.
-	var full usage
-	err = recorder.phase("after a checkpoint", noMessages, func() (err error) {
-		full, err = recorder.checkpoint(ctx, b.settle)
-		return err
-	})
+	full, err := b.checkpointAndRestart(ctx, recorder, l)
 	if err != nil {
 		return err
 	}
-	if err := recorder.restart(ctx, l, withSIGTERM); err != nil {
-		return err
-	}
-	if err := l.checkCount(ctx, b.n); err != nil {
-		return err
-	}
 
-	// Drain all but the held message.
 	if err := b.holdMessage(holder); err != nil {
 		return err
 	}
 	if err := recorder.phase("read from the head", noMessages, func() error { return b.compareHeadRates(ctx, e, l, heads) }); err != nil {
 		return err
 	}
+	if err := b.drainAndReclaim(ctx, recorder, l, workers); err != nil {
+		return err
+	}
+	if err := b.ackHeldAndVerify(ctx, l, holder); err != nil {
+		return err
+	}
+
+	return b.reportFigures(e, recorder, full)
+}
+
+// checkpointAndRestart measures a checkpoint and a clean restart, and returns the disk usage of the full backlog.
+func (b *backlogRun) checkpointAndRestart(ctx context.Context, recorder *phaseRecorder, l *load) (full usage, err error) {
+	err = recorder.phase("after a checkpoint", noMessages, func() (err error) {
+		full, err = recorder.checkpoint(ctx, b.settle)
+		return err
+	})
+	if err != nil {
+		return usage{}, err
+	}
+	if err := recorder.restart(ctx, l, withSIGTERM); err != nil {
+		return usage{}, err
+	}
+	return full, l.checkCount(ctx, b.n)
+}
+
+// drainAndReclaim measures how the workers take all but the held message, and how the data directory then shrinks.
+func (b *backlogRun) drainAndReclaim(ctx context.Context, recorder *phaseRecorder, l *load, workers []*session) error {
 	left := b.n - l.seen.received()
 	if err := recorder.phase("drained", left, func() error { return inParallel(workers, (*session).drain) }); err != nil {
 		return err
 	}
-	err = recorder.phase("space reclaimed", noMessages, func() error {
+	return recorder.phase("space reclaimed", noMessages, func() error {
 		_, err := recorder.awaitStableDisk(ctx, maxDrainedBytes, b.settle)
 		return err
 	})
-	if err != nil {
-		return err
-	}
+}
 
-	// Only the held message may be left. Ack it, and verify that every message was delivered once.
+// ackHeldAndVerify acks the held message, which must be the only one left, and checks that each was delivered once.
+func (b *backlogRun) ackHeldAndVerify(ctx context.Context, l *load, holder *session) error {
 	if b.hold {
 		countErr := l.checkCount(ctx, 1)
 		ackErr := holder.ack(holder.name)
@@ -175,11 +188,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 			return err
 		}
 	}
-	if err := l.drainAndCheck(ctx); err != nil {
-		return err
-	}
-
-	return b.reportFigures(e, recorder, full)
+	return l.drainAndCheck(ctx)
 }
 
 // reportFigures compares memory and disk usage with their targets. full is the disk usage of the whole backlog.
@@ -235,36 +244,47 @@ func (b *backlogRun) compareHeadRates(ctx context.Context, e *env, l *load, t *t
 		perRound := min(20_000, b.n/int64(8*e.turns))
 		each := max(perRound/int64(n), 1)
 
-		// Alternate between the backlog (found[0]) and the empty queue (found[1]), which gets only the messages that
-		// one round takes.
-		found := make([][]rate, 2)
-		err = inRounds(e.turns, []*load{l, empty}, func(i int, one *load) error {
-			usable := len(one.sessions)
-			if one == l {
-				usable-- // The backlog's last session holds a message.
-			}
-			sessions := one.sessions[:min(n, usable)]
-			if one == empty {
-				if err := inParallel(sessions, func(s *session) error { return s.fill(each) }); err != nil {
-					return err
-				}
-			}
-
-			began := time.Now()
-			if err := inParallel(sessions, func(s *session) error { return s.repeat(each, getDelete) }); err != nil {
-				return err
-			}
-			found[i] = append(found[i], rateSince(began, each*int64(len(sessions))))
-			return nil
-		})
+		ofBacklog, ofEmpty, err := alternateHeadRates(e.turns, l, empty, each)
 		if err != nil {
 			return err
 		}
 
-		t.row(count(n), spreadOf(found[0]), spreadOf(found[1]), ratios(found[0], found[1]), "0.85 at least")
+		t.row(count(n), spreadOf(ofBacklog), spreadOf(ofEmpty), ratios(ofBacklog, ofEmpty), "0.85 at least")
 		if err := empty.checkAllReceived(); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// alternateHeadRates returns both queues' get+delete rates by round, in which every session takes `each` messages.
+func alternateHeadRates(turns int, full, empty *load, each int64) (ofBacklog, ofEmpty []rate, err error) {
+	usable := len(full.sessions) - 1 // The backlog's last session holds a message.
+	takers := full.sessions[:min(len(empty.sessions), usable)]
+
+	err = inRounds(turns, []*load{full, empty}, func(_ int, l *load) error {
+		if l == full {
+			perSecond, err := getDeleteRate(takers, each)
+			ofBacklog = append(ofBacklog, perSecond)
+			return err
+		}
+
+		// The empty queue gets only the messages that one round takes.
+		if err := inParallel(empty.sessions, func(s *session) error { return s.fill(each) }); err != nil {
+			return err
+		}
+		perSecond, err := getDeleteRate(empty.sessions, each)
+		ofEmpty = append(ofEmpty, perSecond)
+		return err
+	})
+	return ofBacklog, ofEmpty, err
+}
+
+// getDeleteRate makes every session get and delete `each` messages, and returns their combined rate.
+func getDeleteRate(sessions []*session, each int64) (rate, error) {
+	began := time.Now()
+	if err := inParallel(sessions, func(s *session) error { return s.repeat(each, getDelete) }); err != nil {
+		return 0, err
+	}
+	return rateSince(began, each*int64(len(sessions))), nil
 }

@@ -57,10 +57,9 @@ func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
 			continue
 		}
 
-		lastWord := line[bytes.LastIndexByte(line, ' ')+1:]
-		n, err := strconv.Atoi(string(lastWord))
-		if !bytes.HasPrefix(line, []byte("set ")) || err != nil || n < 0 {
-			return fmt.Errorf("expected set or stats, got %.80q", line)
+		n, err := baselineBodyLength(line)
+		if err != nil {
+			return err
 		}
 		if len(after)-len("\r\n") < n {
 			break // The body is incomplete.
@@ -75,4 +74,14 @@ func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
 	// Keep an incomplete request for the next call.
 	c.in = append(c.in[:0], rest...)
 	return nil
+}
+
+// baselineBodyLength returns the body length that a line such as "set jobs 0 0 5" announces.
+func baselineBodyLength(line []byte) (int, error) {
+	lastWord := line[bytes.LastIndexByte(line, ' ')+1:]
+	n, err := strconv.Atoi(string(lastWord))
+	if !bytes.HasPrefix(line, []byte("set ")) || err != nil || n < 0 {
+		return 0, fmt.Errorf("expected set or stats, got %.80q", line)
+	}
+	return n, nil
 }

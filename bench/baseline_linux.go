@@ -38,13 +38,8 @@ func serveBaseline(ctx context.Context, addr, dir string) error {
 		return err
 	}
 
-	// The server runs its own epoll loop, so it keeps only a duplicate of the listener's descriptor.
-	ln, err := net.Listen("tcp", addr)
+	socket, err := listenForEpoll(addr)
 	if err != nil {
-		return err
-	}
-	socket, err := ln.(*net.TCPListener).File()
-	if err := errors.Join(err, ln.Close()); err != nil {
 		return err
 	}
 	defer socket.Close()
@@ -58,6 +53,16 @@ func serveBaseline(ctx context.Context, addr, dir string) error {
 		return err
 	}
 	return s.serve(ctx)
+}
+
+// listenForEpoll listens at addr, and keeps only a duplicate of the descriptor, for the server's own epoll loop.
+func listenForEpoll(addr string) (*os.File, error) {
+	ln, err := net.Listen("tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	socket, err := ln.(*net.TCPListener).File()
+	return socket, errors.Join(err, ln.Close())
 }
 
 // preallocate writes and syncs baselineFileBytes of zeros.

@@ -53,13 +53,23 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 	if err != nil {
 		return err
 	}
+	sets, takes, err := measureBlogRates(ctx, e, all, n, php)
+	if err != nil {
+		return err
+	}
+
+	addBlogTables(e, all, n, sets, takes)
+	return nil
+}
+
+// measureBlogRates returns the rates of both phases, by server and round.
+func measureBlogRates(ctx context.Context, e *env, all []target, n int, php bool) (sets, takes [][]rate, err error) {
 	runRound := (*load).blogRound
 	if php {
 		runRound = (*load).phpRound
 	}
 
-	// Collect the rates of both phases, by server and round.
-	sets, takes := make([][]rate, len(all)), make([][]rate, len(all))
+	sets, takes = make([][]rate, len(all)), make([][]rate, len(all))
 	err = e.withLoads(ctx, all, 1, loadOptions{queue: "testkey", msg: blogMessage()}, func(loads []*load) error {
 		for _, l := range loads {
 			if _, _, err := l.blogRound(ctx, min(n, 1000)); err != nil { // a warm-up
@@ -77,10 +87,11 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 			return nil
 		})
 	})
-	if err != nil {
-		return err
-	}
+	return sets, takes, err
+}
 
+// addBlogTables compares the servers' rates, from rounds of n messages, with the published ones.
+func addBlogTables(e *env, all []target, n int, sets, takes [][]rate) {
 	t := e.table(fmt.Sprintf("%s messages of %d bytes, operations per second", count(n*e.turns), len(blogBody)),
 		"server", "set", "set, of the blog's", "get+delete", "get+delete, of the blog's")
 	t.row("Kyoto Tycoon, as published", blogSet, nil, blogTake, nil)
@@ -94,7 +105,6 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 	table.add("set", len(blogBody), 1, sets)
 	table.add("get+delete", len(blogBody), 1, takes)
 	table.summary(e)
-	return nil
 }
 
 // blogRound stores n messages one by one, and then gets and deletes them. It returns each phase's duration in seconds.
@@ -178,15 +188,22 @@ func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
 		return append(row, nil, nil), err // without the figures of defrag
 	}
 
-	if err := s.proc.stop(); err != nil {
+	defragTime, err := s.stopAndDefrag(ctx)
+	if err != nil {
 		return nil, err
 	}
-	began = time.Now()
-	if out, err := exec.CommandContext(ctx, s.proc.cmd.Path, "defrag", s.data).CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("defrag: %w: %s", err, out)
-	}
-	defragTime := time.Since(began)
-
 	defragmented, err := s.diskUsage()
 	return append(row, span(defragTime), defragmented.total()), err
+}
+
+// stopAndDefrag stops the server, and returns how long a defrag of its data takes.
+func (s *server) stopAndDefrag(ctx context.Context) (time.Duration, error) {
+	if err := s.proc.stop(); err != nil {
+		return 0, err
+	}
+	began := time.Now()
+	if out, err := exec.CommandContext(ctx, s.proc.cmd.Path, "defrag", s.data).CombinedOutput(); err != nil {
+		return 0, fmt.Errorf("defrag: %w: %s", err, out)
+	}
+	return time.Since(began), nil
 }

@@ -28,19 +28,7 @@ func openBystander(ctx context.Context, s *server, waits *latencies) (bystander,
 // sends jobs through the bystander's own queue at a fixed rate, and adds each job's wait for a worker to b.waits. It
 // fails if the callback does, or if a job is lost. Calls must not overlap.
 func (b bystander) during(ctx context.Context, e *env, do func() error) error {
-	// Forget the previous call. Message numbers must start at 0, because they determine when each job is due.
-	b.seen = newLedger(b.senders)
-	for _, s := range b.sessions {
-		s.sent = 0
-	}
-
-	loop := b.newOpenLoop(e, taking{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
-	loop.begin = time.Now()
-	loop.warm = 0
-	loop.window = 365 * 24 * time.Hour // until endWindow
-	loop.startLatency = b.waits
-	loop.drainTimeout = time.Minute
-
+	loop := b.restartLoop(e)
 	done := make(chan error, 1)
 	go func() {
 		defer loop.endWindow()
@@ -54,6 +42,23 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 		return errors.Join(<-done, fmt.Errorf("bystander: %w", err))
 	}
 	return <-done
+}
+
+// restartLoop returns a loop whose window begins now and lasts until endWindow.
+func (b bystander) restartLoop(e *env) *openLoop {
+	// Forget the previous call. Message numbers must start at 0, because they determine when each job is due.
+	b.seen = newLedger(b.senders)
+	for _, s := range b.sessions {
+		s.sent = 0
+	}
+
+	loop := b.newOpenLoop(e, taking{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
+	loop.begin = time.Now()
+	loop.warm = 0
+	loop.window = 365 * 24 * time.Hour // until endWindow
+	loop.startLatency = b.waits
+	loop.drainTimeout = time.Minute
+	return loop
 }
 
 // reportBystanders compares the rounds' p99, which varies far less than the extremes.

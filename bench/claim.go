@@ -85,9 +85,8 @@ func (c *claimRun) run(ctx context.Context, e *env) error {
 // claim measures one server and adds a row to t. The number of workers is factor times the minimum that Little's law
 // gives: for example, 450 jobs per second of 300 ms each keep 135 workers busy.
 func (s *server) claim(ctx context.Context, e *env, t *table, how taking, perSecond, factor float64, job time.Duration) error {
-	const roundingError = 1e-9
 	busy := perSecond * job.Seconds()
-	workers := max(int(math.Ceil(busy*factor-roundingError)), 1)
+	workers := roundUpWorkers(busy * factor)
 	const producers = 4
 	l, err := s.open(ctx, producers+workers, loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
 	if err != nil {
@@ -104,21 +103,34 @@ func (s *server) claim(ctx context.Context, e *env, t *table, how taking, perSec
 		return err
 	}
 
-	// Jobs that never started are recorded with the maximum latency.
+	recordUnstartedJobs(loop)
+	through := rate(float64(loop.completed.Load()) / loop.window.Seconds())
+	getRate := rate(float64(loop.getsInWindow.Load()) / loop.window.Seconds())
+	keptUp := keptUpVerdict(float64(through), perSecond, loop.startLatency)
+	t.row(s.name, rate(perSecond), ratio(busy), count(workers), how.mode, through, span(loop.startLatency.at(50)), span(loop.startLatency.at(99)),
+		span(loop.startLatency.at(100)), getRate, loop.cpu, keptUp)
+	return nil
+}
+
+// roundUpWorkers rounds up to a whole number of workers, and at least one.
+func roundUpWorkers(workers float64) int {
+	const roundingError = 1e-9
+	return max(int(math.Ceil(workers-roundingError)), 1)
+}
+
+// recordUnstartedJobs records the maximum latency for each job that was due in the window but never started.
+func recordUnstartedJobs(loop *openLoop) {
 	due := loop.messagesIn(loop.warm+loop.window) - loop.messagesIn(loop.warm)
 	neverStarted := due - loop.startLatency.count()
 	for range neverStarted {
 		loop.startLatency.add(maxLatency)
 	}
+}
 
-	// The workers have kept up if they completed 95% of the rate, and 99% of the jobs started within a second.
-	through := rate(float64(loop.completed.Load()) / loop.window.Seconds())
-	getRate := rate(float64(loop.getsInWindow.Load()) / loop.window.Seconds())
-	keptUp := "yes"
-	if float64(through) < 0.95*perSecond || loop.startLatency.at(99) >= time.Second {
-		keptUp = fmt.Sprintf("no: %.0f %%", 100*float64(through)/perSecond)
+// keptUpVerdict returns "yes" if the workers completed 95% of the wanted rate and started 99% of the jobs within a second.
+func keptUpVerdict(completed, wanted float64, startLatency *latencies) string {
+	if completed < 0.95*wanted || startLatency.at(99) >= time.Second {
+		return fmt.Sprintf("no: %.0f %%", 100*completed/wanted)
 	}
-	t.row(s.name, rate(perSecond), ratio(busy), count(workers), how.mode, through, span(loop.startLatency.at(50)), span(loop.startLatency.at(99)),
-		span(loop.startLatency.at(100)), getRate, loop.cpu, keptUp)
-	return nil
+	return "yes"
 }

@@ -25,63 +25,23 @@ func (t target) warmUp(wanted time.Duration) time.Duration {
 // If a session runs out of messages the window ends early, and lasted is false.
 // Only one measurement may run on a load at a time, with sole use of its sessions.
 func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, do operation) (perSecond rate, lasted bool, err error) {
-	ended := make(chan struct{}, len(sessions)) // buffered, so that no session blocks
-	l.stopped = make(chan struct{})
-	l.stop.Store(false)
-	var working sync.WaitGroup
-	errs := make([]error, len(sessions))
-
-	sum := func() (total int64) {
-		for _, s := range sessions {
-			total += s.done.Load()
-		}
-		return total
-	}
-	// wait returns false if a session or ctx ends before d has passed.
-	wait := func(d time.Duration) bool {
-		select {
-		case <-time.After(d):
-			return true
-		case <-ctx.Done():
-		case <-ended:
-			ended <- struct{}{} // for the next wait
-		}
-		return false
-	}
-
-	// Each session works until it is stopped, fails or finds no message left.
-	for i, s := range sessions {
-		working.Go(func() {
-			for !l.stop.Load() {
-				n, err := do(s)
-				errs[i] = err
-				if err != nil || n == 0 {
-					break
-				}
-				s.done.Add(n)
-			}
-			ended <- struct{}{}
-		})
-	}
-
-	warmedUp := wait(l.warmUp(e.warm))
+	loop := l.startClosedLoop(sessions, do)
+	warmedUp := loop.wait(ctx, l.warmUp(e.warm))
 
 	cpuBefore := l.cpuIfKnown()
-	from := sum()
+	from := loop.handled()
 	began := time.Now()
-	fullWindow := wait(e.window)
+	fullWindow := loop.wait(ctx, e.window)
 	lasted = warmedUp && fullWindow
-	for lasted && sum() == from { // a stall covered the window, and other rates cannot be derived from zero
-		lasted = wait(e.window)
+	for lasted && loop.handled() == from { // a stall covered the window, and other rates cannot be derived from zero
+		lasted = loop.wait(ctx, e.window)
 	}
-	done := sum() - from
+	done := loop.handled() - from
 	took := time.Since(began)
 	cpu := l.cpuIfKnown() - cpuBefore
 
-	l.stop.Store(true)
-	close(l.stopped)
-	working.Wait()
-	if err := errors.Join(errors.Join(errs...), context.Cause(ctx)); err != nil {
+	sessionsErr := loop.stop()
+	if err := errors.Join(sessionsErr, context.Cause(ctx)); err != nil {
 		return 0, false, err
 	}
 
@@ -90,6 +50,70 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, d
 	}
 	l.cpuPerOperation = microseconds(cpu.Microseconds()) / microseconds(max(done, 1))
 	return rate(float64(done) / took.Seconds()), lasted, nil
+}
+
+// closedLoop is a group of sessions that each repeat an operation on a goroutine of their own.
+type closedLoop struct {
+	load     *load
+	sessions []*session
+	errs     []error       // by session
+	ended    chan struct{} // has a token for each session that has ended, and room for all
+	working  sync.WaitGroup
+}
+
+// startClosedLoop makes each session repeat an operation.
+func (l *load) startClosedLoop(sessions []*session, do operation) *closedLoop {
+	l.stopped = make(chan struct{})
+	l.stop.Store(false)
+
+	c := &closedLoop{load: l, sessions: sessions, errs: make([]error, len(sessions)), ended: make(chan struct{}, len(sessions))}
+	for i, s := range sessions {
+		c.working.Go(func() {
+			c.errs[i] = c.work(s, do)
+			c.ended <- struct{}{}
+		})
+	}
+	return c
+}
+
+// work repeats an operation until the loop is stopped, the operation fails or no message is left.
+func (c *closedLoop) work(s *session, do operation) error {
+	for !c.load.stop.Load() {
+		n, err := do(s)
+		if err != nil || n == 0 {
+			return err
+		}
+		s.done.Add(n)
+	}
+	return nil
+}
+
+// wait returns true after d, or false as soon as a session or ctx has ended.
+func (c *closedLoop) wait(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+	case <-c.ended:
+		c.ended <- struct{}{} // for the next wait
+	}
+	return false
+}
+
+// handled returns how many messages the sessions have handled so far.
+func (c *closedLoop) handled() (total int64) {
+	for _, s := range c.sessions {
+		total += s.done.Load()
+	}
+	return total
+}
+
+// stop ends the sessions' work, waits for them and returns their errors.
+func (c *closedLoop) stop() error {
+	c.load.stop.Store(true)
+	close(c.load.stopped)
+	c.working.Wait()
+	return errors.Join(c.errs...)
 }
 
 // rateSince returns the rate of n operations that took from began until now.

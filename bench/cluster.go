@@ -126,25 +126,30 @@ func (r *clusterRun) transferLeadership(ctx context.Context) error {
 	err := r.disturb(ctx, "handover", len(r.members), func(leader *server, c *callers) error {
 		next := r.members.after(leader)
 		return c.enqueueDuring(ctx, r.members, func() error {
-			began := time.Now()
-			if err := leader.command(ctx, "cluster", "lead", next.clusterAddr); err != nil {
-				return err
-			}
-
-			// The interruption is over once every client has had a new enqueue acknowledged.
-			if _, err := c.awaitAnswers(ctx, time.Now()); err != nil {
-				return err
-			}
-
-			for _, one := range c.all {
-				gaps.add(one.longestGap(began))
-			}
-			return nil
+			return c.timeHandover(ctx, leader, next, gaps)
 		})
 	})
 
 	r.addLatencyRows(gaps, "leadership transfer: time without responses", "", "under 0.3 s")
 	return err
+}
+
+// timeHandover transfers leadership to next, and adds each caller's longest time without a response to gaps.
+func (c *callers) timeHandover(ctx context.Context, leader, next *server, gaps *latencies) error {
+	began := time.Now()
+	if err := leader.command(ctx, "cluster", "lead", next.clusterAddr); err != nil {
+		return err
+	}
+
+	// The interruption is over once every client has had a new enqueue acknowledged.
+	if _, err := c.awaitAnswers(ctx, time.Now()); err != nil {
+		return err
+	}
+
+	for _, one := range c.all {
+		gaps.add(one.longestGap(began))
+	}
+	return nil
 }
 
 func (r *clusterRun) failover(ctx context.Context) error {
@@ -178,19 +183,25 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 			if err := around(ctx, others, kill); err != nil {
 				return err
 			}
-
-			answers, err := c.awaitAnswers(ctx, killed)
-			if err != nil {
+			if err := c.timeRecovery(ctx, killed, times); err != nil {
 				return err
 			}
-			for _, a := range answers {
-				times.add(a.got.Sub(killed))
-			}
-
 			return r.rejoin(ctx, leader)
 		})
 	})
 	return times, err
+}
+
+// timeRecovery waits for each caller's first acknowledged enqueue after a kill, and adds the delay to times.
+func (c *callers) timeRecovery(ctx context.Context, killed time.Time, times *latencies) error {
+	answers, err := c.awaitAnswers(ctx, killed)
+	if err != nil {
+		return err
+	}
+	for _, a := range answers {
+		times.add(a.got.Sub(killed))
+	}
+	return nil
 }
 
 // rejoin starts a stopped node, and waits until it has caught up with the leader.
@@ -275,43 +286,15 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	defer backlog.close()
 	follower := r.members.after(leader)
 
-	before, meanwhile := newLatencies(), newLatencies()
-	var took time.Duration
-	err = c.enqueueDuring(ctx, slices.Repeat(members{leader}, catchUpClients), func() error {
-		// Measure the latency of the undisturbed cluster first.
-		began := time.Now()
-		if err := sleep(ctx, r.window); err != nil {
-			return err
-		}
-		c.collectLatencies(before, began)
-
-		// Make the follower fall behind.
-		if err := follower.proc.stop(); err != nil {
-			return err
-		}
-		if err := backlog.sessions[0].fill(r.missedMessages); err != nil {
-			return fmt.Errorf("enqueue %v messages while a follower is away: %w", count(r.missedMessages), err)
-		}
-
-		restarted := time.Now()
-		if err := follower.launch(ctx, r.env); err != nil {
-			return err
-		}
-		if err := follower.awaitCatchUp(ctx, leader); err != nil {
-			return err
-		}
-		took = time.Since(restarted)
-		c.collectLatencies(meanwhile, restarted)
-		return nil
+	var result catchUpResult
+	err = c.enqueueDuring(ctx, slices.Repeat(members{leader}, catchUpClients), func() (err error) {
+		result, err = r.timeCatchUp(ctx, c, leader, follower, backlog)
+		return err
 	})
 	if err != nil {
 		return err
 	}
-
-	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.missedMessages)), span(took), "under 10 s")
-	r.figures.row("p99 of an enqueue before", span(before.at(99)), nil)
-	slowdown := float64(meanwhile.at(99)) / float64(before.at(99))
-	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", span(meanwhile.at(99)), slowdown), "1.5 x")
+	r.addCatchUpRows(result)
 
 	if err := r.promoteAndCheckBacklog(ctx, follower); err != nil {
 		return err
@@ -320,6 +303,50 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	// The backlog stays on the servers, so the check of the clients' messages must not count it.
 	c.initialCount += r.missedMessages
 	return r.verifyAtLeader(ctx, c)
+}
+
+// catchUpResult holds the duration of a catch-up, and the latencies of enqueues before and during it.
+type catchUpResult struct {
+	took              time.Duration
+	before, meanwhile *latencies
+}
+
+// timeCatchUp measures the callers first in the undisturbed cluster, and then while the follower fetches a backlog.
+func (r *clusterRun) timeCatchUp(ctx context.Context, c *callers, leader, follower *server, backlog *load) (catchUpResult, error) {
+	result := catchUpResult{before: newLatencies(), meanwhile: newLatencies()}
+	began := time.Now()
+	if err := sleep(ctx, r.window); err != nil {
+		return result, err
+	}
+	c.collectLatencies(result.before, began)
+
+	// Make the follower fall behind.
+	if err := follower.proc.stop(); err != nil {
+		return result, err
+	}
+	if err := backlog.sessions[0].fill(r.missedMessages); err != nil {
+		return result, fmt.Errorf("enqueue %v messages while a follower is away: %w", count(r.missedMessages), err)
+	}
+
+	restarted := time.Now()
+	if err := follower.launch(ctx, r.env); err != nil {
+		return result, err
+	}
+	if err := follower.awaitCatchUp(ctx, leader); err != nil {
+		return result, err
+	}
+	result.took = time.Since(restarted)
+	c.collectLatencies(result.meanwhile, restarted)
+	return result, nil
+}
+
+// addCatchUpRows adds rows for the duration of a catch-up, and for how much it slowed down enqueues.
+func (r *clusterRun) addCatchUpRows(result catchUpResult) {
+	before, meanwhile := result.before.at(99), result.meanwhile.at(99)
+	slowdown := float64(meanwhile) / float64(before)
+	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.missedMessages)), span(result.took), "under 10 s")
+	r.figures.row("p99 of an enqueue before", span(before), nil)
+	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", span(meanwhile), slowdown), "1.5 x")
 }
 
 // promoteAndCheckBacklog makes the follower the leader, and checks that it has the whole backlog.
