@@ -53,23 +53,11 @@ func runCommit(ctx context.Context, e *env, local, slow []int) error {
 		return err
 	}
 
-	disks := []struct {
-		delay       time.Duration
-		connections []int
-	}{
-		{delay: 0, connections: local},
-		{delay: e.fsyncDelay, connections: slow},
+	slowDelay := e.fsyncDelay // measureDisk overwrites it
+	if err := c.measureDisk(ctx, e, 0, local); err != nil {
+		return err
 	}
-	for _, disk := range disks {
-		// measure starts new servers, which get this delay.
-		e.fsyncDelay = disk.delay
-		for _, n := range disk.connections {
-			if err := c.measure(ctx, e, n); err != nil {
-				return fmt.Errorf("%d connections, %s disk: %w", n, diskName(disk.delay), err)
-			}
-		}
-	}
-	return nil
+	return c.measureDisk(ctx, e, slowDelay, slow)
 }
 
 // commitTargetRatios are the targets for the ratio of one server to another, by connections and disk.
@@ -109,6 +97,17 @@ func newCommitTables(e *env, all []target) (*commitTables, error) {
 			slices.Concat(row, names[:against], names[against+1:], []string{"aim"})...),
 		rates: e.table("enqueues per second", slices.Concat(row, names)...),
 	}, nil
+}
+
+// measureDisk sets e.fsyncDelay, which new servers get, and measures each number of connections with it.
+func (c *commitTables) measureDisk(ctx context.Context, e *env, delay time.Duration, connections []int) error {
+	e.fsyncDelay = delay
+	for _, n := range connections {
+		if err := c.measure(ctx, e, n); err != nil {
+			return fmt.Errorf("%d connections, %s disk: %w", n, diskName(delay), err)
+		}
+	}
+	return nil
 }
 
 func (c *commitTables) measure(ctx context.Context, e *env, connections int) error {

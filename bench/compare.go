@@ -67,40 +67,63 @@ var rateColumns = []string{"operation", "bytes", "connections", "server", "a sec
 // no tables yet.
 func (e *env) pairUp(all []target) *comparison {
 	c := &comparison{all: all, ratiosToBefore: make(map[string]ratio)}
-	isMeasured := func(name string) bool { return slices.ContainsFunc(all, func(t target) bool { return t.name == name }) }
+	if e.against != "" {
+		c.pairs = c.pairsAgainst(e.against)
+		return c
+	}
+
 	for _, t := range all {
-		// With -against, every server is compared with that one only.
-		if e.against != "" {
-			if isMeasured(e.against) && t.name != e.against {
-				c.pairs = append(c.pairs, pair{ours: t.name, theirs: e.against})
-			}
-			continue
-		}
-
-		for _, p := range pairs {
-			if t.name == p.ours && isMeasured(p.theirs) {
-				c.pairs = append(c.pairs, p)
-			}
-		}
-
-		// Show what a modifier costs: compare "qserver/enqueue+tls" with "qserver/enqueue", for example.
-		if last := strings.LastIndex(t.name, "+"); last >= 0 && isMeasured(t.name[:last]) {
-			c.pairs = append(c.pairs, pair{ours: t.name, theirs: t.name[:last]})
-		}
-
-		// A qserver is also compared with every -target, and with its own -before build.
-		if !t.isQserver {
-			continue
-		}
-		for _, other := range all {
-			isExternal := other.externalSpec != ""
-			isEarlierBuild := other.name == beforeName+t.name
-			if isExternal || isEarlierBuild {
-				c.pairs = append(c.pairs, pair{ours: t.name, theirs: other.name})
-			}
+		c.pairs = append(c.pairs, c.defaultPairs(t)...)
+		if t.isQserver {
+			c.pairs = append(c.pairs, c.qserverPairs(t)...)
 		}
 	}
 	return c
+}
+
+// pairsAgainst pairs every other server with the named one, if that is measured.
+func (c *comparison) pairsAgainst(name string) (found []pair) {
+	if !c.isMeasured(name) {
+		return nil
+	}
+	for _, t := range c.all {
+		if t.name != name {
+			found = append(found, pair{ours: t.name, theirs: name})
+		}
+	}
+	return found
+}
+
+// defaultPairs pairs t with the measured servers that pairs lists for it, and with itself without its last modifier.
+func (c *comparison) defaultPairs(t target) (found []pair) {
+	for _, p := range pairs {
+		if t.name == p.ours && c.isMeasured(p.theirs) {
+			found = append(found, p)
+		}
+	}
+
+	// Show what a modifier costs: compare "qserver/enqueue+tls" with "qserver/enqueue", for example.
+	if last := strings.LastIndex(t.name, "+"); last >= 0 && c.isMeasured(t.name[:last]) {
+		found = append(found, pair{ours: t.name, theirs: t.name[:last]})
+	}
+	return found
+}
+
+// qserverPairs pairs the qserver t with every -target, and with its own -before build.
+func (c *comparison) qserverPairs(t target) (found []pair) {
+	for _, other := range c.all {
+		isExternal := other.externalSpec != ""
+		isEarlierBuild := other.name == beforeName+t.name
+		if isExternal || isEarlierBuild {
+			found = append(found, pair{ours: t.name, theirs: other.name})
+		}
+	}
+	return found
+}
+
+// isMeasured reports whether the named server takes part in the comparison.
+func (c *comparison) isMeasured(name string) bool {
+	return slices.ContainsFunc(c.all, func(t target) bool { return t.name == name })
 }
 
 // newComparison pairs up the servers and makes the two tables.

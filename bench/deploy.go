@@ -71,23 +71,27 @@ func runDeploy(ctx context.Context, e *env, t target, names []string, o fleetOpt
 			parts = append(parts, &deployPart{name: names[i], members: append(members{s}, s.otherNodes...)})
 		}
 
-		var printing sync.Mutex
-		err := inParallel(parts, func(p *deployPart) error {
-			progress := func(turn int) {
-				printing.Lock()
-				defer printing.Unlock()
-				fmt.Fprintf(e.stderr, "deploy: %s %d of %d\n", p.name, turn, e.turns)
-			}
-			if err := p.run(ctx, e, o, progress); err != nil {
-				return fmt.Errorf("%s: %w", p.name, err)
-			}
-			return nil
-		})
-		if err != nil {
+		if err := runDeployParts(ctx, e, parts, o); err != nil {
 			return err
 		}
 
 		return reportDeploy(e, t, parts, o)
+	})
+}
+
+// runDeployParts runs all parts at the same time, and prints their progress.
+func runDeployParts(ctx context.Context, e *env, parts []*deployPart, o fleetOptions) error {
+	var printing sync.Mutex
+	return inParallel(parts, func(p *deployPart) error {
+		progress := func(turn int) {
+			printing.Lock()
+			defer printing.Unlock()
+			fmt.Fprintf(e.stderr, "deploy: %s %d of %d\n", p.name, turn, e.turns)
+		}
+		if err := p.run(ctx, e, o, progress); err != nil {
+			return fmt.Errorf("%s: %w", p.name, err)
+		}
+		return nil
 	})
 }
 
@@ -235,20 +239,25 @@ func countOutcomes(jobs []fleetJob, kills []kill) (o deployOutcome) {
 		}
 		o.longestWait = max(o.longestWait, j.runs[0].received.Sub(j.sent))
 
-		// A repeat is excused only if the leader was killed while the previous run's lease was younger than
-		// leaseWindow. Such a lease is not guaranteed to survive a crash.
-		for i, next := range j.runs[1:] {
-			o.repeats++
-			age, killed := leaseAge(j.runs[i], next, kills)
-			if killed {
-				o.ages = append(o.ages, span(age))
-			}
-			if !killed || age >= leaseWindow {
-				o.unexplained++
-			}
-		}
+		o.addRepeats(j.runs, kills)
 	}
 	return o
+}
+
+// addRepeats counts the runs that follow a job's first.
+func (o *deployOutcome) addRepeats(runs []jobRun, kills []kill) {
+	// A repeat is excused only if the leader was killed while the previous run's lease was younger than
+	// leaseWindow. Such a lease is not guaranteed to survive a crash.
+	for i, next := range runs[1:] {
+		o.repeats++
+		age, killed := leaseAge(runs[i], next, kills)
+		if killed {
+			o.ages = append(o.ages, span(age))
+		}
+		if !killed || age >= leaseWindow {
+			o.unexplained++
+		}
+	}
 }
 
 // leaseAge returns the age of run's lease at the last kill before the job's next run. killed is false if there was no kill between them.

@@ -51,7 +51,17 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 		return err
 	})
 
-	// These flags select and configure the servers.
+	e.defineServerFlags(fs, s)
+
+	parsedVar(fs, &e.window, "seconds", fmt.Sprint(s.seconds), "length of each measured window", positiveSeconds)
+	parsedVar(fs, &e.warm, "warmup", fmt.Sprint(s.seconds/5), "seconds of load before each window", nonNegativeSeconds)
+	parsedVar(fs, &e.turns, "turns", strconv.Itoa(s.turns), "number of rounds in which each server is measured", positive)
+	fs.DurationVar(&e.idleCheck, "idle-check", 300*time.Millisecond, "how long to check that the machine is idle before the run; 0 also ignores steal time")
+	return e
+}
+
+// defineServerFlags defines the flags that select and configure the servers.
+func (e *env) defineServerFlags(fs *flag.FlagSet, s scenario) {
 	fs.StringVar(&e.servers, "servers", s.servers, serversUsage)
 	fs.Func("target", targetUsage, func(value string) error {
 		t, err := parseTarget(value)
@@ -64,26 +74,26 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 	fs.StringVar(&e.serverFlags, "server-flags", "", "more `flags` for each qserver, separated by spaces")
 	fs.StringVar(&e.dir, "dir", os.TempDir(), "`directory` for the servers' data; its file system is measured")
 	parsedVar(fs, &e.fsyncDelay, "fsync-delay", s.fsyncDelay.String(), "`time` added to every fsync of every server, as on network block storage; needs strace", parseFsyncDelay)
+}
 
-	// seconds defines a duration flag that is written as a number of seconds, such as 0.5.
-	seconds := func(p *time.Duration, name string, value float64, usage string) {
-		parsedVar(fs, p, name, fmt.Sprint(value), usage, func(s string) (time.Duration, error) {
-			f, err := strconv.ParseFloat(s, 64)
-			if err != nil {
-				return 0, err
-			}
-			emptyWindow := name == "seconds" && f == 0
-			if f < 0 || emptyWindow {
-				return 0, errors.New("must be above 0")
-			}
-			return time.Duration(f * float64(time.Second)), nil
-		})
+// positiveSeconds is like nonNegativeSeconds, but also rejects 0.
+func positiveSeconds(s string) (time.Duration, error) {
+	if f, err := strconv.ParseFloat(s, 64); err == nil && f == 0 {
+		return 0, errors.New("must be above 0")
 	}
-	seconds(&e.window, "seconds", s.seconds, "length of each measured window")
-	seconds(&e.warm, "warmup", s.seconds/5, "seconds of load before each window")
-	parsedVar(fs, &e.turns, "turns", strconv.Itoa(s.turns), "number of rounds in which each server is measured", positive)
-	fs.DurationVar(&e.idleCheck, "idle-check", 300*time.Millisecond, "how long to check that the machine is idle before the run; 0 also ignores steal time")
-	return e
+	return nonNegativeSeconds(s)
+}
+
+// nonNegativeSeconds parses a duration that is written as a number of seconds, such as 0.5.
+func nonNegativeSeconds(s string) (time.Duration, error) {
+	f, err := strconv.ParseFloat(s, 64)
+	if err != nil {
+		return 0, err
+	}
+	if f < 0 {
+		return 0, errors.New("must be above 0")
+	}
+	return time.Duration(f * float64(time.Second)), nil
 }
 
 // open creates the run's temporary directory, which the caller must remove. It records the machine and the command

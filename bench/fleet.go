@@ -134,13 +134,9 @@ func (f *fleet) work(ctx context.Context, worker int) {
 			c.Disconnect()
 		}
 
-		var job client.Leased
 		asked := time.Now()
-		ok := c.Try(ctx, func() (err error) {
-			job, err = c.Memcache().Lease([]byte(fleetQueue), time.Second, f.lease)
-			return err
-		})
-		if !ok || job.Body == nil {
+		job, ok := f.leaseJob(ctx, c)
+		if !ok {
 			continue
 		}
 
@@ -149,21 +145,39 @@ func (f *fleet) work(ctx context.Context, worker int) {
 			return
 		}
 
-		// Job durations are log-uniform between shortestJob and f.longest.
-		duration := float64(shortestJob) * math.Pow(float64(f.longest)/float64(shortestJob), random.Float64())
-		if err := sleep(ctx, time.Duration(duration)); err != nil {
+		if err := sleep(ctx, f.jobDuration(random)); err != nil {
 			return
 		}
 
-		// Ack retries until some node responds. Only a job's first run makes room for the producer's next job.
+		// Ack retries until some node responds.
 		reconnected := c.Ack(ctx, []byte(fleetQueue), job.Receipt)
-		f.locked(func() {
-			j := &f.jobs[id]
-			j.reconnected = j.reconnected || reconnected
-			if first && j.stored {
-				f.pending--
-			}
-		})
+		f.recordAck(id, first, reconnected)
+	}
+}
+
+// leaseJob waits up to a second for a job, and reports whether it got one.
+func (f *fleet) leaseJob(ctx context.Context, c *client.Roaming) (job client.Leased, ok bool) {
+	answered := c.Try(ctx, func() (err error) {
+		job, err = c.Memcache().Lease([]byte(fleetQueue), time.Second, f.lease)
+		return err
+	})
+	return job, answered && job.Body != nil
+}
+
+// jobDuration draws a duration that is log-uniform between shortestJob and f.longest.
+func (f *fleet) jobDuration(random *rand.Rand) time.Duration {
+	maxFactor := float64(f.longest) / float64(shortestJob)
+	return time.Duration(float64(shortestJob) * math.Pow(maxFactor, random.Float64()))
+}
+
+// recordAck records the end of a run. Only a job's first run makes room for the producer's next job.
+func (f *fleet) recordAck(id int64, first, reconnected bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	j := &f.jobs[id]
+	j.reconnected = j.reconnected || reconnected
+	if first && j.stored {
+		f.pending--
 	}
 }
 

@@ -59,13 +59,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 		return errors.New("-highest=false needs -rates in messages a second, not shares of the highest rate")
 	}
 
-	// Leave out the servers that are not queues, or that lack the consumers' way of taking messages.
-	all, err := e.targets(func(t target) bool {
-		if f.consumer.mode == "close/open" && !t.can("chain") {
-			return false
-		}
-		return isQueue(t)
-	})
+	all, err := e.targets(f.canMeasure)
 	if err != nil {
 		return err
 	}
@@ -99,6 +93,14 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	return nil
 }
 
+// canMeasure reports whether t is a queue that supports the consumers' way of taking messages.
+func (f *flowRun) canMeasure(t target) bool {
+	if f.consumer.mode == "close/open" && !t.can("chain") {
+		return false
+	}
+	return isQueue(t)
+}
+
 // measureRound runs one round on one server, and returns its highest throughput, or 0 with -highest=false. It also
 // measures the latencies at each fixed rate, and appends each finished run to loops under its entry of -rates. The run
 // in which every consumer has its own queue goes under "many".
@@ -126,15 +128,8 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *mess
 		return nil
 	}
 
-	// An entry is messages per second, as in "10000", or a share of the highest throughput, as in "25%". The flag's
-	// parser has already validated it.
 	for _, word := range f.rates {
-		number, percent := strings.CutSuffix(word, "%")
-		perSecond, _ := positiveFloat(number)
-		if percent {
-			perSecond *= float64(most) / 100
-		}
-		if err := runAtRate(word, perSecond, f.consumers, shared); err != nil {
+		if err := runAtRate(word, offeredRate(word, most), f.consumers, shared); err != nil {
 			return 0, err
 		}
 	}
@@ -147,6 +142,17 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *mess
 		return most, nil
 	}
 	return most, runAtRate("many", f.manyRate, f.manyConsumers, spread)
+}
+
+// offeredRate converts an entry of -rates to messages per second. The entry is such a number, as in "10000", or a share
+// of the highest throughput, as in "25%".
+func offeredRate(word string, highest rate) float64 {
+	number, percent := strings.CutSuffix(word, "%")
+	perSecond, _ := positiveFloat(number) // The flag's parser has validated it.
+	if percent {
+		perSecond *= float64(highest) / 100
+	}
+	return perSecond
 }
 
 // report adds the scenario's tables. highest and loops have an element for each server in all.
@@ -226,23 +232,24 @@ func rowsByRound(c *comparison, loops []map[string][]*openLoop, word string, fig
 		}
 	}
 
-	// A server gets one row for each comparison, or else a single row without a ratio.
 	for _, s := range c.all {
-		own := figures[s.name]
-		if own == nil {
-			continue
+		if figures[s.name] != nil {
+			rows = append(rows, c.figureRows(s.name, figures)...)
 		}
+	}
+	return rows
+}
 
-		paired := false
-		for _, p := range c.pairs {
-			if p.ours == s.name && figures[p.theirs] != nil {
-				rows = append(rows, []any{s.name, spreadOf(own), p.theirs, ratios(own, figures[p.theirs])})
-				paired = true
-			}
+// figureRows returns a row for each comparison of the named server, or else a single row without a ratio.
+func (c *comparison) figureRows(name string, figures map[string][]inSeconds) (rows [][]any) {
+	own := figures[name]
+	for _, p := range c.pairs {
+		if p.ours == name && figures[p.theirs] != nil {
+			rows = append(rows, []any{name, spreadOf(own), p.theirs, ratios(own, figures[p.theirs])})
 		}
-		if !paired {
-			rows = append(rows, []any{s.name, spreadOf(own), nil, nil})
-		}
+	}
+	if len(rows) == 0 {
+		return [][]any{{name, spreadOf(own), nil, nil}}
 	}
 	return rows
 }
@@ -255,46 +262,48 @@ func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, o l
 	}
 	defer l.close()
 
-	// produce and consume each handle one message and return 1, or 0 once the measurement has ended. The semaphore
-	// inFlight limits how far the producers get ahead of the consumers.
+	// This semaphore limits how far the producers get ahead of the consumers.
 	inFlight := make(chan struct{}, f.outstanding)
-	produce := func(s *session) (int64, error) {
-		select {
-		case inFlight <- struct{}{}:
-			return set(s)
-		case <-l.stopped:
-			return 0, nil
-		}
-	}
-	consume := func(s *session) (int64, error) {
-		for !l.stop.Load() {
-			id, err := f.consumer.getOne(s, s.name)
-			if err != nil {
-				return 0, err
-			}
-			if id < 0 {
-				continue
-			}
-
-			<-inFlight
-			if f.consumer.mode == "close/open" {
-				return 1, nil // The next get acks the message.
-			}
-			return 1, s.ack(s.name)
-		}
-		return 0, nil
-	}
-
 	both, _, err := l.runClosedLoop(ctx, e, l.sessions, func(s *session) (int64, error) {
 		if s.index < f.producers {
-			return produce(s)
+			return f.produceOne(s, inFlight)
 		}
-		return consume(s)
+		return f.consumeOne(s, inFlight)
 	})
 	if err != nil {
 		return 0, err
 	}
 	return both / 2, l.drainAndCheck(ctx) // Each message was counted by both its producer and its consumer.
+}
+
+// produceOne takes a slot of inFlight and stores a message. It returns 1, or 0 once the measurement has ended.
+func (f *flowRun) produceOne(s *session, inFlight chan<- struct{}) (int64, error) {
+	select {
+	case inFlight <- struct{}{}:
+		return set(s)
+	case <-s.load.stopped:
+		return 0, nil
+	}
+}
+
+// consumeOne waits for a message and frees its slot of inFlight. It returns 1, or 0 once the measurement has ended.
+func (f *flowRun) consumeOne(s *session, inFlight <-chan struct{}) (int64, error) {
+	for !s.load.stop.Load() {
+		id, err := f.consumer.getOne(s, s.name)
+		if err != nil {
+			return 0, err
+		}
+		if id < 0 {
+			continue
+		}
+
+		<-inFlight
+		if f.consumer.mode == "close/open" {
+			return 1, nil // The next get acks the message.
+		}
+		return 1, s.ack(s.name)
+	}
+	return 0, nil
 }
 
 // addLatencyTable adds a table of latency percentiles, with all rounds merged. Each server and rate gets two rows: the
@@ -304,21 +313,24 @@ func (f *flowRun) addLatencyTable(e *env, caption string, all []target, loops []
 	t := e.table(caption+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
 	for i, c := range all {
 		for _, word := range rates {
-			if len(loops[i][word]) == 0 {
-				continue
+			if rounds := loops[i][word]; len(rounds) > 0 {
+				addMergedLatencyRows(t, c.name, rounds)
 			}
-
-			var wanted, through []rate
-			started, stored := newLatencies(), newLatencies()
-			for _, o := range loops[i][word] {
-				wanted = append(wanted, rate(o.perSecond))
-				through = append(through, rate(float64(o.completed.Load())/o.window.Seconds()))
-				started.h.Merge(o.startLatency.h)
-				stored.h.Merge(o.setLatency.h)
-			}
-
-			t.row(append([]any{c.name, spreadOf(wanted).Median, spreadOf(through).Median, "end to end"}, started.percentiles()...)...)
-			t.row(append([]any{c.name, spreadOf(wanted).Median, spreadOf(through).Median, "set response"}, stored.percentiles()...)...)
 		}
 	}
+}
+
+// addMergedLatencyRows merges the rounds of the named server at one rate, and adds their two rows to t.
+func addMergedLatencyRows(t *table, name string, rounds []*openLoop) {
+	var wanted, through []rate
+	started, stored := newLatencies(), newLatencies()
+	for _, o := range rounds {
+		wanted = append(wanted, rate(o.perSecond))
+		through = append(through, rate(float64(o.completed.Load())/o.window.Seconds()))
+		started.h.Merge(o.startLatency.h)
+		stored.h.Merge(o.setLatency.h)
+	}
+
+	t.row(append([]any{name, spreadOf(wanted).Median, spreadOf(through).Median, "end to end"}, started.percentiles()...)...)
+	t.row(append([]any{name, spreadOf(wanted).Median, spreadOf(through).Median, "set response"}, stored.percentiles()...)...)
 }

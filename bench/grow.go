@@ -110,22 +110,15 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 		var all []*growPoint
 		for i, s := range servers {
 			n := a.sizes[i]
-			o := loadOptions{layout: a.layout, queues: n, queue: "grow", msg: msg, senders: workers}
-			connections := workers
-			if a.word == "connections" {
-				connections, o.senders = n, n
-			}
-			l, err := s.open(ctx, connections+1, o)
+			l, err := a.openLoad(ctx, s, n, workers, msg)
 			if err != nil {
 				return err
 			}
 			defer l.close()
 
-			// Bring the server to size n. The spare session is not measured, so setUp can use it to hold a message.
-			spare := l.sessions[connections]
-			g := &growPoint{load: l, n: n, times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()}}
-			if err := a.setUp(l, spare, int64(n)); err != nil {
-				return fmt.Errorf("fill %d: %w", n, err)
+			g, err := a.growTo(l, n)
+			if err != nil {
+				return err
 			}
 			all = append(all, g)
 		}
@@ -150,6 +143,26 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 	})
 }
 
+// openLoad opens the sessions that are measured at size n, and a spare one after them.
+func (a growAxis) openLoad(ctx context.Context, s *server, n, workers int, msg *message) (*load, error) {
+	senders := workers
+	if a.word == "connections" {
+		senders = n
+	}
+	return s.open(ctx, senders+1, loadOptions{layout: a.layout, queues: n, queue: "grow", msg: msg, senders: senders})
+}
+
+// growTo brings the server of l to size n, and returns the point to measure.
+func (a growAxis) growTo(l *load, n int) (*growPoint, error) {
+	// The spare session is not measured, so setUp can use it to hold a message.
+	spare := l.sessions[len(l.sessions)-1]
+	g := &growPoint{load: l, n: n, times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()}}
+	if err := a.setUp(l, spare, int64(n)); err != nil {
+		return nil, fmt.Errorf("fill %d: %w", n, err)
+	}
+	return g, nil
+}
+
 // partsFor divides the axis into parts whose sizes can be measured side by side. An external server exists only once, so
 // it gets one size at a time.
 func (a growAxis) partsFor(t target) []growAxis {
@@ -169,7 +182,7 @@ func (a growAxis) partsFor(t target) []growAxis {
 // measureRound measures one round, in which each worker repeatedly stores a message and then gets and deletes one. A worker
 // uses its connections round-robin.
 func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error {
-	sets, gets, getDeletes := newLatencies(), newLatencies(), newLatencies()
+	round := growRound{sets: newLatencies(), gets: newLatencies(), getDeletes: newLatencies()}
 	offsets := make([]int, workers) // from each worker's first session to its next one
 	_, _, err := g.runClosedLoop(ctx, e, g.sessions[:workers], func(worker *session) (int64, error) {
 		// Worker i rotates through the sessions i, i+workers, i+2*workers and so on.
@@ -180,34 +193,47 @@ func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error
 			offsets[i] = 0
 		}
 
-		began := time.Now()
-		if _, err := set(s); err != nil {
-			return 0, err
-		}
-
-		stored := time.Now()
-		key := s.key(s.sent - 1)
-		id, err := s.get(key, noWait)
-		if err != nil || id < 0 {
-			return 1, err
-		}
-
-		got := time.Now()
-		if err := s.ack(key); err != nil {
-			return 1, err
-		}
-
-		getDeletes.add(time.Since(stored))
-		gets.add(got.Sub(stored))
-		sets.add(stored.Sub(began))
-		return 1, nil
+		return round.timeMessage(s)
 	})
 	if err != nil && !errors.Is(err, errWindowTooShort) {
 		return err
 	}
 
+	return g.addRound(round, workers)
+}
+
+// A growRound holds the latencies of one round.
+type growRound struct{ sets, gets, getDeletes *latencies }
+
+// timeMessage times a set, a get and a delete, and returns the number of messages that it has stored.
+func (r growRound) timeMessage(s *session) (int64, error) {
+	began := time.Now()
+	if _, err := set(s); err != nil {
+		return 0, err
+	}
+
+	stored := time.Now()
+	key := s.key(s.sent - 1)
+	id, err := s.get(key, noWait)
+	if err != nil || id < 0 {
+		return 1, err
+	}
+
+	got := time.Now()
+	if err := s.ack(key); err != nil {
+		return 1, err
+	}
+
+	r.getDeletes.add(time.Since(stored))
+	r.gets.add(got.Sub(stored))
+	r.sets.add(stored.Sub(began))
+	return 1, nil
+}
+
+// addRound adds the latencies and rates of a finished round to the results.
+func (g *growPoint) addRound(round growRound, workers int) error {
 	// The operations were interleaved, so derive each one's rate from its mean latency.
-	for i, l := range []*latencies{sets, gets, getDeletes} {
+	for i, l := range []*latencies{round.sets, round.gets, round.getDeletes} {
 		if l.count() == 0 {
 			return errors.New("nothing was done within the window")
 		}

@@ -61,28 +61,29 @@ func (e *env) watchSteal(read func() cpuTimes) (stop func()) {
 	}
 
 	first := read()
-
-	// The goroutine samples once a second, until stop receives the worst share from it.
 	result := make(chan float64)
-	go func() {
-		last, worst := first, 0.0
-		for {
-			select {
-			case result <- worst:
-				return
-			case <-time.After(time.Second):
-				now := read()
-				_, stolen := now.since(last)
-				last = now
-				worst = max(worst, stolen)
-			}
-		}
-	}()
+	go sampleSteal(read, first, result)
 
 	return func() {
 		if worst := <-result; worst >= 0.25 {
 			_, mean := read().since(first)
 			e.note("steal time was %.0f%% of the run, and %.0f%% of its worst second", 100*mean, 100*worst)
+		}
+	}
+}
+
+// sampleSteal samples once a second, starting from last, until the worst stolen share is received from result.
+func sampleSteal(read func() cpuTimes, last cpuTimes, result chan<- float64) {
+	worst := 0.0
+	for {
+		select {
+		case result <- worst:
+			return
+		case <-time.After(time.Second):
+			now := read()
+			_, stolen := now.since(last)
+			last = now
+			worst = max(worst, stolen)
 		}
 	}
 }

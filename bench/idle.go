@@ -37,68 +37,104 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		return err
 	}
 
-	// measure watches the server for a window, after a moment for it to settle, and adds a row.
-	measure := func(what string, aim any) error {
-		if err := sleep(ctx, e.warm); err != nil {
-			return err
-		}
-		before, err := s.proc.cpu()
-		if err != nil {
-			return err
-		}
-		if err := sleep(ctx, e.window); err != nil {
-			return err
-		}
-		after, err := s.proc.cpu()
-		if err != nil {
-			return err
-		}
-		m, err := s.proc.memory()
-		if err != nil {
-			return err
-		}
-
-		var bytesPerConnection any
-		if what != "none" {
-			bytesPerConnection = count(m.RSS-empty.RSS) / count(n)
-		}
-		if !s.isQserver {
-			aim = nil
-		}
-		t.row(s.name, what, m.RSS, m.Anon, bytesPerConnection, share(float64(after-before)/float64(e.window)), aim)
-		return nil
-	}
-
-	if err := measure("none", nil); err != nil {
+	w := &idleWatch{e: e, server: s, table: t, connections: n, emptyRSS: empty.RSS}
+	if err := w.measure(ctx, "none", nil); err != nil {
 		return err
 	}
 
-	// Open the connections, and use each once. The first session is an extra one, which enqueues at the end.
+	// The first session is an extra one, which enqueues at the end.
 	l, err := s.open(ctx, n+1, o)
 	if err != nil {
 		return err
 	}
 	defer l.close()
-	for _, session := range l.sessions {
-		if body, _, err := session.Get(session.key(0), l.minGetTimeout); err != nil || body != nil {
-			return errors.Join(err, errors.New("an empty server has a message"))
-		}
+	if err := l.getNothingOnEach(); err != nil {
+		return err
 	}
-	if err := measure(fmt.Sprintf("%s idle", count(n)), "RSS under 80 MB (76.3 MiB) at 10,000"); err != nil {
+
+	if err := w.measure(ctx, fmt.Sprintf("%s idle", count(n)), "RSS under 80 MB (76.3 MiB) at 10,000"); err != nil {
 		return err
 	}
 	if !s.isQserver {
 		return nil
 	}
 
+	return w.measureWaiting(ctx, l)
+}
+
+// getNothingOnEach uses each session once, for a get that must find no message.
+func (l *load) getNothingOnEach() error {
+	for _, session := range l.sessions {
+		if body, _, err := session.Get(session.key(0), l.minGetTimeout); err != nil || body != nil {
+			return errors.Join(err, errors.New("an empty server has a message"))
+		}
+	}
+	return nil
+}
+
+// An idleWatch measures one server in several states, and adds a row to table for each.
+type idleWatch struct {
+	e           *env
+	server      *server
+	table       *table
+	connections int
+	emptyRSS    size // before any connection was opened
+}
+
+// measure watches the server for a window, after a moment for it to settle, and adds a row.
+func (w *idleWatch) measure(ctx context.Context, what string, aim any) error {
+	s := w.server
+	if err := sleep(ctx, w.e.warm); err != nil {
+		return err
+	}
+	cpu, err := s.proc.coreShareDuring(ctx, w.e.window)
+	if err != nil {
+		return err
+	}
+	m, err := s.proc.memory()
+	if err != nil {
+		return err
+	}
+
+	var bytesPerConnection any
+	if what != "none" {
+		bytesPerConnection = count(m.RSS-w.emptyRSS) / count(w.connections)
+	}
+	if !s.isQserver {
+		aim = nil
+	}
+	w.table.row(s.name, what, m.RSS, m.Anon, bytesPerConnection, cpu, aim)
+	return nil
+}
+
+// coreShareDuring waits for window, and returns the share of a core that the process has used meanwhile.
+func (p *process) coreShareDuring(ctx context.Context, window time.Duration) (share, error) {
+	before, err := p.cpu()
+	if err != nil {
+		return 0, err
+	}
+	if err := sleep(ctx, window); err != nil {
+		return 0, err
+	}
+	after, err := p.cpu()
+	if err != nil {
+		return 0, err
+	}
+	return share(float64(after-before) / float64(window)), nil
+}
+
+// measureWaiting measures the server while the connections of l wait for messages, and checks that each then gets one.
+func (w *idleWatch) measureWaiting(ctx context.Context, l *load) error {
+	n := w.connections
+
 	// Block the n connections in gets. Closing them, as abort does, ends those gets.
 	waiting := make(chan error, 1)
-	go func() { waiting <- l.awaitOneMessageEach(e.window + 5*time.Minute) }()
+	go func() { waiting <- l.awaitOneMessageEach(w.e.window + 5*time.Minute) }()
 	abort := func(cause error) error {
 		l.close()
 		return errors.Join(cause, fmt.Errorf("%d of %d connections got their message", l.seen.received(), n), <-waiting)
 	}
-	if err := measure(fmt.Sprintf("%s waiting", count(n)), "RSS under 100 MB (95.4 MiB) at 10,000"); err != nil {
+	if err := w.measure(ctx, fmt.Sprintf("%s waiting", count(n)), "RSS under 100 MB (95.4 MiB) at 10,000"); err != nil {
 		return abort(err)
 	}
 

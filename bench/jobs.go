@@ -97,11 +97,9 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 
 	for _, t := range all {
 		for _, kind := range kinds {
-			// Time a job without contention, so that steps with too few workers or cores can be skipped.
-			ioTime, ioErr := fastestOf(3, func() error { return j.doIO(ctx, kind) })
-			cpuTime, cpuErr := fastestOf(3, func() error { return j.compute(kind) })
-			if err := errors.Join(ioErr, cpuErr); err != nil {
-				return fmt.Errorf("a job of kind %s: %w", kind, err)
+			ioTime, cpuTime, err := j.timeJob(ctx, kind)
+			if err != nil {
+				return err
 			}
 
 			for _, n := range cores {
@@ -115,6 +113,16 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 		}
 	}
 	return nil
+}
+
+// timeJob times both parts of a job without contention, so that steps with too few workers or cores can be skipped.
+func (j *jobsRun) timeJob(ctx context.Context, kind string) (ioTime, cpuTime time.Duration, err error) {
+	ioTime, ioErr := fastestOf(3, func() error { return j.doIO(ctx, kind) })
+	cpuTime, cpuErr := fastestOf(3, func() error { return j.compute(kind) })
+	if err := errors.Join(ioErr, cpuErr); err != nil {
+		return 0, 0, fmt.Errorf("a job of kind %s: %w", kind, err)
+	}
+	return ioTime, cpuTime, nil
 }
 
 // rampUp raises the rate of jobs in steps of j.ramp, until it exceeds j.maxRate or no workforce (a number of processes
@@ -200,6 +208,16 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 	}
 	defer l.close()
 
+	loop := j.newLoop(ctx, e, l)
+	worst, err := loop.runCheckingFrames(ctx)
+
+	passed = worst <= startLimit
+	j.addRow(s, loop, worst, passed)
+	return passed, err
+}
+
+// newLoop returns an open loop that runs the step's jobs on l, with its window divided into frames.
+func (j *jobsStep) newLoop(ctx context.Context, e *env, l *load) *openLoop {
 	loop := l.newOpenLoop(e, taking{mode: "wait", wait: j.wait}, float64(j.perSecond))
 	loop.warm += 2 * j.jobTime
 	loop.frame = j.frame
@@ -209,26 +227,31 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 	}
 
 	loop.job = j.newHandler(ctx)
+	return loop
+}
 
-	// Check the frames during the run, so that the first one that fails stops the producers.
-	var worst time.Duration
+// runCheckingFrames runs the loop beside checkFrames, so that the first frame that fails stops the producers. It returns
+// the result of checkFrames even with an error.
+func (o *openLoop) runCheckingFrames(ctx context.Context) (worst time.Duration, err error) {
 	var judging sync.WaitGroup
 	judged, cancel := context.WithCancel(ctx)
 	defer cancel()
-	judging.Go(func() { worst = loop.checkFrames(judged) })
-	if err = loop.run(ctx); err != nil {
+	judging.Go(func() { worst = o.checkFrames(judged) })
+	if err = o.run(ctx); err != nil {
 		cancel()
 	}
 	judging.Wait()
+	return worst, err
+}
 
-	passed = worst <= startLimit
+// addRow adds the step's outcome to j.steps. worst is the highest p99 of its frames.
+func (j *jobsStep) addRow(s *server, loop *openLoop, worst time.Duration, passed bool) {
 	verdict := "no"
 	if passed {
 		verdict = "yes"
 	}
 	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()), span(loop.startLatency.at(50)), span(loop.startLatency.at(99)),
 		span(loop.jobDuration.at(50)), span(loop.jobDuration.at(99)), span(worst), verdict)
-	return passed, err
 }
 
 // newHandler returns the function that runs a job. To compute, a worker needs its process's interpreter lock and a core.

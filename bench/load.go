@@ -63,20 +63,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 	mayBeEmpty := !l.ordered()
 	l.minGetTimeout = s.nonBlockingTimeout(mayBeEmpty)
 	for i := range n {
-		c, err := s.dial(ctx)
-		if err != nil {
-			l.close()
-			return nil, fmt.Errorf("connection %d: %w", i+1, err)
-		}
-
-		// greet keeps qserver from closing the unused connection. prepare creates the queues on servers that need it.
-		session := l.newSession(c, i, n)
-		l.sessions = append(l.sessions, session)
-		if err := session.greet(); err != nil {
-			l.close()
-			return nil, err
-		}
-		if err := session.prepare(); err != nil {
+		if err := l.addSession(ctx, i, n); err != nil {
 			l.close()
 			return nil, err
 		}
@@ -90,6 +77,22 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 	}
 	l.initialCount = initialCount
 	return l, nil
+}
+
+// addSession connects session i of n, and makes it ready for use. After an error, the caller must close l.
+func (l *load) addSession(ctx context.Context, i, n int) error {
+	c, err := l.dial(ctx)
+	if err != nil {
+		return fmt.Errorf("connection %d: %w", i+1, err)
+	}
+	session := l.newSession(c, i, n)
+	l.sessions = append(l.sessions, session)
+
+	// greet keeps qserver from closing the unused connection. prepare creates the queues on servers that need it.
+	if err := session.greet(); err != nil {
+		return err
+	}
+	return session.prepare()
 }
 
 // newSession returns session i of n, with the queue name that the layout gives it.

@@ -160,25 +160,26 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		return err
 	}
 
+	return measureSections(ctx, sections, fs.Args(), stdout, stderr)
+}
+
+// measureSections runs the command of each section with extraArgs added, and joins their errors.
+func measureSections(ctx context.Context, sections []section, extraArgs []string, stdout, stderr io.Writer) error {
 	dir, err := os.MkdirTemp("", "bench-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	// Build once: after the first section is written, a build would report uncommitted changes.
 	shared := env{dir: dir}
-	serverFlag := regexp.MustCompile(`^--?server(=|$)`)
 
 	var errs []error
 	for _, s := range sections {
 		began := time.Now()
-		args := slices.Concat(s.args, fs.Args(), []string{"-markdown", s.file, "-section", s.name})
-		if !slices.ContainsFunc(args, serverFlag.MatchString) {
-			binary, err := shared.qserver(ctx)
-			if err != nil {
-				return err
-			}
-			args = append(args, "-server", binary)
+		args, err := shared.sectionArgs(ctx, s, extraArgs)
+		if err != nil {
+			return err
 		}
 
 		if err := run(ctx, args, stdout, stderr); err != nil {
@@ -190,6 +191,21 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		}
 	}
 	return errors.Join(errs...)
+}
+
+var serverFlag = regexp.MustCompile(`^--?server(=|$)`)
+
+// sectionArgs returns the command line that replaces section s. Unless that names a qserver, it gets the one that e builds.
+func (e *env) sectionArgs(ctx context.Context, s section, extraArgs []string) ([]string, error) {
+	args := slices.Concat(s.args, extraArgs, []string{"-markdown", s.file, "-section", s.name})
+	if !slices.ContainsFunc(args, serverFlag.MatchString) {
+		binary, err := e.qserver(ctx)
+		if err != nil {
+			return nil, err
+		}
+		args = append(args, "-server", binary)
+	}
+	return args, nil
 }
 
 // selectSections returns the sections of files that only names, or all if it is empty. Both lists are comma separated.

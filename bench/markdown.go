@@ -14,10 +14,7 @@ import (
 func (r *report) markdown(introduction string) string {
 	var b strings.Builder
 	for _, t := range r.publishedTables() {
-		fmt.Fprintf(&b, "\n%s:\n\n| %s |\n|%s\n", t.Name, strings.Join(t.Columns, " | "), strings.Repeat(" --- |", len(t.Columns)))
-		for _, row := range t.Rows {
-			fmt.Fprintf(&b, "| %s |\n", strings.Join(cells(row), " | "))
-		}
+		t.writeMarkdown(&b)
 	}
 
 	fmt.Fprintf(&b, "\n`%s` at %s", r.Command, cmp.Or(r.Commit, "an unknown commit"))
@@ -26,16 +23,31 @@ func (r *report) markdown(introduction string) string {
 	}
 	b.WriteString("\n\n")
 
-	// Leave out the notes that the introduction has, and those that state performance targets. Keep the other servers'
-	// versions, because the sections are measured at different times.
 	for _, note := range r.Notes {
-		isPeerVersion := slices.Contains(r.peers, note)
-		omit := strings.Contains(introduction, note) || strings.Contains(note, targetsAre)
-		if isPeerVersion || !omit {
+		if r.publishesNote(note, introduction) {
 			fmt.Fprintf(&b, "- %s\n", note)
 		}
 	}
 	return b.String()
+}
+
+// writeMarkdown writes the table's name, headings and rows to b.
+func (t *table) writeMarkdown(b *strings.Builder) {
+	fmt.Fprintf(b, "\n%s:\n\n", t.Name)
+	fmt.Fprintf(b, "| %s |\n", strings.Join(t.Columns, " | "))
+	fmt.Fprintf(b, "|%s\n", strings.Repeat(" --- |", len(t.Columns)))
+	for _, row := range t.Rows {
+		fmt.Fprintf(b, "| %s |\n", strings.Join(cells(row), " | "))
+	}
+}
+
+// publishesNote reports whether a note belongs in the section. Performance targets and repeats of the introduction do not.
+func (r *report) publishesNote(note, introduction string) bool {
+	// Keep the other servers' versions, because the sections are measured at different times.
+	if slices.Contains(r.peers, note) {
+		return true
+	}
+	return !strings.Contains(introduction, note) && !strings.Contains(note, targetsAre)
 }
 
 // targetsAre marks a note that states targets.
@@ -142,46 +154,54 @@ func (t *table) distinct(column int) (texts []string) {
 // byServer pivots a table that has one measurement per row. The result has a row for each server, and a column for each
 // workload, such as "set, 8 connections".
 func (t *table) byServer() *table {
-	// These are the columns of t, which must be rateColumns or cpuColumns.
-	const (
-		operation = iota
-		bytes
-		connections
-		server
-		perSecond
-	)
-
 	pivot := &table{Name: t.Name, Columns: []string{"server"}}
-	servers := t.distinct(server)
+	servers := t.distinct(serverColumn)
 	for _, name := range servers {
 		pivot.row(name)
 	}
 
 	for _, row := range t.Rows {
-		// A heading names the connections and the body size only if they vary.
 		text := cells(row)
-		workload := text[operation]
-		if len(t.distinct(connections)) > 1 {
-			workload += ", " + text[connections] + " connection"
-			if text[connections] != "1" {
-				workload += "s"
-			}
-		}
-		if len(t.distinct(bytes)) > 1 {
-			workload += ", " + text[bytes] + " bytes"
-		}
-
-		if !slices.Contains(pivot.Columns, workload) {
-			pivot.Columns = append(pivot.Columns, workload)
-			for i := range pivot.Rows {
-				pivot.Rows[i] = append(pivot.Rows[i], nil)
-			}
-		}
-		serverRow := slices.Index(servers, text[server])
-		workloadColumn := slices.Index(pivot.Columns, workload)
-		pivot.Rows[serverRow][workloadColumn] = row[perSecond]
+		workloadColumn := pivot.ensureColumn(t.workloadHeading(text))
+		serverRow := slices.Index(servers, text[serverColumn])
+		pivot.Rows[serverRow][workloadColumn] = row[measurementColumn]
 	}
 	return pivot
+}
+
+// These index rateColumns and cpuColumns, one of which a table must have for byServer.
+const (
+	operationColumn = iota
+	bytesColumn
+	connectionsColumn
+	serverColumn
+	measurementColumn
+)
+
+// workloadHeading names the workload of a row, with the connections and the body size only if they vary in t.
+func (t *table) workloadHeading(row []string) string {
+	heading := row[operationColumn]
+	if len(t.distinct(connectionsColumn)) > 1 {
+		heading += ", " + row[connectionsColumn] + " connection"
+		if row[connectionsColumn] != "1" {
+			heading += "s"
+		}
+	}
+	if len(t.distinct(bytesColumn)) > 1 {
+		heading += ", " + row[bytesColumn] + " bytes"
+	}
+	return heading
+}
+
+// ensureColumn returns the index of a column, which it adds with empty cells if t lacks it.
+func (t *table) ensureColumn(heading string) int {
+	if !slices.Contains(t.Columns, heading) {
+		t.Columns = append(t.Columns, heading)
+		for i := range t.Rows {
+			t.Rows[i] = append(t.Rows[i], nil)
+		}
+	}
+	return slices.Index(t.Columns, heading)
 }
 
 func (t *table) ofShapes() bool {

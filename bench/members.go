@@ -33,28 +33,12 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 	}
 
 	// Every node must know all cluster addresses when it starts.
-	all := make(members, clusterSize)
-	addresses := make([]string, clusterSize)
-	for i := range addresses {
-		if addresses[i], err = nonEphemeralPort(addresses); err != nil {
-			return nil, err
-		}
+	addresses, err := freeClusterAddresses()
+	if err != nil {
+		return nil, err
 	}
 
-	err = inParallel(addresses, func(address string) (err error) {
-		i := slices.Index(addresses, address)
-
-		// Start the node as a single server, or start would create another cluster.
-		one := t
-		one.clustered = false
-		one.flags = slices.Concat(t.flags, t.memberFlags(addresses, i, secret))
-		if all[i], err = one.start(ctx, e, flags...); err != nil {
-			return err
-		}
-		all[i].clustered = true
-		all[i].clusterAddr = addresses[i]
-		return nil
-	})
+	all, err := t.startMembers(ctx, e, addresses, secret, flags)
 	if err != nil {
 		all.killStarted()
 		return nil, err
@@ -68,6 +52,37 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 
 	leader.otherNodes = all.without(leader)
 	return leader, nil
+}
+
+// freeClusterAddresses returns a different free address for each node.
+func freeClusterAddresses() (addresses []string, err error) {
+	addresses = make([]string, clusterSize)
+	for i := range addresses {
+		if addresses[i], err = nonEphemeralPort(addresses); err != nil {
+			return nil, err
+		}
+	}
+	return addresses, nil
+}
+
+// startMembers starts a node at each address, concurrently. Even with an error, it returns those that have started.
+func (t target) startMembers(ctx context.Context, e *env, addresses []string, secret string, flags []string) (members, error) {
+	all := make(members, len(addresses))
+	err := inParallel(addresses, func(address string) (err error) {
+		i := slices.Index(addresses, address)
+
+		// Start the node as a single server, or start would create another cluster.
+		one := t
+		one.clustered = false
+		one.flags = slices.Concat(t.flags, t.memberFlags(addresses, i, secret))
+		if all[i], err = one.start(ctx, e, flags...); err != nil {
+			return err
+		}
+		all[i].clustered = true
+		all[i].clusterAddr = addresses[i]
+		return nil
+	})
+	return all, err
 }
 
 // after returns the member that follows s, or the first if s is the last.

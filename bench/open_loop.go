@@ -231,29 +231,13 @@ func (o *openLoop) consume(s *session, i int) error {
 
 	var ids []int64
 	for !o.stopConsumers.Load() {
-		id, err := o.getOne(s, key)
-		o.gets.Add(1)
+		var err error
+		ids, err = o.takeNext(s, key, ids[:0])
 		if err != nil {
 			return err
 		}
-
-		// A negative number means that no message was ready.
-		if id < 0 {
-			if o.mode == "poll" {
-				time.Sleep(o.poll)
-			}
-			continue
-		}
-
-		// In batch mode, also take the messages that are ready behind the first.
-		ids = append(ids[:0], id)
-		if o.mode == "batch" {
-			more, err := s.getMany(int64(o.batchSize-1), func(int64) []byte { return key })
-			if err != nil {
-				return err
-			}
-			ids = append(ids, more...)
-			o.gets.Add(int64(o.batchSize - 1))
+		if len(ids) == 0 && o.mode == "poll" {
+			time.Sleep(o.poll)
 		}
 
 		for _, id := range ids {
@@ -269,6 +253,30 @@ func (o *openLoop) consume(s *session, i int) error {
 		return s.ack(key)
 	}
 	return nil
+}
+
+// takeNext gets a message and, in batch mode, those that are ready behind it. It appends their numbers to ids.
+func (o *openLoop) takeNext(s *session, key []byte, ids []int64) ([]int64, error) {
+	id, err := o.getOne(s, key)
+	o.gets.Add(1)
+	if err != nil {
+		return nil, err
+	}
+	if id < 0 { // No message was ready.
+		return ids, nil
+	}
+
+	ids = append(ids, id)
+	if o.mode != "batch" {
+		return ids, nil
+	}
+
+	more, err := s.getMany(int64(o.batchSize-1), func(int64) []byte { return key })
+	if err != nil {
+		return nil, err
+	}
+	o.gets.Add(int64(o.batchSize - 1))
+	return append(ids, more...), nil
 }
 
 // runJob runs and times the job of message id, and acks it unless the next get will.

@@ -25,16 +25,10 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 		return nil, os.NewSyscallError("timerfd_create", err)
 	}
 
-	// Convert first to the kernel's monotonic clock. A preemption between the two clock readings would make every tick
-	// early, so take the latest of several results. The minimum is 1, because 0 would disarm the timer.
-	at := int64(1)
-	for range 5 {
-		var now unix.Timespec
-		if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
-			unix.Close(fd)
-			return nil, os.NewSyscallError("clock_gettime", err)
-		}
-		at = max(at, now.Nano()+int64(time.Until(first)))
+	at, err := timerfdTime(first)
+	if err != nil {
+		unix.Close(fd)
+		return nil, err
 	}
 
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(at), Interval: unix.NsecToTimespec(int64(period))}
@@ -43,6 +37,20 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 		return nil, os.NewSyscallError("timerfd_settime", err)
 	}
 	return &pacer{file: os.NewFile(uintptr(fd), "timerfd")}, nil
+}
+
+// timerfdTime converts t to nanoseconds of the kernel's monotonic clock: at least 1, because 0 would disarm a timer.
+func timerfdTime(t time.Time) (int64, error) {
+	// A preemption between the two clock readings would make every tick early, so take the latest of several results.
+	at := int64(1)
+	for range 5 {
+		var now unix.Timespec
+		if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
+			return 0, os.NewSyscallError("clock_gettime", err)
+		}
+		at = max(at, now.Nano()+int64(time.Until(t)))
+	}
+	return at, nil
 }
 
 // wait returns how many ticks have passed since the last call, at least 1.

@@ -44,70 +44,104 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 		return err
 	}
 
+	encodings, err := payloadEncodings(rows)
+	if err != nil {
+		return err
+	}
+
+	p := &payloadRun{e: e, all: all, rest: rest}
+	p.wires = e.table(fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows)),
+		"encoding", "bytes", "encoded in", "on the wire", "delayed_job, as published")
+	p.stored = e.table("stored, got and deleted, one at a time (best of the turns)", "server", "encoding", "bytes", "set", "in the server", "get", "delete",
+		"RSS before", "peak", fmt.Sprintf("after %s", rest))
+
+	for _, encoding := range encodings {
+		body, wire, err := p.measureEncoding(ctx, encoding)
+		if err != nil {
+			return err
+		}
+
+		if err := p.measureServers(ctx, encoding.name, body, wire); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// A payloadEncoding is one way to turn the job's argument into a body.
+type payloadEncoding struct {
+	name      string
+	encode    func() ([]byte, error)
+	published any // the time that the post about delayed_job gives for it, if any
+}
+
+// payloadEncodings returns the encodings of an array with the given number of rows.
+func payloadEncodings(rows int) ([]payloadEncoding, error) {
 	triples := make([][3]any, rows)
 	for i := range triples {
 		triples[i] = [3]any{i + 1, fmt.Sprintf("user%07d", i), i % 997}
 	}
 	text, err := json.Marshal(triples)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
-	wires := e.table(fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows)),
-		"encoding", "bytes", "encoded in", "on the wire", "delayed_job, as published")
-	stored := e.table("stored, got and deleted, one at a time (best of the turns)", "server", "encoding", "bytes", "set", "in the server", "get", "delete",
-		"RSS before", "peak", fmt.Sprintf("after %s", rest))
-
-	// published is the time that the post about delayed_job gives for an encoding, if any.
-	arguments := []struct {
-		name      string
-		encode    func() ([]byte, error)
-		published any
-	}{
+	return []payloadEncoding{
 		{"JSON", func() ([]byte, error) { return json.Marshal(triples) }, span(220 * time.Millisecond)},
 		{"YAML", func() ([]byte, error) { return yaml.Marshal(triples) }, span(33 * time.Second)},
 		{"JSON in a YAML string", func() ([]byte, error) { return yaml.Marshal(map[string]string{"rows": string(text)}) }, nil},
 		{"path of a file", func() ([]byte, error) { return yaml.Marshal(map[string]string{"path": "/srv/user0000000.csv"}) }, nil},
+	}, nil
+}
+
+// A payloadRun holds what the measurements of all encodings share.
+type payloadRun struct {
+	e             *env
+	all           []target
+	rest          time.Duration
+	wires, stored *table
+}
+
+// measureEncoding times the encoder and the bare transfer, and adds a row to p.wires. It returns the encoded body and
+// its time on the wire.
+func (p *payloadRun) measureEncoding(ctx context.Context, encoding payloadEncoding) ([]byte, time.Duration, error) {
+	began := time.Now()
+	body, err := encoding.encode()
+	if err != nil {
+		return nil, 0, err
 	}
-	for _, argument := range arguments {
-		began := time.Now()
-		body, err := argument.encode()
-		if err != nil {
-			return err
-		}
-		encoded := time.Since(began)
+	encoded := time.Since(began)
 
-		// Collect the encoder's garbage, and time a set to a listener that discards it. Whatever a real set takes
-		// beyond that is spent in the server.
-		debug.FreeOSMemory()
-		wire, err := transferTime(ctx, body, e.turns)
-		if err != nil {
-			return fmt.Errorf("%s on the wire: %w", argument.name, err)
-		}
-		wires.row(argument.name, size(len(body)), span(encoded), span(wire), argument.published)
+	// Collect the encoder's garbage before the transfer is timed.
+	debug.FreeOSMemory()
+	wire, err := transferTime(ctx, body, p.e.turns)
+	if err != nil {
+		return nil, 0, fmt.Errorf("%s on the wire: %w", encoding.name, err)
+	}
+	p.wires.row(encoding.name, size(len(body)), span(encoded), span(wire), encoding.published)
+	return body, wire, nil
+}
 
-		var flags []string
-		if len(body) > 60<<20 { // Raise qserver's default size limits.
-			flags = []string{"-max-item-size", strconv.Itoa(len(body) + 1<<20), "-body-memory", strconv.Itoa(4 * len(body))}
-		}
-		// The message number replaces the digits of the first user name.
-		msg := &message{body: body, numberOffset: bytes.Index(body, []byte("user0000000")) + len("user"), numberWidth: 7}
-		err = e.withServers(ctx, all, func(servers []*server) error {
-			for _, s := range servers {
-				r, err := s.payload(ctx, msg, e.turns, rest)
-				if err != nil {
-					return fmt.Errorf("%v, %s: %w", s, argument.name, err)
-				}
-				stored.row(s.name, argument.name, size(len(body)), span(r.set), span(max(r.set-wire, 0)), span(r.get), span(r.delete),
-					r.rssBefore, r.rssPeak, r.rssAfter)
+// measureServers adds a row to p.stored for each server. Whatever a set of body takes beyond wire is spent in the server.
+func (p *payloadRun) measureServers(ctx context.Context, encoding string, body []byte, wire time.Duration) error {
+	var flags []string
+	if len(body) > 60<<20 { // Raise qserver's default size limits.
+		flags = []string{"-max-item-size", strconv.Itoa(len(body) + 1<<20), "-body-memory", strconv.Itoa(4 * len(body))}
+	}
+
+	// The message number replaces the digits of the first user name.
+	msg := &message{body: body, numberOffset: bytes.Index(body, []byte("user0000000")) + len("user"), numberWidth: 7}
+	return p.e.withServers(ctx, p.all, func(servers []*server) error {
+		for _, s := range servers {
+			r, err := s.payload(ctx, msg, p.e.turns, p.rest)
+			if err != nil {
+				return fmt.Errorf("%v, %s: %w", s, encoding, err)
 			}
-			return nil
-		}, flags...)
-		if err != nil {
-			return err
+			p.stored.row(s.name, encoding, size(len(body)), span(r.set), span(max(r.set-wire, 0)), span(r.get), span(r.delete),
+				r.rssBefore, r.rssPeak, r.rssAfter)
 		}
-	}
-	return nil
+		return nil
+	}, flags...)
 }
 
 // A payloadResult has the best time of each command, and the server's memory.

@@ -41,21 +41,13 @@ func (p *pipelineRun) run(ctx context.Context, e *env) error {
 	o := loadOptions{layout: oneQueue, queue: "bench", msg: newMessage(p.bytes)}
 	err = e.withLoads(ctx, all, p.connections, o, func(loads []*load) error {
 		return inRounds(e.turns, loads, func(i int, l *load) error {
-			fillStart := time.Now()
-			if err := l.eachSession(p.fill); err != nil {
+			fillRate, drainRate, err := p.measureRound(ctx, l)
+			if err != nil {
 				return err
 			}
-			fills[i] = append(fills[i], rateSince(fillStart, int64(p.n)))
-			if err := l.checkCount(ctx, int64(p.n)); err != nil {
-				return err
-			}
-
-			drainStart := time.Now()
-			if err := l.eachSession(p.drain); err != nil {
-				return err
-			}
-			drains[i] = append(drains[i], rateSince(drainStart, int64(p.n)))
-			return l.checkCount(ctx, 0)
+			fills[i] = append(fills[i], fillRate)
+			drains[i] = append(drains[i], drainRate)
+			return nil
 		})
 	})
 	if err != nil {
@@ -67,6 +59,25 @@ func (p *pipelineRun) run(ctx context.Context, e *env) error {
 	table.add("drain", p.bytes, p.connections, drains)
 	table.summary(e)
 	return nil
+}
+
+// measureRound fills and drains the queue once, and returns the messages per second of each phase.
+func (p *pipelineRun) measureRound(ctx context.Context, l *load) (fillRate, drainRate rate, err error) {
+	fillStart := time.Now()
+	if err := l.eachSession(p.fill); err != nil {
+		return 0, 0, err
+	}
+	fillRate = rateSince(fillStart, int64(p.n))
+	if err := l.checkCount(ctx, int64(p.n)); err != nil {
+		return 0, 0, err
+	}
+
+	drainStart := time.Now()
+	if err := l.eachSession(p.drain); err != nil {
+		return 0, 0, err
+	}
+	drainRate = rateSince(drainStart, int64(p.n))
+	return fillRate, drainRate, l.checkCount(ctx, 0)
 }
 
 // fill stores the session's share of the messages.

@@ -148,14 +148,29 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 		return err
 	}
 
+	// Report the finished cuts even if an error has canceled the rest.
+	err = cutAllRows(ctx, e, rows, parallel, seed)
+	reportCuts(e, rows)
+	if err != nil {
+		return err
+	}
+
+	var verdicts []error
+	for _, r := range rows {
+		verdicts = append(verdicts, r.verdict())
+	}
+	return errors.Join(verdicts...)
+}
+
+// cutAllRows gives each row the cuts that it needs, up to parallel at once. The first error cancels the rest.
+func cutAllRows(ctx context.Context, e *env, rows []*cutRow, parallel int, seed uint64) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	progress := log.New(e.stderr, "powercut: ", 0)
 	slots := make(chan struct{}, parallel)
 	inParallel(rows, func(r *cutRow) error {
-		// Each row has its own generator, so that its random choices do not depend on the other rows.
-		rowSeed := crc64.Checksum([]byte(r.String()), crc64.MakeTable(crc64.ISO))
-		random := rand.New(rand.NewPCG(seed, rowSeed))
+		random := r.newRandom(seed)
 		for ctx.Err() == nil && r.needsCut(e.turns) {
 			slots <- struct{}{}
 			err := r.cut(ctx, e, random)
@@ -168,18 +183,13 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 		}
 		return nil
 	})
+	return context.Cause(ctx)
+}
 
-	// Report the finished cuts even if an error has canceled the rest.
-	reportCuts(e, rows)
-	if err := context.Cause(ctx); err != nil {
-		return err
-	}
-
-	var verdicts []error
-	for _, r := range rows {
-		verdicts = append(verdicts, r.verdict())
-	}
-	return errors.Join(verdicts...)
+// newRandom returns the row's own generator, so that its random choices do not depend on the other rows.
+func (r *cutRow) newRandom(seed uint64) *rand.Rand {
+	rowSeed := crc64.Checksum([]byte(r.String()), crc64.MakeTable(crc64.ISO))
+	return rand.New(rand.NewPCG(seed, rowSeed))
 }
 
 // canCutPower reports whether a server can take part. It adds a note if a peer is missing or too old.

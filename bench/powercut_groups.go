@@ -97,26 +97,12 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 	}
 	defer c.Close()
 
-	// Ask the server which keys have a job.
-	var found [cutKeys]bool
-	for k := range found {
-		info, _, err := c.Get(append(jobKey(k), "/info"...), noWait)
-		if err != nil {
-			return err
-		}
-		found[k] = info != nil
+	found, err := lookUpJobKeys(c)
+	if err != nil {
+		return err
 	}
 
-	// Collect the versions that it really delivers for each key.
-	var waiting [cutKeys][]int
-	err = r.drain(ctx, cutKeyQueue, func(body []byte) {
-		var k, version int
-		if _, err := fmt.Sscanf(string(body), cutKeyBody, &k, &version); err != nil || k < 0 || k >= cutKeys {
-			r.groups.wrongKeys++
-			return
-		}
-		waiting[k] = append(waiting[k], version)
-	})
+	waiting, err := r.drainKeyVersions(ctx)
 	if err != nil {
 		return err
 	}
@@ -129,4 +115,29 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// lookUpJobKeys asks the server which keys have a job.
+func lookUpJobKeys(c client.Conn) (found [cutKeys]bool, err error) {
+	for k := range found {
+		info, _, err := c.Get(append(jobKey(k), "/info"...), noWait)
+		if err != nil {
+			return found, err
+		}
+		found[k] = info != nil
+	}
+	return found, nil
+}
+
+// drainKeyVersions returns the versions that the server delivers for each key. It counts a malformed body as a wrong key.
+func (r *cutRun) drainKeyVersions(ctx context.Context) (waiting [cutKeys][]int, err error) {
+	err = r.drain(ctx, cutKeyQueue, func(body []byte) {
+		var k, version int
+		if _, err := fmt.Sscanf(string(body), cutKeyBody, &k, &version); err != nil || k < 0 || k >= cutKeys {
+			r.groups.wrongKeys++
+			return
+		}
+		waiting[k] = append(waiting[k], version)
+	})
+	return waiting, err
 }

@@ -82,18 +82,9 @@ func (r *cutRun) underLoad(ctx context.Context) error {
 // never pause, so that the server handles them with one dispatcher, which it calls serving a crowd.
 func (r *cutRun) inCrowd(ctx context.Context) error {
 	for range 64 {
-		c, err := r.connect(ctx)
-		if err != nil {
+		if err := r.startCrowdProducer(ctx); err != nil {
 			return err
 		}
-		r.clients.Go(func() {
-			defer c.Close()
-			for {
-				if err := r.enqueue(c, 1, r.tenantKey); err != nil {
-					return // The cut has closed the connection.
-				}
-			}
-		})
 	}
 
 	// Add the usual load, and let it run for a random time.
@@ -101,28 +92,53 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 		return err
 	}
 
+	// The cut counts as having hit a crowd if the server was still serving one just before it.
+	serving, err := r.isServingCrowd(ctx)
+	if err != nil {
+		return err
+	}
+	r.inside = func() bool { return serving }
+	return nil
+}
+
+// startCrowdProducer starts a client that enqueues without a pause until the cut.
+func (r *cutRun) startCrowdProducer(ctx context.Context) error {
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
+	r.clients.Go(func() {
+		defer c.Close()
+		for {
+			if err := r.enqueue(c, 1, r.tenantKey); err != nil {
+				return // The cut has closed the connection.
+			}
+		}
+	})
+	return nil
+}
+
+// isServingCrowd reports whether the statistic crowd_commits grows within the next 10 ms.
+func (r *cutRun) isServingCrowd(ctx context.Context) (bool, error) {
+	c, err := r.connect(ctx)
+	if err != nil {
+		return false, err
+	}
 	defer c.Close()
 
-	// The cut counts as having hit a crowd if the statistic crowd_commits was still growing just before it.
 	memcache := c.Protocol.(*client.Memcache)
 	before, err := memcache.Stats("")
 	if err != nil {
-		return err
+		return false, err
 	}
 	if err := sleep(ctx, 10*time.Millisecond); err != nil {
-		return err
+		return false, err
 	}
 	after, err := memcache.Stats("")
 	if err != nil {
-		return err
+		return false, err
 	}
-
-	r.inside = func() bool { return after["crowd_commits"] != before["crowd_commits"] }
-	return nil
+	return after["crowd_commits"] != before["crowd_commits"], nil
 }
 
 // duringActivity returns at a random moment of an activity such as a checkpoint, so that the caller can cut the power
@@ -196,14 +212,8 @@ func (r *cutRun) duringCheckpoint(ctx context.Context) error {
 // cut. In a third of the cases, that is just after the format switches. Otherwise it is while the dedup IDs are
 // migrated.
 func (r *cutRun) duringMigration(ctx context.Context) error {
-	// Store enough dedup IDs in format 2 that their migration takes several steps.
 	s := r.members[0]
-	const ids = 2 * cutBacklog
-	key := func(i, _ int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQueue, i) }
-	if err := s.command(ctx, "set", cutQueue, "dedup_window=1h"); err != nil {
-		return err
-	}
-	if err := r.fill(ctx, ids, key); err != nil {
+	if err := r.storeDedupIDs(ctx); err != nil {
 		return err
 	}
 	if err := s.proc.stop(); err != nil {
@@ -213,31 +223,8 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 	// Allow the upgrade at the next start, and follow its progress in the server's log.
 	s.flags = slices.Concat(s.flags, []string{"-max-format", "3"})
 	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
-	logged := func(text string) bool {
-		b, _ := os.ReadFile(log)
-		return bytes.Contains(b, []byte(text))
-	}
-	const (
-		switched = "data format upgraded"
-		step     = "migrating dedup IDs"
-		lastStep = "remaining=0"
-	)
-
-	// This tells afterwards whether the cut has interrupted the upgrade.
-	r.inside = func() bool { return logged(switched) && !logged(lastStep) }
-
-	// After the recovery, send every dedup ID again. If the server has forgotten one, it stores the body "duplicate",
-	// which the final drain counts as corrupt.
-	r.checkRecovery = func(ctx context.Context) error {
-		c, err := r.connect(ctx)
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		sendDuplicate := func(i int) { c.AppendSet(key(i, 0), noFlags, []byte("duplicate")) }
-		readReply := func(int) error { return c.ReadStored() }
-		return pipelined(c, ids, sendDuplicate, readReply)
-	}
+	r.inside = func() bool { return logContains(log, formatSwitched) && !logContains(log, lastMigrationStep) }
+	r.checkRecovery = r.resendDedupIDs
 
 	proc, err := r.e.startServer(ctx, log, s.binary, s.commandLine()...)
 	if err != nil {
@@ -246,7 +233,46 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 	s.proc = proc
 	r.startLoad(ctx)
 
-	if err := proc.pollWhileRunning(ctx, "the format switches", func() bool { return logged(switched) }); err != nil {
+	return r.awaitMigrationCut(ctx, s, log)
+}
+
+const (
+	cutDedupIDs = 2 * cutBacklog // enough that their migration takes several steps
+
+	// These texts in the server's log show the progress of the upgrade.
+	formatSwitched    = "data format upgraded"
+	migrationStep     = "migrating dedup IDs"
+	lastMigrationStep = "remaining=0"
+)
+
+// storeDedupIDs enqueues cutDedupIDs messages, each with its own dedup ID.
+func (r *cutRun) storeDedupIDs(ctx context.Context) error {
+	if err := r.members[0].command(ctx, "set", cutQueue, "dedup_window=1h"); err != nil {
+		return err
+	}
+	return r.fill(ctx, cutDedupIDs, func(i, _ int) []byte { return cutDedupKey(i) })
+}
+
+// resendDedupIDs sends every dedup ID again. If the server has forgotten one, it stores the body "duplicate", which the
+// final drain counts as corrupt.
+func (r *cutRun) resendDedupIDs(ctx context.Context) error {
+	c, err := r.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+
+	sendDuplicate := func(i int) { c.AppendSet(cutDedupKey(i), noFlags, []byte("duplicate")) }
+	readReply := func(int) error { return c.ReadStored() }
+	return pipelined(c, cutDedupIDs, sendDuplicate, readReply)
+}
+
+// cutDedupKey returns the key that enqueues with dedup ID i.
+func cutDedupKey(i int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQueue, i) }
+
+// awaitMigrationCut follows the upgrade of s in its log, and returns when the power should be cut.
+func (r *cutRun) awaitMigrationCut(ctx context.Context, s *server, log string) error {
+	if err := s.proc.pollWhileRunning(ctx, "the format switches", func() bool { return logContains(log, formatSwitched) }); err != nil {
 		return err
 	}
 
@@ -259,14 +285,20 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 		_, err := s.http(ctx, http.MethodGet, "/readyz")
 		return err == nil
 	}
-	if err := proc.pollWhileRunning(ctx, "the server is ready", isReady); err != nil {
+	if err := s.proc.pollWhileRunning(ctx, "the server is ready", isReady); err != nil {
 		return err
 	}
 	r.clients.Go(func() { s.http(ctx, http.MethodPost, checkpointNow) }) // the IDs are migrated from the first checkpoint on
-	if err := proc.pollWhileRunning(ctx, "dedup IDs are migrated", func() bool { return logged(step) }); err != nil {
+	if err := s.proc.pollWhileRunning(ctx, "dedup IDs are migrated", func() bool { return logContains(log, migrationStep) }); err != nil {
 		return err
 	}
 	return r.sleepUpTo(ctx, 20*time.Millisecond)
+}
+
+// logContains reports whether the log file at path has text so far.
+func logContains(path, text string) bool {
+	b, _ := os.ReadFile(path)
+	return bytes.Contains(b, []byte(text))
 }
 
 // pollWhileRunning is like poll, but fails if the server exits.
@@ -293,22 +325,28 @@ func (r *cutRun) duringBackup(ctx context.Context) error {
 		}
 		file := filepath.Join(dir, "queues.backup")
 		files = append(files, file)
-		log := filepath.Join(filepath.Dir(r.disks[0].Path()), "backup.log")
-		backup, err := startProcess(ctx, log, s.binary, "backup", file, "-admin", s.admin)
-		if err != nil {
-			return nil, err
-		}
-
-		// The backup process is killed with the server. If it has no exit code, the cut has interrupted it.
-		r.otherProcesses = append(r.otherProcesses, backup)
-		r.inside = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 }
-
-		err = poll(ctx, "the backup writes", func() bool {
-			written, _ := (&server{data: dir}).diskUsage()
-			return written.total() > 0 || backup.exited()
-		})
-		return backup.exited, err
+		return r.beginBackup(ctx, s, file)
 	})
+}
+
+// beginBackup starts a backup of s to file, whose directory must be empty, and waits for its first write.
+func (r *cutRun) beginBackup(ctx context.Context, s *server, file string) (ended func() bool, err error) {
+	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "backup.log")
+	backup, err := startProcess(ctx, log, s.binary, "backup", file, "-admin", s.admin)
+	if err != nil {
+		return nil, err
+	}
+
+	// The backup process is killed with the server. If it has no exit code, the cut has interrupted it.
+	r.otherProcesses = append(r.otherProcesses, backup)
+	r.inside = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 }
+
+	dir := filepath.Dir(file)
+	err = poll(ctx, "the backup writes", func() bool {
+		written, _ := (&server{data: dir}).diskUsage()
+		return written.total() > 0 || backup.exited()
+	})
+	return backup.exited, err
 }
 
 // checkBackups verifies the output file of each backup process. Only an interrupted backup may have none.

@@ -86,8 +86,13 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 		return err
 	}
 
+	return row.recoverAndRecord(ctx, r, cutTime)
+}
+
+// recoverAndRecord restarts the servers of r after the cut, and adds the outcome to the row, even a failed recovery.
+func (row *cutRow) recoverAndRecord(ctx context.Context, r *cutRun, cutTime time.Time) error {
 	// Note whether the cut has interrupted the intended activity, such as a checkpoint.
-	inside := part.hasActivity && r.inside()
+	inside := row.hasActivity() && r.inside()
 	if err := inParallel(r.disks, (*loopfs.Disk).Remount); err != nil {
 		return err
 	}
@@ -142,19 +147,7 @@ func (row *cutRow) addCounts(r *cutRun, cutAt time.Time) {
 // start starts the servers on new disks, and makes their initial state durable, as it would be on a server that has run for a while.
 func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 	t.keepsPorts = true
-
-	// Each node calls this for its data directory, and so gets its own disk.
-	t.newData = func() (string, error) {
-		r.disksMu.Lock()
-		defer r.disksMu.Unlock()
-		disk, err := loopfs.New(r.e.dir, cutDiskSize)
-		if err != nil {
-			return "", err
-		}
-		r.disks = append(r.disks, disk)
-		data := filepath.Join(disk.Path(), "data")
-		return data, os.Mkdir(data, 0o700)
-	}
+	t.newData = r.newDataOnOwnDisk
 
 	// Record the servers even after an error, so that the caller kills them.
 	s, err := t.start(ctx, r.e, flags...)
@@ -174,6 +167,19 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 	return inParallel(r.disks, (*loopfs.Disk).Sync)
 }
 
+// newDataOnOwnDisk creates a disk for one node, and returns a data directory on it.
+func (r *cutRun) newDataOnOwnDisk() (string, error) {
+	r.disksMu.Lock()
+	defer r.disksMu.Unlock()
+	disk, err := loopfs.New(r.e.dir, cutDiskSize)
+	if err != nil {
+		return "", err
+	}
+	r.disks = append(r.disks, disk)
+	data := filepath.Join(disk.Path(), "data")
+	return data, os.Mkdir(data, 0o700)
+}
+
 // connect returns a connection to the first server, once that has loaded its data. It retries for up to a minute. An
 // error includes that of the last attempt, and the end of the server's log.
 func (r *cutRun) connect(ctx context.Context) (c client.Conn, err error) {
@@ -182,14 +188,8 @@ func (r *cutRun) connect(ctx context.Context) (c client.Conn, err error) {
 			return r.members[0].proc.exited() // Stop waiting for a server that has died.
 		}
 
-		// A server may accept connections while it is still loading, so send a request: create the queue if the server
-		// needs that, and otherwise ask for its message count.
-		if p, ok := c.Protocol.(interface{ Prepare([]byte, int) error }); ok {
-			err = p.Prepare([]byte(cutQueue), 1)
-		} else {
-			_, err = c.Count()
-		}
-		if err != nil {
+		// A server may accept connections while it is still loading, so send a request.
+		if err = probeCutServer(c); err != nil {
 			c.Close()
 		}
 		return err == nil
@@ -198,6 +198,15 @@ func (r *cutRun) connect(ctx context.Context) (c client.Conn, err error) {
 		err = fmt.Errorf("%w: %s", err, r.members[0].proc.logTail())
 	}
 	return c, errors.Join(waitErr, err)
+}
+
+// probeCutServer creates the queue if the server needs that, and otherwise asks for its message count.
+func probeCutServer(c client.Conn) error {
+	if p, ok := c.Protocol.(interface{ Prepare([]byte, int) error }); ok {
+		return p.Prepare([]byte(cutQueue), 1)
+	}
+	_, err := c.Count()
+	return err
 }
 
 func (r *cutRun) processes() []*process {
@@ -229,13 +238,7 @@ func (r *cutRun) startLoad(ctx context.Context) {
 	}
 
 	for i := range cutProducers {
-		last := time.Now()
-		repeat(r.members[i%len(r.members)], func(c client.Conn) error {
-			// Enqueue one message per cutPause, and catch up after a slow reply.
-			due := max(1, int(time.Since(last)/cutPause))
-			last = time.Now()
-			return r.enqueue(c, min(due, cutBurst), r.tenantKey)
-		})
+		repeat(r.members[i%len(r.members)], r.steadyProducer())
 	}
 
 	// Other servers get no worker. They may keep an interrupted delivery out of the queue, where it would count as
@@ -249,6 +252,16 @@ func (r *cutRun) startLoad(ctx context.Context) {
 	}
 
 	repeat(r.members[0], r.newWorker())
+}
+
+// steadyProducer returns a function that enqueues one message per cutPause, and catches up after a slow reply.
+func (r *cutRun) steadyProducer() func(client.Conn) error {
+	last := time.Now()
+	return func(c client.Conn) error {
+		due := max(1, int(time.Since(last)/cutPause))
+		last = time.Now()
+		return r.enqueue(c, min(due, cutBurst), r.tenantKey)
+	}
 }
 
 // repeatRequest calls request after every cutPause until loading is canceled. It reconnects after an error.
@@ -335,17 +348,8 @@ func (r *cutRun) enqueue(c client.Conn, n int, key func(i, number int) []byte) e
 // recover restarts the servers after a power cut, and drains the queue to record which messages have survived. An error
 // means that the servers have not recovered properly.
 func (r *cutRun) recover(ctx context.Context) error {
-	if err := inParallel(r.members, func(s *server) error { return s.launch(ctx, r.e) }); err != nil {
+	if err := r.restartMembers(ctx); err != nil {
 		return err
-	}
-	if len(r.members) > 1 {
-		leader, err := r.members.awaitLeader(ctx)
-		if err != nil {
-			return err
-		}
-		if err := inParallel(r.members, func(s *server) error { return s.awaitCatchUp(ctx, leader) }); err != nil {
-			return err
-		}
 	}
 
 	// Some kinds of cut have a check of their own, such as that of the backup files.
@@ -365,6 +369,22 @@ func (r *cutRun) recover(ctx context.Context) error {
 	return r.drain(ctx, cutQueue, r.recordFinished)
 }
 
+// restartMembers starts the servers again and, in a cluster, waits until all have caught up with the leader.
+func (r *cutRun) restartMembers(ctx context.Context) error {
+	if err := inParallel(r.members, func(s *server) error { return s.launch(ctx, r.e) }); err != nil {
+		return err
+	}
+	if len(r.members) <= 1 {
+		return nil
+	}
+
+	leader, err := r.members.awaitLeader(ctx)
+	if err != nil {
+		return err
+	}
+	return inParallel(r.members, func(s *server) error { return s.awaitCatchUp(ctx, leader) })
+}
+
 // drain takes all messages of a queue, and passes each body to finish. It acks them only on qserver, because no other
 // server limits how many unacked messages a connection may hold.
 func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byte)) error {
@@ -374,21 +394,10 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 	}
 	defer c.Close()
 
-	s := r.members[0]
-	key := []byte(queue)
-	sendAck := func(int) { c.AppendDelete(key) }
-	readAck := func(int) error {
-		_, err := c.ReadDeleted()
-		return err
-	}
-
 	// An empty batch does not prove that the queue is empty. The drain ends only if a single get that waits for
 	// confirmWait finds nothing either.
-	const mayBeEmpty = true
-	confirmWait := s.nonBlockingTimeout(mayBeEmpty)
-	if r.hasGroups && queue == cutQueue {
-		confirmWait = time.Second // outlasts the delay of a retry
-	}
+	confirmWait := r.waitToConfirmEmpty(queue)
+	key := []byte(queue)
 
 	gets, wait := cutBatch, noWait
 	for {
@@ -397,8 +406,8 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 			return err
 		}
 
-		if s.isQserver {
-			if err := pipelined(c, got, sendAck, readAck); err != nil {
+		if r.members[0].isQserver {
+			if err := ackBatch(c, key, got); err != nil {
 				return err
 			}
 		}
@@ -412,6 +421,25 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 			return nil
 		}
 	}
+}
+
+// waitToConfirmEmpty returns how long a get must find nothing before the queue counts as empty.
+func (r *cutRun) waitToConfirmEmpty(queue string) time.Duration {
+	if r.hasGroups && queue == cutQueue {
+		return time.Second // outlasts the delay of a retry
+	}
+	const mayBeEmpty = true
+	return r.members[0].nonBlockingTimeout(mayBeEmpty)
+}
+
+// ackBatch pipelines the acks of n messages that c has taken from the queue key.
+func ackBatch(c client.Conn, key []byte, n int) error {
+	sendAck := func(int) { c.AppendDelete(key) }
+	readAck := func(int) error {
+		_, err := c.ReadDeleted()
+		return err
+	}
+	return pipelined(c, n, sendAck, readAck)
 }
 
 // getBatch pipelines gets, passes each body to receive, and returns the number of bodies.
