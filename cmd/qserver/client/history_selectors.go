@@ -51,7 +51,7 @@ func (s *attemptSelectors) registerFlags(flags *flag.FlagSet) {
 // query validates the flags of qserver history, and converts them to the URL parameters of a job log search. A relative
 // time, as in -since 2h, becomes absolute, so that all pages cover the same range. query also describes that range in
 // s.rangeText.
-func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
+func (s *attemptSelectors) query(now time.Time) (url.Values, error) {
 	if len(s.job.IDs) > 1 {
 		return nil, cli.UsageError("history: -id takes the ID of one message (qserver history -help)")
 	}
@@ -59,17 +59,25 @@ func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
 		return nil, cli.UsageError("history: -ignore-case applies only to -search and -error: add one of them, or omit it")
 	}
 
-	query = s.job.query()
+	query := s.job.query()
 	if len(s.outcomes) > 0 {
 		query.Set("outcome", strings.Join(s.outcomes, ","))
 	}
 
+	if err := s.applyTimeRange(query, now); err != nil {
+		return nil, err
+	}
+	return query, nil
+}
+
+// applyTimeRange adds -since and -until to query as absolute times, and describes them in s.rangeText.
+func (s *attemptSelectors) applyTimeRange(query url.Values, now time.Time) (err error) {
 	var since time.Time
 	if s.since != nil {
 		var noStart time.Time
 		since, err = parseRangeTime(*s.since, now, noStart)
 		if err != nil {
-			return nil, cli.UsageError("history: -since %q: %v", *s.since, err)
+			return cli.UsageError("history: -since %q: %v", *s.since, err)
 		}
 		s.rangeText = " since " + since.Local().Format(time.DateTime)
 		query.Set("since", since.UTC().Format(time.RFC3339Nano))
@@ -78,15 +86,15 @@ func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
 	if s.until != nil {
 		until, err := parseRangeTime(*s.until, now, since)
 		if err != nil {
-			return nil, cli.UsageError("history: -until %q: %v", *s.until, err)
+			return cli.UsageError("history: -until %q: %v", *s.until, err)
 		}
 		if !since.Before(until) {
-			return nil, cli.UsageError("history: the range %s is empty; -since must be earlier than -until", periodText(since, until))
+			return cli.UsageError("history: the range %s is empty; -since must be earlier than -until", periodText(since, until))
 		}
 		s.rangeText += " until " + until.Local().Format(time.DateTime)
 		query.Set("until", until.UTC().Format(time.RFC3339Nano))
 	}
-	return query, nil
+	return nil
 }
 
 func (s *attemptSelectors) searchesText() bool {
@@ -118,14 +126,17 @@ func (s *attemptSelectors) advice(found bool) string {
 		b.WriteString("for all failures, including dead letters and those that a framework handled, pass -outcome failed,handled,dead\n")
 	}
 
-	hasRange := s.since != nil || s.until != nil
-	if found {
-		if hasRange {
-			b.WriteString("for a job's attempts outside of the time range, pass only -id ID\n")
-		}
-		return b.String()
+	if !found {
+		b.WriteString(s.noMatchAdvice())
+	} else if s.hasTimeRange() {
+		b.WriteString("for a job's attempts outside of the time range, pass only -id ID\n")
 	}
+	return b.String()
+}
 
+// noMatchAdvice returns the hints on how to widen a search that has found no job.
+func (s *attemptSelectors) noMatchAdvice() string {
+	var b strings.Builder
 	if s.searchesText() {
 		b.WriteString("only whole words match: try a complete word, such as SendInvoiceJob for SendInvoice, or fewer words\n")
 		if !s.job.Filter.IgnoreCase {
@@ -135,9 +146,14 @@ func (s *attemptSelectors) advice(found bool) string {
 	if s.job.Filter.Class != nil {
 		b.WriteString("-class takes the exact name, as qserver classes lists it\n")
 	}
-	if hasRange || len(s.outcomes) > 0 {
+	if s.hasTimeRange() || len(s.outcomes) > 0 {
 		b.WriteString("to widen the search, omit -since, -until or -outcome\n")
 	}
 	b.WriteString("for jobs that are still waiting or running, use qserver peek QUEUE -state all\n")
 	return b.String()
+}
+
+// hasTimeRange reports whether -since or -until was given.
+func (s *attemptSelectors) hasTimeRange() bool {
+	return s.since != nil || s.until != nil
 }

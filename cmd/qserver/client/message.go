@@ -44,29 +44,27 @@ func writeMessages(ctx context.Context, server *remote.Server, queue string, que
 	return written, nil
 }
 
+// rawMessagePage is one page of a list of messages, which are left undecoded. It is an alias so that its name does not
+// appear in decoding errors.
+type rawMessagePage = struct {
+	Messages []json.RawMessage
+	Next     string
+	Unread   *int64 // the number of bodies that a search could not read; nil if the server omits it
+}
+
 // readMessages requests up to limit messages of a queue that match query, and calls use with each page of them. n is
 // their number, and more reports whether it stopped before the end of the list. It warns on stderr if a search may have
 // missed messages because the server could not read their bodies.
 func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, stderr io.Writer, use func([]json.RawMessage) error) (n int, more bool, err error) {
-	// unread counts the bodies that a search could not read. It becomes nil if any page omits that number.
 	unread := new(int64)
 	var useErr error
 	uri := withQuery(queuePath(queue, "messages"), query)
 	for uri != "" && n < limit {
-		var page struct {
-			Messages []json.RawMessage
-			Next     string
-			Unread   *int64
-		}
+		var page rawMessagePage
 		if err := getSelected(ctx, r, uri, query, &page); err != nil {
 			return n, false, err
 		}
-
-		if page.Unread == nil {
-			unread = nil
-		} else if unread != nil {
-			*unread += *page.Unread
-		}
+		unread = sumUnreadBodies(unread, page.Unread)
 
 		rows := firstRows(page.Messages, limit-n)
 		n += len(rows)
@@ -78,11 +76,24 @@ func readMessages(ctx context.Context, r *remote.Server, queue string, query url
 		}
 	}
 
+	warnOfUnreadBodies(stderr, query, unread)
+	return n, more, useErr
+}
+
+// sumUnreadBodies adds two counts of unread bodies, or returns nil if either is unknown.
+func sumUnreadBodies(a, b *int64) *int64 {
+	if a == nil || b == nil {
+		return nil
+	}
+	return new(*a + *b)
+}
+
+// warnOfUnreadBodies prints a warning if query is a search and unread is positive or unknown.
+func warnOfUnreadBodies(stderr io.Writer, query url.Values, unread *int64) {
 	mayHaveUnread := unread == nil || *unread > 0
 	if query.Has("search") && mayHaveUnread {
 		fmt.Fprintln(stderr, unreadText(unread, query.Get("state")))
 	}
-	return n, more, useErr
 }
 
 // writeMessageTexts decodes messages and prints them as text.
@@ -106,6 +117,17 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	var b strings.Builder
 	row := func(name, value string) { fmt.Fprintf(&b, "%-12s%s\n", name, value) }
 
+	writeIdentityRows(m, row)
+	writeDeliveryRows(m, row)
+
+	body, size := describeBody(m)
+	row("body", size)
+	_, err := fmt.Fprintf(w, "%s%s\n\n", b.String(), body)
+	return err
+}
+
+// writeIdentityRows writes a message's ID, state, group, key and job, and the text that a search has found in it.
+func writeIdentityRows(m *apitypes.Message, row func(name, value string)) {
 	row("message", strconv.FormatUint(m.ID, 10))
 	if m.State != "" && m.State != "dead" {
 		row("state", m.State)
@@ -126,13 +148,6 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	if m.Match != nil {
 		row("match", matchText(m.Match))
 	}
-
-	writeDeliveryRows(m, row)
-
-	body, size := describeBody(m)
-	row("body", size)
-	_, err := fmt.Fprintf(w, "%s%s\n\n", b.String(), body)
-	return err
 }
 
 // writeDeliveryRows writes who holds a message, how it has failed, its times and its trace.

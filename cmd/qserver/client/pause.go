@@ -99,6 +99,11 @@ func changePause(ctx context.Context, r *remote.Server, queue, action string, bo
 		return json.NewEncoder(stdout).Encode(raw)
 	}
 
+	return writePauseState(stdout, queue, raw)
+}
+
+// writePauseState decodes the response to a pause or resume, and prints the state of the queue or pattern.
+func writePauseState(stdout io.Writer, queue string, raw json.RawMessage) error {
 	var q struct {
 		apitypes.Queue
 		Items *int64 `json:"items"` // absent for a pattern
@@ -115,6 +120,6 @@ func changePause(ctx context.Context, r *remote.Server, queue, action string, bo
 	default:
 		text += fmt.Sprintf(" (%d ready, %d reserved)", q.Ready, q.Reserved)
 	}
-	_, err = fmt.Fprintln(stdout, text)
+	_, err := fmt.Fprintln(stdout, text)
 	return err
 }

@@ -70,6 +70,24 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 
 	hasKey := key != nil
 	hasID := len(operands) == 2
+	if err := p.checkSelectors(ctx, hasKey, hasID); err != nil {
+		return err
+	}
+
+	switch {
+	case hasKey:
+		return p.printByKey(ctx, *key)
+	case hasID:
+		return p.printByIDOperand(ctx, operands[1])
+	case p.raw:
+		return p.printFirstMatchingBody(ctx)
+	default:
+		return p.printMatches(ctx)
+	}
+}
+
+// checkSelectors returns an error if the selectors conflict, or if the server cannot apply -group.
+func (p *peeker) checkSelectors(ctx context.Context, hasKey, hasID bool) error {
 	if p.selected.hasJobFilter() && (hasKey || hasID) {
 		return cli.UsageError("peek: -class and -search cannot be combined with ID or -key")
 	}
@@ -81,22 +99,17 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if hasKey && hasID {
 		return cli.UsageError("peek: give ID or -key, not both")
 	}
+	return nil
+}
 
-	if hasKey {
-		return p.printByKey(ctx, *key)
+// printByIDOperand parses a message ID from the command line, and prints that message.
+func (p *peeker) printByIDOperand(ctx context.Context, operand string) error {
+	var ids []uint64
+	parseIDs := messageIDsFlag(&ids)
+	if err := parseIDs(operand); err != nil || len(ids) != 1 {
+		return cli.UsageError("peek: expected the ID of one message, not %q (qserver peek -help)", operand)
 	}
-	if hasID {
-		var ids []uint64
-		parseIDs := messageIDsFlag(&ids)
-		if err := parseIDs(operands[1]); err != nil || len(ids) != 1 {
-			return cli.UsageError("peek: expected the ID of one message, not %q (qserver peek -help)", operands[1])
-		}
-		return p.printByID(ctx, ids[0])
-	}
-	if p.raw {
-		return p.printFirstMatchingBody(ctx)
-	}
-	return p.printMatches(ctx)
+	return p.printByID(ctx, ids[0])
 }
 
 func (p *peeker) registerFlags(flags *flag.FlagSet) {

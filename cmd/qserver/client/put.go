@@ -70,15 +70,8 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	queue := operands[0]
 	hasBody := len(operands) == 2
 
-	switch {
-	case *lines && hasBody:
-		return cli.UsageError("put: give BODY or -lines, not both")
-	case *lines && message.Dedup != "":
-		return cli.UsageError("put: -dedup with -lines would keep only the first line")
-	case *lines && message.Key != nil:
-		return cli.UsageError("put: -key with -lines would keep only one line")
-	case message.Unique && message.Key == nil:
-		return cli.UsageError("put: -unique needs -key")
+	if err := checkPutFlags(&message, *lines, hasBody); err != nil {
+		return err
 	}
 
 	if *lines {
@@ -97,10 +90,7 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	}
 
 	if hasBody {
-		message.Base64 = []byte(operands[1])
-		if operands[1] == "-" {
-			fmt.Fprintln(stderr, `qserver: warning: the body is the character "-"; to enqueue standard input, omit BODY`)
-		}
+		message.Base64 = bodyFromOperand(operands[1], stderr)
 	} else {
 		limit := newBodyLimit(ctx, server, queue)
 		message.Base64, err = readBody(os.Stdin, limit)
@@ -109,6 +99,29 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		}
 	}
 	return putMessage(ctx, server, queue, message, *asJSON, stdout)
+}
+
+// checkPutFlags returns a usage error if a message's options, -lines and BODY do not go together.
+func checkPutFlags(message *newMessage, lines, hasBody bool) error {
+	switch {
+	case lines && hasBody:
+		return cli.UsageError("put: give BODY or -lines, not both")
+	case lines && message.Dedup != "":
+		return cli.UsageError("put: -dedup with -lines would keep only the first line")
+	case lines && message.Key != nil:
+		return cli.UsageError("put: -key with -lines would keep only one line")
+	case message.Unique && message.Key == nil:
+		return cli.UsageError("put: -unique needs -key")
+	}
+	return nil
+}
+
+// bodyFromOperand returns BODY as it is, with a warning if the user may have meant standard input.
+func bodyFromOperand(operand string, stderr io.Writer) []byte {
+	if operand == "-" {
+		fmt.Fprintln(stderr, `qserver: warning: the body is the character "-"; to enqueue standard input, omit BODY`)
+	}
+	return []byte(operand)
 }
 
 // putMessage enqueues one message and prints the result.

@@ -60,23 +60,15 @@ func readBody(stdin *os.File, limit bodyLimit) ([]byte, error) {
 }
 
 // readLine returns the next line of standard input, including its line end. The last line has none, and is returned
-// with io.EOF. A line longer than smallBody is checked against the server's maximum message size. Shorter ones are not,
-// because limit has to ask the server for that size.
+// with io.EOF.
 func readLine(stdin *bufio.Reader, lineNumber int, limit bodyLimit) ([]byte, error) {
 	var pieces [][]byte
 	var size int64
 	for {
 		piece, readErr := stdin.ReadSlice('\n')
 		size += int64(len(piece))
-		if size > smallBody {
-			maxSize, err := limit()
-			if err != nil {
-				return nil, err
-			}
-			// size includes the line end, which does not count toward the limit.
-			if size-int64(len("\r\n")) > maxSize {
-				return nil, lineTooLongError(lineNumber, pieces, maxSize)
-			}
+		if err := checkLineSize(lineNumber, pieces, size, limit); err != nil {
+			return nil, err
 		}
 
 		switch readErr {
@@ -89,6 +81,24 @@ func readLine(stdin *bufio.Reader, lineNumber int, limit bodyLimit) ([]byte, err
 			return nil, inputError("standard input", readErr)
 		}
 	}
+}
+
+// checkLineSize returns an error if a line of size bytes, which starts with pieces, exceeds the server's maximum
+// message size. Lines up to smallBody are not checked, because limit has to ask the server for that size.
+func checkLineSize(lineNumber int, pieces [][]byte, size int64, limit bodyLimit) error {
+	if size <= smallBody {
+		return nil
+	}
+	maxSize, err := limit()
+	if err != nil {
+		return err
+	}
+
+	// size includes the line end, which does not count toward the limit.
+	if size-int64(len("\r\n")) > maxSize {
+		return lineTooLongError(lineNumber, pieces, maxSize)
+	}
+	return nil
 }
 
 // lineTooLongError returns the error for a line that exceeds maxSize. pieces holds the start of that line.

@@ -142,14 +142,19 @@ func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReade
 		if err := s.addToBatch(line); err != nil {
 			return err
 		}
-		unsentLines := s.linesRead - s.linesStored
-		batchFull := unsentLines == batchLines || s.batch.Len() >= batchBytes
-		if batchFull {
-			if err := s.flush(sendCtx); err != nil {
-				return err
-			}
+		if err := s.flushIfFull(sendCtx); err != nil {
+			return err
 		}
 	}
+}
+
+// flushIfFull sends the batch if it has reached batchLines or batchBytes.
+func (s *lineSender) flushIfFull(ctx context.Context) error {
+	unsentLines := s.linesRead - s.linesStored
+	if unsentLines == batchLines || s.batch.Len() >= batchBytes {
+		return s.flush(ctx)
+	}
+	return nil
 }
 
 // addUnterminated adds the input's last line, which has no line end, to the batch. It does nothing if line is empty.
@@ -164,22 +169,32 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 		return errCRLines
 	}
 
-	// Ctrl-C also kills the program that writes to the pipe, often in the middle of a line. The end of the input can
-	// then arrive just before this process has handled the signal, and that fragment must not become a job.
 	info, err := stdin.Stat()
 	isStream := err == nil && !info.Mode().IsRegular()
 	if isStream {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(signalCheckInterval):
-		}
-		if s.linesStored > 0 {
-			fmt.Fprintf(s.stderr, "qserver: warning: the stream ended without a line end, so line %d may be incomplete\n", s.linesRead+1)
+		if err := s.checkStreamEnd(ctx); err != nil {
+			return err
 		}
 	}
 
 	return s.addToBatch(line)
+}
+
+// checkStreamEnd handles a stream that ended within a line: it fails if a signal follows shortly, and otherwise warns
+// if earlier lines have been stored.
+func (s *lineSender) checkStreamEnd(ctx context.Context) error {
+	// Ctrl-C also kills the program that writes to the pipe, often in the middle of a line. The end of the input can
+	// then arrive just before this process has handled the signal, and that fragment must not become a job.
+	select {
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-time.After(signalCheckInterval):
+	}
+
+	if s.linesStored > 0 {
+		fmt.Fprintf(s.stderr, "qserver: warning: the stream ended without a line end, so line %d may be incomplete\n", s.linesRead+1)
+	}
+	return nil
 }
 
 // addToBatch appends a line to the batch, without its line end.

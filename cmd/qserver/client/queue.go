@@ -123,19 +123,7 @@ func writeQueue(s cli.Screen, name string, report *queueReport) error {
 		return err
 	}
 
-	row := func(name, format string, args ...any) {
-		fmt.Fprintf(s, "%-10s%s\n", name, fmt.Sprintf(format, args...))
-	}
-
-	trouble, style := problemLabel(&q)
-	title := s.Paint(cli.Bold, cli.Quoted(name))
-	troubleSuffix := strings.TrimRight("  "+s.Paint(style, trouble), " ")
-	fmt.Fprintln(s, title+troubleSuffix)
-	writeQueueProblems(row, &q)
-	writeQueueBacklog(row, &q)
-	writeQueueActivity(row, &q)
-	writeNonDefaultSettings(row, queueSettings)
-
+	writeQueueSummary(s, name, &q, queueSettings)
 	if err := writeMessageGroups(s, report.Groups); err != nil {
 		return err
 	}
@@ -144,6 +132,23 @@ func writeQueue(s cli.Screen, name string, report *queueReport) error {
 	}
 
 	return writeDeadErrors(s, errorGroups)
+}
+
+// writeQueueSummary prints a queue's title and its labeled rows.
+func writeQueueSummary(s cli.Screen, name string, q *apitypes.Queue, queueSettings map[string]apitypes.Setting) {
+	row := func(name, format string, args ...any) {
+		fmt.Fprintf(s, "%-10s%s\n", name, fmt.Sprintf(format, args...))
+	}
+
+	trouble, style := problemLabel(q)
+	title := s.Paint(cli.Bold, cli.Quoted(name))
+	troubleSuffix := strings.TrimRight("  "+s.Paint(style, trouble), " ")
+	fmt.Fprintln(s, title+troubleSuffix)
+
+	writeQueueProblems(row, q)
+	writeQueueBacklog(row, q)
+	writeQueueActivity(row, q)
+	writeNonDefaultSettings(row, queueSettings)
 }
 
 // rowWriter prints a line that consists of a name and a formatted value.

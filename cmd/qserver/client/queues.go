@@ -54,15 +54,7 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return err
 	}
 
-	query := url.Values{"sort": {*sort}}
-	if len(operands) == 1 {
-		if prefix, ok := strings.CutSuffix(operands[0], "*"); ok {
-			query.Set("prefix", prefix)
-		} else {
-			query.Set("filter", operands[0])
-		}
-	}
-	rows, about, err := fetchQueues(ctx, server, query, limit)
+	rows, about, err := fetchQueues(ctx, server, queueListQuery(*sort, operands), limit)
 	if err != nil {
 		return err
 	}
@@ -76,19 +68,38 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return err
 	}
 
-	// The unfiltered list hides Celery's control queues, unless they are paused or have a problem.
-	isOverview := len(operands) == 0 && limit == allRows
-	if isOverview {
-		listed = slices.DeleteFunc(listed, isHealthyControlQueue)
+	screen := cli.NewScreen(stdout, environ)
+	if len(operands) == 0 && limit == allRows {
+		return writeQueueOverview(screen, listed, about)
 	}
-	if err := writeQueues(cli.NewScreen(stdout, environ), listed, about); err != nil {
+	return writeQueues(screen, listed, about)
+}
+
+// queueListQuery returns the URL parameters for a sort key and the optional FILTER operand.
+func queueListQuery(sort string, operands []string) url.Values {
+	query := url.Values{"sort": {sort}}
+	if len(operands) == 1 {
+		if prefix, ok := strings.CutSuffix(operands[0], "*"); ok {
+			query.Set("prefix", prefix)
+		} else {
+			query.Set("filter", operands[0])
+		}
+	}
+	return query
+}
+
+// writeQueueOverview is like writeQueues, but hides Celery's control queues unless they are paused or have a problem.
+// It modifies all.
+func writeQueueOverview(s cli.Screen, all []apitypes.Queue, about apitypes.QueueList) error {
+	shown := slices.DeleteFunc(all, isHealthyControlQueue)
+	if err := writeQueues(s, shown, about); err != nil {
 		return err
 	}
 
-	if len(listed) == len(rows) { // no queue was hidden
+	if len(shown) == len(all) {
 		return nil
 	}
-	_, err = fmt.Fprintln(stdout, "to list Celery's control queues, run: qserver queues .pidbox")
+	_, err := fmt.Fprintln(s, "to list Celery's control queues, run: qserver queues .pidbox")
 	return err
 }
 

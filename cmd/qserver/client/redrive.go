@@ -65,14 +65,7 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return stopActions(ctx, bulk.server, bulk.queue, bulk.asJSON, stdout)
 	}
 
-	switch {
-	case *remove:
-		request.Do = "delete"
-	case request.State == "reserved" && request.To == "":
-		request.Do = "release"
-	default:
-		request.Do = "redrive"
-	}
+	request.Do = redriveAction(&request, *remove)
 
 	// Ask before deleting, and before releasing jobs without -id, because workers may still be running them.
 	needsConfirmation := request.Do == "delete" || (request.Do == "release" && request.IDs == nil)
@@ -80,6 +73,18 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		bulk.yes = true
 	}
 	return bulk.run(ctx, &request)
+}
+
+// redriveAction returns the API's name for the action that -delete, -state and -to ask for.
+func redriveAction(request *bulkRequest, remove bool) string {
+	switch {
+	case remove:
+		return "delete"
+	case request.State == "reserved" && request.To == "":
+		return "release"
+	default:
+		return "redrive"
+	}
 }
 
 // stopActions cancels every running bulk action on a queue, and prints how many there were.

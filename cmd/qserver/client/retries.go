@@ -61,14 +61,10 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return err
 	}
 
-	for action, given := range actionFlags {
-		if !*given {
-			continue
-		}
-		if request.Do != "" || *listMessages || limit > 0 {
-			return cli.UsageError("retries: -now, -bury and -delete cannot be combined with each other, -messages or -n")
-		}
-		request.Do = action
+	hasListFlags := *listMessages || limit > 0
+	request.Do, err = chosenRetryAction(actionFlags, hasListFlags)
+	if err != nil {
+		return err
 	}
 	hasAction := request.Do != ""
 	if bulk.dryRun && !hasAction {
@@ -91,24 +87,48 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	}
 
 	if wantsMessages {
-		found, err := request.writeSelected(ctx, bulk.server, operands[0], limit, bulk.asJSON, stdout, stderr)
-		if err != nil {
-			return err
-		}
-		if found == 0 && !bulk.asJSON {
-			return writeNoRetries(&request, stdout, stderr)
-		}
-		return nil
+		return listRetryMessages(ctx, bulk, &request, operands[0], limit)
 	}
 
-	// By default, print one row for each error.
 	query := errorQuery{endpoint: "retries", queues: operands, class: request.Filter.Class, limit: limit}
-	list, err := fetchErrorGroups(ctx, bulk.server, query, stderr)
+	return listRetryErrors(ctx, bulk, &request, query, environ)
+}
+
+// chosenRetryAction returns the one action whose flag was given, or "" if there is none.
+func chosenRetryAction(actionFlags map[string]*bool, hasListFlags bool) (string, error) {
+	chosen := ""
+	for action, given := range actionFlags {
+		if !*given {
+			continue
+		}
+		if chosen != "" || hasListFlags {
+			return "", cli.UsageError("retries: -now, -bury and -delete cannot be combined with each other, -messages or -n")
+		}
+		chosen = action
+	}
+	return chosen, nil
+}
+
+// listRetryMessages prints up to limit of the selected messages, or all for 0.
+func listRetryMessages(ctx context.Context, bulk *bulkCommand, request *bulkRequest, queue string, limit int) error {
+	found, err := request.writeSelected(ctx, bulk.server, queue, limit, bulk.asJSON, bulk.stdout, bulk.stderr)
+	if err != nil {
+		return err
+	}
+	if found == 0 && !bulk.asJSON {
+		return writeNoRetries(request, bulk.stdout, bulk.stderr)
+	}
+	return nil
+}
+
+// listRetryErrors prints one row for each error that query finds.
+func listRetryErrors(ctx context.Context, bulk *bulkCommand, request *bulkRequest, query errorQuery, environ []string) error {
+	list, err := fetchErrorGroups(ctx, bulk.server, query, bulk.stderr)
 	if err != nil {
 		return err
 	}
 	if bulk.asJSON {
-		return list.writeJSON(stdout)
+		return list.writeJSON(bulk.stdout)
 	}
 
 	groups, err := remote.Decode[apitypes.RetryGroup](list.rows)
@@ -116,9 +136,9 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return err
 	}
 	if len(groups) == 0 {
-		return writeNoRetries(&request, stdout, stderr)
+		return writeNoRetries(request, bulk.stdout, bulk.stderr)
 	}
-	return writeRetries(cli.NewScreen(stdout, environ), groups, request.Filter.Class)
+	return writeRetries(cli.NewScreen(bulk.stdout, environ), groups, request.Filter.Class)
 }
 
 func writeNoRetries(selected *bulkRequest, stdout, stderr io.Writer) error {

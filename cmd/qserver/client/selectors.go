@@ -180,15 +180,7 @@ func (b *bulkRequest) resolveErrorFilter(ctx context.Context, r *remote.Server, 
 		return nil
 	}
 
-	list, err := fetchErrorGroups(ctx, r, errorQuery{endpoint: endpoint, queues: []string{queue}}, io.Discard)
-	// A user who may change messages but not list them has no listing to copy from.
-	if refusedWith(err, http.StatusForbidden) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	groups, err := remote.Decode[apitypes.ErrorGroup](list.rows)
+	groups, err := fetchListedErrors(ctx, r, endpoint, queue)
 	if err != nil {
 		return err
 	}
@@ -202,6 +194,24 @@ func (b *bulkRequest) resolveErrorFilter(ctx context.Context, r *remote.Server, 
 		return nil
 	}
 	b.Filter.Error = &message
+	return b.requireListedClass(class)
+}
+
+// fetchListedErrors returns the errors that endpoint lists for a queue, or none if the user may not see them.
+func fetchListedErrors(ctx context.Context, r *remote.Server, endpoint, queue string) ([]apitypes.ErrorGroup, error) {
+	list, err := fetchErrorGroups(ctx, r, errorQuery{endpoint: endpoint, queues: []string{queue}}, io.Discard)
+	// A user who may change messages but not list them has no listing to copy from.
+	if refusedWith(err, http.StatusForbidden) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return remote.Decode[apitypes.ErrorGroup](list.rows)
+}
+
+// requireListedClass narrows b to the job class of a pasted error, if it has one, and fails if -class contradicts it.
+func (b *bulkRequest) requireListedClass(class string) error {
 	if class == "" {
 		return nil
 	}

@@ -74,28 +74,12 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 		return listSettings(ctx, server, *asJSON, cli.NewScreen(stdout, environ))
 	}
 
-	// A first operand such as lease=30s means that the queue was forgotten. With "--", it counts as a queue's name.
-	name, _, hasValue := strings.Cut(operands[0], "=")
-	isAssignment := hasValue && slices.Contains(settings.Names(), name)
-	if isAssignment && !slices.Contains(args, "--") {
-		return cli.UsageError("set: QUEUE is missing before %s (qserver set -help)", operands[0])
-	}
-	scope, err := parseScope(operands[0])
+	scope, err := parseSetScope(operands[0], args)
 	if err != nil {
-		return cli.UsageError("set: %w", err)
+		return err
 	}
 
-	method := http.MethodGet
-	var change any
-	if len(operands) > 1 {
-		method = http.MethodPatch
-		change, err = parseAssignments(operands[1:])
-		if err != nil {
-			return err
-		}
-	}
-
-	raw, err := requestJSON(ctx, server, method, scopePath(scope, "settings"), change)
+	raw, err := patchOrGetSettings(ctx, server, scope, operands[1:])
 	if err != nil {
 		return err
 	}
@@ -108,6 +92,36 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 		return err
 	}
 	return writeSettings(cli.NewScreen(stdout, environ), effective)
+}
+
+// parseSetScope parses the first operand of qserver set, whose whole command line is args.
+func parseSetScope(operand string, args []string) (settings.Scope, error) {
+	// A first operand such as lease=30s means that the queue was forgotten. With "--", it counts as a queue's name.
+	name, _, hasValue := strings.Cut(operand, "=")
+	isAssignment := hasValue && slices.Contains(settings.Names(), name)
+	if isAssignment && !slices.Contains(args, "--") {
+		return settings.Scope{}, cli.UsageError("set: QUEUE is missing before %s (qserver set -help)", operand)
+	}
+
+	scope, err := parseScope(operand)
+	if err != nil {
+		return settings.Scope{}, cli.UsageError("set: %w", err)
+	}
+	return scope, nil
+}
+
+// patchOrGetSettings applies the NAME=VALUE assignments, if any, and returns the settings that are then in effect.
+func patchOrGetSettings(ctx context.Context, r *remote.Server, scope settings.Scope, assignments []string) (json.RawMessage, error) {
+	uri := scopePath(scope, "settings")
+	if len(assignments) == 0 {
+		return requestJSON(ctx, r, http.MethodGet, uri, nil)
+	}
+
+	change, err := parseAssignments(assignments)
+	if err != nil {
+		return nil, err
+	}
+	return requestJSON(ctx, r, http.MethodPatch, uri, change)
 }
 
 // parseAssignments parses words of the form NAME=VALUE.
@@ -170,16 +184,21 @@ func listSettings(ctx context.Context, r *remote.Server, asJSON bool, s cli.Scre
 
 	t := cli.NewTable("", "") // two columns without headings
 	for _, entry := range entries {
-		var words []string
-		for _, name := range settings.Names() {
-			if value, ok := entry.Settings[name]; ok {
-				words = append(words, name+"="+settingText(value))
-			}
-		}
-		if entry.Paused != nil {
-			words = append(words, "("+wording.Pause(entry.Paused)+")")
-		}
-		t.Row(queueName(entry.NameEscaped), strings.Join(words, " "))
+		t.Row(queueName(entry.NameEscaped), ownSettingsText(entry))
 	}
 	return t.Write(s)
+}
+
+// ownSettingsText lists an entry's settings as NAME=VALUE, followed by its pause, if any.
+func ownSettingsText(entry apitypes.OwnSettings) string {
+	var words []string
+	for _, name := range settings.Names() {
+		if value, ok := entry.Settings[name]; ok {
+			words = append(words, name+"="+settingText(value))
+		}
+	}
+	if entry.Paused != nil {
+		words = append(words, "("+wording.Pause(entry.Paused)+")")
+	}
+	return strings.Join(words, " ")
 }

@@ -91,14 +91,7 @@ func writeStatus(w cli.Screen, report statusReport, fetchErr error) error {
 		return err
 	}
 
-	state := "ready"
-	if !s.Ready {
-		state = "not ready: " + s.Reason
-	}
-	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", s.Version, s.PID, wording.Duration(s.UptimeMS), state)
-	for _, text := range s.Warnings {
-		fmt.Fprintf(w, "warning      %s\n", cli.Printable(text))
-	}
+	writeStatusHeadline(w, &s)
 	replicationErr := writeReplication(w, report.Replication)
 	recovering := s.Log == nil || s.Tree == nil || s.Memory == nil
 	if !recovering {
@@ -121,6 +114,18 @@ func writeStatus(w cli.Screen, report statusReport, fetchErr error) error {
 		return err
 	}
 	return writeQueues(w, all, report.queueSummary)
+}
+
+// writeStatusHeadline prints the server's version, process ID, uptime and readiness, followed by its warnings.
+func writeStatusHeadline(w io.Writer, s *apitypes.Status) {
+	state := "ready"
+	if !s.Ready {
+		state = "not ready: " + s.Reason
+	}
+	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", s.Version, s.PID, wording.Duration(s.UptimeMS), state)
+	for _, text := range s.Warnings {
+		fmt.Fprintf(w, "warning      %s\n", cli.Printable(text))
+	}
 }
 
 // writeServerFigures prints the storage, memory, failures and connections of a server that has finished its recovery.

@@ -154,6 +154,17 @@ func checkClockChange(at, clock time.Time) error {
 
 // cutDate splits upper-case text into its date and the rest. The date has a form such as YESTERDAY, JAN 2 or 2026-01-02.
 func cutDate(text string, now time.Time) (day time.Time, rest string, found bool) {
+	if day, rest, found := cutRelativeDay(text, now); found {
+		return day, rest, true
+	}
+	if day, rest, found := cutMonthAndDay(text, now); found {
+		return day, rest, true
+	}
+	return cutNumericDate(text)
+}
+
+// cutRelativeDay is cutDate for TODAY or YESTERDAY, at either end of text.
+func cutRelativeDay(text string, now time.Time) (day time.Time, rest string, found bool) {
 	for daysAgo, name := range []string{"TODAY", "YESTERDAY"} {
 		if rest, ok := strings.CutPrefix(text, name); ok {
 			return now.AddDate(0, 0, -daysAgo), rest, true
@@ -162,12 +173,11 @@ func cutDate(text string, now time.Time) (day time.Time, rest string, found bool
 			return now.AddDate(0, 0, -daysAgo), rest, true
 		}
 	}
+	return time.Time{}, text, false
+}
 
-	if day, rest, found := cutMonthAndDay(text, now); found {
-		return day, rest, true
-	}
-
-	// Otherwise expect a numeric date, which ends at a space or at the T of ISO 8601.
+// cutNumericDate is cutDate for a date such as 2026-01-02, which ends at a space or at the T of ISO 8601.
+func cutNumericDate(text string) (day time.Time, rest string, found bool) {
 	date, rest, _ := strings.Cut(text, " ")
 	if strings.Contains(date, "T") {
 		date, rest, _ = strings.Cut(text, "T")

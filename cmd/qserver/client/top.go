@@ -100,8 +100,7 @@ func runTopDisplay(ctx context.Context, r *remote.Server, initial topReport, env
 	return runTopEventLoop(ctx, r, initial, environ, stdout)
 }
 
-// runTopEventLoop redraws the screen after each key, resize and refresh, until it is time to quit. Refreshes run in the
-// background, one at a time.
+// runTopEventLoop redraws the screen after each key, resize and refresh, until it is time to quit.
 func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -113,14 +112,17 @@ func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, e
 	keys := make(chan byte)
 	go readKeys(ctx, os.Stdin, keys)
 
-	reports := make(chan topReport, 1)
-	sort := initial.sort
-	displayed := initial
-	refresh := func(sort string) { reports <- fetchTop(ctx, r, sort) }
-	refreshTimer := time.NewTimer(topInterval)
-	defer refreshTimer.Stop()
+	refresher := topRefresher{
+		server:    r,
+		sort:      initial.sort,
+		displayed: initial,
+		timer:     time.NewTimer(topInterval),
+		reports:   make(chan topReport, 1),
+	}
+	defer refresher.timer.Stop()
+
 	for {
-		if err := draw(cli.NewScreen(stdout, environ), r.Admin, &displayed); err != nil {
+		if err := draw(cli.NewScreen(stdout, environ), r.Admin, &refresher.displayed); err != nil {
 			return err
 		}
 		select {
@@ -129,36 +131,59 @@ func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, e
 		case <-stopSignals:
 			return nil
 		case <-resized: // only redraw
-		case <-refreshTimer.C:
-			go refresh(sort)
-		case report := <-reports:
-			if report.err != nil { // keep showing the last successful refresh
-				displayed.err = report.err
-			} else {
-				displayed = report
-			}
-
-			// If the user changed the order during this refresh, fetch again at once.
-			if report.sort != sort {
-				go refresh(sort)
-				continue
-			}
-			refreshTimer.Reset(topInterval)
+		case <-refresher.timer.C:
+			refresher.start(ctx)
+		case report := <-refresher.reports:
+			refresher.finish(ctx, report)
 		case key, ok := <-keys:
 			const ctrlC = 3
 			if !ok || key == 'q' || key == ctrlC {
 				return nil
 			}
-			newSort := sortKeys[key]
-			if newSort == "" {
-				continue
-			}
-			sort = newSort
-			wasIdle := refreshTimer.Stop()
-			if wasIdle { // otherwise a refresh is in flight, and its response triggers the next
-				go refresh(sort)
+			if sort := sortKeys[key]; sort != "" {
+				refresher.sortBy(ctx, sort)
 			}
 		}
+	}
+}
+
+// topRefresher keeps the report of qserver top up to date. Refreshes run in the background, one at a time.
+type topRefresher struct {
+	server    *remote.Server
+	sort      string // the order that the user chose last
+	displayed topReport
+	timer     *time.Timer    // runs only between refreshes
+	reports   chan topReport // receives the result of each refresh
+}
+
+// start begins a refresh in the current sort order.
+func (t *topRefresher) start(ctx context.Context) {
+	sort := t.sort // may change during the refresh
+	go func() { t.reports <- fetchTop(ctx, t.server, sort) }()
+}
+
+// finish records the result of a refresh and schedules the next.
+func (t *topRefresher) finish(ctx context.Context, report topReport) {
+	if report.err != nil { // keep showing the last successful refresh
+		t.displayed.err = report.err
+	} else {
+		t.displayed = report
+	}
+
+	// If the user changed the order during this refresh, fetch again at once.
+	if report.sort != t.sort {
+		t.start(ctx)
+		return
+	}
+	t.timer.Reset(topInterval)
+}
+
+// sortBy changes the sort order, and refreshes as soon as possible.
+func (t *topRefresher) sortBy(ctx context.Context, sort string) {
+	t.sort = sort
+	wasIdle := t.timer.Stop()
+	if wasIdle { // otherwise a refresh is in flight, and its response triggers the next
+		t.start(ctx)
 	}
 }
 
@@ -207,34 +232,39 @@ func writeTop(s cli.Screen, address string, report *topReport) error {
 	}
 	countPollers(&sum, queueRows) // count a worker for each queue that shows none, but has just delivered a message
 
-	writeLine := func(style cli.Style, text string) {
-		if s.Width > 0 {
-			text = cli.Shorten(text, s.Width)
-		}
-		fmt.Fprintln(s, s.Paint(style, text))
-	}
-
-	writeLine(cli.Bold, topHeadline(address, &sum))
+	writeTopLine(s, cli.Bold, topHeadline(address, &sum))
 	if report.err != nil {
-		writeLine(cli.Red, "cannot refresh: "+report.err.Error())
+		writeTopLine(s, cli.Red, "cannot refresh: "+report.err.Error())
 	}
-
-	const unstyled cli.Style = ""
-	levelStyles := map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}
-	for i := range sum.Problems {
-		p := &sum.Problems[i]
-		writeLine(levelStyles[p.Level], wording.Problem(p))
-		if p.Job != 0 { // one job keeps failing without a delay, so show the command that deals with it
-			writeLine(unstyled, "  to "+cli.Printable(p.Advice)+":")
-			writeLine(unstyled, "    "+cli.Printable(p.Command))
-		}
-	}
-	if len(sum.Problems) == 0 {
-		writeLine(unstyled, "no problems")
-	}
+	writeTopProblems(s, sum.Problems)
 
 	fmt.Fprintln(s)
 	return queueTable(queueRows).Write(s)
+}
+
+// writeTopProblems prints each problem in the color of its level, or says that there are none.
+func writeTopProblems(s cli.Screen, problems []api.Problem) {
+	const unstyled cli.Style = ""
+	levelStyles := map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}
+	for i := range problems {
+		p := &problems[i]
+		writeTopLine(s, levelStyles[p.Level], wording.Problem(p))
+		if p.Job != 0 { // one job keeps failing without a delay, so show the command that deals with it
+			writeTopLine(s, unstyled, "  to "+cli.Printable(p.Advice)+":")
+			writeTopLine(s, unstyled, "    "+cli.Printable(p.Command))
+		}
+	}
+	if len(problems) == 0 {
+		writeTopLine(s, unstyled, "no problems")
+	}
+}
+
+// writeTopLine prints a line of styled text, shortened to the screen's width.
+func writeTopLine(s cli.Screen, style cli.Style, text string) {
+	if s.Width > 0 {
+		text = cli.Shorten(text, s.Width)
+	}
+	fmt.Fprintln(s, s.Paint(style, text))
 }
 
 // topHeadline summarizes all queues of the server at address in one line.
