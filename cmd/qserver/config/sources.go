@@ -88,15 +88,7 @@ func (l *loader) readArgs(args []string) error {
 	flags := flag.NewFlagSet("qserver", flag.ContinueOnError)
 	flags.BoolVar(&l.config.Version, "version", false, "")
 	for _, f := range l.specs {
-		set := func(text string) error {
-			// Repeating a flag usually replaces its value, but a flag that accumulates adds to its list.
-			earlier := l.settings[f.Name]
-			repeated := earlier.source == flagSource
-			if repeated && f.accumulates() {
-				text = earlier.text + "," + text
-			}
-			return l.set(f, text, flagSource)
-		}
+		set := func(text string) error { return l.setFromArg(f, text) }
 		if f.Unit == "" { // the flag takes no value
 			flags.BoolFunc(f.Name, "", set)
 		} else {
@@ -110,6 +102,17 @@ func (l *loader) readArgs(args []string) error {
 		return err
 	}
 	return tycoonOptions.finish(operands)
+}
+
+// setFromArg sets the flag f from the command line. Repeating a flag usually replaces its value, but a flag that
+// accumulates adds to its list.
+func (l *loader) setFromArg(f Spec, text string) error {
+	earlier := l.settings[f.Name]
+	repeated := earlier.source == flagSource
+	if repeated && f.accumulates() {
+		text = earlier.text + "," + text
+	}
+	return l.set(f, text, flagSource)
 }
 
 // ParseHTTPPort reads from a configuration file and the environment only what a client needs to reach the server:

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -49,17 +50,21 @@ func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
 	t.declareValue("uasi", t.setSyncEvery)
 	t.declareSwitch("oas", value.Bool(&t.syncAlways))
 
-	logLevels := map[string]slog.Level{"li": slog.LevelInfo, "ls": slog.LevelInfo, "le": slog.LevelError, "lz": LevelOff}
-	for name, level := range logLevels {
-		t.declareSwitch(name, func(string) error {
-			c.LogLevel = level
-			return nil
-		})
-	}
-
+	t.declareLogLevels()
 	t.declareIgnored()
 	t.declareRefused()
 	return t
+}
+
+// declareLogLevels declares the switches with which ktserver chooses a log level.
+func (t *tycoon) declareLogLevels() {
+	logLevels := map[string]slog.Level{"li": slog.LevelInfo, "ls": slog.LevelInfo, "le": slog.LevelError, "lz": LevelOff}
+	for name, level := range logLevels {
+		t.declareSwitch(name, func(string) error {
+			t.config.LogLevel = level
+			return nil
+		})
+	}
 }
 
 // unsupportedOption is an option of ktserver that qserver does not implement.
@@ -207,12 +212,7 @@ func (t *tycoon) finish(operands []string) error {
 	if err := t.applyDatabase(given, operands); err != nil {
 		return err
 	}
-
-	for _, name := range []string{"mport", "riv"} {
-		if t.config.MasterHost == "" && given[name] {
-			t.noteIgnored("-"+name, "-mhost is not set")
-		}
-	}
+	t.noteUnusedSlaveOptions(given)
 
 	if err := t.applyAddresses(given); err != nil {
 		return err
@@ -227,6 +227,15 @@ func (t *tycoon) finish(operands []string) error {
 		t.note("ignored: %s", strings.Join(t.ignored, ", "))
 	}
 	return nil
+}
+
+// noteUnusedSlaveOptions notes the given options that have no effect without a master.
+func (t *tycoon) noteUnusedSlaveOptions(given map[string]bool) {
+	for _, name := range []string{"mport", "riv"} {
+		if t.config.MasterHost == "" && given[name] {
+			t.noteIgnored("-"+name, "-mhost is not set")
+		}
+	}
 }
 
 // applyAddresses sets -admin and -listen from ktserver's options. given holds the flags on the command line.
@@ -284,17 +293,18 @@ func setAddress(address *string, ownFlagGiven bool, host, port, flagNames string
 	if err != nil {
 		return err
 	}
-	if host == "" {
-		host = "127.0.0.1"
-		if ip := net.ParseIP(oldHost); ip != nil && ip.IsLoopback() {
-			host = oldHost
-		}
-	}
-	if port == "" {
-		port = oldPort
-	}
+	host = cmp.Or(host, loopbackHost(oldHost))
+	port = cmp.Or(port, oldPort)
 	*address = net.JoinHostPort(host, port)
 	return nil
+}
+
+// loopbackHost returns host if it is a loopback IP address, and otherwise 127.0.0.1.
+func loopbackHost(host string) string {
+	if ip := net.ParseIP(host); ip != nil && ip.IsLoopback() {
+		return host
+	}
+	return "127.0.0.1"
 }
 
 // applyDatabase reads ktserver's database argument, such as 'path/queue.kct#ktopts=p'. Its path becomes the data
@@ -307,10 +317,7 @@ func (t *tycoon) applyDatabase(given map[string]bool, operands []string) error {
 	}
 
 	word := operands[0]
-	path, parameters, hasParameters := strings.Cut(word, "#")
-	inMemory := slices.Contains([]string{"-", "+", ":", "*", "%"}, path)
-	isCabinetFile := strings.HasPrefix(filepath.Ext(path), ".kc")
-	if hasParameters || inMemory || isCabinetFile {
+	if looksLikeDatabase(word) {
 		t.isTycoonCommand = true
 	}
 
@@ -323,7 +330,8 @@ func (t *tycoon) applyDatabase(given map[string]bool, operands []string) error {
 		return fmt.Errorf("-data and the argument %q both set the data directory: give one of them", word)
 	}
 
-	if inMemory {
+	path, parameters, _ := strings.Cut(word, "#")
+	if isInMemoryDatabase(path) {
 		t.note("database %s is in-memory in Kyoto Tycoon; qserver stores messages on disk", path)
 	} else if path != "" {
 		t.config.Data = path
@@ -331,6 +339,18 @@ func (t *tycoon) applyDatabase(given map[string]bool, operands []string) error {
 
 	t.applyDatabaseParameters(parameters, given)
 	return nil
+}
+
+// looksLikeDatabase reports whether word has a form that is peculiar to ktserver's database argument.
+func looksLikeDatabase(word string) bool {
+	path, _, hasParameters := strings.Cut(word, "#")
+	isCabinetFile := strings.HasPrefix(filepath.Ext(path), ".kc")
+	return hasParameters || isInMemoryDatabase(path) || isCabinetFile
+}
+
+// isInMemoryDatabase reports whether path is one of Kyoto Tycoon's names for a database without a file.
+func isInMemoryDatabase(path string) bool {
+	return slices.Contains([]string{"-", "+", ":", "*", "%"}, path)
 }
 
 // applyDatabaseParameters applies what follows the path in a database argument, such as "bnum=1000#ktopts=p".
