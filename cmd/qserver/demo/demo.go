@@ -174,47 +174,21 @@ func Run(ctx context.Context, memcached, http string) error {
 
 	untilOutage, cancel := context.WithTimeout(ctx, hangUpAt)
 	defer cancel()
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	defer r.clients.Wait()
 
-	startProducer := func(q *queue) {
-		produce := func(c *memcache.Client) error { return r.produce(ctx, c, q) }
-		wg.Go(func() { r.keepConnected(ctx, produce) })
-	}
-	startWorkers := func(ctx context.Context, q *queue) {
-		work := func(c *memcache.Client) error { return r.work(ctx, c, q) }
-		for range q.workers {
-			wg.Go(func() { r.keepConnected(ctx, work) })
-		}
-	}
-
-	// Start each queue's producer and workers. The workers of mail leave at hangUpAt, which causes the outage.
+	// The workers of mail leave at hangUpAt, which causes the outage.
 	for i := range shop {
 		q := &shop[i]
-		startProducer(q)
+		r.startProducer(ctx, q)
 		if q.name == "mail" {
-			startWorkers(untilOutage, q)
+			r.startWorkers(untilOutage, q)
 		} else {
-			startWorkers(ctx, q)
+			r.startWorkers(ctx, q)
 		}
 	}
-	wg.Go(func() { r.flood(ctx) })
+	r.clients.Go(func() { r.flood(ctx) })
 
-	// Play the story: a newsletter adds to the mail, a deploy follows, and much later the workers return.
-	mailIndex := slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })
-	mail := &shop[mailIndex]
-	newsletter := *mail
-	newsletter.perSecond = 27
-	sleep(ctx, newsletterAt)
-	startProducer(&newsletter)
-
-	sleep(ctx, deployAt-newsletterAt)
-	r.callAPI(ctx, "POST marks", map[string]any{"text": "shop 2026.51.3"})
-	r.deployed.Store(true)
-
-	sleep(ctx, comeBackAt-deployAt)
-	startWorkers(ctx, mail)
-
+	r.playStory(ctx)
 	<-ctx.Done()
 	return nil
 }
@@ -223,9 +197,41 @@ func Run(ctx context.Context, memcached, http string) error {
 type simulation struct {
 	memcached, http string
 	deployed        atomic.Bool
+	clients         sync.WaitGroup // the producers and workers
 
 	mu          sync.Mutex // guards lastOrderID
 	lastOrderID int64      // the last order ID, which is too large for a JavaScript number to hold exactly
+}
+
+// playStory follows the timeline: a newsletter adds to the mail, a deploy follows, and much later the workers return.
+func (r *simulation) playStory(ctx context.Context) {
+	mailIndex := slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })
+	mail := &shop[mailIndex]
+	newsletter := *mail
+	newsletter.perSecond = 27
+	sleep(ctx, newsletterAt)
+	r.startProducer(ctx, &newsletter)
+
+	sleep(ctx, deployAt-newsletterAt)
+	r.callAPI(ctx, "POST marks", map[string]any{"text": "shop 2026.51.3"})
+	r.deployed.Store(true)
+
+	sleep(ctx, comeBackAt-deployAt)
+	r.startWorkers(ctx, mail)
+}
+
+// startProducer starts a client that enqueues q's jobs until ctx is canceled.
+func (r *simulation) startProducer(ctx context.Context, q *queue) {
+	produce := func(c *memcache.Client) error { return r.produce(ctx, c, q) }
+	r.clients.Go(func() { r.keepConnected(ctx, produce) })
+}
+
+// startWorkers starts q's workers, which run until ctx is canceled.
+func (r *simulation) startWorkers(ctx context.Context, q *queue) {
+	work := func(c *memcache.Client) error { return r.work(ctx, c, q) }
+	for range q.workers {
+		r.clients.Go(func() { r.keepConnected(ctx, work) })
+	}
 }
 
 // setUp creates the initial state: queue settings, recurring jobs, delayed messages and failed jobs.
@@ -366,21 +372,25 @@ func (r *simulation) work(ctx context.Context, c *memcache.Client, q *queue) err
 		jitter := 0.5 + rand.Float64()
 		sleep(ctx, time.Duration(jitter*float64(runTime)))
 
-		// In the memcached protocol, a set with the option /fail reports a failure, and a delete acks the job.
-		roll := rand.Float64()
-		switch {
-		case roll < failureRate:
-			err = r.set(c, q.permanentFailureKey(), q.reason)
-		case roll < failureRate+q.retryRate:
-			err = r.set(c, q.name+"/fail", q.reason)
-		default:
-			err = c.Delete(q.name)
-		}
-		if err != nil {
+		if err := r.reportOutcome(c, q, failureRate); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// reportOutcome fails or acks the job that c holds, at random. In the memcached protocol, a set with the option /fail
+// reports a failure, and a delete acks the job.
+func (r *simulation) reportOutcome(c *memcache.Client, q *queue, failureRate float64) error {
+	roll := rand.Float64()
+	switch {
+	case roll < failureRate:
+		return r.set(c, q.permanentFailureKey(), q.reason)
+	case roll < failureRate+q.retryRate:
+		return r.set(c, q.name+"/fail", q.reason)
+	default:
+		return c.Delete(q.name)
+	}
 }
 
 func sleep(ctx context.Context, d time.Duration) {

@@ -50,26 +50,35 @@ func (p *past) advanceTo(at time.Time) *past {
 	}
 	p.at = at
 
-	p.totals.QueueStats = storage.QueueStats{} // summed up afresh below
+	p.simulateStorage(at)
+	for i := range shop {
+		simulateCounts(&shop[i], &p.queues[i], at, elapsedSeconds)
+		p.sampleTimes(&shop[i], &p.times[i], at)
+	}
+	p.totals.QueueStats = p.sumQueues()
+	return p
+}
 
-	// The constants only have to look plausible on the dashboard.
+// simulateStorage makes up the log's size, the memory in use and a commit time. The constants only have to look
+// plausible on the dashboard.
+func (p *past) simulateStorage(at time.Time) {
 	load := loadFactor(at)
 	p.totals.LogBytes = 4<<20 + int64(1e6*load)
 	p.totals.MemoryBytes = int64(4e5 * load)
 	commitTime := time.Duration(3e5 * (1 + 2*noise(at, "disk")))
 	p.totals.Commit.Add(commitTime)
+}
 
-	for i := range shop {
+// sumQueues adds up the job counts of all queues.
+func (p *past) sumQueues() (sum storage.QueueStats) {
+	for i := range p.queues {
 		stats := &p.queues[i]
-		simulateCounts(&shop[i], stats, at, elapsedSeconds)
-		p.sampleTimes(&shop[i], &p.times[i], at)
-
-		p.totals.FailedAttempts += stats.FailedAttempts
-		p.totals.TotalItems += stats.TotalItems
-		p.totals.TotalAcked += stats.TotalAcked
-		p.totals.Ready += stats.Ready
+		sum.FailedAttempts += stats.FailedAttempts
+		sum.TotalItems += stats.TotalItems
+		sum.TotalAcked += stats.TotalAcked
+		sum.Ready += stats.Ready
 	}
-	return p
+	return sum
 }
 
 // simulateCounts adds the jobs of the elapsedSeconds before at to a queue's statistics, and sets its gauges.
