@@ -82,24 +82,27 @@ func run(ctx context.Context, args []string, stdin *os.File, out reporter) error
 	}
 
 	if given["node"] {
-		if err := runOnNode(ctx, *node, *root, stdin, out); err != nil {
-			return fmt.Errorf("init: %w", err)
+		err = runOnNode(ctx, *node, *root, stdin, out)
+	} else {
+		change := planChange{
+			hosts:          hosts,
+			loadBalancer:   ifGiven(given["load-balancer"], loadBalancer),
+			plainMemcached: ifGiven(given["plain-memcached"], plainMemcached),
 		}
-		return nil
+		err = prepare(ctx, directory(*dir), change, out)
 	}
-
-	// An option that is omitted stays as it was.
-	wanted := planChange{hosts: hosts}
-	if given["load-balancer"] {
-		wanted.loadBalancer = loadBalancer
-	}
-	if given["plain-memcached"] {
-		wanted.plainMemcached = plainMemcached
-	}
-	if err := prepare(ctx, directory(*dir), wanted, out); err != nil {
+	if err != nil {
 		return fmt.Errorf("init: %w", err)
 	}
 	return nil
+}
+
+// ifGiven returns option if it was on the command line, and otherwise nil, which leaves it as it was.
+func ifGiven[T any](given bool, option *T) *T {
+	if !given {
+		return nil
+	}
+	return option
 }
 
 // checkUsage rejects empty values and flags that do not go together. given holds the flags on the command line.
@@ -145,12 +148,16 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 		return err
 	}
 
-	// Warn if the machine's name suggests that the command was meant for another of the hosts.
-	hostname, _ := os.Hostname()
-	other := b.Plan.likelierHost(node, hostname)
-	systemWide := root == ""
-	if systemWide && other != "" {
-		out.warn("you gave -node %s, but by its name this machine is %s; to correct that, see docs/init.md#on-a-node", node, other)
+	if root == "" {
+		warnIfOtherHost(b.Plan, node, out)
 	}
 	return install(ctx, b, node, m, out)
+}
+
+// warnIfOtherHost warns if the machine's name suggests that the command was meant for another of the hosts.
+func warnIfOtherHost(p plan, node string, out reporter) {
+	hostname, _ := os.Hostname()
+	if other := p.likelierHost(node, hostname); other != "" {
+		out.warn("you gave -node %s, but by its name this machine is %s; to correct that, see docs/init.md#on-a-node", node, other)
+	}
 }

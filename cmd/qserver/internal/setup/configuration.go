@@ -74,8 +74,7 @@ type installedConfiguration struct {
 	revision int
 }
 
-// readConfiguration reads a node's configuration file, if it exists, and finds out whether it was edited. A file from
-// qserver init starts with a stamp that has the checksum of the rest. Any other must match a packaged sample.
+// readConfiguration reads a node's configuration file, if it exists, and finds out whether it was edited.
 func readConfiguration(path string) (c installedConfiguration, err error) {
 	content, exists, err := readIfExists(path)
 	if err != nil {
@@ -84,23 +83,27 @@ func readConfiguration(path string) (c installedConfiguration, err error) {
 	if !exists {
 		return c, nil
 	}
-	c.text = string(textfile.DecodeLines(content))
 
-	_, err = os.Readlink(path)
-	isLink := err == nil // another tool manages the file
+	c = parseConfiguration(string(textfile.DecodeLines(content)))
+	if _, err := os.Readlink(path); err == nil {
+		c.edited = true // a symbolic link means that another tool manages the file
+	}
+	return c, nil
+}
 
+// parseConfiguration finds out whether text was edited. A file from qserver init starts with a stamp that has the
+// checksum of the rest. Any other must match a packaged sample.
+func parseConfiguration(text string) installedConfiguration {
+	c := installedConfiguration{text: text}
 	var stampedChecksum string
-	_, err = fmt.Sscanf(c.text, stampFormat, &c.node, &c.revision, &stampedChecksum)
-	hasStamp := err == nil
-	if !hasStamp {
-		isSample := slices.Contains(sampleChecksums, checksum(c.text))
-		c.edited = isLink || !isSample
-		return c, nil
+	if _, err := fmt.Sscanf(text, stampFormat, &c.node, &c.revision, &stampedChecksum); err != nil { // no stamp
+		c.edited = !slices.Contains(sampleChecksums, checksum(text))
+		return c
 	}
 
-	_, body, _ := strings.Cut(c.text, "\n")
-	c.edited = isLink || stampedChecksum != checksum(body)
-	return c, nil
+	_, body, _ := strings.Cut(text, "\n")
+	c.edited = stampedChecksum != checksum(body)
+	return c
 }
 
 func (c installedConfiguration) isSample() bool { return c.text != "" && c.node == "" && !c.edited }

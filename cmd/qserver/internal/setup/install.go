@@ -33,22 +33,35 @@ func install(ctx context.Context, b *bundle, node string, m *machine, out report
 	// A configuration that was edited, or is already up to date, is only checked.
 	keepConfig := existing.config.edited || existing.config.text == newConfig
 	if keepConfig {
-		if err := m.checkConfig(ctx, m.configPath(configFile)); err != nil {
-			return err
-		}
-		if len(changes) > 0 {
-			out.warn("kept %s, which was edited; a new one would have:\n  %s", m.configPath(configFile), strings.Join(changes, "\n  "))
-		}
-	} else if err := replaceConfiguration(ctx, m, existing.config, newConfig); err != nil {
+		err = checkKeptConfiguration(ctx, m, changes, out)
+	} else {
+		err = replaceConfiguration(ctx, m, existing.config, newConfig)
+	}
+	if err != nil {
 		return err
 	}
 	out.printLine("Installed %s in %s, for %s.", node, m.configPath(""), b.Plan)
 
-	// A running cluster keeps its own list of members, so a new list alone needs no restart.
-	onlyMembers := len(changes) == 1 && strings.HasPrefix(changes[0], "cluster:")
-	hasNewSettings := !keepConfig && len(changes) > 0 && !onlyMembers
-	needsRestart := hasNewSettings || len(existing.missing) > 0
+	needsRestart := len(existing.missing) > 0 || (!keepConfig && changesNeedRestart(changes))
 	return m.startService(ctx, needsRestart, out)
+}
+
+// checkKeptConfiguration checks the installed configuration, and warns of the changes that it lacks.
+func checkKeptConfiguration(ctx context.Context, m *machine, changes []string, out reporter) error {
+	if err := m.checkConfig(ctx, m.configPath(configFile)); err != nil {
+		return err
+	}
+	if len(changes) > 0 {
+		out.warn("kept %s, which was edited; a new one would have:\n  %s", m.configPath(configFile), strings.Join(changes, "\n  "))
+	}
+	return nil
+}
+
+// changesNeedRestart reports whether a running server must restart to apply the changed settings. A running cluster
+// keeps its own list of members, so a new list alone needs no restart.
+func changesNeedRestart(changes []string) bool {
+	onlyMembers := len(changes) == 1 && strings.HasPrefix(changes[0], "cluster:")
+	return len(changes) > 0 && !onlyMembers
 }
 
 // installMissingFiles writes the bundle's files that the machine lacks, and warns of those that differ.
@@ -91,29 +104,51 @@ func compareInstalled(b *bundle, m *machine) (found installedFiles, err error) {
 }
 
 // checkConflict returns why the bundle must not be installed, or nil. changes are the bundle's settings that the
-// configuration lacks. Edits are a conflict only at the first installation, where they could leave a server without the
-// bundle's users or TLS.
+// configuration lacks. Edits are a conflict only at the first installation.
 func (f installedFiles) checkConflict(p plan, node string, changes []string, m *machine) error {
-	config := m.configPath(configFile)
-	isFirst := slices.Contains(f.missing, secretFile)
-	wouldChange := !f.config.edited && len(changes) > 0
-	leavesCluster := !p.isCluster() && !f.config.omitsKey("cluster")
-	isOtherNode := f.config.node != "" && f.config.node != node
-	bundleIsOlder := p.Revision < f.config.revision
+	if err := f.checkSameCluster(p, m); err != nil {
+		return err
+	}
+	if isFirst := slices.Contains(f.missing, secretFile); isFirst {
+		if err := f.checkFirstInstallation(changes, m); err != nil {
+			return err
+		}
+	}
+	return f.checkStamp(p, node, changes, m)
+}
 
-	switch {
-	case slices.Contains(f.different, secretFile):
+// checkSameCluster refuses a bundle that would take the machine out of its cluster.
+func (f installedFiles) checkSameCluster(p plan, m *machine) error {
+	if slices.Contains(f.different, secretFile) {
 		return fmt.Errorf("%s is another cluster's secret: use the bundle that this machine was set up with, or see docs/init.md#start-over", m.configPath(secretFile))
-	case leavesCluster:
-		return fmt.Errorf("%s belongs to a cluster, but the bundle is for %s: use the cluster's current bundle", config, p)
-	case isFirst && f.config.edited && slices.ContainsFunc(changes, f.config.omitsKey):
+	}
+	if !p.isCluster() && !f.config.omitsKey("cluster") {
+		return fmt.Errorf("%s belongs to a cluster, but the bundle is for %s: use the cluster's current bundle", m.configPath(configFile), p)
+	}
+	return nil
+}
+
+// checkFirstInstallation refuses existing files that could leave a server without the bundle's users or TLS.
+func (f installedFiles) checkFirstInstallation(changes []string, m *machine) error {
+	if f.config.edited && slices.ContainsFunc(changes, f.config.omitsKey) {
 		return fmt.Errorf("%s was edited. Put these settings into it, but keep your own data directory and ports,"+
-			" and repeat the command (docs/init.md#a-server-that-already-runs):\n%s", config, strings.Join(changes, "\n"))
-	case isFirst && len(f.different) > 0:
+			" and repeat the command (docs/init.md#a-server-that-already-runs):\n%s", m.configPath(configFile), strings.Join(changes, "\n"))
+	}
+	if len(f.different) > 0 {
 		return fmt.Errorf("%s exists, and differs from the bundle's: see docs/init.md#a-server-that-already-runs", m.configPath(f.different[0]))
-	case isOtherNode:
+	}
+	return nil
+}
+
+// checkStamp refuses a configuration that was written for another node, or that an older bundle would change.
+func (f installedFiles) checkStamp(p plan, node string, changes []string, m *machine) error {
+	config := m.configPath(configFile)
+	if f.config.node != "" && f.config.node != node {
 		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, move %s away and repeat the command", f.config.node, node, config)
-	case wouldChange && bundleIsOlder:
+	}
+
+	wouldChange := !f.config.edited && len(changes) > 0
+	if wouldChange && p.Revision < f.config.revision {
 		return fmt.Errorf("%s is from a newer bundle: use that one, or move the file away and repeat the command", config)
 	}
 	return nil

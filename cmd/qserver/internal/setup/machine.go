@@ -56,12 +56,15 @@ func findMachine(ctx context.Context, root string) (*machine, error) {
 	if err != nil {
 		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%w: install the package first, or use -root DIR", err))
 	}
+	return &machine{root: "/", program: program, user: credential, systemd: systemdHasUnit(ctx)}, nil
+}
 
-	m := &machine{root: "/", program: program, user: credential}
-	if _, err := os.Stat("/run/systemd/system"); err == nil { // systemd is running
-		m.systemd = systemctl(ctx, "cat") == nil // fails unless the unit is installed
+// systemdHasUnit reports whether systemd is running, and the service's unit is installed.
+func systemdHasUnit(ctx context.Context) bool {
+	if _, err := os.Stat("/run/systemd/system"); err != nil {
+		return false
 	}
-	return m, nil
+	return systemctl(ctx, "cat") == nil
 }
 
 // lookUpServiceUser returns the user and group IDs of the account under which the packaged service runs.

@@ -35,12 +35,7 @@ var replacementGuides = map[string]string{
 // next are the directory's bundle before and after that run. Unlike the steps for a new setup, these leave out qserver
 // apply, which would remove the settings that a cluster has gained since.
 func printLaterSteps(d directory, previous, next *bundle, out reporter) {
-	var changedFiles []string
-	for _, name := range nodeFiles {
-		if !bytes.Equal(previous.Files[name], next.Files[name]) {
-			changedFiles = append(changedFiles, name)
-		}
-	}
+	changedFiles := changedNodeFiles(previous, next)
 	changedPlan := previous.Plan.Revision != next.Plan.Revision
 	changed := changedPlan || len(changedFiles) > 0
 
@@ -61,21 +56,20 @@ func printLaterSteps(d directory, previous, next *bundle, out reporter) {
 	}
 }
 
+// changedNodeFiles returns the names of the files that differ between two bundles.
+func changedNodeFiles(previous, next *bundle) []string {
+	var changedFiles []string
+	for _, name := range nodeFiles {
+		if !bytes.Equal(previous.Files[name], next.Files[name]) {
+			changedFiles = append(changedFiles, name)
+		}
+	}
+	return changedFiles
+}
+
 // printChangeSteps prints how to bring a running server or cluster from the previous plan to the next.
 func printChangeSteps(d directory, previous, next plan, out reporter) {
-	var staying, added, removed []string
-	for _, host := range next.Hosts {
-		if previous.hasHost(host) {
-			staying = append(staying, host)
-		} else {
-			added = append(added, host)
-		}
-	}
-	for _, host := range previous.Hosts {
-		if !next.hasHost(host) {
-			removed = append(removed, host)
-		}
-	}
+	staying, added, removed := compareHosts(previous, next)
 
 	out.printLine("\nInstall it on each host, and restart those that say so, one at a time:\n")
 	printInstall(d, slices.Concat(staying, added), out)
@@ -92,6 +86,23 @@ func printChangeSteps(d directory, previous, next plan, out reporter) {
 	for _, host := range removed {
 		out.printLine("On %s, disable the service, and erase the secrets in %s. Delete it from your server list.", host, configDir)
 	}
+}
+
+// compareHosts returns the hosts that are in both plans, only in next, and only in previous.
+func compareHosts(previous, next plan) (staying, added, removed []string) {
+	for _, host := range next.Hosts {
+		if previous.hasHost(host) {
+			staying = append(staying, host)
+		} else {
+			added = append(added, host)
+		}
+	}
+	for _, host := range previous.Hosts {
+		if !next.hasHost(host) {
+			removed = append(removed, host)
+		}
+	}
+	return staying, added, removed
 }
 
 // printMembershipSteps prints the commands that add and remove cluster members. They run on stayingHost.

@@ -35,6 +35,24 @@ type planChange struct {
 // withChange returns a copy of p with the hosts and options that were given to qserver init; the others stay as they
 // are. If anything differs, the copy has the next revision. p is the zero plan for a new setup.
 func (p plan) withChange(change planChange) (next plan, err error) {
+	next, err = change.applyTo(p)
+	if err != nil {
+		return next, err
+	}
+
+	// An existing setup must keep at least one of its hosts, and a cluster must remain a cluster.
+	if err := p.checkNewHosts(next); err != nil {
+		return next, err
+	}
+
+	if !reflect.DeepEqual(p, next) {
+		next.Revision++
+	}
+	return next, nil
+}
+
+// applyTo returns a copy of p with the given hosts and options, and with host names in their canonical form.
+func (change planChange) applyTo(p plan) (next plan, err error) {
 	next = p
 	if len(change.hosts) > 0 {
 		next.Hosts, err = parseHosts(change.hosts)
@@ -53,15 +71,6 @@ func (p plan) withChange(change planChange) (next plan, err error) {
 		if err != nil {
 			return next, err
 		}
-	}
-
-	// An existing setup must keep at least one of its hosts, and a cluster must remain a cluster.
-	if err := p.checkNewHosts(next); err != nil {
-		return next, err
-	}
-
-	if !reflect.DeepEqual(p, next) {
-		next.Revision++
 	}
 	return next, nil
 }

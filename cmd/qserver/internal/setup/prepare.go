@@ -17,8 +17,7 @@ func prepare(ctx context.Context, d directory, change planChange, out reporter) 
 	if err != nil {
 		return err
 	}
-	previous := saved.Plan
-	next, err := previous.withChange(change)
+	next, err := saved.Plan.withChange(change)
 	if err != nil {
 		return err
 	}
@@ -27,42 +26,53 @@ func prepare(ctx context.Context, d directory, change planChange, out reporter) 
 	if err != nil {
 		return err
 	}
-
-	// The operator asks for a new CA by removing the old one's files.
-	if err := renewRemovedCA(d, out); err != nil {
-		return err
-	}
-
-	packed, err := d.buildBundle(next)
+	packed, err := updateDirectory(ctx, d, saved.Plan, next, out)
 	if err != nil {
-		return err
-	}
-	if err := d.checkPasswords(ctx, out); err != nil {
-		return err
-	}
-	if err := d.updateAppEnvironment(previous, next, out); err != nil {
-		return err
-	}
-	if err := d.saveBundle(packed); err != nil {
 		return err
 	}
 
 	// Add the hosts to the user's server list, so that the printed commands can use -server.
 	server := saveServers(d, next, out)
 
-	if len(next.Hosts) == 2 {
-		out.warn("a cluster of two nodes stops if either fails; use three")
-	}
-	if next.PlainMemcached {
-		out.warn("with -plain-memcached, jobs and the application's password cross the network unencrypted")
-	}
-
+	warnOfRisks(next, out)
 	if created {
 		printFirstSteps(d, next, server, out)
 	} else {
 		printLaterSteps(d, saved, packed, out)
 	}
 	return nil
+}
+
+// updateDirectory brings the setup directory from the previous plan to the next, and returns the bundle that it saved.
+func updateDirectory(ctx context.Context, d directory, previous, next plan, out reporter) (*bundle, error) {
+	if err := renewRemovedCA(d, out); err != nil {
+		return nil, err
+	}
+
+	packed, err := d.buildBundle(next)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.checkPasswords(ctx, out); err != nil {
+		return nil, err
+	}
+	if err := d.updateAppEnvironment(previous, next, out); err != nil {
+		return nil, err
+	}
+	if err := d.saveBundle(packed); err != nil {
+		return nil, err
+	}
+	return packed, nil
+}
+
+// warnOfRisks warns of choices that weaken availability or security.
+func warnOfRisks(p plan, out reporter) {
+	if len(p.Hosts) == 2 {
+		out.warn("a cluster of two nodes stops if either fails; use three")
+	}
+	if p.PlainMemcached {
+		out.warn("with -plain-memcached, jobs and the application's password cross the network unencrypted")
+	}
 }
 
 // renewRemovedCA creates a new CA if the operator has asked for one, by removing the CA's two files.
