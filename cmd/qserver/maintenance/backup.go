@@ -27,39 +27,15 @@ type backupSource struct {
 // openBackup opens the named backup, or standard input for "-". It accepts a file from qserver backup, whose header it
 // reads, or a bare snapshot from /rpc/synchronize. Canceling ctx ends any read. The caller must close the result.
 func openBackup(ctx context.Context, name string) (*backupSource, error) {
-	in := os.Stdin
-	if name != "-" {
-		file, err := os.Open(name)
-		if err != nil {
-			return nil, cli.WithCode(cli.ExitNoInput, err)
-		}
-		in = file
+	in, err := openBackupInput(name)
+	if err != nil {
+		return nil, err
 	}
-
-	// A read of standard input cannot be interrupted, so read through a pipe that the end of ctx closes.
-	r, w := io.Pipe()
-	stop := context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
+	r, stopReading := interruptibleReader(ctx, in)
 	source := &backupSource{close: func() {
-		stop()
-		r.Close()
-		if in != os.Stdin {
-			in.Close()
-		}
+		stopReading()
+		closeUnlessStdin(in)
 	}}
-
-	info, err := in.Stat()
-	isDir := err == nil && info.IsDir()
-	isTerminal := terminal.File(in) != nil
-	if isDir || isTerminal {
-		source.close()
-		return nil, cli.UsageError("expected a backup, not a directory or terminal")
-	}
-
-	go func() {
-		// The wrapper hides the file's WriteTo method, with which CopyBuffer would ignore the large buffer.
-		_, err := io.CopyBuffer(w, struct{ io.Reader }{in}, make([]byte, 1<<20))
-		w.CloseWithError(err)
-	}()
 
 	// The first bytes tell a bare snapshot from a backup file.
 	buffered := bufio.NewReaderSize(r, 64<<10)
@@ -74,6 +50,51 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 		return nil, err
 	}
 	return source, nil
+}
+
+// openBackupInput opens the named file, or standard input for "-". It refuses a directory or terminal.
+func openBackupInput(name string) (*os.File, error) {
+	in := os.Stdin
+	if name != "-" {
+		file, err := os.Open(name)
+		if err != nil {
+			return nil, cli.WithCode(cli.ExitNoInput, err)
+		}
+		in = file
+	}
+
+	info, err := in.Stat()
+	isDir := err == nil && info.IsDir()
+	isTerminal := terminal.File(in) != nil
+	if isDir || isTerminal {
+		closeUnlessStdin(in)
+		return nil, cli.UsageError("expected a backup, not a directory or terminal")
+	}
+	return in, nil
+}
+
+// closeUnlessStdin closes the result of openBackupInput.
+func closeUnlessStdin(in *os.File) {
+	if in != os.Stdin {
+		in.Close()
+	}
+}
+
+// interruptibleReader reads in through a pipe that the end of ctx closes, because a read of standard input cannot be
+// interrupted. The caller must call stop.
+func interruptibleReader(ctx context.Context, in *os.File) (_ io.Reader, stop func()) {
+	r, w := io.Pipe()
+	stopWatching := context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
+	go func() {
+		// The wrapper hides the file's WriteTo method, with which CopyBuffer would ignore the large buffer.
+		_, err := io.CopyBuffer(w, struct{ io.Reader }{in}, make([]byte, 1<<20))
+		w.CloseWithError(err)
+	}()
+
+	return r, func() {
+		stopWatching()
+		r.Close()
+	}
 }
 
 // unpack writes the tree to the empty file `to` and verifies every row.
@@ -164,24 +185,35 @@ func checkBackup(ctx context.Context, name string, asJSON bool, stdout, stderr i
 	}
 	defer source.close()
 
-	temp, err := os.CreateTemp("", "qserver-check-")
+	report, err := source.verify(ctx, stderr)
 	if err != nil {
-		return cli.WithCode(cli.ExitCreate, fmt.Errorf("%w; set TMPDIR to a writable directory", err))
-	}
-	report, unpackErr := source.unpack(ctx, temp, cli.NewTerminalProgress(stderr).Report)
-	closeErr := temp.Close()
-	removeErr := os.Remove(temp.Name())
-	if err := errors.Join(unpackErr, closeErr, removeErr); err != nil {
 		return err
 	}
+	return source.writeReport(stdout, report, asJSON)
+}
 
+// verify unpacks the backup into a temporary file, which it then removes. It shows its progress on stderr.
+func (s *backupSource) verify(ctx context.Context, stderr io.Writer) (report offline.SnapshotReport, err error) {
+	temp, err := os.CreateTemp("", "qserver-check-")
+	if err != nil {
+		return report, cli.WithCode(cli.ExitCreate, fmt.Errorf("%w; set TMPDIR to a writable directory", err))
+	}
+
+	report, unpackErr := s.unpack(ctx, temp, cli.NewTerminalProgress(stderr).Report)
+	closeErr := temp.Close()
+	removeErr := os.Remove(temp.Name())
+	return report, errors.Join(unpackErr, closeErr, removeErr)
+}
+
+// writeReport prints where the backup comes from and what it contains.
+func (s *backupSource) writeReport(stdout io.Writer, report offline.SnapshotReport, asJSON bool) error {
 	if asJSON {
 		out := newCheckJSON(report.CheckReport)
-		if source.file != nil {
-			out.Backup = &source.file.Header
+		if s.file != nil {
+			out.Backup = &s.file.Header
 		}
 		return json.NewEncoder(stdout).Encode(out)
 	}
-	fmt.Fprintln(stdout, source.describe(report))
+	fmt.Fprintln(stdout, s.describe(report))
 	return writeCheck(stdout, report.CheckReport)
 }

@@ -57,25 +57,24 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 	if path == "-" || isFile {
 		return checkBackup(ctx, path, *asJSON, stdout, stderr)
 	}
+	return checkDirectory(path, *asJSON, stdout, stderr)
+}
 
+// checkDirectory implements qserver check for a data directory.
+func checkDirectory(path string, asJSON bool, stdout, stderr io.Writer) error {
 	dir, err := useDataDir(path) // if run as root, this switches to the data's owner
 	if err != nil {
 		return err
 	}
-	report, err := offline.Check(dir, cli.NewTerminalProgress(stderr).Report)
+	repairCommand := "qserver repair " + shell.Quote(path) // dir may be a relative path
+	report, err := checkStoreAndCluster(dir, repairCommand, cli.NewTerminalProgress(stderr).Report)
 	if err != nil {
-		return dataDirError("check", path, err)
-	}
-	for i := range report.Problems {
-		report.Problems[i].Repair = "qserver repair " + shell.Quote(path) // dir may be a relative path
-	}
-	if err := checkCluster(dir, &report); err != nil {
 		return dataDirError("check", path, err)
 	}
 
 	// A failure to print must not hide the corruption.
 	var writeErr error
-	if *asJSON {
+	if asJSON {
 		writeErr = json.NewEncoder(stdout).Encode(newCheckJSON(report))
 	} else {
 		writeErr = writeCheck(stdout, report)
@@ -85,6 +84,20 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 		return errors.Join(cli.WithCode(cli.ExitData, damaged), writeErr)
 	}
 	return writeErr
+}
+
+// checkStoreAndCluster verifies all files in dir, and recommends repairCommand for the store's problems.
+func checkStoreAndCluster(dir, repairCommand string, progress offline.Progress) (offline.CheckReport, error) {
+	report, err := offline.Check(dir, progress)
+	if err != nil {
+		return report, err
+	}
+	for i := range report.Problems {
+		report.Problems[i].Repair = repairCommand
+	}
+
+	err = checkCluster(dir, &report)
+	return report, err
 }
 
 // checkCluster verifies a cluster node's own files. It adds corruption to the report, and returns any other error.
@@ -112,6 +125,21 @@ func checkCluster(dir string, report *offline.CheckReport) error {
 
 // writeCheck prints a table of the queues, the totals, and any warnings and problems.
 func writeCheck(w io.Writer, r offline.CheckReport) error {
+	tableErr := writeCheckTable(w, r)
+
+	if r.CutFrames > 0 {
+		fmt.Fprintf(w, "the log ends in %d unsynced %s, which the next start will truncate\n", r.CutFrames, cli.Plural(r.CutFrames, "frame"))
+	}
+	if r.NoSuccessor && len(r.Problems) == 0 {
+		fmt.Fprintln(w, "warning: the last segment has no successor: this is harmless after a crash or a repair, but a copied directory may be incomplete")
+	}
+
+	problemsErr := writeCheckProblems(w, r.Problems)
+	return errors.Join(tableErr, problemsErr)
+}
+
+// writeCheckTable prints a row for each queue, and the totals.
+func writeCheckTable(w io.Writer, r offline.CheckReport) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprint(t, "messages\tready\tdelayed\tdead\tbytes\t  queue\n")
 	var live int64
@@ -124,23 +152,21 @@ func writeCheck(w io.Writer, r offline.CheckReport) error {
 
 	fmt.Fprintf(w, "\n%d %s in %d %s; %d tree rows and %d log records read\n", live, cli.Plural(int(live), "message"),
 		len(r.Queues), cli.Plural(len(r.Queues), "queue"), r.TreeRows, r.Records)
-	if r.CutFrames > 0 {
-		fmt.Fprintf(w, "the log ends in %d unsynced %s, which the next start will truncate\n", r.CutFrames, cli.Plural(r.CutFrames, "frame"))
-	}
-	if r.NoSuccessor && len(r.Problems) == 0 {
-		fmt.Fprintln(w, "warning: the last segment has no successor: this is harmless after a crash or a repair, but a copied directory may be incomplete")
+	return tableErr
+}
+
+// writeCheckProblems prints the problems and what to do before a repair, or that there are none.
+func writeCheckProblems(w io.Writer, problems []offline.Problem) error {
+	if len(problems) == 0 {
+		_, err := fmt.Fprintln(w, "no problem found")
+		return err
 	}
 
-	for _, p := range r.Problems {
+	for _, p := range problems {
 		fmt.Fprintf(w, "\n%s\n", problemText(p))
 	}
-
-	conclusion := "no problem found"
-	if len(r.Problems) > 0 {
-		conclusion = "\n" + folder.BeforeRepair
-	}
-	_, writeErr := fmt.Fprintln(w, conclusion)
-	return errors.Join(tableErr, writeErr)
+	_, err := fmt.Fprintln(w, "\n"+folder.BeforeRepair)
+	return err
 }
 
 func problemText(p offline.Problem) string {

@@ -77,15 +77,8 @@ func (l *leftovers) track(rec *offline.LogRecord) {
 		delete(l.enqueueLSN, op.ID)
 		delete(l.due, op.ID)
 		delete(l.updates, op.ID)
-	case queue.KindPurge: // op.ID is the highest ID that was purged
-		l.purgedThrough[op.Queue] = max(l.purgedThrough[op.Queue], op.ID)
-
-		// A dead letter survives a purge, unless it was redriven into this queue before.
-		for id, redrivenTo := range l.buried {
-			if redrivenTo == op.Queue {
-				l.removed[id] = true
-			}
-		}
+	case queue.KindPurge:
+		l.trackPurge(op)
 	case queue.KindReplace: // the message has new content
 		l.keepUpdate(rec)
 	case queue.KindCount: // besides a delivery count, it may carry a new group limit
@@ -93,24 +86,46 @@ func (l *leftovers) track(rec *offline.LogRecord) {
 			l.groupLimits[op.ID] = op.More.GroupLimit
 		}
 	case queue.KindRelease:
-		// A retry has been delivered before, or holds its place in an ordered group. It loses its delay, because a
-		// delayed enqueue would let the rest of such a group overtake it.
-		isRetry := op.Count != 0 || (op.More != nil && op.More.Holds)
-		if isRetry {
-			l.due[op.ID] = dueNow
-		} else {
-			l.due[op.ID] = op.NewDue
-		}
+		l.due[op.ID] = dueAfterRelease(op)
 	case queue.KindBury: // the message has become a dead letter
 		l.buried[op.ID] = notRedriven
 		l.due[op.ID] = dueNow
-	case queue.KindRedrive: // the message starts afresh in op.Queue
-		l.buried[op.ID] = op.Queue
-		l.enqueueLSN[op.ID] = rec.LSN
-		l.due[op.ID] = dueNow // op.Due is from the queue that it left; a move keeps it with a KindRelease
-		delete(l.groupLimits, op.ID)
-		delete(l.updates, op.ID)
+	case queue.KindRedrive:
+		l.trackRedrive(rec)
 	}
+}
+
+// trackPurge notes that op.Queue has lost its messages up to and including op.ID.
+func (l *leftovers) trackPurge(op *queue.Op) {
+	l.purgedThrough[op.Queue] = max(l.purgedThrough[op.Queue], op.ID)
+
+	// A dead letter survives a purge, unless it was redriven into this queue before.
+	for id, redrivenTo := range l.buried {
+		if redrivenTo == op.Queue {
+			l.removed[id] = true
+		}
+	}
+}
+
+// dueAfterRelease returns the due time with which a released message is replayed.
+func dueAfterRelease(op *queue.Op) int64 {
+	// A retry has been delivered before, or holds its place in an ordered group. It loses its delay, because a
+	// delayed enqueue would let the rest of such a group overtake it.
+	isRetry := op.Count != 0 || (op.More != nil && op.More.Holds)
+	if isRetry {
+		return dueNow
+	}
+	return op.NewDue
+}
+
+// trackRedrive notes that a message starts afresh in the record's queue.
+func (l *leftovers) trackRedrive(rec *offline.LogRecord) {
+	op := &rec.Op
+	l.buried[op.ID] = op.Queue
+	l.enqueueLSN[op.ID] = rec.LSN
+	l.due[op.ID] = dueNow // op.Due is from the queue that it left; a move keeps it with a KindRelease
+	delete(l.groupLimits, op.ID)
+	delete(l.updates, op.ID)
 }
 
 // eachRecord calls fn for each record of the file, until fn fails. The record is valid only during the call.
@@ -185,8 +200,7 @@ func (l *leftovers) sharedJobs() (jobs []*leftover, others int) {
 // The results count what it skipped. expired is the number of messages whose TTL has passed. shared is the number of
 // updates without a job key to messages that the new master also has.
 func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, shared int, err error) {
-	// emit brings a message to its final state, and passes it to fn unless it is skipped.
-	emit := func(m leftover) error {
+	shared, err = l.eachAsEnqueued(func(m leftover) error {
 		l.applyLaterChanges(&m)
 		if m.lsn < fromLSN {
 			return nil
@@ -197,14 +211,19 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, sha
 			return nil
 		}
 		return fn(&m)
-	}
+	})
+	return expired, shared, err
+}
 
+// eachAsEnqueued calls emit for the unfinished messages in enqueue order, without applying later changes. shared counts
+// the updates that sharedJobs leaves out.
+func (l *leftovers) eachAsEnqueued(emit func(leftover) error) (shared int, err error) {
 	// Both servers have the messages from before the file begins. But an update by job key makes such a message a new
 	// job. Those come first, because they were enqueued first.
 	jobs, shared := l.sharedJobs()
 	for _, job := range jobs {
 		if err := emit(leftover{queue: job.queue, op: job.op}); err != nil {
-			return expired, shared, err
+			return shared, err
 		}
 	}
 
@@ -217,7 +236,7 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, sha
 		}
 		return emit(leftover{lsn: rec.LSN, queue: rec.Name, op: op, body: rec.Body})
 	})
-	return expired, shared, err
+	return shared, err
 }
 
 // applyLaterChanges updates m, a message as it was enqueued, with what later log records have changed: its content,
