@@ -72,14 +72,7 @@ const restartAdvice = "Start it without -cluster, or start it with -cluster and 
 // the log ends.
 func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 	if look {
-		at, err := cluster.LastEntry(dir)
-		if err != nil {
-			return dataDirError("cluster recover", dir, err)
-		}
-		_, err = fmt.Fprintf(stdout, "%s: its log ends with entry %d of term %d\nThe server with the highest term, and among these the highest entry, is the most up to date.\n"+
-			"If a majority is lost, acknowledged messages may be missing even there, so keep the data of the other servers.\n",
-			dir, at.Index, at.Term)
-		return err
+		return printLastEntry(dir, stdout)
 	}
 
 	r, err := cluster.Recover(dir, cli.NewProgress(stderr).Report)
@@ -89,5 +82,17 @@ func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 	_, err = fmt.Fprintf(stdout, `%s no longer belongs to a cluster. It has %d %s, up to entry %d of term %d.
 If another server of the cluster, even a lost one, had a later entry (qserver cluster recover -look DIR), messages may be missing here.
 `+restartAdvice, dir, r.Messages, cli.Plural(int(r.Messages), "message"), r.Last.Index, r.Last.Term)
+	return err
+}
+
+// printLastEntry prints where a node's Raft log ends, and how to compare that with other nodes.
+func printLastEntry(dir string, stdout io.Writer) error {
+	at, err := cluster.LastEntry(dir)
+	if err != nil {
+		return dataDirError("cluster recover", dir, err)
+	}
+	_, err = fmt.Fprintf(stdout, "%s: its log ends with entry %d of term %d\nThe server with the highest term, and among these the highest entry, is the most up to date.\n"+
+		"If a majority is lost, acknowledged messages may be missing even there, so keep the data of the other servers.\n",
+		dir, at.Index, at.Term)
 	return err
 }

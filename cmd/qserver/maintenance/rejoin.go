@@ -116,56 +116,80 @@ func rejoinDir(ctx context.Context, dir, master string, port replication.Client,
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, master))
 	}
 
-	// Find the last record that both servers have. Each promotion begins an epoch, so their lists of epochs usually
-	// show it. The logs' checksums correct that result if the servers wrote different records within one epoch.
-	divergentCount, commonLSN := replication.OwnRecords(epochs, local.Epochs, local.Position.LSN)
-	localSums := func(lsns []uint64) (ulog.Sums, error) { return ulog.SumsOf(folder.LogPath(dir), local.Position, lsns) }
-	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, port, lsns) }
-	divergence, err := replication.FindDivergence(localSums, masterSums, min(commonLSN, peer.LSN))
+	former := formerMaster{dir: dir, state: local, newMaster: master}
+	commonLSN, err := former.lastCommonLSN(ctx, port, epochs, peer.LSN)
 	if err != nil {
-		return dataDirError("rejoin", dir, err)
-	}
-	if divergence.Diverged {
-		divergentCount = local.Position.LSN - divergence.Common
-		commonLSN = divergence.Common
-		if !divergence.Known {
-			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it and %s have different records in the same epoch, already at %d, and one of the update logs"+
-				" does not go back further; nothing was changed; to keep its data, move the directory away and start with an empty one", dir, master, commonLSN))
-		}
-	}
-
-	// Without records of its own, the directory keeps its data.
-	if divergentCount == 0 {
-		if local.Position.LSN > peer.LSN {
-			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it is at record %d, but %s is only at %d in the same epoch: that server is not a new master, or is"+
-				" behind; nothing was changed", dir, local.Position.LSN, master, peer.LSN))
-		}
-
-		if err := RemoveRole(dir); err != nil { // the role file could make the server a master again
-			return dataDirError("rejoin", dir, err)
-		}
-		_, err := fmt.Fprintf(stdout, "%s has no divergent records\nStart the server with -sid, -mhost and -mport to follow the new master.\n", dir)
 		return err
 	}
+	if commonLSN == local.Position.LSN {
+		return former.keepData(peer.LSN, stdout)
+	}
+	return former.exportAndDiscard(commonLSN, stdout)
+}
 
-	// Save the divergent records before discarding the data.
-	path := exportPath(dir, commonLSN+1, local.Position.LSN)
-	err = offline.ExportDiverged(dir, path, local.History, commonLSN, local.Position, local.Names)
+// formerMaster is the data directory that qserver rejoin prepares.
+type formerMaster struct {
+	dir       string
+	state     offline.State
+	newMaster string // host:port
+}
+
+// lastCommonLSN finds the last record that both servers have. Each promotion begins an epoch, so their lists of epochs
+// usually show it. The logs' checksums correct that result if the servers wrote different records within one epoch.
+func (f *formerMaster) lastCommonLSN(ctx context.Context, port replication.Client, masterEpochs []queue.Epoch, masterLSN uint64) (uint64, error) {
+	_, commonByEpochs := replication.OwnRecords(masterEpochs, f.state.Epochs, f.state.Position.LSN)
+
+	localSums := func(lsns []uint64) (ulog.Sums, error) {
+		return ulog.SumsOf(folder.LogPath(f.dir), f.state.Position, lsns)
+	}
+	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, port, lsns) }
+	divergence, err := replication.FindDivergence(localSums, masterSums, min(commonByEpochs, masterLSN))
+	switch {
+	case err != nil:
+		return 0, dataDirError("rejoin", f.dir, err)
+	case !divergence.Diverged:
+		return commonByEpochs, nil
+	case !divergence.Known:
+		return 0, cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it and %s have different records in the same epoch, already at %d, and one of the update logs"+
+			" does not go back further; nothing was changed; to keep its data, move the directory away and start with an empty one", f.dir, f.newMaster, divergence.Common))
+	}
+	return divergence.Common, nil
+}
+
+// keepData prepares a directory without divergent records, unless it is ahead of the new master.
+func (f *formerMaster) keepData(masterLSN uint64, stdout io.Writer) error {
+	if f.state.Position.LSN > masterLSN {
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it is at record %d, but %s is only at %d in the same epoch: that server is not a new master, or is"+
+			" behind; nothing was changed", f.dir, f.state.Position.LSN, f.newMaster, masterLSN))
+	}
+
+	if err := RemoveRole(f.dir); err != nil { // the role file could make the server a master again
+		return dataDirError("rejoin", f.dir, err)
+	}
+	_, err := fmt.Fprintf(stdout, "%s has no divergent records\nStart the server with -sid, -mhost and -mport to follow the new master.\n", f.dir)
+	return err
+}
+
+// exportAndDiscard saves the records after commonLSN to a file, and only then discards the directory's data.
+func (f *formerMaster) exportAndDiscard(commonLSN uint64, stdout io.Writer) error {
+	divergentCount := f.state.Position.LSN - commonLSN
+	path := exportPath(f.dir, commonLSN+1, f.state.Position.LSN)
+	err := offline.ExportDiverged(f.dir, path, f.state.History, commonLSN, f.state.Position, f.state.Names)
 	if errors.Is(err, offline.ErrLogTooShort) {
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: %d divergent records after %d: %w; nothing was changed; to keep its data, move the directory"+
-			" away and start with an empty one", dir, divergentCount, commonLSN, err))
+			" away and start with an empty one", f.dir, divergentCount, commonLSN, err))
 	}
 	if err != nil {
-		return dataDirError("rejoin", dir, err)
+		return dataDirError("rejoin", f.dir, err)
 	}
-	if err := folder.Discard(dir); err != nil {
-		return dataDirError("rejoin", dir, err)
+	if err := folder.Discard(f.dir); err != nil {
+		return dataDirError("rejoin", f.dir, err)
 	}
 
 	_, err = fmt.Fprintf(stdout, "%d %s that %s lacks, moved to %s\nTo see them: qserver ulog %s\n"+
 		"To enqueue their messages on the new master: qserver ulog %s -put HOST:PORT\n"+
 		"Start the server with -sid, -mhost and -mport to follow the new master.\n",
-		divergentCount, cli.Plural(int(divergentCount), "record"), master, path, shell.Quote(path), shell.Quote(path))
+		divergentCount, cli.Plural(int(divergentCount), "record"), f.newMaster, path, shell.Quote(path), shell.Quote(path))
 	return err
 }
 

@@ -63,13 +63,17 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	if err != nil {
 		return notRestored(err)
 	}
+	return printRestored(stdout, source, dir, report)
+}
 
+// printRestored prints how many messages, dead letters and queues were restored from source to dir.
+func printRestored(stdout io.Writer, source *backupSource, dir string, report offline.SnapshotReport) error {
 	var messages, dead int64
 	for _, q := range report.Queues {
 		messages += q.Items
 		dead += q.Dead
 	}
-	_, err = fmt.Fprintf(stdout, "restored %d %s and %d dead %s in %d %s to %s\n%s",
+	_, err := fmt.Fprintf(stdout, "restored %d %s and %d dead %s in %d %s to %s\n%s",
 		messages, cli.Plural(int(messages), "message"),
 		dead, cli.Plural(int(dead), "letter"),
 		len(report.Queues), cli.Plural(len(report.Queues), "queue"),
@@ -114,24 +118,25 @@ func restoreInto(ctx context.Context, source *backupSource, dir string, progress
 func syncInBackground(f *os.File) (stop func() error) {
 	done := make(chan struct{})
 	result := make(chan error, 1)
-	go func() {
-		defer close(result)
-		for {
-			select {
-			case <-done:
-				return
-			case <-time.After(200 * time.Millisecond):
-			}
-			if err := f.Sync(); err != nil {
-				result <- err
-				return
-			}
-		}
-	}()
+	go func() { result <- syncUntil(done, f) }()
 
 	return func() error {
 		close(done)
 		return <-result
+	}
+}
+
+// syncUntil fsyncs f periodically, until done is closed or an fsync fails.
+func syncUntil(done <-chan struct{}, f *os.File) error {
+	for {
+		select {
+		case <-done:
+			return nil
+		case <-time.After(200 * time.Millisecond):
+		}
+		if err := f.Sync(); err != nil {
+			return err
+		}
 	}
 }
 
