@@ -63,14 +63,8 @@ func ServerNames() (names []string) {
 
 // loadSavedServer sets r's address and credentials from the saved server with this name.
 func (r *Server) loadSavedServer(name string) error {
-	conflictingFlag := ""
-	r.flags.Visit(func(f *flag.Flag) {
-		if f.Name == "admin" || f.Name == "admin-ca" {
-			conflictingFlag = f.Name
-		}
-	})
-	if conflictingFlag != "" {
-		return cli.UsageError("give -server %s or -%s, not both: the server list already provides that setting", name, conflictingFlag)
+	if conflict := r.conflictingFlag(); conflict != "" {
+		return cli.UsageError("give -server %s or -%s, not both: the server list already provides that setting", name, conflict)
 	}
 
 	path, err := ServersPath()
@@ -82,19 +76,37 @@ func (r *Server) loadSavedServer(name string) error {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("-server %s: %w (qserver help servers explains the file)", name, err))
 	}
 
-	lineNumber := 0
-	for line := range strings.Lines(string(text)) {
-		lineNumber++
-		words := splitEntry(line)
-		if len(words) == 0 || words[0] != name {
-			continue
-		}
-		if err := r.applySavedEntry(path, words[1:]); err != nil {
-			return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s:%d: %w (qserver help servers)", path, lineNumber, err))
-		}
-		return nil
+	words, lineNumber := findEntry(string(text), name)
+	if words == nil {
+		return cli.UsageError("-server %s: %s has no such server; it has: %s", name, path, strings.Join(ServerNames(), ", "))
 	}
-	return cli.UsageError("-server %s: %s has no such server; it has: %s", name, path, strings.Join(ServerNames(), ", "))
+	if err := r.applySavedEntry(path, words[1:]); err != nil {
+		return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s:%d: %w (qserver help servers)", path, lineNumber, err))
+	}
+	return nil
+}
+
+// conflictingFlag returns the name of a flag that is set and cannot be combined with -server, or "".
+func (r *Server) conflictingFlag() string {
+	name := ""
+	r.flags.Visit(func(f *flag.Flag) {
+		if f.Name == "admin" || f.Name == "admin-ca" {
+			name = f.Name
+		}
+	})
+	return name
+}
+
+// findEntry returns the words and line number of the first entry for name in a server list, or nil if there is none.
+func findEntry(list, name string) (words []string, lineNumber int) {
+	for line := range strings.Lines(list) {
+		lineNumber++
+		words = splitEntry(line)
+		if len(words) > 0 && words[0] == name {
+			return words, lineNumber
+		}
+	}
+	return nil, 0
 }
 
 // entryWord matches an option with a quoted path, or any other word. Quotes in a password are part of it.

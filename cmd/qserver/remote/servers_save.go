@@ -20,15 +20,8 @@ import (
 func SaveServer(name, url, user, passwordFile, caFile string) error {
 	entry := fmt.Sprintf("%s %s user=%s password-file=%s ca=%s", name, url, user, quotePath(passwordFile), quotePath(caFile))
 
-	path, err := ServersPath()
+	path, text, err := readListToEdit()
 	if err != nil {
-		return err
-	}
-	if target, err := filepath.EvalSymlinks(path); err == nil {
-		path = target // replace the file, not the link to it
-	}
-	text, err := textfile.Read(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 
@@ -42,6 +35,27 @@ func SaveServer(name, url, user, passwordFile, caFile string) error {
 		}
 	}
 
+	return writeListWith(path, text, entry)
+}
+
+// readListToEdit returns the real path of the server list, and its text, which is empty if the file is missing.
+func readListToEdit() (path string, text []byte, err error) {
+	path, err = ServersPath()
+	if err != nil {
+		return "", nil, err
+	}
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		path = target // replace the file, not the link to it
+	}
+	text, err = textfile.Read(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", nil, err
+	}
+	return path, text, nil
+}
+
+// writeListWith replaces the server list at path with text, followed by entry on a line of its own.
+func writeListWith(path string, text []byte, entry string) error {
 	if len(text) > 0 && !bytes.HasSuffix(text, []byte("\n")) {
 		text = append(text, '\n')
 	}
