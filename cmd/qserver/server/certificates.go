@@ -47,13 +47,14 @@ func openCertificates(settings *config.Config, endpoints []endpoint) (*certifica
 // reload reads the server's TLS certificate and key again or, with -tls-issuer-cert, those of the CA from which it
 // issues its own. After an error the old ones stay in use.
 func (c *certificates) reload() error {
-	flag, certFile, keyFile := "tls-cert", c.settings.TLSCert, c.settings.TLSKey
-	load := c.loadPair
 	if c.settings.TLSIssuerCert != "" {
-		flag, certFile, keyFile = "tls-issuer-cert", c.settings.TLSIssuerCert, c.settings.TLSIssuerKey
-		load = c.loadIssuer
+		return c.reloadFrom("tls-issuer-cert", c.settings.TLSIssuerCert, c.settings.TLSIssuerKey, c.loadIssuer)
 	}
+	return c.reloadFrom("tls-cert", c.settings.TLSCert, c.settings.TLSKey, c.loadPair)
+}
 
+// reloadFrom reads a certificate and its key, parses them with load, and puts the result into use.
+func (c *certificates) reloadFrom(flag, certFile, keyFile string, load func(cert, key []byte) (*loadedCertificates, error)) error {
 	loadError := func(err error) error {
 		return fmt.Errorf("-%s: certificate %s with key %s: %w", flag, certFile, keyFile, err)
 	}
@@ -96,24 +97,27 @@ func (c *certificates) loadPair(cert, key []byte) (*loadedCertificates, error) {
 		return nil, err
 	}
 
-	// The chain is valid only until one of its certificates expires.
-	firstToExpire := pair.Leaf
+	get := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &pair, nil }
+	return &loadedCertificates{
+		config:   &tls.Config{GetCertificate: get, MinVersion: tls.VersionTLS12},
+		leaf:     pair.Leaf,
+		expiries: []expiry{{"tls-cert", c.settings.TLSCert, firstToExpire(&pair)}},
+	}, nil
+}
+
+// firstToExpire returns the certificate in pair's chain that expires first. The chain is valid only until then.
+func firstToExpire(pair *tls.Certificate) *x509.Certificate {
+	first := pair.Leaf
 	for _, der := range pair.Certificate[1:] {
 		issuer, err := x509.ParseCertificate(der)
 		if err != nil {
 			continue
 		}
-		if issuer.NotAfter.Before(firstToExpire.NotAfter) {
-			firstToExpire = issuer
+		if issuer.NotAfter.Before(first.NotAfter) {
+			first = issuer
 		}
 	}
-
-	get := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &pair, nil }
-	return &loadedCertificates{
-		config:   &tls.Config{GetCertificate: get, MinVersion: tls.VersionTLS12},
-		leaf:     pair.Leaf,
-		expiries: []expiry{{"tls-cert", c.settings.TLSCert, firstToExpire}},
-	}, nil
+	return first
 }
 
 // loadIssuer loads the content of -tls-issuer-cert and -tls-issuer-key, and issues a certificate. Only the CA can

@@ -18,17 +18,8 @@ import (
 // such message, timeout has elapsed, or the update log fails. A cluster node keeps its role until then, and a leader
 // transfers its leadership afterward.
 func (s *instance) drain(timeout time.Duration) {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	ctx, cancel := s.drainContext(timeout)
 	defer cancel()
-	wg.Go(func() {
-		select {
-		case <-s.store.Failed():
-			cancel()
-		case <-ctx.Done():
-		}
-	})
 
 	var drained bool
 	if s.cluster == nil {
@@ -45,6 +36,24 @@ func (s *instance) drain(timeout time.Duration) {
 
 	if !drained {
 		s.log.Warn("drain ended with messages held; they will be redelivered")
+	}
+}
+
+// drainContext returns a context that ends after timeout, or when the store fails. Its cancel function also waits for
+// the goroutine that watches the store.
+func (s *instance) drainContext(timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		select {
+		case <-s.store.Failed():
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	return ctx, func() {
+		cancel()
+		wg.Wait()
 	}
 }
 
@@ -84,14 +93,8 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 
 	// The leader enforces the timeout, so the request is canceled only when no forwarded client is left. That also
 	// covers a leader that hangs, because the next election closes their connections.
-	requestCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	requestCtx, cancel := s.forwardingContext(context.WithoutCancel(ctx))
 	defer cancel()
-	wg.Go(func() {
-		defer cancel()
-		s.awaitNoForwardedClients(requestCtx)
-	})
 
 	drained, err := s.cluster.Drain(requestCtx, timeout)
 	switch {
@@ -102,6 +105,21 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 		return true
 	}
 	return drained
+}
+
+// forwardingContext returns a context that ends once this node forwards no client. Its cancel function also waits for
+// the goroutine that watches for that.
+func (s *instance) forwardingContext(parent context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(parent)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		defer cancel()
+		s.awaitNoForwardedClients(ctx)
+	})
+	return ctx, func() {
+		cancel()
+		wg.Wait()
+	}
 }
 
 // awaitNoForwardedClients returns once this node forwards no connection to the leader, or ctx ends.

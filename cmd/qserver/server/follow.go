@@ -59,42 +59,41 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 		return result, nil
 	}
 
-	if s.config.SID == 0 {
-		return result, refusal(http.StatusConflict, "this server needs -sid to become a slave")
-	}
-	peer, err := s.fetchPeerStatus(ctx, address)
+	peer, err := s.checkCanFollow(ctx, self, address)
 	if err != nil {
-		return result, refusal(http.StatusBadGateway, "%v", err)
-	}
-	switch {
-	case peer.Node == self.Node:
-		return result, refusal(http.StatusConflict, "%s is this server itself", address)
-	case peer.History != self.History:
-		return result, refusal(http.StatusConflict, "%s has an unrelated history: neither server is a replica of the other", address)
+		return result, err
 	}
 
 	isSlave := result.Was != ""
 	if isSlave {
-		err := s.switchMaster(store, address, &result)
-		return result, err
+		err = s.switchMaster(store, result.Was, address)
+	} else {
+		err = s.swapRoles(ctx, store, &peer, timeout, &result)
 	}
-
-	// This server is a master, so the two swap roles.
-	if peer.Role != "slave" {
-		return result, refusal(http.StatusConflict, "%s is already a master: stop this server and start it as a slave; if it has divergent records, run qserver rejoin first", address)
-	}
-	if err := s.transferMasterRole(ctx, store, address, &peer, timeout, &result); err != nil {
-		return result, err
-	}
-
-	s.startFollowing(address)
-	result.Changed = true
-	s.log.Warn("switchover complete: this server is now a slave", "master", address, "lsn", result.LSN)
-	return result, nil
+	result.Changed = err == nil
+	return result, err
 }
 
-// switchMaster makes a slave follow a different master, and sets result.Changed. The caller holds replica.changeMu.
-func (s *instance) switchMaster(store *storage.Store, address string, result *replication.RoleAnswer) error {
+// checkCanFollow verifies that this server can become a slave of the one at address, and returns that one's status.
+func (s *instance) checkCanFollow(ctx context.Context, self replication.Identity, address string) (peer remote.PeerStatus, err error) {
+	if s.config.SID == 0 {
+		return peer, refusal(http.StatusConflict, "this server needs -sid to become a slave")
+	}
+	peer, err = s.fetchPeerStatus(ctx, address)
+	if err != nil {
+		return peer, refusal(http.StatusBadGateway, "%v", err)
+	}
+	switch {
+	case peer.Node == self.Node:
+		return peer, refusal(http.StatusConflict, "%s is this server itself", address)
+	case peer.History != self.History:
+		return peer, refusal(http.StatusConflict, "%s has an unrelated history: neither server is a replica of the other", address)
+	}
+	return peer, nil
+}
+
+// switchMaster makes a slave follow a different master. The caller holds replica.changeMu.
+func (s *instance) switchMaster(store *storage.Store, oldMaster, address string) error {
 	if err := s.writeRole(address); err != nil {
 		return fmt.Errorf("save the role in the data directory: %w", err)
 	}
@@ -105,8 +104,22 @@ func (s *instance) switchMaster(store *storage.Store, address string, result *re
 	if !s.reopenIfSnapshotReady() {
 		s.startFollowing(address)
 	}
-	result.Changed = true
-	s.log.Warn("this slave now follows a different master", "master", address, "was_slave_of", result.Was)
+	s.log.Warn("this slave now follows a different master", "master", address, "was_slave_of", oldMaster)
+	return nil
+}
+
+// swapRoles makes this master a slave of peer, the server at result.Master, and sets result.LSN and result.Epoch.
+func (s *instance) swapRoles(ctx context.Context, store *storage.Store, peer *remote.PeerStatus, timeout time.Duration, result *replication.RoleAnswer) error {
+	address := result.Master
+	if peer.Role != "slave" {
+		return refusal(http.StatusConflict, "%s is already a master: stop this server and start it as a slave; if it has divergent records, run qserver rejoin first", address)
+	}
+	if err := s.transferMasterRole(ctx, store, address, peer, timeout, result); err != nil {
+		return err
+	}
+
+	s.startFollowing(address)
+	s.log.Warn("switchover complete: this server is now a slave", "master", address, "lsn", result.LSN)
 	return nil
 }
 
@@ -130,13 +143,7 @@ func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store,
 	}
 	result.LSN = store.Position().LSN
 
-	if err := s.waitForSlave(ctx, slaveName, result.LSN, timeout); err != nil {
-		return s.resumeAsMaster(store, err)
-	}
-	if err := s.writeRole(address); err != nil { // if this server crashes from here on, it restarts as a slave
-		return s.resumeAsMaster(store, err)
-	}
-	if err := ctx.Err(); err != nil {
+	if err := s.prepareHandover(ctx, address, slaveName, result.LSN, timeout); err != nil {
 		return s.resumeAsMaster(store, err)
 	}
 
@@ -151,6 +158,18 @@ func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store,
 	return nil
 }
 
+// prepareHandover waits until the slave at address has lastLSN, and saves this server's new role. It is the last step
+// of a switchover that ctx can cancel.
+func (s *instance) prepareHandover(ctx context.Context, address, slaveName string, lastLSN uint64, timeout time.Duration) error {
+	if err := s.waitForSlave(ctx, slaveName, lastLSN, timeout); err != nil {
+		return err
+	}
+	if err := s.writeRole(address); err != nil { // if this server crashes from here on, it restarts as a slave
+		return err
+	}
+	return ctx.Err()
+}
+
 // promotePeer asks the slave at address to become the master, and returns the number of the epoch that its promotion
 // begins. This server must already have stopped accepting writes.
 //
@@ -158,23 +177,11 @@ func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store,
 // a response may still take effect, even after the peer has reported that it is a slave, and there would be two
 // masters.
 func (s *instance) promotePeer(ctx context.Context, store *storage.Store, address string, timeout time.Duration) (epoch uint64, err error) {
-	// Note whether a connection was ever made. Without one, the request cannot have reached the peer.
-	port := s.peerClient(address)
-	connected := false
-	port.Connect = func(ctx context.Context, address string) (net.Conn, error) {
-		conn, err := s.dialer.Dial(ctx, address)
-		if err == nil {
-			connected = true
-		}
-		return conn, err
-	}
-
 	requestCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var response replication.RoleAnswer
-	promoteErr := remote.Ask(requestCtx, port, http.MethodPost, replication.PromotePath+"?force=true", nil, &response)
+	epoch, connected, promoteErr := s.requestPromotion(requestCtx, address)
 	if promoteErr == nil {
-		return response.Epoch, nil
+		return epoch, nil
 	}
 
 	notPromoted := refusal(http.StatusBadGateway, "%s has all records but was not promoted: %v", address, promoteErr)
@@ -196,6 +203,24 @@ func (s *instance) promotePeer(ctx context.Context, store *storage.Store, addres
 	return 0, refusal(http.StatusBadGateway, "%s has all records, but may or may not have been promoted: %v. This server is not accepting writes."+
 		" When %[1]s is reachable again, run qserver promote -force on it unless it is the master, and repeat this command."+
 		" Or stop it, and promote this server", address, promoteErr)
+}
+
+// requestPromotion sends a forced promotion to the server at address. Even with an error, it reports whether a
+// connection was ever made. Without one, the request cannot have reached that server.
+func (s *instance) requestPromotion(ctx context.Context, address string) (epoch uint64, connected bool, err error) {
+	port := s.peerClient(address)
+	dialed := false
+	port.Connect = func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := s.dialer.Dial(ctx, address)
+		if err == nil {
+			dialed = true
+		}
+		return conn, err
+	}
+
+	var response replication.RoleAnswer
+	err = remote.Ask(ctx, port, http.MethodPost, replication.PromotePath+"?force=true", nil, &response)
+	return response.Epoch, dialed, err
 }
 
 // resumeAsMaster makes this server the master again after StepDown. It returns err, joined with any errors of its own.

@@ -43,15 +43,22 @@ func AwaitHostNames(ctx context.Context, c *config.Config, lookup func(context.C
 		}
 
 		fmt.Fprintf(stderr, "qserver: %v; retrying for up to %v\n", err, hostNameWait)
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(time.Second):
-			}
-			if _, err := lookup(ctx, host); err == nil {
-				break
-			}
+		if !retryLookup(ctx, host, lookup) {
+			return
+		}
+	}
+}
+
+// retryLookup looks up host every second, and reports whether it resolved before ctx ended.
+func retryLookup(ctx context.Context, host string, lookup func(context.Context, string) ([]string, error)) bool {
+	for {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(time.Second):
+		}
+		if _, err := lookup(ctx, host); err == nil {
+			return true
 		}
 	}
 }

@@ -67,29 +67,45 @@ func (s *Server) closeJobLog(failed bool) {
 // searchJobLogs searches this server's job log and, in a cluster, those of the other nodes. A master and its slaves do
 // not search each other's logs, so there the result notes that it may be incomplete.
 func (s *instance) searchJobLogs(ctx context.Context, q joblog.Query) (apitypes.JobHistory, error) {
-	// Take one of the slots that limit the number of concurrent searches.
-	select {
-	case s.jobSearches <- struct{}{}:
-		defer func() { <-s.jobSearches }()
-	case <-time.After(jobSearchWait):
-		return apitypes.JobHistory{}, errors.New("too many searches of the job log are running; try again later")
-	case <-ctx.Done():
-		return apitypes.JobHistory{}, ctx.Err()
+	if err := s.acquireJobSearch(ctx); err != nil {
+		return apitypes.JobHistory{}, err
 	}
+	defer s.releaseJobSearch()
 
-	nodes := []joblog.Node{{Scan: s.jobLog.Scan}}
-	if s.cluster != nil {
-		nodes[0].Name = s.cluster.Address
-		nodes = append(nodes, s.cluster.OtherJobLogs()...)
-	}
-
-	found, err := joblog.Search(ctx, nodes, q)
+	found, err := joblog.Search(ctx, s.jobLogNodes(), q)
 	searchedAlone := s.cluster == nil && s.jobLog != nil
 	if searchedAlone && s.usesReplication() {
 		found.Coverage = append(found.Coverage, apitypes.Coverage{Node: apitypes.OtherServers,
 			Error: "a search covers only this server; repeat it on any other that is or was the master"})
 	}
 	return found, err
+}
+
+// acquireJobSearch takes one of the slots that limit the number of concurrent searches.
+func (s *instance) acquireJobSearch(ctx context.Context) error {
+	select {
+	case s.jobSearches <- struct{}{}:
+		return nil
+	case <-time.After(jobSearchWait):
+		return errors.New("too many searches of the job log are running; try again later")
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// releaseJobSearch frees the slot that acquireJobSearch took.
+func (s *instance) releaseJobSearch() {
+	<-s.jobSearches
+}
+
+// jobLogNodes lists the job logs to search, beginning with this server's.
+func (s *instance) jobLogNodes() []joblog.Node {
+	nodes := []joblog.Node{{Scan: s.jobLog.Scan}}
+	if s.cluster != nil {
+		nodes[0].Name = s.cluster.Address
+		nodes = append(nodes, s.cluster.OtherJobLogs()...)
+	}
+	return nodes
 }
 
 // usesReplication reports whether this server has a -sid or any replicas.
