@@ -28,59 +28,80 @@ func manCommand() cli.Command {
 
 // manPage returns the manual page qserver(1) in roff format. It is built from the same texts as the help.
 func manPage() string {
-	// In roff, .SH and .SS begin a section and a subsection, .PP a paragraph, and .TP a list item. .B is bold, and text
-	// between .nf and .fi keeps its line breaks.
-	var b strings.Builder
-	macro := func(name, argument string) { fmt.Fprintf(&b, ".%s \"%s\"\n", name, escapeRoff(argument)) }
-	verbatim := func(text string) { fmt.Fprintf(&b, ".nf\n%s\n.fi\n", escapeRoff(strings.Trim(text, "\n"))) }
-	paragraphs := func(text string) {
-		b.WriteString(strings.ReplaceAll(escapeRoff(strings.TrimSpace(text)), "\n\n", "\n.PP\n") + "\n")
-	}
-	item := func(term, text string) {
-		b.WriteString(".TP\n")
-		macro("B", strings.TrimSpace(term))
-		paragraphs(text)
-	}
-
+	var b manWriter
 	fmt.Fprintf(&b, ".TH QSERVER 1 \"\" \"qserver %s\"\n", server.Version())
 	b.WriteString(".SH NAME\nqserver \\- durable message queue for memcached clients\n.SH SYNOPSIS\n")
-	verbatim("qserver [flags]\nqserver COMMAND [arguments]")
-	macro("SH", "DESCRIPTION")
+	b.verbatim("qserver [flags]\nqserver COMMAND [arguments]")
+	b.macro("SH", "DESCRIPTION")
 	description, _, _ := strings.Cut(helpHead, "\n\n")
-	paragraphs(description + "\n" + helpFoot)
+	b.paragraphs(description + "\n" + helpFoot)
 
-	macro("SH", "SERVER FLAGS")
+	b.serverFlags()
+	for _, g := range commandGroups() {
+		b.commandGroup(g)
+	}
+
+	b.macro("SH", "SAVED SERVERS")
+	b.verbatim(serversHelp)
+	b.macro("SH", "FILES")
+	b.item(systemConfigFile, "configuration of qserver.service")
+	b.item("/var/lib/qserver", "its data directory, which is kept when the package is removed")
+	b.item(manualDir+"/docs/README.md", "the manual's table of contents")
+	b.item(manualDir+"/scripts/monitoring", "Prometheus alert rules and a Grafana dashboard")
+	b.macro("SH", "EXAMPLES")
+	b.verbatim(helpExample)
+	return b.String()
+}
+
+// manWriter builds a manual page in roff format.
+type manWriter struct{ strings.Builder }
+
+// serverFlags writes the section on the server's flags, with a subsection for each group.
+func (b *manWriter) serverFlags() {
+	b.macro("SH", "SERVER FLAGS")
 	group := ""
 	for _, f := range config.Flags() {
 		if f.Group != group {
 			group = f.Group
-			macro("SS", group)
+			b.macro("SS", group)
 		}
 		text := f.Help
 		if f.Default != "" {
 			text += " (default " + f.Default + ")"
 		}
-		item("-"+f.Name+" "+f.Unit, text)
+		b.item("-"+f.Name+" "+f.Unit, text)
 	}
+}
 
-	for _, g := range commandGroups() {
-		macro("SH", strings.ToUpper(g.heading))
-		for _, c := range g.commands {
-			macro("SS", strings.TrimSpace("qserver "+c.Name+" "+c.Usage))
-			verbatim(c.Help)
-		}
+// commandGroup writes a section with the help of each command in g.
+func (b *manWriter) commandGroup(g commandGroup) {
+	b.macro("SH", strings.ToUpper(g.heading))
+	for _, c := range g.commands {
+		b.macro("SS", strings.TrimSpace("qserver "+c.Name+" "+c.Usage))
+		b.verbatim(c.Help)
 	}
+}
 
-	macro("SH", "SAVED SERVERS")
-	verbatim(serversHelp)
-	macro("SH", "FILES")
-	item(systemConfigFile, "configuration of qserver.service")
-	item("/var/lib/qserver", "its data directory, which is kept when the package is removed")
-	item(manualDir+"/docs/README.md", "the manual's table of contents")
-	item(manualDir+"/scripts/monitoring", "Prometheus alert rules and a Grafana dashboard")
-	macro("SH", "EXAMPLES")
-	verbatim(helpExample)
-	return b.String()
+// item writes a list item with a bold term.
+func (b *manWriter) item(term, text string) {
+	b.WriteString(".TP\n")
+	b.macro("B", strings.TrimSpace(term))
+	b.paragraphs(text)
+}
+
+// macro writes a call of a roff macro: SH begins a section, SS a subsection, and B is bold.
+func (b *manWriter) macro(name, argument string) {
+	fmt.Fprintf(b, ".%s \"%s\"\n", name, escapeRoff(argument))
+}
+
+// verbatim writes text that keeps its line breaks.
+func (b *manWriter) verbatim(text string) {
+	fmt.Fprintf(b, ".nf\n%s\n.fi\n", escapeRoff(strings.Trim(text, "\n")))
+}
+
+// paragraphs writes running text, in which a blank line begins a paragraph.
+func (b *manWriter) paragraphs(text string) {
+	b.WriteString(strings.ReplaceAll(escapeRoff(strings.TrimSpace(text)), "\n\n", "\n.PP\n") + "\n")
 }
 
 // escapeRoff escapes text, so that it is printed as written and can be pasted into a shell.

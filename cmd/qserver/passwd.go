@@ -97,23 +97,12 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target // replace the file, not the link to it
 	}
-	mayCreate := !options.remove
-	file, err := readUsers(path, mayCreate)
+
+	// Ask for the password before updateAuthFile takes its lock, because a prompt may stay open for long.
+	change, token, err := options.prepareChange(path, user, stdin, stderr)
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
 	}
-
-	// Ask for the password or generate the token now, because a prompt may stay open for long. updateAuthFile then
-	// takes a lock, and reads the file again.
-	var change access.Change
-	token := ""
-	if !options.remove {
-		change, token, err = options.buildChange(file.Has(user), stdin, stderr)
-		if err != nil {
-			return fmt.Errorf("passwd: %w", err)
-		}
-	}
-
 	outcome, err := options.updateAuthFile(path, user, change)
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
@@ -129,6 +118,19 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 		" memcached clients as the password of %s.\n", message, user)
 	_, err = fmt.Fprintln(stdout, token)
 	return err
+}
+
+// prepareChange validates the auth file, and returns the result of buildChange, or an empty change for -delete.
+func (o *passwdFlags) prepareChange(path, user string, stdin *os.File, stderr io.Writer) (c access.Change, token string, err error) {
+	mayCreate := !o.remove
+	file, err := readUsers(path, mayCreate)
+	if err != nil {
+		return access.Change{}, "", err
+	}
+	if o.remove {
+		return access.Change{}, "", nil
+	}
+	return o.buildChange(file.Has(user), stdin, stderr)
 }
 
 // updateAuthFile rereads, changes and replaces the auth file while it holds a lock on the file's directory. outcome is
@@ -149,23 +151,31 @@ func (o *passwdFlags) updateAuthFile(path, user string, change access.Change) (o
 	if err != nil {
 		return "", err
 	}
+	text, outcome, err := o.editUsers(file, path, user, change)
+	if err != nil {
+		return "", err
+	}
+	return outcome, folder.WriteFile(path, text)
+}
+
+// editUsers returns the new text of the auth file, whose path is used in errors.
+func (o *passwdFlags) editUsers(file *access.File, path, user string, change access.Change) (text []byte, outcome string, err error) {
 	exists := file.Has(user)
 	if !exists && change.Hash == "" { // a new user needs a password or token
-		return "", cli.WithCode(cli.ExitNoInput, fmt.Errorf("no user %s in %s", user, path))
+		return nil, "", cli.WithCode(cli.ExitNoInput, fmt.Errorf("no user %s in %s", user, path))
 	}
 	if o.remove {
-		text := file.Remove(user)
-		return "removed", folder.WriteFile(path, text)
+		return file.Remove(user), "removed", nil
 	}
 
-	text := file.Set(user, change)
+	text = file.Set(user, change)
 	if len(text) > textfile.MaxListSize { // the server would no longer start
-		return "", cli.WithCode(cli.ExitConfig, fmt.Errorf("%s would be %w", path, textfile.TooLargeError{Limit: textfile.MaxListSize}))
+		return nil, "", cli.WithCode(cli.ExitConfig, fmt.Errorf("%s would be %w", path, textfile.TooLargeError{Limit: textfile.MaxListSize}))
 	}
 	if exists {
-		return "changed", folder.WriteFile(path, text)
+		return text, "changed", nil
 	}
-	return "added", folder.WriteFile(path, text)
+	return text, "added", nil
 }
 
 // lockDirectory waits for an exclusive lock on dir. Closing the result releases it.

@@ -38,33 +38,45 @@ const (
 // while systemd's socket is full, and a stalled systemd must not prevent a reload or a shutdown. Notifications keep
 // their order. The returned function is not safe for concurrent use.
 func inBackground(send func(state string)) func(state string) {
-	type notification struct {
-		state string
-		sent  chan struct{}
+	pending := make(notificationQueue, maxNotifications)
+	go pending.sendAll(send)
+	return pending.addAndWait
+}
+
+// notificationQueue holds the notifications that wait to be sent to systemd.
+type notificationQueue chan notification
+
+type notification struct {
+	state string
+	sent  chan struct{} // closed once state has been sent
+}
+
+// sendAll passes each notification to send, for as long as the process runs.
+func (q notificationQueue) sendAll(send func(state string)) {
+	for n := range q {
+		send(n.state)
+		close(n.sent)
 	}
-	pending := make(chan notification, maxNotifications)
-	go func() {
-		for n := range pending {
-			send(n.state)
-			close(n.sent)
-		}
-	}()
+}
 
-	return func(state string) {
-		// If the queue is full, drop the oldest notification, so that adding this one cannot block.
-		if len(pending) == cap(pending) {
-			select {
-			case <-pending:
-			default:
-			}
-		}
+// addAndWait queues state, and waits at most notifyWait for it to be sent.
+func (q notificationQueue) addAndWait(state string) {
+	q.dropOldestIfFull()
+	sent := make(chan struct{})
+	q <- notification{state: state, sent: sent}
 
-		sent := make(chan struct{})
-		pending <- notification{state: state, sent: sent}
+	select {
+	case <-sent:
+	case <-time.After(notifyWait):
+	}
+}
 
+// dropOldestIfFull makes room, so that adding a notification cannot block.
+func (q notificationQueue) dropOldestIfFull() {
+	if len(q) == cap(q) {
 		select {
-		case <-sent:
-		case <-time.After(notifyWait):
+		case <-q:
+		default:
 		}
 	}
 }

@@ -141,15 +141,8 @@ func runWorker(ctx context.Context, options workOptions, environ []string, stdou
 	}
 	defer client.Close()
 
-	// Refuse a command that cannot start now, rather than fail every job with it.
-	program := options.command[0]
-	programErr := jobcommand.Check(program)
-	scriptErr := jobcommand.CheckScript(options.command)
-	if err := cmp.Or(programErr, scriptErr); err != nil {
-		return cli.WithCode(cli.ExitNoInput, fmt.Errorf("work: cannot start %q: %w", program, err))
-	}
-	if options.url != "" { // so that a command that uses a client package enqueues on the same server
-		environ = append(slices.Clone(environ), "QSERVER_URL="+options.url)
+	if err := checkJobCommand(options.command); err != nil {
+		return err
 	}
 
 	// The guard is a second process, which kills the running commands if this one dies.
@@ -165,7 +158,7 @@ func runWorker(ctx context.Context, options workOptions, environ []string, stdou
 	runner := jobcommand.Runner{
 		Command: options.command,
 		Newline: options.newline,
-		Environ: environ,
+		Environ: options.commandEnviron(environ),
 		Timeout: options.timeout,
 		Stdout:  stdout,
 		Stderr:  jobcommand.NewOutput(stderr, ctx.Done()),
@@ -182,14 +175,37 @@ func runWorker(ctx context.Context, options workOptions, environ []string, stdou
 	}
 
 	logger.Info("worker starting", "server", client.String(), "queues", strings.Join(options.queues, ","), "concurrency", options.concurrency)
-	err = runWhileGuarded(ctx, worker, guard)
+	if err := runWhileGuarded(ctx, worker, guard); err != nil {
+		return explainWorkerError(err)
+	}
+	return nil
+}
+
+// checkJobCommand refuses a command that cannot start, which would otherwise fail every job.
+func checkJobCommand(command []string) error {
+	program := command[0]
+	programErr := jobcommand.Check(program)
+	scriptErr := jobcommand.CheckScript(command)
+	if err := cmp.Or(programErr, scriptErr); err != nil {
+		return cli.WithCode(cli.ExitNoInput, fmt.Errorf("work: cannot start %q: %w", program, err))
+	}
+	return nil
+}
+
+// commandEnviron adds -url to environ, so that a command that uses a client package enqueues on the same server.
+func (o workOptions) commandEnviron(environ []string) []string {
+	if o.url == "" {
+		return environ
+	}
+	return append(slices.Clone(environ), "QSERVER_URL="+o.url)
+}
+
+// explainWorkerError gives the error that ended a worker its exit code and, for a failed login, a hint.
+func explainWorkerError(err error) error {
 	if errors.Is(err, qserver.ErrAuth) {
 		err = fmt.Errorf("%w; the login and CA go into the URL, as in QSERVER_URL=qserver://USER:PASSWORD@HOST?ca=FILE", err)
 	}
-	if err != nil {
-		return cli.WithCode(workExitCode(err), fmt.Errorf("work: %w", err))
-	}
-	return nil
+	return cli.WithCode(workExitCode(err), fmt.Errorf("work: %w", err))
 }
 
 // runWhileGuarded runs the worker until it fails, ctx ends or the guard exits. In each case, the running jobs finish

@@ -58,11 +58,8 @@ func (t *Table) Style(column int, style Style) { t.rows[len(t.rows)-1][column].s
 func (t *Table) columnWidths(s Screen) (widths []int, excess int) {
 	widths = make([]int, len(t.headings))
 	tableWidth := -len(columnGap) // the last column has no gap
-	for i, head := range t.headings {
-		for _, row := range t.rows {
-			widths[i] = max(widths[i], displayWidth(row[i].text))
-		}
-		widths[i] = max(widths[i], displayWidth(head))
+	for i := range t.headings {
+		widths[i] = t.fullWidth(i)
 		tableWidth += widths[i] + len(columnGap)
 	}
 
@@ -72,8 +69,7 @@ func (t *Table) columnWidths(s Screen) (widths []int, excess int) {
 	}
 
 	for i := range t.headings {
-		hasText := slices.ContainsFunc(t.rows, func(row []cell) bool { return row[i].text != "" })
-		if !hasText {
+		if t.isEmptyColumn(i) {
 			tableWidth -= widths[i] + len(columnGap)
 			widths[i] = 0
 		}
@@ -81,26 +77,31 @@ func (t *Table) columnWidths(s Screen) (widths []int, excess int) {
 	return widths, max(tableWidth-s.Width, 0)
 }
 
+// fullWidth returns the width that a column needs for its heading and all its cells.
+func (t *Table) fullWidth(column int) int {
+	width := displayWidth(t.headings[column])
+	for _, row := range t.rows {
+		width = max(width, displayWidth(row[column].text))
+	}
+	return width
+}
+
+// isEmptyColumn reports whether a column has no text below its heading.
+func (t *Table) isEmptyColumn(column int) bool {
+	return !slices.ContainsFunc(t.rows, func(row []cell) bool { return row[column].text != "" })
+}
+
 // Write prints the table, truncated to the screen's width. If s.Width is 0, as for a pipe, nothing is truncated.
 func (t *Table) Write(s Screen) error {
 	widths, excess := t.columnWidths(s)
-	if t.truncatedColumn >= 0 {
-		// This column gives up the excess width, but is not cut below a fifth of the screen or 8 cells.
-		fullWidth := widths[t.truncatedColumn]
-		minWidth := max(s.Width/5, 8)
-		if fullWidth > minWidth {
-			widths[t.truncatedColumn] = max(fullWidth-excess, minWidth)
-		}
+	if i := t.truncatedColumn; i >= 0 {
+		widths[i] = truncatedWidth(widths[i], excess, s.Width)
 	}
 
 	var b strings.Builder
 	hasHeadings := strings.Join(t.headings, "") != ""
 	if hasHeadings {
-		heads := make([]cell, len(t.headings))
-		for i, head := range t.headings {
-			heads[i] = cell{head, Bold}
-		}
-		b.WriteString(t.formatRow(s, heads, widths))
+		b.WriteString(t.formatRow(s, t.headerRow(), widths))
 	}
 	for _, row := range t.rows {
 		b.WriteString(t.formatRow(s, row, widths))
@@ -108,6 +109,24 @@ func (t *Table) Write(s Screen) error {
 
 	_, err := io.WriteString(s, b.String())
 	return err
+}
+
+// truncatedWidth takes excess from a column's width, but does not cut it below a fifth of the screen or 8 cells.
+func truncatedWidth(width, excess, screenWidth int) int {
+	minWidth := max(screenWidth/5, 8)
+	if width <= minWidth {
+		return width
+	}
+	return max(width-excess, minWidth)
+}
+
+// headerRow returns the headings as bold cells.
+func (t *Table) headerRow() []cell {
+	heads := make([]cell, len(t.headings))
+	for i, head := range t.headings {
+		heads[i] = cell{head, Bold}
+	}
+	return heads
 }
 
 // formatRow returns one line of the table. Its cells are padded to widths, and truncated at the screen's edge.
@@ -124,26 +143,35 @@ func (t *Table) formatRow(s Screen, row []cell, widths []int) string {
 			remaining -= len(columnGap)
 		}
 
-		// Cut the text to fit, and measure it before Paint adds escape sequences, which take no room.
-		text := c.text
-		if i == t.truncatedColumn {
-			text = Shorten(text, widths[i])
-		}
-		text = Shorten(text, remaining)
-		textWidth := displayWidth(text)
-		cellWidth := min(widths[i], remaining)
-		pad := strings.Repeat(" ", max(cellWidth-textWidth, 0))
-		remaining -= textWidth + len(pad)
-
-		text = s.Paint(c.style, text)
-		switch {
-		case t.alignRight[i]:
-			line.WriteString(pad + text)
-		case i < len(row)-1:
-			line.WriteString(text + pad)
-		default:
-			line.WriteString(text)
-		}
+		text, used := t.formatCell(s, c, i, widths[i], remaining)
+		line.WriteString(text)
+		remaining -= used
 	}
 	return strings.TrimRight(line.String(), " ") + "\n"
+}
+
+// formatCell returns c painted, padded to width and cut to the room left on the line, and how much room it uses.
+func (t *Table) formatCell(s Screen, c cell, column, width, room int) (painted string, used int) {
+	text := c.text
+	if column == t.truncatedColumn {
+		text = Shorten(text, width)
+	}
+	text = Shorten(text, room)
+
+	// Measure the text before Paint adds escape sequences, which take no room.
+	textWidth := displayWidth(text)
+	padding := max(min(width, room)-textWidth, 0)
+	return t.align(column, s.Paint(c.style, text), padding), textWidth + padding
+}
+
+// align adds padding spaces on the side of text that its column requires, but none at the end of the line.
+func (t *Table) align(column int, text string, padding int) string {
+	pad := strings.Repeat(" ", padding)
+	switch {
+	case t.alignRight[column]:
+		return pad + text
+	case column < len(t.headings)-1:
+		return text + pad
+	}
+	return text
 }

@@ -180,23 +180,25 @@ func (b *bulkRequest) printResult(w io.Writer, queue string, result apitypes.Act
 	if asJSON {
 		return writeAction(w, result)
 	}
+	_, err := fmt.Fprintln(w, b.resultText(queue, result))
+	return err
+}
+
+// resultText says in one line what b has done.
+func (b *bulkRequest) resultText(queue string, result apitypes.Action) string {
 	if b.Do == "purge" {
-		_, err := fmt.Fprintf(w, "%d %s removed from %s: %d ready, %d delayed, %d reserved\n", result.Done, cli.Plural(int(result.Done), "message"), cli.Quoted(queue),
+		return fmt.Sprintf("%d %s removed from %s: %d ready, %d delayed, %d reserved", result.Done, cli.Plural(int(result.Done), "message"), cli.Quoted(queue),
 			result.States["ready"], result.States["delayed"], result.States["reserved"])
-		return err
 	}
 
-	var verb string
+	messages := b.describeCount(queue, result.Done)
 	switch {
 	case b.onlySetsGroupLimit():
-		verb = "changed to " + b.groupLimitText()
+		return messages + " changed to " + b.groupLimitText()
 	case b.To != "":
-		verb = "moved to " + b.destinationText()
-	default:
-		verb = pastParticiples[b.Do]
+		return messages + " moved to " + b.destinationText()
 	}
-	_, err := fmt.Fprintf(w, "%s %s\n", b.describeCount(queue, result.Done), verb)
-	return err
+	return messages + " " + pastParticiples[b.Do]
 }
 
 // printReadyAndDelayed splits the result of an action on waiting messages by state, and prints each part.

@@ -121,14 +121,18 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, b *bulkRequest) error {
 		return err
 	}
 
-	// Limit the action to the previewed messages, which the server identifies by the token Selection. An older server
-	// returns no token, and can only check that their number is still the same.
-	b.Selection = p.Selection
-	mayIncludeNewMessages := b.Selection == "" && b.IDs == nil
+	b.limitToPreview(p.Selection, previewed)
+	return c.perform(ctx, b, previewed)
+}
+
+// limitToPreview limits b to the previewed messages, which the server identifies by the token selection. An older
+// server returns no token, and can only check that their number is still the same.
+func (b *bulkRequest) limitToPreview(selection string, previewed int64) {
+	b.Selection = selection
+	mayIncludeNewMessages := selection == "" && b.IDs == nil
 	if mayIncludeNewMessages && !b.onlySetsGroupLimit() {
 		b.Expect = &previewed
 	}
-	return c.perform(ctx, b, previewed)
 }
 
 // runWithoutConfirmation prints the preview and goes on. Nobody decides on this preview, so its failure must not fail a script. The

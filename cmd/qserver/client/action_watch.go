@@ -32,43 +32,24 @@ const cancelLimit = 15 * time.Second
 // After an interrupt or the cancellation of ctx, it sends DELETE to cancel the action and then polls again, but
 // tolerates an outage only for cancelLimit. After a second interrupt, it gives up at the next failed request.
 func (w actionWatcher) watch(ctx context.Context, actionName string, action *apitypes.Action) error {
-	// An outage is counted from the last response or the first interrupt.
-	method := http.MethodGet
-	ctxDone := ctx.Done()
-	maxOutage := outageLimit
-	outageStart := time.Now()
-	canceling := false
+	state := actionWatchState{method: http.MethodGet, ctxDone: ctx.Done(), maxOutage: outageLimit, outageStart: time.Now()}
 	pause := 10 * time.Millisecond
 
 	for !action.Ended {
-		interrupted := w.sleep(pause, ctxDone)
+		if interrupted := w.sleep(pause, state.ctxDone); interrupted {
+			state.noteInterrupt()
+		}
 		pause = min(2*pause, 500*time.Millisecond)
 
-		switch {
-		case interrupted && canceling:
-			maxOutage = 0
-		case interrupted:
-			canceling = true
-			method = http.MethodDelete
-			ctxDone = nil // it stays closed, which must not count as a second interrupt
-			maxOutage = cancelLimit
-			outageStart = time.Now()
-		}
-
-		// The request must outlive ctx, because it may be the one that cancels the action.
-		requestCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
-		err := w.send(requestCtx, method, "/api/v1/actions/"+action.ID, nil, action)
-		cancel()
-
+		err := w.request(ctx, state.method, action)
 		total := action.Done + action.Left
 		status := fmt.Sprintf("%s: %d of %d", actionName, action.Done, total)
 		switch {
 		case err == nil:
-			method = http.MethodGet
-			outageStart = time.Now()
+			state.noteResponse()
 		case !isOutage(err):
 			return fmt.Errorf("%s: %w", status, err)
-		case time.Since(outageStart) >= maxOutage:
+		case time.Since(state.outageStart) >= state.maxOutage:
 			return fmt.Errorf("%s: %w; the action was not canceled and may continue: stop it with %s", status, err, commandLine("redrive", action.Queue, "-stop"))
 		default:
 			status += " (waiting for the server)"
@@ -76,6 +57,41 @@ func (w actionWatcher) watch(ctx context.Context, actionName string, action *api
 		w.progress.Report(status, action.Done, total)
 	}
 	return nil
+}
+
+// actionWatchState determines what watch sends next, and when it gives up.
+type actionWatchState struct {
+	method      string          // DELETE from the first interrupt until the server responds, and otherwise GET
+	ctxDone     <-chan struct{} // nil once canceling
+	canceling   bool
+	maxOutage   time.Duration
+	outageStart time.Time // the last response or the first interrupt
+}
+
+// noteInterrupt begins to cancel the action or, the second time, stops tolerating an outage.
+func (s *actionWatchState) noteInterrupt() {
+	if s.canceling {
+		s.maxOutage = 0
+		return
+	}
+	s.canceling = true
+	s.method = http.MethodDelete
+	s.ctxDone = nil // it stays closed, which must not count as a second interrupt
+	s.maxOutage = cancelLimit
+	s.outageStart = time.Now()
+}
+
+// noteResponse ends any outage, and returns to polling.
+func (s *actionWatchState) noteResponse() {
+	s.method = http.MethodGet
+	s.outageStart = time.Now()
+}
+
+// request updates *action with one request, which outlives ctx because it may be the one that cancels the action.
+func (w actionWatcher) request(ctx context.Context, method string, action *apitypes.Action) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+	defer cancel()
+	return w.send(ctx, method, "/api/v1/actions/"+action.ID, nil, action)
 }
 
 // sleep waits for d, and reports whether an interrupt or the closing of done has cut that short.

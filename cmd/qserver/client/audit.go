@@ -78,42 +78,47 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	var events *http.Response
-	if *follow { // subscribe before reading the list, so that no change is missed in between
-		events, err = server.Open(ctx, http.MethodGet, "/api/v1/events", "", nil)
-		if err != nil {
-			return err
-		}
-		defer events.Body.Close()
+	write := writeAuditEntries
+	if *asJSON {
+		write = writeJSONLines
+	}
+	if *follow {
+		return listAndFollowAudit(ctx, server, filter, limit, func(rows []json.RawMessage) error { return write(stdout, rows) })
 	}
 
 	rows, err := fetchAuditEntries(ctx, server, filter, limit)
 	if err != nil {
 		return err
 	}
-	reachedLimit := limit > 0 && len(rows) == limit
-	if reachedLimit && !*follow {
+	if limit > 0 && len(rows) == limit {
 		fmt.Fprintf(stderr, "showing the last %d, and there may be older entries; raise -n to list them\n", limit)
 	}
+	return write(stdout, rows)
+}
 
-	slices.Reverse(rows) // oldest first
-	write := writeAuditEntries
-	if *asJSON {
-		write = writeJSONLines
-	}
-	if err := write(stdout, rows); err != nil {
+// listAndFollowAudit calls write with the last limit entries that match filter, and then with each new one.
+func listAndFollowAudit(ctx context.Context, r *remote.Server, filter string, limit int, write func([]json.RawMessage) error) error {
+	// Subscribe before reading the list, so that no change is missed in between.
+	events, err := r.Open(ctx, http.MethodGet, "/api/v1/events", "", nil)
+	if err != nil {
 		return err
 	}
-	if !*follow {
-		return nil
+	defer events.Body.Close()
+
+	rows, err := fetchAuditEntries(ctx, r, filter, limit)
+	if err != nil {
+		return err
+	}
+	if err := write(rows); err != nil {
+		return err
 	}
 
 	return followAudit(ctx, events.Body, filter, rows, func(entry json.RawMessage) error {
-		return write(stdout, []json.RawMessage{entry})
+		return write([]json.RawMessage{entry})
 	})
 }
 
-// fetchAuditEntries requests up to limit entries that match filter, newest first.
+// fetchAuditEntries requests the last limit entries that match filter, and returns them oldest first.
 func fetchAuditEntries(ctx context.Context, r *remote.Server, filter string, limit int) ([]json.RawMessage, error) {
 	var rows []json.RawMessage
 	query := url.Values{"limit": {strconv.Itoa(min(max(limit, 1), maxPageSize))}}
@@ -124,6 +129,7 @@ func fetchAuditEntries(ctx context.Context, r *remote.Server, filter string, lim
 		rows = append(rows, page...)
 		return nil
 	})
+	slices.Reverse(rows)
 	return rows, err
 }
 

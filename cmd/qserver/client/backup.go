@@ -53,14 +53,36 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return err
 	}
 
-	statusOutput := io.Discard // cron mails any output
+	progressOutput := io.Discard // cron mails any output
 	if *verbose {
-		statusOutput = stderr
+		progressOutput = stderr
 	}
 
+	file, err := saveBackup(ctx, server, operands[0], stdout, progressOutput)
+	if err != nil {
+		return fmt.Errorf("backup failed: %w", err)
+	}
+
+	if err := confirmBackup(ctx, server); err != nil {
+		fmt.Fprintf(stderr, "warning: the backup is complete, but the server's metrics may not show it: %v\n", err)
+	}
+
+	// The summary of a disconnected slave's backup has a warning, so print it even without -verbose.
+	slave := file.Header.Slave
+	disconnected := slave != nil && !slave.Connected
+	if *verbose || disconnected {
+		// Standard output may be the backup itself.
+		fmt.Fprintf(stderr, "backup complete: %s, %s when restored\n%s", value.RoundSize(file.Size()), value.RoundSize(file.Tree.Bytes),
+			maintenance.DescribeBackup(file))
+	}
+	return nil
+}
+
+// saveBackup downloads a backup to the named destination, and returns a reader that describes it.
+func saveBackup(ctx context.Context, server *remote.Server, name string, stdout, progressOutput io.Writer) (*backupfile.Reader, error) {
 	var file *backupfile.Reader
-	err = writeOutput(ctx, operands[0], stdout, func(ctx context.Context, w io.Writer) (err error) {
-		file, err = download(ctx, server, w, cli.NewProgress(statusOutput).Report)
+	err := writeOutput(ctx, name, stdout, func(ctx context.Context, w io.Writer) (err error) {
+		file, err = download(ctx, server, w, cli.NewProgress(progressOutput).Report)
 		if err != nil {
 			return err
 		}
@@ -69,24 +91,7 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		}
 		return nil
 	})
-	if err != nil {
-		return fmt.Errorf("backup failed: %w", err)
-	}
-
-	// Tell the server that the backup is saved, which it cannot know from having sent it.
-	if err := confirmBackup(ctx, server); err != nil {
-		fmt.Fprintf(stderr, "warning: the backup is complete, but the server's metrics may not show it: %v\n", err)
-	}
-
-	// The summary of a disconnected slave's backup has a warning, so print it even without -verbose.
-	if slave := file.Header.Slave; slave != nil && !slave.Connected {
-		statusOutput = stderr
-	}
-
-	// Standard output may be the backup itself.
-	fmt.Fprintf(statusOutput, "backup complete: %s, %s when restored\n%s", value.RoundSize(file.Size()), value.RoundSize(file.Tree.Bytes),
-		maintenance.DescribeBackup(file))
-	return nil
+	return file, err
 }
 
 // confirmBackup tells the server that its backup is saved. The server cannot know that otherwise: it may have sent the

@@ -16,15 +16,9 @@ import (
 // resolveDestination resolves the symbolic links in a backup's file name. It returns an error if writing there could destroy
 // other data: the path belongs to a data directory, or is an existing file that is neither empty nor a backup.
 func resolveDestination(name string) (string, error) {
-	path, err := filepath.EvalSymlinks(name)
+	path, err := resolveLinks(name)
 	if err != nil {
-		// The file may not exist yet, so resolve only its directory.
-		dir, base := filepath.Split(name)
-		resolvedDir, err := filepath.EvalSymlinks(cmp.Or(dir, "."))
-		if err != nil {
-			return "", directoryError(filepath.Dir(name), err)
-		}
-		path = filepath.Join(resolvedDir, base)
+		return "", err
 	}
 
 	if dir := folder.Owner(physicalPath(path)); dir != "" {
@@ -39,6 +33,20 @@ func resolveDestination(name string) (string, error) {
 		return "", fmt.Errorf("%s exists and is not a backup: choose another name, or delete it first", name)
 	}
 	return path, nil
+}
+
+// resolveLinks resolves the symbolic links in name or, since the file may not exist yet, at least in its directory.
+func resolveLinks(name string) (string, error) {
+	if path, err := filepath.EvalSymlinks(name); err == nil {
+		return path, nil
+	}
+
+	dir, base := filepath.Split(name)
+	resolvedDir, err := filepath.EvalSymlinks(cmp.Or(dir, "."))
+	if err != nil {
+		return "", directoryError(filepath.Dir(name), err)
+	}
+	return filepath.Join(resolvedDir, base), nil
 }
 
 // physicalPath makes path absolute, resolving the links in the working directory. It returns path if that fails.

@@ -66,26 +66,37 @@ func replaceWithPrivateFile(ctx context.Context, path string, write func(context
 		return cli.WithCode(cli.ExitCreate, directoryError(filepath.Dir(path), err))
 	}
 
-	discard := func(cause error) error {
-		closeErr := temp.Close()
-		removeErr := os.Remove(temp.Name())
-		return errors.Join(cause, closeErr, removeErr)
+	switch err := write(ctx, &syncingFile{f: temp}); {
+	case errors.Is(err, errSalvaged):
+		return keepSalvaged(temp, path+".salvaged", err)
+	case err != nil:
+		return discardTempFile(temp, err)
 	}
 
-	var salvagedErr error
-	writeErr := write(ctx, &syncingFile{f: temp})
-	if errors.Is(writeErr, errSalvaged) {
-		path, err = resolveDestination(path + ".salvaged")
-		if err != nil {
-			return discard(fmt.Errorf("%w; nothing was saved: %v", writeErr, err))
-		}
-		salvagedErr = fmt.Errorf("%w; all other messages are in %s", writeErr, path)
-	} else if writeErr != nil {
-		return discard(writeErr)
+	if err := commitTempFile(temp, path); err != nil {
+		return err
+	}
+	return syncRename(path)
+}
+
+// keepSalvaged saves temp under name, and returns writeErr extended by where the messages are.
+func keepSalvaged(temp *os.File, name string, writeErr error) error {
+	path, err := resolveDestination(name)
+	if err != nil {
+		return discardTempFile(temp, fmt.Errorf("%w; nothing was saved: %v", writeErr, err))
+	}
+	if err := commitTempFile(temp, path); err != nil {
+		return err
 	}
 
+	salvagedErr := fmt.Errorf("%w; all other messages are in %s", writeErr, path)
+	return errors.Join(salvagedErr, syncRename(path))
+}
+
+// commitTempFile syncs and closes temp and renames it to path, or removes it if any of that fails.
+func commitTempFile(temp *os.File, path string) error {
 	if err := temp.Sync(); err != nil {
-		return discard(err)
+		return discardTempFile(temp, err)
 	}
 	if err := temp.Close(); err != nil {
 		return errors.Join(err, os.Remove(temp.Name()))
@@ -93,13 +104,23 @@ func replaceWithPrivateFile(ctx context.Context, path string, write func(context
 	if err := os.Rename(temp.Name(), path); err != nil {
 		return errors.Join(err, os.Remove(temp.Name()))
 	}
+	return nil
+}
 
-	// Make the rename durable. A write-only directory cannot be synced, which is not an error.
-	err = ulog.OS{}.SyncDir(filepath.Dir(path))
-	if err != nil && !errors.Is(err, os.ErrPermission) {
-		return errors.Join(salvagedErr, err)
+// discardTempFile closes and removes temp, and returns cause joined with any errors from that.
+func discardTempFile(temp *os.File, cause error) error {
+	closeErr := temp.Close()
+	removeErr := os.Remove(temp.Name())
+	return errors.Join(cause, closeErr, removeErr)
+}
+
+// syncRename makes a rename to path durable.
+func syncRename(path string) error {
+	err := ulog.OS{}.SyncDir(filepath.Dir(path))
+	if errors.Is(err, os.ErrPermission) { // a write-only directory cannot be synced, which is not an error
+		return nil
 	}
-	return salvagedErr
+	return err
 }
 
 // syncingFile fsyncs after every storage.SyncEvery bytes. One large fsync at the end would delay a server that shares

@@ -88,14 +88,8 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return err
 	}
 
-	sortKey := classSortKeys[*sort]
-	switch {
-	case selected.Filter.IgnoreCase && selected.Filter.Search == nil:
-		return errCaseWithoutSearch
-	case sortKey == nil:
-		return cli.UsageError("classes: unknown sort key %q; use one of %s", *sort, strings.Join(slices.Sorted(maps.Keys(classSortKeys)), ", "))
-	case *state != "ready" && len(operands) == 0:
-		return cli.UsageError("classes: name a QUEUE with -state (qserver classes -help)")
+	if err := checkClassesFlags(&selected, *sort, *state, operands); err != nil {
+		return err
 	}
 
 	report, err := readClasses(ctx, server, operands, *state)
@@ -103,7 +97,7 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return err
 	}
 
-	report.sortBy(sortKey)
+	report.sortBy(classSortKeys[*sort])
 	report.keepSelected(&selected, limit, stderr)
 	if len(report.Classes) == 0 && selected.Filter.Search != nil {
 		// Deferred, so that the hint follows the output.
@@ -113,10 +107,27 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(report)
 	}
-	s := withoutWidthLimit(cli.NewScreen(stdout, environ))
+	return writeClassTables(withoutWidthLimit(cli.NewScreen(stdout, environ)), report, *state)
+}
+
+// checkClassesFlags returns a usage error if the flags of qserver classes are invalid or do not fit together.
+func checkClassesFlags(selected *bulkRequest, sort, state string, operands []string) error {
+	switch {
+	case selected.Filter.IgnoreCase && selected.Filter.Search == nil:
+		return errCaseWithoutSearch
+	case classSortKeys[sort] == nil:
+		return cli.UsageError("classes: unknown sort key %q; use one of %s", sort, strings.Join(slices.Sorted(maps.Keys(classSortKeys)), ", "))
+	case state != "ready" && len(operands) == 0:
+		return cli.UsageError("classes: name a QUEUE with -state (qserver classes -help)")
+	}
+	return nil
+}
+
+// writeClassTables prints the attempts, the comparison and the backlog in the given state.
+func writeClassTables(s cli.Screen, report *classReport, state string) error {
 	classesErr := writeClasses(s, report)
 	comparisonErr := writeComparison(s, report)
-	backlogErr := writeBacklog(s, report.Backlog, *state)
+	backlogErr := writeBacklog(s, report.Backlog, state)
 	return errors.Join(classesErr, comparisonErr, backlogErr)
 }
 
@@ -147,6 +158,23 @@ func (r *classReport) keepSelected(selected *bulkRequest, limit int, stderr io.W
 // readClasses requests all pages of the job class statistics. If operands names a queue, it requests only that
 // queue's, and adds its backlog in the given state.
 func readClasses(ctx context.Context, r *remote.Server, operands []string, state string) (*classReport, error) {
+	report, err := fetchClassPages(ctx, r, operands)
+	if err != nil {
+		return nil, err
+	}
+	if len(operands) == 0 {
+		return report, nil
+	}
+
+	report.Backlog, err = fetchClassBacklog(ctx, r, operands[0], state)
+	if err != nil {
+		return nil, err
+	}
+	return report, nil
+}
+
+// fetchClassPages joins all pages of the job class statistics into a report without a backlog.
+func fetchClassPages(ctx context.Context, r *remote.Server, operands []string) (*classReport, error) {
 	report := &classReport{Classes: []apitypes.Class{}}
 	uri := withQuery(listPath("classes", operands), fullPageQuery())
 	for uri != "" {
@@ -155,7 +183,6 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 			Next string
 		}
 		if err := r.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
-			// 404 may mean an unknown queue or an older server. A second request tells them apart.
 			if refusedWith(err, http.StatusNotFound) && lacksClassesEndpoint(ctx, r) {
 				return nil, tooOldError("count job classes")
 			}
@@ -165,19 +192,19 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 		report.ClassList = page.ClassList
 		uri = remote.NextPage(uri, page.Next)
 	}
+	return report, nil
+}
 
-	if len(operands) == 0 {
-		return report, nil
-	}
-
-	report.Backlog = new(apitypes.Backlog)
-	backlogURI := withQuery(queuePath(operands[0], "backlog"), url.Values{"state": {state}})
-	err := r.Send(ctx, http.MethodGet, backlogURI, nil, report.Backlog)
+// fetchClassBacklog requests the number of a queue's messages in the given state, by job class.
+func fetchClassBacklog(ctx context.Context, r *remote.Server, queue, state string) (*apitypes.Backlog, error) {
+	backlog := new(apitypes.Backlog)
+	uri := withQuery(queuePath(queue, "backlog"), url.Values{"state": {state}})
+	err := r.Send(ctx, http.MethodGet, uri, nil, backlog)
 	queueRemoved := refusedWith(err, http.StatusNotFound) // an empty queue is removed, but its statistics remain
 	if err != nil && !queueRemoved {
 		return nil, err
 	}
-	return report, nil
+	return backlog, nil
 }
 
 // lacksClassesEndpoint tells an older server from an unknown queue, which both cause 404, by a request without a queue.
@@ -207,27 +234,31 @@ func writeClasses(s cli.Screen, report *classReport) error {
 
 	t := cli.NewTable(headers...)
 	for _, c := range report.Classes {
-		trouble := ""
-		if c.FailingSinceMS != 0 {
-			trouble = "failing"
-		}
-
-		row := []string{fmt.Sprint(c.Succeeded), countText(c.Failed)}
-		if anySkipped {
-			row = append(row, countText(c.Skipped))
-		}
-		row = append(row,
-			measuredTime(c.WaitMeanMS, c.Succeeded+c.Failed),
-			measuredTime(c.RunMeanMS, c.Succeeded),
-			measuredTime(c.RunP95MS, c.Succeeded),
-			trouble,
-			queueName(c.QueueEscaped),
-			classLabel(c),
-		)
-		t.Row(row...)
+		t.Row(classAttemptsRow(c, anySkipped)...)
 		t.Style(troubleColumn, cli.Yellow)
 	}
 	return t.Write(s)
+}
+
+// classAttemptsRow returns the cells of one job class for writeClasses.
+func classAttemptsRow(c apitypes.Class, withSkipped bool) []string {
+	trouble := ""
+	if c.FailingSinceMS != 0 {
+		trouble = "failing"
+	}
+
+	row := []string{fmt.Sprint(c.Succeeded), countText(c.Failed)}
+	if withSkipped {
+		row = append(row, countText(c.Skipped))
+	}
+	return append(row,
+		measuredTime(c.WaitMeanMS, c.Succeeded+c.Failed),
+		measuredTime(c.RunMeanMS, c.Succeeded),
+		measuredTime(c.RunP95MS, c.Succeeded),
+		trouble,
+		queueName(c.QueueEscaped),
+		classLabel(c),
+	)
 }
 
 // writeComparison prints each job class's run time and failure rate before and after the last mark, which is an event

@@ -81,20 +81,15 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 		return printClusterText(ctx, server, environ, stdout)
 	}
 
-	action := operands[0]
-	_, changesMembership := membershipChanges[action]
-	if !changesMembership && action != "recover" {
-		return cli.UsageError("cluster %s: expected add, remove, lead or recover (qserver cluster -help)", action)
+	action, target, err := parseClusterAction(operands)
+	if err != nil {
+		return err
 	}
-	if len(operands) != 2 {
-		return cli.UsageError("cluster %s: expected one address, or a data directory for recover (qserver cluster -help)", action)
-	}
-
 	if action == "recover" {
 		if err := cli.OnlyFlags(flags, "cluster recover", "look from-store"); err != nil {
 			return err
 		}
-		return maintenance.RecoverNode(operands[1], recovery, stdout, stderr)
+		return maintenance.RecoverNode(target, recovery, stdout, stderr)
 	}
 
 	if err := cli.OnlyFlags(flags, "cluster "+action, remote.Flags+" json"); err != nil {
@@ -102,10 +97,23 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 	}
 
 	var address string
-	if err := config.Address(&address)(operands[1]); err != nil {
-		return cli.UsageError("cluster %s %s: %w", action, operands[1], err)
+	if err := config.Address(&address)(target); err != nil {
+		return cli.UsageError("cluster %s %s: %w", action, target, err)
 	}
 	return changeMembership(ctx, server, action, address, *asJSON, stdout)
+}
+
+// parseClusterAction splits one or more operands into a valid action and its target, an address or a data directory.
+func parseClusterAction(operands []string) (action, target string, err error) {
+	action = operands[0]
+	_, changesMembership := membershipChanges[action]
+	if !changesMembership && action != "recover" {
+		return "", "", cli.UsageError("cluster %s: expected add, remove, lead or recover (qserver cluster -help)", action)
+	}
+	if len(operands) != 2 {
+		return "", "", cli.UsageError("cluster %s: expected one address, or a data directory for recover (qserver cluster -help)", action)
+	}
+	return action, operands[1], nil
 }
 
 // membershipChanges maps an action of qserver cluster to its request and the format of its confirmation.
@@ -136,14 +144,7 @@ func changeMembership(ctx context.Context, r *remote.Server, action, address str
 }
 
 func printClusterText(ctx context.Context, r *remote.Server, environ []string, stdout io.Writer) error {
-	s, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
-		raw, err := requestJSON(ctx, r, http.MethodGet, cluster.StatusPath, nil)
-		if err != nil {
-			return s, err
-		}
-		err = json.Unmarshal(raw, &s)
-		return s, err
-	})
+	s, _, err := pollClusterStatus(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -153,32 +154,41 @@ func printClusterText(ctx context.Context, r *remote.Server, environ []string, s
 // printClusterJSON prints the cluster's status as the server sends it, with the added field "healthy" and, if that is
 // false, "problem". An unhealthy cluster is not an error.
 func printClusterJSON(ctx context.Context, r *remote.Server, stdout io.Writer) error {
-	// cluster.Check polls until it knows whether the followers keep up. Keep the last response for printing.
-	var response json.RawMessage
-	fetch := func() (cluster.Status, error) {
-		var status cluster.Status
-		if err := r.Send(ctx, http.MethodGet, cluster.StatusPath, nil, &response); err != nil {
-			return status, err
-		}
-		err := json.Unmarshal(response, &status)
-		return status, err
-	}
-	status, checkErr := cluster.Check(ctx, fetch)
+	status, response, pollErr := pollClusterStatus(ctx, r)
 	if response == nil { // not even the first request succeeded
-		return checkErr
+		return pollErr
 	}
 
-	added := `"healthy":true`
-	problem := cmp.Or(checkErr, status.Err())
-	if problem != nil && status.Role != "alone" { // a server without a cluster counts as healthy
-		text, _ := json.Marshal(problem.Error()) // cannot fail for a string
-		added = `"healthy":false,"problem":` + string(text)
+	problem := cmp.Or(pollErr, status.Err())
+	if status.Role == "alone" { // a server without a cluster counts as healthy
+		problem = nil
 	}
+	return json.NewEncoder(stdout).Encode(appendHealthFields(response, problem))
+}
 
-	// Appending keeps the order of the server's fields, and those that only a newer server knows.
-	unclosed := bytes.TrimSuffix(response, []byte("}"))
-	response = fmt.Appendf(unclosed, ",%s}", added)
-	return json.NewEncoder(stdout).Encode(response)
+// pollClusterStatus polls until it knows whether the followers keep up. Even with an error, it returns the last
+// response that it has received.
+func pollClusterStatus(ctx context.Context, r *remote.Server) (cluster.Status, json.RawMessage, error) {
+	var response json.RawMessage
+	status, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
+		if err := r.Send(ctx, http.MethodGet, cluster.StatusPath, nil, &response); err != nil {
+			return s, err
+		}
+		err = json.Unmarshal(response, &s)
+		return s, err
+	})
+	return status, response, err
+}
+
+// appendHealthFields adds "healthy" and any "problem" to a JSON object. Appending keeps the order of the server's
+// fields, and those that only a newer server knows.
+func appendHealthFields(object json.RawMessage, problem error) json.RawMessage {
+	unclosed := bytes.TrimSuffix(object, []byte("}"))
+	if problem == nil {
+		return append(unclosed, `,"healthy":true}`...)
+	}
+	text, _ := json.Marshal(problem.Error()) // cannot fail for a string
+	return fmt.Appendf(unclosed, `,"healthy":false,"problem":%s}`, text)
 }
 
 // writeCluster prints the cluster's status as text. It returns an error if the cluster is unhealthy, so that scripts
@@ -199,6 +209,12 @@ func writeCluster(w cli.Screen, status *cluster.Status) error {
 		return err
 	}
 
+	writeClusterNotes(w, status)
+	return clusterHealthError(status)
+}
+
+// writeClusterNotes prints each node's error and advice, and then the warnings about the whole cluster.
+func writeClusterNotes(w io.Writer, status *cluster.Status) {
 	for _, m := range status.Members {
 		if m.Error != "" {
 			fmt.Fprintf(w, "\n%s: %s\n", m.Address, m.Error)
@@ -213,7 +229,6 @@ func writeCluster(w cli.Screen, status *cluster.Status) error {
 	if len(status.Members) < 3 {
 		fmt.Fprintln(w, "\nWith fewer than three servers, stopping any of them stops the cluster.")
 	}
-	return clusterHealthError(status)
 }
 
 // memberTable builds the table of each node's state, lag and version.

@@ -112,50 +112,55 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *a
 		return "", nil, err
 	}
 
-	hasBody := schedule.Base64 != nil
-	hasBodyFile := *bodyFile != ""
-	switch {
-	case *queue == "":
-		return "", nil, cli.UsageError("cron: -queue is missing (qserver cron -help)")
-	case !hasBody && !hasBodyFile:
-		return "", nil, cli.UsageError("cron: -body or -body-file is missing (qserver cron -help)")
-	case hasBody && hasBodyFile:
-		return "", nil, cli.UsageError("cron: give -body or -body-file, not both")
-	case !slices.Contains([]string{"", "once", "skip"}, schedule.Missed):
-		return "", nil, cli.UsageError("cron: -missed must be once or skip, not %q", schedule.Missed)
+	if err := checkScheduleFlags(schedule, *queue, *bodyFile); err != nil {
+		return "", nil, err
 	}
 
 	schedule.Escaped = url.PathEscape(*queue)
 	schedule.Line = operands[1]
 	schedule.TTLMS = ttl.Milliseconds()
-	if hasBodyFile {
-		schedule.Base64, err = textfile.ReadBytes(*bodyFile, maxScheduleBody)
-		if _, ok := errors.AsType[textfile.TooLargeError](err); ok {
-			return "", nil, cli.WithCode(cli.ExitNotDone, err) // as when the server refuses the body
-		}
+	if *bodyFile != "" {
+		schedule.Base64, err = readScheduleBody(*bodyFile)
 		if err != nil {
-			return "", nil, cli.WithCode(cli.ExitNoInput, err)
+			return "", nil, err
 		}
 	}
 	return operands[0], schedule, nil
 }
 
+// checkScheduleFlags returns a usage error if a flag of qserver cron add is missing, invalid or excluded by another.
+func checkScheduleFlags(schedule *apitypes.Schedule, queue, bodyFile string) error {
+	hasBody := schedule.Base64 != nil
+	hasBodyFile := bodyFile != ""
+	switch {
+	case queue == "":
+		return cli.UsageError("cron: -queue is missing (qserver cron -help)")
+	case !hasBody && !hasBodyFile:
+		return cli.UsageError("cron: -body or -body-file is missing (qserver cron -help)")
+	case hasBody && hasBodyFile:
+		return cli.UsageError("cron: give -body or -body-file, not both")
+	case !slices.Contains([]string{"", "once", "skip"}, schedule.Missed):
+		return cli.UsageError("cron: -missed must be once or skip, not %q", schedule.Missed)
+	}
+	return nil
+}
+
+// readScheduleBody reads the file of -body-file, and gives any error its exit code.
+func readScheduleBody(path string) ([]byte, error) {
+	body, err := textfile.ReadBytes(path, maxScheduleBody)
+	if _, ok := errors.AsType[textfile.TooLargeError](err); ok {
+		return nil, cli.WithCode(cli.ExitNotDone, err) // as when the server refuses the body
+	}
+	if err != nil {
+		return nil, cli.WithCode(cli.ExitNoInput, err)
+	}
+	return body, nil
+}
+
 // changeSchedule performs an action on the named recurring job and prints the result. definition is nil unless the
 // action is "add".
 func changeSchedule(ctx context.Context, r *remote.Server, action, name string, definition *apitypes.Schedule, asJSON bool, stdout io.Writer) error {
-	method := http.MethodPost
-	path := cronPath + "/" + url.PathEscape(name)
-	var body any
-	switch action {
-	case "add":
-		method, body = http.MethodPut, definition
-	case "remove":
-		method = http.MethodDelete
-	default:
-		path += "/" + action
-	}
-
-	raw, err := requestJSON(ctx, r, method, path, body)
+	raw, err := sendScheduleAction(ctx, r, action, name, definition)
 	if err != nil {
 		return err
 	}
@@ -171,23 +176,38 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 		return err
 	}
 
-	var text string
+	_, err = fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), scheduleOutcomeText(action, name, &response.Schedule, response.ID))
+	return err
+}
+
+// sendScheduleAction sends the request for an action on the named recurring job, and returns the response.
+func sendScheduleAction(ctx context.Context, r *remote.Server, action, name string, definition *apitypes.Schedule) (json.RawMessage, error) {
+	path := cronPath + "/" + url.PathEscape(name)
+	switch action {
+	case "add":
+		return requestJSON(ctx, r, http.MethodPut, path, definition)
+	case "remove":
+		return requestJSON(ctx, r, http.MethodDelete, path, nil)
+	}
+	return requestJSON(ctx, r, http.MethodPost, path+"/"+action, nil)
+}
+
+// scheduleOutcomeText describes the named recurring job after an action, as in "is paused".
+func scheduleOutcomeText(action, name string, schedule *apitypes.Schedule, enqueuedID uint64) string {
 	switch {
 	case action == "remove":
-		text = "is removed"
+		return "is removed"
 	case action == "run":
-		text = fmt.Sprintf("has enqueued message %d", response.ID)
+		return fmt.Sprintf("has enqueued message %d", enqueuedID)
 	case action == "pause":
-		text = "is paused"
-	case response.Paused != nil && *response.Paused:
-		text = "is still paused: " + commandLine("cron resume", name)
-	case response.Next.IsZero():
-		text = "is finished: its time has passed"
+		return "is paused"
+	case schedule.Paused != nil && *schedule.Paused:
+		return "is still paused: " + commandLine("cron resume", name)
+	case schedule.Next.IsZero():
+		return "is finished: its time has passed"
 	default:
-		text = "is due next at " + clockText(response.Next)
+		return "is due next at " + clockText(schedule.Next)
 	}
-	_, err = fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), text)
-	return err
 }
 
 // listSchedules implements qserver cron list, which prints each recurring job with its next and last run.
@@ -206,29 +226,40 @@ func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Scr
 	}
 
 	t := cli.NewTable("name", "queue", "next", "last", "times")
-	note := ""
 	for _, schedule := range schedules {
-		next, last := clockText(schedule.Next), clockText(schedule.Last)
-		if schedule.Paused != nil && *schedule.Paused {
-			next = "paused"
-		} else if schedule.Next.IsZero() {
-			next = "finished"
-		}
-		if !schedule.Last.IsZero() && schedule.LastID == 0 { // it was due, but its queue was paused or full
-			last += " (not stored)"
-		}
-		if schedule.LegacyDays { // it keeps an earlier release's rule for days, which the note explains
-			schedule.Line += " (legacy)"
-			note = legacyDaysNote
-		}
-		t.Row(cli.Quoted(schedule.Name), cli.Quoted(schedule.Queue), next, last, schedule.Line)
+		t.Row(scheduleRow(schedule)...)
 	}
-
 	if err := t.Write(s); err != nil {
 		return err
 	}
+
+	note := ""
+	if slices.ContainsFunc(schedules, func(job apitypes.Schedule) bool { return job.LegacyDays }) {
+		note = legacyDaysNote
+	}
 	_, err = io.WriteString(s, note)
 	return err
+}
+
+// scheduleRow returns the cells of one recurring job for listSchedules.
+func scheduleRow(schedule apitypes.Schedule) []string {
+	next := clockText(schedule.Next)
+	if schedule.Paused != nil && *schedule.Paused {
+		next = "paused"
+	} else if schedule.Next.IsZero() {
+		next = "finished"
+	}
+
+	last := clockText(schedule.Last)
+	if !schedule.Last.IsZero() && schedule.LastID == 0 { // it was due, but its queue was paused or full
+		last += " (not stored)"
+	}
+
+	times := schedule.Line
+	if schedule.LegacyDays { // it keeps an earlier release's rule for days, which legacyDaysNote explains
+		times += " (legacy)"
+	}
+	return []string{cli.Quoted(schedule.Name), cli.Quoted(schedule.Queue), next, last, times}
 }
 
 const legacyDaysNote = `

@@ -60,16 +60,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		if len(operands) != 1 {
 			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
 		}
-		found, err := selected.writeSelected(ctx, server, operands[0], limit, *asJSON, stdout, stderr)
-		if err != nil {
-			return err
-		}
-		if found > 0 || *asJSON {
-			return nil
-		}
-		_, err = fmt.Fprintf(stdout, "no dead message in %s matches\n", cli.Quoted(operands[0]))
-		selected.hintWiderSearch(stderr)
-		return err
+		return selected.listDeadMessages(ctx, server, operands[0], limit, *asJSON, stdout, stderr)
 	}
 
 	// Otherwise print one row for each error.
@@ -81,20 +72,38 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if *asJSON {
 		return list.writeJSON(stdout)
 	}
+	return writeDeadGroups(cli.NewScreen(stdout, environ), list, query)
+}
 
+// listDeadMessages prints up to limit dead letters that b selects in queue, or says that none matches.
+func (b *bulkRequest) listDeadMessages(ctx context.Context, r *remote.Server, queue string, limit int, asJSON bool, stdout, stderr io.Writer) error {
+	found, err := b.writeSelected(ctx, r, queue, limit, asJSON, stdout, stderr)
+	if err != nil {
+		return err
+	}
+	if found > 0 || asJSON {
+		return nil
+	}
+	_, err = fmt.Fprintf(stdout, "no dead message in %s matches\n", cli.Quoted(queue))
+	b.hintWiderSearch(stderr)
+	return err
+}
+
+// writeDeadGroups prints the errors that query has found as a table, or says that there are none.
+func writeDeadGroups(s cli.Screen, list errorList, query errorQuery) error {
 	groups, err := remote.Decode[apitypes.ErrorGroup](list.rows)
 	if err != nil {
 		return err
 	}
 	if len(groups) == 0 {
-		scopeText := ofClassText(selected.Filter.Class)
-		if len(operands) == 1 {
-			scopeText += " in " + cli.Quoted(operands[0])
+		scopeText := ofClassText(query.class)
+		if len(query.queues) == 1 {
+			scopeText += " in " + cli.Quoted(query.queues[0])
 		}
-		_, err := fmt.Fprintf(stdout, "no dead messages%s\n", scopeText)
+		_, err := fmt.Fprintf(s, "no dead messages%s\n", scopeText)
 		return err
 	}
-	return writeErrors(cli.NewScreen(stdout, environ), groups, selected.Filter.Class)
+	return writeErrors(s, groups, query.class)
 }
 
 func writeErrors(s cli.Screen, groups []apitypes.ErrorGroup, class *string) error {

@@ -75,14 +75,18 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 	if *full {
 		return writeFullFailures(stdout, groups)
 	}
+	return writeFailureTable(cli.NewScreen(stdout, environ), groups)
+}
 
+// writeFailureTable prints one row for each job class and error.
+func writeFailureTable(s cli.Screen, groups []apitypes.FailureGroup) error {
 	t := cli.NewTable(">failures", "first", "last", "queue", "error")
 	for _, g := range groups {
 		first := g.First.Local().Format(time.DateTime)
 		last := g.Last.Local().Format(time.DateTime)
 		t.Row(fmt.Sprint(g.Count), first, last, cli.Quoted(g.Queue), errorLabel(g.Class, g.Error))
 	}
-	return t.Write(withoutWidthLimit(cli.NewScreen(stdout, environ)))
+	return t.Write(withoutWidthLimit(s))
 }
 
 func writeFullFailures(w io.Writer, groups []apitypes.FailureGroup) error {

@@ -69,29 +69,8 @@ func (b *bulkRequest) hintWiderSearch(stderr io.Writer) {
 // hintRemainingMatches says where the text may remain after a delete by -search, which may be meant to erase a
 // person's data. b.Filter.Search must not be nil. A failed count is only printed, because the delete has succeeded.
 func (b *bulkRequest) hintRemainingMatches(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) {
-	flags := []string{"-state", "all", "-search", *b.Filter.Search}
-	if b.Filter.IgnoreCase {
-		flags = append(flags, "-ignore-case")
-	}
-	peekCommandLine := commandLine("peek", queue, flags...)
-
-	// Repeat the search in every state of this queue, and then in the recurring jobs.
 	for _, state := range []string{apitypes.Waiting, "reserved", "dead"} {
-		selection := bulkRequest{State: state}
-		selection.Filter.Search = b.Filter.Search
-		selection.Filter.IgnoreCase = b.Filter.IgnoreCase
-		remaining, err := requestCount(ctx, r, queue, selection.query(), stderr)
-		if err != nil {
-			fmt.Fprintf(stderr, "cannot count the %s messages that still match: %s\n", state, cli.Printable(err.Error()))
-			continue
-		}
-
-		if remaining.Count > 0 {
-			fmt.Fprintf(stderr, "the text remains in %s: %s\n", selection.describeCount(queue, remaining.Count), peekCommandLine)
-		}
-		if remaining.Unread != nil && *remaining.Unread > 0 {
-			fmt.Fprintf(stderr, "the text may remain in %s, which the search could not read\n", selection.describeCount(queue, *remaining.Unread))
-		}
+		b.hintMatchesInState(ctx, r, queue, state, stderr)
 	}
 	b.hintRecurringMatches(ctx, r, stderr)
 
@@ -99,6 +78,34 @@ func (b *bulkRequest) hintRemainingMatches(ctx context.Context, r *remote.Server
 		"and unused disk space; to erase it, see docs/erasure.md")
 	fmt.Fprintln(stderr, "it may also remain in", unsearchable)
 	fmt.Fprintln(stderr, "a handled failure stays listed for up to a week after the last similar one; only then can qserver defrag erase it")
+}
+
+// hintMatchesInState repeats the search in one state of queue, and says how many messages match or are unreadable.
+func (b *bulkRequest) hintMatchesInState(ctx context.Context, r *remote.Server, queue, state string, stderr io.Writer) {
+	selection := bulkRequest{State: state}
+	selection.Filter.Search = b.Filter.Search
+	selection.Filter.IgnoreCase = b.Filter.IgnoreCase
+	remaining, err := requestCount(ctx, r, queue, selection.query(), stderr)
+	if err != nil {
+		fmt.Fprintf(stderr, "cannot count the %s messages that still match: %s\n", state, cli.Printable(err.Error()))
+		return
+	}
+
+	if remaining.Count > 0 {
+		fmt.Fprintf(stderr, "the text remains in %s: %s\n", selection.describeCount(queue, remaining.Count), b.peekCommandLine(queue))
+	}
+	if remaining.Unread != nil && *remaining.Unread > 0 {
+		fmt.Fprintf(stderr, "the text may remain in %s, which the search could not read\n", selection.describeCount(queue, *remaining.Unread))
+	}
+}
+
+// peekCommandLine returns the command that lists the matches of -search in every state of queue.
+func (b *bulkRequest) peekCommandLine(queue string) string {
+	flags := []string{"-state", "all", "-search", *b.Filter.Search}
+	if b.Filter.IgnoreCase {
+		flags = append(flags, "-ignore-case")
+	}
+	return commandLine("peek", queue, flags...)
 }
 
 // hintRecurringMatches names the recurring jobs, of any queue, that would enqueue the text of -search again.
