@@ -1,9 +1,6 @@
 package client
 
-import (
-	"bytes"
-	"time"
-)
+import "time"
 
 // Leased is a message under a lease. Body is nil if there was none, and valid until the next read.
 type Leased struct {
@@ -28,19 +25,14 @@ func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (m Leased, err e
 		return m, nil
 	}
 
-	// VALUE KEY FLAGS LENGTH RECEIPT
-	rest, ok := bytes.CutPrefix(line, []byte("VALUE "))
-	afterKey := rest[bytes.IndexByte(rest, ' ')+1:]
-	flags, rest := number(afterKey)
-	n, rest := number(rest)
+	flags, length, rest, ok := cutValueHeader(line)
 	receipt, rest := number(rest)
-	hasNumbers := flags >= 0 && n >= 0 && receipt >= 0
-	if !ok || !hasNumbers || len(rest) != 0 {
+	if !ok || receipt < 0 || len(rest) != 0 {
 		return m, replyError("gets", line)
 	}
 
-	body, err := c.body("gets", n, "\r\nEND\r\n")
-	return Leased{body, uint32(flags), receipt}, err
+	body, err := c.body("gets", length, "\r\nEND\r\n")
+	return Leased{body, flags, receipt}, err
 }
 
 // Ack deletes a message by its receipt. It returns false if that delivery is over.

@@ -119,29 +119,43 @@ func (c *Memcache) ReadValue() (body []byte, flags uint32, err error) {
 		return nil, 0, nil
 	}
 
-	// The header is "VA LENGTH fFLAGS" for a meta command, and otherwise "VALUE KEY FLAGS LENGTH". number returns -1
-	// for a field that is missing.
-	var rawFlags, length int64
-	end := "\r\n"
-	rest, ok := bytes.CutPrefix(line, []byte("VA ")) // VA 2 f4
-	if ok {
-		length, rest = number(rest)
-		rest, ok = bytes.CutPrefix(rest, []byte(" f"))
-		rawFlags, rest = number(rest)
-	} else { // VALUE key 4 2
-		rest, ok = bytes.CutPrefix(line, []byte("VALUE "))
-		afterKey := rest[bytes.IndexByte(rest, ' ')+1:]
-		rawFlags, rest = number(afterKey)
-		length, rest = number(rest)
-		end = "\r\nEND\r\n"
+	if bytes.HasPrefix(line, []byte("VA ")) {
+		return c.readMetaValue(line)
 	}
-	hasNumbers := rawFlags >= 0 && length >= 0
-	if !ok || !hasNumbers || len(rest) != 0 {
-		return nil, 0, replyError("get", line)
+	return c.readTextValue(line)
+}
+
+// readMetaValue reads the value that follows header, which is "VA LENGTH fFLAGS".
+func (c *Memcache) readMetaValue(header []byte) ([]byte, uint32, error) {
+	length, rest := number(header[len("VA "):])
+	rest, ok := bytes.CutPrefix(rest, []byte(" f"))
+	flags, rest := number(rest)
+	if !ok || length < 0 || flags < 0 || len(rest) != 0 {
+		return nil, 0, replyError("get", header)
 	}
 
-	body, err = c.body("get", length, end)
-	return body, uint32(rawFlags), err
+	body, err := c.body("get", length, "\r\n")
+	return body, uint32(flags), err
+}
+
+// readTextValue reads the value and the END that follow header, which is "VALUE KEY FLAGS LENGTH".
+func (c *Memcache) readTextValue(header []byte) ([]byte, uint32, error) {
+	flags, length, rest, ok := cutValueHeader(header)
+	if !ok || len(rest) != 0 {
+		return nil, 0, replyError("get", header)
+	}
+
+	body, err := c.body("get", length, "\r\nEND\r\n")
+	return body, flags, err
+}
+
+// cutValueHeader parses "VALUE KEY FLAGS LENGTH" at the start of line, and also returns what follows it.
+func cutValueHeader(line []byte) (flags uint32, length int64, rest []byte, ok bool) {
+	rest, isValue := bytes.CutPrefix(line, []byte("VALUE "))
+	afterKey := rest[bytes.IndexByte(rest, ' ')+1:]
+	rawFlags, rest := number(afterKey)
+	length, rest = number(rest)
+	return uint32(rawFlags), length, rest, isValue && rawFlags >= 0 && length >= 0
 }
 
 // AppendMetaSet buffers a meta set that gets a reply only if it fails.

@@ -57,6 +57,7 @@ func (c *redis) AppendDelete(key []byte) {
 }
 
 // reply reads a line with the RESP type byte sign and a number, such as ":1". It returns -1 for a null reply.
+// The sign '*' precedes the length of an array, '$' that of a string, and ':' an integer.
 func (c *redis) reply(command string, sign byte) (int64, error) {
 	line, err := c.line()
 	if err != nil || string(line) == "$-1" || string(line) == "*-1" {
@@ -100,12 +101,7 @@ func (c *redis) ReadValue() (body []byte, flags uint32, err error) {
 
 // Count returns the sum of the lengths of all lists.
 func (c *redis) Count() (sum int64, err error) {
-	// Send "KEYS *". In Redis's replies, '*' precedes the length of an array, '$' that of a string, and ':' an integer.
-	c.text("*2\r\n$4\r\nKEYS\r\n$1\r\n*\r\n")
-	if err := c.Flush(); err != nil {
-		return 0, err
-	}
-	lists, err := c.reply("KEYS", '*')
+	lists, err := c.requestKeys()
 	if err != nil {
 		return 0, err
 	}
@@ -115,11 +111,7 @@ func (c *redis) Count() (sum int64, err error) {
 
 	// Pipeline an LLEN for each key.
 	for range lists {
-		n, err := c.reply("KEYS", '$')
-		if err != nil {
-			return 0, err
-		}
-		name, err := c.body("KEYS", n, "\r\n")
+		name, err := c.readBulk("KEYS")
 		if err != nil {
 			return 0, err
 		}
@@ -129,7 +121,29 @@ func (c *redis) Count() (sum int64, err error) {
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
+	return c.sumLengths(lists)
+}
 
+// requestKeys sends "KEYS *", and returns the number of names that the caller must read.
+func (c *redis) requestKeys() (int64, error) {
+	c.text("*2\r\n$4\r\nKEYS\r\n$1\r\n*\r\n")
+	if err := c.Flush(); err != nil {
+		return 0, err
+	}
+	return c.reply("KEYS", '*')
+}
+
+// readBulk reads one string of the reply to command. It is valid until the next read.
+func (c *redis) readBulk(command string) ([]byte, error) {
+	length, err := c.reply(command, '$')
+	if err != nil {
+		return nil, err
+	}
+	return c.body(command, length, "\r\n")
+}
+
+// sumLengths reads the reply to an LLEN for each of the lists, and adds them up.
+func (c *redis) sumLengths(lists int64) (sum int64, err error) {
 	for range lists {
 		n, err := c.reply("LLEN", ':')
 		if err != nil {

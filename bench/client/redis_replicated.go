@@ -46,8 +46,11 @@ func (c *replicatedRedis) ReadStored() error {
 	if _, err := c.reply("WAIT", ':'); err != nil {
 		return err
 	}
+	return c.readFsyncCounts()
+}
 
-	// WAITAOF returns the number of fsyncs on the primary, and then on replicas.
+// readFsyncCounts reads and checks the reply to WAITAOF: the number of fsyncs on the primary, and then on replicas.
+func (c *replicatedRedis) readFsyncCounts() error {
 	if _, err := c.reply("WAITAOF", '*'); err != nil {
 		return err
 	}

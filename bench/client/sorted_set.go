@@ -31,11 +31,7 @@ func (c SortedSet) Pop(key []byte, n int64, receive func(body []byte) error) (in
 	}
 
 	for i := range items { // members alternate with scores
-		length, err := c.reply("ZPOPMIN", '$')
-		if err != nil {
-			return 0, err
-		}
-		body, err := c.body("ZPOPMIN", length, "\r\n")
+		body, err := c.readBulk("ZPOPMIN")
 		if err != nil {
 			return 0, err
 		}

@@ -115,17 +115,8 @@ func (c *stream) fill() error {
 	if c.r == c.w {
 		c.r, c.w = 0, 0
 	}
-
-	// If there is no room at the end, move the unread input to the front. Also double the buffer if it is still small,
-	// or if moving would free nothing.
 	if c.w == len(c.in) {
-		in := c.in
-		if c.r == 0 || len(in) < maxBuffer {
-			in = make([]byte, 2*len(in))
-		}
-		c.w = copy(in, c.in[c.r:c.w])
-		c.r = 0
-		c.in = in
+		c.makeRoom()
 	}
 
 	n, err := c.conn.Read(c.in[c.w:])
@@ -137,6 +128,18 @@ func (c *stream) fill() error {
 		return io.ErrUnexpectedEOF
 	}
 	return err
+}
+
+// makeRoom moves the unread input to the front of the buffer. It also doubles the buffer if that is still small, or if
+// moving would free nothing.
+func (c *stream) makeRoom() {
+	in := c.in
+	if c.r == 0 || len(in) < maxBuffer {
+		in = make([]byte, 2*len(in))
+	}
+	c.w = copy(in, c.in[c.r:c.w])
+	c.r = 0
+	c.in = in
 }
 
 // number parses a decimal number after an optional space, and returns the remaining bytes. n is -1 if there is none.

@@ -92,26 +92,31 @@ func attach(image *os.File) (device *os.File, err error) {
 	defer control.Close()
 
 	config := unix.LoopConfig{Fd: uint32(image.Fd()), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
-	err = whileBusy(func() error { // another process can take the free device first
-		n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
-		if err != nil {
-			return err
-		}
-		free, err := os.OpenFile(fmt.Sprint("/dev/loop", n), os.O_RDWR, 0)
-		if errors.Is(err, unix.ENXIO) { // it is still being detached
-			return unix.EBUSY
-		} else if err != nil {
-			return err
-		}
-
-		if err := unix.IoctlLoopConfigure(int(free.Fd()), &config); err != nil {
-			free.Close()
-			return err
-		}
-		device = free
-		return nil
+	err = whileBusy(func() (err error) { // another process can take the free device first
+		device, err = configureFreeDevice(control, &config)
+		return err
 	})
 	return device, err
+}
+
+// configureFreeDevice opens the next free loop device and applies config to it. EBUSY means that a retry may succeed.
+func configureFreeDevice(control *os.File, config *unix.LoopConfig) (*os.File, error) {
+	n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+	if err != nil {
+		return nil, err
+	}
+	device, err := os.OpenFile(fmt.Sprint("/dev/loop", n), os.O_RDWR, 0)
+	if errors.Is(err, unix.ENXIO) { // it is still being detached
+		return nil, unix.EBUSY
+	} else if err != nil {
+		return nil, err
+	}
+
+	if err := unix.IoctlLoopConfigure(int(device.Fd()), config); err != nil {
+		device.Close()
+		return nil, err
+	}
+	return device, nil
 }
 
 func (d *Disk) mount() error {
@@ -222,25 +227,31 @@ func (d *Disk) Remount() error {
 		return err
 	}
 
-	// A mount namespace that was created meanwhile has a copy of the mount, which would keep the old page cache alive. Removing the
-	// mount point detaches such copies, and an exclusive open proves that none is left.
-	removeErr := os.Remove(d.Path())
-	mkdirErr := os.Mkdir(d.Path(), 0o700)
-	if err := errors.Join(removeErr, mkdirErr); err != nil {
+	// A mount namespace that was created meanwhile has a copy of the mount, which would keep the old page cache alive.
+	if err := d.detachMountCopies(); err != nil {
 		return err
 	}
-	err := whileBusy(func() error {
-		exclusive, err := os.OpenFile(d.device.Name(), os.O_RDONLY|os.O_EXCL, 0)
-		if err != nil {
-			return err
-		}
-		return exclusive.Close()
-	})
-	if err != nil {
+	if err := whileBusy(d.checkUnmounted); err != nil {
 		return fmt.Errorf("the disk is still mounted elsewhere: %w", err)
 	}
 
 	return whileBusy(d.mount)
+}
+
+// detachMountCopies recreates the mount point, which detaches the mounts on it in other namespaces.
+func (d *Disk) detachMountCopies() error {
+	removeErr := os.Remove(d.Path())
+	mkdirErr := os.Mkdir(d.Path(), 0o700)
+	return errors.Join(removeErr, mkdirErr)
+}
+
+// checkUnmounted proves that the device is mounted nowhere, by opening it exclusively.
+func (d *Disk) checkUnmounted() error {
+	exclusive, err := os.OpenFile(d.device.Name(), os.O_RDONLY|os.O_EXCL, 0)
+	if err != nil {
+		return err
+	}
+	return exclusive.Close()
 }
 
 // Close unmounts and deletes the disk.

@@ -48,15 +48,7 @@ func (w *Workload) runChores(ctx, producing context.Context) {
 	defer c.Disconnect()
 
 	w.everyNJobs(producing, jobsPerChore, func(i int) {
-		// Also pass a large message through a queue, so that the server's logs reach their full size early in the run.
-		w.try(ctx, c, LargeMessages, func() error {
-			queue := fmt.Append(nil, "large-", i%20) // empty, and so removed, between its uses
-			if err := c.Set(queue, 0, large); err != nil {
-				return err
-			}
-			_, err := w.takeAll(c, queue, large)
-			return err
-		})
+		w.try(ctx, c, LargeMessages, func() error { return w.passLargeMessage(c, i) })
 
 		chore := chores[i%len(chores)]
 		c.Try(ctx, func() error {
@@ -65,6 +57,16 @@ func (w *Workload) runChores(ctx, producing context.Context) {
 			return err
 		})
 	})
+}
+
+// passLargeMessage enqueues the large message that accompanies chore i, and takes it again.
+func (w *Workload) passLargeMessage(c *client.Roaming, i int) error {
+	queue := fmt.Append(nil, "large-", i%20) // empty, and so removed, between its uses
+	if err := c.Set(queue, 0, large); err != nil {
+		return err
+	}
+	_, err := w.takeAll(c, queue, large)
+	return err
 }
 
 // takeAll empties a queue whose messages all have the same body.

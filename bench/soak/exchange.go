@@ -126,33 +126,47 @@ func sendBinary(address, command, key, body string) (string, error) {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(progressTimeout))
 
-	// A request is a header of 24 bytes, the extras, the key and the body. Only a set has extras: its flags and expiry,
-	// which are zero here. Only the lowest byte of each length is filled in.
+	if _, err := conn.Write(binaryRequest(command, key, body)); err != nil {
+		return "", err
+	}
+	return readBinaryResponse(conn)
+}
+
+// binaryHeaderSize is the number of bytes before the payload of a request or response: its extras, key and body.
+const binaryHeaderSize = 24
+
+// binaryRequest encodes a get, set or delete. It fills in only the lowest byte of each length.
+func binaryRequest(command, key, body string) []byte {
+	// Only a set has extras: its flags and expiry, which are zero here.
 	ops := map[string]struct{ code, extras byte }{"get": {0, 0}, "set": {1, 8}, "delete": {4, 0}}
 	op := ops[command]
 	payload := append(make([]byte, op.extras), key+body...)
-	header := make([]byte, 24)
+
+	header := make([]byte, binaryHeaderSize)
 	header[0] = 0x80 // marks a request
 	header[1] = op.code
 	header[3] = byte(len(key))
 	header[4] = op.extras
 	header[11] = byte(len(payload))
-	if _, err := conn.Write(append(header, payload...)); err != nil {
-		return "", err
-	}
+	return append(header, payload...)
+}
 
-	// The response has the same layout.
-	if _, err := io.ReadFull(conn, header); err != nil {
+// readBinaryResponse reads one response, and returns it as text.
+func readBinaryResponse(r io.Reader) (string, error) {
+	header := make([]byte, binaryHeaderSize)
+	if _, err := io.ReadFull(r, header); err != nil {
 		return "", err
 	}
-	payload = make([]byte, binary.BigEndian.Uint32(header[8:]))
-	_, err = io.ReadFull(conn, payload)
+	extras, status := header[4], header[7]
+	payloadSize := binary.BigEndian.Uint32(header[8:])
+	cas := binary.BigEndian.Uint64(header[16:])
+
+	payload := make([]byte, payloadSize)
+	_, err := io.ReadFull(r, payload)
 
 	const firstServerError = 0x82
-	extras, status := header[4], header[7]
 	if status >= firstServerError {
 		err = fmt.Errorf("server error %#x: %s", status, payload)
 	}
-	cas := binary.BigEndian.Uint64(header[16:])
 	return fmt.Sprintf("status %d cas %d %q", status, cas, payload[extras:]), err
 }

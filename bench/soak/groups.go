@@ -28,6 +28,9 @@ type groupRound struct {
 	groups  map[int]int  // index into groupKinds, by job
 	pending map[int]bool // jobs that are stored and not finished
 	failing map[int]bool // jobs whose next delivery fails
+
+	lastDelivery time.Time // or the end of the enqueues, before the first delivery
+	connection   int       // the client's Next at the last lease; it changes with each reconnect
 }
 
 type heldJob struct {
@@ -43,37 +46,15 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 	r := &groupRound{groups: make(map[int]int), pending: make(map[int]bool), failing: make(map[int]bool)}
 	w.enqueueGroups(ctx, c, r, round)
 
-	lastDelivery := time.Now()
-	connection := c.Next
+	r.lastDelivery = time.Now()
+	r.connection = c.Next
 	for len(r.pending) > 0 && ctx.Err() == nil {
 		// Lease all available jobs before settling any, so that a group over its limit would show.
 		began := time.Now()
-		var held []heldJob
-		for {
-			job := w.lease(ctx, c, grouped)
-			if job.Body == nil {
-				break
-			}
-
-			// c.Next changes with each reconnect. In a cluster, that may mean a failover, which can undo acks.
-			if c.Next != connection && len(w.Addresses) > 1 {
-				r.order.Restart()
-			}
-			connection = c.Next
-
-			n, intact := w.tally.Identify(job.Body)
-			if !intact {
-				continue
-			}
-			r.add("connection %d leased job %d with receipt %d", connection, n, job.Receipt)
-			r.order.Deliver(n)
-			held = append(held, heldJob{n, job.Receipt, string(job.Body)})
-			lastDelivery = time.Now()
-		}
-
+		held := w.leaseAllGrouped(ctx, c, r)
 		limitErr := r.checkLimits(held, time.Since(began))
 		w.record(ctx, groupJobs, len(held), limitErr)
-		if began.Sub(lastDelivery) > progressTimeout {
+		if began.Sub(r.lastDelivery) > progressTimeout {
 			w.record(ctx, groupJobs, 0, r.wrongResult("jobs are not delivered: %v", r.pending))
 			break
 		}
@@ -88,6 +69,35 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 	}
 
 	w.checkOrder(ctx, r)
+}
+
+// leaseAllGrouped leases jobs until it gets no more, records their deliveries in r, and returns the intact ones.
+func (w *Workload) leaseAllGrouped(ctx context.Context, c *client.Roaming, r *groupRound) []heldJob {
+	var held []heldJob
+	for {
+		job := w.lease(ctx, c, grouped)
+		if job.Body == nil {
+			return held
+		}
+
+		// In a cluster, a reconnect may mean a failover, which can undo acks.
+		if c.Next != r.connection && len(w.Addresses) > 1 {
+			r.order.Restart()
+		}
+		r.connection = c.Next
+
+		if n, intact := w.tally.Identify(job.Body); intact {
+			r.recordDelivery(n, job.Receipt)
+			held = append(held, heldJob{n, job.Receipt, string(job.Body)})
+		}
+	}
+}
+
+// recordDelivery notes a delivery of job n for the trace, and for the checks of order and progress.
+func (r *groupRound) recordDelivery(n int, receipt int64) {
+	r.add("connection %d leased job %d with receipt %d", r.connection, n, receipt)
+	r.order.Deliver(n)
+	r.lastDelivery = time.Now()
 }
 
 // sendTraced sends a request, adds it to the round's trace, and reports whether a response arrived.

@@ -41,14 +41,7 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, round int) jobKey {
 	var k jobKey
 	for version := 1; version <= 8; version++ {
-		// An example is "set keyed/key=3/group=3-0 0 0 17|round 3 version 1", where | stands for a line break.
-		command := []string{"set", "add", "replace", "delete"}[rand.N(4)]
-		request := fmt.Sprintf("%s %s/key=%d", command, keyed, round)
-		body := fmt.Sprintf(keyBody, round, version)
-		if command != "delete" {
-			request += fmt.Sprintf("/group=%d-%d 0 0 %d|%s", round, rand.N(2), len(body), body) // the same group replaces in place
-		}
-
+		command, request := randomKeyRequest(round, version)
 		got, err := w.sendRecorded(ctx, c, keyChanges, request)
 		k.add("%s: %s, error %v", request, got, err)
 		changeErr := k.change(command, version, got, err)
@@ -61,6 +54,18 @@ func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, rou
 	return k
 }
 
+// randomKeyRequest picks a command for the round's job key, and formats its request. An example is
+// "set keyed/key=3/group=3-0 0 0 17|round 3 version 1", where | stands for a line break.
+func randomKeyRequest(round, version int) (command, request string) {
+	command = []string{"set", "add", "replace", "delete"}[rand.N(4)]
+	request = fmt.Sprintf("%s %s/key=%d", command, keyed, round)
+	body := fmt.Sprintf(keyBody, round, version)
+	if command != "delete" {
+		request += fmt.Sprintf("/group=%d-%d 0 0 %d|%s", round, rand.N(2), len(body), body) // the same group replaces in place
+	}
+	return command, request
+}
+
 type jobKey struct {
 	trace
 	versions tally.Key
@@ -70,16 +75,9 @@ type jobKey struct {
 // sending that command with the given version of the job. It returns err if that is set, and otherwise an error if got
 // is not the response that the state predicts.
 func (k *jobKey) change(command string, version int, got string, err error) error {
-	free := k.versions.Allows(nil) // The key has no job.
-	want, changes := "STORED", true
-	switch {
-	case command == "delete" && free:
-		want, changes = "NOT_FOUND", false
-	case command == "delete":
-		want = "DELETED"
+	want, changes := k.predict(command)
+	if command == "delete" {
 		version = tally.Canceled
-	case command == "add" && !free, command == "replace" && free:
-		want, changes = "NOT_STORED", false
 	}
 
 	if err != nil {
@@ -97,6 +95,20 @@ func (k *jobKey) change(command string, version int, got string, err error) erro
 		k.versions.Confirm()
 	}
 	return nil
+}
+
+// predict returns the response that a command should get, and whether the command changes the key's job.
+func (k *jobKey) predict(command string) (response string, changes bool) {
+	free := k.versions.Allows(nil) // The key has no job.
+	switch {
+	case command == "delete" && free:
+		return "NOT_FOUND", false
+	case command == "delete":
+		return "DELETED", true
+	case command == "add" && !free, command == "replace" && free:
+		return "NOT_STORED", false
+	}
+	return "STORED", true
 }
 
 func (k *jobKey) check(delivered []int) error {

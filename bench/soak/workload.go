@@ -84,8 +84,17 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 		return nil, err
 	}
 
-	// The producers have a context of their own, so that Finish can stop them while the workers drain the queue.
 	ctx, w.stopWorking = context.WithCancel(ctx)
+	w.startProducers(ctx)
+	for i := range workers {
+		w.workers.Go(func() { w.work(ctx, i) })
+	}
+	return w, nil
+}
+
+// startProducers starts the producers with a context of their own, so that Finish can stop them while the workers drain
+// the queue.
+func (w *Workload) startProducers(ctx context.Context) {
 	var producing context.Context
 	producing, w.stopProducing = context.WithCancel(ctx)
 	w.producers.Go(func() { w.produce(ctx, producing) })
@@ -100,11 +109,6 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 			w.record(ctx, Backups, 1, err)
 		})
 	})
-
-	for i := range workers {
-		w.workers.Go(func() { w.work(ctx, i) })
-	}
-	return w, nil
 }
 
 // repeatRounds periodically calls round, with a connection of its own, until producing is canceled.
@@ -184,17 +188,7 @@ func (w *Workload) produce(ctx, producing context.Context) {
 
 	w.everyNJobs(producing, 1, func(i int) {
 		n, body := w.tally.Next()
-		var feature Feature
-		var option string
-		switch i % 4 {
-		case 1:
-			feature, option = Delays, fmt.Sprintf("/delay=%dms", 100+i%3000)
-		case 2:
-			feature, option = Duplicates, fmt.Sprint("/dedup=", n)
-		default:
-			feature, option = Priorities, fmt.Sprint("/pri=", i%7)
-		}
-
+		feature, option := enqueueOption(i, n)
 		key := []byte(jobs + option)
 		w.try(ctx, c, feature, func() error {
 			if err := c.Set(key, 0, body); err != nil {
@@ -211,6 +205,18 @@ func (w *Workload) produce(ctx, producing context.Context) {
 	})
 }
 
+// enqueueOption returns the feature that the producer's ith enqueue uses, and the option that selects it for job n.
+func enqueueOption(i, n int) (feature Feature, option string) {
+	switch i % 4 {
+	case 1:
+		return Delays, fmt.Sprintf("/delay=%dms", 100+i%3000)
+	case 2:
+		return Duplicates, fmt.Sprint("/dedup=", n)
+	default:
+		return Priorities, fmt.Sprint("/pri=", i%7)
+	}
+}
+
 // work is the loop of one worker. Until ctx ends, it leases jobs, fails some on purpose and acks the others. It also
 // reconnects regularly, so that a leak per connection would show.
 func (w *Workload) work(ctx context.Context, worker int) {
@@ -225,18 +231,9 @@ func (w *Workload) work(ctx context.Context, worker int) {
 
 		// Note the counter of restarts before the lease. A finished job may run again only if a restart has been under
 		// way since.
-		var job client.Leased
 		disturbances := w.disturbances.Load()
-		ok := c.Try(ctx, func() (err error) {
-			job, err = c.Memcache().Lease([]byte(jobs), time.Second, lease)
-			leased := 0
-			if len(job.Body) > 0 {
-				leased = 1
-			}
-			w.record(ctx, Leases, leased, err)
-			return err
-		})
-		if !ok || job.Body == nil {
+		job, ok := w.awaitJob(ctx, c)
+		if !ok {
 			continue
 		}
 
@@ -246,15 +243,35 @@ func (w *Workload) work(ctx context.Context, worker int) {
 		case !intact:
 			c.Ack(ctx, []byte(jobs), job.Receipt)
 		case w.shouldFail(n):
-			w.try(ctx, c, Failures, func() error {
-				key := fmt.Appendf(nil, "%s/fail/id=%d", jobs, job.Receipt)
-				reason := fmt.Append(nil, "no user ", n)
-				return c.Set(key, 0, reason)
-			})
+			w.failJob(ctx, c, job, n)
 		default:
 			w.finish(ctx, c, job, n, disturbances)
 		}
 	}
+}
+
+// awaitJob waits up to a second to lease a job, and reports whether it got one.
+func (w *Workload) awaitJob(ctx context.Context, c *client.Roaming) (client.Leased, bool) {
+	var job client.Leased
+	ok := c.Try(ctx, func() (err error) {
+		job, err = c.Memcache().Lease([]byte(jobs), time.Second, lease)
+		leased := 0
+		if len(job.Body) > 0 {
+			leased = 1
+		}
+		w.record(ctx, Leases, leased, err)
+		return err
+	})
+	return job, ok && job.Body != nil
+}
+
+// failJob tells the server that this attempt at job n has failed.
+func (w *Workload) failJob(ctx context.Context, c *client.Roaming, job client.Leased, n int) {
+	w.try(ctx, c, Failures, func() error {
+		key := fmt.Appendf(nil, "%s/fail/id=%d", jobs, job.Receipt)
+		reason := fmt.Append(nil, "no user ", n)
+		return c.Set(key, 0, reason)
+	})
 }
 
 // finish counts a run of job n, and acks it.
@@ -316,29 +333,35 @@ func (w *Workload) Finish(ctx context.Context) (Outcome, error) {
 func (w *Workload) awaitEmpty(ctx context.Context) error {
 	limit := time.Now().Add(lease + time.Minute)
 	for {
-		var page struct {
-			Queues []struct {
-				Name        string
-				Items, Dead int
-			}
-		}
-		err := w.http(ctx, "GET", "/api/v1/queues", "", &page)
-		for _, q := range page.Queues {
-			if q.Dead > 0 {
-				n, err := w.redrive(ctx, nil, 0)
-				w.record(ctx, Redrives, n, err)
-			}
-			mustDrain := q.Name == jobs || q.Name == expiring
-			if mustDrain && q.Items+q.Dead > 0 {
-				err = errors.Join(err, fmt.Errorf("%d messages remain in the queue %s", q.Items+q.Dead, q.Name))
-			}
-		}
-
+		err := w.redriveAndCheckEmpty(ctx)
 		if err == nil || ctx.Err() != nil || time.Now().After(limit) {
 			return err
 		}
 		time.Sleep(200 * time.Millisecond)
 	}
+}
+
+// redriveAndCheckEmpty returns dead jobs to their queue, and fails if any jobs or messages with a TTL remain.
+func (w *Workload) redriveAndCheckEmpty(ctx context.Context) error {
+	var page struct {
+		Queues []struct {
+			Name        string
+			Items, Dead int
+		}
+	}
+	err := w.http(ctx, "GET", "/api/v1/queues", "", &page)
+
+	for _, q := range page.Queues {
+		if q.Dead > 0 {
+			n, redriveErr := w.redrive(ctx, nil, 0)
+			w.record(ctx, Redrives, n, redriveErr)
+		}
+		mustDrain := q.Name == jobs || q.Name == expiring
+		if mustDrain && q.Items+q.Dead > 0 {
+			err = errors.Join(err, fmt.Errorf("%d messages remain in the queue %s", q.Items+q.Dead, q.Name))
+		}
+	}
+	return err
 }
 
 func (o Outcome) verdict(restarts bool) (err error) {

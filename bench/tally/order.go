@@ -31,14 +31,7 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	// Number each group's messages from 1. Leave out those whose enqueue was not acknowledged, which may not exist.
-	positions, sizes := make(map[int]int), make(map[int]int)
-	for n, m := range t.messages {
-		if group, ok := o.groups[n]; ok && !m.acknowledged.IsZero() {
-			sizes[group]++
-			positions[n] = sizes[group]
-		}
-	}
+	positions := o.positionsLocked(t)
 
 	// Compare each delivery with the previous one of its group.
 	type progress struct{ position, restarts int }
@@ -60,4 +53,17 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 		reached[group] = progress{position, d.restarts}
 	}
 	return checked, wrong
+}
+
+// positionsLocked returns each message's position in its group, from 1. It leaves out those whose enqueue was not
+// acknowledged, which may not exist. The caller must hold t.mu.
+func (o *Order) positionsLocked(t *Tally) map[int]int {
+	positions, sizes := make(map[int]int), make(map[int]int)
+	for n, m := range t.messages {
+		if group, ok := o.groups[n]; ok && !m.acknowledged.IsZero() {
+			sizes[group]++
+			positions[n] = sizes[group]
+		}
+	}
+	return positions
 }
