@@ -34,23 +34,9 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 		return request{}, err
 	}
 
-	// The flag L can hold longer options than the key, but splits them at commas. So the options up to the last one
-	// with a comma go in the key.
-	optionsInKey := 0
-	for i, option := range options {
-		if strings.ContainsFunc(option, isSeparator) {
-			return request{}, invalid("%q contains a slash, space or control character", option)
-		}
-		if strings.Contains(option, ",") {
-			optionsInKey = i + 1
-		}
-	}
-
-	keyOptions, flagOptions := options[:optionsInKey], options[optionsInKey:]
-	keyParts := slices.Concat([]string{queue}, keyOptions)
-	key := strings.Join(keyParts, "/")
-	if len(key) > maxKey {
-		return request{}, invalid("names and options that contain commas are limited to %d bytes in total", maxKey)
+	key, flagOptions, err := keyWithOptions(queue, options)
+	if err != nil {
+		return request{}, err
 	}
 
 	r := request{line: verb + " " + key, body: body, hasBody: verb == "ms"}
@@ -67,6 +53,27 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 		return request{}, invalid("the command with its names and options exceeds %d bytes", maxLine)
 	}
 	return r, nil
+}
+
+// keyWithOptions validates options, and divides them between the queue's key and the flag L. The flag can hold longer
+// options than the key, but splits them at commas. So the options up to the last one with a comma go in the key.
+func keyWithOptions(queue string, options []string) (key string, flagOptions []string, err error) {
+	optionsInKey := 0
+	for i, option := range options {
+		if strings.ContainsFunc(option, isSeparator) {
+			return "", nil, invalid("%q contains a slash, space or control character", option)
+		}
+		if strings.Contains(option, ",") {
+			optionsInKey = i + 1
+		}
+	}
+
+	keyParts := slices.Concat([]string{queue}, options[:optionsInKey])
+	key = strings.Join(keyParts, "/")
+	if len(key) > maxKey {
+		return "", nil, invalid("names and options that contain commas are limited to %d bytes in total", maxKey)
+	}
+	return key, options[optionsInKey:], nil
 }
 
 // storedName returns a queue's name on the server.

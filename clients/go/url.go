@@ -39,38 +39,49 @@ func parseURL(raw string) (*config, error) {
 		return c, nil
 	}
 
-	if scheme, rest, ok := strings.Cut(raw, "://"); ok {
-		if scheme != "qserver" && scheme != "qservers" {
-			return nil, errors.New("the scheme must be qserver or qservers")
-		}
-		raw = rest
-		c.secure = scheme == "qservers"
-	}
-
-	if err := checkEscaping(raw); err != nil {
+	rest, secure, err := cutScheme(raw)
+	if err != nil {
 		return nil, err
+	}
+	c.secure = secure
+
+	authority, query, err := splitAuthorityAndQuery(rest)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.parseAuthority(authority); err != nil {
+		return nil, err
+	}
+	if err := c.parseQuery(query); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// cutScheme removes a URL's scheme, which is optional, and reports whether it asks for TLS.
+func cutScheme(raw string) (rest string, secure bool, err error) {
+	scheme, rest, ok := strings.Cut(raw, "://")
+	if !ok {
+		return raw, false, nil
+	}
+	if scheme != "qserver" && scheme != "qservers" {
+		return "", false, errors.New("the scheme must be qserver or qservers")
+	}
+	return rest, scheme == "qservers", nil
+}
+
+// splitAuthorityAndQuery validates and splits authority[/][?query].
+func splitAuthorityAndQuery(raw string) (authority, query string, err error) {
+	if err := checkEscaping(raw); err != nil {
+		return "", "", err
 	}
 
 	location, query, _ := strings.Cut(raw, "?")
 	authority, path, _ := strings.Cut(location, "/")
 	if path != "" {
-		return nil, errors.New("a path such as /0 is not allowed")
+		return "", "", errors.New("a path such as /0 is not allowed")
 	}
-
-	if err := c.parseAuthority(authority); err != nil {
-		return nil, err
-	}
-
-	for option := range strings.SplitSeq(query, "&") {
-		if option == "" {
-			continue
-		}
-		name, value, _ := strings.Cut(option, "=")
-		if err := c.setOption(name, unescape(value)); err != nil {
-			return nil, err
-		}
-	}
-	return c, nil
+	return authority, query, nil
 }
 
 // checkEscaping finds characters that should have been percent-encoded in raw, a URL without its scheme.
@@ -101,6 +112,20 @@ func (c *config) parseAuthority(authority string) error {
 
 	for host := range strings.SplitSeq(hosts, ",") {
 		if err := c.addHost(unescape(host)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// parseQuery parses option=value[&option=value…].
+func (c *config) parseQuery(query string) error {
+	for option := range strings.SplitSeq(query, "&") {
+		if option == "" {
+			continue
+		}
+		name, value, _ := strings.Cut(option, "=")
+		if err := c.setOption(name, unescape(value)); err != nil {
 			return err
 		}
 	}
