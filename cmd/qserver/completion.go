@@ -66,13 +66,7 @@ qserver completion words LINE prints the completions for a partial command line,
 // that script asks for the completions of a partial command line.
 func completion(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	if len(args) == 2 && args[0] == "words" { // LINE may contain flags, so it must bypass the flag parser
-		line := args[1]
-		found := candidates(ctx, line, environ)
-		if len(found) == 0 {
-			return cli.WithCode(cli.ExitNotDone, errors.New("no completions found"))
-		}
-		_, err := fmt.Fprintln(stdout, strings.Join(found, "\n"))
-		return err
+		return printCompletions(ctx, args[1], environ, stdout)
 	}
 
 	operands, err := cli.Parse(cli.NewFlags("completion"), args, "SHELL")
@@ -86,6 +80,16 @@ func completion(ctx context.Context, args, environ []string, stdout, _ io.Writer
 		return cli.UsageError("completion: unknown shell %q: use bash, zsh or fish (qserver completion -help)", shell)
 	}
 	_, err = io.WriteString(stdout, script)
+	return err
+}
+
+// printCompletions prints the completions of a partial command line, and fails if there are none.
+func printCompletions(ctx context.Context, line string, environ []string, stdout io.Writer) error {
+	found := candidates(ctx, line, environ)
+	if len(found) == 0 {
+		return cli.WithCode(cli.ExitNotDone, errors.New("no completions found"))
+	}
+	_, err := fmt.Fprintln(stdout, strings.Join(found, "\n"))
 	return err
 }
 
@@ -137,14 +141,7 @@ var flagLine = regexp.MustCompile(`(?m)^  (-[\w-]+)(?: (\S+))?(?:  |$)`)
 // The placeholder at the position of word, in the command's usage or help, determines the candidates. For example,
 // QUEUE completes to the server's queue names, and "bash|zsh|fish" to those three words.
 func argumentCandidates(ctx context.Context, c cli.Command, before []string, word string, environ []string) []string {
-	// Read the command's flags from the lines of its help, such as "  -queue QUEUE     destination queue".
-	var flagNames []string
-	flagPlaceholders := make(map[string]string) // "" for a flag that takes no value
-	for _, match := range flagLine.FindAllStringSubmatch(c.Help, -1) {
-		name, placeholder := match[1], match[2]
-		flagPlaceholders[name] = placeholder
-		flagNames = append(flagNames, name)
-	}
+	flagNames, flagPlaceholders := flagsInHelp(c.Help)
 	if strings.HasPrefix(word, "-") {
 		return flagNames
 	}
@@ -153,25 +150,47 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 	placeholder := lastPlaceholder(args, operandPlaceholders(c.Usage), flagPlaceholders)
 	switch {
 	case placeholder == "QUEUE" || placeholder == "TO" || placeholder == "FILTER":
-		// Ask the server that the command would use, which may be the one in this machine's configuration file.
-		environ, err := withLocalServer(before, environ, systemConfigFile)
-		if err != nil {
-			return nil
-		}
-		return client.QueueNames(ctx, before, environ, word)
+		return queueCandidates(ctx, before, word, environ)
 	case placeholder == "SERVER":
 		return remote.ServerNames()
 	case strings.HasPrefix(placeholder, "NAME=VALUE"):
-		names := settings.Names()
-		for i := range names {
-			names[i] += "="
-		}
-		return names
+		return settingCandidates()
 	case placeholder != "" && strings.ToLower(placeholder) == placeholder:
 		// A lower-case placeholder lists the choices themselves.
 		return strings.Split(placeholder, "|")
 	}
 	return nil
+}
+
+// flagsInHelp reads a command's flags from the lines of its help, such as "  -queue QUEUE     destination queue". A flag
+// that takes no value has the placeholder "".
+func flagsInHelp(help string) (names []string, placeholders map[string]string) {
+	placeholders = make(map[string]string)
+	for _, match := range flagLine.FindAllStringSubmatch(help, -1) {
+		name, placeholder := match[1], match[2]
+		placeholders[name] = placeholder
+		names = append(names, name)
+	}
+	return names, placeholders
+}
+
+// queueCandidates gets queue names from the server that the command would use, which may be the one in this machine's
+// configuration file.
+func queueCandidates(ctx context.Context, before []string, word string, environ []string) []string {
+	environ, err := withLocalServer(before, environ, systemConfigFile)
+	if err != nil {
+		return nil
+	}
+	return client.QueueNames(ctx, before, environ, word)
+}
+
+// settingCandidates returns "NAME=" for each queue setting.
+func settingCandidates() []string {
+	names := settings.Names()
+	for i := range names {
+		names[i] += "="
+	}
+	return names
 }
 
 // lastPlaceholder returns the word of a command's help, such as QUEUE, that the last of args stands for, or "" if there

@@ -47,19 +47,10 @@ override the environment, which overrides the file.
 
 // checkConfig implements qserver config. It prints the effective values only if the whole configuration is valid.
 func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
-		args = append([]string{"-config"}, args...) // FILE is short for -config FILE
-	}
-	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultConfigFile(environ, systemConfigFile))
-
-	memoryLimit, _ := containerMemory(memlimit.FromCgroup) // like the server, assume none if it is unknown
 	var effective bytes.Buffer
-	c, err := config.Describe(&effective, memoryLimit, args, environ)
-	if word, ok := errors.AsType[config.WordError](err); ok {
-		return cli.UsageError("config: unexpected argument %q; FILE comes before the flags (qserver config -help)", string(word))
-	}
+	c, err := describeConfig(&effective, args, environ)
 	if err != nil {
-		return settingsError(err)
+		return err
 	}
 
 	// Report the mistakes of both checks at once. The server is never run.
@@ -69,6 +60,31 @@ func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Wr
 		return err
 	}
 
+	printConfigWarnings(stderr, c, s)
+	_, err = effective.WriteTo(stdout)
+	return err
+}
+
+// describeConfig loads the configuration that the arguments of qserver config select, and writes its values to effective.
+func describeConfig(effective io.Writer, args, environ []string) (*config.Config, error) {
+	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
+		args = append([]string{"-config"}, args...) // FILE is short for -config FILE
+	}
+	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultConfigFile(environ, systemConfigFile))
+
+	memoryLimit, _ := containerMemory(memlimit.FromCgroup) // like the server, assume none if it is unknown
+	c, err := config.Describe(effective, memoryLimit, args, environ)
+	if word, ok := errors.AsType[config.WordError](err); ok {
+		return nil, cli.UsageError("config: unexpected argument %q; FILE comes before the flags (qserver config -help)", string(word))
+	}
+	if err != nil {
+		return nil, settingsError(err)
+	}
+	return c, nil
+}
+
+// printConfigWarnings prints the notes and warnings about a valid configuration.
+func printConfigWarnings(stderr io.Writer, c *config.Config, s *server.Server) {
 	for _, note := range c.Notes {
 		fmt.Fprintln(stderr, "qserver:", note)
 	}
@@ -78,8 +94,6 @@ func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Wr
 	for _, warning := range s.PortWarnings() {
 		fmt.Fprintln(stderr, "qserver: warning:", warning)
 	}
-	_, err = effective.WriteTo(stdout)
-	return err
 }
 
 // settingsError adds an exit code to an error from package config: ExitConfig if the configuration file is at fault,
@@ -93,39 +107,55 @@ func settingsError(err error) error {
 
 // checkPaths checks the paths that server.New does not, because the server uses them only later.
 func checkPaths(c *config.Config) error {
-	var errs []error
+	err := errors.Join(
+		flagPathError("-data", c.Data, checkDataPath(c)),
+		flagPathError("-log", c.Log, checkLogPath(c.Log)),
+		flagPathError("-pid", c.PIDFile, checkRuntimePath(c.PIDFile, c.Data)),
+		flagPathError("-socket", c.Socket, checkRuntimePath(c.Socket, c.Data)),
+		flagPathError("-cmd", c.Programs, checkProgramsPath(c.Programs)),
+	)
+	return cli.WithCode(cli.ExitCreate, err)
+}
 
-	// The server creates missing directories, so check the nearest one that exists.
-	if c.CheckData() == nil { // server.New reports a regular file
-		if err := checkDirectory(nearestExisting(c.Data), unix.W_OK); err != nil {
-			errs = append(errs, fmt.Errorf("-data %s: %w", c.Data, err))
-		}
+// flagPathError adds a flag and its path to err, unless that is nil.
+func flagPathError(flag, path string, err error) error {
+	if err == nil {
+		return nil
 	}
+	return fmt.Errorf("%s %s: %w", flag, path, err)
+}
 
-	logsToFile := c.Log != "" && c.Log != "-"
-	if logsToFile {
-		if err := checkWritable(c.Log); err != nil {
-			errs = append(errs, fmt.Errorf("-log %s: %w", c.Log, err))
-		}
+// checkDataPath checks the data directory or, since the server creates missing ones, its nearest existing ancestor.
+func checkDataPath(c *config.Config) error {
+	if c.CheckData() != nil {
+		return nil // server.New reports a regular file
 	}
+	return checkDirectory(nearestExisting(c.Data), unix.W_OK)
+}
 
-	runtimeFiles := []struct{ flag, path string }{{"pid", c.PIDFile}, {"socket", c.Socket}}
-	for _, f := range runtimeFiles {
-		inDataDir := filepath.Dir(f.path) == filepath.Clean(c.Data) // which exists by the time these are created
-		if f.path == "" || inDataDir {
-			continue
-		}
-		if err := checkWritable(f.path); err != nil {
-			errs = append(errs, fmt.Errorf("-%s %s: %w", f.flag, f.path, err))
-		}
+// checkLogPath checks that the log is writable, unless it goes to a standard stream.
+func checkLogPath(path string) error {
+	if path == "" || path == "-" {
+		return nil
 	}
+	return checkWritable(path)
+}
 
-	if c.Programs != "" {
-		if err := checkDirectory(c.Programs, unix.X_OK); err != nil {
-			errs = append(errs, fmt.Errorf("-cmd %s: %w", c.Programs, err))
-		}
+// checkRuntimePath checks that the server can create its PID file or socket, if it has one.
+func checkRuntimePath(path, dataDir string) error {
+	inDataDir := filepath.Dir(path) == filepath.Clean(dataDir) // which exists by the time these are created
+	if path == "" || inDataDir {
+		return nil
 	}
-	return cli.WithCode(cli.ExitCreate, errors.Join(errs...))
+	return checkWritable(path)
+}
+
+// checkProgramsPath checks that the server can enter the directory of -cmd, if it has one.
+func checkProgramsPath(dir string) error {
+	if dir == "" {
+		return nil
+	}
+	return checkDirectory(dir, unix.X_OK)
 }
 
 // nearestExisting returns path if it exists, and otherwise its closest ancestor that does.

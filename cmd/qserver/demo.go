@@ -34,20 +34,24 @@ flags:
 example:
   qserver demo     then open http://127.0.0.1:1978 in a browser
 `,
-		Run: func(ctx context.Context, args, _ []string, stdout, _ io.Writer) error {
-			flags := cli.NewFlags("demo")
-			address := flags.String("admin", "127.0.0.1:1978", "")
-			if _, err := cli.Parse(flags, args); err != nil {
-				return err
-			}
-			host, _, err := net.SplitHostPort(*address)
-			loopback := host == "localhost" || net.ParseIP(host).IsLoopback()
-			if err != nil || !loopback {
-				return cli.WithCode(cli.ExitUsage, fmt.Errorf("-admin is %q: the demo has no authentication, so it needs a loopback address, such as 127.0.0.1:1978", *address))
-			}
-			return runDemo(ctx, *address, stdout)
-		},
+		Run: parseAndRunDemo,
 	}
+}
+
+// parseAndRunDemo implements qserver demo, which accepts only a loopback address.
+func parseAndRunDemo(ctx context.Context, args, _ []string, stdout, _ io.Writer) error {
+	flags := cli.NewFlags("demo")
+	address := flags.String("admin", "127.0.0.1:1978", "")
+	if _, err := cli.Parse(flags, args); err != nil {
+		return err
+	}
+
+	host, _, err := net.SplitHostPort(*address)
+	loopback := host == "localhost" || net.ParseIP(host).IsLoopback()
+	if err != nil || !loopback {
+		return cli.WithCode(cli.ExitUsage, fmt.Errorf("-admin is %q: the demo has no authentication, so it needs a loopback address, such as 127.0.0.1:1978", *address))
+	}
+	return runDemo(ctx, *address, stdout)
 }
 
 // runDemo starts a server in a temporary directory and sends it simulated traffic until it stops. It then deletes the
@@ -76,11 +80,14 @@ func runDemo(ctx context.Context, address string, stdout io.Writer) (err error) 
 	if err != nil {
 		return cli.WithCode(cli.ExitUsage, err)
 	}
+	return serveWithSimulation(ctx, c, stdout)
+}
 
+// serveWithSimulation runs a server and, once that is ready, the simulation. When either ends, it stops the other.
+func serveWithSimulation(ctx context.Context, c *config.Config, stdout io.Writer) error {
 	ctx, cancel := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT)
 	defer cancel()
 
-	// The simulation starts once the server is ready. When either ends, it stops the other.
 	var simulation sync.WaitGroup
 	var simulationErr error
 	startSimulation := func(s *server.Server) {

@@ -11,6 +11,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
+	"qserver/replication"
 )
 
 const healthTimeout = 10 * time.Second
@@ -54,32 +55,36 @@ func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return err
 	}
 
-	var path, state string
-	switch {
-	case *live:
-		path, state = "/healthz", "live"
-	case *workers:
-		path, state = "/readyz?for=workers", "ready for workers"
-	default:
-		path, state = "/readyz", "ready"
-	}
-	unhealthy := func(err error) error {
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s is not %s: %w", port.Address, state, err))
-	}
-
+	path, state := healthEndpoint(*live, *workers)
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()
-	const maxResponseBytes = 4096
-	code, body, err := port.Ask(ctx, http.MethodGet, path, nil, maxResponseBytes)
-	if err != nil {
-		return unhealthy(err)
-	}
-	if err := checkHealthResponse(code, body); err != nil {
-		return unhealthy(err)
+	if err := probeHealth(ctx, port, path); err != nil {
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s is not %s: %w", port.Address, state, err))
 	}
 
 	_, err = fmt.Fprintln(stdout, state)
 	return err
+}
+
+// healthEndpoint returns the path that the flags -live and -workers select, and the state that it checks.
+func healthEndpoint(live, workers bool) (path, state string) {
+	switch {
+	case live:
+		return "/healthz", "live"
+	case workers:
+		return "/readyz?for=workers", "ready for workers"
+	}
+	return "/readyz", "ready"
+}
+
+// probeHealth requests a health endpoint, and returns nil if it reports success.
+func probeHealth(ctx context.Context, port replication.Client, path string) error {
+	const maxResponseBytes = 4096
+	code, body, err := port.Ask(ctx, http.MethodGet, path, nil, maxResponseBytes)
+	if err != nil {
+		return err
+	}
+	return checkHealthResponse(code, body)
 }
 
 // checkHealthResponse returns nil if a health endpoint has responded with success, and otherwise the server's reason.

@@ -101,6 +101,29 @@ func (q *logQueue) drain() {
 // which it reports in a notice before the batch. Lines that it cannot write go to the fallback, if there is one. It
 // returns the number of lost lines that the next notice must report. Only drain calls it, without holding q.mu.
 func (q *logQueue) writeBatch(batch []byte, dropped int) int {
+	notice := q.lossNotice(dropped)
+	text := append(notice, batch...)
+	n, err := q.write(text)
+	if n > 0 {
+		q.midLine = text[n-1] != '\n'
+	}
+
+	// The write may have stopped anywhere. Only if it got past the notice have the earlier losses been reported.
+	unreported, unwritten := dropped, batch
+	if n >= len(notice) {
+		unreported = 0
+		unwritten = unwrittenLines(batch, n-len(notice))
+	}
+
+	if err != nil && q.fallback != nil {
+		q.writeToFallback(unwritten, err)
+	}
+	q.failing = err != nil
+	return unreported + bytes.Count(unwritten, []byte("\n"))
+}
+
+// lossNotice returns the text that must precede the next batch, which is empty if nothing was lost.
+func (q *logQueue) lossNotice(dropped int) []byte {
 	var notice bytes.Buffer
 	if q.midLine {
 		notice.WriteByte('\n') // end the line that the last write cut off
@@ -109,29 +132,13 @@ func (q *logQueue) writeBatch(batch []byte, dropped int) int {
 		logger := slog.New(slog.NewTextHandler(&notice, nil))
 		logger.Warn("log lines dropped", "lines", dropped)
 	}
+	return notice.Bytes()
+}
 
-	text := append(notice.Bytes(), batch...)
-	n, err := q.write(text)
-	if n > 0 {
-		q.midLine = text[n-1] != '\n'
-	}
-
-	// The write may have stopped anywhere. If it got past the notice, the earlier losses have been reported, and the
-	// only new ones are the lines of the batch that were not written whole.
-	unreported := dropped
-	unwritten := batch
-	if n >= notice.Len() {
-		unreported = 0
-		written := batch[:n-notice.Len()]
-		wholeLinesEnd := bytes.LastIndexByte(written, '\n') + 1
-		unwritten = batch[wholeLinesEnd:]
-	}
-
-	if err != nil && q.fallback != nil {
-		q.writeToFallback(unwritten, err)
-	}
-	q.failing = err != nil
-	return unreported + bytes.Count(unwritten, []byte("\n"))
+// unwrittenLines returns the lines of batch that a write of its first n bytes has not completed.
+func unwrittenLines(batch []byte, n int) []byte {
+	wholeLinesEnd := bytes.LastIndexByte(batch[:n], '\n') + 1
+	return batch[wholeLinesEnd:]
 }
 
 // writeToFallback redirects lines whose write has failed with err. It reports only the first of consecutive failures.
