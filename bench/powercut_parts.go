@@ -17,15 +17,15 @@ import (
 )
 
 // An activity is the work that a cut should interrupt, such as a checkpoint. A cut is "inside" if it does interrupt
-// that work. The runUntilCut functions run on the goroutine of cutRow.cut, which owns r.random, r.inside and r.checkRecovery, and
-// they need no lock. cutRow.cut calls r.inside only after it has killed the processes and waited for r.clients, so
-// r.inside may read what those goroutines wrote.
+// that work. The runUntilCut functions run on the goroutine of cutRow.cut, which owns r.random, r.wasInterrupted and
+// r.checkRecovery, and they need no lock. cutRow.cut calls r.wasInterrupted only after it has killed the processes and
+// waited for r.clients, so it may read what those goroutines wrote.
 
 // A cutPart decides what a server is doing when the power fails.
 type cutPart struct {
 	flags        []string                             // of qserver
 	runUntilCut  func(*cutRun, context.Context) error // starts the load, and returns at the moment of the cut
-	hasActivity  bool                                 // runUntilCut sets cutRun.inside
+	hasActivity  bool                                 // runUntilCut sets cutRun.wasInterrupted
 	oldFormat    bool                                 // the data format has no groups or job keys
 	keepsRunning bool                                 // the server is not stopped first, so the cut can fall inside a write or an fsync
 }
@@ -35,9 +35,9 @@ var cutPartNames = []string{"load", "running", "checkpoint", "migration", "backu
 var cutParts = map[string]cutPart{
 	"load":       {runUntilCut: (*cutRun).underLoad},
 	"running":    {runUntilCut: (*cutRun).underLoad, keepsRunning: true},
-	"checkpoint": {runUntilCut: (*cutRun).duringCheckpoint, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
-	"migration":  {runUntilCut: (*cutRun).duringMigration, hasActivity: true, oldFormat: true, flags: []string{"-max-format", "2"}},
-	"backup":     {runUntilCut: (*cutRun).duringBackup, hasActivity: true},
+	"checkpoint": {runUntilCut: (*cutRun).checkpointUntilCut, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
+	"migration":  {runUntilCut: (*cutRun).migrateUntilCut, hasActivity: true, oldFormat: true, flags: []string{"-max-format", "2"}},
+	"backup":     {runUntilCut: (*cutRun).backUpUntilCut, hasActivity: true},
 	"crowd":      {runUntilCut: (*cutRun).inCrowd, hasActivity: true, keepsRunning: true},
 }
 
@@ -97,7 +97,7 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.inside = func() bool { return serving }
+	r.wasInterrupted = func() bool { return serving }
 	return nil
 }
 
@@ -186,10 +186,10 @@ func (s *server) treeWatcher() func() bool {
 	return func() bool { return !modified().Equal(before) }
 }
 
-// duringCheckpoint requests two checkpoints under load, and returns when the power should be cut: a random time after
+// checkpointUntilCut requests two checkpoints under load, and returns when the power should be cut: a random time after
 // the second has begun to write the tree (see duringActivity). The cut is inside if that request gets no response, which the
 // HTTP client reports as a *url.Error.
-func (r *cutRun) duringCheckpoint(ctx context.Context) error {
+func (r *cutRun) checkpointUntilCut(ctx context.Context) error {
 	s := r.members[0]
 	return r.duringActivity(ctx, func() (func() bool, error) {
 		var err error
@@ -199,7 +199,7 @@ func (r *cutRun) duringCheckpoint(ctx context.Context) error {
 			_, err = s.http(ctx, http.MethodPost, checkpointNow)
 			close(done)
 		})
-		r.inside = func() bool {
+		r.wasInterrupted = func() bool {
 			_, unanswered := errors.AsType[*url.Error](err)
 			return unanswered
 		}
@@ -208,10 +208,10 @@ func (r *cutRun) duringCheckpoint(ctx context.Context) error {
 	})
 }
 
-// duringMigration sets up a power cut during the upgrade from data format 2 to 3, and returns when the power should be
-// cut. In a third of the cases, that is just after the format switches. Otherwise it is while the dedup IDs are
+// migrateUntilCut starts the upgrade from data format 2 to 3 under load, and blocks until the caller should cut the
+// power. In a third of the cases, that is just after the format switches. Otherwise it is while the dedup IDs are
 // migrated.
-func (r *cutRun) duringMigration(ctx context.Context) error {
+func (r *cutRun) migrateUntilCut(ctx context.Context) error {
 	s := r.members[0]
 	if err := r.storeDedupIDs(ctx); err != nil {
 		return err
@@ -223,7 +223,9 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 	// Allow the upgrade at the next start, and follow its progress in the server's log.
 	s.flags = slices.Concat(s.flags, []string{"-max-format", "3"})
 	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
-	r.inside = func() bool { return logContains(log, formatSwitched) && !logContains(log, lastMigrationStep) }
+
+	// cutRow.recoverAndRecord calls the first of these after the cut, and r.recover the second after the restart.
+	r.wasInterrupted = func() bool { return logContains(log, formatSwitched) && !logContains(log, lastMigrationStep) }
 	r.checkRecovery = r.resendDedupIDs
 
 	proc, err := r.e.startServer(ctx, log, s.binary, s.commandLine()...)
@@ -310,10 +312,10 @@ func (p *process) pollWhileRunning(ctx context.Context, what string, condition f
 	return err
 }
 
-// duringBackup sets up a power cut while "qserver backup" writes to the server's disk, and returns when the power
+// backUpUntilCut sets up a power cut while "qserver backup" writes to the server's disk, and returns when the power
 // should be cut. After the recovery, every backup that had succeeded must exist, and every one that exists must pass
 // "qserver check".
-func (r *cutRun) duringBackup(ctx context.Context) error {
+func (r *cutRun) backUpUntilCut(ctx context.Context) error {
 	s := r.members[0]
 	var files []string
 	r.checkRecovery = func(ctx context.Context) error { return r.checkBackups(ctx, s.binary, files) }
@@ -339,7 +341,7 @@ func (r *cutRun) beginBackup(ctx context.Context, s *server, file string) (ended
 
 	// The backup process is killed with the server. If it has no exit code, the cut has interrupted it.
 	r.otherProcesses = append(r.otherProcesses, backup)
-	r.inside = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 }
+	r.wasInterrupted = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 }
 
 	dir := filepath.Dir(file)
 	err = poll(ctx, "the backup writes", func() bool {

@@ -50,8 +50,8 @@ type cutRun struct {
 	clients  sync.WaitGroup
 
 	// A part with an activity sets these.
-	inside        func() bool                 // called after the cut: whether it interrupted the activity
-	checkRecovery func(context.Context) error // called after the restart
+	wasInterrupted func() bool                 // called after the cut: whether it interrupted the activity
+	checkRecovery  func(context.Context) error // called after the restart
 }
 
 // cut simulates one power cut: it starts servers on new disks, cuts the power under load, restarts them and looks for
@@ -92,7 +92,7 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 // recoverAndRecord restarts the servers of r after the cut, and adds the outcome to the row, even a failed recovery.
 func (row *cutRow) recoverAndRecord(ctx context.Context, r *cutRun, cutTime time.Time) error {
 	// Note whether the cut has interrupted the intended activity, such as a checkpoint.
-	inside := row.hasActivity() && r.inside()
+	inside := row.hasActivity() && r.wasInterrupted()
 	if err := inParallel(r.disks, (*loopfs.Disk).Remount); err != nil {
 		return err
 	}

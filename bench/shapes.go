@@ -75,14 +75,14 @@ type shapeCell struct {
 	n      int64
 	settle time.Duration
 
-	fill, drain []ratio // µs of CPU time per message, by round
-	restart     []ratio // seconds of CPU time
-	peak        size
-	stall       time.Duration
-	getStall    time.Duration
-	bystander   *latencies  // of all rounds
-	p99         []ratio     // ms, of the bystander, by round
-	writes      shapeWrites // of the last round
+	fill, drain     []ratio // µs of CPU time per message, by round
+	restart         []ratio // seconds of CPU time
+	peak            size
+	stall           time.Duration
+	slowestGetBatch time.Duration
+	bystander       *latencies  // of all rounds
+	p99             []ratio     // ms, of the bystander, by round
+	writes          shapeWrites // of the last round
 }
 
 func (c *shapeCell) String() string {
@@ -223,7 +223,7 @@ func (c *shapeCell) recordPauses(l *shapeLoad, waits *latencies) {
 	c.p99 = append(c.p99, ratio(waits.at(99).Seconds()*1000))
 	for _, w := range l.workers {
 		c.stall = max(c.stall, w.stall)
-		c.getStall = max(c.getStall, w.getStall)
+		c.slowestGetBatch = max(c.slowestGetBatch, w.slowestGetBatch)
 	}
 }
 
@@ -327,8 +327,8 @@ func reportShapes(e *env, cells []*shapeCell) {
 // addPauseRow adds the slowest round trips and the bystander's waits to t.
 func (c *shapeCell) addPauseRow(t *table) {
 	var gets any // a sorted set has none
-	if c.getStall > 0 {
-		gets = span(c.getStall)
+	if c.slowestGetBatch > 0 {
+		gets = span(c.slowestGetBatch)
 	}
 	c.addRow(t, span(c.stall), gets, span(c.bystander.at(99.9)), span(c.bystander.at(100)), count(c.bystander.count()))
 }

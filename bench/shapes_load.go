@@ -96,14 +96,14 @@ type shapeLoad struct {
 // A shapeWorker is one connection of a shapeLoad.
 type shapeWorker struct {
 	*session
-	backlog  *shapeLoad
-	random   *rand.Rand
-	buffer   []byte  // for keys with options
-	gets     int64   // the number of the next get
-	held     []int64 // the gets whose messages are still reserved
-	lastDue  time.Time
-	stall    time.Duration // the longest round trip
-	getStall time.Duration // the longest one of gets
+	backlog         *shapeLoad
+	random          *rand.Rand
+	buffer          []byte  // for keys with options
+	nextGetID       int64   // gets are numbered from 0; this is the first one still unanswered
+	heldGetIDs      []int64 // the gets whose messages are still reserved
+	lastDue         time.Time
+	stall           time.Duration // the longest round trip
+	slowestGetBatch time.Duration // the longest round trip of a batch of gets
 }
 
 // openShape opens connections to s that can fill and drain a backlog of n messages. shape determines the order in which
@@ -196,11 +196,11 @@ func (w *shapeWorker) withOption(key []byte, o keyOption) []byte {
 }
 
 // reservationKey returns the key of a get, and of the delete that belongs to it.
-func (w *shapeWorker) reservationKey(get int64) []byte {
+func (w *shapeWorker) reservationKey(getID int64) []byte {
 	if w.backlog.shape.held == 0 {
-		return w.key(get)
+		return w.key(getID)
 	}
-	return w.withOption(w.key(get), keyOption{name: "/n=", value: func(*shapeWorker) int64 { return get }})
+	return w.withOption(w.key(getID), keyOption{name: "/n=", value: func(*shapeWorker) int64 { return getID }})
 }
 
 func (w *shapeWorker) recordStall(since time.Time) { w.stall = max(w.stall, time.Since(since)) }
@@ -238,15 +238,15 @@ func (w *shapeWorker) enqueue() (more bool, err error) {
 // consume reserves and verifies a batch of messages, and then deletes reserved messages with the key option o, such as
 // "/bury". It returns false if no message arrived.
 func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
-	heldBefore := len(w.held)
+	heldBefore := len(w.heldGetIDs)
 	err = w.holdBatch()
-	more = len(w.held) > heldBefore
+	more = len(w.heldGetIDs) > heldBefore
 	if err != nil {
 		return more, err
 	}
 
 	// While messages keep coming, leave shape.held of them reserved, so that they can be acked in random order.
-	n := len(w.held)
+	n := len(w.heldGetIDs)
 	if more {
 		n -= w.backlog.shape.held
 	}
@@ -257,26 +257,33 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 	return more, w.deleteHeld(n, o)
 }
 
-// holdBatch reserves and verifies a batch of messages. It appends the number of each get that found one to w.held,
-// because its delete needs the same key.
+// holdBatch sends a batch of gets, and verifies the messages that they reserve.
 func (w *shapeWorker) holdBatch() error {
 	for i := range int64(shapeBatch) {
-		w.AppendGet(w.reservationKey(w.gets+i), noWait)
+		w.AppendGet(w.reservationKey(w.nextGetID+i), noWait)
 	}
 
 	began := time.Now()
-	err := w.exchange(shapeBatch, func() error {
-		body, flags, err := w.ReadValue()
-		get := w.gets
-		w.gets++
-		if err != nil || body == nil {
-			return err
-		}
-		w.held = append(w.held, get)
-		_, err = w.receive(body, flags)
+	err := w.exchange(shapeBatch, w.readGetReply)
+	w.slowestGetBatch = max(w.slowestGetBatch, time.Since(began))
+	return err
+}
+
+// readGetReply reads the reply to the next get, and verifies and holds its message, if any.
+func (w *shapeWorker) readGetReply() error {
+	getID := w.nextGetID
+	w.nextGetID++
+
+	body, flags, err := w.ReadValue()
+	if err != nil {
 		return err
-	})
-	w.getStall = max(w.getStall, time.Since(began))
+	}
+	if body == nil {
+		return nil // no message was ready
+	}
+
+	w.heldGetIDs = append(w.heldGetIDs, getID) // the delete needs the same key as the get
+	_, err = w.receive(body, flags)
 	return err
 }
 
@@ -284,11 +291,11 @@ func (w *shapeWorker) holdBatch() error {
 func (w *shapeWorker) deleteHeld(n int, o keyOption) error {
 	for range n {
 		if w.backlog.shape.held > 0 {
-			i := w.random.IntN(len(w.held))
-			w.held[0], w.held[i] = w.held[i], w.held[0]
+			i := w.random.IntN(len(w.heldGetIDs))
+			w.heldGetIDs[0], w.heldGetIDs[i] = w.heldGetIDs[i], w.heldGetIDs[0]
 		}
-		w.AppendDelete(w.withOption(w.reservationKey(w.held[0]), o))
-		w.held = w.held[1:]
+		w.AppendDelete(w.withOption(w.reservationKey(w.heldGetIDs[0]), o))
+		w.heldGetIDs = w.heldGetIDs[1:]
 	}
 	w.backlog.progress.Add(int64(n))
 	return w.exchange(n, func() error {
