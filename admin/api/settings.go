@@ -104,7 +104,8 @@ func listSettings(r *request) error {
 		return err
 	}
 
-	for scope, values := range withFallbacks(r.store).EachSettings() {
+	store := withFallbacks(r.store) // supplies methods that a custom Store lacks, not inherited values
+	for scope, values := range store.EachSettings() {
 		if !r.canSeeSettingsOf(scope) {
 			continue
 		}
@@ -115,10 +116,8 @@ func listSettings(r *request) error {
 			continue
 		}
 
-		row.Name = validUTF8(scope.String())
-		row.Paused = pauseToJSON(values.Pause, r.h.now())
-		row.Settings = settingValuesToJSON(&values)
-		if len(row.Settings) > 0 || row.Paused != nil {
+		row.fill(scope, &values, r.h.now())
+		if !row.isEmpty() {
 			page.add(row)
 		}
 	}
@@ -126,6 +125,16 @@ func listSettings(r *request) error {
 	page.write("settings", func(o *ownSettingsJSON) any { return o })
 	return nil
 }
+
+// fill sets the fields that are not part of the row's key.
+func (o *ownSettingsJSON) fill(scope settings.Scope, values *settings.Values, now time.Time) {
+	o.Name = validUTF8(scope.String())
+	o.Paused = pauseToJSON(values.Pause, now)
+	o.Settings = settingValuesToJSON(values)
+}
+
+// isEmpty reports whether the row has neither a setting nor a pause in effect.
+func (o *ownSettingsJSON) isEmpty() bool { return len(o.Settings) == 0 && o.Paused == nil }
 
 // canSeeSettingsOf reports whether a queue or pattern is visible. A pattern such as mail* is visible only to a user who
 // may count every queue that it could match.
