@@ -6,7 +6,7 @@ import (
 	"qserver/storage/tree"
 )
 
-// This file applies the records of dead letters, settings and schedules to a batch.
+// This file applies the records of dead letters to a batch.
 
 // possibleKeys returns the keys under which op's message may be stored, the most likely first.
 func possibleKeys(op *queue.Op) [][]byte {
@@ -211,44 +211,4 @@ func (b *batch) writeErrorGroups() {
 			b.put(schema.Errors, key, schema.AppendErrorGroup(nil, g))
 		}
 	}
-}
-
-// latestKey identifies a row of which a batch writes only the last value.
-type latestKey struct {
-	table int
-	key   string
-}
-
-func (b *batch) writeLatest() {
-	for k, value := range b.latest {
-		if len(value) == 0 {
-			b.del(k.table, []byte(k.key))
-		} else {
-			b.put(k.table, []byte(k.key), value)
-		}
-	}
-}
-
-// advanceSchedule records in the row of op's recurring job that it has enqueued a message, and when it runs next.
-func (b *batch) advanceSchedule(op *queue.Op) error {
-	k := latestKey{schema.Schedules, string(op.More.Schedule)}
-	value, known := b.latest[k]
-	if !known {
-		var err error
-		if value, _, err = b.tx.Get(schema.Schedules, op.More.Schedule); err != nil {
-			return err
-		}
-	}
-	if len(value) == 0 {
-		return nil // the recurring job has been removed
-	}
-
-	schedule, err := queue.DecodeSchedule(k.key, value)
-	if err != nil {
-		return err
-	}
-	b.heldBytes += int64(len(value))
-	advanced := schedule.Moved(op.More.Next, op.Enqueued, op.ID)
-	b.latest[k] = queue.AppendSchedule(nil, advanced)
-	return nil
 }
