@@ -99,9 +99,9 @@ func (l *bodyLedger) problems() (found []Problem) {
 	return found
 }
 
-// keepMessage reports whether a repair can keep a message, which requires its body. If so, it marks the body as
-// kept.
-func (l *bodyLedger) keepMessage(row *queue.Row) bool {
+// claimBody marks the body of a message as kept. It returns false if the body is lost, so that a repair cannot keep the
+// message.
+func (l *bodyLedger) claimBody(row *queue.Row) bool {
 	if !row.Apart {
 		return true
 	}

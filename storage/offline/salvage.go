@@ -39,46 +39,64 @@ func (s *salvage) copyTree(path string, opts tree.Options, progress Progress) er
 // copyRow copies an intact row to the new tree, unless it is obsolete or is rebuilt from the messages. It is a callback
 // for tree.Check.
 func (s *salvage) copyRow(table int, key, value []byte) error {
-	switch table {
-	case schema.Messages:
-		row, err := schema.DecodeMessage(key, value)
-		if err != nil {
-			break // copy it as it is
-		}
-		if !s.keepMessage(key, &row) { // it is an outdated version, or its body is lost
-			return nil
-		}
-		key = correctKey(key, &row)
-	case schema.Bodies:
-		if !s.bodies.keepsBody(key, value) {
-			return nil
-		}
-	case schema.Times:
-		if s.rebuildsTimes() {
-			return nil
-		}
-	case schema.IDs:
-		return nil // the next start makes them from the messages that are left
-	case schema.Keys, schema.Holds:
-		return nil // keepMessage rebuilds them from the messages
-	case schema.Meta:
-		if bytes.Equal(key, schema.IDsKey) {
-			return nil // it says that the table IDs is complete
-		}
-		if bytes.Equal(key, schema.RecordsKey) {
-			s.format, _ = schema.DecodeRecords(value) // the first pass has decoded it
-		}
-	case schema.Format:
-		if bytes.Equal(key, schema.RecordsKey) {
-			s.put(schema.Meta, schema.RecordsKey, bytes.Clone(value)) // in case the original is lost
-		}
+	if table == schema.Messages {
+		return s.copyMessage(key, value)
 	}
-
-	s.put(table, bytes.Clone(key), bytes.Clone(value))
-	if s.size < checkpoint.BatchBytes {
+	if !s.keepsRow(table, key, value) {
 		return nil
 	}
-	return s.flush()
+	if bytes.Equal(key, schema.RecordsKey) {
+		s.recoverFormat(table, value)
+	}
+	return s.copyAndFlushIfFull(table, key, value)
+}
+
+// copyMessage copies a message and rebuilds the rows that depend on it, unless it is outdated or its body is lost.
+func (s *salvage) copyMessage(key, value []byte) error {
+	row, err := schema.DecodeMessage(key, value)
+	if err != nil { // an undecodable row is copied as it is
+		return s.copyAndFlushIfFull(schema.Messages, key, value)
+	}
+
+	// Even the numbers of a dropped message must not be used again.
+	s.base.NextID = max(s.base.NextID, row.ID+1, row.Stamp()+1, row.Position()+1)
+	s.base.NextQueue = max(s.base.NextQueue, row.Queue+1)
+	if s.versions.outdated(key, &row) || !s.bodies.claimBody(&row) {
+		return nil
+	}
+
+	s.rebuildTimeRows(key, &row)
+	s.rebuildKey(&row)
+	s.rebuildHold(key, &row)
+	return s.copyAndFlushIfFull(schema.Messages, correctKey(key, &row), value)
+}
+
+// keepsRow reports whether a row of a table other than Messages is copied.
+func (s *salvage) keepsRow(table int, key, value []byte) bool {
+	switch table {
+	case schema.Bodies:
+		return s.bodies.keepsBody(key, value)
+	case schema.Times:
+		return !s.rebuildsTimes()
+	case schema.IDs:
+		return false // the next start makes them from the messages that are left
+	case schema.Keys, schema.Holds:
+		return false // copyMessage rebuilds them from the messages
+	case schema.Meta:
+		return !bytes.Equal(key, schema.IDsKey) // that row says that the table IDs is complete
+	default:
+		return true
+	}
+}
+
+// recoverFormat reads the record format from its row in Meta, or restores that row from its copy in Format.
+func (s *salvage) recoverFormat(table int, value []byte) {
+	switch table {
+	case schema.Meta:
+		s.format, _ = schema.DecodeRecords(value) // the first pass has decoded it
+	case schema.Format:
+		s.put(schema.Meta, schema.RecordsKey, bytes.Clone(value)) // in case the original is lost
+	}
 }
 
 // rebuildsTimes reports whether the table Times is rebuilt from the messages instead of copied. A message may have lost
@@ -86,13 +104,8 @@ func (s *salvage) copyRow(table int, key, value []byte) error {
 // also when it is due. Before format 3, the tree has no sorted runs, and rebuilding would write a page per row.
 func (s *salvage) rebuildsTimes() bool { return s.format >= queue.Format3 }
 
-// keepMessage reports whether a row of the table Messages is kept, and adds what depends on it.
-func (s *salvage) keepMessage(key []byte, row *queue.Row) bool {
-	s.base.NextID = max(s.base.NextID, row.ID+1, row.Stamp()+1, row.Position()+1)
-	s.base.NextQueue = max(s.base.NextQueue, row.Queue+1)
-	if s.versions.outdated(key, row) || !s.bodies.keepMessage(row) {
-		return false
-	}
+// rebuildTimeRows adds a message's rows to the table Times, if that is rebuilt.
+func (s *salvage) rebuildTimeRows(key []byte, row *queue.Row) {
 	lane := schema.LaneOf(key)
 	for _, k := range schema.TimeKeys(row) {
 		pending := lane == queue.LaneDelayed || (lane == queue.LaneReady && k.Kind == queue.TimeExpire)
@@ -100,9 +113,15 @@ func (s *salvage) keepMessage(key []byte, row *queue.Row) bool {
 			s.put(schema.Times, schema.TimeKey(k), schema.AppendTime(nil, row))
 		}
 	}
-	s.rebuildKey(row)
-	s.rebuildHold(key, row)
-	return true
+}
+
+// copyAndFlushIfFull adds a copy of a row to the batch, and writes the batch once it is full.
+func (s *salvage) copyAndFlushIfFull(table int, key, value []byte) error {
+	s.put(table, bytes.Clone(key), bytes.Clone(value))
+	if s.size < checkpoint.BatchBytes {
+		return nil
+	}
+	return s.flush()
 }
 
 func (s *salvage) put(table int, key, value []byte) {
