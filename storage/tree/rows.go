@@ -16,24 +16,24 @@ func (x *Tx) Insert(table int, key, value []byte) error { return x.store(table, 
 // store adds or replaces a row, for Put and Insert. isNew promises that the key does not exist, which saves a packed
 // table (one that keeps its small rows in sorted runs) the search for an old version.
 func (x *Tx) store(table int, key, value []byte, isNew bool) error {
-	packed, err := x.selectKey(table, key) // sets x.key to the key that bbolt sees
+	storedKey, tableRuns, err := x.resolveKey(table, key)
 	if err != nil {
 		return err
 	}
-	if isSpacer(x.tree.tables, x.key) {
+	if isSpacer(x.tree.tables, storedKey) {
 		return fmt.Errorf("table %s: key %x is reserved for spacers", x.tree.tables[table].Name, key)
 	}
 
 	// Tx.Pack leaves out the tables that later versions have added, so they are packed here.
 	spec := &x.tree.tables[table]
 	packsOnFirstWrite := spec.Packable && spec.Stage > 0
-	if packed == nil && packsOnFirstWrite {
-		if packed, err = x.pack(table); err != nil {
+	if tableRuns == nil && packsOnFirstWrite {
+		if tableRuns, err = x.pack(table); err != nil {
 			return err
 		}
 	}
-	if packed != nil {
-		return packed.put(x.key, value, isNew)
+	if tableRuns != nil {
+		return tableRuns.put(storedKey, value, isNew)
 	}
 
 	// The file lists a lazy table only from its first write on, so that older versions can open it until then.
@@ -42,16 +42,18 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 			return err
 		}
 	}
-	totals := x.groupDelta(table, x.key)
-	return x.put(x.key, value, totals)
+	totals := x.groupDelta(table, storedKey)
+	return x.put(storedKey, value, totals)
 }
 
-// selectKey sets x.key to the stored form of key, and returns the table if it is packed.
-func (x *Tx) selectKey(table int, key []byte) (p *packedTx, err error) {
+// resolveKey returns the key that bbolt sees, which is valid until the next call, and the table's sorted runs, or nil if
+// the table is not packed.
+func (x *Tx) resolveKey(table int, key []byte) (storedKey []byte, tableRuns *packedTx, err error) {
 	if x.key, err = appendKey(x.key[:0], x.tree.tables, table, key); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return x.packed(table)
+	tableRuns, err = x.packed(table)
+	return x.key, tableRuns, err
 }
 
 // listLazyTables adds the tables up to a stage to the format row. It never shortens the list.
@@ -89,31 +91,30 @@ func (x *Tx) Discard(table int, key []byte) error {
 // delete removes a row, for Delete and Discard, and returns its value. blind means that the caller needs neither old
 // nor found, which may then be left unset.
 func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, err error) {
-	// This sets x.key to the key that bbolt sees. p is nil unless the table packs its small rows into sorted runs.
-	p, err := x.selectKey(table, key)
+	storedKey, tableRuns, err := x.resolveKey(table, key)
 	if err != nil {
 		return nil, false, err
 	}
-	if p == nil {
-		return x.removePlain(table, x.key)
+	if tableRuns == nil {
+		return x.removePlain(table, storedKey)
 	}
 
-	if p.defersDeletes {
+	if tableRuns.defersDeletes {
 		if !blind {
 			return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.tree.tables[table].Name)
 		}
-		return nil, false, p.discardLater(x.key)
+		return nil, false, tableRuns.discardLater(storedKey)
 	}
 
 	// The row is either plain (a bbolt row of its own) or in the runs, never both.
-	if p.hasPlain {
-		old, found, err = x.removePlain(table, x.key)
+	if tableRuns.hasPlain {
+		old, found, err = x.removePlain(table, storedKey)
 		if err != nil || found {
 			return old, found, err
 		}
 	}
 
-	return p.deleteFromRuns(key, blind)
+	return tableRuns.deleteFromRuns(key, blind)
 }
 
 // deleteFromRuns is Tx.delete for a row that is not plain. It searches the runs only if it has to.
@@ -135,29 +136,30 @@ func (p *packedTx) deleteFromRuns(key []byte, blind bool) (old []byte, found boo
 // must not be modified. found is meaningful even with a *CorruptError: true means that the row exists and is corrupt,
 // and false that corruption may be hiding it.
 func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
-	packed, err := x.selectKey(table, key) // sets x.key, which getPlain looks up
+	storedKey, tableRuns, err := x.resolveKey(table, key)
 	if err != nil {
 		return nil, false, err
 	}
 
-	// A row is either plain (a bbolt row of its own) or packed into its table's sorted runs. In a table that defers
-	// deletes, all rows are plain, and the runs only mark the deleted ones.
-	if packed == nil {
-		return x.getPlain()
+	// Without sorted runs, every row is plain: a bbolt row of its own.
+	if tableRuns == nil {
+		return x.getPlain(storedKey)
 	}
-	if packed.defersDeletes {
-		if packed.hasDeleteMark(key) {
+
+	// In a table that defers deletes, all rows are plain too, and the runs only mark the deleted ones.
+	if tableRuns.defersDeletes {
+		if tableRuns.hasDeleteMark(key) {
 			return nil, false, nil
 		}
-		return x.getPlain()
+		return x.getPlain(storedKey)
 	}
 
-	return x.getPackedOrPlain(packed, key)
+	return x.getPackedOrPlain(tableRuns, key, storedKey)
 }
 
-// getPackedOrPlain is Get for a row that may be stored either way. x.key must be the stored form of key.
-func (x *Tx) getPackedOrPlain(packed *packedTx, key []byte) (value []byte, found bool, err error) {
-	e, corruptErr, err := packed.find(key)
+// getPackedOrPlain is Get for a row that may be stored either way.
+func (x *Tx) getPackedOrPlain(tableRuns *packedTx, key, storedKey []byte) (value []byte, found bool, err error) {
+	e, corruptErr, err := tableRuns.find(key)
 	if err != nil {
 		return nil, false, err
 	}
@@ -167,12 +169,12 @@ func (x *Tx) getPackedOrPlain(packed *packedTx, key []byte) (value []byte, found
 		}
 		return e.value(), true, nil
 	}
-	if !packed.hasPlain {
+	if !tableRuns.hasPlain {
 		return nil, false, corruptErr
 	}
 
 	// The runs have no live entry, but the row may be stored plain. If it is, damage in the runs does not matter.
-	value, found, err = x.getPlain()
+	value, found, err = x.getPlain(storedKey)
 	if !found {
 		err = cmp.Or(err, corruptErr)
 	}
