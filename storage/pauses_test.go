@@ -178,8 +178,9 @@ func TestKickPassesRemovedRows(t *testing.T) {
 func TestUnreadableBodyAnnouncesItsWait(t *testing.T) {
 	b := newBacklog(t, Options{})
 	b.put(1, func(int) PutRequest { return PutRequest{Body: []byte("job")} })
-	_, m, _, err := b.c.peekReady(b.name)
+	head, err := b.c.peekReady(b.name)
 	b.must(err)
+	m := head.msg
 	m.Body = nil
 	m.BodySum++
 	announced := false
