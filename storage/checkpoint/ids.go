@@ -17,7 +17,7 @@ type Orders struct{ From, Until uint64 }
 // AllOrders is a whole lane.
 var AllOrders = Orders{0, math.MaxUint64}
 
-// FindIn reads the message id of queue num, with its body truncated to cut bytes. lane says whether it is stored as
+// FindIn reads the message id of queue num, with its body truncated to cut bytes. lane indicates whether it is stored as
 // ready, delayed or dead, and ok is false if no such intact message is found. Most ready messages are not indexed by
 // ID, and are searched for only among the groups and priorities that `in` covers. It needs no lock.
 func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {

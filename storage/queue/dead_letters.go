@@ -167,7 +167,7 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 
 // ProposeRedrive returns the Op that takes a message from one queue and makes it ready in another. The two may be the
 // same queue, unless the message is already ready. row is the message, including its body, as read from the tree, and
-// lane says whether it was stored as ready, delayed or dead.
+// lane indicates whether it was stored as ready, delayed or dead.
 //
 // The delivery count is reset, except for a delayed message that stays in its queue. ok is false if the message has
 // changed or left that state since row was read.
@@ -284,7 +284,7 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 }
 
 // takeOutOfLane withdraws the message that row describes from delivery and returns it, so that the caller can propose
-// to move or remove it. lane says whether row was read as ready or as delayed. The result is nil if the message is no
+// to move or remove it. lane indicates whether row was read as ready or as delayed. The result is nil if the message is no
 // longer in that state, or is delayed but already due.
 func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	m, currentLane, ok := ix.locate(q, lane, row)

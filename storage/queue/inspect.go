@@ -16,7 +16,7 @@ func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (now TreeLane, ok bo
 	return now, ok
 }
 
-// locate checks a row that was read from disk against memory, which may be newer. lane says whether the row was stored
+// locate checks a row that was read from disk against memory, which may be newer. lane indicates whether the row was stored
 // as ready, delayed or dead, and currentLane says which of these the message is now. ok is false if the row is
 // outdated, or if the message is purged, reserved, or about to be moved or removed.
 //

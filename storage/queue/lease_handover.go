@@ -210,7 +210,7 @@ func (ix *Index) reservationFromLease(m *Message, lease *Lease, holder *Holder) 
 	return r
 }
 
-// timeLeftOfLogged returns the time until lease's deadline on the lease clock, which stands still while there is no
+// timeLeftOfLogged returns the time until lease's deadline on the lease clock, which is paused while there is no
 // master. An expired lease gets 1 ns, because 0 means no lease.
 func (ix *Index) timeLeftOfLogged(lease *Lease) time.Duration {
 	deadline := time.Duration(lease.Deadline)*time.Millisecond - ix.leases.log.offset

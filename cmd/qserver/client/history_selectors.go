@@ -118,7 +118,7 @@ func (s *attemptSelectors) maskNote(jobs []apitypes.LoggedJob) string {
 }
 
 // advice returns the hints that follow the output of qserver history, on how to find jobs that its flags may have
-// excluded. found says whether the search has found any job.
+// excluded. found indicates whether the search has found any job.
 func (s *attemptSelectors) advice(found bool) string {
 	var b strings.Builder
 	onlyFailed := len(s.outcomes) == 1 && s.outcomes[0] == apitypes.OutcomeFailed

@@ -74,7 +74,7 @@ type unsupportedOption struct {
 }
 
 // declareIgnored declares the options of Kyoto Tycoon's ktserver that qserver accepts, but only notes as ignored. Each
-// row says whether the option takes a value, and gives its name and any reason to show.
+// row indicates whether the option takes a value, and gives its name and any reason to show.
 func (t *tycoon) declareIgnored() {
 	ignored := []unsupportedOption{
 		{t.declareValue, "rts", "a slave's position is stored in its data directory"},
