@@ -35,7 +35,7 @@ func (b *batch) applyToDeadLetter(op *queue.Op) error {
 	}
 
 	pending.encoded = nil // the row changes, so it must be encoded again
-	pending.pastDue = 0
+	pending.elapsedDueTime = 0
 	switch op.Kind {
 	case queue.KindBury:
 		buryRow(&pending.Row, op, group)

@@ -161,7 +161,7 @@ func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (row *newRow, err
 	if schema.LaneOf(key) == queue.LaneReady {
 		// The message is stored as ready, so any due time has passed. Set that time aside, or the row would be written
 		// back under a delayed key, where readers no longer look for it.
-		loaded.pastDue = loaded.Due
+		loaded.elapsedDueTime = loaded.Due
 		loaded.Due = 0
 	}
 
@@ -275,7 +275,7 @@ func (b *batch) putChanged(r *changedRow) {
 		return
 	}
 
-	b.putMessage(&r.Row, b.encodeWithPastDue(r), keyChanged)
+	b.putMessage(&r.Row, b.encodeWithElapsedDueTime(r), keyChanged)
 }
 
 // deleteStaleIDAndHold deletes the message's rows in the tables IDs and Holds, unless it needs them under newKey.
@@ -293,14 +293,14 @@ func (b *batch) deleteStaleIDAndHold(r *changedRow, newKey []byte) {
 	}
 }
 
-// encodeWithPastDue returns the value of a message that has come due, with the due time that addChangedRow set aside
+// encodeWithElapsedDueTime returns the value of a message that has come due, with the due time that addChangedRow set aside
 // to keep its key among the ready ones. It returns nil for any other message, which putMessage then encodes.
-func (b *batch) encodeWithPastDue(r *changedRow) []byte {
-	if r.Due != 0 || r.pastDue == 0 {
+func (b *batch) encodeWithElapsedDueTime(r *changedRow) []byte {
+	if r.Due != 0 || r.elapsedDueTime == 0 {
 		return nil
 	}
 	row := r.Row
-	row.Due = r.pastDue
+	row.Due = r.elapsedDueTime
 	return b.encode(&row)
 }
 
@@ -338,11 +338,11 @@ func (r *newRow) purge(q uint32) {
 }
 
 // moveRows moves the rows of messages that came due from the delayed lane to the ready lane, until the batch has maxBytes of
-// them. It leaves in b.moves those that it has not reached. A corrupt row stays where it is.
+// them. It leaves in b.movesLeft those that it has not reached. A corrupt row stays where it is.
 func (b *batch) moveRows(maxBytes int64) error {
-	for n := 0; len(b.moves) > 0 && n < b.maxRows && b.heldBytes < maxBytes; n++ {
-		move := b.moves[0]
-		b.moves = b.moves[1:]
+	for n := 0; len(b.movesLeft) > 0 && n < b.maxRows && b.heldBytes < maxBytes; n++ {
+		move := b.movesLeft[0]
+		b.movesLeft = b.movesLeft[1:]
 
 		if err := b.moveToReadyLane(move); err != nil {
 			return err

@@ -56,7 +56,7 @@ func (f *File) DedupUntil(h queue.DedupHash) (until int64, err error) {
 		until, err = f.dedupUntil(v, h)
 		return err
 	})
-	f.lookupMappedPages.Store(true)
+	f.mmapNeedsRelease.Store(true)
 	return until, err
 }
 
@@ -116,7 +116,7 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 	sweptShards, more, sweepErr := f.sweepDueShards(&sweep)
 
 	// Release the mapped pages that this sweep, or the lookups since the last one, have touched.
-	wasRead := f.lookupMappedPages.Swap(false)
+	wasRead := f.mmapNeedsRelease.Swap(false)
 	if wasRead || sweep.rowsRead > 0 {
 		defer f.DropPages()
 	}

@@ -27,7 +27,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 	from := schema.MessageKey(r.Queue, queue.LaneDelayed, uint64(r.From.At), r.From.ID)
 	to := schema.LaneGroup(r.Queue, queue.LaneDelayed+1)
 	err = f.View(func(v *tree.View) error {
-		return v.ScanWithDeleted(schema.Messages, from, to, page.collectRow, page.chargeRow, f.logCorrupt)
+		return v.ScanWithDeleted(schema.Messages, from, to, page.collectRow, page.spendBudgetOrEndPage, f.logCorrupt)
 	})
 	return page.rows, page.next, err
 }
@@ -40,8 +40,8 @@ type delayedPage struct {
 	next   queue.TimeKey
 }
 
-// chargeRow deducts a live or deleted row from p.limits.ReadBytes, or ends the page before that row.
-func (p *delayedPage) chargeRow(key []byte, size int) error {
+// spendBudgetOrEndPage deducts a live or deleted row from p.limits.ReadBytes, or ends the page before that row.
+func (p *delayedPage) spendBudgetOrEndPage(key []byte, size int) error {
 	due, id, err := schema.DecodeMessageKey(key)
 	if err != nil {
 		return p.file.corruptError("message row", err)
@@ -57,7 +57,7 @@ func (p *delayedPage) chargeRow(key []byte, size int) error {
 
 // collectRow adds a live row to the page, unless it is purged or the page ends before it.
 func (p *delayedPage) collectRow(key, value []byte) error {
-	if err := p.chargeRow(key, len(value)); err != nil {
+	if err := p.spendBudgetOrEndPage(key, len(value)); err != nil {
 		return err
 	}
 	row, err := schema.DecodeMessage(key, value)

@@ -16,7 +16,7 @@ import (
 // the index lock.
 func (f *File) ReadGroups(r WindowRange, read *queue.GroupRead) error {
 	return f.View(func(v *tree.View) error {
-		g := groupReader{file: f, view: v, budget: r, read: read, began: time.Now()}
+		g := groupReader{file: f, view: v, limits: r, read: read, began: time.Now()}
 		if read.Sweep {
 			return g.sweep()
 		}
@@ -29,7 +29,7 @@ func (f *File) ReadGroups(r WindowRange, read *queue.GroupRead) error {
 type groupReader struct {
 	file   *File
 	view   *tree.View
-	budget WindowRange // what is left of the limits
+	limits WindowRange // what is left of the limits
 	read   *queue.GroupRead
 
 	began time.Time
@@ -37,7 +37,7 @@ type groupReader struct {
 
 // budgetSpent reports whether the read has reached one of its limits on rows, bytes or time.
 func (g *groupReader) budgetSpent() bool {
-	limitReached := g.budget.Rows <= 0 || g.budget.Bytes <= 0 || g.budget.SkipBytes <= 0
+	limitReached := g.limits.Rows <= 0 || g.limits.Bytes <= 0 || g.limits.SkipBytes <= 0
 	return limitReached || (g.read.MaxTime > 0 && time.Since(g.began) > g.read.MaxTime)
 }
 
@@ -51,7 +51,7 @@ func (g *groupReader) scan(from queue.ReadyPlace, end uint64, visit func(at queu
 		}
 		return visit(queue.ReadyPlace{Order: order, ID: schema.PlaceInOrder(key)}, key, value, size)
 	}
-	return g.view.ScanWithDeleted(schema.Messages, schema.MessageKey(g.budget.Queue, queue.LaneReady, from.Order, from.ID), groupStart(g.budget.Queue, end),
+	return g.view.ScanWithDeleted(schema.Messages, schema.MessageKey(g.limits.Queue, queue.LaneReady, from.Order, from.ID), groupStart(g.limits.Queue, end),
 		func(key, value []byte) error { return each(key, value, len(value)) },
 		func(key []byte, size int) error { return each(key, nil, size) }, g.file.logCorrupt)
 }
@@ -73,7 +73,7 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key
 
 	// g.removed knows of the removals that have not reached the tree yet.
 	if deleted || g.removed(key) {
-		g.chargeSkippedRow(rows, at, size)
+		g.spendSkipBudget(rows, at, size)
 		return nil
 	}
 
@@ -87,8 +87,8 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key
 		err := fmt.Errorf("message %d is stored outside its group or priority", row.ID)
 		return g.file.skipCorrupt(g.file.corruptError("message row", err))
 	}
-	if row.Stamp() <= g.budget.PurgedID {
-		g.chargeSkippedRow(rows, at, size)
+	if row.Stamp() <= g.limits.PurgedID {
+		g.spendSkipBudget(rows, at, size)
 		return nil
 	}
 
@@ -100,23 +100,23 @@ func (g *groupReader) appendWithBody(rows *queue.GroupRows, row *queue.Row) erro
 	if err := g.file.attachBody(g.view, row); err != nil {
 		return g.file.skipCorrupt(err)
 	}
-	g.budget.Rows--
-	copied := g.budget.copyAndCharge(*row)
+	g.limits.Rows--
+	copied := g.limits.copyAndCharge(*row)
 	rows.Rows = append(rows.Rows, copied)
 	return nil
 }
 
 // hasEnough reports whether a group has reached the limit on rows or bytes.
 func (g *groupReader) hasEnough(rows *queue.GroupRows) bool {
-	outOfBytes := len(rows.Rows) > 0 && g.budget.Bytes <= 0 // a group's first row is always read
+	outOfBytes := len(rows.Rows) > 0 && g.limits.Bytes <= 0 // a group's first row is always read
 	return len(rows.Rows) == g.read.Each || outOfBytes
 }
 
-// chargeSkippedRow ends the read of a group once the budget for skipped rows is spent. That bounds the time taken by a
+// spendSkipBudget ends the read of a group once the budget for skipped rows is spent. That bounds the time taken by a
 // long run of deleted rows.
-func (g *groupReader) chargeSkippedRow(rows *queue.GroupRows, at queue.ReadyPlace, size int) {
-	g.budget.SkipBytes -= int64(skipOverhead + size)
-	if g.budget.SkipBytes <= 0 {
+func (g *groupReader) spendSkipBudget(rows *queue.GroupRows, at queue.ReadyPlace, size int) {
+	g.limits.SkipBytes -= int64(skipOverhead + size)
+	if g.limits.SkipBytes <= 0 {
 		rows.Next = queue.ReadyPlace{Order: at.Order, ID: at.ID + 1}
 	}
 }

@@ -80,16 +80,16 @@ func (f *File) searchByID(v *tree.View, id uint64, readyRange LaneRange) (Found,
 	return found, queue.LaneReady, err
 }
 
-// nextPlace returns the first place, not before at, where a wanted message may be stored. ok is false if there is
+// idSeeker returns the first place, not before at, where a wanted message may be stored. ok is false if there is
 // none.
-type nextPlace func(at Place) (next Place, ok bool)
+type idSeeker func(at Place) (next Place, ok bool)
 
-// placesOf lets a search skip ahead to the messages in r.IDs. The function that it returns gives the first place, not
+// newIDSeeker lets a search skip ahead to the messages in r.IDs. The function that it returns gives the first place, not
 // before at, where one of them may be stored, or false if there is none.
 //
 // The table IDs has exact places, but lacks most ready messages. Those are sorted by ID within each priority, so the
 // search must try each priority.
-func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
+func (f *File) newIDSeeker(v *tree.View, r *LaneRange) (idSeeker, error) {
 	ids := slices.Sorted(maps.Keys(r.IDs))
 	exactPlaces, err := f.indexedPlaces(v, r, ids)
 	if err != nil {

@@ -47,7 +47,7 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 	endKey := schema.AppendKeyRow(nil, num, jobKey, 0)
 
 	// The flag makes the next SweepDedup release the pages that this read maps.
-	defer f.lookupMappedPages.Store(true)
+	defer f.mmapNeedsRelease.Store(true)
 	err := f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.Keys, startKey, endKey, func(key, value []byte) error {
 			_, id, order, err := schema.DecodeKeyRow(key, value)

@@ -67,7 +67,7 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 	s := laneSearch{file: f, view: v, query: r, cursor: r.From, mustSeek: true}
 	if r.IDs != nil {
 		// A search by ID jumps between the places where those messages may be stored.
-		if s.nextCandidate, err = f.placesOf(v, &r); err != nil {
+		if s.nextCandidate, err = f.newIDSeeker(v, &r); err != nil {
 			return found, err
 		}
 		s.cursor, s.mustSeek = s.nextCandidate(s.cursor)
@@ -87,8 +87,8 @@ type laneSearch struct {
 
 	mustSeek      bool // the search continues with a seek to cursor
 	cursor        Place
-	nextCandidate nextPlace // set for a search by ID
-	skippedRows   int       // unwanted rows since the last seek
+	nextCandidate idSeeker // set for a search by ID
+	skippedRows   int      // unwanted rows since the last seek
 }
 
 // scanLane visits the rows from s.cursor to the end of the query's range, or to a limit.

@@ -37,7 +37,7 @@ var shortForms = map[string]string{
 	"@yearly":  "0 0 1 1 *",
 }
 
-// parser knows crontab's five fields, and L (last), W (nearest weekday) and # (nth weekday). It ORs the day fields (but see bothDays). It
+// parser knows crontab's five fields, and L (last), W (nearest weekday) and # (nth weekday). It ORs the day fields (but see bothDaysMarker). It
 // looks 40 years ahead: that is how long 29 February may take to come on the same weekday again.
 var parser = cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.DowOrDom | cron.Extended).WithMaxSearchYears(40)
 
@@ -127,8 +127,8 @@ func parseCrontab(line string, words []string) (Spec, error) {
 		return Spec{}, fieldError(words, err)
 	}
 
-	// One matching day field, of the month or of the week, suffices unless the line ends with the marker bothDays.
-	fields.DowOrDom = !strings.HasSuffix(line, bothDays)
+	// One matching day field, of the month or of the week, suffices unless the line ends with the marker bothDaysMarker.
+	fields.DowOrDom = !strings.HasSuffix(line, bothDaysMarker)
 	spec.fields = fields
 
 	firstRun := spec.Next(time.Unix(0, 0))

@@ -7,11 +7,11 @@ import (
 
 // A schedule is stored and replicated as a line that every release can parse: a server pauses a schedule that it cannot parse.
 
-// bothDays ends a stored line whose two day fields must both match because one of them starts with "*". Release d43d003 ORs such fields, and
+// bothDaysMarker ends a stored line whose two day fields must both match because one of them starts with "*". Release d43d003 ORs such fields, and
 // the lines that it stored, which have no marker, keep that meaning. The marker is a space character that no keyboard produces, so that
 // release ignores it and preserves it. A flag in the schedule's record would not do: d43d003 drops unknown flags each time the job runs, and
 // refuses additional fields. Pass a stored line through Describe before showing it.
-const bothDays = "\u205f"
+const bothDaysMarker = "\u205f"
 
 // Stored returns the line in the form that is stored. ParseStored and Describe read it.
 func (s Spec) Stored() string { return s.stored }
@@ -29,13 +29,13 @@ func ParseStored(stored string) (Spec, error) {
 // Describe returns a stored line as it is shown to users. legacyDays reports that the stored line runs when either day field matches,
 // whereas Parse requires both; line equals stored in that case.
 func Describe(stored string) (line string, legacyDays bool) {
-	line, marked := strings.CutSuffix(stored, bothDays)
+	line, marked := strings.CutSuffix(stored, bothDaysMarker)
 	return line, !marked && needsBothDays(strings.Fields(line))
 }
 
 // storedForm converts a line that a user wrote. A line that needs no conversion keeps its spelling.
 func storedForm(line string) (string, error) {
-	line = strings.TrimRight(line, bothDays)
+	line = strings.TrimRight(line, bothDaysMarker)
 	words, err := respell(strings.Fields(line))
 	if err != nil {
 		return "", err
@@ -44,7 +44,7 @@ func storedForm(line string) (string, error) {
 		line = strings.Join(words, " ")
 	}
 	if needsBothDays(words) {
-		line += bothDays
+		line += bothDaysMarker
 	}
 	return line, nil
 }

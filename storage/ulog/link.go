@@ -25,13 +25,13 @@ func (s *segment) readLink() error {
 		return fmt.Errorf("read segment %s: %w", s.path, err)
 	}
 	h, err := decodeFrameHeader(b, s.linkState())
-	s.linked = err == nil && h.kind == kindEnd
+	s.linked = err == nil && h.kind == kindSegmentEnd
 	return nil
 }
 
 // writeLink links s to next, whose start frame must be durable.
 func (s *segment) writeLink(next *segment) error {
-	_, err := s.file.WriteAt(appendControl(nil, s.linkState(), kindEnd, next.base, next.base.LSN), linkOffset)
+	_, err := s.file.WriteAt(appendControl(nil, s.linkState(), kindSegmentEnd, next.startPos, next.startPos.LSN), linkOffset)
 	if err != nil {
 		return fmt.Errorf("link segment %s: %w", s.path, err)
 	}
@@ -57,9 +57,9 @@ func (l *Log) linkPredecessor(next *segment) error {
 	return nil
 }
 
-// linkBefore syncs the current segment if its predecessor lies before p and is not linked yet. The sync writes the
+// syncForRelease syncs the current segment if its predecessor lies before p and is not linked yet. The sync writes the
 // link, without which Release would keep the predecessor. The caller must not hold l.mu or l.syncMu.
-func (l *Log) linkBefore(p Place) error {
+func (l *Log) syncForRelease(p Place) error {
 	l.mu.Lock()
 	n := len(l.segments)
 	due := n > 1 && !l.segments[n-2].linked && l.segments[n-2].endsBefore(p)
@@ -91,7 +91,7 @@ func linkAll(segs []*segment) error {
 // checkTail returns a *CorruptError if a link or a lone spare proves that the newest segment is missing.
 func (w *scan) checkTail(end logEnd) error {
 	if end.lastSegment < 0 {
-		if first := w.segments[0]; first.sequence > 1 && !first.begun && first.headerErr == nil { // only the spare is left
+		if first := w.segments[0]; first.sequence > 1 && !first.hasStartFrame && first.headerErr == nil { // only the spare is left
 			return w.missingSegmentError(first.sequence - 1)
 		}
 	} else if s := w.segments[end.lastSegment]; end.ended && s.linked {
@@ -106,8 +106,8 @@ var errBeforeTree = errors.New("log ends before the position of the tree")
 // copy of s, which has only zeros at the scan's starting offset and would otherwise look like the end of the log.
 func (w *scan) checkReaches(s *segment, offset int64) error {
 	w.frames.reset(s.file, s.size)
-	_, f, err := w.frames.findFrame(segmentHeaderLen, s.crcState, w.after.LSN)
-	if errors.Is(err, io.EOF) || (err == nil && f.position() != w.after) {
+	_, f, err := w.frames.findFrame(segmentHeaderLen, s.crcState, w.replayAfter.LSN)
+	if errors.Is(err, io.EOF) || (err == nil && f.position() != w.replayAfter) {
 		return w.corruptError(s.path, offset, errBeforeTree)
 	}
 	return err

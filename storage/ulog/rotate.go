@@ -46,7 +46,7 @@ func (l *Log) PrepareSmall() error {
 // Rotate returns nil if records are unwritten, the segment is empty, or there is no spare.
 func (l *Log) Rotate() *Batch {
 	l.mu.Lock()
-	possible := l.spare != nil && l.tail == l.end && l.end.Offset > firstRecordOffset
+	possible := l.spare != nil && l.tail == l.writtenPlace && l.writtenPlace.Offset > firstRecordOffset
 	l.mu.Unlock()
 	if !possible {
 		return nil

@@ -21,7 +21,7 @@ type tornTail struct {
 // ends before it. Otherwise handleBadHeader returns a *CorruptError.
 func (w *scan) handleBadHeader(i int, end *logEnd) error {
 	s := w.segments[i]
-	if i == len(w.segments)-1 && s.header.bytes <= s.size {
+	if i == len(w.segments)-1 && s.header.fileSize <= s.size {
 		empty, err := neverWritten(s)
 		if err != nil {
 			return fmt.Errorf("segment %s: %w", s.path, err)
@@ -77,7 +77,7 @@ func neverWritten(s *segment) (bool, error) {
 // overwritten the seal first.
 func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
 	for _, s := range w.segments[i+1:] {
-		if s.headerErr == nil && s.begun {
+		if s.headerErr == nil && s.hasStartFrame {
 			return w.describeDamage(i+1, w.corruptError(w.segments[i].path, offset, errors.New("log continues after a seal")))
 		}
 	}
@@ -109,7 +109,7 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error)
 	}
 
 	// If the scan began in the middle of this segment and found no record, the file may be an outdated copy.
-	stoppedWhereItBegan := i == 0 && w.pos == w.after && offset > firstRecordOffset
+	stoppedWhereItBegan := i == 0 && w.pos == w.replayAfter && offset > firstRecordOffset
 	if stoppedWhereItBegan {
 		if err := w.checkReaches(s, offset); err != nil {
 			return tornTail{}, err
@@ -121,24 +121,24 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error)
 // lacksSyncedData reports whether ending the log at w.pos would lose data that is known to have been durable.
 func (w *scan) lacksSyncedData(rest laterFrames) bool {
 	// A segment is begun only when the one before it is finished and synced, so then all of it must be there. The log
-	// must also reach w.after, the position of the checkpoint in the tree file.
+	// must also reach w.replayAfter, the position of the checkpoint in the tree file.
 	missingLSN := w.pos.LSN + 1
-	wasSynced := rest.successorBegun || missingLSN <= rest.highestSynced
-	endsBeforeTree := w.posKnown && w.pos.LSN < w.after.LSN
+	wasSynced := rest.laterSegmentStarted || missingLSN <= rest.highestSynced
+	endsBeforeTree := w.posKnown && w.pos.LSN < w.replayAfter.LSN
 	return wasSynced || endsBeforeTree
 }
 
 // laterFrames sums up the intact frames that follow an invalid one.
 type laterFrames struct {
-	records        int    // records and gaps after the scan's position
-	firstLSN       uint64 // of the first of those
-	highestSynced  uint64 // highest LSN known to have been synced
-	bytes          int64  // from the invalid frame to the end of the last intact one in the same segment
-	successorBegun bool   // a later segment has its start frame
+	records             int    // records and gaps after the scan's position
+	firstLSN            uint64 // of the first of those
+	highestSynced       uint64 // highest LSN known to have been synced
+	tailBytes           int64  // from the invalid frame to the end of the last intact one in the same segment
+	laterSegmentStarted bool   // a later segment has its start frame
 }
 
-// count adds f to the sums. reachedLSN is the LSN before the invalid frame.
-func (l *laterFrames) count(f *frameHeader, reachedLSN uint64) {
+// addFrame adds f to the sums. reachedLSN is the LSN before the invalid frame.
+func (l *laterFrames) addFrame(f *frameHeader, reachedLSN uint64) {
 	l.highestSynced = max(l.highestSynced, f.provenSyncedLSN())
 	if (f.kind == kindRecord || f.kind == kindGap) && f.lsn > reachedLSN {
 		l.records++
@@ -166,11 +166,11 @@ func (w *scan) scanRest(i int, offset int64) (laterFrames, error) {
 
 		isSuccessor := j > 0
 		err := w.eachIntactFrame(s, from, func(at int64, f frameHeader) {
-			rest.count(&f, w.pos.LSN)
+			rest.addFrame(&f, w.pos.LSN)
 			if !isSuccessor {
-				rest.bytes = at + f.len() - offset
-			} else if f.kind == kindStart && at == segmentHeaderLen {
-				rest.successorBegun = true
+				rest.tailBytes = at + f.len() - offset
+			} else if f.kind == kindSegmentStart && at == segmentHeaderLen {
+				rest.laterSegmentStarted = true
 			}
 		})
 		if err != nil {
@@ -203,16 +203,16 @@ func (w *scan) eachIntactFrame(s *segment, from int64, visit func(offset int64, 
 // provenSyncedLSN returns the highest LSN that the frame shows to have been synced. A start frame or a seal also
 // vouches for its own LSN, because it is written only after a sync.
 func (h *frameHeader) provenSyncedLSN() uint64 {
-	if h.kind == kindStart || h.kind == kindSeal {
-		return max(h.synced, h.lsn)
+	if h.kind == kindSegmentStart || h.kind == kindSeal {
+		return max(h.syncedLSN, h.lsn)
 	}
-	return h.synced
+	return h.syncedLSN
 }
 
 // measureTorn returns what recovery discards: the frame at offset in segment i, if any of it was written, and rest.
 func (w *scan) measureTorn(i int, offset int64, rest laterFrames) (tornTail, error) {
 	s := w.segments[i]
-	tail := tornTail{index: i, offset: offset, frames: rest.records, bytes: rest.bytes, found: rest.records > 0}
+	tail := tornTail{index: i, offset: offset, frames: rest.records, bytes: rest.tailBytes, found: rest.records > 0}
 
 	w.frames.reset(s.file, s.size)
 	header, err := w.frames.readBytes(offset, frameHeaderLen)

@@ -7,14 +7,14 @@ import (
 
 // This file handles a batch's changes to settings, admin keys and schedules.
 
-// latestKey identifies a row of which a batch writes only the last value.
-type latestKey struct {
+// tableKey identifies a row of which a batch writes only the last value.
+type tableKey struct {
 	table int
 	key   string
 }
 
-func (b *batch) writeLatest() {
-	for k, value := range b.latest {
+func (b *batch) writePendingValues() {
+	for k, value := range b.pendingValues {
 		if len(value) == 0 {
 			b.del(k.table, []byte(k.key))
 		} else {
@@ -25,8 +25,8 @@ func (b *batch) writeLatest() {
 
 // advanceSchedule records in the row of op's recurring job that it has enqueued a message, and when it runs next.
 func (b *batch) advanceSchedule(op *queue.Op) error {
-	k := latestKey{schema.Schedules, string(op.More.Schedule)}
-	value, err := b.latestValue(k)
+	k := tableKey{schema.Schedules, string(op.More.Schedule)}
+	value, err := b.currentValue(k)
 	if err != nil {
 		return err
 	}
@@ -39,16 +39,16 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 		return err
 	}
 	advanced := schedule.Moved(op.More.Next, op.Enqueued, op.ID)
-	b.latest[k] = queue.AppendSchedule(nil, advanced)
+	b.pendingValues[k] = queue.AppendSchedule(nil, advanced)
 
 	// The new row, about as large as the old, stays in memory until it is written, so it counts toward the batch's limit.
 	b.heldBytes += int64(len(value))
 	return nil
 }
 
-// latestValue returns a row's value from the batch, or else from the tree. It is empty if the row is missing or deleted.
-func (b *batch) latestValue(k latestKey) ([]byte, error) {
-	if value, changed := b.latest[k]; changed {
+// currentValue returns a row's value from the batch, or else from the tree. It is empty if the row is missing or deleted.
+func (b *batch) currentValue(k tableKey) ([]byte, error) {
+	if value, changed := b.pendingValues[k]; changed {
 		return value, nil
 	}
 	value, _, err := b.tx.Get(k.table, []byte(k.key))
