@@ -19,30 +19,30 @@ func possibleKeys(op *queue.Op) [][]byte {
 // applyToDeadLetter applies a record that makes a message a dead letter (bury), makes it ready in some queue (redrive),
 // or deletes a dead letter (discard).
 func (b *batch) applyToDeadLetter(op *queue.Op) error {
-	// Error groups count the dead letters by error. Update them even if the message has no row because a later record
-	// removes it, so that every node has the same groups, wherever its batches end.
-	group, err := b.errorGroups.apply(op)
+	// Update the counts of dead letters per error first. They must be the same on every node, whether or not that node
+	// has stored a row for the message.
+	errorGroup, err := b.errorGroups.apply(op)
 	if err != nil {
 		return err
 	}
 
-	pending, err := b.loadRow(op)
+	row, err := b.loadRow(op)
 	if err != nil {
 		return err
 	}
-	if pending == nil {
-		return nil
+	if row == nil {
+		return nil // normally the message was never stored, because a later record is known to remove it
 	}
 
-	pending.encoded = nil // the row changes, so it must be encoded again
-	pending.elapsedDueTime = 0
+	row.encoded = nil      // the row changes, so it must be encoded again
+	row.elapsedDueTime = 0 // a buried or redriven message does not keep the due time of an earlier delay
 	switch op.Kind {
 	case queue.KindBury:
-		buryRow(&pending.Row, op, group)
+		buryRow(&row.Row, op, errorGroup)
 	case queue.KindRedrive:
-		b.redriveRow(&pending.Row, op)
+		b.redriveRow(&row.Row, op)
 	case queue.KindDiscard:
-		pending.removed = true
+		row.removed = true
 	}
 	return nil
 }

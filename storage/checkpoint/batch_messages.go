@@ -150,30 +150,38 @@ func (b *batch) loadStoredRow(op *queue.Op) (*newRow, error) {
 
 // addChangedRow decodes the stored row of op's message, adds a mutable copy to the batch, and returns that. It also
 // keeps the old state, from which putChanged later tells which rows to delete.
-func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (row *newRow, err error) {
-	loaded := &changedRow{oldKey: key}
-	if loaded.Row, err = schema.DecodeMessage(key, value); err != nil {
+func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (*newRow, error) {
+	before, err := schema.DecodeMessage(key, value)
+	if err != nil {
 		return nil, err
 	}
-	loaded.old = loaded.Row
-	loaded.old.Body = nil
-	b.heldBytes += loaded.More.Bytes()
+	after := newRow{Row: before}
+	before.Body = nil
+	b.heldBytes += optionalFieldsSize(before.More)
+
+	// If the message is stored as ready, any due time has passed. Set that time aside, or the row would be written
+	// back under a delayed key, where readers no longer look for it.
 	if schema.LaneOf(key) == queue.LaneReady {
-		// The message is stored as ready, so any due time has passed. Set that time aside, or the row would be written
-		// back under a delayed key, where readers no longer look for it.
-		loaded.elapsedDueTime = loaded.Due
-		loaded.Due = 0
+		after.elapsedDueTime = after.Due
+		after.Due = 0
 	}
 
-	// These records rewrite the row with its old body. The others replace the body or remove the message.
-	if op.Kind == queue.KindRelease || op.Kind == queue.KindCount || op.Kind == queue.KindBury {
-		b.heldBytes += int64(len(loaded.Body))
-		loaded.Body = b.copyToSlab(loaded.Body)
+	// The body points into value, which belongs to the tree. Copy it to the batch's memory if it will be written back.
+	if keepsBody(op.Kind) {
+		b.heldBytes += int64(len(after.Body))
+		after.Body = b.copyToSlab(after.Body)
 	}
 
-	b.changed[op.ID] = loaded
-	b.changedInLogOrder = append(b.changedInLogOrder, loaded)
-	return &loaded.newRow, nil
+	change := &changedRow{oldKey: key, old: before, newRow: after}
+	b.changed[op.ID] = change
+	b.changedInLogOrder = append(b.changedInLogOrder, change)
+	return &change.newRow, nil
+}
+
+// keepsBody reports whether a record of this kind rewrites a stored message with its old body. The other kinds replace
+// the body or remove the message.
+func keepsBody(kind queue.Kind) bool {
+	return kind == queue.KindRelease || kind == queue.KindCount || kind == queue.KindBury
 }
 
 // standInForCorruptRow returns a stand-in for the corrupt row under key, if op discards the message or supplies a new

@@ -23,10 +23,14 @@ func (b *batch) writePendingValues() {
 	}
 }
 
-// advanceSchedule records in the row of op's recurring job that it has enqueued a message, and when it runs next.
+// advanceSchedule updates the row of a recurring job with its latest run and the time of its next one. op is the
+// enqueue record of that run.
 func (b *batch) advanceSchedule(op *queue.Op) error {
-	k := tableKey{schema.Schedules, string(op.More.Schedule)}
-	value, err := b.currentValue(k)
+	name := string(op.More.Schedule)
+	nextRunAt := op.More.Next
+
+	rowKey := tableKey{schema.Schedules, name}
+	value, err := b.currentValue(rowKey)
 	if err != nil {
 		return err
 	}
@@ -34,12 +38,13 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 		return nil // the recurring job has been removed
 	}
 
-	schedule, err := queue.DecodeSchedule(k.key, value)
+	schedule, err := queue.DecodeSchedule(name, value)
 	if err != nil {
 		return err
 	}
-	advanced := schedule.Moved(op.More.Next, op.Enqueued, op.ID)
-	b.pendingValues[k] = queue.AppendSchedule(nil, advanced)
+	ranAt, messageID := op.Enqueued, op.ID
+	afterRun := schedule.Moved(nextRunAt, ranAt, messageID)
+	b.pendingValues[rowKey] = queue.AppendSchedule(nil, afterRun)
 
 	// The new row, about as large as the old, stays in memory until it is written, so it counts toward the batch's limit.
 	b.heldBytes += int64(len(value))

@@ -56,9 +56,12 @@ func (f *File) DedupUntil(h queue.DedupHash) (until int64, err error) {
 		until, err = f.dedupUntil(v, h)
 		return err
 	})
-	f.mmapNeedsRelease.Store(true)
+	f.releaseMmapLater()
 	return until, err
 }
+
+// releaseMmapLater makes the next SweepDedup release the pages of the tree's file that a lookup has made resident.
+func (f *File) releaseMmapLater() { f.mmapNeedsRelease.Store(true) }
 
 func (f *File) dedupUntil(v *tree.View, h queue.DedupHash) (int64, error) {
 	value, found, err := v.Get(schema.DedupHashes, h[:])

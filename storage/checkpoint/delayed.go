@@ -25,7 +25,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 	page := delayedPage{file: f, limits: r, next: queue.TimesEnd}
 
 	from := schema.MessageKey(r.Queue, queue.LaneDelayed, uint64(r.From.At), r.From.ID)
-	to := schema.LaneGroup(r.Queue, queue.LaneDelayed+1)
+	to := laneEnd(r.Queue, queue.LaneDelayed)
 	err = f.View(func(v *tree.View) error {
 		return v.ScanWithDeleted(schema.Messages, from, to, page.collectRow, page.spendBudgetOrEndPage, f.logCorrupt)
 	})
@@ -55,7 +55,8 @@ func (p *delayedPage) spendBudgetOrEndPage(key []byte, size int) error {
 	return nil
 }
 
-// collectRow adds a live row to the page, unless it is purged or the page ends before it.
+// collectRow adds a stored delayed message to the page, unless it is purged. If the page is full or the message is due
+// too late, it returns tree.ErrStop instead, which ends the scan.
 func (p *delayedPage) collectRow(key, value []byte) error {
 	if err := p.spendBudgetOrEndPage(key, len(value)); err != nil {
 		return err
@@ -64,17 +65,18 @@ func (p *delayedPage) collectRow(key, value []byte) error {
 	if err != nil {
 		return p.file.corruptError("message row", err)
 	}
-	if row.Stamp() <= p.limits.PurgedID {
+	if isPurged(&row, p.limits.PurgedID) {
 		return nil
 	}
 
-	hasSmallBody := len(row.Body) < smallBody && !row.Apart
-	if p.limits.Bodies && hasSmallBody {
+	bodyIsInline := !row.Apart // as opposed to stored in a separate table
+	includeBody := p.limits.Bodies && bodyIsInline && len(row.Body) < smallBody
+	if includeBody {
 		row.Body = append([]byte{}, row.Body...)
 	} else {
 		row.Body = nil
 	}
-	p.limits.Bytes -= int64(len(row.Body)) + row.More.Bytes()
+	p.limits.Bytes -= int64(len(row.Body)) + optionalFieldsSize(row.More)
 	p.rows = append(p.rows, row)
 	return nil
 }

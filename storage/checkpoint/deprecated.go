@@ -29,38 +29,54 @@ func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, max int, budget
 	return f.ReadTimes(from, horizon, max, math.MaxInt64, budget)
 }
 
-// ReadTimes reads up to max due and expiry times, from the key from up to horizon (Unix ms). next is where the
+// ReadTimes reads up to maxRows due and expiry times, from the key from up to horizon (Unix ms). next is where the
 // following read begins, and more reports that further rows up to horizon remain.
 //
-// Each due time comes with its message. Small bodies are included while they fit into *budget, from which their sizes
-// are subtracted. The read stops early after about fieldBytes of optional fields, such as errors and traces.
+// Each due time comes with its message. Small bodies are included while they fit into *bodyBudget, from which their sizes
+// are subtracted. The read stops early after about maxFieldBytes of optional fields, such as errors and traces.
 //
 // Deprecated: use Expiries and ReadDelayed.
-func (f *File) ReadTimes(from queue.TimeKey, horizon int64, max int, fieldBytes int64, budget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
-	err = f.View(func(v *tree.View) (err error) {
-		rows, next, more, err = f.scanTimes(v, from, horizon, max)
+func (f *File) ReadTimes(from queue.TimeKey, horizon int64, maxRows int, maxFieldBytes int64, bodyBudget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
+	err = f.View(func(v *tree.View) error {
+		var readErr error
+		rows, next, more, readErr = f.scanTimes(v, from, horizon, maxRows)
 
-		// Attach the messages. After an error no more are read, and the rows are returned together with it.
-		for i := range rows {
-			entry := &rows[i]
-			if fieldBytes < 0 { // leave this row and the rest to the next read
-				next = entry.TimeKey
-				rows = rows[:i]
-				more = true
-				break
-			}
-
-			if err == nil && entry.Kind == queue.TimeDue {
-				readErr := readDelayed(v, entry, budget) // sets entry.Row
-				err = f.skipCorrupt(readErr)
-			}
-			if entry.Row != nil {
-				fieldBytes -= entry.Row.More.Bytes()
-			}
+		attached, fieldBytesLeft := 0, maxFieldBytes
+		if readErr == nil {
+			attached, fieldBytesLeft, readErr = f.attachMessages(v, rows, maxFieldBytes, bodyBudget)
 		}
-		return err
+
+		// Leave the rows beyond maxFieldBytes to the next read.
+		if fieldBytesLeft < 0 && attached < len(rows) {
+			next = rows[attached].TimeKey
+			more = true
+			rows = rows[:attached]
+		}
+		return readErr
 	})
 	return rows, next, more, err
+}
+
+// attachMessages reads the message of each due time in rows into its field Row. It stops after an error, or once the
+// messages' optional fields exceed maxFieldBytes. It returns how many rows it has handled, and what is left of that limit.
+func (f *File) attachMessages(v *tree.View, rows []queue.TimeRow, maxFieldBytes int64, bodyBudget *int64) (handled int, bytesLeft int64, err error) {
+	bytesLeft = maxFieldBytes
+	for handled < len(rows) && bytesLeft >= 0 {
+		entry := &rows[handled]
+		handled++
+		if entry.Kind != queue.TimeDue {
+			continue
+		}
+
+		readErr := readDelayed(v, entry, bodyBudget) // sets entry.Row if the message exists
+		if entry.Row != nil {
+			bytesLeft -= optionalFieldsSize(entry.Row.More)
+		}
+		if err := f.skipCorrupt(readErr); err != nil {
+			return handled, bytesLeft, err
+		}
+	}
+	return handled, bytesLeft, nil
 }
 
 // readDelayed reads the message of a due row.

@@ -97,13 +97,13 @@ type groupSample struct {
 
 func (g *groupCounter) sampleGroups() (groupSample, error) {
 	s := groupSample{hits: make(map[uint64]int), lastKey: make(map[uint64][]byte)}
-	from, to := groupStart(g.Queue, queue.FirstGroupHash), schema.LaneGroup(g.Queue, queue.LaneReady+1)
+	from, to := groupStart(g.Queue, queue.FirstGroupHash), laneEnd(g.Queue, queue.LaneReady)
 	err := g.view.Sample(schema.Messages, from, to, groupSamples, func(key []byte) {
 		order, _, err := schema.DecodeMessageKey(key)
 		if err != nil {
 			return
 		}
-		hash, _ := queue.SplitOrder(order)
+		hash := groupHashOf(order)
 		s.hits[hash]++
 		s.totalHits++
 		if slices.Compare(key, s.lastKey[hash]) > 0 {
@@ -160,7 +160,7 @@ func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 		}
 		from = groupStart(g.Queue, countedHash+1)
 	}
-	return g.countGap(from, schema.LaneGroup(g.Queue, queue.LaneReady+1), maxSpent)
+	return g.countGap(from, laneEnd(g.Queue, queue.LaneReady), maxSpent)
 }
 
 // countGap adds the groups with keys in [from, to) to g.sizes, and marks the last as Partial if it stops early.
@@ -218,25 +218,28 @@ func (g *groupCounter) scan(from, to []byte, maxSpent int64, sizeOf func(hash ui
 // countRow counts the stored message in the GroupSize that sizeOf returns for its message group, unless it is purged or
 // reserved.
 func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *GroupSize) error {
-	order, id, err := schema.DecodeMessageKey(key)
+	groupAndPriority, id, err := schema.DecodeMessageKey(key)
 	if err != nil {
 		return g.file.corruptError("message row", err)
 	}
-	hash, _ := queue.SplitOrder(order)
-	size := sizeOf(hash)
+	size := sizeOf(groupHashOf(groupAndPriority))
 
-	// Decode the row only to learn the group's name, or if it may be purged. A purge goes by row.Stamp, which is never
-	// less than the ID, so a message with a higher ID is safe.
-	if size.Name == "" || id <= g.PurgedID {
+	// The key suffices for counting. Decode the value only to learn the group's name, or to check for a purge.
+	mayBePurged := id <= g.PurgedID // a purge never removes a higher ID
+	if size.Name == "" || mayBePurged {
 		row, err := schema.DecodeMessage(key, value)
 		if err != nil {
 			return g.file.corruptError("message row", err)
 		}
-		if row.Stamp() <= g.PurgedID || row.More == nil {
+		if isPurged(&row, g.PurgedID) {
 			return nil
 		}
+		fields := row.More
+		if fields == nil {
+			return nil // a message without optional fields belongs to no group
+		}
 		if size.Name == "" {
-			size.Name, size.Limit = row.More.GroupName, row.More.GroupLimit
+			size.Name, size.Limit = fields.GroupName, fields.GroupLimit
 		}
 	}
 

@@ -61,19 +61,19 @@ func groupStart(q uint32, hash uint64) []byte {
 	return schema.MessageKey(q, queue.LaneReady, queue.OrderOf(hash, 0), 0)
 }
 
-// collectRow handles one row in the scan of a message group. at is the row's place, size is the bytes read for it, and
-// value is nil if it is deleted. The message is appended to rows, unless it is removed, purged or corrupt. When a limit
-// ends the read of this group, collectRow sets rows.Next to where the next read resumes.
-func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key, value []byte, size int) error {
+// collectRow appends a stored message to rows, the result for its message group, unless it is removed, purged or
+// corrupt. value is nil for a deleted row. Both the messages returned and the bytes skipped are limited. At either
+// limit, collectRow sets rows.Next to the sort key at which the next read resumes.
+func (g *groupReader) collectRow(rows *queue.GroupRows, sortKey queue.ReadyPlace, key, value []byte, bytesRead int) error {
 	deleted := value == nil
 	if !deleted && g.hasEnough(rows) {
-		rows.Next = at
+		rows.Next = sortKey
 		return nil
 	}
 
 	// g.removed knows of the removals that have not reached the tree yet.
 	if deleted || g.removed(key) {
-		g.spendSkipBudget(rows, at, size)
+		g.spendSkipBudget(rows, sortKey, bytesRead)
 		return nil
 	}
 
@@ -83,12 +83,13 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key
 	}
 
 	// If key and fields disagree, the index would put the message into one group and take it out of another.
-	if row.Order() != at.Order {
+	sameGroupAndPriority := row.Order() == sortKey.Order
+	if !sameGroupAndPriority {
 		err := fmt.Errorf("message %d is stored outside its group or priority", row.ID)
 		return g.file.skipCorrupt(g.file.corruptError("message row", err))
 	}
-	if row.Stamp() <= g.limits.PurgedID {
-		g.spendSkipBudget(rows, at, size)
+	if isPurged(&row, g.limits.PurgedID) {
+		g.spendSkipBudget(rows, sortKey, bytesRead)
 		return nil
 	}
 
@@ -148,7 +149,7 @@ func (g *groupReader) refill() error {
 // refillGroup reads one group's messages into rows, from rows.From to the group's end or a limit.
 func (g *groupReader) refillGroup(rows *queue.GroupRows) error {
 	// Messages are sorted by their group's hash, so this group ends where hash+1 begins.
-	hash, _ := queue.SplitOrder(rows.From.Order)
+	hash := groupHashOf(rows.From.Order)
 	return g.scan(rows.From, hash+1, func(at queue.ReadyPlace, key, value []byte, size int) error {
 		if err := g.collectRow(rows, at, key, value, size); err != nil {
 			return err
@@ -196,7 +197,7 @@ type groupSweep struct {
 
 // visitRow adds a row to its group, or skips it if enough of that group has been read.
 func (s *groupSweep) visitRow(at queue.ReadyPlace, key, value []byte, size int) error {
-	if hash, _ := queue.SplitOrder(at.Order); hash != s.currentHash {
+	if hash := groupHashOf(at.Order); hash != s.currentHash {
 		if s.currentHash != 0 && s.reader.budgetSpent() {
 			s.reader.read.To = hash
 			return tree.ErrStop
@@ -244,7 +245,7 @@ func (f *File) mayHaveGroups(v *tree.View, num uint32) (found bool, err error) {
 		found = true
 		return tree.ErrStop
 	}
-	err = v.ScanWithDeleted(schema.Messages, groupStart(num, queue.FirstGroupHash), schema.LaneGroup(num, queue.LaneReady+1),
+	err = v.ScanWithDeleted(schema.Messages, groupStart(num, queue.FirstGroupHash), laneEnd(num, queue.LaneReady),
 		func(key, _ []byte) error { return stop(key, 0) }, stop, f.logCorrupt)
 	return found, err
 }

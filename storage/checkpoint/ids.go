@@ -17,18 +17,20 @@ type Orders struct{ From, Until uint64 }
 // AllOrders is a whole lane.
 var AllOrders = Orders{0, math.MaxUint64}
 
-// FindIn reads the message id of queue num, with its body truncated to cut bytes. lane indicates whether it is stored as
-// ready, delayed or dead, and ok is false if no such intact message is found. Most ready messages are not indexed by
-// ID, and are searched for only among the groups and priorities that `in` covers. It needs no lock.
-func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
+// FindIn looks up a message by its ID, and returns it with at most maxBodyBytes of its body. lane indicates whether it
+// is stored as ready, delayed or dead, and ok is false if no such intact message is found. It needs no lock.
+//
+// Ready messages are sorted by their order, a number that combines message group and priority. Most are not indexed by
+// ID, so FindIn has to search for them, which it does only in the range of orders given by `within`.
+func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, within Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
 	readyRange := LaneRange{
-		Queue: num,
-		From:  Place{Order: in.From},
-		Until: in.Until,
+		Queue: queueNum,
+		From:  Place{Order: within.From},
+		Until: within.Until,
 		IDs:   map[uint64]bool{id: true},
 		Rows:  1,
 		Bytes: math.MaxInt64,
-		Cut:   cut,
+		Cut:   maxBodyBytes,
 	}
 
 	// The search needs a seek for each priority of each message group, so it uses many short transactions. Each
@@ -50,26 +52,21 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 		}
 
 		readyRange.From = found.Next
-		f.DropPages()
+		f.DropPages() // keeps the memory-mapped file from filling resident memory
 	}
 }
 
-// searchByID looks for the message id, and also returns whether it is stored as ready, delayed or dead. It first tries
-// the place that the index by ID has for it. Most ready messages are not in that index, so it then searches readyRange,
-// which may stop at a limit before Found.Done is set.
+// searchByID looks up a message, and also returns whether it is stored as ready, delayed or dead. It first tries the
+// key that the ID index has for it. Most ready messages are not in that index, so it then searches readyRange. If that
+// search stops at a limit, Found.Done is false.
 func (f *File) searchByID(v *tree.View, id uint64, readyRange LaneRange) (Found, queue.TreeLane, error) {
 	key, err := f.keyByID(v, readyRange.Queue, id)
 	if err != nil {
 		return Found{}, queue.LaneReady, err
 	}
 
-	order, _, err := schema.DecodeMessageKey(key)
-	indexed := err == nil // otherwise key is nil
-	if indexed {
-		exactRange := readyRange
-		exactRange.Lane = schema.LaneOf(key)
-		exactRange.From = Place{order, schema.PlaceInOrder(key)}
-		exactRange.Until = order
+	if key != nil {
+		exactRange := rangeAtKey(readyRange, key)
 		found, err := f.search(v, exactRange)
 		if err != nil || len(found.Rows) > 0 {
 			return found, exactRange.Lane, err
@@ -80,34 +77,41 @@ func (f *File) searchByID(v *tree.View, id uint64, readyRange LaneRange) (Found,
 	return found, queue.LaneReady, err
 }
 
+// rangeAtKey returns a copy of r that starts at a valid message key, and ends with that key's Place.Order.
+func rangeAtKey(r LaneRange, key []byte) LaneRange {
+	r.Lane = schema.LaneOf(key)
+	r.From = sortKeyOf(key)
+	r.Until = r.From.Order
+	return r
+}
+
 // idSeeker returns the first place, not before at, where a wanted message may be stored. ok is false if there is
 // none.
 type idSeeker func(at Place) (next Place, ok bool)
 
-// newIDSeeker lets a search skip ahead to the messages in r.IDs. The function that it returns gives the first place, not
-// before at, where one of them may be stored, or false if there is none.
-//
-// The table IDs has exact places, but lacks most ready messages. Those are sorted by ID within each priority, so the
-// search must try each priority.
+// newIDSeeker returns a function that lets a search skip ahead to the messages in r.IDs. Given a row's sort key (a
+// Place), that function returns the lowest sort key from there on that one of them may have, or false if there is none.
 func (f *File) newIDSeeker(v *tree.View, r *LaneRange) (idSeeker, error) {
 	ids := slices.Sorted(maps.Keys(r.IDs))
-	exactPlaces, err := f.indexedPlaces(v, r, ids)
+	indexed, err := f.indexedPlaces(v, r, ids)
 	if err != nil {
 		return nil, err
 	}
 
-	return func(at Place) (Place, bool) {
-		guess, hasGuess := nextUnindexedPlace(r.Lane, ids, at)
+	return func(from Place) (Place, bool) {
+		// The ID index lacks most ready messages. Those are sorted by priority and then by ID, so guess each priority
+		// in turn.
+		guess, hasGuess := nextUnindexedPlace(r.Lane, ids, from)
 
-		// Return the guess or the next exact place, whichever comes first.
-		i, _ := slices.BinarySearchFunc(exactPlaces, at, comparePlaces)
-		if i == len(exactPlaces) {
+		// Return the guess or the next sort key from the index, whichever is lower.
+		i, _ := slices.BinarySearchFunc(indexed, from, comparePlaces)
+		if i == len(indexed) {
 			return guess, hasGuess
 		}
-		if hasGuess && comparePlaces(guess, exactPlaces[i]) <= 0 {
+		if hasGuess && comparePlaces(guess, indexed[i]) <= 0 {
 			return guess, true
 		}
-		return exactPlaces[i], true
+		return indexed[i], true
 	}, nil
 }
 
@@ -133,8 +137,8 @@ func (f *File) indexedPlaces(v *tree.View, r *LaneRange, ids []uint64) ([]Place,
 		if err != nil {
 			return nil, err
 		}
-		if order, _, err := schema.DecodeMessageKey(key); err == nil && schema.LaneOf(key) == r.Lane {
-			places = append(places, Place{order, schema.PlaceInOrder(key)})
+		if key != nil && schema.LaneOf(key) == r.Lane {
+			places = append(places, sortKeyOf(key))
 		}
 	}
 

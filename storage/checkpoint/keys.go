@@ -37,17 +37,16 @@ func (b *batch) keyRow(row *queue.Row) []byte {
 // keyPageRows is how many rows one call of ReadKey looks at.
 const keyPageRows = 64
 
-// ReadKey returns a page of the messages of queue num that have jobKey, in descending order of ID. It starts at the
-// ID from, or at the newest message if from is 0. It needs no lock, but may block on the disk.
-// Corrupt rows are logged and left out, because a repeated job is better than a lost one.
-func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, error) {
+// ReadKey returns a page of a queue's messages that have jobKey, in descending order of ID. It starts at fromID, or at
+// the newest message if that is 0. It needs no lock, but may block on the disk. Corrupt rows are logged and left out,
+// because a repeated job is better than a lost one.
+func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.KeyPage, error) {
 	page := new(queue.KeyPage)
 	examined := 0
-	startKey := schema.AppendKeyRow(nil, num, jobKey, cmp.Or(from, math.MaxUint64))
-	endKey := schema.AppendKeyRow(nil, num, jobKey, 0)
+	startKey := schema.AppendKeyRow(nil, queueNum, jobKey, cmp.Or(fromID, math.MaxUint64))
+	endKey := schema.AppendKeyRow(nil, queueNum, jobKey, 0)
 
-	// The flag makes the next SweepDedup release the pages that this read maps.
-	defer f.mmapNeedsRelease.Store(true)
+	defer f.releaseMmapLater()
 	err := f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.Keys, startKey, endKey, func(key, value []byte) error {
 			_, id, order, err := schema.DecodeKeyRow(key, value)
@@ -61,14 +60,13 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 				return tree.ErrStop
 			}
 
-			row, err := f.keyedMessage(v, num, id, order)
+			row, found, err := f.keyedMessage(v, queueNum, id, order)
 			if err != nil {
 				return f.skipCorrupt(err)
 			}
 
-			// The table Keys has only a hash of the job key, so check it against the message, which may also be
-			// missing.
-			if schema.HasKeyRow(&row.Row) && row.More.Key == jobKey {
+			// The table Keys has only a hash of the job key, so check it against the message.
+			if found && holdsJobKey(&row.Row, jobKey) {
 				page.Rows = append(page.Rows, row)
 			}
 			return nil
@@ -77,8 +75,13 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 	return page, err
 }
 
-// keyedMessage reads a message without its body. The row is zero if there is none.
-func (f *File) keyedMessage(v *tree.View, num uint32, id, order uint64) (row queue.KeyRow, err error) {
+// holdsJobKey reports whether a message has jobKey and is not a dead letter.
+func holdsJobKey(row *queue.Row, jobKey string) bool {
+	return schema.HasKeyRow(row) && row.More.Key == jobKey
+}
+
+// keyedMessage reads the message that a row of the table Keys refers to, without its body.
+func (f *File) keyedMessage(v *tree.View, num uint32, id, order uint64) (row queue.KeyRow, found bool, err error) {
 	key := schema.AppendReadyKey(nil, num, order, 0, id)
 	value, found, err := v.Get(schema.Messages, key)
 	if err = f.skipCorrupt(err); err == nil && !found {
@@ -88,11 +91,11 @@ func (f *File) keyedMessage(v *tree.View, num uint32, id, order uint64) (row que
 		}
 	}
 	if err != nil || !found {
-		return row, err
+		return row, false, err
 	}
 	if row.Row, err = schema.DecodeMessage(key, value); err != nil {
-		return row, f.corruptError("message row", err)
+		return row, false, f.corruptError("message row", err)
 	}
 	row.Lane, row.Body = schema.LaneOf(key), nil
-	return row, nil
+	return row, true, nil
 }

@@ -48,7 +48,7 @@ func (f *File) firstDue(v *tree.View, num uint32) (at int64, err error) {
 		at = int64(due)
 		return tree.ErrStop
 	}
-	from, to := schema.LaneGroup(num, queue.LaneDelayed), schema.LaneGroup(num, queue.LaneDelayed+1)
+	from, to := schema.LaneGroup(num, queue.LaneDelayed), laneEnd(num, queue.LaneDelayed)
 	err = v.ScanWithDeleted(schema.Messages, from, to, func(key, _ []byte) error { return first(key, 0) }, first, f.logCorrupt)
 	return at, err
 }

@@ -96,7 +96,7 @@ func (s *laneSearch) scanLane() error {
 	r := &s.query
 
 	// End the scan by its key range, because the first row past r.Until may lie behind many deleted ones.
-	end := schema.LaneGroup(r.Queue, r.Lane+1)
+	end := laneEnd(r.Queue, r.Lane)
 	if r.Until < math.MaxUint64 {
 		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
 	}
@@ -122,7 +122,7 @@ func (s *laneSearch) visitRow(key, value []byte) error {
 	}
 
 	if s.limitReached() {
-		s.found.Next = Place{order, schema.PlaceInOrder(key)}
+		s.found.Next = sortKeyOf(key)
 		s.found.Done = false
 		return tree.ErrStop
 	}
@@ -171,7 +171,7 @@ func (s *laneSearch) skipRow(key []byte, order uint64) error {
 	if s.skippedRows < skipsBeforeSeek {
 		return nil
 	}
-	s.cursor, s.mustSeek = s.nextCandidate(Place{order, schema.PlaceInOrder(key)})
+	s.cursor, s.mustSeek = s.nextCandidate(sortKeyOf(key))
 	return tree.ErrStop
 }
 
@@ -244,10 +244,10 @@ func keyInLane(q uint32, lane queue.TreeLane, row *queue.Row) []byte {
 	return schema.DeadKey(q, row.Died, row.ID)
 }
 
-// Find reads the message id of queue num, with its body truncated to cut bytes. ok is false if the tree has no such
-// intact message.
-func (f *File) Find(num uint32, id uint64, cut int) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
-	return f.FindIn(num, id, cut, AllOrders)
+// Find looks up a message by its ID, and returns it with at most maxBodyBytes of its body. ok is false if the tree has
+// no such intact message.
+func (f *File) Find(queueNum uint32, id uint64, maxBodyBytes int) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
+	return f.FindIn(queueNum, id, maxBodyBytes, AllOrders)
 }
 
 // ErrorGroups calls each for every error group of the dead letters of queue num. If num is 0, it visits the groups

@@ -45,9 +45,12 @@ func (f *File) BackupAt(view tree.Viewer, path string) error {
 	return err
 }
 
-// detachFromLog marks the snapshot at path as independent of any log, by clearing Base.Place, and returns its log
-// position. Without that mark, a tree that lacks its log is treated as corrupt, because many later records may have
-// been lost. change may edit the base and write more rows in the same transaction.
+// detachFromLog marks the snapshot at path as independent of any log files, and returns the position (LSN and checksum)
+// of the last record that it includes. Without that mark, a tree that lacks its log is treated as corrupt, because many
+// later records may have been lost.
+//
+// The mark is in schema.Base, the row that describes the last checkpoint. change may edit that row and write others in
+// the same transaction.
 func detachFromLog(path string, change func(*tree.Tx, *schema.Base) error) (position ulog.Position, err error) {
 	t, err := tree.Open(path, tree.Options{Tables: schema.Specs()})
 	if err != nil {
@@ -60,7 +63,8 @@ func detachFromLog(path string, change func(*tree.Tx, *schema.Base) error) (posi
 			return err
 		}
 
-		base.Place = ulog.Place{}
+		var noFileOffset ulog.Place
+		base.Place = noFileOffset // otherwise it says where in the log files a replay starts
 		position = base.Position
 		if err := change(tx, &base); err != nil {
 			return err

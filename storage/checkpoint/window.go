@@ -61,7 +61,7 @@ func (w *windowReader) collectRow(key, value []byte) error {
 	if err != nil {
 		return w.file.corruptError("message row", err)
 	}
-	if row.Stamp() <= w.limits.PurgedID {
+	if isPurged(&row, w.limits.PurgedID) {
 		return w.skipRow(key, len(value))
 	}
 
@@ -96,7 +96,7 @@ func (w *windowReader) skipRow(key []byte, size int) error {
 
 // copyAndCharge returns row with a copy of its body, and subtracts the size of its body and fields from r.Bytes.
 func (r *WindowRange) copyAndCharge(row queue.Row) queue.Row {
-	r.Bytes -= int64(len(row.Body)) + row.More.Bytes()
+	r.Bytes -= int64(len(row.Body)) + optionalFieldsSize(row.More)
 	row.Body = bulk.Append(bulk.Make(len(row.Body))[:0], row.Body)
 	return row
 }

@@ -103,8 +103,8 @@ func parse(line string) (Spec, error) {
 	return parseCrontab(line, words)
 }
 
-// parseCrontab reads a stored line whose words are five fields and an optional time zone, such as
-// "0 9 * * 1-5 Europe/Berlin".
+// parseCrontab parses a crontab line in its stored form, such as "0 9 * * 1-5 Europe/Berlin". words holds its five
+// fields and optional time zone. The line may end with bothDaysMarker, which is a Unicode space and so is not in words.
 func parseCrontab(line string, words []string) (Spec, error) {
 	if strings.Contains(line, "TZ=") {
 		return Spec{}, errors.New("write the time zone after the fields, without TZ=")
@@ -127,8 +127,9 @@ func parseCrontab(line string, words []string) (Spec, error) {
 		return Spec{}, fieldError(words, err)
 	}
 
-	// One matching day field, of the month or of the week, suffices unless the line ends with the marker bothDaysMarker.
-	fields.DowOrDom = !strings.HasSuffix(line, bothDaysMarker)
+	// With the marker, a date must match both the day of the month and the day of the week. Otherwise either suffices.
+	requireBothDays := strings.HasSuffix(line, bothDaysMarker)
+	fields.DowOrDom = !requireBothDays
 	spec.fields = fields
 
 	firstRun := spec.Next(time.Unix(0, 0))

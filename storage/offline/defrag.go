@@ -116,39 +116,45 @@ func trimLog(dir string, progress Progress) (err error) {
 		return err
 	}
 
-	file, err := checkpoint.Open(folder.TreePath(dir), discard)
+	treeFile, err := checkpoint.Open(folder.TreePath(dir), discard)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, file.Close()) }()
+	defer func() { err = errors.Join(err, treeFile.Close()) }()
 
+	// Open the log where the tree's last checkpoint ended, but keep the older segments for now.
+	lastApplied, fileOffset := treeFile.Base().Position, treeFile.Base().Place
 	opts := ulog.Options{KeepOld: true, Progress: stepProgress(progress, "reading the update log")}
-	log, _, err := ulog.Open(folder.LogPath(dir), file.Base().Position, file.Base().Place, opts, nil /* replay */)
+	log, _, err := ulog.Open(folder.LogPath(dir), lastApplied, fileOffset, opts, nil /* replay */)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
 
-	// Replay the log. A replica's dedup IDs must not expire by this machine's clock meanwhile.
-	file.Follow(log)
-	if err := distrustReplicasClock(file); err != nil {
+	// Attach the log to the tree and to the slaves' retention. A replica's dedup IDs must not expire by this machine's
+	// clock during the replay.
+	treeFile.Follow(log)
+	if err := distrustReplicasClock(treeFile); err != nil {
 		return err
 	}
 	retention.Follow(log, replica.NewStreams(log))
 
+	// Replay the log into the tree.
 	ix := queue.NewIndex()
-	if err := catchUp(file, ix, progress); err != nil {
+	if err := catchUp(treeFile, ix, progress); err != nil {
 		return err
 	}
 
-	needed, err := rejoinNeedsLog(dir, file, ix)
+	// A node that may later rejoin as a slave needs its whole log, to save the messages that were never replicated.
+	// Either way, seal the log, which marks it as fully synced.
+	keepWholeLog, err := rejoinNeedsLog(dir, treeFile, ix)
 	if err != nil {
 		return err
 	}
-	if needed {
+	if keepWholeLog {
 		return log.Seal()
 	}
-	return releaseAndSeal(log, file, retention)
+	return releaseAndSeal(log, treeFile, retention)
 }
 
 // rejoinNeedsLog reports whether the whole log must stay. Outside a cluster, a node that has had a master or a slave

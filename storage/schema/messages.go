@@ -137,26 +137,31 @@ func AppendMessage(b []byte, r *queue.Row) []byte {
 // NoMessage is a value for DecodeMessage where only the key is of interest.
 var NoMessage = make([]byte, 6)
 
-// DecodeMessage decodes the key and the value b of a row of the table Messages. The result's Body points into b, or is
-// nil if the body is stored apart, in the table Bodies. The value's numbers are unsigned varints:
+// DecodeMessage decodes a row of the table Messages. The result's Body points into value, or is nil if the body is
+// stored apart, in the table Bodies. To decode only a key, pass the placeholder NoMessage as value.
 //
-//	key:    queue[4] lane[1] order[8], an optional position[8], ID[8]
-//	value:  order, flags, deliveries, enqueue time, due time, expiry time
-//	        the length of the optional fields, and those fields  (only with hasFields)
-//	        the body, or only its size                           (bodyApart)
-func DecodeMessage(key, b []byte) (queue.Row, error) {
-	order, id, err := DecodeMessageKey(key)
+//	key:    queue[4]
+//	        lane[1]      ready, delayed or dead
+//	        sort key[8]  by lane: the group and priority, the due time, or the LSN of the death
+//	        position[8]  only for a ready message that was moved to the back of its queue
+//	        ID[8]
+//	value:  group and priority, flags, deliveries, enqueue time, due time, expiry time (unsigned varints)
+//	        the length of the optional fields (Row.More), and those fields, if the flag hasFields is set
+//	        the body, or only its size if the flag bodyApart is set
+func DecodeMessage(key, value []byte) (queue.Row, error) {
+	sortKey, id, err := DecodeMessageKey(key)
 	if err != nil {
 		return queue.Row{}, err
 	}
 
 	r := queue.Row{ID: id, Queue: binary.BigEndian.Uint32(key)}
 	if LaneOf(key) == queue.LaneDead {
-		r.Died = order // dead letters are ordered by the LSN of their death
+		r.Died = sortKey
 	}
 
-	d := decoder{rest: b}
-	_, r.Pri = queue.SplitOrder(d.uvarint())
+	d := decoder{rest: value}
+	groupAndPriority := d.uvarint()
+	_, r.Pri = queue.SplitOrder(groupAndPriority)
 	flags := d.uvarint()
 	r.Flags = uint32(flags)
 	r.Deliveries = uint32(d.uvarint())
@@ -166,8 +171,10 @@ func DecodeMessage(key, b []byte) (queue.Row, error) {
 
 	if flags&hasFields != 0 {
 		r.More = d.messageFields()
-	} else if len(key) == positionedKeyLen { // b is NoMessage, so only the key has the position
-		r.More = &queue.Fields{Position: PlaceInOrder(key)}
+	} else if len(key) == positionedKeyLen {
+		// A real value would have the position among its fields. With NoMessage, take it from the key.
+		position := PlaceInOrder(key)
+		r.More = &queue.Fields{Position: position}
 	}
 
 	r.Apart = flags&bodyApart != 0
@@ -202,8 +209,17 @@ func AppendTime(b []byte, row *queue.Row) []byte {
 	return b
 }
 
-// DecodeTime decodes the key and the value b of a row of the table Times, which says when a message expires or is due.
-func DecodeTime(key, b []byte) (queue.TimeRow, error) {
+// DecodeTime decodes a row of the table Times, which is a timer for a message's expiry or for the end of its delay. The
+// value consists of unsigned varints:
+//
+//	key:    At[8]     when the timer fires, Unix ms
+//	        ID[8]     of the message
+//	        Kind[1]   expiry, or end of the delay
+//	value:  the message's queue, its group and priority in one number, and its body's size
+//	        Due       when its delay ends, or 0; set for both kinds of timer
+//	        Stamp     optional, default ID: the number by which a purge judges it, renewed by a redrive
+//	        Position  optional, default 0: its sort key after a move to the back of its queue
+func DecodeTime(key, value []byte) (queue.TimeRow, error) {
 	const keyLen = 8 + 8 + 1 // time, ID, kind
 	if len(key) != keyLen {
 		return queue.TimeRow{}, errors.New("time row: wrong key length")
@@ -215,13 +231,13 @@ func DecodeTime(key, b []byte) (queue.TimeRow, error) {
 		Kind: queue.TimeKind(key[16]),
 	}}
 
-	d := decoder{rest: b}
+	d := decoder{rest: value}
 	t.Queue = uint32(d.uvarint())
-	t.GroupHash, t.Pri = queue.SplitOrder(d.uvarint())
+	groupAndPriority := d.uvarint()
+	t.GroupHash, t.Pri = queue.SplitOrder(groupAndPriority)
 	t.Size = uint32(d.uvarint())
 	t.Due = int64(d.uvarint())
 
-	// The last two numbers are optional. AppendTime omits a zero position, and then also a stamp that equals the ID.
 	t.Stamp = t.ID
 	if len(d.rest) > 0 {
 		t.Stamp = d.uvarint()

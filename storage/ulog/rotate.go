@@ -28,7 +28,7 @@ func (l *Log) Size() (total, active int64) {
 func (l *Log) PrepareSmall() error {
 	l.allocateMu.Lock()
 	defer l.allocateMu.Unlock()
-	spare, sequence, _, err := l.planSpare(0)
+	spare, sequence, _, err := l.planSpare(noMinimumSize)
 	if err != nil || spare != nil {
 		return err
 	}

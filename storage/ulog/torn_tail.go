@@ -154,23 +154,24 @@ func (l *laterFrames) addTo(e *CorruptError) error {
 	return e
 }
 
-// scanRest searches for intact frames after an invalid one, at offset in segment i, so that the caller can tell
-// corruption from an interrupted write. It raises w.highestSynced to what they prove.
-func (w *scan) scanRest(i int, offset int64) (laterFrames, error) {
+// scanRest sums up the intact frames that follow the invalid one at badOffset in segment i, so that the caller can tell
+// corruption from an interrupted write. Each frame records the LSN up to which the log was synced before it was
+// written. scanRest also raises w.highestSynced to the highest of these.
+func (w *scan) scanRest(i int, badOffset int64) (laterFrames, error) {
 	rest := laterFrames{highestSynced: w.highestSynced}
-	from := offset
+	from := badOffset
 	for j, s := range w.segments[i:] {
 		if s.headerErr != nil {
 			continue
 		}
 
-		isSuccessor := j > 0
-		err := w.eachIntactFrame(s, from, func(at int64, f frameHeader) {
-			rest.addFrame(&f, w.pos.LSN)
-			if !isSuccessor {
-				rest.tailBytes = at + f.len() - offset
-			} else if f.kind == kindSegmentStart && at == segmentHeaderLen {
-				rest.laterSegmentStarted = true
+		isLaterSegment := j > 0
+		err := w.eachIntactFrame(s, from, func(frameOffset int64, f frameHeader) {
+			rest.addFrame(&f, w.pos.LSN) // counts records and raises rest.highestSynced
+			if !isLaterSegment {
+				rest.tailBytes = frameOffset + f.len() - badOffset // what recovery would discard
+			} else if f.kind == kindSegmentStart && frameOffset == segmentHeaderLen {
+				rest.laterSegmentStarted = true // proves that segment i was fully synced
 			}
 		})
 		if err != nil {
