@@ -301,8 +301,8 @@ func (b *batch) deleteStaleIDAndHold(r *changedRow, newKey []byte) {
 	}
 }
 
-// encodeWithElapsedDueTime returns the value of a message that has come due, with the due time that addChangedRow set aside
-// to keep its key among the ready ones. It returns nil for any other message, which putMessage then encodes.
+// encodeWithElapsedDueTime returns the value of a message that has come due, with the due time that addChangedRow set
+// aside to keep its key among the ready ones. It returns nil for any other message, which putMessage then encodes.
 func (b *batch) encodeWithElapsedDueTime(r *changedRow) []byte {
 	if r.Due != 0 || r.elapsedDueTime == 0 {
 		return nil

@@ -46,12 +46,14 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 	afterRun := schedule.Moved(nextRunAt, ranAt, messageID)
 	b.pendingValues[rowKey] = queue.AppendSchedule(nil, afterRun)
 
-	// The new row, about as large as the old, stays in memory until it is written, so it counts toward the batch's limit.
+	// The new row, about as large as the old, stays in memory until it is written, so it counts toward the batch's
+	// limit.
 	b.heldBytes += int64(len(value))
 	return nil
 }
 
-// currentValue returns a row's value from the batch, or else from the tree. It is empty if the row is missing or deleted.
+// currentValue returns a row's value from the batch, or else from the tree. It is empty if the row is missing or
+// deleted.
 func (b *batch) currentValue(k tableKey) ([]byte, error) {
 	if value, changed := b.pendingValues[k]; changed {
 		return value, nil

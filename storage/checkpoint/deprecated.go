@@ -32,8 +32,8 @@ func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, max int, budget
 // ReadTimes reads up to maxRows due and expiry times, from the key from up to horizon (Unix ms). next is where the
 // following read begins, and more reports that further rows up to horizon remain.
 //
-// Each due time comes with its message. Small bodies are included while they fit into *bodyBudget, from which their sizes
-// are subtracted. The read stops early after about maxFieldBytes of optional fields, such as errors and traces.
+// Each due time comes with its message. Small bodies are included while they fit into *bodyBudget, from which their
+// sizes are subtracted. The read stops early after about maxFieldBytes of optional fields, such as errors and traces.
 //
 // Deprecated: use Expiries and ReadDelayed.
 func (f *File) ReadTimes(from queue.TimeKey, horizon int64, maxRows int, maxFieldBytes int64, bodyBudget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
@@ -58,7 +58,8 @@ func (f *File) ReadTimes(from queue.TimeKey, horizon int64, maxRows int, maxFiel
 }
 
 // attachMessages reads the message of each due time in rows into its field Row. It stops after an error, or once the
-// messages' optional fields exceed maxFieldBytes. It returns how many rows it has handled, and what is left of that limit.
+// messages' optional fields exceed maxFieldBytes. It returns how many rows it has handled, and what is left of that
+// limit.
 func (f *File) attachMessages(v *tree.View, rows []queue.TimeRow, maxFieldBytes int64, bodyBudget *int64) (handled int, bytesLeft int64, err error) {
 	bytesLeft = maxFieldBytes
 	for handled < len(rows) && bytesLeft >= 0 {

@@ -91,7 +91,9 @@ type laneSearch struct {
 	skippedRows   int      // unwanted rows since the last seek
 }
 
-// scanLane visits the rows from s.cursor to the end of the query's range, or to a limit.
+// scanLane passes the rows of one lane, which holds a queue's ready, delayed or dead messages, to s.visitRow, and
+// corrupt ones to s.noteCorrupt. A lane is sorted by a number, Order, and then by ID. The scan runs from s.cursor
+// through the rows whose Order is s.query.Until, or to a limit.
 func (s *laneSearch) scanLane() error {
 	r := &s.query
 
@@ -101,7 +103,8 @@ func (s *laneSearch) scanLane() error {
 		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
 	}
 
-	// Each round is one seek and a scan. Only a search by ID needs more than one.
+	// Each round is one seek and a scan. To skip ahead in a search by ID, visitRow advances s.cursor, sets s.mustSeek
+	// again, and stops the scan.
 	for s.mustSeek && s.cursor.Order <= r.Until {
 		s.mustSeek = false
 		s.skippedRows = 0

@@ -37,8 +37,9 @@ var shortForms = map[string]string{
 	"@yearly":  "0 0 1 1 *",
 }
 
-// parser knows crontab's five fields, and L (last), W (nearest weekday) and # (nth weekday). It ORs the day fields (but see bothDaysMarker). It
-// looks 40 years ahead: that is how long 29 February may take to come on the same weekday again.
+// parser knows crontab's five fields, and L (last), W (nearest weekday) and # (nth weekday). It ORs the day fields (but
+// see bothDaysMarker). It looks 40 years ahead: that is how long 29 February may take to come on the same weekday
+// again.
 var parser = cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.DowOrDom | cron.Extended).WithMaxSearchYears(40)
 
 // Spec says when a job runs. Its zero value says never.

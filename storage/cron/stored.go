@@ -7,10 +7,11 @@ import (
 
 // A schedule is stored and replicated as a line that every release can parse: a server pauses a schedule that it cannot parse.
 
-// bothDaysMarker ends a stored line whose two day fields must both match because one of them starts with "*". Release d43d003 ORs such fields, and
-// the lines that it stored, which have no marker, keep that meaning. The marker is a space character that no keyboard produces, so that
-// release ignores it and preserves it. A flag in the schedule's record would not do: d43d003 drops unknown flags each time the job runs, and
-// refuses additional fields. Pass a stored line through Describe before showing it.
+// bothDaysMarker ends a stored line whose two day fields must both match because one of them starts with "*". Release
+// d43d003 ORs such fields, and the lines that it stored, which have no marker, keep that meaning. The marker is a space
+// character that no keyboard produces, so that release ignores it and preserves it. A flag in the schedule's record
+// would not do: d43d003 drops unknown flags each time the job runs, and refuses additional fields. Pass a stored line
+// through Describe before showing it.
 const bothDaysMarker = "\u205f"
 
 // Stored returns the line in the form that is stored. ParseStored and Describe read it.
