@@ -18,7 +18,7 @@ var ab = scenario{
 	name:    "ab",
 	title:   "two builds or settings of the server, each given half of the same traffic: by type of request, and memory",
 	seconds: 10,
-	turns:   3,
+	rounds:  3,
 	about: `A and B run side by side, and each next operation of a mixture goes to the other one. They differ in -a and -b (flags of
 the server), -a-build and -b-build (flags of go build), or -a-server and -b-server (binaries). 46 % of the operations
 enqueue 200 bytes to 64 KiB to one of -queues queues, 36 % get and delete, 12 % take up to three by close/open, 5 % ask
@@ -125,7 +125,7 @@ func (m *abMix) run(ctx context.Context, e *env, syncMode, profile string) error
 		}
 	}
 
-	for turn := range e.turns {
+	for turn := range e.rounds {
 		var roundProfile string
 		if turn == 0 {
 			roundProfile = profile
@@ -200,9 +200,9 @@ func (s *server) writeCPUProfile(ctx context.Context, file string, d time.Durati
 // and seeds the random choices.
 func (m *abMix) sendTraffic(ctx context.Context, e *env, loads [2]*load, turn int) error {
 	began := time.Now()
-	m.warmUpEnd = began.Add(e.warm)
+	m.warmUpEnd = began.Add(e.warmUpTime)
 	interval := time.Duration(float64(time.Second) / m.rate) // between two operations
-	perWorker := int(e.warm+e.window) / int(interval) / m.workers
+	perWorker := int(e.warmUpTime+e.window) / int(interval) / m.workers
 
 	return loads[0].eachSession(func(s *session) error {
 		w := m.newWorker([2]*session{s, loads[1].sessions[s.index]}, turn)
@@ -352,7 +352,7 @@ func addABLatencyTable(e *env, what string, a, b abSide) {
 		}
 		row := []any{name, count(timesA.count()), count(timesB.count())}
 		for _, p := range []float64{50, 90, 99} {
-			row = append(row, span(timesA.at(p)), span(timesB.at(p)), ratio(timesB.at(p))/ratio(timesA.at(p)))
+			row = append(row, duration(timesA.percentile(p)), duration(timesB.percentile(p)), ratio(timesB.percentile(p))/ratio(timesA.percentile(p)))
 		}
 		t.row(row...)
 	}

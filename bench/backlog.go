@@ -14,7 +14,7 @@ var backlog = scenario{
 	title:   "3,000,000 messages waiting, unless -n says otherwise: memory, disk, startup, get rate and reclaimed disk space",
 	servers: "qserver/enqueue",
 	seconds: 1,
-	turns:   5,
+	rounds:  5,
 	about: `Stores -n messages of the blog's payload in one queue, and reports the server's memory and disk: when filled,
 after a restart by kill -9, after a checkpoint, after a restart by SIGTERM, while gets from the backlog alternate with gets
 from an almost empty queue, and when drained. One message stays unacked until the end (-hold=false: none).`,
@@ -30,7 +30,7 @@ from an almost empty queue, and when drained. One message stays unacked until th
 		fs.BoolVar(&b.hold, "hold", true, "hold one message unacked until the end")
 		fs.DurationVar(&b.settle, "settle", time.Minute, "how long to wait for the data directory to shrink")
 		return func(ctx context.Context, e *env) error {
-			b.n = int64(n)
+			b.messages = int64(n)
 			return e.withEachServer(ctx, isSingleQserver, func(s *server) error { return b.run(ctx, e, s) }, "-memory", fmt.Sprintf("%dMiB", b.memory>>20))
 		}
 	},
@@ -41,7 +41,7 @@ var dead = scenario{
 	title:   "1,000,000 dead letters, unless -n says otherwise: memory, disk, startup, and redriving them",
 	servers: "qserver/enqueue",
 	seconds: 1,
-	turns:   1,
+	rounds:  1,
 	about: `Fills one queue with -n dead letters of -size bytes, as the shape dead does but without priorities. Reports the server's
 memory and disk when it is filled, after restarts by kill -9 and SIGTERM, after one kick of all messages, and when it is drained.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
@@ -56,7 +56,7 @@ memory and disk when it is filled, after restarts by kill -9 and SIGTERM, after 
 }
 
 func runDead(ctx context.Context, e *env, s *server, connections int, n int64, msg *message) error {
-	l, err := openShape(ctx, s, connections, shape{fail: bury}, n, msg)
+	l, err := openBacklog(ctx, s, connections, shape{fail: bury}, n, msg)
 	if err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func runDead(ctx context.Context, e *env, s *server, connections int, n int64, m
 	return inOrder(
 		func() error { return w.fillAndCrash(ctx, l.load, "set, get, bury", n, 0, l.fill) },
 		func() error { return w.restart(ctx, l.load, withSIGTERM) },
-		w.step("kicked", n, func() error { _, err := l.sessions[0].memcache().Kick(l.sessions[0].name, n); return err }),
+		w.step("kicked", n, func() error { _, err := l.sessions[0].memcache().Kick(l.sessions[0].currentKey, n); return err }),
 		func() error { return l.checkCount(ctx, n) },
 		func() error { return l.reconnect(ctx) }, // the server closes a connection whose first command takes more than 10 seconds to come
 		w.step("all taken", n, l.drain),
@@ -100,7 +100,7 @@ func (w *phaseRecorder) fillAndCrash(ctx context.Context, l *load, name string, 
 }
 
 type backlogRun struct {
-	n           int64
+	messages    int64
 	memory      size
 	connections int
 	hold        bool
@@ -110,7 +110,7 @@ type backlogRun struct {
 // maxDrainedBytes is the most that a data directory may occupy once all messages are acked: 64 MiB plus two log segments.
 const maxDrainedBytes = size(3 * 64 << 20)
 
-// run measures what a backlog of b.n messages costs one server. It fills a queue, restarts the server after kill -9 and
+// run measures what a backlog of b.messages messages costs one server. It fills a queue, restarts the server after kill -9 and
 // after SIGTERM, and drains the queue. Each phase adds a table row with its duration and the memory and disk usage.
 func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	// The extra session stores nothing. With -hold, it keeps the oldest message unacked during the drain, to show
@@ -123,15 +123,15 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 
 	workers, holder := l.sessions[:b.connections], l.sessions[b.connections]
 	recorder := e.newPhaseRecorder(s)
-	heads := e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second", "connections", "backlog", "empty queue", "ratio", "aim")
+	rateTable := e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second", "connections", "backlog", "empty queue", "ratio", "aim")
 	fill := func() error {
-		return inParallel(workers, func(s *session) error { return s.repeat(s.share(b.n), set) })
+		return inParallel(workers, func(s *session) error { return s.repeat(s.shareOf(b.messages), set) })
 	}
 
-	if err := recorder.fillAndCrash(ctx, l, "filled", b.n, b.n, fill); err != nil {
+	if err := recorder.fillAndCrash(ctx, l, "filled", b.messages, b.messages, fill); err != nil {
 		return err
 	}
-	full, err := b.checkpointAndRestart(ctx, recorder, l)
+	fullDiskUsage, err := b.checkpointAndRestart(ctx, recorder, l)
 	if err != nil {
 		return err
 	}
@@ -139,7 +139,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	if err := b.holdMessage(holder); err != nil {
 		return err
 	}
-	if err := recorder.phase("read from the head", noMessages, func() error { return b.compareHeadRates(ctx, e, l, heads) }); err != nil {
+	if err := recorder.phase("read from the head", noMessages, func() error { return b.compareDequeueRates(ctx, e, l, rateTable) }); err != nil {
 		return err
 	}
 	if err := b.drainAndReclaim(ctx, recorder, l, workers); err != nil {
@@ -149,7 +149,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 		return err
 	}
 
-	return b.reportFigures(e, recorder, full)
+	return b.reportFigures(e, recorder, fullDiskUsage)
 }
 
 // checkpointAndRestart measures a checkpoint and a clean restart, and returns the disk usage of the full backlog.
@@ -164,12 +164,12 @@ func (b *backlogRun) checkpointAndRestart(ctx context.Context, recorder *phaseRe
 	if err := recorder.restart(ctx, l, withSIGTERM); err != nil {
 		return usage{}, err
 	}
-	return full, l.checkCount(ctx, b.n)
+	return full, l.checkCount(ctx, b.messages)
 }
 
 // drainAndReclaim measures how the workers take all but the held message, and how the data directory then shrinks.
 func (b *backlogRun) drainAndReclaim(ctx context.Context, recorder *phaseRecorder, l *load, workers []*session) error {
-	left := b.n - l.seen.received()
+	left := b.messages - l.seen.received()
 	if err := recorder.phase("drained", left, func() error { return inParallel(workers, (*session).drain) }); err != nil {
 		return err
 	}
@@ -183,7 +183,7 @@ func (b *backlogRun) drainAndReclaim(ctx context.Context, recorder *phaseRecorde
 func (b *backlogRun) ackHeldAndVerify(ctx context.Context, l *load, holder *session) error {
 	if b.hold {
 		countErr := l.checkCount(ctx, 1)
-		ackErr := holder.ack(holder.name)
+		ackErr := holder.ack(holder.currentKey)
 		if err := errors.Join(countErr, ackErr); err != nil {
 			return err
 		}
@@ -197,7 +197,7 @@ func (b *backlogRun) reportFigures(e *env, w *phaseRecorder, full usage) error {
 	t := e.table(w.name+": figures", "figure", "measured", "aim")
 	t.row("anonymous memory, highest, above -memory and an empty server's", w.peak.Anon-w.empty.Anon-b.memory, "64 MiB at most")
 	t.row("RSS, highest, all told", w.peak.RSS, "under 160 MB, 152.6 MiB (Kyoto Tycoon: 162,640 kB)")
-	t.row("bytes on disk after a checkpoint, without the log, by payload bytes", ratio(float64(full.Rest)/float64(b.n*int64(len(blogBody)))), "1.35 at most (Kyoto Tycoon: 1.11)")
+	t.row("bytes on disk after a checkpoint, without the log, by payload bytes", ratio(float64(full.Rest)/float64(b.messages*int64(len(blogBody)))), "1.35 at most (Kyoto Tycoon: 1.11)")
 	t.row("log on disk after a checkpoint", full.Log, "two segments")
 	t.row("folder after all was acked", after.total(), "64 MiB and two segments at most")
 	return err
@@ -208,7 +208,7 @@ func (b *backlogRun) holdMessage(holder *session) error {
 	if !b.hold {
 		return nil
 	}
-	id, err := holder.get(holder.name, noWait)
+	id, err := holder.get(holder.currentKey, noWait)
 	if id < 0 && err == nil {
 		err = errMissing
 	}
@@ -230,26 +230,26 @@ func (s *session) repeat(n int64, do operation) error {
 	return nil
 }
 
-// compareHeadRates compares the get+delete rate at the head of the backlog with that of an almost empty queue. It measures with
+// compareDequeueRates compares the get+delete rate at the head of the backlog with that of an almost empty queue. It measures with
 // one connection, where the round trip dominates, and with 16, where the server's own work does.
-func (b *backlogRun) compareHeadRates(ctx context.Context, e *env, l *load, t *table) error {
-	for _, n := range []int{1, 16} {
-		empty, err := l.open(ctx, n, loadOptions{layout: oneQueue, queue: "empty", msg: blogMessage()})
+func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *load, t *table) error {
+	for _, connections := range []int{1, 16} {
+		empty, err := backlog.open(ctx, connections, loadOptions{layout: oneQueue, queue: "empty", msg: blogMessage()})
 		if err != nil {
 			return err
 		}
 		defer empty.close()
 
 		// Limit each round, so that all of them together take at most about a quarter of the backlog.
-		perRound := min(20_000, b.n/int64(8*e.turns))
-		each := max(perRound/int64(n), 1)
+		perRound := min(20_000, b.messages/int64(8*e.rounds))
+		perSession := max(perRound/int64(connections), 1)
 
-		ofBacklog, ofEmpty, err := alternateHeadRates(e.turns, l, empty, each)
+		backlogRates, emptyRates, err := measureDequeueRates(e.rounds, backlog, empty, perSession)
 		if err != nil {
 			return err
 		}
 
-		t.row(count(n), spreadOf(ofBacklog), spreadOf(ofEmpty), ratios(ofBacklog, ofEmpty), "0.85 at least")
+		t.row(count(connections), spreadOf(backlogRates), spreadOf(emptyRates), ratios(backlogRates, emptyRates), "0.85 at least")
 		if err := empty.checkAllReceived(); err != nil {
 			return err
 		}
@@ -257,34 +257,34 @@ func (b *backlogRun) compareHeadRates(ctx context.Context, e *env, l *load, t *t
 	return nil
 }
 
-// alternateHeadRates returns both queues' get+delete rates by round, in which every session takes `each` messages.
-func alternateHeadRates(turns int, full, empty *load, each int64) (ofBacklog, ofEmpty []rate, err error) {
-	usable := len(full.sessions) - 1 // The backlog's last session holds a message.
-	takers := full.sessions[:min(len(empty.sessions), usable)]
+// measureDequeueRates returns both queues' get+delete rates by round, in which every session takes perSession messages.
+func measureDequeueRates(rounds int, backlog, empty *load, perSession int64) (backlogRates, emptyRates []rate, err error) {
+	usable := len(backlog.sessions) - 1 // The backlog's last session holds a message.
+	consumers := backlog.sessions[:min(len(empty.sessions), usable)]
 
-	err = inRounds(turns, []*load{full, empty}, func(_ int, l *load) error {
-		if l == full {
-			perSecond, err := getDeleteRate(takers, each)
-			ofBacklog = append(ofBacklog, perSecond)
+	err = inRounds(rounds, []*load{backlog, empty}, func(_ int, l *load) error {
+		if l == backlog {
+			perSecond, err := getDeleteRate(consumers, perSession)
+			backlogRates = append(backlogRates, perSecond)
 			return err
 		}
 
 		// The empty queue gets only the messages that one round takes.
-		if err := inParallel(empty.sessions, func(s *session) error { return s.fill(each) }); err != nil {
+		if err := inParallel(empty.sessions, func(s *session) error { return s.fill(perSession) }); err != nil {
 			return err
 		}
-		perSecond, err := getDeleteRate(empty.sessions, each)
-		ofEmpty = append(ofEmpty, perSecond)
+		perSecond, err := getDeleteRate(empty.sessions, perSession)
+		emptyRates = append(emptyRates, perSecond)
 		return err
 	})
-	return ofBacklog, ofEmpty, err
+	return backlogRates, emptyRates, err
 }
 
-// getDeleteRate makes every session get and delete `each` messages, and returns their combined rate.
-func getDeleteRate(sessions []*session, each int64) (rate, error) {
+// getDeleteRate makes every session get and delete perSession messages, and returns their combined rate.
+func getDeleteRate(sessions []*session, perSession int64) (rate, error) {
 	began := time.Now()
-	if err := inParallel(sessions, func(s *session) error { return s.repeat(each, getDelete) }); err != nil {
+	if err := inParallel(sessions, func(s *session) error { return s.repeat(perSession, getDelete) }); err != nil {
 		return 0, err
 	}
-	return rateSince(began, each*int64(len(sessions))), nil
+	return rateSince(began, perSession*int64(len(sessions))), nil
 }

@@ -21,7 +21,7 @@ var blog = scenario{
 	title:   "one sequential client, the blog's payload: set, then get+delete, then a backlog",
 	servers: "qserver/never,qserver/enqueue,memcached",
 	seconds: 1,
-	turns:   15,
+	rounds:  15,
 	about: `The experiment of the blog that this project starts from. One connection stores -n messages of its payload (a
 PHP-serialized array of 243 bytes, client flags 4) one by one, then gets and deletes them one by one, in -turns turns.
 With -php the client is PHP's Memcached. Then each server gets -backlog messages: rate, memory, disk, disk usage
@@ -32,7 +32,7 @@ after the drain, and how long defrag takes.`,
 		php := fs.Bool("php", false, "the client is PHP's Memcached")
 		backlog := fs.Uint("backlog", 100_000, "size of the backlog (the blog had 3,000,000); 0 skips it")
 		return func(ctx context.Context, e *env) error {
-			if err := runBlog(ctx, e, max(n/e.turns, 1), *php); err != nil || *backlog == 0 {
+			if err := runBlog(ctx, e, max(n/e.rounds, 1), *php); err != nil || *backlog == 0 {
 				return err
 			}
 			return runBlogBacklog(ctx, e, int64(*backlog))
@@ -63,36 +63,36 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 }
 
 // measureBlogRates returns the rates of both phases, by server and round.
-func measureBlogRates(ctx context.Context, e *env, all []target, n int, php bool) (sets, takes [][]rate, err error) {
+func measureBlogRates(ctx context.Context, e *env, targets []target, n int, usePHP bool) (setRates, dequeueRates [][]rate, err error) {
 	runRound := (*load).blogRound
-	if php {
+	if usePHP {
 		runRound = (*load).phpRound
 	}
 
-	sets, takes = make([][]rate, len(all)), make([][]rate, len(all))
-	err = e.withLoads(ctx, all, 1, loadOptions{queue: "testkey", msg: blogMessage()}, func(loads []*load) error {
+	setRates, dequeueRates = make([][]rate, len(targets)), make([][]rate, len(targets))
+	err = e.withLoads(ctx, targets, 1, loadOptions{queue: "testkey", msg: blogMessage()}, func(loads []*load) error {
 		for _, l := range loads {
 			if _, _, err := l.blogRound(ctx, min(n, 1000)); err != nil { // a warm-up
 				return fmt.Errorf("%v: %w", l, err)
 			}
 		}
-		return inRounds(e.turns, loads, func(i int, l *load) error {
-			setSeconds, takeSeconds, roundErr := runRound(l, ctx, n)
+		return inRounds(e.rounds, loads, func(i int, l *load) error {
+			setSeconds, dequeueSeconds, roundErr := runRound(l, ctx, n)
 			countErr := l.checkCount(ctx, 0)
 			if err := errors.Join(roundErr, countErr); err != nil {
 				return err
 			}
-			sets[i] = append(sets[i], rate(float64(n)/setSeconds))
-			takes[i] = append(takes[i], rate(float64(n)/takeSeconds))
+			setRates[i] = append(setRates[i], rate(float64(n)/setSeconds))
+			dequeueRates[i] = append(dequeueRates[i], rate(float64(n)/dequeueSeconds))
 			return nil
 		})
 	})
-	return sets, takes, err
+	return setRates, dequeueRates, err
 }
 
 // addBlogTables compares the servers' rates, from rounds of n messages, with the published ones.
 func addBlogTables(e *env, all []target, n int, sets, takes [][]rate) {
-	t := e.table(fmt.Sprintf("%s messages of %d bytes, operations per second", count(n*e.turns), len(blogBody)),
+	t := e.table(fmt.Sprintf("%s messages of %d bytes, operations per second", count(n*e.rounds), len(blogBody)),
 		"server", "set", "set, of the blog's", "get+delete", "get+delete, of the blog's")
 	t.row("Kyoto Tycoon, as published", blogSet, nil, blogTake, nil)
 	for i, c := range all {
@@ -148,7 +148,7 @@ func runBlogBacklog(ctx context.Context, e *env, n int64) error {
 	}
 	t := e.table(fmt.Sprintf("a backlog of %s messages of %d bytes", count(n), len(blogBody)),
 		"server", "set a second", "RSS", "anonymous", "on disk", "on disk when all was taken", "defrag", "on disk then")
-	t.row("Kyoto Tycoon at 3,000,000, as published", blogSet, size(162<<20), nil, size(774<<20), size(813<<20), span(2*time.Second), nil)
+	t.row("Kyoto Tycoon at 3,000,000, as published", blogSet, size(162<<20), nil, size(774<<20), size(813<<20), duration(2*time.Second), nil)
 	return e.withEachServer(ctx, isSingleManaged, func(s *server) error {
 		s.overwrites = false // else there is no backlog
 		row, err := s.blogBacklog(ctx, n)
@@ -193,7 +193,7 @@ func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
 		return nil, err
 	}
 	defragmented, err := s.diskUsage()
-	return append(row, span(defragTime), defragmented.total()), err
+	return append(row, duration(defragTime), defragmented.total()), err
 }
 
 // stopAndDefrag stops the server, and returns how long a defrag of its data takes.

@@ -52,9 +52,9 @@ func (b bystander) restartLoop(e *env) *openLoop {
 		s.sent = 0
 	}
 
-	loop := b.newOpenLoop(e, taking{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
+	loop := b.newOpenLoop(e, takeOptions{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
 	loop.begin = time.Now()
-	loop.warm = 0
+	loop.warmUpTime = 0
 	loop.window = 365 * 24 * time.Hour // until endWindow
 	loop.startLatency = b.waits
 	loop.drainTimeout = time.Minute
@@ -62,14 +62,14 @@ func (b bystander) restartLoop(e *env) *openLoop {
 }
 
 // reportBystanders compares the rounds' p99, which varies far less than the extremes.
-func reportBystanders(e *env, cells []*shapeCell) {
+func reportBystanders(e *env, cases []*shapeCase) {
 	t := e.table("The bystander's wait", slices.Concat(shapeColumns, []string{"p99 by round, ms", "ratio to Redis", "p99.9 of all rounds", "max"})...)
-	for _, c := range cells {
+	for _, c := range cases {
 		var toRedis any
-		i := slices.IndexFunc(cells, func(o *shapeCell) bool { return !o.target.isQserver && o.shape.name == c.shape.name && o.n == c.n })
+		i := slices.IndexFunc(cases, func(o *shapeCase) bool { return !o.target.isQserver && o.shape.name == c.shape.name && o.n == c.n })
 		if i >= 0 && c.target.isQserver {
-			toRedis = ratiosOrNone(c.p99, cells[i].p99)
+			toRedis = ratiosOrNone(c.p99, cases[i].p99)
 		}
-		t.row(c.shape.name, count(c.n), c.target.name, spreadOf(c.p99), toRedis, span(c.bystander.at(99.9)), span(c.bystander.at(100)))
+		t.row(c.shape.name, count(c.n), c.target.name, spreadOf(c.p99), toRedis, duration(c.bystander.percentile(99.9)), duration(c.bystander.percentile(100)))
 	}
 }

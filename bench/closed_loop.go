@@ -24,19 +24,19 @@ func (t target) warmUp(wanted time.Duration) time.Duration {
 // runClosedLoop repeats an operation on all sessions at once. It returns how many messages a second they handled in a window after a warm-up.
 // If a session runs out of messages the window ends early, and lasted is false.
 // Only one measurement may run on a load at a time, with sole use of its sessions.
-func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, do operation) (perSecond rate, lasted bool, err error) {
-	loop := l.startClosedLoop(sessions, do)
-	warmedUp := loop.wait(ctx, l.warmUp(e.warm))
+func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, op operation) (perSecond rate, hadEnoughMessages bool, err error) {
+	loop := l.startClosedLoop(sessions, op)
+	warmedUp := loop.wait(ctx, l.warmUp(e.warmUpTime))
 
 	cpuBefore := l.cpuIfKnown()
-	from := loop.handled()
+	handledBefore := loop.handled()
 	began := time.Now()
 	fullWindow := loop.wait(ctx, e.window)
-	lasted = warmedUp && fullWindow
-	for lasted && loop.handled() == from { // a stall covered the window, and other rates cannot be derived from zero
-		lasted = loop.wait(ctx, e.window)
+	hadEnoughMessages = warmedUp && fullWindow
+	for hadEnoughMessages && loop.handled() == handledBefore { // a stall covered the window, and other rates cannot be derived from zero
+		hadEnoughMessages = loop.wait(ctx, e.window)
 	}
-	done := loop.handled() - from
+	handled := loop.handled() - handledBefore
 	took := time.Since(began)
 	cpu := l.cpuIfKnown() - cpuBefore
 
@@ -46,10 +46,10 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, d
 	}
 
 	if took < min(e.window, minWindow) {
-		return 0, lasted, errWindowTooShort
+		return 0, hadEnoughMessages, errWindowTooShort
 	}
-	l.cpuPerOperation = microseconds(cpu.Microseconds()) / microseconds(max(done, 1))
-	return rate(float64(done) / took.Seconds()), lasted, nil
+	l.cpuPerOperation = microseconds(cpu.Microseconds()) / microseconds(max(handled, 1))
+	return rate(float64(handled) / took.Seconds()), hadEnoughMessages, nil
 }
 
 // closedLoop is a group of sessions that each repeat an operation on a goroutine of their own.
@@ -141,8 +141,8 @@ func (l *load) measure(ctx context.Context, e *env, takes bool, do operation) (r
 		if err := l.prefillQueues(takes, most); err != nil {
 			return 0, err
 		}
-		perSecond, lasted, err := l.runClosedLoop(ctx, e, l.sessions, do)
-		hadEnough := lasted && !l.starved()
+		perSecond, fullWindow, err := l.runClosedLoop(ctx, e, l.sessions, do)
+		hadEnough := fullWindow && !l.starved()
 		canStoreMore := takes && l.prefillPerSession < most
 		failed := err != nil && !errors.Is(err, errWindowTooShort)
 		if hadEnough || !canStoreMore || failed {

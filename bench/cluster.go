@@ -15,7 +15,7 @@ var cluster = scenario{
 	title:   "a cluster of three servers on the same machine: idle cost, leadership transfer, failover, catch-up",
 	servers: "3xqserver/enqueue",
 	seconds: 5,
-	turns:   50,
+	rounds:  50,
 	about: `-parts selects the measurements. idle: each node's CPU time without traffic. handover: how long clients get no response during
 -turns leadership transfers. failover: the time from killing the leader, -turns times, until the next acknowledged enqueue, for clients
 of the other nodes. retrying: the same on an idle cluster, and then while workers keep failing -jobs jobs, for -seconds before each kill.
@@ -29,7 +29,7 @@ qserver/enqueue,3xqserver/enqueue,3xjetstream/always -shared -connections 64,256
 		positiveVar(fs, &n, "n", 1_000_000, "messages that the follower misses")
 		var retries retryOptions
 		parsedVar(fs, &retries.kinds, "retries", "plain,grouped,ordered", "kinds of retrying jobs: without groups, in 1,000 groups, or each in an ordered group",
-			listOf(oneOf(slices.Sorted(maps.Keys(retryShapes))...)))
+			listOf(oneOf(slices.Sorted(maps.Keys(enqueueOptionByKind))...)))
 		positiveVar(fs, &retries.jobs, "jobs", 100_000, "jobs that retry")
 		positiveVar(fs, &retries.backoffMS, "backoff-ms", 10_000, "longest random delay of a retry, in milliseconds")
 		return func(ctx context.Context, e *env) error {
@@ -91,7 +91,7 @@ func (r *clusterRun) idle(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := sleep(ctx, r.warm); err != nil {
+	if err := sleep(ctx, r.warmUpTime); err != nil {
 		return err
 	}
 
@@ -123,7 +123,7 @@ func (r *clusterRun) idle(ctx context.Context) error {
 // gets no response.
 func (r *clusterRun) transferLeadership(ctx context.Context) error {
 	gaps := newLatencies()
-	err := r.disturb(ctx, "handover", len(r.members), func(leader *server, c *callers) error {
+	err := r.runDisruptionRounds(ctx, "handover", len(r.members), func(leader *server, c *producerPool) error {
 		next := r.members.after(leader)
 		return c.enqueueDuring(ctx, r.members, func() error {
 			return c.timeHandover(ctx, leader, next, gaps)
@@ -134,8 +134,8 @@ func (r *clusterRun) transferLeadership(ctx context.Context) error {
 	return err
 }
 
-// timeHandover transfers leadership to next, and adds each caller's longest time without a response to gaps.
-func (c *callers) timeHandover(ctx context.Context, leader, next *server, gaps *latencies) error {
+// timeHandover transfers leadership to next, and adds each producer's longest time without a response to gaps.
+func (c *producerPool) timeHandover(ctx context.Context, leader, next *server, gaps *latencies) error {
 	began := time.Now()
 	if err := leader.command(ctx, "cluster", "lead", next.clusterAddr); err != nil {
 		return err
@@ -153,7 +153,7 @@ func (c *callers) timeHandover(ctx context.Context, leader, next *server, gaps *
 }
 
 func (r *clusterRun) failover(ctx context.Context) error {
-	times, err := r.failovers(ctx, killAtOnce)
+	times, err := r.timeFailovers(ctx, killAtOnce)
 	r.addLatencyRows(times, "kill -9 of the leader to the next acknowledged enqueue", "under 0.8 s", "at most 1.2 s")
 	return err
 }
@@ -163,15 +163,15 @@ func killAtOnce(_ context.Context, _ members, kill func() time.Time) error {
 	return nil
 }
 
-// failovers measures how long clients cannot enqueue after a crash of the leader. In each round, a client enqueues at
+// timeFailovers measures how long clients cannot enqueue after a crash of the leader. In each round, a client enqueues at
 // each follower while the leader is killed and restarted. The result holds the times from each kill until each client's
 // next acknowledged enqueue.
 //
 // The callback `around` can add work before and after the kill. It must call kill, which returns the time of the
 // signal.
-func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Context, survivors members, kill func() time.Time) error) (*latencies, error) {
+func (r *clusterRun) timeFailovers(ctx context.Context, around func(ctx context.Context, survivors members, kill func() time.Time) error) (*latencies, error) {
 	times := newLatencies()
-	err := r.disturb(ctx, "failover", len(r.members)-1, func(leader *server, c *callers) error {
+	err := r.runDisruptionRounds(ctx, "failover", len(r.members)-1, func(leader *server, c *producerPool) error {
 		others := r.members.without(leader)
 		return c.enqueueDuring(ctx, others, func() error {
 			var killed time.Time
@@ -192,8 +192,8 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 	return times, err
 }
 
-// timeRecovery waits for each caller's first acknowledged enqueue after a kill, and adds the delay to times.
-func (c *callers) timeRecovery(ctx context.Context, killed time.Time, times *latencies) error {
+// timeRecovery waits for each producer's first acknowledged enqueue after a kill, and adds the delay to times.
+func (c *producerPool) timeRecovery(ctx context.Context, killed time.Time, times *latencies) error {
 	answers, err := c.awaitAnswers(ctx, killed)
 	if err != nil {
 		return err
@@ -219,44 +219,44 @@ func (r *clusterRun) rejoin(ctx context.Context, s *server) error {
 // addLatencyRows adds rows for the median, p90 and maximum of l. The arguments median and most are the targets to print.
 func (r *clusterRun) addLatencyRows(l *latencies, what string, median, most any) {
 	if n := l.count(); n > 0 {
-		r.figures.row(fmt.Sprintf("%s, median of %v", what, count(n)), span(l.at(50)), median)
-		r.figures.row("the same, p90", span(l.at(90)), nil)
-		r.figures.row("the same, maximum", span(l.at(100)), most)
+		r.figures.row(fmt.Sprintf("%s, median of %v", what, count(n)), duration(l.percentile(50)), median)
+		r.figures.row("the same, p90", duration(l.percentile(90)), nil)
+		r.figures.row("the same, maximum", duration(l.percentile(100)), most)
 	}
 }
 
-// disturb opens the given number of clients for a queue named part. Once per round, it passes them and the current
-// leader to `do`, which should disrupt the cluster while they enqueue. Afterwards, it checks that every acknowledged
+// runDisruptionRounds opens the given number of clients for a queue named part. Once per round, it passes them and the current
+// leader to `disrupt`, which should disrupt the cluster while they enqueue. Afterwards, it checks that every acknowledged
 // message has survived.
-func (r *clusterRun) disturb(ctx context.Context, part string, clients int, do func(leader *server, c *callers) error) error {
+func (r *clusterRun) runDisruptionRounds(ctx context.Context, part string, producerCount int, disrupt func(leader *server, producers *producerPool) error) error {
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	c, err := leader.openCallers(ctx, clients, loadOptions{layout: oneQueue, queue: part, msg: r.msg})
+	producers, err := leader.openProducers(ctx, producerCount, loadOptions{layout: oneQueue, queue: part, msg: r.msg})
 	if err != nil {
 		return err
 	}
-	defer c.close()
+	defer producers.close()
 
-	for turn := range r.turns {
+	for round := range r.rounds {
 		leader, err := r.members.awaitLeader(ctx)
 		if err != nil {
-			return fmt.Errorf("turn %d: %w", turn+1, err)
+			return fmt.Errorf("turn %d: %w", round+1, err)
 		}
-		if err := do(leader, c); err != nil {
-			return fmt.Errorf("turn %d: %w", turn+1, err)
+		if err := disrupt(leader, producers); err != nil {
+			return fmt.Errorf("turn %d: %w", round+1, err)
 		}
-		if done := turn + 1; done%10 == 0 && done < r.turns {
-			fmt.Fprintf(r.stderr, "cluster: %s %d of %d\n", part, done, r.turns)
+		if done := round + 1; done%10 == 0 && done < r.rounds {
+			fmt.Fprintf(r.stderr, "cluster: %s %d of %d\n", part, done, r.rounds)
 		}
 	}
 
-	return r.verifyAtLeader(ctx, c)
+	return r.verifyAtLeader(ctx, producers)
 }
 
-// verifyAtLeader drains the current leader and verifies the callers' messages.
-func (r *clusterRun) verifyAtLeader(ctx context.Context, c *callers) error {
+// verifyAtLeader drains the current leader and verifies the producers' messages.
+func (r *clusterRun) verifyAtLeader(ctx context.Context, c *producerPool) error {
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
 		return err
@@ -274,11 +274,11 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c, err := leader.openCallers(ctx, catchUpClients, loadOptions{layout: oneQueue, queue: "catchup", msg: r.msg})
+	producers, err := leader.openProducers(ctx, catchUpClients, loadOptions{layout: oneQueue, queue: "catchup", msg: r.msg})
 	if err != nil {
 		return err
 	}
-	defer c.close()
+	defer producers.close()
 	backlog, err := leader.open(ctx, 1, loadOptions{queue: "backlog", msg: r.msg})
 	if err != nil {
 		return err
@@ -287,8 +287,8 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	follower := r.members.after(leader)
 
 	var result catchUpResult
-	err = c.enqueueDuring(ctx, slices.Repeat(members{leader}, catchUpClients), func() (err error) {
-		result, err = r.timeCatchUp(ctx, c, leader, follower, backlog)
+	err = producers.enqueueDuring(ctx, slices.Repeat(members{leader}, catchUpClients), func() (err error) {
+		result, err = r.timeCatchUp(ctx, producers, leader, follower, backlog)
 		return err
 	})
 	if err != nil {
@@ -301,8 +301,8 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	}
 
 	// The backlog stays on the servers, so the check of the clients' messages must not count it.
-	c.initialCount += r.missedMessages
-	return r.verifyAtLeader(ctx, c)
+	producers.initialCount += r.missedMessages
+	return r.verifyAtLeader(ctx, producers)
 }
 
 // catchUpResult holds the duration of a catch-up, and the latencies of enqueues before and during it.
@@ -311,8 +311,8 @@ type catchUpResult struct {
 	before, meanwhile *latencies
 }
 
-// timeCatchUp measures the callers first in the undisturbed cluster, and then while the follower fetches a backlog.
-func (r *clusterRun) timeCatchUp(ctx context.Context, c *callers, leader, follower *server, backlog *load) (catchUpResult, error) {
+// timeCatchUp measures the producers first in the undisturbed cluster, and then while the follower fetches a backlog.
+func (r *clusterRun) timeCatchUp(ctx context.Context, c *producerPool, leader, follower *server, backlog *load) (catchUpResult, error) {
 	result := catchUpResult{before: newLatencies(), meanwhile: newLatencies()}
 	began := time.Now()
 	if err := sleep(ctx, r.window); err != nil {
@@ -342,11 +342,11 @@ func (r *clusterRun) timeCatchUp(ctx context.Context, c *callers, leader, follow
 
 // addCatchUpRows adds rows for the duration of a catch-up, and for how much it slowed down enqueues.
 func (r *clusterRun) addCatchUpRows(result catchUpResult) {
-	before, meanwhile := result.before.at(99), result.meanwhile.at(99)
+	before, meanwhile := result.before.percentile(99), result.meanwhile.percentile(99)
 	slowdown := float64(meanwhile) / float64(before)
-	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.missedMessages)), span(result.took), "under 10 s")
-	r.figures.row("p99 of an enqueue before", span(before), nil)
-	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", span(meanwhile), slowdown), "1.5 x")
+	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.missedMessages)), duration(result.took), "under 10 s")
+	r.figures.row("p99 of an enqueue before", duration(before), nil)
+	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", duration(meanwhile), slowdown), "1.5 x")
 }
 
 // promoteAndCheckBacklog makes the follower the leader, and checks that it has the whole backlog.

@@ -32,7 +32,7 @@ func TestCallers(t *testing.T) {
 				deliver = wrongs[tt.wrong].with(message)
 			}
 			s := &server{target: target{protocol: "queue", addr: startFake(t, deliver)}}
-			c, err := s.openCallers(t.Context(), 1, loadOptions{layout: oneQueue, queue: "q", msg: newMessage(200)})
+			c, err := s.openProducers(t.Context(), 1, loadOptions{layout: oneQueue, queue: "q", msg: newMessage(200)})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -63,7 +63,7 @@ func TestCallers(t *testing.T) {
 func TestAnswers(t *testing.T) {
 	begin := time.Now()
 	at := func(ms int) time.Time { return begin.Add(time.Duration(ms) * time.Millisecond) }
-	c := &caller{answers: []answer{{at(0), at(1)}, {at(60), at(61)}, {at(63), at(90)}, {at(92), at(93)}}}
+	c := &producer{answers: []answer{{at(0), at(1)}, {at(60), at(61)}, {at(63), at(90)}, {at(92), at(93)}}}
 	for _, tt := range []struct{ since, gap, first int }{{0, 60, 1}, {61, 60, 90}, {62, 29, 90}, {92, 3, 93}, {94, 0, 0}} {
 		if gap := c.longestGap(at(tt.since)); gap != at(tt.gap).Sub(begin) {
 			t.Errorf("since %d ms: the longest gap is %v, want %d ms", tt.since, gap, tt.gap)

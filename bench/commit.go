@@ -15,7 +15,7 @@ var commit = scenario{
 	title:      "durable enqueues by connections and fsync time, as ratios to Redis",
 	servers:    "qserver/enqueue,baseline,redis/always",
 	seconds:    0.2,
-	turns:      9,
+	rounds:     9,
 	fsyncDelay: 2 * time.Millisecond,
 	about: `Each connection enqueues 200 bytes as fast as the server responds: with -local connections on the disk as it is, and with -slow
 connections when -fsync-delay is added to every fsync, as on network block storage. The baseline server keeps no queue: it reads all
@@ -93,7 +93,7 @@ func newCommitTables(e *env, all []target) (*commitTables, error) {
 	return &commitTables{
 		all:     all,
 		against: against,
-		ratios: e.table(fmt.Sprintf("enqueues of 200 bytes, as a ratio to %s in %d rounds", names[against], e.turns),
+		ratios: e.table(fmt.Sprintf("enqueues of 200 bytes, as a ratio to %s in %d rounds", names[against], e.rounds),
 			slices.Concat(row, names[:against], names[against+1:], []string{"aim"})...),
 		rates: e.table("enqueues per second", slices.Concat(row, names)...),
 	}, nil
@@ -113,7 +113,7 @@ func (c *commitTables) measureDisk(ctx context.Context, e *env, delay time.Durat
 func (c *commitTables) measure(ctx context.Context, e *env, connections int) error {
 	found := make([][]rate, len(c.all))
 	err := e.withLoads(ctx, c.all, connections, loadOptions{queue: "bench", msg: newMessage(200)}, func(loads []*load) error {
-		return inRounds(e.turns, loads, func(i int, l *load) error {
+		return inRounds(e.rounds, loads, func(i int, l *load) error {
 			perSecond, _, err := l.runClosedLoop(ctx, e, l.sessions, set)
 			found[i] = append(found[i], perSecond)
 			return err
@@ -129,10 +129,10 @@ func (c *commitTables) measure(ctx context.Context, e *env, connections int) err
 func (c *commitTables) add(connections int, disk string, found [][]rate) {
 	ratioRow, rateRow := []any{count(connections), disk}, []any{count(connections), disk}
 	var aim any
-	for i, turns := range found {
-		rateRow = append(rateRow, spreadOf(turns).Median)
+	for i, rounds := range found {
+		rateRow = append(rateRow, spreadOf(rounds).Median)
 		if i != c.against {
-			ratioRow = append(ratioRow, ratios(turns, found[c.against]))
+			ratioRow = append(ratioRow, ratios(rounds, found[c.against]))
 		}
 		if text := commitTargetRatios[[2]string{c.all[i].name, c.all[c.against].name}][fmt.Sprint(connections, " ", disk)]; text != "" {
 			aim = text

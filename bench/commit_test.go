@@ -14,7 +14,7 @@ import (
 )
 
 func TestCommitTables(t *testing.T) {
-	e := &env{turns: 2}
+	e := &env{rounds: 2}
 	all := []target{{name: "qserver/enqueue"}, {name: "baseline"}, {name: "redis/always"}}
 	c, err := newCommitTables(e, all)
 	if err != nil {

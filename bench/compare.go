@@ -54,7 +54,7 @@ func (p pair) aim(operation string, bytes, connections int) any {
 
 // A comparison reports each server's rates, and the round-by-round ratios between paired servers.
 type comparison struct {
-	all            []target
+	targets        []target
 	pairs          []pair
 	rates, ratios  *table
 	cpu, cpuRatios *table           // set by addCPUTables
@@ -66,7 +66,7 @@ var rateColumns = []string{"operation", "bytes", "connections", "server", "a sec
 // pairUp decides which of the servers are compared with each other. It returns a comparison that has these pairs, but
 // no tables yet.
 func (e *env) pairUp(all []target) *comparison {
-	c := &comparison{all: all, ratiosToBefore: make(map[string]ratio)}
+	c := &comparison{targets: all, ratiosToBefore: make(map[string]ratio)}
 	if e.against != "" {
 		c.pairs = c.pairsAgainst(e.against)
 		return c
@@ -86,7 +86,7 @@ func (c *comparison) pairsAgainst(name string) (found []pair) {
 	if !c.isMeasured(name) {
 		return nil
 	}
-	for _, t := range c.all {
+	for _, t := range c.targets {
 		if t.name != name {
 			found = append(found, pair{ours: t.name, theirs: name})
 		}
@@ -111,7 +111,7 @@ func (c *comparison) defaultPairs(t target) (found []pair) {
 
 // qserverPairs pairs the qserver t with every -target, and with its own -before build.
 func (c *comparison) qserverPairs(t target) (found []pair) {
-	for _, other := range c.all {
+	for _, other := range c.targets {
 		isExternal := other.externalSpec != ""
 		isEarlierBuild := other.name == beforeName+t.name
 		if isExternal || isEarlierBuild {
@@ -123,7 +123,7 @@ func (c *comparison) qserverPairs(t target) (found []pair) {
 
 // isMeasured reports whether the named server takes part in the comparison.
 func (c *comparison) isMeasured(name string) bool {
-	return slices.ContainsFunc(c.all, func(t target) bool { return t.name == name })
+	return slices.ContainsFunc(c.targets, func(t target) bool { return t.name == name })
 }
 
 // newComparison pairs up the servers and makes the two tables.
@@ -139,10 +139,10 @@ func (e *env) newComparison(all []target, what string) *comparison {
 // add reports one workload. found[i] holds the rates of server c.all[i] by round; a server without any is left out.
 func (c *comparison) add(operation string, bytes, connections int, found [][]rate) {
 	of := make(map[string][]rate)
-	for i, turns := range found {
-		if len(turns) > 0 {
-			of[c.all[i].name] = turns
-			c.rates.row(operation, count(bytes), count(connections), c.all[i].name, spreadOf(turns))
+	for i, rounds := range found {
+		if len(rounds) > 0 {
+			of[c.targets[i].name] = rounds
+			c.rates.row(operation, count(bytes), count(connections), c.targets[i].name, spreadOf(rounds))
 		}
 	}
 	for _, p := range c.pairs {
@@ -175,10 +175,10 @@ func (c *comparison) addCPUTables(e *env, what string) {
 // addCPU is like add, for the servers' CPU time.
 func (c *comparison) addCPU(operation string, bytes, connections int, found [][]microseconds) {
 	of := make(map[string][]microseconds)
-	for i, turns := range found {
-		if len(turns) > 0 {
-			of[c.all[i].name] = turns
-			c.cpu.row(operation, count(bytes), count(connections), c.all[i].name, spreadOf(turns))
+	for i, rounds := range found {
+		if len(rounds) > 0 {
+			of[c.targets[i].name] = rounds
+			c.cpu.row(operation, count(bytes), count(connections), c.targets[i].name, spreadOf(rounds))
 		}
 	}
 

@@ -15,7 +15,7 @@ var deploy = scenario{
 	title:   "leased jobs through rolling restarts and killed leaders: lost, run twice, dead",
 	servers: "qserver/enqueue",
 	seconds: 6,
-	turns:   20,
+	rounds:  20,
 	about: `-workers workers run leased jobs of 0.1 s to -longest, spread log-uniformly, under max_deliveries=1. They ack by receipt, at
 another node if the connection fails. Each of -parts has its own servers and is disturbed -turns times, with -seconds of calm per turn.
 rolling: three nodes are restarted in turn, and each worker reconnects after its job. single: the same for one server. kill: the leader
@@ -86,7 +86,7 @@ func runDeployParts(ctx context.Context, e *env, parts []*deployPart, o fleetOpt
 		progress := func(turn int) {
 			printing.Lock()
 			defer printing.Unlock()
-			fmt.Fprintf(e.stderr, "deploy: %s %d of %d\n", p.name, turn, e.turns)
+			fmt.Fprintf(e.stderr, "deploy: %s %d of %d\n", p.name, turn, e.rounds)
 		}
 		if err := p.run(ctx, e, o, progress); err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
@@ -97,11 +97,11 @@ func runDeployParts(ctx context.Context, e *env, parts []*deployPart, o fleetOpt
 
 // reportDeploy adds the table of outcomes. It returns an error if a job was lost, dead or repeated without a cause.
 func reportDeploy(e *env, t target, parts []*deployPart, o fleetOptions) (err error) {
-	table := e.table(fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d rounds", t, o.workers, span(shortestJob), span(o.longest), e.turns),
+	table := e.table(fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d rounds", t, o.workers, duration(shortestJob), duration(o.longest), e.rounds),
 		"part", "jobs", "acked after a reconnect", "lost", "run twice", "dead", "longest wait for a worker")
 	for _, p := range parts {
 		r := &p.outcome
-		table.row(p.name, count(r.jobs), count(r.reconnected), count(r.lost), count(r.repeats), count(r.dead), span(r.longestWait))
+		table.row(p.name, count(r.jobs), count(r.reconnected), count(r.lost), count(r.repeats), count(r.dead), duration(r.longestWait))
 		if len(r.ages) > 0 {
 			e.note("%s: the leases of repeated jobs were at most %v old when their leader was killed", p.name, slices.Max(r.ages))
 		}
@@ -123,7 +123,7 @@ func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress f
 
 	f := startFleet(ctx, p.members, o)
 	defer f.stop()
-	for turn := 1; turn <= e.turns; turn++ {
+	for turn := 1; turn <= e.rounds; turn++ {
 		if err := p.disturb(ctx, e, f); err != nil {
 			return fmt.Errorf("turn %d: %w", turn, err)
 		}
@@ -215,8 +215,8 @@ func (p *deployPart) startAgain(ctx context.Context, e *env, s *server) error {
 
 type deployOutcome struct {
 	jobs, reconnected, lost, dead int
-	repeats, unexplained          int    // runs after a job's first; those that leaseWindow does not cover
-	ages                          []span // of the leases that were lost to a kill
+	repeats, unexplained          int        // runs after a job's first; those that leaseWindow does not cover
+	ages                          []duration // of the leases that were lost to a kill
 	longestWait                   time.Duration
 }
 
@@ -252,7 +252,7 @@ func (o *deployOutcome) addRepeats(runs []jobRun, kills []kill) {
 		o.repeats++
 		age, killed := leaseAge(runs[i], next, kills)
 		if killed {
-			o.ages = append(o.ages, span(age))
+			o.ages = append(o.ages, duration(age))
 		}
 		if !killed || age >= leaseWindow {
 			o.unexplained++

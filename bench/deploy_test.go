@@ -9,7 +9,7 @@ import (
 func TestJudge(t *testing.T) {
 	at := time.UnixMilli
 	kills := []kill{{at(5000), at(5010)}, {at(9000), at(9010)}}
-	ages := func(ms time.Duration) []span { return []span{span(ms * time.Millisecond)} }
+	ages := func(ms time.Duration) []duration { return []duration{duration(ms * time.Millisecond)} }
 	for _, tt := range []struct {
 		name   string
 		stored bool

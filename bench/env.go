@@ -24,19 +24,19 @@ type env struct {
 	stderr io.Writer
 	dir    string // temporary directory of this run
 
-	json            bool
-	sectionsFile    string
-	servers         string
-	externalTargets []target // servers named by -target
-	against         string
-	binary          string // path of qserver
-	before          string // path of another qserver build to compare with
-	serverFlags     string
-	fsyncDelay      time.Duration // added to each fsync of the servers that are started from now on
-	largeBodies     bool          // configure the peers to accept bodies above 1 MiB
-	turns           int
-	window, warm    time.Duration
-	idleCheck       time.Duration
+	json               bool
+	sectionsFile       string
+	servers            string
+	externalTargets    []target // servers named by -target
+	against            string
+	binary             string // path of qserver
+	before             string // path of another qserver build to compare with
+	serverFlags        string
+	fsyncDelay         time.Duration // added to each fsync of the servers that are started from now on
+	largeBodies        bool          // configure the peers to accept bodies above 1 MiB
+	rounds             int
+	window, warmUpTime time.Duration
+	idleCheck          time.Duration
 }
 
 // newEnv returns the environment for one run of the scenario s. It defines on fs the flags that all scenarios share,
@@ -54,8 +54,8 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 	e.defineServerFlags(fs, s)
 
 	parsedVar(fs, &e.window, "seconds", fmt.Sprint(s.seconds), "length of each measured window", positiveSeconds)
-	parsedVar(fs, &e.warm, "warmup", fmt.Sprint(s.seconds/5), "seconds of load before each window", nonNegativeSeconds)
-	parsedVar(fs, &e.turns, "turns", strconv.Itoa(s.turns), "number of rounds in which each server is measured", positive)
+	parsedVar(fs, &e.warmUpTime, "warmup", fmt.Sprint(s.seconds/5), "seconds of load before each window", nonNegativeSeconds)
+	parsedVar(fs, &e.rounds, "turns", strconv.Itoa(s.rounds), "number of rounds in which each server is measured", positive)
 	fs.DurationVar(&e.idleCheck, "idle-check", 300*time.Millisecond, "how long to check that the machine is idle before the run; 0 also ignores steal time")
 	return e
 }
@@ -319,14 +319,14 @@ func (e *env) withLoads(ctx context.Context, all []target, n int, o loadOptions,
 
 // inRounds calls do for every element once per round, and reverses the order after each round: A B C, C B A, A B C.
 // It stops at the first error.
-func inRounds[T any](turns int, all []T, do func(i int, one T) error) error {
-	for turn := range turns {
+func inRounds[T any](rounds int, all []T, do func(i int, one T) error) error {
+	for round := range rounds {
 		for i := range all {
-			if turn%2 == 1 {
+			if round%2 == 1 {
 				i = len(all) - 1 - i
 			}
 			if err := do(i, all[i]); err != nil {
-				return fmt.Errorf("%v, turn %d: %w", all[i], turn+1, err)
+				return fmt.Errorf("%v, turn %d: %w", all[i], round+1, err)
 			}
 		}
 	}

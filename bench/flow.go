@@ -15,7 +15,7 @@ var flow = scenario{
 	title:   "producers and waiting consumers, 16 each: the highest rate, and latency end to end at a rate",
 	servers: "qserver/never,qserver/enqueue",
 	seconds: 3,
-	turns:   3,
+	rounds:  3,
 	about: `Producers and consumers share one queue. First, producers enqueue as fast as the server responds, at most -outstanding
 messages ahead of the consumers. Then, at each of -rates (a number a second, or a share of the highest rate such as 25%),
 latency counts from a message's intended time until a consumer has it, and until its set is acknowledged; the last two tables have
@@ -27,55 +27,55 @@ Targets with close/open: 40,000 a second, p99 under 2 ms at a quarter of the hig
 		positiveVar(fs, &f.consumers, "consumers", 16, "connections that wait for messages")
 		parsedVar(fs, &f.size, "size", "200", "bytes of a body", bodySize)
 		positiveVar(fs, &f.outstanding, "outstanding", 1000, "how many messages may be in flight at the highest rate")
-		parsedVar(fs, &f.rates, "rates", "10000,25%", "messages a second, or shares of the highest rate; empty: none", listOf(func(s string) (string, error) {
+		parsedVar(fs, &f.rateSpecs, "rates", "10000,25%", "messages a second, or shares of the highest rate; empty: none", listOf(func(s string) (string, error) {
 			_, err := positiveFloat(strings.TrimSuffix(s, "%"))
 			return s, err
 		}))
-		parsedVar(fs, &f.consumer.mode, "take", "wait", "how consumers take: wait, close/open or plain", oneOf("wait", "close/open", "plain"))
+		parsedVar(fs, &f.takeOptions.mode, "take", "wait", "how consumers take: wait, close/open or plain", oneOf("wait", "close/open", "plain"))
 		fs.BoolVar(&f.withHighest, "highest", true, "measure the highest rate; -highest=false skips this part and its tables")
 		many := fs.Uint("many", 1000, "consumers that each wait on their own queue; 0 skips this part")
-		parsedVar(fs, &f.manyRate, "many-rate", "2000", "messages per second for those consumers, in total", positiveFloat)
-		fs.DurationVar(&f.consumer.wait, "wait", time.Second, "how long a get waits")
+		parsedVar(fs, &f.ownQueueRate, "many-rate", "2000", "messages per second for those consumers, in total", positiveFloat)
+		fs.DurationVar(&f.takeOptions.wait, "wait", time.Second, "how long a get waits")
 		return func(ctx context.Context, e *env) error {
-			f.manyConsumers = int(*many)
+			f.ownQueueConsumers = int(*many)
 			return f.run(ctx, e)
 		}
 	},
 }
 
 type flowRun struct {
-	producers, consumers, size, outstanding, manyConsumers int
-	rates                                                  []string
-	manyRate                                               float64
-	consumer                                               taking
-	withHighest                                            bool
+	producers, consumers, size, outstanding, ownQueueConsumers int
+	rateSpecs                                                  []string
+	ownQueueRate                                               float64
+	takeOptions                                                takeOptions
+	withHighest                                                bool
 }
 
 // run measures producers and consumers that work at the same time. For each server, it reports the highest throughput,
 // unless -highest=false, and the latencies at each of -rates.
 func (f *flowRun) run(ctx context.Context, e *env) error {
-	hasShares := slices.ContainsFunc(f.rates, func(word string) bool { return strings.HasSuffix(word, "%") })
-	if hasShares && !f.withHighest {
+	hasPercentRates := slices.ContainsFunc(f.rateSpecs, func(rateSpec string) bool { return strings.HasSuffix(rateSpec, "%") })
+	if hasPercentRates && !f.withHighest {
 		return errors.New("-highest=false needs -rates in messages a second, not shares of the highest rate")
 	}
 
-	all, err := e.targets(f.canMeasure)
+	targets, err := e.targets(f.canMeasure)
 	if err != nil {
 		return err
 	}
 
 	msg := newMessage(f.size)
 
-	// Both results are indexed by server. loops maps each entry of -rates, and "many", to its runs in all rounds.
-	highest := make([][]rate, len(all))
-	loops := make([]map[string][]*openLoop, len(all))
-	for i := range loops {
-		loops[i] = make(map[string][]*openLoop)
+	// Both results are indexed by server. runsByServer maps each entry of -rates, and "many", to its runs in targets rounds.
+	highest := make([][]rate, len(targets))
+	runsByServer := make([]map[string][]*openLoop, len(targets))
+	for i := range runsByServer {
+		runsByServer[i] = make(map[string][]*openLoop)
 	}
 
-	err = e.withServers(ctx, all, func(servers []*server) error {
-		return inRounds(e.turns, servers, func(i int, s *server) error {
-			most, err := f.measureRound(ctx, e, s, msg, loops[i])
+	err = e.withServers(ctx, targets, func(servers []*server) error {
+		return inRounds(e.rounds, servers, func(i int, s *server) error {
+			most, err := f.measureRound(ctx, e, s, msg, runsByServer[i])
 			if err != nil {
 				return err
 			}
@@ -89,24 +89,24 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 		return err
 	}
 
-	f.report(e, all, highest, loops)
+	f.report(e, targets, highest, runsByServer)
 	return nil
 }
 
 // canMeasure reports whether t is a queue that supports the consumers' way of taking messages.
 func (f *flowRun) canMeasure(t target) bool {
-	if f.consumer.mode == "close/open" && !t.can("chain") {
+	if f.takeOptions.mode == "close/open" && !t.can("chain") {
 		return false
 	}
 	return isQueue(t)
 }
 
 // measureRound runs one round on one server, and returns its highest throughput, or 0 with -highest=false. It also
-// measures the latencies at each fixed rate, and appends each finished run to loops under its entry of -rates. The run
+// measures the latencies at each fixed rate, and appends each finished run to runsByServer under its entry of -rates. The run
 // in which every consumer has its own queue goes under "many".
-func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *message, loops map[string][]*openLoop) (most rate, err error) {
+func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *message, runsByServer map[string][]*openLoop) (most rate, err error) {
 	shared := loadOptions{layout: oneQueue, queue: "bench", msg: msg, senders: f.producers}
-	spread := loadOptions{layout: manyQueues, queues: f.manyConsumers, queue: "many", msg: msg, senders: f.producers}
+	spread := loadOptions{layout: manyQueues, queues: f.ownQueueConsumers, queue: "many", msg: msg, senders: f.producers}
 
 	if f.withHighest {
 		if most, err = f.measureHighestRate(ctx, e, s, shared); err != nil {
@@ -120,34 +120,34 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *mess
 			return err
 		}
 		defer l.close()
-		loop := l.newOpenLoop(e, f.consumer, perSecond)
-		loops[what] = append(loops[what], loop)
+		loop := l.newOpenLoop(e, f.takeOptions, perSecond)
+		runsByServer[what] = append(runsByServer[what], loop)
 		if err := loop.run(ctx); err != nil {
 			return fmt.Errorf("%s: %w", what, err)
 		}
 		return nil
 	}
 
-	for _, word := range f.rates {
-		if err := runAtRate(word, offeredRate(word, most), f.consumers, shared); err != nil {
+	for _, rateSpec := range f.rateSpecs {
+		if err := runAtRate(rateSpec, offeredRate(rateSpec, most), f.consumers, shared); err != nil {
 			return 0, err
 		}
 	}
 
-	if f.manyConsumers == 0 {
+	if f.ownQueueConsumers == 0 {
 		return most, nil
 	}
 	if s.protocol == "rabbitmq" {
 		e.note("%s is left out of -many: its client uses one queue per connection", s.name)
 		return most, nil
 	}
-	return most, runAtRate("many", f.manyRate, f.manyConsumers, spread)
+	return most, runAtRate("many", f.ownQueueRate, f.ownQueueConsumers, spread)
 }
 
 // offeredRate converts an entry of -rates to messages per second. The entry is such a number, as in "10000", or a share
 // of the highest throughput, as in "25%".
-func offeredRate(word string, highest rate) float64 {
-	number, percent := strings.CutSuffix(word, "%")
+func offeredRate(rateSpec string, highest rate) float64 {
+	number, percent := strings.CutSuffix(rateSpec, "%")
 	perSecond, _ := positiveFloat(number) // The flag's parser has validated it.
 	if percent {
 		perSecond *= float64(highest) / 100
@@ -155,35 +155,35 @@ func offeredRate(word string, highest rate) float64 {
 	return perSecond
 }
 
-// report adds the scenario's tables. highest and loops have an element for each server in all.
-func (f *flowRun) report(e *env, all []target, highest [][]rate, loops []map[string][]*openLoop) {
-	caption := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes", f.producers, f.consumers, f.consumer.mode, f.size)
+// report adds the scenario's tables. highest and runsByServer have an element for each server in targets.
+func (f *flowRun) report(e *env, targets []target, highest [][]rate, runsByServer []map[string][]*openLoop) {
+	caption := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes", f.producers, f.consumers, f.takeOptions.mode, f.size)
 	if f.withHighest {
-		table := e.newComparison(all, caption+": highest rate")
+		table := e.newComparison(targets, caption+": highest rate")
 		table.add("jobs", f.size, f.producers+f.consumers, highest)
 		table.summary(e)
 	}
-	f.addLatencyTable(e, caption, all, loops, f.rates)
-	if f.manyConsumers > 0 {
-		f.addLatencyTable(e, fmt.Sprintf("%d producers, %d consumers (%s) on as many queues", f.producers, f.manyConsumers, f.consumer.mode), all, loops, []string{"many"})
+	f.addLatencyTable(e, caption, targets, runsByServer, f.rateSpecs)
+	if f.ownQueueConsumers > 0 {
+		f.addLatencyTable(e, fmt.Sprintf("%d producers, %d consumers (%s) on as many queues", f.producers, f.ownQueueConsumers, f.takeOptions.mode), targets, runsByServer, []string{"many"})
 	}
 
-	compared := e.pairUp(all)
-	f.addCPUTable(e, caption, compared, loops)
-	f.addP99Table(e, caption, compared, loops)
+	compared := e.pairUp(targets)
+	f.addCPUTable(e, caption, compared, runsByServer)
+	f.addP99Table(e, caption, compared, runsByServer)
 }
 
 // inSeconds is a duration of which spreads and ratios can be taken.
 type inSeconds float64
 
-func (t inSeconds) String() string { return span(t * inSeconds(time.Second)).String() }
+func (t inSeconds) String() string { return duration(t * inSeconds(time.Second)).String() }
 
 // addCPUTable writes a table of the servers' CPU time per message at each rate, with the ratios of the pairs that c compares.
-func (f *flowRun) addCPUTable(e *env, caption string, c *comparison, loops []map[string][]*openLoop) {
+func (f *flowRun) addCPUTable(e *env, caption string, c *comparison, runsByServer []map[string][]*openLoop) {
 	var rows [][]any
-	for _, word := range f.rates {
-		for _, row := range rowsByRound(c, loops, word, (*openLoop).cpuPerMessage) {
-			rows = append(rows, append([]any{word}, row...))
+	for _, rateSpec := range f.rateSpecs {
+		for _, row := range comparisonRows(c, runsByServer, rateSpec, (*openLoop).cpuPerMessage) {
+			rows = append(rows, append([]any{rateSpec}, row...))
 		}
 	}
 	if len(rows) > 0 {
@@ -201,14 +201,14 @@ func (o *openLoop) cpuPerMessage() time.Duration {
 }
 
 // addP99Table writes a table of each round's p99. A stall changes only one round here, whereas it can decide the p99 of the joined rounds.
-func (f *flowRun) addP99Table(e *env, caption string, c *comparison, loops []map[string][]*openLoop) {
+func (f *flowRun) addP99Table(e *env, caption string, c *comparison, runsByServer []map[string][]*openLoop) {
 	var rows [][]any
-	for _, word := range f.rates {
-		for _, row := range rowsByRound(c, loops, word, func(o *openLoop) time.Duration { return o.startLatency.at(99) }) {
-			rows = append(rows, append([]any{word, "end to end"}, row...))
+	for _, rateSpec := range f.rateSpecs {
+		for _, row := range comparisonRows(c, runsByServer, rateSpec, func(o *openLoop) time.Duration { return o.startLatency.percentile(99) }) {
+			rows = append(rows, append([]any{rateSpec, "end to end"}, row...))
 		}
-		for _, row := range rowsByRound(c, loops, word, func(o *openLoop) time.Duration { return o.setLatency.at(99) }) {
-			rows = append(rows, append([]any{word, "set response"}, row...))
+		for _, row := range comparisonRows(c, runsByServer, rateSpec, func(o *openLoop) time.Duration { return o.setLatency.percentile(99) }) {
+			rows = append(rows, append([]any{rateSpec, "set response"}, row...))
 		}
 	}
 	if len(rows) > 0 {
@@ -216,15 +216,15 @@ func (f *flowRun) addP99Table(e *env, caption string, c *comparison, loops []map
 	}
 }
 
-// rowsByRound returns table rows that compare the servers by one figure, such as the p99 latency. loops holds each
+// comparisonRows returns table rows that compare the servers by one figure, such as the p99 latency. runsByServer holds each
 // server's runs, and word is the entry of -rates whose runs are compared. A row has four cells: a server, the spread of
 // its figure over the rounds, the server that it is compared with, and the ratio between them.
-func rowsByRound(c *comparison, loops []map[string][]*openLoop, word string, figure func(*openLoop) time.Duration) (rows [][]any) {
+func comparisonRows(c *comparison, runsByServer []map[string][]*openLoop, rateSpec string, figure func(*openLoop) time.Duration) (rows [][]any) {
 	// Leave out a server whose figure is unknown (0) in any round.
 	figures := make(map[string][]inSeconds)
-	for i, s := range c.all {
+	for i, s := range c.targets {
 		var rounds []inSeconds
-		for _, o := range loops[i][word] {
+		for _, o := range runsByServer[i][rateSpec] {
 			rounds = append(rounds, inSeconds(figure(o).Seconds()))
 		}
 		if !slices.Contains(rounds, 0) {
@@ -232,7 +232,7 @@ func rowsByRound(c *comparison, loops []map[string][]*openLoop, word string, fig
 		}
 	}
 
-	for _, s := range c.all {
+	for _, s := range c.targets {
 		if figures[s.name] != nil {
 			rows = append(rows, c.figureRows(s.name, figures)...)
 		}
@@ -289,7 +289,7 @@ func (f *flowRun) produceOne(s *session, inFlight chan<- struct{}) (int64, error
 // consumeOne waits for a message and frees its slot of inFlight. It returns 1, or 0 once the measurement has ended.
 func (f *flowRun) consumeOne(s *session, inFlight <-chan struct{}) (int64, error) {
 	for !s.load.stop.Load() {
-		id, err := f.consumer.getOne(s, s.name)
+		id, err := f.takeOptions.getOne(s, s.currentKey)
 		if err != nil {
 			return 0, err
 		}
@@ -298,22 +298,22 @@ func (f *flowRun) consumeOne(s *session, inFlight <-chan struct{}) (int64, error
 		}
 
 		<-inFlight
-		if f.consumer.mode == "close/open" {
+		if f.takeOptions.mode == "close/open" {
 			return 1, nil // The next get acks the message.
 		}
-		return 1, s.ack(s.name)
+		return 1, s.ack(s.currentKey)
 	}
 	return 0, nil
 }
 
 // addLatencyTable adds a table of latency percentiles, with all rounds merged. Each server and rate gets two rows: the
-// time until a consumer had the message, and the time until its set was acknowledged. loops[i] holds the runs of server
-// all[i] by rate. They must have ended, because their histograms are read without locking.
-func (f *flowRun) addLatencyTable(e *env, caption string, all []target, loops []map[string][]*openLoop, rates []string) {
+// time until a consumer had the message, and the time until its set was acknowledged. runsByServer[i] holds the runs of server
+// targets[i] by rate. They must have ended, because their histograms are read without locking.
+func (f *flowRun) addLatencyTable(e *env, caption string, targets []target, runsByServer []map[string][]*openLoop, rates []string) {
 	t := e.table(caption+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
-	for i, c := range all {
-		for _, word := range rates {
-			if rounds := loops[i][word]; len(rounds) > 0 {
+	for i, c := range targets {
+		for _, rateSpec := range rates {
+			if rounds := runsByServer[i][rateSpec]; len(rounds) > 0 {
 				addMergedLatencyRows(t, c.name, rounds)
 			}
 		}

@@ -13,14 +13,14 @@ func TestFlowCPUTable(t *testing.T) {
 		o.completed.Store(messages)
 		return o
 	}
-	e := &env{turns: 2}
+	e := &env{rounds: 2}
 	all := []target{{name: "qserver/enqueue"}, {name: "redis/always"}, {name: "started elsewhere"}}
 	loops := []map[string][]*openLoop{
 		{"450": {turn(30*time.Millisecond, 100), turn(100*time.Millisecond, 200)}},
 		{"450": {turn(20*time.Millisecond, 100), turn(20*time.Millisecond, 100)}},
 		{"450": {turn(0, 100), turn(0, 100)}},
 	}
-	(&flowRun{rates: []string{"450"}}).addCPUTable(e, "", e.newComparison(all, ""), loops)
+	(&flowRun{rateSpecs: []string{"450"}}).addCPUTable(e, "", e.newComparison(all, ""), loops)
 	want := "[[450 qserver/enqueue 400 µs (300 µs..500 µs) redis/always 2.00 (1.50..2.50)] [450 redis/always 200 µs (200 µs..200 µs) <nil> <nil>]]"
 	if got := fmt.Sprint(e.Tables[len(e.Tables)-1].Rows); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
@@ -36,7 +36,7 @@ func TestFlowTailTable(t *testing.T) {
 	e := &env{}
 	all := []target{{name: "q", isQserver: true}, {name: beforeName + "q", isQserver: true}}
 	loops := []map[string][]*openLoop{{"450": {round(1), round(1), round(6)}}, {"450": {round(2), round(2), round(2)}}}
-	(&flowRun{rates: []string{"450"}}).addP99Table(e, "", e.pairUp(all), loops)
+	(&flowRun{rateSpecs: []string{"450"}}).addP99Table(e, "", e.pairUp(all), loops)
 	want := "[450 end to end q 1.00 ms (1.00 ms..6.00 ms) before: q 0.50 (0.50..3.00)]"
 	if got := fmt.Sprint(e.Tables[0].Rows[0]); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)

@@ -12,7 +12,7 @@ import (
 // A growAxis is a dimension that the scenario varies, such as the size of the backlog. setUp brings a server to size n
 // before the measurement. Its argument other is an extra session that is not measured.
 type growAxis struct {
-	word, title string
+	name, title string
 	sizes       []int
 	layout      layout
 	aims        map[int]string // by size: the target rate, relative to that at the smallest size
@@ -24,24 +24,24 @@ var grow = scenario{
 	title:   "what it costs when work grows: backlog, queues, connections, one old unacked message",
 	servers: "qserver/enqueue",
 	seconds: 0.5,
-	turns:   5,
+	rounds:  5,
 	about: `Starts a server for each size on each of -axes: the backlog, the number of one-message queues, the number of connections
 used round-robin, or the messages acked while an older one stays unacked. The servers are measured in rounds. Each of
 -workers enqueues a message and gets and deletes one, so that the size stays constant. An operation's rate is the number
 of workers divided by its mean latency. A backlog larger than -drain is only counted at the end, not drained.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		fill := func(l *load, _ *session, n int64) error {
-			return inParallel(l.sessions[:l.senders], func(s *session) error { return s.fill(s.share(n)) })
+			return inParallel(l.sessions[:l.senders], func(s *session) error { return s.fill(s.shareOf(n)) })
 		}
 		axes := []growAxis{
-			{word: "backlog", title: "messages of backlog in the queue", layout: oneQueue, setUp: fill, aims: map[int]string{10_000_000: "get 0.85"}},
-			{word: "queues", title: "queues with a message each", layout: manyQueues, setUp: fill, aims: map[int]string{100_000: "get+delete 0.7"}},
-			{word: "connections", title: "connections, used round-robin", layout: oneQueue, setUp: func(*load, *session, int64) error { return nil }},
-			{word: "held", title: "messages acked behind an unacked one", layout: oneQueue, setUp: hold},
+			{name: "backlog", title: "messages of backlog in the queue", layout: oneQueue, setUp: fill, aims: map[int]string{10_000_000: "get 0.85"}},
+			{name: "queues", title: "queues with a message each", layout: manyQueues, setUp: fill, aims: map[int]string{100_000: "get+delete 0.7"}},
+			{name: "connections", title: "connections, used round-robin", layout: oneQueue, setUp: func(*load, *session, int64) error { return nil }},
+			{name: "held", title: "messages acked behind an unacked one", layout: oneQueue, setUp: hold},
 		}
 		defaults := []string{"10,10000,100000", "1,1000,10000", "1,64,1000", "1000,50000"}
 		for i := range axes {
-			parsedVar(fs, &axes[i].sizes, axes[i].word, defaults[i], axes[i].title, listOf(positive))
+			parsedVar(fs, &axes[i].sizes, axes[i].name, defaults[i], axes[i].title, listOf(positive))
 		}
 
 		var words []string
@@ -58,15 +58,15 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 			}
 
 			for _, axis := range axes {
-				if !slices.Contains(words, axis.word) {
+				if !slices.Contains(words, axis.name) {
 					continue
 				}
-				t := e.table(axis.title, "server", axis.word, "set a second", "set p99", "get a second", "get p99", "get+delete a second",
+				t := e.table(axis.title, "server", axis.name, "set a second", "set p99", "get a second", "get p99", "get+delete a second",
 					"set, of the first", "get, of the first", "get+delete, of the first", "aim", "RSS", "on disk")
 				for _, one := range all {
 					for _, part := range axis.partsFor(one) {
 						if err := part.measure(ctx, e, t, one, workers, int64(drain), newMessage(bytes)); err != nil {
-							return fmt.Errorf("%v, %s: %w", one, axis.word, err)
+							return fmt.Errorf("%v, %s: %w", one, axis.name, err)
 						}
 					}
 				}
@@ -82,7 +82,7 @@ func hold(l *load, other *session, n int64) error {
 	if _, err := set(first); err != nil {
 		return err
 	}
-	if id, err := other.get(other.name, noWait); err != nil || id < 0 {
+	if id, err := other.get(other.currentKey, noWait); err != nil || id < 0 {
 		return errors.Join(err, errMissing)
 	}
 	for ; n > 0; n -= 10_000 {
@@ -104,39 +104,39 @@ type growPoint struct {
 // measure shows how the server `one` slows down as one dimension grows, such as its backlog. It starts an instance for
 // each of a.sizes, measures them in alternating rounds, and adds a row for each to t. The remaining messages are then
 // verified, or only counted if there are more than drain.
-func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, workers int, drain int64, msg *message) error {
-	same := slices.Repeat([]target{one}, len(a.sizes))
-	return e.withServers(ctx, same, func(servers []*server) error {
-		var all []*growPoint
+func (axis growAxis) measure(ctx context.Context, e *env, results *table, subject target, workers int, drainLimit int64, msg *message) error {
+	instances := slices.Repeat([]target{subject}, len(axis.sizes))
+	return e.withServers(ctx, instances, func(servers []*server) error {
+		var points []*growPoint
 		for i, s := range servers {
-			n := a.sizes[i]
-			l, err := a.openLoad(ctx, s, n, workers, msg)
+			size := axis.sizes[i]
+			l, err := axis.openLoad(ctx, s, size, workers, msg)
 			if err != nil {
 				return err
 			}
 			defer l.close()
 
-			g, err := a.growTo(l, n)
+			point, err := axis.growTo(l, size)
 			if err != nil {
 				return err
 			}
-			all = append(all, g)
+			points = append(points, point)
 		}
 
 		if err := e.awaitIdle(ctx, servers); err != nil {
 			return err
 		}
-		err := inRounds(e.turns, all, func(_ int, g *growPoint) error {
-			return g.measureRound(ctx, e, min(workers, g.senders))
+		err := inRounds(e.rounds, points, func(_ int, point *growPoint) error {
+			return point.measureRound(ctx, e, min(workers, point.senders))
 		})
 		if err != nil {
 			return err
 		}
 
 		// Report each size relative to the first.
-		for _, g := range all {
-			if err := g.reportAndVerify(ctx, t, a, all[0], drain); err != nil {
-				return fmt.Errorf("%d: %w", g.n, err)
+		for _, point := range points {
+			if err := point.reportAndVerify(ctx, results, axis, points[0], drainLimit); err != nil {
+				return fmt.Errorf("%d: %w", point.n, err)
 			}
 		}
 		return nil
@@ -146,7 +146,7 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 // openLoad opens the sessions that are measured at size n, and a spare one after them.
 func (a growAxis) openLoad(ctx context.Context, s *server, n, workers int, msg *message) (*load, error) {
 	senders := workers
-	if a.word == "connections" {
+	if a.name == "connections" {
 		senders = n
 	}
 	return s.open(ctx, senders+1, loadOptions{layout: a.layout, queues: n, queue: "grow", msg: msg, senders: senders})
@@ -243,8 +243,8 @@ func (g *growPoint) addRound(round growRound, workers int) error {
 	return nil
 }
 
-// reportAndVerify adds the results to t and verifies the remaining messages. If more than drain remain, it only checks the count.
-func (g *growPoint) reportAndVerify(ctx context.Context, t *table, a growAxis, first *growPoint, drain int64) error {
+// reportAndVerify adds the results to t and verifies the remaining messages. If more than drainLimit remain, it only checks the count.
+func (g *growPoint) reportAndVerify(ctx context.Context, t *table, a growAxis, first *growPoint, drainLimit int64) error {
 	var aim, rss, onDisk any
 	if text := a.aims[g.n]; text != "" && g.isQserver {
 		aim = text
@@ -258,10 +258,10 @@ func (g *growPoint) reportAndVerify(ctx context.Context, t *table, a growAxis, f
 		}
 		rss, onDisk = m.RSS, disk.total()
 	}
-	t.row(g.name, count(g.n), spreadOf(g.rates[0]), span(g.times[0].at(99)), spreadOf(g.rates[1]), span(g.times[1].at(99)), spreadOf(g.rates[2]),
+	t.row(g.name, count(g.n), spreadOf(g.rates[0]), duration(g.times[0].percentile(99)), spreadOf(g.rates[1]), duration(g.times[1].percentile(99)), spreadOf(g.rates[2]),
 		ratios(g.rates[0], first.rates[0]), ratios(g.rates[1], first.rates[1]), ratios(g.rates[2], first.rates[2]), aim, rss, onDisk)
 
-	return g.verifyRemaining(ctx, drain)
+	return g.verifyRemaining(ctx, drainLimit)
 }
 
 // verifyRemaining drains and verifies the messages that are left. If they exceed drainLimit, it only checks their count.
@@ -272,7 +272,7 @@ func (g *growPoint) verifyRemaining(ctx context.Context, drainLimit int64) error
 	}
 
 	if other := g.sessions[len(g.sessions)-1]; other.taken > 0 { // It still holds its message.
-		if err := errors.Join(g.checkCount(ctx, left+1), other.ack(other.name)); err != nil {
+		if err := errors.Join(g.checkCount(ctx, left+1), other.ack(other.currentKey)); err != nil {
 			return err
 		}
 	}

@@ -13,7 +13,7 @@ var idle = scenario{
 	title:   "10,000 idle connections, unless -n says otherwise: memory and CPU time",
 	servers: "qserver/enqueue,memcached,beanstalkd/50ms,redis/everysec",
 	seconds: 10,
-	turns:   1,
+	rounds:  1,
 	about: `Opens -n connections, sends a get for an empty queue on each, and measures the idle server for -seconds. Then, on qserver
 only, all block on -queues queues, and one message is enqueued for each. Target: under 80 MB, waiting under 100 MB.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
@@ -21,7 +21,7 @@ only, all block on -queues queues, and one message is enqueued for each. Target:
 		positiveVar(fs, &n, "n", 10_000, "connections")
 		positiveVar(fs, &queues, "queues", 100, "queues that the blocked gets are spread over")
 		return func(ctx context.Context, e *env) error {
-			t := e.table(fmt.Sprintf("%s connections, watched for %s", count(n), span(e.window)),
+			t := e.table(fmt.Sprintf("%s connections, watched for %s", count(n), duration(e.window)),
 				"server", "connections", "RSS", "anonymous", "bytes a connection", "of a core", "aim")
 			o := loadOptions{layout: manyQueues, queues: queues, queue: "idle", msg: newMessage(minBody), senders: 1}
 			return e.withEachServer(ctx, isSingleManaged, func(s *server) error { return s.idle(ctx, e, t, n, o) })
@@ -82,9 +82,9 @@ type idleWatch struct {
 }
 
 // measure watches the server for a window, after a moment for it to settle, and adds a row.
-func (w *idleWatch) measure(ctx context.Context, what string, aim any) error {
+func (w *idleWatch) measure(ctx context.Context, connectionState string, memoryTarget any) error {
 	s := w.server
-	if err := sleep(ctx, w.e.warm); err != nil {
+	if err := sleep(ctx, w.e.warmUpTime); err != nil {
 		return err
 	}
 	cpu, err := s.proc.coreShareDuring(ctx, w.e.window)
@@ -97,13 +97,13 @@ func (w *idleWatch) measure(ctx context.Context, what string, aim any) error {
 	}
 
 	var bytesPerConnection any
-	if what != "none" {
+	if connectionState != "none" {
 		bytesPerConnection = count(m.RSS-w.emptyRSS) / count(w.connections)
 	}
 	if !s.isQserver {
-		aim = nil
+		memoryTarget = nil
 	}
-	w.table.row(s.name, what, m.RSS, m.Anon, bytesPerConnection, cpu, aim)
+	w.table.row(s.name, connectionState, m.RSS, m.Anon, bytesPerConnection, cpu, memoryTarget)
 	return nil
 }
 

@@ -22,7 +22,7 @@ var jobs = scenario{
 	title:   "jobs that wait on IO, burn CPU or both, by processes and threads: the highest rate that starts within a second",
 	servers: "qserver/enqueue",
 	seconds: 60,
-	turns:   1,
+	rounds:  1,
 	about: `Finds the fewest workers that keep up with each rate. A job of -kinds io asks a local HTTP server, cpu
 computes bcrypt, mixed does both. As in an interpreter with a global lock, one of a process's -threads computes at a time,
 and all -processes have -cores cores. A step of -seconds passes while p99 from a job's intended time to its start is at
@@ -218,15 +218,15 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 
 // newLoop returns an open loop that runs the step's jobs on l, with its window divided into frames.
 func (j *jobsStep) newLoop(ctx context.Context, e *env, l *load) *openLoop {
-	loop := l.newOpenLoop(e, taking{mode: "wait", wait: j.wait}, float64(j.perSecond))
-	loop.warm += 2 * j.jobTime
+	loop := l.newOpenLoop(e, takeOptions{mode: "wait", wait: j.wait}, float64(j.perSecond))
+	loop.warmUpTime += 2 * j.jobTime
 	loop.frame = j.frame
 	loop.drainTimeout = startLimit + 4*j.jobTime
 	for range loop.window / loop.frame {
 		loop.frames = append(loop.frames, newLatencies())
 	}
 
-	loop.job = j.newHandler(ctx)
+	loop.doJob = j.newHandler(ctx)
 	return loop
 }
 
@@ -250,8 +250,8 @@ func (j *jobsStep) addRow(s *server, loop *openLoop, worst time.Duration, passed
 	if passed {
 		verdict = "yes"
 	}
-	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()), span(loop.startLatency.at(50)), span(loop.startLatency.at(99)),
-		span(loop.jobDuration.at(50)), span(loop.jobDuration.at(99)), span(worst), verdict)
+	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()), duration(loop.startLatency.percentile(50)), duration(loop.startLatency.percentile(99)),
+		duration(loop.jobDuration.percentile(50)), duration(loop.jobDuration.percentile(99)), duration(worst), verdict)
 }
 
 // newHandler returns the function that runs a job. To compute, a worker needs its process's interpreter lock and a core.
@@ -276,14 +276,14 @@ func (j *jobsStep) newHandler(ctx context.Context) func(worker int) error {
 func (o *openLoop) checkFrames(ctx context.Context) (worst time.Duration) {
 	each := o.messagesIn(o.frame)
 	for i, frame := range o.frames {
-		end := o.due(o.messagesIn(o.warm) + int64(i+1)*each)
+		end := o.due(o.messagesIn(o.warmUpTime) + int64(i+1)*each)
 		if sleep(ctx, time.Until(end)+startLimit+100*time.Millisecond) != nil {
 			return maxLatency
 		}
 		for missing := each - frame.count(); missing > 0; missing-- {
 			frame.add(maxLatency) // This job has not started yet.
 		}
-		worst = max(worst, frame.at(99))
+		worst = max(worst, frame.percentile(99))
 		if worst > startLimit {
 			o.stopProducers.Store(true)
 			break

@@ -107,7 +107,7 @@ func (l *load) newSession(c client.Conn, i, n int) *session {
 		name += "-0000000000"
 	}
 
-	session := &session{Conn: c, load: l, index: i, msg: l.msg.clone(), name: []byte(name)}
+	session := &session{Conn: c, load: l, index: i, msg: l.msg.clone(), currentKey: []byte(name)}
 	if !slices.Contains([]string{"queue", "memcached"}, l.protocol) {
 		session.msg.flags = 0 // Other protocols do not store client flags.
 	}
@@ -166,8 +166,8 @@ func (l *load) reconnect(ctx context.Context) error {
 	return nil
 }
 
-// share is the session's part of n messages, so that all senders together store the numbers 0 to n-1.
-func (s *session) share(n int64) int64 {
+// shareOf is the session's part of n messages, so that all senders together store the numbers 0 to n-1.
+func (s *session) shareOf(n int64) int64 {
 	senders := int64(s.load.senders)
 	return (n - int64(s.index) + senders - 1) / senders
 }
@@ -280,7 +280,7 @@ func (l *load) checkCount(ctx context.Context, want int64) error {
 		return nil
 	}
 
-	got, err := l.queueItems(ctx, string(l.sessions[0].name))
+	got, err := l.queueItems(ctx, string(l.sessions[0].currentKey))
 	if err == nil && got != want {
 		err = fmt.Errorf("/api/v1/queues counts %d messages, %d are there", got, want)
 	}

@@ -59,7 +59,7 @@ type scenario struct {
 	// The next four fields are the defaults of -servers, -seconds, -turns and -fsync-delay.
 	servers    string
 	seconds    float64
-	turns      int
+	rounds     int
 	fsyncDelay time.Duration
 	prepare    func(fs *flag.FlagSet) func(ctx context.Context, e *env) error
 }
@@ -103,7 +103,7 @@ func list(w io.Writer) {
 		for line := range strings.Lines(strings.TrimSpace(s.about)) {
 			fmt.Fprint(w, "    ", line)
 		}
-		fmt.Fprintf(w, "\n    default: -servers '%s' -seconds %g -turns %d\n\n", s.servers, s.seconds, s.turns)
+		fmt.Fprintf(w, "\n    default: -servers '%s' -seconds %g -turns %d\n\n", s.servers, s.seconds, s.rounds)
 	}
 	fmt.Fprint(w, "Every message must be received once with its bytes, and in order from a queue of the connection's own.\n\n")
 	fmt.Fprintln(w, "report: runs the sections of a Markdown file again (-markdown bench/RESULTS.md -only scale,commit), with the flags given to all")
@@ -209,7 +209,7 @@ func (e *env) sectionArgs(ctx context.Context, s section, extraArgs []string) ([
 }
 
 // selectSections returns the sections of files that only names, or all if it is empty. Both lists are comma separated.
-func selectSections(files, only string) ([]section, error) {
+func selectSections(files, wantedNames string) ([]section, error) {
 	var sections []section
 	for file := range strings.SplitSeq(files, ",") {
 		found, err := readSections(file)
@@ -219,7 +219,7 @@ func selectSections(files, only string) ([]section, error) {
 		sections = append(sections, found...)
 	}
 
-	wanted := strings.FieldsFunc(only, func(r rune) bool { return r == ',' })
+	wanted := strings.FieldsFunc(wantedNames, func(r rune) bool { return r == ',' })
 	for _, name := range wanted {
 		if !slices.ContainsFunc(sections, func(s section) bool { return s.name == name }) {
 			return nil, fmt.Errorf("-only: no section %q in %s", name, files)

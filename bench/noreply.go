@@ -12,7 +12,7 @@ var noreply = scenario{
 	title:   "a stream of noreply sets on one connection, 500,000 unless -n says otherwise",
 	servers: "qserver/never,memcached,memcached/each",
 	seconds: 1,
-	turns:   3,
+	rounds:  3,
 	about: `One connection sends -n noreply sets, then a version command; the time runs until that is answered. Then all messages
 are taken, pipelined, which is timed, too. memcached overwrites one key; memcached/each has a key for each message.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
@@ -33,7 +33,7 @@ func runNoreply(ctx context.Context, e *env, n int64, bytes int) error {
 
 	sets, takes := make([][]rate, len(all)), make([][]rate, len(all))
 	err = e.withLoads(ctx, all, 1, loadOptions{queue: "bench", msg: newMessage(bytes)}, func(loads []*load) error {
-		return inRounds(e.turns, loads, func(i int, l *load) error {
+		return inRounds(e.rounds, loads, func(i int, l *load) error {
 			setRate, takeRate, err := l.noreplyRound(ctx, n)
 			if err != nil {
 				return err

@@ -17,12 +17,12 @@ import (
 // The load's senders enqueue, and its other sessions consume.
 type openLoop struct {
 	*load
-	taking
-	perSecond    float64
-	warm, window time.Duration
-	frame        time.Duration          // length of the window's separately measured intervals; 0 for none
-	job          func(worker int) error // what is done with a message before it is acked
-	drainTimeout time.Duration          // how long consumers may continue after the last enqueue
+	takeOptions
+	perSecond          float64
+	warmUpTime, window time.Duration
+	frame              time.Duration          // length of the window's separately measured intervals; 0 for none
+	doJob              func(worker int) error // what is done with a message before it is acked
+	drainTimeout       time.Duration          // how long consumers may continue after the last enqueue
 
 	begin         time.Time
 	setLatency    *latencies    // from the intended time until the set was acknowledged
@@ -39,8 +39,8 @@ type openLoop struct {
 	stopConsumers atomic.Bool   // tells the consumers to stop
 }
 
-// taking configures how consumers get messages.
-type taking struct {
+// takeOptions configures how consumers get messages.
+type takeOptions struct {
 	mode      string        // wait, close/open, plain (a get that does not wait), poll (and a pause if there was none), batch
 	wait      time.Duration // of a get, except in the modes plain and poll
 	poll      time.Duration // pause of the mode poll
@@ -48,14 +48,14 @@ type taking struct {
 }
 
 // newOpenLoop returns a loop with the warm-up and window of e. Its first message is due in 20 ms, so run it at once.
-func (l *load) newOpenLoop(e *env, how taking, perSecond float64) *openLoop {
+func (l *load) newOpenLoop(e *env, how takeOptions, perSecond float64) *openLoop {
 	return &openLoop{
 		load:         l,
-		taking:       how,
+		takeOptions:  how,
 		perSecond:    perSecond,
-		warm:         e.warm,
+		warmUpTime:   e.warmUpTime,
 		window:       e.window,
-		job:          func(int) error { return nil },
+		doJob:        func(int) error { return nil },
 		drainTimeout: 5 * time.Second,
 		begin:        time.Now().Add(20 * time.Millisecond),
 		setLatency:   newLatencies(),
@@ -70,7 +70,7 @@ func (o *openLoop) due(id int64) time.Time {
 }
 
 // isMeasured reports whether a message is due after the warm-up, and is therefore measured.
-func (o *openLoop) isMeasured(id int64) bool { return id >= o.messagesIn(o.warm) }
+func (o *openLoop) isMeasured(id int64) bool { return id >= o.messagesIn(o.warmUpTime) }
 
 // messagesIn returns the number of messages that come due in a period of d.
 func (o *openLoop) messagesIn(d time.Duration) int64 { return int64(d.Seconds() * o.perSecond) }
@@ -141,7 +141,7 @@ func (o *openLoop) awaitConsumers(ctx context.Context) {
 func (o *openLoop) produce(ctx context.Context, s *session) error {
 	return paced(ctx, o.due(s.id(0)), time.Duration(float64(o.senders)/o.perSecond*float64(time.Second)), func() (more bool, err error) {
 		id := s.id(s.sent)
-		if id >= cmp.Or(o.cutoff.Load(), o.messagesIn(o.warm+o.window)) || o.stopProducers.Load() {
+		if id >= cmp.Or(o.cutoff.Load(), o.messagesIn(o.warmUpTime+o.window)) || o.stopProducers.Load() {
 			return false, nil
 		}
 		_, err = set(s)
@@ -176,7 +176,7 @@ func paced(ctx context.Context, first time.Time, period time.Duration, do func()
 
 // recordJob records the throughput and latencies of message id, whose job ran from began to ended.
 func (o *openLoop) recordJob(id int64, began, ended time.Time) {
-	if at := ended.Sub(o.begin) - o.warm; at >= 0 && at < o.window {
+	if at := ended.Sub(o.begin) - o.warmUpTime; at >= 0 && at < o.window {
 		o.completed.Add(1)
 	}
 	if !o.isMeasured(id) {
@@ -186,7 +186,7 @@ func (o *openLoop) recordJob(id int64, began, ended time.Time) {
 	o.startLatency.add(late)
 	o.jobDuration.add(ended.Sub(began))
 	if o.frame > 0 {
-		if at := int((id - o.messagesIn(o.warm)) / max(o.messagesIn(o.frame), 1)); at < len(o.frames) {
+		if at := int((id - o.messagesIn(o.warmUpTime)) / max(o.messagesIn(o.frame), 1)); at < len(o.frames) {
 			o.frames[at].add(late)
 		}
 	}
@@ -201,8 +201,8 @@ func (o *openLoop) watch(ctx context.Context) {
 		}
 		return cpu, o.gets.Load(), err
 	}
-	before, asked, err := look(o.warm)
-	after, asked2, err2 := look(o.warm + o.window)
+	before, asked, err := look(o.warmUpTime)
+	after, asked2, err2 := look(o.warmUpTime + o.window)
 	o.getsInWindow.Store(asked2 - asked)
 	if errors.Join(err, err2) == nil && o.proc != nil {
 		o.cpuTime = after - before
@@ -211,7 +211,7 @@ func (o *openLoop) watch(ctx context.Context) {
 }
 
 // getOne takes a message. It returns its number, -1 if there was none.
-func (t taking) getOne(s *session, key []byte) (id int64, err error) {
+func (t takeOptions) getOne(s *session, key []byte) (id int64, err error) {
 	switch t.mode {
 	case "close/open":
 		return s.ackAndGet(key, t.wait)
@@ -224,7 +224,7 @@ func (t taking) getOne(s *session, key []byte) (id int64, err error) {
 // consume is the loop of consumer i: it gets a message, runs the job and acks it, until stopConsumers is set. With manyQueues, it
 // reads only queue i modulo the number of queues.
 func (o *openLoop) consume(s *session, i int) error {
-	key := s.name
+	key := s.currentKey
 	if o.layout == manyQueues {
 		key = s.numberedKey(int64(i % o.queues))
 	}
@@ -282,7 +282,7 @@ func (o *openLoop) takeNext(s *session, key []byte, ids []int64) ([]int64, error
 // runJob runs and times the job of message id, and acks it unless the next get will.
 func (o *openLoop) runJob(s *session, worker int, key []byte, id int64) error {
 	began := time.Now()
-	err := o.job(worker)
+	err := o.doJob(worker)
 	o.recordJob(id, began, time.Now())
 	if err != nil || o.mode == "close/open" {
 		return err

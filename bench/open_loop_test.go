@@ -16,8 +16,8 @@ func TestOpenLoopIgnoresGetsAfterTheWindow(t *testing.T) {
 	if _, err := set(l.sessions[0]); err != nil {
 		t.Fatal(err)
 	}
-	o := l.newOpenLoop(&env{}, taking{mode: "plain"}, 1)
-	o.job = func(int) error {
+	o := l.newOpenLoop(&env{}, takeOptions{mode: "plain"}, 1)
+	o.doJob = func(int) error {
 		o.stopConsumers.Store(true)
 		return nil
 	}

@@ -22,24 +22,24 @@ var payload = scenario{
 	title:   "one job that carries an array of a million rows: time in encoding, on the wire, in the server; its memory",
 	servers: "qserver/enqueue,redis/everysec,beanstalkd/50ms,memcached",
 	seconds: 1,
-	turns:   3,
+	rounds:  3,
 	about: `The experiment of the post about delayed_job, whose YAML took 33 s for a million triples where JSON took 0.22 s. An array
 of -rows triples is encoded as JSON, as YAML, and as JSON within YAML; so is the path of a file. Each is stored, got and
 deleted -turns times. The time on the wire is that of the same bytes to a program which only reads them.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var rows int
 		positiveVar(fs, &rows, "rows", 1_000_000, "rows of the array")
-		rest := fs.Duration("rest", 5*time.Second, "how long the server rests before its memory is read again")
-		return func(ctx context.Context, e *env) error { return runPayload(ctx, e, rows, *rest) }
+		idleTime := fs.Duration("rest", 5*time.Second, "how long the server rests before its memory is read again")
+		return func(ctx context.Context, e *env) error { return runPayload(ctx, e, rows, *idleTime) }
 	},
 }
 
 // runPayload measures where the time goes for one job whose argument is an array with the given number of rows. For
 // each encoding, it times the encoder, the bare transfer, and each server's set, get and delete. It also reports each
-// server's memory, the last time after it has been idle for rest.
-func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error {
+// server's memory, the last time after it has been idle for idleTime.
+func runPayload(ctx context.Context, e *env, rows int, idleTime time.Duration) error {
 	e.largeBodies = true
-	all, err := e.targets(func(t target) bool { return t.can("take") })
+	targets, err := e.targets(func(t target) bool { return t.can("take") })
 	if err != nil {
 		return err
 	}
@@ -49,19 +49,19 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 		return err
 	}
 
-	p := &payloadRun{e: e, all: all, rest: rest}
-	p.wires = e.table(fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows)),
+	p := &payloadRun{e: e, targets: targets, idleTime: idleTime}
+	p.encodingTable = e.table(fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows)),
 		"encoding", "bytes", "encoded in", "on the wire", "delayed_job, as published")
-	p.stored = e.table("stored, got and deleted, one at a time (best of the turns)", "server", "encoding", "bytes", "set", "in the server", "get", "delete",
-		"RSS before", "peak", fmt.Sprintf("after %s", rest))
+	p.serverTable = e.table("stored, got and deleted, one at a time (best of the turns)", "server", "encoding", "bytes", "set", "in the server", "get", "delete",
+		"RSS before", "peak", fmt.Sprintf("after %s", idleTime))
 
 	for _, encoding := range encodings {
-		body, wire, err := p.measureEncoding(ctx, encoding)
+		body, networkTime, err := p.measureEncoding(ctx, encoding)
 		if err != nil {
 			return err
 		}
 
-		if err := p.measureServers(ctx, encoding.name, body, wire); err != nil {
+		if err := p.measureServers(ctx, encoding.name, body, networkTime); err != nil {
 			return err
 		}
 	}
@@ -87,8 +87,8 @@ func payloadEncodings(rows int) ([]payloadEncoding, error) {
 	}
 
 	return []payloadEncoding{
-		{"JSON", func() ([]byte, error) { return json.Marshal(triples) }, span(220 * time.Millisecond)},
-		{"YAML", func() ([]byte, error) { return yaml.Marshal(triples) }, span(33 * time.Second)},
+		{"JSON", func() ([]byte, error) { return json.Marshal(triples) }, duration(220 * time.Millisecond)},
+		{"YAML", func() ([]byte, error) { return yaml.Marshal(triples) }, duration(33 * time.Second)},
 		{"JSON in a YAML string", func() ([]byte, error) { return yaml.Marshal(map[string]string{"rows": string(text)}) }, nil},
 		{"path of a file", func() ([]byte, error) { return yaml.Marshal(map[string]string{"path": "/srv/user0000000.csv"}) }, nil},
 	}, nil
@@ -96,13 +96,13 @@ func payloadEncodings(rows int) ([]payloadEncoding, error) {
 
 // A payloadRun holds what the measurements of all encodings share.
 type payloadRun struct {
-	e             *env
-	all           []target
-	rest          time.Duration
-	wires, stored *table
+	e                          *env
+	targets                    []target
+	idleTime                   time.Duration
+	encodingTable, serverTable *table
 }
 
-// measureEncoding times the encoder and the bare transfer, and adds a row to p.wires. It returns the encoded body and
+// measureEncoding times the encoder and the bare transfer, and adds a row to p.encodingTable. It returns the encoded body and
 // its time on the wire.
 func (p *payloadRun) measureEncoding(ctx context.Context, encoding payloadEncoding) ([]byte, time.Duration, error) {
 	began := time.Now()
@@ -114,16 +114,16 @@ func (p *payloadRun) measureEncoding(ctx context.Context, encoding payloadEncodi
 
 	// Collect the encoder's garbage before the transfer is timed.
 	debug.FreeOSMemory()
-	wire, err := transferTime(ctx, body, p.e.turns)
+	networkTime, err := transferTime(ctx, body, p.e.rounds)
 	if err != nil {
 		return nil, 0, fmt.Errorf("%s on the wire: %w", encoding.name, err)
 	}
-	p.wires.row(encoding.name, size(len(body)), span(encoded), span(wire), encoding.published)
-	return body, wire, nil
+	p.encodingTable.row(encoding.name, size(len(body)), duration(encoded), duration(networkTime), encoding.published)
+	return body, networkTime, nil
 }
 
 // measureServers adds a row to p.stored for each server. Whatever a set of body takes beyond wire is spent in the server.
-func (p *payloadRun) measureServers(ctx context.Context, encoding string, body []byte, wire time.Duration) error {
+func (p *payloadRun) measureServers(ctx context.Context, encoding string, body []byte, networkTime time.Duration) error {
 	var flags []string
 	if len(body) > 60<<20 { // Raise qserver's default size limits.
 		flags = []string{"-max-item-size", strconv.Itoa(len(body) + 1<<20), "-body-memory", strconv.Itoa(4 * len(body))}
@@ -131,13 +131,13 @@ func (p *payloadRun) measureServers(ctx context.Context, encoding string, body [
 
 	// The message number replaces the digits of the first user name.
 	msg := &message{body: body, numberOffset: bytes.Index(body, []byte("user0000000")) + len("user"), numberWidth: 7}
-	return p.e.withServers(ctx, p.all, func(servers []*server) error {
+	return p.e.withServers(ctx, p.targets, func(servers []*server) error {
 		for _, s := range servers {
-			r, err := s.payload(ctx, msg, p.e.turns, p.rest)
+			r, err := s.measurePayload(ctx, msg, p.e.rounds, p.idleTime)
 			if err != nil {
 				return fmt.Errorf("%v, %s: %w", s, encoding, err)
 			}
-			p.stored.row(s.name, encoding, size(len(body)), span(r.set), span(max(r.set-wire, 0)), span(r.get), span(r.delete),
+			p.serverTable.row(s.name, encoding, size(len(body)), duration(r.set), duration(max(r.set-networkTime, 0)), duration(r.get), duration(r.delete),
 				r.rssBefore, r.rssPeak, r.rssAfter)
 		}
 		return nil
@@ -150,10 +150,10 @@ type payloadResult struct {
 	rssBefore, rssPeak, rssAfter any // nil if bench did not start the server
 }
 
-// payload stores, gets and deletes msg in each of turns rounds, and returns the fastest time of each command. If bench
+// measurePayload stores, gets and deletes msg in each round, and returns the fastest time of each command. If bench
 // has started the server (s.proc is set), the result also has its memory: before, at the peak, and after it has been
-// idle for rest.
-func (s *server) payload(ctx context.Context, msg *message, turns int, rest time.Duration) (r payloadResult, err error) {
+// idle for idleTime.
+func (s *server) measurePayload(ctx context.Context, msg *message, rounds int, idleTime time.Duration) (r payloadResult, err error) {
 	if s.proc != nil {
 		before, err := s.proc.memory()
 		if err != nil {
@@ -171,7 +171,7 @@ func (s *server) payload(ctx context.Context, msg *message, turns int, rest time
 
 	// Even a cache must store each message under a new key, so that it can be verified.
 	l.overwrites = false
-	best, err := l.sessions[0].fastestCommands(turns)
+	best, err := l.sessions[0].fastestCommands(rounds)
 	if err != nil {
 		return r, err
 	}
@@ -184,7 +184,7 @@ func (s *server) payload(ctx context.Context, msg *message, turns int, rest time
 		return r, nil
 	}
 
-	if err := sleep(ctx, rest); err != nil {
+	if err := sleep(ctx, idleTime); err != nil {
 		return r, err
 	}
 	after, err := s.proc.memory()
@@ -197,8 +197,8 @@ func (s *server) payload(ctx context.Context, msg *message, turns int, rest time
 }
 
 // fastestCommands returns the shortest times of a set, a get and a delete in the given number of rounds.
-func (s *session) fastestCommands(turns int) (best [3]time.Duration, err error) {
-	for turn := range turns {
+func (s *session) fastestCommands(rounds int) (best [3]time.Duration, err error) {
+	for round := range rounds {
 		key := s.key(s.taken)
 		for i, do := range []func() error{
 			func() error { _, err := set(s); return err },
@@ -209,7 +209,7 @@ func (s *session) fastestCommands(turns int) (best [3]time.Duration, err error) 
 			if err := do(); err != nil {
 				return best, err
 			}
-			if took := time.Since(began); turn == 0 || took < best[i] {
+			if took := time.Since(began); round == 0 || took < best[i] {
 				best[i] = took
 			}
 		}
@@ -218,21 +218,21 @@ func (s *session) fastestCommands(turns int) (best [3]time.Duration, err error) 
 }
 
 // transferTime measures the transfer cost of body: the fastest of several sets to a local listener that discards them.
-func transferTime(ctx context.Context, body []byte, turns int) (time.Duration, error) {
+func transferTime(ctx context.Context, body []byte, rounds int) (time.Duration, error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return 0, err
 	}
 	defer ln.Close()
 
-	go discardSets(ln, len(body), turns)
+	go discardSets(ln, len(body), rounds)
 
 	c, err := client.Dial(ctx, "queue", ln.Addr().String())
 	if err != nil {
 		return 0, err
 	}
 	defer c.Close()
-	return fastestOf(turns, func() error { return c.Set([]byte("payload"), 0, body) })
+	return fastestOf(rounds, func() error { return c.Set([]byte("payload"), 0, body) })
 }
 
 // discardSets accepts one connection, and acknowledges n sets without parsing them.

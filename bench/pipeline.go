@@ -12,7 +12,7 @@ var pipeline = scenario{
 	title:   "fill and drain a backlog of 1,000,000 messages in pipelined batches",
 	servers: "qserver/enqueue,redis/always",
 	seconds: 1,
-	turns:   5,
+	rounds:  5,
 	about: `-connections clients enqueue -n messages in one queue. Each sends -batch sets and then reads their responses. They
 drain the queue the same way: a batch of gets, then a batch of deletes.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
@@ -40,7 +40,7 @@ func (p *pipelineRun) run(ctx context.Context, e *env) error {
 	fills, drains := make([][]rate, len(all)), make([][]rate, len(all))
 	o := loadOptions{layout: oneQueue, queue: "bench", msg: newMessage(p.bytes)}
 	err = e.withLoads(ctx, all, p.connections, o, func(loads []*load) error {
-		return inRounds(e.turns, loads, func(i int, l *load) error {
+		return inRounds(e.rounds, loads, func(i int, l *load) error {
 			fillRate, drainRate, err := p.measureRound(ctx, l)
 			if err != nil {
 				return err
@@ -83,7 +83,7 @@ func (p *pipelineRun) measureRound(ctx context.Context, l *load) (fillRate, drai
 // fill stores the session's share of the messages.
 func (p *pipelineRun) fill(s *session) error {
 	batch := int64(p.batch)
-	for left := s.share(int64(p.n)); left > 0; left -= batch {
+	for left := s.shareOf(int64(p.n)); left > 0; left -= batch {
 		if err := s.setMany(min(left, batch)); err != nil {
 			return err
 		}

@@ -16,9 +16,9 @@ const (
 	cutOrderedGroups = 8 // few, so that the next turn of a group comes while a retry holds it
 	cutRetryEvery    = 7 // deliveries, of which the worker fails one; odd, because only every second one is from a group
 
-	cutKeyQueue = "keyed" // has no worker, so that each key's last version must be waiting
-	cutKeys     = 64
-	cutKeyBody  = "key %d version %d"
+	keyedQueue      = "keyed" // has no worker, so that each key's last version must be waiting
+	numJobKeys      = 64
+	keyedBodyFormat = "key %d version %d"
 )
 
 // groupCounts are the outcome for ordered groups and job keys.
@@ -55,10 +55,10 @@ func (r *cutRun) orderedProducer() func(client.Conn) error {
 	}
 }
 
-func jobKey(k int) []byte { return fmt.Appendf(nil, "%s/key=%d", cutKeyQueue, k) }
+func jobKey(k int) []byte { return fmt.Appendf(nil, "%s/key=%d", keyedQueue, k) }
 
 // keyProducer returns a function that sets or cancels a random job key. Only one goroutine may call that function,
-// because r.keys and r.groups have no lock. A set updates the job in place if it names the same group, and otherwise
+// because r.expectedKeys and r.groups have no lock. A set updates the job in place if it names the same group, and otherwise
 // replaces the job.
 func (r *cutRun) keyProducer() func(client.Conn) error {
 	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
@@ -66,29 +66,29 @@ func (r *cutRun) keyProducer() func(client.Conn) error {
 	return func(c client.Conn) error {
 		// Each change is recorded before it is sent, and confirmed after its reply. If the power fails in between, the
 		// final check accepts both outcomes.
-		k := random.IntN(cutKeys)
+		k := random.IntN(numJobKeys)
 		if random.IntN(8) == 0 {
-			r.keys[k].Send(tally.Canceled)
+			r.expectedKeys[k].Send(tally.Canceled)
 			if _, err := c.Delete(jobKey(k)); err != nil {
 				return err
 			}
 		} else {
 			version++
-			r.keys[k].Send(version)
+			r.expectedKeys[k].Send(version)
 			key := fmt.Appendf(jobKey(k), "/group=%d", random.IntN(2))
-			body := fmt.Appendf(nil, cutKeyBody, k, version)
+			body := fmt.Appendf(nil, keyedBodyFormat, k, version)
 			if err := c.Set(key, noFlags, body); err != nil {
 				return err
 			}
 		}
 
-		r.keys[k].Confirm()
+		r.expectedKeys[k].Confirm()
 		r.groups.keyChanges++
 		return nil
 	}
 }
 
-// checkKeys verifies after a power cut that each job key has the right job. It drains cutKeyQueue, and counts the keys
+// checkKeys verifies after a power cut that each job key has the right job. It drains keyedQueue, and counts the keys
 // that are wrong in r.groups.wrongKeys. The load must have stopped.
 func (r *cutRun) checkKeys(ctx context.Context) error {
 	c, err := r.connect(ctx)
@@ -97,20 +97,20 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 	}
 	defer c.Close()
 
-	found, err := lookUpJobKeys(c)
+	existsByLookup, err := lookUpJobKeys(c)
 	if err != nil {
 		return err
 	}
 
-	waiting, err := r.drainKeyVersions(ctx)
+	drainedVersions, err := r.drainKeyVersions(ctx)
 	if err != nil {
 		return err
 	}
 
 	// Both answers must agree, and each version must be the last confirmed one or come from an unanswered request.
-	for k, versions := range waiting {
+	for k, versions := range drainedVersions {
 		delivered := len(versions) > 0
-		if !r.keys[k].Allows(versions) || found[k] != delivered {
+		if !r.expectedKeys[k].Allows(versions) || existsByLookup[k] != delivered {
 			r.groups.wrongKeys++
 		}
 	}
@@ -118,7 +118,7 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 }
 
 // lookUpJobKeys asks the server which keys have a job.
-func lookUpJobKeys(c client.Conn) (found [cutKeys]bool, err error) {
+func lookUpJobKeys(c client.Conn) (found [numJobKeys]bool, err error) {
 	for k := range found {
 		info, _, err := c.Get(append(jobKey(k), "/info"...), noWait)
 		if err != nil {
@@ -130,10 +130,10 @@ func lookUpJobKeys(c client.Conn) (found [cutKeys]bool, err error) {
 }
 
 // drainKeyVersions returns the versions that the server delivers for each key. It counts a malformed body as a wrong key.
-func (r *cutRun) drainKeyVersions(ctx context.Context) (waiting [cutKeys][]int, err error) {
-	err = r.drain(ctx, cutKeyQueue, func(body []byte) {
+func (r *cutRun) drainKeyVersions(ctx context.Context) (waiting [numJobKeys][]int, err error) {
+	err = r.drain(ctx, keyedQueue, func(body []byte) {
 		var k, version int
-		if _, err := fmt.Sscanf(string(body), cutKeyBody, &k, &version); err != nil || k < 0 || k >= cutKeys {
+		if _, err := fmt.Sscanf(string(body), keyedBodyFormat, &k, &version); err != nil || k < 0 || k >= numJobKeys {
 			r.groups.wrongKeys++
 			return
 		}

@@ -17,15 +17,15 @@ import (
 )
 
 // An activity is the work that a cut should interrupt, such as a checkpoint. A cut is "inside" if it does interrupt
-// that work. The runUntilCut functions run on the goroutine of cutRow.cut, which owns r.random, r.wasInterrupted and
-// r.checkRecovery, and they need no lock. cutRow.cut calls r.wasInterrupted only after it has killed the processes and
+// that work. The runUntilCut functions run on the goroutine of cutCase.cut, which owns r.random, r.cutHitActivity and
+// r.checkRecovery, and they need no lock. cutCase.cut calls r.cutHitActivity only after it has killed the processes and
 // waited for r.clients, so it may read what those goroutines wrote.
 
 // A cutPart decides what a server is doing when the power fails.
 type cutPart struct {
 	flags        []string                             // of qserver
 	runUntilCut  func(*cutRun, context.Context) error // starts the load, and returns at the moment of the cut
-	hasActivity  bool                                 // runUntilCut sets cutRun.wasInterrupted
+	hasActivity  bool                                 // runUntilCut sets cutRun.cutHitActivity
 	oldFormat    bool                                 // the data format has no groups or job keys
 	keepsRunning bool                                 // the server is not stopped first, so the cut can fall inside a write or an fsync
 }
@@ -33,12 +33,12 @@ type cutPart struct {
 var cutPartNames = []string{"load", "running", "checkpoint", "migration", "backup"}
 
 var cutParts = map[string]cutPart{
-	"load":       {runUntilCut: (*cutRun).underLoad},
-	"running":    {runUntilCut: (*cutRun).underLoad, keepsRunning: true},
+	"load":       {runUntilCut: (*cutRun).runLoadUntilCut},
+	"running":    {runUntilCut: (*cutRun).runLoadUntilCut, keepsRunning: true},
 	"checkpoint": {runUntilCut: (*cutRun).checkpointUntilCut, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
 	"migration":  {runUntilCut: (*cutRun).migrateUntilCut, hasActivity: true, oldFormat: true, flags: []string{"-max-format", "2"}},
 	"backup":     {runUntilCut: (*cutRun).backUpUntilCut, hasActivity: true},
-	"crowd":      {runUntilCut: (*cutRun).inCrowd, hasActivity: true, keepsRunning: true},
+	"crowd":      {runUntilCut: (*cutRun).runCrowdUntilCut, hasActivity: true, keepsRunning: true},
 }
 
 // cutBacklog is the number of messages that an activity works on.
@@ -69,8 +69,8 @@ func (r *cutRun) fill(ctx context.Context, n int, key func(i, number int) []byte
 	return r.enqueue(c, n, key)
 }
 
-// underLoad starts the load, waits for the first acknowledgments, and returns after a random part of the window.
-func (r *cutRun) underLoad(ctx context.Context) error {
+// runLoadUntilCut starts the load, waits for the first acknowledgments, and returns after a random part of the window.
+func (r *cutRun) runLoadUntilCut(ctx context.Context) error {
 	r.startLoad(ctx)
 	if err := eventually(ctx, "the server acknowledges enqueues", func() bool { return r.tally.Acknowledged() >= 2*cutProducers }); err != nil {
 		return err
@@ -78,9 +78,9 @@ func (r *cutRun) underLoad(ctx context.Context) error {
 	return r.sleepUpTo(ctx, r.e.window)
 }
 
-// inCrowd sets up a power cut under heavy load, and returns when the power should be cut. It adds 64 producers that
+// runCrowdUntilCut sets up a power cut under heavy load, and returns when the power should be cut. It adds 64 producers that
 // never pause, so that the server handles them with one dispatcher, which it calls serving a crowd.
-func (r *cutRun) inCrowd(ctx context.Context) error {
+func (r *cutRun) runCrowdUntilCut(ctx context.Context) error {
 	for range 64 {
 		if err := r.startCrowdProducer(ctx); err != nil {
 			return err
@@ -88,7 +88,7 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 	}
 
 	// Add the usual load, and let it run for a random time.
-	if err := r.underLoad(ctx); err != nil {
+	if err := r.runLoadUntilCut(ctx); err != nil {
 		return err
 	}
 
@@ -97,7 +97,7 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.wasInterrupted = func() bool { return serving }
+	r.cutHitActivity = func() bool { return serving }
 	return nil
 }
 
@@ -199,7 +199,7 @@ func (r *cutRun) checkpointUntilCut(ctx context.Context) error {
 			_, err = s.http(ctx, http.MethodPost, checkpointNow)
 			close(done)
 		})
-		r.wasInterrupted = func() bool {
+		r.cutHitActivity = func() bool {
 			_, unanswered := errors.AsType[*url.Error](err)
 			return unanswered
 		}
@@ -224,8 +224,8 @@ func (r *cutRun) migrateUntilCut(ctx context.Context) error {
 	s.flags = slices.Concat(s.flags, []string{"-max-format", "3"})
 	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
 
-	// cutRow.recoverAndRecord calls the first of these after the cut, and r.recover the second after the restart.
-	r.wasInterrupted = func() bool { return logContains(log, formatSwitched) && !logContains(log, lastMigrationStep) }
+	// cutCase.recoverAndRecord calls the first of these after the cut, and r.recover the second after the restart.
+	r.cutHitActivity = func() bool { return logContains(log, formatSwitched) && !logContains(log, lastMigrationStep) }
 	r.checkRecovery = r.resendDedupIDs
 
 	proc, err := r.e.startServer(ctx, log, s.binary, s.commandLine()...)
@@ -341,7 +341,7 @@ func (r *cutRun) beginBackup(ctx context.Context, s *server, file string) (ended
 
 	// The backup process is killed with the server. If it has no exit code, the cut has interrupted it.
 	r.otherProcesses = append(r.otherProcesses, backup)
-	r.wasInterrupted = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 }
+	r.cutHitActivity = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 }
 
 	dir := filepath.Dir(file)
 	err = poll(ctx, "the backup writes", func() bool {

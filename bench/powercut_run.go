@@ -16,7 +16,7 @@ import (
 	"qserver/bench/tally"
 )
 
-// The goroutine of cutRow.cut owns the cutRun; disksMu guards r.disks only while the nodes start.
+// The goroutine of cutCase.cut owns the cutRun; disksMu guards r.disks only while the nodes start.
 // The goroutines in r.clients share r.tally, which does its own locking. r.order, r.keys and r.groups have no lock:
 // each field of them has one writer among the clients, and the owner uses them only after kill has waited for the
 // clients.
@@ -38,10 +38,10 @@ type cutRun struct {
 	otherProcesses []*process // other processes that lose power with the servers
 	tally          tally.Tally
 
-	hasGroups bool // the load includes message groups and job keys
-	order     tally.Order
-	keys      [cutKeys]tally.Key
-	groups    groupCounts
+	hasGroups    bool // the load includes message groups and job keys
+	order        tally.Order
+	expectedKeys [numJobKeys]tally.Key
+	groups       groupCounts
 
 	disksMu sync.Mutex // the nodes of a cluster start concurrently
 	disks   []*loopfs.Disk
@@ -50,21 +50,21 @@ type cutRun struct {
 	clients  sync.WaitGroup
 
 	// A part with an activity sets these.
-	wasInterrupted func() bool                 // called after the cut: whether it interrupted the activity
+	cutHitActivity func() bool                 // called after the cut: whether it interrupted the activity
 	checkRecovery  func(context.Context) error // called after the restart
 }
 
 // cut simulates one power cut: it starts servers on new disks, cuts the power under load, restarts them and looks for
-// every acknowledged message. It adds the outcome to the row, even a failed recovery, and returns an error only if the
+// every acknowledged message. It adds the outcome to the case, even a failed recovery, and returns an error only if the
 // experiment itself fails.
-func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err error) {
-	part := cutParts[row.part]
+func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error) {
+	part := cutParts[c.part]
 	// A separate generator keeps later cuts independent of how many random numbers this one draws.
 	r := &cutRun{
 		e:         e,
 		random:    rand.New(rand.NewPCG(random.Uint64(), 0)),
 		stopLoad:  func() {},
-		hasGroups: row.hasGroups(),
+		hasGroups: c.hasGroups(),
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute+e.window)
 	defer func() {
@@ -74,7 +74,7 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 		err = errors.Join(err, closeErr)
 	}()
 
-	if err := r.start(ctx, row.target, part.flags); err != nil {
+	if err := r.start(ctx, c.target, part.flags); err != nil {
 		return err
 	}
 	if err := part.runUntilCut(r, ctx); err != nil {
@@ -86,13 +86,13 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 		return err
 	}
 
-	return row.recoverAndRecord(ctx, r, cutTime)
+	return c.recoverAndRecord(ctx, r, cutTime)
 }
 
-// recoverAndRecord restarts the servers of r after the cut, and adds the outcome to the row, even a failed recovery.
-func (row *cutRow) recoverAndRecord(ctx context.Context, r *cutRun, cutTime time.Time) error {
+// recoverAndRecord restarts the servers of r after the cut, and adds the outcome to the case, even a failed recovery.
+func (c *cutCase) recoverAndRecord(ctx context.Context, r *cutRun, cutTime time.Time) error {
 	// Note whether the cut has interrupted the intended activity, such as a checkpoint.
-	inside := row.hasActivity() && r.wasInterrupted()
+	inside := c.hasActivity() && r.cutHitActivity()
 	if err := inParallel(r.disks, (*loopfs.Disk).Remount); err != nil {
 		return err
 	}
@@ -102,16 +102,16 @@ func (row *cutRow) recoverAndRecord(ctx context.Context, r *cutRun, cutTime time
 		return context.Cause(ctx)
 	}
 
-	row.cuts++
+	c.cuts++
 	if inside {
-		row.inside++
+		c.inside++
 	}
 	if failure != nil {
-		row.failures = append(row.failures, fmt.Errorf("cut %d: %w", row.cuts, failure))
+		c.failures = append(c.failures, fmt.Errorf("cut %d: %w", c.cuts, failure))
 		return nil
 	}
 
-	row.addCounts(r, cutTime)
+	c.addCounts(r, cutTime)
 	return nil
 }
 
@@ -136,12 +136,12 @@ func (r *cutRun) cutPower(ctx context.Context, part cutPart) (time.Time, error) 
 }
 
 // addCounts adds the outcome of a run that has recovered from its cut.
-func (row *cutRow) addCounts(r *cutRun, cutAt time.Time) {
+func (c *cutCase) addCounts(r *cutRun, cutAt time.Time) {
 	counts := r.tally.Counts(cutAt)
-	row.Add(counts)
+	c.Add(counts)
 	r.groups.ordered, r.groups.misordered = r.order.Check(&r.tally)
-	row.groups.add(r.groups)
-	row.lossy += min(counts.Lost, 1)
+	c.groups.add(r.groups)
+	c.lossy += min(counts.Lost, 1)
 }
 
 // start starts the servers on new disks, and makes their initial state durable, as it would be on a server that has run for a while.

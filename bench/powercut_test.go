@@ -30,7 +30,7 @@ func TestCutRows(t *testing.T) {
 		for word := range strings.FieldsSeq(tt.servers) {
 			servers = append(servers, mustParseServer(t, word))
 		}
-		rows, err := cutRows(servers, strings.Fields(tt.parts))
+		rows, err := cutCases(servers, strings.Fields(tt.parts))
 		if got := fmt.Sprint(rows); got != tt.want || (err != nil) != (len(rows) == 0) {
 			t.Errorf("%s with %s: got %s, %v; want %s", tt.servers, tt.parts, got, err, tt.want)
 		}
@@ -41,24 +41,24 @@ func TestCutVerdict(t *testing.T) {
 	lost, failed := tally.Counts{Lost: 1}, []error{errors.New("does not start")}
 	for _, tt := range []struct {
 		server string
-		row    cutRow
+		row    cutCase
 		want   string // in the error
 	}{
-		{"qserver/enqueue", cutRow{part: "load"}, ""},
-		{"qserver/enqueue", cutRow{part: "load", Counts: lost}, "1 acknowledged messages are lost"},
-		{"3xqserver/always", cutRow{part: "load", Counts: lost}, "1 acknowledged messages are lost"},
-		{"qserver/enqueue", cutRow{part: "load", failures: failed}, "does not start"},
-		{"qserver/enqueue", cutRow{part: "checkpoint"}, "no cut fell inside"},
-		{"qserver/enqueue", cutRow{part: "checkpoint", inside: 1}, ""},
-		{"qserver/enqueue", cutRow{part: "load", groups: groupCounts{misordered: 1}}, "1 deliveries are out of order"},
-		{"qserver/enqueue", cutRow{part: "load", groups: groupCounts{wrongKeys: 1}}, "1 job keys are wrong"},
-		{"qserver/enqueue", cutRow{part: "load", Counts: tally.Counts{Acknowledged: 1}}, "no job keys"},
-		{"qserver/never", cutRow{part: "load", Counts: lost, groups: groupCounts{wrongKeys: 1}}, ""},
-		{"qserver/interval=1s", cutRow{part: "load", Counts: lost}, ""},
-		{"qserver/never", cutRow{part: "load", Counts: lost}, ""},
-		{"qserver/never", cutRow{part: "load"}, "the control lost nothing"},
-		{"qserver/never", cutRow{part: "load", Counts: tally.Counts{Lost: 1, Corrupt: 1}}, "1 delivered ones are corrupt"},
-		{"redis/always", cutRow{part: "load", Counts: lost, failures: failed}, ""},
+		{"qserver/enqueue", cutCase{part: "load"}, ""},
+		{"qserver/enqueue", cutCase{part: "load", Counts: lost}, "1 acknowledged messages are lost"},
+		{"3xqserver/always", cutCase{part: "load", Counts: lost}, "1 acknowledged messages are lost"},
+		{"qserver/enqueue", cutCase{part: "load", failures: failed}, "does not start"},
+		{"qserver/enqueue", cutCase{part: "checkpoint"}, "no cut fell inside"},
+		{"qserver/enqueue", cutCase{part: "checkpoint", inside: 1}, ""},
+		{"qserver/enqueue", cutCase{part: "load", groups: groupCounts{misordered: 1}}, "1 deliveries are out of order"},
+		{"qserver/enqueue", cutCase{part: "load", groups: groupCounts{wrongKeys: 1}}, "1 job keys are wrong"},
+		{"qserver/enqueue", cutCase{part: "load", Counts: tally.Counts{Acknowledged: 1}}, "no job keys"},
+		{"qserver/never", cutCase{part: "load", Counts: lost, groups: groupCounts{wrongKeys: 1}}, ""},
+		{"qserver/interval=1s", cutCase{part: "load", Counts: lost}, ""},
+		{"qserver/never", cutCase{part: "load", Counts: lost}, ""},
+		{"qserver/never", cutCase{part: "load"}, "the control lost nothing"},
+		{"qserver/never", cutCase{part: "load", Counts: tally.Counts{Lost: 1, Corrupt: 1}}, "1 delivered ones are corrupt"},
+		{"redis/always", cutCase{part: "load", Counts: lost, failures: failed}, ""},
 	} {
 		tt.row.target = mustParseServer(t, tt.server)
 		if err := tt.row.verdict(); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {

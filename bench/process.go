@@ -326,7 +326,7 @@ func (w *phaseRecorder) row(name string, n int64, took time.Duration) error {
 	if n > 0 {
 		messages, perSecond = count(n), rate(float64(n)/took.Seconds())
 	}
-	w.t.row(name, messages, span(took), perSecond, m.RSS, m.Anon, m.Peak, disk.Log, disk.Rest)
+	w.t.row(name, messages, duration(took), perSecond, m.RSS, m.Anon, m.Peak, disk.Log, disk.Rest)
 	return nil
 }
 

@@ -18,7 +18,7 @@ var queues = scenario{
 	title:   "100,000 queues, unless -n says otherwise, with one message each: rates, memory, start-up, statistics",
 	servers: "qserver/enqueue",
 	seconds: 1,
-	turns:   3,
+	rounds:  3,
 	about: `Stores a message in each of -n queues, and reports the server's memory and disk as backlog does. Then it times stats,
 stats queues, pages of GET /api/v1/queues and a scrape of the metrics of 10,000 queues. Four connections set, get and delete
 a message each millisecond, alternately with and without a client that keeps requesting these. Finally, it times a
@@ -72,7 +72,7 @@ func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 
 // repeatAcrossSessions runs an operation n times, divided among the sessions.
 func (l *load) repeatAcrossSessions(n int64, do operation) error {
-	return l.eachSession(func(s *session) error { return s.repeat(s.share(n), do) })
+	return l.eachSession(func(s *session) error { return s.repeat(s.shareOf(n), do) })
 }
 
 // anonGrowthAt returns how much more anonymous memory a row of the table shows than the empty server had.
@@ -83,9 +83,9 @@ func (w *phaseRecorder) anonGrowthAt(row int) size {
 
 // timeStatistics times the commands and endpoints that report on queues. The server must have exactly n queues.
 func (l *load) timeStatistics(ctx context.Context, e *env, n int64) error {
-	t := e.table(fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(n), e.turns), "command", "took", "answer")
+	t := e.table(fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(n), e.rounds), "command", "took", "answer")
 	for _, command := range l.statisticsCommands(ctx, n) {
-		took, answer, err := command.medianTime(e.turns)
+		took, answer, err := command.medianTime(e.rounds)
 		if err != nil {
 			return fmt.Errorf("%s: %w", command.name, err)
 		}
@@ -124,17 +124,17 @@ func (l *load) statisticsCommands(ctx context.Context, n int64) []statisticsComm
 	}
 }
 
-// medianTime runs the command turns times, and returns its median duration and the size of its last response.
-func (c statisticsCommand) medianTime(turns int) (median span, answer int, err error) {
+// medianTime runs the command once per round, and returns its median duration and the size of its last response.
+func (c statisticsCommand) medianTime(rounds int) (median duration, answer int, err error) {
 	var took []float64
-	for range turns {
+	for range rounds {
 		began := time.Now()
 		if answer, err = c.run(); err != nil {
 			return 0, 0, err
 		}
 		took = append(took, float64(time.Since(began)))
 	}
-	return span(spreadOf(took).Median), answer, nil
+	return duration(spreadOf(took).Median), answer, nil
 }
 
 // listAllQueues reads all pages of the queue list, which must have n queues, and returns their total size.
@@ -164,7 +164,7 @@ const (
 func (l *load) measureInterference(ctx context.Context, e *env) error {
 	paths := []string{"", oldestPage, scrape}
 	took := make([][]float64, len(paths))
-	err := inRounds(e.turns, paths, func(i int, path string) error {
+	err := inRounds(e.rounds, paths, func(i int, path string) error {
 		p99, err := l.commandP99During(ctx, e, path)
 		took[i] = append(took[i], float64(p99))
 		return err
@@ -174,7 +174,7 @@ func (l *load) measureInterference(ctx context.Context, e *env) error {
 	}
 	t := e.table(l.name+": set, get and delete, one each millisecond on each of 4 connections", "while somebody asks for", "median p99", "ratio")
 	for i, path := range paths {
-		t.row(cmp.Or(path, "nothing"), span(spreadOf(took[i]).Median), ratios(took[i], took[0]))
+		t.row(cmp.Or(path, "nothing"), duration(spreadOf(took[i]).Median), ratios(took[i], took[0]))
 	}
 	return nil
 }
@@ -182,7 +182,7 @@ func (l *load) measureInterference(ctx context.Context, e *env) error {
 // commandP99During returns the p99 latency of set, get and delete while another client keeps requesting path. An empty
 // path measures without that client. It uses up to four sessions, which nothing else may use during the call.
 func (l *load) commandP99During(ctx context.Context, e *env, path string) (time.Duration, error) {
-	until, stop := context.WithTimeout(ctx, e.warm+e.window)
+	until, stop := context.WithTimeout(ctx, e.warmUpTime+e.window)
 	defer stop()
 
 	var asking sync.WaitGroup
@@ -192,13 +192,13 @@ func (l *load) commandP99During(ctx context.Context, e *env, path string) (time.
 	}
 
 	all := newLatencies()
-	warmUpEnd := time.Now().Add(e.warm)
+	warmUpEnd := time.Now().Add(e.warmUpTime)
 	err := inParallel(l.sessions[:min(4, len(l.sessions))], func(s *session) error {
 		return s.timePacedCommands(until, warmUpEnd, all)
 	})
 
 	asking.Wait()
-	return all.at(99), errors.Join(err, httpErr)
+	return all.percentile(99), errors.Join(err, httpErr)
 }
 
 // keepRequesting repeats a GET of path until it fails or stop is closed, which lets the current request finish.

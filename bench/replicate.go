@@ -16,7 +16,7 @@ var replicate = scenario{
 	title:   "a master with a slave on the same machine: lag, CPU time, catch-up, the initial snapshot",
 	servers: "qserver/enqueue",
 	seconds: 5,
-	turns:   1,
+	rounds:  1,
 	about: `Workers store, get and delete messages on the master: without a slave and with it; then at half of that rate, while the
 lag is sampled. Then the slave is stopped, -n messages are stored, and it catches up. Then another slave gets its initial
 snapshot under load, is promoted, and must deliver all messages. Targets: lag under 10 ms; less than 10 % more CPU time;
@@ -121,7 +121,7 @@ type masterWithSlaves struct {
 
 // measureFirstSlave starts a slave, and adds what it costs the master to t. It returns the slave and the job rate with it.
 func (m *masterWithSlaves) measureFirstSlave(ctx context.Context, e *env, t *table) (*server, rate, error) {
-	alone, aloneCPU, err := m.work.measureJobRate(ctx, e, noLimit)
+	rateAlone, cpuAlone, err := m.work.measureJobRate(ctx, e, noLimit)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -129,22 +129,22 @@ func (m *masterWithSlaves) measureFirstSlave(ctx context.Context, e *env, t *tab
 	if err != nil {
 		return nil, 0, err
 	}
-	with, withCPU, err := m.work.measureJobRate(ctx, e, noLimit)
+	rateWithSlave, cpuWithSlave, err := m.work.measureJobRate(ctx, e, noLimit)
 	if err != nil {
 		return nil, 0, err
 	}
 
-	t.row("jobs per second without a slave", alone, nil)
-	t.row("the same with a slave", with, nil)
-	t.row("the master's CPU time per job without a slave", aloneCPU.String(), nil)
-	extraCPU := float64(withCPU)/float64(max(aloneCPU, 1)) - 1
-	t.row("the same with a slave", fmt.Sprintf("%v, %+.1f %%", withCPU, 100*extraCPU), "+10 %")
-	return slave, with, nil
+	t.row("jobs per second without a slave", rateAlone, nil)
+	t.row("the same with a slave", rateWithSlave, nil)
+	t.row("the master's CPU time per job without a slave", cpuAlone.String(), nil)
+	extraCPU := float64(cpuWithSlave)/float64(max(cpuAlone, 1)) - 1
+	t.row("the same with a slave", fmt.Sprintf("%v, %+.1f %%", cpuWithSlave, 100*extraCPU), "+10 %")
+	return slave, rateWithSlave, nil
 }
 
 // measureSnapshot starts and returns a second slave under load, and adds the cost of its snapshot of n messages to t.
 func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table, n int64) (*server, error) {
-	before, _, err := m.work.measureJobRate(ctx, e, noLimit)
+	rateBefore, _, err := m.work.measureJobRate(ctx, e, noLimit)
 	if err != nil {
 		return nil, err
 	}
@@ -154,14 +154,14 @@ func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table
 	var snapshotErr error
 	var copying sync.WaitGroup
 	copying.Go(func() { slave, took, snapshotErr = m.startSlave(ctx, e, "3") })
-	during, _, loadErr := m.work.measureJobRate(ctx, e, noLimit)
+	rateDuring, _, loadErr := m.work.measureJobRate(ctx, e, noLimit)
 	copying.Wait()
 	if err := errors.Join(loadErr, snapshotErr); err != nil {
 		return nil, err
 	}
 
-	t.row("jobs per second while a slave loads its snapshot", fmt.Sprintf("%v, %.0f %% of %v", during, 100*during/before, before), "80 %")
-	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(n)), span(took), nil)
+	t.row("jobs per second while a slave loads its snapshot", fmt.Sprintf("%v, %.0f %% of %v", rateDuring, 100*rateDuring/rateBefore, rateBefore), "80 %")
+	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(n)), duration(took), nil)
 	return slave, nil
 }
 
@@ -234,7 +234,7 @@ func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, 
 	}
 
 	lag := func(l *latencies) string {
-		return fmt.Sprintf("p50 %v, p99 %v, max %v", span(l.at(50)), span(l.at(99)), span(l.at(100)))
+		return fmt.Sprintf("p50 %v, p99 %v, max %v", duration(l.percentile(50)), duration(l.percentile(99)), duration(l.percentile(100)))
 	}
 	t.row(fmt.Sprintf("lag at %v messages a second: applied on the slave", reached), lag(applied), "10 ms")
 	t.row("the same: durable on the slave and acked", lag(durable), "10 ms")

@@ -191,12 +191,12 @@ func (r *report) replaceIn(file string) error {
 // These are the types of table cells. Each prints in a readable form, and marshals to JSON as a plain number in its
 // base unit: operations per second, bytes or seconds.
 type (
-	rate  float64 // operations a second
-	count int64
-	size  int64 // bytes
-	span  time.Duration
-	ratio float64
-	share float64 // a fraction, printed as a percentage
+	rate     float64 // operations a second
+	count    int64
+	size     int64 // bytes
+	duration time.Duration
+	ratio    float64
+	share    float64 // a fraction, printed as a percentage
 )
 
 func (r rate) String() string  { return count(r + 0.5).String() }
@@ -226,7 +226,7 @@ func (s size) String() string {
 	return fmt.Sprintf("%d B", int64(s))
 }
 
-func (s span) String() string {
+func (s duration) String() string {
 	switch d := time.Duration(s); {
 	case d >= time.Minute:
 		return d.Round(time.Second).String()
@@ -239,7 +239,7 @@ func (s span) String() string {
 	}
 }
 
-func (s span) MarshalJSON() ([]byte, error) { return json.Marshal(time.Duration(s).Seconds()) }
+func (s duration) MarshalJSON() ([]byte, error) { return json.Marshal(time.Duration(s).Seconds()) }
 
 // A spread holds the results of several rounds, with their median, minimum and maximum.
 type spread[T ~float64] struct {
@@ -306,7 +306,7 @@ func (l *latencies) count() int64 {
 	return l.h.TotalCount()
 }
 
-func (l *latencies) at(percentile float64) time.Duration {
+func (l *latencies) percentile(percentile float64) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return time.Duration(l.h.ValueAtPercentile(percentile))
@@ -317,7 +317,7 @@ var percentiles = []string{"p50", "p90", "p99", "p99.9", "max"}
 
 func (l *latencies) percentiles() (values []any) {
 	for _, p := range []float64{50, 90, 99, 99.9, 100} {
-		values = append(values, span(l.at(p)))
+		values = append(values, duration(l.percentile(p)))
 	}
 	return values
 }

@@ -12,15 +12,15 @@ import (
 	"time"
 )
 
-// retryShapes are the kinds of jobs that retry during a failover.
-var retryShapes = map[string]keyOption{
+// enqueueOptionByKind are the kinds of jobs that retry during a failover.
+var enqueueOptionByKind = map[string]keyOption{
 	"plain":   {},
 	"grouped": inGroups(1000),
 	"ordered": {name: "/group_limit=ordered/group=order", value: inGroups(math.MaxInt64).value},
 }
 
 type retryOptions struct {
-	kinds     []string // keys of retryShapes
+	kinds     []string // keys of enqueueOptionByKind
 	jobs      int
 	backoffMS int // the longest
 }
@@ -29,22 +29,22 @@ type retryOptions struct {
 // the same for each kind of job while workers keep failing a backlog. It reports the times until the next enqueue and
 // the next retry.
 func (r *clusterRun) retrying(ctx context.Context) error {
-	if err := r.awaitGroupFormat(ctx); err != nil {
+	if err := r.awaitGroupSupport(ctx); err != nil {
 		return err
 	}
 
-	idle, err := r.failovers(ctx, killAtOnce)
+	idleTimes, err := r.timeFailovers(ctx, killAtOnce)
 	if err != nil {
 		return err
 	}
 
 	title := fmt.Sprintf("%v: from kill -9 of the leader, with %v jobs retrying", r.members[0], count(r.retries.jobs))
 	t := r.table(title, retryColumns...)
-	addRetryRow(t, retryRow{kind: "none", enqueueMedian: span(idle.at(50)), enqueueMax: span(idle.at(100))})
+	addRetryRow(t, retryRow{kind: "none", enqueueMedian: duration(idleTimes.percentile(50)), enqueueMax: duration(idleTimes.percentile(100))})
 
 	for _, kind := range r.retries.kinds {
 		fmt.Fprintf(r.stderr, "cluster: %s retries\n", kind)
-		row, err := r.measureRetryKind(ctx, kind, idle)
+		row, err := r.measureRetryKind(ctx, kind, idleTimes)
 		if err != nil {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
@@ -53,8 +53,8 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 	return nil
 }
 
-// awaitGroupFormat waits until the cluster has switched to a data format that has groups. It refuses grouped jobs before.
-func (r *clusterRun) awaitGroupFormat(ctx context.Context) error {
+// awaitGroupSupport waits until the cluster has switched to a data format that has groups. It refuses grouped jobs before.
+func (r *clusterRun) awaitGroupSupport(ctx context.Context) error {
 	const firstFormatWithGroups = 4
 	return eventually(ctx, "the cluster accepts groups", func() bool {
 		status, _, err := getJSON[struct{ Format int }](ctx, r.members[0], "/api/v1/status")
@@ -63,28 +63,28 @@ func (r *clusterRun) awaitGroupFormat(ctx context.Context) error {
 }
 
 // measureRetryKind times failovers while one kind of job is retrying, and compares them with those of the idle cluster.
-func (r *clusterRun) measureRetryKind(ctx context.Context, kind string, idle *latencies) (retryRow, error) {
-	backlog := &retryLoad{clusterRun: r, resumed: newLatencies()}
-	if err := backlog.fill(ctx, retryShapes[kind]); err != nil {
+func (r *clusterRun) measureRetryKind(ctx context.Context, kind string, idleTimes *latencies) (retryRow, error) {
+	backlog := &retryLoad{clusterRun: r, timesToRetry: newLatencies()}
+	if err := backlog.fill(ctx, enqueueOptionByKind[kind]); err != nil {
 		return retryRow{}, err
 	}
 
-	loaded, err := r.failovers(ctx, backlog.retryAcrossKill)
+	timesToEnqueue, err := r.timeFailovers(ctx, backlog.retryAcrossKill)
 	if err != nil {
 		return retryRow{}, err
 	}
-	if err := backlog.finish(ctx); err != nil {
+	if err := backlog.verifyAndPurge(ctx); err != nil {
 		return retryRow{}, err
 	}
 
 	return retryRow{
 		kind:          kind,
-		retryRate:     rate(float64(backlog.retried.Load()) / r.window.Seconds() / float64(r.turns)),
-		enqueueMedian: span(loaded.at(50)),
-		enqueueMax:    span(loaded.at(100)),
-		ratioToIdle:   ratio(loaded.at(50)) / ratio(idle.at(50)),
-		retryMedian:   span(backlog.resumed.at(50)),
-		aim:           "2 at most",
+		retryRate:     rate(float64(backlog.retried.Load()) / r.window.Seconds() / float64(r.rounds)),
+		enqueueMedian: duration(timesToEnqueue.percentile(50)),
+		enqueueMax:    duration(timesToEnqueue.percentile(100)),
+		ratioToIdle:   ratio(timesToEnqueue.percentile(50)) / ratio(idleTimes.percentile(50)),
+		retryMedian:   duration(backlog.timesToRetry.percentile(50)),
+		targetRatio:   "2 at most",
 	}, nil
 }
 
@@ -92,10 +92,10 @@ func (r *clusterRun) measureRetryKind(ctx context.Context, kind string, idle *la
 type retryRow struct {
 	kind                      string
 	retryRate                 any
-	enqueueMedian, enqueueMax span // until the next acknowledged enqueue
-	ratioToIdle               any  // enqueueMedian divided by that of the idle cluster
-	retryMedian               any  // until the next retry
-	aim                       any  // the target for ratioToIdle
+	enqueueMedian, enqueueMax duration // until the next acknowledged enqueue
+	ratioToIdle               any      // enqueueMedian divided by that of the idle cluster
+	retryMedian               any      // until the next retry
+	targetRatio               any      // the target for ratioToIdle
 }
 
 var retryColumns = []string{
@@ -104,15 +104,15 @@ var retryColumns = []string{
 
 // addRetryRow adds r to a table that has retryColumns.
 func addRetryRow(t *table, r retryRow) {
-	t.row(r.kind, r.retryRate, r.enqueueMedian, r.enqueueMax, r.ratioToIdle, r.retryMedian, r.aim)
+	t.row(r.kind, r.retryRate, r.enqueueMedian, r.enqueueMax, r.ratioToIdle, r.retryMedian, r.targetRatio)
 }
 
 // A retryLoad is a backlog of jobs that always fail.
 type retryLoad struct {
 	*clusterRun
-	queue   string
-	retried atomic.Int64 // in all rounds
-	resumed *latencies   // from a kill until the next retry was delivered and released
+	queue        string
+	retried      atomic.Int64 // in all rounds
+	timesToRetry *latencies   // from a kill until the next retry was delivered and released
 }
 
 // fill enqueues the jobs, and then fails deliveries until there have been at least as many failures as jobs.
@@ -121,7 +121,7 @@ func (w *retryLoad) fill(ctx context.Context, put keyOption) error {
 	if err != nil {
 		return err
 	}
-	l, err := openShape(ctx, leader, shapeConnections, shape{put: put}, int64(w.retries.jobs), w.msg)
+	l, err := openBacklog(ctx, leader, shapeConnections, shape{put: put}, int64(w.retries.jobs), w.msg)
 	if err != nil {
 		return err
 	}
@@ -137,16 +137,16 @@ func (w *retryLoad) fill(ctx context.Context, put keyOption) error {
 }
 
 // work takes batches of jobs on a new connection, and releases each job with a random delay. It passes each batch's
-// start time and size to the callback `more`, and stops when that returns false. Calls may run concurrently.
-func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Time, n int) bool) error {
+// start time and size to shouldContinue, and stops when that returns false. Calls may run concurrently.
+func (w *retryLoad) work(ctx context.Context, s *server, shouldContinue func(began time.Time, n int) bool) error {
 	c, err := s.dial(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 
-	worker := shapeWorker{session: &session{Conn: c}}
-	release := randomRelease(w.retries.backoffMS)
+	worker := batchWorker{session: &session{Conn: c}}
+	releaseOption := randomReleaseOption(w.retries.backoffMS)
 	key := []byte(w.queue)
 	for {
 		began := time.Now()
@@ -154,35 +154,35 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 		if err != nil {
 			return err
 		}
-		if err := worker.releaseBatch(key, n, release); err != nil {
+		if err := worker.releaseBatch(key, n, releaseOption); err != nil {
 			return err
 		}
 
-		if !more(began, n) {
+		if !shouldContinue(began, n) {
 			return nil
 		}
 
 		// A short batch means that no more jobs are ready yet.
-		if n < shapeBatch {
+		if n < workerBatchSize {
 			time.Sleep(5 * time.Millisecond)
 		}
 	}
 }
 
-// randomRelease returns the option that makes a delete return its job to the queue after 1 to mostMS milliseconds, as
+// randomReleaseOption returns the option that makes a delete return its job to the queue after 1 to mostMS milliseconds, as
 // in "jobs/release=250ms".
-func randomRelease(mostMS int) keyOption {
-	backoff := func(*shapeWorker) int64 { return 1 + rand.Int64N(int64(mostMS)) }
+func randomReleaseOption(mostMS int) keyOption {
+	backoff := func(*batchWorker) int64 { return 1 + rand.Int64N(int64(mostMS)) }
 	return keyOption{name: "/release=", unit: "ms", value: backoff}
 }
 
-// reserveBatch pipelines shapeBatch gets, and returns how many messages arrived. It does not verify them.
-func (w *shapeWorker) reserveBatch(key []byte) (int, error) {
+// reserveBatch pipelines workerBatchSize gets, and returns how many messages arrived. It does not verify them.
+func (w *batchWorker) reserveBatch(key []byte) (int, error) {
 	n := 0
-	for range shapeBatch {
+	for range workerBatchSize {
 		w.AppendGet(key, 0)
 	}
-	err := w.exchange(shapeBatch, func() error {
+	err := w.exchange(workerBatchSize, func() error {
 		body, _, err := w.ReadValue()
 		if body != nil {
 			n++
@@ -193,7 +193,7 @@ func (w *shapeWorker) reserveBatch(key []byte) (int, error) {
 }
 
 // releaseBatch pipelines n deletes with the option release. It does not check that they find a message.
-func (w *shapeWorker) releaseBatch(key []byte, n int, release keyOption) error {
+func (w *batchWorker) releaseBatch(key []byte, n int, release keyOption) error {
 	for range n {
 		w.AppendDelete(w.withOption(key, release))
 	}
@@ -204,7 +204,7 @@ func (w *shapeWorker) releaseBatch(key []byte, n int, release keyOption) error {
 }
 
 // retryAcrossKill measures how soon retries resume after a crash of the leader. It runs a worker that fails jobs on
-// each surviving node, and calls kill after w.window. It adds the time from the kill until the next retry to w.resumed.
+// each surviving node, and calls kill after w.window. It adds the time from the kill until the next retry to w.timesToRetry.
 func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill func() time.Time) error {
 	working, stop := context.WithTimeout(ctx, w.window+time.Minute)
 	defer stop()
@@ -214,7 +214,7 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill
 	more := func(began time.Time, n int) bool {
 		w.retried.Add(int64(n))
 		if n > 0 && watch.claimFirstRetry(began) {
-			w.resumed.add(time.Since(watch.killed))
+			w.timesToRetry.add(time.Since(watch.killed))
 			stop()
 		}
 		return working.Err() == nil
@@ -258,17 +258,17 @@ func (r *retryWatch) claimFirstRetry(began time.Time) bool {
 	return afterKill && r.resumed.CompareAndSwap(false, true)
 }
 
-// repeatUntilSuccess calls do until it succeeds or ctx ends, with callPause between the attempts.
+// repeatUntilSuccess calls do until it succeeds or ctx ends, with producerPause between the attempts.
 func repeatUntilSuccess(ctx context.Context, do func() error) {
 	for do() != nil {
-		if err := sleep(ctx, callPause); err != nil {
+		if err := sleep(ctx, producerPause); err != nil {
 			return
 		}
 	}
 }
 
-// finish checks that the leader counts every job, and purges them.
-func (w *retryLoad) finish(ctx context.Context) error {
+// verifyAndPurge checks that the leader counts every job, and purges them.
+func (w *retryLoad) verifyAndPurge(ctx context.Context) error {
 	leader, err := w.members.awaitLeader(ctx)
 	if err != nil {
 		return err

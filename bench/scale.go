@@ -11,12 +11,12 @@ import (
 
 // A scaleOperation is an operation that the scale scenario measures.
 type scaleOperation struct {
-	word, name string
-	takes      bool
-	do         operation
+	kind, name       string
+	consumesMessages bool
+	do               operation
 }
 
-// scaleOperations lists the operations in the order in which they are measured. -ops selects them by word.
+// scaleOperations lists the operations in the order in which they are measured. -ops selects them by kind.
 var scaleOperations = []scaleOperation{
 	{"set", "set", false, set},
 	{"take", "get+delete", true, getDelete},
@@ -32,7 +32,7 @@ var scale = scenario{
 	title:   "set, get+delete, close/open, noreply and meta by connections and size of bodies, with ratios",
 	servers: "peers",
 	seconds: 0.1,
-	turns:   15,
+	rounds:  15,
 	about: `For each size of bodies and number of connections the servers are measured in short turns, A B C C B A, one operation
 after the other. Each connection stores or takes as fast as the server responds. close/open acks a message and takes the next
 in one round trip; noreply is a stream with a version command after some hundred messages; meta are batches of 64 quiet
@@ -60,7 +60,7 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 				return err
 			}
 
-			table := e.newComparison(all, fmt.Sprintf("%s, %d rounds", what, e.turns))
+			table := e.newComparison(all, fmt.Sprintf("%s, %d rounds", what, e.rounds))
 			table.addCPUTables(e, what)
 			for _, bytes := range sizes {
 				o.msg = newMessage(bytes)
@@ -104,7 +104,7 @@ func applyDeliveryLimit(ctx context.Context, loads []*load, limit int) error {
 func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, ops []string) error {
 	n, bytes := len(loads[0].sessions), len(loads[0].msg.body)
 	for _, op := range scaleOperations {
-		if !slices.Contains(ops, op.word) && !slices.Contains(ops, "all") {
+		if !slices.Contains(ops, op.kind) && !slices.Contains(ops, "all") {
 			continue
 		}
 
@@ -121,18 +121,18 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 
 // measureRounds returns the operation's results by server and round. A server that cannot run it gets none.
 func (op scaleOperation) measureRounds(ctx context.Context, e *env, loads []*load) ([][]rate, [][]microseconds, error) {
-	n, bytes := len(loads[0].sessions), len(loads[0].msg.body)
+	connections, bodyBytes := len(loads[0].sessions), len(loads[0].msg.body)
 	rates := make([][]rate, len(loads))
-	cpu := make([][]microseconds, len(loads))
-	err := inRounds(e.turns, loads, func(i int, l *load) error {
-		concurrentAppend := l.protocol == "append" && n > 1
-		if !l.can(op.word) || concurrentAppend {
+	cpuTimes := make([][]microseconds, len(loads))
+	err := inRounds(e.rounds, loads, func(i int, l *load) error {
+		concurrentAppend := l.protocol == "append" && connections > 1
+		if !l.can(op.kind) || concurrentAppend {
 			return nil
 		}
 
-		perSecond, err := l.measure(ctx, e, op.takes, op.do)
+		perSecond, err := l.measure(ctx, e, op.consumesMessages, op.do)
 		if errors.Is(err, errWindowTooShort) {
-			e.note("%s, %s, %d connections, %d bytes: a turn is left out, %v", l.name, op.name, n, bytes, err)
+			e.note("%s, %s, %d connections, %d bytes: a turn is left out, %v", l.name, op.name, connections, bodyBytes, err)
 			return nil
 		}
 		if err != nil {
@@ -141,9 +141,9 @@ func (op scaleOperation) measureRounds(ctx context.Context, e *env, loads []*loa
 
 		rates[i] = append(rates[i], perSecond)
 		if l.cpuPerOperation > 0 {
-			cpu[i] = append(cpu[i], l.cpuPerOperation)
+			cpuTimes[i] = append(cpuTimes[i], l.cpuPerOperation)
 		}
 		return nil
 	})
-	return rates, cpu, err
+	return rates, cpuTimes, err
 }

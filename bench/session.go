@@ -18,12 +18,12 @@ const (
 // use it at a time.
 type session struct {
 	client.Conn
-	load  *load
-	index int // index in load.sessions
-	msg   *message
-	name  []byte // the key that was used last
-	sent  int64  // messages stored, which is the sequence number of the next one
-	taken int64  // messages taken
+	load       *load
+	index      int // index in load.sessions
+	msg        *message
+	currentKey []byte // the key that was used last
+	sent       int64  // messages stored, which is the sequence number of the next one
+	taken      int64  // messages taken
 
 	hasUnacked bool         // the last one that was taken by close/open is not acked yet
 	done       atomic.Int64 // messages handled in closed loops; load.runClosedLoop reads it concurrently
@@ -41,13 +41,13 @@ func (s *session) key(sequence int64) []byte {
 	case manyQueues:
 		return s.numberedKey(s.id(sequence) % int64(s.load.queues))
 	}
-	return s.name
+	return s.currentKey
 }
 
-// numberedKey overwrites the last ten bytes of s.name with n, and returns it. The layout must be manyQueues or keyEach.
+// numberedKey overwrites the last ten bytes of s.currentKey with n, and returns it. The layout must be manyQueues or keyEach.
 func (s *session) numberedKey(n int64) []byte {
-	putDigits(s.name[len(s.name)-10:], n)
-	return s.name
+	putDigits(s.currentKey[len(s.currentKey)-10:], n)
+	return s.currentKey
 }
 
 // memcache returns the underlying memcached client, or nil if the session uses another protocol.
@@ -115,9 +115,9 @@ func (s *session) ackHeld() error {
 	return s.ack(s.key(0))
 }
 
-// takeLimit returns how many messages the session should try to get, up to most. Only in an ordered load does it know how
+// nextBatchSize returns how many messages the session should try to get, up to most. Only in an ordered load does it know how
 // many remain; otherwise the result is most.
-func (s *session) takeLimit(most int64) int64 {
+func (s *session) nextBatchSize(most int64) int64 {
 	if s.load.ordered() {
 		return min(most, s.sent-s.taken)
 	}
@@ -142,7 +142,7 @@ func set(s *session) (int64, error) {
 }
 
 func getDelete(s *session) (int64, error) {
-	if s.takeLimit(1) == 0 {
+	if s.nextBatchSize(1) == 0 {
 		return 0, nil
 	}
 	key := s.key(s.taken)
@@ -159,7 +159,7 @@ func getDelete(s *session) (int64, error) {
 // leaseAck leases one message, verifies it and acks it by its receipt. It returns the number of messages taken: 1, or 0
 // if none is left.
 func leaseAck(s *session) (int64, error) {
-	if s.takeLimit(1) == 0 {
+	if s.nextBatchSize(1) == 0 {
 		return 0, nil
 	}
 
@@ -181,7 +181,7 @@ func leaseAck(s *session) (int64, error) {
 	return 1, nil
 }
 
-// shortfallError judges a get that found fewer messages than takeLimit allowed. That is the normal end of a shared
+// shortfallError judges a get that found fewer messages than nextBatchSize allowed. That is the normal end of a shared
 // queue. In an ordered load, the session asks only for messages that it stored itself, so some are lost.
 func (s *session) shortfallError() error {
 	if s.load.ordered() {
@@ -192,7 +192,7 @@ func (s *session) shortfallError() error {
 
 // closeOpen is the operation that acks the previous message and gets the next in one round trip.
 func closeOpen(s *session) (int64, error) {
-	if s.takeLimit(1) == 0 {
+	if s.nextBatchSize(1) == 0 {
 		return 0, nil
 	}
 	id, err := s.ackAndGet(s.key(s.taken), noWait)
@@ -249,7 +249,7 @@ func metaSet(s *session) (int64, error) {
 // metaTake gets, verifies and deletes a batch of messages in one round trip, with memcached's meta commands. It returns
 // how many it took, which is 0 if none is left.
 func metaTake(s *session) (int64, error) {
-	n := s.takeLimit(s.metaBatch())
+	n := s.nextBatchSize(s.metaBatch())
 	if n == 0 {
 		return 0, nil
 	}
@@ -334,22 +334,22 @@ func (s *session) drain() error {
 
 // drainFrom gets, verifies and acks messages in pipelined batches of depth, until none is left. key returns the key to
 // get, given the number of messages that the session has taken before.
-func (s *session) drainFrom(key func(sequence int64) []byte, depth int64) error {
+func (s *session) drainFrom(key func(sequence int64) []byte, maxBatchSize int64) error {
 	if s.load.protocol == "kestrel" {
-		depth = 1 // these servers let a connection hold one message
+		maxBatchSize = 1 // these servers let a connection hold one message
 	}
 
 	for {
-		n := s.takeLimit(depth)
-		if n == 0 {
+		requested := s.nextBatchSize(maxBatchSize)
+		if requested == 0 {
 			return nil
 		}
 
-		took, err := s.takeMany(n, key)
+		received, err := s.takeMany(requested, key)
 		if err != nil {
 			return err
 		}
-		if took < n {
+		if received < requested {
 			return s.shortfallError()
 		}
 	}

@@ -15,7 +15,7 @@ var shapes = scenario{
 	title:   "CPU time, memory and stalls by the order in which messages arrive and leave",
 	servers: "qserver/enqueue,redis/always",
 	seconds: 1,
-	turns:   1,
+	rounds:  1,
 	about: `For each shape and size, fills a new server, restarts it after kill -9 and drains it, on 4 connections that pipeline 100
 commands. Delayed messages that do not come due, and dead letters, are kicked during the drain. During the fill and the drain, a
 bystander sends 200 jobs a second through another queue, each timed from when it was due until a worker has it. The shapes:` + describeShapes(),
@@ -42,7 +42,7 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 				return err
 			}
 
-			var cells []*shapeCell
+			var cases []*shapeCase
 			for _, n := range sizes {
 				for _, s := range allShapes {
 					if !slices.Contains(selected, s.name) {
@@ -50,26 +50,26 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 					}
 					for _, t := range targets {
 						if t.isQserver || s.redis != "" {
-							cells = append(cells, &shapeCell{target: t, shape: s, n: int64(n), settle: *settle, bystander: newLatencies()})
+							cases = append(cases, &shapeCase{target: t, shape: s, n: int64(n), settle: *settle, bystander: newLatencies()})
 						}
 					}
 				}
 			}
-			if len(cells) == 0 {
+			if len(cases) == 0 {
 				return errors.New("nothing to measure: no server supports these shapes and sizes")
 			}
 
 			// Report what was measured even if a round fails.
-			err = inRounds(e.turns, cells, func(_ int, c *shapeCell) error { return c.measure(ctx, e, mixedMessage(bytes, maxBytes)) })
-			measured := slices.DeleteFunc(cells, func(c *shapeCell) bool { return len(c.drain) == 0 })
+			err = inRounds(e.rounds, cases, func(_ int, c *shapeCase) error { return c.measure(ctx, e, mixedMessage(bytes, maxBytes)) })
+			measured := slices.DeleteFunc(cases, func(c *shapeCase) bool { return len(c.drain) == 0 })
 			reportShapes(e, measured)
 			return err
 		}
 	},
 }
 
-// A shapeCell holds the results of one server with one shape and size.
-type shapeCell struct {
+// A shapeCase holds the results of one server with one shape and size.
+type shapeCase struct {
 	target target
 	shape  shape
 	n      int64
@@ -85,13 +85,13 @@ type shapeCell struct {
 	writes          shapeWrites // of the last round
 }
 
-func (c *shapeCell) String() string {
+func (c *shapeCase) String() string {
 	return fmt.Sprintf("%v, %s, %v messages", c.target, c.shape.name, count(c.n))
 }
 
 // measure runs one round on a new server: it fills it with c.n messages, restarts it after kill -9 and drains it. It
 // adds the CPU times and pauses to the results in c, which keeps only the latest round's disk writes.
-func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
+func (c *shapeCase) measure(ctx context.Context, e *env, msg *message) error {
 	s, err := c.startServer(ctx, e)
 	if err != nil {
 		return err
@@ -101,19 +101,19 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 		s.stop()
 	}()
 
-	l, err := openShape(ctx, s, shapeConnections, c.shape, c.n, msg)
+	backlog, err := openBacklog(ctx, s, shapeConnections, c.shape, c.n, msg)
 	if err != nil {
 		return err
 	}
-	defer l.close()
+	defer backlog.close()
 
-	b, err := openBystander(ctx, s, newLatencies())
+	bystander, err := openBystander(ctx, s, newLatencies())
 	if err != nil {
 		return err
 	}
-	defer b.close()
+	defer bystander.close()
 
-	round := &shapeRound{cell: c, backlog: l, bystander: b}
+	round := &shapeRound{shapeCase: c, backlog: backlog, bystander: bystander}
 	if err := round.fill(ctx, e); err != nil {
 		return err
 	}
@@ -129,8 +129,8 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 
 // A shapeRound is one fill, restart and drain of a server. Each step stores its CPU time and I/O counters here.
 type shapeRound struct {
-	cell      *shapeCell
-	backlog   *shapeLoad
+	shapeCase *shapeCase
+	backlog   *backlogLoad
 	bystander bystander // sends jobs through another queue, to show how long unrelated jobs wait
 
 	fillCPU, drainCPU ratio // µs per message
@@ -181,7 +181,7 @@ func (r *shapeRound) drain(ctx context.Context, e *env) (err error) {
 	}
 
 	// Wait, so that the bytes written can include the last checkpoint.
-	time.Sleep(r.cell.settle)
+	time.Sleep(r.shapeCase.settle)
 	r.writes.drained, err = l.proc.fileIO()
 	return err
 }
@@ -189,14 +189,14 @@ func (r *shapeRound) drain(ctx context.Context, e *env) (err error) {
 // phaseWithBystander runs do while the bystander sends jobs, and returns the server's CPU time per message in µs.
 func (r *shapeRound) phaseWithBystander(ctx context.Context, e *env, name string, do func() error) (cpu ratio, err error) {
 	err = r.bystander.during(ctx, e, func() (err error) {
-		cpu, err = r.cell.phase(e, name, r.backlog, do)
+		cpu, err = r.shapeCase.phase(e, name, r.backlog, do)
 		return err
 	})
 	return cpu, err
 }
 
-// startServer starts the cell's server. For Redis, it notes how the setup differs.
-func (c *shapeCell) startServer(ctx context.Context, e *env) (*server, error) {
+// startServer starts the case's server. For Redis, it notes how the setup differs.
+func (c *shapeCase) startServer(ctx context.Context, e *env) (*server, error) {
 	t := c.target
 	if !t.isQserver {
 		t.flags = []string{"--auto-aof-rewrite-percentage", "0"}
@@ -209,7 +209,7 @@ func (c *shapeCell) startServer(ctx context.Context, e *env) (*server, error) {
 }
 
 // record adds a finished round to the results.
-func (c *shapeCell) record(r *shapeRound) {
+func (c *shapeCase) record(r *shapeRound) {
 	c.writes = r.writes
 	c.fill = append(c.fill, r.fillCPU)
 	c.drain = append(c.drain, r.drainCPU)
@@ -218,9 +218,9 @@ func (c *shapeCell) record(r *shapeRound) {
 }
 
 // recordPauses adds a round's slowest round trips and its bystander's waits to the results.
-func (c *shapeCell) recordPauses(l *shapeLoad, waits *latencies) {
+func (c *shapeCase) recordPauses(l *backlogLoad, waits *latencies) {
 	c.bystander.merge(waits)
-	c.p99 = append(c.p99, ratio(waits.at(99).Seconds()*1000))
+	c.p99 = append(c.p99, ratio(waits.percentile(99).Seconds()*1000))
 	for _, w := range l.workers {
 		c.stall = max(c.stall, w.stall)
 		c.slowestGetBatch = max(c.slowestGetBatch, w.slowestGetBatch)
@@ -228,7 +228,7 @@ func (c *shapeCell) recordPauses(l *shapeLoad, waits *latencies) {
 }
 
 // phase runs do while it samples memory and prints progress. It returns the server's CPU time per message in µs.
-func (c *shapeCell) phase(e *env, name string, l *shapeLoad, do func() error) (ratio, error) {
+func (c *shapeCase) phase(e *env, name string, l *backlogLoad, do func() error) (ratio, error) {
 	before, err := l.proc.cpu()
 	if err != nil {
 		return 0, err
@@ -244,12 +244,12 @@ func (c *shapeCell) phase(e *env, name string, l *shapeLoad, do func() error) (r
 	if err != nil {
 		return 0, err
 	}
-	fmt.Fprintf(e.stderr, "shapes: %v: %s took %v, CPU %v, peak %v\n", c, name, span(time.Since(began)), span(after-before), l.proc.peakAnon)
+	fmt.Fprintf(e.stderr, "shapes: %v: %s took %v, CPU %v, peak %v\n", c, name, duration(time.Since(began)), duration(after-before), l.proc.peakAnon)
 	return ratio((after - before).Microseconds()) / ratio(c.n), nil
 }
 
 // runSampled samples the server's memory and prints the progress of the phase name until do returns.
-func (c *shapeCell) runSampled(e *env, name string, l *shapeLoad, do func() error) error {
+func (c *shapeCase) runSampled(e *env, name string, l *backlogLoad, do func() error) error {
 	done := make(chan error)
 	go func() { done <- do() }()
 
@@ -285,7 +285,7 @@ func crashAndRestart(ctx context.Context, e *env, s *server) error {
 }
 
 // cpu returns the CPU time of the fill and the drain together, by round.
-func (c *shapeCell) cpu() []ratio {
+func (c *shapeCase) cpu() []ratio {
 	sum := slices.Clone(c.fill)
 	for i := range sum {
 		sum[i] += c.drain[i]
@@ -296,46 +296,46 @@ func (c *shapeCell) cpu() []ratio {
 // shapeColumns identify the rows of every table of shapes.
 var shapeColumns = []string{"shape", "messages", "server"}
 
-// reportShapes adds the tables of the shapes scenario. Each element of cells holds the results of one server with one
+// reportShapes adds the tables of the shapes scenario. Each element of cases holds the results of one server with one
 // size and one shape, which is an order in which messages arrive and leave. Besides the absolute figures, it shows each
 // relative to the plain FIFO shape, "ready", and to the first size.
-func reportShapes(e *env, cells []*shapeCell) {
+func reportShapes(e *env, cases []*shapeCase) {
 	newTable := func(name string, columns ...string) *table {
 		return e.table(name, slices.Concat(shapeColumns, columns)...)
 	}
 	costs := newTable("Server CPU time and peak anonymous memory", "fill, µs each", "drain, µs each", "restart, s", "memory")
 	pauses := newTable("Pauses", "slowest round trip", "of 100 gets", "bystander p99.9", "bystander max", "bystander jobs")
-	relative := []string{"slowest round trip", "bystander p99.9", "CPU, fill + drain", "fill", "drain", "restart"}
-	byShape, bySize := newTable("Relative to ready", relative...), newTable("Relative to the first size", relative...)
+	ratioColumns := []string{"slowest round trip", "bystander p99.9", "CPU, fill + drain", "fill", "drain", "restart"}
+	byShape, bySize := newTable("Relative to ready", ratioColumns...), newTable("Relative to the first size", ratioColumns...)
 
 	const (
-		shapeTargets = "4 for the slowest round trip, 2 for the bystander, and in CPU time 4 for groups100k and 3 for delays and restarts"
-		sizeTargets  = "1.5 in CPU time"
+		maxRatiosToFIFO      = "4 for the slowest round trip, 2 for the bystander, and in CPU time 4 for groups100k and 3 for delays and restarts"
+		maxRatiosToFirstSize = "1.5 in CPU time"
 	)
-	for _, c := range cells {
+	for _, c := range cases {
 		c.addRow(costs, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak)
 		c.addPauseRow(pauses)
-		c.addRatioRows(e, byShape, c.baselines(cells, "ready", c.n), shapeTargets)
-		c.addRatioRows(e, bySize, c.baselines(cells, c.shape.name, cells[0].n), sizeTargets)
+		c.addRatioRows(e, byShape, c.baselines(cases, "ready", c.n), maxRatiosToFIFO)
+		c.addRatioRows(e, bySize, c.baselines(cases, c.shape.name, cases[0].n), maxRatiosToFirstSize)
 	}
 
-	reportWrites(e, cells)
-	reportBystanders(e, cells)
+	reportWrites(e, cases)
+	reportBystanders(e, cases)
 	e.Tables = slices.DeleteFunc(e.Tables, func(t *table) bool { return len(t.Rows) == 0 })
 }
 
 // addPauseRow adds the slowest round trips and the bystander's waits to t.
-func (c *shapeCell) addPauseRow(t *table) {
+func (c *shapeCase) addPauseRow(t *table) {
 	var gets any // a sorted set has none
 	if c.slowestGetBatch > 0 {
-		gets = span(c.slowestGetBatch)
+		gets = duration(c.slowestGetBatch)
 	}
-	c.addRow(t, span(c.stall), gets, span(c.bystander.at(99.9)), span(c.bystander.at(100)), count(c.bystander.count()))
+	c.addRow(t, duration(c.stall), gets, duration(c.bystander.percentile(99.9)), duration(c.bystander.percentile(100)), count(c.bystander.count()))
 }
 
-// baselines returns the other cells of the same server that have the given shape and size.
-func (c *shapeCell) baselines(cells []*shapeCell, shape string, n int64) (found []*shapeCell) {
-	for _, base := range cells {
+// baselines returns the other cases of the same server that have the given shape and size.
+func (c *shapeCase) baselines(cases []*shapeCase, shape string, n int64) (found []*shapeCase) {
+	for _, base := range cases {
 		matches := base.target.name == c.target.name && base.shape.name == shape && base.n == n
 		if matches && base != c {
 			found = append(found, base)
@@ -345,11 +345,11 @@ func (c *shapeCell) baselines(cells []*shapeCell, shape string, n int64) (found 
 }
 
 // addRatioRows adds the ratios of c to each of baselines to t, with a note on the target ratios.
-func (c *shapeCell) addRatioRows(e *env, t *table, baselines []*shapeCell, targets string) {
+func (c *shapeCase) addRatioRows(e *env, t *table, baselines []*shapeCase, targets string) {
 	for _, base := range baselines {
 		c.addRow(t,
 			ratio(c.stall)/ratio(base.stall),
-			ratio(c.bystander.at(99.9))/ratio(base.bystander.at(99.9)),
+			ratio(c.bystander.percentile(99.9))/ratio(base.bystander.percentile(99.9)),
 			ratiosOrNone(c.cpu(), base.cpu()),
 			ratiosOrNone(c.fill, base.fill),
 			ratiosOrNone(c.drain, base.drain),
@@ -359,8 +359,8 @@ func (c *shapeCell) addRatioRows(e *env, t *table, baselines []*shapeCell, targe
 	}
 }
 
-// addRow adds a row to t with the cell's shapeColumns, followed by values.
-func (c *shapeCell) addRow(t *table, values ...any) {
+// addRow adds a row to t with the case's shapeColumns, followed by values.
+func (c *shapeCase) addRow(t *table, values ...any) {
 	name := c.target.name
 	if !c.target.isQserver {
 		name += ", " + c.shape.redis

@@ -43,14 +43,14 @@ func TestShapes(t *testing.T) {
 }
 
 func TestShapeRatios(t *testing.T) {
-	cell := func(name string, n int64, fill, drain, restart ratio) *shapeCell {
+	cell := func(name string, n int64, fill, drain, restart ratio) *shapeCase {
 		waits := newLatencies()
 		waits.add(time.Duration(drain*drain) * time.Second / 10)
-		return &shapeCell{target: target{name: "q", isQserver: true}, shape: shape{name: name}, n: n, stall: time.Duration(fill * fill), bystander: waits,
+		return &shapeCase{target: target{name: "q", isQserver: true}, shape: shape{name: name}, n: n, stall: time.Duration(fill * fill), bystander: waits,
 			p99: []ratio{1}, fill: []ratio{fill}, drain: []ratio{drain}, restart: []ratio{restart}}
 	}
 	var e env
-	reportShapes(&e, []*shapeCell{cell("ready", 1, 2, 4, 0), cell("delays", 1, 6, 8, 1), cell("delays", 10, 9, 10, 2)})
+	reportShapes(&e, []*shapeCase{cell("ready", 1, 2, 4, 0), cell("delays", 1, 6, 8, 1), cell("delays", 10, 9, 10, 2)})
 	for i, want := range []string{"delays|1|q|9.00|4.00|2.33|3.00|2.00|", "delays|10|q|2.25|1.56|1.36|1.50|1.25|2.00"} {
 		if rows := e.Tables[2+i].Rows; len(rows) != 1 || strings.Join(cells(rows[0]), "|") != want {
 			t.Errorf("%s: got %v, want %s", e.Tables[2+i].Name, rows, want)

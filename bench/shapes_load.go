@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// During pass, each shapeWorker belongs to its own goroutine, and between passes to the caller of
+// During pass, each batchWorker belongs to its own goroutine, and between passes to the caller of
 // fill or drain. The workers share the progress counter and the ledger, which are atomic.
 
 // A shape is an order in which messages arrive and leave.
@@ -29,25 +29,25 @@ type shape struct {
 // A keyOption is an option of a qserver key. Its value is also the score in a sorted set.
 type keyOption struct {
 	name, unit string
-	value      func(w *shapeWorker) int64 // nil if it has none
+	value      func(w *batchWorker) int64 // nil if it has none
 }
 
-func delayOption(name string, delay func(w *shapeWorker) time.Duration) keyOption {
-	return keyOption{name, "ms", func(w *shapeWorker) int64 { return delay(w).Milliseconds() }}
+func delayOption(name string, delay func(w *batchWorker) time.Duration) keyOption {
+	return keyOption{name, "ms", func(w *batchWorker) int64 { return delay(w).Milliseconds() }}
 }
 
 const (
 	shapeConnections = 4
-	shapeBatch       = 100
+	workerBatchSize  = 100
 	redisList        = "list"
 	redisSortedSet   = "sorted set"
 )
 
-var randomPriority = keyOption{name: "/pri=", value: func(w *shapeWorker) int64 { return int64(w.random.Uint32()) }}
+var randomPriority = keyOption{name: "/pri=", value: func(w *batchWorker) int64 { return int64(w.random.Uint32()) }}
 
 // inGroups spreads the messages evenly over n groups.
 func inGroups(n int64) keyOption {
-	return keyOption{name: "/group=tenant", value: func(w *shapeWorker) int64 { return w.id(w.sent) % n }}
+	return keyOption{name: "/group=tenant", value: func(w *batchWorker) int64 { return w.id(w.sent) % n }}
 }
 
 var bury = keyOption{name: "/bury"}
@@ -55,18 +55,18 @@ var bury = keyOption{name: "/bury"}
 var allShapes = []shape{
 	{name: "ready", about: "first in, first out", redis: redisList},
 	{name: "equal", about: "the same delay for all", kicked: true,
-		put: delayOption("/delay=", func(*shapeWorker) time.Duration { return 24 * time.Hour })},
+		put: delayOption("/delay=", func(*batchWorker) time.Duration { return 24 * time.Hour })},
 	{name: "descending", about: "each delay shorter than the last", redis: redisSortedSet, kicked: true,
-		put: delayOption("/delay=", func(w *shapeWorker) time.Duration {
+		put: delayOption("/delay=", func(w *batchWorker) time.Duration {
 			return 24*time.Hour + time.Duration(w.backlog.n-w.id(w.sent))*time.Second
 		})},
-	{name: "delays", about: "random delays over 12 days", redis: redisSortedSet, kicked: true, put: delayOption("/delay=", (*shapeWorker).longDelay)},
-	{name: "due", about: "random delays that end during the drain", put: delayOption("/delay=", (*shapeWorker).shortDelay)},
+	{name: "delays", about: "random delays over 12 days", redis: redisSortedSet, kicked: true, put: delayOption("/delay=", (*batchWorker).longDelay)},
+	{name: "due", about: "random delays that end during the drain", put: delayOption("/delay=", (*batchWorker).shortDelay)},
 	{name: "priorities", about: "random priorities", put: randomPriority},
 	{name: "expiry", about: "random TTLs over 12 days", expires: true},
 	{name: "queues", about: "5,000 queues, filled and drained round-robin", redis: redisList, queues: 5000},
 	{name: "retries", about: "the fill also delivers each message and releases it with a random delay", kicked: true,
-		fail: delayOption("/release=", (*shapeWorker).longDelay)},
+		fail: delayOption("/release=", (*batchWorker).longDelay)},
 	{name: "dead", about: "random priorities; the fill also delivers and buries each message", kicked: true, put: randomPriority, fail: bury},
 	{name: "acks", about: "20,000 reservations, acked in random order", held: 5000},
 	{name: "group", about: "one message group", put: inGroups(1)},
@@ -82,21 +82,21 @@ func describeShapes() (text string) {
 	return text
 }
 
-// A shapeLoad fills and drains a backlog of one shape.
-type shapeLoad struct {
+// A backlogLoad fills and drains a backlog of one shape.
+type backlogLoad struct {
 	*load
 	shape    shape
 	n        int64
 	sorted   bool // the backlog is a Redis sorted set
 	began    time.Time
-	workers  []*shapeWorker
+	workers  []*batchWorker
 	progress atomic.Int64 // messages enqueued or deleted in the current phase
 }
 
-// A shapeWorker is one connection of a shapeLoad.
-type shapeWorker struct {
+// A batchWorker is one connection of a backlogLoad.
+type batchWorker struct {
 	*session
-	backlog         *shapeLoad
+	backlog         *backlogLoad
 	random          *rand.Rand
 	buffer          []byte  // for keys with options
 	nextGetID       int64   // gets are numbered from 0; this is the first one still unanswered
@@ -106,9 +106,9 @@ type shapeWorker struct {
 	slowestGetBatch time.Duration // the longest round trip of a batch of gets
 }
 
-// openShape opens connections to s that can fill and drain a backlog of n messages. shape determines the order in which
+// openBacklog opens connections to s that can fill and drain a backlog of n messages. shape determines the order in which
 // these arrive and leave. Nothing is enqueued yet, and the caller must close the result.
-func openShape(ctx context.Context, s *server, connections int, shape shape, n int64, msg *message) (*shapeLoad, error) {
+func openBacklog(ctx context.Context, s *server, connections int, shape shape, n int64, msg *message) (*backlogLoad, error) {
 	o := loadOptions{layout: oneQueue, queue: "shapes", queues: shape.queues, msg: msg}
 	if shape.queues > 0 {
 		o.layout = manyQueues
@@ -118,7 +118,7 @@ func openShape(ctx context.Context, s *server, connections int, shape shape, n i
 		return nil, err
 	}
 
-	l := &shapeLoad{
+	l := &backlogLoad{
 		load:   opened,
 		shape:  shape,
 		n:      n,
@@ -126,17 +126,17 @@ func openShape(ctx context.Context, s *server, connections int, shape shape, n i
 		began:  time.Now(),
 	}
 	for i, session := range l.sessions {
-		l.workers = append(l.workers, &shapeWorker{session: session, backlog: l, random: rand.New(rand.NewPCG(1, uint64(i)))})
+		l.workers = append(l.workers, &batchWorker{session: session, backlog: l, random: rand.New(rand.NewPCG(1, uint64(i)))})
 	}
 	return l, nil
 }
 
 // fill enqueues the backlog. If the shape has a fail option, it also delivers and fails each message once.
-func (l *shapeLoad) fill() error {
-	if err := l.pass((*shapeWorker).enqueue); err != nil || l.shape.fail.name == "" {
+func (l *backlogLoad) fill() error {
+	if err := l.pass((*batchWorker).enqueue); err != nil || l.shape.fail.name == "" {
 		return err
 	}
-	if err := l.pass(func(w *shapeWorker) (bool, error) { return w.consume(l.shape.fail) }); err != nil {
+	if err := l.pass(func(w *batchWorker) (bool, error) { return w.consume(l.shape.fail) }); err != nil {
 		return err
 	}
 	err := l.checkAllReceived()
@@ -145,13 +145,13 @@ func (l *shapeLoad) fill() error {
 }
 
 // drain consumes the backlog, and kicks or waits for the messages that are not ready.
-func (l *shapeLoad) drain() error {
+func (l *backlogLoad) drain() error {
 	l.progress.Store(0)
 	if l.sorted {
-		return l.pass((*shapeWorker).pop)
+		return l.pass((*batchWorker).pop)
 	}
 	for {
-		if err := l.pass(func(w *shapeWorker) (bool, error) { return w.consume(keyOption{}) }); err != nil {
+		if err := l.pass(func(w *batchWorker) (bool, error) { return w.consume(keyOption{}) }); err != nil {
 			return err
 		}
 		if more, err := l.workers[0].replenish(); !more || err != nil {
@@ -161,8 +161,8 @@ func (l *shapeLoad) drain() error {
 }
 
 // pass repeats a step on every connection until it reports that no work is left.
-func (l *shapeLoad) pass(step func(w *shapeWorker) (more bool, err error)) error {
-	return inParallel(l.workers, func(w *shapeWorker) error {
+func (l *backlogLoad) pass(step func(w *batchWorker) (more bool, err error)) error {
+	return inParallel(l.workers, func(w *batchWorker) error {
 		for {
 			if more, err := step(w); !more || err != nil {
 				return err
@@ -172,13 +172,13 @@ func (l *shapeLoad) pass(step func(w *shapeWorker) (more bool, err error)) error
 }
 
 // longDelay returns a random duration that outlasts the run.
-func (w *shapeWorker) longDelay() time.Duration {
+func (w *batchWorker) longDelay() time.Duration {
 	return 24*time.Hour + time.Duration(w.random.Int64N(int64(12*24*time.Hour)))
 }
 
 // shortDelay returns a random delay that should end shortly after the restart, and updates w.lastDue. It assumes that the
 // fill and the restart take 8 µs per message, or 8 µs per KB if the bodies are larger than 1 KB.
-func (w *shapeWorker) shortDelay() time.Duration {
+func (w *batchWorker) shortDelay() time.Duration {
 	now := time.Now()
 	window := time.Duration(w.backlog.n) * time.Duration(max(1000, len(w.msg.body))) * 4
 	start := max(0, 2*window-now.Sub(w.backlog.began))
@@ -187,7 +187,7 @@ func (w *shapeWorker) shortDelay() time.Duration {
 }
 
 // withOption returns key with the option appended. The result is valid until the next call.
-func (w *shapeWorker) withOption(key []byte, o keyOption) []byte {
+func (w *batchWorker) withOption(key []byte, o keyOption) []byte {
 	w.buffer = append(append(w.buffer[:0], key...), o.name...)
 	if o.value != nil {
 		w.buffer = append(strconv.AppendInt(w.buffer, o.value(w), 10), o.unit...)
@@ -196,17 +196,17 @@ func (w *shapeWorker) withOption(key []byte, o keyOption) []byte {
 }
 
 // reservationKey returns the key of a get, and of the delete that belongs to it.
-func (w *shapeWorker) reservationKey(getID int64) []byte {
+func (w *batchWorker) reservationKey(getID int64) []byte {
 	if w.backlog.shape.held == 0 {
 		return w.key(getID)
 	}
-	return w.withOption(w.key(getID), keyOption{name: "/n=", value: func(*shapeWorker) int64 { return getID }})
+	return w.withOption(w.key(getID), keyOption{name: "/n=", value: func(*batchWorker) int64 { return getID }})
 }
 
-func (w *shapeWorker) recordStall(since time.Time) { w.stall = max(w.stall, time.Since(since)) }
+func (w *batchWorker) recordStall(since time.Time) { w.stall = max(w.stall, time.Since(since)) }
 
 // exchange sends the n pending commands and reads their replies.
-func (w *shapeWorker) exchange(n int, read func() error) error {
+func (w *batchWorker) exchange(n int, read func() error) error {
 	defer w.recordStall(time.Now())
 	err := w.Flush()
 	for ; n > 0 && err == nil; n-- {
@@ -216,9 +216,9 @@ func (w *shapeWorker) exchange(n int, read func() error) error {
 }
 
 // enqueue stores the worker's next batch. It returns false if the worker had already stored its share.
-func (w *shapeWorker) enqueue() (more bool, err error) {
+func (w *batchWorker) enqueue() (more bool, err error) {
 	shape := &w.backlog.shape
-	n := min(shapeBatch, w.share(w.backlog.n)-w.sent)
+	n := min(workerBatchSize, w.shareOf(w.backlog.n)-w.sent)
 	for range n {
 		key, body := w.key(w.sent), w.msg.bodyOf(w.id(w.sent))
 		switch {
@@ -237,7 +237,7 @@ func (w *shapeWorker) enqueue() (more bool, err error) {
 
 // consume reserves and verifies a batch of messages, and then deletes reserved messages with the key option o, such as
 // "/bury". It returns false if no message arrived.
-func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
+func (w *batchWorker) consume(o keyOption) (more bool, err error) {
 	heldBefore := len(w.heldGetIDs)
 	err = w.holdBatch()
 	more = len(w.heldGetIDs) > heldBefore
@@ -258,19 +258,19 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 }
 
 // holdBatch sends a batch of gets, and verifies the messages that they reserve.
-func (w *shapeWorker) holdBatch() error {
-	for i := range int64(shapeBatch) {
+func (w *batchWorker) holdBatch() error {
+	for i := range int64(workerBatchSize) {
 		w.AppendGet(w.reservationKey(w.nextGetID+i), noWait)
 	}
 
 	began := time.Now()
-	err := w.exchange(shapeBatch, w.readGetReply)
+	err := w.exchange(workerBatchSize, w.readGetReply)
 	w.slowestGetBatch = max(w.slowestGetBatch, time.Since(began))
 	return err
 }
 
 // readGetReply reads the reply to the next get, and verifies and holds its message, if any.
-func (w *shapeWorker) readGetReply() error {
+func (w *batchWorker) readGetReply() error {
 	getID := w.nextGetID
 	w.nextGetID++
 
@@ -288,7 +288,7 @@ func (w *shapeWorker) readGetReply() error {
 }
 
 // deleteHeld deletes n reservations with the key option o: random ones if the shape holds any back, or else the oldest.
-func (w *shapeWorker) deleteHeld(n int, o keyOption) error {
+func (w *batchWorker) deleteHeld(n int, o keyOption) error {
 	for range n {
 		if w.backlog.shape.held > 0 {
 			i := w.random.IntN(len(w.heldGetIDs))
@@ -307,10 +307,10 @@ func (w *shapeWorker) deleteHeld(n int, o keyOption) error {
 }
 
 // replenish kicks more messages or waits briefly for them to come due. It returns false if no more are expected.
-func (w *shapeWorker) replenish() (more bool, err error) {
+func (w *batchWorker) replenish() (more bool, err error) {
 	if w.backlog.shape.kicked {
 		defer w.recordStall(time.Now())
-		n, err := w.memcache().Kick(w.name, 100*shapeBatch)
+		n, err := w.memcache().Kick(w.currentKey, 100*workerBatchSize)
 		return n > 0, err
 	}
 	if w.backlog.progress.Load() >= w.backlog.n || time.Since(w.lastDue) > startTimeout {
@@ -320,9 +320,9 @@ func (w *shapeWorker) replenish() (more bool, err error) {
 	return true, nil
 }
 
-func (w *shapeWorker) pop() (more bool, err error) {
+func (w *batchWorker) pop() (more bool, err error) {
 	defer w.recordStall(time.Now())
-	n, err := w.SortedSet().Pop(w.name, shapeBatch, func(body []byte) error {
+	n, err := w.SortedSet().Pop(w.currentKey, workerBatchSize, func(body []byte) error {
 		_, err := w.receive(body, 0)
 		return err
 	})

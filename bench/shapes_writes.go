@@ -56,10 +56,10 @@ func (m *message) payload(n int64) (total size) {
 	return total
 }
 
-func reportWrites(e *env, cells []*shapeCell) {
+func reportWrites(e *env, cases []*shapeCase) {
 	t := e.table("Bytes written per payload byte, and the work of the restart", "shape", "messages", "server", "payload",
 		"fill", "restart", "drain", "total", "restart reads", "restart writes")
-	for _, c := range cells {
+	for _, c := range cases {
 		if w := c.writes; w.payload > 0 && c.target.isQserver {
 			per := func(written size) ratio { return ratio(written) / ratio(w.payload) }
 			t.row(c.shape.name, count(c.n), c.target.name, w.payload, per(w.filled.written), per(w.restarted.written),

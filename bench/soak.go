@@ -24,7 +24,7 @@ var soakScenario = scenario{
 	title:   "lost jobs and resource leaks under all queue features and restarts",
 	servers: "qserver/enqueue",
 	seconds: 1800,
-	turns:   20,
+	rounds:  20,
 	about: `Needs Linux. For -seconds, three deployments each get -rate jobs a second, and the other queue features in proportion.
 steady: a master and a slave that stay up. restarted: a server that restarts -turns times, alternating SIGTERM and kill -9. cluster: three nodes,
 of which one stays up; the others take the lead and restart in the same way. The run fails if a job is lost or corrupt, if a result is wrong,
@@ -173,8 +173,8 @@ func (p *soakPart) restartAfterSample(ctx context.Context, e *env, work *soak.Wo
 		return nil
 	}
 
-	done := (i - 1) * e.turns / soakSamples
-	due := i * e.turns / soakSamples
+	done := (i - 1) * e.rounds / soakSamples
+	due := i * e.rounds / soakSamples
 	for turn := done; turn < due; turn++ {
 		// Disturb tells the workload that a restart is under way.
 		if err := work.Disturb(func() error { return p.restart(ctx, e, turn) }); err != nil {
@@ -307,7 +307,7 @@ func reportSoak(e *env, t target, parts []*soakPart, judged bool) error {
 	for _, p := range parts {
 		columns = append(columns, p.name)
 	}
-	work := e.table(fmt.Sprintf("%v, %v, %d restarts", t, e.window, e.turns), columns...)
+	work := e.table(fmt.Sprintf("%v, %v, %d restarts", t, e.window, e.rounds), columns...)
 	addOutcomeRow(work, parts, "acknowledged jobs", func(o soak.Outcome) int { return o.Acknowledged })
 	addOutcomeRow(work, parts, "lost", func(o soak.Outcome) int { return o.Lost })
 	addOutcomeRow(work, parts, "corrupt", func(o soak.Outcome) int { return o.Corrupt })

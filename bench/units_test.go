@@ -27,9 +27,9 @@ func TestValues(t *testing.T) {
 		{size(4096), "4 KiB", "4096"},
 		{size(-3 << 20), "-3.0 MiB", "-3145728"},
 		{size(5 << 29), "2.50 GiB", "2684354560"},
-		{span(1500 * time.Nanosecond), "2 µs", "0.0000015"},
-		{span(2345 * time.Microsecond), "2.35 ms", "0.002345"},
-		{span(90 * time.Second), "1m30s", "90"},
+		{duration(1500 * time.Nanosecond), "2 µs", "0.0000015"},
+		{duration(2345 * time.Microsecond), "2.35 ms", "0.002345"},
+		{duration(90 * time.Second), "1m30s", "90"},
 		{ratio(0.954), "0.95", "0.954"},
 		{spreadOf([]rate{3, 1000, 2}), "3 (2..1,000)", `{"median":3,"min":2,"max":1000,"turns":[3,1000,2]}`},
 		{spreadOf([]ratio{1, 2}), "1.50 (1.00..2.00)", `{"median":1.5,"min":1,"max":2,"turns":[1,2]}`},
@@ -57,7 +57,7 @@ func TestLatencies(t *testing.T) {
 	l.add(-time.Second)
 	got := l.percentiles()
 	for i, want := range []time.Duration{500 * time.Millisecond, 900 * time.Millisecond, 990 * time.Millisecond, time.Second, time.Minute} {
-		if d := time.Duration(got[i].(span)); (d - want).Abs() > want/100 {
+		if d := time.Duration(got[i].(duration)); (d - want).Abs() > want/100 {
 			t.Errorf("%s: got %v, want %v within 1 %%", percentiles[i], d, want)
 		}
 	}
@@ -140,7 +140,7 @@ func TestRate(t *testing.T) {
 				for i := range 4 {
 					l.sessions = append(l.sessions, &session{index: i})
 				}
-				got, lasted, err := l.runClosedLoop(t.Context(), &env{warm: tt.warm, window: tt.window}, l.sessions, func(s *session) (int64, error) {
+				got, lasted, err := l.runClosedLoop(t.Context(), &env{warmUpTime: tt.warm, window: tt.window}, l.sessions, func(s *session) (int64, error) {
 					if s.sent == 0 {
 						time.Sleep(time.Duration(s.index+1) * time.Microsecond) // no two at the same moment
 					}
@@ -195,12 +195,12 @@ func TestOpenLoopBeginsLate(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.close()
-	o := l.newOpenLoop(&env{window: 20 * time.Second}, taking{}, 1)
+	o := l.newOpenLoop(&env{window: 20 * time.Second}, takeOptions{}, 1)
 	o.begin, o.drainTimeout = time.Now().Add(-time.Hour), 0
 	if err := o.run(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if n, least := o.setLatency.count(), o.setLatency.at(0); n != 20 || least < maxLatency-time.Second {
+	if n, least := o.setLatency.count(), o.setLatency.percentile(0); n != 20 || least < maxLatency-time.Second {
 		t.Errorf("%d messages were stored, the first %v late", n, least)
 	}
 }

@@ -12,7 +12,7 @@ var workersScenario = scenario{
 	title:   "the Node.js and Go workers beside BullMQ and asynq, a millisecond from their servers",
 	servers: "qserver/enqueue,redis/everysec",
 	seconds: 2,
-	turns:   5,
+	rounds:  5,
 	about: `In each round, a new worker process drains a backlog of jobs that do nothing, through a proxy that adds -latency. It uses
 qserver's package on qserver, and BullMQ or asynq on Redis and Valkey. npm and go download those two.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
@@ -75,7 +75,7 @@ func (w *workersRun) compare(ctx context.Context, e *env, language string, serve
 		return err
 	}
 
-	t := e.table(fmt.Sprintf("%s workers, %v of latency, %d rounds", language, w.latency, e.turns),
+	t := e.table(fmt.Sprintf("%s workers, %v of latency, %d rounds", language, w.latency, e.rounds),
 		"concurrency", "worker", "server", "jobs per second", "worker CPU time per job, µs", "first row's rate to this")
 	for _, concurrency := range w.concurrencies {
 		if err := measureWorkers(ctx, e, t, all, concurrency); err != nil {
@@ -84,7 +84,7 @@ func (w *workersRun) compare(ctx context.Context, e *env, language string, serve
 	}
 
 	for _, c := range all {
-		e.note("%s, %s: the proxy's median delay was %v", language, c, span(c.link.delays.at(50)))
+		e.note("%s, %s: the proxy's median delay was %v", language, c, duration(c.link.delays.percentile(50)))
 	}
 	return nil
 }
@@ -121,24 +121,24 @@ func (w *workersRun) contenders(ctx context.Context, e *env, language string, se
 
 // measureWorkers measures how fast each worker library drains a backlog at the given concurrency, and adds a row for
 // each to t.
-func measureWorkers(ctx context.Context, e *env, t *table, all []contender, concurrency int) error {
-	results := make([]workerResults, len(all))
-	err := inRounds(1, all, func(i int, c contender) error { return results[i].estimate(ctx, c, concurrency) })
+func measureWorkers(ctx context.Context, e *env, t *table, contenders []contender, concurrency int) error {
+	results := make([]workerResults, len(contenders))
+	err := inRounds(1, contenders, func(i int, c contender) error { return results[i].calibrate(ctx, c, concurrency) })
 	if err != nil {
 		return err
 	}
-	err = inRounds(e.turns, all, func(i int, c contender) error { return results[i].addRound(ctx, e, c, concurrency) })
+	err = inRounds(e.rounds, contenders, func(i int, c contender) error { return results[i].addRound(ctx, e, c, concurrency) })
 	if err != nil {
 		return err
 	}
 
 	for i, r := range results {
 		// lead is how many times as fast as this library the first one is.
-		var lead any
+		var speedupOfFirst any
 		if i > 0 {
-			lead = ratios(results[0].rates, r.rates)
+			speedupOfFirst = ratios(results[0].rates, r.rates)
 		}
-		t.row(count(concurrency), r.last.library, all[i].name, spreadOf(r.rates), spreadOf(r.cpu), lead)
+		t.row(count(concurrency), r.last.library, contenders[i].name, spreadOf(r.rates), spreadOf(r.cpu), speedupOfFirst)
 	}
 	return nil
 }
@@ -150,17 +150,17 @@ type workerResults struct {
 	cpu   []microseconds
 }
 
-// estimate sets r.last from a small round that does not count.
-func (r *workerResults) estimate(ctx context.Context, c contender, concurrency int) (err error) {
+// calibrate sets r.last from a small round that does not count.
+func (r *workerResults) calibrate(ctx context.Context, c contender, concurrency int) (err error) {
 	untimed, timed := 2*concurrency, 100+10*concurrency
 	r.last, err = c.drain(ctx, concurrency, untimed, timed)
 	return err
 }
 
-// addRound measures a backlog that lasts for e.warm and e.window at the previous round's rate.
+// addRound measures a backlog that lasts for e.warmUpTime and e.window at the previous round's rate.
 func (r *workerResults) addRound(ctx context.Context, e *env, c contender, concurrency int) (err error) {
 	jobsIn := func(d time.Duration) int { return max(2*concurrency, int(float64(r.last.rate)*d.Seconds())) }
-	r.last, err = c.drain(ctx, concurrency, jobsIn(e.warm), jobsIn(e.window))
+	r.last, err = c.drain(ctx, concurrency, jobsIn(e.warmUpTime), jobsIn(e.window))
 	if err != nil {
 		return err
 	}

@@ -82,15 +82,15 @@ func TestLastingOutageFailsDespiteRestarts(t *testing.T) {
 func TestJobKey(t *testing.T) {
 	var k jobKey
 	for i, tt := range []struct{ got, want error }{
-		{k.change("replace", 1, "STORED", nil), errWrong},
-		{k.change("add", 1, "STORED", nil), nil},
-		{k.change("add", 2, "STORED", nil), errWrong},
-		{k.change("delete", 2, "NOT_FOUND", nil), errWrong},
+		{k.applyResponse("replace", 1, "STORED", nil), errWrong},
+		{k.applyResponse("add", 1, "STORED", nil), nil},
+		{k.applyResponse("add", 2, "STORED", nil), errWrong},
+		{k.applyResponse("delete", 2, "NOT_FOUND", nil), errWrong},
 		{k.check(nil), errWrong},
-		{k.change("delete", 2, "DELETED", nil), nil},
+		{k.applyResponse("delete", 2, "DELETED", nil), nil},
 		{k.check([]int{1}), errWrong},
-		{k.change("set", 3, "STORED", nil), nil},
-		{k.change("set", 4, "", io.EOF), io.EOF},
+		{k.applyResponse("set", 3, "STORED", nil), nil},
+		{k.applyResponse("set", 4, "", io.EOF), io.EOF},
 		{k.check([]int{3, 4}), nil},
 		{k.check(nil), errWrong},
 	} {

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	grouped      = "grouped"
+	groupedQueue = "grouped"
 	jobsPerRound = 16
 )
 
@@ -29,8 +29,8 @@ type groupRound struct {
 	pending map[int]bool // jobs that are stored and not finished
 	failing map[int]bool // jobs whose next delivery fails
 
-	lastDelivery time.Time // or the end of the enqueues, before the first delivery
-	connection   int       // the client's Next at the last lease; it changes with each reconnect
+	lastDelivery   time.Time // or the end of the enqueues, before the first delivery
+	lastConnection int       // the client's Next at the last lease; it changes with each reconnect
 }
 
 type heldJob struct {
@@ -47,7 +47,7 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 	w.enqueueGroups(ctx, c, r, round)
 
 	r.lastDelivery = time.Now()
-	r.connection = c.Next
+	r.lastConnection = c.Next
 	for len(r.pending) > 0 && ctx.Err() == nil {
 		// Lease all available jobs before settling any, so that a group over its limit would show.
 		began := time.Now()
@@ -64,7 +64,7 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 
 		// Some jobs fail by being buried. Make them ready again once nothing else is delivered.
 		if len(held) == 0 {
-			w.sendTraced(ctx, c, r, "incr "+grouped+"/kick 100")
+			w.sendTraced(ctx, c, r, "incr "+groupedQueue+"/kick 100")
 		}
 	}
 
@@ -75,16 +75,16 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 func (w *Workload) leaseAllGrouped(ctx context.Context, c *client.Roaming, r *groupRound) []heldJob {
 	var held []heldJob
 	for {
-		job := w.lease(ctx, c, grouped)
+		job := w.lease(ctx, c, groupedQueue)
 		if job.Body == nil {
 			return held
 		}
 
 		// In a cluster, a reconnect may mean a failover, which can undo acks.
-		if c.Next != r.connection && len(w.Addresses) > 1 {
+		if c.Next != r.lastConnection && len(w.Addresses) > 1 {
 			r.order.Restart()
 		}
-		r.connection = c.Next
+		r.lastConnection = c.Next
 
 		if n, intact := w.tally.Identify(job.Body); intact {
 			r.recordDelivery(n, job.Receipt)
@@ -95,7 +95,7 @@ func (w *Workload) leaseAllGrouped(ctx context.Context, c *client.Roaming, r *gr
 
 // recordDelivery notes a delivery of job n for the trace, and for the checks of order and progress.
 func (r *groupRound) recordDelivery(n int, receipt int64) {
-	r.add("connection %d leased job %d with receipt %d", r.connection, n, receipt)
+	r.add("connection %d leased job %d with receipt %d", r.lastConnection, n, receipt)
 	r.order.Deliver(n)
 	r.lastDelivery = time.Now()
 }
@@ -120,7 +120,7 @@ func (w *Workload) enqueueGroups(ctx context.Context, c *client.Roaming, r *grou
 		if groupKinds[g].option == "ordered" {
 			r.order.Assign(n, g)
 		}
-		request := fmt.Sprintf("set %s/group=%d-%d/group_limit=%s/key=%d 0 0 %d|%s", grouped, round, g, groupKinds[g].option, n, len(body), body)
+		request := fmt.Sprintf("set %s/group=%d-%d/group_limit=%s/key=%d 0 0 %d|%s", groupedQueue, round, g, groupKinds[g].option, n, len(body), body)
 		if w.sendTraced(ctx, c, r, request) {
 			w.tally.Acknowledge(n)
 			r.pending[n] = true
@@ -133,14 +133,14 @@ func (w *Workload) failOrAck(ctx context.Context, c *client.Roaming, r *groupRou
 	for _, job := range held {
 		if r.failing[job.n] {
 			for r.failing[job.n] && ctx.Err() == nil && time.Since(leasedAt) < lease {
-				request := fmt.Sprintf("set %s/fail/id=%d/%s 0 0 1|e", grouped, job.receipt, groupKinds[r.groups[job.n]].failure)
+				request := fmt.Sprintf("set %s/fail/id=%d/%s 0 0 1|e", groupedQueue, job.receipt, groupKinds[r.groups[job.n]].failure)
 				r.failing[job.n] = !w.sendTraced(ctx, c, r, request)
 			}
 			continue
 		}
 		w.tally.Finish([]byte(job.body))
 		delete(r.pending, job.n)
-		c.Ack(ctx, []byte(grouped), job.receipt)
+		c.Ack(ctx, []byte(groupedQueue), job.receipt)
 		r.add("connection %d acked job %d", c.Next, job.n)
 	}
 }

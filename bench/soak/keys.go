@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	keyed   = "keyed"
-	keyBody = "round %d version %d"
+	keyedQueue = "keyed"
+	keyBody    = "round %d version %d"
 )
 
 // runKey changes a new job key at random, and then checks which versions are delivered. Rounds must be numbered
@@ -21,7 +21,7 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 	k := w.changeKeyAtRandom(ctx, c, round)
 
 	var versions []int
-	w.drain(ctx, c, keyed, func(body []byte) {
+	w.drain(ctx, c, keyedQueue, func(body []byte) {
 		var from, version int
 		if _, err := fmt.Sscanf(string(body), keyBody, &from, &version); err != nil {
 			w.tally.Identify(nil) // counts it as corrupt
@@ -44,7 +44,7 @@ func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, rou
 		command, request := randomKeyRequest(round, version)
 		got, err := w.sendRecorded(ctx, c, keyChanges, request)
 		k.add("%s: %s, error %v", request, got, err)
-		changeErr := k.change(command, version, got, err)
+		changeErr := k.applyResponse(command, version, got, err)
 		w.record(ctx, keyChanges, 1, changeErr)
 		if err != nil {
 			break // the key may have two jobs now, of which a set would replace only one
@@ -58,7 +58,7 @@ func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, rou
 // "set keyed/key=3/group=3-0 0 0 17|round 3 version 1", where | stands for a line break.
 func randomKeyRequest(round, version int) (command, request string) {
 	command = []string{"set", "add", "replace", "delete"}[rand.N(4)]
-	request = fmt.Sprintf("%s %s/key=%d", command, keyed, round)
+	request = fmt.Sprintf("%s %s/key=%d", command, keyedQueue, round)
 	body := fmt.Sprintf(keyBody, round, version)
 	if command != "delete" {
 		request += fmt.Sprintf("/group=%d-%d 0 0 %d|%s", round, rand.N(2), len(body), body) // the same group replaces in place
@@ -71,26 +71,26 @@ type jobKey struct {
 	versions tally.Key
 }
 
-// change applies a set, add, replace or delete to k, the expected state of a job key. got and err are the results of
+// applyResponse applies a set, add, replace or delete to k, the expected state of a job key. got and err are the results of
 // sending that command with the given version of the job. It returns err if that is set, and otherwise an error if got
 // is not the response that the state predicts.
-func (k *jobKey) change(command string, version int, got string, err error) error {
-	want, changes := k.predict(command)
+func (k *jobKey) applyResponse(command string, version int, got string, sendErr error) error {
+	want, mutates := k.predict(command)
 	if command == "delete" {
 		version = tally.Canceled
 	}
 
-	if err != nil {
-		if changes {
+	if sendErr != nil {
+		if mutates {
 			k.versions.Send(version) // It may have taken effect.
 		}
-		return err
+		return sendErr
 	}
 	if got != want {
 		return k.wrongResult("the last response is not %s", want)
 	}
 
-	if changes {
+	if mutates {
 		k.versions.Send(version)
 		k.versions.Confirm()
 	}
@@ -98,7 +98,7 @@ func (k *jobKey) change(command string, version int, got string, err error) erro
 }
 
 // predict returns the response that a command should get, and whether the command changes the key's job.
-func (k *jobKey) predict(command string) (response string, changes bool) {
+func (k *jobKey) predict(command string) (response string, mutates bool) {
 	free := k.versions.Allows(nil) // The key has no job.
 	switch {
 	case command == "delete" && free:

@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// callPause is the time between two messages of a caller.
-const callPause = 2 * time.Millisecond
+// producerPause is the time between two messages of a producer.
+const producerPause = 2 * time.Millisecond
 
-// A caller is a client that keeps enqueuing at one server, pausing for callPause between messages. After any error it
+// A producer is a client that keeps enqueuing at one server, pausing for producerPause between messages. After any error it
 // reconnects, as real clients do.
-type caller struct {
+type producer struct {
 	*session
 	at *server
 
@@ -26,28 +26,28 @@ type caller struct {
 // answer records when an enqueue was sent and when it was acknowledged.
 type answer struct{ sent, got time.Time }
 
-// callers is a load whose sessions each act as a caller on a shared queue.
-type callers struct {
+// producerPool is a load whose sessions each act as a producer on a shared queue.
+type producerPool struct {
 	*load
-	all []*caller
+	all []*producer
 }
 
-// openCallers opens a load with n callers. They enqueue only within enqueueDuring.
-func (s *server) openCallers(ctx context.Context, n int, o loadOptions) (*callers, error) {
+// openProducers opens a load with n producers. They enqueue only within enqueueDuring.
+func (s *server) openProducers(ctx context.Context, n int, o loadOptions) (*producerPool, error) {
 	l, err := s.open(ctx, n, o)
 	if err != nil {
 		return nil, err
 	}
-	c := &callers{load: l}
+	c := &producerPool{load: l}
 	for _, session := range l.sessions {
-		c.all = append(c.all, &caller{session: session})
+		c.all = append(c.all, &producer{session: session})
 	}
 	return c, nil
 }
 
-// enqueueDuring makes caller i enqueue at server at[i] while do runs. It calls do only after every caller has had an enqueue
+// enqueueDuring makes producer i enqueue at server at[i] while do runs. It calls do only after every producer has had an enqueue
 // acknowledged.
-func (c *callers) enqueueDuring(ctx context.Context, at members, do func() error) error {
+func (c *producerPool) enqueueDuring(ctx context.Context, at members, do func() error) error {
 	calling, stop := context.WithCancel(ctx)
 	var ended sync.WaitGroup
 	for i, one := range c.all {
@@ -66,10 +66,10 @@ func (c *callers) enqueueDuring(ctx context.Context, at members, do func() error
 
 // call keeps enqueuing at the server c.at, records the result of each attempt, and reconnects after an error. It stops
 // when `calling` is canceled. Its connections use ctx, so a request in flight can still finish.
-func (c *caller) call(ctx, calling context.Context) {
+func (c *producer) call(ctx, calling context.Context) {
 	connected := false
 	for {
-		if err := sleep(calling, callPause); err != nil {
+		if err := sleep(calling, producerPause); err != nil {
 			return
 		}
 
@@ -96,7 +96,7 @@ func (c *caller) call(ctx, calling context.Context) {
 }
 
 // recordAttempt records an acknowledged enqueue, or the error of a failed attempt. It takes c.mu.
-func (c *caller) recordAttempt(a answer, err error) {
+func (c *producer) recordAttempt(a answer, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last = err
@@ -105,9 +105,9 @@ func (c *caller) recordAttempt(a answer, err error) {
 	}
 }
 
-// awaitAnswers returns each caller's first acknowledged enqueue that was sent at or after since. It waits up to a minute
+// awaitAnswers returns each producer's first acknowledged enqueue that was sent at or after since. It waits up to a minute
 // for each.
-func (c *callers) awaitAnswers(ctx context.Context, since time.Time) (first []answer, err error) {
+func (c *producerPool) awaitAnswers(ctx context.Context, since time.Time) (first []answer, err error) {
 	for _, one := range c.all {
 		var a answer
 		err := eventually(ctx, "every client gets an answer", func() (ok bool) {
@@ -123,14 +123,14 @@ func (c *callers) awaitAnswers(ctx context.Context, since time.Time) (first []an
 }
 
 // lastError returns the error of the latest attempt, or nil.
-func (c *caller) lastError() error {
+func (c *producer) lastError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.last
 }
 
 // firstAnswerSince returns the first acknowledged enqueue that was sent at or after since, or false if there is none yet.
-func (c *caller) firstAnswerSince(since time.Time) (answer, bool) {
+func (c *producer) firstAnswerSince(since time.Time) (answer, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, a := range c.answers {
@@ -142,7 +142,7 @@ func (c *caller) firstAnswerSince(since time.Time) (answer, bool) {
 }
 
 // longestGap returns the longest interval between consecutive acknowledgments that ended at or after since.
-func (c *caller) longestGap(since time.Time) (longest time.Duration) {
+func (c *producer) longestGap(since time.Time) (longest time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := 1; i < len(c.answers); i++ {
@@ -154,8 +154,8 @@ func (c *caller) longestGap(since time.Time) (longest time.Duration) {
 }
 
 // collectLatencies adds to the histogram `to` the latency of every acknowledged enqueue that was sent at or after the time
-// `since`. It takes each caller's mu in turn.
-func (c *callers) collectLatencies(to *latencies, since time.Time) {
+// `since`. It takes each producer's mu in turn.
+func (c *producerPool) collectLatencies(to *latencies, since time.Time) {
 	for _, one := range c.all {
 		one.mu.Lock()
 		for _, a := range one.answers {
@@ -168,8 +168,8 @@ func (c *callers) collectLatencies(to *latencies, since time.Time) {
 }
 
 // drainAndVerify drains the given server. Every acknowledged message must arrive exactly once, and any other at most once.
-// The callers must have stopped.
-func (c *callers) drainAndVerify(ctx context.Context, from *server) error {
+// The producers must have stopped.
+func (c *producerPool) drainAndVerify(ctx context.Context, from *server) error {
 	c.load.server = from
 	if err := errors.Join(c.reconnect(ctx), c.eachSession((*session).drain)); err != nil {
 		return err
