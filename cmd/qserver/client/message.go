@@ -61,7 +61,7 @@ func readMessages(ctx context.Context, r *remote.Server, queue string, query url
 	uri := withQuery(queuePath(queue, "messages"), query)
 	for uri != "" && n < limit {
 		var page rawMessagePage
-		if err := getSelected(ctx, r, uri, query, &page); err != nil {
+		if err := getAndCheckFilters(ctx, r, uri, query, &page); err != nil {
 			return n, false, err
 		}
 		unread = sumUnreadBodies(unread, page.Unread)

@@ -172,7 +172,7 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 	info, err := stdin.Stat()
 	isStream := err == nil && !info.Mode().IsRegular()
 	if isStream {
-		if err := s.checkStreamEnd(ctx); err != nil {
+		if err := s.checkTruncatedLine(ctx); err != nil {
 			return err
 		}
 	}
@@ -180,9 +180,9 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 	return s.addToBatch(line)
 }
 
-// checkStreamEnd handles a stream that ended within a line: it fails if a signal follows shortly, and otherwise warns
+// checkTruncatedLine handles a stream that ended within a line: it fails if a signal follows shortly, and otherwise warns
 // if earlier lines have been stored.
-func (s *lineSender) checkStreamEnd(ctx context.Context) error {
+func (s *lineSender) checkTruncatedLine(ctx context.Context) error {
 	// Ctrl-C also kills the program that writes to the pipe, often in the middle of a line. The end of the input can
 	// then arrive just before this process has handled the signal, and that fragment must not become a job.
 	select {

@@ -115,8 +115,8 @@ func (b *bulkRequest) query() url.Values {
 
 var errOlderServer = tooOldError("select by job class or with -search")
 
-// getSelected requests a list or count of messages and decodes it into v. uri must already contain query.
-func getSelected(ctx context.Context, r *remote.Server, uri string, query url.Values, v any) error {
+// getAndCheckFilters requests a list or count of messages and decodes it into v. uri must already contain query.
+func getAndCheckFilters(ctx context.Context, r *remote.Server, uri string, query url.Values, v any) error {
 	if query.Has("ignore_case") && !query.Has("search") {
 		return errCaseWithoutSearch
 	}
@@ -160,7 +160,7 @@ func (b *bulkRequest) checkJobSelectors(ctx context.Context, r *remote.Server, q
 	probe.Filter.IgnoreCase = b.Filter.IgnoreCase
 	query := probe.query()
 	query.Set("limit", "1")
-	return getSelected(ctx, r, withQuery(queuePath(queue, "messages"), query), query, new(struct{}))
+	return getAndCheckFilters(ctx, r, withQuery(queuePath(queue, "messages"), query), query, new(struct{}))
 }
 
 // errorEndpoints maps a message state to the endpoint that lists its errors.

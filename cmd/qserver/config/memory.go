@@ -13,8 +13,8 @@ const (
 	// processMemory is the part of a container's limit that is left to code, the runtime and the page cache.
 	processMemory = 32 * mib
 
-	// itemCopies is how many times its size a message may take while it is received, replicated and checkpointed.
-	itemCopies = 7
+	// copiesPerMessage is how many times its size a message may take while it is received, replicated and checkpointed.
+	copiesPerMessage = 7
 )
 
 // fitMemory lowers the memory settings that no flag, variable or file gave, so that the server fits into
@@ -30,7 +30,7 @@ func (l *loader) fitMemory() {
 		}
 	}
 	lower("memory", &c.Memory, max(minMemory, share(4)))
-	lower("max-item-size", &c.MaxItemSize, share(itemCopies))
+	lower("max-item-size", &c.MaxItemSize, share(copiesPerMessage))
 	lower("body-memory", &c.BodyMemory, max(c.MaxItemSize, share(4)))
 	c.Notes = append(c.Notes, fmt.Sprintf("container memory limit is %s: using -memory %s -body-memory %s -max-item-size %s", RoundSize(limit),
 		settings.FormatSize(c.Memory), settings.FormatSize(c.BodyMemory), settings.FormatSize(c.MaxItemSize)))
@@ -50,7 +50,7 @@ func (c *Config) MemoryWarning() string {
 		// Either budget may be twice its default, since the two are rarely full at once.
 		{"memory", c.Memory, max(minMemory, containerShare(c.ContainerMemory, 2))},
 		{"body-memory", c.BodyMemory, containerShare(c.ContainerMemory, 2)},
-		{"max-item-size", c.MaxItemSize, containerShare(c.ContainerMemory, itemCopies)},
+		{"max-item-size", c.MaxItemSize, containerShare(c.ContainerMemory, copiesPerMessage)},
 	}
 
 	var reductions []string

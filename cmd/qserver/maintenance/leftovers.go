@@ -18,26 +18,26 @@ import (
 // leftover is an unfinished message in a file saved by qserver rejoin. The file enqueues it, redrives it or updates it
 // by job key, and does not ack, expire, purge or delete it. Dead letters are included.
 type leftover struct {
-	lsn   uint64 // the LSN from which a replay must resume to include this message
-	early bool   // it was enqueued before leftovers.start, so others may have the same lsn
-	queue string
-	op    queue.Op
-	body  []byte
+	lsn                  uint64 // the LSN from which a replay must resume to include this message
+	enqueuedBeforeReplay bool   // it was enqueued before leftovers.replayStartLSN, so others may have the same lsn
+	queue                string
+	op                   queue.Op
+	body                 []byte
 }
 
 // leftovers finds the leftover messages in the file at path, in two passes. findLeftovers records what finally
 // became of each message. The method each then rereads the file, and emits the remaining messages in their final
 // state.
 type leftovers struct {
-	path          string
-	start         uint64                         // the LSN at which the replay first began, before any interruption
-	removed       map[uint64]bool                // by id
-	purgedThrough map[uint32]uint64              // by queue: the highest purged id
-	buried        map[uint64]uint32              // by id: 0 for a dead letter, which survives purges; after a redrive, its queue
-	enqueueLSN    map[uint64]uint64              // by id: LSN of the enqueue or of the last redrive
-	updates       map[uint64]*leftover           // by id: the last update since then
-	groupLimits   map[uint64]settings.GroupLimit // by id: a group limit that was corrected after both of those
-	due           map[uint64]int64               // by id: the due time, if a record after the enqueue has changed it
+	path           string
+	replayStartLSN uint64                         // the LSN at which the replay first began, before any interruption
+	removed        map[uint64]bool                // by id
+	purgedThrough  map[uint32]uint64              // by queue: the highest purged id
+	buried         map[uint64]uint32              // by id: 0 for a dead letter, which survives purges; after a redrive, its queue
+	enqueueLSN     map[uint64]uint64              // by id: LSN of the enqueue or of the last redrive
+	updates        map[uint64]*leftover           // by id: the last update since then
+	groupLimits    map[uint64]settings.GroupLimit // by id: a group limit that was corrected after both of those
+	due            map[uint64]int64               // by id: the due time, if a record after the enqueue has changed it
 }
 
 // findLeftovers works out which messages in a file saved by qserver rejoin remain to be enqueued. Reading the whole
@@ -175,9 +175,9 @@ func (l *leftovers) isRemoved(op *queue.Op) bool {
 	return l.removed[op.ID] || purged
 }
 
-// sharedJobs examines the updates of messages that were enqueued before the file begins, which both servers have.
+// updatedOlderJobs examines the updates of messages that were enqueued before the file begins, which both servers have.
 // An update by job key is a producer's new job, so those are returned, in queue order. The others are only counted.
-func (l *leftovers) sharedJobs() (jobs []*leftover, others int) {
+func (l *leftovers) updatedOlderJobs() (jobs []*leftover, others int) {
 	for id, u := range l.updates {
 		switch {
 		case l.enqueueLSN[id] != 0 || l.isRemoved(&u.op):
@@ -194,13 +194,13 @@ func (l *leftovers) sharedJobs() (jobs []*leftover, others int) {
 }
 
 // each calls fn for the unfinished messages in a file saved by qserver rejoin, in enqueue order and with their latest
-// content. It begins at the log position fromLSN. A message that was enqueued before the replay's start (l.start), but
+// content. It begins at the log position fromLSN. A message that was enqueued before the replay's start (l.replayStartLSN), but
 // updated at or after it, counts as enqueued at that start.
 //
-// The results count what it skipped. expired is the number of messages whose TTL has passed. shared is the number of
+// The results count what it skipped. expired is the number of messages whose TTL has passed. skippedUpdates is the number of
 // updates without a job key to messages that the new master also has.
-func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, shared int, err error) {
-	shared, err = l.eachAsEnqueued(func(m leftover) error {
+func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, skippedUpdates int, err error) {
+	skippedUpdates, err = l.eachAsEnqueued(func(m leftover) error {
 		l.applyLaterChanges(&m)
 		if m.lsn < fromLSN {
 			return nil
@@ -212,18 +212,18 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, sha
 		}
 		return fn(&m)
 	})
-	return expired, shared, err
+	return expired, skippedUpdates, err
 }
 
 // eachAsEnqueued calls emit for the unfinished messages in enqueue order, without applying later changes. shared counts
-// the updates that sharedJobs leaves out.
-func (l *leftovers) eachAsEnqueued(emit func(leftover) error) (shared int, err error) {
+// the updates that updatedOlderJobs leaves out.
+func (l *leftovers) eachAsEnqueued(emit func(leftover) error) (skippedUpdates int, err error) {
 	// Both servers have the messages from before the file begins. But an update by job key makes such a message a new
 	// job. Those come first, because they were enqueued first.
-	jobs, shared := l.sharedJobs()
+	jobs, skippedUpdates := l.updatedOlderJobs()
 	for _, job := range jobs {
 		if err := emit(leftover{queue: job.queue, op: job.op}); err != nil {
-			return shared, err
+			return skippedUpdates, err
 		}
 	}
 
@@ -236,7 +236,7 @@ func (l *leftovers) eachAsEnqueued(emit func(leftover) error) (shared int, err e
 		}
 		return emit(leftover{lsn: rec.LSN, queue: rec.Name, op: op, body: rec.Body})
 	})
-	return shared, err
+	return skippedUpdates, err
 }
 
 // applyLaterChanges updates m, a message as it was enqueued, with what later log records have changed: its content,
@@ -249,9 +249,9 @@ func (l *leftovers) applyLaterChanges(m *leftover) {
 		m.body = update.body
 
 		// If the replay starts between the enqueue and the update, move the message there so that it is not skipped.
-		if m.lsn < l.start && l.start <= update.lsn {
-			m.lsn = l.start
-			m.early = true
+		if m.lsn < l.replayStartLSN && l.replayStartLSN <= update.lsn {
+			m.lsn = l.replayStartLSN
+			m.enqueuedBeforeReplay = true
 		}
 	}
 

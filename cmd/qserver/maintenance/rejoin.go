@@ -48,18 +48,18 @@ If the first divergent record is no longer in the update log, DIR is left unchan
 }
 
 // fetchEpochs requests a server's replication status and its list of epochs.
-func fetchEpochs(ctx context.Context, port replication.Client) (peer remote.PeerStatus, epochs []queue.Epoch, err error) {
+func fetchEpochs(ctx context.Context, masterClient replication.Client) (peer remote.PeerStatus, epochs []queue.Epoch, err error) {
 	var status struct {
 		remote.PeerStatus
 		Epochs []apitypes.Epoch
 	}
-	if err := remote.Ask(ctx, port, http.MethodGet, "/api/v1/replication", nil, &status); err != nil {
+	if err := remote.Ask(ctx, masterClient, http.MethodGet, "/api/v1/replication", nil, &status); err != nil {
 		return peer, nil, err
 	}
 	for _, e := range status.Epochs {
 		nonce, err := strconv.ParseUint(e.Nonce, 16, 64)
 		if err != nil {
-			return peer, nil, remote.NoAdminPort(port, err)
+			return peer, nil, remote.NoAdminPort(masterClient, err)
 		}
 		epochs = append(epochs, queue.Epoch{Number: e.Number, Nonce: nonce, LSN: e.LSN})
 	}
@@ -69,26 +69,26 @@ func fetchEpochs(ctx context.Context, port replication.Client) (peer remote.Peer
 // rejoin implements qserver rejoin, which prepares a former master's data directory to follow the new master.
 func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("rejoin")
-	r := remote.NewServer(flags, environ)
+	connectionFlags := remote.NewServer(flags, environ)
 	operands, err := cli.Parse(flags, args, "DIR", "HOST:PORT")
 	if err != nil {
 		return err
 	}
 
-	var master string
-	setMaster := config.Address(&master)
-	if err := setMaster(operands[1]); err != nil {
+	var masterAddr string
+	parseMasterAddr := config.Address(&masterAddr)
+	if err := parseMasterAddr(operands[1]); err != nil {
 		return cli.UsageError("rejoin %s: %w", operands[1], err)
 	}
 
 	// Reject the connection flags that do not apply here, unless -admin only repeats the operand.
-	if r.Admin != master {
+	if connectionFlags.Admin != masterAddr {
 		if err := cli.OnlyFlags(flags, "rejoin", "server admin-ca repl-secret-file"); err != nil {
 			return err
 		}
 	}
 
-	port, err := r.Port(master) // reads files, so it must run before useDataDir drops privileges
+	masterClient, err := connectionFlags.Port(masterAddr) // reads files, so it must run before useDataDir drops privileges
 	if err != nil {
 		return err
 	}
@@ -96,33 +96,33 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if err != nil {
 		return err
 	}
-	return rejoinDir(ctx, dir, master, port, stdout, stderr)
+	return rejoinDir(ctx, dir, masterAddr, masterClient, stdout, stderr)
 }
 
 // rejoinDir prepares dir, a former master's data directory, to follow the new master. If dir has log records that the
 // new master lacks, it saves them to a file and discards the data. port is a client for the address master.
 //
 // ReadState, ExportDiverged and Discard each lock the directory; no lock is held between them.
-func rejoinDir(ctx context.Context, dir, master string, port replication.Client, stdout, stderr io.Writer) error {
-	peer, epochs, err := fetchEpochs(ctx, port)
+func rejoinDir(ctx context.Context, dir, masterAddr string, masterClient replication.Client, stdout, stderr io.Writer) error {
+	masterStatus, masterEpochs, err := fetchEpochs(ctx, masterClient)
 	if err != nil {
 		return err
 	}
-	local, err := offline.ReadState(dir, master, cli.NewProgress(stderr).Report)
+	local, err := offline.ReadState(dir, masterAddr, cli.NewProgress(stderr).Report)
 	if err != nil {
 		return dataDirError("rejoin", dir, err)
 	}
-	if fmt.Sprintf("%x", local.History) != peer.History {
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, master))
+	if fmt.Sprintf("%x", local.History) != masterStatus.History {
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, masterAddr))
 	}
 
-	former := formerMaster{dir: dir, state: local, newMaster: master}
-	commonLSN, err := former.lastCommonLSN(ctx, port, epochs, peer.LSN)
+	former := formerMaster{dir: dir, state: local, newMaster: masterAddr}
+	commonLSN, err := former.lastCommonLSN(ctx, masterClient, masterEpochs, masterStatus.LSN)
 	if err != nil {
 		return err
 	}
 	if commonLSN == local.Position.LSN {
-		return former.keepData(peer.LSN, stdout)
+		return former.keepData(masterStatus.LSN, stdout)
 	}
 	return former.exportAndDiscard(commonLSN, stdout)
 }
@@ -136,13 +136,13 @@ type formerMaster struct {
 
 // lastCommonLSN finds the last record that both servers have. Each promotion begins an epoch, so their lists of epochs
 // usually show it. The logs' checksums correct that result if the servers wrote different records within one epoch.
-func (f *formerMaster) lastCommonLSN(ctx context.Context, port replication.Client, masterEpochs []queue.Epoch, masterLSN uint64) (uint64, error) {
+func (f *formerMaster) lastCommonLSN(ctx context.Context, masterClient replication.Client, masterEpochs []queue.Epoch, masterLSN uint64) (uint64, error) {
 	_, commonByEpochs := replication.OwnRecords(masterEpochs, f.state.Epochs, f.state.Position.LSN)
 
 	localSums := func(lsns []uint64) (ulog.Sums, error) {
 		return ulog.SumsOf(folder.LogPath(f.dir), f.state.Position, lsns)
 	}
-	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, port, lsns) }
+	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, masterClient, lsns) }
 	divergence, err := replication.FindDivergence(localSums, masterSums, min(commonByEpochs, masterLSN))
 	switch {
 	case err != nil:
@@ -194,13 +194,13 @@ func (f *formerMaster) exportAndDiscard(commonLSN uint64, stdout io.Writer) erro
 }
 
 // fetchChecksums requests the checksums of the server's log at the given LSNs.
-func fetchChecksums(ctx context.Context, port replication.Client, lsns []uint64) (s ulog.Sums, err error) {
+func fetchChecksums(ctx context.Context, masterClient replication.Client, lsns []uint64) (s ulog.Sums, err error) {
 	var raw json.RawMessage
-	if err := remote.Ask(ctx, port, http.MethodGet, replication.SumsURI(lsns), nil, &raw); err != nil {
+	if err := remote.Ask(ctx, masterClient, http.MethodGet, replication.SumsURI(lsns), nil, &raw); err != nil {
 		return s, err
 	}
 	s, err = replication.ParseSums(raw)
-	return s, remote.NoAdminPort(port, err)
+	return s, remote.NoAdminPort(masterClient, err)
 }
 
 // exportPath returns the path of a new file for the records between two LSNs.
