@@ -123,12 +123,15 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 
 	workers, holder := l.sessions[:b.connections], l.sessions[b.connections]
 	recorder := e.newPhaseRecorder(s)
-	rateTable := e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second", "connections", "backlog", "empty queue", "ratio", "aim")
-	fill := func() error {
-		return inParallel(workers, func(s *session) error { return s.repeat(s.shareOf(b.messages), set) })
-	}
+	// This table compares the dequeue rate of the full queue with that of an almost empty one.
+	rateTable := e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second",
+		"connections", "backlog", "empty queue", "ratio", "aim")
 
-	if err := recorder.fillAndCrash(ctx, l, "filled", b.messages, b.messages, fill); err != nil {
+	fill := func() error {
+		return inParallel(workers, func(worker *session) error { return worker.repeat(worker.shareOf(b.messages), set) })
+	}
+	wantLive := b.messages // The server must count every message after the fill.
+	if err := recorder.fillAndCrash(ctx, l, "filled", b.messages, wantLive, fill); err != nil {
 		return err
 	}
 	fullDiskUsage, err := b.checkpointAndRestart(ctx, recorder, l)
@@ -139,7 +142,8 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	if err := b.holdMessage(holder); err != nil {
 		return err
 	}
-	if err := recorder.phase("read from the head", noMessages, func() error { return b.compareDequeueRates(ctx, e, l, rateTable) }); err != nil {
+	compareRates := func() error { return b.compareDequeueRates(ctx, e, l, rateTable) }
+	if err := recorder.phase("read from the head", noMessages, compareRates); err != nil {
 		return err
 	}
 	if err := b.drainAndReclaim(ctx, recorder, l, workers); err != nil {
@@ -233,15 +237,19 @@ func (s *session) repeat(n int64, do operation) error {
 // compareDequeueRates compares the get+delete rate at the head of the backlog with that of an almost empty queue. It measures with
 // one connection, where the round trip dominates, and with 16, where the server's own work does.
 func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *load, t *table) error {
-	for _, connections := range []int{1, 16} {
+	connectionCounts := []int{1, 16}
+
+	// All rounds together take at most about a quarter of the backlog.
+	totalRounds := int64(len(connectionCounts) * e.rounds)
+	perRound := min(20_000, b.messages/4/totalRounds)
+
+	for _, connections := range connectionCounts {
 		empty, err := backlog.open(ctx, connections, loadOptions{layout: oneQueue, queue: "empty", msg: blogMessage()})
 		if err != nil {
 			return err
 		}
 		defer empty.close()
 
-		// Limit each round, so that all of them together take at most about a quarter of the backlog.
-		perRound := min(20_000, b.messages/int64(8*e.rounds))
 		perSession := max(perRound/int64(connections), 1)
 
 		backlogRates, emptyRates, err := measureDequeueRates(e.rounds, backlog, empty, perSession)
@@ -249,7 +257,9 @@ func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *l
 			return err
 		}
 
-		t.row(count(connections), spreadOf(backlogRates), spreadOf(emptyRates), ratios(backlogRates, emptyRates), "0.85 at least")
+		const targetRatio = "0.85 at least"
+		t.row(count(connections), spreadOf(backlogRates), spreadOf(emptyRates),
+			ratios(backlogRates, emptyRates), targetRatio)
 		if err := empty.checkAllReceived(); err != nil {
 			return err
 		}

@@ -70,7 +70,9 @@ func measureBlogRates(ctx context.Context, e *env, targets []target, n int, useP
 	}
 
 	setRates, dequeueRates = make([][]rate, len(targets)), make([][]rate, len(targets))
-	err = e.withLoads(ctx, targets, 1, loadOptions{queue: "testkey", msg: blogMessage()}, func(loads []*load) error {
+	const connections = 1
+	options := loadOptions{queue: "testkey", msg: blogMessage()}
+	err = e.withLoads(ctx, targets, connections, options, func(loads []*load) error {
 		for _, l := range loads {
 			if _, _, err := l.blogRound(ctx, min(n, 1000)); err != nil { // a warm-up
 				return fmt.Errorf("%v: %w", l, err)
@@ -78,7 +80,8 @@ func measureBlogRates(ctx context.Context, e *env, targets []target, n int, useP
 		}
 		return inRounds(e.rounds, loads, func(i int, l *load) error {
 			setSeconds, dequeueSeconds, roundErr := runRound(l, ctx, n)
-			countErr := l.checkCount(ctx, 0)
+			const wantRemaining = 0
+			countErr := l.checkCount(ctx, wantRemaining)
 			if err := errors.Join(roundErr, countErr); err != nil {
 				return err
 			}

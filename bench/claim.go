@@ -41,40 +41,33 @@ type claimRun struct {
 	takeOptions                            takeOptions
 }
 
-// run measures how many workers each rate needs, and then compares the ways to take jobs.
+// run measures how many workers each job rate needs, and then compares the ways to take jobs: polling, waiting and
+// batching. Worker counts are given as factors: 2 means twice as many workers as the rate keeps busy.
 func (c *claimRun) run(ctx context.Context, e *env) error {
-	all, err := e.targets(func(t target) bool { return isQueue(t) && t.protocol != "kestrel" && t.protocol != "tycoon" })
+	targets, err := e.targets(func(t target) bool {
+		return isQueue(t) && t.protocol != "kestrel" && t.protocol != "tycoon"
+	})
 	if err != nil {
 		return err
 	}
 
-	// trial adds a row to t for each server and round. The workers take jobs in the given mode, and there are factor
-	// times as many of them as the rate keeps busy (L in Little's law).
-	trial := func(t *table, perSecond, factor float64, mode string) error {
-		how := c.takeOptions
-		how.mode = mode
-		return e.withServers(ctx, all, func(servers []*server) error {
-			return inRounds(e.rounds, servers, func(_ int, s *server) error {
-				return s.claim(ctx, e, t, how, perSecond, factor, c.jobDuration)
-			})
-		})
-	}
-	columns := []string{"server", "jobs a second", "L = λW", "workers", "mode", "through a second", "p50", "p99", "max", "gets a second", "server's cores", "kept up"}
-
-	needed := e.table(fmt.Sprintf("jobs of %s: workers needed; latency until a job starts", duration(c.jobDuration)), columns...)
+	title := fmt.Sprintf("jobs of %s: ", duration(c.jobDuration))
+	neededTable := e.table(title+"workers needed; latency until a job starts", claimColumns...)
 	for _, perSecond := range c.rates {
 		for _, factor := range c.headroomFactors {
-			if err := trial(needed, perSecond, factor, "wait"); err != nil {
+			trial := claimTrial{jobsPerSecond: perSecond, workerFactor: factor, takeMode: "wait"}
+			if err := c.runTrial(ctx, e, targets, trial, neededTable); err != nil {
 				return err
 			}
 		}
 	}
 
 	// Stay at the first rate, and see what surplus workers cost the server in each mode.
-	costs := e.table(fmt.Sprintf("jobs of %s: what taking them costs as workers grow", duration(c.jobDuration)), columns...)
+	costTable := e.table(title+"what taking them costs as workers grow", claimColumns...)
 	for _, factor := range c.surplusFactors {
 		for _, mode := range c.modes {
-			if err := trial(costs, c.rates[0], factor, mode); err != nil {
+			trial := claimTrial{jobsPerSecond: c.rates[0], workerFactor: factor, takeMode: mode}
+			if err := c.runTrial(ctx, e, targets, trial, costTable); err != nil {
 				return err
 			}
 		}
@@ -82,33 +75,68 @@ func (c *claimRun) run(ctx context.Context, e *env) error {
 	return nil
 }
 
-// claim measures one server and adds a row to t. The number of workers is factor times the minimum that Little's law
-// gives: for example, 450 jobs per second of 300 ms each keep 135 workers busy.
-func (s *server) claim(ctx context.Context, e *env, t *table, how takeOptions, perSecond, factor float64, job time.Duration) error {
-	busy := perSecond * job.Seconds()
-	workers := roundUpWorkers(busy * factor)
+var claimColumns = []string{
+	"server", "jobs a second", "L = λW", "workers", "mode",
+	"through a second", "p50", "p99", "max",
+	"gets a second", "server's cores", "kept up",
+}
+
+// A claimTrial is one combination of a job rate, a number of workers and a way to take jobs.
+type claimTrial struct {
+	jobsPerSecond float64
+	workerFactor  float64 // the number of workers, as a multiple of those that the rate keeps busy
+	takeMode      string  // poll, wait or batch
+}
+
+// runTrial starts the target servers, and adds a row to t for each server and round.
+func (c *claimRun) runTrial(ctx context.Context, e *env, targets []target, trial claimTrial, t *table) error {
+	return e.withServers(ctx, targets, func(servers []*server) error {
+		return inRounds(e.rounds, servers, func(_ int, s *server) error {
+			return c.measureServer(ctx, e, s, trial, t)
+		})
+	})
+}
+
+// measureServer enqueues jobs on s at the trial's fixed rate, and measures whether the workers keep up. It adds a row
+// to t, which must have claimColumns.
+func (c *claimRun) measureServer(ctx context.Context, e *env, s *server, trial claimTrial, t *table) error {
+	// By Little's law, for example, 450 jobs per second of 300 ms each keep 135 workers busy.
+	busyWorkers := trial.jobsPerSecond * c.jobDuration.Seconds()
+	workers := roundUpWorkers(busyWorkers * trial.workerFactor)
 	const producers = 4
-	l, err := s.open(ctx, producers+workers, loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
+	options := loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers}
+	l, err := s.open(ctx, producers+workers, options)
 	if err != nil {
 		return err
 	}
 	defer l.close()
 
-	// Enqueue at the fixed rate. The warm-up is one job longer, because no job can finish before then.
-	loop := l.newOpenLoop(e, how, perSecond)
-	loop.warmUpTime += job
-	loop.doJob = func(int) error { time.Sleep(job); return nil }
-	loop.drainTimeout = time.Second + 2*job
+	loop := l.newOpenLoop(e, c.takeOptions, trial.jobsPerSecond)
+	loop.mode = trial.takeMode
+	loop.warmUpTime += c.jobDuration // No job can finish before then.
+	loop.drainTimeout = time.Second + 2*c.jobDuration
+	loop.doJob = func(int) error {
+		time.Sleep(c.jobDuration)
+		return nil
+	}
 	if err := loop.run(ctx); err != nil {
 		return err
 	}
 
 	recordUnstartedJobs(loop)
-	through := rate(float64(loop.completed.Load()) / loop.window.Seconds())
-	getRate := rate(float64(loop.getsInWindow.Load()) / loop.window.Seconds())
-	keptUp := keptUpVerdict(float64(through), perSecond, loop.startLatency)
-	t.row(s.name, rate(perSecond), ratio(busy), count(workers), how.mode, through, duration(loop.startLatency.percentile(50)), duration(loop.startLatency.percentile(99)),
-		duration(loop.startLatency.percentile(100)), getRate, loop.cpu, keptUp)
+	throughput := float64(loop.completed.Load()) / loop.window.Seconds()
+	getsPerSecond := float64(loop.getsInWindow.Load()) / loop.window.Seconds()
+	keptUp := keptUpVerdict(throughput, trial.jobsPerSecond, loop.startLatency)
+	p50 := duration(loop.startLatency.percentile(50))
+	p99 := duration(loop.startLatency.percentile(99))
+	slowest := duration(loop.startLatency.percentile(100))
+
+	t.row(
+		s.name, rate(trial.jobsPerSecond), ratio(busyWorkers), count(workers), trial.takeMode, // the setup
+		rate(throughput), p50, p99, slowest, // what the workers achieved
+		rate(getsPerSecond), loop.cpu, // what it cost the server
+		keptUp,
+	)
 	return nil
 }
 

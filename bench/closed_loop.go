@@ -48,7 +48,7 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, o
 	if took < min(e.window, minWindow) {
 		return 0, hadEnoughMessages, errWindowTooShort
 	}
-	l.cpuPerOperation = microseconds(cpu.Microseconds()) / microseconds(max(handled, 1))
+	l.cpuPerOperation = microseconds(float64(cpu.Microseconds()) / float64(max(handled, 1)))
 	return rate(float64(handled) / took.Seconds()), hadEnoughMessages, nil
 }
 

@@ -158,37 +158,37 @@ func (r *clusterRun) failover(ctx context.Context) error {
 	return err
 }
 
-func killAtOnce(_ context.Context, _ members, kill func() time.Time) error {
-	kill()
-	return nil
+// A leaderKiller kills the leader, and returns the time of the signal. It may run other work before and after the kill.
+type leaderKiller func(ctx context.Context, leader *server, survivors members) (killedAt time.Time, err error)
+
+// killAtOnce kills the leader without any other work.
+func killAtOnce(_ context.Context, leader *server, _ members) (time.Time, error) {
+	killedAt := time.Now()
+	leader.proc.kill()
+	return killedAt, nil
 }
 
-// timeFailovers measures how long clients cannot enqueue after a crash of the leader. In each round, a client enqueues at
-// each follower while the leader is killed and restarted. The result holds the times from each kill until each client's
-// next acknowledged enqueue.
-//
-// The callback `around` can add work before and after the kill. It must call kill, which returns the time of the
-// signal.
-func (r *clusterRun) timeFailovers(ctx context.Context, around func(ctx context.Context, survivors members, kill func() time.Time) error) (*latencies, error) {
+// timeFailovers measures how long producers cannot enqueue after a crash of the leader. In each round, a producer
+// enqueues at each follower while the leader is killed and restarted. The result holds the times from each kill until
+// each producer's next acknowledged enqueue.
+func (r *clusterRun) timeFailovers(ctx context.Context, killLeader leaderKiller) (*latencies, error) {
 	times := newLatencies()
-	err := r.runDisruptionRounds(ctx, "failover", len(r.members)-1, func(leader *server, c *producerPool) error {
-		others := r.members.without(leader)
-		return c.enqueueDuring(ctx, others, func() error {
-			var killed time.Time
-			kill := func() time.Time {
-				killed = time.Now()
-				leader.proc.kill()
-				return killed
-			}
-			if err := around(ctx, others, kill); err != nil {
+	failOverOnce := func(leader *server, producers *producerPool) error {
+		followers := r.members.without(leader)
+		return producers.enqueueDuring(ctx, followers, func() error {
+			killedAt, err := killLeader(ctx, leader, followers)
+			if err != nil {
 				return err
 			}
-			if err := c.timeRecovery(ctx, killed, times); err != nil {
+			if err := producers.timeRecovery(ctx, killedAt, times); err != nil {
 				return err
 			}
 			return r.rejoin(ctx, leader)
 		})
-	})
+	}
+
+	producerCount := len(r.members) - 1 // one per follower
+	err := r.runDisruptionRounds(ctx, "failover", producerCount, failOverOnce)
 	return times, err
 }
 
@@ -220,7 +220,7 @@ func (r *clusterRun) rejoin(ctx context.Context, s *server) error {
 func (r *clusterRun) addLatencyRows(l *latencies, what string, median, most any) {
 	if n := l.count(); n > 0 {
 		r.figures.row(fmt.Sprintf("%s, median of %v", what, count(n)), duration(l.percentile(50)), median)
-		r.figures.row("the same, p90", duration(l.percentile(90)), nil)
+		r.figures.row("the same, p90", duration(l.percentile(90)), noTarget)
 		r.figures.row("the same, maximum", duration(l.percentile(100)), most)
 	}
 }
@@ -287,7 +287,8 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	follower := r.members.after(leader)
 
 	var result catchUpResult
-	err = producers.enqueueDuring(ctx, slices.Repeat(members{leader}, catchUpClients), func() (err error) {
+	serverByProducer := slices.Repeat(members{leader}, catchUpClients) // All of them enqueue at the leader.
+	err = producers.enqueueDuring(ctx, serverByProducer, func() (err error) {
 		result, err = r.timeCatchUp(ctx, producers, leader, follower, backlog)
 		return err
 	})
@@ -345,7 +346,7 @@ func (r *clusterRun) addCatchUpRows(result catchUpResult) {
 	before, meanwhile := result.before.percentile(99), result.meanwhile.percentile(99)
 	slowdown := float64(meanwhile) / float64(before)
 	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.missedMessages)), duration(result.took), "under 10 s")
-	r.figures.row("p99 of an enqueue before", duration(before), nil)
+	r.figures.row("p99 of an enqueue before", duration(before), noTarget)
 	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", duration(meanwhile), slowdown), "1.5 x")
 }
 

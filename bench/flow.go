@@ -51,10 +51,24 @@ type flowRun struct {
 	withHighest                                                bool
 }
 
+// runsByRate holds one server's finished fixed-rate runs, in the order of the rounds. A key is an entry of -rates, such
+// as "10000" or "25%", or else ownQueuesLabel.
+type runsByRate map[string][]*openLoop
+
+// ownQueuesLabel names the runs in which every consumer waits on its own queue.
+const ownQueuesLabel = "many"
+
+// appendAll adds the runs of a later round.
+func (r runsByRate) appendAll(later runsByRate) {
+	for label, runs := range later {
+		r[label] = append(r[label], runs...)
+	}
+}
+
 // run measures producers and consumers that work at the same time. For each server, it reports the highest throughput,
 // unless -highest=false, and the latencies at each of -rates.
 func (f *flowRun) run(ctx context.Context, e *env) error {
-	hasPercentRates := slices.ContainsFunc(f.rateSpecs, func(rateSpec string) bool { return strings.HasSuffix(rateSpec, "%") })
+	hasPercentRates := slices.ContainsFunc(f.rateSpecs, func(spec string) bool { return strings.HasSuffix(spec, "%") })
 	if hasPercentRates && !f.withHighest {
 		return errors.New("-highest=false needs -rates in messages a second, not shares of the highest rate")
 	}
@@ -66,21 +80,21 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 
 	msg := newMessage(f.size)
 
-	// Both results are indexed by server. runsByServer maps each entry of -rates, and "many", to its runs in targets rounds.
-	highest := make([][]rate, len(targets))
-	runsByServer := make([]map[string][]*openLoop, len(targets))
+	highestRatesByServer := make([][]rate, len(targets))
+	runsByServer := make([]runsByRate, len(targets))
 	for i := range runsByServer {
-		runsByServer[i] = make(map[string][]*openLoop)
+		runsByServer[i] = make(runsByRate)
 	}
 
 	err = e.withServers(ctx, targets, func(servers []*server) error {
 		return inRounds(e.rounds, servers, func(i int, s *server) error {
-			most, err := f.measureRound(ctx, e, s, msg, runsByServer[i])
+			highestRate, runs, err := f.measureRound(ctx, e, s, msg)
 			if err != nil {
 				return err
 			}
+			runsByServer[i].appendAll(runs)
 			if f.withHighest {
-				highest[i] = append(highest[i], most)
+				highestRatesByServer[i] = append(highestRatesByServer[i], highestRate)
 			}
 			return nil
 		})
@@ -89,7 +103,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 		return err
 	}
 
-	f.report(e, targets, highest, runsByServer)
+	f.report(e, targets, highestRatesByServer, runsByServer)
 	return nil
 }
 
@@ -101,47 +115,56 @@ func (f *flowRun) canMeasure(t target) bool {
 	return isQueue(t)
 }
 
-// measureRound runs one round on one server, and returns its highest throughput, or 0 with -highest=false. It also
-// measures the latencies at each fixed rate, and appends each finished run to runsByServer under its entry of -rates. The run
-// in which every consumer has its own queue goes under "many".
-func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *message, runsByServer map[string][]*openLoop) (most rate, err error) {
-	shared := loadOptions{layout: oneQueue, queue: "bench", msg: msg, senders: f.producers}
-	spread := loadOptions{layout: manyQueues, queues: f.ownQueueConsumers, queue: "many", msg: msg, senders: f.producers}
-
+// measureRound measures one server once: first its highest throughput, and then its latencies in a run at each of
+// -rates, such as "10000" per second or "25%" of the highest. highestRate is 0 with -highest=false.
+func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *message) (highestRate rate, runs runsByRate, err error) {
+	sharedQueue := loadOptions{layout: oneQueue, queue: "bench", msg: msg, senders: f.producers}
 	if f.withHighest {
-		if most, err = f.measureHighestRate(ctx, e, s, shared); err != nil {
-			return 0, fmt.Errorf("highest rate: %w", err)
+		if highestRate, err = f.measureHighestRate(ctx, e, s, sharedQueue); err != nil {
+			return 0, nil, fmt.Errorf("highest rate: %w", err)
 		}
 	}
 
-	runAtRate := func(what string, perSecond float64, consumers int, o loadOptions) error {
-		l, err := s.open(ctx, f.producers+consumers, o)
-		if err != nil {
-			return err
-		}
-		defer l.close()
-		loop := l.newOpenLoop(e, f.takeOptions, perSecond)
-		runsByServer[what] = append(runsByServer[what], loop)
-		if err := loop.run(ctx); err != nil {
-			return fmt.Errorf("%s: %w", what, err)
-		}
-		return nil
-	}
-
+	runs = make(runsByRate)
 	for _, rateSpec := range f.rateSpecs {
-		if err := runAtRate(rateSpec, offeredRate(rateSpec, most), f.consumers, shared); err != nil {
-			return 0, err
+		perSecond := offeredRate(rateSpec, highestRate)
+		run, err := f.runAtRate(ctx, e, s, rateSpec, perSecond, f.consumers, sharedQueue)
+		if err != nil {
+			return 0, nil, err
 		}
+		runs[rateSpec] = append(runs[rateSpec], run)
 	}
 
+	// Finally, with -many, give every consumer a queue of its own.
 	if f.ownQueueConsumers == 0 {
-		return most, nil
+		return highestRate, runs, nil
 	}
 	if s.protocol == "rabbitmq" {
 		e.note("%s is left out of -many: its client uses one queue per connection", s.name)
-		return most, nil
+		return highestRate, runs, nil
 	}
-	return most, runAtRate("many", f.ownQueueRate, f.ownQueueConsumers, spread)
+	ownQueues := loadOptions{layout: manyQueues, queues: f.ownQueueConsumers, queue: "many", msg: msg, senders: f.producers}
+	run, err := f.runAtRate(ctx, e, s, ownQueuesLabel, f.ownQueueRate, f.ownQueueConsumers, ownQueues)
+	if err != nil {
+		return 0, nil, err
+	}
+	runs[ownQueuesLabel] = append(runs[ownQueuesLabel], run)
+	return highestRate, runs, nil
+}
+
+// runAtRate sends messages through s at a fixed rate, and returns the finished run. label names the run in its error.
+func (f *flowRun) runAtRate(ctx context.Context, e *env, s *server, label string, perSecond float64, consumers int, o loadOptions) (*openLoop, error) {
+	l, err := s.open(ctx, f.producers+consumers, o)
+	if err != nil {
+		return nil, err
+	}
+	defer l.close()
+
+	loop := l.newOpenLoop(e, f.takeOptions, perSecond)
+	if err := loop.run(ctx); err != nil {
+		return nil, fmt.Errorf("%s: %w", label, err)
+	}
+	return loop, nil
 }
 
 // offeredRate converts an entry of -rates to messages per second. The entry is such a number, as in "10000", or a share
@@ -156,7 +179,7 @@ func offeredRate(rateSpec string, highest rate) float64 {
 }
 
 // report adds the scenario's tables. highest and runsByServer have an element for each server in targets.
-func (f *flowRun) report(e *env, targets []target, highest [][]rate, runsByServer []map[string][]*openLoop) {
+func (f *flowRun) report(e *env, targets []target, highest [][]rate, runsByServer []runsByRate) {
 	caption := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes", f.producers, f.consumers, f.takeOptions.mode, f.size)
 	if f.withHighest {
 		table := e.newComparison(targets, caption+": highest rate")
@@ -165,7 +188,9 @@ func (f *flowRun) report(e *env, targets []target, highest [][]rate, runsByServe
 	}
 	f.addLatencyTable(e, caption, targets, runsByServer, f.rateSpecs)
 	if f.ownQueueConsumers > 0 {
-		f.addLatencyTable(e, fmt.Sprintf("%d producers, %d consumers (%s) on as many queues", f.producers, f.ownQueueConsumers, f.takeOptions.mode), targets, runsByServer, []string{"many"})
+		ownQueuesCaption := fmt.Sprintf("%d producers, %d consumers (%s) on as many queues",
+			f.producers, f.ownQueueConsumers, f.takeOptions.mode)
+		f.addLatencyTable(e, ownQueuesCaption, targets, runsByServer, []string{ownQueuesLabel})
 	}
 
 	compared := e.pairUp(targets)
@@ -179,7 +204,7 @@ type inSeconds float64
 func (t inSeconds) String() string { return duration(t * inSeconds(time.Second)).String() }
 
 // addCPUTable writes a table of the servers' CPU time per message at each rate, with the ratios of the pairs that c compares.
-func (f *flowRun) addCPUTable(e *env, caption string, c *comparison, runsByServer []map[string][]*openLoop) {
+func (f *flowRun) addCPUTable(e *env, caption string, c *comparison, runsByServer []runsByRate) {
 	var rows [][]any
 	for _, rateSpec := range f.rateSpecs {
 		for _, row := range comparisonRows(c, runsByServer, rateSpec, (*openLoop).cpuPerMessage) {
@@ -201,7 +226,7 @@ func (o *openLoop) cpuPerMessage() time.Duration {
 }
 
 // addP99Table writes a table of each round's p99. A stall changes only one round here, whereas it can decide the p99 of the joined rounds.
-func (f *flowRun) addP99Table(e *env, caption string, c *comparison, runsByServer []map[string][]*openLoop) {
+func (f *flowRun) addP99Table(e *env, caption string, c *comparison, runsByServer []runsByRate) {
 	var rows [][]any
 	for _, rateSpec := range f.rateSpecs {
 		for _, row := range comparisonRows(c, runsByServer, rateSpec, func(o *openLoop) time.Duration { return o.startLatency.percentile(99) }) {
@@ -216,25 +241,25 @@ func (f *flowRun) addP99Table(e *env, caption string, c *comparison, runsByServe
 	}
 }
 
-// comparisonRows returns table rows that compare the servers by one figure, such as the p99 latency. runsByServer holds each
-// server's runs, and word is the entry of -rates whose runs are compared. A row has four cells: a server, the spread of
-// its figure over the rounds, the server that it is compared with, and the ratio between them.
-func comparisonRows(c *comparison, runsByServer []map[string][]*openLoop, rateSpec string, figure func(*openLoop) time.Duration) (rows [][]any) {
-	// Leave out a server whose figure is unknown (0) in any round.
-	figures := make(map[string][]inSeconds)
-	for i, s := range c.targets {
-		var rounds []inSeconds
-		for _, o := range runsByServer[i][rateSpec] {
-			rounds = append(rounds, inSeconds(figure(o).Seconds()))
+// comparisonRows returns table rows that compare the servers by one metric, such as the p99 latency, in their runs at
+// the rate rateSpec. runsByServer is in the order of c.targets. A row has four cells: a server, the median and range of
+// its metric, the server that it is compared with, and the ratio between them.
+func comparisonRows(c *comparison, runsByServer []runsByRate, rateSpec string, metric func(*openLoop) time.Duration) (rows [][]any) {
+	// Leave out a server whose metric is unknown (0) in any run.
+	valuesByServer := make(map[string][]inSeconds)
+	for i, server := range c.targets {
+		var values []inSeconds
+		for _, run := range runsByServer[i][rateSpec] {
+			values = append(values, inSeconds(metric(run).Seconds()))
 		}
-		if !slices.Contains(rounds, 0) {
-			figures[s.name] = rounds
+		if !slices.Contains(values, 0) {
+			valuesByServer[server.name] = values
 		}
 	}
 
-	for _, s := range c.targets {
-		if figures[s.name] != nil {
-			rows = append(rows, c.figureRows(s.name, figures)...)
+	for _, server := range c.targets {
+		if valuesByServer[server.name] != nil {
+			rows = append(rows, c.figureRows(server.name, valuesByServer)...)
 		}
 	}
 	return rows
@@ -309,7 +334,7 @@ func (f *flowRun) consumeOne(s *session, inFlight <-chan struct{}) (int64, error
 // addLatencyTable adds a table of latency percentiles, with all rounds merged. Each server and rate gets two rows: the
 // time until a consumer had the message, and the time until its set was acknowledged. runsByServer[i] holds the runs of server
 // targets[i] by rate. They must have ended, because their histograms are read without locking.
-func (f *flowRun) addLatencyTable(e *env, caption string, targets []target, runsByServer []map[string][]*openLoop, rates []string) {
+func (f *flowRun) addLatencyTable(e *env, caption string, targets []target, runsByServer []runsByRate, rates []string) {
 	t := e.table(caption+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
 	for i, c := range targets {
 		for _, rateSpec := range rates {

@@ -15,7 +15,7 @@ func TestFlowCPUTable(t *testing.T) {
 	}
 	e := &env{rounds: 2}
 	all := []target{{name: "qserver/enqueue"}, {name: "redis/always"}, {name: "started elsewhere"}}
-	loops := []map[string][]*openLoop{
+	loops := []runsByRate{
 		{"450": {turn(30*time.Millisecond, 100), turn(100*time.Millisecond, 200)}},
 		{"450": {turn(20*time.Millisecond, 100), turn(20*time.Millisecond, 100)}},
 		{"450": {turn(0, 100), turn(0, 100)}},
@@ -35,7 +35,7 @@ func TestFlowTailTable(t *testing.T) {
 	}
 	e := &env{}
 	all := []target{{name: "q", isQserver: true}, {name: beforeName + "q", isQserver: true}}
-	loops := []map[string][]*openLoop{{"450": {round(1), round(1), round(6)}}, {"450": {round(2), round(2), round(2)}}}
+	loops := []runsByRate{{"450": {round(1), round(1), round(6)}}, {"450": {round(2), round(2), round(2)}}}
 	(&flowRun{rateSpecs: []string{"450"}}).addP99Table(e, "", e.pairUp(all), loops)
 	want := "[450 end to end q 1.00 ms (1.00 ms..6.00 ms) before: q 0.50 (0.50..3.00)]"
 	if got := fmt.Sprint(e.Tables[0].Rows[0]); got != want {

@@ -182,19 +182,24 @@ func (a growAxis) partsFor(t target) []growAxis {
 // measureRound measures one round, in which each worker repeatedly stores a message and then gets and deletes one. A worker
 // uses its connections round-robin.
 func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error {
-	round := growRound{sets: newLatencies(), gets: newLatencies(), getDeletes: newLatencies()}
-	offsets := make([]int, workers) // from each worker's first session to its next one
-	_, _, err := g.runClosedLoop(ctx, e, g.sessions[:workers], func(worker *session) (int64, error) {
-		// Worker i rotates through the sessions i, i+workers, i+2*workers and so on.
-		i := worker.index
-		s := g.sessions[i+offsets[i]]
-		offsets[i] += workers
-		if i+offsets[i] >= g.senders {
-			offsets[i] = 0
-		}
+	// Worker i rotates through the sessions i, i+workers, i+2*workers and so on.
+	sessionsByWorker := make([][]*session, workers)
+	for i, s := range g.sessions[:g.senders] { // The spare session after the senders is not measured.
+		sessionsByWorker[i%workers] = append(sessionsByWorker[i%workers], s)
+	}
 
-		return round.timeMessage(s)
-	})
+	round := growRound{sets: newLatencies(), gets: newLatencies(), getDeletes: newLatencies()}
+	nextByWorker := make([]int, workers)
+	timeNextMessage := func(firstSession *session) (int64, error) {
+		worker := firstSession.index
+		sessions, next := sessionsByWorker[worker], nextByWorker[worker]
+		nextByWorker[worker] = (next + 1) % len(sessions)
+		return round.timeMessage(sessions[next])
+	}
+
+	// Start one goroutine per worker, identified by its first session. A window that is too short for the loop's own
+	// rate is harmless, because addRound derives the rates from the latencies.
+	_, _, err := g.runClosedLoop(ctx, e, g.sessions[:workers], timeNextMessage)
 	if err != nil && !errors.Is(err, errWindowTooShort) {
 		return err
 	}

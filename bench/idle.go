@@ -38,7 +38,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 	}
 
 	w := &idleWatch{e: e, server: s, table: t, connections: n, emptyRSS: empty.RSS}
-	if err := w.measure(ctx, "none", nil); err != nil {
+	if err := w.measure(ctx, noConnections, noTarget); err != nil {
 		return err
 	}
 
@@ -72,6 +72,9 @@ func (l *load) getNothingOnEach() error {
 	return nil
 }
 
+// noConnections is the state of a server before any connection is opened.
+const noConnections = "none"
+
 // An idleWatch measures one server in several states, and adds a row to table for each.
 type idleWatch struct {
 	e           *env
@@ -97,11 +100,11 @@ func (w *idleWatch) measure(ctx context.Context, connectionState string, memoryT
 	}
 
 	var bytesPerConnection any
-	if connectionState != "none" {
+	if connectionState != noConnections {
 		bytesPerConnection = count(m.RSS-w.emptyRSS) / count(w.connections)
 	}
 	if !s.isQserver {
-		memoryTarget = nil
+		memoryTarget = noTarget
 	}
 	w.table.row(s.name, connectionState, m.RSS, m.Anon, bytesPerConnection, cpu, memoryTarget)
 	return nil

@@ -39,7 +39,8 @@ deleted -turns times. The time on the wire is that of the same bytes to a progra
 // server's memory, the last time after it has been idle for idleTime.
 func runPayload(ctx context.Context, e *env, rows int, idleTime time.Duration) error {
 	e.largeBodies = true
-	targets, err := e.targets(func(t target) bool { return t.can("take") })
+	supportsDequeue := func(t target) bool { return t.can("take") }
+	targets, err := e.targets(supportsDequeue)
 	if err != nil {
 		return err
 	}
@@ -137,7 +138,9 @@ func (p *payloadRun) measureServers(ctx context.Context, encoding string, body [
 			if err != nil {
 				return fmt.Errorf("%v, %s: %w", s, encoding, err)
 			}
-			p.serverTable.row(s.name, encoding, size(len(body)), duration(r.set), duration(max(r.set-networkTime, 0)), duration(r.get), duration(r.delete),
+			timeInServer := max(r.set-networkTime, 0)
+			p.serverTable.row(s.name, encoding, size(len(body)),
+				duration(r.set), duration(timeInServer), duration(r.get), duration(r.delete),
 				r.rssBefore, r.rssPeak, r.rssAfter)
 		}
 		return nil

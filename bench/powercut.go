@@ -167,18 +167,19 @@ func runCutCases(ctx context.Context, e *env, cases []*cutCase, parallel int, se
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
+	cutsWanted := e.rounds
 	progress := log.New(e.stderr, "powercut: ", 0)
 	slots := make(chan struct{}, parallel)
 	inParallel(cases, func(c *cutCase) error {
 		random := c.newRandom(seed)
-		for ctx.Err() == nil && c.needsCut(e.rounds) {
+		for ctx.Err() == nil && c.needsCut(cutsWanted) {
 			slots <- struct{}{}
 			err := c.cut(ctx, e, random)
 			<-slots
 			if err != nil {
 				cancel(fmt.Errorf("%v, cut %d: %w", c, c.cuts+1, err))
-			} else if c.cuts%5 == 0 || c.cuts == e.rounds {
-				progress.Printf("%v: %d of %d cuts, %d messages lost", c, c.cuts, e.rounds, c.Lost)
+			} else if c.cuts%5 == 0 || c.cuts == cutsWanted {
+				progress.Printf("%v: %d of %d cuts, %d messages lost", c, c.cuts, cutsWanted, c.Lost)
 			}
 		}
 		return nil

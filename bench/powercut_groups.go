@@ -62,19 +62,21 @@ func jobKey(k int) []byte { return fmt.Appendf(nil, "%s/key=%d", keyedQueue, k) 
 // replaces the job.
 func (r *cutRun) keyProducer() func(client.Conn) error {
 	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
-	version := tally.Canceled
+	version := 0 // The first set has version 1, because 0 is tally.Canceled.
 	return func(c client.Conn) error {
-		// Each change is recorded before it is sent, and confirmed after its reply. If the power fails in between, the
-		// final check accepts both outcomes.
 		k := random.IntN(numJobKeys)
+
+		// expected only keeps records: Send notes a change as possible, and Confirm as certain. If the power fails in
+		// between, the final check accepts both outcomes.
+		expected := &r.expectedKeys[k]
 		if random.IntN(8) == 0 {
-			r.expectedKeys[k].Send(tally.Canceled)
+			expected.Send(tally.Canceled)
 			if _, err := c.Delete(jobKey(k)); err != nil {
 				return err
 			}
 		} else {
 			version++
-			r.expectedKeys[k].Send(version)
+			expected.Send(version)
 			key := fmt.Appendf(jobKey(k), "/group=%d", random.IntN(2))
 			body := fmt.Appendf(nil, keyedBodyFormat, k, version)
 			if err := c.Set(key, noFlags, body); err != nil {
@@ -82,7 +84,7 @@ func (r *cutRun) keyProducer() func(client.Conn) error {
 			}
 		}
 
-		r.expectedKeys[k].Confirm()
+		expected.Confirm()
 		r.groups.keyChanges++
 		return nil
 	}
@@ -107,10 +109,11 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 		return err
 	}
 
-	// Both answers must agree, and each version must be the last confirmed one or come from an unanswered request.
 	for k, versions := range drainedVersions {
-		delivered := len(versions) > 0
-		if !r.expectedKeys[k].Allows(versions) || existsByLookup[k] != delivered {
+		// A version must be the last acknowledged one, or come from a request that got no response.
+		versionsAllowed := r.expectedKeys[k].Allows(versions)
+		existsByDrain := len(versions) > 0
+		if !versionsAllowed || existsByLookup[k] != existsByDrain {
 			r.groups.wrongKeys++
 		}
 	}

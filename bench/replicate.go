@@ -29,10 +29,24 @@ snapshot under load, is promoted, and must deliver all messages. Targets: lag un
 		positiveVar(fs, &n, "n", 1_000_000, "messages that the slave misses, and that its snapshot contains")
 		return func(ctx context.Context, e *env) error {
 			r.n = int64(n)
-			return e.withEachServer(ctx, isSingleQserver, func(s *server) error { return r.run(ctx, e, s) }, "-sid", "1")
+			return e.withEachServer(ctx, isSingleQserver, func(s *server) error { return r.run(ctx, e, s) }, "-sid", masterID)
 		}
 	},
 }
+
+// The servers' values of -sid.
+const (
+	masterID      = "1"
+	firstSlaveID  = "2"
+	secondSlaveID = "3"
+)
+
+// The targets that are printed beside the results.
+const (
+	extraCPUTarget     = "+10 %"
+	snapshotRateTarget = "80 %"
+	lagTarget          = "10 ms"
+)
 
 type replicateRun struct {
 	workers, size int
@@ -125,7 +139,7 @@ func (m *masterWithSlaves) measureFirstSlave(ctx context.Context, e *env, t *tab
 	if err != nil {
 		return nil, 0, err
 	}
-	slave, _, err := m.startSlave(ctx, e, "2")
+	slave, _, err := m.startSlave(ctx, e, firstSlaveID)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -134,11 +148,11 @@ func (m *masterWithSlaves) measureFirstSlave(ctx context.Context, e *env, t *tab
 		return nil, 0, err
 	}
 
-	t.row("jobs per second without a slave", rateAlone, nil)
-	t.row("the same with a slave", rateWithSlave, nil)
-	t.row("the master's CPU time per job without a slave", cpuAlone.String(), nil)
+	t.row("jobs per second without a slave", rateAlone, noTarget)
+	t.row("the same with a slave", rateWithSlave, noTarget)
+	t.row("the master's CPU time per job without a slave", cpuAlone.String(), noTarget)
 	extraCPU := float64(cpuWithSlave)/float64(max(cpuAlone, 1)) - 1
-	t.row("the same with a slave", fmt.Sprintf("%v, %+.1f %%", cpuWithSlave, 100*extraCPU), "+10 %")
+	t.row("the same with a slave", fmt.Sprintf("%v, %+.1f %%", cpuWithSlave, 100*extraCPU), extraCPUTarget)
 	return slave, rateWithSlave, nil
 }
 
@@ -153,15 +167,16 @@ func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table
 	var took time.Duration
 	var snapshotErr error
 	var copying sync.WaitGroup
-	copying.Go(func() { slave, took, snapshotErr = m.startSlave(ctx, e, "3") })
+	copying.Go(func() { slave, took, snapshotErr = m.startSlave(ctx, e, secondSlaveID) })
 	rateDuring, _, loadErr := m.work.measureJobRate(ctx, e, noLimit)
 	copying.Wait()
 	if err := errors.Join(loadErr, snapshotErr); err != nil {
 		return nil, err
 	}
 
-	t.row("jobs per second while a slave loads its snapshot", fmt.Sprintf("%v, %.0f %% of %v", rateDuring, 100*rateDuring/rateBefore, rateBefore), "80 %")
-	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(n)), duration(took), nil)
+	rateText := fmt.Sprintf("%v, %.0f %% of %v", rateDuring, 100*rateDuring/rateBefore, rateBefore)
+	t.row("jobs per second while a slave loads its snapshot", rateText, snapshotRateTarget)
+	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(n)), duration(took), noTarget)
 	return slave, nil
 }
 
@@ -226,18 +241,19 @@ func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, 
 	var sampler sync.WaitGroup
 	sampler.Go(func() { applied, durable = sampleSlaveLag(sampling, l.server, slave) })
 
-	reached, _, err := l.measureJobRate(ctx, e, perSecond)
+	actualRate, _, err := l.measureJobRate(ctx, e, perSecond)
 	stop()
 	sampler.Wait()
 	if err != nil {
 		return err
 	}
 
-	lag := func(l *latencies) string {
-		return fmt.Sprintf("p50 %v, p99 %v, max %v", duration(l.percentile(50)), duration(l.percentile(99)), duration(l.percentile(100)))
+	summarize := func(lags *latencies) string {
+		return fmt.Sprintf("p50 %v, p99 %v, max %v",
+			duration(lags.percentile(50)), duration(lags.percentile(99)), duration(lags.percentile(100)))
 	}
-	t.row(fmt.Sprintf("lag at %v messages a second: applied on the slave", reached), lag(applied), "10 ms")
-	t.row("the same: durable on the slave and acked", lag(durable), "10 ms")
+	t.row(fmt.Sprintf("lag at %v messages a second: applied on the slave", actualRate), summarize(applied), lagTarget)
+	t.row("the same: durable on the slave and acked", summarize(durable), lagTarget)
 	return nil
 }
 

@@ -45,6 +45,9 @@ func (r *report) table(name string, columns ...string) *table {
 	return t
 }
 
+// noTarget is the empty cell in the column "aim" of a result that has no target value.
+var noTarget any
+
 func (t *table) row(values ...any) { t.Rows = append(t.Rows, values) }
 
 // note adds a remark, once.

@@ -38,7 +38,8 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 		return err
 	}
 
-	title := fmt.Sprintf("%v: from kill -9 of the leader, with %v jobs retrying", r.members[0], count(r.retries.jobs))
+	clusterName := r.members[0].String()
+	title := fmt.Sprintf("%s: from kill -9 of the leader, with %v jobs retrying", clusterName, count(r.retries.jobs))
 	t := r.table(title, retryColumns...)
 	addRetryRow(t, retryRow{kind: "none", enqueueMedian: duration(idleTimes.percentile(50)), enqueueMax: duration(idleTimes.percentile(100))})
 
@@ -77,12 +78,15 @@ func (r *clusterRun) measureRetryKind(ctx context.Context, kind string, idleTime
 		return retryRow{}, err
 	}
 
+	median := timesToEnqueue.percentile(50)
+	idleMedian := idleTimes.percentile(50)
+	retriesPerSecond := float64(backlog.retried.Load()) / r.window.Seconds() / float64(r.rounds)
 	return retryRow{
 		kind:          kind,
-		retryRate:     rate(float64(backlog.retried.Load()) / r.window.Seconds() / float64(r.rounds)),
-		enqueueMedian: duration(timesToEnqueue.percentile(50)),
+		retryRate:     rate(retriesPerSecond),
+		enqueueMedian: duration(median),
 		enqueueMax:    duration(timesToEnqueue.percentile(100)),
-		ratioToIdle:   ratio(timesToEnqueue.percentile(50)) / ratio(idleTimes.percentile(50)),
+		ratioToIdle:   ratio(float64(median) / float64(idleMedian)),
 		retryMedian:   duration(backlog.timesToRetry.percentile(50)),
 		targetRatio:   "2 at most",
 	}, nil
@@ -204,8 +208,9 @@ func (w *batchWorker) releaseBatch(key []byte, n int, release keyOption) error {
 }
 
 // retryAcrossKill measures how soon retries resume after a crash of the leader. It runs a worker that fails jobs on
-// each surviving node, and calls kill after w.window. It adds the time from the kill until the next retry to w.timesToRetry.
-func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill func() time.Time) error {
+// each surviving node, kills the leader after w.window, and returns the time of the kill. It adds the delay until the
+// next retry to w.timesToRetry.
+func (w *retryLoad) retryAcrossKill(ctx context.Context, leader *server, survivors members) (time.Time, error) {
 	working, stop := context.WithTimeout(ctx, w.window+time.Minute)
 	defer stop()
 
@@ -228,16 +233,18 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, survivors members, kill
 	}
 
 	err := sleep(ctx, w.window)
-	watch.recordKill(kill())
+	killedAt := time.Now()
+	leader.proc.kill()
+	watch.recordKill(killedAt)
 	workers.Wait()
 
 	if err != nil {
-		return err
+		return killedAt, err
 	}
 	if !watch.resumed.Load() {
-		return errors.New("no job was retried within a minute of the kill")
+		return killedAt, errors.New("no job was retried within a minute of the kill")
 	}
-	return nil
+	return killedAt, nil
 }
 
 // A retryWatch finds the first batch of retries that began after the leader was killed.

@@ -120,11 +120,11 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 }
 
 // measureRounds returns the operation's results by server and round. A server that cannot run it gets none.
-func (op scaleOperation) measureRounds(ctx context.Context, e *env, loads []*load) ([][]rate, [][]microseconds, error) {
+func (op scaleOperation) measureRounds(ctx context.Context, e *env, loads []*load) (rates [][]rate, cpuTimes [][]microseconds, err error) {
 	connections, bodyBytes := len(loads[0].sessions), len(loads[0].msg.body)
-	rates := make([][]rate, len(loads))
-	cpuTimes := make([][]microseconds, len(loads))
-	err := inRounds(e.rounds, loads, func(i int, l *load) error {
+	rates = make([][]rate, len(loads))
+	cpuTimes = make([][]microseconds, len(loads))
+	err = inRounds(e.rounds, loads, func(i int, l *load) error {
 		concurrentAppend := l.protocol == "append" && connections > 1
 		if !l.can(op.kind) || concurrentAppend {
 			return nil

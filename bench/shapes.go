@@ -315,8 +315,11 @@ func reportShapes(e *env, cases []*shapeCase) {
 	for _, c := range cases {
 		c.addRow(costs, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak)
 		c.addPauseRow(pauses)
-		c.addRatioRows(e, byShape, c.baselines(cases, "ready", c.n), maxRatiosToFIFO)
-		c.addRatioRows(e, bySize, c.baselines(cases, c.shape.name, cases[0].n), maxRatiosToFirstSize)
+
+		sameSizeFIFO := c.baselines(cases, "ready", c.n)
+		c.addRatioRows(e, byShape, sameSizeFIFO, maxRatiosToFIFO)
+		sameShapeFirstSize := c.baselines(cases, c.shape.name, cases[0].n)
+		c.addRatioRows(e, bySize, sameShapeFirstSize, maxRatiosToFirstSize)
 	}
 
 	reportWrites(e, cases)

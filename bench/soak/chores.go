@@ -149,6 +149,11 @@ func (w *Workload) read(ctx context.Context, _ *client.Roaming, _ int) (n int, e
 }
 
 func (w *Workload) redrive(ctx context.Context, _ *client.Roaming, _ int) (int, error) {
+	return w.redriveJobsQueue(ctx)
+}
+
+// redriveJobsQueue requests a redrive of all dead letters in the jobs queue, and returns their number.
+func (w *Workload) redriveJobsQueue(ctx context.Context) (int, error) {
 	var action struct{ Done, Left int }
 	err := w.http(ctx, "POST", jobsAPI+"/actions", `{"do": "redrive"}`, &action)
 	return action.Done + action.Left, err

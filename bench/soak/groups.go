@@ -13,6 +13,9 @@ import (
 const (
 	groupedQueue = "grouped"
 	jobsPerRound = 16
+
+	// retryBuriedRequest makes up to 100 buried jobs ready again.
+	retryBuriedRequest = "incr " + groupedQueue + "/kick 100"
 )
 
 // groupKinds are the groups of a round. failure is the option with which every third job fails once.
@@ -30,8 +33,11 @@ type groupRound struct {
 	failing map[int]bool // jobs whose next delivery fails
 
 	lastDelivery   time.Time // or the end of the enqueues, before the first delivery
-	lastConnection int       // the client's Next at the last lease; it changes with each reconnect
+	lastConnection int       // the connectionNumber at the last lease
 }
+
+// connectionNumber identifies c's current connection. It grows with each reconnect.
+func connectionNumber(c *client.Roaming) int { return c.Next }
 
 type heldJob struct {
 	n       int
@@ -47,7 +53,7 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 	w.enqueueGroups(ctx, c, r, round)
 
 	r.lastDelivery = time.Now()
-	r.lastConnection = c.Next
+	r.lastConnection = connectionNumber(c) // so that leaseAllGrouped notices a reconnect
 	for len(r.pending) > 0 && ctx.Err() == nil {
 		// Lease all available jobs before settling any, so that a group over its limit would show.
 		began := time.Now()
@@ -55,7 +61,7 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 		limitErr := r.checkLimits(held, time.Since(began))
 		w.record(ctx, groupJobs, len(held), limitErr)
 		if began.Sub(r.lastDelivery) > progressTimeout {
-			w.record(ctx, groupJobs, 0, r.wrongResult("jobs are not delivered: %v", r.pending))
+			w.recordError(ctx, groupJobs, r.wrongResult("jobs are not delivered: %v", r.pending))
 			break
 		}
 
@@ -64,7 +70,7 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 
 		// Some jobs fail by being buried. Make them ready again once nothing else is delivered.
 		if len(held) == 0 {
-			w.sendTraced(ctx, c, r, "incr "+groupedQueue+"/kick 100")
+			w.sendTraced(ctx, c, r, retryBuriedRequest)
 		}
 	}
 
@@ -81,10 +87,12 @@ func (w *Workload) leaseAllGrouped(ctx context.Context, c *client.Roaming, r *gr
 		}
 
 		// In a cluster, a reconnect may mean a failover, which can undo acks.
-		if c.Next != r.lastConnection && len(w.Addresses) > 1 {
+		reconnected := connectionNumber(c) != r.lastConnection
+		isCluster := len(w.Addresses) > 1
+		if reconnected && isCluster {
 			r.order.Restart()
 		}
-		r.lastConnection = c.Next
+		r.lastConnection = connectionNumber(c)
 
 		if n, intact := w.tally.Identify(job.Body); intact {
 			r.recordDelivery(n, job.Receipt)
@@ -105,7 +113,7 @@ func (w *Workload) sendTraced(ctx context.Context, c *client.Roaming, r *groupRo
 	got, err := w.sendRecorded(ctx, c, groupJobs, request)
 	r.add("%.90s: %s, error %v", request, got, err)
 	if err == nil && !w.Restarts && strings.HasPrefix(request, "set") && got != "STORED" { // a restart may end a lease
-		w.record(ctx, groupJobs, 0, r.wrongResult("the last response is not STORED"))
+		w.recordError(ctx, groupJobs, r.wrongResult("the last response is not STORED"))
 	}
 	return err == nil
 }
@@ -141,7 +149,7 @@ func (w *Workload) failOrAck(ctx context.Context, c *client.Roaming, r *groupRou
 		w.tally.Finish([]byte(job.body))
 		delete(r.pending, job.n)
 		c.Ack(ctx, []byte(groupedQueue), job.receipt)
-		r.add("connection %d acked job %d", c.Next, job.n)
+		r.add("connection %d acked job %d", connectionNumber(c), job.n)
 	}
 }
 
@@ -165,6 +173,6 @@ func (w *Workload) checkOrder(ctx context.Context, r *groupRound) {
 	w.record(ctx, orderedJobs, checked, nil)
 	w.misordered += wrong
 	if wrong > 0 {
-		w.record(ctx, orderedJobs, 0, r.wrongResult("%d deliveries are out of order", wrong))
+		w.recordError(ctx, orderedJobs, r.wrongResult("%d deliveries are out of order", wrong))
 	}
 }

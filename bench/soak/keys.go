@@ -26,13 +26,13 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 		if _, err := fmt.Sscanf(string(body), keyBody, &from, &version); err != nil {
 			w.tally.Identify(nil) // counts it as corrupt
 		} else if w.Restarts && from >= 0 && from < len(w.pastKeys) { // it may repeat, unless it was replaced or canceled
-			w.record(ctx, keyChanges, 0, w.pastKeys[from].check([]int{version}))
+			w.recordError(ctx, keyChanges, w.pastKeys[from].check([]int{version}))
 		} else if !w.Restarts || !slices.Contains(versions, version) { // a restart may repeat a delivery
 			versions = append(versions, version)
 		}
 	})
 
-	w.record(ctx, keyChanges, 0, k.check(versions))
+	w.recordError(ctx, keyChanges, k.check(versions))
 	w.pastKeys = append(w.pastKeys, k)
 }
 
@@ -76,13 +76,14 @@ type jobKey struct {
 // is not the response that the state predicts.
 func (k *jobKey) applyResponse(command string, version int, got string, sendErr error) error {
 	want, mutates := k.predict(command)
+	newVersion := version
 	if command == "delete" {
-		version = tally.Canceled
+		newVersion = tally.Canceled // the version of a key without a job
 	}
 
 	if sendErr != nil {
 		if mutates {
-			k.versions.Send(version) // It may have taken effect.
+			k.markPossible(newVersion) // The command may have taken effect.
 		}
 		return sendErr
 	}
@@ -91,10 +92,18 @@ func (k *jobKey) applyResponse(command string, version int, got string, sendErr 
 	}
 
 	if mutates {
-		k.versions.Send(version)
-		k.versions.Confirm()
+		k.markConfirmed(newVersion)
 	}
 	return nil
+}
+
+// markPossible notes that the key may have the given version.
+func (k *jobKey) markPossible(version int) { k.versions.Send(version) }
+
+// markConfirmed notes that the server has acknowledged the given version.
+func (k *jobKey) markConfirmed(version int) {
+	k.versions.Send(version)
+	k.versions.Confirm()
 }
 
 // predict returns the response that a command should get, and whether the command changes the key's job.

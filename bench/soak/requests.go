@@ -23,7 +23,7 @@ func (w *Workload) attempt(ctx context.Context, c *client.Roaming, feature Featu
 		err = request()
 		return err
 	})
-	w.record(ctx, feature, 0, err)
+	w.recordError(ctx, feature, err)
 	return err
 }
 
@@ -74,7 +74,7 @@ func (w *Workload) drain(ctx context.Context, c *client.Roaming, queue string, r
 			return
 		}
 		if time.Since(progress) > progressTimeout {
-			w.record(ctx, Leases, 0, fmt.Errorf("%w: the queue %s does not drain: %s, error %v", errWrong, queue, got, err))
+			w.recordError(ctx, Leases, fmt.Errorf("%w: the queue %s does not drain: %s, error %v", errWrong, queue, got, err))
 			return
 		}
 	}

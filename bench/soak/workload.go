@@ -162,6 +162,11 @@ func (w *Workload) record(ctx context.Context, feature Feature, n int, err error
 	}
 }
 
+// recordError records err, if any, without counting a use of the feature.
+func (w *Workload) recordError(ctx context.Context, feature Feature, err error) {
+	w.record(ctx, feature, 0, err)
+}
+
 // extendOutageLocked counts a failed request, and returns an error once the feature has failed for longer than a
 // restart explains. The caller must hold w.mu.
 func (w *Workload) extendOutageLocked(feature Feature, err error) error {
@@ -278,7 +283,7 @@ func (w *Workload) failJob(ctx context.Context, c *client.Roaming, job client.Le
 func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Leased, n int, disturbances int64) {
 	w.tally.Finish(job.Body)
 	r, err := w.beginRun(n, disturbances)
-	w.record(ctx, Leases, 0, err)
+	w.recordError(ctx, Leases, err)
 	var deleted bool
 	ok := c.Try(ctx, func() (err error) {
 		deleted, err = c.Memcache().Ack([]byte(jobs), job.Receipt)
@@ -349,19 +354,23 @@ func (w *Workload) redriveAndCheckEmpty(ctx context.Context) error {
 			Items, Dead int
 		}
 	}
-	err := w.http(ctx, "GET", "/api/v1/queues", "", &page)
+	var errs []error
+	if err := w.http(ctx, "GET", "/api/v1/queues", "", &page); err != nil {
+		errs = append(errs, err)
+	}
 
 	for _, q := range page.Queues {
 		if q.Dead > 0 {
-			n, redriveErr := w.redrive(ctx, nil, 0)
-			w.record(ctx, Redrives, n, redriveErr)
+			// Only the jobs queue is redriven, whichever queue has the dead letters.
+			redriven, err := w.redriveJobsQueue(ctx)
+			w.record(ctx, Redrives, redriven, err)
 		}
 		mustDrain := q.Name == jobs || q.Name == expiring
-		if mustDrain && q.Items+q.Dead > 0 {
-			err = errors.Join(err, fmt.Errorf("%d messages remain in the queue %s", q.Items+q.Dead, q.Name))
+		if remaining := q.Items + q.Dead; mustDrain && remaining > 0 {
+			errs = append(errs, fmt.Errorf("%d messages remain in the queue %s", remaining, q.Name))
 		}
 	}
-	return err
+	return errors.Join(errs...)
 }
 
 func (o Outcome) verdict(restarts bool) (err error) {
