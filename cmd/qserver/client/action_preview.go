@@ -32,7 +32,7 @@ func (c *bulkCommand) preview(ctx context.Context, b *bulkRequest) (*actionPrevi
 	if err := b.check(c.queue); err != nil {
 		return nil, err
 	}
-	port, err := c.server.Port("")
+	port, err := newHTTPClient(c.server)
 	if err != nil {
 		return nil, err
 	}

@@ -111,13 +111,14 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *a
 	if err != nil {
 		return "", nil, err
 	}
+	name, cronExpression := operands[0], operands[1]
 
 	if err := checkScheduleFlags(schedule, *queue, *bodyFile); err != nil {
 		return "", nil, err
 	}
 
 	schedule.Escaped = url.PathEscape(*queue)
-	schedule.Line = operands[1]
+	schedule.Line = cronExpression
 	schedule.TTLMS = ttl.Milliseconds()
 	if *bodyFile != "" {
 		schedule.Base64, err = readScheduleBody(*bodyFile)
@@ -125,7 +126,7 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *a
 			return "", nil, err
 		}
 	}
-	return operands[0], schedule, nil
+	return name, schedule, nil
 }
 
 // checkScheduleFlags returns a usage error if a flag of qserver cron add is missing, invalid or excluded by another.

@@ -56,7 +56,7 @@ type rawMessagePage = struct {
 // their number, and more reports whether it stopped before the end of the list. It warns on stderr if a search may have
 // missed messages because the server could not read their bodies.
 func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, stderr io.Writer, use func([]json.RawMessage) error) (n int, more bool, err error) {
-	unread := new(int64)
+	var unreadByPage []*int64 // nil for a page whose server is too old to count unread bodies
 	var useErr error
 	uri := withQuery(queuePath(queue, "messages"), query)
 	for uri != "" && n < limit {
@@ -64,7 +64,7 @@ func readMessages(ctx context.Context, r *remote.Server, queue string, query url
 		if err := getAndCheckFilters(ctx, r, uri, query, &page); err != nil {
 			return n, false, err
 		}
-		unread = sumUnreadBodies(unread, page.Unread)
+		unreadByPage = append(unreadByPage, page.Unread)
 
 		rows := firstRows(page.Messages, limit-n)
 		n += len(rows)
@@ -76,16 +76,20 @@ func readMessages(ctx context.Context, r *remote.Server, queue string, query url
 		}
 	}
 
-	warnOfUnreadBodies(stderr, query, unread)
+	warnOfUnreadBodies(stderr, query, sumUnreadBodies(unreadByPage))
 	return n, more, useErr
 }
 
-// sumUnreadBodies adds two counts of unread bodies, or returns nil if either is unknown.
-func sumUnreadBodies(a, b *int64) *int64 {
-	if a == nil || b == nil {
-		return nil
+// sumUnreadBodies adds up counts of unread bodies, or returns nil if any is unknown.
+func sumUnreadBodies(counts []*int64) *int64 {
+	var sum int64
+	for _, count := range counts {
+		if count == nil {
+			return nil
+		}
+		sum += *count
 	}
-	return new(*a + *b)
+	return &sum
 }
 
 // warnOfUnreadBodies prints a warning if query is a search and unread is positive or unknown.

@@ -64,7 +64,7 @@ type lineSender struct {
 // point.
 func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 	var err error
-	s.client, err = s.server.Port("")
+	s.client, err = newHTTPClient(s.server)
 	if err != nil {
 		return err
 	}
@@ -84,6 +84,9 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 
 	return s.reportOutcome(stream, cmp.Or(sendErr, readErr))
 }
+
+// newHTTPClient returns a client for the server that the flags and environment select. It reads the credential files.
+func newHTTPClient(server *remote.Server) (replication.Client, error) { return server.Port("") }
 
 // reportOutcome prints how many lines were enqueued or, if the run ended with err, adds to err where to resume.
 func (s *lineSender) reportOutcome(stream *streamReader, err error) error {
@@ -133,7 +136,8 @@ func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReade
 	for {
 		line, err := readLine(lines, s.linesRead+1, limit)
 		if err == io.EOF {
-			return s.addUnterminated(ctx, line, stream.file)
+			// line holds whatever follows the last line end. The kind of stream determines whether it may be truncated.
+			return s.addUnterminated(ctx, line, stream)
 		}
 		if err != nil {
 			return err
@@ -158,7 +162,7 @@ func (s *lineSender) flushIfFull(ctx context.Context) error {
 }
 
 // addUnterminated adds the input's last line, which has no line end, to the batch. It does nothing if line is empty.
-func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os.File) error {
+func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stream *streamReader) error {
 	if len(line) == 0 {
 		return nil
 	}
@@ -169,9 +173,11 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 		return errCRLines
 	}
 
-	info, err := stdin.Stat()
-	isStream := err == nil && !info.Mode().IsRegular()
-	if isStream {
+	// The writer of a pipe may have been killed in the middle of this line, as by Ctrl-C. Such a fragment must not
+	// become a job.
+	info, err := stream.file.Stat()
+	mayBeTruncated := err == nil && !info.Mode().IsRegular()
+	if mayBeTruncated {
 		if err := s.checkTruncatedLine(ctx); err != nil {
 			return err
 		}

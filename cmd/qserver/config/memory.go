@@ -42,21 +42,27 @@ func (c *Config) MemoryWarning() string {
 		return ""
 	}
 
-	// containerShare(limit, n) is 1/n of the memory that the container leaves for data.
+	// By default, -memory and -body-memory each get up to a quarter of the memory that the container leaves for data.
+	// Either may be raised to half, since the two are rarely full at once.
+	half := containerShare(c.ContainerMemory, 2)
+
+	// A message is held in several copies while it is received, replicated and checkpointed, and all of them must fit.
+	largestMessage := containerShare(c.ContainerMemory, copiesPerMessage)
+
 	limits := []struct {
-		flag       string
-		size, most int64
+		flag          string
+		size, maxSize int64
 	}{
-		// Either budget may be twice its default, since the two are rarely full at once.
-		{"memory", c.Memory, max(minMemory, containerShare(c.ContainerMemory, 2))},
-		{"body-memory", c.BodyMemory, containerShare(c.ContainerMemory, 2)},
-		{"max-item-size", c.MaxItemSize, containerShare(c.ContainerMemory, copiesPerMessage)},
+		{"memory", c.Memory, max(minMemory, half)},
+		{"body-memory", c.BodyMemory, half},
+		{"max-item-size", c.MaxItemSize, largestMessage},
 	}
 
 	var reductions []string
 	for _, s := range limits {
-		if s.size > s.most {
-			reductions = append(reductions, fmt.Sprintf("-%s from %s to at most %s", s.flag, settings.FormatSize(s.size), settings.FormatSize(s.most)))
+		if s.size > s.maxSize {
+			reductions = append(reductions, fmt.Sprintf("-%s from %s to at most %s",
+				s.flag, settings.FormatSize(s.size), settings.FormatSize(s.maxSize)))
 		}
 	}
 

@@ -50,36 +50,43 @@ func trimKyotoParameters(operand string) string {
 func actAsOwner(path string) (string, error) {
 	dir := path
 	file := folder.TreePath(path)
-	within := "."
+	relativePath := "."
 	if info, err := os.Stat(path); err == nil && !info.IsDir() {
 		dir = filepath.Dir(path)
 		file = path
-		within = filepath.Base(path)
+		relativePath = filepath.Base(path)
 	}
-	return actAsOwnerOf(file, dir, path, within)
+
+	changedDir, err := actAsOwnerOf(file, dir)
+	if err != nil {
+		return "", err
+	}
+	if changedDir {
+		return relativePath, nil
+	}
+	return path, nil
 }
 
 // actAsOwnerOf permanently switches a process that runs as root to the owner of file, so that the server can use the
 // files that the command creates.
 //
-// It returns the name by which the caller must refer to path from then on. That is normally path itself. If the owner
-// cannot reach file, as below a private parent directory, it changes the working directory to dir and returns
-// relativePath, which must be path relative to dir.
-func actAsOwnerOf(file, dir, path, relativePath string) (string, error) {
+// If the owner cannot reach file, as below a private parent directory, it also changes the working directory to dir and
+// returns true. The caller must then use paths relative to dir.
+func actAsOwnerOf(file, dir string) (changedDir bool, err error) {
 	info, err := os.Lstat(file)
 	if err != nil {
-		return path, nil // if the file is missing, the command reports that later
+		return false, nil // if the file is missing, the command reports that later
 	}
 	const rootUID = 0
 	owner := info.Sys().(*syscall.Stat_t)
 	if os.Geteuid() != rootUID || owner.Uid == rootUID {
-		return path, nil
+		return false, nil
 	}
 
 	// Open the directory while still root, because the owner may be unable to reach it by its path.
 	openDir, err := os.Open(dir)
 	if err != nil {
-		return "", err
+		return false, err
 	}
 	defer openDir.Close()
 
@@ -88,16 +95,16 @@ func actAsOwnerOf(file, dir, path, relativePath string) (string, error) {
 		return fmt.Errorf("switch to user %d, who owns %s: %w; run this command as that user", uid, file, err)
 	}
 	if err := switchUser(uid, int(owner.Gid)); err != nil {
-		return "", switchError(err)
+		return false, switchError(err)
 	}
 
 	if _, err := os.Lstat(file); err == nil { // the owner can reach it
-		return path, nil
+		return false, nil
 	}
 	if err := openDir.Chdir(); err != nil {
-		return "", switchError(err)
+		return false, switchError(err)
 	}
-	return relativePath, nil
+	return true, nil
 }
 
 // switchUser permanently changes the process's user and groups.

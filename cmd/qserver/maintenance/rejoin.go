@@ -81,9 +81,11 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return cli.UsageError("rejoin %s: %w", operands[1], err)
 	}
 
-	// Reject the connection flags that do not apply here, unless -admin only repeats the operand.
+	// The operand names the server, so most connection flags do not apply, including -admin. The check is skipped if
+	// -admin has the same address as the operand.
 	if connectionFlags.Admin != masterAddr {
-		if err := cli.OnlyFlags(flags, "rejoin", "server admin-ca repl-secret-file"); err != nil {
+		const allowedFlags = "server admin-ca repl-secret-file"
+		if err := cli.OnlyFlags(flags, "rejoin", allowedFlags); err != nil {
 			return err
 		}
 	}

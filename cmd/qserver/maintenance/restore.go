@@ -140,16 +140,24 @@ func syncUntil(done <-chan struct{}, f *os.File) error {
 	}
 }
 
-// actAsOwnerOfNew is actAsOwner for a directory without a tree. The owner is that of dir, or of its nearest existing
-// parent.
+// actAsOwnerOfNew switches a process that runs as root to the owner of dir or, if dir does not exist, of its nearest
+// existing parent. It returns the path to use for dir from then on, because the working directory may have changed.
 func actAsOwnerOfNew(dir string) (string, error) {
-	existing, within := filepath.Clean(dir), "."
+	existing, relativePath := filepath.Clean(dir), "."
 	for existing != filepath.Dir(existing) {
 		if _, err := os.Stat(existing); err == nil {
 			break
 		}
-		within = filepath.Join(filepath.Base(existing), within)
+		relativePath = filepath.Join(filepath.Base(existing), relativePath)
 		existing = filepath.Dir(existing)
 	}
-	return actAsOwnerOf(existing+"/.", existing, dir, within) // "/." follows a symbolic link
+
+	changedDir, err := actAsOwnerOf(existing+"/.", existing) // "/." follows a symbolic link
+	if err != nil {
+		return "", err
+	}
+	if changedDir {
+		return relativePath, nil
+	}
+	return dir, nil
 }
