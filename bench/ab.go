@@ -107,7 +107,7 @@ func abLength(n int64) int64 {
 	return 64 << 10
 }
 
-// run compares the two server variants, A and B, under the same traffic for e.turns rounds, and reports the results.
+// run compares the two server variants, A and B, under the same traffic for e.rounds rounds, and reports the results.
 // Unless profile is empty, it writes a CPU profile of A's first round to that file.
 func (m *abMix) run(ctx context.Context, e *env, syncMode, profile string) error {
 	// Build each variant if necessary, and give it a latency histogram for each type of request.

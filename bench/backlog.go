@@ -110,8 +110,9 @@ type backlogRun struct {
 // maxDrainedBytes is the most that a data directory may occupy once all messages are acked: 64 MiB plus two log segments.
 const maxDrainedBytes = size(3 * 64 << 20)
 
-// run measures what a backlog of b.messages messages costs one server. It fills a queue, restarts the server after kill -9 and
-// after SIGTERM, and drains the queue. Each phase adds a table row with its duration and the memory and disk usage.
+// run measures what a backlog of b.messages messages costs one server. It fills a queue, restarts the server after kill
+// -9 and after SIGTERM, and drains the queue. Each phase adds a table row with its duration and the memory and disk
+// usage.
 func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	// The extra session stores nothing. With -hold, it keeps the oldest message unacked during the drain, to show
 	// whether that keeps the server from reclaiming disk space.
@@ -123,6 +124,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 
 	workers, holder := l.sessions[:b.connections], l.sessions[b.connections]
 	recorder := e.newPhaseRecorder(s)
+
 	// This table compares the dequeue rate of the full queue with that of an almost empty one.
 	rateTable := e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second",
 		"connections", "backlog", "empty queue", "ratio", "aim")
@@ -234,8 +236,8 @@ func (s *session) repeat(n int64, do operation) error {
 	return nil
 }
 
-// compareDequeueRates compares the get+delete rate at the head of the backlog with that of an almost empty queue. It measures with
-// one connection, where the round trip dominates, and with 16, where the server's own work does.
+// compareDequeueRates compares the get+delete rate at the head of the backlog with that of an almost empty queue. It
+// measures with one connection, where the round trip dominates, and with 16, where the server's own work does.
 func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *load, t *table) error {
 	connectionCounts := []int{1, 16}
 
@@ -267,9 +269,11 @@ func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *l
 	return nil
 }
 
-// measureDequeueRates returns both queues' get+delete rates by round, in which every session takes perSession messages.
+// measureDequeueRates measures get+delete alternately on a queue with a backlog and on an almost empty one, and returns
+// the rates by round. In a round, each session takes perSession messages.
 func measureDequeueRates(rounds int, backlog, empty *load, perSession int64) (backlogRates, emptyRates []rate, err error) {
-	usable := len(backlog.sessions) - 1 // The backlog's last session holds a message.
+	// Leave out the backlog's last session: with -hold, its task is to keep one message unacked throughout.
+	usable := len(backlog.sessions) - 1
 	consumers := backlog.sessions[:min(len(empty.sessions), usable)]
 
 	err = inRounds(rounds, []*load{backlog, empty}, func(_ int, l *load) error {

@@ -62,7 +62,9 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 	return nil
 }
 
-// measureBlogRates returns the rates of both phases, by server and round.
+// measureBlogRates repeats the benchmark of the blog post about Kyoto Tycoon: one connection stores n messages, and
+// then gets and deletes them. It returns the rates of these two steps, by server and round. If usePHP is set, it
+// measures with PHP's Memcached client instead of the Go client.
 func measureBlogRates(ctx context.Context, e *env, targets []target, n int, usePHP bool) (setRates, dequeueRates [][]rate, err error) {
 	runRound := (*load).blogRound
 	if usePHP {

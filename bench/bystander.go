@@ -70,6 +70,7 @@ func reportBystanders(e *env, cases []*shapeCase) {
 		if i >= 0 && c.target.isQserver {
 			toRedis = ratiosOrNone(c.p99, cases[i].p99)
 		}
-		t.row(c.shape.name, count(c.n), c.target.name, spreadOf(c.p99), toRedis, duration(c.bystander.percentile(99.9)), duration(c.bystander.percentile(100)))
+		t.row(c.shape.name, count(c.n), c.target.name, spreadOf(c.p99), toRedis,
+			duration(c.bystander.percentile(99.9)), duration(c.bystander.percentile(100)))
 	}
 }

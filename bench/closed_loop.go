@@ -21,8 +21,10 @@ func (t target) warmUp(wanted time.Duration) time.Duration {
 	return wanted
 }
 
-// runClosedLoop repeats an operation on all sessions at once. It returns how many messages a second they handled in a window after a warm-up.
-// If a session runs out of messages the window ends early, and lasted is false.
+// runClosedLoop repeats op on all sessions at once, as fast as the server responds. After a warm-up, it measures the
+// messages per second for e.window, and also sets l.cpuPerOperation. If a session runs out of messages, the window ends
+// early and hadEnoughMessages is false.
+//
 // Only one measurement may run on a load at a time, with sole use of its sessions.
 func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, op operation) (perSecond rate, hadEnoughMessages bool, err error) {
 	loop := l.startClosedLoop(sessions, op)
@@ -33,7 +35,9 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, o
 	began := time.Now()
 	fullWindow := loop.wait(ctx, e.window)
 	hadEnoughMessages = warmedUp && fullWindow
-	for hadEnoughMessages && loop.handled() == handledBefore { // a stall covered the window, and other rates cannot be derived from zero
+
+	// If the server has stalled, extend the window until it handles a message. Callers cannot use a rate of zero.
+	for hadEnoughMessages && loop.handled() == handledBefore {
 		hadEnoughMessages = loop.wait(ctx, e.window)
 	}
 	handled := loop.handled() - handledBefore

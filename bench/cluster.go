@@ -225,9 +225,9 @@ func (r *clusterRun) addLatencyRows(l *latencies, what string, median, most any)
 	}
 }
 
-// runDisruptionRounds opens the given number of clients for a queue named part. Once per round, it passes them and the current
-// leader to `disrupt`, which should disrupt the cluster while they enqueue. Afterwards, it checks that every acknowledged
-// message has survived.
+// runDisruptionRounds opens the given number of clients for a queue named part. Once per round, it passes them and the
+// current leader to `disrupt`, which should disrupt the cluster while they enqueue. Afterwards, it checks that every
+// acknowledged message has survived.
 func (r *clusterRun) runDisruptionRounds(ctx context.Context, part string, producerCount int, disrupt func(leader *server, producers *producerPool) error) error {
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
@@ -268,7 +268,7 @@ func (r *clusterRun) verifyAtLeader(ctx context.Context, c *producerPool) error 
 const catchUpClients = 8
 
 // catchUp measures how long a follower needs to catch up after it has missed r.missedMessages messages, and how much
-// that slows down the clients that enqueue at the leader.
+// that slows down the producers at the leader. It then promotes the follower, to prove that it has all those messages.
 func (r *clusterRun) catchUp(ctx context.Context) error {
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
@@ -279,6 +279,8 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 		return err
 	}
 	defer producers.close()
+
+	// One more connection enqueues the messages that the follower misses.
 	backlog, err := leader.open(ctx, 1, loadOptions{queue: "backlog", msg: r.msg})
 	if err != nil {
 		return err
@@ -301,7 +303,7 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 		return err
 	}
 
-	// The backlog stays on the servers, so the check of the clients' messages must not count it.
+	// The backlog stays on the servers, so the check of the producers' messages must not count it.
 	producers.initialCount += r.missedMessages
 	return r.verifyAtLeader(ctx, producers)
 }

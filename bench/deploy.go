@@ -112,7 +112,7 @@ func reportDeploy(e *env, t target, parts []*deployPart, o fleetOptions) (err er
 	return err
 }
 
-// run restarts or kills the part's servers in each of e.turns rounds, while a producer and workers use them. It then
+// run restarts or kills the part's servers in each of e.rounds rounds, while a producer and workers use them. It then
 // lets the workers empty the queue, and sets p.outcome. It calls progress after every fifth round.
 func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress func(turn int)) error {
 	// With only one attempt allowed, a restart that wrongly uses up an attempt shows as a dead letter.

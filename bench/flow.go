@@ -332,8 +332,8 @@ func (f *flowRun) consumeOne(s *session, inFlight <-chan struct{}) (int64, error
 }
 
 // addLatencyTable adds a table of latency percentiles, with all rounds merged. Each server and rate gets two rows: the
-// time until a consumer had the message, and the time until its set was acknowledged. runsByServer[i] holds the runs of server
-// targets[i] by rate. They must have ended, because their histograms are read without locking.
+// time until a consumer had the message, and the time until its set was acknowledged. runsByServer[i] holds the runs of
+// server targets[i] by rate. They must have ended, because their histograms are read without locking.
 func (f *flowRun) addLatencyTable(e *env, caption string, targets []target, runsByServer []runsByRate, rates []string) {
 	t := e.table(caption+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
 	for i, c := range targets {

@@ -101,9 +101,9 @@ type growPoint struct {
 	rates [3][]rate     // of the same operations, by round
 }
 
-// measure shows how the server `one` slows down as one dimension grows, such as its backlog. It starts an instance for
-// each of a.sizes, measures them in alternating rounds, and adds a row for each to t. The remaining messages are then
-// verified, or only counted if there are more than drain.
+// measure shows how the subject server slows down as one dimension grows, such as its backlog. It starts an instance
+// for each of axis.sizes, measures them in alternating rounds, and adds a row for each to results. The remaining
+// messages are then drained and verified, or only counted if there are more than drainLimit.
 func (axis growAxis) measure(ctx context.Context, e *env, results *table, subject target, workers int, drainLimit int64, msg *message) error {
 	instances := slices.Repeat([]target{subject}, len(axis.sizes))
 	return e.withServers(ctx, instances, func(servers []*server) error {
@@ -248,7 +248,8 @@ func (g *growPoint) addRound(round growRound, workers int) error {
 	return nil
 }
 
-// reportAndVerify adds the results to t and verifies the remaining messages. If more than drainLimit remain, it only checks the count.
+// reportAndVerify adds the results to t and verifies the remaining messages. If more than drainLimit remain, it only
+// checks the count.
 func (g *growPoint) reportAndVerify(ctx context.Context, t *table, a growAxis, first *growPoint, drainLimit int64) error {
 	var aim, rss, onDisk any
 	if text := a.aims[g.n]; text != "" && g.isQserver {
@@ -263,7 +264,8 @@ func (g *growPoint) reportAndVerify(ctx context.Context, t *table, a growAxis, f
 		}
 		rss, onDisk = m.RSS, disk.total()
 	}
-	t.row(g.name, count(g.n), spreadOf(g.rates[0]), duration(g.times[0].percentile(99)), spreadOf(g.rates[1]), duration(g.times[1].percentile(99)), spreadOf(g.rates[2]),
+	t.row(g.name, count(g.n), spreadOf(g.rates[0]), duration(g.times[0].percentile(99)),
+		spreadOf(g.rates[1]), duration(g.times[1].percentile(99)), spreadOf(g.rates[2]),
 		ratios(g.rates[0], first.rates[0]), ratios(g.rates[1], first.rates[1]), ratios(g.rates[2], first.rates[2]), aim, rss, onDisk)
 
 	return g.verifyRemaining(ctx, drainLimit)

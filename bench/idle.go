@@ -84,7 +84,8 @@ type idleWatch struct {
 	emptyRSS    size // before any connection was opened
 }
 
-// measure watches the server for a window, after a moment for it to settle, and adds a row.
+// measure lets the server settle, and then adds a row with its CPU and memory usage. connectionState is noConnections
+// or a description such as "10,000 idle". memoryTarget is the goal to print beside qserver's result, or noTarget.
 func (w *idleWatch) measure(ctx context.Context, connectionState string, memoryTarget any) error {
 	s := w.server
 	if err := sleep(ctx, w.e.warmUpTime); err != nil {

@@ -250,7 +250,8 @@ func (j *jobsStep) addRow(s *server, loop *openLoop, worst time.Duration, passed
 	if passed {
 		verdict = "yes"
 	}
-	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()), duration(loop.startLatency.percentile(50)), duration(loop.startLatency.percentile(99)),
+	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()),
+		duration(loop.startLatency.percentile(50)), duration(loop.startLatency.percentile(99)),
 		duration(loop.jobDuration.percentile(50)), duration(loop.jobDuration.percentile(99)), duration(worst), verdict)
 }
 

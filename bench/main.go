@@ -208,7 +208,8 @@ func (e *env) sectionArgs(ctx context.Context, s section, extraArgs []string) ([
 	return args, nil
 }
 
-// selectSections returns the sections of files that only names, or all if it is empty. Both lists are comma separated.
+// selectSections reads Markdown files and returns the sections that are listed in wantedNames, or all sections if that
+// is empty. Both arguments are comma-separated lists.
 func selectSections(files, wantedNames string) ([]section, error) {
 	var sections []section
 	for file := range strings.SplitSeq(files, ",") {

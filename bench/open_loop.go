@@ -247,7 +247,7 @@ func (o *openLoop) consume(s *session, i int) error {
 		}
 	}
 
-	// With close/open, each get acks the previous message, so the last one still needs its ack.
+	// If o.mode is "close/open", runJob leaves each ack to the next get, so the last message still needs its ack.
 	if s.hasUnacked {
 		s.hasUnacked = false
 		return s.ack(key)

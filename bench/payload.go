@@ -51,9 +51,13 @@ func runPayload(ctx context.Context, e *env, rows int, idleTime time.Duration) e
 	}
 
 	p := &payloadRun{e: e, targets: targets, idleTime: idleTime}
-	p.encodingTable = e.table(fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows)),
+
+	// For comparison, the last column has the encoding times from a blog post about Ruby's delayed_job.
+	p.encodingTable = e.table(
+		fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows)),
 		"encoding", "bytes", "encoded in", "on the wire", "delayed_job, as published")
-	p.serverTable = e.table("stored, got and deleted, one at a time (best of the turns)", "server", "encoding", "bytes", "set", "in the server", "get", "delete",
+	p.serverTable = e.table("stored, got and deleted, one at a time (best of the turns)",
+		"server", "encoding", "bytes", "set", "in the server", "get", "delete",
 		"RSS before", "peak", fmt.Sprintf("after %s", idleTime))
 
 	for _, encoding := range encodings {
@@ -103,8 +107,8 @@ type payloadRun struct {
 	encodingTable, serverTable *table
 }
 
-// measureEncoding times the encoder and the bare transfer, and adds a row to p.encodingTable. It returns the encoded body and
-// its time on the wire.
+// measureEncoding times the encoder and the bare transfer, and adds a row to p.encodingTable. It returns the encoded
+// body and its time on the wire.
 func (p *payloadRun) measureEncoding(ctx context.Context, encoding payloadEncoding) ([]byte, time.Duration, error) {
 	began := time.Now()
 	body, err := encoding.encode()
@@ -123,14 +127,15 @@ func (p *payloadRun) measureEncoding(ctx context.Context, encoding payloadEncodi
 	return body, networkTime, nil
 }
 
-// measureServers adds a row to p.stored for each server. Whatever a set of body takes beyond wire is spent in the server.
+// measureServers times a set, a get and a delete of body on each server, and adds a row for each server to
+// p.serverTable. networkTime is how long it takes just to transfer body.
 func (p *payloadRun) measureServers(ctx context.Context, encoding string, body []byte, networkTime time.Duration) error {
 	var flags []string
 	if len(body) > 60<<20 { // Raise qserver's default size limits.
 		flags = []string{"-max-item-size", strconv.Itoa(len(body) + 1<<20), "-body-memory", strconv.Itoa(4 * len(body))}
 	}
 
-	// The message number replaces the digits of the first user name.
+	// Each message carries its number for verification, in place of the digits of "user0000000" in the body.
 	msg := &message{body: body, numberOffset: bytes.Index(body, []byte("user0000000")) + len("user"), numberWidth: 7}
 	return p.e.withServers(ctx, p.targets, func(servers []*server) error {
 		for _, s := range servers {

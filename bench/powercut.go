@@ -109,8 +109,8 @@ func (c *cutCase) verdict() error {
 	return nil
 }
 
-// cutCases returns a case for each selected part on the first single qserver that fsyncs. The other servers get only the
-// part "load", if it is selected. The control always gets a case.
+// cutCases returns a case for each selected part on the first single qserver that fsyncs. The other servers get only
+// the part "load", if it is selected. The control always gets a case.
 func cutCases(all []target, parts []string) (cases []*cutCase, err error) {
 	subject := slices.IndexFunc(all, func(t target) bool { return fsyncs(t) && !t.clustered })
 	if subject < 0 && !slices.Contains(parts, "load") {
@@ -162,7 +162,8 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 	return errors.Join(verdicts...)
 }
 
-// runCutCases gives each case the cuts that it needs, up to parallel at once. The first error cancels the rest.
+// runCutCases simulates repeated power cuts for each case, which is one server with one workload. At most `parallel`
+// cuts run at once. The first error cancels the rest.
 func runCutCases(ctx context.Context, e *env, cases []*cutCase, parallel int, seed uint64) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

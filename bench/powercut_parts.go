@@ -78,8 +78,8 @@ func (r *cutRun) runLoadUntilCut(ctx context.Context) error {
 	return r.sleepUpTo(ctx, r.e.window)
 }
 
-// runCrowdUntilCut sets up a power cut under heavy load, and returns when the power should be cut. It adds 64 producers that
-// never pause, so that the server handles them with one dispatcher, which it calls serving a crowd.
+// runCrowdUntilCut starts a heavy load, and returns when the power should be cut. The cut is meant to hit the server
+// while it serves a crowd: so many busy producers that it dedicates one goroutine to their commands and fsyncs.
 func (r *cutRun) runCrowdUntilCut(ctx context.Context) error {
 	for range 64 {
 		if err := r.startCrowdProducer(ctx); err != nil {
@@ -118,7 +118,8 @@ func (r *cutRun) startCrowdProducer(ctx context.Context) error {
 	return nil
 }
 
-// isServingCrowd reports whether the statistic crowd_commits grows within the next 10 ms.
+// isServingCrowd reports whether the server is serving a crowd, that is, running the enqueues and fsyncs of many busy
+// producers on one dedicated goroutine. It watches crowd_commits, the count of that goroutine's commits, for 10 ms.
 func (r *cutRun) isServingCrowd(ctx context.Context) (bool, error) {
 	c, err := r.connect(ctx)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 // producerPause is the time between two messages of a producer.
 const producerPause = 2 * time.Millisecond
 
-// A producer is a client that keeps enqueuing at one server, pausing for producerPause between messages. After any error it
-// reconnects, as real clients do.
+// A producer is a client that keeps enqueuing at one server, pausing for producerPause between messages. After any
+// error it reconnects, as real clients do.
 type producer struct {
 	*session
 	at *server
@@ -45,8 +45,8 @@ func (s *server) openProducers(ctx context.Context, n int, o loadOptions) (*prod
 	return c, nil
 }
 
-// enqueueDuring makes producer i enqueue at server at[i] while do runs. It calls do only after every producer has had an enqueue
-// acknowledged.
+// enqueueDuring makes producer i enqueue at server at[i] while do runs. It calls do only after every producer has had
+// an enqueue acknowledged.
 func (c *producerPool) enqueueDuring(ctx context.Context, at members, do func() error) error {
 	calling, stop := context.WithCancel(ctx)
 	var ended sync.WaitGroup
@@ -105,8 +105,8 @@ func (c *producer) recordAttempt(a answer, err error) {
 	}
 }
 
-// awaitAnswers returns each producer's first acknowledged enqueue that was sent at or after since. It waits up to a minute
-// for each.
+// awaitAnswers returns each producer's first acknowledged enqueue that was sent at or after since. It waits up to a
+// minute for each.
 func (c *producerPool) awaitAnswers(ctx context.Context, since time.Time) (first []answer, err error) {
 	for _, one := range c.all {
 		var a answer

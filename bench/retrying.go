@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// enqueueOptionByKind are the kinds of jobs that retry during a failover.
+// enqueueOptionByKind has the key option for each kind of job that retries during a failover.
 var enqueueOptionByKind = map[string]keyOption{
 	"plain":   {},
 	"grouped": inGroups(1000),
@@ -29,6 +29,7 @@ type retryOptions struct {
 // the same for each kind of job while workers keep failing a backlog. It reports the times until the next enqueue and
 // the next retry.
 func (r *clusterRun) retrying(ctx context.Context) error {
+	// Some kinds of jobs use message groups, which a new cluster refuses until it has upgraded its data format.
 	if err := r.awaitGroupSupport(ctx); err != nil {
 		return err
 	}
@@ -41,7 +42,11 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 	clusterName := r.members[0].String()
 	title := fmt.Sprintf("%s: from kill -9 of the leader, with %v jobs retrying", clusterName, count(r.retries.jobs))
 	t := r.table(title, retryColumns...)
-	addRetryRow(t, retryRow{kind: "none", enqueueMedian: duration(idleTimes.percentile(50)), enqueueMax: duration(idleTimes.percentile(100))})
+	addRetryRow(t, retryRow{
+		kind:          "none",
+		enqueueMedian: duration(idleTimes.percentile(50)),
+		enqueueMax:    duration(idleTimes.percentile(100)),
+	})
 
 	for _, kind := range r.retries.kinds {
 		fmt.Fprintf(r.stderr, "cluster: %s retries\n", kind)
@@ -54,7 +59,8 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 	return nil
 }
 
-// awaitGroupSupport waits until the cluster has switched to a data format that has groups. It refuses grouped jobs before.
+// awaitGroupSupport waits until the cluster has switched to a data format that has groups. It refuses grouped jobs
+// before.
 func (r *clusterRun) awaitGroupSupport(ctx context.Context) error {
 	const firstFormatWithGroups = 4
 	return eventually(ctx, "the cluster accepts groups", func() bool {
@@ -63,7 +69,8 @@ func (r *clusterRun) awaitGroupSupport(ctx context.Context) error {
 	})
 }
 
-// measureRetryKind times failovers while one kind of job is retrying, and compares them with those of the idle cluster.
+// measureRetryKind measures the time from a kill of the leader until the next acknowledged enqueue, while one kind of
+// job is retrying. It compares that with idleTimes, the same measurement on an idle cluster.
 func (r *clusterRun) measureRetryKind(ctx context.Context, kind string, idleTimes *latencies) (retryRow, error) {
 	backlog := &retryLoad{clusterRun: r, timesToRetry: newLatencies()}
 	if err := backlog.fill(ctx, enqueueOptionByKind[kind]); err != nil {
@@ -173,8 +180,8 @@ func (w *retryLoad) work(ctx context.Context, s *server, shouldContinue func(beg
 	}
 }
 
-// randomReleaseOption returns the option that makes a delete return its job to the queue after 1 to mostMS milliseconds, as
-// in "jobs/release=250ms".
+// randomReleaseOption returns the option that makes a delete return its job to the queue after 1 to mostMS
+// milliseconds, as in "jobs/release=250ms".
 func randomReleaseOption(mostMS int) keyOption {
 	backoff := func(*batchWorker) int64 { return 1 + rand.Int64N(int64(mostMS)) }
 	return keyOption{name: "/release=", unit: "ms", value: backoff}

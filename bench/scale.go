@@ -119,12 +119,14 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 	return nil
 }
 
-// measureRounds returns the operation's results by server and round. A server that cannot run it gets none.
+// measureRounds measures the operation on each load, of which there is one per server. It returns the rates and the CPU
+// times per operation, by server and round. A server that cannot run the operation gets no results.
 func (op scaleOperation) measureRounds(ctx context.Context, e *env, loads []*load) (rates [][]rate, cpuTimes [][]microseconds, err error) {
 	connections, bodyBytes := len(loads[0].sessions), len(loads[0].msg.body)
 	rates = make([][]rate, len(loads))
 	cpuTimes = make([][]microseconds, len(loads))
 	err = inRounds(e.rounds, loads, func(i int, l *load) error {
+		// The target "append" is no server but a plain file, as a baseline for a single writer.
 		concurrentAppend := l.protocol == "append" && connections > 1
 		if !l.can(op.kind) || concurrentAppend {
 			return nil
@@ -132,7 +134,8 @@ func (op scaleOperation) measureRounds(ctx context.Context, e *env, loads []*loa
 
 		perSecond, err := l.measure(ctx, e, op.consumesMessages, op.do)
 		if errors.Is(err, errWindowTooShort) {
-			e.note("%s, %s, %d connections, %d bytes: a turn is left out, %v", l.name, op.name, connections, bodyBytes, err)
+			e.note("%s, %s, %d connections, %d bytes: a turn is left out, %v",
+				l.name, op.name, connections, bodyBytes, err)
 			return nil
 		}
 		if err != nil {

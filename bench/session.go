@@ -44,7 +44,8 @@ func (s *session) key(sequence int64) []byte {
 	return s.currentKey
 }
 
-// numberedKey overwrites the last ten bytes of s.currentKey with n, and returns it. The layout must be manyQueues or keyEach.
+// numberedKey overwrites the last ten bytes of s.currentKey with n, and returns it. The layout must be manyQueues or
+// keyEach.
 func (s *session) numberedKey(n int64) []byte {
 	putDigits(s.currentKey[len(s.currentKey)-10:], n)
 	return s.currentKey
@@ -115,8 +116,8 @@ func (s *session) ackHeld() error {
 	return s.ack(s.key(0))
 }
 
-// nextBatchSize returns how many messages the session should try to get, up to most. Only in an ordered load does it know how
-// many remain; otherwise the result is most.
+// nextBatchSize returns how many messages the session should try to get, up to most. Only in an ordered load does it
+// know how many remain; otherwise the result is most.
 func (s *session) nextBatchSize(most int64) int64 {
 	if s.load.ordered() {
 		return min(most, s.sent-s.taken)
@@ -332,8 +333,11 @@ func (s *session) drain() error {
 	return nil
 }
 
-// drainFrom gets, verifies and acks messages in pipelined batches of depth, until none is left. key returns the key to
-// get, given the number of messages that the session has taken before.
+// drainFrom gets, verifies and acks the remaining messages in pipelined batches. key returns the key to get, given the
+// number of messages that the session has taken before.
+//
+// A session that reads back only its own messages knows how many remain, and fails if fewer arrive. On a shared queue,
+// the number is unknown, and a short batch is the normal end.
 func (s *session) drainFrom(key func(sequence int64) []byte, maxBatchSize int64) error {
 	if s.load.protocol == "kestrel" {
 		maxBatchSize = 1 // these servers let a connection hold one message
@@ -341,7 +345,7 @@ func (s *session) drainFrom(key func(sequence int64) []byte, maxBatchSize int64)
 
 	for {
 		requested := s.nextBatchSize(maxBatchSize)
-		if requested == 0 {
+		if requested == 0 { // All of its own messages have arrived.
 			return nil
 		}
 
@@ -350,7 +354,7 @@ func (s *session) drainFrom(key func(sequence int64) []byte, maxBatchSize int64)
 			return err
 		}
 		if received < requested {
-			return s.shortfallError()
+			return s.shortfallError() // nil on a shared queue
 		}
 	}
 }

@@ -89,8 +89,9 @@ func (c *shapeCase) String() string {
 	return fmt.Sprintf("%v, %s, %v messages", c.target, c.shape.name, count(c.n))
 }
 
-// measure runs one round on a new server: it fills it with c.n messages, restarts it after kill -9 and drains it. It
-// adds the CPU times and pauses to the results in c, which keeps only the latest round's disk writes.
+// measure runs one round on a new server: it fills it with c.n messages, restarts it after kill -9 and drains it.
+// c.shape is the order in which the messages arrive and leave, such as FIFO or by priority. The CPU times and pauses
+// are added to the results in c, which keeps only the latest round's disk writes.
 func (c *shapeCase) measure(ctx context.Context, e *env, msg *message) error {
 	s, err := c.startServer(ctx, e)
 	if err != nil {
@@ -107,6 +108,7 @@ func (c *shapeCase) measure(ctx context.Context, e *env, msg *message) error {
 	}
 	defer backlog.close()
 
+	// The bystander is a light load on another queue. Its latencies show how much the backlog delays unrelated jobs.
 	bystander, err := openBystander(ctx, s, newLatencies())
 	if err != nil {
 		return err
@@ -304,10 +306,16 @@ func reportShapes(e *env, cases []*shapeCase) {
 		return e.table(name, slices.Concat(shapeColumns, columns)...)
 	}
 	costs := newTable("Server CPU time and peak anonymous memory", "fill, µs each", "drain, µs each", "restart, s", "memory")
+
+	// "of 100 gets" is the slowest pipelined batch of gets. The "bystander" columns describe unrelated jobs, which pass
+	// through another queue meanwhile.
 	pauses := newTable("Pauses", "slowest round trip", "of 100 gets", "bystander p99.9", "bystander max", "bystander jobs")
+
 	ratioColumns := []string{"slowest round trip", "bystander p99.9", "CPU, fill + drain", "fill", "drain", "restart"}
 	byShape, bySize := newTable("Relative to ready", ratioColumns...), newTable("Relative to the first size", ratioColumns...)
 
+	// The notes on the two relative tables give the highest acceptable ratios. groups100k is the shape with 100,000
+	// message groups.
 	const (
 		maxRatiosToFIFO      = "4 for the slowest round trip, 2 for the bystander, and in CPU time 4 for groups100k and 3 for delays and restarts"
 		maxRatiosToFirstSize = "1.5 in CPU time"

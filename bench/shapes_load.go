@@ -106,8 +106,8 @@ type batchWorker struct {
 	slowestGetBatch time.Duration // the longest round trip of a batch of gets
 }
 
-// openBacklog opens connections to s that can fill and drain a backlog of n messages. shape determines the order in which
-// these arrive and leave. Nothing is enqueued yet, and the caller must close the result.
+// openBacklog opens connections to s that can fill and drain a backlog of n messages. shape determines the order in
+// which these arrive and leave. Nothing is enqueued yet, and the caller must close the result.
 func openBacklog(ctx context.Context, s *server, connections int, shape shape, n int64, msg *message) (*backlogLoad, error) {
 	o := loadOptions{layout: oneQueue, queue: "shapes", queues: shape.queues, msg: msg}
 	if shape.queues > 0 {

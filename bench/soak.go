@@ -167,7 +167,8 @@ func (p *soakPart) sampleAndRestart(ctx context.Context, e *env, work *soak.Work
 	return nil
 }
 
-// restartAfterSample does the restarts that are due after sample i, from 1, so that e.turns are spread evenly over the run.
+// restartAfterSample does the restarts that are due after sample i, from 1, so that e.rounds are spread
+// evenly over the run.
 func (p *soakPart) restartAfterSample(ctx context.Context, e *env, work *soak.Workload, i int) error {
 	if len(p.restarted) == 0 {
 		return nil

@@ -123,18 +123,24 @@ func (w *workersRun) contenders(ctx context.Context, e *env, language string, se
 // each to t.
 func measureWorkers(ctx context.Context, e *env, t *table, contenders []contender, concurrency int) error {
 	results := make([]workerResults, len(contenders))
-	err := inRounds(1, contenders, func(i int, c contender) error { return results[i].calibrate(ctx, c, concurrency) })
+
+	// A short calibration round estimates each library's rate, which determines the size of its first backlog.
+	err := inRounds(1, contenders, func(i int, c contender) error {
+		return results[i].calibrate(ctx, c, concurrency)
+	})
 	if err != nil {
 		return err
 	}
-	err = inRounds(e.rounds, contenders, func(i int, c contender) error { return results[i].addRound(ctx, e, c, concurrency) })
+
+	err = inRounds(e.rounds, contenders, func(i int, c contender) error {
+		return results[i].addRound(ctx, e, c, concurrency)
+	})
 	if err != nil {
 		return err
 	}
 
 	for i, r := range results {
-		// lead is how many times as fast as this library the first one is.
-		var speedupOfFirst any
+		var speedupOfFirst any // the first library's rate divided by this one's; empty in the first row
 		if i > 0 {
 			speedupOfFirst = ratios(results[0].rates, r.rates)
 		}

@@ -71,9 +71,9 @@ type jobKey struct {
 	versions tally.Key
 }
 
-// applyResponse applies a set, add, replace or delete to k, the expected state of a job key. got and err are the results of
-// sending that command with the given version of the job. It returns err if that is set, and otherwise an error if got
-// is not the response that the state predicts.
+// applyResponse updates k, the expected state of a job key, after a set, add, replace or delete. got and sendErr are
+// the results of sending that command with the given version of the job. It returns sendErr if that is set, and
+// otherwise an error if got is not the response that the state predicts.
 func (k *jobKey) applyResponse(command string, version int, got string, sendErr error) error {
 	want, mutates := k.predict(command)
 	newVersion := version
