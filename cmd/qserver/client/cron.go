@@ -101,7 +101,10 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *a
 	schedule = new(apitypes.Schedule)
 	var ttl time.Duration
 	queue := flags.String("queue", "", "")
-	flags.Func("body", "", func(text string) error { schedule.Base64 = []byte(text); return nil })
+	flags.Func("body", "", func(text string) error {
+		schedule.Base64 = []byte(text) // the raw body, which encoding/json sends as base64
+		return nil
+	})
 	bodyFile := flags.String("body-file", "", "")
 	flags.StringVar(&schedule.Missed, "missed", "once", "")
 	flags.Func("pri", "", optionalNumber(&schedule.Priority))
@@ -117,7 +120,7 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *a
 		return "", nil, err
 	}
 
-	schedule.Escaped = url.PathEscape(*queue)
+	schedule.Escaped = url.PathEscape(*queue) // the JSON field queue_escaped
 	schedule.Line = cronExpression
 	schedule.TTLMS = ttl.Milliseconds()
 	if *bodyFile != "" {

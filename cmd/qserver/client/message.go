@@ -60,6 +60,7 @@ func readMessages(ctx context.Context, r *remote.Server, queue string, query url
 	var useErr error
 	uri := withQuery(queuePath(queue, "messages"), query)
 	for uri != "" && n < limit {
+		// An older server ignores filters that it does not know, so the response is checked against query.
 		var page rawMessagePage
 		if err := getAndCheckFilters(ctx, r, uri, query, &page); err != nil {
 			return n, false, err

@@ -123,7 +123,7 @@ func withGracePeriod(ctx context.Context, grace time.Duration) (context.Context,
 	}
 }
 
-// readLines adds lines to the batch, and sends it whenever it is full or the input pauses. The caller must send the
+// readLines adds the lines of stream to the batch, and sends the batch whenever it is full. The caller must send the
 // last batch. Canceling ctx stops the reading, and canceling sendCtx stops the sending.
 func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReader) error {
 	var input io.Reader = stream
@@ -186,8 +186,8 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stream *s
 	return s.addToBatch(line)
 }
 
-// checkTruncatedLine handles a stream that ended within a line: it fails if a signal follows shortly, and otherwise warns
-// if earlier lines have been stored.
+// checkTruncatedLine handles a stream that ended within a line: it fails if a signal follows shortly, and otherwise
+// warns if earlier lines have been stored.
 func (s *lineSender) checkTruncatedLine(ctx context.Context) error {
 	// Ctrl-C also kills the program that writes to the pipe, often in the middle of a line. The end of the input can
 	// then arrive just before this process has handled the signal, and that fragment must not become a job.

@@ -162,6 +162,7 @@ func fetchQueues(ctx context.Context, r *remote.Server, query url.Values, limit 
 // queueTable builds the table of queues. It adds columns for the failure rate and the retries only if a queue has any,
 // so that the usual table stays narrow.
 func queueTable(all []apitypes.Queue) *cli.Table {
+	// The prefix > right-aligns a column, and ~ marks the one to truncate if the terminal is too narrow.
 	head := []string{"~queue", ">ready", ">reserved", ">delayed", ">dead", ">oldest", ">in/s", ">out/s", ">workers"}
 	anyFailures := slices.ContainsFunc(all, func(q apitypes.Queue) bool { return q.FailureRate > 0 || q.Retrying > 0 })
 	if anyFailures {

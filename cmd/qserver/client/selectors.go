@@ -115,7 +115,8 @@ func (b *bulkRequest) query() url.Values {
 
 var errOlderServer = tooOldError("select by job class or with -search")
 
-// getAndCheckFilters requests a list or count of messages and decodes it into v. uri must already contain query.
+// getAndCheckFilters requests a list or count of messages and decodes it into v. It fails if the server has ignored a
+// class or search filter of query. uri must already contain query.
 func getAndCheckFilters(ctx context.Context, r *remote.Server, uri string, query url.Values, v any) error {
 	if query.Has("ignore_case") && !query.Has("search") {
 		return errCaseWithoutSearch

@@ -19,7 +19,7 @@ import (
 // by job key, and does not ack, expire, purge or delete it. Dead letters are included.
 type leftover struct {
 	lsn                  uint64 // the LSN from which a replay must resume to include this message
-	enqueuedBeforeReplay bool   // it was enqueued before leftovers.replayStartLSN, so others may have the same lsn
+	enqueuedBeforeReplay bool   // lsn was raised to leftovers.replayStartLSN, so others may have the same
 	queue                string
 	op                   queue.Op
 	body                 []byte
@@ -194,11 +194,11 @@ func (l *leftovers) updatedOlderJobs() (jobs []*leftover, others int) {
 }
 
 // each calls fn for the unfinished messages in a file saved by qserver rejoin, in enqueue order and with their latest
-// content. It begins at the log position fromLSN. A message that was enqueued before the replay's start (l.replayStartLSN), but
-// updated at or after it, counts as enqueued at that start.
+// content. It begins at the log position fromLSN. A message that was enqueued before the replay's start
+// (l.replayStartLSN), but updated at or after it, counts as enqueued at that start.
 //
-// The results count what it skipped. expired is the number of messages whose TTL has passed. skippedUpdates is the number of
-// updates without a job key to messages that the new master also has.
+// The results count what it skipped. expired is the number of messages whose TTL has passed. skippedUpdates is the
+// number of updates without a job key to messages that the new master also has.
 func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, skippedUpdates int, err error) {
 	skippedUpdates, err = l.eachAsEnqueued(func(m leftover) error {
 		l.applyLaterChanges(&m)
@@ -215,11 +215,13 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, ski
 	return expired, skippedUpdates, err
 }
 
-// eachAsEnqueued calls emit for the unfinished messages in enqueue order, without applying later changes. shared counts
-// the updates that updatedOlderJobs leaves out.
+// eachAsEnqueued calls emit for each unfinished message in the log records that qserver rejoin saved from a former
+// master. It emits them in enqueue order, without applying later changes.
+//
+// The new master already has the messages that are older than those records. Such a message is emitted only if a
+// producer has updated it by job key, which makes it a new job. skippedUpdates counts those updated without a key.
 func (l *leftovers) eachAsEnqueued(emit func(leftover) error) (skippedUpdates int, err error) {
-	// Both servers have the messages from before the file begins. But an update by job key makes such a message a new
-	// job. Those come first, because they were enqueued first.
+	// The older messages come first, because they were enqueued first.
 	jobs, skippedUpdates := l.updatedOlderJobs()
 	for _, job := range jobs {
 		if err := emit(leftover{queue: job.queue, op: job.op}); err != nil {
@@ -245,10 +247,11 @@ func (l *leftovers) applyLaterChanges(m *leftover) {
 	if update := l.updates[m.op.ID]; update != nil {
 		m.op.Flags = update.op.Flags
 		m.op.Expire = update.op.Expire
-		m.op.More = cmp.Or(update.op.More, m.op.More)
+		m.op.More = cmp.Or(update.op.More, m.op.More) // optional fields, such as the group and job key
 		m.body = update.body
 
-		// If the replay starts between the enqueue and the update, move the message there so that it is not skipped.
+		// A replay skips the messages below its start LSN. If it includes the update but not the enqueue, raise the
+		// message's LSN so that the update is not lost.
 		if m.lsn < l.replayStartLSN && l.replayStartLSN <= update.lsn {
 			m.lsn = l.replayStartLSN
 			m.enqueuedBeforeReplay = true

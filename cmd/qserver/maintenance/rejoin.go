@@ -90,7 +90,9 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		}
 	}
 
-	masterClient, err := connectionFlags.Port(masterAddr) // reads files, so it must run before useDataDir drops privileges
+	// Create the client for the master's HTTP port before useDataDir drops privileges, because it reads credential
+	// files.
+	masterClient, err := connectionFlags.Port(masterAddr)
 	if err != nil {
 		return err
 	}
@@ -102,7 +104,7 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 }
 
 // rejoinDir prepares dir, a former master's data directory, to follow the new master. If dir has log records that the
-// new master lacks, it saves them to a file and discards the data. port is a client for the address master.
+// new master lacks, it saves them to a file and discards the data.
 //
 // ReadState, ExportDiverged and Discard each lock the directory; no lock is held between them.
 func rejoinDir(ctx context.Context, dir, masterAddr string, masterClient replication.Client, stdout, stderr io.Writer) error {
@@ -115,9 +117,11 @@ func rejoinDir(ctx context.Context, dir, masterAddr string, masterClient replica
 		return dataDirError("rejoin", dir, err)
 	}
 	if fmt.Sprintf("%x", local.History) != masterStatus.History {
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, masterAddr))
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf(
+			"rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, masterAddr))
 	}
 
+	// Each promotion begins a new epoch, so the two servers' lists of epochs show where their logs diverged.
 	former := formerMaster{dir: dir, state: local, newMaster: masterAddr}
 	commonLSN, err := former.lastCommonLSN(ctx, masterClient, masterEpochs, masterStatus.LSN)
 	if err != nil {
