@@ -50,19 +50,19 @@ func Check(path string, o Options, progress func(done, total int64), fn func(tab
 
 // checker holds the state of one pass over a file, by Check or Open. It is used by a single goroutine.
 type checker struct {
-	path           string
-	image          *image
-	view           *View
-	tally          tally
-	packed         packedRows
-	pageUses       []byte // by page: useNone, useSome or useLeaf
-	report         Report
-	fn             func(table int, key, value []byte) error
-	callbackFailed bool // fn has failed, so the error being returned is not a problem of the file
-	progress       func(done, total int64)
-	pagesRead      int64 // read so far
-	touched        int   // bytes read since the mapping was last dropped
-	skipLevel      int   // the level of the leaves (the root is 1) to skip reading them; 0 to read them
+	path             string
+	image            *image
+	view             *View
+	tally            tally
+	packed           packedRows
+	pageUses         []byte // by page: pageUnclaimed, pageClaimed or pageUnreadLeaf
+	report           Report
+	fn               func(table int, key, value []byte) error
+	callbackFailed   bool // fn has failed, so the error being returned is not a problem of the file
+	progress         func(done, total int64)
+	pagesRead        int64 // read so far
+	touched          int   // bytes read since the mapping was last dropped
+	skippedLeafLevel int   // the level of the leaves (the root is 1) to skip reading them; 0 to read them
 }
 
 func (c *checker) addProblem(p *CorruptError) {
@@ -154,7 +154,7 @@ func (c *checker) checkFormat() error {
 func (c *checker) checkPageUse() error {
 	img := c.image
 	c.pageUses = make([]byte, img.pages)
-	c.pageUses[0], c.pageUses[1] = useSome, useSome // the meta pages
+	c.pageUses[0], c.pageUses[1] = pageClaimed, pageClaimed // the meta pages
 
 	freelistErr := img.claimFree(c.pageUses)
 	if err := c.recordIfCorrupt(freelistErr); err != nil {
@@ -176,13 +176,13 @@ func (c *checker) reportUnclaimedPages() error {
 	img := c.image
 	for id := uint64(2); id < img.pages; id++ { // pages 0 and 1 are the meta pages
 		// A leaf that was not read has claimed only its first page. Read it now, since this may be its overflow.
-		if c.pageUses[id] == useNone && c.pageUses[id-1] == useLeaf {
+		if c.pageUses[id] == pageUnclaimed && c.pageUses[id-1] == pageUnreadLeaf {
 			err := c.claimOverflow(id - 1)
 			if err := c.recordIfCorrupt(err); err != nil {
 				return err
 			}
 		}
-		if c.pageUses[id] == useNone {
+		if c.pageUses[id] == pageUnclaimed {
 			c.addProblem(img.corruptError(id, "page %d is neither free nor in use", id))
 		}
 	}
@@ -197,7 +197,7 @@ func (c *checker) claimOverflow(leafID uint64) error {
 		return err
 	}
 	pageCount := uint64(len(p.buf) / c.image.pageSize)
-	return c.image.claim(c.pageUses, leafID+1, pageCount-1, useSome)
+	return c.image.claim(c.pageUses, leafID+1, pageCount-1, pageClaimed)
 }
 
 // checkSubtree checks page id and its descendants, whose keys must lie in [first, end). A nil bound is open, and the
@@ -207,9 +207,9 @@ func (c *checker) checkSubtree(id uint64, first, end []byte, depth int) error {
 	img := c.image
 
 	// Open checks only the file's structure, and saves time by claiming the leaves without reading them.
-	isSkippedLeaf := depth+1 == c.skipLevel
+	isSkippedLeaf := depth+1 == c.skippedLeafLevel
 	if isSkippedLeaf {
-		err := img.claim(c.pageUses, id, 1, useLeaf)
+		err := img.claim(c.pageUses, id, 1, pageUnreadLeaf)
 		return c.recordIfCorrupt(err)
 	}
 
@@ -234,11 +234,11 @@ func (c *checker) visitPage(p *page, end []byte, depth int) error {
 		return img.corruptError(id, "the tree is deeper than %d levels", maxDepth)
 	}
 	pageCount := uint64(len(p.buf) / img.pageSize)
-	if err := img.claim(c.pageUses, id, pageCount, useSome); err != nil {
+	if err := img.claim(c.pageUses, id, pageCount, pageClaimed); err != nil {
 		return err // do not descend into a page twice
 	}
 
-	readsLeaves := c.skipLevel == 0
+	readsLeaves := c.skippedLeafLevel == 0
 	if !readsLeaves && p.leaf {
 		return img.corruptError(id, "page %d is a leaf among branches", id)
 	}
@@ -384,7 +384,7 @@ func (t *tally) add(key, value []byte, sum uint32) bool {
 
 // addGroupRecord notes the totals that a group should have, and reports whether their record is well-formed.
 func (t *tally) addGroupRecord(key, value []byte) bool {
-	record, ok := parseGroup(value)
+	record, ok := parseTotals(value)
 	if !ok || !t.isGroup(key[1:]) {
 		return false
 	}

@@ -89,8 +89,8 @@ func (g *groupTotals) append(dst []byte) []byte {
 	return binary.LittleEndian.AppendUint64(dst, g.digest)
 }
 
-// parseGroup decodes a group record and reports whether it is valid. An empty group has no record.
-func parseGroup(value []byte) (groupTotals, bool) {
+// parseTotals decodes a group record and reports whether it is valid. An empty group has no record.
+func parseTotals(value []byte) (groupTotals, bool) {
 	if len(value) != groupLen {
 		return groupTotals{}, false
 	}

@@ -14,7 +14,7 @@ import (
 // uncertain, it sets t.failed, which blocks updates until the tree is reopened. The caller must hold t.writer.
 func (t *Tree) commit(tx *bbolt.Tx) error {
 	id := tx.ID()
-	err := guarded(t.path, "commit", tx.Commit) // turns a panic into a *CorruptError
+	err := catchPanic(t.path, "commit", tx.Commit) // turns a panic into a *CorruptError
 	if err == nil {
 		return nil
 	}
@@ -25,7 +25,7 @@ func (t *Tree) commit(tx *bbolt.Tx) error {
 	if damage, ok := errors.AsType[*CorruptError](err); ok {
 		// bbolt panicked, so its state in memory is unreliable. The file is safe, because no meta page was written.
 		t.failed = damage
-		_ = guarded(t.path, "roll back", tx.Rollback)
+		_ = catchPanic(t.path, "roll back", tx.Rollback)
 		return fmt.Errorf("update %s: %w", t.path, err)
 	}
 
@@ -58,7 +58,7 @@ func (t *Tree) rescueCommit(id int) bool {
 // that state includes it. bbolt's rollback does not undo a meta page that it has written. All other pages were synced
 // before that one. The caller must hold t.writer.
 func (t *Tree) syncAfterFailedCommit(id int) (committed bool, err error) {
-	if err := guarded(t.path, "settle", func() error { return rewriteMeta(t.handle.file) }); err != nil {
+	if err := catchPanic(t.path, "settle", func() error { return rewriteMeta(t.handle.file) }); err != nil {
 		return false, err
 	}
 	tx, err := t.begin(false)

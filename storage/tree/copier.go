@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// copyBatch is how many bytes of rows a transaction of a copy writes.
-const copyBatch = 4 << 20
+// copyBatchBytes is how many bytes of rows a transaction of a copy writes.
+const copyBatchBytes = 4 << 20
 
 // copier writes the live rows of a view into an empty file. It first verifies all stored rows and copies the plain
 // ones, and then merges each packed table into one run. Corrupt rows of packed tables are recorded as lost. Other
@@ -19,18 +19,18 @@ type copier struct {
 	dest  *Tree
 	tally tally
 
-	manifests    map[byte]*manifest // of the copy, by the first byte of a table's stored keys
-	skipped      uint64             // corrupt rows that no group record of a packed table has accounted for yet
-	firstCorrupt *CorruptError      // the first corrupt row
+	destManifests          map[byte]*manifest // of the copy, by the first byte of a table's stored keys
+	unaccountedCorruptRows uint64             // corrupt rows that no group record of a packed table has accounted for yet
+	firstCorrupt           *CorruptError      // the first corrupt row
 
-	progress    func(done, total int64) error
-	done, total int64
+	progress              func(done, total int64) error
+	doneBytes, totalBytes int64
 }
 
 // copy writes the live rows of c.view to the empty tree c.dest. It first copies the plain rows, which bbolt stores one
 // by one. Then, for each table that packs its small rows into sorted runs, it merges these into a single run.
 func (c *copier) copy() error {
-	c.total = usedSize(c.view.tx)
+	c.totalBytes = usedSize(c.view.tx)
 	c.tally.tables = c.view.tables
 	packed, err := c.prepareManifests()
 	if err != nil {
@@ -54,7 +54,7 @@ func (c *copier) copy() error {
 
 // prepareManifests fills c.manifests, and returns the view's packed tables.
 func (c *copier) prepareManifests() ([]*packedTable, error) {
-	c.manifests = make(map[byte]*manifest)
+	c.destManifests = make(map[byte]*manifest)
 
 	// A manifest lists a packed table's runs. The old one tells the tally how many blocks to expect. The new one starts
 	// with one empty run, and inherits the count of earlier losses to corruption.
@@ -66,9 +66,9 @@ func (c *copier) prepareManifests() ([]*packedTable, error) {
 		}
 		if p != nil {
 			packed = append(packed, p)
-			encodedManifest := p.append(nil)
+			encodedManifest := p.appendEncoded(nil)
 			c.tally.addManifest(manifestKey(table), encodedManifest)
-			c.manifests[byte(prefixTable+table)] = &manifest{losses: p.losses, runs: []runInfo{{}}}
+			c.destManifests[byte(prefixTable+table)] = &manifest{losses: p.losses, runs: []runInfo{{}}}
 		}
 	}
 	return packed, nil
@@ -80,7 +80,7 @@ func (c *copier) runBatches(batch func() (more bool, err error)) (err error) {
 		more, err = batch()
 		c.tree.testHook("copied")
 		if err == nil && c.progress != nil {
-			err = c.progress(min(c.done, c.total), c.total)
+			err = c.progress(min(c.doneBytes, c.totalBytes), c.totalBytes)
 		}
 	}
 	return err
@@ -101,7 +101,7 @@ func (c *copier) copyPlain() error {
 
 	// A packed table can record its corrupt rows as lost, and those are already deducted from c.skipped. Any other
 	// corrupt row fails the copy.
-	if c.skipped > 0 {
+	if c.unaccountedCorruptRows > 0 {
 		return c.firstCorrupt
 	}
 
@@ -119,15 +119,15 @@ func (c *copier) commitPlainBatch(cur *cursor) (more bool, err error) {
 		more, err = c.copyPlainBatch(tx.Cursor().Bucket(), cur)
 		return err
 	}
-	err = guarded(c.tree.path, "copy", func() error { return c.dest.handle.db.Update(copyRows) })
+	err = catchPanic(c.tree.path, "copy", func() error { return c.dest.handle.db.Update(copyRows) })
 	return more, err
 }
 
-// copyPlainBatch reads about copyBatch bytes of rows from cur, and writes those that belong in the copy to bucket. more
+// copyPlainBatch reads about copyBatchBytes bytes of rows from cur, and writes those that belong in the copy to bucket. more
 // reports whether cur has rows left.
 func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err error) {
 	bucket.FillPercent = 1 // the keys ascend, so pages need no room for inserts
-	batchEnd := c.done + copyBatch
+	batchEnd := c.doneBytes + copyBatchBytes
 	for {
 		key, stored, ok := cur.row()
 		if !ok {
@@ -136,12 +136,12 @@ func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, e
 
 		// Spacers are padding rows that keep other rows out of a huge row's leaf. Never end a batch before one, or the
 		// next batch would rewrite the huge row.
-		if c.done >= batchEnd && !isSpacer(c.view.tables, key) {
+		if c.doneBytes >= batchEnd && !isSpacer(c.view.tables, key) {
 			return true, nil
 		}
 
-		c.done += plainPassProgress(key, stored)
-		toCopy := c.verifyRow(cur)
+		c.doneBytes += plainPassProgress(key, stored)
+		toCopy := c.verifyAndFilterRow(cur)
 		if toCopy != nil {
 			if err := bucket.Put(key, toCopy); err != nil {
 				return false, err
@@ -162,9 +162,9 @@ func plainPassProgress(key, stored []byte) int64 {
 	return size
 }
 
-// verifyRow checks the cursor's row and adds it to c.tally. It returns the value to store in the copy, or nil if the
+// verifyAndFilterRow checks the cursor's row and adds it to c.tally. It returns the value to store in the copy, or nil if the
 // row is left out because it is corrupt, is deleted, or will be rebuilt by copyRuns.
-func (c *copier) verifyRow(cur *cursor) []byte {
+func (c *copier) verifyAndFilterRow(cur *cursor) []byte {
 	key, stored, _ := cur.row()
 	value, sum, intact := verifyValue(key, stored)
 	switch {
@@ -187,7 +187,7 @@ func (c *copier) verifyRow(cur *cursor) []byte {
 // countCorruptRow counts a row as skipped, unless it is a block of packed rows that copyRuns can salvage.
 func (c *copier) countCorruptRow(key, stored []byte, checksumMatches bool) {
 	if _, _, salvaged := openBlock(key, stored); !salvaged || checksumMatches {
-		c.skipped++
+		c.unaccountedCorruptRows++
 		return
 	}
 
@@ -204,7 +204,7 @@ func (c *copier) valueToCopy(key, stored []byte) []byte {
 	case key[0] == prefixBlock || bytes.HasPrefix(key, []byte{prefixGroup, prefixBlock}):
 		// Blocks and their records are only tallied here, because copyRuns builds new ones.
 		return nil
-	case key[0] == prefixGroup && c.manifests[key[1]] != nil:
+	case key[0] == prefixGroup && c.destManifests[key[1]] != nil:
 		// The row holds totals of a packed table, which must not include the rows that were left out.
 		return c.adjustedGroupRecord(key)
 	case c.view.isMarkedDeleted(key):
@@ -222,9 +222,9 @@ func (c *copier) valueToCopy(key, stored []byte) []byte {
 // skipped. Only the records tell which groups these belong to, because their keys may be corrupt.
 func (c *copier) adjustedGroupRecord(key []byte) []byte {
 	g := c.tally.group(key[1:])
-	if missing := g.record.count - g.rows.count; missing > 0 && missing <= c.skipped {
-		c.skipped -= missing
-		c.manifests[key[1]].losses += missing
+	if missing := g.record.count - g.rows.count; missing > 0 && missing <= c.unaccountedCorruptRows {
+		c.unaccountedCorruptRows -= missing
+		c.destManifests[key[1]].losses += missing
 		g.record = g.rows
 	}
 	copied := groupTotals{g.record.count - g.hidden.count, g.record.digest - g.hidden.digest}
@@ -243,8 +243,8 @@ func withChecksum(key, value []byte) []byte {
 
 // copyRuns writes the live entries of a table as its base run, with a new manifest and new records.
 func (c *copier) copyRuns(from *packedTable) (err error) {
-	defer from.src.recoverCorrupt(&err, from.src.beginRead())
-	m := c.manifests[byte(prefixTable+from.table)]
+	defer from.src.recoverAsCorruption(&err, from.src.beginRead())
+	m := c.destManifests[byte(prefixTable+from.table)]
 	scan := new(packedScan)
 	countLoss := func(*CorruptError) error {
 		m.losses++
@@ -268,9 +268,9 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 func (c *copier) copyRunBatch(p *packedTx, scan *packedScan) error {
 	p.changed = true // makes the commit store the manifest
 	w := p.newRunWriter(baseRun)
-	batchEnd := c.done + copyBatch/2
+	batchEnd := c.doneBytes + copyBatchBytes/2
 
-	for c.done < batchEnd && len(scan.heads) > 0 {
+	for c.doneBytes < batchEnd && len(scan.heads) > 0 {
 		e := scan.heads[0].entry // the newest version of the lowest key
 		if e.live() && !p.defersDeletes {
 			if err := w.write(e); err != nil {
@@ -286,7 +286,7 @@ func (c *copier) copyRunBatch(p *packedTx, scan *packedScan) error {
 		if err != nil {
 			return err
 		}
-		c.done += int64(size / 2)
+		c.doneBytes += int64(size / 2)
 	}
 	return w.flush()
 }

@@ -136,17 +136,17 @@ func (s *source) rememberVerified(p *page) {
 }
 
 // beginRead marks the start of code that reads pages, as opposed to a caller's callback. It returns the previous state
-// for recoverCorrupt to restore:
+// for recoverAsCorruption to restore:
 //
-//	defer s.recoverCorrupt(&err, s.beginRead())
+//	defer s.recoverAsCorruption(&err, s.beginRead())
 func (s *source) beginRead() (was bool) {
 	was, s.inCallback = s.inCallback, false
 	return was
 }
 
-// recoverCorrupt, when deferred, turns a panic into a *CorruptError in *err, unless a caller's callback raised it. Even
+// recoverAsCorruption, when deferred, turns a panic into a *CorruptError in *err, unless a caller's callback raised it. Even
 // a verified page can cause a panic, because a failing disk may return different bytes on the next read.
-func (s *source) recoverCorrupt(err *error, was bool) {
+func (s *source) recoverAsCorruption(err *error, was bool) {
 	outside := s.inCallback
 	s.inCallback = was
 	if outside {
@@ -298,7 +298,7 @@ func (c *cursor) nextSubtree() (err error) {
 	l := c.leaf()
 	l.index++
 	if c.depth == parent {
-		c.prefetcher.next(c.src, l)
+		c.prefetcher.prefetchNextLeaves(c.src, l)
 	}
 	for err == nil && !l.page.leaf {
 		l, err = c.push(l.page.child(l.index), l.page.key(l.index))

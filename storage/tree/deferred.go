@@ -45,9 +45,9 @@ func (p *packedTx) hasDeleteMark(key []byte) bool {
 	return p.isMarkedDeleted(key)
 }
 
-// discardLater deletes a row of a table with DeferDeletes. It removes the row now if that is cheap, and otherwise marks
+// removeOrMarkDeleted deletes a row of a table with DeferDeletes. It removes the row now if that is cheap, and otherwise marks
 // it.
-func (p *packedTx) discardLater(stored []byte) error {
+func (p *packedTx) removeOrMarkDeleted(stored []byte) error {
 	key := stored[1:]
 	if gone, err := p.reclaim(stored); gone || err != nil || p.hasDeleteMark(key) {
 		return err
@@ -69,7 +69,7 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 
 	leaf := &p.probe.cur.leaf().page
 	_, leafDirty := x.dirty[leaf.id]
-	deadKeys, found, mostlyDead := p.appendMarkedKeys([][]byte{storedKey}, leaf, storedKey)
+	deadKeys, found, mostlyDead := p.appendOtherMarkedKeys([][]byte{storedKey}, leaf, storedKey)
 
 	// Unless the sweep is forced, only a leaf that is mostly dead is worth an extra rewrite.
 	switch {
@@ -113,9 +113,9 @@ func (p *packedTx) removeDeadRows(deadKeys [][]byte) error {
 	return nil
 }
 
-// appendMarkedKeys appends the stored keys of the marked rows in leaf, other than deletedKey. It reports whether the
+// appendOtherMarkedKeys appends the stored keys of the marked rows in leaf, other than deletedKey. It reports whether the
 // leaf has deletedKey, and whether all these rows outweigh the live ones by the factor deadPerLive.
-func (p *packedTx) appendMarkedKeys(keys [][]byte, leaf *page, deletedKey []byte) (_ [][]byte, found, mostlyDead bool) {
+func (p *packedTx) appendOtherMarkedKeys(keys [][]byte, leaf *page, deletedKey []byte) (_ [][]byte, found, mostlyDead bool) {
 	var deadBytes, liveBytes int
 	for i := range leaf.count {
 		switch key, size := leaf.key(i), len(leaf.value(i)); {
@@ -157,7 +157,7 @@ func (x *Tx) willFree(c *cursor) {
 // calls take the marked rows in rotation. This is needed because bbolt, when it splits or joins leaves, can form one
 // that has only marked rows, which no later delete would reach. It runs inside Update, which holds Tree.writer.
 func (p *packedTx) sweepMarks() (removed bool, err error) {
-	defer p.src.recoverCorrupt(&err, p.src.beginRead())
+	defer p.src.recoverAsCorruption(&err, p.src.beginRead())
 
 	for _, storedKey := range p.nextMarkedKeys() {
 		// Reclaiming an earlier row of the same leaf may have removed this one too.
@@ -357,7 +357,7 @@ func (x *Tx) joinLeaves() {
 
 // sumGroups adds up the counts of the group records whose names begin with a prefix.
 func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
-	defer v.src.recoverCorrupt(&err, v.src.beginRead())
+	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
 	prefix = append([]byte{prefixGroup}, prefix...)
 	for err = v.cur.seek(prefix); err == nil; err = v.cur.next() {
 		key, stored, _ := v.cur.row()
@@ -365,7 +365,7 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 			break
 		}
 		value, _, intact := verifyValue(key, stored)
-		g, ok := parseGroup(value)
+		g, ok := parseTotals(value)
 		if !intact || !ok {
 			return 0, v.cur.checksumError(v.cur.leaf().index)
 		}
@@ -380,7 +380,7 @@ func (c *cursor) parentID() uint64 { return c.path[max(c.depth-2, 0)].page.id }
 // readAhead asks the kernel to read the row with this stored key in one piece. While lookups ascend, it requests the
 // row's leaf and the following ones instead. bbolt has turned off the kernel's own read-ahead.
 func (v *View) readAhead(stored []byte) (err error) {
-	defer v.src.recoverCorrupt(&err, v.src.beginRead())
+	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
 
 	c := &v.cur
 	if err := c.descend(stored); err != nil {
@@ -397,25 +397,25 @@ func (v *View) readAhead(stored []byte) (err error) {
 	v.lastLeaf = leaf.id
 
 	if ascends {
-		c.prefetcher.next(v.src, parent)
-		v.src.willNeedOverflow(leaf) // the prefetcher requests only each leaf's first page
+		c.prefetcher.prefetchNextLeaves(v.src, parent)
+		v.src.prefetchOverflowPages(leaf) // the prefetcher requests only each leaf's first page
 	} else if _, value, ok := c.row(); ok {
-		v.src.willNeedValue(leaf, value)
+		v.src.prefetchValue(leaf, value)
 	}
 	return nil
 }
 
-// willNeedOverflow requests all pages of leaf, if it has more than one.
-func (s *source) willNeedOverflow(leaf *page) {
+// prefetchOverflowPages requests all pages of leaf, if it has more than one.
+func (s *source) prefetchOverflowPages(leaf *page) {
 	if len(leaf.buf) > s.pageSize {
-		s.willNeed(leaf.id, uint64(len(leaf.buf)/s.pageSize))
+		s.prefetchPages(leaf.id, uint64(len(leaf.buf)/s.pageSize))
 	}
 }
 
-// willNeedValue requests only the pages that value, a slice of leaf, occupies.
-func (s *source) willNeedValue(leaf *page, value []byte) {
+// prefetchValue requests only the pages that value, a slice of leaf, occupies.
+func (s *source) prefetchValue(leaf *page, value []byte) {
 	start := cap(leaf.buf) - cap(value) // offset of the value in the leaf
 	firstPage := leaf.id + uint64(start/s.pageSize)
 	pageCount := uint64((start%s.pageSize+len(value))/s.pageSize + 1)
-	s.willNeed(firstPage, pageCount)
+	s.prefetchPages(firstPage, pageCount)
 }

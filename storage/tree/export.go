@@ -20,7 +20,7 @@ func (v *View) WriteTo(w io.Writer) (int64, error) {
 type freePageZeroer struct {
 	w      io.Writer
 	image  image
-	free   []byte // by page: useNone if it is not free
+	free   []byte // by page: pageUnclaimed if it is not free
 	offset int64
 	buf    []byte
 	err    error
@@ -53,7 +53,7 @@ func (b *freePageZeroer) zeroFreePages() {
 	for len(rest) > 0 {
 		leftInPage := pageSize - b.offset%pageSize
 		n := min(int64(len(rest)), leftInPage)
-		isFree := b.free[b.offset/pageSize] != useNone
+		isFree := b.free[b.offset/pageSize] != pageUnclaimed
 		if isFree {
 			clear(rest[:n])
 		}

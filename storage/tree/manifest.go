@@ -31,7 +31,7 @@ func runPrefix(table int, id uint64) []byte {
 	return binary.BigEndian.AppendUint64([]byte{prefixBlock, byte(prefixTable + table)}, id)[:runPrefixLen:runPrefixLen]
 }
 
-func (m *manifest) append(dst []byte) []byte {
+func (m *manifest) appendEncoded(dst []byte) []byte {
 	dst = binary.LittleEndian.AppendUint64(dst, m.losses)
 	for _, r := range m.runs {
 		for _, n := range [...]int64{int64(r.id), r.blocks, r.bytes, r.rows, r.tombstones} {

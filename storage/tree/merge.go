@@ -40,7 +40,7 @@ func (t *Tree) StressRuns() {
 	p.minRunBytes = 64
 	p.stepBytes = 400
 	p.scatter = true
-	t.deleted.eager.Store(true)
+	t.rangesToCompact.eager.Store(true)
 }
 
 // Merge advances the most urgent merge of sorted runs by about maxBytes, in one transaction, and reports whether there
@@ -160,7 +160,7 @@ func (t *Tree) unfinishedMerges() (merges []mergeCandidate, err error) {
 // merge moves the first entries of runs[target+1:end] into runs[target]. The sources shrink from the front, so a merge
 // needs no saved position and little extra space.
 func (p *packedTx) merge(target, end, maxBytes int) (err error) {
-	defer p.src.recoverCorrupt(&err, p.src.beginRead())
+	defer p.src.recoverAsCorruption(&err, p.src.beginRead())
 	p.changed = true
 	r := p.newRewrite(target, end)
 	if err := r.skipTo(nil); err != nil {
@@ -185,8 +185,8 @@ type rewrite struct {
 
 func (p *packedTx) newRewrite(target, end int) *rewrite {
 	r := &rewrite{}
-	for age := target; age < end; age++ {
-		r.runs = append(r.runs, p.newRunWriter(age))
+	for runIndex := target; runIndex < end; runIndex++ {
+		r.runs = append(r.runs, p.newRunWriter(runIndex))
 	}
 	return r
 }
@@ -207,7 +207,7 @@ func (r *rewrite) skipTo(key []byte) error {
 // first. In that case done is false.
 func (r *rewrite) moveThrough(last []byte, maxBytes int) (done bool, err error) {
 	for len(r.heads) > 0 && (last == nil || bytes.Compare(r.heads[0].entry.key(), last) <= 0) {
-		if max(r.runs[0].table.written, r.read/2) >= maxBytes { // reading uses less memory than writing, but also needs a bound
+		if max(r.runs[0].table.writtenBytes, r.read/2) >= maxBytes { // reading uses less memory than writing, but also needs a bound
 			return false, nil
 		}
 		e := r.heads[0].entry
@@ -243,7 +243,7 @@ func (r *rewrite) apply(span []edit) error {
 // from all of them, and writes e to the oldest, the target. Successive keys must ascend.
 func (r *rewrite) put(e entry) error {
 	target, key := r.runs[0], e.key()
-	dropFromRun := func(c *runCursor) error { return r.runs[c.age-target.age].dropEntry() }
+	dropFromRun := func(c *runCursor) error { return r.runs[c.runIndex-target.runIndex].dropEntry() }
 	if err := r.heads.advancePast(key, dropFromRun); err != nil {
 		return err
 	}
@@ -255,7 +255,7 @@ func (r *rewrite) put(e entry) error {
 
 // putAtCursor replaces the current entry with e if their keys are equal, and otherwise inserts e before it.
 func (w *runWriter) putAtCursor(e entry) error {
-	keep := e.live() || w.age > baseRun // in the table's oldest run, a tombstone has nothing to hide
+	keep := e.live() || w.runIndex > baseRun // in the table's oldest run, a tombstone has nothing to hide
 
 	var err error
 	switch {

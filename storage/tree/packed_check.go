@@ -20,7 +20,7 @@ type packedRows struct {
 // deliverBefore tallies and delivers the remaining packed rows that precede a stored key. Successive keys must ascend.
 func (r *packedRows) deliverBefore(stored []byte) (err error) {
 	src := &r.checker.image.source
-	defer src.recoverCorrupt(&err, src.beginRead())
+	defer src.recoverAsCorruption(&err, src.beginRead())
 	for ; r.table < len(r.checker.tally.tables) && prefixTable+r.table <= int(stored[0]); r.table, r.scan = r.table+1, nil {
 		if r.scan == nil {
 			if r.scan, err = r.findRuns().scan(nil, func(*CorruptError) {}); err != nil {

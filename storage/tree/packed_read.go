@@ -13,14 +13,14 @@ type packedTable struct {
 	*manifest
 
 	// Lookups tend to ascend within a group while they alternate between groups, so each group has its own cursors.
-	shared  []*runCursor
-	lookups map[string][]runCursor
+	templateCursors []*runCursor
+	cursorsByPrefix map[string][]runCursor
 
 	// The cursors of the last scan. A scan that begins shortly after it finds most of them in the right block already.
 	idleCursors []*runCursor
 }
 
-// maxLookupCursors bounds the memory of packedTable.lookups.
+// maxLookupCursors bounds the memory of packedTable.cursorsByPrefix.
 const maxLookupCursors = 16 << 10
 
 // packed returns the runs of a table, or nil if it is not packed.
@@ -46,7 +46,7 @@ func (v *View) packed(table int) (*packedTable, error) {
 
 // loadPacked is packed without the cache. It rebuilds an unreadable manifest in memory if it can.
 func (v *View) loadPacked(table int) (p *packedTable, err error) {
-	defer v.src.recoverCorrupt(&err, v.src.beginRead())
+	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
 	m, err := v.readManifest(table)
 	if err != nil {
 		if rebuilt, again := v.rebuildManifest(table); again == nil {
@@ -100,15 +100,15 @@ func (v *View) newPackedTable(table int, m *manifest) *packedTable {
 	}
 }
 
-// cursor returns an unpositioned cursor for p.runs[age]. Age 0 is the oldest run.
-func (p *packedTable) cursor(age int) *runCursor {
-	return &runCursor{pages: &cursor{src: p.src}, prefix: runPrefix(p.table, p.runs[age].id), age: age}
+// newRunCursor returns an unpositioned cursor for p.runs[runIndex]. Index 0 is the oldest run.
+func (p *packedTable) newRunCursor(runIndex int) *runCursor {
+	return &runCursor{pages: &cursor{src: p.src}, prefix: runPrefix(p.table, p.runs[runIndex].id), runIndex: runIndex}
 }
 
 // get looks key up in the table's sorted runs. It returns the newest entry, which may be a tombstone, or nil. corrupt
 // is set if that entry is corrupt, or if there is none and it may have been lost. err is set for an unreadable page.
 func (p *packedTable) get(key []byte) (e entry, corrupt, err error) {
-	defer p.src.recoverCorrupt(&err, p.src.beginRead())
+	defer p.src.recoverAsCorruption(&err, p.src.beginRead())
 
 	// A newer run overrides an older one, so search from the newest.
 	cursors := p.lookupCursors(key[:p.groupLen])
@@ -138,32 +138,32 @@ func (p *packedTable) get(key []byte) (e entry, corrupt, err error) {
 // lookupCursors returns one cursor per sorted run, oldest first, for looking up keys with the prefix group. Lookups
 // tend to ascend within a group, so each group keeps its own cursors, which are then often in the right block already.
 func (p *packedTable) lookupCursors(group []byte) []runCursor {
-	if cursors, ok := p.lookups[string(group)]; ok {
+	if cursors, ok := p.cursorsByPrefix[string(group)]; ok {
 		return cursors
 	}
 
-	if p.lookups == nil {
-		p.lookups = make(map[string][]runCursor)
-		for age := range p.runs {
-			p.shared = append(p.shared, p.cursor(age))
+	if p.cursorsByPrefix == nil {
+		p.cursorsByPrefix = make(map[string][]runCursor)
+		for runIndex := range p.runs {
+			p.templateCursors = append(p.templateCursors, p.newRunCursor(runIndex))
 		}
 	}
-	if len(p.lookups)*len(p.shared) >= maxLookupCursors {
-		clear(p.lookups) // bounds the cache's memory
+	if len(p.cursorsByPrefix)*len(p.templateCursors) >= maxLookupCursors {
+		clear(p.cursorsByPrefix) // bounds the cache's memory
 	}
 
 	// The copies are shallow: each has its own position in the run, but they share the cursor that searches the pages.
-	cursors := make([]runCursor, len(p.shared))
-	for i, c := range p.shared {
+	cursors := make([]runCursor, len(p.templateCursors))
+	for i, c := range p.templateCursors {
 		cursors[i] = *c
 	}
-	p.lookups[string(group)] = cursors
+	p.cursorsByPrefix[string(group)] = cursors
 	return cursors
 }
 
 // packedScan yields the rows of a table's runs in key order. The caller interleaves them with the table's plain rows.
 type packedScan struct {
-	cursors   []*runCursor // by age
+	cursors   []*runCursor // indexed like manifest.runs
 	heads     merger
 	onCorrupt func(*CorruptError)              // nil: corruption is an error
 	onDeleted func(key []byte, size int) error // may be nil
@@ -185,8 +185,8 @@ func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedSca
 }
 
 // start begins a scan of p at the key from. It positions a cursor in each sorted run, and orders the cursors by key in
-// s.heads. onLoss is called for each block that has lost entries to corruption.
-func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptError) error) error {
+// s.heads. onLostEntries is called for each block that has lost entries to corruption.
+func (s *packedScan) start(p *packedTable, from []byte, onLostEntries func(*CorruptError) error) error {
 	s.cursors = p.takeScanCursors()
 	s.heads = make(merger, 0, len(p.runs))
 
@@ -196,12 +196,12 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 
 		// As soon as a seek has had to wait for the disk, prefetch for all remaining runs, so that their reads overlap.
 		if !requested {
-			requested = p.src.prefetchForSeek(s.cursors[i:], from)
+			requested = p.src.prefetchIfDiskWasSlow(s.cursors[i:], from)
 		}
 
 		c.pages.onCorrupt = s.onCorrupt
 		c.pages.prefetcher = leafPrefetcher{}
-		c.onLoss = onLoss
+		c.onLostEntries = onLostEntries
 		if err := c.seek(from); err != nil {
 			return err
 		}
@@ -215,8 +215,8 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 func (p *packedTable) takeScanCursors() []*runCursor {
 	cursors := p.idleCursors
 	p.idleCursors = nil
-	for age := len(cursors); age < len(p.runs); age++ {
-		cursors = append(cursors, p.cursor(age))
+	for runIndex := len(cursors); runIndex < len(p.runs); runIndex++ {
+		cursors = append(cursors, p.newRunCursor(runIndex))
 	}
 	return cursors
 }

@@ -35,10 +35,10 @@ func (s *source) endLoad(began time.Time) {
 	}
 }
 
-// prefetchForSeek requests the leaves that a seek to key needs from all these runs at once, so that their disk reads
+// prefetchIfDiskWasSlow requests the leaves that a seek to key needs from all these runs at once, so that their disk reads
 // overlap. It returns false and does nothing while pages seem to be cached, and in a writer, whose loads have side
 // effects.
-func (s *source) prefetchForSeek(runs []*runCursor, key []byte) bool {
+func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
 	if s.fetches == 0 || s.writing {
 		return false
 	}
@@ -49,7 +49,7 @@ func (s *source) prefetchForSeek(runs []*runCursor, key []byte) bool {
 		}
 		stored = append(append(stored[:0], c.prefix...), key...)
 		if id, ok := s.leafOf(stored); ok && id != c.page {
-			s.willNeed(id, 1)
+			s.prefetchPages(id, 1)
 		}
 	}
 	return true
@@ -81,8 +81,8 @@ type leafPrefetcher struct {
 	n      int    // number of leaves in the last request
 }
 
-// next is called when the walk has moved on to another leaf below the branch l.
-func (a *leafPrefetcher) next(s *source, l *level) {
+// prefetchNextLeaves is called when the walk has moved on to another leaf below the branch l.
+func (a *leafPrefetcher) prefetchNextLeaves(s *source, l *level) {
 	if a.parent != l.page.id && a.n > 0 && l.index == 1 { // the walk has entered the next branch
 		a.parent, a.to = l.page.id, l.index
 	}
@@ -108,12 +108,12 @@ func (s *source) prefetchChildren(branch *page, from, to int) {
 		for from++; from < to && branch.child(from) == first+n; from++ {
 			n++
 		}
-		s.willNeed(first, n)
+		s.prefetchPages(first, n)
 	}
 }
 
-// willNeed asks the kernel to prefetch n pages starting at id.
-func (s *source) willNeed(id, n uint64) { willNeed(s.region(id, n)) }
+// prefetchPages asks the kernel to prefetch n pages starting at id.
+func (s *source) prefetchPages(id, n uint64) { willNeed(s.region(id, n)) }
 
 // region returns n pages from id on, aligned for madvise. It is empty if a corrupt reference points outside the file,
 // which load reports.

@@ -103,7 +103,7 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 		if !blind {
 			return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.tree.tables[table].Name)
 		}
-		return nil, false, tableRuns.discardLater(storedKey)
+		return nil, false, tableRuns.removeOrMarkDeleted(storedKey)
 	}
 
 	// The row is either plain (a bbolt row of its own) or in the runs, never both.

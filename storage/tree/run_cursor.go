@@ -8,9 +8,9 @@ import (
 
 // runCursor walks over the entries of one sorted run. It belongs to its transaction's goroutine, and needs no lock.
 type runCursor struct {
-	pages  *cursor // at the current block. Cursors that only seek may share one.
-	prefix []byte  // of the run's stored keys
-	age    int     // index in the manifest
+	pages    *cursor // at the current block. Cursors that only seek may share one.
+	prefix   []byte  // of the run's stored keys
+	runIndex int     // index in the manifest
 
 	blockKey    []byte // the block's stored key
 	block       []byte
@@ -22,7 +22,7 @@ type runCursor struct {
 	sought  []byte // the stored key for which seek last searched the pages
 	prevKey []byte // key of the entry before entry; nil if the cursor has not passed one since that search
 
-	onLoss func(*CorruptError) error // called for each block that has lost entries; may be nil
+	onLostEntries func(*CorruptError) error // called for each block that has lost entries; may be nil
 }
 
 // seek goes to the first entry whose key is not below key. It is cheap within the current block.
@@ -80,7 +80,7 @@ func (c *runCursor) search(key []byte) error {
 	if blockCoversKey {
 		return nil
 	}
-	return c.checkLeftBlock(&leaf)
+	return c.checkPrecedingRow(&leaf)
 }
 
 // leaveFinishedLeaf goes to the next leaf if the cursor is past the last row of its own.
@@ -91,12 +91,12 @@ func (c *cursor) leaveFinishedLeaf() error {
 	return nil
 }
 
-// checkLeftBlock checks the row before the one at which a search ended in leaf. It could be the block with the entry
+// checkPrecedingRow checks the row before the one at which a search ended in leaf. It could be the block with the entry
 // sought, if corruption has lowered its key.
-func (c *runCursor) checkLeftBlock(leaf *level) error {
+func (c *runCursor) checkPrecedingRow(leaf *level) error {
 	left := leaf.index - 1
 	if left >= 0 && mayBeMisplacedBlock(leaf.page.key(left), leaf.page.value(left)) {
-		return c.skipIfCorrupt(c.misplacedBlockError(leaf.page.id))
+		return c.tolerateCorruption(c.misplacedBlockError(leaf.page.id))
 	}
 	return nil
 }
@@ -122,14 +122,14 @@ func (c *runCursor) next() error {
 }
 
 // load moves to the first entry of the block at c.pages, or sets c.entry to nil at the end of the run. moveErr is the
-// result of moving c.pages there, as in c.load(c.pages.next()). Unusable blocks are skipped if skipIfCorrupt allows it.
+// result of moving c.pages there, as in c.load(c.pages.next()). Unusable blocks are skipped if tolerateCorruption allows it.
 func (c *runCursor) load(moveErr error) error {
 	c.entry = nil
 	c.offset = 0
 
 	// Each row of c.pages stores one block. Advance until a block is usable, which the first normally is.
 	for {
-		if err := c.skipIfCorrupt(moveErr); err != nil {
+		if err := c.tolerateCorruption(moveErr); err != nil {
 			return err
 		}
 
@@ -140,7 +140,7 @@ func (c *runCursor) load(moveErr error) error {
 		if usable {
 			return c.enterBlock()
 		}
-		if err := c.skipIfCorrupt(c.misplacedBlockError(c.page)); err != nil {
+		if err := c.tolerateCorruption(c.misplacedBlockError(c.page)); err != nil {
 			return err
 		}
 		moveErr = c.pages.next()
@@ -176,14 +176,14 @@ func (c *runCursor) readBlock() (usable, runEnded bool) {
 // enterBlock moves to the first entry of the current block. If only a part of it was salvaged, it reports the loss.
 func (c *runCursor) enterBlock() error {
 	c.entry = firstEntry(c.block)
-	if c.lostEntries && c.onLoss != nil {
-		return c.onLoss(c.corruptRowError([]byte{}))
+	if c.lostEntries && c.onLostEntries != nil {
+		return c.onLostEntries(c.corruptRowError([]byte{}))
 	}
 	return nil
 }
 
-// skipIfCorrupt reports corruption and returns nil if the cursor skips corrupt pages. Otherwise it returns err.
-func (c *runCursor) skipIfCorrupt(err error) error {
+// tolerateCorruption reports corruption and returns nil if the cursor skips corrupt pages. Otherwise it returns err.
+func (c *runCursor) tolerateCorruption(err error) error {
 	if damage, ok := errors.AsType[*CorruptError](err); ok && c.pages.onCorrupt != nil {
 		c.pages.onCorrupt(damage)
 		return nil
@@ -222,7 +222,7 @@ func (m *merger) reorderFirst() {
 	i := 0
 	for key := c.entry.key(); i+1 < len(heads); i++ {
 		next := heads[i+1]
-		if order := bytes.Compare(key, next.entry.key()); order < 0 || (order == 0 && c.age > next.age) {
+		if order := bytes.Compare(key, next.entry.key()); order < 0 || (order == 0 && c.runIndex > next.runIndex) {
 			break
 		}
 		heads[i] = next

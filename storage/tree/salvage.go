@@ -198,7 +198,7 @@ func (c *cursor) readRunRecord(prefix []byte) (run runInfo, ok bool, err error) 
 		return runInfo{}, false, nil
 	}
 
-	record, wellFormed := parseGroup(value)
+	record, wellFormed := parseTotals(value)
 	if !intact || !wellFormed {
 		return runInfo{}, false, c.checksumError(c.leaf().index)
 	}
@@ -209,9 +209,9 @@ func (c *cursor) readRunRecord(prefix []byte) (run runInfo, ok bool, err error) 
 
 // recount completes a rebuilt manifest by reading every block.
 func (p *packedTable) recount() error {
-	for age := range p.runs {
+	for runIndex := range p.runs {
 		var stats blockStats
-		c := p.cursor(age)
+		c := p.newRunCursor(runIndex)
 		c.pages.onCorrupt = func(*CorruptError) {}
 		err := c.seek(nil)
 		for ; err == nil && c.entry != nil; err = c.load(c.pages.next()) {
@@ -220,8 +220,8 @@ func (p *packedTable) recount() error {
 		if err != nil {
 			return err
 		}
-		stats.blocks = p.runs[age].blocks // includes unreadable ones
-		p.runs[age].blockStats = stats
+		stats.blocks = p.runs[runIndex].blocks // includes unreadable ones
+		p.runs[runIndex].blockStats = stats
 	}
 	return nil
 }

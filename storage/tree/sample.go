@@ -8,7 +8,7 @@ import (
 // storedRange is the range [first, end) of stored keys. Removing the first prefix bytes from one gives the row's key.
 type storedRange struct {
 	first, end []byte
-	prefix     int
+	prefixLen  int
 }
 
 // Sample calls fn for at most n keys of a table from key from to before key to, which must not be nil. They are spread
@@ -30,7 +30,7 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 		key := keys[i*len(keys)/sampleSize]
 		for _, r := range ranges {
 			if r.overlaps(key, key) {
-				fn(key[r.prefix:])
+				fn(key[r.prefixLen:])
 			}
 		}
 	}
@@ -41,14 +41,14 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 func storedRanges(table int, packed *packedTable, from, to []byte) []storedRange {
 	// The rows may be stored plain or in any run, and each of these places has its own key prefix.
 	first, end := scanRange(table, from, to)
-	ranges := []storedRange{{first: first, end: end, prefix: 1}}
+	ranges := []storedRange{{first: first, end: end, prefixLen: 1}}
 	if packed != nil {
 		for _, run := range packed.runs {
 			prefix := runPrefix(table, run.id)
 			ranges = append(ranges, storedRange{
-				first:  slices.Concat(prefix, from),
-				end:    slices.Concat(prefix, to),
-				prefix: len(prefix),
+				first:     slices.Concat(prefix, from),
+				end:       slices.Concat(prefix, to),
+				prefixLen: len(prefix),
 			})
 		}
 	}
@@ -64,7 +64,7 @@ func (r storedRange) overlaps(low, high []byte) bool {
 // descends the tree level by level, and returns the overlapping keys of the first level that has at least n, or else
 // those of the leaves.
 func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error) {
-	defer v.src.recoverCorrupt(&err, v.src.beginRead())
+	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
 
 	pages := []uint64{v.src.root}
 	for range maxDepth {

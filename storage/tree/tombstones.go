@@ -27,8 +27,8 @@ type deletedRanges struct {
 	ranges []deletedRange
 }
 
-// note adds the range of a finished scan if it skipped many tombstones and few live rows. It does nothing if d is nil.
-func (d *deletedRanges) note(table int, s *packedScan) {
+// addIfMostlyTombstones adds the range of a finished scan if it skipped many tombstones and few live rows. It does nothing if d is nil.
+func (d *deletedRanges) addIfMostlyTombstones(table int, s *packedScan) {
 	if d != nil && s.tombstones > 0 && (s.tombstones >= max(minRangeTombstones, 4*s.rows) || d.eager.Load()) {
 		d.add(deletedRange{table, bytes.Clone(s.firstDeleted), bytes.Clone(s.lastDeleted)})
 	}
@@ -58,10 +58,10 @@ func (d *deletedRanges) take() (taken []deletedRange) {
 	return taken
 }
 
-// compactDeleted merges about maxBytes of the ranges in t.deleted into the base run (the oldest) of one table, and
+// compactDeleted merges about maxBytes of the ranges in t.rangesToCompact into the base run (the oldest) of one table, and
 // reports whether it did. It runs an Update, so the caller must not hold t.writer.
 func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
-	ranges := t.deleted.take()
+	ranges := t.rangesToCompact.take()
 	if len(ranges) == 0 {
 		return false, nil
 	}
@@ -78,7 +78,7 @@ func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
 // compact merges the sorted ranges into the base run, which drops their tombstones. It stops after about maxBytes and
 // requeues the unfinished ranges.
 func (p *packedTx) compact(ranges []deletedRange, maxBytes int) (err error) {
-	defer p.src.recoverCorrupt(&err, p.src.beginRead())
+	defer p.src.recoverAsCorruption(&err, p.src.beginRead())
 	p.changed = true
 	r := p.newRewrite(0, len(p.runs))
 	for i, keys := range ranges {
@@ -90,7 +90,7 @@ func (p *packedTx) compact(ranges []deletedRange, maxBytes int) (err error) {
 			return err
 		}
 		if !done {
-			p.tx.tree.deleted.add(ranges[i:]...)
+			p.tx.tree.rangesToCompact.add(ranges[i:]...)
 			break
 		}
 	}

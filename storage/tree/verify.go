@@ -102,9 +102,9 @@ func (m *image) searchSecondMeta(fileSize int64) (meta, bool) {
 
 // These values record how each page is used while a file is checked.
 const (
-	useNone byte = iota
-	useSome
-	useLeaf // an unread leaf, whose overflow pages are not claimed yet
+	pageUnclaimed byte = iota
+	pageClaimed
+	pageUnreadLeaf // an unread leaf, whose overflow pages are not claimed yet
 )
 
 // claim marks n pages starting at id in uses. It fails if one is outside the file or already claimed.
@@ -113,7 +113,7 @@ func (m *image) claim(uses []byte, id, n uint64, use byte) error {
 		if id >= uint64(len(uses)) {
 			return m.corruptFile("a reference to page %d of %d", id, len(uses))
 		}
-		if uses[id] != useNone {
+		if uses[id] != pageUnclaimed {
 			return m.corruptError(id, "page %d is used twice, or is free and in use", id)
 		}
 		uses[id] = use
@@ -135,7 +135,7 @@ func (m *image) claimFree(uses []byte) error {
 	if got, flags := byteOrder.Uint64(raw), byteOrder.Uint16(raw[8:]); got != id || flags != flagFreelist {
 		return m.corruptError(id, "page %d is not the list of free pages: its header has ID %d, kind %#x", id, got, flags)
 	}
-	if err := m.claim(uses, id, uint64(len(raw)/m.pageSize), useSome); err != nil {
+	if err := m.claim(uses, id, uint64(len(raw)/m.pageSize), pageClaimed); err != nil {
 		return err
 	}
 
@@ -159,7 +159,7 @@ func (m *image) claimListedPages(uses, raw []byte) error {
 		if freeID <= prevID || freeID >= m.pages {
 			return m.corruptError(id, "page %d: entry %d of the list of free pages is wrong", id, i)
 		}
-		if err := m.claim(uses, freeID, 1, useSome); err != nil {
+		if err := m.claim(uses, freeID, 1, pageClaimed); err != nil {
 			return err
 		}
 		prevID = freeID
@@ -188,7 +188,7 @@ func (m *image) verify() error {
 	if err != nil {
 		return err
 	}
-	c := checker{image: m, skipLevel: depth + 1}
+	c := checker{image: m, skippedLeafLevel: depth + 1}
 	if err := c.checkPageUse(); err != nil {
 		return err
 	}

@@ -21,8 +21,8 @@ type View struct {
 	key    []byte
 	runs   map[int]*packedTable // by table, loaded on first use
 
-	deleted  *deletedRanges // may be nil
-	lastLeaf uint64         // see readAhead
+	rangesToCompact *deletedRanges // may be nil
+	lastLeaf        uint64         // see readAhead
 }
 
 func newView(tables []TableSpec, src *source) *View {
@@ -38,7 +38,7 @@ func (t *Tree) View(fn func(*View) error) (err error) {
 	}
 	v := newView(t.tables, new(source))
 	v.tx = tx
-	v.deleted = &t.deleted
+	v.rangesToCompact = &t.rangesToCompact
 	defer func() {
 		v.src.data = nil
 		_ = tx.Rollback()
@@ -123,7 +123,7 @@ func (v *View) getRaw(stored []byte) (value []byte, found bool, err error) {
 	if v.src.data == nil {
 		return nil, false, ErrClosed
 	}
-	defer v.src.recoverCorrupt(&err, v.src.beginRead())
+	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
 	if err := v.cur.descend(stored); err != nil {
 		return nil, false, err
 	}
@@ -169,7 +169,7 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 
 	// Keep the run cursors for the next scan, unless they meet corruption. A cursor reports that only when it gets
 	// there, and the next scan must report it too.
-	var runScan *packedScan
+	var scan *packedScan
 	keepCursors := runs != nil && !v.src.writing
 	if report := damaged; report != nil {
 		damaged = func(damage *CorruptError) {
@@ -178,25 +178,25 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		}
 	}
 	defer func() {
-		if keepCursors && err == nil && runScan != nil {
-			runs.idleCursors = runScan.cursors
+		if keepCursors && err == nil && scan != nil {
+			runs.idleCursors = scan.cursors
 		}
 	}()
 
-	defer v.src.recoverCorrupt(&err, v.src.beginRead())
-	if runScan, err = runs.scan(from, damaged); err != nil {
+	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
+	if scan, err = runs.scan(from, damaged); err != nil {
 		return err
 	}
-	runScan.onDeleted = deleted
-	defer v.deleted.note(table, runScan) // has Merge compact the range if it was mostly tombstones
+	scan.onDeleted = deleted
+	defer v.rangesToCompact.addIfMostlyTombstones(table, scan) // has Merge compact the range if it was mostly tombstones
 
-	return ignoreStop(v.yieldRange(table, p, runScan, from, to, fn))
+	return ignoreStop(v.yieldRange(table, p, scan, from, to, fn))
 }
 
-// yieldRange calls fn for a table's rows in [from, to): those of runScan, and any plain ones. p is nil if the table is
+// yieldRange calls fn for a table's rows in [from, to): those of scan, and any plain ones. p is nil if the table is
 // not packed.
-func (v *View) yieldRange(table int, p *packedTable, runScan *packedScan, from, to []byte, fn func(key, value []byte) error) error {
-	// recoverCorrupt takes a panic for corruption, so tell it when the caller's code is running.
+func (v *View) yieldRange(table int, p *packedTable, scan *packedScan, from, to []byte, fn func(key, value []byte) error) error {
+	// recoverAsCorruption takes a panic for corruption, so tell it when the caller's code is running.
 	yield := func(key, value []byte) error {
 		v.src.inCallback = true
 		err := fn(key, value)
@@ -212,16 +212,16 @@ func (v *View) yieldRange(table int, p *packedTable, runScan *packedScan, from, 
 
 	allRowsPacked := p != nil && !p.hasPlain
 	if allRowsPacked {
-		return runScan.yieldBefore(to, yield)
+		return scan.yieldBefore(to, yield)
 	}
-	return v.scanMerged(table, p, runScan, from, to, yield)
+	return v.scanMerged(table, p, scan, from, to, yield)
 }
 
 // scanMerged calls yield, in key order, for a table's rows in [from, to). It interleaves the plain rows, which bbolt
-// stores one by one, with the packed rows from runScan. p is nil if the table is not packed.
-func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, to []byte, yield func(key, value []byte) error) error {
+// stores one by one, with the packed rows from scan. p is nil if the table is not packed.
+func (v *View) scanMerged(table int, p *packedTable, scan *packedScan, from, to []byte, yield func(key, value []byte) error) error {
 	first, end := scanRange(table, from, to)
-	plain := cursor{src: v.src, onCorrupt: runScan.onCorrupt}
+	plain := cursor{src: v.src, onCorrupt: scan.onCorrupt}
 	if err := plain.seek(first); err != nil {
 		return err
 	}
@@ -229,14 +229,14 @@ func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, 
 	for {
 		key, stored, ok := plain.row()
 		if !ok {
-			return runScan.yieldBefore(to, yield)
+			return scan.yieldBefore(to, yield)
 		}
 		if bytes.Compare(key, end) >= 0 {
 			break
 		}
 
-		if !v.isHidden(table, p, key) {
-			if err := runScan.yieldThroughPlainRow(&plain, key, stored, yield); err != nil {
+		if !v.isSpacerOrDeleted(table, p, key) {
+			if err := scan.yieldThroughPlainRow(&plain, key, stored, yield); err != nil {
 				return err
 			}
 		}
@@ -245,7 +245,7 @@ func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, 
 		}
 	}
 
-	if err := runScan.yieldBefore(to, yield); err != nil {
+	if err := scan.yieldBefore(to, yield); err != nil {
 		return err
 	}
 
@@ -270,8 +270,8 @@ func (s *packedScan) yieldThroughPlainRow(plain *cursor, storedKey, stored []byt
 	return yield(key, value)
 }
 
-// isHidden reports whether a plain row of table is a spacer or marked as deleted. p is nil if the table is not packed.
-func (v *View) isHidden(table int, p *packedTable, storedKey []byte) bool {
+// isSpacerOrDeleted reports whether a plain row of table is a spacer or marked as deleted. p is nil if the table is not packed.
+func (v *View) isSpacerOrDeleted(table int, p *packedTable, storedKey []byte) bool {
 	if isSpacer(v.tables, storedKey) {
 		return true
 	}
@@ -306,7 +306,7 @@ func (v *View) Count(table int, prefix []byte) (count uint64, err error) {
 		if err != nil {
 			return 0, err
 		}
-		g, ok := parseGroup(value)
+		g, ok := parseTotals(value)
 		if found && !ok {
 			return 0, v.cur.checksumError(v.cur.leaf().index)
 		}
