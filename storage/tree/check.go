@@ -191,7 +191,7 @@ func (c *checker) reportUnclaimedPages() error {
 
 // claimOverflow reads a leaf and claims its pages after the first.
 func (c *checker) claimOverflow(leafID uint64) error {
-	p, err := c.image.load(leafID, nil)
+	p, err := c.image.loadByID(leafID)
 	c.noteBytesRead(len(p.buf))
 	if err != nil {
 		return err
@@ -227,28 +227,36 @@ func (c *checker) checkSubtree(id uint64, first, end []byte, depth int) error {
 	return c.checkChildren(&p, end, depth)
 }
 
-// visitPage claims p and checks that it fits its place in the tree. After an error, its content must be skipped.
-func (c *checker) visitPage(p *page, end []byte, depth int) error {
-	img, id := c.image, p.id
+// visitPage marks p as used, and checks that it fits its place in the tree. depth is 0 for the root. All keys of p must
+// be below upperBound, unless that is nil. After an error, the caller must skip the page's content.
+func (c *checker) visitPage(p *page, upperBound []byte, depth int) error {
+	img := c.image
 	if depth == maxDepth {
-		return img.corruptError(id, "the tree is deeper than %d levels", maxDepth)
-	}
-	pageCount := uint64(len(p.buf) / img.pageSize)
-	if err := img.claim(c.pageUses, id, pageCount, pageClaimed); err != nil {
-		return err // do not descend into a page twice
+		return img.corruptError(p.id, "the tree is deeper than %d levels", maxDepth)
 	}
 
-	readsLeaves := c.skippedLeafLevel == 0
-	if !readsLeaves && p.leaf {
-		return img.corruptError(id, "page %d is a leaf among branches", id)
+	// A page can be claimed only once, which detects a second reference to it.
+	pageCount := uint64(len(p.buf) / img.pageSize)
+	if err := img.claim(c.pageUses, p.id, pageCount, pageClaimed); err != nil {
+		return err
 	}
-	if readsLeaves && end != nil && !p.endsBefore(end) {
-		c.addProblem(img.corruptError(id, "page %d overlaps the key range of the next page", id))
+
+	if c.checksOnlyBranches() {
+		// Such a check stops above the level of the leaves, so a leaf that it reaches is at the wrong depth.
+		if p.leaf {
+			return img.corruptError(p.id, "page %d is a leaf among branches", p.id)
+		}
+	} else if upperBound != nil && !p.endsBefore(upperBound) {
+		// The page is still readable, so report the problem and continue.
+		c.addProblem(img.corruptError(p.id, "page %d overlaps the key range of the next page", p.id))
 	}
 
 	c.notePageRead(len(p.buf))
 	return nil
 }
+
+// checksOnlyBranches reports whether this is Open's quick check of the file's structure, which skips the leaves.
+func (c *checker) checksOnlyBranches() bool { return c.skippedLeafLevel != 0 }
 
 // checkChildren checks each subtree of the branch p, which is at depth and whose keys must precede end.
 func (c *checker) checkChildren(p *page, end []byte, depth int) error {

@@ -171,6 +171,9 @@ func checkTables(stored, given []TableSpec) error {
 // maxKeyLen is bbolt's limit less the table number.
 const maxKeyLen = 32768 - 1
 
+// tablePrefix returns the byte that precedes the keys of a table's plain rows in the file.
+func tablePrefix(table int) byte { return byte(prefixTable + table) }
+
 // appendKey appends the stored form of a key: the table's byte and the key.
 func appendKey(dst []byte, tables []TableSpec, table int, key []byte) ([]byte, error) {
 	if table < 0 || table >= len(tables) {
@@ -180,16 +183,16 @@ func appendKey(dst []byte, tables []TableSpec, table int, key []byte) ([]byte, e
 		return dst, fmt.Errorf("table %s: a key has %d bytes, but must have %d to %d",
 			tables[table].Name, len(key), tables[table].GroupLen, maxKeyLen)
 	}
-	return append(append(dst, byte(prefixTable+table)), key...), nil
+	return append(append(dst, tablePrefix(table)), key...), nil
 }
 
 // scanRange returns the stored keys between which the rows of a scan lie: first inclusive, end exclusive.
 func scanRange(table int, from, to []byte) (first, end []byte) {
-	first = append([]byte{byte(prefixTable + table)}, from...)
+	first = append([]byte{tablePrefix(table)}, from...)
 	if to == nil {
-		return first, []byte{byte(prefixTable + table + 1)}
+		return first, []byte{tablePrefix(table + 1)}
 	}
-	return first, append([]byte{byte(prefixTable + table)}, to...)
+	return first, append([]byte{tablePrefix(table)}, to...)
 }
 
 // ignoreStop converts a callback's error into the result of its scan: ErrStop becomes nil.

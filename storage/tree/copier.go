@@ -10,6 +10,9 @@ import (
 // copyBatchBytes is how many bytes of rows a transaction of a copy writes.
 const copyBatchBytes = 4 << 20
 
+// passesOverRuns is how often a copy reads the sorted runs: copyPlain verifies them, and copyRuns merges them.
+const passesOverRuns = 2
+
 // copier writes the live rows of a view into an empty file. It first verifies all stored rows and copies the plain
 // ones, and then merges each packed table into one run. Corrupt rows of packed tables are recorded as lost. Other
 // corruption is an error. It starts its own write transactions on the destination, so none may be open there.
@@ -52,26 +55,30 @@ func (c *copier) copy() error {
 	return nil
 }
 
-// prepareManifests fills c.manifests, and returns the view's packed tables.
+// prepareManifests returns the source's packed tables, which keep their rows in sorted runs as an LSM tree does. For
+// each, it creates the manifest (the list of runs) that the copy starts with.
 func (c *copier) prepareManifests() ([]*packedTable, error) {
 	c.destManifests = make(map[byte]*manifest)
 
-	// A manifest lists a packed table's runs. The old one tells the tally how many blocks to expect. The new one starts
-	// with one empty run, and inherits the count of earlier losses to corruption.
-	var packed []*packedTable
+	var packedTables []*packedTable
 	for table := range c.view.tables {
-		p, err := c.view.packed(table)
+		packed, err := c.view.packed(table)
 		if err != nil {
 			return nil, err
 		}
-		if p != nil {
-			packed = append(packed, p)
-			encodedManifest := p.appendEncoded(nil)
-			c.tally.addManifest(manifestKey(table), encodedManifest)
-			c.destManifests[byte(prefixTable+table)] = &manifest{losses: p.losses, runs: []runInfo{{}}}
+		if packed == nil {
+			continue
 		}
+		packedTables = append(packedTables, packed)
+
+		// The tally later checks that the copy has read everything, so tell it how long each run should be.
+		c.tally.expectRuns(table, packed.manifest)
+
+		// The copy starts with one empty run, and inherits the count of earlier losses to corruption.
+		emptyRun := runInfo{id: baseRunID}
+		c.destManifests[tablePrefix(table)] = &manifest{losses: packed.losses, runs: []runInfo{emptyRun}}
 	}
-	return packed, nil
+	return packedTables, nil
 }
 
 // runBatches calls batch until it fails or has nothing left, and reports progress after each call.
@@ -86,11 +93,12 @@ func (c *copier) runBatches(batch func() (more bool, err error)) (err error) {
 	return err
 }
 
-// copyPlain is the first pass of a copy. It verifies every stored row, and copies those that are not packed into sorted
-// runs. It fails if the rows found differ from the counts and digests that the file records.
+// copyPlain is the first pass of a copy. A table's rows are either plain (one bbolt value each) or packed (many in one
+// value). This pass verifies every bbolt value, and copies the plain rows. It fails if what it finds differs from the
+// counts and digests that the file records.
 func (c *copier) copyPlain() error {
 	cur := cursor{src: c.view.src}
-	if err := cur.descend(nil); err != nil {
+	if err := cur.seekFirst(); err != nil {
 		return err
 	}
 
@@ -99,15 +107,13 @@ func (c *copier) copyPlain() error {
 		return err
 	}
 
-	// A packed table can record its corrupt rows as lost, and those are already deducted from c.skipped. Any other
-	// corrupt row fails the copy.
+	// The batches leave out corrupt rows, and count those whose loss the copy cannot record. No row may vanish silently.
 	if c.unaccountedCorruptRows > 0 {
 		return c.firstCorrupt
 	}
 
-	// This pass has counted the runs' blocks, but not the rows inside them.
-	const packedRowsCounted = false
-	if mismatches := c.tally.mismatches(packedRowsCounted); len(mismatches) > 0 {
+	const includePackedRows = false // only the second pass unpacks them
+	if mismatches := c.tally.mismatches(includePackedRows); len(mismatches) > 0 {
 		return &CorruptError{File: c.tree.path, Offset: -1, What: mismatches[0]}
 	}
 	return nil
@@ -123,8 +129,8 @@ func (c *copier) commitPlainBatch(cur *cursor) (more bool, err error) {
 	return more, err
 }
 
-// copyPlainBatch reads about copyBatchBytes bytes of rows from cur, and writes those that belong in the copy to bucket. more
-// reports whether cur has rows left.
+// copyPlainBatch verifies about copyBatchBytes of rows from cur, and writes the live plain ones to bucket. A plain row
+// has a bbolt value of its own, instead of being packed with others. more reports whether cur has rows left.
 func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err error) {
 	bucket.FillPercent = 1 // the keys ascend, so pages need no room for inserts
 	batchEnd := c.doneBytes + copyBatchBytes
@@ -134,16 +140,17 @@ func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, e
 			return false, nil
 		}
 
-		// Spacers are padding rows that keep other rows out of a huge row's leaf. Never end a batch before one, or the
-		// next batch would rewrite the huge row.
-		if c.doneBytes >= batchEnd && !isSpacer(c.view.tables, key) {
+		// A huge row is followed by spacers (padding rows). Keep them in its batch, because adding them later would make
+		// bbolt write the huge row again.
+		batchFull := c.doneBytes >= batchEnd
+		if batchFull && !isSpacer(c.view.tables, key) {
 			return true, nil
 		}
 
-		c.doneBytes += plainPassProgress(key, stored)
-		toCopy := c.verifyAndFilterRow(cur)
-		if toCopy != nil {
-			if err := bucket.Put(key, toCopy); err != nil {
+		c.doneBytes += rowProgressBytes(key, stored)
+		value, keep := c.verifyAndFilterRow(cur)
+		if keep {
+			if err := bucket.Put(key, value); err != nil {
 				return false, err
 			}
 		}
@@ -153,38 +160,39 @@ func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, e
 	}
 }
 
-// plainPassProgress returns the bytes that a stored row adds to the progress of copyPlain.
-func plainPassProgress(key, stored []byte) int64 {
+// rowProgressBytes returns the bytes that a stored row adds to the progress of copyPlain.
+func rowProgressBytes(key, stored []byte) int64 {
 	size := int64(elementLen + len(key) + len(stored))
 	if key[0] == prefixBlock {
-		return size / 2 // copyRuns reads each block a second time, and counts the other half
+		return size / passesOverRuns // copyRuns reads each block a second time, and counts the other half
 	}
 	return size
 }
 
-// verifyAndFilterRow checks the cursor's row and adds it to c.tally. It returns the value to store in the copy, or nil if the
+// verifyAndFilterRow checks the cursor's row and adds it to c.tally. It returns the value to store in the copy, or false if the
 // row is left out because it is corrupt, is deleted, or will be rebuilt by copyRuns.
-func (c *copier) verifyAndFilterRow(cur *cursor) []byte {
+func (c *copier) verifyAndFilterRow(cur *cursor) (toCopy []byte, keep bool) {
 	key, stored, _ := cur.row()
 	value, sum, intact := verifyValue(key, stored)
 	switch {
 	case key[0] == prefixManifest || bytes.HasPrefix(key, []byte{prefixGroup, prefixCount}):
 		// copyRuns writes new manifests and row counts.
-		return nil
+		return nil, false
 	case isSpacer(c.view.tables, key):
 		// A spacer is only padding, so even a corrupt one can be recreated.
-		return withChecksum(key, make([]byte, len(value)))
+		return withChecksum(key, make([]byte, len(value))), true
 	}
 
 	if !intact || !c.tally.add(key, value, sum) {
 		c.firstCorrupt = cmp.Or(c.firstCorrupt, cur.checksumError(cur.leaf().index))
 		c.countCorruptRow(key, stored, intact)
-		return nil
+		return nil, false
 	}
-	return c.valueToCopy(key, stored)
+	toCopy = c.valueToCopy(key, stored)
+	return toCopy, toCopy != nil
 }
 
-// countCorruptRow counts a row as skipped, unless it is a block of packed rows that copyRuns can salvage.
+// countCorruptRow adds a row to c.unaccountedCorruptRows, unless it is a block of packed rows that copyRuns can salvage.
 func (c *copier) countCorruptRow(key, stored []byte, checksumMatches bool) {
 	if _, _, salvaged := openBlock(key, stored); !salvaged || checksumMatches {
 		c.unaccountedCorruptRows++
@@ -243,8 +251,10 @@ func withChecksum(key, value []byte) []byte {
 
 // copyRuns writes the live entries of a table as its base run, with a new manifest and new records.
 func (c *copier) copyRuns(from *packedTable) (err error) {
-	defer from.src.recoverAsCorruption(&err, from.src.beginRead())
-	m := c.destManifests[byte(prefixTable+from.table)]
+	guard := from.src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
+
+	m := c.destManifests[tablePrefix(from.table)]
 	scan := new(packedScan)
 	countLoss := func(*CorruptError) error {
 		m.losses++
@@ -261,32 +271,33 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 	})
 }
 
-// copyRunBatch appends the next batch of live rows from scan to the only run of p, a table in the copy. If the table
-// defers deletes, its entries merely mark rows as deleted. They are omitted, because those rows were not copied.
-//
-// Blocks are read twice, by copyPlainBatch and here, so each pass adds half of their size to the progress, c.done.
-func (c *copier) copyRunBatch(p *packedTx, scan *packedScan) error {
-	p.changed = true // makes the commit store the manifest
-	w := p.newRunWriter(baseRun)
-	batchEnd := c.doneBytes + copyBatchBytes/2
+// copyRunBatch reads about copyBatchBytes of entries from scan, and appends the live rows among them to the only sorted
+// run of dest, a table in the copy.
+func (c *copier) copyRunBatch(dest *packedTx, scan *packedScan) error {
+	dest.changed = true // makes the commit store the list of runs
+	w := dest.newRunWriter(baseRun)
 
+	// Some tables use their runs only to list deleted rows. The copy omits those rows, so it needs no such list.
+	entriesAreRows := dest.hasRowsInRuns()
+
+	// A copy reads the runs in more than one pass, so each pass counts only its share of their bytes as done.
+	batchEnd := c.doneBytes + copyBatchBytes/passesOverRuns
 	for c.doneBytes < batchEnd && len(scan.heads) > 0 {
 		e := scan.heads[0].entry // the newest version of the lowest key
-		if e.live() && !p.defersDeletes {
+		if e.live() && entriesAreRows {
 			if err := w.write(e); err != nil {
 				return err
 			}
-			if p.keepsCounts() {
-				group := p.countDelta(e.key())
-				group.count++
+			if dest.keepsCounts() {
+				dest.incrementRowCount(e.key())
 			}
 		}
 
-		size, err := scan.skipKey()
+		bytesRead, err := scan.skipKey()
 		if err != nil {
 			return err
 		}
-		c.doneBytes += int64(size / 2)
+		c.doneBytes += int64(bytesRead / passesOverRuns)
 	}
 	return w.flush()
 }

@@ -64,6 +64,9 @@ func (s *source) rawPage(id uint64) ([]byte, error) {
 	return b[:n*uint64(s.pageSize)], nil
 }
 
+// loadByID verifies and returns the page with this id, whichever key it begins with.
+func (s *source) loadByID(id uint64) (page, error) { return s.load(id, nil) }
+
 // load verifies and returns the page with this id. Unless firstKey is nil, the page must begin with that key.
 func (s *source) load(id uint64, firstKey []byte) (page, error) {
 	// The first access to a page may read the disk. Time it, so that a slow load turns on prefetching.
@@ -135,25 +138,31 @@ func (s *source) rememberVerified(p *page) {
 	}
 }
 
-// beginRead marks the start of code that reads pages, as opposed to a caller's callback. It returns the previous state
-// for recoverAsCorruption to restore:
-//
-//	defer s.recoverAsCorruption(&err, s.beginRead())
-func (s *source) beginRead() (was bool) {
-	was, s.inCallback = s.inCallback, false
-	return was
+// readGuard turns a panic during a read of pages into an error. Even a verified page can cause a panic, because a
+// failing disk may return different bytes on the next read.
+type readGuard struct {
+	src           *source
+	wasInCallback bool // src.inCallback before the read; a callback may start a nested one
 }
 
-// recoverAsCorruption, when deferred, turns a panic into a *CorruptError in *err, unless a caller's callback raised it. Even
-// a verified page can cause a panic, because a failing disk may return different bytes on the next read.
-func (s *source) recoverAsCorruption(err *error, was bool) {
-	outside := s.inCallback
-	s.inCallback = was
-	if outside {
+// beginGuardedRead marks the start of code that reads pages, as opposed to a caller's callback. The caller must defer
+// the guard's recoverAsCorruption.
+func (s *source) beginGuardedRead() readGuard {
+	guard := readGuard{src: s, wasInCallback: s.inCallback}
+	s.inCallback = false
+	return guard
+}
+
+// recoverAsCorruption, when deferred, ends the read. It turns a panic into a *CorruptError in *err, unless a caller's
+// callback raised it.
+func (g readGuard) recoverAsCorruption(err *error) {
+	endedInCallback := g.src.inCallback
+	g.src.inCallback = g.wasInCallback
+	if endedInCallback {
 		return
 	}
 	if r := recover(); r != nil {
-		*err = panicToError(s.file, "read a page", r)
+		*err = panicToError(g.src.file, "read a page", r)
 	}
 }
 
@@ -215,6 +224,9 @@ func (c *cursor) descend(key []byte) error {
 		id, first = l.page.child(l.index), l.page.key(l.index)
 	}
 }
+
+// seekFirst moves to the first row of the file.
+func (c *cursor) seekFirst() error { return c.descend(nil) }
 
 // push descends to page id: it adds the page to the cursor's path, and returns that level, positioned at the first
 // element. Unless first is nil, the page must begin with that key.

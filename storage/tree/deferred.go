@@ -27,8 +27,8 @@ func (p *packedTable) isMarkedDeleted(key []byte) bool {
 	if p == nil || !p.defersDeletes {
 		return false
 	}
-	e, corrupt, _ := p.get(key)
-	return e.live() && corrupt == nil
+	mark, _ := p.get(key)
+	return mark.entry.live() && mark.corruption == nil
 }
 
 // isMarkedDeleted is packedTable.isMarkedDeleted for a stored key of any kind.
@@ -52,44 +52,47 @@ func (p *packedTx) removeOrMarkDeleted(stored []byte) error {
 	if gone, err := p.reclaim(stored); gone || err != nil || p.hasDeleteMark(key) {
 		return err
 	}
-	p.countDelta(key).count++
+	p.incrementRowCount(key)
 	p.buffer.add(edit{entry: appendEntry(p.tx.buffers.alloc(entryHeaderLen + len(key))[:0], kindValue, key, nil)})
 	return nil
 }
 
-// reclaim frees the space of a deleted row, together with the other rows of its leaf that are marked as deleted. That
-// rewrites the leaf, so outside a forced sweep it does nothing if too little would be gained. A corrupt leaf is left
-// alone. removed reports whether the row is gone, which is also the case if it did not exist.
+// reclaim frees the space of a deleted row, together with the other rows of its leaf page that are marked as deleted.
+// That rewrites the leaf, so it does nothing if too little would be gained, unless Tree.RemoveDeleted forces it.
+// removed reports whether the row is gone, which is also the case if it did not exist.
 func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
-	x := p.tx
-
-	if err := p.probeLeaf(storedKey); err != nil {
-		return false, nil // the leaf is corrupt
+	cur, err := p.findLeaf(storedKey)
+	if err != nil {
+		return false, nil // leave a corrupt leaf alone
 	}
+	leaf := &cur.leaf().page
+	_, rewrittenAnyway := p.tx.dirty[leaf.id]
 
-	leaf := &p.probe.cur.leaf().page
-	_, leafDirty := x.dirty[leaf.id]
-	deadKeys, found, mostlyDead := p.appendOtherMarkedKeys([][]byte{storedKey}, leaf, storedKey)
-
-	// Unless the sweep is forced, only a leaf that is mostly dead is worth an extra rewrite.
-	switch {
-	case leafDirty: // the leaf is rewritten anyway
-	case !found:
-		deadKeys = deadKeys[:1] // only storedKey, so that the leaf stays unchanged
-	case !mostlyDead && p.forcedSweepBytes == 0:
+	thisKeyOnly := [][]byte{storedKey}
+	deadKeys, rowInLeaf, mostlyDead := p.appendOtherMarkedKeys(thisKeyOnly, leaf, storedKey)
+	if rewrittenAnyway {
+		return p.removeDeadRows(deadKeys)
+	}
+	if !rowInLeaf {
+		// The row may have left a deletion mark behind. Removing only that keeps the leaf unchanged.
+		return p.removeDeadRows(thisKeyOnly)
+	}
+	if !mostlyDead && !p.isForcedSweep() {
 		return false, nil
-	case len(deadKeys) == leaf.count:
-		x.willFree(&p.probe.cur) // an empty leaf is freed without a write
 	}
 
-	if err := p.removeDeadRows(deadKeys); err != nil {
-		return false, err
+	if len(deadKeys) == leaf.count {
+		p.tx.willFree(cur) // an empty leaf is freed, and does not count as rewritten
 	}
-	return true, nil
+	return p.removeDeadRows(deadKeys)
 }
 
-// probeLeaf moves p.probe to the leaf in which storedKey belongs.
-func (p *packedTx) probeLeaf(storedKey []byte) error {
+// isForcedSweep reports whether the transaction is one of Tree.forceSweep, which frees marked rows even from leaves that
+// are mostly live.
+func (p *packedTx) isForcedSweep() bool { return p.forcedSweepBytes > 0 }
+
+// findLeaf returns a cursor at the leaf in which storedKey belongs. The next call reuses the cursor.
+func (p *packedTx) findLeaf(storedKey []byte) (*cursor, error) {
 	// Visited leaves count toward the process's resident memory, so release them periodically.
 	p.visits++
 	if p.visits%dropAfter == 0 {
@@ -99,18 +102,19 @@ func (p *packedTx) probeLeaf(storedKey []byte) error {
 	if p.probe == nil {
 		p.probe = &writeCursor{cur: cursor{src: &p.tx.src}}
 	}
-	return p.probe.moveTo(storedKey)
+	err := p.probe.moveTo(storedKey)
+	return &p.probe.cur, err
 }
 
-// removeDeadRows removes the plain rows with these stored keys, and their deletion marks.
-func (p *packedTx) removeDeadRows(deadKeys [][]byte) error {
+// removeDeadRows removes the plain rows with these stored keys, and their deletion marks. removed is true on success.
+func (p *packedTx) removeDeadRows(deadKeys [][]byte) (removed bool, err error) {
 	for _, key := range deadKeys {
 		if _, _, err := p.tx.removePlain(p.table, key); err != nil {
-			return err
+			return false, err
 		}
 		p.unmark(key[1:])
 	}
-	return nil
+	return true, nil
 }
 
 // appendOtherMarkedKeys appends the stored keys of the marked rows in leaf, other than deletedKey. It reports whether the
@@ -137,7 +141,7 @@ func (p *packedTx) appendOtherMarkedKeys(keys [][]byte, leaf *page, deletedKey [
 // unmark removes the deletion mark of key, if it has one.
 func (p *packedTx) unmark(key []byte) {
 	if p.hasDeleteMark(key) {
-		p.countDelta(key).count--
+		p.decrementRowCount(key)
 		p.addTombstone(key, entryHeaderLen+len(key))
 	}
 }
@@ -157,18 +161,21 @@ func (x *Tx) willFree(c *cursor) {
 // calls take the marked rows in rotation. This is needed because bbolt, when it splits or joins leaves, can form one
 // that has only marked rows, which no later delete would reach. It runs inside Update, which holds Tree.writer.
 func (p *packedTx) sweepMarks() (removed bool, err error) {
-	defer p.src.recoverAsCorruption(&err, p.src.beginRead())
+	guard := p.src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
 
 	for _, storedKey := range p.nextMarkedKeys() {
+		key := storedKey[1:] // without the byte that identifies the table
+
 		// Reclaiming an earlier row of the same leaf may have removed this one too.
-		if !p.hasDeleteMark(storedKey[1:]) {
+		if !p.hasDeleteMark(key) {
 			continue
 		}
 
-		// A forced sweep may rewrite only so many bytes. The next sweep resumes at this row.
-		budgetSpent := p.forcedSweepBytes > 0 && p.tx.dirtyPages*p.src.pageSize >= p.forcedSweepBytes
-		if budgetSpent {
-			p.tx.tree.sweptTo[p.table] = storedKey[1:]
+		// A sweep that Tree.RemoveDeleted forces rewrites even mostly live leaves, so its writes are limited.
+		rewrittenBytes := p.tx.dirtyPages * p.src.pageSize
+		if p.isForcedSweep() && rewrittenBytes >= p.forcedSweepBytes {
+			p.tx.tree.sweptTo[p.table] = key // the next sweep resumes here
 			break
 		}
 
@@ -192,7 +199,7 @@ func (p *packedTx) nextMarkedKeys() [][]byte {
 	}
 
 	marks := markCollector{table: p.table, maxMarks: sweptMarks, resumeKey: resumeKey}
-	if p.forcedSweepBytes > 0 {
+	if p.isForcedSweep() {
 		marks.maxMarks = forcedMarks
 	}
 	scan.onDeleted = marks.visit
@@ -215,7 +222,7 @@ func (c *markCollector) add(key, _ []byte) error {
 	if err := c.visit(key, 0); err != nil {
 		return err
 	}
-	storedKey := slices.Concat([]byte{byte(prefixTable + c.table)}, key)
+	storedKey := slices.Concat([]byte{tablePrefix(c.table)}, key)
 	c.storedKeys = append(c.storedKeys, storedKey)
 	return nil
 }
@@ -283,8 +290,8 @@ func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more boo
 func (t *Tree) countMarks(table int) (marks, rows uint64, err error) {
 	err = t.View(func(v *View) error {
 		var marksErr, rowsErr error
-		marks, marksErr = v.sumGroups(prefixCount, byte(prefixTable+table))
-		rows, rowsErr = v.sumGroups(byte(prefixTable + table))
+		marks, marksErr = v.sumGroups(prefixCount, tablePrefix(table))
+		rows, rowsErr = v.sumGroups(tablePrefix(table))
 		return cmp.Or(marksErr, rowsErr)
 	})
 	return marks, rows, err
@@ -357,7 +364,9 @@ func (x *Tx) joinLeaves() {
 
 // sumGroups adds up the counts of the group records whose names begin with a prefix.
 func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
-	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
+	guard := v.src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
+
 	prefix = append([]byte{prefixGroup}, prefix...)
 	for err = v.cur.seek(prefix); err == nil; err = v.cur.next() {
 		key, stored, _ := v.cur.row()
@@ -379,11 +388,12 @@ func (c *cursor) parentID() uint64 { return c.path[max(c.depth-2, 0)].page.id }
 
 // readAhead asks the kernel to read the row with this stored key in one piece. While lookups ascend, it requests the
 // row's leaf and the following ones instead. bbolt has turned off the kernel's own read-ahead.
-func (v *View) readAhead(stored []byte) (err error) {
-	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
+func (v *View) readAhead(storedKey []byte) (err error) {
+	guard := v.src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
 
 	c := &v.cur
-	if err := c.descend(stored); err != nil {
+	if err := c.descend(storedKey); err != nil {
 		return err
 	}
 	leafIsRoot := c.depth < 2

@@ -16,6 +16,9 @@ type manifest struct {
 // baseRun is the index of the base run in manifest.runs.
 const baseRun = 0
 
+// baseRunID is the ID of the base run. Newer runs have higher IDs.
+const baseRunID = 0
+
 type runInfo struct {
 	id      uint64
 	merging bool // its entries are being moved into the nearest older run that is not merging
@@ -24,15 +27,16 @@ type runInfo struct {
 
 const runInfoLen = 1 + 5*8
 
-func manifestKey(table int) []byte { return []byte{prefixManifest, byte(prefixTable + table)} }
+func manifestKey(table int) []byte { return []byte{prefixManifest, tablePrefix(table)} }
 
 // runPrefix returns what the stored keys of a run's blocks begin with.
 func runPrefix(table int, id uint64) []byte {
-	return binary.BigEndian.AppendUint64([]byte{prefixBlock, byte(prefixTable + table)}, id)[:runPrefixLen:runPrefixLen]
+	return binary.BigEndian.AppendUint64([]byte{prefixBlock, tablePrefix(table)}, id)[:runPrefixLen:runPrefixLen]
 }
 
-func (m *manifest) appendEncoded(dst []byte) []byte {
-	dst = binary.LittleEndian.AppendUint64(dst, m.losses)
+// encode returns the value under which the manifest is stored.
+func (m *manifest) encode() []byte {
+	dst := binary.LittleEndian.AppendUint64(nil, m.losses)
 	for _, r := range m.runs {
 		for _, n := range [...]int64{int64(r.id), r.blocks, r.bytes, r.rows, r.tombstones} {
 			dst = binary.LittleEndian.AppendUint64(dst, uint64(n))
@@ -59,6 +63,13 @@ func parseManifest(value []byte) (m *manifest, ok bool) {
 		})
 	}
 	return m, !m.runs[0].merging
+}
+
+// appendEmptyRun adds a run that is newer than all others, and returns its index.
+func (m *manifest) appendEmptyRun() int {
+	newestID := m.runs[len(m.runs)-1].id
+	m.runs = append(m.runs, runInfo{id: newestID + 1})
+	return len(m.runs) - 1
 }
 
 // dropEmptyRuns removes empty runs, except the base run and targets of merges.
@@ -102,26 +113,31 @@ func (m *manifest) planMerge(minBytes int64) {
 	}
 }
 
-// chooseMergeTarget returns the index of the run into which all newer ones should move, or len(m.runs) for none.
+// chooseMergeTarget returns the index of the sorted run into which all newer ones should be merged, or len(m.runs) if no
+// merge is due. m.runs is ordered oldest first. A run smaller than minBytes counts as that size.
 func (m *manifest) chooseMergeTarget(minBytes int64) int {
-	// The runs are listed oldest first. Consider only those after the last merge in progress.
-	_, first := m.newestMerge(len(m.runs))
-	noMergeRunning := first == 0
-	if noMergeRunning && m.hasManyTombstones() {
+	firstCandidate, mergeInProgress := m.firstRunAfterMerges()
+	if !mergeInProgress && m.hasManyTombstones() {
 		return baseRun // only a merge into the oldest run frees their space
 	}
 
-	// The target is the oldest run that the newer ones together far outweigh.
+	// Choose the oldest run that a merge with all newer ones would make at least fanIn times as large.
 	target := len(m.runs)
-	var newerBytes int64
-	for i := len(m.runs) - 1; i >= first; i-- {
-		size := max(m.runs[i].bytes, minBytes)
-		if newerBytes >= (fanIn-1)*size {
+	var mergedBytes int64
+	for i := len(m.runs) - 1; i >= firstCandidate; i-- {
+		runBytes := max(m.runs[i].bytes, minBytes)
+		mergedBytes += runBytes
+		if mergedBytes >= fanIn*runBytes {
 			target = i
 		}
-		newerBytes += size
 	}
 	return target
+}
+
+// firstRunAfterMerges returns the index that follows the runs of all unfinished merges, or 0 and false if there are none.
+func (m *manifest) firstRunAfterMerges() (index int, mergeInProgress bool) {
+	_, end := m.newestMerge(len(m.runs))
+	return end, end > 0
 }
 
 // hasManyTombstones reports whether tombstones hide at least a third of the table's rows.

@@ -160,7 +160,9 @@ func (t *Tree) unfinishedMerges() (merges []mergeCandidate, err error) {
 // merge moves the first entries of runs[target+1:end] into runs[target]. The sources shrink from the front, so a merge
 // needs no saved position and little extra space.
 func (p *packedTx) merge(target, end, maxBytes int) (err error) {
-	defer p.src.recoverAsCorruption(&err, p.src.beginRead())
+	guard := p.src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
+
 	p.changed = true
 	r := p.newRewrite(target, end)
 	if err := r.skipTo(nil); err != nil {

@@ -20,7 +20,9 @@ type packedRows struct {
 // deliverBefore tallies and delivers the remaining packed rows that precede a stored key. Successive keys must ascend.
 func (r *packedRows) deliverBefore(stored []byte) (err error) {
 	src := &r.checker.image.source
-	defer src.recoverAsCorruption(&err, src.beginRead())
+	guard := src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
+
 	for ; r.table < len(r.checker.tally.tables) && prefixTable+r.table <= int(stored[0]); r.table, r.scan = r.table+1, nil {
 		if r.scan == nil {
 			if r.scan, err = r.findRuns().scan(nil, func(*CorruptError) {}); err != nil {
@@ -41,7 +43,7 @@ func (r *packedRows) deliverBefore(stored []byte) (err error) {
 func (r *packedRows) deliverRow(key, value []byte) error {
 	t := &r.checker.tally
 	if n := t.tables[r.table].GroupLen; n > 0 {
-		r.group = append(append(r.group[:0], prefixCount, byte(prefixTable+r.table)), key[:n]...)
+		r.group = append(append(r.group[:0], prefixCount, tablePrefix(r.table)), key[:n]...)
 		t.group(r.group).rows.count++
 	}
 	r.checker.noteBytesRead(len(key) + len(value))
@@ -124,6 +126,11 @@ func (t *tally) addManifest(key, value []byte) bool {
 	}
 	t.losses[key[1]].blocks = m.losses
 	return true
+}
+
+// expectRuns records how many blocks each run of a table should have according to m.
+func (t *tally) expectRuns(table int, m *manifest) {
+	t.addManifest(manifestKey(table), m.encode())
 }
 
 // addBlock counts a block and its corrupt rows, and reports whether the block is well-formed.

@@ -25,7 +25,7 @@ const maxLookupCursors = 16 << 10
 
 // packed returns the runs of a table, or nil if it is not packed.
 func (v *View) packed(table int) (*packedTable, error) {
-	if v.src.data == nil {
+	if v.isClosed() {
 		return nil, ErrClosed
 	}
 	if table < 0 || table >= len(v.tables) || !v.tables[table].Packable {
@@ -46,7 +46,9 @@ func (v *View) packed(table int) (*packedTable, error) {
 
 // loadPacked is packed without the cache. It rebuilds an unreadable manifest in memory if it can.
 func (v *View) loadPacked(table int) (p *packedTable, err error) {
-	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
+	guard := v.src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
+
 	m, err := v.readManifest(table)
 	if err != nil {
 		if rebuilt, again := v.rebuildManifest(table); again == nil {
@@ -73,7 +75,7 @@ func (v *View) readManifest(table int) (*manifest, error) {
 		}
 		return nil, v.cur.checksumError(v.cur.leaf().index)
 	}
-	found, err := v.seekPrefix([]byte{prefixBlock, byte(prefixTable + table)})
+	found, err := v.seekPrefix([]byte{prefixBlock, tablePrefix(table)})
 	if found {
 		err = v.src.corruptError(v.src.root, "table %s: the list of its sorted runs is missing", v.tables[table].Name)
 	}
@@ -105,40 +107,53 @@ func (p *packedTable) newRunCursor(runIndex int) *runCursor {
 	return &runCursor{pages: &cursor{src: p.src}, prefix: runPrefix(p.table, p.runs[runIndex].id), runIndex: runIndex}
 }
 
-// get looks key up in the table's sorted runs. It returns the newest entry, which may be a tombstone, or nil. corrupt
-// is set if that entry is corrupt, or if there is none and it may have been lost. err is set for an unreadable page.
-func (p *packedTable) get(key []byte) (e entry, corrupt, err error) {
-	defer p.src.recoverAsCorruption(&err, p.src.beginRead())
+// hasRowsInRuns reports whether the table has runs that are used for rows, as opposed to deletion marks. p may be nil.
+func (p *packedTable) hasRowsInRuns() bool { return p != nil && !p.defersDeletes }
+
+// lookupResult is what a table's sorted runs hold for a key.
+type lookupResult struct {
+	entry      entry // the newest version, which may be a tombstone; nil if there is none
+	corruption error // set if entry is corrupt, or if there is none and it may have been lost
+}
+
+// get returns the newest entry for key in the table's sorted runs, if there is one. It may be a tombstone. An entry that
+// is corrupt or may have been lost is reported in the result. An error means that a page could not be read.
+func (p *packedTable) get(key []byte) (result lookupResult, err error) {
+	guard := p.src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
+
+	// There is one cursor per run, and they are cached by key prefix.
+	keyPrefix := key[:p.groupLen]
+	cursors := p.lookupCursors(keyPrefix)
 
 	// A newer run overrides an older one, so search from the newest.
-	cursors := p.lookupCursors(key[:p.groupLen])
 	for i := len(cursors) - 1; i >= 0; i-- {
 		c := &cursors[i]
 		if err := c.seek(key); err != nil {
-			return nil, nil, err
+			return lookupResult{}, err
 		}
 		if c.entry == nil { // the run ends before key
 			continue
 		}
 		if !bytes.Equal(c.entry.key(), key) {
-			if c.lostEntries { // key belongs in a block that was only partly salvaged
-				corrupt = c.corruptRowError(nil)
+			if c.lostEntries { // corruption has destroyed entries here, and key may have been among them
+				result.corruption = c.checksumError()
 			}
 			continue
 		}
 
 		if c.entry.kind() == kindCorrupt {
-			return c.entry, c.corruptRowError(nil), nil
+			return lookupResult{entry: c.entry, corruption: c.checksumError()}, nil
 		}
-		return c.entry, nil, nil
+		return lookupResult{entry: c.entry}, nil
 	}
-	return nil, corrupt, nil
+	return result, nil
 }
 
-// lookupCursors returns one cursor per sorted run, oldest first, for looking up keys with the prefix group. Lookups
-// tend to ascend within a group, so each group keeps its own cursors, which are then often in the right block already.
-func (p *packedTable) lookupCursors(group []byte) []runCursor {
-	if cursors, ok := p.cursorsByPrefix[string(group)]; ok {
+// lookupCursors returns one cursor per sorted run, oldest first, for looking up keys that begin with keyPrefix. Lookups
+// with the same prefix tend to ascend, so the cursors are cached by prefix, and are often near the next key already.
+func (p *packedTable) lookupCursors(keyPrefix []byte) []runCursor {
+	if cursors, ok := p.cursorsByPrefix[string(keyPrefix)]; ok {
 		return cursors
 	}
 
@@ -148,16 +163,18 @@ func (p *packedTable) lookupCursors(group []byte) []runCursor {
 			p.templateCursors = append(p.templateCursors, p.newRunCursor(runIndex))
 		}
 	}
-	if len(p.cursorsByPrefix)*len(p.templateCursors) >= maxLookupCursors {
+
+	cachedCursors := len(p.cursorsByPrefix) * len(p.templateCursors)
+	if cachedCursors >= maxLookupCursors {
 		clear(p.cursorsByPrefix) // bounds the cache's memory
 	}
 
-	// The copies are shallow: each has its own position in the run, but they share the cursor that searches the pages.
+	// Each copy of a template has its own position in the run. Only the B+ tree search state is shared.
 	cursors := make([]runCursor, len(p.templateCursors))
-	for i, c := range p.templateCursors {
-		cursors[i] = *c
+	for i, template := range p.templateCursors {
+		cursors[i] = *template
 	}
-	p.cursorsByPrefix[string(group)] = cursors
+	p.cursorsByPrefix[string(keyPrefix)] = cursors
 	return cursors
 }
 
@@ -172,12 +189,9 @@ type packedScan struct {
 	firstDeleted, lastDeleted []byte
 }
 
-// scan starts a scan at the key from. A nil table has no rows.
+// scan starts a scan at the key from.
 func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedScan, error) {
 	s := &packedScan{onCorrupt: damaged}
-	if p == nil {
-		return s, nil
-	}
 	if err := s.start(p, from, s.report); err != nil {
 		return nil, err
 	}
@@ -190,18 +204,16 @@ func (s *packedScan) start(p *packedTable, from []byte, onLostEntries func(*Corr
 	s.cursors = p.takeScanCursors()
 	s.heads = make(merger, 0, len(p.runs))
 
-	requested := false
+	prefetched := false
 	for i, c := range s.cursors {
-		p.src.yielder.Step() // lets other goroutines run
+		c.letOtherGoroutinesRun()
 
 		// As soon as a seek has had to wait for the disk, prefetch for all remaining runs, so that their reads overlap.
-		if !requested {
-			requested = p.src.prefetchIfDiskWasSlow(s.cursors[i:], from)
+		if !prefetched {
+			prefetched = p.src.prefetchIfDiskWasSlow(s.cursors[i:], from)
 		}
 
-		c.pages.onCorrupt = s.onCorrupt
-		c.pages.prefetcher = leafPrefetcher{}
-		c.onLostEntries = onLostEntries
+		c.resetForScan(s.onCorrupt, onLostEntries)
 		if err := c.seek(from); err != nil {
 			return err
 		}
@@ -209,6 +221,17 @@ func (s *packedScan) start(p *packedTable, from []byte, onLostEntries func(*Corr
 	}
 	return nil
 }
+
+// resetForScan replaces the callbacks and the read-ahead state that an earlier scan may have left in the cursor. It
+// keeps the position.
+func (c *runCursor) resetForScan(onCorrupt func(*CorruptError), onLostEntries func(*CorruptError) error) {
+	c.pages.onCorrupt = onCorrupt
+	c.pages.prefetcher = leafPrefetcher{}
+	c.onLostEntries = onLostEntries
+}
+
+// letOtherGoroutinesRun counts a step of a scan, and periodically yields the processor.
+func (c *runCursor) letOtherGoroutinesRun() { c.pages.src.yielder.Step() }
 
 // takeScanCursors returns one cursor per run. It takes over those of the previous scan, which are often in the right
 // block already.
@@ -236,7 +259,7 @@ func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) e
 	for len(s.heads) > 0 {
 		// s.heads has a cursor for each unfinished run. The first is at the newest version of the lowest key.
 		head := s.heads[0]
-		head.pages.src.yielder.Step() // lets other goroutines run
+		head.letOtherGoroutinesRun()
 		e := head.entry
 		if end != nil && bytes.Compare(e.key(), end) >= 0 {
 			break

@@ -151,10 +151,8 @@ func (p *page) verifyElements(firstKey []byte) (int, error) {
 			return 0, fmt.Errorf("page %d: element %d is at the wrong offset", p.id, i)
 		}
 
-		// A block (a row that packs many small ones) has enough redundancy to restore a corrupt key. Blocks sort after
-		// the manifests. Test the previous key for that, because this row's own cannot be trusted yet.
-		mayBeBlock := p.leaf && len(prevKey) > 0 && prevKey[0] >= prefixManifest
-		if mayBeBlock {
+		// This row's own key may be corrupt, so the previous one has to tell whether the row can be a block.
+		if p.leaf && mayPrecedeBlock(prevKey) {
 			p.restoreBlockKey(i)
 			key = p.key(i)
 		}
@@ -165,6 +163,12 @@ func (p *page) verifyElements(firstKey []byte) (int, error) {
 		contentEnd = elementEnd
 	}
 	return contentEnd, nil
+}
+
+// mayPrecedeBlock reports whether the row after storedKey can be a block. The file holds the tables' plain rows, then the
+// manifests, and then the blocks. A table with blocks has a manifest, so no block directly follows a plain row.
+func mayPrecedeBlock(storedKey []byte) bool {
+	return len(storedKey) > 0 && storedKey[0] >= prefixManifest
 }
 
 // verifyHeader checks the page's ID and kind, and that only a root leaf is empty.

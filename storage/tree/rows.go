@@ -1,9 +1,6 @@
 package tree
 
-import (
-	"cmp"
-	"fmt"
-)
+import "fmt"
 
 // The row operations of a write transaction. Each chooses between a table's plain rows and its sorted runs.
 
@@ -13,21 +10,20 @@ func (x *Tx) Put(table int, key, value []byte) error { return x.store(table, key
 // Insert is Put for a key that the table must not have. It saves a packed table the search through its runs.
 func (x *Tx) Insert(table int, key, value []byte) error { return x.store(table, key, value, true) }
 
-// store adds or replaces a row, for Put and Insert. isNew promises that the key does not exist, which saves a packed
-// table (one that keeps its small rows in sorted runs) the search for an old version.
+// store adds or replaces a row, for Put and Insert. isNew promises that the key does not exist, which can save the
+// search for an old version.
 func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 	storedKey, tableRuns, err := x.resolveKey(table, key)
 	if err != nil {
 		return err
 	}
-	if isSpacer(x.tree.tables, storedKey) {
-		return fmt.Errorf("table %s: key %x is reserved for spacers", x.tree.tables[table].Name, key)
+	spec := &x.tree.tables[table]
+	if isSpacer(x.tree.tables, storedKey) { // the tree's own padding rows
+		return fmt.Errorf("table %s: key %x is reserved for spacers", spec.Name, key)
 	}
 
-	// Tx.Pack leaves out the tables that later versions have added, so they are packed here.
-	spec := &x.tree.tables[table]
-	packsOnFirstWrite := spec.Packable && spec.Stage > 0
-	if tableRuns == nil && packsOnFirstWrite {
+	// A packed table keeps its small rows in sorted runs, as an LSM tree does. tableRuns is nil until it is packed.
+	if tableRuns == nil && spec.packsOnFirstWrite() {
 		if tableRuns, err = x.pack(table); err != nil {
 			return err
 		}
@@ -36,15 +32,22 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 		return tableRuns.put(storedKey, value, isNew)
 	}
 
-	// The file lists a lazy table only from its first write on, so that older versions can open it until then.
+	// A lazy table enters the file's list of tables only on its first write. Until then, versions that do not know the
+	// table can open the file.
 	if spec.Lazy {
 		if err := x.listLazyTables(spec.Stage); err != nil {
 			return err
 		}
 	}
-	totals := x.groupDelta(table, storedKey)
-	return x.put(storedKey, value, totals)
+
+	// The file keeps a row count and a digest per group of keys, which put updates.
+	pendingTotals := x.groupDelta(table, storedKey)
+	return x.put(storedKey, value, pendingTotals)
 }
+
+// packsOnFirstWrite reports whether the table is packed by its first write, instead of by Tx.Pack. That is so for the
+// tables that later versions have added.
+func (s *TableSpec) packsOnFirstWrite() bool { return s.Packable && s.Stage > 0 }
 
 // resolveKey returns the key that bbolt sees, which is valid until the next call, and the table's sorted runs, or nil if
 // the table is not packed.
@@ -88,9 +91,9 @@ func (x *Tx) Discard(table int, key []byte) error {
 	return err
 }
 
-// delete removes a row, for Delete and Discard, and returns its value. blind means that the caller needs neither old
+// delete removes a row, for Delete and Discard, and returns its value. isDiscard means that the caller needs neither old
 // nor found, which may then be left unset.
-func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, err error) {
+func (x *Tx) delete(table int, key []byte, isDiscard bool) (old []byte, found bool, err error) {
 	storedKey, tableRuns, err := x.resolveKey(table, key)
 	if err != nil {
 		return nil, false, err
@@ -100,7 +103,7 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 	}
 
 	if tableRuns.defersDeletes {
-		if !blind {
+		if !isDiscard {
 			return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.tree.tables[table].Name)
 		}
 		return nil, false, tableRuns.removeOrMarkDeleted(storedKey)
@@ -114,17 +117,17 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 		}
 	}
 
-	return tableRuns.deleteFromRuns(key, blind)
+	return tableRuns.deleteFromRuns(key, isDiscard)
 }
 
 // deleteFromRuns is Tx.delete for a row that is not plain. It searches the runs only if it has to.
-func (p *packedTx) deleteFromRuns(key []byte, blind bool) (old []byte, found bool, err error) {
+func (p *packedTx) deleteFromRuns(key []byte, isDiscard bool) (old []byte, found bool, err error) {
 	if len(key) > maxPackedKey {
 		return nil, false, nil // no run can have this key
 	}
 
 	// If neither the caller nor a row count depends on whether the row exists, skip the search through the runs.
-	if blind && !p.keepsCounts() {
+	if isDiscard && !p.keepsCounts() {
 		const unknownSize = 0
 		p.addTombstone(key, unknownSize)
 		return nil, false, nil
@@ -157,28 +160,29 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 	return x.getPackedOrPlain(tableRuns, key, storedKey)
 }
 
-// getPackedOrPlain is Get for a row that may be stored either way.
+// getPackedOrPlain looks for a row in the table's sorted runs under key, and then as a plain bbolt row under storedKey,
+// which is key with the table's prefix. A row that exists but is corrupt gives an error with found set to true.
 func (x *Tx) getPackedOrPlain(tableRuns *packedTx, key, storedKey []byte) (value []byte, found bool, err error) {
-	e, corruptErr, err := tableRuns.find(key)
+	inRuns, err := tableRuns.find(key)
 	if err != nil {
 		return nil, false, err
 	}
-	if e.live() {
-		if corruptErr != nil {
-			return nil, true, corruptErr
+	if inRuns.entry.live() {
+		if inRuns.corruption != nil {
+			return nil, true, inRuns.corruption
 		}
-		return e.value(), true, nil
-	}
-	if !tableRuns.hasPlain {
-		return nil, false, corruptErr
+		return inRuns.entry.value(), true, nil
 	}
 
-	// The runs have no live entry, but the row may be stored plain. If it is, damage in the runs does not matter.
-	value, found, err = x.getPlain(storedKey)
-	if !found {
-		err = cmp.Or(err, corruptErr)
+	if tableRuns.hasPlain {
+		value, found, err = x.getPlain(storedKey)
+		if found || err != nil {
+			return value, found, err
+		}
 	}
-	return value, found, err
+
+	// The row is in neither place. That is an error only if corruption in the runs may have destroyed it.
+	return nil, false, inRuns.corruption
 }
 
 // Count is like View.Count, but includes this transaction's writes.

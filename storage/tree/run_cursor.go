@@ -57,22 +57,26 @@ func (c *runCursor) needsSearch(key []byte) bool {
 	return c.entry != nil && bytes.Compare(key, c.entry.key()) > 0 && bytes.Compare(key, c.blockKey[runPrefixLen:]) > 0
 }
 
-// search moves the cursor to the start of the block in which key belongs: the run's first block whose last key is not
-// below key. If there is none, c.entry becomes nil.
+// search moves the cursor to the start of the block in which key belongs: the first block whose last key is not below
+// key. If there is none, c.entry becomes nil. A block is a row of the B+ tree that holds consecutive entries of the run.
 func (c *runCursor) search(key []byte) error {
 	// A block is stored under the run's prefix followed by the key of its last entry.
-	c.sought = append(append(c.sought[:0], c.prefix...), key...)
+	c.sought = append(c.sought[:0], c.prefix...)
+	c.sought = append(c.sought, key...)
 	c.prevKey = nil
-	c.entry = nil
+	c.clearEntry()
 
-	// If a page on the way is corrupt and the cursor may skip it, continue in the next readable leaf.
 	if err := c.pages.descend(c.sought); err != nil {
-		moveErr := c.pages.skipCorrupt(err)
-		return c.load(moveErr)
+		return c.resumeAfterCorruptPage(err)
 	}
+	searchEnd := *c.pages.leaf() // a copy of the position, because the cursor may move on
 
-	leaf := *c.pages.leaf() // a copy, because the cursor may move on
-	if err := c.load(c.pages.leaveFinishedLeaf()); err != nil {
+	// If the search has ended past the last row of a leaf, the block is in the next leaf.
+	moveErr := c.pages.leaveFinishedLeaf()
+	if err := c.tolerateCorruption(moveErr); err != nil {
+		return err
+	}
+	if err := c.loadBlock(); err != nil {
 		return err
 	}
 
@@ -80,7 +84,25 @@ func (c *runCursor) search(key []byte) error {
 	if blockCoversKey {
 		return nil
 	}
-	return c.checkPrecedingRow(&leaf)
+
+	// key seems to be absent, but the search would also have passed its block if corruption had lowered that block's key.
+	return c.checkPrecedingRow(&searchEnd)
+}
+
+// clearEntry leaves the cursor without a current entry.
+func (c *runCursor) clearEntry() {
+	c.entry = nil
+	c.offset = 0
+}
+
+// resumeAfterCorruptPage moves to the first block after the page at which a search has failed with pageErr. It returns
+// the error instead if the cursor does not tolerate corruption.
+func (c *runCursor) resumeAfterCorruptPage(pageErr error) error {
+	moveErr := c.pages.skipCorrupt(pageErr)
+	if err := c.tolerateCorruption(moveErr); err != nil {
+		return err
+	}
+	return c.loadBlock()
 }
 
 // leaveFinishedLeaf goes to the next leaf if the cursor is past the last row of its own.
@@ -118,41 +140,61 @@ func (c *runCursor) next() error {
 		c.entry = firstEntry(c.block[c.offset:])
 		return nil
 	}
-	return c.load(c.pages.next())
+	return c.nextBlock()
 }
 
-// load moves to the first entry of the block at c.pages, or sets c.entry to nil at the end of the run. moveErr is the
-// result of moving c.pages there, as in c.load(c.pages.next()). Unusable blocks are skipped if tolerateCorruption allows it.
-func (c *runCursor) load(moveErr error) error {
-	c.entry = nil
-	c.offset = 0
+// nextBlock goes to the first entry of the next block.
+func (c *runCursor) nextBlock() error {
+	if err := c.leaveBlock(); err != nil {
+		return err
+	}
+	return c.loadBlock()
+}
 
-	// Each row of c.pages stores one block. Advance until a block is usable, which the first normally is.
+// leaveBlock moves c.pages to the next stored row, without loading it.
+func (c *runCursor) leaveBlock() error {
+	err := c.pages.next()
+	c.clearEntry()
+	return c.tolerateCorruption(err)
+}
+
+// loadBlock moves to the first entry of the block at c.pages. The caller must have cleared c.entry, which stays nil at the
+// end of the run. A corrupt block is passed to c.pages.onCorrupt and skipped, or is an error if that is nil.
+func (c *runCursor) loadBlock() error {
 	for {
-		if err := c.tolerateCorruption(moveErr); err != nil {
-			return err
-		}
-
-		usable, runEnded := c.readBlock()
-		if runEnded {
-			return nil
-		}
-		if usable {
+		switch c.readBlock() {
+		case blockUsable:
 			return c.enterBlock()
+		case runEnded:
+			return nil
+		case blockCorrupt:
+			damage := c.misplacedBlockError(c.page)
+			if c.pages.onCorrupt == nil {
+				return damage
+			}
+			c.pages.onCorrupt(damage)
+			if err := c.leaveBlock(); err != nil {
+				return err
+			}
 		}
-		if err := c.tolerateCorruption(c.misplacedBlockError(c.page)); err != nil {
-			return err
-		}
-		moveErr = c.pages.next()
 	}
 }
 
-// readBlock makes the stored row at c.pages the cursor's current block of entries. usable means that it is the next
-// block of this run, and runEnded that the run has no more. If both are false, the row is corrupt or misplaced.
-func (c *runCursor) readBlock() (usable, runEnded bool) {
+// blockStatus says what a runCursor has found where it expects its next block.
+type blockStatus int
+
+const (
+	blockUsable  blockStatus = iota // the next block of the run
+	blockCorrupt                    // a row whose key is corrupt or out of place
+	runEnded                        // the run has no more blocks
+)
+
+// readBlock decodes the B+ tree row at c.pages into c.block, and reports whether it continues the cursor's run. A run is
+// a sorted list of entries. It is stored in blocks, one per row, whose keys begin with c.prefix.
+func (c *runCursor) readBlock() blockStatus {
 	key, value, ok := c.pages.row()
 	if !ok {
-		return false, true
+		return runEnded
 	}
 
 	c.blockKey = key
@@ -160,17 +202,21 @@ func (c *runCursor) readBlock() (usable, runEnded bool) {
 	var keyTrusted bool
 	c.block, c.lostEntries, keyTrusted = openBlock(key, value)
 	if !keyTrusted {
-		return false, false
+		return blockCorrupt
 	}
 
-	// A key with another prefix ends the run, unless a misdirected write has put the row into the wrong leaf.
 	if !bytes.HasPrefix(key, c.prefix) {
-		return false, c.pages.checkWithinLeaf(key) == nil
+		if err := c.pages.checkWithinLeaf(key); err != nil {
+			return blockCorrupt // the row is in the wrong page, so the run may continue after it
+		}
+		return runEnded
 	}
 
 	// The block must begin after the last entry that the cursor has passed.
-	inKeyOrder := c.prevKey == nil || bytes.Compare(c.prevKey, firstEntry(c.block).key()) < 0
-	return inKeyOrder, false
+	if c.prevKey != nil && bytes.Compare(firstEntry(c.block).key(), c.prevKey) <= 0 {
+		return blockCorrupt
+	}
+	return blockUsable
 }
 
 // enterBlock moves to the first entry of the current block. If only a part of it was salvaged, it reports the loss.
@@ -196,9 +242,14 @@ func (c *runCursor) misplacedBlockError(page uint64) *CorruptError {
 	return c.pages.src.corruptError(page, "a block of rows in page %d fails its checksum", page)
 }
 
-// corruptRowError returns the error for a row of the current block.
+// checksumError returns the error for an unspecified row of the current block.
+func (c *runCursor) checksumError() *CorruptError {
+	return c.pages.src.corruptError(c.page, "a row of page %d fails its checksum", c.page)
+}
+
+// corruptRowError returns the error for the row of the current block that has this key.
 func (c *runCursor) corruptRowError(key []byte) *CorruptError {
-	err := c.pages.src.corruptError(c.page, "a row of page %d fails its checksum", c.page)
+	err := c.checksumError()
 	err.Key = key
 	return err
 }

@@ -153,7 +153,7 @@ func (t *Tree) patchPage(offset int64, mapped, restored []byte) error {
 // the runs consistent. The result is nil if the table has no blocks.
 func (v *View) rebuildManifest(table int) (*manifest, error) {
 	// Each run has a record that counts its blocks, whose key is this prefix followed by the run's ID.
-	prefix := []byte{prefixGroup, prefixBlock, byte(prefixTable + table)}
+	prefix := []byte{prefixGroup, prefixBlock, tablePrefix(table)}
 	found, err := v.seekPrefix(prefix)
 	if err != nil {
 		return nil, err
@@ -162,7 +162,8 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 		return nil, nil
 	}
 
-	m := &manifest{runs: []runInfo{{}}, rebuilt: true}
+	// The oldest run, the base, is always listed, even if it is empty and so has no record.
+	m := &manifest{runs: []runInfo{{id: baseRunID}}, rebuilt: true}
 	for {
 		run, ok, err := v.cur.readRunRecord(prefix)
 		if err != nil {
@@ -172,11 +173,11 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 			break
 		}
 
-		// The oldest run has ID 0, and was listed above.
-		if run.id != 0 {
+		if run.id == baseRunID {
+			m.runs[baseRun] = run
+		} else {
 			m.runs = append(m.runs, run)
 		}
-		m.runs[len(m.runs)-1].blocks = run.blocks
 
 		if err := v.cur.next(); err != nil {
 			return nil, err
@@ -198,12 +199,12 @@ func (c *cursor) readRunRecord(prefix []byte) (run runInfo, ok bool, err error) 
 		return runInfo{}, false, nil
 	}
 
-	record, wellFormed := parseTotals(value)
+	totals, wellFormed := parseTotals(value)
 	if !intact || !wellFormed {
 		return runInfo{}, false, c.checksumError(c.leaf().index)
 	}
 	run.id = binary.BigEndian.Uint64(key[len(prefix):])
-	run.blocks = int64(record.count)
+	run.blocks = int64(totals.count)
 	return run, true, nil
 }
 
@@ -214,7 +215,7 @@ func (p *packedTable) recount() error {
 		c := p.newRunCursor(runIndex)
 		c.pages.onCorrupt = func(*CorruptError) {}
 		err := c.seek(nil)
-		for ; err == nil && c.entry != nil; err = c.load(c.pages.next()) {
+		for ; err == nil && c.entry != nil; err = c.nextBlock() {
 			stats.add(c.block, 1)
 		}
 		if err != nil {

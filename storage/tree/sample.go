@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// storedRange is the range [first, end) of stored keys. Removing the first prefix bytes from one gives the row's key.
+// storedRange is the range [first, end) of stored keys. Removing the first prefixLen bytes from one gives the row's key.
 type storedRange struct {
 	first, end []byte
 	prefixLen  int
@@ -29,8 +29,8 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 	for i := range sampleSize {
 		key := keys[i*len(keys)/sampleSize]
 		for _, r := range ranges {
-			if r.overlaps(key, key) {
-				fn(key[r.prefixLen:])
+			if r.contains(key) {
+				fn(r.stripPrefix(key))
 			}
 		}
 	}
@@ -55,29 +55,35 @@ func storedRanges(table int, packed *packedTable, from, to []byte) []storedRange
 	return ranges
 }
 
+func (r storedRange) contains(storedKey []byte) bool { return r.overlaps(storedKey, storedKey) }
+
+// stripPrefix returns the row's key for a stored key in r.
+func (r storedRange) stripPrefix(storedKey []byte) []byte { return storedKey[r.prefixLen:] }
+
 // overlaps reports whether r has a key from low to high. A nil high has no end.
 func (r storedRange) overlaps(low, high []byte) bool {
 	return bytes.Compare(low, r.end) < 0 && (high == nil || bytes.Compare(high, r.first) >= 0)
 }
 
-// spreadKeys returns stored keys that are spread over ranges, for sampling them without reading all their rows. It
-// descends the tree level by level, and returns the overlapping keys of the first level that has at least n, or else
-// those of the leaves.
+// spreadKeys returns keys that are spread over ranges, for sampling them without reading all their rows. It descends the
+// B+ tree level by level, following only the keys that lead into ranges. It returns those of the first level that has
+// at least n, or else those of the leaves.
 func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error) {
-	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
+	guard := v.src.beginGuardedRead() // a bad page can cause a panic, which is the only source of err
+	defer guard.recoverAsCorruption(&err)
 
-	pages := []uint64{v.src.root}
+	levelPages := []uint64{v.src.root}
 	for range maxDepth {
-		if len(pages) == 0 || len(keys) >= n {
+		if len(levelPages) == 0 || len(keys) >= n {
 			break
 		}
 
-		var children []uint64
+		var nextLevelPages []uint64
 		keys = keys[:0] // this level's keys replace those of the level above
-		for _, id := range pages {
-			p, err := v.src.load(id, nil)
+		for _, id := range levelPages {
+			p, err := v.src.loadByID(id)
 			if err != nil {
-				continue // a scan reports the damage
+				continue // a sample can do without a corrupt page
 			}
 
 			for i := range p.count {
@@ -87,11 +93,11 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 
 				keys = append(keys, p.key(i))
 				if !p.leaf {
-					children = append(children, p.child(i))
+					nextLevelPages = append(nextLevelPages, p.child(i))
 				}
 			}
 		}
-		pages = children
+		levelPages = nextLevelPages
 	}
 	return keys, nil
 }

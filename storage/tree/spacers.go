@@ -77,7 +77,7 @@ func (x *Tx) putSpacers(table int) error {
 		if i == 0 || i == len(spacerKeys)-1 {
 			padding = make([]byte, x.src.pageSize/2)
 		}
-		if err := x.putRaw(append([]byte{byte(prefixTable + table)}, key...), padding); err != nil {
+		if err := x.putRaw(append([]byte{tablePrefix(table)}, key...), padding); err != nil {
 			return err
 		}
 	}

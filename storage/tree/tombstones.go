@@ -78,7 +78,9 @@ func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
 // compact merges the sorted ranges into the base run, which drops their tombstones. It stops after about maxBytes and
 // requeues the unfinished ranges.
 func (p *packedTx) compact(ranges []deletedRange, maxBytes int) (err error) {
-	defer p.src.recoverAsCorruption(&err, p.src.beginRead())
+	guard := p.src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
+
 	p.changed = true
 	r := p.newRewrite(0, len(p.runs))
 	for i, keys := range ranges {

@@ -79,11 +79,14 @@ func (m *image) parseMetaPages(size int64) [2]meta {
 		parsed[1], m.metaValid[1] = m.searchSecondMeta(size)
 	}
 
-	// Identical meta pages result from a misdirected write. Both headers then have the page number of the original, and
-	// only that one counts as valid.
+	// The two are identical only if the disk has written one page over the other. Only the original counts as valid.
 	if m.metaValid[0] && m.metaValid[1] && parsed[0] == parsed[1] {
-		original := byteOrder.Uint64(m.data)
-		m.metaValid = [2]bool{original == 0, original != 0}
+		originalPageID := byteOrder.Uint64(m.data) // a page begins with its ID, which was copied too
+		if originalPageID == 0 {
+			m.metaValid[1] = false
+		} else {
+			m.metaValid[0] = false
+		}
 	}
 	return parsed
 }
@@ -202,7 +205,7 @@ func (m *image) verify() error {
 func (m *image) height() (int, error) {
 	id := m.root
 	for depth := range maxDepth {
-		p, err := m.load(id, nil)
+		p, err := m.loadByID(id)
 		if err != nil {
 			return 0, err
 		}

@@ -49,6 +49,9 @@ func (t *Tree) View(fn func(*View) error) (err error) {
 	})
 }
 
+// isClosed reports whether the transaction has ended.
+func (v *View) isClosed() bool { return v.src.data == nil }
+
 // catchFaults runs f and turns a memory fault in src's mapping into a *CorruptError. A truncated file or an unreadable
 // sector causes such a fault. All other panics propagate.
 func catchFaults(file string, src *source, f func() error) (err error) {
@@ -103,9 +106,9 @@ func (v *View) getUnlessMarkedDeleted(packed *packedTable, key []byte) (value []
 
 // getFromRunsOrPlain is Get for a table that keeps its small rows in sorted runs. v.key must be key's stored form.
 func (v *View) getFromRunsOrPlain(packed *packedTable, key []byte) (value []byte, found bool, err error) {
-	e, corruptErr, pageErr := packed.get(key)
-	if e.live() && corruptErr == nil {
-		return e.value(), true, nil
+	inRuns, pageErr := packed.get(key)
+	if inRuns.entry.live() && inRuns.corruption == nil {
+		return inRuns.entry.value(), true, nil
 	}
 
 	// The row may be stored plain. If it is, damage in the runs does not matter.
@@ -115,15 +118,18 @@ func (v *View) getFromRunsOrPlain(packed *packedTable, key []byte) (value []byte
 			return value, found, err
 		}
 	}
-	return nil, false, cmp.Or(pageErr, corruptErr)
+	return nil, false, cmp.Or(pageErr, inRuns.corruption)
 }
 
 // getRaw returns the verified value under a stored key. It ignores sorted runs and deferred deletes.
 func (v *View) getRaw(stored []byte) (value []byte, found bool, err error) {
-	if v.src.data == nil {
+	if v.isClosed() {
 		return nil, false, ErrClosed
 	}
-	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
+
+	guard := v.src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
+
 	if err := v.cur.descend(stored); err != nil {
 		return nil, false, err
 	}
@@ -156,101 +162,110 @@ func (v *View) ScanIntact(table int, from, to []byte, fn func(key, value []byte)
 // deleted, unless nil, is called for each tombstone that the scan skips, with the bytes read for it. By returning
 // ErrStop from there, a caller can bound the time of a scan. damaged is called for each corrupt row or page, which is
 // then skipped. If it is nil, corruption is an error.
-func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []byte) error, deleted func(key []byte, size int) error,
-	damaged func(*CorruptError)) (err error) {
-	p, err := v.packed(table) // nil unless the table packs its small rows into sorted runs
+func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []byte) error,
+	deleted func(key []byte, size int) error, damaged func(*CorruptError)) (err error) {
+	packed, err := v.packed(table) // nil unless the table packs its small rows into sorted runs
 	if err != nil {
 		return err
 	}
-	runs := p
-	if p != nil && p.defersDeletes {
-		runs = nil // the runs hold only deletion marks
-	}
 
-	// Keep the run cursors for the next scan, unless they meet corruption. A cursor reports that only when it gets
-	// there, and the next scan must report it too.
-	var scan *packedScan
-	keepCursors := runs != nil && !v.src.writing
-	if report := damaged; report != nil {
-		damaged = func(damage *CorruptError) {
-			keepCursors = false
-			report(damage)
+	scan := &packedScan{onDeleted: deleted}
+	sawCorruption := false
+	if damaged != nil {
+		scan.onCorrupt = func(damage *CorruptError) {
+			sawCorruption = true
+			damaged(damage)
 		}
 	}
+
+	// Save the cursors for the next scan, unless they have met corruption, which they would not report a second time.
+	cachesCursors := packed.hasRowsInRuns() && !v.src.writing
 	defer func() {
-		if keepCursors && err == nil && scan != nil {
-			runs.idleCursors = scan.cursors
+		if cachesCursors && err == nil && !sawCorruption {
+			packed.idleCursors = scan.cursors
 		}
 	}()
 
-	defer v.src.recoverAsCorruption(&err, v.src.beginRead())
-	if scan, err = runs.scan(from, damaged); err != nil {
-		return err
-	}
-	scan.onDeleted = deleted
-	defer v.rangesToCompact.addIfMostlyTombstones(table, scan) // has Merge compact the range if it was mostly tombstones
-
-	return ignoreStop(v.yieldRange(table, p, scan, from, to, fn))
+	return v.yieldRange(table, packed, scan, from, to, fn)
 }
 
-// yieldRange calls fn for a table's rows in [from, to): those of scan, and any plain ones. p is nil if the table is
-// not packed.
-func (v *View) yieldRange(table int, p *packedTable, scan *packedScan, from, to []byte, fn func(key, value []byte) error) error {
-	// recoverAsCorruption takes a panic for corruption, so tell it when the caller's code is running.
-	yield := func(key, value []byte) error {
-		v.src.inCallback = true
-		err := fn(key, value)
-		v.src.inCallback = false
-		if err != nil {
+// yieldRange calls fn, in key order, for a table's rows in [from, to), until fn returns ErrStop or fails.
+//
+// A row is either plain, with a bbolt value of its own, or packed with others into a sorted run. packed describes the
+// table's runs, and is nil if it has none. scan is the reader for them, which yields nothing unless it is started here.
+func (v *View) yieldRange(table int, packed *packedTable, scan *packedScan, from, to []byte,
+	fn func(key, value []byte) error) (err error) {
+	guard := v.src.beginGuardedRead() // a bad page can cause a panic
+	defer guard.recoverAsCorruption(&err)
+
+	if packed.hasRowsInRuns() {
+		if err := scan.start(packed, from, scan.report); err != nil {
 			return err
 		}
-		if v.src.data == nil {
-			return ErrClosed
-		}
-		return nil
 	}
+	defer v.rangesToCompact.addIfMostlyTombstones(table, scan)
 
-	allRowsPacked := p != nil && !p.hasPlain
+	// A panic in fn is not corruption, so exempt fn from the guard.
+	yield := func(key, value []byte) error { return v.callUnguarded(fn, key, value) }
+
+	allRowsPacked := packed != nil && !packed.hasPlain
 	if allRowsPacked {
-		return scan.yieldBefore(to, yield)
+		return ignoreStop(scan.yieldBefore(to, yield))
 	}
-	return v.scanMerged(table, p, scan, from, to, yield)
+	return ignoreStop(v.scanMerged(table, packed, scan, from, to, yield))
 }
 
-// scanMerged calls yield, in key order, for a table's rows in [from, to). It interleaves the plain rows, which bbolt
-// stores one by one, with the packed rows from scan. p is nil if the table is not packed.
-func (v *View) scanMerged(table int, p *packedTable, scan *packedScan, from, to []byte, yield func(key, value []byte) error) error {
-	first, end := scanRange(table, from, to)
-	plain := cursor{src: v.src, onCorrupt: scan.onCorrupt}
-	if err := plain.seek(first); err != nil {
+// callUnguarded passes a row to fn, the callback of a scan, and lets a panic in fn propagate past any readGuard. It
+// returns ErrClosed if the transaction has ended meanwhile.
+func (v *View) callUnguarded(fn func(key, value []byte) error, key, value []byte) error {
+	v.src.inCallback = true
+	err := fn(key, value)
+	v.src.inCallback = false
+	if err != nil {
+		return err
+	}
+	if v.isClosed() {
+		return ErrClosed
+	}
+	return nil
+}
+
+// scanMerged calls yield, in key order, for a table's rows in [from, to). It interleaves two sorted sources: plain rows,
+// which have a bbolt value each, and packedRows, which share values. packed is nil if the table is not packed.
+func (v *View) scanMerged(table int, packed *packedTable, packedRows *packedScan, from, to []byte,
+	yield func(key, value []byte) error) error {
+	storedFrom, storedTo := scanRange(table, from, to) // in the file, keys begin with their table's prefix
+	plainRows := cursor{src: v.src, onCorrupt: packedRows.onCorrupt}
+	if err := plainRows.seek(storedFrom); err != nil {
 		return err
 	}
 
 	for {
-		key, stored, ok := plain.row()
-		if !ok {
-			return scan.yieldBefore(to, yield)
+		storedKey, storedValue, ok := plainRows.row()
+		if !ok { // the end of the file
+			return packedRows.yieldBefore(to, yield)
 		}
-		if bytes.Compare(key, end) >= 0 {
+		if bytes.Compare(storedKey, storedTo) >= 0 {
 			break
 		}
 
-		if !v.isSpacerOrDeleted(table, p, key) {
-			if err := scan.yieldThroughPlainRow(&plain, key, stored, yield); err != nil {
+		// Unless this row is padding or deleted, yield the packed rows that precede it, and then the row itself.
+		if !v.isSpacerOrDeleted(table, packed, storedKey) {
+			if err := packedRows.yieldThroughPlainRow(&plainRows, storedKey, storedValue, yield); err != nil {
 				return err
 			}
 		}
-		if err := plain.next(); err != nil {
+		if err := plainRows.next(); err != nil {
 			return err
 		}
 	}
 
-	if err := scan.yieldBefore(to, yield); err != nil {
+	if err := packedRows.yieldBefore(to, yield); err != nil {
 		return err
 	}
 
-	// The row that ended the loop may lie beyond the range only because its key is corrupt.
-	return plain.checkScanEnd(first[0], end)
+	// Check that the loop did not end early, at a row whose corrupt key only seems to be beyond the range.
+	return plainRows.checkScanEnd(tablePrefix(table), storedTo)
 }
 
 // yieldThroughPlainRow yields the packed rows before the row at the cursor plain, and then that row, which it reports
