@@ -107,7 +107,8 @@ func (c *copier) copyPlain() error {
 		return err
 	}
 
-	// The batches leave out corrupt rows, and count those whose loss the copy cannot record. No row may vanish silently.
+	// The batches leave out corrupt rows, and count those whose loss the copy cannot record. No row may vanish
+	// silently.
 	if c.unaccountedCorruptRows > 0 {
 		return c.firstCorrupt
 	}
@@ -140,8 +141,8 @@ func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, e
 			return false, nil
 		}
 
-		// A huge row is followed by spacers (padding rows). Keep them in its batch, because adding them later would make
-		// bbolt write the huge row again.
+		// A huge row is followed by spacers (padding rows). Keep them in its batch, because adding them later would
+		// make bbolt write the huge row again.
 		batchFull := c.doneBytes >= batchEnd
 		if batchFull && !isSpacer(c.view.tables, key) {
 			return true, nil
@@ -169,8 +170,8 @@ func rowProgressBytes(key, stored []byte) int64 {
 	return size
 }
 
-// verifyAndFilterRow checks the cursor's row and adds it to c.tally. It returns the value to store in the copy, or false if the
-// row is left out because it is corrupt, is deleted, or will be rebuilt by copyRuns.
+// verifyAndFilterRow checks the cursor's row and adds it to c.tally. It returns the value to store in the copy, or
+// false if the row is left out because it is corrupt, is deleted, or will be rebuilt by copyRuns.
 func (c *copier) verifyAndFilterRow(cur *cursor) (toCopy []byte, keep bool) {
 	key, stored, _ := cur.row()
 	value, sum, intact := verifyValue(key, stored)
@@ -192,7 +193,8 @@ func (c *copier) verifyAndFilterRow(cur *cursor) (toCopy []byte, keep bool) {
 	return toCopy, toCopy != nil
 }
 
-// countCorruptRow adds a row to c.unaccountedCorruptRows, unless it is a block of packed rows that copyRuns can salvage.
+// countCorruptRow adds a row to c.unaccountedCorruptRows, unless it is a block of packed rows that copyRuns can
+// salvage.
 func (c *copier) countCorruptRow(key, stored []byte, checksumMatches bool) {
 	if _, _, salvaged := openBlock(key, stored); !salvaged || checksumMatches {
 		c.unaccountedCorruptRows++

@@ -45,8 +45,8 @@ func (p *packedTx) hasDeleteMark(key []byte) bool {
 	return p.isMarkedDeleted(key)
 }
 
-// removeOrMarkDeleted deletes a row of a table with DeferDeletes. It removes the row now if that is cheap, and otherwise marks
-// it.
+// removeOrMarkDeleted deletes a row of a table with DeferDeletes. It removes the row now if that is cheap, and
+// otherwise marks it.
 func (p *packedTx) removeOrMarkDeleted(stored []byte) error {
 	key := stored[1:]
 	if gone, err := p.reclaim(stored); gone || err != nil || p.hasDeleteMark(key) {
@@ -87,8 +87,8 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	return p.removeDeadRows(deadKeys)
 }
 
-// isForcedSweep reports whether the transaction is one of Tree.forceSweep, which frees marked rows even from leaves that
-// are mostly live.
+// isForcedSweep reports whether the transaction is one of Tree.forceSweep, which frees marked rows even from leaves
+// that are mostly live.
 func (p *packedTx) isForcedSweep() bool { return p.forcedSweepBytes > 0 }
 
 // findLeaf returns a cursor at the leaf in which storedKey belongs. The next call reuses the cursor.
@@ -117,9 +117,10 @@ func (p *packedTx) removeDeadRows(deadKeys [][]byte) (removed bool, err error) {
 	return true, nil
 }
 
-// appendOtherMarkedKeys appends the stored keys of the marked rows in leaf, other than deletedKey. It reports whether the
-// leaf has deletedKey, and whether all these rows outweigh the live ones by the factor deadPerLive.
-func (p *packedTx) appendOtherMarkedKeys(keys [][]byte, leaf *page, deletedKey []byte) (_ [][]byte, found, mostlyDead bool) {
+// appendOtherMarkedKeys appends the stored keys of the marked rows in leaf, other than deletedKey. It reports whether
+// the leaf has deletedKey, and whether all these rows outweigh the live ones by the factor deadPerLive.
+func (p *packedTx) appendOtherMarkedKeys(keys [][]byte, leaf *page,
+	deletedKey []byte) (_ [][]byte, found, mostlyDead bool) {
 	var deadBytes, liveBytes int
 	for i := range leaf.count {
 		switch key, size := leaf.key(i), len(leaf.value(i)); {
@@ -386,8 +387,9 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 // parentID returns the page above the cursor's leaf, or the leaf if it is the root.
 func (c *cursor) parentID() uint64 { return c.path[max(c.depth-2, 0)].page.id }
 
-// readAhead asks the kernel to read the row with this stored key in one piece. While lookups ascend, it requests the
-// row's leaf and the following ones instead. bbolt has turned off the kernel's own read-ahead.
+// readAhead asks the kernel to read a row's pages in one piece, because bbolt has turned off the kernel's own
+// read-ahead. While lookups ascend, it requests the row's whole leaf and the following ones instead. storedKey is the
+// row's key with its table's prefix.
 func (v *View) readAhead(storedKey []byte) (err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
@@ -408,7 +410,7 @@ func (v *View) readAhead(storedKey []byte) (err error) {
 
 	if ascends {
 		c.prefetcher.prefetchNextLeaves(v.src, parent)
-		v.src.prefetchOverflowPages(leaf) // the prefetcher requests only each leaf's first page
+		v.src.prefetchOverflowPages(leaf) // a leaf can span pages, and the call above requests only the first
 	} else if _, value, ok := c.row(); ok {
 		v.src.prefetchValue(leaf, value)
 	}

@@ -113,8 +113,8 @@ func (m *manifest) planMerge(minBytes int64) {
 	}
 }
 
-// chooseMergeTarget returns the index of the sorted run into which all newer ones should be merged, or len(m.runs) if no
-// merge is due. m.runs is ordered oldest first. A run smaller than minBytes counts as that size.
+// chooseMergeTarget returns the index of the sorted run into which all newer ones should be merged, or len(m.runs) if
+// no merge is due. m.runs is ordered oldest first. A run smaller than minBytes counts as that size.
 func (m *manifest) chooseMergeTarget(minBytes int64) int {
 	firstCandidate, mergeInProgress := m.firstRunAfterMerges()
 	if !mergeInProgress && m.hasManyTombstones() {
@@ -134,7 +134,8 @@ func (m *manifest) chooseMergeTarget(minBytes int64) int {
 	return target
 }
 
-// firstRunAfterMerges returns the index that follows the runs of all unfinished merges, or 0 and false if there are none.
+// firstRunAfterMerges returns the index that follows the runs of all unfinished merges, or 0 and false if there are
+// none.
 func (m *manifest) firstRunAfterMerges() (index int, mergeInProgress bool) {
 	_, end := m.newestMerge(len(m.runs))
 	return end, end > 0

@@ -209,7 +209,8 @@ func (r *rewrite) skipTo(key []byte) error {
 // first. In that case done is false.
 func (r *rewrite) moveThrough(last []byte, maxBytes int) (done bool, err error) {
 	for len(r.heads) > 0 && (last == nil || bytes.Compare(r.heads[0].entry.key(), last) <= 0) {
-		if max(r.runs[0].table.writtenBytes, r.read/2) >= maxBytes { // reading uses less memory than writing, but also needs a bound
+		// Reading uses less memory than writing, but also needs a bound.
+		if max(r.runs[0].table.writtenBytes, r.read/2) >= maxBytes {
 			return false, nil
 		}
 		e := r.heads[0].entry

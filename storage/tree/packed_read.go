@@ -116,8 +116,8 @@ type lookupResult struct {
 	corruption error // set if entry is corrupt, or if there is none and it may have been lost
 }
 
-// get returns the newest entry for key in the table's sorted runs, if there is one. It may be a tombstone. An entry that
-// is corrupt or may have been lost is reported in the result. An error means that a page could not be read.
+// get returns the newest entry for key in the table's sorted runs, if there is one. It may be a tombstone. An entry
+// that is corrupt or may have been lost is reported in the result. An error means that a page could not be read.
 func (p *packedTable) get(key []byte) (result lookupResult, err error) {
 	guard := p.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
@@ -199,7 +199,10 @@ func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedSca
 }
 
 // start begins a scan of p at the key from. It positions a cursor in each sorted run, and orders the cursors by key in
-// s.heads. onLostEntries is called for each block that has lost entries to corruption.
+// s.heads.
+//
+// The cursors call s.onCorrupt when they skip a whole page or block of entries, and onLostEntries when they can read
+// only a part of a block.
 func (s *packedScan) start(p *packedTable, from []byte, onLostEntries func(*CorruptError) error) error {
 	s.cursors = p.takeScanCursors()
 	s.heads = make(merger, 0, len(p.runs))
@@ -275,11 +278,11 @@ func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) e
 			if err := s.report(head.corruptRowError(e.key())); err != nil {
 				return err
 			}
-		default:
+		default: // kindTombstone
 			if err := s.skipTombstone(e.key()); err != nil {
 				return err
 			}
-			continue
+			continue // skipTombstone has advanced the cursors
 		}
 
 		// Move on in every run that has this key, which skips its older versions.

@@ -137,14 +137,18 @@ func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {
 	return nil
 }
 
-// verifyElements checks that the elements are contiguous and in key order, and returns where their content ends.
+// verifyElements checks that the page's elements are contiguous and in key order, and returns the offset at which their
+// content ends. firstKey is the page's first key according to its parent, or nil.
+//
+// It also makes one repair, in memory only. A block (a row that packs many small ones) repeats its key in its value, so
+// a corrupt key of a block is restored before the order is checked.
 func (p *page) verifyElements(firstKey []byte) (int, error) {
 	contentEnd := headerLen + elementLen*p.count
 	if contentEnd > len(p.buf) {
 		return 0, fmt.Errorf("page %d: %d elements do not fit in the page", p.id, p.count)
 	}
 
-	prevKey := firstKey
+	prevKey := firstKey // a stand-in, since the first element has no predecessor in this page
 	for i := range p.count {
 		key, elementEnd, ok := p.verifyElement(i, contentEnd)
 		if !ok {
@@ -165,8 +169,8 @@ func (p *page) verifyElements(firstKey []byte) (int, error) {
 	return contentEnd, nil
 }
 
-// mayPrecedeBlock reports whether the row after storedKey can be a block. The file holds the tables' plain rows, then the
-// manifests, and then the blocks. A table with blocks has a manifest, so no block directly follows a plain row.
+// mayPrecedeBlock reports whether the row after storedKey can be a block. The file holds the tables' plain rows, then
+// the manifests, and then the blocks. A table with blocks has a manifest, so no block directly follows a plain row.
 func mayPrecedeBlock(storedKey []byte) bool {
 	return len(storedKey) > 0 && storedKey[0] >= prefixManifest
 }

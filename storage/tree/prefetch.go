@@ -35,9 +35,9 @@ func (s *source) endLoad(began time.Time) {
 	}
 }
 
-// prefetchIfDiskWasSlow requests the leaves that a seek to key needs from all these runs at once, so that their disk reads
-// overlap. It returns false and does nothing while pages seem to be cached, and in a writer, whose loads have side
-// effects.
+// prefetchIfDiskWasSlow requests the leaves that a seek to key needs from all these runs at once, so that their disk
+// reads overlap. It returns false and does nothing while pages seem to be cached, and in a writer, whose loads have
+// side effects.
 func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
 	if s.fetches == 0 || s.writing {
 		return false

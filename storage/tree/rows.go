@@ -91,8 +91,11 @@ func (x *Tx) Discard(table int, key []byte) error {
 	return err
 }
 
-// delete removes a row, for Delete and Discard, and returns its value. isDiscard means that the caller needs neither old
-// nor found, which may then be left unset.
+// delete removes a row and returns its value. Discard sets isDiscard, because it needs neither old nor found, which may
+// then be left unset.
+//
+// A row is stored in one of two places, never both. A plain row is a bbolt value under storedKey, which is key with the
+// table's prefix. Other rows are under key in the table's sorted runs, which pack many rows into one value.
 func (x *Tx) delete(table int, key []byte, isDiscard bool) (old []byte, found bool, err error) {
 	storedKey, tableRuns, err := x.resolveKey(table, key)
 	if err != nil {
@@ -102,6 +105,7 @@ func (x *Tx) delete(table int, key []byte, isDiscard bool) (old []byte, found bo
 		return x.removePlain(table, storedKey)
 	}
 
+	// A deferred delete may only mark the row for later removal, so it cannot return the old value.
 	if tableRuns.defersDeletes {
 		if !isDiscard {
 			return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.tree.tables[table].Name)
@@ -109,7 +113,6 @@ func (x *Tx) delete(table int, key []byte, isDiscard bool) (old []byte, found bo
 		return nil, false, tableRuns.removeOrMarkDeleted(storedKey)
 	}
 
-	// The row is either plain (a bbolt row of its own) or in the runs, never both.
 	if tableRuns.hasPlain {
 		old, found, err = x.removePlain(table, storedKey)
 		if err != nil || found {
@@ -144,12 +147,13 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 		return nil, false, err
 	}
 
-	// Without sorted runs, every row is plain: a bbolt row of its own.
+	// A row is either plain, with a bbolt value of its own, or packed with others into a sorted run, as in an LSM tree.
+	// That gives three table layouts. In the first, there are no runs, and every row is plain.
 	if tableRuns == nil {
 		return x.getPlain(storedKey)
 	}
 
-	// In a table that defers deletes, all rows are plain too, and the runs only mark the deleted ones.
+	// In the second, every row is plain too, but deleted rows are removed later. Until then, the runs mark their keys.
 	if tableRuns.defersDeletes {
 		if tableRuns.hasDeleteMark(key) {
 			return nil, false, nil
@@ -157,6 +161,7 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 		return x.getPlain(storedKey)
 	}
 
+	// In the third, small rows are packed, and large ones are plain.
 	return x.getPackedOrPlain(tableRuns, key, storedKey)
 }
 

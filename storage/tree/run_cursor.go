@@ -58,7 +58,8 @@ func (c *runCursor) needsSearch(key []byte) bool {
 }
 
 // search moves the cursor to the start of the block in which key belongs: the first block whose last key is not below
-// key. If there is none, c.entry becomes nil. A block is a row of the B+ tree that holds consecutive entries of the run.
+// key. If there is none, c.entry becomes nil. A block is a row of the B+ tree that holds consecutive entries of the
+// run.
 func (c *runCursor) search(key []byte) error {
 	// A block is stored under the run's prefix followed by the key of its last entry.
 	c.sought = append(c.sought[:0], c.prefix...)
@@ -85,7 +86,8 @@ func (c *runCursor) search(key []byte) error {
 		return nil
 	}
 
-	// key seems to be absent, but the search would also have passed its block if corruption had lowered that block's key.
+	// key seems to be absent, but the search would also have passed its block if corruption had lowered that block's
+	// key.
 	return c.checkPrecedingRow(&searchEnd)
 }
 
@@ -158,8 +160,8 @@ func (c *runCursor) leaveBlock() error {
 	return c.tolerateCorruption(err)
 }
 
-// loadBlock moves to the first entry of the block at c.pages. The caller must have cleared c.entry, which stays nil at the
-// end of the run. A corrupt block is passed to c.pages.onCorrupt and skipped, or is an error if that is nil.
+// loadBlock moves to the first entry of the block at c.pages. The caller must have cleared c.entry, which stays nil at
+// the end of the run. A corrupt block is passed to c.pages.onCorrupt and skipped, or is an error if that is nil.
 func (c *runCursor) loadBlock() error {
 	for {
 		switch c.readBlock() {
@@ -189,8 +191,8 @@ const (
 	runEnded                        // the run has no more blocks
 )
 
-// readBlock decodes the B+ tree row at c.pages into c.block, and reports whether it continues the cursor's run. A run is
-// a sorted list of entries. It is stored in blocks, one per row, whose keys begin with c.prefix.
+// readBlock decodes the B+ tree row at c.pages into c.block, and reports whether it continues the cursor's run. A run
+// is a sorted list of entries. It is stored in blocks, one per row, whose keys begin with c.prefix.
 func (c *runCursor) readBlock() blockStatus {
 	key, value, ok := c.pages.row()
 	if !ok {

@@ -186,7 +186,12 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 	return m, nil
 }
 
-// readRunRecord returns a run's ID and number of blocks from the cursor's row, or false past the records with prefix.
+// readRunRecord decodes the cursor's row as the record of a run, a sorted list of rows that is stored in blocks:
+//
+//	key:   prefix, followed by the run's 8-byte ID
+//	value: the run's totals, whose count is its number of blocks
+//
+// ok is false if there are no more records: the cursor is at the end, or its key does not begin with prefix.
 func (c *cursor) readRunRecord(prefix []byte) (run runInfo, ok bool, err error) {
 	key, stored, ok := c.row()
 	if !ok {

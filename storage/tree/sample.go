@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// storedRange is the range [first, end) of stored keys. Removing the first prefixLen bytes from one gives the row's key.
+// storedRange is the range [first, end) of stored keys. Removing the first prefixLen bytes from one gives the row's
+// key.
 type storedRange struct {
 	first, end []byte
 	prefixLen  int
@@ -16,11 +17,12 @@ type storedRange struct {
 // reads fewer than n pages per level of the tree. The keys are hints in no order: a row may be deleted, and a key need
 // not be well-formed.
 func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) error {
-	packed, err := v.packed(table)
+	packed, err := v.packed(table) // nil unless the table packs its small rows into sorted runs
 	if err != nil {
 		return err
 	}
 
+	// A table's rows can be in several parts of the file, each with its own key prefix, so there is one range per part.
 	ranges := storedRanges(table, packed, from, to)
 
 	// spreadKeys may return more than n keys, so pick from them at even intervals.
@@ -65,9 +67,9 @@ func (r storedRange) overlaps(low, high []byte) bool {
 	return bytes.Compare(low, r.end) < 0 && (high == nil || bytes.Compare(high, r.first) >= 0)
 }
 
-// spreadKeys returns keys that are spread over ranges, for sampling them without reading all their rows. It descends the
-// B+ tree level by level, following only the keys that lead into ranges. It returns those of the first level that has
-// at least n, or else those of the leaves.
+// spreadKeys returns keys that are spread over ranges, for sampling them without reading all their rows. It descends
+// the B+ tree level by level, following only the keys that lead into ranges. It returns those of the first level that
+// has at least n, or else those of the leaves.
 func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic, which is the only source of err
 	defer guard.recoverAsCorruption(&err)

@@ -27,7 +27,8 @@ type deletedRanges struct {
 	ranges []deletedRange
 }
 
-// addIfMostlyTombstones adds the range of a finished scan if it skipped many tombstones and few live rows. It does nothing if d is nil.
+// addIfMostlyTombstones adds the range of a finished scan if it skipped many tombstones and few live rows. It does
+// nothing if d is nil.
 func (d *deletedRanges) addIfMostlyTombstones(table int, s *packedScan) {
 	if d != nil && s.tombstones > 0 && (s.tombstones >= max(minRangeTombstones, 4*s.rows) || d.eager.Load()) {
 		d.add(deletedRange{table, bytes.Clone(s.firstDeleted), bytes.Clone(s.lastDeleted)})
@@ -58,8 +59,8 @@ func (d *deletedRanges) take() (taken []deletedRange) {
 	return taken
 }
 
-// compactDeleted merges about maxBytes of the ranges in t.rangesToCompact into the base run (the oldest) of one table, and
-// reports whether it did. It runs an Update, so the caller must not hold t.writer.
+// compactDeleted merges about maxBytes of the ranges in t.rangesToCompact into the base run (the oldest) of one table,
+// and reports whether it did. It runs an Update, so the caller must not hold t.writer.
 func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
 	ranges := t.rangesToCompact.take()
 	if len(ranges) == 0 {

@@ -230,8 +230,8 @@ func (v *View) callUnguarded(fn func(key, value []byte) error, key, value []byte
 	return nil
 }
 
-// scanMerged calls yield, in key order, for a table's rows in [from, to). It interleaves two sorted sources: plain rows,
-// which have a bbolt value each, and packedRows, which share values. packed is nil if the table is not packed.
+// scanMerged calls yield, in key order, for a table's rows in [from, to). It interleaves two sorted sources: plain
+// rows, which have a bbolt value each, and packedRows, which share values. packed is nil if the table is not packed.
 func (v *View) scanMerged(table int, packed *packedTable, packedRows *packedScan, from, to []byte,
 	yield func(key, value []byte) error) error {
 	storedFrom, storedTo := scanRange(table, from, to) // in the file, keys begin with their table's prefix
@@ -285,7 +285,8 @@ func (s *packedScan) yieldThroughPlainRow(plain *cursor, storedKey, stored []byt
 	return yield(key, value)
 }
 
-// isSpacerOrDeleted reports whether a plain row of table is a spacer or marked as deleted. p is nil if the table is not packed.
+// isSpacerOrDeleted reports whether a plain row of table is a spacer or marked as deleted. p is nil if the table is not
+// packed.
 func (v *View) isSpacerOrDeleted(table int, p *packedTable, storedKey []byte) bool {
 	if isSpacer(v.tables, storedKey) {
 		return true
