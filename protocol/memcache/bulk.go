@@ -39,7 +39,7 @@ func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, er
 		return c.session.Enqueue(queue, *req)
 	}
 
-	refused := &c.ext.refused
+	refused := &c.protoState.refused
 	refused.selectBulk(bulkName)
 	if refused.blocks(queue, req) {
 		return 0, refused.err

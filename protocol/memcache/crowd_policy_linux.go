@@ -11,8 +11,8 @@ import "time"
 // cases, so the policy measures instead: now and then it tries the other arrangement, and switches if that is faster
 // twice in a row.
 type crowdPolicy struct {
-	suitableUntil time.Duration // the load suits a crowd before this time
-	spread        bool          // the arrangement outside trials is crowdSpread
+	worthGatheringUntil time.Duration // the load suits a crowd before this time
+	spread              bool          // the arrangement outside trials is crowdSpread
 
 	windowStart  time.Duration // start of the current measuring window
 	windowConns  int           // connections committed in this window
@@ -42,11 +42,11 @@ const (
 )
 
 const (
-	crowdMax    = 256                    // a group of this size saturates the dispatcher, and spreads the crowd at once
-	crowdLinger = 100 * time.Millisecond // a crowd outlasts its last large group by this time
-	crowdMemory = 30 * time.Second       // after a longer pause, earlier trials no longer count
-	crowdWindow = 40 * time.Millisecond
-	crowdMargin = 1.05 // how much faster a trial must be
+	maxGatheredConns  = 256                    // a group of this size saturates the dispatcher, and spreads the crowd at once
+	gatherGracePeriod = 100 * time.Millisecond // a crowd outlasts its last large group by this time
+	trialResultTTL    = 30 * time.Second       // after a longer pause, earlier trials no longer count
+	windowLength      = 40 * time.Millisecond
+	crowdMargin       = 1.05 // how much faster a trial must be
 
 	crowdPause     = 16 // windows after a lost trial; each further one doubles them
 	crowdDoublings = 3
@@ -59,25 +59,25 @@ const (
 // The policy finds the faster arrangement by trials: it measures throughput in short windows, and now and then uses the
 // other arrangement for comparison.
 func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Duration) arrangement {
-	if now-p.suitableUntil > crowdMemory { // earlier trials are too old to count
+	if now-p.worthGatheringUntil > trialResultTTL { // earlier trials are too old to count
 		*p = crowdPolicy{}
 	}
 
 	// Count the commit, unless no recent group was worth gathering. In that case, restart the window and any trial.
 	p.windowConns += conns
-	if now >= p.suitableUntil {
+	if now >= p.worthGatheringUntil {
 		p.startWindow(now)
 		p.step = min(p.step, stepBefore-1)
 	}
 
 	if worthGathering {
-		p.suitableUntil = max(p.suitableUntil, now+crowdLinger)
-		if conns >= crowdMax { // saturates the crowd's dispatcher
+		p.worthGatheringUntil = max(p.worthGatheringUntil, now+gatherGracePeriod)
+		if conns >= maxGatheredConns { // saturates the crowd's dispatcher
 			p.spreadWithoutTrial()
 		}
 	}
 
-	if took := now - p.windowStart; took >= crowdWindow {
+	if took := now - p.windowStart; took >= windowLength {
 		connsPerSecond := float64(p.windowConns) / took.Seconds()
 		p.endWindow(connsPerSecond)
 		p.startWindow(now)
@@ -103,7 +103,7 @@ func (p *crowdPolicy) scheduleTrial(windows int) { p.step = -windows }
 
 // arrangementAt returns the arrangement in effect. A trial uses the opposite of the one that p.spread selects.
 func (p *crowdPolicy) arrangementAt(now time.Duration) arrangement {
-	if now >= p.suitableUntil {
+	if now >= p.worthGatheringUntil {
 		return noCrowd
 	}
 

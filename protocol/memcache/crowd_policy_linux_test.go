@@ -24,7 +24,7 @@ func TestCrowdPolicyFindsTheFasterArrangement(t *testing.T) {
 		{"one thread is the limit", 64, true, 1000, 800, crowdSpread},
 		{"cores are scarce again", 64, true, 1000, 1300, crowdGathered},
 		{"a slow disk", 64, false, 5000, 5000, noCrowd},
-		{"full groups", crowdMax, true, 1000, 1300, crowdSpread},
+		{"full groups", maxGatheredConns, true, 1000, 1300, crowdSpread},
 		{"few producers", 4, false, 1000, 1000, noCrowd},
 		{"both keep up after that pause", 64, true, 1000, 1000, crowdGathered},
 	} {

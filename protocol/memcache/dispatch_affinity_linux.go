@@ -14,23 +14,23 @@ import (
 // affinity holds the state from which bestDispatcher chooses a connection's dispatcher. Only the connection's owner
 // uses it.
 type affinity struct {
-	home            *dispatcher // the dispatcher assigned when it connected
-	syncStreak      uint8       // requests in a row that needed an fsync, up to producerStreak
-	needsSync       bool        // the current request needs an fsync
-	commitsForCrowd bool        // it runs the crowd's next fsync
+	home              *dispatcher // the dispatcher assigned when it connected
+	syncStreak        uint8       // requests in a row that needed an fsync, up to producerStreak
+	requestAwaitsDisk bool        // the current request needs an fsync
+	runsSharedSync    bool        // it runs the crowd's next fsync
 }
 
 // producerStreak is the number of consecutive requests with an fsync that make a connection a producer. It keeps
 // workers that also enqueue from moving back and forth.
 const producerStreak = 8
 
-// endRequest extends the streak if the finished request needed an fsync, and resets it otherwise.
-func (s *affinity) endRequest() {
+// updateSyncStreak extends the streak if the finished request needed an fsync, and resets it otherwise.
+func (s *affinity) updateSyncStreak() {
 	s.syncStreak = min(s.syncStreak+1, producerStreak)
-	if !s.needsSync {
+	if !s.requestAwaitsDisk {
 		s.syncStreak = 0
 	}
-	s.needsSync = false
+	s.requestAwaitsDisk = false
 }
 
 var oneThreadSuffices = spareproc.OneThreadSuffices // tests replace it
@@ -40,13 +40,13 @@ func (c *conn) bestDispatcher() *dispatcher {
 	s := c.srv
 	switch producers := s.crowd.arrangement.Load(); {
 	case s.Cluster != nil:
-		return c.affinity.home // a job reaches its worker only after the cluster's commit, on another thread in any case
-	case c.affinity.syncStreak == producerStreak && c.pendingGet == nil && producers == crowdGathered:
+		return c.loopAffinity.home // a job reaches its worker only after the cluster's commit, on another thread in any case
+	case c.loopAffinity.syncStreak == producerStreak && c.pendingGet == nil && producers == crowdGathered:
 		return s.crowd.dispatcher
 	case producers == noCrowd && oneThreadSuffices() && !s.dispatchers[0].saturated.Load():
 		return s.dispatchers[0] // a job then reaches its worker without waking another thread
 	}
-	return c.affinity.home
+	return c.loopAffinity.home
 }
 
 // restAtDispatcher transfers ownership of the idle connection to its best dispatcher. If it returns false, the caller

@@ -8,7 +8,7 @@ import "time"
 // starts a new goroutine for the loop. It also sets d.saturated if the loop never gets to sleep. It exits after
 // maxIdlePeriods, and startRound restarts it.
 func (d *dispatcher) watch() {
-	period := maxTurn
+	period := maxTimePerConn
 
 	// Check the producers' dedicated loop more often. It runs fsyncs itself, and the runtime may need another 20 ms to
 	// replace a thread that is in one.
@@ -45,7 +45,7 @@ func (w *loopWatchdog) tick(d *dispatcher) (keepWatching bool) {
 
 	progressed := w.recordServed(d.served)
 	if !progressed && d.serving { // stuck on the same connection, so hand the loop to a new goroutine
-		d.turnOverran.Store(true)
+		d.recentlyStalled.Store(true)
 		d.passTurnLocked()
 	}
 

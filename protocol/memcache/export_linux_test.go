@@ -27,7 +27,7 @@ func (s *Server) ForceCrowd(on bool) {
 	s.crowd.mu.Lock()
 	defer s.crowd.mu.Unlock()
 	if s.crowd.policy = (crowdPolicy{}); on {
-		s.crowd.policy = crowdPolicy{suitableUntil: math.MaxInt64, step: math.MinInt32}
+		s.crowd.policy = crowdPolicy{worthGatheringUntil: math.MaxInt64, step: math.MinInt32}
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 func (c *conn) metaGet(m *wire.Meta) {
 	err := m.Parse(wire.VerbMetaGet, c.cmd.Args)
 	if err != nil || !m.Has('q') {
-		c.ext.gets.reset()
+		c.protoState.quietGets.reset()
 	}
 	switch {
 	case err != nil:
@@ -109,7 +109,7 @@ func (c *conn) metaEndReservation(m *wire.Meta) {
 	}
 
 	c.counts[cmdGet]++
-	if _, ok := c.endEarlierReservations(&getLine{}, &c.cmd.Key); ok {
+	if _, ok := c.endEarlierReservations(&getState{}, &c.cmd.Key); ok {
 		c.counts[getMisses]++
 		c.replyMetaMiss(m)
 	}
@@ -123,7 +123,7 @@ func (c *conn) replyMetaResult(m *wire.Meta, d storage.Delivery, found bool, err
 	case found:
 		c.counts[getHits]++
 		if m.Has('q') {
-			c.ext.gets.cancelWait()
+			c.protoState.quietGets.cancelWait()
 		}
 		c.replyMetaValue(m, &d)
 	default:
@@ -164,12 +164,12 @@ func (c *conn) metaReserve(m *wire.Meta) {
 
 // runMetaReserve serves a validated meta get, such as `mg jobs v`, whose key is in c.cmd.Key. It replies with a message
 // or a miss, or sets up a wait for a message. A quiet get is one part of a pipelined multi-get, whose state is in
-// c.ext.gets.
+// c.protoState.quietGets.
 func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
-	gets := &c.ext.gets
+	gets := &c.protoState.quietGets
 
 	// A repeated get in a pipeline takes no second message if the client could not tell the replies apart.
-	skipRepeats := m.Has('q') && metaForm{}.skipsRepeats(c)
+	skipRepeats := m.Has('q') && metaProtocol{}.skipsRepeats(c)
 	if skipRepeats && gets.servedRequests.has(c.cmd.Args) {
 		c.counts[getMisses]++
 		return
@@ -187,8 +187,8 @@ func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 	quiet := m.Has('q')
 
 	// Apply close, abort or open, which ack or release this connection's earlier messages.
-	line := c.ext.gets.lineFor(quiet)
-	fetchesNothing, ok := c.endEarlierReservations(line, key)
+	state := c.protoState.quietGets.stateFor(quiet)
+	fetchesNothing, ok := c.endEarlierReservations(state, key)
 	if !ok {
 		return false
 	}
@@ -198,7 +198,7 @@ func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 		return false
 	}
 
-	delivery, found, err := c.fetchOne(line, key, lease)
+	delivery, found, err := c.fetchOne(state, key, lease)
 	if missed := err == nil && !found; missed {
 		mayWait := quiet || c.waitTimeout(key) > 0 // a quiet get may wait later, at the mn that ends its pipeline
 		if mayWait {
@@ -223,13 +223,13 @@ func (c *conn) metaLease(m *wire.Meta) (lease time.Duration, ok bool) {
 // metaWait handles a get that found no message. A quiet get is saved until the mn that ends its pipeline. Any other get
 // sets up its wait now.
 func (c *conn) metaWait(m *wire.Meta, quiet bool) {
-	q := &c.ext.gets
+	q := &c.protoState.quietGets
 	c.counts[getMisses]++
 	q.saveMiss(c.waitTimeout(&c.cmd.Key), c.cmd.Args)
 	if quiet {
 		return
 	}
-	c.endGetPipeline(metaForm{}, func(n int, ok bool) {
+	c.endGetPipeline(metaProtocol{}, func(n int, ok bool) {
 		if ok && n == 0 {
 			m.Parse(wire.VerbMetaGet, q.request(0))
 			c.replyMetaMiss(m)
@@ -238,24 +238,26 @@ func (c *conn) metaWait(m *wire.Meta, quiet bool) {
 	})
 }
 
-// metaForm implements quietForm for mg.
-type metaForm struct{}
+// metaProtocol implements getProtocol for mg.
+type metaProtocol struct{}
 
-func (metaForm) load(c *conn, request []byte) time.Duration {
-	c.ext.meta.Parse(wire.VerbMetaGet, request)
+func (metaProtocol) load(c *conn, request []byte) time.Duration {
+	c.protoState.meta.Parse(wire.VerbMetaGet, request)
 	c.parseMetaKey(wire.OneOptions)
-	lease, _ := c.metaLease(&c.ext.meta)
+	lease, _ := c.metaLease(&c.protoState.meta)
 	return lease
 }
 
 // skipsRepeats is true if the client matches replies by key alone (k without O), because it would overlook a second
 // message.
-func (metaForm) skipsRepeats(c *conn) bool { return c.ext.meta.Has('k') && !c.ext.meta.Has('O') }
+func (metaProtocol) skipsRepeats(c *conn) bool {
+	return c.protoState.meta.Has('k') && !c.protoState.meta.Has('O')
+}
 
-func (metaForm) deliver(c *conn, d storage.Delivery) { c.replyMetaValue(&c.ext.meta, &d) }
+func (metaProtocol) deliver(c *conn, d storage.Delivery) { c.replyMetaValue(&c.protoState.meta, &d) }
 
-func (metaForm) miss(c *conn) {
-	if c.ext.meta.Has('q') {
+func (metaProtocol) miss(c *conn) {
+	if c.protoState.meta.Has('q') {
 		c.out.text(wire.Noop)
 		return
 	}

@@ -50,7 +50,7 @@ func (c *conn) latestInfo(k *wire.Key) (queue []byte, latest storage.Info, err e
 // arrival is the index, among the queues of a wait, of the one that delivered a message. It is negative if none did.
 type arrival int
 
-const noArrival arrival = -1
+const noSourceQueue arrival = -1
 
 // belongsTo reports whether the message is for k. It subtracts k's queues from a, so call it once for each key of the
 // wait, in order.

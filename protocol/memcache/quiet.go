@@ -28,9 +28,9 @@ func (c *conn) enqueuesQuietly() bool {
 	case c.permissionToStore(c.cmd.Verb) != access.Put:
 		return false
 	case c.cmd.Protocol == wire.Binary:
-		return c.ext.frame.Quiet && c.ext.frame.CAS == 0
+		return c.protoState.frame.Quiet && c.protoState.frame.CAS == 0
 	case c.cmd.Protocol == wire.MetaText:
-		return c.ext.meta.Has('q')
+		return c.protoState.meta.Has('q')
 	}
 	return c.cmd.NoReply
 }

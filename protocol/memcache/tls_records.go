@@ -43,13 +43,13 @@ func recordsOf(nc net.Conn) *records {
 }
 
 // read fills p with the plaintext of the complete TLS records that have arrived. If there is none, it waits for one, or
-// returns errAgain if try is true. An error that follows some input is left for the next call.
-func (r *records) read(p []byte, try bool) (n int, err error) {
+// returns errAgain if noWait is true. An error that follows some input is left for the next call.
+func (r *records) read(p []byte, noWait bool) (n int, err error) {
 	if r.err != nil {
 		return 0, r.err
 	}
 
-	n, err = r.readArrived(p, try)
+	n, err = r.readArrived(p, noWait)
 	switch {
 	case errors.Is(err, syscall.EAGAIN):
 		err = errAgain
@@ -66,10 +66,10 @@ func (r *records) read(p []byte, try bool) (n int, err error) {
 }
 
 // readArrived reads records until p is full or a read fails, as it does with EAGAIN when no more have arrived.
-func (r *records) readArrived(p []byte, try bool) (n int, err error) {
+func (r *records) readArrived(p []byte, noWait bool) (n int, err error) {
 	r.raw.drained = false
 	for n < len(p) {
-		r.raw.try = try || n > 0 // wait for the first record at most
+		r.raw.noWait = noWait || n > 0 // wait for the first record at most
 		var count int
 		count, err = r.conn.Read(p[n:])
 		n += count
@@ -77,7 +77,7 @@ func (r *records) readArrived(p []byte, try bool) (n int, err error) {
 			break
 		}
 	}
-	r.raw.try = false
+	r.raw.noWait = false
 	return n, err
 }
 
@@ -85,8 +85,8 @@ func (r *records) readArrived(p []byte, try bool) (n int, err error) {
 // client that never pauses can be interrupted.
 type ciphertext struct {
 	sock    *socket
-	try     bool // return EAGAIN instead of blocking
-	drained bool // the last read emptied the socket, so a try can save its system call
+	noWait  bool // return EAGAIN instead of blocking
+	drained bool // the last read emptied the socket, so a nonblocking one can save its system call
 
 	// The callback for socket reads, with its argument and results. They are fields so that a read does not allocate.
 	reading func(fd uintptr) bool // attempt, bound once
@@ -96,7 +96,7 @@ type ciphertext struct {
 }
 
 func (c *ciphertext) Read(p []byte) (int, error) {
-	if c.try && c.drained {
+	if c.noWait && c.drained {
 		return 0, syscall.EAGAIN
 	}
 
@@ -111,5 +111,5 @@ func (c *ciphertext) Read(p []byte) (int, error) {
 // attempt is the callback for syscall.RawConn.Read, which calls it again after false, once the socket is readable.
 func (c *ciphertext) attempt(fd uintptr) (done bool) {
 	c.n, c.err = tryRead(fd, c.into)
-	return c.try || c.err != syscall.EAGAIN
+	return c.noWait || c.err != syscall.EAGAIN
 }

@@ -60,14 +60,16 @@ func (k *Key) unknownOptionError(name []byte, valued bool) error {
 	return k.refuse(fmt.Sprintf(format, string(name)))
 }
 
-// excludes returns an error if the key combines opt with any of others.
-func (k *Key) excludes(opt, others OptionSet) error { return k.conflict(opt, optionBits(others)) }
+// checkNotCombined returns an error if the key combines opt with any of others.
+func (k *Key) checkNotCombined(opt, others OptionSet) error {
+	return k.conflict(opt, optionBits(others))
+}
 
-// atMostOne returns an error if the key has several of the options in set.
-func (k *Key) atMostOne(set OptionSet) error { return k.excludes(set, set) }
+// checkAtMostOne returns an error if the key has several of the options in set.
+func (k *Key) checkAtMostOne(set OptionSet) error { return k.checkNotCombined(set, set) }
 
-// allowsOnly returns an error if the key combines opt with an option that is not in others.
-func (k *Key) allowsOnly(opt, others OptionSet) error { return k.conflict(opt, ^optionBits(others)) }
+// checkOnlyWith returns an error if the key combines opt with an option that is not in others.
+func (k *Key) checkOnlyWith(opt, others OptionSet) error { return k.conflict(opt, ^optionBits(others)) }
 
 // conflict returns an error that names both options if the key has one from opt and a different one from others.
 func (k *Key) conflict(opt OptionSet, others optionBits) error {
