@@ -12,8 +12,8 @@ import (
 
 // negotiate decides how to serve a slave that has sent the hello h. It returns modeStream with the records after the
 // slave's position, which the caller must close, or modeSnapshot if the slave needs a snapshot. A slave that cannot be
-// served gets a *Refused error. slaveSums is used to find the records that only the slave has.
-func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums AskSums) (mode byte, records *replica.Stream, err error) {
+// served gets a *Refused error. fetchSlaveSums is used to find the records that only the slave has.
+func (m *Master) negotiate(st *storage.Store, h *hello, name string, fetchSlaveSums AskSums) (mode byte, records *replica.Stream, err error) {
 	masterPos := st.Position()
 	switch {
 	case m.SID != 0 && int(h.sid) == m.SID:
@@ -33,9 +33,9 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 	ahead := h.position.LSN > masterPos.LSN
 	if diverged || ahead {
 		commonLSN = min(commonLSN, masterPos.LSN)
-		return 0, nil, m.refuseExtraRecords(st, h, commonLSN, diverged, slaveSums)
+		return 0, nil, m.refuseSlaveOnlyRecords(st, h, commonLSN, diverged, fetchSlaveSums)
 	}
-	return m.streamOrSnapshot(st, h, name, slaveSums)
+	return m.streamOrSnapshot(st, h, name, fetchSlaveSums)
 }
 
 // refuseUnrelatedHistory returns the *Refused for a slave whose data does not stem from this master's history.
@@ -50,29 +50,29 @@ func refuseUnrelatedHistory(h *hello) error {
 
 // streamOrSnapshot is negotiate for a slave whose epochs agree with the master's. It streams unless the slave's next
 // records are gone, because a repair dropped them or the log was trimmed.
-func (m *Master) streamOrSnapshot(st *storage.Store, h *hello, name string, slaveSums AskSums) (mode byte, records *replica.Stream, err error) {
+func (m *Master) streamOrSnapshot(st *storage.Store, h *hello, name string, fetchSlaveSums AskSums) (mode byte, records *replica.Stream, err error) {
 	m.mu.Lock()
 	gap := m.logGapEnd
 	m.mu.Unlock()
 	if h.position.LSN < gap {
-		return modeSnapshot, nil, checkReplaceable(st, h, name)
+		return modeSnapshot, nil, checkSafeToOverwrite(st, h, name)
 	}
 
 	records, err = st.OpenStream(name, h.position)
 	switch {
 	case errors.Is(err, replica.ErrPositionGone):
-		return modeSnapshot, nil, checkReplaceable(st, h, name)
+		return modeSnapshot, nil, checkSafeToOverwrite(st, h, name)
 	case errors.Is(err, replica.ErrDiverged):
 		const diverged = true // the epochs agree, but the checksums do not
-		return 0, nil, m.refuseExtraRecords(st, h, h.position.LSN, diverged, slaveSums)
+		return 0, nil, m.refuseSlaveOnlyRecords(st, h, h.position.LSN, diverged, fetchSlaveSums)
 	case err != nil:
 		return 0, nil, err
 	}
 	return modeStream, records, nil
 }
 
-// checkReplaceable returns a *Refused if a snapshot could destroy records that only the slave has.
-func checkReplaceable(st *storage.Store, h *hello, name string) error {
+// checkSafeToOverwrite returns a *Refused if a snapshot could destroy records that only the slave has.
+func checkSafeToOverwrite(st *storage.Store, h *hello, name string) error {
 	if !st.MayLackRecordsOf(name, h.position.LSN) {
 		return nil
 	}
@@ -81,10 +81,10 @@ func checkReplaceable(st *storage.Store, h *hello, name string) error {
 		" keep it, and start the slave empty"}
 }
 
-// refuseExtraRecords counts the records that only the slave has, and returns a *Refused that reports them. According to
+// refuseSlaveOnlyRecords counts the records that only the slave has, and returns a *Refused that reports them. According to
 // their epochs, both logs agree at most up to the LSN common. If diverged is set, they are known to differ; otherwise
 // the slave may merely be ahead of the master.
-func (m *Master) refuseExtraRecords(st *storage.Store, h *hello, common uint64, diverged bool, ask AskSums) error {
+func (m *Master) refuseSlaveOnlyRecords(st *storage.Store, h *hello, common uint64, diverged bool, ask AskSums) error {
 	p, err := FindDivergence(st.Sums, ask, common)
 	if err != nil {
 		return fmt.Errorf("find the slave's divergent records: %w", err)

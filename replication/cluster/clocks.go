@@ -191,10 +191,10 @@ func (r *clockRound) majority(now time.Time) (median time.Time, agreed bool) {
 	return median, most-least < maxMedianRange && r.agreeing(median) >= r.quorum
 }
 
-// upholds reports whether now, a majority's time from an earlier comparison, still holds. Some system clock must show
+// stillValid reports whether now, a majority's time from an earlier comparison, still holds. Some system clock must show
 // it, and a majority must not remember another. Setting a system clock changes no node's memory of that time. Pausing a
 // machine does, and two nodes cannot tell whose is wrong.
-func (r *clockRound) upholds(now time.Time) bool {
+func (r *clockRound) stillValid(now time.Time) bool {
 	count, shown := 0, false
 	for _, reading := range r.readings {
 		shown = shown || r.ahead(reading, reading.System, now).Abs() <= maxRememberedOffset
@@ -237,7 +237,7 @@ func (n *Node) setClock(r *clockRound) time.Time {
 	switch {
 	case known:
 		if r.quorumReportedTime() {
-			supported := agreed || r.upholds(now)
+			supported := agreed || r.stillValid(now)
 			disputed.Store(!supported)
 		}
 		clock.SetMajority(now, r.at)

@@ -106,7 +106,7 @@ func (n *Node) info() Info {
 	if problem := storeProblem(store); problem != nil {
 		info.setProblem(problem)
 	}
-	info.Stalled = failureText(n.stalledHere)
+	info.Stalled = failureText(n.checkLocalStall)
 	info.Refuses = failureText(server.Accepts)
 	info.ReloadError = failureText(server.ReloadFailure)
 	info.ForwardFault = n.forwardFault()

@@ -17,16 +17,16 @@ const (
 	pieceGrowth   = 4                    // the factor by which a piece may exceed the largest before it
 )
 
-// pace is what the leader has learned from sending entries to a follower. The zero value starts with the smallest
+// sendProgress is what the leader has learned from sending entries to a follower. The zero value starts with the smallest
 // piece.
-type pace struct {
+type sendProgress struct {
 	maxBytes    int    // size limit of a piece; values below maxPart count as maxPart
 	resumeAfter uint64 // the last entry that the follower accepted before a request failed; 0: none
 	slow        bool   // the last piece came close to its deadline, so the next one may take up to busyTimeout
 }
 
 // next returns how many of the entries go into the next piece, and their size.
-func (p *pace) next(entries []*raft.Log) (count, bytes int) {
+func (p *sendProgress) next(entries []*raft.Log) (count, bytes int) {
 	for _, e := range entries {
 		if count > 0 && bytes+len(e.Data) > max(p.maxBytes, maxPart) {
 			break
@@ -38,7 +38,7 @@ func (p *pace) next(entries []*raft.Log) (count, bytes int) {
 }
 
 // measure adapts the size limit to the time that an accepted piece took. A small, fast piece never lowers the limit.
-func (p *pace) measure(bytes int, took time.Duration) {
+func (p *sendProgress) measure(bytes int, took time.Duration) {
 	suits := int(float64(bytes) * min(pieceGrowth, float64(pieceTime)/float64(max(took, 1))))
 	if took > pieceTime || suits > p.maxBytes {
 		p.maxBytes = suits
@@ -50,21 +50,21 @@ func (p *pace) measure(bytes int, took time.Duration) {
 // follower. The entries must have consecutive indexes.
 func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	// Load what earlier calls have learned about this follower's speed, and save it again on return.
-	var pacing pace
-	t.n.updateContact(id, args.Term, func(c *contact) { pacing = c.pace })
-	defer t.n.updateContact(id, args.Term, func(c *contact) { c.pace = pacing })
+	var progress sendProgress
+	t.n.updateContact(id, args.Term, func(c *contact) { progress = c.progress })
+	defer t.n.updateContact(id, args.Term, func(c *contact) { c.progress = progress })
 
 	unsent := *args
 
 	// Skip what the follower accepted before the last request failed. If it has lost those entries since, it rejects
 	// the piece.
-	if pacing.resumeAfter > args.PrevLogEntry {
-		accepted := min(int(pacing.resumeAfter-args.PrevLogEntry), len(unsent.Entries))
+	if progress.resumeAfter > args.PrevLogEntry {
+		accepted := min(int(progress.resumeAfter-args.PrevLogEntry), len(unsent.Entries))
 		skipEntries(&unsent, accepted)
 	}
 
 	for {
-		count, err := t.sendNextPiece(id, target, unsent, resp, &pacing)
+		count, err := t.sendNextPiece(id, target, unsent, resp, &progress)
 		if err != nil {
 			return err
 		}
@@ -77,31 +77,31 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 
 		// Leave every other rejection to Raft, whatever its term. Raft takes a success to cover the whole request.
 		if !resp.Success || count == len(unsent.Entries) {
-			pacing.resumeAfter = 0
+			progress.resumeAfter = 0
 			return nil
 		}
 		skipEntries(&unsent, count)
-		pacing.resumeAfter = unsent.PrevLogEntry
+		progress.resumeAfter = unsent.PrevLogEntry
 	}
 }
 
-// sendNextPiece sends as many of request's entries as pacing allows, adapts pacing to the outcome, and returns their
+// sendNextPiece sends as many of request's entries as progress allows, adapts progress to the outcome, and returns their
 // number.
 func (t *transport) sendNextPiece(id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
-	resp *raft.AppendEntriesResponse, pacing *pace) (int, error) {
-	count, bytes := pacing.next(request.Entries)
+	resp *raft.AppendEntriesResponse, progress *sendProgress) (int, error) {
+	count, bytes := progress.next(request.Entries)
 	request.Entries = request.Entries[:count]
 	begin := time.Now()
-	err := t.sendPiece(id, target, request, resp, pacing.slow)
+	err := t.sendPiece(id, target, request, resp, progress.slow)
 	took := time.Since(begin)
 
-	pacing.slow = took > closeCallTime
+	progress.slow = took > closeCallTime
 	if err != nil {
-		pacing.maxBytes = 0 // start again with the smallest piece
+		progress.maxBytes = 0 // start again with the smallest piece
 		return 0, err
 	}
 	if resp.Success {
-		pacing.measure(bytes, took)
+		progress.measure(bytes, took)
 	}
 	return count, nil
 }

@@ -49,8 +49,8 @@ func leaderUnreachableError(leader string, err error) error {
 	return fmt.Errorf("cannot forward clients to the leader %s: %w", leader, shortNetError(err))
 }
 
-// remoteLeader returns the leader's address, or "" if there is no leader or it is this node.
-func (n *Node) remoteLeader() string {
+// remoteLeaderAddress returns the leader's address, or "" if there is no leader or it is this node.
+func (n *Node) remoteLeaderAddress() string {
 	if leader := n.leaderAddress(); leader != n.Address {
 		return leader
 	}
@@ -138,7 +138,7 @@ func (n *Node) runLeaderProbe(p *leaderProbe) {
 // checkLeader returns an error if this node's leader cannot be reached on a new connection, or reports that its writes
 // hang. It returns nil if no other node is the leader.
 func (n *Node) checkLeader() error {
-	leader := n.remoteLeader()
+	leader := n.remoteLeaderAddress()
 	if leader == "" {
 		return nil
 	}
@@ -169,7 +169,7 @@ func (n *Node) LeaderAccepts() error {
 	p := n.leaderProbes.last
 	n.leaderProbes.mu.Unlock()
 	switch {
-	case p == nil || p.leader != n.remoteLeader():
+	case p == nil || p.leader != n.remoteLeaderAddress():
 		return nil
 	case p.info.Refuses != "":
 		return errors.New("the leader refuses new clients: " + p.info.Refuses)
@@ -196,7 +196,7 @@ func (n *Node) ReachesLeader() bool { return n.HasLeader() && n.forwardFault() =
 func (n *Node) probeLoop() {
 	var failedLeader string // the leader at the last probe, if that failed
 	for n.sleep(probeInterval - n.sinceTick()) {
-		leader := n.remoteLeader()
+		leader := n.remoteLeaderAddress()
 		if leader == "" {
 			failedLeader = ""
 			if n.Leads() {

@@ -136,7 +136,7 @@ func (m *stoppedNode) findLast(f files) error {
 		return err
 	}
 	onDisk := inventory{files: f, snapshot: s, log: m.log}
-	if err := onDisk.verifyStart(); err != nil {
+	if err := onDisk.verifyLogFollowsSnapshot(); err != nil {
 		return err
 	}
 	if found {

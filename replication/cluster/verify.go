@@ -81,7 +81,7 @@ func (v *inventory) verify(store *folder.Extent) error {
 	if err := v.verifyTerm(); err != nil {
 		return err
 	}
-	if err := v.verifyStart(); err != nil {
+	if err := v.verifyLogFollowsSnapshot(); err != nil {
 		return err
 	}
 	if store == nil {
@@ -103,8 +103,8 @@ func (v *inventory) verifyTerm() error {
 	return nil
 }
 
-// verifyStart checks that no entry is missing after the snapshot, which is durable before the log is compacted.
-func (v *inventory) verifyStart() error {
+// verifyLogFollowsSnapshot checks that no entry is missing after the snapshot, which is durable before the log is compacted.
+func (v *inventory) verifyLogFollowsSnapshot() error {
 	if t := &v.log.entries; len(t.list) > 0 && t.first > v.snapshot.Index+1 {
 		return mismatch(filepath.Join(v.dir, logDirName), "entries %d to %d are missing: its first segments are lost, or %s is lost or outdated",
 			v.snapshot.Index+1, t.first-1, filepath.Join(v.dir, snapshotFile))
@@ -112,8 +112,8 @@ func (v *inventory) verifyStart() error {
 	return nil
 }
 
-// foundingIndex is the index of a cluster's first snapshot, whose records were never in a Raft log.
-const foundingIndex = 2
+// firstSnapshotIndex is the index of a cluster's first snapshot, whose records were never in a Raft log.
+const firstSnapshotIndex = 2
 
 // verifyStore returns an error if the store and the Raft log do not fit together, which means that one has lost files.
 // Two rules hold after any crash: a record is durable in the log before the store gets it, and durable in the store
@@ -130,7 +130,7 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 	// A log that does not connect to the snapshot is normal after a snapshot was installed or the cluster was founded.
 	// Once an installed store has received records, though, the log must have them too.
 	if !v.log.entries.connectsTo(snapshotIndex, v.snapshot.Term) {
-		if store.Written && snapshotIndex > foundingIndex {
+		if store.Written && snapshotIndex > firstSnapshotIndex {
 			return storeAhead(logDir, "it ends before entry %d, which the store has: its last segments are lost or outdated", snapshotIndex)
 		}
 		return nil
