@@ -63,16 +63,17 @@ func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Dura
 		*p = crowdPolicy{}
 	}
 
-	// Count the commit, unless no recent group was worth gathering. In that case, restart the window and any trial.
-	p.windowConns += conns
-	if now >= p.worthGatheringUntil {
+	// Measure only while gathering is an option.
+	if now < p.worthGatheringUntil {
+		p.windowConns += conns
+	} else {
 		p.startWindow(now)
-		p.step = min(p.step, stepBefore-1)
+		p.restartRunningTrial()
 	}
 
 	if worthGathering {
 		p.worthGatheringUntil = max(p.worthGatheringUntil, now+gatherGracePeriod)
-		if conns >= maxGatheredConns { // saturates the crowd's dispatcher
+		if conns >= maxGatheredConns { // too many for one event loop
 			p.spreadWithoutTrial()
 		}
 	}
@@ -96,6 +97,13 @@ func (p *crowdPolicy) spreadWithoutTrial() {
 	p.spread = true
 	p.wonLastTrial = false
 	p.scheduleTrial(crowdPause << crowdDoublings)
+}
+
+// restartRunningTrial makes the trial in progress, if any, start over after the current window.
+func (p *crowdPolicy) restartRunningTrial() {
+	if p.step >= stepBefore {
+		p.scheduleTrial(1)
+	}
 }
 
 // scheduleTrial makes the next trial start after this many windows.

@@ -66,7 +66,7 @@ func (c *conn) moveTo(d *dispatcher) {
 	c.sock.Control(func(fd uintptr) { unix.EpollCtl(c.dispatcher.epfd, unix.EPOLL_CTL_DEL, int(fd), nil) })
 	c.dispatcher.forget(c)
 	c.dispatcher = d
-	if d.crowd != nil {
+	if d.isProducerLoop() {
 		c.leavePoller()
 	}
 }

@@ -4,19 +4,18 @@ package memcache
 
 import "time"
 
-// watch is the dispatcher's watchdog goroutine. If one connection has occupied the event loop for a whole period, it
-// starts a new goroutine for the loop. It also sets d.saturated if the loop never gets to sleep. It exits after
-// maxIdlePeriods, and startRound restarts it.
+// watch is the event loop's watchdog goroutine. It checks periodically that no connection is holding up the loop, until
+// the loop is idle or closed.
 func (d *dispatcher) watch() {
 	period := maxTimePerConn
 
 	// Check the producers' dedicated loop more often. It runs fsyncs itself, and the runtime may need another 20 ms to
 	// replace a thread that is in one.
-	if d.crowd != nil {
+	if d.isProducerLoop() {
 		period /= 2
 	}
 
-	w := loopWatchdog{lastServed: -1}
+	w := loopWatchdog{lastServed: notSampledYet}
 	for {
 		now := time.Now()
 		wakeAt := now.Round(period).Add(period) // aligned, so that all watchdogs share one wake-up
@@ -31,14 +30,19 @@ func (d *dispatcher) watch() {
 // maxIdlePeriods is the number of periods in a row without a newly served connection after which watch may exit.
 const maxIdlePeriods = 3
 
+// notSampledYet differs from every count of served connections, so the first tick sees progress.
+const notSampledYet = -1
+
 // loopWatchdog is what watch remembers from one period to the next.
 type loopWatchdog struct {
-	lastServed  int // dispatcher.served at the last tick, or -1
+	lastServed  int // dispatcher.served at the last tick, or notSampledYet
 	idlePeriods int // ticks since that changed
 	load        saturation
 }
 
-// tick does the work of watch at the end of one period.
+// tick checks the event loop at the end of a watchdog period. If one connection has occupied the loop for the whole
+// period, it starts a new goroutine for the loop. It also sets d.saturated if the loop never gets to sleep. It returns
+// false once the loop is closed, or has been idle for maxIdlePeriods.
 func (w *loopWatchdog) tick(d *dispatcher) (keepWatching bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -109,7 +109,7 @@ func (c *conn) metaEndReservation(m *wire.Meta) {
 	}
 
 	c.counts[cmdGet]++
-	if _, ok := c.endEarlierReservations(&getState{}, &c.cmd.Key); ok {
+	if c.endEarlierReservations(&getState{}, &c.cmd.Key) {
 		c.counts[getMisses]++
 		c.replyMetaMiss(m)
 	}
@@ -188,11 +188,10 @@ func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 
 	// Apply close, abort or open, which ack or release this connection's earlier messages.
 	state := c.protoState.quietGets.stateFor(quiet)
-	fetchesNothing, ok := c.endEarlierReservations(state, key)
-	if !ok {
+	if !c.endEarlierReservations(state, key) {
 		return false
 	}
-	if fetchesNothing {
+	if onlyEndsReservations(key) {
 		c.counts[getMisses]++
 		c.replyMetaMiss(m)
 		return false

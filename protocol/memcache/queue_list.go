@@ -47,19 +47,22 @@ func (c *conn) latestInfo(k *wire.Key) (queue []byte, latest storage.Info, err e
 	return queue, latest, nil
 }
 
-// arrival is the index, among the queues of a wait, of the one that delivered a message. It is negative if none did.
-type arrival int
+// noSourceQueue takes the place of the index of the queue that has ended a wait, if there was no wait.
+const noSourceQueue = -1
 
-const noSourceQueue arrival = -1
+// queueRange is the part of a wait's list of queues that belongs to one key. For `get a/or=b c`, the list is a, b, c,
+// and the ranges are [0, 2) and [2, 3). The zero value precedes the first key.
+type queueRange struct{ start, end int }
 
-// belongsTo reports whether the message is for k. It subtracts k's queues from a, so call it once for each key of the
-// wait, in order.
-func (a *arrival) belongsTo(k *wire.Key) bool {
-	if *a < 0 || !k.Reserves() {
-		return false
+// next returns the range of k, the key after that of r. It is empty if k cannot wait.
+func (r queueRange) next(k *wire.Key) queueRange {
+	end := r.end
+	if k.Reserves() {
+		for range k.Queues {
+			end++
+		}
 	}
-	for range k.Queues {
-		*a--
-	}
-	return *a < 0
+	return queueRange{start: r.end, end: end}
 }
+
+func (r queueRange) contains(index int) bool { return r.start <= index && index < r.end }

@@ -71,6 +71,9 @@ func (k *Key) checkAtMostOne(set OptionSet) error { return k.checkNotCombined(se
 // checkOnlyWith returns an error if the key combines opt with an option that is not in others.
 func (k *Key) checkOnlyWith(opt, others OptionSet) error { return k.conflict(opt, ^optionBits(others)) }
 
+// checkUsedAlone returns an error if the key combines an option in set with any other option.
+func (k *Key) checkUsedAlone(set OptionSet) error { return k.checkOnlyWith(set, 0) }
+
 // conflict returns an error that names both options if the key has one from opt and a different one from others.
 func (k *Key) conflict(opt OptionSet, others optionBits) error {
 	opt &= k.Options
