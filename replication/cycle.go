@@ -15,23 +15,31 @@ const upstreamHeader = "Qserver-Upstream"
 // maxUpstream limits that list.
 const maxUpstream = 16
 
-// noteUpstream returns an error if servers follow each other in a cycle. hops, sent by the server that this one
-// follows, lists the slaves further up the chain, nearest first. It stores that list, with this server in front, to be
-// sent on to this server's own slaves. Only Run's goroutine calls it, so s.id needs no lock.
+// noteUpstream stores the chain of slaves from this server up to the master, to be sent to this server's own slaves. It
+// returns an error if the chain is a cycle.
+//
+// hops lists the slaves above this one, nearest first. Each hop is "ID ADDRESS": a slave's random ID, and the address
+// that it follows. Only Run's goroutine calls noteUpstream, so s.id needs no lock.
 func (s *Slave) noteUpstream(hops []string) error {
-	// A server that serves no slaves cannot be part of a cycle.
-	if s.Serves == nil {
-		return nil
+	localMaster := s.Serves // serves this server's own slaves
+	if localMaster == nil {
+		return nil // a server without slaves cannot be part of a cycle
 	}
 	if s.id == "" {
 		s.id = rand.Text()
 	}
 
-	hops, inCycle := hopsBefore(hops, s.id)
+	// If this server is listed itself, the chain is a cycle. Keep only one lap of it.
+	ownIndex := slices.IndexFunc(hops, func(hop string) bool { return strings.HasPrefix(hop, s.id) })
+	inCycle := ownIndex >= 0
+	if inCycle {
+		hops = hops[:ownIndex]
+	}
 	hops = hops[:min(len(hops), maxUpstream)]
+
 	ownHop := s.id + " " + s.address()
 	upstream := append([]string{ownHop}, hops...)
-	s.Serves.upstream.Store(&upstream)
+	localMaster.upstream.Store(&upstream)
 
 	if inCycle {
 		return upstreamCycleError(upstream)
@@ -39,13 +47,15 @@ func (s *Slave) noteUpstream(hops []string) error {
 	return nil
 }
 
-// hopsBefore cuts hops at the slave with this ID, if it is listed, which leaves one lap of the cycle.
-func hopsBefore(hops []string, id string) (before []string, found bool) {
-	i := slices.IndexFunc(hops, func(hop string) bool { return strings.HasPrefix(hop, id) })
-	if i < 0 {
-		return hops, false
+// announceUpstream starts to tell this server's own slaves, if it serves any, which address it follows. The rest of the
+// chain is added once that server responds. Calling withdraw ends the announcement.
+func (s *Slave) announceUpstream() (withdraw func()) {
+	localMaster := s.Serves
+	if localMaster == nil {
+		return func() {}
 	}
-	return hops[:i], true
+	_ = s.noteUpstream(nil) // an empty chain has no cycle
+	return func() { localMaster.upstream.Store(nil) }
 }
 
 // upstreamCycleError describes one lap of a cycle, whose hops have the form "ID ADDRESS".

@@ -118,7 +118,9 @@ type recordSender struct {
 
 // sendOrWait sends one frame of fsynced records or, if there are none, waits for some.
 func (s *recordSender) sendOrWait() error {
-	frame, count, end, err := s.records.Append(beginRecords(s.buf[:0]), targetFrameBytes)
+	// Start a frame, and fill it with the next records from the log.
+	emptyFrame := beginRecords(s.buf[:0])
+	frame, count, end, err := s.records.Append(emptyFrame, targetFrameBytes)
 	if err != nil {
 		return err
 	}
@@ -137,7 +139,7 @@ func (s *recordSender) sendOrWait() error {
 	}
 
 	// The frame was not full. Ignore new records for a moment, so that they share a frame.
-	return s.wait(nil, s.batchDelay)
+	return s.pause(s.batchDelay)
 }
 
 // awaitRecordsAfter waits for records after lsn. If some are written but no client has fsynced them in time, it fsyncs
@@ -162,6 +164,9 @@ func (s *recordSender) resetAfterBatch() {
 		s.buf = nil // do not keep the memory of a large body
 	}
 }
+
+// pause waits for up to d, even if new records arrive. It returns an error if the stream must end.
+func (s *recordSender) pause(d time.Duration) error { return s.wait(nil, d) }
 
 // wait returns after a signal on wake, which may be nil, after the timeout, or after sending a heartbeat that is due.
 // It returns an error if the stream must end.

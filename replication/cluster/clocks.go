@@ -56,7 +56,7 @@ func (r *clockReport) farOff() bool {
 type clockOffsets struct {
 	mu        sync.Mutex // held during a comparison
 	byAddress map[string]wallclock.Offset
-	disputed  atomic.Bool // the last majority's time was not upheld; lasts until the clocks agree
+	doubted   atomic.Bool // the last majority's time is no longer valid; lasts until the clocks agree
 }
 
 // Clock returns the clock of the node's store.
@@ -96,7 +96,7 @@ func (n *Node) reportClock() *clockReport {
 	report := &clockReport{System: n.clock.System(at).UnixMicro()}
 	if majority, known := n.clock.Majority(at); known {
 		report.Majority = majority.UnixMicro()
-		report.Disputed = n.offsets.disputed.Load()
+		report.Disputed = n.offsets.doubted.Load()
 	}
 	return report
 }
@@ -216,39 +216,41 @@ func (r *clockRound) remembered(now time.Time) (_ time.Time, known bool) {
 	return now, false
 }
 
-// setClock sets the node's clock from the voters' readings in r, and returns its time at the moment r.at. The node
-// follows the majority's time, so that one wrong system clock cannot expire messages early. If the readings do not
-// support that time, the clock is marked as doubted, which suspends expiry. The caller holds n.offsets.mu.
+// setClock sets the node's clock from one round of readings of the voters' clocks, and returns its time at the moment
+// r.at. The node follows the majority's time, found in this round or an earlier one, so that one wrong system clock
+// cannot expire messages early. If the readings disagree with that time, the clock is marked as doubted, which suspends
+// expiry. The caller holds n.offsets.mu.
 func (n *Node) setClock(r *clockRound) time.Time {
 	clock := &n.clock
-	disputed := &n.offsets.disputed
-	if r.alone { // a majority's time would only lag behind the system clock, as after a suspend
+	if r.alone { // with a single voter, a majority's time would only lag behind the system clock, as after a suspend
 		clock.TrustSystem()
-		disputed.Store(false)
+		n.offsets.doubted.Store(false)
 		return clock.System(r.at)
 	}
 
-	now, known, agreed := r.bestTime(clock)
+	now, isMajorityTime, fromThisRound := r.bestTime(clock)
 	if r.quorumResponded() {
 		// While the time is doubted, expiry times get this margin, so that a correction cannot shorten them.
 		clock.SetExpiryMargin(r.furthestAhead(now))
 	}
 
+	// A response need not contain a reading, because older releases do not send their time.
+	enoughReadings := r.quorumReportedTime()
 	switch {
-	case known:
-		if r.quorumReportedTime() {
-			supported := agreed || r.stillValid(now)
-			disputed.Store(!supported)
+	case isMajorityTime:
+		if enoughReadings { // otherwise the previous verdict stands
+			valid := fromThisRound || r.stillValid(now)
+			n.offsets.doubted.Store(!valid)
 		}
 		clock.SetMajority(now, r.at)
-		clock.SetDoubted(disputed.Load())
-	case r.quorumReportedTime():
+		clock.SetDoubted(n.offsets.doubted.Load())
+	case enoughReadings:
 		// The clocks disagree, and there is no earlier majority's time to fall back on.
 		clock.SetDoubted(true)
 	case r.quorumResponded():
-		// Among older nodes there may never be a majority of readings, so it is enough that none contradicts this node.
-		contradicted := r.agreeing(now) < len(r.readings)
-		clock.SetDoubted(contradicted)
+		// With older releases there may never be enough readings, so trust this clock unless one disagrees with it.
+		anyDisagrees := r.agreeing(now) < len(r.readings)
+		clock.SetDoubted(anyDisagrees)
 	}
 	return now
 }

@@ -177,7 +177,7 @@ func (n *Node) createCluster(peers []Peer) error {
 	// Record the first membership in a Raft snapshot, which needs no data because the store has it. Its index,
 	// firstSnapshotIndex, is 2: Raft treats index 1 as the start of the log, and would send the others no snapshot.
 	const term, configurationIndex = 1, 1
-	s, err := (*snapshots)(n).Create(raft.SnapshotVersionMax, firstSnapshotIndex, term, c, configurationIndex, nil)
+	s, err := n.asSnapshotStore().Create(raft.SnapshotVersionMax, firstSnapshotIndex, term, c, configurationIndex, nil)
 	if err != nil {
 		return err
 	}

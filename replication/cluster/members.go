@@ -90,25 +90,28 @@ func (n *Node) info() Info {
 		Peers:   n.Peers,
 		Reason:  n.notJoinedReason,
 	}
-	store := n.store
+	store := n.store // nil while the store is being reopened
 	server := n.server
 	n.mu.Unlock()
 
-	info.Leader = n.leading.Load() && n.Confirmed()
+	info.Leader = n.leading.Load() && n.Confirmed() // a majority must have confirmed the leadership recently
 	info.Process = n.processID()
 	info.Last = n.lastEntry()
 	info.Members = n.members()
 
-	// List the directories to which this node has moved earlier data that it could not go on using.
-	info.Diverged = diverged.list(n.Dir)
-	info.Aside = unusable.list(n.Dir)
+	// List the directories in which this node has set earlier data aside.
+	info.Diverged = diverged.list(n.Dir) // records that the cluster lacks
+	info.Aside = unusable.list(n.Dir)    // data that the node could not use
 
 	if problem := storeProblem(store); problem != nil {
 		info.setProblem(problem)
 	}
-	info.Stalled = failureText(n.checkLocalStall)
-	info.Refuses = failureText(server.Accepts)
+
+	// Run the health checks. Each of these fields is the text of an error, or empty.
+	info.Stalled = failureText(n.checkLocalStall) // why writes hang
+	info.Refuses = failureText(server.Accepts)    // why new clients are refused
 	info.ReloadError = failureText(server.ReloadFailure)
+
 	info.ForwardFault = n.forwardFault()
 	info.Clock = n.reportClock()
 	if n.stopping.Load() {
@@ -120,7 +123,8 @@ func (n *Node) info() Info {
 	if store != nil {
 		info.describeStore(store)
 	}
-	info.describeFormat(server.Store) // unlike store, it stays set while the store is reopened
+	lastAttachedStore := server.Store // stays set during a reopen
+	info.describeFormat(lastAttachedStore)
 	return info
 }
 

@@ -49,10 +49,9 @@ func (p *sendProgress) measure(bytes int, took time.Duration) {
 // deadline even over a slow link. It leaves the last response in resp. Raft has one such request in flight per
 // follower. The entries must have consecutive indexes.
 func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	// Load what earlier calls have learned about this follower's speed, and save it again on return.
-	var progress sendProgress
-	t.n.updateContact(id, args.Term, func(c *contact) { progress = c.progress })
-	defer t.n.updateContact(id, args.Term, func(c *contact) { c.progress = progress })
+	// Continue with what earlier calls have learned: the follower's speed, and how far a failed request got.
+	progress := t.loadProgress(id, args.Term)
+	defer t.saveProgress(id, args.Term, &progress)
 
 	unsent := *args
 
@@ -69,20 +68,34 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 			return err
 		}
 		if failedToStore(&unsent, resp) {
-			// Return an error, because Raft would take a rejection for a conflict, and go back until it sends a
-			// snapshot. First send the commit index alone, which the follower has ignored but needs to free its log.
+			// The follower has ignored the commit index along with the entries. Send the index again, so that the
+			// follower can compact its log and free disk space.
 			sendErr := t.sendWithoutEntries(id, target, unsent, resp)
+
+			// Raft would mistake a rejection for a log conflict, and end up sending a snapshot. Return an error instead.
 			return errors.Join(errors.New("the follower could not store the entries"), sendErr)
 		}
 
-		// Leave every other rejection to Raft, whatever its term. Raft takes a success to cover the whole request.
-		if !resp.Success || count == len(unsent.Entries) {
+		// Raft handles all other rejections. It may see a success only once the whole request has been accepted.
+		allSent := count == len(unsent.Entries)
+		if !resp.Success || allSent {
 			progress.resumeAfter = 0
 			return nil
 		}
 		skipEntries(&unsent, count)
 		progress.resumeAfter = unsent.PrevLogEntry
 	}
+}
+
+// loadProgress returns a follower's progress in term, or the zero value if none is stored.
+func (t *transport) loadProgress(id raft.ServerID, term uint64) (progress sendProgress) {
+	t.n.updateContact(id, term, func(c *contact) { progress = c.progress })
+	return progress
+}
+
+// saveProgress stores a follower's progress, unless a later term has begun.
+func (t *transport) saveProgress(id raft.ServerID, term uint64, progress *sendProgress) {
+	t.n.updateContact(id, term, func(c *contact) { c.progress = *progress })
 }
 
 // sendNextPiece sends as many of request's entries as progress allows, adapts progress to the outcome, and returns their

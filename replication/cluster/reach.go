@@ -195,9 +195,9 @@ func (n *Node) ReachesLeader() bool { return n.HasLeader() && n.forwardFault() =
 // fault, which the node reports until a probe succeeds or the leader changes.
 func (n *Node) probeLoop() {
 	var failedLeader string // the leader at the last probe, if that failed
-	for n.sleep(probeInterval - n.sinceTick()) {
+	for n.awaitNextProbe() {
 		leader := n.remoteLeaderAddress()
-		if leader == "" {
+		if leader == "" { // there is no leader, or it is this node
 			failedLeader = ""
 			if n.Leads() {
 				n.clearForwardFault()
@@ -211,13 +211,19 @@ func (n *Node) probeLoop() {
 		case probe.err == nil:
 			failedLeader = ""
 			n.clearForwardFault()
-		case failedLeader != leader: // a single failure is normal just before an election
+		case failedLeader != leader: // the first failure, which is normal just before an election
 			failedLeader = leader
-		case n.ctx.Err() == nil && leader == n.leaderAddress():
+		case n.ctx.Err() != nil: // the node is shutting down
+		case leader != n.leaderAddress(): // the leader has changed during the probe
+		default: // a repeated failure
 			n.noteForwardFault(leader, probe.err)
 		}
 	}
 }
+
+// awaitNextProbe sleeps for about probeInterval, and wakes together with the node's other periodic loops. It returns
+// false if the node closes.
+func (n *Node) awaitNextProbe() bool { return n.sleep(probeInterval - n.sinceTick()) }
 
 // clearForwardFault forgets the last failure to reach the leader, if any, and logs the recovery.
 func (n *Node) clearForwardFault() {
@@ -268,7 +274,7 @@ func (n *Node) reachesMajorityWithout(leader string) bool {
 // unreachableLoop transfers leadership if a majority can connect to each other, but not to this node. Raft would keep
 // it in office, because the connections that it opens itself still work.
 func (n *Node) unreachableLoop() {
-	for n.sleep(probeInterval - n.sinceTick()) {
+	for n.awaitNextProbe() {
 		if !n.Leads() {
 			continue
 		}

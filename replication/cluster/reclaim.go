@@ -77,10 +77,11 @@ func (n *Node) ensureReserveFile() {
 	}
 }
 
-// releaseApplied frees space on a full disk by dropping the Raft entries that the store has already applied. Entries
-// may go only once a snapshot covers them. But Raft takes snapshots only at its commit index, which the store may not
-// reach without that space. So this saves the pending snapshot with an earlier index, which only Raft's next start
-// needs.
+// releaseApplied frees space on a full disk by dropping the Raft entries that the store has already applied.
+//
+// Entries may go only once a snapshot covers them. The pending snapshot ends at Raft's commit index, which the store
+// may not reach without more space, so it is shortened to the applied entries and saved. The running Raft need not be
+// told: the snapshot only has to be on disk for the next start.
 func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
 	snapshot := pending.(*sink)
 	l := n.raftLog
@@ -89,25 +90,28 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 	if err != nil {
 		return err
 	}
+	snapshotEnd := firstNeeded - 1
 
-	// The snapshot will end at firstNeeded-1, and that entry stays in the log. It must not end before the membership
-	// change that it records.
-	first, _ := l.FirstIndex()
-	nothingToRelease := firstNeeded <= first+1
-	membershipIsLater := firstNeeded <= snapshot.meta.ConfigurationIndex
+	// Only the entries before snapshotEnd are dropped. A snapshot must not end before the membership change that it
+	// records.
+	logStart, _ := l.FirstIndex()
+	nothingToRelease := snapshotEnd <= logStart
+	membershipIsLater := snapshotEnd < snapshot.meta.ConfigurationIndex
 	if nothingToRelease || membershipIsLater {
 		return nil
 	}
 
 	// The store must have the records on disk before the log drops them.
 	var last raft.Log
-	readErr := l.GetLog(firstNeeded-1, &last)
+	readErr := l.GetLog(snapshotEnd, &last)
 	syncErr := store.Sync()
 	if err := errors.Join(readErr, syncErr); err != nil {
 		return err
 	}
-	if last.Term == 0 {
-		return nil // GetLog has made up this entry, so no snapshot can end at it
+
+	// For an entry that an installed snapshot has discarded, GetLog returns a placeholder. No snapshot can end there.
+	if isPlaceholder := last.Term == 0; isPlaceholder {
+		return nil
 	}
 
 	snapshot.meta.Index, snapshot.meta.Term = last.Index, last.Term

@@ -3,7 +3,7 @@ package cluster
 // movedSlaveLoop makes the store forget the slaves that now read from another member. It sends no request while all of
 // this node's slaves are connected.
 func (n *Node) movedSlaveLoop() {
-	for n.sleep(probeInterval - n.sinceTick()) {
+	for n.awaitNextProbe() {
 		if store := n.attachedStore(); store != nil {
 			store.Retention().ForgetMoved(n.slavesOfOthers)
 		}

@@ -29,6 +29,9 @@ import (
 // snapshot's index. The follower then skips the records that it already has.
 type snapshots Node
 
+// asSnapshotStore returns the node as a raft.SnapshotStore.
+func (n *Node) asSnapshotStore() *snapshots { return (*snapshots)(n) }
+
 const historyLen = 16
 
 // List returns the one snapshot that snapshotFile describes, or none if the file does not exist.
@@ -137,7 +140,7 @@ func (s *sink) Cancel() error {
 func (s *sink) Close() error {
 	err := s.commit()
 	if err != nil && s.file != nil && folder.CopyReady(s.n.Dir) { // install it now, as after a crash: later it would replace newer records
-		err = errors.Join(err, (*applier)(s.n).Restore(nil))
+		err = errors.Join(err, s.n.asFSM().Restore(nil))
 	}
 	return err
 }
@@ -155,7 +158,7 @@ func (s *sink) commit() error {
 
 	s.n.snapshotFileMu.Lock()
 	defer s.n.snapshotFileMu.Unlock()
-	saved, err := (*snapshots)(s.n).List()
+	saved, err := s.n.asSnapshotStore().List()
 	if err != nil {
 		return err
 	}

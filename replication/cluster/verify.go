@@ -63,10 +63,9 @@ func storeAhead(log, format string, args ...any) error {
 	return fmt.Errorf("%w, or a leader has truncated it; %w", mismatch(log, format, args...), errStoreAhead)
 }
 
-// verify detects a missing or outdated file, with which the node would vote and lead without records that it has
-// confirmed. It compares the node's files with each other, and returns the first contradiction. store tells how far the
-// store's records reach, and is nil if that is unknown.
-func (v *inventory) verify(store *folder.Extent) error {
+// verify checks that the node's files agree with each other, and returns the first contradiction. That reveals a
+// missing or outdated file. storeExtent tells how far the store's records reach, and is nil if that is unknown.
+func (v *inventory) verify(storeExtent *folder.Extent) error {
 	if _, err := v.read(snapshotFile, &v.snapshot); err != nil {
 		return err
 	}
@@ -84,10 +83,10 @@ func (v *inventory) verify(store *folder.Extent) error {
 	if err := v.verifyLogFollowsSnapshot(); err != nil {
 		return err
 	}
-	if store == nil {
+	if storeExtent == nil {
 		return nil
 	}
-	return v.verifyStore(*store)
+	return v.verifyStore(*storeExtent)
 }
 
 // verifyTerm checks that the votes file has reached the log's term, which is durable before any of its entries is
@@ -116,33 +115,41 @@ func (v *inventory) verifyLogFollowsSnapshot() error {
 const firstSnapshotIndex = 2
 
 // verifyStore returns an error if the store and the Raft log do not fit together, which means that one has lost files.
-// Two rules hold after any crash: a record is durable in the log before the store gets it, and durable in the store
-// before a snapshot covers it. Only a store that was installed from a snapshot can be ahead of the log.
+// Two rules hold after any crash: a record is durable in the Raft log before the store gets it, and durable in the
+// store before a snapshot covers it. Only a store that was installed from a snapshot can be ahead of the Raft log.
 func (v *inventory) verifyStore(store folder.Extent) error {
 	dataDir := filepath.Dir(v.dir)
-	logDir := filepath.Join(v.dir, logDirName)
+	raftLogDir := filepath.Join(v.dir, logDirName)
 	snapshotIndex := v.snapshot.Index
+	writtenSinceInstall := store.Written // it has received records since it was created or installed from a snapshot
 
 	if store.Absent && snapshotIndex > 0 {
 		return mismatch(folder.TreePath(dataDir), "the tree and the update log are missing")
 	}
 
-	// A log that does not connect to the snapshot is normal after a snapshot was installed or the cluster was founded.
-	// Once an installed store has received records, though, the log must have them too.
+	// The Raft log need not connect to the cluster's first snapshot, or to one that has just been installed. Once an
+	// installed store has received records, though, the Raft log must have them too.
 	if !v.log.entries.connectsTo(snapshotIndex, v.snapshot.Term) {
-		if store.Written && snapshotIndex > firstSnapshotIndex {
-			return storeAhead(logDir, "it ends before entry %d, which the store has: its last segments are lost or outdated", snapshotIndex)
+		if writtenSinceInstall && snapshotIndex > firstSnapshotIndex {
+			return storeAhead(raftLogDir,
+				"it ends before entry %d, which the store has: its last segments are lost or outdated", snapshotIndex)
 		}
 		return nil
 	}
 
-	// The store must have all records that precede the log, or that the snapshot covers.
-	minStoreLSN, logEndLSN := v.lsnBounds()
-	switch {
-	case store.LSN < minStoreLSN:
-		return mismatch(folder.LogPath(dataDir), "it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", store.LSN, minStoreLSN)
-	case store.Written && logEndLSN > 0 && store.LSN > logEndLSN:
-		return storeAhead(logDir, "it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated", logEndLSN, store.LSN)
+	// The store's own log must reach all records that precede the Raft log, or that the snapshot covers.
+	minStoreLSN, raftLogEndLSN := v.lsnBounds()
+	if store.LSN < minStoreLSN {
+		storeLogDir := folder.LogPath(dataDir)
+		return mismatch(storeLogDir,
+			"it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", store.LSN, minStoreLSN)
+	}
+
+	raftLogHasRecords := raftLogEndLSN > 0
+	if writtenSinceInstall && raftLogHasRecords && store.LSN > raftLogEndLSN {
+		return storeAhead(raftLogDir,
+			"it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated",
+			raftLogEndLSN, store.LSN)
 	}
 	return nil
 }
