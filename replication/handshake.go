@@ -13,7 +13,8 @@ import (
 // negotiate decides how to serve a slave that has sent the hello h. It returns modeStream with the records after the
 // slave's position, which the caller must close, or modeSnapshot if the slave needs a snapshot. A slave that cannot be
 // served gets a *Refused error. fetchSlaveSums is used to find the records that only the slave has.
-func (m *Master) negotiate(st *storage.Store, h *hello, name string, fetchSlaveSums AskSums) (mode byte, records *replica.Stream, err error) {
+func (m *Master) negotiate(st *storage.Store, h *hello, name string,
+	fetchSlaveSums AskSums) (mode byte, records *replica.Stream, err error) {
 	masterPos := st.Position()
 	switch {
 	case m.SID != 0 && int(h.sid) == m.SID:
@@ -48,11 +49,14 @@ func refuseUnrelatedHistory(h *hello) error {
 	}
 }
 
-// streamOrSnapshot is negotiate for a slave whose epochs agree with the master's. It streams unless the slave's next
-// records are gone, because a repair dropped them or the log was trimmed.
-func (m *Master) streamOrSnapshot(st *storage.Store, h *hello, name string, fetchSlaveSums AskSums) (mode byte, records *replica.Stream, err error) {
+// streamOrSnapshot decides how the slave that has sent h catches up. Normally it returns a stream of the records after
+// the slave's position. If those are gone, because a repair dropped them or the log was trimmed, the slave needs a
+// snapshot, which overwrites its data. A slave that may have records which this master lacks gets a *Refused error. The
+// caller must have checked that the epochs of both servers agree.
+func (m *Master) streamOrSnapshot(st *storage.Store, h *hello, name string,
+	fetchSlaveSums AskSums) (mode byte, records *replica.Stream, err error) {
 	m.mu.Lock()
-	gap := m.logGapEnd
+	gap := m.logGapEnd // the log is incomplete up to this LSN
 	m.mu.Unlock()
 	if h.position.LSN < gap {
 		return modeSnapshot, nil, checkSafeToOverwrite(st, h, name)
@@ -81,9 +85,9 @@ func checkSafeToOverwrite(st *storage.Store, h *hello, name string) error {
 		" keep it, and start the slave empty"}
 }
 
-// refuseSlaveOnlyRecords counts the records that only the slave has, and returns a *Refused that reports them. According to
-// their epochs, both logs agree at most up to the LSN common. If diverged is set, they are known to differ; otherwise
-// the slave may merely be ahead of the master.
+// refuseSlaveOnlyRecords counts the records that only the slave has, and returns a *Refused that reports them.
+// According to their epochs, both logs agree at most up to the LSN common. If diverged is set, they are known to
+// differ; otherwise the slave may merely be ahead of the master.
 func (m *Master) refuseSlaveOnlyRecords(st *storage.Store, h *hello, common uint64, diverged bool, ask AskSums) error {
 	p, err := FindDivergence(st.Sums, ask, common)
 	if err != nil {

@@ -191,9 +191,9 @@ func (r *clockRound) majority(now time.Time) (median time.Time, agreed bool) {
 	return median, most-least < maxMedianRange && r.agreeing(median) >= r.quorum
 }
 
-// stillValid reports whether now, a majority's time from an earlier comparison, still holds. Some system clock must show
-// it, and a majority must not remember another. Setting a system clock changes no node's memory of that time. Pausing a
-// machine does, and two nodes cannot tell whose is wrong.
+// stillValid reports whether now, a majority's time from an earlier comparison, still holds. Some system clock must
+// show it, and a majority must not remember another. Setting a system clock changes no node's memory of that time.
+// Pausing a machine does, and two nodes cannot tell whose is wrong.
 func (r *clockRound) stillValid(now time.Time) bool {
 	count, shown := 0, false
 	for _, reading := range r.readings {

@@ -17,8 +17,8 @@ const (
 	pieceGrowth   = 4                    // the factor by which a piece may exceed the largest before it
 )
 
-// sendProgress is what the leader has learned from sending entries to a follower. The zero value starts with the smallest
-// piece.
+// sendProgress is what the leader has learned from sending entries to a follower. The zero value starts with the
+// smallest piece.
 type sendProgress struct {
 	maxBytes    int    // size limit of a piece; values below maxPart count as maxPart
 	resumeAfter uint64 // the last entry that the follower accepted before a request failed; 0: none
@@ -72,7 +72,8 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 			// follower can compact its log and free disk space.
 			sendErr := t.sendWithoutEntries(id, target, unsent, resp)
 
-			// Raft would mistake a rejection for a log conflict, and end up sending a snapshot. Return an error instead.
+			// Raft would mistake a rejection for a log conflict, and end up sending a snapshot. Return an error
+			// instead.
 			return errors.Join(errors.New("the follower could not store the entries"), sendErr)
 		}
 
@@ -98,8 +99,8 @@ func (t *transport) saveProgress(id raft.ServerID, term uint64, progress *sendPr
 	t.n.updateContact(id, term, func(c *contact) { c.progress = *progress })
 }
 
-// sendNextPiece sends as many of request's entries as progress allows, adapts progress to the outcome, and returns their
-// number.
+// sendNextPiece sends as many of request's entries as progress allows, adapts progress to the outcome, and returns
+// their number.
 func (t *transport) sendNextPiece(id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
 	resp *raft.AppendEntriesResponse, progress *sendProgress) (int, error) {
 	count, bytes := progress.next(request.Entries)

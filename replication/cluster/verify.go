@@ -102,7 +102,8 @@ func (v *inventory) verifyTerm() error {
 	return nil
 }
 
-// verifyLogFollowsSnapshot checks that no entry is missing after the snapshot, which is durable before the log is compacted.
+// verifyLogFollowsSnapshot checks that no entry is missing after the snapshot, which is durable before the log is
+// compacted.
 func (v *inventory) verifyLogFollowsSnapshot() error {
 	if t := &v.log.entries; len(t.list) > 0 && t.first > v.snapshot.Index+1 {
 		return mismatch(filepath.Join(v.dir, logDirName), "entries %d to %d are missing: its first segments are lost, or %s is lost or outdated",
