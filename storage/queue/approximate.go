@@ -10,7 +10,7 @@ func (ix *Index) Approximate() bool { return ix.approximate }
 
 // noteLoaded is called when n rows are loaded from the tree. It marks the index as approximate if they may be outdated.
 func (ix *Index) noteLoaded(n int) {
-	if n > 0 && ix.coldChangedLSN > ix.memory.treeLSN {
+	if n > 0 && ix.diskOnlyChangedLSN > ix.memory.treeLSN {
 		ix.approximate = true
 	}
 }
@@ -23,8 +23,8 @@ func (ix *Index) Unload(rows map[uint32]QueueRow) {
 		q.scanReady(func(m *Message) bool { ix.memory.drop(m); return true })
 		row := rows[num]
 		ix.resetLanes(q, row.Delayed, row.FirstDue)
-		ix.groups.restoreRing(q, &row, ix.rules)
-		q.coldSince = row.Since
+		ix.allGroups.restoreScheduler(q, &row, ix.rules)
+		q.diskOnlySince = row.Since
 	}
 	ix.timers.expiries.Clear()
 	ix.memory.laneMoves = nil
@@ -35,11 +35,11 @@ func (ix *Index) Unload(rows map[uint32]QueueRow) {
 // resetLanes resets the lanes of q after its ready and delayed messages have been dropped from memory. delayed is the
 // number of rows in the tree's delayed lane, none of which is due before firstDue.
 func (ix *Index) resetLanes(q *Queue, delayed, firstDue int64) {
-	ix.delayed.addCold(q, delayed-q.coldDelayed())
+	ix.delayed.addDiskOnlyCount(q, delayed-q.diskOnlyDelayed())
 	ix.delayed.rereadFrom(q, TimeKey{At: firstDue})
 	ix.unreadable -= q.unreadable
-	ix.groups.dropRing(q)
+	ix.allGroups.dropScheduler(q)
 	q.ready = lane{}
-	q.coldFrom = laneKey{}
-	q.warm, q.unreadable = 0, 0
+	q.diskOnlyFrom = laneKey{}
+	q.cachedReady, q.unreadable = 0, 0
 }

@@ -75,5 +75,5 @@ func (ix *Index) ProposeAttempt(room bool) (op Op, ok bool) {
 	if !room || !m.countUnsaved || !readyOrReserved || m.stamp() <= m.queue.stagedPurgeID {
 		return Op{}, false
 	}
-	return m.proposeCount(ix.deliveryFields(m, 0, nil)), true
+	return m.proposeDeliveryCount(ix.deliveryFields(m, 0, nil)), true
 }

@@ -17,9 +17,9 @@ func (ix *Index) Check() error {
 
 	c.checkCount("receipts", len(ix.receipts), len(ix.reservedByID))
 	c.checkCount("delayed messages", ix.delayed.inMemory, c.delayed)
-	c.groups.maxBare = ix.groups.maxBare
-	if c.groups != ix.groups {
-		c.fail("groups: counted %+v, found %+v", ix.groups, c.groups)
+	c.allGroups.maxBare = ix.allGroups.maxBare
+	if c.allGroups != ix.allGroups {
+		c.fail("groups: counted %+v, found %+v", ix.allGroups, c.allGroups)
 	}
 
 	c.checkKeyIndex()
@@ -55,11 +55,11 @@ func (c *checker) checkKeyIndex() {
 
 // checker has what Index.Check has found so far.
 type checker struct {
-	ix       *Index
-	reserved map[*Queue]int
-	delayed  int
-	groups   allRings
-	err      error
+	ix        *Index
+	reserved  map[*Queue]int
+	delayed   int
+	allGroups allGroups
+	err       error
 }
 
 func (c *checker) fail(format string, args ...any) {
@@ -78,7 +78,7 @@ func (c *checker) checkMessage(m *Message, state State) {
 		c.fail("message %d has state %d among those of state %d", m.ID, m.state, state)
 	}
 	if m.fields.groupHash() != 0 && state != Delayed {
-		if r := m.queue.ring; r == nil || (r.slots[m.ID].group != nil) != (state == Reserved) {
+		if gs := m.queue.groups; gs == nil || (gs.slots[m.ID].group != nil) != (state == Reserved) {
 			c.fail("the slot of message %d does not match its state %d", m.ID, state)
 		}
 	}
@@ -110,48 +110,48 @@ func (c *checker) checkQueue(q *Queue) {
 	}
 
 	c.checkCount("ready messages", q.readyInMemory(), ready)
-	c.checkCount("warm messages", int(q.warm), warm)
+	c.checkCount("warm messages", int(q.cachedReady), warm)
 	c.checkCount("reserved messages", int(q.reserved), c.reserved[q])
-	if q.ring != nil {
-		c.checkRing(q.ring)
+	if q.groups != nil {
+		c.checkGroups(q.groups)
 	}
 }
 
-// checkRing verifies the bookkeeping of r, which schedules the message groups of one queue. It recomputes the counters
-// in a scratch ring, and reports any difference.
-func (c *checker) checkRing(r *ring) {
-	scratch := ring{all: &c.groups, limit: r.limit}
-	recounted := c.recountSlots(r, &scratch)
-	c.groups.rings++
+// checkGroups verifies the bookkeeping of gs, which schedules the message groups of one queue. It recomputes the counters
+// in a scratch scheduler, and reports any difference.
+func (c *checker) checkGroups(gs *groupScheduler) {
+	scratch := groupScheduler{all: &c.allGroups, defaultLimit: gs.defaultLimit}
+	recounted := c.recountSlots(gs, &scratch)
+	c.allGroups.schedulers++
 
 	deliverable := 0
-	for hash, g := range r.groups {
-		scratch.account(g, 1)
+	for hash, g := range gs.byHash {
+		scratch.addToCounters(g, 1)
 		c.checkCount("slots of a group", int(g.slots), int(recounted[g].slots))
-		c.checkCount("holds of a group", int(g.holds), int(recounted[g].holds))
-		c.checkAge(r, &scratch, g, hash)
+		c.checkCount("holds of a group", int(g.blockingRetries), int(recounted[g].blockingRetries))
+		c.checkAge(gs, &scratch, g, hash)
 
-		empty := g.ready.head == nil && g.coldFrom == noCold
-		if !r.atLimit(g) && !empty {
+		empty := g.ready.head == nil && g.diskOnlyFrom == noDiskOnly
+		if !gs.atLimit(g) && !empty {
 			deliverable++
-			c.checkGetsTurn(r, g, hash)
+			c.checkGetsTurn(gs, g, hash)
 		}
 	}
 
-	c.checkCount("groups that can deliver", r.idle.Len()+len(r.busy), deliverable)
-	c.checkCount("ages of held groups", len(r.heldAges), len(scratch.heldAges))
-	c.checkCount("ages of running groups", len(r.runningAges), len(scratch.runningAges))
-	c.checkCount("bare groups", r.bareGroups, scratch.bareGroups)
-	c.checkCount("cold groups", r.coldGroups, scratch.coldGroups)
-	c.checkCount("holds", int(r.holds), int(scratch.holds))
+	c.checkCount("groups that can deliver", gs.idle.Len()+len(gs.busy), deliverable)
+	c.checkCount("ages of held groups", len(gs.blockedAges), len(scratch.blockedAges))
+	c.checkCount("ages of running groups", len(gs.runningAges), len(scratch.runningAges))
+	c.checkCount("bare groups", gs.bareGroups, scratch.bareGroups)
+	c.checkCount("cold groups", gs.groupsOnDisk, scratch.groupsOnDisk)
+	c.checkCount("holds", int(gs.blockingRetries), int(scratch.blockingRetries))
 }
 
-// recountSlots counts r's slots in scratch, and returns the counts by group. There is one slot for each reserved
+// recountSlots counts gs's slots in scratch, and returns the counts by group. There is one slot for each reserved
 // message, and one for each retry that blocks its group (a hold).
-func (c *checker) recountSlots(r, scratch *ring) map[*group]group {
+func (c *checker) recountSlots(gs, scratch *groupScheduler) map[*group]group {
 	counts := make(map[*group]group)
-	for id, s := range r.slots {
-		if r.groups[s.group.hash] != s.group {
+	for id, s := range gs.slots {
+		if gs.byHash[s.group.hash] != s.group {
 			c.fail("message %d has a slot in a forgotten group", id)
 		}
 		recounted := counts[s.group]
@@ -161,24 +161,24 @@ func (c *checker) recountSlots(r, scratch *ring) map[*group]group {
 	return counts
 }
 
-// checkGetsTurn verifies that g, which can deliver, is listed in r.idle or r.busy. Otherwise it would never be served.
-func (c *checker) checkGetsTurn(r *ring, g *group, hash uint64) {
-	idle, _ := r.idle.Get(hash)
+// checkGetsTurn verifies that g, which can deliver, is listed in gs.idle or gs.busy. Otherwise it would never be served.
+func (c *checker) checkGetsTurn(gs *groupScheduler, g *group, hash uint64) {
+	idle, _ := gs.idle.Get(hash)
 	listedAsIdle := idle == g
-	listedAsBusy := g.busyHeapPos != 0 && r.busy[g.busyHeapPos-1] == g
+	listedAsBusy := g.busyHeapPos != 0 && gs.busy[g.busyHeapPos-1] == g
 	if !listedAsIdle && !listedAsBusy {
 		c.fail("group %x can deliver, but gets no turn", hash)
 	}
 }
 
-// checkAge compares g's entry in the age heaps of r with the one that a copy of g gets in the scratch ring.
-func (c *checker) checkAge(r, scratch *ring, g *group, hash uint64) {
+// checkAge compares g's entry in the age heaps of gs with the one that a copy of g gets in the scratch scheduler.
+func (c *checker) checkAge(gs, scratch *groupScheduler, g *group, hash uint64) {
 	refiled := *g
 	refiled.ageHeapPos = 0
 	scratch.updateAgeHeap(&refiled)
 	if refiled.ageHeapPos != 0 {
 		want := groupAge{(*scratch.agesOf(&refiled))[refiled.ageHeapPos-1].since, g}
-		if g.ageHeapPos == 0 || (*r.agesOf(g))[g.ageHeapPos-1] != want {
+		if g.ageHeapPos == 0 || (*gs.agesOf(g))[g.ageHeapPos-1] != want {
 			c.fail("the age of group %x is out of date", hash)
 		}
 	}

@@ -67,15 +67,15 @@ func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
 		return m, refill
 	}
 	result := q.searchUnsuspected()
-	return result.message, result.readUngrouped || result.readGroup != nil || result.sweep
+	return result.message, result.readUngrouped || result.readGroup != nil || result.discoverGroups
 }
 
 // searchResult is a message, or else what must be read from the tree to find one.
 type searchResult struct {
-	message       *Message
-	readUngrouped bool   // read more of the ungrouped messages
-	readGroup     *group // read more of this group
-	sweep         bool   // look for further groups
+	message        *Message
+	readUngrouped  bool   // read more of the ungrouped messages
+	readGroup      *group // read more of this group
+	discoverGroups bool   // look for further groups
 }
 
 // searchUnsuspected looks for the first ready message of q that is not suspected of crashing a worker. If memory alone
@@ -84,13 +84,13 @@ type searchResult struct {
 func (q *Queue) searchUnsuspected() searchResult {
 	// Search the messages without a group. One that is only on disk (cold) may come before those in memory.
 	var cost uint32 // of the whole search
-	ungrouped, blocked := q.searchLane(&q.ready, &cost)
-	if !blocked && q.mayHaveColdBefore(ungrouped) {
+	ungrouped, blocked := q.firstUnsuspectedIn(&q.ready, &cost)
+	if !blocked && q.mayHaveDiskOnlyBefore(ungrouped) {
 		return searchResult{readUngrouped: true}
 	}
 
 	// Deliveries alternate between these messages and the groups, if q has any.
-	if q.ring == nil || (ungrouped != nil && q.ring.ungroupedNext) {
+	if q.groups == nil || (ungrouped != nil && q.groups.ungroupedNext) {
 		return searchResult{message: ungrouped}
 	}
 
@@ -101,19 +101,19 @@ func (q *Queue) searchUnsuspected() searchResult {
 
 	// If the groups in memory gave nothing and some budget is left, ask for a sweep, which finds further ones on disk.
 	foundNothing := result.message == nil && result.readGroup == nil
-	result.sweep = foundNothing && cost < maxSuspectCost && !q.ring.allGroupsKnown()
+	result.discoverGroups = foundNothing && cost < maxSuspectCost && !q.groups.allGroupsKnown()
 	return result
 }
 
 // searchGroupsInTurn tries q's groups in the order in which they are served, until one has an unsuspected message or
 // must be read from disk. It adds its work to cost, and gives up at maxSuspectCost.
 func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided bool) {
-	q.ring.eachInTurn(maxSuspectCost, func(g *group) (more bool) {
-		found, blocked := q.searchLane(&g.ready, cost)
+	q.groups.eachInTurn(maxSuspectCost, func(g *group) (more bool) {
+		found, blocked := q.firstUnsuspectedIn(&g.ready, cost)
 		switch {
-		case g.coldFrom.isAfter(found): // none of the group's cold messages can come before it
+		case g.diskOnlyFrom.isAfter(found): // none of the group's cold messages can come before it
 			result, decided = searchResult{message: found}, true
-		case !blocked && g.coldFrom != noCold:
+		case !blocked && g.diskOnlyFrom != noDiskOnly:
 			result, decided = searchResult{readGroup: g}, true
 		}
 		return !decided && *cost < maxSuspectCost
@@ -121,13 +121,13 @@ func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided b
 	return result, decided
 }
 
-// searchLane returns the first message of l that is no suspect, and adds its work to cost. blocked means that reading
+// firstUnsuspectedIn returns the first message of l that is no suspect, and adds its work to cost. blocked means that reading
 // more of the lane would not help, because its group is ordered or cost has reached maxSuspectCost.
-func (q *Queue) searchLane(l *lane, cost *uint32) (found *Message, blocked bool) {
+func (q *Queue) firstUnsuspectedIn(l *lane, cost *uint32) (found *Message, blocked bool) {
 	l.scan(func(next *Message) bool {
 		if !next.Suspect() {
 			found = next
-		} else if next.fields.GroupHash != 0 && cmp.Or(next.fields.GroupLimit, q.ring.limit) == settings.GroupOrdered {
+		} else if next.fields.GroupHash != 0 && cmp.Or(next.fields.GroupLimit, q.groups.defaultLimit) == settings.GroupOrdered {
 			blocked = true // nothing may overtake it
 		}
 		*cost += 1 + next.Size/skipUnit

@@ -67,7 +67,7 @@ func testPatternOverManyQueues(t testing.TB) {
 func TestGroupBytesAreWhatGroupsTake(t *testing.T) {
 	const n = 20_000
 	grouped := func(ix *Index, num uint32, hash, id uint64) {
-		ix.groups.ringOf(ix.catalog.byNumber[num], ix.rules)
+		ix.allGroups.ensureScheduler(ix.catalog.byNumber[num], ix.rules)
 		m := &Message{ID: id, queue: ix.catalog.byNumber[num], fields: &Fields{GroupHash: FirstGroupHash + hash}}
 		ix.memory.track(m)
 		ix.addToReadyLane(m)
@@ -76,9 +76,9 @@ func TestGroupBytesAreWhatGroupsTake(t *testing.T) {
 		"one message":  func(ix *Index, i uint64) { grouped(ix, 1, i, i) },
 		"two messages": func(ix *Index, i uint64) { grouped(ix, 1, i, 2*i); grouped(ix, 1, i, 2*i+1) },
 		"only cold messages": func(ix *Index, i uint64) {
-			r := ix.groups.ringOf(ix.catalog.byNumber[1], ix.rules)
+			r := ix.allGroups.ensureScheduler(ix.catalog.byNumber[1], ix.rules)
 			g := r.beginUpdate(FirstGroupHash + i)
-			g.coldFrom = laneKey{}
+			g.diskOnlyFrom = laneKey{}
 			r.endUpdate(g)
 		},
 		"a hold": func(ix *Index, i uint64) {

@@ -155,10 +155,10 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 
 	// Until the next checkpoint, the tree may still have the message as a live one. Keep that row from being loaded.
 	ix.memory.markMoved(op.ID, op.LSN)
-	ix.provisional.apply(op.ID, &ix.memory) // in case it is a dead letter that a later ack may remove
+	ix.provisionalDead.noteBuried(op.ID, &ix.memory) // in case it is a dead letter that a later ack may remove
 
 	if m == nil { // only the tree has it
-		ix.uncountColdDelayed(q, op.Due, op.ID)
+		ix.decrementDelayedOnDisk(q, op.Due, op.ID)
 		return
 	}
 	ix.detach(m)
@@ -287,7 +287,7 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 // to move or remove it. lane indicates whether row was read as ready or as delayed. The result is nil if the message is no
 // longer in that state, or is delayed but already due.
 func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
-	m, currentLane, ok := ix.locate(q, lane, row)
+	m, currentLane, ok := ix.reconcileRow(q, lane, row)
 	cameDue := lane == LaneDelayed && row.Due <= ix.now
 	if !ok || currentLane != lane || cameDue {
 		return nil
@@ -299,7 +299,7 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 		m.Body = nil
 		ix.memory.track(m)
 		if lane == LaneDelayed {
-			ix.delayed.addCold(q, -1) // it no longer counts as being only on disk
+			ix.delayed.addDiskOnlyCount(q, -1) // it no longer counts as being only on disk
 		}
 	case lane == LaneDelayed:
 		ix.delayed.remove(m)
@@ -315,7 +315,7 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	m, old := op.Msg, op.Old // the message in q and, if it was live, in the source
 	ix.lastDeadRemoval = op.LSN
-	ix.provisional.forget(op.ID) // a later ack can no longer remove it as a dead letter
+	ix.provisionalDead.forget(op.ID) // a later ack can no longer remove it as a dead letter
 
 	if !op.Staged {
 		m, old = ix.replayRedrive(q, op)
@@ -354,7 +354,7 @@ func (ix *Index) replayRedrive(q *Queue, op *Op) (m, old *Message) {
 	source.subtractFromStagedTotals(m.Size)
 	old = ix.findInMemory(source, op.address(), op.Due, op.ID)
 	if old == nil { // only the tree has it
-		ix.uncountColdDelayed(source, op.Due, op.ID)
+		ix.decrementDelayedOnDisk(source, op.Due, op.ID)
 	}
 	return m, old
 }
@@ -389,7 +389,7 @@ func (ix *Index) proposeDiscardDead(q *Queue, id, died, group uint64, why Reason
 
 func (ix *Index) applyDiscard(q *Queue, op *Op) {
 	ix.lastDeadRemoval = op.LSN
-	ix.provisional.forget(op.ID)
+	ix.provisionalDead.forget(op.ID)
 	ix.catalog.updateTotals(q, op)
 	ix.memory.markMoved(op.ID, op.LSN)
 }

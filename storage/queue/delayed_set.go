@@ -9,11 +9,11 @@ import "slices"
 // has no buckets.
 type delayedSet struct {
 	items   sortedSet[delayedItem]   // messages read from the tree, and the first of each bucket
-	buckets map[uint64][]delayedItem // by id/delayedBucket; the first item is the least
+	buckets map[uint64][]delayedItem // by id/idsPerBucket; the first item is the least
 	n       int
 }
 
-const delayedBucket = 64
+const idsPerBucket = 64
 
 // delayedItem has a copy of its message's key, because a comparison through the pointer is a cache miss.
 type delayedItem struct {
@@ -48,7 +48,7 @@ func (s *delayedSet) Set(m *Message) {
 	fromTree := m.LSN == 0
 
 	// Sorting is cheap in a small set, and for messages from disk, which are read in due order.
-	if fromTree || s.n <= delayedBucket {
+	if fromTree || s.n <= idsPerBucket {
 		s.items.Load(item)
 		return
 	}
@@ -56,7 +56,7 @@ func (s *delayedSet) Set(m *Message) {
 	if s.buckets == nil {
 		s.buckets = make(map[uint64][]delayedItem)
 	}
-	key := m.ID / delayedBucket
+	key := m.ID / idsPerBucket
 	bucket := append(s.buckets[key], item)
 	s.buckets[key] = bucket
 
@@ -75,7 +75,7 @@ func (s *delayedSet) Set(m *Message) {
 
 // bucket returns the bucket for id and the message's index in it, or -1.
 func (s *delayedSet) bucket(due int64, id uint64) ([]delayedItem, int) {
-	g := s.buckets[id/delayedBucket]
+	g := s.buckets[id/idsPerBucket]
 	return g, slices.IndexFunc(g, func(item delayedItem) bool { return item.id == id && item.due == due })
 }
 
@@ -101,7 +101,7 @@ func (s *delayedSet) Delete(m *Message) {
 
 // deleteFromBucket removes item i of bucket, fills the gap with the last item, and returns the shortened bucket.
 func (s *delayedSet) deleteFromBucket(bucket []delayedItem, i int) []delayedItem {
-	number := bucket[i].id / delayedBucket
+	number := bucket[i].id / idsPerBucket
 	last := len(bucket) - 1
 	bucket[i] = bucket[last]
 	bucket[last] = delayedItem{}

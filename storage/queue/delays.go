@@ -11,10 +11,10 @@ import (
 
 // delays holds the delayed messages of one queue. Queue.delays is nil if there are none.
 type delays struct {
-	queue *Queue
-	set   *delayedSet // delayed messages in memory; nil if there are none
-	cold  int64       // delayed messages that only the tree has
-	from  TimeKey     // rows of the tree's delayed lane before it are in memory; TimesEnd: all of them
+	queue    *Queue
+	set      *delayedSet // delayed messages in memory; nil if there are none
+	diskOnly int64       // delayed messages that only the tree has
+	from     TimeKey     // rows of the tree's delayed lane before it are in memory; TimesEnd: all of them
 
 	at   int64  // Unix ms; the queue has nothing to do before then
 	turn uint64 // orders queues with the same at; 0: it is not in dueQueues
@@ -26,7 +26,7 @@ type dueQueues struct {
 	turns uint64
 
 	inMemory   int   // delayed messages in memory
-	cold       int64 // delayed messages that only the tree has
+	diskOnly   int64 // delayed messages that only the tree has
 	queueBytes int64 // of every Queue.delays, without its set
 	setBytes   int64 // of the sets, without their items
 }
@@ -49,14 +49,14 @@ func (q *Queue) delayedInMemory() int {
 	return q.delays.set.Len()
 }
 
-func (q *Queue) coldDelayed() int64 {
+func (q *Queue) diskOnlyDelayed() int64 {
 	if q.delays == nil {
 		return 0
 	}
-	return q.delays.cold
+	return q.delays.diskOnly
 }
 
-func (q *Queue) delayedCount() int64 { return int64(q.delayedInMemory()) + q.coldDelayed() }
+func (q *Queue) delayedCount() int64 { return int64(q.delayedInMemory()) + q.diskOnlyDelayed() }
 
 // findDelayed returns a delayed message that is in memory, or nil.
 func (q *Queue) findDelayed(due int64, id uint64) (m *Message) {
@@ -77,7 +77,7 @@ func (dq *dueQueues) delaysOf(q *Queue) *delays {
 
 // prune forgets the delays of q once they are empty.
 func (dq *dueQueues) prune(q *Queue) {
-	if d := q.delays; d != nil && d.set == nil && d.cold == 0 {
+	if d := q.delays; d != nil && d.set == nil && d.diskOnly == 0 {
 		dq.order.Delete(d)
 		q.delays = nil
 		dq.queueBytes -= delaysCost
@@ -108,7 +108,7 @@ func (dq *dueQueues) add(m *Message) {
 	if d.set == nil {
 		d.set = newDelayedSet()
 	}
-	m.state, m.lane = Delayed, LaneDelayed
+	m.state, m.storedLane = Delayed, LaneDelayed
 	d.set.Set(m)
 	dq.inMemory++
 	dq.setBytes += d.set.bytes() - before
@@ -139,10 +139,10 @@ func (dq *dueQueues) dropAll(q *Queue, drop func(*Message)) {
 	}
 }
 
-// addCold counts n more delayed messages of q that are only in the tree. If n is positive, unload must follow.
-func (dq *dueQueues) addCold(q *Queue, n int64) {
-	dq.delaysOf(q).cold += n
-	dq.cold += n
+// addDiskOnlyCount counts n more delayed messages of q that are only in the tree. If n is positive, unload must follow.
+func (dq *dueQueues) addDiskOnlyCount(q *Queue, n int64) {
+	dq.delaysOf(q).diskOnly += n
+	dq.diskOnly += n
 	dq.prune(q)
 }
 
@@ -189,7 +189,7 @@ func (ix *Index) DueTurns(n int) (turns []DueTurn) {
 		q := d.queue
 		turns = append(turns, DueTurn{
 			Queue:    q,
-			Cold:     d.cold > 0 && d.from.At <= ix.now && !d.firstInMemory().less(d.from),
+			Cold:     d.diskOnly > 0 && d.from.At <= ix.now && !d.firstInMemory().less(d.from),
 			From:     d.from,
 			PurgedID: q.purgedID,
 			InMemory: q.readyInMemory(),
@@ -229,7 +229,7 @@ func (ix *Index) loadDelayed(q *Queue, row *Row) {
 	m := q.messageFromRow(row, LaneDelayed)
 	ix.memory.track(m)
 	ix.delayed.add(m)
-	ix.delayed.addCold(q, -min(1, q.coldDelayed())) // an approximate index may have counted it out already
+	ix.delayed.addDiskOnlyCount(q, -min(1, q.diskOnlyDelayed())) // an approximate index may have counted it out already
 }
 
 // MakeReady makes up to limit due messages of q ready, and sends q behind the other queues that have due messages. It
@@ -240,7 +240,7 @@ func (ix *Index) MakeReady(q *Queue, limit int) (n int) {
 		ix.promoteDue(m)
 	}
 	if d := q.delays; d != nil {
-		if d.cold == 0 {
+		if d.diskOnly == 0 {
 			d.from = TimesEnd
 		}
 		ix.delayed.schedule(d, max(ix.now, min(d.firstInMemory().At, d.from.At)))

@@ -7,8 +7,8 @@ import "time"
 // they do not count an attempt either if they expire without a touch.
 func (ix *Index) Interrupt(h *Holder) {
 	h.interrupted = true
-	for i := range h.lists {
-		for _, r := range h.lists[i].items {
+	for i := range h.deliveryLists {
+		for _, r := range h.deliveryLists[i].items {
 			r.excused = true
 		}
 	}
@@ -25,8 +25,8 @@ func (ix *Index) SetExcused(receipt uint64, excused bool) {
 // HoldsUnleased reports whether h holds a message without a lease that it reserved no later than at, on the monotonic
 // clock.
 func (h *Holder) HoldsUnleased(at time.Duration) bool {
-	for i := range h.lists {
-		for _, r := range h.lists[i].items {
+	for i := range h.deliveryLists {
+		for _, r := range h.deliveryLists[i].items {
 			if r.isCurrent() && r.deadline == 0 && r.since <= at {
 				return true
 			}

@@ -42,9 +42,9 @@ const SpinAttempts = 5
 // streak is a period in which a queue has a score, or a failure rate of at least lowRate. Times are Unix ms.
 // Every queue may have one, so it is kept small.
 type streak struct {
-	score                         int8
-	rateIsHigh                    bool   // the failure rate is high
-	grace                         int8   // failures that it takes to make the rate high again after a recovery
+	failureScore                  int8
+	rateAlarm                     bool   // the failure rate is high
+	failuresUntilRearm            int8   // failures that it takes to make the rate high again after a recovery
 	hasAcks                       bool   // workers have acked a job in this streak
 	successRun, longestSuccessRun uint16 // successes since the last failure, and the most between two failures
 
@@ -101,10 +101,10 @@ type Health struct {
 // and failing jobs. now is in Unix ms.
 func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	health := Health{Unreadable: q.unreadable}
-	if q.ring != nil { // q has message groups
+	if q.groups != nil { // q has message groups
 		health.GroupsFull = ix.GroupsFull(q)
-		health.HeldGroups = q.ring.holds
-		health.HeldAge = q.heldGroupAge(now)
+		health.HeldGroups = q.groups.blockingRetries
+		health.HeldAge = q.blockedGroupAge(now)
 	}
 
 	consumers := q.consumers
@@ -128,18 +128,18 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	}
 
 	// Leave out the old failure rate of an idle queue, unless the queue still counts as failing.
-	rateIsRecent := now-consumers.rate.at < streakIdle
+	rateIsRecent := now-consumers.failureRate.updatedAt < streakIdle
 	if health.FailingSince != 0 || rateIsRecent {
-		health.FailureRate = consumers.rate.share()
-		health.RateWeight = consumers.rate.attempts * consumers.rate.decayFactor(now)
+		health.FailureRate = consumers.failureRate.failedFraction()
+		health.RateWeight = consumers.failureRate.attempts * consumers.failureRate.decayFactor(now)
 	}
 	return health
 }
 
-// heldGroupAge returns the age at now of q's oldest ready message whose group is blocked by a retry, or 0.
-func (q *Queue) heldGroupAge(now int64) time.Duration {
+// blockedGroupAge returns the age at now of q's oldest ready message whose group is blocked by a retry, or 0.
+func (q *Queue) blockedGroupAge(now int64) time.Duration {
 	hasCold := q.ColdReady() > 0 // some ready messages are only on disk
-	since := q.ring.heldAges.oldest(hasCold)
+	since := q.groups.blockedAges.oldest(hasCold)
 	if since == 0 {
 		return 0
 	}
@@ -148,7 +148,7 @@ func (q *Queue) heldGroupAge(now int64) time.Duration {
 
 // isFailing reports whether q, whose streak is s, has a sign of failing that still matters at now.
 func (ix *Index) isFailing(q *Queue, s *streak, now int64) bool {
-	evident := s.rateIsHigh || s.score >= failingScore
+	evident := s.rateAlarm || s.failureScore >= failingScore
 	lasts := now-s.noticedAt >= failingAfter || (now-s.noticedAt >= spinningAfter && ix.hasSpinningJob(s))
 	if (!evident && q.totals.Acked > 0) || !lasts { // a queue that has never had an ack needs only one failure
 		return false
@@ -158,7 +158,7 @@ func (ix *Index) isFailing(q *Queue, s *streak, now int64) bool {
 	due := q.totals.Live - q.delayedCount()
 	working := due > 0 && idle < streakIdle
 	dying := q.totals.Dead > 0 && idle < dyingIdle
-	finishing := s.hasAcks && now-q.consumers.rate.at < finishedIdle
+	finishing := s.hasAcks && now-q.consumers.failureRate.updatedAt < finishedIdle
 	return q.hasRetries(ix.now) || working || (evident && (dying || finishing))
 }
 
@@ -181,13 +181,13 @@ func (q *Queue) streak() *streak {
 // failureTracker maintains the failure rate, the streak and the retries of each queue. Its times are Unix ms.
 type failureTracker struct {
 	retryBytes int64 // of all retrySets
-	bytes      *queueMemory
+	allocator  *queueMemory
 	stats      *statistics
 }
 
 // countFailure counts a failed attempt of q. message is its error, if known.
 func (ft *failureTracker) countFailure(q *Queue, message []byte, now int64) *streak {
-	ft.bytes.ensureConsumers(q)
+	ft.allocator.ensureConsumers(q)
 	q.consumers.FailedAttempts++
 	ft.stats.FailedAttempts++
 	return ft.rateFailure(q, message, now)
@@ -206,11 +206,11 @@ func (ix *Index) replayFailure(q *Queue, message []byte) *streak {
 // rateFailure adds a failed attempt to q's failure rate and streak, but not to the counters.
 func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *streak {
 	s := ft.extendStreak(q, message, now)
-	rate := &q.consumers.rate
+	rate := &q.consumers.failureRate
 	rate.add(now, true)
-	s.grace = max(0, s.grace-1)
-	if s.grace == 0 && rate.failed >= highFailures && rate.share() >= highRate {
-		s.rateIsHigh = true
+	s.failuresUntilRearm = max(0, s.failuresUntilRearm-1)
+	if s.failuresUntilRearm == 0 && rate.failed >= highFailures && rate.failedFraction() >= highRate {
+		s.rateAlarm = true
 	}
 	return s
 }
@@ -219,13 +219,13 @@ func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *stre
 // streak. It starts a new one if there is none, or if q has been idle for streakIdle and has no retry pending. now is
 // in Unix ms.
 func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *streak {
-	ft.bytes.ensureConsumers(q)
+	ft.allocator.ensureConsumers(q)
 	s := q.streak()
 	if s == nil || q.streakWentIdle(s, now) {
 		ft.endStreak(q)
 		s = &streak{since: now}
 		q.consumers.streak = s
-		ft.bytes.statistics += streakCost
+		ft.allocator.statistics += streakCost
 	}
 
 	s.addFailure(now)
@@ -239,7 +239,7 @@ func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *s
 
 // streakWentIdle reports whether q, whose streak is s, has been idle for streakIdle and has no retry pending.
 func (q *Queue) streakWentIdle(s *streak, now int64) bool {
-	lastActive := max(s.lastActive, q.consumers.rate.at)
+	lastActive := max(s.lastActive, q.consumers.failureRate.updatedAt)
 	return now-lastActive >= streakIdle && !q.hasRetries(now)
 }
 
@@ -247,10 +247,10 @@ func (q *Queue) streakWentIdle(s *streak, now int64) bool {
 func (s *streak) addFailure(now int64) {
 	// A queue is reported as failing only once its score or its failure rate has been raised for some time. If both had
 	// returned to normal, that time starts over.
-	if s.score == 0 && !s.rateIsHigh {
+	if s.failureScore == 0 && !s.rateAlarm {
 		s.noticedAt = now
 	}
-	s.score = min(s.score+1, maxScore)
+	s.failureScore = min(s.failureScore+1, maxScore)
 	s.lastActive = now
 	s.longestSuccessRun = max(s.longestSuccessRun, s.successRun)
 	s.successRun = 0
@@ -260,10 +260,10 @@ func (s *streak) addFailure(now int64) {
 // countSuccess records a successful job of q at now, in Unix ms. It lowers the queue's failure rate and, if the queue
 // is in a period of failures (a streak), checks whether it has recovered.
 func (ft *failureTracker) countSuccess(q *Queue, now int64) {
-	ft.bytes.ensureConsumers(q) // q.consumers may still be nil on a replica, which makes no deliveries
+	ft.allocator.ensureConsumers(q) // q.consumers may still be nil on a replica, which makes no deliveries
 	consumers := q.consumers
 	consumers.LastAcked = now // also for a get that acks at once
-	consumers.rate.add(now, false /* failed */)
+	consumers.failureRate.add(now, false /* failed */)
 
 	s := consumers.streak
 	if s == nil {
@@ -271,35 +271,35 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	}
 	s.addSuccess()
 
-	rateIsLow := consumers.rate.share() < lowRate
-	recovered := rateIsLow || s.hasRecoveryRun()
-	if s.rateIsHigh && recovered {
-		s.rateIsHigh = false
-		s.grace = highFailures // it takes this many failures before the rate counts as high again
+	rateIsLow := consumers.failureRate.failedFraction() < lowRate
+	recovered := rateIsLow || s.hasLongSuccessRun()
+	if s.rateAlarm && recovered {
+		s.rateAlarm = false
+		s.failuresUntilRearm = highFailures // it takes this many failures before the rate counts as high again
 	}
-	if rateIsLow && s.score == 0 {
+	if rateIsLow && s.failureScore == 0 {
 		ft.endStreak(q)
 	}
 }
 
 // addSuccess lowers the score of s, and extends its run of successes.
 func (s *streak) addSuccess() {
-	s.score -= (s.score + 4) / 5 // a fifth, rounded up so that the score reaches 0
+	s.failureScore -= (s.failureScore + 4) / 5 // a fifth, rounded up so that the score reaches 0
 	s.successRun = min(s.successRun+1, longestRun)
 	s.hasAcks = true
 }
 
-// hasRecoveryRun reports whether the current run of successes is long, and twice as long as any other in s. That shows
+// hasLongSuccessRun reports whether the current run of successes is long, and twice as long as any other in s. That shows
 // a recovery sooner than the failure rate, which takes minutes to fall after a fix.
-func (s *streak) hasRecoveryRun() bool {
+func (s *streak) hasLongSuccessRun() bool {
 	return s.successRun >= max(recoveryRun, 2*s.longestSuccessRun)
 }
 
 func (ft *failureTracker) endStreak(q *Queue) {
 	if s := q.streak(); s != nil {
 		q.consumers.streak = nil
-		ft.bytes.streakTexts -= s.textBytes()
-		ft.bytes.statistics -= streakCost
+		ft.allocator.streakTexts -= s.textBytes()
+		ft.allocator.statistics -= streakCost
 	}
 }
 
@@ -323,10 +323,10 @@ func (ft *failureTracker) countError(s *streak, text []byte) {
 	index := s.slotForError(text)
 	oldText := s.errors()[index]
 	addedBytes := int64(len(text) - len(oldText))
-	if addedBytes > 0 && ft.bytes.streakTexts+addedBytes > streakTextBudget {
+	if addedBytes > 0 && ft.allocator.streakTexts+addedBytes > streakTextBudget {
 		return
 	}
-	ft.bytes.streakTexts += addedBytes
+	ft.allocator.streakTexts += addedBytes
 	if oldText != string(text) {
 		s.setError(index, string(text))
 	}
@@ -361,7 +361,7 @@ func (ft *failureTracker) forgetError(s *streak, text string) {
 		if known == text {
 			s.setError(i, "")
 			s.counts[i] = 0
-			ft.bytes.streakTexts -= int64(len(text))
+			ft.allocator.streakTexts -= int64(len(text))
 		}
 	}
 }

@@ -117,9 +117,9 @@ func (s FailureGroups) lowestRanked(match func(*FailureGroup) bool) (slot, match
 	return slot, matches
 }
 
-// countHandled counts op, a KindRemove of q that reports a failure. Before Format4 it is logged as a successful ack, so
+// countAckedFailure counts op, a KindRemove of q that reports a failure. Before Format4 it is logged as a successful ack, so
 // Totals.Handled misses it.
-func (ix *Index) countHandled(q *Queue, op *Op) {
+func (ix *Index) countAckedFailure(q *Queue, op *Op) {
 	ix.failureGroups.Add(q.Name, op.More)
 	if op.Staged {
 		ix.failures.countFailure(q, op.More.Error, ix.now).hasAcks = true

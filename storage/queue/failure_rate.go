@@ -12,16 +12,16 @@ const (
 
 type failureRate struct {
 	failed, attempts float64 // weights as of at
-	at               int64   // Unix ms, at most a second before the last attempt
+	updatedAt        int64   // Unix ms, at most a second before the last attempt
 }
 
 // add counts an attempt that ends at now, Unix ms.
 func (r *failureRate) add(now int64, failed bool) {
-	if now-r.at >= 1000 || now < r.at {
+	if now-r.updatedAt >= 1000 || now < r.updatedAt {
 		keep := min(1, max(r.decayFactor(now), rateSample/r.attempts))
 		r.failed *= keep
 		r.attempts *= keep
-		r.at = now
+		r.updatedAt = now
 	}
 	r.attempts++
 	if failed {
@@ -31,8 +31,8 @@ func (r *failureRate) add(now int64, failed bool) {
 
 // decayFactor is the factor by which the weights have shrunk at now.
 func (r *failureRate) decayFactor(now int64) float64 {
-	return math.Exp2(-float64(max(0, now-r.at)) / rateHalfLife)
+	return math.Exp2(-float64(max(0, now-r.updatedAt)) / rateHalfLife)
 }
 
-// share is the rate, 0 to 1.
-func (r *failureRate) share() float64 { return r.failed / max(1, r.attempts) }
+// failedFraction is the rate, 0 to 1.
+func (r *failureRate) failedFraction() float64 { return r.failed / max(1, r.attempts) }

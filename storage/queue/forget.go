@@ -11,7 +11,7 @@ const maxQueuesPerScan = 5000
 func (ix *Index) ProposeForget(before int64, limit int) []Op {
 	// Begin with the settings for name prefixes, and leave at least half of the limit to the queues.
 	var ops []Op
-	for _, scope := range ix.obsoletePatterns(before, limit/2) {
+	for _, scope := range ix.obsoletePrefixScopes(before, limit/2) {
 		op := ix.ProposeSettings(scope, settings.Values{})
 		ops = append(ops, op)
 	}
@@ -55,10 +55,10 @@ func (ix *Index) proposeForgetQueue(q *Queue, before int64) (op Op, ok bool) {
 	return Op{Kind: KindForget, Queue: q.Num}, true
 }
 
-// obsoletePatterns returns up to limit patterns (prefixes of queue names) whose settings can be deleted, because they
+// obsoletePrefixScopes returns up to limit patterns (prefixes of queue names) whose settings can be deleted, because they
 // consist only of a pause that ended by before, in Unix ms. Each call examines a limited number of patterns, and
 // continues where the last one stopped.
-func (ix *Index) obsoletePatterns(before int64, limit int) (found []settings.Scope) {
+func (ix *Index) obsoletePrefixScopes(before int64, limit int) (found []settings.Scope) {
 	rules := ix.rules
 	if rules == nil {
 		return nil

@@ -131,7 +131,7 @@ func (ix *Index) openGates() (wake bool) {
 	g := &ix.rules.gates
 	for {
 		first, ok := g.openings.Min()
-		if !ok || first.at > ix.mono {
+		if !ok || first.at > ix.monotonicNow {
 			break
 		}
 		g.openings.PopMin()

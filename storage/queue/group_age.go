@@ -6,8 +6,8 @@ import (
 )
 
 // A group at its limit gets no turns, so its messages can grow old unseen. The groups that have slots and ready
-// messages are therefore kept in order of age: in ring.heldAges if a retry blocks them, and otherwise in
-// ring.runningAges.
+// messages are therefore kept in order of age: in groupScheduler.blockedAges if a retry blocks them, and otherwise in
+// groupScheduler.runningAges.
 
 // groupAges is a heap of groups, oldest first.
 type groupAges []groupAge
@@ -17,29 +17,29 @@ type groupAge struct {
 	group *group
 }
 
-func (r *ring) agesOf(g *group) *groupAges {
-	if g.isHeld {
-		return &r.heldAges
+func (gs *groupScheduler) agesOf(g *group) *groupAges {
+	if g.isBlocked {
+		return &gs.blockedAges
 	}
-	return &r.runningAges
+	return &gs.runningAges
 }
 
 // updateAgeHeap updates the entry of the message group g in the heaps that sort groups by their oldest ready message.
 // They let monitoring see the age of messages that wait behind their group's limit. A group is listed only while it has
 // ready messages and uses some of that limit (g.slots > 0).
-func (r *ring) updateAgeHeap(g *group) {
+func (gs *groupScheduler) updateAgeHeap(g *group) {
 	oldestReady := g.waitingBehindSlotsSince()
 
 	// Groups that a delayed retry blocks (held groups) have a heap of their own. ageHeapPos counts from 1, and is 0 for
 	// a group in neither heap.
-	held := g.holds > 0 && r.atLimit(g)
-	leavesHeap := oldestReady == 0 || held != g.isHeld
+	held := g.blockingRetries > 0 && gs.atLimit(g)
+	leavesHeap := oldestReady == 0 || held != g.isBlocked
 	if g.ageHeapPos != 0 && leavesHeap {
-		heap.Remove(r.agesOf(g), int(g.ageHeapPos-1))
+		heap.Remove(gs.agesOf(g), int(g.ageHeapPos-1))
 	}
-	g.isHeld = held
+	g.isBlocked = held
 	if oldestReady != 0 {
-		r.agesOf(g).setSince(g, oldestReady)
+		gs.agesOf(g).setSince(g, oldestReady)
 	}
 }
 
@@ -48,7 +48,7 @@ func (g *group) waitingBehindSlotsSince() int64 {
 	if g.slots <= 0 {
 		return 0
 	}
-	since := g.oldestCold() // among the messages that are only on disk
+	since := g.oldestDiskOnly() // among the messages that are only on disk
 	if g.ready.head != nil {
 		since = earlier(since, g.ready.head.deliverableSince())
 	}
@@ -65,32 +65,32 @@ func (h *groupAges) setSince(g *group, since int64) {
 	heap.Fix(h, i)
 }
 
-func (g *group) oldestCold() int64 {
-	if g.coldFrom == noCold {
+func (g *group) oldestDiskOnly() int64 {
+	if g.diskOnlyFrom == noDiskOnly {
 		return 0
 	}
-	return g.coldSince
+	return g.diskOnlySince
 }
 
 // oldest returns when the oldest ready message of g became deliverable, in Unix ms, or 0 if there is none. cold tells
 // it whether the queue has any cold messages, because a group does not notice when its own are removed.
 func (g *group) oldest(cold bool) int64 {
 	if cold {
-		return earlier(g.ready.oldest(), g.oldestCold())
+		return earlier(g.ready.oldest(), g.oldestDiskOnly())
 	}
 	return g.ready.oldest()
 }
 
 // oldest is group.oldest for all groups. For many groups without slots, it is an estimate from those that are served
 // next.
-func (r *ring) oldest(cold bool) int64 {
-	at := earlier(r.heldAges.oldest(cold), r.runningAges.oldest(cold))
-	r.eachInTurn(groupsSampled, func(g *group) bool {
+func (gs *groupScheduler) oldest(cold bool) int64 {
+	at := earlier(gs.blockedAges.oldest(cold), gs.runningAges.oldest(cold))
+	gs.eachInTurn(groupsSampled, func(g *group) bool {
 		at = earlier(at, g.oldest(cold))
 		return true
 	})
-	if cold && !r.allGroupsKnown() {
-		at = earlier(at, r.coldSince)
+	if cold && !gs.allGroupsKnown() {
+		at = earlier(at, gs.diskOnlySince)
 	}
 	return at
 }
@@ -108,12 +108,12 @@ func (h groupAges) oldest(cold bool) (at int64) {
 }
 
 // markAgeUnsure is called before op takes a message out of its group. A message without a slot may be the oldest cold
-// one, so the group's age is marked for PlanAgeRead to verify. r may be nil.
-func (r *ring) markAgeUnsure(op *Op) {
-	if r == nil || r.slots[op.ID].group != nil {
+// one, so the group's age is marked for PlanAgeRead to verify. gs may be nil.
+func (gs *groupScheduler) markAgeUnsure(op *Op) {
+	if gs == nil || gs.slots[op.ID].group != nil {
 		return
 	}
-	if g := r.groups[op.GroupHash]; g != nil && g.coldFrom != noCold {
+	if g := gs.byHash[op.GroupHash]; g != nil && g.diskOnlyFrom != noDiskOnly {
 		g.ageUnsure = true
 	}
 }
@@ -128,14 +128,14 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	samplesLeft := maxSamples
 	for _, q := range ix.catalog.byNumber {
 		samplesLeft--
-		if samplesLeft < 0 || ix.groups.slots == 0 {
+		if samplesLeft < 0 || ix.allGroups.slots == 0 {
 			break
 		}
-		if q.ring == nil {
+		if q.groups == nil {
 			continue
 		}
 
-		groups, sampled := q.ring.groupsOfUnsureAge()
+		groups, sampled := q.groups.groupsOfUnsureAge()
 		samplesLeft -= sampled
 		if groups != nil {
 			// One live row gives a group's age, but removed rows that the tree still has may come before it.
@@ -147,10 +147,10 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 
 // groupsOfUnsureAge returns a read for each group whose age is in doubt, and how many groups it has sampled. It looks
 // near the top of both heaps, where the oldest groups are.
-func (r *ring) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
-	for _, ages := range [...]groupAges{r.heldAges, r.runningAges} {
+func (gs *groupScheduler) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
+	for _, ages := range [...]groupAges{gs.blockedAges, gs.runningAges} {
 		for _, age := range ages[:min(len(ages), maxSamples)] {
-			if g := age.group; g.ageUnsure && g.coldFrom != noCold && len(reads) < maxGroupsPerRead {
+			if g := age.group; g.ageUnsure && g.diskOnlyFrom != noDiskOnly && len(reads) < maxGroupsPerRead {
 				reads = append(reads, g.nextRead())
 			}
 			sampled++
@@ -163,35 +163,35 @@ func (r *ring) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 // read that PlanAgeRead planned and the caller has performed. The tree must not have changed since. FillAges loads no
 // messages.
 func (ix *Index) FillAges(q *Queue, read *GroupRead) {
-	r := q.ring
+	gs := q.groups
 	for _, found := range read.Groups {
 		// Skip a group that has left memory, or whose cold messages no longer begin where the read did.
 		hash, from := found.From.split()
-		outdated := r == nil || r.groups[hash] == nil || r.groups[hash].coldFrom != from
+		outdated := gs == nil || gs.byHash[hash] == nil || gs.byHash[hash].diskOnlyFrom != from
 		if outdated {
 			continue
 		}
 
-		g := r.beginUpdate(hash)
-		ix.correctColdAge(g, &found)
-		r.endUpdate(g)
+		g := gs.beginUpdate(hash)
+		ix.correctDiskOnlyAge(g, &found)
+		gs.endUpdate(g)
 	}
 
-	ix.groupsChanged(q)
+	ix.serveAfterGroupChange(q)
 }
 
-// correctColdAge takes the age of g's cold messages from the first row found that is neither in memory nor outdated.
-func (ix *Index) correctColdAge(g *group, found *GroupRows) {
+// correctDiskOnlyAge takes the age of g's cold messages from the first row found that is neither in memory nor outdated.
+func (ix *Index) correctDiskOnlyAge(g *group, found *GroupRows) {
 	firstCold := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&g.ready, &row) })
 	switch {
 	case firstCold >= 0:
-		g.coldSince = found.Rows[firstCold].Since()
+		g.diskOnlySince = found.Rows[firstCold].Since()
 		g.ageUnsure = false
 	case found.Next == ReadyPlace{}: // the group has no further rows
-		g.coldFrom = noCold
+		g.diskOnlyFrom = noDiskOnly
 		g.ageUnsure = false
 	default: // no row was cold, so the next read continues behind them
-		_, g.coldFrom = found.Next.split()
+		_, g.diskOnlyFrom = found.Next.split()
 	}
 }
 

@@ -42,24 +42,24 @@ const (
 //
 // rows limits the messages of one read, and room limits those that all groups together read ahead.
 func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
-	r := q.ring
+	gs := q.groups
 	firstGroup, sweep := q.groupToRead()
 	if sweep { // the next group is unknown, and must itself be found on disk
-		return r.planSweep()
+		return gs.planSweep()
 	}
 	if firstGroup == nil {
 		return nil
 	}
 
-	read := &GroupRead{Each: firstGroup.minRowsToRead(), MaxTime: r.readTime()}
+	read := &GroupRead{Each: firstGroup.minRowsToRead(), MaxTime: gs.readTimeLimit()}
 
 	// Read ahead only if all groups are in memory. Otherwise most are dropped from it before they are served again.
-	if r.allGroupsKnown() {
-		read.Each = max(read.Each, r.rowsPerGroup(rows, room))
+	if gs.allGroupsKnown() {
+		read.Each = max(read.Each, gs.rowsPerGroup(rows, room))
 	}
 
 	maxGroups := min(maxGroupsPerRead, rows/read.Each)
-	read.Groups = r.readsStartingWith(firstGroup, maxGroups)
+	read.Groups = gs.readsStartingWith(firstGroup, maxGroups)
 	return read
 }
 
@@ -67,15 +67,15 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 // only outdated rows quadruples it, to get past them.
 func (g *group) minRowsToRead() int {
 	const maxDoublings = 12 // 4096 rows
-	return 1 << min(2*g.staleReads, maxDoublings)
+	return 1 << min(2*g.fruitlessReads, maxDoublings)
 }
 
 // readsStartingWith returns the next read of first. Up to maxGroups in all, it adds those of the groups that are served
 // next, if their first message may be on disk too.
-func (r *ring) readsStartingWith(first *group, maxGroups int) []GroupRows {
+func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []GroupRows {
 	reads := []GroupRows{first.nextRead()}
 	examined := 0
-	r.eachIdle(func(g *group) (more bool) {
+	gs.eachIdle(func(g *group) (more bool) {
 		examined++
 		if examined > 2*maxGroupsPerRead || len(reads) >= maxGroups {
 			return false
@@ -88,29 +88,29 @@ func (r *ring) readsStartingWith(first *group, maxGroups int) []GroupRows {
 	return reads
 }
 
-// planSweep plans to read the first message of each group beyond the known arc, up to the arc's other end or the last
+// planSweep plans to read the first message of each group beyond the known range, up to the range's other end or the last
 // hash.
-func (r *ring) planSweep() *GroupRead {
-	from := (r.cursor + r.knownAhead) % ringSize
+func (gs *groupScheduler) planSweep() *GroupRead {
+	from := (gs.cursor + gs.knownAhead) % hashSpace
 	return &GroupRead{
 		Sweep:   true,
 		From:    from,
-		To:      min(ringSize-1, from+ringSize-r.knownAhead-r.knownBehind),
+		To:      min(hashSpace-1, from+hashSpace-gs.knownAhead-gs.knownBehind),
 		Each:    1,
-		MaxTime: r.readTime(),
+		MaxTime: gs.readTimeLimit(),
 	}
 }
 
 // nextRead returns the read that starts where the cold messages of g begin.
 func (g *group) nextRead() GroupRows {
-	return GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}}
+	return GroupRows{From: ReadyPlace{OrderOf(g.hash, g.diskOnlyFrom.pri), g.diskOnlyFrom.id}}
 }
 
-// readTime limits how long a get waits for groups that it does not need: outside the page cache, each costs several
+// readTimeLimit limits how long a get waits for groups that it does not need: outside the page cache, each costs several
 // disk reads. A search for a deliverable message has no limit, because a get would otherwise give up sooner on a slow
 // disk; see groupReadCost.
-func (r *ring) readTime() time.Duration {
-	if r.searching {
+func (gs *groupScheduler) readTimeLimit() time.Duration {
+	if gs.searching {
 		return 0
 	}
 	return 20 * time.Millisecond
@@ -119,28 +119,28 @@ func (r *ring) readTime() time.Duration {
 // rowsPerGroup returns how many rows the next read brings per group. Groups with equal windows run dry in the same
 // round, and a few gets would then have to read the windows of all. So a read that soon follows a full one spreads its
 // rows over many groups, which staggers them.
-func (r *ring) rowsPerGroup(rows int, room int64) int {
-	share := int(min(room/int64(len(r.groups)), int64(rows)))
-	if r.turns < r.nextFullRead {
-		return min(share, rows/min(len(r.groups), maxGroupsPerRead))
+func (gs *groupScheduler) rowsPerGroup(rows int, room int64) int {
+	share := int(min(room/int64(len(gs.byHash)), int64(rows)))
+	if gs.turns < gs.nextFullRead {
+		return min(share, rows/min(len(gs.byHash), maxGroupsPerRead))
 	}
-	r.nextFullRead = r.turns + uint64(rows/4)
+	gs.nextFullRead = gs.turns + uint64(rows/4)
 	return share
 }
 
 // groupToRead returns the group that NeedsRefill asks for, or sweep if that is not known yet.
 func (q *Queue) groupToRead() (g *group, sweep bool) {
-	if q.ring == nil {
+	if q.groups == nil {
 		return nil, false
 	}
 	if m, _ := q.firstReady(); m != nil { // a suspect
 		result := q.searchUnsuspected()
-		return result.readGroup, result.sweep
+		return result.readGroup, result.discoverGroups
 	}
-	if _, refill := q.firstUngrouped(); refill && q.ring.ungroupedNext {
+	if _, refill := q.firstUngrouped(); refill && q.groups.ungroupedNext {
 		return nil, false
 	}
-	return q.ring.nextGroup()
+	return q.groups.nextGroup()
 }
 
 // NothingCold reports whether a GroupRead of q would find no message, so that FillGroups may take it unread. Groups do
@@ -152,16 +152,16 @@ func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.f
 // offers them to waiting gets. It ignores the parts of the read that are outdated. The tree must not have changed since
 // the read.
 func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
-	r := q.ring
-	if r == nil {
+	gs := q.groups
+	if gs == nil {
 		return
 	}
 
 	if read.Sweep {
-		if !r.continuesKnownArc(read) {
+		if !gs.continuesKnownRange(read) {
 			return
 		}
-		r.extendKnownArc(read)
+		gs.extendKnownRange(read)
 	}
 
 	for i := range read.Groups {
@@ -169,99 +169,99 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	}
 
 	ix.continueGroupSearch(q)
-	ix.groupsChanged(q)
+	ix.serveAfterGroupChange(q)
 }
 
-// continuesKnownArc reports whether sweep began at the end of the known arc, the range of hashes within which memory
+// continuesKnownRange reports whether sweep began at the end of the known range, the range of hashes within which memory
 // knows all groups. A sweep is of no use if that end has moved since it was planned.
-func (r *ring) continuesKnownArc(sweep *GroupRead) bool {
-	knownArcEnd := (r.cursor + r.knownAhead) % ringSize
-	return !r.allGroupsKnown() && sweep.From == knownArcEnd
+func (gs *groupScheduler) continuesKnownRange(sweep *GroupRead) bool {
+	knownArcEnd := (gs.cursor + gs.knownAhead) % hashSpace
+	return !gs.allGroupsKnown() && sweep.From == knownArcEnd
 }
 
 // continueGroupSearch searches on in the background if q's next message is still unknown after a read. It then charges
 // that read to the SkipBudget, so that a get does not search forever.
 func (ix *Index) continueGroupSearch(q *Queue) {
-	r := q.ring
-	r.searching = q.NeedsRefill() && !ix.NothingCold(q)
-	if _, refill := q.firstReady(); refill && r.searching {
+	gs := q.groups
+	gs.searching = q.NeedsRefill() && !ix.NothingCold(q)
+	if _, refill := q.firstReady(); refill && gs.searching {
 		ix.catalog.bytes.ensureConsumers(q)
 		q.consumers.skipCost += groupReadCost
 	}
 	ix.refills.findNextGroup(q)
 }
 
-// extendKnownArc adds the hashes that a sweep has covered to the known arc.
-func (r *ring) extendKnownArc(read *GroupRead) {
-	r.knownAhead += read.To - read.From
-	if read.To == ringSize-1 { // no group has the last hash
-		r.knownAhead++
+// extendKnownRange adds the hashes that a sweep has covered to the known range.
+func (gs *groupScheduler) extendKnownRange(read *GroupRead) {
+	gs.knownAhead += read.To - read.From
+	if read.To == hashSpace-1 { // no group has the last hash
+		gs.knownAhead++
 	}
 	if len(read.Groups) > 0 {
-		r.coldSince = 0
+		gs.diskOnlySince = 0
 	}
 }
 
 // fillGroup loads the rows that were read from disk for one message group of q. sweep means that the read was a search
-// for groups, so this one need not be in memory yet. Any other read is ignored unless it began at g.coldFrom, the start
+// for groups, so this one need not be in memory yet. Any other read is ignored unless it began at g.diskOnlyFrom, the start
 // of the group's messages that are only on disk.
 func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
-	r := q.ring
+	gs := q.groups
 	hash, readFrom := read.From.split()
-	g := r.groups[hash]
+	g := gs.byHash[hash]
 	isNew := g == nil
-	outdated := isNew || g.coldFrom != readFrom
+	outdated := isNew || g.diskOnlyFrom != readFrom
 	if outdated && !sweep {
 		return
 	}
 
 	// A group at its limit cannot deliver, so its messages stay on disk.
-	if !isNew && r.atLimit(g) {
-		r.noteColdAge(g, read.Rows)
+	if !isNew && gs.atLimit(g) {
+		gs.noteDiskOnlyAge(g, read.Rows)
 		return
 	}
 
-	// Move g.coldFrom past the rows that were read, and load them.
-	nextCold := read.nextCold()
-	g = r.beginUpdate(hash)
-	if isNew || g.coldFrom.less(nextCold) {
-		g.coldFrom = nextCold
+	// Move g.diskOnlyFrom past the rows that were read, and load them.
+	firstUnread := read.firstUnread()
+	g = gs.beginUpdate(hash)
+	if isNew || g.diskOnlyFrom.less(firstUnread) {
+		g.diskOnlyFrom = firstUnread
 	}
 
 	ix.loadGroupRows(q, g, read)
 	if sweep {
-		r.coldSince = earlier(r.coldSince, g.coldSince)
+		gs.diskOnlySince = earlier(gs.diskOnlySince, g.diskOnlySince)
 	}
-	r.endUpdate(g)
+	gs.endUpdate(g)
 
-	gaveUp := len(read.Rows) == 0 && nextCold != noCold // the read reached its limit without finding a row
+	gaveUp := len(read.Rows) == 0 && firstUnread != noDiskOnly // the read reached its limit without finding a row
 	if gaveUp {
-		r.yieldTurnAfterRead(g, hash)
+		gs.letNextGroupGoFirst(g, hash)
 	}
 }
 
-// noteColdAge takes the age of g's cold messages from their first rows, unless it is known. After a restart, nothing
+// noteDiskOnlyAge takes the age of g's cold messages from their first rows, unless it is known. After a restart, nothing
 // else tells how long they have waited.
-func (r *ring) noteColdAge(g *group, rows []Row) {
-	if g.coldSince == 0 && len(rows) > 0 {
-		g.coldSince = rows[0].Since()
-		r.updateAgeHeap(g)
+func (gs *groupScheduler) noteDiskOnlyAge(g *group, rows []Row) {
+	if g.diskOnlySince == 0 && len(rows) > 0 {
+		g.diskOnlySince = rows[0].Since()
+		gs.updateAgeHeap(g)
 	}
 }
 
-// nextCold returns where the group's unread rows begin, or noCold if it has none.
-func (read *GroupRows) nextCold() laneKey {
+// firstUnread returns where the group's unread rows begin, or noDiskOnly if it has none.
+func (read *GroupRows) firstUnread() laneKey {
 	if read.Next == (ReadyPlace{}) {
-		return noCold
+		return noDiskOnly
 	}
 	_, next := read.Next.split()
 	return next
 }
 
-// yieldTurnAfterRead lets the next group go first if it is g's turn, so that g's fruitless reads do not hold it up.
-func (r *ring) yieldTurnAfterRead(g *group, hash uint64) {
-	if first, _ := r.nextGroup(); first == g {
-		r.skipTurn(hash, groupReadCost)
+// letNextGroupGoFirst lets the next group go first if it is g's turn, so that g's fruitless reads do not hold it up.
+func (gs *groupScheduler) letNextGroupGoFirst(g *group, hash uint64) {
+	if first, _ := gs.nextGroup(); first == g {
+		gs.skipTurn(hash, groupReadCost)
 	}
 }
 
@@ -270,9 +270,9 @@ func (r *ring) yieldTurnAfterRead(g *group, hash uint64) {
 func (ix *Index) loadGroupRows(q *Queue, g *group, read *GroupRows) {
 	ix.noteLoaded(len(read.Rows))
 
-	// staleReads counts consecutive reads without a usable row, and makes the next read larger. Count this one until a
+	// fruitlessReads counts consecutive reads without a usable row, and makes the next read larger. Count this one until a
 	// row proves usable. The cap keeps the uint8 from overflowing, even when doubled.
-	g.staleReads = min(g.staleReads+1, 100)
+	g.fruitlessReads = min(g.fruitlessReads+1, 100)
 	for i := range read.Rows {
 		row := &read.Rows[i]
 		if ix.isLoadedOrStale(&g.ready, row) {
@@ -281,12 +281,12 @@ func (ix *Index) loadGroupRows(q *Queue, g *group, read *GroupRows) {
 		m := q.messageFromRow(row, LaneReady)
 		ix.memory.track(m)
 		m.state = Ready
-		g.staleReads = 0
-		g.coldSince = m.deliverableSince()
+		g.fruitlessReads = 0
+		g.diskOnlySince = m.deliverableSince()
 		g.ready.put(m)
-		q.warm++ // it is now both in memory and on disk
+		q.cachedReady++ // it is now both in memory and on disk
 	}
 	if !g.needsRefill() {
-		g.staleReads = 0
+		g.fruitlessReads = 0
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // Message groups share a queue's workers, and may limit how many of their messages are reserved at once. In the tree, a
-// group is a key range of the ready lane. ring.go decides whose turn it is, and group_read.go which rows that needs.
+// group is a key range of the ready lane. group_scheduler.go decides whose turn it is, and group_read.go which rows that needs.
 // This file has the slots.
 //
 // A message takes a slot of its group when it is reserved, and keeps it until it is ready again or the record of its
@@ -37,7 +37,7 @@ func HashGroup(name string) uint64 {
 		return 0
 	}
 	sum := sha256.Sum256([]byte(name))
-	return min(max(binary.BigEndian.Uint64(sum[:])>>priorityBits, FirstGroupHash), ringSize-2) // the end of its range must be an order too
+	return min(max(binary.BigEndian.Uint64(sum[:])>>priorityBits, FirstGroupHash), hashSpace-2) // the end of its range must be an order too
 }
 
 // OrderOf returns the number that sorts a message in the tree's ready lane. Without a group, that is its priority.
@@ -78,7 +78,7 @@ type slot struct {
 	due   int64 // of the retry that holds it, Unix ms; 0: a reservation has it
 }
 
-func (s slot) held() bool { return s.due != 0 }
+func (s slot) isBlockingRetry() bool { return s.due != 0 }
 
 // Hold is the slot that the retry of an ordered message keeps until it is due or removed.
 type Hold struct {
@@ -91,52 +91,52 @@ type Hold struct {
 }
 
 // takeSlot gives m, which is being reserved, a slot if it has a group.
-func (all *allRings) takeSlot(m *Message, rules *ruleTable) {
+func (all *allGroups) takeSlot(m *Message, rules *ruleTable) {
 	if hash := m.fields.groupHash(); hash != 0 {
-		all.ringOf(m.queue, rules).takeSlot(m.ID, hash, 0, m.fields)
+		all.ensureScheduler(m.queue, rules).takeSlot(m.ID, hash, 0, m.fields)
 	}
 }
 
 // takeSlot gives message id a slot, or changes the kind of the one that it has. f has its limit, and may have its
 // group's name.
-func (r *ring) takeSlot(id, hash uint64, due int64, f *Fields) {
-	g := r.beginUpdate(hash)
-	old, had := r.slots[id]
+func (gs *groupScheduler) takeSlot(id, hash uint64, due int64, f *Fields) {
+	g := gs.beginUpdate(hash)
+	old, had := gs.slots[id]
 	if had {
-		r.countSlot(old, -1)
+		gs.countSlot(old, -1)
 	}
 	if !had || due == 0 {
-		r.turns++
+		gs.turns++
 		g.limit = f.GroupLimit
 		g.name = cmp.Or(f.GroupName, g.name)
-		g.turn = r.turns
+		g.turn = gs.turns
 	}
-	r.slots[id] = slot{g, due}
-	r.countSlot(slot{g, due}, 1)
-	r.endUpdate(g)
+	gs.slots[id] = slot{g, due}
+	gs.countSlot(slot{g, due}, 1)
+	gs.endUpdate(g)
 }
 
-// freeSlot frees the slot of message id, if it has one. r may be nil.
-func (r *ring) freeSlot(id uint64) {
-	if r == nil {
+// freeSlot frees the slot of message id, if it has one. gs may be nil.
+func (gs *groupScheduler) freeSlot(id uint64) {
+	if gs == nil {
 		return
 	}
-	if s, had := r.slots[id]; had {
-		delete(r.slots, id)
-		r.shrink()
-		r.beginUpdate(s.group.hash)
-		r.countSlot(s, -1)
-		r.endUpdate(s.group)
+	if s, had := gs.slots[id]; had {
+		delete(gs.slots, id)
+		gs.shrink()
+		gs.beginUpdate(s.group.hash)
+		gs.countSlot(s, -1)
+		gs.endUpdate(s.group)
 	}
 }
 
-func (r *ring) countSlot(s slot, n int32) {
+func (gs *groupScheduler) countSlot(s slot, n int32) {
 	s.group.slots += n
-	r.all.slots += int64(n)
-	if s.held() {
-		s.group.holds += n
-		r.holds += int64(n)
-		r.all.holds += int64(n)
+	gs.all.slots += int64(n)
+	if s.isBlockingRetry() {
+		s.group.blockingRetries += n
+		gs.blockingRetries += int64(n)
+		gs.all.blockingRetries += int64(n)
 	}
 }
 
@@ -150,67 +150,67 @@ func (t *ruleTable) withHoldIfOrdered(m *Message, f *Fields) *Fields {
 	return f
 }
 
-// applyToSlots applies op to the concurrency limit of its message's group, and must run before op changes anything
+// applyToGroupSlots applies op to the concurrency limit of its message's group, and must run before op changes anything
 // else. A message takes one slot of that limit while it is reserved, or while its retry blocks an ordered group.
 //
-// It returns the queue whose groups may have changed, which the caller must pass to groupsChanged, or nil.
-func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
+// It returns the queue whose groups may have changed, which the caller must pass to serveAfterGroupChange, or nil.
+func (ix *Index) applyToGroupSlots(q *Queue, op *Op) *Queue {
 	if op.GroupHash == 0 {
 		return nil
 	}
 
 	setsGroupLimit := op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0
 	switch {
-	case op.Kind == KindRelease && op.More.holds(): // a retry that keeps its group waiting
-		r := ix.groups.ringOf(q, ix.rules)
-		r.takeSlot(op.ID, op.GroupHash, op.NewDue, op.More)
+	case op.Kind == KindRelease && op.More.blocksGroup(): // a retry that keeps its group waiting
+		gs := ix.allGroups.ensureScheduler(q, ix.rules)
+		gs.takeSlot(op.ID, op.GroupHash, op.NewDue, op.More)
 	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
-		q.ring.applyDeparture(op)
+		q.groups.applyDeparture(op)
 	case op.Kind == KindRedrive:
 		q = ix.catalog.byNumber[op.From] // the slot is in the source queue
 		if q == nil {
 			return nil
 		}
-		q.ring.applyDeparture(op)
-	case setsGroupLimit && q.ring != nil:
-		q.ring.applyGroupLimit(op)
+		q.groups.applyDeparture(op)
+	case setsGroupLimit && q.groups != nil:
+		q.groups.applyGroupLimit(op)
 	default:
 		return nil
 	}
 
 	// A search for a deliverable group that had given up may succeed now.
-	ix.limit.resumeSearch(op.Msg, ix.rules)
+	ix.reservationLimit.resumeGroupSearch(op.Msg, ix.rules)
 	return q
 }
 
-// applyDeparture frees the slot, if any, of the message that op releases, moves or removes. r may be nil.
-func (r *ring) applyDeparture(op *Op) {
-	r.markAgeUnsure(op) // the message may have been its group's oldest
-	r.freeSlot(op.ID)
+// applyDeparture frees the slot, if any, of the message that op releases, moves or removes. gs may be nil.
+func (gs *groupScheduler) applyDeparture(op *Op) {
+	gs.markAgeUnsure(op) // the message may have been its group's oldest
+	gs.freeSlot(op.ID)
 }
 
 // applyGroupLimit gives the limit in op to the group of op's message, provided that the message has a slot.
-func (r *ring) applyGroupLimit(op *Op) {
-	if _, hasSlot := r.slots[op.ID]; !hasSlot {
+func (gs *groupScheduler) applyGroupLimit(op *Op) {
+	if _, hasSlot := gs.slots[op.ID]; !hasSlot {
 		return
 	}
-	g := r.beginUpdate(op.GroupHash)
+	g := gs.beginUpdate(op.GroupHash)
 	g.limit = op.More.GroupLimit
-	r.endUpdate(g)
+	gs.endUpdate(g)
 }
 
-// groupsChanged serves the waiters of q, whose groups may have a free slot, and forgets its ring once that is empty.
-func (ix *Index) groupsChanged(q *Queue) {
+// serveAfterGroupChange serves the waiters of q, whose groups may have a free slot, and forgets its scheduler once that is empty.
+func (ix *Index) serveAfterGroupChange(q *Queue) {
 	ix.serveWaiters(q)
-	if r := q.ring; r != nil && len(r.groups) == 0 && r.allGroupsKnown() {
-		ix.groups.dropRing(q)
+	if gs := q.groups; gs != nil && len(gs.byHash) == 0 && gs.allGroupsKnown() {
+		ix.allGroups.dropScheduler(q)
 	}
 }
 
 // RestoreHold adds a hold that was read from the tree. Call it after RestoreQueue or Unload.
 func (ix *Index) RestoreHold(h Hold) {
 	if q := ix.catalog.byNumber[h.Queue]; q != nil && h.Stamp > q.purgedID {
-		ix.groups.ringOf(q, ix.rules).takeSlot(h.ID, h.GroupHash, h.Due, &Fields{GroupLimit: h.Limit})
+		ix.allGroups.ensureScheduler(q, ix.rules).takeSlot(h.ID, h.GroupHash, h.Due, &Fields{GroupLimit: h.Limit})
 		ix.refills.findNextGroup(q)
 	}
 }
@@ -226,10 +226,10 @@ func (ix *Index) FreeLostHolds() (freed int) {
 	samplesLeft := maxSamples
 	for _, q := range ix.catalog.byNumber {
 		samplesLeft--
-		if samplesLeft < 0 || ix.groups.holds == 0 {
+		if samplesLeft < 0 || ix.allGroups.blockingRetries == 0 {
 			break
 		}
-		if q.ring == nil || q.ring.holds == 0 {
+		if q.groups == nil || q.groups.blockingRetries == 0 {
 			continue
 		}
 
@@ -240,17 +240,17 @@ func (ix *Index) FreeLostHolds() (freed int) {
 		}
 
 		for _, id := range lostIDs {
-			q.ring.freeSlot(id)
+			q.groups.freeSlot(id)
 		}
 		freed += len(lostIDs)
-		ix.groupsChanged(q)
+		ix.serveAfterGroupChange(q)
 	}
 	return freed
 }
 
 // sampleLostHolds examines q's slots until it has exceeded budget, and returns the IDs of the lost holds among them.
 func (ix *Index) sampleLostHolds(q *Queue, budget int) (lostIDs []uint64, sampled int) {
-	for id, s := range q.ring.slots {
+	for id, s := range q.groups.slots {
 		if ix.isLostHold(q, id, s) {
 			lostIDs = append(lostIDs, id)
 		}
@@ -265,7 +265,7 @@ func (ix *Index) sampleLostHolds(q *Queue, budget int) (lostIDs []uint64, sample
 // isLostHold reports whether s belongs to a retry that is due but missing: its part of the delayed lane has been read,
 // yet it is not in memory and no record has outdated its row.
 func (ix *Index) isLostHold(q *Queue, id uint64, s slot) bool {
-	overdue := s.held() && s.due <= ix.now
+	overdue := s.isBlockingRetry() && s.due <= ix.now
 	return overdue && ix.timers.isLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStale(id)
 }
 
@@ -280,18 +280,18 @@ type BusyGroup struct {
 }
 
 // BusyGroups returns, in no particular order, the message groups of q that have reserved messages or are blocked by a
-// retry. Each such message has one slot in q.ring. BusyGroups examines at most limit of them, and complete is false if
+// retry. Each such message has one slot in q.groups. BusyGroups examines at most limit of them, and complete is false if
 // there were more.
 func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete bool) {
-	r := q.ring
-	if r == nil {
+	gs := q.groups
+	if gs == nil {
 		return nil, true
 	}
 
-	r.setLimit(ix.rules.settingsOf(q).GroupLimit) // the setting may have changed
+	gs.syncDefaultLimit(ix.rules.settingsOf(q).GroupLimit) // the setting may have changed
 	indexOf := make(map[*group]int)
 	examined := 0
-	for id, s := range r.slots {
+	for id, s := range gs.slots {
 		if examined >= limit {
 			return busy, false
 		}
@@ -301,22 +301,22 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 		if !known {
 			i = len(busy)
 			indexOf[s.group] = i
-			busy = append(busy, r.newBusyGroup(s.group))
+			busy = append(busy, gs.newBusyGroup(s.group))
 		}
-		if s.held() {
-			busy[i].noteHold(id)
+		if s.isBlockingRetry() {
+			busy[i].noteBlockingRetry(id)
 		}
 	}
 	return busy, true
 }
 
 // newBusyGroup describes g as if all its slots were reservations.
-func (r *ring) newBusyGroup(g *group) BusyGroup {
-	return BusyGroup{Hash: g.hash, Name: g.name, Limit: r.limitOf(g), Reserved: int64(g.slots), Full: r.atLimit(g)}
+func (gs *groupScheduler) newBusyGroup(g *group) BusyGroup {
+	return BusyGroup{Hash: g.hash, Name: g.name, Limit: gs.limitOf(g), Reserved: int64(g.slots), Full: gs.atLimit(g)}
 }
 
-// noteHold records that one slot of b is no reservation, but held by the retry id. b reports the lowest such ID.
-func (b *BusyGroup) noteHold(id uint64) {
+// noteBlockingRetry records that one slot of b is no reservation, but held by the retry id. b reports the lowest such ID.
+func (b *BusyGroup) noteBlockingRetry(id uint64) {
 	b.Reserved--
 	if b.HeldBy == 0 || id < b.HeldBy {
 		b.HeldBy = id
@@ -325,10 +325,10 @@ func (b *BusyGroup) noteHold(id uint64) {
 
 // GroupsFull reports whether q has ready messages, but only behind the limits of their groups.
 func (ix *Index) GroupsFull(q *Queue) bool {
-	if q.ring == nil || q.ColdReady()+int64(q.readyInMemory()) <= 0 {
+	if q.groups == nil || q.ColdReady()+int64(q.readyInMemory()) <= 0 {
 		return false
 	}
-	q.ring.setLimit(ix.rules.settingsOf(q).GroupLimit)
+	q.groups.syncDefaultLimit(ix.rules.settingsOf(q).GroupLimit)
 	m, refill := q.firstReady()
 	return m == nil && !refill
 }

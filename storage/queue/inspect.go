@@ -12,16 +12,16 @@ import (
 // the message is reserved or gone, or if the row is outdated. It updates row with the delivery count and first delivery
 // time from memory.
 func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (now TreeLane, ok bool) {
-	_, now, ok = ix.locate(q, lane, row)
+	_, now, ok = ix.reconcileRow(q, lane, row)
 	return now, ok
 }
 
-// locate checks a row that was read from disk against memory, which may be newer. lane indicates whether the row was stored
+// reconcileRow checks a row that was read from disk against memory, which may be newer. lane indicates whether the row was stored
 // as ready, delayed or dead, and currentLane says which of these the message is now. ok is false if the row is
 // outdated, or if the message is purged, reserved, or about to be moved or removed.
 //
 // m is the message if it is live and in memory. locate then also updates row's delivery count and first delivery.
-func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, currentLane TreeLane, ok bool) {
+func (ix *Index) reconcileRow(q *Queue, lane TreeLane, row *Row) (m *Message, currentLane TreeLane, ok bool) {
 	if ix.memory.isStale(row.ID) {
 		return nil, lane, false
 	}
@@ -125,7 +125,7 @@ func (ix *Index) HeldMessage(q *Queue, id uint64) *Reservation {
 
 // Since is when r was made.
 func (ix *Index) Since(r *Reservation) time.Time {
-	return time.UnixMilli(ix.now).Add(r.since - ix.mono)
+	return time.UnixMilli(ix.now).Add(r.since - ix.monotonicNow)
 }
 
 // LeaseLeft returns the remaining time of r's lease, or 0 if it has no lease.

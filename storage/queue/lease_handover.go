@@ -32,7 +32,7 @@ func (ix *Index) SuspendLeases() {
 	for _, m := range ix.reservedByID {
 		if r := m.reservation; r.log.logged && r.leased() {
 			r.log = leaseState{}
-			ix.recorder.Discard(&r.note)
+			ix.recorder.Discard(&r.jobLogNote)
 			ix.endReservation(m)
 			ix.addToReadyLane(m)
 		}
@@ -149,7 +149,7 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	m := q.messageFromRow(found.Row, found.Lane)
 	ix.memory.track(m)
 	if found.Lane == LaneDelayed {
-		ix.delayed.addCold(q, -1)
+		ix.delayed.addDiskOnlyCount(q, -1)
 		ix.memory.noteLaneMove(m)
 	}
 	return m
@@ -167,14 +167,14 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	}
 
 	// Count the reservation against the limits of its message group and of the server.
-	ix.groups.takeSlot(m, ix.rules)
+	ix.allGroups.takeSlot(m, ix.rules)
 	ix.registerReservation(r, 0 /* request */)
 	if isNewHolder {
-		ix.limit.chargeHolder(r)
+		ix.reservationLimit.chargeHolderMemory(r)
 	}
 
 	ix.leases.add(r, ix.timeLeftOfLogged(lease), ix.leaseNow)
-	r.log = leaseState{aged: true, logged: true}
+	r.log = leaseState{oldEnough: true, logged: true}
 	if m.Key() != "" {
 		lr.keyed = append(lr.keyed, r) // FindSuccessor will look for a newer message with this job key
 	}
@@ -203,10 +203,10 @@ func (ix *Index) reservationFromLease(m *Message, lease *Lease, holder *Holder) 
 		holder:         holder,
 		counted:        m.Deliveries > lease.Earlier,
 		excused:        true,
-		since:          ix.mono - heldFor,
+		since:          ix.monotonicNow - heldFor,
 		reservedAtUnix: uint32(lease.Taken / 1000),
 	}
-	r.note = attempts.NewNote(waitedFor)
+	r.jobLogNote = attempts.NewNote(waitedFor)
 	return r
 }
 

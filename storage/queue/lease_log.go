@@ -26,10 +26,10 @@ func (l *Lease) bytes() int64 {
 
 // leaseState is a reservation's part of the leaseLog.
 type leaseState struct {
-	aged    bool // it is old enough for its lease to be logged, or superseded
-	changed bool // it is in leaseLog.changed
-	logged  bool // its last staged record is a KindLease
-	unsent  bool // its client can't have it yet
+	oldEnough bool // it is old enough for its lease to be logged, or superseded
+	changed   bool // it is in leaseLog.changed
+	logged    bool // its last staged record is a KindLease
+	unsent    bool // its client can't have it yet
 }
 
 // Logged reports whether r would be restored after a crash.
@@ -76,7 +76,7 @@ func (ll *leaseLog) add(l *Lease) {
 
 // scheduleRecord schedules a record for r, whose lease has aged, changed or ended, if it needs one.
 func (ll *leaseLog) scheduleRecord(r *Reservation) {
-	if r.log.aged && !r.log.changed && (r.log.logged || r.belongsInLog()) {
+	if r.log.oldEnough && !r.log.changed && (r.log.logged || r.belongsInLog()) {
 		r.log.changed = true
 		ll.changed.push(r.Msg.ID)
 	}
@@ -89,14 +89,14 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 		return false
 	}
 	ll := &ix.leases.log
-	for r := ll.nextToAge; r != nil && max(0, ix.mono-r.since) >= age; r = ll.nextToAge {
+	for r := ll.nextToAge; r != nil && max(0, ix.monotonicNow-r.since) >= age; r = ll.nextToAge {
 		limit--
 		if limit < 0 {
 			return true
 		}
 		ll.nextToAge = r.links[indexChain].next
-		if !r.log.aged {
-			r.log.aged = true
+		if !r.log.oldEnough {
+			r.log.oldEnough = true
 			ll.scheduleRecord(r)
 		}
 	}
@@ -120,7 +120,7 @@ func (ix *Index) ProposeLease() Op {
 	// lease that the log may have for the message.
 	r := m.reservation
 	r.log.changed = false
-	r.log.logged = r.log.aged && r.belongsInLog()
+	r.log.logged = r.log.oldEnough && r.belongsInLog()
 	if !r.log.logged {
 		return Op{Kind: KindLeaseEnd, ID: id}
 	}

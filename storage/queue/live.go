@@ -20,7 +20,7 @@ func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 		if lane == LaneDelayed {
 			m.state = Delayed
 		}
-		return ix.loadIfCold(Keyed{Message: m, cold: true})
+		return ix.ensureInMemory(Keyed{Message: m, diskOnly: true})
 	case m != nil && m.state != Leaving && ix.BodyInTree(m):
 		return m
 	}
@@ -41,7 +41,7 @@ func (ix *Index) ProposeGroupLimit(m *Message, limit settings.GroupLimit) Op {
 	f := cmp.Or(ix.deliveryFields(m, 0, nil), new(Fields))
 	f.GroupLimit = limit
 	ix.memory.setFields(m, m.fields.With(f))
-	return m.proposeCount(f)
+	return m.proposeDeliveryCount(f)
 }
 
 // GrewSince reports whether this server has enqueued or redriven a message into q since Latest returned stamp.

@@ -41,9 +41,9 @@ func TestDueQueuesTakeTurns(t *testing.T) {
 		{"one message", func() { due.add(late) }, "a"},
 		{"an earlier message", func() { due.add(early) }, "b"},
 		{"a tie", func() { due.schedule(b.delays, 20) }, "a"},
-		{"an earlier cold message", func() { due.addCold(b, 1); due.rereadFrom(b, TimeKey{At: 5}) }, "b"},
+		{"an earlier cold message", func() { due.addDiskOnlyCount(b, 1); due.rereadFrom(b, TimeKey{At: 5}) }, "b"},
 		{"only the cold message", func() { due.remove(late); due.remove(early) }, "b"},
-		{"no message", func() { due.addCold(b, -1) }, ""},
+		{"no message", func() { due.addDiskOnlyCount(b, -1) }, ""},
 	} {
 		step.do()
 		var next string
@@ -63,7 +63,7 @@ func TestAwaitedTimeIsReadAfterItsCheckpoint(t *testing.T) {
 	key := TimeKey{At: 100, ID: 1, Kind: TimeDue}
 	for treeLSN, want := range map[uint64]TimeKey{4: TimesEnd, 5: key, 6: key} {
 		times, due, q := timeTable{loaded: TimesEnd}, newDueQueues(), new(Queue)
-		due.addCold(q, 1)
+		due.addDiskOnlyCount(q, 1)
 		times.expectRow(q, key, 5)
 		times.unloadAwaited(treeLSN, &due)
 		if times.loaded != want || q.delays.from != want {
@@ -113,8 +113,8 @@ func TestSuspectIsWithheldFromBusyHolder(t *testing.T) {
 		{"concurrent", limited, Holder{ownProcess: busy, concurrent: true}, 0, false},
 	} {
 		m := &Message{queue: &Queue{Name: "q"}, fields: &Fields{Suspect: true}}
-		c.rules.mustWithhold(&c.holder, m, 0)
-		if got := c.rules.mustWithhold(&c.holder, m, c.after); got != c.want {
+		c.rules.withholdForIsolation(&c.holder, m, 0)
+		if got := c.rules.withholdForIsolation(&c.holder, m, c.after); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}
@@ -130,33 +130,33 @@ func TestSuccessesEndAStreak(t *testing.T) {
 		{highFailures, recoveryRun, true, false},
 		{highFailures, 5 * highFailures, false, false},
 	} {
-		ft, q := failureTracker{bytes: new(queueMemory), stats: new(statistics)}, new(Queue)
+		ft, q := failureTracker{allocator: new(queueMemory), stats: new(statistics)}, new(Queue)
 		for range c.failures {
 			ft.countFailure(q, []byte("timeout"), 1)
 		}
 		for range c.successes {
 			ft.countSuccess(q, 1)
 		}
-		if s := q.streak(); (s != nil) != c.streak || s != nil && s.rateIsHigh != c.high {
+		if s := q.streak(); (s != nil) != c.streak || s != nil && s.rateAlarm != c.high {
 			t.Errorf("%+v: got %+v", c, s)
 		}
-		if !c.streak && *ft.bytes != (queueMemory{statistics: consumersCost}) {
-			t.Errorf("%+v: still counted: %+v", c, *ft.bytes)
+		if !c.streak && *ft.allocator != (queueMemory{statistics: consumersCost}) {
+			t.Errorf("%+v: still counted: %+v", c, *ft.allocator)
 		}
 	}
 }
 
 func TestProvisionalLetterDiesOnce(t *testing.T) {
-	all := provisionalLetters{stats: new(statistics), recorder: new(attempts.Recorder)}
+	all := provisionalDeadLetters{stats: new(statistics), recorder: new(attempts.Recorder)}
 	m := &Message{ID: 1, queue: &Queue{consumers: new(consumers)}}
-	l := &heldList{provisional: []*provisionalLetter{all.add(m, &Op{More: new(Fields)}, func(*Op) {})}}
+	l := &deliveryList{provisionalDead: []*provisionalDeadLetter{all.add(m, &Op{More: new(Fields)}, func(*Op) {})}}
 	for _, step := range []struct {
 		name  string
 		do    func()
 		want  Activity
 		owned int64
 	}{
-		{"applied", func() { all.apply(m.ID, new(memory)) }, Activity{Provisional: 1}, 1},
+		{"applied", func() { all.noteBuried(m.ID, new(memory)) }, Activity{Provisional: 1}, 1},
 		{"revealed", func() { all.revealList(l) }, Activity{Died: 1}, 1},
 		{"final", func() { all.finalizeList(l) }, Activity{Died: 1}, 0},
 	} {

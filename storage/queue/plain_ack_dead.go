@@ -29,8 +29,8 @@ const SkippedTextBytes = 2 * len(skippedError)
 // MaxErrorGroups is how many error classes the dead letters of a queue have. Further errors share the error class 0.
 const MaxErrorGroups = 256
 
-// provisionalLetter has what the record that removes a dead letter needs, so that the tree need not be read.
-type provisionalLetter struct {
+// provisionalDeadLetter has what the record that removes a dead letter needs, so that the tree need not be read.
+type provisionalDeadLetter struct {
 	queue    *Queue
 	unproven *attempts.Unproven
 	id       uint64
@@ -41,20 +41,20 @@ type provisionalLetter struct {
 	removing bool   // the record that removes it is staged
 }
 
-// provisionalCost includes a letter's entries in provisionalLetters.byID and in one slice.
-const provisionalCost = int64(unsafe.Sizeof(provisionalLetter{})) + 64
+// provisionalCost includes a letter's entries in provisionalDeadLetters.byID and in one slice.
+const provisionalCost = int64(unsafe.Sizeof(provisionalDeadLetter{})) + 64
 
 // provisionalShare limits the provisional dead letters to this fraction of the limit on reservations. Further ones are
 // final at once.
 const provisionalShare = 4
 
-// provisionalLetters tracks the provisional dead letters. Each belongs to a heldList, or else is in acked.
-type provisionalLetters struct {
-	byID  map[uint64]*provisionalLetter // without those that an operator has redriven or deleted
-	acked []*provisionalLetter          // their removal is to be staged
-	owned int64                         // in heldLists and acked
+// provisionalDeadLetters tracks the provisional dead letters. Each belongs to a deliveryList, or else is in acked.
+type provisionalDeadLetters struct {
+	byID  map[uint64]*provisionalDeadLetter // without those that an operator has redriven or deleted
+	acked []*provisionalDeadLetter          // their removal is to be staged
+	owned int64                             // in heldLists and acked
 
-	parked map[uint64]*Reservation // the keys of every heldList.parked, by receipt
+	parked map[uint64]*Reservation // the keys of every deliveryList.parked, by receipt
 
 	stats    *statistics
 	recorder *attempts.Recorder
@@ -83,20 +83,20 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	l := r.holder.listFor(q)
 	if !r.skipped {
 		op := ix.proposeBuryUnfinished(r, parkedError)
-		letter := ix.provisional.add(m, &op, stage)
+		letter := ix.provisionalDead.add(m, &op, stage)
 		ix.park(l, r, letter) // leaves a placeholder in l, whose ack is that proof
 		return
 	}
 
 	// The dead letter is provisional, unless the client has shown a sign of unsafe acks or memory is short.
 	op := ix.proposeBuryUnfinished(r, skippedError)
-	isFinal := l.sign != nil || !ix.provisional.hasRoom(provisionalShare, ix.limit.total)
+	isFinal := l.ackWarning != nil || !ix.provisionalDead.hasRoom(provisionalShare, ix.reservationLimit.total)
 	if isFinal {
 		ix.stats.countDeath(q)
 		stage(&op)
 	} else {
-		letter := ix.provisional.add(m, &op, stage)
-		l.provisional = append(l.provisional, letter)
+		letter := ix.provisionalDead.add(m, &op, stage)
+		l.provisionalDead = append(l.provisionalDead, letter)
 	}
 	ix.removeFromHolder(r)
 }
@@ -108,35 +108,35 @@ func (ix *Index) proposeBuryUnfinished(r *Reservation, text string) Op {
 }
 
 // hasRoom reports whether the provisional dead letters take less than limit/share, where limit is that on reservations.
-func (all *provisionalLetters) hasRoom(share, limit int64) bool {
+func (all *provisionalDeadLetters) hasRoom(share, limit int64) bool {
 	return limit <= 0 || all.owned < limit/share
 }
 
 // add stages op, which buries m, and tracks the dead letter.
-func (all *provisionalLetters) add(m *Message, op *Op, stage func(*Op)) *provisionalLetter {
+func (all *provisionalDeadLetters) add(m *Message, op *Op, stage func(*Op)) *provisionalDeadLetter {
 	q := m.queue
 	if q.totals.Dead+int64(q.consumers.stagedBurials) > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
 		op.More.Group, op.More.GroupText = 0, nil
 	}
 	stage(op)
-	p := &provisionalLetter{queue: q, id: m.ID, lsn: op.LSN, group: op.More.Group}
+	p := &provisionalDeadLetter{queue: q, id: m.ID, lsn: op.LSN, group: op.More.Group}
 	if all.byID == nil {
-		all.byID = make(map[uint64]*provisionalLetter)
+		all.byID = make(map[uint64]*provisionalDeadLetter)
 	}
 	all.byID[p.id] = p
 	all.owned++
 	return p
 }
 
-// ackList schedules the removal of l's provisional dead letters.
-func (all *provisionalLetters) ackList(l *heldList) {
-	all.acked = append(all.acked, l.provisional...)
-	l.provisional = nil
+// scheduleRemoval schedules the removal of l's provisional dead letters.
+func (all *provisionalDeadLetters) scheduleRemoval(l *deliveryList) {
+	all.acked = append(all.acked, l.provisionalDead...)
+	l.provisionalDead = nil
 }
 
 // revealList makes l's provisional dead letters count like ordinary ones.
-func (all *provisionalLetters) revealList(l *heldList) {
-	for _, p := range l.provisional {
+func (all *provisionalDeadLetters) revealList(l *deliveryList) {
+	for _, p := range l.provisionalDead {
 		if all.byID[p.id] == p {
 			all.reveal(p)
 		}
@@ -144,28 +144,28 @@ func (all *provisionalLetters) revealList(l *heldList) {
 }
 
 // finalizeList makes ordinary dead letters of l's provisional ones.
-func (all *provisionalLetters) finalizeList(l *heldList) {
-	for _, p := range l.provisional {
+func (all *provisionalDeadLetters) finalizeList(l *deliveryList) {
+	for _, p := range l.provisionalDead {
 		all.finalize(p)
 	}
-	all.owned -= int64(len(l.provisional))
-	l.provisional = nil
+	all.owned -= int64(len(l.provisionalDead))
+	l.provisionalDead = nil
 }
 
 // finalize makes p an ordinary dead letter, unless it is one already or is gone.
-func (all *provisionalLetters) finalize(p *provisionalLetter) {
+func (all *provisionalDeadLetters) finalize(p *provisionalDeadLetter) {
 	if all.byID[p.id] == p {
 		all.forget(p.id)
 	}
 }
 
 // HasProvenAcks reports whether ProposeProvenAck has work.
-func (ix *Index) HasProvenAcks() bool { return len(ix.provisional.acked) > 0 }
+func (ix *Index) HasProvenAcks() bool { return len(ix.provisionalDead.acked) > 0 }
 
 // ProposeProvenAck returns the Op that removes one provisional dead letter whose ack has proved correct. HasProvenAcks
 // must be true. ok is false if the dead letter has become final, or an operator has already redriven or deleted it.
 func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
-	all := &ix.provisional
+	all := &ix.provisionalDead
 	p := all.acked[0]
 	all.acked[0] = nil
 	all.acked = all.acked[1:]
@@ -181,8 +181,8 @@ func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 	return ix.proposeDiscardDead(p.queue, p.id, p.lsn, p.group, Acked), true
 }
 
-// apply is called when message id has become a dead letter.
-func (all *provisionalLetters) apply(id uint64, mem *memory) {
+// noteBuried is called when message id has become a dead letter.
+func (all *provisionalDeadLetters) noteBuried(id uint64, mem *memory) {
 	p := all.byID[id]
 	if p == nil {
 		return
@@ -198,7 +198,7 @@ func (all *provisionalLetters) apply(id uint64, mem *memory) {
 }
 
 // forget is called when the dead letter id, provisional or not, is gone or final.
-func (all *provisionalLetters) forget(id uint64) {
+func (all *provisionalDeadLetters) forget(id uint64) {
 	p := all.byID[id]
 	if p == nil {
 		return
@@ -213,7 +213,7 @@ func (all *provisionalLetters) forget(id uint64) {
 }
 
 // reveal stops counting p as provisional. Unless it was acked, its death counts now.
-func (all *provisionalLetters) reveal(p *provisionalLetter) {
+func (all *provisionalDeadLetters) reveal(p *provisionalDeadLetter) {
 	if p.revealed {
 		return
 	}

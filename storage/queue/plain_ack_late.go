@@ -16,34 +16,34 @@ const parkedError = skippedPrefix + "sent a late ack that may have meant this jo
 // parkedSurcharge is the memory of a parked message's placeholder, in units of provisionalCost.
 const parkedSurcharge = 4
 
-// lag tracks how far a client's replies have fallen behind its leases since its list was last empty.
-type lag struct {
-	lateUpToReceipt  uint64 // the newest receipt when replies began to land on placeholders; 0: the last reply was in time
-	expiredWhileIdle bool   // a lease has expired while the client found no work
-	lateAfterIdle    bool   // a reply has been late since expiredWhileIdle was set
-	stuck            bool   // its replies will not catch up with its leases: see heldList.noteLeaseExpiry
-	lagging          bool   // it has been reported, and its late acks park messages
-	mayPark          bool   // the last command was a lagging client's late ack, and the first reply to the newest delivery
+// replyLag tracks how far a client's replies have fallen behind its leases since its list was last empty.
+type replyLag struct {
+	lateUpToReceipt      uint64 // the newest receipt when replies began to land on placeholders; 0: the last reply was in time
+	expiredWhileIdle     bool   // a lease has expired while the client found no work
+	lateAfterIdle        bool   // a reply has been late since expiredWhileIdle was set
+	stuck                bool   // its replies will not catch up with its leases: see deliveryList.noteLeaseExpiry
+	lagging              bool   // it has been reported, and its late acks park messages
+	lateAckMayMeanNewest bool   // the last command was a lagging client's late ack, and the first reply to the newest delivery
 }
 
 // noteLeaseExpiry notes that r's lease expires. One slow job makes the replies up to lateUpToReceipt late, but no
 // further ones.
-func (l *heldList) noteLeaseExpiry(r *Reservation) {
+func (l *deliveryList) noteLeaseExpiry(r *Reservation) {
 	l.expiredWhileIdle = l.expiredWhileIdle || l.watch.lastGetMissed
 	idledAgain := l.lateAfterIdle && l.watch.lastGetMissed
 	stillLate := l.watch.depthGrew && l.lateUpToReceipt != 0 && r.Receipt > l.lateUpToReceipt
 	l.stuck = l.stuck || idledAgain || stillLate
 }
 
-// idledPastLeases reports whether the client has waited for work while its leases expired, and again after its next
+// idledWhileLeasesExpired reports whether the client has waited for work while its leases expired, and again after its next
 // reply.
-func (l *heldList) idledPastLeases() bool {
-	return l.lateAfterIdle && l.watch.waited && l.working == 0 && len(l.items) > 0 && l.maySkipJobs()
+func (l *deliveryList) idledWhileLeasesExpired() bool {
+	return l.lateAfterIdle && l.watch.waitedForWork && l.working == 0 && len(l.items) > 0 && l.maySkipJobs()
 }
 
 // noteLagging reports a client whose replies stay behind its leases. Another report needs further expired leases.
-func (s *signReports) noteLagging(h *Holder, l *heldList, now int64) {
-	l.lag = lag{lagging: true}
+func (s *unsafeAckReports) noteLagging(h *Holder, l *deliveryList, now int64) {
+	l.replyLag = replyLag{lagging: true}
 	s.reportIfAny(h, l.queue, signLapsed, now)
 }
 
@@ -51,37 +51,37 @@ func (s *signReports) noteLagging(h *Holder, l *heldList, now int64) {
 // ProposeSkipped, or nil.
 func (ix *Index) PickToPark(h *Holder, q *Queue) *Reservation {
 	l := h.listFor(q)
-	if l == nil || !l.mayPark || l.style != overlaps || len(l.items) == 0 {
+	if l == nil || !l.lateAckMayMeanNewest || l.style != overlaps || len(l.items) == 0 {
 		return nil
 	}
 	r := l.items[len(l.items)-1]
-	if !r.isCurrent() || r.skipped || !ix.provisional.hasRoom(2*provisionalShare, ix.limit.total) { // leave room for other clients
+	if !r.isCurrent() || r.skipped || !ix.provisionalDead.hasRoom(2*provisionalShare, ix.reservationLimit.total) { // leave room for other clients
 		return nil
 	}
 	return r
 }
 
 // park replaces r, the last item of l, by a placeholder that is tied to the dead letter p and keeps no body in memory.
-func (ix *Index) park(l *heldList, r *Reservation, p *provisionalLetter) {
+func (ix *Index) park(l *deliveryList, r *Reservation, p *provisionalDeadLetter) {
 	if l.parked == nil {
-		l.parked = make(map[*Reservation]*provisionalLetter)
+		l.parked = make(map[*Reservation]*provisionalDeadLetter)
 	}
-	if ix.provisional.parked == nil {
-		ix.provisional.parked = make(map[uint64]*Reservation)
+	if ix.provisionalDead.parked == nil {
+		ix.provisionalDead.parked = make(map[uint64]*Reservation)
 	}
 	h, q := r.holder, l.queue
 	placeholder := &Reservation{Msg: &Message{ID: p.id, queue: q}, Receipt: r.Receipt, holder: h, ended: true}
 	l.parked[placeholder] = p
-	ix.provisional.parked[r.Receipt] = placeholder
+	ix.provisionalDead.parked[r.Receipt] = placeholder
 	l.gotNotFound = false // the late ack succeeds after all
 	ix.removeFromHolder(r)
 	l = h.listFor(q) // emptying a list can move it
 	l.items = append(l.items, placeholder)
-	ix.provisional.owned += parkedSurcharge
+	ix.provisionalDead.owned += parkedSurcharge
 }
 
 // unpark detaches and returns the dead letter of the placeholder r, or nil.
-func (all *provisionalLetters) unpark(l *heldList, r *Reservation) *provisionalLetter {
+func (all *provisionalDeadLetters) unpark(l *deliveryList, r *Reservation) *provisionalDeadLetter {
 	p := l.parked[r]
 	if p != nil {
 		all.owned -= parkedSurcharge
@@ -98,7 +98,7 @@ func (all *provisionalLetters) unpark(l *heldList, r *Reservation) *provisionalL
 }
 
 // ackParked schedules the removal of r's dead letter, if it has one.
-func (all *provisionalLetters) ackParked(l *heldList, r *Reservation) {
+func (all *provisionalDeadLetters) ackParked(l *deliveryList, r *Reservation) {
 	if p := all.unpark(l, r); p != nil {
 		all.acked = append(all.acked, p)
 	}
@@ -107,7 +107,7 @@ func (all *provisionalLetters) ackParked(l *heldList, r *Reservation) {
 // handleParkedReceipt handles a command, from any connection, with the receipt of the parked placeholder r.
 func (ix *Index) handleParkedReceipt(intent Intent, r *Reservation) {
 	if intent == ToTouch {
-		ix.provisional.stopParking(r.holder.listFor(r.Msg.queue))
+		ix.provisionalDead.stopParking(r.holder.listFor(r.Msg.queue))
 	} else {
 		ix.removeFromHolder(r) // this was its reply, so the next plain ack means another job
 	}
@@ -115,15 +115,15 @@ func (ix *Index) handleParkedReceipt(intent Intent, r *Reservation) {
 
 // stopParking is called when a client learns that a delivery is over. It may then send no plain reply to it, so its
 // later acks prove nothing about the placeholders that they reach.
-func (all *provisionalLetters) stopParking(l *heldList) {
+func (all *provisionalDeadLetters) stopParking(l *deliveryList) {
 	for r := range l.parked {
 		all.finalizeParked(l, r)
-		l.lag = lag{}
+		l.replyLag = replyLag{}
 	}
 }
 
 // finalizeParked makes r's dead letter, if it has one, an ordinary one.
-func (all *provisionalLetters) finalizeParked(l *heldList, r *Reservation) {
+func (all *provisionalDeadLetters) finalizeParked(l *deliveryList, r *Reservation) {
 	if p := all.unpark(l, r); p != nil {
 		all.owned--
 		all.finalize(p)

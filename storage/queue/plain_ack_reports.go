@@ -78,18 +78,18 @@ func (s recentSigns) bytes() int64 {
 	return n
 }
 
-// signReports has the signs of all queues. A sign also decides the fate of its client's provisional dead letters.
-type signReports struct {
+// unsafeAckReports has the signs of all queues. A sign also decides the fate of its client's provisional dead letters.
+type unsafeAckReports struct {
 	recent   recentSigns
 	unlogged []*UnsafeAck // for TakeUnsafeAcks
 
-	catalog     *catalog
-	stats       *statistics
-	provisional *provisionalLetters
+	catalog         *catalog
+	stats           *statistics
+	provisionalDead *provisionalDeadLetters
 }
 
 // reportIfAny reports a sign, if there is one. It is small enough to be inlined into every get and ack.
-func (s *signReports) reportIfAny(h *Holder, q *Queue, sign string, now int64) {
+func (s *unsafeAckReports) reportIfAny(h *Holder, q *Queue, sign string, now int64) {
 	if sign != noSign {
 		s.report(h, q, sign, now)
 	}
@@ -97,7 +97,7 @@ func (s *signReports) reportIfAny(h *Holder, q *Queue, sign string, now int64) {
 
 // report records a sign that the acks of h's client on q may delete the wrong jobs. sign says what the client did, in
 // words for operators, and now is in Unix ms.
-func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
+func (s *unsafeAckReports) report(h *Holder, q *Queue, sign string, now int64) {
 	latest := &UnsafeAck{Queue: q.Name, Sign: sign, At: now}
 	if h.Client != nil {
 		latest.Client = *h.Client
@@ -116,23 +116,23 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 }
 
 // attachSign makes latest the sign that stands against l's client, and returns the one that it replaces, or nil.
-func (s *signReports) attachSign(l *heldList, latest *UnsafeAck) (previous *UnsafeAck) {
-	previous = l.sign
-	l.sign = latest
-	l.evidenceNeeded = max(l.evidenceNeeded, disproof(latest.Sign))
+func (s *unsafeAckReports) attachSign(l *deliveryList, latest *UnsafeAck) (previous *UnsafeAck) {
+	previous = l.ackWarning
+	l.ackWarning = latest
+	l.evidenceToWithdraw = max(l.evidenceToWithdraw, disproof(latest.Sign))
 
 	// The jobs that the client seemed to skip were kept as provisional dead letters, which raise no alert. Make
 	// them ordinary ones. After signIdle they count as such too, but the client may still prove them finished.
 	if latest.Sign != signIdle {
-		s.provisional.finalizeList(l)
+		s.provisionalDead.finalizeList(l)
 	} else if previous == nil {
-		s.provisional.revealList(l)
+		s.provisionalDead.revealList(l)
 	}
 	return previous
 }
 
 // queueForLog adds sign to those that are yet to be logged, at most once per queue and interval.
-func (s *signReports) queueForLog(q *Queue, sign *UnsafeAck) {
+func (s *unsafeAckReports) queueForLog(q *Queue, sign *UnsafeAck) {
 	interval := sign.At / unsafeReportEvery
 	alreadyLogged := interval == q.consumers.signLogged
 	if !alreadyLogged && len(s.unlogged) < maxUnsafeReports {
@@ -142,15 +142,15 @@ func (s *signReports) queueForLog(q *Queue, sign *UnsafeAck) {
 }
 
 // withdraw is called when l's client has disproved its signs.
-func (s *signReports) withdraw(l *heldList) {
-	if l.sign.Sign == signIdle { // the next such pause is no sign
+func (s *unsafeAckReports) withdraw(l *deliveryList) {
+	if l.ackWarning.Sign == signIdle { // the next such pause is no sign
 		l.watch.slowestAck = l.watch.idleLimit()
 	}
-	s.replace(l.queue, l.sign, nil)
-	l.sign, l.evidenceNeeded = nil, noEvidence
+	s.replace(l.queue, l.ackWarning, nil)
+	l.ackWarning, l.evidenceToWithdraw = nil, noEvidence
 }
 
-func (s *signReports) replace(q *Queue, old, u *UnsafeAck) {
+func (s *unsafeAckReports) replace(q *Queue, old, u *UnsafeAck) {
 	use := q.consumers
 	before := use.signs.bytes()
 	use.LastUnsafeAck = use.signs.replace(old, u)

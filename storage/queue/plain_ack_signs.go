@@ -23,13 +23,13 @@ const (
 )
 
 const (
-	levelAcks = 4 // a client that acks this often without going deeper, although it finds messages, has settled on a level
+	acksPerPlateau = 4 // a client that acks this often without going deeper, although it finds messages, has settled on a plateau
 
-	// The levels that are a sign. A buffer that fills slowly passes through a few, so fewer count only together with running out of work.
-	growingLevels  = 5
-	strandedLevels = 2
+	// The plateaus that are a sign. A buffer that fills slowly passes through a few, so fewer count only together with running out of work.
+	growingPlateaus  = 5
+	strandedPlateaus = 2
 
-	fillTime = 10 * time.Second // a client that prefetches from a backlog reaches its depth within this time of its first ack
+	warmUpTime = 10 * time.Second // a client that prefetches from a backlog reaches its depth within this time of its first ack
 
 	idleFor    = time.Minute // a client is idle if it has asked in vain for at least this long
 	idleFactor = 10          // extends idleFor to this multiple of the client's slowest ack
@@ -42,32 +42,32 @@ const (
 	noAcksDepth = 1000 // deliveries without a lease, and without any reply, that are a sign
 )
 
-// ackWatch is what a heldList remembers to find the signs.
+// ackWatch is what a deliveryList remembers to find the signs.
 type ackWatch struct {
-	lastActive   time.Duration // monotonic: the last delivery or reply
-	slowestAck   time.Duration // the longest time from lastActive to a plain ack
-	warnAt       time.Duration // monotonic: signNoAcks is not repeated before
-	fillDeadline time.Duration // monotonic: the end of fillTime; 0 unless the client skips
+	lastActive time.Duration // monotonic: the last delivery or reply
+	slowestAck time.Duration // the longest time from lastActive to a plain ack
+	warnAt     time.Duration // monotonic: signNoAcks is not repeated before
+	warmUpEnd  time.Duration // monotonic: the end of warmUpTime; 0 unless the client skips
 
 	depth       int32 // the most unanswered deliveries so far
-	acksAtDepth uint8 // since depth last rose, up to levelAcks
-	levels      uint8 // the depths on which the client has settled since it last caught up, up to growingLevels
+	acksAtDepth uint8 // since depth last rose, up to acksPerPlateau
+	plateaus    uint8 // the depths on which the client has settled since it last caught up, up to growingPlateaus
 
-	usesPlainAcks bool // the client uses plain acks
-	serial        bool // it has acked its only delivery without asking for another, which a client that prefetches does not
-	lastGetMissed bool // its last get found nothing
-	waited        bool // since the last delivery, it has begun to wait for a message, or has asked again after a miss
-	depthGrew     bool // its depth has risen since its first plain ack
-	hasReplied    bool // it has acked or released a delivery, in any way
+	usesPlainAcks    bool // the client uses plain acks
+	workedOneAtATime bool // it has acked its only delivery without asking for another, which a client that prefetches does not
+	lastGetMissed    bool // its last get found nothing
+	waitedForWork    bool // since the last delivery, it has begun to wait for a message, or has asked again after a miss
+	depthGrew        bool // its depth has risen since its first plain ack
+	hasReplied       bool // it has acked or released a delivery, in any way
 }
 
 // noteDelivery notes a delivery, with which the client has n unanswered ones.
 func (w *ackWatch) noteDelivery(n int, now time.Duration) {
 	w.lastActive = now
 	w.lastGetMissed = false
-	w.waited = false
+	w.waitedForWork = false
 	if n == 1 && w.depth > 1 {
-		w.levels, w.acksAtDepth = 0, 0
+		w.plateaus, w.acksAtDepth = 0, 0
 	}
 	if n > int(w.depth) {
 		w.depth = int32(n)
@@ -82,58 +82,58 @@ func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.
 // client keeps falling further behind, and otherwise noSign. elapsed is the time since the previous delivery or reply.
 //
 // A client's depth is the most deliveries that it has had unanswered. A client that prefetches soon reaches a fixed
-// depth, whereas one that skips jobs goes deeper with each. A depth that lasts for levelAcks acks is called a level.
-func (l *heldList) watchAck(now, elapsed time.Duration) (sign string) {
+// depth, whereas one that skips jobs goes deeper with each. A depth that lasts for acksPerPlateau acks is called a plateau.
+func (l *deliveryList) watchAck(now, elapsed time.Duration) (sign string) {
 	watch := &l.watch
 	watch.usesPlainAcks = true
 	watch.slowestAck = max(watch.slowestAck, elapsed)
-	l.updateFillDeadline(now)
+	l.updateWarmUpEnd(now)
 
-	// Count the acks at the current depth, unless the last get found nothing or this level is already counted.
-	if watch.lastGetMissed || watch.acksAtDepth == levelAcks {
+	// Count the acks at the current depth, unless the last get found nothing or this plateau is already counted.
+	if watch.lastGetMissed || watch.acksAtDepth == acksPerPlateau {
 		return noSign
 	}
 	if watch.depth == 1 {
-		watch.serial = true
+		watch.workedOneAtATime = true
 	}
 	watch.acksAtDepth++
 
 	switch watch.acksAtDepth {
 	case 1:
-		// The depth has just risen. A client that prefetches would have reached its full depth within fillTime.
-		if l.maySkipJobs() && now > watch.fillDeadline {
+		// The depth has just risen. A client that prefetches would have reached its full depth within warmUpTime.
+		if l.maySkipJobs() && now > watch.warmUpEnd {
 			return signGrowing
 		}
-	case levelAcks:
-		watch.levels = min(watch.levels+1, growingLevels)
-		if l.levelSuggestsSkipping() {
+	case acksPerPlateau:
+		watch.plateaus = min(watch.plateaus+1, growingPlateaus)
+		if l.plateauSuggestsSkipping() {
 			return signGrowing
 		}
 	}
 	return noSign
 }
 
-// updateFillDeadline gives a client fillTime to reach its full depth, from the first ack at which it may be skipping
+// updateWarmUpEnd gives a client warmUpTime to reach its full depth, from the first ack at which it may be skipping
 // jobs.
-func (l *heldList) updateFillDeadline(now time.Duration) {
+func (l *deliveryList) updateWarmUpEnd(now time.Duration) {
 	if !l.maySkipJobs() {
-		l.watch.fillDeadline = 0
-	} else if l.watch.fillDeadline == 0 {
-		l.watch.fillDeadline = now + fillTime
+		l.watch.warmUpEnd = 0
+	} else if l.watch.warmUpEnd == 0 {
+		l.watch.warmUpEnd = now + warmUpTime
 	}
 }
 
-// levelSuggestsSkipping judges the level on which the client has just settled. One that used to take a job at a time
-// should not hold several, and no client should settle on many levels without catching up.
-func (l *heldList) levelSuggestsSkipping() bool {
-	noLongerSerial := l.watch.serial && l.maySkipJobs() && l.working > 1
-	tooManyLevels := l.watch.levels == growingLevels && len(l.items) >= growingLevels
+// plateauSuggestsSkipping judges the plateau on which the client has just settled. One that used to take a job at a time
+// should not hold several, and no client should settle on many plateaus without catching up.
+func (l *deliveryList) plateauSuggestsSkipping() bool {
+	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs() && l.working > 1
+	tooManyLevels := l.watch.plateaus == growingPlateaus && len(l.items) >= growingPlateaus
 	return noLongerSerial || tooManyLevels
 }
 
 // watchGet records a get before its result is known, and returns signIdle, signNoAcks or noSign. The get counts as a
 // miss until ackWatch.noteDelivery is called.
-func (l *heldList) watchGet(now time.Duration) (sign string) {
+func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 	w := &l.watch
 	if l.idleWithUnanswered() && now-w.lastActive > w.idleLimit() {
 		w.lastActive = now
@@ -147,8 +147,8 @@ func (l *heldList) watchGet(now time.Duration) (sign string) {
 }
 
 // watchClose returns the sign, if any, that a client gives by closing its connection now. lateAck is Holder.lateAck.
-func (l *heldList) watchClose(now time.Duration, lateAck bool) (sign string) {
-	if l.idleWithUnanswered() && ((l.watch.serial && l.maySkipJobs()) || l.watch.levels >= strandedLevels) {
+func (l *deliveryList) watchClose(now time.Duration, lateAck bool) (sign string) {
+	if l.idleWithUnanswered() && ((l.watch.workedOneAtATime && l.maySkipJobs()) || l.watch.plateaus >= strandedPlateaus) {
 		return signClosed
 	}
 	if lateAck && !l.watch.usesPlainAcks && l.working > 0 && now-l.watch.lastActive < droppedWithin {
@@ -159,7 +159,7 @@ func (l *heldList) watchClose(now time.Duration, lateAck bool) (sign string) {
 
 // idleWithUnanswered reports whether a client with plain acks and overlapping deliveries has unanswered ones, although
 // the queue has no more work for it.
-func (l *heldList) idleWithUnanswered() bool {
+func (l *deliveryList) idleWithUnanswered() bool {
 	return l.watch.usesPlainAcks && l.watch.lastGetMissed && l.working > 0 && l.style != oneAtATime
 }
 

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// firstSign plays steps on a heldList: g is a get, m a get that misses, a an ack, w a pause, c a close, and C a close after a stray ack.
+// firstSign plays steps on a deliveryList: g is a get, m a get that misses, a an ack, w a pause, c a close, and C a close after a stray ack.
 func firstSign(steps string, pause time.Duration) (sign string) {
-	var l heldList
+	var l deliveryList
 	var now time.Duration
 	for i, step := range steps {
 		switch request := uint64(i + 1); step {
@@ -21,7 +21,7 @@ func firstSign(steps string, pause time.Duration) (sign string) {
 			}
 		case 'a':
 			sign = cmp.Or(sign, l.watchAck(now, now-l.watch.lastActive))
-			l.items, l.working, l.singleReceipt, l.watch.lastActive = l.items[1:], l.working-1, 0, now
+			l.items, l.working, l.soleUnanswered, l.watch.lastActive = l.items[1:], l.working-1, 0, now
 		case 'w':
 			now += pause
 		case 'c', 'C':

@@ -51,7 +51,7 @@ func (ix *Index) endPurges() {
 	p.reserved = nil
 }
 
-func (m *Message) purged() bool { return m.stamp() <= m.queue.purgedID }
+func (m *Message) purgeApplied() bool { return m.stamp() <= m.queue.purgedID }
 
 // purgeReserved ends the reservations of purged messages. They stay in their holders' lists as placeholders, so a later
 // ack gets NOT_FOUND.
@@ -84,7 +84,7 @@ func (ix *Index) purgeHeldChain(q *Queue) {
 
 // dropReservedIfPurged ends the reservation of m and drops m, if it has been purged.
 func (ix *Index) dropReservedIfPurged(m *Message) {
-	if m.purged() {
+	if m.purgeApplied() {
 		ix.endReservation(m)
 		ix.memory.purge(m)
 	}

@@ -14,7 +14,7 @@ func TestDelayedSetMatchesSortedSlice(t *testing.T) {
 	s := newDelayedSet()
 	var want []*Message
 	for step := range 30_000 {
-		m := &Message{ID: r.Uint64N(5 * delayedBucket), Due: 1 + r.Int64N(6), LSN: r.Uint64N(4)}
+		m := &Message{ID: r.Uint64N(5 * idsPerBucket), Due: 1 + r.Int64N(6), LSN: r.Uint64N(4)}
 		at, has := slices.BinarySearchFunc(want, m, order)
 		if got, ok := s.Get(m); ok != has || has && got != want[at] {
 			t.Fatalf("step %d: Get returned %v, want found = %v", step, got, has)

@@ -15,7 +15,7 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	ix.memory.keys.each(q, key, ix.nextID, func(it keyItem) bool {
 		if r := it.m.reservation; it.m.state == Reserved && !r.superseded {
 			r.superseded = true
-			r.log.aged = true
+			r.log.oldEnough = true
 			marked = true
 			if !r.log.logged {
 				ix.leases.log.scheduleRecord(r)

@@ -9,13 +9,13 @@ func (q *Queue) PurgedID() uint64 { return q.purgedID }
 // SkipCold is FillWindow for a refill that found only deleted and purged rows, up to and including last. It counts
 // against the SkipBudget of a read.
 func (ix *Index) SkipCold(q *Queue, pri uint32, id uint64, last *Row) bool {
-	if q.coldFrom != (laneKey{pri, id}) {
+	if q.diskOnlyFrom != (laneKey{pri, id}) {
 		return false
 	}
-	q.coldFrom = last.key().next()
+	q.diskOnlyFrom = last.key().next()
 	ix.catalog.bytes.ensureConsumers(q)
 	q.consumers.skipCost += skipColdCost
-	q.ring.skipTurn(0, skipColdCost)
+	q.groups.skipTurn(0, skipColdCost)
 	ix.serveWaiters(q)
 	return true
 }

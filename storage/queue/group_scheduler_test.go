@@ -21,15 +21,15 @@ func TestHeldGroupsAreFullBeforeTheFirstGet(t *testing.T) {
 	for id := uint64(1); id <= 3; id++ {
 		ix.RestoreHold(Hold{ID: id, Stamp: id, GroupHash: FirstGroupHash + id, Due: 1, Queue: q.Num})
 	}
-	if r := q.ring; r.holds != 3 || len(r.busy) != 0 {
-		t.Errorf("%d holds, and %d of their groups may deliver; want 3 and 0", r.holds, len(r.busy))
+	if r := q.groups; r.blockingRetries != 3 || len(r.busy) != 0 {
+		t.Errorf("%d holds, and %d of their groups may deliver; want 3 and 0", r.blockingRetries, len(r.busy))
 	}
 }
 
 func TestSlotsAreCopiedOnlyOnceMostAreFree(t *testing.T) {
 	const slots = 10_000
 	_, q := restoredWithGroups(settings.GroupUnlimited)
-	r := q.ring
+	r := q.groups
 	each := func(from, to uint64, do func(id uint64)) {
 		for id := from; id < to; id++ {
 			do(id)

@@ -1,0 +1,402 @@
+package queue
+
+import (
+	"cmp"
+	"container/heap"
+	"maps"
+	"slices"
+
+	"qserver/storage/settings"
+)
+
+// groupScheduler decides which message group of a queue is served next. A group has one slot for each message that is reserved,
+// or that blocks it while awaiting a retry (a hold). Idle groups, which have no slots, take turns in hash order as a
+// cursor circles through the hashes. Busy groups are served when no idle one can deliver, those with the fewest slots
+// first.
+//
+// A queue may have millions of groups, so memory has only some. The invariant: within the known range of hashes around
+// the cursor, every group with cold messages is in memory. A sweep of the tree extends the range, and forgetting such a
+// group shortens it.
+//
+// Turns are not logged. A follower has only holds.
+type groupScheduler struct {
+	byHash map[uint64]*group
+	slots  map[uint64]slot // by message ID
+	idle   sortedMap[uint64, *group]
+	busy   busyGroups
+
+	blockedAges, runningAges groupAges
+
+	cursor                  uint64
+	knownBehind, knownAhead uint64 // the known range
+	turns                   uint64
+	nextFullRead            uint64 // in turns; see rowsPerGroup
+	ungroupedNext           bool   // groups and the queue's other messages alternate
+	searching               bool   // the last read has left the next message unknown
+
+	skipCost        uint32 // since the last delivery, as in SkipBudget
+	lastSkippedHash uint64 // hash of the group that last added to skipCost
+
+	defaultLimit  settings.GroupLimit // the queue's setting, by which the groups are filed
+	diskOnlySince int64               // like Queue.diskOnlySince, for the groups outside the range
+
+	messages        int // ready messages in memory
+	bareGroups      int // groups with neither slots nor messages in memory
+	groupsOnDisk    int // groups that may have cold messages
+	blockingRetries int64
+	mostEntries     int // of groups and slots together, since they were made
+	all             *allGroups
+}
+
+const hashSpace = 1 << (64 - priorityBits)
+
+// group is a message group in memory.
+type group struct {
+	hash          uint64
+	name          string // while it has slots, if that is known
+	ready         lane
+	diskOnlyFrom  laneKey // none of its cold messages comes before this key; noDiskOnly: it has none
+	diskOnlySince int64
+	turn          uint64 // of its latest delivery
+
+	slots           int32
+	blockingRetries int32               // slots that retries keep
+	limit           settings.GroupLimit // the option of its latest delivery
+	busyHeapPos     int32               // its index in groupScheduler.busy, plus one
+	ageHeapPos      int32               // its index in groupScheduler.blockedAges or groupScheduler.runningAges, plus one
+	isIdle          bool
+	isBlocked       bool
+	ageUnsure       bool  // diskOnlySince may be that of a removed message
+	fruitlessReads  uint8 // reads in a row that found only rows which are out of date
+}
+
+// allGroups creates and drops the schedulers of all queues, and sums up what they hold.
+type allGroups struct {
+	readyBytes             int64 // of groups with messages in memory
+	bare, maxBare          int64
+	slots, blockingRetries int64
+	schedulers             int64
+}
+
+// Costs in bytes, including the entries in the scheduler.
+const (
+	schedulerCost    = 760 // with its first slot
+	messageGroupCost = 176
+	laneCost         = 200 // of a lane with several messages
+	slotCost         = 72 + messageGroupCost
+)
+
+// LimitGroups sets how much memory the groups of all queues may take that have neither slots nor messages in memory.
+// The others are found again in the tree.
+func (ix *Index) LimitGroups(bytes int64) { ix.allGroups.maxBare = bytes / messageGroupCost }
+
+// ensureScheduler returns the scheduler of q, creating it if necessary. A queue without one has no groups, neither in memory nor in
+// the tree's ready lane.
+func (all *allGroups) ensureScheduler(q *Queue, rules *ruleTable) *groupScheduler {
+	if q.groups == nil {
+		q.groups = &groupScheduler{
+			byHash:        make(map[uint64]*group),
+			slots:         make(map[uint64]slot),
+			idle:          newSortedMap[uint64, *group](),
+			knownAhead:    hashSpace,
+			ungroupedNext: true,
+			all:           all,
+		}
+		all.schedulers++
+	}
+	q.groups.syncDefaultLimit(rules.settingsOf(q).GroupLimit)
+	return q.groups
+}
+
+// dropScheduler forgets the groups of q, with their messages and slots.
+func (all *allGroups) dropScheduler(q *Queue) {
+	gs := q.groups
+	if gs == nil {
+		return
+	}
+	for _, g := range gs.byHash {
+		gs.addToCounters(g, -1)
+	}
+	all.slots -= int64(len(gs.slots))
+	all.blockingRetries -= gs.blockingRetries
+	all.schedulers--
+	q.groups = nil
+}
+
+// restoreScheduler gives q, all of whose messages are cold, a scheduler that knows nothing yet, if the tree's ready lane may have
+// groups.
+func (all *allGroups) restoreScheduler(q *Queue, row *QueueRow, rules *ruleTable) {
+	if row.Grouped {
+		gs := all.ensureScheduler(q, rules)
+		gs.knownAhead = 0
+		gs.diskOnlySince = row.Since
+	}
+}
+
+// allGroupsKnown reports whether the known range covers all hashes, so that every group with cold messages is in memory.
+func (gs *groupScheduler) allGroupsKnown() bool        { return gs.knownBehind+gs.knownAhead >= hashSpace }
+func (gs *groupScheduler) distance(hash uint64) uint64 { return (hash - gs.cursor) % hashSpace }
+
+// inKnownRange reports whether hash lies within the known range.
+func (gs *groupScheduler) inKnownRange(hash uint64) bool {
+	d := gs.distance(hash)
+	return d < gs.knownAhead || hashSpace-d <= gs.knownBehind
+}
+
+// beginUpdate returns the group with this hash, creating it if necessary, and takes it out of the accounting. The
+// caller may change the group, and must then pass it to endUpdate.
+func (gs *groupScheduler) beginUpdate(hash uint64) *group {
+	g := gs.byHash[hash]
+	if g != nil {
+		gs.addToCounters(g, -1)
+		return g
+	}
+	g = &group{hash: hash}
+	if gs.inKnownRange(hash) {
+		g.diskOnlyFrom = noDiskOnly
+	}
+	gs.byHash[hash] = g
+	return g
+}
+
+// endUpdate puts the message group g back into the delivery order after a change that beginUpdate began. If g can
+// deliver, it is listed as busy or idle, depending on whether any of its messages count against its limit (g.slots).
+func (gs *groupScheduler) endUpdate(g *group) {
+	forget := gs.shouldForget(g)
+	hasMessages := g.ready.head != nil || g.diskOnlyFrom != noDiskOnly
+	canDeliver := !forget && hasMessages && !gs.atLimit(g)
+	gs.setIdle(g, canDeliver && g.slots == 0)
+	gs.setBusy(g, canDeliver && g.slots > 0)
+	gs.updateAgeHeap(g)
+
+	if g.slots == 0 {
+		g.name = ""
+	}
+	if forget {
+		gs.forget(g)
+	} else {
+		gs.addToCounters(g, 1)
+	}
+}
+
+// shouldForget reports whether to drop g from memory. A bare group, which has neither slots nor messages in memory, is
+// dropped if it has no messages on disk (cold) either, or if there are too many such groups.
+func (gs *groupScheduler) shouldForget(g *group) bool {
+	isBare := g.slots == 0 && g.ready.head == nil
+	if !isBare {
+		return false
+	}
+	if g.diskOnlyFrom == noDiskOnly {
+		return true
+	}
+
+	// A queue may have queueShare times as many bare groups as the server still has room for. A group whose last read
+	// found only outdated rows stays even beyond that, or the same rows would be read forever.
+	roomForBare := int64(gs.bareGroups) < queueShare*(gs.all.maxBare-gs.all.bare)
+	return !roomForBare && g.fruitlessReads == 0
+}
+
+// setIdle adds g to the idle groups, or removes it.
+func (gs *groupScheduler) setIdle(g *group, idle bool) {
+	if idle && !g.isIdle {
+		gs.idle.Set(g.hash, g)
+	} else if !idle && g.isIdle {
+		gs.idle.Delete(g.hash)
+	}
+	g.isIdle = idle
+}
+
+// setBusy adds g to the heap of busy groups, updates its place there, or removes it.
+func (gs *groupScheduler) setBusy(g *group, busy bool) {
+	switch {
+	case busy && g.busyHeapPos == 0:
+		heap.Push(&gs.busy, g)
+	case busy:
+		heap.Fix(&gs.busy, int(g.busyHeapPos-1))
+	case g.busyHeapPos != 0:
+		heap.Remove(&gs.busy, int(g.busyHeapPos-1))
+	}
+}
+
+// shrink follows each deletion of a group or a slot. Maps keep their memory, so it copies them once they are mostly
+// empty.
+func (gs *groupScheduler) shrink() {
+	n := len(gs.byHash) + len(gs.slots)
+	gs.mostEntries = max(gs.mostEntries, n)
+	if n < gs.mostEntries/4-16 {
+		gs.byHash = maps.Collect(maps.All(gs.byHash))
+		gs.slots = maps.Collect(maps.All(gs.slots))
+		gs.busy = append(busyGroups(nil), gs.busy...)
+		gs.blockedAges = append(groupAges(nil), gs.blockedAges...)
+		gs.runningAges = append(groupAges(nil), gs.runningAges...)
+		gs.mostEntries = n
+	}
+}
+
+// forget drops g from memory. If g may have cold messages, the known range shrinks to exclude it.
+func (gs *groupScheduler) forget(g *group) {
+	delete(gs.byHash, g.hash)
+	gs.shrink()
+	if g.diskOnlyFrom == noDiskOnly {
+		return
+	}
+	switch d := gs.distance(g.hash); {
+	case gs.allGroupsKnown():
+		gs.knownAhead = d
+		gs.knownBehind = hashSpace - d - 1
+		gs.diskOnlySince = 0
+	case d < gs.knownAhead:
+		gs.knownAhead = d
+	case hashSpace-d <= gs.knownBehind:
+		gs.knownBehind = hashSpace - d - 1
+	}
+	gs.diskOnlySince = earlier(gs.diskOnlySince, g.diskOnlySince)
+}
+
+// addToCounters adds (1) or subtracts (-1) the messages and the memory of g. Its slots pay for a group that has nothing else.
+func (gs *groupScheduler) addToCounters(g *group, sign int) {
+	gs.messages += sign * g.ready.len()
+	if g.diskOnlyFrom != noDiskOnly {
+		gs.groupsOnDisk += sign
+	}
+	switch {
+	case g.ready.rest != nil:
+		gs.all.readyBytes += int64(sign * (messageGroupCost + laneCost))
+	case g.ready.head != nil:
+		gs.all.readyBytes += int64(sign * messageGroupCost)
+	case g.slots == 0:
+		gs.bareGroups += sign
+		gs.all.bare += int64(sign)
+	}
+}
+
+func (gs *groupScheduler) limitOf(g *group) settings.GroupLimit {
+	return cmp.Or(g.limit, gs.defaultLimit, settings.GroupUnlimited)
+}
+
+func (gs *groupScheduler) atLimit(g *group) bool {
+	most := gs.limitOf(g).Slots()
+	return most > 0 && g.slots >= most
+}
+
+// syncDefaultLimit files the groups with slots again if the queue's setting has changed.
+func (gs *groupScheduler) syncDefaultLimit(limit settings.GroupLimit) {
+	if limit != gs.defaultLimit {
+		gs.defaultLimit = limit
+		for _, s := range gs.slots {
+			gs.endUpdate(gs.beginUpdate(s.group.hash))
+		}
+	}
+}
+
+// eachIdle calls use for the idle groups in the order of their turns, until use returns false.
+func (gs *groupScheduler) eachIdle(use func(*group) bool) {
+	more := true
+	entriesOf(gs.idle).Ascend(gs.cursor, func(_ uint64, g *group) bool { more = use(g); return more })
+	if more {
+		entriesOf(gs.idle).Scan(func(hash uint64, g *group) bool { return hash < gs.cursor && use(g) })
+	}
+}
+
+// nextGroup returns the group whose turn it is, or nil if none can deliver. If sweep is true, the caller must first
+// extend the known range by reading the tree.
+func (gs *groupScheduler) nextGroup() (g *group, sweep bool) {
+	if gs.skipCost >= maxSkipCost/2 { // a get is about to give up, although a busy group could deliver
+		if i := slices.IndexFunc(gs.busy, func(g *group) bool { return g.hash != gs.lastSkippedHash }); i >= 0 {
+			return gs.busy[i], false
+		}
+	}
+	gs.eachIdle(func(first *group) bool { g = first; return false })
+	switch {
+	case !gs.allGroupsKnown() && (g == nil || gs.distance(g.hash) >= gs.knownAhead):
+		return nil, true
+	case g == nil && len(gs.busy) > 0:
+		return gs.busy[0], false
+	}
+	return g, false
+}
+
+// noteDelivery ends the turn of the group with this hash, or with 0 that of the ungrouped messages. gs may be nil.
+func (gs *groupScheduler) noteDelivery(hash uint64) {
+	if gs != nil {
+		gs.skipCost = 0
+		gs.endTurn(hash)
+	}
+}
+
+// skipTurn ends a turn that delivered nothing, for example because its messages had expired, so that it does not hold
+// up other groups. It adds cost to skipCost. gs may be nil.
+func (gs *groupScheduler) skipTurn(hash uint64, cost uint32) {
+	if gs != nil {
+		gs.skipCost = min(gs.skipCost+cost, maxSkipCost)
+		gs.lastSkippedHash = hash
+		gs.endTurn(hash)
+	}
+}
+
+// endTurn ends the turn of a group, or of the ungrouped messages if hash is 0. The cursor moves past the group if that
+// is idle and was served in turn.
+func (gs *groupScheduler) endTurn(hash uint64) {
+	gs.ungroupedNext = hash != 0
+	if g := gs.byHash[hash]; g == nil || !g.isIdle {
+		return
+	}
+	if !gs.allGroupsKnown() {
+		d := gs.distance(hash) + 1
+		if d > gs.knownAhead { // served out of turn
+			return
+		}
+		gs.knownBehind, gs.knownAhead = gs.knownBehind+d, gs.knownAhead-d
+	}
+	gs.cursor = hash + 1
+}
+
+func (g *group) needsRefill() bool {
+	return g.diskOnlyFrom != noDiskOnly && !g.diskOnlyFrom.isAfter(g.ready.head)
+}
+
+// groupsSampled is how many groups one estimate looks at.
+const groupsSampled = 64
+
+// eachInTurn calls use for the first n groups that can deliver, about in the order of their turns, until use returns
+// false.
+func (gs *groupScheduler) eachInTurn(n int, use func(*group) bool) {
+	left, more := n, true
+	gs.eachIdle(func(g *group) bool {
+		left--
+		more = use(g)
+		return more && left > 0
+	})
+	for i := 0; more && i < min(left, len(gs.busy)); i++ {
+		more = use(gs.busy[i])
+	}
+}
+
+// busyGroups is a heap of the groups that have slots and can deliver.
+type busyGroups []*group
+
+func (h busyGroups) Len() int { return len(h) }
+
+func (h busyGroups) Less(i, j int) bool {
+	return cmp.Or(cmp.Compare(h[i].slots, h[j].slots), cmp.Compare(h[i].turn, h[j].turn)) < 0
+}
+
+func (h busyGroups) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].busyHeapPos, h[j].busyHeapPos = int32(i+1), int32(j+1)
+}
+
+func (h *busyGroups) Push(x any) {
+	g := x.(*group)
+	*h = append(*h, g)
+	g.busyHeapPos = int32(len(*h))
+}
+
+func (h *busyGroups) Pop() any {
+	last := len(*h) - 1
+	g := (*h)[last]
+	(*h)[last] = nil
+	g.busyHeapPos = 0
+	*h = (*h)[:last]
+	return g
+}
