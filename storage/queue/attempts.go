@@ -72,7 +72,7 @@ func (ix *Index) ProposeAttempt(room bool) (op Op, ok bool) {
 	ix.memory.unloggedAttempts[0] = nil
 	ix.memory.unloggedAttempts = ix.memory.unloggedAttempts[1:]
 	readyOrReserved := m.state == Ready || m.state == Reserved
-	if !room || !m.countUnsaved || !readyOrReserved || m.stamp() <= m.queue.stagedPurgeID {
+	if !room || !m.countUnsaved || !readyOrReserved || m.queue.isPurged(m.stamp()) {
 		return Op{}, false
 	}
 	return m.proposeDeliveryCount(ix.deliveryFields(m, 0, nil)), true

@@ -97,7 +97,7 @@ func (c *checker) checkQueue(q *Queue) {
 	q.scanReady(func(m *Message) bool {
 		c.checkMessage(m, Ready)
 		ready++
-		if m.LSN == 0 { // warm means that its copy on disk is current
+		if !m.isDirty() { // warm means that its copy on disk is current
 			warm++
 		}
 		return true
@@ -117,33 +117,34 @@ func (c *checker) checkQueue(q *Queue) {
 	}
 }
 
-// checkGroups verifies the bookkeeping of gs, which schedules the message groups of one queue. It recomputes the counters
-// in a scratch scheduler, and reports any difference.
+// checkGroups verifies the bookkeeping of one queue's message groups. It recomputes the counters of gs in an empty
+// scheduler, and reports any difference.
 func (c *checker) checkGroups(gs *groupScheduler) {
-	scratch := groupScheduler{all: &c.allGroups, defaultLimit: gs.defaultLimit}
-	recounted := c.recountSlots(gs, &scratch)
+	want := groupScheduler{all: &c.allGroups, defaultLimit: gs.defaultLimit}
 	c.allGroups.schedulers++
+
+	// A group uses one slot of its concurrency limit for each reserved message, and for each retry that blocks it.
+	wantByGroup := c.recountSlots(gs, &want)
 
 	deliverable := 0
 	for hash, g := range gs.byHash {
-		scratch.addToCounters(g, 1)
-		c.checkCount("slots of a group", int(g.slots), int(recounted[g].slots))
-		c.checkCount("holds of a group", int(g.blockingRetries), int(recounted[g].blockingRetries))
-		c.checkAge(gs, &scratch, g, hash)
+		want.addToCounters(g, +1)
+		c.checkCount("slots of a group", int(g.slots), int(wantByGroup[g].slots))
+		c.checkCount("holds of a group", int(g.blockingRetries), int(wantByGroup[g].blockingRetries))
+		c.checkAge(gs, &want, g, hash)
 
-		empty := g.ready.head == nil && g.diskOnlyFrom == noDiskOnly
-		if !gs.atLimit(g) && !empty {
+		if !gs.atLimit(g) && g.hasReadyMessages() {
 			deliverable++
 			c.checkGetsTurn(gs, g, hash)
 		}
 	}
 
 	c.checkCount("groups that can deliver", gs.idle.Len()+len(gs.busy), deliverable)
-	c.checkCount("ages of held groups", len(gs.blockedAges), len(scratch.blockedAges))
-	c.checkCount("ages of running groups", len(gs.runningAges), len(scratch.runningAges))
-	c.checkCount("bare groups", gs.bareGroups, scratch.bareGroups)
-	c.checkCount("cold groups", gs.groupsOnDisk, scratch.groupsOnDisk)
-	c.checkCount("holds", int(gs.blockingRetries), int(scratch.blockingRetries))
+	c.checkCount("ages of held groups", len(gs.blockedAges), len(want.blockedAges))
+	c.checkCount("ages of running groups", len(gs.runningAges), len(want.runningAges))
+	c.checkCount("bare groups", gs.bareGroups, want.bareGroups) // those without slots or messages in memory
+	c.checkCount("cold groups", gs.groupsOnDisk, want.groupsOnDisk)
+	c.checkCount("holds", int(gs.blockingRetries), int(want.blockingRetries))
 }
 
 // recountSlots counts gs's slots in scratch, and returns the counts by group. There is one slot for each reserved

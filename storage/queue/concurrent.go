@@ -82,27 +82,30 @@ type searchResult struct {
 // cannot tell which that is, the result says what to read from disk first. The result is empty if there is no such
 // message, or if the search gives up at maxSuspectCost.
 func (q *Queue) searchUnsuspected() searchResult {
-	// Search the messages without a group. One that is only on disk (cold) may come before those in memory.
-	var cost uint32 // of the whole search
-	ungrouped, blocked := q.firstUnsuspectedIn(&q.ready, &cost)
-	if !blocked && q.mayHaveDiskOnlyBefore(ungrouped) {
+	var cost uint32 // the messages examined so far; a large one counts as several
+
+	// Search the messages without a group.
+	ungrouped, gaveUp := q.firstUnsuspectedIn(&q.ready, &cost)
+	if !gaveUp && q.mayHaveDiskOnlyBefore(ungrouped) {
 		return searchResult{readUngrouped: true}
 	}
 
-	// Deliveries alternate between these messages and the groups, if q has any.
+	// Deliveries alternate between these messages and the message groups, if q has any.
 	if q.groups == nil || (ungrouped != nil && q.groups.ungroupedNext) {
 		return searchResult{message: ungrouped}
 	}
-
-	result, decided := q.searchGroupsInTurn(&cost)
-	if !decided {
-		result.message = ungrouped
+	if result, found := q.searchGroupsInTurn(&cost); found {
+		return result
 	}
 
-	// If the groups in memory gave nothing and some budget is left, ask for a sweep, which finds further ones on disk.
-	foundNothing := result.message == nil && result.readGroup == nil
-	result.discoverGroups = foundNothing && cost < maxSuspectCost && !q.groups.allGroupsKnown()
-	return result
+	// The groups in memory have nothing to offer.
+	if ungrouped != nil {
+		return searchResult{message: ungrouped}
+	}
+	if cost < maxSuspectCost && !q.groups.allGroupsKnown() {
+		return searchResult{discoverGroups: true}
+	}
+	return searchResult{}
 }
 
 // searchGroupsInTurn tries q's groups in the order in which they are served, until one has an unsuspected message or

@@ -55,7 +55,7 @@ func (ix *Index) TakeDying() []Dying {
 	}
 	var d []Dying
 	for _, it := range ix.dying {
-		if it.m.stamp() <= it.m.queue.stagedPurgeID {
+		if it.m.queue.isPurged(it.m.stamp()) {
 			delete(ix.memory.stale, it.m.ID)
 			ix.memory.drop(it.m)
 			continue
@@ -73,7 +73,7 @@ func (ix *Index) Spare(d Dying) {
 	m := d.m
 	m.queue.leaving--
 	delete(ix.memory.stale, m.ID)
-	if m.LSN != 0 {
+	if m.isDirty() {
 		ix.memory.markStale(m.ID, m.LSN)
 	}
 	ix.returnOrExpire(m)
@@ -137,7 +137,7 @@ func (ix *Index) LastDeath() (lsn, changed uint64) {
 	return ix.lastBuryLSN, max(ix.lastBuryLSN, ix.lastDeadRemoval)
 }
 
-// applyBury makes op's message a dead letter. The index forgets it, because dead letters are kept only in the tree.
+// applyBury makes op's message a dead letter. The index forgets it, because dead letters are kept only on disk.
 func (ix *Index) applyBury(q *Queue, op *Op) {
 	ix.lastBuryLSN = op.LSN
 	ix.catalog.updateTotals(q, op)
@@ -145,19 +145,20 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 		ix.timers.expiries.Delete(Timer{At: op.Expire, ID: op.ID})
 	}
 
-	// If this index proposed op (op.Staged), the message was subtracted from the staged totals then.
-	m := ix.messageOf(q, op)
-	if op.Staged {
-		q.consumers.stagedBurials--
+	if op.proposedLocally() {
+		q.consumers.stagedBurials-- // the record is no longer waiting to be written
 	} else {
-		q.subtractFromStagedTotals(op.Size)
+		q.subtractFromStagedTotals(op.Size) // proposeBury does this for a local record
 	}
 
-	// Until the next checkpoint, the tree may still have the message as a live one. Keep that row from being loaded.
+	// Until the next checkpoint, the disk may still have the message as a live one. Keep that copy from being loaded.
 	ix.memory.markMoved(op.ID, op.LSN)
-	ix.provisionalDead.noteBuried(op.ID, &ix.memory) // in case it is a dead letter that a later ack may remove
 
-	if m == nil { // only the tree has it
+	// Some dead letters are provisional, which means that a later ack may still remove them.
+	ix.provisionalDead.noteBuried(op.ID, &ix.memory)
+
+	m := ix.messageOf(q, op)
+	if m == nil { // it is only on disk
 		ix.decrementDelayedOnDisk(q, op.Due, op.ID)
 		return
 	}
@@ -313,28 +314,31 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 
 // applyRedrive moves op's message, a dead letter or a live one, from its source queue to q, and makes it ready there.
 func (ix *Index) applyRedrive(q *Queue, op *Op) {
-	m, old := op.Msg, op.Old // the message in q and, if it was live, in the source
 	ix.lastDeadRemoval = op.LSN
 	ix.provisionalDead.forget(op.ID) // a later ack can no longer remove it as a dead letter
 
-	if !op.Staged {
-		m, old = ix.replayRedrive(q, op)
+	var moved, original *Message // original is nil unless the source queue has it in memory
+	if op.proposedLocally() {
+		moved, original = op.Msg, op.Old
+	} else { // a record from replication or recovery has no messages attached
+		moved, original = ix.replayRedrive(q, op)
 	}
-	if old != nil {
-		ix.dropMessage(old)
+	if original != nil {
+		ix.dropMessage(original)
 	}
 
 	ix.catalog.updateTotals(q, op)
 	q.lastUsed = ix.now
-	ix.memory.markMoved(op.ID, op.LSN)
-	ix.registerMessage(m, op)
+	ix.memory.markMoved(op.ID, op.LSN) // keeps the old copy on disk from being loaded
+	ix.registerMessage(moved, op)
 
-	// If the message is to keep its delay, a second record follows (see ProposeKeepDue). No get may take it meanwhile.
-	if m.state == Leaving {
+	// If the message is to keep its delay, a second record follows. No get may take it meanwhile.
+	awaitsDelayRecord := moved.state == Leaving // set by ProposeKeepDue
+	if awaitsDelayRecord {
 		q.leaving++
 		return
 	}
-	ix.addToReadyLane(m)
+	ix.addToReadyLane(moved)
 	ix.serveWaiters(q)
 }
 

@@ -13,7 +13,10 @@ type delayedSet struct {
 	n       int
 }
 
-const idsPerBucket = 64
+const (
+	idsPerBucket = 64
+	smallSetLen  = 64 // up to this many messages, a set sorts them all
+)
 
 // delayedItem has a copy of its message's key, because a comparison through the pointer is a cache miss.
 type delayedItem struct {
@@ -45,11 +48,11 @@ func (s *delayedSet) Len() int { return s.n }
 func (s *delayedSet) Set(m *Message) {
 	s.n++
 	item := delayedItem{m.Due, m.ID, m}
-	fromTree := m.LSN == 0
+	loadedFromDisk := !m.isDirty()
 
 	// Sorting is cheap in a small set, and for messages from disk, which are read in due order.
-	if fromTree || s.n <= idsPerBucket {
-		s.items.Load(item)
+	if loadedFromDisk || s.n <= smallSetLen {
+		s.items.Load(item) // inserts like Set, but is faster for items that arrive in order
 		return
 	}
 

@@ -159,7 +159,7 @@ func (dq *dueQueues) warmLatestFirst(now int64) (found []*Message) {
 	scan(dq.order, func(d *delays) bool {
 		if d.set != nil {
 			d.set.each(func(m *Message) {
-				if m.LSN == 0 && m.Due > now {
+				if !m.isDirty() && m.Due > now {
 					found = append(found, m)
 				}
 			})

@@ -261,22 +261,25 @@ func (s *streak) addFailure(now int64) {
 // is in a period of failures (a streak), checks whether it has recovered.
 func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	ft.allocator.ensureConsumers(q) // q.consumers may still be nil on a replica, which makes no deliveries
-	consumers := q.consumers
-	consumers.LastAcked = now // also for a get that acks at once
-	consumers.failureRate.add(now, false /* failed */)
+	stats := q.consumers
+	stats.LastAcked = now // also for a get that acks at once
+	stats.failureRate.add(now, false /* failed */)
 
-	s := consumers.streak
+	s := stats.streak
 	if s == nil {
 		return
 	}
-	s.addSuccess()
+	s.addSuccess() // lowers s.failureScore, which each failure raises
 
-	rateIsLow := consumers.failureRate.failedFraction() < lowRate
-	recovered := rateIsLow || s.hasLongSuccessRun()
-	if s.rateAlarm && recovered {
+	// Recovery has two stages. First the alarm about a high failure rate is cleared. The rate falls slowly, so many
+	// successes in a row suffice too.
+	rateIsLow := stats.failureRate.failedFraction() < lowRate
+	if s.rateAlarm && (rateIsLow || s.hasLongSuccessRun()) {
 		s.rateAlarm = false
-		s.failuresUntilRearm = highFailures // it takes this many failures before the rate counts as high again
+		s.failuresUntilRearm = highFailures
 	}
+
+	// The streak itself ends once both the rate and the score are back to normal.
 	if rateIsLow && s.failureScore == 0 {
 		ft.endStreak(q)
 	}

@@ -121,12 +121,12 @@ func (s FailureGroups) lowestRanked(match func(*FailureGroup) bool) (slot, match
 // Totals.Handled misses it.
 func (ix *Index) countAckedFailure(q *Queue, op *Op) {
 	ix.failureGroups.Add(q.Name, op.More)
-	if op.Staged {
+	if op.proposedLocally() {
 		ix.failures.countFailure(q, op.More.Error, ix.now).hasAcks = true
 	} else if ix.now-op.More.Died < finishedIdle {
 		ix.replayFailure(q, op.More.Error).hasAcks = true
 	}
-	if op.Staged && op.Reason != Failed {
+	if op.proposedLocally() && op.Reason != Failed {
 		q.consumers.HandledUnlogged++
 		ix.stats.HandledUnlogged++
 	}

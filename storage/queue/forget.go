@@ -5,14 +5,15 @@ import "qserver/storage/settings"
 // maxQueuesPerScan is the maximum number of queues that one call of ProposeForget or OldDead examines.
 const maxQueuesPerScan = 5000
 
-// ProposeForget returns up to limit Ops that delete what has been unused since before, in Unix ms: empty queues, and
-// settings that consist of an ended pause. Queues that are paused, or have waiters or other settings of their own, are
-// kept. Each call continues where the last one stopped.
-func (ix *Index) ProposeForget(before int64, limit int) []Op {
-	// Begin with the settings for name prefixes, and leave at least half of the limit to the queues.
+// ProposeForget returns up to limit Ops that clean up. They delete empty queues that have not been used since cutoff,
+// in Unix ms. They also delete settings whose only content is a pause that had expired by then.
+//
+// A queue is kept if it is paused, or has waiters or other settings. Each call continues where the last one stopped.
+func (ix *Index) ProposeForget(cutoff int64, limit int) []Op {
+	// Begin with the settings for prefixes of queue names, and leave at least half of the limit to the queues.
 	var ops []Op
-	for _, scope := range ix.obsoletePrefixScopes(before, limit/2) {
-		op := ix.ProposeSettings(scope, settings.Values{})
+	for _, prefix := range ix.obsoletePrefixScopes(cutoff, limit/2) {
+		op := ix.proposeDeleteSettings(prefix)
 		ops = append(ops, op)
 	}
 
@@ -20,7 +21,7 @@ func (ix *Index) ProposeForget(before int64, limit int) []Op {
 	resumeAfter := "" // stays empty if the scan passes the last queue
 	ix.Queues(ix.catalog.forgetFrom, func(q *Queue) (more bool) {
 		q.lastUsed = min(q.lastUsed, ix.now) // the clock may have been ahead
-		if op, ok := ix.proposeForgetQueue(q, before); ok {
+		if op, ok := ix.proposeForgetQueue(q, cutoff); ok {
 			ops = append(ops, op)
 		}
 
@@ -35,6 +36,11 @@ func (ix *Index) ProposeForget(before int64, limit int) []Op {
 	return ops
 }
 
+// proposeDeleteSettings returns the Op that deletes all settings of scope.
+func (ix *Index) proposeDeleteSettings(scope settings.Scope) Op {
+	return ix.ProposeSettings(scope, settings.Values{})
+}
+
 // proposeForgetQueue returns the next step in removing q, if it is unused: first its ended pause goes, and then q.
 func (ix *Index) proposeForgetQueue(q *Queue, before int64) (op Op, ok bool) {
 	idle := q.stagedLive == 0 && q.totals.Live == 0 && q.totals.Dead == 0 && q.unappliedOps == 0 && !q.HasWaiters()
@@ -45,7 +51,7 @@ func (ix *Index) proposeForgetQueue(q *Queue, before int64) (op Op, ok bool) {
 	of := settings.Scope{Name: q.Name}
 	own := ix.rules.ownSettings(of)
 	if ix.onlyEndedPause(&own, before) {
-		return ix.ProposeSettings(of, settings.Values{}), true
+		return ix.proposeDeleteSettings(of), true
 	}
 	if own.Has != 0 || ix.rules.isPaused(q, ix.now) || ix.catalog.reusesSoon(q.Num) {
 		return Op{}, false

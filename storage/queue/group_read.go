@@ -34,33 +34,37 @@ func (p ReadyPlace) split() (hash uint64, k laneKey) {
 const (
 	maxGroupsPerRead = 256              // refilled at once, at most
 	groupReadCost    = maxSkipCost / 32 // of a read after which the next message is still unknown; see SkipBudget
+
+	maxFruitlessReads = 100 // keeps group.fruitlessReads, which minRowsToRead doubles, within a uint8
 )
 
 // PlanGroupRead says what to read from disk so that q's message groups can deliver their next message. The caller
 // performs the read and passes it to FillGroups. The result is nil if no group needs a read, as when the messages
 // without a group must be read instead.
 //
-// rows limits the messages of one read, and room limits those that all groups together read ahead.
-func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
+// Both limits count messages: maxRows those of this read, and maxReadAhead those that all groups together read ahead.
+func (q *Queue) PlanGroupRead(maxRows int, maxReadAhead int64) *GroupRead {
 	gs := q.groups
-	firstGroup, sweep := q.groupToRead()
-	if sweep { // the next group is unknown, and must itself be found on disk
-		return gs.planSweep()
+	firstGroup, groupUnknown := q.groupToRead()
+	if groupUnknown {
+		return gs.planSweep() // scans the disk for further groups
 	}
 	if firstGroup == nil {
 		return nil
 	}
 
-	read := &GroupRead{Each: firstGroup.minRowsToRead(), MaxTime: gs.readTimeLimit()}
-
 	// Read ahead only if all groups are in memory. Otherwise most are dropped from it before they are served again.
+	rowsPerGroup := firstGroup.minRowsToRead()
 	if gs.allGroupsKnown() {
-		read.Each = max(read.Each, gs.rowsPerGroup(rows, room))
+		rowsPerGroup = max(rowsPerGroup, gs.rowsPerGroup(maxRows, maxReadAhead))
 	}
 
-	maxGroups := min(maxGroupsPerRead, rows/read.Each)
-	read.Groups = gs.readsStartingWith(firstGroup, maxGroups)
-	return read
+	maxGroups := min(maxGroupsPerRead, maxRows/rowsPerGroup)
+	return &GroupRead{
+		Groups:  gs.readsStartingWith(firstGroup, maxGroups),
+		Each:    rowsPerGroup,
+		MaxTime: gs.readTimeLimit(),
+	}
 }
 
 // minRowsToRead returns the fewest rows that g's next read should ask for. That is one at first. Each read that found
@@ -149,14 +153,16 @@ func (q *Queue) groupToRead() (g *group, sweep bool) {
 func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.following }
 
 // FillGroups loads the messages that were read from disk for q's message groups, as planned by PlanGroupRead, and
-// offers them to waiting gets. It ignores the parts of the read that are outdated. The tree must not have changed since
-// the read.
+// offers them to waiting gets. It ignores the parts of the read that are outdated. The on-disk tree must not have
+// changed since the read.
 func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	gs := q.groups
 	if gs == nil {
 		return
 	}
 
+	// Memory may know only the groups within one range of name hashes. A sweep is a read that discovers the groups just
+	// beyond that range. It is outdated if the range has moved since.
 	if read.Sweep {
 		if !gs.continuesKnownRange(read) {
 			return
@@ -165,11 +171,21 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	}
 
 	for i := range read.Groups {
-		ix.fillGroup(q, &read.Groups[i], read.Sweep)
+		groupRows := &read.Groups[i]
+		if read.Sweep || gs.continuesGroup(groupRows) {
+			ix.fillGroup(q, groupRows, read.Sweep)
+		}
 	}
 
-	ix.continueGroupSearch(q)
-	ix.serveAfterGroupChange(q)
+	ix.continueGroupSearch(q)   // requests another read if the next message is still unknown
+	ix.serveAfterGroupChange(q) // offers the messages to waiting gets
+}
+
+// continuesGroup reports whether read's group is still in memory, and its unread messages still begin where read did.
+func (gs *groupScheduler) continuesGroup(read *GroupRows) bool {
+	hash, from := read.From.split()
+	g := gs.byHash[hash]
+	return g != nil && g.diskOnlyFrom == from
 }
 
 // continuesKnownRange reports whether sweep began at the end of the known range, the range of hashes within which memory
@@ -202,40 +218,33 @@ func (gs *groupScheduler) extendKnownRange(read *GroupRead) {
 	}
 }
 
-// fillGroup loads the rows that were read from disk for one message group of q. sweep means that the read was a search
-// for groups, so this one need not be in memory yet. Any other read is ignored unless it began at g.diskOnlyFrom, the start
-// of the group's messages that are only on disk.
-func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
+// fillGroup loads the messages that were read from disk for one message group of q. discovered means that they come
+// from a search for further groups, so this group may not be in memory yet.
+func (ix *Index) fillGroup(q *Queue, read *GroupRows, discovered bool) {
 	gs := q.groups
-	hash, readFrom := read.From.split()
-	g := gs.byHash[hash]
-	isNew := g == nil
-	outdated := isNew || g.diskOnlyFrom != readFrom
-	if outdated && !sweep {
+	hash, _ := read.From.split()
+
+	// A group at its concurrency limit cannot deliver, so its messages stay on disk. Monitoring still needs their age.
+	existing := gs.byHash[hash]
+	if existing != nil && gs.atLimit(existing) {
+		gs.noteDiskOnlyAge(existing, read.Rows)
 		return
 	}
 
-	// A group at its limit cannot deliver, so its messages stay on disk.
-	if !isNew && gs.atLimit(g) {
-		gs.noteDiskOnlyAge(g, read.Rows)
-		return
-	}
-
-	// Move g.diskOnlyFrom past the rows that were read, and load them.
+	g := gs.beginUpdate(hash) // creates the group if necessary
 	firstUnread := read.firstUnread()
-	g = gs.beginUpdate(hash)
-	if isNew || g.diskOnlyFrom.less(firstUnread) {
-		g.diskOnlyFrom = firstUnread
+	if existing == nil || g.diskOnlyFrom.less(firstUnread) {
+		g.diskOnlyFrom = firstUnread // where the group's next read begins
 	}
-
 	ix.loadGroupRows(q, g, read)
-	if sweep {
+	if discovered { // its age serves as an estimate for the groups that are still undiscovered
 		gs.diskOnlySince = earlier(gs.diskOnlySince, g.diskOnlySince)
 	}
 	gs.endUpdate(g)
 
-	gaveUp := len(read.Rows) == 0 && firstUnread != noDiskOnly // the read reached its limit without finding a row
-	if gaveUp {
+	// If the read reached its limit without finding a message, do not keep the other groups waiting for the next one.
+	moreOnDisk := firstUnread != noDiskOnly
+	if len(read.Rows) == 0 && moreOnDisk {
 		gs.letNextGroupGoFirst(g, hash)
 	}
 }
@@ -270,9 +279,7 @@ func (gs *groupScheduler) letNextGroupGoFirst(g *group, hash uint64) {
 func (ix *Index) loadGroupRows(q *Queue, g *group, read *GroupRows) {
 	ix.noteLoaded(len(read.Rows))
 
-	// fruitlessReads counts consecutive reads without a usable row, and makes the next read larger. Count this one until a
-	// row proves usable. The cap keeps the uint8 from overflowing, even when doubled.
-	g.fruitlessReads = min(g.fruitlessReads+1, 100)
+	loadedAny := false
 	for i := range read.Rows {
 		row := &read.Rows[i]
 		if ix.isLoadedOrStale(&g.ready, row) {
@@ -281,12 +288,18 @@ func (ix *Index) loadGroupRows(q *Queue, g *group, read *GroupRows) {
 		m := q.messageFromRow(row, LaneReady)
 		ix.memory.track(m)
 		m.state = Ready
-		g.fruitlessReads = 0
-		g.diskOnlySince = m.deliverableSince()
 		g.ready.put(m)
-		q.cachedReady++ // it is now both in memory and on disk
+		q.cachedReady++
+		loadedAny = true
+
+		// Estimate how long the messages that remain on disk have waited, by the last one loaded.
+		g.diskOnlySince = m.deliverableSince()
 	}
-	if !g.needsRefill() {
+
+	// Each fruitless read in a row makes the next one larger.
+	if loadedAny || !g.needsRefill() {
 		g.fruitlessReads = 0
+	} else {
+		g.fruitlessReads = min(g.fruitlessReads+1, maxFruitlessReads)
 	}
 }

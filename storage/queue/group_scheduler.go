@@ -163,8 +163,7 @@ func (gs *groupScheduler) beginUpdate(hash uint64) *group {
 // deliver, it is listed as busy or idle, depending on whether any of its messages count against its limit (g.slots).
 func (gs *groupScheduler) endUpdate(g *group) {
 	forget := gs.shouldForget(g)
-	hasMessages := g.ready.head != nil || g.diskOnlyFrom != noDiskOnly
-	canDeliver := !forget && hasMessages && !gs.atLimit(g)
+	canDeliver := !forget && g.hasReadyMessages() && !gs.atLimit(g)
 	gs.setIdle(g, canDeliver && g.slots == 0)
 	gs.setBusy(g, canDeliver && g.slots > 0)
 	gs.updateAgeHeap(g)
@@ -350,6 +349,9 @@ func (gs *groupScheduler) endTurn(hash uint64) {
 	}
 	gs.cursor = hash + 1
 }
+
+// hasReadyMessages reports whether g has ready messages in memory, or may have some on disk.
+func (g *group) hasReadyMessages() bool { return g.ready.head != nil || g.diskOnlyFrom != noDiskOnly }
 
 func (g *group) needsRefill() bool {
 	return g.diskOnlyFrom != noDiskOnly && !g.diskOnlyFrom.isAfter(g.ready.head)

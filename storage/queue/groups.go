@@ -154,39 +154,48 @@ func (t *ruleTable) withHoldIfOrdered(m *Message, f *Fields) *Fields {
 // else. A message takes one slot of that limit while it is reserved, or while its retry blocks an ordered group.
 //
 // It returns the queue whose groups may have changed, which the caller must pass to serveAfterGroupChange, or nil.
-func (ix *Index) applyToGroupSlots(q *Queue, op *Op) *Queue {
-	if op.GroupHash == 0 {
+func (ix *Index) applyToGroupSlots(q *Queue, op *Op) (changed *Queue) {
+	if op.GroupHash == 0 { // the message has no group
 		return nil
 	}
 
-	setsGroupLimit := op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0
+	changed = q
 	switch {
-	case op.Kind == KindRelease && op.More.blocksGroup(): // a retry that keeps its group waiting
+	case op.isBlockingRetry():
 		gs := ix.allGroups.ensureScheduler(q, ix.rules)
 		gs.takeSlot(op.ID, op.GroupHash, op.NewDue, op.More)
 	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
-		q.groups.applyDeparture(op)
+		q.freeGroupSlot(op)
 	case op.Kind == KindRedrive:
-		q = ix.catalog.byNumber[op.From] // the slot is in the source queue
-		if q == nil {
+		source := ix.catalog.byNumber[op.From]
+		if source == nil {
 			return nil
 		}
-		q.groups.applyDeparture(op)
-	case setsGroupLimit && q.groups != nil:
+		source.freeGroupSlot(op)
+		changed = source
+	case op.setsGroupLimit() && q.groups != nil:
 		q.groups.applyGroupLimit(op)
 	default:
 		return nil
 	}
 
-	// A search for a deliverable group that had given up may succeed now.
+	// If gets had given up looking for a group that may deliver, let them look again.
 	ix.reservationLimit.resumeGroupSearch(op.Msg, ix.rules)
-	return q
+	return changed
 }
 
-// applyDeparture frees the slot, if any, of the message that op releases, moves or removes. gs may be nil.
-func (gs *groupScheduler) applyDeparture(op *Op) {
-	gs.markAgeUnsure(op) // the message may have been its group's oldest
-	gs.freeSlot(op.ID)
+// isBlockingRetry reports whether op schedules a retry for which the rest of the message's group must wait.
+func (op *Op) isBlockingRetry() bool { return op.Kind == KindRelease && op.More.blocksGroup() }
+
+// setsGroupLimit reports whether op gives its message a new group limit. That travels in the fields of a KindCount.
+func (op *Op) setsGroupLimit() bool {
+	return op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0
+}
+
+// freeGroupSlot frees the slot, if any, of the message that op releases, moves or removes. q need not have groups.
+func (q *Queue) freeGroupSlot(op *Op) {
+	q.groups.markAgeUnsure(op) // the message may have been its group's oldest
+	q.groups.freeSlot(op.ID)
 }
 
 // applyGroupLimit gives the limit in op to the group of op's message, provided that the message has a slot.
@@ -280,31 +289,32 @@ type BusyGroup struct {
 }
 
 // BusyGroups returns, in no particular order, the message groups of q that have reserved messages or are blocked by a
-// retry. Each such message has one slot in q.groups. BusyGroups examines at most limit of them, and complete is false if
-// there were more.
-func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete bool) {
+// retry. It examines at most maxMessages such messages, and complete is false if there were more.
+func (ix *Index) BusyGroups(q *Queue, maxMessages int) (busy []BusyGroup, complete bool) {
 	gs := q.groups
 	if gs == nil {
 		return nil, true
 	}
 
-	gs.syncDefaultLimit(ix.rules.settingsOf(q).GroupLimit) // the setting may have changed
+	// The result shows each group's concurrency limit, so refresh the cached setting first.
+	gs.syncDefaultLimit(ix.rules.settingsOf(q).GroupLimit)
+
 	indexOf := make(map[*group]int)
 	examined := 0
-	for id, s := range gs.slots {
-		if examined >= limit {
+	for messageID, slot := range gs.slots { // one for each reserved message or blocking retry
+		if examined >= maxMessages {
 			return busy, false
 		}
 		examined++
 
-		i, known := indexOf[s.group]
+		i, known := indexOf[slot.group]
 		if !known {
 			i = len(busy)
-			indexOf[s.group] = i
-			busy = append(busy, gs.newBusyGroup(s.group))
+			indexOf[slot.group] = i
+			busy = append(busy, gs.newBusyGroup(slot.group))
 		}
-		if s.isBlockingRetry() {
-			busy[i].noteBlockingRetry(id)
+		if slot.isBlockingRetry() {
+			busy[i].noteBlockingRetry(messageID)
 		}
 	}
 	return busy, true

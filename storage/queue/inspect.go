@@ -16,42 +16,47 @@ func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (now TreeLane, ok bo
 	return now, ok
 }
 
-// reconcileRow checks a row that was read from disk against memory, which may be newer. lane indicates whether the row was stored
-// as ready, delayed or dead, and currentLane says which of these the message is now. ok is false if the row is
-// outdated, or if the message is purged, reserved, or about to be moved or removed.
+// reconcileRow checks a message that was read from disk against memory, which may be newer, and updates row's delivery
+// history from there. lane says whether row was stored as ready, delayed or dead.
 //
-// m is the message if it is live and in memory. locate then also updates row's delivery count and first delivery.
+// m is the message if it is in memory, and currentLane says which of the three it is now. ok is false if the row is
+// outdated, or if the message is purged, reserved, or about to be moved or removed.
 func (ix *Index) reconcileRow(q *Queue, lane TreeLane, row *Row) (m *Message, currentLane TreeLane, ok bool) {
 	if ix.memory.isStale(row.ID) {
 		return nil, lane, false
 	}
-	if lane == LaneDead {
+	if lane == LaneDead { // dead letters are neither purged nor kept in memory
 		return nil, lane, true
 	}
-	if row.Stamp() <= q.stagedPurgeID { // purged
+	if q.isPurged(row.Stamp()) {
 		return nil, lane, false
 	}
 
 	m = ix.findInMemory(q, row.address(), row.Due, row.ID)
-	if m == nil {
+	if m == nil { // the row is the only copy
 		return nil, lane, true
 	}
 	if m.BodyLSN > ix.lsn { // a record with a new body is still being written
 		return m, lane, false
 	}
 
-	row.Deliveries = m.Deliveries
-	if m.firstDeliveredAt != 0 {
-		row.More = row.More.With(&Fields{First: m.firstDelivery()})
-	}
-
+	row.copyDeliveryHistory(m)
 	switch m.state {
 	case Ready:
 		return m, LaneReady, true
 	case Delayed:
 		return m, LaneDelayed, true
+	default:
+		return m, lane, false
 	}
-	return m, lane, false
+}
+
+// copyDeliveryHistory gives r the delivery count of m, and the time of its first delivery.
+func (r *Row) copyDeliveryHistory(m *Message) {
+	r.Deliveries = m.Deliveries
+	if m.firstDeliveredAt != 0 {
+		r.More = r.More.With(&Fields{First: m.firstDelivery()})
+	}
 }
 
 // Row converts m to a row of the tree. The body is included if it is in memory.

@@ -57,7 +57,7 @@ func (k *keyIndex) each(q *Queue, key string, below uint64, use func(keyItem) bo
 		if it.hash != hash {
 			return false
 		}
-		return it.m.queue != q || it.m.Key() != key || it.m.stamp() <= q.stagedPurgeID || use(it)
+		return it.m.queue != q || it.m.Key() != key || q.isPurged(it.m.stamp()) || use(it)
 	})
 }
 

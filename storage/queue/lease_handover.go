@@ -155,14 +155,16 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	return m
 }
 
-// reserve recreates the reservation of m from its logged lease, after a restart or failover. The reservation is
-// excused: if it expires untouched, that costs no attempt, because its worker may have finished and been unable to ack.
+// reserve recreates the reservation of m from its logged lease, after a restart or failover.
 func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	ix := lr.ix
-	holder, isNewHolder := lr.ensureHolder(lease)
+	holder, isNewHolder := lr.ensureHolder(lease) // stands in for the worker's lost session
 	r := ix.reservationFromLease(m, lease, holder)
-	if m.Deliveries < lease.Earlier { // the lease knows of attempts that were not saved with the message
-		m.Deliveries = lease.Earlier
+
+	// The lease may know of attempts that were not saved with the message.
+	priorAttempts := lease.Earlier
+	if m.Deliveries < priorAttempts {
+		m.Deliveries = priorAttempts
 		m.countUnsaved = true
 	}
 
@@ -174,7 +176,7 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	}
 
 	ix.leases.add(r, ix.timeLeftOfLogged(lease), ix.leaseNow)
-	r.log = leaseState{oldEnough: true, logged: true}
+	r.log = leaseState{oldEnough: true, logged: true} // only leases of a certain age are logged, and this one was
 	if m.Key() != "" {
 		lr.keyed = append(lr.keyed, r) // FindSuccessor will look for a newer message with this job key
 	}
@@ -192,7 +194,8 @@ func (lr *LeaseResumer) ensureHolder(lease *Lease) (h *Holder, isNew bool) {
 	return h, true
 }
 
-// reservationFromLease builds the excused reservation of m that lease describes, without registering it.
+// reservationFromLease builds the reservation of m that lease describes, without registering it. The reservation is
+// excused: if it expires untouched, that costs no attempt, because its worker may have finished and been unable to ack.
 func (ix *Index) reservationFromLease(m *Message, lease *Lease, holder *Holder) *Reservation {
 	heldFor := time.Duration(max(0, ix.now-lease.Taken)) * time.Millisecond
 	waitedFor := time.Duration(lease.Taken-m.deliverableSince()) * time.Millisecond

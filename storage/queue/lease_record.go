@@ -40,7 +40,7 @@ func DecodeLease(id uint64, b []byte) (*Lease, error) {
 	d := decoder{b: b}
 	lease := &Lease{ID: id}
 	lease.Queue = d.u32()
-	lease.Pri = d.order(&lease.GroupHash)
+	lease.GroupHash, lease.Pri = d.groupAndPriority()
 	lease.Due = d.time()
 	lease.Receipt = d.u64()
 	lease.Earlier = d.u32()

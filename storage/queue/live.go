@@ -12,7 +12,7 @@ import (
 // returns nil if the message is leaving, has moved, or has another body by now.
 func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 	switch m := ix.findInMemory(q, row.address(), row.Due, row.ID); {
-	case row.Stamp() <= q.stagedPurgeID:
+	case q.isPurged(row.Stamp()):
 	case m == nil && !ix.memory.isStale(row.ID):
 		m = q.messageFromRow(row, lane)
 		m.Body = nil
@@ -40,7 +40,7 @@ func (ix *Index) ProposeDelete(m *Message) Op {
 func (ix *Index) ProposeGroupLimit(m *Message, limit settings.GroupLimit) Op {
 	f := cmp.Or(ix.deliveryFields(m, 0, nil), new(Fields))
 	f.GroupLimit = limit
-	ix.memory.setFields(m, m.fields.With(f))
+	ix.memory.mergeFields(m, f)
 	return m.proposeDeliveryCount(f)
 }
 

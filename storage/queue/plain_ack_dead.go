@@ -72,33 +72,44 @@ func (h *Holder) MaySkip(q *Queue) bool {
 	return l != nil && l.maySkipJobs()
 }
 
-// ProposeSkipped handles an ack without a receipt that may or may not mean the delivery r. The job may be unfinished,
-// so its message becomes a dead letter instead of being deleted. A provisional dead letter is removed again if the
-// client later proves that it finished the job.
+// ProposeSkipped makes r's message a dead letter instead of deleting it, because the ack for it has no receipt and may
+// have meant another job. For example, after "get A, get B, ack", the client may have finished A or skipped it.
 //
-// r is a delivery that its client seems to have skipped, or a result of PickToPark. stage must queue the Op for the log
-// and set its LSN.
+// r must be Skipped, or a result of PickToPark. stage must queue the Op for the log and set its LSN.
 func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
-	m, q := r.Msg, r.Msg.queue
-	l := r.holder.listFor(q)
-	if !r.skipped {
-		op := ix.proposeBuryUnfinished(r, parkedError)
-		letter := ix.provisionalDead.add(m, &op, stage)
-		ix.park(l, r, letter) // leaves a placeholder in l, whose ack is that proof
-		return
+	if r.skipped {
+		ix.burySkipped(r, stage)
+	} else {
+		ix.buryAfterLateAck(r, stage)
 	}
+}
 
-	// The dead letter is provisional, unless the client has shown a sign of unsafe acks or memory is short.
+// burySkipped makes a dead letter of a job that its client seems to have skipped. The dead letter is normally
+// provisional: it is removed again if the client proves that it finished the job. stage queues a record for the log.
+func (ix *Index) burySkipped(r *Reservation, stage func(*Op)) {
+	m, q := r.Msg, r.Msg.queue
+	list := r.holder.listFor(q)
 	op := ix.proposeBuryUnfinished(r, skippedError)
-	isFinal := l.ackWarning != nil || !ix.provisionalDead.hasRoom(provisionalShare, ix.reservationLimit.total)
-	if isFinal {
+
+	clientIsUnsafe := list.ackWarning != nil
+	memoryIsShort := !ix.provisionalDead.hasRoom(provisionalShare, ix.reservationLimit.total)
+	if clientIsUnsafe || memoryIsShort { // the dead letter is final at once
 		ix.stats.countDeath(q)
 		stage(&op)
 	} else {
 		letter := ix.provisionalDead.add(m, &op, stage)
-		l.provisionalDead = append(l.provisionalDead, letter)
+		list.provisionalDead = append(list.provisionalDead, letter)
 	}
 	ix.removeFromHolder(r)
+}
+
+// buryAfterLateAck makes a provisional dead letter of a job that a late ack may have meant. It leaves a placeholder in
+// the session's list of deliveries. An ack that reaches the placeholder removes the dead letter.
+func (ix *Index) buryAfterLateAck(r *Reservation, stage func(*Op)) {
+	list := r.holder.listFor(r.Msg.queue)
+	op := ix.proposeBuryUnfinished(r, parkedError)
+	letter := ix.provisionalDead.add(r.Msg, &op, stage)
+	ix.park(list, r, letter)
 }
 
 // proposeBuryUnfinished marks r's message as leaving, and returns the Op that makes it a dead letter with this error.

@@ -26,7 +26,7 @@ const (
 	acksPerPlateau = 4 // a client that acks this often without going deeper, although it finds messages, has settled on a plateau
 
 	// The plateaus that are a sign. A buffer that fills slowly passes through a few, so fewer count only together with running out of work.
-	growingPlateaus  = 5
+	maxPlateaus      = 5
 	strandedPlateaus = 2
 
 	warmUpTime = 10 * time.Second // a client that prefetches from a backlog reaches its depth within this time of its first ack
@@ -51,7 +51,7 @@ type ackWatch struct {
 
 	depth       int32 // the most unanswered deliveries so far
 	acksAtDepth uint8 // since depth last rose, up to acksPerPlateau
-	plateaus    uint8 // the depths on which the client has settled since it last caught up, up to growingPlateaus
+	plateaus    uint8 // the depths on which the client has settled since it last caught up, up to maxPlateaus
 
 	usesPlainAcks    bool // the client uses plain acks
 	workedOneAtATime bool // it has acked its only delivery without asking for another, which a client that prefetches does not
@@ -78,39 +78,36 @@ func (w *ackWatch) noteDelivery(n int, now time.Duration) {
 
 func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.slowestAck) }
 
-// watchAck records an ack without a receipt or tag, to detect a client that skips jobs. It returns signGrowing if the
-// client keeps falling further behind, and otherwise noSign. elapsed is the time since the previous delivery or reply.
+// watchAck records an ack without a receipt or tag, and reports whether the client keeps falling further behind, as one
+// that skips jobs does. elapsed is the time since the previous delivery or reply.
 //
-// A client's depth is the most deliveries that it has had unanswered. A client that prefetches soon reaches a fixed
-// depth, whereas one that skips jobs goes deeper with each. A depth that lasts for acksPerPlateau acks is called a plateau.
-func (l *deliveryList) watchAck(now, elapsed time.Duration) (sign string) {
+// It watches the client's depth, the most deliveries that it has had unanswered. With prefetching, the depth rises only
+// during a warm-up: 1 2 3 3 3 3. With skipping, it climbs from one plateau to the next: 1 1 1 1 2 2 2 2 3.
+func (l *deliveryList) watchAck(now, elapsed time.Duration) (fallsBehind bool) {
 	watch := &l.watch
 	watch.usesPlainAcks = true
 	watch.slowestAck = max(watch.slowestAck, elapsed)
 	l.updateWarmUpEnd(now)
 
-	// Count the acks at the current depth, unless the last get found nothing or this plateau is already counted.
-	if watch.lastGetMissed || watch.acksAtDepth == acksPerPlateau {
-		return noSign
+	// A steady depth means nothing while the client finds no messages.
+	plateauAlreadyCounted := watch.acksAtDepth == acksPerPlateau
+	if watch.lastGetMissed || plateauAlreadyCounted {
+		return false
 	}
 	if watch.depth == 1 {
 		watch.workedOneAtATime = true
 	}
-	watch.acksAtDepth++
 
-	switch watch.acksAtDepth {
-	case 1:
-		// The depth has just risen. A client that prefetches would have reached its full depth within warmUpTime.
-		if l.maySkipJobs() && now > watch.warmUpEnd {
-			return signGrowing
-		}
-	case acksPerPlateau:
-		watch.plateaus = min(watch.plateaus+1, growingPlateaus)
-		if l.plateauSuggestsSkipping() {
-			return signGrowing
-		}
+	depthJustRose := watch.acksAtDepth == 0
+	watch.acksAtDepth++
+	if depthJustRose {
+		return l.maySkipJobs() && now > watch.warmUpEnd
 	}
-	return noSign
+	if watch.acksAtDepth == acksPerPlateau {
+		watch.plateaus = min(watch.plateaus+1, maxPlateaus)
+		return l.plateauSuggestsSkipping()
+	}
+	return false
 }
 
 // updateWarmUpEnd gives a client warmUpTime to reach its full depth, from the first ack at which it may be skipping
@@ -127,7 +124,7 @@ func (l *deliveryList) updateWarmUpEnd(now time.Duration) {
 // should not hold several, and no client should settle on many plateaus without catching up.
 func (l *deliveryList) plateauSuggestsSkipping() bool {
 	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs() && l.working > 1
-	tooManyLevels := l.watch.plateaus == growingPlateaus && len(l.items) >= growingPlateaus
+	tooManyLevels := l.watch.plateaus == maxPlateaus && len(l.items) >= maxPlateaus
 	return noLongerSerial || tooManyLevels
 }
 

@@ -20,7 +20,9 @@ func firstSign(steps string, pause time.Duration) (sign string) {
 				l.working++
 			}
 		case 'a':
-			sign = cmp.Or(sign, l.watchAck(now, now-l.watch.lastActive))
+			if l.watchAck(now, now-l.watch.lastActive) {
+				sign = cmp.Or(sign, signGrowing)
+			}
 			l.items, l.working, l.soleUnanswered, l.watch.lastActive = l.items[1:], l.working-1, 0, now
 		case 'w':
 			now += pause

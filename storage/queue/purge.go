@@ -17,7 +17,7 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 
 	ix.catalog.updateTotals(q, op)
 	q.purgedID = max(q.purgedID, op.ID)
-	if !op.Staged { // for this index's own records, ProposePurge has done this
+	if !op.proposedLocally() { // for this index's own records, ProposePurge has done this
 		q.stagedLive = 0
 		q.stagedBytes = 0
 		q.stagedPurgeID = q.purgedID
@@ -51,6 +51,11 @@ func (ix *Index) endPurges() {
 	p.reserved = nil
 }
 
+// isPurged reports whether a purge of q removes the message with this stamp (see Row.Stamp). A purge counts as soon as
+// its record is staged.
+func (q *Queue) isPurged(stamp uint64) bool { return stamp <= q.stagedPurgeID }
+
+// purgeApplied reports whether the record of a purge that removes m has been applied.
 func (m *Message) purgeApplied() bool { return m.stamp() <= m.queue.purgedID }
 
 // purgeReserved ends the reservations of purged messages. They stay in their holders' lists as placeholders, so a later

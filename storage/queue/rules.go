@@ -263,7 +263,7 @@ func (ix *Index) ProposeSettings(of settings.Scope, v settings.Values) Op {
 }
 
 func (ix *Index) applySettings(op *Op) {
-	if op.Staged {
+	if op.proposedLocally() {
 		return
 	}
 	if v, err := settings.Decode(op.Value); err == nil { // DecodeHead has refused others
