@@ -35,8 +35,8 @@ func (ix *Index) ProposeOutcome(d Dying) Op {
 	return op
 }
 
-// markFailure tells replicas that op, a KindRelease without an error from the worker, ends a failed attempt. Without the
-// mark, it looks like an expected release. No message keeps GroupText, so releases 1.2 to 1.5 ignore it.
+// markFailure tells replicas that op, a KindRelease without an error from the worker, ends a failed attempt. Without
+// the mark, it looks like an expected release. No message keeps GroupText, so releases 1.2 to 1.5 ignore it.
 func (ix *Index) markFailure(op *Op, why string) {
 	if ix.Format() >= Format4 {
 		op.More = cmp.Or(op.More, new(Fields))

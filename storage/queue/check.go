@@ -162,7 +162,8 @@ func (c *checker) recountSlots(gs, scratch *groupScheduler) map[*group]group {
 	return counts
 }
 
-// checkGetsTurn verifies that g, which can deliver, is listed in gs.idle or gs.busy. Otherwise it would never be served.
+// checkGetsTurn verifies that g, which can deliver, is listed in gs.idle or gs.busy. Otherwise it would never be
+// served.
 func (c *checker) checkGetsTurn(gs *groupScheduler, g *group, hash uint64) {
 	idle, _ := gs.idle.Get(hash)
 	listedAsIdle := idle == g

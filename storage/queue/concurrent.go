@@ -124,8 +124,8 @@ func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided b
 	return result, decided
 }
 
-// firstUnsuspectedIn returns the first message of l that is no suspect, and adds its work to cost. blocked means that reading
-// more of the lane would not help, because its group is ordered or cost has reached maxSuspectCost.
+// firstUnsuspectedIn returns the first message of l that is no suspect, and adds its work to cost. blocked means that
+// reading more of the lane would not help, because its group is ordered or cost has reached maxSuspectCost.
 func (q *Queue) firstUnsuspectedIn(l *lane, cost *uint32) (found *Message, blocked bool) {
 	l.scan(func(next *Message) bool {
 		if !next.Suspect() {

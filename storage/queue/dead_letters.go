@@ -240,17 +240,17 @@ func (ix *Index) stageRedriven(m *Message) {
 // newRedrivenMessage builds the message that row becomes when it is moved to the queue to. The message keeps its ID and
 // content, but not its delay, delivery count or position.
 //
-// stamp is an unused number from the sequence of IDs. A purge removes all messages up to some ID, and compares the
-// stamp instead if there is one, so that earlier purges of the destination do not cover the message.
+// stamp must be a fresh ID. Purges go by it, so that an earlier purge of the destination does not delete the message
+// for its old ID.
 func newRedrivenMessage(to *Queue, row *Row, stamp uint64) *Message {
 	fields := Fields{Stamp: stamp}
 	if row.More != nil {
 		fields.Lease = row.More.Lease
 		fields.Trace = row.More.Trace
 		fields.Error = row.More.Error
-		fields.First = row.More.First
-		fields.Last = row.More.Last
-		fields.Back = row.More.Back
+		fields.First = row.More.First // time of the first delivery
+		fields.Last = row.More.Last   // time of the last delivery
+		fields.Back = row.More.Back   // time of its return from the dead letters
 		fields.GroupName = row.More.GroupName
 		fields.GroupHash = row.More.GroupHash
 		fields.GroupLimit = row.More.GroupLimit
@@ -285,8 +285,8 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 }
 
 // takeOutOfLane withdraws the message that row describes from delivery and returns it, so that the caller can propose
-// to move or remove it. lane indicates whether row was read as ready or as delayed. The result is nil if the message is no
-// longer in that state, or is delayed but already due.
+// to move or remove it. lane indicates whether row was read as ready or as delayed. The result is nil if the message is
+// no longer in that state, or is delayed but already due.
 func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	m, currentLane, ok := ix.reconcileRow(q, lane, row)
 	cameDue := lane == LaneDelayed && row.Due <= ix.now

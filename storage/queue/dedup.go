@@ -68,8 +68,8 @@ func (d *freshDedup) release(lsn uint64, n int) (done bool) {
 	return n > 0
 }
 
-// rememberAndCopy remembers a dedup ID, if there is one. It returns a copy, because the caller may reuse its buffer before the
-// Op is applied.
+// rememberAndCopy remembers a dedup ID, if there is one. It returns a copy, because the caller may reuse its buffer
+// before the Op is applied.
 func (d *freshDedup) rememberAndCopy(q *Queue, dedup []byte, until int64) []byte {
 	if len(dedup) > 0 {
 		d.add(HashDedup(q.Name, dedup), until)

@@ -101,8 +101,10 @@ type Health struct {
 // and failing jobs. now is in Unix ms.
 func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	health := Health{Unreadable: q.unreadable}
-	if q.groups != nil { // q has message groups
-		health.GroupsFull = ix.GroupsFull(q)
+	if q.groups != nil {
+		health.GroupsFull = ix.GroupsFull(q) // all ready messages wait behind their groups' concurrency limits
+
+		// A group is held while it waits for the retry of one of its messages.
 		health.HeldGroups = q.groups.blockingRetries
 		health.HeldAge = q.blockedGroupAge(now)
 	}
@@ -121,7 +123,7 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 		health.FailingSince = s.since
 		health.Failures = s.failures
 		health.TopError = s.topError()
-		if ix.hasSpinningJob(s) {
+		if ix.hasSpinningJob(s) { // one that keeps failing, and is retried without a delay
 			health.SpinningJob = s.spinID
 			health.SpinningAttempts = int64(s.spinAttempts)
 		}
@@ -131,6 +133,8 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	rateIsRecent := now-consumers.failureRate.updatedAt < streakIdle
 	if health.FailingSince != 0 || rateIsRecent {
 		health.FailureRate = consumers.failureRate.failedFraction()
+
+		// In an average over queues, each rate is weighted by the number of recent attempts.
 		health.RateWeight = consumers.failureRate.attempts * consumers.failureRate.decayFactor(now)
 	}
 	return health
@@ -292,8 +296,8 @@ func (s *streak) addSuccess() {
 	s.hasAcks = true
 }
 
-// hasLongSuccessRun reports whether the current run of successes is long, and twice as long as any other in s. That shows
-// a recovery sooner than the failure rate, which takes minutes to fall after a fix.
+// hasLongSuccessRun reports whether the current run of successes is long, and twice as long as any other in s. That
+// shows a recovery sooner than the failure rate, which takes minutes to fall after a fix.
 func (s *streak) hasLongSuccessRun() bool {
 	return s.successRun >= max(recoveryRun, 2*s.longestSuccessRun)
 }

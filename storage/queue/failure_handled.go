@@ -117,8 +117,8 @@ func (s FailureGroups) lowestRanked(match func(*FailureGroup) bool) (slot, match
 	return slot, matches
 }
 
-// countAckedFailure counts op, a KindRemove of q that reports a failure. Before Format4 it is logged as a successful ack, so
-// Totals.Handled misses it.
+// countAckedFailure counts op, a KindRemove of q that reports a failure. Before Format4 it is logged as a successful
+// ack, so Totals.Handled misses it.
 func (ix *Index) countAckedFailure(q *Queue, op *Op) {
 	ix.failureGroups.Add(q.Name, op.More)
 	if op.proposedLocally() {

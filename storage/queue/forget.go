@@ -61,8 +61,8 @@ func (ix *Index) proposeForgetQueue(q *Queue, before int64) (op Op, ok bool) {
 	return Op{Kind: KindForget, Queue: q.Num}, true
 }
 
-// obsoletePrefixScopes returns up to limit patterns (prefixes of queue names) whose settings can be deleted, because they
-// consist only of a pause that ended by before, in Unix ms. Each call examines a limited number of patterns, and
+// obsoletePrefixScopes returns up to limit patterns (prefixes of queue names) whose settings can be deleted, because
+// they consist only of a pause that ended by before, in Unix ms. Each call examines a limited number of patterns, and
 // continues where the last one stopped.
 func (ix *Index) obsoletePrefixScopes(before int64, limit int) (found []settings.Scope) {
 	rules := ix.rules

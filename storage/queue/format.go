@@ -4,11 +4,13 @@ import "qserver/storage/settings"
 
 // Record formats. A server reads every format up to NewestFormat.
 const (
-	// RecordFormat is format 2, the newest one that needs no activation: dead letters, settings, schedules and message fields.
+	// RecordFormat is format 2, the newest one that needs no activation: dead letters, settings, schedules and message
+	// fields.
 	RecordFormat = 2
 	// Format3 may be written, to the log or the tree, only after a KindFormat record has activated it.
 	Format3 = 3
-	// Format4 is activated likewise. It has positions at the back of a queue, handled failures, message groups, job keys and their settings.
+	// Format4 is activated likewise. It has positions at the back of a queue, handled failures, message groups, job
+	// keys and their settings.
 	Format4 = 4
 	// NewestFormat is the newest format that this version reads and writes.
 	NewestFormat = Format4

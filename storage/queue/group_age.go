@@ -180,7 +180,8 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 	ix.serveAfterGroupChange(q)
 }
 
-// correctDiskOnlyAge takes the age of g's cold messages from the first row found that is neither in memory nor outdated.
+// correctDiskOnlyAge takes the age of g's cold messages from the first row found that is neither in memory nor
+// outdated.
 func (ix *Index) correctDiskOnlyAge(g *group, found *GroupRows) {
 	firstCold := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&g.ready, &row) })
 	switch {

@@ -92,8 +92,8 @@ func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []Group
 	return reads
 }
 
-// planSweep plans to read the first message of each group beyond the known range, up to the range's other end or the last
-// hash.
+// planSweep plans to read the first message of each group beyond the known range, up to the range's other end or the
+// last hash.
 func (gs *groupScheduler) planSweep() *GroupRead {
 	from := (gs.cursor + gs.knownAhead) % hashSpace
 	return &GroupRead{
@@ -110,9 +110,9 @@ func (g *group) nextRead() GroupRows {
 	return GroupRows{From: ReadyPlace{OrderOf(g.hash, g.diskOnlyFrom.pri), g.diskOnlyFrom.id}}
 }
 
-// readTimeLimit limits how long a get waits for groups that it does not need: outside the page cache, each costs several
-// disk reads. A search for a deliverable message has no limit, because a get would otherwise give up sooner on a slow
-// disk; see groupReadCost.
+// readTimeLimit limits how long a get waits for groups that it does not need: outside the page cache, each costs
+// several disk reads. A search for a deliverable message has no limit, because a get would otherwise give up sooner on
+// a slow disk; see groupReadCost.
 func (gs *groupScheduler) readTimeLimit() time.Duration {
 	if gs.searching {
 		return 0
@@ -188,8 +188,8 @@ func (gs *groupScheduler) continuesGroup(read *GroupRows) bool {
 	return g != nil && g.diskOnlyFrom == from
 }
 
-// continuesKnownRange reports whether sweep began at the end of the known range, the range of hashes within which memory
-// knows all groups. A sweep is of no use if that end has moved since it was planned.
+// continuesKnownRange reports whether sweep began at the end of the known range, the range of hashes within which
+// memory knows all groups. A sweep is of no use if that end has moved since it was planned.
 func (gs *groupScheduler) continuesKnownRange(sweep *GroupRead) bool {
 	knownArcEnd := (gs.cursor + gs.knownAhead) % hashSpace
 	return !gs.allGroupsKnown() && sweep.From == knownArcEnd
@@ -249,8 +249,8 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, discovered bool) {
 	}
 }
 
-// noteDiskOnlyAge takes the age of g's cold messages from their first rows, unless it is known. After a restart, nothing
-// else tells how long they have waited.
+// noteDiskOnlyAge takes the age of g's cold messages from their first rows, unless it is known. After a restart,
+// nothing else tells how long they have waited.
 func (gs *groupScheduler) noteDiskOnlyAge(g *group, rows []Row) {
 	if g.diskOnlySince == 0 && len(rows) > 0 {
 		g.diskOnlySince = rows[0].Since()

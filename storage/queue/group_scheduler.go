@@ -9,10 +9,10 @@ import (
 	"qserver/storage/settings"
 )
 
-// groupScheduler decides which message group of a queue is served next. A group has one slot for each message that is reserved,
-// or that blocks it while awaiting a retry (a hold). Idle groups, which have no slots, take turns in hash order as a
-// cursor circles through the hashes. Busy groups are served when no idle one can deliver, those with the fewest slots
-// first.
+// groupScheduler decides which message group of a queue is served next. A group has one slot for each message that is
+// reserved, or that blocks it while awaiting a retry (a hold). Idle groups, which have no slots, take turns in hash
+// order as a cursor circles through the hashes. Busy groups are served when no idle one can deliver, those with the
+// fewest slots first.
 //
 // A queue may have millions of groups, so memory has only some. The invariant: within the known range of hashes around
 // the cursor, every group with cold messages is in memory. A sweep of the tree extends the range, and forgetting such a
@@ -90,8 +90,8 @@ const (
 // The others are found again in the tree.
 func (ix *Index) LimitGroups(bytes int64) { ix.allGroups.maxBare = bytes / messageGroupCost }
 
-// ensureScheduler returns the scheduler of q, creating it if necessary. A queue without one has no groups, neither in memory nor in
-// the tree's ready lane.
+// ensureScheduler returns the scheduler of q, creating it if necessary. A queue without one has no groups, neither in
+// memory nor in the tree's ready lane.
 func (all *allGroups) ensureScheduler(q *Queue, rules *ruleTable) *groupScheduler {
 	if q.groups == nil {
 		q.groups = &groupScheduler{
@@ -123,8 +123,8 @@ func (all *allGroups) dropScheduler(q *Queue) {
 	q.groups = nil
 }
 
-// restoreScheduler gives q, all of whose messages are cold, a scheduler that knows nothing yet, if the tree's ready lane may have
-// groups.
+// restoreScheduler gives q, all of whose messages are cold, a scheduler that knows nothing yet, if the tree's ready
+// lane may have groups.
 func (all *allGroups) restoreScheduler(q *Queue, row *QueueRow, rules *ruleTable) {
 	if row.Grouped {
 		gs := all.ensureScheduler(q, rules)
@@ -133,7 +133,8 @@ func (all *allGroups) restoreScheduler(q *Queue, row *QueueRow, rules *ruleTable
 	}
 }
 
-// allGroupsKnown reports whether the known range covers all hashes, so that every group with cold messages is in memory.
+// allGroupsKnown reports whether the known range covers all hashes, so that every group with cold messages is in
+// memory.
 func (gs *groupScheduler) allGroupsKnown() bool        { return gs.knownBehind+gs.knownAhead >= hashSpace }
 func (gs *groupScheduler) distance(hash uint64) uint64 { return (hash - gs.cursor) % hashSpace }
 
@@ -252,7 +253,8 @@ func (gs *groupScheduler) forget(g *group) {
 	gs.diskOnlySince = earlier(gs.diskOnlySince, g.diskOnlySince)
 }
 
-// addToCounters adds (1) or subtracts (-1) the messages and the memory of g. Its slots pay for a group that has nothing else.
+// addToCounters adds (1) or subtracts (-1) the messages and the memory of g. Its slots pay for a group that has nothing
+// else.
 func (gs *groupScheduler) addToCounters(g *group, sign int) {
 	gs.messages += sign * g.ready.len()
 	if g.diskOnlyFrom != noDiskOnly {

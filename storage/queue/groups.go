@@ -10,8 +10,8 @@ import (
 )
 
 // Message groups share a queue's workers, and may limit how many of their messages are reserved at once. In the tree, a
-// group is a key range of the ready lane. group_scheduler.go decides whose turn it is, and group_read.go which rows that needs.
-// This file has the slots.
+// group is a key range of the ready lane. group_scheduler.go decides whose turn it is, and group_read.go which rows
+// that needs. This file has the slots.
 //
 // A message takes a slot of its group when it is reserved, and keeps it until it is ready again or the record of its
 // outcome is applied. To free it when the reservation ends would let a successor overtake a retry whose record is not
@@ -208,7 +208,8 @@ func (gs *groupScheduler) applyGroupLimit(op *Op) {
 	gs.endUpdate(g)
 }
 
-// serveAfterGroupChange serves the waiters of q, whose groups may have a free slot, and forgets its scheduler once that is empty.
+// serveAfterGroupChange serves the waiters of q, whose groups may have a free slot, and forgets its scheduler once that
+// is empty.
 func (ix *Index) serveAfterGroupChange(q *Queue) {
 	ix.serveWaiters(q)
 	if gs := q.groups; gs != nil && len(gs.byHash) == 0 && gs.allGroupsKnown() {
@@ -325,7 +326,8 @@ func (gs *groupScheduler) newBusyGroup(g *group) BusyGroup {
 	return BusyGroup{Hash: g.hash, Name: g.name, Limit: gs.limitOf(g), Reserved: int64(g.slots), Full: gs.atLimit(g)}
 }
 
-// noteBlockingRetry records that one slot of b is no reservation, but held by the retry id. b reports the lowest such ID.
+// noteBlockingRetry records that one slot of b is no reservation, but held by the retry id. b reports the lowest such
+// ID.
 func (b *BusyGroup) noteBlockingRetry(id uint64) {
 	b.Reserved--
 	if b.HeldBy == 0 || id < b.HeldBy {

@@ -43,10 +43,10 @@ func DecodeLease(id uint64, b []byte) (*Lease, error) {
 	lease.GroupHash, lease.Pri = d.groupAndPriority()
 	lease.Due = d.time()
 	lease.Receipt = d.u64()
-	lease.Earlier = d.u32()
-	lease.Clock = d.time()
+	lease.Earlier = d.u32() // the number of earlier attempts
+	lease.Clock = d.time()  // when the record was written, on the same clock as Deadline
 	lease.Deadline = d.time()
-	lease.Taken = d.time()
+	lease.Taken = d.time() // when the message was reserved
 	lease.Tag = string(d.bytes())
 	lease.Client.Address = string(d.bytes())
 	lease.Client.User = string(d.bytes())

@@ -35,8 +35,8 @@ func (l *deliveryList) noteLeaseExpiry(r *Reservation) {
 	l.stuck = l.stuck || idledAgain || stillLate
 }
 
-// idledWhileLeasesExpired reports whether the client has waited for work while its leases expired, and again after its next
-// reply.
+// idledWhileLeasesExpired reports whether the client has waited for work while its leases expired, and again after its
+// next reply.
 func (l *deliveryList) idledWhileLeasesExpired() bool {
 	return l.lateAfterIdle && l.watch.waitedForWork && l.working == 0 && len(l.items) > 0 && l.maySkipJobs()
 }
@@ -55,7 +55,9 @@ func (ix *Index) PickToPark(h *Holder, q *Queue) *Reservation {
 		return nil
 	}
 	r := l.items[len(l.items)-1]
-	if !r.isCurrent() || r.skipped || !ix.provisionalDead.hasRoom(2*provisionalShare, ix.reservationLimit.total) { // leave room for other clients
+
+	// Use only half of the room for provisional dead letters, and leave the rest to other clients.
+	if !r.isCurrent() || r.skipped || !ix.provisionalDead.hasRoom(2*provisionalShare, ix.reservationLimit.total) {
 		return nil
 	}
 	return r

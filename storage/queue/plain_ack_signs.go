@@ -25,7 +25,8 @@ const (
 const (
 	acksPerPlateau = 4 // a client that acks this often without going deeper, although it finds messages, has settled on a plateau
 
-	// The plateaus that are a sign. A buffer that fills slowly passes through a few, so fewer count only together with running out of work.
+	// The plateaus that are a sign. A buffer that fills slowly passes through a few, so fewer count only together with
+	// running out of work.
 	maxPlateaus      = 5
 	strandedPlateaus = 2
 
@@ -36,7 +37,8 @@ const (
 
 	lateAckFor = 3_600_000 // ms after a lost connection in which its client may still send the ack on a new one
 
-	// A pool that closes its surplus connections looks like clients that reconnect, but closes the new one too, right after a delivery.
+	// A pool that closes its surplus connections looks like clients that reconnect, but closes the new one too, right
+	// after a delivery.
 	droppedWithin = 100 * time.Millisecond
 
 	noAcksDepth = 1000 // deliveries without a lease, and without any reply, that are a sign
@@ -120,8 +122,8 @@ func (l *deliveryList) updateWarmUpEnd(now time.Duration) {
 	}
 }
 
-// plateauSuggestsSkipping judges the plateau on which the client has just settled. One that used to take a job at a time
-// should not hold several, and no client should settle on many plateaus without catching up.
+// plateauSuggestsSkipping judges the plateau on which the client has just settled. One that used to take a job at a
+// time should not hold several, and no client should settle on many plateaus without catching up.
 func (l *deliveryList) plateauSuggestsSkipping() bool {
 	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs() && l.working > 1
 	tooManyLevels := l.watch.plateaus == maxPlateaus && len(l.items) >= maxPlateaus
