@@ -15,7 +15,7 @@ const maxClassRead = 1 << 20
 func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	const failed = true
 	s := c.s
-	r, skipped, err := c.lockAndPickForAck(failedRecords, queue.ToAck, name, p)
+	r, skipped, err := c.lockAndPickForAck(failedAckLogSpace, queue.ToAck, name, p)
 	if err != nil {
 		return err
 	}
@@ -44,19 +44,19 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class []byte) error {
 	const failed = true
 	s := c.s
-	if err := c.lockForAcks(failedRecords); err != nil {
+	if err := c.lockIndexWithLogSpace(failedAckLogSpace); err != nil {
 		return err
 	}
 	defer s.unlockIndex()
 
 	// The reservation may have ended meanwhile, so pick it again. ToAck would count as a second reply.
-	r, err := c.pickLocked(queue.ToTouch, name, Pick{Receipt: receipt})
+	r, err := c.findReservationLocked(queue.ToTouch, name, Pick{Receipt: receipt})
 	if err != nil {
 		return err
 	}
 
 	// If the log is short of space, the ack goes ahead without the class.
-	sizeInAcks := failedRecords + int64(len(class))/ackBytes + int64(len(reason))/ackBytes
+	sizeInAcks := failedAckLogSpace + int64(len(class))/ackBytes + int64(len(reason))/ackBytes
 	if !s.admission.acksFitLocked(sizeInAcks) {
 		class = nil
 	}
@@ -71,8 +71,8 @@ func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class 
 	return nil
 }
 
-// failedRecords is the log space for a handled failure with a short reason, in units of ackBytes.
-const failedRecords = 3
+// failedAckLogSpace is the log space for a handled failure with a short reason, in units of ackBytes.
+const failedAckLogSpace = 3
 
 // classOf returns the job class in the payload of a reserved message, or nil. It may read the body from disk, so the
 // index must not be locked.
@@ -81,7 +81,7 @@ func (c *Session) classOf(h *reservedMessage) []byte {
 		if h.row.Size > maxClassRead {
 			return nil
 		}
-		c.beforeBlocking()
+		c.notifyWillBlock()
 		h.loadBody(c.s.loader, maxClassRead)
 	}
 	return jobinfo.AppendClass(nil, h.row.Body)

@@ -7,7 +7,7 @@ import (
 
 // actionCount is the result of the count with which an action starts.
 type actionCount struct {
-	matches, unread int64
+	matches, unreadable int64
 
 	// uncounted is set if the confirmed IDs are not stored. It has the other IDs that the action could select
 	// once a restart or a failover has lost that list.
@@ -18,17 +18,17 @@ type actionCount struct {
 // after a restart. It returns a *ChangedError if req expects another number. A delete of ready or delayed messages is
 // also registered with the store, so that it spares the jobs that producers update by job key meanwhile. The index must
 // not be locked.
-func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (count actionCount, err error) {
+func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation) (count actionCount, err error) {
 	expectsCount := req.Expect >= 0
-	listsIDs := mustListCountedIDs(req, mv)
+	listsIDs := mustListCountedIDs(req, change)
 
 	// If any count is acceptable, register first. During a long count, updates by job key could exceed updatedIDsKept
 	// and fail the delete.
-	if !listsIDs && !expectsCount && mv.deletesWaiting() {
-		return s.registerThenCount(ctx, req, mv, confirm)
+	if !listsIDs && !expectsCount && change.deletesWaiting() {
+		return s.registerThenCount(ctx, req, change, confirm)
 	}
 
-	sel := mv.selection
+	sel := change.selection
 	if req.hasToken() {
 		count, err = s.recount(ctx, &sel, confirm)
 	} else {
@@ -41,31 +41,31 @@ func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, mv *mo
 		return count, &ChangedError{count.matches}
 	}
 
-	mv.limitToCounted(&sel)
+	change.limitToCounted(&sel)
 	req.SelectedMS = sel.selectedMS
 	if listsIDs && !s.admission.diskFull.Load() { // a full disk needs its log space for removals, not IDs
-		req.Filter.IDs = mv.counted.list(maxStoredIDs)
+		req.Filter.IDs = change.countedIDs.list(maxStoredIDs)
 	}
-	return count, s.registerDelete(mv, confirm)
+	return count, s.registerDelete(change, confirm)
 }
 
 // hasToken reports whether r confirms an earlier preview.
 func (r *ActionRequest) hasToken() bool { return r.Selection != "" }
 
-// mustListCountedIDs reports whether mv needs a list of IDs, and neither a token nor the filter provides one. Messages
+// mustListCountedIDs reports whether change needs a list of IDs, and neither a token nor the filter provides one. Messages
 // that arrive after the count are excluded anyway, but older ones can start to match by failing or getting a new body.
-func mustListCountedIDs(req *ActionRequest, mv *move) bool {
-	canGrow := mv.state == Delayed || (mv.deletesWaiting() && mv.filter.readsBodies())
-	return !req.hasToken() && mv.ids == nil && canGrow
+func mustListCountedIDs(req *ActionRequest, change *bulkChange) bool {
+	canGrow := change.state == Delayed || (change.deletesWaiting() && change.filter.readsBodies())
+	return !req.hasToken() && change.ids == nil && canGrow
 }
 
 // registerThenCount is countAndRegister for a delete that does not depend on the result of its count.
-func (s *Store) registerThenCount(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (actionCount, error) {
-	if err := s.registerDelete(mv, confirm); err != nil {
+func (s *Store) registerThenCount(ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation) (actionCount, error) {
+	if err := s.registerDelete(change, confirm); err != nil {
 		return actionCount{}, err
 	}
 
-	sel := mv.selection // registerDelete publishes mv, which must not be written afterwards
+	sel := change.selection // registerDelete publishes change, which must not be written afterwards
 	if req.hasToken() {
 		return s.recount(ctx, &sel, confirm)
 	}
@@ -73,23 +73,23 @@ func (s *Store) registerThenCount(ctx context.Context, req *ActionRequest, mv *m
 	return s.countUnconfirmed(ctx, &sel, listsIDs)
 }
 
-// limitToCounted narrows mv to the messages that a count of sel has found.
-func (mv *move) limitToCounted(sel *selection) {
-	mv.cutoff = sel.cutoff
-	mv.counted = sel.counted
-	mv.running = sel.running
-	mv.selectedMS = sel.selectedMS
+// limitToCounted narrows change to the messages that a count of sel has found.
+func (change *bulkChange) limitToCounted(sel *selection) {
+	change.cutoff = sel.cutoff
+	change.countedIDs = sel.countedIDs
+	change.runningIDs = sel.runningIDs
+	change.selectedMS = sel.selectedMS
 }
 
 // countUnconfirmed counts the messages of an action without a token. If lists is true, it narrows sel to them.
 func (s *Store) countUnconfirmed(ctx context.Context, sel *selection, lists bool) (count actionCount, err error) {
-	sel.collectFindings(ctx)
+	sel.enableFindings(ctx)
 	if lists {
 		count.matches, err = s.countAndList(ctx, sel)
 	} else {
 		count.matches, err = s.count(ctx, sel)
 	}
-	count.unread = sel.findings.unread
+	count.unreadable = sel.findings.unreadable
 	return count, err
 }
 
@@ -102,22 +102,22 @@ func (s *Store) recount(ctx context.Context, sel *selection, c *confirmation) (a
 	}
 
 	n, err := s.count(ctx, sel)
-	lacksList := sel.needsList() && sel.counted == nil
+	lacksList := sel.needsList() && sel.countedIDs == nil
 	if err == nil && lacksList && n > c.count {
 		err = &ChangedError{n}
 	}
-	return actionCount{matches: n, unread: c.unread, uncounted: sel.uncounted}, err
+	return actionCount{matches: n, unreadable: c.unreadable, uncounted: sel.uncounted}, err
 }
 
 // noteUncountedReservations adds to sel.uncounted the running jobs, which may yet return to the selected state.
 func (s *Store) noteUncountedReservations(sel *selection) {
-	running := sel.running
-	if sel.counted != nil {
+	running := sel.runningIDs
+	if sel.countedIDs != nil {
 		running = s.runningIDs(sel.queue)
 	}
 
 	for _, id := range running.list(math.MaxInt) {
-		if !sel.counted.has(id) {
+		if !sel.countedIDs.has(id) {
 			sel.uncounted[id] = true
 		}
 	}
@@ -125,9 +125,9 @@ func (s *Store) noteUncountedReservations(sel *selection) {
 
 // runningIDs returns the IDs of the named queue's reserved messages.
 func (s *Store) runningIDs(name string) idSet {
-	s.mu.Lock()
+	s.indexMu.Lock()
 	q := s.ix.Created([]byte(name))
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	if q == nil {
 		return nil
 	}

@@ -26,11 +26,11 @@ type actions struct {
 	ctx      context.Context
 	stop     context.CancelFunc    // interrupts all
 	running  map[string]*actionRun // by id
-	counting int                   // requests that have passed admitAction, but have not started
+	counting int                   // requests that have passed beginCounting, but have not started
 	resume   bool                  // false during recovery, and in a passive store
 
 	confirmations []*confirmation // newest first
-	deletes       []*move         // from their decision to their end; see admitUpdateLocked
+	deletes       []*bulkChange   // from their decision to their end; see admitUpdateLocked
 }
 
 func newActions() actions {
@@ -42,21 +42,21 @@ func newActions() actions {
 func (as *actions) interruptLocked(id string) {
 	if r := as.running[id]; r != nil {
 		r.interrupt()
-		as.forgetDeleteLocked(r.mv)
+		as.forgetDeleteLocked(r.change)
 		delete(as.running, id)
 	}
 }
 
-// forgetDeleteLocked removes mv from the deletes that updates by job key must take into account.
-func (as *actions) forgetDeleteLocked(mv *move) {
-	as.deletes = slices.DeleteFunc(as.deletes, func(other *move) bool { return other == mv })
+// forgetDeleteLocked removes change from the deletes that updates by job key must take into account.
+func (as *actions) forgetDeleteLocked(change *bulkChange) {
+	as.deletes = slices.DeleteFunc(as.deletes, func(other *bulkChange) bool { return other == change })
 }
 
-// admitAction counts a new action against the limit on running actions. It fails at the limit, or if the store
+// beginCounting counts a new action against the limit on running actions. It fails at the limit, or if the store
 // accepts no changes. After success, the caller must call endCounting.
-func (s *Store) admitAction() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (s *Store) beginCounting() error {
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
@@ -74,26 +74,26 @@ func (s *Store) admitAction() error {
 
 // beginAction saves a bulk action whose messages have been counted, and starts it in the background. It returns the
 // action's initial state, without waiting for the messages to be moved.
-func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Action, error) {
-	run, err := s.newActionRun(&req, mv, count)
+func (s *Store) beginAction(req ActionRequest, change *bulkChange, count actionCount) (Action, error) {
+	run, err := s.newActionRun(&req, change, count)
 	if err != nil {
 		return Action{}, err
 	}
 	size := run.size()
 
-	if err := s.internalSession().lockForAcks(requestRecords(size)); err != nil {
+	if err := s.internalSession().lockIndexWithLogSpace(requestLogSpace(size)); err != nil {
 		return Action{}, err
 	}
-	if err := s.checkActionStartLocked(&req, mv, count); err != nil {
+	if err := s.checkActionStartLocked(&req, change, count); err != nil {
 		s.unlockIndex()
 		return Action{}, err
 	}
 
 	existing := s.allProgressLocked()
-	progress := newActionProgress(mv, count, existing)
+	progress := newActionProgress(change, count, existing)
 	progress.Volatile = !s.canLogActionLocked(size) // then it does not survive a restart
 	if req.Filter.Search != "" {
-		progress.Unread = new(count.unread)
+		progress.Unread = new(count.unreadable)
 	}
 
 	s.pruneActionsLocked(existing) // drops the oldest ended actions to make room
@@ -107,7 +107,7 @@ func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Act
 }
 
 // newActionRun returns the run of a new action, with its request and IDs encoded for storage.
-func (s *Store) newActionRun(req *ActionRequest, mv *move, count actionCount) (*actionRun, error) {
+func (s *Store) newActionRun(req *ActionRequest, change *bulkChange, count actionCount) (*actionRun, error) {
 	encoded, err := encodeRequest(*req)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrBadAction, err)
@@ -115,17 +115,17 @@ func (s *Store) newActionRun(req *ActionRequest, mv *move, count actionCount) (*
 
 	// Store the IDs to leave alone with the request, so that they are also spared after a restart.
 	spared := map[uint64]bool{}
-	maps.Copy(spared, mv.spared)
+	maps.Copy(spared, change.spared)
 	maps.Copy(spared, count.uncounted)
-	return &actionRun{s: s, mv: mv, rate: req.Rate, request: encoded, ids: encodeIDs(req, spared)}, nil
+	return &actionRun{s: s, change: change, rate: req.Rate, request: encoded, ids: encodeIDs(req, spared)}, nil
 }
 
 // checkActionStartLocked returns an error if an action cannot start now that its messages are counted.
-func (s *Store) checkActionStartLocked(req *ActionRequest, mv *move, count actionCount) error {
+func (s *Store) checkActionStartLocked(req *ActionRequest, change *bulkChange, count actionCount) error {
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
-	if mv.deletesWaiting() && !slices.Contains(s.actions.deletes, mv) {
+	if change.deletesWaiting() && !slices.Contains(s.actions.deletes, change) {
 		return errSelectionExpired // the master changed during the count
 	}
 	if req.Do == Redrive && count.matches > 0 && s.quorum.refuses() {
@@ -135,8 +135,8 @@ func (s *Store) checkActionStartLocked(req *ActionRequest, mv *move, count actio
 }
 
 // newActionProgress returns the initial progress of an action, with a number and an ID that follow the existing ones.
-func newActionProgress(mv *move, count actionCount, existing []actionProgress) actionProgress {
-	progress := actionProgress{Number: 1, Until: *mv.cutoff.forState(mv.state), Total: count.matches}
+func newActionProgress(change *bulkChange, count actionCount, existing []actionProgress) actionProgress {
+	progress := actionProgress{Number: 1, Until: *change.cutoff.forState(change.state), Total: count.matches}
 	if len(existing) > 0 {
 		progress.Number += existing[len(existing)-1].Number
 	}
@@ -144,9 +144,9 @@ func newActionProgress(mv *move, count actionCount, existing []actionProgress) a
 	return progress
 }
 
-// requestRecords is the log space for starting an action whose request has size bytes, in units of ackBytes.
-func requestRecords(size int) int64 {
-	return int64(min(size, maxActionBytes))/ackBytes + 2*progressRecords
+// requestLogSpace is the log space for starting an action whose request has size bytes, in units of ackBytes.
+func requestLogSpace(size int) int64 {
+	return int64(min(size, maxActionBytes))/ackBytes + 2*progressLogSpace
 }
 
 // canLogActionLocked reports whether an action whose request has size bytes can be written to the log. If not, the
@@ -167,8 +167,8 @@ func (r *actionRun) saveLocked() {
 
 // resumeActions continues the unfinished actions, now and whenever this server becomes the master.
 func (s *Store) resumeActions() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	s.actions.resume = true
 	s.resumeActionsLocked()
 }
@@ -201,7 +201,7 @@ type actionRun struct {
 	s         *Store
 	ctx       context.Context
 	interrupt context.CancelFunc
-	mv        *move // constant once the action runs
+	change    *bulkChange // constant once the action runs
 	rate      float64
 	resumed   bool // it continues after a restart or a change of master
 
@@ -225,13 +225,13 @@ func (s *Store) resumeLocked(p actionProgress) {
 	spared, idsErr := decodeIDs(run.ids, &request)
 	readErr := cmp.Or(requestErr, idsErr, request.check())
 
-	// Rebuild the move with its original cutoff, so that it leaves out the messages that have arrived since.
-	run.mv = request.move()
+	// Rebuild the change with its original cutoff, so that it leaves out the messages that have arrived since.
+	run.change = request.bulkChange()
 	run.rate = request.Rate
-	*run.mv.cutoff.forState(run.mv.state) = p.Until
-	run.mv.spared = spared
-	if run.mv.deletesWaiting() {
-		s.actions.deletes = append(s.actions.deletes, run.mv)
+	*run.change.cutoff.forState(run.change.state) = p.Until
+	run.change.spared = spared
+	if run.change.deletesWaiting() {
+		s.actions.deletes = append(s.actions.deletes, run.change)
 	}
 
 	run.launchLocked(func() error {
@@ -247,7 +247,7 @@ func (s *Store) resumeLocked(p actionProgress) {
 func (r *actionRun) launchLocked(run func() error) {
 	r.ctx, r.interrupt = context.WithCancel(r.s.actions.ctx)
 	r.s.actions.running[r.id] = r
-	r.mv.action = r
+	r.change.action = r
 	r.s.wg.Go(func() { r.finish(run()) })
 }
 
@@ -258,7 +258,7 @@ func (r *actionRun) runPasses() error {
 		if err := r.runPass(); err != nil {
 			return err
 		}
-		if !r.mv.spansStates() {
+		if !r.change.spansStates() {
 			return nil
 		}
 
@@ -280,38 +280,38 @@ func (r *actionRun) runPasses() error {
 
 // runPass moves the remaining messages of the current pass.
 func (r *actionRun) runPass() error {
-	mv := *r.mv
+	change := *r.change
 	isFirstPass := r.Pass == passReady
-	mv.skipReserved = isFirstPass && mv.do == Delete
+	change.skipReserved = isFirstPass && change.kind == Delete
 	pass := r.Pass % passesPerRound
 	if pass == passDelayed {
-		mv.state = Delayed
+		change.state = Delayed
 	}
 
-	if err := r.updateTreeForPass(&mv, pass); err != nil && !errors.Is(err, ErrNotFound) {
+	if err := r.updateTreeForPass(&change, pass); err != nil && !errors.Is(err, ErrNotFound) {
 		return err
 	}
-	return r.runSteps(&mv)
+	return r.runSteps(&change)
 }
 
 // updateTreeForPass brings the tree up to date, because the steps of the pass search it.
-func (r *actionRun) updateTreeForPass(mv *move, pass int) error {
-	if pass == passCameDue && !mv.filter.Live {
-		return r.s.awaitDue(r.ctx, mv.selection)
+func (r *actionRun) updateTreeForPass(change *bulkChange, pass int) error {
+	if pass == passCameDue && !change.filter.Live {
+		return r.s.awaitDue(r.ctx, change.selection)
 	}
 
 	// A new action's count has just updated the tree, and reservations are not in it.
-	if pass == passReady && (!r.resumed || mv.state == Reserved) {
+	if pass == passReady && (!r.resumed || change.state == Reserved) {
 		return nil
 	}
-	_, err := r.s.checkpointForSearch([]byte(mv.queue), lanes[mv.state])
+	_, err := r.s.checkpointForSearch([]byte(change.queue), lanes[change.state])
 	return err
 }
 
 // endRound reports whether messages remain for another round. Those that workers have taken out of the selected states
 // no longer count.
 func (r *actionRun) endRound() (again bool, err error) {
-	left, err := r.s.count(r.ctx, new(r.mv.selection))
+	left, err := r.s.count(r.ctx, new(r.change.selection))
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, err
 	}
@@ -320,7 +320,7 @@ func (r *actionRun) endRound() (again bool, err error) {
 }
 
 // runSteps moves the remaining messages of one pass in batches, and sleeps between them to keep to the action's rate.
-func (r *actionRun) runSteps(mv *move) error {
+func (r *actionRun) runSteps(change *bulkChange) error {
 	s := r.s
 	session := s.internalSession()
 	batchSize := r.stepSize()
@@ -328,7 +328,7 @@ func (r *actionRun) runSteps(mv *move) error {
 	for r.ctx.Err() == nil {
 		// Stop at the counted total, because a selection by times can include a message that has failed since the
 		// count.
-		if mv.state == Delayed && !mv.spansStates() {
+		if change.state == Delayed && !change.spansStates() {
 			batchSize = int(min(int64(batchSize), r.Total-r.Done))
 			if batchSize <= 0 {
 				return nil
@@ -336,7 +336,7 @@ func (r *actionRun) runSteps(mv *move) error {
 		}
 
 		s.checkpointer.catchUpIfMemoryLow()
-		moved, _, done, err := session.moveBatch(mv, r.At, batchSize)
+		moved, _, done, err := session.runBulkStep(change, r.At, batchSize)
 		switch {
 		case errors.Is(err, ErrFewSlaves): // normal around a restart or a promotion
 			nextStepAt = time.Now().Add(time.Second)
@@ -359,9 +359,9 @@ func (r *actionRun) runSteps(mv *move) error {
 // stepSize returns how many messages one step may move: with a rate, about a tenth of a second's worth.
 func (r *actionRun) stepSize() int {
 	if r.rate > 0 {
-		return int(max(1, min(moveStep, r.rate/10)))
+		return int(max(1, min(messagesPerStep, r.rate/10)))
 	}
-	return moveStep
+	return messagesPerStep
 }
 
 // timeToMove returns how long n messages take at the action's rate, which must be positive.
@@ -371,7 +371,7 @@ func (r *actionRun) timeToMove(n int) time.Duration {
 }
 
 // interrupted returns an error if no further step may run. Like beginStepLocked and endStepLocked, it does nothing if r
-// is nil, which is the case for a move that belongs to no action.
+// is nil, which is the case for a change that belongs to no action.
 func (r *actionRun) interrupted() error {
 	if r == nil {
 		return nil
@@ -380,7 +380,7 @@ func (r *actionRun) interrupted() error {
 }
 
 // beginStepLocked saves the LSN at which a step starts. It must directly precede the step's records, so that
-// settleActionsLocked can count them after a crash.
+// countInterruptedStepsLocked can count them after a crash.
 func (r *actionRun) beginStepLocked() {
 	if r != nil {
 		r.StepLSN = r.s.stagedLSN + 1
@@ -400,24 +400,24 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 	s := r.s
 	r.addDone(int64(moved))
 	r.At, r.StepLSN = next, 0
-	if size := r.size(); r.Volatile && s.canLogActionLocked(size) && s.admission.acksFitLocked(requestRecords(size)) {
+	if size := r.size(); r.Volatile && s.canLogActionLocked(size) && s.admission.acksFitLocked(requestLogSpace(size)) {
 		r.Volatile = false // the format was upgraded
 		r.saveLocked()
 	} else {
 		s.saveProgressLocked(&r.actionProgress)
 	}
-	c.pending.applied = s.stagedLSN
+	c.pending.applyUpTo = s.stagedLSN
 }
 
 // finish records the result, unless the action was canceled or is left to the next master.
 func (r *actionRun) finish(err error) {
 	s := r.s
-	s.mu.Lock()
+	s.indexMu.Lock()
 	ends := r.ctx.Err() == nil && (r.Volatile || s.checkAcceptsChangesLocked() == nil)
 	if ends {
 		s.endActionLocked(&r.actionProgress, err)
 	}
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	if ends {
 		_ = s.commitAdmin() // after a failure, the next master ends it
 	}
@@ -426,13 +426,13 @@ func (r *actionRun) finish(err error) {
 // CancelAction ends an action early. Once it has returned nil, the action never resumes. Errors: ErrNotFound, and those
 // of a write.
 func (s *Store) CancelAction(id string) error {
-	s.mu.Lock()
+	s.indexMu.Lock()
 	p, ok := s.progressLocked(id)
 	refused := s.checkAcceptsChangesLocked()
 	if ok && !p.Ended && (p.Volatile || refused == nil) {
 		s.endActionLocked(&p, errors.New("stopped"))
 	}
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	switch {
 	case !ok:
 		return ErrNotFound

@@ -146,60 +146,60 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 	}
 
 	// If r has the token of a preview, limit the action to the messages that the preview counted.
-	mv, confirm, err := s.confirmedMove(&r)
+	change, confirm, err := s.planAction(&r)
 	if err != nil {
 		return Action{}, err
 	}
 	defer s.endConfirmation(confirm)
 
 	// The destination must be a valid name and, if it is another queue, one that workers can address.
-	if err := (settings.Scope{Name: mv.to}).Check(); err != nil {
+	if err := (settings.Scope{Name: change.to}).Check(); err != nil {
 		return Action{}, err
 	}
-	if mv.to != mv.queue {
-		if err := s.checkQueueName([]byte(mv.to)); err != nil {
+	if change.to != change.queue {
+		if err := s.checkQueueName([]byte(change.to)); err != nil {
 			return Action{}, err
 		}
 	}
 
 	// Only so many actions may run at once, and this one takes its place among them before it counts its messages.
-	if err := s.admitAction(); err != nil {
+	if err := s.beginCounting(); err != nil {
 		return Action{}, err
 	}
-	defer s.endCounting(mv)
+	defer s.endCounting(change)
 
-	count, err := s.countAndRegister(ctx, &r, mv, confirm)
+	count, err := s.countAndRegister(ctx, &r, change, confirm)
 	if err != nil {
 		return Action{}, err
 	}
-	return s.beginAction(r, mv, count)
+	return s.beginAction(r, change, count)
 }
 
-// endCounting reverses admitAction. If no action has started for mv, it also reverses registerDelete.
-func (s *Store) endCounting(mv *move) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// endCounting reverses beginCounting. If no action has started for change, it also reverses registerDelete.
+func (s *Store) endCounting(change *bulkChange) {
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	s.actions.counting--
-	if mv.action == nil {
-		s.actions.forgetDeleteLocked(mv)
+	if change.action == nil {
+		s.actions.forgetDeleteLocked(change)
 	}
 }
 
-// move returns the operation that each batch of the action applies.
-func (r *ActionRequest) move() *move {
-	mv := &move{
+// bulkChange returns the operation that each batch of the action applies.
+func (r *ActionRequest) bulkChange() *bulkChange {
+	change := &bulkChange{
 		selection: newSelection(r.Queue, r.State, r.Filter),
 		to:        cmp.Or(r.To, r.Queue),
-		do:        r.Do,
+		kind:      r.Do,
 		reason:    queue.Deleted,
 		keepDue:   r.keepsDue(),
 	}
-	mv.selectedMS = r.SelectedMS
-	mv.limit = r.GroupLimit
+	change.selectedMS = r.SelectedMS
+	change.limit = r.GroupLimit
 	if r.Filter.Live {
-		mv.newLimit = r.GroupLimit
+		change.newLimit = r.GroupLimit
 	}
-	return mv
+	return change
 }
 
 // CountMessages returns how many messages an action with this state and filter would select now. It returns ErrNotFound
@@ -214,9 +214,9 @@ func (s *Store) countMessages(ctx context.Context, name []byte, state MessageSta
 		return 0, err
 	}
 	sel := newSelection(string(name), state, f)
-	sel.tally = t
-	s.mu.Lock()
+	sel.classTally = t
+	s.indexMu.Lock()
 	s.excludeLaterLocked(&sel)
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	return s.count(ctx, &sel)
 }

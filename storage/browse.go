@@ -70,8 +70,8 @@ func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageS
 // follow, page.Next has the position of the next page, as "ORDER.ID".
 func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Place, limit int) (page MessagePage, err error) {
 	// Have the search note where the filter's text matches, and which bodies it cannot read completely.
-	sel.collectFindings(ctx)
-	sel.findings.displays = true
+	sel.enableFindings(ctx)
+	sel.findings.locatesMatches = true
 
 	// Reservations are listed from memory, and all other states from the tree.
 	var next checkpoint.Place
@@ -87,8 +87,8 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 		return page, err
 	}
 
-	s.countUnread(&sel, sel.state)
-	page.Unread = sel.findings.unread
+	s.countUnreadable(&sel, sel.state)
+	page.Unread = sel.findings.unreadable
 	sel.findings.locateMatches(page.Messages)
 	if next != (checkpoint.Place{}) {
 		page.Next = fmt.Sprintf("%d.%d", next.Order, next.ID)
@@ -112,7 +112,7 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 	var scanned int64
 	for {
 		query.Rows = limit - len(page.Messages)
-		found, read, err := s.searchQueue(name, query, &sel.filter)
+		found, version, err := s.searchQueue(name, query, &sel.filter)
 		if err != nil {
 			return checkpoint.Place{}, err
 		}
@@ -122,7 +122,7 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 		sel.findings.noteCorrupt(found.Corrupt)
 
 		// The tree lags behind the index, so list only the messages that are still in this state.
-		err = s.eachCurrent(name, query, found, read, func(row *queue.Row) {
+		err = s.eachStillInState(name, query, found, version, func(row *queue.Row) {
 			page.Messages = append(page.Messages, messageOf(sel.state, row))
 			query.Bytes -= int64(len(row.Body))
 		})
@@ -146,14 +146,14 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 // messages must find, as chosen by lane. It returns the named queue's number, 0 if name is nil, or ErrNotFound if the
 // queue does not exist. The index must not be locked.
 func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint32, err error) {
-	if err := s.awaitStaged(); err != nil {
+	if err := s.writeAndApplyStaged(); err != nil {
 		return 0, err
 	}
 
-	s.mu.Lock()
+	s.indexMu.Lock()
 	neededLSN := s.lastLaneChangeLocked(lane)
 	num = s.queueNumberLocked(name)
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	if name != nil && num == 0 {
 		return 0, ErrNotFound
 	}
@@ -186,24 +186,24 @@ func (s *Store) queueNumberLocked(name []byte) uint32 {
 	return 0
 }
 
-// search calls File.Search while holding turn, which limits concurrent searches. Pass its results to eachCurrent or
+// search calls File.Search while holding turn, which limits concurrent searches. Pass its results to eachStillInState or
 // lockAndRefreshRows, which check that the rows are still valid.
-func (s *Store) search(turn *sync.Mutex, r checkpoint.LaneRange) (found checkpoint.Found, read treeRead, err error) {
+func (s *Store) search(turn *sync.Mutex, r checkpoint.LaneRange) (found checkpoint.Found, version treeVersion, err error) {
 	turn.Lock()
 	defer turn.Unlock()
-	s.mu.Lock()
-	read = s.beginTreeReadLocked()
-	s.mu.Unlock()
+	s.indexMu.Lock()
+	version = s.treeVersionLocked()
+	s.indexMu.Unlock()
 	if found, err = s.checkpointer.file.Search(r); err != nil {
 		err = s.noteCorruption(err)
 	}
-	return found, read, err
+	return found, version, err
 }
 
-// eachCurrent calls use, with the index locked, for those messages that a search for r has found and that are still in
+// eachStillInState calls use, with the index locked, for those messages that a search for r has found and that are still in
 // this lane of the queue.
-func (s *Store) eachCurrent(name []byte, r checkpoint.LaneRange, found checkpoint.Found, read treeRead, use func(row *queue.Row)) error {
-	rows, err := s.lockAndRefreshRows(r, found.Rows, read, s.lockForBrowsing)
+func (s *Store) eachStillInState(name []byte, r checkpoint.LaneRange, found checkpoint.Found, version treeVersion, use func(row *queue.Row)) error {
+	rows, err := s.lockAndRefreshRows(r, found.Rows, version, s.lockIndexForBrowsing)
 	if err != nil {
 		return err
 	}
@@ -220,8 +220,8 @@ func (s *Store) eachCurrent(name []byte, r checkpoint.LaneRange, found checkpoin
 	return nil
 }
 
-// lockForBrowsing locks the index. It is the lock function of lockAndRefreshRows for callers that need no log space.
-func (s *Store) lockForBrowsing([]queue.Row) error {
+// lockIndexForBrowsing locks the index. It is the lock function of lockAndRefreshRows for callers that need no log space.
+func (s *Store) lockIndexForBrowsing([]queue.Row) error {
 	s.lockIndex()
 	return nil
 }
@@ -229,15 +229,15 @@ func (s *Store) lockForBrowsing([]queue.Row) error {
 // lockAndRefreshRows locks the index by calling lock, and returns the current version of the rows that a search for r
 // has found. If a checkpoint has run since they were read, it unlocks the index, reads them again and retries. After an
 // error, the index is not locked.
-func (s *Store) lockAndRefreshRows(r checkpoint.LaneRange, rows []queue.Row, read treeRead, lock func([]queue.Row) error) ([]queue.Row, error) {
+func (s *Store) lockAndRefreshRows(r checkpoint.LaneRange, rows []queue.Row, version treeVersion, lock func([]queue.Row) error) ([]queue.Row, error) {
 	for {
 		if err := lock(rows); err != nil {
 			return nil, err
 		}
-		if read.validLocked(s.committer) {
+		if version.validLocked(s.committer) {
 			return rows, nil
 		}
-		read = s.beginTreeReadLocked()
+		version = s.treeVersionLocked()
 		s.unlockIndex()
 		var err error
 		if rows, err = s.checkpointer.file.Reread(r, rows); err != nil {
@@ -284,7 +284,7 @@ const findAttempts = 4
 // Message returns the message with this ID in the named queue, whatever its state. The parameter most limits the
 // returned body, in bytes. It returns ErrNotFound if there is no such message.
 func (s *Store) Message(name []byte, id uint64, most int) (Message, error) {
-	return s.findMessage(name, messageLookup{id: id, maxBody: most, orders: checkpoint.AllOrders})
+	return s.findMessage(name, messageLookup{id: id, maxBody: most, readyRange: checkpoint.AllOrders})
 }
 
 // MessageID names a message.
@@ -302,7 +302,7 @@ func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 	}
 	states := make(map[MessageID]MessageState, len(of))
 	for _, m := range of {
-		found, err := s.findMessage([]byte(m.Queue), messageLookup{id: m.ID, orders: groupOrders(0), treeUpToDate: true})
+		found, err := s.findMessage([]byte(m.Queue), messageLookup{id: m.ID, readyRange: groupOrders(0), treeUpToDate: true})
 		switch {
 		case err == nil:
 			states[m] = found.State
@@ -317,7 +317,7 @@ func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 type messageLookup struct {
 	id           uint64
 	maxBody      int               // how many bytes of the body to return
-	orders       checkpoint.Orders // the part of the ready lane to search
+	readyRange   checkpoint.Orders // the part of the ready lane to search
 	treeUpToDate bool              // the caller has just run a checkpoint, so the first attempt needs none
 }
 
@@ -369,15 +369,15 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, hasRow
 	s.searchMu.Lock()
 	defer s.searchMu.Unlock()
 
-	s.mu.Lock()
-	read := s.beginTreeReadLocked()
+	s.indexMu.Lock()
+	version := s.treeVersionLocked()
 	queueNum := s.queueNumberLocked(name)
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	if queueNum == 0 {
 		return m, false, ErrNotFound
 	}
 
-	row, lane, found, err := s.checkpointer.file.FindIn(queueNum, lookup.id, lookup.maxBody, lookup.orders)
+	row, lane, found, err := s.checkpointer.file.FindIn(queueNum, lookup.id, lookup.maxBody, lookup.readyRange)
 	if err != nil {
 		return m, false, s.noteCorruption(err)
 	}
@@ -386,7 +386,7 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, hasRow
 	}
 
 	r := checkpoint.LaneRange{Queue: queueNum, Lane: lane, Cut: lookup.maxBody}
-	m, err = s.currentMessageOf(name, r, row, read)
+	m, err = s.currentMessageOf(name, r, row, version)
 	if err != nil {
 		return m, false, err
 	}
@@ -395,8 +395,8 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, hasRow
 
 // currentMessageOf returns the message for a row that was read from r, or the zero Message if the row is outdated. It
 // takes the state from the index, because the tree lags behind.
-func (s *Store) currentMessageOf(name []byte, r checkpoint.LaneRange, row queue.Row, read treeRead) (Message, error) {
-	rows, err := s.lockAndRefreshRows(r, []queue.Row{row}, read, s.lockForBrowsing)
+func (s *Store) currentMessageOf(name []byte, r checkpoint.LaneRange, row queue.Row, version treeVersion) (Message, error) {
+	rows, err := s.lockAndRefreshRows(r, []queue.Row{row}, version, s.lockIndexForBrowsing)
 	if err != nil {
 		return Message{}, err
 	}

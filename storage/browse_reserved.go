@@ -53,7 +53,7 @@ func (h *reservedMessage) message() Message {
 
 // reservedQuery selects the reserved messages that searchReserved returns.
 type reservedQuery struct {
-	from, until uint64 // the first and last receipt
+	firstReceipt, lastReceipt uint64 // the first and last receipt
 
 	ids        map[uint64]bool           // filter by ID; nil: all
 	match      func(row *queue.Row) bool // additional filter; nil: all
@@ -103,7 +103,7 @@ func (s *Store) searchReserved(name []byte, r reservedQuery) (found reservedResu
 		if nextReceipt == 0 {
 			return found, nil
 		}
-		r.from = nextReceipt
+		r.firstReceipt = nextReceipt
 	}
 }
 
@@ -153,19 +153,19 @@ func (s *Store) appendReserved(dst []reservedMessage, name []byte, r *reservedQu
 	}
 
 	add := func(res *queue.Reservation) (more bool) {
-		if res.Receipt > r.until {
+		if res.Receipt > r.lastReceipt {
 			return false
 		}
 		dst = append(dst, s.copyReservedLocked(res))
 		return len(dst) < cap(dst)
 	}
 	if r.ids == nil {
-		s.ix.Reservations(q, r.from, add)
+		s.ix.Reservations(q, r.firstReceipt, add)
 		return dst, nil
 	}
 
 	for _, listed := range s.ix.ReservationsOf(q, r.ids) {
-		if listed.Receipt < r.from {
+		if listed.Receipt < r.firstReceipt {
 			continue
 		}
 		if more := add(listed); !more {

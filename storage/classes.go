@@ -33,9 +33,9 @@ const (
 
 // classifyResumed gives the resumed leases their job classes, and their bodies for the job log.
 func (s *Store) classifyResumed() {
-	s.mu.Lock()
+	s.indexMu.Lock()
 	resumed := s.ix.Working()
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 
 	c := s.internalSession()
 	began := time.Now()
@@ -51,9 +51,9 @@ func (s *Store) classifyResumed() {
 // Reading and parsing can be slow, so they happen without the index lock.
 func (c *Session) classifyFromDisk(r *queue.Reservation) {
 	s := c.s
-	s.mu.Lock()
+	s.indexMu.Lock()
 	reserved := s.copyReservedLocked(r)
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	if reserved.row.Size > maxClassRead {
 		return
 	}
@@ -64,9 +64,9 @@ func (c *Session) classifyFromDisk(r *queue.Reservation) {
 	s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{reserved.row}})
 	c.classify(r, reserved.row.Body)
 
-	s.mu.Lock()
+	s.indexMu.Lock()
 	s.ix.Recorder().Keep(r.Note(), reserved.row.Body)
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 }
 
 const (
@@ -88,8 +88,8 @@ type classTally struct {
 	partial bool
 }
 
-// ungrouped is the error group of every message in a classTally without groupOf.
-const ungrouped = 0
+// noErrorGroup is the error group of every message in a classTally without groupOf.
+const noErrorGroup = 0
 
 // tallied is the error group and job class of one message.
 type tallied struct {
@@ -123,7 +123,7 @@ func (t *classTally) wrapMatch(match func(*queue.Row) bool) func(*queue.Row) boo
 	}
 }
 
-// add counts a match of the current search. Like endSearch, it does nothing if t is nil.
+// add counts a match of the current search. Like spendBudget, it does nothing if t is nil.
 func (t *classTally) add(id uint64) {
 	if t == nil {
 		return
@@ -139,9 +139,9 @@ func (t *classTally) add(id uint64) {
 	}
 }
 
-// endSearch subtracts what a search has read from the budget. It returns errTallySpent if the budget is used up and the
+// spendBudget subtracts what a search has read from the budget. It returns errTallySpent if the budget is used up and the
 // scan is not done.
-func (t *classTally) endSearch(rows, bytes int64, done bool) error {
+func (t *classTally) spendBudget(rows, bytes int64, done bool) error {
 	if t == nil {
 		return nil
 	}
@@ -184,7 +184,7 @@ func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageStat
 		t.partial = true
 		err = nil
 	}
-	return apitypes.Backlog{Breakdown: t.breakdown(ungrouped), Scanned: n, Total: max(n, total)}, err
+	return apitypes.Backlog{Breakdown: t.breakdown(noErrorGroup), Scanned: n, Total: max(n, total)}, err
 }
 
 // SelectClasses is SelectMessages that also returns the job classes of the selected messages. For all live messages of
@@ -197,7 +197,7 @@ func (s *Store) SelectClasses(ctx context.Context, name []byte, state MessageSta
 // tallyPurge fills the tally of sel, which has n messages. A failed read only makes it partial, because a full or
 // damaged disk is when a purge is needed.
 func (s *Store) tallyPurge(ctx context.Context, sel selection, n int64) error {
-	t := sel.tally
+	t := sel.classTally
 	if t == nil {
 		return nil
 	}

@@ -34,17 +34,17 @@ var errSelectionExpired = fmt.Errorf("%w: the selection has expired, or is for a
 // selection (selection.go) only describes which messages match. A confirmation remembers what one count of a selection
 // found. The API calls its token a selection too: see ActionRequest.Selection.
 type confirmation struct {
-	token   string        // "" during the count
-	request ActionRequest // its queue, state and filter
-	cutoff  cutoff
-	atMS    int64           // when the messages were counted, in Unix ms
-	issued  time.Time       // of the token
-	counted idSet           // see selection.counted
-	running idSet           // see selection.running
-	updated map[uint64]bool // IDs updated by job key since the count began; nil: unknown
+	token       string        // "" during the count
+	request     ActionRequest // its queue, state and filter
+	cutoff      cutoff
+	countedAtMS int64           // when the messages were counted, in Unix ms
+	issued      time.Time       // of the token
+	countedIDs  idSet           // see selection.countedIDs
+	runningIDs  idSet           // see selection.runningIDs
+	updated     map[uint64]bool // IDs updated by job key since the count began; nil: unknown
 
-	count, unread int64 // as in Preview
-	outdated      bool  // there has been another master since
+	count, unreadable int64 // as in Preview
+	outdated          bool  // there has been another master since
 }
 
 // SelectMessages is CountMessages that also returns a token for ActionRequest.Selection. Only this Store knows the
@@ -56,16 +56,16 @@ func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageSt
 
 // issueToken completes c with the result of its count, and drops the oldest confirmations beyond the limits.
 func (s *Store) issueToken(c *confirmation, sel *selection, p *Preview) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 
 	c.token = rand.Text()
 	c.cutoff = sel.cutoff
-	c.atMS = sel.selectedMS
-	c.counted = sel.counted
-	c.running = sel.running
+	c.countedAtMS = sel.selectedMS
+	c.countedIDs = sel.countedIDs
+	c.runningIDs = sel.runningIDs
 	c.count = p.Count
-	c.unread = p.Unread
+	c.unreadable = p.Unread
 	c.issued = time.Now()
 
 	s.actions.trimConfirmationsLocked(c)
@@ -77,7 +77,7 @@ func (as *actions) trimConfirmationsLocked(keep *confirmation) {
 	kept, listed := 0, 0
 	as.confirmations = slices.DeleteFunc(as.confirmations, func(other *confirmation) bool {
 		kept++
-		listed += len(other.counted) + len(other.running) + len(other.request.Filter.IDs)
+		listed += len(other.countedIDs) + len(other.runningIDs) + len(other.request.Filter.IDs)
 		return other != keep && other.token != "" && (kept > confirmationsKept || listed > listedWordsKept)
 	})
 }
@@ -85,8 +85,8 @@ func (as *actions) trimConfirmationsLocked(keep *confirmation) {
 // beginConfirmation limits sel to the messages that exist now, and starts to note their updates. endConfirmation must
 // follow.
 func (s *Store) beginConfirmation(sel *selection) *confirmation {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	s.actions.expireConfirmationsLocked()
 	s.excludeLaterLocked(sel)
 	c := &confirmation{
@@ -104,8 +104,8 @@ func (s *Store) beginConfirmation(sel *selection) *confirmation {
 
 // endConfirmation forgets c unless it has a token.
 func (s *Store) endConfirmation(c *confirmation) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool { return other == c && c.token == "" })
 }
 
@@ -127,15 +127,15 @@ func (as *actions) confirmationLocked(r *ActionRequest) (*confirmation, error) {
 	return nil, errSelectionExpired
 }
 
-// confirmedMove returns the operation that r asks for, and the confirmation that remembers which messages were counted
+// planAction returns the operation that r asks for, and the confirmation that remembers which messages were counted
 // for it. If r has the token of a preview, it narrows r to that preview's messages. Otherwise it begins a new
 // confirmation, for a count that is still to come. After success, the caller must call endConfirmation.
-func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
+func (s *Store) planAction(r *ActionRequest) (*bulkChange, *confirmation, error) {
 	r.SelectedMS = 0
 	if r.Selection == "" {
-		mv := r.move()
-		confirm := s.beginConfirmation(&mv.selection)
-		return mv, confirm, nil
+		change := r.bulkChange()
+		confirm := s.beginConfirmation(&change.selection)
+		return change, confirm, nil
 	}
 
 	confirm, err := s.currentConfirmation(r)
@@ -146,21 +146,21 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 	// Put the counted IDs into the request, so that they survive a restart. A full disk needs its log space for
 	// removals, so there they only replace a list that the request already has.
 	storesIDs := r.Filter.IDs != nil || !s.admission.diskFull.Load()
-	if ids := confirm.counted.list(maxStoredIDs); ids != nil && storesIDs {
+	if ids := confirm.countedIDs.list(maxStoredIDs); ids != nil && storesIDs {
 		r.Filter.IDs = ids
 	}
-	r.SelectedMS = confirm.atMS
-	mv := r.move()
-	mv.cutoff = confirm.cutoff
-	mv.counted = confirm.counted
-	mv.running = confirm.running
-	return mv, confirm, nil
+	r.SelectedMS = confirm.countedAtMS
+	change := r.bulkChange()
+	change.cutoff = confirm.cutoff
+	change.countedIDs = confirm.countedIDs
+	change.runningIDs = confirm.runningIDs
+	return change, confirm, nil
 }
 
 // currentConfirmation returns the confirmation for r's token, or errSelectionExpired if it is no longer valid.
 func (s *Store) currentConfirmation(r *ActionRequest) (*confirmation, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 
 	confirm, err := s.actions.confirmationLocked(r)
 	if err != nil {
@@ -172,30 +172,32 @@ func (s *Store) currentConfirmation(r *ActionRequest) (*confirmation, error) {
 	return confirm, nil
 }
 
-// deletesWaiting reports whether mv deletes ready or delayed messages.
-func (mv *move) deletesWaiting() bool { return mv.do == Delete && mv.selectsWaiting() }
+// deletesWaiting reports whether change deletes ready or delayed messages.
+func (change *bulkChange) deletesWaiting() bool {
+	return change.kind == Delete && change.selectsWaiting()
+}
 
 // registerDelete makes a delete of waiting messages spare the updates that c has noted, and all later ones. It does
-// nothing for other moves, and returns errSelectionExpired if c no longer knows its updates. It takes the index lock to
-// add mv to actions.deletes; call forgetDeleteLocked when the delete ends or fails to start.
-func (s *Store) registerDelete(mv *move, c *confirmation) error {
-	if !mv.deletesWaiting() {
+// nothing for other changes, and returns errSelectionExpired if c no longer knows its updates. It takes the index lock to
+// add change to actions.deletes; call forgetDeleteLocked when the delete ends or fails to start.
+func (s *Store) registerDelete(change *bulkChange, c *confirmation) error {
+	if !change.deletesWaiting() {
 		return nil
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	if c.updated == nil || !slices.Contains(s.actions.confirmations, c) {
 		return errSelectionExpired
 	}
-	mv.spared = maps.Clone(c.updated)
-	s.actions.deletes = append(s.actions.deletes, mv)
+	change.spared = maps.Clone(c.updated)
+	s.actions.deletes = append(s.actions.deletes, change)
 	return nil
 }
 
 // mayDeleteUpdate reports whether this delete could remove old after p has updated it in place. The caller must hold
 // the index lock.
-func (mv *move) mayDeleteUpdate(old *queue.Message, p *PutRequest) bool {
-	sel, row := mv.selection, old.Row()
+func (change *bulkChange) mayDeleteUpdate(old *queue.Message, p *PutRequest) bool {
+	sel, row := change.selection, old.Row()
 	otherGroup := sel.filter.GroupName != "" && sel.filter.GroupName != p.Group
 	otherState := sel.state == Delayed && row.Due == 0
 	if otherGroup || otherState {
@@ -217,7 +219,7 @@ func (mv *move) mayDeleteUpdate(old *queue.Message, p *PutRequest) bool {
 // admitUpdateLocked reports whether the ready message old may be updated in place by p, and if so notes the update.
 func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 	name := old.Queue().Name
-	if slices.ContainsFunc(as.deletes, func(mv *move) bool { return mv.queue == name && mv.mayDeleteUpdate(old, p) }) {
+	if slices.ContainsFunc(as.deletes, func(change *bulkChange) bool { return change.queue == name && change.mayDeleteUpdate(old, p) }) {
 		return false
 	}
 

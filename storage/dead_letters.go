@@ -27,18 +27,18 @@ func ErrorText(message string) string {
 // DeleteDead removes the dead letter with this ID and commits. It returns ErrNotFound if the queue has none, even if a
 // live message has the ID.
 func (c *Session) DeleteDead(name []byte, id uint64) error {
-	c.beforeBlocking()
-	if err := c.s.checkpointDeaths(); err != nil {
+	c.notifyWillBlock()
+	if err := c.s.checkpointDeadLetters(); err != nil {
 		return err
 	}
 
 	// Run a bulk delete that selects only this ID. One step may end before it has reached the message.
 	const limit = 1
 	sel := newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}})
-	mv := move{selection: sel, do: Delete, reason: queue.Deleted}
+	change := bulkChange{selection: sel, kind: Delete, reason: queue.Deleted}
 	var cursor checkpoint.Place
 	for {
-		deleted, next, done, err := c.moveBatch(&mv, cursor, limit)
+		deleted, next, done, err := c.runBulkStep(&change, cursor, limit)
 		if err != nil {
 			return err
 		}
@@ -52,17 +52,17 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 	}
 }
 
-// checkpointDeaths brings every dead letter into the tree, or fails if the store accepts no changes.
+// checkpointDeadLetters brings every dead letter into the tree, or fails if the store accepts no changes.
 // checkpointForSearch would also wait for earlier deletions, and so run a checkpoint for each one of a series.
-func (s *Store) checkpointDeaths() error {
-	if err := s.awaitStaged(); err != nil {
+func (s *Store) checkpointDeadLetters() error {
+	if err := s.writeAndApplyStaged(); err != nil {
 		return err
 	}
 
-	s.mu.Lock()
+	s.indexMu.Lock()
 	err := s.checkAcceptsChangesLocked()
 	lastDeathLSN, _ := s.ix.LastDeath()
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	if err != nil {
 		return err
 	}
@@ -85,9 +85,9 @@ func (s *Store) ErrorGroups(name []byte, each func(ErrorGroup)) error {
 	defer s.searchMu.Unlock()
 	err = s.checkpointer.file.ErrorGroups(num, func(g *schema.ErrorGroup) {
 		if g.Queue != queueNum {
-			s.mu.Lock()
+			s.indexMu.Lock()
 			queueNum, queueName = g.Queue, s.ix.NameOf(g.Queue)
-			s.mu.Unlock()
+			s.indexMu.Unlock()
 		}
 		each(errorGroupOf(queueName, g))
 	})
@@ -165,16 +165,16 @@ func (s *Store) expireDead(ctx context.Context) error {
 
 // expireDeadBefore deletes the named queue's dead letters that died no later than diedBefore, in Unix ms.
 func (c *Session) expireDeadBefore(ctx context.Context, name string, diedBefore int64) error {
-	mv := move{
+	change := bulkChange{
 		selection:  newSelection(name, Dead, MessageFilter{}),
-		do:         Delete,
+		kind:       Delete,
 		reason:     queue.Expired,
 		diedBefore: diedBefore,
 	}
 
 	var cursor checkpoint.Place
 	for ctx.Err() == nil {
-		_, next, done, err := c.moveBatch(&mv, cursor, moveStep)
+		_, next, done, err := c.runBulkStep(&change, cursor, messagesPerStep)
 		if err != nil || done {
 			return err
 		}

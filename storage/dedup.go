@@ -9,13 +9,13 @@ import (
 	"qserver/storage/tree"
 )
 
-// lockAndCheckDuplicate locks the index like lockForBody, and also reports whether p repeats a dedup ID. That result is
+// lockAndCheckDuplicate locks the index like lockIndexForBody, and also reports whether p repeats a dedup ID. That result is
 // valid while the index stays locked. After an error, the index is not locked.
 //
 // A duplicate succeeds even if disk or memory is full. A refusal would tell a client that resends a stored job that the
 // job is not stored.
 func (c *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, duplicate bool, err error) {
-	now, duplicate, err = c.lockAndLookUpDedup(name, p, func() (int64, error) { return c.lockForBody(len(p.Body)) })
+	now, duplicate, err = c.lockAndLookUpDedup(name, p, func() (int64, error) { return c.lockIndexForBody(len(p.Body)) })
 	if len(p.Dedup) == 0 || (!errors.Is(err, ErrDiskFull) && !errors.Is(err, ErrNoMemory)) {
 		return now, duplicate, err
 	}
@@ -59,7 +59,7 @@ func (c *Session) lookUpDedupInTree(hash queue.DedupHash, lockedAt int64, lock f
 	// While the tree is read without the lock, the watch catches other enqueues of the same ID.
 	s.ix.WatchDedup(hash)
 	s.unlockIndex()
-	c.beforeBlocking()
+	c.notifyWillBlock()
 	storedExpiry, err := s.readDedupExpiry(hash)
 	if err != nil {
 		s.cancelDedupWatch(hash)
@@ -149,10 +149,10 @@ func (cp *checkpointer) migrateDedup() (more bool) {
 
 	// The new table has every ID, so free their memory and wake the enqueues that wait for some.
 	migration.done = true
-	cp.mu.Lock()
+	cp.indexMu.Lock()
 	cp.ix.DropLegacyDedup()
 	cp.publishMemoryUseLocked()
-	cp.mu.Unlock()
+	cp.indexMu.Unlock()
 	cp.admission.wake()
 	return false
 }

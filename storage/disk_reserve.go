@@ -86,9 +86,9 @@ func (cp *checkpointer) diskBytes() int64 {
 
 // drained reports whether the remaining messages are few, and take a small part of the store's files.
 func (cp *checkpointer) drained() bool {
-	cp.mu.Lock()
+	cp.indexMu.Lock()
 	sum := cp.ix.Summary()
-	cp.mu.Unlock()
+	cp.indexMu.Unlock()
 	return sum.Live <= drainedMessages && sum.Bytes <= cp.diskBytes()/4
 }
 

@@ -22,16 +22,16 @@ func (c *Session) EndWaits() {
 // HoldsUnleased reports whether the session holds a message without a lease that it reserved no later than the given
 // time.
 func (c *Session) HoldsUnleased(at time.Time) bool {
-	c.s.mu.Lock()
-	defer c.s.mu.Unlock()
+	c.s.indexMu.Lock()
+	defer c.s.indexMu.Unlock()
 	return c.holder.HoldsUnleased(at.Sub(c.s.start))
 }
 
 // Interrupt marks the session as ended by a server, not by its client. Call it before Close. Its deliveries then count
 // no attempt, including leases that later expire without having been touched.
 func (c *Session) Interrupt() {
-	c.s.mu.Lock()
-	defer c.s.mu.Unlock()
+	c.s.indexMu.Lock()
+	defer c.s.indexMu.Unlock()
 	c.s.ix.Interrupt(&c.holder)
 }
 
@@ -44,8 +44,8 @@ func (c *Session) Excuse(deliveries []Delivery) (confirm func()) {
 		receipts[i] = deliveries[i].Receipt
 	}
 	set := func(excused bool) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
+		s.indexMu.Lock()
+		defer s.indexMu.Unlock()
 		for _, receipt := range receipts {
 			s.ix.SetExcused(receipt, excused)
 		}

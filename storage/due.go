@@ -26,14 +26,14 @@ type dueShare struct {
 func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	now := t.lockIndex()
 	shares, throttled := t.planDueLocked(now, logFull)
-	read := t.beginTreeReadLocked()
+	version := t.treeVersionLocked()
 	t.unlockIndex()
 	if len(shares) == 0 {
 		return false, false
 	}
 
 	readFailed := t.readDueRows(shares)
-	t.runBackgroundBatch(func() { t.makeDueReadyLocked(shares, read) })
+	t.runBackgroundBatch(func() { t.makeDueReadyLocked(shares, version) })
 
 	// A queue that was slowed down is no reason to run the next batch at once.
 	more = slices.ContainsFunc(shares, func(s dueShare) bool { return s.limits.Rows > shortBatch })
@@ -62,10 +62,10 @@ func (t *timekeeper) readDueRows(shares []dueShare) (failed bool) {
 }
 
 // makeDueReadyLocked loads the rows of shares unless a checkpoint has outdated them, and makes the due messages ready.
-func (t *timekeeper) makeDueReadyLocked(shares []dueShare, read treeRead) {
+func (t *timekeeper) makeDueReadyLocked(shares []dueShare, version treeVersion) {
 	for i := range shares {
 		share := &shares[i]
-		if share.turn.Cold && read.validLocked(t.committer) {
+		if share.turn.Cold && version.validLocked(t.committer) {
 			t.ix.FillDelayed(&share.turn, share.rows, share.next)
 		}
 		t.ix.MakeReady(share.turn.Queue, share.limits.Rows)
@@ -113,9 +113,9 @@ func fullDueRange(turn queue.DueTurn, queues int, now, budget int64) checkpoint.
 	return checkpoint.DelayedRange{
 		Queue:     turn.Queue.Num,
 		From:      turn.From,
-		Horizon:   now + timesAhead.Milliseconds(),
+		Horizon:   now + timerLookahead.Milliseconds(),
 		PurgedID:  turn.PurgedID,
-		Rows:      timeBatch / max(queues, 4),
+		Rows:      timerBatchSize / max(queues, 4),
 		Bytes:     budget / 64 / int64(queues),
 		ReadBytes: skipBytes / int64(queues),
 		Bodies:    true,

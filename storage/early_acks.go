@@ -52,7 +52,7 @@ func (a *ackTimer) stop() {
 // ackLoop commits the acks that a cluster has confirmed to clients before replicating them, if no other commit has
 // included them within maxAckDelay. It runs until ctx ends or the log fails. It takes the index lock for each commit.
 func (cm *committer) ackLoop(ctx context.Context) {
-	w := commitWaiter{waitsForGroup: true, wake: make(chan struct{}, 1)}
+	w := commitWaiter{acceptsCommitDelay: true, wake: make(chan struct{}, 1)}
 	for {
 		select {
 		case <-ctx.Done():
@@ -62,13 +62,13 @@ func (cm *committer) ackLoop(ctx context.Context) {
 		case <-cm.earlyAckTimer.due.C:
 		}
 
-		if err := cm.awaitStagedAs(&w); err != nil {
+		if err := cm.writeAndApplyStagedAs(&w); err != nil {
 			return
 		}
 
 		// Acks that arrived during this commit get the full delay, or a steady stream would cause commits back to back.
-		cm.mu.Lock()
+		cm.indexMu.Lock()
 		cm.earlyAckTimer.restart()
-		cm.mu.Unlock()
+		cm.indexMu.Unlock()
 	}
 }

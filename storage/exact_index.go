@@ -26,8 +26,8 @@ func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 	p := cp.ix.BeginPreload(ops)
 	cp.loadColdLocked(&p)
 	return func() {
-		cp.mu.Lock()
-		defer cp.mu.Unlock()
+		cp.indexMu.Lock()
+		defer cp.indexMu.Unlock()
 		cp.ix.EndPreload(&p)
 	}
 }
@@ -40,11 +40,11 @@ func (cp *checkpointer) loadColdLocked(p *queue.Preload) {
 			return
 		}
 
-		read := cp.beginTreeReadLocked()
+		version := cp.treeVersionLocked()
 		cp.unlockIndex()
 		rows, err := cp.file.RowsOf(p.Cold) // the checkpoint reads the same rows, and reports an error
 		cp.lockIndex()
-		if err == nil && read.validLocked(cp.committer) {
+		if err == nil && version.validLocked(cp.committer) {
 			cp.ix.FillPreload(p, rows)
 		}
 	}
@@ -54,13 +54,13 @@ func (cp *checkpointer) loadColdLocked(p *queue.Preload) {
 // are waiting for a master. The caller must hold Store.roleMu, so that no record is applied meanwhile.
 func (cp *checkpointer) prepareToLead() error {
 	// Some records may have changed cold messages. Their rows must be up to date before a master loads them.
-	cp.mu.Lock()
+	cp.indexMu.Lock()
 	changed := cp.ix.ColdChanged()
-	cp.mu.Unlock()
+	cp.indexMu.Unlock()
 	if err := cp.catchUpTo(changed); err != nil {
 		return err
 	}
-	if !cp.indexIsApproximate() {
+	if !cp.indexMayBeStale() {
 		return nil
 	}
 
@@ -71,11 +71,11 @@ func (cp *checkpointer) prepareToLead() error {
 	return cp.unloadIndex()
 }
 
-// indexIsApproximate reports whether the index needs correcting before this replica can lead: see
+// indexMayBeStale reports whether the index needs correcting before this replica can lead: see
 // queue.Index.Approximate. It takes the index lock.
-func (cp *checkpointer) indexIsApproximate() bool {
-	cp.mu.Lock()
-	defer cp.mu.Unlock()
+func (cp *checkpointer) indexMayBeStale() bool {
+	cp.indexMu.Lock()
+	defer cp.indexMu.Unlock()
 	return cp.ix.Approximate()
 }
 
@@ -83,7 +83,7 @@ func (cp *checkpointer) indexIsApproximate() bool {
 // so that they are read from the tree again, as after a restart. It does nothing unless the tree has every record. It
 // takes treeMu and the index lock.
 func (cp *checkpointer) unloadIndex() error {
-	if !cp.indexIsApproximate() {
+	if !cp.indexMayBeStale() {
 		return nil
 	}
 

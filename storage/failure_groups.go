@@ -8,8 +8,8 @@ type FailureGroup = queue.FailureGroup
 // FailureGroups returns the groups of all queues that have had a failure in the last week, in no order. There are at
 // most 512.
 func (s *Store) FailureGroups() []FailureGroup {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	now, _ := s.clock()
 	return s.ix.FailureGroups(now)
 }

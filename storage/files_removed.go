@@ -8,7 +8,7 @@ import (
 	"qserver/storage/folder"
 )
 
-// Locking: these methods need no lock, and do I/O, so the index must not be locked. rememberFiles runs before the
+// Locking: these methods need no lock, and do I/O, so the index must not be locked. enableFileRemovalCheck runs before the
 // background loops start; the timekeeper's goroutine calls the others.
 
 // Writes and fsyncs of an open file still succeed after it is deleted, so the store checks every second that its files
@@ -22,8 +22,8 @@ var ErrFilesRemoved = errors.New("the data files were removed or moved")
 const SaveBacklog = "do not stop this server, which may have the only copy of its messages: first run qserver backup FILE, " +
 	"then restore that into a new directory"
 
-// rememberFiles enables checkFilesPresent, unless the log is on a simulated file system.
-func (a *admission) rememberFiles() {
+// enableFileRemovalCheck enables checkFilesPresent, unless the log is on a simulated file system.
+func (a *admission) enableFileRemovalCheck() {
 	if _, err := os.Stat(a.ulog.ActivePath()); err == nil {
 		a.logDir, _ = os.Stat(folder.LogPath(a.dir))
 	}

@@ -18,67 +18,67 @@ type findings struct {
 	filter MessageFilter
 	search jobinfo.Search
 
-	displays bool                       // the next matches may be displayed
-	large    map[uint64]*apitypes.Match // by ID, for bodies that are truncated for display
+	locatesMatches bool                       // the next matches may be displayed
+	large          map[uint64]*apitypes.Match // by ID, for bodies that are truncated for display
 
-	unreadRows []queue.Row // of the current search, without bodies; they may have left the state
-	unread     int64
+	unreadableRows []queue.Row // of the current search, without bodies; they may have left the state
+	unreadable     int64
 }
 
-// collectFindings makes sel record its findings, and stop parsing bodies once ctx has ended. The caller must then
+// enableFindings makes sel record its findings, and stop parsing bodies once ctx has ended. The caller must then
 // discard the result. Only one goroutine may use sel afterwards.
-func (sel *selection) collectFindings(ctx context.Context) {
+func (sel *selection) enableFindings(ctx context.Context) {
 	f := &findings{filter: sel.filter, search: sel.filter.search(), large: map[uint64]*apitypes.Match{}}
 	sel.findings = f
 	if !sel.filter.searchesText() {
 		return
 	}
 
-	match := sel.filter.match(f.noteUnread)
+	match := sel.filter.match(f.noteUnreadable)
 	sel.match = func(row *queue.Row) bool {
 		if ctx.Err() != nil || !match(row) {
 			return false
 		}
-		if f.displays && len(row.Body) > shownBytes && f.large[row.ID] == nil {
+		if f.locatesMatches && len(row.Body) > shownBytes && f.large[row.ID] == nil {
 			f.large[row.ID] = f.locate(new(messageOf(Ready, row)))
 		}
 		return true
 	}
 }
 
-func (f *findings) noteUnread(row *queue.Row) {
+func (f *findings) noteUnreadable(row *queue.Row) {
 	bare := *row
 	bare.Body = nil
-	f.unreadRows = append(f.unreadRows, bare)
+	f.unreadableRows = append(f.unreadableRows, bare)
 }
 
 // noteCorrupt counts what a search of the tree had to skip. A page counts as one body, since its rows are unknown. It
 // does nothing if f is nil.
 func (f *findings) noteCorrupt(n int64) {
 	if f != nil && f.filter.Search != "" {
-		f.unread += n
+		f.unreadable += n
 	}
 }
 
-// countUnread ends a search of the given state. It counts the unread rows that are in the selected states, since the
+// countUnreadable ends a search of the given state. It counts the unreadable rows that are in the selected states, since the
 // tree also has rows of reserved and purged messages. It takes the index lock.
-func (s *Store) countUnread(sel *selection, state MessageState) {
+func (s *Store) countUnreadable(sel *selection, state MessageState) {
 	f := sel.findings
 	if f == nil {
 		return
 	}
 
-	for rows := range slices.Chunk(f.unreadRows, moveStep) {
+	for rows := range slices.Chunk(f.unreadableRows, messagesPerStep) {
 		s.lockIndex()
 		for i := range rows {
 			now, ok := s.stateLocked(sel.queue, state, &rows[i])
 			if ok && slices.Contains(sel.states(), now) {
-				f.unread++
+				f.unreadable++
 			}
 		}
 		s.unlockIndex()
 	}
-	f.unreadRows = f.unreadRows[:0]
+	f.unreadableRows = f.unreadableRows[:0]
 }
 
 // stateLocked returns the current state of a message that a search of the state `searched` has found. If the row is

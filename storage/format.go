@@ -16,16 +16,16 @@ var ErrOldFormat = errors.New("not available until all servers are upgraded")
 
 // Format is the active record format.
 func (s *Store) Format() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	return s.ix.Format()
 }
 
 // NoteReader records that a slave reads formats up to the given one, so that no newer one is written while it follows.
 // It returns false, and records nothing, if a newer one is active already.
 func (s *Store) NoteReader(name string, format int) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	if format < max(s.stagedFormat, queue.RecordFormat) {
 		return false
 	}
@@ -35,8 +35,8 @@ func (s *Store) NoteReader(name string, format int) bool {
 
 // Reads is the newest record format that this server and its slaves accept.
 func (s *Store) Reads() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	return s.readableFormatLocked()
 }
 
@@ -47,8 +47,8 @@ func (cm *committer) readableFormatLocked() int {
 // FormatHeldBy returns a human-readable list of what keeps this server from accepting the newest format. It is empty if
 // nothing does.
 func (s *Store) FormatHeldBy() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	if s.ix.Format() == queue.NewestFormat {
 		return ""
 	}

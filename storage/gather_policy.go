@@ -16,7 +16,7 @@ import (
 // arrive after its start show what a wait would have gained. So traffic that gains nothing is rarely delayed to find
 // that out: see probe.
 //
-// Every method needs the index lock (committer.mu).
+// Every method needs the index lock (committer.indexMu).
 type gatherPolicy struct {
 	pending            []uint64 // for each session that needs a round, the LSN of its first such record; ascending
 	score              int      // 0 to gatherScoreMax: how well waiting has paid recently
@@ -27,7 +27,7 @@ type gatherPolicy struct {
 	ended                time.Duration    // when the last round ended
 	prevDurable, durable uint64           // it covered the records after the first LSN, up to the second
 	answered             int              // sessions that it covered
-	returned             int              // those of them that are pending again
+	rejoined             int              // those of them that are pending again
 	target               int              // pending sessions that make the next group complete
 }
 
@@ -47,10 +47,10 @@ const (
 
 // gatherTrial accounts for one wait, real or not.
 type gatherTrial struct {
-	open            bool
-	begin, deadline time.Duration
-	present, joined int // sessions that were pending at begin, and those that arrived afterwards
-	returned        int // of the latter, those that the last round had covered
+	open                   bool
+	begin, deadline        time.Duration
+	pendingAtStart, joined int // sessions that were pending at begin, and those that arrived afterwards
+	rejoined               int // of the latter, those that the last round had covered
 }
 
 // roundTime is the median of the last three rounds, so a single stall does not change it.
@@ -66,7 +66,7 @@ func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool)
 	p.pending = append(p.pending, lsn)
 	wasInLastRound := previous > p.prevDurable && previous <= p.durable
 	if wasInLastRound {
-		p.returned++
+		p.rejoined++
 	}
 
 	// While a trial is open, count the arrivals. Its score decides whether later rounds wait.
@@ -81,9 +81,9 @@ func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool)
 
 	trial.joined++
 	if wasInLastRound {
-		trial.returned++
+		trial.rejoined++
 	}
-	if trial.present+trial.joined < p.target {
+	if trial.pendingAtStart+trial.joined < p.target {
 		return false
 	}
 	p.scoreTrial(now)
@@ -99,7 +99,7 @@ func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Durat
 		return 0
 	}
 	wait = min(round, gatherMax)
-	p.trial = gatherTrial{open: true, begin: now, deadline: now + wait, present: len(p.pending)}
+	p.trial = gatherTrial{open: true, begin: now, deadline: now + wait, pendingAtStart: len(p.pending)}
 	if p.score < gatherScoreOn {
 		return 0
 	}
@@ -116,7 +116,7 @@ func (p *gatherPolicy) end(durable uint64, began, now time.Duration, lagging boo
 	covered := p.dropDurable(durable)
 	returning := covered
 	if lagging {
-		returning = max(p.answered-p.returned, 0)
+		returning = max(p.answered-p.rejoined, 0)
 	}
 	group := len(p.pending) + returning
 	p.target = group - group/8 // a few slow clients must not hold up the others
@@ -125,7 +125,7 @@ func (p *gatherPolicy) end(durable uint64, began, now time.Duration, lagging boo
 	p.answered = covered
 	p.prevDurable = p.durable
 	p.durable = durable
-	p.returned = 0
+	p.rejoined = 0
 }
 
 // dropDurable removes and counts the sessions whose records are durable.
@@ -140,19 +140,19 @@ func (p *gatherPolicy) dropDurable(durable uint64) int {
 func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	t := &p.trial
 	t.open = false
-	complete := t.present+t.joined >= p.target
-	if complete && time.Duration(t.joined)*p.roundTime() > 2*time.Duration(t.present)*(now-t.begin) {
+	complete := t.pendingAtStart+t.joined >= p.target
+	if complete && time.Duration(t.joined)*p.roundTime() > 2*time.Duration(t.pendingAtStart)*(now-t.begin) {
 		p.score = min(p.score+1, gatherScoreMax)
 		if p.score == gatherScoreMax {
 			p.probes = 0
 		}
 		return
 	}
-	if complete && t.joined < t.present/2 { // waiting for a few stragglers says nothing about waiting for a group
+	if complete && t.joined < t.pendingAtStart/2 { // waiting for a few stragglers says nothing about waiting for a group
 		return
 	}
 	p.score = max(p.score-gatherPenalty, 0)
-	if complete && t.returned == t.joined && p.score < gatherScoreOn {
+	if complete && t.rejoined == t.joined && p.score < gatherScoreOn {
 		p.probe()
 	}
 }

@@ -9,15 +9,15 @@ const ageRows = 4096
 // removed. Gets cannot be relied on for that, because they do not read a group that is at its limit. It takes the index
 // lock, and does nothing on a slave.
 func (t *timekeeper) refreshGroupAges() {
-	t.mu.Lock()
+	t.indexMu.Lock()
 	q, groups := t.ix.PlanAgeRead()
 	if groups == nil || !t.leadsLocked() {
-		t.mu.Unlock()
+		t.indexMu.Unlock()
 		return
 	}
-	read := t.beginGroupReadLocked(q)
+	version := t.treeVersionForGroupsLocked(q)
 	r := checkpoint.WindowRange{Queue: q.Num, PurgedID: q.PurgedID(), Rows: ageRows, Bytes: windowBytes, SkipBytes: skipBytes}
-	t.mu.Unlock()
+	t.indexMu.Unlock()
 
 	defer t.file.DropPages()
 	if err := t.file.ReadGroups(r, groups); err != nil {
@@ -27,7 +27,7 @@ func (t *timekeeper) refreshGroupAges() {
 
 	t.lockIndex()
 	defer t.unlockIndex()
-	if t.leadsLocked() && read.validLocked(t.committer) {
+	if t.leadsLocked() && version.validLocked(t.committer) {
 		t.ix.FillAges(q, groups)
 	}
 }

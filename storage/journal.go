@@ -18,8 +18,8 @@ func journalPrefix(name string) string { return "journal/" + name + "/" }
 
 // Journal returns the entries of a journal in key order.
 func (s *Store) Journal(name string) (entries []JournalEntry) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	for key, value := range s.ix.AdminRange(journalPrefix(name)) {
 		entries = append(entries, JournalEntry{key, value})
 	}
@@ -28,8 +28,8 @@ func (s *Store) Journal(name string) (entries []JournalEntry) {
 
 // JournalVersion changes whenever a journal may have changed.
 func (s *Store) JournalVersion() uint64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	return s.ix.AdminVersion()
 }
 
@@ -43,8 +43,8 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 		return ErrTooLarge
 	}
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	if err := s.checkFormatLocked(queue.Format3); err != nil {
 		return err
 	}
@@ -105,5 +105,5 @@ func (s *Store) commitAdmin() error {
 	if err := s.flush(); err != nil || !s.mustSync(queue.KindSettings) {
 		return err
 	}
-	return s.commit(&commitWaiter{synced: s.applied.Load(), wake: make(chan struct{}, 1)})
+	return s.commit(&commitWaiter{syncUpTo: s.applied.Load(), wake: make(chan struct{}, 1)})
 }

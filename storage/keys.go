@@ -45,7 +45,7 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	defer s.unlockIndex()
 
 	// The answer may reflect records that other sessions have only staged, so Commit must wait for them.
-	c.pending.applied = max(c.pending.applied, s.stagedLSN)
+	c.pending.applyUpTo = max(c.pending.applyUpTo, s.stagedLSN)
 	if m.Message == nil {
 		return KeyInfo{}, ErrNotFound
 	}
@@ -71,15 +71,15 @@ func (s *Store) describeKeyedLocked(m queue.Keyed, now int64) KeyInfo {
 // messages without reading their rows.
 func (c *Session) checkpointColdChanges() error {
 	s := c.s
-	s.mu.Lock()
+	s.indexMu.Lock()
 	changedLSN := s.ix.ColdChanged()
 	treeBehind := changedLSN > s.tree.lsn
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	if !treeBehind {
 		return nil
 	}
 
-	c.beforeBlocking()
+	c.notifyWillBlock()
 	return s.checkpointer.catchUpTo(changedLSN)
 }
 
@@ -95,7 +95,7 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 
 	// Remove the messages from the newest to the oldest. The search that finds no more leaves the index locked.
 	for {
-		m, err := c.lockAndFindKey(name, &search, c.lockForCancel)
+		m, err := c.lockAndFindKey(name, &search, c.lockIndexForCancel)
 		if err != nil {
 			return removed, err
 		}
@@ -117,15 +117,15 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 	defer s.unlockIndex()
 
 	if removed == 0 {
-		c.dependOnKeyLocked() // the answer may rest on another session's uncommitted removal
+		c.awaitKeyOnCommitLocked() // the answer may rest on another session's uncommitted removal
 		return 0, ErrNotFound
 	}
 	return removed, nil
 }
 
-// lockForCancel is the lock function of lockAndFindKey for a caller that stages one removal.
-func (c *Session) lockForCancel() (searchNeeded bool, err error) {
-	if err := c.lockForAck(); err != nil {
+// lockIndexForCancel is the lock function of lockAndFindKey for a caller that stages one removal.
+func (c *Session) lockIndexForCancel() (searchNeeded bool, err error) {
+	if err := c.lockIndexForOneRecord(); err != nil {
 		return false, err
 	}
 	return true, c.s.unlockOnError(c.s.checkAcceptsChangesLocked())
@@ -133,7 +133,7 @@ func (c *Session) lockForCancel() (searchNeeded bool, err error) {
 
 // commitCancelStep commits the removals so far, so that a key with many messages cannot fill the memory with them.
 func (c *Session) commitCancelStep() error {
-	c.beforeBlocking()
+	c.notifyWillBlock()
 	if err := c.Commit(); err != nil {
 		return err
 	}
@@ -146,14 +146,14 @@ func (c *Session) commitCancelStep() error {
 func (c *Session) cancelLocked(m queue.Keyed) {
 	op := c.s.ix.ProposeCancel(m)
 	c.stageLocked(&op, nil)
-	c.dependOnLocked(op.LSN)
+	c.awaitOnCommitLocked(op.LSN)
 	c.readAfterLSN = op.LSN
 }
 
-// dependOnKeyLocked prepares the next Commit for a response that stages no record of its own. Such a response may
+// awaitKeyOnCommitLocked prepares the next Commit for a response that stages no record of its own. Such a response may
 // depend on any staged record and, in a cluster, on this server still being the leader. Commit then waits for both.
-func (c *Session) dependOnKeyLocked() {
-	c.dependOnLocked(c.s.stagedLSN)
+func (c *Session) awaitKeyOnCommitLocked() {
+	c.awaitOnCommitLocked(c.s.stagedLSN)
 	c.mustConfirmLeader = c.s.opts.Consensus != nil
 }
 
@@ -171,7 +171,7 @@ func (c *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte
 func (c *Session) supersedeLocked(q *queue.Queue, key string) {
 	if c.s.ix.Supersede(q, key) {
 		c.s.stageLeasesLocked(&c.pending, leaseBatch)
-		c.dependOnLocked(c.s.stagedLSN)
+		c.awaitOnCommitLocked(c.s.stagedLSN)
 	}
 }
 
@@ -211,7 +211,7 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 	case !p.isExistenceProbe(now):
 		return true, nil
 	}
-	c.dependOnKeyLocked()
+	c.awaitKeyOnCommitLocked()
 	return false, err
 }
 
@@ -231,8 +231,8 @@ func exceedsQueueLimits(rules *queue.Rules, q *queue.Queue, old queue.Keyed, siz
 // keySearch remembers for which queue, and in which generation of the tree, the page of a search was read.
 type keySearch struct {
 	queue.KeySearch
-	queue *queue.Queue
-	read  treeRead
+	queue   *queue.Queue
+	version treeVersion
 }
 
 // dropOutdatedLocked discards the page that was read from the tree if it is out of date. If q is not the queue that was
@@ -243,9 +243,9 @@ func (k *keySearch) dropOutdatedLocked(q *queue.Queue, cm *committer) {
 		k.From = 0
 		k.queue = q
 	}
-	if !k.read.validLocked(cm) {
+	if !k.version.validLocked(cm) {
 		k.Page = nil
-		k.read = cm.beginTreeReadLocked()
+		k.version = cm.treeVersionLocked()
 	}
 }
 
@@ -294,9 +294,9 @@ func (c *Session) lockAndFindKey(name []byte, search *keySearch, lock func() (ne
 // advanceKeySearch does the step that the index needs to continue a search: it either waits until the staged records
 // are applied, or reads another page from the tree. The index must not be locked.
 func (c *Session) advanceKeySearch(search *keySearch, step queue.KeyStep, queueNum uint32) (err error) {
-	c.beforeBlocking()
+	c.notifyWillBlock()
 	if step == queue.KeyAwaitStaged {
-		return c.s.awaitStaged()
+		return c.s.writeAndApplyStaged()
 	}
 
 	search.Page, err = c.s.checkpointer.file.ReadKey(queueNum, search.Key, search.From)

@@ -9,21 +9,21 @@ import (
 // kickCursor is where the last kick stopped. The tree keeps the kicked rows until a checkpoint, so the next kick
 // continues after them, unless the lane may have gained a message.
 type kickCursor struct {
-	queue uint32
-	state MessageState
-	until uint64 // LSN of the last record that may have added one
-	at    checkpoint.Place
+	queue       uint32
+	state       MessageState
+	requiredLSN uint64 // LSN of the last record that may have added one
+	resumeAt    checkpoint.Place
 }
 
-// emptySteps is the number of steps that move nothing after which a kick runs a checkpoint.
-const emptySteps = 32
+// emptyStepsPerCheckpoint is the number of steps that move nothing after which a kick runs a checkpoint.
+const emptyStepsPerCheckpoint = 32
 
 // Kick makes up to n dead letters of the queue ready again, in the order in which they died. If there are none, it
 // makes up to n delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist. Other
 // errors are as for Enqueue.
 func (c *Session) Kick(name []byte, n int) (moved int, err error) {
-	c.beforeBlocking()
-	if err := c.s.awaitStaged(); err != nil {
+	c.notifyWillBlock()
+	if err := c.s.writeAndApplyStaged(); err != nil {
 		return 0, err
 	}
 
@@ -36,26 +36,26 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	}
 
 	// The messages are looked up in the tree, so it needs every record that may have added one.
-	if err := c.s.checkpointer.catchUpTo(kick.until); err != nil {
+	if err := c.s.checkpointer.catchUpTo(kick.requiredLSN); err != nil {
 		return 0, err
 	}
 
-	moved, kick.at, err = c.kickFrom(name, kick.state, kick.at, n)
+	moved, kick.resumeAt, err = c.kickFrom(name, kick.state, kick.resumeAt, n)
 	if err != nil {
 		return moved, err
 	}
 
 	// The tree keeps the kicked rows until a checkpoint. Remember the position, so that the next kick can skip them.
-	c.s.mu.Lock()
-	defer c.s.mu.Unlock()
+	c.s.indexMu.Lock()
+	defer c.s.indexMu.Unlock()
 	c.s.lastKick = kick
 	return moved, nil
 }
 
 // planKick returns where a kick of the named queue starts. ok is false if it has no dead or delayed messages.
 func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return kick, false, err
@@ -71,32 +71,32 @@ func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
 
 	// Dead letters come first. until is the last record that may have put a message into the chosen state.
 	if counts.Dead == 0 {
-		kick = kickCursor{queue: q.Num, state: Delayed, until: min(s.lastDelayLSN, s.applied.Load())}
+		kick = kickCursor{queue: q.Num, state: Delayed, requiredLSN: min(s.lastDelayLSN, s.applied.Load())}
 	} else {
 		lastDeathLSN, _ := s.ix.LastDeath()
-		kick = kickCursor{queue: q.Num, state: Dead, until: lastDeathLSN}
+		kick = kickCursor{queue: q.Num, state: Dead, requiredLSN: lastDeathLSN}
 	}
 
 	// Continue where the previous kick stopped, if it had the same queue and state, and nothing has been added since.
 	previous := s.lastKick
-	if previous.queue == kick.queue && previous.state == kick.state && previous.until == kick.until {
-		kick.at = previous.at
+	if previous.queue == kick.queue && previous.state == kick.state && previous.requiredLSN == kick.requiredLSN {
+		kick.resumeAt = previous.resumeAt
 	}
 	return kick, true, nil
 }
 
 // kickFrom makes up to n messages in this state ready, starting at cursor. It also returns where it has stopped.
 func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Place, n int) (moved int, next checkpoint.Place, err error) {
-	mv := move{selection: newSelection(string(name), state, MessageFilter{}), to: string(name)}
+	change := bulkChange{selection: newSelection(string(name), state, MessageFilter{}), to: string(name)}
 	stepsWithoutMove := 0 // steps that found only what others have moved already
 	for moved < n {
 		// Delayed rows are ordered by due time, and those that are due need no kick. A zero cursor starts after them.
-		if mv.state == Delayed && cursor.Order <= uint64(c.Now().UnixMilli()) {
+		if change.state == Delayed && cursor.Order <= uint64(c.Now().UnixMilli()) {
 			cursor = checkpoint.Place{}
 		}
 
-		limit := min(n-moved, moveStep)
-		stepMoved, stepEnd, done, err := c.moveBatch(&mv, cursor, limit)
+		limit := min(n-moved, messagesPerStep)
+		stepMoved, stepEnd, done, err := c.runBulkStep(&change, cursor, limit)
 		cursor = stepEnd
 		if err != nil {
 			return moved, cursor, err
@@ -112,8 +112,8 @@ func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Pl
 
 		// The tree still has the rows of messages that others have moved. If they keep turning up, run a checkpoint.
 		stepsWithoutMove++
-		if stepsWithoutMove%emptySteps == 0 {
-			if _, err := c.s.checkpointForSearch(name, lanes[mv.state]); err != nil {
+		if stepsWithoutMove%emptyStepsPerCheckpoint == 0 {
+			if _, err := c.s.checkpointForSearch(name, lanes[change.state]); err != nil {
 				return moved, cursor, err
 			}
 		}

@@ -45,14 +45,14 @@ func (cm *committer) leaseLoop(ctx context.Context) {
 // watchLeases reports whether leaseLoop has work, and so will keep advancing the leaseTime.
 func (cm *committer) watchLeases() bool {
 	cm.lockIndex()
-	defer cm.mu.Unlock()
+	defer cm.indexMu.Unlock()
 	cm.leaseClock.watched = cm.hasLeasesLocked()
 	return cm.leaseClock.watched
 }
 
 func (cm *committer) hasLeases() bool {
-	cm.mu.Lock()
-	defer cm.mu.Unlock()
+	cm.indexMu.Lock()
+	defer cm.indexMu.Unlock()
 	return cm.hasLeasesLocked()
 }
 
@@ -85,7 +85,7 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 		elapsed := cm.ix.Mono() - begin
 		batchSize := min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
 		more, logFull := cm.stageAgedLeasesLocked(&waiter, age+elapsed, batchSize)
-		if waiter.applied == 0 { // otherwise a lease record has just logged the clock
+		if waiter.applyUpTo == 0 { // otherwise a lease record has just logged the clock
 			cm.stageLeaseClockLocked(&waiter, clockAge)
 		}
 		cm.unlockIndex()
@@ -161,7 +161,7 @@ func (c *Session) unlockIndex() {
 // leadership.
 func (c *Session) prepareSendLocked(r *queue.Reservation) {
 	if c.s.ix.SupersedesLease(r) { // a crash must not make the old receipt valid again
-		c.pending.applied = c.s.stagedLSN
+		c.pending.applyUpTo = c.s.stagedLSN
 	}
 	if c.s.opts.Consensus != nil && r.Deadline() != 0 {
 		c.unsentLeases = append(c.unsentLeases, r)
@@ -176,8 +176,8 @@ func (c *Session) confirmLeases() error {
 	if len(c.unsentLeases) == 0 {
 		return nil
 	}
-	c.s.mu.Lock()
-	defer c.s.mu.Unlock()
+	c.s.indexMu.Lock()
+	defer c.s.indexMu.Unlock()
 	if !c.s.leadsLocked() {
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, ErrDeposed)
 	}
@@ -238,7 +238,7 @@ func (s *Store) resumeLeases() {
 	s.Classes().Restart() // the statistics by job class lack what a former master has seen
 	s.lockIndex()
 	leases := s.ix.ResumeLeases()
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	if leases.Left() == 0 {
 		return
 	}
@@ -249,7 +249,7 @@ func (s *Store) resumeLeases() {
 
 	// A job with a key may have been superseded by a newer one while it was running.
 	for _, r := range leases.Keyed() {
-		if err := s.findSuccessor(leases, r); err != nil {
+		if err := s.markIfSuperseded(leases, r); err != nil {
 			_ = s.noteCorruption(err)
 		}
 	}
@@ -260,10 +260,10 @@ func (s *Store) resumeLeases() {
 
 // resumeLeaseBatch resumes up to leaseBatch leases, after reading those of their messages that are only in the tree.
 func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
-	s.mu.Lock()
+	s.indexMu.Lock()
 	cold := leases.Cold(leaseBatch)
-	read := s.beginTreeReadLocked()
-	s.mu.Unlock()
+	version := s.treeVersionLocked()
+	s.indexMu.Unlock()
 
 	rows, err := s.checkpointer.file.LeasedRows(cold)
 	if err != nil {
@@ -271,21 +271,21 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 	}
 
 	s.lockIndex()
-	if !read.validLocked(s.committer) {
+	if !version.validLocked(s.committer) {
 		rows = nil // out of date
 	}
 	leases.Resume(leaseBatch, rows)
-	s.mu.Unlock() // not unlockIndex: no record may precede that of a new epoch
+	s.indexMu.Unlock() // not unlockIndex: no record may precede that of a new epoch
 }
 
-// findSuccessor finds out whether a resumed reservation is superseded. Unlike lockAndFindKey, it stages no record.
-func (s *Store) findSuccessor(leases *queue.LeaseResumer, r *queue.Reservation) (err error) {
+// markIfSuperseded finds out whether a resumed reservation is superseded. Unlike lockAndFindKey, it stages no record.
+func (s *Store) markIfSuperseded(leases *queue.LeaseResumer, r *queue.Reservation) (err error) {
 	for k := new(keySearch); err == nil; {
 		s.lockIndex()
 		k.dropOutdatedLocked(r.Msg.Queue(), s.committer)
 		step := leases.FindSuccessor(r, &k.KeySearch)
 		num := k.queue.Num
-		s.mu.Unlock()
+		s.indexMu.Unlock()
 		if step != queue.KeyReadPage {
 			break
 		}

@@ -110,8 +110,8 @@ func (s *Store) catalogBytesLocked() int64 {
 
 func (o *Options) maxScheduleBytes() int64 { return o.maxCatalogBytes() / 2 }
 
-// admitScheduleLocked returns an ErrNoMemory if v may not replace old, which may be nil.
-func (s *Store) admitScheduleLocked(old, v *queue.Schedule) error {
+// checkScheduleMemoryLocked returns an ErrNoMemory if v may not replace old, which may be nil.
+func (s *Store) checkScheduleMemoryLocked(old, v *queue.Schedule) error {
 	switch growth, limit := v.Bytes()-old.Bytes(), s.opts.maxScheduleBytes(); {
 	case growth <= 0:
 	case s.ix.ScheduleBytes()+growth > limit:

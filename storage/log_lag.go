@@ -20,22 +20,22 @@ const (
 // logLag is the state of that backpressure.
 type logLag struct {
 	checkpointerRuns atomic.Bool // the checkpointer's loop runs
-	credit           int64       // bytes that may be staged before the lag is measured again; guarded by the index lock
+	bytesUntilCheck  int64       // bytes that may be staged before the lag is measured again; guarded by the index lock
 }
 
-// laggingLocked holds producers back while the tree is too far behind the log, which bounds what a restart must replay.
+// checkLagLocked holds producers back while the tree is too far behind the log, which bounds what a restart must replay.
 // It returns nil if a record with a body of n bytes may be staged now. Otherwise it requests a checkpoint, and returns
 // a channel to wait on before checking again. waited reports that the record has already waited.
-func (cm *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct{}) {
+func (cm *committer) checkLagLocked(n int64, waited bool) (advanced <-chan struct{}) {
 	a := cm.admission
 
 	// Measure the lag only when the credit from the last measurement is spent.
-	a.lag.credit -= n + messageCost
-	if a.lag.credit >= 0 {
+	a.lag.bytesUntilCheck -= n + messageCost
+	if a.lag.bytesUntilCheck >= 0 {
 		return nil
 	}
-	behind := cm.ulog.Behind(cm.tree.place)
-	a.lag.credit = cm.lagCredit(behind)
+	behind := cm.ulog.Behind(cm.tree.logOffset)
+	a.lag.bytesUntilCheck = cm.bytesUntilLagCheck(behind)
 	if behind <= cm.lagLimit(n, waited) {
 		return nil
 	}
@@ -50,8 +50,8 @@ func (cm *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct
 	return advanced
 }
 
-// lagCredit returns how many bytes may be staged before the lag, now behind, is measured again.
-func (cm *committer) lagCredit(behind int64) int64 {
+// bytesUntilLagCheck returns how many bytes may be staged before the lag, now behind, is measured again.
+func (cm *committer) bytesUntilLagCheck(behind int64) int64 {
 	eighth := cm.opts.SegmentBytes / 8
 	return min(largeLagEighths*eighth-behind, eighth/8) // records without a body are not charged
 }
@@ -69,9 +69,9 @@ func (cm *committer) lagLimit(n int64, waited bool) int64 {
 // awaitCheckpoint waits until a record with a body of n bytes need not wait for the checkpoint.
 func (cm *committer) awaitCheckpoint(n int64) {
 	for began := time.Now(); ; {
-		cm.mu.Lock()
-		advanced := cm.laggingLocked(n, time.Since(began) >= largeBodyYields)
-		cm.mu.Unlock()
+		cm.indexMu.Lock()
+		advanced := cm.checkLagLocked(n, time.Since(began) >= largeBodyYields)
+		cm.indexMu.Unlock()
 		if advanced == nil {
 			return
 		}

@@ -22,16 +22,16 @@ type MessageGroup struct {
 }
 
 const (
-	groupCountBytes = 128 << 20 // approximate read budget of one call of MessageGroups
-	busySlots       = 5000      // looked at under one lock
+	groupCountBytes      = 128 << 20 // approximate read budget of one call of MessageGroups
+	reservationsPerBatch = 5000      // looked at under one lock
 )
 
 // rankedGroup is a MessageGroup that is being put together.
 type rankedGroup struct {
 	MessageGroup
-	hash    uint64
-	retryID uint64 // the ID of the message that holds the group, or 0
-	weight  int64  // its messages, or an estimate if there are too many to count
+	hash          uint64
+	retryID       uint64 // the ID of the message that holds the group, or 0
+	estimatedSize int64  // its messages, or an estimate if there are too many to count
 }
 
 // MessageGroups returns up to limit groups of a queue, those with the most ready and reserved messages first. Up to
@@ -89,7 +89,7 @@ func entriesForHeldGroups(all []*rankedGroup, limit int) int {
 // loadHoldingRetry sets g.HeldBy and g.Name from the retry that holds g, unless that has just gone. The tree must be up
 // to date.
 func (s *Store) loadHoldingRetry(name []byte, g *rankedGroup) error {
-	retry, err := s.findMessage(name, messageLookup{id: g.retryID, orders: groupOrders(g.hash), treeUpToDate: true})
+	retry, err := s.findMessage(name, messageLookup{id: g.retryID, readyRange: groupOrders(g.hash), treeUpToDate: true})
 	if errors.Is(err, ErrNotFound) {
 		return nil
 	}
@@ -106,10 +106,10 @@ func (s *Store) loadHoldingRetry(name []byte, g *rankedGroup) error {
 // messages or wait for a retry, with those that it finds in about budget bytes of the tree, where the limit seemingly
 // largest are counted first. complete is false if there may be others.
 func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedGroup, complete bool, err error) {
-	s.mu.Lock()
+	s.indexMu.Lock()
 	q := s.ix.Created(name)
 	grouped := q != nil && s.ix.MayHaveGroups(q)
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	if q == nil {
 		return nil, false, ErrNotFound
 	}
@@ -154,7 +154,7 @@ func (s *Store) groupsInIndex(q *queue.Queue) (indexed indexedGroups) {
 	s.lockIndex()
 	defer s.unlockIndex()
 
-	indexed.busy, indexed.busyComplete = s.ix.BusyGroups(q, busySlots)
+	indexed.busy, indexed.busyComplete = s.ix.BusyGroups(q, reservationsPerBatch)
 	indexed.ready = q.Counts().Ready
 	if rules := s.ix.RulesOf(q); rules != nil {
 		indexed.queueLimit = rules.GroupLimit
@@ -167,7 +167,7 @@ func (s *Store) groupsInIndex(q *queue.Queue) (indexed indexedGroups) {
 // oldest retries, then those with the most reservations.
 func chooseBusyGroups(busy []queue.BusyGroup, n int) (hashes []uint64) {
 	slices.SortFunc(busy, func(a, b queue.BusyGroup) int {
-		return cmp.Or(compareHolds(a.HeldBy, b.HeldBy), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
+		return cmp.Or(compareRetryIDs(a.HeldBy, b.HeldBy), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
 	})
 	for _, b := range busy[:min(len(busy), n)] {
 		hashes = append(hashes, b.Hash)
@@ -175,8 +175,8 @@ func chooseBusyGroups(busy []queue.BusyGroup, n int) (hashes []uint64) {
 	return hashes
 }
 
-// compareHolds orders groups by the IDs of the retries that hold them. A group without a hold has 0, and sorts last.
-func compareHolds(a, b uint64) int {
+// compareRetryIDs orders groups by the IDs of the retries that hold them. A group without a hold has 0, and sorts last.
+func compareRetryIDs(a, b uint64) int {
 	return cmp.Compare(a-1, b-1) // 0 wraps around
 }
 
@@ -204,7 +204,7 @@ func rankGroups(indexed indexedGroups, sizes map[uint64]*checkpoint.GroupSize, s
 	}
 
 	slices.SortFunc(all, func(a, b *rankedGroup) int {
-		return cmp.Or(cmp.Compare(b.weight, a.weight), compareHolds(a.retryID, b.retryID), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(cmp.Compare(b.estimatedSize, a.estimatedSize), compareRetryIDs(a.retryID, b.retryID), cmp.Compare(a.Name, b.Name))
 	})
 	return all, complete
 }
@@ -213,9 +213,9 @@ func rankGroups(indexed indexedGroups, sizes map[uint64]*checkpoint.GroupSize, s
 // share of the queue's ready messages.
 func (indexed indexedGroups) merge(b queue.BusyGroup, size *checkpoint.GroupSize) *rankedGroup {
 	g := &rankedGroup{
-		hash:    b.Hash,
-		retryID: b.HeldBy,
-		weight:  size.Ready + b.Reserved,
+		hash:          b.Hash,
+		retryID:       b.HeldBy,
+		estimatedSize: size.Ready + b.Reserved,
 		MessageGroup: MessageGroup{
 			Name:     cmp.Or(b.Name, size.Name),
 			Limit:    cmp.Or(b.Limit, size.Limit, indexed.queueLimit, settings.GroupUnlimited),
@@ -226,7 +226,7 @@ func (indexed indexedGroups) merge(b queue.BusyGroup, size *checkpoint.GroupSize
 		},
 	}
 	if size.Partial {
-		g.weight = max(g.weight, int64(size.Share*float64(indexed.ready)))
+		g.estimatedSize = max(g.estimatedSize, int64(size.Share*float64(indexed.ready)))
 	}
 	return g
 }
@@ -235,9 +235,9 @@ func (indexed indexedGroups) merge(b queue.BusyGroup, size *checkpoint.GroupSize
 // it reaches the receipt that was newest at the start, so that busy workers cannot prolong it.
 func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 	ids := make(map[uint64]bool)
-	s.mu.Lock()
+	s.indexMu.Lock()
 	_, lastReceipt := s.ix.Latest()
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 
 	var cursor uint64 // a receipt
 	for {
@@ -247,11 +247,11 @@ func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 			ids[r.Msg.ID] = true
 			cursor = r.Receipt
 			visited++
-			return visited < busySlots
+			return visited < reservationsPerBatch
 		})
 		s.unlockIndex()
 
-		if visited < busySlots || cursor >= lastReceipt {
+		if visited < reservationsPerBatch || cursor >= lastReceipt {
 			return ids
 		}
 	}
@@ -260,7 +260,7 @@ func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 // MessageInGroup is Message for a message of a known group. Message has to look into every group for a ready one.
 func (s *Store) MessageInGroup(name []byte, group string, id uint64, most int) (Message, error) {
 	orders := groupOrders(queue.HashGroup(group))
-	m, err := s.findMessage(name, messageLookup{id: id, maxBody: most, orders: orders})
+	m, err := s.findMessage(name, messageLookup{id: id, maxBody: most, readyRange: orders})
 	if err == nil && m.GroupName != group {
 		return Message{}, ErrNotFound
 	}
@@ -275,7 +275,7 @@ func groupOrders(hash uint64) checkpoint.Orders {
 // checkFilter returns an error if f names an invalid message group. Before format 4, it refuses every group, because an
 // older master would resume an action without that part of its filter. It takes the index lock.
 func (s *Store) checkFilter(f *MessageFilter) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	return s.checkGroupLocked(&PutRequest{Group: f.GroupName})
 }

@@ -149,7 +149,7 @@ func TestRefillDoesNotWaitForAnotherQueue(t *testing.T) {
 }
 
 func TestSeriesOfKicksNeedsOneCheckpoint(t *testing.T) {
-	const n = (emptySteps + 1) * moveStep
+	const n = (emptyStepsPerCheckpoint + 1) * messagesPerStep
 	b := newBacklog(t, Options{})
 	b.put(n+3, inAnHour)
 	b.kick(1, 1)
@@ -165,7 +165,7 @@ func TestSeriesOfKicksNeedsOneCheckpoint(t *testing.T) {
 }
 
 func TestKickPassesRemovedRows(t *testing.T) {
-	const n = (emptySteps + 1) * moveStep
+	const n = (emptyStepsPerCheckpoint + 1) * messagesPerStep
 	b := newBacklog(t, Options{})
 	b.put(n+1, inAnHour)
 	b.must(b.Checkpoint(t.Context()))

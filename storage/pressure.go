@@ -37,7 +37,7 @@ func (cm *committer) publishMemoryUseLocked() int64 {
 // stale outdated rows, or more than length bytes of the log are not in the tree. While most of those bytes are live
 // messages, three times as many are allowed, since a backlog that is drained soon need not reach the tree.
 func (cm *committer) checkpointDueLocked(memoryShort bool, stale int, length int64) bool {
-	behind := cm.ulog.Behind(cm.tree.place)
+	behind := cm.ulog.Behind(cm.tree.logOffset)
 	diskShort := cm.admission.diskFull.Load() && behind > 0
 	logTooLong := behind > 3*length || (behind > length && cm.ix.FreshBytes() < behind/2)
 	return memoryShort || diskShort || logTooLong || cm.ix.StaleRows() > stale

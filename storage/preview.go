@@ -38,9 +38,9 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 	}
 
 	sel := newSelection(string(name), state, f)
-	sel.collectFindings(ctx)
+	sel.enableFindings(ctx)
 	if o.Classes {
-		sel.tally = newClassTally(math.MaxInt64, math.MaxInt64) // no limit on the rows or bytes that are read
+		sel.classTally = newClassTally(math.MaxInt64, math.MaxInt64) // no limit on the rows or bytes that are read
 	}
 
 	// Leave out the messages that arrive from now on. With o.Select, also remember what is counted, so that an action
@@ -50,9 +50,9 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 		confirm = s.beginConfirmation(&sel)
 		defer s.endConfirmation(confirm)
 	} else {
-		s.mu.Lock()
+		s.indexMu.Lock()
 		s.excludeLaterLocked(&sel)
-		s.mu.Unlock()
+		s.indexMu.Unlock()
 	}
 
 	p, err := s.preview(ctx, &sel, o)
@@ -68,7 +68,7 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 // preview counts the messages of sel by state and, if requested, by job class, and chooses samples. It narrows sel to
 // the messages that it has counted.
 func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (p Preview, err error) {
-	if err := s.awaitStaged(); err != nil { // the cutoff includes staged messages, but the queue's counters do not
+	if err := s.writeAndApplyStaged(); err != nil { // the cutoff includes staged messages, but the queue's counters do not
 		return p, err
 	}
 	stats, exists := s.Queue([]byte(sel.queue))
@@ -81,17 +81,17 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 		sel.selectedMS = s.Now().UnixMilli()
 		err = s.previewPurge(ctx, *sel, &stats, tally)
 	} else {
-		sel.preview = tally
+		sel.previewTally = tally
 		p.Count, err = s.countAndList(ctx, sel)
 	}
 	if err != nil {
 		return Preview{States: p.States}, err
 	}
 
-	p.Unread = sel.findings.unread
+	p.Unread = sel.findings.unreadable
 	p.Samples = tally.samplesOf(sel)
-	if sel.tally != nil {
-		p.Classes = sel.tally.breakdown(ungrouped)
+	if sel.classTally != nil {
+		p.Classes = sel.classTally.breakdown(noErrorGroup)
 	}
 	return p, nil
 }
@@ -103,7 +103,7 @@ func (s *Store) previewPurge(ctx context.Context, sel selection, q *QueueStats, 
 		if t.states[state] > 0 && t.Samples > 0 {
 			part := sel
 			part.state = state
-			page, _ := s.listPage(ctx, part, checkpoint.Place{}, max(t.Samples, moveStep)) // a damaged disk must not prevent a purge
+			page, _ := s.listPage(ctx, part, checkpoint.Place{}, max(t.Samples, messagesPerStep)) // a damaged disk must not prevent a purge
 			t.candidates[state] = page.Messages
 		}
 	}
@@ -166,7 +166,7 @@ func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Hol
 
 // previewRowLocked adds a message to the preview of sel, if any. A search of the state `searched` has found it.
 func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *queue.Row) {
-	if sel.preview == nil {
+	if sel.previewTally == nil {
 		return
 	}
 
@@ -174,7 +174,7 @@ func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *que
 	if sel.filter.Live {
 		state, _ = s.stateLocked(sel.queue, searched, row)
 	}
-	sel.preview.add(state, row, func() Holder {
+	sel.previewTally.add(state, row, func() Holder {
 		q := s.ix.Created([]byte(sel.queue))
 		return s.copyReservedLocked(s.ix.HeldMessage(q, row.ID)).holder
 	})
@@ -182,20 +182,20 @@ func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *que
 
 // beginSearch prepares a count's next search of a state. It returns how many bytes of each body that search must return.
 func (sel *selection) beginSearch(state MessageState) (cut int) {
-	t := sel.preview
+	t := sel.previewTally
 	if t == nil {
 		return 0
 	}
 
-	sel.findings.displays = t.lacksCandidates(state)
-	if sel.findings.displays {
+	sel.findings.locatesMatches = t.lacksCandidates(state)
+	if sel.findings.locatesMatches {
 		return shownBytes
 	}
 	return 0
 }
 
-// endSearch reports the progress after a search. It does nothing if t is nil.
-func (t *previewTally) endSearch(searched int64) {
+// spendBudget reports the progress after a search. It does nothing if t is nil.
+func (t *previewTally) reportProgress(searched int64) {
 	if t != nil && t.Progress != nil {
 		t.searched += searched
 		t.Progress(t.searched, max(t.total, t.searched), t.matches)

@@ -80,7 +80,7 @@ func (s *Store) PurgeSelected(name []byte, token string) (Purged, error) {
 // purgeChecked purges the named queue and commits, unless checkLocked returns an error. The check and the staging of
 // the purge happen under the same hold of the index lock.
 func (s *Store) purgeChecked(name []byte, checkLocked func(*queue.Queue) error) (Purged, error) {
-	if err := s.awaitStaged(); err != nil {
+	if err := s.writeAndApplyStaged(); err != nil {
 		return Purged{}, err
 	}
 	p, err := s.proposePurge(name, checkLocked)

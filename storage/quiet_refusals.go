@@ -43,13 +43,13 @@ func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
 		Reason: strings.Clone(reason[:min(len(reason), maxQuietReason)]),
 	}
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	if s.quiet.byQueue == nil {
 		s.quiet.byQueue = make(map[string]*QuietRefusals)
 	}
 
-	entry.Queue = s.quiet.admitName(entry.Queue, entry.Last)
+	entry.Queue = s.quiet.keyFor(entry.Queue, entry.Last)
 	if old := s.quiet.byQueue[entry.Queue]; old != nil {
 		entry.Count += old.Count
 	}
@@ -57,9 +57,9 @@ func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
 	s.quiet.total++
 }
 
-// admitName returns the key under which a queue's refusals are counted. A new name first clears out old entries.
+// keyFor returns the key under which a queue's refusals are counted. A new name first clears out old entries.
 // Invalid names, and those beyond the limit, share the key "".
-func (r *quietRefusals) admitName(name string, now time.Time) string {
+func (r *quietRefusals) keyFor(name string, now time.Time) string {
 	if r.byQueue[name] != nil {
 		return name
 	}
@@ -74,8 +74,8 @@ func (r *quietRefusals) admitName(name string, now time.Time) string {
 
 // QuietRefusalsWithoutQueue returns, by name, the refusals that no QueueStats has because their queue does not exist.
 func (s *Store) QuietRefusalsWithoutQueue() (list []QuietRefusals) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(s.quiet.byQueue)) {
 		if s.ix.Created([]byte(name)) == nil {
 			list = append(list, *s.quiet.byQueue[name])

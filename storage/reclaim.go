@@ -53,9 +53,9 @@ func (cp *checkpointer) compactFrom(least int64) {
 	if cp.admission.filesRemoved.Load() {
 		return
 	}
-	cp.mu.Lock()
+	cp.indexMu.Lock()
 	bodies := cp.ix.Summary().Bytes - cp.ix.FreshBytes()
-	cp.mu.Unlock()
+	cp.indexMu.Unlock()
 	if free, _, err := folder.Space(cp.admission.dir); err == nil && free < bodies {
 		least = math.MaxInt64
 	}
@@ -91,8 +91,8 @@ func (cp *checkpointer) mayReclaimLog() bool {
 		return true
 	}
 	// Without messages, a rejoin has nothing to rescue from old segments, and a snapshot is cheap.
-	cp.mu.Lock()
-	defer cp.mu.Unlock()
+	cp.indexMu.Lock()
+	defer cp.indexMu.Unlock()
 	sum := cp.ix.Summary()
 	return sum.Live+sum.Dead == 0
 }
@@ -110,19 +110,19 @@ func (cp *checkpointer) rotateLog() bool {
 		return false
 	}
 
-	cp.mu.Lock()
-	if !cp.logUnusedLocked() || !cp.retention.CaughtUp(cp.stagedLSN) {
-		cp.mu.Unlock()
+	cp.indexMu.Lock()
+	if !cp.logIdleLocked() || !cp.retention.CaughtUp(cp.stagedLSN) {
+		cp.indexMu.Unlock()
 		return false
 	}
 	rotation := cp.ulog.Rotate()
 	if rotation == nil {
-		cp.mu.Unlock()
+		cp.indexMu.Unlock()
 		return false
 	}
 
 	const fsync = false
-	cp.writeAloneAndUnlock(func() error { return cp.ulog.Write(rotation, fsync) })
+	cp.writeExclusivelyAndUnlock(func() error { return cp.ulog.Write(rotation, fsync) })
 	cp.streams.Synced() // wakes the slaves' streams, so that they leave the old segment
 	return true
 }

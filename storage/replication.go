@@ -17,7 +17,7 @@ import (
 func (s *Store) Position() ulog.Position {
 	p := s.ulog.Written()
 	if p.LSN > s.applied.Load() { // written, but not applied yet
-		_ = s.awaitApplied(&commitWaiter{applied: p.LSN, wake: make(chan struct{}, 1)})
+		_ = s.awaitApplied(&commitWaiter{applyUpTo: p.LSN, wake: make(chan struct{}, 1)})
 	}
 	return p
 }
@@ -115,13 +115,13 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 	s.noteMastersTime(b.Ops[from:to])
 	for i := from; i < to; i++ {
 		op, r := &b.Ops[i], &b.Records[i]
-		s.stageHeadLocked(op, r.Head, r.Body)
+		s.stageEncodedLocked(op, r.Head, r.Body)
 		if op.Due != 0 {
 			s.timekeeper.wakeAtLocked(op.Due)
 		}
 	}
 
-	waiter := commitWaiter{applied: s.stagedLSN, wake: s.systemWaiter.wake}
+	waiter := commitWaiter{applyUpTo: s.stagedLSN, wake: s.systemWaiter.wake}
 	s.unlockIndex()
 	return s.awaitApplied(&waiter)
 }
@@ -221,8 +221,8 @@ func (s *Store) awaitMemoryForChunk() error {
 
 // checkChunkCanWait takes the index lock, and returns an error if waiting would free no memory.
 func (s *Store) checkChunkCanWait() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	if err := s.checkOpenLocked(); err != nil {
 		return err
 	}
@@ -240,10 +240,10 @@ const maxOverdraft = 4 << 20
 // leave to acks. The result stays valid, because nobody else stages records on a replica. The caller must hold roleMu
 // and checkpointer.rotateMu.
 func (s *Store) makeLogSpaceForChunk(n int64) (usesAckSpace bool, err error) {
-	s.mu.Lock()
+	s.indexMu.Lock()
 	fits := s.admission.bodyFitsLocked(n)
 	fitsAsAcks := s.admission.acksFitLocked(n/ackBytes + 1)
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	if fits {
 		return false, nil
 	}

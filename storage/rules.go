@@ -18,13 +18,13 @@ type Setting struct {
 
 // Settings returns the effective settings of a queue or a prefix, and where each value comes from.
 func (s *Store) Settings(of settings.Scope) []Setting {
-	s.mu.Lock()
+	s.indexMu.Lock()
 	scopes := s.ix.Scopes(of)
 	explicit := make([]settings.Values, len(scopes))
 	for i := range scopes {
 		explicit[i] = s.ix.OwnSettings(scopes[i])
 	}
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 
 	defaults := settings.Values{Has: settings.All, Wait: s.opts.Wait, DedupWindow: s.opts.DedupWindow, Priority: DefaultPriority}
 	var out []Setting
@@ -62,15 +62,15 @@ func (s *Store) AllSettings() map[settings.Scope]settings.Values {
 
 // EachSettings iterates over a snapshot of AllSettings.
 func (s *Store) EachSettings() iter.Seq2[settings.Scope, settings.Values] {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	return s.ix.SettingsSnapshot()
 }
 
 // SettingsFor returns the own settings of a scope and of the patterns that match it.
 func (s *Store) SettingsFor(of settings.Scope) map[settings.Scope]settings.Values {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	found := make(map[settings.Scope]settings.Values)
 	for _, scope := range s.ix.Scopes(of) {
 		found[scope] = s.ix.OwnSettings(scope)
@@ -87,8 +87,8 @@ type PausedPattern struct {
 // PausedPatterns returns the patterns that are paused, by name.
 func (s *Store) PausedPatterns() (paused []PausedPattern) {
 	now, _ := s.clock()
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	s.ix.PausedPatterns(now, func(of settings.Scope, p settings.Pause) { paused = append(paused, PausedPattern{of, p}) })
 	return paused
 }
@@ -96,8 +96,8 @@ func (s *Store) PausedPatterns() (paused []PausedPattern) {
 // PausedQueue returns the name and pause of a queue, which need not exist. ok is false if it is not paused.
 func (s *Store) PausedQueue(name []byte) (st QueueStats, ok bool) {
 	now, _ := s.clock()
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	if rules := s.ix.RulesFor(name); rules != nil {
 		st = QueueStats{Name: string(name), Pause: rules.Pause(now)}
 	}
@@ -120,9 +120,9 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 
 	c := s.internalSession()
 	for {
-		s.mu.Lock()
+		s.indexMu.Lock()
 		old := s.ix.OwnSettings(of)
-		s.mu.Unlock()
+		s.indexMu.Unlock()
 
 		updated, err := editedSettings(old, change)
 		if err != nil {
@@ -170,7 +170,7 @@ func editedSettings(v settings.Values, change func(*settings.Values) error) (set
 // no longer equal old. The caller must commit.
 func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Values) (stored bool, err error) {
 	s := c.s
-	if err := c.lockForAck(); err != nil {
+	if err := c.lockIndexForOneRecord(); err != nil {
 		return false, err
 	}
 	defer s.unlockIndex()
@@ -187,7 +187,7 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 	case s.ix.OwnSettings(scope) != old:
 		return false, nil
 	case updated == old:
-		c.dependOnLocked(s.stagedLSN) // it may be set by a record that is not committed yet
+		c.awaitOnCommitLocked(s.stagedLSN) // it may be set by a record that is not committed yet
 		return true, nil
 	case isNewScope && !s.settingsFitLocked(scope):
 		return false, ErrNoMemory
@@ -221,8 +221,8 @@ func (s *Store) DefaultWait(name []byte, otherwise time.Duration) time.Duration 
 	if !s.ix.WaitsSet() {
 		return otherwise
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	if r := s.ix.RulesFor(name); r != nil && r.Has&settings.HasWait != 0 {
 		return r.Wait
 	}

@@ -58,9 +58,9 @@ const (
 
 // Schedules returns all schedules, by name.
 func (s *Store) Schedules() []Schedule {
-	s.mu.Lock()
+	s.indexMu.Lock()
 	all := s.ix.Schedules()
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	out := make([]Schedule, len(all))
 	for i, v := range all {
 		out[i] = describeSchedule(v)
@@ -237,8 +237,8 @@ func (s *Store) changeSchedule(name string, change func(old *queue.Schedule) (*q
 }
 
 func (s *Store) schedule(name string) *queue.Schedule {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	return s.ix.Schedule(name)
 }
 
@@ -250,7 +250,7 @@ func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (st
 	if updated != nil {
 		size = len(updated.Body)
 	}
-	if _, err := c.lockForBody(size); err != nil {
+	if _, err := c.lockIndexForBody(size); err != nil {
 		return false, err
 	}
 	defer s.unlockIndex()
@@ -259,7 +259,7 @@ func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (st
 		return false, nil
 	}
 	if updated == old {
-		c.dependOnLocked(s.stagedLSN) // its record may not be committed yet
+		c.awaitOnCommitLocked(s.stagedLSN) // its record may not be committed yet
 		return true, nil
 	}
 	if updated == nil {
@@ -271,7 +271,7 @@ func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (st
 	if old == nil && s.ix.ScheduleCount() >= maxSchedules {
 		return false, fmt.Errorf("%w: the limit of %d recurring jobs is reached", ErrBadSchedule, maxSchedules)
 	}
-	if err := s.admitScheduleLocked(old, updated); err != nil {
+	if err := s.checkScheduleMemoryLocked(old, updated); err != nil {
 		return false, err
 	}
 	op := s.ix.ProposeSchedule(updated)
@@ -394,12 +394,12 @@ func (c *Session) runSchedules() time.Duration {
 
 // nextScheduleToRun returns the schedule that is due first, or nil if this server has none to run.
 func (s *Store) nextScheduleToRun() *queue.Schedule {
-	s.mu.Lock()
+	s.indexMu.Lock()
 	schedule := s.ix.NextSchedule()
 	if s.master != "" {
 		schedule = nil // the master runs it; takeOver wakes the loop
 	}
-	s.mu.Unlock()
+	s.indexMu.Unlock()
 	return schedule
 }
 
@@ -423,7 +423,7 @@ func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 	}
 
 	_, err = c.enqueueRun(sched, next)
-	c.pending.replicated = 0 // the commit need not wait for slaves, since no client awaits a response
+	c.pending.replicateUpTo = 0 // the commit need not wait for slaves, since no client awaits a response
 	if errors.Is(err, ErrNotStored) || errors.Is(err, ErrNoMemory) {
 		return c.skipRefusedRun(sched, now, next, err)
 	}

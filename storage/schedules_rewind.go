@@ -35,9 +35,9 @@ func (r *scheduleRewinder) check(c *Session) {
 // run more often than hourly are planned again from now, unless the wait is short (see cron.Spec.TooFar). That may
 // repeat runs, so the others only get a warning. The caller must commit.
 func (c *Session) rewindSchedules(now time.Time) error {
-	c.s.mu.Lock()
+	c.s.indexMu.Lock()
 	all := c.s.ix.Schedules()
-	c.s.mu.Unlock()
+	c.s.indexMu.Unlock()
 
 	var waiting []*queue.Schedule
 	for _, schedule := range all {

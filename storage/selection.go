@@ -25,19 +25,19 @@ type selection struct {
 
 	cutoff         cutoff
 	selectedMS     int64               // see ActionRequest.SelectedMS
-	counted        idSet               // the IDs that countAndList found, in memory only; nil: not listed
-	running        idSet               // the IDs that countAndList left out as reserved; they matter only without counted
+	countedIDs     idSet               // the IDs that countAndList found, in memory only; nil: not listed
+	runningIDs     idSet               // the IDs that countAndList left out as reserved; they matter only without countedIDs
 	spared         map[uint64]bool     // IDs that were updated by job key before a delete was decided
 	includeOverdue bool                // include delayed messages that are due, but not ready yet
 	newLimit       settings.GroupLimit // if set, selects only grouped messages with a different limit
 
 	// A count fills those of the following that are set.
-	tally     *classTally     // the job classes of the counted messages
-	preview   *previewTally   // their states and some samples; needs findings
-	findings  *findings       // see collectFindings
-	listing   idSet           // their IDs; dropped when it outgrows listedWordsKept
-	skipped   idSet           // the reserved IDs, from which it removes those that it counts after all
-	uncounted map[uint64]bool // the IDs that only the list in counted excludes
+	classTally   *classTally     // the job classes of the counted messages
+	previewTally *previewTally   // their states and some samples; needs findings
+	findings     *findings       // see enableFindings
+	listing      idSet           // their IDs; dropped when it outgrows listedWordsKept
+	skipped      idSet           // the reserved IDs, from which it removes those that it counts after all
+	uncounted    map[uint64]bool // the IDs that only the list in countedIDs excludes
 }
 
 // cutoff excludes what came after a selection was made. Each field is the last value that is included.
@@ -143,9 +143,9 @@ func (sel *selection) covers(row *queue.Row) bool {
 		return false
 	case sel.arrival(row) > sel.cutoff.arrival, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
 		return false
-	case sel.counted == nil:
-		return !sel.running.has(row.ID) && sel.coversByTime(row)
-	case sel.counted.has(row.ID):
+	case sel.countedIDs == nil:
+		return !sel.runningIDs.has(row.ID) && sel.coversByTime(row)
+	case sel.countedIDs.has(row.ID):
 		return true
 	}
 
@@ -166,12 +166,12 @@ func (sel *selection) coversByTime(row *queue.Row) bool {
 	return row.More == nil || int64(row.More.Last)*1000 <= sel.selectedMS
 }
 
-// parsedRows replaces checkpoint.SearchRows for a search that parses bodies, because other searches wait for it.
-const parsedRows = 10_000
+// maxParsedRows replaces checkpoint.SearchRows for a search that parses bodies, because other searches wait for it.
+const maxParsedRows = 10_000
 
-// parsedBytes replaces checkpoint.SearchBytes for MessageFilter.Search, which parses whole bodies. lockAndRefreshRows
+// maxParsedBytes replaces checkpoint.SearchBytes for MessageFilter.Search, which parses whole bodies. lockAndRefreshRows
 // must be able to parse the matches again between two checkpoints.
-const parsedBytes = 4 << 20
+const maxParsedBytes = 4 << 20
 
 // rememberLargeMatch wraps check with a cache of the last large body that matched.
 //
@@ -182,7 +182,7 @@ func rememberLargeMatch(check func(body []byte, flags uint32) jobinfo.Result) fu
 	seed := maphash.MakeSeed()
 	var last atomic.Uint64
 	return func(body []byte, flags uint32) jobinfo.Result {
-		if len(body) < parsedBytes {
+		if len(body) < maxParsedBytes {
 			return check(body, flags)
 		}
 
@@ -202,19 +202,19 @@ func rememberLargeMatch(check func(body []byte, flags uint32) jobinfo.Result) fu
 // maxSearched returns how many messages the next search may read.
 func (sel *selection) maxSearched() int64 {
 	switch {
-	case sel.tally != nil:
-		return max(1, min(sel.tally.rows, parsedRows))
+	case sel.classTally != nil:
+		return max(1, min(sel.classTally.rows, maxParsedRows))
 	case sel.filter.parsesBodies():
-		return parsedRows
+		return maxParsedRows
 	}
 	return checkpoint.SearchRows
 }
 
-// laneRange returns the search parameters for the selected rows of queue num, starting at the position `from`. The
+// laneRange returns the search parameters for the selected rows of the queue queueNum, starting at the position `from`. The
 // caller sets the limits Rows, Bytes and Cut.
-func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time) checkpoint.LaneRange {
+func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time.Time) checkpoint.LaneRange {
 	r := checkpoint.LaneRange{
-		Queue:       num,
+		Queue:       queueNum,
 		Lane:        lanes[sel.state],
 		From:        from,
 		Until:       math.MaxUint64,
@@ -223,7 +223,7 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 		MaxSearched: sel.maxSearched(),
 	}
 	if sel.filter.Search != "" {
-		r.MaxLooked = parsedBytes
+		r.MaxLooked = maxParsedBytes
 	}
 
 	fromStart := from == checkpoint.Place{}
@@ -245,7 +245,7 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 	}
 
 	// Each step would look up every ID of a long list. Scan the lane instead; sel.covers still checks the IDs.
-	if sel.selectedMS != 0 && len(sel.ids) > moveStep {
+	if sel.selectedMS != 0 && len(sel.ids) > messagesPerStep {
 		r.IDs = nil
 	}
 	return r
@@ -255,17 +255,17 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 // the receipt from.
 func (sel *selection) reservedQuery(from uint64, rows int) reservedQuery {
 	r := reservedQuery{
-		from:        from,
-		until:       sel.cutoff.receipt,
-		ids:         sel.ids,
-		match:       sel.match,
-		loadBodies:  sel.filter.readsBodies(),
-		maxMessages: rows,
-		maxBytes:    math.MaxInt,
-		maxSearched: sel.maxSearched(),
+		firstReceipt: from,
+		lastReceipt:  sel.cutoff.receipt,
+		ids:          sel.ids,
+		match:        sel.match,
+		loadBodies:   sel.filter.readsBodies(),
+		maxMessages:  rows,
+		maxBytes:     math.MaxInt,
+		maxSearched:  sel.maxSearched(),
 	}
-	if sel.tally != nil {
-		r.match, r.loadBodies = sel.tally.wrapMatch(r.match), true
+	if sel.classTally != nil {
+		r.match, r.loadBodies = sel.classTally.wrapMatch(r.match), true
 	}
 	return r
 }
@@ -277,14 +277,14 @@ func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 		return s.countReserved(ctx, sel)
 	}
 
-	num, err := s.checkpointForSearch([]byte(sel.queue), lanes[sel.state])
+	queueNum, err := s.checkpointForSearch([]byte(sel.queue), lanes[sel.state])
 	if err != nil {
 		return 0, err
 	}
 	if sel.state == Dead && sel.cutoff.deathLSN == noCutoff.deathLSN {
 		sel.cutoff.deathLSN = s.checkpointer.treeLSN()
 	}
-	return s.countRows(ctx, sel, num)
+	return s.countRows(ctx, sel, queueNum)
 }
 
 // countReserved counts the reserved messages that sel selects, in batches. It also adds them to sel's tally of job
@@ -298,11 +298,11 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 		found, searchErr := s.searchReserved([]byte(sel.queue), r)
 		n += int64(len(found.messages))
 		sel.tallyReserved(found.messages)
-		s.countUnread(sel, Reserved)
-		sel.preview.endSearch(found.searched)
+		s.countUnreadable(sel, Reserved)
+		sel.previewTally.reportProgress(found.searched)
 
 		done := found.next == 0
-		tallyErr := sel.tally.endSearch(found.searched, found.bytesSearched, done) // fails once its read budget is spent
+		tallyErr := sel.classTally.spendBudget(found.searched, found.bytesSearched, done) // fails once its read budget is spent
 		if err := cmp.Or(searchErr, ctx.Err(), tallyErr); err != nil {
 			return n, err
 		}
@@ -315,7 +315,7 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 
 // beginReservedSearch begins the batch of a count that starts at the receipt from, and returns its query.
 func (sel *selection) beginReservedSearch(from uint64) reservedQuery {
-	r := sel.reservedQuery(from, moveStep)
+	r := sel.reservedQuery(from, messagesPerStep)
 	r.maxBytes = pageBytes
 	r.maxBody = sel.beginSearch(Reserved) // 0 unless a preview still needs samples
 	r.loadBodies = r.loadBodies || r.maxBody > 0
@@ -326,27 +326,27 @@ func (sel *selection) beginReservedSearch(from uint64) reservedQuery {
 func (sel *selection) tallyReserved(messages []reservedMessage) {
 	for i := range messages {
 		reserved := &messages[i]
-		sel.tally.add(reserved.row.ID)
-		if sel.preview != nil {
-			sel.preview.add(Reserved, &reserved.row, func() Holder { return reserved.holder })
+		sel.classTally.add(reserved.row.ID)
+		if sel.previewTally != nil {
+			sel.previewTally.add(Reserved, &reserved.row, func() Holder { return reserved.holder })
 		}
 	}
 }
 
-// countRows counts the messages that sel selects among the tree's rows for queue number num. It also adds them to sel's
+// countRows counts the messages that sel selects among the tree's rows for the queue queueNum. It also adds them to sel's
 // list of IDs, its tally of job classes and its preview, if it has those.
-func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n int64, err error) {
+func (s *Store) countRows(ctx context.Context, sel *selection, queueNum uint32) (n int64, err error) {
 	if sel.spansStates() && sel.state == Ready {
-		return s.countDelayedAndReady(ctx, sel, num)
+		return s.countDelayedAndReady(ctx, sel, queueNum)
 	}
-	return s.countLane(ctx, sel, sel.laneRange(num, checkpoint.Place{}, s.Now()), anyDueTime)
+	return s.countLane(ctx, sel, sel.laneRange(queueNum, checkpoint.Place{}, s.Now()), anyDueTime)
 }
 
 // countDelayedAndReady is countRows for both lanes of waiting messages. A delayed message that comes due meanwhile
 // shows up again in the ready lane, where countLane leaves it out.
-func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, num uint32) (int64, error) {
+func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, queueNum uint32) (int64, error) {
 	now := s.Now()
-	delayed, err := s.countLane(ctx, sel, sel.delayedLaneRange(num, now), anyDueTime)
+	delayed, err := s.countLane(ctx, sel, sel.delayedLaneRange(queueNum, now), anyDueTime)
 	if err != nil {
 		return delayed, err
 	}
@@ -361,16 +361,16 @@ func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, num ui
 		}
 	}
 
-	ready, err := s.countLane(ctx, sel, sel.laneRange(num, checkpoint.Place{}, s.Now()), dueBefore)
+	ready, err := s.countLane(ctx, sel, sel.laneRange(queueNum, checkpoint.Place{}, s.Now()), dueBefore)
 	return delayed + ready, err
 }
 
 // delayedLaneRange is laneRange for counting the delayed part of a selection that spans states.
-func (sel *selection) delayedLaneRange(num uint32, now time.Time) checkpoint.LaneRange {
+func (sel *selection) delayedLaneRange(queueNum uint32, now time.Time) checkpoint.LaneRange {
 	delayed := *sel
 	delayed.state = Delayed
 	delayed.includeOverdue = sel.includeOverdue || sel.listing != nil // the list prevents counting them twice
-	return delayed.laneRange(num, checkpoint.Place{}, now)
+	return delayed.laneRange(queueNum, checkpoint.Place{}, now)
 }
 
 // anyDueTime makes countLane count rows whenever they are due.
@@ -387,7 +387,7 @@ func (s *Store) countLane(ctx context.Context, sel *selection, r checkpoint.Lane
 		n++
 		sel.addToListing(row.ID)
 		sel.skipped.remove(row.ID)
-		sel.tally.add(row.ID)
+		sel.classTally.add(row.ID)
 		s.previewRowLocked(sel, stateOf(r.Lane), row)
 	})
 	return n, err
@@ -404,7 +404,7 @@ func (sel *selection) addToListing(id uint64) {
 }
 
 // countAndList is count that narrows sel to the counted messages. If sel.needsList, it lists their IDs. A list that
-// outgrows listedWordsKept is dropped, which leaves sel.running and coversByTime.
+// outgrows listedWordsKept is dropped, which leaves sel.runningIDs and coversByTime.
 func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error) {
 	if sel.needsList() {
 		sel.listing = idSet{}
@@ -412,8 +412,8 @@ func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error)
 	}
 	n, err := s.count(ctx, sel)
 
-	sel.counted, sel.listing = sel.listing, nil
-	sel.running, sel.skipped = sel.skipped, nil
+	sel.countedIDs, sel.listing = sel.listing, nil
+	sel.runningIDs, sel.skipped = sel.skipped, nil
 	sel.selectedMS = s.Now().UnixMilli()
 	return n, err
 }
@@ -428,9 +428,9 @@ func (sel *selection) needsList() bool {
 // finds. r must have been built from sel, in which scan records its progress and the bodies that it could not read. It
 // stops with an error if ctx ends, or if sel's tally of job classes has spent its read budget.
 func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) error {
-	r.Rows, r.Bytes = moveStep, pageBytes
-	if sel.tally != nil {
-		r.Match = sel.tally.wrapMatch(r.Match)
+	r.Rows, r.Bytes = messagesPerStep, pageBytes
+	if sel.classTally != nil {
+		r.Match = sel.classTally.wrapMatch(r.Match)
 	}
 
 	for {
@@ -440,10 +440,10 @@ func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange
 		// Account for what the search has found, even if it then failed.
 		found, searchErr := s.scanBatch(sel, r, use)
 		sel.findings.noteCorrupt(found.Corrupt)
-		s.countUnread(sel, stateOf(r.Lane))
-		sel.preview.endSearch(found.Searched)
+		s.countUnreadable(sel, stateOf(r.Lane))
+		sel.previewTally.reportProgress(found.Searched)
 
-		tallyErr := sel.tally.endSearch(found.Searched, found.Looked, found.Done)
+		tallyErr := sel.classTally.spendBudget(found.Searched, found.Looked, found.Done)
 		if err := cmp.Or(searchErr, ctx.Err(), tallyErr); err != nil {
 			return err
 		}
@@ -456,7 +456,7 @@ func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange
 
 // scanBatch runs one search of scan, and calls use for the rows that are still current.
 func (s *Store) scanBatch(sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) (checkpoint.Found, error) {
-	found, read, err := s.searchQueue([]byte(sel.queue), r, &sel.filter)
+	found, version, err := s.searchQueue([]byte(sel.queue), r, &sel.filter)
 	if err != nil {
 		return found, err
 	}
@@ -464,14 +464,14 @@ func (s *Store) scanBatch(sel *selection, r checkpoint.LaneRange, use func(row *
 		s.eachUnpurged(sel.queue, found.Rows, use)
 		return found, nil
 	}
-	return found, s.eachCurrent([]byte(sel.queue), r, found, read, use)
+	return found, s.eachStillInState([]byte(sel.queue), r, found, version, use)
 }
 
-// eachUnpurged is eachCurrent for live messages. It accepts rows that have changed since the checkpoint, so that a
+// eachUnpurged is eachStillInState for live messages. It accepts rows that have changed since the checkpoint, so that a
 // count includes the messages that workers keep retrying.
 func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.Row)) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	q := s.ix.Created([]byte(name))
 	for i := range rows {
 		if q != nil && rows[i].Stamp() > q.PurgedID() {
@@ -483,12 +483,12 @@ func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.
 // awaitDue waits until the selected delayed messages that are due by now are stored as ready in the tree, so that a
 // search of the ready messages finds them.
 func (s *Store) awaitDue(ctx context.Context, sel selection) error {
-	num, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneDelayed)
+	queueNum, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneDelayed)
 	if err != nil {
 		return err
 	}
 
-	if err := s.awaitDueInIndex(ctx, sel, num); err != nil {
+	if err := s.awaitDueInIndex(ctx, sel, queueNum); err != nil {
 		return err
 	}
 
@@ -503,17 +503,17 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 	return err
 }
 
-// awaitDueInIndex polls until the timekeeper has made the selected messages of queue num ready that are due by now.
-func (s *Store) awaitDueInIndex(ctx context.Context, sel selection, num uint32) error {
+// awaitDueInIndex polls until the timekeeper has made the selected messages of the queue queueNum ready that are due by now.
+func (s *Store) awaitDueInIndex(ctx context.Context, sel selection, queueNum uint32) error {
 	sel.state = Delayed
 	sel.includeOverdue = true
-	r := sel.laneRange(num, checkpoint.Place{}, s.Now())
+	r := sel.laneRange(queueNum, checkpoint.Place{}, s.Now())
 	r.Until = uint64(s.Now().UnixMilli())
 
 	for {
-		s.mu.Lock()
+		s.indexMu.Lock()
 		refused := s.checkAcceptsChangesLocked()
-		s.mu.Unlock()
+		s.indexMu.Unlock()
 
 		stillDelayed := false
 		scanErr := s.scan(ctx, &sel, r, func(*queue.Row) { stillDelayed = true })

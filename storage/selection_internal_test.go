@@ -11,7 +11,7 @@ import (
 // repeated.
 func TestLargeMatchIsParsedOnce(t *testing.T) {
 	sel := newSelection("q", Ready, MessageFilter{Search: "dora"})
-	row := &queue.Row{Body: append([]byte("dora"), bytes.Repeat([]byte(" "), parsedBytes)...)}
+	row := &queue.Row{Body: append([]byte("dora"), bytes.Repeat([]byte(" "), maxParsedBytes)...)}
 	allocations := testing.AllocsPerRun(20, func() {
 		if !sel.match(row) {
 			t.Error("the body does not match")

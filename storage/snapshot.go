@@ -60,8 +60,8 @@ func (s *Store) viewStandalone(ctx context.Context, use func(v *tree.View, lsn u
 
 // delayClose makes Close wait until the caller calls s.wg.Done. It fails if the store has been closed or has failed.
 func (s *Store) delayClose() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	err := s.checkOpenLocked()
 	if err == nil {
 		s.wg.Add(1)
@@ -70,8 +70,8 @@ func (s *Store) delayClose() error {
 }
 
 func (s *Store) checkOpen() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
 	return s.checkOpenLocked()
 }
 

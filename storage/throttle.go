@@ -6,8 +6,8 @@ import "time"
 // keeps memory from getting there. When less than a quarter is free, the sessions that write fast share a rate that
 // falls with the free memory. Other sessions are not delayed.
 const (
-	burstRecords = 32               // records that a session stages between two checks of the throttle
-	slowRecord   = time.Millisecond // every session is allowed one record in this time, and may save up for a second
+	recordsPerThrottleCheck = 32               // records that a session stages between two checks of the throttle
+	slowRecord              = time.Millisecond // every session is allowed one record in this time, and may save up for a second
 
 	// The delay of a record is inversely proportional to the free memory: 256 µs with 1 MB free, and 512 µs with half
 	// of that.
@@ -19,15 +19,15 @@ const (
 
 // burst is a session's side of the throttle.
 type burst struct {
-	records int64         // staged since the last check
-	spent   time.Duration // how far the session has used its slowRecord allowance, measured from the store's start
+	recordsSinceCheck int64         // staged since the last check
+	spent             time.Duration // how far the session has used its slowRecord allowance, measured from the store's start
 }
 
 // throttle delays a session that writes fast while memory is short, so that memory does not reach the limit at which
 // every enqueue must wait. Call it before a request that takes memory.
 func (c *Session) throttle() {
-	records := c.burst.records
-	if records < burstRecords {
+	records := c.burst.recordsSinceCheck
+	if records < recordsPerThrottleCheck {
 		return
 	}
 
@@ -53,7 +53,7 @@ func (c *Session) sleepThrottled(delay time.Duration, freed <-chan struct{}) {
 	a.throttled.Add(1)
 	defer a.throttled.Add(-1)
 
-	c.beforeBlocking()
+	c.notifyWillBlock()
 
 	// Write the session's records before sleeping, because others may wait for them. If that fails, the request meets
 	// the error in its next step.
@@ -69,7 +69,7 @@ func (c *Session) sleepThrottled(delay time.Duration, freed <-chan struct{}) {
 // spendAllowance charges the records since the last check to the session's allowance, which grows with the clock and
 // holds at most a second. Only a session that has overdrawn it is charged to the shared rate.
 func (b *burst) spendAllowance(now time.Duration) (overdrawn bool) {
-	spent := max(b.spent+time.Duration(b.records)*slowRecord, now-time.Second)
+	spent := max(b.spent+time.Duration(b.recordsSinceCheck)*slowRecord, now-time.Second)
 	*b = burst{spent: min(spent, now)}
 	return spent > now
 }
@@ -98,7 +98,7 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 	a.wakeCheckpointer.notify()
 	onset := delayTimesFreeBytes / time.Duration(most/4) // subtracted, so that the delay rises from zero
 	each := min(delayTimesFreeBytes/time.Duration(free)-onset, maxThrottle)
-	a.throttledUntil = min(max(a.throttledUntil, now)+time.Duration(min(records, moveStep))*each, now+maxThrottle)
+	a.throttledUntil = min(max(a.throttledUntil, now)+time.Duration(min(records, messagesPerStep))*each, now+maxThrottle)
 	return a.throttledUntil - now, a.freed
 }
 

@@ -14,7 +14,7 @@ func TestThrottleGrowsWithMemory(t *testing.T) {
 	delayAt := func(percent int64) time.Duration {
 		a.wake()
 		a.memoryUsed.Store(64 << 20 * percent / 100)
-		delay, _ := a.chargeBurst(burstRecords, time.Hour)
+		delay, _ := a.chargeBurst(recordsPerThrottleCheck, time.Hour)
 		return delay
 	}
 	if first, last := delayAt(75), delayAt(200); first != 0 || last != maxThrottle {
@@ -26,7 +26,7 @@ func TestThrottleGrowsWithMemory(t *testing.T) {
 		}
 	}
 	alone := delayAt(90)
-	if second, _ := a.chargeBurst(burstRecords, time.Hour); second != 2*alone {
+	if second, _ := a.chargeBurst(recordsPerThrottleCheck, time.Hour); second != 2*alone {
 		t.Errorf("two sessions wait %v and %v", alone, second)
 	}
 	if a.checkpointFailed.Store(true); delayAt(99) != 0 {
@@ -46,8 +46,8 @@ func TestThrottleDelaysOnlyItsCause(t *testing.T) {
 	}{
 		{"fast producer", enqueue, 1001, time.Second, false, true},
 		{"slow producer", enqueue, 1000, time.Second, false, false},
-		{"large batch in a new session", enqueue, burstRecords, 0, false, true},
-		{"small batch in a new session", enqueue, burstRecords - 1, 0, false, false},
+		{"large batch in a new session", enqueue, recordsPerThrottleCheck, 0, false, true},
+		{"small batch in a new session", enqueue, recordsPerThrottleCheck - 1, 0, false, false},
 		{"fast worker beside producers", get, 1001, time.Second, false, false},
 		{"fast worker whose acks fill memory", get, 1001, time.Second, true, true},
 		{"slow worker", get, 1000, time.Second, true, false},
@@ -60,7 +60,7 @@ func TestThrottleDelaysOnlyItsCause(t *testing.T) {
 				time.Sleep(time.Minute) // a new session has saved nothing from this time
 				b.c = b.NewSession()
 				time.Sleep(tt.age)
-				b.c.burst.records = tt.records
+				b.c.burst.recordsSinceCheck = tt.records
 				a, waited := b.admission, false
 				a.setCheckpointerRunning(true)
 				a.memoryUsed.Store(a.memoryLimit.Load() - 1)
@@ -90,10 +90,10 @@ func TestIdleSessionSavesOneSecondOfAllowance(t *testing.T) {
 		b.c.OnWait = func() { waited = true }
 		records := 0
 		for ; !waited && records < 2000; records++ {
-			b.c.burst.records++
+			b.c.burst.recordsSinceCheck++
 			b.c.throttle()
 		}
-		if records < 1000 || records > 1000+2*burstRecords {
+		if records < 1000 || records > 1000+2*recordsPerThrottleCheck {
 			t.Errorf("throttled after %d records", records)
 		}
 	})
@@ -123,7 +123,7 @@ func TestThrottleCountsEveryEnding(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				const n = 10 * burstRecords
+				const n = 10 * recordsPerThrottleCheck
 				s, err := OpenPassive(t.TempDir(), Options{Consensus: tt.cluster, MinFreeDisk: 1, SegmentBytes: 4 << 20})
 				if err != nil {
 					t.Fatal(err)

@@ -29,8 +29,8 @@ func (c *Session) SetName(name string) error {
 	if len(name) > queue.MaxWorkerName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) }) {
 		return ErrWorkerName
 	}
-	c.s.mu.Lock()
-	defer c.s.mu.Unlock()
+	c.s.indexMu.Lock()
+	defer c.s.indexMu.Unlock()
 	if err := c.s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}

@@ -2,7 +2,7 @@ package storage
 
 import "qserver/storage/queue"
 
-// treeRead detects whether rows that were read from the tree without the index lock may still be used.
+// treeVersion detects whether rows that were read from the tree without the index lock may still be used.
 //
 // Reading the tree can block on the disk, so the index is unlocked meanwhile, and messages keep changing. The index
 // remembers which rows those changes have made stale, and ignores them, but only until a checkpoint has rewritten them.
@@ -12,11 +12,11 @@ import "qserver/storage/queue"
 // Each checkpoint therefore increments treePosition.generation, and readers follow this pattern:
 //
 //	cm.lockIndex()
-//	read := cm.beginTreeReadLocked()
+//	version := cm.treeVersionLocked()
 //	cm.unlockIndex()
 //	// Read the rows.
 //	cm.lockIndex()
-//	if read.validLocked(cm) {
+//	if version.validLocked(cm) {
 //		// Use the rows before unlocking.
 //	}
 //	cm.unlockIndex()
@@ -24,27 +24,27 @@ import "qserver/storage/queue"
 // After an invalid read, a request reads again at once. A background loop may leave that to its next turn.
 //
 // A purge also makes rows stale, but does not change the generation. Most index methods that take rows skip purged ones
-// themselves. Index.FillGroups and Index.FillAges do not, so reads for them must start with beginGroupReadLocked.
-// Neither does Index.RestoreRetry, whose rows Store.eachCurrent filters first.
-type treeRead struct {
+// themselves. Index.FillGroups and Index.FillAges do not, so reads for them must start with treeVersionForGroupsLocked.
+// Neither does Index.RestoreRetry, whose rows Store.eachStillInState filters first.
+type treeVersion struct {
 	generation uint64
 	queue      *queue.Queue // if set, a purge of this queue also invalidates the read
 	purgedID   uint64       // queue.PurgedID() when the read began
 }
 
-// beginTreeReadLocked starts a read that is valid until the generation changes. The caller must hold the index lock.
-func (cm *committer) beginTreeReadLocked() treeRead {
-	return treeRead{generation: cm.tree.generation}
+// treeVersionLocked starts a read that is valid until the generation changes. The caller must hold the index lock.
+func (cm *committer) treeVersionLocked() treeVersion {
+	return treeVersion{generation: cm.tree.generation}
 }
 
-// beginGroupReadLocked is beginTreeReadLocked for the message groups of q. A purge of q also invalidates the read.
-func (cm *committer) beginGroupReadLocked(q *queue.Queue) treeRead {
-	return treeRead{generation: cm.tree.generation, queue: q, purgedID: q.PurgedID()}
+// treeVersionForGroupsLocked is treeVersionLocked for the message groups of q. A purge of q also invalidates the read.
+func (cm *committer) treeVersionForGroupsLocked(q *queue.Queue) treeVersion {
+	return treeVersion{generation: cm.tree.generation, queue: q, purgedID: q.PurgedID()}
 }
 
 // validLocked reports whether the rows read since r began may be passed to the index. The caller must hold the index
 // lock, and keep it until it has used them.
-func (r treeRead) validLocked(cm *committer) bool {
+func (r treeVersion) validLocked(cm *committer) bool {
 	purged := r.queue != nil && r.queue.PurgedID() != r.purgedID
 	return r.generation == cm.tree.generation && !purged
 }
