@@ -9,9 +9,9 @@ import (
 // maxClassRead is the largest body that is read from disk only to find its job class.
 const maxClassRead = 1 << 20
 
-// AckFailed removes the picked message, whose job has failed, and counts the failure with its reason and job class. It
-// is for failures that are handled elsewhere, such as in a framework's own store. The caller may reply once Commit has
-// returned nil.
+// AckFailed removes the reserved message that p selects, and counts its job as failed, with its reason and job class.
+// It is for failures that are handled elsewhere, such as in a framework's own store. The caller may reply once Commit
+// has returned nil.
 func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	const failed = true
 	s := c.s
@@ -20,10 +20,11 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 		return err
 	}
 
-	// The worker seems to have skipped this job, so the ack may be meant for another. Keep it as a dead letter.
+	// An ack without a receipt applies to the session's oldest job, which may be the wrong one: a worker gets A, skips
+	// it without a reply, then gets and acks B. If that seems to have happened, keep A as a dead letter.
 	if skipped {
 		keptReason := s.truncateErrorLocked(reason)
-		s.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason)
+		s.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
 		c.burySkippedLocked(r, failed, keptReason)
 		s.unlockIndex()
 		return nil
@@ -31,8 +32,9 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	reserved := s.copyReservedLocked(r)
 	s.unlockIndex()
 
-	// If the delivery has no class yet, take it from the body. That may read the disk, so the index is unlocked.
-	class := []byte(s.Classes().Of(r.Note()))
+	// The job class is usually known from the delivery. Otherwise take it from the body, which may read the disk.
+	attempt := r.Note()
+	class := []byte(s.Classes().Of(attempt))
 	if len(class) == 0 {
 		class = c.classOf(&reserved)
 	}
@@ -40,7 +42,8 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	return c.ackFailedWithClass(name, reserved.holder.Receipt, reason, class)
 }
 
-// ackFailedWithClass locks the index again, and completes AckFailed for the reservation with this receipt.
+// ackFailedWithClass stages the removal of the message that is reserved under receipt, and counts its job as failed,
+// with this reason and job class. It takes the index lock, which the caller has released in order to find the class.
 func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class []byte) error {
 	const failed = true
 	s := c.s
@@ -49,24 +52,27 @@ func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class 
 	}
 	defer s.unlockIndex()
 
-	// The reservation may have ended meanwhile, so pick it again. ToAck would count as a second reply.
-	r, err := c.findReservationLocked(queue.ToTouch, name, Pick{Receipt: receipt})
+	// The reservation may have ended while the index was unlocked. The caller has already registered the worker's
+	// reply, so only look it up.
+	r, err := c.findReservationLocked(lookUpOnly, name, Pick{Receipt: receipt})
 	if err != nil {
 		return err
 	}
 
-	// If the log is short of space, the ack goes ahead without the class.
-	sizeInAcks := failedAckLogSpace + int64(len(class))/ackBytes + int64(len(reason))/ackBytes
-	if !s.admission.acksFitLocked(sizeInAcks) {
+	// If the log is short of space, the ack goes ahead without the class. Space is measured in multiples of ackBytes.
+	logSpace := failedAckLogSpace + int64(len(class))/ackBytes + int64(len(reason))/ackBytes
+	if !s.admission.acksFitLocked(logSpace) {
 		class = nil
 	}
 
-	// Record the failure and remove the message, along with any dead letters that have since proven to be acked.
+	// Add the failure to the statistics and the job log, and remove the message.
 	loggedReason := s.truncateErrorLocked(reason)
 	s.ix.CountWork(r)
 	s.ix.Record(r, apitypes.OutcomeHandled, failed, loggedReason)
 	op := s.ix.ProposeAckFailed(r, loggedReason, class)
 	c.stageAckLocked(r, op)
+
+	// Jobs whose acks were ambiguous are kept as dead letters. Remove those for which the doubt is now resolved.
 	s.stageProvenAcksLocked(&c.pending)
 	return nil
 }

@@ -126,7 +126,7 @@ func (s *Store) noteUncountedReservations(sel *selection) {
 // runningIDs returns the IDs of the named queue's reserved messages.
 func (s *Store) runningIDs(name string) idSet {
 	s.indexMu.Lock()
-	q := s.ix.Created([]byte(name))
+	q := s.existingQueueLocked([]byte(name))
 	s.indexMu.Unlock()
 	if q == nil {
 		return nil

@@ -81,7 +81,8 @@ func (s *Store) beginAction(req ActionRequest, change *bulkChange, count actionC
 	}
 	size := run.size()
 
-	if err := s.internalSession().lockIndexWithLogSpace(requestLogSpace(size)); err != nil {
+	session := s.internalSession()
+	if err := session.lockIndexWithLogSpace(requestLogSpace(size)); err != nil {
 		return Action{}, err
 	}
 	if err := s.checkActionStartLocked(&req, change, count); err != nil {
@@ -93,7 +94,7 @@ func (s *Store) beginAction(req ActionRequest, change *bulkChange, count actionC
 	progress := newActionProgress(change, count, existing)
 	progress.Volatile = !s.canLogActionLocked(size) // then it does not survive a restart
 	if req.Filter.Search != "" {
-		progress.Unread = new(count.unreadable)
+		progress.Unread = new(count.unreadable) // the bodies that could not be searched completely
 	}
 
 	s.pruneActionsLocked(existing) // drops the oldest ended actions to make room
@@ -102,7 +103,7 @@ func (s *Store) beginAction(req ActionRequest, change *bulkChange, count actionC
 	run.launchLocked(run.runPasses)
 	s.unlockIndex()
 
-	req.Filter.IDs = nil
+	req.Filter.IDs = nil // the returned Action omits the list, which can be long
 	return progress.action(req), s.commitAdmin()
 }
 
@@ -319,24 +320,30 @@ func (r *actionRun) endRound() (again bool, err error) {
 	return left > 0 && r.Pass+1 < maxRounds*passesPerRound, nil
 }
 
-// runSteps moves the remaining messages of one pass in batches, and sleeps between them to keep to the action's rate.
+// runSteps applies change to the remaining messages in its state, in steps of a limited size. It sleeps between the
+// steps to keep to the action's rate.
 func (r *actionRun) runSteps(change *bulkChange) error {
 	s := r.s
 	session := s.internalSession()
-	batchSize := r.stepSize()
+	limit := r.stepSize()
 	nextStepAt := time.Now()
+
+	// A message that has failed since the count is delayed too, and cannot always be told from the counted ones. An
+	// action on only delayed messages therefore stops at the counted total.
+	mayExceedTotal := change.state == Delayed && !change.spansStates()
+
 	for r.ctx.Err() == nil {
-		// Stop at the counted total, because a selection by times can include a message that has failed since the
-		// count.
-		if change.state == Delayed && !change.spansStates() {
-			batchSize = int(min(int64(batchSize), r.Total-r.Done))
-			if batchSize <= 0 {
+		if mayExceedTotal {
+			limit = int(min(int64(limit), r.Total-r.Done))
+			if limit <= 0 {
 				return nil
 			}
 		}
 
 		s.checkpointer.catchUpIfMemoryLow()
-		moved, _, done, err := session.runBulkStep(change, r.At, batchSize)
+
+		// The step saves its progress in r: it advances the cursor r.At, and adds to r.Done.
+		moved, _, done, err := session.runBulkStep(change, r.At, limit)
 		switch {
 		case errors.Is(err, ErrFewSlaves): // normal around a restart or a promotion
 			nextStepAt = time.Now().Add(time.Second)

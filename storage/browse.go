@@ -96,8 +96,9 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 	return page, nil
 }
 
-// listLane fills page with up to limit selected messages from the tree, starting at the position `from`. It returns
-// where the next page starts, or zero if no more messages are in the state sel.state.
+// listLane fills page with up to limit selected messages from one lane of the tree: a queue's ready, delayed or dead
+// messages, according to sel.state. It starts at the position `from`, and returns where the next page starts, or zero
+// at the end of the lane.
 func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Place, limit int) (next checkpoint.Place, err error) {
 	name := []byte(sel.queue)
 	queueNum, err := s.checkpointForSearch(name, lanes[sel.state])
@@ -109,7 +110,7 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 	query := sel.laneRange(queueNum, from, s.Now())
 	query.Bytes = pageBytes
 	query.Cut = shownBytes // bodies are truncated to this length
-	var scanned int64
+	var bytesExamined int64
 	for {
 		query.Rows = limit - len(page.Messages)
 		found, version, err := s.searchQueue(name, query, &sel.filter)
@@ -117,8 +118,8 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 			return checkpoint.Place{}, err
 		}
 
-		page.Searched += found.Searched
-		scanned += found.Looked
+		page.Searched += found.Searched // a number of messages
+		bytesExamined += found.Looked
 		sel.findings.noteCorrupt(found.Corrupt)
 
 		// The tree lags behind the index, so list only the messages that are still in this state.
@@ -134,7 +135,7 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 		}
 
 		pageFull := len(page.Messages) >= limit || query.Bytes <= 0
-		budgetSpent := page.Searched >= query.MaxSearched || scanned >= checkpoint.SearchBytes
+		budgetSpent := page.Searched >= query.MaxSearched || bytesExamined >= checkpoint.SearchBytes
 		if pageFull || budgetSpent {
 			return found.Next, nil
 		}
@@ -180,7 +181,7 @@ func (s *Store) lastLaneChangeLocked(lane queue.TreeLane) uint64 {
 
 // queueNumberLocked returns the number of the named queue, or 0 if it does not exist.
 func (s *Store) queueNumberLocked(name []byte) uint32 {
-	if q := s.ix.Created(name); q != nil {
+	if q := s.existingQueueLocked(name); q != nil {
 		return q.Num
 	}
 	return 0
@@ -208,7 +209,7 @@ func (s *Store) eachStillInState(name []byte, r checkpoint.LaneRange, found chec
 		return err
 	}
 	defer s.unlockIndex()
-	q := s.ix.Created(name)
+	q := s.existingQueueLocked(name)
 	for i := range rows {
 		if q == nil || q.Num != r.Queue {
 			break
@@ -234,7 +235,7 @@ func (s *Store) lockAndRefreshRows(r checkpoint.LaneRange, rows []queue.Row, ver
 		if err := lock(rows); err != nil {
 			return nil, err
 		}
-		if version.validLocked(s.committer) {
+		if s.treeUnchangedLocked(version) {
 			return rows, nil
 		}
 		version = s.treeVersionLocked()
@@ -263,17 +264,23 @@ func messageOf(state MessageState, row *queue.Row) Message {
 	if state == Delayed {
 		m.Due = timeOf(row.Due)
 	}
-	if f := row.More; f != nil {
-		m.First = timeOf(int64(f.First) * 1000)
-		m.Last = timeOf(int64(f.Last) * 1000)
-		m.Died = timeOf(f.Died)
-		m.Group = f.Group
-		m.Trace = f.Trace
-		m.Error = f.Error
-		m.LastWorker = string(f.Worker)
-		m.GroupName = f.GroupName
-		m.GroupLimit = f.GroupLimit
-		m.Key = f.Key
+	if optional := row.More; optional != nil {
+		// The times of the first and last delivery are stored in seconds, and all others in milliseconds.
+		const msPerSecond = 1000
+		m.First = timeOf(int64(optional.First) * msPerSecond)
+		m.Last = timeOf(int64(optional.Last) * msPerSecond)
+		m.Trace = optional.Trace
+		m.Key = optional.Key
+
+		// These describe a failure. Group is the number that dead letters with similar errors share.
+		m.Error = optional.Error
+		m.Died = timeOf(optional.Died)
+		m.Group = optional.Group
+		m.LastWorker = string(optional.Worker)
+
+		// These describe the message group, which the producer has chosen.
+		m.GroupName = optional.GroupName
+		m.GroupLimit = optional.GroupLimit
 	}
 	return m
 }
@@ -328,12 +335,9 @@ func (s *Store) findMessage(name []byte, lookup messageLookup) (Message, error) 
 			return m, nil
 		}
 
-		m, hasRow, err := s.findInTree(name, lookup)
-		if err != nil || m.ID != 0 {
+		m, stateChanged, err := s.findInTree(name, lookup)
+		if !stateChanged {
 			return m, err
-		}
-		if !hasRow {
-			break
 		}
 		lookup.treeUpToDate = false
 	}
@@ -344,7 +348,7 @@ func (s *Store) findMessage(name []byte, lookup messageLookup) (Message, error) 
 func (s *Store) findReserved(name []byte, id uint64, maxBody int) (m Message, ok bool) {
 	s.lockIndex()
 	var reserved reservedMessage
-	if q := s.ix.Created(name); q != nil {
+	if q := s.existingQueueLocked(name); q != nil {
 		if r := s.ix.HeldMessage(q, id); r != nil {
 			reserved = s.copyReservedLocked(r)
 		}
@@ -357,9 +361,10 @@ func (s *Store) findReserved(name []byte, id uint64, maxBody int) (m Message, ok
 	return reserved.message(), true
 }
 
-// findInTree looks for an unreserved message. m.ID is 0 if it finds none. hasRow reports whether the tree had a row for
-// it. A row without a message means that its state has just changed, so the caller should retry.
-func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, hasRow bool, err error) {
+// findInTree returns the ready, delayed or dead message with the ID lookup.id, or ErrNotFound. If the message's state
+// has just changed, it only reports stateChanged, and the caller should look again.
+func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, stateChanged bool, err error) {
+	// A checkpoint for the ready messages writes all records to the tree, so it covers the other states too.
 	if !lookup.treeUpToDate {
 		if _, err := s.checkpointForSearch(name, queue.LaneReady); err != nil {
 			return m, false, err
@@ -382,15 +387,21 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, hasRow
 		return m, false, s.noteCorruption(err)
 	}
 	if !found {
-		return m, false, nil
+		return m, false, ErrNotFound
 	}
 
-	r := checkpoint.LaneRange{Queue: queueNum, Lane: lane, Cut: lookup.maxBody}
-	m, err = s.currentMessageOf(name, r, row, version)
+	// Check the row against the index. If the tree's version has changed, the row is first read again from source.
+	source := checkpoint.LaneRange{
+		Queue: queueNum,
+		Lane:  lane,
+		Cut:   lookup.maxBody, // the body is truncated to this length
+	}
+	m, err = s.currentMessageOf(name, source, row, version)
 	if err != nil {
 		return m, false, err
 	}
-	return m, true, nil
+	stateChanged = m.ID == 0 // an outdated row yields the zero Message
+	return m, stateChanged, nil
 }
 
 // currentMessageOf returns the message for a row that was read from r, or the zero Message if the row is outdated. It
@@ -402,7 +413,7 @@ func (s *Store) currentMessageOf(name []byte, r checkpoint.LaneRange, row queue.
 	}
 	defer s.unlockIndex()
 
-	q := s.ix.Created(name)
+	q := s.existingQueueLocked(name)
 	sameQueue := q != nil && q.Num == r.Queue
 	if !sameQueue || len(rows) == 0 {
 		return Message{}, nil

@@ -141,34 +141,38 @@ func (found *reservedResult) addIfMatches(reserved *reservedMessage, r *reserved
 	}
 }
 
-// appendReserved appends to dst, up to its capacity, copies of the queue's reservations that match the receipts and IDs
-// of r. It takes the index lock.
-func (s *Store) appendReserved(dst []reservedMessage, name []byte, r *reservedQuery) ([]reservedMessage, error) {
+// appendReserved appends copies of the queue's reservations to dst, in the order of their receipts, until dst is at its
+// capacity. It takes those from query.firstReceipt to query.lastReceipt and, if query.ids is set, only those of these
+// messages. It takes the index lock.
+func (s *Store) appendReserved(dst []reservedMessage, name []byte, query *reservedQuery) ([]reservedMessage, error) {
 	s.lockIndex()
 	defer s.unlockIndex()
 
-	q := s.ix.Created(name)
+	q := s.existingQueueLocked(name)
 	if q == nil {
 		return nil, ErrNotFound
 	}
 
 	add := func(res *queue.Reservation) (more bool) {
-		if res.Receipt > r.lastReceipt {
+		if res.Receipt > query.lastReceipt {
 			return false
 		}
 		dst = append(dst, s.copyReservedLocked(res))
 		return len(dst) < cap(dst)
 	}
-	if r.ids == nil {
-		s.ix.Reservations(q, r.firstReceipt, add)
+
+	// Without IDs, the index calls add for each reservation from the first receipt on.
+	if query.ids == nil {
+		s.ix.Reservations(q, query.firstReceipt, add)
 		return dst, nil
 	}
 
-	for _, listed := range s.ix.ReservationsOf(q, r.ids) {
-		if listed.Receipt < r.firstReceipt {
+	withWantedIDs := s.ix.ReservationsOf(q, query.ids)
+	for _, res := range withWantedIDs {
+		if res.Receipt < query.firstReceipt {
 			continue
 		}
-		if more := add(listed); !more {
+		if more := add(res); !more {
 			break
 		}
 	}

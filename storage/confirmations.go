@@ -127,12 +127,13 @@ func (as *actions) confirmationLocked(r *ActionRequest) (*confirmation, error) {
 	return nil, errSelectionExpired
 }
 
-// planAction returns the operation that r asks for, and the confirmation that remembers which messages were counted
-// for it. If r has the token of a preview, it narrows r to that preview's messages. Otherwise it begins a new
-// confirmation, for a count that is still to come. After success, the caller must call endConfirmation.
+// planAction returns the change that r asks for, and the confirmation that tracks which messages are counted for it. If
+// r has the token of a preview, both r and the change are narrowed to that preview's messages. Otherwise the
+// confirmation is new, and the count is still to come. After success, the caller must call endConfirmation.
 func (s *Store) planAction(r *ActionRequest) (*bulkChange, *confirmation, error) {
-	r.SelectedMS = 0
-	if r.Selection == "" {
+	r.SelectedMS = 0 // the time of the count, which is not the caller's to set
+	hasPreviewToken := r.Selection != ""
+	if !hasPreviewToken {
 		change := r.bulkChange()
 		confirm := s.beginConfirmation(&change.selection)
 		return change, confirm, nil
@@ -143,13 +144,16 @@ func (s *Store) planAction(r *ActionRequest) (*bulkChange, *confirmation, error)
 		return nil, nil, err
 	}
 
-	// Put the counted IDs into the request, so that they survive a restart. A full disk needs its log space for
-	// removals, so there they only replace a list that the request already has.
-	storesIDs := r.Filter.IDs != nil || !s.admission.diskFull.Load()
+	// Put the counted IDs into the request, which is logged, so that they survive a restart. On a full disk, do so only
+	// if that cannot make the request larger, because the removals need the log space.
+	alreadyHasIDs := r.Filter.IDs != nil
+	storesIDs := alreadyHasIDs || !s.admission.diskFull.Load()
 	if ids := confirm.countedIDs.list(maxStoredIDs); ids != nil && storesIDs {
 		r.Filter.IDs = ids
 	}
 	r.SelectedMS = confirm.countedAtMS
+
+	// Leave out the messages that arrived after the preview, that it did not count, or that were running at the time.
 	change := r.bulkChange()
 	change.cutoff = confirm.cutoff
 	change.countedIDs = confirm.countedIDs

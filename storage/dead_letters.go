@@ -139,27 +139,27 @@ func (s *Store) expireDeadLoop(ctx context.Context) {
 // trusted.
 func (s *Store) expireDead(ctx context.Context) error {
 	c := s.internalSession()
-	after := ""
+	afterName := "" // the queues are visited in batches, in the order of their names
 	for {
-		now := s.lockIndex()
+		nowMS := s.lockIndex() // locking also reads the clock
 		if s.checkAcceptsChangesLocked() != nil || s.ix.ExpirySuspended() {
 			s.unlockIndex()
 			return nil
 		}
-		queues, next := s.ix.OldDead(after)
+		withDeadTTL, nextName := s.ix.OldDead(afterName) // the next queues that have dead letters and a TTL for them
 		s.unlockIndex()
 
-		for _, q := range queues {
-			diedBefore := now - q.TTL.Milliseconds()
+		for _, q := range withDeadTTL {
+			diedBefore := nowMS - q.TTL.Milliseconds()
 			if err := c.expireDeadBefore(ctx, q.Queue, diedBefore); err != nil {
 				return err
 			}
 		}
 
-		if next == "" {
+		if nextName == "" {
 			return nil
 		}
-		after = next
+		afterName = nextName
 	}
 }
 

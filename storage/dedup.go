@@ -51,9 +51,13 @@ func (c *Session) lockAndLookUpDedup(name []byte, p *PutRequest, lock func() (in
 	return c.lookUpDedupInTree(hash, now, lock)
 }
 
-// lookUpDedupInTree completes lockAndLookUpDedup for an ID that only the tree can know. The caller must have locked the
-// index at the time lockedAt.
-func (c *Session) lookUpDedupInTree(hash queue.DedupHash, lockedAt int64, lock func() (int64, error)) (now int64, duplicate bool, err error) {
+// lookUpDedupInTree reads the tree, and reports whether the dedup ID with this hash is known and has not expired.
+//
+// The caller must hold the index lock, taken at the time lockedAtMS. The lock is released for the read, and taken again
+// by calling relock, whose time is returned. After an error, the index is not locked.
+func (c *Session) lookUpDedupInTree(
+	hash queue.DedupHash, lockedAtMS int64, relock func() (nowMS int64, err error),
+) (nowMS int64, duplicate bool, err error) {
 	s := c.s
 
 	// While the tree is read without the lock, the watch catches other enqueues of the same ID.
@@ -63,16 +67,16 @@ func (c *Session) lookUpDedupInTree(hash queue.DedupHash, lockedAt int64, lock f
 	storedExpiry, err := s.readDedupExpiry(hash)
 	if err != nil {
 		s.cancelDedupWatch(hash)
-		return lockedAt, false, err
+		return lockedAtMS, false, err
 	}
 
-	now, err = lock()
+	nowMS, err = relock()
 	if err != nil {
 		s.cancelDedupWatch(hash)
-		return now, false, err
+		return nowMS, false, err
 	}
 	watchedExpiry := s.ix.UnwatchDedup(hash)
-	return now, max(storedExpiry, watchedExpiry) > now, nil
+	return nowMS, max(storedExpiry, watchedExpiry) > nowMS, nil
 }
 
 // cancelDedupWatch ends the watch of a lookup that has failed. It takes the index lock.
@@ -132,11 +136,13 @@ type dedupMigration struct {
 func (cp *checkpointer) migrateDedup() (more bool) {
 	migration := &cp.dedupMigration
 	now := time.Now()
-	if migration.done || cp.file.Records() < queue.Format3 || now.Before(migration.retryAt) {
+	treeFormat := cp.file.Records() // the format version of its newest records
+	if migration.done || treeFormat < queue.Format3 || now.Before(migration.retryAt) {
 		return false
 	}
 
-	left, err := cp.file.MigrateDedup(cp.wall.ExpiredUpTo())
+	expiryCutoffMS := cp.wall.ExpiredUpTo() // by the wall clock, IDs kept until this time have expired
+	left, err := cp.file.MigrateDedup(expiryCutoffMS)
 	if err != nil {
 		cp.log.Warn("migration of dedup IDs failed and will be retried", "err", err)
 		migration.retryAt = now.Add(10 * time.Second)

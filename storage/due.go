@@ -65,7 +65,7 @@ func (t *timekeeper) readDueRows(shares []dueShare) (failed bool) {
 func (t *timekeeper) makeDueReadyLocked(shares []dueShare, version treeVersion) {
 	for i := range shares {
 		share := &shares[i]
-		if share.turn.Cold && version.validLocked(t.committer) {
+		if share.turn.Cold && t.treeUnchangedLocked(version) {
 			t.ix.FillDelayed(&share.turn, share.rows, share.next)
 		}
 		t.ix.MakeReady(share.turn.Queue, share.limits.Rows)

@@ -44,7 +44,7 @@ func (cp *checkpointer) loadColdLocked(p *queue.Preload) {
 		cp.unlockIndex()
 		rows, err := cp.file.RowsOf(p.Cold) // the checkpoint reads the same rows, and reports an error
 		cp.lockIndex()
-		if err == nil && version.validLocked(cp.committer) {
+		if err == nil && cp.treeUnchangedLocked(version) {
 			cp.ix.FillPreload(p, rows)
 		}
 	}
@@ -89,7 +89,7 @@ func (cp *checkpointer) unloadIndex() error {
 
 	cp.treeMu.Lock()
 	defer cp.treeMu.Unlock()
-	rows, err := cp.file.LiveQueues()
+	queues, err := cp.file.LiveQueues()
 	if err != nil {
 		return err
 	}
@@ -100,12 +100,17 @@ func (cp *checkpointer) unloadIndex() error {
 
 	cp.lockIndex()
 	defer cp.unlockIndex()
-	treeHasAll := cp.tree.lsn == cp.stagedLSN
-	if !cp.ix.Approximate() || !cp.ix.Following() || !treeHasAll {
+
+	// Check again, since the index was unlocked during the reads.
+	stillStale := cp.ix.Approximate()
+	isReplica := cp.ix.Following()
+	treeHasAllRecords := cp.tree.lsn == cp.stagedLSN
+	if !stillStale || !isReplica || !treeHasAllRecords {
 		return nil
 	}
 
-	cp.ix.Unload(rows)
+	// Drop the messages, and reset the queues to their state in the tree.
+	cp.ix.Unload(queues)
 	for _, h := range holds {
 		cp.ix.RestoreHold(h)
 	}

@@ -84,7 +84,7 @@ func (s *Store) countUnreadable(sel *selection, state MessageState) {
 // stateLocked returns the current state of a message that a search of the state `searched` has found. If the row is
 // outdated, it returns that state and false.
 func (s *Store) stateLocked(name string, searched MessageState, row *queue.Row) (MessageState, bool) {
-	q := s.ix.Created([]byte(name))
+	q := s.existingQueueLocked([]byte(name))
 	if q == nil {
 		return searched, false
 	}

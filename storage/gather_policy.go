@@ -62,14 +62,15 @@ func (p *gatherPolicy) roundTime() time.Duration {
 // join notes that a session needs the record at lsn made durable by a round, which is one fsync or one commit of the
 // cluster. previous is the last record for which it needed one, or 0. join returns true if a round that waits for more
 // sessions should start now, because enough have joined or its time is up.
-func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool) {
+func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (startNow bool) {
 	p.pending = append(p.pending, lsn)
 	wasInLastRound := previous > p.prevDurable && previous <= p.durable
 	if wasInLastRound {
 		p.rejoined++
 	}
 
-	// While a trial is open, count the arrivals. Its score decides whether later rounds wait.
+	// A trial measures how quickly sessions arrive once a round is ready to start. It ends at its deadline, or when the
+	// target number is pending. scoreTrial then judges whether waiting for them pays, which guides later rounds.
 	trial := &p.trial
 	if !trial.open {
 		return false

@@ -21,7 +21,8 @@ type KeyInfo struct {
 }
 
 // KeyInfo describes the newest ready, delayed or reserved message that has a job key. A replica knows no reservations.
-// Commit must precede the answer. Errors: ErrNotFound, ErrBadOption, ErrOldFormat, ErrDamaged, ErrClosed, ErrFailed.
+// Call Commit before replying to the client. Errors: ErrNotFound, ErrBadOption, ErrOldFormat, ErrDamaged, ErrClosed,
+// ErrFailed.
 func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	s := c.s
 
@@ -30,15 +31,7 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 		return KeyInfo{}, err
 	}
 
-	// The search unlocks the index to read the tree, so it may call lock several times. It returns with the index
-	// locked.
-	var now int64
-	lock := func() (searchNeeded bool, err error) {
-		now = s.lockIndex()
-		return true, s.unlockOnError(s.checkOpenLocked())
-	}
-	search := keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToShow}}
-	m, err := c.lockAndFindKey(name, &search, lock)
+	m, nowMS, err := c.lockAndFindNewestWithKey(name, key)
 	if err != nil {
 		return KeyInfo{}, err
 	}
@@ -49,7 +42,19 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	if m.Message == nil {
 		return KeyInfo{}, ErrNotFound
 	}
-	return s.describeKeyedLocked(m, now), nil
+	return s.describeKeyedLocked(m, nowMS), nil
+}
+
+// lockAndFindNewestWithKey locks the index, and returns the newest live message with a job key, and the time at which
+// it took the lock. m.Message is nil if there is none. After an error, the index is not locked.
+func (c *Session) lockAndFindNewestWithKey(name []byte, key string) (m queue.Keyed, nowMS int64, err error) {
+	lockIndex := func() (searchNeeded bool, err error) {
+		nowMS = c.s.lockIndex()
+		return true, c.s.unlockOnError(c.s.checkOpenLocked())
+	}
+	search := newKeySearch(key, queue.KeyToShow)
+	m, err = c.lockAndFindKey(name, &search, lockIndex)
+	return m, nowMS, err
 }
 
 // describeKeyedLocked returns the KeyInfo for m at now, Unix ms.
@@ -65,6 +70,11 @@ func (s *Store) describeKeyedLocked(m queue.Keyed, now int64) KeyInfo {
 		info.Due = timeOf(m.Due)
 	}
 	return info
+}
+
+// newKeySearch starts a search for a message with this job key. use says which of them it is for.
+func newKeySearch(key string, use queue.KeyUse) keySearch {
+	return keySearch{KeySearch: queue.KeySearch{Key: key, Use: use}}
 }
 
 // checkpointColdChanges brings the rows of cold (on-disk) messages up to date. A replica applies records to such
@@ -91,7 +101,7 @@ const cancelStep = 1024
 // waits, ErrBadOption, ErrOldFormat, ErrDiskFull, ErrDamaged, ErrReadOnly, ErrClosed, ErrFailed.
 func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 	s := c.s
-	search := keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToRemove}}
+	search := newKeySearch(key, queue.KeyToRemove)
 
 	// Remove the messages from the newest to the oldest. The search that finds no more leaves the index locked.
 	for {
@@ -182,7 +192,7 @@ func (c *Session) lockAndFindConflicts(name []byte, p *PutRequest) (now int64, d
 		now, duplicate, err = c.lockAndCheckDuplicate(name, p)
 		return now, duplicate, old, err
 	}
-	search := keySearch{KeySearch: queue.KeySearch{Key: p.Key, Use: queue.KeyToUpdate}}
+	search := newKeySearch(p.Key, queue.KeyToUpdate)
 	if p.Mode == PutAdd {
 		search.Use = queue.KeyToAdd
 	} else if p.Delay > 0 {
@@ -243,37 +253,41 @@ func (k *keySearch) dropOutdatedLocked(q *queue.Queue, cm *committer) {
 		k.From = 0
 		k.queue = q
 	}
-	if !k.version.validLocked(cm) {
+	if !cm.treeUnchangedLocked(k.version) {
 		k.Page = nil
 		k.version = cm.treeVersionLocked()
 	}
 }
 
-// lockAndFindKey finds the message with the job key search.Key, and returns with the index locked. The result's Message
-// is nil if there is none.
+// lockAndFindKey finds the message with the job key search.Key. The result's Message is nil if there is none. On
+// return, the index is locked if and only if the error is nil.
 //
-// It locks the index by calling lock, which can skip the search by returning false. It unlocks the index to read the
-// tree or to wait, and then calls lock again. After an error, the index is not locked.
-func (c *Session) lockAndFindKey(name []byte, search *keySearch, lock func() (needed bool, err error)) (queue.Keyed, error) {
-	var none queue.Keyed
+// The caller supplies lockIndex, which is called again after each read of the tree or wait. It can end the search
+// early, for example when an enqueue turns out to be a duplicate.
+func (c *Session) lockAndFindKey(
+	name []byte, search *keySearch, lockIndex func() (searchNeeded bool, err error),
+) (queue.Keyed, error) {
+	var noMatch queue.Keyed
 	s := c.s
 	if err := value.CheckName([]byte(search.Key)); err != nil {
-		return none, fmt.Errorf("%w: key: %w", ErrBadOption, err)
+		return noMatch, fmt.Errorf("%w: key: %w", ErrBadOption, err)
 	}
 
 	for {
-		needed, err := lock()
+		searchNeeded, err := lockIndex()
 		if err != nil {
-			return none, err
-		}
-		if err := s.checkFormatLocked(queue.Format4); err != nil {
-			s.unlockIndex()
-			return none, fmt.Errorf("key is %w", err)
+			return noMatch, err
 		}
 
-		q := s.ix.Created(name)
-		if !needed || q == nil {
-			return none, nil
+		// Job keys need data format 4. The error's text completes the sentence "key is ...".
+		if err := s.checkFormatLocked(queue.Format4); err != nil {
+			s.unlockIndex()
+			return noMatch, fmt.Errorf("key is %w", err)
+		}
+
+		q := s.existingQueueLocked(name)
+		if !searchNeeded || q == nil {
+			return noMatch, nil
 		}
 
 		// Search the index, together with the last page of keys from the tree if that is still valid.
@@ -286,7 +300,7 @@ func (c *Session) lockAndFindKey(name []byte, search *keySearch, lock func() (ne
 		queueNum := q.Num
 		s.unlockIndex()
 		if err := c.advanceKeySearch(search, step, queueNum); err != nil {
-			return none, err
+			return noMatch, err
 		}
 	}
 }

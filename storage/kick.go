@@ -60,7 +60,7 @@ func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return kick, false, err
 	}
-	q := s.ix.Created(name)
+	q := s.existingQueueLocked(name)
 	if q == nil {
 		return kick, false, ErrNotFound
 	}
@@ -69,12 +69,14 @@ func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
 		return kick, false, nil
 	}
 
-	// Dead letters come first. until is the last record that may have put a message into the chosen state.
-	if counts.Dead == 0 {
-		kick = kickCursor{queue: q.Num, state: Delayed, requiredLSN: min(s.lastDelayLSN, s.applied.Load())}
-	} else {
+	// Dead letters come first. requiredLSN is the last record that may have put a message into the chosen state.
+	if counts.Dead != 0 {
 		lastDeathLSN, _ := s.ix.LastDeath()
 		kick = kickCursor{queue: q.Num, state: Dead, requiredLSN: lastDeathLSN}
+	} else {
+		// The last delay may not be applied yet, and a checkpoint can only take applied records.
+		lastAppliedDelayLSN := min(s.lastDelayLSN, s.applied.Load())
+		kick = kickCursor{queue: q.Num, state: Delayed, requiredLSN: lastAppliedDelayLSN}
 	}
 
 	// Continue where the previous kick stopped, if it had the same queue and state, and nothing has been added since.
@@ -87,10 +89,11 @@ func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
 
 // kickFrom makes up to n messages in this state ready, starting at cursor. It also returns where it has stopped.
 func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Place, n int) (moved int, next checkpoint.Place, err error) {
-	change := bulkChange{selection: newSelection(string(name), state, MessageFilter{}), to: string(name)}
+	change := bulkChange{selection: newSelection(string(name), state, MessageFilter{}), kind: Redrive, to: string(name)}
 	stepsWithoutMove := 0 // steps that found only what others have moved already
 	for moved < n {
-		// Delayed rows are ordered by due time, and those that are due need no kick. A zero cursor starts after them.
+		// For delayed messages, cursor.Order is a due time, and those that are due already need no kick. If the clock
+		// has overtaken the cursor, clear it: without a cursor, a step starts at the first message that is not due yet.
 		if change.state == Delayed && cursor.Order <= uint64(c.Now().UnixMilli()) {
 			cursor = checkpoint.Place{}
 		}
@@ -101,7 +104,7 @@ func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Pl
 		if err != nil {
 			return moved, cursor, err
 		}
-		runtime.Gosched()
+		runtime.Gosched() // lets other clients run between the steps of a long kick
 		moved += stepMoved
 		if done {
 			break

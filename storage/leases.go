@@ -73,7 +73,7 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 	}
 
 	waiter := commitWaiter{wake: make(chan struct{}, 1)}
-	_, begin := cm.clock()
+	_, beginMono := cm.clock() // monotonic, like ix.Mono, which needs the lock
 	for {
 		cm.lockIndex()
 		if !cm.leadsLocked() {
@@ -81,11 +81,17 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 			return nil
 		}
 
-		// Ages are as of begin, so that newer leases cannot prolong the loop.
-		elapsed := cm.ix.Mono() - begin
-		batchSize := min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
+		// A batch takes about as much log space as is reserved for acks at most, so that it also fits a small segment.
+		leasesInAckReserve := cm.admission.ackReserveLocked() / leaseBytes
+		batchSize := min(leaseBatch, 1+leasesInAckReserve) // never 0
+
+		// Ages are as of the start of this call, so that newer leases cannot prolong the loop.
+		elapsed := cm.ix.Mono() - beginMono
 		more, logFull := cm.stageAgedLeasesLocked(&waiter, age+elapsed, batchSize)
-		if waiter.applyUpTo == 0 { // otherwise a lease record has just logged the clock
+
+		// Each lease record includes the clock, which therefore needs its own record only if there was none.
+		nothingStaged := waiter.applyUpTo == 0
+		if nothingStaged {
 			cm.stageLeaseClockLocked(&waiter, clockAge)
 		}
 		cm.unlockIndex()
@@ -271,7 +277,7 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 	}
 
 	s.lockIndex()
-	if !version.validLocked(s.committer) {
+	if !s.treeUnchangedLocked(version) {
 		rows = nil // out of date
 	}
 	leases.Resume(leaseBatch, rows)

@@ -78,7 +78,7 @@ func (c *Session) CountTooLarge(name []byte) {
 	s := c.s
 	s.lockIndex()
 	defer s.unlockIndex()
-	s.ix.CountRefusal(s.ix.Created(name))
+	s.ix.CountRefusal(s.existingQueueLocked(name))
 	s.admission.tooLarge.Add(1)
 }
 
@@ -128,7 +128,7 @@ func (o *Options) maxCatalogBytes() int64 { return o.Memory / 4 * 5 }
 // headroom, so that an operator can still pause them after a client has filled the catalog.
 func (s *Store) settingsFitLocked(of settings.Scope) bool {
 	limit := s.opts.maxCatalogBytes()
-	if of.Prefix || s.ix.Created([]byte(of.Name)) != nil {
+	if of.Prefix || s.existingQueueLocked([]byte(of.Name)) != nil {
 		limit += limit / 100
 	}
 	return s.catalogBytesLocked() < limit
@@ -143,7 +143,7 @@ func (o *Options) maxReservations() int64 {
 // ensureQueueLocked returns the named queue, and stages its creation if it does not exist.
 func (c *Session) ensureQueueLocked(name []byte) (*queue.Queue, error) {
 	s := c.s
-	if q := s.ix.Created(name); q != nil {
+	if q := s.existingQueueLocked(name); q != nil {
 		return q, nil
 	}
 	if s.catalogFullLocked() {

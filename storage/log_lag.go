@@ -23,31 +23,35 @@ type logLag struct {
 	bytesUntilCheck  int64       // bytes that may be staged before the lag is measured again; guarded by the index lock
 }
 
-// checkLagLocked holds producers back while the tree is too far behind the log, which bounds what a restart must replay.
-// It returns nil if a record with a body of n bytes may be staged now. Otherwise it requests a checkpoint, and returns
-// a channel to wait on before checking again. waited reports that the record has already waited.
-func (cm *committer) checkLagLocked(n int64, waited bool) (advanced <-chan struct{}) {
+// checkLagLocked holds producers back while the tree is too far behind the log, which bounds what a restart must
+// replay. It returns nil if a record with a body of bodyBytes may be staged now. Otherwise it requests a checkpoint,
+// and returns a channel to wait on before checking again.
+//
+// Large bodies are held back at a lower lag than small ones, unless they have already waited.
+func (cm *committer) checkLagLocked(bodyBytes int64, waited bool) (retry <-chan struct{}) {
 	a := cm.admission
 
-	// Measure the lag only when the credit from the last measurement is spent.
-	a.lag.bytesUntilCheck -= n + messageCost
+	// Measure the lag only once enough bytes have been staged since the last time.
+	a.lag.bytesUntilCheck -= bodyBytes + messageCost
 	if a.lag.bytesUntilCheck >= 0 {
 		return nil
 	}
-	behind := cm.ulog.Behind(cm.tree.logOffset)
-	a.lag.bytesUntilCheck = cm.bytesUntilLagCheck(behind)
-	if behind <= cm.lagLimit(n, waited) {
+	lagBytes := cm.ulog.Behind(cm.tree.logOffset)
+	a.lag.bytesUntilCheck = cm.bytesUntilLagCheck(lagBytes)
+	if lagBytes <= cm.lagLimit(bodyBytes, waited) {
 		return nil
 	}
 
+	// Each checkpoint closes this channel. Get it before the checks below, so that no wake-up is lost.
+	retry, _ = a.watchCapacity()
+
 	// Do not wait for a checkpoint that fails, or that has no record left to write.
-	advanced, _ = a.watchCapacity()
 	checkpointsWork := a.lag.checkpointerRuns.Load() && !a.checkpointFailed.Load()
 	if !checkpointsWork || cm.tree.lsn >= cm.applied.Load() {
 		return nil
 	}
 	a.wakeCheckpointer.notify()
-	return advanced
+	return retry
 }
 
 // bytesUntilLagCheck returns how many bytes may be staged before the lag, now behind, is measured again.

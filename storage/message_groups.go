@@ -34,6 +34,9 @@ type rankedGroup struct {
 	estimatedSize int64  // its messages, or an estimate if there are too many to count
 }
 
+// heldByRetry reports whether g is an ordered group that delivers nothing until its failed message is retried.
+func (g *rankedGroup) heldByRetry() bool { return g.retryID != 0 }
+
 // MessageGroups returns up to limit groups of a queue, those with the most ready and reserved messages first. Up to
 // half of the entries are set aside for groups that a retry holds, however small they are. complete reports that no
 // other group has a ready or reserved message, or is held. The work does not grow with the backlog. Errors: ErrNotFound
@@ -44,25 +47,28 @@ func (s *Store) MessageGroups(name []byte, limit int) (groups []MessageGroup, co
 
 // messageGroups lists up to limit message groups of a queue, the largest first, reading about budget bytes of the tree
 // at most. complete is false if a group may have been left out.
+//
+// An ordered group is held, and delivers nothing, while its failed message waits for a retry. Up to half of the entries
+// are kept for such groups, however small they are, and each is listed with that message.
 func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []MessageGroup, complete bool, err error) {
 	all, complete, err := s.readGroups(name, limit, budget)
 	if err != nil {
 		return nil, false, err
 	}
 
-	setAside := entriesForHeldGroups(all, limit)
+	keptForHeld := entriesForHeldGroups(all, limit)
 	for _, g := range all {
 		freeEntries := limit - len(groups)
 		if freeEntries <= 0 {
 			return groups, false, nil
 		}
 
-		if g.retryID != 0 {
-			setAside--
+		if g.heldByRetry() {
+			keptForHeld--
 			if err := s.loadHoldingRetry(name, g); err != nil {
 				return nil, false, err
 			}
-		} else if freeEntries <= setAside {
+		} else if freeEntries <= keptForHeld {
 			complete = false
 			continue
 		}
@@ -79,7 +85,7 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 func entriesForHeldGroups(all []*rankedGroup, limit int) int {
 	held := 0
 	for _, g := range all {
-		if g.retryID != 0 {
+		if g.heldByRetry() {
 			held++
 		}
 	}
@@ -107,7 +113,7 @@ func (s *Store) loadHoldingRetry(name []byte, g *rankedGroup) error {
 // largest are counted first. complete is false if there may be others.
 func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedGroup, complete bool, err error) {
 	s.indexMu.Lock()
-	q := s.ix.Created(name)
+	q := s.existingQueueLocked(name)
 	grouped := q != nil && s.ix.MayHaveGroups(q)
 	s.indexMu.Unlock()
 	if q == nil {
@@ -184,6 +190,7 @@ func compareRetryIDs(a, b uint64) int {
 // first. It modifies sizes. complete is true if sizes was complete, and no group that may have ready messages is left
 // out.
 func rankGroups(indexed indexedGroups, sizes map[uint64]*checkpoint.GroupSize, sizesComplete bool) (all []*rankedGroup, complete bool) {
+	// The index knows the busy groups: those that have reserved messages, or are blocked until a message is retried.
 	for _, b := range indexed.busy {
 		size := sizes[b.Hash]
 		if size == nil {
@@ -204,7 +211,11 @@ func rankGroups(indexed indexedGroups, sizes map[uint64]*checkpoint.GroupSize, s
 	}
 
 	slices.SortFunc(all, func(a, b *rankedGroup) int {
-		return cmp.Or(cmp.Compare(b.estimatedSize, a.estimatedSize), compareRetryIDs(a.retryID, b.retryID), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(
+			cmp.Compare(b.estimatedSize, a.estimatedSize), // the most messages first
+			compareRetryIDs(a.retryID, b.retryID),         // then the blocked groups, by the ID of the blocking message
+			cmp.Compare(a.Name, b.Name),
+		)
 	})
 	return all, complete
 }

@@ -30,23 +30,26 @@ type Preview struct {
 	Token   string                 // see SelectMessages
 }
 
-// PreviewMessages describes the messages that an action with this state and filter would select now. It changes no
-// message, and stops when ctx ends. It returns ErrNotFound, with zeros in States, if there is no such queue.
+// PreviewMessages describes the messages that a bulk action with this state and filter would select now. With o.Select,
+// the result includes a token, which limits a later action to these same messages.
+//
+// It changes no message, and stops when ctx ends. It returns ErrNotFound, with zeros in States, if there is no such
+// queue.
 func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter, o PreviewOptions) (Preview, error) {
 	if err := s.checkFilter(&f); err != nil {
 		return Preview{}, err
 	}
 
 	sel := newSelection(string(name), state, f)
-	sel.enableFindings(ctx)
+	sel.enableFindings(ctx) // the search will note where the filter matches, and which bodies it cannot read
 	if o.Classes {
 		sel.classTally = newClassTally(math.MaxInt64, math.MaxInt64) // no limit on the rows or bytes that are read
 	}
 
-	// Leave out the messages that arrive from now on. With o.Select, also remember what is counted, so that an action
-	// with the token takes the same messages.
+	// Leave out the messages that arrive from now on. For a token, also remember what is counted.
 	var confirm *confirmation
-	if o.Select {
+	wantsToken := o.Select
+	if wantsToken {
 		confirm = s.beginConfirmation(&sel)
 		defer s.endConfirmation(confirm)
 	} else {
@@ -59,7 +62,7 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 	if err != nil {
 		return p, err
 	}
-	if o.Select {
+	if wantsToken {
 		p.Token = s.issueToken(confirm, &sel, &p)
 	}
 	return p, nil
@@ -68,30 +71,31 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 // preview counts the messages of sel by state and, if requested, by job class, and chooses samples. It narrows sel to
 // the messages that it has counted.
 func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (p Preview, err error) {
-	if err := s.writeAndApplyStaged(); err != nil { // the cutoff includes staged messages, but the queue's counters do not
+	// sel includes the messages whose enqueues are only staged. Apply those, so that the queue's counters agree.
+	if err := s.writeAndApplyStaged(); err != nil {
 		return p, err
 	}
 	stats, exists := s.Queue([]byte(sel.queue))
-	tally := newPreviewTally(o, sel.states(), &stats)
-	p.States = tally.states
+	byState := newPreviewTally(o, sel.states(), &stats)
+	p.States = byState.states
 
 	// If every live message is selected, the queue's counters have the numbers. Otherwise it takes a search.
 	if exists && sel.isPurge() {
 		p.Count = stats.Items
 		sel.selectedMS = s.Now().UnixMilli()
-		err = s.previewPurge(ctx, *sel, &stats, tally)
+		err = s.previewPurge(ctx, *sel, &stats, byState)
 	} else {
-		sel.previewTally = tally
+		sel.previewTally = byState // the search fills it, along with sel.findings and sel.classTally
 		p.Count, err = s.countAndList(ctx, sel)
 	}
 	if err != nil {
 		return Preview{States: p.States}, err
 	}
 
-	p.Unread = sel.findings.unreadable
-	p.Samples = tally.samplesOf(sel)
+	p.Unread = sel.findings.unreadable // the bodies that could not be searched completely
+	p.Samples = byState.samplesOf(sel)
 	if sel.classTally != nil {
-		p.Classes = sel.classTally.breakdown(noErrorGroup)
+		p.Classes = sel.classTally.breakdown(noErrorGroup) // a preview does not divide the classes by error
 	}
 	return p, nil
 }
@@ -175,7 +179,7 @@ func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *que
 		state, _ = s.stateLocked(sel.queue, searched, row)
 	}
 	sel.previewTally.add(state, row, func() Holder {
-		q := s.ix.Created([]byte(sel.queue))
+		q := s.existingQueueLocked([]byte(sel.queue))
 		return s.copyReservedLocked(s.ix.HeldMessage(q, row.ID)).holder
 	})
 }

@@ -5,7 +5,7 @@ import "qserver/storage/queue"
 // Purge removes the ready, delayed and reserved messages of a queue with a single record, commits, and returns their
 // number. For an unknown queue it returns 0 and no error.
 func (s *Store) Purge(name []byte) (int64, error) {
-	return s.purge(func() []*queue.Queue { return []*queue.Queue{s.ix.Created(name)} })
+	return s.purge(func() []*queue.Queue { return []*queue.Queue{s.existingQueueLocked(name)} })
 }
 
 // purgeAtOnce is how many queues PurgeAll purges under one lock.
@@ -99,7 +99,7 @@ func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) 
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return p, err
 	}
-	q := s.ix.Created(name)
+	q := s.existingQueueLocked(name)
 	if q == nil {
 		return p, ErrNotFound
 	}

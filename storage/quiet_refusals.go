@@ -77,7 +77,7 @@ func (s *Store) QuietRefusalsWithoutQueue() (list []QuietRefusals) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(s.quiet.byQueue)) {
-		if s.ix.Created([]byte(name)) == nil {
+		if s.existingQueueLocked([]byte(name)) == nil {
 			list = append(list, *s.quiet.byQueue[name])
 		}
 	}

@@ -151,37 +151,39 @@ func addedBytes(b *replica.Batch, from, to int) (n int64) {
 	return n
 }
 
-// admitChunk waits until there is capacity for records that take logBytes in the log, and add backlogBytes to the
-// backlog.
+// admitChunk waits until a replica has capacity for a chunk of its master's records, which take logBytes in the log,
+// and add backlogBytes of messages. The caller must hold roleMu and checkpointer.rotateMu.
 //
-// The threshold for enqueues does not apply. A replica cannot skip a record, so refusing one also blocks the acks after
-// it, which would free the disk. It refuses messages only to keep the space that it needs for a restart or a promotion.
-// The caller must hold roleMu and checkpointer.rotateMu.
+// It is more lenient than a master is with enqueues. A replica cannot skip a record, so refusing one also blocks the
+// acks after it, which would free the disk. It returns ErrDiskFull only if the log is full, or to keep the space that
+// it needs for a restart or a promotion.
 func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	a := s.admission
-	s.awaitCheckpoint(logBytes) // if the tree is too far behind the log
-	a.spendDiskForChunk(logBytes)
+	s.awaitCheckpoint(logBytes)   // if the tree is too far behind the log
+	a.spendDiskForChunk(logBytes) // updates the estimate of the free disk space
+
+	// The end of the log is reserved for acks. If the log cannot grow, the chunk may use that space.
 	usesAckSpace, err := s.makeLogSpaceForChunk(logBytes)
 	if err != nil {
 		return err
 	}
 
-	err = s.awaitMemoryForChunk()
-	lacksMemory := errors.Is(err, ErrDiskFull) // no checkpoint can free any
-	if err != nil && !lacksMemory {
+	lacksMemory, err := s.awaitMemoryForChunk()
+	if err != nil {
 		return err
 	}
 	if backlogBytes == 0 { // records such as acks go ahead even without memory
 		return nil
 	}
 
-	// A chunk for which the disk lacks room is charged to a limited overdraft, which is cleared as soon as one fits
-	// again.
+	// On a full disk, the messages fit only if the next checkpoint can still write them to the tree.
 	fitsMemoryAndLog := !lacksMemory && !usesAckSpace
 	if fitsMemoryAndLog && (!a.diskFull.Load() || a.checkpointFits(backlogBytes)) {
 		a.overdraft = 0
 		return nil
 	}
+
+	// Accept a few MiB of messages that do not fit. a.overdraft counts them, until a chunk fits again.
 	return s.chargeOverdraft(backlogBytes)
 }
 
@@ -203,20 +205,23 @@ func (s *Store) chargeOverdraft(backlogBytes int64) error {
 	return nil
 }
 
-// awaitMemoryForChunk waits while a checkpoint can free the memory that a replica lacks. It returns ErrDiskFull if
-// checkpoints fail on a full disk.
-func (s *Store) awaitMemoryForChunk() error {
+// awaitMemoryForChunk waits while a checkpoint can free the memory that a replica lacks. It reports lacksMemory if none
+// can be freed because checkpoints fail on a full disk.
+func (s *Store) awaitMemoryForChunk() (lacksMemory bool, err error) {
 	a := s.admission
-	err := a.awaitMemory(s.checkChunkCanWait)
+	err = a.awaitMemory(s.checkChunkCanWait)
 
 	// Go on although memory is exhausted: only later records can free it, and the master's limits bound its use.
 	if errors.Is(err, ErrNoMemory) {
 		if a.uncheckpointedBytes.Load() > chunkBytes {
 			s.checkpointer.catchUpIfMemoryLow()
 		}
-		return nil
+		return false, nil
 	}
-	return err
+	if errors.Is(err, ErrDiskFull) {
+		return true, nil
+	}
+	return false, err
 }
 
 // checkChunkCanWait takes the index lock, and returns an error if waiting would free no memory.

@@ -182,7 +182,7 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 		return false, err
 	}
 
-	isNewScope := old.Has == 0
+	isNewScope := old.Has == 0 // Has is the bit set of the settings that have a value
 	switch {
 	case s.ix.OwnSettings(scope) != old:
 		return false, nil
@@ -193,9 +193,10 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 		return false, ErrNoMemory
 	}
 
+	// Settings for a single queue create it if it is missing.
 	if !scope.Prefix {
-		if _, create, created := s.ix.ProposeCreate([]byte(scope.Name)); created {
-			c.stageLocked(&create, nil)
+		if _, createOp, isNew := s.ix.ProposeCreate([]byte(scope.Name)); isNew {
+			c.stageLocked(&createOp, nil)
 		}
 	}
 	op := s.ix.ProposeSettings(scope, updated)

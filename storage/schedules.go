@@ -417,13 +417,13 @@ func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 	}
 
 	if !enqueue {
-		advanced := sched.Moved(next, sched.Last, sched.LastID)
+		advanced := sched.Moved(next, sched.Last, sched.LastID) // a copy that is due at next, with the same last run
 		_, err = c.replaceSchedule(sched.Name, sched, advanced)
 		return err
 	}
 
 	_, err = c.enqueueRun(sched, next)
-	c.pending.replicateUpTo = 0 // the commit need not wait for slaves, since no client awaits a response
+	c.skipWaitForSlaves() // no client awaits a response
 	if errors.Is(err, ErrNotStored) || errors.Is(err, ErrNoMemory) {
 		return c.skipRefusedRun(sched, now, next, err)
 	}

@@ -31,9 +31,8 @@ func (r *scheduleRewinder) check(c *Session) {
 	}
 }
 
-// rewindSchedules handles the recurring jobs whose next run is too far ahead because the clock was set back. Those that
-// run more often than hourly are planned again from now, unless the wait is short (see cron.Spec.TooFar). That may
-// repeat runs, so the others only get a warning. The caller must commit.
+// rewindSchedules handles the recurring jobs whose next run was planned before the clock was set back, and would
+// therefore come late. It either plans a job again from now, or only logs a warning. The caller must commit.
 func (c *Session) rewindSchedules(now time.Time) error {
 	c.s.indexMu.Lock()
 	all := c.s.ix.Schedules()
@@ -47,10 +46,14 @@ func (c *Session) rewindSchedules(now time.Time) error {
 		}
 
 		planned := timeOf(schedule.Next)
-		if !plannedByFastClock(spec, planned, now) {
+		if !plannedByFastClock(spec, planned, now) { // the plan fits the current time
 			continue
 		}
-		if !spec.TooFar(planned, now) {
+
+		// Planning again may repeat runs. TooFar accepts that only for a job that runs more often than hourly, and that
+		// would otherwise wait for long.
+		shouldReplan := spec.TooFar(planned, now)
+		if !shouldReplan {
 			waiting = append(waiting, schedule)
 			continue
 		}

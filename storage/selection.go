@@ -210,8 +210,8 @@ func (sel *selection) maxSearched() int64 {
 	return checkpoint.SearchRows
 }
 
-// laneRange returns the search parameters for the selected rows of the queue queueNum, starting at the position `from`. The
-// caller sets the limits Rows, Bytes and Cut.
+// laneRange returns the parameters for a search of the selected rows, starting at the position `from`. It covers one
+// lane of the tree: a queue's ready, delayed or dead messages. The caller sets the limits on what is returned.
 func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time.Time) checkpoint.LaneRange {
 	r := checkpoint.LaneRange{
 		Queue:       queueNum,
@@ -219,18 +219,18 @@ func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time
 		From:        from,
 		Until:       math.MaxUint64,
 		IDs:         sel.ids,
-		Match:       sel.covers,
-		MaxSearched: sel.maxSearched(),
+		Match:       sel.covers,        // checks the filter, the IDs and when the message arrived
+		MaxSearched: sel.maxSearched(), // limits the messages examined
 	}
 	if sel.filter.Search != "" {
-		r.MaxLooked = maxParsedBytes
+		r.MaxLooked = maxParsedBytes // limits the bytes examined
 	}
 
 	fromStart := from == checkpoint.Place{}
 	switch {
 	case sel.state == Dead: // ordered by the LSN of their death, so the range itself excludes later ones
 		r.Until = sel.cutoff.deathLSN
-		r.Match = sel.match
+		r.Match = sel.match // checks only the filter
 		return r
 	case sel.state == Delayed && !sel.includeOverdue && fromStart:
 		// The delayed lane is ordered by due time. Start after the rows that are due already.
@@ -245,7 +245,8 @@ func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time
 	}
 
 	// Each step would look up every ID of a long list. Scan the lane instead; sel.covers still checks the IDs.
-	if sel.selectedMS != 0 && len(sel.ids) > messagesPerStep {
+	alreadyCounted := sel.selectedMS != 0 // a count sets this time, for the bulk action that follows
+	if alreadyCounted && len(sel.ids) > messagesPerStep {
 		r.IDs = nil
 	}
 	return r
@@ -290,26 +291,28 @@ func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 // countReserved counts the reserved messages that sel selects, in batches. It also adds them to sel's tally of job
 // classes and to its preview, if it has those.
 func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err error) {
-	var from uint64
+	var nextReceipt uint64
 	for {
-		r := sel.beginReservedSearch(from)
+		r := sel.beginReservedSearch(nextReceipt)
 
-		// Account for what the search has found, even if it then failed.
+		// Account for what the search has found, even if it then failed. Each call does nothing if sel lacks that
+		// tally.
 		found, searchErr := s.searchReserved([]byte(sel.queue), r)
 		n += int64(len(found.messages))
 		sel.tallyReserved(found.messages)
-		s.countUnreadable(sel, Reserved)
+		s.countUnreadable(sel, Reserved) // the bodies that a text filter could not search completely
 		sel.previewTally.reportProgress(found.searched)
 
+		// The tally of job classes may read only so many messages and bytes.
 		done := found.next == 0
-		tallyErr := sel.classTally.spendBudget(found.searched, found.bytesSearched, done) // fails once its read budget is spent
-		if err := cmp.Or(searchErr, ctx.Err(), tallyErr); err != nil {
+		budgetErr := sel.classTally.spendBudget(found.searched, found.bytesSearched, done)
+		if err := cmp.Or(searchErr, ctx.Err(), budgetErr); err != nil {
 			return n, err
 		}
 		if done {
 			return n, nil
 		}
-		from = found.next
+		nextReceipt = found.next
 	}
 }
 
@@ -428,23 +431,29 @@ func (sel *selection) needsList() bool {
 // finds. r must have been built from sel, in which scan records its progress and the bodies that it could not read. It
 // stops with an error if ctx ends, or if sel's tally of job classes has spent its read budget.
 func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) error {
-	r.Rows, r.Bytes = messagesPerStep, pageBytes
+	// Limit what one batch returns.
+	r.Rows = messagesPerStep
+	r.Bytes = pageBytes
 	if sel.classTally != nil {
 		r.Match = sel.classTally.wrapMatch(r.Match)
 	}
 
+	state := stateOf(r.Lane)
 	for {
 		r.MaxSearched = sel.maxSearched()
-		r.Cut = sel.beginSearch(stateOf(r.Lane)) // bodies are returned only while a preview needs samples
+		bytesPerBody := sel.beginSearch(state) // 0 unless a preview still needs samples
+		r.Cut = bytesPerBody
 
-		// Account for what the search has found, even if it then failed.
+		// Account for what the search has found, even if it then failed. The findings and tallies may be nil, and their
+		// methods then do nothing.
 		found, searchErr := s.scanBatch(sel, r, use)
+		rowsExamined, bytesExamined := found.Searched, found.Looked
 		sel.findings.noteCorrupt(found.Corrupt)
-		s.countUnreadable(sel, stateOf(r.Lane))
-		sel.previewTally.reportProgress(found.Searched)
+		s.countUnreadable(sel, state)
+		sel.previewTally.reportProgress(rowsExamined)
+		budgetErr := sel.classTally.spendBudget(rowsExamined, bytesExamined, found.Done)
 
-		tallyErr := sel.classTally.spendBudget(found.Searched, found.Looked, found.Done)
-		if err := cmp.Or(searchErr, ctx.Err(), tallyErr); err != nil {
+		if err := cmp.Or(searchErr, ctx.Err(), budgetErr); err != nil {
 			return err
 		}
 		if found.Done {
@@ -472,7 +481,7 @@ func (s *Store) scanBatch(sel *selection, r checkpoint.LaneRange, use func(row *
 func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.Row)) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	q := s.ix.Created([]byte(name))
+	q := s.existingQueueLocked([]byte(name))
 	for i := range rows {
 		if q != nil && rows[i].Stamp() > q.PurgedID() {
 			use(&rows[i])
@@ -503,21 +512,24 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 	return err
 }
 
-// awaitDueInIndex polls until the timekeeper has made the selected messages of the queue queueNum ready that are due by now.
+// awaitDueInIndex waits for the timekeeper to make overdue messages ready. It polls until none of the selected messages
+// that are due by now is still delayed. It fails if the store stops accepting changes.
 func (s *Store) awaitDueInIndex(ctx context.Context, sel selection, queueNum uint32) error {
+	// Delayed rows are ordered by due time, so the overdue ones reach from the start up to now.
 	sel.state = Delayed
 	sel.includeOverdue = true
-	r := sel.laneRange(queueNum, checkpoint.Place{}, s.Now())
-	r.Until = uint64(s.Now().UnixMilli())
+	var start checkpoint.Place
+	overdue := sel.laneRange(queueNum, start, s.Now())
+	overdue.Until = uint64(s.Now().UnixMilli())
 
 	for {
 		s.indexMu.Lock()
-		refused := s.checkAcceptsChangesLocked()
+		storeErr := s.checkAcceptsChangesLocked()
 		s.indexMu.Unlock()
 
 		stillDelayed := false
-		scanErr := s.scan(ctx, &sel, r, func(*queue.Row) { stillDelayed = true })
-		if err := cmp.Or(refused, scanErr); err != nil {
+		scanErr := s.scan(ctx, &sel, overdue, func(*queue.Row) { stillDelayed = true })
+		if err := cmp.Or(storeErr, scanErr); err != nil { // the store's error takes precedence
 			return err
 		}
 		if !stillDelayed {

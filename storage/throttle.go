@@ -38,12 +38,12 @@ func (c *Session) throttle() {
 	}
 
 	// Faster sessions share a rate that falls with the free memory.
-	delay, freed := c.s.admission.chargeBurst(records, now)
-	if delay < minThrottle {
+	delay, memoryFreedCh := c.s.admission.chargeBurst(records, now)
+	if delay < minThrottle { // too short to sleep; it carries over to the next check
 		return
 	}
 
-	c.sleepThrottled(delay, freed)
+	c.sleepThrottled(delay, memoryFreedCh)
 }
 
 // sleepThrottled waits for delay or until freed is closed, and counts the session as throttled meanwhile.

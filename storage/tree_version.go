@@ -16,7 +16,7 @@ import "qserver/storage/queue"
 //	cm.unlockIndex()
 //	// Read the rows.
 //	cm.lockIndex()
-//	if version.validLocked(cm) {
+//	if cm.treeUnchangedLocked(version) {
 //		// Use the rows before unlocking.
 //	}
 //	cm.unlockIndex()
@@ -42,9 +42,9 @@ func (cm *committer) treeVersionForGroupsLocked(q *queue.Queue) treeVersion {
 	return treeVersion{generation: cm.tree.generation, queue: q, purgedID: q.PurgedID()}
 }
 
-// validLocked reports whether the rows read since r began may be passed to the index. The caller must hold the index
-// lock, and keep it until it has used them.
-func (r treeVersion) validLocked(cm *committer) bool {
-	purged := r.queue != nil && r.queue.PurgedID() != r.purgedID
-	return r.generation == cm.tree.generation && !purged
+// treeUnchangedLocked reports whether v is still the tree's version, so that the rows read since v was taken may be
+// passed to the index. The caller must keep the index lock until it has used them.
+func (cm *committer) treeUnchangedLocked(v treeVersion) bool {
+	purged := v.queue != nil && v.queue.PurgedID() != v.purgedID
+	return v.generation == cm.tree.generation && !purged
 }
