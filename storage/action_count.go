@@ -18,7 +18,9 @@ type actionCount struct {
 // after a restart. It returns a *ChangedError if req expects another number. A delete of ready or delayed messages is
 // also registered with the store, so that it spares the jobs that producers update by job key meanwhile. The index must
 // not be locked.
-func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation) (count actionCount, err error) {
+func (s *Store) countAndRegister(
+	ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation,
+) (count actionCount, err error) {
 	expectsCount := req.Expect >= 0
 	listsIDs := mustListCountedIDs(req, change)
 
@@ -52,15 +54,18 @@ func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, change
 // hasToken reports whether r confirms an earlier preview.
 func (r *ActionRequest) hasToken() bool { return r.Selection != "" }
 
-// mustListCountedIDs reports whether change needs a list of IDs, and neither a token nor the filter provides one. Messages
-// that arrive after the count are excluded anyway, but older ones can start to match by failing or getting a new body.
+// mustListCountedIDs reports whether change needs a list of IDs, and neither a token nor the filter provides one.
+// Messages that arrive after the count are excluded anyway, but older ones can start to match by failing or getting a
+// new body.
 func mustListCountedIDs(req *ActionRequest, change *bulkChange) bool {
 	canGrow := change.state == Delayed || (change.deletesWaiting() && change.filter.readsBodies())
 	return !req.hasToken() && change.ids == nil && canGrow
 }
 
 // registerThenCount is countAndRegister for a delete that does not depend on the result of its count.
-func (s *Store) registerThenCount(ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation) (actionCount, error) {
+func (s *Store) registerThenCount(
+	ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation,
+) (actionCount, error) {
 	if err := s.registerDelete(change, confirm); err != nil {
 		return actionCount{}, err
 	}

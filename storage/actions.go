@@ -134,9 +134,12 @@ func (e *ChangedError) Error() string {
 	return fmt.Sprintf("the messages have changed: %d match now", e.Now)
 }
 
-// StartAction starts r on the messages that match its filter now. Nothing starts if ctx ends before they are counted.
+// StartAction starts the bulk action r in the background, on the messages that match its filter now. Nothing starts if
+// ctx ends before they are counted.
+//
 // Errors: ErrBadAction, ErrBadOption, ErrOldFormat, ErrNotFound if there is no such queue, settings.ErrName if r.To is
-// not a valid name, a *ChangedError, and those of Kick.
+// not a valid name, a *ChangedError if the count is not r.Expect, and those of any write, such as ErrReadOnly and
+// ErrDiskFull.
 func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Action, err error) {
 	if err := r.check(); err != nil {
 		return Action{}, err
@@ -145,7 +148,7 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 		return Action{}, err
 	}
 
-	// If r has the token of a preview, limit the action to the messages that the preview counted.
+	// confirm tracks which messages are counted. If r has the token of a preview, they are that preview's messages.
 	change, confirm, err := s.planAction(&r)
 	if err != nil {
 		return Action{}, err
@@ -162,7 +165,7 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 		}
 	}
 
-	// Only so many actions may run at once, and this one takes its place among them before it counts its messages.
+	// Only so many actions may run at once. That includes those that are still counting their messages.
 	if err := s.beginCounting(); err != nil {
 		return Action{}, err
 	}
@@ -185,7 +188,7 @@ func (s *Store) endCounting(change *bulkChange) {
 	}
 }
 
-// bulkChange returns the operation that each batch of the action applies.
+// bulkChange returns the change that each step of the action applies.
 func (r *ActionRequest) bulkChange() *bulkChange {
 	change := &bulkChange{
 		selection: newSelection(r.Queue, r.State, r.Filter),

@@ -88,7 +88,7 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 	}
 
 	s.countUnreadable(&sel, sel.state)
-	page.Unread = sel.findings.unreadable
+	page.Unread = sel.findings.unreadable // the bodies that could not be searched completely
 	sel.findings.locateMatches(page.Messages)
 	if next != (checkpoint.Place{}) {
 		page.Next = fmt.Sprintf("%d.%d", next.Order, next.ID)
@@ -187,8 +187,8 @@ func (s *Store) queueNumberLocked(name []byte) uint32 {
 	return 0
 }
 
-// search calls File.Search while holding turn, which limits concurrent searches. Pass its results to eachStillInState or
-// lockAndRefreshRows, which check that the rows are still valid.
+// search calls File.Search while holding turn, which limits concurrent searches. Pass its results to eachStillInState
+// or lockAndRefreshRows, which check that the rows are still valid.
 func (s *Store) search(turn *sync.Mutex, r checkpoint.LaneRange) (found checkpoint.Found, version treeVersion, err error) {
 	turn.Lock()
 	defer turn.Unlock()
@@ -201,9 +201,11 @@ func (s *Store) search(turn *sync.Mutex, r checkpoint.LaneRange) (found checkpoi
 	return found, version, err
 }
 
-// eachStillInState calls use, with the index locked, for those messages that a search for r has found and that are still in
-// this lane of the queue.
-func (s *Store) eachStillInState(name []byte, r checkpoint.LaneRange, found checkpoint.Found, version treeVersion, use func(row *queue.Row)) error {
+// eachStillInState calls use, with the index locked, for those messages that a search for r has found and that are
+// still in this lane of the queue.
+func (s *Store) eachStillInState(
+	name []byte, r checkpoint.LaneRange, found checkpoint.Found, version treeVersion, use func(row *queue.Row),
+) error {
 	rows, err := s.lockAndRefreshRows(r, found.Rows, version, s.lockIndexForBrowsing)
 	if err != nil {
 		return err
@@ -221,7 +223,8 @@ func (s *Store) eachStillInState(name []byte, r checkpoint.LaneRange, found chec
 	return nil
 }
 
-// lockIndexForBrowsing locks the index. It is the lock function of lockAndRefreshRows for callers that need no log space.
+// lockIndexForBrowsing locks the index. It is the lock function of lockAndRefreshRows for callers that need no log
+// space.
 func (s *Store) lockIndexForBrowsing([]queue.Row) error {
 	s.lockIndex()
 	return nil
@@ -230,7 +233,9 @@ func (s *Store) lockIndexForBrowsing([]queue.Row) error {
 // lockAndRefreshRows locks the index by calling lock, and returns the current version of the rows that a search for r
 // has found. If a checkpoint has run since they were read, it unlocks the index, reads them again and retries. After an
 // error, the index is not locked.
-func (s *Store) lockAndRefreshRows(r checkpoint.LaneRange, rows []queue.Row, version treeVersion, lock func([]queue.Row) error) ([]queue.Row, error) {
+func (s *Store) lockAndRefreshRows(
+	r checkpoint.LaneRange, rows []queue.Row, version treeVersion, lock func([]queue.Row) error,
+) ([]queue.Row, error) {
 	for {
 		if err := lock(rows); err != nil {
 			return nil, err

@@ -53,7 +53,7 @@ func (h *reservedMessage) message() Message {
 
 // reservedQuery selects the reserved messages that searchReserved returns.
 type reservedQuery struct {
-	firstReceipt, lastReceipt uint64 // the first and last receipt
+	firstReceipt, lastReceipt uint64 // both are included
 
 	ids        map[uint64]bool           // filter by ID; nil: all
 	match      func(row *queue.Row) bool // additional filter; nil: all

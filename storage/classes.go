@@ -139,8 +139,8 @@ func (t *classTally) add(id uint64) {
 	}
 }
 
-// spendBudget subtracts what a search has read from the budget. It returns errTallySpent if the budget is used up and the
-// scan is not done.
+// spendBudget subtracts what a search has read from the budget. It returns errTallySpent if the budget is used up and
+// the scan is not done.
 func (t *classTally) spendBudget(rows, bytes int64, done bool) error {
 	if t == nil {
 		return nil

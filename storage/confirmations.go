@@ -182,8 +182,8 @@ func (change *bulkChange) deletesWaiting() bool {
 }
 
 // registerDelete makes a delete of waiting messages spare the updates that c has noted, and all later ones. It does
-// nothing for other changes, and returns errSelectionExpired if c no longer knows its updates. It takes the index lock to
-// add change to actions.deletes; call forgetDeleteLocked when the delete ends or fails to start.
+// nothing for other changes, and returns errSelectionExpired if c no longer knows its updates. It takes the index lock
+// to add change to actions.deletes; call forgetDeleteLocked when the delete ends or fails to start.
 func (s *Store) registerDelete(change *bulkChange, c *confirmation) error {
 	if !change.deletesWaiting() {
 		return nil

@@ -28,6 +28,8 @@ func ErrorText(message string) string {
 // live message has the ID.
 func (c *Session) DeleteDead(name []byte, id uint64) error {
 	c.notifyWillBlock()
+
+	// Dead letters are searched in the tree on disk, so the newest ones must be written there first.
 	if err := c.s.checkpointDeadLetters(); err != nil {
 		return err
 	}

@@ -9,8 +9,8 @@ import (
 	"qserver/storage/tree"
 )
 
-// lockAndCheckDuplicate locks the index like lockIndexForBody, and also reports whether p repeats a dedup ID. That result is
-// valid while the index stays locked. After an error, the index is not locked.
+// lockAndCheckDuplicate locks the index like lockIndexForBody, and also reports whether p repeats a dedup ID. That
+// result is valid while the index stays locked. After an error, the index is not locked.
 //
 // A duplicate succeeds even if disk or memory is full. A refusal would tell a client that resends a stored job that the
 // job is not stored.

@@ -8,8 +8,8 @@ import (
 	"qserver/storage/folder"
 )
 
-// Locking: these methods need no lock, and do I/O, so the index must not be locked. enableFileRemovalCheck runs before the
-// background loops start; the timekeeper's goroutine calls the others.
+// Locking: these methods need no lock, and do I/O, so the index must not be locked. enableFileRemovalCheck runs before
+// the background loops start; the timekeeper's goroutine calls the others.
 
 // Writes and fsyncs of an open file still succeed after it is deleted, so the store checks every second that its files
 // have their names. If they do not, it refuses enqueues but keeps running: its descriptors may be the only way left to

@@ -60,8 +60,8 @@ func (f *findings) noteCorrupt(n int64) {
 	}
 }
 
-// countUnreadable ends a search of the given state. It counts the unreadable rows that are in the selected states, since the
-// tree also has rows of reserved and purged messages. It takes the index lock.
+// countUnreadable ends a search of the given state. It counts the unreadable rows that are in the selected states,
+// since the tree also has rows of reserved and purged messages. It takes the index lock.
 func (s *Store) countUnreadable(sel *selection, state MessageState) {
 	f := sel.findings
 	if f == nil {

@@ -23,6 +23,8 @@ const emptyStepsPerCheckpoint = 32
 // errors are as for Enqueue.
 func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	c.notifyWillBlock()
+
+	// The plan rests on the queue's counters, which include only applied records.
 	if err := c.s.writeAndApplyStaged(); err != nil {
 		return 0, err
 	}

@@ -81,7 +81,7 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 			return nil
 		}
 
-		// A batch takes about as much log space as is reserved for acks at most, so that it also fits a small segment.
+		// A batch must fit even a small log segment, so limit it to about the space that the log reserves for acks.
 		leasesInAckReserve := cm.admission.ackReserveLocked() / leaseBytes
 		batchSize := min(leaseBatch, 1+leasesInAckReserve) // never 0
 
@@ -244,7 +244,7 @@ func (s *Store) resumeLeases() {
 	s.Classes().Restart() // the statistics by job class lack what a former master has seen
 	s.lockIndex()
 	leases := s.ix.ResumeLeases()
-	s.indexMu.Unlock()
+	s.indexMu.Unlock() // unlockIndex could stage records, but a new master's first record must start its epoch
 	if leases.Left() == 0 {
 		return
 	}
@@ -260,8 +260,8 @@ func (s *Store) resumeLeases() {
 		}
 	}
 
-	s.classifyResumed() // reads the bodies to find their job classes
-	s.checkpointer.file.DropPages()
+	s.classifyResumed()             // reads the bodies to find their job classes
+	s.checkpointer.file.DropPages() // frees the memory that these reads have mapped
 }
 
 // resumeLeaseBatch resumes up to leaseBatch leases, after reading those of their messages that are only in the tree.
@@ -284,7 +284,8 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 	s.indexMu.Unlock() // not unlockIndex: no record may precede that of a new epoch
 }
 
-// markIfSuperseded finds out whether a resumed reservation is superseded. Unlike lockAndFindKey, it stages no record.
+// markIfSuperseded marks a resumed reservation as superseded if a newer job has its key. Unlike lockAndFindKey, it
+// stages no record.
 func (s *Store) markIfSuperseded(leases *queue.LeaseResumer, r *queue.Reservation) (err error) {
 	for k := new(keySearch); err == nil; {
 		s.lockIndex()

@@ -32,8 +32,8 @@ type quietRefusals struct {
 	byQueue map[string]*QuietRefusals
 }
 
-// CountQuietRefusal counts a refused enqueue whose producer does not wait for a reply. It is not for those that a size
-// or memory limit refused, which the store counts for every producer. name may be invalid or empty.
+// CountQuietRefusal counts a refused enqueue whose producer does not wait for a reply. name may be invalid or empty. Do
+// not call it for a refusal by a size or memory limit: the store counts those separately.
 func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
 	entry := &QuietRefusals{
 		Queue:  string(name),
@@ -49,6 +49,7 @@ func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
 		s.quiet.byQueue = make(map[string]*QuietRefusals)
 	}
 
+	// If the name is invalid or the table is full, the refusal is counted under the name "".
 	entry.Queue = s.quiet.keyFor(entry.Queue, entry.Last)
 	if old := s.quiet.byQueue[entry.Queue]; old != nil {
 		entry.Count += old.Count

@@ -106,7 +106,8 @@ func (cp *checkpointer) rotateLog() bool {
 	}
 	defer cp.rotateMu.Unlock()
 
-	if err := cp.ulog.PrepareSmall(); err != nil { // a full disk may have had no space for the usual spare
+	// Make sure that the next segment's file exists. It is normally created ahead, but not on a full disk.
+	if err := cp.ulog.PrepareSmall(); err != nil {
 		return false
 	}
 
@@ -115,14 +116,18 @@ func (cp *checkpointer) rotateLog() bool {
 		cp.indexMu.Unlock()
 		return false
 	}
+
+	// Rotate returns a batch without records, whose write switches to the next segment.
 	rotation := cp.ulog.Rotate()
-	if rotation == nil {
+	if rotation == nil { // for example, the current segment is still empty
 		cp.indexMu.Unlock()
 		return false
 	}
 
 	const fsync = false
 	cp.writeExclusivelyAndUnlock(func() error { return cp.ulog.Write(rotation, fsync) })
-	cp.streams.Synced() // wakes the slaves' streams, so that they leave the old segment
+
+	// Wake the slaves' streams in the same way as after an fsync, so that they leave the old segment.
+	cp.streams.Synced()
 	return true
 }

@@ -97,8 +97,8 @@ const (
 	recordCost = 40 // bytes that a record takes in the log in addition to its head and body
 )
 
-// applyChunk stages b.Records[from:to], and waits until they are applied. The caller must hold roleMu and
-// checkpointer.rotateMu, and have called admitChunk.
+// applyChunk appends the master's records b.Records[from:to] to this replica's log, and applies them to the index. The
+// caller must hold roleMu and checkpointer.rotateMu, and have called admitChunk.
 func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 	// A cluster's follower first loads the affected messages from disk, so that it is ready to lead after an election.
 	if s.checkpointer.preloads() {
@@ -112,7 +112,9 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 		return err
 	}
 
-	s.noteMastersTime(b.Ops[from:to])
+	s.noteMastersTime(b.Ops[from:to]) // a replica's clock follows the timestamps of its master's enqueues
+
+	// Stage the records, which queues them for the next write to the log. op is the decoded form of r.
 	for i := from; i < to; i++ {
 		op, r := &b.Ops[i], &b.Records[i]
 		s.stageEncodedLocked(op, r.Head, r.Body)
@@ -121,6 +123,7 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 		}
 	}
 
+	// Wait for the last of them. Borrowing the channel of the store's own waiter saves an allocation.
 	waiter := commitWaiter{applyUpTo: s.stagedLSN, wake: s.systemWaiter.wake}
 	s.unlockIndex()
 	return s.awaitApplied(&waiter)

@@ -242,8 +242,9 @@ func (s *Store) schedule(name string) *queue.Schedule {
 	return s.ix.Schedule(name)
 }
 
-// replaceSchedule stages the record that replaces the schedule old with updated. A nil old creates the schedule, and a
-// nil updated removes it. stored is false if old is no longer current. The caller must commit.
+// replaceSchedule replaces the recurring job old with updated. A nil old creates it, and a nil updated removes it.
+// stored is false if old is no longer current. The change's record is only staged for the log, so the caller must call
+// Commit.
 func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (stored bool, err error) {
 	s := c.s
 	size := 0
@@ -259,7 +260,8 @@ func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (st
 		return false, nil
 	}
 	if updated == old {
-		c.awaitOnCommitLocked(s.stagedLSN) // its record may not be committed yet
+		// Nothing changes. Commit must still wait, because the record that stored old may not be durable yet.
+		c.awaitOnCommitLocked(s.stagedLSN)
 		return true, nil
 	}
 	if updated == nil {

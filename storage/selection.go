@@ -169,8 +169,8 @@ func (sel *selection) coversByTime(row *queue.Row) bool {
 // maxParsedRows replaces checkpoint.SearchRows for a search that parses bodies, because other searches wait for it.
 const maxParsedRows = 10_000
 
-// maxParsedBytes replaces checkpoint.SearchBytes for MessageFilter.Search, which parses whole bodies. lockAndRefreshRows
-// must be able to parse the matches again between two checkpoints.
+// maxParsedBytes replaces checkpoint.SearchBytes for MessageFilter.Search, which parses whole bodies.
+// lockAndRefreshRows must be able to parse the matches again between two checkpoints.
 const maxParsedBytes = 4 << 20
 
 // rememberLargeMatch wraps check with a cache of the last large body that matched.
@@ -295,8 +295,7 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 	for {
 		r := sel.beginReservedSearch(nextReceipt)
 
-		// Account for what the search has found, even if it then failed. Each call does nothing if sel lacks that
-		// tally.
+		// Account for what was found, even if the search then failed. A tally that is nil ignores the call.
 		found, searchErr := s.searchReserved([]byte(sel.queue), r)
 		n += int64(len(found.messages))
 		sel.tallyReserved(found.messages)
@@ -336,8 +335,8 @@ func (sel *selection) tallyReserved(messages []reservedMessage) {
 	}
 }
 
-// countRows counts the messages that sel selects among the tree's rows for the queue queueNum. It also adds them to sel's
-// list of IDs, its tally of job classes and its preview, if it has those.
+// countRows counts the messages that sel selects among the tree's rows for the queue queueNum. It also adds them to
+// sel's list of IDs, its tally of job classes and its preview, if it has those.
 func (s *Store) countRows(ctx context.Context, sel *selection, queueNum uint32) (n int64, err error) {
 	if sel.spansStates() && sel.state == Ready {
 		return s.countDelayedAndReady(ctx, sel, queueNum)
@@ -345,8 +344,8 @@ func (s *Store) countRows(ctx context.Context, sel *selection, queueNum uint32) 
 	return s.countLane(ctx, sel, sel.laneRange(queueNum, checkpoint.Place{}, s.Now()), anyDueTime)
 }
 
-// countDelayedAndReady is countRows for both lanes of waiting messages. A delayed message that comes due meanwhile
-// shows up again in the ready lane, where countLane leaves it out.
+// countDelayedAndReady counts the selected messages of a queue that the tree stores as delayed, and then those that it
+// stores as ready. A message that comes due between the two scans is not counted again.
 func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, queueNum uint32) (int64, error) {
 	now := s.Now()
 	delayed, err := s.countLane(ctx, sel, sel.delayedLaneRange(queueNum, now), anyDueTime)
@@ -354,11 +353,14 @@ func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, queueN
 		return delayed, err
 	}
 
+	// The first scan has counted the messages that are due after now, so the second takes the rest. A selection of all
+	// live messages needs no such boundary, because it counts each row where the tree has it, whether it is due or not.
 	dueBefore := anyDueTime
 	if !sel.filter.Live {
-		dueBefore = now.UnixMilli() + 1
+		dueBefore = now.UnixMilli() + 1 // up to and including now
 
-		// Messages that came due since the last checkpoint may be uncounted. Move them to the ready lane.
+		// The tree may still store some of the due messages as delayed. A checkpoint moves their rows to the ready
+		// ones.
 		if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
 			return 0, err
 		}
@@ -492,6 +494,7 @@ func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.
 // awaitDue waits until the selected delayed messages that are due by now are stored as ready in the tree, so that a
 // search of the ready messages finds them.
 func (s *Store) awaitDue(ctx context.Context, sel selection) error {
+	// Write all delayed messages to the tree, where the next step looks for those that are due.
 	queueNum, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneDelayed)
 	if err != nil {
 		return err
@@ -501,12 +504,13 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 		return err
 	}
 
-	// Move their rows in the tree.
+	// They are now ready in memory. A checkpoint for the ready messages also moves their rows in the tree.
 	if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
 		return err
 	}
 
-	// Wait for a checkpoint that is still moving some of the rows.
+	// A concurrent checkpoint may still be moving some of the rows. Checkpoints run one at a time, so running an empty
+	// one waits for it.
 	const noNewRecords = 0
 	_, err = s.checkpointer.checkpointBatch(noNewRecords)
 	return err

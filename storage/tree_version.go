@@ -32,12 +32,13 @@ type treeVersion struct {
 	purgedID   uint64       // queue.PurgedID() when the read began
 }
 
-// treeVersionLocked starts a read that is valid until the generation changes. The caller must hold the index lock.
+// treeVersionLocked returns the tree's current version, which the next checkpoint outdates.
 func (cm *committer) treeVersionLocked() treeVersion {
 	return treeVersion{generation: cm.tree.generation}
 }
 
-// treeVersionForGroupsLocked is treeVersionLocked for the message groups of q. A purge of q also invalidates the read.
+// treeVersionForGroupsLocked returns the tree's current version for a read of the message groups of q. Both a
+// checkpoint and a purge of q outdate it.
 func (cm *committer) treeVersionForGroupsLocked(q *queue.Queue) treeVersion {
 	return treeVersion{generation: cm.tree.generation, queue: q, purgedID: q.PurgedID()}
 }
