@@ -45,7 +45,7 @@ type Checker struct {
 	Passwords Passwords
 
 	mu     sync.Mutex // guards the map and the counts of each queue
-	queues map[loginSource]*queue
+	queues map[loginSource]*loginQueue
 }
 
 // loginSource identifies the logins that share a queue: those from one address, for one user or for all users.
@@ -54,9 +54,9 @@ type loginSource struct {
 	allUsers      bool
 }
 
-// queue limits how many logins of one source are checked at once. Checker.mu guards all fields except running.
-type queue struct {
-	running   chan struct{} // semaphore with an element for each turn in use
+// loginQueue limits how many logins of one source are checked at once. Checker.mu guards all fields except slots.
+type loginQueue struct {
+	slots     chan struct{} // semaphore with an element for each turn in use
 	logins    int           // logins that run or wait
 	abandoned int           // logins abandoned by their clients within the last longestWait
 	penalized int           // running logins that serve their penalty
@@ -69,40 +69,40 @@ type queue struct {
 func (c *Checker) Check(ctx context.Context, address, user, password string) (correct bool, err error) {
 	from := loginSource{address: clientNetwork(address), user: user}
 
-	// The channel refused is non-nil only if the queue is full. It is closed once wrong logins hold every turn.
-	loginQueue, refused := c.joinQueue(from, maxGuesses)
-	defer c.leaveQueue(from, loginQueue)
+	// The channel rejected is non-nil only if the queue is full. It is closed once wrong logins hold every turn.
+	queue, rejected := c.joinQueue(from, maxGuesses)
+	defer c.leaveQueue(from, queue)
 
 	// Credentials that were verified earlier skip the queue, unless it is crowded. Abandoned logins count toward the
 	// crowd, or a guesser could hang up whenever the response is not immediate, and try again.
-	queueFull := refused != nil
-	if !queueFull && c.mayBypass(loginQueue) && c.Passwords.Remembers(user, password) {
+	queueFull := rejected != nil
+	if !queueFull && c.mayBypass(queue) && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
 
-	err = loginQueue.awaitTurn(ctx, refused)
+	err = queue.acquireSlot(ctx, rejected)
 	if err == ErrTooManyLogins {
 		return false, err // even for a correct password, which a quick success would reveal
 	}
 	if err != nil {
-		c.noteAbandoned(from, loginQueue)
+		c.noteAbandoned(from, queue)
 		return false, err
 	}
 
-	return c.useTurn(ctx, from, loginQueue, password)
+	return c.verifyAndReleaseSlot(ctx, from, queue, password)
 }
 
-// useTurn verifies a login that holds a turn of q, and ends the turn: at once if the password is correct, and otherwise
+// verifyAndReleaseSlot verifies a login that holds a turn of q, and ends the turn: at once if the password is correct, and otherwise
 // after the penalty.
-func (c *Checker) useTurn(ctx context.Context, from loginSource, q *queue, password string) (correct bool, err error) {
+func (c *Checker) verifyAndReleaseSlot(ctx context.Context, from loginSource, q *loginQueue, password string) (correct bool, err error) {
 	correct, err = c.verify(ctx, from.address, from.user, password)
 	if correct {
-		q.endTurn()
+		q.releaseSlot()
 		return true, nil
 	}
 
 	// A timer ends the turn of a failed login, so a client gains nothing by leaving before the delayed response.
-	c.penalize(q)
+	c.releaseSlotAfterPenalty(q)
 	if err != nil {
 		c.noteAbandoned(from, q)
 		return false, err
@@ -116,8 +116,8 @@ func (c *Checker) useTurn(ctx context.Context, from loginSource, q *queue, passw
 	return false, nil
 }
 
-// penalize ends the turn of a wrong login after the penalty.
-func (c *Checker) penalize(q *queue) {
+// releaseSlotAfterPenalty ends the turn of a wrong login after the penalty.
+func (c *Checker) releaseSlotAfterPenalty(q *loginQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q.penalized++
@@ -131,13 +131,13 @@ func (c *Checker) penalize(q *queue) {
 			q.jammed = make(chan struct{})
 		}
 		q.penalized--
-		q.endTurn()
+		q.releaseSlot()
 	})
 }
 
 // mayBypass reports whether q has few enough active and recently abandoned logins for remembered credentials to
 // bypass it. It takes c.mu.
-func (c *Checker) mayBypass(q *queue) bool {
+func (c *Checker) mayBypass(q *loginQueue) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return q.logins+q.abandoned <= maxGuesses+maxWaiting
@@ -145,7 +145,7 @@ func (c *Checker) mayBypass(q *queue) bool {
 
 // noteAbandoned counts an abandoned login against q for longestWait, the time that it might have had to wait. It takes
 // c.mu.
-func (c *Checker) noteAbandoned(s loginSource, q *queue) {
+func (c *Checker) noteAbandoned(s loginSource, q *loginQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q.abandoned++
@@ -162,10 +162,10 @@ func (c *Checker) verify(ctx context.Context, address, user, password string) (c
 	from := loginSource{address: address, allUsers: true}
 	hashing, _ := c.joinQueue(from, maxHashing)
 	defer c.leaveQueue(from, hashing)
-	if err := hashing.awaitTurn(ctx, nil); err != nil {
+	if err := hashing.acquireSlot(ctx, nil); err != nil {
 		return false, err
 	}
-	defer hashing.endTurn()
+	defer hashing.releaseSlot()
 	if c.Passwords.Verify(ctx, user, password) {
 		return true, nil
 	}
@@ -173,17 +173,17 @@ func (c *Checker) verify(ctx context.Context, address, user, password string) (c
 }
 
 // joinQueue adds a login to the queue of s, which it creates with limit turns if needed. It takes c.mu, and the caller
-// must call leaveQueue later. refused is nil unless maxWaiting other logins are already waiting. It is closed only once
+// must call leaveQueue later. rejected is nil unless maxWaiting other logins are already waiting. It is closed only once
 // wrong logins hold every turn, because until then the waiting ones may all be correct.
-func (c *Checker) joinQueue(s loginSource, limit int) (q *queue, refused <-chan struct{}) {
+func (c *Checker) joinQueue(s loginSource, limit int) (q *loginQueue, rejected <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q = c.queues[s]
 	if q == nil {
 		if c.queues == nil {
-			c.queues = make(map[loginSource]*queue)
+			c.queues = make(map[loginSource]*loginQueue)
 		}
-		q = &queue{running: make(chan struct{}, limit), jammed: make(chan struct{})}
+		q = &loginQueue{slots: make(chan struct{}, limit), jammed: make(chan struct{})}
 		c.queues[s] = q
 	}
 	q.logins++
@@ -194,7 +194,7 @@ func (c *Checker) joinQueue(s loginSource, limit int) (q *queue, refused <-chan 
 }
 
 // leaveQueue undoes joinQueue, and deletes q if it is no longer needed.
-func (c *Checker) leaveQueue(s loginSource, q *queue) {
+func (c *Checker) leaveQueue(s loginSource, q *loginQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q.logins--
@@ -202,25 +202,25 @@ func (c *Checker) leaveQueue(s loginSource, q *queue) {
 }
 
 // forgetLocked deletes q if it has no active or recently abandoned logins. The caller must hold c.mu.
-func (c *Checker) forgetLocked(s loginSource, q *queue) {
+func (c *Checker) forgetLocked(s loginSource, q *loginQueue) {
 	if q.logins == 0 && q.abandoned == 0 {
 		delete(c.queues, s)
 	}
 }
 
-// awaitTurn waits for a turn, in order of arrival. If it returns nil, the caller must release the turn with endTurn.
-func (q *queue) awaitTurn(ctx context.Context, refused <-chan struct{}) error {
+// acquireSlot waits for a turn, in order of arrival. If it returns nil, the caller must release the turn with releaseSlot.
+func (q *loginQueue) acquireSlot(ctx context.Context, rejected <-chan struct{}) error {
 	select {
-	case q.running <- struct{}{}:
+	case q.slots <- struct{}{}:
 		return nil
-	case <-refused:
+	case <-rejected:
 		return ErrTooManyLogins
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-func (q *queue) endTurn() { <-q.running }
+func (q *loginQueue) releaseSlot() { <-q.slots }
 
 // clientNetwork returns the part of an address that a client cannot vary: all of an IPv4 address, or the first 64 bits
 // of an IPv6 address. Any other string is returned unchanged.

@@ -302,7 +302,7 @@ func actionVerb(action *storage.Action) string {
 }
 
 // startAction starts a bulk action, such as a redrive or a delete, on the queue in the path, and responds with 202. It
-// describes the action in r.change, for the audit log.
+// describes the action in r.auditEntry, for the audit log.
 func startAction(r *request) error {
 	var body actionRequest
 	if err := body.read(r); err != nil {
@@ -312,8 +312,8 @@ func startAction(r *request) error {
 	if body.To, err = queueName(body.To, body.ToEscaped); err != nil {
 		return err
 	}
-	r.change.Do = body.Do
-	r.change.Text = body.String()
+	r.auditEntry.Do = body.Do
+	r.auditEntry.Text = body.String()
 
 	if _, exists := r.store.Queue([]byte(r.scope.Name)); !exists {
 		return r.queueNotFound()
@@ -356,7 +356,7 @@ func startStoreAction(r *request, body *actionRequest) error {
 		return err
 	}
 
-	r.change.Text = fmt.Sprintf("%d %s", action.Left, r.change.Text)
+	r.auditEntry.Text = fmt.Sprintf("%d %s", action.Left, r.auditEntry.Text)
 	WriteJSON(r.w, http.StatusAccepted, actionToJSON(&action))
 	return nil
 }
@@ -375,9 +375,9 @@ func purge(r *request, body *actionRequest) error {
 		return err
 	}
 
-	r.change.Text = fmt.Sprintf("%d ready, %d delayed, %d reserved", purged.Ready, purged.Delayed, purged.Reserved)
+	r.auditEntry.Text = fmt.Sprintf("%d ready, %d delayed, %d reserved", purged.Ready, purged.Delayed, purged.Reserved)
 	if body.Reason != "" {
-		r.change.Text += ": " + body.Reason
+		r.auditEntry.Text += ": " + body.Reason
 	}
 
 	WriteJSON(r.w, http.StatusAccepted, apitypes.Action{
@@ -407,7 +407,7 @@ func (a *actionRequest) purgeGuarded(st Store, queue []byte) (storage.Purged, er
 	const anyCount = -1
 	switch {
 	case a.Selection != "":
-		return withFallbacks(st).PurgeSelected(queue, a.Selection)
+		return asFullStore(st).PurgeSelected(queue, a.Selection)
 	case a.Expect != nil:
 		return st.PurgeExpected(queue, *a.Expect)
 	default:
@@ -419,7 +419,7 @@ func (a *actionRequest) purgeGuarded(st Store, queue []byte) (storage.Purged, er
 func listActions(r *request) error {
 	all := []apitypes.Action{}
 	for _, action := range r.store.Actions() {
-		if r.canSee(action.Queue) {
+		if r.mayListQueue(action.Queue) {
 			all = append(all, actionToJSON(&action))
 		}
 	}
@@ -452,11 +452,11 @@ func showAction(r *request) error {
 }
 
 func stopAction(r *request) error {
-	r.change.Text = r.id
+	r.auditEntry.Text = r.id
 	if _, err := r.authorizedAction(access.Manage); err != nil {
 		return err
 	}
-	if err := withFallbacks(r.store).CancelAction(r.id); err != nil {
+	if err := asFullStore(r.store).CancelAction(r.id); err != nil {
 		return err
 	}
 	return showAction(r)

@@ -245,7 +245,7 @@ func (a *Audit) shouldRecordRefusal(who string) bool {
 	return true
 }
 
-// audit completes r.change, the change that the request made or attempted, and adds it to the audit log. do names the
+// audit completes r.auditEntry, the change that the request made or attempted, and adds it to the audit log. do names the
 // action unless the handler has done so, and err is the request's result.
 func (r *request) audit(do string, err error) {
 	// Denied requests, and those of users who manage no queue, are recorded at most once a minute per user, so that
@@ -259,13 +259,13 @@ func (r *request) audit(do string, err error) {
 	r.completeChange(do, err)
 
 	// Anyone can cause an anonymous denial, so those are not replicated to other servers.
-	localOnly := denied && r.change.Who == ""
-	r.h.Audit.add(r.change, localOnly)
+	localOnly := denied && r.auditEntry.Who == ""
+	r.h.Audit.add(r.auditEntry, localOnly)
 }
 
-// completeChange sets the sender and result of r.change, and its action and queue unless the handler has done so.
+// completeChange sets the sender and result of r.auditEntry, and its action and queue unless the handler has done so.
 func (r *request) completeChange(do string, err error) {
-	c := &r.change
+	c := &r.auditEntry
 	c.Who = r.user.Name
 	c.From = r.RemoteAddr
 	c.Via = r.UserAgent()
@@ -315,7 +315,7 @@ func listChanges(r *request) error {
 
 	nextURL := ""
 	var rows []*Change
-	err = r.h.scanTurns.Take(r.Context(), func() error {
+	err = r.h.scanThrottle.Take(r.Context(), func() error {
 		rows, nextURL = r.auditPage(query, after, limit)
 		return nil
 	})

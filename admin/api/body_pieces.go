@@ -34,7 +34,7 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	}
 
 	openingQuote := start - 1
-	end := start + wholeCharacters(text[start:])
+	end := start + decodablePrefixLen(text[start:])
 	value, err := decodeOpenString(text[openingQuote:end])
 	if err != nil {
 		return nil, err
@@ -161,9 +161,9 @@ func skipFieldValue(decoder *json.Decoder, rest []byte) bool {
 	return decoder.Decode(&skipped) == nil
 }
 
-// wholeCharacters returns how much of s, which starts inside a JSON string, can be decoded alone: up to the closing
+// decodablePrefixLen returns how much of s, which starts inside a JSON string, can be decoded alone: up to the closing
 // quote, or else to a point that splits no UTF-8 sequence, escape or surrogate pair.
-func wholeCharacters(s []byte) int {
+func decodablePrefixLen(s []byte) int {
 	lastStart := 0 // of a character, which may be incomplete
 	for i := 0; i < len(s); i++ {
 		switch c := s[i]; {

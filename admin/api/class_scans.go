@@ -132,15 +132,15 @@ func (h *Handler) versionOf(key scanKey) scanVersion {
 // calls read to fill in a new result, and caches that. Requests share the result's maps and slices, and must not modify
 // them.
 //
-// read runs without the cache's lock, but under Handler.readTurns, which admits one reader of messages at a time. A
-// caller that is already running under readTurns would wait for itself.
+// read runs without the cache's lock, but under Handler.readThrottle, which admits one reader of messages at a time. A
+// caller that is already running under readThrottle would wait for itself.
 func (r *request) cachedScan(key scanKey, read func(*classScan) error) (classScan, error) {
 	if cached, ok := r.h.scans.get(key, r.h.versionOf(key)); ok {
 		return cached, nil
 	}
 
 	var scan classScan
-	err := r.inTurn(r.h.readTurns, func() (err error) {
+	err := r.runThrottled(r.h.readThrottle, func() (err error) {
 		scan, err = r.h.refreshScan(key, read)
 		return err
 	})

@@ -93,7 +93,7 @@ func listClasses(r *request) error {
 
 	classes := st.Classes()
 	var list apitypes.ClassList
-	err = r.inTurn(r.h.scanTurns, func() error {
+	err = r.runThrottled(r.h.scanThrottle, func() error {
 		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
 		return r.addClassRows(page, classes.List(), jobFilter.Class)
 	})
@@ -141,7 +141,7 @@ func classRowToJSON(c apitypes.Class, classes *attempts.Classes, withSeries bool
 // the path.
 func (r *request) inListScope(queue string, allQueues bool) bool {
 	if allQueues {
-		return r.canSee(queue)
+		return r.mayListQueue(queue)
 	}
 	return queue == r.scope.Name
 }

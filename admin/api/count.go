@@ -88,7 +88,7 @@ func (r *request) count(query url.Values, o countOptions) (count apitypes.Count,
 	needsPreview := o.preview || o.progress || query.Has("search")
 	usePreview := canPreview && needsPreview
 
-	err = r.scanMatching(query, r.h.countTurns, func(state storage.MessageState, f storage.MessageFilter) (err error) {
+	err = r.scanMatching(query, r.h.countThrottle, func(state storage.MessageState, f storage.MessageFilter) (err error) {
 		if usePreview {
 			count, err = r.countWithPreview(st, state, f, o)
 		} else {
@@ -145,7 +145,7 @@ func (r *request) countWithoutPreview(state storage.MessageState, f storage.Mess
 	case o.Select && byClass:
 		count.Count, count.Selection, count.Breakdown, err = st.SelectClasses(r.Context(), name, state, f)
 	case o.Select:
-		count.Count, count.Selection, err = withFallbacks(r.store).SelectMessages(r.Context(), name, state, f)
+		count.Count, count.Selection, err = asFullStore(r.store).SelectMessages(r.Context(), name, state, f)
 	case byClass:
 		count, err = r.countByClass(st, name, state, f)
 	default:

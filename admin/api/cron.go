@@ -111,13 +111,13 @@ func (j *scheduleJSON) validate(name string) error {
 }
 
 // authorizedSchedule returns the recurring job named in the path, or an error if the sender lacks the permission for
-// its queue. It sets r.change.Queue, for the audit log.
+// its queue. It sets r.auditEntry.Queue, for the audit log.
 func (r *request) authorizedSchedule(need access.Right) (storage.Schedule, error) {
-	v, ok := withFallbacks(r.store).ScheduleByName(r.id)
+	v, ok := asFullStore(r.store).ScheduleByName(r.id)
 	if !ok {
 		return v, notFound{fmt.Errorf("there is no recurring job %q", r.id)}
 	}
-	r.change.Queue = v.Queue
+	r.auditEntry.Queue = v.Queue
 	if !r.user.Rights.May(need, v.Queue) {
 		return v, r.forbidden(need, "the queue of this job")
 	}
@@ -154,7 +154,7 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 	if len(messages) == 0 {
 		return nil, nil
 	}
-	err = r.inTurn(r.h.readTurns, func() (err error) {
+	err = r.runThrottled(r.h.readThrottle, func() (err error) {
 		states, err = r.store.States(messages)
 		return err
 	})
@@ -207,8 +207,8 @@ func putJob(r *request) error {
 		job.Paused = *body.Paused
 	}
 
-	r.change.Queue = job.Queue
-	r.change.Text = r.id + ": " + job.Line
+	r.auditEntry.Queue = job.Queue
+	r.auditEntry.Text = r.id + ": " + job.Line
 	if err := r.store.SetSchedule(job); err != nil {
 		return err
 	}
@@ -216,7 +216,7 @@ func putJob(r *request) error {
 }
 
 func removeJob(r *request) error {
-	r.change.Text = r.id
+	r.auditEntry.Text = r.id
 	if _, err := r.authorizedSchedule(access.Manage); err != nil {
 		return err
 	}
@@ -228,7 +228,7 @@ func removeJob(r *request) error {
 }
 
 func runJob(r *request) error {
-	r.change.Text = r.id
+	r.auditEntry.Text = r.id
 	if _, err := r.authorizedSchedule(access.Manage); err != nil {
 		return err
 	}
@@ -245,7 +245,7 @@ func pauseJob(r *request) error  { return setJobPaused(r, true) }
 func resumeJob(r *request) error { return setJobPaused(r, false) }
 
 func setJobPaused(r *request, paused bool) error {
-	r.change.Text = r.id
+	r.auditEntry.Text = r.id
 	if _, err := r.authorizedSchedule(access.Manage); err != nil {
 		return err
 	}
@@ -263,7 +263,7 @@ func listJobs(r *request) error {
 	}
 
 	for _, v := range r.store.Schedules() {
-		if r.canSee(v.Queue) {
+		if r.mayListQueue(v.Queue) {
 			page.add(v)
 		}
 	}

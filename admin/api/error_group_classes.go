@@ -12,9 +12,9 @@ import (
 	"qserver/storage"
 )
 
-// A groupClasses belongs to one request and needs no lock; the store does its own locking. newGroupClasses, load,
-// describe and sample may wait for a turn of Handler.readTurns (see package turns), and newGroupClasses also for one of
-// Handler.scanTurns, so their callers must not have those turns. The methods breakdown and match never wait.
+// A jobClassLookup belongs to one request and needs no lock; the store does its own locking. newJobClassLookup, load,
+// describe and sample may wait for a turn of Handler.readThrottle (see package turns), and newJobClassLookup also for one of
+// Handler.scanThrottle, so their callers must not have those turns. The methods breakdown and match never wait.
 
 // classScanBudget is the scanning time after which a listing starts no further scans. A later request gets further,
 // because the scans are cached.
@@ -26,8 +26,8 @@ type errorGroupID struct {
 	group uint64
 }
 
-// groupClasses adds job classes to one listing of dead letters or retries, which the store groups by error alone.
-type groupClasses struct {
+// jobClassLookup adds job classes to one listing of dead letters or retries, which the store groups by error alone.
+type jobClassLookup struct {
 	r             *request
 	state         storage.MessageState // Dead, or Delayed for retries
 	class, filter string
@@ -35,11 +35,11 @@ type groupClasses struct {
 	spent         time.Duration
 }
 
-// newGroupClasses prepares a listing for all visible queues, or for the one in the path. With ?class= or ?filter=, job
+// newJobClassLookup prepares a listing for all visible queues, or for the one in the path. With ?class= or ?filter=, job
 // classes decide which rows match, so it scans the queues now. Otherwise describe later scans only those on the page.
-func newGroupClasses(r *request, query url.Values, state storage.MessageState, allQueues bool) (*groupClasses, error) {
+func newJobClassLookup(r *request, query url.Values, state storage.MessageState, allQueues bool) (*jobClassLookup, error) {
 	jobFilter, err := r.parseJobFilter(query)
-	c := &groupClasses{r: r, state: state, class: jobFilter.Class, filter: query.Get("filter"), scans: make(map[string]classScan)}
+	c := &jobClassLookup{r: r, state: state, class: jobFilter.Class, filter: query.Get("filter"), scans: make(map[string]classScan)}
 	if err != nil || (c.class == "" && c.filter == "") {
 		return c, err
 	}
@@ -58,10 +58,10 @@ func newGroupClasses(r *request, query url.Values, state storage.MessageState, a
 
 // queuesWithErrors returns the visible queues that have dead letters or, if state is Delayed, retries.
 func (r *request) queuesWithErrors(state storage.MessageState) (queues []string, err error) {
-	err = r.inTurn(r.h.scanTurns, func() error {
+	err = r.runThrottled(r.h.scanThrottle, func() error {
 		r.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 			hasMessages := (state == storage.Dead && q.Dead > 0) || (state == storage.Delayed && q.Retrying > 0)
-			if hasMessages && r.canSee(q.Name) {
+			if hasMessages && r.mayListQueue(q.Name) {
 				queues = append(queues, q.Name)
 			}
 			return true
@@ -73,7 +73,7 @@ func (r *request) queuesWithErrors(state storage.MessageState) (queues []string,
 
 // load scans a queue, unless it is already loaded or classScanBudget is spent. The rows of a queue whose scan was
 // skipped or failed are still listed, as partial; the store reports any corruption.
-func (c *groupClasses) load(queue string) {
+func (c *jobClassLookup) load(queue string) {
 	if _, loaded := c.scans[queue]; loaded || c.spent > classScanBudget {
 		return
 	}
@@ -94,7 +94,7 @@ func (c *groupClasses) load(queue string) {
 }
 
 // breakdown returns the job classes of a group that has count messages now.
-func (c *groupClasses) breakdown(id errorGroupID, count int64) apitypes.Breakdown {
+func (c *jobClassLookup) breakdown(id errorGroupID, count int64) apitypes.Breakdown {
 	s := c.scans[id.queue]
 	b := s.byError[id.group]
 	for _, class := range b.Classes {
@@ -106,7 +106,7 @@ func (c *groupClasses) breakdown(id errorGroupID, count int64) apitypes.Breakdow
 
 // match reports whether a group is listed, and how many of its messages are selected. A partly read group may have the
 // requested job class although none was found, so it is listed with a count of 0.
-func (c *groupClasses) match(id errorGroupID, errorText string, count int64) (selected int64, ok bool) {
+func (c *jobClassLookup) match(id errorGroupID, errorText string, count int64) (selected int64, ok bool) {
 	b := c.breakdown(id, count)
 	ok = strings.Contains(errorText, c.filter)
 	for _, class := range b.Classes {
@@ -123,7 +123,7 @@ func (c *groupClasses) match(id errorGroupID, errorText string, count int64) (se
 
 // describe returns the most frequent job class of a listed group, and the counts per class. Both are empty if none of
 // its messages has a job class. count is the size of the group, and selected is the result of match.
-func (c *groupClasses) describe(id errorGroupID, count, selected int64) (string, apitypes.Breakdown) {
+func (c *jobClassLookup) describe(id errorGroupID, count, selected int64) (string, apitypes.Breakdown) {
 	c.load(id.queue)
 	b := c.breakdown(id, count)
 	if c.class != "" {
@@ -145,7 +145,7 @@ func (c *groupClasses) describe(id errorGroupID, count, selected int64) (string,
 //
 // count is the size of the group, selected is how many of its messages have the class, and ofGroup is the example that
 // the store has chosen regardless of class.
-func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup uint64) uint64 {
+func (c *jobClassLookup) sample(id errorGroupID, count, selected int64, ofGroup uint64) uint64 {
 	if c.class == "" {
 		return ofGroup
 	}
@@ -162,7 +162,7 @@ func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup ui
 
 // searchSample returns the ID of a message in the group that has the requested job class, and charges the time to the
 // request's budget. An error only leaves the group without an example.
-func (c *groupClasses) searchSample(id errorGroupID) uint64 {
+func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 	began := time.Now()
 	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.class, group: id.group}
 	found, _ := c.r.cachedScan(key, func(s *classScan) error {

@@ -9,14 +9,16 @@ import (
 
 type errorGroupJSON struct {
 	apitypes.ErrorGroup
-	id    errorGroupID
-	total int64 // of all job classes
+	id              errorGroupID
+	unfilteredCount int64 // of all job classes
 }
 
-func (g *errorGroupJSON) key() string { return errorGroupKey(g.Count, g.QueueEscaped, g.id.group) }
+func (g *errorGroupJSON) sortKey() string {
+	return errorGroupSortKey(g.Count, g.QueueEscaped, g.id.group)
+}
 
-// errorGroupKey returns a pager key that sorts error groups by size, largest first.
-func errorGroupKey(count int64, queue string, group uint64) string {
+// errorGroupSortKey returns a pager key that sorts error groups by size, largest first.
+func errorGroupSortKey(count int64, queue string, group uint64) string {
 	return fmt.Sprintf("%016x.%s.%016x", ^uint64(count), queue, group)
 }
 
@@ -31,36 +33,36 @@ func listErrors(r *request) error {
 		}
 		name = []byte(r.scope.Name)
 	}
-	page, err := newPager(r, (*errorGroupJSON).key)
+	page, err := newPager(r, (*errorGroupJSON).sortKey)
 	if err != nil {
 		return err
 	}
-	classes, err := newGroupClasses(r, page.query, storage.Dead, allQueues)
+	classes, err := newJobClassLookup(r, page.query, storage.Dead, allQueues)
 	if err != nil {
 		return err
 	}
 
-	err = r.inTurn(r.h.readTurns, func() error { return r.addErrorGroups(page, name, classes) })
+	err = r.runThrottled(r.h.readThrottle, func() error { return r.addErrorGroups(page, name, classes) })
 	if err := ignoreNotFound(err); err != nil {
 		return err
 	}
 
 	// Add the job classes and a sample message to the rows of this page.
 	page.each(func(g *errorGroupJSON) {
-		g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
-		g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
+		g.Class, g.Breakdown = classes.describe(g.id, g.unfilteredCount, g.Count)
+		g.Sample = classes.sample(g.id, g.unfilteredCount, g.Count, g.Sample)
 	})
 	page.write("errors", func(g *errorGroupJSON) any { return g })
 	return nil
 }
 
 // addErrorGroups adds to page the visible, matching error groups of the named queue, or of all if name is nil.
-func (r *request) addErrorGroups(page *pager[errorGroupJSON], name []byte, classes *groupClasses) error {
+func (r *request) addErrorGroups(page *pager[errorGroupJSON], name []byte, classes *jobClassLookup) error {
 	// The callback runs under the store's search lock, so it must neither block nor search the store.
 	return r.store.ErrorGroups(name, func(g storage.ErrorGroup) {
 		id := errorGroupID{g.Queue, g.Group}
 		count, matches := classes.match(id, g.Text, g.Count)
-		if matches && r.canSee(g.Queue) {
+		if matches && r.mayListQueue(g.Queue) {
 			page.add(newErrorGroupRow(g, count))
 		}
 	})
@@ -77,5 +79,5 @@ func newErrorGroupRow(g storage.ErrorGroup, count int64) errorGroupJSON {
 		Last:         g.Last.UTC(),
 		Sample:       g.Sample,
 	}
-	return errorGroupJSON{ErrorGroup: group, id: errorGroupID{g.Queue, g.Group}, total: g.Count}
+	return errorGroupJSON{ErrorGroup: group, id: errorGroupID{g.Queue, g.Group}, unfilteredCount: g.Count}
 }

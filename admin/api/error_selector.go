@@ -12,19 +12,19 @@ import (
 
 var errNoSuchErrorGroup = notFound{errors.New("no dead message in this queue has this error")}
 
-// errorReading is one way to understand the text of an error selector.
-type errorReading struct {
-	listed   []uint64 // the listed groups that it selects
-	unlisted uint64   // the group that it selects among the "other errors"
-	pattern  string   // see MessageFilter.UnlistedPattern
-	literal  string   // see MessageFilter.Error
+// errorMatcher is one way to understand the text of an error selector.
+type errorMatcher struct {
+	listedGroups  []uint64 // the listed groups that it selects
+	unlistedGroup uint64   // the group that it selects among the "other errors"
+	pattern       string   // see MessageFilter.UnlistedPattern
+	literal       string   // see MessageFilter.Error
 }
 
 // apply adds the reading to f. hasUnlisted reports whether the queue has "other errors".
-func (e *errorReading) apply(f *storage.MessageFilter, hasUnlisted bool) {
-	groups := e.listed
+func (e *errorMatcher) apply(f *storage.MessageFilter, hasUnlisted bool) {
+	groups := e.listedGroups
 	if hasUnlisted && !slices.Contains(groups, 0) {
-		groups = append(groups, e.unlisted)
+		groups = append(groups, e.unlistedGroup)
 		f.Unlisted = true
 		f.UnlistedPattern = e.pattern
 	}
@@ -46,7 +46,7 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 		return nil
 	}
 
-	readings, hasUnlisted, err := errorReadings(st, name, errorText)
+	readings, hasUnlisted, err := errorMatchers(st, name, errorText)
 	if err != nil {
 		return err
 	}
@@ -66,8 +66,8 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 
 // matchesAny reports whether e selects a dead letter of the named queue. The store lists only a limited number of
 // groups, so the remaining, unlisted dead letters have to be searched.
-func (e *errorReading) matchesAny(ctx context.Context, st Store, name string, hasUnlisted bool) (bool, error) {
-	if e.listed != nil {
+func (e *errorMatcher) matchesAny(ctx context.Context, st Store, name string, hasUnlisted bool) (bool, error) {
+	if e.listedGroups != nil {
 		return true, nil
 	}
 	if !hasUnlisted {
@@ -76,16 +76,16 @@ func (e *errorReading) matchesAny(ctx context.Context, st Store, name string, ha
 	return e.matchesUnlisted(ctx, st, name)
 }
 
-// errorReadings returns the ways to interpret errorText as a selector of dead letters, in the order to try them: as the
+// errorMatchers returns the ways to interpret errorText as a selector of dead letters, in the order to try them: as the
 // exact text of an error group, as a pattern such as "HTTP ‹n›", or as a literal error. Each reading has the groups of
 // the named queue that it matches.
 //
 // The store lists only a limited number of groups. hasUnlisted reports whether there are dead letters beyond those.
-func errorReadings(st Store, name, errorText string) (readings []errorReading, hasUnlisted bool, err error) {
+func errorMatchers(st Store, name, errorText string) (readings []errorMatcher, hasUnlisted bool, err error) {
 	masked, group := queue.GroupOf([]byte(errorText))
-	exact := errorReading{unlisted: queue.GroupNumber([]byte(errorText))}
-	pattern := errorReading{unlisted: exact.unlisted, pattern: errorText}
-	literal := errorReading{unlisted: group, literal: errorText}
+	exact := errorMatcher{unlistedGroup: queue.GroupNumber([]byte(errorText))}
+	pattern := errorMatcher{unlistedGroup: exact.unlistedGroup, pattern: errorText}
+	literal := errorMatcher{unlistedGroup: group, literal: errorText}
 
 	// If errorText is a literal error, its dead letters are listed under its masked text, or under the text that an
 	// earlier release made of it.
@@ -94,11 +94,11 @@ func errorReadings(st Store, name, errorText string) (readings []errorReading, h
 	err = st.ErrorGroups([]byte(name), func(g storage.ErrorGroup) {
 		switch groupText := validUTF8(g.Text); {
 		case groupText == errorText:
-			exact.listed = append(exact.listed, g.Group)
+			exact.listedGroups = append(exact.listedGroups, g.Group)
 		case storage.MatchesErrorPattern(groupText, errorText):
-			pattern.listed = append(pattern.listed, g.Group)
+			pattern.listedGroups = append(pattern.listedGroups, g.Group)
 		case groupText == maskedText, slices.Contains(legacyTexts, groupText):
-			literal.listed = append(literal.listed, g.Group)
+			literal.listedGroups = append(literal.listedGroups, g.Group)
 		}
 
 		// Group 0 is "other errors": the dead letters whose own group is not listed.
@@ -112,14 +112,14 @@ func errorReadings(st Store, name, errorText string) (readings []errorReading, h
 
 	// A text that names no listed group and has no mask such as ‹n› is a literal error. The other readings would only
 	// add scans.
-	if exact.listed == nil && !strings.Contains(errorText, "‹") {
-		return []errorReading{literal}, hasUnlisted, nil
+	if exact.listedGroups == nil && !strings.Contains(errorText, "‹") {
+		return []errorMatcher{literal}, hasUnlisted, nil
 	}
-	return []errorReading{exact, pattern, literal}, hasUnlisted, nil
+	return []errorMatcher{exact, pattern, literal}, hasUnlisted, nil
 }
 
 // matchesUnlisted reads a queue's dead letters until it finds one that e selects.
-func (e *errorReading) matchesUnlisted(ctx context.Context, st Store, name string) (bool, error) {
+func (e *errorMatcher) matchesUnlisted(ctx context.Context, st Store, name string) (bool, error) {
 	var f storage.MessageFilter
 	e.apply(&f, true)
 

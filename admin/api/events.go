@@ -175,7 +175,7 @@ func (s *stream) writeChangedActions(out *bytes.Buffer) {
 		a := actionToJSON(&action)
 		old, ok := previous[a.ID]
 		changed := !ok || old.Done != a.Done || old.Failed != a.Failed || old.Ended != a.Ended
-		if s.r.canSee(action.Queue) && changed {
+		if s.r.mayListQueue(action.Queue) && changed {
 			writeEvent(out, "action", a)
 		}
 		s.sentActions[a.ID] = a

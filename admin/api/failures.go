@@ -12,7 +12,7 @@ import (
 // listFailures responds with a page of handled failures: jobs that failed but were acked, because their framework keeps
 // or retries them itself. They are grouped by job class and error, for the queue in the path or for all queues.
 func listFailures(r *request) error {
-	page, err := newPager(r, func(g *storage.FailureGroup) string { return errorGroupKey(g.Count, "", g.Key) })
+	page, err := newPager(r, func(g *storage.FailureGroup) string { return errorGroupSortKey(g.Count, "", g.Key) })
 	if err != nil {
 		return err
 	}
@@ -24,7 +24,7 @@ func listFailures(r *request) error {
 	allQueues := r.URL.Path == Prefix+"/failures"
 	filter := page.query.Get("filter")
 	hasAnyGroup := false
-	for _, g := range withFallbacks(r.store).FailureGroups() {
+	for _, g := range asFullStore(r.store).FailureGroups() {
 		if !r.inListScope(g.Queue, allQueues) {
 			continue
 		}

@@ -31,8 +31,8 @@ type fullStore interface {
 
 var _ fullStore = (*storage.Store)(nil)
 
-// withFallbacks returns st as a fullStore, with fallbacks for any methods that it lacks.
-func withFallbacks(st Store) fullStore {
+// asFullStore returns st as a fullStore, with fallbacks for any methods that it lacks.
+func asFullStore(st Store) fullStore {
 	if f, ok := st.(fullStore); ok {
 		return f
 	}
@@ -41,7 +41,7 @@ func withFallbacks(st Store) fullStore {
 
 // now returns the store's time. Compare the store's timestamps with it, because time.Now differs on a node with a wrong
 // clock.
-func (h *Handler) now() time.Time { return withFallbacks(h.Store).Now() }
+func (h *Handler) now() time.Time { return asFullStore(h.Store).Now() }
 
 // partialStore adapts a custom Store that was written for an earlier release. Most methods call the Store's own if it
 // has one, and otherwise fall back to the older methods or an empty result.

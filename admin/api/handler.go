@@ -72,10 +72,10 @@ type Handler struct {
 	listSlots          semaphore    // limits list responses, each of which may hold megabytes
 	largeResponseSlots semaphore    // limits responses with large message bodies
 	largeRequestSlots  semaphore    // limits large request bodies that are being read
-	scanTurns          *turns.Turns // serializes scans of many queues or audit entries
-	readTurns          *turns.Turns // serializes reads of messages, which may wait for the disk
-	searchTurns        *turns.Turns // serializes text searches, so that no other listing waits for them
-	countTurns         *turns.Turns // serializes counts that read a whole queue, which may take minutes
+	scanThrottle       *turns.Turns // serializes scans of many queues or audit entries
+	readThrottle       *turns.Turns // serializes reads of messages, which may wait for the disk
+	searchThrottle     *turns.Turns // serializes text searches, so that no other listing waits for them
+	countThrottle      *turns.Turns // serializes counts that read a whole queue, which may take minutes
 	events             events
 	summaries          summaries
 	scans              scanCache
@@ -91,10 +91,10 @@ func New(o Options) *Handler {
 		listSlots:          make(semaphore, 32),
 		largeResponseSlots: make(semaphore, 2),
 		largeRequestSlots:  make(semaphore, 4),
-		scanTurns:          turns.New(),
-		readTurns:          turns.New(),
-		searchTurns:        turns.New(),
-		countTurns:         turns.New(),
+		scanThrottle:       turns.New(),
+		readThrottle:       turns.New(),
+		searchThrottle:     turns.New(),
+		countThrottle:      turns.New(),
 		events:             events{streams: make(chan struct{}, maxStreams), done: make(chan struct{})},
 	}
 }
@@ -151,7 +151,7 @@ func (r *request) needsAudit(match routes.Match, err error) bool {
 	if hasErrorType[*storage.ChangedError](err) {
 		return false
 	}
-	return match.Audit != "" || r.change.Do != ""
+	return match.Audit != "" || r.auditEntry.Do != ""
 }
 
 // writeNoRoute writes the error for an unknown endpoint or an unsupported method.
@@ -194,8 +194,8 @@ func (r *request) checkPermission(need access.Right, queue string) error {
 	return r.forbidden(need, "queue "+validUTF8(queue))
 }
 
-// canSee reports whether the sender has the endpoint's permission for queue. Lists omit all other queues.
-func (r *request) canSee(queue string) bool { return r.user.Rights.May(r.permission, queue) }
+// mayListQueue reports whether the sender has the endpoint's permission for queue. Lists omit all other queues.
+func (r *request) mayListQueue(queue string) bool { return r.user.Rights.May(r.permission, queue) }
 
 // checkSeesAll returns an error unless the sender has the endpoint's permission for all queues.
 func (r *request) checkSeesAll() error {

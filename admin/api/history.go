@@ -143,7 +143,7 @@ func addMark(r *request) error {
 	if r.h.History == nil {
 		return errNoHistory
 	}
-	r.change.Text = body.Text
+	r.auditEntry.Text = body.Text
 	m, err := r.h.History.Mark(body.Text, r.user.Name)
 	if err != nil {
 		return badRequest{err}

@@ -50,7 +50,7 @@ func showKeyedJob(r *request) error {
 func cancelKeyedJob(r *request) error {
 	return r.withKey("waiting message", func(s *storage.Session, key string) (any, error) {
 		n, err := s.Cancel([]byte(r.scope.Name), key)
-		r.change.Text = fmt.Sprintf("key %q, %d canceled", key, n)
+		r.auditEntry.Text = fmt.Sprintf("key %q, %d canceled", key, n)
 		return apitypes.Canceled{Canceled: n}, err
 	})
 }

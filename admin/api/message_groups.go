@@ -40,8 +40,8 @@ func listMessageGroups(r *request) error {
 
 // readMessageGroups returns up to limit message groups of the queue in the path, and whether those are all.
 func (r *request) readMessageGroups(limit int) (groups []storage.MessageGroup, complete bool, err error) {
-	err = r.inTurn(r.h.readTurns, func() (err error) {
-		groups, complete, err = withFallbacks(r.store).MessageGroups([]byte(r.scope.Name), limit)
+	err = r.runThrottled(r.h.readThrottle, func() (err error) {
+		groups, complete, err = asFullStore(r.store).MessageGroups([]byte(r.scope.Name), limit)
 		return err
 	})
 	if errors.Is(err, storage.ErrNotFound) {
@@ -69,7 +69,7 @@ func messageGroupToJSON(g storage.MessageGroup) apitypes.MessageGroup {
 // group, or "" if that is unknown.
 func (r *request) loadMessage(group string, id uint64, most int) (storage.Message, error) {
 	if group != "" {
-		return withFallbacks(r.store).MessageInGroup([]byte(r.scope.Name), group, id, most)
+		return asFullStore(r.store).MessageInGroup([]byte(r.scope.Name), group, id, most)
 	}
 	return r.store.Message([]byte(r.scope.Name), id, most)
 }

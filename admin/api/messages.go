@@ -101,9 +101,9 @@ func listMessages(r *request) error {
 // readMatchingPage waits for its turn, and returns up to limit messages that match query.
 func (r *request) readMatchingPage(query url.Values, limit int) (page storage.MessagePage, err error) {
 	// Listings run one at a time. Text searches can be slow, so they wait in a separate line.
-	limiter := r.h.readTurns
+	limiter := r.h.readThrottle
 	if query.Has("search") || query.Get("filter") != "" {
-		limiter = r.h.searchTurns
+		limiter = r.h.searchThrottle
 	}
 
 	err = r.scanMatching(query, limiter, func(state storage.MessageState, f storage.MessageFilter) (err error) {
@@ -154,7 +154,7 @@ func (r *request) scanMatching(query url.Values, limiter *turns.Turns, scan func
 		return err
 	}
 
-	return r.inTurn(limiter, func() error {
+	return r.runThrottled(limiter, func() error {
 		if filter.HasGroup {
 			if err := addErrorFilter(r.Context(), r.store, r.scope.Name, query.Get("error"), &filter); err != nil {
 				return ignoreNotFound(err)
@@ -245,7 +245,7 @@ func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
 	}
 
 	var m storage.Message
-	err = r.inTurn(r.h.readTurns, func() (err error) {
+	err = r.runThrottled(r.h.readThrottle, func() (err error) {
 		m, err = r.loadMessage(group, id, maxBytes)
 		return err
 	})

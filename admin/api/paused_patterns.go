@@ -15,14 +15,14 @@ import (
 func (r *request) queueStats() (storage.QueueStats, bool) {
 	q, ok := r.store.Queue([]byte(r.scope.Name))
 	if !ok && r.scope.Check() == nil {
-		return withFallbacks(r.store).PausedQueue([]byte(r.scope.Name))
+		return asFullStore(r.store).PausedQueue([]byte(r.scope.Name))
 	}
 	return q, ok
 }
 
 // pausedPatterns returns the paused patterns that are visible with the given permissions.
 func (h *Handler) pausedPatterns(rights *access.Rights) []storage.PausedPattern {
-	return slices.DeleteFunc(withFallbacks(h.Store).PausedPatterns(), func(p storage.PausedPattern) bool { return !rights.MayAll(access.Count, p.Scope.Name) })
+	return slices.DeleteFunc(asFullStore(h.Store).PausedPatterns(), func(p storage.PausedPattern) bool { return !rights.MayAll(access.Count, p.Scope.Name) })
 }
 
 // patternPause returns the JSON form of a pattern's pause, or nil if the pause has ended.

@@ -116,7 +116,7 @@ func (h *Handler) observeStore(l *problemLog, lastRefused time.Time, others []Pr
 	now := h.now()
 	stats := h.Store.Stats()
 	problems := append(storeProblems(&stats, lastRefused, now), others...)
-	for _, p := range withFallbacks(h.Store).PausedPatterns() {
+	for _, p := range asFullStore(h.Store).PausedPatterns() {
 		if j := patternPause(p, now); j != nil {
 			problems = append(problems, h.patternProblem(p, j, now))
 		}
@@ -125,7 +125,7 @@ func (h *Handler) observeStore(l *problemLog, lastRefused time.Time, others []Pr
 	if stats.QueuesFull { // out_of_memory can hide it
 		l.keepOpen(problemKey{kind: apitypes.ProblemMemory})
 	}
-	if now.Sub(stats.LastRefused) < refusedFor { // a later refusal by an existing queue can hide it
+	if now.Sub(stats.LastRefused) < recentRefusalWindow { // a later refusal by an existing queue can hide it
 		l.keepOpen(problemKey{kind: apitypes.ProblemRefused})
 	}
 }

@@ -13,15 +13,15 @@ import (
 
 // Thresholds for the problems of queues. The store itself decides when a queue is failing.
 const (
-	noWorkerFor = time.Minute     // messages are ready, and none has been reserved for this long
-	stuckFor    = 5 * time.Minute // messages are ready, and none was acked for this long and 3 times the mean run time
-	growingFor  = 5 * time.Minute // the oldest message has waited this long, and more arrive than leave
-	heldFor     = 5 * time.Minute // a message in a held group has waited this long
-	overdueFor  = time.Hour       // a message has been reserved for this long and 10 times the mean run time
-	pausedLong  = time.Hour       // a longer pause becomes a warning
-	expiredFor  = time.Hour       // how long an expired message is reported
-	unsafeFor   = time.Hour       // how long a sign of unsafe acks is reported
-	refusedFor  = 5 * time.Minute // how long a refusal is reported
+	noWorkerFor         = time.Minute     // messages are ready, and none has been reserved for this long
+	stuckFor            = 5 * time.Minute // messages are ready, and none was acked for this long and 3 times the mean run time
+	growingFor          = 5 * time.Minute // the oldest message has waited this long, and more arrive than leave
+	heldFor             = 5 * time.Minute // a message in a held group has waited this long
+	overdueFor          = time.Hour       // a message has been reserved for this long and 10 times the mean run time
+	pausedLong          = time.Hour       // a longer pause becomes a warning
+	expiredFor          = time.Hour       // how long an expired message is reported
+	unsafeFor           = time.Hour       // how long a sign of unsafe acks is reported
+	recentRefusalWindow = 5 * time.Minute // how long a refusal is reported
 )
 
 // kindsOfProblems lists the problems that a queue can have, most severe first.
@@ -59,7 +59,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemUnsafeAcks:
 		return hasUnsafeAcks(q, now)
 	case apitypes.ProblemRefused:
-		refusedRecently := q.Refused > 0 && now.Sub(q.LastRefused) < refusedFor
+		refusedRecently := q.Refused > 0 && now.Sub(q.LastRefused) < recentRefusalWindow
 		return refusedRecently || hasQuietRefusals(q, now)
 	case apitypes.ProblemCorrupt:
 		return q.Unreadable > 0
@@ -133,7 +133,7 @@ func storeProblems(stats *storage.Stats, lastRefused, now time.Time) (problems [
 	}
 
 	// A refusal that is later than that of every existing queue is attributed to a queue that was never created.
-	if now.Sub(stats.LastRefused) < refusedFor && stats.LastRefused.After(lastRefused) {
+	if now.Sub(stats.LastRefused) < recentRefusalWindow && stats.LastRefused.After(lastRefused) {
 		problems = append(problems, Problem{
 			Kind:  apitypes.ProblemRefused,
 			Level: apitypes.LevelWarn,
@@ -145,7 +145,7 @@ func storeProblems(stats *storage.Stats, lastRefused, now time.Time) (problems [
 
 // memoryProblems returns a problem for each limit on memory that the store has reached recently.
 func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
-	isRecent := func(t time.Time) bool { return now.Sub(t) < refusedFor }
+	isRecent := func(t time.Time) bool { return now.Sub(t) < recentRefusalWindow }
 
 	if isRecent(stats.LastNoMemory) {
 		problems = append(problems, outOfMemoryProblem(stats))
@@ -208,7 +208,7 @@ func hasUnsafeAcks(q *storage.QueueStats, now time.Time) bool {
 }
 
 func hasQuietRefusals(q *storage.QueueStats, now time.Time) bool {
-	return q.Quiet != nil && now.Sub(q.Quiet.Last) < refusedFor
+	return q.Quiet != nil && now.Sub(q.Quiet.Last) < recentRefusalWindow
 }
 
 // refusalStore is an optional part of Store.

@@ -70,7 +70,7 @@ func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes
 		Died:             q.Died,
 		ExpiredEarly:     q.ExpiredEarly,
 		Retrying:         q.Retrying,
-		RetryingPartial:  q.Delayed > q.Retrying && !withFallbacks(h.Store).TracksAllRetries([]byte(q.Name)),
+		RetryingPartial:  q.Delayed > q.Retrying && !asFullStore(h.Store).TracksAllRetries([]byte(q.Name)),
 		FailureRate:      roundRate(q.FailureRate),
 		HandledPerS:      roundRate(recent.Handled),
 		GroupsFull:       q.GroupsFull,
@@ -205,7 +205,7 @@ func listQueues(r *request) error {
 
 	var rows []rankedQueue
 	var hasMore bool
-	err = r.h.scanTurns.Take(r.Context(), func() error {
+	err = r.h.scanThrottle.Take(r.Context(), func() error {
 		rows, hasMore = list.readPage(r)
 		return nil
 	})
@@ -383,7 +383,7 @@ func (l *queueList) collectCandidates(r *request, seesAll bool) (total, matching
 	}
 
 	r.store.EachQueue(startAfter, func(q *storage.QueueStats) bool {
-		if !seesAll && !r.canSee(q.Name) {
+		if !seesAll && !r.mayListQueue(q.Name) {
 			return true
 		}
 		total++

@@ -36,7 +36,7 @@ type request struct {
 	user  access.User
 	names
 	permission access.Right // the permission that the endpoint requires
-	change     Change       // what the handler has changed, for the audit log
+	auditEntry Change       // what the handler has changed, for the audit log
 	tokens     []semaphore  // the semaphores that the request has acquired
 }
 

@@ -15,18 +15,18 @@ type retryGroupJSON struct {
 
 // listRetries responds with a page of pending retries, grouped by error, for the queue in the path or for all queues.
 func listRetries(r *request) error {
-	page, err := newPager(r, func(g *retryGroupJSON) string { return errorGroupKey(g.Count, g.QueueEscaped, g.id.group) })
+	page, err := newPager(r, func(g *retryGroupJSON) string { return errorGroupSortKey(g.Count, g.QueueEscaped, g.id.group) })
 	if err != nil {
 		return err
 	}
 	allQueues := r.URL.Path == Prefix+"/retries"
-	classes, err := newGroupClasses(r, page.query, storage.Delayed, allQueues)
+	classes, err := newJobClassLookup(r, page.query, storage.Delayed, allQueues)
 	if err != nil {
 		return err
 	}
 
 	list := retryList{r: r, page: page, classes: classes}
-	err = r.inTurn(r.h.scanTurns, func() error {
+	err = r.runThrottled(r.h.scanThrottle, func() error {
 		if allQueues {
 			list.addVisibleQueues()
 			return nil
@@ -47,7 +47,7 @@ func listRetries(r *request) error {
 type retryList struct {
 	r       *request
 	page    *pager[retryGroupJSON]
-	classes *groupClasses
+	classes *jobClassLookup
 	partial bool // error classes may be missing
 }
 
@@ -56,7 +56,7 @@ func (l *retryList) addVisibleQueues() {
 	l.r.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 		// Retrying counts only the tracked retries, so any queue with delayed messages may have more.
 		mayHaveRetries := q.Retrying > 0 || q.Delayed > 0
-		if mayHaveRetries && l.r.canSee(q.Name) {
+		if mayHaveRetries && l.r.mayListQueue(q.Name) {
 			l.addQueue(q.Name)
 		}
 		return true
@@ -65,7 +65,7 @@ func (l *retryList) addVisibleQueues() {
 
 // addQueue adds a row for each of a queue's error groups that passes ?filter= and ?class=.
 func (l *retryList) addQueue(queue string) {
-	groups, complete := withFallbacks(l.r.store).RetryGroups([]byte(queue))
+	groups, complete := asFullStore(l.r.store).RetryGroups([]byte(queue))
 	if !complete {
 		l.partial = true
 	}
@@ -132,7 +132,7 @@ func parseState(name string, f *storage.MessageFilter) (state storage.MessageSta
 // listed, because groups come and go as their messages are delivered.
 func addRetryErrorFilter(st Store, queue, message string, f *storage.MessageFilter) {
 	f.HasGroup = true
-	groups, _ := withFallbacks(st).RetryGroups([]byte(queue))
+	groups, _ := asFullStore(st).RetryGroups([]byte(queue))
 	var hosts []uint64 // the groups that an earlier release listed as one, with this text
 	for _, g := range groups {
 		if validUTF8(g.Text) == message {

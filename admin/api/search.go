@@ -60,7 +60,7 @@ type searchPage struct {
 // on to the next queue. Otherwise it has set either p.err, or p.next if the page has reached its limit on size or
 // effort.
 func (p *searchPage) searchQueue(q *storage.QueueStats, cursor searchCursor) bool {
-	if !p.r.canSee(q.Name) {
+	if !p.r.mayListQueue(q.Name) {
 		return true
 	}
 
@@ -129,7 +129,7 @@ func searchQueues(r *request) error {
 	}
 
 	page := searchPage{r: r, filter: filter, limit: limit}
-	err = r.inTurn(r.h.searchTurns, func() error { return page.fill(cursor) })
+	err = r.runThrottled(r.h.searchThrottle, func() error { return page.fill(cursor) })
 	if err != nil {
 		return err
 	}

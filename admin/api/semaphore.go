@@ -51,9 +51,9 @@ func (r *request) releaseAll() {
 	r.tokens = nil
 }
 
-// inTurn calls read when it is the request's turn. The write timeout starts afterwards, since read may wait minutes for
+// runThrottled calls read when it is the request's turn. The write timeout starts afterwards, since read may wait minutes for
 // the checkpoint. The caller must not already have a turn of t, because it would wait for itself.
-func (r *request) inTurn(t *turns.Turns, read func() error) error {
+func (r *request) runThrottled(t *turns.Turns, read func() error) error {
 	defer r.resetWriteDeadline()
 	return t.Take(r.Context(), read)
 }

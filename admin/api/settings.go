@@ -48,7 +48,7 @@ func changeSettings(r *request) error {
 		if err != nil {
 			return badRequest{err}
 		}
-		r.change.Text = strings.Join(assignments, " ")
+		r.auditEntry.Text = strings.Join(assignments, " ")
 		return nil
 	}
 
@@ -104,7 +104,7 @@ func listSettings(r *request) error {
 		return err
 	}
 
-	store := withFallbacks(r.store) // supplies methods that a custom Store lacks, not inherited values
+	store := asFullStore(r.store) // supplies methods that a custom Store lacks, not inherited values
 	for scope, values := range store.EachSettings() {
 		if !r.canSeeSettingsOf(scope) {
 			continue
@@ -142,7 +142,7 @@ func (r *request) canSeeSettingsOf(scope settings.Scope) bool {
 	if scope.Prefix {
 		return r.user.Rights.MayAll(access.Count, scope.Name)
 	}
-	return r.canSee(scope.Name)
+	return r.mayListQueue(scope.Name)
 }
 
 // settingValuesToJSON returns the values that are set, by name.
@@ -180,7 +180,7 @@ func pauseToJSON(p settings.Pause, now time.Time) *apitypes.Paused {
 // own.
 func (h *Handler) setPausingPattern(j *apitypes.Paused, queue string) {
 	of := settings.Scope{Name: queue}
-	all := withFallbacks(h.Store).SettingsFor(of)
+	all := asFullStore(h.Store).SettingsFor(of)
 	now := h.now()
 	if above := pausedPatterns(all, of, now); len(above) > 0 && pauseToJSON(all[of].Pause, now) == nil {
 		j.Pattern = validUTF8(above[0].String())
@@ -240,7 +240,7 @@ func pause(r *request) error {
 	if err != nil {
 		return badRequest{err}
 	}
-	r.change.Text = body.auditText()
+	r.auditEntry.Text = body.auditText()
 	return changePause(r, p)
 }
 
@@ -276,7 +276,7 @@ func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope, n
 // resume ends the pause of a queue or pattern. It refuses if another paused pattern covers it, because that pause would
 // still apply. It also refuses to end only a part of a pause.
 func resume(r *request) error {
-	all := withFallbacks(r.store).SettingsFor(r.scope)
+	all := asFullStore(r.store).SettingsFor(r.scope)
 	if above := pausedPatterns(all, r.scope, r.h.now()); len(above) > 0 {
 		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.scope, above[0])}
 	}

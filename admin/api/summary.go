@@ -185,7 +185,7 @@ func (b *summaryBuilder) finishRates() {
 
 // addHandledFailures counts the jobs that failed but were acked.
 func (b *summaryBuilder) addHandledFailures() {
-	for _, g := range withFallbacks(b.h.Store).FailureGroups() {
+	for _, g := range asFullStore(b.h.Store).FailureGroups() {
 		if b.isVisible(g.Queue) {
 			b.summary.HandledFailures += g.Count
 		}

@@ -89,7 +89,7 @@ func enqueue(r *request) error {
 
 	// Only browsers send this header. Their enqueues are manual, and are the only ones that are audited.
 	if r.Header.Get("Sec-Fetch-Site") != "" {
-		r.change.Do = "enqueue"
+		r.auditEntry.Do = "enqueue"
 	}
 
 	session := r.store.NewSession()

@@ -19,15 +19,15 @@ const (
 	failuresAt   = slotsAt + slotCount*slotSize
 )
 
-func failuresOffset(over Range, i uint64) int64 {
-	return failuresAt + (slotOffset(over, i)-slotsAt)/slotSize*failuresSize
+func failuresOffset(timeRange Range, i uint64) int64 {
+	return failuresAt + (slotOffset(timeRange, i)-slotsAt)/slotSize*failuresSize
 }
 
 // encodeFailures appends the frame with the failures of s to b, which is empty. slotFrame is the frame of s.
 func (s *slot) encodeFailures(b, slotFrame []byte) []byte {
 	b = append(append(b, make([]byte, frameHead)...), slotFrame[:4]...)
 	for i := range s.rows {
-		b = binary.LittleEndian.AppendUint16(b, uint16((math.Float32bits(s.rows[i].values[failed])+1<<15)>>16))
+		b = binary.LittleEndian.AppendUint16(b, uint16((math.Float32bits(s.rows[i].values[colFailed])+1<<15)>>16))
 	}
 	return finishFrame(b)
 }
@@ -41,6 +41,6 @@ func (s *slot) decodeFailures(payload, slotFrame []byte) {
 		if known && len(payload) == 2*len(s.rows) {
 			n = math.Float32frombits(uint32(binary.LittleEndian.Uint16(payload[2*i:])) << 16)
 		}
-		s.rows[i].values[failed] = n
+		s.rows[i].values[colFailed] = n
 	}
 }

@@ -53,8 +53,8 @@ func nameOffset(index int) int64 { return namesAt + int64(index-firstQueue)*name
 
 func markOffset(number uint) int64 { return marksAt + int64(number%marksKept)*markSize }
 
-func slotOffset(over Range, i uint64) int64 {
-	for _, shorter := range ranges[:over] {
+func slotOffset(timeRange Range, i uint64) int64 {
+	for _, shorter := range ranges[:timeRange] {
 		i += shorter.points
 	}
 	return slotsAt + int64(i)*slotSize
@@ -205,7 +205,7 @@ func (r *Recorder) load() {
 	if frames.corrupt > 0 {
 		r.log.Warn("skipped corrupt parts of the history", "parts", frames.corrupt)
 	}
-	r.queueFrame(0, finishFrame(append(make([]byte, frameHead), magic...)))
+	r.scheduleWrite(0, finishFrame(append(make([]byte, frameHead), magic...)))
 }
 
 // frameLoader reads frames into one buffer, and counts those that cannot be used.
@@ -277,8 +277,8 @@ func (r *Recorder) loadSlots(frames *frameLoader) {
 	}
 }
 
-// queueFrame queues a frame for the next flush. The caller must hold r.mu.
-func (r *Recorder) queueFrame(offset int64, frame []byte) {
+// scheduleWrite queues a frame for the next flush. The caller must hold r.mu.
+func (r *Recorder) scheduleWrite(offset int64, frame []byte) {
 	r.unsaved[offset] = frame
 	select {
 	case r.changed <- struct{}{}:
@@ -342,7 +342,7 @@ func (r *Recorder) requeueFrames(frames map[int64][]byte) {
 	defer r.mu.Unlock()
 	for offset, frame := range frames {
 		if r.unsaved[offset] == nil {
-			r.queueFrame(offset, frame)
+			r.scheduleWrite(offset, frame)
 		}
 	}
 }

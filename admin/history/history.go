@@ -43,7 +43,7 @@ type Recorder struct {
 	changed     chan struct{} // tells that goroutine that there are unsaved frames
 	fileErr     error         // of closing the file
 
-	spare []counters // buffer for the next sample; only Run uses it
+	spareCounters []counters // buffer for the next sample; only Run uses it
 
 	// mu guards the fields below. Only Run changes tracked, indexes, queues and all, so it reads them without the lock.
 	// It also updates a tracker's sampling state without the lock, because queries read only the tracker's id.
@@ -83,8 +83,8 @@ func newRecorder(f file, log *slog.Logger) *Recorder {
 		flusherDone:  make(chan struct{}),
 	}
 	r.stop = sync.OnceFunc(func() { close(r.stopped) })
-	for over := range r.rings {
-		r.rings[over] = make([]slot, ranges[over].points)
+	for timeRange := range r.rings {
+		r.rings[timeRange] = make([]slot, ranges[timeRange].points)
 	}
 
 	r.load()
@@ -181,7 +181,7 @@ func (r *Recorder) addLocalMark(text, by string) mark {
 	if excess := len(r.marks) - marksKept; excess > 0 {
 		r.marks = r.marks[excess:]
 	}
-	r.queueFrame(markOffset(m.Number), m.encode())
+	r.scheduleWrite(markOffset(m.Number), m.encode())
 	return m
 }
 

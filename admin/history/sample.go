@@ -16,7 +16,7 @@ import (
 // counters holds a queue's totals at one sample, from which the next sample computes differences.
 type counters struct {
 	name            string
-	in, out         uint32  // enqueued and acked so far, modulo 2^32
+	enqueued, acked uint32  // enqueued and acked so far, modulo 2^32
 	inRate, outRate float32 // per second, since the previous sample
 	ready           uint32
 
@@ -33,7 +33,7 @@ type tracker struct {
 
 	// The remaining fields are updated by each sample.
 	exists       bool // the store has the queue
-	current      values
+	sample       values
 	lastTimes    storage.QueueTimes                    // the store's cumulative histograms
 	hasLastTimes bool                                  // lastTimes is known
 	waited       histogram.Counts[uint32]              // wait times since the previous sample
@@ -46,7 +46,7 @@ func newTracker(name string) tracker { return tracker{name: name, id: rowID(name
 type candidate struct {
 	name    string
 	score   float32
-	current values
+	sample  values
 	created bool // it is new since the previous sample, so its histograms started at 0
 }
 
@@ -63,8 +63,8 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 
 	stats := source.Stats()
 	totalCounters, totalValues := r.all.measure(&stats.QueueStats, now, elapsed)
-	r.tracked[totalIndex].current = totalValues
-	r.tracked[serverIndex].current = serverValues(&stats)
+	r.tracked[totalIndex].sample = totalValues
+	r.tracked[serverIndex].sample = serverValues(&stats)
 
 	queues, candidates := r.sampleQueues(source, now, elapsed, threshold)
 	r.startTracking(topCandidates(candidates))
@@ -77,7 +77,7 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 func (r *Recorder) clearTrackers(isFirst bool) {
 	for index := range r.tracked {
 		t := &r.tracked[index]
-		t.current = values{}
+		t.sample = values{}
 		t.exists = false
 		if isFirst {
 			t.hasLastTimes = false
@@ -87,7 +87,7 @@ func (r *Recorder) clearTrackers(isFirst bool) {
 
 // serverValues returns the server's row, which reuses two columns of queues for the bytes on disk and in memory.
 func serverValues(stats *storage.Stats) values {
-	return values{ready: float32(stats.LogBytes + stats.TreeBytes), dead: float32(stats.MemoryBytes)}
+	return values{colReady: float32(stats.LogBytes + stats.TreeBytes), colDead: float32(stats.MemoryBytes)}
 }
 
 // publishSample keeps the counters for the next sample, and adds the trackers' values to the hour, the day and the week.
@@ -95,7 +95,7 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.all = total
-	r.spare = r.queues // the next sample reuses this slice
+	r.spareCounters = r.queues // the next sample reuses this slice
 	r.queues = queues
 	r.lastSampleAt = now.Add(-min(elapsed, time.Nanosecond)) // the last moment that the sample covers
 	for timeRange := range r.rings {
@@ -109,8 +109,8 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 // It returns the counters of all queues, from which the next sample computes differences, and the candidates for
 // recording: the other queues whose activity score exceeds threshold.
 func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Duration, threshold float32) ([]counters, []candidate) {
-	totalValues := &r.tracked[totalIndex].current
-	queues := r.spare[:0]
+	totalValues := &r.tracked[totalIndex].sample
+	queues := r.spareCounters[:0]
 	previous := countersCursor{rest: r.queues}
 	busiest := shortlist{threshold: threshold}
 
@@ -118,10 +118,10 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 		last, sampledBefore := previous.seek(q.Name)
 		current, measured := last.measure(q, now, elapsed)
 		queues = append(queues, current)
-		totalValues[oldest] = max(totalValues[oldest], measured[oldest])
+		totalValues[colOldestAge] = max(totalValues[colOldestAge], measured[colOldestAge])
 
 		if index, isTracked := r.indexes[q.Name]; isTracked {
-			r.tracked[index].current = measured
+			r.tracked[index].sample = measured
 			r.tracked[index].exists = true
 			return true
 		}
@@ -129,7 +129,7 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 		busiest.offer(candidate{
 			name:    q.Name,
 			score:   measured.score(float32(elapsed.Seconds())),
-			current: measured,
+			sample:  measured,
 			created: !sampledBefore && elapsed > 0,
 		})
 		return true
@@ -210,33 +210,33 @@ func (r *Recorder) boundWaits(s Source) {
 // to chart for the elapsed time. elapsed is 0 for the first sample, which has no differences or rates.
 func (c *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Duration) (counters, values) {
 	current := counters{
-		name:    q.Name,
-		in:      uint32(q.TotalItems),
-		out:     uint32(q.TotalAcked),
-		ready:   uint32(q.Ready),
-		failed:  uint32(q.FailedAttempts),
-		handled: uint32(q.TotalHandled),
+		name:     q.Name,
+		enqueued: uint32(q.TotalItems),
+		acked:    uint32(q.TotalAcked),
+		ready:    uint32(q.Ready),
+		failed:   uint32(q.FailedAttempts),
+		handled:  uint32(q.TotalHandled),
 	}
 	measured := values{
-		ready:   float32(q.Ready),
-		dead:    float32(q.Dead),
-		workers: float32(activeWorkers(q, now, elapsed)),
-		oldest:  milliseconds(q.Age),
+		colReady:     float32(q.Ready),
+		colDead:      float32(q.Dead),
+		colWorkers:   float32(activeWorkers(q, now, elapsed)),
+		colOldestAge: milliseconds(q.Age),
 	}
 
 	if elapsed > 0 {
-		measured[failed] = float32(counterIncrease(current.failed, c.failed))
-		measured[handled] = float32(counterIncrease(current.handled, c.handled))
-		measured[in] = float32(counterIncrease(current.in, c.in))
+		measured[colFailed] = float32(counterIncrease(current.failed, c.failed))
+		measured[colHandled] = float32(counterIncrease(current.handled, c.handled))
+		measured[colEnqueued] = float32(counterIncrease(current.enqueued, c.enqueued))
 
 		// A handled failure is a job that failed but was acked. The store counts it as an ack, but the chart does not.
-		acked := float32(counterIncrease(current.out, c.out))
-		measured[out] = max(0, acked-measured[handled])
+		acked := float32(counterIncrease(current.acked, c.acked))
+		measured[colAcked] = max(0, acked-measured[colHandled])
 
 		seconds := float32(elapsed.Seconds())
-		current.inRate = measured[in] / seconds
-		current.outRate = measured[out] / seconds
-		current.handledRate = measured[handled] / seconds
+		current.inRate = measured[colEnqueued] / seconds
+		current.outRate = measured[colAcked] / seconds
+		current.handledRate = measured[colHandled] / seconds
 	}
 	return current, measured
 }
@@ -270,7 +270,7 @@ func (t *tracker) updateTimes(times storage.QueueTimes) {
 	if t.hasLastTimes {
 		t.waited = histogramDelta(&times.Wait, &t.lastTimes.Wait)
 		ended := histogramDelta(&times.Work, &t.lastTimes.Work)
-		t.current[work], t.current[worked] = float32(ended.Sum), float32(ended.Total())
+		t.sample[colRunSeconds], t.sample[colRunCount] = float32(ended.Sum), float32(ended.Total())
 	}
 	t.lastTimes, t.hasLastTimes = times, true
 }
@@ -299,9 +299,9 @@ func to32Bit(c *histogram.Counts[uint64]) (n histogram.Counts[uint32]) {
 // score ranks a queue for tracking: its ready and dead messages, plus its enqueues and acks per minute. seconds is the
 // time that v covers.
 func (v *values) score(seconds float32) float32 {
-	score := v[ready] + v[dead]
+	score := v[colReady] + v[colDead]
 	if seconds > 0 {
-		score += 60 * (v[in] + v[out]) / seconds
+		score += 60 * (v[colEnqueued] + v[colAcked]) / seconds
 	}
 	return score
 }
@@ -369,7 +369,7 @@ func (r *Recorder) startTracking(candidates []candidate) {
 
 		// Save which queue now has this index, because the rows in the file carry no names.
 		nameFrame := append(make([]byte, frameHead), c.name...)
-		r.queueFrame(nameOffset(index), finishFrame(nameFrame))
+		r.scheduleWrite(nameOffset(index), finishFrame(nameFrame))
 	}
 }
 
@@ -384,7 +384,7 @@ func (r *Recorder) assignTracker(index int, c candidate) {
 	t := newTracker(c.name)
 	t.peakScore = c.score
 	t.exists = true
-	t.current = c.current
+	t.sample = c.sample
 	t.hasLastTimes = c.created
 	r.tracked[index] = t
 	r.indexes[c.name] = index
@@ -410,10 +410,10 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 		if isNewStep && timeRange == Week {
 			t.peakScore *= 0.98
 		}
-		t.peakScore = max(t.peakScore, t.current.score(seconds))
+		t.peakScore = max(t.peakScore, t.sample.score(seconds))
 	}
 
-	r.queueSlotFrames(timeRange, slotIndex)
+	r.scheduleSlotWrite(timeRange, slotIndex)
 }
 
 // advanceTo prepares the slot to hold rowCount rows of a step, and reports whether it discarded another step for that.
@@ -428,18 +428,18 @@ func (s *slot) advanceTo(step uint64, rowCount int) bool {
 	return isNewStep
 }
 
-// queueSlotFrames queues the frame of a slot and that of its failure counts for saving. The caller must hold r.mu.
-func (r *Recorder) queueSlotFrames(timeRange Range, slotIndex uint64) {
+// scheduleSlotWrite queues the frame of a slot and that of its failure counts for saving. The caller must hold r.mu.
+func (r *Recorder) scheduleSlotWrite(timeRange Range, slotIndex uint64) {
 	current := &r.rings[timeRange][slotIndex]
 
 	// Each frame reuses the buffer of the unsaved one that it replaces.
 	slotAt := slotOffset(timeRange, slotIndex)
 	slotFrame := current.encode(r.unsaved[slotAt][:0])
-	r.queueFrame(slotAt, slotFrame)
+	r.scheduleWrite(slotAt, slotFrame)
 
 	failuresAt := failuresOffset(timeRange, slotIndex)
 	failuresFrame := current.encodeFailures(r.unsaved[failuresAt][:0], slotFrame)
-	r.queueFrame(failuresAt, failuresFrame)
+	r.scheduleWrite(failuresAt, failuresFrame)
 }
 
 // addToRow adds the tracker's current sample to dst, its row in the newest step of a range.
@@ -449,7 +449,7 @@ func (t *tracker) addToRow(dst *row, timeRange Range) {
 		*dst = row{id: t.id}
 		t.stepWaits[timeRange] = histogram.Counts[uint32]{}
 	}
-	dst.values.add(&t.current)
+	dst.values.add(&t.sample)
 
 	// Quantiles cannot be added up, so merge the histograms of the step and compute them again.
 	if t.waited.Total() > 0 {
@@ -458,7 +458,7 @@ func (t *tracker) addToRow(dst *row, timeRange Range) {
 		for b, n := range t.waited.Buckets {
 			waited.Buckets[b] += n
 		}
-		dst.values[p50] = milliseconds(waited.Quantile(0.5))
-		dst.values[p99] = milliseconds(waited.Quantile(0.99))
+		dst.values[colWaitP50] = milliseconds(waited.Quantile(0.5))
+		dst.values[colWaitP99] = milliseconds(waited.Quantile(0.99))
 	}
 }

@@ -24,8 +24,8 @@ var ranges = [...]struct {
 }{Hour: {30 * time.Second, 120}, Day: {10 * time.Minute, 144}, Week: {time.Hour, 168}}
 
 // stepAt returns the number of the step that contains t, counted from the Unix epoch.
-func (over Range) stepAt(t time.Time) uint64 {
-	return uint64(t.Unix()) / uint64(ranges[over].step/time.Second)
+func (timeRange Range) stepAt(t time.Time) uint64 {
+	return uint64(t.Unix()) / uint64(ranges[timeRange].step/time.Second)
 }
 
 // slot holds one time step of a range, with a row for each tracker. Each range is a ring buffer of slots. The step
@@ -48,21 +48,21 @@ type values [columns]float32
 // and p50 and p99 are quantiles of the step's deliveries. "failed" and "handled" are sums that a slot's frame does not
 // store; failures.go saves "failed" separately.
 const (
-	in     = iota // enqueued
-	out           // acked without a failure
-	work          // seconds from delivery to ack
-	worked        // number of acks included in work
-	ready
-	dead
-	workers
-	oldest // ms
-	p50    // ms that messages waited; 0: none was delivered
-	p99
-	failed  // attempts; NaN in a step that an earlier release recorded
-	handled // failures that were acked; only in memory
+	colEnqueued   = iota // enqueued
+	colAcked             // acked without a failure
+	colRunSeconds        // seconds from delivery to ack
+	colRunCount          // number of acks included in work
+	colReady
+	colDead
+	colWorkers
+	colOldestAge // ms
+	colWaitP50   // ms that messages waited; 0: none was delivered
+	colWaitP99
+	colFailed  // attempts; NaN in a step that an earlier release recorded
+	colHandled // failures that were acked; only in memory
 	columns
 
-	slotColumns = failed
+	slotColumns = colFailed
 )
 
 // The fixed indexes of Recorder.tracked. The server's row reuses the columns of queues: ready holds bytes on disk, dead
@@ -80,9 +80,9 @@ type seriesColumn struct {
 }
 
 var (
-	queueSeries = []seriesColumn{{"in", in}, {"out", out}, {"ready", ready}, {"dead", dead},
-		{"wait_p50_ms", p50}, {"wait_p99_ms", p99}, {"oldest_ms", oldest}, {"failed", failed}, {"failure_rate", failed}}
-	serverSeries = []seriesColumn{{"disk_bytes", ready}, {"memory_bytes", dead}, {"commit_p99_ms", p99}}
+	queueSeries = []seriesColumn{{"in", colEnqueued}, {"out", colAcked}, {"ready", colReady}, {"dead", colDead},
+		{"wait_p50_ms", colWaitP50}, {"wait_p99_ms", colWaitP99}, {"oldest_ms", colOldestAge}, {"failed", colFailed}, {"failure_rate", colFailed}}
+	serverSeries = []seriesColumn{{"disk_bytes", colReady}, {"memory_bytes", colDead}, {"commit_p99_ms", colWaitP99}}
 )
 
 // Series is a set of named time series with one value per step. The last step is still in progress. NaN means that a
@@ -119,19 +119,19 @@ func (r *Recorder) TotalSeries(over Range) Series {
 }
 
 // newSeries returns an empty Series that ends with the latest sample. The caller must hold r.mu.
-func (r *Recorder) newSeries(over Range) Series {
-	step := ranges[over].step
-	first := over.stepAt(r.lastSampleAt) - ranges[over].points + 1
+func (r *Recorder) newSeries(timeRange Range) Series {
+	step := ranges[timeRange].step
+	first := timeRange.stepAt(r.lastSampleAt) - ranges[timeRange].points + 1
 	return Series{From: time.Unix(int64(first)*int64(step/time.Second), 0), Step: step, Values: make(map[string][]float64)}
 }
 
 // fill adds the given series of one tracker to s. For the index -1, all values are NaN. The caller must hold r.mu.
-func (r *Recorder) fill(s Series, over Range, index int, series []seriesColumn) {
+func (r *Recorder) fill(s Series, timeRange Range, index int, series []seriesColumn) {
 	for _, c := range series {
-		s.Values[c.name] = slices.Repeat([]float64{math.NaN()}, int(ranges[over].points))
+		s.Values[c.name] = slices.Repeat([]float64{math.NaN()}, int(ranges[timeRange].points))
 	}
 
-	for i, known := range r.steps(over, index) {
+	for i, known := range r.steps(timeRange, index) {
 		for _, c := range series {
 			s.Values[c.name][i] = c.valueAt(known)
 		}
@@ -142,14 +142,14 @@ func (r *Recorder) fill(s Series, over Range, index int, series []seriesColumn) 
 func (c seriesColumn) valueAt(s step) float64 {
 	recorded := float64(s.values[c.column])
 	if c.name == "failure_rate" {
-		attempts := recorded + float64(s.values[out])
+		attempts := recorded + float64(s.values[colAcked])
 		return recorded / attempts // NaN without attempts
 	}
 
 	switch c.column {
-	case in, out, failed:
+	case colEnqueued, colAcked, colFailed:
 		return recorded / float64(s.seconds) // NaN if nothing but the first sample is there
-	case p50, p99:
+	case colWaitP50, colWaitP99:
 		if recorded == 0 { // nothing was measured
 			return math.NaN()
 		}
@@ -165,12 +165,12 @@ type step struct {
 
 // steps yields the recorded steps of one tracker with their positions in the range, oldest first. The caller must hold
 // r.mu while iterating.
-func (r *Recorder) steps(over Range, index int) iter.Seq2[int, step] {
+func (r *Recorder) steps(timeRange Range, index int) iter.Seq2[int, step] {
 	return func(yield func(int, step) bool) {
-		points := ranges[over].points
-		first := over.stepAt(r.lastSampleAt) - points + 1 // wraps around if the clock is near 1970, but so does first+i
+		points := ranges[timeRange].points
+		first := timeRange.stepAt(r.lastSampleAt) - points + 1 // wraps around if the clock is near 1970, but so does first+i
 		for i := range points {
-			s := &r.rings[over][(first+i)%points]
+			s := &r.rings[timeRange][(first+i)%points]
 			if s.step != first+i || index < 0 || index >= len(s.rows) || s.rows[index].id != r.tracked[index].id {
 				continue
 			}
@@ -228,23 +228,23 @@ func (r *Recorder) recent(index int, latest *counters) Recent {
 		In:      float64(latest.inRate),
 		Out:     float64(latest.outRate),
 		Handled: float64(latest.handledRate),
-		Work:    hour.total.meanWork(),
-		Ready:   hour.finishBacklog(int64(latest.ready)),
-		Workers: int64(hour.total[workers]),
+		Work:    hour.wholeHour.meanRunTime(),
+		Ready:   hour.backlogEndingWith(int64(latest.ready)),
+		Workers: int64(hour.wholeHour[colWorkers]),
 	}
 	if seconds := hour.lastMinuteSeconds; seconds > 0 {
-		summary.In = float64(hour.lastMinute[in] / seconds)
-		summary.Out = float64(hour.lastMinute[out] / seconds)
-		summary.Handled = float64(hour.lastMinute[handled] / seconds)
+		summary.In = float64(hour.lastMinute[colEnqueued] / seconds)
+		summary.Out = float64(hour.lastMinute[colAcked] / seconds)
+		summary.Handled = float64(hour.lastMinute[colHandled] / seconds)
 	}
 	return summary
 }
 
 // hourSummary adds up a tracker's steps of the last hour.
 type hourSummary struct {
-	total, lastMinute values
-	lastMinuteSeconds float32 // how much of that minute was sampled
-	backlog           []int64 // each point is the most ready messages in several steps, or -1 without a sample
+	wholeHour, lastMinute values
+	lastMinuteSeconds     float32 // how much of that minute was sampled
+	backlog               []int64 // each point is the most ready messages in several steps, or -1 without a sample
 }
 
 // add includes the step at the given position in the hour.
@@ -256,17 +256,17 @@ func (h *hourSummary) add(position int, s step) {
 		h.backlog = slices.Repeat([]int64{-1}, recentPoints)
 	}
 	point := position * recentPoints / stepCount
-	h.backlog[point] = max(h.backlog[point], int64(s.values[ready]))
+	h.backlog[point] = max(h.backlog[point], int64(s.values[colReady]))
 
-	h.total.add(&s.values)
+	h.wholeHour.add(&s.values)
 	if position >= stepCount-stepsPerMinute {
 		h.lastMinute.add(&s.values)
 		h.lastMinuteSeconds += s.seconds
 	}
 }
 
-// finishBacklog returns the backlog without gaps and ending in the current count, or nil if no step was added.
-func (h *hourSummary) finishBacklog(current int64) []int64 {
+// backlogEndingWith returns the backlog without gaps and ending in the current count, or nil if no step was added.
+func (h *hourSummary) backlogEndingWith(current int64) []int64 {
 	if h.backlog == nil {
 		return nil
 	}
@@ -275,10 +275,10 @@ func (h *hourSummary) finishBacklog(current int64) []int64 {
 	return h.backlog
 }
 
-// meanWork returns the mean time from delivery to ack, or 0 if nothing was acked.
-func (v *values) meanWork() time.Duration {
-	if v[worked] > 0 {
-		meanSeconds := float64(v[work]) / float64(v[worked])
+// meanRunTime returns the mean time from delivery to ack, or 0 if nothing was acked.
+func (v *values) meanRunTime() time.Duration {
+	if v[colRunCount] > 0 {
+		meanSeconds := float64(v[colRunSeconds]) / float64(v[colRunCount])
 		return time.Duration(meanSeconds * float64(time.Second))
 	}
 	return 0
@@ -298,7 +298,7 @@ func fillGaps(points []int64) {
 // add adds the sums of w to those of v, and keeps the higher one of the other values.
 func (v *values) add(w *values) {
 	for c := range v {
-		if c < ready || c >= failed {
+		if c < colReady || c >= colFailed {
 			v[c] += w[c]
 		} else {
 			v[c] = max(v[c], w[c])

@@ -70,7 +70,7 @@ func (c *call) readInput(procedure string) (map[string]string, error) {
 		decodeTSV(in.add, body, codec)
 	default:
 		// Other bodies are ignored, unless they seem to have a parameter that would alter a change, such as a dry run.
-		if in.route.Has(routes.Mutates) && in.hasInstruction(body) {
+		if in.route.Has(routes.Mutates) && in.mentionsSafetyParameter(body) {
 			return nil, &rpcError{http.StatusBadRequest, "the body would be ignored: its Content-Type must be " + formType + " or " + tsvType}
 		}
 	}
@@ -119,8 +119,8 @@ func (s *slot) release() {
 	}
 }
 
-// hasInstruction reports whether a body of unknown format names a parameter that changes what a procedure does.
-func (in *input) hasInstruction(body string) bool {
+// mentionsSafetyParameter reports whether a body of unknown format names a parameter that changes what a procedure does.
+func (in *input) mentionsSafetyParameter(body string) bool {
 	last := ""
 	for word := range strings.FieldsFuncSeq(body, func(r rune) bool { return strings.ContainsRune("{}\":,=& \t\r\n", r) }) {
 		isOption := word == "command" || word == "hard" || word == "ts"

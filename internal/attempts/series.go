@@ -8,9 +8,9 @@ import (
 )
 
 const (
-	maxPoints  = 56
-	pointEvery = 10_000         // ms that a new point covers
-	seriesSpan = 48 * 3_600_000 // ms after which a point is dropped rather than merged
+	maxPoints       = 56
+	pointIntervalMS = 10_000         // ms that a new point covers
+	seriesSpan      = 48 * 3_600_000 // ms after which a point is dropped rather than merged
 )
 
 // series is a class's history, the oldest point first. Points are merged as they age, so a fixed number shows both the last minutes and
@@ -24,7 +24,7 @@ type point struct {
 	runMS             float64 // of the successes
 }
 
-// add counts a finished attempt in the newest point of a job class's history. It starts a new point every pointEvery
+// add counts a finished attempt in the newest point of a job class's history. It starts a new point every pointIntervalMS
 // ms, and after a mark, which records a deploy, to keep the attempts before and after it apart. markedAt is
 // the time of the last mark, in Unix ms. firstSinceMark must also be true if the series is empty.
 func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
@@ -33,7 +33,7 @@ func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
 		at = max(at, s.newest().at) // the clock may step back
 	}
 
-	startsPoint := firstSinceMark || at/pointEvery != s.newest().at/pointEvery
+	startsPoint := firstSinceMark || at/pointIntervalMS != s.newest().at/pointIntervalMS
 	if startsPoint {
 		if len(*s) == maxPoints {
 			*s = s.shrink(at, markedAt) // drops an expired point, or merges two
@@ -61,7 +61,7 @@ func (s series) shrink(now, markedAt int64) series {
 	}
 	best, least := 0, math.Inf(1)
 	for i := 1; i+1 < len(s); i++ {
-		cost := float64(s[i+1].at-s[i-1].at) / float64(now-s[i+1].at+pointEvery)
+		cost := float64(s[i+1].at-s[i-1].at) / float64(now-s[i+1].at+pointIntervalMS)
 		if spansMark := s[i].at <= markedAt && markedAt < s[i+1].at; cost < least && !spansMark {
 			best, least = i, cost
 		}

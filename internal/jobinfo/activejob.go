@@ -15,24 +15,24 @@ var deliveryMethods = []string{"deliver_now", "deliver_now!"}
 // `{"job_class":"SyncJob","job_id":"…","arguments":[7]}`, or nil if it finds none. A mail job gets the class
 // Mailer#method.
 func recognizeActiveJob(payload *node) *parsedJob {
-	job := &parsedJob{framework: "ActiveJob", class: payload.get("job_class").completeString(), id: payload.get("job_id").completeString()}
+	job := &parsedJob{framework: "ActiveJob", class: payload.get("job_class").untruncatedStr(), id: payload.get("job_id").untruncatedStr()}
 	if job.class == "" || payload.get("job_id") == nil {
 		return nil
 	}
 	// clients/ruby starts a recurring task through a wrapper job. Report the class that the wrapper runs.
-	if class := payload.get("qserver_class").completeString(); class != "" {
+	if class := payload.get("qserver_class").untruncatedStr(); class != "" {
 		job.setRecurringTask(class, payload.get("arguments"))
 		return job
 	}
 
 	arguments := payload.get("arguments")
-	job.incomplete = arguments.incomplete()
+	job.truncated = arguments.missingOrTruncated()
 	job.private = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false
 
 	positional := arguments
 	if class, mailArguments := mailerCall(job.class, arguments); class != "" {
 		job.class, positional = class, mailArguments
-	} else if job.incomplete && slices.Contains(mailJobs, job.class) {
+	} else if job.truncated && slices.Contains(mailJobs, job.class) {
 		return nil // the body is cut off before the names that make up the class
 	}
 
@@ -46,16 +46,16 @@ func recognizeActiveJob(payload *node) *parsedJob {
 // mailerCall returns Mailer#method and the positional arguments of a mail job, or "" for any other job. A mail job's
 // arguments are the mailer, its method, the delivery method and, usually, a hash whose "args" go to the mailer's method.
 func mailerCall(jobClass string, arguments *node) (class string, positional *node) {
-	mailer := arguments.at(0).completeString()
-	action := arguments.at(1).completeString()
-	delivery := arguments.at(2).completeString()
+	mailer := arguments.at(0).untruncatedStr()
+	action := arguments.at(1).untruncatedStr()
+	delivery := arguments.at(2).untruncatedStr()
 	isMail := slices.Contains(mailJobs, jobClass) || slices.Contains(deliveryMethods, delivery)
 	if !isMail || mailer == "" || action == "" {
 		return "", nil
 	}
 
 	class = mailer + "#" + action
-	if args := arguments.at(3).get("args"); args.is(list) {
+	if args := arguments.at(3).get("args"); args.is(kindList) {
 		return class, args
 	}
 	return class, arguments
@@ -70,7 +70,7 @@ func (c *parsedJob) setRecurringTask(class string, triggerArguments *node) {
 	for _, f := range triggerArguments.members() {
 		c.arguments = append(c.arguments, field{"recurring_task", f.value})
 	}
-	c.incomplete = triggerArguments.incomplete()
+	c.truncated = triggerArguments.missingOrTruncated()
 }
 
 // addActiveJobArguments deserializes the elements of arguments and adds them to the job.
@@ -79,7 +79,7 @@ func (c *parsedJob) addActiveJobArguments(arguments *node) {
 		// Keyword arguments arrive as one marked hash, and are listed singly. Look for the mark before deserialize
 		// drops it.
 		isKeywordHash := argument.value.get("_aj_ruby2_keywords") != nil
-		deserialize(argument.value)
+		unwrapActiveJobValues(argument.value)
 		if isKeywordHash {
 			c.arguments = append(c.arguments, argument.value.fields...)
 		} else {
@@ -120,21 +120,21 @@ func nameArguments(parameters *node, arguments []field) (named []field) {
 // parameterName returns the name for the argument at index i. names must not be empty.
 func parameterName(names []string, i int, argument *node) string {
 	// The rest of a long list is a single unparsed value. It gets all the remaining names, since any may be a secret's.
-	if argument.is(unparsed) && i < len(names) {
+	if argument.is(kindUnparsed) && i < len(names) {
 		return strings.Join(names[i:], " ")
 	}
 	last := len(names) - 1
 	return shorten(names[min(i, last)], maxTextName)
 }
 
-// deserialize rewrites n and its descendants for display, replacing ActiveJob's "_aj_" markers with the Ruby values
+// unwrapActiveJobValues rewrites n and its descendants for display, replacing ActiveJob's "_aj_" markers with the Ruby values
 // that they stand for. For example, {"_aj_globalid":"gid://app/User/7"} becomes gid://app/User/7.
-func deserialize(n *node) {
+func unwrapActiveJobValues(n *node) {
 	if len(n.fields) == 0 {
 		return
 	}
 	for _, f := range n.fields {
-		deserialize(f.value)
+		unwrapActiveJobValues(f.value)
 	}
 
 	// Read the markers, and then remove them.
@@ -143,7 +143,7 @@ func deserialize(n *node) {
 	n.fields = slices.DeleteFunc(n.fields, func(f field) bool { return strings.HasPrefix(f.name, "_aj_") })
 
 	if globalID != "" {
-		n.kind, n.text = literal, globalID
+		n.kind, n.text = kindLiteral, globalID
 		return
 	}
 	applySerializer(n, serializer)
@@ -158,9 +158,9 @@ func applySerializer(n *node, serializer string) {
 
 	switch {
 	case class == "Symbol" && value != nil:
-		n.kind, n.text = literal, ":"+value.text
+		n.kind, n.text = kindLiteral, ":"+value.text
 	case class != "" && valueSuffices: // displayed as Class(value)
-		n.kind = instance
+		n.kind = kindInstance
 		n.text = class
 		n.fields = []field{{value: value}}
 	case class != "": // displayed as Class {name: value}

@@ -51,7 +51,7 @@ func (r *binaryReader) readString(size uint64) *node {
 	if !utf8.ValidString(text) {
 		return r.markSkipped()
 	}
-	return &node{kind: quoted, text: text}
+	return &node{kind: kindString, text: text}
 }
 
 // readFloat64 reads a float, and formats a finite one as Python does.

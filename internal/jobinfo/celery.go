@@ -10,12 +10,12 @@ import (
 // the body's values only where Celery itself has shortened a header.
 func recognizeCelery(payload *node) *parsedJob {
 	headers := payload.get("headers")
-	task := &parsedJob{framework: "Celery", class: headers.get("task").completeString(), id: headers.get("id").completeString()}
+	task := &parsedJob{framework: "Celery", class: headers.get("task").untruncatedStr(), id: headers.get("id").untruncatedStr()}
 	if task.class == "" || headers.get("argsrepr") == nil {
 		return nil
 	}
 	task.private = isRetry(headers)
-	if shadow := headers.get("shadow").completeString(); shadow != "" {
+	if shadow := headers.get("shadow").untruncatedStr(); shadow != "" {
 		task.class = shadow
 		task.arguments = []field{{"(task)", headers.get("task")}}
 	}
@@ -39,7 +39,7 @@ func (c *parsedJob) addCeleryArguments(headers *node, body *celeryBody) {
 
 		// The body's value replaces a shortened header only if the two agree otherwise, because any other difference
 		// may be a mask.
-		if !bodyValue.incomplete() && isShortened(repr.text, bodyValue) {
+		if !bodyValue.missingOrTruncated() && isShortened(repr.text, bodyValue) {
 			c.arguments = append(c.arguments, field{part.name, bodyValue})
 			c.replacedHeaders = append(c.replacedHeaders, repr.text)
 		} else {
@@ -53,18 +53,18 @@ func hasCeleryEllipsis(repr *node) bool { return strings.Contains(repr.str(), ".
 
 // mayReplaceHeader reports whether the body's values may be displayed in place of the named header.
 func (b *celeryBody) mayReplaceHeader(header string) bool {
-	canList := !b.payload.partial && b.binaryParser() == nil // complete, and neither pickle nor msgpack
+	canList := !b.payload.truncated && b.binaryParser() == nil // complete, and neither pickle nor msgpack
 	return canList && !isMasked(b.payload.get("properties"), header)
 }
 
 // addCeleryHeader adds the header repr as an argument, unless it is empty. A search also covers bodyValue, if not nil.
 func (c *parsedJob) addCeleryHeader(name string, repr, bodyValue *node) {
-	if repr.incomplete() || hasCeleryEllipsis(repr) {
-		c.incomplete = true
+	if repr.missingOrTruncated() || hasCeleryEllipsis(repr) {
+		c.truncated = true
 	}
 	isEmpty := slices.Contains([]string{"", "()", "[]", "{}"}, repr.str())
 	if !isEmpty {
-		header := &node{text: repr.text, partial: repr.partial, omitted: bodyValue}
+		header := &node{text: repr.text, truncated: repr.truncated, omitted: bodyValue}
 		c.arguments = append(c.arguments, field{name, header})
 	}
 }
@@ -73,26 +73,26 @@ func (c *parsedJob) addCeleryHeader(name string, repr, bodyValue *node) {
 var celeryParts = []struct{ name, repr string }{{"args", "argsrepr"}, {"kwargs", "kwargsrepr"}}
 
 // isMasked reports whether the producer has passed its own representation. Celery copies such options to a message's properties.
-func isMasked(options *node, repr string) bool { return options.get(repr).is(quoted) }
+func isMasked(options *node, repr string) bool { return options.get(repr).is(kindString) }
 
 // celerySearchOnlyArguments returns the arguments of later tasks and, from a binary body, the task's own unless they are masked.
-// It sets c.partlyUnread if any are missing.
+// It sets c.hasUnreadValues if any are missing.
 func (c *parsedJob) celerySearchOnlyArguments(body *celeryBody) (arguments []field) {
 	root := body.value()
-	c.partlyUnread = c.partlyUnread || !root.is(list) || root.partial
+	c.hasUnreadValues = c.hasUnreadValues || !root.is(kindList) || root.truncated
 	for i, part := range celeryParts {
 		if isMasked(body.payload.get("properties"), part.repr) {
-			c.partlyUnread = true
+			c.hasUnreadValues = true
 		} else if body.binaryParser() != nil && root.at(i) != nil {
 			arguments = append(arguments, field{part.name, markPythonSyntax(root.at(i))})
 		} else if hidesValues(body.payload.get("headers", part.repr).str(), root.at(i)) {
-			c.partlyUnread = true
+			c.hasUnreadValues = true
 		}
 	}
 
 	var chain celeryChain
 	chain.add(root.at(2))
-	c.partlyUnread = c.partlyUnread || chain.unread
+	c.hasUnreadValues = c.hasUnreadValues || chain.unread
 	return append(arguments, chain.arguments...)
 }
 
@@ -102,8 +102,8 @@ func recognizeCeleryProtocol1(payload *node) *parsedJob {
 	if task.get("args") == nil {
 		return nil
 	}
-	c := &parsedJob{framework: "Celery", class: task.get("task").completeString(), id: task.get("id").completeString(), incomplete: task.partial}
-	c.partlyUnread = task.partial
+	c := &parsedJob{framework: "Celery", class: task.get("task").untruncatedStr(), id: task.get("id").untruncatedStr(), truncated: task.truncated}
+	c.hasUnreadValues = task.truncated
 	c.private = isRetry(task)
 	for _, part := range celeryParts {
 		c.arguments = append(c.arguments, task.get(part.name).members()...)
@@ -115,5 +115,5 @@ func recognizeCeleryProtocol1(payload *node) *parsedJob {
 // isRetry reports whether a task is a retry, which has lost any mask of its producer.
 func isRetry(task *node) bool {
 	retries := task.get("retries")
-	return retries.is(literal) && retries.text != "0"
+	return retries.is(kindLiteral) && retries.text != "0"
 }

@@ -67,9 +67,9 @@ func (c *celeryChain) add(n *node) {
 	if n == nil {
 		return
 	}
-	c.unread = c.unread || n.partial
+	c.unread = c.unread || n.truncated
 
-	if n.get("task") != nil && !n.get("subtask_type").is(quoted) {
+	if n.get("task") != nil && !n.get("subtask_type").is(kindString) {
 		c.addTask(n)
 		return
 	}

@@ -9,7 +9,7 @@ import (
 // task, such as 'id': 7, then also finds the tasks whose values come from their bodies.
 func markPythonSyntax(n *node) *node {
 	if n != nil {
-		n.python = true
+		n.fromPython = true
 	}
 	return n
 }
@@ -19,12 +19,12 @@ var pythonLiterals = map[string]string{"null": "None", "true": "True", "false": 
 // pythonValue converts a JSON value of a Celery task to the form in which Python prints it, such as None for null, or
 // Decimal('1.5') for an encoded decimal. It handles constants, decimals and UUIDs, and returns any other n unchanged.
 func pythonValue(n *node) *node {
-	if n.is(literal) && pythonLiterals[n.text] != "" {
+	if n.is(kindLiteral) && pythonLiterals[n.text] != "" {
 		return &node{text: pythonLiterals[n.text]}
 	}
 
 	// kombu, Celery's messaging library, encodes such types as {"__type__": …, "__value__": …}.
-	if !n.is(object) || len(n.fields) != 2 || n.partial {
+	if !n.is(kindObject) || len(n.fields) != 2 || n.truncated {
 		return n
 	}
 
@@ -33,11 +33,11 @@ func pythonValue(n *node) *node {
 	hex := value.get("hex").str()
 	switch {
 	case class == "decimal" && value != nil:
-		return &node{kind: instance, text: "Decimal", fields: []field{{value: value}}}
+		return &node{kind: kindInstance, text: "Decimal", fields: []field{{value: value}}}
 	case class == "uuid" && len(hex) == 32:
 		dashed := strings.Join([]string{hex[:8], hex[8:12], hex[12:16], hex[16:20], hex[20:]}, "-")
-		uuid := &node{kind: quoted, text: dashed}
-		return &node{kind: instance, text: "UUID", fields: []field{{value: uuid}}, omitted: &node{text: hex}}
+		uuid := &node{kind: kindString, text: dashed}
+		return &node{kind: kindInstance, text: "UUID", fields: []field{{value: uuid}}, omitted: &node{text: hex}}
 	}
 	return n
 }
@@ -50,12 +50,12 @@ func (s Search) findInCeleryHeaders(c *parsedJob) occurrence {
 	}
 
 	headers := cutWord.ReplaceAllString(strings.Join(c.replacedHeaders, "\n"), "...")
-	if s.hasEncoding {
+	if s.queryLooksEncoded {
 		l := lineWriter{limit: maxOutput}
 		l.writeUnquoted(headers)
-		return s.findInDisplay(l.String())
+		return s.findInUndecoded(l.String())
 	}
-	return s.findInValues(headers)
+	return s.findInDecoded(headers)
 }
 
 // cutWord matches a value that Celery may have cut short, such as 12... for 1234.
@@ -67,9 +67,9 @@ var neutralSyntax = regexp.MustCompile(`(?i)"|[^']:|\{[^']|, \pL|\b(null|true|fa
 
 // findInNeutralSyntax searches a Celery task, with the values of its body in neutralSyntax.
 func (s Search) findInNeutralSyntax(body []byte) occurrence {
-	found := s.findInValues(parse(body).fullText(len(body), &lineWriter{neutral: true, decoded: true}))
-	if !found.ok() && s.hasEncoding {
-		return s.findInDisplay(parse(body).fullText(len(body), &lineWriter{neutral: true}))
+	found := s.findInDecoded(parse(body).fullText(len(body), &lineWriter{neverPython: true, decoded: true}))
+	if !found.ok() && s.queryLooksEncoded {
+		return s.findInUndecoded(parse(body).fullText(len(body), &lineWriter{neverPython: true}))
 	}
 	return found
 }

@@ -62,9 +62,9 @@ func (m *reprMatcher) consume(text string) bool {
 
 func (m *reprMatcher) matchValue(n *node, level int) bool {
 	switch {
-	case n.kind == literal:
+	case n.kind == kindLiteral:
 		return m.consume(cmp.Or(pythonLiterals[n.text], n.text))
-	case n.kind == quoted:
+	case n.kind == kindString:
 		return m.matchString(n.text)
 	case n.get("__type__") != nil: // kombu's JSON for a date, UUID or Decimal
 		return m.matchConstructor()
@@ -88,7 +88,7 @@ func (m *reprMatcher) matchElements(n *node, level int) bool {
 		if !m.consume(separator) {
 			return false
 		}
-		if n.kind == object && !m.matchKey(f.name) {
+		if n.kind == kindObject && !m.matchKey(f.name) {
 			return false
 		}
 		if !m.matchValue(f.value, level+1) {

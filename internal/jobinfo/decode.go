@@ -8,8 +8,8 @@ const maxEncodings = 4
 // decoder copies a text without the encoding of any JSON or serialized PHP in it. It builds no tree and accepts any input, so it
 // also reads a large body, JSON after a prefix, and the shortened and masked text of the job log.
 type decoder struct {
-	out   *strings.Builder
-	level int // of strings around the text that is being read
+	out         *strings.Builder
+	stringDepth int // of strings around the text that is being read
 
 	// Outside of JSON, a backslash after a quote is ambiguous: compare 'C:\new' and 'Hello\nAnn'.
 	ambiguous     bool // the text has such a backslash
@@ -24,7 +24,7 @@ func mayBeEncoded(text string) bool {
 // decodeValue copies a body, or the contents of a string.
 func (d *decoder) decodeValue(text string) {
 	switch {
-	case d.level > maxEncodings || !mayBeEncoded(text):
+	case d.stringDepth > maxEncodings || !mayBeEncoded(text):
 		d.out.WriteString(text)
 	case startsPHP(text):
 		d.decodeText(d.decodePHP(text), false)
@@ -36,9 +36,9 @@ func (d *decoder) decodeValue(text string) {
 
 // decodeNested copies the contents of a string, which may be encoded in turn.
 func (d *decoder) decodeNested(text string) {
-	d.level++
+	d.stringDepth++
 	d.decodeValue(text)
-	d.level--
+	d.stringDepth--
 }
 
 var syntaxBytes = newByteSet(`"'\[]{}aOC`)
@@ -47,7 +47,7 @@ var syntaxBytes = newByteSet(`"'\[]{}aOC`)
 // rather than their encoding. For example, `got {"a":"caf\u00e9"}` becomes `got {"a":"café"}`. escaped means that
 // double-quoted strings have backslash escapes even outside of JSON.
 func (d *decoder) decodeText(text string, escaped bool) {
-	syntax := textSyntax{escaped: escaped, afterQuote: escaped}
+	syntax := textSyntax{escaped: escaped, mayBeInString: escaped}
 	for {
 		// Copy up to the next byte that may belong to an encoding.
 		plainLen := syntaxBytes.index(text)
@@ -60,12 +60,12 @@ func (d *decoder) decodeText(text string, escaped bool) {
 		switch c := text[0]; {
 		case c == '"' && syntax.stringsHaveEscapes():
 			text = d.decodeQuoted(text[1:])
-		case c == '\\' && syntax.afterQuote && d.level == 0:
+		case c == '\\' && syntax.mayBeInString && d.stringDepth == 0:
 			text = d.decodeAmbiguousBackslash(text[1:])
 		case isPHPContainerTag(c) && startsPHP(text):
 			text = d.decodePHP(text)
 		default:
-			syntax.track(text)
+			syntax.noteQuoteOrBracket(text)
 			d.out.WriteByte(c)
 			text = text[1:]
 		}
@@ -85,19 +85,19 @@ func (d *decoder) decodeAmbiguousBackslash(text string) (rest string) {
 
 // textSyntax is what decodeText has learned from the quotes and brackets so far.
 type textSyntax struct {
-	jsonDepth  int  // open JSON lists and objects
-	escaped    bool // double-quoted strings have escapes even outside of JSON
-	afterQuote bool // a quote has occurred outside of JSON
+	jsonDepth     int  // open JSON lists and objects
+	escaped       bool // double-quoted strings have escapes even outside of JSON
+	mayBeInString bool // a quote has occurred outside of JSON
 }
 
 // stringsHaveEscapes reports whether a double-quoted string that starts here has backslash escapes.
 func (s *textSyntax) stringsHaveEscapes() bool { return s.escaped || s.jsonDepth > 0 }
 
-// track records the quote or bracket with which text starts, if any.
-func (s *textSyntax) track(text string) {
+// noteQuoteOrBracket records the quote or bracket with which text starts, if any.
+func (s *textSyntax) noteQuoteOrBracket(text string) {
 	switch text[0] {
 	case '"', '\'':
-		s.afterQuote = true
+		s.mayBeInString = true
 		s.escaped = false // Celery's strings are in single quotes, and their backslashes are not escaped
 	case '[', '{':
 		if s.jsonDepth > 0 || startsJSON(text) {

@@ -97,8 +97,8 @@ type phpLevel struct {
 // and returns the text after it. For example, a:1:{s:3:"ids";a:1:{i:0;i:18;}} becomes {"ids";{18;}}. A search then
 // cannot match a length or a list's index.
 func (d *decoder) decodePHP(text string) (rest string) {
-	levels := make(phpLevels, 1, 16)
-	for text != "" && !levels.complete() {
+	levels := make(phpStack, 1, 16)
+	for text != "" && !levels.outermostValueEnded() {
 		token := nextPHPToken(text)
 
 		// Copy what is not a token byte by byte, such as a closing brace or the job log's mask.
@@ -125,15 +125,15 @@ func (d *decoder) decodePHP(text string) (rest string) {
 	return text
 }
 
-// phpLevels holds the top level, and then each open container.
-type phpLevels []phpLevel
+// phpStack holds the top level, and then each open container.
+type phpStack []phpLevel
 
-// complete reports whether the top-level value has been read to its end.
-func (ls phpLevels) complete() bool { return len(ls) == 1 && ls[0].tokens > 0 }
+// outermostValueEnded reports whether the top-level value has been read to its end.
+func (ls phpStack) outermostValueEnded() bool { return len(ls) == 1 && ls[0].tokens > 0 }
 
 // afterNonToken returns the levels after the first byte of text, which starts no token. A brace closes a container, and
 // a mask after a key counts as that key's value.
-func (ls phpLevels) afterNonToken(text string) phpLevels {
+func (ls phpStack) afterNonToken(text string) phpStack {
 	last := len(ls) - 1
 	if text[0] == '}' {
 		return ls[:last]
@@ -146,7 +146,7 @@ func (ls phpLevels) afterNonToken(text string) phpLevels {
 
 // countToken adds a token to the innermost level, and reports its role there. An array counts as a list for as long as
 // each key equals its position.
-func (ls phpLevels) countToken(token phpToken) (isKey, isListIndex bool) {
+func (ls phpStack) countToken(token phpToken) (isKey, isListIndex bool) {
 	level := &ls[len(ls)-1]
 	isKey = len(ls) > 1 && !level.afterKey()
 	if isKey {

@@ -20,7 +20,7 @@ func (c *parsedJob) format() *apitypes.Job {
 		ID:        printableName(c.id),
 		Arguments: make([]apitypes.Argument, 0, min(len(c.arguments), maxArguments)),
 		Encrypted: c.encrypted,
-		Truncated: c.incomplete,
+		Truncated: c.truncated,
 	}
 
 	outputBytes := 0
@@ -44,7 +44,7 @@ func (c *parsedJob) format() *apitypes.Job {
 // formatArgument renders n within maxValue.
 func formatArgument(n *node) (text string, truncated bool) {
 	// A plain literal needs no formatting. It is cloned so that the result does not keep the parsed text alive.
-	if n.kind == literal && !n.partial && isPlain(n.text, maxValue) {
+	if n.kind == kindLiteral && !n.truncated && isPlain(n.text, maxValue) {
 		return strings.Clone(n.text), false
 	}
 
@@ -72,10 +72,10 @@ func isPlain(text string, limit int) bool {
 // for shared references.
 type lineWriter struct {
 	strings.Builder
-	limit  int
-	full   bool
-	depth  int
-	python bool // the current value is written in Python's syntax
+	limit    int
+	full     bool
+	depth    int
+	inPython bool // the current value is written in Python's syntax
 
 	// For the job log:
 	masker    *Masker
@@ -83,7 +83,7 @@ type lineWriter struct {
 	shortened bool // detail has left something out
 
 	// For a search:
-	neutral     bool    // Celery's values are written like those of other frameworks
+	neverPython bool    // Celery's values are written like those of other frameworks
 	wrotePython bool    // neutral would have made a difference
 	decoded     bool    // texts are written without escapes, and without any encoding of their own
 	repeatLimit int     // if not 0, a shared value is not written again after this many bytes
@@ -93,11 +93,11 @@ type lineWriter struct {
 // writeValue appends a parsed value to the line, as in "text", [1, 2], User(7) or Point {x: 1}. n must not be nil. If
 // the line is built for a search, it also collects in l.omitted the parts that this short form leaves out.
 func (l *lineWriter) writeValue(n *node) {
-	if n.python && !l.python && !l.neutral {
+	if n.fromPython && !l.inPython && !l.neverPython {
 		l.writeAsPython(n)
 		return
 	}
-	if l.python {
+	if l.inPython {
 		n = pythonValue(n)
 	}
 
@@ -116,9 +116,9 @@ func (l *lineWriter) writeValue(n *node) {
 // writeAsPython writes n, and all that it contains, in Python's syntax.
 func (l *lineWriter) writeAsPython(n *node) {
 	l.wrotePython = true
-	l.python = true
+	l.inPython = true
 	l.writeValue(n)
-	l.python = false
+	l.inPython = false
 }
 
 // markWritten records that a search covers n. The first time, it also collects what n's short form leaves out.
@@ -132,17 +132,17 @@ func (l *lineWriter) markWritten(n *node) {
 // writeByKind writes n with the class, quotes or brackets that its kind calls for.
 func (l *lineWriter) writeByKind(n *node) {
 	switch n.kind {
-	case literal:
+	case kindLiteral:
 		l.writeUnquoted(l.maskedText(n))
 		l.closeValue(n, "") // adds an ellipsis if the value was cut off
-	case quoted:
+	case kindString:
 		l.writeQuoted(n)
-	case list:
+	case kindList:
 		l.writeContainer(n, "[", "]")
-	case instance:
+	case kindInstance:
 		l.writeUnquoted(n.text)
 		l.writeContainer(n, "(", ")")
-	case object:
+	case kindObject:
 		if n.text != "" {
 			l.writeUnquoted(n.text)
 			l.writePunctuation(" ")
@@ -152,7 +152,7 @@ func (l *lineWriter) writeByKind(n *node) {
 }
 
 func (l *lineWriter) writeQuoted(n *node) {
-	if l.python {
+	if l.inPython {
 		l.writePunctuation("'")
 		l.writeEscaped(l.maskedText(n), singleQuoted)
 		l.closeValue(n, "'")
@@ -166,7 +166,7 @@ func (l *lineWriter) writeQuoted(n *node) {
 
 // writeKey writes the name of a field and its colon.
 func (l *lineWriter) writeKey(name string) {
-	if l.python {
+	if l.inPython {
 		l.writeQuoted(&node{text: name})
 	} else {
 		l.writeUnquoted(l.maskedText(&node{text: name}))
@@ -182,7 +182,7 @@ func (l *lineWriter) maskedText(n *node) string {
 	limit := l.detail.text
 	if len(n.text) > limit {
 		l.shortened = true
-		if n.kind == quoted { // a literal can hold all of a Celery task's arguments
+		if n.kind == kindString { // a literal can hold all of a Celery task's arguments
 			limit = shortText
 		}
 	}
@@ -205,7 +205,7 @@ func (l *lineWriter) writeContainer(n *node, opening, closing string) {
 
 // writeArguments writes a job's arguments as Arguments does.
 func (l *lineWriter) writeArguments(arguments []field) {
-	l.writeFields(&node{kind: list, fields: arguments})
+	l.writeFields(&node{kind: kindList, fields: arguments})
 }
 
 // writeFields writes the contents of a list or object without its brackets, as in `1, 2` or `x: 1, y: 2`. If l has a
@@ -229,7 +229,7 @@ func (l *lineWriter) writeFields(n *node) {
 			break
 		}
 
-		if n.kind == object || f.name != "" {
+		if n.kind == kindObject || f.name != "" {
 			l.writeKey(f.name)
 		}
 		l.writeValue(l.maskedValue(n, f, previous))
@@ -246,7 +246,7 @@ func (l *lineWriter) maskedValue(container *node, f field, previous *node) *node
 
 	// In a pair such as ["Authorization", "S"], the first element can mark the second as a secret. The job's own
 	// arguments, at depth 0, are not a pair.
-	isPair := l.depth > 0 && container.kind == list && len(container.fields) == 2
+	isPair := l.depth > 0 && container.kind == kindList && len(container.fields) == 2
 	if l.masker.mustMask(container, f) || l.masker.followsLabel(f, previous, isPair) {
 		return l.masker.replacement(f)
 	}
@@ -264,7 +264,7 @@ func (l *lineWriter) writePunctuation(text string) {
 
 // closeValue closes a value, or ends the line if the rest of the value is missing.
 func (l *lineWriter) closeValue(n *node, closing string) {
-	if n.partial {
+	if n.truncated {
 		l.endWithEllipsis()
 	}
 	l.writePunctuation(closing)

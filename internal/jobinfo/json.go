@@ -12,15 +12,15 @@ const maxParsedElements = maxArguments
 // parseJSON reads the first value of text, keeping the order of members and the digits of numbers. It returns nil if there is none.
 // It finds the tokens itself, because json.Decoder is several times slower, and searches and the job log parse every job.
 func parseJSON(text string) *node {
-	p := jsonParser{rest: text, limit: maxValues}
+	p := jsonParser{rest: text, valueLimit: maxValues}
 	return p.readValue(0)
 }
 
 type jsonParser struct {
-	rest   string
-	nodes  slab
-	values int // parsed so far
-	limit  int // of values; after a third of it, each inner list counts as long
+	rest       string
+	nodes      slab
+	values     int // parsed so far
+	valueLimit int // of values; after a third of it, each inner list counts as long
 }
 
 // consume consumes white space, and then the character c if it follows. It reports whether c was there.
@@ -36,20 +36,20 @@ func (p *jsonParser) consume(c byte) bool {
 }
 
 // readValue parses the next JSON value, which lies inside depth containers. A string or container that is cut off is
-// marked partial. It returns nil if no value starts here, if it is nested too deeply, or once p.limit values have been
+// marked truncated. It returns nil if no value starts here, if it is nested too deeply, or once p.valueLimit values have been
 // read.
 func (p *jsonParser) readValue(depth int) *node {
 	p.values++
 	switch {
-	case p.values > p.limit:
+	case p.values > p.valueLimit:
 		return nil
 	case p.consume('"'):
 		text, complete := p.readString()
-		return p.nodes.add(node{kind: quoted, text: text, partial: !complete})
+		return p.nodes.add(node{kind: kindString, text: text, truncated: !complete})
 	case depth < maxDepth && p.consume('['):
-		return p.readContainer(list, ']', depth)
+		return p.readContainer(kindList, ']', depth)
 	case depth < maxDepth && p.consume('{'):
-		return p.readContainer(object, '}', depth)
+		return p.readContainer(kindObject, '}', depth)
 	}
 
 	// Anything else must be a number, true, false or null.
@@ -78,9 +78,9 @@ func isJSONLiteral(text string) bool {
 }
 
 // readContainer reads a list or object after its opening bracket. On an error, it returns the fields so far in a node that
-// is marked partial. The rest of a long list is kept as one unparsed node.
+// is marked truncated. The rest of a long list is kept as one unparsed node.
 func (p *jsonParser) readContainer(k kind, closing byte, depth int) *node {
-	n := p.nodes.add(node{kind: k, partial: true})
+	n := p.nodes.add(node{kind: k, truncated: true})
 	fields := make([]field, 0, 32) // on the stack
 	defer func() { n.fields = append(n.fields, fields...) }()
 
@@ -89,7 +89,7 @@ func (p *jsonParser) readContainer(k kind, closing byte, depth int) *node {
 			return n
 		}
 
-		if k == list && p.isLongList(len(fields), depth) {
+		if k == kindList && p.isLongList(len(fields), depth) {
 			fields = append(fields, field{value: p.skipElements(depth + 1)})
 			continue
 		}
@@ -99,25 +99,25 @@ func (p *jsonParser) readContainer(k kind, closing byte, depth int) *node {
 			return n
 		}
 		fields = append(fields, f)
-		if f.value.partial {
+		if f.value.truncated {
 			return n
 		}
 	}
 
-	n.partial = false
+	n.truncated = false
 	return n
 }
 
 // isLongList reports whether a list's elements after the first count should stay unparsed. Once a third of the allowed
 // values is used, that holds for every inner list, to leave room for the fields after it.
 func (p *jsonParser) isLongList(count, depth int) bool {
-	tooManyValues := p.values > p.limit/3 && depth > 0 && count > 0
+	tooManyValues := p.values > p.valueLimit/3 && depth > 0 && count > 0
 	return count == maxParsedElements || tooManyValues
 }
 
 // readField reads an element of a list, or a member of an object with its name. Its value is nil if there is none.
 func (p *jsonParser) readField(container kind, depth int) (f field) {
-	if container == object {
+	if container == kindObject {
 		if !p.consume('"') {
 			return field{}
 		}
@@ -137,8 +137,8 @@ func (p *jsonParser) skipElements(depth int) *node {
 	p.rest = p.rest[end:]
 
 	// Each level of unparsed lists gets half the limit, because their elements are in memory together.
-	limit := int32(p.limit / 2)
-	return p.nodes.add(node{kind: unparsed, text: elements, limit: limit, depth: uint8(depth)})
+	limit := int32(p.valueLimit / 2)
+	return p.nodes.add(node{kind: kindUnparsed, text: elements, valueLimit: limit, depth: uint8(depth)})
 }
 
 // readString reads a string after its opening quote. If the string is incomplete, nothing remains to be read.
@@ -214,7 +214,7 @@ func unterminatedString(raw string) string {
 func (n *node) allFields(yield func(field) bool) {
 	for _, f := range n.members() {
 		var more bool
-		if f.value.kind == unparsed {
+		if f.value.kind == kindUnparsed {
 			more = f.value.yieldUnparsed(yield)
 		} else {
 			more = yield(f)
@@ -228,7 +228,7 @@ func (n *node) allFields(yield func(field) bool) {
 // yieldUnparsed parses and yields the elements that n holds as JSON text, such as `4,5,6`. It returns false if yield
 // does, or if an element is incomplete.
 func (n *node) yieldUnparsed(yield func(field) bool) bool {
-	p := jsonParser{rest: n.text, limit: int(n.limit)}
+	p := jsonParser{rest: n.text, valueLimit: int(n.valueLimit)}
 	for {
 		p.values = 0 // the limit applies to each element
 		element := p.readValue(int(n.depth))
@@ -237,9 +237,9 @@ func (n *node) yieldUnparsed(yield func(field) bool) bool {
 			return false
 		}
 
-		deserialize(element) // in case the list is ActiveJob's
+		unwrapActiveJobValues(element) // in case the list is ActiveJob's
 		element.secret = n.secret
-		if !yield(field{value: element}) || element.partial {
+		if !yield(field{value: element}) || element.truncated {
 			return false
 		}
 		if !p.consume(',') {

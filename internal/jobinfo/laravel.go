@@ -21,8 +21,8 @@ const encryptedPrefix = "eyJpdiI6"
 // recognizeLaravel returns the job in a Laravel payload, or nil if it finds none. A payload looks like
 // `{"uuid":…,"displayName":CLASS,"job":…,"data":{"commandName":…,"command":…}}`.
 func recognizeLaravel(payload *node) *parsedJob {
-	result := &parsedJob{framework: "Laravel", class: payload.get("displayName").completeString(), id: payload.get("uuid").completeString()}
-	if result.class == "" || payload.get("uuid") == nil || !payload.get("job").is(quoted) {
+	result := &parsedJob{framework: "Laravel", class: payload.get("displayName").untruncatedStr(), id: payload.get("uuid").untruncatedStr()}
+	if result.class == "" || payload.get("uuid") == nil || !payload.get("job").is(kindString) {
 		return nil
 	}
 
@@ -30,8 +30,8 @@ func recognizeLaravel(payload *node) *parsedJob {
 	command := data.get("command").str()
 	switch {
 	case data.get("commandName") == nil: // Queue::push('Class@method', $data)
-		result.incomplete = data.incomplete()
-		isEmptyString := data.is(quoted) && data.text == ""
+		result.truncated = data.missingOrTruncated()
+		isEmptyString := data.is(kindString) && data.text == ""
 		if data != nil && !isEmptyString {
 			result.arguments = data.arguments()
 		}
@@ -41,21 +41,21 @@ func recognizeLaravel(payload *node) *parsedJob {
 		parser := new(phpParser)
 		job := parser.parse(command)
 		result.arguments = laravelArguments(parser, job)
-		result.incomplete = job.incomplete()
-		result.partlyUnread = parser.failed
-		result.searchOnlyArguments = func() []field { return result.laravelChain(parser, job) }
+		result.truncated = job.missingOrTruncated()
+		result.hasUnreadValues = parser.failed
+		result.searchOnlyArguments = func() []field { return result.chainedJobArguments(parser, job) }
 	}
 	return result
 }
 
-// laravelChain returns the arguments of the jobs that are chained to a job. It sets c.partlyUnread if any are missing.
-func (c *parsedJob) laravelChain(p *phpParser, job *node) (arguments []field) {
+// chainedJobArguments returns the arguments of the jobs that are chained to a job. It sets c.hasUnreadValues if any are missing.
+func (c *parsedJob) chainedJobArguments(p *phpParser, job *node) (arguments []field) {
 	seen := make(map[*node]bool) // references could repeat a large job
 	for _, next := range job.get("chained").members() {
 		if !seen[next.value] {
 			seen[next.value] = true
 			arguments = append(arguments, laravelArguments(p, p.parse(next.value.str()))...)
-			c.partlyUnread = c.partlyUnread || p.failed
+			c.hasUnreadValues = c.hasUnreadValues || p.failed
 		}
 	}
 	return arguments

@@ -14,4 +14,4 @@ func maxFullText(size int) int {
 }
 
 // unreadRest stands for the arguments that a limit or an error has left out.
-func unreadRest() field { return field{value: &node{partial: true}} }
+func unreadRest() field { return field{value: &node{truncated: true}} }

@@ -142,5 +142,5 @@ func (m *Masker) replacement(secret field) *node {
 	if len(kept) == 0 {
 		return masked
 	}
-	return &node{kind: object, fields: append(kept, field{ellipsis, masked})}
+	return &node{kind: kindObject, fields: append(kept, field{ellipsis, masked})}
 }

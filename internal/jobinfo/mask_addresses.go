@@ -25,7 +25,7 @@ func (m *Masker) namesAddress(name string) bool {
 
 // keepsAddress reports whether f is an address that stays visible, or a list of them.
 func (m *Masker) keepsAddress(f field) bool {
-	if !f.value.is(list) {
+	if !f.value.is(kindList) {
 		return isAddress(f.value) && m.namesAddress(f.name)
 	}
 	if f.value.isShared() || !m.namesAddress(f.name) {
@@ -47,5 +47,5 @@ func (m *Masker) keepsAddressInText(before, value string) bool {
 }
 
 func isAddress(n *node) bool {
-	return len(n.completeString()) <= shortText && address.MatchString(n.completeString())
+	return len(n.untruncatedStr()) <= shortText && address.MatchString(n.untruncatedStr())
 }

@@ -17,10 +17,10 @@ import (
 const maxRecordFields = 16
 
 var (
-	recordLabel = regexp.MustCompile(`(?i)\b(?:name|key)[\\"' ]*(?:=>|[:=])[\\"' ]*([^\\"',=]+)`)
-	recordEnds  = newByteSet("{}<")
-	labelEnds   = newByteSet(", ")
-	stringEnd   = regexp.MustCompile(`\\*"[,\]}]`)
+	recordLabel  = regexp.MustCompile(`(?i)\b(?:name|key)[\\"' ]*(?:=>|[:=])[\\"' ]*([^\\"',=]+)`)
+	recordEnds   = newByteSet("{}<")
+	commaOrSpace = newByteSet(", ")
+	stringEnd    = regexp.MustCompile(`\\*"[,\]}]`)
 )
 
 func isValueName(name string) bool {
@@ -29,9 +29,9 @@ func isValueName(name string) bool {
 
 func isOption(text string) bool { return strings.HasPrefix(text, "-") }
 
-// labelsNext reports whether an element of a list marks the next one as a secret. It must be an option or the first of
+// nextElementIsSecret reports whether an element of a list marks the next one as a secret. It must be an option or the first of
 // a pair. A sentence or a mail address is not a label.
-func (m *Masker) labelsNext(element string, isPair bool) bool {
+func (m *Masker) nextElementIsSecret(element string, isPair bool) bool {
 	if (!isPair && !isOption(element)) || len(element) > maxTextName {
 		return false
 	}
@@ -41,7 +41,7 @@ func (m *Masker) labelsNext(element string, isPair bool) bool {
 
 // followsLabel reports whether f is an element of a list, and the previous one, which may be nil, marks it as a secret.
 func (m *Masker) followsLabel(f field, previous *node, isPair bool) bool {
-	return f.name == "" && m.labelsNext(previous.str(), isPair)
+	return f.name == "" && m.nextElementIsSecret(previous.str(), isPair)
 }
 
 // isSecretRecord reports whether n has a field "name" or "key" whose value is a secret's name.
@@ -83,7 +83,7 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	switch {
 	case delimiter == ',' && isQuoted: // ["Authorization", "S"]
 		label := strings.TrimRight(name, `\`)
-		if m.labelsNext(label, isFirstInList(beforeName)) {
+		if m.nextElementIsSecret(label, isFirstInList(beforeName)) {
 			return elementAfter(name, rest)
 		}
 	case delimiter == ' ' && isOption(name): // --password S

@@ -61,7 +61,7 @@ func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 
 		// Skip the secret, unless it follows a label, as in `--password S`. Its end is then a guess, so it may include
 		// the next secret's name.
-		if !labelEnds[text[i]] {
+		if !commaOrSpace[text[i]] {
 			i = end - 1
 		}
 	}
@@ -76,7 +76,7 @@ func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 // none. previousEnd is where the previous secret ends.
 func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end int) {
 	insideSecret := i < previousEnd
-	if insideSecret && labelEnds[text[i]] {
+	if insideSecret && commaOrSpace[text[i]] {
 		return 0, 0 // a label does not count there
 	}
 
@@ -108,7 +108,7 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 	if strings.HasPrefix(rest, "://") || strings.HasPrefix(rest, `:\/\/`) {
 		return urlPassword(rest)
 	}
-	if labelEnds[rest[0]] { // a comma or a space
+	if commaOrSpace[rest[0]] { // a comma or a space
 		return m.secretAfterLabel(before, rest)
 	}
 

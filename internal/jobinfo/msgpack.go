@@ -1,13 +1,13 @@
 package jobinfo
 
-// parseMsgpack returns the first value of data, or nil if it is malformed or too large. It is partial if a value was skipped.
+// parseMsgpack returns the first value of data, or nil if it is malformed or too large. It is marked truncated if a value was skipped.
 func parseMsgpack(data string) *node {
 	p := msgpackParser{binaryReader{rest: data}}
 	value := p.readValue(0)
 	if p.failed {
 		return nil
 	}
-	value.partial = p.skipped
+	value.truncated = p.skipped
 	return value
 }
 
@@ -53,9 +53,9 @@ func (p *msgpackParser) readValue(depth int) *node {
 	case code <= msgpackMaxFixint || code >= msgpackMinNegativeFixint:
 		return signedNode(code, 1)
 	case code <= msgpackFixmap15:
-		return p.readContainer(object, code-msgpackFixmap0, depth)
+		return p.readContainer(kindObject, code-msgpackFixmap0, depth)
 	case code <= msgpackFixarray15:
-		return p.readContainer(list, code-msgpackFixarray0, depth)
+		return p.readContainer(kindList, code-msgpackFixarray0, depth)
 	case code <= msgpackFixstr31:
 		return p.readString(code - msgpackFixstr0)
 	case code <= msgpackUnused: // nil, or the unused code after it
@@ -89,10 +89,10 @@ func (p *msgpackParser) readValue(depth int) *node {
 		return p.readString(length)
 	case code <= msgpackArray32:
 		count := p.readBigEndian(2 << (code - msgpackArray16))
-		return p.readContainer(list, count, depth)
+		return p.readContainer(kindList, count, depth)
 	default: // map
 		count := p.readBigEndian(2 << (code - msgpackMap16))
-		return p.readContainer(object, count, depth)
+		return p.readContainer(kindObject, count, depth)
 	}
 }
 
@@ -101,7 +101,7 @@ func (p *msgpackParser) readContainer(k kind, count uint64, depth int) *node {
 	p.failed = p.failed || depth > maxDepth
 	for ; count > 0 && !p.failed; count-- {
 		first := p.readValue(depth + 1)
-		if k == object {
+		if k == kindObject {
 			n.addEntry(first, p.readValue(depth+1))
 		} else {
 			n.fields = append(n.fields, field{value: first})

@@ -5,12 +5,12 @@ import "slices"
 type kind uint8
 
 const (
-	literal  kind = iota // text is shown as it is
-	quoted               // text is a string
-	list                 // [1, 2]
-	object               // Class {a: 1}; text is the class, if any
-	instance             // Class(42)
-	unparsed             // text is the JSON of the remaining elements of a long list
+	kindLiteral  kind = iota // text is shown as it is
+	kindString               // text is a string
+	kindList                 // [1, 2]
+	kindObject               // Class {a: 1}; text is the class, if any
+	kindInstance             // Class(42)
+	kindUnparsed             // text is the JSON of the remaining elements of a long list
 )
 
 // node is a value parsed from JSON, serialized PHP, pickle or msgpack. PHP references can make nodes shared or cyclic.
@@ -19,11 +19,11 @@ type node struct {
 	text         string
 	fields       []field
 	omitted      *node // what an abbreviation leaves out, but a search covers
-	limit        int32 // of values in each unparsed element
+	valueLimit   int32 // of values in each unparsed element
 	kind         kind
 	depth        uint8 // of unparsed elements; in a pickle, the levels below this value
-	partial      bool  // parsing stopped inside this value
-	python       bool  // it is written in Python's syntax, with all that it contains
+	truncated    bool  // parsing stopped inside this value
+	fromPython   bool  // it is written in Python's syntax, with all that it contains
 	secret       bool  // the application hides it, whatever its name
 	shared       bool  // a PHP reference points to it
 	beingWritten bool  // a line is writing it
@@ -76,30 +76,30 @@ func (n *node) members() []field {
 
 // str returns the text of a string, and "" for other values.
 func (n *node) str() string {
-	if !n.is(quoted) {
+	if !n.is(kindString) {
 		return ""
 	}
 	return n.text
 }
 
-// completeString returns the text of a complete string, and "" for a truncated string or any other value.
-func (n *node) completeString() string {
-	if n.incomplete() {
+// untruncatedStr returns the text of a complete string, and "" for a truncated string or any other value.
+func (n *node) untruncatedStr() string {
+	if n.missingOrTruncated() {
 		return ""
 	}
 	return n.str()
 }
 
-func (n *node) incomplete() bool { return n == nil || n.partial }
+func (n *node) missingOrTruncated() bool { return n == nil || n.truncated }
 
 // empty reports whether n is null or an empty array.
 func (n *node) empty() bool {
-	return (n.is(literal) && n.text == "null") || (n.is(list) && len(n.fields) == 0)
+	return (n.is(kindLiteral) && n.text == "null") || (n.is(kindList) && len(n.fields) == 0)
 }
 
 // arguments returns the fields of a container, or any other value as the only argument.
 func (n *node) arguments() []field {
-	if n.is(literal) || n.is(quoted) || n.is(instance) {
+	if n.is(kindLiteral) || n.is(kindString) || n.is(kindInstance) {
 		return []field{{value: n}}
 	}
 	return n.members()

@@ -24,7 +24,7 @@ func (p *phpParser) parse(text string) *node {
 }
 
 // readValue reads the next value in PHP's serialize format, such as `i:7;` or `s:2:"hi";`. On an error it sets
-// p.failed, and returns either nil or what it has read of a string, array or object, marked partial.
+// p.failed, and returns either nil or what it has read of a string, array or object, marked truncated.
 func (p *phpParser) readValue(depth int) *node {
 	p.values++
 	overLimit := depth == maxDepth || p.values > maxValues
@@ -43,7 +43,7 @@ func (p *phpParser) readValue(depth int) *node {
 
 	target := p.readReference()
 	if tag == "r:" { // PHP numbers an object reference like any value, but not a reference made with &
-		p.addTarget(target)
+		p.numberForBackReferences(target)
 	}
 	if p.failed {
 		return nil
@@ -51,8 +51,8 @@ func (p *phpParser) readValue(depth int) *node {
 	return target
 }
 
-// addTarget gives n the next number by which a later reference can name it.
-func (p *phpParser) addTarget(n *node) {
+// numberForBackReferences gives n the next number by which a later reference can name it.
+func (p *phpParser) numberForBackReferences(n *node) {
 	if !p.numberingUnknown {
 		p.targets = append(p.targets, n)
 	}
@@ -61,13 +61,13 @@ func (p *phpParser) addTarget(n *node) {
 // readTagged is readValue for what follows a tag such as "s:", other than that of a reference.
 func (p *phpParser) readTagged(tag string, depth int) *node {
 	n := p.nodes.add(node{})
-	p.addTarget(n)
+	p.numberForBackReferences(n)
 
 	switch tag {
 	case "s:":
-		n.kind = quoted
+		n.kind = kindString
 		n.text = p.readLengthPrefixed(`"`, `";`)
-		n.partial = p.failed
+		n.truncated = p.failed
 	case "a:": // an array
 		p.readMembers(n, depth)
 	case "O:": // an object, which starts with its class
@@ -102,7 +102,7 @@ func (p *phpParser) readLiteral(tag string) (text string, omitted *node) {
 		class := p.readLengthPrefixed(`"`, `":`)
 		contents := p.readLengthPrefixed("{", "}")
 		p.numberingUnknown = true // the contents may hold any number of values
-		return class + " {" + ellipsis + "}", &node{kind: quoted, text: contents}
+		return class + " {" + ellipsis + "}", &node{kind: kindString, text: contents}
 	}
 	p.failed = true
 	return "", nil
@@ -123,7 +123,7 @@ func (p *phpParser) readReference() *node {
 // `1:{s:2:"id";i:7;}`. For an object, n.text must already hold the class. An array with the keys 0, 1, … becomes a
 // list.
 func (p *phpParser) readMembers(n *node, depth int) {
-	n.kind = object
+	n.kind = kindObject
 	hasClass := n.text != ""
 	isList := !hasClass
 
@@ -145,10 +145,10 @@ func (p *phpParser) readMembers(n *node, depth int) {
 		}
 	}
 	p.expect("}")
-	n.partial = p.failed
+	n.truncated = p.failed
 
 	if isList {
-		n.kind = list
+		n.kind = kindList
 		for i := range n.fields {
 			n.fields[i].name = ""
 		}
@@ -215,16 +215,16 @@ func (p *phpParser) expect(text string) {
 func abbreviate(n *node) {
 	switch {
 	case n.text == `Illuminate\Contracts\Database\ModelIdentifier` && n.get("id") != nil:
-		n.kind = instance
+		n.kind = kindInstance
 		n.text = shorten(n.get("class").str(), maxName)
 		n.fields = []field{{value: n.get("id")}}
 	case strings.HasPrefix(n.text, `Symfony\`) && abbreviateMail(n):
 	case n.get("items") != nil && n.get("escapeWhenCastingToString") != nil:
-		n.kind, n.fields = instance, []field{{value: n.get("items")}}
+		n.kind, n.fields = kindInstance, []field{{value: n.get("items")}}
 	case n.get("attributes") != nil && n.get("primaryKey") != nil: // a model in a class without SerializesModels
 		abbreviateModel(n)
 	case n.get("date") != nil && n.get("timezone_type") != nil && n.get("timezone") != nil:
-		n.kind, n.fields = instance, []field{{value: n.get("date")}, {value: n.get("timezone")}}
+		n.kind, n.fields = kindInstance, []field{{value: n.get("date")}, {value: n.get("timezone")}}
 	}
 }
 
@@ -246,13 +246,13 @@ func abbreviateModel(n *node) {
 		markHiddenAttributes(n, attributes)
 		n.fields = []field{{value: attributes}}
 	}
-	n.kind = instance
+	n.kind = kindInstance
 }
 
 // markHiddenAttributes marks the attributes in the list "hidden" of the model n as secrets. If the body is cut off
 // before the end of that list, it marks them all.
 func markHiddenAttributes(n, attributes *node) {
-	hideAll := n.partial && n.get("hidden").incomplete()
+	hideAll := n.truncated && n.get("hidden").missingOrTruncated()
 	hidden := make(map[string]bool)
 	for _, f := range n.get("hidden").members() {
 		hidden[shorten(f.value.str(), maxName)] = true

@@ -4,14 +4,14 @@ import "slices"
 
 // parsePickle returns the data in a pickle of protocol 4, which Celery writes, or nil if it is malformed, too large or has other
 // opcodes. An object becomes a container of its constructor's arguments and its state. A shared container appears only where it is
-// first used, so the result has no cycles. It is partial if a value was skipped, such as a date or the 128 bits of a UUID.
+// first used, so the result has no cycles. It is marked truncated if a value was skipped, such as a date or the 128 bits of a UUID.
 func parsePickle(data string) *node {
 	p := pickleParser{binaryReader: binaryReader{rest: data}}
 	for !p.failed {
 		code := byte(p.readBigEndian(1))
 		if code == '.' { // STOP
 			root := p.top()
-			root.partial = p.skipped
+			root.truncated = p.skipped
 			return root
 		}
 		p.step(code)
@@ -75,7 +75,7 @@ func (p *pickleParser) step(code byte) {
 		}
 		p.push(opaque())
 	case '}': // EMPTY_DICT
-		p.push(&node{kind: object})
+		p.push(&node{kind: kindObject})
 	case ']', ')', 0x8f: // EMPTY_LIST, EMPTY_TUPLE, EMPTY_SET
 		p.pushList(nil)
 	case 0x85: // TUPLE1
@@ -109,13 +109,13 @@ func (p *pickleParser) readInteger(size uint64) *node {
 
 // memoized returns a memoized string. Any other value becomes opaque, which keeps the result free of cycles.
 func (p *pickleParser) memoized(index uint64) *node {
-	if index >= uint64(len(p.memo)) || !p.memo[index].is(quoted) {
+	if index >= uint64(len(p.memo)) || !p.memo[index].is(kindString) {
 		return opaque()
 	}
 
 	n := p.memo[index]
 	if len(n.text) <= shortText { // a search skips a repeated node, and would miss it after another key
-		return &node{kind: quoted, text: n.text}
+		return &node{kind: kindString, text: n.text}
 	}
 	return n
 }
@@ -155,7 +155,7 @@ func (p *pickleParser) popToMark() []*node {
 }
 
 func (p *pickleParser) pushList(values []*node) {
-	p.push(&node{kind: list})
+	p.push(&node{kind: kindList})
 	p.addElements(values)
 }
 
@@ -179,7 +179,7 @@ func (p *pickleParser) parentOf(values []*node) *node {
 	for _, value := range values {
 		parent.depth = max(parent.depth, value.depth+1)
 	}
-	if parent.depth > maxDepth || (!parent.is(list) && !parent.is(object)) {
+	if parent.depth > maxDepth || (!parent.is(kindList) && !parent.is(kindObject)) {
 		p.failed = true
 	}
 	return parent

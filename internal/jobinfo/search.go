@@ -31,15 +31,15 @@ func Arguments(job *apitypes.Job) string {
 // It matches values, not their encoding: 18 does not occur in s:18:"…", nor nlee in "\nlee". Listings display such encodings,
 // however, so a text that has some itself, such as i:18; or \nlee, is also compared with what they display.
 type Search struct {
-	text             string
-	pattern          string // text, normalized
-	borders          []int  // for each length of a prefix of pattern, the longest shorter prefix that is also its suffix
-	openEnded        bool   // it was copied from a shortened display, so it may end inside a word
-	ignoreCase       bool
-	hasAddress       bool // it contains an @
-	hasUnprintable   bool // it contains what listings display for an unprintable character or an invalid byte
-	hasEncoding      bool // hasUnprintable is set, or it contains encodingSyntax
-	hasNeutralSyntax bool // it contains neutralSyntax
+	text              string
+	pattern           string // text, normalized
+	borders           []int  // for each length of a prefix of pattern, the longest shorter prefix that is also its suffix
+	mayEndInsideWord  bool   // it was copied from a shortened display, so it may end inside a word
+	ignoreCase        bool
+	hasMailAddress    bool // it contains an @
+	hasUnprintable    bool // it contains what listings display for an unprintable character or an invalid byte
+	queryLooksEncoded bool // hasUnprintable is set, or it contains encodingSyntax
+	hasNeutralSyntax  bool // it contains neutralSyntax
 }
 
 // encodingSyntax matches a backslash, and the punctuation of serialized PHP.
@@ -50,9 +50,9 @@ func NewSearch(text string) Search {
 	text, open := strings.CutSuffix(strings.TrimSpace(text), ellipsis)
 	text = strings.TrimPrefix(text, ellipsis)
 
-	s := Search{text: text, openEnded: open, hasAddress: strings.Contains(text, "@")}
+	s := Search{text: text, mayEndInsideWord: open, hasMailAddress: strings.Contains(text, "@")}
 	s.hasUnprintable = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
-	s.hasEncoding = s.hasUnprintable || encodingSyntax.MatchString(text)
+	s.queryLooksEncoded = s.hasUnprintable || encodingSyntax.MatchString(text)
 	s.hasNeutralSyntax = neutralSyntax.MatchString(text)
 	return s.compile()
 }
@@ -126,7 +126,7 @@ func (o occurrence) ok() bool { return o.end > 0 }
 // backslash escapes.
 func (s Search) findInText(text string, escaped bool) occurrence {
 	if !mayBeEncoded(text) {
-		return s.findInValues(text)
+		return s.findInDecoded(text)
 	}
 	if !s.mayOccurIn(text) { // a cheap test that usually saves the decoding
 		return occurrence{}
@@ -134,18 +134,18 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 
 	// Read ambiguous backslashes literally first, as in 'C:\new'. If there were any, try them as escapes too.
 	decoded, ambiguous := decodeForSearch(text, escaped, decoder{})
-	found := s.findInValues(decoded)
+	found := s.findInDecoded(decoded)
 	if !found.ok() && ambiguous {
 		decoded, _ = decodeForSearch(text, escaped, decoder{assumeEscapes: true})
-		found = s.findInValues(decoded)
+		found = s.findInDecoded(decoded)
 	}
 	if found.ok() {
 		return found
 	}
 
 	// A search text such as i:18; may have been copied from a listing, so compare it with the undecoded text too.
-	if s.hasEncoding {
-		return s.findInDisplay(text)
+	if s.queryLooksEncoded {
+		return s.findInUndecoded(text)
 	}
 	return occurrence{}
 }
@@ -183,13 +183,13 @@ func hasEscapedWordByte(text string) bool {
 	return false
 }
 
-// findInValues searches decoded text.
-func (s Search) findInValues(line string) occurrence { return s.find(unescape(line), isBoundary) }
+// findInDecoded searches decoded text.
+func (s Search) findInDecoded(line string) occurrence { return s.find(unescape(line), isBoundary) }
 
-// findInDisplay searches text with its encoding, as a listing displays it.
-func (s Search) findInDisplay(line string) occurrence {
-	if s.openEnded { // the text may end inside an escape
-		if i := strings.Index(line, s.text); i >= 0 && isDisplayedBoundary(line, i, s.hasAddress) {
+// findInUndecoded searches text with its encoding, as a listing displays it.
+func (s Search) findInUndecoded(line string) occurrence {
+	if s.mayEndInsideWord { // the text may end inside an escape
+		if i := strings.Index(line, s.text); i >= 0 && isDisplayedBoundary(line, i, s.hasMailAddress) {
 			return occurrence{line, i, i + len(s.text)}
 		}
 	}
@@ -237,7 +237,7 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 	start := s.nextCandidate(line, 0, 0)
 	for start >= 0 {
 		end := start + len(s.pattern)
-		isWholeWords := isBoundary(line, start, s.hasAddress) && (s.openEnded || isBoundary(line, end, s.hasAddress))
+		isWholeWords := isBoundary(line, start, s.hasMailAddress) && (s.mayEndInsideWord || isBoundary(line, end, s.hasMailAddress))
 		if !isWholeWords {
 			overlap := s.borders[len(s.pattern)] // the longest suffix that can begin another match
 			start = s.nextCandidate(line, end, overlap)

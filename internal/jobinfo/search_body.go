@@ -36,37 +36,37 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 		return wholeLineOccurrence(parsed.id), false
 	}
 
-	found = s.findInValues(parsed.decodedText(len(body)))
+	found = s.findInDecoded(parsed.decodedText(len(body)))
 
 	// An incomplete Celery task does not count as unread, because Celery shortens only its headers.
-	cutOff := parsed.incomplete && parsed.framework != "Celery"
-	unread = parsed.partlyUnread || parsed.encrypted || cutOff
+	cutOff := parsed.truncated && parsed.framework != "Celery"
+	unread = parsed.hasUnreadValues || parsed.encrypted || cutOff
 
 	if found.ok() {
 		return found, unread
 	}
-	return s.findInOtherSpellings(parsed, body), unread
+	return s.findInDisplayedForms(parsed, body), unread
 }
 
-// findInOtherSpellings is the fallback for a search text that is not among a job's decoded values. The user may have
+// findInDisplayedForms is the fallback for a search text that is not among a job's decoded values. The user may have
 // copied it from a display of the job, so this renders the job in each form that could contain it, and searches that.
-func (s Search) findInOtherSpellings(parsed *parsedJob, body []byte) occurrence {
+func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence {
 	if found := s.findInCeleryHeaders(parsed); found.ok() {
 		return found
 	}
 
 	// The text has escapes or serialized PHP, which listings display undecoded.
-	if s.hasEncoding {
+	if s.queryLooksEncoded {
 		// Parse again, because the search of the values has marked the nodes as written.
 		parsed = parse(body)
 		displayed := parsed.fullText(len(body), &lineWriter{})
-		if found := s.findInDisplay(displayed); found.ok() {
+		if found := s.findInUndecoded(displayed); found.ok() {
 			return found
 		}
 	}
 
 	// The job was searched in Python's syntax, but the text uses that of the other frameworks, such as null for None.
-	if s.hasNeutralSyntax && parsed.wrotePython {
+	if s.hasNeutralSyntax && parsed.renderedAsPython {
 		if found := s.findInNeutralSyntax(body); found.ok() {
 			return found
 		}
@@ -74,7 +74,7 @@ func (s Search) findInOtherSpellings(parsed *parsedJob, body []byte) occurrence 
 
 	if strings.Contains(s.text, ellipsis) { // it may span a shortened argument and the next one
 		job := parsed.format()
-		return s.findInDisplay(job.Class + " " + Arguments(job))
+		return s.findInUndecoded(job.Class + " " + Arguments(job))
 	}
 	return occurrence{}
 }
@@ -84,7 +84,7 @@ func (c *parsedJob) decodedText(size int) string { return c.fullText(size, &line
 
 // fullText renders the job as the text that a search reads: its class and unshortened arguments and, on further lines,
 // the values that listings leave out. l must be empty, and determines the syntax. size is the length of the job's body,
-// from which the text's limit follows. It sets c.partlyUnread if any values are missing.
+// from which the text's limit follows. It sets c.hasUnreadValues if any values are missing.
 func (c *parsedJob) fullText(size int, l *lineWriter) string {
 	l.limit = maxFullText(size)
 	l.repeatLimit = 2 * maxOutput
@@ -98,8 +98,8 @@ func (c *parsedJob) fullText(size int, l *lineWriter) string {
 	}
 	l.writeOmittedLines()
 
-	c.partlyUnread = c.partlyUnread || l.full
-	c.wrotePython = l.wrotePython
+	c.hasUnreadValues = c.hasUnreadValues || l.full
+	c.renderedAsPython = l.wrotePython
 	return l.String()
 }
 
@@ -164,5 +164,5 @@ func (s Search) isPreviewOf(body string) bool {
 		}
 		rest = rest[size:]
 	}
-	return s.openEnded || rest == "" || indent+utf8.RuneCountInString(s.text) == previewLength
+	return s.mayEndInsideWord || rest == "" || indent+utf8.RuneCountInString(s.text) == previewLength
 }

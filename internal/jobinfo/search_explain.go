@@ -93,7 +93,7 @@ func (e *explainer) findInText(text string) bool {
 		text = d.out.String()
 	}
 
-	found := e.search.findInValues(text)
+	found := e.search.findInDecoded(text)
 	if found.ok() {
 		e.excerpt = found.excerpt()
 	}

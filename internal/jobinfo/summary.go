@@ -41,7 +41,7 @@ func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
 	m.markSecretParameters(job)
 	arguments, shortened := m.fitArguments(job, len(body))
 	s.Arguments = arguments
-	s.Truncated = job.incomplete || shortened
+	s.Truncated = job.truncated || shortened
 	return s, true
 }
 

@@ -8,8 +8,8 @@ import (
 // envelopePrefix starts the output of Symfony's PhpSerializer. Its length is a multiple of 3, so its base64 form is a prefix too.
 const envelopePrefix = `O:36:\"Symfony\\Component\\Messenger\\Envelope\"`
 
-// signedPrefix starts the same output if SigningSerializer has added its headers.
-const signedPrefix = `{"headers":{"Body-Sign":"`
+// signedEnvelopePrefix starts the same output if SigningSerializer has added its headers.
+const signedEnvelopePrefix = `{"headers":{"Body-Sign":"`
 
 const errorStamp = `Symfony\Component\Messenger\Stamp\ErrorDetailsStamp`
 
@@ -42,27 +42,27 @@ func recognizeSymfonyPHP(body []byte) *parsedJob {
 	}
 	envelope := parsePHP(stripSlashes(body))
 	message := envelope.get("message")
-	if message == nil || message.is(quoted) {
+	if message == nil || message.is(kindString) {
 		return nil
 	}
 	arguments := append(lastError(envelope.get("stamps", errorStamp)), message.fields...)
-	return &parsedJob{framework: "Symfony", class: message.text, arguments: arguments, incomplete: message.partial}
+	return &parsedJob{framework: "Symfony", class: message.text, arguments: arguments, truncated: message.truncated}
 }
 
 // recognizeSymfonyJSON returns the job in a Symfony Messenger payload, or nil if it finds none. The transport in
 // clients/php writes `{"headers":{"type":CLASS,"Content-Type":…},"body":…}`, or has "base64" in place of "body".
 func recognizeSymfonyJSON(payload *node) *parsedJob {
-	c := &parsedJob{framework: "Symfony", class: payload.get("headers", "type").completeString()}
+	c := &parsedJob{framework: "Symfony", class: payload.get("headers", "type").untruncatedStr()}
 	format := payload.get("headers", "Content-Type").str()
 	body := payload.get("body")
 	if encoded := payload.get("base64"); encoded != nil {
-		body = &node{kind: quoted, text: decodeBase64(encoded.str()), partial: encoded.partial}
+		body = &node{kind: kindString, text: decodeBase64(encoded.str()), truncated: encoded.truncated}
 	}
 
 	if format == "" && payload.get("headers") != nil { // PhpSerializer has headers only if the message is signed
 		return recognizeSymfonyPHP([]byte(body.str()))
 	}
-	lacksBody := !body.is(quoted) && !payload.partial
+	lacksBody := !body.is(kindString) && !payload.truncated
 	if c.class == "" || format == "" || lacksBody {
 		return nil
 	}
@@ -74,7 +74,7 @@ func recognizeSymfonyJSON(payload *node) *parsedJob {
 	// A retried message carries its earlier errors in a header. Show the last one before the arguments.
 	stamps := parseJSON(payload.get("headers", "X-Message-Stamp-"+errorStamp).str())
 	c.arguments = append(lastError(stamps), body.arguments()...)
-	c.incomplete = body.incomplete()
+	c.truncated = body.missingOrTruncated()
 	return c
 }
 

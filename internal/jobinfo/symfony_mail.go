@@ -40,8 +40,8 @@ func abbreviateMail(n *node) bool {
 func replaceHeaderWithValue(n *node) {
 	value := cmp.Or(n.get("addresses"), n.get("address"), n.get("value"), n.get("ids"), n.get("dateTime"))
 	if value.isShared() {
-		*n = node{kind: list, fields: []field{{value: value}}, partial: n.partial}
-	} else if value != nil && !n.partial {
+		*n = node{kind: kindList, fields: []field{{value: value}}, truncated: n.truncated}
+	} else if value != nil && !n.truncated {
 		*n = *value
 	}
 }
@@ -74,7 +74,7 @@ func emailFields(email *node) []field {
 	}
 	fields := slices.Concat(headers, nonEmptyFields(content))
 	for i, f := range fields {
-		if f.value.is(list) && len(f.value.fields) == 1 { // a header can be repeated, but rarely is
+		if f.value.is(kindList) && len(f.value.fields) == 1 { // a header can be repeated, but rarely is
 			fields[i].value = f.value.element(0)
 		}
 	}

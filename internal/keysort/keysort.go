@@ -11,14 +11,14 @@ import (
 )
 
 const (
-	maxKeyLen = 32 // longer keys fall back to a comparison sort
-	minRadix  = 48 // fewer keys fall back to a comparison sort
-	digits    = 4  // key bytes in an item
+	maxKeyLen     = 32 // longer keys fall back to a comparison sort
+	minRadix      = 48 // fewer keys fall back to a comparison sort
+	maxRadixBytes = 4  // key bytes in an item
 )
 
 // item holds a record's index, and the bytes of its key that the current pass sorts by.
 type item struct {
-	digits [digits]byte
+	digits [maxRadixBytes]byte
 	index  uint32
 }
 
@@ -57,7 +57,7 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 	s.sortByOffsets(items, key, offsets)
 
 	// Later bytes break the ties. If fewer bytes vary than an item holds, tied keys are equal.
-	if len(offsets) == digits {
+	if len(offsets) == maxRadixBytes {
 		s.sortTies(items, key)
 	}
 }
@@ -111,7 +111,7 @@ func varyingOffsets(items []item, key func(int) []byte) (offsets []int) {
 	}
 
 	for i, bits := range differs {
-		if bits != 0 && len(offsets) < digits {
+		if bits != 0 && len(offsets) < maxRadixBytes {
 			offsets = append(offsets, i)
 		}
 	}

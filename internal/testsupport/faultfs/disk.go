@@ -114,10 +114,10 @@ func (d *disk) apply(s step) {
 		n := &inode{id: len(d.inodes)}
 		d.inodes = append(d.inodes, n)
 		s.inode = n.id
-		d.rename(d.names, s)
+		d.applyNameChange(d.names, s)
 		d.pending = append(d.pending, s)
 	case Rename, Remove:
-		d.rename(d.names, s)
+		d.applyNameChange(d.names, s)
 		d.pending = append(d.pending, s)
 	case SyncDir:
 		d.syncDir(s.name)
@@ -135,7 +135,7 @@ func (d *disk) syncDir(dir string) {
 	var rest []step
 	for _, p := range d.pending {
 		if filepath.Dir(p.name) == dir {
-			d.rename(d.durable, p)
+			d.applyNameChange(d.durable, p)
 		} else {
 			rest = append(rest, p)
 		}
@@ -143,8 +143,8 @@ func (d *disk) syncDir(dir string) {
 	d.pending = rest
 }
 
-// rename applies a Create, Rename or Remove step to names.
-func (d *disk) rename(names map[string]*inode, s step) {
+// applyNameChange applies a Create, Rename or Remove step to names.
+func (d *disk) applyNameChange(names map[string]*inode, s step) {
 	switch s.kind {
 	case Create:
 		names[s.name] = d.inodes[s.inode]
@@ -286,7 +286,7 @@ func (d *disk) crashNames(p Policy, rng *rand.Rand) map[string]*inode {
 	for _, s := range d.pending {
 		keep := survivors == 1 || (survivors == 2 && rng.IntN(2) == 0)
 		if p == Kept || (p != Dropped && keep) {
-			d.rename(names, s)
+			d.applyNameChange(names, s)
 		}
 	}
 	return names
@@ -299,7 +299,7 @@ func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 		p = Policy(rng.IntN(int(Mixed)))
 	}
 
-	b, pending := n.settleSyncs(rng)
+	b, pending := n.contentsAfterSyncs(rng)
 	if len(pending) == 0 {
 		return b
 	}
@@ -311,17 +311,17 @@ func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 		// The power fails during change k: the earlier ones survive, and a part of this one.
 		k := rng.IntN(len(pending))
 		b = applyChanges(pending[:k], b)
-		b = torn(&pending[k], b, p, rng)
+		b = keepPartOfWrite(&pending[k], b, p, rng)
 	case Reordered:
-		b = scattered(pending, b, 4096, rng)
+		b = keepRandomBlocks(pending, b, 4096, rng)
 	case Scattered:
-		b = scattered(pending, b, 512, rng)
+		b = keepRandomBlocks(pending, b, 512, rng)
 	}
 	return b
 }
 
-// settleSyncs returns the contents that the file's Syncs leave after a crash, and the changes that no Sync has covered.
-func (n *inode) settleSyncs(rng *rand.Rand) (b []byte, unsynced []change) {
+// contentsAfterSyncs returns the contents that the file's Syncs leave after a crash, and the changes that no Sync has covered.
+func (n *inode) contentsAfterSyncs(rng *rand.Rand) (b []byte, unsynced []change) {
 	// Bring the durable contents up to date. Sync puts this work off, because most files never see a crash.
 	n.durable = applyChanges(n.synced, n.durable)
 	n.synced = nil
@@ -347,8 +347,8 @@ func applyChanges(changes []change, b []byte) []byte {
 	return b
 }
 
-// torn applies a random part of a write to b: a prefix for TornBytes, and otherwise a subset of its sectors.
-func torn(c *change, b []byte, p Policy, rng *rand.Rand) []byte {
+// keepPartOfWrite applies a random part of a write to b: a prefix for TornBytes, and otherwise a subset of its sectors.
+func keepPartOfWrite(c *change, b []byte, p Policy, rng *rand.Rand) []byte {
 	if c.resize || len(c.data) == 0 {
 		return b
 	}
@@ -368,10 +368,10 @@ func torn(c *change, b []byte, p Policy, rng *rand.Rand) []byte {
 	return b
 }
 
-// scattered returns a file's bytes after a crash of a disk that writes blocks in any order. durable is the synced
+// keepRandomBlocks returns a file's bytes after a crash of a disk that writes blocks in any order. durable is the synced
 // contents, pending the changes since then, and block the size of a block in bytes. Each block ends up in one of the
 // versions that it went through, and the file with one of its lengths.
-func scattered(pending []change, durable []byte, block int64, rng *rand.Rand) []byte {
+func keepRandomBlocks(pending []change, durable []byte, block int64, rng *rand.Rand) []byte {
 	size, finalSize := chooseCrashSize(pending, durable, rng)
 	longest := int64(max(finalSize, len(durable)))
 

@@ -18,7 +18,7 @@ type CodeBlock struct {
 	File           string // NAME, if the text before the block ends with "`NAME`:"
 }
 
-var fileOfBlock = regexp.MustCompile("`([\\w.]+)`:\n$")
+var trailingFileName = regexp.MustCompile("`([\\w.]+)`:\n$")
 
 // CodeBlocks returns the fenced blocks of a Markdown file.
 func CodeBlocks(t testing.TB, path string) []CodeBlock {
@@ -45,7 +45,7 @@ func CodeBlocks(t testing.TB, path string) []CodeBlock {
 			block.Text += line
 		case line != "\n":
 			file = ""
-			if m := fileOfBlock.FindStringSubmatch(line); m != nil {
+			if m := trailingFileName.FindStringSubmatch(line); m != nil {
 				file = m[1]
 			}
 		}
