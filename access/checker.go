@@ -63,24 +63,29 @@ type loginQueue struct {
 	jammed    chan struct{} // closed while penalized is maxGuesses
 }
 
+// queueOverflow is given to a login that finds maxWaiting others waiting, and is nil for any other login. It is closed,
+// which refuses the login, only once wrong logins hold every slot, because until then the waiting ones may all be
+// correct.
+type queueOverflow <-chan struct{}
+
+func (o queueOverflow) occurred() bool { return o != nil }
+
 // Check reports whether the credentials are correct, and slows down password guessing. Logins with the same address and
 // user name queue for one of maxGuesses turns, and a wrong login keeps its turn for an extra second. If Check cannot
 // decide, it returns the error of ctx or ErrTooManyLogins.
 func (c *Checker) Check(ctx context.Context, address, user, password string) (correct bool, err error) {
 	from := loginSource{address: clientNetwork(address), user: user}
 
-	// The channel rejected is non-nil only if the queue is full. It is closed once wrong logins hold every turn.
-	queue, rejected := c.joinQueue(from, maxGuesses)
+	queue, overflow := c.joinQueue(from, maxGuesses)
 	defer c.leaveQueue(from, queue)
 
-	// Credentials that were verified earlier skip the queue, unless it is crowded. Abandoned logins count toward the
-	// crowd, or a guesser could hang up whenever the response is not immediate, and try again.
-	queueFull := rejected != nil
-	if !queueFull && c.mayBypass(queue) && c.Passwords.Remembers(user, password) {
+	// Credentials that were verified earlier need no slot, as long as the queue is short.
+	queueIsShort := !overflow.occurred() && c.mayBypass(queue)
+	if queueIsShort && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
 
-	err = queue.acquireSlot(ctx, rejected)
+	err = queue.acquireSlot(ctx, overflow)
 	if err == ErrTooManyLogins {
 		return false, err // even for a correct password, which a quick success would reveal
 	}
@@ -135,8 +140,8 @@ func (c *Checker) releaseSlotAfterPenalty(q *loginQueue) {
 	})
 }
 
-// mayBypass reports whether q has few enough active and recently abandoned logins for remembered credentials to
-// bypass it. It takes c.mu.
+// mayBypass reports whether q is short enough for remembered credentials to bypass it. Recently abandoned logins count
+// too, or a guesser could hang up whenever the response is not immediate, and try again. It takes c.mu.
 func (c *Checker) mayBypass(q *loginQueue) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -173,9 +178,8 @@ func (c *Checker) verify(ctx context.Context, address, user, password string) (c
 }
 
 // joinQueue adds a login to the queue of s, which it creates with limit turns if needed. It takes c.mu, and the caller
-// must call leaveQueue later. rejected is nil unless maxWaiting other logins are already waiting. It is closed only once
-// wrong logins hold every turn, because until then the waiting ones may all be correct.
-func (c *Checker) joinQueue(s loginSource, limit int) (q *loginQueue, rejected <-chan struct{}) {
+// must call leaveQueue later.
+func (c *Checker) joinQueue(s loginSource, limit int) (q *loginQueue, overflow queueOverflow) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q = c.queues[s]
@@ -209,11 +213,11 @@ func (c *Checker) forgetLocked(s loginSource, q *loginQueue) {
 }
 
 // acquireSlot waits for a turn, in order of arrival. If it returns nil, the caller must release the turn with releaseSlot.
-func (q *loginQueue) acquireSlot(ctx context.Context, rejected <-chan struct{}) error {
+func (q *loginQueue) acquireSlot(ctx context.Context, overflow queueOverflow) error {
 	select {
 	case q.slots <- struct{}{}:
 		return nil
-	case <-rejected:
+	case <-overflow:
 		return ErrTooManyLogins
 	case <-ctx.Done():
 		return ctx.Err()

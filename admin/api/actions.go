@@ -115,7 +115,7 @@ func (a *actionRequest) state() string {
 // toStoreRequest validates a and converts it into the store's request for the given queue.
 func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue string) (request storage.ActionRequest, err error) {
 	filter := storage.MessageFilter{Text: a.Filter.Text, IDs: a.IDs}
-	state, err := parseState(a.state(), &filter)
+	state, err := parseStateAndSetFlags(a.state(), &filter)
 	if err != nil {
 		return request, err
 	}
@@ -340,7 +340,7 @@ func purgeOrDelete(r *request, body *actionRequest) error {
 
 // startStoreAction has the store start any action but a purge, and responds with its progress.
 func startStoreAction(r *request, body *actionRequest) error {
-	request, err := body.toStoreRequest(r.Context(), r.store, r.scope.Name)
+	storeRequest, err := body.toStoreRequest(r.Context(), r.store, r.scope.Name)
 	if err != nil {
 		return err
 	}
@@ -350,13 +350,15 @@ func startStoreAction(r *request, body *actionRequest) error {
 		}
 	}
 
-	action, err := r.store.StartAction(r.Context(), request) // may be slow: it counts the messages first
+	action, err := r.store.StartAction(r.Context(), storeRequest) // may be slow: it counts the messages first
 	r.resetWriteDeadline()
 	if err != nil {
 		return err
 	}
 
-	r.auditEntry.Text = fmt.Sprintf("%d %s", action.Left, r.auditEntry.Text)
+	// Add the count to the description in the audit log: "dead to mail" becomes "12 dead to mail".
+	messageCount := action.Left
+	r.auditEntry.Text = fmt.Sprintf("%d %s", messageCount, r.auditEntry.Text)
 	WriteJSON(r.w, http.StatusAccepted, actionToJSON(&action))
 	return nil
 }

@@ -313,6 +313,7 @@ func listChanges(r *request) error {
 		return err
 	}
 
+	// A filter may have to read the whole log, so wait until no other scan is running.
 	nextURL := ""
 	var rows []*Change
 	err = r.h.scanThrottle.Take(r.Context(), func() error {
@@ -323,7 +324,7 @@ func listChanges(r *request) error {
 		return err
 	}
 
-	writeList(r.w, "audit", rows, func(c **Change) any { return *c }, nextURL)
+	writeList(r.w, "audit", rows, rowAsIs, nextURL)
 	return nil
 }
 

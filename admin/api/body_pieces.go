@@ -164,28 +164,31 @@ func skipFieldValue(decoder *json.Decoder, rest []byte) bool {
 // decodablePrefixLen returns how much of s, which starts inside a JSON string, can be decoded alone: up to the closing
 // quote, or else to a point that splits no UTF-8 sequence, escape or surrogate pair.
 func decodablePrefixLen(s []byte) int {
-	lastStart := 0 // of a character, which may be incomplete
-	for i := 0; i < len(s); i++ {
-		switch c := s[i]; {
-		case c == '"':
+	lastCharStart := 0 // the last character may be incomplete, so the prefix ends before it
+	for i := 0; i < len(s); {
+		if s[i] == '"' {
 			return i
-		case c != '\\':
-			if utf8.RuneStart(c) {
-				lastStart = i
-			}
-		case i+1 < len(s) && s[i+1] != 'u': // a short escape, such as \n
-			lastStart = i
-			i++
-		case i+len("uXXXX") >= len(s): // an incomplete escape
-			return lastStart
-		default: // \uXXXX
-			if !isLowSurrogateEscape(s[i:]) {
-				lastStart = i
-			}
-			i += len("uXXXX")
 		}
+
+		size, startsChar := 1, utf8.RuneStart(s[i])
+		if s[i] == '\\' {
+			switch escape := s[i:]; {
+			case len(escape) >= len(`\n`) && escape[1] != 'u':
+				size = len(`\n`)
+			case len(escape) >= len(`\uXXXX`):
+				size = len(`\uXXXX`)
+				startsChar = !isLowSurrogateEscape(escape)
+			default: // s ends inside the escape
+				return lastCharStart
+			}
+		}
+
+		if startsChar {
+			lastCharStart = i
+		}
+		i += size
 	}
-	return lastStart
+	return lastCharStart
 }
 
 // isLowSurrogateEscape reports whether the \uXXXX at the start of s is the second half of a pair, DC00 to DFFF.

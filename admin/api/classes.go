@@ -82,7 +82,8 @@ func listClasses(r *request) error {
 	if err != nil {
 		return err
 	}
-	page, err := newPager(r, func(c *apitypes.Class) string { return escapeName(c.Queue) + " " + c.Class })
+	sortKey := func(c *apitypes.Class) string { return escapeName(c.Queue) + " " + c.Class }
+	page, err := newPager(r, sortKey)
 	if err != nil {
 		return err
 	}
@@ -92,9 +93,9 @@ func listClasses(r *request) error {
 	}
 
 	classes := st.Classes()
-	var list apitypes.ClassList
+	var metadata apitypes.ClassList // the response's fields other than the rows
 	err = r.runThrottled(r.h.scanThrottle, func() error {
-		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
+		metadata = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
 		return r.addClassRows(page, classes.List(), jobFilter.Class)
 	})
 	if err != nil {
@@ -103,7 +104,7 @@ func listClasses(r *request) error {
 
 	withSeries := jobFilter.Class != ""
 	toJSON := func(c *apitypes.Class) any { return classRowToJSON(*c, classes, withSeries) }
-	page.write("classes", toJSON, list)
+	page.write("classes", toJSON, metadata)
 	return nil
 }
 

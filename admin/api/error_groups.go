@@ -26,34 +26,38 @@ func errorGroupSortKey(count int64, queue string, group uint64) string {
 // {"errors": […], "next": "…"}. ?filter= selects the groups whose error or job class contains the text.
 func listErrors(r *request) error {
 	allQueues := r.URL.Path == Prefix+"/errors"
-	var name []byte // nil for all queues
+	var queue []byte // nil for all queues
 	if !allQueues {
 		if err := r.checkQueueExists(); err != nil {
 			return err
 		}
-		name = []byte(r.scope.Name)
+		queue = []byte(r.scope.Name)
 	}
 	page, err := newPager(r, (*errorGroupJSON).sortKey)
 	if err != nil {
 		return err
 	}
+
+	// The store groups dead letters by error alone, so their job classes are looked up separately.
 	classes, err := newJobClassLookup(r, page.query, storage.Dead, allQueues)
 	if err != nil {
 		return err
 	}
 
-	err = r.runThrottled(r.h.readThrottle, func() error { return r.addErrorGroups(page, name, classes) })
+	err = r.runThrottled(r.h.readThrottle, func() error { return r.addErrorGroups(page, queue, classes) })
 	if err := ignoreNotFound(err); err != nil {
 		return err
 	}
 
-	// Add the job classes and a sample message to the rows of this page.
-	page.each(func(g *errorGroupJSON) {
-		g.Class, g.Breakdown = classes.describe(g.id, g.unfilteredCount, g.Count)
-		g.Sample = classes.sample(g.id, g.unfilteredCount, g.Count, g.Sample)
-	})
-	page.write("errors", func(g *errorGroupJSON) any { return g })
+	page.each(classes.addClassesAndSample)
+	page.write("errors", rowAsIs)
 	return nil
+}
+
+// addClassesAndSample fills in the job classes and the sample message of a group of dead letters.
+func (c *jobClassLookup) addClassesAndSample(g *errorGroupJSON) {
+	g.Class, g.Breakdown = c.describe(g.id, g.unfilteredCount, g.Count)
+	g.Sample = c.sample(g.id, g.unfilteredCount, g.Count, g.Sample)
 }
 
 // addErrorGroups adds to page the visible, matching error groups of the named queue, or of all if name is nil.

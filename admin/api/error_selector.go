@@ -12,7 +12,11 @@ import (
 
 var errNoSuchErrorGroup = notFound{errors.New("no dead message in this queue has this error")}
 
-// errorMatcher is one way to understand the text of an error selector.
+// otherErrorsGroup is the number of the group "other errors". The store lists only a limited number of a queue's error
+// groups, and counts the dead letters of the unlisted ones in this group.
+const otherErrorsGroup = 0
+
+// errorMatcher selects dead letters by one interpretation of an error text.
 type errorMatcher struct {
 	listedGroups  []uint64 // the listed groups that it selects
 	unlistedGroup uint64   // the group that it selects among the "other errors"
@@ -20,10 +24,10 @@ type errorMatcher struct {
 	literal       string   // see MessageFilter.Error
 }
 
-// apply adds the reading to f. hasUnlisted reports whether the queue has "other errors".
-func (e *errorMatcher) apply(f *storage.MessageFilter, hasUnlisted bool) {
+// apply restricts f to the dead letters that e selects. groupListTruncated means that the queue has "other errors".
+func (e *errorMatcher) apply(f *storage.MessageFilter, groupListTruncated bool) {
 	groups := e.listedGroups
-	if hasUnlisted && !slices.Contains(groups, 0) {
+	if groupListTruncated && !slices.Contains(groups, otherErrorsGroup) {
 		groups = append(groups, e.unlistedGroup)
 		f.Unlisted = true
 		f.UnlistedPattern = e.pattern
@@ -38,7 +42,7 @@ func (e *errorMatcher) apply(f *storage.MessageFilter, hasUnlisted bool) {
 // addErrorFilter restricts f to the dead letters or retries of the named queue that failed with errorText.
 //
 // Dead letters are grouped by their error, with variable parts masked. errorText can thus be the text of one group, a
-// pattern for several such as "HTTP ‹n›", or a literal error. The first of these readings that matches is used. If none
+// pattern for several such as "HTTP ‹n›", or a raw error. The first of these that matches is used. If none
 // does, the result is errNoSuchErrorGroup. For retries, an errorText without a match is no error.
 func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *storage.MessageFilter) error {
 	if f.Retrying {
@@ -46,18 +50,19 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 		return nil
 	}
 
-	readings, hasUnlisted, err := errorMatchers(st, name, errorText)
+	// The store lists only a limited number of groups. If there are more, a matcher must search their dead letters too.
+	matchers, groupListTruncated, err := errorMatchers(st, name, errorText)
 	if err != nil {
 		return err
 	}
 
-	for _, reading := range readings {
-		found, err := reading.matchesAny(ctx, st, name, hasUnlisted)
+	for _, matcher := range matchers {
+		found, err := matcher.matchesAny(ctx, st, name, groupListTruncated)
 		if err != nil {
 			return err
 		}
 		if found {
-			reading.apply(f, hasUnlisted)
+			matcher.apply(f, groupListTruncated)
 			return nil
 		}
 	}
@@ -66,62 +71,65 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 
 // matchesAny reports whether e selects a dead letter of the named queue. The store lists only a limited number of
 // groups, so the remaining, unlisted dead letters have to be searched.
-func (e *errorMatcher) matchesAny(ctx context.Context, st Store, name string, hasUnlisted bool) (bool, error) {
+func (e *errorMatcher) matchesAny(ctx context.Context, st Store, name string, groupListTruncated bool) (bool, error) {
 	if e.listedGroups != nil {
 		return true, nil
 	}
-	if !hasUnlisted {
+	if !groupListTruncated {
 		return false, nil
 	}
 	return e.matchesUnlisted(ctx, st, name)
 }
 
-// errorMatchers returns the ways to interpret errorText as a selector of dead letters, in the order to try them: as the
-// exact text of an error group, as a pattern such as "HTTP ‹n›", or as a literal error. Each reading has the groups of
-// the named queue that it matches.
+// errorMatchers returns the ways in which errorText can select dead letters of the named queue, in the order to try
+// them. Dead letters are grouped by their error with its variable parts masked, so errorText may be:
+//   - the text of one group, such as "order ‹n› failed"
+//   - a pattern for the texts of several groups, such as "HTTP ‹n›"
+//   - a raw error, such as "order 4711 failed"
 //
-// The store lists only a limited number of groups. hasUnlisted reports whether there are dead letters beyond those.
-func errorMatchers(st Store, name, errorText string) (readings []errorMatcher, hasUnlisted bool, err error) {
-	masked, group := queue.GroupOf([]byte(errorText))
-	exact := errorMatcher{unlistedGroup: queue.GroupNumber([]byte(errorText))}
-	pattern := errorMatcher{unlistedGroup: exact.unlistedGroup, pattern: errorText}
-	literal := errorMatcher{unlistedGroup: group, literal: errorText}
+// groupListTruncated reports whether the queue has more groups than the store lists.
+func errorMatchers(st Store, name, errorText string) (matchers []errorMatcher, groupListTruncated bool, err error) {
+	// A group's number is the hash of its text, so a matcher can select even a group that the store does not list.
+	masked, maskedHash := queue.GroupOf([]byte(errorText))
+	verbatimHash := queue.GroupNumber([]byte(errorText))
+	byGroupText := errorMatcher{unlistedGroup: verbatimHash}
+	byPattern := errorMatcher{unlistedGroup: verbatimHash, pattern: errorText}
+	byRawError := errorMatcher{unlistedGroup: maskedHash, literal: errorText}
 
-	// If errorText is a literal error, its dead letters are listed under its masked text, or under the text that an
-	// earlier release made of it.
+	// A raw error is listed under its masked text, or under the text that an earlier release made of it.
 	maskedText := validUTF8(string(masked))
 	legacyTexts := storage.EarlierErrorTexts(maskedText)
 	err = st.ErrorGroups([]byte(name), func(g storage.ErrorGroup) {
 		switch groupText := validUTF8(g.Text); {
 		case groupText == errorText:
-			exact.listedGroups = append(exact.listedGroups, g.Group)
+			byGroupText.listedGroups = append(byGroupText.listedGroups, g.Group)
 		case storage.MatchesErrorPattern(groupText, errorText):
-			pattern.listedGroups = append(pattern.listedGroups, g.Group)
+			byPattern.listedGroups = append(byPattern.listedGroups, g.Group)
 		case groupText == maskedText, slices.Contains(legacyTexts, groupText):
-			literal.listedGroups = append(literal.listedGroups, g.Group)
+			byRawError.listedGroups = append(byRawError.listedGroups, g.Group)
 		}
 
-		// Group 0 is "other errors": the dead letters whose own group is not listed.
-		if g.Group == 0 {
-			hasUnlisted = true
+		if g.Group == otherErrorsGroup { // stands for the groups that did not fit in the list
+			groupListTruncated = true
 		}
 	})
 	if err != nil {
 		return nil, false, err
 	}
 
-	// A text that names no listed group and has no mask such as ‹n› is a literal error. The other readings would only
-	// add scans.
-	if exact.listedGroups == nil && !strings.Contains(errorText, "‹") {
-		return []errorMatcher{literal}, hasUnlisted, nil
+	// A text that names no listed group and has no mask such as ‹n› is a raw error. The other matchers would only add
+	// scans.
+	if byGroupText.listedGroups == nil && !strings.Contains(errorText, "‹") {
+		return []errorMatcher{byRawError}, groupListTruncated, nil
 	}
-	return []errorMatcher{exact, pattern, literal}, hasUnlisted, nil
+	return []errorMatcher{byGroupText, byPattern, byRawError}, groupListTruncated, nil
 }
 
 // matchesUnlisted reads a queue's dead letters until it finds one that e selects.
 func (e *errorMatcher) matchesUnlisted(ctx context.Context, st Store, name string) (bool, error) {
 	var f storage.MessageFilter
-	e.apply(&f, true)
+	const groupListTruncated = true
+	e.apply(&f, groupListTruncated)
 
 	for after := ""; ctx.Err() == nil; {
 		page, err := st.Messages([]byte(name), storage.Dead, f, after, 1)

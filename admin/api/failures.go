@@ -12,7 +12,7 @@ import (
 // listFailures responds with a page of handled failures: jobs that failed but were acked, because their framework keeps
 // or retries them itself. They are grouped by job class and error, for the queue in the path or for all queues.
 func listFailures(r *request) error {
-	page, err := newPager(r, func(g *storage.FailureGroup) string { return errorGroupSortKey(g.Count, "", g.Key) })
+	page, err := newPager(r, failureSortKey)
 	if err != nil {
 		return err
 	}
@@ -47,6 +47,9 @@ func listFailures(r *request) error {
 	page.write("failures", func(g *storage.FailureGroup) any { return failureGroupToJSON(g) })
 	return nil
 }
+
+// failureSortKey returns a pager key that sorts failure groups by size, largest first, regardless of their queue.
+func failureSortKey(g *storage.FailureGroup) string { return errorGroupSortKey(g.Count, "", g.Key) }
 
 func failureGroupToJSON(g *storage.FailureGroup) apitypes.FailureGroup {
 	return apitypes.FailureGroup{

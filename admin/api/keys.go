@@ -17,7 +17,7 @@ func (r *request) withKey(noun string, do func(s *storage.Session, key string) (
 	if err != nil {
 		return err
 	}
-	key, err := optionalName("key", new(query.Get("key")))
+	key, err := requiredName("key", query.Get("key"))
 	if err != nil {
 		return err
 	}
@@ -25,6 +25,8 @@ func (r *request) withKey(noun string, do func(s *storage.Session, key string) (
 	s := r.store.NewSession()
 	defer s.Close()
 	response, doErr := do(s, key)
+
+	// Commit even if do has failed, because a response such as "not found" may rest on changes that are not durable yet.
 	if err := s.Commit(); err != nil {
 		return err
 	}

@@ -80,10 +80,15 @@ func optionalName(field string, given *string) (string, error) {
 	if given == nil {
 		return "", nil
 	}
-	if err := value.CheckName([]byte(*given)); err != nil {
+	return requiredName(field, *given)
+}
+
+// requiredName returns name if it is a valid message group or job key, and otherwise an error that names the field.
+func requiredName(field, name string) (string, error) {
+	if err := value.CheckName([]byte(name)); err != nil {
 		return "", badRequest{fmt.Errorf("%s: %w", field, err)}
 	}
-	return *given, nil
+	return name, nil
 }
 
 // queriedName is optionalName for a parameter of the query.

@@ -165,8 +165,8 @@ func (r *request) scanMatching(query url.Values, limiter *turns.Turns, scan func
 	})
 }
 
-// parseMessageSelection returns the state and the filter that query asks for. For ?error= it only sets filter.HasGroup,
-// because finding the error's group needs the store.
+// parseMessageSelection returns the message state and the filter that query asks for. It does not resolve ?error= to a
+// group of similar errors, because that needs the store.
 func (r *request) parseMessageSelection(query url.Values) (state storage.MessageState, filter storage.MessageFilter, err error) {
 	filter, err = r.parseJobFilter(query)
 	if err != nil {
@@ -176,7 +176,8 @@ func (r *request) parseMessageSelection(query url.Values) (state storage.Message
 
 	state = storage.Ready
 	if v := query.Get("state"); v != "" {
-		if state, err = parseState(v, &filter); err != nil {
+		state, err = parseStateAndSetFlags(v, &filter) // "retrying" yields Delayed, and sets filter.Retrying
+		if err != nil {
 			return state, filter, err
 		}
 	}
@@ -191,9 +192,10 @@ func (r *request) parseMessageSelection(query url.Values) (state storage.Message
 		return state, filter, err
 	}
 
-	filter.HasGroup = query.Has("error")
+	selectsByError := query.Has("error")
+	filter.HasGroup = selectsByError // a group of errors, unrelated to the message group in GroupName
 	selectsFailed := state == storage.Dead || filter.Retrying
-	if filter.HasGroup && !selectsFailed {
+	if selectsByError && !selectsFailed {
 		return state, filter, badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
 	}
 	return state, filter, nil

@@ -153,13 +153,18 @@ func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
 		problems = append(problems, memoryWarning(queuesFullText))
 	}
 
-	if isRecent(stats.LastHoldLimit) {
+	// Reserved messages share one limit with holds, which are retries that block their ordered group. A get that is
+	// refused because of holds sets both times, so only a later refusal is blamed on reservations.
+	lastRefusal, lastRefusalByHolds := stats.LastReservationLimit, stats.LastHoldLimit
+	if isRecent(lastRefusalByHolds) {
 		problems = append(problems, holdLimitProblem(stats))
 	}
-	if isRecent(stats.LastReservationLimit) && stats.LastReservationLimit.After(stats.LastHoldLimit) {
-		text := fmt.Sprintf("gets refused because too many messages are reserved (%d now): ack or release them, or raise -memory", stats.Reserved)
+	if isRecent(lastRefusal) && lastRefusal.After(lastRefusalByHolds) {
+		text := fmt.Sprintf("gets refused because too many messages are reserved (%d now): "+
+			"ack or release them, or raise -memory", stats.Reserved)
 		problems = append(problems, memoryWarning(text))
 	}
+
 	if isRecent(stats.LastWaitLimit) {
 		text := "gets wait for too many nonexistent queues, so some are not woken: wait for fewer, or raise -memory"
 		problems = append(problems, memoryWarning(text))

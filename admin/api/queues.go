@@ -46,7 +46,13 @@ func CountsOf(q *storage.QueueStats) Counts {
 // queueToJSON returns the JSON form of a queue, with its recent rates and its most severe problem.
 func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes.Queue {
 	recent := h.recentActivity(q.Name)
+	meanRunTime, readyOverLastHour := recent.Work, recent.Ready
 	now := h.now()
+
+	// Retries are among the delayed messages. If the store does not track them all, other delayed ones may be retries too.
+	hasOtherDelayed := q.Delayed > q.Retrying
+	retryCountMayBeLow := hasOtherDelayed && !asFullStore(h.Store).TracksAllRetries([]byte(q.Name))
+
 	result := apitypes.Queue{
 		Name:             validUTF8(q.Name),
 		NameEscaped:      escapeName(q.Name),
@@ -60,8 +66,8 @@ func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes
 		UsualWorkers:     recent.Workers,
 		InPerS:           roundRate(recent.In),
 		OutPerS:          roundRate(recent.Out),
-		MeanMS:           fractionalMillis(recent.Work),
-		Hour:             recent.Ready,
+		MeanMS:           fractionalMillis(meanRunTime),
+		Hour:             readyOverLastHour,
 		Delivered:        q.Gets,
 		Redelivered:      q.Redelivered,
 		Failed:           q.Failed,
@@ -70,7 +76,7 @@ func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes
 		Died:             q.Died,
 		ExpiredEarly:     q.ExpiredEarly,
 		Retrying:         q.Retrying,
-		RetryingPartial:  q.Delayed > q.Retrying && !asFullStore(h.Store).TracksAllRetries([]byte(q.Name)),
+		RetryingPartial:  retryCountMayBeLow,
 		FailureRate:      roundRate(q.FailureRate),
 		HandledPerS:      roundRate(recent.Handled),
 		GroupsFull:       q.GroupsFull,
@@ -374,11 +380,14 @@ func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
 	return l.trimToPage()
 }
 
-// collectCandidates adds the visible queues that match, and returns how many it found visible and matching. With known
-// counts, which implies the order by name, it starts at the cursor and stops one row past the page.
+// collectCandidates scans the queues in order of name, and adds to l.candidates those that may belong on the page. It
+// returns how many of the scanned queues the user may see, and how many of those match the filters.
 func (l *queueList) collectCandidates(r *request, seesAll bool) (total, matching int64) {
+	// If the caller already has both counts, it ignores the results. That happens only in a list that is sorted by name,
+	// so the scan can start at the cursor and stop one row past the page.
+	scanOnlyPage := l.countsKnown
 	startAfter := fromStart
-	if l.countsKnown && l.after != nil {
+	if scanOnlyPage && l.after != nil {
 		startAfter = l.after.queue.Name
 	}
 
@@ -391,7 +400,7 @@ func (l *queueList) collectCandidates(r *request, seesAll bool) (total, matching
 			matching++
 			l.add(q)
 		}
-		done := l.countsKnown && len(l.candidates) > l.limit
+		done := scanOnlyPage && len(l.candidates) > l.limit
 		return !done
 	})
 	return total, matching

@@ -190,6 +190,9 @@ func writeList[T any](w http.ResponseWriter, name string, rows []T, toJSON func(
 	io.WriteString(w, "}\n")
 }
 
+// rowAsIs is the toJSON function of a list whose rows need no conversion.
+func rowAsIs[T any](row *T) any { return row }
+
 // writeListRows writes the rows as JSON, separated by commas.
 func writeListRows[T any](w io.Writer, rows []T, toJSON func(*T) any) error {
 	for i := range rows {

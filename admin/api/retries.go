@@ -13,12 +13,18 @@ type retryGroupJSON struct {
 	total int64 // of all job classes
 }
 
+func (g *retryGroupJSON) sortKey() string {
+	return errorGroupSortKey(g.Count, g.QueueEscaped, g.id.group)
+}
+
 // listRetries responds with a page of pending retries, grouped by error, for the queue in the path or for all queues.
 func listRetries(r *request) error {
-	page, err := newPager(r, func(g *retryGroupJSON) string { return errorGroupSortKey(g.Count, g.QueueEscaped, g.id.group) })
+	page, err := newPager(r, (*retryGroupJSON).sortKey)
 	if err != nil {
 		return err
 	}
+
+	// Retries are delayed messages. The store groups them by error alone, so their job classes are looked up separately.
 	allQueues := r.URL.Path == Prefix+"/retries"
 	classes, err := newJobClassLookup(r, page.query, storage.Delayed, allQueues)
 	if err != nil {
@@ -94,7 +100,7 @@ func (l *retryList) write() {
 	extra := struct {
 		Partial bool `json:"partial,omitempty"`
 	}{l.partial}
-	l.page.write("retries", func(g *retryGroupJSON) any { return g }, extra)
+	l.page.write("retries", rowAsIs, extra)
 }
 
 // newRetryGroupRow returns the row for g. count is how many of its retries the request selects.
@@ -111,8 +117,8 @@ func newRetryGroupRow(queue string, g storage.RetryGroup, count int64) retryGrou
 	return retryGroupJSON{RetryGroup: group, id: errorGroupID{queue, g.Group}, total: g.Count}
 }
 
-// parseState parses a state. For apitypes.Retrying, Waiting and Live, it also sets their flag in f.
-func parseState(name string, f *storage.MessageFilter) (state storage.MessageState, err error) {
+// parseStateAndSetFlags parses a state. For apitypes.Retrying, Waiting and Live, it also sets their flag in f.
+func parseStateAndSetFlags(name string, f *storage.MessageFilter) (state storage.MessageState, err error) {
 	f.Retrying = name == apitypes.Retrying
 	f.AndDelayed = name == apitypes.Waiting
 	f.Live = name == apitypes.Live

@@ -122,7 +122,7 @@ func listSettings(r *request) error {
 		}
 	}
 
-	page.write("settings", func(o *ownSettingsJSON) any { return o })
+	page.write("settings", rowAsIs)
 	return nil
 }
 

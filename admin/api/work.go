@@ -126,7 +126,8 @@ func (r *request) writePartialEnqueue(ids []uint64, line int, err error) error {
 func (r *request) storeMessages(session *storage.Session, messages *messageReader) (committed []uint64, failedLine int, err error) {
 	committed = []uint64{}
 	for {
-		enqueued, firstLine, batchErr := r.enqueueBatch(session, messages, committed)
+		// Like append, enqueueBatch returns the given IDs followed by the new ones.
+		committedPlusBatch, firstLine, batchErr := r.enqueueBatch(session, messages, committed)
 		if errors.Is(batchErr, storage.ErrTooLarge) {
 			session.CountTooLarge([]byte(r.scope.Name))
 		}
@@ -137,7 +138,7 @@ func (r *request) storeMessages(session *storage.Session, messages *messageReade
 		if commitErr != nil {
 			return committed, firstLine, commitErr
 		}
-		committed = enqueued
+		committed = committedPlusBatch
 
 		if batchErr == io.EOF {
 			return committed, 0, nil

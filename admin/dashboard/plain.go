@@ -220,25 +220,31 @@ type plainView struct {
 	Keep                                          map[string]string // parameters that the filter form preserves
 }
 
-// ServePlain renders the page for a request that satisfies IsPlain. ask must fetch a path relative to /api/v1 with the
-// sender's permissions, and decode the JSON response into answer.
+// searchLabelKey is the key of the word "search" in texts.js, where it describes the keyboard shortcut "/".
+const searchLabelKey = "k./"
+
+// ServePlain renders a dashboard page as a read-only HTML table, for browsers without JavaScript. The request must
+// satisfy IsPlain. ask must fetch a path relative to /api/v1 with the sender's permissions, and decode the JSON
+// response into answer.
 func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string, answer any) error) {
 	params := r.URL.Query()
 	page := plainPages[r.URL.Path]
 	translate := textsFor(r)
 
+	assetPath := strings.TrimPrefix(filesPrefix, "/") + loadAssets().version
 	data := plainView{
 		Title:  translate(page.title),
 		Filter: params.Get("filter"),
-		Files:  filesPrefix[1:] + loadAssets().version,
-		Find:   translate("k./"),
-		Keep:   keptParameters(params),
+		Files:  assetPath,
+		Find:   translate(searchLabelKey),
+		Keep:   hiddenFormFields(params),
 		Pages:  navigationLinks(r.URL.Path, params, translate),
 		Head:   page.headings(r.URL.Path, params, translate),
 	}
 
+	// The overview shows only some queues, so its search form submits to the page that lists them all.
 	if r.URL.Path == "/" {
-		data.Form = "queues" // that page lists all queues
+		data.Form = "queues"
 	}
 
 	var response map[string]any
@@ -304,8 +310,8 @@ func navigationLinks(currentPath string, params url.Values, translate func(strin
 	return links
 }
 
-// keptParameters returns the parameters that the filter form preserves.
-func keptParameters(params url.Values) map[string]string {
+// hiddenFormFields returns the parameters that the filter form preserves.
+func hiddenFormFields(params url.Values) map[string]string {
 	kept := map[string]string{"plain": "1"}
 	for _, name := range []string{"name", "show", "class", "search", "case", "group", "sort", "order", "lang"} {
 		if params.Has(name) {

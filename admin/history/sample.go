@@ -110,14 +110,14 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 // recording: the other queues whose activity score exceeds threshold.
 func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Duration, threshold float32) ([]counters, []candidate) {
 	totalValues := &r.tracked[totalIndex].sample
-	queues := r.spareCounters[:0]
-	previous := countersCursor{rest: r.queues}
+	allCounters := r.spareCounters[:0] // reuses the memory of an earlier sample
+	previousCounters := countersCursor{rest: r.queues}
 	busiest := shortlist{threshold: threshold}
 
 	source.EachQueue("", func(q *storage.QueueStats) bool {
-		last, sampledBefore := previous.seek(q.Name)
-		current, measured := last.measure(q, now, elapsed)
-		queues = append(queues, current)
+		previous, sampledBefore := previousCounters.seek(q.Name)
+		queueCounters, measured := previous.measure(q, now, elapsed)
+		allCounters = append(allCounters, queueCounters)
 		totalValues[colOldestAge] = max(totalValues[colOldestAge], measured[colOldestAge])
 
 		if index, isTracked := r.indexes[q.Name]; isTracked {
@@ -134,7 +134,7 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 		})
 		return true
 	})
-	return queues, busiest.candidates
+	return allCounters, busiest.candidates
 }
 
 // countersCursor finds the counters of queues in one pass over a list that is sorted by name.
@@ -206,9 +206,9 @@ func (r *Recorder) boundWaits(s Source) {
 	}
 }
 
-// measure compares q with c, the queue's counters at the previous sample. It returns the new counters, and the values
+// measure compares q with the queue's counters at the previous sample. It returns the new counters, and the values
 // to chart for the elapsed time. elapsed is 0 for the first sample, which has no differences or rates.
-func (c *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Duration) (counters, values) {
+func (previous *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Duration) (counters, values) {
 	current := counters{
 		name:     q.Name,
 		enqueued: uint32(q.TotalItems),
@@ -225,12 +225,12 @@ func (c *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Du
 	}
 
 	if elapsed > 0 {
-		measured[colFailed] = float32(counterIncrease(current.failed, c.failed))
-		measured[colHandled] = float32(counterIncrease(current.handled, c.handled))
-		measured[colEnqueued] = float32(counterIncrease(current.enqueued, c.enqueued))
+		measured[colFailed] = float32(counterIncrease(current.failed, previous.failed))
+		measured[colHandled] = float32(counterIncrease(current.handled, previous.handled))
+		measured[colEnqueued] = float32(counterIncrease(current.enqueued, previous.enqueued))
 
 		// A handled failure is a job that failed but was acked. The store counts it as an ack, but the chart does not.
-		acked := float32(counterIncrease(current.acked, c.acked))
+		acked := float32(counterIncrease(current.acked, previous.acked))
 		measured[colAcked] = max(0, acked-measured[colHandled])
 
 		seconds := float32(elapsed.Seconds())
@@ -397,13 +397,13 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 	// goes into the step in which it ended, so that no step includes later activity.
 	step := timeRange.stepAt(r.lastSampleAt)
 	slotIndex := step % ranges[timeRange].points
-	current := &r.rings[timeRange][slotIndex]
-	isNewStep := current.advanceTo(step, len(r.tracked))
-	current.seconds += seconds
+	stepSlot := &r.rings[timeRange][slotIndex]
+	isNewStep := stepSlot.advanceTo(step, len(r.tracked))
+	stepSlot.seconds += seconds
 
 	for index := range r.tracked {
 		t := &r.tracked[index]
-		t.addToRow(&current.rows[index], timeRange)
+		t.addToRow(&stepSlot.rows[index], timeRange)
 
 		// Let the peak fade, so that a queue that was busy long ago can be evicted. A step of the week begins every
 		// hour, so the peak halves in 34 hours.

@@ -24,17 +24,18 @@ type point struct {
 	runMS             float64 // of the successes
 }
 
-// add counts a finished attempt in the newest point of a job class's history. It starts a new point every pointIntervalMS
-// ms, and after a mark, which records a deploy, to keep the attempts before and after it apart. markedAt is
-// the time of the last mark, in Unix ms. firstSinceMark must also be true if the series is empty.
+// add counts a finished attempt in the newest point of a job class's history. It starts a new point every
+// pointIntervalMS, and after a mark, which records a deploy, to keep the attempts before and after it apart. markedAt
+// is the time of the last mark, in Unix ms.
 func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
+	// The attempt is counted after the mark and the earlier points, so date it accordingly, even if the clock stepped back.
 	at := max(e.Time, markedAt+1)
-	if len(*s) > 0 {
-		at = max(at, s.newest().at) // the clock may step back
+	isEmpty := len(*s) == 0
+	if !isEmpty {
+		at = max(at, s.newest().at)
 	}
 
-	startsPoint := firstSinceMark || at/pointIntervalMS != s.newest().at/pointIntervalMS
-	if startsPoint {
+	if isEmpty || firstSinceMark || !inSameInterval(at, s.newest().at) {
 		if len(*s) == maxPoints {
 			*s = s.shrink(at, markedAt) // drops an expired point, or merges two
 		}
@@ -50,6 +51,9 @@ func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
 		p.runMS += milliseconds(e.Run)
 	}
 }
+
+// inSameInterval reports whether two times, in Unix ms, round down to the same multiple of pointIntervalMS.
+func inSameInterval(a, b int64) bool { return a/pointIntervalMS == b/pointIntervalMS }
 
 // newest returns the last point of a series that is not empty.
 func (s series) newest() *point { return &s[len(s)-1] }

@@ -45,9 +45,10 @@ var syntaxBytes = newByteSet(`"'\[]{}aOC`)
 
 // decodeText copies text to d.out, and decodes any JSON strings and serialized PHP in it, so that a search sees values
 // rather than their encoding. For example, `got {"a":"caf\u00e9"}` becomes `got {"a":"café"}`. escaped means that
-// double-quoted strings have backslash escapes even outside of JSON.
+// text is known to quote its strings with backslash escapes, even outside of JSON.
 func (d *decoder) decodeText(text string, escaped bool) {
-	syntax := textSyntax{escaped: escaped, mayBeInString: escaped}
+	syntax := newTextSyntax(escaped)
+	isOutermostText := d.stringDepth == 0 // not the contents of a string that is being decoded
 	for {
 		// Copy up to the next byte that may belong to an encoding.
 		plainLen := syntaxBytes.index(text)
@@ -60,7 +61,8 @@ func (d *decoder) decodeText(text string, escaped bool) {
 		switch c := text[0]; {
 		case c == '"' && syntax.stringsHaveEscapes():
 			text = d.decodeQuoted(text[1:])
-		case c == '\\' && syntax.mayBeInString && d.stringDepth == 0:
+		case c == '\\' && syntax.mayBeInString && isOutermostText:
+			// Outside of JSON, a backslash may be literal, as in 'C:\new', or an escape, as in 'Hello\nAnn'.
 			text = d.decodeAmbiguousBackslash(text[1:])
 		case isPHPContainerTag(c) && startsPHP(text):
 			text = d.decodePHP(text)
@@ -88,6 +90,12 @@ type textSyntax struct {
 	jsonDepth     int  // open JSON lists and objects
 	escaped       bool // double-quoted strings have escapes even outside of JSON
 	mayBeInString bool // a quote has occurred outside of JSON
+}
+
+// newTextSyntax returns the state at the start of a text. In an escaped text, any backslash may start an escape, even
+// before the first quote.
+func newTextSyntax(escaped bool) textSyntax {
+	return textSyntax{escaped: escaped, mayBeInString: escaped}
 }
 
 // stringsHaveEscapes reports whether a double-quoted string that starts here has backslash escapes.

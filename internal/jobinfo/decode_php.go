@@ -97,29 +97,33 @@ type phpLevel struct {
 // and returns the text after it. For example, a:1:{s:3:"ids";a:1:{i:0;i:18;}} becomes {"ids";{18;}}. A search then
 // cannot match a length or a list's index.
 func (d *decoder) decodePHP(text string) (rest string) {
-	levels := make(phpStack, 1, 16)
-	for text != "" && !levels.outermostValueEnded() {
+	stack := make(phpStack, 1, 16) // the top level, and then each open array or object
+	for text != "" && !stack.outermostValueEnded() {
 		token := nextPHPToken(text)
 
-		// Copy what is not a token byte by byte, such as a closing brace or the job log's mask.
+		// Copy what is not a token byte by byte, such as a closing brace or the placeholder for a secret.
 		if token.tag == 0 {
 			if isCutHeader(text) { // the text was cut off inside a token, as in s:18
 				return ""
 			}
-			levels = levels.afterNonToken(text)
+			if text[0] == '}' {
+				stack = stack[:len(stack)-1]
+			} else if strings.HasPrefix(text, Mask) {
+				stack.countMaskedValue()
+			}
 			d.out.WriteByte(text[0])
 			text = text[1:]
 			continue
 		}
 
 		text = token.rest
-		isKey, isListIndex := levels.countToken(token)
+		isKey, isListIndex := stack.countToken(token) // keys and values alternate
 		if isListIndex {
 			continue
 		}
 		d.writePHPToken(token, isKey)
-		if token.opensContainer() && len(levels) <= maxPHPDepth {
-			levels = append(levels, phpLevel{})
+		if token.opensContainer() && len(stack) <= maxPHPDepth {
+			stack = append(stack, phpLevel{})
 		}
 	}
 	return text
@@ -131,17 +135,11 @@ type phpStack []phpLevel
 // outermostValueEnded reports whether the top-level value has been read to its end.
 func (ls phpStack) outermostValueEnded() bool { return len(ls) == 1 && ls[0].tokens > 0 }
 
-// afterNonToken returns the levels after the first byte of text, which starts no token. A brace closes a container, and
-// a mask after a key counts as that key's value.
-func (ls phpStack) afterNonToken(text string) phpStack {
-	last := len(ls) - 1
-	if text[0] == '}' {
-		return ls[:last]
+// countMaskedValue counts a secret's placeholder as the value of the key before it, if there is one.
+func (ls phpStack) countMaskedValue() {
+	if level := &ls[len(ls)-1]; level.afterKey() {
+		level.tokens++
 	}
-	if ls[last].afterKey() && strings.HasPrefix(text, Mask) {
-		ls[last].tokens++
-	}
-	return ls
 }
 
 // countToken adds a token to the innermost level, and reports its role there. An array counts as a list for as long as

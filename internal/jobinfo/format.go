@@ -90,15 +90,19 @@ type lineWriter struct {
 	omitted     []field // what the abbreviations have left out
 }
 
-// writeValue appends a parsed value to the line, as in "text", [1, 2], User(7) or Point {x: 1}. n must not be nil. If
-// the line is built for a search, it also collects in l.omitted the parts that this short form leaves out.
+// writeValue appends a parsed value to the line, as in "text", [1, 2], User(7) or Point {x: 1}. n must not be nil.
 func (l *lineWriter) writeValue(n *node) {
-	if n.fromPython && !l.inPython && !l.neverPython {
-		l.writeAsPython(n)
+	// A value from a Celery task switches the writer to Python's syntax, for itself and all that it contains.
+	wantsPython := n.fromPython && !l.neverPython
+	if wantsPython && !l.inPython {
+		l.wrotePython = true
+		l.inPython = true
+		l.writeValue(n)
+		l.inPython = false
 		return
 	}
 	if l.inPython {
-		n = pythonValue(n)
+		n = pythonValue(n) // such as None for null
 	}
 
 	// References can repeat a value many times. A search needs it only once, so a long line skips the repetitions.
@@ -111,14 +115,6 @@ func (l *lineWriter) writeValue(n *node) {
 	}
 
 	l.writeByKind(n)
-}
-
-// writeAsPython writes n, and all that it contains, in Python's syntax.
-func (l *lineWriter) writeAsPython(n *node) {
-	l.wrotePython = true
-	l.inPython = true
-	l.writeValue(n)
-	l.inPython = false
 }
 
 // markWritten records that a search covers n. The first time, it also collects what n's short form leaves out.

@@ -19,9 +19,13 @@ var (
 const encryptedPrefix = "eyJpdiI6"
 
 // recognizeLaravel returns the job in a Laravel payload, or nil if it finds none. A payload looks like
-// `{"uuid":…,"displayName":CLASS,"job":…,"data":{"commandName":…,"command":…}}`.
+// `{"uuid":…,"displayName":CLASS,"job":…,"data":{"commandName":…,"command":…}}`. It may be truncated. A missing field is a nil node, whose methods are safe to call.
 func recognizeLaravel(payload *node) *parsedJob {
-	result := &parsedJob{framework: "Laravel", class: payload.get("displayName").untruncatedStr(), id: payload.get("uuid").untruncatedStr()}
+	result := &parsedJob{
+		framework: "Laravel",
+		class:     payload.get("displayName").untruncatedStr(),
+		id:        payload.get("uuid").untruncatedStr(),
+	}
 	if result.class == "" || payload.get("uuid") == nil || !payload.get("job").is(kindString) {
 		return nil
 	}
@@ -31,7 +35,7 @@ func recognizeLaravel(payload *node) *parsedJob {
 	switch {
 	case data.get("commandName") == nil: // Queue::push('Class@method', $data)
 		result.truncated = data.missingOrTruncated()
-		isEmptyString := data.is(kindString) && data.text == ""
+		isEmptyString := data.is(kindString) && data.str() == ""
 		if data != nil && !isEmptyString {
 			result.arguments = data.arguments()
 		}

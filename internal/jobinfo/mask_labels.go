@@ -62,31 +62,32 @@ func (m *Masker) inSecretRecord(before, after string) bool {
 	return slices.ContainsFunc(recordLabel.FindAllStringSubmatch(record, -1), func(match []string) bool { return m.isSecret(match[1]) })
 }
 
-// secretAfterLabel finds a secret that only a comma or a space separates from its name, as in `--password S`. before is
-// the text up to that delimiter, and rest starts with it. The secret is rest[start:end], which is empty if there is
-// none.
+// secretAfterLabel finds a secret that follows its label, a name such as "password", after only a comma or a space, as
+// in `--password S`. before is the text up to that delimiter, and rest starts with it. The secret is rest[start:end],
+// which is empty if there is none.
 func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	if strings.HasSuffix(before, " ") {
-		return 0, 0
+		return 0, 0 // only the delimiter directly after the label counts
 	}
-	beforeName, name, isQuoted := cutName(before)
-	if !m.isSecret(name) {
+	beforeLabel, label, isQuoted := cutName(before)
+	if !m.isSecret(label) {
 		return 0, 0
 	}
 
 	delimiter, value := rest[0], rest[1:]
 	value = value[spaces.prefixLen(value):]
-	if !startsLabeledValue(name, value) {
+	if !startsLabeledValue(label, value) {
 		return 0, 0
 	}
 
 	switch {
 	case delimiter == ',' && isQuoted: // ["Authorization", "S"]
-		label := strings.TrimRight(name, `\`)
-		if m.nextElementIsSecret(label, isFirstInList(beforeName)) {
-			return elementAfter(name, rest)
+		bareLabel := strings.TrimRight(label, `\`) // the quotes may be escaped, as in [\"Authorization\", \"S\"]
+		mayStartPair := isFirstInList(beforeLabel)
+		if m.nextElementIsSecret(bareLabel, mayStartPair) {
+			return elementAfter(label, rest)
 		}
-	case delimiter == ' ' && isOption(name): // --password S
+	case delimiter == ' ' && isOption(label): // --password S
 		return optionValue(rest)
 	case delimiter == ' ' && !isQuoted && opensString(value): // password 'S'
 		return m.quotedSecretRange(rest)

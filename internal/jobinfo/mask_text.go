@@ -42,12 +42,14 @@ func (m *Masker) Text(text string) string {
 func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 	var masked []byte // the output for text[:copied]
 	copied := 0
-	for i := 0; i < len(text); i++ {
-		i += separators.index(text[i:])
-		if i == len(text) {
+	for scanFrom := 0; scanFrom < len(text); {
+		separatorAt := scanFrom + separators.index(text[scanFrom:])
+		if separatorAt == len(text) {
 			break
 		}
-		start, end := m.secretAtSeparator(text, i, copied)
+		scanFrom = separatorAt + 1
+
+		start, end := m.secretAtSeparator(text, separatorAt, copied)
 		if start >= end {
 			continue
 		}
@@ -59,10 +61,11 @@ func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 		}
 		copied = max(copied, end)
 
-		// Skip the secret, unless it follows a label, as in `--password S`. Its end is then a guess, so it may include
-		// the next secret's name.
-		if !commaOrSpace[text[i]] {
-			i = end - 1
+		// Resume after the secret if its end is certain. After a mere comma or space, as in `--password S`, the masked
+		// text may include the next secret's name, so it is scanned too.
+		endIsCertain := !commaOrSpace[text[separatorAt]]
+		if endIsCertain {
+			scanFrom = end
 		}
 	}
 
@@ -72,57 +75,58 @@ func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 	return string(masked) + text[copied:]
 }
 
-// secretAtSeparator returns the range in text of the secret after the separator text[i], which is empty if there is
-// none. previousEnd is where the previous secret ends.
+// secretAtSeparator checks whether a secret follows the separator text[i], such as the = of password=S. The secret is
+// text[start:end], which is empty if there is none. previousEnd is where the previous secret ends.
 func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end int) {
 	insideSecret := i < previousEnd
 	if insideSecret && commaOrSpace[text[i]] {
-		return 0, 0 // a label does not count there
+		return 0, 0 // within a secret, only a clear separator such as = can start another
 	}
 
-	// Look back for the name. Unlike nearby, before does not reach into a secret that has already ended.
-	nearby := text[max(0, i-maxTextName):i]
-	before := nearby
+	// The name precedes the separator, but cannot reach back into a secret that has already ended.
+	nameFrom := max(0, i-maxTextName)
 	if !insideSecret {
-		before = text[max(previousEnd, i-maxTextName):i]
+		nameFrom = max(nameFrom, previousEnd)
 	}
-	rest := text[i:]
-	start, end = m.secretAfter(nearby, before, rest)
-	if start >= end {
+	startOffset, endOffset := m.secretAfter(text, nameFrom, i)
+	if startOffset >= endOffset {
 		return 0, 0
 	}
 
-	secret := rest[start:min(end, len(rest))]
-	if m.keepsAddressInText(before, secret) { // an address is no secret, despite its name
+	start, end = i+startOffset, i+endOffset
+	secret := text[start:min(end, len(text))]
+	if m.keepsAddressInText(text[nameFrom:i], secret) { // an address is no secret, despite its name
 		return 0, 0
 	}
-	return i + start, i + end
+	return start, end
 }
 
-// secretAfter checks whether a secret follows a separator, such as the = of password=S. rest starts with the separator,
-// and the secret is rest[start:end], which is empty if there is none.
-//
-// before and nearby both end at the separator. before holds the name, and starts after the previous secret. nearby may
-// reach further back, to recognize a record such as {"name":"password","value":"S"}.
-func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
-	if strings.HasPrefix(rest, "://") || strings.HasPrefix(rest, `:\/\/`) {
+// secretAfter finds the secret that follows the separator text[i], such as the = of password=S. It looks for the
+// secret's name at the end of text[nameFrom:i]. The range is relative to i, and is empty if there is no secret.
+func (m *Masker) secretAfter(text string, nameFrom, i int) (start, end int) {
+	before, rest := text[nameFrom:i], text[i:]
+	switch separator := text[i]; {
+	case strings.HasPrefix(rest, "://"), strings.HasPrefix(rest, `:\/\/`): // https://user:S@host
 		return urlPassword(rest)
-	}
-	if commaOrSpace[rest[0]] { // a comma or a space
+	case commaOrSpace[separator]: // --password S, or ["password", "S"]
 		return m.secretAfterLabel(before, rest)
-	}
-
-	// The only percent escape that separates is %3D, the = of a URL inside a URL.
-	if rest[0] == '%' && !strings.HasPrefix(rest, "%3D") && !strings.HasPrefix(rest, "%3d") {
-		return 0, 0
-	}
-
-	if rest[0] == '/' {
+	case separator == '%': // password%3DS, in a URL inside a URL
+		isEscapedEquals := strings.HasPrefix(rest, "%3D") || strings.HasPrefix(rest, "%3d")
+		if !isEscapedEquals {
+			return 0, 0
+		}
+	case separator == '/': // /reset-password/S
 		before = strings.TrimRight(before, `\`) // PHP escapes the slashes in JSON
 	}
+
 	beforeName, name, isQuoted := cutName(before)
-	namesSecret := m.isSecret(name) || (isValueName(name) && m.inSecretRecord(nearby, rest))
-	if !namesSecret {
+	isSecret := m.isSecret(name)
+	if !isSecret && isValueName(name) {
+		// Another field may hold the name, as in {"name":"password","value":"S"}.
+		earlierFields := text[max(0, i-maxTextName):i]
+		isSecret = m.inSecretRecord(earlierFields, rest)
+	}
+	if !isSecret {
 		return 0, 0
 	}
 	return namedValueRange(beforeName, name, rest, isQuoted)

@@ -20,7 +20,9 @@ const (
 	msgpackFixarray15        = 0x9f
 	msgpackFixstr0           = 0xa0
 	msgpackFixstr31          = 0xbf
+	msgpackNil               = 0xc0
 	msgpackUnused            = 0xc1
+	msgpackFalse             = 0xc2
 	msgpackTrue              = 0xc3
 	msgpackBin8              = 0xc4
 	msgpackBin32             = 0xc6
@@ -44,57 +46,66 @@ const (
 
 type msgpackParser struct{ binaryReader }
 
-// readValue reads the next MessagePack value, or sets p.failed. It computes sizes from the type codes: within a family,
-// such as uint 8 to uint 64, each code has twice the size of the one before.
+// readValue reads the next MessagePack value, or sets p.failed.
 func (p *msgpackParser) readValue(depth int) *node {
 	p.countValue()
 	code := p.readBigEndian(1)
 	switch {
-	case code <= msgpackMaxFixint || code >= msgpackMinNegativeFixint:
+	// These codes contain the value, or its length.
+	case code <= msgpackMaxFixint, code >= msgpackMinNegativeFixint:
 		return signedNode(code, 1)
-	case code <= msgpackFixmap15:
+	case msgpackFixmap0 <= code && code <= msgpackFixmap15:
 		return p.readContainer(kindObject, code-msgpackFixmap0, depth)
-	case code <= msgpackFixarray15:
+	case msgpackFixarray0 <= code && code <= msgpackFixarray15:
 		return p.readContainer(kindList, code-msgpackFixarray0, depth)
-	case code <= msgpackFixstr31:
+	case msgpackFixstr0 <= code && code <= msgpackFixstr31:
 		return p.readString(code - msgpackFixstr0)
-	case code <= msgpackUnused: // nil, or the unused code after it
+	case code == msgpackNil, code == msgpackUnused:
 		return &node{text: "null"}
-	case code <= msgpackTrue: // false or true
+	case code == msgpackFalse, code == msgpackTrue:
 		return boolNode(code == msgpackTrue)
-	case code <= msgpackBin32:
-		length := p.readBigEndian(1 << (code - msgpackBin8))
-		return p.readString(length)
-	case code <= msgpackExt32:
-		length := p.readBigEndian(1 << (code - msgpackExt8))
-		p.take(1 + length) // the type and the data
-		return p.markSkipped()
+
+	// These are followed by a value of a fixed size.
 	case code == msgpackFloat32: // which Celery does not write
 		p.take(4)
 		return p.markSkipped()
 	case code == msgpackFloat64:
 		return p.readFloat64()
-	case code <= msgpackUint64:
-		size := uint64(1) << (code - msgpackUint8)
+	case msgpackUint8 <= code && code <= msgpackUint64:
+		size := sizeInFamily(code, msgpackUint8)
 		return unsignedNode(p.readBigEndian(size))
-	case code <= msgpackInt64:
-		size := uint64(1) << (code - msgpackInt8)
+	case msgpackInt8 <= code && code <= msgpackInt64:
+		size := sizeInFamily(code, msgpackInt8)
 		return signedNode(p.readBigEndian(size), size)
-	case code <= msgpackFixext16:
-		length := uint64(1) << (code - msgpackFixext1)
+	case msgpackFixext1 <= code && code <= msgpackFixext16:
+		p.take(1 + sizeInFamily(code, msgpackFixext1)) // the type and the data
+		return p.markSkipped()
+
+	// These are followed by a length, and then the contents.
+	case msgpackBin8 <= code && code <= msgpackBin32:
+		length := p.readBigEndian(sizeInFamily(code, msgpackBin8))
+		return p.readString(length)
+	case msgpackStr8 <= code && code <= msgpackStr32:
+		length := p.readBigEndian(sizeInFamily(code, msgpackStr8))
+		return p.readString(length)
+	case msgpackExt8 <= code && code <= msgpackExt32:
+		length := p.readBigEndian(sizeInFamily(code, msgpackExt8))
 		p.take(1 + length) // the type and the data
 		return p.markSkipped()
-	case code <= msgpackStr32:
-		length := p.readBigEndian(1 << (code - msgpackStr8))
-		return p.readString(length)
-	case code <= msgpackArray32:
-		count := p.readBigEndian(2 << (code - msgpackArray16))
-		return p.readContainer(kindList, count, depth)
-	default: // map
-		count := p.readBigEndian(2 << (code - msgpackMap16))
-		return p.readContainer(kindObject, count, depth)
+	case code == msgpackArray16:
+		return p.readContainer(kindList, p.readBigEndian(2), depth)
+	case code == msgpackArray32:
+		return p.readContainer(kindList, p.readBigEndian(4), depth)
+	case code == msgpackMap16:
+		return p.readContainer(kindObject, p.readBigEndian(2), depth)
+	default: // map 32
+		return p.readContainer(kindObject, p.readBigEndian(4), depth)
 	}
 }
+
+// sizeInFamily returns the size in bytes that code stands for in a family of types, such as uint 8 to uint 64. The
+// family's first code stands for one byte, and each later one for twice as many as the one before.
+func sizeInFamily(code, first uint64) uint64 { return 1 << (code - first) }
 
 func (p *msgpackParser) readContainer(k kind, count uint64, depth int) *node {
 	n := &node{kind: k}

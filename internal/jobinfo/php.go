@@ -23,6 +23,12 @@ func (p *phpParser) parse(text string) *node {
 	return p.readValue(0)
 }
 
+// The tags of references to an earlier value.
+const (
+	tagObjectRef    = "r:" // another occurrence of the same object
+	tagAmpersandRef = "R:" // a reference made with &
+)
+
 // readValue reads the next value in PHP's serialize format, such as `i:7;` or `s:2:"hi";`. On an error it sets
 // p.failed, and returns either nil or what it has read of a string, array or object, marked truncated.
 func (p *phpParser) readValue(depth int) *node {
@@ -37,12 +43,14 @@ func (p *phpParser) readValue(depth int) *node {
 
 	tag := p.rest[:2]
 	p.rest = p.rest[2:]
-	if tag != "r:" && tag != "R:" {
+	if tag != tagObjectRef && tag != tagAmpersandRef {
 		return p.readTagged(tag, depth)
 	}
 
+	// PHP numbers the values as it writes them, so that a reference such as `r:3;` can stand for the third. An object
+	// reference takes a number too.
 	target := p.readReference()
-	if tag == "r:" { // PHP numbers an object reference like any value, but not a reference made with &
+	if tag == tagObjectRef {
 		p.numberForBackReferences(target)
 	}
 	if p.failed {

@@ -122,9 +122,8 @@ func wholeLineOccurrence(line string) occurrence { return occurrence{line, 0, le
 func (o occurrence) ok() bool { return o.end > 0 }
 
 // findInText returns an occurrence of the search text in text, after decoding any JSON or serialized PHP there. The
-// result is zero if there is none. escaped means that text is a job as listings display it, whose strings have
-// backslash escapes.
-func (s Search) findInText(text string, escaped bool) occurrence {
+// result is zero if there is none. isFormattedJob means that text is not a raw body, but a job formatted for display, such as `Greet "Hello\nAnn"`.
+func (s Search) findInText(text string, isFormattedJob bool) occurrence {
 	if !mayBeEncoded(text) {
 		return s.findInDecoded(text)
 	}
@@ -132,18 +131,18 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 		return occurrence{}
 	}
 
-	// Read ambiguous backslashes literally first, as in 'C:\new'. If there were any, try them as escapes too.
-	decoded, ambiguous := decodeForSearch(text, escaped, decoder{})
+	// A backslash outside of JSON is ambiguous. Take it literally first, as in 'C:\new', and then as an escape.
+	decoded, ambiguous := decodeForSearch(text, isFormattedJob, decoder{})
 	found := s.findInDecoded(decoded)
 	if !found.ok() && ambiguous {
-		decoded, _ = decodeForSearch(text, escaped, decoder{assumeEscapes: true})
+		decoded, _ = decodeForSearch(text, isFormattedJob, decoder{assumeEscapes: true})
 		found = s.findInDecoded(decoded)
 	}
 	if found.ok() {
 		return found
 	}
 
-	// A search text such as i:18; may have been copied from a listing, so compare it with the undecoded text too.
+	// The user may be searching for the encoding itself, such as i:18; in serialized PHP.
 	if s.queryLooksEncoded {
 		return s.findInUndecoded(text)
 	}
@@ -151,11 +150,11 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 }
 
 // decodeForSearch decodes the text of findInText with d, and reports whether it has ambiguous backslashes.
-func decodeForSearch(text string, escaped bool, d decoder) (decoded string, ambiguous bool) {
+func decodeForSearch(text string, isFormattedJob bool, d decoder) (decoded string, ambiguous bool) {
 	d.out = new(strings.Builder)
 	d.out.Grow(len(text))
-	if escaped {
-		d.decodeText(text, escaped)
+	if isFormattedJob {
+		d.decodeText(text, isFormattedJob)
 	} else {
 		d.decodeValue(text)
 	}
@@ -234,11 +233,10 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 		return -1
 	}
 
-	start := s.nextCandidate(line, 0, 0)
+	start := strings.Index(line, s.pattern)
 	for start >= 0 {
 		end := start + len(s.pattern)
-		isWholeWords := isBoundary(line, start, s.hasMailAddress) && (s.mayEndInsideWord || isBoundary(line, end, s.hasMailAddress))
-		if !isWholeWords {
+		if !s.isWholeWords(line, start, end, isBoundary) {
 			overlap := s.borders[len(s.pattern)] // the longest suffix that can begin another match
 			start = s.nextCandidate(line, end, overlap)
 			continue
@@ -250,9 +248,19 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 		}
 
 		// The match is an accident of base64 data, so skip the rest of that data.
-		start = s.nextCandidate(line, end+base64Left, 0)
+		const noOverlap = 0
+		start = s.nextCandidate(line, end+base64Left, noOverlap)
 	}
 	return -1
+}
+
+// isWholeWords reports whether line[start:end] starts and ends at word boundaries. A search text that was copied from a
+// shortened display may end anywhere.
+func (s *Search) isWholeWords(line string, start, end int, isBoundary boundaryFunc) bool {
+	if !isBoundary(line, start, s.hasMailAddress) {
+		return false
+	}
+	return s.mayEndInsideWord || isBoundary(line, end, s.hasMailAddress)
 }
 
 // nextCandidate returns the start of the next occurrence of s.pattern, even inside a word, or -1. It resumes at offset,

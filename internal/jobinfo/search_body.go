@@ -36,16 +36,22 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 		return wholeLineOccurrence(parsed.id), false
 	}
 
-	found = s.findInDecoded(parsed.decodedText(len(body)))
-
-	// An incomplete Celery task does not count as unread, because Celery shortens only its headers.
-	cutOff := parsed.truncated && parsed.framework != "Celery"
-	unread = parsed.hasUnreadValues || parsed.encrypted || cutOff
-
+	classAndArguments := parsed.decodedText(len(body)) // the body's size bounds the text's
+	found = s.findInDecoded(classAndArguments)
+	unread = parsed.hasUnsearchableParts()
 	if found.ok() {
 		return found, unread
 	}
+
+	// The search text may be written as a listing displays a value, such as Hello\nAnn for two lines.
 	return s.findInDisplayedForms(parsed, body), unread
+}
+
+// hasUnsearchableParts reports whether the text that fullText has returned lacks some of the job's values.
+func (c *parsedJob) hasUnsearchableParts() bool {
+	// Celery truncates only the copy of the arguments in its headers, not the arguments in the body.
+	lacksArguments := c.truncated && c.framework != "Celery"
+	return c.hasUnreadValues || c.encrypted || lacksArguments
 }
 
 // findInDisplayedForms is the fallback for a search text that is not among a job's decoded values. The user may have
@@ -55,17 +61,15 @@ func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence 
 		return found
 	}
 
-	// The text has escapes or serialized PHP, which listings display undecoded.
+	// The search text has escapes or serialized PHP, such as \n or i:18;, which listings display undecoded.
 	if s.queryLooksEncoded {
-		// Parse again, because the search of the values has marked the nodes as written.
-		parsed = parse(body)
-		displayed := parsed.fullText(len(body), &lineWriter{})
-		if found := s.findInUndecoded(displayed); found.ok() {
+		parsed = parse(body) // a parsed job can be rendered in full only once
+		if found := s.findInUndecoded(parsed.undecodedText(len(body))); found.ok() {
 			return found
 		}
 	}
 
-	// The job was searched in Python's syntax, but the text uses that of the other frameworks, such as null for None.
+	// A Celery task was searched in Python's syntax, {'cc': None}. Try the language-neutral one too, {cc: null}.
 	if s.hasNeutralSyntax && parsed.renderedAsPython {
 		if found := s.findInNeutralSyntax(body); found.ok() {
 			return found
@@ -81,6 +85,9 @@ func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence 
 
 // decodedText returns the fullText of a job with decoded strings.
 func (c *parsedJob) decodedText(size int) string { return c.fullText(size, &lineWriter{decoded: true}) }
+
+// undecodedText returns the fullText of a job with its strings escaped, as listings display them.
+func (c *parsedJob) undecodedText(size int) string { return c.fullText(size, &lineWriter{}) }
 
 // fullText renders the job as the text that a search reads: its class and unshortened arguments and, on further lines,
 // the values that listings leave out. l must be empty, and determines the syntax. size is the length of the job's body,

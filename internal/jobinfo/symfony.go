@@ -52,30 +52,33 @@ func recognizeSymfonyPHP(body []byte) *parsedJob {
 // recognizeSymfonyJSON returns the job in a Symfony Messenger payload, or nil if it finds none. The transport in
 // clients/php writes `{"headers":{"type":CLASS,"Content-Type":…},"body":…}`, or has "base64" in place of "body".
 func recognizeSymfonyJSON(payload *node) *parsedJob {
-	c := &parsedJob{framework: "Symfony", class: payload.get("headers", "type").untruncatedStr()}
-	format := payload.get("headers", "Content-Type").str()
+	job := &parsedJob{framework: "Symfony", class: payload.get("headers", "type").untruncatedStr()}
+	contentType := payload.get("headers", "Content-Type").str()
 	body := payload.get("body")
 	if encoded := payload.get("base64"); encoded != nil {
 		body = &node{kind: kindString, text: decodeBase64(encoded.str()), truncated: encoded.truncated}
 	}
 
-	if format == "" && payload.get("headers") != nil { // PhpSerializer has headers only if the message is signed
+	// Headers without a Content-Type hold the signature of a message whose body is serialized PHP.
+	isSignedPHP := contentType == "" && payload.get("headers") != nil
+	if isSignedPHP {
 		return recognizeSymfonyPHP([]byte(body.str()))
 	}
-	lacksBody := !body.is(kindString) && !payload.truncated
-	if c.class == "" || format == "" || lacksBody {
+
+	mayHaveBody := body.is(kindString) || payload.truncated // the body may be in the part that was cut off
+	if job.class == "" || contentType == "" || !mayHaveBody {
 		return nil
 	}
 
-	if format == "application/json" {
+	if contentType == "application/json" {
 		body = parseJSON(body.str())
 	}
 
 	// A retried message carries its earlier errors in a header. Show the last one before the arguments.
 	stamps := parseJSON(payload.get("headers", "X-Message-Stamp-"+errorStamp).str())
-	c.arguments = append(lastError(stamps), body.arguments()...)
-	c.truncated = body.missingOrTruncated()
-	return c
+	job.arguments = append(lastError(stamps), body.arguments()...)
+	job.truncated = body.missingOrTruncated()
+	return job
 }
 
 // lastError returns a pseudo-argument that shows the last of a message's error stamps, or nil if it has none. The

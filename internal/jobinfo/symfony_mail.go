@@ -18,11 +18,14 @@ func abbreviateMail(n *node) bool {
 	case class == `Symfony\Bridge\Twig\Mime\TemplatedEmail`:
 		n.fields = templatedEmailFields(n)
 	case class == `Symfony\Bridge\Twig\Mime\NotificationEmail` && len(n.fields) > 1:
-		parent := n.element(len(n.fields) - 1)
-		n.fields = append(templatedEmailFields(parent), field{"options", n.element(0)})
+		// It is serialized as [options, …, the fields of its parent class TemplatedEmail].
+		inherited := templatedEmailFields(n.element(len(n.fields) - 1))
+		options := n.element(0)
+		n.fields = append(inherited, field{"options", options})
 	case class == "Address":
 		n.text = ""
 	case class == `Header\Headers` && !n.get("headers").isShared():
+		// A list that PHP references share stays wrapped, since expanding it for each would take quadratic time.
 		n.text = ""
 		n.fields = n.get("headers").members()
 	case strings.HasPrefix(class, `Header\`):

@@ -88,10 +88,7 @@ func closingBracket(text string) int {
 		}
 		switch c {
 		case '"', '\'':
-			// Skip the string. Its closing quote has as many backslashes before it as the opening one.
-			backslashes := i - len(strings.TrimRight(text[:i], `\`))
-			length := closingNestedQuote(text[i+1:], c, backslashes)
-			i += 1 + length + backslashes
+			i = endOfString(text, i)
 		case '(', '[', '{':
 			depth++
 		case ')', ']', '}':
@@ -102,6 +99,15 @@ func closingBracket(text string) int {
 		}
 	}
 	return len(text)
+}
+
+// endOfString returns the offset of the quote that closes the one at text[opening], or at least len(text) if there is
+// none. In a string that is nested in another, as in "[\"a\"]", both quotes follow the same number of backslashes.
+func endOfString(text string, opening int) int {
+	backslashes := opening - len(strings.TrimRight(text[:opening], `\`))
+	contentStart := opening + 1
+	contentLen := closingNestedQuote(text[contentStart:], text[opening], backslashes)
+	return contentStart + contentLen + backslashes
 }
 
 // shorten replaces what exceeds limit bytes with an ellipsis.

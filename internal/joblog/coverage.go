@@ -13,53 +13,60 @@ type Election struct {
 	At   time.Time
 }
 
-// pageCoverage tells which parts of the period between from and to a search could see, with one element for each node.
+// pageCoverage tells which parts of the period from pageStart to pageEnd a search could see, with one element for each node.
 // logs describes the nodes' whole job logs. elections must be sorted newest first.
 //
 // An attempt is logged by the node that leads at the time. A leader's term is therefore reported as a gap if that node
 // has left the cluster, or if its log begins too late.
-func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.Time) (page []apitypes.Coverage) {
+func pageCoverage(logs []apitypes.Coverage, elections []Election, pageStart, pageEnd time.Time) (coverage []apitypes.Coverage) {
 	for _, c := range logs {
-		page = append(page, clipCoverage(c, from, to))
+		coverage = append(coverage, clipCoverage(c, pageStart, pageEnd))
 	}
 
 	oldest, ok := clusterStart(logs)
 	if !ok { // not a cluster, or no log was searched
-		return page
+		return coverage
 	}
-	from = later(from, oldest) // the response makes no claim about earlier times
+	pageStart = later(pageStart, oldest) // the response makes no claim about earlier times
 
 	// Go back through the terms. Each ends at the next election, and the latest ends now.
 	termEnd := time.Now().UTC()
 	for _, election := range elections {
-		term := apitypes.Gap{From: election.At, To: termEnd, Reason: apitypes.GapRemoved}
+		term := leaderTerm{leader: election.Node, start: election.At, end: termEnd}
 		termEnd = election.At
-		overlapsPage := term.To.After(from) && term.From.Before(to)
+		overlapsPage := term.end.After(pageStart) && term.start.Before(pageEnd)
 		if !overlapsPage {
 			continue
 		}
 
-		if gap, ok := unloggedTerm(logs, election.Node, term, to); ok {
-			page = withLeaderGap(page, election.Node, gap)
+		if gap, ok := term.unloggedPart(logs, pageEnd); ok {
+			coverage = withLeaderGap(coverage, term.leader, gap)
 		}
 	}
-	return page
+	return coverage
 }
 
-// unloggedTerm returns the part of a leader's term that precedes its log, or all of it if the leader has left. ok is
+// leaderTerm is the period in which one node led the cluster.
+type leaderTerm struct {
+	leader     string
+	start, end time.Time
+}
+
+// unloggedPart returns the part of the term that precedes the leader's log, or all of it if the leader has left. ok is
 // false if the leader's own coverage says how much of the term was searched.
-func unloggedTerm(logs []apitypes.Coverage, leader string, term apitypes.Gap, pageEnd time.Time) (gap apitypes.Gap, ok bool) {
-	i := indexOfNode(logs, leader)
+func (t leaderTerm) unloggedPart(logs []apitypes.Coverage, pageEnd time.Time) (gap apitypes.Gap, ok bool) {
+	gap = apitypes.Gap{From: t.start, To: t.end, Reason: apitypes.GapRemoved}
+	i := indexOfNode(logs, t.leader)
 	if i < 0 {
-		return term, true
+		return gap, true
 	}
 
 	logStart := logs[i].From
-	if logStart.Before(term.To) && logStart.Before(pageEnd) {
+	if logStart.Before(t.end) && logStart.Before(pageEnd) {
 		return apitypes.Gap{}, false
 	}
-	term.To = earlier(term.To, logStart)
-	return term, true
+	gap.To = earlier(t.end, logStart)
+	return gap, true
 }
 
 // withLeaderGap adds a gap to a leader's element of page, which it appends if that node has left.

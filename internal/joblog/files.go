@@ -332,28 +332,33 @@ func (w *writer) recordMissingFiles() {
 	saved.ActiveSize = w.active.size
 }
 
-// recordNumberingHoles records a gap for each hole in the files' numbering, and returns the time at which their entries
-// end. If the oldest files are missing, it moves the start of the log forward instead.
+// recordNumberingHoles detects missing log files by the holes in their consecutive numbers, and records the period of
+// each hole as a gap. It returns the time at which the entries of the remaining files end.
 func (w *writer) recordNumberingHoles(now time.Time) time.Time {
-	// Files are numbered consecutively, starting after the last one that the log itself has removed.
 	files := append(slices.Clone(w.closed), w.active)
-	prevNumber, prevEnd := w.state.Removed, w.state.From
+	prevNumber := w.state.Removed // the number of the last file that the log itself has removed
+	prevEnd := w.state.From       // the time at which the log starts
 	for i, f := range files {
-		from, to := fromNanos(f.from), fromNanos(f.to)
+		hasEntries := f.to != 0
 
-		// An empty file has no period. A hole before it lasts until now, and prevEnd stays as it is.
-		if f.to == 0 {
-			from, to = now, prevEnd
+		if f.number > prevNumber+1 {
+			holeEnd := now
+			if hasEntries {
+				holeEnd = fromNanos(f.from)
+			}
+
+			if i == 0 { // the oldest files are missing, so the log merely starts later
+				w.state.From = holeEnd
+				w.state.Removed = f.number - 1
+			} else {
+				w.addGap(unreadableGap(prevEnd, holeEnd))
+			}
 		}
 
-		followsHole := f.number > prevNumber+1
-		if followsHole && i == 0 {
-			w.state.From = from
-			w.state.Removed = f.number - 1
-		} else if followsHole {
-			w.addGap(unreadableGap(prevEnd, from))
+		prevNumber = f.number
+		if hasEntries {
+			prevEnd = fromNanos(f.to)
 		}
-		prevNumber, prevEnd = f.number, to
 	}
 	return prevEnd
 }

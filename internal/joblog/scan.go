@@ -114,30 +114,36 @@ func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
 
 func (s *scan) pastDeadline() bool { return !time.Now().Before(s.deadline) }
 
-// findNewest collects in s.Lines the newest entries that match m, for one page of results. Pages go back in time. If it
-// reaches a limit or the deadline, it sets s.Floor to the time before which matches are omitted, where the next page
-// continues. Entries that might have matched, had they been recorded in full and unmasked, are reported as gaps.
+// findNewest collects in s.Lines the newest entries that match m, for one page of results. If the page fills up or the
+// deadline passes, s.Floor becomes the time before which matches are left for the next page.
 func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
+	// Each file covers the times from f.from to f.to. Read those with entries before the page's end, newest first.
 	pageEnd := m.pageEnd()
 	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= pageEnd })
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
 
 	for i, f := range files {
-		if f.to <= s.Floor || ctx.Err() != nil {
+		tooOldForPage := f.to <= s.Floor
+		if tooOldForPage || ctx.Err() != nil {
 			break
 		}
 
-		// Stop at the deadline, but only after one file and with a floor below the page's end. Otherwise the next page
-		// would not advance.
-		madeProgress := i > 0 && f.to < pageEnd
+		// At the deadline, leave this file to the next page, unless that page would then only repeat this one.
+		nextPageEnd := f.to
+		madeProgress := i > 0 && nextPageEnd < pageEnd
 		if madeProgress && s.pastDeadline() {
-			s.Floor = f.to
+			s.Floor = nextPageEnd
 			break
 		}
 
-		s.searchFile(ctx, f, m)
+		s.searchFile(ctx, f, m) // raises s.Floor when the page is full
 	}
 
+	s.reportPossibleMatches()
+}
+
+// reportPossibleMatches reports as gaps the entries that might have matched, had they been recorded in full and unmasked.
+func (s *scan) reportPossibleMatches() {
 	for _, gap := range []apitypes.Gap{s.noArgumentsGap, s.maskedGap} {
 		if gap.Entries > 0 {
 			s.Coverage.Gaps = withGap(s.Coverage.Gaps, gap)

@@ -109,13 +109,16 @@ func (s *search) nextCursor(page []entry, floor int64) Cursor {
 	}
 }
 
-// scanNodes sends a request to the nodes that have not failed, and returns their entries and their highest floor. A
-// floor is the time, in Unix ns, before which a node has omitted matches, or 0 if it has omitted none. With r.Related,
-// a nonzero floor means that any entry may be missing.
+// scanNodes sends a request to the nodes that have not failed, in parallel, and returns their entries. A search's first
+// pass asks for the attempts that match. Later passes set r.Related, to ask for the other attempts of the jobs found.
+//
+// floor matters only in the first pass. It is the latest time, in Unix ns, before which a node has omitted matches, or
+// 0 if none has.
 func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor int64) {
 	ctx, cancel := context.WithTimeout(ctx, r.Budget+replyTime)
 	defer cancel()
 
+	isFirstPass := r.Related == nil
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for i, node := range s.nodes {
@@ -132,11 +135,11 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 			found = append(found, result.decode(node.Name, s.matcher)...)
 			floor = max(floor, result.Floor)
 
-			// The first pass determines the node's coverage. A later one can only make the result partial.
-			if r.Related == nil {
+			mayLackEntries := result.Floor != 0 || result.Coverage.Error != ""
+			if isFirstPass {
 				*coverage = result.Coverage
 				coverage.Node = node.Name
-			} else if result.Floor != 0 || result.Coverage.Error != "" {
+			} else if mayLackEntries {
 				s.partial = true
 			}
 		})
@@ -216,16 +219,15 @@ type jobKey struct {
 	message      uint64
 }
 
-// groupByJob groups attempts into the jobs of one page of results, except those that an earlier page has listed in
-// full. page holds the attempts that matched. entries also holds the other attempts of their jobs, and determines the
-// order of the result.
-func (s *search) groupByJob(page, entries []entry) []apitypes.LoggedJob {
-	keyOf := jobKeyFunc(entries)
-	wanted := s.jobsToList(page, entries, keyOf)
+// groupByJob groups allAttempts by job, and keeps their order. It returns only the jobs that have one of
+// matchedAttempts, and omits those that an earlier page of results has listed in full.
+func (s *search) groupByJob(matchedAttempts, allAttempts []entry) []apitypes.LoggedJob {
+	keyOf := jobKeyFunc(allAttempts)
+	wanted := s.jobsToList(matchedAttempts, allAttempts, keyOf)
 
 	jobs := []apitypes.LoggedJob{}
 	jobIndex := make(map[jobKey]int)
-	for _, e := range entries {
+	for _, e := range allAttempts {
 		key := keyOf(e)
 		if !wanted[key] {
 			continue
@@ -240,10 +242,10 @@ func (s *search) groupByJob(page, entries []entry) []apitypes.LoggedJob {
 	return jobs
 }
 
-// jobsToList returns the set of the page's jobs, without those that an earlier page has listed in full.
-func (s *search) jobsToList(page, entries []entry, keyOf func(entry) jobKey) map[jobKey]bool {
+// jobsToList returns the set of the jobs of matchedAttempts, without those that an earlier page has listed in full.
+func (s *search) jobsToList(matchedAttempts, allAttempts []entry, keyOf func(entry) jobKey) map[jobKey]bool {
 	wanted := make(map[jobKey]bool)
-	for _, e := range page {
+	for _, e := range matchedAttempts {
 		wanted[keyOf(e)] = true
 	}
 	if s.After.Partial { // the earlier pages may have lacked some attempts of their jobs
@@ -251,7 +253,7 @@ func (s *search) jobsToList(page, entries []entry, keyOf func(entry) jobKey) map
 	}
 
 	// A job with a match in the period of the earlier pages was listed there.
-	for _, e := range entries {
+	for _, e := range allAttempts {
 		at := e.Time.UnixNano()
 		onEarlierPage := at >= s.After.Before && at <= s.After.Newest
 		if e.matches && onEarlierPage {

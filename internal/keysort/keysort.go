@@ -91,26 +91,27 @@ func (s *Sorter) sortTies(items []item, key func(int) []byte) {
 	}
 }
 
-// varyingOffsets returns the first byte offsets at which the items' keys are not all equal, at most as many as an item
-// has digits. It returns nil if the keys do not suit a radix sort: they are too few, too long or of different lengths.
+// varyingOffsets returns the byte offsets at which the items' keys are not all equal, but only the first maxRadixBytes
+// of them. It returns nil if the keys do not suit a radix sort: they are too few, too long or of different lengths.
 func varyingOffsets(items []item, key func(int) []byte) (offsets []int) {
 	first := key(int(items[0].index))
 	if len(items) < minRadix || len(first) > maxKeyLen {
 		return nil
 	}
 
-	var differs [maxKeyLen]byte
+	// For each offset, collect the bits in which any key differs from the first. XOR does so without a branch.
+	var differingBits [maxKeyLen]byte
 	for _, it := range items {
 		k := key(int(it.index))
 		if len(k) != len(first) {
 			return nil
 		}
 		for i, c := range k {
-			differs[i] |= c ^ first[i]
+			differingBits[i] |= c ^ first[i]
 		}
 	}
 
-	for i, bits := range differs {
+	for i, bits := range differingBits {
 		if bits != 0 && len(offsets) < maxRadixBytes {
 			offsets = append(offsets, i)
 		}

@@ -176,20 +176,28 @@ func (m Match) isUnsafeToIgnore(name, value string) bool {
 		name = baseName(name) // also catch spellings such as ID and id[]
 	}
 
-	isAction := strings.HasSuffix(m.Path, "/actions")
-	hasQueue := m.Scoped
-	switch {
-	case m.AsksForDryRun(name, value):
-		return true
-	case value == "": // perhaps a script's variable is not set
-		return m.changesQueue() && isAction && IsSelector(name)
-	case m.repeatsPath(name, value):
+	if m.AsksForDryRun(name, value) {
+		return true // no endpoint has a dry run, so the change would be real
+	}
+
+	// An empty value is harmless, except in a bulk action: ?id=$UNSET must not select every message.
+	isBulkAction := m.Scoped && strings.HasSuffix(m.Path, "/actions")
+	if value == "" {
+		return isBulkAction && m.changesQueue() && IsSelector(name)
+	}
+	if m.repeatsPath(name, value) { // as in /queues/mail?queue=mail
 		return false
-	case name == "class", name == "search": // elsewhere, as on an enqueue, they cannot be meant to select jobs
+	}
+
+	switch {
+	case name == "class", name == "search":
+		// On other endpoints, such as an enqueue, these cannot be meant to select jobs.
 		return m.listsJobs() || m.changesQueue()
 	case name == "ignore_case":
-		return value != "false" && hasQueue && isAction
+		// The action would miss the messages that differ in case.
+		return isBulkAction && value != "false"
 	case name == "state" && m.takesParameter("search"):
+		// /search?state=dead would return messages in other states too.
 		return true
 	case m.Has(Mutates):
 		return m.couldAlterWrite(name)

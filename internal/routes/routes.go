@@ -97,30 +97,36 @@ type Match struct {
 // request.
 func Find(method string, u *url.URL) Match {
 	path, byQuery := canonical(u) // byQuery: /queue?name=Q was rewritten to /queues/Q
-	refusal := Match{Route: Route{Flags: refusalFlags(method, path)}, path: u.EscapedPath()}
+
+	// The routes that fit the path but not the method determine the Allow header, and who may see the refusal.
+	var allowedMethods []string
+	var authFlags Flags
 
 	for _, route := range Table {
 		m, ok := route.match(path)
 		if !ok {
 			continue
 		}
-		methodAllowed := slices.Contains(route.Methods, method)
 
-		// A fallback row, whose pattern ends in a catch-all, serves only its own methods, on a path that no earlier row
-		// has and that was not built from ?name=.
-		pathHasEarlierRow := refusal.allowed != nil
-		mayFallBack := methodAllowed && !pathHasEarlierRow && !byQuery
-		if route.Fallback() && !mayFallBack {
+		// A catch-all route must not serve a path that has a route of its own, or that was rewritten.
+		isCatchAll := route.Fallback()
+		hasOwnRoute := allowedMethods != nil
+		if isCatchAll && (hasOwnRoute || byQuery) {
 			continue
 		}
-		if methodAllowed {
-			m.path = refusal.path
+
+		if slices.Contains(route.Methods, method) {
+			m.path = u.EscapedPath()
 			return m
 		}
-
-		refusal.noteOtherMethods(route)
+		if !isCatchAll {
+			allowedMethods = append(allowedMethods, route.Methods...)
+			authFlags |= route.Flags & (Public | NeverAnonymous | SecretOnly)
+		}
 	}
-	return refusal
+
+	refusal := Route{Flags: refusalFlags(method, path) | authFlags}
+	return Match{Route: refusal, path: u.EscapedPath(), allowed: allowedMethods}
 }
 
 // refusalFlags returns the flags to assume for a request that has no row.
@@ -129,13 +135,6 @@ func refusalFlags(method, path string) Flags {
 		return OpenLocally // procedures read by POST too
 	}
 	return MethodFlags(method)
-}
-
-// noteOtherMethods adds to a refusal a row that fits but for the method: its methods for the Allow header, and its rules
-// on who must authenticate to see the refusal.
-func (m *Match) noteOtherMethods(route Route) {
-	m.allowed = append(m.allowed, route.Methods...)
-	m.Flags |= route.Flags & (Public | NeverAnonymous | SecretOnly)
 }
 
 // canonical returns the path as Table spells it. Many clients rewrite the segments "." and "..", so /queue/settings?name=.. stands for

@@ -75,29 +75,30 @@ func main() {
 // and the CA, unless the URL has its own.
 func serverURL() string {
 	server := cmp.Or(os.Getenv("SERVER"), os.Getenv("QSERVER_URL"), "127.0.0.1")
-	scheme, rest, isURL := strings.Cut(server, "://")
-	if !isURL {
-		scheme = "qserver"
+	if !strings.Contains(server, "://") {
+		server = "qserver://" + urlHost(server)
 	}
-	switch {
-	case isURL:
-		server = rest
-	case strings.Contains(server, "/"):
-		server = escape(server)
-	case strings.HasPrefix(server, ":"):
-		server = "127.0.0.1" + server
-	default:
-		server = strings.ReplaceAll(server, "%", "%25") // an IPv6 zone
-	}
+	scheme, rest, _ := strings.Cut(server, "://")
+	hosts, query, _ := strings.Cut(rest, "?")
 
-	hosts, query, _ := strings.Cut(server, "?")
 	if user := os.Getenv("SERVER_USER"); user != "" && !strings.Contains(hosts, "@") {
 		hosts = escape(user) + ":" + escape(os.Getenv("SERVER_PASSWORD")) + "@" + hosts
 	}
 	if ca := os.Getenv("SERVER_CA"); ca != "" {
-		query = "ca=" + escape(ca) + "&" + query // the last one applies
+		query = "ca=" + escape(ca) + "&" + query // a ca= in the URL comes later, and so overrides this one
 	}
 	return scheme + "://" + hosts + "?" + query
+}
+
+// urlHost converts a server's address to the host part of a URL.
+func urlHost(address string) string {
+	switch {
+	case strings.Contains(address, "/"): // the path of a Unix socket
+		return escape(address)
+	case strings.HasPrefix(address, ":"): // only a port
+		return "127.0.0.1" + address
+	}
+	return strings.ReplaceAll(address, "%", "%25") // an IPv6 zone, as in [fe80::1%eth0]
 }
 
 func escape(s string) string { return strings.ReplaceAll(url.QueryEscape(s), "+", "%20") }

@@ -122,9 +122,10 @@ func (d *disk) apply(s step) {
 	case SyncDir:
 		d.syncDir(s.name)
 	case Write:
-		d.inodes[s.inode].change(change{offset: s.offset, data: s.data})
+		d.inodes[s.inode].write(s.offset, s.data)
 	case Truncate:
-		d.inodes[s.inode].change(change{offset: s.offset, resize: true})
+		newSize := s.offset // the offset at which the file is cut
+		d.inodes[s.inode].truncate(newSize)
 	case Sync:
 		d.inodes[s.inode].sync(s.failed)
 	}
@@ -159,18 +160,21 @@ func (d *disk) applyNameChange(names map[string]*inode, s step) {
 // content returns a copy of what reads see.
 func (n *inode) content() []byte { return resize(append([]byte(nil), n.data...), n.size) }
 
-// change makes c visible to reads, and records it as unsynced.
-func (n *inode) change(c change) {
-	if c.resize {
-		n.size = c.offset
-		if n.size < int64(len(n.data)) {
-			n.data = c.apply(n.data)
-		}
-	} else {
-		n.data = c.apply(n.data)
-		n.size = max(n.size, int64(len(n.data)))
-	}
+// write makes data visible to reads, and records the change as unsynced.
+func (n *inode) write(offset int64, data []byte) {
+	c := change{offset: offset, data: data}
+	n.data = c.apply(n.data)
+	n.size = max(n.size, int64(len(n.data)))
 	n.pending = append(n.pending, c)
+}
+
+// truncate sets the size that reads see, and records the change as unsynced.
+func (n *inode) truncate(size int64) {
+	n.size = size
+	if size < int64(len(n.data)) {
+		n.data = resize(n.data, size)
+	}
+	n.pending = append(n.pending, change{offset: size, resize: true})
 }
 
 // sync marks the unsynced changes as durable or, if the Sync failed, as lost. Once a change is lost, all later ones
@@ -219,6 +223,15 @@ func Policies() []Policy {
 	}
 	return all
 }
+
+// randomPolicy returns one of the policies that are declared before Mixed.
+func randomPolicy(rng *rand.Rand) Policy { return Policy(rng.IntN(int(Mixed))) }
+
+// The units in which a crash keeps or loses data.
+const (
+	sectorSize = 512
+	pageSize   = 4096
+)
 
 // Replay iterates over the operations that changed an FS. It is not safe for concurrent use.
 type Replay struct {
@@ -296,28 +309,28 @@ func (d *disk) crashNames(p Policy, rng *rand.Rand) map[string]*inode {
 // decides which of the unsynced ones do.
 func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 	if p == Mixed {
-		p = Policy(rng.IntN(int(Mixed)))
+		p = randomPolicy(rng)
 	}
 
-	b, pending := n.contentsAfterSyncs(rng)
-	if len(pending) == 0 {
-		return b
+	contents, unsynced := n.contentsAfterSyncs(rng) // a change whose Sync failed survives at random
+	if len(unsynced) == 0 {
+		return contents
 	}
 
 	switch p {
 	case Kept:
-		b = applyChanges(pending, b)
+		contents = applyChanges(unsynced, contents)
 	case TornSectors, TornBytes:
 		// The power fails during change k: the earlier ones survive, and a part of this one.
-		k := rng.IntN(len(pending))
-		b = applyChanges(pending[:k], b)
-		b = keepPartOfWrite(&pending[k], b, p, rng)
+		k := rng.IntN(len(unsynced))
+		contents = applyChanges(unsynced[:k], contents)
+		contents = keepPartOfWrite(&unsynced[k], contents, p, rng)
 	case Reordered:
-		b = keepRandomBlocks(pending, b, 4096, rng)
+		contents = keepRandomBlocks(unsynced, contents, pageSize, rng)
 	case Scattered:
-		b = keepRandomBlocks(pending, b, 512, rng)
+		contents = keepRandomBlocks(unsynced, contents, sectorSize, rng)
 	}
-	return b
+	return contents
 }
 
 // contentsAfterSyncs returns the contents that the file's Syncs leave after a crash, and the changes that no Sync has covered.
@@ -358,7 +371,7 @@ func keepPartOfWrite(c *change, b []byte, p Policy, rng *rand.Rand) []byte {
 	}
 	end := c.offset + int64(len(c.data))
 	for from := c.offset; from < end; {
-		to := min(end, from/512*512+512)
+		to := min(end, from/sectorSize*sectorSize+sectorSize)
 		if rng.IntN(2) == 0 {
 			part := change{offset: from, data: c.data[from-c.offset : to-c.offset]}
 			b = part.apply(b)

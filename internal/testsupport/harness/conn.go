@@ -92,34 +92,40 @@ func (c *Conn) Stat(name string) (int, error) {
 	}
 }
 
-// Value reads the reply to a get of one key; receipt is 0 unless it was a gets.
+// Value reads the reply to a get of one key. ok is false for a miss, which is only the line END. A hit has this form,
+// with a receipt only after a gets:
+//
+//	VALUE key flags size [receipt]
+//	body
+//	END
 func (c *Conn) Value() (body string, receipt uint64, ok bool, err error) {
-	l, err := c.Line()
-	if err != nil || l == "END" {
+	header, err := c.Line()
+	if err != nil || header == "END" {
 		return "", 0, false, err
 	}
 
-	f := strings.Fields(l)
-	if len(f) < 4 || f[0] != "VALUE" {
-		return "", 0, false, fmt.Errorf("answer to get: %q", l)
+	const sizeField, receiptField = 3, 4
+	fields := strings.Fields(header)
+	if len(fields) <= sizeField || fields[0] != "VALUE" {
+		return "", 0, false, fmt.Errorf("answer to get: %q", header)
 	}
-	n, err := strconv.Atoi(f[3])
+	size, err := strconv.Atoi(fields[sizeField])
 	if err != nil {
-		return "", 0, false, fmt.Errorf("answer to get: %q", l)
+		return "", 0, false, fmt.Errorf("answer to get: %q", header)
 	}
-	if len(f) == 5 {
-		receipt, _ = strconv.ParseUint(f[4], 10, 64)
+	if len(fields) == receiptField+1 {
+		receipt, _ = strconv.ParseUint(fields[receiptField], 10, 64)
 	}
 
-	b := make([]byte, n+2)
-	if _, err := io.ReadFull(c.R, b); err != nil {
+	data := make([]byte, size+len("\r\n"))
+	if _, err := io.ReadFull(c.R, data); err != nil {
 		return "", 0, false, err
 	}
 	end, err := c.Line()
 	if err == nil && end != "END" {
 		err = fmt.Errorf("behind a value: %q", end)
 	}
-	return string(b[:n]), receipt, true, err
+	return string(data[:size]), receipt, true, err
 }
 
 // Ask sends a command and returns its one-line response.

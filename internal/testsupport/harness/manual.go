@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,7 +21,8 @@ type CodeBlock struct {
 
 var trailingFileName = regexp.MustCompile("`([\\w.]+)`:\n$")
 
-// CodeBlocks returns the fenced blocks of a Markdown file.
+// CodeBlocks returns the fenced blocks of a Markdown file. If the prose before a block ends with a file name and a
+// colon, as in "Save this as `worker.py`:", that name becomes the block's File.
 func CodeBlocks(t testing.TB, path string) []CodeBlock {
 	t.Helper()
 	text, err := os.ReadFile(path)
@@ -30,23 +32,23 @@ func CodeBlocks(t testing.TB, path string) []CodeBlock {
 
 	var blocks []CodeBlock
 	var block *CodeBlock
-	number, file := 0, ""
+	lineNumber, nextBlockFile := 0, ""
 	for line := range strings.Lines(string(text)) {
-		number++
+		lineNumber++
 		language, fence := strings.CutPrefix(strings.TrimSpace(line), "```")
 		switch {
 		case fence && block == nil:
-			block = &CodeBlock{Line: number + 1, Language: language, File: file}
-			file = ""
+			block = &CodeBlock{Line: lineNumber + 1, Language: language, File: nextBlockFile}
+			nextBlockFile = ""
 		case fence:
 			blocks = append(blocks, *block)
 			block = nil
 		case block != nil:
 			block.Text += line
-		case line != "\n":
-			file = ""
+		case line != "\n": // prose, of which only the last line can name the file
+			nextBlockFile = ""
 			if m := trailingFileName.FindStringSubmatch(line); m != nil {
-				file = m[1]
+				nextBlockFile = m[1]
 			}
 		}
 	}
@@ -57,13 +59,36 @@ func CodeBlocks(t testing.TB, path string) []CodeBlock {
 	return blocks
 }
 
-// StartNginx runs nginx in front of s with the configuration on a page of the docs, and returns its address.
+// nginxConfigFormat is a configuration that runs nginx in the foreground, keeps its temporary files in its own
+// directory, and serves page.conf. Its parameter is the address to listen on.
+const nginxConfigFormat = `error_log stderr;
+pid nginx.pid;
+daemon off;
+master_process off;
+events {}
+http {
+access_log off;
+client_body_temp_path a;
+proxy_temp_path b;
+fastcgi_temp_path c;
+uwsgi_temp_path d;
+scgi_temp_path e;
+server {
+listen %s;
+include page.conf;
+}
+}
+`
+
+// StartNginx runs nginx in front of s with the configuration on a page of the docs, and returns its address. modules
+// are the paths of the nginx modules to load. The only one that the docs need is memc.
 func StartNginx(t testing.TB, s *Process, page string, modules ...string) string {
 	t.Helper()
 	nginx := testmode.NeedProgram(t, "nginx")
 	for _, file := range modules {
 		if _, err := os.Stat(file); err != nil {
-			t.Skip("nginx with its memc module (nginx and libnginx-mod-http-memc on Debian) is not installed: scripts/install-test-tools installs it")
+			t.Skip("nginx with its memc module (nginx and libnginx-mod-http-memc on Debian) is not installed: " +
+				"scripts/install-test-tools installs it")
 		}
 	}
 
@@ -73,13 +98,15 @@ func StartNginx(t testing.TB, s *Process, page string, modules ...string) string
 	}
 	address := FreeAddress(t)
 	dir := t.TempDir()
-	config := load.String() + "error_log stderr;\npid nginx.pid;\ndaemon off;\nmaster_process off;\nevents {}\n" +
-		"http {\naccess_log off;\nclient_body_temp_path a;\nproxy_temp_path b;\nfastcgi_temp_path c;\nuwsgi_temp_path d;\nscgi_temp_path e;\n" +
-		"server {\nlisten " + address + ";\ninclude page.conf;\n}\n}\n"
+	config := load.String() + fmt.Sprintf(nginxConfigFormat, address)
+
+	// The docs use the default ports, so replace them with those of s.
+	const docsMemcachedPort, docsHTTPPort = "11211", "1978"
+	toActualPorts := strings.NewReplacer(docsMemcachedPort, s.Port(), docsHTTPPort, PortOf(s.HTTP))
 	files := map[string]string{"nginx.conf": config}
 	for _, b := range CodeBlocks(t, page) {
 		if b.Language == "nginx" {
-			files["page.conf"] = strings.NewReplacer("11211", s.Port(), "1978", PortOf(s.HTTP)).Replace(b.Text)
+			files["page.conf"] = toActualPorts.Replace(b.Text)
 		}
 	}
 

@@ -27,16 +27,22 @@ func FreeAddress(t testing.TB) string {
 
 	for firstPort+ports.used < endPort {
 		port := firstPort + ports.used
-		ports.used++
 		address := fmt.Sprint("127.0.0.1:", port)
-		if port%blockSize != 0 {
-			if canBind(port) {
-				return address
+
+		// Ports come in blocks. A process claims a block by listening on its first port until it exits.
+		startsBlock := port%blockSize == 0
+		if startsBlock {
+			claim, err := net.Listen("tcp", address)
+			if err != nil { // another process has this block, so skip it
+				ports.used += blockSize
+				continue
 			}
-		} else if ln, err := net.Listen("tcp", address); err == nil {
-			ports.blocks = append(ports.blocks, ln)
-		} else {
-			ports.used += blockSize - 1
+			ports.blocks = append(ports.blocks, claim)
+		}
+
+		ports.used++
+		if !startsBlock && canBind(port) {
+			return address
 		}
 	}
 
