@@ -20,7 +20,7 @@ type Passwords interface {
 
 const (
 	maxGuesses = 4           // concurrent guesses for one user name from one address
-	maxWaiting = 64          // logins that may wait for a turn; more may wait unless wrong logins hold every turn
+	maxWaiting = 64          // logins that may wait for a slot; more may wait unless wrong logins hold every slot
 	maxHashing = 4           // logins from one address whose password is being verified
 	penalty    = time.Second // how long a wrong login takes beyond the verification
 
@@ -31,11 +31,11 @@ const (
 var ErrTooManyLogins = errors.New("too many logins at a time")
 
 // Checker verifies logins and throttles password guessing. It is safe for concurrent use. Each pair of address and
-// user name has four turns. A login needs one while it is verified, and a wrong login keeps it for another second.
-// Credentials that are remembered as correct need no turn, so workers with an old password do not lock out the
+// user name has four slots. A login needs one while it is verified, and a wrong login keeps it for another second.
+// Credentials that are remembered as correct need no slot, so workers with an old password do not lock out the
 // others.
 //
-// Disconnecting before the response does not speed up guessing: the guess keeps its turn, and after many such
+// Disconnecting before the response does not speed up guessing: the guess keeps its slot, and after many such
 // guesses even remembered credentials must wait for one.
 //
 // Response times do not reveal whether a user exists, because unknown names are treated like all others.
@@ -56,7 +56,7 @@ type loginSource struct {
 
 // loginQueue limits how many logins of one source are checked at once. Checker.mu guards all fields except slots.
 type loginQueue struct {
-	slots     chan struct{} // semaphore with an element for each turn in use
+	slots     chan struct{} // semaphore with an element for each slot in use
 	logins    int           // logins that run or wait
 	abandoned int           // logins abandoned by their clients within the last longestWait
 	penalized int           // running logins that serve their penalty
@@ -71,8 +71,8 @@ type queueOverflow <-chan struct{}
 func (o queueOverflow) occurred() bool { return o != nil }
 
 // Check reports whether the credentials are correct, and slows down password guessing. Logins with the same address and
-// user name queue for one of maxGuesses turns, and a wrong login keeps its turn for an extra second. If Check cannot
-// decide, it returns the error of ctx or ErrTooManyLogins.
+// user name queue for one of maxGuesses slots, and a wrong login keeps its slot for an extra second. Check returns
+// ErrTooManyLogins if the queue overflows behind wrong logins, and the error of ctx if that ends first.
 func (c *Checker) Check(ctx context.Context, address, user, password string) (correct bool, err error) {
 	from := loginSource{address: clientNetwork(address), user: user}
 
@@ -97,8 +97,9 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 	return c.verifyAndReleaseSlot(ctx, from, queue, password)
 }
 
-// verifyAndReleaseSlot verifies a login that holds a turn of q, and ends the turn: at once if the password is correct, and otherwise
-// after the penalty.
+// verifyAndReleaseSlot checks a password. The caller must have acquired one of q's slots, which limit concurrent
+// guesses. A correct password releases the slot at once. A wrong one delays both the release and the result by the
+// penalty. The only error is that of ctx.
 func (c *Checker) verifyAndReleaseSlot(ctx context.Context, from loginSource, q *loginQueue, password string) (correct bool, err error) {
 	correct, err = c.verify(ctx, from.address, from.user, password)
 	if correct {
@@ -106,9 +107,9 @@ func (c *Checker) verifyAndReleaseSlot(ctx context.Context, from loginSource, q 
 		return true, nil
 	}
 
-	// A timer ends the turn of a failed login, so a client gains nothing by leaving before the delayed response.
+	// A timer releases the slot of a failed login, so a client gains nothing by leaving before the delayed response.
 	c.releaseSlotAfterPenalty(q)
-	if err != nil {
+	if err != nil { // ctx has ended, so the client is no longer waiting
 		c.noteAbandoned(from, q)
 		return false, err
 	}
@@ -121,7 +122,7 @@ func (c *Checker) verifyAndReleaseSlot(ctx context.Context, from loginSource, q 
 	return false, nil
 }
 
-// releaseSlotAfterPenalty ends the turn of a wrong login after the penalty.
+// releaseSlotAfterPenalty releases the slot of a wrong login after the penalty.
 func (c *Checker) releaseSlotAfterPenalty(q *loginQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -177,7 +178,7 @@ func (c *Checker) verify(ctx context.Context, address, user, password string) (c
 	return false, ctx.Err()
 }
 
-// joinQueue adds a login to the queue of s, which it creates with limit turns if needed. It takes c.mu, and the caller
+// joinQueue adds a login to the queue of s, which it creates with limit slots if needed. It takes c.mu, and the caller
 // must call leaveQueue later.
 func (c *Checker) joinQueue(s loginSource, limit int) (q *loginQueue, overflow queueOverflow) {
 	c.mu.Lock()
@@ -212,7 +213,8 @@ func (c *Checker) forgetLocked(s loginSource, q *loginQueue) {
 	}
 }
 
-// acquireSlot waits for a turn, in order of arrival. If it returns nil, the caller must release the turn with releaseSlot.
+// acquireSlot waits for a slot, in order of arrival. If it returns nil, the caller must release the slot with
+// releaseSlot.
 func (q *loginQueue) acquireSlot(ctx context.Context, overflow queueOverflow) error {
 	select {
 	case q.slots <- struct{}{}:

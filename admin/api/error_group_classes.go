@@ -13,8 +13,8 @@ import (
 )
 
 // A jobClassLookup belongs to one request and needs no lock; the store does its own locking. newJobClassLookup, load,
-// describe and sample may wait for a turn of Handler.readThrottle (see package turns), and newJobClassLookup also for one of
-// Handler.scanThrottle, so their callers must not have those turns. The methods breakdown and match never wait.
+// describe and sample may wait for a turn of Handler.readThrottle (see package turns), and newJobClassLookup also for
+// one of Handler.scanThrottle, so their callers must not have those turns. The methods breakdown and match never wait.
 
 // classScanBudget is the scanning time after which a listing starts no further scans. A later request gets further,
 // because the scans are cached.
@@ -35,8 +35,9 @@ type jobClassLookup struct {
 	spent         time.Duration
 }
 
-// newJobClassLookup prepares a listing for all visible queues, or for the one in the path. With ?class= or ?filter=, job
-// classes decide which rows match, so it scans the queues now. Otherwise describe later scans only those on the page.
+// newJobClassLookup prepares a listing for all visible queues, or for the one in the path. With ?class= or ?filter=,
+// job classes decide which rows match, so it scans the queues now. Otherwise describe later scans only those on the
+// page.
 func newJobClassLookup(r *request, query url.Values, state storage.MessageState, allQueues bool) (*jobClassLookup, error) {
 	jobFilter, err := r.parseJobFilter(query)
 	c := &jobClassLookup{r: r, state: state, class: jobFilter.Class, filter: query.Get("filter"), scans: make(map[string]classScan)}

@@ -26,7 +26,8 @@ func (r *request) withKey(noun string, do func(s *storage.Session, key string) (
 	defer s.Close()
 	response, doErr := do(s, key)
 
-	// Commit even if do has failed, because a response such as "not found" may rest on changes that are not durable yet.
+	// Commit even if do has failed, because a response such as "not found" may rest on changes that are not durable
+	// yet.
 	if err := s.Commit(); err != nil {
 		return err
 	}

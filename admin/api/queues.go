@@ -49,7 +49,8 @@ func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes
 	meanRunTime, readyOverLastHour := recent.Work, recent.Ready
 	now := h.now()
 
-	// Retries are among the delayed messages. If the store does not track them all, other delayed ones may be retries too.
+	// Retries are among the delayed messages. If the store does not track them all, other delayed ones may be retries
+	// too.
 	hasOtherDelayed := q.Delayed > q.Retrying
 	retryCountMayBeLow := hasOtherDelayed && !asFullStore(h.Store).TracksAllRetries([]byte(q.Name))
 
@@ -383,8 +384,8 @@ func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
 // collectCandidates scans the queues in order of name, and adds to l.candidates those that may belong on the page. It
 // returns how many of the scanned queues the user may see, and how many of those match the filters.
 func (l *queueList) collectCandidates(r *request, seesAll bool) (total, matching int64) {
-	// If the caller already has both counts, it ignores the results. That happens only in a list that is sorted by name,
-	// so the scan can start at the cursor and stop one row past the page.
+	// If the caller already has both counts, it ignores the results. That happens only in a list that is sorted by
+	// name, so the scan can start at the cursor and stop one row past the page.
 	scanOnlyPage := l.countsKnown
 	startAfter := fromStart
 	if scanOnlyPage && l.after != nil {

@@ -24,7 +24,8 @@ func listRetries(r *request) error {
 		return err
 	}
 
-	// Retries are delayed messages. The store groups them by error alone, so their job classes are looked up separately.
+	// Retries are delayed messages. The store groups them by error alone, so their job classes are looked up
+	// separately.
 	allQueues := r.URL.Path == Prefix+"/retries"
 	classes, err := newJobClassLookup(r, page.query, storage.Delayed, allQueues)
 	if err != nil {

@@ -51,8 +51,9 @@ func (r *request) releaseAll() {
 	r.tokens = nil
 }
 
-// runThrottled calls read when it is the request's turn. The write timeout starts afterwards, since read may wait minutes for
-// the checkpoint. The caller must not already have a turn of t, because it would wait for itself.
+// runThrottled waits until the throttle t, which runs one call at a time, admits the request, and then calls read. The
+// write timeout starts afterwards, since read may wait minutes for the checkpoint. The caller must not already be
+// running under t, because it would wait for itself.
 func (r *request) runThrottled(t *turns.Turns, read func() error) error {
 	defer r.resetWriteDeadline()
 	return t.Take(r.Context(), read)

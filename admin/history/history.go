@@ -83,6 +83,8 @@ func newRecorder(f file, log *slog.Logger) *Recorder {
 		flusherDone:  make(chan struct{}),
 	}
 	r.stop = sync.OnceFunc(func() { close(r.stopped) })
+
+	// Each range of the charts (hour, day and week) has a ring buffer, with a slot for each point.
 	for timeRange := range r.rings {
 		r.rings[timeRange] = make([]slot, ranges[timeRange].points)
 	}

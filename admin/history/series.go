@@ -44,14 +44,14 @@ type row struct {
 
 type values [columns]float32
 
-// The columns of a row. Those from "in" to "worked" are sums over the step, those from "ready" to "oldest" are maxima,
-// and p50 and p99 are quantiles of the step's deliveries. "failed" and "handled" are sums that a slot's frame does not
-// store; failures.go saves "failed" separately.
+// The columns of a row. Those from colEnqueued to colRunCount are sums over the step, those from colReady to
+// colOldestAge are maxima, and the waits are quantiles of the step's deliveries. colFailed and colHandled are sums that
+// a slot's frame does not store; failures.go saves colFailed separately.
 const (
 	colEnqueued   = iota // enqueued
 	colAcked             // acked without a failure
 	colRunSeconds        // seconds from delivery to ack
-	colRunCount          // number of acks included in work
+	colRunCount          // number of acks included in colRunSeconds
 	colReady
 	colDead
 	colWorkers
@@ -65,8 +65,8 @@ const (
 	slotColumns = colFailed
 )
 
-// The fixed indexes of Recorder.tracked. The server's row reuses the columns of queues: ready holds bytes on disk, dead
-// holds bytes in memory, and p99 holds the commit latency.
+// The fixed indexes of Recorder.tracked. The server's row reuses the columns of queues: colReady holds bytes on disk,
+// colDead holds bytes in memory, and colWaitP99 holds the commit latency.
 const (
 	totalIndex = iota
 	serverIndex
@@ -81,7 +81,8 @@ type seriesColumn struct {
 
 var (
 	queueSeries = []seriesColumn{{"in", colEnqueued}, {"out", colAcked}, {"ready", colReady}, {"dead", colDead},
-		{"wait_p50_ms", colWaitP50}, {"wait_p99_ms", colWaitP99}, {"oldest_ms", colOldestAge}, {"failed", colFailed}, {"failure_rate", colFailed}}
+		{"wait_p50_ms", colWaitP50}, {"wait_p99_ms", colWaitP99}, {"oldest_ms", colOldestAge},
+		{"failed", colFailed}, {"failure_rate", colFailed}}
 	serverSeries = []seriesColumn{{"disk_bytes", colReady}, {"memory_bytes", colDead}, {"commit_p99_ms", colWaitP99}}
 )
 
@@ -229,8 +230,8 @@ func (r *Recorder) recent(index int, latest *counters) Recent {
 		Out:     float64(latest.outRate),
 		Handled: float64(latest.handledRate),
 		Work:    hour.wholeHour.meanRunTime(),
-		Ready:   hour.backlogEndingWith(int64(latest.ready)),
-		Workers: int64(hour.wholeHour[colWorkers]),
+		Ready:   hour.backlogEndingWith(int64(latest.ready)), // a series of counts, for a chart
+		Workers: int64(hour.wholeHour[colWorkers]),           // the peak
 	}
 	if seconds := hour.lastMinuteSeconds; seconds > 0 {
 		summary.In = float64(hour.lastMinute[colEnqueued] / seconds)

@@ -51,8 +51,11 @@ func (in *input) refuse(key, why string) {
 
 // readInput returns the parameters of a call to the named procedure. They come from the query and from the body of a
 // POST, which takes precedence.
+//
+// It refuses a call with a safety parameter that would be ignored. For example, ignoring dry_run or queue=mail on a
+// deletion would delete more than the client intends.
 func (c *call) readInput(procedure string) (map[string]string, error) {
-	// in.add collects the parameters, and sets in.err for one that would be unsafe to ignore.
+	// in.add collects the parameters, and sets in.err for an ignored safety parameter.
 	in := input{route: findRoute(http.MethodPost, procedure).Route, values: map[string]string{}}
 	decodeForm(in.add, c.r.URL.RawQuery)
 	if c.r.Method != http.MethodPost {
@@ -69,7 +72,7 @@ func (c *call) readInput(procedure string) (map[string]string, error) {
 	case tsvType:
 		decodeTSV(in.add, body, codec)
 	default:
-		// Other bodies are ignored, unless they seem to have a parameter that would alter a change, such as a dry run.
+		// A body of any other type is ignored, provided that this is safe.
 		if in.route.Has(routes.Mutates) && in.mentionsSafetyParameter(body) {
 			return nil, &rpcError{http.StatusBadRequest, "the body would be ignored: its Content-Type must be " + formType + " or " + tsvType}
 		}
@@ -119,7 +122,8 @@ func (s *slot) release() {
 	}
 }
 
-// mentionsSafetyParameter reports whether a body of unknown format names a parameter that changes what a procedure does.
+// mentionsSafetyParameter reports whether a body of unknown format names a parameter that changes what a procedure
+// does.
 func (in *input) mentionsSafetyParameter(body string) bool {
 	last := ""
 	for word := range strings.FieldsFuncSeq(body, func(r rune) bool { return strings.ContainsRune("{}\":,=& \t\r\n", r) }) {

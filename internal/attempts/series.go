@@ -28,7 +28,8 @@ type point struct {
 // pointIntervalMS, and after a mark, which records a deploy, to keep the attempts before and after it apart. markedAt
 // is the time of the last mark, in Unix ms.
 func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
-	// The attempt is counted after the mark and the earlier points, so date it accordingly, even if the clock stepped back.
+	// The attempt is counted after the mark and the earlier points, so date it accordingly, even if the clock stepped
+	// back.
 	at := max(e.Time, markedAt+1)
 	isEmpty := len(*s) == 0
 	if !isEmpty {

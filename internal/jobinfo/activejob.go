@@ -15,7 +15,11 @@ var deliveryMethods = []string{"deliver_now", "deliver_now!"}
 // `{"job_class":"SyncJob","job_id":"…","arguments":[7]}`, or nil if it finds none. A mail job gets the class
 // Mailer#method.
 func recognizeActiveJob(payload *node) *parsedJob {
-	job := &parsedJob{framework: "ActiveJob", class: payload.get("job_class").untruncatedStr(), id: payload.get("job_id").untruncatedStr()}
+	job := &parsedJob{
+		framework: "ActiveJob",
+		class:     payload.get("job_class").untruncatedStr(),
+		id:        payload.get("job_id").untruncatedStr(),
+	}
 	if job.class == "" || payload.get("job_id") == nil {
 		return nil
 	}
@@ -127,8 +131,8 @@ func parameterName(names []string, i int, argument *node) string {
 	return shorten(names[min(i, last)], maxTextName)
 }
 
-// unwrapActiveJobValues rewrites n and its descendants for display, replacing ActiveJob's "_aj_" markers with the Ruby values
-// that they stand for. For example, {"_aj_globalid":"gid://app/User/7"} becomes gid://app/User/7.
+// unwrapActiveJobValues rewrites n and its descendants for display, replacing ActiveJob's "_aj_" markers with the Ruby
+// values that they stand for. For example, {"_aj_globalid":"gid://app/User/7"} becomes gid://app/User/7.
 func unwrapActiveJobValues(n *node) {
 	if len(n.fields) == 0 {
 		return

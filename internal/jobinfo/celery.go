@@ -102,7 +102,12 @@ func recognizeCeleryProtocol1(payload *node) *parsedJob {
 	if task.get("args") == nil {
 		return nil
 	}
-	c := &parsedJob{framework: "Celery", class: task.get("task").untruncatedStr(), id: task.get("id").untruncatedStr(), truncated: task.truncated}
+	c := &parsedJob{
+		framework: "Celery",
+		class:     task.get("task").untruncatedStr(),
+		id:        task.get("id").untruncatedStr(),
+		truncated: task.truncated,
+	}
 	c.hasUnreadValues = task.truncated
 	c.private = isRetry(task)
 	for _, part := range celeryParts {

@@ -84,7 +84,7 @@ type lineWriter struct {
 
 	// For a search:
 	neverPython bool    // Celery's values are written like those of other frameworks
-	wrotePython bool    // neutral would have made a difference
+	wrotePython bool    // neverPython would have made a difference
 	decoded     bool    // texts are written without escapes, and without any encoding of their own
 	repeatLimit int     // if not 0, a shared value is not written again after this many bytes
 	omitted     []field // what the abbreviations have left out

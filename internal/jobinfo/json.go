@@ -36,8 +36,8 @@ func (p *jsonParser) consume(c byte) bool {
 }
 
 // readValue parses the next JSON value, which lies inside depth containers. A string or container that is cut off is
-// marked truncated. It returns nil if no value starts here, if it is nested too deeply, or once p.valueLimit values have been
-// read.
+// marked truncated. It returns nil if no value starts here, if it is nested too deeply, or once p.valueLimit values
+// have been read.
 func (p *jsonParser) readValue(depth int) *node {
 	p.values++
 	switch {
@@ -225,19 +225,19 @@ func (n *node) allFields(yield func(field) bool) {
 	}
 }
 
-// yieldUnparsed parses and yields the elements that n holds as JSON text, such as `4,5,6`. It returns false if yield
-// does, or if an element is incomplete.
+// yieldUnparsed parses and yields the remaining elements of a long list, which n holds as JSON text such as `4,5,6`. It
+// returns false if yield does, or if an element is malformed or truncated.
 func (n *node) yieldUnparsed(yield func(field) bool) bool {
 	p := jsonParser{rest: n.text, valueLimit: int(n.valueLimit)}
 	for {
-		p.values = 0 // the limit applies to each element
+		p.values = 0 // each element may contain up to valueLimit values
 		element := p.readValue(int(n.depth))
 		if element == nil {
 			yield(unreadRest()) // a placeholder that shows that elements are missing
 			return false
 		}
 
-		unwrapActiveJobValues(element) // in case the list is ActiveJob's
+		unwrapActiveJobValues(element) // replaces wrappers such as {"_aj_globalid": …}, if there are any
 		element.secret = n.secret
 		if !yield(field{value: element}) || element.truncated {
 			return false

@@ -19,7 +19,8 @@ var (
 const encryptedPrefix = "eyJpdiI6"
 
 // recognizeLaravel returns the job in a Laravel payload, or nil if it finds none. A payload looks like
-// `{"uuid":…,"displayName":CLASS,"job":…,"data":{"commandName":…,"command":…}}`. It may be truncated. A missing field is a nil node, whose methods are safe to call.
+// `{"uuid":…,"displayName":CLASS,"job":…,"data":{"commandName":…,"command":…}}`. It may be truncated. A missing field
+// is a nil node, whose methods are safe to call.
 func recognizeLaravel(payload *node) *parsedJob {
 	result := &parsedJob{
 		framework: "Laravel",
@@ -52,7 +53,8 @@ func recognizeLaravel(payload *node) *parsedJob {
 	return result
 }
 
-// chainedJobArguments returns the arguments of the jobs that are chained to a job. It sets c.hasUnreadValues if any are missing.
+// chainedJobArguments returns the arguments of the jobs that are chained to a job. It sets c.hasUnreadValues if any are
+// missing.
 func (c *parsedJob) chainedJobArguments(p *phpParser, job *node) (arguments []field) {
 	seen := make(map[*node]bool) // references could repeat a large job
 	for _, next := range job.get("chained").members() {

@@ -29,8 +29,8 @@ func isValueName(name string) bool {
 
 func isOption(text string) bool { return strings.HasPrefix(text, "-") }
 
-// nextElementIsSecret reports whether an element of a list marks the next one as a secret. It must be an option or the first of
-// a pair. A sentence or a mail address is not a label.
+// nextElementIsSecret reports whether an element of a list marks the next one as a secret. It must be an option or the
+// first of a pair. A sentence or a mail address is not a label.
 func (m *Masker) nextElementIsSecret(element string, isPair bool) bool {
 	if (!isPair && !isOption(element)) || len(element) > maxTextName {
 		return false

@@ -1,6 +1,7 @@
 package jobinfo
 
-// parseMsgpack returns the first value of data, or nil if it is malformed or too large. It is marked truncated if a value was skipped.
+// parseMsgpack returns the first value of data, or nil if it is malformed or too large. It is marked truncated if a
+// value was skipped.
 func parseMsgpack(data string) *node {
 	p := msgpackParser{binaryReader{rest: data}}
 	value := p.readValue(0)

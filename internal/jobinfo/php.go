@@ -66,7 +66,8 @@ func (p *phpParser) numberForBackReferences(n *node) {
 	}
 }
 
-// readTagged is readValue for what follows a tag such as "s:", other than that of a reference.
+// readTagged parses one serialized PHP value whose type tag has already been read. For `s:3:"abc";`, tag is `s:`, and
+// the input starts at the 3. On an error it sets p.failed, and returns nil or a truncated value.
 func (p *phpParser) readTagged(tag string, depth int) *node {
 	n := p.nodes.add(node{})
 	p.numberForBackReferences(n)

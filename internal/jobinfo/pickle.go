@@ -2,9 +2,10 @@ package jobinfo
 
 import "slices"
 
-// parsePickle returns the data in a pickle of protocol 4, which Celery writes, or nil if it is malformed, too large or has other
-// opcodes. An object becomes a container of its constructor's arguments and its state. A shared container appears only where it is
-// first used, so the result has no cycles. It is marked truncated if a value was skipped, such as a date or the 128 bits of a UUID.
+// parsePickle returns the data in a pickle of protocol 4, which Celery writes, or nil if it is malformed, too large or
+// has other opcodes. An object becomes a container of its constructor's arguments and its state. A shared container
+// appears only where it is first used, so the result has no cycles. It is marked truncated if a value was skipped, such
+// as a date or the 128 bits of a UUID.
 func parsePickle(data string) *node {
 	p := pickleParser{binaryReader: binaryReader{rest: data}}
 	for !p.failed {

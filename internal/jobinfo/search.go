@@ -122,7 +122,8 @@ func wholeLineOccurrence(line string) occurrence { return occurrence{line, 0, le
 func (o occurrence) ok() bool { return o.end > 0 }
 
 // findInText returns an occurrence of the search text in text, after decoding any JSON or serialized PHP there. The
-// result is zero if there is none. isFormattedJob means that text is not a raw body, but a job formatted for display, such as `Greet "Hello\nAnn"`.
+// result is zero if there is none. isFormattedJob means that text is not a raw body, but a job formatted for display,
+// such as `Greet "Hello\nAnn"`.
 func (s Search) findInText(text string, isFormattedJob bool) occurrence {
 	if !mayBeEncoded(text) {
 		return s.findInDecoded(text)

@@ -13,8 +13,8 @@ type Election struct {
 	At   time.Time
 }
 
-// pageCoverage tells which parts of the period from pageStart to pageEnd a search could see, with one element for each node.
-// logs describes the nodes' whole job logs. elections must be sorted newest first.
+// pageCoverage tells which parts of the period from pageStart to pageEnd a search could see, with one element for each
+// node. logs describes the nodes' whole job logs. elections must be sorted newest first.
 //
 // An attempt is logged by the node that leads at the time. A leader's term is therefore reported as a gap if that node
 // has left the cluster, or if its log begins too late.

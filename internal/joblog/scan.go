@@ -142,7 +142,8 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 	s.reportPossibleMatches()
 }
 
-// reportPossibleMatches reports as gaps the entries that might have matched, had they been recorded in full and unmasked.
+// reportPossibleMatches reports as gaps the entries that might have matched, had they been recorded in full and
+// unmasked.
 func (s *scan) reportPossibleMatches() {
 	for _, gap := range []apitypes.Gap{s.noArgumentsGap, s.maskedGap} {
 		if gap.Entries > 0 {

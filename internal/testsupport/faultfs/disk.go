@@ -333,7 +333,8 @@ func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 	return contents
 }
 
-// contentsAfterSyncs returns the contents that the file's Syncs leave after a crash, and the changes that no Sync has covered.
+// contentsAfterSyncs returns the contents that the file's Syncs leave after a crash, and the changes that no Sync has
+// covered.
 func (n *inode) contentsAfterSyncs(rng *rand.Rand) (b []byte, unsynced []change) {
 	// Bring the durable contents up to date. Sync puts this work off, because most files never see a crash.
 	n.durable = applyChanges(n.synced, n.durable)
@@ -381,9 +382,9 @@ func keepPartOfWrite(c *change, b []byte, p Policy, rng *rand.Rand) []byte {
 	return b
 }
 
-// keepRandomBlocks returns a file's bytes after a crash of a disk that writes blocks in any order. durable is the synced
-// contents, pending the changes since then, and block the size of a block in bytes. Each block ends up in one of the
-// versions that it went through, and the file with one of its lengths.
+// keepRandomBlocks returns a file's bytes after a crash of a disk that writes blocks in any order. durable is the
+// synced contents, pending the changes since then, and block the size of a block in bytes. Each block ends up in one of
+// the versions that it went through, and the file with one of its lengths.
 func keepRandomBlocks(pending []change, durable []byte, block int64, rng *rand.Rand) []byte {
 	size, finalSize := chooseCrashSize(pending, durable, rng)
 	longest := int64(max(finalSize, len(durable)))

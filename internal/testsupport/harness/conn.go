@@ -122,7 +122,7 @@ func (c *Conn) Value() (body string, receipt uint64, ok bool, err error) {
 		return "", 0, false, err
 	}
 	end, err := c.Line()
-	if err == nil && end != "END" {
+	if err == nil && end != "END" { // only END may follow the body
 		err = fmt.Errorf("behind a value: %q", end)
 	}
 	return string(data[:size]), receipt, true, err

@@ -113,12 +113,14 @@ func (p *Production) Start(serverFlags ...string) {
 			p.t.Fatalf("the node at %s did not start", node.HTTP)
 		}
 	}
+
+	// A new cluster starts with an old data format, which lacks some features, and then upgrades itself.
 	p.awaitNewestFormat(p.Leader())
 
 	p.Follower().MustRun(p.t, "apply", "-yes", p.File("queues.yaml"))
 
-	// A follower's own format decides whether it shares logins and accepts -group. Without the write above, it could
-	// take two election timeouts to learn of the upgrade.
+	// A follower offers features such as shared logins and -group only once it has learned of the upgrade. The write
+	// above tells it at once, which could otherwise take two election timeouts.
 	for _, node := range p.Nodes {
 		p.awaitNewestFormat(node)
 	}
