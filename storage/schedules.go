@@ -51,9 +51,9 @@ const (
 	maxSchedules    = 10_000
 	maxScheduleBody = 64 << 10 // bytes
 
-	lateAfter     = time.Minute // a run that is overdue by more than this counts as missed
-	scheduleRetry = time.Second // delay before a failed run is retried
-	scheduleStep  = 1 << 20     // body bytes per commit; limited because other clients wait for the write
+	lateAfter              = time.Minute // a run that is overdue by more than this counts as missed
+	scheduleRetryDelay     = time.Second // delay before a failed run is retried
+	maxScheduleCommitBytes = 1 << 20     // body bytes per commit; limited because other clients wait for the write
 )
 
 // Schedules returns all schedules, by name.
@@ -378,17 +378,17 @@ func (c *Session) runSchedules() time.Duration {
 			// Use now, and not a new reading of the clock, so that the result is positive. Limit the sleep, because the
 			// clock may be changed meanwhile.
 			untilDue := time.UnixMilli(schedule.Next).Sub(now)
-			return min(untilDue, scheduleRetry)
+			return min(untilDue, scheduleRetryDelay)
 		}
 
 		if err := c.runSchedule(schedule, now); err != nil && !errors.Is(err, errScheduleChanged) {
-			return scheduleRetry
+			return scheduleRetryDelay
 		}
 		stagedBytes += len(schedule.Body)
-		if stagedBytes >= scheduleStep {
+		if stagedBytes >= maxScheduleCommitBytes {
 			stagedBytes = 0
 			if err := c.s.commit(&c.pending); err != nil {
-				return scheduleRetry
+				return scheduleRetryDelay
 			}
 		}
 	}

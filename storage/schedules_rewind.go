@@ -46,7 +46,7 @@ func (c *Session) rewindSchedules(now time.Time) error {
 		}
 
 		planned := timeOf(schedule.Next)
-		if !plannedByFastClock(spec, planned, now) { // the plan fits the current time
+		if !plannedBeforeClockSetBack(spec, planned, now) { // the plan fits the current time
 			continue
 		}
 
@@ -70,8 +70,8 @@ func (c *Session) rewindSchedules(now time.Time) error {
 	return nil
 }
 
-// plannedByFastClock reports whether planned is later than any run that a node with a good clock could have planned.
-func plannedByFastClock(spec cron.Spec, planned, now time.Time) bool {
+// plannedBeforeClockSetBack reports whether planned is later than any run that a node with a good clock could have planned.
+func plannedBeforeClockSetBack(spec cron.Spec, planned, now time.Time) bool {
 	latest := spec.Next(now.Add(2 * wallclock.Tolerance)) // that node's clock and ours may each be off
 	return !latest.IsZero() && planned.After(latest)
 }

@@ -500,7 +500,7 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 		return err
 	}
 
-	if err := s.awaitDueInIndex(ctx, sel, queueNum); err != nil {
+	if err := s.awaitOverdueReadyInMemory(ctx, sel, queueNum); err != nil {
 		return err
 	}
 
@@ -516,9 +516,9 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 	return err
 }
 
-// awaitDueInIndex waits for the timekeeper to make overdue messages ready. It polls until none of the selected messages
+// awaitOverdueReadyInMemory waits for the timekeeper to make overdue messages ready. It polls until none of the selected messages
 // that are due by now is still delayed. It fails if the store stops accepting changes.
-func (s *Store) awaitDueInIndex(ctx context.Context, sel selection, queueNum uint32) error {
+func (s *Store) awaitOverdueReadyInMemory(ctx context.Context, sel selection, queueNum uint32) error {
 	// Delayed rows are ordered by due time, so the overdue ones reach from the start up to now.
 	sel.state = Delayed
 	sel.includeOverdue = true
