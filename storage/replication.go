@@ -154,40 +154,42 @@ func addedBytes(b *replica.Batch, from, to int) (n int64) {
 	return n
 }
 
-// admitChunk waits until a replica has capacity for a chunk of its master's records, which take logBytes in the log,
-// and add backlogBytes of messages. The caller must hold roleMu and checkpointer.rotateMu.
+// admitChunk waits until a replica has capacity for a chunk of its master's records. logBytes is the size of all the
+// records in the log. newMessageBytes is the size of the messages that they enqueue. The caller must hold roleMu and
+// checkpointer.rotateMu.
 //
-// It is more lenient than a master is with enqueues. A replica cannot skip a record, so refusing one also blocks the
-// acks after it, which would free the disk. It returns ErrDiskFull only if the log is full, or to keep the space that
-// it needs for a restart or a promotion.
-func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
-	a := s.admission
-	s.awaitCheckpoint(logBytes)   // if the tree is too far behind the log
-	a.spendDiskForChunk(logBytes) // updates the estimate of the free disk space
+// A replica cannot skip a record, so refusing one also blocks the acks after it, which would free the disk. It
+// therefore returns ErrDiskFull only if the log is full, or to keep the space needed for a restart or a promotion.
+func (s *Store) admitChunk(logBytes, newMessageBytes int64) error {
+	s.awaitCheckpoint(logBytes)             // blocks only if checkpoints lag too far behind the log
+	s.admission.spendDiskForChunk(logBytes) // updates the estimate of the free disk space
 
-	// The end of the log is reserved for acks. If the log cannot grow, the chunk may use that space.
-	usesAckSpace, err := s.makeLogSpaceForChunk(logBytes)
+	logNearlyFull, err := s.makeLogSpaceForChunk(logBytes)
 	if err != nil {
 		return err
 	}
-
 	lacksMemory, err := s.awaitMemoryForChunk()
 	if err != nil {
 		return err
 	}
-	if backlogBytes == 0 { // records such as acks go ahead even without memory
+
+	// Records that add no messages, such as acks, go ahead despite any shortage.
+	if newMessageBytes == 0 {
 		return nil
 	}
 
-	// On a full disk, the messages fit only if the next checkpoint can still write them to the tree.
-	fitsMemoryAndLog := !lacksMemory && !usesAckSpace
-	if fitsMemoryAndLog && (!a.diskFull.Load() || a.checkpointFits(backlogBytes)) {
-		a.overdraft = 0
-		return nil
+	// During a shortage, accept only a few more MiB of messages in total: the overdraft.
+	if logNearlyFull || lacksMemory || s.admission.lacksDiskForMessages(newMessageBytes) {
+		return s.chargeOverdraft(newMessageBytes)
 	}
+	s.admission.overdraft = 0
+	return nil
+}
 
-	// Accept a few MiB of messages that do not fit. a.overdraft counts them, until a chunk fits again.
-	return s.chargeOverdraft(backlogBytes)
+// lacksDiskForMessages reports whether the disk is so full that the next checkpoint could not write n more bytes of
+// messages to the tree. It may do I/O, so the index must not be locked.
+func (a *admission) lacksDiskForMessages(n int64) bool {
+	return a.diskFull.Load() && !a.checkpointFits(n)
 }
 
 // spendDiskForChunk charges logBytes to the disk budget, and refreshes a budget that is used up.

@@ -53,7 +53,8 @@ const (
 
 	lateAfter              = time.Minute // a run that is overdue by more than this counts as missed
 	scheduleRetryDelay     = time.Second // delay before a failed run is retried
-	maxScheduleCommitBytes = 1 << 20     // body bytes per commit; limited because other clients wait for the write
+	maxScheduleSleep       = time.Second // bounds how long a change of the clock goes unnoticed
+	maxScheduleCommitBytes = 1 << 20     // approximate limit on the body bytes per commit
 )
 
 // Schedules returns all schedules, by name.
@@ -363,10 +364,10 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 	}
 }
 
-// runSchedules runs all schedules that are due. It returns how long to sleep, or 0 to sleep until wakeSchedules is set.
-// The caller must commit.
+// runSchedules enqueues a message for each recurring job that is due. It returns how long to sleep, or 0 to sleep until
+// woken. It commits whenever the messages fill a batch, and the caller must commit the rest.
 func (c *Session) runSchedules() time.Duration {
-	stagedBytes := 0
+	uncommittedBytes := 0
 	for {
 		schedule := c.s.nextScheduleToRun()
 		if schedule == nil {
@@ -375,18 +376,18 @@ func (c *Session) runSchedules() time.Duration {
 
 		now := c.Now()
 		if now.UnixMilli() < schedule.Next {
-			// Use now, and not a new reading of the clock, so that the result is positive. Limit the sleep, because the
-			// clock may be changed meanwhile.
-			untilDue := time.UnixMilli(schedule.Next).Sub(now)
-			return min(untilDue, scheduleRetryDelay)
+			untilDue := time.UnixMilli(schedule.Next).Sub(now) // always positive
+			return min(untilDue, maxScheduleSleep)             // the clock may be changed during the sleep
 		}
 
 		if err := c.runSchedule(schedule, now); err != nil && !errors.Is(err, errScheduleChanged) {
 			return scheduleRetryDelay
 		}
-		stagedBytes += len(schedule.Body)
-		if stagedBytes >= maxScheduleCommitBytes {
-			stagedBytes = 0
+
+		// Keep each commit small, because other clients wait for its write.
+		uncommittedBytes += len(schedule.Body)
+		if uncommittedBytes >= maxScheduleCommitBytes {
+			uncommittedBytes = 0
 			if err := c.s.commit(&c.pending); err != nil {
 				return scheduleRetryDelay
 			}

@@ -32,13 +32,16 @@ func (r *scheduleRewinder) check(c *Session) {
 }
 
 // rewindSchedules handles the recurring jobs whose next run was planned before the clock was set back, and would
-// therefore come late. It either plans a job again from now, or only logs a warning. The caller must commit.
+// therefore come late. The caller must commit.
+//
+// Planning a job again from now may repeat runs. That is done only if the job runs more often than hourly, and its
+// planned time is too far away. Any other late job keeps its planned time, and gets a warning in the log.
 func (c *Session) rewindSchedules(now time.Time) error {
 	c.s.indexMu.Lock()
 	all := c.s.ix.Schedules()
 	c.s.indexMu.Unlock()
 
-	var waiting []*queue.Schedule
+	var leftLate []*queue.Schedule
 	for _, schedule := range all {
 		spec, err := cron.ParseStored(schedule.Line)
 		if err != nil { // runSchedule reports it
@@ -46,15 +49,12 @@ func (c *Session) rewindSchedules(now time.Time) error {
 		}
 
 		planned := timeOf(schedule.Next)
-		if !plannedBeforeClockSetBack(spec, planned, now) { // the plan fits the current time
+		if !plannedBeforeClockSetBack(spec, planned, now) {
 			continue
 		}
 
-		// Planning again may repeat runs. TooFar accepts that only for a job that runs more often than hourly, and that
-		// would otherwise wait for long.
-		shouldReplan := spec.TooFar(planned, now)
-		if !shouldReplan {
-			waiting = append(waiting, schedule)
+		if worthReplanning := spec.TooFar(planned, now); !worthReplanning {
+			leftLate = append(leftLate, schedule)
 			continue
 		}
 
@@ -63,14 +63,16 @@ func (c *Session) rewindSchedules(now time.Time) error {
 		}
 	}
 
-	for _, job := range waiting { // last, so that retries do not repeat the warnings
+	// Warn last: after an error above, the caller tries again, which would repeat the warnings.
+	for _, schedule := range leftLate {
 		c.s.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
-			"schedule", job.Name, "next", timeOf(job.Next))
+			"schedule", schedule.Name, "next", timeOf(schedule.Next))
 	}
 	return nil
 }
 
-// plannedBeforeClockSetBack reports whether planned is later than any run that a node with a good clock could have planned.
+// plannedBeforeClockSetBack reports whether planned is later than any run that a node with a good clock could have
+// planned.
 func plannedBeforeClockSetBack(spec cron.Spec, planned, now time.Time) bool {
 	latest := spec.Next(now.Add(2 * wallclock.Tolerance)) // that node's clock and ours may each be off
 	return !latest.IsZero() && planned.After(latest)

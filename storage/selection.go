@@ -210,8 +210,8 @@ func (sel *selection) maxSearched() int64 {
 	return checkpoint.SearchRows
 }
 
-// laneRange returns the parameters for a search of the selected rows, starting at the position `from`. It covers one
-// lane of the tree: a queue's ready, delayed or dead messages. The caller sets the limits on what is returned.
+// laneRange returns the query that finds the selected messages on disk, starting at the sort key `from`. It covers one
+// lane: a queue's ready, delayed or dead messages. The caller sets the limits on what is returned.
 func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time.Time) checkpoint.LaneRange {
 	r := checkpoint.LaneRange{
 		Queue:       queueNum,
@@ -219,37 +219,58 @@ func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time
 		From:        from,
 		Until:       math.MaxUint64,
 		IDs:         sel.ids,
-		Match:       sel.covers,        // checks the filter, the IDs and when the message arrived
-		MaxSearched: sel.maxSearched(), // limits the messages examined
+		MaxSearched: sel.maxSearched(),
 	}
 	if sel.filter.Search != "" {
-		r.MaxLooked = maxParsedBytes // limits the bytes examined
+		r.MaxLooked = maxParsedBytes // a text search parses whole bodies, so it may read fewer bytes at a time
 	}
 
-	fromStart := from == checkpoint.Place{}
-	switch {
-	case sel.state == Dead: // ordered by the LSN of their death, so the range itself excludes later ones
+	// Dead letters are sorted by the LSN of their death. Ending the range excludes those that died after the selection
+	// was made, which leaves only the user's filter to check.
+	if sel.state == Dead {
 		r.Until = sel.cutoff.deathLSN
-		r.Match = sel.match // checks only the filter
+		r.Match = sel.match
 		return r
-	case sel.state == Delayed && !sel.includeOverdue && fromStart:
-		// The delayed lane is ordered by due time. Start after the rows that are due already.
-		r.From.Order = uint64(now.UnixMilli()) + 1
-	case sel.state == Ready && sel.filter.GroupName != "":
-		// A group's rows are adjacent in the ready lane, so only that part is searched.
-		orders := groupOrders(queue.HashGroup(sel.filter.GroupName))
-		r.Until = orders.Until
-		if from.Order < orders.From {
-			r.From = checkpoint.Place{Order: orders.From}
-		}
 	}
 
-	// Each step would look up every ID of a long list. Scan the lane instead; sel.covers still checks the IDs.
-	alreadyCounted := sel.selectedMS != 0 // a count sets this time, for the bulk action that follows
-	if alreadyCounted && len(sel.ids) > messagesPerStep {
+	// For the others, check each message in full: the user's filter, its ID and when it arrived.
+	r.Match = sel.covers
+	if sel.prefersScanToIDLookups() {
 		r.IDs = nil
 	}
+
+	switch {
+	case sel.state == Delayed && !sel.includeOverdue && from == startOfLane:
+		r.From = firstKeyDueAfter(now)
+	case sel.state == Ready && sel.filter.GroupName != "":
+		r = narrowRangeToGroup(r, sel.filter.GroupName)
+	}
 	return r
+}
+
+// startOfLane is the lowest sort key of any lane.
+var startOfLane checkpoint.Place
+
+// firstKeyDueAfter returns the lowest sort key that a delayed message can have if it is due after t.
+func firstKeyDueAfter(t time.Time) checkpoint.Place {
+	return checkpoint.Place{Order: uint64(t.UnixMilli()) + 1}
+}
+
+// narrowRangeToGroup limits a range of the ready lane to the rows of one message group, which are adjacent.
+func narrowRangeToGroup(r checkpoint.LaneRange, groupName string) checkpoint.LaneRange {
+	group := groupOrders(queue.HashGroup(groupName))
+	r.Until = group.Until
+	if r.From.Order < group.From {
+		r.From = checkpoint.Place{Order: group.From}
+	}
+	return r
+}
+
+// prefersScanToIDLookups reports whether sel is for a bulk action on more IDs than fit in one batch. Every batch would
+// look up all of the IDs again, so it is cheaper to scan the lane.
+func (sel *selection) prefersScanToIDLookups() bool {
+	forBulkAction := sel.selectedMS != 0 // set by the count that precedes the action
+	return forBulkAction && len(sel.ids) > messagesPerStep
 }
 
 // reservedQuery returns the parameters with which searchReserved finds up to rows selected reservations, starting at
@@ -288,35 +309,40 @@ func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 	return s.countRows(ctx, sel, queueNum)
 }
 
-// countReserved counts the reserved messages that sel selects, in batches. It also adds them to sel's tally of job
-// classes and to its preview, if it has those.
+// countReserved counts the reserved messages that sel selects, in batches. It also records each batch in the optional
+// statistics of sel, and stops with an error if those have used up their read budget.
 func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err error) {
-	var nextReceipt uint64
+	var cursor uint64
 	for {
-		r := sel.beginReservedSearch(nextReceipt)
+		query := sel.prepareReservedQuery(cursor)
+		found, searchErr := s.searchReserved([]byte(sel.queue), query)
 
-		// Account for what was found, even if the search then failed. A tally that is nil ignores the call.
-		found, searchErr := s.searchReserved([]byte(sel.queue), r)
+		// Even a failed search may have found some messages.
 		n += int64(len(found.messages))
-		sel.tallyReserved(found.messages)
-		s.countUnreadable(sel, Reserved) // the bodies that a text filter could not search completely
-		sel.previewTally.reportProgress(found.searched)
-
-		// The tally of job classes may read only so many messages and bytes.
-		done := found.next == 0
-		budgetErr := sel.classTally.spendBudget(found.searched, found.bytesSearched, done)
+		budgetErr := s.recordReservedBatch(sel, found)
 		if err := cmp.Or(searchErr, ctx.Err(), budgetErr); err != nil {
 			return n, err
 		}
-		if done {
+
+		if done := found.next == 0; done {
 			return n, nil
 		}
-		nextReceipt = found.next
+		cursor = found.next
 	}
 }
 
-// beginReservedSearch begins the batch of a count that starts at the receipt from, and returns its query.
-func (sel *selection) beginReservedSearch(from uint64) reservedQuery {
+// recordReservedBatch adds a batch of reserved messages to the optional statistics of sel. It returns errTallySpent if
+// more batches follow, but the tally of job classes may read no more.
+func (s *Store) recordReservedBatch(sel *selection, found reservedResult) error {
+	sel.tallyReserved(found.messages)
+	s.countUnreadable(sel, Reserved)
+	sel.previewTally.reportProgress(found.searched)
+	done := found.next == 0
+	return sel.classTally.spendBudget(found.searched, found.bytesSearched, done)
+}
+
+// prepareReservedQuery begins the batch of a count that starts at the receipt from, and returns its query.
+func (sel *selection) prepareReservedQuery(from uint64) reservedQuery {
 	r := sel.reservedQuery(from, messagesPerStep)
 	r.maxBytes = pageBytes
 	r.maxBody = sel.beginSearch(Reserved) // 0 unless a preview still needs samples
@@ -341,32 +367,35 @@ func (s *Store) countRows(ctx context.Context, sel *selection, queueNum uint32) 
 	if sel.spansStates() && sel.state == Ready {
 		return s.countDelayedAndReady(ctx, sel, queueNum)
 	}
-	return s.countLane(ctx, sel, sel.laneRange(queueNum, checkpoint.Place{}, s.Now()), anyDueTime)
+	return s.countLane(ctx, sel, sel.laneRange(queueNum, startOfLane, s.Now()), anyDueTime)
 }
 
-// countDelayedAndReady counts the selected messages of a queue that the tree stores as delayed, and then those that it
-// stores as ready. A message that comes due between the two scans is not counted again.
+// countDelayedAndReady counts the selected messages of a queue in two scans of the disk: first those stored as delayed,
+// and then those stored as ready. sel.state must be Ready.
 func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, queueNum uint32) (int64, error) {
 	now := s.Now()
-	delayed, err := s.countLane(ctx, sel, sel.delayedLaneRange(queueNum, now), anyDueTime)
+	delayedRange := sel.delayedLaneRange(queueNum, now)
+	readyRange := sel.laneRange(queueNum, startOfLane, now)
+
+	delayed, err := s.countLane(ctx, sel, delayedRange, anyDueTime)
 	if err != nil {
 		return delayed, err
 	}
 
-	// The first scan has counted the messages that are due after now, so the second takes the rest. A selection of all
-	// live messages needs no such boundary, because it counts each row where the tree has it, whether it is due or not.
-	dueBefore := anyDueTime
-	if !sel.filter.Live {
-		dueBefore = now.UnixMilli() + 1 // up to and including now
-
-		// The tree may still store some of the due messages as delayed. A checkpoint moves their rows to the ready
-		// ones.
-		if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
-			return 0, err
-		}
+	// With the filter Live, delayedRange includes the overdue messages, so only those stored as ready are left.
+	if sel.filter.Live {
+		ready, err := s.countLane(ctx, sel, readyRange, anyDueTime)
+		return delayed + ready, err
 	}
 
-	ready, err := s.countLane(ctx, sel, sel.laneRange(queueNum, checkpoint.Place{}, s.Now()), dueBefore)
+	// Otherwise, overdue messages count as ready. Run a checkpoint, so that they are also stored as ready.
+	if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
+		return 0, err
+	}
+
+	// Leave out the messages that have come due since now, because they were counted as delayed.
+	dueBefore := now.UnixMilli() + 1
+	ready, err := s.countLane(ctx, sel, readyRange, dueBefore)
 	return delayed + ready, err
 }
 
@@ -375,7 +404,7 @@ func (sel *selection) delayedLaneRange(queueNum uint32, now time.Time) checkpoin
 	delayed := *sel
 	delayed.state = Delayed
 	delayed.includeOverdue = sel.includeOverdue || sel.listing != nil // the list prevents counting them twice
-	return delayed.laneRange(queueNum, checkpoint.Place{}, now)
+	return delayed.laneRange(queueNum, startOfLane, now)
 }
 
 // anyDueTime makes countLane count rows whenever they are due.
@@ -429,40 +458,49 @@ func (sel *selection) needsList() bool {
 	return sel.selectsWaiting() && (!sel.filter.Live || sel.filter.readsBodies() || sel.filter.testsFailure())
 }
 
-// scan searches the range r of the tree in batches, and calls use, with the index locked, for each message that it
-// finds. r must have been built from sel, in which scan records its progress and the bodies that it could not read. It
-// stops with an error if ctx ends, or if sel's tally of job classes has spent its read budget.
+// scan searches the range r on disk in batches, and calls use, with the index locked, for each message that it finds.
+// r must have been built from sel.
+//
+// It also records each batch in the optional statistics of sel. It stops with an error if those have used up their read
+// budget, or if ctx ends.
 func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) error {
-	// Limit what one batch returns.
-	r.Rows = messagesPerStep
-	r.Bytes = pageBytes
 	if sel.classTally != nil {
-		r.Match = sel.classTally.wrapMatch(r.Match)
+		r.Match = sel.classTally.wrapMatch(r.Match) // also notes the job class of each match, for the statistics
 	}
 
-	state := stateOf(r.Lane)
 	for {
-		r.MaxSearched = sel.maxSearched()
-		bytesPerBody := sel.beginSearch(state) // 0 unless a preview still needs samples
-		r.Cut = bytesPerBody
+		query := sel.prepareScanQuery(r)
+		found, searchErr := s.scanBatch(sel, query, use)
 
-		// Account for what the search has found, even if it then failed. The findings and tallies may be nil, and their
-		// methods then do nothing.
-		found, searchErr := s.scanBatch(sel, r, use)
-		rowsExamined, bytesExamined := found.Searched, found.Looked
-		sel.findings.noteCorrupt(found.Corrupt)
-		s.countUnreadable(sel, state)
-		sel.previewTally.reportProgress(rowsExamined)
-		budgetErr := sel.classTally.spendBudget(rowsExamined, bytesExamined, found.Done)
-
+		// Even a failed search may have found some messages.
+		budgetErr := s.recordScanBatch(sel, stateOf(r.Lane), found)
 		if err := cmp.Or(searchErr, ctx.Err(), budgetErr); err != nil {
 			return err
 		}
+
 		if found.Done {
 			return nil
 		}
 		r.From = found.Next
 	}
+}
+
+// prepareScanQuery begins a batch of a scan, and returns r with the limits for that batch.
+func (sel *selection) prepareScanQuery(r checkpoint.LaneRange) checkpoint.LaneRange {
+	r.Rows = messagesPerStep
+	r.Bytes = pageBytes
+	r.MaxSearched = sel.maxSearched()
+	r.Cut = sel.beginSearch(stateOf(r.Lane)) // bytes per body: 0 unless a preview still needs samples
+	return r
+}
+
+// recordScanBatch adds what a batch has read, or failed to read, to the optional statistics of sel. It returns
+// errTallySpent if more batches follow, but the tally of job classes may read no more.
+func (s *Store) recordScanBatch(sel *selection, state MessageState, found checkpoint.Found) error {
+	sel.findings.noteCorrupt(found.Corrupt)
+	s.countUnreadable(sel, state)
+	sel.previewTally.reportProgress(found.Searched)
+	return sel.classTally.spendBudget(found.Searched, found.Looked, found.Done)
 }
 
 // scanBatch runs one search of scan, and calls use for the rows that are still current.
@@ -491,39 +529,40 @@ func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.
 	}
 }
 
-// awaitDue waits until the selected delayed messages that are due by now are stored as ready in the tree, so that a
-// search of the ready messages finds them.
+// awaitDue waits until the selected delayed messages that are due by now are stored as ready on disk, so that a search
+// of the ready messages finds them. Such a message becomes ready in memory first, and on disk with a later checkpoint.
 func (s *Store) awaitDue(ctx context.Context, sel selection) error {
-	// Write all delayed messages to the tree, where the next step looks for those that are due.
+	// Bring the delayed messages on disk up to date, because the wait reads them to learn which are overdue.
 	queueNum, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneDelayed)
 	if err != nil {
 		return err
 	}
-
 	if err := s.awaitOverdueReadyInMemory(ctx, sel, queueNum); err != nil {
 		return err
 	}
 
-	// They are now ready in memory. A checkpoint for the ready messages also moves their rows in the tree.
+	// Now bring the ready messages on disk up to date. A concurrent checkpoint may have taken on part of that work.
 	if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil {
 		return err
 	}
+	return s.awaitConcurrentCheckpoint()
+}
 
-	// A concurrent checkpoint may still be moving some of the rows. Checkpoints run one at a time, so running an empty
-	// one waits for it.
+// awaitConcurrentCheckpoint waits for the running checkpoint, if any. Checkpoints run one at a time, so it does that by
+// running one without new records.
+func (s *Store) awaitConcurrentCheckpoint() error {
 	const noNewRecords = 0
-	_, err = s.checkpointer.checkpointBatch(noNewRecords)
+	_, err := s.checkpointer.checkpointBatch(noNewRecords)
 	return err
 }
 
-// awaitOverdueReadyInMemory waits for the timekeeper to make overdue messages ready. It polls until none of the selected messages
-// that are due by now is still delayed. It fails if the store stops accepting changes.
+// awaitOverdueReadyInMemory waits for the timekeeper to make overdue messages ready. It polls until none of the
+// selected messages that are due by now is still delayed. It fails if the store stops accepting changes.
 func (s *Store) awaitOverdueReadyInMemory(ctx context.Context, sel selection, queueNum uint32) error {
 	// Delayed rows are ordered by due time, so the overdue ones reach from the start up to now.
 	sel.state = Delayed
 	sel.includeOverdue = true
-	var start checkpoint.Place
-	overdue := sel.laneRange(queueNum, start, s.Now())
+	overdue := sel.laneRange(queueNum, startOfLane, s.Now())
 	overdue.Until = uint64(s.Now().UnixMilli())
 
 	for {
