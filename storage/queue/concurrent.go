@@ -67,7 +67,7 @@ func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
 		return m, refill
 	}
 	result := q.searchUnsuspected()
-	return result.message, result.readUngrouped || result.readGroup != nil || result.discoverGroups
+	return result.message, result.readUngrouped || result.readGroup != nil || result.readMoreGroups
 }
 
 // searchResult is a message, or else what must be read from the tree to find one.
@@ -75,7 +75,7 @@ type searchResult struct {
 	message        *Message
 	readUngrouped  bool   // read more of the ungrouped messages
 	readGroup      *group // read more of this group
-	discoverGroups bool   // look for further groups
+	readMoreGroups bool   // look for further groups
 }
 
 // searchUnsuspected looks for the first ready message of q that is not suspected of crashing a worker. If memory alone
@@ -103,7 +103,7 @@ func (q *Queue) searchUnsuspected() searchResult {
 		return searchResult{message: ungrouped}
 	}
 	if cost < maxSuspectCost && !q.groups.allGroupsKnown() {
-		return searchResult{discoverGroups: true}
+		return searchResult{readMoreGroups: true}
 	}
 	return searchResult{}
 }

@@ -43,7 +43,7 @@ func (ix *Index) retireAsDead(r *Reservation, text []byte, why string) {
 // retire ends the reservation of d's message, and keeps the message for TakeDying.
 func (ix *Index) retire(d Dying) {
 	ix.endReservation(d.m)
-	ix.memory.setLeaving(d.m)
+	ix.memory.markPendingRemoval(d.m)
 	ix.dying = append(ix.dying, d)
 }
 
@@ -134,7 +134,7 @@ func (ix *Index) deadLetterFields(d *Dying) *Fields {
 // LastDeath returns the LSN of the last record in this run that created a dead letter, so a tree checkpointed up to lsn
 // contains them all. A tree checkpointed up to changed also reflects every redrive and discard.
 func (ix *Index) LastDeath() (lsn, changed uint64) {
-	return ix.lastBuryLSN, max(ix.lastBuryLSN, ix.lastDeadRemoval)
+	return ix.lastBuryLSN, max(ix.lastBuryLSN, ix.lastRedriveOrDiscardLSN)
 }
 
 // applyBury makes op's message a dead letter. The index forgets it, because dead letters are kept only on disk.
@@ -152,14 +152,14 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 	}
 
 	// Until the next checkpoint, the disk may still have the message as a live one. Keep that copy from being loaded.
-	ix.memory.markMoved(op.ID, op.LSN)
+	ix.memory.markStaleUntil(op.ID, op.LSN)
 
 	// Some dead letters are provisional, which means that a later ack may still remove them.
 	ix.provisionalDead.noteBuried(op.ID, &ix.memory)
 
 	m := ix.messageOf(q, op)
 	if m == nil { // it is only on disk
-		ix.decrementDelayedOnDisk(q, op.Due, op.ID)
+		ix.uncountIfDelayedOnDisk(q, op.Due, op.ID)
 		return
 	}
 	ix.detach(m)
@@ -200,7 +200,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 
 // proposeRedriveOfDead is ProposeRedrive for a dead letter, which the index does not keep.
 func (ix *Index) proposeRedriveOfDead(from, to *Queue, row *Row) (op Op, ok bool) {
-	if ix.memory.isStale(row.ID) {
+	if ix.memory.isStaleOnDisk(row.ID) {
 		return Op{}, false
 	}
 
@@ -308,13 +308,13 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 		q.removeReady(m)
 	}
 
-	ix.memory.setLeaving(m)
+	ix.memory.markPendingRemoval(m)
 	return m
 }
 
 // applyRedrive moves op's message, a dead letter or a live one, from its source queue to q, and makes it ready there.
 func (ix *Index) applyRedrive(q *Queue, op *Op) {
-	ix.lastDeadRemoval = op.LSN
+	ix.lastRedriveOrDiscardLSN = op.LSN
 	ix.provisionalDead.forget(op.ID) // a later ack can no longer remove it as a dead letter
 
 	var moved, original *Message // original is nil unless the source queue has it in memory
@@ -329,7 +329,7 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 
 	ix.catalog.updateTotals(q, op)
 	q.lastUsed = ix.now
-	ix.memory.markMoved(op.ID, op.LSN) // keeps the old copy on disk from being loaded
+	ix.memory.markStaleUntil(op.ID, op.LSN) // keeps the old copy on disk from being loaded
 	ix.registerMessage(moved, op)
 
 	// If the message is to keep its delay, a second record follows. No get may take it meanwhile.
@@ -358,7 +358,7 @@ func (ix *Index) replayRedrive(q *Queue, op *Op) (m, old *Message) {
 	source.subtractFromStagedTotals(m.Size)
 	old = ix.findInMemory(source, op.address(), op.Due, op.ID)
 	if old == nil { // only the tree has it
-		ix.decrementDelayedOnDisk(source, op.Due, op.ID)
+		ix.uncountIfDelayedOnDisk(source, op.Due, op.ID)
 	}
 	return m, old
 }
@@ -373,7 +373,7 @@ func (ix *Index) ProposeDiscard(q *Queue, lane TreeLane, row *Row, why Reason) (
 		}
 		return ix.ProposeRemove(m, why), true
 	}
-	if ix.memory.isStale(row.ID) {
+	if ix.memory.isStaleOnDisk(row.ID) {
 		return Op{}, false
 	}
 	var group uint64
@@ -392,10 +392,10 @@ func (ix *Index) proposeDiscardDead(q *Queue, id, died, group uint64, why Reason
 }
 
 func (ix *Index) applyDiscard(q *Queue, op *Op) {
-	ix.lastDeadRemoval = op.LSN
+	ix.lastRedriveOrDiscardLSN = op.LSN
 	ix.provisionalDead.forget(op.ID)
 	ix.catalog.updateTotals(q, op)
-	ix.memory.markMoved(op.ID, op.LSN)
+	ix.memory.markStaleUntil(op.ID, op.LSN)
 }
 
 // OldDead names a queue that has dead letters and a TTL for them.

@@ -223,7 +223,7 @@ func (ix *Index) FillDelayed(turn *DueTurn, rows []Row, next TimeKey) {
 
 // loadDelayed takes a row of the delayed lane into memory, unless it is there or out of date.
 func (ix *Index) loadDelayed(q *Queue, row *Row) {
-	if row.Stamp() <= q.purgedID || ix.memory.isStale(row.ID) || ix.findInMemory(q, row.address(), row.Due, row.ID) != nil {
+	if row.Stamp() <= q.purgedID || ix.memory.isStaleOnDisk(row.ID) || ix.findInMemory(q, row.address(), row.Due, row.ID) != nil {
 		return
 	}
 	m := q.messageFromRow(row, LaneDelayed)
@@ -250,7 +250,7 @@ func (ix *Index) MakeReady(q *Queue, limit int) (n int) {
 
 // promoteDue moves m, which is due, from the delayed messages to its lane, unless it has expired.
 func (ix *Index) promoteDue(m *Message) {
-	if ix.expired(m.Expire) && !ix.following {
+	if ix.expired(m.Expire) && !ix.isReplica {
 		ix.expire(m)
 		return
 	}

@@ -201,7 +201,7 @@ func (ft *failureTracker) countFailure(q *Queue, message []byte, now int64) *str
 // streak. The activity counters cover only the time since the server started, so they omit records replayed during
 // recovery.
 func (ix *Index) replayFailure(q *Queue, message []byte) *streak {
-	if ix.following {
+	if ix.isReplica {
 		return ix.failures.countFailure(q, message, ix.now)
 	}
 	return ix.failures.rateFailure(q, message, ix.now)

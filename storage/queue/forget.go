@@ -72,18 +72,18 @@ func (ix *Index) obsoletePrefixScopes(before int64, limit int) (found []settings
 
 	scanned := 0
 	resumeAt := "" // stays empty if the scan passes the last pattern
-	entriesOf(rules.patterns).Ascend(rules.forgetFrom, func(prefix string, p *pattern) (more bool) {
+	entriesOf(rules.byPrefix).Ascend(rules.cleanupCursor, func(prefix string, p *prefixConfig) (more bool) {
 		if scanned == maxQueuesPerScan || len(found) == limit {
 			resumeAt = prefix
 			return false
 		}
 		scanned++
-		if ix.onlyEndedPause(&p.own, before) {
+		if ix.onlyEndedPause(&p.explicitSettings, before) {
 			found = append(found, settings.Scope{Name: prefix, Prefix: true})
 		}
 		return true
 	})
-	rules.forgetFrom = resumeAt
+	rules.cleanupCursor = resumeAt
 	return found
 }
 

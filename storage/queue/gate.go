@@ -28,8 +28,8 @@ func newGates() gates {
 }
 
 const (
-	rateBurst = 10 * time.Millisecond // how much unused time a rate-limited queue may catch up on
-	openEvery = 5 * time.Millisecond  // openings are rounded up to this, so that deliveries share a wake-up
+	rateBurst        = 10 * time.Millisecond // how much unused time a rate-limited queue may catch up on
+	rateWakeInterval = 5 * time.Millisecond  // openings are rounded up to this, so that deliveries share a wake-up
 )
 
 // mayDeliver reports whether q, whose rules are r, may deliver now. If not, it arranges for q's waiters to be served
@@ -69,7 +69,7 @@ func (q *Queue) checkGate(rules *Rules, now int64, mono time.Duration) (open boo
 	}
 	if rules.Rate > 0 && consumers.nextDeliveryAt > mono {
 		// Round up, so that several deliveries share one wake-up.
-		nextTick := (consumers.nextDeliveryAt/openEvery + 1) * openEvery
+		nextTick := (consumers.nextDeliveryAt/rateWakeInterval + 1) * rateWakeInterval
 		return false, nextTick
 	}
 	return true, 0

@@ -90,7 +90,7 @@ func (gs *groupScheduler) oldest(cold bool) int64 {
 		return true
 	})
 	if cold && !gs.allGroupsKnown() {
-		at = earlier(at, gs.diskOnlySince)
+		at = earlier(at, gs.undiscoveredSince)
 	}
 	return at
 }

@@ -47,7 +47,7 @@ func (q *Queue) PlanGroupRead(maxRows int, maxReadAhead int64) *GroupRead {
 	gs := q.groups
 	firstGroup, groupUnknown := q.groupToRead()
 	if groupUnknown {
-		return gs.planSweep() // scans the disk for further groups
+		return gs.planGroupDiscovery() // scans the disk for further groups
 	}
 	if firstGroup == nil {
 		return nil
@@ -92,9 +92,9 @@ func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []Group
 	return reads
 }
 
-// planSweep plans to read the first message of each group beyond the known range, up to the range's other end or the
+// planGroupDiscovery plans to read the first message of each group beyond the known range, up to the range's other end or the
 // last hash.
-func (gs *groupScheduler) planSweep() *GroupRead {
+func (gs *groupScheduler) planGroupDiscovery() *GroupRead {
 	from := (gs.cursor + gs.knownAhead) % hashSpace
 	return &GroupRead{
 		Sweep:   true,
@@ -139,7 +139,7 @@ func (q *Queue) groupToRead() (g *group, sweep bool) {
 	}
 	if m, _ := q.firstReady(); m != nil { // a suspect
 		result := q.searchUnsuspected()
-		return result.readGroup, result.discoverGroups
+		return result.readGroup, result.readMoreGroups
 	}
 	if _, refill := q.firstUngrouped(); refill && q.groups.ungroupedNext {
 		return nil, false
@@ -150,7 +150,7 @@ func (q *Queue) groupToRead() (g *group, sweep bool) {
 // NothingCold reports whether a GroupRead of q would find no message, so that FillGroups may take it unread. Groups do
 // not notice when their cold messages expire or are moved, and would search through the deleted rows. A follower's
 // count may be inexact.
-func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.following }
+func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.isReplica }
 
 // FillGroups loads the messages that were read from disk for q's message groups, as planned by PlanGroupRead, and
 // offers them to waiting gets. It ignores the parts of the read that are outdated. The on-disk tree must not have
@@ -172,7 +172,7 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 
 	for i := range read.Groups {
 		groupRows := &read.Groups[i]
-		if read.Sweep || gs.continuesGroup(groupRows) {
+		if read.Sweep || gs.isReadCurrent(groupRows) {
 			ix.fillGroup(q, groupRows, read.Sweep)
 		}
 	}
@@ -181,8 +181,8 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	ix.serveAfterGroupChange(q) // offers the messages to waiting gets
 }
 
-// continuesGroup reports whether read's group is still in memory, and its unread messages still begin where read did.
-func (gs *groupScheduler) continuesGroup(read *GroupRows) bool {
+// isReadCurrent reports whether read's group is still in memory, and its unread messages still begin where read did.
+func (gs *groupScheduler) isReadCurrent(read *GroupRows) bool {
 	hash, from := read.From.split()
 	g := gs.byHash[hash]
 	return g != nil && g.diskOnlyFrom == from
@@ -214,7 +214,7 @@ func (gs *groupScheduler) extendKnownRange(read *GroupRead) {
 		gs.knownAhead++
 	}
 	if len(read.Groups) > 0 {
-		gs.diskOnlySince = 0
+		gs.undiscoveredSince = 0
 	}
 }
 
@@ -238,7 +238,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, discovered bool) {
 	}
 	ix.loadGroupRows(q, g, read)
 	if discovered { // its age serves as an estimate for the groups that are still undiscovered
-		gs.diskOnlySince = earlier(gs.diskOnlySince, g.diskOnlySince)
+		gs.undiscoveredSince = earlier(gs.undiscoveredSince, g.diskOnlySince)
 	}
 	gs.endUpdate(g)
 

@@ -37,8 +37,8 @@ type groupScheduler struct {
 	skipCost        uint32 // since the last delivery, as in SkipBudget
 	lastSkippedHash uint64 // hash of the group that last added to skipCost
 
-	defaultLimit  settings.GroupLimit // the queue's setting, by which the groups are filed
-	diskOnlySince int64               // like Queue.diskOnlySince, for the groups outside the range
+	defaultLimit      settings.GroupLimit // the queue's setting, by which the groups are filed
+	undiscoveredSince int64               // like Queue.diskOnlySince, for the groups outside the range
 
 	messages        int // ready messages in memory
 	bareGroups      int // groups with neither slots nor messages in memory
@@ -129,7 +129,7 @@ func (all *allGroups) restoreScheduler(q *Queue, row *QueueRow, rules *ruleTable
 	if row.Grouped {
 		gs := all.ensureScheduler(q, rules)
 		gs.knownAhead = 0
-		gs.diskOnlySince = row.Since
+		gs.undiscoveredSince = row.Since
 	}
 }
 
@@ -244,13 +244,13 @@ func (gs *groupScheduler) forget(g *group) {
 	case gs.allGroupsKnown():
 		gs.knownAhead = d
 		gs.knownBehind = hashSpace - d - 1
-		gs.diskOnlySince = 0
+		gs.undiscoveredSince = 0
 	case d < gs.knownAhead:
 		gs.knownAhead = d
 	case hashSpace-d <= gs.knownBehind:
 		gs.knownBehind = hashSpace - d - 1
 	}
-	gs.diskOnlySince = earlier(gs.diskOnlySince, g.diskOnlySince)
+	gs.undiscoveredSince = earlier(gs.undiscoveredSince, g.diskOnlySince)
 }
 
 // addToCounters adds (1) or subtracts (-1) the messages and the memory of g. Its slots pay for a group that has nothing

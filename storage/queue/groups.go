@@ -276,7 +276,7 @@ func (ix *Index) sampleLostHolds(q *Queue, budget int) (lostIDs []uint64, sample
 // yet it is not in memory and no record has outdated its row.
 func (ix *Index) isLostHold(q *Queue, id uint64, s slot) bool {
 	overdue := s.isBlockingRetry() && s.due <= ix.now
-	return overdue && ix.timers.isLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStale(id)
+	return overdue && ix.timers.isLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStaleOnDisk(id)
 }
 
 // BusyGroup is a message group that has reserved messages, or a retry that holds it.

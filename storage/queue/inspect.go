@@ -22,7 +22,7 @@ func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (now TreeLane, ok bo
 // m is the message if it is in memory, and currentLane says which of the three it is now. ok is false if the row is
 // outdated, or if the message is purged, reserved, or about to be moved or removed.
 func (ix *Index) reconcileRow(q *Queue, lane TreeLane, row *Row) (m *Message, currentLane TreeLane, ok bool) {
-	if ix.memory.isStale(row.ID) {
+	if ix.memory.isStaleOnDisk(row.ID) {
 		return nil, lane, false
 	}
 	if lane == LaneDead { // dead letters are neither purged nor kept in memory

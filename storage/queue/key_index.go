@@ -77,10 +77,10 @@ func (k *keyIndex) newest(q *Queue, s *KeySearch, below uint64, now int64) (foun
 	return found
 }
 
-// isChecked reports whether the tree is still known to have no newer cold message with the item's key.
-func (k *keyIndex) isChecked(it keyItem) bool { return it.checked > k.evictions }
+// hasNoNewerOnDisk reports whether the tree is still known to have no newer cold message with the item's key.
+func (k *keyIndex) hasNoNewerOnDisk(it keyItem) bool { return it.checked > k.evictions }
 
-func (k *keyIndex) markChecked(it keyItem) {
+func (k *keyIndex) markNoNewerOnDisk(it keyItem) {
 	it.checked = k.evictions + 1
 	k.items.Set(it)
 }

@@ -143,7 +143,7 @@ func (lr *LeaseResumer) takeMessage(lease *Lease, rows map[uint64]LeasedRow) (m 
 
 // loadLeased brings a cold message into memory, in no lane. It returns nil if the message no longer exists.
 func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
-	if q == nil || found.Row == nil || found.Row.Stamp() <= q.purgedID || ix.memory.isStale(found.Row.ID) {
+	if q == nil || found.Row == nil || found.Row.Stamp() <= q.purgedID || ix.memory.isStaleOnDisk(found.Row.ID) {
 		return nil
 	}
 	m := q.messageFromRow(found.Row, found.Lane)

@@ -13,7 +13,7 @@ import (
 func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 	switch m := ix.findInMemory(q, row.address(), row.Due, row.ID); {
 	case q.isPurged(row.Stamp()):
-	case m == nil && !ix.memory.isStale(row.ID):
+	case m == nil && !ix.memory.isStaleOnDisk(row.ID):
 		m = q.messageFromRow(row, lane)
 		m.Body = nil
 		m.state = Ready
@@ -30,7 +30,7 @@ func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 // ProposeDelete returns the Op that removes m, a result of LoadLive. As after a purge, its worker's ack finds nothing.
 func (ix *Index) ProposeDelete(m *Message) Op {
 	ix.detach(m)
-	ix.memory.setLeaving(m)
+	ix.memory.markPendingRemoval(m)
 	return ix.ProposeRemove(m, Deleted)
 }
 

@@ -33,7 +33,7 @@ func TestDecide(t *testing.T) {
 		{"server", limit, Report{Cause: CauseServer}, third, outcome{}},
 		{"undelivered", limit, Report{Cause: CauseUndelivered}, third, outcome{}},
 		{"ambiguous reply", limit, Report{Cause: CauseAmbiguous}, third, outcome{}},
-		{"lease that survived a restart", limit, Report{Cause: CauseLapsed}, delivery{attempt: 3, excused: true}, outcome{}},
+		{"lease that survived a restart", limit, Report{Cause: CauseLapsed}, delivery{attempt: 3, interruptedByServer: true}, outcome{}},
 
 		{"last fail", limit + " " + back, Report{Cause: CauseFailed}, third, dead},
 		{"last release", limit, Report{Cause: CauseReleased}, third, dead},

@@ -38,7 +38,7 @@ func (l *deliveryList) noteLeaseExpiry(r *Reservation) {
 // idledWhileLeasesExpired reports whether the client has waited for work while its leases expired, and again after its
 // next reply.
 func (l *deliveryList) idledWhileLeasesExpired() bool {
-	return l.lateAfterIdle && l.watch.waitedForWork && l.working == 0 && len(l.items) > 0 && l.maySkipJobs()
+	return l.lateAfterIdle && l.watch.waitedForWork && l.inProgress == 0 && len(l.items) > 0 && l.maySkipJobs()
 }
 
 // noteLagging reports a client whose replies stay behind its leases. Another report needs further expired leases.

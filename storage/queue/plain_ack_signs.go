@@ -125,7 +125,7 @@ func (l *deliveryList) updateWarmUpEnd(now time.Duration) {
 // plateauSuggestsSkipping judges the plateau on which the client has just settled. One that used to take a job at a
 // time should not hold several, and no client should settle on many plateaus without catching up.
 func (l *deliveryList) plateauSuggestsSkipping() bool {
-	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs() && l.working > 1
+	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs() && l.inProgress > 1
 	tooManyLevels := l.watch.plateaus == maxPlateaus && len(l.items) >= maxPlateaus
 	return noLongerSerial || tooManyLevels
 }
@@ -137,7 +137,7 @@ func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 	if l.idleWithUnanswered() && now-w.lastActive > w.idleLimit() {
 		w.lastActive = now
 		sign = signIdle
-	} else if !w.hasReplied && l.repliesOwed == 0 && l.working >= noAcksDepth && l.items[len(l.items)-1].deadline == 0 && now >= w.warnAt {
+	} else if !w.hasReplied && l.repliesOwed == 0 && l.inProgress >= noAcksDepth && l.items[len(l.items)-1].deadline == 0 && now >= w.warnAt {
 		w.warnAt = now + idleFor
 		sign = signNoAcks
 	}
@@ -150,7 +150,7 @@ func (l *deliveryList) watchClose(now time.Duration, lateAck bool) (sign string)
 	if l.idleWithUnanswered() && ((l.watch.workedOneAtATime && l.maySkipJobs()) || l.watch.plateaus >= strandedPlateaus) {
 		return signClosed
 	}
-	if lateAck && !l.watch.usesPlainAcks && l.working > 0 && now-l.watch.lastActive < droppedWithin {
+	if lateAck && !l.watch.usesPlainAcks && l.inProgress > 0 && now-l.watch.lastActive < droppedWithin {
 		return signStray
 	}
 	return noSign
@@ -159,7 +159,7 @@ func (l *deliveryList) watchClose(now time.Duration, lateAck bool) (sign string)
 // idleWithUnanswered reports whether a client with plain acks and overlapping deliveries has unanswered ones, although
 // the queue has no more work for it.
 func (l *deliveryList) idleWithUnanswered() bool {
-	return l.watch.usesPlainAcks && l.watch.lastGetMissed && l.working > 0 && l.style != oneAtATime
+	return l.watch.usesPlainAcks && l.watch.lastGetMissed && l.inProgress > 0 && l.style != oneAtATime
 }
 
 // checkStrayAck examines a plain ack of a holder that has no delivery from q. That happens in a connection pool. It is

@@ -17,13 +17,13 @@ func firstSign(steps string, pause time.Duration) (sign string) {
 			l.beginRequest(request)
 			if sign = cmp.Or(sign, l.watchGet(now)); step == 'g' {
 				l.add(&Reservation{Receipt: request, since: now, working: true}, request)
-				l.working++
+				l.inProgress++
 			}
 		case 'a':
 			if l.watchAck(now, now-l.watch.lastActive) {
 				sign = cmp.Or(sign, signGrowing)
 			}
-			l.items, l.working, l.soleUnanswered, l.watch.lastActive = l.items[1:], l.working-1, 0, now
+			l.items, l.inProgress, l.soleUnanswered, l.watch.lastActive = l.items[1:], l.inProgress-1, 0, now
 		case 'w':
 			now += pause
 		case 'c', 'C':

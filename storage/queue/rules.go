@@ -53,11 +53,11 @@ func rulesOver(own settings.Values, under *Rules) *Rules {
 // rule.
 type ruleTable struct {
 	queues   sortedMap[string, *settings.Values]
-	patterns sortedMap[string, *pattern] // by prefix
-	version  uint32                      // incremented by each change, which invalidates the queues' cached rules
+	byPrefix sortedMap[string, *prefixConfig] // by prefix
+	version  uint32                           // incremented by each change, which invalidates the queues' cached rules
 	gates
 
-	forgetFrom string // ProposeForget continues at this prefix
+	cleanupCursor string // ProposeForget continues at this prefix
 
 	repeaters repeaters // here because only queues with rules have suspects
 }
@@ -65,20 +65,20 @@ type ruleTable struct {
 func newRuleTable() *ruleTable {
 	return &ruleTable{
 		queues:   newSortedMap[string, *settings.Values](),
-		patterns: newSortedMap[string, *pattern](),
+		byPrefix: newSortedMap[string, *prefixConfig](),
 		gates:    newGates(),
 	}
 }
 
-type pattern struct {
-	own   settings.Values
-	rules *Rules
+type prefixConfig struct {
+	explicitSettings settings.Values
+	rules            *Rules
 }
 
 // longestPattern returns the longest prefix of name that has settings and is shorter than `below` bytes, together with
 // those settings. p is nil if there is none. For example, given settings for "m" and "mail.", the name "mail.eu" yields
 // "mail.", or "m" if below is 5.
-func (t *ruleTable) longestPattern(name string, below int) (prefix string, p *pattern) {
+func (t *ruleTable) longestPattern(name string, below int) (prefix string, p *prefixConfig) {
 	if below == 0 {
 		return "", nil
 	}
@@ -104,8 +104,8 @@ func (t *ruleTable) longestPattern(name string, below int) (prefix string, p *pa
 }
 
 // patternAtOrBefore returns the last pattern whose prefix does not sort after name, or nil.
-func (t *ruleTable) patternAtOrBefore(name string) (prefix string, p *pattern) {
-	entriesOf(t.patterns).Descend(name, func(key string, value *pattern) (more bool) {
+func (t *ruleTable) patternAtOrBefore(name string) (prefix string, p *prefixConfig) {
+	entriesOf(t.byPrefix).Descend(name, func(key string, value *prefixConfig) (more bool) {
 		prefix, p = key, value
 		return false
 	})
@@ -132,7 +132,7 @@ func (t *ruleTable) controlRules(name string, below int) *Rules {
 	if p == nil || (settings.Scope{Name: name}).Exempt(prefix) {
 		return nil
 	}
-	return rulesOver(p.own, t.controlRules(name, len(prefix)))
+	return rulesOver(p.explicitSettings, t.controlRules(name, len(prefix)))
 }
 
 // set replaces the settings of one scope.
@@ -144,9 +144,9 @@ func (t *ruleTable) set(scope settings.Scope, values settings.Values) {
 	case !scope.Prefix:
 		t.queues.Set(scope.Name, &values)
 	case values.Has == 0:
-		t.patterns.Delete(scope.Name)
+		t.byPrefix.Delete(scope.Name)
 	default:
-		t.patterns.Set(scope.Name, &pattern{own: values})
+		t.byPrefix.Set(scope.Name, &prefixConfig{explicitSettings: values})
 	}
 	if scope.Prefix {
 		t.rebuildPatterns(scope)
@@ -156,7 +156,7 @@ func (t *ruleTable) set(scope settings.Scope, values settings.Values) {
 // rebuildPatterns recomputes the rules of a pattern and of all that extend it. In key order, each comes after the
 // shorter pattern that it builds on.
 func (t *ruleTable) rebuildPatterns(scope settings.Scope) {
-	entriesOf(t.patterns).Ascend(scope.Name, func(name string, p *pattern) bool {
+	entriesOf(t.byPrefix).Ascend(scope.Name, func(name string, p *prefixConfig) bool {
 		if !strings.HasPrefix(name, scope.Name) {
 			return false
 		}
@@ -164,7 +164,7 @@ func (t *ruleTable) rebuildPatterns(scope settings.Scope) {
 		if _, shorter := t.longestPattern(name, len(name)); shorter != nil {
 			inherited = shorter.rules
 		}
-		p.rules = rulesOver(p.own, inherited)
+		p.rules = rulesOver(p.explicitSettings, inherited)
 		return true
 	})
 }
@@ -289,8 +289,8 @@ func (t *ruleTable) ownSettings(scope settings.Scope) settings.Values {
 			return *own
 		}
 	default:
-		if p, ok := t.patterns.Get(scope.Name); ok {
-			return p.own
+		if p, ok := t.byPrefix.Get(scope.Name); ok {
+			return p.explicitSettings
 		}
 	}
 	return settings.Values{}
@@ -327,14 +327,16 @@ func (ix *Index) SettingsSnapshot() iter.Seq2[settings.Scope, settings.Values] {
 	if t == nil {
 		t = newRuleTable()
 	}
-	queues, patterns := entriesOf(t.queues).Copy(), entriesOf(t.patterns).Copy()
+	queues, patterns := entriesOf(t.queues).Copy(), entriesOf(t.byPrefix).Copy()
 	return func(yield func(settings.Scope, settings.Values) bool) {
 		for it := queues.Iter(); it.Next(); {
 			if !yield(settings.Scope{Name: it.Key()}, *it.Value()) {
 				return
 			}
 		}
-		patterns.Scan(func(name string, p *pattern) bool { return yield(settings.Scope{Name: name, Prefix: true}, p.own) })
+		patterns.Scan(func(name string, p *prefixConfig) bool {
+			return yield(settings.Scope{Name: name, Prefix: true}, p.explicitSettings)
+		})
 	}
 }
 
@@ -349,8 +351,8 @@ func (ix *Index) PausedPatterns(now int64, use func(settings.Scope, settings.Pau
 	if ix.rules == nil {
 		return
 	}
-	entriesOf(ix.rules.patterns).Scan(func(name string, p *pattern) bool {
-		if pause := p.own.Pause; p.own.Has&settings.HasPause != 0 && (pause.Until == 0 || pause.Until > now) {
+	entriesOf(ix.rules.byPrefix).Scan(func(name string, p *prefixConfig) bool {
+		if pause := p.explicitSettings.Pause; p.explicitSettings.Has&settings.HasPause != 0 && (pause.Until == 0 || pause.Until > now) {
 			use(settings.Scope{Name: name, Prefix: true}, pause)
 		}
 		return true
