@@ -117,13 +117,14 @@ func (c *checker) checkQueue(q *Queue) {
 	}
 }
 
-// checkGroups verifies the bookkeeping of one queue's message groups. It recomputes the counters of gs in an empty
+// checkGroups verifies the counters that gs keeps about one queue's message groups. It recomputes them in an empty
 // scheduler, and reports any difference.
+//
+// A group uses one slot of its concurrency limit for each reserved message, and for each retry that blocks the group.
+// The reports call such a retry a "hold", and the group "held".
 func (c *checker) checkGroups(gs *groupScheduler) {
 	want := groupScheduler{all: &c.allGroups, defaultLimit: gs.defaultLimit}
 	c.allGroups.schedulers++
-
-	// A group uses one slot of its concurrency limit for each reserved message, and for each retry that blocks it.
 	wantByGroup := c.recountSlots(gs, &want)
 
 	deliverable := 0
@@ -131,21 +132,27 @@ func (c *checker) checkGroups(gs *groupScheduler) {
 		want.addToCounters(g, +1)
 		c.checkCount("slots of a group", int(g.slots), int(wantByGroup[g].slots))
 		c.checkCount("holds of a group", int(g.blockingRetries), int(wantByGroup[g].blockingRetries))
-		c.checkAge(gs, &want, g, hash)
+		c.checkAge(gs, &want, g, hash) // also fills the age heaps of want
 
 		if !gs.atLimit(g) && g.hasReadyMessages() {
 			deliverable++
 			c.checkGetsTurn(gs, g, hash)
 		}
 	}
+	c.checkCount("groups that can deliver", gs.deliverableGroups(), deliverable)
 
-	c.checkCount("groups that can deliver", gs.idle.Len()+len(gs.busy), deliverable)
+	// These two heaps sort groups by the age of their oldest ready message, with one entry per group.
 	c.checkCount("ages of held groups", len(gs.blockedAges), len(want.blockedAges))
 	c.checkCount("ages of running groups", len(gs.runningAges), len(want.runningAges))
-	c.checkCount("bare groups", gs.bareGroups, want.bareGroups) // those without slots or messages in memory
+
+	// A bare group has neither slots nor messages in memory. A cold group may have messages that are only on disk.
+	c.checkCount("bare groups", gs.bareGroups, want.bareGroups)
 	c.checkCount("cold groups", gs.groupsOnDisk, want.groupsOnDisk)
 	c.checkCount("holds", int(gs.blockingRetries), int(want.blockingRetries))
 }
+
+// deliverableGroups returns how many groups are listed as able to deliver a message.
+func (gs *groupScheduler) deliverableGroups() int { return gs.idle.Len() + len(gs.busy) }
 
 // recountSlots counts gs's slots in scratch, and returns the counts by group. There is one slot for each reserved
 // message, and one for each retry that blocks its group (a hold).

@@ -78,20 +78,25 @@ type searchResult struct {
 	readMoreGroups bool   // look for further groups
 }
 
-// searchUnsuspected looks for the first ready message of q that is not suspected of crashing a worker. If memory alone
-// cannot tell which that is, the result says what to read from disk first. The result is empty if there is no such
-// message, or if the search gives up at maxSuspectCost.
+// searchUnsuspected looks for the next ready message of q that is not suspected of crashing a worker. The result is that
+// message, or else says what to read from disk before searching again. It is empty if nothing was found and no read
+// would help.
+//
+// maxSuspectCost bounds the search. Even at that bound, the next group still gets its first message examined.
 func (q *Queue) searchUnsuspected() searchResult {
 	var cost uint32 // the messages examined so far; a large one counts as several
 
-	// Search the messages without a group.
-	ungrouped, gaveUp := q.firstUnsuspectedIn(&q.ready, &cost)
-	if !gaveUp && q.mayHaveDiskOnlyBefore(ungrouped) {
+	// Search the messages without a group. Those on disk matter if memory has no match, or if they may precede it.
+	ungrouped, tooCostly := q.firstUnsuspectedIn(&q.ready, &cost)
+	if !tooCostly && q.mayHaveDiskOnlyBefore(ungrouped) {
 		return searchResult{readUngrouped: true}
 	}
+	if q.groups == nil {
+		return searchResult{message: ungrouped}
+	}
 
-	// Deliveries alternate between these messages and the message groups, if q has any.
-	if q.groups == nil || (ungrouped != nil && q.groups.ungroupedNext) {
+	// Deliveries alternate between the messages without a group and those with one.
+	if ungrouped != nil && q.groups.ungroupedNext {
 		return searchResult{message: ungrouped}
 	}
 	if result, found := q.searchGroupsInTurn(&cost); found {

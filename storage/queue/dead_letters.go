@@ -137,24 +137,18 @@ func (ix *Index) LastDeath() (lsn, changed uint64) {
 	return ix.lastBuryLSN, max(ix.lastBuryLSN, ix.lastRedriveOrDiscardLSN)
 }
 
-// applyBury makes op's message a dead letter. The index forgets it, because dead letters are kept only on disk.
+// applyBury makes a message of q a dead letter, once the log has the record op that says so. The message leaves memory,
+// because dead letters are kept only on disk.
 func (ix *Index) applyBury(q *Queue, op *Op) {
 	ix.lastBuryLSN = op.LSN
 	ix.catalog.updateTotals(q, op)
-	if op.Expire != 0 {
-		ix.timers.expiries.Delete(Timer{At: op.Expire, ID: op.ID})
-	}
-
-	if op.proposedLocally() {
-		q.consumers.stagedBurials-- // the record is no longer waiting to be written
-	} else {
-		q.subtractFromStagedTotals(op.Size) // proposeBury does this for a local record
-	}
+	ix.timers.cancelExpiry(op.ID, op.Expire)
+	q.noteBurialWritten(op)
 
 	// Until the next checkpoint, the disk may still have the message as a live one. Keep that copy from being loaded.
 	ix.memory.markStaleUntil(op.ID, op.LSN)
 
-	// Some dead letters are provisional, which means that a later ack may still remove them.
+	// If the job was buried only because an ack was ambiguous, it is tracked so that a later ack can still remove it.
 	ix.provisionalDead.noteBuried(op.ID, &ix.memory)
 
 	m := ix.messageOf(q, op)
@@ -164,6 +158,15 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 	}
 	ix.detach(m)
 	ix.memory.forget(m)
+}
+
+// noteBurialWritten updates the counters of q that run ahead of the log, now that op, a KindBury, has been written.
+func (q *Queue) noteBurialWritten(op *Op) {
+	if op.proposedLocally() {
+		q.consumers.stagedBurials-- // proposeBury counted op as unwritten, and has already subtracted its message
+		return
+	}
+	q.subtractFromStagedTotals(op.Size)
 }
 
 // ProposeRedrive returns the Op that takes a message from one queue and makes it ready in another. The two may be the
@@ -240,11 +243,11 @@ func (ix *Index) stageRedriven(m *Message) {
 // newRedrivenMessage builds the message that row becomes when it is moved to the queue to. The message keeps its ID and
 // content, but not its delay, delivery count or position.
 //
-// stamp must be a fresh ID. Purges go by it, so that an earlier purge of the destination does not delete the message
-// for its old ID.
-func newRedrivenMessage(to *Queue, row *Row, stamp uint64) *Message {
-	fields := Fields{Stamp: stamp}
-	if row.More != nil {
+// A purge deletes all messages of a queue up to a cutoff ID, and the old ID may be below the destination's cutoff. The
+// message is therefore stamped with freshID, an unused ID, which is compared with the cutoff instead.
+func newRedrivenMessage(to *Queue, row *Row, freshID uint64) *Message {
+	fields := Fields{Stamp: freshID}
+	if row.More != nil { // the row has optional fields
 		fields.Lease = row.More.Lease
 		fields.Trace = row.More.Trace
 		fields.Error = row.More.Error
@@ -277,8 +280,7 @@ func newRedrivenMessage(to *Queue, row *Row, stamp uint64) *Message {
 // the message becomes ready early.
 func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 	m := redrive.Msg
-	m.state = Leaving
-	m.queue.unappliedOps++
+	m.withholdUntilApplied()
 	op := m.newOp(KindRelease)
 	op.Count, op.NewDue = m.Deliveries, redrive.Due
 	return op
@@ -312,12 +314,14 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	return m
 }
 
-// applyRedrive moves op's message, a dead letter or a live one, from its source queue to q, and makes it ready there.
+// applyRedrive moves a message from its source queue to q and makes it ready, once the log has the record op that says
+// so. The message may be ready, delayed or a dead letter.
 func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	ix.lastRedriveOrDiscardLSN = op.LSN
-	ix.provisionalDead.forget(op.ID) // a later ack can no longer remove it as a dead letter
+	ix.provisionalDead.forget(op.ID) // if it was buried after an ambiguous ack, stop waiting for a clearer one
 
-	var moved, original *Message // original is nil unless the source queue has it in memory
+	// A new Message replaces the original, which is nil unless the source queue has it in memory.
+	var moved, original *Message
 	if op.proposedLocally() {
 		moved, original = op.Msg, op.Old
 	} else { // a record from replication or recovery has no messages attached
@@ -332,10 +336,9 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	ix.memory.markStaleUntil(op.ID, op.LSN) // keeps the old copy on disk from being loaded
 	ix.registerMessage(moved, op)
 
-	// If the message is to keep its delay, a second record follows. No get may take it meanwhile.
-	awaitsDelayRecord := moved.state == Leaving // set by ProposeKeepDue
-	if awaitsDelayRecord {
-		q.leaving++
+	// If the message is to keep its delay, the next record delays it again. No get may take it meanwhile.
+	if moved.awaitsRecord() {
+		q.leaving++ // counts the messages that are withheld in this way
 		return
 	}
 	ix.addToReadyLane(moved)

@@ -61,24 +61,25 @@ func (ix *Index) proposeForgetQueue(q *Queue, before int64) (op Op, ok bool) {
 	return Op{Kind: KindForget, Queue: q.Num}, true
 }
 
-// obsoletePrefixScopes returns up to limit patterns (prefixes of queue names) whose settings can be deleted, because
-// they consist only of a pause that ended by before, in Unix ms. Each call examines a limited number of patterns, and
-// continues where the last one stopped.
-func (ix *Index) obsoletePrefixScopes(before int64, limit int) (found []settings.Scope) {
+// obsoletePrefixScopes returns up to limit queue name prefixes whose settings can be deleted. Those are settings that
+// contain nothing but a pause which ended at or before cutoffMS, a Unix time.
+//
+// Each call examines a limited number of prefixes, and continues where the last one stopped.
+func (ix *Index) obsoletePrefixScopes(cutoffMS int64, limit int) (found []settings.Scope) {
 	rules := ix.rules
 	if rules == nil {
 		return nil
 	}
 
 	scanned := 0
-	resumeAt := "" // stays empty if the scan passes the last pattern
-	entriesOf(rules.byPrefix).Ascend(rules.cleanupCursor, func(prefix string, p *prefixConfig) (more bool) {
+	resumeAt := "" // stays empty if the scan passes the last prefix, so that the next one starts over
+	entriesOf(rules.byPrefix).Ascend(rules.cleanupCursor, func(prefix string, config *prefixConfig) (more bool) {
 		if scanned == maxQueuesPerScan || len(found) == limit {
 			resumeAt = prefix
 			return false
 		}
 		scanned++
-		if ix.onlyEndedPause(&p.explicitSettings, before) {
+		if ix.onlyEndedPause(&config.explicitSettings, cutoffMS) {
 			found = append(found, settings.Scope{Name: prefix, Prefix: true})
 		}
 		return true

@@ -48,17 +48,18 @@ func (g *gates) mayDeliver(q *Queue, r *Rules, now int64, mono time.Duration) bo
 func (q *Queue) checkGate(rules *Rules, now int64, mono time.Duration) (open bool, until time.Duration) {
 	if len(rules.pauses) > 0 {
 		pause := rules.Pause(now)
-		if pause.Reserve && pause.Until == 0 { // deliveries are paused indefinitely
+		deliveriesPaused := pause.Reserve         // a pause may also stop only enqueues
+		if deliveriesPaused && pause.Until == 0 { // it has no end
 			return false, 0
 		}
-		if pause.Reserve {
+		if deliveriesPaused {
 			timeLeft := time.Duration(pause.Until-now) * time.Millisecond
 			return false, mono + timeLeft
 		}
 	}
 
 	consumers := q.consumers
-	if consumers == nil {
+	if consumers == nil { // q has not delivered anything yet, so it cannot have reached either limit
 		return true, 0
 	}
 

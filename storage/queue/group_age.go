@@ -118,17 +118,25 @@ func (gs *groupScheduler) markAgeUnsure(op *Op) {
 	}
 }
 
-// PlanAgeRead plans a read of the tree that corrects the ages of one queue's groups. The caller performs the read and
+// PlanAgeRead plans a disk read that corrects the ages of one queue's message groups. The caller performs the read and
 // passes it to FillAges. Both results are nil if a random sample of queues has no age to correct.
 //
-// A group remembers the age of its oldest cold message, which is only on disk. That age is in doubt once markAgeUnsure
-// has seen a removal that may have been of this message.
+// For monitoring, a group remembers the age of its oldest message on disk. After a removal, that age is unsure, because
+// the removed message may have been the oldest.
 func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
-	// The map's order makes the sample random.
+	// One row gives a group's age, but rows of removed messages may still precede it on disk.
+	const rowsPerGroup = 64
+
+	// Only groups with a reserved message or a blocking retry need correcting, and each of those uses a slot.
+	if ix.allGroups.slots == 0 {
+		return nil, nil
+	}
+
+	// Each queue and each group examined uses up one sample. The map's order makes the choice random.
 	samplesLeft := maxSamples
 	for _, q := range ix.catalog.byNumber {
 		samplesLeft--
-		if samplesLeft < 0 || ix.allGroups.slots == 0 {
+		if samplesLeft < 0 {
 			break
 		}
 		if q.groups == nil {
@@ -138,8 +146,7 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 		groups, sampled := q.groups.groupsOfUnsureAge()
 		samplesLeft -= sampled
 		if groups != nil {
-			// One live row gives a group's age, but removed rows that the tree still has may come before it.
-			return q, &GroupRead{Groups: groups, Each: groupsSampled}
+			return q, &GroupRead{Groups: groups, Each: rowsPerGroup}
 		}
 	}
 	return nil, nil

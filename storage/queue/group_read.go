@@ -39,15 +39,16 @@ const (
 )
 
 // PlanGroupRead says what to read from disk so that q's message groups can deliver their next message. The caller
-// performs the read and passes it to FillGroups. The result is nil if no group needs a read, as when the messages
-// without a group must be read instead.
+// performs the read and passes it to FillGroups. The result is nil if no group needs a read now.
 //
-// Both limits count messages: maxRows those of this read, and maxReadAhead those that all groups together read ahead.
+// maxRows limits the messages of this read. maxReadAhead limits those that all groups together load in advance.
 func (q *Queue) PlanGroupRead(maxRows int, maxReadAhead int64) *GroupRead {
 	gs := q.groups
-	firstGroup, groupUnknown := q.groupToRead()
-	if groupUnknown {
-		return gs.planGroupDiscovery() // scans the disk for further groups
+
+	// Only some of a queue's groups are kept in memory. The one to serve next may first have to be found on disk.
+	firstGroup, mustDiscoverGroups := q.groupToRead()
+	if mustDiscoverGroups {
+		return gs.planGroupDiscovery()
 	}
 	if firstGroup == nil {
 		return nil
@@ -59,6 +60,7 @@ func (q *Queue) PlanGroupRead(maxRows int, maxReadAhead int64) *GroupRead {
 		rowsPerGroup = max(rowsPerGroup, gs.rowsPerGroup(maxRows, maxReadAhead))
 	}
 
+	// Use the rest of maxRows for the groups that are served after firstGroup.
 	maxGroups := min(maxGroupsPerRead, maxRows/rowsPerGroup)
 	return &GroupRead{
 		Groups:  gs.readsStartingWith(firstGroup, maxGroups),
@@ -152,28 +154,30 @@ func (q *Queue) groupToRead() (g *group, sweep bool) {
 // count may be inexact.
 func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.isReplica }
 
-// FillGroups loads the messages that were read from disk for q's message groups, as planned by PlanGroupRead, and
-// offers them to waiting gets. It ignores the parts of the read that are outdated. The on-disk tree must not have
-// changed since the read.
+// FillGroups loads the messages that were read from disk for q's message groups, and offers them to waiting gets. The
+// data on disk must not have changed since the read. Parts of it that changes in memory have outdated are ignored.
+//
+// PlanGroupRead plans two kinds of read. A sweep discovers groups on disk, in the order of their hashes and one range of
+// hashes at a time. Any other read fetches more messages for groups that are in memory.
 func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	gs := q.groups
 	if gs == nil {
 		return
 	}
 
-	// Memory may know only the groups within one range of name hashes. A sweep is a read that discovers the groups just
-	// beyond that range. It is outdated if the range has moved since.
 	if read.Sweep {
 		if !gs.continuesKnownRange(read) {
-			return
+			return // outdated: it does not start where the hashes discovered so far end
 		}
 		gs.extendKnownRange(read)
-	}
-
-	for i := range read.Groups {
-		groupRows := &read.Groups[i]
-		if read.Sweep || gs.isReadCurrent(groupRows) {
-			ix.fillGroup(q, groupRows, read.Sweep)
+		for i := range read.Groups {
+			ix.fillGroup(q, &read.Groups[i], true /* discovered */)
+		}
+	} else {
+		for i := range read.Groups {
+			if gs.isReadCurrent(&read.Groups[i]) {
+				ix.fillGroup(q, &read.Groups[i], false /* discovered */)
+			}
 		}
 	}
 
@@ -222,7 +226,7 @@ func (gs *groupScheduler) extendKnownRange(read *GroupRead) {
 // from a search for further groups, so this group may not be in memory yet.
 func (ix *Index) fillGroup(q *Queue, read *GroupRows, discovered bool) {
 	gs := q.groups
-	hash, _ := read.From.split()
+	hash := read.groupHash()
 
 	// A group at its concurrency limit cannot deliver, so its messages stay on disk. Monitoring still needs their age.
 	existing := gs.byHash[hash]
@@ -231,23 +235,37 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, discovered bool) {
 		return
 	}
 
-	g := gs.beginUpdate(hash) // creates the group if necessary
+	// beginUpdate creates the group if necessary. endUpdate gives it its new place in the delivery order.
+	g := gs.beginUpdate(hash)
 	firstUnread := read.firstUnread()
 	if existing == nil || g.diskOnlyFrom.less(firstUnread) {
-		g.diskOnlyFrom = firstUnread // where the group's next read begins
+		g.diskOnlyFrom = firstUnread // the group's next read continues where this one stopped
 	}
 	ix.loadGroupRows(q, g, read)
-	if discovered { // its age serves as an estimate for the groups that are still undiscovered
-		gs.undiscoveredSince = earlier(gs.undiscoveredSince, g.diskOnlySince)
+	if discovered {
+		gs.estimateUndiscoveredAgeFrom(g)
 	}
 	gs.endUpdate(g)
 
-	// If the read reached its limit without finding a message, do not keep the other groups waiting for the next one.
-	moreOnDisk := firstUnread != noDiskOnly
-	if len(read.Rows) == 0 && moreOnDisk {
+	// If the read stopped before it found a message, g needs another. Do not keep the other groups waiting for that.
+	if len(read.Rows) == 0 && read.hasMore() {
 		gs.letNextGroupGoFirst(g, hash)
 	}
 }
+
+// estimateUndiscoveredAgeFrom takes g as a sample of how long the groups that are not in memory have been waiting.
+func (gs *groupScheduler) estimateUndiscoveredAgeFrom(g *group) {
+	gs.undiscoveredSince = earlier(gs.undiscoveredSince, g.diskOnlySince)
+}
+
+// groupHash returns the hash of the group that was read.
+func (read *GroupRows) groupHash() uint64 {
+	hash, _ := read.From.split()
+	return hash
+}
+
+// hasMore reports whether the read stopped before the end of the group's rows.
+func (read *GroupRows) hasMore() bool { return read.firstUnread() != noDiskOnly }
 
 // noteDiskOnlyAge takes the age of g's cold messages from their first rows, unless it is known. After a restart,
 // nothing else tells how long they have waited.

@@ -150,10 +150,11 @@ func (t *ruleTable) withHoldIfOrdered(m *Message, f *Fields) *Fields {
 	return f
 }
 
-// applyToGroupSlots applies op to the concurrency limit of its message's group, and must run before op changes anything
-// else. A message takes one slot of that limit while it is reserved, or while its retry blocks an ordered group.
+// applyToGroupSlots updates the concurrency limit of a message group for the log record op. A message took one slot of
+// that limit when it was reserved. op normally frees the slot, but a retry that must block its group keeps it.
 //
-// It returns the queue whose groups may have changed, which the caller must pass to serveAfterGroupChange, or nil.
+// Call it before op changes anything else. It returns the queue whose groups may have changed, or nil. The caller must
+// pass that queue to serveAfterGroupChange.
 func (ix *Index) applyToGroupSlots(q *Queue, op *Op) (changed *Queue) {
 	if op.GroupHash == 0 { // the message has no group
 		return nil
@@ -162,11 +163,10 @@ func (ix *Index) applyToGroupSlots(q *Queue, op *Op) (changed *Queue) {
 	changed = q
 	switch {
 	case op.isBlockingRetry():
-		gs := ix.allGroups.ensureScheduler(q, ix.rules)
-		gs.takeSlot(op.ID, op.GroupHash, op.NewDue, op.More)
+		ix.keepGroupSlotForRetry(q, op)
 	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
 		q.freeGroupSlot(op)
-	case op.Kind == KindRedrive:
+	case op.Kind == KindRedrive: // moves the message to q from the queue op.From
 		source := ix.catalog.byNumber[op.From]
 		if source == nil {
 			return nil
@@ -182,6 +182,12 @@ func (ix *Index) applyToGroupSlots(q *Queue, op *Op) (changed *Queue) {
 	// If gets had given up looking for a group that may deliver, let them look again.
 	ix.reservationLimit.resumeGroupSearch(op.Msg, ix.rules)
 	return changed
+}
+
+// keepGroupSlotForRetry gives the message that op delays a slot of its group until the retry is due.
+func (ix *Index) keepGroupSlotForRetry(q *Queue, op *Op) {
+	gs := ix.allGroups.ensureScheduler(q, ix.rules)
+	gs.takeSlot(op.ID, op.GroupHash, op.NewDue, op.More)
 }
 
 // isBlockingRetry reports whether op schedules a retry for which the rest of the message's group must wait.
@@ -229,9 +235,11 @@ func (ix *Index) RestoreHold(h Hold) {
 // sample.
 const maxSamples = 2048
 
-// FreeLostHolds unblocks ordered message groups that wait for a retry which is due, but was not found on disk. Only
-// corruption causes that, and the groups would otherwise be blocked until a repair. Each call examines a random sample
-// of the queues and their slots, and returns how many of these blocks (holds) it has removed.
+// FreeLostHolds unblocks message groups that wait for a lost retry, and returns the number of such retries. Each call
+// examines only a random sample.
+//
+// A retry blocks its ordered group by holding the group's only delivery slot. It is lost if it is due, but was not found
+// on disk. Only corruption causes that, and the group would otherwise stay blocked until a repair.
 func (ix *Index) FreeLostHolds() (freed int) {
 	samplesLeft := maxSamples
 	for _, q := range ix.catalog.byNumber {
@@ -249,8 +257,8 @@ func (ix *Index) FreeLostHolds() (freed int) {
 			continue
 		}
 
-		for _, id := range lostIDs {
-			q.groups.freeSlot(id)
+		for _, messageID := range lostIDs {
+			q.groups.freeSlot(messageID)
 		}
 		freed += len(lostIDs)
 		ix.serveAfterGroupChange(q)

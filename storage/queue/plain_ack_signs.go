@@ -80,36 +80,41 @@ func (w *ackWatch) noteDelivery(n int, now time.Duration) {
 
 func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.slowestAck) }
 
-// watchAck records an ack without a receipt or tag, and reports whether the client keeps falling further behind, as one
-// that skips jobs does. elapsed is the time since the previous delivery or reply.
+// watchAck counts an ack without a receipt or tag, and reports whether the client seems to skip jobs without replying.
 //
 // It watches the client's depth, the most deliveries that it has had unanswered. With prefetching, the depth rises only
-// during a warm-up: 1 2 3 3 3 3. With skipping, it climbs from one plateau to the next: 1 1 1 1 2 2 2 2 3.
-func (l *deliveryList) watchAck(now, elapsed time.Duration) (fallsBehind bool) {
+// during a warm-up: 1 2 3 3 3 3. With skipping, it climbs from one plateau to the next: 1 1 1 1 2 2 2 2 3. The client is
+// therefore judged twice at each depth: at its first ack, and once it has stayed there for acksPerPlateau acks.
+func (l *deliveryList) watchAck(now time.Duration) (fallsBehind bool) {
 	watch := &l.watch
-	watch.usesPlainAcks = true
-	watch.slowestAck = max(watch.slowestAck, elapsed)
 	l.updateWarmUpEnd(now)
 
-	// A steady depth means nothing while the client finds no messages.
-	plateauAlreadyCounted := watch.acksAtDepth == acksPerPlateau
-	if watch.lastGetMissed || plateauAlreadyCounted {
-		return false
-	}
-	if watch.depth == 1 {
-		watch.workedOneAtATime = true
-	}
-
-	depthJustRose := watch.acksAtDepth == 0
-	watch.acksAtDepth++
-	if depthJustRose {
-		return l.maySkipJobs() && now > watch.warmUpEnd
+	if watch.lastGetMissed {
+		return false // a steady depth means nothing while the client finds no messages
 	}
 	if watch.acksAtDepth == acksPerPlateau {
+		return false // this depth has been judged; the count restarts at the next one
+	}
+	if watch.depth == 1 {
+		watch.workedOneAtATime = true // makes a later, higher plateau suspicious
+	}
+
+	watch.acksAtDepth++
+	switch watch.acksAtDepth {
+	case 1: // a new depth is suspicious after the warm-up, unless the client is known not to skip
+		return l.maySkipJobs() && now > watch.warmUpEnd
+	case acksPerPlateau: // a plateau is suspicious after many others, or if the client used to run one job at a time
 		watch.plateaus = min(watch.plateaus+1, maxPlateaus)
 		return l.plateauSuggestsSkipping()
+	default:
+		return false
 	}
-	return false
+}
+
+// notePlainAck records an ack without a receipt or tag. elapsed is the time since the previous delivery or reply.
+func (w *ackWatch) notePlainAck(elapsed time.Duration) {
+	w.usesPlainAcks = true
+	w.slowestAck = max(w.slowestAck, elapsed)
 }
 
 // updateWarmUpEnd gives a client warmUpTime to reach its full depth, from the first ack at which it may be skipping

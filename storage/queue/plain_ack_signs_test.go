@@ -20,7 +20,8 @@ func firstSign(steps string, pause time.Duration) (sign string) {
 				l.inProgress++
 			}
 		case 'a':
-			if l.watchAck(now, now-l.watch.lastActive) {
+			l.watch.notePlainAck(now - l.watch.lastActive)
+			if l.watchAck(now) {
 				sign = cmp.Or(sign, signGrowing)
 			}
 			l.items, l.inProgress, l.soleUnanswered, l.watch.lastActive = l.items[1:], l.inProgress-1, 0, now
