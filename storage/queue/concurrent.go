@@ -78,9 +78,9 @@ type searchResult struct {
 	readMoreGroups bool   // look for further groups
 }
 
-// searchUnsuspected looks for the next ready message of q that is not suspected of crashing a worker. The result is that
-// message, or else says what to read from disk before searching again. It is empty if nothing was found and no read
-// would help.
+// searchUnsuspected looks for the next ready message of q that is not suspected of crashing a worker. The result is
+// that message, or else says what to read from disk before searching again. It is empty if nothing was found and no
+// read would help.
 //
 // maxSuspectCost bounds the search. Even at that bound, the next group still gets its first message examined.
 func (q *Queue) searchUnsuspected() searchResult {

@@ -169,12 +169,12 @@ func (q *Queue) noteBurialWritten(op *Op) {
 	q.subtractFromStagedTotals(op.Size)
 }
 
-// ProposeRedrive returns the Op that takes a message from one queue and makes it ready in another. The two may be the
-// same queue, unless the message is already ready. row is the message, including its body, as read from the tree, and
-// lane indicates whether it was stored as ready, delayed or dead.
+// ProposeRedrive starts to move a message between queues, and returns the log record for the caller to write. The
+// message is withdrawn from its source at once, and becomes ready in its destination when the record is applied. The
+// two queues may be the same, unless the message is already ready.
 //
-// The delivery count is reset, except for a delayed message that stays in its queue. ok is false if the message has
-// changed or left that state since row was read.
+// row is the message as read from disk, including its body, and lane says whether it was ready, delayed or dead there.
+// ok is false if the message has changed or left that state since.
 func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op, ok bool) {
 	if lane == LaneDead {
 		return ix.proposeRedriveOfDead(from, to, row)
@@ -185,16 +185,20 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 		return Op{}, false
 	}
 
+	// A new Message replaces the old one, which the record must identify so that it can be deleted.
 	m := newRedrivenMessage(to, row, ix.nextID)
 	op = m.newRedriveOp(from, row)
-	op.Old = old
-	op.Position = row.Position()
+	op.Old = old                 // in memory
+	op.Position = row.Position() // on disk
+
+	// A delayed message that stays in its queue keeps its history. Any other starts afresh.
 	if from == to {
 		m.Deliveries = row.Deliveries
 		op.Count = row.Deliveries
-		m.fields.Suspect = old.Suspect()
+		m.fields.Suspect = old.Suspect() // whether it may have crashed a worker
 	}
 
+	// Transfer the message's size and job key now, so that requests see the move while the record is being written.
 	from.subtractFromStagedTotals(m.Size)
 	ix.memory.keys.remove(old)
 	ix.stageRedriven(m)
@@ -286,10 +290,13 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 	return op
 }
 
-// takeOutOfLane withdraws the message that row describes from delivery and returns it, so that the caller can propose
-// to move or remove it. lane indicates whether row was read as ready or as delayed. The result is nil if the message is
-// no longer in that state, or is delayed but already due.
+// takeOutOfLane takes a message out of q's ready or delayed messages, and returns it. The caller must then log a record
+// that moves or removes it.
+//
+// row is the message as read from disk, and lane says whether it was ready or delayed there. The result is nil if the
+// message is no longer in that state, or is delayed but already due.
 func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
+	// Memory may know better than row. ok is false if the message has since been changed, reserved or removed.
 	m, currentLane, ok := ix.reconcileRow(q, lane, row)
 	cameDue := lane == LaneDelayed && row.Due <= ix.now
 	if !ok || currentLane != lane || cameDue {
@@ -297,12 +304,13 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	}
 
 	switch {
-	case m == nil: // only the tree has it
+	case m == nil:
+		// The message is only on disk. Bring it into memory, but without its body, since this copy is never delivered.
 		m = q.messageFromRow(row, lane)
 		m.Body = nil
 		ix.memory.track(m)
 		if lane == LaneDelayed {
-			ix.delayed.addDiskOnlyCount(q, -1) // it no longer counts as being only on disk
+			ix.delayed.addDiskOnlyCount(q, -1)
 		}
 	case lane == LaneDelayed:
 		ix.delayed.remove(m)

@@ -223,7 +223,8 @@ func (ix *Index) FillDelayed(turn *DueTurn, rows []Row, next TimeKey) {
 
 // loadDelayed takes a row of the delayed lane into memory, unless it is there or out of date.
 func (ix *Index) loadDelayed(q *Queue, row *Row) {
-	if row.Stamp() <= q.purgedID || ix.memory.isStaleOnDisk(row.ID) || ix.findInMemory(q, row.address(), row.Due, row.ID) != nil {
+	if row.Stamp() <= q.purgedID || ix.memory.isStaleOnDisk(row.ID) ||
+		ix.findInMemory(q, row.address(), row.Due, row.ID) != nil {
 		return
 	}
 	m := q.messageFromRow(row, LaneDelayed)

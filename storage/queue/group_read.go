@@ -94,8 +94,8 @@ func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []Group
 	return reads
 }
 
-// planGroupDiscovery plans to read the first message of each group beyond the known range, up to the range's other end or the
-// last hash.
+// planGroupDiscovery plans to read the first message of each group beyond the known range, up to the range's other end
+// or the last hash.
 func (gs *groupScheduler) planGroupDiscovery() *GroupRead {
 	from := (gs.cursor + gs.knownAhead) % hashSpace
 	return &GroupRead{
@@ -157,8 +157,8 @@ func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.i
 // FillGroups loads the messages that were read from disk for q's message groups, and offers them to waiting gets. The
 // data on disk must not have changed since the read. Parts of it that changes in memory have outdated are ignored.
 //
-// PlanGroupRead plans two kinds of read. A sweep discovers groups on disk, in the order of their hashes and one range of
-// hashes at a time. Any other read fetches more messages for groups that are in memory.
+// PlanGroupRead plans two kinds of read. A sweep discovers groups on disk, in the order of their hashes and one range
+// of hashes at a time. Any other read fetches more messages for groups that are in memory.
 func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	gs := q.groups
 	if gs == nil {

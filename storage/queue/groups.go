@@ -238,8 +238,8 @@ const maxSamples = 2048
 // FreeLostHolds unblocks message groups that wait for a lost retry, and returns the number of such retries. Each call
 // examines only a random sample.
 //
-// A retry blocks its ordered group by holding the group's only delivery slot. It is lost if it is due, but was not found
-// on disk. Only corruption causes that, and the group would otherwise stay blocked until a repair.
+// A retry blocks its ordered group by holding the group's only delivery slot. It is lost if it is due, but was not
+// found on disk. Only corruption causes that, and the group would otherwise stay blocked until a repair.
 func (ix *Index) FreeLostHolds() (freed int) {
 	samplesLeft := maxSamples
 	for _, q := range ix.catalog.byNumber {

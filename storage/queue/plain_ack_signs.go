@@ -83,8 +83,8 @@ func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.
 // watchAck counts an ack without a receipt or tag, and reports whether the client seems to skip jobs without replying.
 //
 // It watches the client's depth, the most deliveries that it has had unanswered. With prefetching, the depth rises only
-// during a warm-up: 1 2 3 3 3 3. With skipping, it climbs from one plateau to the next: 1 1 1 1 2 2 2 2 3. The client is
-// therefore judged twice at each depth: at its first ack, and once it has stayed there for acksPerPlateau acks.
+// during a warm-up: 1 2 3 3 3 3. With skipping, it climbs from one plateau to the next: 1 1 1 1 2 2 2 2 3. The client
+// is therefore judged twice at each depth: at its first ack, and once it has stayed there for acksPerPlateau acks.
 func (l *deliveryList) watchAck(now time.Duration) (fallsBehind bool) {
 	watch := &l.watch
 	l.updateWarmUpEnd(now)
@@ -142,7 +142,8 @@ func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 	if l.idleWithUnanswered() && now-w.lastActive > w.idleLimit() {
 		w.lastActive = now
 		sign = signIdle
-	} else if !w.hasReplied && l.repliesOwed == 0 && l.inProgress >= noAcksDepth && l.items[len(l.items)-1].deadline == 0 && now >= w.warnAt {
+	} else if !w.hasReplied && l.repliesOwed == 0 && l.inProgress >= noAcksDepth &&
+		l.items[len(l.items)-1].deadline == 0 && now >= w.warnAt {
 		w.warnAt = now + idleFor
 		sign = signNoAcks
 	}

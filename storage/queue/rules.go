@@ -70,6 +70,7 @@ func newRuleTable() *ruleTable {
 	}
 }
 
+// prefixConfig holds the settings and the effective rules of one pattern, a prefix of queue names.
 type prefixConfig struct {
 	explicitSettings settings.Values
 	rules            *Rules
@@ -352,7 +353,8 @@ func (ix *Index) PausedPatterns(now int64, use func(settings.Scope, settings.Pau
 		return
 	}
 	entriesOf(ix.rules.byPrefix).Scan(func(name string, p *prefixConfig) bool {
-		if pause := p.explicitSettings.Pause; p.explicitSettings.Has&settings.HasPause != 0 && (pause.Until == 0 || pause.Until > now) {
+		if pause := p.explicitSettings.Pause; p.explicitSettings.Has&settings.HasPause != 0 &&
+			(pause.Until == 0 || pause.Until > now) {
 			use(settings.Scope{Name: name, Prefix: true}, pause)
 		}
 		return true
