@@ -14,11 +14,11 @@ type actionCount struct {
 	uncounted map[uint64]bool
 }
 
-// countAndRegister counts the messages of a bulk action that is about to start, and adds to req what identifies them
+// countForAction counts the messages of a bulk action that is about to start, and adds to req what identifies them
 // after a restart. It returns a *ChangedError if req expects another number. A delete of ready or delayed messages is
 // also registered with the store, so that it spares the jobs that producers update by job key meanwhile. The index must
 // not be locked.
-func (s *Store) countAndRegister(
+func (s *Store) countForAction(
 	ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation,
 ) (count actionCount, err error) {
 	expectsCount := req.Expect >= 0
@@ -26,15 +26,15 @@ func (s *Store) countAndRegister(
 
 	// If any count is acceptable, register first. During a long count, updates by job key could exceed updatedIDsKept
 	// and fail the delete.
-	if !listsIDs && !expectsCount && change.deletesWaiting() {
-		return s.registerThenCount(ctx, req, change, confirm)
+	if !listsIDs && !expectsCount && change.deletesReadyOrDelayed() {
+		return s.protectThenCount(ctx, req, change, confirm)
 	}
 
 	sel := change.selection
-	if req.hasToken() {
-		count, err = s.recount(ctx, &sel, confirm)
+	if req.confirmsPreview() {
+		count, err = s.recountPreviewed(ctx, &sel, confirm)
 	} else {
-		count, err = s.countUnconfirmed(ctx, &sel, listsIDs)
+		count, err = s.countWithoutPreview(ctx, &sel, listsIDs)
 	}
 	if err != nil {
 		return count, err
@@ -48,34 +48,34 @@ func (s *Store) countAndRegister(
 	if listsIDs && !s.admission.diskFull.Load() { // a full disk needs its log space for removals, not IDs
 		req.Filter.IDs = change.countedIDs.list(maxStoredIDs)
 	}
-	return count, s.registerDelete(change, confirm)
+	return count, s.protectUpdatedJobs(change, confirm)
 }
 
-// hasToken reports whether r confirms an earlier preview.
-func (r *ActionRequest) hasToken() bool { return r.Selection != "" }
+// confirmsPreview reports whether r confirms an earlier preview.
+func (r *ActionRequest) confirmsPreview() bool { return r.Selection != "" }
 
 // mustListCountedIDs reports whether change needs a list of IDs, and neither a token nor the filter provides one.
 // Messages that arrive after the count are excluded anyway, but older ones can start to match by failing or getting a
 // new body.
 func mustListCountedIDs(req *ActionRequest, change *bulkChange) bool {
-	canGrow := change.state == Delayed || (change.deletesWaiting() && change.filter.readsBodies())
-	return !req.hasToken() && change.ids == nil && canGrow
+	canGrow := change.state == Delayed || (change.deletesReadyOrDelayed() && change.filter.readsBodies())
+	return !req.confirmsPreview() && change.ids == nil && canGrow
 }
 
-// registerThenCount is countAndRegister for a delete that does not depend on the result of its count.
-func (s *Store) registerThenCount(
+// protectThenCount is countForAction for a delete that does not depend on the result of its count.
+func (s *Store) protectThenCount(
 	ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation,
 ) (actionCount, error) {
-	if err := s.registerDelete(change, confirm); err != nil {
+	if err := s.protectUpdatedJobs(change, confirm); err != nil {
 		return actionCount{}, err
 	}
 
-	sel := change.selection // registerDelete publishes change, which must not be written afterwards
-	if req.hasToken() {
-		return s.recount(ctx, &sel, confirm)
+	sel := change.selection // protectUpdatedJobs publishes change, which must not be written afterwards
+	if req.confirmsPreview() {
+		return s.recountPreviewed(ctx, &sel, confirm)
 	}
 	const listsIDs = false
-	return s.countUnconfirmed(ctx, &sel, listsIDs)
+	return s.countWithoutPreview(ctx, &sel, listsIDs)
 }
 
 // limitToCounted narrows change to the messages that a count of sel has found.
@@ -86,8 +86,8 @@ func (change *bulkChange) limitToCounted(sel *selection) {
 	change.selectedMS = sel.selectedMS
 }
 
-// countUnconfirmed counts the messages of an action without a token. If lists is true, it narrows sel to them.
-func (s *Store) countUnconfirmed(ctx context.Context, sel *selection, lists bool) (count actionCount, err error) {
+// countWithoutPreview counts the messages of an action without a token. If lists is true, it narrows sel to them.
+func (s *Store) countWithoutPreview(ctx context.Context, sel *selection, lists bool) (count actionCount, err error) {
 	sel.enableFindings(ctx)
 	if lists {
 		count.matches, err = s.countAndList(ctx, sel)
@@ -98,9 +98,9 @@ func (s *Store) countUnconfirmed(ctx context.Context, sel *selection, lists bool
 	return count, err
 }
 
-// recount counts the confirmed messages that still match. If they were too many to list, it returns a *ChangedError
+// recountPreviewed counts the confirmed messages that still match. If they were too many to list, it returns a *ChangedError
 // when their number has grown.
-func (s *Store) recount(ctx context.Context, sel *selection, c *confirmation) (actionCount, error) {
+func (s *Store) recountPreviewed(ctx context.Context, sel *selection, c *confirmation) (actionCount, error) {
 	if sel.ids == nil {
 		sel.uncounted = map[uint64]bool{}
 		s.noteUncountedReservations(sel)

@@ -26,7 +26,7 @@ type actions struct {
 	ctx      context.Context
 	stop     context.CancelFunc    // interrupts all
 	running  map[string]*actionRun // by id
-	counting int                   // requests that have passed beginCounting, but have not started
+	counting int                   // requests that have passed reserveActionCapacity, but have not started
 	resume   bool                  // false during recovery, and in a passive store
 
 	confirmations []*confirmation // newest first
@@ -52,9 +52,9 @@ func (as *actions) forgetDeleteLocked(change *bulkChange) {
 	as.deletes = slices.DeleteFunc(as.deletes, func(other *bulkChange) bool { return other == change })
 }
 
-// beginCounting counts a new action against the limit on running actions. It fails at the limit, or if the store
-// accepts no changes. After success, the caller must call endCounting.
-func (s *Store) beginCounting() error {
+// reserveActionCapacity counts a new action against the limit on running actions. It fails at the limit, or if the store
+// accepts no changes. After success, the caller must call releaseActionCapacity.
+func (s *Store) reserveActionCapacity() error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	if err := s.checkAcceptsChangesLocked(); err != nil {
@@ -72,14 +72,14 @@ func (s *Store) beginCounting() error {
 	return nil
 }
 
-// beginAction saves a bulk action whose messages have been counted, and starts it in the background. It returns the
+// saveAndLaunchAction saves a bulk action whose messages have been counted, and starts it in the background. It returns the
 // action's initial state, without waiting for the messages to be moved.
-func (s *Store) beginAction(req ActionRequest, change *bulkChange, count actionCount) (Action, error) {
+func (s *Store) saveAndLaunchAction(req ActionRequest, change *bulkChange, count actionCount) (Action, error) {
 	run, err := s.newActionRun(&req, change, count)
 	if err != nil {
 		return Action{}, err
 	}
-	size := run.size()
+	size := run.storedBytes()
 
 	session := s.internalSession()
 	if err := session.lockIndexWithLogSpace(requestLogSpace(size)); err != nil {
@@ -126,7 +126,7 @@ func (s *Store) checkActionStartLocked(req *ActionRequest, change *bulkChange, c
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
-	if change.deletesWaiting() && !slices.Contains(s.actions.deletes, change) {
+	if change.deletesReadyOrDelayed() && !slices.Contains(s.actions.deletes, change) {
 		return errSelectionExpired // the master changed during the count
 	}
 	if req.Do == Redrive && count.matches > 0 && s.quorum.refuses() {
@@ -156,7 +156,7 @@ func (s *Store) canLogActionLocked(size int) bool {
 	return s.ix.Format() >= queue.Format3 && size <= maxActionBytes
 }
 
-func (r *actionRun) size() int { return len(r.request) + len(r.ids) }
+func (r *actionRun) storedBytes() int { return len(r.request) + len(r.ids) }
 
 // saveLocked stores the action's request, IDs and progress in the admin state.
 func (r *actionRun) saveLocked() {
@@ -231,7 +231,7 @@ func (s *Store) resumeLocked(p actionProgress) {
 	run.rate = request.Rate
 	*run.change.cutoff.forState(run.change.state) = p.Until
 	run.change.spared = spared
-	if run.change.deletesWaiting() {
+	if run.change.deletesReadyOrDelayed() {
 		s.actions.deletes = append(s.actions.deletes, run.change)
 	}
 
@@ -407,7 +407,7 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 	s := r.s
 	r.addDone(int64(moved))
 	r.At, r.StepLSN = next, 0
-	if size := r.size(); r.Volatile && s.canLogActionLocked(size) && s.admission.acksFitLocked(requestLogSpace(size)) {
+	if size := r.storedBytes(); r.Volatile && s.canLogActionLocked(size) && s.admission.acksFitLocked(requestLogSpace(size)) {
 		r.Volatile = false // the format was upgraded
 		r.saveLocked()
 	} else {

@@ -166,20 +166,20 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 	}
 
 	// Only so many actions may run at once. That includes those that are still counting their messages.
-	if err := s.beginCounting(); err != nil {
+	if err := s.reserveActionCapacity(); err != nil {
 		return Action{}, err
 	}
-	defer s.endCounting(change)
+	defer s.releaseActionCapacity(change)
 
-	count, err := s.countAndRegister(ctx, &r, change, confirm)
+	count, err := s.countForAction(ctx, &r, change, confirm)
 	if err != nil {
 		return Action{}, err
 	}
-	return s.beginAction(r, change, count)
+	return s.saveAndLaunchAction(r, change, count)
 }
 
-// endCounting reverses beginCounting. If no action has started for change, it also reverses registerDelete.
-func (s *Store) endCounting(change *bulkChange) {
+// releaseActionCapacity reverses reserveActionCapacity. If no action has started for change, it also reverses protectUpdatedJobs.
+func (s *Store) releaseActionCapacity(change *bulkChange) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	s.actions.counting--

@@ -78,7 +78,7 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 	if sel.state == Reserved {
 		next.Order, err = s.listReserved(&page, &sel, from.Order, limit)
 	} else {
-		next, err = s.listLane(&page, &sel, from, limit)
+		next, err = s.listFromTree(&page, &sel, from, limit)
 	}
 	if err != nil {
 		return page, err
@@ -96,10 +96,10 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 	return page, nil
 }
 
-// listLane fills page with up to limit selected messages from one lane of the tree: a queue's ready, delayed or dead
+// listFromTree fills page with up to limit selected messages from one lane of the tree: a queue's ready, delayed or dead
 // messages, according to sel.state. It starts at the position `from`, and returns where the next page starts, or zero
 // at the end of the lane.
-func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Place, limit int) (next checkpoint.Place, err error) {
+func (s *Store) listFromTree(page *MessagePage, sel *selection, from checkpoint.Place, limit int) (next checkpoint.Place, err error) {
 	name := []byte(sel.queue)
 	queueNum, err := s.checkpointForSearch(name, lanes[sel.state])
 	if err != nil {
@@ -165,7 +165,7 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 
 	// Messages that have come due are ready, but the tree may still store them among the delayed ones.
 	if lane == queue.LaneReady {
-		return num, s.checkpointer.moveLanes()
+		return num, s.checkpointer.moveDueRowsToReady()
 	}
 	return num, nil
 }

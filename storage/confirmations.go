@@ -176,16 +176,16 @@ func (s *Store) currentConfirmation(r *ActionRequest) (*confirmation, error) {
 	return confirm, nil
 }
 
-// deletesWaiting reports whether change deletes ready or delayed messages.
-func (change *bulkChange) deletesWaiting() bool {
+// deletesReadyOrDelayed reports whether change deletes ready or delayed messages.
+func (change *bulkChange) deletesReadyOrDelayed() bool {
 	return change.kind == Delete && change.selectsWaiting()
 }
 
-// registerDelete makes a delete of waiting messages spare the updates that c has noted, and all later ones. It does
+// protectUpdatedJobs makes a delete of waiting messages spare the updates that c has noted, and all later ones. It does
 // nothing for other changes, and returns errSelectionExpired if c no longer knows its updates. It takes the index lock
 // to add change to actions.deletes; call forgetDeleteLocked when the delete ends or fails to start.
-func (s *Store) registerDelete(change *bulkChange, c *confirmation) error {
-	if !change.deletesWaiting() {
+func (s *Store) protectUpdatedJobs(change *bulkChange, c *confirmation) error {
+	if !change.deletesReadyOrDelayed() {
 		return nil
 	}
 	s.indexMu.Lock()

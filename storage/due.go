@@ -7,11 +7,11 @@ import (
 	"qserver/storage/queue"
 )
 
-// dueTurns is how many queues share one batch of due messages.
-const dueTurns = 50
+// queuesPerDueBatch is how many queues share one batch of due messages.
+const queuesPerDueBatch = 50
 
-// dueShare is one queue's part of a batch of due messages.
-type dueShare struct {
+// dueQueuePlan is one queue's part of a batch of due messages.
+type dueQueuePlan struct {
 	turn   queue.DueTurn
 	limits checkpoint.DelayedRange // what to read, and how many messages to make ready
 	rows   []queue.Row             // read from the tree, if turn.Cold
@@ -25,70 +25,70 @@ type dueShare struct {
 // share, for lack of capacity or because a read failed.
 func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	now := t.lockIndex()
-	shares, throttled := t.planDueLocked(now, logFull)
+	plans, throttled := t.planDueLocked(now, logFull)
 	version := t.treeVersionLocked()
 	t.unlockIndex()
-	if len(shares) == 0 {
+	if len(plans) == 0 {
 		return false, false
 	}
 
-	readFailed := t.readDueRows(shares)
-	t.runBackgroundBatch(func() { t.makeDueReadyLocked(shares, version) })
+	readFailed := t.readDueRows(plans)
+	t.runBackgroundBatch(func() { t.makeDueReadyLocked(plans, version) })
 
 	// A queue that was slowed down is no reason to run the next batch at once.
-	more = slices.ContainsFunc(shares, func(s dueShare) bool { return s.limits.Rows > shortBatch })
+	more = slices.ContainsFunc(plans, func(p dueQueuePlan) bool { return p.limits.Rows > shortBatch })
 	return more, throttled || readFailed
 }
 
-// readDueRows fills shares with the delayed messages that are only in the tree. A share whose read fails is cut to a
+// readDueRows fills plans with the delayed messages that are only in the tree. A plan whose read fails is cut to a
 // short batch from memory, and is read again after a pause. The index must not be locked.
-func (t *timekeeper) readDueRows(shares []dueShare) (failed bool) {
-	for i := range shares {
-		share := &shares[i]
-		if !share.turn.Cold {
+func (t *timekeeper) readDueRows(plans []dueQueuePlan) (failed bool) {
+	for i := range plans {
+		plan := &plans[i]
+		if !plan.turn.Cold {
 			continue
 		}
 
 		var err error
-		share.rows, share.next, err = t.file.ReadDelayed(share.limits)
+		plan.rows, plan.next, err = t.file.ReadDelayed(plan.limits)
 		if err != nil {
 			_ = t.noteCorruption(err)
-			share.turn.Cold = false
-			share.limits.Rows = shortBatch
+			plan.turn.Cold = false
+			plan.limits.Rows = shortBatch
 			failed = true
 		}
 	}
 	return failed
 }
 
-// makeDueReadyLocked loads the rows of shares unless a checkpoint has outdated them, and makes the due messages ready.
-func (t *timekeeper) makeDueReadyLocked(shares []dueShare, version treeVersion) {
-	for i := range shares {
-		share := &shares[i]
-		if share.turn.Cold && t.treeUnchangedLocked(version) {
-			t.ix.FillDelayed(&share.turn, share.rows, share.next)
+// makeDueReadyLocked loads the rows of plans unless a checkpoint has outdated them, and makes the due messages ready.
+func (t *timekeeper) makeDueReadyLocked(plans []dueQueuePlan, version treeVersion) {
+	for i := range plans {
+		plan := &plans[i]
+		if plan.turn.Cold && t.treeUnchangedLocked(version) {
+			t.ix.FillDelayed(&plan.turn, plan.rows, plan.next)
 		}
-		t.ix.MakeReady(share.turn.Queue, share.limits.Rows)
+		t.ix.MakeReady(plan.turn.Queue, plan.limits.Rows)
 	}
 	t.checkPressureLocked()
 }
 
 // planDueLocked chooses the queues whose due messages are made ready next. postponed reports that a queue gets less
 // than its share, because memory or log space is short.
-func (t *timekeeper) planDueLocked(now int64, logFull bool) (shares []dueShare, postponed bool) {
+func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePlan, postponed bool) {
 	used, budget := t.ix.Bytes(), t.memoryBudgetLocked()
 	checkpointDue := used > budget/8*5
 
 	// Messages that came due cannot be evicted before a checkpoint has moved their rows. When memory runs short, the
 	// queues that have plenty of ready messages are slowed down first.
 	throttleAll := logFull || used > budget/8*7
-	maxQueues := dueTurns
+	maxQueues := queuesPerDueBatch
 	if throttleAll {
 		maxQueues = shortBatch
 	}
 	turns := t.ix.DueTurns(maxQueues)
 
-	shares = make([]dueShare, len(turns))
+	plans = make([]dueQueuePlan, len(turns))
 	for i, turn := range turns {
 		r := fullDueRange(turn, len(turns), now, budget)
 
@@ -102,9 +102,9 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (shares []dueShare, 
 			r.Rows = max(1, shortBatch/len(turns))
 			postponed = true
 		}
-		shares[i] = dueShare{turn: turn, limits: r}
+		plans[i] = dueQueuePlan{turn: turn, limits: r}
 	}
-	return shares, postponed
+	return plans, postponed
 }
 
 // fullDueRange returns what an unthrottled turn may read if this many queues share the batch. One queue gets at most a
