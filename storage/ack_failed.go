@@ -13,7 +13,6 @@ const maxClassRead = 1 << 20
 // It is for failures that are handled elsewhere, such as in a framework's own store. The caller may reply once Commit
 // has returned nil.
 func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
-	const failed = true
 	s := c.s
 	r, skipped, err := c.lockAndPickForAck(failedAckLogSpace, queue.ToAck, name, p)
 	if err != nil {
@@ -23,27 +22,36 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	// An ack without a receipt applies to the session's oldest job, which may be the wrong one: a worker gets A, skips
 	// it without a reply, then gets and acks B. If that seems to have happened, keep A as a dead letter.
 	if skipped {
-		keptReason := s.truncateErrorLocked(reason)
-		s.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
-		c.burySkippedLocked(r, failed, keptReason)
+		c.burySkippedAsFailedLocked(r, reason)
 		s.unlockIndex()
 		return nil
 	}
-	reserved := s.copyReservedLocked(r)
+
+	// Copy what is needed and unlock, because the body may have to be read from disk.
+	receipt := r.Receipt
+	jobLogEntry := r.Note()
+	message := s.copyReservedLocked(r)
 	s.unlockIndex()
 
-	// The job class is usually known from the delivery. Otherwise take it from the body, which may read the disk.
-	attempt := r.Note()
-	class := []byte(s.Classes().Of(attempt))
+	// The job class is usually known since the delivery. If not, parse it from the body.
+	class := []byte(s.Classes().Of(jobLogEntry))
 	if len(class) == 0 {
-		class = c.classOf(&reserved)
+		class = c.classOf(&message)
 	}
 
-	return c.ackFailedWithClass(name, reserved.holder.Receipt, reason, class)
+	return c.ackFailedWithClass(name, receipt, reason, class)
 }
 
-// ackFailedWithClass stages the removal of the message that is reserved under receipt, and counts its job as failed,
-// with this reason and job class. It takes the index lock, which the caller has released in order to find the class.
+// burySkippedAsFailedLocked makes a dead letter of a skipped delivery, and counts a failure with this reason.
+func (c *Session) burySkippedAsFailedLocked(r *queue.Reservation, reason []byte) {
+	const failed = true
+	keptReason := c.s.truncateErrorLocked(reason)
+	c.s.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
+	c.burySkippedLocked(r, failed, keptReason)
+}
+
+// ackFailedWithClass removes the message that is reserved under receipt, and counts its job as failed, with this reason
+// and job class. The session's next Commit writes the removal to the log. It takes the index lock.
 func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class []byte) error {
 	const failed = true
 	s := c.s
@@ -52,33 +60,38 @@ func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class 
 	}
 	defer s.unlockIndex()
 
-	// The reservation may have ended while the index was unlocked. The caller has already registered the worker's
-	// reply, so only look it up.
+	// Look the reservation up again, because it may have ended while the caller had the index unlocked.
 	r, err := c.findReservationLocked(lookUpOnly, name, Pick{Receipt: receipt})
 	if err != nil {
 		return err
 	}
 
-	// If the log is short of space, the ack goes ahead without the class. Space is measured in multiples of ackBytes.
-	logSpace := failedAckLogSpace + int64(len(class))/ackBytes + int64(len(reason))/ackBytes
-	if !s.admission.acksFitLocked(logSpace) {
+	// If the log is short of space, the ack goes ahead without the class.
+	if !s.admission.acksFitLocked(logSpaceForFailedAck(reason, class)) {
 		class = nil
 	}
 
-	// Add the failure to the statistics and the job log, and remove the message.
+	// Add the run time to the statistics, and the failure to the job log.
 	loggedReason := s.truncateErrorLocked(reason)
 	s.ix.CountWork(r)
 	s.ix.Record(r, apitypes.OutcomeHandled, failed, loggedReason)
+
+	// Remove the message.
 	op := s.ix.ProposeAckFailed(r, loggedReason, class)
 	c.stageAckLocked(r, op)
 
-	// Jobs whose acks were ambiguous are kept as dead letters. Remove those for which the doubt is now resolved.
+	// A job that its worker seemed to skip is kept as a dead letter. Remove those that turned out to be finished.
 	s.stageProvenAcksLocked(&c.pending)
 	return nil
 }
 
 // failedAckLogSpace is the log space for a handled failure with a short reason, in units of ackBytes.
 const failedAckLogSpace = 3
+
+// logSpaceForFailedAck returns the log space for a handled failure with this reason and class, in units of ackBytes.
+func logSpaceForFailedAck(reason, class []byte) int64 {
+	return failedAckLogSpace + int64(len(class))/ackBytes + int64(len(reason))/ackBytes
+}
 
 // classOf returns the job class in the payload of a reserved message, or nil. It may read the body from disk, so the
 // index must not be locked.

@@ -14,19 +14,22 @@ type actionCount struct {
 	uncounted map[uint64]bool
 }
 
-// countForAction counts the messages of a bulk action that is about to start, and adds to req what identifies them
-// after a restart. It returns a *ChangedError if req expects another number. A delete of ready or delayed messages is
-// also registered with the store, so that it spares the jobs that producers update by job key meanwhile. The index must
-// not be locked.
+// countForAction counts the messages of a bulk action that is about to start, and limits change to them. It returns a
+// *ChangedError if req expects another number. The index must not be locked.
+//
+// An operator may have previewed the action. In that case, confirm has the previewed messages, and only those count.
+//
+// A producer may update a counted job by its job key, and a delete must not remove the new version. confirm collects
+// such updates until protectUpdatedJobs excludes them from the delete.
 func (s *Store) countForAction(
 	ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation,
 ) (count actionCount, err error) {
 	expectsCount := req.Expect >= 0
-	listsIDs := mustListCountedIDs(req, change)
+	needsIDList := mustListCountedIDs(req, change)
 
-	// If any count is acceptable, register first. During a long count, updates by job key could exceed updatedIDsKept
-	// and fail the delete.
-	if !listsIDs && !expectsCount && change.deletesReadyOrDelayed() {
+	// If a delete does not depend on the count, protect the updated jobs first. During a long count, there could be
+	// more updates than confirm can hold, which would fail the delete.
+	if !needsIDList && !expectsCount && change.deletesReadyOrDelayed() {
 		return s.protectThenCount(ctx, req, change, confirm)
 	}
 
@@ -34,7 +37,7 @@ func (s *Store) countForAction(
 	if req.confirmsPreview() {
 		count, err = s.recountPreviewed(ctx, &sel, confirm)
 	} else {
-		count, err = s.countWithoutPreview(ctx, &sel, listsIDs)
+		count, err = s.countWithoutPreview(ctx, &sel, needsIDList)
 	}
 	if err != nil {
 		return count, err
@@ -44,8 +47,11 @@ func (s *Store) countForAction(
 	}
 
 	change.limitToCounted(&sel)
+
+	// The request is stored, so add what identifies the messages after a restart: when they were selected, and their
+	// IDs. On a full disk, omit the IDs to leave the log space for removals.
 	req.SelectedMS = sel.selectedMS
-	if listsIDs && !s.admission.diskFull.Load() { // a full disk needs its log space for removals, not IDs
+	if needsIDList && !s.admission.diskFull.Load() {
 		req.Filter.IDs = change.countedIDs.list(maxStoredIDs)
 	}
 	return count, s.protectUpdatedJobs(change, confirm)
@@ -62,7 +68,8 @@ func mustListCountedIDs(req *ActionRequest, change *bulkChange) bool {
 	return !req.confirmsPreview() && change.ids == nil && canGrow
 }
 
-// protectThenCount is countForAction for a delete that does not depend on the result of its count.
+// protectThenCount excludes the jobs that were updated by job key from a delete, and then counts its messages. The
+// delete must not depend on the result of the count.
 func (s *Store) protectThenCount(
 	ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation,
 ) (actionCount, error) {

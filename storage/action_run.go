@@ -79,32 +79,41 @@ func (s *Store) saveAndLaunchAction(req ActionRequest, change *bulkChange, count
 	if err != nil {
 		return Action{}, err
 	}
-	size := run.storedBytes()
 
-	session := s.internalSession()
-	if err := session.lockIndexWithLogSpace(requestLogSpace(size)); err != nil {
+	logSpace := requestLogSpace(run.storedBytes())
+	if err := s.internalSession().lockIndexWithLogSpace(logSpace); err != nil {
 		return Action{}, err
 	}
-	if err := s.checkActionStartLocked(&req, change, count); err != nil {
-		s.unlockIndex()
+	progress, err := s.addActionLocked(run, &req, count)
+	s.unlockIndex()
+	if err != nil {
 		return Action{}, err
+	}
+
+	req.Filter.IDs = nil // the returned Action omits the list, which can be long
+	started := progress.action(req)
+	err = s.commitAdmin() // waits until the saved action is in the log
+	return started, err
+}
+
+// addActionLocked adds run to the stored actions and starts its goroutine. It returns the initial progress.
+func (s *Store) addActionLocked(run *actionRun, req *ActionRequest, count actionCount) (actionProgress, error) {
+	if err := s.checkActionStartLocked(req, run.change, count); err != nil {
+		return actionProgress{}, err
 	}
 
 	existing := s.allProgressLocked()
-	progress := newActionProgress(change, count, existing)
-	progress.Volatile = !s.canLogActionLocked(size) // then it does not survive a restart
+	progress := newActionProgress(run.change, count, existing)
+	progress.Volatile = !s.canLogActionLocked(run.storedBytes()) // then it does not survive a restart
 	if req.Filter.Search != "" {
-		progress.Unread = new(count.unreadable) // the bodies that could not be searched completely
+		progress.Unread = new(count.unreadable) // how many bodies could not be searched completely
 	}
 
 	s.pruneActionsLocked(existing) // drops the oldest ended actions to make room
 	run.actionProgress = progress
 	run.saveLocked()
-	run.launchLocked(run.runPasses)
-	s.unlockIndex()
-
-	req.Filter.IDs = nil // the returned Action omits the list, which can be long
-	return progress.action(req), s.commitAdmin()
+	run.launchLocked(run.processMessages)
+	return progress, nil
 }
 
 // newActionRun returns the run of a new action, with its request and IDs encoded for storage.
@@ -209,30 +218,28 @@ type actionRun struct {
 	request, ids []byte // as stored
 }
 
-// resumeLocked continues an unfinished bulk action from its saved progress p, after a restart or a promotion. It
-// decodes the request under the lock, because a delete must be registered before the next update by job key, in order
-// to spare that job.
+// resumeLocked restarts an unfinished bulk action in the background, from its saved progress p. It is called after a
+// restart, or a promotion to master.
 func (s *Store) resumeLocked(p actionProgress) {
-	run := &actionRun{
-		actionProgress: p,
-		s:              s,
-		request:        s.ix.Admin(requestPrefix + p.id),
-		ids:            s.ix.Admin(idsPrefix + p.id),
-		resumed:        true,
-	}
+	run := &actionRun{actionProgress: p, s: s, resumed: true}
+	run.request, run.ids = s.storedRequestAndIDsLocked(p.id)
 
 	// An action with an unreadable request is launched too, so that its failure is recorded like any other.
 	request, requestErr := decodeRequest(run.request)
-	spared, idsErr := decodeIDs(run.ids, &request)
+	excludedIDs, idsErr := decodeIDs(run.ids, &request) // also puts the selected IDs into request
 	readErr := cmp.Or(requestErr, idsErr, request.check())
 
 	// Rebuild the change with its original cutoff, so that it leaves out the messages that have arrived since.
-	run.change = request.bulkChange()
+	change := request.bulkChange()
+	change.setCutoff(p.Until)
+	change.spared = excludedIDs
+	run.change = change
 	run.rate = request.Rate
-	*run.change.cutoff.forState(run.change.state) = p.Until
-	run.change.spared = spared
-	if run.change.deletesReadyOrDelayed() {
-		s.actions.deletes = append(s.actions.deletes, run.change)
+
+	// A delete must not remove a job that a producer updates from now on. Updates check this list to avoid that, so
+	// add to it before the lock is released.
+	if change.deletesReadyOrDelayed() {
+		s.actions.deletes = append(s.actions.deletes, change)
 	}
 
 	run.launchLocked(func() error {
@@ -240,8 +247,19 @@ func (s *Store) resumeLocked(p actionProgress) {
 			return fmt.Errorf("cannot read the stored request: %w", readErr)
 		}
 		s.log.Info("resuming an action", "id", run.id, "queue", request.Queue, "done", run.Done, "total", run.Total)
-		return run.runPasses()
+		return run.processMessages()
 	})
+}
+
+// storedRequestAndIDsLocked returns the encoded request and message IDs that saveLocked has stored for an action.
+func (s *Store) storedRequestAndIDsLocked(actionID string) (request, ids []byte) {
+	return s.ix.Admin(requestPrefix + actionID), s.ix.Admin(idsPrefix + actionID)
+}
+
+// setCutoff sets the cutoff for the state that change selects. last is the last value that is included.
+func (change *bulkChange) setCutoff(last uint64) {
+	field := change.cutoff.forState(change.state)
+	*field = last
 }
 
 // launchLocked registers r as running, and starts a goroutine that calls run and records its result.
@@ -252,9 +270,12 @@ func (r *actionRun) launchLocked(run func() error) {
 	r.s.wg.Go(func() { r.finish(run()) })
 }
 
-// runPasses moves the remaining messages. An action on a single state takes one pass. An action on several states takes
-// rounds of three passes (ready, delayed, and ready again) until no message is left, or for at most maxRounds.
-func (r *actionRun) runPasses() error {
+// processMessages applies the action to its remaining messages. It works in passes, each over the messages of one
+// state. An action on a single state needs only one pass.
+//
+// An action on several states needs a round of three: ready, delayed, and ready again, because delayed messages may
+// come due meanwhile. Rounds repeat until no message is left, at most maxRounds times.
+func (r *actionRun) processMessages() error {
 	for {
 		if err := r.runPass(); err != nil {
 			return err
@@ -263,8 +284,8 @@ func (r *actionRun) runPasses() error {
 			return nil
 		}
 
-		// After the last pass of a round, count what is left to decide whether another round is needed.
-		if r.Pass%passesPerRound == passCameDue {
+		// Count what is left to decide whether another round is needed.
+		if r.isLastPassOfRound() {
 			again, err := r.endRound()
 			if err != nil {
 				return err
@@ -274,9 +295,16 @@ func (r *actionRun) runPasses() error {
 			}
 		}
 
-		r.Pass++
-		r.At = checkpoint.Place{}
+		r.advanceToNextPass()
 	}
+}
+
+func (r *actionRun) isLastPassOfRound() bool { return r.Pass%passesPerRound == passCameDue }
+
+// advanceToNextPass moves the cursor to the start of the next pass.
+func (r *actionRun) advanceToNextPass() {
+	r.Pass++
+	r.At = checkpoint.Place{}
 }
 
 // runPass moves the remaining messages of the current pass.
@@ -328,13 +356,14 @@ func (r *actionRun) runSteps(change *bulkChange) error {
 	limit := r.stepSize()
 	nextStepAt := time.Now()
 
-	// A message that has failed since the count is delayed too, and cannot always be told from the counted ones. An
-	// action on only delayed messages therefore stops at the counted total.
-	mayExceedTotal := change.state == Delayed && !change.spansStates()
+	// r.Total is how many messages matched when the action started. Jobs that fail later are delayed for a retry, and
+	// may then match too. An action on only delayed messages therefore stops at the total.
+	stopAtTotal := change.state == Delayed && !change.spansStates()
 
 	for r.ctx.Err() == nil {
-		if mayExceedTotal {
-			limit = int(min(int64(limit), r.Total-r.Done))
+		if stopAtTotal {
+			remaining := r.Total - r.Done
+			limit = int(min(int64(limit), remaining))
 			if limit <= 0 {
 				return nil
 			}
@@ -342,10 +371,10 @@ func (r *actionRun) runSteps(change *bulkChange) error {
 
 		s.checkpointer.catchUpIfMemoryLow()
 
-		// The step saves its progress in r: it advances the cursor r.At, and adds to r.Done.
+		// change.action points to r. Through it, the step advances the cursor r.At and adds to r.Done.
 		moved, _, done, err := session.runBulkStep(change, r.At, limit)
 		switch {
-		case errors.Is(err, ErrFewSlaves): // normal around a restart or a promotion
+		case errors.Is(err, ErrFewSlaves): // wait for slaves to reconnect, as after a restart or a promotion
 			nextStepAt = time.Now().Add(time.Second)
 		case err != nil:
 			return err
@@ -407,7 +436,8 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 	s := r.s
 	r.addDone(int64(moved))
 	r.At, r.StepLSN = next, 0
-	if size := r.storedBytes(); r.Volatile && s.canLogActionLocked(size) && s.admission.acksFitLocked(requestLogSpace(size)) {
+	size := r.storedBytes()
+	if r.Volatile && s.canLogActionLocked(size) && s.admission.acksFitLocked(requestLogSpace(size)) {
 		r.Volatile = false // the format was upgraded
 		r.saveLocked()
 	} else {

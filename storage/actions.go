@@ -148,34 +148,40 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 		return Action{}, err
 	}
 
-	// confirm tracks which messages are counted. If r has the token of a preview, they are that preview's messages.
-	change, confirm, err := s.planAction(&r)
+	// plan says what to do with which messages. confirm tracks the updates that producers make to them meanwhile.
+	plan, confirm, err := s.planAction(&r)
 	if err != nil {
 		return Action{}, err
 	}
 	defer s.endConfirmation(confirm)
 
-	// The destination must be a valid name and, if it is another queue, one that workers can address.
-	if err := (settings.Scope{Name: change.to}).Check(); err != nil {
+	if err := s.checkActionDestination(plan); err != nil {
 		return Action{}, err
 	}
-	if change.to != change.queue {
-		if err := s.checkQueueName([]byte(change.to)); err != nil {
-			return Action{}, err
-		}
-	}
 
-	// Only so many actions may run at once. That includes those that are still counting their messages.
+	// The number of concurrent actions is limited. Hold a place for this one until it is running.
 	if err := s.reserveActionCapacity(); err != nil {
 		return Action{}, err
 	}
-	defer s.releaseActionCapacity(change)
+	defer s.releaseActionCapacity(plan)
 
-	count, err := s.countForAction(ctx, &r, change, confirm)
+	count, err := s.countForAction(ctx, &r, plan, confirm)
 	if err != nil {
 		return Action{}, err
 	}
-	return s.saveAndLaunchAction(r, change, count)
+	return s.saveAndLaunchAction(r, plan, count)
+}
+
+// checkActionDestination returns an error unless the destination of change is a valid name and, if it is another queue,
+// one that workers can address.
+func (s *Store) checkActionDestination(change *bulkChange) error {
+	if err := (settings.Scope{Name: change.to}).Check(); err != nil {
+		return err
+	}
+	if change.to == change.queue {
+		return nil
+	}
+	return s.checkQueueName([]byte(change.to))
 }
 
 // releaseActionCapacity reverses reserveActionCapacity. If no action has started for change, it also reverses protectUpdatedJobs.

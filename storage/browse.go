@@ -66,14 +66,14 @@ func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageS
 	return s.listPage(ctx, sel, from, limit)
 }
 
-// listPage returns up to limit selected messages of the state sel.state, starting at the position `from`. If more may
-// follow, page.Next has the position of the next page, as "ORDER.ID".
+// listPage returns up to limit of the messages that sel selects, starting at the sort key `from`. If more may follow,
+// page.Next is the cursor of the next page.
 func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Place, limit int) (page MessagePage, err error) {
-	// Have the search note where the filter's text matches, and which bodies it cannot read completely.
+	// A text search collects details in sel.findings as it goes, such as where in each body the text was found.
 	sel.enableFindings(ctx)
 	sel.findings.locatesMatches = true
 
-	// Reservations are listed from memory, and all other states from the tree.
+	// Reserved messages are listed from memory, and all others from the tree on disk.
 	var next checkpoint.Place
 	if sel.state == Reserved {
 		next.Order, err = s.listReserved(&page, &sel, from.Order, limit)
@@ -87,45 +87,60 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 		return page, err
 	}
 
-	s.countUnreadable(&sel, sel.state)
-	page.Unread = sel.findings.unreadable // the bodies that could not be searched completely
-	sel.findings.locateMatches(page.Messages)
-	if next != (checkpoint.Place{}) {
-		page.Next = fmt.Sprintf("%d.%d", next.Order, next.ID)
-	}
+	s.addFindingsToPage(&page, &sel)
+	page.Next = formatPageCursor(next)
 	return page, nil
 }
 
-// listFromTree fills page with up to limit selected messages from one lane of the tree: a queue's ready, delayed or dead
-// messages, according to sel.state. It starts at the position `from`, and returns where the next page starts, or zero
-// at the end of the lane.
-func (s *Store) listFromTree(page *MessagePage, sel *selection, from checkpoint.Place, limit int) (next checkpoint.Place, err error) {
+// addFindingsToPage adds the details of a finished text search to page: how many bodies could not be searched
+// completely, and where each message matched. The index must not be locked.
+func (s *Store) addFindingsToPage(page *MessagePage, sel *selection) {
+	s.countUnreadable(sel, sel.state)
+	page.Unread = sel.findings.unreadable
+	sel.findings.locateMatches(page.Messages)
+}
+
+// formatPageCursor returns the cursor of the page that starts at key, such as "1024.57", or "" if key is zero.
+func formatPageCursor(key checkpoint.Place) string {
+	if key == (checkpoint.Place{}) {
+		return ""
+	}
+	return fmt.Sprintf("%d.%d", key.Order, key.ID)
+}
+
+// listFromTree fills page with up to limit selected messages from the tree on disk. It starts at the sort key `from`,
+// and returns the key at which the next page starts, or zero after the last page. sel.state must not be Reserved.
+func (s *Store) listFromTree(
+	page *MessagePage, sel *selection, from checkpoint.Place, limit int,
+) (next checkpoint.Place, err error) {
 	name := []byte(sel.queue)
 	queueNum, err := s.checkpointForSearch(name, lanes[sel.state])
 	if err != nil {
 		return checkpoint.Place{}, err
 	}
 
-	// Search in steps until the page is full. A filter may match few messages, so the work per page is limited too.
 	query := sel.laneRange(queueNum, from, s.Now())
-	query.Bytes = pageBytes
-	query.Cut = shownBytes // bodies are truncated to this length
-	var bytesExamined int64
+	query.Cut = shownBytes // truncate each body to this length
+
+	// Search in steps until the page is full. A filter may match few messages, so the work per page is limited too.
+	pageBytesLeft := int64(pageBytes)
+	var bytesSearched int64
 	for {
 		query.Rows = limit - len(page.Messages)
-		found, version, err := s.searchQueue(name, query, &sel.filter)
+		query.Bytes = pageBytesLeft
+		found, treeVersion, err := s.searchQueue(name, query, &sel.filter)
 		if err != nil {
 			return checkpoint.Place{}, err
 		}
 
-		page.Searched += found.Searched // a number of messages
-		bytesExamined += found.Looked
-		sel.findings.noteCorrupt(found.Corrupt)
+		page.Searched += found.Searched         // messages examined, whether or not they matched
+		bytesSearched += found.Looked           // bytes examined
+		sel.findings.noteCorrupt(found.Corrupt) // the caller reports these as unreadable
 
-		// The tree lags behind the index, so list only the messages that are still in this state.
-		err = s.eachStillInState(name, query, found, version, func(row *queue.Row) {
+		// The tree lags behind the index in memory, so list only the messages that are still in this state.
+		err = s.eachStillInState(name, query, found, treeVersion, func(row *queue.Row) {
 			page.Messages = append(page.Messages, messageOf(sel.state, row))
-			query.Bytes -= int64(len(row.Body))
+			pageBytesLeft -= int64(len(row.Body))
 		})
 		if err != nil {
 			return checkpoint.Place{}, err
@@ -134,9 +149,9 @@ func (s *Store) listFromTree(page *MessagePage, sel *selection, from checkpoint.
 			return checkpoint.Place{}, nil
 		}
 
-		pageFull := len(page.Messages) >= limit || query.Bytes <= 0
-		budgetSpent := page.Searched >= query.MaxSearched || bytesExamined >= checkpoint.SearchBytes
-		if pageFull || budgetSpent {
+		pageFull := len(page.Messages) >= limit || pageBytesLeft <= 0
+		searchedEnough := page.Searched >= query.MaxSearched || bytesSearched >= checkpoint.SearchBytes
+		if pageFull || searchedEnough {
 			return found.Next, nil
 		}
 		query.From = found.Next

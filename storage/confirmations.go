@@ -127,38 +127,44 @@ func (as *actions) confirmationLocked(r *ActionRequest) (*confirmation, error) {
 	return nil, errSelectionExpired
 }
 
-// planAction returns the change that r asks for, and the confirmation that tracks which messages are counted for it. If
-// r has the token of a preview, both r and the change are narrowed to that preview's messages. Otherwise the
-// confirmation is new, and the count is still to come. After success, the caller must call endConfirmation.
+// planAction returns the change that r asks for, and a confirmation, which remembers the selected messages and tracks
+// updates to them. After success, the caller must call endConfirmation.
+//
+// An operator may preview an action before confirming it. In that case, planAction limits both r and the change to the
+// previewed messages.
 func (s *Store) planAction(r *ActionRequest) (*bulkChange, *confirmation, error) {
-	r.SelectedMS = 0 // the time of the count, which is not the caller's to set
-	hasPreviewToken := r.Selection != ""
-	if !hasPreviewToken {
+	r.SelectedMS = 0 // only the store may set the time of selection
+	if !r.confirmsPreview() {
 		change := r.bulkChange()
 		confirm := s.beginConfirmation(&change.selection)
 		return change, confirm, nil
 	}
 
-	confirm, err := s.currentConfirmation(r)
+	preview, err := s.currentConfirmation(r)
 	if err != nil {
 		return nil, nil, err
 	}
+	s.limitRequestToPreview(r, preview)
 
-	// Put the counted IDs into the request, which is logged, so that they survive a restart. On a full disk, do so only
-	// if that cannot make the request larger, because the removals need the log space.
-	alreadyHasIDs := r.Filter.IDs != nil
-	storesIDs := alreadyHasIDs || !s.admission.diskFull.Load()
-	if ids := confirm.countedIDs.list(maxStoredIDs); ids != nil && storesIDs {
+	change := r.bulkChange()
+	change.cutoff = preview.cutoff         // excludes the messages that arrived later
+	change.countedIDs = preview.countedIDs // excludes those that did not match then
+	change.runningIDs = preview.runningIDs // excludes those that were running then
+	return change, preview, nil
+}
+
+// limitRequestToPreview copies the time and, if possible, the message IDs of a preview into r. The request is written
+// to the log, so they survive a restart.
+func (s *Store) limitRequestToPreview(r *ActionRequest, preview *confirmation) {
+	r.SelectedMS = preview.countedAtMS
+
+	// A full disk needs its log space for removals, so add no list. Replacing one is fine, since it can only shrink.
+	if r.Filter.IDs == nil && s.admission.diskFull.Load() {
+		return
+	}
+	if ids := preview.countedIDs.list(maxStoredIDs); ids != nil {
 		r.Filter.IDs = ids
 	}
-	r.SelectedMS = confirm.countedAtMS
-
-	// Leave out the messages that arrived after the preview, that it did not count, or that were running at the time.
-	change := r.bulkChange()
-	change.cutoff = confirm.cutoff
-	change.countedIDs = confirm.countedIDs
-	change.runningIDs = confirm.runningIDs
-	return change, confirm, nil
 }
 
 // currentConfirmation returns the confirmation for r's token, or errSelectionExpired if it is no longer valid.

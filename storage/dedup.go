@@ -28,10 +28,13 @@ func (c *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, 
 	return now, duplicate, err
 }
 
-// lockAndLookUpDedup locks the index by calling lock, and reports whether p's dedup ID is known. If it has to read the
-// tree, it unlocks the index and calls lock again afterwards. lock must return the time in Unix ms, and leave the index
-// unlocked if it fails. After an error, the index is not locked.
-func (c *Session) lockAndLookUpDedup(name []byte, p *PutRequest, lock func() (int64, error)) (now int64, duplicate bool, err error) {
+// lockAndLookUpDedup locks the index, and reports whether p repeats a dedup ID that has not expired. On return, the
+// index is locked if and only if err is nil.
+//
+// lock must either lock the index and return the current time in Unix ms, or fail and leave it unlocked.
+func (c *Session) lockAndLookUpDedup(
+	name []byte, p *PutRequest, lock func() (now int64, err error),
+) (now int64, duplicate bool, err error) {
 	s, file := c.s, c.s.checkpointer.file
 	now, err = lock()
 	if err != nil {
@@ -48,35 +51,25 @@ func (c *Session) lockAndLookUpDedup(name []byte, p *PutRequest, lock func() (in
 	if !file.MayHaveDedup(hash) {
 		return now, false, nil
 	}
-	return c.lookUpDedupInTree(hash, now, lock)
-}
 
-// lookUpDedupInTree reads the tree, and reports whether the dedup ID with this hash is known and has not expired.
-//
-// The caller must hold the index lock, taken at the time lockedAtMS. The lock is released for the read, and taken again
-// by calling relock, whose time is returned. After an error, the index is not locked.
-func (c *Session) lookUpDedupInTree(
-	hash queue.DedupHash, lockedAtMS int64, relock func() (nowMS int64, err error),
-) (nowMS int64, duplicate bool, err error) {
-	s := c.s
-
-	// While the tree is read without the lock, the watch catches other enqueues of the same ID.
+	// The ID may be on disk. Read it without the lock, and watch for other enqueues of the same ID meanwhile.
 	s.ix.WatchDedup(hash)
 	s.unlockIndex()
 	c.notifyWillBlock()
-	storedExpiry, err := s.readDedupExpiry(hash)
+	expiryOnDisk, err := s.readDedupExpiry(hash)
 	if err != nil {
 		s.cancelDedupWatch(hash)
-		return lockedAtMS, false, err
+		return now, false, err
 	}
 
-	nowMS, err = relock()
+	now, err = lock()
 	if err != nil {
 		s.cancelDedupWatch(hash)
-		return nowMS, false, err
+		return now, false, err
 	}
-	watchedExpiry := s.ix.UnwatchDedup(hash)
-	return nowMS, max(storedExpiry, watchedExpiry) > nowMS, nil
+	expiryFromWatch := s.ix.UnwatchDedup(hash)
+	duplicate = expiryOnDisk > now || expiryFromWatch > now
+	return now, duplicate, nil
 }
 
 // cancelDedupWatch ends the watch of a lookup that has failed. It takes the index lock.
@@ -130,30 +123,28 @@ type dedupMigration struct {
 	retryAt time.Time
 }
 
-// migrateDedup moves one batch of dedup IDs from the table of formats 1 and 2 to that of format 3, and reports whether
-// to call it again at once. A failure is only logged, because the index keeps all old IDs until the last batch is
-// moved. The caller must hold treeMu.
+// migrateDedup moves one batch of dedup IDs on disk from the old table (data formats 1 and 2) to the new one (format
+// 3). It reports whether to call it again at once. A failure is only logged, because all old IDs also stay in memory
+// until the migration is done. The caller must hold treeMu.
 func (cp *checkpointer) migrateDedup() (more bool) {
 	migration := &cp.dedupMigration
 	now := time.Now()
-	treeFormat := cp.file.Records() // the format version of its newest records
-	if migration.done || treeFormat < queue.Format3 || now.Before(migration.retryAt) {
+	if migration.done || !cp.treeHasFormat3() || now.Before(migration.retryAt) {
 		return false
 	}
 
-	expiryCutoffMS := cp.wall.ExpiredUpTo() // by the wall clock, IDs kept until this time have expired
-	left, err := cp.file.MigrateDedup(expiryCutoffMS)
+	expiryCutoffMS := cp.wall.ExpiredUpTo() // expired IDs need not be moved
+	remaining, err := cp.file.MigrateDedup(expiryCutoffMS)
 	if err != nil {
 		cp.log.Warn("migration of dedup IDs failed and will be retried", "err", err)
 		migration.retryAt = now.Add(10 * time.Second)
 		return false
 	}
-
-	if left != 0 {
+	if remaining != 0 {
 		return true
 	}
 
-	// The new table has every ID, so free their memory and wake the enqueues that wait for some.
+	// The new table is complete. Drop the old IDs from memory, and wake the enqueues that are waiting for memory.
 	migration.done = true
 	cp.indexMu.Lock()
 	cp.ix.DropLegacyDedup()
@@ -162,3 +153,6 @@ func (cp *checkpointer) migrateDedup() (more bool) {
 	cp.admission.wake()
 	return false
 }
+
+// treeHasFormat3 reports whether the tree includes a record of format 3 or later. The caller must hold treeMu.
+func (cp *checkpointer) treeHasFormat3() bool { return cp.file.Records() >= queue.Format3 }

@@ -73,43 +73,47 @@ func (t *timekeeper) makeDueReadyLocked(plans []dueQueuePlan, version treeVersio
 	t.checkPressureLocked()
 }
 
-// planDueLocked chooses the queues whose due messages are made ready next. postponed reports that a queue gets less
-// than its share, because memory or log space is short.
-func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePlan, postponed bool) {
-	used, budget := t.ix.Bytes(), t.memoryBudgetLocked()
-	checkpointDue := used > budget/8*5
+// planDueLocked plans the next batch of delayed messages to make ready. It returns one plan for each chosen queue, with
+// limits on what to load from disk. throttled reports that a queue's number of messages was reduced, because memory or
+// log space is short.
+func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePlan, throttled bool) {
+	// A throttled batch has few messages. Each queue in it gets at least one, so it has no more queues than that.
+	const throttledMessages, throttledQueues = shortBatch, shortBatch
 
-	// Messages that came due cannot be evicted before a checkpoint has moved their rows. When memory runs short, the
-	// queues that have plenty of ready messages are slowed down first.
-	throttleAll := logFull || used > budget/8*7
+	// Messages that become ready stay in memory until the next checkpoint, so slow down as memory fills up.
+	used, budget := t.ix.Bytes(), t.memoryBudgetLocked()
+	memoryTight := used > budget/8*5
+	memoryNearlyFull := used > budget/8*7
+	throttleAll := logFull || memoryNearlyFull
+
 	maxQueues := queuesPerDueBatch
 	if throttleAll {
-		maxQueues = shortBatch
+		maxQueues = throttledQueues
 	}
-	turns := t.ix.DueTurns(maxQueues)
+	dueQueues := t.ix.DueTurns(maxQueues) // the next queues that may have due messages
 
-	plans = make([]dueQueuePlan, len(turns))
-	for i, turn := range turns {
-		r := fullDueRange(turn, len(turns), now, budget)
-
-		// Save memory: load neither bodies nor rows that are not due yet.
-		if checkpointDue {
-			r.Horizon = now
-			r.Bodies = false
+	plans = make([]dueQueuePlan, len(dueQueues))
+	for i, q := range dueQueues {
+		limits := unthrottledDueLimits(q, len(dueQueues), now, budget)
+		if memoryTight {
+			limits.Horizon = now // do not read ahead to messages that are due later
+			limits.Bodies = false
 		}
-		hasPlentyReady := turn.InMemory >= t.opts.Window
-		if throttleAll || (checkpointDue && hasPlentyReady) {
-			r.Rows = max(1, shortBatch/len(turns))
-			postponed = true
+		if throttleAll || (memoryTight && t.hasPlentyReady(q)) {
+			limits.Rows = max(1, throttledMessages/len(dueQueues))
+			throttled = true
 		}
-		plans[i] = dueQueuePlan{turn: turn, limits: r}
+		plans[i] = dueQueuePlan{turn: q, limits: limits}
 	}
-	return plans, postponed
+	return plans, throttled
 }
 
-// fullDueRange returns what an unthrottled turn may read if this many queues share the batch. One queue gets at most a
-// quarter of the batch's rows, and all of them together load about 1/64 of the memory budget.
-func fullDueRange(turn queue.DueTurn, queues int, now, budget int64) checkpoint.DelayedRange {
+// hasPlentyReady reports whether q already has as many ready messages in memory as a queue normally keeps there.
+func (t *timekeeper) hasPlentyReady(q queue.DueTurn) bool { return q.InMemory >= t.opts.Window }
+
+// unthrottledDueLimits returns what one queue may read if this many queues share the batch. It gets at most a quarter
+// of the batch's rows, and all of them together load about 1/64 of the memory budget.
+func unthrottledDueLimits(turn queue.DueTurn, queues int, now, budget int64) checkpoint.DelayedRange {
 	return checkpoint.DelayedRange{
 		Queue:     turn.Queue.Num,
 		From:      turn.From,

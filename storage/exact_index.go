@@ -79,21 +79,23 @@ func (cp *checkpointer) indexMayBeStale() bool {
 	return cp.ix.Approximate()
 }
 
-// unloadIndex corrects a replica's index that may have outdated copies of messages. It drops all messages from memory,
-// so that they are read from the tree again, as after a restart. It does nothing unless the tree has every record. It
-// takes treeMu and the index lock.
+// unloadIndex drops all messages from a replica's memory if some may be stale, so that they are read from disk again.
+// A message can be stale if the replica loaded it from the tree while a change to it was still only in the log.
+//
+// It does nothing until the tree has caught up with the log. It takes treeMu and the index lock.
 func (cp *checkpointer) unloadIndex() error {
 	if !cp.indexMayBeStale() {
 		return nil
 	}
 
+	// Read the state to start over from.
 	cp.treeMu.Lock()
 	defer cp.treeMu.Unlock()
 	queues, err := cp.file.LiveQueues()
 	if err != nil {
 		return err
 	}
-	holds, err := cp.file.Holds() // the retries that block their ordered groups
+	holds, err := cp.file.Holds() // a hold blocks an ordered message group while one of its jobs awaits a retry
 	if err != nil {
 		return err
 	}
@@ -102,10 +104,7 @@ func (cp *checkpointer) unloadIndex() error {
 	defer cp.unlockIndex()
 
 	// Check again, since the index was unlocked during the reads.
-	stillStale := cp.ix.Approximate()
-	isReplica := cp.ix.Following()
-	treeHasAllRecords := cp.tree.lsn == cp.stagedLSN
-	if !stillStale || !isReplica || !treeHasAllRecords {
+	if !cp.shouldUnloadIndexLocked() {
 		return nil
 	}
 
@@ -117,4 +116,9 @@ func (cp *checkpointer) unloadIndex() error {
 	cp.tree.generation++ // invalidates the reads in progress
 	cp.publishMemoryUseLocked()
 	return nil
+}
+
+// shouldUnloadIndexLocked reports whether this is a replica whose index may be stale, and whose tree has every record.
+func (cp *checkpointer) shouldUnloadIndexLocked() bool {
+	return cp.ix.Approximate() && cp.ix.Following() && cp.tree.lsn == cp.stagedLSN
 }
