@@ -105,8 +105,8 @@ func (s *Store) countWithoutPreview(ctx context.Context, sel *selection, lists b
 	return count, err
 }
 
-// recountPreviewed counts the confirmed messages that still match. If they were too many to list, it returns a *ChangedError
-// when their number has grown.
+// recountPreviewed counts the confirmed messages that still match. If they were too many to list, it returns a
+// *ChangedError when their number has grown.
 func (s *Store) recountPreviewed(ctx context.Context, sel *selection, c *confirmation) (actionCount, error) {
 	if sel.ids == nil {
 		sel.uncounted = map[uint64]bool{}

@@ -52,8 +52,8 @@ func (as *actions) forgetDeleteLocked(change *bulkChange) {
 	as.deletes = slices.DeleteFunc(as.deletes, func(other *bulkChange) bool { return other == change })
 }
 
-// reserveActionCapacity counts a new action against the limit on running actions. It fails at the limit, or if the store
-// accepts no changes. After success, the caller must call releaseActionCapacity.
+// reserveActionCapacity counts a new action against the limit on running actions. It fails at the limit, or if the
+// store accepts no changes. After success, the caller must call releaseActionCapacity.
 func (s *Store) reserveActionCapacity() error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -72,8 +72,8 @@ func (s *Store) reserveActionCapacity() error {
 	return nil
 }
 
-// saveAndLaunchAction saves a bulk action whose messages have been counted, and starts it in the background. It returns the
-// action's initial state, without waiting for the messages to be moved.
+// saveAndLaunchAction saves a bulk action whose messages have been counted, and starts it in the background. It returns
+// the action's initial state, without waiting for the messages to be moved.
 func (s *Store) saveAndLaunchAction(req ActionRequest, change *bulkChange, count actionCount) (Action, error) {
 	run, err := s.newActionRun(&req, change, count)
 	if err != nil {

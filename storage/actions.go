@@ -184,7 +184,8 @@ func (s *Store) checkActionDestination(change *bulkChange) error {
 	return s.checkQueueName([]byte(change.to))
 }
 
-// releaseActionCapacity reverses reserveActionCapacity. If no action has started for change, it also reverses protectUpdatedJobs.
+// releaseActionCapacity reverses reserveActionCapacity. If no action has started for change, it also reverses
+// protectUpdatedJobs.
 func (s *Store) releaseActionCapacity(change *bulkChange) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()

@@ -158,10 +158,12 @@ func (s *Store) listFromTree(
 	}
 }
 
-// checkpointForSearch runs checkpoints until the tree has everything that a search of the ready, delayed or dead
-// messages must find, as chosen by lane. It returns the named queue's number, 0 if name is nil, or ErrNotFound if the
-// queue does not exist. The index must not be locked.
+// checkpointForSearch brings the tree on disk up to date for a search. The tree keeps ready, delayed and dead messages
+// in separate lists, called lanes, and lane is the one to be searched. The index must not be locked.
+//
+// It returns the number under which the tree stores the named queue, or ErrNotFound. If name is nil, the number is 0.
 func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint32, err error) {
+	// Changes reach the tree through the log, so first write the pending ones to the log.
 	if err := s.writeAndApplyStaged(); err != nil {
 		return 0, err
 	}
