@@ -23,12 +23,12 @@ type gatherPolicy struct {
 	trial              gatherTrial
 	slowTrials, probes int // see probe: trials since the last one, and how many have failed in a row
 
-	roundTimes           [3]time.Duration // how long the last rounds took
-	ended                time.Duration    // when the last round ended
-	prevDurable, durable uint64           // it covered the records after the first LSN, up to the second
-	answered             int              // sessions that it covered
-	rejoined             int              // those of them that are pending again
-	target               int              // pending sessions that make the next group complete
+	roundTimes             [3]time.Duration // how long the last rounds took
+	ended                  time.Duration    // when the last round ended
+	durableBefore, durable uint64           // it covered the records after the first LSN, up to the second
+	answered               int              // sessions that it covered
+	rejoined               int              // those of them that are pending again
+	target                 int              // pending sessions that make the next group complete
 }
 
 const (
@@ -64,7 +64,7 @@ func (p *gatherPolicy) roundTime() time.Duration {
 // sessions should start now, because enough have joined or its time is up.
 func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (startNow bool) {
 	p.pending = append(p.pending, lsn)
-	wasInLastRound := previous > p.prevDurable && previous <= p.durable
+	wasInLastRound := previous > p.durableBefore && previous <= p.durable
 	if wasInLastRound {
 		p.rejoined++
 	}
@@ -124,7 +124,7 @@ func (p *gatherPolicy) end(durable uint64, began, now time.Duration, lagging boo
 	p.roundTimes = [3]time.Duration{now - began, p.roundTimes[0], p.roundTimes[1]}
 	p.ended = now
 	p.answered = covered
-	p.prevDurable = p.durable
+	p.durableBefore = p.durable
 	p.durable = durable
 	p.rejoined = 0
 }

@@ -2,8 +2,8 @@ package storage
 
 import "qserver/storage/checkpoint"
 
-// ageRows is the approximate number of rows that one call of refreshGroupAges reads.
-const ageRows = 4096
+// maxRowsPerAgeRefresh is the approximate number of rows that one call of refreshGroupAges reads.
+const maxRowsPerAgeRefresh = 4096
 
 // refreshGroupAges corrects the ages of some message groups of one queue. A group remembers the age of its oldest
 // message on disk, which must be read again from the tree if that message may have been removed. Gets cannot be relied
@@ -20,7 +20,7 @@ func (t *timekeeper) refreshGroupAges() {
 	query := checkpoint.WindowRange{
 		Queue:     q.Num,
 		PurgedID:  q.PurgedID(),
-		Rows:      ageRows,
+		Rows:      maxRowsPerAgeRefresh,
 		Bytes:     windowBytes,
 		SkipBytes: skipBytes, // limits the deleted rows that the read passes over
 	}

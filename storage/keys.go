@@ -27,7 +27,7 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	s := c.s
 
 	// On a replica, the rows of messages that are only on disk may be out of date until a checkpoint.
-	if err := c.checkpointColdChanges(); err != nil {
+	if err := c.checkpointIfRowsOutdated(); err != nil {
 		return KeyInfo{}, err
 	}
 
@@ -77,9 +77,9 @@ func newKeySearch(key string, use queue.KeyUse) keySearch {
 	return keySearch{KeySearch: queue.KeySearch{Key: key, Use: use}}
 }
 
-// checkpointColdChanges brings the rows of cold (on-disk) messages up to date. A replica applies records to such
+// checkpointIfRowsOutdated brings the rows of cold (on-disk) messages up to date. A replica applies records to such
 // messages without reading their rows.
-func (c *Session) checkpointColdChanges() error {
+func (c *Session) checkpointIfRowsOutdated() error {
 	s := c.s
 	s.indexMu.Lock()
 	changedLSN := s.ix.ColdChanged()
@@ -93,8 +93,8 @@ func (c *Session) checkpointColdChanges() error {
 	return s.checkpointer.catchUpTo(changedLSN)
 }
 
-// cancelStep is how many removals Cancel stages before it commits them.
-const cancelStep = 1024
+// cancelsPerCommit is how many removals Cancel stages before it commits them.
+const cancelsPerCommit = 1024
 
 // Cancel removes the ready and delayed messages that have a job key, and returns their number. A reserved one is left
 // to its worker. Once Commit has returned nil, the removals are as durable as an enqueue. Errors: ErrNotFound if none
@@ -118,8 +118,8 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 		s.unlockIndex()
 		removed++
 
-		if removed%cancelStep == 0 {
-			if err := c.commitCancelStep(); err != nil {
+		if removed%cancelsPerCommit == 0 {
+			if err := c.commitCancels(); err != nil {
 				return removed, err
 			}
 		}
@@ -127,7 +127,7 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 	defer s.unlockIndex()
 
 	if removed == 0 {
-		c.awaitKeyOnCommitLocked() // the answer may rest on another session's uncommitted removal
+		c.makeCommitConfirmReadLocked() // the answer may rest on another session's uncommitted removal
 		return 0, ErrNotFound
 	}
 	return removed, nil
@@ -141,8 +141,8 @@ func (c *Session) lockIndexForCancel() (searchNeeded bool, err error) {
 	return true, c.s.unlockOnError(c.s.checkAcceptsChangesLocked())
 }
 
-// commitCancelStep commits the removals so far, so that a key with many messages cannot fill the memory with them.
-func (c *Session) commitCancelStep() error {
+// commitCancels commits the removals so far, so that a key with many messages cannot fill the memory with them.
+func (c *Session) commitCancels() error {
 	c.notifyWillBlock()
 	if err := c.Commit(); err != nil {
 		return err
@@ -160,9 +160,9 @@ func (c *Session) cancelLocked(m queue.Keyed) {
 	c.readAfterLSN = op.LSN
 }
 
-// awaitKeyOnCommitLocked prepares the next Commit for a response that stages no record of its own. Such a response may
+// makeCommitConfirmReadLocked prepares the next Commit for a response that stages no record of its own. Such a response may
 // depend on any staged record and, in a cluster, on this server still being the leader. Commit then waits for both.
-func (c *Session) awaitKeyOnCommitLocked() {
+func (c *Session) makeCommitConfirmReadLocked() {
 	c.awaitOnCommitLocked(c.s.stagedLSN)
 	c.mustConfirmLeader = c.s.opts.Consensus != nil
 }
@@ -221,7 +221,7 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 	case !p.isExistenceProbe(now):
 		return true, nil
 	}
-	c.awaitKeyOnCommitLocked()
+	c.makeCommitConfirmReadLocked()
 	return false, err
 }
 
@@ -245,9 +245,9 @@ type keySearch struct {
 	version treeVersion
 }
 
-// dropOutdatedLocked discards the page that was read from the tree if it is out of date. If q is not the queue that was
+// dropOutdatedPageLocked discards the page that was read from the tree if it is out of date. If q is not the queue that was
 // searched so far, the search also starts over. The caller must hold the index lock.
-func (k *keySearch) dropOutdatedLocked(q *queue.Queue, cm *committer) {
+func (k *keySearch) dropOutdatedPageLocked(q *queue.Queue, cm *committer) {
 	if q != k.queue {
 		k.Page = nil
 		k.From = 0
@@ -291,7 +291,7 @@ func (c *Session) lockAndFindKey(
 		}
 
 		// Search the index, together with the last page of keys from the tree if that is still valid.
-		search.dropOutdatedLocked(q, s.committer)
+		search.dropOutdatedPageLocked(q, s.committer)
 		m, step := s.ix.FindKey(q, &search.KeySearch)
 		if step == queue.KeyDone {
 			return m, nil

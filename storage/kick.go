@@ -9,10 +9,10 @@ import (
 // kickCursor is where the last kick stopped. The tree keeps the kicked rows until a checkpoint, so the next kick
 // continues after them, unless the lane may have gained a message.
 type kickCursor struct {
-	queue       uint32
-	state       MessageState
-	requiredLSN uint64 // LSN of the last record that may have added one
-	resumeAt    checkpoint.Place
+	queue        uint32
+	state        MessageState
+	lastAddedLSN uint64 // LSN of the last record that may have added one
+	resumeAt     checkpoint.Place
 }
 
 // emptyStepsPerCheckpoint is the number of steps that move nothing after which a kick runs a checkpoint.
@@ -38,7 +38,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	}
 
 	// The messages are looked up in the tree, so it needs every record that may have added one.
-	if err := c.s.checkpointer.catchUpTo(kick.requiredLSN); err != nil {
+	if err := c.s.checkpointer.catchUpTo(kick.lastAddedLSN); err != nil {
 		return 0, err
 	}
 
@@ -71,19 +71,19 @@ func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
 		return kick, false, nil
 	}
 
-	// Dead letters come first. requiredLSN is the last record that may have put a message into the chosen state.
+	// Dead letters come first. lastAddedLSN is the last record that may have put a message into the chosen state.
 	if counts.Dead != 0 {
 		lastDeathLSN, _ := s.ix.LastDeath()
-		kick = kickCursor{queue: q.Num, state: Dead, requiredLSN: lastDeathLSN}
+		kick = kickCursor{queue: q.Num, state: Dead, lastAddedLSN: lastDeathLSN}
 	} else {
 		// The last delay may not be applied yet, and a checkpoint can only take applied records.
 		lastAppliedDelayLSN := min(s.lastDelayLSN, s.applied.Load())
-		kick = kickCursor{queue: q.Num, state: Delayed, requiredLSN: lastAppliedDelayLSN}
+		kick = kickCursor{queue: q.Num, state: Delayed, lastAddedLSN: lastAppliedDelayLSN}
 	}
 
 	// Continue where the previous kick stopped, if it had the same queue and state, and nothing has been added since.
 	previous := s.lastKick
-	if previous.queue == kick.queue && previous.state == kick.state && previous.requiredLSN == kick.requiredLSN {
+	if previous.queue == kick.queue && previous.state == kick.state && previous.lastAddedLSN == kick.lastAddedLSN {
 		kick.resumeAt = previous.resumeAt
 	}
 	return kick, true, nil

@@ -289,7 +289,7 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 func (s *Store) markIfSuperseded(leases *queue.LeaseResumer, r *queue.Reservation) (err error) {
 	for k := new(keySearch); err == nil; {
 		s.lockIndex()
-		k.dropOutdatedLocked(r.Msg.Queue(), s.committer)
+		k.dropOutdatedPageLocked(r.Msg.Queue(), s.committer)
 		step := leases.FindSuccessor(r, &k.KeySearch)
 		num := k.queue.Num
 		s.indexMu.Unlock()

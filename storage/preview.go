@@ -83,7 +83,7 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 	if exists && sel.isPurge() {
 		p.Count = stats.Items
 		sel.selectedMS = s.Now().UnixMilli()
-		err = s.previewPurge(ctx, *sel, &stats, byState)
+		err = s.previewFromCounters(ctx, *sel, &stats, byState)
 	} else {
 		sel.previewTally = byState // the search fills it, along with sel.findings and sel.classTally
 		p.Count, err = s.countAndList(ctx, sel)
@@ -100,8 +100,8 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 	return p, nil
 }
 
-// previewPurge fills t from the queue's counters, because a purge need not read the backlog.
-func (s *Store) previewPurge(ctx context.Context, sel selection, q *QueueStats, t *previewTally) error {
+// previewFromCounters fills t from the queue's counters, because a purge need not read the backlog.
+func (s *Store) previewFromCounters(ctx context.Context, sel selection, q *QueueStats, t *previewTally) error {
 	for _, state := range sel.states() {
 		t.states[state] = q.inState(state)
 		if t.states[state] > 0 && t.Samples > 0 {
