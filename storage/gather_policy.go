@@ -59,36 +59,41 @@ func (p *gatherPolicy) roundTime() time.Duration {
 	return max(min(a, b), min(max(a, b), c))
 }
 
-// join notes that a session needs the record at lsn made durable by a round, which is one fsync or one commit of the
-// cluster. previous is the last record for which it needed one, or 0. join returns true if a round that waits for more
-// sessions should start now, because enough have joined or its time is up.
-func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (startNow bool) {
+// join adds a session to the next round of the group commit, in which many sessions share one fsync or cluster commit.
+// lsn is the record that the session needs made durable, and sessionLastLSN the one that it needed before, or 0.
+//
+// A round may delay its start so that more sessions can join. join returns true if that delay should end now.
+func (p *gatherPolicy) join(lsn, sessionLastLSN uint64, now time.Duration) (startNow bool) {
 	p.pending = append(p.pending, lsn)
-	wasInLastRound := previous > p.durableBefore && previous <= p.durable
-	if wasInLastRound {
-		p.rejoined++
+	isReturning := p.wasInLastRound(sessionLastLSN)
+	if isReturning {
+		p.rejoined++ // used to predict how many sessions have yet to return
 	}
 
-	// A trial measures how quickly sessions arrive once a round is ready to start. It ends at its deadline, or when the
-	// target number is pending. scoreTrial then judges whether waiting for them pays, which guides later rounds.
+	// A trial tracks one delay, real or simulated. Without an open trial, there is no delay to end.
 	trial := &p.trial
 	if !trial.open {
 		return false
 	}
-	if now > trial.deadline {
-		p.scoreTrial(now)
-		return true
+
+	if now <= trial.deadline {
+		trial.joined++
+		if isReturning {
+			trial.rejoined++ // used to detect that the same clients keep coming back
+		}
+		if trial.pendingAtStart+trial.joined < p.target {
+			return false
+		}
 	}
 
-	trial.joined++
-	if wasInLastRound {
-		trial.rejoined++
-	}
-	if trial.pendingAtStart+trial.joined < p.target {
-		return false
-	}
+	// Time is up, or enough sessions have joined. Close the trial, and record whether the delay was worthwhile.
 	p.scoreTrial(now)
 	return true
+}
+
+// wasInLastRound reports whether the last round made the record at lsn durable.
+func (p *gatherPolicy) wasInLastRound(lsn uint64) bool {
+	return p.durableBefore < lsn && lsn <= p.durable
 }
 
 // begin notes that a round could start, and returns how long it should wait at most. Records up to durable need no

@@ -1,41 +1,51 @@
 package storage
 
-import "qserver/storage/checkpoint"
+import (
+	"qserver/storage/checkpoint"
+	"qserver/storage/queue"
+)
 
 // maxRowsPerAgeRefresh is the approximate number of rows that one call of refreshGroupAges reads.
 const maxRowsPerAgeRefresh = 4096
 
-// refreshGroupAges corrects the ages of some message groups of one queue. A group remembers the age of its oldest
-// message on disk, which must be read again from the tree if that message may have been removed. Gets cannot be relied
-// on for that, because they do not read a group that is at its limit. It takes the index lock, and does nothing on a
-// slave.
+// refreshGroupAges corrects the stale ages of some message groups in one queue. It does nothing on a slave.
+//
+// Each group caches the age of its oldest message on disk, and removing a message can make that age stale. Loading
+// messages for delivery would correct it, but none are loaded while the group is at its concurrency limit.
 func (t *timekeeper) refreshGroupAges() {
+	// Choose a queue that has groups with a stale age.
 	t.indexMu.Lock()
-	q, groups := t.ix.PlanAgeRead()
-	if groups == nil || !t.leadsLocked() {
+	q, staleGroups := t.ix.PlanAgeRead()
+	if staleGroups == nil || !t.leadsLocked() {
 		t.indexMu.Unlock()
 		return
 	}
 	version := t.treeVersionForGroupsLocked(q)
-	query := checkpoint.WindowRange{
+	limits := ageReadLimitsLocked(q)
+	t.indexMu.Unlock()
+
+	// Read the first messages of each group from disk into staleGroups.
+	defer t.file.DropPages() // frees the memory that the read has mapped
+	if err := t.file.ReadGroups(limits, staleGroups); err != nil {
+		_ = t.noteCorruption(err)
+		return
+	}
+
+	// Store the ages, unless a checkpoint or a purge has outdated what was read.
+	t.lockIndex() // locks indexMu, and also updates the index's clock
+	defer t.unlockIndex()
+	if t.leadsLocked() && t.treeUnchangedLocked(version) {
+		t.ix.FillAges(q, staleGroups)
+	}
+}
+
+// ageReadLimitsLocked returns the bounds on what refreshGroupAges reads of q.
+func ageReadLimitsLocked(q *queue.Queue) checkpoint.WindowRange {
+	return checkpoint.WindowRange{
 		Queue:     q.Num,
 		PurgedID:  q.PurgedID(),
 		Rows:      maxRowsPerAgeRefresh,
 		Bytes:     windowBytes,
 		SkipBytes: skipBytes, // limits the deleted rows that the read passes over
-	}
-	t.indexMu.Unlock()
-
-	defer t.file.DropPages() // frees the memory that the read has mapped
-	if err := t.file.ReadGroups(query, groups); err != nil {
-		_ = t.noteCorruption(err)
-		return
-	}
-
-	// Discard the result if a checkpoint or a purge has intervened.
-	t.lockIndex()
-	defer t.unlockIndex()
-	if t.leadsLocked() && t.treeUnchangedLocked(version) {
-		t.ix.FillAges(q, groups)
 	}
 }

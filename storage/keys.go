@@ -20,29 +20,34 @@ type KeyInfo struct {
 	Deliveries uint32       // that ended without an ack
 }
 
-// KeyInfo describes the newest ready, delayed or reserved message that has a job key. A replica knows no reservations.
-// Call Commit before replying to the client. Errors: ErrNotFound, ErrBadOption, ErrOldFormat, ErrDamaged, ErrClosed,
-// ErrFailed.
+// KeyInfo describes the newest ready, delayed or reserved message that has this job key in the named queue. Only the
+// master tracks reservations, so a slave reports a reserved message as ready.
+//
+// The result may reflect other sessions' uncommitted changes. Call Commit, which waits for them, before replying to the
+// client. Errors: ErrNotFound, ErrBadOption, ErrOldFormat, ErrDamaged, ErrClosed, ErrFailed.
 func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
-	s := c.s
-
-	// On a replica, the rows of messages that are only on disk may be out of date until a checkpoint.
+	// The search may read messages from disk, where a slave updates them only at a checkpoint.
 	if err := c.checkpointIfRowsOutdated(); err != nil {
 		return KeyInfo{}, err
 	}
 
-	m, nowMS, err := c.lockAndFindNewestWithKey(name, key)
+	match, nowMS, err := c.lockAndFindNewestWithKey(name, key)
 	if err != nil {
 		return KeyInfo{}, err
 	}
-	defer s.unlockIndex()
+	defer c.s.unlockIndex()
 
-	// The answer may reflect records that other sessions have only staged, so Commit must wait for them.
-	c.pending.applyUpTo = max(c.pending.applyUpTo, s.stagedLSN)
-	if m.Message == nil {
+	c.makeCommitWaitForOthersLocked()
+	if match.Message == nil {
 		return KeyInfo{}, ErrNotFound
 	}
-	return s.describeKeyedLocked(m, nowMS), nil
+	return c.s.describeKeyedLocked(match, nowMS), nil
+}
+
+// makeCommitWaitForOthersLocked makes the next Commit wait until the records that any session has staged so far are
+// applied.
+func (c *Session) makeCommitWaitForOthersLocked() {
+	c.pending.applyUpTo = max(c.pending.applyUpTo, c.s.stagedLSN)
 }
 
 // lockAndFindNewestWithKey locks the index, and returns the newest live message with a job key, and the time at which
@@ -100,37 +105,48 @@ const cancelsPerCommit = 1024
 // to its worker. Once Commit has returned nil, the removals are as durable as an enqueue. Errors: ErrNotFound if none
 // waits, ErrBadOption, ErrOldFormat, ErrDiskFull, ErrDamaged, ErrReadOnly, ErrClosed, ErrFailed.
 func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
-	s := c.s
 	search := newKeySearch(key, queue.KeyToRemove)
-
-	// Remove the messages from the newest to the oldest. The search that finds no more leaves the index locked.
 	for {
-		m, err := c.lockAndFindKey(name, &search, c.lockIndexForCancel)
+		isFirst := removed == 0
+		found, err := c.cancelNext(name, &search, isFirst)
 		if err != nil {
 			return removed, err
 		}
-		if m.Message == nil {
+		if !found {
 			break
 		}
 
-		search.Below = m.ID
-		c.cancelLocked(m)
-		s.unlockIndex()
 		removed++
-
 		if removed%cancelsPerCommit == 0 {
 			if err := c.commitCancels(); err != nil {
 				return removed, err
 			}
 		}
 	}
-	defer s.unlockIndex()
 
 	if removed == 0 {
-		c.makeCommitConfirmReadLocked() // the answer may rest on another session's uncommitted removal
 		return 0, ErrNotFound
 	}
 	return removed, nil
+}
+
+// cancelNext removes the newest waiting message that search finds, and reports whether there was one. isFirst says that
+// the request has removed none so far. It takes and releases the index lock.
+func (c *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (found bool, err error) {
+	match, err := c.lockAndFindKey(name, search, c.lockIndexForCancel)
+	if err != nil {
+		return false, err
+	}
+
+	found = match.Message != nil
+	if found {
+		search.Below = match.ID // the next call continues with older messages
+		c.cancelLocked(match)
+	} else if isFirst {
+		c.makeCommitConfirmReadLocked() // "not found" may be due to another session's uncommitted removal
+	}
+	c.s.unlockIndex()
+	return found, nil
 }
 
 // lockIndexForCancel is the lock function of lockAndFindKey for a caller that stages one removal.
@@ -259,14 +275,14 @@ func (k *keySearch) dropOutdatedPageLocked(q *queue.Queue, cm *committer) {
 	}
 }
 
-// lockAndFindKey finds the message with the job key search.Key. The result's Message is nil if there is none. On
-// return, the index is locked if and only if the error is nil.
+// lockAndFindKey finds the message with the job key search.Key in the named queue. match.Message is nil if there is
+// none. On success it returns with the index locked, so that match stays valid. After an error, the index is unlocked.
 //
-// The caller supplies lockIndex, which is called again after each read of the tree or wait. It can end the search
-// early, for example when an enqueue turns out to be a duplicate.
+// The search releases the lock for I/O, so the caller's own checks must be repeated each time. lockAndCheck takes the
+// lock and makes those checks. It returns false if they make the search unnecessary, as for a duplicate enqueue.
 func (c *Session) lockAndFindKey(
-	name []byte, search *keySearch, lockIndex func() (searchNeeded bool, err error),
-) (queue.Keyed, error) {
+	name []byte, search *keySearch, lockAndCheck func() (searchNeeded bool, err error),
+) (match queue.Keyed, err error) {
 	var noMatch queue.Keyed
 	s := c.s
 	if err := value.CheckName([]byte(search.Key)); err != nil {
@@ -274,42 +290,53 @@ func (c *Session) lockAndFindKey(
 	}
 
 	for {
-		searchNeeded, err := lockIndex()
+		searchNeeded, err := lockAndCheck()
 		if err != nil {
 			return noMatch, err
 		}
-
-		// Job keys need data format 4. The error's text completes the sentence "key is ...".
-		if err := s.checkFormatLocked(queue.Format4); err != nil {
+		if err := s.checkSupportsKeysLocked(); err != nil {
 			s.unlockIndex()
-			return noMatch, fmt.Errorf("key is %w", err)
+			return noMatch, err
 		}
-
 		q := s.existingQueueLocked(name)
 		if !searchNeeded || q == nil {
-			return noMatch, nil
+			return noMatch, nil // still locked
 		}
 
-		// Search the index, together with the last page of keys from the tree if that is still valid.
-		search.dropOutdatedPageLocked(q, s.committer)
-		m, step := s.ix.FindKey(q, &search.KeySearch)
-		if step == queue.KeyDone {
-			return m, nil
+		match, needed := s.findKeyInMemoryLocked(q, search)
+		if needed == queue.KeyDone {
+			return match, nil // still locked
 		}
 
+		// The answer needs more keys from disk, or a pending write to finish. Do that without the lock, and try again.
 		queueNum := q.Num
 		s.unlockIndex()
-		if err := c.advanceKeySearch(search, step, queueNum); err != nil {
+		if err := c.fetchForKeySearch(search, needed, queueNum); err != nil {
 			return noMatch, err
 		}
 	}
 }
 
-// advanceKeySearch does the step that the index needs to continue a search: it either waits until the staged records
-// are applied, or reads another page from the tree. The index must not be locked.
-func (c *Session) advanceKeySearch(search *keySearch, step queue.KeyStep, queueNum uint32) (err error) {
+// checkSupportsKeysLocked returns an error if the data format is too old for job keys.
+func (s *Store) checkSupportsKeysLocked() error {
+	if err := s.checkFormatLocked(queue.Format4); err != nil {
+		return fmt.Errorf("key is %w", err) // the text of err completes the sentence
+	}
+	return nil
+}
+
+// findKeyInMemoryLocked searches the index, and the page of keys that search last read from disk if that is still
+// valid. match is the answer only if needed is KeyDone.
+func (s *Store) findKeyInMemoryLocked(q *queue.Queue, search *keySearch) (match queue.Keyed, needed queue.KeyStep) {
+	search.dropOutdatedPageLocked(q, s.committer)
+	return s.ix.FindKey(q, &search.KeySearch)
+}
+
+// fetchForKeySearch provides what the index needs to continue a search. It either waits until the staged records are
+// applied, or reads another page of keys from disk. The index must not be locked.
+func (c *Session) fetchForKeySearch(search *keySearch, needed queue.KeyStep, queueNum uint32) (err error) {
 	c.notifyWillBlock()
-	if step == queue.KeyAwaitStaged {
+	if needed == queue.KeyAwaitStaged {
 		return c.s.writeAndApplyStaged()
 	}
 

@@ -22,86 +22,96 @@ const emptyStepsPerCheckpoint = 32
 // makes up to n delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist. Other
 // errors are as for Enqueue.
 func (c *Session) Kick(name []byte, n int) (moved int, err error) {
-	c.notifyWillBlock()
+	c.notifyWillBlock() // calls the session's OnWait hook, because a kick waits for the disk
 
-	// The plan rests on the queue's counters, which include only applied records.
+	// Finish all pending writes, so that the queue's counts of dead and delayed messages are current.
 	if err := c.s.writeAndApplyStaged(); err != nil {
 		return 0, err
 	}
 
-	kick, ok, err := c.s.planKick(name)
+	plan, hasMessages, err := c.s.planKick(name)
 	if err != nil {
 		return 0, err
 	}
-	if !ok {
+	if !hasMessages {
 		return 0, nil
 	}
 
-	// The messages are looked up in the tree, so it needs every record that may have added one.
-	if err := c.s.checkpointer.catchUpTo(kick.lastAddedLSN); err != nil {
+	// The messages are read from disk, so run checkpoints until the newest of them is there.
+	if err := c.s.checkpointer.catchUpTo(plan.lastAddedLSN); err != nil {
 		return 0, err
 	}
 
-	moved, kick.resumeAt, err = c.kickFrom(name, kick.state, kick.resumeAt, n)
+	moved, plan.resumeAt, err = c.kickFrom(name, plan.state, plan.resumeAt, n)
 	if err != nil {
 		return moved, err
 	}
 
-	// The tree keeps the kicked rows until a checkpoint. Remember the position, so that the next kick can skip them.
+	// The moved messages keep their old rows on disk for a while. Save the position, so that the next kick skips them.
 	c.s.indexMu.Lock()
 	defer c.s.indexMu.Unlock()
-	c.s.lastKick = kick
+	c.s.lastKick = plan
 	return moved, nil
 }
 
-// planKick returns where a kick of the named queue starts. ok is false if it has no dead or delayed messages.
-func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
+// planKick chooses which messages of the named queue Kick makes ready, and where it starts to read them. It chooses the
+// dead letters if there are any, and otherwise the delayed messages. hasMessages is false if there are neither.
+func (s *Store) planKick(name []byte) (plan kickCursor, hasMessages bool, err error) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 
 	if err := s.checkAcceptsChangesLocked(); err != nil {
-		return kick, false, err
+		return kickCursor{}, false, err
 	}
 	q := s.existingQueueLocked(name)
 	if q == nil {
-		return kick, false, ErrNotFound
+		return kickCursor{}, false, ErrNotFound
 	}
 	counts := q.Counts()
 	if counts.Dead+counts.Delayed == 0 {
-		return kick, false, nil
+		return kickCursor{}, false, nil
 	}
 
-	// Dead letters come first. lastAddedLSN is the last record that may have put a message into the chosen state.
-	if counts.Dead != 0 {
-		lastDeathLSN, _ := s.ix.LastDeath()
-		kick = kickCursor{queue: q.Num, state: Dead, lastAddedLSN: lastDeathLSN}
-	} else {
-		// The last delay may not be applied yet, and a checkpoint can only take applied records.
-		lastAppliedDelayLSN := min(s.lastDelayLSN, s.applied.Load())
-		kick = kickCursor{queue: q.Num, state: Delayed, lastAddedLSN: lastAppliedDelayLSN}
+	state := Dead
+	if counts.Dead == 0 {
+		state = Delayed
 	}
+	plan = kickCursor{queue: q.Num, state: state, lastAddedLSN: s.lastAddedLSNLocked(state)}
 
-	// Continue where the previous kick stopped, if it had the same queue and state, and nothing has been added since.
+	// Continue where the previous kick stopped, unless a message may have been added to this state since then.
 	previous := s.lastKick
-	if previous.queue == kick.queue && previous.state == kick.state && previous.lastAddedLSN == kick.lastAddedLSN {
-		kick.resumeAt = previous.resumeAt
+	if previous.queue == plan.queue && previous.state == plan.state && previous.lastAddedLSN == plan.lastAddedLSN {
+		plan.resumeAt = previous.resumeAt
 	}
-	return kick, true, nil
+	return plan, true, nil
 }
 
-// kickFrom makes up to n messages in this state ready, starting at cursor. It also returns where it has stopped.
-func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Place, n int) (moved int, next checkpoint.Place, err error) {
-	change := bulkChange{selection: newSelection(string(name), state, MessageFilter{}), kind: Redrive, to: string(name)}
-	stepsWithoutMove := 0 // steps that found only what others have moved already
+// lastAddedLSNLocked returns the LSN of the last record that may have put a message into state, which is Dead or
+// Delayed. It considers only applied records, so that a checkpoint can reach the result.
+func (s *Store) lastAddedLSNLocked(state MessageState) uint64 {
+	if state == Dead {
+		lsn, _ := s.ix.LastDeath()
+		return lsn
+	}
+	return min(s.lastDelayLSN, s.applied.Load())
+}
+
+// kickFrom makes up to n of a queue's dead or delayed messages ready, as chosen by state. It reads them from disk in
+// small steps, starting at cursor, and returns the position at which it stopped.
+func (c *Session) kickFrom(
+	name []byte, state MessageState, cursor checkpoint.Place, n int,
+) (moved int, next checkpoint.Place, err error) {
+	allInState := newSelection(string(name), state, MessageFilter{})
+	makeReady := bulkChange{selection: allInState, kind: Redrive, to: string(name)}
+
+	emptySteps := 0
 	for moved < n {
-		// For delayed messages, cursor.Order is a due time, and those that are due already need no kick. If the clock
-		// has overtaken the cursor, clear it: without a cursor, a step starts at the first message that is not due yet.
-		if change.state == Delayed && cursor.Order <= uint64(c.Now().UnixMilli()) {
-			cursor = checkpoint.Place{}
+		if state == Delayed {
+			cursor = c.skipAlreadyDue(cursor) // those become ready without a kick
 		}
 
 		limit := min(n-moved, messagesPerStep)
-		stepMoved, stepEnd, done, err := c.runBulkStep(&change, cursor, limit)
+		stepMoved, stepEnd, done, err := c.runBulkStep(&makeReady, cursor, limit)
 		cursor = stepEnd
 		if err != nil {
 			return moved, cursor, err
@@ -115,13 +125,22 @@ func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Pl
 			continue
 		}
 
-		// The tree still has the rows of messages that others have moved. If they keep turning up, run a checkpoint.
-		stepsWithoutMove++
-		if stepsWithoutMove%emptyStepsPerCheckpoint == 0 {
-			if _, err := c.s.checkpointForSearch(name, lanes[change.state]); err != nil {
+		// The step found only stale rows, of messages that others have moved. A checkpoint removes those from disk.
+		emptySteps++
+		if emptySteps%emptyStepsPerCheckpoint == 0 {
+			if _, err := c.s.checkpointForSearch(name, lanes[state]); err != nil {
 				return moved, cursor, err
 			}
 		}
 	}
 	return moved, cursor, nil
+}
+
+// skipAlreadyDue moves a cursor among the delayed messages, which are sorted by due time, past those that are due.
+func (c *Session) skipAlreadyDue(cursor checkpoint.Place) checkpoint.Place {
+	dueMS := cursor.Order
+	if dueMS <= uint64(c.Now().UnixMilli()) {
+		return checkpoint.Place{} // runBulkStep then starts at the first message that is not due yet
+	}
+	return cursor
 }

@@ -65,34 +65,31 @@ func (cm *committer) hasLeasesLocked() bool {
 // leadsLocked reports whether the store is an open master or leader whose log works.
 func (cm *committer) leadsLocked() bool { return cm.err == nil && !cm.closed && cm.master == "" }
 
-// logLeases writes the leases that are at least age old to the log, in batches, so that they survive a restart. It also
-// logs the clock by which leases expire, if its logged value is at least clockAge old. It does nothing on a replica.
-func (cm *committer) logLeases(age, clockAge time.Duration) error {
+// logLeases writes the leases that are at least minAge old to the log, in batches, so that they survive a restart. It
+// does nothing on a slave.
+//
+// Each lease record also saves the current time, from which leases continue after a restart. If there is no lease to
+// write, logLeases saves the time alone, at most once per clockInterval.
+func (cm *committer) logLeases(minAge, clockInterval time.Duration) error {
 	if !cm.hasLeases() {
 		return nil
 	}
 
-	waiter := commitWaiter{wake: make(chan struct{}, 1)}
-	_, beginMono := cm.clock() // monotonic, like ix.Mono, which needs the lock
+	// Fix the cutoff now, so that newer leases cannot prolong the loop.
+	_, monotonicNow := cm.clock()
+	cutoff := monotonicNow - minAge
+
+	waiter := commitWaiter{wake: make(chan struct{}, 1)} // tracks the records to commit at the end
 	for {
 		cm.lockIndex()
 		if !cm.leadsLocked() {
 			cm.unlockIndex()
 			return nil
 		}
-
-		// A batch must fit even a small log segment, so limit it to about the space that the log reserves for acks.
-		leasesInAckReserve := cm.admission.ackReserveLocked() / leaseBytes
-		batchSize := min(leaseBatch, 1+leasesInAckReserve) // never 0
-
-		// Ages are as of the start of this call, so that newer leases cannot prolong the loop.
-		elapsed := cm.ix.Mono() - beginMono
-		more, logFull := cm.stageAgedLeasesLocked(&waiter, age+elapsed, batchSize)
-
-		// Each lease record includes the clock, which therefore needs its own record only if there was none.
-		nothingStaged := waiter.applyUpTo == 0
-		if nothingStaged {
-			cm.stageLeaseClockLocked(&waiter, clockAge)
+		batchSize := cm.leaseBatchSizeLocked()
+		more, logFull := cm.stageLeasesBegunByLocked(&waiter, cutoff, batchSize)
+		if waiter.hasNoRecords() {
+			cm.stageLeaseClockLocked(&waiter, clockInterval)
 		}
 		cm.unlockIndex()
 
@@ -107,15 +104,25 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 	}
 }
 
-// stageAgedLeasesLocked chooses up to limit leases that are at least age old, and stages a batch of lease records for
-// w. It reports whether more remain, and whether the log was short of space.
-func (cm *committer) stageAgedLeasesLocked(w *commitWaiter, age time.Duration, limit int64) (more, logFull bool) {
+// hasNoRecords reports whether no record has been staged for w.
+func (w *commitWaiter) hasNoRecords() bool { return w.applyUpTo == 0 }
+
+// leaseBatchSizeLocked returns how many leases to log at once, at least 1. A batch must fit even a small log segment,
+// so it is limited to about the space that the log reserves for acks.
+func (cm *committer) leaseBatchSizeLocked() int64 {
+	return min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
+}
+
+// stageLeasesBegunByLocked chooses up to limit leases that began by the monotonic time cutoff, and stages a batch of
+// lease records for w. It reports whether more remain, and whether the log was short of space.
+func (cm *committer) stageLeasesBegunByLocked(w *commitWaiter, cutoff time.Duration, limit int64) (more, logFull bool) {
 	// Log no new leases if they would take the log space that is reserved for acks.
 	if !cm.admission.bodyFitsLocked(limit * leaseBytes) {
 		limit = 0
 	}
 
-	moreToAge := cm.ix.AgeLeases(age, int(limit))
+	minAge := cm.ix.Mono() - cutoff
+	moreToAge := cm.ix.AgeLeases(minAge, int(limit))
 	fits := cm.stageLeasesLocked(w, leaseBatch)
 	more = moreToAge || cm.ix.LeaseChanges() > 0
 	logFull = !fits || limit <= 0
@@ -238,13 +245,13 @@ func (cm *committer) suspendLeasesLocked() {
 	cm.ix.SuspendLeases()
 }
 
-// resumeLeases reserves the messages of the logged leases, before the store serves clients as a master. Except during
-// recovery, the caller must hold roleMu.
+// resumeLeases restores the leases that are saved in the log, so that workers keep their jobs across a restart or a
+// failover. It runs before the store serves clients as a master. Except during recovery, the caller must hold roleMu.
 func (s *Store) resumeLeases() {
-	s.Classes().Restart() // the statistics by job class lack what a former master has seen
-	s.lockIndex()
-	leases := s.ix.ResumeLeases()
-	s.indexMu.Unlock() // unlockIndex could stage records, but a new master's first record must start its epoch
+	// Reset the statistics by job class, which lack the jobs that a former master has seen.
+	s.Classes().Restart()
+
+	leases := s.beginResumingLeases()
 	if leases.Left() == 0 {
 		return
 	}
@@ -253,7 +260,7 @@ func (s *Store) resumeLeases() {
 		s.resumeLeaseBatch(leases)
 	}
 
-	// A job with a key may have been superseded by a newer one while it was running.
+	// While a job with a key was running, a producer may have superseded it by enqueuing another with the same key.
 	for _, r := range leases.Keyed() {
 		if err := s.markIfSuperseded(leases, r); err != nil {
 			_ = s.noteCorruption(err)
@@ -263,6 +270,18 @@ func (s *Store) resumeLeases() {
 	s.classifyResumed()             // reads the bodies to find their job classes
 	s.checkpointer.file.DropPages() // frees the memory that these reads have mapped
 }
+
+// beginResumingLeases restarts the lease clock, and returns the logged leases, which have yet to be resumed.
+func (s *Store) beginResumingLeases() *queue.LeaseResumer {
+	s.lockIndex()
+	leases := s.ix.ResumeLeases()
+	s.unlockIndexWithoutStaging()
+	return leases
+}
+
+// unlockIndexWithoutStaging releases the index lock while leases are being resumed. unlockIndex could stage records,
+// but a new master's first record must be the one that starts its epoch.
+func (s *Store) unlockIndexWithoutStaging() { s.indexMu.Unlock() }
 
 // resumeLeaseBatch resumes up to leaseBatch leases, after reading those of their messages that are only in the tree.
 func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
@@ -281,7 +300,7 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 		rows = nil // out of date
 	}
 	leases.Resume(leaseBatch, rows)
-	s.indexMu.Unlock() // not unlockIndex: no record may precede that of a new epoch
+	s.unlockIndexWithoutStaging()
 }
 
 // markIfSuperseded marks a resumed reservation as superseded if a newer job has its key. Unlike lockAndFindKey, it
@@ -292,7 +311,7 @@ func (s *Store) markIfSuperseded(leases *queue.LeaseResumer, r *queue.Reservatio
 		k.dropOutdatedPageLocked(r.Msg.Queue(), s.committer)
 		step := leases.FindSuccessor(r, &k.KeySearch)
 		num := k.queue.Num
-		s.indexMu.Unlock()
+		s.unlockIndexWithoutStaging()
 		if step != queue.KeyReadPage {
 			break
 		}

@@ -23,15 +23,16 @@ type logLag struct {
 	bytesUntilCheck  int64       // bytes that may be staged before the lag is measured again; guarded by the index lock
 }
 
-// checkLagLocked holds producers back while the tree is too far behind the log, which bounds what a restart must
-// replay. It returns nil if a record with a body of bodyBytes may be staged now. Otherwise it requests a checkpoint,
-// and returns a channel to wait on before checking again.
+// checkLagLocked holds a producer back while the lag is too large. The lag is the number of log bytes that are not
+// checkpointed yet, all of which a restart would have to replay.
 //
-// Large bodies are held back at a lower lag than small ones, unless they have already waited.
+// It returns nil if a message with a body of bodyBytes may be logged now. Otherwise it requests a checkpoint, and
+// returns a channel to wait on before checking again. Large bodies are held back at a lower lag than small ones, unless
+// they have already waited.
 func (cm *committer) checkLagLocked(bodyBytes int64, waited bool) (retry <-chan struct{}) {
 	a := cm.admission
 
-	// Measure the lag only once enough bytes have been staged since the last time.
+	// Measure the lag only once enough bytes have been logged since the last time.
 	a.lag.bytesUntilCheck -= bodyBytes + messageCost
 	if a.lag.bytesUntilCheck >= 0 {
 		return nil
@@ -42,16 +43,20 @@ func (cm *committer) checkLagLocked(bodyBytes int64, waited bool) (retry <-chan 
 		return nil
 	}
 
-	// Each checkpoint closes this channel. Get it before the checks below, so that no wake-up is lost.
+	// The next checkpoint closes this channel. Get it before the check below, so that no wake-up is lost.
 	retry, _ = a.watchCapacity()
-
-	// Do not wait for a checkpoint that fails, or that has no record left to write.
-	checkpointsWork := a.lag.checkpointerRuns.Load() && !a.checkpointFailed.Load()
-	if !checkpointsWork || cm.tree.lsn >= cm.applied.Load() {
+	if !cm.checkpointCanReduceLagLocked() {
 		return nil
 	}
 	a.wakeCheckpointer.notify()
 	return retry
+}
+
+// checkpointCanReduceLagLocked reports whether checkpoints work, and have applied records left to write to the tree.
+func (cm *committer) checkpointCanReduceLagLocked() bool {
+	a := cm.admission
+	checkpointsWork := a.lag.checkpointerRuns.Load() && !a.checkpointFailed.Load()
+	return checkpointsWork && cm.tree.lsn < cm.applied.Load()
 }
 
 // bytesUntilLagCheck returns how many bytes may be staged before the lag, now behind, is measured again.

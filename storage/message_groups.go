@@ -142,8 +142,8 @@ func (s *Store) measureGroups(q *queue.Queue, limit int, budget int64) (all []*r
 		return nil, false, s.noteCorruption(err)
 	}
 
-	all, rankingComplete := rankGroups(indexed, sizes, sizesComplete)
-	return all, indexed.busyComplete && rankingComplete, nil
+	all, mayOmitGroups := rankGroups(indexed, sizes, sizesComplete)
+	return all, indexed.busyComplete && sizesComplete && !mayOmitGroups, nil
 }
 
 // indexedGroups is what the index knows about a queue's message groups at one moment.
@@ -186,27 +186,31 @@ func compareRetryIDs(a, b uint64) int {
 	return cmp.Compare(a-1, b-1) // 0 wraps around
 }
 
-// rankGroups merges what the index and the tree (sizes) know about a queue's message groups into one list, the largest
-// first. It modifies sizes. complete is true if sizes was complete, and no group that may have ready messages is left
-// out.
-func rankGroups(indexed indexedGroups, sizes map[uint64]*checkpoint.GroupSize, sizesComplete bool) (all []*rankedGroup, complete bool) {
-	// The index knows the busy groups: those that have reserved messages, or are blocked until a message is retried.
-	for _, b := range indexed.busy {
-		size := sizes[b.Hash]
+// rankGroups merges what is known about a queue's message groups in memory and on disk into one list, the largest group
+// first. onDisk has the counts of ready messages by group hash, and is modified. It comes from a scan with a read
+// budget, and scanFoundAll says whether that scan reached every group.
+//
+// mayOmitGroups is true if a group in onDisk is left out of the list although it might have ready messages.
+func rankGroups(
+	inMemory indexedGroups, onDisk map[uint64]*checkpoint.GroupSize, scanFoundAll bool,
+) (all []*rankedGroup, mayOmitGroups bool) {
+	// Start with the busy groups: those that have reserved messages, or are blocked until a message is retried.
+	for _, group := range inMemory.busy {
+		size := onDisk[group.Hash]
 		if size == nil {
-			size = &checkpoint.GroupSize{Partial: !sizesComplete}
+			size = &checkpoint.GroupSize{Partial: !scanFoundAll} // Partial marks the count, here 0, as a lower bound
 		}
-		all = append(all, indexed.merge(b, size))
-		delete(sizes, b.Hash)
+		all = append(all, inMemory.merge(group, size))
+		delete(onDisk, group.Hash)
 	}
 
-	// Add the groups that only the tree knows.
-	complete = sizesComplete
-	for hash, size := range sizes {
+	// Add the remaining groups if they have ready messages.
+	for hash, size := range onDisk {
 		if size.Ready > 0 {
-			all = append(all, indexed.merge(queue.BusyGroup{Hash: hash}, size))
+			notBusy := queue.BusyGroup{Hash: hash}
+			all = append(all, inMemory.merge(notBusy, size))
 		} else if size.Partial {
-			complete = false
+			mayOmitGroups = true // the part that was not counted may have some
 		}
 	}
 
@@ -217,7 +221,7 @@ func rankGroups(indexed indexedGroups, sizes map[uint64]*checkpoint.GroupSize, s
 			cmp.Compare(a.Name, b.Name),
 		)
 	})
-	return all, complete
+	return all, mayOmitGroups
 }
 
 // merge combines what the index and the tree know about one group. A partly counted group is weighted by its estimated

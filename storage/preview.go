@@ -30,12 +30,14 @@ type Preview struct {
 	Token   string                 // see SelectMessages
 }
 
-// PreviewMessages describes the messages that a bulk action with this state and filter would select now. With o.Select,
-// the result includes a token, which limits a later action to these same messages.
+// PreviewMessages is a dry run of a bulk action: it describes the messages that match this state and filter now. If
+// o.Select is set, the result includes a token, which limits a later action to these same messages.
 //
 // It changes no message, and stops when ctx ends. It returns ErrNotFound, with zeros in States, if there is no such
 // queue.
-func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter, o PreviewOptions) (Preview, error) {
+func (s *Store) PreviewMessages(
+	ctx context.Context, name []byte, state MessageState, f MessageFilter, o PreviewOptions,
+) (Preview, error) {
 	if err := s.checkFilter(&f); err != nil {
 		return Preview{}, err
 	}
@@ -46,72 +48,88 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 		sel.classTally = newClassTally(math.MaxInt64, math.MaxInt64) // no limit on the rows or bytes that are read
 	}
 
-	// Leave out the messages that arrive from now on. For a token, also remember what is counted.
-	var confirm *confirmation
-	wantsToken := o.Select
-	if wantsToken {
-		confirm = s.beginConfirmation(&sel)
-		defer s.endConfirmation(confirm)
-	} else {
-		s.indexMu.Lock()
-		s.excludeLaterLocked(&sel)
-		s.indexMu.Unlock()
+	if o.Select {
+		return s.previewWithToken(ctx, &sel, o)
 	}
+	return s.previewWithoutToken(ctx, &sel, o)
+}
 
-	p, err := s.preview(ctx, &sel, o)
+// previewWithoutToken describes the messages of sel that exist now.
+func (s *Store) previewWithoutToken(ctx context.Context, sel *selection, o PreviewOptions) (Preview, error) {
+	s.indexMu.Lock()
+	s.excludeLaterLocked(sel)
+	s.indexMu.Unlock()
+	return s.preview(ctx, sel, o)
+}
+
+// previewWithToken describes the messages of sel that exist now, and remembers them under the result's Token.
+func (s *Store) previewWithToken(ctx context.Context, sel *selection, o PreviewOptions) (Preview, error) {
+	confirm := s.beginConfirmation(sel) // also excludes later messages from sel
+	defer s.endConfirmation(confirm)
+
+	p, err := s.preview(ctx, sel, o)
 	if err != nil {
 		return p, err
 	}
-	if wantsToken {
-		p.Token = s.issueToken(confirm, &sel, &p)
-	}
+	p.Token = s.issueToken(confirm, sel, &p)
 	return p, nil
 }
 
-// preview counts the messages of sel by state and, if requested, by job class, and chooses samples. It narrows sel to
-// the messages that it has counted.
-func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (p Preview, err error) {
-	// sel includes the messages whose enqueues are only staged. Apply those, so that the queue's counters agree.
+// preview counts the selected messages, and chooses samples of them. It also narrows sel to what it has counted, so
+// that a bulk action can later apply to the same messages.
+func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (Preview, error) {
+	// Finish all pending writes, so that the queue's counters include every selected message.
 	if err := s.writeAndApplyStaged(); err != nil {
-		return p, err
+		return Preview{}, err
 	}
 	stats, exists := s.Queue([]byte(sel.queue))
-	byState := newPreviewTally(o, sel.states(), &stats)
-	p.States = byState.states
+	tally := newPreviewTally(o, sel.states(), &stats)
 
 	// If every live message is selected, the queue's counters have the numbers. Otherwise it takes a search.
+	var count int64
+	var err error
 	if exists && sel.isPurge() {
-		p.Count = stats.Items
-		sel.selectedMS = s.Now().UnixMilli()
-		err = s.previewFromCounters(ctx, *sel, &stats, byState)
+		count, err = s.previewFromCounters(ctx, sel, &stats, tally)
 	} else {
-		sel.previewTally = byState // the search fills it, along with sel.findings and sel.classTally
-		p.Count, err = s.countAndList(ctx, sel)
+		count, err = s.previewBySearch(ctx, sel, tally)
 	}
 	if err != nil {
-		return Preview{States: p.States}, err
+		return Preview{States: tally.states}, err
 	}
+	return tally.toPreview(sel, count), nil
+}
 
-	p.Unread = sel.findings.unreadable // the bodies that could not be searched completely
-	p.Samples = byState.samplesOf(sel)
+// previewBySearch searches for the messages of sel, adds them to t, and returns their number. It narrows sel to them.
+func (s *Store) previewBySearch(ctx context.Context, sel *selection, t *previewTally) (int64, error) {
+	sel.previewTally = t // the search fills it, along with sel.findings and sel.classTally
+	return s.countAndList(ctx, sel)
+}
+
+// toPreview assembles what a finished count has collected in t and sel.
+func (t *previewTally) toPreview(sel *selection, count int64) Preview {
+	p := Preview{Count: count, States: t.states, Unread: sel.findings.unreadable}
+	p.Samples = t.samplesOf(sel)
 	if sel.classTally != nil {
 		p.Classes = sel.classTally.breakdown(noErrorGroup) // a preview does not divide the classes by error
 	}
-	return p, nil
+	return p
 }
 
-// previewFromCounters fills t from the queue's counters, because a purge need not read the backlog.
-func (s *Store) previewFromCounters(ctx context.Context, sel selection, q *QueueStats, t *previewTally) error {
+// previewFromCounters fills t for a selection of all live messages, and returns their number. It uses the queue's
+// counters, because a purge need not read the backlog. It notes the time of the count in sel.
+func (s *Store) previewFromCounters(ctx context.Context, sel *selection, q *QueueStats, t *previewTally) (int64, error) {
+	sel.selectedMS = s.Now().UnixMilli()
 	for _, state := range sel.states() {
 		t.states[state] = q.inState(state)
 		if t.states[state] > 0 && t.Samples > 0 {
-			part := sel
+			// Read one page to choose samples from. Ignore errors, because a corrupt disk must not prevent a purge.
+			part := *sel
 			part.state = state
-			page, _ := s.listPage(ctx, part, checkpoint.Place{}, max(t.Samples, messagesPerStep)) // a damaged disk must not prevent a purge
+			page, _ := s.listPage(ctx, part, checkpoint.Place{}, max(t.Samples, messagesPerStep))
 			t.candidates[state] = page.Messages
 		}
 	}
-	return s.tallyPurge(ctx, sel, q.Items)
+	return q.Items, s.tallyPurge(ctx, *sel, q.Items)
 }
 
 func (q *QueueStats) inState(state MessageState) int64 {

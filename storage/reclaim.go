@@ -98,10 +98,9 @@ func (cp *checkpointer) mayReclaimLog() bool {
 }
 
 // rotateLog continues the log in a new, small segment, so that the current one can be deleted, and reports whether it
-// did. It does nothing while records are being written, or while a slave lags: nothing could be released, and the
-// unused space would count against Options.LogKeep. The caller must hold treeMu.
+// did. It gives up if the log is in use. The caller must hold treeMu.
 func (cp *checkpointer) rotateLog() bool {
-	if !cp.rotateMu.TryLock() { // a replica holds it while it applies its master's records
+	if !cp.rotateMu.TryLock() { // a slave holds it while it applies its master's records
 		return false
 	}
 	defer cp.rotateMu.Unlock()
@@ -112,22 +111,30 @@ func (cp *checkpointer) rotateLog() bool {
 	}
 
 	cp.indexMu.Lock()
+	rotation := cp.stageRotationLocked()
+	if rotation == nil {
+		cp.indexMu.Unlock()
+		return false
+	}
+	cp.writeRotationAndUnlockIndex(rotation)
+	return true
+}
+
+// stageRotationLocked returns a batch without records, whose write switches the log to its next segment. It returns nil
+// if that is impossible now, for example while records are being written or the segment is still empty.
+//
+// It also returns nil while a slave lags: nothing could be released, and the unused space would count against
+// Options.LogKeep.
+func (cp *checkpointer) stageRotationLocked() *ulog.Batch {
 	if !cp.logIdleLocked() || !cp.retention.CaughtUp(cp.stagedLSN) {
-		cp.indexMu.Unlock()
-		return false
+		return nil
 	}
+	return cp.ulog.Rotate()
+}
 
-	// Rotate returns a batch without records, whose write switches to the next segment.
-	rotation := cp.ulog.Rotate()
-	if rotation == nil { // for example, the current segment is still empty
-		cp.indexMu.Unlock()
-		return false
-	}
-
+// writeRotationAndUnlockIndex releases the index lock, and writes the batch that switches the log to its next segment.
+func (cp *checkpointer) writeRotationAndUnlockIndex(rotation *ulog.Batch) {
 	const fsync = false
 	cp.writeExclusivelyAndUnlock(func() error { return cp.ulog.Write(rotation, fsync) })
-
-	// Wake the slaves' streams in the same way as after an fsync, so that they leave the old segment.
-	cp.streams.Synced()
-	return true
+	cp.streams.Synced() // only wakes the slaves' streams, so that they leave the old segment
 }
