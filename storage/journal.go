@@ -33,10 +33,13 @@ func (s *Store) JournalVersion() uint64 {
 	return s.ix.AdminVersion()
 }
 
-// AddToJournal adds an entry, unless its key exists, and evicts the first one if the journal already has limit entries.
-// It never blocks: the record is committed in the background, or by CommitJournals. It fails on a slave, before format
-// 3, and when the log has no space.
+// AddToJournal adds an entry to the named journal, unless its key exists. A journal is a bounded list sorted by key,
+// such as the audit trail. If it already has limit entries, the one with the smallest key is evicted.
+//
+// It never blocks: the change is committed to the update log in the background, or by CommitJournals. It fails on a
+// slave, before data format 3, and when the update log has no space.
 func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
+	// Journals are stored in the admin state, a replicated key-value map, each under its own key prefix.
 	prefix := journalPrefix(name)
 	key := prefix + e.Key
 	if len(key) > maxJournalKey || len(e.Value) > maxJournalValue {
@@ -51,11 +54,11 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
-	if s.ix.Admin(key) != nil {
+	if s.ix.Admin(key) != nil { // the key exists
 		return nil
 	}
 
-	// The log needs space for the value and two keys: those of the new entry and of an evicted one.
+	// The update log needs space for the value and two keys: those of the new entry and of an evicted one.
 	logBytes := int64(len(e.Value) + 2*maxJournalKey)
 	if s.admission.diskFull.Load() || !s.admission.bodyFitsLocked(logBytes) {
 		return ErrDiskFull
@@ -71,7 +74,7 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 	}
 
 	s.setAdminLocked(key, e.Value)
-	s.wakeTimekeeper.notify()
+	s.wakeTimekeeper.notify() // the timekeeper is the background goroutine that commits the change
 	return nil
 }
 

@@ -176,8 +176,8 @@ func (c *Session) cancelLocked(m queue.Keyed) {
 	c.readAfterLSN = op.LSN
 }
 
-// makeCommitConfirmReadLocked prepares the next Commit for a response that stages no record of its own. Such a response may
-// depend on any staged record and, in a cluster, on this server still being the leader. Commit then waits for both.
+// makeCommitConfirmReadLocked prepares the next Commit for a response that stages no record of its own. Such a response
+// may depend on any staged record and, in a cluster, on this server still being the leader. Commit then waits for both.
 func (c *Session) makeCommitConfirmReadLocked() {
 	c.awaitOnCommitLocked(c.s.stagedLSN)
 	c.mustConfirmLeader = c.s.opts.Consensus != nil
@@ -261,8 +261,8 @@ type keySearch struct {
 	version treeVersion
 }
 
-// dropOutdatedPageLocked discards the page that was read from the tree if it is out of date. If q is not the queue that was
-// searched so far, the search also starts over. The caller must hold the index lock.
+// dropOutdatedPageLocked discards the page that was read from the tree if it is out of date. If q is not the queue that
+// was searched so far, the search also starts over. The caller must hold the index lock.
 func (k *keySearch) dropOutdatedPageLocked(q *queue.Queue, cm *committer) {
 	if q != k.queue {
 		k.Page = nil

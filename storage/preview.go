@@ -216,7 +216,7 @@ func (sel *selection) beginSearch(state MessageState) (cut int) {
 	return 0
 }
 
-// spendBudget reports the progress after a search. It does nothing if t is nil.
+// reportProgress reports the progress after a search. It does nothing if t is nil.
 func (t *previewTally) reportProgress(searched int64) {
 	if t != nil && t.Progress != nil {
 		t.searched += searched
