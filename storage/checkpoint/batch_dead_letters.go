@@ -61,7 +61,7 @@ func buryRow(row *queue.Row, op *queue.Op, group uint64) {
 
 // redriveRow replaces row with the ready message that op, a KindRedrive record, describes.
 func (b *batch) redriveRow(row *queue.Row, op *queue.Op) {
-	b.heldBytes += int64(len(op.Body))
+	b.memoryBytes += int64(len(op.Body))
 	*row = queue.Row{
 		ID:         op.ID,
 		Queue:      op.Queue,

@@ -35,7 +35,7 @@ func (b *batch) applyEnqueue(op *queue.Op) error {
 
 // addNewRow adds the row of an enqueue record to b.newRows.
 func (b *batch) addNewRow(op *queue.Op) {
-	b.heldBytes += int64(len(op.Body))
+	b.memoryBytes += int64(len(op.Body))
 	row := newRow{Row: queue.Row{
 		ID:       op.ID,
 		Queue:    op.Queue,
@@ -103,7 +103,7 @@ func (b *batch) updateLiveRow(row *newRow, op *queue.Op) {
 		row.Body = b.copyToSlab(op.Body)
 		row.Size = op.Size
 		row.Apart = false // whether the new body needs a row of its own is decided when it is written
-		b.heldBytes += int64(len(op.Body))
+		b.memoryBytes += int64(len(op.Body))
 	}
 }
 
@@ -157,7 +157,7 @@ func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (*newRow, error) 
 	}
 	after := newRow{Row: before}
 	before.Body = nil
-	b.heldBytes += optionalFieldsSize(before.More)
+	b.memoryBytes += optionalFieldsSize(before.More)
 
 	// If the message is stored as ready, any due time has passed. Set that time aside, or the row would be written
 	// back under a delayed key, where readers no longer look for it.
@@ -168,7 +168,7 @@ func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (*newRow, error) 
 
 	// The body points into value, which belongs to the tree. Copy it to the batch's memory if it will be written back.
 	if keepsBody(op.Kind) {
-		b.heldBytes += int64(len(after.Body))
+		b.memoryBytes += int64(len(after.Body))
 		after.Body = b.copyToSlab(after.Body)
 	}
 
@@ -345,12 +345,12 @@ func (r *newRow) purge(q uint32) {
 	}
 }
 
-// moveRows moves the rows of messages that came due from the delayed lane to the ready lane, until the batch has maxBytes of
-// them. It leaves in b.movesLeft those that it has not reached. A corrupt row stays where it is.
-func (b *batch) moveRows(maxBytes int64) error {
-	for n := 0; len(b.movesLeft) > 0 && n < b.maxRows && b.heldBytes < maxBytes; n++ {
-		move := b.movesLeft[0]
-		b.movesLeft = b.movesLeft[1:]
+// moveDueRows moves the rows of messages that came due from the delayed lane to the ready lane, until the batch has maxBytes of
+// them. It leaves in b.dueMovesLeft those that it has not reached. A corrupt row stays where it is.
+func (b *batch) moveDueRows(maxBytes int64) error {
+	for n := 0; len(b.dueMovesLeft) > 0 && n < b.maxRows && b.memoryBytes < maxBytes; n++ {
+		move := b.dueMovesLeft[0]
+		b.dueMovesLeft = b.dueMovesLeft[1:]
 
 		if err := b.moveToReadyLane(move); err != nil {
 			return err
@@ -375,14 +375,14 @@ func (b *batch) moveToReadyLane(move queue.LaneMove) error {
 		return nil
 	}
 
-	if err := b.execute(schema.Messages, &treeWrite{key: delayedKey, del: true}); err != nil {
+	if err := b.writeNow(schema.Messages, &treeWrite{key: delayedKey, del: true}); err != nil {
 		return err
 	}
 
 	readyKey := b.readyKey(move.Queue, queue.OrderOf(move.GroupHash, move.Pri), move.Position, move.ID)
 	b.reindexAsReady(move, readyKey)
 
-	b.heldBytes += int64(len(value))
+	b.memoryBytes += int64(len(value))
 	b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: readyKey, value: value, isNew: true})
 	return nil
 }

@@ -70,7 +70,7 @@ func (b *batch) deleteMessage(r *removal) (found bool, err error) {
 	b.writtenBytes += len(value)
 	b.deleteBody(&row)
 	b.deleteReferences(r.key, &row)
-	return true, b.execute(schema.Messages, &treeWrite{key: r.key, del: true})
+	return true, b.writeNow(schema.Messages, &treeWrite{key: r.key, del: true})
 }
 
 // deleteReferences deletes the rows of the other tables that refer to the message under key.

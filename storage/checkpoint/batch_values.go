@@ -48,7 +48,7 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 
 	// The new row, about as large as the old, stays in memory until it is written, so it counts toward the batch's
 	// limit.
-	b.heldBytes += int64(len(value))
+	b.memoryBytes += int64(len(value))
 	return nil
 }
 

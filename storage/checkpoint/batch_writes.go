@@ -38,7 +38,7 @@ func (b *batch) del(table int, key []byte) {
 func (b *batch) flush() error {
 	for table, writes := range b.writes {
 		for i := range b.sorter.Order(len(writes), func(i int) []byte { return writes[i].key }) {
-			if err := b.execute(table, &writes[i]); err != nil {
+			if err := b.writeNow(table, &writes[i]); err != nil {
 				return err
 			}
 		}
@@ -48,8 +48,8 @@ func (b *batch) flush() error {
 	return nil
 }
 
-// execute performs one write in the batch's transaction, or returns errTooManyDirtyPages if the batch must be split.
-func (b *batch) execute(table int, w *treeWrite) error {
+// writeNow performs one write in the batch's transaction, or returns errTooManyDirtyPages if the batch must be split.
+func (b *batch) writeNow(table int, w *treeWrite) error {
 	b.writtenBytes += writeOverhead + len(w.key) + len(w.value)
 	switch {
 	case b.tx.DirtyPages() > maxDirtyPages && b.maxRows > minBatchRows:

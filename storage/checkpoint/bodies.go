@@ -17,19 +17,19 @@ import (
 // apartBytes is the size from which a body is stored apart. The row of a smaller one fits into a block of a sorted run.
 const apartBytes = 3800
 
-func isLarge(body []byte) bool { return len(body) >= apartBytes }
+func defaultIsLargeBody(body []byte) bool { return len(body) >= apartBytes }
 
 // StressRuns is for tests. It calls Tree.StressRuns, and also stores about half of the small bodies apart.
 func (f *File) StressRuns() {
 	f.Tree.StressRuns()
-	f.isLarge.Store(new(func(body []byte) bool {
+	f.isLargeBody.Store(new(func(body []byte) bool {
 		n := len(body)
-		return isLarge(body) || (n > 0 && (n+int(body[n-1]))%2 == 0)
+		return defaultIsLargeBody(body) || (n > 0 && (n+int(body[n-1]))%2 == 0)
 	}))
 }
 
 func (b *batch) storesApart(body []byte) bool {
-	return b.isLarge(body) && b.format >= queue.Format4
+	return b.isLargeBody(body) && b.format >= queue.Format4
 }
 
 func (b *batch) bodyKey(id uint64) []byte {

@@ -56,12 +56,12 @@ func (f *File) DedupUntil(h queue.DedupHash) (until int64, err error) {
 		until, err = f.dedupUntil(v, h)
 		return err
 	})
-	f.releaseMmapLater()
+	f.dropPagesLater()
 	return until, err
 }
 
-// releaseMmapLater makes the next SweepDedup release the pages of the tree's file that a lookup has made resident.
-func (f *File) releaseMmapLater() { f.mmapNeedsRelease.Store(true) }
+// dropPagesLater makes the next SweepDedup release the pages of the tree's file that a lookup has made resident.
+func (f *File) dropPagesLater() { f.hasPagesToDrop.Store(true) }
 
 func (f *File) dedupUntil(v *tree.View, h queue.DedupHash) (int64, error) {
 	value, found, err := v.Get(schema.DedupHashes, h[:])
@@ -96,12 +96,12 @@ func (f *File) restoreDedup(v *tree.View, ix *queue.Index, now int64) error {
 
 // dedupSweep is the state of one SweepDedup.
 type dedupSweep struct {
-	now        int64
-	maxWords   int // of one filter
-	maxDeletes int
-	rowsRead   int
-	live       []schema.DedupHashRow // of the current shard
-	expired    []queue.DedupHash
+	now            int64
+	maxFilterWords int // of one filter
+	maxDeletes     int
+	rowsRead       int
+	live           []schema.DedupHashRow // of the current shard
+	expired        []queue.DedupHash
 }
 
 // SweepDedup deletes some expired dedup IDs from the tree, and reports whether more work may be due. The IDs are
@@ -111,15 +111,15 @@ type dedupSweep struct {
 // lock (see File).
 func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 	sweep := dedupSweep{
-		now:        now,
-		maxWords:   int(filterBytes / 8 / shardCount),
-		maxDeletes: min(dedupSweepDeletes, int(f.maxBytes/dedupRowBytes)),
+		now:            now,
+		maxFilterWords: int(filterBytes / 8 / shardCount),
+		maxDeletes:     min(dedupSweepDeletes, int(f.maxBytes/dedupRowBytes)),
 	}
 
 	sweptShards, more, sweepErr := f.sweepDueShards(&sweep)
 
 	// Release the mapped pages that this sweep, or the lookups since the last one, have touched.
-	wasRead := f.mmapNeedsRelease.Swap(false)
+	wasRead := f.hasPagesToDrop.Swap(false)
 	if wasRead || sweep.rowsRead > 0 {
 		defer f.DropPages()
 	}
@@ -160,7 +160,7 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 		return err
 	}
 
-	shard := newShard(len(s.live), s.maxWords, s.now)
+	shard := newShard(len(s.live), s.maxFilterWords, s.now)
 	for _, r := range s.live {
 		shard.add(r)
 	}

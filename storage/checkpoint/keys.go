@@ -46,7 +46,7 @@ func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.Ke
 	startKey := schema.AppendKeyRow(nil, queueNum, jobKey, cmp.Or(fromID, math.MaxUint64))
 	endKey := schema.AppendKeyRow(nil, queueNum, jobKey, 0)
 
-	defer f.releaseMmapLater()
+	defer f.dropPagesLater()
 	err := f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.Keys, startKey, endKey, func(key, value []byte) error {
 			_, id, order, err := schema.DecodeKeyRow(key, value)

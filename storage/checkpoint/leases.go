@@ -17,9 +17,9 @@ type leaseChanges struct {
 	rows   map[uint64][]byte // by message ID; nil: deleted
 }
 
-// beginLeases initializes b.leases. It notes whether the tree has any lease, so that acks need no lookup if it has
+// initLeaseChanges initializes b.leases. It notes whether the tree has any lease, so that acks need no lookup if it has
 // none.
-func (b *batch) beginLeases() error {
+func (b *batch) initLeaseChanges() error {
 	b.leases = leaseChanges{rows: make(map[uint64][]byte)}
 	n, err := b.tx.Count(schema.Leases, nil)
 	if n == 1 { // usually the clock, but a repair may have dropped that row

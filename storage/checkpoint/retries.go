@@ -11,8 +11,8 @@ import (
 // Unbounded is the RetryBound of a queue whose retries may be due at any time.
 const Unbounded = math.MaxUint64
 
-// boundRetries updates the queue's retry bound for op, which is not yet counted in its totals.
-func (q *changedQueue) boundRetries(op *queue.Op) {
+// trackLastRetryDue updates the queue's retry bound for op, which is not yet counted in its totals.
+func (q *changedQueue) trackLastRetryDue(op *queue.Op) {
 	if q.Totals.Live == 0 {
 		q.LastRetry, q.RetriesBounded = 0, true
 	}

@@ -85,10 +85,10 @@ type laneSearch struct {
 	query LaneRange // Bytes is what is left of that limit
 	found Found
 
-	mustSeek      bool // the search continues with a seek to cursor
-	cursor        Place
-	nextCandidate idSeeker // set for a search by ID
-	skippedRows   int      // unwanted rows since the last seek
+	mustSeek         bool // the search continues with a seek to cursor
+	cursor           Place
+	nextCandidate    idSeeker // set for a search by ID
+	skippedSinceSeek int      // unwanted rows since the last seek
 }
 
 // scanLane passes the rows of one lane, which holds a queue's ready, delayed or dead messages, to s.visitRow, and
@@ -107,7 +107,7 @@ func (s *laneSearch) scanLane() error {
 	// again, and stops the scan.
 	for s.mustSeek && s.cursor.Order <= r.Until {
 		s.mustSeek = false
-		s.skippedRows = 0
+		s.skippedSinceSeek = 0
 		from := schema.MessageKey(r.Queue, r.Lane, s.cursor.Order, s.cursor.ID)
 		if err := s.view.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt); err != nil {
 			return err
@@ -166,12 +166,12 @@ func (s *laneSearch) limitReached() bool {
 func (s *laneSearch) skipRow(key []byte, order uint64) error {
 	// A seek cannot skip a whole priority or group, so the count restarts with each.
 	if s.query.Lane == queue.LaneReady && order != s.cursor.Order {
-		s.skippedRows = 0
+		s.skippedSinceSeek = 0
 		s.cursor.Order = order
 	}
 
-	s.skippedRows++
-	if s.skippedRows < skipsBeforeSeek {
+	s.skippedSinceSeek++
+	if s.skippedSinceSeek < skipsBeforeSeek {
 		return nil
 	}
 	s.cursor, s.mustSeek = s.nextCandidate(sortKeyOf(key))

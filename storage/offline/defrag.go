@@ -134,7 +134,7 @@ func trimLog(dir string, progress Progress) (err error) {
 	// Attach the log to the tree and to the slaves' retention. A replica's dedup IDs must not expire by this machine's
 	// clock during the replay.
 	treeFile.Follow(log)
-	if err := distrustReplicasClock(treeFile); err != nil {
+	if err := suspendDedupExpiryIfReplica(treeFile); err != nil {
 		return err
 	}
 	retention.Follow(log, replica.NewStreams(log))
@@ -178,8 +178,8 @@ func releaseAndSeal(log *ulog.Log, file *checkpoint.File, retention *replica.Ret
 	return errors.Join(unpinErr, releaseErr, sealErr)
 }
 
-// distrustReplicasClock keeps a replay from dropping the dedup IDs of a slave or cluster node by this machine's clock.
-func distrustReplicasClock(file *checkpoint.File) error {
+// suspendDedupExpiryIfReplica keeps a replay from dropping the dedup IDs of a slave or cluster node by this machine's clock.
+func suspendDedupExpiryIfReplica(file *checkpoint.File) error {
 	_, master, err := file.Role()
 	if master != "" {
 		clock := new(wallclock.Clock)

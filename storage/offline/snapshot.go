@@ -58,7 +58,7 @@ func (c *checker) snapshotReport() SnapshotReport {
 	c.compareCounters()
 	r := SnapshotReport{
 		NeedsLog: c.needsLog(),
-		Recount:  c.recount || len(c.report.Problems) > 0,
+		Recount:  c.recountPending || len(c.report.Problems) > 0,
 		Lossy:    c.lossProblems > 0,
 	}
 	for _, q := range c.queues {

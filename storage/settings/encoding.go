@@ -14,13 +14,13 @@ import (
 //
 // in the order of the tags. Durations are in ms, and the rate is the bits of a float64. An empty v appends nothing.
 func Append(b []byte, v *Values) []byte {
-	for i := range table {
+	for i := range definitions {
 		if !v.isSet(i) {
 			continue
 		}
 
-		b = append(b, table[i].tag)
-		b = appendSetting(b, table[i].at(v))
+		b = append(b, definitions[i].tag)
+		b = appendSetting(b, definitions[i].at(v))
 	}
 	return b
 }
@@ -92,7 +92,7 @@ func Decode(b []byte) (Values, error) {
 			return Values{}, fmt.Errorf("setting with tag %d is unknown, or out of order", tag)
 		}
 
-		field := table[i].at(&v)
+		field := definitions[i].at(&v)
 		d.readSetting(field)
 		if d.err != nil {
 			return Values{}, fmt.Errorf("settings: %w", d.err)
@@ -105,8 +105,8 @@ func Decode(b []byte) (Values, error) {
 
 // indexOfTag searches table[from:] for the setting with this tag, and returns its index in table.
 func indexOfTag(tag byte, from int) (int, bool) {
-	for i := from; i < len(table); i++ {
-		if table[i].tag == tag {
+	for i := from; i < len(definitions); i++ {
+		if definitions[i].tag == tag {
 			return i, true
 		}
 	}

@@ -100,7 +100,7 @@ func (w *scan) checkTail(end logEnd) error {
 	return nil
 }
 
-var errBeforeTree = errors.New("log ends before the position of the tree")
+var errEndsBeforeCheckpoint = errors.New("log ends before the position of the tree")
 
 // checkReaches returns a *CorruptError if s lacks the record after which the scan started. This detects an outdated
 // copy of s, which has only zeros at the scan's starting offset and would otherwise look like the end of the log.
@@ -108,7 +108,7 @@ func (w *scan) checkReaches(s *segment, offset int64) error {
 	w.frames.reset(s.file, s.size)
 	_, f, err := w.frames.findFrame(segmentHeaderLen, s.crcState, w.replayAfter.LSN)
 	if errors.Is(err, io.EOF) || (err == nil && f.position() != w.replayAfter) {
-		return w.corruptError(s.path, offset, errBeforeTree)
+		return w.corruptError(s.path, offset, errEndsBeforeCheckpoint)
 	}
 	return err
 }
