@@ -192,25 +192,39 @@ func (b *batch) standInForCorruptRow(op *queue.Op, key []byte) *newRow {
 		return nil
 	}
 
-	// Rebuild the row from what its key and op tell.
-	r := &changedRow{oldKey: key}
-	r.Row, _ = schema.DecodeMessage(key, schema.NoMessage)
-	r.Pri = op.Pri
-	r.Due = op.Due
-	r.old = r.Row
-	r.old.Apart = true // unknown, so assume that the table Bodies has a row to delete
-	r.Enqueued = b.now // stays zero in r.old, which is how deleteHold recognizes a stand-in
+	// Rebuild as much of the message as its key and op tell.
+	known := rowFromKey(key)
+	known.Pri = op.Pri
+	known.Due = op.Due
 
+	// The state before op determines what is deleted from the other tables.
+	before := known
+	before.Enqueued = unknownEnqueueTime
+	before.Apart = true // the body may be stored in a separate table, so delete it there too
 	if op.Kind == queue.KindReplace {
-		r.old.Expire = op.OldExpire
-	}
-	if schema.LaneOf(key) == queue.LaneReady {
-		r.Due = 0
+		before.Expire = op.OldExpire
 	}
 
-	b.changed[op.ID] = r
-	b.changedInLogOrder = append(b.changedInLogOrder, r)
-	return &r.newRow
+	// The caller applies op to this copy.
+	after := known
+	after.Enqueued = b.now
+	if schema.LaneOf(key) == queue.LaneReady {
+		after.Due = 0 // a due time would turn the ready message into a delayed one
+	}
+
+	change := &changedRow{oldKey: key, old: before, newRow: newRow{Row: after}}
+	b.changed[op.ID] = change
+	b.changedInLogOrder = append(b.changedInLogOrder, change)
+	return &change.newRow
+}
+
+// unknownEnqueueTime is the Row.Enqueued of a corrupt message that was rebuilt from its key.
+const unknownEnqueueTime = 0
+
+// rowFromKey returns a message with only the fields that its key contains. The key must be valid.
+func rowFromKey(key []byte) queue.Row {
+	row, _ := schema.DecodeMessage(key, schema.NoMessage)
+	return row
 }
 
 // encode returns the value of row in the table Messages, allocated from the slab.
@@ -375,13 +389,16 @@ func (b *batch) moveToReadyLane(move queue.LaneMove) error {
 		return nil
 	}
 
+	// The old row has just been looked up, so delete it right away.
 	if err := b.writeNow(schema.Messages, &treeWrite{key: delayedKey, del: true}); err != nil {
 		return err
 	}
 
-	readyKey := b.readyKey(move.Queue, queue.OrderOf(move.GroupHash, move.Pri), move.Position, move.ID)
+	groupAndPriority := queue.OrderOf(move.GroupHash, move.Pri)
+	readyKey := b.readyKey(move.Queue, groupAndPriority, move.Position, move.ID)
 	b.reindexAsReady(move, readyKey)
 
+	// Buffer the new row, so that the caller can insert all of them in key order, which is cheapest for the tree.
 	b.memoryBytes += int64(len(value))
 	b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: readyKey, value: value, isNew: true})
 	return nil

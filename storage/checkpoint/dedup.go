@@ -110,20 +110,25 @@ type dedupSweep struct {
 // filterBytes is the approximate limit for all filters together, and now is in Unix ms. The caller must hold the writer
 // lock (see File).
 func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
+	const bytesPerWord = 8 // a filter is an array of uint64
+	bytesPerFilter := filterBytes / shardCount
 	sweep := dedupSweep{
 		now:            now,
-		maxFilterWords: int(filterBytes / 8 / shardCount),
+		maxFilterWords: int(bytesPerFilter / bytesPerWord),
 		maxDeletes:     min(dedupSweepDeletes, int(f.maxBytes/dedupRowBytes)),
 	}
 
+	// Find the expired IDs.
 	sweptShards, more, sweepErr := f.sweepDueShards(&sweep)
 
-	// Release the mapped pages that this sweep, or the lookups since the last one, have touched.
-	wasRead := f.hasPagesToDrop.Swap(false)
-	if wasRead || sweep.rowsRead > 0 {
+	// Reading the memory-mapped file makes its pages resident. Drop them on return if this sweep has read any, or if
+	// a lookup has since the last sweep.
+	readByLookup := f.hasPagesToDrop.Swap(false)
+	if readByLookup || sweep.rowsRead > 0 {
 		defer f.DropPages()
 	}
 
+	// Delete the IDs that were found, even if some shard could not be read.
 	deleteErr := f.deleteDedup(sweep.expired)
 	if err := cmp.Or(deleteErr, sweepErr); err != nil {
 		f.dedup.retryLater(sweptShards, now)

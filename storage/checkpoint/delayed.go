@@ -58,6 +58,7 @@ func (p *delayedPage) spendBudgetOrEndPage(key []byte, size int) error {
 // collectRow adds a stored delayed message to the page, unless it is purged. If the page is full or the message is due
 // too late, it returns tree.ErrStop instead, which ends the scan.
 func (p *delayedPage) collectRow(key, value []byte) error {
+	// Every row counts toward the limit on the bytes read, even one that is then skipped.
 	if err := p.spendBudgetOrEndPage(key, len(value)); err != nil {
 		return err
 	}
@@ -69,14 +70,20 @@ func (p *delayedPage) collectRow(key, value []byte) error {
 		return nil
 	}
 
-	bodyIsInline := !row.Apart // as opposed to stored in a separate table
-	includeBody := p.limits.Bodies && bodyIsInline && len(row.Body) < smallBody
-	if includeBody {
+	if p.includesBodyOf(&row) {
 		row.Body = append([]byte{}, row.Body...)
 	} else {
 		row.Body = nil
 	}
+
+	// The bytes returned have a separate limit, which counts down.
 	p.limits.Bytes -= int64(len(row.Body)) + optionalFieldsSize(row.More)
 	p.rows = append(p.rows, row)
 	return nil
+}
+
+// includesBodyOf reports whether the page returns row with its body. Bodies must be requested, and this one must be
+// small and not stored in a separate table.
+func (p *delayedPage) includesBodyOf(row *queue.Row) bool {
+	return p.limits.Bodies && !row.Apart && len(row.Body) < smallBody
 }

@@ -37,23 +37,24 @@ func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, max int, budget
 //
 // Deprecated: use Expiries and ReadDelayed.
 func (f *File) ReadTimes(from queue.TimeKey, horizon int64, maxRows int, maxFieldBytes int64, bodyBudget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
-	err = f.View(func(v *tree.View) error {
-		var readErr error
-		rows, next, more, readErr = f.scanTimes(v, from, horizon, maxRows)
-
-		attached, fieldBytesLeft := 0, maxFieldBytes
-		if readErr == nil {
-			attached, fieldBytesLeft, readErr = f.attachMessages(v, rows, maxFieldBytes, bodyBudget)
+	completeRows := 0
+	fieldBytesLeft := maxFieldBytes
+	err = f.View(func(v *tree.View) (err error) {
+		rows, next, more, err = f.scanTimes(v, from, horizon, maxRows)
+		if err != nil {
+			return err
 		}
-
-		// Leave the rows beyond maxFieldBytes to the next read.
-		if fieldBytesLeft < 0 && attached < len(rows) {
-			next = rows[attached].TimeKey
-			more = true
-			rows = rows[:attached]
-		}
-		return readErr
+		completeRows, fieldBytesLeft, err = f.attachMessages(v, rows, maxFieldBytes, bodyBudget)
+		return err
 	})
+
+	// If maxFieldBytes ran out before every row had its message, leave the remaining rows to the next read.
+	remaining := rows[completeRows:]
+	if fieldBytesLeft < 0 && len(remaining) > 0 {
+		rows = rows[:completeRows]
+		next = remaining[0].TimeKey
+		more = true
+	}
 	return rows, next, more, err
 }
 

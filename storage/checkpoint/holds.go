@@ -17,7 +17,7 @@ func (b *batch) putHold(key []byte, row *queue.Row) {
 // deleteHold is the reverse of putHold. A row with a zero enqueue time stands in for a corrupt one whose fields are
 // unknown, so it is assumed to have a hold if it is delayed.
 func (b *batch) deleteHold(key []byte, row *queue.Row) {
-	standIn := row.Enqueued == 0
+	standIn := row.Enqueued == unknownEnqueueTime
 	if schema.HasHold(key, row) || (standIn && schema.LaneOf(key) == queue.LaneDelayed) {
 		b.del(schema.Holds, b.idKey(row))
 	}

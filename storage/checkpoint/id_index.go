@@ -112,7 +112,8 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 
 			bytesRead += len(value)
 			if schema.NeedsIDRow(key) {
-				rows = append(rows, idRow{id: id, order: order, position: schema.PlaceInOrder(key), queue: queueNum, lane: lane})
+				position := schema.PlaceInOrder(key)
+				rows = append(rows, idRow{queue: queueNum, lane: lane, order: order, position: position, id: id})
 			}
 			return nil
 		}, f.logCorrupt)

@@ -43,13 +43,15 @@ const keyPageRows = 64
 func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.KeyPage, error) {
 	page := new(queue.KeyPage)
 	examined := 0
-	startKey := schema.AppendKeyRow(nil, queueNum, jobKey, cmp.Or(fromID, math.MaxUint64))
-	endKey := schema.AppendKeyRow(nil, queueNum, jobKey, 0)
+
+	// The table Keys is an index with one entry per message, sorted by queue, hash of the job key, and descending ID.
+	newest := schema.AppendKeyRow(nil, queueNum, jobKey, cmp.Or(fromID, math.MaxUint64))
+	oldest := schema.AppendKeyRow(nil, queueNum, jobKey, 0)
 
 	defer f.dropPagesLater()
 	err := f.View(func(v *tree.View) error {
-		return v.ScanIntact(schema.Keys, startKey, endKey, func(key, value []byte) error {
-			_, id, order, err := schema.DecodeKeyRow(key, value)
+		return v.ScanIntact(schema.Keys, newest, oldest, func(entryKey, entryValue []byte) error {
+			_, id, groupAndPriority, err := schema.DecodeKeyRow(entryKey, entryValue)
 			if err != nil {
 				return f.skipCorrupt(f.corruptError("job key row", err))
 			}
@@ -60,7 +62,7 @@ func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.Ke
 				return tree.ErrStop
 			}
 
-			row, found, err := f.keyedMessage(v, queueNum, id, order)
+			row, found, err := f.keyedMessage(v, queueNum, id, groupAndPriority)
 			if err != nil {
 				return f.skipCorrupt(err)
 			}

@@ -64,13 +64,17 @@ func (f *File) Search(r LaneRange) (found Found, err error) {
 // search reads from v the messages that r selects, in key order. If it stops at one of r's limits, found.Done is false
 // and found.Next says where to continue.
 func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
-	s := laneSearch{file: f, view: v, query: r, cursor: r.From, mustSeek: true}
+	s := laneSearch{file: f, view: v, query: r, cursor: r.From}
 	if r.IDs != nil {
 		// A search by ID jumps between the places where those messages may be stored.
 		if s.nextCandidate, err = f.newIDSeeker(v, &r); err != nil {
 			return found, err
 		}
-		s.cursor, s.mustSeek = s.nextCandidate(s.cursor)
+		first, ok := s.nextCandidate(s.cursor)
+		if !ok {
+			return Found{Done: true}, nil
+		}
+		s.cursor = first
 	}
 	s.found.Done = true // unless visitRow stops at a limit
 
@@ -103,14 +107,17 @@ func (s *laneSearch) scanLane() error {
 		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
 	}
 
-	// Each round is one seek and a scan. To skip ahead in a search by ID, visitRow advances s.cursor, sets s.mustSeek
-	// again, and stops the scan.
-	for s.mustSeek && s.cursor.Order <= r.Until {
+	for s.cursor.Order <= r.Until {
 		s.mustSeek = false
 		s.skippedSinceSeek = 0
 		from := schema.MessageKey(r.Queue, r.Lane, s.cursor.Order, s.cursor.ID)
 		if err := s.view.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt); err != nil {
 			return err
+		}
+
+		// One scan is enough, unless visitRow stopped it to jump over unwanted rows. It has then advanced s.cursor.
+		if !s.mustSeek {
+			break
 		}
 	}
 	return nil

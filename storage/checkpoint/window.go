@@ -52,7 +52,7 @@ type windowReader struct {
 
 // collectRow adds a message to the window unless it is purged or corrupt, or stops the scan if the window is full.
 func (w *windowReader) collectRow(key, value []byte) error {
-	if len(w.window.Rows) == w.limits.Rows || w.limits.Bytes <= 0 {
+	if w.isFull() {
 		w.window.Complete = false
 		return tree.ErrStop
 	}
@@ -71,6 +71,11 @@ func (w *windowReader) collectRow(key, value []byte) error {
 	copied := w.limits.copyAndCharge(row)
 	w.window.Rows = append(w.window.Rows, copied)
 	return nil
+}
+
+// isFull reports whether the window has reached its limit on rows or bytes.
+func (w *windowReader) isFull() bool {
+	return len(w.window.Rows) == w.limits.Rows || w.limits.Bytes <= 0
 }
 
 // skipRow charges a deleted or purged row to SkipBytes, so that a long run of them cannot stall the read.

@@ -128,9 +128,8 @@ func parseCrontab(line string, words []string) (Spec, error) {
 		return Spec{}, fieldError(words, err)
 	}
 
-	// With the marker, a date must match both the day of the month and the day of the week. Otherwise either suffices.
-	requireBothDays := strings.HasSuffix(line, bothDaysMarker)
-	fields.DowOrDom = !requireBothDays
+	// Normally a date need only match the day of the week (Dow) or the day of the month (Dom).
+	fields.DowOrDom = !requiresBothDays(line)
 	spec.fields = fields
 
 	firstRun := spec.Next(time.Unix(0, 0))
@@ -139,6 +138,10 @@ func parseCrontab(line string, words []string) (Spec, error) {
 	}
 	return spec, nil
 }
+
+// requiresBothDays reports whether a date must match both day fields of a stored line. The marker for that is a Unicode
+// space, so it never shows up among the line's words.
+func requiresBothDays(line string) bool { return strings.HasSuffix(line, bothDaysMarker) }
 
 func parseFields(words []string) (*cron.SpecSchedule, error) {
 	parsed, err := parser.Parse(strings.Join(words, " "))

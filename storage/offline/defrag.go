@@ -122,24 +122,21 @@ func trimLog(dir string, progress Progress) (err error) {
 	}
 	defer func() { err = errors.Join(err, treeFile.Close()) }()
 
-	// Open the log where the tree's last checkpoint ended, but keep the older segments for now.
-	lastApplied, fileOffset := treeFile.Base().Position, treeFile.Base().Place
-	opts := ulog.Options{KeepOld: true, Progress: stepProgress(progress, "reading the update log")}
-	log, _, err := ulog.Open(folder.LogPath(dir), lastApplied, fileOffset, opts, nil /* replay */)
+	log, err := openLogAtCheckpoint(dir, treeFile.Base(), progress)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
 
-	// Attach the log to the tree and to the slaves' retention. A replica's dedup IDs must not expire by this machine's
-	// clock during the replay.
+	// Attach the log to its two users: the tree, and the slaves' retention.
 	treeFile.Follow(log)
 	if err := suspendDedupExpiryIfReplica(treeFile); err != nil {
 		return err
 	}
-	retention.Follow(log, replica.NewStreams(log))
+	noConnectedSlaves := replica.NewStreams(log)
+	retention.Follow(log, noConnectedSlaves)
 
-	// Replay the log into the tree.
+	// Replay the log into the tree, and load the resulting queues into ix.
 	ix := queue.NewIndex()
 	if err := catchUp(treeFile, ix, progress); err != nil {
 		return err
@@ -155,6 +152,14 @@ func trimLog(dir string, progress Progress) (err error) {
 		return log.Seal()
 	}
 	return releaseAndSeal(log, treeFile, retention)
+}
+
+// openLogAtCheckpoint opens the log of dir where the checkpoint base ended, and keeps the older segments. Like any
+// recovery, it continues the log in a small segment.
+func openLogAtCheckpoint(dir string, base schema.Base, progress Progress) (*ulog.Log, error) {
+	opts := ulog.Options{KeepOld: true, Progress: stepProgress(progress, "reading the update log")}
+	log, _, err := ulog.Open(folder.LogPath(dir), base.Position, base.Place, opts, nil /* replay */)
+	return log, err
 }
 
 // rejoinNeedsLog reports whether the whole log must stay. Outside a cluster, a node that has had a master or a slave

@@ -171,10 +171,8 @@ func DecodeMessage(key, value []byte) (queue.Row, error) {
 
 	if flags&hasFields != 0 {
 		r.More = d.messageFields()
-	} else if len(key) == positionedKeyLen {
-		// A real value would have the position among its fields. With NoMessage, take it from the key.
-		position := PlaceInOrder(key)
-		r.More = &queue.Fields{Position: position}
+	} else {
+		r.More = fieldsFromKey(key)
 	}
 
 	r.Apart = flags&bodyApart != 0
@@ -186,6 +184,15 @@ func DecodeMessage(key, value []byte) (queue.Row, error) {
 		d.rest = nil
 	}
 	return r, d.finish("message row")
+}
+
+// fieldsFromKey returns the one optional field that a valid key may contain, the position, or nil if it has none. It
+// matters only with NoMessage, because a real value repeats the position among its own fields.
+func fieldsFromKey(key []byte) *queue.Fields {
+	if len(key) != positionedKeyLen {
+		return nil
+	}
+	return &queue.Fields{Position: PlaceInOrder(key)}
 }
 
 // TimeKey is the key of a row in the table Times.
