@@ -184,8 +184,9 @@ func keepsBody(kind queue.Kind) bool {
 	return kind == queue.KindRelease || kind == queue.KindCount || kind == queue.KindBury
 }
 
-// standInForCorruptRow returns a stand-in for the corrupt row under key, if op discards the message or supplies a new
-// body. For any other record it returns nil, and the row stays unchanged.
+// standInForCorruptRow adds to the batch a substitute for the unreadable message under key, and returns it, so that op
+// can still be applied. That works only if op does not need the stored body: a discard deletes the message, and a
+// redrive or replace record carries a body of its own. For any other record it returns nil, and changes nothing.
 func (b *batch) standInForCorruptRow(op *queue.Op, key []byte) *newRow {
 	dropsOldBody := op.Kind == queue.KindRedrive || op.Kind == queue.KindDiscard || op.Kind == queue.KindReplace
 	if !dropsOldBody {
@@ -359,8 +360,8 @@ func (r *newRow) purge(q uint32) {
 	}
 }
 
-// moveDueRows moves the rows of messages that came due from the delayed lane to the ready lane, until the batch has maxBytes of
-// them. It leaves in b.dueMovesLeft those that it has not reached. A corrupt row stays where it is.
+// moveDueRows moves the rows of messages that came due from the delayed lane to the ready lane, until the batch has
+// maxBytes of them. It leaves in b.dueMovesLeft those that it has not reached. A corrupt row stays where it is.
 func (b *batch) moveDueRows(maxBytes int64) error {
 	for n := 0; len(b.dueMovesLeft) > 0 && n < b.maxRows && b.memoryBytes < maxBytes; n++ {
 		move := b.dueMovesLeft[0]

@@ -23,8 +23,8 @@ func (b *batch) writePendingValues() {
 	}
 }
 
-// advanceSchedule updates the row of a recurring job with its latest run and the time of its next one. op is the
-// enqueue record of that run.
+// advanceSchedule records in a recurring job's row that the job has run. op is the log record that enqueued the run's
+// message. Its optional fields (op.More) name the job, and give the time of the next run.
 func (b *batch) advanceSchedule(op *queue.Op) error {
 	name := string(op.More.Schedule)
 	nextRunAt := op.More.Next
@@ -42,12 +42,13 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 	if err != nil {
 		return err
 	}
+
+	// Store a copy of the schedule that is moved forward by this run.
 	ranAt, messageID := op.Enqueued, op.ID
 	afterRun := schedule.Moved(nextRunAt, ranAt, messageID)
 	b.pendingValues[rowKey] = queue.AppendSchedule(nil, afterRun)
 
-	// The new row, about as large as the old, stays in memory until it is written, so it counts toward the batch's
-	// limit.
+	// The new row, about as large as the old, stays in memory until the batch is written.
 	b.memoryBytes += int64(len(value))
 	return nil
 }

@@ -107,8 +107,8 @@ type dedupSweep struct {
 // SweepDedup deletes some expired dedup IDs from the tree, and reports whether more work may be due. The IDs are
 // divided by hash into shards, each with a Bloom filter in memory, which is rebuilt when its shard is swept.
 //
-// filterBytes is the approximate limit for all filters together, and now is in Unix ms. The caller must hold the writer
-// lock (see File).
+// filterBytes is the approximate limit for all filters together, and now is in Unix ms. SweepDedup must not run
+// concurrently with another write to f. Corruption is logged instead of returned.
 func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 	const bytesPerWord = 8 // a filter is an array of uint64
 	bytesPerFilter := filterBytes / shardCount

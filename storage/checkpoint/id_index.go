@@ -89,6 +89,14 @@ func (f *File) readSortedIDRows(rows []idRow, from []byte) (_ []idRow, next []by
 // appendIDRows scans some messages, starting at the key from, and appends an entry for each that belongs in the index
 // by ID: those that are delayed, dead, or were sent to the back of their queue. next is where the following call
 // begins, or nil at the end.
+//
+// An entry holds the parts of the message's key:
+//
+//	queue number
+//	lane      ready, delayed or dead, stored in that sequence
+//	order     sorts the lane, for example by due time
+//	position  sorts messages of equal order; the ID, unless the message was sent to the back
+//	ID
 func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, err error) {
 	bytesRead := 0
 	err = f.View(func(v *tree.View) error {
@@ -99,7 +107,8 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 				return f.corruptError("message row", err)
 			}
 
-			// Before format 4, no message is sent to the back, so skip all ready messages of this queue.
+			// Before format 4, no ready message needs an entry. Stop, and let the next call resume at the first key of
+			// this queue's delayed messages.
 			lane := schema.LaneOf(key)
 			if lane == queue.LaneReady && f.format < queue.Format4 {
 				next = schema.LaneGroup(queueNum, queue.LaneDelayed)

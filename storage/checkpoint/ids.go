@@ -89,8 +89,12 @@ func rangeAtKey(r LaneRange, key []byte) LaneRange {
 // none.
 type idSeeker func(at Place) (next Place, ok bool)
 
-// newIDSeeker returns a function that lets a search skip ahead to the messages in r.IDs. Given a row's sort key (a
-// Place), that function returns the lowest sort key from there on that one of them may have, or false if there is none.
+// newIDSeeker returns a function that tells a search for the messages in r.IDs where to look next. That function takes
+// the sort key (a Place) that the search has reached. It returns the next one worth reading, or false if none is left.
+//
+// The tree has an index from ID to sort key, but it omits most ready messages. Those are sorted by priority and then by
+// ID, and their priority has to be guessed. For example, a search for ID 7 that has reached (priority 1, ID 9)
+// continues at (priority 2, ID 7).
 func (f *File) newIDSeeker(v *tree.View, r *LaneRange) (idSeeker, error) {
 	ids := slices.Sorted(maps.Keys(r.IDs))
 	indexed, err := f.indexedPlaces(v, r, ids)
@@ -99,8 +103,6 @@ func (f *File) newIDSeeker(v *tree.View, r *LaneRange) (idSeeker, error) {
 	}
 
 	return func(from Place) (Place, bool) {
-		// The ID index lacks most ready messages. Those are sorted by priority and then by ID, so guess each priority
-		// in turn.
 		guess, hasGuess := nextUnindexedPlace(r.Lane, ids, from)
 
 		// Return the guess or the next sort key from the index, whichever is lower.

@@ -48,7 +48,7 @@ func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.Ke
 	newest := schema.AppendKeyRow(nil, queueNum, jobKey, cmp.Or(fromID, math.MaxUint64))
 	oldest := schema.AppendKeyRow(nil, queueNum, jobKey, 0)
 
-	defer f.dropPagesLater()
+	defer f.dropPagesLater() // keeps the memory-mapped file from filling resident memory
 	err := f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.Keys, newest, oldest, func(entryKey, entryValue []byte) error {
 			_, id, groupAndPriority, err := schema.DecodeKeyRow(entryKey, entryValue)
@@ -67,7 +67,7 @@ func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.Ke
 				return f.skipCorrupt(err)
 			}
 
-			// The table Keys has only a hash of the job key, so check it against the message.
+			// Two job keys may have the same hash, so check the message itself.
 			if found && holdsJobKey(&row.Row, jobKey) {
 				page.Rows = append(page.Rows, row)
 			}

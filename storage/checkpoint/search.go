@@ -95,9 +95,9 @@ type laneSearch struct {
 	skippedSinceSeek int      // unwanted rows since the last seek
 }
 
-// scanLane passes the rows of one lane, which holds a queue's ready, delayed or dead messages, to s.visitRow, and
-// corrupt ones to s.noteCorrupt. A lane is sorted by a number, Order, and then by ID. The scan runs from s.cursor
-// through the rows whose Order is s.query.Until, or to a limit.
+// scanLane passes a range of a queue's ready, delayed or dead messages (a lane) to s.visitRow, and corrupt ones to
+// s.noteCorrupt. The range runs from s.cursor through the messages whose Order is s.query.Until. Order is what sorts a
+// lane: the group and priority if ready, the due time if delayed, and the LSN of the burial if dead.
 func (s *laneSearch) scanLane() error {
 	r := &s.query
 

@@ -50,7 +50,9 @@ type windowReader struct {
 	window Window
 }
 
-// collectRow adds a message to the window unless it is purged or corrupt, or stops the scan if the window is full.
+// collectRow adds a stored message to w.window, the page of ready messages being read, or stops the scan if that page
+// is full. It skips a message that is purged, or whose separately stored body is corrupt. A row that cannot be decoded
+// is an error.
 func (w *windowReader) collectRow(key, value []byte) error {
 	if w.isFull() {
 		w.window.Complete = false
@@ -68,7 +70,7 @@ func (w *windowReader) collectRow(key, value []byte) error {
 	if err := w.file.attachBody(w.view, &row); err != nil {
 		return w.file.skipCorrupt(err)
 	}
-	copied := w.limits.copyAndCharge(row)
+	copied := w.limits.copyAndCharge(row) // deducts its size from the bytes that the page has left
 	w.window.Rows = append(w.window.Rows, copied)
 	return nil
 }

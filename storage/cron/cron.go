@@ -105,7 +105,7 @@ func parse(line string) (Spec, error) {
 }
 
 // parseCrontab parses a crontab line in its stored form, such as "0 9 * * 1-5 Europe/Berlin". words holds its five
-// fields and optional time zone. The line may end with bothDaysMarker, which is a Unicode space and so is not in words.
+// fields and optional time zone.
 func parseCrontab(line string, words []string) (Spec, error) {
 	if strings.Contains(line, "TZ=") {
 		return Spec{}, errors.New("write the time zone after the fields, without TZ=")

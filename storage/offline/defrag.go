@@ -104,9 +104,8 @@ func fileSizes(dir string) (treeBytes, logBytes int64, err error) {
 	return info.Size(), logBytes, nil
 }
 
-// trimLog replays the log into the tree and deletes the segments that are no longer needed. Like a recovery, it
-// continues the log in a small segment. Unlike opening a store, it writes no record, so the role, position and
-// format stay unchanged. The caller must hold the directory's lock.
+// trimLog replays the log into the tree, and deletes the log files that are no longer needed. It writes no record, so
+// the node's role, log position and format stay unchanged. The caller must hold the directory's lock.
 func trimLog(dir string, progress Progress) (err error) {
 	discard := slog.New(slog.DiscardHandler)
 
@@ -183,7 +182,8 @@ func releaseAndSeal(log *ulog.Log, file *checkpoint.File, retention *replica.Ret
 	return errors.Join(unpinErr, releaseErr, sealErr)
 }
 
-// suspendDedupExpiryIfReplica keeps a replay from dropping the dedup IDs of a slave or cluster node by this machine's clock.
+// suspendDedupExpiryIfReplica keeps a replay from dropping the dedup IDs of a slave or cluster node by this machine's
+// clock.
 func suspendDedupExpiryIfReplica(file *checkpoint.File) error {
 	_, master, err := file.Role()
 	if master != "" {

@@ -156,12 +156,12 @@ func DecodeMessage(key, value []byte) (queue.Row, error) {
 
 	r := queue.Row{ID: id, Queue: binary.BigEndian.Uint32(key)}
 	if LaneOf(key) == queue.LaneDead {
-		r.Died = sortKey
+		r.Died = sortKey // the LSN of the log record that made it a dead letter
 	}
 
 	d := decoder{rest: value}
 	groupAndPriority := d.uvarint()
-	_, r.Pri = queue.SplitOrder(groupAndPriority)
+	_, r.Pri = queue.SplitOrder(groupAndPriority) // the group is also among the optional fields
 	flags := d.uvarint()
 	r.Flags = uint32(flags)
 	r.Deliveries = uint32(d.uvarint())
@@ -216,16 +216,18 @@ func AppendTime(b []byte, row *queue.Row) []byte {
 	return b
 }
 
-// DecodeTime decodes a row of the table Times, which is a timer for a message's expiry or for the end of its delay. The
-// value consists of unsigned varints:
+// DecodeTime decodes a row of the table Times, which is a timer for a message's expiry or for the end of its delay.
 //
 //	key:    At[8]     when the timer fires, Unix ms
 //	        ID[8]     of the message
 //	        Kind[1]   expiry, or end of the delay
 //	value:  the message's queue, its group and priority in one number, and its body's size
 //	        Due       when its delay ends, or 0; set for both kinds of timer
-//	        Stamp     optional, default ID: the number by which a purge judges it, renewed by a redrive
+//	        Stamp     optional, default ID: see below
 //	        Position  optional, default 0: its sort key after a move to the back of its queue
+//
+// The value's numbers are unsigned varints. A purge up to ID n removes the messages with Stamp <= n. A redriven message
+// keeps its ID but gets a new, higher Stamp, so that earlier purges do not apply to it.
 func DecodeTime(key, value []byte) (queue.TimeRow, error) {
 	const keyLen = 8 + 8 + 1 // time, ID, kind
 	if len(key) != keyLen {
