@@ -276,7 +276,7 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 // copyRunBatch reads about copyBatchBytes of entries from scan, and appends the live rows among them to the only sorted
 // run of dest, a table in the copy.
 func (c *copier) copyRunBatch(dest *packedTx, scan *packedScan) error {
-	dest.changed = true // makes the commit store the list of runs
+	dest.manifestChanged = true // makes the commit store the list of runs
 	w := dest.newRunWriter(baseRun)
 
 	// Some tables use their runs only to list deleted rows. The copy omits those rows, so it needs no such list.

@@ -21,9 +21,9 @@ type source struct {
 	pages    uint64
 	root     uint64
 
-	noReadAhead bool // data is bbolt's mapping, in which the kernel does not read ahead
-	fetches     int  // how many more pages beginLoad fetches
-	levels      int  // of the tree; 0 before the first descent
+	osReadAheadOff bool // data is bbolt's mapping, in which the kernel does not read ahead
+	fetches        int  // how many more pages beginLoad fetches
+	levels         int  // of the tree; 0 before the first descent
 
 	yielder bulk.Yielder // of scans
 
@@ -71,7 +71,7 @@ func (s *source) loadByID(id uint64) (page, error) { return s.load(id, nil) }
 func (s *source) load(id uint64, firstKey []byte) (page, error) {
 	// The first access to a page may read the disk. Time it, so that a slow load turns on prefetching.
 	verified := s.isVerified(id)
-	if s.noReadAhead && !verified {
+	if s.osReadAheadOff && !verified {
 		began := s.beginLoad(id)
 		defer s.endLoad(began)
 	}
@@ -83,7 +83,7 @@ func (s *source) load(id uint64, firstKey []byte) (page, error) {
 
 	p := parsePageHeader(id, raw)
 	if !verified {
-		if err := s.verifyAndPatch(&p, firstKey); err != nil {
+		if err := s.verifyAndRepair(&p, firstKey); err != nil {
 			return page{}, err
 		}
 		s.rememberVerified(&p)
@@ -106,8 +106,8 @@ func parsePageHeader(id uint64, raw []byte) page {
 	return page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
 }
 
-// verifyAndPatch verifies p. In a write transaction, it also stores any block key that the verification has corrected.
-func (s *source) verifyAndPatch(p *page, firstKey []byte) error {
+// verifyAndRepair verifies p. In a write transaction, it also stores any block key that the verification has corrected.
+func (s *source) verifyAndRepair(p *page, firstKey []byte) error {
 	id := p.id
 	raw := p.buf
 	if err := p.verify(s.pageSize, id == s.root, firstKey); err != nil {

@@ -71,20 +71,20 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	thisKeyOnly := [][]byte{storedKey}
 	deadKeys, rowInLeaf, mostlyDead := p.appendOtherMarkedKeys(thisKeyOnly, leaf, storedKey)
 	if rewrittenAnyway {
-		return p.removeDeadRows(deadKeys)
+		return p.removeRowsAndMarks(deadKeys)
 	}
 	if !rowInLeaf {
 		// The row may have left a deletion mark behind. Removing only that keeps the leaf unchanged.
-		return p.removeDeadRows(thisKeyOnly)
+		return p.removeRowsAndMarks(thisKeyOnly)
 	}
 	if !mostlyDead && !p.isForcedSweep() {
 		return false, nil
 	}
 
 	if len(deadKeys) == leaf.count {
-		p.tx.willFree(cur) // an empty leaf is freed, and does not count as rewritten
+		p.tx.countLeafAsFreed(cur) // an empty leaf is freed, and does not count as rewritten
 	}
-	return p.removeDeadRows(deadKeys)
+	return p.removeRowsAndMarks(deadKeys)
 }
 
 // isForcedSweep reports whether the transaction is one of Tree.forceSweep, which frees marked rows even from leaves
@@ -106,8 +106,8 @@ func (p *packedTx) findLeaf(storedKey []byte) (*cursor, error) {
 	return &p.probe.cur, err
 }
 
-// removeDeadRows removes the plain rows with these stored keys, and their deletion marks. removed is true on success.
-func (p *packedTx) removeDeadRows(deadKeys [][]byte) (removed bool, err error) {
+// removeRowsAndMarks removes the plain rows with these stored keys, and their deletion marks. removed is true on success.
+func (p *packedTx) removeRowsAndMarks(deadKeys [][]byte) (removed bool, err error) {
 	for _, key := range deadKeys {
 		if _, _, err := p.tx.removePlain(p.table, key); err != nil {
 			return false, err
@@ -147,9 +147,9 @@ func (p *packedTx) unmark(key []byte) {
 	}
 }
 
-// willFree notes that the cursor's leaf is about to lose all its rows. It will be freed rather than rewritten, so
+// countLeafAsFreed notes that the cursor's leaf is about to lose all its rows. It will be freed rather than rewritten, so
 // DirtyPages counts its parent instead.
-func (x *Tx) willFree(c *cursor) {
+func (x *Tx) countLeafAsFreed(c *cursor) {
 	x.dirty[c.leaf().page.id] = struct{}{}
 	parent := c.parentID()
 	if _, known := x.dirty[parent]; !known {
@@ -176,7 +176,7 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 		// A sweep that Tree.RemoveDeleted forces rewrites even mostly live leaves, so its writes are limited.
 		rewrittenBytes := p.tx.dirtyPages * p.src.pageSize
 		if p.isForcedSweep() && rewrittenBytes >= p.forcedSweepBytes {
-			p.tx.tree.sweptTo[p.table] = key // the next sweep resumes here
+			p.tx.tree.sweepResumeKeys[p.table] = key // the next sweep resumes here
 			break
 		}
 
@@ -190,9 +190,9 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 }
 
 // nextMarkedKeys returns the stored keys of the next few rows that are marked as deleted, for a sweep to free. It
-// continues from the key in Tree.sweptTo, and saves there where it stopped.
+// continues from the key in Tree.sweepResumeKeys, and saves there where it stopped.
 func (p *packedTx) nextMarkedKeys() [][]byte {
-	resumeKey := &p.tx.tree.sweptTo[p.table]
+	resumeKey := &p.tx.tree.sweepResumeKeys[p.table]
 	scan, err := p.scan(*resumeKey, func(*CorruptError) {})
 	*resumeKey = nil // start over next time, unless a limit stops the scan
 	if err != nil {
@@ -342,7 +342,7 @@ func (t *Tree) forceSweep(table, maxBytes int) (removed, ended bool, err error) 
 			x.mayJoinLeaves = true
 			removed, err = p.sweepMarks()
 		}
-		ended = t.sweptTo[table] == nil
+		ended = t.sweepResumeKeys[table] == nil
 		if err == nil && !removed {
 			return ErrStop // even an empty commit writes and syncs
 		}

@@ -163,7 +163,7 @@ func (p *packedTx) merge(target, end, maxBytes int) (err error) {
 	guard := p.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	p.changed = true
+	p.manifestChanged = true
 	r := p.newRewrite(target, end)
 	if err := r.skipTo(nil); err != nil {
 		return err
@@ -171,7 +171,7 @@ func (p *packedTx) merge(target, end, maxBytes int) (err error) {
 	if len(r.heads) < len(r.runs)-1 {
 		return p.src.corruptError(p.src.root, "table %s: a sorted run has lost its blocks", p.tx.tree.tables[p.table].Name)
 	}
-	if _, err := r.moveThrough(nil, maxBytes); err != nil {
+	if _, err := r.mergeThrough(nil, maxBytes); err != nil {
 		return err
 	}
 	return r.finish()
@@ -182,7 +182,7 @@ func (p *packedTx) merge(target, end, maxBytes int) (err error) {
 type rewrite struct {
 	runs  []*runWriter
 	heads merger // the runs other than the target
-	read  int    // bytes that moveThrough has taken from them
+	read  int    // bytes that mergeThrough has taken from them
 }
 
 func (p *packedTx) newRewrite(target, end int) *rewrite {
@@ -205,9 +205,9 @@ func (r *rewrite) skipTo(key []byte) error {
 	return nil
 }
 
-// moveThrough moves the entries up to the key last (nil: all) into the target, unless the transaction reaches maxBytes
+// mergeThrough moves the entries up to the key last (nil: all) into the target, unless the transaction reaches maxBytes
 // first. In that case done is false.
-func (r *rewrite) moveThrough(last []byte, maxBytes int) (done bool, err error) {
+func (r *rewrite) mergeThrough(last []byte, maxBytes int) (done bool, err error) {
 	for len(r.heads) > 0 && (last == nil || bytes.Compare(r.heads[0].entry.key(), last) <= 0) {
 		// Reading uses less memory than writing, but also needs a bound.
 		if max(r.runs[0].table.writtenBytes, r.read/2) >= maxBytes {

@@ -8,7 +8,7 @@ type packedTable struct {
 	src           *source
 	table         int
 	groupLen      int
-	hasPlain      bool // the table may also have plain rows
+	hasPlainRows  bool // the table may also have plain rows
 	defersDeletes bool // see TableSpec.DeferDeletes
 	*manifest
 
@@ -59,7 +59,7 @@ func (v *View) loadPacked(table int) (p *packedTable, err error) {
 		return nil, err
 	}
 	p = v.newPackedTable(table, m)
-	p.hasPlain = v.mayHavePlainRows(table)
+	p.hasPlainRows = v.mayHavePlainRows(table)
 	return p, nil
 }
 
@@ -94,7 +94,7 @@ func (v *View) seekPrefix(prefix []byte) (bool, error) {
 func (v *View) newPackedTable(table int, m *manifest) *packedTable {
 	return &packedTable{
 		src:           v.src,
-		hasPlain:      true,
+		hasPlainRows:  true,
 		table:         table,
 		groupLen:      v.tables[table].GroupLen,
 		defersDeletes: v.tables[table].DeferDeletes,
@@ -192,7 +192,7 @@ type packedScan struct {
 // scan starts a scan at the key from.
 func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedScan, error) {
 	s := &packedScan{onCorrupt: damaged}
-	if err := s.start(p, from, s.report); err != nil {
+	if err := s.start(p, from, s.handleCorruption); err != nil {
 		return nil, err
 	}
 	return s, nil
@@ -247,8 +247,8 @@ func (p *packedTable) takeScanCursors() []*runCursor {
 	return cursors
 }
 
-// report passes corruption to s.onCorrupt, or returns it as an error if that is nil.
-func (s *packedScan) report(damage *CorruptError) error {
+// handleCorruption passes corruption to s.onCorrupt, or returns it as an error if that is nil.
+func (s *packedScan) handleCorruption(damage *CorruptError) error {
 	if s.onCorrupt == nil {
 		return damage
 	}
@@ -275,7 +275,7 @@ func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) e
 				return err
 			}
 		case kindCorrupt:
-			if err := s.report(head.corruptRowError(e.key())); err != nil {
+			if err := s.handleCorruption(head.corruptRowError(e.key())); err != nil {
 				return err
 			}
 		default: // kindTombstone

@@ -35,7 +35,7 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 	// A lazy table enters the file's list of tables only on its first write. Until then, versions that do not know the
 	// table can open the file.
 	if spec.Lazy {
-		if err := x.listLazyTables(spec.Stage); err != nil {
+		if err := x.registerLazyTables(spec.Stage); err != nil {
 			return err
 		}
 	}
@@ -59,8 +59,8 @@ func (x *Tx) resolveKey(table int, key []byte) (storedKey []byte, tableRuns *pac
 	return x.key, tableRuns, err
 }
 
-// listLazyTables adds the tables up to a stage to the format row. It never shortens the list.
-func (x *Tx) listLazyTables(stage int) error {
+// registerLazyTables adds the tables up to a stage to the format row. It never shortens the list.
+func (x *Tx) registerLazyTables(stage int) error {
 	tables := x.tree.tables
 	for tables[len(tables)-1].Stage > stage {
 		tables = tables[:len(tables)-1]
@@ -113,7 +113,7 @@ func (x *Tx) delete(table int, key []byte, isDiscard bool) (old []byte, found bo
 		return nil, false, tableRuns.removeOrMarkDeleted(storedKey)
 	}
 
-	if tableRuns.hasPlain {
+	if tableRuns.hasPlainRows {
 		old, found, err = x.removePlain(table, storedKey)
 		if err != nil || found {
 			return old, found, err
@@ -179,7 +179,7 @@ func (x *Tx) getPackedOrPlain(tableRuns *packedTx, key, storedKey []byte) (value
 		return inRuns.entry.value(), true, nil
 	}
 
-	if tableRuns.hasPlain {
+	if tableRuns.hasPlainRows {
 		value, found, err = x.getPlain(storedKey)
 		if found || err != nil {
 			return value, found, err

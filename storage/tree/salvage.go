@@ -29,19 +29,19 @@ func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 func salvageBlock(key, value []byte) (entries []byte, lost, ok bool) {
 	// Locate the entries by the offsets in the block's trailer if that has survived, and otherwise by their own
 	// headers.
-	s := salvage{last: key[runPrefixLen:]}
+	s := salvage{lastKey: key[runPrefixLen:]}
 	if damaged, blockTrailer := splitBlock(value); blockTrailer.matches(key) {
-		s.byTrailer(damaged, blockTrailer)
+		s.recoverByTrailer(damaged, blockTrailer)
 	} else {
-		keyTrusted := s.byHeaders(value)
+		keyTrusted := s.recoverByHeaders(value)
 		if !keyTrusted {
 			return nil, true, false
 		}
 	}
 
 	// A block is stored under the key of its last entry. If that entry is gone, add a placeholder for it.
-	if !s.complete() {
-		s.entries = appendEntry(s.entries, kindCorrupt, s.last, nil)
+	if !s.hasLastEntry() {
+		s.entries = appendEntry(s.entries, kindCorrupt, s.lastKey, nil)
 		s.lost = true
 	}
 	return slices.Clip(s.entries), s.lost, true
@@ -50,17 +50,17 @@ func salvageBlock(key, value []byte) (entries []byte, lost, ok bool) {
 // salvage rebuilds a block that fails its checksum. It reads an entry only where a verified trailer or header says that
 // one begins, because a message body can contain anything, including valid entries.
 type salvage struct {
-	last     []byte // key of the block's last entry
+	lastKey  []byte // key of the block's last entry
 	previous []byte // key of the entry that was added last
 	entries  []byte
 	lost     bool
 }
 
-func (s *salvage) complete() bool { return s.previous != nil && bytes.Equal(s.previous, s.last) }
+func (s *salvage) hasLastEntry() bool { return s.previous != nil && bytes.Equal(s.previous, s.lastKey) }
 
-// byTrailer adds the entries at the offsets in the verified trailer t, and sets s.lost if one is unusable. For a
+// recoverByTrailer adds the entries at the offsets in the verified trailer t, and sets s.lost if one is unusable. For a
 // corrupt tombstone, it tries the duplicate in the tombstone's second half.
-func (s *salvage) byTrailer(entries []byte, t trailer) {
+func (s *salvage) recoverByTrailer(entries []byte, t trailer) {
 	for i := range t.entryCount() {
 		start, end, tombstone := t.entryRange(i)
 		e := verifiedHeader(entries[start:end])
@@ -74,22 +74,22 @@ func (s *salvage) byTrailer(entries []byte, t trailer) {
 	}
 }
 
-// byHeaders adds the entries before the first corrupt header, and reports whether they fit the block's key.
-func (s *salvage) byHeaders(value []byte) bool {
+// recoverByHeaders adds the entries before the first corrupt header, and reports whether they fit the block's key.
+func (s *salvage) recoverByHeaders(value []byte) bool {
 	for e := verifiedHeader(value); e != nil; e = verifiedHeader(value) {
 		if !s.add(e) {
 			return false
 		}
 		value = value[len(e):]
 	}
-	return len(s.last) <= maxPackedKey
+	return len(s.lastKey) <= maxPackedKey
 }
 
 // add keeps an entry with a verified header, unless it is out of order.
 func (s *salvage) add(e entry) bool {
 	outOfOrder := s.previous != nil && bytes.Compare(s.previous, e.key()) >= 0
 	switch {
-	case outOfOrder || bytes.Compare(e.key(), s.last) > 0:
+	case outOfOrder || bytes.Compare(e.key(), s.lastKey) > 0:
 		return false
 	case e.kind() == kindTombstone:
 		s.entries = appendTombstone(s.entries, e.key())
@@ -165,7 +165,7 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 	// The oldest run, the base, is always listed, even if it is empty and so has no record.
 	m := &manifest{runs: []runInfo{{id: baseRunID}}, rebuilt: true}
 	for {
-		run, ok, err := v.cur.readRunRecord(prefix)
+		run, ok, err := v.cur.readRunInfo(prefix)
 		if err != nil {
 			return nil, err
 		}
@@ -186,13 +186,13 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 	return m, nil
 }
 
-// readRunRecord decodes the cursor's row as the record of a run, a sorted list of rows that is stored in blocks:
+// readRunInfo decodes the cursor's row as the record of a run, a sorted list of rows that is stored in blocks:
 //
 //	key:   prefix, followed by the run's 8-byte ID
 //	value: the run's totals, whose count is its number of blocks
 //
 // ok is false if there are no more records: the cursor is at the end, or its key does not begin with prefix.
-func (c *cursor) readRunRecord(prefix []byte) (run runInfo, ok bool, err error) {
+func (c *cursor) readRunInfo(prefix []byte) (run runInfo, ok bool, err error) {
 	key, stored, ok := c.row()
 	if !ok {
 		return runInfo{}, false, nil

@@ -82,13 +82,13 @@ func (p *packedTx) compact(ranges []deletedRange, maxBytes int) (err error) {
 	guard := p.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	p.changed = true
+	p.manifestChanged = true
 	r := p.newRewrite(0, len(p.runs))
 	for i, keys := range ranges {
 		if err := r.skipTo(keys.first); err != nil {
 			return err
 		}
-		done, err := r.moveThrough(keys.last, maxBytes)
+		done, err := r.mergeThrough(keys.last, maxBytes)
 		if err != nil {
 			return err
 		}

@@ -112,7 +112,7 @@ func (v *View) getFromRunsOrPlain(packed *packedTable, key []byte) (value []byte
 	}
 
 	// The row may be stored plain. If it is, damage in the runs does not matter.
-	if packed.hasPlain {
+	if packed.hasPlainRows {
 		value, found, err = v.getRaw(v.key)
 		if found || err != nil {
 			return value, found, err
@@ -199,7 +199,7 @@ func (v *View) yieldRange(table int, packed *packedTable, scan *packedScan, from
 	defer guard.recoverAsCorruption(&err)
 
 	if packed.hasRowsInRuns() {
-		if err := scan.start(packed, from, scan.report); err != nil {
+		if err := scan.start(packed, from, scan.handleCorruption); err != nil {
 			return err
 		}
 	}
@@ -208,7 +208,7 @@ func (v *View) yieldRange(table int, packed *packedTable, scan *packedScan, from
 	// A panic in fn is not corruption, so exempt fn from the guard.
 	yield := func(key, value []byte) error { return v.callUnguarded(fn, key, value) }
 
-	allRowsPacked := packed != nil && !packed.hasPlain
+	allRowsPacked := packed != nil && !packed.hasPlainRows
 	if allRowsPacked {
 		return ignoreStop(scan.yieldBefore(to, yield))
 	}
@@ -280,7 +280,7 @@ func (s *packedScan) yieldThroughPlainRow(plain *cursor, storedKey, stored []byt
 	if !intact {
 		damage := plain.checksumError(plain.leaf().index)
 		damage.Key = bytes.Clone(key)
-		return s.report(damage)
+		return s.handleCorruption(damage)
 	}
 	return yield(key, value)
 }
