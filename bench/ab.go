@@ -152,7 +152,7 @@ func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn
 		var loads [2]*load
 		var cpuBefore [2]time.Duration
 		for i, s := range servers {
-			if loads[i], err = s.open(ctx, m.workers, options); err != nil {
+			if loads[i], err = s.openLoad(ctx, m.workers, options); err != nil {
 				return err
 			}
 			defer loads[i].close()

@@ -116,7 +116,7 @@ const maxDrainedBytes = size(3 * 64 << 20)
 func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	// The extra session stores nothing. With -hold, it keeps the oldest message unacked during the drain, to show
 	// whether that keeps the server from reclaiming disk space.
-	l, err := s.open(ctx, b.connections+1, loadOptions{layout: oneQueue, queue: "backlog", msg: blogMessage(), senders: b.connections})
+	l, err := s.openLoad(ctx, b.connections+1, loadOptions{layout: oneQueue, queue: "backlog", msg: blogMessage(), senders: b.connections})
 	if err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 		"connections", "backlog", "empty queue", "ratio", "aim")
 
 	fill := func() error {
-		return inParallel(workers, func(worker *session) error { return worker.repeat(worker.shareOf(b.messages), set) })
+		return inParallel(workers, func(worker *session) error { return worker.repeat(worker.shareOf(b.messages), enqueueOne) })
 	}
 	wantLive := b.messages // The server must count every message after the fill.
 	if err := recorder.fillAndCrash(ctx, l, "filled", b.messages, wantLive, fill); err != nil {
@@ -246,7 +246,7 @@ func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *l
 	perRound := min(20_000, b.messages/4/totalRounds)
 
 	for _, connections := range connectionCounts {
-		empty, err := backlog.open(ctx, connections, loadOptions{layout: oneQueue, queue: "empty", msg: blogMessage()})
+		empty, err := backlog.openLoad(ctx, connections, loadOptions{layout: oneQueue, queue: "empty", msg: blogMessage()})
 		if err != nil {
 			return err
 		}

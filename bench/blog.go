@@ -116,7 +116,7 @@ func addBlogTables(e *env, all []target, n int, sets, takes [][]rate) {
 func (l *load) blogRound(ctx context.Context, n int) (sets, takes float64, err error) {
 	s := l.sessions[0]
 	began := time.Now()
-	err = s.repeat(int64(n), set)
+	err = s.repeat(int64(n), enqueueOne)
 	sets = time.Since(began).Seconds()
 	if l.overwrites { // The sets overwrote one key, so store n separate messages for the gets.
 		err = errors.Join(err, s.fill(int64(n)))
@@ -166,14 +166,14 @@ func runBlogBacklog(ctx context.Context, e *env, n int64) error {
 // enqueue rate, the resident and anonymous memory when full, and the disk usage when full and when drained. The last
 // two cells, which only qserver fills, are the duration of a defrag and the disk usage after it.
 func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
-	l, err := s.open(ctx, 1, loadOptions{queue: "testkey", msg: blogMessage()})
+	l, err := s.openLoad(ctx, 1, loadOptions{queue: "testkey", msg: blogMessage()})
 	if err != nil {
 		return nil, err
 	}
 	defer l.close()
 
 	began := time.Now()
-	if err := l.sessions[0].repeat(n, set); err != nil {
+	if err := l.sessions[0].repeat(n, enqueueOne); err != nil {
 		return nil, err
 	}
 	perSecond := rateSince(began, n)

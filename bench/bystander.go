@@ -20,7 +20,7 @@ type bystander struct {
 }
 
 func openBystander(ctx context.Context, s *server, waits *latencies) (bystander, error) {
-	l, err := s.open(ctx, 2*bystanderWorkers, loadOptions{layout: oneQueue, queue: "bystander", msg: newMessage(100), senders: bystanderWorkers})
+	l, err := s.openLoad(ctx, 2*bystanderWorkers, loadOptions{layout: oneQueue, queue: "bystander", msg: newMessage(100), senders: bystanderWorkers})
 	return bystander{l, waits}, err
 }
 

@@ -105,7 +105,7 @@ func (c *claimRun) measureServer(ctx context.Context, e *env, s *server, trial c
 	workers := roundUpWorkers(busyWorkers * trial.workerFactor)
 	const producers = 4
 	options := loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers}
-	l, err := s.open(ctx, producers+workers, options)
+	l, err := s.openLoad(ctx, producers+workers, options)
 	if err != nil {
 		return err
 	}

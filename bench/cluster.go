@@ -281,7 +281,7 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	defer producers.close()
 
 	// One more connection enqueues the messages that the follower misses.
-	backlog, err := leader.open(ctx, 1, loadOptions{queue: "backlog", msg: r.msg})
+	backlog, err := leader.openLoad(ctx, 1, loadOptions{queue: "backlog", msg: r.msg})
 	if err != nil {
 		return err
 	}

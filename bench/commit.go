@@ -11,12 +11,12 @@ import (
 )
 
 var commit = scenario{
-	name:       "commit",
-	title:      "durable enqueues by connections and fsync time, as ratios to Redis",
-	servers:    "qserver/enqueue,baseline,redis/always",
-	seconds:    0.2,
-	rounds:     9,
-	fsyncDelay: 2 * time.Millisecond,
+	name:              "commit",
+	title:             "durable enqueues by connections and fsync time, as ratios to Redis",
+	servers:           "qserver/enqueue,baseline,redis/always",
+	seconds:           0.2,
+	rounds:            9,
+	defaultFsyncDelay: 2 * time.Millisecond,
 	about: `Each connection enqueues 200 bytes as fast as the server responds: with -local connections on the disk as it is, and with -slow
 connections when -fsync-delay is added to every fsync, as on network block storage. The baseline server keeps no queue: it reads all
 ready sockets, appends, calls fdatasync and replies. Ratios are to -against, by default the last server. For a cluster against
@@ -114,7 +114,7 @@ func (c *commitTables) measure(ctx context.Context, e *env, connections int) err
 	found := make([][]rate, len(c.all))
 	err := e.withLoads(ctx, c.all, connections, loadOptions{queue: "bench", msg: newMessage(200)}, func(loads []*load) error {
 		return inRounds(e.rounds, loads, func(i int, l *load) error {
-			perSecond, _, err := l.runClosedLoop(ctx, e, l.sessions, set)
+			perSecond, _, err := l.runClosedLoop(ctx, e, l.sessions, enqueueOne)
 			found[i] = append(found[i], perSecond)
 			return err
 		})

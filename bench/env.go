@@ -36,7 +36,7 @@ type env struct {
 	largeBodies        bool          // configure the peers to accept bodies above 1 MiB
 	rounds             int
 	window, warmUpTime time.Duration
-	idleCheck          time.Duration
+	idleCheckTime      time.Duration
 }
 
 // newEnv returns the environment for one run of the scenario s. It defines on fs the flags that all scenarios share,
@@ -56,7 +56,7 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 	parsedVar(fs, &e.window, "seconds", fmt.Sprint(s.seconds), "length of each measured window", positiveSeconds)
 	parsedVar(fs, &e.warmUpTime, "warmup", fmt.Sprint(s.seconds/5), "seconds of load before each window", nonNegativeSeconds)
 	parsedVar(fs, &e.rounds, "turns", strconv.Itoa(s.rounds), "number of rounds in which each server is measured", positive)
-	fs.DurationVar(&e.idleCheck, "idle-check", 300*time.Millisecond, "how long to check that the machine is idle before the run; 0 also ignores steal time")
+	fs.DurationVar(&e.idleCheckTime, "idle-check", 300*time.Millisecond, "how long to check that the machine is idle before the run; 0 also ignores steal time")
 	return e
 }
 
@@ -73,7 +73,7 @@ func (e *env) defineServerFlags(fs *flag.FlagSet, s scenario) {
 	fs.StringVar(&e.before, "before", "", "`path` of another build of qserver, which is measured beside this one")
 	fs.StringVar(&e.serverFlags, "server-flags", "", "more `flags` for each qserver, separated by spaces")
 	fs.StringVar(&e.dir, "dir", os.TempDir(), "`directory` for the servers' data; its file system is measured")
-	parsedVar(fs, &e.fsyncDelay, "fsync-delay", s.fsyncDelay.String(), "`time` added to every fsync of every server, as on network block storage; needs strace", parseFsyncDelay)
+	parsedVar(fs, &e.fsyncDelay, "fsync-delay", s.defaultFsyncDelay.String(), "`time` added to every fsync of every server, as on network block storage; needs strace", parseFsyncDelay)
 }
 
 // positiveSeconds is like nonNegativeSeconds, but also rejects 0.
@@ -101,7 +101,7 @@ func nonNegativeSeconds(s string) (time.Duration, error) {
 func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 	// Fail early if -fsync-delay cannot work here. A scenario that has a delay by default checks this itself, because
 	// the selected measurements may not need the delay.
-	if s.fsyncDelay == 0 {
+	if s.defaultFsyncDelay == 0 {
 		if err := e.checkFsyncDelay(); err != nil {
 			return err
 		}
@@ -114,7 +114,7 @@ func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 	e.Machine = thisMachine(e.dir)
 	e.Command = e.commandToRepeat(fs, s)
 
-	if busy := busy(e.idleCheck); busy > 0.05 {
+	if busy := measureCPUUse(e.idleCheckTime); busy > 0.05 {
 		e.note("the machine was not idle before the run: %.0f %% of its cores were busy; compare ratios only", 100*busy)
 	}
 	return nil
@@ -296,7 +296,7 @@ func (e *env) withLoads(ctx context.Context, all []target, n int, o loadOptions,
 	return e.withServers(ctx, all, func(servers []*server) error {
 		var loads []*load
 		for _, s := range servers {
-			l, err := s.open(ctx, n, o)
+			l, err := s.openLoad(ctx, n, o)
 			if err != nil {
 				return fmt.Errorf("%v: %w", s, err)
 			}

@@ -154,7 +154,7 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *mess
 
 // runAtRate sends messages through s at a fixed rate, and returns the finished run. label names the run in its error.
 func (f *flowRun) runAtRate(ctx context.Context, e *env, s *server, label string, perSecond float64, consumers int, o loadOptions) (*openLoop, error) {
-	l, err := s.open(ctx, f.producers+consumers, o)
+	l, err := s.openLoad(ctx, f.producers+consumers, o)
 	if err != nil {
 		return nil, err
 	}
@@ -281,7 +281,7 @@ func (c *comparison) figureRows(name string, figures map[string][]inSeconds) (ro
 
 // measureHighestRate returns the end-to-end throughput while producers enqueue as fast as they can.
 func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, o loadOptions) (rate, error) {
-	l, err := s.open(ctx, f.producers+f.consumers, o)
+	l, err := s.openLoad(ctx, f.producers+f.consumers, o)
 	if err != nil {
 		return 0, err
 	}
@@ -305,7 +305,7 @@ func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, o l
 func (f *flowRun) produceOne(s *session, inFlight chan<- struct{}) (int64, error) {
 	select {
 	case inFlight <- struct{}{}:
-		return set(s)
+		return enqueueOne(s)
 	case <-s.load.stopped:
 		return 0, nil
 	}

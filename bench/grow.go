@@ -12,11 +12,11 @@ import (
 // A growAxis is a dimension that the scenario varies, such as the size of the backlog. setUp brings a server to size n
 // before the measurement. Its argument other is an extra session that is not measured.
 type growAxis struct {
-	name, title string
-	sizes       []int
-	layout      layout
-	aims        map[int]string // by size: the target rate, relative to that at the smallest size
-	setUp       func(l *load, other *session, n int64) error
+	name, title  string
+	sizes        []int
+	layout       layout
+	targetBySize map[int]string // by size: the target rate, relative to that at the smallest size
+	setUp        func(l *load, other *session, n int64) error
 }
 
 var grow = scenario{
@@ -34,8 +34,8 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 			return inParallel(l.sessions[:l.senders], func(s *session) error { return s.fill(s.shareOf(n)) })
 		}
 		axes := []growAxis{
-			{name: "backlog", title: "messages of backlog in the queue", layout: oneQueue, setUp: fill, aims: map[int]string{10_000_000: "get 0.85"}},
-			{name: "queues", title: "queues with a message each", layout: manyQueues, setUp: fill, aims: map[int]string{100_000: "get+delete 0.7"}},
+			{name: "backlog", title: "messages of backlog in the queue", layout: oneQueue, setUp: fill, targetBySize: map[int]string{10_000_000: "get 0.85"}},
+			{name: "queues", title: "queues with a message each", layout: manyQueues, setUp: fill, targetBySize: map[int]string{100_000: "get+delete 0.7"}},
 			{name: "connections", title: "connections, used round-robin", layout: oneQueue, setUp: func(*load, *session, int64) error { return nil }},
 			{name: "held", title: "messages acked behind an unacked one", layout: oneQueue, setUp: hold},
 		}
@@ -79,7 +79,7 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 // hold makes the session other reserve the oldest message, and then enqueues and acks n more.
 func hold(l *load, other *session, n int64) error {
 	first := l.sessions[0]
-	if _, err := set(first); err != nil {
+	if _, err := enqueueOne(first); err != nil {
 		return err
 	}
 	if id, err := other.get(other.currentKey, noWait); err != nil || id < 0 {
@@ -149,7 +149,7 @@ func (a growAxis) openLoad(ctx context.Context, s *server, n, workers int, msg *
 	if a.name == "connections" {
 		senders = n
 	}
-	return s.open(ctx, senders+1, loadOptions{layout: a.layout, queues: n, queue: "grow", msg: msg, senders: senders})
+	return s.openLoad(ctx, senders+1, loadOptions{layout: a.layout, queues: n, queue: "grow", msg: msg, senders: senders})
 }
 
 // growTo brings the server of l to size n, and returns the point to measure.
@@ -213,7 +213,7 @@ type growRound struct{ sets, gets, getDeletes *latencies }
 // timeMessage times a set, a get and a delete, and returns the number of messages that it has stored.
 func (r growRound) timeMessage(s *session) (int64, error) {
 	began := time.Now()
-	if _, err := set(s); err != nil {
+	if _, err := enqueueOne(s); err != nil {
 		return 0, err
 	}
 
@@ -252,7 +252,7 @@ func (g *growPoint) addRound(round growRound, workers int) error {
 // checks the count.
 func (g *growPoint) reportAndVerify(ctx context.Context, t *table, a growAxis, first *growPoint, drainLimit int64) error {
 	var aim, rss, onDisk any
-	if text := a.aims[g.n]; text != "" && g.isQserver {
+	if text := a.targetBySize[g.n]; text != "" && g.isQserver {
 		aim = text
 	}
 

@@ -44,8 +44,8 @@ func (t cpuTimes) since(before cpuTimes) (busy, stolen float64) {
 	return 1 - float64(t.idle-before.idle)/total, float64(t.steal-before.steal) / total
 }
 
-// busy watches the machine for d, and returns the share of its CPU time that was in use.
-func busy(d time.Duration) float64 {
+// measureCPUUse watches the machine for d, and returns the share of its CPU time that was in use.
+func measureCPUUse(d time.Duration) float64 {
 	before := readCPUTimes()
 	time.Sleep(d)
 	share, _ := readCPUTimes().since(before)
@@ -56,7 +56,7 @@ func busy(d time.Duration) float64 {
 // Calling stop ends that, and adds a note to the report if a quarter or more of any second was stolen. With
 // -idle-check=0, it does nothing.
 func (e *env) watchSteal(read func() cpuTimes) (stop func()) {
-	if e.idleCheck == 0 {
+	if e.idleCheckTime == 0 {
 		return func() {}
 	}
 

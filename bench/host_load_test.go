@@ -11,7 +11,7 @@ import (
 func TestStealTimeIsReported(t *testing.T) {
 	for burst, want := range map[int]string{40: "", 120: "steal time was 6% of the run, and 60% of its worst second"} {
 		synctest.Test(t, func(t *testing.T) {
-			e, began := &env{idleCheck: time.Second}, time.Now()
+			e, began := &env{idleCheckTime: time.Second}, time.Now()
 			stop := e.watchSteal(func() cpuTimes {
 				seconds, steal := int(time.Since(began).Seconds()), 0
 				if seconds >= 4 {

@@ -43,7 +43,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 	}
 
 	// The first session is an extra one, which enqueues at the end.
-	l, err := s.open(ctx, n+1, o)
+	l, err := s.openLoad(ctx, n+1, o)
 	if err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (w *idleWatch) measureWaiting(ctx context.Context, l *load) error {
 	}
 
 	// Send each connection a message, and wait for as long as some arrive every second.
-	if err := l.sessions[0].repeat(int64(n), set); err != nil {
+	if err := l.sessions[0].repeat(int64(n), enqueueOne); err != nil {
 		return abort(err)
 	}
 	for {

@@ -202,7 +202,7 @@ const startLimit = time.Second
 // within startLimit.
 func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err error) {
 	const producers = 4
-	l, err := s.open(ctx, producers+j.workforce.workers(), loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
+	l, err := s.openLoad(ctx, producers+j.workforce.workers(), loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
 	if err != nil {
 		return false, err
 	}

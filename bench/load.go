@@ -38,7 +38,7 @@ type load struct {
 	sessions          []*session
 	seen              *ledger
 	initialCount      int64         // the server's message count when the load was opened
-	minGetTimeout     time.Duration // minimum timeout of a get; see target.nonBlockingTimeout
+	minGetTimeout     time.Duration // minimum timeout of a get; see target.shortestGetTimeout
 	prefillPerSession int64         // messages to store per session before a window that consumes them
 	stop              atomic.Bool   // the window has ended
 	stopped           chan struct{} // closed when the window ends
@@ -46,9 +46,9 @@ type load struct {
 	cpuPerOperation microseconds // CPU time of all nodes per message in the last window; 0 if unknown
 }
 
-// open returns a load: n connections to the server, ready for use, whose messages are tracked so that their delivery
+// openLoad returns a load: n connections to the server, ready for use, whose messages are tracked so that their delivery
 // can be verified. The caller must close it.
-func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) {
+func (s *server) openLoad(ctx context.Context, n int, o loadOptions) (*load, error) {
 	// A cache has no queues, so each message needs its own key.
 	if s.cache {
 		o.layout = keyEach
@@ -61,7 +61,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 
 	// Sessions that share a queue may find it empty. Some servers need a timeout to report that.
 	mayBeEmpty := !l.ordered()
-	l.minGetTimeout = s.nonBlockingTimeout(mayBeEmpty)
+	l.minGetTimeout = s.shortestGetTimeout(mayBeEmpty)
 	for i := range n {
 		if err := l.addSession(ctx, i, n); err != nil {
 			l.close()
@@ -134,9 +134,9 @@ func (s *session) prepare() error {
 	return nil
 }
 
-// nonBlockingTimeout returns the timeout for a get that is not meant to block. It is 0, except for servers that need a timeout even
+// shortestGetTimeout returns the timeout for a get that is not meant to block. It is 0, except for servers that need a timeout even
 // then. mayBeEmpty tells whether the get can legitimately find no message.
-func (t target) nonBlockingTimeout(mayBeEmpty bool) time.Duration {
+func (t target) shortestGetTimeout(mayBeEmpty bool) time.Duration {
 	switch {
 	case t.protocol == "jetstream": // It may report an empty queue just after an enqueue.
 		return time.Second

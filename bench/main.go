@@ -57,11 +57,11 @@ type scenario struct {
 	title string // one line
 	about string // what is done, for -list
 	// The next four fields are the defaults of -servers, -seconds, -turns and -fsync-delay.
-	servers    string
-	seconds    float64
-	rounds     int
-	fsyncDelay time.Duration
-	prepare    func(fs *flag.FlagSet) func(ctx context.Context, e *env) error
+	servers           string
+	seconds           float64
+	rounds            int
+	defaultFsyncDelay time.Duration
+	prepare           func(fs *flag.FlagSet) func(ctx context.Context, e *env) error
 }
 
 // scenarios are in the order in which they are listed.

@@ -144,7 +144,7 @@ func (o *openLoop) produce(ctx context.Context, s *session) error {
 		if id >= cmp.Or(o.cutoff.Load(), o.messagesIn(o.warmUpTime+o.window)) || o.stopProducers.Load() {
 			return false, nil
 		}
-		_, err = set(s)
+		_, err = enqueueOne(s)
 		if o.isMeasured(id) {
 			o.setLatency.add(time.Since(o.due(id)))
 		}

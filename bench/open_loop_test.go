@@ -8,12 +8,12 @@ func TestOpenLoopIgnoresGetsAfterTheWindow(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &server{target: fake}
-	l, err := s.open(t.Context(), 1, loadOptions{layout: oneQueue, queue: "q", msg: newMessage(200)})
+	l, err := s.openLoad(t.Context(), 1, loadOptions{layout: oneQueue, queue: "q", msg: newMessage(200)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.close()
-	if _, err := set(l.sessions[0]); err != nil {
+	if _, err := enqueueOne(l.sessions[0]); err != nil {
 		t.Fatal(err)
 	}
 	o := l.newOpenLoop(&env{}, takeOptions{mode: "plain"}, 1)

@@ -171,7 +171,7 @@ func (s *server) measurePayload(ctx context.Context, msg *message, rounds int, i
 		s.proc.resetPeak()
 	}
 
-	l, err := s.open(ctx, 1, loadOptions{queue: "payload", msg: msg})
+	l, err := s.openLoad(ctx, 1, loadOptions{queue: "payload", msg: msg})
 	if err != nil {
 		return r, err
 	}
@@ -209,7 +209,7 @@ func (s *session) fastestCommands(rounds int) (best [3]time.Duration, err error)
 	for round := range rounds {
 		key := s.key(s.taken)
 		for i, do := range []func() error{
-			func() error { _, err := set(s); return err },
+			func() error { _, err := enqueueOne(s); return err },
 			func() error { _, err := s.get(key, noWait); return err },
 			func() error { return s.ack(key) },
 		} {

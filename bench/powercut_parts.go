@@ -17,15 +17,15 @@ import (
 )
 
 // An activity is the work that a cut should interrupt, such as a checkpoint. A cut is "inside" if it does interrupt
-// that work. The runUntilCut functions run on the goroutine of cutCase.cut, which owns r.random, r.cutHitActivity and
-// r.checkRecovery, and they need no lock. cutCase.cut calls r.cutHitActivity only after it has killed the processes and
+// that work. The runUntilCut functions run on the goroutine of cutCase.cut, which owns r.random, r.wasInterrupted and
+// r.checkRecovery, and they need no lock. cutCase.cut calls r.wasInterrupted only after it has killed the processes and
 // waited for r.clients, so it may read what those goroutines wrote.
 
 // A cutPart decides what a server is doing when the power fails.
 type cutPart struct {
 	flags        []string                             // of qserver
 	runUntilCut  func(*cutRun, context.Context) error // starts the load, and returns at the moment of the cut
-	hasActivity  bool                                 // runUntilCut sets cutRun.cutHitActivity
+	hasActivity  bool                                 // runUntilCut sets cutRun.wasInterrupted
 	oldFormat    bool                                 // the data format has no groups or job keys
 	keepsRunning bool                                 // the server is not stopped first, so the cut can fall inside a write or an fsync
 }
@@ -97,7 +97,7 @@ func (r *cutRun) runCrowdUntilCut(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.cutHitActivity = func() bool { return serving }
+	r.wasInterrupted = func() bool { return serving }
 	return nil
 }
 
@@ -200,7 +200,7 @@ func (r *cutRun) checkpointUntilCut(ctx context.Context) error {
 			_, err = s.http(ctx, http.MethodPost, checkpointNow)
 			close(done)
 		})
-		r.cutHitActivity = func() bool {
+		r.wasInterrupted = func() bool {
 			_, unanswered := errors.AsType[*url.Error](err)
 			return unanswered
 		}
@@ -226,7 +226,7 @@ func (r *cutRun) migrateUntilCut(ctx context.Context) error {
 	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
 
 	// cutCase.recoverAndRecord calls the first of these after the cut, and r.recover the second after the restart.
-	r.cutHitActivity = func() bool { return logContains(log, formatSwitched) && !logContains(log, lastMigrationStep) }
+	r.wasInterrupted = func() bool { return logContains(log, formatUpgradedText) && !logContains(log, migrationDoneText) }
 	r.checkRecovery = r.resendDedupIDs
 
 	proc, err := r.e.startServer(ctx, log, s.binary, s.commandLine()...)
@@ -243,9 +243,9 @@ const (
 	cutDedupIDs = 2 * cutBacklog // enough that their migration takes several steps
 
 	// These texts in the server's log show the progress of the upgrade.
-	formatSwitched    = "data format upgraded"
-	migrationStep     = "migrating dedup IDs"
-	lastMigrationStep = "remaining=0"
+	formatUpgradedText    = "data format upgraded"
+	migrationProgressText = "migrating dedup IDs"
+	migrationDoneText     = "remaining=0"
 )
 
 // storeDedupIDs enqueues cutDedupIDs messages, each with its own dedup ID.
@@ -275,7 +275,7 @@ func cutDedupKey(i int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQ
 
 // awaitMigrationCut follows the upgrade of s in its log, and returns when the power should be cut.
 func (r *cutRun) awaitMigrationCut(ctx context.Context, s *server, log string) error {
-	if err := s.proc.pollWhileRunning(ctx, "the format switches", func() bool { return logContains(log, formatSwitched) }); err != nil {
+	if err := s.proc.pollWhileRunning(ctx, "the format switches", func() bool { return logContains(log, formatUpgradedText) }); err != nil {
 		return err
 	}
 
@@ -292,7 +292,7 @@ func (r *cutRun) awaitMigrationCut(ctx context.Context, s *server, log string) e
 		return err
 	}
 	r.clients.Go(func() { s.http(ctx, http.MethodPost, checkpointNow) }) // the IDs are migrated from the first checkpoint on
-	if err := s.proc.pollWhileRunning(ctx, "dedup IDs are migrated", func() bool { return logContains(log, migrationStep) }); err != nil {
+	if err := s.proc.pollWhileRunning(ctx, "dedup IDs are migrated", func() bool { return logContains(log, migrationProgressText) }); err != nil {
 		return err
 	}
 	return r.sleepUpTo(ctx, 20*time.Millisecond)
@@ -342,7 +342,7 @@ func (r *cutRun) beginBackup(ctx context.Context, s *server, file string) (ended
 
 	// The backup process is killed with the server. If it has no exit code, the cut has interrupted it.
 	r.otherProcesses = append(r.otherProcesses, backup)
-	r.cutHitActivity = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 }
+	r.wasInterrupted = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 }
 
 	dir := filepath.Dir(file)
 	err = poll(ctx, "the backup writes", func() bool {

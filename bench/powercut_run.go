@@ -22,12 +22,12 @@ import (
 // clients.
 
 const (
-	cutQueue     = "jobs"
-	cutDiskSize  = 2 << 30
-	cutProducers = 4
-	cutPause     = 4 * time.Millisecond // between a producer's enqueues
-	cutBurst     = 32                   // enqueues with which a producer catches up after a slow reply
-	cutBatch     = 250                  // requests in a pipeline
+	cutQueue         = "jobs"
+	cutDiskSize      = 2 << 30
+	cutProducers     = 4
+	cutPause         = 4 * time.Millisecond // between a producer's enqueues
+	cutBurst         = 32                   // enqueues with which a producer catches up after a slow reply
+	requestsPerBatch = 250                  // requests in a pipeline
 )
 
 // A cutRun is one power cut, with its own servers and disks.
@@ -50,7 +50,7 @@ type cutRun struct {
 	clients  sync.WaitGroup
 
 	// A part with an activity sets these.
-	cutHitActivity func() bool                 // called after the cut: whether it interrupted the activity
+	wasInterrupted func() bool                 // called after the cut: whether it interrupted the activity
 	checkRecovery  func(context.Context) error // called after the restart
 }
 
@@ -92,7 +92,7 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 // recoverAndRecord restarts the servers of r after the cut, and adds the outcome to the case, even a failed recovery.
 func (c *cutCase) recoverAndRecord(ctx context.Context, r *cutRun, cutTime time.Time) error {
 	// Note whether the cut has interrupted the intended activity, such as a checkpoint.
-	inside := c.hasActivity() && r.cutHitActivity()
+	inside := c.hasActivity() && r.wasInterrupted()
 	if err := inParallel(r.disks, (*loopfs.Disk).Remount); err != nil {
 		return err
 	}
@@ -399,7 +399,7 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 	confirmWait := r.waitToConfirmEmpty(queue)
 	key := []byte(queue)
 
-	gets, wait := cutBatch, noWait
+	gets, wait := requestsPerBatch, noWait
 	for {
 		got, err := getBatch(c, key, gets, wait, finish)
 		if err != nil {
@@ -414,7 +414,7 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 
 		switch {
 		case got > 0:
-			gets, wait = cutBatch, noWait
+			gets, wait = requestsPerBatch, noWait
 		case gets > 1:
 			gets, wait = 1, confirmWait
 		default:
@@ -429,7 +429,7 @@ func (r *cutRun) waitToConfirmEmpty(queue string) time.Duration {
 		return time.Second // outlasts the delay of a retry
 	}
 	const mayBeEmpty = true
-	return r.members[0].nonBlockingTimeout(mayBeEmpty)
+	return r.members[0].shortestGetTimeout(mayBeEmpty)
 }
 
 // ackBatch pipelines the acks of n messages that c has taken from the queue key.
@@ -467,8 +467,8 @@ func getBatch(c client.Conn, key []byte, gets int, wait time.Duration, receive f
 
 // pipelined sends n requests in batches, and reads their replies.
 func pipelined(c client.Conn, n int, request func(i int), reply func(i int) error) error {
-	for from := 0; from < n; from += cutBatch {
-		to := min(from+cutBatch, n)
+	for from := 0; from < n; from += requestsPerBatch {
+		to := min(from+requestsPerBatch, n)
 		for i := from; i < to; i++ {
 			request(i)
 		}

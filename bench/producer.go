@@ -15,11 +15,11 @@ const producerPause = 2 * time.Millisecond
 // error it reconnects, as real clients do.
 type producer struct {
 	*session
-	at *server
+	destination *server
 
-	mu          sync.Mutex // guards answers and last while call runs
+	mu          sync.Mutex // guards answers and last while enqueueLoop runs
 	answers     []answer
-	unconfirmed []int64 // messages that may or may not be stored; read only after call has returned
+	unconfirmed []int64 // messages that may or may not be stored; read only after enqueueLoop has returned
 	last        error   // the error of the latest attempt, or nil
 }
 
@@ -34,7 +34,7 @@ type producerPool struct {
 
 // openProducers opens a load with n producers. They enqueue only within enqueueDuring.
 func (s *server) openProducers(ctx context.Context, n int, o loadOptions) (*producerPool, error) {
-	l, err := s.open(ctx, n, o)
+	l, err := s.openLoad(ctx, n, o)
 	if err != nil {
 		return nil, err
 	}
@@ -51,9 +51,9 @@ func (c *producerPool) enqueueDuring(ctx context.Context, at members, do func() 
 	calling, stop := context.WithCancel(ctx)
 	var ended sync.WaitGroup
 	for i, one := range c.all {
-		one.at = at[i]
+		one.destination = at[i]
 		one.answers = nil
-		ended.Go(func() { one.call(ctx, calling) })
+		ended.Go(func() { one.enqueueLoop(ctx, calling) })
 	}
 	_, err := c.awaitAnswers(ctx, time.Now())
 	if err == nil {
@@ -64,9 +64,9 @@ func (c *producerPool) enqueueDuring(ctx context.Context, at members, do func() 
 	return err
 }
 
-// call keeps enqueuing at the server c.at, records the result of each attempt, and reconnects after an error. It stops
+// enqueueLoop keeps enqueuing at the server c.at, records the result of each attempt, and reconnects after an error. It stops
 // when `calling` is canceled. Its connections use ctx, so a request in flight can still finish.
-func (c *producer) call(ctx, calling context.Context) {
+func (c *producer) enqueueLoop(ctx, calling context.Context) {
 	connected := false
 	for {
 		if err := sleep(calling, producerPause); err != nil {
@@ -75,7 +75,7 @@ func (c *producer) call(ctx, calling context.Context) {
 
 		if !connected {
 			c.Close()
-			conn, err := c.at.dial(ctx)
+			conn, err := c.destination.dial(ctx)
 			if err != nil {
 				c.recordAttempt(answer{}, err)
 				continue
@@ -85,7 +85,7 @@ func (c *producer) call(ctx, calling context.Context) {
 		}
 
 		sent := time.Now()
-		_, err := set(c.session)
+		_, err := enqueueOne(c.session)
 		if err != nil {
 			// The server may or may not have stored the message, so the final check must accept both.
 			c.unconfirmed = append(c.unconfirmed, c.id(c.sent-1))

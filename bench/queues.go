@@ -52,7 +52,7 @@ func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 
 	err := inOrder(
 		recorder.step("empty", noMessages, func() error { return nil }),
-		recorder.step("one message each", n, func() error { return l.repeatAcrossSessions(n, set) }),
+		recorder.step("one message each", n, func() error { return l.repeatAcrossSessions(n, enqueueOne) }),
 		func() error { return l.checkCount(ctx, n) },
 		func() error { return l.timeStatistics(ctx, e, n) },
 		func() error { return l.measureInterference(ctx, e) },

@@ -93,12 +93,12 @@ func (s *server) awaitCatchUp(ctx context.Context, master *server) error {
 func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err error) {
 	// work is the measured traffic. backlog is a queue that is filled while the first slave is stopped.
 	msg := newMessage(r.size)
-	work, err := master.open(ctx, r.workers, loadOptions{queue: "work", msg: msg})
+	work, err := master.openLoad(ctx, r.workers, loadOptions{queue: "work", msg: msg})
 	if err != nil {
 		return err
 	}
 	defer work.close()
-	backlog, err := master.open(ctx, 1, loadOptions{queue: "backlog", msg: msg})
+	backlog, err := master.openLoad(ctx, 1, loadOptions{queue: "backlog", msg: msg})
 	if err != nil {
 		return err
 	}
@@ -302,7 +302,7 @@ func (l *load) measureJobRate(ctx context.Context, e *env, most float64) (perSec
 		if most > 0 {
 			time.Sleep(time.Until(began.Add(time.Duration(float64(n) / most * float64(time.Second)))))
 		}
-		if _, err := set(s); err != nil {
+		if _, err := enqueueOne(s); err != nil {
 			return 0, err
 		}
 		return getDelete(s)

@@ -226,7 +226,7 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, leader *server, survivo
 	more := func(began time.Time, n int) bool {
 		w.retried.Add(int64(n))
 		if n > 0 && watch.claimFirstRetry(began) {
-			w.timesToRetry.add(time.Since(watch.killed))
+			w.timesToRetry.add(time.Since(watch.killedAt))
 			stop()
 		}
 		return working.Err() == nil
@@ -256,19 +256,19 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, leader *server, survivo
 
 // A retryWatch finds the first batch of retries that began after the leader was killed.
 type retryWatch struct {
-	killed        time.Time // read only after down is set, so it needs no lock
+	killedAt      time.Time // read only after down is set, so it needs no lock
 	down, resumed atomic.Bool
 }
 
 // recordKill publishes the time of the kill to the workers.
 func (r *retryWatch) recordKill(at time.Time) {
-	r.killed = at
+	r.killedAt = at
 	r.down.Store(true)
 }
 
 // claimFirstRetry returns true only once, to the first caller whose batch began after the kill.
 func (r *retryWatch) claimFirstRetry(began time.Time) bool {
-	afterKill := r.down.Load() && began.After(r.killed)
+	afterKill := r.down.Load() && began.After(r.killedAt)
 	return afterKill && r.resumed.CompareAndSwap(false, true)
 }
 

@@ -18,7 +18,7 @@ type scaleOperation struct {
 
 // scaleOperations lists the operations in the order in which they are measured. -ops selects them by kind.
 var scaleOperations = []scaleOperation{
-	{"set", "set", false, set},
+	{"set", "set", false, enqueueOne},
 	{"take", "get+delete", true, getDelete},
 	{"lease", "leased get+delete", true, leaseAck},
 	{"chain", "close/open", true, closeOpen},

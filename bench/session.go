@@ -135,8 +135,8 @@ func (s *session) advanceSequence() {
 	}
 }
 
-// set is the operation that enqueues one message. Even a failed set uses up its sequence number.
-func set(s *session) (int64, error) {
+// enqueueOne is the operation that enqueues one message. Even a failed set uses up its sequence number.
+func enqueueOne(s *session) (int64, error) {
 	err := s.Set(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
 	s.advanceSequence()
 	return 1, err

@@ -113,7 +113,7 @@ func openBacklog(ctx context.Context, s *server, connections int, shape shape, n
 	if shape.queues > 0 {
 		o.layout = manyQueues
 	}
-	opened, err := s.open(ctx, connections, o)
+	opened, err := s.openLoad(ctx, connections, o)
 	if err != nil {
 		return nil, err
 	}

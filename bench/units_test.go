@@ -190,7 +190,7 @@ func TestPacer(t *testing.T) {
 // stored them at even distances from then on would hide how long they waited.
 func TestOpenLoopBeginsLate(t *testing.T) {
 	s := &server{target: target{protocol: "queue", addr: startFake(t, nil)}}
-	l, err := s.open(t.Context(), 2, loadOptions{layout: oneQueue, queue: "q", msg: newMessage(200)})
+	l, err := s.openLoad(t.Context(), 2, loadOptions{layout: oneQueue, queue: "q", msg: newMessage(200)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -62,7 +62,7 @@ func (c *beanstalk) AppendDelete([]byte) {
 // reply reads the next response line, skipping the responses to use, watch and ignore.
 func (c *beanstalk) reply() ([]byte, error) {
 	for {
-		line, err := c.line()
+		line, err := c.readLine()
 		if err != nil || (!bytes.HasPrefix(line, []byte("USING ")) && !bytes.HasPrefix(line, []byte("WATCHING "))) {
 			return line, err
 		}
@@ -83,13 +83,13 @@ func (c *beanstalk) ReadValue() (body []byte, flags uint32, err error) {
 		return nil, 0, err
 	}
 	rest, ok := bytes.CutPrefix(line, []byte("RESERVED "))
-	id, rest := number(rest)
-	n, rest := number(rest)
+	id, rest := parseNumber(rest)
+	n, rest := parseNumber(rest)
 	if !ok || id < 0 || n < 0 || len(rest) != 0 {
 		return nil, 0, replyError("reserve", line)
 	}
 	c.held.all = append(c.held.all, id)
-	body, err = c.body("reserve", n, "\r\n")
+	body, err = c.readBody("reserve", n, "\r\n")
 	return body, 0, err
 }
 
@@ -110,7 +110,7 @@ func (c *beanstalk) Count() (sum int64, err error) {
 
 	for _, state := range []string{"ready", "reserved", "delayed", "buried"} {
 		_, rest, ok := bytes.Cut(text, []byte("\ncurrent-jobs-"+state+":"))
-		if n, _ := number(rest); ok && n > 0 {
+		if n, _ := parseNumber(rest); ok && n > 0 {
 			sum += n
 		}
 	}
@@ -129,6 +129,6 @@ func (c *beanstalk) statsText() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	n, _ := number(rest)
-	return c.body("stats", n, "\r\n")
+	n, _ := parseNumber(rest)
+	return c.readBody("stats", n, "\r\n")
 }

@@ -104,7 +104,7 @@ func (c *jetStream) AppendDelete([]byte) {
 // message, and otherwise a space followed by a code such as 404. ack is the subject that acks the message.
 func (c *jetStream) reply() (status, ack string, body []byte, err error) {
 	for {
-		line, err := c.line()
+		line, err := c.readLine()
 		if err != nil {
 			return "", "", nil, err
 		}
@@ -137,7 +137,7 @@ func (c *jetStream) readMessage(words [][]byte) (status, ack string, body []byte
 		ack = string(words[3])
 	}
 
-	if body, err = c.body("message", size, "\r\n"); err != nil {
+	if body, err = c.readBody("message", size, "\r\n"); err != nil {
 		return "", "", nil, err
 	}
 	head, _, _ := bytes.Cut(body[:min(header, len(body))], []byte("\r\n"))

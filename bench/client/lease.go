@@ -17,7 +17,7 @@ func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (m Leased, err e
 		return m, err
 	}
 
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil {
 		return m, err
 	}
@@ -26,12 +26,12 @@ func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (m Leased, err e
 	}
 
 	flags, length, rest, ok := cutValueHeader(line)
-	receipt, rest := number(rest)
+	receipt, rest := parseNumber(rest)
 	if !ok || receipt < 0 || len(rest) != 0 {
 		return m, replyError("gets", line)
 	}
 
-	body, err := c.body("gets", length, "\r\nEND\r\n")
+	body, err := c.readBody("gets", length, "\r\nEND\r\n")
 	return Leased{body, flags, receipt}, err
 }
 

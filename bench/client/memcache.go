@@ -75,11 +75,11 @@ func (c *Memcache) Kick(key []byte, n int64) (kicked int64, err error) {
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil {
 		return 0, err
 	}
-	kicked, rest := number(line)
+	kicked, rest := parseNumber(line)
 	if kicked < 0 || len(rest) != 0 {
 		return 0, replyError("incr", line)
 	}
@@ -95,7 +95,7 @@ func (c *Memcache) ReadStored() error {
 // ReadDeleted reads the reply to a delete, and returns false if there was nothing to delete. Kestrel replies END to a
 // close even if nothing was open, so that always counts as deleted.
 func (c *Memcache) ReadDeleted() (bool, error) {
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil {
 		return false, err
 	}
@@ -111,7 +111,7 @@ func (c *Memcache) ReadDeleted() (bool, error) {
 // ReadValue reads the reply to a get, or the next value of a batch of meta commands. body is nil if the get found no
 // message (END) or the batch has ended (MN). Otherwise it is valid until the next read.
 func (c *Memcache) ReadValue() (body []byte, flags uint32, err error) {
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -127,14 +127,14 @@ func (c *Memcache) ReadValue() (body []byte, flags uint32, err error) {
 
 // readMetaValue reads the value that follows header, which is "VA LENGTH fFLAGS".
 func (c *Memcache) readMetaValue(header []byte) ([]byte, uint32, error) {
-	length, rest := number(header[len("VA "):])
+	length, rest := parseNumber(header[len("VA "):])
 	rest, ok := bytes.CutPrefix(rest, []byte(" f"))
-	flags, rest := number(rest)
+	flags, rest := parseNumber(rest)
 	if !ok || length < 0 || flags < 0 || len(rest) != 0 {
 		return nil, 0, replyError("get", header)
 	}
 
-	body, err := c.body("get", length, "\r\n")
+	body, err := c.readBody("get", length, "\r\n")
 	return body, uint32(flags), err
 }
 
@@ -145,7 +145,7 @@ func (c *Memcache) readTextValue(header []byte) ([]byte, uint32, error) {
 		return nil, 0, replyError("get", header)
 	}
 
-	body, err := c.body("get", length, "\r\nEND\r\n")
+	body, err := c.readBody("get", length, "\r\nEND\r\n")
 	return body, flags, err
 }
 
@@ -153,8 +153,8 @@ func (c *Memcache) readTextValue(header []byte) ([]byte, uint32, error) {
 func cutValueHeader(line []byte) (flags uint32, length int64, rest []byte, ok bool) {
 	rest, isValue := bytes.CutPrefix(line, []byte("VALUE "))
 	afterKey := rest[bytes.IndexByte(rest, ' ')+1:]
-	rawFlags, rest := number(afterKey)
-	length, rest = number(rest)
+	rawFlags, rest := parseNumber(afterKey)
+	length, rest = parseNumber(rest)
 	return uint32(rawFlags), length, rest, isValue && rawFlags >= 0 && length >= 0
 }
 
@@ -193,7 +193,7 @@ func (c *Memcache) Stats(section string) (map[string]string, error) {
 	}
 	stats := make(map[string]string)
 	for {
-		line, err := c.line()
+		line, err := c.readLine()
 		if err != nil || string(line) == "END" {
 			return stats, err
 		}
@@ -237,7 +237,7 @@ func (c *Memcache) Exchange(request string) (string, error) {
 	}
 	var lines []string
 	for {
-		line, err := c.line()
+		line, err := c.readLine()
 		if bytes.HasPrefix(line, []byte("SERVER_ERROR")) {
 			err = replyError(request, line)
 		}

@@ -59,12 +59,12 @@ func (c *redis) AppendDelete(key []byte) {
 // reply reads a line with the RESP type byte sign and a number, such as ":1". It returns -1 for a null reply.
 // The sign '*' precedes the length of an array, '$' that of a string, and ':' an integer.
 func (c *redis) reply(command string, sign byte) (int64, error) {
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil || string(line) == "$-1" || string(line) == "*-1" {
 		return -1, err
 	}
 	if len(line) > 1 && line[0] == sign {
-		if n, rest := number(line[1:]); n >= 0 && len(rest) == 0 {
+		if n, rest := parseNumber(line[1:]); n >= 0 && len(rest) == 0 {
 			return n, nil
 		}
 	}
@@ -86,7 +86,7 @@ func (c *redis) ReadValue() (body []byte, flags uint32, err error) {
 	if err != nil || n < 0 {
 		return nil, 0, err
 	}
-	if body, err = c.body("LMOVE", n, "\r\n"); err != nil {
+	if body, err = c.readBody("LMOVE", n, "\r\n"); err != nil {
 		return nil, 0, err
 	}
 	last := len(c.held.all)
@@ -139,7 +139,7 @@ func (c *redis) readBulk(command string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c.body(command, length, "\r\n")
+	return c.readBody(command, length, "\r\n")
 }
 
 // sumLengths reads the reply to an LLEN for each of the lists, and adds them up.

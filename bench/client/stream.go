@@ -62,8 +62,8 @@ func replyError(command string, line []byte) error {
 	return &ReplyError{command, string(bytes.TrimSpace(line[:min(len(line), 120)]))}
 }
 
-// line returns the next line without its end. It is valid until the next read.
-func (c *stream) line() ([]byte, error) {
+// readLine returns the next line without its end. It is valid until the next read.
+func (c *stream) readLine() ([]byte, error) {
 	for seen := 0; ; {
 		if i := bytes.IndexByte(c.in[c.r+seen:c.w], '\n'); i >= 0 {
 			line := c.in[c.r : c.r+seen+i]
@@ -79,7 +79,7 @@ func (c *stream) line() ([]byte, error) {
 
 // expect reads a line that must have the prefix begin, and returns the rest. command names the request in errors.
 func (c *stream) expect(command, begin string) ([]byte, error) {
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil {
 		return nil, err
 	}
@@ -90,8 +90,8 @@ func (c *stream) expect(command, begin string) ([]byte, error) {
 	return rest, nil
 }
 
-// body reads n bytes and the terminator end, and returns the n bytes. They are valid until the next read.
-func (c *stream) body(command string, n int64, end string) ([]byte, error) {
+// readBody reads n bytes and the terminator end, and returns the n bytes. They are valid until the next read.
+func (c *stream) readBody(command string, n int64, end string) ([]byte, error) {
 	if n < 0 || n > maxBody {
 		return nil, replyError(command, []byte("a length out of range"))
 	}
@@ -142,8 +142,8 @@ func (c *stream) makeRoom() {
 	c.in = in
 }
 
-// number parses a decimal number after an optional space, and returns the remaining bytes. n is -1 if there is none.
-func number(b []byte) (n int64, rest []byte) {
+// parseNumber parses a decimal number after an optional space, and returns the remaining bytes. n is -1 if there is none.
+func parseNumber(b []byte) (n int64, rest []byte) {
 	i := 0
 	if len(b) > 0 && b[0] == ' ' {
 		i = 1

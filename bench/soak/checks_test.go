@@ -124,7 +124,7 @@ func TestRepeatNeedsACause(t *testing.T) {
 	} {
 		w := Workload{Options: Options{Addresses: make([]string, tt.nodes)}, runs: make(map[int]*run)}
 		w.Disturb(func() error { return nil }) // explains nothing that happens later
-		first, err := w.beginRun(7, w.disturbances.Load())
+		first, err := w.beginRun(7, w.restartEpoch.Load())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -134,7 +134,7 @@ func TestRepeatNeedsACause(t *testing.T) {
 		if tt.restart {
 			w.Disturb(func() error { return nil })
 		}
-		if _, err := w.beginRun(7, w.disturbances.Load()); errors.Is(err, errWrong) != tt.wrong {
+		if _, err := w.beginRun(7, w.restartEpoch.Load()); errors.Is(err, errWrong) != tt.wrong {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}

@@ -17,7 +17,7 @@ import (
 // A chore is a short use of one feature. runChores runs the chores one at a time, on its own connection.
 
 const (
-	jobsAPI       = "/api/v1/queues/" + jobs
+	jobsAPI       = "/api/v1/queues/" + jobsQueue
 	expiring      = "expiring"
 	jobsPerChore  = 10
 	jobsPerBackup = 1200
@@ -100,7 +100,7 @@ func (w *Workload) expire(_ context.Context, c *client.Roaming, _ int) (int, err
 // disconnect reserves a job and closes the connection without acking it.
 func (w *Workload) disconnect(_ context.Context, c *client.Roaming, _ int) (int, error) {
 	defer c.Disconnect()
-	body, _, err := c.Get([]byte(jobs), time.Second)
+	body, _, err := c.Get([]byte(jobsQueue), time.Second)
 	return min(1, len(body)), err
 }
 

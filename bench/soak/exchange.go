@@ -19,8 +19,8 @@ import (
 // overlaps the call does not count as wrong, because a server that is shutting down returns no messages. Calls of
 // Disturb must not overlap.
 func (w *Workload) Disturb(restart func() error) error {
-	w.disturbances.Add(1)
-	defer w.disturbances.Add(1)
+	w.restartEpoch.Add(1)
+	defer w.restartEpoch.Add(1)
 	return restart()
 }
 
@@ -43,7 +43,7 @@ func (w *Workload) runScripts(ctx, producing context.Context) {
 // would have closed the connection, and the script's acks are durable.
 func (w *Workload) checkScript(send func(string) (string, error), steps []step, queue string, n int) error {
 	const enqueue = "set " + expiring + " 0 2 1|x"
-	before := w.disturbances.Load()
+	before := w.restartEpoch.Load()
 	if _, err := send(enqueue); err != nil {
 		return err
 	}

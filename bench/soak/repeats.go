@@ -4,21 +4,21 @@ import "fmt"
 
 // A run is a delivery of a job that its worker has finished.
 type run struct {
-	disturbances int64 // the value of Workload.disturbances when the job was requested
+	restartEpoch int64 // the value of Workload.restartEpoch when the job was requested
 	acked        bool
 }
 
 // beginRun records a run, and returns an error if it repeats the job without a cause. A restart is a cause, except after an ack
 // that a single server has confirmed: only a cluster confirms acks that a killed process can lose.
-func (w *Workload) beginRun(job int, disturbances int64) (*run, error) {
+func (w *Workload) beginRun(job int, restartEpoch int64) (*run, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	previous, next := w.runs[job], &run{disturbances: disturbances}
+	previous, next := w.runs[job], &run{restartEpoch: restartEpoch}
 	w.runs[job] = next
 	switch {
 	case previous == nil:
 		return next, nil
-	case !w.disturbedSince(previous.disturbances):
+	case !w.disturbedSince(previous.restartEpoch):
 		return next, fmt.Errorf("%w: job %d ran again with no restart since its last run", errWrong, job)
 	case previous.acked && len(w.Addresses) == 1:
 		return next, fmt.Errorf("%w: job %d ran again after its ack was confirmed", errWrong, job)
@@ -32,8 +32,8 @@ func (w *Workload) confirmAck(r *run) {
 	r.acked = true
 }
 
-// disturbedSince reports whether Disturb has been active since w.disturbances had the value `before`. That counter is
+// disturbedSince reports whether Disturb has been active since w.restartEpoch had the value `before`. That counter is
 // atomic, so no lock is needed, and it is odd during Disturb.
 func (w *Workload) disturbedSince(before int64) bool {
-	return before%2 == 1 || before != w.disturbances.Load()
+	return before%2 == 1 || before != w.restartEpoch.Load()
 }

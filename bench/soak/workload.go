@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	jobs          = "jobs"
+	jobsQueue     = "jobs"
 	workers       = 4
 	lease         = 20 * time.Second
 	maxDeliveries = 3
@@ -47,7 +47,7 @@ type Workload struct {
 	Options
 	tally tally.Tally
 
-	disturbances atomic.Int64 // odd during Disturb
+	restartEpoch atomic.Int64 // odd during Disturb
 	misordered   int          // written only by runGroups
 	pastKeys     []jobKey     // by round; used only by runKey
 
@@ -194,7 +194,7 @@ func (w *Workload) produce(ctx, producing context.Context) {
 	w.everyNJobs(producing, 1, func(i int) {
 		n, body := w.tally.Next()
 		feature, option := enqueueOption(i, n)
-		key := []byte(jobs + option)
+		key := []byte(jobsQueue + option)
 		w.try(ctx, c, feature, func() error {
 			if err := c.Set(key, 0, body); err != nil {
 				return err
@@ -236,7 +236,7 @@ func (w *Workload) work(ctx context.Context, worker int) {
 
 		// Note the counter of restarts before the lease. A finished job may run again only if a restart has been under
 		// way since.
-		disturbances := w.disturbances.Load()
+		restartEpoch := w.restartEpoch.Load()
 		job, ok := w.awaitJob(ctx, c)
 		if !ok {
 			continue
@@ -246,11 +246,11 @@ func (w *Workload) work(ctx context.Context, worker int) {
 		n, intact := w.tally.Identify(job.Body)
 		switch {
 		case !intact:
-			c.Ack(ctx, []byte(jobs), job.Receipt)
+			c.Ack(ctx, []byte(jobsQueue), job.Receipt)
 		case w.shouldFail(n):
 			w.failJob(ctx, c, job, n)
 		default:
-			w.finish(ctx, c, job, n, disturbances)
+			w.finish(ctx, c, job, n, restartEpoch)
 		}
 	}
 }
@@ -259,7 +259,7 @@ func (w *Workload) work(ctx context.Context, worker int) {
 func (w *Workload) awaitJob(ctx context.Context, c *client.Roaming) (client.Leased, bool) {
 	var job client.Leased
 	ok := c.Try(ctx, func() (err error) {
-		job, err = c.Memcache().Lease([]byte(jobs), time.Second, lease)
+		job, err = c.Memcache().Lease([]byte(jobsQueue), time.Second, lease)
 		leased := 0
 		if len(job.Body) > 0 {
 			leased = 1
@@ -273,24 +273,24 @@ func (w *Workload) awaitJob(ctx context.Context, c *client.Roaming) (client.Leas
 // failJob tells the server that this attempt at job n has failed.
 func (w *Workload) failJob(ctx context.Context, c *client.Roaming, job client.Leased, n int) {
 	w.try(ctx, c, Failures, func() error {
-		key := fmt.Appendf(nil, "%s/fail/id=%d", jobs, job.Receipt)
+		key := fmt.Appendf(nil, "%s/fail/id=%d", jobsQueue, job.Receipt)
 		reason := fmt.Append(nil, "no user ", n)
 		return c.Set(key, 0, reason)
 	})
 }
 
 // finish counts a run of job n, and acks it.
-func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Leased, n int, disturbances int64) {
+func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Leased, n int, restartEpoch int64) {
 	w.tally.Finish(job.Body)
-	r, err := w.beginRun(n, disturbances)
+	r, err := w.beginRun(n, restartEpoch)
 	w.recordError(ctx, Leases, err)
 	var deleted bool
 	ok := c.Try(ctx, func() (err error) {
-		deleted, err = c.Memcache().Ack([]byte(jobs), job.Receipt)
+		deleted, err = c.Memcache().Ack([]byte(jobsQueue), job.Receipt)
 		return err
 	})
 	if !ok {
-		deleted = c.Ack(ctx, []byte(jobs), job.Receipt)
+		deleted = c.Ack(ctx, []byte(jobsQueue), job.Receipt)
 	}
 	if deleted {
 		w.confirmAck(r)
@@ -365,7 +365,7 @@ func (w *Workload) redriveAndCheckEmpty(ctx context.Context) error {
 			redriven, err := w.redriveJobsQueue(ctx)
 			w.record(ctx, Redrives, redriven, err)
 		}
-		mustDrain := q.Name == jobs || q.Name == expiring
+		mustDrain := q.Name == jobsQueue || q.Name == expiring
 		if remaining := q.Items + q.Dead; mustDrain && remaining > 0 {
 			errs = append(errs, fmt.Errorf("%d messages remain in the queue %s", remaining, q.Name))
 		}
