@@ -318,27 +318,33 @@ func (c *checker) checkLeaf(p *page) error {
 	return nil
 }
 
-// deliverPlainRow passes a verified and tallied row to the callback, if it is a live row of a table.
-func (c *checker) deliverPlainRow(key, value []byte) error {
+// deliverPlainRow passes one bbolt key and value to Check's callback, if they are a live row of a table. The caller has
+// verified the row, and has added it to its table's row count in c.tally.
+func (c *checker) deliverPlainRow(storedKey, value []byte) error {
+	prefix, key := storedKey[0], storedKey[1:] // the first byte identifies the table
+
 	// The callback does not see the tree's own metadata and padding rows.
-	if !c.tally.isTable(key[0]) || isSpacer(c.tally.tables, key) {
+	if !c.tally.isTable(prefix) || isSpacer(c.tally.tables, storedKey) {
 		return nil
 	}
 
 	// A table's small rows may be packed into blocks elsewhere in the file. Deliver those with lower keys first, so
 	// that the callback gets all rows in key order.
-	err := c.packed.deliverBefore(key)
+	err := c.packed.deliverBefore(storedKey)
 	if err := c.recordIfCorrupt(err); err != nil {
 		return err
 	}
 
-	if c.view.isMarkedDeleted(key) {
-		c.tally.rows[key[0]]-- // the tally has counted it
+	if c.view.isMarkedDeleted(storedKey) {
+		c.tally.rows[prefix]-- // only live rows count
 		return nil
 	}
-	table := int(key[0] - prefixTable)
-	return c.deliver(table, key[1:], value)
+	return c.deliver(tableOf(storedKey), key, value)
 }
+
+// tableOf returns the index of the table that a stored key belongs to. For the tree's own metadata, the result is
+// outside the range of the tables.
+func tableOf(storedKey []byte) int { return int(storedKey[0]) - prefixTable }
 
 // deliver passes an intact row to the callback.
 func (c *checker) deliver(table int, key, value []byte) (err error) {

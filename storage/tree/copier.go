@@ -170,27 +170,40 @@ func rowProgressBytes(key, stored []byte) int64 {
 	return size
 }
 
-// verifyAndFilterRow checks the cursor's row and adds it to c.tally. It returns the value to store in the copy, or
-// false if the row is left out because it is corrupt, is deleted, or will be rebuilt by copyRuns.
+// verifyAndFilterRow checks the cursor's row, counts it, and returns the value to store in the copy. keep is false if
+// the row is corrupt or deleted, or if a later pass of the copy rebuilds it.
 func (c *copier) verifyAndFilterRow(cur *cursor) (toCopy []byte, keep bool) {
 	key, stored, _ := cur.row()
 	value, sum, intact := verifyValue(key, stored)
-	switch {
-	case key[0] == prefixManifest || bytes.HasPrefix(key, []byte{prefixGroup, prefixCount}):
-		// copyRuns writes new manifests and row counts.
+	if isRebuiltMetadata(key) {
 		return nil, false
-	case isSpacer(c.view.tables, key):
-		// A spacer is only padding, so even a corrupt one can be recreated.
-		return withChecksum(key, make([]byte, len(value))), true
 	}
 
-	if !intact || !c.tally.add(key, value, sum) {
-		c.firstCorrupt = cmp.Or(c.firstCorrupt, cur.checksumError(cur.leaf().index))
+	// A spacer row is only padding, so even a corrupt one can be recreated.
+	if isSpacer(c.view.tables, key) {
+		zeros := make([]byte, len(value))
+		return withChecksum(key, zeros), true
+	}
+
+	wellFormed := false
+	if intact {
+		wellFormed = c.tally.add(key, value, sum) // counts the row, to detect missing ones later
+	}
+	if !wellFormed {
+		corruption := cur.checksumError(cur.leaf().index)
+		c.firstCorrupt = cmp.Or(c.firstCorrupt, corruption)
 		c.countCorruptRow(key, stored, intact)
 		return nil, false
 	}
-	toCopy = c.valueToCopy(key, stored)
+
+	toCopy = c.valueToCopy(key, stored) // nil if the row is deleted or will be rebuilt
 	return toCopy, toCopy != nil
+}
+
+// isRebuiltMetadata reports whether a row is a packed table's list of runs or one of its row counts. copyRuns writes
+// new ones.
+func isRebuiltMetadata(storedKey []byte) bool {
+	return storedKey[0] == prefixManifest || bytes.HasPrefix(storedKey, []byte{prefixGroup, prefixCount})
 }
 
 // countCorruptRow adds a row to c.unaccountedCorruptRows, unless it is a block of packed rows that copyRuns can
@@ -251,42 +264,44 @@ func withChecksum(key, value []byte) []byte {
 	return stored
 }
 
-// copyRuns writes the live entries of a table as its base run, with a new manifest and new records.
+// copyRuns merges a table's runs, which are sorted lists of rows as in an LSM tree, into a single run in the copy. It
+// leaves out deleted rows, and commits one transaction per batch.
 func (c *copier) copyRuns(from *packedTable) (err error) {
 	guard := from.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	m := c.destManifests[tablePrefix(from.table)]
-	scan := new(packedScan)
+	// The manifest is the table's metadata. It records in how many places corruption has destroyed rows.
+	destManifest := c.destManifests[tablePrefix(from.table)]
 	countLoss := func(*CorruptError) error {
-		m.losses++
+		destManifest.losses++
 		return nil
 	}
-	if err := scan.start(from, nil, countLoss); err != nil {
+
+	scan := new(packedScan)
+	if err := scan.startWithLossHandler(from, nil, countLoss); err != nil { // nil starts at the first key
 		return err
 	}
-	return c.runBatches(func() (bool, error) {
-		err := c.dest.Update(func(x *Tx) error {
-			return c.copyRunBatch(x.newPackedTx(x.view.newPackedTable(from.table, m)), scan)
-		})
-		return len(scan.heads) > 0, err
+
+	copyBatch := func(tx *Tx) error {
+		destTable := tx.view.newPackedTable(from.table, destManifest)
+		return c.copyRunBatch(tx.newPackedTx(destTable), scan)
+	}
+	return c.runBatches(func() (more bool, err error) {
+		err = c.dest.Update(copyBatch)
+		return scan.hasMore(), err
 	})
 }
 
-// copyRunBatch reads about copyBatchBytes of entries from scan, and appends the live rows among them to the only sorted
-// run of dest, a table in the copy.
+// copyRunBatch appends the next batch of live rows from scan to dest, a table in the copy. They all go into one sorted
+// list of rows, the table's base run.
 func (c *copier) copyRunBatch(dest *packedTx, scan *packedScan) error {
-	dest.manifestChanged = true // makes the commit store the list of runs
+	dest.manifestChanged = true // makes the commit store the run's new size
 	w := dest.newRunWriter(baseRun)
 
-	// Some tables use their runs only to list deleted rows. The copy omits those rows, so it needs no such list.
-	entriesAreRows := dest.hasRowsInRuns()
-
-	// A copy reads the runs in more than one pass, so each pass counts only its share of their bytes as done.
-	batchEnd := c.doneBytes + copyBatchBytes/passesOverRuns
-	for c.doneBytes < batchEnd && len(scan.heads) > 0 {
-		e := scan.heads[0].entry // the newest version of the lowest key
-		if e.live() && entriesAreRows {
+	batchEnd := c.doneBytes + progressFor(copyBatchBytes)
+	for c.doneBytes < batchEnd && scan.hasMore() {
+		e := scan.current().entry
+		if dest.isLiveRow(e) {
 			if err := w.write(e); err != nil {
 				return err
 			}
@@ -299,7 +314,14 @@ func (c *copier) copyRunBatch(dest *packedTx, scan *packedScan) error {
 		if err != nil {
 			return err
 		}
-		c.doneBytes += int64(bytesRead / passesOverRuns)
+		c.doneBytes += progressFor(bytesRead)
 	}
 	return w.flush()
 }
+
+// progressFor returns how much reading this many bytes of sorted runs adds to a copy's progress. A copy reads the runs
+// in more than one pass, so each pass counts only its share.
+func progressFor(runBytes int) int64 { return int64(runBytes / passesOverRuns) }
+
+// isLiveRow reports whether an entry of the table's runs is a row, as opposed to a tombstone or a deletion mark.
+func (p *packedTable) isLiveRow(e entry) bool { return e.live() && p.hasRowsInRuns() }

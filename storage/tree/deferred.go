@@ -33,7 +33,7 @@ func (p *packedTable) isMarkedDeleted(key []byte) bool {
 
 // isMarkedDeleted is packedTable.isMarkedDeleted for a stored key of any kind.
 func (v *View) isMarkedDeleted(stored []byte) bool {
-	p, _ := v.packed(int(stored[0]) - prefixTable)
+	p, _ := v.packed(tableOf(stored))
 	return p.isMarkedDeleted(stored[1:])
 }
 
@@ -57,8 +57,9 @@ func (p *packedTx) removeOrMarkDeleted(stored []byte) error {
 	return nil
 }
 
-// reclaim frees the space of a deleted row, together with the other rows of its leaf page that are marked as deleted.
-// That rewrites the leaf, so it does nothing if too little would be gained, unless Tree.RemoveDeleted forces it.
+// reclaim tries to free the space of a deleted row. That rewrites the row's leaf page, so it does so only when it is
+// worth the write. It then also frees the leaf's other rows that are marked as deleted.
+//
 // removed reports whether the row is gone, which is also the case if it did not exist.
 func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	cur, err := p.findLeaf(storedKey)
@@ -66,25 +67,27 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 		return false, nil // leave a corrupt leaf alone
 	}
 	leaf := &cur.leaf().page
-	_, rewrittenAnyway := p.tx.dirty[leaf.id]
+	_, alreadyDirty := p.tx.dirty[leaf.id]
+	contents := p.inspectLeaf(leaf, storedKey)
 
-	thisKeyOnly := [][]byte{storedKey}
-	deadKeys, rowInLeaf, mostlyDead := p.appendOtherMarkedKeys(thisKeyOnly, leaf, storedKey)
-	if rewrittenAnyway {
-		return p.removeRowsAndMarks(deadKeys)
-	}
-	if !rowInLeaf {
-		// The row may have left a deletion mark behind. Removing only that keeps the leaf unchanged.
-		return p.removeRowsAndMarks(thisKeyOnly)
-	}
-	if !mostlyDead && !p.isForcedSweep() {
-		return false, nil
-	}
+	// A dirty leaf is rewritten anyway. For a clean one, decide whether to rewrite it.
+	if !alreadyDirty {
+		if !contents.hasKey {
+			// At most the row's deletion mark is left, which is stored outside the leaf.
+			return p.removeRowsAndMarks(storedKey)
+		}
 
-	if len(deadKeys) == leaf.count {
-		p.tx.countLeafAsFreed(cur) // an empty leaf is freed, and does not count as rewritten
+		worthRewriting := contents.mostlyDeleted || p.isForcedSweep()
+		if !worthRewriting {
+			return false, nil
+		}
+
+		becomesEmpty := 1+len(contents.otherDeletedKeys) == leaf.count
+		if becomesEmpty {
+			p.tx.countLeafAsFreed(cur)
+		}
 	}
-	return p.removeRowsAndMarks(deadKeys)
+	return p.removeRowsAndMarks(storedKey, contents.otherDeletedKeys...)
 }
 
 // isForcedSweep reports whether the transaction is one of Tree.forceSweep, which frees marked rows even from leaves
@@ -106,37 +109,59 @@ func (p *packedTx) findLeaf(storedKey []byte) (*cursor, error) {
 	return &p.probe.cur, err
 }
 
-// removeRowsAndMarks removes the plain rows with these stored keys, and their deletion marks. removed is true on success.
-func (p *packedTx) removeRowsAndMarks(deadKeys [][]byte) (removed bool, err error) {
-	for _, key := range deadKeys {
-		if _, _, err := p.tx.removePlain(p.table, key); err != nil {
+// removeRowsAndMarks removes the plain rows with these stored keys, and their marks. removed is true on success.
+func (p *packedTx) removeRowsAndMarks(first []byte, others ...[]byte) (removed bool, err error) {
+	if err := p.removeRowAndMark(first); err != nil {
+		return false, err
+	}
+	for _, storedKey := range others {
+		if err := p.removeRowAndMark(storedKey); err != nil {
 			return false, err
 		}
-		p.unmark(key[1:])
 	}
 	return true, nil
 }
 
-// appendOtherMarkedKeys appends the stored keys of the marked rows in leaf, other than deletedKey. It reports whether
-// the leaf has deletedKey, and whether all these rows outweigh the live ones by the factor deadPerLive.
-func (p *packedTx) appendOtherMarkedKeys(keys [][]byte, leaf *page,
-	deletedKey []byte) (_ [][]byte, found, mostlyDead bool) {
+// removeRowAndMark removes a plain row and its deletion mark. Neither has to exist.
+func (p *packedTx) removeRowAndMark(storedKey []byte) error {
+	if _, _, err := p.tx.removePlain(p.table, storedKey); err != nil {
+		return err
+	}
+	p.unmark(storedKey[1:])
+	return nil
+}
+
+// leafContents describes a leaf page from which a row is being deleted.
+type leafContents struct {
+	hasKey           bool     // the row is in the leaf
+	otherDeletedKeys [][]byte // stored keys of the other rows that are marked as deleted
+	mostlyDeleted    bool     // all these rows outweigh the live ones by the factor deadPerLive
+}
+
+// inspectLeaf finds the deleted rows in a leaf page: the one with deletedKey, and those of the same table that are
+// already marked as deleted. The first byte of each key identifies its table.
+func (p *packedTx) inspectLeaf(leaf *page, deletedKey []byte) (contents leafContents) {
 	var deadBytes, liveBytes int
 	for i := range leaf.count {
-		switch key, size := leaf.key(i), len(leaf.value(i)); {
+		key, size := leaf.key(i), len(leaf.value(i))
+		switch {
 		case bytes.Equal(key, deletedKey):
-			found = true
+			contents.hasKey = true
 			deadBytes += size
-		case key[0] != deletedKey[0] || isSpacer(p.tx.tree.tables, key):
-			continue // rows of other tables and spacers count as neither
-		case len(key) > p.groupLen && p.hasDeleteMark(key[1:]):
-			keys = append(keys, key)
+		case tableOf(key) != tableOf(deletedKey) || isSpacer(p.tx.tree.tables, key):
+			continue // rows of other tables and padding are neither dead nor live
+		case len(key) > p.groupLen && p.hasDeleteMark(key[1:]): // a shorter key is invalid, and cannot be looked up
+			if contents.otherDeletedKeys == nil {
+				contents.otherDeletedKeys = make([][]byte, 0, 4)
+			}
+			contents.otherDeletedKeys = append(contents.otherDeletedKeys, key)
 			deadBytes += size
 		default:
 			liveBytes += size
 		}
 	}
-	return keys, found, deadBytes >= deadPerLive*liveBytes
+	contents.mostlyDeleted = deadBytes >= deadPerLive*liveBytes
+	return contents
 }
 
 // unmark removes the deletion mark of key, if it has one.

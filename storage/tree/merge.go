@@ -193,6 +193,9 @@ func (p *packedTx) newRewrite(target, end int) *rewrite {
 	return r
 }
 
+// newMergeIntoOldest returns a rewrite that merges the table's first runCount runs into the oldest one.
+func (p *packedTx) newMergeIntoOldest(runCount int) *rewrite { return p.newRewrite(baseRun, runCount) }
+
 // skipTo leaves the entries before key in their runs.
 func (r *rewrite) skipTo(key []byte) error {
 	r.heads = r.heads[:0]

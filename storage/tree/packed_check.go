@@ -17,26 +17,40 @@ type packedRows struct {
 	group   []byte
 }
 
-// deliverBefore tallies and delivers the remaining packed rows that precede a stored key. Successive keys must ascend.
-func (r *packedRows) deliverBefore(stored []byte) (err error) {
+// deliverBefore passes to Check's callback the packed rows that sort before storedKey, by table and then by key. Packed
+// rows are small rows that are stored many to one bbolt value. Each call continues where the previous one stopped.
+func (r *packedRows) deliverBefore(storedKey []byte) (err error) {
 	src := &r.checker.image.source
 	guard := src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	for ; r.table < len(r.checker.tally.tables) && prefixTable+r.table <= int(stored[0]); r.table, r.scan = r.table+1, nil {
-		if r.scan == nil {
-			if r.scan, err = r.findRuns().scan(nil, func(*CorruptError) {}); err != nil {
-				return err
-			}
+	endTable, endKey := tableOf(storedKey), storedKey[1:]
+	tableCount := len(r.checker.tally.tables)
+	for r.table < tableCount && r.table <= endTable {
+		if err := r.ensureScanStarted(); err != nil {
+			return err
 		}
-		if prefixTable+r.table == int(stored[0]) {
-			return r.scan.yieldBefore(stored[1:], r.deliverRow)
+		if r.table == endTable {
+			return r.scan.yieldBefore(endKey, r.deliverRow)
 		}
+
+		// This is an earlier table, so deliver all its remaining rows and move on.
 		if err := r.scan.yieldBefore(nil, r.deliverRow); err != nil {
 			return err
 		}
+		r.table++
+		r.scan = nil
 	}
 	return nil
+}
+
+// ensureScanStarted starts r.scan at the first row of r.table, unless it is under way.
+func (r *packedRows) ensureScanStarted() (err error) {
+	if r.scan == nil {
+		ignoreCorruption := func(*CorruptError) {} // the check of the pages reports it
+		r.scan, err = r.findRuns().scan(nil, ignoreCorruption)
+	}
+	return err
 }
 
 // deliverRow tallies one packed row and passes it to Check's callback, unless it is a deferred-delete mark.

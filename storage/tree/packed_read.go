@@ -192,18 +192,23 @@ type packedScan struct {
 // scan starts a scan at the key from.
 func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedScan, error) {
 	s := &packedScan{onCorrupt: damaged}
-	if err := s.start(p, from, s.handleCorruption); err != nil {
+	if err := s.start(p, from); err != nil {
 		return nil, err
 	}
 	return s, nil
 }
 
-// start begins a scan of p at the key from. It positions a cursor in each sorted run, and orders the cursors by key in
-// s.heads.
+// start begins a scan of p at the key from. Lost entries are handled like any other corruption.
+func (s *packedScan) start(p *packedTable, from []byte) error {
+	return s.startWithLossHandler(p, from, s.handleCorruption)
+}
+
+// startWithLossHandler begins a scan of p at the key from. It positions a cursor in each sorted run, and orders the
+// cursors by key in s.heads.
 //
 // The cursors call s.onCorrupt when they skip a whole page or block of entries, and onLostEntries when they can read
 // only a part of a block.
-func (s *packedScan) start(p *packedTable, from []byte, onLostEntries func(*CorruptError) error) error {
+func (s *packedScan) startWithLossHandler(p *packedTable, from []byte, onLostEntries func(*CorruptError) error) error {
 	s.cursors = p.takeScanCursors()
 	s.heads = make(merger, 0, len(p.runs))
 
@@ -257,13 +262,12 @@ func (s *packedScan) handleCorruption(damage *CorruptError) error {
 }
 
 // yieldBefore advances the scan up to, but not including, the key end, and calls fn for each live row in key order. If
-// end is nil, it reads all remaining rows.
+// end is nil, it reads all remaining rows. A corrupt row stops the scan with an error, unless s.onCorrupt is set.
 func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) error {
-	for len(s.heads) > 0 {
-		// s.heads has a cursor for each unfinished run. The first is at the newest version of the lowest key.
-		head := s.heads[0]
-		head.letOtherGoroutinesRun()
-		e := head.entry
+	for s.hasMore() {
+		cur := s.current()
+		cur.letOtherGoroutinesRun()
+		e := cur.entry
 		if end != nil && bytes.Compare(e.key(), end) >= 0 {
 			break
 		}
@@ -275,22 +279,32 @@ func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) e
 				return err
 			}
 		case kindCorrupt:
-			if err := s.handleCorruption(head.corruptRowError(e.key())); err != nil {
+			if err := s.handleCorruption(cur.corruptRowError(e.key())); err != nil {
 				return err
 			}
 		default: // kindTombstone
 			if err := s.skipTombstone(e.key()); err != nil {
 				return err
 			}
-			continue // skipTombstone has advanced the cursors
+			continue // skipTombstone has already advanced the scan
 		}
 
-		// Move on in every run that has this key, which skips its older versions.
-		if err := s.heads.advancePast(e.key(), (*runCursor).next); err != nil {
+		if err := s.advancePast(e.key()); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// hasMore reports whether the scan has entries left.
+func (s *packedScan) hasMore() bool { return len(s.heads) > 0 }
+
+// current returns the cursor that is at the newest version of the lowest remaining key.
+func (s *packedScan) current() *runCursor { return s.heads[0] }
+
+// advancePast moves on in every run that is at key, which skips the key's older versions.
+func (s *packedScan) advancePast(key []byte) error {
+	return s.heads.advancePast(key, (*runCursor).next)
 }
 
 // skipTombstone skips the current key, which is deleted, and reports it to s.onDeleted.
@@ -309,7 +323,7 @@ func (s *packedScan) skipTombstone(key []byte) error {
 
 // skipKey skips the current key in all runs, and returns the size of its entries.
 func (s *packedScan) skipKey() (size int, err error) {
-	err = s.heads.advancePast(s.heads[0].entry.key(), func(c *runCursor) error {
+	err = s.heads.advancePast(s.current().entry.key(), func(c *runCursor) error {
 		size += len(c.entry)
 		return c.next()
 	})

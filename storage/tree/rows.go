@@ -13,7 +13,7 @@ func (x *Tx) Insert(table int, key, value []byte) error { return x.store(table, 
 // store adds or replaces a row, for Put and Insert. isNew promises that the key does not exist, which can save the
 // search for an old version.
 func (x *Tx) store(table int, key, value []byte, isNew bool) error {
-	storedKey, tableRuns, err := x.resolveKey(table, key)
+	storedKey, packed, err := x.resolveKey(table, key) // packed is nil unless the table is packed
 	if err != nil {
 		return err
 	}
@@ -22,27 +22,29 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 		return fmt.Errorf("table %s: key %x is reserved for spacers", spec.Name, key)
 	}
 
-	// A packed table keeps its small rows in sorted runs, as an LSM tree does. tableRuns is nil until it is packed.
-	if tableRuns == nil && spec.packsOnFirstWrite() {
-		if tableRuns, err = x.pack(table); err != nil {
+	// A packed table stores many small rows in one bbolt value. Some tables become packed on their first write.
+	if packed == nil && spec.packsOnFirstWrite() {
+		if packed, err = x.pack(table); err != nil {
 			return err
 		}
 	}
-	if tableRuns != nil {
-		return tableRuns.put(storedKey, value, isNew)
+	if packed != nil {
+		return packed.put(storedKey, value, isNew)
 	}
 
+	return x.putUnpacked(table, storedKey, value)
+}
+
+// putUnpacked adds or replaces a row of a table that stores each row as a bbolt value of its own.
+func (x *Tx) putUnpacked(table int, storedKey, value []byte) error {
 	// A lazy table enters the file's list of tables only on its first write. Until then, versions that do not know the
-	// table can open the file.
-	if spec.Lazy {
+	// table can open the file. Stage identifies the version that added it.
+	if spec := &x.tree.tables[table]; spec.Lazy {
 		if err := x.registerLazyTables(spec.Stage); err != nil {
 			return err
 		}
 	}
-
-	// The file keeps a row count and a digest per group of keys, which put updates.
-	pendingTotals := x.groupDelta(table, storedKey)
-	return x.put(storedKey, value, pendingTotals)
+	return x.put(storedKey, value, x.groupDelta(table, storedKey))
 }
 
 // packsOnFirstWrite reports whether the table is packed by its first write, instead of by Tx.Pack. That is so for the
@@ -82,60 +84,73 @@ func (x *Tx) registerLazyTables(stage int) error {
 
 // Delete removes a row and returns its value, which is unverified and valid inside the transaction.
 func (x *Tx) Delete(table int, key []byte) (old []byte, found bool, err error) {
-	return x.delete(table, key, false)
-}
-
-// Discard is Delete without a result. It saves a packed table without groups the search through its runs.
-func (x *Tx) Discard(table int, key []byte) error {
-	_, _, err := x.delete(table, key, true)
-	return err
-}
-
-// delete removes a row and returns its value. Discard sets isDiscard, because it needs neither old nor found, which may
-// then be left unset.
-//
-// A row is stored in one of two places, never both. A plain row is a bbolt value under storedKey, which is key with the
-// table's prefix. Other rows are under key in the table's sorted runs, which pack many rows into one value.
-func (x *Tx) delete(table int, key []byte, isDiscard bool) (old []byte, found bool, err error) {
-	storedKey, tableRuns, err := x.resolveKey(table, key)
+	storedKey, packed, err := x.resolveKey(table, key) // storedKey is key with the table's prefix
 	if err != nil {
 		return nil, false, err
 	}
-	if tableRuns == nil {
+
+	// A row is either plain, with a bbolt value of its own, or packed with others. Some tables have only plain rows.
+	if packed == nil {
 		return x.removePlain(table, storedKey)
 	}
 
 	// A deferred delete may only mark the row for later removal, so it cannot return the old value.
-	if tableRuns.defersDeletes {
-		if !isDiscard {
-			return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.tree.tables[table].Name)
-		}
-		return nil, false, tableRuns.removeOrMarkDeleted(storedKey)
+	if packed.defersDeletes {
+		return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.tree.tables[table].Name)
 	}
 
-	if tableRuns.hasPlainRows {
+	if packed.hasPlainRows {
 		old, found, err = x.removePlain(table, storedKey)
 		if err != nil || found {
 			return old, found, err
 		}
 	}
-
-	return tableRuns.deleteFromRuns(key, isDiscard)
+	if len(key) > maxPackedKey {
+		return nil, false, nil // no packed row can have this key
+	}
+	return packed.delete(key)
 }
 
-// deleteFromRuns is Tx.delete for a row that is not plain. It searches the runs only if it has to.
-func (p *packedTx) deleteFromRuns(key []byte, isDiscard bool) (old []byte, found bool, err error) {
-	if len(key) > maxPackedKey {
-		return nil, false, nil // no run can have this key
+// Discard removes a row, if it exists. It can be faster than Delete, because it need not find the old value.
+func (x *Tx) Discard(table int, key []byte) error {
+	storedKey, packed, err := x.resolveKey(table, key) // storedKey is key with the table's prefix
+	if err != nil {
+		return err
 	}
 
-	// If neither the caller nor a row count depends on whether the row exists, skip the search through the runs.
-	if isDiscard && !p.keepsCounts() {
-		const unknownSize = 0
-		p.addTombstone(key, unknownSize)
-		return nil, false, nil
+	// A row is either plain, with a bbolt value of its own, or packed with others. Some tables have only plain rows.
+	if packed == nil {
+		_, _, err := x.removePlain(table, storedKey)
+		return err
 	}
-	return p.delete(key)
+
+	// A table that defers deletes has only plain rows too, but may just mark the row for later removal.
+	if packed.defersDeletes {
+		return packed.removeOrMarkDeleted(storedKey)
+	}
+
+	if packed.hasPlainRows {
+		_, found, err := x.removePlain(table, storedKey)
+		if err != nil || found {
+			return err
+		}
+	}
+	return packed.discard(key)
+}
+
+// discard removes key from the sorted runs. It searches them only if a row count depends on whether the key exists.
+func (p *packedTx) discard(key []byte) error {
+	if len(key) > maxPackedKey {
+		return nil // no run can have this key
+	}
+	if p.keepsCounts() {
+		_, _, err := p.delete(key)
+		return err
+	}
+
+	const unknownSize = 0
+	p.addTombstone(key, unknownSize)
+	return nil
 }
 
 // Get returns the value of a row, including this transaction's writes. The value is valid during the transaction and

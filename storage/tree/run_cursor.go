@@ -57,11 +57,11 @@ func (c *runCursor) needsSearch(key []byte) bool {
 	return c.entry != nil && bytes.Compare(key, c.entry.key()) > 0 && bytes.Compare(key, c.blockKey[runPrefixLen:]) > 0
 }
 
-// search moves the cursor to the start of the block in which key belongs: the first block whose last key is not below
-// key. If there is none, c.entry becomes nil. A block is a row of the B+ tree that holds consecutive entries of the
-// run.
+// search moves the cursor to the start of the block in which key belongs. The cursor reads a sorted list of entries
+// that is divided into blocks, each stored as one row of the B+ tree. If key is beyond the last block, c.entry becomes
+// nil. Corruption is an error, unless c.pages.onCorrupt is set: then it is reported there and skipped.
 func (c *runCursor) search(key []byte) error {
-	// A block is stored under the run's prefix followed by the key of its last entry.
+	// A block is stored under c.prefix plus its last key, so the first row at or after c.sought is the right one.
 	c.sought = append(c.sought[:0], c.prefix...)
 	c.sought = append(c.sought, key...)
 	c.prevKey = nil
@@ -72,12 +72,7 @@ func (c *runCursor) search(key []byte) error {
 	}
 	searchEnd := *c.pages.leaf() // a copy of the position, because the cursor may move on
 
-	// If the search has ended past the last row of a leaf, the block is in the next leaf.
-	moveErr := c.pages.leaveFinishedLeaf()
-	if err := c.tolerateCorruption(moveErr); err != nil {
-		return err
-	}
-	if err := c.loadBlock(); err != nil {
+	if err := c.loadBlockAtOrAfterCursor(); err != nil {
 		return err
 	}
 
@@ -86,9 +81,18 @@ func (c *runCursor) search(key []byte) error {
 		return nil
 	}
 
-	// key seems to be absent, but the search would also have passed its block if corruption had lowered that block's
-	// key.
+	// No block covers key. A corrupt block key could have made the search overshoot, so verify the previous row.
 	return c.checkPrecedingRow(&searchEnd)
+}
+
+// loadBlockAtOrAfterCursor loads the block that a search has found. If the search has ended past the last row of a
+// leaf, that block is in the next leaf.
+func (c *runCursor) loadBlockAtOrAfterCursor() error {
+	moveErr := c.pages.leaveFinishedLeaf()
+	if err := c.tolerateCorruption(moveErr); err != nil {
+		return err
+	}
+	return c.loadBlock()
 }
 
 // clearEntry leaves the cursor without a current entry.

@@ -25,21 +25,26 @@ func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 	return entries, false, blockTrailer != nil
 }
 
-// salvageBlock is openBlock for the value of a block that fails its checksum.
+// salvageBlock recovers what it can from a block that fails its checksum. A block's value is a sorted list of entries,
+// followed by a trailer with their offsets. Its key is a fixed-size prefix followed by the key of its last entry.
+//
+// entries holds the recovered entries, encoded. lost means that others may be missing. ok is false if nothing can be
+// used, because the block's key may itself be corrupt.
 func salvageBlock(key, value []byte) (entries []byte, lost, ok bool) {
-	// Locate the entries by the offsets in the block's trailer if that has survived, and otherwise by their own
-	// headers.
 	s := salvage{lastKey: key[runPrefixLen:]}
-	if damaged, blockTrailer := splitBlock(value); blockTrailer.matches(key) {
-		s.recoverByTrailer(damaged, blockTrailer)
+	entryBytes, blockTrailer := splitBlock(value)
+	trailerIntact := blockTrailer.matches(key)
+	if trailerIntact {
+		s.recoverByTrailer(entryBytes, blockTrailer)
 	} else {
-		keyTrusted := s.recoverByHeaders(value)
-		if !keyTrusted {
+		// Without the offsets, walk from one entry's header to the next. The entries must ascend up to s.lastKey.
+		entriesFitKey := s.recoverByHeaders(value)
+		if !entriesFitKey {
 			return nil, true, false
 		}
 	}
 
-	// A block is stored under the key of its last entry. If that entry is gone, add a placeholder for it.
+	// A block must end with the entry that its key names. If that entry is gone, add a placeholder for it.
 	if !s.hasLastEntry() {
 		s.entries = appendEntry(s.entries, kindCorrupt, s.lastKey, nil)
 		s.lost = true
@@ -186,26 +191,29 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 	return m, nil
 }
 
-// readRunInfo decodes the cursor's row as the record of a run, a sorted list of rows that is stored in blocks:
+// readRunInfo decodes the metadata row at the cursor, which gives the ID and the size of one of a table's sorted runs:
 //
 //	key:   prefix, followed by the run's 8-byte ID
-//	value: the run's totals, whose count is its number of blocks
+//	value: the run's size in blocks, and a digest that is not needed here
 //
-// ok is false if there are no more records: the cursor is at the end, or its key does not begin with prefix.
+// ok is false if there are no more such rows: the cursor is at the end, or its key does not begin with prefix.
 func (c *cursor) readRunInfo(prefix []byte) (run runInfo, ok bool, err error) {
 	key, stored, ok := c.row()
 	if !ok {
 		return runInfo{}, false, nil
 	}
 
-	// Only an intact row can end the search, because a corrupt one may be a record with a damaged key.
+	// The checksum also covers the key, so verify it before looking at the prefix.
 	value, _, intact := verifyValue(key, stored)
-	if intact && !bytes.HasPrefix(key, prefix) {
+	if !intact {
+		return runInfo{}, false, c.checksumError(c.leaf().index)
+	}
+	if !bytes.HasPrefix(key, prefix) {
 		return runInfo{}, false, nil
 	}
 
 	totals, wellFormed := parseTotals(value)
-	if !intact || !wellFormed {
+	if !wellFormed {
 		return runInfo{}, false, c.checksumError(c.leaf().index)
 	}
 	run.id = binary.BigEndian.Uint64(key[len(prefix):])

@@ -76,19 +76,22 @@ func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
 	return err == nil, err
 }
 
-// compact merges the sorted ranges into the base run, which drops their tombstones. It stops after about maxBytes and
+// compact removes the tombstones in the given key ranges, which must be sorted. It stops after about maxBytes, and
 // requeues the unfinished ranges.
+//
+// A table is a stack of sorted runs, as in an LSM tree, and a tombstone hides a row in an older run. Merging a range of
+// all runs into the oldest one therefore drops both.
 func (p *packedTx) compact(ranges []deletedRange, maxBytes int) (err error) {
 	guard := p.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	p.manifestChanged = true
-	r := p.newRewrite(0, len(p.runs))
-	for i, keys := range ranges {
-		if err := r.skipTo(keys.first); err != nil {
+	p.manifestChanged = true // makes the commit store the runs' new sizes
+	merge := p.newMergeIntoOldest(len(p.runs))
+	for i, keyRange := range ranges {
+		if err := merge.skipTo(keyRange.first); err != nil {
 			return err
 		}
-		done, err := r.mergeThrough(keys.last, maxBytes)
+		done, err := merge.mergeThrough(keyRange.last, maxBytes)
 		if err != nil {
 			return err
 		}
@@ -97,5 +100,5 @@ func (p *packedTx) compact(ranges []deletedRange, maxBytes int) (err error) {
 			break
 		}
 	}
-	return r.finish()
+	return merge.finish()
 }

@@ -121,8 +121,9 @@ func (v *View) getFromRunsOrPlain(packed *packedTable, key []byte) (value []byte
 	return nil, false, cmp.Or(pageErr, inRuns.corruption)
 }
 
-// getRaw returns the verified value under a stored key. It ignores sorted runs and deferred deletes.
-func (v *View) getRaw(stored []byte) (value []byte, found bool, err error) {
+// getRaw looks up one bbolt key, and returns its value after verifying and removing the checksum. Unlike Get, it does
+// not find rows that are packed into a shared value, and does not hide rows that are marked as deleted.
+func (v *View) getRaw(storedKey []byte) (value []byte, found bool, err error) {
 	if v.isClosed() {
 		return nil, false, ErrClosed
 	}
@@ -130,15 +131,19 @@ func (v *View) getRaw(stored []byte) (value []byte, found bool, err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	if err := v.cur.descend(stored); err != nil {
+	if err := v.cur.descend(storedKey); err != nil {
 		return nil, false, err
 	}
 	key, storedValue, ok := v.cur.row()
-	if !ok || !bytes.Equal(key, stored) {
-		return nil, false, errors.Join(v.cur.checkKeyNotHidden(stored), v.cur.verifySiblings())
+	if !ok || !bytes.Equal(key, storedKey) {
+		// Corruption in an adjacent row or page can make a key look absent. Both checks return nil for a true miss.
+		rowsErr := v.cur.checkKeyNotHidden(storedKey)
+		pagesErr := v.cur.verifySiblings()
+		return nil, false, errors.Join(rowsErr, pagesErr)
 	}
-	value, _, ok = verifyValue(key, storedValue)
-	if !ok {
+
+	value, _, intact := verifyValue(key, storedValue)
+	if !intact {
 		return nil, false, v.cur.checksumError(v.cur.leaf().index)
 	}
 	return value, true, nil
@@ -178,15 +183,23 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		}
 	}
 
-	// Save the cursors for the next scan, unless they have met corruption, which they would not report a second time.
-	cachesCursors := packed.hasRowsInRuns() && !v.src.writing
-	defer func() {
-		if cachesCursors && err == nil && !sawCorruption {
-			packed.idleCursors = scan.cursors
-		}
-	}()
+	// Once the scan is over, keep its cursors to speed up the next one. Cursors that have met corruption are dropped,
+	// because they would not report it a second time.
+	if v.canReuseCursors(packed) {
+		defer func() {
+			if err == nil && !sawCorruption {
+				packed.idleCursors = scan.cursors
+			}
+		}()
+	}
 
 	return v.yieldRange(table, packed, scan, from, to, fn)
+}
+
+// canReuseCursors reports whether a scan may leave its cursors to the next one. That requires a read transaction, in
+// which the table's list of runs cannot change. packed may be nil.
+func (v *View) canReuseCursors(packed *packedTable) bool {
+	return packed.hasRowsInRuns() && !v.src.writing
 }
 
 // yieldRange calls fn, in key order, for a table's rows in [from, to), until fn returns ErrStop or fails.
@@ -198,11 +211,13 @@ func (v *View) yieldRange(table int, packed *packedTable, scan *packedScan, from
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	if packed.hasRowsInRuns() {
-		if err := scan.start(packed, from, scan.handleCorruption); err != nil {
+	if packed.hasRowsInRuns() { // false if packed is nil
+		if err := scan.start(packed, from); err != nil {
 			return err
 		}
 	}
+
+	// If the scan turns out to skip mostly deleted rows, schedule their removal, so that later scans are faster.
 	defer v.rangesToCompact.addIfMostlyTombstones(table, scan)
 
 	// A panic in fn is not corruption, so exempt fn from the guard.
@@ -230,9 +245,10 @@ func (v *View) callUnguarded(fn func(key, value []byte) error, key, value []byte
 	return nil
 }
 
-// scanMerged calls yield, in key order, for a table's rows in [from, to). It interleaves two sorted sources: plain
-// rows, which have a bbolt value each, and packedRows, which share values. packed is nil if the table is not packed.
-func (v *View) scanMerged(table int, packed *packedTable, packedRows *packedScan, from, to []byte,
+// scanMerged calls yield, in key order, for a table's rows in [from, to). It merges two sorted sources. Plain rows are
+// stored one to a bbolt value, and are read here. Packed rows are stored many to a value, and come from packedRows.
+// deleteMarks, which may be nil, tells which plain rows are deleted.
+func (v *View) scanMerged(table int, deleteMarks *packedTable, packedRows *packedScan, from, to []byte,
 	yield func(key, value []byte) error) error {
 	storedFrom, storedTo := scanRange(table, from, to) // in the file, keys begin with their table's prefix
 	plainRows := cursor{src: v.src, onCorrupt: packedRows.onCorrupt}
@@ -240,49 +256,52 @@ func (v *View) scanMerged(table int, packed *packedTable, packedRows *packedScan
 		return err
 	}
 
-	for {
-		storedKey, storedValue, ok := plainRows.row()
-		if !ok { // the end of the file
-			return packedRows.yieldBefore(to, yield)
-		}
-		if bytes.Compare(storedKey, storedTo) >= 0 {
-			break
-		}
-
-		// Unless this row is padding or deleted, yield the packed rows that precede it, and then the row itself.
-		if !v.isSpacerOrDeleted(table, packed, storedKey) {
-			if err := packedRows.yieldThroughPlainRow(&plainRows, storedKey, storedValue, yield); err != nil {
+	storedKey, storedValue, hasRow := plainRows.row()
+	for hasRow && bytes.Compare(storedKey, storedTo) < 0 {
+		if !v.isSpacerOrDeleted(table, deleteMarks, storedKey) { // a spacer is padding
+			key := storedKey[1:] // without the table's prefix
+			if err := packedRows.yieldBefore(key, yield); err != nil {
+				return err
+			}
+			if err := plainRows.verifyAndYield(storedKey, storedValue, yield); err != nil {
 				return err
 			}
 		}
+
 		if err := plainRows.next(); err != nil {
 			return err
 		}
+		storedKey, storedValue, hasRow = plainRows.row()
 	}
 
+	// Yield the packed rows that follow the last plain one.
 	if err := packedRows.yieldBefore(to, yield); err != nil {
 		return err
 	}
+	if !hasRow {
+		return nil
+	}
 
-	// Check that the loop did not end early, at a row whose corrupt key only seems to be beyond the range.
+	// The loop stopped at a key beyond the range. Check that this key is not just corrupt.
 	return plainRows.checkScanEnd(tablePrefix(table), storedTo)
 }
 
-// yieldThroughPlainRow yields the packed rows before the row at the cursor plain, and then that row, which it reports
-// instead if it is corrupt.
-func (s *packedScan) yieldThroughPlainRow(plain *cursor, storedKey, stored []byte, yield func(key, value []byte) error) error {
-	key := storedKey[1:] // without the table's byte
-	if err := s.yieldBefore(key, yield); err != nil {
-		return err
+// verifyAndYield passes the cursor's row, given in its stored form, to yield. A row that fails its checksum is reported
+// to c.onCorrupt instead, or is an error if that is nil.
+func (c *cursor) verifyAndYield(storedKey, storedValue []byte, yield func(key, value []byte) error) error {
+	key := storedKey[1:] // without the table's prefix
+	value, _, intact := verifyValue(storedKey, storedValue)
+	if intact {
+		return yield(key, value)
 	}
 
-	value, _, intact := verifyValue(storedKey, stored)
-	if !intact {
-		damage := plain.checksumError(plain.leaf().index)
-		damage.Key = bytes.Clone(key)
-		return s.handleCorruption(damage)
+	damage := c.checksumError(c.leaf().index)
+	damage.Key = bytes.Clone(key)
+	if c.onCorrupt == nil {
+		return damage
 	}
-	return yield(key, value)
+	c.onCorrupt(damage)
+	return nil
 }
 
 // isSpacerOrDeleted reports whether a plain row of table is a spacer or marked as deleted. p is nil if the table is not
