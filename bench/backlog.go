@@ -114,9 +114,10 @@ const maxDrainedBytes = size(3 * 64 << 20)
 // -9 and after SIGTERM, and drains the queue. Each phase adds a table row with its duration and the memory and disk
 // usage.
 func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
-	// The extra session stores nothing. With -hold, it keeps the oldest message unacked during the drain, to show
-	// whether that keeps the server from reclaiming disk space.
-	l, err := s.openLoad(ctx, b.connections+1, loadOptions{layout: oneQueue, queue: "backlog", msg: blogMessage(), senders: b.connections})
+	// Open a session for each worker, and one more, the holder. With -hold, it keeps the oldest message unacked during
+	// the drain, to show whether that keeps the server from reclaiming disk space.
+	options := loadOptions{layout: oneQueue, queue: "backlog", msg: blogMessage(), senders: b.connections}
+	l, err := s.openLoad(ctx, b.connections+1, options)
 	if err != nil {
 		return err
 	}
@@ -124,16 +125,9 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 
 	workers, holder := l.sessions[:b.connections], l.sessions[b.connections]
 	recorder := e.newPhaseRecorder(s)
+	rateTable := e.newDequeueRateTable(s)
 
-	// This table compares the dequeue rate of the full queue with that of an almost empty one.
-	rateTable := e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second",
-		"connections", "backlog", "empty queue", "ratio", "aim")
-
-	fill := func() error {
-		return inParallel(workers, func(worker *session) error { return worker.repeat(worker.shareOf(b.messages), enqueueOne) })
-	}
-	wantLive := b.messages // The server must count every message after the fill.
-	if err := recorder.fillAndCrash(ctx, l, "filled", b.messages, wantLive, fill); err != nil {
+	if err := b.fillAndCrash(ctx, recorder, l, workers); err != nil {
 		return err
 	}
 	fullDiskUsage, err := b.checkpointAndRestart(ctx, recorder, l)
@@ -156,6 +150,20 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	}
 
 	return b.reportFigures(e, recorder, fullDiskUsage)
+}
+
+// newDequeueRateTable adds the table that compares the dequeue rate of a full queue with that of an almost empty one.
+func (e *env) newDequeueRateTable(s *server) *table {
+	return e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second",
+		"connections", "backlog", "empty queue", "ratio", "aim")
+}
+
+// fillAndCrash measures how the workers enqueue the backlog, and how the server then restarts after kill -9.
+func (b *backlogRun) fillAndCrash(ctx context.Context, recorder *phaseRecorder, l *load, workers []*session) error {
+	enqueueShare := func(worker *session) error { return worker.repeat(worker.shareOf(b.messages), enqueueOne) }
+	fill := func() error { return inParallel(workers, enqueueShare) }
+	wantLive := b.messages // The server must count every message after the fill.
+	return recorder.fillAndCrash(ctx, l, "filled", b.messages, wantLive, fill)
 }
 
 // checkpointAndRestart measures a checkpoint and a clean restart, and returns the disk usage of the full backlog.

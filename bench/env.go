@@ -99,9 +99,10 @@ func nonNegativeSeconds(s string) (time.Duration, error) {
 // open creates the run's temporary directory, which the caller must remove. It records the machine and the command
 // line in the report.
 func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
-	// Fail early if -fsync-delay cannot work here. A scenario that has a delay by default checks this itself, because
-	// the selected measurements may not need the delay.
-	if s.defaultFsyncDelay == 0 {
+	// Fail early if the user has passed -fsync-delay and it cannot work here. A scenario that delays fsyncs by default
+	// makes this check later, because the selected measurements may not need the delay.
+	scenarioChecksDelay := s.defaultFsyncDelay != 0
+	if !scenarioChecksDelay {
 		if err := e.checkFsyncDelay(); err != nil {
 			return err
 		}
@@ -114,8 +115,11 @@ func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 	e.Machine = thisMachine(e.dir)
 	e.Command = e.commandToRepeat(fs, s)
 
-	if busy := measureCPUUse(e.idleCheckTime); busy > 0.05 {
-		e.note("the machine was not idle before the run: %.0f %% of its cores were busy; compare ratios only", 100*busy)
+	const maxIdleShare = 0.05
+	busyShare := measureCPUUse(e.idleCheckTime)
+	if busyShare > maxIdleShare {
+		e.note("the machine was not idle before the run: %.0f %% of its cores were busy; compare ratios only",
+			100*busyShare)
 	}
 	return nil
 }

@@ -93,6 +93,13 @@ func hold(l *load, other *session, n int64) error {
 	return nil
 }
 
+// These are the indexes of growPoint.times and growPoint.rates.
+const (
+	growSet = iota
+	growGet
+	growGetDelete
+)
+
 // growPoint is the load and the results of one server at size n of an axis.
 type growPoint struct {
 	*load
@@ -210,35 +217,39 @@ func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error
 // A growRound holds the latencies of one round.
 type growRound struct{ sets, gets, getDeletes *latencies }
 
-// timeMessage times a set, a get and a delete, and returns the number of messages that it has stored.
+// timeMessage enqueues a message, gets one and deletes it with an ack, and records the latencies. It returns the number
+// of messages enqueued, which is 1 even if a later step fails.
 func (r growRound) timeMessage(s *session) (int64, error) {
 	began := time.Now()
 	if _, err := enqueueOne(s); err != nil {
 		return 0, err
 	}
 
-	stored := time.Now()
-	key := s.key(s.sent - 1)
+	enqueuedAt := time.Now()
+	key := s.key(s.lastSequence())
 	id, err := s.get(key, noWait)
-	if err != nil || id < 0 {
+	if err != nil {
 		return 1, err
 	}
+	if id < 0 {
+		return 1, nil // The get found no message, so there is nothing to ack or record.
+	}
 
-	got := time.Now()
+	receivedAt := time.Now()
 	if err := s.ack(key); err != nil {
 		return 1, err
 	}
 
-	r.getDeletes.add(time.Since(stored))
-	r.gets.add(got.Sub(stored))
-	r.sets.add(stored.Sub(began))
+	r.getDeletes.add(time.Since(enqueuedAt))
+	r.gets.add(receivedAt.Sub(enqueuedAt))
+	r.sets.add(enqueuedAt.Sub(began))
 	return 1, nil
 }
 
 // addRound adds the latencies and rates of a finished round to the results.
 func (g *growPoint) addRound(round growRound, workers int) error {
 	// The operations were interleaved, so derive each one's rate from its mean latency.
-	for i, l := range []*latencies{round.sets, round.gets, round.getDeletes} {
+	for i, l := range []*latencies{growSet: round.sets, growGet: round.gets, growGetDelete: round.getDeletes} {
 		if l.count() == 0 {
 			return errors.New("nothing was done within the window")
 		}
@@ -248,25 +259,36 @@ func (g *growPoint) addRound(round growRound, workers int) error {
 	return nil
 }
 
-// reportAndVerify adds the results to t and verifies the remaining messages. If more than drainLimit remain, it only
-// checks the count.
-func (g *growPoint) reportAndVerify(ctx context.Context, t *table, a growAxis, first *growPoint, drainLimit int64) error {
-	var aim, rss, onDisk any
-	if text := a.targetBySize[g.n]; text != "" && g.isQserver {
-		aim = text
+// reportAndVerify adds a row to t with the results at size g.n, such as a backlog of that many messages. It then drains
+// and verifies the remaining messages, or only checks their count if there are more than drainLimit. baseline holds the
+// results at the first size, for comparison.
+func (g *growPoint) reportAndVerify(ctx context.Context, t *table, axis growAxis, baseline *growPoint,
+	drainLimit int64) error {
+	var targetRatio, rss, onDisk any // A nil cell stays empty.
+	if text := axis.targetBySize[g.n]; text != "" && g.isQserver {
+		targetRatio = text
 	}
 
-	if g.proc != nil {
-		m, err := g.proc.memory()
-		disk, err2 := g.diskUsage()
-		if err := errors.Join(err, err2); err != nil {
+	if g.proc != nil { // An external server has no process to inspect.
+		memory, memoryErr := g.proc.memory()
+		disk, diskErr := g.diskUsage()
+		if err := errors.Join(memoryErr, diskErr); err != nil {
 			return err
 		}
-		rss, onDisk = m.RSS, disk.total()
+		rss, onDisk = memory.RSS, disk.total()
 	}
-	t.row(g.name, count(g.n), spreadOf(g.rates[0]), duration(g.times[0].percentile(99)),
-		spreadOf(g.rates[1]), duration(g.times[1].percentile(99)), spreadOf(g.rates[2]),
-		ratios(g.rates[0], first.rates[0]), ratios(g.rates[1], first.rates[1]), ratios(g.rates[2], first.rates[2]), aim, rss, onDisk)
+
+	perSecond := func(op int) any { return spreadOf(g.rates[op]) }
+	p99 := func(op int) any { return duration(g.times[op].percentile(99)) }
+	vsBaseline := func(op int) any { return ratios(g.rates[op], baseline.rates[op]) }
+	t.row(
+		g.name, count(g.n),
+		perSecond(growSet), p99(growSet),
+		perSecond(growGet), p99(growGet),
+		perSecond(growGetDelete),
+		vsBaseline(growSet), vsBaseline(growGet), vsBaseline(growGetDelete),
+		targetRatio, rss, onDisk,
+	)
 
 	return g.verifyRemaining(ctx, drainLimit)
 }

@@ -131,30 +131,39 @@ func (p *process) coreShareDuring(ctx context.Context, window time.Duration) (sh
 func (w *idleWatch) measureWaiting(ctx context.Context, l *load) error {
 	n := w.connections
 
-	// Block the n connections in gets. Closing them, as abort does, ends those gets.
-	waiting := make(chan error, 1)
-	go func() { waiting <- l.awaitOneMessageEach(w.e.window + 5*time.Minute) }()
-	abort := func(cause error) error {
+	// Block each of the n connections in a get.
+	getsDone := make(chan error, 1)
+	getTimeout := w.e.window + 5*time.Minute // far longer than the measurement
+	go func() { getsDone <- l.awaitOneMessageEach(getTimeout) }()
+
+	// abortGets ends the gets by closing their connections, and returns an error that says how many were served.
+	abortGets := func() error {
 		l.close()
-		return errors.Join(cause, fmt.Errorf("%d of %d connections got their message", l.seen.received(), n), <-waiting)
-	}
-	if err := w.measure(ctx, fmt.Sprintf("%s waiting", count(n)), "RSS under 100 MB (95.4 MiB) at 10,000"); err != nil {
-		return abort(err)
+		incomplete := fmt.Errorf("%d of %d connections got their message", l.seen.received(), n)
+		return errors.Join(incomplete, <-getsDone)
 	}
 
-	// Send each connection a message, and wait for as long as some arrive every second.
-	if err := l.sessions[0].repeat(int64(n), enqueueOne); err != nil {
-		return abort(err)
+	const memoryTarget = "RSS under 100 MB (95.4 MiB) at 10,000" // printed beside the result
+	rowLabel := fmt.Sprintf("%s waiting", count(n))
+	if err := w.measure(ctx, rowLabel, memoryTarget); err != nil {
+		return errors.Join(err, abortGets())
 	}
+
+	// Enqueue a message for each connection.
+	if err := l.sessions[0].repeat(int64(n), enqueueOne); err != nil {
+		return errors.Join(err, abortGets())
+	}
+
+	// Wait for the gets to finish. Give up after a second without progress.
 	for {
 		before := l.seen.received()
 		select {
-		case err := <-waiting:
+		case err := <-getsDone:
 			return errors.Join(err, l.drainAndCheck(ctx))
 		case <-time.After(time.Second):
 		}
 		if l.seen.received() == before {
-			return abort(nil)
+			return abortGets()
 		}
 	}
 }

@@ -57,11 +57,11 @@ func (s *server) openLoad(ctx context.Context, n int, o loadOptions) (*load, err
 		o.senders = n
 	}
 
-	l := &load{server: s, loadOptions: o, seen: newLedger(o.senders), prefillPerSession: max(8, 4*s.prefetch())}
+	l := &load{server: s, loadOptions: o, seen: newLedger(o.senders), prefillPerSession: s.initialPrefill()}
 
-	// Sessions that share a queue may find it empty. Some servers need a timeout to report that.
-	mayBeEmpty := !l.ordered()
-	l.minGetTimeout = s.shortestGetTimeout(mayBeEmpty)
+	// A session may find a shared queue empty, and some servers report that only if the get has a timeout.
+	l.minGetTimeout = s.shortestGetTimeout(l.sharesQueues())
+
 	for i := range n {
 		if err := l.addSession(ctx, i, n); err != nil {
 			l.close()
@@ -78,6 +78,13 @@ func (s *server) openLoad(ctx context.Context, n int, o loadOptions) (*load, err
 	l.initialCount = initialCount
 	return l, nil
 }
+
+// initialPrefill returns how many messages per session are stored before the first attempt to measure gets. It is well
+// above the number that the server pushes to a consumer in advance. load.measure raises it if the messages run out.
+func (t target) initialPrefill() int64 { return max(8, 4*t.prefetch()) }
+
+// sharesQueues reports whether a session can take messages that another one has stored.
+func (l *load) sharesQueues() bool { return !l.ordered() }
 
 // addSession connects session i of n, and makes it ready for use. After an error, the caller must close l.
 func (l *load) addSession(ctx context.Context, i, n int) error {

@@ -163,7 +163,8 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	return measureSections(ctx, sections, fs.Args(), stdout, stderr)
 }
 
-// measureSections runs the command of each section with extraArgs added, and joins their errors.
+// measureSections reruns the benchmark behind each section of the Markdown docs, with extraArgs added, which rewrites
+// that section's results. It continues after a failed benchmark, and joins the errors.
 func measureSections(ctx context.Context, sections []section, extraArgs []string, stdout, stderr io.Writer) error {
 	dir, err := os.MkdirTemp("", "bench-")
 	if err != nil {
@@ -171,13 +172,14 @@ func measureSections(ctx context.Context, sections []section, extraArgs []string
 	}
 	defer os.RemoveAll(dir)
 
-	// Build once: after the first section is written, a build would report uncommitted changes.
-	shared := env{dir: dir}
+	// All sections share one qserver binary in dir. Their results modify files that Git tracks, so a second build would
+	// be labeled as having uncommitted changes.
+	builder := env{dir: dir}
 
 	var errs []error
 	for _, s := range sections {
 		began := time.Now()
-		args, err := shared.sectionArgs(ctx, s, extraArgs)
+		args, err := builder.sectionArgs(ctx, s, extraArgs) // builds qserver the first time it is needed
 		if err != nil {
 			return err
 		}

@@ -26,30 +26,38 @@ are taken, pipelined, which is timed, too. memcached overwrites one key; memcach
 // runNoreply compares how fast the servers accept n sets with noreply on one connection, and how fast they then deliver
 // those messages. bytes is the size of each body.
 func runNoreply(ctx context.Context, e *env, n int64, bytes int) error {
-	all, err := e.targets(func(t target) bool { return t.can("noreply") })
+	servers, err := e.targets(func(t target) bool { return t.can("noreply") })
 	if err != nil {
 		return err
 	}
 
-	sets, takes := make([][]rate, len(all)), make([][]rate, len(all))
-	err = e.withLoads(ctx, all, 1, loadOptions{queue: "bench", msg: newMessage(bytes)}, func(loads []*load) error {
-		return inRounds(e.rounds, loads, func(i int, l *load) error {
-			setRate, takeRate, err := l.noreplyRound(ctx, n)
-			if err != nil {
-				return err
-			}
-			sets[i] = append(sets[i], setRate)
-			takes[i] = append(takes[i], takeRate)
-			return nil
-		})
+	// The rates are indexed by server, and then by round.
+	enqueueRates := make([][]rate, len(servers))
+	dequeueRates := make([][]rate, len(servers))
+	measureRound := func(serverIndex int, l *load) error {
+		enqueueRate, dequeueRate, err := l.noreplyRound(ctx, n)
+		if err != nil {
+			return err
+		}
+		enqueueRates[serverIndex] = append(enqueueRates[serverIndex], enqueueRate)
+		dequeueRates[serverIndex] = append(dequeueRates[serverIndex], dequeueRate)
+		return nil
+	}
+
+	// Start the servers, and measure them in turn. A load is the set of client connections to one server.
+	const connections = 1
+	options := loadOptions{queue: "bench", msg: newMessage(bytes)}
+	err = e.withLoads(ctx, servers, connections, options, func(loads []*load) error {
+		return inRounds(e.rounds, loads, measureRound)
 	})
 	if err != nil {
 		return err
 	}
 
-	table := e.newComparison(all, fmt.Sprintf("%s messages on one connection", count(n)))
-	table.add("noreply set", bytes, 1, sets)
-	table.add("get+delete, pipelined", bytes, 1, takes)
+	title := fmt.Sprintf("%s messages on one connection", count(n)) // A count prints as "10,000".
+	table := e.newComparison(servers, title)
+	table.add("noreply set", bytes, connections, enqueueRates)
+	table.add("get+delete, pipelined", bytes, connections, dequeueRates)
 	table.summary(e)
 	return nil
 }

@@ -273,9 +273,12 @@ func (r *cutRun) resendDedupIDs(ctx context.Context) error {
 // cutDedupKey returns the key that enqueues with dedup ID i.
 func cutDedupKey(i int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQueue, i) }
 
-// awaitMigrationCut follows the upgrade of s in its log, and returns when the power should be cut.
+// awaitMigrationCut follows a data format upgrade in the log of s, and returns when the power should be cut. The server
+// first switches to the new format, and later migrates its dedup IDs in batches. The cut comes shortly after the switch
+// in a third of the calls, and otherwise shortly after the first batch.
 func (r *cutRun) awaitMigrationCut(ctx context.Context, s *server, log string) error {
-	if err := s.proc.pollWhileRunning(ctx, "the format switches", func() bool { return logContains(log, formatUpgradedText) }); err != nil {
+	hasSwitched := func() bool { return logContains(log, formatUpgradedText) }
+	if err := s.proc.pollWhileRunning(ctx, "the format switches", hasSwitched); err != nil {
 		return err
 	}
 
@@ -291,8 +294,11 @@ func (r *cutRun) awaitMigrationCut(ctx context.Context, s *server, log string) e
 	if err := s.proc.pollWhileRunning(ctx, "the server is ready", isReady); err != nil {
 		return err
 	}
-	r.clients.Go(func() { s.http(ctx, http.MethodPost, checkpointNow) }) // the IDs are migrated from the first checkpoint on
-	if err := s.proc.pollWhileRunning(ctx, "dedup IDs are migrated", func() bool { return logContains(log, migrationProgressText) }); err != nil {
+
+	// The migration begins with the first checkpoint, so request one in the background.
+	r.clients.Go(func() { s.http(ctx, http.MethodPost, checkpointNow) })
+	firstBatchDone := func() bool { return logContains(log, migrationProgressText) }
+	if err := s.proc.pollWhileRunning(ctx, "dedup IDs are migrated", firstBatchDone); err != nil {
 		return err
 	}
 	return r.sleepUpTo(ctx, 20*time.Millisecond)

@@ -399,27 +399,28 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 	confirmWait := r.waitToConfirmEmpty(queue)
 	key := []byte(queue)
 
-	gets, wait := requestsPerBatch, noWait
+	confirming := false
 	for {
-		got, err := getBatch(c, key, gets, wait, finish)
+		batchSize, wait := requestsPerBatch, noWait
+		if confirming {
+			batchSize, wait = 1, confirmWait
+		}
+		received, err := getBatch(c, key, batchSize, wait, finish)
 		if err != nil {
 			return err
 		}
 
 		if r.members[0].isQserver {
-			if err := ackBatch(c, key, got); err != nil {
+			if err := ackBatch(c, key, received); err != nil {
 				return err
 			}
 		}
 
-		switch {
-		case got > 0:
-			gets, wait = requestsPerBatch, noWait
-		case gets > 1:
-			gets, wait = 1, confirmWait
-		default:
+		foundNothing := received == 0
+		if foundNothing && confirming {
 			return nil
 		}
+		confirming = foundNothing
 	}
 }
 

@@ -64,12 +64,12 @@ func (c *producerPool) enqueueDuring(ctx context.Context, at members, do func() 
 	return err
 }
 
-// enqueueLoop keeps enqueuing at the server c.at, records the result of each attempt, and reconnects after an error. It stops
-// when `calling` is canceled. Its connections use ctx, so a request in flight can still finish.
-func (c *producer) enqueueLoop(ctx, calling context.Context) {
+// enqueueLoop keeps enqueuing messages, records the result of each attempt, and reconnects after an error. It stops
+// when loopCtx is canceled. Its connections use ctx, so a request in flight can still finish.
+func (c *producer) enqueueLoop(ctx, loopCtx context.Context) {
 	connected := false
 	for {
-		if err := sleep(calling, producerPause); err != nil {
+		if err := sleep(loopCtx, producerPause); err != nil {
 			return
 		}
 
@@ -84,14 +84,15 @@ func (c *producer) enqueueLoop(ctx, calling context.Context) {
 			connected = true
 		}
 
-		sent := time.Now()
+		sentAt := time.Now()
 		_, err := enqueueOne(c.session)
 		if err != nil {
 			// The server may or may not have stored the message, so the final check must accept both.
-			c.unconfirmed = append(c.unconfirmed, c.id(c.sent-1))
+			messageID := c.id(c.lastSequence())
+			c.unconfirmed = append(c.unconfirmed, messageID)
 			connected = false
 		}
-		c.recordAttempt(answer{sent: sent, got: time.Now()}, err)
+		c.recordAttempt(answer{sent: sentAt, got: time.Now()}, err)
 	}
 }
 

@@ -218,25 +218,17 @@ func (w *batchWorker) releaseBatch(key []byte, n int, release keyOption) error {
 // each surviving node, kills the leader after w.window, and returns the time of the kill. It adds the delay until the
 // next retry to w.timesToRetry.
 func (w *retryLoad) retryAcrossKill(ctx context.Context, leader *server, survivors members) (time.Time, error) {
-	working, stop := context.WithTimeout(ctx, w.window+time.Minute)
-	defer stop()
+	workersCtx, stopWorkers := context.WithTimeout(ctx, w.window+time.Minute)
+	defer stopWorkers()
 
-	// The workers call more after each batch of n jobs. The first retry after the kill stops them all.
-	var watch retryWatch
-	more := func(began time.Time, n int) bool {
-		w.retried.Add(int64(n))
-		if n > 0 && watch.claimFirstRetry(began) {
-			w.timesToRetry.add(time.Since(watch.killedAt))
-			stop()
-		}
-		return working.Err() == nil
-	}
-
+	// The first worker that retries a job after the kill records the delay, and stops all workers.
+	watch := &retryWatch{onFirstRetry: func(sinceKill time.Duration) {
+		w.timesToRetry.add(sinceKill)
+		stopWorkers()
+	}}
 	var workers sync.WaitGroup
 	for _, s := range survivors {
-		workers.Go(func() {
-			repeatUntilSuccess(working, func() error { return w.work(ctx, s, more) }) // The kill closes the connection.
-		})
+		workers.Go(func() { w.workAndReconnect(ctx, workersCtx, s, watch) })
 	}
 
 	err := sleep(ctx, w.window)
@@ -254,10 +246,25 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, leader *server, survivo
 	return killedAt, nil
 }
 
+// workAndReconnect retries jobs on s until loopCtx ends, and reports each batch to watch. It reconnects after an error,
+// because killing the leader closes the connection. Connections use ctx, so a batch in flight can still finish.
+func (w *retryLoad) workAndReconnect(ctx, loopCtx context.Context, s *server, watch *retryWatch) {
+	afterBatch := func(began time.Time, jobCount int) (keepGoing bool) {
+		w.retried.Add(int64(jobCount))
+		if jobCount > 0 && watch.claimFirstRetry(began) {
+			watch.onFirstRetry(time.Since(watch.killedAt))
+		}
+		return loopCtx.Err() == nil
+	}
+	repeatUntilSuccess(loopCtx, func() error { return w.work(ctx, s, afterBatch) })
+}
+
 // A retryWatch finds the first batch of retries that began after the leader was killed.
 type retryWatch struct {
 	killedAt      time.Time // read only after down is set, so it needs no lock
 	down, resumed atomic.Bool
+
+	onFirstRetry func(sinceKill time.Duration) // called by the worker that ran that batch
 }
 
 // recordKill publishes the time of the kill to the workers.

@@ -142,6 +142,9 @@ func enqueueOne(s *session) (int64, error) {
 	return 1, err
 }
 
+// lastSequence returns the sequence number of the session's latest enqueue, even if that failed.
+func (s *session) lastSequence() int64 { return s.sent - 1 }
+
 func getDelete(s *session) (int64, error) {
 	if s.nextBatchSize(1) == 0 {
 		return 0, nil

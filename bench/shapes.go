@@ -298,41 +298,63 @@ func (c *shapeCase) cpu() []ratio {
 // shapeColumns identify the rows of every table of shapes.
 var shapeColumns = []string{"shape", "messages", "server"}
 
-// reportShapes adds the tables of the shapes scenario. Each element of cases holds the results of one server with one
-// size and one shape, which is an order in which messages arrive and leave. Besides the absolute figures, it shows each
-// relative to the plain FIFO shape, "ready", and to the first size.
+// reportShapes adds the tables of the shapes scenario, except for empty ones. Each case holds the results of one server
+// with one size and one shape, which is an order in which messages arrive and leave.
 func reportShapes(e *env, cases []*shapeCase) {
-	newTable := func(name string, columns ...string) *table {
-		return e.table(name, slices.Concat(shapeColumns, columns)...)
-	}
-	costs := newTable("Server CPU time and peak anonymous memory", "fill, µs each", "drain, µs each", "restart, s", "memory")
-
-	// "of 100 gets" is the slowest pipelined batch of gets. The "bystander" columns describe unrelated jobs, which pass
-	// through another queue meanwhile.
-	pauses := newTable("Pauses", "slowest round trip", "of 100 gets", "bystander p99.9", "bystander max", "bystander jobs")
-
-	ratioColumns := []string{"slowest round trip", "bystander p99.9", "CPU, fill + drain", "fill", "drain", "restart"}
-	byShape, bySize := newTable("Relative to ready", ratioColumns...), newTable("Relative to the first size", ratioColumns...)
-
-	// The notes on the two relative tables give the highest acceptable ratios. groups100k is the shape with 100,000
-	// message groups.
-	const (
-		maxRatiosToFIFO      = "4 for the slowest round trip, 2 for the bystander, and in CPU time 4 for groups100k and 3 for delays and restarts"
-		maxRatiosToFirstSize = "1.5 in CPU time"
-	)
-	for _, c := range cases {
-		c.addRow(costs, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak)
-		c.addPauseRow(pauses)
-
-		sameSizeFIFO := c.baselines(cases, "ready", c.n)
-		c.addRatioRows(e, byShape, sameSizeFIFO, maxRatiosToFIFO)
-		sameShapeFirstSize := c.baselines(cases, c.shape.name, cases[0].n)
-		c.addRatioRows(e, bySize, sameShapeFirstSize, maxRatiosToFirstSize)
-	}
-
+	reportShapeCosts(e, cases)
+	reportShapePauses(e, cases)
+	reportShapeRatios(e, cases)
 	reportWrites(e, cases)
 	reportBystanders(e, cases)
 	e.Tables = slices.DeleteFunc(e.Tables, func(t *table) bool { return len(t.Rows) == 0 })
+}
+
+// newShapeTable adds a table whose first columns identify a case.
+func (e *env) newShapeTable(name string, columns ...string) *table {
+	return e.table(name, slices.Concat(shapeColumns, columns)...)
+}
+
+// reportShapeCosts adds the table of each case's CPU time and memory.
+func reportShapeCosts(e *env, cases []*shapeCase) {
+	t := e.newShapeTable("Server CPU time and peak anonymous memory",
+		"fill, µs each", "drain, µs each", "restart, s", "memory")
+	for _, c := range cases {
+		c.addRow(t, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak)
+	}
+}
+
+// reportShapePauses adds the table of each case's slowest round trip and slowest pipelined batch of gets. It also shows
+// the waits of bystanders, which are unrelated jobs that pass through another queue meanwhile.
+func reportShapePauses(e *env, cases []*shapeCase) {
+	t := e.newShapeTable("Pauses",
+		"slowest round trip", "of 100 gets", "bystander p99.9", "bystander max", "bystander jobs")
+	for _, c := range cases {
+		c.addPauseRow(t)
+	}
+}
+
+// fifoShape is the name of the shape that is a plain FIFO queue.
+const fifoShape = "ready"
+
+// These notes give the highest acceptable ratios. groups100k is the shape with 100,000 message groups.
+const (
+	shapeTargetsNote = "4 for the slowest round trip, 2 for the bystander, " +
+		"and in CPU time 4 for groups100k and 3 for delays and restarts"
+	sizeTargetsNote = "1.5 in CPU time"
+)
+
+// reportShapeRatios adds two tables, which compare each case with a plain FIFO queue and with the first size measured.
+func reportShapeRatios(e *env, cases []*shapeCase) {
+	columns := []string{"slowest round trip", "bystander p99.9", "CPU, fill + drain", "fill", "drain", "restart"}
+	byShape := e.newShapeTable("Relative to "+fifoShape, columns...)
+	bySize := e.newShapeTable("Relative to the first size", columns...)
+	for _, c := range cases {
+		sameSizeFIFO := c.baselines(cases, fifoShape, c.n)
+		c.addRatioRows(e, byShape, sameSizeFIFO, shapeTargetsNote)
+
+		sameShapeFirstSize := c.baselines(cases, c.shape.name, cases[0].n)
+		c.addRatioRows(e, bySize, sameShapeFirstSize, sizeTargetsNote)
+	}
 }
 
 // addPauseRow adds the slowest round trips and the bystander's waits to t.

@@ -10,9 +10,15 @@ type Leased struct {
 }
 
 // Lease reserves a message of the queue key for the duration lease, rounded down to seconds. If none arrives within
-// wait, the result's Body is nil. Only qserver supports it.
+// wait, the result's Body is nil. Only qserver supports it. For example:
+//
+//	request: gets jobs/t=1000/lease=20
+//	reply:   VALUE <key> <flags> <length> <receipt>, the body and END, each on its own line; or only END
 func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (m Leased, err error) {
-	c.text("gets ").data(key).text("/t=").number(wait.Milliseconds()).text("/lease=").number(int64(lease / time.Second)).text("\r\n")
+	c.text("gets ").data(key)
+	c.text("/t=").number(wait.Milliseconds())
+	c.text("/lease=").number(int64(lease / time.Second))
+	c.text("\r\n")
 	if err := c.Flush(); err != nil {
 		return m, err
 	}
@@ -26,13 +32,16 @@ func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (m Leased, err e
 	}
 
 	flags, length, rest, ok := cutValueHeader(line)
-	receipt, rest := parseNumber(rest)
-	if !ok || receipt < 0 || len(rest) != 0 {
+	if !ok {
+		return m, replyError("gets", line)
+	}
+	receipt, rest := parseNumber(rest) // -1 if there is no number
+	if receipt < 0 || len(rest) != 0 {
 		return m, replyError("gets", line)
 	}
 
 	body, err := c.readBody("gets", length, "\r\nEND\r\n")
-	return Leased{body, flags, receipt}, err
+	return Leased{Body: body, Flags: flags, Receipt: receipt}, err
 }
 
 // Ack deletes a message by its receipt. It returns false if that delivery is over.

@@ -32,7 +32,7 @@ func (w *Workload) try(ctx context.Context, c *client.Roaming, feature Feature, 
 	if w.attempt(ctx, c, feature, request) != nil {
 		return false
 	}
-	w.record(ctx, feature, 1, nil)
+	w.countUse(ctx, feature)
 	return true
 }
 

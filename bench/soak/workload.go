@@ -167,6 +167,9 @@ func (w *Workload) recordError(ctx context.Context, feature Feature, err error) 
 	w.record(ctx, feature, 0, err)
 }
 
+// countUse counts one successful use of a feature.
+func (w *Workload) countUse(ctx context.Context, feature Feature) { w.record(ctx, feature, 1, nil) }
+
 // extendOutageLocked counts a failed request, and returns an error once the feature has failed for longer than a
 // restart explains. The caller must hold w.mu.
 func (w *Workload) extendOutageLocked(feature Feature, err error) error {
@@ -185,28 +188,34 @@ func (w *Workload) extendOutageLocked(feature Feature, err error) error {
 // pace separates the steps of a round, so that restarts fall between them.
 func (w *Workload) pace() { time.Sleep(jobsPerChore * time.Second / time.Duration(w.Rate)) }
 
-// produce enqueues w.Rate jobs per second until producing is canceled. A quarter of them have a delay, a quarter a
-// dedup ID, and the rest a priority. It records each acknowledged job in w.tally, so that a loss is noticed.
+// produce enqueues w.Rate jobs per second until producing is canceled. Its requests use ctx.
 func (w *Workload) produce(ctx, producing context.Context) {
 	c := &client.Roaming{Addresses: w.Addresses}
 	defer c.Disconnect()
 
-	w.everyNJobs(producing, 1, func(i int) {
-		n, body := w.tally.Next()
-		feature, option := enqueueOption(i, n)
-		key := []byte(jobsQueue + option)
-		w.try(ctx, c, feature, func() error {
-			if err := c.Set(key, 0, body); err != nil {
-				return err
-			}
-			w.tally.Acknowledge(n)
-			if feature != Duplicates {
-				return nil
-			}
+	const jobsPerTick = 1
+	w.everyNJobs(producing, jobsPerTick, func(tick int) { w.enqueueJob(ctx, c, tick) })
+}
 
-			// Repeat the dedup ID. The server must discard this message.
-			return c.Set(key, 0, []byte("counts as corrupt if it is delivered"))
-		})
+// enqueueJob enqueues one job, and records in w.tally if the server acknowledges it, so that a loss is noticed. tick
+// counts the calls, and selects the server feature that the job exercises: a delay, a dedup ID or a priority.
+func (w *Workload) enqueueJob(ctx context.Context, c *client.Roaming, tick int) {
+	const noFlags = 0
+
+	jobID, body := w.tally.Next()
+	feature, keySuffix := enqueueOption(tick, jobID)
+	key := []byte(jobsQueue + keySuffix) // such as "jobs/pri=3"
+	w.try(ctx, c, feature, func() error {
+		if err := c.Set(key, noFlags, body); err != nil {
+			return err
+		}
+		w.tally.Acknowledge(jobID)
+		if feature != Duplicates {
+			return nil
+		}
+
+		// Repeat the dedup ID. The server must discard this message.
+		return c.Set(key, noFlags, []byte("counts as corrupt if it is delivered"))
 	})
 }
 
@@ -231,26 +240,26 @@ func (w *Workload) work(ctx context.Context, worker int) {
 	for i := 1; ctx.Err() == nil; i++ {
 		if i%jobsPerConn == 0 {
 			c.Disconnect()
-			w.record(ctx, Reconnects, 1, nil)
+			w.countUse(ctx, Reconnects)
 		}
 
-		// Note the counter of restarts before the lease. A finished job may run again only if a restart has been under
-		// way since.
-		restartEpoch := w.restartEpoch.Load()
+		// A finished job may be delivered again only after a server restart. The epoch changes with each restart, so
+		// its value from before the lease lets finish check that.
+		epochBeforeLease := w.restartEpoch.Load()
 		job, ok := w.awaitJob(ctx, c)
 		if !ok {
 			continue
 		}
 
-		// Identify returns the job's number, and counts a damaged body as corrupt.
-		n, intact := w.tally.Identify(job.Body)
+		// Identify returns the job's ID, and counts a damaged body as corrupt.
+		jobID, intact := w.tally.Identify(job.Body)
 		switch {
 		case !intact:
 			c.Ack(ctx, []byte(jobsQueue), job.Receipt)
-		case w.shouldFail(n):
-			w.failJob(ctx, c, job, n)
+		case w.shouldFail(jobID):
+			w.failJob(ctx, c, job, jobID)
 		default:
-			w.finish(ctx, c, job, n, restartEpoch)
+			w.finish(ctx, c, job, jobID, epochBeforeLease)
 		}
 	}
 }
