@@ -69,7 +69,8 @@ func (s *source) loadByID(id uint64) (page, error) { return s.load(id, nil) }
 
 // load verifies and returns the page with this id. Unless firstKey is nil, the page must begin with that key.
 func (s *source) load(id uint64, firstKey []byte) (page, error) {
-	// The first access to a page may read the disk. Time it, so that a slow load turns on prefetching.
+	// The first access to a page may read the disk. Where the OS does not read ahead, s does its own prefetching, but
+	// only after a slow load. Time this one to find out.
 	verified := s.isVerified(id)
 	if s.osReadAheadOff && !verified {
 		began := s.beginLoad(id)
@@ -83,6 +84,7 @@ func (s *source) load(id uint64, firstKey []byte) (page, error) {
 
 	p := parsePageHeader(id, raw)
 	if !verified {
+		// Some rows repeat their key in their value, so a corrupt key can be repaired. firstKey only helps to find them.
 		if err := s.verifyAndRepair(&p, firstKey); err != nil {
 			return page{}, err
 		}

@@ -172,8 +172,8 @@ func (p *packedTx) unmark(key []byte) {
 	}
 }
 
-// countLeafAsFreed notes that the cursor's leaf is about to lose all its rows. It will be freed rather than rewritten, so
-// DirtyPages counts its parent instead.
+// countLeafAsFreed notes that the cursor's leaf is about to lose all its rows. It will be freed rather than rewritten,
+// so DirtyPages counts its parent instead.
 func (x *Tx) countLeafAsFreed(c *cursor) {
 	x.dirty[c.leaf().page.id] = struct{}{}
 	parent := c.parentID()
@@ -184,8 +184,10 @@ func (x *Tx) countLeafAsFreed(c *cursor) {
 }
 
 // sweepMarks tries to free a few rows that are only marked as deleted, and reports whether it freed any. Successive
-// calls take the marked rows in rotation. This is needed because bbolt, when it splits or joins leaves, can form one
-// that has only marked rows, which no later delete would reach. It runs inside Update, which holds Tree.writer.
+// calls take the marked rows in rotation. It runs inside Update, which holds Tree.writer.
+//
+// Normally, marked rows are freed when another row of their leaf page is deleted. But when bbolt splits or joins pages,
+// it can form a leaf with no live row left to delete. Only a sweep frees such a leaf.
 func (p *packedTx) sweepMarks() (removed bool, err error) {
 	guard := p.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
@@ -198,7 +200,7 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 			continue
 		}
 
-		// A sweep that Tree.RemoveDeleted forces rewrites even mostly live leaves, so its writes are limited.
+		// A normal sweep skips leaves that are mostly live. A forced sweep rewrites those too, so cap its writes.
 		rewrittenBytes := p.tx.dirtyPages * p.src.pageSize
 		if p.isForcedSweep() && rewrittenBytes >= p.forcedSweepBytes {
 			p.tx.tree.sweepResumeKeys[p.table] = key // the next sweep resumes here

@@ -155,9 +155,10 @@ func (p *page) verifyElements(firstKey []byte) (int, error) {
 			return 0, fmt.Errorf("page %d: element %d is at the wrong offset", p.id, i)
 		}
 
-		// This row's own key may be corrupt, so the previous one has to tell whether the row can be a block.
+		// Blocks sort after all ordinary rows, so only rows in that last part of the key space can need the repair.
+		// Judge the position by the previous key, because this row's own key may be the corrupt one.
 		if p.leaf && mayPrecedeBlock(prevKey) {
-			p.restoreBlockKey(i)
+			p.restoreBlockKey(i) // does nothing unless the row is a block with a corrupt key
 			key = p.key(i)
 		}
 		if i > 0 && bytes.Compare(prevKey, key) >= 0 {
