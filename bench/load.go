@@ -46,8 +46,8 @@ type load struct {
 	cpuPerOperation microseconds // CPU time of all nodes per message in the last window; 0 if unknown
 }
 
-// openLoad returns a load: n connections to the server, ready for use, whose messages are tracked so that their delivery
-// can be verified. The caller must close it.
+// openLoad returns a load: n connections to the server, ready for use, whose messages are tracked so that their
+// delivery can be verified. The caller must close it.
 func (s *server) openLoad(ctx context.Context, n int, o loadOptions) (*load, error) {
 	// A cache has no queues, so each message needs its own key.
 	if s.cache {
@@ -141,8 +141,8 @@ func (s *session) prepare() error {
 	return nil
 }
 
-// shortestGetTimeout returns the timeout for a get that is not meant to block. It is 0, except for servers that need a timeout even
-// then. mayBeEmpty tells whether the get can legitimately find no message.
+// shortestGetTimeout returns the timeout for a get that is not meant to block. It is 0, except for servers that need a
+// timeout even then. mayBeEmpty tells whether the get can legitimately find no message.
 func (t target) shortestGetTimeout(mayBeEmpty bool) time.Duration {
 	switch {
 	case t.protocol == "jetstream": // It may report an empty queue just after an enqueue.

@@ -210,8 +210,7 @@ func (r *cutRun) checkpointUntilCut(ctx context.Context) error {
 }
 
 // migrateUntilCut starts the upgrade from data format 2 to 3 under load, and blocks until the caller should cut the
-// power. In a third of the cases, that is just after the format switches. Otherwise it is while the dedup IDs are
-// migrated.
+// power. The upgrade migrates the server's dedup IDs, so some are stored first.
 func (r *cutRun) migrateUntilCut(ctx context.Context) error {
 	s := r.members[0]
 	if err := r.storeDedupIDs(ctx); err != nil {
@@ -225,8 +224,12 @@ func (r *cutRun) migrateUntilCut(ctx context.Context) error {
 	s.flags = slices.Concat(s.flags, []string{"-max-format", "3"})
 	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
 
-	// cutCase.recoverAndRecord calls the first of these after the cut, and r.recover the second after the restart.
-	r.wasInterrupted = func() bool { return logContains(log, formatUpgradedText) && !logContains(log, migrationDoneText) }
+	// The cut has interrupted the upgrade if the log shows its start but not its end.
+	r.wasInterrupted = func() bool {
+		return logContains(log, formatUpgradedText) && !logContains(log, migrationDoneText)
+	}
+
+	// After the restart, the server must still recognize every dedup ID.
 	r.checkRecovery = r.resendDedupIDs
 
 	proc, err := r.e.startServer(ctx, log, s.binary, s.commandLine()...)

@@ -142,7 +142,8 @@ func (c *stream) makeRoom() {
 	c.in = in
 }
 
-// parseNumber parses a decimal number after an optional space, and returns the remaining bytes. n is -1 if there is none.
+// parseNumber parses a decimal number after an optional space, and returns the remaining bytes. n is -1 if there is
+// none.
 func parseNumber(b []byte) (n int64, rest []byte) {
 	i := 0
 	if len(b) > 0 && b[0] == ' ' {
