@@ -23,7 +23,7 @@ func TestSlaveClockOffset(t *testing.T) {
 			t.Fatalf("%s: parsed %+v, %v; want %+v", name, got, err, sent)
 		}
 		var sl connectedSlave
-		sl.measureClock(&got, beat.Add(tt.toSlave+tt.toMaster))
+		sl.updateClockOffset(&got, beat.Add(tt.toSlave+tt.toMaster))
 		if !sl.clock.Measured() || (sl.clock.Ahead-tt.want).Abs() > time.Millisecond {
 			t.Errorf("%s: got %+v, want %v", name, sl.clock, tt.want)
 		}

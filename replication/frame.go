@@ -44,9 +44,9 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 var (
 	// ErrFrame is wrapped by errors for input that is not a valid frame, or not the expected one.
-	ErrFrame = errors.New("not a frame of the replication protocol")
-	errSum   = fmt.Errorf("%w: checksum mismatch", ErrFrame)
-	errSize  = fmt.Errorf("%w: wrong payload size", ErrFrame)
+	ErrFrame    = errors.New("not a frame of the replication protocol")
+	errChecksum = fmt.Errorf("%w: checksum mismatch", ErrFrame)
+	errSize     = fmt.Errorf("%w: wrong payload size", ErrFrame)
 )
 
 // beginFrame appends a header to be filled in by endFrame.
@@ -103,7 +103,7 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 		return kind, nil, err
 	}
 	if frameChecksum(header, payload) != checksum {
-		return kind, nil, errSum
+		return kind, nil, errChecksum
 	}
 	return kind, payload, nil
 }

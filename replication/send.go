@@ -243,7 +243,7 @@ func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replic
 			return err
 		}
 
-		sl.measureClock(&a, time.UnixMilli(heartbeatTime(st)))
+		sl.updateClockOffset(&a, time.UnixMilli(heartbeatTime(st)))
 		advanced := sl.recordAck(&a.ack)
 
 		// Retain lets the log be trimmed up to the ack, and notes that the slave was seen. The latter matters even for

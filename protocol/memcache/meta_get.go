@@ -15,7 +15,7 @@ import (
 func (c *conn) metaGet(m *wire.Meta) {
 	err := m.Parse(wire.VerbMetaGet, c.cmd.Args)
 	if err != nil || !m.Has('q') {
-		c.protoState.quietGets.reset()
+		c.protoState.getPipeline.reset()
 	}
 	switch {
 	case err != nil:
@@ -123,7 +123,7 @@ func (c *conn) replyMetaResult(m *wire.Meta, d storage.Delivery, found bool, err
 	case found:
 		c.counts[getHits]++
 		if m.Has('q') {
-			c.protoState.quietGets.cancelWait()
+			c.protoState.getPipeline.cancelWait()
 		}
 		c.replyMetaValue(m, &d)
 	default:
@@ -164,9 +164,9 @@ func (c *conn) metaReserve(m *wire.Meta) {
 
 // runMetaReserve serves a validated meta get, such as `mg jobs v`, whose key is in c.cmd.Key. It replies with a message
 // or a miss, or sets up a wait for a message. A quiet get is one part of a pipelined multi-get, whose state is in
-// c.protoState.quietGets.
+// c.protoState.getPipeline.
 func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
-	gets := &c.protoState.quietGets
+	gets := &c.protoState.getPipeline
 
 	// A repeated get in a pipeline takes no second message if the client could not tell the replies apart.
 	skipRepeats := m.Has('q') && metaProtocol{}.skipsRepeats(c)
@@ -187,7 +187,7 @@ func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 	quiet := m.Has('q')
 
 	// Apply close, abort or open, which ack or release this connection's earlier messages.
-	state := c.protoState.quietGets.stateFor(quiet)
+	state := c.protoState.getPipeline.stateFor(quiet)
 	if !c.endEarlierReservations(state, key) {
 		return false
 	}
@@ -222,7 +222,7 @@ func (c *conn) metaLease(m *wire.Meta) (lease time.Duration, ok bool) {
 // metaWait handles a get that found no message. A quiet get is saved until the mn that ends its pipeline. Any other get
 // sets up its wait now.
 func (c *conn) metaWait(m *wire.Meta, quiet bool) {
-	q := &c.protoState.quietGets
+	q := &c.protoState.getPipeline
 	c.counts[getMisses]++
 	q.saveMiss(c.waitTimeout(&c.cmd.Key), c.cmd.Args)
 	if quiet {

@@ -169,7 +169,7 @@ var errAlone = errors.New("this server is not in a cluster")
 // A leader passes even with a full disk: it keeps leading only if no majority has space, and workers need one node
 // through which to drain the queues.
 func (n *Node) CaughtUp(ctx context.Context) error {
-	if n.leading.Load() {
+	if n.servingAsLeader.Load() {
 		return nil
 	}
 	address := n.leaderAddress()

@@ -54,9 +54,9 @@ func (r *clockReport) farOff() bool {
 
 // clockOffsets is the result of the last comparison.
 type clockOffsets struct {
-	mu        sync.Mutex // held during a comparison
-	byAddress map[string]wallclock.Offset
-	doubted   atomic.Bool // the last majority's time is no longer valid; lasts until the clocks agree
+	mu                sync.Mutex // held during a comparison
+	byAddress         map[string]wallclock.Offset
+	majorityTimeStale atomic.Bool // the last majority's time is no longer valid; lasts until the clocks agree
 }
 
 // Clock returns the clock of the node's store.
@@ -96,7 +96,7 @@ func (n *Node) reportClock() *clockReport {
 	report := &clockReport{System: n.clock.System(at).UnixMicro()}
 	if majority, known := n.clock.Majority(at); known {
 		report.Majority = majority.UnixMicro()
-		report.Disputed = n.offsets.doubted.Load()
+		report.Disputed = n.offsets.majorityTimeStale.Load()
 	}
 	return report
 }
@@ -224,7 +224,7 @@ func (n *Node) setClock(r *clockRound) time.Time {
 	clock := &n.clock
 	if r.alone { // with a single voter, a majority's time would only lag behind the system clock, as after a suspend
 		clock.TrustSystem()
-		n.offsets.doubted.Store(false)
+		n.offsets.majorityTimeStale.Store(false)
 		return clock.System(r.at)
 	}
 
@@ -240,10 +240,10 @@ func (n *Node) setClock(r *clockRound) time.Time {
 	case isMajorityTime:
 		if enoughReadings { // otherwise the previous verdict stands
 			valid := fromThisRound || r.stillValid(now)
-			n.offsets.doubted.Store(!valid)
+			n.offsets.majorityTimeStale.Store(!valid)
 		}
 		clock.SetMajority(now, r.at)
-		clock.SetDoubted(n.offsets.doubted.Load())
+		clock.SetDoubted(n.offsets.majorityTimeStale.Load())
 	case enoughReadings:
 		// The clocks disagree, and there is no earlier majority's time to fall back on.
 		clock.SetDoubted(true)

@@ -124,7 +124,7 @@ func (n *Node) finishLeading() {
 }
 
 // mayReply reports whether this node may still complete commands as the leader.
-func (n *Node) mayReply() bool { return n.leading.Load() || n.finishing.Load() }
+func (n *Node) mayReply() bool { return n.servingAsLeader.Load() || n.finishing.Load() }
 
 // GetFromLeader sends a GET request to the leader's Server.API. The caller closes the response's body.
 func (n *Node) GetFromLeader(ctx context.Context, path string, header http.Header) (*http.Response, error) {

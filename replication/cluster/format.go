@@ -44,7 +44,7 @@ func (n *Node) upgradeFormat() {
 // formatLoop calls upgradeFormat at every tick while this node leads.
 func (n *Node) formatLoop() {
 	for n.awaitTick() {
-		if n.leading.Load() {
+		if n.servingAsLeader.Load() {
 			n.upgradeFormat()
 		}
 	}

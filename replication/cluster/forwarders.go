@@ -85,7 +85,7 @@ func (n *Node) dropSilentForwardersLocked(members []Member) (lost []string) {
 	for via, f := range n.forwarders {
 		address, _, _ := strings.Cut(via, "/") // via is "ADDRESS/START-TIME"
 		f.tick(n.lastContactLocked(members, address))
-		if !n.leading.Load() {
+		if !n.servingAsLeader.Load() {
 			f.hasClients = false
 		}
 		n.forwarders[via] = f

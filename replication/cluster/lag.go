@@ -65,7 +65,7 @@ func (n *Node) lagLoop() {
 	for term := uint64(0); n.awaitTick(); {
 		r := n.raft.Load()
 		store := n.attachedStore()
-		if !n.leading.Load() || store == nil || r.CurrentTerm() != term {
+		if !n.servingAsLeader.Load() || store == nil || r.CurrentTerm() != term {
 			progress = nil
 			term = r.CurrentTerm()
 			n.lags.Store(nil)

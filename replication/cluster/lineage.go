@@ -156,7 +156,7 @@ func (n *Node) loggedLSN() uint64 {
 // no leader responds.
 func (n *Node) checkFork() error {
 	store := n.attachedStore()
-	if store == nil || n.leading.Load() {
+	if store == nil || n.servingAsLeader.Load() {
 		return nil
 	}
 

@@ -94,14 +94,14 @@ func (n *Node) info() Info {
 	server := n.server
 	n.mu.Unlock()
 
-	info.Leader = n.leading.Load() && n.Confirmed() // a majority must have confirmed the leadership recently
+	info.Leader = n.servingAsLeader.Load() && n.Confirmed() // a majority must have confirmed the leadership recently
 	info.Process = n.processID()
 	info.Last = n.lastEntry()
 	info.Members = n.members()
 
 	// List the directories in which this node has set earlier data aside.
-	info.Diverged = diverged.list(n.Dir) // records that the cluster lacks
-	info.Aside = unusable.list(n.Dir)    // data that the node could not use
+	info.Diverged = divergedDirs.list(n.Dir) // records that the cluster lacks
+	info.Aside = unusableDirs.list(n.Dir)    // data that the node could not use
 
 	if problem := storeProblem(store); problem != nil {
 		info.setProblem(problem)
@@ -130,7 +130,7 @@ func (n *Node) info() Info {
 
 // lagsIfLeading returns the followers that do not keep up, or nil unless this node leads.
 func (n *Node) lagsIfLeading() map[string]lag {
-	if !n.leading.Load() {
+	if !n.servingAsLeader.Load() {
 		return nil
 	}
 	if lags := n.lags.Load(); lags != nil {
@@ -428,7 +428,7 @@ func addressesOf(members []Member) []string {
 // admit records a member's new address, or lets an empty node replace the member whose address it has. It fails if
 // neither m's ID nor its address belongs to a member, and returns ErrNotLeader unless this node leads.
 func (n *Node) admit(m Member) error {
-	if !n.leading.Load() {
+	if !n.servingAsLeader.Load() {
 		return ErrNotLeader
 	}
 
@@ -487,7 +487,7 @@ func (n *Node) verifyAndAdd(m Member) error {
 // Add adds the node at address, which must be running and empty, to the cluster. The node receives a snapshot, and
 // becomes a voter once it has caught up. Add returns ErrNotLeader unless this node leads.
 func (n *Node) Add(ctx context.Context, address string) error {
-	if !n.leading.Load() {
+	if !n.servingAsLeader.Load() {
 		return ErrNotLeader
 	}
 
@@ -513,7 +513,7 @@ func (n *Node) Add(ctx context.Context, address string) error {
 // Remove takes a member out of the cluster. The leader can't remove itself, and a working majority must remain. After
 // an error that wraps storage.ErrUnknownOutcome the change may still take effect; the same holds for Add and HandOver.
 func (n *Node) Remove(address string) error {
-	if !n.leading.Load() {
+	if !n.servingAsLeader.Load() {
 		return ErrNotLeader
 	}
 	members := n.membersAt(address)
@@ -541,7 +541,7 @@ func (n *Node) memberLoop() {
 	for n.awaitTick() {
 		lastLeader = n.disconnectStrandedClients(lastLeader)
 
-		if n.leading.Load() {
+		if n.servingAsLeader.Load() {
 			n.maintainMembers()
 			continue
 		}

@@ -24,7 +24,7 @@ import (
 // IsMember reports whether a data directory belongs to a cluster node. It also returns true if the node's identity is
 // unreadable, or if SetAside was interrupted.
 func IsMember(dir string) bool {
-	if unusable.unfinished(dir) || diverged.unfinished(dir) {
+	if unusableDirs.unfinished(dir) || divergedDirs.unfinished(dir) {
 		return true
 	}
 	var self identity

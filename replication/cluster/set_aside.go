@@ -21,8 +21,8 @@ import (
 type asideKind string
 
 const (
-	unusable asideKind = folder.AsidePrefix    // nothing suggests that the cluster lacks any of the records
-	diverged asideKind = folder.DivergedPrefix // the cluster may lack some of the records
+	unusableDirs asideKind = folder.AsidePrefix    // nothing suggests that the cluster lacks any of the records
+	divergedDirs asideKind = folder.DivergedPrefix // the cluster may lack some of the records
 )
 
 func (k asideKind) part(dir string) string { return filepath.Join(dir, string(k)+".part") }
@@ -79,7 +79,7 @@ func (k asideKind) moveAside(dir string) (string, error) {
 // setAsideRecently reports whether SetAside has moved data in the last hour. If the snapshot that replaced that data is
 // corrupt too, another one will not help.
 func setAsideRecently(dir string) bool {
-	for _, path := range unusable.list(dir) {
+	for _, path := range unusableDirs.list(dir) {
 		if info, err := os.Stat(path); err == nil && time.Since(info.ModTime()) < time.Hour {
 			return true
 		}
@@ -94,23 +94,23 @@ const maxUnusable = 8
 // The server then starts empty, with a new identity. Nothing is ever deleted, because unreadable data cannot be
 // compared with the cluster's. It fails if data was set aside too often, or recently on a disk that is short of space.
 func SetAside(dir string) (aside string, err error) {
-	if old := unusable.list(dir); len(old) >= maxUnusable {
-		return "", fmt.Errorf("data was already set aside %d times: check the disk, and move %s-* elsewhere", len(old), filepath.Join(dir, string(unusable)))
+	if old := unusableDirs.list(dir); len(old) >= maxUnusable {
+		return "", fmt.Errorf("data was already set aside %d times: check the disk, and move %s-* elsewhere", len(old), filepath.Join(dir, string(unusableDirs)))
 	}
 	if tree, err := os.Stat(folder.TreePath(dir)); err == nil && setAsideRecently(dir) {
 		if free, _, err := folder.Space(dir); err == nil && free < 2*tree.Size() {
 			return "", fmt.Errorf("data was set aside recently, and another copy would fill the disk: check the disk, and move %s-* elsewhere",
-				filepath.Join(dir, string(unusable)))
+				filepath.Join(dir, string(unusableDirs)))
 		}
 	}
-	return unusable.moveAside(dir)
+	return unusableDirs.moveAside(dir)
 }
 
 // SetAsideFor is SetAside for a node that has ended with the error why. If the node may have records that the cluster
 // lacks, Node.Status reports a fault until an operator removes the directory.
 func SetAsideFor(dir string, why error) (aside string, err error) {
 	if errors.Is(why, errForked) || errors.Is(why, errStoreAhead) {
-		return diverged.moveAside(dir)
+		return divergedDirs.moveAside(dir)
 	}
 	return SetAside(dir)
 }
@@ -118,10 +118,10 @@ func SetAsideFor(dir string, why error) (aside string, err error) {
 // finishSetAside completes a SetAside or SetAsideFor that a crash has interrupted.
 func finishSetAside(dir string) (err error) {
 	switch {
-	case diverged.unfinished(dir):
-		_, err = diverged.moveAside(dir)
-	case unusable.unfinished(dir):
-		_, err = unusable.moveAside(dir)
+	case divergedDirs.unfinished(dir):
+		_, err = divergedDirs.moveAside(dir)
+	case unusableDirs.unfinished(dir):
+		_, err = unusableDirs.moveAside(dir)
 	}
 	return err
 }

@@ -24,12 +24,12 @@ func TestDivergedDataIsKept(t *testing.T) {
 		must(err)
 	}
 	must(os.WriteFile(tree, []byte{4}, 0o600))
-	must(os.Mkdir(diverged.part(dir), 0o700))
+	must(os.Mkdir(divergedDirs.part(dir), 0o700))
 	if !IsMember(dir) {
 		t.Error("after a crash the directory is taken for a single server's")
 	}
 	must(finishSetAside(dir))
-	for kind, want := range map[asideKind][]byte{unusable: {0, 3}, diverged: {1, 2, 4}} {
+	for kind, want := range map[asideKind][]byte{unusableDirs: {0, 3}, divergedDirs: {1, 2, 4}} {
 		var got []byte
 		for _, path := range kind.list(dir) {
 			b, err := os.ReadFile(filepath.Join(path, "tree"))
@@ -53,7 +53,7 @@ func TestSetAsideIsBounded(t *testing.T) {
 			t.Fatalf("call %d: %v", i+1, err)
 		}
 	}
-	if _, err := os.Stat(tree); err != nil || len(unusable.list(dir)) != maxUnusable {
-		t.Errorf("data was deleted: %v, %q", err, unusable.list(dir))
+	if _, err := os.Stat(tree); err != nil || len(unusableDirs.list(dir)) != maxUnusable {
+		t.Errorf("data was deleted: %v, %q", err, unusableDirs.list(dir))
 	}
 }

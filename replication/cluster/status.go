@@ -79,7 +79,7 @@ func (n *Node) Status(ctx context.Context) Status {
 	}
 
 	s.Role = "follower"
-	if n.leading.Load() {
+	if n.servingAsLeader.Load() {
 		s.Role = "leader"
 	}
 
@@ -281,7 +281,7 @@ func (n *Node) EmitStats(emit func(name, value string)) {
 	switch {
 	case n.raft.Load() == nil:
 		role = "joining"
-	case n.leading.Load():
+	case n.servingAsLeader.Load():
 		role = "leader"
 	}
 	emit("cluster_role", role)
@@ -328,7 +328,7 @@ func (n *Node) ChangeHandler() http.Handler {
 // change performs c if this node leads, and otherwise forwards it to the leader. It waits up to Options.Wait for a
 // leader.
 func (n *Node) change(ctx context.Context, c change) error {
-	for begin := time.Now(); !n.leading.Load(); {
+	for begin := time.Now(); !n.servingAsLeader.Load(); {
 		if at := n.leaderAddress(); at != "" && at != n.Address {
 			ctx, cancel := context.WithTimeout(ctx, catchUpTimeout+4*changeTimeout) // a frozen leader never responds
 			defer cancel()
@@ -373,7 +373,7 @@ func (n *Node) changeHere(ctx context.Context, c change) error {
 func (n *Node) serveChange(w http.ResponseWriter, r *http.Request) {
 	var c change
 	err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&c)
-	for begin := time.Now(); err == nil && !n.leading.Load() && time.Since(begin) < n.Wait; { // it was just elected
+	for begin := time.Now(); err == nil && !n.servingAsLeader.Load() && time.Since(begin) < n.Wait; { // it was just elected
 		if !n.sleep(10 * time.Millisecond) {
 			err = ErrNotLeader
 		}
@@ -388,7 +388,7 @@ func (n *Node) serveChange(w http.ResponseWriter, r *http.Request) {
 // returns nil only once a majority has confirmed this node's leadership, so that a leader that was paused does not
 // serve stale data. The caller must authenticate the requests first.
 func (n *Node) Leader() http.Handler {
-	led := n.leading.Load()
+	led := n.servingAsLeader.Load()
 	if led && n.AwaitConfirmed() == nil {
 		return nil
 	}
@@ -438,7 +438,7 @@ func refuse(w http.ResponseWriter, r *http.Request, status int, text string) {
 // it has been seen to step down.
 func (n *Node) awaitLeader(ctx context.Context, led bool) string {
 	for begin := time.Now(); ; {
-		if !n.leading.Load() {
+		if !n.servingAsLeader.Load() {
 			led = false
 		} else if !led {
 			return n.Address

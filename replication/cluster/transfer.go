@@ -44,7 +44,7 @@ func (n *Node) awaitCatchUp(address string) error {
 	voters := n.otherVoters()
 	i := slices.IndexFunc(voters, func(s raft.Server) bool { return hostPort(s.Address) == address })
 	goal := n.raft.Load().CommitIndex()
-	for begin := time.Now(); i >= 0 && n.leading.Load(); {
+	for begin := time.Now(); i >= 0 && n.servingAsLeader.Load(); {
 		c := n.contactWith(voters[i].ID)
 		now := time.Since(n.startedAt)
 		stalled := now-c.advancedAt > stallTimeout && time.Since(begin) > firstAdvance

@@ -199,7 +199,7 @@ func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
 	if hasOptionList {
 		m.keyBuffer = m.appendOptionList(m.keyBuffer)
 	}
-	return k.parseLong(slices.Clip(m.keyBuffer), allowed, plain)
+	return k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, plain)
 }
 
 // parsePlainKey is ParseKey where the whole key is the queue's name.
@@ -220,7 +220,7 @@ func (m *Meta) parsePlainKey(k *Key, allowed OptionSet) error {
 		m.keyBuffer = m.appendOptionList(name)
 	}
 	nameOnly := !hasOptionList
-	err := k.parseLong(slices.Clip(m.keyBuffer), allowed, nameOnly)
+	err := k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, nameOnly)
 	k.Name = k.Raw[:len(name)] // plain keys keep the braces of {NAME}
 	return err
 }
