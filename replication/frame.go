@@ -30,6 +30,9 @@ const (
 	kindSnapshotEnd   byte = 9
 	kindAsk           byte = 10
 	kindSums          byte = 11
+
+	minKind = kindHello
+	maxKind = kindSums
 )
 
 // Limits of a frame's payload in bytes. The larger ones apply only while records or a snapshot are expected.
@@ -89,11 +92,12 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 	size := int64(binary.LittleEndian.Uint32(header[4:]))
 	checksum := binary.LittleEndian.Uint32(header[8:])
 
-	knownKind := kind != 0 && kind <= kindSums
+	// A frame that uses the reserved field counts as one of an unknown kind.
+	knownKind := minKind <= kind && kind <= maxKind && reserved == 0
 	switch {
 	case version != frameVersion:
 		return kind, nil, fmt.Errorf("%w: version %d; this server speaks %d", ErrFrame, version, frameVersion)
-	case reserved != 0 || !knownKind:
+	case !knownKind:
 		return kind, nil, fmt.Errorf("%w: kind %d", ErrFrame, kind)
 	case size > f.maxPayload:
 		return kind, nil, fmt.Errorf("%w: %d bytes for kind %d", ErrFrame, size, kind)

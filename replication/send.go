@@ -238,19 +238,21 @@ func (sl *connectedSlave) sendHeartbeat(st *storage.Store, records *replica.Stre
 // connection fails or falls silent, or when the log is no longer retained for the slave.
 func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replica.Stream) error {
 	for {
-		a, err := sl.readAck(st)
+		received, err := sl.readAck(st)
 		if err != nil {
 			return err
 		}
 
-		sl.updateClockOffset(&a, time.UnixMilli(heartbeatTime(st)))
-		advanced := sl.recordAck(&a.ack)
+		// An ack carries the slave's time, as well as its progress.
+		masterTime := time.UnixMilli(heartbeatTime(st))
+		sl.updateClockOffset(&received, masterTime)
+		advanced := sl.recordAck(&received.ack)
 
-		// Retain lets the log be trimmed up to the ack, and notes that the slave was seen. The latter matters even for
-		// an idle slave if it cannot read the newest record format.
-		holdsBackFormat := sl.maxFormat < queue.NewestFormat
-		if advanced || holdsBackFormat {
-			st.Retention().Retain(sl.name, a.durable)
+		// Retain frees the log up to the ack, and marks the slave as recently seen. A slave of an older release needs
+		// that mark even while idle: it keeps the master from switching to a record format that the slave cannot read.
+		olderRelease := sl.maxFormat < queue.NewestFormat
+		if advanced || olderRelease {
+			st.Retention().Retain(sl.name, received.durable)
 			m.mu.Lock()
 			m.notifyChangeLocked()
 			m.mu.Unlock()

@@ -9,15 +9,10 @@ type Change struct {
 	Err           error // nil if the change succeeded
 }
 
-// auditAndCheck passes a change to Server.Audit, which may block, and reports whether err is nil. If not, it replies
-// with the error.
-func (c *conn) auditAndCheck(action string, queue []byte, detail string, err error) bool {
+// audit passes a change and its error, if any, to Server.Audit, which may block.
+func (c *conn) audit(action string, queue []byte, detail string, err error) {
 	if c.srv.Audit != nil {
 		c.prepareToBlock()
 		c.srv.Audit(Change{c.user.Name, c.peer, action, string(queue), detail, err})
 	}
-	if err != nil {
-		c.replyStoreError(err)
-	}
-	return err == nil
 }

@@ -59,16 +59,15 @@ const (
 // The policy finds the faster arrangement by trials: it measures throughput in short windows, and now and then uses the
 // other arrangement for comparison.
 func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Duration) arrangement {
-	if now-p.worthGatheringUntil > trialResultTTL { // earlier trials are too old to count
+	if p.trialsExpired(now) {
 		*p = crowdPolicy{}
 	}
 
-	// Measure only while gathering is an option.
-	if now < p.worthGatheringUntil {
+	// Throughput is comparable only under steady load, so count this commit only if that load began before it.
+	if p.recentlyWorthGathering(now) {
 		p.windowConns += conns
 	} else {
-		p.startWindow(now)
-		p.restartRunningTrial()
+		p.discardMeasurement(now)
 	}
 
 	if worthGathering {
@@ -86,6 +85,16 @@ func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Dura
 	return p.arrangementAt(now)
 }
 
+// recentlyWorthGathering reports whether the load has suited a crowd within the last gatherGracePeriod.
+func (p *crowdPolicy) recentlyWorthGathering(now time.Duration) bool {
+	return now < p.worthGatheringUntil
+}
+
+// trialsExpired reports whether the load last suited a crowd so long ago that earlier trials no longer count.
+func (p *crowdPolicy) trialsExpired(now time.Duration) bool {
+	return now-p.worthGatheringUntil > trialResultTTL
+}
+
 // startWindow starts an empty measuring window.
 func (p *crowdPolicy) startWindow(now time.Duration) {
 	p.windowStart = now
@@ -99,8 +108,9 @@ func (p *crowdPolicy) spreadWithoutTrial() {
 	p.scheduleTrial(crowdPause << crowdDoublings)
 }
 
-// restartRunningTrial makes the trial in progress, if any, start over after the current window.
-func (p *crowdPolicy) restartRunningTrial() {
+// discardMeasurement empties the current window. The trial in progress, if any, starts over after that window.
+func (p *crowdPolicy) discardMeasurement(now time.Duration) {
+	p.startWindow(now)
 	if p.step >= stepBefore {
 		p.scheduleTrial(1)
 	}
@@ -111,7 +121,7 @@ func (p *crowdPolicy) scheduleTrial(windows int) { p.step = -windows }
 
 // arrangementAt returns the arrangement in effect. A trial uses the opposite of the one that p.spread selects.
 func (p *crowdPolicy) arrangementAt(now time.Duration) arrangement {
-	if now >= p.worthGatheringUntil {
+	if !p.recentlyWorthGathering(now) {
 		return noCrowd
 	}
 

@@ -181,14 +181,19 @@ func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 	}
 }
 
-// metaFetch replies with a message or a miss, or sets up a wait. It reports whether it found a message.
+// metaFetch serves a validated meta get (mg), whose key is in c.cmd.Key. It replies with a message or a miss, or sets
+// up a wait for a message. It reports whether it found one.
+//
+// A get with the flag q is quiet: it is one part of a pipelined multi-get, and can wait only at the end of that
+// pipeline.
 func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 	key := &c.cmd.Key
 	quiet := m.Has('q')
 
-	// Apply close, abort or open, which ack or release this connection's earlier messages.
-	state := c.protoState.getPipeline.stateFor(quiet)
-	if !c.endEarlierReservations(state, key) {
+	// A key such as jobs/close or jobs/abort first acks or releases the connection's previous message.
+	pipeline := &c.protoState.getPipeline
+	progress := pipeline.stateFor(quiet) // which queues this multi-get has opened, and what it has reserved
+	if !c.endEarlierReservations(progress, key) {
 		return false
 	}
 	if onlyEndsReservations(key) {
@@ -197,9 +202,9 @@ func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 		return false
 	}
 
-	delivery, found, err := c.fetchOne(state, key, lease)
+	delivery, found, err := c.fetchOne(progress, key, lease)
 	if missed := err == nil && !found; missed {
-		mayWait := quiet || c.waitTimeout(key) > 0 // a quiet get may wait later, at the mn that ends its pipeline
+		mayWait := quiet || c.waitTimeout(key) > 0
 		if mayWait {
 			c.metaWait(m, quiet)
 			return false

@@ -46,7 +46,11 @@ func (c *conn) purgeAll() bool {
 	}
 	c.prepareToBlock()
 	n, err := c.srv.Store.PurgeAll()
-	return c.auditAndCheck("purge", nil, fmt.Sprintf("%d in all queues", n), err)
+	c.audit("purge", nil, fmt.Sprintf("%d in all queues", n), err)
+	if err != nil {
+		c.replyStoreError(err)
+	}
+	return err == nil
 }
 
 // flushQueue handles Kestrel's `flush QUEUE`, which purges one queue.
@@ -100,7 +104,11 @@ func (c *conn) purgeQueue() (n int, ok bool) {
 		return 0, true
 	}
 	detail := fmt.Sprintf("%d ready, %d delayed, %d reserved", p.Ready, p.Delayed, p.Reserved)
-	return int(p.Ready + p.Delayed + p.Reserved), c.auditAndCheck("purge", c.cmd.Key.Name, detail, err)
+	c.audit("purge", c.cmd.Key.Name, detail, err)
+	if err != nil {
+		c.replyStoreError(err)
+	}
+	return int(p.Ready + p.Delayed + p.Reserved), err == nil
 }
 
 // deleteDead handles `delete QUEUE/dead=ID`, already parsed into c.cmd.Key. It checks the permission, commits the
@@ -112,7 +120,10 @@ func (c *conn) deleteDead() bool {
 		c.rejectCommand(err)
 		return false
 	}
-	hasOtherOptions := k.Options != wire.OptDead || k.Receipt != 0 // from meta flags or the binary CAS
+
+	// A delete can also carry a receipt, or the meta flag I, which asks for a release. Both apply only to reserved
+	// messages.
+	hasOtherOptions := k.Options != wire.OptDead || k.Receipt != 0
 	if hasOtherOptions {
 		err := k.Refuse(wire.OptDead, "cannot be combined with a receipt or the flag I")
 		c.rejectCommand(err)
@@ -135,5 +146,10 @@ func (c *conn) deleteDead() bool {
 
 	// A failed deletion is audited too.
 	detail := fmt.Sprintf("dead letter %d", k.DeadID)
-	return c.auditAndCheck("delete", k.Name, detail, err)
+	c.audit("delete", k.Name, detail, err)
+	if err != nil {
+		c.replyStoreError(err)
+		return false
+	}
+	return true
 }

@@ -47,22 +47,31 @@ func (c *conn) latestInfo(k *wire.Key) (queue []byte, latest storage.Info, err e
 	return queue, latest, nil
 }
 
-// noSourceQueue takes the place of the index of the queue that has ended a wait, if there was no wait.
-const noSourceQueue = -1
-
-// queueRange is the part of a wait's list of queues that belongs to one key. For `get a/or=b c`, the list is a, b, c,
-// and the ranges are [0, 2) and [2, 3). The zero value precedes the first key.
-type queueRange struct{ start, end int }
-
-// next returns the range of k, the key after that of r. It is empty if k cannot wait.
-func (r queueRange) next(k *wire.Key) queueRange {
-	end := r.end
+// countAwaitedQueues returns the number of queues that k adds to a wait. That is 0 if k cannot wait.
+func countAwaitedQueues(k *wire.Key) (n int) {
 	if k.Reserves() {
 		for range k.Queues {
-			end++
+			n++
 		}
 	}
-	return queueRange{start: r.end, end: end}
+	return n
 }
 
-func (r queueRange) contains(index int) bool { return r.start <= index && index < r.end }
+// keyIndexOfQueue returns the index of the key of g that names one of the queues for which g has waited. For example,
+// `get a/or=b c` waits for a, b and c, so queues 0 and 1 belong to key 0, and queue 2 to key 1. If g has several keys,
+// it overwrites c.cmd.Key.
+func (c *conn) keyIndexOfQueue(g *getState, queueIndex int) int {
+	last := g.keyCount - 1
+	rest := g.keys
+	queuesSeen := 0
+	for i := range last {
+		var word []byte
+		word, rest = wire.CutWord(rest)
+		c.cmd.Key.Parse(word, wire.GetOptions, c.srv.NoKeyOptions) // checkKeys has validated it
+		queuesSeen += countAwaitedQueues(&c.cmd.Key)
+		if queueIndex < queuesSeen {
+			return i
+		}
+	}
+	return last
+}

@@ -216,10 +216,11 @@ func (r *clockRound) remembered(now time.Time) (_ time.Time, known bool) {
 	return now, false
 }
 
-// setClock sets the node's clock from one round of readings of the voters' clocks, and returns its time at the moment
-// r.at. The node follows the majority's time, found in this round or an earlier one, so that one wrong system clock
-// cannot expire messages early. If the readings disagree with that time, the clock is marked as doubted, which suspends
-// expiry. The caller holds n.offsets.mu.
+// setClock sets the node's clock after the voters were asked for their times, and returns the time that it has chosen.
+// The caller holds n.offsets.mu.
+//
+// The node follows the time on which a majority agrees, so that one wrong system clock cannot expire messages early. If
+// the right time is unclear, the clock is marked as doubted, which suspends expiry.
 func (n *Node) setClock(r *clockRound) time.Time {
 	clock := &n.clock
 	if r.alone { // with a single voter, a majority's time would only lag behind the system clock, as after a suspend
@@ -234,25 +235,30 @@ func (n *Node) setClock(r *clockRound) time.Time {
 		clock.SetExpiryMargin(r.furthestAhead(now))
 	}
 
-	// A response need not contain a reading, because older releases do not send their time.
-	enoughReadings := r.quorumReportedTime()
 	switch {
 	case isMajorityTime:
-		if enoughReadings { // otherwise the previous verdict stands
-			valid := fromThisRound || r.stillValid(now)
-			n.offsets.majorityTimeStale.Store(!valid)
-		}
-		clock.SetMajority(now, r.at)
-		clock.SetDoubted(n.offsets.majorityTimeStale.Load())
-	case enoughReadings:
-		// The clocks disagree, and there is no earlier majority's time to fall back on.
+		n.followMajorityTime(r, now, fromThisRound)
+	case r.quorumReportedTime():
+		// Enough voters have sent their times, but they disagree.
 		clock.SetDoubted(true)
 	case r.quorumResponded():
-		// With older releases there may never be enough readings, so trust this clock unless one disagrees with it.
+		// Some voters run older releases, which respond without a time, so a majority may never agree. Trust this
+		// node's clock unless another contradicts it.
 		anyDisagrees := r.agreeing(now) < len(r.readings)
 		clock.SetDoubted(anyDisagrees)
 	}
 	return now
+}
+
+// followMajorityTime sets the node's clock to now, a time on which a majority has agreed. If that agreement is from an
+// earlier round and r contradicts it, the clock is marked as doubted. The caller holds n.offsets.mu.
+func (n *Node) followMajorityTime(r *clockRound, now time.Time, fromThisRound bool) {
+	if r.quorumReportedTime() { // otherwise the previous verdict stands
+		valid := fromThisRound || r.stillValid(now)
+		n.offsets.majorityTimeStale.Store(!valid)
+	}
+	n.clock.SetMajority(now, r.at)
+	n.clock.SetDoubted(n.offsets.majorityTimeStale.Load())
 }
 
 // bestTime returns the median on which a majority agrees in this round, or else the majority's time as clock or another

@@ -151,7 +151,7 @@ func (n *Node) loggedLSN() uint64 {
 	return 0
 }
 
-// checkFork returns errForked if this node's store and that of a confirmed leader each have records that the other
+// checkFork compares this node's store with the leader's, and returns errForked if each has records that the other
 // lacks. Raft does not notice such a fork, which starting an old copy of a data directory can cause. It returns nil if
 // no leader responds.
 func (n *Node) checkFork() error {
@@ -162,10 +162,14 @@ func (n *Node) checkFork() error {
 
 	own := n.lineage() // which leader wrote which of the store's records
 	leader := n.leaderAddress()
-	if folder.CopyReady(n.Dir) || n.attachedStore() != store {
-		return nil // a snapshot replaces the store
+
+	// A snapshot may have arrived in the meantime. It replaces the store, so the old records no longer matter.
+	storeIsReplaced := folder.CopyReady(n.Dir) || n.attachedStore() != store
+	if storeIsReplaced {
+		return nil
 	}
 
+	// Ask the leader. If it is unknown, ask all other members, in order to find it.
 	addresses := n.possibleLeaders(leader)
 	errs := make([]error, len(addresses))
 	var wg sync.WaitGroup

@@ -96,23 +96,11 @@ func (n *Node) info() Info {
 
 	info.Leader = n.servingAsLeader.Load() && n.Confirmed() // a majority must have confirmed the leadership recently
 	info.Process = n.processID()
-	info.Last = n.lastEntry()
+	info.Last = n.lastEntry() // the end of the Raft log
 	info.Members = n.members()
 
-	// List the directories in which this node has set earlier data aside.
-	info.Diverged = divergedDirs.list(n.Dir) // records that the cluster lacks
-	info.Aside = unusableDirs.list(n.Dir)    // data that the node could not use
-
-	if problem := storeProblem(store); problem != nil {
-		info.setProblem(problem)
-	}
-
-	// Run the health checks. Each of these fields is the text of an error, or empty.
-	info.Stalled = failureText(n.checkLocalStall) // why writes hang
-	info.Refuses = failureText(server.Accepts)    // why new clients are refused
-	info.ReloadError = failureText(server.ReloadFailure)
-
-	info.ForwardFault = n.forwardFault()
+	info.describeSetAsideData(n.Dir)
+	n.describeHealth(&info, store, server)
 	info.Clock = n.reportClock()
 	if n.stopping.Load() {
 		info.setProblem(errors.New(shuttingDown))
@@ -123,9 +111,27 @@ func (n *Node) info() Info {
 	if store != nil {
 		info.describeStore(store)
 	}
-	lastAttachedStore := server.Store // stays set during a reopen
-	info.describeFormat(lastAttachedStore)
+
+	// The supported record format must be reported even during a reopen, so use server.Store, which stays set.
+	info.describeFormat(server.Store)
 	return info
+}
+
+// describeSetAsideData lists the subdirectories of dataDir into which the node has moved earlier data.
+func (i *Info) describeSetAsideData(dataDir string) {
+	i.Diverged = divergedDirs.list(dataDir)
+	i.Aside = unusableDirs.list(dataDir)
+}
+
+// describeHealth runs the node's health checks, and records their failures in info. store may be nil.
+func (n *Node) describeHealth(info *Info, store *storage.Store, server Server) {
+	if problem := storeProblem(store); problem != nil {
+		info.setProblem(problem)
+	}
+	info.Stalled = failureText(n.checkLocalStall) // why writes hang
+	info.Refuses = failureText(server.Accepts)    // why new clients are refused
+	info.ReloadError = failureText(server.ReloadFailure)
+	info.ForwardFault = n.forwardFault() // why clients cannot be forwarded to the leader
 }
 
 // lagsIfLeading returns the followers that do not keep up, or nil unless this node leads.

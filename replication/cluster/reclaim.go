@@ -79,9 +79,9 @@ func (n *Node) ensureReserveFile() {
 
 // releaseApplied frees space on a full disk by dropping the Raft entries that the store has already applied.
 //
-// Entries may go only once a snapshot covers them. The pending snapshot ends at Raft's commit index, which the store
-// may not reach without more space, so it is shortened to the applied entries and saved. The running Raft need not be
-// told: the snapshot only has to be on disk for the next start.
+// Entries may go only once a snapshot covers them. Raft has begun one, pending, but the store may lack the space to
+// apply all of its entries. So releaseApplied moves the snapshot's end back to the last applied entry, and saves it.
+// Raft need not be told: the snapshot only has to be on disk for the next start.
 func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
 	snapshot := pending.(*sink)
 	l := n.raftLog
@@ -90,28 +90,26 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 	if err != nil {
 		return err
 	}
-	snapshotEnd := firstNeeded - 1
+	lastApplied := firstNeeded - 1
 
-	// Only the entries before snapshotEnd are dropped. A snapshot must not end before the membership change that it
-	// records.
 	logStart, _ := l.FirstIndex()
-	nothingToRelease := snapshotEnd <= logStart
-	membershipIsLater := snapshotEnd < snapshot.meta.ConfigurationIndex
-	if nothingToRelease || membershipIsLater {
-		return nil
+	if lastApplied <= logStart {
+		return nil // nothing would be freed, because the log keeps the snapshot's last entry
+	}
+	if lastApplied < snapshot.meta.ConfigurationIndex {
+		return nil // the snapshot lists the members, so it must include the entry that last changed them
 	}
 
 	// The store must have the records on disk before the log drops them.
 	var last raft.Log
-	readErr := l.GetLog(snapshotEnd, &last)
+	readErr := l.GetLog(lastApplied, &last)
 	syncErr := store.Sync()
 	if err := errors.Join(readErr, syncErr); err != nil {
 		return err
 	}
 
-	// For an entry that an installed snapshot has discarded, GetLog returns a placeholder. No snapshot can end there.
-	if isPlaceholder := last.Term == 0; isPlaceholder {
-		return nil
+	if last.Term == 0 {
+		return nil // the entry was already discarded, so its term, which the snapshot needs, is unknown
 	}
 
 	snapshot.meta.Index, snapshot.meta.Term = last.Index, last.Term

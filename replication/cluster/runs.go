@@ -79,37 +79,45 @@ func parsePart(b []byte) (p part, err error) {
 }
 
 // runAssembler collects the parts of a run. The zero value is ready for use.
-type runAssembler struct{ part }
+type runAssembler struct {
+	run           replica.Run // with the records received so far
+	term          uint64      // in which the leader staged the run
+	partsReceived uint32
+	partsTotal    uint32
+}
+
+// reset discards the collected parts.
+func (a *runAssembler) reset() { *a = runAssembler{} }
 
 // add reassembles a run, a batch of the store's records that may be split over several Raft entries. It takes the next
 // part, and returns the run and true once that is complete. A leader can be lost in the middle of a run, so a first
 // part, or a part out of sequence, discards what was collected before.
 func (a *runAssembler) add(p part) (r replica.Run, complete bool) {
 	if p.total == 1 {
-		*a = runAssembler{}
+		a.reset()
 		return p.Run, true
 	}
 
 	// A run is identified by its term and the log position that it follows.
-	sameRun := a.term == p.term && a.After == p.After
+	sameRun := a.term == p.term && a.run.After == p.After
 	switch {
 	case p.number == 1:
-		a.part = p
-		buffer := bulk.Make(int(p.total) * maxPart)
-		a.Records = append(buffer[:0], p.Records...)
-	case sameRun && p.number == a.number+1:
-		a.number = p.number
-		a.Records = append(a.Records, p.Records...)
+		*a = runAssembler{run: p.Run, term: p.term, partsReceived: 1, partsTotal: p.total}
+		buffer := bulk.Make(int(p.total) * maxPart) // large enough for all parts
+		a.run.Records = append(buffer[:0], p.Records...)
+	case sameRun && p.number == a.partsReceived+1:
+		a.partsReceived++
+		a.run.Records = append(a.run.Records, p.Records...)
 	default:
-		*a = runAssembler{}
-		return r, false
+		a.reset()
+		return replica.Run{}, false
 	}
 
-	if a.number < a.total {
-		return r, false
+	if a.partsReceived < a.partsTotal {
+		return replica.Run{}, false
 	}
-	r = a.Run
-	*a = runAssembler{}
+	r = a.run
+	a.reset()
 	return r, true
 }
 

@@ -116,41 +116,45 @@ func (v *inventory) verifyLogFollowsSnapshot() error {
 const firstSnapshotIndex = 2
 
 // verifyStore returns an error if the store and the Raft log do not fit together, which means that one has lost files.
-// Two rules hold after any crash: a record is durable in the Raft log before the store gets it, and durable in the
-// store before a snapshot covers it. Only a store that was installed from a snapshot can be ahead of the Raft log.
-func (v *inventory) verifyStore(store folder.Extent) error {
+// stored describes what the store has on disk.
+//
+// A record becomes durable first in the Raft log, then in the store's update log, and only then may a snapshot cover
+// it. So the store can be ahead of the Raft log only if it has just been installed from a snapshot.
+func (v *inventory) verifyStore(stored folder.Extent) error {
 	dataDir := filepath.Dir(v.dir)
 	raftLogDir := filepath.Join(v.dir, logDirName)
 	snapshotIndex := v.snapshot.Index
-	writtenSinceInstall := store.Written // it has received records since it was created or installed from a snapshot
+	writtenSinceInstall := stored.Written // it has received records since it was created or installed from a snapshot
 
-	if store.Absent && snapshotIndex > 0 {
+	if stored.Absent && snapshotIndex > 0 {
 		return mismatch(folder.TreePath(dataDir), "the tree and the update log are missing")
 	}
 
-	// The Raft log need not connect to the cluster's first snapshot, or to one that has just been installed. Once an
-	// installed store has received records, though, the Raft log must have them too.
-	if !v.log.entries.connectsTo(snapshotIndex, v.snapshot.Term) {
-		if writtenSinceInstall && snapshotIndex > firstSnapshotIndex {
-			return storeAhead(raftLogDir,
-				"it ends before entry %d, which the store has: its last segments are lost or outdated", snapshotIndex)
-		}
-		return nil
+	// The Raft log should continue where the snapshot ends. A gap is normal only after the cluster's first snapshot, or
+	// after one that has just been installed.
+	hasGap := !v.log.entries.connectsTo(snapshotIndex, v.snapshot.Term)
+	gapIsNormal := snapshotIndex <= firstSnapshotIndex || !writtenSinceInstall
+	if hasGap && gapIsNormal {
+		return nil // there is nothing to compare
+	}
+	if hasGap {
+		return storeAhead(raftLogDir,
+			"it ends before entry %d, which the store has: its last segments are lost or outdated", snapshotIndex)
 	}
 
-	// The store's own log must reach all records that precede the Raft log, or that the snapshot covers.
+	// The update log must reach all records that precede the Raft log, or that the snapshot covers.
 	minStoreLSN, raftLogEndLSN := v.lsnBounds()
-	if store.LSN < minStoreLSN {
-		storeLogDir := folder.LogPath(dataDir)
-		return mismatch(storeLogDir,
-			"it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", store.LSN, minStoreLSN)
+	if stored.LSN < minStoreLSN {
+		updateLogDir := folder.LogPath(dataDir)
+		return mismatch(updateLogDir,
+			"it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", stored.LSN, minStoreLSN)
 	}
 
 	raftLogHasRecords := raftLogEndLSN > 0
-	if writtenSinceInstall && raftLogHasRecords && store.LSN > raftLogEndLSN {
+	if writtenSinceInstall && raftLogHasRecords && stored.LSN > raftLogEndLSN {
 		return storeAhead(raftLogDir,
 			"it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated",
-			raftLogEndLSN, store.LSN)
+			raftLogEndLSN, stored.LSN)
 	}
 	return nil
 }
