@@ -68,6 +68,7 @@ func readVotes(f files, flag int) (*votes, error) {
 		return nil, err
 	}
 
+	// A ballot is a term and a vote. The file holds two, written in turn, so that one survives a torn write.
 	b := make([]byte, 2*ballotLen)
 	if n, err := file.ReadAt(b, 0); n < len(b) {
 		if errors.Is(err, io.EOF) {

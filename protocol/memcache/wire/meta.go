@@ -202,7 +202,11 @@ func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
 	return k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, plain)
 }
 
-// parsePlainKey is ParseKey where the whole key is the queue's name.
+// parsePlainKey parses a meta command's key into k, on a server that does not accept options inside keys. The whole key
+// is then the queue's name, even if it has a slash.
+//
+// Options can still come from the flag L, whose value is in m.options. For example, `mg jobs Lt=500,open` yields the
+// name jobs, with the options t=500 and open.
 func (m *Meta) parsePlainKey(k *Key, allowed OptionSet) error {
 	if err := m.fillKeyBuffer(); err != nil {
 		return err
@@ -217,11 +221,13 @@ func (m *Meta) parsePlainKey(k *Key, allowed OptionSet) error {
 	}
 
 	if hasOptionList {
-		m.keyBuffer = m.appendOptionList(name)
+		m.keyBuffer = m.appendOptionList(name) // jobs/t=500/open, the form that the parser expects
 	}
 	nameOnly := !hasOptionList
 	err := k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, nameOnly)
-	k.Name = k.Raw[:len(name)] // plain keys keep the braces of {NAME}
+
+	// The parser shortens a name such as {jobs} to jobs. Undo that, because this name must be taken literally.
+	k.Name = k.Raw[:len(name)]
 	return err
 }
 
