@@ -19,8 +19,8 @@ import (
 // are skipped. HASH is the bcrypt hash of a password, or tokenMark followed by the base64 SHA-256 of a token. A
 // token is too long and random to be guessed, so it needs no slow hash.
 const (
-	tokenMark = "{SHA256}"
-	closeMark = "!" // before a hash: connections that have logged in with another password or token are closed
+	tokenMark  = "{SHA256}"
+	revokeMark = "!" // before a hash: connections that have logged in with another password or token are closed
 
 	maxName     = 250 // bytes
 	MaxPassword = 72  // bytes; bcrypt ignores the rest
@@ -38,7 +38,7 @@ type File struct {
 // account is a line of the file.
 type account struct {
 	User
-	revokesOldLogins bool // see closeMark
+	revokesOldLogins bool // see revokeMark
 	isToken          bool // hash is that of a token
 }
 
@@ -94,7 +94,7 @@ func (f *File) addUser(line string) (err error) {
 // addCredential parses the HASH field of user's line. It is that of a token if it starts with {SHA256}, and otherwise
 // that of a password. A ! before it revokes the logins that used other credentials.
 func (f *File) addCredential(user *account, field string) error {
-	user.hash, user.revokesOldLogins = strings.CutPrefix(field, closeMark)
+	user.hash, user.revokesOldLogins = strings.CutPrefix(field, revokeMark)
 	if sum, isToken := strings.CutPrefix(user.hash, tokenMark); isToken {
 		return f.addToken(user, sum)
 	}
@@ -160,7 +160,7 @@ func (f *File) Set(name string, c Change) []byte {
 		hash, revokesOldLogins = old.hash, old.revokesOldLogins
 	}
 	if revokesOldLogins {
-		hash = closeMark + hash
+		hash = revokeMark + hash
 	}
 
 	rights := c.Rights

@@ -151,12 +151,12 @@ func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue stri
 		request.Filter.Until = time.UnixMilli(a.Filter.FailedUntil)
 	}
 
-	err = a.restrictToError(ctx, st, queue, &request.Filter)
+	err = a.addErrorGroupFilter(ctx, st, queue, &request.Filter)
 	return request, err
 }
 
-// restrictToError limits f to the error group that a names, if any.
-func (a *actionRequest) restrictToError(ctx context.Context, st Store, queue string, f *storage.MessageFilter) error {
+// addErrorGroupFilter limits f to the error group that a names, if any.
+func (a *actionRequest) addErrorGroupFilter(ctx context.Context, st Store, queue string, f *storage.MessageFilter) error {
 	if a.Filter.Error == nil {
 		return nil
 	}

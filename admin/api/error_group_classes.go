@@ -193,7 +193,7 @@ func firstPageClasses(st Store, queue string, state storage.MessageState) (map[u
 		if isRetries {
 			m.Group = storage.RetryGroupOf(string(m.Error))
 		}
-		counts := countClassOf(groups[m.Group].Classes, m.Body)
+		counts := incrementClassCount(groups[m.Group].Classes, m.Body)
 		groups[m.Group] = apitypes.Breakdown{Classes: counts}
 	}
 
@@ -203,8 +203,8 @@ func firstPageClasses(st Store, queue string, state storage.MessageState) (map[u
 	return groups, nil
 }
 
-// countClassOf adds one to the count for the job class of body, or for "" if it has none, and returns the counts.
-func countClassOf(counts []apitypes.ClassCount, body []byte) []apitypes.ClassCount {
+// incrementClassCount adds one to the count for the job class of body, or for "" if it has none, and returns the counts.
+func incrementClassCount(counts []apitypes.ClassCount, body []byte) []apitypes.ClassCount {
 	class := ""
 	if job := jobinfo.Describe(body); job != nil {
 		class = job.Class

@@ -18,17 +18,17 @@ const otherErrorsGroup = 0
 
 // errorMatcher selects dead letters by one interpretation of an error text.
 type errorMatcher struct {
-	listedGroups  []uint64 // the listed groups that it selects
-	unlistedGroup uint64   // the group that it selects among the "other errors"
-	pattern       string   // see MessageFilter.UnlistedPattern
-	literal       string   // see MessageFilter.Error
+	listedGroups    []uint64 // the listed groups that it selects
+	groupIfUnlisted uint64   // the group that it selects among the "other errors"
+	pattern         string   // see MessageFilter.UnlistedPattern
+	literal         string   // see MessageFilter.Error
 }
 
 // apply restricts f to the dead letters that e selects. groupListTruncated means that the queue has "other errors".
 func (e *errorMatcher) apply(f *storage.MessageFilter, groupListTruncated bool) {
 	groups := e.listedGroups
 	if groupListTruncated && !slices.Contains(groups, otherErrorsGroup) {
-		groups = append(groups, e.unlistedGroup)
+		groups = append(groups, e.groupIfUnlisted)
 		f.Unlisted = true
 		f.UnlistedPattern = e.pattern
 	}
@@ -92,9 +92,9 @@ func errorMatchers(st Store, name, errorText string) (matchers []errorMatcher, g
 	// A group's number is the hash of its text, so a matcher can select even a group that the store does not list.
 	masked, maskedHash := queue.GroupOf([]byte(errorText))
 	verbatimHash := queue.GroupNumber([]byte(errorText))
-	byGroupText := errorMatcher{unlistedGroup: verbatimHash}
-	byPattern := errorMatcher{unlistedGroup: verbatimHash, pattern: errorText}
-	byRawError := errorMatcher{unlistedGroup: maskedHash, literal: errorText}
+	byGroupText := errorMatcher{groupIfUnlisted: verbatimHash}
+	byPattern := errorMatcher{groupIfUnlisted: verbatimHash, pattern: errorText}
+	byRawError := errorMatcher{groupIfUnlisted: maskedHash, literal: errorText}
 
 	// A raw error is listed under its masked text, or under the text that an earlier release made of it.
 	maskedText := validUTF8(string(masked))

@@ -113,7 +113,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	req := h.newRequest(w, r, match)
-	defer req.releaseAll()
+	defer req.releaseSlots()
 
 	if err := req.authorize(match); err != nil {
 		if match.Audit != "" {

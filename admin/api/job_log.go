@@ -26,7 +26,7 @@ func searchJobLog(r *request) error {
 
 	// Parsing the query took one of the slots that limit concurrent listings. Free it during the search, which can wait
 	// for an unresponsive node.
-	r.releaseAll()
+	r.releaseSlots()
 	found := apitypes.JobHistory{Jobs: []apitypes.LoggedJob{}, Coverage: []apitypes.Coverage{{Off: true}}}
 	if r.h.JobLog != nil {
 		if found, err = r.h.JobLog(r.Context(), q); err != nil {

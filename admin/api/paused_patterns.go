@@ -44,8 +44,8 @@ func (r *request) patternPauses() (pauses []apitypes.Paused) {
 	return pauses
 }
 
-// patternProblems returns a problem for each paused pattern that none of the shown problems names.
-func (h *Handler) patternProblems(rights *access.Rights, shown []Problem, now time.Time) (problems []Problem) {
+// pausedPatternProblems returns a problem for each paused pattern that none of the shown problems names.
+func (h *Handler) pausedPatternProblems(rights *access.Rights, shown []Problem, now time.Time) (problems []Problem) {
 	for _, p := range h.pausedPatterns(rights) {
 		j := patternPause(p, now)
 		switch {

@@ -13,15 +13,15 @@ import (
 
 // Thresholds for the problems of queues. The store itself decides when a queue is failing.
 const (
-	noWorkerFor         = time.Minute     // messages are ready, and none has been reserved for this long
-	stuckFor            = 5 * time.Minute // messages are ready, and none was acked for this long and 3 times the mean run time
-	growingFor          = 5 * time.Minute // the oldest message has waited this long, and more arrive than leave
-	heldFor             = 5 * time.Minute // a message in a held group has waited this long
-	overdueFor          = time.Hour       // a message has been reserved for this long and 10 times the mean run time
-	pausedLong          = time.Hour       // a longer pause becomes a warning
-	expiredFor          = time.Hour       // how long an expired message is reported
-	unsafeFor           = time.Hour       // how long a sign of unsafe acks is reported
-	recentRefusalWindow = 5 * time.Minute // how long a refusal is reported
+	noWorkerFor           = time.Minute     // messages are ready, and none has been reserved for this long
+	stuckFor              = 5 * time.Minute // messages are ready, and none was acked for this long and 3 times the mean run time
+	minGrowingAge         = 5 * time.Minute // the oldest message has waited this long, and more arrive than leave
+	minBlockedAge         = 5 * time.Minute // a message in a held group has waited this long
+	minOverdueAge         = time.Hour       // a message has been reserved for this long and 10 times the mean run time
+	pausedLong            = time.Hour       // a longer pause becomes a warning
+	recentExpiryWindow    = time.Hour       // how long an expired message is reported
+	recentUnsafeAckWindow = time.Hour       // how long a sign of unsafe acks is reported
+	recentRefusalWindow   = 5 * time.Minute // how long a refusal is reported
 )
 
 // kindsOfProblems lists the problems that a queue can have, most severe first.
@@ -64,15 +64,15 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemCorrupt:
 		return q.Unreadable > 0
 	case apitypes.ProblemGrowing:
-		return hasBacklog && q.Age > growingFor && h.isGrowing(q.Name)
+		return hasBacklog && q.Age > minGrowingAge && h.isGrowing(q.Name)
 	case apitypes.ProblemExpiredEarly:
-		return q.ExpiredEarly > 0 && now.Sub(q.LastExpiredEarly) < expiredFor
+		return q.ExpiredEarly > 0 && now.Sub(q.LastExpiredEarly) < recentExpiryWindow
 	case apitypes.ProblemExpired:
-		return q.TotalExpired > 0 && now.Sub(q.LastExpired) < expiredFor
+		return q.TotalExpired > 0 && now.Sub(q.LastExpired) < recentExpiryWindow
 	case apitypes.ProblemOverdue:
-		return q.OldestReserved > overdueFor && q.OldestReserved > 10*h.meanRunTime(q.Name)
+		return q.OldestReserved > minOverdueAge && q.OldestReserved > 10*h.meanRunTime(q.Name)
 	case apitypes.ProblemHeld:
-		return hasBacklog && q.HeldAge > heldFor
+		return hasBacklog && q.HeldAge > minBlockedAge
 	case apitypes.ProblemPaused:
 		withholdsMessages := q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0
 		return withholdsMessages || q.Pause.Enqueue
@@ -209,7 +209,7 @@ func later(a, b time.Time) time.Time {
 }
 
 func hasUnsafeAcks(q *storage.QueueStats, now time.Time) bool {
-	return q.LastUnsafeAck != nil && now.Sub(time.UnixMilli(q.LastUnsafeAck.At)) < unsafeFor
+	return q.LastUnsafeAck != nil && now.Sub(time.UnixMilli(q.LastUnsafeAck.At)) < recentUnsafeAckWindow
 }
 
 func hasQuietRefusals(q *storage.QueueStats, now time.Time) bool {

@@ -44,7 +44,7 @@ func (r *request) release(s semaphore) {
 	}
 }
 
-func (r *request) releaseAll() {
+func (r *request) releaseSlots() {
 	for _, s := range r.tokens {
 		<-s
 	}

@@ -82,9 +82,9 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	b := h.newSummaryBuilder(rights)
 	stats := h.Store.Stats()
 	b.addExistingQueues()
-	b.addMissingQueues()
+	b.addProblemsOfNonexistentQueues()
 	b.finishRates()
-	b.addHandledFailures()
+	b.countAckedFailures()
 
 	summary := b.summary
 	workers, departed := h.Store.Workers()
@@ -93,8 +93,8 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	// List the problems of the server, the store and the queues, and any paused pattern that those do not mention.
 	summary.Problems = append(summary.Problems, serverProblems...)
 	summary.Problems = append(summary.Problems, storeProblems(&stats, b.lastRefused, b.now)...)
-	summary.Problems = append(summary.Problems, h.explainWorst(b.worst, departed)...)
-	summary.Problems = append(summary.Problems, h.patternProblems(rights, summary.Problems, b.now)...)
+	summary.Problems = append(summary.Problems, h.problemsWithAdvice(b.worst, departed)...)
+	summary.Problems = append(summary.Problems, h.pausedPatternProblems(rights, summary.Problems, b.now)...)
 
 	sortByLevel(summary.Problems)
 	return summary
@@ -141,8 +141,8 @@ func (b *summaryBuilder) addExistingQueues() {
 	})
 }
 
-// addMissingQueues adds the problems of queues that were never created, or were removed while idle.
-func (b *summaryBuilder) addMissingQueues() {
+// addProblemsOfNonexistentQueues adds the problems of queues that were never created, or were removed while idle.
+func (b *summaryBuilder) addProblemsOfNonexistentQueues() {
 	for _, q := range b.h.missingQueues(b.state) {
 		if b.isVisible(q.Name) {
 			b.addProblems(&q)
@@ -183,8 +183,8 @@ func (b *summaryBuilder) finishRates() {
 	}
 }
 
-// addHandledFailures counts the jobs that failed but were acked.
-func (b *summaryBuilder) addHandledFailures() {
+// countAckedFailures counts the jobs that failed but were acked.
+func (b *summaryBuilder) countAckedFailures() {
 	for _, g := range asFullStore(b.h.Store).FailureGroups() {
 		if b.isVisible(g.Queue) {
 			b.summary.HandledFailures += g.Count
@@ -236,8 +236,8 @@ func (w *worstProblems) addQueue(kind string, problems []Problem) {
 	w.byKind[kind] = list
 }
 
-// explainWorst returns the kept problems with their context and advice, the most severe kind first.
-func (h *Handler) explainWorst(worst worstProblems, departed []storage.Departure) (problems []Problem) {
+// problemsWithAdvice returns the kept problems with their context and advice, the most severe kind first.
+func (h *Handler) problemsWithAdvice(worst worstProblems, departed []storage.Departure) (problems []Problem) {
 	for _, kind := range kindsOfProblems {
 		list := worst.byKind[kind]
 		slices.SortStableFunc(list, compareSeverity)

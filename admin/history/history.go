@@ -52,7 +52,7 @@ type Recorder struct {
 	rings        [len(ranges)][]slot
 	tracked      []tracker
 	indexes      map[string]int   // index in tracked, by queue name
-	queues       []counters       // of each queue, in the order of names
+	lastCounters []counters       // of each queue, in the order of names
 	all          counters         // of all queues together
 	marks        []mark           // the oldest first
 	unsaved      map[int64][]byte // frames for the file, by their offsets
@@ -100,7 +100,7 @@ func (r *Recorder) Run(ctx context.Context, s Source) {
 	for passed := time.Duration(0); ; {
 		r.sample(s, now, passed)
 		pause := 10 * time.Second
-		if len(r.queues) > 100_000 {
+		if len(r.lastCounters) > 100_000 {
 			pause = 20 * time.Second
 		}
 		select {

@@ -95,8 +95,8 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.all = total
-	r.spareCounters = r.queues // the next sample reuses this slice
-	r.queues = queues
+	r.spareCounters = r.lastCounters // the next sample reuses this slice
+	r.lastCounters = queues
 	r.lastSampleAt = now.Add(-min(elapsed, time.Nanosecond)) // the last moment that the sample covers
 	for timeRange := range r.rings {
 		r.record(Range(timeRange), float32(elapsed.Seconds()))
@@ -111,7 +111,7 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Duration, threshold float32) ([]counters, []candidate) {
 	totalValues := &r.tracked[totalIndex].sample
 	allCounters := r.spareCounters[:0] // reuses the memory of an earlier sample
-	previousCounters := countersCursor{rest: r.queues}
+	previousCounters := countersCursor{rest: r.lastCounters}
 	busiest := shortlist{threshold: threshold}
 
 	source.EachQueue("", func(q *storage.QueueStats) bool {

@@ -199,8 +199,8 @@ func (r *Recorder) Recent(queue string) Recent {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var c counters
-	if i, ok := slices.BinarySearchFunc(r.queues, queue, func(c counters, name string) int { return strings.Compare(c.name, name) }); ok {
-		c = r.queues[i]
+	if i, ok := slices.BinarySearchFunc(r.lastCounters, queue, func(c counters, name string) int { return strings.Compare(c.name, name) }); ok {
+		c = r.lastCounters[i]
 	}
 	index, ok := r.indexes[queue]
 	if !ok {

@@ -60,36 +60,36 @@ func (l *logFile) Close() error { return l.file.Load().Close() }
 // serverOutput holds a server's log and standard error. Both are queued, so a stalled destination cannot stall the
 // server.
 type serverOutput struct {
-	log    *slog.Logger
-	lines  *logQueue // the queue that log writes to; the same as stderr without -log
-	stderr *logQueue
-	file   *logFile // nil if the log goes to a standard stream
+	log         *slog.Logger
+	logQueue    *logQueue // the queue that log writes to; the same as stderrQueue without -log
+	stderrQueue *logQueue
+	file        *logFile // nil if the log goes to a standard stream
 
 	journal bool // standard error is connected to the journal
 }
 
 // newServerOutput returns the output that c configures. If there is a log file, the caller must open it before logging.
 func newServerOutput(c *config.Config, stdout, stderr io.Writer) *serverOutput {
-	o := &serverOutput{stderr: &logQueue{write: journald.Wrap(stderr, journald.Info).Write}, journal: journald.Connected(stderr)}
+	o := &serverOutput{stderrQueue: &logQueue{write: journald.Wrap(stderr, journald.Info).Write}, journal: journald.Connected(stderr)}
 	switch c.Log {
 	case "":
-		o.lines = o.stderr
+		o.logQueue = o.stderrQueue
 	case "-":
-		o.lines = &logQueue{write: journald.Wrap(stdout, journald.Info).Write, fallback: o.stderr}
+		o.logQueue = &logQueue{write: journald.Wrap(stdout, journald.Info).Write, fallback: o.stderrQueue}
 	default:
 		o.file = &logFile{path: c.Log}
-		o.lines = &logQueue{write: o.file.Write, fallback: o.stderr}
+		o.logQueue = &logQueue{write: o.file.Write, fallback: o.stderrQueue}
 	}
-	o.log = slog.New(slog.NewTextHandler(o.lines, &slog.HandlerOptions{Level: c.LogLevel}))
+	o.log = slog.New(slog.NewTextHandler(o.logQueue, &slog.HandlerOptions{Level: c.LogLevel}))
 	return o
 }
 
 // stderrAt returns standard error for plain lines, which get this priority in the journal.
 func (o *serverOutput) stderrAt(priority journald.Priority) io.Writer {
 	if !o.journal {
-		return o.stderr
+		return o.stderrQueue
 	}
-	return journald.Mark(o.stderr, priority)
+	return journald.Mark(o.stderrQueue, priority)
 }
 
 // These limit how long an exiting server waits for each stalled output. The wait is bounded because a supervisor can
@@ -114,13 +114,13 @@ func (o *serverOutput) close(failure error) {
 
 	// The log has a queue of its own only with -log. Standard error is flushed last, because it gets any error from
 	// closing the file.
-	if o.lines != o.stderr {
-		o.lines.flush(wait)
+	if o.logQueue != o.stderrQueue {
+		o.logQueue.flush(wait)
 	}
 	if hasFile {
 		if err := o.file.Close(); err != nil {
 			printError(o.stderrAt(journald.Error), err)
 		}
 	}
-	o.stderr.flush(wait)
+	o.stderrQueue.flush(wait)
 }

@@ -18,10 +18,10 @@ const slack = 64 << 20
 // postponed is the state shared by overlapping calls of PostponeGC.
 var postponed struct {
 	sync.Mutex
-	calls   int
-	percent int   // the GC percentage to restore
-	limit   int64 // the memory limit to restore
-	raised  int64 // the memory limit in effect meanwhile
+	calls          int
+	savedGCPercent int   // the GC percentage to restore
+	savedLimit     int64 // the memory limit to restore
+	temporaryLimit int64 // the memory limit in effect meanwhile
 }
 
 var enabled atomic.Bool
@@ -47,20 +47,20 @@ func PostponeGC(size int64) (resume func()) {
 	defer p.Unlock()
 	p.calls++
 	if p.calls > 1 { // already postponed, so only make room for this copy
-		p.raised += size
-		debug.SetMemoryLimit(p.raised)
+		p.temporaryLimit += size
+		debug.SetMemoryLimit(p.temporaryLimit)
 		return resumeGC
 	}
 
 	// Turn the collector off, so that only the memory limit triggers it. Save both settings for resumeGC.
 	const queryOnly, noLimit, gcOff = -1, math.MaxInt64, -1
-	p.raised = memoryInUse() + slack + size
-	p.limit = debug.SetMemoryLimit(queryOnly)
-	if p.limit != noLimit {
-		p.raised = max(p.raised, p.limit) // a lower limit would cause collections instead of postponing them
+	p.temporaryLimit = memoryInUse() + slack + size
+	p.savedLimit = debug.SetMemoryLimit(queryOnly)
+	if p.savedLimit != noLimit {
+		p.temporaryLimit = max(p.temporaryLimit, p.savedLimit) // a lower limit would cause collections instead of postponing them
 	}
-	debug.SetMemoryLimit(p.raised)
-	p.percent = debug.SetGCPercent(gcOff) // waits for a collection in progress
+	debug.SetMemoryLimit(p.temporaryLimit)
+	p.savedGCPercent = debug.SetGCPercent(gcOff) // waits for a collection in progress
 	return resumeGC
 }
 
@@ -73,9 +73,9 @@ func resumeGC() {
 	if p.calls > 0 {
 		return
 	}
-	debug.SetGCPercent(p.percent)
-	if debug.SetMemoryLimit(-1) == p.raised { // otherwise the program has set a new limit
-		debug.SetMemoryLimit(p.limit)
+	debug.SetGCPercent(p.savedGCPercent)
+	if debug.SetMemoryLimit(-1) == p.temporaryLimit { // otherwise the program has set a new limit
+		debug.SetMemoryLimit(p.savedLimit)
 	}
 }
 
@@ -99,10 +99,10 @@ func SetMemoryLimit(limit int64) (previous int64) {
 	if p.calls == 0 {
 		return debug.SetMemoryLimit(limit)
 	}
-	previous = p.limit
-	p.limit = limit
-	p.raised = max(p.raised, limit)
-	debug.SetMemoryLimit(p.raised)
+	previous = p.savedLimit
+	p.savedLimit = limit
+	p.temporaryLimit = max(p.temporaryLimit, limit)
+	debug.SetMemoryLimit(p.temporaryLimit)
 	return previous
 }
 

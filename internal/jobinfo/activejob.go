@@ -17,14 +17,14 @@ var deliveryMethods = []string{"deliver_now", "deliver_now!"}
 func recognizeActiveJob(payload *node) *parsedJob {
 	job := &parsedJob{
 		framework: "ActiveJob",
-		class:     payload.get("job_class").untruncatedStr(),
-		id:        payload.get("job_id").untruncatedStr(),
+		class:     payload.get("job_class").strIfComplete(),
+		id:        payload.get("job_id").strIfComplete(),
 	}
 	if job.class == "" || payload.get("job_id") == nil {
 		return nil
 	}
 	// clients/ruby starts a recurring task through a wrapper job. Report the class that the wrapper runs.
-	if class := payload.get("qserver_class").untruncatedStr(); class != "" {
+	if class := payload.get("qserver_class").strIfComplete(); class != "" {
 		job.setRecurringTask(class, payload.get("arguments"))
 		return job
 	}
@@ -41,7 +41,7 @@ func recognizeActiveJob(payload *node) *parsedJob {
 	}
 
 	// The parameters' names later decide which positional arguments are masked as secrets.
-	job.parameters = nameArguments(payload.get("qserver_parameters"), positional.members())
+	job.parameters = pairWithParameterNames(payload.get("qserver_parameters"), positional.members())
 
 	job.addActiveJobArguments(arguments)
 	return job
@@ -50,9 +50,9 @@ func recognizeActiveJob(payload *node) *parsedJob {
 // mailerCall returns Mailer#method and the positional arguments of a mail job, or "" for any other job. A mail job's
 // arguments are the mailer, its method, the delivery method and, usually, a hash whose "args" go to the mailer's method.
 func mailerCall(jobClass string, arguments *node) (class string, positional *node) {
-	mailer := arguments.at(0).untruncatedStr()
-	action := arguments.at(1).untruncatedStr()
-	delivery := arguments.at(2).untruncatedStr()
+	mailer := arguments.at(0).strIfComplete()
+	action := arguments.at(1).strIfComplete()
+	delivery := arguments.at(2).strIfComplete()
 	isMail := slices.Contains(mailJobs, jobClass) || slices.Contains(deliveryMethods, delivery)
 	if !isMail || mailer == "" || action == "" {
 		return "", nil
@@ -92,10 +92,10 @@ func (c *parsedJob) addActiveJobArguments(arguments *node) {
 	}
 }
 
-// nameArguments gives a job's positional arguments the names of their parameters, so that secrets can be masked by
+// pairWithParameterNames gives a job's positional arguments the names of their parameters, so that secrets can be masked by
 // name. parameters is the list that clients/ruby adds to the payload, such as ["user", "password"]. Its last name
 // applies to all further arguments.
-func nameArguments(parameters *node, arguments []field) (named []field) {
+func pairWithParameterNames(parameters *node, arguments []field) (named []field) {
 	var names []string
 	for f := range parameters.allFields {
 		names = append(names, f.value.str())

@@ -10,12 +10,12 @@ import (
 // the body's values only where Celery itself has shortened a header.
 func recognizeCelery(payload *node) *parsedJob {
 	headers := payload.get("headers")
-	task := &parsedJob{framework: "Celery", class: headers.get("task").untruncatedStr(), id: headers.get("id").untruncatedStr()}
+	task := &parsedJob{framework: "Celery", class: headers.get("task").strIfComplete(), id: headers.get("id").strIfComplete()}
 	if task.class == "" || headers.get("argsrepr") == nil {
 		return nil
 	}
 	task.private = isRetry(headers)
-	if shadow := headers.get("shadow").untruncatedStr(); shadow != "" {
+	if shadow := headers.get("shadow").strIfComplete(); shadow != "" {
 		task.class = shadow
 		task.arguments = []field{{"(task)", headers.get("task")}}
 	}
@@ -104,8 +104,8 @@ func recognizeCeleryProtocol1(payload *node) *parsedJob {
 	}
 	c := &parsedJob{
 		framework: "Celery",
-		class:     task.get("task").untruncatedStr(),
-		id:        task.get("id").untruncatedStr(),
+		class:     task.get("task").strIfComplete(),
+		id:        task.get("id").strIfComplete(),
 		truncated: task.truncated,
 	}
 	c.hasUnreadValues = task.truncated

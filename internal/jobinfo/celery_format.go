@@ -53,7 +53,7 @@ func (s Search) findInCeleryHeaders(c *parsedJob) occurrence {
 	if s.queryLooksEncoded {
 		l := lineWriter{limit: maxOutput}
 		l.writeUnquoted(headers)
-		return s.findInUndecoded(l.String())
+		return s.findInDisplayedText(l.String())
 	}
 	return s.findInDecoded(headers)
 }
@@ -69,7 +69,7 @@ var neutralSyntax = regexp.MustCompile(`(?i)"|[^']:|\{[^']|, \pL|\b(null|true|fa
 func (s Search) findInNeutralSyntax(body []byte) occurrence {
 	found := s.findInDecoded(parse(body).fullText(len(body), &lineWriter{neverPython: true, decoded: true}))
 	if !found.ok() && s.queryLooksEncoded {
-		return s.findInUndecoded(parse(body).fullText(len(body), &lineWriter{neverPython: true}))
+		return s.findInDisplayedText(parse(body).fullText(len(body), &lineWriter{neverPython: true}))
 	}
 	return found
 }

@@ -61,7 +61,7 @@ func (d *decoder) decodeText(text string, escaped bool) {
 		switch c := text[0]; {
 		case c == '"' && syntax.stringsHaveEscapes():
 			text = d.decodeQuoted(text[1:])
-		case c == '\\' && syntax.mayBeInString && isOutermostText:
+		case c == '\\' && syntax.backslashMayEscape && isOutermostText:
 			// Outside of JSON, a backslash may be literal, as in 'C:\new', or an escape, as in 'Hello\nAnn'.
 			text = d.decodeAmbiguousBackslash(text[1:])
 		case isPHPContainerTag(c) && startsPHP(text):
@@ -87,15 +87,15 @@ func (d *decoder) decodeAmbiguousBackslash(text string) (rest string) {
 
 // textSyntax is what decodeText has learned from the quotes and brackets so far.
 type textSyntax struct {
-	jsonDepth     int  // open JSON lists and objects
-	escaped       bool // double-quoted strings have escapes even outside of JSON
-	mayBeInString bool // a quote has occurred outside of JSON
+	jsonDepth          int  // open JSON lists and objects
+	escaped            bool // double-quoted strings have escapes even outside of JSON
+	backslashMayEscape bool // a quote has occurred outside of JSON
 }
 
 // newTextSyntax returns the state at the start of a text. In an escaped text, any backslash may start an escape, even
 // before the first quote.
 func newTextSyntax(escaped bool) textSyntax {
-	return textSyntax{escaped: escaped, mayBeInString: escaped}
+	return textSyntax{escaped: escaped, backslashMayEscape: escaped}
 }
 
 // stringsHaveEscapes reports whether a double-quoted string that starts here has backslash escapes.
@@ -105,7 +105,7 @@ func (s *textSyntax) stringsHaveEscapes() bool { return s.escaped || s.jsonDepth
 func (s *textSyntax) noteQuoteOrBracket(text string) {
 	switch text[0] {
 	case '"', '\'':
-		s.mayBeInString = true
+		s.backslashMayEscape = true
 		s.escaped = false // Celery's strings are in single quotes, and their backslashes are not escaped
 	case '[', '{':
 		if s.jsonDepth > 0 || startsJSON(text) {

@@ -24,8 +24,8 @@ const encryptedPrefix = "eyJpdiI6"
 func recognizeLaravel(payload *node) *parsedJob {
 	result := &parsedJob{
 		framework: "Laravel",
-		class:     payload.get("displayName").untruncatedStr(),
-		id:        payload.get("uuid").untruncatedStr(),
+		class:     payload.get("displayName").strIfComplete(),
+		id:        payload.get("uuid").strIfComplete(),
 	}
 	if result.class == "" || payload.get("uuid") == nil || !payload.get("job").is(kindString) {
 		return nil

@@ -40,12 +40,12 @@ func (m *Masker) keepsAddress(f field) bool {
 	return true
 }
 
-// keepsAddressInText is keepsAddress for a value in text. before ends with its name.
-func (m *Masker) keepsAddressInText(before, value string) bool {
+// isPlainAddress is keepsAddress for a value in text. before ends with its name.
+func (m *Masker) isPlainAddress(before, value string) bool {
 	_, name, _ := cutName(before)
 	return m.namesAddress(name) && addressInText.MatchString(value)
 }
 
 func isAddress(n *node) bool {
-	return len(n.untruncatedStr()) <= shortText && address.MatchString(n.untruncatedStr())
+	return len(n.strIfComplete()) <= shortText && address.MatchString(n.strIfComplete())
 }

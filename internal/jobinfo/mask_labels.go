@@ -29,9 +29,9 @@ func isValueName(name string) bool {
 
 func isOption(text string) bool { return strings.HasPrefix(text, "-") }
 
-// nextElementIsSecret reports whether an element of a list marks the next one as a secret. It must be an option or the
+// labelsNextElement reports whether an element of a list marks the next one as a secret. It must be an option or the
 // first of a pair. A sentence or a mail address is not a label.
-func (m *Masker) nextElementIsSecret(element string, isPair bool) bool {
+func (m *Masker) labelsNextElement(element string, isPair bool) bool {
 	if (!isPair && !isOption(element)) || len(element) > maxTextName {
 		return false
 	}
@@ -41,7 +41,7 @@ func (m *Masker) nextElementIsSecret(element string, isPair bool) bool {
 
 // followsLabel reports whether f is an element of a list, and the previous one, which may be nil, marks it as a secret.
 func (m *Masker) followsLabel(f field, previous *node, isPair bool) bool {
-	return f.name == "" && m.nextElementIsSecret(previous.str(), isPair)
+	return f.name == "" && m.labelsNextElement(previous.str(), isPair)
 }
 
 // isSecretRecord reports whether n has a field "name" or "key" whose value is a secret's name.
@@ -84,7 +84,7 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	case delimiter == ',' && isQuoted: // ["Authorization", "S"]
 		bareLabel := strings.TrimRight(label, `\`) // the quotes may be escaped, as in [\"Authorization\", \"S\"]
 		mayStartPair := isFirstInList(beforeLabel)
-		if m.nextElementIsSecret(bareLabel, mayStartPair) {
+		if m.labelsNextElement(bareLabel, mayStartPair) {
 			return elementAfter(label, rest)
 		}
 	case delimiter == ' ' && isOption(label): // --password S

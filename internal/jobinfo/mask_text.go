@@ -95,7 +95,7 @@ func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end 
 
 	start, end = i+startOffset, i+endOffset
 	secret := text[start:min(end, len(text))]
-	if m.keepsAddressInText(text[nameFrom:i], secret) { // an address is no secret, despite its name
+	if m.isPlainAddress(text[nameFrom:i], secret) { // an address is no secret, despite its name
 		return 0, 0
 	}
 	return start, end

@@ -82,8 +82,8 @@ func (n *node) str() string {
 	return n.text
 }
 
-// untruncatedStr returns the text of a complete string, and "" for a truncated string or any other value.
-func (n *node) untruncatedStr() string {
+// strIfComplete returns the text of a complete string, and "" for a truncated string or any other value.
+func (n *node) strIfComplete() string {
 	if n.missingOrTruncated() {
 		return ""
 	}

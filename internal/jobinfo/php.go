@@ -9,12 +9,12 @@ import (
 func parsePHP(text string) *node { return new(phpParser).parse(text) }
 
 type phpParser struct {
-	rest             string
-	failed           bool
-	nodes            slab
-	values           int     // parsed so far
-	targets          []*node // the targets of references, which count from 1
-	numberingUnknown bool    // a Serializable object has added an unknown number of targets
+	rest              string
+	failed            bool
+	nodes             slab
+	values            int     // parsed so far
+	targets           []*node // the targets of references, which count from 1
+	valueCountUnknown bool    // a Serializable object has added an unknown number of targets
 }
 
 // parse is parsePHP for one of several texts, which count toward maxValues together.
@@ -61,7 +61,7 @@ func (p *phpParser) readValue(depth int) *node {
 
 // numberForBackReferences gives n the next number by which a later reference can name it.
 func (p *phpParser) numberForBackReferences(n *node) {
-	if !p.numberingUnknown {
+	if !p.valueCountUnknown {
 		p.targets = append(p.targets, n)
 	}
 }
@@ -110,7 +110,7 @@ func (p *phpParser) readLiteral(tag string) (text string, omitted *node) {
 	case "C:": // a Serializable object, whose contents have a format of its own
 		class := p.readLengthPrefixed(`"`, `":`)
 		contents := p.readLengthPrefixed("{", "}")
-		p.numberingUnknown = true // the contents may hold any number of values
+		p.valueCountUnknown = true // the contents may hold any number of values
 		return class + " {" + ellipsis + "}", &node{kind: kindString, text: contents}
 	}
 	p.failed = true

@@ -145,7 +145,7 @@ func (s Search) findInText(text string, isFormattedJob bool) occurrence {
 
 	// The user may be searching for the encoding itself, such as i:18; in serialized PHP.
 	if s.queryLooksEncoded {
-		return s.findInUndecoded(text)
+		return s.findInDisplayedText(text)
 	}
 	return occurrence{}
 }
@@ -186,8 +186,8 @@ func hasEscapedWordByte(text string) bool {
 // findInDecoded searches decoded text.
 func (s Search) findInDecoded(line string) occurrence { return s.find(unescape(line), isBoundary) }
 
-// findInUndecoded searches text with its encoding, as a listing displays it.
-func (s Search) findInUndecoded(line string) occurrence {
+// findInDisplayedText searches text with its encoding, as a listing displays it.
+func (s Search) findInDisplayedText(line string) occurrence {
 	if s.mayEndInsideWord { // the text may end inside an escape
 		if i := strings.Index(line, s.text); i >= 0 && isDisplayedBoundary(line, i, s.hasMailAddress) {
 			return occurrence{line, i, i + len(s.text)}
@@ -243,14 +243,14 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 			continue
 		}
 
-		base64Left, inBase64 := insideBase64(line, start, end)
+		base64Remaining, inBase64 := insideBase64(line, start, end)
 		if !inBase64 {
 			return start
 		}
 
 		// The match is an accident of base64 data, so skip the rest of that data.
 		const noOverlap = 0
-		start = s.nextCandidate(line, end+base64Left, noOverlap)
+		start = s.nextCandidate(line, end+base64Remaining, noOverlap)
 	}
 	return -1
 }

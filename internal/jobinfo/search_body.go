@@ -64,7 +64,7 @@ func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence 
 	// The search text has escapes or serialized PHP, such as \n or i:18;, which listings display undecoded.
 	if s.queryLooksEncoded {
 		parsed = parse(body) // a parsed job can be rendered in full only once
-		if found := s.findInUndecoded(parsed.undecodedText(len(body))); found.ok() {
+		if found := s.findInDisplayedText(parsed.undecodedText(len(body))); found.ok() {
 			return found
 		}
 	}
@@ -78,7 +78,7 @@ func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence 
 
 	if strings.Contains(s.text, ellipsis) { // it may span a shortened argument and the next one
 		job := parsed.format()
-		return s.findInUndecoded(job.Class + " " + Arguments(job))
+		return s.findInDisplayedText(job.Class + " " + Arguments(job))
 	}
 	return occurrence{}
 }

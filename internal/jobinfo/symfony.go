@@ -52,7 +52,7 @@ func recognizeSymfonyPHP(body []byte) *parsedJob {
 // recognizeSymfonyJSON returns the job in a Symfony Messenger payload, or nil if it finds none. The transport in
 // clients/php writes `{"headers":{"type":CLASS,"Content-Type":…},"body":…}`, or has "base64" in place of "body".
 func recognizeSymfonyJSON(payload *node) *parsedJob {
-	job := &parsedJob{framework: "Symfony", class: payload.get("headers", "type").untruncatedStr()}
+	job := &parsedJob{framework: "Symfony", class: payload.get("headers", "type").strIfComplete()}
 	contentType := payload.get("headers", "Content-Type").str()
 	body := payload.get("body")
 	if encoded := payload.get("base64"); encoded != nil {

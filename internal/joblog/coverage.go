@@ -23,7 +23,7 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, pageStart, pag
 		coverage = append(coverage, clipCoverage(c, pageStart, pageEnd))
 	}
 
-	oldest, ok := clusterStart(logs)
+	oldest, ok := oldestClusterLogStart(logs)
 	if !ok { // not a cluster, or no log was searched
 		return coverage
 	}
@@ -85,8 +85,8 @@ func indexOfNode(list []apitypes.Coverage, node string) int {
 	return slices.IndexFunc(list, func(c apitypes.Coverage) bool { return c.Node == node })
 }
 
-// clusterStart returns when the oldest log of a cluster begins. ok is false outside a cluster, and if no log was searched.
-func clusterStart(logs []apitypes.Coverage) (oldest time.Time, ok bool) {
+// oldestClusterLogStart returns when the oldest log of a cluster begins. ok is false outside a cluster, and if no log was searched.
+func oldestClusterLogStart(logs []apitypes.Coverage) (oldest time.Time, ok bool) {
 	for _, c := range logs {
 		if c.Node != "" && !c.From.IsZero() && (oldest.IsZero() || c.From.Before(oldest)) {
 			oldest = c.From

@@ -139,12 +139,12 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 		s.searchFile(ctx, f, m) // raises s.Floor when the page is full
 	}
 
-	s.reportPossibleMatches()
+	s.reportUnsearchableEntries()
 }
 
-// reportPossibleMatches reports as gaps the entries that might have matched, had they been recorded in full and
+// reportUnsearchableEntries reports as gaps the entries that might have matched, had they been recorded in full and
 // unmasked.
-func (s *scan) reportPossibleMatches() {
+func (s *scan) reportUnsearchableEntries() {
 	for _, gap := range []apitypes.Gap{s.noArgumentsGap, s.maskedGap} {
 		if gap.Entries > 0 {
 			s.Coverage.Gaps = withGap(s.Coverage.Gaps, gap)

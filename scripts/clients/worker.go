@@ -59,8 +59,8 @@ func main() {
 	}
 
 	worker := qserver.Worker{Client: client, Queues: strings.Split(os.Args[1], "/or="), Handler: work}
-	worker.Lease, _ = seconds("LEASE")
-	if backoff, ok := seconds("BACKOFF"); ok {
+	worker.Lease, _ = envSeconds("LEASE")
+	if backoff, ok := envSeconds("BACKOFF"); ok {
 		worker.Backoff = cmp.Or(backoff, qserver.QueueBackoff)
 	}
 
@@ -103,8 +103,8 @@ func urlHost(address string) string {
 
 func escape(s string) string { return strings.ReplaceAll(url.QueryEscape(s), "+", "%20") }
 
-// seconds reads a duration in seconds from an environment variable. ok is false if it is unset or not a number.
-func seconds(variable string) (d time.Duration, ok bool) {
+// envSeconds reads a duration in seconds from an environment variable. ok is false if it is unset or not a number.
+func envSeconds(variable string) (d time.Duration, ok bool) {
 	text := os.Getenv(variable)
 	n, err := strconv.ParseFloat(text, 64)
 	if err != nil && text != "" {

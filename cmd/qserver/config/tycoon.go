@@ -25,7 +25,7 @@ import (
 type tycoon struct {
 	config          *Config
 	flags           *flag.FlagSet
-	isTycoonCommand bool     // one of ktserver's options was given
+	hasKtserverArgs bool     // one of ktserver's options was given
 	ignored         []string // options without effect
 
 	host, port         string        // of the HTTP port
@@ -113,7 +113,7 @@ func (t *tycoon) declareRefused() {
 // declareValue declares a ktserver option that takes a value.
 func (t *tycoon) declareValue(name string, set func(string) error) {
 	t.flags.Func(name, "", func(s string) error {
-		t.isTycoonCommand = true
+		t.hasKtserverArgs = true
 		return set(s)
 	})
 }
@@ -121,7 +121,7 @@ func (t *tycoon) declareValue(name string, set func(string) error) {
 // declareSwitch declares a ktserver option that takes no value.
 func (t *tycoon) declareSwitch(name string, set func(string) error) {
 	t.flags.BoolFunc(name, "", func(s string) error {
-		t.isTycoonCommand = true
+		t.hasKtserverArgs = true
 		return set(s)
 	})
 }
@@ -220,8 +220,8 @@ func (t *tycoon) finish(operands []string) error {
 	if t.hasMemcachedPlugin && !given["wait"] {
 		t.applyQueueWait() // -wait comes from the plug-in's qtout, or its default
 	}
-	t.config.TycoonExptime = t.isTycoonCommand // read expiry times as Kyoto Tycoon does
-	t.strengthenSync()                         // -oas, -asi and -uasi can only make -sync more durable
+	t.config.TycoonExptime = t.hasKtserverArgs // read expiry times as Kyoto Tycoon does
+	t.applyAutoSync()                          // -oas, -asi and -uasi can only make -sync more durable
 
 	if len(t.ignored) > 0 {
 		t.note("ignored: %s", strings.Join(t.ignored, ", "))
@@ -248,7 +248,7 @@ func (t *tycoon) applyAddresses(given map[string]bool) error {
 	}
 
 	hostMissing := t.host == "" || (t.hasMemcachedPlugin && t.plexHost == "")
-	if t.isTycoonCommand && hostMissing {
+	if t.hasKtserverArgs && hostMissing {
 		t.note("without host it listens on loopback only (Kyoto Tycoon: on all addresses)")
 	}
 	return nil
@@ -264,8 +264,8 @@ func (t *tycoon) applyQueueWait() {
 	}
 }
 
-// strengthenSync makes -sync as strong as -oas, -asi and -uasi ask for, never weaker.
-func (t *tycoon) strengthenSync() {
+// applyAutoSync makes -sync as strong as -oas, -asi and -uasi ask for, never weaker.
+func (t *tycoon) applyAutoSync() {
 	c := t.config
 	switch {
 	case t.syncAlways:
@@ -318,11 +318,11 @@ func (t *tycoon) applyDatabase(given map[string]bool, operands []string) error {
 
 	word := operands[0]
 	if looksLikeDatabase(word) {
-		t.isTycoonCommand = true
+		t.hasKtserverArgs = true
 	}
 
 	switch {
-	case !t.isTycoonCommand:
+	case !t.hasKtserverArgs:
 		return WordError(word)
 	case len(operands) > 1:
 		return fmt.Errorf("only one data directory is allowed, but %q and %q were given", word, operands[1])

@@ -157,10 +157,10 @@ var shop = []queue{
 
 // The demo's timeline, measured from its start.
 const (
-	newsletterAt = 5 * time.Second
-	deployAt     = 12 * time.Second
-	hangUpAt     = 15 * time.Second // the workers of the queue mail disconnect
-	comeBackAt   = 20 * time.Minute
+	newsletterAt   = 5 * time.Second
+	deployAt       = 12 * time.Second
+	mailOutageAt   = 15 * time.Second // the workers of the queue mail disconnect
+	mailRecoveryAt = 20 * time.Minute
 )
 
 // Run simulates the shop until ctx is canceled. memcached and http are the host:port of a server's two ports. It
@@ -172,11 +172,11 @@ func Run(ctx context.Context, memcached, http string) error {
 		return err
 	}
 
-	untilOutage, cancel := context.WithTimeout(ctx, hangUpAt)
+	untilOutage, cancel := context.WithTimeout(ctx, mailOutageAt)
 	defer cancel()
 	defer r.clients.Wait()
 
-	// The workers of mail leave at hangUpAt, which causes the outage.
+	// The workers of mail leave at mailOutageAt, which causes the outage.
 	for i := range shop {
 		q := &shop[i]
 		r.startProducer(ctx, q)
@@ -186,9 +186,9 @@ func Run(ctx context.Context, memcached, http string) error {
 			r.startWorkers(ctx, q)
 		}
 	}
-	r.clients.Go(func() { r.flood(ctx) })
+	r.clients.Go(func() { r.enqueueLargeImport(ctx) })
 
-	r.playStory(ctx)
+	r.runTimeline(ctx)
 	<-ctx.Done()
 	return nil
 }
@@ -203,8 +203,8 @@ type simulation struct {
 	lastOrderID int64      // the last order ID, which is too large for a JavaScript number to hold exactly
 }
 
-// playStory follows the timeline: a newsletter adds to the mail, a deploy follows, and much later the workers return.
-func (r *simulation) playStory(ctx context.Context) {
+// runTimeline follows the timeline: a newsletter adds to the mail, a deploy follows, and much later the workers return.
+func (r *simulation) runTimeline(ctx context.Context) {
 	mailIndex := slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })
 	mail := &shop[mailIndex]
 	newsletter := *mail
@@ -216,7 +216,7 @@ func (r *simulation) playStory(ctx context.Context) {
 	r.callAPI(ctx, "POST marks", map[string]any{"text": "shop 2026.51.3"})
 	r.deployed.Store(true)
 
-	sleep(ctx, comeBackAt-deployAt)
+	sleep(ctx, mailRecoveryAt-deployAt)
 	r.startWorkers(ctx, mail)
 }
 
@@ -346,8 +346,8 @@ func (r *simulation) produce(ctx context.Context, c *memcache.Client, q *queue) 
 	return nil
 }
 
-// flood enqueues one seller's whole catalog. The other sellers' jobs do not wait for it.
-func (r *simulation) flood(ctx context.Context) {
+// enqueueLargeImport enqueues one seller's whole catalog. The other sellers' jobs do not wait for it.
+func (r *simulation) enqueueLargeImport(ctx context.Context) {
 	c := r.connect(ctx)
 	defer c.Close()
 	for range floodJobs {

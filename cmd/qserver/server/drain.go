@@ -93,13 +93,13 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 
 	// The leader enforces the timeout, so the request is canceled only when no forwarded client is left. That also
 	// covers a leader that hangs, because the next election closes their connections.
-	requestCtx, cancel := s.forwardingContext(context.WithoutCancel(ctx))
+	requestCtx, cancel := s.untilNoForwardedClients(context.WithoutCancel(ctx))
 	defer cancel()
 
 	drained, err := s.cluster.Drain(requestCtx, timeout)
 	switch {
 	case errors.Is(err, cluster.ErrUnsupported): // an older leader: ask it who holds messages, and wait here
-		return s.memcached.DrainForwarded(ctx, s.unleasedHolders)
+		return s.memcached.DrainForwarded(ctx, s.fetchBusyClientsFromLeader)
 	case err != nil:
 		s.log.Warn("the leader did not drain this node's clients", "error", err)
 		return true
@@ -107,9 +107,9 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 	return drained
 }
 
-// forwardingContext returns a context that ends once this node forwards no client. Its cancel function also waits for
+// untilNoForwardedClients returns a context that ends once this node forwards no client. Its cancel function also waits for
 // the goroutine that watches for that.
-func (s *instance) forwardingContext(parent context.Context) (context.Context, context.CancelFunc) {
+func (s *instance) untilNoForwardedClients(parent context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(parent)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -132,8 +132,8 @@ func (s *instance) awaitNoForwardedClients(ctx context.Context) {
 	}
 }
 
-// unleasedHolders asks the leader for the addresses of the clients that hold messages without a lease.
-func (s *instance) unleasedHolders(ctx context.Context) (map[string]bool, error) {
+// fetchBusyClientsFromLeader asks the leader for the addresses of the clients that hold messages without a lease.
+func (s *instance) fetchBusyClientsFromLeader(ctx context.Context) (map[string]bool, error) {
 	response, err := s.cluster.GetFromLeader(ctx, "/api/v1/workers", http.Header{"Qserver-Rights": {"see=*"}})
 	if err != nil {
 		return nil, err

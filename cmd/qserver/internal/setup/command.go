@@ -143,7 +143,7 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 	if err != nil {
 		return err
 	}
-	m, err := findMachine(ctx, root)
+	m, err := inspectLocalMachine(ctx, root)
 	if err != nil {
 		return err
 	}

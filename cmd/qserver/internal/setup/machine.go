@@ -34,9 +34,9 @@ type machine struct {
 	systemd bool                // systemd runs, and has the service's unit
 }
 
-// findMachine returns where to install: under root for the current user or, if root is "", system-wide for the
+// inspectLocalMachine returns where to install: under root for the current user or, if root is "", system-wide for the
 // service's user.
-func findMachine(ctx context.Context, root string) (*machine, error) {
+func inspectLocalMachine(ctx context.Context, root string) (*machine, error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
