@@ -68,28 +68,31 @@ type loginQueue struct {
 // correct.
 type queueOverflow <-chan struct{}
 
-func (o queueOverflow) occurred() bool { return o != nil }
-
 // Check reports whether the credentials are correct, and slows down password guessing. Logins with the same address and
-// user name queue for one of maxGuesses slots, and a wrong login keeps its slot for an extra second. Check returns
-// ErrTooManyLogins if the queue overflows behind wrong logins, and the error of ctx if that ends first.
+// user name queue for one of maxGuesses slots. A wrong login keeps its slot for an extra second.
+//
+// Check returns ErrTooManyLogins if the queue is full and wrong logins hold every slot. It returns the error of ctx if
+// that ends first.
 func (c *Checker) Check(ctx context.Context, address, user, password string) (correct bool, err error) {
 	from := loginSource{address: clientNetwork(address), user: user}
 
-	queue, overflow := c.joinQueue(from, maxGuesses)
+	// refused is nil unless the queue is full. It is a channel that closes once wrong logins hold every slot.
+	queue, refused := c.joinQueue(from, maxGuesses)
 	defer c.leaveQueue(from, queue)
 
 	// Credentials that were verified earlier need no slot, as long as the queue is short.
-	queueIsShort := !overflow.occurred() && c.mayBypass(queue)
+	queueIsShort := refused == nil && c.mayBypass(queue)
 	if queueIsShort && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
 
-	err = queue.acquireSlot(ctx, overflow)
+	err = queue.acquireSlot(ctx, refused)
 	if err == ErrTooManyLogins {
 		return false, err // even for a correct password, which a quick success would reveal
 	}
 	if err != nil {
+		// The login keeps counting toward the queue's length for a while. Otherwise a guesser could hang up whenever
+		// success is not immediate, and try again.
 		c.noteAbandoned(from, queue)
 		return false, err
 	}

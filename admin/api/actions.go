@@ -114,21 +114,23 @@ func (a *actionRequest) state() string {
 
 // toStoreRequest validates a and converts it into the store's request for the given queue.
 func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue string) (request storage.ActionRequest, err error) {
-	filter := storage.MessageFilter{Text: a.Filter.Text, IDs: a.IDs}
-	state, err := parseStateAndSetFlags(a.state(), &filter)
+	state, filter, err := parseStateFilter(a.state(), storage.MessageFilter{})
 	if err != nil {
 		return request, err
 	}
+
 	request = storage.ActionRequest{
 		Queue:     queue,
 		Do:        actionKinds[a.Do],
 		State:     state,
 		To:        a.To,
-		Expect:    -1, // any number
+		Expect:    -1, // any number of messages may match
 		Rate:      a.Rate,
-		Filter:    filter,
 		KeepDue:   a.Do == "move" && state == storage.Delayed,
 		Selection: a.Selection,
+	}
+	if a.Expect != nil {
+		request.Expect = *a.Expect
 	}
 	if request.GroupLimit, err = optionalLimit(a.GroupLimit); err != nil {
 		return request, err
@@ -138,21 +140,24 @@ func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue stri
 		return request, badRequest{err}
 	}
 
-	if request.Filter.GroupName, err = optionalName("group", a.Filter.Group); err != nil {
+	// Narrow the filter to the messages that the client has selected.
+	filter.Text = a.Filter.Text
+	filter.IDs = a.IDs
+	if filter.GroupName, err = optionalName("group", a.Filter.Group); err != nil {
 		return request, err
 	}
-	if err := addJobFilter(st, a.Filter.Class, a.Filter.Search, a.Filter.IgnoreCase, &request.Filter); err != nil {
+	if err := addJobFilter(st, a.Filter.Class, a.Filter.Search, a.Filter.IgnoreCase, &filter); err != nil {
 		return request, err
-	}
-	if a.Expect != nil {
-		request.Expect = *a.Expect
 	}
 	if a.Filter.FailedUntil != 0 {
-		request.Filter.Until = time.UnixMilli(a.Filter.FailedUntil)
+		filter.Until = time.UnixMilli(a.Filter.FailedUntil)
+	}
+	if err := a.addErrorGroupFilter(ctx, st, queue, &filter); err != nil {
+		return request, err
 	}
 
-	err = a.addErrorGroupFilter(ctx, st, queue, &request.Filter)
-	return request, err
+	request.Filter = filter
+	return request, nil
 }
 
 // addErrorGroupFilter limits f to the error group that a names, if any.

@@ -190,11 +190,15 @@ func firstPageClasses(st Store, queue string, state storage.MessageState) (map[u
 
 	groups := make(map[uint64]apitypes.Breakdown)
 	for _, m := range page.Messages {
+		// A dead letter carries the number of its error group. For a retry, it is computed from the error.
+		errorGroup := m.Group
 		if isRetries {
-			m.Group = storage.RetryGroupOf(string(m.Error))
+			errorGroup = storage.RetryGroupOf(string(m.Error))
 		}
-		counts := incrementClassCount(groups[m.Group].Classes, m.Body)
-		groups[m.Group] = apitypes.Breakdown{Classes: counts}
+
+		breakdown := groups[errorGroup]
+		breakdown.Classes = incrementClassCount(breakdown.Classes, m.Body)
+		groups[errorGroup] = breakdown
 	}
 
 	for _, b := range groups {

@@ -87,16 +87,18 @@ func (e *errorMatcher) matchesAny(ctx context.Context, st Store, name string, gr
 //   - a pattern for the texts of several groups, such as "HTTP ‹n›"
 //   - a raw error, such as "order 4711 failed"
 //
-// groupListTruncated reports whether the queue has more groups than the store lists.
+// The store lists only a limited number of groups. groupListTruncated reports whether the queue has more.
 func errorMatchers(st Store, name, errorText string) (matchers []errorMatcher, groupListTruncated bool, err error) {
-	// A group's number is the hash of its text, so a matcher can select even a group that the store does not list.
-	masked, maskedHash := queue.GroupOf([]byte(errorText))
-	verbatimHash := queue.GroupNumber([]byte(errorText))
-	byGroupText := errorMatcher{groupIfUnlisted: verbatimHash}
-	byPattern := errorMatcher{groupIfUnlisted: verbatimHash, pattern: errorText}
-	byRawError := errorMatcher{groupIfUnlisted: maskedHash, literal: errorText}
+	// A group's number is computed from its text, so a matcher can select even a group that is not listed. A pattern
+	// may itself be the text of such a group.
+	verbatimGroup := queue.GroupNumber([]byte(errorText))
+	masked, maskedGroup := queue.GroupOf([]byte(errorText)) // masks the text first
+	byGroupText := errorMatcher{groupIfUnlisted: verbatimGroup}
+	byPattern := errorMatcher{groupIfUnlisted: verbatimGroup, pattern: errorText}
+	byRawError := errorMatcher{groupIfUnlisted: maskedGroup, literal: errorText}
 
-	// A raw error is listed under its masked text, or under the text that an earlier release made of it.
+	// Give each listed group to the first matcher that fits. Older qserver versions masked errors differently, so a raw
+	// error may also be listed under a legacy text.
 	maskedText := validUTF8(string(masked))
 	legacyTexts := storage.EarlierErrorTexts(maskedText)
 	err = st.ErrorGroups([]byte(name), func(g storage.ErrorGroup) {

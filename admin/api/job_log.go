@@ -19,16 +19,22 @@ import (
 
 // searchJobLog responds with the logged jobs that match the query, or with none if the job log is off.
 func searchJobLog(r *request) error {
-	q, err := r.jobLogQuery()
+	params, limit, err := r.beginList() // takes one of r.h.listSlots, which limit concurrent listings
+	if err != nil {
+		return err
+	}
+	q, err := r.jobLogQuery(params, limit)
 	if err != nil {
 		return err
 	}
 
-	// Parsing the query took one of the slots that limit concurrent listings. Free it during the search, which can wait
-	// for an unresponsive node.
+	// Free the slot during the search, which can wait for an unresponsive node.
 	r.releaseSlots()
-	found := apitypes.JobHistory{Jobs: []apitypes.LoggedJob{}, Coverage: []apitypes.Coverage{{Off: true}}}
-	if r.h.JobLog != nil {
+	var found apitypes.JobHistory
+	if r.h.JobLog == nil {
+		found.Jobs = []apitypes.LoggedJob{}
+		found.Coverage = []apitypes.Coverage{{Off: true}} // tells the client that the job log is off
+	} else {
 		if found, err = r.h.JobLog(r.Context(), q); err != nil {
 			return err
 		}
@@ -45,12 +51,7 @@ func searchJobLog(r *request) error {
 }
 
 // jobLogQuery parses the parameters of a job log search, and checks the permission if they name a queue.
-func (r *request) jobLogQuery() (q joblog.Query, err error) {
-	params, limit, err := r.beginList()
-	if err != nil {
-		return q, err
-	}
-
+func (r *request) jobLogQuery(params url.Values, limit int) (q joblog.Query, err error) {
 	q = joblog.Query{
 		Queue:     []byte(params.Get("queue")),
 		Class:     params.Get("class"),

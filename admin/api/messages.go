@@ -165,8 +165,8 @@ func (r *request) scanMatching(query url.Values, limiter *turns.Turns, scan func
 	})
 }
 
-// parseMessageSelection returns the message state and the filter that query asks for. It does not resolve ?error= to a
-// group of similar errors, because that needs the store.
+// parseMessageSelection returns the message state and the filter that query asks for. With ?error=, the filter is
+// incomplete: the caller must look that error up in the store, with addErrorFilter.
 func (r *request) parseMessageSelection(query url.Values) (state storage.MessageState, filter storage.MessageFilter, err error) {
 	filter, err = r.parseJobFilter(query)
 	if err != nil {
@@ -176,7 +176,7 @@ func (r *request) parseMessageSelection(query url.Values) (state storage.Message
 
 	state = storage.Ready
 	if v := query.Get("state"); v != "" {
-		state, err = parseStateAndSetFlags(v, &filter) // "retrying" yields Delayed, and sets filter.Retrying
+		state, filter, err = parseStateFilter(v, filter)
 		if err != nil {
 			return state, filter, err
 		}
@@ -192,10 +192,12 @@ func (r *request) parseMessageSelection(query url.Values) (state storage.Message
 		return state, filter, err
 	}
 
-	selectsByError := query.Has("error")
-	filter.HasGroup = selectsByError // a group of errors, unrelated to the message group in GroupName
-	selectsFailed := state == storage.Dead || filter.Retrying
-	if selectsByError && !selectsFailed {
+	if !query.Has("error") {
+		return state, filter, nil
+	}
+
+	filter.HasGroup = true // select by error; despite its name, this field is unrelated to GroupName
+	if state != storage.Dead && !filter.Retrying {
 		return state, filter, badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
 	}
 	return state, filter, nil

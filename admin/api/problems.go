@@ -48,7 +48,9 @@ func (h *Handler) worstProblemKind(q *storage.QueueStats, now time.Time, state s
 // hasProblem reports whether q has the given kind of problem, even if a more severe one would be shown instead.
 func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, state serverState) bool {
 	// Ready messages are a concern only if this server should be delivering them.
-	hasBacklog := state.leads && q.Ready > 0 && !q.Pause.Reserve
+	deliveryPaused := q.Pause.Reserve
+	hasBacklog := state.leads && q.Ready > 0 && !deliveryPaused
+
 	switch kind {
 	case apitypes.ProblemNoWorker:
 		return hasBacklog && lacksWorkers(q, now)
@@ -56,11 +58,11 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 		return q.FailingSince != 0
 	case apitypes.ProblemStuck:
 		return hasBacklog && h.isStuck(q.Name, now.Sub(problemSince(q, kind, now)))
-	case apitypes.ProblemUnsafeAcks:
+	case apitypes.ProblemUnsafeAcks: // a client's acks may delete the wrong jobs
 		return hasUnsafeAcks(q, now)
 	case apitypes.ProblemRefused:
 		refusedRecently := q.Refused > 0 && now.Sub(q.LastRefused) < recentRefusalWindow
-		return refusedRecently || hasQuietRefusals(q, now)
+		return refusedRecently || hasQuietRefusals(q, now) // noreply enqueues are counted separately
 	case apitypes.ProblemCorrupt:
 		return q.Unreadable > 0
 	case apitypes.ProblemGrowing:
@@ -69,17 +71,17 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 		return q.ExpiredEarly > 0 && now.Sub(q.LastExpiredEarly) < recentExpiryWindow
 	case apitypes.ProblemExpired:
 		return q.TotalExpired > 0 && now.Sub(q.LastExpired) < recentExpiryWindow
-	case apitypes.ProblemOverdue:
+	case apitypes.ProblemOverdue: // a worker has had a message for unusually long
 		return q.OldestReserved > minOverdueAge && q.OldestReserved > 10*h.meanRunTime(q.Name)
-	case apitypes.ProblemHeld:
+	case apitypes.ProblemHeld: // a message waits for the retry of an earlier job in its ordered group
 		return hasBacklog && q.HeldAge > minBlockedAge
 	case apitypes.ProblemPaused:
-		withholdsMessages := q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0
+		withholdsMessages := deliveryPaused && q.Ready+q.Retrying+q.Dead > 0
 		return withholdsMessages || q.Pause.Enqueue
 	case apitypes.ProblemClassFailing:
 		return len(state.failingClasses[q.Name]) > 0
 	case apitypes.ProblemDead:
-		// Provisional dead letters do not count, because a prefetching client may yet prove that they were acked.
+		// A dead letter is provisional while the server is unsure whether its worker meant to ack it.
 		return q.Dead > q.Provisional
 	}
 	return false
@@ -120,9 +122,9 @@ func problemSince(q *storage.QueueStats, kind string, now time.Time) time.Time {
 	return time.Time{}
 }
 
-// storeProblems returns the problems of the store that belong to no queue. lastRefused is the last time that an
+// storeProblems returns the problems of the store that belong to no queue. lastQueueRefusal is the last time that any
 // existing queue refused an enqueue.
-func storeProblems(stats *storage.Stats, lastRefused, now time.Time) (problems []Problem) {
+func storeProblems(stats *storage.Stats, lastQueueRefusal, now time.Time) (problems []Problem) {
 	problems = memoryProblems(stats, now)
 	if stats.Damaged {
 		problems = append(problems, Problem{
@@ -132,8 +134,11 @@ func storeProblems(stats *storage.Stats, lastRefused, now time.Time) (problems [
 		})
 	}
 
-	// A refusal that is later than that of every existing queue is attributed to a queue that was never created.
-	if now.Sub(stats.LastRefused) < recentRefusalWindow && stats.LastRefused.After(lastRefused) {
+	// If a queue's first message is refused, the queue is not created, so only the store records the refusal.
+	lastStoreRefusal := stats.LastRefused
+	isRecent := now.Sub(lastStoreRefusal) < recentRefusalWindow
+	wasForNewQueue := lastStoreRefusal.After(lastQueueRefusal)
+	if isRecent && wasForNewQueue {
 		problems = append(problems, Problem{
 			Kind:  apitypes.ProblemRefused,
 			Level: apitypes.LevelWarn,

@@ -374,25 +374,37 @@ func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
 		l.countsKnown = true
 	}
 
-	total, matching := l.collectCandidates(r, seesAll)
-	if !l.countsKnown {
-		l.total, l.matching = total, matching
+	if l.countsKnown {
+		l.collectPage(r, seesAll)
+	} else {
+		l.total, l.matching = l.collectAndCount(r, seesAll)
 	}
 	return l.trimToPage()
 }
 
-// collectCandidates scans the queues in order of name, and adds to l.candidates those that may belong on the page. It
-// returns how many of the scanned queues the user may see, and how many of those match the filters.
-func (l *queueList) collectCandidates(r *request, seesAll bool) (total, matching int64) {
-	// If the caller already has both counts, it ignores the results. That happens only in a list that is sorted by
-	// name, so the scan can start at the cursor and stop one row past the page.
-	scanOnlyPage := l.countsKnown
+// collectPage adds the queues of the requested page to l.candidates, plus one more if another page follows. The list
+// must be in ascending order of name, which is the order in which the store yields queues.
+func (l *queueList) collectPage(r *request, seesAll bool) {
 	startAfter := fromStart
-	if scanOnlyPage && l.after != nil {
+	if l.after != nil {
 		startAfter = l.after.queue.Name
 	}
 
 	r.store.EachQueue(startAfter, func(q *storage.QueueStats) bool {
+		if !seesAll && !r.mayListQueue(q.Name) {
+			return true
+		}
+		if l.matchesName(q.Name) {
+			l.add(q)
+		}
+		return len(l.candidates) <= l.limit
+	})
+}
+
+// collectAndCount scans all queues, and adds to l.candidates those that may belong on the page. It returns how many
+// queues the user may see, and how many of those match the filters.
+func (l *queueList) collectAndCount(r *request, seesAll bool) (total, matching int64) {
+	r.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 		if !seesAll && !r.mayListQueue(q.Name) {
 			return true
 		}
@@ -401,8 +413,7 @@ func (l *queueList) collectCandidates(r *request, seesAll bool) (total, matching
 			matching++
 			l.add(q)
 		}
-		done := scanOnlyPage && len(l.candidates) > l.limit
-		return !done
+		return true
 	})
 	return total, matching
 }

@@ -32,6 +32,7 @@ func listRetries(r *request) error {
 		return err
 	}
 
+	// Add a row for each error group. The pager keeps only the rows of the requested page.
 	list := retryList{r: r, page: page, classes: classes}
 	err = r.runThrottled(r.h.scanThrottle, func() error {
 		if allQueues {
@@ -39,13 +40,14 @@ func listRetries(r *request) error {
 			return nil
 		}
 		list.addQueue(r.scope.Name)
-		return r.checkQueueExists()
+		return r.checkQueueExists() // an unknown queue has added no rows, but must get a 404
 	})
 	if err != nil {
 		return err
 	}
 
-	page.each(list.addClassesAndSample)
+	// Only those rows get their job classes and a sample message.
+	list.page.each(list.addClassesAndSample)
 	list.write()
 	return nil
 }
@@ -118,21 +120,24 @@ func newRetryGroupRow(queue string, g storage.RetryGroup, count int64) retryGrou
 	return retryGroupJSON{RetryGroup: group, id: errorGroupID{queue, g.Group}, total: g.Count}
 }
 
-// parseStateAndSetFlags parses a state. For apitypes.Retrying, Waiting and Live, it also sets their flag in f.
-func parseStateAndSetFlags(name string, f *storage.MessageFilter) (state storage.MessageState, err error) {
+// parseStateFilter converts the name of a state in the API to the store's state. The store has no states for
+// "retrying", "waiting" and "live", so it also returns a copy of f that selects those messages.
+func parseStateFilter(name string, f storage.MessageFilter) (storage.MessageState, storage.MessageFilter, error) {
 	f.Retrying = name == apitypes.Retrying
 	f.AndDelayed = name == apitypes.Waiting
 	f.Live = name == apitypes.Live
 	switch {
 	case f.Retrying:
-		return storage.Delayed, nil
+		return storage.Delayed, f, nil
 	case f.AndDelayed, f.Live:
-		return storage.Ready, nil
+		return storage.Ready, f, nil
 	}
-	if state, err = storage.ParseMessageState(name); err != nil {
+
+	state, err := storage.ParseMessageState(name)
+	if err != nil {
 		err = badRequest{err}
 	}
-	return state, err
+	return state, f, err
 }
 
 // addRetryErrorFilter makes f select the retries of a group, or those that have a literal error. The group need not be

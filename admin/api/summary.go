@@ -82,18 +82,20 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	b := h.newSummaryBuilder(rights)
 	stats := h.Store.Stats()
 	b.addExistingQueues()
-	b.addProblemsOfNonexistentQueues()
+	b.addProblemsOfNonexistentQueues() // never created, or removed while idle
 	b.finishRates()
 	b.countAckedFailures()
 
 	summary := b.summary
-	workers, departed := h.Store.Workers()
+	workers, departedWorkers := h.Store.Workers()
 	summary.Workers = countActiveWorkers(workers, b.now)
 
-	// List the problems of the server, the store and the queues, and any paused pattern that those do not mention.
+	// List the problems of the server and the store, and the worst of those that b has found in the queues.
 	summary.Problems = append(summary.Problems, serverProblems...)
 	summary.Problems = append(summary.Problems, storeProblems(&stats, b.lastRefused, b.now)...)
-	summary.Problems = append(summary.Problems, h.problemsWithAdvice(b.worst, departed)...)
+	summary.Problems = append(summary.Problems, h.problemsWithAdvice(b.worst, departedWorkers)...)
+
+	// A pause can cover a pattern of queue names, such as mail.*. Add those that no problem has mentioned yet.
 	summary.Problems = append(summary.Problems, h.pausedPatternProblems(rights, summary.Problems, b.now)...)
 
 	sortByLevel(summary.Problems)

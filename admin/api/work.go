@@ -238,10 +238,10 @@ func reserve(r *request) error {
 	}
 
 	if follower, ok := relay.From(r.Context()); ok && len(batch.deliveries) > 0 {
-		// The follower that forwarded this request may die before it passes the response on. Until it is known to have
-		// survived, an expired lease does not count as an attempt.
-		confirm := session.Excuse(batch.deliveries)
-		defer follower.IfSurvives(confirm)
+		// The follower that forwarded this request may die before it passes the response on, so that no worker gets the
+		// messages. Stop counting their expired leases as attempts until the follower is known to have survived.
+		resumeCountingAttempts := session.Excuse(batch.deliveries)
+		defer follower.IfSurvives(resumeCountingAttempts)
 	}
 	if err := session.Commit(); err != nil {
 		return err

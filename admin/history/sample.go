@@ -62,7 +62,7 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 	r.clearTrackers(isFirst)
 
 	stats := source.Stats()
-	totalCounters, totalValues := r.all.measure(&stats.QueueStats, now, elapsed)
+	totalCounters, totalValues := measureSince(&r.all, &stats.QueueStats, now, elapsed)
 	r.tracked[totalIndex].sample = totalValues
 	r.tracked[serverIndex].sample = serverValues(&stats)
 
@@ -103,11 +103,11 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 	}
 }
 
-// sampleQueues measures every queue, and stores the values of those whose history is recorded in r.tracked. It also
-// sets the age of the oldest message overall.
+// sampleQueues measures every queue. Only the queues in r.tracked have a history, and their measurements are stored
+// there. So is the age of the oldest message overall. elapsed is the time since the last sample, or 0 for the first.
 //
-// It returns the counters of all queues, from which the next sample computes differences, and the candidates for
-// recording: the other queues whose activity score exceeds threshold.
+// It returns the counters of all queues, from which the next sample computes differences. It also returns the
+// candidates for tracking: the untracked queues whose activity score exceeds threshold.
 func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Duration, threshold float32) ([]counters, []candidate) {
 	totalValues := &r.tracked[totalIndex].sample
 	allCounters := r.spareCounters[:0] // reuses the memory of an earlier sample
@@ -116,7 +116,7 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 
 	source.EachQueue("", func(q *storage.QueueStats) bool {
 		previous, sampledBefore := previousCounters.seek(q.Name)
-		queueCounters, measured := previous.measure(q, now, elapsed)
+		queueCounters, measured := measureSince(&previous, q, now, elapsed)
 		allCounters = append(allCounters, queueCounters)
 		totalValues[colOldestAge] = max(totalValues[colOldestAge], measured[colOldestAge])
 
@@ -126,11 +126,12 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 			return true
 		}
 
+		isNewQueue := elapsed > 0 && !sampledBefore // the first sample cannot tell
 		busiest.offer(candidate{
 			name:    q.Name,
 			score:   measured.score(float32(elapsed.Seconds())),
 			sample:  measured,
-			created: !sampledBefore && elapsed > 0,
+			created: isNewQueue,
 		})
 		return true
 	})
@@ -206,9 +207,9 @@ func (r *Recorder) boundWaits(s Source) {
 	}
 }
 
-// measure compares q with the queue's counters at the previous sample. It returns the new counters, and the values
+// measureSince compares q with its counters at the previous sample. It returns the new counters, and the values
 // to chart for the elapsed time. elapsed is 0 for the first sample, which has no differences or rates.
-func (previous *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Duration) (counters, values) {
+func measureSince(previous *counters, q *storage.QueueStats, now time.Time, elapsed time.Duration) (counters, values) {
 	current := counters{
 		name:     q.Name,
 		enqueued: uint32(q.TotalItems),

@@ -221,24 +221,28 @@ func (r *Recorder) Total() Recent {
 // The caller must hold r.mu.
 func (r *Recorder) recent(index int, latest *counters) Recent {
 	var hour hourSummary
-	for position, s := range r.steps(Hour, index) {
-		hour.add(position, s)
+	for position, measurements := range r.steps(Hour, index) { // the points of the last hour's chart, oldest first
+		hour.add(position, measurements)
 	}
 
-	summary := Recent{
-		In:      float64(latest.inRate),
-		Out:     float64(latest.outRate),
-		Handled: float64(latest.handledRate),
-		Work:    hour.wholeHour.meanRunTime(),
-		Ready:   hour.backlogEndingWith(int64(latest.ready)), // a series of counts, for a chart
-		Workers: int64(hour.wholeHour[colWorkers]),           // the peak
-	}
+	// The rates are per second. Jobs that were acked with a failure ("handled") are not part of ackRate.
+	enqueueRate, ackRate, handledRate := latest.inRate, latest.outRate, latest.handledRate
 	if seconds := hour.lastMinuteSeconds; seconds > 0 {
-		summary.In = float64(hour.lastMinute[colEnqueued] / seconds)
-		summary.Out = float64(hour.lastMinute[colAcked] / seconds)
-		summary.Handled = float64(hour.lastMinute[colHandled] / seconds)
+		enqueueRate = hour.lastMinute[colEnqueued] / seconds
+		ackRate = hour.lastMinute[colAcked] / seconds
+		handledRate = hour.lastMinute[colHandled] / seconds
 	}
-	return summary
+
+	backlogSeries := hour.backlogEndingWith(int64(latest.ready))
+	peakWorkers := int64(hour.wholeHour[colWorkers])
+	return Recent{
+		In:      float64(enqueueRate),
+		Out:     float64(ackRate),
+		Handled: float64(handledRate),
+		Work:    hour.wholeHour.meanRunTime(),
+		Ready:   backlogSeries,
+		Workers: peakWorkers,
+	}
 }
 
 // hourSummary adds up a tracker's steps of the last hour.

@@ -207,7 +207,10 @@ func labelText(name string) string {
 // filter has regular expressions. A queue is wanted if one of them matches its whole name.
 type filter []*regexp.Regexp
 
-const maxExpression = 1000 // bytes, and steps after repetitions such as {100} are written out
+const (
+	maxExpressionBytes = 1000 // of one regular expression
+	maxMatchCost       = 1000 // steps of all expressions, after repetitions such as {100} are written out
+)
 
 // matchCost estimates the size of an expression with its repetitions expanded. Matching may take that many steps for
 // each byte of a name.
@@ -229,25 +232,27 @@ func matchCost(e *syntax.Regexp) int {
 // against every queue, so it refuses those that are too long or too costly.
 func parseFilter(expressions []string) (filter, error) {
 	var f filter
-	total := 0
+	totalCost := 0
 	for _, text := range expressions {
-		if len(text) > maxExpression {
-			return nil, fmt.Errorf("queue: the regular expression has %d bytes, and at most %d are allowed", len(text), maxExpression)
-		}
-		parsed, err := syntax.Parse(text, syntax.Perl) // alone, so that the error shows what the client has sent
-		if err != nil {
-			return nil, fmt.Errorf("queue: %w", err)
-		}
-		total += matchCost(parsed)
-		if total > maxExpression {
-			return nil, fmt.Errorf("queue: the regular expression takes more than %d steps: use fewer repetitions, or select fewer queues", maxExpression)
+		if len(text) > maxExpressionBytes {
+			return nil, fmt.Errorf("queue: the regular expression has %d bytes, and at most %d are allowed", len(text), maxExpressionBytes)
 		}
 
-		whole, err := regexp.Compile(`^(?s:` + text + `)$`)
+		// Parse the text before adding ^ and $, so that a syntax error quotes only what the client sent.
+		parsed, err := syntax.Parse(text, syntax.Perl)
 		if err != nil {
 			return nil, fmt.Errorf("queue: %w", err)
 		}
-		f = append(f, whole)
+		totalCost += matchCost(parsed)
+		if totalCost > maxMatchCost {
+			return nil, fmt.Errorf("queue: the regular expression takes more than %d steps: use fewer repetitions, or select fewer queues", maxMatchCost)
+		}
+
+		anchored, err := regexp.Compile(`^(?s:` + text + `)$`)
+		if err != nil {
+			return nil, fmt.Errorf("queue: %w", err)
+		}
+		f = append(f, anchored)
 	}
 	return f, nil
 }

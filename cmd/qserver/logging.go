@@ -55,6 +55,8 @@ func (l *logFile) Reopen() error {
 	return l.file.Swap(f).Close()
 }
 
+func (l *logFile) isOpen() bool { return l.file.Load() != nil }
+
 func (l *logFile) Close() error { return l.file.Load().Close() }
 
 // serverOutput holds a server's log and standard error. Both are queued, so a stalled destination cannot stall the
@@ -103,7 +105,7 @@ const (
 // closes the log file.
 func (o *serverOutput) close(failure error) {
 	wait := exitFlushWait
-	hasFile := o.file != nil && o.file.file.Load() != nil
+	hasFile := o.file != nil && o.file.isOpen()
 	if failure != nil {
 		wait = failureFlushWait
 		if hasFile {
@@ -112,8 +114,7 @@ func (o *serverOutput) close(failure error) {
 		printError(o.stderrAt(journald.Error), failure)
 	}
 
-	// The log has a queue of its own only with -log. Standard error is flushed last, because it gets any error from
-	// closing the file.
+	// Without -log, the log goes to standard error, and the two share one queue.
 	if o.logQueue != o.stderrQueue {
 		o.logQueue.flush(wait)
 	}
@@ -122,5 +123,5 @@ func (o *serverOutput) close(failure error) {
 			printError(o.stderrAt(journald.Error), err)
 		}
 	}
-	o.stderrQueue.flush(wait)
+	o.stderrQueue.flush(wait) // last, to include any error from closing the file
 }

@@ -25,20 +25,19 @@ type point struct {
 }
 
 // add counts a finished attempt in the newest point of a job class's history. It starts a new point every
-// pointIntervalMS, and after a mark, which records a deploy, to keep the attempts before and after it apart. markedAt
-// is the time of the last mark, in Unix ms.
-func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
-	// The attempt is counted after the mark and the earlier points, so date it accordingly, even if the clock stepped
-	// back.
-	at := max(e.Time, markedAt+1)
+// pointIntervalMS. The first attempt after a deploy also starts one, so that no point mixes old and new code.
+// deployedAt is the time of the last deploy, in Unix ms.
+func (s *series) add(attempt *Ended, failed, firstSinceDeploy bool, deployedAt int64) {
+	// Keep the timestamps in order even if the clock steps back.
+	at := max(attempt.Time, deployedAt+1)
 	isEmpty := len(*s) == 0
 	if !isEmpty {
 		at = max(at, s.newest().at)
 	}
 
-	if isEmpty || firstSinceMark || !inSameInterval(at, s.newest().at) {
+	if isEmpty || firstSinceDeploy || !inSameInterval(at, s.newest().at) {
 		if len(*s) == maxPoints {
-			*s = s.shrink(at, markedAt) // drops an expired point, or merges two
+			*s = s.shrink(at, deployedAt) // drops an expired point, or merges two
 		}
 		*s = append(*s, point{})
 	}
@@ -49,7 +48,7 @@ func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
 		p.failed++
 	} else {
 		p.succeeded++
-		p.runMS += milliseconds(e.Run)
+		p.runMS += milliseconds(attempt.Run)
 	}
 }
 

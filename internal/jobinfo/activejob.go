@@ -13,16 +13,18 @@ var deliveryMethods = []string{"deliver_now", "deliver_now!"}
 
 // recognizeActiveJob returns the job in a payload of Rails' ActiveJob, such as
 // `{"job_class":"SyncJob","job_id":"…","arguments":[7]}`, or nil if it finds none. A mail job gets the class
-// Mailer#method.
+// Mailer#method. The payload may be cut off at any point.
 func recognizeActiveJob(payload *node) *parsedJob {
 	job := &parsedJob{
 		framework: "ActiveJob",
 		class:     payload.get("job_class").strIfComplete(),
 		id:        payload.get("job_id").strIfComplete(),
 	}
-	if job.class == "" || payload.get("job_id") == nil {
+	hasID := payload.get("job_id") != nil // even if it is cut off, which leaves job.id empty
+	if job.class == "" || !hasID {
 		return nil
 	}
+
 	// clients/ruby starts a recurring task through a wrapper job. Report the class that the wrapper runs.
 	if class := payload.get("qserver_class").strIfComplete(); class != "" {
 		job.setRecurringTask(class, payload.get("arguments"))
@@ -33,16 +35,19 @@ func recognizeActiveJob(payload *node) *parsedJob {
 	job.truncated = arguments.missingOrTruncated()
 	job.private = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false
 
-	positional := arguments
+	// A mail job wraps a method call, as in ["UserMailer", "welcome", "deliver_now", {"args": [7]}]. Its class is then
+	// UserMailer#welcome, and the method's arguments are [7].
+	methodArguments := arguments
 	if class, mailArguments := mailerCall(job.class, arguments); class != "" {
-		job.class, positional = class, mailArguments
+		job.class, methodArguments = class, mailArguments
 	} else if job.truncated && slices.Contains(mailJobs, job.class) {
 		return nil // the body is cut off before the names that make up the class
 	}
 
-	// The parameters' names later decide which positional arguments are masked as secrets.
-	job.parameters = pairWithParameterNames(payload.get("qserver_parameters"), positional.members())
+	// Record which parameter each of the method's arguments is for, so that secrets can later be masked by name.
+	job.parameters = pairWithParameterNames(payload.get("qserver_parameters"), methodArguments.members())
 
+	// The display is based on the job's whole argument list.
 	job.addActiveJobArguments(arguments)
 	return job
 }

@@ -47,8 +47,10 @@ var syntaxBytes = newByteSet(`"'\[]{}aOC`)
 // rather than their encoding. For example, `got {"a":"caf\u00e9"}` becomes `got {"a":"café"}`. escaped means that
 // text is known to quote its strings with backslash escapes, even outside of JSON.
 func (d *decoder) decodeText(text string, escaped bool) {
+	// The meaning of a quote or a backslash depends on the quotes and JSON brackets before it, which syntax tracks.
 	syntax := newTextSyntax(escaped)
-	isOutermostText := d.stringDepth == 0 // not the contents of a string that is being decoded
+	isRecursiveCall := d.stringDepth > 0 // text comes from a string that has already been decoded
+
 	for {
 		// Copy up to the next byte that may belong to an encoding.
 		plainLen := syntaxBytes.index(text)
@@ -59,9 +61,9 @@ func (d *decoder) decodeText(text string, escaped bool) {
 		}
 
 		switch c := text[0]; {
-		case c == '"' && syntax.stringsHaveEscapes():
+		case c == '"' && syntax.stringsHaveEscapes(): // as in JSON
 			text = d.decodeQuoted(text[1:])
-		case c == '\\' && syntax.backslashMayEscape && isOutermostText:
+		case c == '\\' && syntax.backslashMayEscape && !isRecursiveCall:
 			// Outside of JSON, a backslash may be literal, as in 'C:\new', or an escape, as in 'Hello\nAnn'.
 			text = d.decodeAmbiguousBackslash(text[1:])
 		case isPHPContainerTag(c) && startsPHP(text):

@@ -90,22 +90,21 @@ type lineWriter struct {
 	omitted     []field // what the abbreviations have left out
 }
 
-// writeValue appends a parsed value to the line, as in "text", [1, 2], User(7) or Point {x: 1}. n must not be nil.
+// writeValue appends a parsed value to the line, as in "text", [1, 2], User(7) or Point {x: 1}. The line is either for
+// display, or the text in which a search looks for matches. n must not be nil.
 func (l *lineWriter) writeValue(n *node) {
-	// A value from a Celery task switches the writer to Python's syntax, for itself and all that it contains.
-	wantsPython := n.fromPython && !l.neverPython
-	if wantsPython && !l.inPython {
-		l.wrotePython = true
+	// A value from a Celery task is written in Python's syntax, with all that it contains, unless that is turned off.
+	startsPython := n.fromPython && !l.inPython && !l.neverPython
+	if startsPython {
+		l.wrotePython = true // stays set, so that a search knows to try the other syntax too
 		l.inPython = true
-		l.writeValue(n)
-		l.inPython = false
-		return
+		defer func() { l.inPython = false }()
 	}
 	if l.inPython {
 		n = pythonValue(n) // such as None for null
 	}
 
-	// References can repeat a value many times. A search needs it only once, so a long line skips the repetitions.
+	// Serialized PHP can refer to one value many times. A search needs it only once, so a long line skips the repeats.
 	forSearch := l.repeatLimit > 0
 	if forSearch {
 		if n.written && l.Len() > l.repeatLimit {

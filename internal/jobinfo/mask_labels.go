@@ -77,22 +77,29 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	delimiter, value := rest[0], rest[1:]
 	value = value[spaces.prefixLen(value):]
 	if !startsLabeledValue(label, value) {
-		return 0, 0
+		return 0, 0 // no value comes next, as in `--password --verbose`
 	}
 
 	switch {
 	case delimiter == ',' && isQuoted: // ["Authorization", "S"]
-		bareLabel := strings.TrimRight(label, `\`) // the quotes may be escaped, as in [\"Authorization\", \"S\"]
-		mayStartPair := isFirstInList(beforeLabel)
-		if m.labelsNextElement(bareLabel, mayStartPair) {
-			return elementAfter(label, rest)
-		}
+		return m.secretInList(beforeLabel, label, rest)
 	case delimiter == ' ' && isOption(label): // --password S
 		return optionValue(rest)
 	case delimiter == ' ' && !isQuoted && opensString(value): // password 'S'
 		return m.quotedSecretRange(rest)
 	}
 	return 0, 0
+}
+
+// secretInList finds the secret in the list element after label. The label must be the list's first element, as in
+// ["Authorization", "S"], or an option, as in ["login", "--password", "S"]. rest starts at the comma after the label.
+// The secret is rest[start:end], which is empty if there is none.
+func (m *Masker) secretInList(beforeLabel, label, rest string) (start, end int) {
+	bareLabel := strings.TrimRight(label, `\`) // the quotes may be escaped, as in [\"Authorization\", \"S\"]
+	if !m.labelsNextElement(bareLabel, isFirstInList(beforeLabel)) {
+		return 0, 0
+	}
+	return elementAfter(label, rest)
 }
 
 // startsLabeledValue reports whether the text after a label starts with a value, not a separator or another option.

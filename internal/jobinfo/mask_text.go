@@ -75,8 +75,9 @@ func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 	return string(masked) + text[copied:]
 }
 
-// secretAtSeparator checks whether a secret follows the separator text[i], such as the = of password=S. The secret is
-// text[start:end], which is empty if there is none. previousEnd is where the previous secret ends.
+// secretAtSeparator finds the secret that follows the separator text[i], such as the = of password=S. It returns the
+// secret's range in text, or 0, 0 if there is none. The caller must limit end to len(text). previousEnd is where the
+// previous secret ends.
 func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end int) {
 	insideSecret := i < previousEnd
 	if insideSecret && commaOrSpace[text[i]] {
@@ -88,14 +89,15 @@ func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end 
 	if !insideSecret {
 		nameFrom = max(nameFrom, previousEnd)
 	}
-	startOffset, endOffset := m.secretAfter(text, nameFrom, i)
+	startOffset, endOffset := m.secretAfter(text, nameFrom, i) // relative to i
 	if startOffset >= endOffset {
 		return 0, 0
 	}
-
 	start, end = i+startOffset, i+endOffset
-	secret := text[start:min(end, len(text))]
-	if m.isPlainAddress(text[nameFrom:i], secret) { // an address is no secret, despite its name
+
+	// An email address stays visible under a name such as password_reset_email.
+	value := text[start:min(end, len(text))]
+	if m.isPlainAddress(text[nameFrom:i], value) {
 		return 0, 0
 	}
 	return start, end
@@ -110,13 +112,20 @@ func (m *Masker) secretAfter(text string, nameFrom, i int) (start, end int) {
 		return urlPassword(rest)
 	case commaOrSpace[separator]: // --password S, or ["password", "S"]
 		return m.secretAfterLabel(before, rest)
-	case separator == '%': // password%3DS, in a URL inside a URL
-		isEscapedEquals := strings.HasPrefix(rest, "%3D") || strings.HasPrefix(rest, "%3d")
-		if !isEscapedEquals {
-			return 0, 0
-		}
-	case separator == '/': // /reset-password/S
-		before = strings.TrimRight(before, `\`) // PHP escapes the slashes in JSON
+	case separator == '%' && !strings.HasPrefix(rest, "%3D") && !strings.HasPrefix(rest, "%3d"):
+		return 0, 0 // % separates only as an escaped =, as in password%3DS
+	default:
+		return m.secretAfterName(text, nameFrom, i)
+	}
+}
+
+// secretAfterName finds the value of a name-value pair such as password=S, if the name marks it as a secret. text[i] is
+// the separator, and the name is at the end of text[nameFrom:i]. The range is relative to i, and is empty if there is
+// no secret.
+func (m *Masker) secretAfterName(text string, nameFrom, i int) (start, end int) {
+	before, rest := text[nameFrom:i], text[i:]
+	if text[i] == '/' {
+		before = strings.TrimRight(before, `\`) // PHP escapes the slashes in JSON, as in \/reset-password\/S
 	}
 
 	beforeName, name, isQuoted := cutName(before)
@@ -132,26 +141,27 @@ func (m *Masker) secretAfter(text string, nameFrom, i int) (start, end int) {
 	return namedValueRange(beforeName, name, rest, isQuoted)
 }
 
-// namedValueRange returns the range in rest of a name's value, in the format that the separator at the start of rest
-// implies. The other parameters are the results of cutName.
-func namedValueRange(beforeName, name, rest string, isQuoted bool) (start, end int) {
+// namedValueRange finds the value of a name-value pair in a text that has been split around the name. For example,
+// "/login?password=S&a=1" is passed as "/login?", "password" and "=S&a=1". The value, S in all examples, is
+// afterName[start:end]. The result is 0, 0 if the pair has no known format.
+func namedValueRange(beforeName, name, afterName string, nameIsQuoted bool) (start, end int) {
 	switch {
-	case rest[0] == '/': // /reset-password/S
-		return pathToken(rest)
-	case rest[0] == '%': // password%3DS
-		return valueRange(rest, len("%3D"), parameterEnds)
-	case rest[0] == '>' && strings.HasSuffix(beforeName, "<"): // <password>S</password>
-		return elementRange(rest, name)
-	case rest[0] == ';' && isQuoted: // s:8:"password";s:1:"S";
-		return serializedRange(rest)
-	case strings.HasPrefix(rest, "=>"): // "password"=>"S"
-		return valueRange(rest, len("=>"), literalEnds)
-	case rest[0] == '=': // password=S
-		return valueRange(rest, len("="), parameterEnds)
-	case rest[0] == ':' && isQuoted: // "password":"S"
-		return valueRange(rest, len(":"), literalEnds)
-	case rest[0] == ':' && !isClassOrFileName(beforeName, name, rest): // Authorization: S
-		return valueRange(rest, len(":"), headerEnds)
+	case afterName[0] == '/': // /reset-password/S
+		return pathToken(afterName)
+	case afterName[0] == '%': // password%3DS
+		return valueRange(afterName, len("%3D"), parameterEnds)
+	case afterName[0] == '>' && strings.HasSuffix(beforeName, "<"): // <password>S</password>
+		return elementRange(afterName, name)
+	case afterName[0] == ';' && nameIsQuoted: // s:8:"password";s:1:"S";
+		return serializedRange(afterName)
+	case strings.HasPrefix(afterName, "=>"): // "password"=>"S"
+		return valueRange(afterName, len("=>"), literalEnds)
+	case afterName[0] == '=': // password=S
+		return valueRange(afterName, len("="), parameterEnds)
+	case afterName[0] == ':' && nameIsQuoted: // "password":"S"
+		return valueRange(afterName, len(":"), literalEnds)
+	case afterName[0] == ':' && !isClassOrFileName(beforeName, name, afterName): // Authorization: S
+		return valueRange(afterName, len(":"), headerEnds)
 	}
 	return 0, 0
 }

@@ -95,8 +95,10 @@ func (p *phpParser) readTagged(tag string, depth int) *node {
 	return n
 }
 
-// readLiteral reads a value that is displayed as plain text, and returns that text and anything that it leaves out.
-func (p *phpParser) readLiteral(tag string) (text string, omitted *node) {
+// readLiteral reads a serialized PHP value that is displayed as plain text, and returns that text. The caller has
+// consumed its tag, such as the "i:" of "i:18;". A Serializable object is displayed without its contents, which are
+// returned in searchOnly so that a search still covers them. For other values, searchOnly is nil.
+func (p *phpParser) readLiteral(tag string) (text string, searchOnly *node) {
 	switch tag {
 	case "N;":
 		return "null", nil
@@ -110,7 +112,10 @@ func (p *phpParser) readLiteral(tag string) (text string, omitted *node) {
 	case "C:": // a Serializable object, whose contents have a format of its own
 		class := p.readLengthPrefixed(`"`, `":`)
 		contents := p.readLengthPrefixed("{", "}")
-		p.valueCountUnknown = true // the contents may hold any number of values
+
+		// PHP refers back to a value by its position among all values. The contents may hold any number of them, so the
+		// positions of later values are unknown.
+		p.valueCountUnknown = true
 		return class + " {" + ellipsis + "}", &node{kind: kindString, text: contents}
 	}
 	p.failed = true

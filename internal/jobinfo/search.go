@@ -227,8 +227,7 @@ func prefixLike(text, other string) (length int) {
 }
 
 // index returns the offset in line of the first occurrence of s.pattern as whole words, or -1. isBoundary decides where
-// words start and end. After an occurrence inside a word, it continues as Knuth-Morris-Pratt does, so overlapping
-// occurrences take linear time too.
+// words start and end. Occurrences inside base64 data do not count.
 func (s Search) index(line string, isBoundary boundaryFunc) int {
 	if s.pattern == "" {
 		return -1
@@ -238,8 +237,9 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 	for start >= 0 {
 		end := start + len(s.pattern)
 		if !s.isWholeWords(line, start, end, isBoundary) {
-			overlap := s.borders[len(s.pattern)] // the longest suffix that can begin another match
-			start = s.nextCandidate(line, end, overlap)
+			// The next occurrence may overlap this one: the last 2 bytes of "abab" can begin another. Resume with those
+			// bytes already matched. Not rereading them keeps the search linear.
+			start = s.nextCandidate(line, end, s.selfOverlap())
 			continue
 		}
 
@@ -254,6 +254,10 @@ func (s Search) index(line string, isBoundary boundaryFunc) int {
 	}
 	return -1
 }
+
+// selfOverlap returns the length of the longest proper suffix of s.pattern that is also its prefix, as in the
+// Knuth-Morris-Pratt algorithm.
+func (s *Search) selfOverlap() int { return s.borders[len(s.pattern)] }
 
 // isWholeWords reports whether line[start:end] starts and ends at word boundaries. A search text that was copied from a
 // shortened display may end anywhere.

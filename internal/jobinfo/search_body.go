@@ -63,8 +63,10 @@ func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence 
 
 	// The search text has escapes or serialized PHP, such as \n or i:18;, which listings display undecoded.
 	if s.queryLooksEncoded {
-		parsed = parse(body) // a parsed job can be rendered in full only once
-		if found := s.findInDisplayedText(parsed.undecodedText(len(body))); found.ok() {
+		// Rendering for a search marks values as written, and may skip them the next time, so start afresh.
+		parsed = parse(body)
+		undecoded := parsed.undecodedText(len(body)) // the body's size limits the text's length
+		if found := s.findInDisplayedText(undecoded); found.ok() {
 			return found
 		}
 	}
@@ -76,7 +78,8 @@ func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence 
 		}
 	}
 
-	if strings.Contains(s.text, ellipsis) { // it may span a shortened argument and the next one
+	// Listings shorten long arguments with an ellipsis. If the search text has one, try that short form.
+	if strings.Contains(s.text, ellipsis) {
 		job := parsed.format()
 		return s.findInDisplayedText(job.Class + " " + Arguments(job))
 	}

@@ -13,33 +13,34 @@ type Election struct {
 	At   time.Time
 }
 
-// pageCoverage tells which parts of the period from pageStart to pageEnd a search could see, with one element for each
-// node. logs describes the nodes' whole job logs. elections must be sorted newest first.
+// pageCoverage reports how much of a period each node's job log covers, for one page of search results. A Coverage is a
+// node's time range with the gaps in it. wholeLogs has one for each node's entire log, and the result narrows them to
+// the period. elections must be sorted newest first.
 //
-// An attempt is logged by the node that leads at the time. A leader's term is therefore reported as a gap if that node
-// has left the cluster, or if its log begins too late.
-func pageCoverage(logs []apitypes.Coverage, elections []Election, pageStart, pageEnd time.Time) (coverage []apitypes.Coverage) {
-	for _, c := range logs {
-		coverage = append(coverage, clipCoverage(c, pageStart, pageEnd))
+// Only the leader logs attempts. Its term is therefore reported as a gap if it has since left the cluster, or if its
+// log begins only after the term or the period has ended.
+func pageCoverage(wholeLogs []apitypes.Coverage, elections []Election, periodStart, periodEnd time.Time) (coverage []apitypes.Coverage) {
+	for _, c := range wholeLogs {
+		coverage = append(coverage, clipCoverage(c, periodStart, periodEnd))
 	}
 
-	oldest, ok := oldestClusterLogStart(logs)
+	oldest, ok := oldestClusterLogStart(wholeLogs)
 	if !ok { // not a cluster, or no log was searched
 		return coverage
 	}
-	pageStart = later(pageStart, oldest) // the response makes no claim about earlier times
+	periodStart = later(periodStart, oldest) // the response makes no claim about earlier times
 
 	// Go back through the terms. Each ends at the next election, and the latest ends now.
 	termEnd := time.Now().UTC()
 	for _, election := range elections {
 		term := leaderTerm{leader: election.Node, start: election.At, end: termEnd}
 		termEnd = election.At
-		overlapsPage := term.end.After(pageStart) && term.start.Before(pageEnd)
-		if !overlapsPage {
+		overlapsPeriod := term.end.After(periodStart) && term.start.Before(periodEnd)
+		if !overlapsPeriod {
 			continue
 		}
 
-		if gap, ok := term.unloggedPart(logs, pageEnd); ok {
+		if gap, ok := term.unloggedPart(wholeLogs, periodEnd); ok {
 			coverage = withLeaderGap(coverage, term.leader, gap)
 		}
 	}

@@ -114,12 +114,14 @@ func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
 
 func (s *scan) pastDeadline() bool { return !time.Now().Before(s.deadline) }
 
-// findNewest collects in s.Lines the newest entries that match m, for one page of results. If the page fills up or the
-// deadline passes, s.Floor becomes the time before which matches are left for the next page.
+// findNewest collects in s.Lines the newest entries that match m, for one page of results. It works backward in time.
+// If the page fills up or the deadline passes, it sets s.Floor to the time that it has reached. Older matches are left
+// for the next page.
 func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
-	// Each file covers the times from f.from to f.to. Read those with entries before the page's end, newest first.
-	pageEnd := m.pageEnd()
-	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= pageEnd })
+	// Each file covers the times from f.from to f.to. Drop those that are too new for this page, and sort the others
+	// newest first.
+	newestTime := m.pageEnd()
+	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= newestTime })
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
 
 	for i, f := range files {
@@ -128,17 +130,18 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 			break
 		}
 
-		// At the deadline, leave this file to the next page, unless that page would then only repeat this one.
-		nextPageEnd := f.to
-		madeProgress := i > 0 && nextPageEnd < pageEnd
-		if madeProgress && s.pastDeadline() {
-			s.Floor = nextPageEnd
+		// Stop at the deadline only if the next page would resume at an older time. Otherwise paging would never end.
+		resumeAt := f.to
+		mayStop := i > 0 && resumeAt < newestTime
+		if mayStop && s.pastDeadline() {
+			s.Floor = resumeAt
 			break
 		}
 
 		s.searchFile(ctx, f, m) // raises s.Floor when the page is full
 	}
 
+	// Entries with masked or missing arguments might have matched, so the result lists them as gaps.
 	s.reportUnsearchableEntries()
 }
 

@@ -43,13 +43,14 @@ type search struct {
 // Search searches the job logs of all nodes, and returns one page of the jobs that match q, newest first. A page covers
 // the same period on every node. A node that fails is reported in the result's Coverage.
 func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, error) {
-	m, err := newMatcher(q, nil)
+	m, err := newMatcher(q, nil) // nil: no masker for secrets
 	if err != nil {
 		return apitypes.JobHistory{}, err
 	}
 
+	// The search goes backward in time. pageStartNanos is how far back all nodes got, or 0 if they all finished.
 	s := &search{matcher: m, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
-	page, floor := s.findPage(ctx, q)
+	page, pageStartNanos := s.findPage(ctx, q)
 
 	// Add the other attempts of the same jobs, from any node and from the query's whole time range.
 	entries := s.withRelated(ctx, page)
@@ -59,13 +60,14 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	hasRange := q.Since != 0 || q.Until != 0
 	history.Partial = s.partial || (hasRange && len(history.Jobs) > 0)
 
-	from := fromNanos(max(floor, q.Since))
+	// Report which times were searched. Only a cluster's leader logs jobs, so the elections show whose log is missing.
+	from := fromNanos(max(pageStartNanos, q.Since))
 	to := fromNanos(q.pageEnd())
 	history.Coverage = pageCoverage(s.coverage, q.Elections, from, to)
 
-	// Matches below the floor were omitted, so the next page ends there.
-	if floor > q.Since {
-		history.Next = s.nextCursor(page, floor).String()
+	// If the query reaches back further than this page, the next page continues from there.
+	if pageStartNanos > q.Since {
+		history.Next = s.nextCursor(page, pageStartNanos).String()
 	}
 	return history, ctx.Err()
 }
@@ -112,9 +114,9 @@ func (s *search) nextCursor(page []entry, floor int64) Cursor {
 // scanNodes sends a request to the nodes that have not failed, in parallel, and returns their entries. A search's first
 // pass asks for the attempts that match. Later passes set r.Related, to ask for the other attempts of the jobs found.
 //
-// floor matters only in the first pass. It is the latest time, in Unix ns, before which a node has omitted matches, or
-// 0 if none has.
-func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor int64) {
+// A node may return only its newest matches. In the first pass, completeSince is the time, in Unix ns, from which the
+// matches of all nodes are complete, or 0 if none were left out. In later passes, an incomplete result sets s.partial.
+func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, completeSince int64) {
 	ctx, cancel := context.WithTimeout(ctx, r.Budget+replyTime)
 	defer cancel()
 
@@ -124,7 +126,7 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 	for i, node := range s.nodes {
 		coverage := &s.coverage[i]
 		if coverage.Off || coverage.Error != "" {
-			continue
+			continue // the node has no job log, or has failed
 		}
 
 		wg.Go(func() {
@@ -133,9 +135,10 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 			mu.Lock()
 			defer mu.Unlock()
 			found = append(found, result.decode(node.Name, s.matcher)...)
-			floor = max(floor, result.Floor)
+			completeSince = max(completeSince, result.Floor) // the node left out entries older than Floor
 
-			mayLackEntries := result.Floor != 0 || result.Coverage.Error != ""
+			truncated := result.Floor != 0
+			mayLackEntries := truncated || result.Coverage.Error != ""
 			if isFirstPass {
 				*coverage = result.Coverage
 				coverage.Node = node.Name
@@ -146,7 +149,7 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 	}
 
 	wg.Wait()
-	return found, floor
+	return found, completeSince
 }
 
 // scanNode sends a request to one node. It reports a failure in the result's coverage.

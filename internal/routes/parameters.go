@@ -172,6 +172,7 @@ func (r Route) AsksForDryRun(name, text string) bool {
 // take, because ignoring it could give a wrong result. For example, ignoring a selector such as class=Mail would apply
 // a deletion to the whole queue.
 func (m Match) isUnsafeToIgnore(name, value string) bool {
+	// The rules are strictest for requests that change a queue or the messages already in it.
 	if m.changesQueue() {
 		name = baseName(name) // also catch spellings such as ID and id[]
 	}
@@ -180,22 +181,29 @@ func (m Match) isUnsafeToIgnore(name, value string) bool {
 		return true // no endpoint has a dry run, so the change would be real
 	}
 
-	// An empty value is harmless, except in a bulk action: ?id=$UNSET must not select every message.
-	isBulkAction := m.Scoped && strings.HasSuffix(m.Path, "/actions")
 	if value == "" {
-		return isBulkAction && m.changesQueue() && IsSelector(name)
+		// This is harmless, except when starting a bulk action: ?id=$UNSET must not select every message.
+		return m.isBulkActionPath() && m.Has(Mutates) && IsSelector(name)
 	}
 	if m.repeatsPath(name, value) { // as in /queues/mail?queue=mail
 		return false
 	}
+	return m.couldAffectResult(name, value)
+}
 
+// isBulkActionPath reports whether the request is for the bulk actions of a queue or pattern.
+func (m Match) isBulkActionPath() bool { return m.Scoped && strings.HasSuffix(m.Path, "/actions") }
+
+// couldAffectResult reports whether a client could expect a parameter that the endpoint does not take to affect what
+// the request changes or lists.
+func (m Match) couldAffectResult(name, value string) bool {
 	switch {
 	case name == "class", name == "search":
-		// On other endpoints, such as an enqueue, these cannot be meant to select jobs.
+		// These select jobs, which has no meaning for other requests, such as an enqueue.
 		return m.listsJobs() || m.changesQueue()
 	case name == "ignore_case":
 		// The action would miss the messages that differ in case.
-		return isBulkAction && value != "false"
+		return m.isBulkActionPath() && value != "false"
 	case name == "state" && m.takesParameter("search"):
 		// /search?state=dead would return messages in other states too.
 		return true

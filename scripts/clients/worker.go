@@ -58,9 +58,11 @@ func main() {
 		log.Fatal(err)
 	}
 
-	worker := qserver.Worker{Client: client, Queues: strings.Split(os.Args[1], "/or="), Handler: work}
+	queues := strings.Split(os.Args[1], "/or=") // QUEUE may name several, as in mail/or=reports
+	worker := qserver.Worker{Client: client, Queues: queues, Handler: work}
 	worker.Lease, _ = envSeconds("LEASE")
 	if backoff, ok := envSeconds("BACKOFF"); ok {
+		// BACKOFF=0 leaves the delay before a retry to the queue's own setting.
 		worker.Backoff = cmp.Or(backoff, qserver.QueueBackoff)
 	}
 

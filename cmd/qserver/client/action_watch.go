@@ -32,59 +32,44 @@ const cancelLimit = 15 * time.Second
 // After an interrupt or the cancellation of ctx, it sends DELETE to cancel the action and then polls again, but
 // tolerates an outage only for cancelLimit. After a second interrupt, it gives up at the next failed request.
 func (w actionWatcher) watch(ctx context.Context, actionName string, action *apitypes.Action) error {
-	state := actionWatchState{method: http.MethodGet, ctxDone: ctx.Done(), maxOutage: outageLimit, outageStart: time.Now()}
+	method := http.MethodGet
+	maxOutage := outageLimit
+	outageStart := time.Now()
+	canceling := false
+	ctxDone := ctx.Done()
 	pause := 10 * time.Millisecond
 
 	for !action.Ended {
-		if interrupted := w.sleep(pause, state.ctxDone); interrupted {
-			state.noteInterrupt()
+		interrupted := w.sleep(pause, ctxDone)
+		if interrupted && canceling {
+			maxOutage = 0
+		} else if interrupted {
+			canceling = true
+			method = http.MethodDelete
+			maxOutage = cancelLimit
+			outageStart = time.Now()
+			ctxDone = nil // a canceled ctx must not count as a second interrupt
 		}
 		pause = min(2*pause, 500*time.Millisecond)
 
-		err := w.request(ctx, state.method, action)
+		err := w.request(ctx, method, action)
 		total := action.Done + action.Left
 		status := fmt.Sprintf("%s: %d of %d", actionName, action.Done, total)
 		switch {
 		case err == nil:
-			state.noteResponse()
+			method = http.MethodGet // any DELETE has arrived, so return to polling
+			outageStart = time.Now()
 		case !isOutage(err):
 			return fmt.Errorf("%s: %w", status, err)
-		case time.Since(state.outageStart) >= state.maxOutage:
-			return fmt.Errorf("%s: %w; the action was not canceled and may continue: stop it with %s", status, err, commandLine("redrive", action.Queue, "-stop"))
+		case time.Since(outageStart) >= maxOutage:
+			return fmt.Errorf("%s: %w; the action was not canceled and may continue: stop it with %s",
+				status, err, commandLine("redrive", action.Queue, "-stop"))
 		default:
 			status += " (waiting for the server)"
 		}
 		w.progress.Report(status, action.Done, total)
 	}
 	return nil
-}
-
-// actionWatchState determines what watch sends next, and when it gives up.
-type actionWatchState struct {
-	method      string          // DELETE from the first interrupt until the server responds, and otherwise GET
-	ctxDone     <-chan struct{} // nil once canceling
-	canceling   bool
-	maxOutage   time.Duration
-	outageStart time.Time // the last response or the first interrupt
-}
-
-// noteInterrupt begins to cancel the action or, the second time, stops tolerating an outage.
-func (s *actionWatchState) noteInterrupt() {
-	if s.canceling {
-		s.maxOutage = 0
-		return
-	}
-	s.canceling = true
-	s.method = http.MethodDelete
-	s.ctxDone = nil // it stays closed, which must not count as a second interrupt
-	s.maxOutage = cancelLimit
-	s.outageStart = time.Now()
-}
-
-// noteResponse ends any outage, and returns to polling.
-func (s *actionWatchState) noteResponse() {
-	s.method = http.MethodGet
-	s.outageStart = time.Now()
 }
 
 // request updates *action with one request, which outlives ctx because it may be the one that cancels the action.

@@ -67,7 +67,7 @@ ADDRESS is the node's -cluster-listen address.
 func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, server, asJSON := commonFlags("cluster", environ)
 	var recovery maintenance.RecoverOptions
-	flags.BoolVar(&recovery.Look, "look", false, "")
+	flags.BoolVar(&recovery.Look, "look", false, "") // only print the node's log position
 	flags.BoolVar(&recovery.FromStore, "from-store", false, "")
 	operands, err := cli.ParseOperands(flags, args)
 	if err != nil {
@@ -86,21 +86,30 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 		return err
 	}
 	if action == "recover" {
-		if err := cli.OnlyFlags(flags, "cluster recover", "look from-store"); err != nil {
+		const allowedFlags = "look from-store"
+		if err := cli.OnlyFlags(flags, "cluster recover", allowedFlags); err != nil {
 			return err
 		}
 		return maintenance.RecoverNode(target, recovery, stdout, stderr)
 	}
 
-	if err := cli.OnlyFlags(flags, "cluster "+action, remote.Flags+" json"); err != nil {
+	allowedFlags := remote.Flags + " json" // flag names, separated by spaces
+	if err := cli.OnlyFlags(flags, "cluster "+action, allowedFlags); err != nil {
 		return err
 	}
 
-	var address string
-	if err := config.Address(&address)(target); err != nil {
+	address, err := parseHostPort(target)
+	if err != nil {
 		return cli.UsageError("cluster %s %s: %w", action, target, err)
 	}
 	return changeMembership(ctx, server, action, address, *asJSON, stdout)
+}
+
+// parseHostPort returns text if it is a valid host:port.
+func parseHostPort(text string) (address string, err error) {
+	setAddress := config.Address(&address)
+	err = setAddress(text)
+	return address, err
 }
 
 // parseClusterAction splits one or more operands into a valid action and its target, an address or a data directory.

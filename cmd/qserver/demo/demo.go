@@ -163,11 +163,14 @@ const (
 	mailRecoveryAt = 20 * time.Minute
 )
 
-// Run simulates the shop until ctx is canceled. memcached and http are the host:port of a server's two ports. It
-// returns an error only if the setup fails.
+// Run simulates the producers and workers of an online shop until ctx is canceled. To give the dashboard something to
+// show, it stages a large import, a deploy, and an outage of the mail workers.
+//
+// memcached and http are the host:port of a server's two ports. Run returns an error only if the setup fails.
 func Run(ctx context.Context, memcached, http string) error {
-	const tooLargeForJavaScript = 1<<53 + 1
-	r := &simulation{memcached: memcached, http: http, lastOrderID: tooLargeForJavaScript}
+	// Order IDs are too large for a JavaScript number, so any rounding in the dashboard would show.
+	const orderIDBase = 1<<53 + 1
+	r := &simulation{memcached: memcached, http: http, lastOrderID: orderIDBase}
 	if err := r.setUp(ctx); err != nil {
 		return err
 	}
@@ -176,7 +179,7 @@ func Run(ctx context.Context, memcached, http string) error {
 	defer cancel()
 	defer r.clients.Wait()
 
-	// The workers of mail leave at mailOutageAt, which causes the outage.
+	// Start the clients of each of the shop's queues. The mail workers stop early, which is the outage.
 	for i := range shop {
 		q := &shop[i]
 		r.startProducer(ctx, q)
@@ -188,7 +191,7 @@ func Run(ctx context.Context, memcached, http string) error {
 	}
 	r.clients.Go(func() { r.enqueueLargeImport(ctx) })
 
-	r.runTimeline(ctx)
+	r.runTimeline(ctx) // sends a newsletter, deploys, and restarts the mail workers
 	<-ctx.Done()
 	return nil
 }

@@ -69,7 +69,7 @@ func fetchEpochs(ctx context.Context, masterClient replication.Client) (peer rem
 // rejoin implements qserver rejoin, which prepares a former master's data directory to follow the new master.
 func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("rejoin")
-	connectionFlags := remote.NewServer(flags, environ)
+	server := remote.NewServer(flags, environ) // registers the connection flags, such as -admin
 	operands, err := cli.Parse(flags, args, "DIR", "HOST:PORT")
 	if err != nil {
 		return err
@@ -81,18 +81,17 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return cli.UsageError("rejoin %s: %w", operands[1], err)
 	}
 
-	// The operand names the server, so most connection flags do not apply, including -admin. The check is skipped if
-	// -admin has the same address as the operand.
-	if connectionFlags.Admin != masterAddr {
+	// The operand names the master, so refuse an -admin flag that names a different address.
+	if server.Admin != masterAddr {
 		const allowedFlags = "server admin-ca repl-secret-file"
 		if err := cli.OnlyFlags(flags, "rejoin", allowedFlags); err != nil {
 			return err
 		}
 	}
 
-	// Create the client for the master's HTTP port before useDataDir drops privileges, because it reads credential
-	// files.
-	masterClient, err := connectionFlags.Port(masterAddr)
+	// Port returns a client for the master's HTTP port. It reads credential files, so it must run before useDataDir
+	// drops privileges.
+	masterClient, err := server.Port(masterAddr)
 	if err != nil {
 		return err
 	}

@@ -82,23 +82,26 @@ func (s *instance) drainNode(ctx context.Context, timeout time.Duration) bool {
 	return drained
 }
 
-// drainFollower stops accepting clients, and waits until those that this cluster node forwards to the leader have
-// finished their jobs. Only the leader knows what they hold, so it is asked to do the waiting. The result is false if
-// they still held messages after timeout. If the request to the leader fails, drainFollower logs that and returns true.
+// drainFollower prepares a cluster follower for shutdown. It stops accepting clients, and waits for the connected ones
+// to finish their jobs. A follower only forwards its clients to the leader, which tracks their jobs, so it asks the
+// leader to do the waiting.
+//
+// It returns false if jobs are still unfinished after timeout. If the request fails, it logs that and returns true.
 func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) bool {
 	s.memcached.StopAccepting()
-	if !s.memcached.Forwards() {
+	hasForwardedClients := s.memcached.Forwards()
+	if !hasForwardedClients {
 		return true
 	}
 
-	// The leader enforces the timeout, so the request is canceled only when no forwarded client is left. That also
-	// covers a leader that hangs, because the next election closes their connections.
+	// Ignore the end of ctx, because the leader enforces the timeout. A leader that hangs cannot block this forever:
+	// the next election disconnects the forwarded clients, which cancels the request.
 	requestCtx, cancel := s.untilNoForwardedClients(context.WithoutCancel(ctx))
 	defer cancel()
 
 	drained, err := s.cluster.Drain(requestCtx, timeout)
 	switch {
-	case errors.Is(err, cluster.ErrUnsupported): // an older leader: ask it who holds messages, and wait here
+	case errors.Is(err, cluster.ErrUnsupported): // an older leader: do the waiting on this node
 		return s.memcached.DrainForwarded(ctx, s.fetchBusyClientsFromLeader)
 	case err != nil:
 		s.log.Warn("the leader did not drain this node's clients", "error", err)

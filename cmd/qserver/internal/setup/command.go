@@ -127,9 +127,10 @@ func checkUsage(flags *flag.FlagSet, given map[string]bool, hosts []string) erro
 
 func isBoolean(word string) bool { return value.Bool(new(bool))(word) == nil }
 
-// runOnNode implements qserver init -node. It reads the bundle of hosts and secrets that qserver init has prepared from
-// stdin, and sets this machine up as the host named node. root is the directory to install under, or "" for
-// system-wide.
+// runOnNode implements qserver init -node, which sets this machine up as the host named node. root is the directory to
+// install under, or "" for a system-wide installation.
+//
+// stdin supplies the bundle: the list of hosts and their secrets, written by an earlier qserver init.
 func runOnNode(ctx context.Context, node, root string, stdin *os.File, out reporter) error {
 	if term.IsTerminal(int(stdin.Fd())) {
 		return cli.UsageError("-node reads the bundle from standard input: add < qserver-setup/bundle")
@@ -139,11 +140,11 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 		return fmt.Errorf("standard input: %w; nothing was changed", err)
 	}
 
-	node, err = b.Plan.findHost(node)
+	node, err = b.Plan.findHost(node) // the name as the bundle spells it
 	if err != nil {
 		return err
 	}
-	m, err := inspectLocalMachine(ctx, root)
+	localMachine, err := inspectLocalMachine(ctx, root)
 	if err != nil {
 		return err
 	}
@@ -151,7 +152,7 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 	if root == "" {
 		warnIfOtherHost(b.Plan, node, out)
 	}
-	return install(ctx, b, node, m, out)
+	return install(ctx, b, node, localMachine, out)
 }
 
 // warnIfOtherHost warns if the machine's name suggests that the command was meant for another of the hosts.
