@@ -152,6 +152,9 @@ type Change struct {
 
 // Set returns the file's text with a user changed or added. If c has no hash or no permissions, the user keeps the
 // current ones. Other lines stay as they are.
+//
+// A user's line is NAME:[!]HASH[:PERMISSIONS]. The "!" is revokeMark, which c.Close requests. It makes the server close
+// the connections that logged in with the user's earlier password or token.
 func (f *File) Set(name string, c Change) []byte {
 	old := f.accounts[name]
 

@@ -207,7 +207,8 @@ func firstPageClasses(st Store, queue string, state storage.MessageState) (map[u
 	return groups, nil
 }
 
-// incrementClassCount adds one to the count for the job class of body, or for "" if it has none, and returns the counts.
+// incrementClassCount adds one to the count for the job class of body, or for "" if it has none, and returns the
+// counts.
 func incrementClassCount(counts []apitypes.ClassCount, body []byte) []apitypes.ClassCount {
 	class := ""
 	if job := jobinfo.Describe(body); job != nil {

@@ -263,7 +263,8 @@ func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now ti
 	return kinds
 }
 
-// queueProblem describes a problem of q, without advice. The queue must have that kind of problem (see hasProblem).
+// queueProblem describes a problem of q, without advice. The queue must have that kind of problem (see hasProblem). A
+// problem that keeps jobs from getting done has LevelStop, the most severe level.
 func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	since := problemSince(q, kind, now)
 	p := Problem{
@@ -279,11 +280,11 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	switch kind {
 	case apitypes.ProblemNoWorker:
 		p.Level = apitypes.LevelStop
-	case apitypes.ProblemStuck:
+	case apitypes.ProblemStuck: // messages are ready, but none is acked
 		p.Level = apitypes.LevelStop
-		p.HeldMS = q.OldestReserved.Milliseconds()
+		p.HeldMS = q.OldestReserved.Milliseconds() // how long a worker has had its message
 		p.GroupsFull, p.HeldGroups = q.GroupsFull, q.HeldGroups
-	case apitypes.ProblemHeld:
+	case apitypes.ProblemHeld: // ordered message groups are blocked until a failed job is retried
 		p.HeldGroups = q.HeldGroups
 		p.Text = fmt.Sprintf("%s: messages wait in groups that are held by a retry (%d held)", p.Queue, q.HeldGroups)
 	case apitypes.ProblemFailing:
@@ -292,15 +293,15 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 		p.Retrying = q.Retrying
 		p.Error = validUTF8(q.TopError)
 		p.FailureRate = roundRate(q.FailureRate)
-		p.Handled = q.TotalHandled
-		p.Job, p.Attempts = q.SpinningJob, q.SpinningAttempts
-	case apitypes.ProblemUnsafeAcks:
+		p.Handled = q.TotalHandled                            // jobs that failed but were acked
+		p.Job, p.Attempts = q.SpinningJob, q.SpinningAttempts // a job that keeps being retried without a delay
+	case apitypes.ProblemUnsafeAcks: // a client's acks may delete the wrong jobs
 		p.UnsafeAcks, p.Client = q.UnsafeAcks, validUTF8(q.LastUnsafeAck.Client.Label())
 		p.Text = p.Queue + ": " + unsafeAcksText(q)
 		p.NeverAcks = q.LastUnsafeAck.NeverAcks()
 	case apitypes.ProblemRefused:
 		p.Refused = q.Refused
-		if hasQuietRefusals(q, now) {
+		if hasQuietRefusals(q, now) { // noreply enqueues, whose producers saw no error
 			p.addQuietRefusals(q)
 		}
 	case apitypes.ProblemCorrupt:

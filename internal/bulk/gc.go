@@ -33,9 +33,10 @@ func EnablePostponeGC(on bool) (was bool) { return enabled.Swap(on) }
 // PostponeGC keeps the garbage collector from running during a large copy that cannot be split into chunks, such as one
 // inside a library. A collection would stop all goroutines until that copy ends.
 //
-// It completes a garbage collection and starts no other until resume is called, or until the process has grown by size
-// bytes plus some slack and has reached its memory limit, if it has one. It does nothing without EnablePostponeGC. It
-// is safe for concurrent use. Call resume exactly once.
+// It runs one collection, and then turns the collector off until resume is called. As a safeguard, a temporary memory
+// limit can still trigger a collection. That limit leaves room for at least size more bytes.
+//
+// PostponeGC does nothing without EnablePostponeGC. It is safe for concurrent use. Call resume exactly once.
 func PostponeGC(size int64) (resume func()) {
 	if !enabled.Load() {
 		return func() {}

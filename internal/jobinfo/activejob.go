@@ -97,9 +97,9 @@ func (c *parsedJob) addActiveJobArguments(arguments *node) {
 	}
 }
 
-// pairWithParameterNames gives a job's positional arguments the names of their parameters, so that secrets can be masked by
-// name. parameters is the list that clients/ruby adds to the payload, such as ["user", "password"]. Its last name
-// applies to all further arguments.
+// pairWithParameterNames gives a job's positional arguments the names of their parameters, so that secrets can be
+// masked by name. parameters is the list that clients/ruby adds to the payload, such as ["user", "password"]. Its last
+// name applies to all further arguments.
 func pairWithParameterNames(parameters *node, arguments []field) (named []field) {
 	var names []string
 	for f := range parameters.allFields {

@@ -48,6 +48,9 @@ func recognizeLaravel(payload *node) *parsedJob {
 		result.arguments = laravelArguments(parser, job)
 		result.truncated = job.missingOrTruncated()
 		result.hasUnreadValues = parser.failed
+
+		// A job can carry a chain of jobs to run after it. Their arguments are searchable but not displayed, so they
+		// are parsed only when a search asks for them.
 		result.searchOnlyArguments = func() []field { return result.chainedJobArguments(parser, job) }
 	}
 	return result

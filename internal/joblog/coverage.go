@@ -86,7 +86,8 @@ func indexOfNode(list []apitypes.Coverage, node string) int {
 	return slices.IndexFunc(list, func(c apitypes.Coverage) bool { return c.Node == node })
 }
 
-// oldestClusterLogStart returns when the oldest log of a cluster begins. ok is false outside a cluster, and if no log was searched.
+// oldestClusterLogStart returns when the oldest log of a cluster begins. ok is false outside a cluster, and if no log
+// was searched.
 func oldestClusterLogStart(logs []apitypes.Coverage) (oldest time.Time, ok bool) {
 	for _, c := range logs {
 		if c.Node != "" && !c.From.IsZero() && (oldest.IsZero() || c.From.Before(oldest)) {

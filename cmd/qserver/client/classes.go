@@ -173,7 +173,8 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 	return report, nil
 }
 
-// fetchClassPages joins all pages of the job class statistics into a report without a backlog.
+// fetchClassPages fetches all pages of the job class statistics, and joins them into one report. It leaves the report's
+// Backlog field for the caller to fill in.
 func fetchClassPages(ctx context.Context, r *remote.Server, operands []string) (*classReport, error) {
 	report := &classReport{Classes: []apitypes.Class{}}
 	uri := withQuery(listPath("classes", operands), fullPageQuery())
@@ -189,7 +190,7 @@ func fetchClassPages(ctx context.Context, r *remote.Server, operands []string) (
 			return nil, err
 		}
 		report.Classes = append(report.Classes, page.Classes...)
-		report.ClassList = page.ClassList
+		report.ClassList = page.ClassList // the header that each page repeats: start of counting, and last deploy
 		uri = remote.NextPage(uri, page.Next)
 	}
 	return report, nil

@@ -95,14 +95,16 @@ func cron(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 // maxScheduleBody is the server's limit for the body of a recurring job.
 const maxScheduleBody = 64 << 10
 
-// parseSchedule parses the arguments of qserver cron add. It returns the job's name separately, for use in the URL,
-// because JSON cannot carry arbitrary bytes.
+// parseSchedule parses the arguments of qserver cron add into the API's request for a recurring job.
+//
+// Names and bodies may contain bytes that JSON cannot carry. The request therefore has the queue's name URL-escaped in
+// the field Escaped, and the body in the field Base64. The job's name is returned separately, for use in the URL.
 func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *apitypes.Schedule, err error) {
 	schedule = new(apitypes.Schedule)
 	var ttl time.Duration
 	queue := flags.String("queue", "", "")
 	flags.Func("body", "", func(text string) error {
-		schedule.Base64 = []byte(text) // the raw body, which encoding/json sends as base64
+		schedule.Base64 = []byte(text) // encoding/json does the encoding
 		return nil
 	})
 	bodyFile := flags.String("body-file", "", "")
@@ -120,7 +122,7 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *a
 		return "", nil, err
 	}
 
-	schedule.Escaped = url.PathEscape(*queue) // the JSON field queue_escaped
+	schedule.Escaped = url.PathEscape(*queue)
 	schedule.Line = cronExpression
 	schedule.TTLMS = ttl.Milliseconds()
 	if *bodyFile != "" {

@@ -204,8 +204,9 @@ func (t *tycoon) setPluginOption(name, value string) error {
 	return nil
 }
 
-// finish applies the options and the database argument of Kyoto Tycoon's ktserver to the Config. It runs after all
-// flags have been parsed, because their effect depends on which of qserver's own flags were given.
+// finish translates the arguments that qserver accepts for compatibility with ktserver, Kyoto Tycoon's server, into
+// t.config. It runs after all flags have been parsed, because the result depends on which of qserver's own flags were
+// given. operands may hold ktserver's database argument.
 func (t *tycoon) finish(operands []string) error {
 	given := make(map[string]bool)
 	t.flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
@@ -218,10 +219,10 @@ func (t *tycoon) finish(operands []string) error {
 		return err
 	}
 	if t.hasMemcachedPlugin && !given["wait"] {
-		t.applyQueueWait() // -wait comes from the plug-in's qtout, or its default
+		t.applyQueueWait() // sets -wait to the queue timeout of ktserver's memcached plug-in
 	}
 	t.config.TycoonExptime = t.hasKtserverArgs // read expiry times as Kyoto Tycoon does
-	t.applyAutoSync()                          // -oas, -asi and -uasi can only make -sync more durable
+	t.applyAutoSync()                          // ktserver's fsync flags can only make -sync more durable
 
 	if len(t.ignored) > 0 {
 		t.note("ignored: %s", strings.Join(t.ignored, ", "))

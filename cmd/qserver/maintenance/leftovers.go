@@ -215,13 +215,14 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, ski
 	return expired, skippedUpdates, err
 }
 
-// eachAsEnqueued calls emit for each unfinished message in the log records that qserver rejoin saved from a former
-// master. It emits them in enqueue order, without applying later changes.
+// eachAsEnqueued calls emit, in enqueue order, for each unfinished message in the log file that qserver rejoin saved
+// from a former master. Later changes to a message's body, due time and options are left for the caller to apply.
 //
-// The new master already has the messages that are older than those records. Such a message is emitted only if a
-// producer has updated it by job key, which makes it a new job. skippedUpdates counts those updated without a key.
+// The file may also update a message that was enqueued before the file begins. The new master has only the old version
+// of that message. If the update has a job key, a producer has submitted new work under that key, so the message is
+// emitted too. Otherwise the update is only counted, in skippedUpdates.
 func (l *leftovers) eachAsEnqueued(emit func(leftover) error) (skippedUpdates int, err error) {
-	// The older messages come first, because they were enqueued first.
+	// Start with the updated messages from before the file.
 	jobs, skippedUpdates := l.updatedOlderJobs()
 	for _, job := range jobs {
 		if err := emit(leftover{queue: job.queue, op: job.op}); err != nil {
@@ -229,7 +230,7 @@ func (l *leftovers) eachAsEnqueued(emit func(leftover) error) (skippedUpdates in
 		}
 	}
 
-	// Each other message is emitted at the record that last placed it in a queue.
+	// A redrive enqueues a message again. Emit it only once, at its last enqueue.
 	err = l.eachRecord(func(rec *offline.LogRecord) error {
 		op := rec.Op
 		isLastEnqueue := l.enqueueLSN[op.ID] == rec.LSN

@@ -110,8 +110,8 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 	return drained
 }
 
-// untilNoForwardedClients returns a context that ends once this node forwards no client. Its cancel function also waits for
-// the goroutine that watches for that.
+// untilNoForwardedClients returns a context that ends once this node forwards no client. Its cancel function also waits
+// for the goroutine that watches for that.
 func (s *instance) untilNoForwardedClients(parent context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(parent)
 	var wg sync.WaitGroup
