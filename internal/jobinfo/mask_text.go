@@ -76,8 +76,7 @@ func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 }
 
 // secretAtSeparator finds the secret that follows the separator text[i], such as the = of password=S. It returns the
-// secret's range in text, or 0, 0 if there is none. end is not limited to len(text). previousEnd is where the previous
-// secret ends.
+// secret's range in text, or 0, 0 if there is none. previousEnd is where the previous secret ends.
 func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end int) {
 	insideSecret := i < previousEnd
 	if insideSecret && commaOrSpace[text[i]] {
