@@ -14,7 +14,7 @@ const maxClassRead = 1 << 20
 // has returned nil.
 func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	s := c.s
-	r, skipped, err := c.lockAndPickForAck(failedAckLogSpace, queue.ToAck, name, p)
+	r, skipped, err := c.lockAndFindAckTarget(failedAckLogSpace, queue.ToAck, name, p)
 	if err != nil {
 		return err
 	}
@@ -81,16 +81,16 @@ func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class 
 	c.stageAckLocked(r, op)
 
 	// A job that its worker seemed to skip is kept as a dead letter. Remove those that turned out to be finished.
-	s.stageProvenAcksLocked(&c.pending)
+	s.removeAckedDeadLettersLocked(&c.pending)
 	return nil
 }
 
-// failedAckLogSpace is the log space for a handled failure with a short reason, in units of ackBytes.
+// failedAckLogSpace is the log space for a handled failure with a short reason, in units of bodylessRecordBytes.
 const failedAckLogSpace = 3
 
-// logSpaceForFailedAck returns the log space for a handled failure with this reason and class, in units of ackBytes.
+// logSpaceForFailedAck returns the log space for a handled failure with this reason and class, in units of bodylessRecordBytes.
 func logSpaceForFailedAck(reason, class []byte) int64 {
-	return failedAckLogSpace + int64(len(class))/ackBytes + int64(len(reason))/ackBytes
+	return failedAckLogSpace + int64(len(class))/bodylessRecordBytes + int64(len(reason))/bodylessRecordBytes
 }
 
 // classOf returns the job class in the payload of a reserved message, or nil. It may read the body from disk, so the

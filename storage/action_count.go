@@ -50,7 +50,7 @@ func (s *Store) countForAction(
 
 	// The request is stored, so add what identifies the messages after a restart: when they were selected, and their
 	// IDs. On a full disk, omit the IDs to leave the log space for removals.
-	req.SelectedMS = sel.selectedMS
+	req.SelectedMS = sel.countedAtMS
 	if needsIDList && !s.admission.diskFull.Load() {
 		req.Filter.IDs = change.countedIDs.list(maxStoredIDs)
 	}
@@ -90,12 +90,12 @@ func (change *bulkChange) limitToCounted(sel *selection) {
 	change.cutoff = sel.cutoff
 	change.countedIDs = sel.countedIDs
 	change.runningIDs = sel.runningIDs
-	change.selectedMS = sel.selectedMS
+	change.countedAtMS = sel.countedAtMS
 }
 
 // countWithoutPreview counts the messages of an action without a token. If lists is true, it narrows sel to them.
 func (s *Store) countWithoutPreview(ctx context.Context, sel *selection, lists bool) (count actionCount, err error) {
-	sel.enableFindings(ctx)
+	sel.enableMatchDetails(ctx)
 	if lists {
 		count.matches, err = s.countAndList(ctx, sel)
 	} else {

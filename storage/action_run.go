@@ -154,9 +154,9 @@ func newActionProgress(change *bulkChange, count actionCount, existing []actionP
 	return progress
 }
 
-// requestLogSpace is the log space for starting an action whose request has size bytes, in units of ackBytes.
+// requestLogSpace is the log space for starting an action whose request has size bytes, in units of bodylessRecordBytes.
 func requestLogSpace(size int) int64 {
-	return int64(min(size, maxActionBytes))/ackBytes + 2*progressLogSpace
+	return int64(min(size, maxActionBytes))/bodylessRecordBytes + 2*progressLogSpace
 }
 
 // canLogActionLocked reports whether an action whose request has size bytes can be written to the log. If not, the
@@ -416,7 +416,7 @@ func (r *actionRun) interrupted() error {
 }
 
 // beginStepLocked saves the LSN at which a step starts. It must directly precede the step's records, so that
-// countInterruptedStepsLocked can count them after a crash.
+// recoverActionProgressLocked can count them after a crash.
 func (r *actionRun) beginStepLocked() {
 	if r != nil {
 		r.StepLSN = r.s.stagedLSN + 1

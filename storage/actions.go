@@ -153,7 +153,7 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 	if err != nil {
 		return Action{}, err
 	}
-	defer s.endConfirmation(confirm)
+	defer s.releaseConfirmation(confirm)
 
 	if err := s.checkActionDestination(plan); err != nil {
 		return Action{}, err
@@ -204,8 +204,8 @@ func (r *ActionRequest) bulkChange() *bulkChange {
 		reason:    queue.Deleted,
 		keepDue:   r.keepsDue(),
 	}
-	change.selectedMS = r.SelectedMS
-	change.limit = r.GroupLimit
+	change.countedAtMS = r.SelectedMS
+	change.groupLimit = r.GroupLimit
 	if r.Filter.Live {
 		change.newLimit = r.GroupLimit
 	}

@@ -70,7 +70,7 @@ func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageS
 // page.Next is the cursor of the next page.
 func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Place, limit int) (page MessagePage, err error) {
 	// A text search collects details in sel.findings as it goes, such as where in each body the text was found.
-	sel.enableFindings(ctx)
+	sel.enableMatchDetails(ctx)
 	sel.findings.locatesMatches = true
 
 	// Reserved messages are listed from memory, and all others from the tree on disk.
@@ -95,7 +95,7 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 // addFindingsToPage adds the details of a finished text search to page: how many bodies could not be searched
 // completely, and where each message matched. The index must not be locked.
 func (s *Store) addFindingsToPage(page *MessagePage, sel *selection) {
-	s.countUnreadable(sel, sel.state)
+	s.tallyUnreadableBodies(sel, sel.state)
 	page.Unread = sel.findings.unreadable
 	sel.findings.locateMatches(page.Messages)
 }

@@ -61,7 +61,7 @@ func (s *Store) issueToken(c *confirmation, sel *selection, p *Preview) string {
 
 	c.token = rand.Text()
 	c.cutoff = sel.cutoff
-	c.countedAtMS = sel.selectedMS
+	c.countedAtMS = sel.countedAtMS
 	c.countedIDs = sel.countedIDs
 	c.runningIDs = sel.runningIDs
 	c.count = p.Count
@@ -82,7 +82,7 @@ func (as *actions) trimConfirmationsLocked(keep *confirmation) {
 	})
 }
 
-// beginConfirmation limits sel to the messages that exist now, and starts to note their updates. endConfirmation must
+// beginConfirmation limits sel to the messages that exist now, and starts to note their updates. releaseConfirmation must
 // follow.
 func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	s.indexMu.Lock()
@@ -102,8 +102,8 @@ func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	return c
 }
 
-// endConfirmation forgets c unless it has a token.
-func (s *Store) endConfirmation(c *confirmation) {
+// releaseConfirmation forgets c unless it has a token.
+func (s *Store) releaseConfirmation(c *confirmation) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool { return other == c && c.token == "" })
@@ -128,7 +128,7 @@ func (as *actions) confirmationLocked(r *ActionRequest) (*confirmation, error) {
 }
 
 // planAction returns the change that r asks for, and a confirmation, which remembers the selected messages and tracks
-// updates to them. After success, the caller must call endConfirmation.
+// updates to them. After success, the caller must call releaseConfirmation.
 //
 // An operator may preview an action before confirming it. In that case, planAction limits both r and the change to the
 // previewed messages.

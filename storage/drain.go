@@ -63,9 +63,9 @@ func (s *Store) DeliverOnlyLeased() {
 	s.ix.EndCurrentWaits()
 }
 
-// withheldLocked reports whether a shutdown keeps the messages of q from this get. q is nil if the queue does not exist
+// refusedByShutdownLocked reports whether a shutdown keeps the messages of q from this get. q is nil if the queue does not exist
 // yet.
-func (c *Session) withheldLocked(q *queue.Queue, o ReserveOptions) bool {
+func (c *Session) refusedByShutdownLocked(q *queue.Queue, o ReserveOptions) bool {
 	if c.draining || !c.s.onlyLeased || o.Remove {
 		return c.draining
 	}

@@ -25,9 +25,9 @@ type findings struct {
 	unreadable     int64
 }
 
-// enableFindings makes sel record its findings, and stop parsing bodies once ctx has ended. The caller must then
+// enableMatchDetails makes sel record its findings, and stop parsing bodies once ctx has ended. The caller must then
 // discard the result. Only one goroutine may use sel afterwards.
-func (sel *selection) enableFindings(ctx context.Context) {
+func (sel *selection) enableMatchDetails(ctx context.Context) {
 	f := &findings{filter: sel.filter, search: sel.filter.search(), large: map[uint64]*apitypes.Match{}}
 	sel.findings = f
 	if !sel.filter.searchesText() {
@@ -60,9 +60,9 @@ func (f *findings) noteCorrupt(n int64) {
 	}
 }
 
-// countUnreadable ends a search of the given state. It counts the unreadable rows that are in the selected states,
+// tallyUnreadableBodies ends a search of the given state. It counts the unreadable rows that are in the selected states,
 // since the tree also has rows of reserved and purged messages. It takes the index lock.
-func (s *Store) countUnreadable(sel *selection, state MessageState) {
+func (s *Store) tallyUnreadableBodies(sel *selection, state MessageState) {
 	f := sel.findings
 	if f == nil {
 		return

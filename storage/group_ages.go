@@ -16,7 +16,7 @@ func (t *timekeeper) refreshGroupAges() {
 	// Choose a queue that has groups with a stale age.
 	t.indexMu.Lock()
 	q, staleGroups := t.ix.PlanAgeRead()
-	if staleGroups == nil || !t.leadsLocked() {
+	if staleGroups == nil || !t.isActiveMasterLocked() {
 		t.indexMu.Unlock()
 		return
 	}
@@ -34,7 +34,7 @@ func (t *timekeeper) refreshGroupAges() {
 	// Store the ages, unless a checkpoint or a purge has outdated what was read.
 	t.lockIndex() // locks indexMu, and also updates the index's clock
 	defer t.unlockIndex()
-	if t.leadsLocked() && t.treeUnchangedLocked(version) {
+	if t.isActiveMasterLocked() && t.treeUnchangedLocked(version) {
 		t.ix.FillAges(q, staleGroups)
 	}
 }

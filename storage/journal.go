@@ -70,10 +70,10 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 		if e.Key < firstKey {
 			return nil
 		}
-		s.setAdminLocked(prefix+firstKey, nil) // deletes the entry
+		s.setAdminStateLocked(prefix+firstKey, nil) // deletes the entry
 	}
 
-	s.setAdminLocked(key, e.Value)
+	s.setAdminStateLocked(key, e.Value)
 	s.wakeTimekeeper.notify() // the timekeeper is the background goroutine that commits the change
 	return nil
 }
@@ -92,9 +92,9 @@ func (s *Store) countJournalLocked(prefix string) (entries int, firstKey string)
 // CommitJournals waits until the entries added so far are as durable as a change of settings.
 func (s *Store) CommitJournals() error { return s.commitAdmin() }
 
-// setAdminLocked sets a key of the admin state, the replicated key-value map for actions and journals. A nil value
+// setAdminStateLocked sets a key of the admin state, the replicated key-value map for actions and journals. A nil value
 // deletes the key. It stages a system record; before format 3, it changes only memory.
-func (s *Store) setAdminLocked(key string, value []byte) {
+func (s *Store) setAdminStateLocked(key string, value []byte) {
 	if s.ix.Format() < queue.Format3 {
 		s.ix.SetAdmin(key, value)
 		return

@@ -59,11 +59,13 @@ func (cm *committer) hasLeases() bool {
 // hasLeasesLocked reports whether this store is the master, and has running leases or lease changes to log.
 func (cm *committer) hasLeasesLocked() bool {
 	_, some := cm.ix.NextLease()
-	return cm.leadsLocked() && (some || cm.ix.LeaseChanges() > 0)
+	return cm.isActiveMasterLocked() && (some || cm.ix.LeaseChanges() > 0)
 }
 
-// leadsLocked reports whether the store is an open master or leader whose log works.
-func (cm *committer) leadsLocked() bool { return cm.err == nil && !cm.closed && cm.master == "" }
+// isActiveMasterLocked reports whether the store is an open master or leader whose log works.
+func (cm *committer) isActiveMasterLocked() bool {
+	return cm.err == nil && !cm.closed && cm.master == ""
+}
 
 // logLeases writes the leases that are at least minAge old to the log, in batches, so that they survive a restart. It
 // does nothing on a slave.
@@ -82,7 +84,7 @@ func (cm *committer) logLeases(minAge, clockInterval time.Duration) error {
 	waiter := commitWaiter{wake: make(chan struct{}, 1)} // tracks the records to commit at the end
 	for {
 		cm.lockIndex()
-		if !cm.leadsLocked() {
+		if !cm.isActiveMasterLocked() {
 			cm.unlockIndex()
 			return nil
 		}
@@ -132,11 +134,11 @@ func (cm *committer) stageLeasesBegunByLocked(w *commitWaiter, cutoff time.Durat
 // stageLeasesLocked stages up to limit pending lease records for w. It returns false if the log ran out of room.
 // Outcomes come first, or a crash could leave a superseded message without its lease.
 func (cm *committer) stageLeasesLocked(w *commitWaiter, limit int) (fits bool) {
-	if cm.leadsLocked() {
+	if cm.isActiveMasterLocked() {
 		cm.stageOutcomesLocked(w)
 	}
-	for ; limit > 0 && cm.ix.LeaseChanges() > 0 && cm.leadsLocked(); limit-- {
-		if !cm.admission.acksFitLocked(leaseBytes / ackBytes) {
+	for ; limit > 0 && cm.ix.LeaseChanges() > 0 && cm.isActiveMasterLocked(); limit-- {
+		if !cm.admission.acksFitLocked(leaseBytes / bodylessRecordBytes) {
 			return false
 		}
 		op := cm.ix.ProposeLease()
@@ -191,7 +193,7 @@ func (c *Session) confirmLeases() error {
 	}
 	c.s.indexMu.Lock()
 	defer c.s.indexMu.Unlock()
-	if !c.s.leadsLocked() {
+	if !c.s.isActiveMasterLocked() {
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, ErrDeposed)
 	}
 	for _, r := range c.unsentLeases {
@@ -210,7 +212,7 @@ func (s *Store) SaveLeases() error {
 	}
 	s.lockIndex()
 	s.ix.StopLeaseClock()
-	if s.leadsLocked() {
+	if s.isActiveMasterLocked() {
 		for _, op := range s.ix.ProposeCounts(math.MaxInt) {
 			s.stageSystemLocked(&op)
 		}
@@ -329,7 +331,7 @@ func receiptGap() uint64 { return 1<<32 + rand.Uint64N(1<<36) }
 // clients.
 func (s *Store) SkipReceipts() error {
 	s.lockIndex()
-	if s.leadsLocked() {
+	if s.isActiveMasterLocked() {
 		s.ix.SkipReceipts(receiptGap())
 		s.replenishReceiptsLocked()
 	}

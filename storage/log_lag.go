@@ -19,8 +19,8 @@ const (
 
 // logLag is the state of that backpressure.
 type logLag struct {
-	checkpointerRuns atomic.Bool // the checkpointer's loop runs
-	bytesUntilCheck  int64       // bytes that may be staged before the lag is measured again; guarded by the index lock
+	checkpointerRunning atomic.Bool // the checkpointer's loop runs
+	bytesUntilCheck     int64       // bytes that may be staged before the lag is measured again; guarded by the index lock
 }
 
 // checkLagLocked holds a producer back while the lag is too large. The lag is the number of log bytes that are not
@@ -33,7 +33,7 @@ func (cm *committer) checkLagLocked(bodyBytes int64, waited bool) (retry <-chan 
 	a := cm.admission
 
 	// Measure the lag only once enough bytes have been logged since the last time.
-	a.lag.bytesUntilCheck -= bodyBytes + messageCost
+	a.lag.bytesUntilCheck -= bodyBytes + messageOverheadBytes
 	if a.lag.bytesUntilCheck >= 0 {
 		return nil
 	}
@@ -55,7 +55,7 @@ func (cm *committer) checkLagLocked(bodyBytes int64, waited bool) (retry <-chan 
 // checkpointCanReduceLagLocked reports whether checkpoints work, and have applied records left to write to the tree.
 func (cm *committer) checkpointCanReduceLagLocked() bool {
 	a := cm.admission
-	checkpointsWork := a.lag.checkpointerRuns.Load() && !a.checkpointFailed.Load()
+	checkpointsWork := a.lag.checkpointerRunning.Load() && !a.checkpointFailed.Load()
 	return checkpointsWork && cm.tree.lsn < cm.applied.Load()
 }
 
@@ -90,6 +90,6 @@ func (cm *committer) awaitCheckpoint(n int64) {
 
 // setCheckpointerRunning records whether the checkpointer's loop is running, and wakes the waiters.
 func (a *admission) setCheckpointerRunning(runs bool) {
-	a.lag.checkpointerRuns.Store(runs)
+	a.lag.checkpointerRunning.Store(runs)
 	a.wake()
 }

@@ -43,7 +43,7 @@ func (s *Store) PreviewMessages(
 	}
 
 	sel := newSelection(string(name), state, f)
-	sel.enableFindings(ctx) // the search will note where the filter matches, and which bodies it cannot read
+	sel.enableMatchDetails(ctx) // the search will note where the filter matches, and which bodies it cannot read
 	if o.Classes {
 		sel.classTally = newClassTally(math.MaxInt64, math.MaxInt64) // no limit on the rows or bytes that are read
 	}
@@ -65,7 +65,7 @@ func (s *Store) previewWithoutToken(ctx context.Context, sel *selection, o Previ
 // previewWithToken describes the messages of sel that exist now, and remembers them under the result's Token.
 func (s *Store) previewWithToken(ctx context.Context, sel *selection, o PreviewOptions) (Preview, error) {
 	confirm := s.beginConfirmation(sel) // also excludes later messages from sel
-	defer s.endConfirmation(confirm)
+	defer s.releaseConfirmation(confirm)
 
 	p, err := s.preview(ctx, sel, o)
 	if err != nil {
@@ -88,7 +88,7 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 	// If every live message is selected, the queue's counters have the numbers. Otherwise it takes a search.
 	var count int64
 	var err error
-	if exists && sel.isPurge() {
+	if exists && sel.selectsAllLive() {
 		count, err = s.previewFromCounters(ctx, sel, &stats, tally)
 	} else {
 		count, err = s.previewBySearch(ctx, sel, tally)
@@ -118,7 +118,7 @@ func (t *previewTally) toPreview(sel *selection, count int64) Preview {
 // previewFromCounters fills t for a selection of all live messages, and returns their number. It uses the queue's
 // counters, because a purge need not read the backlog. It notes the time of the count in sel.
 func (s *Store) previewFromCounters(ctx context.Context, sel *selection, q *QueueStats, t *previewTally) (int64, error) {
-	sel.selectedMS = s.Now().UnixMilli()
+	sel.countedAtMS = s.Now().UnixMilli()
 	for _, state := range sel.states() {
 		t.states[state] = q.inState(state)
 		if t.states[state] > 0 && t.Samples > 0 {

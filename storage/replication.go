@@ -148,7 +148,7 @@ func (s *Store) checkChunkLocked(b *replica.Batch, from int) error {
 func addedBytes(b *replica.Batch, from, to int) (n int64) {
 	for i := from; i < to; i++ {
 		if body := len(b.Records[i].Body); body > 0 || b.Ops[i].Kind == queue.KindEnqueue {
-			n += int64(body) + messageCost
+			n += int64(body) + messageOverheadBytes
 		}
 	}
 	return n
@@ -182,7 +182,7 @@ func (s *Store) admitChunk(logBytes, newMessageBytes int64) error {
 	if logNearlyFull || lacksMemory || s.admission.lacksDiskForMessages(newMessageBytes) {
 		return s.chargeOverdraft(newMessageBytes)
 	}
-	s.admission.overdraft = 0
+	s.admission.overdraftBytes = 0
 	return nil
 }
 
@@ -203,10 +203,10 @@ func (a *admission) spendDiskForChunk(logBytes int64) {
 // chargeOverdraft adds backlogBytes to a replica's overdraft, or returns ErrDiskFull if that would exceed its limit.
 func (s *Store) chargeOverdraft(backlogBytes int64) error {
 	a := s.admission
-	if a.overdraft+backlogBytes > min(maxOverdraft, s.opts.SegmentBytes/4) {
+	if a.overdraftBytes+backlogBytes > min(maxOverdraft, s.opts.SegmentBytes/4) {
 		return ErrDiskFull
 	}
-	a.overdraft += backlogBytes
+	a.overdraftBytes += backlogBytes
 	return nil
 }
 
@@ -252,7 +252,7 @@ const maxOverdraft = 4 << 20
 func (s *Store) makeLogSpaceForChunk(n int64) (usesAckSpace bool, err error) {
 	s.indexMu.Lock()
 	fits := s.admission.bodyFitsLocked(n)
-	fitsAsAcks := s.admission.acksFitLocked(n/ackBytes + 1)
+	fitsAsAcks := s.admission.acksFitLocked(n/bodylessRecordBytes + 1)
 	s.indexMu.Unlock()
 	if fits {
 		return false, nil

@@ -24,7 +24,7 @@ type selection struct {
 	match  func(row *queue.Row) bool // the filter's conditions other than IDs; nil: all
 
 	cutoff         cutoff
-	selectedMS     int64               // see ActionRequest.SelectedMS
+	countedAtMS    int64               // see ActionRequest.SelectedMS
 	countedIDs     idSet               // the IDs that countAndList found, in memory only; nil: not listed
 	runningIDs     idSet               // the IDs that countAndList left out as reserved; they matter only without countedIDs
 	spared         map[uint64]bool     // IDs that were updated by job key before a delete was decided
@@ -34,7 +34,7 @@ type selection struct {
 	// A count fills those of the following that are set.
 	classTally   *classTally     // the job classes of the counted messages
 	previewTally *previewTally   // their states and some samples; needs findings
-	findings     *findings       // see enableFindings
+	findings     *findings       // see enableMatchDetails
 	listing      idSet           // their IDs; dropped when it outgrows listedWordsKept
 	skipped      idSet           // the reserved IDs, from which it removes those that it counts after all
 	uncounted    map[uint64]bool // the IDs that only the list in countedIDs excludes
@@ -127,8 +127,10 @@ func (sel *selection) states() []MessageState {
 	return []MessageState{sel.state}
 }
 
-// isPurge reports whether the selection is of all live messages.
-func (sel *selection) isPurge() bool { return sel.filter.Live && sel.match == nil && sel.ids == nil }
+// selectsAllLive reports whether the selection is of all live messages.
+func (sel *selection) selectsAllLive() bool {
+	return sel.filter.Live && sel.match == nil && sel.ids == nil
+}
 
 // excludeLaterLocked limits sel to the messages or reservations that exist now. The cutoff for dead letters comes from
 // count.
@@ -158,12 +160,12 @@ func (sel *selection) covers(row *queue.Row) bool {
 // coversByTime stands in for a list of the counted messages. It excludes those that came due or failed after the count.
 func (sel *selection) coversByTime(row *queue.Row) bool {
 	switch {
-	case sel.selectedMS == 0, sel.ids != nil, sel.spansStates():
+	case sel.countedAtMS == 0, sel.ids != nil, sel.spansStates():
 		return true
 	case sel.state == Ready:
-		return row.Due <= sel.selectedMS
+		return row.Due <= sel.countedAtMS
 	}
-	return row.More == nil || int64(row.More.Last)*1000 <= sel.selectedMS
+	return row.More == nil || int64(row.More.Last)*1000 <= sel.countedAtMS
 }
 
 // maxParsedRows replaces checkpoint.SearchRows for a search that parses bodies, because other searches wait for it.
@@ -269,7 +271,7 @@ func narrowRangeToGroup(r checkpoint.LaneRange, groupName string) checkpoint.Lan
 // prefersScanToIDLookups reports whether sel is for a bulk action on more IDs than fit in one batch. Every batch would
 // look up all of the IDs again, so it is cheaper to scan the lane.
 func (sel *selection) prefersScanToIDLookups() bool {
-	forBulkAction := sel.selectedMS != 0 // set by the count that precedes the action
+	forBulkAction := sel.countedAtMS != 0 // set by the count that precedes the action
 	return forBulkAction && len(sel.ids) > messagesPerStep
 }
 
@@ -335,7 +337,7 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 // more batches follow, but the tally of job classes may read no more.
 func (s *Store) recordReservedBatch(sel *selection, found reservedResult) error {
 	sel.tallyReserved(found.messages)
-	s.countUnreadable(sel, Reserved)
+	s.tallyUnreadableBodies(sel, Reserved)
 	sel.previewTally.reportProgress(found.searched)
 	done := found.next == 0
 	return sel.classTally.spendBudget(found.searched, found.bytesSearched, done)
@@ -448,7 +450,7 @@ func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error)
 
 	sel.countedIDs, sel.listing = sel.listing, nil
 	sel.runningIDs, sel.skipped = sel.skipped, nil
-	sel.selectedMS = s.Now().UnixMilli()
+	sel.countedAtMS = s.Now().UnixMilli()
 	return n, err
 }
 
@@ -498,7 +500,7 @@ func (sel *selection) prepareScanQuery(r checkpoint.LaneRange) checkpoint.LaneRa
 // errTallySpent if more batches follow, but the tally of job classes may read no more.
 func (s *Store) recordScanBatch(sel *selection, state MessageState, found checkpoint.Found) error {
 	sel.findings.noteCorrupt(found.Corrupt)
-	s.countUnreadable(sel, state)
+	s.tallyUnreadableBodies(sel, state)
 	sel.previewTally.reportProgress(found.Searched)
 	return sel.classTally.spendBudget(found.Searched, found.Looked, found.Done)
 }

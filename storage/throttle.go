@@ -87,7 +87,7 @@ func (c *Session) throttleGet() {
 func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Duration, freed <-chan struct{}) {
 	most := a.memoryLimit.Load()
 	free := max(1, most-a.memoryUsed.Load())
-	if free >= most/4 || a.checkpointFailed.Load() || !a.lag.checkpointerRuns.Load() {
+	if free >= most/4 || a.checkpointFailed.Load() || !a.lag.checkpointerRunning.Load() {
 		return 0, nil
 	}
 	a.mu.Lock()
@@ -109,7 +109,7 @@ func (cm *committer) runBackgroundBatch(work func()) {
 	began := time.Now()
 	work()
 	cm.unlockIndex()
-	if held := time.Since(began); held > minTurn && cm.admission.lag.checkpointerRuns.Load() {
+	if held := time.Since(began); held > minTurn && cm.admission.lag.checkpointerRunning.Load() {
 		time.Sleep(min(held, maxTurn))
 	}
 }
