@@ -149,28 +149,28 @@ func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
 
 // addDeadLetter counts the dead letter of op, a KindBury record, and returns its error group. Once the queue has
 // queue.MaxErrorGroups groups, new error classes go to the catch-all group.
-func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (group uint64, err error) {
+func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (groupID uint64, err error) {
 	var fields queue.Fields
 	if op.More != nil {
 		fields = *op.More
 	}
 
-	g, err := c.getOrCatchAll(op.Queue, fields.Group)
+	group, err := c.getOrCatchAll(op.Queue, fields.Group)
 	if err != nil {
 		return 0, err
 	}
 
-	if g.Count == 0 {
+	if group.Count == 0 {
 		c.groupsPerQueue[op.Queue]++
-		g.First = fields.Died
-		if g.Group != catchAllGroup {
-			g.Text = string(fields.GroupText)
+		group.First = fields.Died
+		if group.Group != catchAllGroup {
+			group.Text = string(fields.GroupText)
 		}
 	}
-	g.Count++
-	g.Last = fields.Died
-	g.Sample = op.ID
-	return g.Group, nil
+	group.Count++
+	group.Last = fields.Died
+	group.Sample = op.ID
+	return group.Group, nil
 }
 
 // catchAllGroup is the error group of the dead letters that have none of their own.

@@ -12,16 +12,16 @@ type failureChanges struct {
 	changed map[int]bool // indexes into groups
 }
 
-// countHandledFailure adds the handled failure of op to its group.
-func (b *batch) countHandledFailure(queueName string, op *queue.Op) error {
-	c := &b.failures
-	if c.changed == nil {
-		if err := c.load(b.tx); err != nil {
+// countAckedFailure adds the handled failure of op to its group.
+func (b *batch) countAckedFailure(queueName string, op *queue.Op) error {
+	failures := &b.failures
+	if failures.changed == nil {
+		if err := failures.load(b.tx); err != nil {
 			return err
 		}
 	}
 
-	c.changed[c.groups.Add(queueName, op.More)] = true
+	failures.changed[failures.groups.Add(queueName, op.More)] = true
 	return nil
 }
 

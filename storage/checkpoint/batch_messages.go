@@ -51,7 +51,7 @@ func (b *batch) addNewRow(op *queue.Op) {
 
 	// op.Body is valid only during this call, so the row needs a copy. A large body is stored apart, in a table of its
 	// own. Any other is copied to the end of the encoded row.
-	row.Apart = b.storesApart(op.Body)
+	row.Apart = b.needsBodyRow(op.Body)
 	row.encoded = b.encode(&row.Row)
 	if row.Apart {
 		row.Body = b.copyToSlab(op.Body)
@@ -74,17 +74,17 @@ func (b *batch) applyToLiveMessage(op *queue.Op) error {
 		return nil
 	}
 
-	pending, err := b.loadRow(op)
+	row, err := b.loadRow(op)
 	if err != nil {
 		return err
 	}
-	if pending == nil { // it has no row, normally because a later record removes it
+	if row == nil { // it has no row, normally because a later record removes it
 		return nil
 	}
 	if op.Kind == queue.KindRemove {
-		pending.removed = true
+		row.removed = true
 	} else {
-		b.updateLiveRow(pending, op)
+		b.updateLiveRow(row, op)
 	}
 	return nil
 }
@@ -199,21 +199,21 @@ func (b *batch) standInForCorruptRow(op *queue.Op, key []byte) *newRow {
 	known.Due = op.Due
 
 	// The state before op determines what is deleted from the other tables.
-	before := known
-	before.Enqueued = unknownEnqueueTime
-	before.Apart = true // the body may be stored in a separate table, so delete it there too
+	storedRow := known
+	storedRow.Enqueued = unknownEnqueueTime
+	storedRow.Apart = true // the body may be stored in a separate table, so delete it there too
 	if op.Kind == queue.KindReplace {
-		before.Expire = op.OldExpire
+		storedRow.Expire = op.OldExpire
 	}
 
 	// The caller applies op to this copy.
-	after := known
-	after.Enqueued = b.now
+	workingRow := known
+	workingRow.Enqueued = b.now
 	if schema.LaneOf(key) == queue.LaneReady {
-		after.Due = 0 // a due time would turn the ready message into a delayed one
+		workingRow.Due = 0 // a due time would turn the ready message into a delayed one
 	}
 
-	change := &changedRow{oldKey: key, old: before, newRow: newRow{Row: after}}
+	change := &changedRow{oldKey: key, old: storedRow, newRow: newRow{Row: workingRow}}
 	b.changed[op.ID] = change
 	b.changedInLogOrder = append(b.changedInLogOrder, change)
 	return &change.newRow
@@ -230,14 +230,14 @@ func rowFromKey(key []byte) queue.Row {
 
 // encode returns the value of row in the table Messages, allocated from the slab.
 func (b *batch) encode(row *queue.Row) []byte {
-	n := schema.MaxMessageOverhead
+	maxSize := schema.MaxMessageOverhead
 	if !row.Apart {
-		n += len(row.Body)
+		maxSize += len(row.Body)
 	}
 	if row.More != nil {
-		n += queue.MaxFieldsLen + len(row.More.Worker) + len(row.More.GroupName) + len(row.More.Key) + 3*binary.MaxVarintLen64
+		maxSize += queue.MaxFieldsLen + len(row.More.Worker) + len(row.More.GroupName) + len(row.More.Key) + 3*binary.MaxVarintLen64
 	}
-	return b.takeAppended(schema.AppendMessage(b.reserveSlab(n), row))
+	return b.takeAppended(schema.AppendMessage(b.reserveSlab(maxSize), row))
 }
 
 // messageKey returns the key under which row belongs.
@@ -292,7 +292,7 @@ func (b *batch) putChanged(r *changedRow) {
 		b.del(schema.Messages, r.oldKey)
 	}
 	b.deleteStaleIDAndHold(r, newKey)
-	b.releaseJobKey(r)
+	b.deleteStaleJobKey(r)
 
 	if r.removed {
 		return
@@ -345,7 +345,7 @@ func (b *batch) deleteStaleTimes(r *changedRow) {
 func (b *batch) applyPurge(q *changedQueue, op *queue.Op) {
 	q.PurgedID = op.ID
 	q.Sweep = true
-	q.purged = true
+	q.purgedInBatch = true
 	for i := range b.newRows {
 		b.newRows[i].purge(op.Queue)
 	}

@@ -80,17 +80,17 @@ func (f *File) adjustMaxRows(dirtyPages int) {
 	f.maxRows = min(max(f.maxRows, minBatchRows), maxBatchRows)
 }
 
-// merge advances the merges of the tree's sorted runs in proportion to the bytes written. A failure loses nothing and only
+// advanceMerges advances the merges of the tree's sorted runs in proportion to the bytes written. A failure loses nothing and only
 // leaves more runs, so it does not fail the checkpoint.
-func (f *File) merge(written int) {
-	step := BatchBytes / 2
-	for range min(1+written/(step/mergeFactor), maxMergeSteps) {
-		merged, err := f.Merge(step)
-		for errors.Is(err, syscall.ENOSPC) && step > minBatchBytes {
-			step /= 4
-			merged, err = f.Merge(step)
+func (f *File) advanceMerges(writtenBytes int) {
+	stepBytes := BatchBytes / 2
+	for range min(1+writtenBytes/(stepBytes/mergeFactor), maxMergeSteps) {
+		merged, err := f.Merge(stepBytes)
+		for errors.Is(err, syscall.ENOSPC) && stepBytes > minBatchBytes {
+			stepBytes /= 4
+			merged, err = f.Merge(stepBytes)
 		}
-		if err = f.skipCorrupt(err); err != nil && !errors.Is(err, syscall.ENOSPC) {
+		if err = f.ignoreCorruption(err); err != nil && !errors.Is(err, syscall.ENOSPC) {
 			f.log.Warn("merge of the tree's sorted runs failed and will be retried", "err", err)
 		}
 		if !merged {

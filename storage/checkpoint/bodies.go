@@ -28,7 +28,7 @@ func (f *File) StressRuns() {
 	}))
 }
 
-func (b *batch) storesApart(body []byte) bool {
+func (b *batch) needsBodyRow(body []byte) bool {
 	return b.isLargeBody(body) && b.format >= queue.Format4
 }
 
@@ -39,7 +39,7 @@ func (b *batch) bodyKey(id uint64) []byte {
 // putNewBody adds the write for the body of a message that the batch enqueues, if it is stored apart.
 func (b *batch) putNewBody(r *newRow) {
 	if r.encoded == nil { // a later record may have replaced the body
-		r.Apart = b.storesApart(r.Body)
+		r.Apart = b.needsBodyRow(r.Body)
 	}
 	if r.Apart {
 		b.put(schema.Bodies, b.bodyKey(r.ID), r.Body)
@@ -52,7 +52,7 @@ func (b *batch) putChangedBody(r *changedRow) {
 	if r.Apart && !r.removed {
 		return
 	}
-	r.Apart = !r.removed && b.storesApart(r.Body)
+	r.Apart = !r.removed && b.needsBodyRow(r.Body)
 	if !r.Apart {
 		b.deleteBody(&r.old)
 		return
@@ -82,7 +82,7 @@ func (f *File) FreeDeletedBodies() (more bool) {
 
 // logRemovalFailure logs why deleted bodies were not removed. A failure loses nothing.
 func (f *File) logRemovalFailure(err error) {
-	if err := f.skipCorrupt(err); err != nil && !errors.Is(err, syscall.ENOSPC) {
+	if err := f.ignoreCorruption(err); err != nil && !errors.Is(err, syscall.ENOSPC) {
 		f.log.Warn("deleted bodies were not removed from the tree; will retry", "err", err)
 	}
 }

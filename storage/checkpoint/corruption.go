@@ -35,9 +35,9 @@ func (d *DamageLog) Any() bool { return d.n.Load() > 0 }
 // Damaged reports whether a read has skipped corrupt rows.
 func (f *File) Damaged() bool { return f.damage.Any() }
 
-// skipCorrupt logs a corruption error and returns nil, so that the caller can continue. It returns any other error
+// ignoreCorruption logs a corruption error and returns nil, so that the caller can continue. It returns any other error
 // unchanged.
-func (f *File) skipCorrupt(err error) error {
+func (f *File) ignoreCorruption(err error) error {
 	if damage, ok := errors.AsType[*tree.CorruptError](err); ok {
 		f.logCorrupt(damage)
 		return nil

@@ -86,9 +86,9 @@ func (f *File) restoreDedup(v *tree.View, ix *queue.Index, now int64) error {
 		return err
 	}
 	return v.Scan(schema.Dedup, schema.DedupKey(now, 0, nil), nil, func(key, _ []byte) error {
-		until, q, k, err := schema.DecodeDedupKey(key)
+		until, queueNum, dedupID, err := schema.DecodeDedupKey(key)
 		if err == nil {
-			ix.RestoreDedup(q, k, until)
+			ix.RestoreDedup(queueNum, dedupID, until)
 		}
 		return err
 	})
@@ -132,7 +132,7 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 	deleteErr := f.deleteDedup(sweep.expired)
 	if err := cmp.Or(deleteErr, sweepErr); err != nil {
 		f.dedup.retryLater(sweptShards, now)
-		return false, f.skipCorrupt(err)
+		return false, f.ignoreCorruption(err)
 	}
 	return more, nil
 }
@@ -170,7 +170,7 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 		shard.add(r)
 	}
 	if !allExpiredFit {
-		shard.room = 0 // a full shard is due for a sweep
+		shard.addsBeforeSweep = 0 // a full shard is due for a sweep
 	}
 	f.dedup.replace(i, shard)
 	return nil
@@ -185,7 +185,7 @@ func (f *File) scanShard(s *dedupSweep, i int) (allExpiredFit bool, err error) {
 			s.rowsRead++
 			r, err := schema.DecodeDedupHash(key, value)
 			if err != nil {
-				return f.skipCorrupt(f.corruptError("dedup hash row", err))
+				return f.ignoreCorruption(f.corruptError("dedup hash row", err))
 			}
 
 			switch {
@@ -216,7 +216,7 @@ func (f *File) deleteDedup(hashes []queue.DedupHash) error {
 		return nil
 	})
 	if err == nil {
-		f.merge(len(hashes) * dedupRowBytes)
+		f.advanceMerges(len(hashes) * dedupRowBytes)
 	}
 	return err
 }

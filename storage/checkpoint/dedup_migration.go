@@ -24,7 +24,7 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 		return 0, err
 	}
 
-	f.merge(len(newRows) * dedupRowBytes)
+	f.advanceMerges(len(newRows) * dedupRowBytes)
 	left = total - uint64(len(oldKeys))
 	f.log.Info("migrating dedup IDs to data format 3", "migrated", len(oldKeys), "remaining", left)
 	return left, nil
@@ -111,7 +111,7 @@ func (f *File) dropRenewedDedup(v *tree.View, rows []schema.DedupHashRow) ([]sch
 	latest := rows[:0]
 	for _, r := range rows {
 		storedUntil, err := f.dedupUntil(v, r.Hash)
-		if err = f.skipCorrupt(err); err != nil {
+		if err = f.ignoreCorruption(err); err != nil {
 			return nil, err
 		}
 		if r.Until > storedUntil {

@@ -13,10 +13,10 @@ const (
 	shardBits  = 10
 	shardCount = 1 << shardBits
 
-	minShardRoom = 32     // minimum number of IDs that a shard accepts between two sweeps
-	idsPerWord   = 4      // IDs per 64-bit word of a full filter, unless memory is short
-	sweepPeriod  = 60_000 // ms: timed sweeps run at multiples of it, so that shards share a transaction
-	restPerID    = 100    // ms per ID between a shard's timed sweeps, which limits them to 10,000 rows/s in total
+	minAddsBeforeSweep = 32     // minimum number of IDs that a shard accepts between two sweeps
+	idsPerWord         = 4      // IDs per 64-bit word of a full filter, unless memory is short
+	sweepPeriod        = 60_000 // ms: timed sweeps run at multiples of it, so that shards share a transaction
+	sweepDelayPerID    = 100    // ms per ID between a shard's timed sweeps, which limits them to 10,000 rows/s in total
 )
 
 // dedupShards summarizes the table DedupHashes in memory, by ranges of hashes. Only the holder of the writer lock (see
@@ -29,20 +29,20 @@ type dedupShards struct {
 
 // dedupShard describes one range. The zero value is a range that has not been read yet.
 type dedupShard struct {
-	filter        bloom
-	room          int   // IDs that may be added before the filter must be rebuilt
-	firstExpiry   int64 // Unix ms of the first expiry
-	noSweepBefore int64 // Unix ms before which expiry does not cause a sweep
+	filter          bloom
+	addsBeforeSweep int   // IDs that may be added before the filter must be rebuilt
+	firstExpiry     int64 // Unix ms of the first expiry
+	noSweepBefore   int64 // Unix ms before which expiry does not cause a sweep
 }
 
 // newShard returns an empty shard sized for the given number of IDs plus headroom. The caller then adds them.
-func newShard(ids, maxWords int, now int64) dedupShard {
-	room := ids + ids/2 + minShardRoom
+func newShard(idCount, maxFilterWords int, now int64) dedupShard {
+	room := idCount + idCount/2 + minAddsBeforeSweep
 	return dedupShard{
-		filter:        make(bloom, max(1, min(room/idsPerWord, maxWords))),
-		room:          room,
-		firstExpiry:   math.MaxInt64,
-		noSweepBefore: now + int64(ids)*restPerID,
+		filter:          make(bloom, max(1, min(room/idsPerWord, maxFilterWords))),
+		addsBeforeSweep: room,
+		firstExpiry:     math.MaxInt64,
+		noSweepBefore:   now + int64(idCount)*sweepDelayPerID,
 	}
 }
 
@@ -51,14 +51,14 @@ func (s *dedupShard) add(r schema.DedupHashRow) {
 		word, mask := s.filter.locate(r.Hash)
 		*word |= mask
 	}
-	s.room--
+	s.addsBeforeSweep--
 	s.firstExpiry = min(s.firstExpiry, r.Until)
 }
 
 // needsSweep reports whether the shard needs a sweep: its filter is full or not built yet, or it has expired IDs and
 // its rest period is over.
 func (s *dedupShard) needsSweep(now int64) bool {
-	return s.room <= 0 || max(s.firstExpiry, s.noSweepBefore) <= now-now%sweepPeriod
+	return s.addsBeforeSweep <= 0 || max(s.firstExpiry, s.noSweepBefore) <= now-now%sweepPeriod
 }
 
 func shardOf(h queue.DedupHash) int { return int(binary.BigEndian.Uint16(h[:]) >> (16 - shardBits)) }
@@ -90,7 +90,7 @@ func (d *dedupShards) replace(i int, s dedupShard) {
 func (d *dedupShards) retryLater(shards []int, now int64) {
 	for _, i := range shards {
 		shard := &d.shards[i]
-		shard.room = max(shard.room, minShardRoom)
+		shard.addsBeforeSweep = max(shard.addsBeforeSweep, minAddsBeforeSweep)
 		shard.firstExpiry = now
 		shard.noSweepBefore = now + sweepPeriod
 	}

@@ -51,7 +51,7 @@ func (p *delayedPage) spendBudgetOrEndPage(key []byte, size int) error {
 		p.next = queue.TimeKey{At: int64(due), ID: id}
 		return tree.ErrStop
 	}
-	p.limits.ReadBytes -= int64(skipOverhead + size)
+	p.limits.ReadBytes -= int64(rowScanOverhead + size)
 	return nil
 }
 

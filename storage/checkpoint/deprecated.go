@@ -36,11 +36,11 @@ func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, max int, budget
 // sizes are subtracted. The read stops early after about maxFieldBytes of optional fields, such as errors and traces.
 //
 // Deprecated: use Expiries and ReadDelayed.
-func (f *File) ReadTimes(from queue.TimeKey, horizon int64, maxRows int, maxFieldBytes int64, bodyBudget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
+func (f *File) ReadTimes(start queue.TimeKey, horizon int64, maxRows int, maxFieldBytes int64, bodyBudget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
 	completeRows := 0
 	fieldBytesLeft := maxFieldBytes
 	err = f.View(func(v *tree.View) (err error) {
-		rows, next, more, err = f.scanTimes(v, from, horizon, maxRows)
+		rows, next, more, err = f.scanTimes(v, start, horizon, maxRows)
 		if err != nil {
 			return err
 		}
@@ -61,41 +61,41 @@ func (f *File) ReadTimes(from queue.TimeKey, horizon int64, maxRows int, maxFiel
 // attachMessages reads the message of each due time in rows into its field Row. It stops after an error, or once the
 // messages' optional fields exceed maxFieldBytes. It returns how many rows it has handled, and what is left of that
 // limit.
-func (f *File) attachMessages(v *tree.View, rows []queue.TimeRow, maxFieldBytes int64, bodyBudget *int64) (handled int, bytesLeft int64, err error) {
-	bytesLeft = maxFieldBytes
-	for handled < len(rows) && bytesLeft >= 0 {
-		entry := &rows[handled]
+func (f *File) attachMessages(v *tree.View, timers []queue.TimeRow, maxFieldBytes int64, bodyBudget *int64) (handled int, fieldBytesLeft int64, err error) {
+	fieldBytesLeft = maxFieldBytes
+	for handled < len(timers) && fieldBytesLeft >= 0 {
+		timer := &timers[handled]
 		handled++
-		if entry.Kind != queue.TimeDue {
+		if timer.Kind != queue.TimeDue {
 			continue
 		}
 
-		readErr := readDelayed(v, entry, bodyBudget) // sets entry.Row if the message exists
-		if entry.Row != nil {
-			bytesLeft -= optionalFieldsSize(entry.Row.More)
+		readErr := readDelayed(v, timer, bodyBudget) // sets entry.Row if the message exists
+		if timer.Row != nil {
+			fieldBytesLeft -= optionalFieldsSize(timer.Row.More)
 		}
-		if err := f.skipCorrupt(readErr); err != nil {
-			return handled, bytesLeft, err
+		if err := f.ignoreCorruption(readErr); err != nil {
+			return handled, fieldBytesLeft, err
 		}
 	}
-	return handled, bytesLeft, nil
+	return handled, fieldBytesLeft, nil
 }
 
 // readDelayed reads the message of a due row.
-func readDelayed(v *tree.View, t *queue.TimeRow, budget *int64) error {
-	key := schema.MessageKey(t.Queue, queue.LaneDelayed, uint64(t.At), t.ID)
+func readDelayed(v *tree.View, timer *queue.TimeRow, bodyBudget *int64) error {
+	key := schema.MessageKey(timer.Queue, queue.LaneDelayed, uint64(timer.At), timer.ID)
 	value, found, err := v.Get(schema.Messages, key)
 	if err != nil || !found {
 		return err
 	}
 	row, err := schema.DecodeMessage(key, value)
-	if size := int64(len(row.Body)); size < min(smallBody, *budget) && !row.Apart {
+	if size := int64(len(row.Body)); size < min(smallBody, *bodyBudget) && !row.Apart {
 		row.Body = append([]byte{}, row.Body...)
-		*budget -= size
+		*bodyBudget -= size
 	} else {
 		row.Body = nil
 	}
-	t.Row = &row
+	timer.Row = &row
 	return err
 }
 

@@ -44,16 +44,16 @@ const (
 
 // GroupSizes counts the ready messages of message groups, keyed by group hash. If complete is true, the groups that
 // are missing from sizes have no ready messages. It needs no lock.
-func (f *File) GroupSizes(c GroupCount) (sizes map[uint64]*GroupSize, complete bool, err error) {
-	g := groupCounter{GroupCount: c, file: f, sizes: make(map[uint64]*GroupSize)}
+func (f *File) GroupSizes(query GroupCount) (sizes map[uint64]*GroupSize, complete bool, err error) {
+	g := groupCounter{GroupCount: query, file: f, sizes: make(map[uint64]*GroupSize)}
 	err = f.View(func(v *tree.View) (err error) {
 		g.view = v
-		if err = g.countChosen(c.Budget / 4 * 3); err == nil {
-			complete, err = g.countOthers(c.Budget / 4)
+		if err = g.countWantedAndLargest(query.Budget / 4 * 3); err == nil {
+			complete, err = g.countOthers(query.Budget / 4)
 		}
 		return err
 	})
-	if g.spent > c.Budget/8 {
+	if g.spent > query.Budget/8 {
 		f.DropPages()
 	}
 	return g.sizes, complete, err
@@ -68,9 +68,9 @@ type groupCounter struct {
 	spent int64
 }
 
-// countChosen counts the groups in Wanted and those that a sample of keys shows to be the largest. It counts the
+// countWantedAndLargest counts the groups in Wanted and those that a sample of keys shows to be the largest. It counts the
 // smallest first, so that their unused share of the budget goes to the larger ones.
-func (g *groupCounter) countChosen(budget int64) error {
+func (g *groupCounter) countWantedAndLargest(budget int64) error {
 	sample, err := g.sampleGroups()
 	if err != nil {
 		return err

@@ -14,9 +14,9 @@ import (
 // used. If a limit ends the read early, ReadGroups lowers read.To (in a sweep) or truncates read.Groups to the groups
 // that it has read. The caller must not hold a lock that the callback read.Removed takes: in package storage, that is
 // the index lock.
-func (f *File) ReadGroups(r WindowRange, read *queue.GroupRead) error {
+func (f *File) ReadGroups(limits WindowRange, read *queue.GroupRead) error {
 	return f.View(func(v *tree.View) error {
-		g := groupReader{file: f, view: v, limits: r, read: read, began: time.Now()}
+		g := groupReader{file: f, view: v, limits: limits, read: read, began: time.Now()}
 		if read.Sweep {
 			return g.sweep()
 		}
@@ -43,17 +43,17 @@ func (g *groupReader) budgetSpent() bool {
 
 // scan visits the rows of the queue's ready messages, starting at the position `from` and stopping before the group
 // whose hash is `end`. For a deleted row, visit receives a nil value.
-func (g *groupReader) scan(from queue.ReadyPlace, end uint64, visit func(at queue.ReadyPlace, key, value []byte, size int) error) error {
-	each := func(key, value []byte, size int) error {
+func (g *groupReader) scan(from queue.ReadyPlace, endHash uint64, visit func(at queue.ReadyPlace, key, value []byte, size int) error) error {
+	visitKey := func(key, value []byte, size int) error {
 		order, _, err := schema.DecodeMessageKey(key)
 		if err != nil {
 			return g.file.corruptError("message row", err)
 		}
 		return visit(queue.ReadyPlace{Order: order, ID: schema.PlaceInOrder(key)}, key, value, size)
 	}
-	return g.view.ScanWithDeleted(schema.Messages, schema.MessageKey(g.limits.Queue, queue.LaneReady, from.Order, from.ID), groupStart(g.limits.Queue, end),
-		func(key, value []byte) error { return each(key, value, len(value)) },
-		func(key []byte, size int) error { return each(key, nil, size) }, g.file.logCorrupt)
+	return g.view.ScanWithDeleted(schema.Messages, schema.MessageKey(g.limits.Queue, queue.LaneReady, from.Order, from.ID), groupStart(g.limits.Queue, endHash),
+		func(key, value []byte) error { return visitKey(key, value, len(value)) },
+		func(key []byte, size int) error { return visitKey(key, nil, size) }, g.file.logCorrupt)
 }
 
 // groupStart returns a lower bound for the keys of the message group with this hash.
@@ -65,14 +65,14 @@ func groupStart(q uint32, hash uint64) []byte {
 // corrupt. value is nil for a deleted row. Both the messages returned and the bytes skipped are limited. At either
 // limit, collectRow sets rows.Next to the sort key at which the next read resumes.
 func (g *groupReader) collectRow(rows *queue.GroupRows, sortKey queue.ReadyPlace, key, value []byte, bytesRead int) error {
-	deleted := value == nil
-	if !deleted && g.hasEnough(rows) {
+	isTombstone := value == nil
+	if !isTombstone && g.hasEnough(rows) {
 		rows.Next = sortKey
 		return nil
 	}
 
 	// g.removed knows of the removals that have not reached the tree yet.
-	if deleted || g.removed(key) {
+	if isTombstone || g.removalPending(key) {
 		g.spendSkipBudget(rows, sortKey, bytesRead)
 		return nil
 	}
@@ -86,7 +86,7 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, sortKey queue.ReadyPlace
 	sameGroupAndPriority := row.Order() == sortKey.Order
 	if !sameGroupAndPriority {
 		err := fmt.Errorf("message %d is stored outside its group or priority", row.ID)
-		return g.file.skipCorrupt(g.file.corruptError("message row", err))
+		return g.file.ignoreCorruption(g.file.corruptError("message row", err))
 	}
 	if isPurged(&row, g.limits.PurgedID) {
 		g.spendSkipBudget(rows, sortKey, bytesRead)
@@ -99,7 +99,7 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, sortKey queue.ReadyPlace
 // appendWithBody appends a copy of the message to rows and charges it to the budget, unless its body is corrupt.
 func (g *groupReader) appendWithBody(rows *queue.GroupRows, row *queue.Row) error {
 	if err := g.file.attachBody(g.view, row); err != nil {
-		return g.file.skipCorrupt(err)
+		return g.file.ignoreCorruption(err)
 	}
 	g.limits.Rows--
 	copied := g.limits.copyAndCharge(*row)
@@ -116,13 +116,13 @@ func (g *groupReader) hasEnough(rows *queue.GroupRows) bool {
 // spendSkipBudget ends the read of a group once the budget for skipped rows is spent. That bounds the time taken by a
 // long run of deleted rows.
 func (g *groupReader) spendSkipBudget(rows *queue.GroupRows, at queue.ReadyPlace, size int) {
-	g.limits.SkipBytes -= int64(skipOverhead + size)
+	g.limits.SkipBytes -= int64(rowScanOverhead + size)
 	if g.limits.SkipBytes <= 0 {
 		rows.Next = queue.ReadyPlace{Order: at.Order, ID: at.ID + 1}
 	}
 }
 
-func (g *groupReader) removed(key []byte) bool {
+func (g *groupReader) removalPending(key []byte) bool {
 	_, id, _ := schema.DecodeMessageKey(key) // scan has checked it
 	return g.read.Removed != nil && g.read.Removed(id)
 }
@@ -161,8 +161,8 @@ func (g *groupReader) refillGroup(rows *queue.GroupRows) error {
 	})
 }
 
-// longNeighbors is how many groups after a long one a sweep assumes to be long too, and seeks past at once.
-const longNeighbors = 7
+// seeksAfterLongGroup is how many groups after a long one a sweep assumes to be long too, and seeks past at once.
+const seeksAfterLongGroup = 7
 
 // sweep reads the first messages of each group with a hash in [g.read.From, g.read.To), and seeks past the rest of
 // a long group. If it runs into its limits, it lowers g.read.To to the first group that it has not read.
@@ -192,18 +192,18 @@ type groupSweep struct {
 
 	mustSeek       bool // the sweep continues with a seek to seekHash
 	seekHash       uint64
-	eagerSeeksLeft int // see longNeighbors
+	eagerSeeksLeft int // see seeksAfterLongGroup
 }
 
 // visitRow adds a row to its group, or skips it if enough of that group has been read.
-func (s *groupSweep) visitRow(at queue.ReadyPlace, key, value []byte, size int) error {
-	if hash := groupHashOf(at.Order); hash != s.currentHash {
+func (s *groupSweep) visitRow(sortKey queue.ReadyPlace, key, value []byte, size int) error {
+	if hash := groupHashOf(sortKey.Order); hash != s.currentHash {
 		if s.currentHash != 0 && s.reader.budgetSpent() {
 			s.reader.read.To = hash
 			return tree.ErrStop
 		}
 		s.finishGroup()
-		s.rows = queue.GroupRows{From: at}
+		s.rows = queue.GroupRows{From: sortKey}
 		s.currentHash = hash
 		s.skippedRows = 0
 	}
@@ -211,7 +211,7 @@ func (s *groupSweep) visitRow(at queue.ReadyPlace, key, value []byte, size int) 
 	if hitLimit(&s.rows) {
 		return s.skipRow()
 	}
-	return s.reader.collectRow(&s.rows, at, key, value, size)
+	return s.reader.collectRow(&s.rows, sortKey, key, value, size)
 }
 
 // skipRow steps over a few rows, which is cheaper than a seek if the group is short. After that it stops the scan for
@@ -224,7 +224,7 @@ func (s *groupSweep) skipRow() error {
 	case s.skippedRows < 2*skipsBeforeSeek:
 		return nil
 	default:
-		s.eagerSeeksLeft = longNeighbors
+		s.eagerSeeksLeft = seeksAfterLongGroup
 	}
 
 	s.mustSeek = true
@@ -240,12 +240,12 @@ func (s *groupSweep) finishGroup() {
 }
 
 // mayHaveGroups reports whether the ready lane of a queue has grouped messages. A deleted one counts, because skipping those can take long.
-func (f *File) mayHaveGroups(v *tree.View, num uint32) (found bool, err error) {
+func (f *File) mayHaveGroups(v *tree.View, queueNum uint32) (found bool, err error) {
 	stop := func([]byte, int) error {
 		found = true
 		return tree.ErrStop
 	}
-	err = v.ScanWithDeleted(schema.Messages, groupStart(num, queue.FirstGroupHash), laneEnd(num, queue.LaneReady),
+	err = v.ScanWithDeleted(schema.Messages, groupStart(queueNum, queue.FirstGroupHash), laneEnd(queueNum, queue.LaneReady),
 		func(key, _ []byte) error { return stop(key, 0) }, stop, f.logCorrupt)
 	return found, err
 }

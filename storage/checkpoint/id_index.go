@@ -67,7 +67,7 @@ func (f *File) writeIDChunk(rows []idRow, indexed int64, progress func(done int6
 		}
 		rows = rows[n:]
 		indexed += int64(n)
-		f.merge(n * writeOverhead)
+		f.advanceMerges(n * writeOverhead)
 		f.DropPages() // keeps the resident memory small
 		progress(indexed)
 	}
@@ -139,11 +139,11 @@ func (f *File) putIDRows(rows []idRow) (n int, err error) {
 	err = f.Update(func(tx *tree.Tx) (err error) {
 		for ; err == nil && n < min(len(rows), maxBatchRows) && tx.DirtyPages() < maxDirtyPages/3; n++ {
 			r := rows[n]
-			key := schema.MessageKey(r.queue, r.lane, r.order, r.id)
+			messageKey := schema.MessageKey(r.queue, r.lane, r.order, r.id)
 			if r.lane == queue.LaneReady {
-				key = schema.AppendReadyKey(nil, r.queue, r.order, r.position, r.id)
+				messageKey = schema.AppendReadyKey(nil, r.queue, r.order, r.position, r.id)
 			}
-			err = tx.Put(schema.IDs, schema.IDKey(r.queue, r.id), schema.AppendID(nil, key))
+			err = tx.Put(schema.IDs, schema.IDKey(r.queue, r.id), schema.AppendID(nil, messageKey))
 		}
 		return err
 	})

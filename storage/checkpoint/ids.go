@@ -22,11 +22,11 @@ var AllOrders = Orders{0, math.MaxUint64}
 //
 // Ready messages are sorted by their order, a number that combines message group and priority. Most are not indexed by
 // ID, so FindIn has to search for them, which it does only in the range of orders given by `within`.
-func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, within Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
-	readyRange := LaneRange{
+func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, readyRange Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
+	query := LaneRange{
 		Queue: queueNum,
-		From:  Place{Order: within.From},
-		Until: within.Until,
+		From:  Place{Order: readyRange.From},
+		Until: readyRange.Until,
 		IDs:   map[uint64]bool{id: true},
 		Rows:  1,
 		Bytes: math.MaxInt64,
@@ -38,11 +38,11 @@ func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, within Order
 	for {
 		var found Found
 		err := f.View(func(v *tree.View) (err error) {
-			found, lane, err = f.searchByID(v, id, readyRange)
+			found, lane, err = f.searchByID(v, id, query)
 			return err
 		})
 		if err != nil {
-			return row, lane, false, f.skipCorrupt(err)
+			return row, lane, false, f.ignoreCorruption(err)
 		}
 		if len(found.Rows) > 0 {
 			return found.Rows[0], lane, true, nil
@@ -51,7 +51,7 @@ func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, within Order
 			return row, lane, false, nil
 		}
 
-		readyRange.From = found.Next
+		query.From = found.Next
 		f.DropPages() // keeps the memory-mapped file from filling resident memory
 	}
 }
@@ -97,58 +97,58 @@ type idSeeker func(at Place) (next Place, ok bool)
 // continues at (priority 2, ID 7).
 func (f *File) newIDSeeker(v *tree.View, r *LaneRange) (idSeeker, error) {
 	ids := slices.Sorted(maps.Keys(r.IDs))
-	indexed, err := f.indexedPlaces(v, r, ids)
+	indexed, err := f.indexedSortKeys(v, r, ids)
 	if err != nil {
 		return nil, err
 	}
 
 	return func(from Place) (Place, bool) {
-		guess, hasGuess := nextUnindexedPlace(r.Lane, ids, from)
+		probe, hasProbe := nextUnindexedSortKey(r.Lane, ids, from)
 
 		// Return the guess or the next sort key from the index, whichever is lower.
-		i, _ := slices.BinarySearchFunc(indexed, from, comparePlaces)
+		i, _ := slices.BinarySearchFunc(indexed, from, compareSortKeys)
 		if i == len(indexed) {
-			return guess, hasGuess
+			return probe, hasProbe
 		}
-		if hasGuess && comparePlaces(guess, indexed[i]) <= 0 {
-			return guess, true
+		if hasProbe && compareSortKeys(probe, indexed[i]) <= 0 {
+			return probe, true
 		}
 		return indexed[i], true
 	}, nil
 }
 
-// nextUnindexedPlace returns the first place, not before at, that one of the sorted ids may have without a row in the
+// nextUnindexedSortKey returns the first place, not before at, that one of the sorted ids may have without a row in the
 // table IDs, which only ready messages can lack.
-func nextUnindexedPlace(lane queue.TreeLane, ids []uint64, at Place) (next Place, ok bool) {
-	if lane != queue.LaneReady || len(ids) == 0 {
+func nextUnindexedSortKey(lane queue.TreeLane, sortedIDs []uint64, from Place) (next Place, ok bool) {
+	if lane != queue.LaneReady || len(sortedIDs) == 0 {
 		return Place{}, false
 	}
 
 	// Try the next wanted ID at this priority, or else the lowest one at the next priority.
-	if i, _ := slices.BinarySearch(ids, at.ID); i < len(ids) {
-		return Place{at.Order, ids[i]}, true
+	if i, _ := slices.BinarySearch(sortedIDs, from.ID); i < len(sortedIDs) {
+		return Place{from.Order, sortedIDs[i]}, true
 	}
-	return Place{at.Order + 1, ids[0]}, true
+	return Place{from.Order + 1, sortedIDs[0]}, true
 }
 
-// indexedPlaces returns the sorted places that the table IDs has for these messages in the queue and lane of r.
-func (f *File) indexedPlaces(v *tree.View, r *LaneRange, ids []uint64) ([]Place, error) {
-	var places []Place
+// indexedSortKeys returns the sorted places that the table IDs has for these messages in the queue and lane of r.
+func (f *File) indexedSortKeys(v *tree.View, r *LaneRange, ids []uint64) ([]Place, error) {
+	var sortKeys []Place
 	for _, id := range ids {
 		key, err := f.keyByID(v, r.Queue, id)
 		if err != nil {
 			return nil, err
 		}
 		if key != nil && schema.LaneOf(key) == r.Lane {
-			places = append(places, sortKeyOf(key))
+			sortKeys = append(sortKeys, sortKeyOf(key))
 		}
 	}
 
-	slices.SortFunc(places, comparePlaces)
-	return places, nil
+	slices.SortFunc(sortKeys, compareSortKeys)
+	return sortKeys, nil
 }
 
-func comparePlaces(a, b Place) int {
+func compareSortKeys(a, b Place) int {
 	return cmp.Or(cmp.Compare(a.Order, b.Order), cmp.Compare(a.ID, b.ID))
 }
 
@@ -158,7 +158,7 @@ func (f *File) keyByID(v *tree.View, q uint32, id uint64) ([]byte, error) {
 	key := schema.IDKey(q, id)
 	value, found, err := v.Get(schema.IDs, key)
 	if err != nil || !found {
-		return nil, f.skipCorrupt(err)
+		return nil, f.ignoreCorruption(err)
 	}
 	message, err := schema.DecodeID(key, value)
 	if err != nil {

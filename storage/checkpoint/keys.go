@@ -23,8 +23,8 @@ func (b *batch) deleteJobKey(row *queue.Row) {
 	}
 }
 
-// releaseJobKey deletes the job key of a message that is removed, buried or moved to another queue.
-func (b *batch) releaseJobKey(r *changedRow) {
+// deleteStaleJobKey deletes the job key of a message that is removed, buried or moved to another queue.
+func (b *batch) deleteStaleJobKey(r *changedRow) {
 	if r.removed || r.Died != 0 || r.Queue != r.old.Queue {
 		b.deleteJobKey(&r.old)
 	}
@@ -53,7 +53,7 @@ func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.Ke
 		return v.ScanIntact(schema.Keys, newest, oldest, func(entryKey, entryValue []byte) error {
 			_, id, groupAndPriority, err := schema.DecodeKeyRow(entryKey, entryValue)
 			if err != nil {
-				return f.skipCorrupt(f.corruptError("job key row", err))
+				return f.ignoreCorruption(f.corruptError("job key row", err))
 			}
 
 			examined++
@@ -64,7 +64,7 @@ func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.Ke
 
 			row, found, err := f.keyedMessage(v, queueNum, id, groupAndPriority)
 			if err != nil {
-				return f.skipCorrupt(err)
+				return f.ignoreCorruption(err)
 			}
 
 			// Two job keys may have the same hash, so check the message itself.
@@ -83,11 +83,11 @@ func holdsJobKey(row *queue.Row, jobKey string) bool {
 }
 
 // keyedMessage reads the message that a row of the table Keys refers to, without its body.
-func (f *File) keyedMessage(v *tree.View, num uint32, id, order uint64) (row queue.KeyRow, found bool, err error) {
-	key := schema.AppendReadyKey(nil, num, order, 0, id)
+func (f *File) keyedMessage(v *tree.View, queueNum uint32, id, groupAndPriority uint64) (row queue.KeyRow, found bool, err error) {
+	key := schema.AppendReadyKey(nil, queueNum, groupAndPriority, 0, id)
 	value, found, err := v.Get(schema.Messages, key)
-	if err = f.skipCorrupt(err); err == nil && !found {
-		key, err = f.keyByID(v, num, id)
+	if err = f.ignoreCorruption(err); err == nil && !found {
+		key, err = f.keyByID(v, queueNum, id)
 		if key != nil {
 			value, found, err = v.Get(schema.Messages, key)
 		}

@@ -42,13 +42,13 @@ func (f *File) readLanes(v *tree.View, r *schema.Queue) (err error) {
 }
 
 // firstDue returns the due time of the first key in a queue's delayed lane, or 0. A deleted row counts, because skipping those can take long.
-func (f *File) firstDue(v *tree.View, num uint32) (at int64, err error) {
+func (f *File) firstDue(v *tree.View, queueNum uint32) (at int64, err error) {
 	first := func(key []byte, _ int) error {
 		due, _, _ := schema.DecodeMessageKey(key) // ReadDelayed reports an invalid key
 		at = int64(due)
 		return tree.ErrStop
 	}
-	from, to := schema.LaneGroup(num, queue.LaneDelayed), laneEnd(num, queue.LaneDelayed)
+	from, to := schema.LaneGroup(queueNum, queue.LaneDelayed), laneEnd(queueNum, queue.LaneDelayed)
 	err = v.ScanWithDeleted(schema.Messages, from, to, func(key, _ []byte) error { return first(key, 0) }, first, f.logCorrupt)
 	return at, err
 }

@@ -13,21 +13,21 @@ const leaseClockID = 0
 
 // leaseChanges are a batch's changes to the table Leases.
 type leaseChanges struct {
-	stored bool              // the tree has leases
-	rows   map[uint64][]byte // by message ID; nil: deleted
+	treeHasLeases bool              // the tree has leases
+	rows          map[uint64][]byte // by message ID; nil: deleted
 }
 
 // initLeaseChanges initializes b.leases. It notes whether the tree has any lease, so that acks need no lookup if it has
 // none.
 func (b *batch) initLeaseChanges() error {
 	b.leases = leaseChanges{rows: make(map[uint64][]byte)}
-	n, err := b.tx.Count(schema.Leases, nil)
-	if n == 1 { // usually the clock, but a repair may have dropped that row
+	leaseCount, err := b.tx.Count(schema.Leases, nil)
+	if leaseCount == 1 { // usually the clock, but a repair may have dropped that row
 		if _, found, _ := b.tx.Get(schema.Leases, schema.LeaseKey(leaseClockID)); found {
-			n = 0
+			leaseCount = 0
 		}
 	}
-	b.leases.stored = n > 0
+	b.leases.treeHasLeases = leaseCount > 0
 	return err
 }
 
@@ -60,7 +60,7 @@ func (b *batch) endLease(op *queue.Op) {
 
 	// Most messages have no stored lease, so look in the tree only if it can have one.
 	mayPredateBatch := op.ID < b.firstNewID || op.Kind == queue.KindLeaseEnd
-	if !b.leases.stored || !mayPredateBatch {
+	if !b.leases.treeHasLeases || !mayPredateBatch {
 		return
 	}
 	if _, inTree, _ := b.tx.Get(schema.Leases, schema.LeaseKey(op.ID)); inTree {
@@ -99,7 +99,7 @@ func (f *File) LeasedRows(leases []*queue.Lease) (map[uint64]queue.LeasedRow, er
 	return rows, f.View(func(v *tree.View) (err error) {
 		for _, l := range leases {
 			keys := schema.PossibleKeys(l.Queue, queue.OrderOf(l.GroupHash, l.Pri), l.Position, l.Due, l.ID)
-			if rows[l.ID], err = f.firstRow(v, keys); err != nil {
+			if rows[l.ID], err = f.firstIntactRow(v, keys); err != nil {
 				return err
 			}
 		}
@@ -113,14 +113,14 @@ func (f *File) RowsOf(ops []*queue.Op) ([]queue.LeasedRow, error) {
 	rows := make([]queue.LeasedRow, len(ops))
 	return rows, f.View(func(v *tree.View) (err error) {
 		for i := 0; i < len(ops) && err == nil; i++ {
-			rows[i], err = f.firstRow(v, possibleKeys(ops[i]))
+			rows[i], err = f.firstIntactRow(v, possibleKeys(ops[i]))
 		}
 		return err
 	})
 }
 
-// firstRow returns the first intact message under one of keys, without its body. Row is nil if there is none.
-func (f *File) firstRow(v *tree.View, keys [][]byte) (queue.LeasedRow, error) {
+// firstIntactRow returns the first intact message under one of keys, without its body. Row is nil if there is none.
+func (f *File) firstIntactRow(v *tree.View, keys [][]byte) (queue.LeasedRow, error) {
 	for _, key := range keys {
 		value, found, err := v.Get(schema.Messages, key)
 		if err == nil && found {
@@ -130,7 +130,7 @@ func (f *File) firstRow(v *tree.View, keys [][]byte) (queue.LeasedRow, error) {
 				return queue.LeasedRow{Row: &row, Lane: schema.LaneOf(key)}, nil
 			}
 		}
-		if err = f.skipCorrupt(err); err != nil {
+		if err = f.ignoreCorruption(err); err != nil {
 			return queue.LeasedRow{}, err
 		}
 	}

@@ -41,8 +41,8 @@ func (f *File) RetryBound(num uint32) (bound uint64, err error) {
 
 // SetRetryBound stores the latest due time of the retries that a scan of all the queue's delayed rows has found. The tree must have been in
 // format 3 when that scan began. It may be called concurrently with any other method.
-func (f *File) SetRetryBound(num uint32, last int64) error {
-	key := schema.QueueKey(num)
+func (f *File) SetRetryBound(queueNum uint32, latestRetryDue int64) error {
+	key := schema.QueueKey(queueNum)
 	return f.Update(func(tx *tree.Tx) error {
 		value, found, err := tx.Get(schema.Queues, key)
 		if err != nil || !found {
@@ -52,7 +52,7 @@ func (f *File) SetRetryBound(num uint32, last int64) error {
 		if err != nil {
 			return err
 		}
-		q.LastRetry, q.RetriesBounded = max(q.LastRetry, last), true
+		q.LastRetry, q.RetriesBounded = max(q.LastRetry, latestRetryDue), true
 		return tx.Put(schema.Queues, key, schema.AppendQueue(nil, &q))
 	})
 }

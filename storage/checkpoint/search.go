@@ -99,18 +99,18 @@ type laneSearch struct {
 // s.noteCorrupt. The range runs from s.cursor through the messages whose Order is s.query.Until. Order is what sorts a
 // lane: the group and priority if ready, the due time if delayed, and the LSN of the burial if dead.
 func (s *laneSearch) scanLane() error {
-	r := &s.query
+	query := &s.query
 
 	// End the scan by its key range, because the first row past r.Until may lie behind many deleted ones.
-	end := laneEnd(r.Queue, r.Lane)
-	if r.Until < math.MaxUint64 {
-		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
+	end := laneEnd(query.Queue, query.Lane)
+	if query.Until < math.MaxUint64 {
+		end = schema.MessageKey(query.Queue, query.Lane, query.Until+1, 0)
 	}
 
-	for s.cursor.Order <= r.Until {
+	for s.cursor.Order <= query.Until {
 		s.mustSeek = false
 		s.skippedSinceSeek = 0
-		from := schema.MessageKey(r.Queue, r.Lane, s.cursor.Order, s.cursor.ID)
+		from := schema.MessageKey(query.Queue, query.Lane, s.cursor.Order, s.cursor.ID)
 		if err := s.view.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt); err != nil {
 			return err
 		}
@@ -224,7 +224,7 @@ func (f *File) Reread(r LaneRange, rows []queue.Row) (current []queue.Row, err e
 		for i := range rows {
 			key := keyInLane(r.Queue, r.Lane, &rows[i])
 			value, found, err := v.Get(schema.Messages, key)
-			if err = f.skipCorrupt(err); err != nil {
+			if err = f.ignoreCorruption(err); err != nil {
 				return err
 			}
 			if !found {

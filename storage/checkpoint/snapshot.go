@@ -13,8 +13,8 @@ import (
 // AdoptCopy verifies every row of the file at path, a snapshot of another node's tree, and prepares it for use by
 // this node. The local log must begin after the returned position. history and master are as for SetRole.
 func AdoptCopy(path string, history [16]byte, master string, progress func(done, total int64)) (at ulog.Position, err error) {
-	rep, err := tree.Check(path, tree.Options{Tables: schema.Specs()}, progress, nil)
-	for _, problem := range rep.Problems {
+	report, err := tree.Check(path, tree.Options{Tables: schema.Specs()}, progress, nil)
+	for _, problem := range report.Problems {
 		if err == nil && !errors.Is(problem, tree.ErrRowsLost) { // the other node does not have those rows either
 			err = problem
 		}

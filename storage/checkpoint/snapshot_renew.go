@@ -14,7 +14,7 @@ import (
 // leases. It skips the given number of receipts, which the original server may have issued since the snapshot. With
 // recount, the queues' counters are recomputed from their rows. Renew opens and locks the file itself, so the file must
 // not be open.
-func Renew(path string, receipts uint64, recount bool) error {
+func Renew(path string, receiptsToSkip uint64, recount bool) error {
 	leaseKeys, err := prepareRenewal(path, recount)
 	if err != nil {
 		return err
@@ -22,7 +22,7 @@ func Renew(path string, receipts uint64, recount bool) error {
 
 	// Make the changes in the transaction that marks the snapshot as needing no log. That opens the file again.
 	_, err = detachFromLog(path, func(tx *tree.Tx, base *schema.Base) error {
-		base.Receipts += receipts
+		base.Receipts += receiptsToSkip
 		for _, key := range leaseKeys {
 			if _, _, err := tx.Delete(schema.Leases, key); err != nil {
 				return err

@@ -7,8 +7,8 @@ import (
 	"qserver/storage/tree"
 )
 
-// skipOverhead is what a skipped row is charged to a byte budget, in addition to its size.
-const skipOverhead = 128
+// rowScanOverhead is what a skipped row is charged to a byte budget, in addition to its size.
+const rowScanOverhead = 128
 
 // WindowRange selects messages without a group from the ready lane of a queue.
 type WindowRange struct {
@@ -68,7 +68,7 @@ func (w *windowReader) collectRow(key, value []byte) error {
 	}
 
 	if err := w.file.attachBody(w.view, &row); err != nil {
-		return w.file.skipCorrupt(err)
+		return w.file.ignoreCorruption(err)
 	}
 	copied := w.limits.copyAndCharge(row) // deducts its size from the bytes that the page has left
 	w.window.Rows = append(w.window.Rows, copied)
@@ -82,7 +82,7 @@ func (w *windowReader) isFull() bool {
 
 // skipRow charges a deleted or purged row to SkipBytes, so that a long run of them cannot stall the read.
 func (w *windowReader) skipRow(key []byte, size int) error {
-	w.limits.SkipBytes -= int64(skipOverhead + size)
+	w.limits.SkipBytes -= int64(rowScanOverhead + size)
 	if w.limits.SkipBytes > 0 {
 		return nil
 	}

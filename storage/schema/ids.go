@@ -38,20 +38,20 @@ func AppendID(b, message []byte) []byte {
 }
 
 // DecodeID returns the key in Messages that a row of the table IDs leads to.
-func DecodeID(key, b []byte) (message []byte, err error) {
-	q, id, err := DecodeIDKey(key)
-	if err != nil || len(b) == 0 {
+func DecodeID(key, value []byte) (messageKey []byte, err error) {
+	queueNum, id, err := DecodeIDKey(key)
+	if err != nil || len(value) == 0 {
 		return nil, errors.Join(err, errNoLane)
 	}
-	d := decoder{rest: b[1:]}
-	lane := queue.TreeLane(b[0])
+	d := decoder{rest: value[1:]}
+	lane := queue.TreeLane(value[0])
 	order := d.uvarint()
 	if lane == queue.LaneReady && len(d.rest) > 0 {
-		message = AppendReadyKey(nil, q, order, d.uvarint(), id)
+		messageKey = AppendReadyKey(nil, queueNum, order, d.uvarint(), id)
 	} else {
-		message = MessageKey(q, lane, order, id)
+		messageKey = MessageKey(queueNum, lane, order, id)
 	}
-	return message, d.finish("id row")
+	return messageKey, d.finish("id row")
 }
 
 var errNoLane = errors.New("id row: the lane is missing")

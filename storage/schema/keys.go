@@ -30,11 +30,11 @@ func AppendKeyRow(b []byte, q uint32, jobKey string, id uint64) []byte {
 func AppendKeyValue(b []byte, row *queue.Row) []byte { return binary.AppendUvarint(b, row.Order()) }
 
 // DecodeKeyRow returns the queue, ID and order of the message that a row of the table Keys refers to.
-func DecodeKeyRow(key, b []byte) (q uint32, id, order uint64, err error) {
-	if len(key) != keyRowLen {
+func DecodeKeyRow(rowKey, value []byte) (queueNum uint32, id, groupAndPriority uint64, err error) {
+	if len(rowKey) != keyRowLen {
 		return 0, 0, 0, errors.New("job key row: wrong key length")
 	}
-	d := decoder{rest: b}
-	order = d.uvarint()
-	return binary.BigEndian.Uint32(key), ^binary.BigEndian.Uint64(key[keyPrefixLen:]), order, d.finish("job key row")
+	d := decoder{rest: value}
+	groupAndPriority = d.uvarint()
+	return binary.BigEndian.Uint32(rowKey), ^binary.BigEndian.Uint64(rowKey[keyPrefixLen:]), groupAndPriority, d.finish("job key row")
 }

@@ -234,25 +234,25 @@ func DecodeTime(key, value []byte) (queue.TimeRow, error) {
 		return queue.TimeRow{}, errors.New("time row: wrong key length")
 	}
 
-	t := queue.TimeRow{TimeKey: queue.TimeKey{
+	timer := queue.TimeRow{TimeKey: queue.TimeKey{
 		At:   int64(binary.BigEndian.Uint64(key)),
 		ID:   binary.BigEndian.Uint64(key[8:]),
 		Kind: queue.TimeKind(key[16]),
 	}}
 
 	d := decoder{rest: value}
-	t.Queue = uint32(d.uvarint())
+	timer.Queue = uint32(d.uvarint())
 	groupAndPriority := d.uvarint()
-	t.GroupHash, t.Pri = queue.SplitOrder(groupAndPriority)
-	t.Size = uint32(d.uvarint())
-	t.Due = int64(d.uvarint())
+	timer.GroupHash, timer.Pri = queue.SplitOrder(groupAndPriority)
+	timer.Size = uint32(d.uvarint())
+	timer.Due = int64(d.uvarint())
 
-	t.Stamp = t.ID
+	timer.Stamp = timer.ID
 	if len(d.rest) > 0 {
-		t.Stamp = d.uvarint()
+		timer.Stamp = d.uvarint()
 	}
 	if len(d.rest) > 0 {
-		t.Position = d.uvarint()
+		timer.Position = d.uvarint()
 	}
-	return t, d.finish("time row")
+	return timer, d.finish("time row")
 }
