@@ -150,27 +150,26 @@ func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
 // addDeadLetter counts the dead letter of op, a KindBury record, and returns its error group. Once the queue has
 // queue.MaxErrorGroups groups, new error classes go to the catch-all group.
 func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (groupID uint64, err error) {
-	var fields queue.Fields
-	if op.More != nil {
-		fields = *op.More
-	}
+	fields := optionalFieldsOrZero(op.More)
+	errorClass, diedAt := fields.Group, fields.Died
 
-	group, err := c.getOrCatchAll(op.Queue, fields.Group)
+	group, err := c.getOrCatchAll(op.Queue, errorClass)
 	if err != nil {
 		return 0, err
 	}
+	groupID = group.Group
 
 	if group.Count == 0 {
 		c.groupsPerQueue[op.Queue]++
-		group.First = fields.Died
-		if group.Group != catchAllGroup {
+		group.First = diedAt
+		if groupID != catchAllGroup {
 			group.Text = string(fields.GroupText)
 		}
 	}
 	group.Count++
-	group.Last = fields.Died
+	group.Last = diedAt
 	group.Sample = op.ID
-	return group.Group, nil
+	return groupID, nil
 }
 
 // catchAllGroup is the error group of the dead letters that have none of their own.

@@ -15,13 +15,15 @@ type failureChanges struct {
 // countAckedFailure adds the handled failure of op to its group.
 func (b *batch) countAckedFailure(queueName string, op *queue.Op) error {
 	failures := &b.failures
-	if failures.changed == nil {
+	if loaded := failures.changed != nil; !loaded {
 		if err := failures.load(b.tx); err != nil {
 			return err
 		}
 	}
 
-	failures.changed[failures.groups.Add(queueName, op.More)] = true
+	failure := op.More
+	groupIndex := failures.groups.Add(queueName, failure)
+	failures.changed[groupIndex] = true
 	return nil
 }
 

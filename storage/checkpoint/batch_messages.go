@@ -36,6 +36,7 @@ func (b *batch) applyEnqueue(op *queue.Op) error {
 // addNewRow adds the row of an enqueue record to b.newRows.
 func (b *batch) addNewRow(op *queue.Op) {
 	b.memoryBytes += int64(len(op.Body))
+	optionalFields := queue.KeptFields(op.More) // without those that only describe the log record
 	row := newRow{Row: queue.Row{
 		ID:       op.ID,
 		Queue:    op.Queue,
@@ -46,7 +47,7 @@ func (b *batch) addNewRow(op *queue.Op) {
 		Due:      op.Due,
 		Expire:   op.Expire,
 		Body:     op.Body,
-		More:     queue.KeptFields(op.More),
+		More:     optionalFields,
 	}}
 
 	// op.Body is valid only during this call, so the row needs a copy. A large body is stored apart, in a table of its
@@ -56,7 +57,8 @@ func (b *batch) addNewRow(op *queue.Op) {
 	if row.Apart {
 		row.Body = b.copyToSlab(op.Body)
 	} else {
-		row.Body = row.encoded[len(row.encoded)-len(op.Body):]
+		bodyStart := len(row.encoded) - len(op.Body) // encode has copied the body
+		row.Body = row.encoded[bodyStart:]
 	}
 
 	b.newRows = append(b.newRows, row)
@@ -78,8 +80,8 @@ func (b *batch) applyToLiveMessage(op *queue.Op) error {
 	if err != nil {
 		return err
 	}
-	if row == nil { // it has no row, normally because a later record removes it
-		return nil
+	if row == nil {
+		return nil // normally the message was never stored, because it was already known to be acked
 	}
 	if op.Kind == queue.KindRemove {
 		row.removed = true
@@ -198,7 +200,7 @@ func (b *batch) standInForCorruptRow(op *queue.Op, key []byte) *newRow {
 	known.Pri = op.Pri
 	known.Due = op.Due
 
-	// The state before op determines what is deleted from the other tables.
+	// The state before op determines what is deleted from the tables of bodies, timers and indexes.
 	storedRow := known
 	storedRow.Enqueued = unknownEnqueueTime
 	storedRow.Apart = true // the body may be stored in a separate table, so delete it there too
@@ -206,7 +208,7 @@ func (b *batch) standInForCorruptRow(op *queue.Op, key []byte) *newRow {
 		storedRow.Expire = op.OldExpire
 	}
 
-	// The caller applies op to this copy.
+	// The caller applies op to this copy. It may be written back, so it needs a plausible enqueue time.
 	workingRow := known
 	workingRow.Enqueued = b.now
 	if schema.LaneOf(key) == queue.LaneReady {
@@ -231,13 +233,19 @@ func rowFromKey(key []byte) queue.Row {
 // encode returns the value of row in the table Messages, allocated from the slab.
 func (b *batch) encode(row *queue.Row) []byte {
 	maxSize := schema.MaxMessageOverhead
-	if !row.Apart {
+	if !hasBodyRow(row) {
 		maxSize += len(row.Body)
 	}
-	if row.More != nil {
-		maxSize += queue.MaxFieldsLen + len(row.More.Worker) + len(row.More.GroupName) + len(row.More.Key) + 3*binary.MaxVarintLen64
+	if optional := row.More; optional != nil {
+		maxSize += queue.MaxFieldsLen
+		maxSize += binary.MaxVarintLen64 + len(optional.Worker)
+		maxSize += binary.MaxVarintLen64 + len(optional.GroupName)
+		maxSize += binary.MaxVarintLen64 + len(optional.Key)
 	}
-	return b.takeAppended(schema.AppendMessage(b.reserveSlab(maxSize), row))
+
+	slab := b.reserveSlab(maxSize)
+	slab = schema.AppendMessage(slab, row)
+	return b.takeAppended(slab)
 }
 
 // messageKey returns the key under which row belongs.
@@ -257,6 +265,16 @@ func (b *batch) idKey(row *queue.Row) []byte {
 	return b.takeAppended(schema.AppendIDKey(b.reserveSmall(), row.Queue, row.ID))
 }
 
+// idValue returns the value by which the table IDs refers to messageKey.
+func (b *batch) idValue(messageKey []byte) []byte {
+	return b.takeAppended(schema.AppendID(b.reserveSmall(), messageKey))
+}
+
+// timeValue returns the value of the message's rows in the table Times.
+func (b *batch) timeValue(row *queue.Row) []byte {
+	return b.takeAppended(schema.AppendTime(b.reserveSmall(), row))
+}
+
 // reserveSmall returns a slab with capacity for any key of a message, or for its value in Times or IDs.
 func (b *batch) reserveSmall() []byte { return b.reserveSlab(schema.MaxMessageOverhead) }
 
@@ -264,17 +282,18 @@ func (b *batch) reserveSmall() []byte { return b.reserveSlab(schema.MaxMessageOv
 // nil to encode it here. isNew asserts that the tree has no row under the message's key.
 func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 	for _, k := range schema.TimeKeys(row) {
-		b.put(schema.Times, b.timeKey(k), b.takeAppended(schema.AppendTime(b.reserveSmall(), row)))
+		b.put(schema.Times, b.timeKey(k), b.timeValue(row))
 	}
 	if value == nil {
 		value = b.encode(row)
 	}
 	key := b.messageKey(row)
 	b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: key, value: value, isNew: isNew})
-	b.putHold(key, row)
+
+	b.putHold(key, row) // only for a delayed retry that blocks its ordered group
 	b.putJobKey(row)
 	if schema.NeedsIDRow(key) {
-		b.put(schema.IDs, b.idKey(row), b.takeAppended(schema.AppendID(b.reserveSmall(), key)))
+		b.put(schema.IDs, b.idKey(row), b.idValue(key))
 	}
 }
 
@@ -291,14 +310,16 @@ func (b *batch) putChanged(r *changedRow) {
 	if r.removed || keyChanged {
 		b.del(schema.Messages, r.oldKey)
 	}
-	b.deleteStaleIDAndHold(r, newKey)
+	b.deleteStaleIDAndHold(r, newKey) // a hold is the row by which a delayed retry blocks its ordered group
 	b.deleteStaleJobKey(r)
 
 	if r.removed {
 		return
 	}
 
-	b.putMessage(&r.Row, b.encodeWithElapsedDueTime(r), keyChanged)
+	// A message whose delay has ended keeps its past due time. For any other, value is nil and putMessage encodes it.
+	value := b.encodeWithElapsedDueTime(r)
+	b.putMessage(&r.Row, value, keyChanged)
 }
 
 // deleteStaleIDAndHold deletes the message's rows in the tables IDs and Holds, unless it needs them under newKey.
@@ -319,7 +340,8 @@ func (b *batch) deleteStaleIDAndHold(r *changedRow, newKey []byte) {
 // encodeWithElapsedDueTime returns the value of a message that has come due, with the due time that addChangedRow set
 // aside to keep its key among the ready ones. It returns nil for any other message, which putMessage then encodes.
 func (b *batch) encodeWithElapsedDueTime(r *changedRow) []byte {
-	if r.Due != 0 || r.elapsedDueTime == 0 {
+	delayHasEnded := r.Due == 0 && r.elapsedDueTime != 0
+	if !delayHasEnded {
 		return nil
 	}
 	row := r.Row
@@ -343,8 +365,8 @@ func (b *batch) deleteStaleTimes(r *changedRow) {
 // applyPurge marks the batch's messages of q as removed, except for dead letters. Later batches sweep the purged rows
 // that are already in the tree.
 func (b *batch) applyPurge(q *changedQueue, op *queue.Op) {
-	q.PurgedID = op.ID
-	q.Sweep = true
+	q.PurgedID = op.ID // the purge covers the messages up to this ID
+	q.Sweep = true     // stays set until their rows are deleted from the tree
 	q.purgedInBatch = true
 	for i := range b.newRows {
 		b.newRows[i].purge(op.Queue)
@@ -416,9 +438,7 @@ func (b *batch) reindexAsReady(move queue.LaneMove, readyKey []byte) {
 	// The index by ID has all delayed messages, but only those ready ones that were sent to the back of their queue.
 	idKey := b.idKey(&delayed)
 	if schema.NeedsIDRow(readyKey) {
-		buf := schema.AppendID(b.reserveSmall(), readyKey)
-		idValue := b.takeAppended(buf)
-		b.put(schema.IDs, idKey, idValue)
+		b.put(schema.IDs, idKey, b.idValue(readyKey))
 	} else {
 		b.del(schema.IDs, idKey)
 	}

@@ -32,35 +32,49 @@ func (b *batch) removeLater(op *queue.Op) {
 		Died:  op.DiedAt,
 		More:  &queue.Fields{Position: op.Position, GroupHash: op.GroupHash},
 	})
-	b.removals = append(b.removals, removal{key, op.ID, op.Position, op.Order(), op.Source(), op.Due, op.Expire})
+	b.removals = append(b.removals, removal{
+		key:      key,
+		id:       op.ID,
+		position: op.Position,
+		order:    op.Order(),
+		queue:    op.Source(),
+		due:      op.Due,
+		expire:   op.Expire,
+	})
 }
 
 // deleteRemoved deletes the rows of b.removals. A message that is not in the delayed lane is then looked for in the ready lane.
 func (b *batch) deleteRemoved() error {
 	for pending := b.removals; len(pending) > 0; {
-		for i := range b.sorter.Order(len(pending), func(i int) []byte { return pending[i].key }) {
+		keyAt := func(index int) []byte { return pending[index].key }
+		for i := range b.sorter.Order(len(pending), keyAt) {
 			r := &pending[i]
 			found, err := b.deleteMessage(r)
 			if err != nil {
 				return err
 			}
 			if !found && schema.LaneOf(r.key) == queue.LaneDelayed {
-				r.key = b.readyKey(r.queue, r.order, r.position, r.id)
+				r.key = b.readyKey(r.queue, r.order, r.position, r.id) // for the second pass
 			} else {
-				r.key = nil
+				r.key = nil // done
 			}
 		}
-		pending = slices.DeleteFunc(pending, func(r removal) bool { return r.key == nil })
+
+		isDone := func(r removal) bool { return r.key == nil }
+		pending = slices.DeleteFunc(pending, isDone)
 	}
 	return nil
 }
 
 // deleteMessage deletes the row under r.key, even if it is corrupt, together with its body and index rows.
 func (b *batch) deleteMessage(r *removal) (found bool, err error) {
-	row := queue.Row{ID: r.id, Queue: r.queue, Due: r.due, Expire: r.expire, Apart: true} // all that is known of a corrupt row
+	// Start with what is known even if the row is corrupt.
+	row := queue.Row{ID: r.id, Queue: r.queue, Due: r.due, Expire: r.expire}
+	row.Apart = true // the body may be in the table Bodies, so delete it there too
+
 	value, found, err := b.tx.Get(schema.Messages, r.key)
 	if isCorrupt(err) {
-		err = nil
+		err = nil // found still tells whether there is a row to delete
 	} else if found {
 		row, err = schema.DecodeMessage(r.key, value)
 	}

@@ -84,7 +84,10 @@ func (f *File) adjustMaxRows(dirtyPages int) {
 // leaves more runs, so it does not fail the checkpoint.
 func (f *File) advanceMerges(writtenBytes int) {
 	stepBytes := BatchBytes / 2
-	for range min(1+writtenBytes/(stepBytes/mergeFactor), maxMergeSteps) {
+	writtenBytesPerStep := stepBytes / mergeFactor
+	steps := min(1+writtenBytes/writtenBytesPerStep, maxMergeSteps)
+
+	for range steps {
 		merged, err := f.Merge(stepBytes)
 		for errors.Is(err, syscall.ENOSPC) && stepBytes > minBatchBytes {
 			stepBytes /= 4
@@ -96,6 +99,6 @@ func (f *File) advanceMerges(writtenBytes int) {
 		if !merged {
 			return
 		}
-		f.DropPages()
+		f.DropPages() // keeps the resident memory small
 	}
 }

@@ -38,7 +38,8 @@ func (b *batch) bodyKey(id uint64) []byte {
 
 // putNewBody adds the write for the body of a message that the batch enqueues, if it is stored apart.
 func (b *batch) putNewBody(r *newRow) {
-	if r.encoded == nil { // a later record may have replaced the body
+	changedSinceEnqueue := r.encoded == nil
+	if changedSinceEnqueue { // the body may have been replaced, so decide again
 		r.Apart = b.needsBodyRow(r.Body)
 	}
 	if r.Apart {
@@ -49,7 +50,8 @@ func (b *batch) putNewBody(r *newRow) {
 // putChangedBody writes or deletes, as needed, the separate body of a message that the tree already has. On entry,
 // r.Apart means that the batch has not changed the body.
 func (b *batch) putChangedBody(r *changedRow) {
-	if r.Apart && !r.removed {
+	bodyRowIsCurrent := r.Apart // a record that replaces the body clears this flag
+	if bodyRowIsCurrent && !r.removed {
 		return
 	}
 	r.Apart = !r.removed && b.needsBodyRow(r.Body)
@@ -58,7 +60,7 @@ func (b *batch) putChangedBody(r *changedRow) {
 		return
 	}
 	key := b.bodyKey(r.ID)
-	if r.old.Apart { // a move or redrive repeats the body in its record
+	if r.old.Apart { // a move or redrive repeats the body in its record, so it may be unchanged
 		if stored, _, err := b.tx.Get(schema.Bodies, key); err == nil && bytes.Equal(stored, r.Body) {
 			return
 		}

@@ -216,7 +216,9 @@ func (f *File) deleteDedup(hashes []queue.DedupHash) error {
 		return nil
 	})
 	if err == nil {
-		f.advanceMerges(len(hashes) * dedupRowBytes)
+		// Deleted rows keep their space until the tree merges its sorted runs.
+		writtenBytes := len(hashes) * dedupRowBytes
+		f.advanceMerges(writtenBytes)
 	}
 	return err
 }

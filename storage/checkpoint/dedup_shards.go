@@ -37,10 +37,11 @@ type dedupShard struct {
 
 // newShard returns an empty shard sized for the given number of IDs plus headroom. The caller then adds them.
 func newShard(idCount, maxFilterWords int, now int64) dedupShard {
-	room := idCount + idCount/2 + minAddsBeforeSweep
+	capacity := idCount + idCount/2 + minAddsBeforeSweep
+	filterWords := max(1, min(capacity/idsPerWord, maxFilterWords))
 	return dedupShard{
-		filter:          make(bloom, max(1, min(room/idsPerWord, maxFilterWords))),
-		addsBeforeSweep: room,
+		filter:          make(bloom, filterWords),
+		addsBeforeSweep: capacity,
 		firstExpiry:     math.MaxInt64,
 		noSweepBefore:   now + int64(idCount)*sweepDelayPerID,
 	}
@@ -74,9 +75,13 @@ func shardStart(i int) []byte {
 func (d *dedupShards) add(r schema.DedupHashRow) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
+	// Create the shards on first use: empty, and with no delay before their first sweep.
+	const noIDs, noFilterLimit, unixEpoch = 0, math.MaxInt, 0
 	for len(d.shards) < shardCount {
-		d.shards = append(d.shards, newShard(0, math.MaxInt, 0))
+		d.shards = append(d.shards, newShard(noIDs, noFilterLimit, unixEpoch))
 	}
+
 	d.shards[shardOf(r.Hash)].add(r)
 }
 
@@ -90,8 +95,8 @@ func (d *dedupShards) replace(i int, s dedupShard) {
 func (d *dedupShards) retryLater(shards []int, now int64) {
 	for _, i := range shards {
 		shard := &d.shards[i]
-		shard.addsBeforeSweep = max(shard.addsBeforeSweep, minAddsBeforeSweep)
-		shard.firstExpiry = now
+		shard.addsBeforeSweep = max(shard.addsBeforeSweep, minAddsBeforeSweep) // at 0, it would be swept at once
+		shard.firstExpiry = now                                                // expired IDs may be left
 		shard.noSweepBefore = now + sweepPeriod
 	}
 }

@@ -46,8 +46,11 @@ func (p *delayedPage) spendBudgetOrEndPage(key []byte, size int) error {
 	if err != nil {
 		return p.file.corruptError("message row", err)
 	}
-	pageFull := len(p.rows) == p.limits.Rows || p.limits.Bytes <= 0 || p.limits.ReadBytes <= 0
-	if pageFull || int64(due) > p.limits.Horizon {
+
+	resultBytesLeft, scanBytesLeft := p.limits.Bytes, p.limits.ReadBytes
+	pageFull := len(p.rows) == p.limits.Rows || resultBytesLeft <= 0 || scanBytesLeft <= 0
+	dueTooLate := int64(due) > p.limits.Horizon
+	if pageFull || dueTooLate {
 		p.next = queue.TimeKey{At: int64(due), ID: id}
 		return tree.ErrStop
 	}
@@ -58,7 +61,7 @@ func (p *delayedPage) spendBudgetOrEndPage(key []byte, size int) error {
 // collectRow adds a stored delayed message to the page, unless it is purged. If the page is full or the message is due
 // too late, it returns tree.ErrStop instead, which ends the scan.
 func (p *delayedPage) collectRow(key, value []byte) error {
-	// Every row counts toward the limit on the bytes read, even one that is then skipped.
+	// Check all the page's limits, and stop the scan at any of them. Even a purged row counts as read.
 	if err := p.spendBudgetOrEndPage(key, len(value)); err != nil {
 		return err
 	}
@@ -76,7 +79,7 @@ func (p *delayedPage) collectRow(key, value []byte) error {
 		row.Body = nil
 	}
 
-	// The bytes returned have a separate limit, which counts down.
+	// Reduce the bytes that the page may still return, which the next row's check will see.
 	p.limits.Bytes -= int64(len(row.Body)) + optionalFieldsSize(row.More)
 	p.rows = append(p.rows, row)
 	return nil

@@ -49,7 +49,7 @@ func (f *File) ReadTimes(start queue.TimeKey, horizon int64, maxRows int, maxFie
 	})
 
 	// If maxFieldBytes ran out before every row had its message, leave the remaining rows to the next read.
-	remaining := rows[completeRows:]
+	remaining := rows[completeRows:] // valid after an error too
 	if fieldBytesLeft < 0 && len(remaining) > 0 {
 		rows = rows[:completeRows]
 		next = remaining[0].TimeKey
@@ -70,7 +70,7 @@ func (f *File) attachMessages(v *tree.View, timers []queue.TimeRow, maxFieldByte
 			continue
 		}
 
-		readErr := readDelayed(v, timer, bodyBudget) // sets entry.Row if the message exists
+		readErr := readDelayed(v, timer, bodyBudget) // sets timer.Row if the message exists
 		if timer.Row != nil {
 			fieldBytesLeft -= optionalFieldsSize(timer.Row.More)
 		}
@@ -88,15 +88,18 @@ func readDelayed(v *tree.View, timer *queue.TimeRow, bodyBudget *int64) error {
 	if err != nil || !found {
 		return err
 	}
-	row, err := schema.DecodeMessage(key, value)
-	if size := int64(len(row.Body)); size < min(smallBody, *bodyBudget) && !row.Apart {
+
+	row, decodeErr := schema.DecodeMessage(key, value)
+	size := int64(len(row.Body))
+	keepBody := size < min(smallBody, *bodyBudget) && !hasBodyRow(&row)
+	if keepBody {
 		row.Body = append([]byte{}, row.Body...)
 		*bodyBudget -= size
 	} else {
 		row.Body = nil
 	}
 	timer.Row = &row
-	return err
+	return decodeErr
 }
 
 // Body is BodyAt for a message without a group.

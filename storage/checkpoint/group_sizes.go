@@ -46,15 +46,19 @@ const (
 // are missing from sizes have no ready messages. It needs no lock.
 func (f *File) GroupSizes(query GroupCount) (sizes map[uint64]*GroupSize, complete bool, err error) {
 	g := groupCounter{GroupCount: query, file: f, sizes: make(map[uint64]*GroupSize)}
+
+	// The budget limits the bytes read. Most of it goes to the requested groups and the largest ones.
+	quarterBudget := query.Budget / 4
 	err = f.View(func(v *tree.View) (err error) {
 		g.view = v
-		if err = g.countWantedAndLargest(query.Budget / 4 * 3); err == nil {
-			complete, err = g.countOthers(query.Budget / 4)
+		if err = g.countWantedAndLargest(3 * quarterBudget); err == nil {
+			complete, err = g.countOthers(quarterBudget)
 		}
 		return err
 	})
-	if g.spent > query.Budget/8 {
-		f.DropPages()
+
+	if wasLongRead := g.spent > query.Budget/8; wasLongRead {
+		f.DropPages() // keeps the memory-mapped file from filling resident memory
 	}
 	return g.sizes, complete, err
 }

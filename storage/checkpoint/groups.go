@@ -14,10 +14,10 @@ import (
 // used. If a limit ends the read early, ReadGroups lowers read.To (in a sweep) or truncates read.Groups to the groups
 // that it has read. The caller must not hold a lock that the callback read.Removed takes: in package storage, that is
 // the index lock.
-func (f *File) ReadGroups(limits WindowRange, read *queue.GroupRead) error {
+func (f *File) ReadGroups(limits WindowRange, request *queue.GroupRead) error {
 	return f.View(func(v *tree.View) error {
-		g := groupReader{file: f, view: v, limits: limits, read: read, began: time.Now()}
-		if read.Sweep {
+		g := groupReader{file: f, view: v, limits: limits, read: request, began: time.Now()}
+		if request.Sweep {
 			return g.sweep()
 		}
 		return g.refill()
@@ -49,11 +49,15 @@ func (g *groupReader) scan(from queue.ReadyPlace, endHash uint64, visit func(at 
 		if err != nil {
 			return g.file.corruptError("message row", err)
 		}
-		return visit(queue.ReadyPlace{Order: order, ID: schema.PlaceInOrder(key)}, key, value, size)
+		position := schema.PlaceInOrder(key) // the ID, unless the message was sent to the back of its queue
+		return visit(queue.ReadyPlace{Order: order, ID: position}, key, value, size)
 	}
-	return g.view.ScanWithDeleted(schema.Messages, schema.MessageKey(g.limits.Queue, queue.LaneReady, from.Order, from.ID), groupStart(g.limits.Queue, endHash),
-		func(key, value []byte) error { return visitKey(key, value, len(value)) },
-		func(key []byte, size int) error { return visitKey(key, nil, size) }, g.file.logCorrupt)
+	onLive := func(key, value []byte) error { return visitKey(key, value, len(value)) }
+	onDeleted := func(key []byte, size int) error { return visitKey(key, nil, size) }
+
+	startKey := schema.MessageKey(g.limits.Queue, queue.LaneReady, from.Order, from.ID)
+	endKey := groupStart(g.limits.Queue, endHash)
+	return g.view.ScanWithDeleted(schema.Messages, startKey, endKey, onLive, onDeleted, g.file.logCorrupt)
 }
 
 // groupStart returns a lower bound for the keys of the message group with this hash.
@@ -71,7 +75,7 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, sortKey queue.ReadyPlace
 		return nil
 	}
 
-	// g.removed knows of the removals that have not reached the tree yet.
+	// Skip a removed message, whether or not its removal has reached the tree.
 	if isTombstone || g.removalPending(key) {
 		g.spendSkipBudget(rows, sortKey, bytesRead)
 		return nil
@@ -82,7 +86,8 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, sortKey queue.ReadyPlace
 		return g.file.corruptError("message row", err)
 	}
 
-	// If key and fields disagree, the index would put the message into one group and take it out of another.
+	// Log and skip a message whose key and value disagree. Once in memory, it would be added to one group and later
+	// removed from another.
 	sameGroupAndPriority := row.Order() == sortKey.Order
 	if !sameGroupAndPriority {
 		err := fmt.Errorf("message %d is stored outside its group or priority", row.ID)
@@ -169,11 +174,14 @@ const seeksAfterLongGroup = 7
 func (g *groupReader) sweep() error {
 	s := groupSweep{reader: g, seekHash: max(g.read.From, queue.FirstGroupHash), mustSeek: true}
 
-	// Each round is one seek, followed by a scan that lasts until it meets a long group.
+	// Each round is one seek, followed by a scan that lasts until it meets a long group. s.visitRow then sets
+	// s.mustSeek, and advances s.seekHash past that group.
 	for s.mustSeek && s.seekHash < g.read.To {
 		s.mustSeek = false
 		s.skippedRows = 0
-		if err := g.scan(queue.ReadyPlace{Order: queue.OrderOf(s.seekHash, 0)}, g.read.To, s.visitRow); err != nil {
+		const firstPriority = 0
+		from := queue.ReadyPlace{Order: queue.OrderOf(s.seekHash, firstPriority)}
+		if err := g.scan(from, g.read.To, s.visitRow); err != nil {
 			return err
 		}
 	}
@@ -198,8 +206,9 @@ type groupSweep struct {
 // visitRow adds a row to its group, or skips it if enough of that group has been read.
 func (s *groupSweep) visitRow(sortKey queue.ReadyPlace, key, value []byte, size int) error {
 	if hash := groupHashOf(sortKey.Order); hash != s.currentHash {
-		if s.currentHash != 0 && s.reader.budgetSpent() {
-			s.reader.read.To = hash
+		isFirstGroup := s.currentHash == 0
+		if !isFirstGroup && s.reader.budgetSpent() {
+			s.reader.read.To = hash // tells the caller where the range of groups read ends
 			return tree.ErrStop
 		}
 		s.finishGroup()
@@ -217,13 +226,15 @@ func (s *groupSweep) visitRow(sortKey queue.ReadyPlace, key, value []byte, size 
 // skipRow steps over a few rows, which is cheaper than a seek if the group is short. After that it stops the scan for
 // a seek to the next group, and expects the following ones to be long too.
 func (s *groupSweep) skipRow() error {
+	const longGroupRows = 2 * skipsBeforeSeek
+
 	s.skippedRows++
 	switch {
-	case s.eagerSeeksLeft > 0:
+	case s.eagerSeeksLeft > 0: // a recent group was long, so assume that this one is too
 		s.eagerSeeksLeft--
-	case s.skippedRows < 2*skipsBeforeSeek:
+	case s.skippedRows < longGroupRows: // stepping over a few rows is cheaper than a seek
 		return nil
-	default:
+	default: // this group has turned out to be long
 		s.eagerSeeksLeft = seeksAfterLongGroup
 	}
 
@@ -241,11 +252,7 @@ func (s *groupSweep) finishGroup() {
 
 // mayHaveGroups reports whether the ready lane of a queue has grouped messages. A deleted one counts, because skipping those can take long.
 func (f *File) mayHaveGroups(v *tree.View, queueNum uint32) (found bool, err error) {
-	stop := func([]byte, int) error {
-		found = true
-		return tree.ErrStop
-	}
-	err = v.ScanWithDeleted(schema.Messages, groupStart(queueNum, queue.FirstGroupHash), laneEnd(queueNum, queue.LaneReady),
-		func(key, _ []byte) error { return stop(key, 0) }, stop, f.logCorrupt)
+	from, to := groupStart(queueNum, queue.FirstGroupHash), laneEnd(queueNum, queue.LaneReady)
+	err = f.visitFirstKey(v, from, to, func([]byte) { found = true })
 	return found, err
 }

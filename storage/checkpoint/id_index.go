@@ -67,8 +67,10 @@ func (f *File) writeIDChunk(rows []idRow, indexed int64, progress func(done int6
 		}
 		rows = rows[n:]
 		indexed += int64(n)
-		f.advanceMerges(n * writeOverhead)
-		f.DropPages() // keeps the resident memory small
+
+		writtenBytes := n * writeOverhead // an estimate
+		f.advanceMerges(writtenBytes)     // compacts the tree, or reads would slow down
+		f.DropPages()                     // keeps the resident memory small
 		progress(indexed)
 	}
 	return indexed, nil
@@ -109,9 +111,9 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 
 			// Before format 4, no ready message needs an entry. Stop, and let the next call resume at the first key of
 			// this queue's delayed messages.
-			lane := schema.LaneOf(key)
+			lane := schema.LaneOf(key) // ready, delayed or dead, stored in that sequence
 			if lane == queue.LaneReady && f.format < queue.Format4 {
-				next = schema.LaneGroup(queueNum, queue.LaneDelayed)
+				next = laneStart(queueNum, queue.LaneDelayed)
 				return tree.ErrStop
 			}
 			if len(rows) == idChunkRows || bytesRead >= BatchBytes {
@@ -121,7 +123,7 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 
 			bytesRead += len(value)
 			if schema.NeedsIDRow(key) {
-				position := schema.PlaceInOrder(key)
+				position := schema.PlaceInOrder(key) // the ID, unless the message was sent to the back
 				rows = append(rows, idRow{queue: queueNum, lane: lane, order: order, position: position, id: id})
 			}
 			return nil
@@ -136,16 +138,28 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 
 // putIDRows writes the first n rows, as many as fit in one transaction.
 func (f *File) putIDRows(rows []idRow) (n int, err error) {
-	err = f.Update(func(tx *tree.Tx) (err error) {
-		for ; err == nil && n < min(len(rows), maxBatchRows) && tx.DirtyPages() < maxDirtyPages/3; n++ {
+	const pageLimit = maxDirtyPages / 3
+	rowLimit := min(len(rows), maxBatchRows)
+
+	err = f.Update(func(tx *tree.Tx) error {
+		for n < rowLimit && tx.DirtyPages() < pageLimit {
 			r := rows[n]
-			messageKey := schema.MessageKey(r.queue, r.lane, r.order, r.id)
-			if r.lane == queue.LaneReady {
-				messageKey = schema.AppendReadyKey(nil, r.queue, r.order, r.position, r.id)
+			n++
+
+			value := schema.AppendID(nil, r.messageKey())
+			if err := tx.Put(schema.IDs, schema.IDKey(r.queue, r.id), value); err != nil {
+				return err
 			}
-			err = tx.Put(schema.IDs, schema.IDKey(r.queue, r.id), schema.AppendID(nil, messageKey))
 		}
-		return err
+		return nil
 	})
 	return n, err
+}
+
+// messageKey returns the key in the table Messages that r refers to.
+func (r idRow) messageKey() []byte {
+	if r.lane == queue.LaneReady {
+		return schema.AppendReadyKey(nil, r.queue, r.order, r.position, r.id)
+	}
+	return schema.MessageKey(r.queue, r.lane, r.order, r.id)
 }

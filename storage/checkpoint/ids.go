@@ -30,7 +30,7 @@ func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, readyRange O
 		IDs:   map[uint64]bool{id: true},
 		Rows:  1,
 		Bytes: math.MaxInt64,
-		Cut:   maxBodyBytes,
+		Cut:   maxBodyBytes, // truncates the body
 	}
 
 	// The search needs a seek for each priority of each message group, so it uses many short transactions. Each
@@ -105,7 +105,7 @@ func (f *File) newIDSeeker(v *tree.View, r *LaneRange) (idSeeker, error) {
 	return func(from Place) (Place, bool) {
 		probe, hasProbe := nextUnindexedSortKey(r.Lane, ids, from)
 
-		// Return the guess or the next sort key from the index, whichever is lower.
+		// Return the probe or the next sort key from the index, whichever is lower.
 		i, _ := slices.BinarySearchFunc(indexed, from, compareSortKeys)
 		if i == len(indexed) {
 			return probe, hasProbe
@@ -124,11 +124,13 @@ func nextUnindexedSortKey(lane queue.TreeLane, sortedIDs []uint64, from Place) (
 		return Place{}, false
 	}
 
+	priority := from.Order // includes the message group, if any
+
 	// Try the next wanted ID at this priority, or else the lowest one at the next priority.
 	if i, _ := slices.BinarySearch(sortedIDs, from.ID); i < len(sortedIDs) {
-		return Place{from.Order, sortedIDs[i]}, true
+		return Place{Order: priority, ID: sortedIDs[i]}, true
 	}
-	return Place{from.Order + 1, sortedIDs[0]}, true
+	return Place{Order: priority + 1, ID: sortedIDs[0]}, true
 }
 
 // indexedSortKeys returns the sorted places that the table IDs has for these messages in the queue and lane of r.

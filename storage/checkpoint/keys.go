@@ -84,9 +84,14 @@ func holdsJobKey(row *queue.Row, jobKey string) bool {
 
 // keyedMessage reads the message that a row of the table Keys refers to, without its body.
 func (f *File) keyedMessage(v *tree.View, queueNum uint32, id, groupAndPriority uint64) (row queue.KeyRow, found bool, err error) {
-	key := schema.AppendReadyKey(nil, queueNum, groupAndPriority, 0, id)
+	key := schema.AppendReadyKey(nil, queueNum, groupAndPriority, noPosition, id)
 	value, found, err := v.Get(schema.Messages, key)
-	if err = f.ignoreCorruption(err); err == nil && !found {
+	if err = f.ignoreCorruption(err); err != nil {
+		return row, false, err
+	}
+
+	// Any other message is in the ID index.
+	if !found {
 		key, err = f.keyByID(v, queueNum, id)
 		if key != nil {
 			value, found, err = v.Get(schema.Messages, key)

@@ -43,12 +43,23 @@ func (f *File) readLanes(v *tree.View, r *schema.Queue) (err error) {
 
 // firstDue returns the due time of the first key in a queue's delayed lane, or 0. A deleted row counts, because skipping those can take long.
 func (f *File) firstDue(v *tree.View, queueNum uint32) (at int64, err error) {
-	first := func(key []byte, _ int) error {
+	from, to := laneStart(queueNum, queue.LaneDelayed), laneEnd(queueNum, queue.LaneDelayed)
+	err = f.visitFirstKey(v, from, to, func(key []byte) {
 		due, _, _ := schema.DecodeMessageKey(key) // ReadDelayed reports an invalid key
 		at = int64(due)
+	})
+	return at, err
+}
+
+// visitFirstKey calls visit with the first message key in [from, to), if any, whether its row is live or deleted.
+func (f *File) visitFirstKey(v *tree.View, from, to []byte, visit func(key []byte)) error {
+	onLive := func(key, _ []byte) error {
+		visit(key)
 		return tree.ErrStop
 	}
-	from, to := schema.LaneGroup(queueNum, queue.LaneDelayed), laneEnd(queueNum, queue.LaneDelayed)
-	err = v.ScanWithDeleted(schema.Messages, from, to, func(key, _ []byte) error { return first(key, 0) }, first, f.logCorrupt)
-	return at, err
+	onDeleted := func(key []byte, _ int) error {
+		visit(key)
+		return tree.ErrStop
+	}
+	return v.ScanWithDeleted(schema.Messages, from, to, onLive, onDeleted, f.logCorrupt)
 }

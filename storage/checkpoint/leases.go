@@ -22,8 +22,8 @@ type leaseChanges struct {
 func (b *batch) initLeaseChanges() error {
 	b.leases = leaseChanges{rows: make(map[uint64][]byte)}
 	leaseCount, err := b.tx.Count(schema.Leases, nil)
-	if leaseCount == 1 { // usually the clock, but a repair may have dropped that row
-		if _, found, _ := b.tx.Get(schema.Leases, schema.LeaseKey(leaseClockID)); found {
+	if leaseCount == 1 {
+		if _, isClock, _ := b.tx.Get(schema.Leases, schema.LeaseKey(leaseClockID)); isClock {
 			leaseCount = 0
 		}
 	}
@@ -58,7 +58,8 @@ func (c *leaseChanges) setClock(clock int64) {
 func (b *batch) endLease(op *queue.Op) {
 	delete(b.leases.rows, op.ID)
 
-	// Most messages have no stored lease, so look in the tree only if it can have one.
+	// Most messages have no stored lease, so look in the tree only if it can have one. A KindLeaseEnd record
+	// is written specifically to end a logged lease, so its ID is not checked.
 	mayPredateBatch := op.ID < b.firstNewID || op.Kind == queue.KindLeaseEnd
 	if !b.leases.treeHasLeases || !mayPredateBatch {
 		return
@@ -111,12 +112,17 @@ func (f *File) LeasedRows(leases []*queue.Lease) (map[uint64]queue.LeasedRow, er
 // has a nil Row if the message is missing or corrupt. It needs no lock.
 func (f *File) RowsOf(ops []*queue.Op) ([]queue.LeasedRow, error) {
 	rows := make([]queue.LeasedRow, len(ops))
-	return rows, f.View(func(v *tree.View) (err error) {
-		for i := 0; i < len(ops) && err == nil; i++ {
-			rows[i], err = f.firstIntactRow(v, possibleKeys(ops[i]))
+	err := f.View(func(v *tree.View) (err error) {
+		for i, op := range ops {
+			// A message with a due time may be stored as delayed or as ready, under different keys.
+			rows[i], err = f.firstIntactRow(v, possibleKeys(op))
+			if err != nil {
+				return err
+			}
 		}
-		return err
+		return nil
 	})
+	return rows, err
 }
 
 // firstIntactRow returns the first intact message under one of keys, without its body. Row is nil if there is none.

@@ -4,9 +4,14 @@ package checkpoint
 // would otherwise stay in the old segment until the next record, and prevent its release. The caller must hold the
 // writer lock (see File).
 func (f *File) UnpinLog() error {
-	// Check the segment before the position: a segment that was started for a record may not be durable yet, and needs
-	// its predecessor until it is.
-	if f.ulog.End().Segment == f.base.Place.Segment || f.ulog.Written() != f.base.Position {
+	readerSegment := f.base.Place.Segment
+	if f.ulog.End().Segment == readerSegment {
+		return nil
+	}
+
+	// Check this second, to notice a concurrent record that has just started the new segment. That segment may not be
+	// durable yet, and needs its predecessor until it is.
+	if treeIsBehind := f.ulog.Written() != f.base.Position; treeIsBehind {
 		return nil
 	}
 	return f.closeReader()

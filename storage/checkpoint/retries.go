@@ -14,9 +14,14 @@ const Unbounded = math.MaxUint64
 // trackLastRetryDue updates the queue's retry bound for op, which is not yet counted in its totals.
 func (q *changedQueue) trackLastRetryDue(op *queue.Op) {
 	if q.Totals.Live == 0 {
-		q.LastRetry, q.RetriesBounded = 0, true
+		// An empty queue has no retries, so LastRetry is known to cover all of them from here on.
+		q.LastRetry = 0
+		q.RetriesBounded = true
 	}
-	if op.Kind == queue.KindRelease && op.Count > 0 {
+
+	deliveries := op.Count
+	isRetry := op.Kind == queue.KindRelease && deliveries > 0
+	if isRetry {
 		q.LastRetry = max(q.LastRetry, op.NewDue)
 	}
 }
@@ -52,7 +57,9 @@ func (f *File) SetRetryBound(queueNum uint32, latestRetryDue int64) error {
 		if err != nil {
 			return err
 		}
-		q.LastRetry, q.RetriesBounded = max(q.LastRetry, latestRetryDue), true
+
+		q.LastRetry = max(q.LastRetry, latestRetryDue)
+		q.RetriesBounded = true // no retry is due after LastRetry
 		return tx.Put(schema.Queues, key, schema.AppendQueue(nil, &q))
 	})
 }

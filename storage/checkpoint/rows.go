@@ -20,16 +20,36 @@ func groupHashOf(order uint64) uint64 {
 	return hash
 }
 
+// optionalFieldsOrZero returns a copy of the optional fields of a message or record. fields may be nil.
+func optionalFieldsOrZero(fields *queue.Fields) queue.Fields {
+	if fields == nil {
+		return queue.Fields{}
+	}
+	return *fields
+}
+
+// hasBodyRow reports whether the message's body is in the table Bodies, instead of inline in the message's row.
+func hasBodyRow(row *queue.Row) bool { return row.Apart }
+
+// hasPurgedRows reports whether the tree may still have rows of q's purged messages.
+func hasPurgedRows(q *schema.Queue) bool { return q.Sweep }
+
+// noPosition is the position of a message that was never sent to the back of its queue.
+const noPosition = 0
+
 // sortKeyOf returns the part of a valid message key that sorts the message within its lane.
 func sortKeyOf(key []byte) Place {
 	order, _, _ := schema.DecodeMessageKey(key)
 	return Place{Order: order, ID: schema.PlaceInOrder(key)}
 }
 
+// laneStart returns the prefix, and thus a lower bound, of the keys of a queue's ready, delayed or dead messages.
+func laneStart(queueNum uint32, lane queue.TreeLane) []byte { return schema.LaneGroup(queueNum, lane) }
+
 // laneEnd returns an exclusive upper bound for the keys of a queue's ready, delayed or dead messages.
 func laneEnd(queueNum uint32, lane queue.TreeLane) []byte { return schema.LaneGroup(queueNum, lane+1) }
 
 // liveKeyRange returns the range [from, to) of the keys of a queue's ready and delayed messages, which are adjacent.
 func liveKeyRange(queueNum uint32) (from, to []byte) {
-	return schema.LaneGroup(queueNum, queue.LaneReady), laneEnd(queueNum, queue.LaneDelayed)
+	return laneStart(queueNum, queue.LaneReady), laneEnd(queueNum, queue.LaneDelayed)
 }

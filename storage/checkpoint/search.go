@@ -101,7 +101,7 @@ type laneSearch struct {
 func (s *laneSearch) scanLane() error {
 	query := &s.query
 
-	// End the scan by its key range, because the first row past r.Until may lie behind many deleted ones.
+	// End the scan by its key range, because the first row past query.Until may lie behind many deleted ones.
 	end := laneEnd(query.Queue, query.Lane)
 	if query.Until < math.MaxUint64 {
 		end = schema.MessageKey(query.Queue, query.Lane, query.Until+1, 0)
@@ -109,7 +109,7 @@ func (s *laneSearch) scanLane() error {
 
 	for s.cursor.Order <= query.Until {
 		s.mustSeek = false
-		s.skippedSinceSeek = 0
+		s.skippedSinceSeek = 0 // visitRow counts these to decide when to jump
 		from := schema.MessageKey(query.Queue, query.Lane, s.cursor.Order, s.cursor.ID)
 		if err := s.view.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt); err != nil {
 			return err
@@ -146,7 +146,10 @@ func (s *laneSearch) visitRow(key, value []byte) error {
 // collectIfMatching adds a message to s.found if the query's filter accepts it, and charges its bytes to the limits.
 func (s *laneSearch) collectIfMatching(key, value []byte) error {
 	row, matches, err := s.file.decodeIfMatching(s.view, &s.query, key, value, s.noteCorrupt)
-	s.found.Looked += max(int64(len(value)), int64(row.Size))
+
+	// Count the bytes read, whatever the outcome. A body that is stored separately may be larger than value.
+	bytesRead := max(int64(len(value)), int64(row.Size))
+	s.found.Looked += bytesRead
 	if err != nil {
 		return err
 	}
@@ -154,9 +157,10 @@ func (s *laneSearch) collectIfMatching(key, value []byte) error {
 		return nil
 	}
 
-	s.query.Bytes -= int64(len(row.Body))
+	s.query.Bytes -= int64(len(row.Body)) // what the search may still return
 	if s.found.Rows == nil {
-		capacity := min(max(s.query.Rows, 1), usualRows)
+		maxRows := max(s.query.Rows, 1)
+		capacity := min(maxRows, usualRows)
 		s.found.Rows = make([]queue.Row, 0, capacity)
 	}
 	s.found.Rows = append(s.found.Rows, row)
@@ -171,7 +175,8 @@ func (s *laneSearch) limitReached() bool {
 
 // skipRow steps over a few unwanted rows, and then stops the scan for a seek to where a wanted one may be.
 func (s *laneSearch) skipRow(key []byte, order uint64) error {
-	// A seek cannot skip a whole priority or group, so the count restarts with each.
+	// For a ready message, order is its group and priority. The search must visit each order anyway, so a seek pays
+	// off only after many rows of the same one.
 	if s.query.Lane == queue.LaneReady && order != s.cursor.Order {
 		s.skippedSinceSeek = 0
 		s.cursor.Order = order

@@ -14,16 +14,19 @@ import (
 // this node. The local log must begin after the returned position. history and master are as for SetRole.
 func AdoptCopy(path string, history [16]byte, master string, progress func(done, total int64)) (at ulog.Position, err error) {
 	report, err := tree.Check(path, tree.Options{Tables: schema.Specs()}, progress, nil)
-	for _, problem := range report.Problems {
-		if err == nil && !errors.Is(problem, tree.ErrRowsLost) { // the other node does not have those rows either
-			err = problem
-		}
-	}
 	if err != nil {
 		return at, fmt.Errorf("verify the snapshot: %w", err)
 	}
+	for _, problem := range report.Problems {
+		if !errors.Is(problem, tree.ErrRowsLost) { // the other node does not have those rows either
+			return at, fmt.Errorf("verify the snapshot: %w", problem)
+		}
+	}
+
 	return detachFromLog(path, func(tx *tree.Tx, _ *schema.Base) error {
-		return errors.Join(tx.Put(schema.Meta, schema.HistoryKey, history[:]), tx.Put(schema.Meta, schema.MasterKey, []byte(master)))
+		historyErr := tx.Put(schema.Meta, schema.HistoryKey, history[:])
+		masterErr := tx.Put(schema.Meta, schema.MasterKey, []byte(master))
+		return errors.Join(historyErr, masterErr)
 	})
 }
 
@@ -63,8 +66,9 @@ func detachFromLog(path string, change func(*tree.Tx, *schema.Base) error) (posi
 			return err
 		}
 
-		var noFileOffset ulog.Place
-		base.Place = noFileOffset // otherwise it says where in the log files a replay starts
+		// Place is the log file and offset at which a replay starts. Its zero value is the mark.
+		base.Place = ulog.Place{}
+
 		position = base.Position
 		if err := change(tx, &base); err != nil {
 			return err

@@ -89,7 +89,7 @@ func (w *windowReader) skipRow(key []byte, size int) error {
 
 	// The budget for skipped rows is spent. If no message was found, report this row's place, so that the next read
 	// can continue behind it.
-	row, err := schema.DecodeMessage(key, schema.NoMessage)
+	row, err := schema.DecodeMessage(key, schema.NoMessage) // decodes only the key
 	if err != nil {
 		return w.file.corruptError("message row", err)
 	}

@@ -47,7 +47,8 @@ func DecodeID(key, value []byte) (messageKey []byte, err error) {
 	lane := queue.TreeLane(value[0])
 	order := d.uvarint()
 	if lane == queue.LaneReady && len(d.rest) > 0 {
-		messageKey = AppendReadyKey(nil, queueNum, order, d.uvarint(), id)
+		position := d.uvarint()
+		messageKey = AppendReadyKey(nil, queueNum, order, position, id)
 	} else {
 		messageKey = MessageKey(queueNum, lane, order, id)
 	}

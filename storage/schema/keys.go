@@ -34,7 +34,12 @@ func DecodeKeyRow(rowKey, value []byte) (queueNum uint32, id, groupAndPriority u
 	if len(rowKey) != keyRowLen {
 		return 0, 0, 0, errors.New("job key row: wrong key length")
 	}
+
+	queueNum = binary.BigEndian.Uint32(rowKey)
+	invertedID := binary.BigEndian.Uint64(rowKey[keyPrefixLen:])
+	id = ^invertedID
+
 	d := decoder{rest: value}
 	groupAndPriority = d.uvarint()
-	return binary.BigEndian.Uint32(rowKey), ^binary.BigEndian.Uint64(rowKey[keyPrefixLen:]), groupAndPriority, d.finish("job key row")
+	return queueNum, id, groupAndPriority, d.finish("job key row")
 }

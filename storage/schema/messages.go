@@ -63,14 +63,21 @@ const hasFields = 1 << 32
 
 // AppendMessageKey appends the key under which row belongs: in the delayed lane while it has a due time, past or not.
 func AppendMessageKey(b []byte, row *queue.Row) []byte {
-	lane, order := queue.LaneDelayed, uint64(row.Due)
-	if row.Died != 0 {
-		lane, order = queue.LaneDead, row.Died
-	} else if row.Due == 0 {
+	var lane queue.TreeLane
+	var sortKey uint64
+	switch {
+	case row.Died != 0:
+		lane, sortKey = queue.LaneDead, row.Died
+	case row.Due != 0:
+		lane, sortKey = queue.LaneDelayed, uint64(row.Due)
+	default:
 		return AppendReadyKey(b, row.Queue, row.Order(), row.Position(), row.ID)
 	}
-	b = append(binary.BigEndian.AppendUint32(b, row.Queue), byte(lane))
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, order), row.ID)
+
+	b = binary.BigEndian.AppendUint32(b, row.Queue)
+	b = append(b, byte(lane))
+	b = binary.BigEndian.AppendUint64(b, sortKey)
+	return binary.BigEndian.AppendUint64(b, row.ID)
 }
 
 // TimeKeys are the keys of a message's rows in the time table.
