@@ -147,8 +147,9 @@ func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
 	return op.Group, err
 }
 
-// addDeadLetter counts the dead letter of op, a KindBury record, and returns its error group. Once the queue has
-// queue.MaxErrorGroups groups, new error classes go to the catch-all group.
+// addDeadLetter counts the message that op buries in its error group, the summary of a queue's dead letters with
+// similar errors, and returns that group's ID. Once the queue has queue.MaxErrorGroups groups, new error classes go to
+// the catch-all group.
 func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (groupID uint64, err error) {
 	fields := optionalFieldsOrZero(op.More)
 	errorClass, diedAt := fields.Group, fields.Died

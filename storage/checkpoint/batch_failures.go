@@ -12,7 +12,7 @@ type failureChanges struct {
 	changed map[int]bool // indexes into groups
 }
 
-// countAckedFailure adds the handled failure of op to its group.
+// countAckedFailure counts the failure that a worker has reported with the ack op, in the group of similar failures.
 func (b *batch) countAckedFailure(queueName string, op *queue.Op) error {
 	failures := &b.failures
 	if loaded := failures.changed != nil; !loaded {

@@ -64,8 +64,10 @@ func (b *batch) addNewRow(op *queue.Op) {
 	b.newRows = append(b.newRows, row)
 }
 
-// applyToLiveMessage applies a remove, release, replace or count record to its message's row.
+// applyToLiveMessage applies op to a message that is not a dead letter. op removes or releases the message, replaces
+// its body, or sets its delivery count.
 func (b *batch) applyToLiveMessage(op *queue.Op) error {
+	// A replacement comes from an enqueue request, so it may carry a dedup ID.
 	if len(op.Dedup) > 0 {
 		b.addDedup(op)
 	}
@@ -230,7 +232,7 @@ func rowFromKey(key []byte) queue.Row {
 	return row
 }
 
-// encode returns the value of row in the table Messages, allocated from the slab.
+// encode returns the value of row in the table Messages. The result lies in the batch's shared buffer (slab).
 func (b *batch) encode(row *queue.Row) []byte {
 	maxSize := schema.MaxMessageOverhead
 	if !hasBodyRow(row) {
@@ -284,6 +286,7 @@ func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 	for _, k := range schema.TimeKeys(row) {
 		b.put(schema.Times, b.timeKey(k), b.timeValue(row))
 	}
+
 	if value == nil {
 		value = b.encode(row)
 	}
@@ -337,13 +340,14 @@ func (b *batch) deleteStaleIDAndHold(r *changedRow, newKey []byte) {
 	}
 }
 
-// encodeWithElapsedDueTime returns the value of a message that has come due, with the due time that addChangedRow set
-// aside to keep its key among the ready ones. It returns nil for any other message, which putMessage then encodes.
+// encodeWithElapsedDueTime encodes a message whose delay has ended, and returns nil for any other. In the batch, such a
+// message has Due 0, so that it gets the key of a ready message. Its stored value must keep the original due time.
 func (b *batch) encodeWithElapsedDueTime(r *changedRow) []byte {
 	delayHasEnded := r.Due == 0 && r.elapsedDueTime != 0
 	if !delayHasEnded {
 		return nil
 	}
+
 	row := r.Row
 	row.Due = r.elapsedDueTime
 	return b.encode(&row)
@@ -368,6 +372,7 @@ func (b *batch) applyPurge(q *changedQueue, op *queue.Op) {
 	q.PurgedID = op.ID // the purge covers the messages up to this ID
 	q.Sweep = true     // stays set until their rows are deleted from the tree
 	q.purgedInBatch = true
+
 	for i := range b.newRows {
 		b.newRows[i].purge(op.Queue)
 	}

@@ -24,6 +24,8 @@ func (b *batch) removeLater(op *queue.Op) {
 		changed.removed = true
 		return
 	}
+
+	// The record repeats all the fields that make up the message's key.
 	key := b.messageKey(&queue.Row{
 		ID:    op.ID,
 		Queue: op.Source(),
@@ -43,7 +45,8 @@ func (b *batch) removeLater(op *queue.Op) {
 	})
 }
 
-// deleteRemoved deletes the rows of b.removals. A message that is not in the delayed lane is then looked for in the ready lane.
+// deleteRemoved deletes the messages in b.removals from the tree, in key order. It takes at most two passes: a delayed
+// message that the first does not find may have come due, so the second looks for it among the ready ones.
 func (b *batch) deleteRemoved() error {
 	for pending := b.removals; len(pending) > 0; {
 		keyAt := func(index int) []byte { return pending[index].key }
@@ -81,6 +84,7 @@ func (b *batch) deleteMessage(r *removal) (found bool, err error) {
 	if err != nil || !found {
 		return false, err
 	}
+
 	b.writtenBytes += len(value)
 	b.deleteBody(&row)
 	b.deleteReferences(r.key, &row)

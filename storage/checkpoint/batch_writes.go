@@ -80,19 +80,21 @@ func (f *File) adjustMaxRows(dirtyPages int) {
 	f.maxRows = min(max(f.maxRows, minBatchRows), maxBatchRows)
 }
 
-// advanceMerges advances the merges of the tree's sorted runs in proportion to the bytes written. A failure loses nothing and only
-// leaves more runs, so it does not fail the checkpoint.
+// advanceMerges compacts the tree by merging the sorted runs of rows that writes leave behind. The work is proportional
+// to writtenBytes. A failure loses nothing and only leaves more runs, so it does not fail the checkpoint.
 func (f *File) advanceMerges(writtenBytes int) {
 	stepBytes := BatchBytes / 2
 	writtenBytesPerStep := stepBytes / mergeFactor
 	steps := min(1+writtenBytes/writtenBytesPerStep, maxMergeSteps)
 
 	for range steps {
+		// Each step is one transaction. If the disk is full, a smaller one may still fit.
 		merged, err := f.Merge(stepBytes)
 		for errors.Is(err, syscall.ENOSPC) && stepBytes > minBatchBytes {
 			stepBytes /= 4
 			merged, err = f.Merge(stepBytes)
 		}
+
 		if err = f.ignoreCorruption(err); err != nil && !errors.Is(err, syscall.ENOSPC) {
 			f.log.Warn("merge of the tree's sorted runs failed and will be retried", "err", err)
 		}

@@ -36,7 +36,8 @@ func (b *batch) bodyKey(id uint64) []byte {
 	return b.takeAppended(schema.AppendBodyKey(b.reserveSmall(), id))
 }
 
-// putNewBody adds the write for the body of a message that the batch enqueues, if it is stored apart.
+// putNewBody queues the write of a new message's body to the table Bodies, if it is too large to be inline in the
+// message's row. r.Apart records that decision.
 func (b *batch) putNewBody(r *newRow) {
 	changedSinceEnqueue := r.encoded == nil
 	if changedSinceEnqueue { // the body may have been replaced, so decide again
@@ -47,18 +48,21 @@ func (b *batch) putNewBody(r *newRow) {
 	}
 }
 
-// putChangedBody writes or deletes, as needed, the separate body of a message that the tree already has. On entry,
-// r.Apart means that the batch has not changed the body.
+// putChangedBody writes or deletes a changed message's row in the table Bodies, as needed. Only a large body has such a
+// row, which the flag Apart indicates.
 func (b *batch) putChangedBody(r *changedRow) {
 	bodyRowIsCurrent := r.Apart // a record that replaces the body clears this flag
 	if bodyRowIsCurrent && !r.removed {
 		return
 	}
+
+	// Decide where the body belongs now.
 	r.Apart = !r.removed && b.needsBodyRow(r.Body)
 	if !r.Apart {
 		b.deleteBody(&r.old)
 		return
 	}
+
 	key := b.bodyKey(r.ID)
 	if r.old.Apart { // a move or redrive repeats the body in its record, so it may be unchanged
 		if stored, _, err := b.tx.Get(schema.Bodies, key); err == nil && bytes.Equal(stored, r.Body) {

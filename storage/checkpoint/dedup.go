@@ -75,9 +75,11 @@ func (f *File) dedupUntil(v *tree.View, h queue.DedupHash) (int64, error) {
 	return r.Until, nil
 }
 
-// restoreDedup loads the unexpired dedup IDs of formats 1 and 2 into ix. It does not load the table DedupHashes, so the
-// startup time does not depend on that table's size. SweepDedup builds its Bloom filters later.
+// restoreDedup loads the unexpired dedup IDs of formats 1 and 2 into ix. Those of later formats stay on disk, in the
+// table DedupHashes, so that the startup time does not depend on their number.
 func (f *File) restoreDedup(v *tree.View, ix *queue.Index, now int64) error {
+	// Check only whether DedupHashes has a first row. If so, allocate its shards, whose Bloom filters SweepDedup
+	// builds later.
 	err := v.ScanIntact(schema.DedupHashes, nil, nil, func(_, _ []byte) error {
 		f.dedup.shards = make([]dedupShard, shardCount)
 		return tree.ErrStop
@@ -85,6 +87,8 @@ func (f *File) restoreDedup(v *tree.View, ix *queue.Index, now int64) error {
 	if err != nil {
 		return err
 	}
+
+	// The older table is sorted by expiry time, so start at now.
 	return v.Scan(schema.Dedup, schema.DedupKey(now, 0, nil), nil, func(key, _ []byte) error {
 		until, queueNum, dedupID, err := schema.DecodeDedupKey(key)
 		if err == nil {
@@ -207,6 +211,7 @@ func (f *File) deleteDedup(hashes []queue.DedupHash) error {
 	if len(hashes) == 0 {
 		return nil
 	}
+
 	err := f.Update(func(tx *tree.Tx) error {
 		for i := range hashes {
 			if err := tx.Discard(schema.DedupHashes, hashes[i][:]); err != nil {

@@ -35,7 +35,8 @@ type dedupShard struct {
 	noSweepBefore   int64 // Unix ms before which expiry does not cause a sweep
 }
 
-// newShard returns an empty shard sized for the given number of IDs plus headroom. The caller then adds them.
+// newShard returns an empty shard for idCount dedup IDs plus headroom, with a Bloom filter of at most maxFilterWords
+// 64-bit words. A larger shard takes longer to sweep for expired IDs, so it is swept less often. now is in Unix ms.
 func newShard(idCount, maxFilterWords int, now int64) dedupShard {
 	capacity := idCount + idCount/2 + minAddsBeforeSweep
 	filterWords := max(1, min(capacity/idsPerWord, maxFilterWords))
@@ -57,7 +58,7 @@ func (s *dedupShard) add(r schema.DedupHashRow) {
 }
 
 // needsSweep reports whether the shard needs a sweep: its filter is full or not built yet, or it has expired IDs and
-// its rest period is over.
+// noSweepBefore has passed.
 func (s *dedupShard) needsSweep(now int64) bool {
 	return s.addsBeforeSweep <= 0 || max(s.firstExpiry, s.noSweepBefore) <= now-now%sweepPeriod
 }
@@ -72,6 +73,7 @@ func shardStart(i int) []byte {
 	return binary.BigEndian.AppendUint16(nil, uint16(i<<(16-shardBits)))
 }
 
+// add records a dedup ID in the shard that covers its hash.
 func (d *dedupShards) add(r schema.DedupHashRow) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -91,7 +93,7 @@ func (d *dedupShards) replace(i int, s dedupShard) {
 	d.shards[i] = s
 }
 
-// retryLater makes these shards due again, but only after a pause. A shard without room would be due at once.
+// retryLater schedules another sweep for expired IDs in these shards, at least sweepPeriod after now (Unix ms).
 func (d *dedupShards) retryLater(shards []int, now int64) {
 	for _, i := range shards {
 		shard := &d.shards[i]

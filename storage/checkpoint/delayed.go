@@ -40,7 +40,8 @@ type delayedPage struct {
 	next   queue.TimeKey
 }
 
-// spendBudgetOrEndPage deducts a live or deleted row from p.limits.ReadBytes, or ends the page before that row.
+// spendBudgetOrEndPage deducts a live or deleted row from the bytes that the scan may still read. If the page is full
+// or the row is due too late, it instead sets p.next to that row and returns tree.ErrStop.
 func (p *delayedPage) spendBudgetOrEndPage(key []byte, size int) error {
 	due, id, err := schema.DecodeMessageKey(key)
 	if err != nil {
@@ -54,12 +55,12 @@ func (p *delayedPage) spendBudgetOrEndPage(key []byte, size int) error {
 		p.next = queue.TimeKey{At: int64(due), ID: id}
 		return tree.ErrStop
 	}
+
 	p.limits.ReadBytes -= int64(rowScanOverhead + size)
 	return nil
 }
 
-// collectRow adds a stored delayed message to the page, unless it is purged. If the page is full or the message is due
-// too late, it returns tree.ErrStop instead, which ends the scan.
+// collectRow adds a stored delayed message to the page, unless it is purged or the page ends before it.
 func (p *delayedPage) collectRow(key, value []byte) error {
 	// Check all the page's limits, and stop the scan at any of them. Even a purged row counts as read.
 	if err := p.spendBudgetOrEndPage(key, len(value)); err != nil {

@@ -29,7 +29,7 @@ func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, max int, budget
 	return f.ReadTimes(from, horizon, max, math.MaxInt64, budget)
 }
 
-// ReadTimes reads up to maxRows due and expiry times, from the key from up to horizon (Unix ms). next is where the
+// ReadTimes reads up to maxRows due and expiry times, from the key start up to horizon (Unix ms). next is where the
 // following read begins, and more reports that further rows up to horizon remain.
 //
 // Each due time comes with its message. Small bodies are included while they fit into *bodyBudget, from which their
@@ -58,9 +58,10 @@ func (f *File) ReadTimes(start queue.TimeKey, horizon int64, maxRows int, maxFie
 	return rows, next, more, err
 }
 
-// attachMessages reads the message of each due time in rows into its field Row. It stops after an error, or once the
-// messages' optional fields exceed maxFieldBytes. It returns how many rows it has handled, and what is left of that
-// limit.
+// attachMessages loads the delayed message of each timer that ends a delay, and returns how many timers it has handled.
+// It stops after an error, or once the messages' optional fields exceed maxFieldBytes.
+//
+// Small bodies are included while they fit into *bodyBudget, from which their sizes are subtracted.
 func (f *File) attachMessages(v *tree.View, timers []queue.TimeRow, maxFieldBytes int64, bodyBudget *int64) (handled int, fieldBytesLeft int64, err error) {
 	fieldBytesLeft = maxFieldBytes
 	for handled < len(timers) && fieldBytesLeft >= 0 {
@@ -81,7 +82,8 @@ func (f *File) attachMessages(v *tree.View, timers []queue.TimeRow, maxFieldByte
 	return handled, fieldBytesLeft, nil
 }
 
-// readDelayed reads the message of a due row.
+// readDelayed sets timer.Row to the timer's delayed message if it exists, even if it can be decoded only in part. The
+// body is included if it is small, inline and fits into *bodyBudget, from which its size is then subtracted.
 func readDelayed(v *tree.View, timer *queue.TimeRow, bodyBudget *int64) error {
 	key := schema.MessageKey(timer.Queue, queue.LaneDelayed, uint64(timer.At), timer.ID)
 	value, found, err := v.Get(schema.Messages, key)

@@ -72,8 +72,8 @@ type groupCounter struct {
 	spent int64
 }
 
-// countWantedAndLargest counts the groups in Wanted and those that a sample of keys shows to be the largest. It counts the
-// smallest first, so that their unused share of the budget goes to the larger ones.
+// countWantedAndLargest counts the groups in Wanted and those that a sample of keys shows to be the largest. It counts
+// the smallest first, so that their unused share of the budget goes to the larger ones.
 func (g *groupCounter) countWantedAndLargest(budget int64) error {
 	sample, err := g.sampleGroups()
 	if err != nil {

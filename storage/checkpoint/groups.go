@@ -9,11 +9,13 @@ import (
 	"qserver/storage/tree"
 )
 
-// ReadGroups reads ready messages of message groups into read.Groups: from the groups in a range of hashes if
-// read.Sweep is set, and otherwise from those already listed. r gives the queue and the limits; its Pri and ID are not
-// used. If a limit ends the read early, ReadGroups lowers read.To (in a sweep) or truncates read.Groups to the groups
-// that it has read. The caller must not hold a lock that the callback read.Removed takes: in package storage, that is
-// the index lock.
+// ReadGroups reads ready messages of message groups into request.Groups. It has two modes:
+//
+//   - With request.Sweep, it finds the groups in a range of hashes. If it stops early, it lowers request.To.
+//   - Otherwise it reads more of the groups already listed. If it stops early, it truncates the list.
+//
+// limits also selects the queue; its Pri and ID are ignored. The caller must not hold a lock that the callback
+// request.Removed takes, such as the index lock.
 func (f *File) ReadGroups(limits WindowRange, request *queue.GroupRead) error {
 	return f.View(func(v *tree.View) error {
 		g := groupReader{file: f, view: v, limits: limits, read: request, began: time.Now()}
@@ -42,7 +44,7 @@ func (g *groupReader) budgetSpent() bool {
 }
 
 // scan visits the rows of the queue's ready messages, starting at the position `from` and stopping before the group
-// whose hash is `end`. For a deleted row, visit receives a nil value.
+// whose hash is endHash. For a deleted row, visit receives a nil value.
 func (g *groupReader) scan(from queue.ReadyPlace, endHash uint64, visit func(at queue.ReadyPlace, key, value []byte, size int) error) error {
 	visitKey := func(key, value []byte, size int) error {
 		order, _, err := schema.DecodeMessageKey(key)
@@ -65,9 +67,11 @@ func groupStart(q uint32, hash uint64) []byte {
 	return schema.MessageKey(q, queue.LaneReady, queue.OrderOf(hash, 0), 0)
 }
 
-// collectRow appends a stored message to rows, the result for its message group, unless it is removed, purged or
-// corrupt. value is nil for a deleted row. Both the messages returned and the bytes skipped are limited. At either
-// limit, collectRow sets rows.Next to the sort key at which the next read resumes.
+// collectRow appends a stored message to rows, the result for its message group, unless the message was removed or its
+// queue purged. value is nil for a tombstone. A row that cannot be decoded is an error.
+//
+// Both the messages returned and the bytes skipped are limited. At either limit, collectRow sets rows.Next to the sort
+// key at which the next read resumes.
 func (g *groupReader) collectRow(rows *queue.GroupRows, sortKey queue.ReadyPlace, key, value []byte, bytesRead int) error {
 	isTombstone := value == nil
 	if !isTombstone && g.hasEnough(rows) {
@@ -203,7 +207,8 @@ type groupSweep struct {
 	eagerSeeksLeft int // see seeksAfterLongGroup
 }
 
-// visitRow adds a row to its group, or skips it if enough of that group has been read.
+// visitRow adds a row to the result for its message group, or skips it if enough of that group has been read. Rows
+// arrive sorted by their group's hash. Once the budget is spent, it stops the scan before the next group.
 func (s *groupSweep) visitRow(sortKey queue.ReadyPlace, key, value []byte, size int) error {
 	if hash := groupHashOf(sortKey.Order); hash != s.currentHash {
 		isFirstGroup := s.currentHash == 0
@@ -211,6 +216,7 @@ func (s *groupSweep) visitRow(sortKey queue.ReadyPlace, key, value []byte, size 
 			s.reader.read.To = hash // tells the caller where the range of groups read ends
 			return tree.ErrStop
 		}
+
 		s.finishGroup()
 		s.rows = queue.GroupRows{From: sortKey}
 		s.currentHash = hash
@@ -223,8 +229,8 @@ func (s *groupSweep) visitRow(sortKey queue.ReadyPlace, key, value []byte, size 
 	return s.reader.collectRow(&s.rows, sortKey, key, value, size)
 }
 
-// skipRow steps over a few rows, which is cheaper than a seek if the group is short. After that it stops the scan for
-// a seek to the next group, and expects the following ones to be long too.
+// skipRow passes over one unneeded row of the current message group. If the group seems long, it stops the scan and
+// requests a seek to the next group.
 func (s *groupSweep) skipRow() error {
 	const longGroupRows = 2 * skipsBeforeSeek
 
@@ -250,7 +256,8 @@ func (s *groupSweep) finishGroup() {
 	}
 }
 
-// mayHaveGroups reports whether the ready lane of a queue has grouped messages. A deleted one counts, because skipping those can take long.
+// mayHaveGroups reports whether a queue may have ready messages that belong to a message group. A deleted one counts,
+// because skipping those can take long.
 func (f *File) mayHaveGroups(v *tree.View, queueNum uint32) (found bool, err error) {
 	from, to := groupStart(queueNum, queue.FirstGroupHash), laneEnd(queueNum, queue.LaneReady)
 	err = f.visitFirstKey(v, from, to, func([]byte) { found = true })

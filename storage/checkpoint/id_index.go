@@ -92,13 +92,7 @@ func (f *File) readSortedIDRows(rows []idRow, from []byte) (_ []idRow, next []by
 // by ID: those that are delayed, dead, or were sent to the back of their queue. next is where the following call
 // begins, or nil at the end.
 //
-// An entry holds the parts of the message's key:
-//
-//	queue number
-//	lane      ready, delayed or dead, stored in that sequence
-//	order     sorts the lane, for example by due time
-//	position  sorts messages of equal order; the ID, unless the message was sent to the back
-//	ID
+// An entry holds the parts of the message's key (see schema.DecodeMessage).
 func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, err error) {
 	bytesRead := 0
 	err = f.View(func(v *tree.View) error {
@@ -116,6 +110,8 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 				next = laneStart(queueNum, queue.LaneDelayed)
 				return tree.ErrStop
 			}
+
+			// Also stop once the chunk is full, or this transaction has read enough.
 			if len(rows) == idChunkRows || bytesRead >= BatchBytes {
 				next = bytes.Clone(key)
 				return tree.ErrStop
@@ -136,7 +132,7 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 	return rows, next, err
 }
 
-// putIDRows writes the first n rows, as many as fit in one transaction.
+// putIDRows writes as many rows to the ID index as fit in one transaction, and returns their number.
 func (f *File) putIDRows(rows []idRow) (n int, err error) {
 	const pageLimit = maxDirtyPages / 3
 	rowLimit := min(len(rows), maxBatchRows)

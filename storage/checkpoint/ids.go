@@ -20,8 +20,8 @@ var AllOrders = Orders{0, math.MaxUint64}
 // FindIn looks up a message by its ID, and returns it with at most maxBodyBytes of its body. lane indicates whether it
 // is stored as ready, delayed or dead, and ok is false if no such intact message is found. It needs no lock.
 //
-// Ready messages are sorted by their order, a number that combines message group and priority. Most are not indexed by
-// ID, so FindIn has to search for them, which it does only in the range of orders given by `within`.
+// Delayed and dead messages are indexed by ID, but most ready ones must be searched for. They are sorted by message
+// group and priority, and readyRange limits the search to a range of those (see queue.OrderOf).
 func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, readyRange Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
 	query := LaneRange{
 		Queue: queueNum,
@@ -93,8 +93,8 @@ type idSeeker func(at Place) (next Place, ok bool)
 // the sort key (a Place) that the search has reached. It returns the next one worth reading, or false if none is left.
 //
 // The tree has an index from ID to sort key, but it omits most ready messages. Those are sorted by priority and then by
-// ID, and their priority has to be guessed. For example, a search for ID 7 that has reached (priority 1, ID 9)
-// continues at (priority 2, ID 7).
+// ID, so the search probes each priority in turn. For example, a search for ID 7 that has reached (priority 1, ID 9)
+// is past the only spot for it in priority 1, and continues at (priority 2, ID 7).
 func (f *File) newIDSeeker(v *tree.View, r *LaneRange) (idSeeker, error) {
 	ids := slices.Sorted(maps.Keys(r.IDs))
 	indexed, err := f.indexedSortKeys(v, r, ids)
@@ -117,8 +117,8 @@ func (f *File) newIDSeeker(v *tree.View, r *LaneRange) (idSeeker, error) {
 	}, nil
 }
 
-// nextUnindexedSortKey returns the first place, not before at, that one of the sorted ids may have without a row in the
-// table IDs, which only ready messages can lack.
+// nextUnindexedSortKey returns the next (priority, ID) to probe in a search for sortedIDs, starting at from. Only ready
+// messages need probing, because they may be missing from the ID index. ok is false if there is nothing to probe.
 func nextUnindexedSortKey(lane queue.TreeLane, sortedIDs []uint64, from Place) (next Place, ok bool) {
 	if lane != queue.LaneReady || len(sortedIDs) == 0 {
 		return Place{}, false
@@ -133,7 +133,8 @@ func nextUnindexedSortKey(lane queue.TreeLane, sortedIDs []uint64, from Place) (
 	return Place{Order: priority + 1, ID: sortedIDs[0]}, true
 }
 
-// indexedSortKeys returns the sorted places that the table IDs has for these messages in the queue and lane of r.
+// indexedSortKeys looks up each message in the ID index, and returns their sort keys in ascending order. It omits those
+// that are not indexed, or not in the state that r.Lane selects (ready, delayed or dead).
 func (f *File) indexedSortKeys(v *tree.View, r *LaneRange, ids []uint64) ([]Place, error) {
 	var sortKeys []Place
 	for _, id := range ids {

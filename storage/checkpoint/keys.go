@@ -84,6 +84,7 @@ func holdsJobKey(row *queue.Row, jobKey string) bool {
 
 // keyedMessage reads the message that a row of the table Keys refers to, without its body.
 func (f *File) keyedMessage(v *tree.View, queueNum uint32, id, groupAndPriority uint64) (row queue.KeyRow, found bool, err error) {
+	// Try the key of an ordinary ready message first.
 	key := schema.AppendReadyKey(nil, queueNum, groupAndPriority, noPosition, id)
 	value, found, err := v.Get(schema.Messages, key)
 	if err = f.ignoreCorruption(err); err != nil {
@@ -100,6 +101,7 @@ func (f *File) keyedMessage(v *tree.View, queueNum uint32, id, groupAndPriority 
 	if err != nil || !found {
 		return row, false, err
 	}
+
 	if row.Row, err = schema.DecodeMessage(key, value); err != nil {
 		return row, false, f.corruptError("message row", err)
 	}

@@ -41,7 +41,8 @@ func (f *File) readLanes(v *tree.View, r *schema.Queue) (err error) {
 	return err
 }
 
-// firstDue returns the due time of the first key in a queue's delayed lane, or 0. A deleted row counts, because skipping those can take long.
+// firstDue returns the earliest due time of a queue's delayed messages, or 0 if it has none. A deleted one counts,
+// because skipping those can take long.
 func (f *File) firstDue(v *tree.View, queueNum uint32) (at int64, err error) {
 	from, to := laneStart(queueNum, queue.LaneDelayed), laneEnd(queueNum, queue.LaneDelayed)
 	err = f.visitFirstKey(v, from, to, func(key []byte) {

@@ -21,6 +21,9 @@ type leaseChanges struct {
 // none.
 func (b *batch) initLeaseChanges() error {
 	b.leases = leaseChanges{rows: make(map[uint64][]byte)}
+
+	// Besides the leases, the table has one row for the lease clock, unless a repair has dropped it. A single row
+	// can therefore be either.
 	leaseCount, err := b.tx.Count(schema.Leases, nil)
 	if leaseCount == 1 {
 		if _, isClock, _ := b.tx.Get(schema.Leases, schema.LeaseKey(leaseClockID)); isClock {
@@ -64,6 +67,8 @@ func (b *batch) endLease(op *queue.Op) {
 	if !b.leases.treeHasLeases || !mayPredateBatch {
 		return
 	}
+
+	// Get reports a corrupt row as found, along with an error that does not matter for deleting it.
 	if _, inTree, _ := b.tx.Get(schema.Leases, schema.LeaseKey(op.ID)); inTree {
 		b.leases.rows[op.ID] = nil // deletes the stored row, even a corrupt one
 	}
@@ -136,6 +141,9 @@ func (f *File) firstIntactRow(v *tree.View, keys [][]byte) (queue.LeasedRow, err
 				return queue.LeasedRow{Row: &row, Lane: schema.LaneOf(key)}, nil
 			}
 		}
+
+		// Try the next key if the row is missing (err is nil) or the tree reports corruption. Any other error in
+		// reading or decoding ends the search.
 		if err = f.ignoreCorruption(err); err != nil {
 			return queue.LeasedRow{}, err
 		}

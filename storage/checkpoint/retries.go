@@ -11,7 +11,8 @@ import (
 // Unbounded is the RetryBound of a queue whose retries may be due at any time.
 const Unbounded = math.MaxUint64
 
-// trackLastRetryDue updates the queue's retry bound for op, which is not yet counted in its totals.
+// trackLastRetryDue updates q.LastRetry, the latest time at which a retry in the queue is due. Call it before op is
+// counted in the queue's totals.
 func (q *changedQueue) trackLastRetryDue(op *queue.Op) {
 	if q.Totals.Live == 0 {
 		// An empty queue has no retries, so LastRetry is known to cover all of them from here on.
@@ -44,8 +45,11 @@ func (f *File) RetryBound(num uint32) (bound uint64, err error) {
 	return bound, err
 }
 
-// SetRetryBound stores the latest due time of the retries that a scan of all the queue's delayed rows has found. The tree must have been in
-// format 3 when that scan began. It may be called concurrently with any other method.
+// SetRetryBound stores the latest time at which one of a queue's retries is due, in Unix ms. It may be called
+// concurrently with any other method.
+//
+// The caller finds that time by scanning all the queue's delayed messages. The tree must have reached format 3 before
+// the scan, because only then do checkpoints track the retries that are added meanwhile.
 func (f *File) SetRetryBound(queueNum uint32, latestRetryDue int64) error {
 	key := schema.QueueKey(queueNum)
 	return f.Update(func(tx *tree.Tx) error {

@@ -95,9 +95,8 @@ type laneSearch struct {
 	skippedSinceSeek int      // unwanted rows since the last seek
 }
 
-// scanLane passes a range of a queue's ready, delayed or dead messages (a lane) to s.visitRow, and corrupt ones to
-// s.noteCorrupt. The range runs from s.cursor through the messages whose Order is s.query.Until. Order is what sorts a
-// lane: the group and priority if ready, the due time if delayed, and the LSN of the burial if dead.
+// scanLane passes the messages in the range of the search to s.visitRow, and corrupt ones to s.noteCorrupt. Messages
+// are sorted by (Order, ID); see Place. The range starts at s.cursor, and s.query.Until is its last Order.
 func (s *laneSearch) scanLane() error {
 	query := &s.query
 
@@ -173,7 +172,8 @@ func (s *laneSearch) limitReached() bool {
 	return len(found.Rows) == r.Rows || r.Bytes <= 0 || overBudget
 }
 
-// skipRow steps over a few unwanted rows, and then stops the scan for a seek to where a wanted one may be.
+// skipRow counts one unwanted row in a search by ID. After skipsBeforeSeek of them, it stops the scan and requests a
+// seek to where a wanted message may be.
 func (s *laneSearch) skipRow(key []byte, order uint64) error {
 	// For a ready message, order is its group and priority. The search must visit each order anyway, so a seek pays
 	// off only after many rows of the same one.

@@ -11,7 +11,8 @@ import (
 )
 
 // AdoptCopy verifies every row of the file at path, a snapshot of another node's tree, and prepares it for use by
-// this node. The local log must begin after the returned position. history and master are as for SetRole.
+// this node. The local log must begin after the returned position. history is the ID that all nodes with this data
+// share, and master is the host:port of the master to follow.
 func AdoptCopy(path string, history [16]byte, master string, progress func(done, total int64)) (at ulog.Position, err error) {
 	report, err := tree.Check(path, tree.Options{Tables: schema.Specs()}, progress, nil)
 	if err != nil {

@@ -11,10 +11,12 @@ import (
 )
 
 // Renew turns the verified snapshot at path into the tree of a new, independent data directory, without a master or
-// leases. It skips the given number of receipts, which the original server may have issued since the snapshot. With
-// recount, the queues' counters are recomputed from their rows. Renew opens and locks the file itself, so the file must
-// not be open.
+// leases. With recount, the queues' counters are recomputed from their rows. The file must not be open.
+//
+// Receipts, which identify deliveries, come from a counter. Renew advances it by receiptsToSkip, so as not to repeat
+// those that the original server may have issued since the snapshot.
 func Renew(path string, receiptsToSkip uint64, recount bool) error {
+	// List the leases to delete, and recount if requested.
 	leaseKeys, err := prepareRenewal(path, recount)
 	if err != nil {
 		return err

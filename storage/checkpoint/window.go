@@ -95,6 +95,7 @@ func (w *windowReader) skipRow(key []byte, size int) error {
 	}
 	w.window.Complete = false
 	if len(w.window.Rows) == 0 {
+		// row has the ID and any position (in More), but not the priority, which DecodeMessage takes from the value.
 		pri, _, _ := schema.DecodeMessageKey(key)
 		w.window.Skipped = &queue.Row{Pri: uint32(pri), ID: row.ID, More: row.More}
 	}

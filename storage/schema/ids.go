@@ -37,12 +37,18 @@ func AppendID(b, message []byte) []byte {
 	return b
 }
 
-// DecodeID returns the key in Messages that a row of the table IDs leads to.
+// DecodeID decodes a row of the index by ID, and returns the message's key in the table Messages.
+//
+//	key:    queue[4], ID[8]
+//	value:  lane[1]   ready, delayed or dead
+//	        order     varint: sorts the lane (see MessageKey)
+//	        position  varint: only for a ready message that was sent to the back of its queue
 func DecodeID(key, value []byte) (messageKey []byte, err error) {
 	queueNum, id, err := DecodeIDKey(key)
 	if err != nil || len(value) == 0 {
 		return nil, errors.Join(err, errNoLane)
 	}
+
 	d := decoder{rest: value[1:]}
 	lane := queue.TreeLane(value[0])
 	order := d.uvarint()

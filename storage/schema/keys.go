@@ -29,7 +29,10 @@ func AppendKeyRow(b []byte, q uint32, jobKey string, id uint64) []byte {
 // AppendKeyValue appends the value of a message's row in the table Keys.
 func AppendKeyValue(b []byte, row *queue.Row) []byte { return binary.AppendUvarint(b, row.Order()) }
 
-// DecodeKeyRow returns the queue, ID and order of the message that a row of the table Keys refers to.
+// DecodeKeyRow decodes a row of the table Keys, which indexes messages by their job key.
+//
+//	rowKey:  queue[4], hash of the job key[8], message ID[8] with its bits inverted, so that the newest sorts first
+//	value:   the message's group and priority, as one varint
 func DecodeKeyRow(rowKey, value []byte) (queueNum uint32, id, groupAndPriority uint64, err error) {
 	if len(rowKey) != keyRowLen {
 		return 0, 0, 0, errors.New("job key row: wrong key length")

@@ -211,9 +211,15 @@ func AppendTimeKey(b []byte, k queue.TimeKey) []byte {
 	return append(binary.BigEndian.AppendUint64(b, k.ID), byte(k.Kind))
 }
 
-// AppendTime appends the value of a row in the table Times.
+// AppendTime appends the value of a message's due or expiry timer in the table Times. All numbers are varints:
+//
+//	queue, group and priority (Order), body size, due time
+//	stamp     the ID by which purges judge the message; by default its own ID
+//	position  its sort key after a move to the back of its queue; by default 0
 func AppendTime(b []byte, row *queue.Row) []byte {
 	b = appendUvarints(b, uint64(row.Queue), row.Order(), uint64(row.Size), uint64(row.Due))
+
+	// Omit trailing numbers that have their default values.
 	stamp := row.Stamp()
 	if row.Position() != 0 {
 		b = appendUvarints(b, stamp, row.Position())
@@ -228,9 +234,11 @@ func AppendTime(b []byte, row *queue.Row) []byte {
 //	key:    At[8]     when the timer fires, Unix ms
 //	        ID[8]     of the message
 //	        Kind[1]   expiry, or end of the delay
-//	value:  the message's queue, its group and priority in one number, and its body's size
+//	value:  Queue     the message's queue
+//	        Order     its group and priority in one number
+//	        Size      of its body
 //	        Due       when its delay ends, or 0; set for both kinds of timer
-//	        Stamp     optional, default ID: see below
+//	        Stamp     optional, default ID: the ID by which purges judge the message
 //	        Position  optional, default 0: its sort key after a move to the back of its queue
 //
 // The value's numbers are unsigned varints. A purge up to ID n removes the messages with Stamp <= n. A redriven message
