@@ -209,17 +209,17 @@ func (s Spec) TooFar(planned, now time.Time) bool {
 // frequent reports whether consecutive runs are always less than an hour apart.
 func (s Spec) frequent() bool {
 	const (
-		minutes  = 1<<60 - 1
-		days     = 1<<32 - 2
-		months   = 1<<13 - 2
-		weekdays = 1<<7 - 1
+		allMinutes  = 1<<60 - 1
+		allDays     = 1<<32 - 2
+		allMonths   = 1<<13 - 2
+		allWeekdays = 1<<7 - 1
 	)
 	f := s.fields
 	if f == nil {
 		return s.every > 0 && s.every < time.Hour
 	}
-	everyDay := f.Dom&days == days && f.Month&months == months && f.Dow&weekdays == weekdays
-	return everyDay && s.everyHour() && bits.OnesCount64(f.Minute&minutes) > 1
+	everyDay := f.Dom&allDays == allDays && f.Month&allMonths == allMonths && f.Dow&allWeekdays == allWeekdays
+	return everyDay && s.everyHour() && bits.OnesCount64(f.Minute&allMinutes) > 1
 }
 
 // Zone is the time zone of the line; UTC if it has none.
@@ -241,46 +241,46 @@ func (s Spec) everyHour() bool {
 // nextByClock finds the next matching wall-clock time, and returns the first instant at which the zone's clock
 // reaches it.
 func (s Spec) nextByClock(after time.Time) time.Time {
-	clock := time.Date(after.Year(), after.Month(), after.Day(), after.Hour(), after.Minute(), after.Second(), 0, time.UTC)
+	wallTime := time.Date(after.Year(), after.Month(), after.Day(), after.Hour(), after.Minute(), after.Second(), 0, time.UTC)
 	for {
-		clock = s.fields.Next(clock)
-		if clock.IsZero() {
-			return clock
+		wallTime = s.fields.Next(wallTime)
+		if wallTime.IsZero() {
+			return wallTime
 		}
-		if at := firstAt(clock, s.zone); at.After(after) {
+		if at := firstAt(wallTime, s.zone); at.After(after) {
 			return at
 		}
 	}
 }
 
 // firstAt returns the first moment at which a clock in the zone shows the given time or a later one. The given time is in UTC.
-func firstAt(clock time.Time, zone *time.Location) time.Time {
-	from := clock.Add(-24 * time.Hour).In(zone) // no zone is that far from UTC
+func firstAt(wallTime time.Time, zone *time.Location) time.Time {
+	periodStart := wallTime.Add(-24 * time.Hour).In(zone) // no zone is that far from UTC
 	for {
-		_, offset := from.Zone()
-		change := offsetEnd(from)
-		at := clock.Add(-time.Duration(offset) * time.Second).In(zone)
-		if at.Before(from) {
-			return from // the clock has skipped it
+		_, offset := periodStart.Zone()
+		periodEnd := offsetEnd(periodStart)
+		candidate := wallTime.Add(-time.Duration(offset) * time.Second).In(zone)
+		if candidate.Before(periodStart) {
+			return periodStart // the clock has skipped it
 		}
-		if change.IsZero() || at.Before(change) {
-			return at
+		if periodEnd.IsZero() || candidate.Before(periodEnd) {
+			return candidate
 		}
-		from = change
+		periodStart = periodEnd
 	}
 }
 
 // nextByElapsedTime finds the next run at the current UTC offset. If the offset changes before that run, it
 // searches again from the change, with the new offset.
 func (s Spec) nextByElapsedTime(after time.Time) time.Time {
-	for now := after; ; {
-		name, offset := now.Zone()
-		change := offsetEnd(now)
+	for periodStart := after; ; {
+		name, offset := periodStart.Zone()
+		periodEnd := offsetEnd(periodStart)
 		next := s.fields.Next(after.In(time.FixedZone(name, offset)))
-		if next.IsZero() || change.IsZero() || next.Before(change) {
+		if next.IsZero() || periodEnd.IsZero() || next.Before(periodEnd) {
 			return next.In(s.zone)
 		}
-		now, after = change, change.Add(-time.Second)
+		periodStart, after = periodEnd, periodEnd.Add(-time.Second)
 	}
 }
 

@@ -25,18 +25,18 @@ func TreeMissing(dir string) bool {
 
 // CheckWithoutTree returns the extent of a directory that has no tree. The error wraps ErrTreeMissing unless the update log is complete
 // from the first record, so that it can rebuild the tree.
-func CheckWithoutTree(dir string, disk ulog.FS) (e Extent, err error) {
+func CheckWithoutTree(dir string, disk ulog.FS) (extent Extent, err error) {
 	_, err = ulog.Check(LogPath(dir), disk, ulog.Position{}, ulog.Place{}, func(r *ulog.Record) error {
-		e.LSN = r.LSN
+		extent.LSN = r.LSN
 		return nil
 	})
-	e.Written, e.Absent = e.LSN > 0, e.LSN == 0
+	extent.Written, extent.Absent = extent.LSN > 0, extent.LSN == 0
 	if _, corrupt := errors.AsType[*ulog.CorruptError](err); corrupt {
-		return e, fmt.Errorf("%w: %s: %w", ErrDamaged, TreePath(dir), ErrTreeMissing)
+		return extent, fmt.Errorf("%w: %s: %w", ErrDamaged, TreePath(dir), ErrTreeMissing)
 	} else if errors.Is(err, fs.ErrNotExist) {
-		return e, nil
+		return extent, nil
 	}
-	return e, err
+	return extent, err
 }
 
 // ErrTreeMissing is wrapped, together with ErrDamaged, by the error for a directory that has lost its tree.

@@ -27,15 +27,15 @@ type bodyRef struct {
 }
 
 // addMessage records a message's reference to its body, if that is stored apart.
-func (l *bodyLedger) addMessage(row *queue.Row, purgedID uint64) {
-	dead := row.Died != 0
+func (l *bodyLedger) addMessage(row *queue.Row, purgedUpToID uint64) {
+	isDeadLetter := row.Died != 0
 	if row.Apart {
 		l.refs = append(l.refs, bodyRef{
 			id:    row.ID,
 			size:  row.Size,
 			queue: row.Queue,
-			dead:  dead,
-			live:  !dead && row.Stamp() > purgedID,
+			dead:  isDeadLetter,
+			live:  !isDeadLetter && row.Stamp() > purgedUpToID,
 		})
 	}
 }

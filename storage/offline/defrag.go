@@ -150,7 +150,7 @@ func trimLog(dir string, progress Progress) (err error) {
 	if keepWholeLog {
 		return log.Seal()
 	}
-	return releaseAndSeal(log, treeFile, retention)
+	return deleteOldSegmentsAndSeal(log, treeFile, retention)
 }
 
 // openLogAtCheckpoint opens the log of dir where the checkpoint base ended, and keeps the older segments. Like any
@@ -173,8 +173,8 @@ func rejoinNeedsLog(dir string, file *checkpoint.File, ix *queue.Index) (bool, e
 	return replicated && hasMessages, nil
 }
 
-// releaseAndSeal deletes the segments that neither the tree nor a slave needs, and seals the log.
-func releaseAndSeal(log *ulog.Log, file *checkpoint.File, retention *replica.Retention) error {
+// deleteOldSegmentsAndSeal deletes the segments that neither the tree nor a slave needs, and seals the log.
+func deleteOldSegmentsAndSeal(log *ulog.Log, file *checkpoint.File, retention *replica.Retention) error {
 	unpinErr := file.UnpinLog() // closes the tree's reader of the log
 	keepFrom := retention.Needed(file.Base().Place)
 	releaseErr := log.Release(keepFrom)

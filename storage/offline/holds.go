@@ -45,14 +45,14 @@ func (g *groupCheck) addMessage(key []byte, row *queue.Row) {
 		g.misplaced = append(g.misplaced, fmt.Sprintf("message %d is stored outside its group or priority", row.ID))
 	}
 	if key, value := holdOf(key, row); key != nil {
-		g.count(row.Queue, func(s *holdSums) { s.want.add(key, value) })
+		g.updateHoldSums(row.Queue, func(s *holdSums) { s.want.add(key, value) })
 	}
 }
 
 // addHold counts a row of the table Holds.
 func (g *groupCheck) addHold(key, value []byte) error {
 	h, err := schema.DecodeHold(key, value)
-	g.count(h.Queue, func(s *holdSums) { s.have.add(key, value) })
+	g.updateHoldSums(h.Queue, func(s *holdSums) { s.have.add(key, value) })
 	return err
 }
 
@@ -68,13 +68,13 @@ func (g *groupCheck) addRow(table int, key, value []byte) {
 	}
 }
 
-func (g *groupCheck) count(num uint32, add func(*holdSums)) {
+func (g *groupCheck) updateHoldSums(queueNum uint32, update func(*holdSums)) {
 	if g.holds == nil {
 		g.holds = make(map[uint32]holdSums)
 	}
-	s := g.holds[num]
-	add(&s)
-	g.holds[num] = s
+	sums := g.holds[queueNum]
+	update(&sums)
+	g.holds[queueNum] = sums
 }
 
 // problems describes the mismatches, once all rows have been seen. queues only supplies names, and may be
@@ -93,8 +93,8 @@ func (g *groupCheck) problems(queues map[uint32]*checkedQueue) []string {
 	return found
 }
 
-// report adds the problems to rep, unless that has other damage to explain them.
-func (g *groupCheck) report(rep *tree.Report, path string) {
+// addProblemsTo adds the problems to rep, unless that has other damage to explain them.
+func (g *groupCheck) addProblemsTo(rep *tree.Report, path string) {
 	if len(rep.Problems) > 0 {
 		return
 	}

@@ -10,8 +10,8 @@ import (
 	"qserver/storage/tree"
 )
 
-// keyRowOf returns the row that a message must have in the table Keys; nil if it has none.
-func keyRowOf(row *queue.Row) (key, value []byte) {
+// jobKeyRowOf returns the row that a message must have in the table Keys; nil if it has none.
+func jobKeyRowOf(row *queue.Row) (key, value []byte) {
 	if !schema.HasKeyRow(row) {
 		return nil, nil
 	}
@@ -38,20 +38,20 @@ func (c *checker) checkKeyRow(key, value []byte) error {
 	if c.queues[num] == nil {
 		return errors.New("job key row: its queue does not exist")
 	}
-	c.queues[num].haveKeys.add(key, value)
+	c.queues[num].haveJobKeys.add(key, value)
 	return nil
 }
 
 func (c *checker) compareKeys(q *checkedQueue) {
-	if q.wantKeys != q.haveKeys {
+	if q.wantJobKeys != q.haveJobKeys {
 		c.addProblem(Problem{File: folder.TreePath(c.dir), Offset: unknown,
-			What: fmt.Sprintf("queue %q: its %d messages with a job key do not match the %d rows of its key index", q.Name, q.wantKeys.rows, q.haveKeys.rows)})
+			What: fmt.Sprintf("queue %q: its %d messages with a job key do not match the %d rows of its key index", q.Name, q.wantJobKeys.rows, q.haveJobKeys.rows)})
 	}
 }
 
-// rebuildKey derives a message's row of the table Keys.
-func (s *salvage) rebuildKey(row *queue.Row) {
-	if key, value := keyRowOf(row); key != nil {
+// rebuildJobKeyRow derives a message's row of the table Keys.
+func (s *salvage) rebuildJobKeyRow(row *queue.Row) {
+	if key, value := jobKeyRowOf(row); key != nil {
 		s.put(schema.Keys, key, value)
 	}
 }
@@ -65,13 +65,13 @@ func (l *keyLedger) addRow(table int, key, value []byte) {
 		l.have.add(key, value)
 	case schema.Messages:
 		if row, err := schema.DecodeMessage(key, value); err == nil {
-			l.want.add(keyRowOf(&row))
+			l.want.add(jobKeyRowOf(&row))
 		}
 	}
 }
 
-// report adds a mismatch to rep, unless that has other damage to explain it.
-func (l *keyLedger) report(rep *tree.Report, path string) {
+// addProblemsTo adds a mismatch to rep, unless that has other damage to explain it.
+func (l *keyLedger) addProblemsTo(rep *tree.Report, path string) {
 	if l.want != l.have && len(rep.Problems) == 0 {
 		rep.Problems = append(rep.Problems, &tree.CorruptError{File: path, Offset: unknown, What: "the index of job keys does not match the messages"})
 	}

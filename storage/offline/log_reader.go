@@ -124,9 +124,9 @@ func (r *LogReader) Next() (*LogRecord, error) {
 }
 
 // decode fills in the Op, queue names and body of r.rec, and learns the name of a queue that rec creates.
-func (r *LogReader) decode(rec *ulog.Record) error {
+func (r *LogReader) decode(raw *ulog.Record) error {
 	op := &r.rec.Op
-	if err := schema.DecodeOp(rec, op); err != nil {
+	if err := schema.DecodeOp(raw, op); err != nil {
 		return err
 	}
 
@@ -138,7 +138,7 @@ func (r *LogReader) decode(rec *ulog.Record) error {
 		r.rec.From = r.names[op.From]
 	}
 	if op.Kind == queue.KindEnqueue || op.Kind == queue.KindReplace || op.Kind == queue.KindRedrive {
-		r.rec.Body = rec.Body
+		r.rec.Body = raw.Body
 	}
 	return nil
 }

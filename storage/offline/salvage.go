@@ -66,7 +66,7 @@ func (s *salvage) copyMessage(key, value []byte) error {
 	}
 
 	s.rebuildTimeRows(key, &row)
-	s.rebuildKey(&row)
+	s.rebuildJobKeyRow(&row)
 	s.rebuildHold(key, &row)
 	return s.copyAndFlushIfFull(schema.Messages, correctKey(key, &row), value)
 }
@@ -90,12 +90,12 @@ func (s *salvage) keepsRow(table int, key, value []byte) bool {
 }
 
 // recoverFormat reads the record format from its row in Meta, or restores that row from its copy in Format.
-func (s *salvage) recoverFormat(table int, value []byte) {
+func (s *salvage) recoverFormat(table int, encodedVersion []byte) {
 	switch table {
 	case schema.Meta:
-		s.format, _ = schema.DecodeRecords(value) // the first pass has decoded it
+		s.format, _ = schema.DecodeRecords(encodedVersion) // the first pass has decoded it
 	case schema.Format:
-		s.put(schema.Meta, schema.RecordsKey, bytes.Clone(value)) // in case the original is lost
+		s.put(schema.Meta, schema.RecordsKey, bytes.Clone(encodedVersion)) // in case the original is lost
 	}
 }
 
@@ -107,10 +107,10 @@ func (s *salvage) rebuildsTimes() bool { return s.format >= queue.Format3 }
 // rebuildTimeRows adds a message's rows to the table Times, if that is rebuilt.
 func (s *salvage) rebuildTimeRows(key []byte, row *queue.Row) {
 	lane := schema.LaneOf(key)
-	for _, k := range schema.TimeKeys(row) {
-		pending := lane == queue.LaneDelayed || (lane == queue.LaneReady && k.Kind == queue.TimeExpire)
-		if s.rebuildsTimes() && pending {
-			s.put(schema.Times, schema.TimeKey(k), schema.AppendTime(nil, row))
+	for _, event := range schema.TimeKeys(row) {
+		isPending := lane == queue.LaneDelayed || (lane == queue.LaneReady && event.Kind == queue.TimeExpire)
+		if s.rebuildsTimes() && isPending {
+			s.put(schema.Times, schema.TimeKey(event), schema.AppendTime(nil, row))
 		}
 	}
 }

@@ -19,7 +19,7 @@ type SnapshotReport struct {
 
 // CheckSnapshot verifies every row of a tree file that has no update log. The error for a corrupt one wraps folder.ErrDamaged.
 func CheckSnapshot(ctx context.Context, path string, progress Progress) (SnapshotReport, error) {
-	c := &checker{queues: make(map[uint32]*checkedQueue), noLog: true}
+	c := &checker{queues: make(map[uint32]*checkedQueue), isSnapshot: true}
 	if err := c.checkSnapshotRows(ctx, path, progress); err != nil {
 		return SnapshotReport{}, folder.Classify(err)
 	}

@@ -10,8 +10,8 @@ import (
 // versions finds messages that have several rows, and chooses the latest. A message leaves a tombstone when it moves to another
 // lane or queue, and its earlier row reappears if that is lost.
 type versions struct {
-	seen   map[uint64]uint64  // a bitmap of IDs, 64 per entry
-	latest map[uint64]version // by ID, for messages with several rows
+	seen       map[uint64]uint64  // a bitmap of IDs, 64 per entry
+	duplicates map[uint64]version // by ID, for messages with several rows
 }
 
 // version orders the rows of one message by age.
@@ -37,10 +37,10 @@ func (v *versions) add(key []byte) {
 		return
 	}
 	if v.seen == nil {
-		v.seen, v.latest = make(map[uint64]uint64), make(map[uint64]version)
+		v.seen, v.duplicates = make(map[uint64]uint64), make(map[uint64]version)
 	}
 	if v.seen[id/64]&(1<<(id%64)) != 0 {
-		v.latest[id] = version{}
+		v.duplicates[id] = version{}
 	}
 	v.seen[id/64] |= 1 << (id % 64)
 }
@@ -48,10 +48,10 @@ func (v *versions) add(key []byte) {
 // chooseLatest remembers the latest row of each message that has several. It is a callback for tree.Check.
 func (v *versions) chooseLatest(table int, key, value []byte) error {
 	row, err := schema.DecodeMessage(key, value)
-	if latest, several := v.latest[row.ID]; several && table == schema.Messages && err == nil {
+	if latest, several := v.duplicates[row.ID]; several && table == schema.Messages && err == nil {
 		this := version{row.Stamp(), row.Died, row.Position(), row.Deliveries, row.Due, string(key)}
 		if this.compare(latest) > 0 {
-			v.latest[row.ID] = this
+			v.duplicates[row.ID] = this
 		}
 	}
 	return nil
@@ -59,6 +59,6 @@ func (v *versions) chooseLatest(table int, key, value []byte) error {
 
 // outdated reports whether chooseLatest has found a later row of the same message.
 func (v *versions) outdated(key []byte, row *queue.Row) bool {
-	latest, several := v.latest[row.ID]
+	latest, several := v.duplicates[row.ID]
 	return several && latest.key != string(key)
 }

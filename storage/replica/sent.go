@@ -15,7 +15,7 @@ func (r *Retention) Sent(name string) uint64 {
 	case known:
 		return lsn
 	}
-	return r.sentAny
+	return r.maxSentLSN
 }
 
 // BeginSending notes that the named slave may receive any record until end is called.
@@ -30,8 +30,8 @@ func (r *Retention) BeginSending(name string) (end func()) {
 		if r.connections[name] == 0 {
 			delete(r.connections, name)
 		}
-		r.sentAny = r.log.Written().LSN
-		r.sent[name] = r.sentAny
+		r.maxSentLSN = r.log.Written().LSN
+		r.sent[name] = r.maxSentLSN
 	}
 }
 

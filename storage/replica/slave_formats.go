@@ -63,10 +63,10 @@ func (r *Retention) ExpectMaster() {
 	r.lastHeard[name] = time.Now()
 }
 
-// holdingBackLocked yields the slaves that do not accept the newest format, each with the one that it accepts. A disconnected one counts
+// eachOutdatedSlaveLocked yields the slaves that do not accept the newest format, each with the one that it accepts. A disconnected one counts
 // until this server has run for readerTimeout without hearing from it.
 // The caller must hold r.mu.
-func (r *Retention) holdingBackLocked(yield func(name string, format int) bool) {
+func (r *Retention) eachOutdatedSlaveLocked(yield func(name string, format int) bool) {
 	for name, format := range r.formats {
 		holdsBack := format < queue.NewestFormat && name != r.master && time.Since(r.lastHeard[name]) < readerTimeout
 		if holdsBack && !yield(name, format) {
@@ -79,7 +79,7 @@ func (r *Retention) holdingBackLocked(yield func(name string, format int) bool) 
 func (r *Retention) Outdated() (names []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for name := range r.holdingBackLocked {
+	for name := range r.eachOutdatedSlaveLocked {
 		names = append(names, name)
 	}
 	slices.Sort(names)
@@ -91,7 +91,7 @@ func (r *Retention) CommonFormat() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	common := queue.NewestFormat
-	for _, format := range r.holdingBackLocked {
+	for _, format := range r.eachOutdatedSlaveLocked {
 		common = min(common, format)
 	}
 	return common

@@ -38,13 +38,13 @@ func appendSetting(b []byte, field any) []byte {
 		b = binary.AppendUvarint(b, math.Float64bits(*p))
 	case *Backoff:
 		nested := appendNumbers(nil, uint64(p.Kind), uint64(p.From.Milliseconds()), uint64(p.To.Milliseconds()))
-		b = appendBytes(b, nested)
+		b = appendLengthPrefixed(b, nested)
 	case *Position:
-		b = appendBytes(b, appendNumbers(nil, uint64(*p)))
+		b = appendLengthPrefixed(b, appendNumbers(nil, uint64(*p)))
 	case *GroupLimit:
-		b = appendBytes(b, appendNumbers(nil, p.Number()))
+		b = appendLengthPrefixed(b, appendNumbers(nil, p.Number()))
 	case *Pause:
-		b = appendBytes(b, encodePause(p))
+		b = appendLengthPrefixed(b, encodePause(p))
 	}
 	return b
 }
@@ -64,7 +64,7 @@ func encodePause(p *Pause) []byte {
 		flags |= pausesReserve
 	}
 	pause := appendNumbers(nil, flags, uint64(p.Since), uint64(p.Until))
-	return appendBytes(appendBytes(pause, []byte(p.Reason)), []byte(p.By))
+	return appendLengthPrefixed(appendLengthPrefixed(pause, []byte(p.Reason)), []byte(p.By))
 }
 
 func appendNumbers(b []byte, numbers ...uint64) []byte {
@@ -74,7 +74,7 @@ func appendNumbers(b []byte, numbers ...uint64) []byte {
 	return b
 }
 
-func appendBytes(b, s []byte) []byte {
+func appendLengthPrefixed(b, s []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 

@@ -13,9 +13,9 @@ import (
 // linkOffset is in another sector than the header.
 const linkOffset = 512
 
-// linkState returns the initial CRC value of a link. It differs from that of frames, because otherwise a misdirected
+// linkCRCState returns the initial CRC value of a link. It differs from that of frames, because otherwise a misdirected
 // write of the link could end the segment early.
-func (s *segment) linkState() uint32 { return ^s.crcState }
+func (s *segment) linkCRCState() uint32 { return ^s.crcState }
 
 // readLink sets s.linked from the file. A torn link, or a stale one in a recycled file, fails its checksum and is
 // ignored.
@@ -24,14 +24,14 @@ func (s *segment) readLink() error {
 	if _, err := s.file.ReadAt(b, linkOffset); err != nil {
 		return fmt.Errorf("read segment %s: %w", s.path, err)
 	}
-	h, err := decodeFrameHeader(b, s.linkState())
-	s.linked = err == nil && h.kind == kindSegmentEnd
+	h, err := decodeFrameHeader(b, s.linkCRCState())
+	s.hasSuccessorLink = err == nil && h.kind == kindSegmentEnd
 	return nil
 }
 
 // writeLink links s to next, whose start frame must be durable.
 func (s *segment) writeLink(next *segment) error {
-	_, err := s.file.WriteAt(appendControl(nil, s.linkState(), kindSegmentEnd, next.startPos, next.startPos.LSN), linkOffset)
+	_, err := s.file.WriteAt(appendControl(nil, s.linkCRCState(), kindSegmentEnd, next.startPos, next.startPos.LSN), linkOffset)
 	if err != nil {
 		return fmt.Errorf("link segment %s: %w", s.path, err)
 	}
@@ -42,18 +42,18 @@ func (s *segment) writeLink(next *segment) error {
 // been synced. The caller must hold l.syncMu but not l.mu.
 func (l *Log) linkPredecessor(next *segment) error {
 	l.mu.Lock()
-	s := l.segmentLocked(next.sequence - 1)
-	due := s != nil && !s.linked
+	prev := l.segmentLocked(next.sequence - 1)
+	needsLink := prev != nil && !prev.hasSuccessorLink
 	l.mu.Unlock()
-	if !due {
+	if !needsLink {
 		return nil
 	}
-	if err := s.writeLink(next); err != nil { // Release leaves s alone until it is linked
+	if err := prev.writeLink(next); err != nil { // Release leaves s alone until it is linked
 		return err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s.linked = true
+	prev.hasSuccessorLink = true
 	return nil
 }
 
@@ -62,7 +62,7 @@ func (l *Log) linkPredecessor(next *segment) error {
 func (l *Log) syncForRelease(p Place) error {
 	l.mu.Lock()
 	n := len(l.segments)
-	due := n > 1 && !l.segments[n-2].linked && l.segments[n-2].endsBefore(p)
+	due := n > 1 && !l.segments[n-2].hasSuccessorLink && l.segments[n-2].endsBefore(p)
 	l.mu.Unlock()
 	if !due {
 		return nil
@@ -73,7 +73,7 @@ func (l *Log) syncForRelease(p Place) error {
 // linkAll durably adds the links that a crash or an older release has left out. All start frames must be durable.
 func linkAll(segs []*segment) error {
 	for i, s := range segs[:len(segs)-1] {
-		if s.linked {
+		if s.hasSuccessorLink {
 			continue
 		}
 		err := s.writeLink(segs[i+1])
@@ -83,7 +83,7 @@ func linkAll(segs []*segment) error {
 		if err != nil && !errors.Is(err, syscall.ENOSPC) { // the log is intact without links
 			return err
 		}
-		s.linked = true
+		s.hasSuccessorLink = true
 	}
 	return nil
 }
@@ -94,7 +94,7 @@ func (w *scan) checkTail(end logEnd) error {
 		if first := w.segments[0]; first.sequence > 1 && !first.hasStartFrame && first.headerErr == nil { // only the spare is left
 			return w.missingSegmentError(first.sequence - 1)
 		}
-	} else if s := w.segments[end.lastSegment]; end.ended && s.linked {
+	} else if s := w.segments[end.lastSegment]; end.hasEndFrame && s.hasSuccessorLink {
 		return w.missingSegmentError(s.sequence + 1)
 	}
 	return nil

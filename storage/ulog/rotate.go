@@ -46,13 +46,13 @@ func (l *Log) PrepareSmall() error {
 // Rotate returns nil if records are unwritten, the segment is empty, or there is no spare.
 func (l *Log) Rotate() *Batch {
 	l.mu.Lock()
-	possible := l.spare != nil && l.tail == l.writtenPlace && l.writtenPlace.Offset > firstRecordOffset
+	possible := l.spare != nil && l.tail == l.writtenEnd && l.writtenEnd.Offset > firstRecordOffset
 	l.mu.Unlock()
 	if !possible {
 		return nil
 	}
 	l.rollOver(l.sizeAfter(0, 0))
-	l.openBatch.last = l.staged
+	l.openBatch.lastRecord = l.staged
 	l.openBatch.end = l.tail
 	l.openBatch.rotation = true
 	return l.Take()

@@ -14,7 +14,7 @@ type tornTail struct {
 	offset int64 // where it begins
 	frames int   // counts the torn frame, if it is recognizable, and the intact ones after it
 	bytes  int64 // from offset to the end of the recognizable data in that segment
-	found  bool
+	isTorn bool
 }
 
 // handleBadHeader handles segment i, whose header is unusable. If it is the newest segment and never held data, the log
@@ -28,7 +28,7 @@ func (w *scan) handleBadHeader(i int, end *logEnd) error {
 		}
 		if empty {
 			if s.size > 0 || i == 0 {
-				end.torn = tornTail{index: i, bytes: s.size, found: true}
+				end.torn = tornTail{index: i, bytes: s.size, isTorn: true}
 			}
 			return w.checkComplete(*end)
 		}
@@ -211,19 +211,19 @@ func (h *frameHeader) provenSyncedLSN() uint64 {
 }
 
 // measureTorn returns what recovery discards: the frame at offset in segment i, if any of it was written, and rest.
-func (w *scan) measureTorn(i int, offset int64, rest laterFrames) (tornTail, error) {
+func (w *scan) measureTorn(i int, offset int64, later laterFrames) (tornTail, error) {
 	s := w.segments[i]
-	tail := tornTail{index: i, offset: offset, frames: rest.records, bytes: rest.tailBytes, found: rest.records > 0}
+	tail := tornTail{index: i, offset: offset, frames: later.records, bytes: later.tailBytes, isTorn: later.records > 0}
 
 	w.frames.reset(s.file, s.size)
 	header, err := w.frames.readBytes(offset, frameHeaderLen)
 	switch {
 	case errors.Is(err, errShort):
-		tail.found = true // a complete segment has space for a header after its last record
+		tail.isTorn = true // a complete segment has space for a header after its last record
 	case err != nil:
 		return tornTail{}, fmt.Errorf("segment %s: %w", s.path, err)
 	case [frameHeaderLen]byte(header) != zeroFrame:
-		tail.found = true
+		tail.isTorn = true
 		tail.frames++
 		tail.bytes = max(tail.bytes, s.tornFrameLen(offset, header))
 	}
