@@ -174,16 +174,17 @@ func fieldError(words []string, err error) error {
 // Next returns the first run after the given time, or the zero time if there is none, as for an "at" line in the
 // past.
 func (s Spec) Next(after time.Time) time.Time {
+	isOneOff := s.every <= 0 && s.fields == nil
 	switch {
 	case s.every > 0:
 		return after.Add(s.every)
-	case s.fields == nil && s.at.After(after):
+	case isOneOff && s.at.After(after):
 		return s.at
-	case s.fields == nil:
+	case isOneOff:
 		return time.Time{}
-	case s.everyHour():
+	case s.everyHour(): // also runs in the hour that repeats when daylight saving time ends
 		return s.nextByElapsedTime(after.In(s.zone))
-	default:
+	default: // runs once at each time of day, even if the clock skips or repeats it
 		return s.nextByClock(after.In(s.zone))
 	}
 }
@@ -209,13 +210,13 @@ func (s Spec) TooFar(planned, now time.Time) bool {
 // frequent reports whether consecutive runs are always less than an hour apart.
 func (s Spec) frequent() bool {
 	const (
-		allMinutes  = 1<<60 - 1
-		allDays     = 1<<32 - 2
-		allMonths   = 1<<13 - 2
-		allWeekdays = 1<<7 - 1
+		allMinutes  = 1<<60 - 1 // 0 to 59
+		allDays     = 1<<32 - 2 // 1 to 31
+		allMonths   = 1<<13 - 2 // 1 to 12
+		allWeekdays = 1<<7 - 1  // 0 to 6
 	)
 	f := s.fields
-	if f == nil {
+	if f == nil { // an interval or a single time
 		return s.every > 0 && s.every < time.Hour
 	}
 	everyDay := f.Dom&allDays == allDays && f.Month&allMonths == allMonths && f.Dow&allWeekdays == allWeekdays
@@ -273,14 +274,17 @@ func firstAt(wallTime time.Time, zone *time.Location) time.Time {
 // nextByElapsedTime finds the next run at the current UTC offset. If the offset changes before that run, it
 // searches again from the change, with the new offset.
 func (s Spec) nextByElapsedTime(after time.Time) time.Time {
-	for periodStart := after; ; {
+	periodStart := after // of a period with a constant UTC offset
+	for {
 		name, offset := periodStart.Zone()
 		periodEnd := offsetEnd(periodStart)
 		next := s.fields.Next(after.In(time.FixedZone(name, offset)))
 		if next.IsZero() || periodEnd.IsZero() || next.Before(periodEnd) {
 			return next.In(s.zone)
 		}
-		periodStart, after = periodEnd, periodEnd.Add(-time.Second)
+
+		periodStart = periodEnd
+		after = periodEnd.Add(-time.Second) // Next excludes its argument, and a run may fall exactly on periodEnd
 	}
 }
 

@@ -36,7 +36,7 @@ func Describe(stored string) (line string, legacyDays bool) {
 
 // storedForm converts a line that a user wrote. A line that needs no conversion keeps its spelling.
 func storedForm(line string) (string, error) {
-	line = strings.TrimRight(line, bothDaysMarker)
+	line = strings.TrimRight(line, bothDaysMarker) // only the check below may add it
 	words, err := respell(strings.Fields(line))
 	if err != nil {
 		return "", err

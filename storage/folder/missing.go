@@ -30,10 +30,12 @@ func CheckWithoutTree(dir string, disk ulog.FS) (extent Extent, err error) {
 		extent.LSN = r.LSN
 		return nil
 	})
-	extent.Written, extent.Absent = extent.LSN > 0, extent.LSN == 0
+	extent.Written = extent.LSN > 0
+	extent.Absent = !extent.Written
 	if _, corrupt := errors.AsType[*ulog.CorruptError](err); corrupt {
 		return extent, fmt.Errorf("%w: %s: %w", ErrDamaged, TreePath(dir), ErrTreeMissing)
-	} else if errors.Is(err, fs.ErrNotExist) {
+	}
+	if errors.Is(err, fs.ErrNotExist) {
 		return extent, nil
 	}
 	return extent, err

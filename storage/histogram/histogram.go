@@ -24,9 +24,11 @@ var Bounds = [Buckets - 1]time.Duration{
 
 // bucket returns the index of the bucket that counts d.
 func bucket(d time.Duration) int {
+	// Shorten the scan by skipping the lower half if possible.
+	const middle = len(Bounds) / 2
 	from := 0
-	if d > Bounds[11] {
-		from = 12
+	if d > Bounds[middle] {
+		from = middle + 1
 	}
 	for i := from; i < len(Bounds); i++ {
 		if d <= Bounds[i] {

@@ -30,12 +30,13 @@ type bodyRef struct {
 func (l *bodyLedger) addMessage(row *queue.Row, purgedUpToID uint64) {
 	isDeadLetter := row.Died != 0
 	if row.Apart {
+		isPurged := row.Stamp() <= purgedUpToID // the stamp is its ID, or a newer one from a redrive
 		l.refs = append(l.refs, bodyRef{
 			id:    row.ID,
 			size:  row.Size,
 			queue: row.Queue,
 			dead:  isDeadLetter,
-			live:  !isDeadLetter && row.Stamp() > purgedUpToID,
+			live:  !isDeadLetter && !isPurged,
 		})
 	}
 }
@@ -103,13 +104,14 @@ func (l *bodyLedger) problems() (found []Problem) {
 // message.
 func (l *bodyLedger) claimBody(row *queue.Row) bool {
 	if !row.Apart {
-		return true
+		return true // the body is in the message's own row
 	}
 	r := l.findRef(row.ID, row.Size)
-	if r != nil {
-		r.kept = r.found
+	if r == nil {
+		return false
 	}
-	return r != nil && r.kept
+	r.kept = r.found
+	return r.found
 }
 
 func (l *bodyLedger) keepsBody(key, value []byte) bool {

@@ -59,8 +59,10 @@ func DefragWithLog(dir string, progress Progress, log *slog.Logger) (before, aft
 
 // compactFiles trims the update log and compacts the tree. The caller must hold the directory's lock.
 func compactFiles(dir string, logBytes int64, progress Progress, log *slog.Logger) error {
-	// The server recognizes a backup by its missing log, and a received snapshot replaces the log.
-	if logBytes > 0 && !folder.CopyReady(dir) {
+	// Leave the log alone in a backup, which the server recognizes by its missing log, and if a received snapshot
+	// (a "copy") is about to replace it.
+	isBackup := logBytes <= 0
+	if !isBackup && !folder.CopyReady(dir) {
 		if err := trimLog(dir, progress); err != nil {
 			return err
 		}
@@ -127,7 +129,7 @@ func trimLog(dir string, progress Progress) (err error) {
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
 
-	// Attach the log to its two users: the tree, and the slaves' retention.
+	// Attach the log to the tree.
 	treeFile.Follow(log)
 	if err := suspendDedupExpiryIfReplica(treeFile); err != nil {
 		return err
@@ -186,7 +188,7 @@ func deleteOldSegmentsAndSeal(log *ulog.Log, file *checkpoint.File, retention *r
 // clock.
 func suspendDedupExpiryIfReplica(file *checkpoint.File) error {
 	_, master, err := file.Role()
-	if master != "" {
+	if isReplica := master != ""; isReplica {
 		clock := new(wallclock.Clock)
 		clock.Follow()
 		file.UseClock(clock)
@@ -216,8 +218,11 @@ func catchUp(file *checkpoint.File, ix *queue.Index, progress Progress) error {
 	if err == nil {
 		err = file.Restore(ix, time.Now().UnixMilli()) // finds the unfinished purges
 	}
+
+	// Each checkpoint deletes a batch of purged rows, so write empty ones until none are left.
+	const noNewRecords = 0
 	for batches := int64(1); err == nil && file.Sweeping(); batches++ {
-		err = file.Advance(0, queue.IDSet{}, nil)
+		err = file.Advance(noNewRecords, queue.IDSet{} /* skip */, nil /* moves */)
 		progress("deleting purged messages", batches, 0)
 	}
 	return err

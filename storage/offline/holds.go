@@ -44,8 +44,9 @@ func (g *groupCheck) addMessage(key []byte, row *queue.Row) {
 	if !bytes.Equal(key, correctKey(key, row)) && len(g.misplaced) < maxMisplaced {
 		g.misplaced = append(g.misplaced, fmt.Sprintf("message %d is stored outside its group or priority", row.ID))
 	}
-	if key, value := holdOf(key, row); key != nil {
-		g.updateHoldSums(row.Queue, func(s *holdSums) { s.want.add(key, value) })
+
+	if holdKey, holdValue := holdOf(key, row); holdKey != nil {
+		g.updateHoldSums(row.Queue, func(s *holdSums) { s.want.add(holdKey, holdValue) })
 	}
 }
 

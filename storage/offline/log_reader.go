@@ -134,8 +134,8 @@ func (r *LogReader) decode(raw *ulog.Record) error {
 		r.names[op.Queue] = string(op.Name)
 	}
 	r.rec.Name = r.names[op.Queue]
-	if op.Source() != op.Queue {
-		r.rec.From = r.names[op.From]
+	if source := op.Source(); source != op.Queue { // the message moves between queues
+		r.rec.From = r.names[source]
 	}
 	if op.Kind == queue.KindEnqueue || op.Kind == queue.KindReplace || op.Kind == queue.KindRedrive {
 		r.rec.Body = raw.Body

@@ -58,7 +58,8 @@ func (s *salvage) copyMessage(key, value []byte) error {
 		return s.copyAndFlushIfFull(schema.Messages, key, value)
 	}
 
-	// Even the numbers of a dropped message must not be used again.
+	// Even the numbers of a dropped message must not be used again. IDs, redrive stamps and positions in the queue
+	// are all drawn from NextID.
 	s.base.NextID = max(s.base.NextID, row.ID+1, row.Stamp()+1, row.Position()+1)
 	s.base.NextQueue = max(s.base.NextQueue, row.Queue+1)
 	if s.versions.outdated(key, &row) || !s.bodies.claimBody(&row) {
@@ -67,7 +68,7 @@ func (s *salvage) copyMessage(key, value []byte) error {
 
 	s.rebuildTimeRows(key, &row)
 	s.rebuildJobKeyRow(&row)
-	s.rebuildHold(key, &row)
+	s.rebuildHold(key, &row) // if it is a retry that blocks its ordered group
 	return s.copyAndFlushIfFull(schema.Messages, correctKey(key, &row), value)
 }
 
@@ -95,7 +96,7 @@ func (s *salvage) recoverFormat(table int, encodedVersion []byte) {
 	case schema.Meta:
 		s.format, _ = schema.DecodeRecords(encodedVersion) // the first pass has decoded it
 	case schema.Format:
-		s.put(schema.Meta, schema.RecordsKey, bytes.Clone(encodedVersion)) // in case the original is lost
+		s.put(schema.Meta, schema.RecordsKey, bytes.Clone(encodedVersion))
 	}
 }
 
@@ -106,10 +107,14 @@ func (s *salvage) rebuildsTimes() bool { return s.format >= queue.Format3 }
 
 // rebuildTimeRows adds a message's rows to the table Times, if that is rebuilt.
 func (s *salvage) rebuildTimeRows(key []byte, row *queue.Row) {
+	if !s.rebuildsTimes() {
+		return
+	}
+
 	lane := schema.LaneOf(key)
 	for _, event := range schema.TimeKeys(row) {
 		isPending := lane == queue.LaneDelayed || (lane == queue.LaneReady && event.Kind == queue.TimeExpire)
-		if s.rebuildsTimes() && isPending {
+		if isPending {
 			s.put(schema.Times, schema.TimeKey(event), schema.AppendTime(nil, row))
 		}
 	}

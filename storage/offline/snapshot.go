@@ -54,8 +54,7 @@ func (c *checker) checkSnapshotRows(ctx context.Context, path string, progress P
 
 // snapshotReport finishes the check of a snapshot whose rows are intact.
 func (c *checker) snapshotReport() SnapshotReport {
-	// Wrong counters only call for a recount. The report gives the numbers of the actual rows.
-	c.compareCounters()
+	c.compareCounters() // adds mismatches to c.report.Problems
 	r := SnapshotReport{
 		NeedsLog: c.needsLog(),
 		Recount:  c.recountPending || len(c.report.Problems) > 0,
@@ -69,7 +68,7 @@ func (c *checker) snapshotReport() SnapshotReport {
 
 	c.reportQueues()
 	r.CheckReport = c.report
-	r.Problems = nil
+	r.Problems = nil // they do not make the snapshot unusable, and Recount and Lossy sum them up
 	return r
 }
 
@@ -77,9 +76,12 @@ func (c *checker) snapshotReport() SnapshotReport {
 // A lossy one is repaired first, which leaves other files whose names begin with path.
 func PrepareSnapshot(path string, r SnapshotReport, progress Progress) error {
 	if r.Lossy {
-		if _, err := new(RepairReport).repairTree(path, progress); err != nil {
+		var unusedReport RepairReport
+		if _, err := unusedReport.repairTree(path, progress); err != nil {
 			return folder.Classify(err)
 		}
 	}
-	return storage.RenewSnapshot(path, r.Recount || r.Lossy)
+
+	needsRecount := r.Recount || r.Lossy
+	return storage.RenewSnapshot(path, needsRecount)
 }

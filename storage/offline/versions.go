@@ -39,20 +39,40 @@ func (v *versions) add(key []byte) {
 	if v.seen == nil {
 		v.seen, v.duplicates = make(map[uint64]uint64), make(map[uint64]version)
 	}
-	if v.seen[id/64]&(1<<(id%64)) != 0 {
-		v.duplicates[id] = version{}
+
+	// v.seen is a bit set of IDs.
+	word := id / 64
+	bit := uint64(1) << (id % 64)
+	if v.seen[word]&bit != 0 {
+		v.duplicates[id] = version{} // a second pass, with chooseLatest, fills it in
 	}
-	v.seen[id/64] |= 1 << (id % 64)
+	v.seen[word] |= bit
 }
 
 // chooseLatest remembers the latest row of each message that has several. It is a callback for tree.Check.
 func (v *versions) chooseLatest(table int, key, value []byte) error {
+	if table != schema.Messages {
+		return nil
+	}
 	row, err := schema.DecodeMessage(key, value)
-	if latest, several := v.duplicates[row.ID]; several && table == schema.Messages && err == nil {
-		this := version{row.Stamp(), row.Died, row.Position(), row.Deliveries, row.Due, string(key)}
-		if this.compare(latest) > 0 {
-			v.duplicates[row.ID] = this
-		}
+	if err != nil {
+		return nil // the repair copies an undecodable row as it is
+	}
+	latest, isDuplicate := v.duplicates[row.ID]
+	if !isDuplicate {
+		return nil
+	}
+
+	candidate := version{
+		stamp:      row.Stamp(), // rises with each redrive
+		died:       row.Died,
+		position:   row.Position(),
+		deliveries: row.Deliveries,
+		due:        row.Due,
+		key:        string(key),
+	}
+	if candidate.compare(latest) > 0 {
+		v.duplicates[row.ID] = candidate
 	}
 	return nil
 }

@@ -38,7 +38,11 @@ func (r *Retention) forget(s Retained) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	current := r.slaves[s.Name]
-	if current == nil || *current != s || r.connections[s.Name] > 0 {
+	if current == nil {
+		return false
+	}
+	hasReconnected := *current != s || r.connections[s.Name] > 0
+	if hasReconnected {
 		return false
 	}
 

@@ -9,8 +9,11 @@ package replica
 func (r *Retention) Sent(name string) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	switch lsn, known := r.sent[name]; {
-	case r.connections[name] > 0, !known && len(r.connections) > 0:
+
+	lsn, known := r.sent[name]
+	mayBeReceivingNow := r.connections[name] > 0 || (!known && len(r.connections) > 0)
+	switch {
+	case mayBeReceivingNow:
 		return r.log.Written().LSN
 	case known:
 		return lsn

@@ -59,7 +59,7 @@ func (r *Retention) ExpectMaster() {
 	defer r.mu.Unlock()
 	name := cmp.Or(r.master, UnnamedMaster)
 	r.master = ""
-	r.formats[name] = queue.RecordFormat
+	r.formats[name] = queue.RecordFormat // the oldest format that a slave may have
 	r.lastHeard[name] = time.Now()
 }
 

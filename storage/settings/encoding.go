@@ -83,7 +83,7 @@ func appendLengthPrefixed(b, s []byte) []byte {
 func Decode(b []byte) (Values, error) {
 	var v Values
 	d := decoder{b: b}
-	next := 0 // index in table, whose order the tags must follow
+	next := 0 // index in definitions, whose order the tags must follow
 	for len(d.b) > 0 {
 		tag := d.b[0]
 		d.b = d.b[1:]
@@ -216,7 +216,7 @@ func (d *decoder) duration() time.Duration {
 
 func (d *decoder) bytes() []byte {
 	n := d.numberUpTo(uint64(len(d.b)))
-	if n > uint64(len(d.b)) {
+	if n > uint64(len(d.b)) { // reading the length has shortened d.b
 		d.fail(errors.New("truncated"))
 		return nil
 	}

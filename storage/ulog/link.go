@@ -48,9 +48,10 @@ func (l *Log) linkPredecessor(next *segment) error {
 	if !needsLink {
 		return nil
 	}
-	if err := prev.writeLink(next); err != nil { // Release leaves s alone until it is linked
+	if err := prev.writeLink(next); err != nil { // Release keeps prev until it is linked
 		return err
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	prev.hasSuccessorLink = true
@@ -90,12 +91,20 @@ func linkAll(segs []*segment) error {
 
 // checkTail returns a *CorruptError if a link or a lone spare proves that the newest segment is missing.
 func (w *scan) checkTail(end logEnd) error {
-	if end.lastSegment < 0 {
-		if first := w.segments[0]; first.sequence > 1 && !first.hasStartFrame && first.headerErr == nil { // only the spare is left
+	if !end.hasSegment() {
+		// A spare is an empty file that is preallocated to follow the newest segment, so that one must have existed.
+		first := w.segments[0]
+		isSpare := first.headerErr == nil && !first.hasStartFrame
+		if isSpare && first.sequence > 1 {
 			return w.missingSegmentError(first.sequence - 1)
 		}
-	} else if s := w.segments[end.lastSegment]; end.hasEndFrame && s.hasSuccessorLink {
-		return w.missingSegmentError(s.sequence + 1)
+		return nil
+	}
+
+	// The link is written only after the next segment has been durably begun.
+	last := w.segments[end.lastSegment]
+	if end.hasEndFrame && last.hasSuccessorLink {
+		return w.missingSegmentError(last.sequence + 1)
 	}
 	return nil
 }

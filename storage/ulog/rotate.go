@@ -32,9 +32,13 @@ func (l *Log) PrepareSmall() error {
 	if err != nil || spare != nil {
 		return err
 	}
-	if spare, err = newSegment(l.fs, l.dir, l.headerFor(sequence, l.sizeAfter(0, 0)), nil); err != nil {
+
+	header := l.headerFor(sequence, l.initialSegmentSize())
+	spare, err = newSegment(l.fs, l.dir, header, nil /* no start position yet */)
+	if err != nil {
 		return err
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.spare = spare
@@ -46,12 +50,15 @@ func (l *Log) PrepareSmall() error {
 // Rotate returns nil if records are unwritten, the segment is empty, or there is no spare.
 func (l *Log) Rotate() *Batch {
 	l.mu.Lock()
-	possible := l.spare != nil && l.tail == l.writtenEnd && l.writtenEnd.Offset > firstRecordOffset
+	allWritten := l.tail == l.writtenEnd
+	hasRecords := l.writtenEnd.Offset > firstRecordOffset
+	possible := l.spare != nil && allWritten && hasRecords
 	l.mu.Unlock()
 	if !possible {
 		return nil
 	}
-	l.rollOver(l.sizeAfter(0, 0))
+
+	l.rollOver(l.initialSegmentSize())
 	l.openBatch.lastRecord = l.staged
 	l.openBatch.end = l.tail
 	l.openBatch.rotation = true

@@ -21,7 +21,9 @@ type tornTail struct {
 // ends before it. Otherwise handleBadHeader returns a *CorruptError.
 func (w *scan) handleBadHeader(i int, end *logEnd) error {
 	s := w.segments[i]
-	if i == len(w.segments)-1 && s.header.fileSize <= s.size {
+	isNewest := i == len(w.segments)-1
+	isTruncated := s.size < s.header.fileSize // fileSize is 0 if the header could not be decoded
+	if isNewest && !isTruncated {
 		empty, err := neverWritten(s)
 		if err != nil {
 			return fmt.Errorf("segment %s: %w", s.path, err)
@@ -159,6 +161,7 @@ func (l *laterFrames) addTo(e *CorruptError) error {
 // written. scanRest also raises w.highestSynced to the highest of these.
 func (w *scan) scanRest(i int, badOffset int64) (laterFrames, error) {
 	rest := laterFrames{highestSynced: w.highestSynced}
+	lastValidLSN := w.pos.LSN
 	from := badOffset
 	for j, s := range w.segments[i:] {
 		if s.headerErr != nil {
@@ -167,7 +170,7 @@ func (w *scan) scanRest(i int, badOffset int64) (laterFrames, error) {
 
 		isLaterSegment := j > 0
 		err := w.eachIntactFrame(s, from, func(frameOffset int64, f frameHeader) {
-			rest.addFrame(&f, w.pos.LSN) // counts records and raises rest.highestSynced
+			rest.addFrame(&f, lastValidLSN) // counts records and raises rest.highestSynced
 			if !isLaterSegment {
 				rest.tailBytes = frameOffset + f.len() - badOffset // what recovery would discard
 			} else if f.kind == kindSegmentStart && frameOffset == segmentHeaderLen {
@@ -219,13 +222,13 @@ func (w *scan) measureTorn(i int, offset int64, later laterFrames) (tornTail, er
 	header, err := w.frames.readBytes(offset, frameHeaderLen)
 	switch {
 	case errors.Is(err, errShort):
-		tail.isTorn = true // a complete segment has space for a header after its last record
+		tail.isTorn = true // the file was cut short: it should have room for a header here
 	case err != nil:
 		return tornTail{}, fmt.Errorf("segment %s: %w", s.path, err)
-	case [frameHeaderLen]byte(header) != zeroFrame:
+	case [frameHeaderLen]byte(header) != zeroFrame: // the frame was partly written
 		tail.isTorn = true
 		tail.frames++
-		tail.bytes = max(tail.bytes, s.tornFrameLen(offset, header))
+		tail.bytes = max(tail.bytes, s.tornFrameLen(offset, header)) // both are measured from offset
 	}
 	return tail, nil
 }
