@@ -209,6 +209,7 @@ func (s Spec) TooFar(planned, now time.Time) bool {
 
 // frequent reports whether consecutive runs are always less than an hour apart.
 func (s Spec) frequent() bool {
+	// Each crontab field is a bit set, in which bit n selects the value n.
 	const (
 		allMinutes  = 1<<60 - 1 // 0 to 59
 		allDays     = 1<<32 - 2 // 1 to 31
@@ -242,20 +243,25 @@ func (s Spec) everyHour() bool {
 // nextByClock finds the next matching wall-clock time, and returns the first instant at which the zone's clock
 // reaches it.
 func (s Spec) nextByClock(after time.Time) time.Time {
+	// UTC stands for a clock without a zone here, so that the search sees no daylight saving time.
 	wallTime := time.Date(after.Year(), after.Month(), after.Day(), after.Hour(), after.Minute(), after.Second(), 0, time.UTC)
 	for {
 		wallTime = s.fields.Next(wallTime)
 		if wallTime.IsZero() {
 			return wallTime
 		}
+
+		// When the clock is set back, a time occurs twice. Skip it if its first occurrence has passed.
 		if at := firstAt(wallTime, s.zone); at.After(after) {
 			return at
 		}
 	}
 }
 
-// firstAt returns the first moment at which a clock in the zone shows the given time or a later one. The given time is in UTC.
+// firstAt returns the first instant at which the clocks in zone show wallTime or later. wallTime is only a date and a
+// time of day, labeled as UTC.
 func firstAt(wallTime time.Time, zone *time.Location) time.Time {
+	// Walk through the periods in which the zone's UTC offset is constant, starting a day early.
 	periodStart := wallTime.Add(-24 * time.Hour).In(zone) // no zone is that far from UTC
 	for {
 		_, offset := periodStart.Zone()

@@ -118,15 +118,21 @@ func resemblesField(word string) bool {
 	return isWeekday || strings.ContainsAny(word[:1], "*?0123456789")
 }
 
-// respellEvery converts the words after "every".
+// respellEvery takes the words after "every", and returns the words of an equivalent schedule that parse can read.
+// Keywords may be in any case.
 func respellEvery(words []string) ([]string, error) {
+	// "every day at 03:15" becomes "15 3 * * *".
 	if len(words) > 2 && value.Word(words[1]) == "at" {
 		return respellEveryAt(value.Word(words[0]), words[2:])
 	}
+
+	// A duration in Go's syntax, as in "every 90m", keeps its spelling.
 	text := strings.Join(words, " ")
 	if _, err := time.ParseDuration(text); err == nil {
 		return []string{"every", text}, nil
 	}
+
+	// Other periods are converted to that syntax: "every 1d" becomes "every 24h".
 	d, err := value.ParsePeriod(text)
 	if err != nil {
 		return nil, intervalError(text)

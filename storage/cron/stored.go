@@ -34,7 +34,8 @@ func Describe(stored string) (line string, legacyDays bool) {
 	return line, !marked && needsBothDays(strings.Fields(line))
 }
 
-// storedForm converts a line that a user wrote. A line that needs no conversion keeps its spelling.
+// storedForm rewrites a schedule that a user wrote in the syntax that every release can parse. For example, "@every 1d"
+// becomes "every 24h". A line that already has this syntax keeps its spelling.
 func storedForm(line string) (string, error) {
 	line = strings.TrimRight(line, bothDaysMarker) // only the check below may add it
 	words, err := respell(strings.Fields(line))
@@ -44,6 +45,8 @@ func storedForm(line string) (string, error) {
 	if !slices.Equal(words, strings.Fields(line)) {
 		line = strings.Join(words, " ")
 	}
+
+	// This invisible suffix means that a date must match both the day of the month and the weekday, not just one.
 	if needsBothDays(words) {
 		line += bothDaysMarker
 	}

@@ -23,8 +23,8 @@ func TreeMissing(dir string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// CheckWithoutTree returns the extent of a directory that has no tree. The error wraps ErrTreeMissing unless the update log is complete
-// from the first record, so that it can rebuild the tree.
+// CheckWithoutTree reads the update log of a directory that has no tree file, and returns how far its records reach.
+// The error wraps ErrTreeMissing if the log cannot rebuild the tree. A directory without a log counts as empty.
 func CheckWithoutTree(dir string, disk ulog.FS) (extent Extent, err error) {
 	_, err = ulog.Check(LogPath(dir), disk, ulog.Position{}, ulog.Place{}, func(r *ulog.Record) error {
 		extent.LSN = r.LSN
@@ -32,6 +32,8 @@ func CheckWithoutTree(dir string, disk ulog.FS) (extent Extent, err error) {
 	})
 	extent.Written = extent.LSN > 0
 	extent.Absent = !extent.Written
+
+	// A rebuild needs every record. A log whose first records were deleted also shows up as corrupt.
 	if _, corrupt := errors.AsType[*ulog.CorruptError](err); corrupt {
 		return extent, fmt.Errorf("%w: %s: %w", ErrDamaged, TreePath(dir), ErrTreeMissing)
 	}

@@ -107,11 +107,13 @@ func (r *Restore) removeScratch() error {
 	return err
 }
 
-// Commit makes the file with File's name the directory's tree.
+// Commit syncs the restored file, and renames it into place as the data directory's tree file.
 func (r *Restore) Commit() error {
 	if err := errors.Join(r.File.Sync(), r.removeScratch()); err != nil {
 		return err
 	}
+
+	// A repair may have replaced r.File with another file of the same name.
 	err := Install(r.File.Name(), TreePath(r.dir))
 	r.committed = err == nil
 	return err

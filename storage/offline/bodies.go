@@ -26,7 +26,8 @@ type bodyRef struct {
 	found, kept bool // the body exists; a repair has kept the message
 }
 
-// addMessage records a message's reference to its body, if that is stored apart.
+// addMessage records a message's reference to its body, if that is stored in a separate row. purgedUpToID is the
+// highest ID that a purge of its queue has covered.
 func (l *bodyLedger) addMessage(row *queue.Row, purgedUpToID uint64) {
 	isDeadLetter := row.Died != 0
 	if row.Apart {
@@ -62,7 +63,8 @@ func compareBodyRefs(a, b bodyRef) int {
 	return cmp.Or(cmp.Compare(a.id, b.id), cmp.Compare(a.size, b.size))
 }
 
-// addBody matches a row of the table Bodies with its message. All messages must have been recorded first.
+// addBody matches a row of the table Bodies with its message, or counts it as an orphan. A row with an invalid key is
+// counted too, before its error is returned. All messages must have been recorded first.
 func (l *bodyLedger) addBody(key, value []byte) error {
 	id, err := schema.DecodeBodyKey(key)
 	if r := l.findRef(id, uint32(len(value))); r != nil {
@@ -80,6 +82,7 @@ func (l *bodyLedger) addBody(key, value []byte) error {
 func (l *bodyLedger) missing() (refs []bodyRef) {
 	l.sort()
 	for _, r := range l.refs {
+		// Of several references to one body, only the first is marked as found. findRef returns that one.
 		if !r.found && !l.findRef(r.id, r.size).found {
 			refs = append(refs, r)
 		}

@@ -66,6 +66,8 @@ func compactFiles(dir string, logBytes int64, progress Progress, log *slog.Logge
 		if err := trimLog(dir, progress); err != nil {
 			return err
 		}
+
+		// Erase the expired error texts of failed jobs, so that the compacted file does not contain them.
 		if err := checkpoint.EditAdmin(folder.TreePath(dir), eraseExpiredFailure); err != nil {
 			return err
 		}
@@ -131,9 +133,13 @@ func trimLog(dir string, progress Progress) (err error) {
 
 	// Attach the log to the tree.
 	treeFile.Follow(log)
+
+	// A replay drops expired deduplication IDs, but on a replica only the master's clock may decide that.
 	if err := suspendDedupExpiryIfReplica(treeFile); err != nil {
 		return err
 	}
+
+	// Attach the log to retention, which works out the segments that slaves still need.
 	noConnectedSlaves := replica.NewStreams(log)
 	retention.Follow(log, noConnectedSlaves)
 
@@ -189,6 +195,8 @@ func deleteOldSegmentsAndSeal(log *ulog.Log, file *checkpoint.File, retention *r
 func suspendDedupExpiryIfReplica(file *checkpoint.File) error {
 	_, master, err := file.Role()
 	if isReplica := master != ""; isReplica {
+		// A clock that follows a master is not trusted for expiry until it learns the master's time. Offline, it never
+		// does.
 		clock := new(wallclock.Clock)
 		clock.Follow()
 		file.UseClock(clock)

@@ -39,7 +39,8 @@ func correctKey(key []byte, row *queue.Row) []byte {
 	return schema.AppendReadyKey(nil, row.Queue, row.Order(), row.Position(), row.ID)
 }
 
-// addMessage checks the key of a row of the table Messages, and counts the hold that it should have.
+// addMessage checks that a message is stored under the right key. If it is a delayed retry that blocks its ordered
+// group, it must also have a row in the table Holds, which is added to the queue's expected sum.
 func (g *groupCheck) addMessage(key []byte, row *queue.Row) {
 	if !bytes.Equal(key, correctKey(key, row)) && len(g.misplaced) < maxMisplaced {
 		g.misplaced = append(g.misplaced, fmt.Sprintf("message %d is stored outside its group or priority", row.ID))
@@ -69,6 +70,8 @@ func (g *groupCheck) addRow(table int, key, value []byte) {
 	}
 }
 
+// updateHoldSums applies update to a queue's checksums of the expected and the actual rows in the table Holds. That
+// table lists the delayed retries that block an ordered group.
 func (g *groupCheck) updateHoldSums(queueNum uint32, update func(*holdSums)) {
 	if g.holds == nil {
 		g.holds = make(map[uint32]holdSums)

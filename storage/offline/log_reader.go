@@ -123,7 +123,7 @@ func (r *LogReader) Next() (*LogRecord, error) {
 	}
 }
 
-// decode fills in the Op, queue names and body of r.rec, and learns the name of a queue that rec creates.
+// decode decodes raw into r.rec, the record that Next will return. If it creates a queue, decode remembers the name.
 func (r *LogReader) decode(raw *ulog.Record) error {
 	op := &r.rec.Op
 	if err := schema.DecodeOp(raw, op); err != nil {

@@ -45,6 +45,8 @@ func (s *salvage) copyRow(table int, key, value []byte) error {
 	if !s.keepsRow(table, key, value) {
 		return nil
 	}
+
+	// The version of the record format is stored under this key in two tables. recoverFormat ignores other tables.
 	if bytes.Equal(key, schema.RecordsKey) {
 		s.recoverFormat(table, value)
 	}
@@ -69,6 +71,8 @@ func (s *salvage) copyMessage(key, value []byte) error {
 	s.rebuildTimeRows(key, &row)
 	s.rebuildJobKeyRow(&row)
 	s.rebuildHold(key, &row) // if it is a retry that blocks its ordered group
+
+	// The key changes only for a ready message that was stored outside its group or priority.
 	return s.copyAndFlushIfFull(schema.Messages, correctKey(key, &row), value)
 }
 
@@ -90,7 +94,8 @@ func (s *salvage) keepsRow(table int, key, value []byte) bool {
 	}
 }
 
-// recoverFormat reads the record format from its row in Meta, or restores that row from its copy in Format.
+// recoverFormat handles a row that holds the version of the record format. The original, in the table Meta, sets
+// s.format. Its backup, in the table Format, is read later and always written over the original, which may be lost.
 func (s *salvage) recoverFormat(table int, encodedVersion []byte) {
 	switch table {
 	case schema.Meta:
@@ -105,7 +110,7 @@ func (s *salvage) recoverFormat(table int, encodedVersion []byte) {
 // also when it is due. Before format 3, the tree has no sorted runs, and rebuilding would write a page per row.
 func (s *salvage) rebuildsTimes() bool { return s.format >= queue.Format3 }
 
-// rebuildTimeRows adds a message's rows to the table Times, if that is rebuilt.
+// rebuildTimeRows adds a message to the table Times, the index of due and expiry times, if that table is being rebuilt.
 func (s *salvage) rebuildTimeRows(key []byte, row *queue.Row) {
 	if !s.rebuildsTimes() {
 		return
@@ -113,6 +118,7 @@ func (s *salvage) rebuildTimeRows(key []byte, row *queue.Row) {
 
 	lane := schema.LaneOf(key)
 	for _, event := range schema.TimeKeys(row) {
+		// A delayed message can still come due or expire. A ready one can only expire, and a dead one does neither.
 		isPending := lane == queue.LaneDelayed || (lane == queue.LaneReady && event.Kind == queue.TimeExpire)
 		if isPending {
 			s.put(schema.Times, schema.TimeKey(event), schema.AppendTime(nil, row))

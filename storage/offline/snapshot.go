@@ -60,6 +60,8 @@ func (c *checker) snapshotReport() SnapshotReport {
 		Recount:  c.recountPending || len(c.report.Problems) > 0,
 		Lossy:    c.lossProblems > 0,
 	}
+
+	// Fill in c.report.Queues from the actual rows, because the stored counters may be wrong.
 	for _, q := range c.queues {
 		q.Totals.Live = q.rows
 		q.Totals.Bytes = q.bytes
@@ -72,8 +74,11 @@ func (c *checker) snapshotReport() SnapshotReport {
 	return r
 }
 
-// PrepareSnapshot turns the snapshot that CheckSnapshot has verified into the tree of a new data directory: see storage.RenewSnapshot.
-// A lossy one is repaired first, which leaves other files whose names begin with path.
+// PrepareSnapshot turns the snapshot at path into the tree of a new data directory, with its own history and no
+// reservations. r is the result of CheckSnapshot.
+//
+// If the snapshot's server had lost rows to corruption (r.Lossy), the file is repaired first. That leaves other files
+// whose names begin with path.
 func PrepareSnapshot(path string, r SnapshotReport, progress Progress) error {
 	if r.Lossy {
 		var unusedReport RepairReport

@@ -29,8 +29,7 @@ func (a version) compare(b version) int {
 		cmp.Compare(a.deliveries, b.deliveries), cmp.Compare(a.due, b.due), cmp.Compare(b.key, a.key))
 }
 
-// add notes a row of the tree. If a pass over all rows leaves entries in latest, they need a second pass with
-// chooseLatest.
+// add notes the ID in a message's key, and adds it to v.duplicates if it was seen before.
 func (v *versions) add(key []byte) {
 	_, id, err := schema.DecodeMessageKey(key)
 	if err != nil {

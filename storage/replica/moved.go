@@ -32,8 +32,8 @@ func (r *Retention) ForgetMoved(elsewhere func() []string) {
 	}
 }
 
-// forget removes a slave, and reports whether it did. It keeps one that has returned since s was read, because the
-// other server may then forget it too.
+// forget removes a slave that has moved to another master, and reports whether it did. s is an earlier copy of its
+// entry. A slave that has reconnected here since then is kept, or both masters might forget it.
 func (r *Retention) forget(s Retained) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -33,6 +33,8 @@ func (r *Retention) BeginSending(name string) (end func()) {
 		if r.connections[name] == 0 {
 			delete(r.connections, name)
 		}
+
+		// The connection may have sent anything written so far, so the log's end is the upper bound.
 		r.maxSentLSN = r.log.Written().LSN
 		r.sent[name] = r.maxSentLSN
 	}

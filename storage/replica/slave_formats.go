@@ -37,8 +37,9 @@ func (r *Retention) formatLocked(name string) int {
 	return queue.NewestFormat
 }
 
-// NoteMaster records the name of this server's master. If that was its slave before a switchover, it no longer counts as outdated here:
-// otherwise each would wait for the other. Nor is it a missing slave for which the log is retained.
+// NoteMaster records the name of this server's master. If that server was a slave of this one before a switchover, it
+// is forgotten as a slave. The log is then no longer retained for it, and the two do not wait for each other to upgrade
+// the record format.
 func (r *Retention) NoteMaster(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -52,8 +53,8 @@ func (r *Retention) NoteMaster(name string) {
 // UnnamedMaster is the name of a former master whose server ID is unknown.
 const UnnamedMaster = "0"
 
-// ExpectMaster makes the former master count as an outdated slave after a promotion, so that it and its other slaves can still follow
-// this server if they run an older version.
+// ExpectMaster prepares a newly promoted server for its former master to return as a slave. That server and its other
+// slaves may run an older release, so this delays upgrades of the record format.
 func (r *Retention) ExpectMaster() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -63,9 +64,9 @@ func (r *Retention) ExpectMaster() {
 	r.lastHeard[name] = time.Now()
 }
 
-// eachOutdatedSlaveLocked yields the slaves that do not accept the newest format, each with the one that it accepts. A disconnected one counts
-// until this server has run for readerTimeout without hearing from it.
-// The caller must hold r.mu.
+// eachOutdatedSlaveLocked yields the slaves that do not accept the newest format, each with the one that it accepts. A
+// disconnected one counts until this server has run for readerTimeout without hearing from it. The caller must hold
+// r.mu.
 func (r *Retention) eachOutdatedSlaveLocked(yield func(name string, format int) bool) {
 	for name, format := range r.formats {
 		holdsBack := format < queue.NewestFormat && name != r.master && time.Since(r.lastHeard[name]) < readerTimeout

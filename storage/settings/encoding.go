@@ -25,7 +25,8 @@ func Append(b []byte, v *Values) []byte {
 	return b
 }
 
-// appendSetting appends the encoding of field, a pointer to a field of Values.
+// appendSetting appends the encoding of field, a pointer to a field of Values. A plain number or duration is a varint.
+// The other types have tags from 0x20 on, for which the format requires a length prefix, even around a single varint.
 func appendSetting(b []byte, field any) []byte {
 	switch p := field.(type) {
 	case *time.Duration:
@@ -103,7 +104,7 @@ func Decode(b []byte) (Values, error) {
 	return v, nil
 }
 
-// indexOfTag searches table[from:] for the setting with this tag, and returns its index in table.
+// indexOfTag searches definitions[from:] for the setting with this tag, and returns its index in definitions.
 func indexOfTag(tag byte, from int) (int, bool) {
 	for i := from; i < len(definitions); i++ {
 		if definitions[i].tag == tag {
@@ -214,6 +215,7 @@ func (d *decoder) duration() time.Duration {
 	return time.Duration(d.numberUpTo(uint64(maxDuration.Milliseconds()))) * time.Millisecond
 }
 
+// bytes reads a length-prefixed byte string. The result points into the input.
 func (d *decoder) bytes() []byte {
 	n := d.numberUpTo(uint64(len(d.b)))
 	if n > uint64(len(d.b)) { // reading the length has shortened d.b

@@ -17,7 +17,8 @@ const linkOffset = 512
 // write of the link could end the segment early.
 func (s *segment) linkCRCState() uint32 { return ^s.crcState }
 
-// readLink sets s.linked from the file. A torn link, or a stale one in a recycled file, fails its checksum and is
+// readLink sets s.hasSuccessorLink from the file. The link is an extra end frame in the header block, written once the
+// next segment has been durably begun. A torn link, or a stale one in a recycled file, fails its checksum and is
 // ignored.
 func (s *segment) readLink() error {
 	b := make([]byte, frameHeaderLen)
@@ -38,8 +39,9 @@ func (s *segment) writeLink(next *segment) error {
 	return nil
 }
 
-// linkPredecessor writes the link into the predecessor of next, unless that is gone or already linked. next must have
-// been synced. The caller must hold l.syncMu but not l.mu.
+// linkPredecessor marks the segment before next as having a successor, so that recovery notices if next is lost. It
+// does nothing if that segment is gone or already has this link. next must have been synced. The caller must hold
+// l.syncMu but not l.mu.
 func (l *Log) linkPredecessor(next *segment) error {
 	l.mu.Lock()
 	prev := l.segmentLocked(next.sequence - 1)
@@ -89,7 +91,7 @@ func linkAll(segs []*segment) error {
 	return nil
 }
 
-// checkTail returns a *CorruptError if a link or a lone spare proves that the newest segment is missing.
+// checkTail returns a *CorruptError if the remaining files prove that the newest segment is missing.
 func (w *scan) checkTail(end logEnd) error {
 	if !end.hasSegment() {
 		// A spare is an empty file that is preallocated to follow the newest segment, so that one must have existed.

@@ -24,7 +24,8 @@ func (l *Log) Size() (total, active int64) {
 	return total, active
 }
 
-// PrepareSmall is Prepare for a Rotate: if there is no spare, it makes one of the smallest size.
+// PrepareSmall preallocates the next segment (the spare) with the smallest size, unless there already is one. Call it
+// before Rotate, which needs a spare.
 func (l *Log) PrepareSmall() error {
 	l.allocateMu.Lock()
 	defer l.allocateMu.Unlock()
@@ -45,9 +46,9 @@ func (l *Log) PrepareSmall() error {
 	return nil
 }
 
-// Rotate ends the current segment early, so that it can be released, and restarts the growth of segments with a small
-// one. Call it instead of Take, with the staging lock held. The batch has no records, and must be passed to Write.
-// Rotate returns nil if records are unwritten, the segment is empty, or there is no spare.
+// Rotate ends the current segment early, so that it can be released, and begins one of the smallest size. Call it
+// instead of Take, with the staging lock held. The batch has no records, and must be passed to Write. Rotate returns
+// nil if records are unwritten, the segment is empty, or no next segment (spare) is preallocated.
 func (l *Log) Rotate() *Batch {
 	l.mu.Lock()
 	allWritten := l.tail == l.writtenEnd
@@ -76,6 +77,9 @@ func (l *Log) shrinkSpare(spare *segment, size int64) (*segment, error) {
 		l.log.Warn("cannot shrink the spare log segment", "err", err)
 		return spare, nil
 	}
+
+	// The new file has taken the old one's name, so there is no way back. If err is errAlreadyRenamed, small is
+	// unusable too, and the caller must fail.
 	_ = spare.close() // it is unlinked, and had no records
 	return small, err
 }

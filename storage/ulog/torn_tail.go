@@ -29,6 +29,7 @@ func (w *scan) handleBadHeader(i int, end *logEnd) error {
 			return fmt.Errorf("segment %s: %w", s.path, err)
 		}
 		if empty {
+			// Report an interrupted write if there are bytes to discard, or if this is the only segment.
 			if s.size > 0 || i == 0 {
 				end.torn = tornTail{index: i, bytes: s.size, isTorn: true}
 			}
@@ -86,8 +87,9 @@ func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
 	return w.checkComplete(*end)
 }
 
-// handleBadFrame ends the log at the frame at offset in segment i, which fails with cause. That is normal after a
-// crash, but it returns a *CorruptError if the log must have been longer.
+// handleBadFrame treats an unreadable frame as an interrupted final write, and records in end what to discard. If the
+// missing records are known to have been synced, it returns a *CorruptError instead. The frame is at offset in segment
+// i, and cause says what is wrong with it.
 func (w *scan) handleBadFrame(i int, offset int64, cause error, end *logEnd) error {
 	tail, err := w.tornOrCorrupt(i, offset, cause)
 	if err != nil {
@@ -213,7 +215,8 @@ func (h *frameHeader) provenSyncedLSN() uint64 {
 	return h.syncedLSN
 }
 
-// measureTorn returns what recovery discards: the frame at offset in segment i, if any of it was written, and rest.
+// measureTorn returns what recovery discards after an interrupted write: the invalid frame at offset in segment i, if
+// any of it was written, and the intact frames after it, which later sums up.
 func (w *scan) measureTorn(i int, offset int64, later laterFrames) (tornTail, error) {
 	s := w.segments[i]
 	tail := tornTail{index: i, offset: offset, frames: later.records, bytes: later.tailBytes, isTorn: later.records > 0}
