@@ -56,11 +56,11 @@ type loginSource struct {
 
 // loginQueue limits how many logins of one source are checked at once. Checker.mu guards all fields except slots.
 type loginQueue struct {
-	slots     chan struct{} // semaphore with an element for each slot in use
-	logins    int           // logins that run or wait
-	abandoned int           // logins abandoned by their clients within the last longestWait
-	penalized int           // running logins that serve their penalty
-	jammed    chan struct{} // closed while penalized is maxGuesses
+	slots             chan struct{} // semaphore with an element for each slot in use
+	logins            int           // logins that run or wait
+	abandoned         int           // logins abandoned by their clients within the last longestWait
+	penalized         int           // running logins that serve their penalty
+	allSlotsPenalized chan struct{} // closed while penalized is maxGuesses
 }
 
 // queueOverflow is given to a login that finds maxWaiting others waiting, and is nil for any other login. It is closed,
@@ -77,16 +77,16 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 	from := loginSource{address: clientNetwork(address), user: user}
 
 	// refused is nil unless the queue is full. It is a channel that closes once wrong logins hold every slot.
-	queue, refused := c.joinQueue(from, maxGuesses)
+	queue, overflow := c.joinQueue(from, maxGuesses)
 	defer c.leaveQueue(from, queue)
 
 	// Credentials that were verified earlier need no slot, as long as the queue is short.
-	queueIsShort := refused == nil && c.mayBypass(queue)
+	queueIsShort := overflow == nil && c.mayBypass(queue)
 	if queueIsShort && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
 
-	err = queue.acquireSlot(ctx, refused)
+	err = queue.acquireSlot(ctx, overflow)
 	if err == ErrTooManyLogins {
 		return false, err // even for a correct password, which a quick success would reveal
 	}
@@ -131,13 +131,13 @@ func (c *Checker) releaseSlotAfterPenalty(q *loginQueue) {
 	defer c.mu.Unlock()
 	q.penalized++
 	if q.penalized == maxGuesses {
-		close(q.jammed)
+		close(q.allSlotsPenalized)
 	}
 	time.AfterFunc(penalty, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if q.penalized == maxGuesses {
-			q.jammed = make(chan struct{})
+			q.allSlotsPenalized = make(chan struct{})
 		}
 		q.penalized--
 		q.releaseSlot()
@@ -191,12 +191,12 @@ func (c *Checker) joinQueue(s loginSource, limit int) (q *loginQueue, overflow q
 		if c.queues == nil {
 			c.queues = make(map[loginSource]*loginQueue)
 		}
-		q = &loginQueue{slots: make(chan struct{}, limit), jammed: make(chan struct{})}
+		q = &loginQueue{slots: make(chan struct{}, limit), allSlotsPenalized: make(chan struct{})}
 		c.queues[s] = q
 	}
 	q.logins++
 	if q.logins > limit+maxWaiting {
-		return q, q.jammed
+		return q, q.allSlotsPenalized
 	}
 	return q, nil
 }

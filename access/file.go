@@ -98,7 +98,7 @@ func (f *File) addCredential(user *account, field string) error {
 	if sum, isToken := strings.CutPrefix(user.hash, tokenMark); isToken {
 		return f.addToken(user, sum)
 	}
-	return f.addPassword(user.hash)
+	return f.checkHashAndNoteCost(user.hash)
 }
 
 func (f *File) addToken(a *account, text string) error {
@@ -115,7 +115,7 @@ func (f *File) addToken(a *account, text string) error {
 	return nil
 }
 
-func (f *File) addPassword(hash string) error {
+func (f *File) checkHashAndNoteCost(hash string) error {
 	const alphabet = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 	cost, err := bcrypt.Cost([]byte(hash))
 	if err != nil || len(hash) != 60 || hash[3] != '$' || strings.Trim(hash[7:], alphabet) != "" {

@@ -53,13 +53,13 @@ type Rights struct {
 }
 
 type grant struct {
-	rights Right
-	name   string // a queue name or a prefix
-	prefix bool
+	rights   Right
+	name     string // a queue name or a prefix
+	isPrefix bool
 }
 
 func (g *grant) covers(queue string) bool {
-	return g.name == queue || (g.prefix && strings.HasPrefix(queue, g.name))
+	return g.name == queue || (g.isPrefix && strings.HasPrefix(queue, g.name))
 }
 
 // Parse parses a space-separated list of VERBS=QUEUES, such as "put,see=mail.* take=sms,push". A queue name that ends
@@ -98,7 +98,7 @@ func (r *Rights) addGrants(part string) error {
 			r.everywhere |= rights
 		default:
 			name, isPrefix := strings.CutSuffix(pattern, "*")
-			r.grants = append(r.grants, grant{rights: rights, name: name, prefix: isPrefix})
+			r.grants = append(r.grants, grant{rights: rights, name: name, isPrefix: isPrefix})
 		}
 	}
 	return nil
@@ -137,8 +137,8 @@ func (r *Rights) String() string {
 }
 
 // May reports whether r grants every permission in do on the queue.
-func (r *Rights) May(do Right, queue string) bool {
-	if r == nil || r.everywhere&do == do {
+func (r *Rights) May(wanted Right, queue string) bool {
+	if r == nil || r.everywhere&wanted == wanted {
 		return true
 	}
 	have := r.everywhere
@@ -147,35 +147,35 @@ func (r *Rights) May(do Right, queue string) bool {
 			have |= r.grants[i].rights
 		}
 	}
-	return have&do == do
+	return have&wanted == wanted
 }
 
 // MayBytes is May without a copy of the name.
-func (r *Rights) MayBytes(do Right, queue []byte) bool {
-	return r == nil || r.May(do, unsafe.String(unsafe.SliceData(queue), len(queue)))
+func (r *Rights) MayBytes(wanted Right, queue []byte) bool {
+	return r == nil || r.May(wanted, unsafe.String(unsafe.SliceData(queue), len(queue)))
 }
 
 // MayAll reports whether r grants every permission in do on all queues with the prefix, which may be empty.
-func (r *Rights) MayAll(do Right, prefix string) bool {
-	if r == nil || r.everywhere&do == do {
+func (r *Rights) MayAll(wanted Right, prefix string) bool {
+	if r == nil || r.everywhere&wanted == wanted {
 		return true
 	}
 	have := r.everywhere
 	for i := range r.grants {
-		if g := &r.grants[i]; g.prefix && strings.HasPrefix(prefix, g.name) {
+		if g := &r.grants[i]; g.isPrefix && strings.HasPrefix(prefix, g.name) {
 			have |= g.rights
 		}
 	}
-	return have&do == do
+	return have&wanted == wanted
 }
 
 // MaySome reports whether r grants every permission in do on at least one queue name, existing or not.
-func (r *Rights) MaySome(do Right) bool {
-	if r == nil || r.everywhere&do == do {
+func (r *Rights) MaySome(wanted Right) bool {
+	if r == nil || r.everywhere&wanted == wanted {
 		return true
 	}
 	for i := range r.grants {
-		if r.May(do, r.grants[i].name) {
+		if r.May(wanted, r.grants[i].name) {
 			return true
 		}
 	}

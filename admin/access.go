@@ -49,16 +49,16 @@ func (p Part) endpoint(method string, inherited routes.Flags) endpoint {
 
 // mustLogin reports whether an anonymous request to a route with these flags is refused.
 func (s *Server) mustLogin(r *http.Request, route routes.Flags) bool {
-	here := isLocalRequest(r)
+	isLocal := isLocalRequest(r)
 	switch {
 	case route.Has(routes.NeverAnonymous | routes.SecretOnly):
 		return true
-	case route.Has(routes.OpenLocally) && here:
+	case route.Has(routes.OpenLocally) && isLocal:
 		return false
-	case s.Accounts != nil, !s.Insecure && (s.Public || !here):
+	case s.Accounts != nil, !s.Insecure && (s.Public || !isLocal):
 		return true
 	}
-	return route.Sensitive() && (s.LoginToChange || !here)
+	return route.Sensitive() && (s.LoginToChange || !isLocal)
 }
 
 // authenticate identifies the sender as the route requires. If ok is false it has written the response.

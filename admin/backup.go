@@ -134,7 +134,7 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	failureFrame := s.startSpooling(ctx, buffer, st)
+	spoolDone := s.startSpooling(ctx, buffer, st)
 
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from writing messages to its own disk
@@ -143,8 +143,8 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 
 	// Stop the spooling in case the copy ended early, and wait for it.
 	cancel()
-	if frame := <-failureFrame; frame != nil {
-		_, _ = out.Write(frame) // the client may be gone
+	if errorTrailer := <-spoolDone; errorTrailer != nil {
+		_, _ = out.Write(errorTrailer) // the client may be gone
 	}
 	return sent, err
 }

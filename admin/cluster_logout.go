@@ -12,21 +12,21 @@ const sessionExpired = "this session has expired: log in again"
 // as a failure of the leader. logoutWriter replaces that response.
 type logoutWriter struct {
 	http.ResponseWriter
-	session  context.Context
-	refuse   func() // writes the replacement
-	replaced bool
+	sessionCtx        context.Context
+	writeUnauthorized func() // writes the replacement
+	replaced          bool
 }
 
 // reportingLogout returns a writer that responds with 401 if the session ends before the leader has responded.
 func (s *Server) reportingLogout(session context.Context, w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 	refuse := func() { s.writeUnauthorized(w, r, sessionExpired) }
-	return &logoutWriter{ResponseWriter: w, session: session, refuse: refuse}
+	return &logoutWriter{ResponseWriter: w, sessionCtx: session, writeUnauthorized: refuse}
 }
 
 func (w *logoutWriter) WriteHeader(status int) {
-	if status == http.StatusBadGateway && w.session.Err() != nil {
+	if status == http.StatusBadGateway && w.sessionCtx.Err() != nil {
 		w.replaced = true
-		w.refuse()
+		w.writeUnauthorized()
 		return
 	}
 	w.ResponseWriter.WriteHeader(status)

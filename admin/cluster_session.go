@@ -16,7 +16,7 @@ import (
 	"qserver/storage/queue"
 )
 
-// exchangeLogouts, refreshLogouts, publishLogouts and checkForwardedSession may take Sessions.mu, so their callers must
+// syncLogoutsWithJournal, refreshLogouts, publishLogouts and checkForwardedSession may take Sessions.mu, so their callers must
 // not hold it. sharesLogouts, sign and verifyCookie work with or without it. The journal and the store do their own
 // locking.
 
@@ -37,7 +37,7 @@ const logoutWait = 2 * time.Second
 var cookieEncoding = base64.RawURLEncoding
 
 // NewClusterSessions returns sessions that are valid on every node that has the same key and auth file.
-func NewClusterSessions(key []byte) *Sessions { return &Sessions{key: key} }
+func NewClusterSessions(key []byte) *Sessions { return &Sessions{clusterKey: key} }
 
 // logouts is the journal of ended sessions in one store.
 type logouts struct {
@@ -50,13 +50,13 @@ type logouts struct {
 // cookies and accepts none that it has not seen before.
 func (s *Sessions) sharesLogouts() bool {
 	l := s.logouts.Load()
-	return s.key != nil && l != nil && l.store.Format() >= queue.Format3
+	return s.clusterKey != nil && l != nil && l.store.Format() >= queue.Format3
 }
 
 // sign turns a random ID into the value of a signed cookie.
 func (s *Sessions) sign(user access.User, id string, began time.Time) string {
 	claim := strconv.FormatInt(began.UnixMilli(), 10) + "." + cookieEncoding.EncodeToString([]byte(user.Name)) + "." + id
-	return claim + "." + cookieEncoding.EncodeToString(user.Sign(s.key, claim))
+	return claim + "." + cookieEncoding.EncodeToString(user.Sign(s.clusterKey, claim))
 }
 
 // verifyCookie returns the session that a signed cookie describes, or false if the signature or the user is invalid. It
@@ -65,7 +65,7 @@ func (s *Sessions) sign(user access.User, id string, began time.Time) string {
 //	LOGIN_TIME_MS.BASE64_USER.NONCE.SIGNATURE
 func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session, ok bool) {
 	parts := strings.Split(value, ".")
-	if s.key == nil || len(parts) != 4 {
+	if s.clusterKey == nil || len(parts) != 4 {
 		return session{}, false
 	}
 	beganText, encodedName, nonce := parts[0], parts[1], parts[2] // the last part is the signature
@@ -83,7 +83,7 @@ func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session
 	}
 
 	return session{
-		value:     value,
+		cookie:    value,
 		user:      user,
 		expires:   began.Add(sessionTime),
 		logoutKey: journal.Key(ms, []byte(value)),
@@ -106,33 +106,33 @@ func (s *Sessions) noteEndedLocked(logoutKey string) {
 	}
 }
 
-// exchangeLogouts closes the sessions that other nodes have revoked, and adds any missing logouts to the journal. The
+// syncLogoutsWithJournal closes the sessions that other nodes have revoked, and adds any missing logouts to the journal. The
 // journal can lose entries, because a deposed leader discards its uncommitted records. It takes s.mu.
-func (s *Sessions) exchangeLogouts() {
+func (s *Sessions) syncLogoutsWithJournal() {
 	l := s.logouts.Load()
-	if s.key == nil || l == nil {
+	if s.clusterKey == nil || l == nil {
 		return
 	}
-	known := make(map[string]bool)
+	inJournal := make(map[string]bool)
 	entries := l.Entries()
 	s.mu.Lock()
 	for _, e := range entries {
-		known[e.Key] = true
+		inJournal[e.Key] = true
 		s.noteEndedLocked(e.Key)
 	}
 	s.sweepLocked()
-	missing := slices.DeleteFunc(slices.Clone(s.ended), func(key string) bool { return known[key] })
+	missing := slices.DeleteFunc(slices.Clone(s.ended), func(key string) bool { return inJournal[key] })
 	s.mu.Unlock()
 	for _, key := range missing {
 		l.Add(journal.Entry{Key: key, Value: []byte("true")})
 	}
 }
 
-// refreshLogouts calls exchangeLogouts if the journal may have changed.
+// refreshLogouts calls syncLogoutsWithJournal if the journal may have changed.
 func (s *Sessions) refreshLogouts() {
-	if l := s.logouts.Load(); s.key != nil && l != nil {
+	if l := s.logouts.Load(); s.clusterKey != nil && l != nil {
 		if version := l.Version() + 1; version != l.seen.Load() {
-			s.exchangeLogouts()
+			s.syncLogoutsWithJournal()
 			l.seen.Store(version)
 		}
 	}
@@ -144,11 +144,11 @@ func (s *Server) publishLogouts(ctx context.Context) {
 	if !s.sessions.sharesLogouts() || a == nil || a.journals == nil {
 		return
 	}
-	s.sessions.exchangeLogouts()
+	s.sessions.syncLogoutsWithJournal()
 	ctx, cancel := context.WithTimeout(ctx, logoutWait)
 	defer cancel()
 	a.journals.Publish(ctx, s.leaderProxy)
-	_ = a.journals.Logouts.Commit() // after a failure, exchangeLogouts adds them again
+	_ = a.journals.Logouts.Commit() // after a failure, syncLogoutsWithJournal adds them again
 }
 
 // checkForwardedSession has two roles. For a request that comes directly from a client, it sets sessionHeader in case

@@ -46,7 +46,7 @@ func (s *Server) exchangeJournals(ctx context.Context, a *attached) {
 		case <-time.After(time.Second):
 		}
 
-		s.sessions.exchangeLogouts()
+		s.sessions.syncLogoutsWithJournal()
 		a.journals.Publish(ctx, s.leaderProxy)
 		a.audit.Sync()
 	}

@@ -15,10 +15,10 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request) { s.routeTo(s.ser
 
 // routeTo authenticates a request and passes it to serve.
 func (s *Server) routeTo(serve func(http.ResponseWriter, *http.Request, endpoint, sender), w http.ResponseWriter, r *http.Request) {
-	r.URL.RawPath = escapeRest(r.URL.RawPath)
+	r.URL.RawPath = escapeUnsafePathBytes(r.URL.RawPath)
 	e := s.findEndpoint(r)
 	if e.Handler != routes.Health {
-		s.awaitRelease(r.Context())
+		s.waitWhileOnHold(r.Context())
 	}
 	if from, ok := s.authenticate(w, r, e.Flags); ok {
 		serve(w, r, e, from)
@@ -34,9 +34,9 @@ func (s *Server) serveChecked(w http.ResponseWriter, r *http.Request, e endpoint
 	s.serve(w, r, e, from)
 }
 
-// escapeRest percent-encodes the bytes that a client should have escaped in a raw path, but did not. Otherwise
+// escapeUnsafePathBytes percent-encodes the bytes that a client should have escaped in a raw path, but did not. Otherwise
 // URL.EscapedPath would re-encode the decoded path, and lose track of which slashes were escaped.
-func escapeRest(raw string) string {
+func escapeUnsafePathBytes(raw string) string {
 	odd := func(c byte) bool { return c <= ' ' || c >= 0x7f || strings.IndexByte("\"<>\\^`{|}", c) >= 0 }
 	var b strings.Builder
 	for i := range len(raw) {

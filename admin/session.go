@@ -31,8 +31,8 @@ const (
 // The methods named …Locked require Sessions.mu. Call the other methods of Sessions and Server without it, except
 // cookies and verifyCookie, which work either way. Accounts does its own locking, and may be called under Sessions.mu.
 type Sessions struct {
-	key     []byte                  // signs cookies; nil outside a cluster
-	logouts atomic.Pointer[logouts] // nil while no store is attached
+	clusterKey []byte                  // signs cookies; nil outside a cluster
+	logouts    atomic.Pointer[logouts] // nil while no store is attached
 
 	mu    sync.Mutex                    // guards the fields below; methods named …Locked require it
 	open  map[[sha256.Size]byte]session // those that this server has seen, by the SHA-256 of their cookies
@@ -40,7 +40,7 @@ type Sessions struct {
 }
 
 type session struct {
-	value     string // of the cookie
+	cookie    string // of the cookie
 	logoutKey string // "" unless the cookie is signed
 	user      access.User
 	expires   time.Time
@@ -67,7 +67,7 @@ func (s *Sessions) openLocked(added session) session {
 		s.open = make(map[[sha256.Size]byte]session)
 	}
 	added.ctx, added.cancel = context.WithDeadline(context.Background(), added.expires)
-	s.open[hashCookie(added.value)] = added
+	s.open[hashCookie(added.cookie)] = added
 	return added
 }
 
@@ -79,9 +79,9 @@ func (s *Sessions) closeLocked(value string) {
 	}
 }
 
-// revokeLocked ends a session permanently. The other nodes learn of it after the next call of exchangeLogouts.
+// revokeLocked ends a session permanently. The other nodes learn of it after the next call of syncLogoutsWithJournal.
 func (s *Sessions) revokeLocked(old session) {
-	s.closeLocked(old.value)
+	s.closeLocked(old.cookie)
 	if old.logoutKey != "" {
 		s.noteEndedLocked(old.logoutKey)
 	}
@@ -95,7 +95,7 @@ func (s *Sessions) isOverLocked(old session) bool {
 func (s *Sessions) sweepLocked() {
 	for _, old := range s.open {
 		if s.isOverLocked(old) {
-			s.closeLocked(old.value)
+			s.closeLocked(old.cookie)
 		}
 	}
 }
@@ -105,7 +105,7 @@ func (s *Sessions) sweepLocked() {
 func (s *Sessions) renewLocked(accounts Accounts, open session) (access.User, bool) {
 	user, ok := accounts.Renew(open.user)
 	if ok && open.logoutKey != "" {
-		_, ok = s.verifyCookie(accounts, open.value)
+		_, ok = s.verifyCookie(accounts, open.cookie)
 	}
 	if !ok {
 		s.revokeLocked(open)
@@ -128,7 +128,7 @@ func (s *Sessions) cookies(r *http.Request) (values []string) {
 	for _, c := range r.Cookies() {
 		if c.Name == cookieName(r) {
 			values = slices.Insert(values, 0, c.Value)
-		} else if s.key != nil && strings.HasPrefix(c.Name, cookiePrefix) {
+		} else if s.clusterKey != nil && strings.HasPrefix(c.Name, cookiePrefix) {
 			values = append(values, c.Value)
 		}
 	}
@@ -137,15 +137,15 @@ func (s *Sessions) cookies(r *http.Request) (values []string) {
 
 // begin opens a session, and returns its cookie.
 func (s *Sessions) begin(accounts Accounts, r *http.Request, user access.User) *http.Cookie {
-	added := session{value: rand.Text(), user: user, expires: time.Now().Add(sessionTime)}
+	added := session{cookie: rand.Text(), user: user, expires: time.Now().Add(sessionTime)}
 	if s.sharesLogouts() {
-		if signed, ok := s.verifyCookie(accounts, s.sign(user, added.value, time.Now())); ok { // else the password has just changed
+		if signed, ok := s.verifyCookie(accounts, s.sign(user, added.cookie, time.Now())); ok { // else the password has just changed
 			added = signed
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return sessionCookie(r, s.openLocked(added).value, sessionTime)
+	return sessionCookie(r, s.openLocked(added).cookie, sessionTime)
 }
 
 func sessionCookie(r *http.Request, id string, age time.Duration) *http.Cookie {

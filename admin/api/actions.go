@@ -53,15 +53,15 @@ func (a *actionRequest) checkSelectors(raw []byte) error {
 		return fmt.Errorf("invalid body: %w", err)
 	}
 
-	selectsAll := a.IDs == nil && !a.filtered()
+	noIDsOrFilter := a.IDs == nil && !a.filtered()
 	switch {
 	case a.Expect != nil && *a.Expect < 0:
 		return errors.New("expect must not be negative")
 	case rawFields.Selection != nil && a.Selection == "":
 		return errors.New("selection is empty; to select all messages, leave it out")
-	case selectsAll && rawFields.IDs != nil:
+	case noIDsOrFilter && rawFields.IDs != nil:
 		return errors.New("ids is null; to select all messages, leave it out")
-	case selectsAll && rawFields.Filter != nil:
+	case noIDsOrFilter && rawFields.Filter != nil:
 		return errors.New("filter is empty; to select all messages, leave it out")
 	}
 	return nil
@@ -92,7 +92,7 @@ func (a *actionRequest) checkEmptyFields(raw []byte) error {
 		return errors.New("state is empty; name the state of the messages")
 	case given.Filter.Text != nil && a.Filter.Text == "":
 		return errors.New("text is empty; to select messages with any text, leave it out")
-	case given.Filter.FailedUntil != nil && a.Filter.FailedUntil == 0 && a.state() == "dead":
+	case given.Filter.FailedUntil != nil && a.Filter.FailedUntil == 0 && a.stateOrDefault() == "dead":
 		return errors.New("failed_until_ms is 0; to select dead letters of any age, leave it out")
 	}
 	return nil
@@ -107,14 +107,14 @@ var actionKinds = map[string]storage.ActionKind{
 	"bury":    storage.MarkDead,
 }
 
-// state returns the selected state, or the action's default.
-func (a *actionRequest) state() string {
+// stateOrDefault returns the selected state, or the action's default.
+func (a *actionRequest) stateOrDefault() string {
 	return cmp.Or(a.State, map[string]string{"release": "reserved", "bury": apitypes.Retrying, "purge": "all"}[a.Do], "dead")
 }
 
 // toStoreRequest validates a and converts it into the store's request for the given queue.
 func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue string) (request storage.ActionRequest, err error) {
-	state, filter, err := parseStateFilter(a.state(), storage.MessageFilter{})
+	state, filter, err := parseStateFilter(a.stateOrDefault(), storage.MessageFilter{})
 	if err != nil {
 		return request, err
 	}
@@ -232,7 +232,7 @@ func (a *actionRequest) validateFilter(state storage.MessageState, onlyRetries b
 // the texts that are searched for, which are often personal data.
 func (a *actionRequest) String() string {
 	var b strings.Builder
-	b.WriteString(a.state())
+	b.WriteString(a.stateOrDefault())
 	if a.To != "" {
 		fmt.Fprintf(&b, " to %s", validUTF8(a.To))
 	}

@@ -40,11 +40,11 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 		return nil, err
 	}
 
-	leftover, err := b.addPiece(value, isBase64)
+	base64Tail, err := b.addPiece(value, isBase64)
 	if err != nil {
 		return nil, err
 	}
-	return slices.Replace(text, start, end, escapeUnquoted(leftover)...), nil
+	return slices.Replace(text, start, end, escapeUnquoted(base64Tail)...), nil
 }
 
 // decodeOpenString decodes a JSON string that lacks its closing quote.

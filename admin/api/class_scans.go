@@ -32,8 +32,8 @@ type scanKey struct {
 
 // scanVersion changes when the messages of a scanKey do.
 type scanVersion struct {
-	messages, arrivals int64
-	operator           struct {
+	messages, changeCount int64
+	operator              struct {
 		lastAction             string
 		done, purged, leftDead int64
 	}
@@ -73,14 +73,14 @@ type scanCache struct {
 }
 
 // get returns the cached scan for key, and whether it may be reused. now is the current version of its messages.
-func (c *scanCache) get(key scanKey, now scanVersion) (s classScan, ok bool) {
+func (c *scanCache) get(key scanKey, current scanVersion) (s classScan, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s, ok = c.scans[key]
-	s.outdated = s.version != now
+	s.outdated = s.version != current
 	if s.outdated {
-		large := min(s.version.messages, now.messages) > largeScan
-		noOperatorChange := s.version.operator == now.operator
+		large := min(s.version.messages, current.messages) > largeScan
+		noOperatorChange := s.version.operator == current.operator
 		return s, large && noOperatorChange && time.Since(s.at) < largeScanLife
 	}
 	return s, ok && time.Since(s.at) < scanLife
@@ -112,11 +112,11 @@ func messagesIn(q *storage.QueueStats, state storage.MessageState) int64 {
 // versionOf returns the current version of the messages that key selects. The store does its own locking.
 func (h *Handler) versionOf(key scanKey) scanVersion {
 	q, _ := h.Store.Queue([]byte(key.queue))
-	v := scanVersion{messages: messagesIn(&q, key.state), arrivals: q.TotalItems + q.Gets + q.Returned}
+	v := scanVersion{messages: messagesIn(&q, key.state), changeCount: q.TotalItems + q.Gets + q.Returned}
 	if key.state == storage.Dead {
-		v.arrivals = q.Died
+		v.changeCount = q.Died
 	} else if key.byError {
-		v.messages, v.arrivals = q.Retrying, q.Returned
+		v.messages, v.changeCount = q.Retrying, q.Returned
 	}
 	v.operator.purged, v.operator.leftDead = q.TotalPurged, q.Died-q.Dead
 	for _, a := range h.Store.Actions() {

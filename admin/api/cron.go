@@ -113,28 +113,28 @@ func (j *scheduleJSON) validate(name string) error {
 // authorizedSchedule returns the recurring job named in the path, or an error if the sender lacks the permission for
 // its queue. It sets r.auditEntry.Queue, for the audit log.
 func (r *request) authorizedSchedule(need access.Right) (storage.Schedule, error) {
-	v, ok := asFullStore(r.store).ScheduleByName(r.id)
+	schedule, ok := asFullStore(r.store).ScheduleByName(r.id)
 	if !ok {
-		return v, notFound{fmt.Errorf("there is no recurring job %q", r.id)}
+		return schedule, notFound{fmt.Errorf("there is no recurring job %q", r.id)}
 	}
-	r.auditEntry.Queue = v.Queue
-	if !r.user.Rights.May(need, v.Queue) {
-		return v, r.forbidden(need, "the queue of this job")
+	r.auditEntry.Queue = schedule.Queue
+	if !r.user.Rights.May(need, schedule.Queue) {
+		return schedule, r.forbidden(need, "the queue of this job")
 	}
-	return v, nil
+	return schedule, nil
 }
 
 func showJob(r *request) error {
-	v, err := r.authorizedSchedule(access.See)
+	schedule, err := r.authorizedSchedule(access.See)
 	if err != nil {
 		return err
 	}
-	states, err := r.statesOfRuns(&v)
+	states, err := r.statesOfRuns(&schedule)
 	if err != nil {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, withRuns(&v, states))
+	WriteJSON(r.w, http.StatusOK, scheduleWithRunsToJSON(&schedule, states))
 	return nil
 }
 
@@ -161,8 +161,8 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 	return states, err
 }
 
-// withRuns returns the JSON form of a job with its recent runs, the states of their messages, and its upcoming runs.
-func withRuns(v *storage.Schedule, states runStates) scheduleJSON {
+// scheduleWithRunsToJSON returns the JSON form of a job with its recent runs, the states of their messages, and its upcoming runs.
+func scheduleWithRunsToJSON(v *storage.Schedule, states runStates) scheduleJSON {
 	j := scheduleToJSON(v)
 	for _, run := range v.Runs {
 		how := "done"
@@ -279,6 +279,6 @@ func listJobs(r *request) error {
 		return err
 	}
 
-	page.write("schedules", func(v *storage.Schedule) any { return withRuns(v, states) })
+	page.write("schedules", func(v *storage.Schedule) any { return scheduleWithRunsToJSON(v, states) })
 	return nil
 }

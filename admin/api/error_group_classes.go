@@ -28,11 +28,11 @@ type errorGroupID struct {
 
 // jobClassLookup adds job classes to one listing of dead letters or retries, which the store groups by error alone.
 type jobClassLookup struct {
-	r             *request
-	state         storage.MessageState // Dead, or Delayed for retries
-	class, filter string
-	scans         map[string]classScan // by queue
-	spent         time.Duration
+	r                       *request
+	state                   storage.MessageState // Dead, or Delayed for retries
+	wantedClass, wantedText string
+	scans                   map[string]classScan // by queue
+	spent                   time.Duration
 }
 
 // newJobClassLookup prepares a listing for all visible queues, or for the one in the path. With ?class= or ?filter=,
@@ -40,8 +40,8 @@ type jobClassLookup struct {
 // page.
 func newJobClassLookup(r *request, query url.Values, state storage.MessageState, allQueues bool) (*jobClassLookup, error) {
 	jobFilter, err := r.parseJobFilter(query)
-	c := &jobClassLookup{r: r, state: state, class: jobFilter.Class, filter: query.Get("filter"), scans: make(map[string]classScan)}
-	if err != nil || (c.class == "" && c.filter == "") {
+	c := &jobClassLookup{r: r, state: state, wantedClass: jobFilter.Class, wantedText: query.Get("filter"), scans: make(map[string]classScan)}
+	if err != nil || (c.wantedClass == "" && c.wantedText == "") {
 		return c, err
 	}
 
@@ -95,13 +95,13 @@ func (c *jobClassLookup) load(queue string) {
 }
 
 // breakdown returns the job classes of a group that has count messages now.
-func (c *jobClassLookup) breakdown(id errorGroupID, count int64) apitypes.Breakdown {
-	s := c.scans[id.queue]
-	b := s.byError[id.group]
+func (c *jobClassLookup) breakdown(id errorGroupID, groupSize int64) apitypes.Breakdown {
+	scan := c.scans[id.queue]
+	b := scan.byError[id.group]
 	for _, class := range b.Classes {
-		count -= class.Count
+		groupSize -= class.Count
 	}
-	b.ClassesPartial = b.ClassesPartial || count > 0 || s.outdated
+	b.ClassesPartial = b.ClassesPartial || groupSize > 0 || scan.outdated
 	return b
 }
 
@@ -109,14 +109,14 @@ func (c *jobClassLookup) breakdown(id errorGroupID, count int64) apitypes.Breakd
 // requested job class although none was found, so it is listed with a count of 0.
 func (c *jobClassLookup) match(id errorGroupID, errorText string, count int64) (selected int64, ok bool) {
 	b := c.breakdown(id, count)
-	ok = strings.Contains(errorText, c.filter)
+	ok = strings.Contains(errorText, c.wantedText)
 	for _, class := range b.Classes {
-		ok = ok || strings.Contains(class.Class, c.filter)
-		if class.Class == c.class {
+		ok = ok || strings.Contains(class.Class, c.wantedText)
+		if class.Class == c.wantedClass {
 			selected = min(class.Count, count)
 		}
 	}
-	if c.class == "" {
+	if c.wantedClass == "" {
 		return count, ok
 	}
 	return selected, ok && (selected > 0 || b.ClassesPartial)
@@ -124,11 +124,11 @@ func (c *jobClassLookup) match(id errorGroupID, errorText string, count int64) (
 
 // describe returns the most frequent job class of a listed group, and the counts per class. Both are empty if none of
 // its messages has a job class. count is the size of the group, and selected is the result of match.
-func (c *jobClassLookup) describe(id errorGroupID, count, selected int64) (string, apitypes.Breakdown) {
+func (c *jobClassLookup) describe(id errorGroupID, groupSize, wantedCount int64) (string, apitypes.Breakdown) {
 	c.load(id.queue)
-	b := c.breakdown(id, count)
-	if c.class != "" {
-		b.Classes = []apitypes.ClassCount{{Class: c.class, Count: selected}}
+	b := c.breakdown(id, groupSize)
+	if c.wantedClass != "" {
+		b.Classes = []apitypes.ClassCount{{Class: c.wantedClass, Count: wantedCount}}
 	}
 	for _, class := range b.Classes {
 		if class.Class != "" {
@@ -147,7 +147,7 @@ func (c *jobClassLookup) describe(id errorGroupID, count, selected int64) (strin
 // count is the size of the group, selected is how many of its messages have the class, and ofGroup is the example that
 // the store has chosen regardless of class.
 func (c *jobClassLookup) sample(id errorGroupID, count, selected int64, ofGroup uint64) uint64 {
-	if c.class == "" {
+	if c.wantedClass == "" {
 		return ofGroup
 	}
 	allHaveClass := selected == count && !c.breakdown(id, count).ClassesPartial
@@ -165,9 +165,9 @@ func (c *jobClassLookup) sample(id errorGroupID, count, selected int64, ofGroup 
 // request's budget. An error only leaves the group without an example.
 func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 	began := time.Now()
-	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.class, group: id.group}
+	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.wantedClass, group: id.group}
 	found, _ := c.r.cachedScan(key, func(s *classScan) error {
-		f := storage.MessageFilter{Class: c.class, HasGroup: true, Group: id.group, Retrying: c.state == storage.Delayed}
+		f := storage.MessageFilter{Class: c.wantedClass, HasGroup: true, Group: id.group, Retrying: c.state == storage.Delayed}
 		page, err := c.r.store.Messages([]byte(id.queue), c.state, f, fromStart, 1)
 		if len(page.Messages) > 0 {
 			s.sample = page.Messages[0].ID

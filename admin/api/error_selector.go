@@ -18,7 +18,7 @@ const otherErrorsGroup = 0
 
 // errorMatcher selects dead letters by one interpretation of an error text.
 type errorMatcher struct {
-	listedGroups    []uint64 // the listed groups that it selects
+	matchedGroups   []uint64 // the listed groups that it selects
 	groupIfUnlisted uint64   // the group that it selects among the "other errors"
 	pattern         string   // see MessageFilter.UnlistedPattern
 	literal         string   // see MessageFilter.Error
@@ -26,7 +26,7 @@ type errorMatcher struct {
 
 // apply restricts f to the dead letters that e selects. groupListTruncated means that the queue has "other errors".
 func (e *errorMatcher) apply(f *storage.MessageFilter, groupListTruncated bool) {
-	groups := e.listedGroups
+	groups := e.matchedGroups
 	if groupListTruncated && !slices.Contains(groups, otherErrorsGroup) {
 		groups = append(groups, e.groupIfUnlisted)
 		f.Unlisted = true
@@ -72,7 +72,7 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 // matchesAny reports whether e selects a dead letter of the named queue. The store lists only a limited number of
 // groups, so the remaining, unlisted dead letters have to be searched.
 func (e *errorMatcher) matchesAny(ctx context.Context, st Store, name string, groupListTruncated bool) (bool, error) {
-	if e.listedGroups != nil {
+	if e.matchedGroups != nil {
 		return true, nil
 	}
 	if !groupListTruncated {
@@ -104,11 +104,11 @@ func errorMatchers(st Store, name, errorText string) (matchers []errorMatcher, g
 	err = st.ErrorGroups([]byte(name), func(g storage.ErrorGroup) {
 		switch groupText := validUTF8(g.Text); {
 		case groupText == errorText:
-			byGroupText.listedGroups = append(byGroupText.listedGroups, g.Group)
+			byGroupText.matchedGroups = append(byGroupText.matchedGroups, g.Group)
 		case storage.MatchesErrorPattern(groupText, errorText):
-			byPattern.listedGroups = append(byPattern.listedGroups, g.Group)
+			byPattern.matchedGroups = append(byPattern.matchedGroups, g.Group)
 		case groupText == maskedText, slices.Contains(legacyTexts, groupText):
-			byRawError.listedGroups = append(byRawError.listedGroups, g.Group)
+			byRawError.matchedGroups = append(byRawError.matchedGroups, g.Group)
 		}
 
 		if g.Group == otherErrorsGroup { // stands for the groups that did not fit in the list
@@ -121,7 +121,7 @@ func errorMatchers(st Store, name, errorText string) (matchers []errorMatcher, g
 
 	// A text that names no listed group and has no mask such as ‹n› is a raw error. The other matchers would only add
 	// scans.
-	if byGroupText.listedGroups == nil && !strings.Contains(errorText, "‹") {
+	if byGroupText.matchedGroups == nil && !strings.Contains(errorText, "‹") {
 		return []errorMatcher{byRawError}, groupListTruncated, nil
 	}
 	return []errorMatcher{byGroupText, byPattern, byRawError}, groupListTruncated, nil

@@ -46,14 +46,14 @@ func (r *request) patternPauses() (pauses []apitypes.Paused) {
 
 // pausedPatternProblems returns a problem for each paused pattern that none of the shown problems names.
 func (h *Handler) pausedPatternProblems(rights *access.Rights, shown []Problem, now time.Time) (problems []Problem) {
-	for _, p := range h.pausedPatterns(rights) {
-		j := patternPause(p, now)
+	for _, pattern := range h.pausedPatterns(rights) {
+		pause := patternPause(pattern, now)
 		switch {
-		case j == nil || slices.ContainsFunc(shown, func(o Problem) bool { return o.Paused != nil && o.Paused.Pattern == j.Pattern }):
+		case pause == nil || slices.ContainsFunc(shown, func(o Problem) bool { return o.Paused != nil && o.Paused.Pattern == pause.Pattern }):
 		case len(problems) == maxProblemsPerKind:
 			problems[maxProblemsPerKind-1].More++
 		default:
-			problems = append(problems, h.patternProblem(p, j, now))
+			problems = append(problems, h.patternProblem(pattern, pause, now))
 		}
 	}
 	return problems

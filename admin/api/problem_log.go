@@ -38,8 +38,8 @@ type kindLimit struct {
 	begins  int       // in this period
 	tracked int
 
-	unnamed   int // queues that were only counted, as last logged
-	unnamedAt time.Time
+	suppressed         int // queues that were only counted, as last logged
+	suppressedLoggedAt time.Time
 }
 
 // problemLog turns repeated observations of problems into log lines. It is not safe for concurrent use.
@@ -79,8 +79,8 @@ func (l *problemLog) beginRound(leads bool) {
 	l.leads = leads
 }
 
-// limit returns the rate limit of a kind of problem, and starts a new period if the last one is over.
-func (l *problemLog) limit(kind string) *kindLimit {
+// quotaFor returns the rate limit of a kind of problem, and starts a new period if the last one is over.
+func (l *problemLog) quotaFor(kind string) *kindLimit {
 	k := l.limits[kind]
 	if k == nil {
 		k = new(kindLimit)
@@ -92,9 +92,9 @@ func (l *problemLog) limit(kind string) *kindLimit {
 	return k
 }
 
-// capacity returns how many more problems of a kind may begin now.
-func (l *problemLog) capacity(kind string) int {
-	k := l.limit(kind)
+// remainingQuota returns how many more problems of a kind may begin now.
+func (l *problemLog) remainingQuota(kind string) int {
+	k := l.quotaFor(kind)
 	return min(beginsPerPeriod-k.begins, maxTracked-k.tracked)
 }
 
@@ -165,12 +165,12 @@ func (l *problemLog) trackChange(key problemKey, fingerprint string) (message st
 // trackBeginning is track for a problem that is new or has returned. Each kind has a quota, so that many affected
 // queues cannot flood the log.
 func (l *problemLog) trackBeginning(key problemKey, fingerprint string) (message string, shouldLog bool) {
-	if l.capacity(key.kind) == 0 {
+	if l.remainingQuota(key.kind) == 0 {
 		return "", false
 	}
 
 	endedRecently := l.problems[key] != nil
-	quota := l.limit(key.kind)
+	quota := l.quotaFor(key.kind)
 	quota.begins++
 	if !endedRecently {
 		quota.tracked++
@@ -195,13 +195,13 @@ func fingerprintOf(problems []Problem) string {
 	return string(fingerprint)
 }
 
-// countUnnamed logs how many queues have a problem that the limits keep out of the log.
-func (l *problemLog) countUnnamed(kind string, queues int) {
-	k := l.limit(kind)
-	if queues == k.unnamed || l.now.Sub(k.unnamedAt) < logPeriod {
+// logSuppressedCount logs how many queues have a problem that the limits keep out of the log.
+func (l *problemLog) logSuppressedCount(kind string, queues int) {
+	quota := l.quotaFor(kind)
+	if queues == quota.suppressed || l.now.Sub(quota.suppressedLoggedAt) < logPeriod {
 		return
 	}
-	k.unnamed, k.unnamedAt = queues, l.now
+	quota.suppressed, quota.suppressedLoggedAt = queues, l.now
 	if queues == 0 {
 		l.log.Info("no further queues have this problem", "kind", kind)
 		return
@@ -217,7 +217,7 @@ func (l *problemLog) endRound() {
 		switch gone := l.now.Sub(p.seen); {
 		case p.ended && gone >= flappingEndsAfter:
 			delete(l.problems, key)
-			l.limit(key.kind).tracked--
+			l.quotaFor(key.kind).tracked--
 		case !p.ended && (gone >= flappingEndsAfter || (gone >= endsAfter && !p.flapping)):
 			ended = append(ended, key)
 		}

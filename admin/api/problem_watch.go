@@ -39,12 +39,12 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 }
 
 // watchQueues logs the problems of the queues and the store, and those in serverMemory, until ctx ends.
-func (h *Handler) watchQueues(ctx context.Context, l *problemLog, serverMemory *atomic.Pointer[[]Problem]) {
-	var lastScan, previousScan time.Duration
-	for sleepUnlessDone(ctx, pauseAfterScans(lastScan, previousScan)) {
+func (h *Handler) watchQueues(ctx context.Context, l *problemLog, memoryProblems *atomic.Pointer[[]Problem]) {
+	var lastScanTook, scanBeforeTook time.Duration
+	for sleepUnlessDone(ctx, pauseAfterScans(lastScanTook, scanBeforeTook)) {
 		l.beginRound(h.isLeader())
-		problems, lastRefused, took := h.observeQueues(l)
-		previousScan, lastScan = lastScan, took
+		problems, lastEnqueueRefusal, took := h.observeQueues(l)
+		scanBeforeTook, lastScanTook = lastScanTook, took
 		if ctx.Err() != nil {
 			return
 		}
@@ -52,8 +52,8 @@ func (h *Handler) watchQueues(ctx context.Context, l *problemLog, serverMemory *
 			continue
 		}
 
-		problems = append(problems, *serverMemory.Load()...)
-		h.observeStore(l, lastRefused, problems)
+		problems = append(problems, *memoryProblems.Load()...)
+		h.observeStore(l, lastEnqueueRefusal, problems)
 		l.endRound()
 	}
 }
@@ -75,20 +75,20 @@ func sleepUnlessDone(ctx context.Context, d time.Duration) bool {
 
 // watchServer logs the problems of the server and its replicas. It leaves memory problems to observeStore, because the
 // store has that kind too.
-func (h *Handler) watchServer(ctx context.Context, l *problemLog, memory *atomic.Pointer[[]Problem]) {
+func (h *Handler) watchServer(ctx context.Context, l *problemLog, memoryProblemsOut *atomic.Pointer[[]Problem]) {
 	for sleepUnlessDone(ctx, watchServerEvery) {
-		leads := h.isLeader()
-		var problems, ofMemory []Problem
+		wasLeader := h.isLeader()
+		var problems, memoryProblems []Problem
 		for _, p := range h.Problems() {
 			if p.Kind == apitypes.ProblemMemory {
-				ofMemory = append(ofMemory, p)
+				memoryProblems = append(memoryProblems, p)
 			} else {
 				problems = append(problems, p)
 			}
 		}
-		memory.Store(&ofMemory)
-		if ctx.Err() == nil && h.isLeader() == leads {
-			l.beginRound(leads)
+		memoryProblemsOut.Store(&memoryProblems)
+		if ctx.Err() == nil && h.isLeader() == wasLeader {
+			l.beginRound(wasLeader)
 			observeAll(l, problems)
 			l.endRound()
 		}
@@ -112,13 +112,13 @@ func observeAll(l *problemLog, problems []Problem) {
 
 // observeStore observes the problems of the store and the paused patterns. others can share a key with them, and so
 // must be observed together.
-func (h *Handler) observeStore(l *problemLog, lastRefused time.Time, others []Problem) {
+func (h *Handler) observeStore(l *problemLog, lastQueueRefusal time.Time, others []Problem) {
 	now := h.now()
 	stats := h.Store.Stats()
-	problems := append(storeProblems(&stats, lastRefused, now), others...)
+	problems := append(storeProblems(&stats, lastQueueRefusal, now), others...)
 	for _, p := range asFullStore(h.Store).PausedPatterns() {
-		if j := patternPause(p, now); j != nil {
-			problems = append(problems, h.patternProblem(p, j, now))
+		if pause := patternPause(p, now); pause != nil {
+			problems = append(problems, h.patternProblem(p, pause, now))
 		}
 	}
 	observeAll(l, problems)
@@ -165,7 +165,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 	took = time.Since(l.now)
 
 	scan.logNewProblems()
-	return scan.unnamed, scan.lastRefused, took
+	return scan.withoutQueue, scan.lastRefused, took
 }
 
 // problemScan is one pass over all queues for the problem log.
@@ -178,9 +178,9 @@ type problemScan struct {
 	state       serverState
 	kinds       []string // reused for each queue
 
-	newByKind   map[string]*unloggedQueues
-	unnamed     []Problem // that name no queue
-	lastRefused time.Time // the latest refusal of an enqueue by any queue
+	newByKind    map[string]*unloggedQueues
+	withoutQueue []Problem // that name no queue
+	lastRefused  time.Time // the latest refusal of an enqueue by any queue
 }
 
 // newProblemScan prepares a scan for the current round of l.
@@ -188,7 +188,7 @@ func (h *Handler) newProblemScan(l *problemLog) *problemScan {
 	loggedKinds := l.kindsByQueue()
 	newByKind := make(map[string]*unloggedQueues)
 	for _, kind := range kindsOfProblems {
-		newByKind[kind] = &unloggedQueues{capacity: l.capacity(kind)}
+		newByKind[kind] = &unloggedQueues{capacity: l.remainingQuota(kind)}
 	}
 
 	return &problemScan{
@@ -213,7 +213,7 @@ func (s *problemScan) visit(q *storage.QueueStats) {
 		case q.Name == "":
 			p := queueProblem(q, kind, s.now)
 			s.explain(&p)
-			s.unnamed = append(s.unnamed, p)
+			s.withoutQueue = append(s.withoutQueue, p)
 		case s.log.isOpen(problemKey{kind: kind, queue: q.Name}):
 			s.observe(kind, q)
 		default:
@@ -238,7 +238,7 @@ func (s *problemScan) logNewProblems() {
 		for i := range candidates.largest {
 			s.observe(kind, &candidates.largest[i])
 		}
-		s.log.countUnnamed(kind, candidates.count-len(candidates.largest))
+		s.log.logSuppressedCount(kind, candidates.count-len(candidates.largest))
 	}
 }
 

@@ -62,7 +62,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 		return hasUnsafeAcks(q, now)
 	case apitypes.ProblemRefused:
 		refusedRecently := q.Refused > 0 && now.Sub(q.LastRefused) < recentRefusalWindow
-		return refusedRecently || hasQuietRefusals(q, now) // noreply enqueues are counted separately
+		return refusedRecently || hasNoreplyRefusals(q, now) // noreply enqueues are counted separately
 	case apitypes.ProblemCorrupt:
 		return q.Unreadable > 0
 	case apitypes.ProblemGrowing:
@@ -160,11 +160,11 @@ func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
 
 	// Reserved messages share one limit with holds, which are retries that block their ordered group. A get that is
 	// refused because of holds sets both times, so only a later refusal is blamed on reservations.
-	lastRefusal, lastRefusalByHolds := stats.LastReservationLimit, stats.LastHoldLimit
-	if isRecent(lastRefusalByHolds) {
+	getRefusedAt, refusedForHoldsAt := stats.LastReservationLimit, stats.LastHoldLimit
+	if isRecent(refusedForHoldsAt) {
 		problems = append(problems, holdLimitProblem(stats))
 	}
-	if isRecent(lastRefusal) && lastRefusal.After(lastRefusalByHolds) {
+	if isRecent(getRefusedAt) && getRefusedAt.After(refusedForHoldsAt) {
 		text := fmt.Sprintf("gets refused because too many messages are reserved (%d now): "+
 			"ack or release them, or raise -memory", stats.Reserved)
 		problems = append(problems, memoryWarning(text))
@@ -217,7 +217,7 @@ func hasUnsafeAcks(q *storage.QueueStats, now time.Time) bool {
 	return q.LastUnsafeAck != nil && now.Sub(time.UnixMilli(q.LastUnsafeAck.At)) < recentUnsafeAckWindow
 }
 
-func hasQuietRefusals(q *storage.QueueStats, now time.Time) bool {
+func hasNoreplyRefusals(q *storage.QueueStats, now time.Time) bool {
 	return q.Quiet != nil && now.Sub(q.Quiet.Last) < recentRefusalWindow
 }
 
@@ -254,7 +254,7 @@ func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now ti
 	if kind != apitypes.ProblemUnsafeAcks && hasUnsafeAcks(q, now) {
 		kinds = append(kinds, apitypes.ProblemUnsafeAcks)
 	}
-	if kind != apitypes.ProblemRefused && hasQuietRefusals(q, now) {
+	if kind != apitypes.ProblemRefused && hasNoreplyRefusals(q, now) {
 		kinds = append(kinds, apitypes.ProblemRefused)
 	}
 	if kind != apitypes.ProblemClassFailing && state.showsFailingClasses(q) {
@@ -301,8 +301,8 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 		p.NeverAcks = q.LastUnsafeAck.NeverAcks()
 	case apitypes.ProblemRefused:
 		p.Refused = q.Refused
-		if hasQuietRefusals(q, now) { // noreply enqueues, whose producers saw no error
-			p.addQuietRefusals(q)
+		if hasNoreplyRefusals(q, now) { // noreply enqueues, whose producers saw no error
+			p.addNoreplyRefusals(q)
 		}
 	case apitypes.ProblemCorrupt:
 		p.Corrupt = q.Unreadable
@@ -317,19 +317,19 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	return p
 }
 
-// addQuietRefusals adds the refused noreply enqueues of q to p. q.Quiet must not be nil.
-func (p *Problem) addQuietRefusals(q *storage.QueueStats) {
+// addNoreplyRefusals adds the refused noreply enqueues of q to p. q.Quiet must not be nil.
+func (p *Problem) addNoreplyRefusals(q *storage.QueueStats) {
 	p.Refused += q.Quiet.Count
 	p.QuietRefused = q.Quiet.Count
 	p.Client = validUTF8(q.Quiet.Client)
 	p.Error = validUTF8(q.Quiet.Reason)
-	p.Text = quietRefusalsText(q)
+	p.Text = noreplyRefusalsText(q)
 	if p.Queue != "" {
 		p.Text = p.Queue + ": " + p.Text
 	}
 }
 
-func quietRefusalsText(q *storage.QueueStats) string {
+func noreplyRefusalsText(q *storage.QueueStats) string {
 	return fmt.Sprintf("enqueues with noreply were refused, so their jobs may be lost: %d, the last from %s", q.Quiet.Count, validUTF8(q.Quiet.Client))
 }
 

@@ -97,8 +97,8 @@ func (h *Handler) setWorstProblem(result *apitypes.Queue, q *storage.QueueStats,
 		result.ProblemSinceMS = state.failingClasses[q.Name][0].FailingSince
 	case result.Problem == apitypes.ProblemUnsafeAcks:
 		result.ProblemText = unsafeAcksText(q)
-	case result.Problem == apitypes.ProblemRefused && hasQuietRefusals(q, now):
-		result.ProblemText = quietRefusalsText(q)
+	case result.Problem == apitypes.ProblemRefused && hasNoreplyRefusals(q, now):
+		result.ProblemText = noreplyRefusalsText(q)
 	case result.Problem == apitypes.ProblemFailing && q.SpinningJob != 0:
 		p := queueProblem(q, result.Problem, now)
 		h.addAdvice(&p, q.Name)
@@ -269,15 +269,15 @@ type queueList struct {
 
 	after       *rankedQueue  // the page starts after this row; nil for the first page
 	candidates  []rankedQueue // rows that may be on the page
-	full        bool          // trimmed to limit+1 rows, so none after candidates[limit] can be on the page
+	trimmed     bool          // trimmed to limit+1 rows, so none after candidates[limit] can be on the page
 	total       int64
 	matching    int64
 	countsKnown bool // total and matching are known without a scan
 }
 
-// countedPerPage is the number of queues above which later pages reuse the counts of the first, so that a full listing
+// maxQueuesToRecount is the number of queues above which later pages reuse the counts of the first, so that a full listing
 // takes linear time.
-const countedPerPage = 2000
+const maxQueuesToRecount = 2000
 
 func (l *queueList) sortsByName() bool { return l.sortValue == nil }
 
@@ -327,7 +327,7 @@ func (l *queueList) urlAfter(r *request, query url.Values, last *rankedQueue) st
 	if !l.sortsByName() {
 		after = strconv.FormatInt(last.value, 10) + "." + after
 	}
-	if l.ascendsByName() && l.total > countedPerPage {
+	if l.ascendsByName() && l.total > maxQueuesToRecount {
 		query.Set("counted", fmt.Sprintf("%d.%d", l.total, l.matching))
 	}
 	return r.nextPageURL(query, after)
@@ -443,7 +443,7 @@ func (l *queueList) add(q *storage.QueueStats) {
 	if l.after != nil && l.compare(&row, l.after) <= 0 {
 		return
 	}
-	if l.full && l.compare(&row, &l.candidates[l.limit]) >= 0 {
+	if l.trimmed && l.compare(&row, &l.candidates[l.limit]) >= 0 {
 		return
 	}
 	row.queue = *q
@@ -458,6 +458,6 @@ func (l *queueList) sortAndTrim() {
 	slices.SortFunc(l.candidates, func(a, b rankedQueue) int { return l.compare(&a, &b) })
 	if len(l.candidates) > l.limit {
 		l.candidates = l.candidates[:l.limit+1]
-		l.full = true
+		l.trimmed = true
 	}
 }

@@ -93,7 +93,7 @@ func (l *retryList) addQueue(queue string) {
 func (l *retryList) addClassesAndSample(g *retryGroupJSON) {
 	g.Class, g.Breakdown = l.classes.describe(g.id, g.total, g.Count)
 	g.Sample = l.classes.sample(g.id, g.total, g.Count, g.Sample)
-	if l.classes.class != "" && g.ClassesPartial {
+	if l.classes.wantedClass != "" && g.ClassesPartial {
 		g.Partial = true
 	}
 }
@@ -142,22 +142,22 @@ func parseStateFilter(name string, f storage.MessageFilter) (storage.MessageStat
 
 // addRetryErrorFilter makes f select the retries of a group, or those that have a literal error. The group need not be
 // listed, because groups come and go as their messages are delivered.
-func addRetryErrorFilter(st Store, queue, message string, f *storage.MessageFilter) {
+func addRetryErrorFilter(st Store, queue, errorText string, f *storage.MessageFilter) {
 	f.HasGroup = true
 	groups, _ := asFullStore(st).RetryGroups([]byte(queue))
-	var hosts []uint64 // the groups that an earlier release listed as one, with this text
+	var legacyGroups []uint64 // the groups that an earlier release listed as one, with this text
 	for _, g := range groups {
-		if validUTF8(g.Text) == message {
+		if validUTF8(g.Text) == errorText {
 			f.Group = g.Group
 			return
 		}
-		if storage.EarlierErrorTexts(validUTF8(g.Text))[0] == message {
-			hosts = append(hosts, g.Group)
+		if storage.EarlierErrorTexts(validUTF8(g.Text))[0] == errorText {
+			legacyGroups = append(legacyGroups, g.Group)
 		}
 	}
-	f.MoreGroups = append(f.MoreGroups, hosts...)
-	f.Group = storage.RetryGroupOf(message)
-	if storage.ErrorText(message) != message {
-		f.Error = message
+	f.MoreGroups = append(f.MoreGroups, legacyGroups...)
+	f.Group = storage.RetryGroupOf(errorText)
+	if storage.ErrorText(errorText) != errorText {
+		f.Error = errorText
 	}
 }

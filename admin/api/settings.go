@@ -178,12 +178,12 @@ func pauseToJSON(p settings.Pause, now time.Time) *apitypes.Paused {
 
 // setPausingPattern sets j.Pattern to the longest pattern that pauses the queue, unless the queue has a pause of its
 // own.
-func (h *Handler) setPausingPattern(j *apitypes.Paused, queue string) {
-	of := settings.Scope{Name: queue}
-	all := asFullStore(h.Store).SettingsFor(of)
+func (h *Handler) setPausingPattern(paused *apitypes.Paused, queue string) {
+	scope := settings.Scope{Name: queue}
+	byScope := asFullStore(h.Store).SettingsFor(scope)
 	now := h.now()
-	if above := pausedPatterns(all, of, now); len(above) > 0 && pauseToJSON(all[of].Pause, now) == nil {
-		j.Pattern = validUTF8(above[0].String())
+	if above := pausedPatterns(byScope, scope, now); len(above) > 0 && pauseToJSON(byScope[scope].Pause, now) == nil {
+		paused.Pattern = validUTF8(above[0].String())
 	}
 }
 
@@ -276,16 +276,16 @@ func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope, n
 // resume ends the pause of a queue or pattern. It refuses if another paused pattern covers it, because that pause would
 // still apply. It also refuses to end only a part of a pause.
 func resume(r *request) error {
-	all := asFullStore(r.store).SettingsFor(r.scope)
-	if above := pausedPatterns(all, r.scope, r.h.now()); len(above) > 0 {
-		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.scope, above[0])}
+	byScope := asFullStore(r.store).SettingsFor(r.scope)
+	if patterns := pausedPatterns(byScope, r.scope, r.h.now()); len(patterns) > 0 {
+		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.scope, patterns[0])}
 	}
-	body := struct{ What string }{r.URL.Query().Get("what")}
+	params := struct{ What string }{r.URL.Query().Get("what")}
 	if r.ContentLength != 0 {
-		_ = json.NewDecoder(io.LimitReader(r.Body, smallBody)).Decode(&body) // any other body is ignored
+		_ = json.NewDecoder(io.LimitReader(r.Body, smallBody)).Decode(&params) // any other body is ignored
 	}
-	resumesPart := body.What == "enqueue" || body.What == "reserve"
-	if p := pauseToJSON(all[r.scope].Pause, r.h.now()); p != nil && p.What != body.What && resumesPart {
+	resumesPart := params.What == "enqueue" || params.What == "reserve"
+	if p := pauseToJSON(byScope[r.scope].Pause, r.h.now()); p != nil && p.What != params.What && resumesPart {
 		return badRequest{fmt.Errorf("what would be ignored: resume ends the whole pause (%s); to keep a part, pause again with that part", p.What)}
 	}
 	return changePause(r, settings.Pause{})

@@ -95,7 +95,7 @@ func enqueue(r *request) error {
 	session := r.store.NewSession()
 	defer session.Close()
 	messages := newMessageReader(r, session)
-	defer messages.release()
+	defer messages.releaseBodyMemory()
 
 	// Tell the sender of a stream how large a message may be.
 	if messages.in.byLine && r.h.MaxItemSize > 0 {

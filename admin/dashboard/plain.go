@@ -77,9 +77,9 @@ func moment(label, name string) column {
 	}}
 }
 
-// toQueue returns a column of links to queues. name is the field with the displayed name, and escaped is the field with
+// queueLinkColumn returns a column of links to queues. name is the field with the displayed name, and escaped is the field with
 // the percent-encoded name, or "" if the row has none.
-func toQueue(name, escaped, sort string) column {
+func queueLinkColumn(name, escaped, sort string) column {
 	return column{"q.name", sort, false, func(r row) (string, string) {
 		exact := r.text(escaped)
 		if escaped == "" {
@@ -163,7 +163,7 @@ func ignoresCase(q url.Values) bool {
 }
 
 var queueColumns = []column{
-	toQueue("name", "name_escaped", "name"), number("q.ready", "ready", "ready"), age("q.oldest", "oldest_ms", "age"), number("q.in", "in_per_s", "in"),
+	queueLinkColumn("name", "name_escaped", "name"), number("q.ready", "ready", "ready"), age("q.oldest", "oldest_ms", "age"), number("q.in", "in_per_s", "in"),
 	number("q.out", "out_per_s", "out"), percent("m.failures", "failure_rate"), number("q.workers", "consumers_working", "workers"),
 	number("q.delayed", "delayed", "delayed"), number("nav.retries", "retrying", "retrying"), number("q.dead", "dead", "dead"),
 }
@@ -186,14 +186,14 @@ var plainPages = map[string]plainPage{
 			return r.text("queue"), "queue?show=retrying&name=" + r.text("queue_escaped")
 		}}, number("msg.try", "attempt", ""), moment("msg.due", "next_due")}},
 	"/failures": {"nav.failures", "failures", func(q url.Values) string { return "/failures?" + encodeParameters(q, "filter", "class", "after") },
-		[]column{number("nav.failures", "count", ""), field("d.error", "error"), field("job.class", "class"), toQueue("queue", "queue_escaped", ""),
+		[]column{number("nav.failures", "count", ""), field("d.error", "error"), field("job.class", "class"), queueLinkColumn("queue", "queue_escaped", ""),
 			moment("msg.failed", "last")}},
 	"/dead": {"nav.dead", "errors", func(q url.Values) string { return "/errors?" + encodeParameters(q, "filter", "class", "after") },
 		[]column{number("q.dead", "count", ""), field("d.error", "error"), {label: "job.class", show: classCounts}, {"q.name", "", false, func(r row) (string, string) {
 			return r.text("queue"), "queue?show=dead&name=" + r.text("queue_escaped")
 		}}, moment("msg.failed", "last")}},
 	"/recurring": {"nav.recurring", "schedules", func(q url.Values) string { return "/cron?" + encodeParameters(q, "after") },
-		[]column{field("r.job", "name"), toQueue("queue", "", ""), field("nav.recurring", "line"), moment("r.last", "last"), moment("r.next", "next")}},
+		[]column{field("r.job", "name"), queueLinkColumn("queue", "", ""), field("nav.recurring", "line"), moment("r.last", "last"), moment("r.next", "next")}},
 	"/workers": {"nav.workers", "workers", func(url.Values) string { return "/workers" },
 		[]column{{"w.worker", "", false, func(r row) (string, string) {
 			if name := r.text("name"); name != "" {
@@ -202,7 +202,7 @@ var plainPages = map[string]plainPage{
 			return r.text("address"), ""
 		}}, field("q.name", "queues"), number("w.job", "held_count", ""), number("w.taken", "taken_total", ""), moment("w.since", "since_ms")}},
 	"/log": {"nav.log", "audit", func(q url.Values) string { return "/audit?" + encodeParameters(q, "filter", "after") },
-		[]column{moment("l.at", "at_ms"), field("l.who", "who"), field("l.what", "do"), toQueue("queue", "", ""), field("l.what", "text"), field("l.from", "from")}},
+		[]column{moment("l.at", "at_ms"), field("l.who", "who"), field("l.what", "do"), queueLinkColumn("queue", "", ""), field("l.what", "text"), field("l.from", "from")}},
 }
 
 // cell is a cell of a plain table, or a link of the page.

@@ -90,14 +90,14 @@ func openFile(path string, log *slog.Logger) (*os.File, error) {
 			return f, nil
 		}
 		_ = f.Close()
-	} else if info, missing := os.Lstat(path); missing != nil || info.Mode().IsRegular() {
+	} else if info, statErr := os.Lstat(path); statErr != nil || info.Mode().IsRegular() {
 		return nil, err // the file may be intact, as with too many open files or a missing permission
 	}
-	old := path + ".damaged"
-	if err := os.Rename(path, old); err != nil {
+	damagedPath := path + ".damaged"
+	if err := os.Rename(path, damagedPath); err != nil {
 		return nil, err
 	}
-	log.Warn("cannot read the history: starting a new one", "file", path, "renamed", old, "err", err)
+	log.Warn("cannot read the history: starting a new one", "file", path, "renamed", damagedPath, "err", err)
 	return os.OpenFile(path, flags, 0o600)
 }
 

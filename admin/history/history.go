@@ -77,7 +77,7 @@ func newRecorder(f file, log *slog.Logger) *Recorder {
 		lastSampleAt: time.Now(),
 		indexes:      make(map[string]int),
 		unsaved:      make(map[int64][]byte),
-		tracked:      []tracker{totalIndex: newTracker(""), serverIndex: newTracker("")},
+		tracked:      []tracker{allQueuesIndex: newTracker(""), serverIndex: newTracker("")},
 		stopped:      make(chan struct{}),
 		changed:      make(chan struct{}, 1),
 		flusherDone:  make(chan struct{}),

@@ -15,10 +15,10 @@ import (
 
 // counters holds a queue's totals at one sample, from which the next sample computes differences.
 type counters struct {
-	name            string
-	enqueued, acked uint32  // enqueued and acked so far, modulo 2^32
-	inRate, outRate float32 // per second, since the previous sample
-	ready           uint32
+	name                 string
+	enqueued, acked      uint32  // enqueued and acked so far, modulo 2^32
+	enqueueRate, ackRate float32 // per second, since the previous sample
+	ready                uint32
 
 	failed, handled uint32 // failed attempts, and the part of out that reported a failure
 	handledRate     float32
@@ -32,12 +32,12 @@ type tracker struct {
 	peakScore float32 // its highest score, which decays over time
 
 	// The remaining fields are updated by each sample.
-	exists       bool // the store has the queue
-	sample       values
-	lastTimes    storage.QueueTimes                    // the store's cumulative histograms
-	hasLastTimes bool                                  // lastTimes is known
-	waited       histogram.Counts[uint32]              // wait times since the previous sample
-	stepWaits    [len(ranges)]histogram.Counts[uint32] // wait times in the newest step of each range
+	exists            bool // the store has the queue
+	sample            values
+	lastHistograms    storage.QueueTimes                    // the store's cumulative histograms
+	hasLastHistograms bool                                  // lastHistograms is known
+	waited            histogram.Counts[uint32]              // wait times since the previous sample
+	stepWaits         [len(ranges)]histogram.Counts[uint32] // wait times in the newest step of each range
 }
 
 func newTracker(name string) tracker { return tracker{name: name, id: rowID(name)} }
@@ -63,7 +63,7 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 
 	stats := source.Stats()
 	totalCounters, totalValues := measureSince(&r.all, &stats.QueueStats, now, elapsed)
-	r.tracked[totalIndex].sample = totalValues
+	r.tracked[allQueuesIndex].sample = totalValues
 	r.tracked[serverIndex].sample = serverValues(&stats)
 
 	queues, candidates := r.sampleQueues(source, now, elapsed, threshold)
@@ -80,7 +80,7 @@ func (r *Recorder) clearTrackers(isFirst bool) {
 		t.sample = values{}
 		t.exists = false
 		if isFirst {
-			t.hasLastTimes = false
+			t.hasLastHistograms = false
 		}
 	}
 }
@@ -109,7 +109,7 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 // It returns the counters of all queues, from which the next sample computes differences. It also returns the
 // candidates for tracking: the untracked queues whose activity score exceeds threshold.
 func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Duration, threshold float32) ([]counters, []candidate) {
-	totalValues := &r.tracked[totalIndex].sample
+	totalValues := &r.tracked[allQueuesIndex].sample
 	allCounters := r.spareCounters[:0] // reuses the memory of an earlier sample
 	previousCounters := countersCursor{rest: r.lastCounters}
 	busiest := shortlist{threshold: threshold}
@@ -173,13 +173,13 @@ func (s *shortlist) offer(c candidate) {
 
 // sampleTimes updates the wait and run times of every tracker. The server's wait times are those of its commits.
 func (r *Recorder) sampleTimes(source Source, stats *storage.Stats) {
-	r.tracked[totalIndex].updateTimes(storage.QueueTimes{Wait: to32Bit(&stats.Wait), Work: to32Bit(&stats.Work)})
+	r.tracked[allQueuesIndex].updateTimes(storage.QueueTimes{Wait: to32Bit(&stats.Wait), Work: to32Bit(&stats.Work)})
 	r.tracked[serverIndex].updateTimes(storage.QueueTimes{Wait: to32Bit(&stats.Commit)})
 	for index := firstQueue; index < len(r.tracked); index++ {
 		times, _ := source.QueueTimes([]byte(r.tracked[index].name)) // empty if the queue has been removed
 		r.tracked[index].updateTimes(times)
 	}
-	r.boundWaits(source)
+	r.setLongestWaits(source)
 }
 
 // maxSource is an optional part of Source.
@@ -189,9 +189,9 @@ type maxSource interface {
 
 var _ maxSource = (*storage.Store)(nil)
 
-// boundWaits sets the maximum of each tracker's wait histogram to the longest wait since the previous sample. The
+// setLongestWaits sets the maximum of each tracker's wait histogram to the longest wait since the previous sample. The
 // store's histograms have the maximum since startup, with which one old outlier would raise later quantiles.
-func (r *Recorder) boundWaits(s Source) {
+func (r *Recorder) setLongestWaits(s Source) {
 	source, ok := s.(maxSource)
 	if !ok {
 		return
@@ -201,7 +201,7 @@ func (r *Recorder) boundWaits(s Source) {
 		names[index] = r.tracked[index].name
 	}
 	commit, wait, longest := source.TakeLongest(names)
-	longest[serverIndex], longest[totalIndex] = commit, wait
+	longest[serverIndex], longest[allQueuesIndex] = commit, wait
 	for index, d := range longest {
 		r.tracked[index].waited.Max = max(d, 2) // a maximum or median of 0 ns would mean unknown
 	}
@@ -235,8 +235,8 @@ func measureSince(previous *counters, q *storage.QueueStats, now time.Time, elap
 		measured[colAcked] = max(0, acked-measured[colHandled])
 
 		seconds := float32(elapsed.Seconds())
-		current.inRate = measured[colEnqueued] / seconds
-		current.outRate = measured[colAcked] / seconds
+		current.enqueueRate = measured[colEnqueued] / seconds
+		current.ackRate = measured[colAcked] / seconds
 		current.handledRate = measured[colHandled] / seconds
 	}
 	return current, measured
@@ -268,12 +268,12 @@ func milliseconds(d time.Duration) float32 { return float32(d.Seconds() * 1000) 
 // updateTimes derives the wait and run times since the previous sample from the store's cumulative histograms.
 func (t *tracker) updateTimes(times storage.QueueTimes) {
 	t.waited = histogram.Counts[uint32]{}
-	if t.hasLastTimes {
-		t.waited = histogramDelta(&times.Wait, &t.lastTimes.Wait)
-		ended := histogramDelta(&times.Work, &t.lastTimes.Work)
+	if t.hasLastHistograms {
+		t.waited = histogramDelta(&times.Wait, &t.lastHistograms.Wait)
+		ended := histogramDelta(&times.Work, &t.lastHistograms.Work)
 		t.sample[colRunSeconds], t.sample[colRunCount] = float32(ended.Sum), float32(ended.Total())
 	}
-	t.lastTimes, t.hasLastTimes = times, true
+	t.lastHistograms, t.hasLastHistograms = times, true
 }
 
 // histogramDelta returns the difference between two readings of a cumulative histogram.
@@ -386,7 +386,7 @@ func (r *Recorder) assignTracker(index int, c candidate) {
 	t.peakScore = c.score
 	t.exists = true
 	t.sample = c.sample
-	t.hasLastTimes = c.created
+	t.hasLastHistograms = c.created
 	r.tracked[index] = t
 	r.indexes[c.name] = index
 }

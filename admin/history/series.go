@@ -68,7 +68,7 @@ const (
 // The fixed indexes of Recorder.tracked. The server's row reuses the columns of queues: colReady holds bytes on disk,
 // colDead holds bytes in memory, and colWaitP99 holds the commit latency.
 const (
-	totalIndex = iota
+	allQueuesIndex = iota
 	serverIndex
 	firstQueue
 )
@@ -114,7 +114,7 @@ func (r *Recorder) TotalSeries(over Range) Series {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.newSeries(over)
-	r.fill(s, over, totalIndex, queueSeries)
+	r.fill(s, over, allQueuesIndex, queueSeries)
 	r.fill(s, over, serverIndex, serverSeries)
 	return s
 }
@@ -127,14 +127,14 @@ func (r *Recorder) newSeries(timeRange Range) Series {
 }
 
 // fill adds the given series of one tracker to s. For the index -1, all values are NaN. The caller must hold r.mu.
-func (r *Recorder) fill(s Series, timeRange Range, index int, series []seriesColumn) {
-	for _, c := range series {
-		s.Values[c.name] = slices.Repeat([]float64{math.NaN()}, int(ranges[timeRange].points))
+func (r *Recorder) fill(out Series, timeRange Range, trackerIndex int, wanted []seriesColumn) {
+	for _, c := range wanted {
+		out.Values[c.name] = slices.Repeat([]float64{math.NaN()}, int(ranges[timeRange].points))
 	}
 
-	for i, known := range r.steps(timeRange, index) {
-		for _, c := range series {
-			s.Values[c.name][i] = c.valueAt(known)
+	for i, recordedStep := range r.steps(timeRange, trackerIndex) {
+		for _, c := range wanted {
+			out.Values[c.name][i] = c.valueAt(recordedStep)
 		}
 	}
 }
@@ -166,16 +166,16 @@ type step struct {
 
 // steps yields the recorded steps of one tracker with their positions in the range, oldest first. The caller must hold
 // r.mu while iterating.
-func (r *Recorder) steps(timeRange Range, index int) iter.Seq2[int, step] {
+func (r *Recorder) steps(timeRange Range, trackerIndex int) iter.Seq2[int, step] {
 	return func(yield func(int, step) bool) {
 		points := ranges[timeRange].points
-		first := timeRange.stepAt(r.lastSampleAt) - points + 1 // wraps around if the clock is near 1970, but so does first+i
+		firstStep := timeRange.stepAt(r.lastSampleAt) - points + 1 // wraps around if the clock is near 1970, but so does first+i
 		for i := range points {
-			s := &r.rings[timeRange][(first+i)%points]
-			if s.step != first+i || index < 0 || index >= len(s.rows) || s.rows[index].id != r.tracked[index].id {
+			s := &r.rings[timeRange][(firstStep+i)%points]
+			if s.step != firstStep+i || trackerIndex < 0 || trackerIndex >= len(s.rows) || s.rows[trackerIndex].id != r.tracked[trackerIndex].id {
 				continue
 			}
-			if !yield(int(i), step{&s.rows[index], s.seconds}) {
+			if !yield(int(i), step{&s.rows[trackerIndex], s.seconds}) {
 				return
 			}
 		}
@@ -192,7 +192,7 @@ type Recent struct {
 	Workers int64         // most consumers (working + waiting) at a time in the last hour
 }
 
-const recentPoints = 40
+const backlogPoints = 40
 
 // Recent returns a queue's recent activity, or the zero value for an unknown queue.
 func (r *Recorder) Recent(queue string) Recent {
@@ -202,18 +202,18 @@ func (r *Recorder) Recent(queue string) Recent {
 	if i, ok := slices.BinarySearchFunc(r.lastCounters, queue, func(c counters, name string) int { return strings.Compare(c.name, name) }); ok {
 		c = r.lastCounters[i]
 	}
-	index, ok := r.indexes[queue]
+	trackerIndex, ok := r.indexes[queue]
 	if !ok {
-		index = -1
+		trackerIndex = -1
 	}
-	return r.recent(index, &c)
+	return r.recent(trackerIndex, &c)
 }
 
 // Total returns the recent activity of all queues together.
 func (r *Recorder) Total() Recent {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.recent(totalIndex, &r.all)
+	return r.recent(allQueuesIndex, &r.all)
 }
 
 // recent summarizes the activity of r.tracked[index]: its rates in the last minute, and its backlog, run time and
@@ -226,7 +226,7 @@ func (r *Recorder) recent(index int, latest *counters) Recent {
 	}
 
 	// The rates are per second. Jobs that were acked with a failure ("handled") are not part of ackRate.
-	enqueueRate, ackRate, handledRate := latest.inRate, latest.outRate, latest.handledRate
+	enqueueRate, ackRate, handledRate := latest.enqueueRate, latest.ackRate, latest.handledRate
 	if seconds := hour.lastMinuteSeconds; seconds > 0 {
 		enqueueRate = hour.lastMinute[colEnqueued] / seconds
 		ackRate = hour.lastMinute[colAcked] / seconds
@@ -255,16 +255,16 @@ type hourSummary struct {
 // add includes the step at the given position in the hour.
 func (h *hourSummary) add(position int, s step) {
 	const stepsPerMinute = 2
-	stepCount := int(ranges[Hour].points)
+	stepsPerHour := int(ranges[Hour].points)
 
 	if h.backlog == nil {
-		h.backlog = slices.Repeat([]int64{-1}, recentPoints)
+		h.backlog = slices.Repeat([]int64{-1}, backlogPoints)
 	}
-	point := position * recentPoints / stepCount
+	point := position * backlogPoints / stepsPerHour
 	h.backlog[point] = max(h.backlog[point], int64(s.values[colReady]))
 
 	h.wholeHour.add(&s.values)
-	if position >= stepCount-stepsPerMinute {
+	if position >= stepsPerHour-stepsPerMinute {
 		h.lastMinute.add(&s.values)
 		h.lastMinuteSeconds += s.seconds
 	}
@@ -275,7 +275,7 @@ func (h *hourSummary) backlogEndingWith(current int64) []int64 {
 	if h.backlog == nil {
 		return nil
 	}
-	h.backlog[recentPoints-1] = current
+	h.backlog[backlogPoints-1] = current
 	fillGaps(h.backlog)
 	return h.backlog
 }

@@ -63,10 +63,10 @@ type Master struct {
 // Handler serves the procedures under Prefix. Create it with New. It is safe for concurrent use.
 type Handler struct {
 	Options
-	done        chan struct{} // closed by Close: ends a running command
-	closing     sync.Once
-	commandSlot chan struct{} // holds a token while /rpc/synchronize copies or runs a command
-	large       chan struct{} // holds a token for each call with a large body
+	done           chan struct{} // closed by Close: ends a running command
+	closing        sync.Once
+	commandSlot    chan struct{} // holds a token while /rpc/synchronize copies or runs a command
+	largeBodySlots chan struct{} // holds a token for each call with a large body
 }
 
 // Options configures a Handler. Only Master may be nil.
@@ -93,10 +93,10 @@ type Options struct {
 // New returns a Handler.
 func New(o Options) *Handler {
 	return &Handler{
-		Options:     o,
-		done:        make(chan struct{}),
-		large:       make(chan struct{}, largeSlots),
-		commandSlot: make(chan struct{}, 1), // one command at a time
+		Options:        o,
+		done:           make(chan struct{}),
+		largeBodySlots: make(chan struct{}, largeSlots),
+		commandSlot:    make(chan struct{}, 1), // one command at a time
 	}
 }
 

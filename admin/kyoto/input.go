@@ -85,7 +85,7 @@ func (c *call) readBody() (string, error) {
 	source := http.MaxBytesReader(c.w, c.r.Body, maxBodyBytes)
 	n, err := io.Copy(&body, io.LimitReader(source, smallBodyBytes+1))
 	if err == nil && n > smallBodyBytes {
-		if !c.slot.acquire(c.r.Context()) {
+		if !c.largeBodySlot.acquire(c.r.Context()) {
 			return "", &rpcError{http.StatusServiceUnavailable, "too many large requests at once; try again later"}
 		}
 		_, err = io.Copy(&body, source)
@@ -99,7 +99,7 @@ func (c *call) readBody() (string, error) {
 	return body.String(), nil
 }
 
-// slot is a call's claim on Handler.large. It is separate from the call so that the decoded input can be freed while
+// slot is a call's claim on Handler.largeBodySlots. It is separate from the call so that the decoded input can be freed while
 // the response is written.
 type slot struct {
 	pool chan struct{}
@@ -125,15 +125,15 @@ func (s *slot) release() {
 // mentionsSafetyParameter reports whether a body of unknown format names a parameter that changes what a procedure
 // does.
 func (in *input) mentionsSafetyParameter(body string) bool {
-	last := ""
+	previous := ""
 	for word := range strings.FieldsFuncSeq(body, func(r rune) bool { return strings.ContainsRune("{}\":,=& \t\r\n", r) }) {
 		isOption := word == "command" || word == "hard" || word == "ts"
-		isOtherDatabase := last == "DB" && word != "0"
-		narrows := routes.IsSelector(word) || routes.IsInstruction(word)
-		if isOption || narrows || isOtherDatabase || in.route.AsksForDryRun(last, word) {
+		isOtherDatabase := previous == "DB" && word != "0"
+		mustNotIgnore := routes.IsSelector(word) || routes.IsInstruction(word)
+		if isOption || mustNotIgnore || isOtherDatabase || in.route.AsksForDryRun(previous, word) {
 			return true
 		}
-		last = word
+		previous = word
 	}
 	return false
 }

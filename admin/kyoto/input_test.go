@@ -40,8 +40,8 @@ func TestLargeBodiesShareSlots(t *testing.T) {
 		if w := <-waiting; w.Code != 200 || w.Body.String() != record {
 			t.Errorf("large call after the others failed: got %d and %d bytes", w.Code, w.Body.Len())
 		}
-		if synctest.Wait(); len(h.large) != 0 {
-			t.Errorf("%d slots are still taken", len(h.large))
+		if synctest.Wait(); len(h.largeBodySlots) != 0 {
+			t.Errorf("%d slots are still taken", len(h.largeBodySlots))
 		}
 	})
 }

@@ -19,8 +19,8 @@ import (
 // Prefix is the path prefix of every procedure.
 const Prefix = routes.RPCPrefix
 
-// statusLogic is Kyoto Tycoon's "Logical Inconsistency": the request was valid, but was not carried out.
-const statusLogic = 450
+// statusLogicalError is Kyoto Tycoon's "Logical Inconsistency": the request was valid, but was not carried out.
+const statusLogicalError = 450
 
 // call is one call of a procedure.
 type call struct {
@@ -31,7 +31,7 @@ type call struct {
 	out   map[string]string
 	store Store // nil where the procedure needs none
 
-	slot *slot
+	largeBodySlot *slot
 }
 
 // procedure describes one RPC. run fills in call.out or returns a *rpcError.
@@ -71,7 +71,7 @@ func systemError(err error) *rpcError {
 }
 
 func logicError(message string) *rpcError {
-	return dbError(statusLogic, 8, "logical inconsistency", message)
+	return dbError(statusLogicalError, 8, "logical inconsistency", message)
 }
 
 // ServeHTTP calls the procedure that the path names.
@@ -85,8 +85,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	c := &call{h: h, w: w, r: r, out: map[string]string{}, slot: &slot{pool: h.large}}
-	defer c.slot.release()
+	c := &call{h: h, w: w, r: r, out: map[string]string{}, largeBodySlot: &slot{pool: h.largeBodySlots}}
+	defer c.largeBodySlot.release()
 	if err := c.prepare(proc, name); err != nil {
 		c.writeError(name, err)
 		return
@@ -175,7 +175,7 @@ func purge(_ context.Context, c *call) error {
 		return &rpcError{http.StatusForbidden, "a browser cannot call clear with GET: use POST"}
 	}
 	if !c.h.AllowClear {
-		return dbError(statusLogic, 4, "no permission", "clear not allowed")
+		return dbError(statusLogicalError, 4, "no permission", "clear not allowed")
 	}
 	n, err := c.store.PurgeAll()
 	if err != nil {

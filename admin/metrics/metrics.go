@@ -57,16 +57,16 @@ type Options struct {
 
 // Limits of requests.
 const (
-	maxScrapes = 4                // concurrent requests that list queues
-	maxTime    = 10 * time.Second // for a request and its response; Prometheus's default timeout
-	maxList    = 3 * time.Second  // for the scan of all queues
+	maxScrapes  = 4                // concurrent requests that list queues
+	maxTime     = 10 * time.Second // for a request and its response; Prometheus's default timeout
+	scanTimeout = 3 * time.Second  // for the scan of all queues
 )
 
 type handler struct {
 	Options
-	registry *prometheus.Registry
-	scrapes  chan struct{} // has a token for each request that lists queues
-	turns    *turns.Turns  // serializes their scans
+	registry     *prometheus.Registry
+	scrapes      chan struct{} // has a token for each request that lists queues
+	scanThrottle *turns.Turns  // serializes their scans
 }
 
 // Handler returns the handler for /metrics. It serves the server-wide metrics, and those of each queue whose whole name
@@ -76,10 +76,10 @@ func Handler(o Options) http.Handler {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
 	h := &handler{
-		Options:  o,
-		registry: prometheus.NewRegistry(),
-		scrapes:  make(chan struct{}, maxScrapes),
-		turns:    turns.New(),
+		Options:      o,
+		registry:     prometheus.NewRegistry(),
+		scrapes:      make(chan struct{}, maxScrapes),
+		scanThrottle: turns.New(),
 	}
 	h.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), server{&h.Options})
 	return h
@@ -164,14 +164,14 @@ func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.Queu
 	})
 }
 
-// collectQueues adds the wanted queues to t, and their job classes to classes. It fails if the scan exceeds maxList or
+// collectQueues adds the wanted queues to t, and their job classes to classes. It fails if the scan exceeds scanTimeout or
 // ctx is done. It waits for a turn of h.turns, which the caller must not have already. The Source does its own locking.
-func (h *handler) collectQueues(ctx context.Context, from Source, wanted filter, t *table[storage.QueueStats], classes *classTables) error {
-	return h.turns.Take(ctx, func() error {
-		ctx, cancel := context.WithTimeout(ctx, maxList)
+func (h *handler) collectQueues(ctx context.Context, source Source, wanted filter, t *table[storage.QueueStats], classes *classTables) error {
+	return h.scanThrottle.Take(ctx, func() error {
+		ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 		defer cancel()
-		*classes = listClasses(from, wanted, access.UserOf(ctx).Rights)
-		from.EachQueue("", func(q *storage.QueueStats) bool {
+		*classes = listClasses(source, wanted, access.UserOf(ctx).Rights)
+		source.EachQueue("", func(q *storage.QueueStats) bool {
 			if label := labelText(q.Name); wanted.match(label) {
 				t.add(labelPair("queue", label), q)
 			}
