@@ -76,13 +76,13 @@ type queueOverflow <-chan struct{}
 func (c *Checker) Check(ctx context.Context, address, user, password string) (correct bool, err error) {
 	from := loginSource{address: clientNetwork(address), user: user}
 
-	// refused is nil unless the queue is full. It is a channel that closes once wrong logins hold every slot.
 	queue, overflow := c.joinQueue(from, maxGuesses)
 	defer c.leaveQueue(from, queue)
 
 	// Credentials that were verified earlier need no slot, as long as the queue is short.
-	queueIsShort := overflow == nil && c.mayBypass(queue)
-	if queueIsShort && c.Passwords.Remembers(user, password) {
+	queueIsFull := overflow != nil
+	canSkipQueue := !queueIsFull && c.mayBypass(queue)
+	if canSkipQueue && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
 

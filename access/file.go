@@ -117,8 +117,11 @@ func (f *File) addToken(a *account, text string) error {
 
 func (f *File) checkHashAndNoteCost(hash string) error {
 	const alphabet = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
+	const hashLen, versionLen, headerLen = 60, len("$2y"), len("$2y$10$")
+	wellFormed := len(hash) == hashLen && hash[versionLen] == '$' && strings.Trim(hash[headerLen:], alphabet) == ""
+
 	cost, err := bcrypt.Cost([]byte(hash))
-	if err != nil || len(hash) != 60 || hash[3] != '$' || strings.Trim(hash[7:], alphabet) != "" {
+	if err != nil || !wellFormed {
 		return errors.New("expected a colon and a bcrypt hash after the name, as written by qserver passwd or htpasswd -B")
 	}
 	if cost > maxCost {

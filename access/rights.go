@@ -45,6 +45,9 @@ func (r Right) String() string {
 	return strings.Join(names, ",")
 }
 
+// includes reports whether r has every wanted permission.
+func (r Right) includes(wanted Right) bool { return r&wanted == wanted }
+
 // Rights are a user's permissions. They are immutable. A nil *Rights allows everything.
 type Rights struct {
 	text       string
@@ -138,7 +141,7 @@ func (r *Rights) String() string {
 
 // May reports whether r grants every permission in do on the queue.
 func (r *Rights) May(wanted Right, queue string) bool {
-	if r == nil || r.everywhere&wanted == wanted {
+	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
 	have := r.everywhere
@@ -147,7 +150,7 @@ func (r *Rights) May(wanted Right, queue string) bool {
 			have |= r.grants[i].rights
 		}
 	}
-	return have&wanted == wanted
+	return have.includes(wanted)
 }
 
 // MayBytes is May without a copy of the name.
@@ -157,7 +160,7 @@ func (r *Rights) MayBytes(wanted Right, queue []byte) bool {
 
 // MayAll reports whether r grants every permission in do on all queues with the prefix, which may be empty.
 func (r *Rights) MayAll(wanted Right, prefix string) bool {
-	if r == nil || r.everywhere&wanted == wanted {
+	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
 	have := r.everywhere
@@ -166,12 +169,12 @@ func (r *Rights) MayAll(wanted Right, prefix string) bool {
 			have |= g.rights
 		}
 	}
-	return have&wanted == wanted
+	return have.includes(wanted)
 }
 
 // MaySome reports whether r grants every permission in do on at least one queue name, existing or not.
 func (r *Rights) MaySome(wanted Right) bool {
-	if r == nil || r.everywhere&wanted == wanted {
+	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
 	for i := range r.grants {

@@ -16,15 +16,20 @@ type endpoint struct {
 // findEndpoint looks up a request in routes.Table. Each entry of Parts and Handlers adds a row of its own.
 func (s *Server) findEndpoint(r *http.Request) endpoint {
 	path := r.URL.EscapedPath()
-	e := endpoint{routes.Find(r.Method, r.URL), s.Endpoints[path]}
+	e := endpoint{
+		Match:   routes.Find(r.Method, r.URL),
+		mounted: s.Endpoints[path], // set for the replication and cluster endpoints
+	}
 	if e.Handler == routes.Health || e.Handler == routes.Ready {
 		return e
 	}
 	if part, ok := s.Parts[path]; ok {
-		return part.endpoint(r.Method, e.Flags&(routes.ShowsMessages|routes.OpenLocally))
+		inherited := e.Flags & (routes.ShowsMessages | routes.OpenLocally)
+		return part.endpoint(r.Method, inherited)
 	}
 	if h := s.Handlers[path]; h != nil {
-		return Part{Handler: h, Needs: access.Manage}.endpoint(r.Method, e.Flags&(routes.ShowsMessages|routes.NeverAnonymous|routes.SecretOnly))
+		inherited := e.Flags & (routes.ShowsMessages | routes.NeverAnonymous | routes.SecretOnly)
+		return Part{Handler: h, Needs: access.Manage}.endpoint(r.Method, inherited)
 	}
 	return e
 }
@@ -32,13 +37,19 @@ func (s *Server) findEndpoint(r *http.Request) endpoint {
 // endpoint builds the route table row for p. inherited holds the flags that routes.Table has for the same path.
 func (p Part) endpoint(method string, inherited routes.Flags) endpoint {
 	row := routes.Route{Handler: routes.Mounted, Permission: p.Needs, Flags: inherited | routes.MethodFlags(method)}
-	if p.Needs&^access.Count != 0 {
+
+	// Local clients are exempt from logging in only for statistics.
+	needsMoreThanStats := p.Needs&^access.Count != 0
+	if needsMoreThanStats {
 		row.Flags &^= routes.OpenLocally
 	}
 	if p.Secret {
 		row.Flags |= routes.SecretOnly
 	}
-	if p.Action != "" {
+
+	// The audit log must be able to say who acted.
+	isAudited := p.Action != ""
+	if isAudited {
 		row.Flags |= routes.NeverAnonymous
 	}
 	if row.Has(routes.Mutates) {
@@ -50,12 +61,15 @@ func (p Part) endpoint(method string, inherited routes.Flags) endpoint {
 // mustLogin reports whether an anonymous request to a route with these flags is refused.
 func (s *Server) mustLogin(r *http.Request, route routes.Flags) bool {
 	isLocal := isLocalRequest(r)
+	onNetwork := s.Public || !isLocal
 	switch {
-	case route.Has(routes.NeverAnonymous | routes.SecretOnly):
+	case route.Has(routes.NeverAnonymous), route.Has(routes.SecretOnly):
 		return true
 	case route.Has(routes.OpenLocally) && isLocal:
 		return false
-	case s.Accounts != nil, !s.Insecure && (s.Public || !isLocal):
+	case s.Accounts != nil: // the server has users
+		return true
+	case onNetwork && !s.Insecure:
 		return true
 	}
 	return route.Sensitive() && (s.LoginToChange || !isLocal)

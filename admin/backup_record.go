@@ -55,7 +55,9 @@ func (b *backupRecord) set(at time.Time) error {
 	b.writing.Lock()
 	defer b.writing.Unlock()
 
-	e := backupStamp{AtMS: at.UnixMilli(), Order: max(at.UnixMilli(), b.last().Order+1)}.entry()
+	// Sort after the previous backup, even if its time came from a clock that was ahead.
+	order := max(at.UnixMilli(), b.last().Order+1)
+	e := backupStamp{AtMS: at.UnixMilli(), Order: order}.entry()
 	b.journal.Add(e)
 	return folder.WriteFile(b.path, e.Value)
 }

@@ -39,6 +39,9 @@ var cookieEncoding = base64.RawURLEncoding
 // NewClusterSessions returns sessions that are valid on every node that has the same key and auth file.
 func NewClusterSessions(key []byte) *Sessions { return &Sessions{clusterKey: key} }
 
+// inCluster reports whether the sessions belong to a node of a cluster.
+func (s *Sessions) inCluster() bool { return s.clusterKey != nil }
+
 // logouts is the journal of ended sessions in one store.
 type logouts struct {
 	*journal.Journal
@@ -50,7 +53,7 @@ type logouts struct {
 // cookies and accepts none that it has not seen before.
 func (s *Sessions) sharesLogouts() bool {
 	l := s.logouts.Load()
-	return s.clusterKey != nil && l != nil && l.store.Format() >= queue.Format3
+	return s.inCluster() && l != nil && l.store.Format() >= queue.Format3
 }
 
 // sign turns a random ID into the value of a signed cookie.
@@ -110,9 +113,10 @@ func (s *Sessions) noteEndedLocked(logoutKey string) {
 // journal can lose entries, because a deposed leader discards its uncommitted records. It takes s.mu.
 func (s *Sessions) syncLogoutsWithJournal() {
 	l := s.logouts.Load()
-	if s.clusterKey == nil || l == nil {
+	if !s.inCluster() || l == nil {
 		return
 	}
+
 	inJournal := make(map[string]bool)
 	entries := l.Entries()
 	s.mu.Lock()
@@ -130,11 +134,15 @@ func (s *Sessions) syncLogoutsWithJournal() {
 
 // refreshLogouts calls syncLogoutsWithJournal if the journal may have changed.
 func (s *Sessions) refreshLogouts() {
-	if l := s.logouts.Load(); s.clusterKey != nil && l != nil {
-		if version := l.Version() + 1; version != l.seen.Load() {
-			s.syncLogoutsWithJournal()
-			l.seen.Store(version)
-		}
+	l := s.logouts.Load()
+	if !s.inCluster() || l == nil {
+		return
+	}
+
+	version := l.Version() + 1 // so that 0 in l.seen means never read
+	if version != l.seen.Load() {
+		s.syncLogoutsWithJournal()
+		l.seen.Store(version)
 	}
 }
 

@@ -48,6 +48,8 @@ type session struct {
 	cancel    context.CancelFunc
 }
 
+func (s session) hasSignedCookie() bool { return s.logoutKey != "" }
+
 func hashCookie(value string) [sha256.Size]byte { return sha256.Sum256([]byte(value)) }
 
 // openLocked adds a session, and returns it with its context set. If the user already has maxSessions, the oldest one
@@ -82,7 +84,7 @@ func (s *Sessions) closeLocked(value string) {
 // revokeLocked ends a session permanently. The other nodes learn of it after the next call of syncLogoutsWithJournal.
 func (s *Sessions) revokeLocked(old session) {
 	s.closeLocked(old.cookie)
-	if old.logoutKey != "" {
+	if old.hasSignedCookie() {
 		s.noteEndedLocked(old.logoutKey)
 	}
 }
@@ -104,7 +106,7 @@ func (s *Sessions) sweepLocked() {
 // session, it revokes it and returns false.
 func (s *Sessions) renewLocked(accounts Accounts, open session) (access.User, bool) {
 	user, ok := accounts.Renew(open.user)
-	if ok && open.logoutKey != "" {
+	if ok && open.hasSignedCookie() { // a new password invalidates the signature
 		_, ok = s.verifyCookie(accounts, open.cookie)
 	}
 	if !ok {
@@ -128,7 +130,7 @@ func (s *Sessions) cookies(r *http.Request) (values []string) {
 	for _, c := range r.Cookies() {
 		if c.Name == cookieName(r) {
 			values = slices.Insert(values, 0, c.Value)
-		} else if s.clusterKey != nil && strings.HasPrefix(c.Name, cookiePrefix) {
+		} else if s.inCluster() && strings.HasPrefix(c.Name, cookiePrefix) {
 			values = append(values, c.Value)
 		}
 	}
@@ -139,7 +141,10 @@ func (s *Sessions) cookies(r *http.Request) (values []string) {
 func (s *Sessions) begin(accounts Accounts, r *http.Request, user access.User) *http.Cookie {
 	added := session{cookie: rand.Text(), user: user, expires: time.Now().Add(sessionTime)}
 	if s.sharesLogouts() {
-		if signed, ok := s.verifyCookie(accounts, s.sign(user, added.cookie, time.Now())); ok { // else the password has just changed
+		// Verifying the cookie yields the session as the other nodes will see it. That fails if the password has just
+		// changed, and the session then stays local.
+		cookie := s.sign(user, added.cookie, time.Now())
+		if signed, ok := s.verifyCookie(accounts, cookie); ok {
 			added = signed
 		}
 	}

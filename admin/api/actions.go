@@ -25,6 +25,9 @@ func (a *actionRequest) filtersContent() bool {
 	return a.Filter.Error != nil || a.Filter.Text != "" || a.Filter.FailedUntil != 0 || a.Filter.Class != nil || a.Filter.Search != nil
 }
 
+// countedFirst reports whether the request carries the result of an earlier count: its number or its token.
+func (a *actionRequest) countedFirst() bool { return a.Expect != nil || a.Selection != "" }
+
 // read decodes and checks the body of a request for a bulk action. It refuses empty and null fields that would widen
 // the action to more messages, because a script sends those by mistake when a variable is unset.
 func (a *actionRequest) read(r *request) error {
@@ -82,8 +85,9 @@ func (a *actionRequest) checkEmptyFields(raw []byte) error {
 		return err
 	}
 
-	if a.IDs != nil || a.Selection != "" || a.Expect != nil {
-		return nil // nothing can widen what was listed or counted
+	// An empty field is harmless if the client has listed the messages, or has counted them first.
+	if a.IDs != nil || a.countedFirst() {
+		return nil
 	}
 
 	takesAnyState := a.Do == "delete" || a.Do == "move"
@@ -167,8 +171,7 @@ func (a *actionRequest) addErrorGroupFilter(ctx context.Context, st Store, queue
 	}
 	if err := addErrorFilter(ctx, st, queue, *a.Filter.Error, f); err != nil {
 		// If no message has this error any more, a client that counted them first is told that the count is now 0.
-		countedFirst := a.Expect != nil || a.Selection != ""
-		if countedFirst && errors.Is(err, errNoSuchErrorGroup) {
+		if a.countedFirst() && errors.Is(err, errNoSuchErrorGroup) {
 			return &storage.ChangedError{Now: 0}
 		}
 		return err

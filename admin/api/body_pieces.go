@@ -92,13 +92,15 @@ func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 	}
 
 	// The end of the body is in the field that the pieces came from.
+	endsInBase64 := isBase64 && m.Base64 != nil
+	endsInText := !isBase64 && m.Body != nil && m.Base64 == nil
 	var last []byte
 	switch {
-	case isBase64 && m.Base64 != nil:
+	case endsInBase64:
 		last = m.Base64
-	case !isBase64 && m.Body != nil && m.Base64 == nil:
+	case endsInText:
 		last = []byte(*m.Body)
-	default:
+	default: // the JSON had a second body field
 		return errTwoBodies
 	}
 

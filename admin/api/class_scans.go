@@ -52,9 +52,15 @@ type classScan struct {
 
 // bytes estimates the memory that s takes in the cache.
 func (s *classScan) bytes() int {
-	n := 800 // with its key
+	const (
+		scanOverhead      = 800 // includes the key
+		breakdownOverhead = 64
+		classEntryBytes   = 24
+	)
+
+	n := scanOverhead
 	add := func(b apitypes.Breakdown) {
-		n += 64 + 24*cap(b.Classes)
+		n += breakdownOverhead + classEntryBytes*cap(b.Classes)
 		for _, c := range b.Classes {
 			n += len(c.Class)
 		}
@@ -118,7 +124,10 @@ func (h *Handler) versionOf(key scanKey) scanVersion {
 	} else if key.byError {
 		v.messages, v.changeCount = q.Retrying, q.Returned
 	}
-	v.operator.purged, v.operator.leftDead = q.TotalPurged, q.Died-q.Dead
+
+	// An operator's changes are kept apart, because they invalidate even a large scan at once.
+	v.operator.purged = q.TotalPurged
+	v.operator.leftDead = q.Died - q.Dead // grows when dead letters are redriven or deleted
 	for _, a := range h.Store.Actions() {
 		if a.Queue == key.queue || a.To == key.queue {
 			v.operator.lastAction = a.ID

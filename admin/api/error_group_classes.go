@@ -40,9 +40,18 @@ type jobClassLookup struct {
 // page.
 func newJobClassLookup(r *request, query url.Values, state storage.MessageState, allQueues bool) (*jobClassLookup, error) {
 	jobFilter, err := r.parseJobFilter(query)
-	c := &jobClassLookup{r: r, state: state, wantedClass: jobFilter.Class, wantedText: query.Get("filter"), scans: make(map[string]classScan)}
-	if err != nil || (c.wantedClass == "" && c.wantedText == "") {
-		return c, err
+	if err != nil {
+		return nil, err
+	}
+	c := &jobClassLookup{
+		r:           r,
+		state:       state,
+		wantedClass: jobFilter.Class,
+		wantedText:  query.Get("filter"),
+		scans:       make(map[string]classScan),
+	}
+	if c.wantedClass == "" && c.wantedText == "" {
+		return c, nil
 	}
 
 	if !allQueues {
@@ -51,10 +60,13 @@ func newJobClassLookup(r *request, query url.Values, state storage.MessageState,
 	}
 
 	queues, err := r.queuesWithErrors(state)
+	if err != nil {
+		return nil, err
+	}
 	for _, queue := range queues {
 		c.load(queue)
 	}
-	return c, err
+	return c, nil
 }
 
 // queuesWithErrors returns the visible queues that have dead letters or, if state is Delayed, retries.
@@ -98,28 +110,35 @@ func (c *jobClassLookup) load(queue string) {
 func (c *jobClassLookup) breakdown(id errorGroupID, groupSize int64) apitypes.Breakdown {
 	scan := c.scans[id.queue]
 	b := scan.byError[id.group]
+	unclassified := groupSize
 	for _, class := range b.Classes {
-		groupSize -= class.Count
+		unclassified -= class.Count
 	}
-	b.ClassesPartial = b.ClassesPartial || groupSize > 0 || scan.outdated
+	b.ClassesPartial = b.ClassesPartial || unclassified > 0 || scan.outdated
 	return b
 }
 
 // match reports whether a group is listed, and how many of its messages are selected. A partly read group may have the
 // requested job class although none was found, so it is listed with a count of 0.
-func (c *jobClassLookup) match(id errorGroupID, errorText string, count int64) (selected int64, ok bool) {
-	b := c.breakdown(id, count)
-	ok = strings.Contains(errorText, c.wantedText)
+func (c *jobClassLookup) match(id errorGroupID, errorText string, groupSize int64) (selected int64, listed bool) {
+	b := c.breakdown(id, groupSize)
+
+	// The text may occur in the error or in the name of any job class.
+	hasText := strings.Contains(errorText, c.wantedText)
 	for _, class := range b.Classes {
-		ok = ok || strings.Contains(class.Class, c.wantedText)
-		if class.Class == c.wantedClass {
-			selected = min(class.Count, count)
-		}
+		hasText = hasText || strings.Contains(class.Class, c.wantedText)
 	}
 	if c.wantedClass == "" {
-		return count, ok
+		return groupSize, hasText
 	}
-	return selected, ok && (selected > 0 || b.ClassesPartial)
+
+	for _, class := range b.Classes {
+		if class.Class == c.wantedClass {
+			selected = min(class.Count, groupSize)
+		}
+	}
+	mayHaveClass := selected > 0 || b.ClassesPartial
+	return selected, hasText && mayHaveClass
 }
 
 // describe returns the most frequent job class of a listed group, and the counts per class. Both are empty if none of
@@ -130,9 +149,11 @@ func (c *jobClassLookup) describe(id errorGroupID, groupSize, wantedCount int64)
 	if c.wantedClass != "" {
 		b.Classes = []apitypes.ClassCount{{Class: c.wantedClass, Count: wantedCount}}
 	}
-	for _, class := range b.Classes {
+
+	_, supportsClassActions := c.r.store.(classStore)
+	for _, class := range b.Classes { // the most frequent first
 		if class.Class != "" {
-			if _, selectable := c.r.store.(classStore); !selectable {
+			if !supportsClassActions {
 				b = apitypes.Breakdown{} // the dashboard would offer actions by job class, which this store refuses
 			}
 			return class.Class, b

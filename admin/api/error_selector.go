@@ -72,7 +72,7 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 // matchesAny reports whether e selects a dead letter of the named queue. The store lists only a limited number of
 // groups, so the remaining, unlisted dead letters have to be searched.
 func (e *errorMatcher) matchesAny(ctx context.Context, st Store, name string, groupListTruncated bool) (bool, error) {
-	if e.matchedGroups != nil {
+	if len(e.matchedGroups) > 0 { // errorMatchers found these among the listed groups
 		return true, nil
 	}
 	if !groupListTruncated {

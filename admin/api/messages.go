@@ -155,7 +155,8 @@ func (r *request) scanMatching(query url.Values, limiter *turns.Turns, scan func
 	}
 
 	return r.runThrottled(limiter, func() error {
-		if filter.HasGroup {
+		// Looking up an error may read messages too, so it also runs under the limiter.
+		if query.Has("error") {
 			if err := addErrorFilter(r.Context(), r.store, r.scope.Name, query.Get("error"), &filter); err != nil {
 				return ignoreNotFound(err)
 			}

@@ -48,11 +48,17 @@ func (r *request) patternPauses() (pauses []apitypes.Paused) {
 func (h *Handler) pausedPatternProblems(rights *access.Rights, shown []Problem, now time.Time) (problems []Problem) {
 	for _, pattern := range h.pausedPatterns(rights) {
 		pause := patternPause(pattern, now)
-		switch {
-		case pause == nil || slices.ContainsFunc(shown, func(o Problem) bool { return o.Paused != nil && o.Paused.Pattern == pause.Pattern }):
-		case len(problems) == maxProblemsPerKind:
-			problems[maxProblemsPerKind-1].More++
-		default:
+		if pause == nil { // it has ended
+			continue
+		}
+		namesPattern := func(p Problem) bool { return p.Paused != nil && p.Paused.Pattern == pause.Pattern }
+		if slices.ContainsFunc(shown, namesPattern) {
+			continue
+		}
+
+		if len(problems) == maxProblemsPerKind {
+			problems[maxProblemsPerKind-1].More++ // the last problem counts the omitted ones
+		} else {
 			problems = append(problems, h.patternProblem(pattern, pause, now))
 		}
 	}

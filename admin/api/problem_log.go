@@ -15,8 +15,9 @@ import (
 
 // The limits of the problem log.
 const (
-	endsAfter         = 10 * time.Second // a problem has ended once it has not been observed for this long
-	flappingEndsAfter = 5 * time.Minute  // the same for a problem that returned within this time of its end
+	endsAfter         = 10 * time.Second  // a problem has ended once it has not been observed for this long
+	flappingEndsAfter = 5 * time.Minute   // the same for a problem that returned within this time of its end
+	forgetAfter       = flappingEndsAfter // how long an ended problem is remembered
 	logPeriod         = time.Minute
 	beginsPerPeriod   = 20  // of each kind
 	maxTracked        = 500 // problems of each kind
@@ -182,14 +183,18 @@ func (l *problemLog) trackBeginning(key problemKey, fingerprint string) (message
 // fingerprintOf returns a fingerprint of the problems. A change of it is logged as "problem changed", so it omits
 // counts, times and clients, which change constantly.
 func fingerprintOf(problems []Problem) string {
+	hasDigit := func(word string) bool { return strings.ContainsFunc(word, unicode.IsDigit) }
+
 	var fingerprint []byte
 	for _, p := range problems {
-		fingerprint = fmt.Appendln(fingerprint, p.Level, p.Job, p.Disconnected, p.NeverAcks, p.QuietRefused > 0)
+		refusedNoreply := p.QuietRefused > 0
+		fingerprint = fmt.Appendln(fingerprint, p.Level, p.Job, p.Disconnected, p.NeverAcks, refusedNoreply)
 		if p.Kind == apitypes.ProblemClassFailing {
 			fingerprint = fmt.Appendln(fingerprint, p.Class)
 		}
-		if p.Queue == "" {
-			fingerprint = fmt.Appendln(fingerprint, slices.DeleteFunc(strings.Fields(p.Text), func(word string) bool { return strings.ContainsFunc(word, unicode.IsDigit) }))
+		if p.Queue == "" { // server-wide problems differ by their text
+			wordsWithoutDigits := slices.DeleteFunc(strings.Fields(p.Text), hasDigit)
+			fingerprint = fmt.Appendln(fingerprint, wordsWithoutDigits)
 		}
 	}
 	return string(fingerprint)
@@ -214,11 +219,17 @@ func (l *problemLog) logSuppressedCount(kind string, queues int) {
 func (l *problemLog) endRound() {
 	var ended []problemKey
 	for key, p := range l.problems {
-		switch gone := l.now.Sub(p.seen); {
-		case p.ended && gone >= flappingEndsAfter:
+		unseenFor := l.now.Sub(p.seen)
+		gracePeriod := endsAfter
+		if p.flapping {
+			gracePeriod = flappingEndsAfter
+		}
+
+		switch {
+		case p.ended && unseenFor >= forgetAfter:
 			delete(l.problems, key)
 			l.quotaFor(key.kind).tracked--
-		case !p.ended && (gone >= flappingEndsAfter || (gone >= endsAfter && !p.flapping)):
+		case !p.ended && unseenFor >= gracePeriod:
 			ended = append(ended, key)
 		}
 	}

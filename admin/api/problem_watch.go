@@ -139,12 +139,21 @@ type unloggedQueues struct {
 // add counts q, and keeps a copy if it is among the largest queues.
 func (n *unloggedQueues) add(q *storage.QueueStats) {
 	n.count++
-	i := len(n.largest)
-	for i > 0 && cmp.Or(cmp.Compare(q.Items, n.largest[i-1].Items), cmp.Compare(q.Dead, n.largest[i-1].Dead)) > 0 {
-		i--
+
+	isLargerThan := func(other *storage.QueueStats) bool {
+		if q.Items != other.Items {
+			return q.Items > other.Items
+		}
+		return q.Dead > other.Dead
 	}
-	if i < n.capacity {
-		n.largest = slices.Insert(n.largest[:min(len(n.largest), n.capacity-1)], i, *q)
+	rank := len(n.largest)
+	for rank > 0 && isLargerThan(&n.largest[rank-1]) {
+		rank--
+	}
+
+	if rank < n.capacity {
+		keep := min(len(n.largest), n.capacity-1) // a full list drops its smallest queue
+		n.largest = slices.Insert(n.largest[:keep], rank, *q)
 	}
 }
 

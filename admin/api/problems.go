@@ -160,7 +160,8 @@ func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
 
 	// Reserved messages share one limit with holds, which are retries that block their ordered group. A get that is
 	// refused because of holds sets both times, so only a later refusal is blamed on reservations.
-	getRefusedAt, refusedForHoldsAt := stats.LastReservationLimit, stats.LastHoldLimit
+	getRefusedAt := stats.LastReservationLimit // for either cause
+	refusedForHoldsAt := stats.LastHoldLimit
 	if isRecent(refusedForHoldsAt) {
 		problems = append(problems, holdLimitProblem(stats))
 	}
@@ -237,7 +238,9 @@ func (h *Handler) missingQueues(state serverState) (queues []storage.QueueStats)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(state.failingClasses)) {
-		if _, ok := h.Store.Queue([]byte(name)); !ok && !slices.ContainsFunc(queues, func(q storage.QueueStats) bool { return q.Name == name }) {
+		_, exists := h.Store.Queue([]byte(name))
+		hasName := func(q storage.QueueStats) bool { return q.Name == name }
+		if !exists && !slices.ContainsFunc(queues, hasName) {
 			queues = append(queues, storage.QueueStats{Name: name})
 		}
 	}
@@ -283,7 +286,8 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	case apitypes.ProblemStuck: // messages are ready, but none is acked
 		p.Level = apitypes.LevelStop
 		p.HeldMS = q.OldestReserved.Milliseconds() // how long a worker has had its message
-		p.GroupsFull, p.HeldGroups = q.GroupsFull, q.HeldGroups
+		p.GroupsFull = q.GroupsFull                // every message group is at its limit of running jobs
+		p.HeldGroups = q.HeldGroups                // the groups that a retry blocks
 	case apitypes.ProblemHeld: // ordered message groups are blocked until a failed job is retried
 		p.HeldGroups = q.HeldGroups
 		p.Text = fmt.Sprintf("%s: messages wait in groups that are held by a retry (%d held)", p.Queue, q.HeldGroups)
@@ -334,12 +338,14 @@ func noreplyRefusalsText(q *storage.QueueStats) string {
 }
 
 func unsafeAcksText(q *storage.QueueStats) string {
+	client := validUTF8(q.LastUnsafeAck.Client.Label())
+	behavior := q.LastUnsafeAck.Sign // such as "takes jobs and never acks them"
 	if q.LastUnsafeAck.NeverAcks() {
-		return fmt.Sprintf("client %s %s, so they all run again when it disconnects; delete each finished job, or start the server with -get remove",
-			validUTF8(q.LastUnsafeAck.Client.Label()), q.LastUnsafeAck.Sign)
+		return fmt.Sprintf("client %s %s, so they all run again when it disconnects; "+
+			"delete each finished job, or start the server with -get remove", client, behavior)
 	}
-	return fmt.Sprintf("acks without a receipt can delete the wrong job, and client %s %s; reserve with gets and a lease, then ack or fail each job with id=RECEIPT",
-		validUTF8(q.LastUnsafeAck.Client.Label()), q.LastUnsafeAck.Sign)
+	return fmt.Sprintf("acks without a receipt can delete the wrong job, and client %s %s; "+
+		"reserve with gets and a lease, then ack or fail each job with id=RECEIPT", client, behavior)
 }
 
 // pauseLevel is the level of a pause of this age.

@@ -46,7 +46,6 @@ func CountsOf(q *storage.QueueStats) Counts {
 // queueToJSON returns the JSON form of a queue, with its recent rates and its most severe problem.
 func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes.Queue {
 	recent := h.recentActivity(q.Name)
-	meanRunTime, readyOverLastHour := recent.Work, recent.Ready
 	now := h.now()
 
 	// Retries are among the delayed messages. If the store does not track them all, other delayed ones may be retries
@@ -67,8 +66,8 @@ func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes
 		UsualWorkers:     recent.Workers,
 		InPerS:           roundRate(recent.In),
 		OutPerS:          roundRate(recent.Out),
-		MeanMS:           fractionalMillis(meanRunTime),
-		Hour:             readyOverLastHour,
+		MeanMS:           fractionalMillis(recent.Work), // mean run time
+		Hour:             recent.Ready,                  // ready messages over the last hour
 		Delivered:        q.Gets,
 		Redelivered:      q.Redelivered,
 		Failed:           q.Failed,
@@ -186,16 +185,19 @@ func (h *Handler) urgencyFunc() func(q *storage.QueueStats) int64 {
 	now := h.now()
 	state := h.currentState()
 	return func(q *storage.QueueStats) int64 {
-		const grade = int64(1) << 40
+		const severityWeight = int64(1) << 40
+		const maxMessages = severityWeight - 1 // so that no backlog outweighs a step in severity
+
 		kind := h.worstProblemKind(q, now, state)
 		if kind == "" {
-			return min(q.Ready, grade-1)
+			return min(q.Ready, maxMessages)
 		}
 		messages := q.Ready + q.Retrying
 		if kind == apitypes.ProblemDead {
 			messages = q.Dead
 		}
-		return int64(len(kindsOfProblems)-slices.Index(kindsOfProblems, kind))*grade + min(messages, grade-1)
+		severity := len(kindsOfProblems) - slices.Index(kindsOfProblems, kind) // the list starts with the worst
+		return int64(severity)*severityWeight + min(messages, maxMessages)
 	}
 }
 
@@ -440,15 +442,21 @@ func (l *queueList) add(q *storage.QueueStats) {
 		row.value = l.sortValue(q)
 	}
 	row.queue.Name = q.Name
-	if l.after != nil && l.compare(&row, l.after) <= 0 {
+
+	onEarlierPage := l.after != nil && l.compare(&row, l.after) <= 0
+	if onEarlierPage {
 		return
 	}
-	if l.trimmed && l.compare(&row, &l.candidates[l.limit]) >= 0 {
+	// After a trim, candidates[limit] is a row that is known to lie beyond this page.
+	onLaterPage := l.trimmed && l.compare(&row, &l.candidates[l.limit]) >= 0
+	if onLaterPage {
 		return
 	}
+
 	row.queue = *q
 	l.candidates = append(l.candidates, row)
-	if len(l.candidates) > 2*l.limit+100 {
+	trimThreshold := 2*l.limit + 100 // well above a page, so that sorting is rare
+	if len(l.candidates) > trimThreshold {
 		l.sortAndTrim()
 	}
 }

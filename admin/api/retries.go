@@ -151,13 +151,17 @@ func addRetryErrorFilter(st Store, queue, errorText string, f *storage.MessageFi
 			f.Group = g.Group
 			return
 		}
-		if storage.EarlierErrorTexts(validUTF8(g.Text))[0] == errorText {
+		textWithoutHosts := storage.EarlierErrorTexts(validUTF8(g.Text))[0]
+		if textWithoutHosts == errorText {
 			legacyGroups = append(legacyGroups, g.Group)
 		}
 	}
 	f.MoreGroups = append(f.MoreGroups, legacyGroups...)
 	f.Group = storage.RetryGroupOf(errorText)
-	if storage.ErrorText(errorText) != errorText {
+
+	// A group's text has its variable parts masked already, so masking changes only a literal error.
+	isLiteral := storage.ErrorText(errorText) != errorText
+	if isLiteral {
 		f.Error = errorText
 	}
 }

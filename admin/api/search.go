@@ -147,7 +147,8 @@ func (p *searchPage) write(query url.Values) {
 
 	toJSON := func(m *keyed[storage.Message]) any {
 		row := messageToJSON(&m.row, p.r.h.now())
-		row.Queue, row.QueueEscaped = validUTF8(m.key), escapeName(m.key)
+		queue := m.key
+		row.Queue, row.QueueEscaped = validUTF8(queue), escapeName(queue)
 		return row
 	}
 	writeList(p.r.w, "messages", p.found, toJSON, nextURL, apitypes.MessageList{

@@ -104,8 +104,7 @@ func listSettings(r *request) error {
 		return err
 	}
 
-	store := asFullStore(r.store) // supplies methods that a custom Store lacks, not inherited values
-	for scope, values := range store.EachSettings() {
+	for scope, values := range asFullStore(r.store).EachSettings() {
 		if !r.canSeeSettingsOf(scope) {
 			continue
 		}
@@ -156,11 +155,15 @@ func settingValuesToJSON(values *settings.Values) map[string]json.RawMessage {
 	return byName
 }
 
+// isPauseActive reports whether p pauses anything and has not expired.
+func isPauseActive(p settings.Pause, now time.Time) bool {
+	expired := p.Until != 0 && p.Until <= now.UnixMilli()
+	return (p.Enqueue || p.Reserve) && !expired
+}
+
 // pauseToJSON returns the JSON form of a pause, or nil if nothing is paused or the pause has expired.
 func pauseToJSON(p settings.Pause, now time.Time) *apitypes.Paused {
-	unset := !p.Enqueue && !p.Reserve
-	expired := p.Until != 0 && p.Until <= now.UnixMilli()
-	if unset || expired {
+	if !isPauseActive(p, now) {
 		return nil
 	}
 	j := &apitypes.Paused{What: "both", Reason: validUTF8(p.Reason), By: validUTF8(p.By), Since: time.UnixMilli(p.Since).UTC()}
@@ -182,8 +185,11 @@ func (h *Handler) setPausingPattern(paused *apitypes.Paused, queue string) {
 	scope := settings.Scope{Name: queue}
 	byScope := asFullStore(h.Store).SettingsFor(scope)
 	now := h.now()
-	if above := pausedPatterns(byScope, scope, now); len(above) > 0 && pauseToJSON(byScope[scope].Pause, now) == nil {
-		paused.Pattern = validUTF8(above[0].String())
+
+	longestFirst := pausedPatterns(byScope, scope, now)
+	hasOwnPause := isPauseActive(byScope[scope].Pause, now)
+	if len(longestFirst) > 0 && !hasOwnPause {
+		paused.Pattern = validUTF8(longestFirst[0].String())
 	}
 }
 
@@ -265,7 +271,7 @@ func (p *pauseRequest) auditText() string {
 // pausedPatterns returns the other paused patterns that cover a queue or pattern, longest first.
 func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope, now time.Time) (patterns []settings.Scope) {
 	for other, v := range all {
-		if other.Prefix && other != of && strings.HasPrefix(of.Name, other.Name) && pauseToJSON(v.Pause, now) != nil {
+		if other.Prefix && other != of && strings.HasPrefix(of.Name, other.Name) && isPauseActive(v.Pause, now) {
 			patterns = append(patterns, other)
 		}
 	}
@@ -285,8 +291,10 @@ func resume(r *request) error {
 		_ = json.NewDecoder(io.LimitReader(r.Body, smallBody)).Decode(&params) // any other body is ignored
 	}
 	resumesPart := params.What == "enqueue" || params.What == "reserve"
-	if p := pauseToJSON(byScope[r.scope].Pause, r.h.now()); p != nil && p.What != params.What && resumesPart {
-		return badRequest{fmt.Errorf("what would be ignored: resume ends the whole pause (%s); to keep a part, pause again with that part", p.What)}
+	current := pauseToJSON(byScope[r.scope].Pause, r.h.now()) // nil if nothing is paused
+	if resumesPart && current != nil && current.What != params.What {
+		return badRequest{fmt.Errorf("what would be ignored: resume ends the whole pause (%s); "+
+			"to keep a part, pause again with that part", current.What)}
 	}
 	return changePause(r, settings.Pause{})
 }

@@ -79,14 +79,15 @@ func moment(label, name string) column {
 
 // queueLinkColumn returns a column of links to queues. name is the field with the displayed name, and escaped is the field with
 // the percent-encoded name, or "" if the row has none.
-func queueLinkColumn(name, escaped, sort string) column {
-	return column{"q.name", sort, false, func(r row) (string, string) {
-		exact := r.text(escaped)
-		if escaped == "" {
-			exact = url.QueryEscape(r.text(name))
+func queueLinkColumn(nameField, escapedField, sortKey string) column {
+	show := func(r row) (text, link string) {
+		name := r.text(nameField)
+		if escapedField == "" {
+			return name, "queue?name=" + url.QueryEscape(name)
 		}
-		return r.text(name), "queue?name=" + exact
-	}}
+		return name, "queue?name=" + r.text(escapedField)
+	}
+	return column{label: "q.name", sort: sortKey, show: show}
 }
 
 // jobOrPreview shows the class and arguments of a framework's job, or else the beginning of the body.

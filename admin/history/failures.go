@@ -14,7 +14,8 @@ import (
 // The checksum shows whether an earlier release has rewritten the slot since. Half an f32 is exact for counts up to
 // 256, and accurate to 0.4% above that.
 const (
-	failuresSize = frameHead + 4 + (firstQueue+maxQueues)*2
+	checksumSize = 4
+	failuresSize = frameHead + checksumSize + (firstQueue+maxQueues)*2
 	slotCount    = 120 + 144 + 168
 	failuresAt   = slotsAt + slotCount*slotSize
 )
@@ -25,7 +26,7 @@ func failuresOffset(timeRange Range, i uint64) int64 {
 
 // encodeFailures appends the frame with the failures of s to b, which is empty. slotFrame is the frame of s.
 func (s *slot) encodeFailures(b, slotFrame []byte) []byte {
-	b = append(append(b, make([]byte, frameHead)...), slotFrame[:4]...)
+	b = append(append(b, make([]byte, frameHead)...), slotFrame[:checksumSize]...)
 	for i := range s.rows {
 		b = binary.LittleEndian.AppendUint16(b, uint16((math.Float32bits(s.rows[i].values[colFailed])+1<<15)>>16))
 	}
@@ -35,11 +36,15 @@ func (s *slot) encodeFailures(b, slotFrame []byte) []byte {
 // decodeFailures sets the failures of s from the payload of their frame. They are unknown if that is missing, or is not
 // for slotFrame.
 func (s *slot) decodeFailures(payload, slotFrame []byte) {
-	payload, known := bytes.CutPrefix(payload, slotFrame[:4])
+	const bytesPerCount = 2
+	counts, matchesSlot := bytes.CutPrefix(payload, slotFrame[:checksumSize])
+	valid := matchesSlot && len(counts) == bytesPerCount*len(s.rows)
+
 	for i := range s.rows {
 		n := float32(math.NaN())
-		if known && len(payload) == 2*len(s.rows) {
-			n = math.Float32frombits(uint32(binary.LittleEndian.Uint16(payload[2*i:])) << 16)
+		if valid {
+			upperHalf := binary.LittleEndian.Uint16(counts[bytesPerCount*i:])
+			n = math.Float32frombits(uint32(upperHalf) << 16)
 		}
 		s.rows[i].values[colFailed] = n
 	}

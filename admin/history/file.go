@@ -205,7 +205,10 @@ func (r *Recorder) load() {
 	if frames.corrupt > 0 {
 		r.log.Warn("skipped corrupt parts of the history", "parts", frames.corrupt)
 	}
-	r.scheduleWrite(0, finishFrame(append(make([]byte, frameHead), magic...)))
+
+	// A new file has no header yet, and rewriting an existing one is harmless.
+	header := append(make([]byte, frameHead), magic...)
+	r.scheduleWrite(0, finishFrame(header))
 }
 
 // frameLoader reads frames into one buffer, and counts those that cannot be used.

@@ -97,7 +97,10 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 	r.all = total
 	r.spareCounters = r.lastCounters // the next sample reuses this slice
 	r.lastCounters = queues
-	r.lastSampleAt = now.Add(-min(elapsed, time.Nanosecond)) // the last moment that the sample covers
+
+	// A sample taken exactly between two time steps describes the earlier one, so date it back slightly.
+	backdate := min(elapsed, time.Nanosecond) // 0 for the first sample, which covers no time
+	r.lastSampleAt = now.Add(-backdate)
 	for timeRange := range r.rings {
 		r.record(Range(timeRange), float32(elapsed.Seconds()))
 	}
@@ -200,10 +203,14 @@ func (r *Recorder) setLongestWaits(s Source) {
 	for index := firstQueue; index < len(names); index++ {
 		names[index] = r.tracked[index].name
 	}
-	commit, wait, longest := source.TakeLongest(names)
-	longest[serverIndex], longest[allQueuesIndex] = commit, wait
+	longestCommit, longestOfAll, longest := source.TakeLongest(names)
+	longest[allQueuesIndex] = longestOfAll
+	longest[serverIndex] = longestCommit // the server's tracker records commit latency as its wait
+
+	// A maximum or median of 0 would mean unknown, and half of 1 ns would round to 0.
+	const minWait = 2 * time.Nanosecond
 	for index, d := range longest {
-		r.tracked[index].waited.Max = max(d, 2) // a maximum or median of 0 ns would mean unknown
+		r.tracked[index].waited.Max = max(d, minWait)
 	}
 }
 

@@ -65,6 +65,9 @@ const (
 	slotColumns = colFailed
 )
 
+// isCounter reports whether a column is a sum over its step.
+func isCounter(column int) bool { return column < colReady || column >= colFailed }
+
 // The fixed indexes of Recorder.tracked. The server's row reuses the columns of queues: colReady holds bytes on disk,
 // colDead holds bytes in memory, and colWaitP99 holds the commit latency.
 const (
@@ -72,6 +75,9 @@ const (
 	serverIndex
 	firstQueue
 )
+
+// untracked replaces the index in Recorder.tracked for a queue whose history is not recorded.
+const untracked = -1
 
 // seriesColumn is a series and the column that it comes from.
 type seriesColumn struct {
@@ -103,7 +109,7 @@ func (r *Recorder) Series(queue string, over Range) Series {
 	s := r.newSeries(over)
 	index, ok := r.indexes[queue]
 	if !ok {
-		index = -1
+		index = untracked
 	}
 	r.fill(s, over, index, queueSeries)
 	return s
@@ -172,7 +178,12 @@ func (r *Recorder) steps(timeRange Range, trackerIndex int) iter.Seq2[int, step]
 		firstStep := timeRange.stepAt(r.lastSampleAt) - points + 1 // wraps around if the clock is near 1970, but so does first+i
 		for i := range points {
 			s := &r.rings[timeRange][(firstStep+i)%points]
-			if s.step != firstStep+i || trackerIndex < 0 || trackerIndex >= len(s.rows) || s.rows[trackerIndex].id != r.tracked[trackerIndex].id {
+			isStale := s.step != firstStep+i
+			hasRow := 0 <= trackerIndex && trackerIndex < len(s.rows)
+			if isStale || !hasRow {
+				continue
+			}
+			if s.rows[trackerIndex].id != r.tracked[trackerIndex].id { // another queue had this index then
 				continue
 			}
 			if !yield(int(i), step{&s.rows[trackerIndex], s.seconds}) {
@@ -198,15 +209,18 @@ const backlogPoints = 40
 func (r *Recorder) Recent(queue string) Recent {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var c counters
-	if i, ok := slices.BinarySearchFunc(r.lastCounters, queue, func(c counters, name string) int { return strings.Compare(c.name, name) }); ok {
-		c = r.lastCounters[i]
+
+	var latest counters
+	byName := func(c counters, name string) int { return strings.Compare(c.name, name) }
+	if i, found := slices.BinarySearchFunc(r.lastCounters, queue, byName); found {
+		latest = r.lastCounters[i]
 	}
+
 	trackerIndex, ok := r.indexes[queue]
 	if !ok {
-		trackerIndex = -1
+		trackerIndex = untracked
 	}
-	return r.recent(trackerIndex, &c)
+	return r.recent(trackerIndex, &latest)
 }
 
 // Total returns the recent activity of all queues together.
@@ -255,10 +269,11 @@ type hourSummary struct {
 // add includes the step at the given position in the hour.
 func (h *hourSummary) add(position int, s step) {
 	const stepsPerMinute = 2
+	const noData = -1
 	stepsPerHour := int(ranges[Hour].points)
 
 	if h.backlog == nil {
-		h.backlog = slices.Repeat([]int64{-1}, backlogPoints)
+		h.backlog = slices.Repeat([]int64{noData}, backlogPoints)
 	}
 	point := position * backlogPoints / stepsPerHour
 	h.backlog[point] = max(h.backlog[point], int64(s.values[colReady]))
@@ -303,7 +318,7 @@ func fillGaps(points []int64) {
 // add adds the sums of w to those of v, and keeps the higher one of the other values.
 func (v *values) add(w *values) {
 	for c := range v {
-		if c < colReady || c >= colFailed {
+		if isCounter(c) {
 			v[c] += w[c]
 		} else {
 			v[c] = max(v[c], w[c])

@@ -34,13 +34,15 @@ func (in *input) add(key, value string) {
 
 	name := strings.TrimPrefix(in.route.Path, Prefix)
 	deletes := in.route.Has(routes.Mutates) && name != "synchronize"
+	narrows := routes.IsSelector(key) || (value != "" && routes.IsInstruction(key)) // as in queue=mail
+	namesTarget := key == "DB" || key == "ts"                                       // the database, or the time up to which logs are removed
 	switch {
 	case in.route.AsksForDryRun(key, value):
 		in.refuse(key, "would be ignored: "+name+" has no dry run")
 	case !deletes: // to read or synchronize more than was requested loses nothing
-	case routes.IsSelector(key), value != "" && routes.IsInstruction(key):
+	case narrows:
 		in.refuse(key, "would be ignored: "+name+" applies to the whole server")
-	case (key == "DB" || key == "ts") && repeated && value != earlier:
+	case namesTarget && repeated && value != earlier:
 		in.refuse(key, "has several values: give one")
 	}
 }
@@ -125,8 +127,11 @@ func (s *slot) release() {
 // mentionsSafetyParameter reports whether a body of unknown format names a parameter that changes what a procedure
 // does.
 func (in *input) mentionsSafetyParameter(body string) bool {
+	// Split the body so that JSON, forms and TSV all yield each name followed by its value.
+	isSeparator := func(r rune) bool { return strings.ContainsRune("{}\":,=& \t\r\n", r) }
+
 	previous := ""
-	for word := range strings.FieldsFuncSeq(body, func(r rune) bool { return strings.ContainsRune("{}\":,=& \t\r\n", r) }) {
+	for word := range strings.FieldsFuncSeq(body, isSeparator) {
 		isOption := word == "command" || word == "hard" || word == "ts"
 		isOtherDatabase := previous == "DB" && word != "0"
 		mustNotIgnore := routes.IsSelector(word) || routes.IsInstruction(word)

@@ -60,18 +60,24 @@ type rpcError struct {
 
 func (e *rpcError) Error() string { return e.message }
 
-// dbError formats a database error as Kyoto Tycoon does. code is the HTTP status, and number is Kyoto Tycoon's error
-// code: 4 for no permission, 8 for a logical inconsistency, or 9 for a system error.
+// Kyoto Tycoon's database error codes.
+const (
+	codeNoPermission = 4
+	codeLogicalError = 8
+	codeSystemError  = 9
+)
+
+// dbError formats a database error as Kyoto Tycoon does. code is the HTTP status, and number the database error code.
 func dbError(code, number int, name, message string) *rpcError {
 	return &rpcError{code, fmt.Sprintf("DB: %d: %s: %s", number, name, message)}
 }
 
 func systemError(err error) *rpcError {
-	return dbError(http.StatusInternalServerError, 9, "system error", err.Error())
+	return dbError(http.StatusInternalServerError, codeSystemError, "system error", err.Error())
 }
 
 func logicError(message string) *rpcError {
-	return dbError(statusLogicalError, 8, "logical inconsistency", message)
+	return dbError(statusLogicalError, codeLogicalError, "logical inconsistency", message)
 }
 
 // ServeHTTP calls the procedure that the path names.
@@ -175,7 +181,7 @@ func purge(_ context.Context, c *call) error {
 		return &rpcError{http.StatusForbidden, "a browser cannot call clear with GET: use POST"}
 	}
 	if !c.h.AllowClear {
-		return dbError(statusLogicalError, 4, "no permission", "clear not allowed")
+		return dbError(statusLogicalError, codeNoPermission, "no permission", "clear not allowed")
 	}
 	n, err := c.store.PurgeAll()
 	if err != nil {

@@ -167,11 +167,12 @@ func (e *codecEstimate) add(s string) {
 	}
 	e.base64Size += len(s)*6/4 + 3
 
+	const unreservedMarks = "!*'()" // RFC 2396 allows these unescaped
 	for _, c := range []byte(s) {
 		if isControl(c) {
 			e.needsEncoding = true
 		}
-		if isPlainURL(c) || strings.IndexByte("!*'()", c) >= 0 {
+		if isPlainURL(c) || strings.IndexByte(unreservedMarks, c) >= 0 {
 			e.urlSize++
 		} else {
 			e.urlSize += len("%XX")

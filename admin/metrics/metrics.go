@@ -107,7 +107,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	source := h.source()
 	leads := source != nil && source.Master() == ""
 	if !leads || len(queueFilter) == 0 {
-		h.writeMetrics(w, &table[storage.QueueStats]{}, &classTables{})
+		noQueues, noClasses := &table[storage.QueueStats]{}, &classTables{}
+		h.writeMetrics(w, noQueues, noClasses)
 		return
 	}
 	h.serveWithQueues(r.Context(), w, source, queueFilter, deadline)

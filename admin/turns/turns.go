@@ -45,7 +45,9 @@ func (t *Turns) endTurn(begun time.Time) {
 	if t.chargedUntil.Before(begun) {
 		t.chargedUntil = begun
 	}
-	t.chargedUntil = t.chargedUntil.Add(2 * now.Sub(begun))
+	const chargeFactor = 2 // the call itself, and an equally long rest
+	t.chargedUntil = t.chargedUntil.Add(chargeFactor * now.Sub(begun))
+
 	if pause := t.chargedUntil.Sub(now) - burst; pause > 0 {
 		time.AfterFunc(pause, func() { <-t.token })
 	} else {
