@@ -131,13 +131,13 @@ func (c *Checker) releaseSlotAfterPenalty(q *loginQueue) {
 	defer c.mu.Unlock()
 	q.penalized++
 	if q.penalized == maxGuesses {
-		close(q.allSlotsPenalized)
+		close(q.allSlotsPenalized) // wakes and refuses the logins that found the queue full
 	}
 	time.AfterFunc(penalty, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if q.penalized == maxGuesses {
-			q.allSlotsPenalized = make(chan struct{})
+			q.allSlotsPenalized = make(chan struct{}) // a slot becomes free, so stop refusing logins
 		}
 		q.penalized--
 		q.releaseSlot()
@@ -183,6 +183,9 @@ func (c *Checker) verify(ctx context.Context, address, user, password string) (c
 
 // joinQueue adds a login to the queue of s, which it creates with limit slots if needed. It takes c.mu, and the caller
 // must call leaveQueue later.
+//
+// overflow is nil unless the queue is full. It is a channel that closes once wrong logins hold every slot, which tells
+// acquireSlot to refuse this login.
 func (c *Checker) joinQueue(s loginSource, limit int) (q *loginQueue, overflow queueOverflow) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -115,6 +115,8 @@ func (f *File) addToken(a *account, text string) error {
 	return nil
 }
 
+// checkHashAndNoteCost validates a bcrypt hash, and raises f.highestCost to its cost. A hash has a header with the
+// version and cost, such as "$2y$10$", followed by the salt and digest in base64.
 func (f *File) checkHashAndNoteCost(hash string) error {
 	const alphabet = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 	const hashLen, versionLen, headerLen = 60, len("$2y"), len("$2y$10$")

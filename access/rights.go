@@ -139,7 +139,7 @@ func (r *Rights) String() string {
 	return r.text
 }
 
-// May reports whether r grants every permission in do on the queue.
+// May reports whether r grants every wanted permission on the queue.
 func (r *Rights) May(wanted Right, queue string) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true
@@ -158,7 +158,8 @@ func (r *Rights) MayBytes(wanted Right, queue []byte) bool {
 	return r == nil || r.May(wanted, unsafe.String(unsafe.SliceData(queue), len(queue)))
 }
 
-// MayAll reports whether r grants every permission in do on all queues with the prefix, which may be empty.
+// MayAll reports whether r grants every wanted permission on all queues with the prefix, which may be empty. A nil r
+// grants everything.
 func (r *Rights) MayAll(wanted Right, prefix string) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true
@@ -172,7 +173,7 @@ func (r *Rights) MayAll(wanted Right, prefix string) bool {
 	return have.includes(wanted)
 }
 
-// MaySome reports whether r grants every permission in do on at least one queue name, existing or not.
+// MaySome reports whether r grants every wanted permission on at least one queue name, existing or not.
 func (r *Rights) MaySome(wanted Right) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true

@@ -13,7 +13,8 @@ type endpoint struct {
 	mounted http.Handler // serves a row of routes.Mounted; nil: the program supplies none
 }
 
-// findEndpoint looks up a request in routes.Table. Each entry of Parts and Handlers adds a row of its own.
+// findEndpoint returns the handler and access rules for a request. They come from the route table, unless the program
+// has registered the path in s.Parts or, failing that, in s.Handlers. Health checks cannot be overridden.
 func (s *Server) findEndpoint(r *http.Request) endpoint {
 	path := r.URL.EscapedPath()
 	e := endpoint{
@@ -23,10 +24,14 @@ func (s *Server) findEndpoint(r *http.Request) endpoint {
 	if e.Handler == routes.Health || e.Handler == routes.Ready {
 		return e
 	}
+
+	// A Part says itself whether it needs a login or the secret.
 	if part, ok := s.Parts[path]; ok {
 		inherited := e.Flags & (routes.ShowsMessages | routes.OpenLocally)
 		return part.endpoint(r.Method, inherited)
 	}
+
+	// A bare handler has no access rules, so it keeps the table's restrictions.
 	if h := s.Handlers[path]; h != nil {
 		inherited := e.Flags & (routes.ShowsMessages | routes.NeverAnonymous | routes.SecretOnly)
 		return Part{Handler: h, Needs: access.Manage}.endpoint(r.Method, inherited)
@@ -34,7 +39,8 @@ func (s *Server) findEndpoint(r *http.Request) endpoint {
 	return e
 }
 
-// endpoint builds the route table row for p. inherited holds the flags that routes.Table has for the same path.
+// endpoint converts p, a handler that the program has registered with its access rules, into a route. inherited holds
+// the flags that routes.Table has for the same path.
 func (p Part) endpoint(method string, inherited routes.Flags) endpoint {
 	row := routes.Route{Handler: routes.Mounted, Permission: p.Needs, Flags: inherited | routes.MethodFlags(method)}
 
@@ -72,6 +78,8 @@ func (s *Server) mustLogin(r *http.Request, route routes.Flags) bool {
 	case onNetwork && !s.Insecure:
 		return true
 	}
+
+	// Anyone may read counts. Only making changes or reading messages can still need a login.
 	return route.Sensitive() && (s.LoginToChange || !isLocal)
 }
 

@@ -141,7 +141,8 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 	out := flushingWriter{streamingWriter{w}}
 	sent, err = io.CopyBuffer(out, buffer, make([]byte, 256<<10))
 
-	// Stop the spooling in case the copy ended early, and wait for it.
+	// Stop the spooling in case the copy ended early, and wait for it. If it failed, the copy has returned its error.
+	// The status may be sent already, so the client learns the reason from a trailer at the end of the body.
 	cancel()
 	if errorTrailer := <-spoolDone; errorTrailer != nil {
 		_, _ = out.Write(errorTrailer) // the client may be gone

@@ -12,8 +12,8 @@ import (
 	"qserver/storage/folder"
 )
 
-// backupRecord remembers when the last complete backup ended. A journal takes that time to the replicas. A file keeps it
-// through a restart of a server that cannot write to the journal, such as a slave. It is safe for concurrent use.
+// backupRecord remembers when the last complete backup ended. A journal takes that time to the replicas. A file keeps
+// it through a restart of a server that cannot write to the journal, such as a slave. It is safe for concurrent use.
 type backupRecord struct {
 	journal *journal.Journal
 	path    string
@@ -32,7 +32,8 @@ func (b backupStamp) entry() journal.Entry {
 	return journal.Entry{Key: journal.Key(b.Order, value), Value: value}
 }
 
-// openBackupRecord offers the stamp in the file at path to j. It ignores a missing or corrupt file.
+// openBackupRecord loads the time of the last backup from the file at path, and adds it to the journal j. It ignores a
+// missing or corrupt file.
 func openBackupRecord(j *journal.Journal, path string) *backupRecord {
 	var saved backupStamp
 	text, err := os.ReadFile(path)
@@ -50,7 +51,7 @@ func (b *backupRecord) last() (stamp backupStamp) {
 	return stamp
 }
 
-// set records a backup. After an error, only the file is out of date.
+// set records the time of a backup in the replicated journal and in the local file. Only writing the file can fail.
 func (b *backupRecord) set(at time.Time) error {
 	b.writing.Lock()
 	defer b.writing.Unlock()

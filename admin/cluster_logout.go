@@ -8,8 +8,8 @@ import (
 // sessionExpired is the error for a request whose session has ended.
 const sessionExpired = "this session has expired: log in again"
 
-// logoutWriter writes the response to a forwarded read. A logout cancels the session's requests, which the proxy reports
-// as a failure of the leader. logoutWriter replaces that response.
+// logoutWriter writes the response to a forwarded read. A logout cancels the session's requests, which the proxy
+// reports as a failure of the leader. logoutWriter replaces that response.
 type logoutWriter struct {
 	http.ResponseWriter
 	sessionCtx        context.Context
@@ -23,6 +23,8 @@ func (s *Server) reportingLogout(session context.Context, w http.ResponseWriter,
 	return &logoutWriter{ResponseWriter: w, sessionCtx: session, writeUnauthorized: refuse}
 }
 
+// WriteHeader sends the status, but replaces a 502 with a 401 if the session has ended. A logout cancels the forwarded
+// request, which the proxy mistakes for a failure of the leader.
 func (w *logoutWriter) WriteHeader(status int) {
 	if status == http.StatusBadGateway && w.sessionCtx.Err() != nil {
 		w.replaced = true

@@ -16,9 +16,9 @@ import (
 	"qserver/storage/queue"
 )
 
-// syncLogoutsWithJournal, refreshLogouts, publishLogouts and checkForwardedSession may take Sessions.mu, so their callers must
-// not hold it. sharesLogouts, sign and verifyCookie work with or without it. The journal and the store do their own
-// locking.
+// syncLogoutsWithJournal, refreshLogouts, publishLogouts and checkForwardedSession may take Sessions.mu, so their
+// callers must not hold it. sharesLogouts, sign and verifyCookie work with or without it. The journal and the store do
+// their own locking.
 
 // In a cluster, a session's cookie is signed, so any node can verify it at once and without a leader:
 //
@@ -109,8 +109,9 @@ func (s *Sessions) noteEndedLocked(logoutKey string) {
 	}
 }
 
-// syncLogoutsWithJournal closes the sessions that other nodes have revoked, and adds any missing logouts to the journal. The
-// journal can lose entries, because a deposed leader discards its uncommitted records. It takes s.mu.
+// syncLogoutsWithJournal merges this node's list of ended sessions with the cluster's journal of them. It closes the
+// sessions that ended on other nodes, and adds those that the journal lacks. The journal can lose entries, because a
+// deposed leader discards its uncommitted records. It takes s.mu.
 func (s *Sessions) syncLogoutsWithJournal() {
 	l := s.logouts.Load()
 	if !s.inCluster() || l == nil {
@@ -132,7 +133,7 @@ func (s *Sessions) syncLogoutsWithJournal() {
 	}
 }
 
-// refreshLogouts calls syncLogoutsWithJournal if the journal may have changed.
+// refreshLogouts merges the cluster's logouts with this node's, if their journal has changed since the last call.
 func (s *Sessions) refreshLogouts() {
 	l := s.logouts.Load()
 	if !s.inCluster() || l == nil {
@@ -155,6 +156,9 @@ func (s *Server) publishLogouts(ctx context.Context) {
 	s.sessions.syncLogoutsWithJournal()
 	ctx, cancel := context.WithTimeout(ctx, logoutWait)
 	defer cancel()
+
+	// On a follower, Publish sends the entries to the leader. On the leader, it writes them to the store, and Commit
+	// waits until they are durable.
 	a.journals.Publish(ctx, s.leaderProxy)
 	_ = a.journals.Logouts.Commit() // after a failure, syncLogoutsWithJournal adds them again
 }

@@ -13,7 +13,8 @@ import (
 // route dispatches a request by its raw path. A ServeMux would redirect queue names such as ".." and "a//b".
 func (s *Server) route(w http.ResponseWriter, r *http.Request) { s.routeTo(s.serveChecked, w, r) }
 
-// routeTo authenticates a request and passes it to serve.
+// routeTo authenticates a request and passes it to serve. While Server.Hold is in effect, the request first waits,
+// unless it is a health check, which must show that the process is alive.
 func (s *Server) routeTo(serve func(http.ResponseWriter, *http.Request, endpoint, sender), w http.ResponseWriter, r *http.Request) {
 	r.URL.RawPath = escapeUnsafePathBytes(r.URL.RawPath)
 	e := s.findEndpoint(r)
@@ -34,8 +35,8 @@ func (s *Server) serveChecked(w http.ResponseWriter, r *http.Request, e endpoint
 	s.serve(w, r, e, from)
 }
 
-// escapeUnsafePathBytes percent-encodes the bytes that a client should have escaped in a raw path, but did not. Otherwise
-// URL.EscapedPath would re-encode the decoded path, and lose track of which slashes were escaped.
+// escapeUnsafePathBytes percent-encodes the bytes that a client should have escaped in a raw path, but did not.
+// Otherwise URL.EscapedPath would re-encode the decoded path, and lose track of which slashes were escaped.
 func escapeUnsafePathBytes(raw string) string {
 	odd := func(c byte) bool { return c <= ' ' || c >= 0x7f || strings.IndexByte("\"<>\\^`{|}", c) >= 0 }
 	var b strings.Builder

@@ -40,7 +40,7 @@ type Sessions struct {
 }
 
 type session struct {
-	cookie    string // of the cookie
+	cookie    string // its value
 	logoutKey string // "" unless the cookie is signed
 	user      access.User
 	expires   time.Time
@@ -124,8 +124,8 @@ func cookieName(r *http.Request) string {
 	return cookiePrefix + port
 }
 
-// cookies returns the values that may identify a request's session, that of its own port first. The nodes of a cluster
-// may use several ports of one host.
+// cookies returns the values of a request's session cookies. A cookie's name includes the port that set it, and this
+// port's cookie comes first. Those of other ports count only in a cluster, whose nodes may share a host.
 func (s *Sessions) cookies(r *http.Request) (values []string) {
 	for _, c := range r.Cookies() {
 		if c.Name == cookieName(r) {
@@ -137,7 +137,8 @@ func (s *Sessions) cookies(r *http.Request) (values []string) {
 	return values
 }
 
-// begin opens a session, and returns its cookie.
+// begin opens a session, and returns its cookie. In a cluster that can replicate logouts, the cookie is signed, so that
+// every node accepts it. Otherwise it is a random value that only this server knows.
 func (s *Sessions) begin(accounts Accounts, r *http.Request, user access.User) *http.Cookie {
 	added := session{cookie: rand.Text(), user: user, expires: time.Now().Add(sessionTime)}
 	if s.sharesLogouts() {

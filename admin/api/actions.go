@@ -48,7 +48,9 @@ func (a *actionRequest) read(r *request) error {
 	return nil
 }
 
-// checkSelectors refuses an expect, selection, ids or filter that is present in raw but would not limit the action.
+// checkSelectors keeps an empty JSON field from selecting all messages by accident. raw is the JSON that a was decoded
+// from. The fields checked are "ids", "filter", "selection" (a token for the messages of an earlier count) and "expect"
+// (how many messages must match).
 func (a *actionRequest) checkSelectors(raw []byte) error {
 	// The raw fields tell a null or empty value from one that was left out, which the decoded request cannot.
 	var rawFields struct{ IDs, Filter, Selection json.RawMessage }
@@ -71,9 +73,9 @@ func (a *actionRequest) checkSelectors(raw []byte) error {
 }
 
 // checkEmptyFields refuses a field such as "text": "", which looks like a restriction but would be treated as left out.
-// raw is the JSON that a was decoded from. Null fields are accepted. So are empty ones if ids, selection or expect
-// already limits the action.
+// raw is the JSON that a was decoded from. Null fields are accepted.
 func (a *actionRequest) checkEmptyFields(raw []byte) error {
+	// Pointers tell a field that is empty from one that was left out, which the fields of a cannot.
 	var given struct {
 		State  *string
 		Filter struct {
@@ -118,6 +120,7 @@ func (a *actionRequest) stateOrDefault() string {
 
 // toStoreRequest validates a and converts it into the store's request for the given queue.
 func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue string) (request storage.ActionRequest, err error) {
+	// Some of the API's states, such as "retrying", are a state of the store plus a filter.
 	state, filter, err := parseStateFilter(a.stateOrDefault(), storage.MessageFilter{})
 	if err != nil {
 		return request, err
@@ -130,8 +133,8 @@ func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue stri
 		To:        a.To,
 		Expect:    -1, // any number of messages may match
 		Rate:      a.Rate,
-		KeepDue:   a.Do == "move" && state == storage.Delayed,
-		Selection: a.Selection,
+		KeepDue:   a.Do == "move" && state == storage.Delayed, // moved messages keep their due time
+		Selection: a.Selection,                                // a token for the messages of an earlier count
 	}
 	if a.Expect != nil {
 		request.Expect = *a.Expect
@@ -144,7 +147,7 @@ func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue stri
 		return request, badRequest{err}
 	}
 
-	// Narrow the filter to the messages that the client has selected.
+	// Narrow the filter by the request's remaining criteria.
 	filter.Text = a.Filter.Text
 	filter.IDs = a.IDs
 	if filter.GroupName, err = optionalName("group", a.Filter.Group); err != nil {
@@ -333,8 +336,10 @@ func startAction(r *request) error {
 	return startStoreAction(r, &body)
 }
 
-// purgeOrDelete serves a request for a purge, which removes all live messages at once and cannot spare any. A selection
-// asks for only those that the client has counted, so if the queue has changed since, a delete action runs instead.
+// purgeOrDelete serves a request to purge a queue, which removes all of its live messages at once.
+//
+// body.Selection, if set, is a token for the messages that the client counted earlier. If the queue has changed since,
+// the purge fails with a ChangedError, and a delete action removes only the counted messages instead.
 func purgeOrDelete(r *request, body *actionRequest) error {
 	err := purge(r, body)
 	_, queueChanged := errors.AsType[*storage.ChangedError](err)

@@ -40,6 +40,7 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 		return nil, err
 	}
 
+	// Base64 decodes in groups of four characters. The last group may be incomplete, so it goes back into text.
 	base64Tail, err := b.addPiece(value, isBase64)
 	if err != nil {
 		return nil, err
@@ -81,7 +82,7 @@ func escapeUnquoted(s string) []byte {
 }
 
 // restore reassembles a large body, whose beginning was moved into b.pieces while it arrived. text is the JSON that
-// remained, and m was decoded from it. The whole body ends up in m.Base64, which holds raw bytes.
+// remained, and m was decoded from it.
 func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 	if b.pieces == nil {
 		return nil
@@ -104,6 +105,7 @@ func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 		return errTwoBodies
 	}
 
+	// m.Base64 holds bytes that are already decoded, so it can take a text body too.
 	m.Body = nil
 	m.Base64 = slices.Concat(append(b.pieces, last)...)
 	b.pieces = nil

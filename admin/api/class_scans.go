@@ -78,11 +78,12 @@ type scanCache struct {
 	bytes int
 }
 
-// get returns the cached scan for key, and whether it may be reused. now is the current version of its messages.
+// get returns the cached scan for key, and whether it may be reused. current is the present version of the scanned
+// messages. A large scan is costly, so it may briefly be reused when outdated, unless an operator caused the change.
 func (c *scanCache) get(key scanKey, current scanVersion) (s classScan, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s, ok = c.scans[key]
+	s, ok = c.scans[key] // a miss yields an empty scan, which is never large
 	s.outdated = s.version != current
 	if s.outdated {
 		large := min(s.version.messages, current.messages) > largeScan
@@ -115,13 +116,14 @@ func messagesIn(q *storage.QueueStats, state storage.MessageState) int64 {
 	}[state]
 }
 
-// versionOf returns the current version of the messages that key selects. The store does its own locking.
+// versionOf returns a fingerprint of the messages that key selects. When it changes, a cached scan of them is outdated.
+// The store does its own locking.
 func (h *Handler) versionOf(key scanKey) scanVersion {
 	q, _ := h.Store.Queue([]byte(key.queue))
 	v := scanVersion{messages: messagesIn(&q, key.state), changeCount: q.TotalItems + q.Gets + q.Returned}
 	if key.state == storage.Dead {
-		v.changeCount = q.Died
-	} else if key.byError {
+		v.changeCount = q.Died // how many messages have ever become dead letters
+	} else if key.byError { // the scan reads only retries
 		v.messages, v.changeCount = q.Retrying, q.Returned
 	}
 

@@ -95,6 +95,7 @@ func listClasses(r *request) error {
 	classes := st.Classes()
 	var metadata apitypes.ClassList // the response's fields other than the rows
 	err = r.runThrottled(r.h.scanThrottle, func() error {
+		// Read these after the wait, so that they match the rows. The mark is that of the latest deploy.
 		metadata = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
 		return r.addClassRows(page, classes.List(), jobFilter.Class)
 	})
@@ -102,6 +103,7 @@ func listClasses(r *request) error {
 		return err
 	}
 
+	// Only a request for a single class gets its time series.
 	withSeries := jobFilter.Class != ""
 	toJSON := func(c *apitypes.Class) any { return classRowToJSON(*c, classes, withSeries) }
 	page.write("classes", toJSON, metadata)

@@ -154,8 +154,8 @@ func (r *request) countWithoutPreview(state storage.MessageState, f storage.Mess
 	return count, err
 }
 
-// countByClass counts messages with a breakdown by job class. It creates no selection, because an unused one would
-// evict another.
+// countByClass counts the messages that match f, with a breakdown by job class. It does not save them as a selection
+// for a later bulk action, because the store keeps only a limited number of those.
 func (r *request) countByClass(st classStore, name []byte, state storage.MessageState, f storage.MessageFilter) (apitypes.Count, error) {
 	backlog, err := st.CountClasses(r.Context(), name, state, f, scanLimit)
 	count := apitypes.Count{Count: backlog.Scanned, Breakdown: backlog.Breakdown}

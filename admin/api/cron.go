@@ -124,6 +124,7 @@ func (r *request) authorizedSchedule(need access.Right) (storage.Schedule, error
 	return schedule, nil
 }
 
+// showJob responds with the recurring job named in the path, and its recent and upcoming runs.
 func showJob(r *request) error {
 	schedule, err := r.authorizedSchedule(access.See)
 	if err != nil {
@@ -161,7 +162,8 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 	return states, err
 }
 
-// scheduleWithRunsToJSON returns the JSON form of a job with its recent runs, the states of their messages, and its upcoming runs.
+// scheduleWithRunsToJSON returns the JSON form of a job with its recent runs, the states of their messages, and its
+// upcoming runs.
 func scheduleWithRunsToJSON(v *storage.Schedule, states runStates) scheduleJSON {
 	j := scheduleToJSON(v)
 	for _, run := range v.Runs {

@@ -35,9 +35,8 @@ type jobClassLookup struct {
 	spent                   time.Duration
 }
 
-// newJobClassLookup prepares a listing for all visible queues, or for the one in the path. With ?class= or ?filter=,
-// job classes decide which rows match, so it scans the queues now. Otherwise describe later scans only those on the
-// page.
+// newJobClassLookup returns a lookup of job classes for a listing of all visible queues, or of the one in the path. If
+// the query filters by class or text, it scans the queues now. Otherwise each queue is scanned on first use.
 func newJobClassLookup(r *request, query url.Values, state storage.MessageState, allQueues bool) (*jobClassLookup, error) {
 	jobFilter, err := r.parseJobFilter(query)
 	if err != nil {
@@ -106,7 +105,8 @@ func (c *jobClassLookup) load(queue string) {
 	c.spent += time.Since(began)
 }
 
-// breakdown returns the job classes of a group that has count messages now.
+// breakdown returns the number of messages per job class in an error group. The result is marked as partial if the
+// queue's scan is outdated, or covers fewer messages than the group's current size.
 func (c *jobClassLookup) breakdown(id errorGroupID, groupSize int64) apitypes.Breakdown {
 	scan := c.scans[id.queue]
 	b := scan.byError[id.group]
@@ -141,8 +141,8 @@ func (c *jobClassLookup) match(id errorGroupID, errorText string, groupSize int6
 	return selected, hasText && mayHaveClass
 }
 
-// describe returns the most frequent job class of a listed group, and the counts per class. Both are empty if none of
-// its messages has a job class. count is the size of the group, and selected is the result of match.
+// describe returns the most frequent job class of an error group, and the counts per class. Both are empty if none of
+// its messages has a job class. If the request asks for one class, only that is reported, with wantedCount messages.
 func (c *jobClassLookup) describe(id errorGroupID, groupSize, wantedCount int64) (string, apitypes.Breakdown) {
 	c.load(id.queue)
 	b := c.breakdown(id, groupSize)

@@ -24,7 +24,10 @@ type errorMatcher struct {
 	literal         string   // see MessageFilter.Error
 }
 
-// apply restricts f to the dead letters that e selects. groupListTruncated means that the queue has "other errors".
+// apply restricts f to the dead letters that e selects.
+//
+// The store groups dead letters by error, but lists only a limited number of groups. If groupListTruncated is set, the
+// unlisted ones share the catch-all otherErrorsGroup, where each message has to be matched by its own error.
 func (e *errorMatcher) apply(f *storage.MessageFilter, groupListTruncated bool) {
 	groups := e.matchedGroups
 	if groupListTruncated && !slices.Contains(groups, otherErrorsGroup) {
@@ -33,6 +36,7 @@ func (e *errorMatcher) apply(f *storage.MessageFilter, groupListTruncated bool) 
 		f.UnlistedPattern = e.pattern
 	}
 
+	// The filter takes the first group and the rest in separate fields.
 	f.HasGroup = true
 	f.Group = groups[0]
 	f.MoreGroups = append(f.MoreGroups, groups[1:]...)
@@ -84,13 +88,12 @@ func (e *errorMatcher) matchesAny(ctx context.Context, st Store, name string, gr
 // errorMatchers returns the ways in which errorText can select dead letters of the named queue, in the order to try
 // them. Dead letters are grouped by their error with its variable parts masked, so errorText may be:
 //   - the text of one group, such as "order ‹n› failed"
-//   - a pattern for the texts of several groups, such as "HTTP ‹n›"
+//   - a pattern for the texts of several groups, such as "HTTP ‹n›" for the groups "HTTP 500" and "HTTP 503"
 //   - a raw error, such as "order 4711 failed"
 //
 // The store lists only a limited number of groups. groupListTruncated reports whether the queue has more.
 func errorMatchers(st Store, name, errorText string) (matchers []errorMatcher, groupListTruncated bool, err error) {
-	// A group's number is computed from its text, so a matcher can select even a group that is not listed. A pattern
-	// may itself be the text of such a group.
+	// A group's number is computed from its text, so a matcher can select even a group that is not listed.
 	verbatimGroup := queue.GroupNumber([]byte(errorText))
 	masked, maskedGroup := queue.GroupOf([]byte(errorText)) // masks the text first
 	byGroupText := errorMatcher{groupIfUnlisted: verbatimGroup}

@@ -29,7 +29,7 @@ var errLongLine = errors.New("the line is too long")
 func (in *input) next() ([]byte, error) {
 	in.resetPart()
 	for {
-		piece, readErr := in.readChunk()
+		piece, readErr := in.readChunk() // nil at a newline; ErrBufferFull if the line goes on
 		if err := in.appendToPart(piece); err != nil {
 			return nil, err
 		}
@@ -43,6 +43,7 @@ func (in *input) next() ([]byte, error) {
 			return nil, readErr
 		}
 
+		// Only a few requests may buffer a large part at once. resetPart or the end of the request frees the slot.
 		if err := in.acquireSlotIfLarge(); err != nil {
 			return nil, err
 		}

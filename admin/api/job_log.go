@@ -58,8 +58,8 @@ func (r *request) jobLogQuery(params url.Values, limit int) (q joblog.Query, err
 		Search:    params.Get("search"),
 		Limit:     limit,
 		User:      r.user.Name,
-		Rights:    r.user.Rights.String(),
-		Elections: r.clusterElections(),
+		Rights:    r.user.Rights.String(), // as text, because the query may be sent to other servers
+		Elections: r.clusterElections(),   // reveal former leaders whose entries are missing
 	}
 	if err := checkClassAndSearch(params); err != nil {
 		return q, badRequest{err}
@@ -71,8 +71,8 @@ func (r *request) jobLogQuery(params url.Values, limit int) (q joblog.Query, err
 		return q, badRequest{err}
 	}
 
-	rangeErr := readTimeRange(params, &q)
-	selectorErr := readAttemptSelectors(params, &q)
+	rangeErr := readTimeRange(params, &q)           // since, until
+	selectorErr := readAttemptSelectors(params, &q) // error, ignore_case, outcome
 	if err := errors.Join(rangeErr, selectorErr); err != nil {
 		return q, badRequest{err}
 	}

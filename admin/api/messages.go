@@ -177,7 +177,7 @@ func (r *request) parseMessageSelection(query url.Values) (state storage.Message
 
 	state = storage.Ready
 	if v := query.Get("state"); v != "" {
-		state, filter, err = parseStateFilter(v, filter)
+		state, filter, err = parseStateFilter(v, filter) // "retrying", for example, sets filter.Retrying
 		if err != nil {
 			return state, filter, err
 		}
@@ -197,7 +197,7 @@ func (r *request) parseMessageSelection(query url.Values) (state storage.Message
 		return state, filter, nil
 	}
 
-	filter.HasGroup = true // select by error; despite its name, this field is unrelated to GroupName
+	filter.HasGroup = true // selects an error group: the messages that failed with the same error
 	if state != storage.Dead && !filter.Retrying {
 		return state, filter, badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
 	}

@@ -151,7 +151,8 @@ func (l *problemLog) track(key problemKey, fingerprint string) (message string, 
 	return l.trackBeginning(key, fingerprint)
 }
 
-// trackChange is track for an open problem, which may change once in each logPeriod.
+// trackChange reports whether to log that an ongoing problem has changed, and if so records its new fingerprint. A
+// problem's changes are logged at most once per logPeriod.
 func (l *problemLog) trackChange(key problemKey, fingerprint string) (message string, shouldLog bool) {
 	logged := l.problems[key]
 	if fingerprint == logged.fingerprint || l.now.Sub(logged.changed) < logPeriod {
@@ -163,8 +164,8 @@ func (l *problemLog) trackChange(key problemKey, fingerprint string) (message st
 	return "problem changed", true
 }
 
-// trackBeginning is track for a problem that is new or has returned. Each kind has a quota, so that many affected
-// queues cannot flood the log.
+// trackBeginning starts to track a problem that is new or has returned, and reports whether to log it. Each kind has a
+// quota, so that many affected queues cannot flood the log.
 func (l *problemLog) trackBeginning(key problemKey, fingerprint string) (message string, shouldLog bool) {
 	if l.remainingQuota(key.kind) == 0 {
 		return "", false
@@ -200,7 +201,8 @@ func fingerprintOf(problems []Problem) string {
 	return string(fingerprint)
 }
 
-// logSuppressedCount logs how many queues have a problem that the limits keep out of the log.
+// logSuppressedCount logs how many queues have a kind of problem but were left out of the log by its quota. It logs
+// only a changed number, and at most once per logPeriod.
 func (l *problemLog) logSuppressedCount(kind string, queues int) {
 	quota := l.quotaFor(kind)
 	if queues == quota.suppressed || l.now.Sub(quota.suppressedLoggedAt) < logPeriod {
@@ -211,11 +213,14 @@ func (l *problemLog) logSuppressedCount(kind string, queues int) {
 		l.log.Info("no further queues have this problem", "kind", kind)
 		return
 	}
+
+	// Suggest the command that lists the queues. l.describe formats it for the log.
 	_, command := l.describe(&Problem{Kind: kind, Command: "qserver queues"})
 	l.log.Warn("further queues have this problem", "kind", kind, "queues", queues, "command", command)
 }
 
-// endRound logs the end of the problems that have been neither observed nor kept for a while.
+// endRound logs the end of each problem that has not been seen for a while. An ended problem is remembered for some
+// time, so that it counts as flapping if it returns.
 func (l *problemLog) endRound() {
 	var ended []problemKey
 	for key, p := range l.problems {
@@ -233,12 +238,15 @@ func (l *problemLog) endRound() {
 			ended = append(ended, key)
 		}
 	}
-	slices.SortFunc(ended, func(a, b problemKey) int { return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.queue, b.queue)) })
+
+	slices.SortFunc(ended, func(a, b problemKey) int {
+		return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.queue, b.queue))
+	})
 	for _, key := range ended {
 		p := l.problems[key]
 		l.write(slog.LevelInfo, "problem ended", key, slog.Duration("lasted", p.seen.Sub(p.began).Round(time.Second)))
 		p.ended = true
-		p.seen = l.now
+		p.seen = l.now // forgetAfter counts from here
 	}
 }
 

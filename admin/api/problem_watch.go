@@ -38,7 +38,8 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 	h.watchQueues(ctx, newProblemLog(log, describe), &serverMemoryProblems)
 }
 
-// watchQueues logs the problems of the queues and the store, and those in serverMemory, until ctx ends.
+// watchQueues logs the problems of the queues and the store until ctx ends. It includes memoryProblems, which
+// watchServer keeps up to date.
 func (h *Handler) watchQueues(ctx context.Context, l *problemLog, memoryProblems *atomic.Pointer[[]Problem]) {
 	var lastScanTook, scanBeforeTook time.Duration
 	for sleepUnlessDone(ctx, pauseAfterScans(lastScanTook, scanBeforeTook)) {
@@ -73,8 +74,8 @@ func sleepUnlessDone(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// watchServer logs the problems of the server and its replicas. It leaves memory problems to observeStore, because the
-// store has that kind too.
+// watchServer logs the problems of the server and its replicas until ctx ends. It stores memory problems in
+// memoryProblemsOut instead, so that watchQueues can log them together with the store's.
 func (h *Handler) watchServer(ctx context.Context, l *problemLog, memoryProblemsOut *atomic.Pointer[[]Problem]) {
 	for sleepUnlessDone(ctx, watchServerEvery) {
 		wasLeader := h.isLeader()
@@ -87,6 +88,8 @@ func (h *Handler) watchServer(ctx context.Context, l *problemLog, memoryProblems
 			}
 		}
 		memoryProblemsOut.Store(&memoryProblems)
+
+		// Discard the round if the server's role has changed meanwhile.
 		if ctx.Err() == nil && h.isLeader() == wasLeader {
 			l.beginRound(wasLeader)
 			observeAll(l, problems)
@@ -110,8 +113,9 @@ func observeAll(l *problemLog, problems []Problem) {
 	}
 }
 
-// observeStore observes the problems of the store and the paused patterns. others can share a key with them, and so
-// must be observed together.
+// observeStore reports the problems of the store and of paused patterns to l, which logs new problems and ends those
+// that are no longer reported. others are reported with them, because l merges server-wide problems of one kind.
+// lastQueueRefusal is when an existing queue last refused an enqueue.
 func (h *Handler) observeStore(l *problemLog, lastQueueRefusal time.Time, others []Problem) {
 	now := h.now()
 	stats := h.Store.Stats()
@@ -122,10 +126,14 @@ func (h *Handler) observeStore(l *problemLog, lastQueueRefusal time.Time, others
 		}
 	}
 	observeAll(l, problems)
-	if stats.QueuesFull { // out_of_memory can hide it
+
+	// An out-of-memory problem replaces the warning about too many queues, but does not end it.
+	if stats.QueuesFull {
 		l.keepOpen(problemKey{kind: apitypes.ProblemMemory})
 	}
-	if now.Sub(stats.LastRefused) < recentRefusalWindow { // a later refusal by an existing queue can hide it
+
+	// Likewise, a queue's own refusal replaces the server-wide problem of refused enqueues.
+	if now.Sub(stats.LastRefused) < recentRefusalWindow {
 		l.keepOpen(problemKey{kind: apitypes.ProblemRefused})
 	}
 }
@@ -214,12 +222,14 @@ func (h *Handler) newProblemScan(l *problemLog) *problemScan {
 // visit updates the problems of q that are already in the log, and puts new ones aside until the scan is over.
 func (s *problemScan) visit(q *storage.QueueStats) {
 	s.lastRefused = later(s.lastRefused, q.LastRefused)
+
+	// A more severe problem or a pause can hide a logged problem, which must not count as its end.
 	s.keepHiddenOpen(q)
 
 	s.kinds = s.h.appendShownKinds(s.kinds[:0], q, s.now, s.state)
 	for _, kind := range s.kinds {
 		switch {
-		case q.Name == "":
+		case q.Name == "": // stands for refusals that name no queue, which are logged with the store's problems
 			p := queueProblem(q, kind, s.now)
 			s.explain(&p)
 			s.withoutQueue = append(s.withoutQueue, p)
@@ -240,7 +250,8 @@ func (s *problemScan) keepHiddenOpen(q *storage.QueueStats) {
 	}
 }
 
-// logNewProblems logs those of the largest queues and counts the rest, because only so many of a kind may begin now.
+// logNewProblems logs the problems that the scan has newly found. Logging is capped for each kind, so it names only the
+// largest queues, and logs how many others are affected.
 func (s *problemScan) logNewProblems() {
 	for _, kind := range kindsOfProblems {
 		candidates := s.newByKind[kind]

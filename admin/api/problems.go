@@ -158,8 +158,7 @@ func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
 		problems = append(problems, memoryWarning(queuesFullText))
 	}
 
-	// Reserved messages share one limit with holds, which are retries that block their ordered group. A get that is
-	// refused because of holds sets both times, so only a later refusal is blamed on reservations.
+	// Gets are refused at a limit that reservations share with holds (retries that block an ordered group).
 	getRefusedAt := stats.LastReservationLimit // for either cause
 	refusedForHoldsAt := stats.LastHoldLimit
 	if isRecent(refusedForHoldsAt) {
@@ -232,6 +231,7 @@ var _ refusalStore = (*storage.Store)(nil)
 // missingQueues returns the queues that can have a problem although they do not exist, because their enqueues were
 // refused or a failing job class runs so rarely that its idle queue was removed.
 func (h *Handler) missingQueues(state serverState) (queues []storage.QueueStats) {
+	// A refusal is quiet if the enqueue used noreply, so that its producer saw no error.
 	if st, ok := h.Store.(refusalStore); ok {
 		for _, r := range st.QuietRefusalsWithoutQueue() {
 			queues = append(queues, storage.QueueStats{Name: r.Queue, Activity: storage.Activity{Quiet: &r}})
@@ -267,7 +267,8 @@ func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now ti
 }
 
 // queueProblem describes a problem of q, without advice. The queue must have that kind of problem (see hasProblem). A
-// problem that keeps jobs from getting done has LevelStop, the most severe level.
+// problem that keeps jobs from getting done has LevelStop, the most severe level. Most kinds get no Text, because
+// clients word them from the other fields.
 func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	since := problemSince(q, kind, now)
 	p := Problem{
@@ -315,7 +316,7 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	case apitypes.ProblemPaused:
 		p.Level = pauseLevel(now.Sub(since))
 		p.Paused = (*pausedJSON)(pauseToJSON(q.Pause, now))
-	case apitypes.ProblemExpiredEarly:
+	case apitypes.ProblemExpiredEarly: // messages expired before they were due
 		p.ExpiredEarly = q.ExpiredEarly
 	}
 	return p
@@ -337,6 +338,7 @@ func noreplyRefusalsText(q *storage.QueueStats) string {
 	return fmt.Sprintf("enqueues with noreply were refused, so their jobs may be lost: %d, the last from %s", q.Quiet.Count, validUTF8(q.Quiet.Client))
 }
 
+// unsafeAcksText says which client last acked unsafely on q, what it did, and how to fix that.
 func unsafeAcksText(q *storage.QueueStats) string {
 	client := validUTF8(q.LastUnsafeAck.Client.Label())
 	behavior := q.LastUnsafeAck.Sign // such as "takes jobs and never acks them"

@@ -71,14 +71,14 @@ func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes
 		Delivered:        q.Gets,
 		Redelivered:      q.Redelivered,
 		Failed:           q.Failed,
-		Lapsed:           q.Lapsed,
+		Lapsed:           q.Lapsed, // expired leases
 		Disconnected:     q.Disconnected,
-		Died:             q.Died,
+		Died:             q.Died, // messages that became dead letters
 		ExpiredEarly:     q.ExpiredEarly,
 		Retrying:         q.Retrying,
 		RetryingPartial:  retryCountMayBeLow,
 		FailureRate:      roundRate(q.FailureRate),
-		HandledPerS:      roundRate(recent.Handled),
+		HandledPerS:      roundRate(recent.Handled), // jobs that failed but were acked
 		GroupsFull:       q.GroupsFull,
 		HeldGroups:       q.HeldGroups,
 	}
@@ -98,7 +98,7 @@ func (h *Handler) setWorstProblem(result *apitypes.Queue, q *storage.QueueStats,
 		result.ProblemText = unsafeAcksText(q)
 	case result.Problem == apitypes.ProblemRefused && hasNoreplyRefusals(q, now):
 		result.ProblemText = noreplyRefusalsText(q)
-	case result.Problem == apitypes.ProblemFailing && q.SpinningJob != 0:
+	case result.Problem == apitypes.ProblemFailing && q.SpinningJob != 0: // this job keeps being retried without a delay
 		p := queueProblem(q, result.Problem, now)
 		h.addAdvice(&p, q.Name)
 		result.ProblemJob = p.Job
@@ -203,7 +203,7 @@ func (h *Handler) urgencyFunc() func(q *storage.QueueStats) int64 {
 
 // listQueues responds with a page of the queues that the user may see, filtered and sorted as the query says.
 func listQueues(r *request) error {
-	query, limit, err := r.beginList()
+	query, limit, err := r.beginList() // waits if too many listings are running
 	if err != nil {
 		return err
 	}
@@ -215,7 +215,7 @@ func listQueues(r *request) error {
 	var rows []rankedQueue
 	var hasMore bool
 	err = r.h.scanThrottle.Take(r.Context(), func() error {
-		rows, hasMore = list.readPage(r)
+		rows, hasMore = list.readPage(r) // also sets list.total and list.matching
 		return nil
 	})
 	if err != nil {
@@ -223,7 +223,7 @@ func listQueues(r *request) error {
 	}
 
 	nextURL := ""
-	state := r.h.currentState()
+	state := r.h.currentState() // the server's role and failing job classes, to find each queue's problem
 	if hasMore {
 		nextURL = list.urlAfter(r, query, &rows[len(rows)-1])
 	}
@@ -277,8 +277,8 @@ type queueList struct {
 	countsKnown bool // total and matching are known without a scan
 }
 
-// maxQueuesToRecount is the number of queues above which later pages reuse the counts of the first, so that a full listing
-// takes linear time.
+// maxQueuesToRecount is the number of queues above which later pages reuse the counts of the first, so that a full
+// listing takes linear time.
 const maxQueuesToRecount = 2000
 
 func (l *queueList) sortsByName() bool { return l.sortValue == nil }
@@ -325,10 +325,13 @@ func (l *queueList) parseCounts(counted string) error {
 
 // urlAfter returns the URL of the page that follows the row last. It modifies query.
 func (l *queueList) urlAfter(r *request, query url.Values, last *rankedQueue) string {
+	// The cursor is NAME, or VALUE.NAME if the list is sorted by a number.
 	after := last.queue.Name
 	if !l.sortsByName() {
 		after = strconv.FormatInt(last.value, 10) + "." + after
 	}
+
+	// In the store's own order, a page needs a full scan only for the totals. A long list passes them on instead.
 	if l.ascendsByName() && l.total > maxQueuesToRecount {
 		query.Set("counted", fmt.Sprintf("%d.%d", l.total, l.matching))
 	}
@@ -437,6 +440,7 @@ func (l *queueList) matchesName(name string) bool {
 
 // add keeps a copy of q if it can still be on the page.
 func (l *queueList) add(q *storage.QueueStats) {
+	// Fill in only the sort keys for now, because most queues need not be copied.
 	row := rankedQueue{}
 	if !l.sortsByName() {
 		row.value = l.sortValue(q)

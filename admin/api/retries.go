@@ -145,7 +145,7 @@ func parseStateFilter(name string, f storage.MessageFilter) (storage.MessageStat
 func addRetryErrorFilter(st Store, queue, errorText string, f *storage.MessageFilter) {
 	f.HasGroup = true
 	groups, _ := asFullStore(st).RetryGroups([]byte(queue))
-	var legacyGroups []uint64 // the groups that an earlier release listed as one, with this text
+	var legacyGroups []uint64 // the groups that differ only by host name, which an earlier release listed as errorText
 	for _, g := range groups {
 		if validUTF8(g.Text) == errorText {
 			f.Group = g.Group

@@ -153,7 +153,7 @@ func (p *searchPage) write(query url.Values) {
 	}
 	writeList(p.r.w, "messages", p.found, toJSON, nextURL, apitypes.MessageList{
 		Searched:   p.searched,
-		Unread:     p.r.unreadField(p.filter.Search, p.unread),
+		Unread:     p.r.unreadField(p.filter.Search, p.unread), // bodies that could not be searched completely
 		Class:      p.filter.Class,
 		Search:     p.filter.Search,
 		IgnoreCase: p.filter.IgnoreCase,

@@ -109,7 +109,7 @@ func listSettings(r *request) error {
 			continue
 		}
 
-		// Do not build a row whose name falls outside this page.
+		// Start with the row's key, and fill in the rest only if the row can be on this page.
 		row := ownSettingsJSON{NameEscaped: escapeName(scope.String()), Pattern: scope.Prefix}
 		if !page.wants(row.key()) {
 			continue
@@ -179,8 +179,8 @@ func pauseToJSON(p settings.Pause, now time.Time) *apitypes.Paused {
 	return j
 }
 
-// setPausingPattern sets j.Pattern to the longest pattern that pauses the queue, unless the queue has a pause of its
-// own.
+// setPausingPattern sets paused.Pattern to the longest pattern that pauses the queue, unless the queue has a pause of
+// its own.
 func (h *Handler) setPausingPattern(paused *apitypes.Paused, queue string) {
 	scope := settings.Scope{Name: queue}
 	byScope := asFullStore(h.Store).SettingsFor(scope)
@@ -286,6 +286,8 @@ func resume(r *request) error {
 	if patterns := pausedPatterns(byScope, r.scope, r.h.now()); len(patterns) > 0 {
 		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.scope, patterns[0])}
 	}
+
+	// The parameter "what" names the part to resume. A JSON body overrides the query.
 	params := struct{ What string }{r.URL.Query().Get("what")}
 	if r.ContentLength != 0 {
 		_ = json.NewDecoder(io.LimitReader(r.Body, smallBody)).Decode(&params) // any other body is ignored

@@ -241,6 +241,8 @@ func reserve(r *request) error {
 		// The follower that forwarded this request may die before it passes the response on, so that no worker gets the
 		// messages. Stop counting their expired leases as attempts until the follower is known to have survived.
 		resumeCountingAttempts := session.Excuse(batch.deliveries)
+
+		// The check must start after the response is written. It runs in the background, and does not block.
 		defer follower.IfSurvives(resumeCountingAttempts)
 	}
 	if err := session.Commit(); err != nil {

@@ -77,8 +77,8 @@ func moment(label, name string) column {
 	}}
 }
 
-// queueLinkColumn returns a column of links to queues. name is the field with the displayed name, and escaped is the field with
-// the percent-encoded name, or "" if the row has none.
+// queueLinkColumn returns a column of links to queues. Each row has the displayed name in nameField, and the
+// percent-encoded name in escapedField. Pass "" if the rows have no such field.
 func queueLinkColumn(nameField, escapedField, sortKey string) column {
 	show := func(r row) (text, link string) {
 		name := r.text(nameField)

@@ -33,8 +33,9 @@ func (s *slot) encodeFailures(b, slotFrame []byte) []byte {
 	return finishFrame(b)
 }
 
-// decodeFailures sets the failures of s from the payload of their frame. They are unknown if that is missing, or is not
-// for slotFrame.
+// decodeFailures sets the failure count of each row of s. payload holds the checksum with which slotFrame, the encoded
+// slot, begins, and then the upper 16 bits of a float32 for each row. If payload does not match the slot, the counts
+// are NaN.
 func (s *slot) decodeFailures(payload, slotFrame []byte) {
 	const bytesPerCount = 2
 	counts, matchesSlot := bytes.CutPrefix(payload, slotFrame[:checksumSize])

@@ -93,6 +93,8 @@ func openFile(path string, log *slog.Logger) (*os.File, error) {
 	} else if info, statErr := os.Lstat(path); statErr != nil || info.Mode().IsRegular() {
 		return nil, err // the file may be intact, as with too many open files or a missing permission
 	}
+
+	// The file has a bad header, or path is not a regular file. Move it aside and start again.
 	damagedPath := path + ".damaged"
 	if err := os.Rename(path, damagedPath); err != nil {
 		return nil, err
@@ -245,6 +247,8 @@ func (r *Recorder) loadTrackers(frames *frameLoader) {
 	}
 }
 
+// loadMarks restores the chart annotations, such as deploys, in order. The file keeps them in a ring indexed by their
+// sequence number, so a mark at any other position is corrupt.
 func (r *Recorder) loadMarks(frames *frameLoader) {
 	for i := range uint(marksKept) {
 		frames.load(markOffset(i), markSize, func(payload []byte) error {
@@ -259,7 +263,8 @@ func (r *Recorder) loadMarks(frames *frameLoader) {
 	slices.SortFunc(r.marks, func(a, b mark) int { return cmp.Compare(a.Number, b.Number) })
 }
 
-// loadSlots restores the ring buffer of each range.
+// loadSlots restores the ring buffers of the hour, the day and the week. Each slot holds one time step, and belongs at
+// the position given by its step number modulo the size of the ring.
 func (r *Recorder) loadSlots(frames *frameLoader) {
 	failuresBuf := make([]byte, failuresSize)
 	for timeRange := range r.rings {
@@ -271,6 +276,7 @@ func (r *Recorder) loadSlots(frames *frameLoader) {
 				}
 
 				// frames.buf still holds the slot's frame, whose checksum shows whether these failures belong to it.
+				// If they cannot be read, the slot is still kept, with unknown failure counts.
 				failures, err := readFrame(r.file, failuresOffset(Range(timeRange), i), failuresBuf)
 				s.decodeFailures(failures, frames.buf)
 				r.rings[timeRange][i] = s

@@ -78,7 +78,7 @@ func (r *Recorder) clearTrackers(isFirst bool) {
 	for index := range r.tracked {
 		t := &r.tracked[index]
 		t.sample = values{}
-		t.exists = false
+		t.exists = false // until the new sample finds the queue
 		if isFirst {
 			t.hasLastHistograms = false
 		}
@@ -90,7 +90,8 @@ func serverValues(stats *storage.Stats) values {
 	return values{colReady: float32(stats.LogBytes + stats.TreeBytes), colDead: float32(stats.MemoryBytes)}
 }
 
-// publishSample keeps the counters for the next sample, and adds the trackers' values to the hour, the day and the week.
+// publishSample adds the current sample to the history of the hour, the day and the week. It keeps the counters, from
+// which the next sample computes differences.
 func (r *Recorder) publishSample(total counters, queues []counters, now time.Time, elapsed time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -174,7 +175,8 @@ func (s *shortlist) offer(c candidate) {
 	}
 }
 
-// sampleTimes updates the wait and run times of every tracker. The server's wait times are those of its commits.
+// sampleTimes updates the wait and run times of each tracked queue, and of all queues together. The tracker of the
+// server itself records commit latency in place of wait times.
 func (r *Recorder) sampleTimes(source Source, stats *storage.Stats) {
 	r.tracked[allQueuesIndex].updateTimes(storage.QueueTimes{Wait: to32Bit(&stats.Wait), Work: to32Bit(&stats.Work)})
 	r.tracked[serverIndex].updateTimes(storage.QueueTimes{Wait: to32Bit(&stats.Commit)})
@@ -393,7 +395,7 @@ func (r *Recorder) assignTracker(index int, c candidate) {
 	t.peakScore = c.score
 	t.exists = true
 	t.sample = c.sample
-	t.hasLastHistograms = c.created
+	t.hasLastHistograms = c.created // a new queue's histograms started empty, so the zero value is right
 	r.tracked[index] = t
 	r.indexes[c.name] = index
 }
@@ -436,7 +438,9 @@ func (s *slot) advanceTo(step uint64, rowCount int) bool {
 	return isNewStep
 }
 
-// scheduleSlotWrite queues the frame of a slot and that of its failure counts for saving. The caller must hold r.mu.
+// scheduleSlotWrite queues a slot, the measurements of one time step, for saving. It is encoded as two checksummed
+// frames: the slot itself, and its failure counts. The second repeats the checksum of the first, to show that they
+// belong together. The caller must hold r.mu.
 func (r *Recorder) scheduleSlotWrite(timeRange Range, slotIndex uint64) {
 	current := &r.rings[timeRange][slotIndex]
 

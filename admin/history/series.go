@@ -132,7 +132,8 @@ func (r *Recorder) newSeries(timeRange Range) Series {
 	return Series{From: time.Unix(int64(first)*int64(step/time.Second), 0), Step: step, Values: make(map[string][]float64)}
 }
 
-// fill adds the given series of one tracker to s. For the index -1, all values are NaN. The caller must hold r.mu.
+// fill adds the wanted time series of r.tracked[trackerIndex] to out. Steps without data are NaN, as are all steps if
+// trackerIndex is untracked. The caller must hold r.mu.
 func (r *Recorder) fill(out Series, timeRange Range, trackerIndex int, wanted []seriesColumn) {
 	for _, c := range wanted {
 		out.Values[c.name] = slices.Repeat([]float64{math.NaN()}, int(ranges[timeRange].points))
@@ -175,7 +176,7 @@ type step struct {
 func (r *Recorder) steps(timeRange Range, trackerIndex int) iter.Seq2[int, step] {
 	return func(yield func(int, step) bool) {
 		points := ranges[timeRange].points
-		firstStep := timeRange.stepAt(r.lastSampleAt) - points + 1 // wraps around if the clock is near 1970, but so does first+i
+		firstStep := timeRange.stepAt(r.lastSampleAt) - points + 1 // may wrap around near 1970; adding i wraps back
 		for i := range points {
 			s := &r.rings[timeRange][(firstStep+i)%points]
 			isStale := s.step != firstStep+i
@@ -231,8 +232,8 @@ func (r *Recorder) Total() Recent {
 }
 
 // recent summarizes the activity of r.tracked[index]: its rates in the last minute, and its backlog, run time and
-// workers in the last hour. index is -1 for a queue without a history, which gets only the rates of the latest sample.
-// The caller must hold r.mu.
+// workers in the last hour. index is untracked for a queue without a history, which gets only the rates of the latest
+// sample. The caller must hold r.mu.
 func (r *Recorder) recent(index int, latest *counters) Recent {
 	var hour hourSummary
 	for position, measurements := range r.steps(Hour, index) { // the points of the last hour's chart, oldest first
@@ -248,7 +249,7 @@ func (r *Recorder) recent(index int, latest *counters) Recent {
 	}
 
 	backlogSeries := hour.backlogEndingWith(int64(latest.ready))
-	peakWorkers := int64(hour.wholeHour[colWorkers])
+	peakWorkers := int64(hour.wholeHour[colWorkers]) // this column keeps the maximum
 	return Recent{
 		In:      float64(enqueueRate),
 		Out:     float64(ackRate),
@@ -272,6 +273,7 @@ func (h *hourSummary) add(position int, s step) {
 	const noData = -1
 	stepsPerHour := int(ranges[Hour].points)
 
+	// The backlog chart has fewer points than the hour has steps, so each point takes the maximum of several.
 	if h.backlog == nil {
 		h.backlog = slices.Repeat([]int64{noData}, backlogPoints)
 	}
@@ -315,7 +317,7 @@ func fillGaps(points []int64) {
 	}
 }
 
-// add adds the sums of w to those of v, and keeps the higher one of the other values.
+// add merges w into v. Counters are added up, and gauges keep their maximum.
 func (v *values) add(w *values) {
 	for c := range v {
 		if isCounter(c) {

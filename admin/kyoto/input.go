@@ -27,7 +27,8 @@ type input struct {
 	err    error // set if a procedure that changes the store would ignore a parameter
 }
 
-// add sets a parameter, replacing any earlier value.
+// add records a parameter, replacing any earlier value. It sets in.err if the procedure would ignore the parameter, and
+// so change more than the client intends.
 func (in *input) add(key, value string) {
 	earlier, repeated := in.values[key]
 	in.values[key] = value
@@ -35,7 +36,7 @@ func (in *input) add(key, value string) {
 	name := strings.TrimPrefix(in.route.Path, Prefix)
 	deletes := in.route.Has(routes.Mutates) && name != "synchronize"
 	narrows := routes.IsSelector(key) || (value != "" && routes.IsInstruction(key)) // as in queue=mail
-	namesTarget := key == "DB" || key == "ts"                                       // the database, or the time up to which logs are removed
+	namesTarget := key == "DB" || key == "ts"                                       // the database, or a cutoff time
 	switch {
 	case in.route.AsksForDryRun(key, value):
 		in.refuse(key, "would be ignored: "+name+" has no dry run")
@@ -54,10 +55,11 @@ func (in *input) refuse(key, why string) {
 // readInput returns the parameters of a call to the named procedure. They come from the query and from the body of a
 // POST, which takes precedence.
 //
-// It refuses a call with a safety parameter that would be ignored. For example, ignoring dry_run or queue=mail on a
-// deletion would delete more than the client intends.
+// It returns an error for a parameter that the procedure does not support but cannot safely ignore, such as dry_run or
+// queue=mail on a deletion.
 func (c *call) readInput(procedure string) (map[string]string, error) {
-	// in.add collects the parameters, and sets in.err for an ignored safety parameter.
+	// A procedure has the same effect with any method, so the rules of its POST route apply. in.add checks each
+	// parameter against them, and sets in.err.
 	in := input{route: findRoute(http.MethodPost, procedure).Route, values: map[string]string{}}
 	decodeForm(in.add, c.r.URL.RawQuery)
 	if c.r.Method != http.MethodPost {
@@ -101,8 +103,8 @@ func (c *call) readBody() (string, error) {
 	return body.String(), nil
 }
 
-// slot is a call's claim on Handler.largeBodySlots. It is separate from the call so that the decoded input can be freed while
-// the response is written.
+// slot is a call's claim on Handler.largeBodySlots. It is separate from the call so that the decoded input can be freed
+// while the response is written.
 type slot struct {
 	pool chan struct{}
 	held bool
@@ -132,9 +134,9 @@ func (in *input) mentionsSafetyParameter(body string) bool {
 
 	previous := ""
 	for word := range strings.FieldsFuncSeq(body, isSeparator) {
-		isOption := word == "command" || word == "hard" || word == "ts"
-		isOtherDatabase := previous == "DB" && word != "0"
-		mustNotIgnore := routes.IsSelector(word) || routes.IsInstruction(word)
+		isOption := word == "command" || word == "hard" || word == "ts"        // of synchronize and ulog_remove
+		isOtherDatabase := previous == "DB" && word != "0"                     // the only database has the number 0
+		mustNotIgnore := routes.IsSelector(word) || routes.IsInstruction(word) // such as "queue"
 		if isOption || mustNotIgnore || isOtherDatabase || in.route.AsksForDryRun(previous, word) {
 			return true
 		}

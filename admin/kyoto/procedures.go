@@ -84,7 +84,7 @@ func logicError(message string) *rpcError {
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	name := strings.TrimPrefix(r.URL.Path, Prefix)
 	proc, ok := procedures[name]
-	route := findRoute(r.Method, name)
+	route := findRoute(r.Method, name) // checks the HTTP method, and supplies the reason for a refusal
 	if !ok || route.Handler != routes.RPC {
 		status, reason := route.Refusal(w.Header())
 		Refuse(w, status, reason)
@@ -175,7 +175,7 @@ func echo(_ context.Context, c *call) error {
 	return nil
 }
 
-// purge is the procedure "clear".
+// purge implements the procedure "clear", which purges all queues.
 func purge(_ context.Context, c *call) error {
 	if c.r.Method == http.MethodGet && c.h.FromBrowser(c.r) {
 		return &rpcError{http.StatusForbidden, "a browser cannot call clear with GET: use POST"}

@@ -160,6 +160,9 @@ type codecEstimate struct {
 	base64Size, urlSize int
 }
 
+// add adds the estimated size of s in base64 and in URL encoding, and notes whether s needs encoding at all. It looks
+// only at the first maxPlain bytes. The estimates are inexact, but follow Kyoto Tycoon's, so that both choose the same
+// encoding.
 func (e *codecEstimate) add(s string) {
 	if len(s) > maxPlain {
 		s = s[:maxPlain]

@@ -104,7 +104,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = http.NewResponseController(w).SetWriteDeadline(deadline.Add(time.Second)) // leaves time to report a timeout
 
 	// Only a server that has no master exports metrics by queue, and only for the requested queues.
-	source := h.source()
+	source := h.source() // the store, or nil while it recovers
 	leads := source != nil && source.Master() == ""
 	if !leads || len(queueFilter) == 0 {
 		noQueues, noClasses := &table[storage.QueueStats]{}, &classTables{}
@@ -165,8 +165,8 @@ func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.Queu
 	})
 }
 
-// collectQueues adds the wanted queues to t, and their job classes to classes. It fails if the scan exceeds scanTimeout or
-// ctx is done. It waits for a turn of h.turns, which the caller must not have already. The Source does its own locking.
+// collectQueues adds the wanted queues to t, and their job classes to classes. It fails after scanTimeout, or if ctx is
+// done. Scans run one at a time, so it must not be called from within another. The Source does its own locking.
 func (h *handler) collectQueues(ctx context.Context, source Source, wanted filter, t *table[storage.QueueStats], classes *classTables) error {
 	return h.scanThrottle.Take(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, scanTimeout)

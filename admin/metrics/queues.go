@@ -110,6 +110,8 @@ var escape = strings.NewReplacer(`\`, `\\`, "\n", `\n`, `"`, `\"`)
 
 func labelPair(name, text string) string { return name + `="` + escape.Replace(text) + `"` }
 
+// add appends a row for v. Its labels go to t.rows, and its value for each series to t.values, a flat slice that holds
+// one row after another.
 func (t *table[T]) add(labels string, v *T) {
 	t.rows = append(t.rows, labels)
 	for i := range t.families {

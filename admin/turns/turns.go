@@ -22,7 +22,7 @@ type Turns struct {
 // New returns an idle Turns.
 func New() *Turns { return &Turns{token: make(chan struct{}, 1)} }
 
-// Take waits for the caller's turn, runs do through Aside, and returns its error. If ctx is done while it waits, it
+// Take waits for the caller's turn, runs do, and returns its error. If ctx is done while it waits, it
 // returns ctx.Err() without calling do. The function do must not call Take on the same Turns, because it would wait for
 // itself.
 func (t *Turns) Take(ctx context.Context, do func() error) (err error) {
@@ -33,13 +33,14 @@ func (t *Turns) Take(ctx context.Context, do func() error) (err error) {
 	}
 
 	begun := time.Now()
-	defer t.endTurn(begun)
+	defer t.endTurn(begun) // the longer the call, the longer the pause before the next
 
-	Aside(func() { err = do() })
+	Aside(func() { err = do() }) // runs it on a low-priority thread, and waits
 	return err
 }
 
-// endTurn charges the call that started at begun, and frees the turn after any pause that is due.
+// endTurn lets the next call run, after a pause if needed to keep calls to half of the time. Each call moves
+// t.chargedUntil forward by twice its duration. The pause lasts until that time is at most burst ahead of the clock.
 func (t *Turns) endTurn(begun time.Time) {
 	now := time.Now()
 	if t.chargedUntil.Before(begun) {
