@@ -14,7 +14,7 @@ const maxClassRead = 1 << 20
 // has returned nil.
 func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	s := c.s
-	r, skipped, err := c.lockAndFindAckTarget(failedAckLogSpace, queue.ToAck, name, p)
+	reservation, skipped, err := c.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, p)
 	if err != nil {
 		return err
 	}
@@ -22,15 +22,15 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	// An ack without a receipt applies to the session's oldest job, which may be the wrong one: a worker gets A, skips
 	// it without a reply, then gets and acks B. If that seems to have happened, keep A as a dead letter.
 	if skipped {
-		c.burySkippedAsFailedLocked(r, reason)
+		c.burySkippedAsFailedLocked(reservation, reason)
 		s.unlockIndex()
 		return nil
 	}
 
 	// Copy what is needed and unlock, because the body may have to be read from disk.
-	receipt := r.Receipt
-	jobLogEntry := r.Note()
-	message := s.copyReservedLocked(r)
+	receipt := reservation.Receipt
+	jobLogEntry := reservation.Note()
+	message := s.copyReservedLocked(reservation)
 	s.unlockIndex()
 
 	// The job class is usually known since the delivery. If not, parse it from the body.
@@ -55,7 +55,7 @@ func (c *Session) burySkippedAsFailedLocked(r *queue.Reservation, reason []byte)
 func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class []byte) error {
 	const failed = true
 	s := c.s
-	if err := c.lockIndexWithLogSpace(failedAckLogSpace); err != nil {
+	if err := c.lockIndexWithLogSpace(minFailedAckLogSpace); err != nil {
 		return err
 	}
 	defer s.unlockIndex()
@@ -67,7 +67,7 @@ func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class 
 	}
 
 	// If the log is short of space, the ack goes ahead without the class.
-	if !s.admission.acksFitLocked(logSpaceForFailedAck(reason, class)) {
+	if !s.admission.logFitsRecordsLocked(logSpaceForFailedAck(reason, class)) {
 		class = nil
 	}
 
@@ -85,12 +85,12 @@ func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class 
 	return nil
 }
 
-// failedAckLogSpace is the log space for a handled failure with a short reason, in units of bodylessRecordBytes.
-const failedAckLogSpace = 3
+// minFailedAckLogSpace is the log space for a handled failure with a short reason, in units of bodylessRecordBytes.
+const minFailedAckLogSpace = 3
 
 // logSpaceForFailedAck returns the log space for a handled failure with this reason and class, in units of bodylessRecordBytes.
 func logSpaceForFailedAck(reason, class []byte) int64 {
-	return failedAckLogSpace + int64(len(class))/bodylessRecordBytes + int64(len(reason))/bodylessRecordBytes
+	return minFailedAckLogSpace + int64(len(class))/bodylessRecordBytes + int64(len(reason))/bodylessRecordBytes
 }
 
 // classOf returns the job class in the payload of a reserved message, or nil. It may read the body from disk, so the

@@ -94,9 +94,9 @@ func (change *bulkChange) limitToCounted(sel *selection) {
 }
 
 // countWithoutPreview counts the messages of an action without a token. If lists is true, it narrows sel to them.
-func (s *Store) countWithoutPreview(ctx context.Context, sel *selection, lists bool) (count actionCount, err error) {
+func (s *Store) countWithoutPreview(ctx context.Context, sel *selection, listsIDs bool) (count actionCount, err error) {
 	sel.enableMatchDetails(ctx)
-	if lists {
+	if listsIDs {
 		count.matches, err = s.countAndList(ctx, sel)
 	} else {
 		count.matches, err = s.count(ctx, sel)
@@ -107,18 +107,18 @@ func (s *Store) countWithoutPreview(ctx context.Context, sel *selection, lists b
 
 // recountPreviewed counts the confirmed messages that still match. If they were too many to list, it returns a
 // *ChangedError when their number has grown.
-func (s *Store) recountPreviewed(ctx context.Context, sel *selection, c *confirmation) (actionCount, error) {
+func (s *Store) recountPreviewed(ctx context.Context, sel *selection, preview *confirmation) (actionCount, error) {
 	if sel.ids == nil {
 		sel.uncounted = map[uint64]bool{}
 		s.noteUncountedReservations(sel)
 	}
 
 	n, err := s.count(ctx, sel)
-	lacksList := sel.needsList() && sel.countedIDs == nil
-	if err == nil && lacksList && n > c.count {
+	tooManyToList := sel.needsList() && sel.countedIDs == nil
+	if err == nil && tooManyToList && n > preview.count {
 		err = &ChangedError{n}
 	}
-	return actionCount{matches: n, unreadable: c.unreadable, uncounted: sel.uncounted}, err
+	return actionCount{matches: n, unreadable: preview.unreadable, uncounted: sel.uncounted}, err
 }
 
 // noteUncountedReservations adds to sel.uncounted the running jobs, which may yet return to the selected state.

@@ -23,14 +23,14 @@ const (
 
 // actions tracks the goroutines that run actions on the master. The index lock guards it.
 type actions struct {
-	ctx      context.Context
-	stop     context.CancelFunc    // interrupts all
-	running  map[string]*actionRun // by id
-	counting int                   // requests that have passed reserveActionCapacity, but have not started
-	resume   bool                  // false during recovery, and in a passive store
+	ctx           context.Context
+	stop          context.CancelFunc    // interrupts all
+	running       map[string]*actionRun // by id
+	reservedSlots int                   // requests that have passed reserveActionCapacity, but have not started
+	storeStarted  bool                  // false during recovery, and in a passive store
 
-	confirmations []*confirmation // newest first
-	deletes       []*bulkChange   // from their decision to their end; see admitUpdateLocked
+	confirmations  []*confirmation // newest first
+	runningDeletes []*bulkChange   // from their decision to their end; see admitUpdateLocked
 }
 
 func newActions() actions {
@@ -49,7 +49,7 @@ func (as *actions) interruptLocked(id string) {
 
 // forgetDeleteLocked removes change from the deletes that updates by job key must take into account.
 func (as *actions) forgetDeleteLocked(change *bulkChange) {
-	as.deletes = slices.DeleteFunc(as.deletes, func(other *bulkChange) bool { return other == change })
+	as.runningDeletes = slices.DeleteFunc(as.runningDeletes, func(other *bulkChange) bool { return other == change })
 }
 
 // reserveActionCapacity counts a new action against the limit on running actions. It fails at the limit, or if the
@@ -60,7 +60,7 @@ func (s *Store) reserveActionCapacity() error {
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
-	if n := len(s.actions.running) + s.actions.counting; n >= maxRunningActions {
+	if n := len(s.actions.running) + s.actions.reservedSlots; n >= maxRunningActions {
 		all := s.allProgressLocked()
 		oldest := "still counting its messages"
 		if i := slices.IndexFunc(all, func(p actionProgress) bool { return !p.Ended }); i >= 0 {
@@ -68,7 +68,7 @@ func (s *Store) reserveActionCapacity() error {
 		}
 		return fmt.Errorf("%d actions are running: wait for one to finish, or stop one; the oldest is %s", n, oldest)
 	}
-	s.actions.counting++
+	s.actions.reservedSlots++
 	return nil
 }
 
@@ -80,24 +80,24 @@ func (s *Store) saveAndLaunchAction(req ActionRequest, change *bulkChange, count
 		return Action{}, err
 	}
 
-	logSpace := requestLogSpace(run.storedBytes())
+	logSpace := logSpaceForAction(run.storedBytes())
 	if err := s.internalSession().lockIndexWithLogSpace(logSpace); err != nil {
 		return Action{}, err
 	}
-	progress, err := s.addActionLocked(run, &req, count)
+	progress, err := s.addAndLaunchActionLocked(run, &req, count)
 	s.unlockIndex()
 	if err != nil {
 		return Action{}, err
 	}
 
 	req.Filter.IDs = nil // the returned Action omits the list, which can be long
-	started := progress.action(req)
+	started := progress.toAction(req)
 	err = s.commitAdmin() // waits until the saved action is in the log
 	return started, err
 }
 
-// addActionLocked adds run to the stored actions and starts its goroutine. It returns the initial progress.
-func (s *Store) addActionLocked(run *actionRun, req *ActionRequest, count actionCount) (actionProgress, error) {
+// addAndLaunchActionLocked adds run to the stored actions and starts its goroutine. It returns the initial progress.
+func (s *Store) addAndLaunchActionLocked(run *actionRun, req *ActionRequest, count actionCount) (actionProgress, error) {
 	if err := s.checkActionStartLocked(req, run.change, count); err != nil {
 		return actionProgress{}, err
 	}
@@ -127,7 +127,7 @@ func (s *Store) newActionRun(req *ActionRequest, change *bulkChange, count actio
 	spared := map[uint64]bool{}
 	maps.Copy(spared, change.spared)
 	maps.Copy(spared, count.uncounted)
-	return &actionRun{s: s, change: change, rate: req.Rate, request: encoded, ids: encodeIDs(req, spared)}, nil
+	return &actionRun{s: s, change: change, rate: req.Rate, encodedRequest: encoded, encodedIDs: encodeIDs(req, spared)}, nil
 }
 
 // checkActionStartLocked returns an error if an action cannot start now that its messages are counted.
@@ -135,10 +135,10 @@ func (s *Store) checkActionStartLocked(req *ActionRequest, change *bulkChange, c
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
-	if change.deletesReadyOrDelayed() && !slices.Contains(s.actions.deletes, change) {
+	if change.deletesReadyOrDelayed() && !slices.Contains(s.actions.runningDeletes, change) {
 		return errSelectionExpired // the master changed during the count
 	}
-	if req.Do == Redrive && count.matches > 0 && s.quorum.refuses() {
+	if req.Do == Redrive && count.matches > 0 && s.quorum.refusesEnqueues() {
 		return ErrFewSlaves // a running action would wait for them
 	}
 	return nil
@@ -154,8 +154,8 @@ func newActionProgress(change *bulkChange, count actionCount, existing []actionP
 	return progress
 }
 
-// requestLogSpace is the log space for starting an action whose request has size bytes, in units of bodylessRecordBytes.
-func requestLogSpace(size int) int64 {
+// logSpaceForAction is the log space for starting an action whose request has size bytes, in units of bodylessRecordBytes.
+func logSpaceForAction(size int) int64 {
 	return int64(min(size, maxActionBytes))/bodylessRecordBytes + 2*progressLogSpace
 }
 
@@ -165,13 +165,13 @@ func (s *Store) canLogActionLocked(size int) bool {
 	return s.ix.Format() >= queue.Format3 && size <= maxActionBytes
 }
 
-func (r *actionRun) storedBytes() int { return len(r.request) + len(r.ids) }
+func (r *actionRun) storedBytes() int { return len(r.encodedRequest) + len(r.encodedIDs) }
 
 // saveLocked stores the action's request, IDs and progress in the admin state.
 func (r *actionRun) saveLocked() {
 	s, p := r.s, &r.actionProgress
-	s.setActionLocked(p, requestPrefix, r.request)
-	s.setActionLocked(p, idsPrefix, r.ids)
+	s.setActionLocked(p, requestPrefix, r.encodedRequest)
+	s.setActionLocked(p, idsPrefix, r.encodedIDs)
 	s.saveProgressLocked(p)
 }
 
@@ -179,19 +179,19 @@ func (r *actionRun) saveLocked() {
 func (s *Store) resumeActions() {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	s.actions.resume = true
+	s.actions.storeStarted = true
 	s.resumeActionsLocked()
 }
 
 // resumeActionsLocked discards the state left from an earlier term as master. If the store has started and accepts
 // changes, it then launches every unfinished action.
 func (s *Store) resumeActionsLocked() {
-	for _, c := range s.actions.confirmations {
-		c.updated = nil // another master may have updated its messages
-		c.outdated = true
+	for _, preview := range s.actions.confirmations {
+		preview.updatedIDs = nil // another master may have updated its messages
+		preview.outdated = true
 	}
-	s.actions.deletes = nil
-	if !s.actions.resume || s.checkAcceptsChangesLocked() != nil {
+	s.actions.runningDeletes = nil
+	if !s.actions.storeStarted || s.checkAcceptsChangesLocked() != nil {
 		return
 	}
 	for id := range s.actions.running { // left over from an earlier term
@@ -215,31 +215,31 @@ type actionRun struct {
 	rate      float64
 	resumed   bool // it continues after a restart or a change of master
 
-	request, ids []byte // as stored
+	encodedRequest, encodedIDs []byte // as stored
 }
 
 // resumeLocked restarts an unfinished bulk action in the background, from its saved progress p. It is called after a
 // restart, or a promotion to master.
 func (s *Store) resumeLocked(p actionProgress) {
 	run := &actionRun{actionProgress: p, s: s, resumed: true}
-	run.request, run.ids = s.storedRequestAndIDsLocked(p.id)
+	run.encodedRequest, run.encodedIDs = s.storedRequestAndIDsLocked(p.id)
 
 	// An action with an unreadable request is launched too, so that its failure is recorded like any other.
-	request, requestErr := decodeRequest(run.request)
-	excludedIDs, idsErr := decodeIDs(run.ids, &request) // also puts the selected IDs into request
+	request, requestErr := decodeRequest(run.encodedRequest)
+	sparedIDs, idsErr := decodeIDs(run.encodedIDs, &request) // also puts the selected IDs into request
 	readErr := cmp.Or(requestErr, idsErr, request.check())
 
 	// Rebuild the change with its original cutoff, so that it leaves out the messages that have arrived since.
 	change := request.bulkChange()
 	change.setCutoff(p.Until)
-	change.spared = excludedIDs
+	change.spared = sparedIDs
 	run.change = change
 	run.rate = request.Rate
 
 	// A delete must not remove a job that a producer updates from now on. Updates check this list to avoid that, so
 	// add to it before the lock is released.
 	if change.deletesReadyOrDelayed() {
-		s.actions.deletes = append(s.actions.deletes, change)
+		s.actions.runningDeletes = append(s.actions.runningDeletes, change)
 	}
 
 	run.launchLocked(func() error {
@@ -312,12 +312,12 @@ func (r *actionRun) runPass() error {
 	change := *r.change
 	isFirstPass := r.Pass == passReady
 	change.skipReserved = isFirstPass && change.kind == Delete
-	pass := r.Pass % passesPerRound
-	if pass == passDelayed {
+	passKind := r.Pass % passesPerRound
+	if passKind == passDelayed {
 		change.state = Delayed
 	}
 
-	if err := r.updateTreeForPass(&change, pass); err != nil && !errors.Is(err, ErrNotFound) {
+	if err := r.updateTreeForPass(&change, passKind); err != nil && !errors.Is(err, ErrNotFound) {
 		return err
 	}
 	return r.runSteps(&change)
@@ -340,12 +340,12 @@ func (r *actionRun) updateTreeForPass(change *bulkChange, pass int) error {
 // endRound reports whether messages remain for another round. Those that workers have taken out of the selected states
 // no longer count.
 func (r *actionRun) endRound() (again bool, err error) {
-	left, err := r.s.count(r.ctx, new(r.change.selection))
+	remaining, err := r.s.count(r.ctx, new(r.change.selection))
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, err
 	}
-	r.Total = r.Done + left
-	return left > 0 && r.Pass+1 < maxRounds*passesPerRound, nil
+	r.Total = r.Done + remaining
+	return remaining > 0 && r.Pass+1 < maxRounds*passesPerRound, nil
 }
 
 // runSteps applies change to the remaining messages in its state, in steps of a limited size. It sleeps between the
@@ -358,10 +358,10 @@ func (r *actionRun) runSteps(change *bulkChange) error {
 
 	// r.Total is how many messages matched when the action started. Jobs that fail later are delayed for a retry, and
 	// may then match too. An action on only delayed messages therefore stops at the total.
-	stopAtTotal := change.state == Delayed && !change.spansStates()
+	onlyDelayed := change.state == Delayed && !change.spansStates()
 
 	for r.ctx.Err() == nil {
-		if stopAtTotal {
+		if onlyDelayed {
 			remaining := r.Total - r.Done
 			limit = int(min(int64(limit), remaining))
 			if limit <= 0 {
@@ -372,13 +372,13 @@ func (r *actionRun) runSteps(change *bulkChange) error {
 		s.checkpointer.catchUpIfMemoryLow()
 
 		// change.action points to r. Through it, the step advances the cursor r.At and adds to r.Done.
-		moved, _, done, err := session.runBulkStep(change, r.At, limit)
+		moved, _, reachedEnd, err := session.runBulkStep(change, r.At, limit)
 		switch {
 		case errors.Is(err, ErrFewSlaves): // wait for slaves to reconnect, as after a restart or a promotion
 			nextStepAt = time.Now().Add(time.Second)
 		case err != nil:
 			return err
-		case done:
+		case reachedEnd:
 			return nil
 		case r.rate > 0:
 			nextStepAt = nextStepAt.Add(r.timeToMove(moved))
@@ -437,7 +437,7 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 	r.addDone(int64(moved))
 	r.At, r.StepLSN = next, 0
 	size := r.storedBytes()
-	if r.Volatile && s.canLogActionLocked(size) && s.admission.acksFitLocked(requestLogSpace(size)) {
+	if r.Volatile && s.canLogActionLocked(size) && s.admission.logFitsRecordsLocked(logSpaceForAction(size)) {
 		r.Volatile = false // the format was upgraded
 		r.saveLocked()
 	} else {
@@ -464,19 +464,19 @@ func (r *actionRun) finish(err error) {
 // of a write.
 func (s *Store) CancelAction(id string) error {
 	s.indexMu.Lock()
-	p, ok := s.progressLocked(id)
-	refused := s.checkAcceptsChangesLocked()
-	if ok && !p.Ended && (p.Volatile || refused == nil) {
+	p, found := s.progressLocked(id)
+	writeErr := s.checkAcceptsChangesLocked()
+	if found && !p.Ended && (p.Volatile || writeErr == nil) {
 		s.endActionLocked(&p, errors.New("stopped"))
 	}
 	s.indexMu.Unlock()
 	switch {
-	case !ok:
+	case !found:
 		return ErrNotFound
 	case p.Volatile:
 		return nil
-	case refused != nil:
-		return refused
+	case writeErr != nil:
+		return writeErr
 	}
 	return s.commitAdmin()
 }

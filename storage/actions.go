@@ -189,7 +189,7 @@ func (s *Store) checkActionDestination(change *bulkChange) error {
 func (s *Store) releaseActionCapacity(change *bulkChange) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	s.actions.counting--
+	s.actions.reservedSlots--
 	if change.action == nil {
 		s.actions.forgetDeleteLocked(change)
 	}
@@ -207,7 +207,7 @@ func (r *ActionRequest) bulkChange() *bulkChange {
 	change.countedAtMS = r.SelectedMS
 	change.groupLimit = r.GroupLimit
 	if r.Filter.Live {
-		change.newLimit = r.GroupLimit
+		change.exceptGroupLimit = r.GroupLimit
 	}
 	return change
 }
@@ -226,7 +226,7 @@ func (s *Store) countMessages(ctx context.Context, name []byte, state MessageSta
 	sel := newSelection(string(name), state, f)
 	sel.classTally = t
 	s.indexMu.Lock()
-	s.excludeLaterLocked(&sel)
+	s.limitToExistingLocked(&sel)
 	s.indexMu.Unlock()
 	return s.count(ctx, &sel)
 }

@@ -233,7 +233,7 @@ func (s *Store) eachStillInState(
 		if q == nil || q.Num != r.Queue {
 			break
 		}
-		if now, ok := s.ix.LaneNow(q, r.Lane, &rows[i]); ok && now == r.Lane {
+		if currentLane, ok := s.ix.LaneNow(q, r.Lane, &rows[i]); ok && currentLane == r.Lane {
 			use(&rows[i])
 		}
 	}
@@ -325,12 +325,12 @@ type MessageID struct {
 // States returns the states of those given messages that still exist. It brings the tree up to date once for all of
 // them. They must have no message group, like those of recurring jobs: each missing one would otherwise cost a lookup
 // in every group.
-func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
+func (s *Store) States(ids []MessageID) (map[MessageID]MessageState, error) {
 	if _, err := s.checkpointForSearch(nil, queue.LaneReady); err != nil {
 		return nil, err
 	}
-	states := make(map[MessageID]MessageState, len(of))
-	for _, m := range of {
+	states := make(map[MessageID]MessageState, len(ids))
+	for _, m := range ids {
 		found, err := s.findMessage([]byte(m.Queue), messageLookup{id: m.ID, readyRange: groupOrders(0), treeUpToDate: true})
 		switch {
 		case err == nil:
@@ -413,12 +413,12 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, stateC
 	}
 
 	// Check the row against the index. If the tree's version has changed, the row is first read again from source.
-	source := checkpoint.LaneRange{
+	rereadFrom := checkpoint.LaneRange{
 		Queue: queueNum,
 		Lane:  lane,
 		Cut:   lookup.maxBody, // the body is truncated to this length
 	}
-	m, err = s.currentMessageOf(name, source, row, version)
+	m, err = s.currentMessageOf(name, rereadFrom, row, version)
 	if err != nil {
 		return m, false, err
 	}

@@ -24,11 +24,11 @@ func (c *Session) classify(r *queue.Reservation, body []byte) {
 	c.s.Classes().Assign(r.Note(), c.class)
 }
 
-// A start or failover reads the bodies of the first resumedAtLeast leases, and continues with the others until
-// resumedPatience has elapsed. It cannot read them later, because their workers are waiting to ack.
+// A start or failover reads the bodies of the first minLeasesToClassify leases, and continues with the others until
+// classifyTimeLimit has elapsed. It cannot read them later, because their workers are waiting to ack.
 const (
-	resumedAtLeast  = 100
-	resumedPatience = 250 * time.Millisecond
+	minLeasesToClassify = 100
+	classifyTimeLimit   = 250 * time.Millisecond
 )
 
 // classifyResumed gives the resumed leases their job classes, and their bodies for the job log.
@@ -40,7 +40,7 @@ func (s *Store) classifyResumed() {
 	c := s.internalSession()
 	began := time.Now()
 	for i, r := range resumed {
-		if i >= resumedAtLeast && time.Since(began) > resumedPatience {
+		if i >= minLeasesToClassify && time.Since(began) > classifyTimeLimit {
 			return
 		}
 		c.classifyFromDisk(r)
@@ -70,55 +70,55 @@ func (c *Session) classifyFromDisk(r *queue.Reservation) {
 }
 
 const (
-	maxTallied   = 1000    // job classes in a Breakdown
-	purgeTallied = 100_000 // messages that are read to describe a purge
+	maxClassesPerGroup = 1000    // job classes in a Breakdown
+	maxPurgeTallyRows  = 100_000 // messages that are read to describe a purge
 )
 
-// errTallySpent ends a count whose classTally has reached a limit.
-var errTallySpent = errors.New("the scan has reached its limit")
+// errScanLimitReached ends a count whose classTally has reached a limit.
+var errScanLimitReached = errors.New("the scan has reached its limit")
 
 // classTally counts the messages of a selection by job class. It reads their bodies during the search, when the index
 // is not locked. It belongs to the goroutine that counts.
 type classTally struct {
-	rows, bytes int64                       // the remaining read budget
-	groupOf     func(row *queue.Row) uint64 // returns a row's error group; nil: all are in group 0
+	rowsLeft, bytesLeft int64                       // the remaining read budget
+	groupOf             func(row *queue.Row) uint64 // returns a row's error group; nil: all are in group 0
 
-	batch   map[uint64]tallied          // the matches of the current search, by ID
-	counts  map[uint64]map[string]int64 // by group and job class
-	partial bool
+	batchByID map[uint64]groupAndClass    // the matches of the current search, by ID
+	counts    map[uint64]map[string]int64 // by group and job class
+	partial   bool
 }
 
 // noErrorGroup is the error group of every message in a classTally without groupOf.
 const noErrorGroup = 0
 
-// tallied is the error group and job class of one message.
-type tallied struct {
+// groupAndClass is the error group and job class of one message.
+type groupAndClass struct {
 	group uint64
 	class string
 }
 
 func newClassTally(rows, bytes int64) *classTally {
 	return &classTally{
-		rows:   max(1, rows),
-		bytes:  bytes,
-		batch:  map[uint64]tallied{},
-		counts: map[uint64]map[string]int64{},
+		rowsLeft:  max(1, rows),
+		bytesLeft: bytes,
+		batchByID: map[uint64]groupAndClass{},
+		counts:    map[uint64]map[string]int64{},
 	}
 }
 
 // wrapMatch returns match, which may be nil, extended to note the job class of each match.
-func (t *classTally) wrapMatch(match func(*queue.Row) bool) func(*queue.Row) bool {
+func (t *classTally) wrapMatch(filter func(*queue.Row) bool) func(*queue.Row) bool {
 	var class []byte
 	return func(row *queue.Row) bool {
-		if match != nil && !match(row) {
+		if filter != nil && !filter(row) {
 			return false
 		}
 		class = jobinfo.AppendClass(class[:0], row.Body)
-		found := tallied{class: string(class)}
+		found := groupAndClass{class: string(class)}
 		if t.groupOf != nil {
 			found.group = t.groupOf(row)
 		}
-		t.batch[row.ID] = found
+		t.batchByID[row.ID] = found
 		return true
 	}
 }
@@ -128,30 +128,30 @@ func (t *classTally) add(id uint64) {
 	if t == nil {
 		return
 	}
-	found := t.batch[id]
+	found := t.batchByID[id]
 	switch counts := t.counts[found.group]; {
 	case counts == nil:
 		t.counts[found.group] = map[string]int64{found.class: 1}
-	case len(counts) < maxTallied || counts[found.class] > 0:
+	case len(counts) < maxClassesPerGroup || counts[found.class] > 0:
 		counts[found.class]++
 	default:
 		t.partial = true
 	}
 }
 
-// spendBudget subtracts what a search has read from the budget. It returns errTallySpent if the budget is used up and
+// spendBudget subtracts what a search has read from the budget. It returns errScanLimitReached if the budget is used up and
 // the scan is not done.
 func (t *classTally) spendBudget(rows, bytes int64, done bool) error {
 	if t == nil {
 		return nil
 	}
-	clear(t.batch)
-	t.rows -= rows
-	t.bytes -= bytes
-	if done || (t.rows > 0 && t.bytes > 0) {
+	clear(t.batchByID)
+	t.rowsLeft -= rows
+	t.bytesLeft -= bytes
+	if done || (t.rowsLeft > 0 && t.bytesLeft > 0) {
 		return nil
 	}
-	return errTallySpent
+	return errScanLimitReached
 }
 
 // breakdown returns the counts of one error group by job class, largest first.
@@ -170,10 +170,10 @@ func (t *classTally) breakdown(group uint64) apitypes.Breakdown {
 // many it has counted. Total is the same, unless it has stopped early: then it is the number of all messages in the
 // state.
 func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageState, f MessageFilter, limit int64) (apitypes.Backlog, error) {
-	t := newClassTally(limit, checkpoint.SearchBytes)
-	n, err := s.countMessages(ctx, name, state, f, t)
-	total := n
-	if errors.Is(err, errTallySpent) {
+	tally := newClassTally(limit, checkpoint.SearchBytes)
+	scanned, err := s.countMessages(ctx, name, state, f, tally)
+	total := scanned
+	if errors.Is(err, errScanLimitReached) {
 		q, _ := s.Queue(name)
 		total = q.inState(state)
 		if state == Ready && f.Live {
@@ -181,10 +181,10 @@ func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageStat
 		} else if state == Ready && f.AndDelayed {
 			total += q.Delayed
 		}
-		t.partial = true
+		tally.partial = true
 		err = nil
 	}
-	return apitypes.Backlog{Breakdown: t.breakdown(noErrorGroup), Scanned: n, Total: max(n, total)}, err
+	return apitypes.Backlog{Breakdown: tally.breakdown(noErrorGroup), Scanned: scanned, Total: max(scanned, total)}, err
 }
 
 // SelectClasses is SelectMessages that also returns the job classes of the selected messages. For all live messages of
@@ -201,7 +201,7 @@ func (s *Store) tallyPurge(ctx context.Context, sel selection, n int64) error {
 	if t == nil {
 		return nil
 	}
-	t.rows, t.bytes = purgeTallied, checkpoint.SearchBytes
+	t.rowsLeft, t.bytesLeft = maxPurgeTallyRows, checkpoint.SearchBytes
 	counted, err := s.count(ctx, &sel)
 	t.partial = t.partial || counted < n || err != nil
 	return ctx.Err()
@@ -213,7 +213,7 @@ func (s *Store) ErrorClasses(ctx context.Context, name []byte, state MessageStat
 	f := MessageFilter{Retrying: state == Delayed}
 	t := newClassTally(limit, checkpoint.SearchBytes)
 	t.groupOf = f.errorGroup
-	if _, err := s.countMessages(ctx, name, state, f, t); errors.Is(err, errTallySpent) {
+	if _, err := s.countMessages(ctx, name, state, f, t); errors.Is(err, errScanLimitReached) {
 		t.partial = true
 	} else if err != nil {
 		return nil, err

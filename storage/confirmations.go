@@ -23,7 +23,7 @@ const (
 	confirmationsKept = 100
 	confirmationLife  = time.Hour
 	maxStoredIDs      = 50_000  // of one action; as JSON they fit in maxActionBytes
-	listedWordsKept   = 250_000 // in the idSets of all confirmations: about 6 MiB
+	idEntriesKept     = 250_000 // in the idSets of all confirmations: about 6 MiB
 	updatedIDsKept    = 50_000  // of all confirmations
 )
 
@@ -41,7 +41,7 @@ type confirmation struct {
 	issued      time.Time       // of the token
 	countedIDs  idSet           // see selection.countedIDs
 	runningIDs  idSet           // see selection.runningIDs
-	updated     map[uint64]bool // IDs updated by job key since the count began; nil: unknown
+	updatedIDs  map[uint64]bool // IDs updated by job key since the count began; nil: unknown
 
 	count, unreadable int64 // as in Preview
 	outdated          bool  // there has been another master since
@@ -74,11 +74,11 @@ func (s *Store) issueToken(c *confirmation, sel *selection, p *Preview) string {
 
 // trimConfirmationsLocked drops the oldest confirmations beyond the limits, except for keep and those still counting.
 func (as *actions) trimConfirmationsLocked(keep *confirmation) {
-	kept, listed := 0, 0
+	seen, idEntries := 0, 0
 	as.confirmations = slices.DeleteFunc(as.confirmations, func(other *confirmation) bool {
-		kept++
-		listed += len(other.countedIDs) + len(other.runningIDs) + len(other.request.Filter.IDs)
-		return other != keep && other.token != "" && (kept > confirmationsKept || listed > listedWordsKept)
+		seen++
+		idEntries += len(other.countedIDs) + len(other.runningIDs) + len(other.request.Filter.IDs)
+		return other != keep && other.token != "" && (seen > confirmationsKept || idEntries > idEntriesKept)
 	})
 }
 
@@ -88,15 +88,15 @@ func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	s.actions.expireConfirmationsLocked()
-	s.excludeLaterLocked(sel)
+	s.limitToExistingLocked(sel)
 	c := &confirmation{
 		request: ActionRequest{
 			Queue:  sel.queue,
 			State:  sel.state,
 			Filter: sel.filter,
 		},
-		cutoff:  sel.cutoff,
-		updated: map[uint64]bool{},
+		cutoff:     sel.cutoff,
+		updatedIDs: map[uint64]bool{},
 	}
 	s.actions.confirmations = slices.Insert(s.actions.confirmations, 0, c)
 	return c
@@ -189,24 +189,24 @@ func (change *bulkChange) deletesReadyOrDelayed() bool {
 
 // protectUpdatedJobs makes a delete of waiting messages spare the updates that c has noted, and all later ones. It does
 // nothing for other changes, and returns errSelectionExpired if c no longer knows its updates. It takes the index lock
-// to add change to actions.deletes; call forgetDeleteLocked when the delete ends or fails to start.
+// to add change to actions.runningDeletes; call forgetDeleteLocked when the delete ends or fails to start.
 func (s *Store) protectUpdatedJobs(change *bulkChange, c *confirmation) error {
 	if !change.deletesReadyOrDelayed() {
 		return nil
 	}
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	if c.updated == nil || !slices.Contains(s.actions.confirmations, c) {
+	if c.updatedIDs == nil || !slices.Contains(s.actions.confirmations, c) {
 		return errSelectionExpired
 	}
-	change.spared = maps.Clone(c.updated)
-	s.actions.deletes = append(s.actions.deletes, change)
+	change.spared = maps.Clone(c.updatedIDs)
+	s.actions.runningDeletes = append(s.actions.runningDeletes, change)
 	return nil
 }
 
-// mayDeleteUpdate reports whether this delete could remove old after p has updated it in place. The caller must hold
+// mayDeleteAfterUpdate reports whether this delete could remove old after p has updated it in place. The caller must hold
 // the index lock.
-func (change *bulkChange) mayDeleteUpdate(old *queue.Message, p *PutRequest) bool {
+func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, p *PutRequest) bool {
 	sel, row := change.selection, old.Row()
 	otherGroup := sel.filter.GroupName != "" && sel.filter.GroupName != p.Group
 	otherState := sel.state == Delayed && row.Due == 0
@@ -229,7 +229,7 @@ func (change *bulkChange) mayDeleteUpdate(old *queue.Message, p *PutRequest) boo
 // admitUpdateLocked reports whether the ready message old may be updated in place by p, and if so notes the update.
 func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 	name := old.Queue().Name
-	if slices.ContainsFunc(as.deletes, func(change *bulkChange) bool { return change.queue == name && change.mayDeleteUpdate(old, p) }) {
+	if slices.ContainsFunc(as.runningDeletes, func(change *bulkChange) bool { return change.queue == name && change.mayDeleteAfterUpdate(old, p) }) {
 		return false
 	}
 
@@ -246,15 +246,15 @@ func (as *actions) noteUpdateLocked(old *queue.Message, p *PutRequest) {
 	row := old.Row()
 	for _, c := range as.confirmations {
 		group := c.request.Filter.GroupName
-		watchesQueue := c.updated != nil && c.request.Queue == name && c.request.State <= Delayed
+		watchesQueue := c.updatedIDs != nil && c.request.Queue == name && c.request.State <= Delayed
 		inGroup := group == "" || group == p.Group
 		if watchesQueue && row.Stamp() <= c.cutoff.arrival && inGroup {
-			c.updated[row.ID] = true
+			c.updatedIDs[row.ID] = true
 		}
 
-		if noted+len(c.updated) > updatedIDsKept {
-			c.updated = nil
+		if noted+len(c.updatedIDs) > updatedIDsKept {
+			c.updatedIDs = nil
 		}
-		noted += len(c.updated)
+		noted += len(c.updatedIDs)
 	}
 }

@@ -75,23 +75,23 @@ func (s *Store) checkpointDeadLetters() error {
 // ErrorGroups calls each for every error group of the named queue's dead letters. A nil name selects all queues, which
 // may have millions of groups. each must not block, because other searches wait meanwhile. ErrorGroups returns
 // ErrNotFound if the queue does not exist. The callback runs under Store.searchMu, so it must not start a search.
-func (s *Store) ErrorGroups(name []byte, each func(ErrorGroup)) error {
-	num, err := s.checkpointForSearch(name, queue.LaneDead)
+func (s *Store) ErrorGroups(name []byte, fn func(ErrorGroup)) error {
+	selectedQueue, err := s.checkpointForSearch(name, queue.LaneDead)
 	if err != nil {
 		return err
 	}
 
-	var queueNum uint32 // a queue's groups are consecutive, so its name is looked up once
-	var queueName string
+	var cachedNum uint32 // a queue's groups are consecutive, so its name is looked up once
+	var cachedName string
 	s.searchMu.Lock()
 	defer s.searchMu.Unlock()
-	err = s.checkpointer.file.ErrorGroups(num, func(g *schema.ErrorGroup) {
-		if g.Queue != queueNum {
+	err = s.checkpointer.file.ErrorGroups(selectedQueue, func(g *schema.ErrorGroup) {
+		if g.Queue != cachedNum {
 			s.indexMu.Lock()
-			queueNum, queueName = g.Queue, s.ix.NameOf(g.Queue)
+			cachedNum, cachedName = g.Queue, s.ix.NameOf(g.Queue)
 			s.indexMu.Unlock()
 		}
-		each(errorGroupOf(queueName, g))
+		fn(errorGroupOf(cachedName, g))
 	})
 	if err != nil {
 		return s.noteCorruption(err)
@@ -187,7 +187,7 @@ func (c *Session) expireDeadBefore(ctx context.Context, name string, diedBefore 
 
 // oldDeadLetters returns the leading rows that died no later than limit, and whether a younger one follows. It skips
 // those that a wrong clock has dated after now, which could otherwise hold up the rest for years. Times are in Unix ms.
-func oldDeadLetters(rows []queue.Row, limit, now int64) (old []queue.Row, last bool) {
+func oldDeadLetters(rows []queue.Row, limit, now int64) (old []queue.Row, reachedYounger bool) {
 	for _, row := range rows {
 		switch {
 		case row.More == nil || row.More.Died <= limit:

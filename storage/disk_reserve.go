@@ -53,7 +53,7 @@ func (cp *checkpointer) adjustDiskReserve(reserve *diskReserve) {
 		reserve.release()
 	case cp.admission.diskFull.Load():
 		// Keep the reserve while over half its size waits for a checkpoint, which would use up the freed space.
-		if cp.drained() && cp.admission.uncheckpointedBytes.Load() <= size/2 {
+		if cp.fewMessagesRemain() && cp.admission.uncheckpointedBytes.Load() <= size/2 {
 			reserve.release()
 		}
 	case reserve.file == nil && !cp.admission.filesRemoved.Load():
@@ -84,8 +84,8 @@ func (cp *checkpointer) diskBytes() int64 {
 	return tree + log
 }
 
-// drained reports whether the remaining messages are few, and take a small part of the store's files.
-func (cp *checkpointer) drained() bool {
+// fewMessagesRemain reports whether the remaining messages are few, and take a small part of the store's files.
+func (cp *checkpointer) fewMessagesRemain() bool {
 	cp.indexMu.Lock()
 	sum := cp.ix.Summary()
 	cp.indexMu.Unlock()

@@ -12,10 +12,10 @@ const queuesPerDueBatch = 50
 
 // dueQueuePlan is one queue's part of a batch of due messages.
 type dueQueuePlan struct {
-	turn   queue.DueTurn
-	limits checkpoint.DelayedRange // what to read, and how many messages to make ready
-	rows   []queue.Row             // read from the tree, if turn.Cold
-	next   queue.TimeKey           // where that read has stopped
+	turn    queue.DueTurn
+	limits  checkpoint.DelayedRange // what to read, and how many messages to make ready
+	rows    []queue.Row             // read from the tree, if turn.Cold
+	nextKey queue.TimeKey           // where that read has stopped
 }
 
 // runDue makes one batch of delayed messages ready, divided evenly among the queues that have due ones. If logFull is
@@ -50,7 +50,7 @@ func (t *timekeeper) readDueRows(plans []dueQueuePlan) (failed bool) {
 		}
 
 		var err error
-		plan.rows, plan.next, err = t.file.ReadDelayed(plan.limits)
+		plan.rows, plan.nextKey, err = t.file.ReadDelayed(plan.limits)
 		if err != nil {
 			_ = t.noteCorruption(err)
 			plan.turn.Cold = false
@@ -66,7 +66,7 @@ func (t *timekeeper) makeDueReadyLocked(plans []dueQueuePlan, version treeVersio
 	for i := range plans {
 		plan := &plans[i]
 		if plan.turn.Cold && t.treeUnchangedLocked(version) {
-			t.ix.FillDelayed(&plan.turn, plan.rows, plan.next)
+			t.ix.FillDelayed(&plan.turn, plan.rows, plan.nextKey)
 		}
 		t.ix.MakeReady(plan.turn.Queue, plan.limits.Rows)
 	}
@@ -113,12 +113,12 @@ func (t *timekeeper) hasPlentyReady(q queue.DueTurn) bool { return q.InMemory >=
 
 // unthrottledDueLimits returns what one queue may read if this many queues share the batch. It gets at most a quarter
 // of the batch's rows, and all of them together load about 1/64 of the memory budget.
-func unthrottledDueLimits(turn queue.DueTurn, queues int, now, budget int64) checkpoint.DelayedRange {
+func unthrottledDueLimits(q queue.DueTurn, queues int, now, budget int64) checkpoint.DelayedRange {
 	return checkpoint.DelayedRange{
-		Queue:     turn.Queue.Num,
-		From:      turn.From,
+		Queue:     q.Queue.Num,
+		From:      q.From,
 		Horizon:   now + timerLookahead.Milliseconds(),
-		PurgedID:  turn.PurgedID,
+		PurgedID:  q.PurgedID,
 		Rows:      timerBatchSize / max(queues, 4),
 		Bytes:     budget / 64 / int64(queues),
 		ReadBytes: skipBytes / int64(queues),

@@ -55,9 +55,9 @@ func (cp *checkpointer) loadColdLocked(p *queue.Preload) {
 func (cp *checkpointer) prepareToLead() error {
 	// Some records may have changed cold messages. Their rows must be up to date before a master loads them.
 	cp.indexMu.Lock()
-	changed := cp.ix.ColdChanged()
+	lastChangeLSN := cp.ix.ColdChanged()
 	cp.indexMu.Unlock()
-	if err := cp.catchUpTo(changed); err != nil {
+	if err := cp.catchUpTo(lastChangeLSN); err != nil {
 		return err
 	}
 	if !cp.indexMayBeStale() {

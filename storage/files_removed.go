@@ -34,7 +34,7 @@ func (a *admission) missingFile() string {
 	if folder.TreeMissing(a.dir) {
 		return folder.TreePath(a.dir)
 	}
-	if now, err := os.Stat(folder.LogPath(a.dir)); err == nil && !os.SameFile(now, a.logDir) {
+	if info, err := os.Stat(folder.LogPath(a.dir)); err == nil && !os.SameFile(info, a.logDir) {
 		return folder.LogPath(a.dir)
 	}
 	segment := a.ulog.ActivePath()

@@ -18,8 +18,8 @@ type findings struct {
 	filter MessageFilter
 	search jobinfo.Search
 
-	locatesMatches bool                       // the next matches may be displayed
-	large          map[uint64]*apitypes.Match // by ID, for bodies that are truncated for display
+	locatesMatches   bool                       // the next matches may be displayed
+	largeBodyMatches map[uint64]*apitypes.Match // by ID, for bodies that are truncated for display
 
 	unreadableRows []queue.Row // of the current search, without bodies; they may have left the state
 	unreadable     int64
@@ -28,19 +28,19 @@ type findings struct {
 // enableMatchDetails makes sel record its findings, and stop parsing bodies once ctx has ended. The caller must then
 // discard the result. Only one goroutine may use sel afterwards.
 func (sel *selection) enableMatchDetails(ctx context.Context) {
-	f := &findings{filter: sel.filter, search: sel.filter.search(), large: map[uint64]*apitypes.Match{}}
+	f := &findings{filter: sel.filter, search: sel.filter.search(), largeBodyMatches: map[uint64]*apitypes.Match{}}
 	sel.findings = f
 	if !sel.filter.searchesText() {
 		return
 	}
 
-	match := sel.filter.match(f.noteUnreadable)
+	passesFilter := sel.filter.match(f.noteUnreadable)
 	sel.match = func(row *queue.Row) bool {
-		if ctx.Err() != nil || !match(row) {
+		if ctx.Err() != nil || !passesFilter(row) {
 			return false
 		}
-		if f.locatesMatches && len(row.Body) > shownBytes && f.large[row.ID] == nil {
-			f.large[row.ID] = f.locate(new(messageOf(Ready, row)))
+		if f.locatesMatches && len(row.Body) > shownBytes && f.largeBodyMatches[row.ID] == nil {
+			f.largeBodyMatches[row.ID] = f.locate(new(messageOf(Ready, row)))
 		}
 		return true
 	}
@@ -62,7 +62,7 @@ func (f *findings) noteCorrupt(n int64) {
 
 // tallyUnreadableBodies ends a search of the given state. It counts the unreadable rows that are in the selected states,
 // since the tree also has rows of reserved and purged messages. It takes the index lock.
-func (s *Store) tallyUnreadableBodies(sel *selection, state MessageState) {
+func (s *Store) tallyUnreadableBodies(sel *selection, searchedState MessageState) {
 	f := sel.findings
 	if f == nil {
 		return
@@ -71,8 +71,8 @@ func (s *Store) tallyUnreadableBodies(sel *selection, state MessageState) {
 	for rows := range slices.Chunk(f.unreadableRows, messagesPerStep) {
 		s.lockIndex()
 		for i := range rows {
-			now, ok := s.stateLocked(sel.queue, state, &rows[i])
-			if ok && slices.Contains(sel.states(), now) {
+			currentState, ok := s.stateLocked(sel.queue, searchedState, &rows[i])
+			if ok && slices.Contains(sel.states(), currentState) {
 				f.unreadable++
 			}
 		}
@@ -106,7 +106,7 @@ func (f *findings) locateMatches(messages []Message) {
 	}
 	for i := range messages {
 		m := &messages[i]
-		m.Match = f.large[m.ID]
+		m.Match = f.largeBodyMatches[m.ID]
 		if m.Match == nil {
 			m.Match = f.locate(m)
 		}

@@ -82,12 +82,12 @@ func (s *Store) UpgradeFormat() error { return s.UpgradeFormatTo(queue.NewestFor
 func (s *Store) UpgradeFormatTo(format int) error {
 	s.lockIndex()
 	format = min(format, s.readableFormatLocked())
-	due := format > max(s.stagedFormat, queue.RecordFormat) && s.checkAcceptsChangesLocked() == nil && !s.admission.diskFull.Load()
-	if due {
+	upgrade := format > max(s.stagedFormat, queue.RecordFormat) && s.checkAcceptsChangesLocked() == nil && !s.admission.diskFull.Load()
+	if upgrade {
 		s.stageSystemLocked(&queue.Op{Kind: queue.KindFormat, ID: uint64(format)})
 	}
 	s.unlockIndex()
-	if !due {
+	if !upgrade {
 		return nil
 	}
 	return s.flush()

@@ -24,25 +24,25 @@ type gatherPolicy struct {
 	slowTrials, probes int // see probe: trials since the last one, and how many have failed in a row
 
 	roundTimes             [3]time.Duration // how long the last rounds took
-	ended                  time.Duration    // when the last round ended
+	lastRoundEnd           time.Duration    // when the last round ended
 	durableBefore, durable uint64           // it covered the records after the first LSN, up to the second
-	answered               int              // sessions that it covered
+	lastRoundSessions      int              // sessions that it covered
 	rejoined               int              // those of them that are pending again
-	target                 int              // pending sessions that make the next group complete
+	targetSessions         int              // pending sessions that make the next group complete
 }
 
 const (
 	gatherMax = 10 * time.Millisecond // no wait is longer, however slow the disk is
 
-	// A trial that pays adds 1 to the score, and any other subtracts gatherPenalty. Rounds wait from gatherScoreOn on.
-	gatherScoreMax = 16
-	gatherScoreOn  = 8
-	gatherPenalty  = 2
+	// A trial that pays adds 1 to the score, and any other subtracts gatherPenalty. Rounds wait from gatherScoreToWait on.
+	gatherScoreMax    = 16
+	gatherScoreToWait = 8
+	gatherPenalty     = 2
 
 	gatherProbeAfter     = 16 // trials before the first probe; each further one takes twice as many
 	gatherProbeDoublings = 6
 
-	gatherStale = 4 // after a pause of this many rounds, the sessions of the last round are no longer expected
+	gatherStaleRounds = 4 // after a pause of this many rounds, the sessions of the last round are no longer expected
 )
 
 // gatherTrial accounts for one wait, real or not.
@@ -81,7 +81,7 @@ func (p *gatherPolicy) join(lsn, sessionLastLSN uint64, now time.Duration) (star
 		if isReturning {
 			trial.rejoined++ // used to detect that the same clients keep coming back
 		}
-		if trial.pendingAtStart+trial.joined < p.target {
+		if trial.pendingAtStart+trial.joined < p.targetSessions {
 			return false
 		}
 	}
@@ -100,13 +100,13 @@ func (p *gatherPolicy) wasInLastRound(lsn uint64) bool {
 // round.
 func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Duration) {
 	p.dropDurable(durable)
-	round := p.roundTime()
-	if len(p.pending) >= p.target || now-p.ended > gatherStale*round {
+	roundTime := p.roundTime()
+	if len(p.pending) >= p.targetSessions || now-p.lastRoundEnd > gatherStaleRounds*roundTime {
 		return 0
 	}
-	wait = min(round, gatherMax)
+	wait = min(roundTime, gatherMax)
 	p.trial = gatherTrial{open: true, begin: now, deadline: now + wait, pendingAtStart: len(p.pending)}
-	if p.score < gatherScoreOn {
+	if p.score < gatherScoreToWait {
 		return 0
 	}
 	return wait
@@ -119,16 +119,16 @@ func (p *gatherPolicy) end(durable uint64, began, now time.Duration, lagging boo
 	if p.trial.open {
 		p.scoreTrial(p.trial.deadline)
 	}
-	covered := p.dropDurable(durable)
-	returning := covered
+	servedSessions := p.dropDurable(durable)
+	returningSessions := servedSessions
 	if lagging {
-		returning = max(p.answered-p.rejoined, 0)
+		returningSessions = max(p.lastRoundSessions-p.rejoined, 0)
 	}
-	group := len(p.pending) + returning
-	p.target = group - group/8 // a few slow clients must not hold up the others
+	expectedSessions := len(p.pending) + returningSessions
+	p.targetSessions = expectedSessions - expectedSessions/8 // a few slow clients must not hold up the others
 	p.roundTimes = [3]time.Duration{now - began, p.roundTimes[0], p.roundTimes[1]}
-	p.ended = now
-	p.answered = covered
+	p.lastRoundEnd = now
+	p.lastRoundSessions = servedSessions
 	p.durableBefore = p.durable
 	p.durable = durable
 	p.rejoined = 0
@@ -146,7 +146,7 @@ func (p *gatherPolicy) dropDurable(durable uint64) int {
 func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	t := &p.trial
 	t.open = false
-	complete := t.pendingAtStart+t.joined >= p.target
+	complete := t.pendingAtStart+t.joined >= p.targetSessions
 	if complete && time.Duration(t.joined)*p.roundTime() > 2*time.Duration(t.pendingAtStart)*(now-t.begin) {
 		p.score = min(p.score+1, gatherScoreMax)
 		if p.score == gatherScoreMax {
@@ -158,17 +158,17 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 		return
 	}
 	p.score = max(p.score-gatherPenalty, 0)
-	if complete && t.rejoined == t.joined && p.score < gatherScoreOn {
-		p.probe()
+	if complete && t.rejoined == t.joined && p.score < gatherScoreToWait {
+		p.noteSlowTrial()
 	}
 }
 
-// probe counts a trial in which the same clients returned, but too slowly, and now and then lets a few rounds wait
+// noteSlowTrial counts a trial in which the same clients returned, but too slowly, and now and then lets a few rounds wait
 // anyway. Where an fsync competes with the clients for CPU time, only a real wait shows how quickly they can return.
-func (p *gatherPolicy) probe() {
+func (p *gatherPolicy) noteSlowTrial() {
 	p.slowTrials++
 	if p.slowTrials >= gatherProbeAfter<<p.probes {
-		p.score = gatherScoreOn + gatherPenalty
+		p.score = gatherScoreToWait + gatherPenalty
 		p.slowTrials = 0
 		p.probes = min(p.probes+1, gatherProbeDoublings)
 	}

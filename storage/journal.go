@@ -60,7 +60,7 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 
 	// The update log needs space for the value and two keys: those of the new entry and of an evicted one.
 	logBytes := int64(len(e.Value) + 2*maxJournalKey)
-	if s.admission.diskFull.Load() || !s.admission.bodyFitsLocked(logBytes) {
+	if s.admission.diskFull.Load() || !s.admission.logFitsBodyLocked(logBytes) {
 		return ErrDiskFull
 	}
 

@@ -52,13 +52,13 @@ func (c *Session) makeCommitWaitForOthersLocked() {
 
 // lockAndFindNewestWithKey locks the index, and returns the newest live message with a job key, and the time at which
 // it took the lock. m.Message is nil if there is none. After an error, the index is not locked.
-func (c *Session) lockAndFindNewestWithKey(name []byte, key string) (m queue.Keyed, nowMS int64, err error) {
-	lockIndex := func() (searchNeeded bool, err error) {
+func (c *Session) lockAndFindNewestWithKey(queueName []byte, key string) (m queue.Keyed, nowMS int64, err error) {
+	lockIfOpen := func() (searchNeeded bool, err error) {
 		nowMS = c.s.lockIndex()
 		return true, c.s.unlockOnError(c.s.checkOpenLocked())
 	}
 	search := newKeySearch(key, queue.KeyToShow)
-	m, err = c.lockAndFindKey(name, &search, lockIndex)
+	m, err = c.lockAndFindKey(queueName, &search, lockIfOpen)
 	return m, nowMS, err
 }
 
@@ -143,7 +143,7 @@ func (c *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (foun
 		search.Below = match.ID // the next call continues with older messages
 		c.cancelLocked(match)
 	} else if isFirst {
-		c.makeCommitConfirmReadLocked() // "not found" may be due to another session's uncommitted removal
+		c.confirmReadOnCommitLocked() // "not found" may be due to another session's uncommitted removal
 	}
 	c.s.unlockIndex()
 	return found, nil
@@ -176,9 +176,9 @@ func (c *Session) cancelLocked(m queue.Keyed) {
 	c.readAfterLSN = op.LSN
 }
 
-// makeCommitConfirmReadLocked prepares the next Commit for a response that stages no record of its own. Such a response
+// confirmReadOnCommitLocked prepares the next Commit for a response that stages no record of its own. Such a response
 // may depend on any staged record and, in a cluster, on this server still being the leader. Commit then waits for both.
-func (c *Session) makeCommitConfirmReadLocked() {
+func (c *Session) confirmReadOnCommitLocked() {
 	c.awaitOnCommitLocked(c.s.stagedLSN)
 	c.mustConfirmLeader = c.s.opts.Consensus != nil
 }
@@ -237,7 +237,7 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 	case !p.isExistenceProbe(now):
 		return true, nil
 	}
-	c.makeCommitConfirmReadLocked()
+	c.confirmReadOnCommitLocked()
 	return false, err
 }
 
@@ -303,15 +303,15 @@ func (c *Session) lockAndFindKey(
 			return noMatch, nil // still locked
 		}
 
-		match, needed := s.findKeyInMemoryLocked(q, search)
-		if needed == queue.KeyDone {
+		match, nextStep := s.findKeyInMemoryLocked(q, search)
+		if nextStep == queue.KeyDone {
 			return match, nil // still locked
 		}
 
 		// The answer needs more keys from disk, or a pending write to finish. Do that without the lock, and try again.
 		queueNum := q.Num
 		s.unlockIndex()
-		if err := c.fetchForKeySearch(search, needed, queueNum); err != nil {
+		if err := c.fetchForKeySearch(search, nextStep, queueNum); err != nil {
 			return noMatch, err
 		}
 	}

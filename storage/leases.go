@@ -30,14 +30,14 @@ func (cm *committer) leaseLoop(ctx context.Context) {
 			return
 		case <-cm.wakeLeases:
 		}
-		for ran := time.Duration(0); cm.watchLeases(); ran += leaseLogEvery {
+		for elapsed := time.Duration(0); cm.watchLeases(); elapsed += leaseLogEvery {
 			select {
 			case <-ctx.Done():
 				return
 			case <-time.After(leaseLogEvery):
 			}
 			// The clock is logged more often at first, so that leases expire even if the server keeps crashing.
-			_ = cm.logLeases(leaseLogAge, min(max(ran/2, leaseLogAge), leaseClockEvery)) // on a full disk, the next round tries again
+			_ = cm.logLeases(leaseLogAge, min(max(elapsed/2, leaseLogAge), leaseClockEvery)) // on a full disk, the next round tries again
 		}
 	}
 }
@@ -81,7 +81,7 @@ func (cm *committer) logLeases(minAge, clockInterval time.Duration) error {
 	_, monotonicNow := cm.clock()
 	cutoff := monotonicNow - minAge
 
-	waiter := commitWaiter{wake: make(chan struct{}, 1)} // tracks the records to commit at the end
+	pendingCommit := commitWaiter{wake: make(chan struct{}, 1)} // tracks the records to commit at the end
 	for {
 		cm.lockIndex()
 		if !cm.isActiveMasterLocked() {
@@ -89,14 +89,14 @@ func (cm *committer) logLeases(minAge, clockInterval time.Duration) error {
 			return nil
 		}
 		batchSize := cm.leaseBatchSizeLocked()
-		more, logFull := cm.stageLeasesBegunByLocked(&waiter, cutoff, batchSize)
-		if waiter.hasNoRecords() {
-			cm.stageLeaseClockLocked(&waiter, clockInterval)
+		moreLeases, logFull := cm.stageOldLeasesLocked(&pendingCommit, cutoff, batchSize)
+		if pendingCommit.hasNoRecords() {
+			cm.stageLeaseClockLocked(&pendingCommit, clockInterval)
 		}
 		cm.unlockIndex()
 
-		if !more {
-			return cm.commit(&waiter)
+		if !moreLeases {
+			return cm.commit(&pendingCommit)
 		}
 		if logFull {
 			if err := cm.makeLogSpace(batchSize * leaseBytes); err != nil {
@@ -115,18 +115,18 @@ func (cm *committer) leaseBatchSizeLocked() int64 {
 	return min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
 }
 
-// stageLeasesBegunByLocked chooses up to limit leases that began by the monotonic time cutoff, and stages a batch of
+// stageOldLeasesLocked chooses up to limit leases that began by the monotonic time cutoff, and stages a batch of
 // lease records for w. It reports whether more remain, and whether the log was short of space.
-func (cm *committer) stageLeasesBegunByLocked(w *commitWaiter, cutoff time.Duration, limit int64) (more, logFull bool) {
+func (cm *committer) stageOldLeasesLocked(w *commitWaiter, cutoff time.Duration, limit int64) (more, logFull bool) {
 	// Log no new leases if they would take the log space that is reserved for acks.
-	if !cm.admission.bodyFitsLocked(limit * leaseBytes) {
+	if !cm.admission.logFitsBodyLocked(limit * leaseBytes) {
 		limit = 0
 	}
 
 	minAge := cm.ix.Mono() - cutoff
-	moreToAge := cm.ix.AgeLeases(minAge, int(limit))
+	moreToMark := cm.ix.AgeLeases(minAge, int(limit))
 	fits := cm.stageLeasesLocked(w, leaseBatch)
-	more = moreToAge || cm.ix.LeaseChanges() > 0
+	more = moreToMark || cm.ix.LeaseChanges() > 0
 	logFull = !fits || limit <= 0
 	return more, logFull
 }
@@ -138,20 +138,20 @@ func (cm *committer) stageLeasesLocked(w *commitWaiter, limit int) (fits bool) {
 		cm.stageOutcomesLocked(w)
 	}
 	for ; limit > 0 && cm.ix.LeaseChanges() > 0 && cm.isActiveMasterLocked(); limit-- {
-		if !cm.admission.acksFitLocked(leaseBytes / bodylessRecordBytes) {
+		if !cm.admission.logFitsRecordsLocked(leaseBytes / bodylessRecordBytes) {
 			return false
 		}
 		op := cm.ix.ProposeLease()
-		cm.stageForLocked(w, &op, nil)
+		cm.stageForWaiterLocked(w, &op, nil)
 	}
 	return true
 }
 
 // stageEndedLeasesLocked stages the lease records that no client waits for, such as those of lapses.
 func (cm *committer) stageEndedLeasesLocked() {
-	if n := cm.ix.LeaseChanges(); n > 0 {
+	if pendingBefore := cm.ix.LeaseChanges(); pendingBefore > 0 {
 		cm.stageLeasesLocked(&cm.systemWaiter, leaseBatch)
-		if cm.ix.LeaseChanges() < n {
+		if cm.ix.LeaseChanges() < pendingBefore {
 			cm.wakeTimekeeper.notify()
 		}
 	}
@@ -160,8 +160,8 @@ func (cm *committer) stageEndedLeasesLocked() {
 // stageLeaseClockLocked stages a record of the lease clock for w, if its logged value is at least age old and the log
 // has space.
 func (cm *committer) stageLeaseClockLocked(w *commitWaiter, age time.Duration) {
-	if op, due := cm.ix.ProposeLeaseClock(age); due && cm.admission.acksFitLocked(1) {
-		cm.stageForLocked(w, &op, nil)
+	if op, due := cm.ix.ProposeLeaseClock(age); due && cm.admission.logFitsRecordsLocked(1) {
+		cm.stageForWaiterLocked(w, &op, nil)
 	}
 }
 
@@ -238,8 +238,8 @@ func (cm *committer) suspendLeasesLocked() {
 	if cm.ix.Format() < queue.Format3 {
 		return
 	}
-	for _, r := range cm.ix.BeginHandover() {
-		cm.ix.Undeliver(r)
+	for _, unsent := range cm.ix.BeginHandover() {
+		cm.ix.Undeliver(unsent)
 	}
 	cm.ix.AgeLeases(0, math.MaxInt)
 	cm.stageLeasesLocked(&cm.systemWaiter, math.MaxInt)
@@ -288,11 +288,11 @@ func (s *Store) unlockIndexWithoutStaging() { s.indexMu.Unlock() }
 // resumeLeaseBatch resumes up to leaseBatch leases, after reading those of their messages that are only in the tree.
 func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 	s.indexMu.Lock()
-	cold := leases.Cold(leaseBatch)
+	onlyOnDisk := leases.Cold(leaseBatch)
 	version := s.treeVersionLocked()
 	s.indexMu.Unlock()
 
-	rows, err := s.checkpointer.file.LeasedRows(cold)
+	rows, err := s.checkpointer.file.LeasedRows(onlyOnDisk)
 	if err != nil {
 		_ = s.noteCorruption(err)
 	}
@@ -308,16 +308,16 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 // markIfSuperseded marks a resumed reservation as superseded if a newer job has its key. Unlike lockAndFindKey, it
 // stages no record.
 func (s *Store) markIfSuperseded(leases *queue.LeaseResumer, r *queue.Reservation) (err error) {
-	for k := new(keySearch); err == nil; {
+	for search := new(keySearch); err == nil; {
 		s.lockIndex()
-		k.dropOutdatedPageLocked(r.Msg.Queue(), s.committer)
-		step := leases.FindSuccessor(r, &k.KeySearch)
-		num := k.queue.Num
+		search.dropOutdatedPageLocked(r.Msg.Queue(), s.committer)
+		step := leases.FindSuccessor(r, &search.KeySearch)
+		queueNum := search.queue.Num
 		s.unlockIndexWithoutStaging()
 		if step != queue.KeyReadPage {
 			break
 		}
-		k.Page, err = s.checkpointer.file.ReadKey(num, k.Key, k.From)
+		search.Page, err = s.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
 	}
 	return err
 }

@@ -57,7 +57,7 @@ func (s *Store) PreviewMessages(
 // previewWithoutToken describes the messages of sel that exist now.
 func (s *Store) previewWithoutToken(ctx context.Context, sel *selection, o PreviewOptions) (Preview, error) {
 	s.indexMu.Lock()
-	s.excludeLaterLocked(sel)
+	s.limitToExistingLocked(sel)
 	s.indexMu.Unlock()
 	return s.preview(ctx, sel, o)
 }

@@ -70,7 +70,7 @@ func (s *Store) PurgeExpected(name []byte, expect int64) (Purged, error) {
 func (s *Store) PurgeSelected(name []byte, token string) (Purged, error) {
 	return s.purgeChecked(name, func(q *queue.Queue) error {
 		c, err := s.actions.confirmationLocked(&ActionRequest{Queue: q.Name, Filter: MessageFilter{Live: true}, Selection: token})
-		if err == nil && (q.GrewSince(c.cutoff.arrival) || c.updated == nil || len(c.updated) > 0) {
+		if err == nil && (q.GrewSince(c.cutoff.arrival) || c.updatedIDs == nil || len(c.updatedIDs) > 0) {
 			return &ChangedError{q.StagedLive()}
 		}
 		return err

@@ -85,7 +85,7 @@ func (cp *checkpointer) mayReclaimLog() bool {
 		return false
 	}
 	if cp.admission.diskFull.Load() {
-		return cp.drained() // otherwise acks need the space
+		return cp.fewMessagesRemain() // otherwise acks need the space
 	}
 	if cp.opts.LogSegments == 0 {
 		return true

@@ -251,8 +251,8 @@ const maxOverdraft = 4 << 20
 // and checkpointer.rotateMu.
 func (s *Store) makeLogSpaceForChunk(n int64) (usesAckSpace bool, err error) {
 	s.indexMu.Lock()
-	fits := s.admission.bodyFitsLocked(n)
-	fitsAsAcks := s.admission.acksFitLocked(n/bodylessRecordBytes + 1)
+	fits := s.admission.logFitsBodyLocked(n)
+	fitsAsAcks := s.admission.logFitsRecordsLocked(n/bodylessRecordBytes + 1)
 	s.indexMu.Unlock()
 	if fits {
 		return false, nil

@@ -23,19 +23,19 @@ type selection struct {
 	ids    map[uint64]bool           // the filter's IDs; nil: all
 	match  func(row *queue.Row) bool // the filter's conditions other than IDs; nil: all
 
-	cutoff         cutoff
-	countedAtMS    int64               // see ActionRequest.SelectedMS
-	countedIDs     idSet               // the IDs that countAndList found, in memory only; nil: not listed
-	runningIDs     idSet               // the IDs that countAndList left out as reserved; they matter only without countedIDs
-	spared         map[uint64]bool     // IDs that were updated by job key before a delete was decided
-	includeOverdue bool                // include delayed messages that are due, but not ready yet
-	newLimit       settings.GroupLimit // if set, selects only grouped messages with a different limit
+	cutoff           cutoff
+	countedAtMS      int64               // see ActionRequest.SelectedMS
+	countedIDs       idSet               // the IDs that countAndList found, in memory only; nil: not listed
+	runningIDs       idSet               // the IDs that countAndList left out as reserved; they matter only without countedIDs
+	spared           map[uint64]bool     // IDs that were updated by job key before a delete was decided
+	includeOverdue   bool                // include delayed messages that are due, but not ready yet
+	exceptGroupLimit settings.GroupLimit // if set, selects only grouped messages with a different limit
 
 	// A count fills those of the following that are set.
 	classTally   *classTally     // the job classes of the counted messages
 	previewTally *previewTally   // their states and some samples; needs findings
 	findings     *findings       // see enableMatchDetails
-	listing      idSet           // their IDs; dropped when it outgrows listedWordsKept
+	listing      idSet           // their IDs; dropped when it outgrows idEntriesKept
 	skipped      idSet           // the reserved IDs, from which it removes those that it counts after all
 	uncounted    map[uint64]bool // the IDs that only the list in countedIDs excludes
 }
@@ -132,16 +132,16 @@ func (sel *selection) selectsAllLive() bool {
 	return sel.filter.Live && sel.match == nil && sel.ids == nil
 }
 
-// excludeLaterLocked limits sel to the messages or reservations that exist now. The cutoff for dead letters comes from
+// limitToExistingLocked limits sel to the messages or reservations that exist now. The cutoff for dead letters comes from
 // count.
-func (s *Store) excludeLaterLocked(sel *selection) {
+func (s *Store) limitToExistingLocked(sel *selection) {
 	sel.cutoff.arrival, sel.cutoff.receipt = s.ix.Latest()
 }
 
 // covers reports whether a waiting message in the selection's queue and state is selected.
 func (sel *selection) covers(row *queue.Row) bool {
 	switch {
-	case sel.newLimit != 0 && (row.More == nil || row.More.GroupName == "" || row.More.GroupLimit == sel.newLimit):
+	case sel.exceptGroupLimit != 0 && (row.More == nil || row.More.GroupName == "" || row.More.GroupLimit == sel.exceptGroupLimit):
 		return false
 	case sel.arrival(row) > sel.cutoff.arrival, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
 		return false
@@ -205,7 +205,7 @@ func rememberLargeMatch(check func(body []byte, flags uint32) jobinfo.Result) fu
 func (sel *selection) maxSearched() int64 {
 	switch {
 	case sel.classTally != nil:
-		return max(1, min(sel.classTally.rows, maxParsedRows))
+		return max(1, min(sel.classTally.rowsLeft, maxParsedRows))
 	case sel.filter.parsesBodies():
 		return maxParsedRows
 	}
@@ -333,7 +333,7 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 	}
 }
 
-// recordReservedBatch adds a batch of reserved messages to the optional statistics of sel. It returns errTallySpent if
+// recordReservedBatch adds a batch of reserved messages to the optional statistics of sel. It returns errScanLimitReached if
 // more batches follow, but the tally of job classes may read no more.
 func (s *Store) recordReservedBatch(sel *selection, found reservedResult) error {
 	sel.tallyReserved(found.messages)
@@ -431,7 +431,7 @@ func (s *Store) countLane(ctx context.Context, sel *selection, r checkpoint.Lane
 
 // addToListing adds an ID to sel.listing, if any.
 func (sel *selection) addToListing(id uint64) {
-	if len(sel.listing) == listedWordsKept {
+	if len(sel.listing) == idEntriesKept {
 		sel.listing = nil
 	}
 	if sel.listing != nil {
@@ -440,7 +440,7 @@ func (sel *selection) addToListing(id uint64) {
 }
 
 // countAndList is count that narrows sel to the counted messages. If sel.needsList, it lists their IDs. A list that
-// outgrows listedWordsKept is dropped, which leaves sel.runningIDs and coversByTime.
+// outgrows idEntriesKept is dropped, which leaves sel.runningIDs and coversByTime.
 func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error) {
 	if sel.needsList() {
 		sel.listing = idSet{}
@@ -497,7 +497,7 @@ func (sel *selection) prepareScanQuery(r checkpoint.LaneRange) checkpoint.LaneRa
 }
 
 // recordScanBatch adds what a batch has read, or failed to read, to the optional statistics of sel. It returns
-// errTallySpent if more batches follow, but the tally of job classes may read no more.
+// errScanLimitReached if more batches follow, but the tally of job classes may read no more.
 func (s *Store) recordScanBatch(sel *selection, state MessageState, found checkpoint.Found) error {
 	sel.findings.noteCorrupt(found.Corrupt)
 	s.tallyUnreadableBodies(sel, state)
