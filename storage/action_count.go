@@ -29,7 +29,8 @@ func (s *Store) countForAction(
 
 	// If a delete does not depend on the count, protect the updated jobs first. During a long count, there could be
 	// more updates than confirm can hold, which would fail the delete.
-	if !needsIDList && !expectsCount && change.deletesReadyOrDelayed() {
+	dependsOnCount := needsIDList || expectsCount
+	if !dependsOnCount && change.deletesReadyOrDelayed() {
 		return s.protectThenCount(ctx, req, change, confirm)
 	}
 

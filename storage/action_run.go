@@ -146,9 +146,13 @@ func (s *Store) checkActionStartLocked(req *ActionRequest, change *bulkChange, c
 
 // newActionProgress returns the initial progress of an action, with a number and an ID that follow the existing ones.
 func newActionProgress(change *bulkChange, count actionCount, existing []actionProgress) actionProgress {
-	progress := actionProgress{Number: 1, Until: *change.cutoff.forState(change.state), Total: count.matches}
+	// The action ignores messages after this arrival number, receipt or LSN of death, depending on their state.
+	lastIncluded := *change.cutoff.forState(change.state)
+	progress := actionProgress{Number: 1, Until: lastIncluded, Total: count.matches}
+
 	if len(existing) > 0 {
-		progress.Number += existing[len(existing)-1].Number
+		newest := existing[len(existing)-1]
+		progress.Number = newest.Number + 1
 	}
 	progress.id = strconv.FormatInt(time.Now().UnixMilli(), 36) + "-" + strconv.FormatInt(progress.Number, 10)
 	return progress
@@ -310,7 +314,7 @@ func (r *actionRun) advanceToNextPass() {
 // runPass moves the remaining messages of the current pass.
 func (r *actionRun) runPass() error {
 	change := *r.change
-	isFirstPass := r.Pass == passReady
+	isFirstPass := r.Pass == 0
 	change.skipReserved = isFirstPass && change.kind == Delete
 	passKind := r.Pass % passesPerRound
 	if passKind == passDelayed {
@@ -329,8 +333,11 @@ func (r *actionRun) updateTreeForPass(change *bulkChange, pass int) error {
 		return r.s.awaitDue(r.ctx, change.selection)
 	}
 
-	// A new action's count has just updated the tree, and reservations are not in it.
-	if pass == passReady && (!r.resumed || change.state == Reserved) {
+	if pass == passReady && !r.resumed {
+		return nil // the action's initial count has updated the tree
+	}
+	if pass == passReady && change.state == Reserved {
+		// Reservations are not in the tree.
 		return nil
 	}
 	_, err := r.s.checkpointForSearch([]byte(change.queue), lanes[change.state])
@@ -345,7 +352,10 @@ func (r *actionRun) endRound() (again bool, err error) {
 		return false, err
 	}
 	r.Total = r.Done + remaining
-	return remaining > 0 && r.Pass+1 < maxRounds*passesPerRound, nil
+
+	passesDone := r.Pass + 1
+	hasRoundsLeft := passesDone < maxRounds*passesPerRound
+	return remaining > 0 && hasRoundsLeft, nil
 }
 
 // runSteps applies change to the remaining messages in its state, in steps of a limited size. It sleeps between the
@@ -435,7 +445,8 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 	}
 	s := r.s
 	r.addDone(int64(moved))
-	r.At, r.StepLSN = next, 0
+	r.At = next
+	r.StepLSN = 0 // no step is in progress
 	size := r.storedBytes()
 	if r.Volatile && s.canLogActionLocked(size) && s.admission.logFitsRecordsLocked(logSpaceForAction(size)) {
 		r.Volatile = false // the format was upgraded
@@ -450,7 +461,9 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 func (r *actionRun) finish(err error) {
 	s := r.s
 	s.indexMu.Lock()
-	ends := r.ctx.Err() == nil && (r.Volatile || s.checkAcceptsChangesLocked() == nil)
+	interrupted := r.ctx.Err() != nil
+	onlyInMemory := r.Volatile
+	ends := !interrupted && (onlyInMemory || s.checkAcceptsChangesLocked() == nil)
 	if ends {
 		s.endActionLocked(&r.actionProgress, err)
 	}
@@ -466,7 +479,8 @@ func (s *Store) CancelAction(id string) error {
 	s.indexMu.Lock()
 	p, found := s.progressLocked(id)
 	writeErr := s.checkAcceptsChangesLocked()
-	if found && !p.Ended && (p.Volatile || writeErr == nil) {
+	canEnd := p.Volatile || writeErr == nil // a volatile action is only in memory, and needs no log record
+	if found && !p.Ended && canEnd {
 		s.endActionLocked(&p, errors.New("stopped"))
 	}
 	s.indexMu.Unlock()

@@ -63,7 +63,7 @@ func (r *ActionRequest) checkGroupLimit() error {
 		return nil
 	case r.Do != Redrive:
 		return fmt.Errorf("%w: only a move or a redrive can change the group limit", ErrBadAction)
-	case r.oneStateInPlace() && r.State != Dead:
+	case !r.toOtherQueue() && !r.Filter.Live && r.State != Dead:
 		return fmt.Errorf("%w: to change the group limit within a queue, select the state live", ErrBadAction)
 	}
 	return nil

@@ -329,9 +329,12 @@ func (s *Store) States(ids []MessageID) (map[MessageID]MessageState, error) {
 	if _, err := s.checkpointForSearch(nil, queue.LaneReady); err != nil {
 		return nil, err
 	}
+
+	const noGroup = 0
 	states := make(map[MessageID]MessageState, len(ids))
 	for _, m := range ids {
-		found, err := s.findMessage([]byte(m.Queue), messageLookup{id: m.ID, readyRange: groupOrders(0), treeUpToDate: true})
+		lookup := messageLookup{id: m.ID, readyRange: groupOrders(noGroup), treeUpToDate: true}
+		found, err := s.findMessage([]byte(m.Queue), lookup)
 		switch {
 		case err == nil:
 			states[m] = found.State

@@ -184,7 +184,9 @@ func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageStat
 		tally.partial = true
 		err = nil
 	}
-	return apitypes.Backlog{Breakdown: tally.breakdown(noErrorGroup), Scanned: scanned, Total: max(scanned, total)}, err
+
+	classes := tally.breakdown(noErrorGroup) // this tally is not divided by error
+	return apitypes.Backlog{Breakdown: classes, Scanned: scanned, Total: max(scanned, total)}, err
 }
 
 // SelectClasses is SelectMessages that also returns the job classes of the selected messages. For all live messages of

@@ -16,8 +16,10 @@ func clockOf(o *Options) *wallclock.Clock {
 
 	clock := new(wallclock.Clock)
 	clock.Shift(o.clockShift)
-	if o.Master != "" && o.Consensus == nil {
-		clock.Follow()
+
+	isSlave := o.Master != "" && o.Consensus == nil // a Consensus without a Clock method also gets here
+	if isSlave {
+		clock.Follow() // take the time from the master
 	}
 	return clock
 }
@@ -38,11 +40,15 @@ func (s *Store) useMastersClock() {
 // useOwnClock reverses useMastersClock. It makes a first batch of overdue messages ready before any client can look for
 // them. The caller must not hold the index lock.
 func (s *Store) useOwnClock() {
-	if s.opts.Consensus == nil {
-		s.wall.TrustSystem()
-		if s.Master() != "" { // otherwise Start does it
-			s.timekeeper.runDue(false)
-		}
+	if s.opts.Consensus != nil {
+		return // a cluster's node keeps the majority's time in either role
+	}
+	s.wall.TrustSystem()
+
+	// If the server was not a slave, Start runs the first batch.
+	if wasSlave := s.Master() != ""; wasSlave {
+		const logFull = false
+		s.timekeeper.runDue(logFull)
 	}
 }
 

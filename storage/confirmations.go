@@ -78,7 +78,10 @@ func (as *actions) trimConfirmationsLocked(keep *confirmation) {
 	as.confirmations = slices.DeleteFunc(as.confirmations, func(other *confirmation) bool {
 		seen++
 		idEntries += len(other.countedIDs) + len(other.runningIDs) + len(other.request.Filter.IDs)
-		return other != keep && other.token != "" && (seen > confirmationsKept || idEntries > idEntriesKept)
+
+		stillCounting := other.token == "" // the token is issued after the count
+		overLimit := seen > confirmationsKept || idEntries > idEntriesKept
+		return overLimit && other != keep && !stillCounting
 	})
 }
 
@@ -213,9 +216,12 @@ func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, p *PutRequest
 	if otherGroup || otherState {
 		return false
 	}
-	// A job that has come due is delayed again if it fails, with an error that is not known yet.
-	// Under the lock, no body is parsed and no large one is searched.
-	if sel.state == Delayed || sel.filter.parsesBodies() || len(p.Body) > 64<<10 {
+
+	// Assume that the filter matches if it cannot be evaluated now.
+	const maxSearchedBody = 64 << 10
+	tooSlowUnderLock := sel.filter.parsesBodies() || len(p.Body) > maxSearchedBody
+	errorUnknown := sel.state == Delayed // the job is delayed again only by a future failure
+	if tooSlowUnderLock || errorUnknown {
 		sel.match = nil
 	}
 	row.More = new(*row.More)
@@ -229,8 +235,10 @@ func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, p *PutRequest
 // admitUpdateLocked reports whether the ready message old may be updated in place by p, and if so notes the update.
 func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 	name := old.Queue().Name
-	if slices.ContainsFunc(as.runningDeletes, func(change *bulkChange) bool { return change.queue == name && change.mayDeleteAfterUpdate(old, p) }) {
-		return false
+	for _, change := range as.runningDeletes {
+		if change.queue == name && change.mayDeleteAfterUpdate(old, p) {
+			return false
+		}
 	}
 
 	as.expireConfirmationsLocked()
@@ -246,9 +254,11 @@ func (as *actions) noteUpdateLocked(old *queue.Message, p *PutRequest) {
 	row := old.Row()
 	for _, c := range as.confirmations {
 		group := c.request.Filter.GroupName
-		watchesQueue := c.updatedIDs != nil && c.request.Queue == name && c.request.State <= Delayed
+		selectsWaiting := c.request.State <= Delayed // ready or delayed
+		watchesQueue := c.updatedIDs != nil && c.request.Queue == name && selectsWaiting
+		arrivedBeforeCount := row.Stamp() <= c.cutoff.arrival
 		inGroup := group == "" || group == p.Group
-		if watchesQueue && row.Stamp() <= c.cutoff.arrival && inGroup {
+		if watchesQueue && arrivedBeforeCount && inGroup {
 			c.updatedIDs[row.ID] = true
 		}
 

@@ -194,6 +194,7 @@ func oldDeadLetters(rows []queue.Row, limit, now int64) (old []queue.Row, reache
 			old = append(old, row)
 		case row.More.Died <= now:
 			return old, true
+		default: // dated in the future: skip it
 		}
 	}
 	return old, false

@@ -15,13 +15,19 @@ import (
 // A duplicate succeeds even if disk or memory is full. A refusal would tell a client that resends a stored job that the
 // job is not stored.
 func (c *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, duplicate bool, err error) {
-	now, duplicate, err = c.lockAndLookUpDedup(name, p, func() (int64, error) { return c.lockIndexForBody(len(p.Body)) })
-	if len(p.Dedup) == 0 || (!errors.Is(err, ErrDiskFull) && !errors.Is(err, ErrNoMemory)) {
+	lockWithSpace := func() (int64, error) { return c.lockIndexForBody(len(p.Body)) }
+	now, duplicate, err = c.lockAndLookUpDedup(name, p, lockWithSpace)
+	outOfSpace := errors.Is(err, ErrDiskFull) || errors.Is(err, ErrNoMemory)
+	if len(p.Dedup) == 0 || !outOfSpace {
 		return now, duplicate, err
 	}
 	s := c.s
 	noSpace := err
-	now, duplicate, err = c.lockAndLookUpDedup(name, p, func() (int64, error) { return s.lockIndex(), s.unlockOnError(s.checkAcceptsChangesLocked()) })
+	lockIgnoringSpace := func() (int64, error) {
+		lockedAt := s.lockIndex()
+		return lockedAt, s.unlockOnError(s.checkAcceptsChangesLocked())
+	}
+	now, duplicate, err = c.lockAndLookUpDedup(name, p, lockIgnoringSpace)
 	if err == nil && !duplicate {
 		err = s.unlockOnError(noSpace)
 	}
@@ -99,11 +105,18 @@ const dedupStepsPerTick = 8
 // maintainDedup does a few steps of migrating and deleting dedup IDs. It runs every second even if nothing is written,
 // because IDs expire, and filters are missing after a start.
 func (cp *checkpointer) maintainDedup(ctx context.Context) {
-	for i, more := 0, true; more && i < dedupStepsPerTick && ctx.Err() == nil; i++ {
+	for range dedupStepsPerTick {
+		if ctx.Err() != nil {
+			return
+		}
+
 		cp.treeMu.Lock()
-		more = cp.migrateDedup()
-		more = cp.sweepDedup() || more
+		moreToMigrate := cp.migrateDedup()
+		moreToSweep := cp.sweepDedup()
 		cp.treeMu.Unlock()
+		if !moreToMigrate && !moreToSweep {
+			return
+		}
 	}
 }
 

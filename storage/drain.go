@@ -66,10 +66,14 @@ func (s *Store) DeliverOnlyLeased() {
 // refusedByShutdownLocked reports whether a shutdown keeps the messages of q from this get. q is nil if the queue does not exist
 // yet.
 func (c *Session) refusedByShutdownLocked(q *queue.Queue, o ReserveOptions) bool {
-	if c.draining || !c.s.onlyLeased || o.Remove {
-		return c.draining
+	if c.draining {
+		return true
 	}
-	if !o.Unasked {
+	if !c.s.onlyLeased || o.Remove {
+		return false
+	}
+
+	if clientChoseLease := !o.Unasked; clientChoseLease {
 		return o.Lease <= 0
 	}
 	if q == nil {

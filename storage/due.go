@@ -65,7 +65,10 @@ func (t *timekeeper) readDueRows(plans []dueQueuePlan) (failed bool) {
 func (t *timekeeper) makeDueReadyLocked(plans []dueQueuePlan, version treeVersion) {
 	for i := range plans {
 		plan := &plans[i]
-		if plan.turn.Cold && t.treeUnchangedLocked(version) {
+
+		// Add the rows to the delayed messages in memory, unless a checkpoint has outdated them.
+		wasReadFromDisk := plan.turn.Cold
+		if wasReadFromDisk && t.treeUnchangedLocked(version) {
 			t.ix.FillDelayed(&plan.turn, plan.rows, plan.nextKey)
 		}
 		t.ix.MakeReady(plan.turn.Queue, plan.limits.Rows)
@@ -77,9 +80,6 @@ func (t *timekeeper) makeDueReadyLocked(plans []dueQueuePlan, version treeVersio
 // limits on what to load from disk. throttled reports that a queue's number of messages was reduced, because memory or
 // log space is short.
 func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePlan, throttled bool) {
-	// A throttled batch has few messages. Each queue in it gets at least one, so it has no more queues than that.
-	const throttledMessages, throttledQueues = shortBatch, shortBatch
-
 	// Messages that become ready stay in memory until the next checkpoint, so slow down as memory fills up.
 	used, budget := t.ix.Bytes(), t.memoryBudgetLocked()
 	memoryTight := used > budget/8*5
@@ -88,7 +88,7 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePla
 
 	maxQueues := queuesPerDueBatch
 	if throttleAll {
-		maxQueues = throttledQueues
+		maxQueues = shortBatch // a throttled batch has this many messages, and each queue gets at least one
 	}
 	dueQueues := t.ix.DueTurns(maxQueues) // the next queues that may have due messages
 
@@ -100,7 +100,7 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePla
 			limits.Bodies = false
 		}
 		if throttleAll || (memoryTight && t.hasPlentyReady(q)) {
-			limits.Rows = max(1, throttledMessages/len(dueQueues))
+			limits.Rows = max(1, shortBatch/len(dueQueues))
 			throttled = true
 		}
 		plans[i] = dueQueuePlan{turn: q, limits: limits}

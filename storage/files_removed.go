@@ -50,12 +50,16 @@ func (a *admission) checkFilesPresent() {
 		return
 	}
 	path := a.missingFile()
-	switch removed := path != ""; {
-	case a.filesRemoved.Swap(removed) == removed:
-	case removed:
+	removed := path != ""
+	wasRemoved := a.filesRemoved.Swap(removed)
+	if removed == wasRemoved {
+		return
+	}
+
+	if removed {
 		a.log.Error("the data files were removed or moved: enqueues are refused", "file", path, "advice", SaveBacklog)
-		a.wake()
-	default:
+		a.wake() // so that waiting enqueues fail too
+	} else {
 		a.log.Info("the data files are back: accepting enqueues", "dir", a.dir)
 	}
 }

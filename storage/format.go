@@ -82,7 +82,8 @@ func (s *Store) UpgradeFormat() error { return s.UpgradeFormatTo(queue.NewestFor
 func (s *Store) UpgradeFormatTo(format int) error {
 	s.lockIndex()
 	format = min(format, s.readableFormatLocked())
-	upgrade := format > max(s.stagedFormat, queue.RecordFormat) && s.checkAcceptsChangesLocked() == nil && !s.admission.diskFull.Load()
+	current := max(s.stagedFormat, queue.RecordFormat) // RecordFormat is active from the start
+	upgrade := format > current && s.checkAcceptsChangesLocked() == nil && !s.admission.diskFull.Load()
 	if upgrade {
 		s.stageSystemLocked(&queue.Op{Kind: queue.KindFormat, ID: uint64(format)})
 	}
@@ -98,7 +99,16 @@ func (s *Store) formatLoop(ctx context.Context) {
 	if format := s.Format(); format > s.opts.MaxFormat {
 		s.log.Warn("-max-format has no effect: the data directory already has a newer format", "format", format)
 	}
-	for s.opts.Consensus == nil && s.Format() < s.opts.MaxFormat && s.UpgradeFormat() == nil {
+	if s.opts.Consensus != nil {
+		return // a cluster upgrades only after it has checked all nodes
+	}
+
+	for s.Format() < s.opts.MaxFormat {
+		// While a slave holds the format back, this does nothing and returns nil. An error is a failed write.
+		if err := s.UpgradeFormat(); err != nil {
+			return
+		}
+
 		select {
 		case <-ctx.Done():
 			return

@@ -101,7 +101,9 @@ func (p *gatherPolicy) wasInLastRound(lsn uint64) bool {
 func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Duration) {
 	p.dropDurable(durable)
 	roundTime := p.roundTime()
-	if len(p.pending) >= p.targetSessions || now-p.lastRoundEnd > gatherStaleRounds*roundTime {
+	enoughSessions := len(p.pending) >= p.targetSessions
+	wasIdle := now-p.lastRoundEnd > gatherStaleRounds*roundTime
+	if enoughSessions || wasIdle {
 		return 0
 	}
 	wait = min(roundTime, gatherMax)
@@ -147,7 +149,11 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	t := &p.trial
 	t.open = false
 	complete := t.pendingAtStart+t.joined >= p.targetSessions
-	if complete && time.Duration(t.joined)*p.roundTime() > 2*time.Duration(t.pendingAtStart)*(now-t.begin) {
+
+	// This is joined/elapsed > 2*pendingAtStart/roundTime, without the divisions.
+	elapsed := now - t.begin
+	joinedQuickly := time.Duration(t.joined)*p.roundTime() > 2*time.Duration(t.pendingAtStart)*elapsed
+	if complete && joinedQuickly {
 		p.score = min(p.score+1, gatherScoreMax)
 		if p.score == gatherScoreMax {
 			p.probes = 0
@@ -158,7 +164,8 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 		return
 	}
 	p.score = max(p.score-gatherPenalty, 0)
-	if complete && t.rejoined == t.joined && p.score < gatherScoreToWait {
+	sameClientsReturned := t.rejoined == t.joined
+	if complete && sameClientsReturned && p.score < gatherScoreToWait {
 		p.noteSlowTrial()
 	}
 }
@@ -167,7 +174,8 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 // anyway. Where an fsync competes with the clients for CPU time, only a real wait shows how quickly they can return.
 func (p *gatherPolicy) noteSlowTrial() {
 	p.slowTrials++
-	if p.slowTrials >= gatherProbeAfter<<p.probes {
+	threshold := gatherProbeAfter << p.probes // doubles with each failed probe
+	if p.slowTrials >= threshold {
 		p.score = gatherScoreToWait + gatherPenalty
 		p.slowTrials = 0
 		p.probes = min(p.probes+1, gatherProbeDoublings)

@@ -64,7 +64,7 @@ func (c *Session) lockAndFindNewestWithKey(queueName []byte, key string) (m queu
 
 // describeKeyedLocked returns the KeyInfo for m at now, Unix ms.
 func (s *Store) describeKeyedLocked(m queue.Keyed, now int64) KeyInfo {
-	info := KeyInfo{ID: m.ID, Deliveries: m.Deliveries}
+	info := KeyInfo{ID: m.ID, State: Ready, Deliveries: m.Deliveries}
 	reservation := s.ix.HeldMessage(m.Queue(), m.ID)
 	switch {
 	case reservation != nil:
@@ -214,10 +214,13 @@ func (c *Session) lockAndFindConflicts(name []byte, p *PutRequest) (now int64, d
 	} else if p.Delay > 0 {
 		search.Use = queue.KeyToRemove
 	}
-	old, err = c.lockAndFindKey(name, &search, func() (needed bool, err error) {
+
+	// The search unlocks the index for I/O. Each time it locks it again, now and duplicate must be refreshed.
+	lockAndCheck := func() (searchNeeded bool, err error) {
 		now, duplicate, err = c.lockAndCheckDuplicate(name, p)
 		return !duplicate, err
-	})
+	}
+	old, err = c.lockAndFindKey(name, &search, lockAndCheck)
 	return now, duplicate, old, err
 }
 
@@ -229,12 +232,15 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 	case duplicate: // a request that is sent again must neither replace a newer job nor collide with its own
 	case p.Mode == PutAdd && found:
 		err = ErrKeyExists
-	case p.Mode == PutReplace && !found, rules != nil && rules.Pause(now).Enqueue:
+	case p.Mode == PutReplace && !found:
+		err = ErrNotStored
+	case rules != nil && rules.Pause(now).Enqueue:
 		err = ErrNotStored
 	case rules != nil && exceedsQueueLimits(rules, q, old, int64(len(p.Body))):
 		c.s.ix.CountRefusal(q)
 		err = ErrNotStored
-	case !p.isExistenceProbe(now):
+	case p.isExistenceProbe(now): // not a job: a memcached client only tests whether the key exists
+	default:
 		return true, nil
 	}
 	c.confirmReadOnCommitLocked()

@@ -20,6 +20,9 @@ const (
 	leaseClockEvery = 5 * time.Second  // a crash extends leases by at most this, plus the downtime
 	leaseBatch      = 1000             // leases handled under one lock
 	leaseBytes      = 1000             // approximate upper bound of a lease record
+
+	anyLeaseAge           = 0                // the minimum age that selects every lease
+	minLeaseClockInterval = time.Millisecond // logs the lease clock if it has advanced at all
 )
 
 // leaseLoop logs leases as they age. It sleeps while there are none.
@@ -37,7 +40,8 @@ func (cm *committer) leaseLoop(ctx context.Context) {
 			case <-time.After(leaseLogEvery):
 			}
 			// The clock is logged more often at first, so that leases expire even if the server keeps crashing.
-			_ = cm.logLeases(leaseLogAge, min(max(elapsed/2, leaseLogAge), leaseClockEvery)) // on a full disk, the next round tries again
+			clockInterval := min(max(elapsed/2, leaseLogAge), leaseClockEvery)
+			_ = cm.logLeases(leaseLogAge, clockInterval) // on a full disk, the next round tries again
 		}
 	}
 }
@@ -178,7 +182,10 @@ func (c *Session) prepareSendLocked(r *queue.Reservation) {
 	if c.s.ix.SupersedesLease(r) { // a crash must not make the old receipt valid again
 		c.pending.applyUpTo = c.s.stagedLSN
 	}
-	if c.s.opts.Consensus != nil && r.Deadline() != 0 {
+
+	inCluster := c.s.opts.Consensus != nil
+	isLeased := r.Deadline() != 0
+	if inCluster && isLeased {
 		c.unsentLeases = append(c.unsentLeases, r)
 	} else {
 		r.MarkSent()
@@ -207,7 +214,7 @@ func (c *Session) confirmLeases() error {
 // SaveLeases logs and syncs all leases and delivery counts. Call it at shutdown, before disconnecting the slaves: Close
 // then adds no record that they lack.
 func (s *Store) SaveLeases() error {
-	if err := s.logLeases(0, time.Millisecond); err != nil {
+	if err := s.logLeases(anyLeaseAge, minLeaseClockInterval); err != nil {
 		return err
 	}
 	s.lockIndex()
@@ -227,7 +234,7 @@ func (s *Store) SaveLeases() error {
 // prepareLeaseTransfer logs the bulk of the leases while the log can still be extended, which suspendLeasesLocked can't
 // do.
 func (cm *committer) prepareLeaseTransfer() {
-	if err := cm.logLeases(0, leaseClockEvery); err != nil {
+	if err := cm.logLeases(anyLeaseAge, leaseClockEvery); err != nil {
 		cm.log.Warn("cannot save all leases: some reserved messages may be redelivered", "err", err)
 	}
 }
@@ -241,9 +248,9 @@ func (cm *committer) suspendLeasesLocked() {
 	for _, unsent := range cm.ix.BeginHandover() {
 		cm.ix.Undeliver(unsent)
 	}
-	cm.ix.AgeLeases(0, math.MaxInt)
+	cm.ix.AgeLeases(anyLeaseAge, math.MaxInt)
 	cm.stageLeasesLocked(&cm.systemWaiter, math.MaxInt)
-	cm.stageLeaseClockLocked(&cm.systemWaiter, time.Millisecond)
+	cm.stageLeaseClockLocked(&cm.systemWaiter, minLeaseClockInterval)
 	cm.ix.SuspendLeases()
 }
 
