@@ -14,6 +14,8 @@ const maxClassRead = 1 << 20
 // has returned nil.
 func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	s := c.s
+
+	// Wait until the log has space for the ack's record. Then lock the index, and find the reservation to ack.
 	reservation, skipped, err := c.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, p)
 	if err != nil {
 		return err
@@ -29,7 +31,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 
 	// Copy what is needed and unlock, because the body may have to be read from disk.
 	receipt := reservation.Receipt
-	jobLogEntry := reservation.Note()
+	jobLogEntry := reservation.Note() // what the job log has recorded about this delivery
 	message := s.copyReservedLocked(reservation)
 	s.unlockIndex()
 
@@ -71,7 +73,7 @@ func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class 
 		class = nil
 	}
 
-	// Add the run time to the statistics, and the failure to the job log.
+	// Add the run time to the statistics. The job log shows a failure that was handled outside the server.
 	loggedReason := s.truncateErrorLocked(reason)
 	s.ix.CountWork(r)
 	s.ix.Record(r, apitypes.OutcomeHandled, failed, loggedReason)
@@ -80,7 +82,8 @@ func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class 
 	op := s.ix.ProposeAckFailed(r, loggedReason, class)
 	c.stageAckLocked(r, op)
 
-	// A job that its worker seemed to skip is kept as a dead letter. Remove those that turned out to be finished.
+	// A job that its worker seemed to skip is kept as a dead letter. The worker's later acks can prove that it was
+	// finished after all, so remove such dead letters now.
 	s.removeAckedDeadLettersLocked(&c.pending)
 	return nil
 }

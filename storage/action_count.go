@@ -34,6 +34,7 @@ func (s *Store) countForAction(
 		return s.protectThenCount(ctx, req, change, confirm)
 	}
 
+	// The count records in sel when it ran and, if they are needed, which IDs it found.
 	sel := change.selection
 	if req.confirmsPreview() {
 		count, err = s.recountPreviewed(ctx, &sel, confirm)
@@ -69,8 +70,9 @@ func mustListCountedIDs(req *ActionRequest, change *bulkChange) bool {
 	return !req.confirmsPreview() && change.ids == nil && canGrow
 }
 
-// protectThenCount excludes the jobs that were updated by job key from a delete, and then counts its messages. The
-// delete must not depend on the result of the count.
+// protectThenCount registers a delete as running, and only then counts its messages. Registering protects the jobs that
+// producers update by job key: the delete leaves their new versions alone. It also fixes what is deleted, so the count
+// serves only to report progress.
 func (s *Store) protectThenCount(
 	ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation,
 ) (actionCount, error) {
@@ -78,7 +80,8 @@ func (s *Store) protectThenCount(
 		return actionCount{}, err
 	}
 
-	sel := change.selection // protectUpdatedJobs publishes change, which must not be written afterwards
+	// Count on a copy, because counting writes to the selection, and enqueues now read change concurrently.
+	sel := change.selection
 	if req.confirmsPreview() {
 		return s.recountPreviewed(ctx, &sel, confirm)
 	}
@@ -94,9 +97,10 @@ func (change *bulkChange) limitToCounted(sel *selection) {
 	change.countedAtMS = sel.countedAtMS
 }
 
-// countWithoutPreview counts the messages of an action without a token. If lists is true, it narrows sel to them.
+// countWithoutPreview counts the messages of an action that was not previewed. If listsIDs is true, it also saves their
+// IDs in sel, which then selects no other messages.
 func (s *Store) countWithoutPreview(ctx context.Context, sel *selection, listsIDs bool) (count actionCount, err error) {
-	sel.enableMatchDetails(ctx)
+	sel.enableMatchDetails(ctx) // makes sel.findings count the bodies that cannot be searched
 	if listsIDs {
 		count.matches, err = s.countAndList(ctx, sel)
 	} else {
@@ -106,9 +110,11 @@ func (s *Store) countWithoutPreview(ctx context.Context, sel *selection, listsID
 	return count, err
 }
 
-// recountPreviewed counts the confirmed messages that still match. If they were too many to list, it returns a
-// *ChangedError when their number has grown.
+// recountPreviewed counts the previewed messages that still match. If the preview found too many to list their IDs, it
+// cannot tell them from new matches, and returns a *ChangedError when the number has grown.
 func (s *Store) recountPreviewed(ctx context.Context, sel *selection, preview *confirmation) (actionCount, error) {
+	// If the request names no IDs, a restart loses track of what was previewed. Collect the IDs that the preview did
+	// not count, so that they can be stored as exclusions.
 	if sel.ids == nil {
 		sel.uncounted = map[uint64]bool{}
 		s.noteUncountedReservations(sel)
@@ -122,8 +128,11 @@ func (s *Store) recountPreviewed(ctx context.Context, sel *selection, preview *c
 	return actionCount{matches: n, unreadable: preview.unreadable, uncounted: sel.uncounted}, err
 }
 
-// noteUncountedReservations adds to sel.uncounted the running jobs, which may yet return to the selected state.
+// noteUncountedReservations adds the running jobs that a preview did not count to sel.uncounted. They may yet return to
+// the selected state, and the action must then leave them alone.
 func (s *Store) noteUncountedReservations(sel *selection) {
+	// If the preview listed its IDs, check the jobs that are running now against that list. Otherwise, only those that
+	// were running during the preview are known to be uncounted.
 	running := sel.runningIDs
 	if sel.countedIDs != nil {
 		running = s.runningIDs(sel.queue)

@@ -135,11 +135,15 @@ func (s *Store) checkActionStartLocked(req *ActionRequest, change *bulkChange, c
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
+
+	// A delete is already registered by now. If it is missing, a change of master has cleared the list.
 	if change.deletesReadyOrDelayed() && !slices.Contains(s.actions.runningDeletes, change) {
-		return errSelectionExpired // the master changed during the count
+		return errSelectionExpired
 	}
+
+	// A redrive needs as many slaves as an enqueue does. Refuse it now, since it would only wait once it runs.
 	if req.Do == Redrive && count.matches > 0 && s.quorum.refusesEnqueues() {
-		return ErrFewSlaves // a running action would wait for them
+		return ErrFewSlaves
 	}
 	return nil
 }
@@ -158,7 +162,8 @@ func newActionProgress(change *bulkChange, count actionCount, existing []actionP
 	return progress
 }
 
-// logSpaceForAction is the log space for starting an action whose request has size bytes, in units of bodylessRecordBytes.
+// logSpaceForAction is the log space for starting an action whose request has size bytes, in units of
+// bodylessRecordBytes.
 func logSpaceForAction(size int) int64 {
 	return int64(min(size, maxActionBytes))/bodylessRecordBytes + 2*progressLogSpace
 }
@@ -190,14 +195,17 @@ func (s *Store) resumeActions() {
 // resumeActionsLocked discards the state left from an earlier term as master. If the store has started and accepts
 // changes, it then launches every unfinished action.
 func (s *Store) resumeActionsLocked() {
+	// Invalidate the previews that await confirmation, because another master may have updated their messages.
 	for _, preview := range s.actions.confirmations {
-		preview.updatedIDs = nil // another master may have updated its messages
+		preview.updatedIDs = nil
 		preview.outdated = true
 	}
 	s.actions.runningDeletes = nil
+
 	if !s.actions.storeStarted || s.checkAcceptsChangesLocked() != nil {
 		return
 	}
+
 	for id := range s.actions.running { // left over from an earlier term
 		s.actions.interruptLocked(id)
 	}
@@ -233,7 +241,7 @@ func (s *Store) resumeLocked(p actionProgress) {
 	sparedIDs, idsErr := decodeIDs(run.encodedIDs, &request) // also puts the selected IDs into request
 	readErr := cmp.Or(requestErr, idsErr, request.check())
 
-	// Rebuild the change with its original cutoff, so that it leaves out the messages that have arrived since.
+	// Rebuild what the action does. p.Until is its original cutoff, which leaves out the messages that arrived later.
 	change := request.bulkChange()
 	change.setCutoff(p.Until)
 	change.spared = sparedIDs
@@ -311,24 +319,32 @@ func (r *actionRun) advanceToNextPass() {
 	r.At = checkpoint.Place{}
 }
 
-// runPass moves the remaining messages of the current pass.
+// runPass applies the action to the remaining messages of the current pass, which is a scan of one state. r.Pass counts
+// the passes from 0. Their kinds repeat in rounds: ready, delayed, and ready again.
 func (r *actionRun) runPass() error {
 	change := *r.change
+
+	// Deleting a running job would let its group's ready messages run, so delete the ready ones first.
 	isFirstPass := r.Pass == 0
 	change.skipReserved = isFirstPass && change.kind == Delete
+
 	passKind := r.Pass % passesPerRound
 	if passKind == passDelayed {
 		change.state = Delayed
 	}
 
+	// ErrNotFound means that the queue no longer exists, which is not a failure of the action.
 	if err := r.updateTreeForPass(&change, passKind); err != nil && !errors.Is(err, ErrNotFound) {
 		return err
 	}
 	return r.runSteps(&change)
 }
 
-// updateTreeForPass brings the tree up to date, because the steps of the pass search it.
+// updateTreeForPass brings the tree on disk up to date before an action scans it for the messages of one state. pass is
+// the kind of that scan: passReady, passDelayed or passCameDue.
 func (r *actionRun) updateTreeForPass(change *bulkChange, pass int) error {
+	// This pass looks for delayed messages that have come due, so wait until they are stored as ready. An action on all
+	// live (ready, delayed and reserved) messages does not wait for that.
 	if pass == passCameDue && !change.filter.Live {
 		return r.s.awaitDue(r.ctx, change.selection)
 	}
@@ -340,12 +356,14 @@ func (r *actionRun) updateTreeForPass(change *bulkChange, pass int) error {
 		// Reservations are not in the tree.
 		return nil
 	}
+
 	_, err := r.s.checkpointForSearch([]byte(change.queue), lanes[change.state])
 	return err
 }
 
-// endRound reports whether messages remain for another round. Those that workers have taken out of the selected states
-// no longer count.
+// endRound recounts the action's messages after a round, which is one series of passes over the selected states, and
+// updates r.Total. It reports whether to run another round: messages remain, and maxRounds is not reached. Messages
+// that workers have taken out of the selected states no longer count.
 func (r *actionRun) endRound() (again bool, err error) {
 	remaining, err := r.s.count(r.ctx, new(r.change.selection))
 	if err != nil && !errors.Is(err, ErrNotFound) {
@@ -358,16 +376,16 @@ func (r *actionRun) endRound() (again bool, err error) {
 	return remaining > 0 && hasRoundsLeft, nil
 }
 
-// runSteps applies change to the remaining messages in its state, in steps of a limited size. It sleeps between the
-// steps to keep to the action's rate.
+// runSteps applies change to the remaining messages that are in change.state, in steps of a limited size. It sleeps
+// between the steps to keep to the action's rate.
 func (r *actionRun) runSteps(change *bulkChange) error {
 	s := r.s
 	session := s.internalSession()
 	limit := r.stepSize()
 	nextStepAt := time.Now()
 
-	// r.Total is how many messages matched when the action started. Jobs that fail later are delayed for a retry, and
-	// may then match too. An action on only delayed messages therefore stops at the total.
+	// Failing jobs keep adding delayed messages. An action on only those therefore stops after r.Total, the number that
+	// matched when it started.
 	onlyDelayed := change.state == Delayed && !change.spansStates()
 
 	for r.ctx.Err() == nil {
@@ -436,6 +454,8 @@ func (r *actionRun) beginStepLocked() {
 
 // endStepLocked saves the progress after a step, and makes the next Commit of c wait for it. It must follow the step's
 // records before the lock is released. next is where the next step starts, or zero after the last one.
+//
+// It does nothing if r is nil, as for a change that belongs to no action.
 func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) {
 	if r == nil {
 		return
@@ -443,13 +463,17 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 	if next == (checkpoint.Place{}) { // the last step: a successor must not start over
 		next.Order = math.MaxUint64
 	}
+
 	s := r.s
 	r.addDone(int64(moved))
 	r.At = next
 	r.StepLSN = 0 // no step is in progress
+
+	// A volatile action exists only in memory. If an upgrade of the data format now allows it, log the whole action.
+	// Otherwise save only its progress.
 	size := r.storedBytes()
 	if r.Volatile && s.canLogActionLocked(size) && s.admission.logFitsRecordsLocked(logSpaceForAction(size)) {
-		r.Volatile = false // the format was upgraded
+		r.Volatile = false
 		r.saveLocked()
 	} else {
 		s.saveProgressLocked(&r.actionProgress)
@@ -457,7 +481,8 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 	c.pending.applyUpTo = s.stagedLSN
 }
 
-// finish records the result, unless the action was canceled or is left to the next master.
+// finish ends the action with the result err. It does nothing if the action was interrupted. If the result must be
+// logged but the store accepts no changes, it leaves the action for the next master to resume.
 func (r *actionRun) finish(err error) {
 	s := r.s
 	s.indexMu.Lock()
@@ -468,6 +493,7 @@ func (r *actionRun) finish(err error) {
 		s.endActionLocked(&r.actionProgress, err)
 	}
 	s.indexMu.Unlock()
+
 	if ends {
 		_ = s.commitAdmin() // after a failure, the next master ends it
 	}
@@ -484,6 +510,8 @@ func (s *Store) CancelAction(id string) error {
 		s.endActionLocked(&p, errors.New("stopped"))
 	}
 	s.indexMu.Unlock()
+
+	// Only a logged action has a record to commit, which must happen without the lock.
 	switch {
 	case !found:
 		return ErrNotFound

@@ -57,6 +57,9 @@ func (r *ActionRequest) check() error {
 }
 
 // checkGroupLimit returns an error if r changes the group limit where that is not possible.
+//
+// A move is a Redrive to another queue. Within one queue, the limit can change only while dead letters are redriven, or
+// for ready, delayed and reserved messages together (Filter.Live, which users call the state live).
 func (r *ActionRequest) checkGroupLimit() error {
 	switch {
 	case r.GroupLimit == 0:
@@ -70,6 +73,9 @@ func (r *ActionRequest) checkGroupLimit() error {
 }
 
 // checkState returns an error if r's operation does not apply to the selected states.
+//
+// Two flags of the filter widen the state Ready. AndDelayed adds the delayed messages. Live, which users call the state
+// live, adds the delayed and the reserved ones.
 func (r *ActionRequest) checkState() error {
 	allowsLive := r.State == Ready && !r.toOtherQueue() && (r.Do == Delete || r.GroupLimit != 0)
 	switch {
@@ -184,11 +190,12 @@ func (s *Store) checkActionDestination(change *bulkChange) error {
 	return s.checkQueueName([]byte(change.to))
 }
 
-// releaseActionCapacity reverses reserveActionCapacity. If no action has started for change, it also reverses
-// protectUpdatedJobs.
+// releaseActionCapacity frees the slot that reserveActionCapacity held while an action was being prepared. If the
+// action did not start, it also removes change from the running deletes.
 func (s *Store) releaseActionCapacity(change *bulkChange) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	s.actions.reservedSlots--
 	if change.action == nil {
 		s.actions.forgetDeleteLocked(change)
@@ -201,11 +208,13 @@ func (r *ActionRequest) bulkChange() *bulkChange {
 		selection: newSelection(r.Queue, r.State, r.Filter),
 		to:        cmp.Or(r.To, r.Queue),
 		kind:      r.Do,
-		reason:    queue.Deleted,
+		reason:    queue.Deleted, // used only if the kind is Delete
 		keepDue:   r.keepsDue(),
 	}
-	change.countedAtMS = r.SelectedMS
-	change.groupLimit = r.GroupLimit
+	change.countedAtMS = r.SelectedMS // messages are selected by counting them
+	change.groupLimit = r.GroupLimit  // the limit to set
+
+	// A change of the limit in place skips the messages that already have that limit.
 	if r.Filter.Live {
 		change.exceptGroupLimit = r.GroupLimit
 	}
@@ -223,10 +232,14 @@ func (s *Store) countMessages(ctx context.Context, name []byte, state MessageSta
 	if err := s.checkFilter(&f); err != nil {
 		return 0, err
 	}
+
 	sel := newSelection(string(name), state, f)
 	sel.classTally = t
+
+	// Leave out the messages that arrive during the count.
 	s.indexMu.Lock()
 	s.limitToExistingLocked(&sel)
 	s.indexMu.Unlock()
+
 	return s.count(ctx, &sel)
 }

@@ -18,13 +18,16 @@ type alarm struct {
 	file *os.File // nil if it could not be opened
 }
 
-// set makes the alarm go off after d, or cancels it if d is 0.
+// set makes the alarm go off after d, or cancels it if d is 0. The alarm only wakes the Go runtime, so that it runs its
+// timers on time. Errors are ignored, because those timers are then merely late.
 func (a *alarm) set(d time.Duration) {
 	a.once.Do(func() {
 		if fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC); err == nil {
 			a.file = os.NewFile(uintptr(fd), "timerfd")
 		}
 	})
+
+	// If the timerfd could not be created, a.file is nil, and SyscallConn returns an error.
 	if raw, err := a.file.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
 			_ = unix.TimerfdSettime(int(fd), 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(int64(d))}, nil)

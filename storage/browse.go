@@ -69,11 +69,11 @@ func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageS
 // listPage returns up to limit of the messages that sel selects, starting at the sort key `from`. If more may follow,
 // page.Next is the cursor of the next page.
 func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Place, limit int) (page MessagePage, err error) {
-	// A text search collects details in sel.findings as it goes, such as where in each body the text was found.
+	// Make a text search count the unreadable bodies in sel.findings. A listing also needs the position of each match.
 	sel.enableMatchDetails(ctx)
 	sel.findings.locatesMatches = true
 
-	// Reserved messages are listed from memory, and all others from the tree on disk.
+	// Reserved messages are listed from memory, with their receipt as Order. All others come from the tree on disk.
 	var next checkpoint.Place
 	if sel.state == Reserved {
 		next.Order, err = s.listReserved(&page, &sel, from.Order, limit)
@@ -113,12 +113,14 @@ func formatPageCursor(key checkpoint.Place) string {
 func (s *Store) listFromTree(
 	page *MessagePage, sel *selection, from checkpoint.Place, limit int,
 ) (next checkpoint.Place, err error) {
+	// Write the recent changes to the tree, and get the number under which it stores the queue.
 	name := []byte(sel.queue)
 	queueNum, err := s.checkpointForSearch(name, lanes[sel.state])
 	if err != nil {
 		return checkpoint.Place{}, err
 	}
 
+	// The query covers one lane, which is the queue's list of messages in this state.
 	query := sel.laneRange(queueNum, from, s.Now())
 	query.Cut = shownBytes // truncate each body to this length
 
@@ -126,8 +128,8 @@ func (s *Store) listFromTree(
 	pageBytesLeft := int64(pageBytes)
 	var bytesSearched int64
 	for {
-		query.Rows = limit - len(page.Messages)
-		query.Bytes = pageBytesLeft
+		query.Rows = limit - len(page.Messages) // the most messages to return
+		query.Bytes = pageBytesLeft             // about the most bytes to return
 		found, treeVersion, err := s.searchQueue(name, query, &sel.filter)
 		if err != nil {
 			return checkpoint.Place{}, err
@@ -218,8 +220,8 @@ func (s *Store) search(turn *sync.Mutex, r checkpoint.LaneRange) (found checkpoi
 	return found, version, err
 }
 
-// eachStillInState calls use, with the index locked, for those messages that a search for r has found and that are
-// still in this lane of the queue.
+// eachStillInState calls use, with the index locked, for the found rows whose messages are still in the searched lane
+// (ready, delayed or dead). found and version are the results of a search for r.
 func (s *Store) eachStillInState(
 	name []byte, r checkpoint.LaneRange, found checkpoint.Found, version treeVersion, use func(row *queue.Row),
 ) error {
@@ -227,11 +229,12 @@ func (s *Store) eachStillInState(
 	if err != nil {
 		return err
 	}
-	defer s.unlockIndex()
+	defer s.unlockIndex() // lockAndRefreshRows has left it locked
+
 	q := s.existingQueueLocked(name)
 	for i := range rows {
 		if q == nil || q.Num != r.Queue {
-			break
+			break // the queue was deleted, or deleted and recreated
 		}
 		if currentLane, ok := s.ix.LaneNow(q, r.Lane, &rows[i]); ok && currentLane == r.Lane {
 			use(&rows[i])
@@ -326,6 +329,7 @@ type MessageID struct {
 // them. They must have no message group, like those of recurring jobs: each missing one would otherwise cost a lookup
 // in every group.
 func (s *Store) States(ids []MessageID) (map[MessageID]MessageState, error) {
+	// The name is nil, because the checkpoint is for no particular queue. One for the ready lane covers all states.
 	if _, err := s.checkpointForSearch(nil, queue.LaneReady); err != nil {
 		return nil, err
 	}
@@ -407,6 +411,7 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, stateC
 		return m, false, ErrNotFound
 	}
 
+	// Search the queue's ready, delayed and dead lists (its lanes). Of the ready one, only readyRange is searched.
 	row, lane, found, err := s.checkpointer.file.FindIn(queueNum, lookup.id, lookup.maxBody, lookup.readyRange)
 	if err != nil {
 		return m, false, s.noteCorruption(err)
@@ -415,7 +420,7 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, stateC
 		return m, false, ErrNotFound
 	}
 
-	// Check the row against the index. If the tree's version has changed, the row is first read again from source.
+	// Check the row against the index. If a checkpoint has changed the tree, the row is first read again.
 	rereadFrom := checkpoint.LaneRange{
 		Queue: queueNum,
 		Lane:  lane,
@@ -432,6 +437,7 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, stateC
 // currentMessageOf returns the message for a row that was read from r, or the zero Message if the row is outdated. It
 // takes the state from the index, because the tree lags behind.
 func (s *Store) currentMessageOf(name []byte, r checkpoint.LaneRange, row queue.Row, version treeVersion) (Message, error) {
+	// Lock the index. If the tree has changed since version, this reads the row again, and drops it if it is gone.
 	rows, err := s.lockAndRefreshRows(r, []queue.Row{row}, version, s.lockIndexForBrowsing)
 	if err != nil {
 		return Message{}, err
@@ -443,6 +449,8 @@ func (s *Store) currentMessageOf(name []byte, r checkpoint.LaneRange, row queue.
 	if !sameQueue || len(rows) == 0 {
 		return Message{}, nil
 	}
+
+	// The lane says whether the message is ready, delayed or dead.
 	currentLane, ok := s.ix.LaneNow(q, r.Lane, &rows[0])
 	if !ok {
 		return Message{}, nil

@@ -31,7 +31,8 @@ const (
 	classifyTimeLimit   = 250 * time.Millisecond
 )
 
-// classifyResumed gives the resumed leases their job classes, and their bodies for the job log.
+// classifyResumed reads the bodies of the jobs whose leases were resumed after a restart or a failover, to find their
+// job classes and keep them for the job log. Workers are waiting, so it gives up after a time limit.
 func (s *Store) classifyResumed() {
 	s.indexMu.Lock()
 	resumed := s.ix.Working()
@@ -47,8 +48,8 @@ func (s *Store) classifyResumed() {
 	}
 }
 
-// classifyFromDisk loads the body of r, unless it is too large, to find its job class and keep it for the job log.
-// Reading and parsing can be slow, so they happen without the index lock.
+// classifyFromDisk loads the body of r, unless it is too large, and finds its job class. It also keeps the body for the
+// job log. Reading and parsing can be slow, so they happen without the index lock.
 func (c *Session) classifyFromDisk(r *queue.Reservation) {
 	s := c.s
 	s.indexMu.Lock()
@@ -61,7 +62,10 @@ func (c *Session) classifyFromDisk(r *queue.Reservation) {
 	if !reserved.loadBody(s.loader, jobinfo.MaxInput) {
 		return
 	}
+
+	// Report the read to the loader, which now and then frees the file's mapped pages. The body stays valid.
 	s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{reserved.row}})
+
 	c.classify(r, reserved.row.Body)
 
 	s.indexMu.Lock()
@@ -106,13 +110,15 @@ func newClassTally(rows, bytes int64) *classTally {
 	}
 }
 
-// wrapMatch returns match, which may be nil, extended to note the job class of each match.
+// wrapMatch returns a predicate that accepts the same rows as filter, or all rows if filter is nil. The predicate also
+// saves the job class and error group of each accepted row in t.batchByID.
 func (t *classTally) wrapMatch(filter func(*queue.Row) bool) func(*queue.Row) bool {
 	var class []byte
 	return func(row *queue.Row) bool {
 		if filter != nil && !filter(row) {
 			return false
 		}
+
 		class = jobinfo.AppendClass(class[:0], row.Body)
 		found := groupAndClass{class: string(class)}
 		if t.groupOf != nil {
@@ -123,11 +129,13 @@ func (t *classTally) wrapMatch(filter func(*queue.Row) bool) func(*queue.Row) bo
 	}
 }
 
-// add counts a match of the current search. Like spendBudget, it does nothing if t is nil.
+// add counts a message of the current batch under its error group and job class. If the group has too many classes for
+// a new one, it marks the tally as partial instead. It does nothing if t is nil.
 func (t *classTally) add(id uint64) {
 	if t == nil {
 		return
 	}
+
 	found := t.batchByID[id]
 	switch counts := t.counts[found.group]; {
 	case counts == nil:
@@ -139,12 +147,13 @@ func (t *classTally) add(id uint64) {
 	}
 }
 
-// spendBudget subtracts what a search has read from the budget. It returns errScanLimitReached if the budget is used up and
-// the scan is not done.
+// spendBudget ends a batch of the scan: it forgets the batch's messages, and subtracts what was read from the budget.
+// It returns errScanLimitReached if the budget is used up and the scan is not done. It does nothing if t is nil.
 func (t *classTally) spendBudget(rows, bytes int64, done bool) error {
 	if t == nil {
 		return nil
 	}
+
 	clear(t.batchByID)
 	t.rowsLeft -= rows
 	t.bytesLeft -= bytes
@@ -166,18 +175,19 @@ func (t *classTally) breakdown(group uint64) apitypes.Breakdown {
 	return b
 }
 
-// CountClasses is CountMessages by job class. It stops after reading limit messages or about 64 MiB. Scanned is how
-// many it has counted. Total is the same, unless it has stopped early: then it is the number of all messages in the
-// state.
+// CountClasses counts a queue's matching messages by job class. It stops after reading limit messages or about 64 MiB.
+// Scanned is how many it has counted. Total is the same, unless it has stopped early: then it is the number of all
+// messages in the selected states.
 func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageState, f MessageFilter, limit int64) (apitypes.Backlog, error) {
 	tally := newClassTally(limit, checkpoint.SearchBytes)
 	scanned, err := s.countMessages(ctx, name, state, f, tally)
+
 	total := scanned
 	if errors.Is(err, errScanLimitReached) {
 		q, _ := s.Queue(name)
 		total = q.inState(state)
 		if state == Ready && f.Live {
-			total = q.Items
+			total = q.Items // ready, delayed and reserved
 		} else if state == Ready && f.AndDelayed {
 			total += q.Delayed
 		}
@@ -196,21 +206,24 @@ func (s *Store) SelectClasses(ctx context.Context, name []byte, state MessageSta
 	return p.Count, p.Token, p.Classes, err
 }
 
-// tallyPurge fills the tally of sel, which has n messages. A failed read only makes it partial, because a full or
-// damaged disk is when a purge is needed.
+// tallyPurge counts the n messages of a purge by job class, in sel.classTally. A failed read only makes the tally
+// partial, because a full or damaged disk is when a purge is needed.
 func (s *Store) tallyPurge(ctx context.Context, sel selection, n int64) error {
 	t := sel.classTally
 	if t == nil {
 		return nil
 	}
+
+	// The count fills the tally as it reads the messages, up to these limits.
 	t.rowsLeft, t.bytesLeft = maxPurgeTallyRows, checkpoint.SearchBytes
 	counted, err := s.count(ctx, &sel)
 	t.partial = t.partial || counted < n || err != nil
 	return ctx.Err()
 }
 
-// ErrorClasses returns the job classes of each ErrorGroup (state Dead) or RetryGroup (Delayed) of a queue. It has the
-// limits of CountClasses. If it stops early, every Breakdown is partial, and groups may be missing.
+// ErrorClasses counts job classes for each ErrorGroup (state Dead) or RetryGroup (Delayed) of a queue. The map's key is
+// the group's number. It stops after reading limit messages or about 64 MiB. Every Breakdown is then partial, and
+// groups may be missing.
 func (s *Store) ErrorClasses(ctx context.Context, name []byte, state MessageState, limit int64) (map[uint64]apitypes.Breakdown, error) {
 	f := MessageFilter{Retrying: state == Delayed}
 	t := newClassTally(limit, checkpoint.SearchBytes)
@@ -220,6 +233,7 @@ func (s *Store) ErrorClasses(ctx context.Context, name []byte, state MessageStat
 	} else if err != nil {
 		return nil, err
 	}
+
 	groups := make(map[uint64]apitypes.Breakdown, len(t.counts))
 	for group := range t.counts {
 		groups[group] = t.breakdown(group)

@@ -15,7 +15,7 @@ func clockOf(o *Options) *wallclock.Clock {
 	}
 
 	clock := new(wallclock.Clock)
-	clock.Shift(o.clockShift)
+	clock.Shift(o.clockShift) // zero, unless a test simulates a wrong system clock
 
 	isSlave := o.Master != "" && o.Consensus == nil // a Consensus without a Clock method also gets here
 	if isSlave {
@@ -37,8 +37,8 @@ func (s *Store) useMastersClock() {
 	}
 }
 
-// useOwnClock reverses useMastersClock. It makes a first batch of overdue messages ready before any client can look for
-// them. The caller must not hold the index lock.
+// useOwnClock switches from the master's time to the system clock when this server is promoted. It makes a first batch
+// of overdue messages ready before any client can look for them. The caller must not hold the index lock.
 func (s *Store) useOwnClock() {
 	if s.opts.Consensus != nil {
 		return // a cluster's node keeps the majority's time in either role

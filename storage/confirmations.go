@@ -74,6 +74,7 @@ func (s *Store) issueToken(c *confirmation, sel *selection, p *Preview) string {
 
 // trimConfirmationsLocked drops the oldest confirmations beyond the limits, except for keep and those still counting.
 func (as *actions) trimConfirmationsLocked(keep *confirmation) {
+	// The list is ordered newest first, so the running totals exceed the limits at its oldest entries.
 	seen, idEntries := 0, 0
 	as.confirmations = slices.DeleteFunc(as.confirmations, func(other *confirmation) bool {
 		seen++
@@ -137,12 +138,15 @@ func (as *actions) confirmationLocked(r *ActionRequest) (*confirmation, error) {
 // previewed messages.
 func (s *Store) planAction(r *ActionRequest) (*bulkChange, *confirmation, error) {
 	r.SelectedMS = 0 // only the store may set the time of selection
+
+	// Without a preview, no confirmation exists yet, so create one for the messages that exist now.
 	if !r.confirmsPreview() {
 		change := r.bulkChange()
 		confirm := s.beginConfirmation(&change.selection)
 		return change, confirm, nil
 	}
 
+	// Reuse the confirmation that the preview has created.
 	preview, err := s.currentConfirmation(r)
 	if err != nil {
 		return nil, nil, err
@@ -207,8 +211,8 @@ func (s *Store) protectUpdatedJobs(change *bulkChange, c *confirmation) error {
 	return nil
 }
 
-// mayDeleteAfterUpdate reports whether this delete could remove old after p has updated it in place. The caller must hold
-// the index lock.
+// mayDeleteAfterUpdate reports whether this delete could remove old after p has updated it in place. The caller must
+// hold the index lock.
 func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, p *PutRequest) bool {
 	sel, row := change.selection, old.Row()
 	otherGroup := sel.filter.GroupName != "" && sel.filter.GroupName != p.Group
@@ -224,6 +228,8 @@ func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, p *PutRequest
 	if tooSlowUnderLock || errorUnknown {
 		sel.match = nil
 	}
+
+	// Apply the update to a copy of the row, and test that.
 	row.More = new(*row.More)
 	row.Body = p.Body
 	row.Deliveries = 0
@@ -232,7 +238,8 @@ func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, p *PutRequest
 	return sel.covers(&row)
 }
 
-// admitUpdateLocked reports whether the ready message old may be updated in place by p, and if so notes the update.
+// admitUpdateLocked reports whether the ready message old may be updated in place by p. It may not if a running bulk
+// delete could then remove the new job.
 func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 	name := old.Queue().Name
 	for _, change := range as.runningDeletes {
@@ -241,13 +248,14 @@ func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 		}
 	}
 
+	// Tell the deletes that still await confirmation about the update, so that they will spare the job.
 	as.expireConfirmationsLocked()
 	as.noteUpdateLocked(old, p)
 	return true
 }
 
-// noteUpdateLocked adds old, which p updates, to the confirmations that may have counted it. Those that exceed
-// updatedIDsKept lose track of their updates.
+// noteUpdateLocked records that p updates old, in each confirmation that may have counted old. A confirmation is the
+// count for a bulk action that has yet to start.
 func (as *actions) noteUpdateLocked(old *queue.Message, p *PutRequest) {
 	name := old.Queue().Name
 	noted := 0
@@ -262,6 +270,8 @@ func (as *actions) noteUpdateLocked(old *queue.Message, p *PutRequest) {
 			c.updatedIDs[row.ID] = true
 		}
 
+		// All confirmations share one limit. One that exceeds it stops tracking updates, and can no longer start a
+		// delete.
 		if noted+len(c.updatedIDs) > updatedIDsKept {
 			c.updatedIDs = nil
 		}

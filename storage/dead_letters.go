@@ -54,8 +54,8 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 	}
 }
 
-// checkpointDeadLetters brings every dead letter into the tree, or fails if the store accepts no changes.
-// checkpointForSearch would also wait for earlier deletions, and so run a checkpoint for each one of a series.
+// checkpointDeadLetters brings every dead letter into the tree, or fails if the store accepts no changes. It
+// checkpoints only up to the last death, so a series of deletes needs no further checkpoints.
 func (s *Store) checkpointDeadLetters() error {
 	if err := s.writeAndApplyStaged(); err != nil {
 		return err
@@ -72,10 +72,12 @@ func (s *Store) checkpointDeadLetters() error {
 	return s.checkpointer.catchUpTo(lastDeathLSN)
 }
 
-// ErrorGroups calls each for every error group of the named queue's dead letters. A nil name selects all queues, which
-// may have millions of groups. each must not block, because other searches wait meanwhile. ErrorGroups returns
-// ErrNotFound if the queue does not exist. The callback runs under Store.searchMu, so it must not start a search.
+// ErrorGroups calls fn for every error group of the named queue's dead letters. A nil name selects all queues, which
+// may have millions of groups. It returns ErrNotFound if the queue does not exist.
+//
+// fn runs under Store.searchMu, so it must neither block nor start a search.
 func (s *Store) ErrorGroups(name []byte, fn func(ErrorGroup)) error {
+	// Bring the dead letters on disk up to date, and get the queue's number, which is 0 for all queues.
 	selectedQueue, err := s.checkpointForSearch(name, queue.LaneDead)
 	if err != nil {
 		return err
@@ -83,6 +85,7 @@ func (s *Store) ErrorGroups(name []byte, fn func(ErrorGroup)) error {
 
 	var cachedNum uint32 // a queue's groups are consecutive, so its name is looked up once
 	var cachedName string
+
 	s.searchMu.Lock()
 	defer s.searchMu.Unlock()
 	err = s.checkpointer.file.ErrorGroups(selectedQueue, func(g *schema.ErrorGroup) {
@@ -190,7 +193,7 @@ func (c *Session) expireDeadBefore(ctx context.Context, name string, diedBefore 
 func oldDeadLetters(rows []queue.Row, limit, now int64) (old []queue.Row, reachedYounger bool) {
 	for _, row := range rows {
 		switch {
-		case row.More == nil || row.More.Died <= limit:
+		case row.More == nil || row.More.Died <= limit: // a row without a time of death counts as old
 			old = append(old, row)
 		case row.More.Died <= now:
 			return old, true

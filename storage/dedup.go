@@ -9,8 +9,8 @@ import (
 	"qserver/storage/tree"
 )
 
-// lockAndCheckDuplicate locks the index like lockIndexForBody, and also reports whether p repeats a dedup ID. That
-// result is valid while the index stays locked. After an error, the index is not locked.
+// lockAndCheckDuplicate waits for capacity for p's body, locks the index, and reports whether p repeats a dedup ID.
+// That result is valid while the index stays locked. After an error, the index is not locked.
 //
 // A duplicate succeeds even if disk or memory is full. A refusal would tell a client that resends a stored job that the
 // job is not stored.
@@ -21,6 +21,8 @@ func (c *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, 
 	if len(p.Dedup) == 0 || !outOfSpace {
 		return now, duplicate, err
 	}
+
+	// The index is unlocked now. Look the ID up without asking for space, and refuse p only if it is new.
 	s := c.s
 	noSpace := err
 	lockIgnoringSpace := func() (int64, error) {
@@ -85,16 +87,16 @@ func (s *Store) cancelDedupWatch(hash queue.DedupHash) {
 	s.ix.UnwatchDedup(hash)
 }
 
-// readDedupExpiry reads from the tree until when a dedup ID is remembered, in Unix ms. A corrupt entry counts as
-// unknown: a repeated job is better than a lost one.
+// readDedupExpiry reads from the tree until when a dedup ID is remembered, in Unix ms, or 0 if it is unknown. A corrupt
+// entry is logged, and counts as unknown: a repeated job is better than a lost one.
 func (s *Store) readDedupExpiry(hash queue.DedupHash) (int64, error) {
 	expiresAt, err := s.checkpointer.file.DedupUntil(hash)
 	if _, corrupt := errors.AsType[*tree.CorruptError](err); corrupt {
 		s.damage.Note(err)
-		return expiresAt, nil
+		return expiresAt, nil // 0, since the read has failed
 	}
 	if err != nil {
-		return expiresAt, s.noteCorruption(err)
+		return expiresAt, s.noteCorruption(err) // any other failed read becomes ErrDamaged or ErrClosed
 	}
 	return expiresAt, nil
 }
@@ -103,7 +105,7 @@ func (s *Store) readDedupExpiry(hash queue.DedupHash) (int64, error) {
 const dedupStepsPerTick = 8
 
 // maintainDedup does a few steps of migrating and deleting dedup IDs. It runs every second even if nothing is written,
-// because IDs expire, and filters are missing after a start.
+// because IDs expire, and because the sweep rebuilds their Bloom filters after a start.
 func (cp *checkpointer) maintainDedup(ctx context.Context) {
 	for range dedupStepsPerTick {
 		if ctx.Err() != nil {

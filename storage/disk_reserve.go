@@ -45,18 +45,19 @@ func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 	}
 }
 
-// adjustDiskReserve allocates or releases the reserve, as the store's size and the free space require.
+// adjustDiskReserve allocates or releases the reserve, which is disk space set aside so that the store can still shrink
+// its files on a full disk.
 func (cp *checkpointer) adjustDiskReserve(reserve *diskReserve) {
 	size := reserve.size
 	switch {
 	case cp.diskBytes() < size: // a store this small needs no reserve
 		reserve.release()
 	case cp.admission.diskFull.Load():
-		// Keep the reserve while over half its size waits for a checkpoint, which would use up the freed space.
+		// Release it only if the next checkpoint is small. A large one would use up the freed space.
 		if cp.fewMessagesRemain() && cp.admission.uncheckpointedBytes.Load() <= size/2 {
 			reserve.release()
 		}
-	case reserve.file == nil && !cp.admission.filesRemoved.Load():
+	case reserve.file == nil && !cp.admission.filesRemoved.Load(): // not held, and the data directory is still in place
 		if hasRoom := cp.admission.diskBudget.Load() > 2*size; hasRoom {
 			reserve.file, _ = allocateUnlinked(folder.OutgoingPath(cp.admission.dir), size) // retried at the next tick
 		}

@@ -9,13 +9,14 @@ import (
 // A graceful shutdown stops deliveries and then waits for acks. Unlike a session's other methods, those in this file
 // may be called from any goroutine.
 
-// EndWaits is Store.EndWaits for this session alone.
+// EndWaits stops deliveries to this session. Its current blocking get, if any, and all later gets end without a
+// message.
 func (c *Session) EndWaits() {
 	c.s.lockIndex()
 	defer c.s.unlockIndex()
 	c.draining = true
 	if c.waiter != nil {
-		c.s.ix.Refuse(c.waiter)
+		c.s.ix.Refuse(c.waiter) // wakes the blocked get with no result
 	}
 }
 
@@ -63,7 +64,8 @@ func (s *Store) DeliverOnlyLeased() {
 	s.ix.EndCurrentWaits()
 }
 
-// refusedByShutdownLocked reports whether a shutdown keeps the messages of q from this get. q is nil if the queue does not exist
+// refusedByShutdownLocked reports whether a shutdown keeps the messages of q from this get. A draining session gets
+// none. After DeliverOnlyLeased, a get must either remove its message or lease it. q is nil if the queue does not exist
 // yet.
 func (c *Session) refusedByShutdownLocked(q *queue.Queue, o ReserveOptions) bool {
 	if c.draining {
@@ -76,6 +78,8 @@ func (c *Session) refusedByShutdownLocked(q *queue.Queue, o ReserveOptions) bool
 	if clientChoseLease := !o.Unasked; clientChoseLease {
 		return o.Lease <= 0
 	}
+
+	// The queue's settings decide whether there is a lease.
 	if q == nil {
 		return true
 	}

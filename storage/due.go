@@ -35,17 +35,17 @@ func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	readFailed := t.readDueRows(plans)
 	t.runBackgroundBatch(func() { t.makeDueReadyLocked(plans, version) })
 
-	// A queue that was slowed down is no reason to run the next batch at once.
+	// A postponed queue is limited to at most shortBatch rows. Only the others are a reason to continue at once.
 	more = slices.ContainsFunc(plans, func(p dueQueuePlan) bool { return p.limits.Rows > shortBatch })
 	return more, throttled || readFailed
 }
 
-// readDueRows fills plans with the delayed messages that are only in the tree. A plan whose read fails is cut to a
-// short batch from memory, and is read again after a pause. The index must not be locked.
+// readDueRows fills plans with the delayed messages that are only in the tree on disk. It reports whether a read has
+// failed, in which case a later batch tries again. The index must not be locked.
 func (t *timekeeper) readDueRows(plans []dueQueuePlan) (failed bool) {
 	for i := range plans {
 		plan := &plans[i]
-		if !plan.turn.Cold {
+		if !plan.turn.Cold { // this queue needs nothing from disk
 			continue
 		}
 
@@ -53,6 +53,8 @@ func (t *timekeeper) readDueRows(plans []dueQueuePlan) (failed bool) {
 		plan.rows, plan.nextKey, err = t.file.ReadDelayed(plan.limits)
 		if err != nil {
 			_ = t.noteCorruption(err)
+
+			// Make do with a few of the messages that are already in memory.
 			plan.turn.Cold = false
 			plan.limits.Rows = shortBatch
 			failed = true
@@ -61,7 +63,8 @@ func (t *timekeeper) readDueRows(plans []dueQueuePlan) (failed bool) {
 	return failed
 }
 
-// makeDueReadyLocked loads the rows of plans unless a checkpoint has outdated them, and makes the due messages ready.
+// makeDueReadyLocked makes a batch of due messages ready. Each plan is one queue's share of the batch, with the rows
+// that were read for it from this version of the tree.
 func (t *timekeeper) makeDueReadyLocked(plans []dueQueuePlan, version treeVersion) {
 	for i := range plans {
 		plan := &plans[i]
@@ -90,7 +93,7 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePla
 	if throttleAll {
 		maxQueues = shortBatch // a throttled batch has this many messages, and each queue gets at least one
 	}
-	dueQueues := t.ix.DueTurns(maxQueues) // the next queues that may have due messages
+	dueQueues := t.ix.DueTurns(maxQueues) // queues with due messages take turns; these are next
 
 	plans = make([]dueQueuePlan, len(dueQueues))
 	for i, q := range dueQueues {
@@ -111,8 +114,9 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePla
 // hasPlentyReady reports whether q already has as many ready messages in memory as a queue normally keeps there.
 func (t *timekeeper) hasPlentyReady(q queue.DueTurn) bool { return q.InMemory >= t.opts.Window }
 
-// unthrottledDueLimits returns what one queue may read if this many queues share the batch. It gets at most a quarter
-// of the batch's rows, and all of them together load about 1/64 of the memory budget.
+// unthrottledDueLimits returns the limits for reading the delayed messages of q that are due or nearly due, if this
+// many queues share the batch. q gets at most a quarter of the batch's rows, and all queues together load about 1/64 of
+// the memory budget.
 func unthrottledDueLimits(q queue.DueTurn, queues int, now, budget int64) checkpoint.DelayedRange {
 	return checkpoint.DelayedRange{
 		Queue:     q.Queue.Num,
@@ -120,8 +124,8 @@ func unthrottledDueLimits(q queue.DueTurn, queues int, now, budget int64) checkp
 		Horizon:   now + timerLookahead.Milliseconds(),
 		PurgedID:  q.PurgedID,
 		Rows:      timerBatchSize / max(queues, 4),
-		Bytes:     budget / 64 / int64(queues),
-		ReadBytes: skipBytes / int64(queues),
+		Bytes:     budget / 64 / int64(queues), // loaded into memory
+		ReadBytes: skipBytes / int64(queues),   // scanned, including the deleted rows that are skipped
 		Bodies:    true,
 	}
 }

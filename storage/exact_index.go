@@ -34,6 +34,9 @@ func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 
 // loadColdLocked loads p.Cold, the messages that are only on disk. It releases the index lock while it reads them, and
 // reads them again if a checkpoint intervenes.
+//
+// It gives up after loadAttempts, and leaves the messages on disk. It does not report read errors, because the next
+// checkpoint reads the same rows and reports them.
 func (cp *checkpointer) loadColdLocked(p *queue.Preload) {
 	for range loadAttempts {
 		if len(p.Cold) == 0 {
@@ -42,18 +45,19 @@ func (cp *checkpointer) loadColdLocked(p *queue.Preload) {
 
 		version := cp.treeVersionLocked()
 		cp.unlockIndex()
-		rows, err := cp.file.RowsOf(p.Cold) // the checkpoint reads the same rows, and reports an error
+		rows, err := cp.file.RowsOf(p.Cold)
 		cp.lockIndex()
 		if err == nil && cp.treeUnchangedLocked(version) {
-			cp.ix.FillPreload(p, rows)
+			cp.ix.FillPreload(p, rows) // empties p.Cold, which ends the loop
 		}
 	}
 }
 
-// prepareToLead makes the index of a replica exact. It checkpoints only as many records as that needs, because clients
-// are waiting for a master. The caller must hold Store.roleMu, so that no record is applied meanwhile.
+// prepareToLead corrects any outdated messages in a replica's tree and index before it becomes the master. It
+// checkpoints only as many records as that needs, because clients are waiting. The caller must hold Store.roleMu, so
+// that no record is applied meanwhile.
 func (cp *checkpointer) prepareToLead() error {
-	// Some records may have changed cold messages. Their rows must be up to date before a master loads them.
+	// Records may have changed cold messages, which are only on disk. Update their rows before a master loads them.
 	cp.indexMu.Lock()
 	lastChangeLSN := cp.ix.ColdChanged()
 	cp.indexMu.Unlock()
@@ -64,7 +68,8 @@ func (cp *checkpointer) prepareToLead() error {
 		return nil
 	}
 
-	// The index itself may be wrong. It can be rebuilt only from a tree that has every record.
+	// The messages in memory may be wrong too. Write every record to the tree, and then unload them, so that they are
+	// read from disk again.
 	if err := cp.catchUpTo(cp.applied.Load()); err != nil {
 		return err
 	}

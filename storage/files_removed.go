@@ -37,18 +37,22 @@ func (a *admission) missingFile() string {
 	if info, err := os.Stat(folder.LogPath(a.dir)); err == nil && !os.SameFile(info, a.logDir) {
 		return folder.LogPath(a.dir)
 	}
+
+	// The log may move to a new segment and delete this one during Stat, so check afterwards that it is still active.
 	segment := a.ulog.ActivePath()
-	if _, err := os.Stat(segment); errors.Is(err, fs.ErrNotExist) && segment == a.ulog.ActivePath() { // otherwise it was just released
+	if _, err := os.Stat(segment); errors.Is(err, fs.ErrNotExist) && segment == a.ulog.ActivePath() {
 		return segment
 	}
 	return ""
 }
 
-// checkFilesPresent updates a.filesRemoved. It may wait for the disk.
+// checkFilesPresent checks whether the data files are still at their paths, records that in a.filesRemoved, and logs
+// any change. It may wait for the disk.
 func (a *admission) checkFilesPresent() {
 	if a.logDir == nil {
 		return
 	}
+
 	path := a.missingFile()
 	removed := path != ""
 	wasRemoved := a.filesRemoved.Swap(removed)

@@ -25,8 +25,10 @@ type findings struct {
 	unreadable     int64
 }
 
-// enableMatchDetails makes sel record its findings, and stop parsing bodies once ctx has ended. The caller must then
-// discard the result. Only one goroutine may use sel afterwards.
+// enableMatchDetails makes a text search with sel record in sel.findings which bodies are unreadable, and where large
+// ones match. Only one goroutine may use sel afterwards.
+//
+// If ctx ends, no further row matches, so the caller must discard the incomplete result of the search.
 func (sel *selection) enableMatchDetails(ctx context.Context) {
 	f := &findings{filter: sel.filter, search: sel.filter.search(), largeBodyMatches: map[uint64]*apitypes.Match{}}
 	sel.findings = f
@@ -39,6 +41,8 @@ func (sel *selection) enableMatchDetails(ctx context.Context) {
 		if ctx.Err() != nil || !passesFilter(row) {
 			return false
 		}
+
+		// A listing truncates a large body, so locate the match now, while the body is whole. The state is irrelevant.
 		if f.locatesMatches && len(row.Body) > shownBytes && f.largeBodyMatches[row.ID] == nil {
 			f.largeBodyMatches[row.ID] = f.locate(new(messageOf(Ready, row)))
 		}
@@ -60,8 +64,9 @@ func (f *findings) noteCorrupt(n int64) {
 	}
 }
 
-// tallyUnreadableBodies ends a search of the given state. It counts the unreadable rows that are in the selected states,
-// since the tree also has rows of reserved and purged messages. It takes the index lock.
+// tallyUnreadableBodies adds the rows whose bodies a search could not read to sel.findings.unreadable, and then forgets
+// them. It skips a row whose message has left the states that sel selects, as a reserved or purged one may have. It
+// takes the index lock.
 func (s *Store) tallyUnreadableBodies(sel *selection, searchedState MessageState) {
 	f := sel.findings
 	if f == nil {

@@ -78,7 +78,8 @@ func (cm *committer) checkFormatLocked(format int) error {
 // cluster, Open arranges for it to be called. In a cluster, the caller must first check all other nodes.
 func (s *Store) UpgradeFormat() error { return s.UpgradeFormatTo(queue.NewestFormat) }
 
-// UpgradeFormatTo is UpgradeFormat that goes no further than the given format.
+// UpgradeFormatTo activates the newest data format that this server and its slaves can read, up to the given one. It
+// does nothing and returns nil if that format is not newer, if the store accepts no changes, or if the disk is full.
 func (s *Store) UpgradeFormatTo(format int) error {
 	s.lockIndex()
 	format = min(format, s.readableFormatLocked())
@@ -88,6 +89,7 @@ func (s *Store) UpgradeFormatTo(format int) error {
 		s.stageSystemLocked(&queue.Op{Kind: queue.KindFormat, ID: uint64(format)})
 	}
 	s.unlockIndex()
+
 	if !upgrade {
 		return nil
 	}

@@ -14,14 +14,14 @@ import (
 //
 // Each round that could wait is a trial, which is scored whether or not the round really waits: the sessions that
 // arrive after its start show what a wait would have gained. So traffic that gains nothing is rarely delayed to find
-// that out: see probe.
+// that out: see noteSlowTrial.
 //
 // Every method needs the index lock (committer.indexMu).
 type gatherPolicy struct {
 	pending            []uint64 // for each session that needs a round, the LSN of its first such record; ascending
 	score              int      // 0 to gatherScoreMax: how well waiting has paid recently
 	trial              gatherTrial
-	slowTrials, probes int // see probe: trials since the last one, and how many have failed in a row
+	slowTrials, probes int // trials since the last probe, and how many probes have failed in a row
 
 	roundTimes             [3]time.Duration // how long the last rounds took
 	lastRoundEnd           time.Duration    // when the last round ended
@@ -34,7 +34,8 @@ type gatherPolicy struct {
 const (
 	gatherMax = 10 * time.Millisecond // no wait is longer, however slow the disk is
 
-	// A trial that pays adds 1 to the score, and any other subtracts gatherPenalty. Rounds wait from gatherScoreToWait on.
+	// A trial that pays adds 1 to the score, and any other subtracts gatherPenalty. Rounds wait from gatherScoreToWait
+	// on.
 	gatherScoreMax    = 16
 	gatherScoreToWait = 8
 	gatherPenalty     = 2
@@ -63,6 +64,8 @@ func (p *gatherPolicy) roundTime() time.Duration {
 // lsn is the record that the session needs made durable, and sessionLastLSN the one that it needed before, or 0.
 //
 // A round may delay its start so that more sessions can join. join returns true if that delay should end now.
+//
+// now is the time since the store was opened.
 func (p *gatherPolicy) join(lsn, sessionLastLSN uint64, now time.Duration) (startNow bool) {
 	p.pending = append(p.pending, lsn)
 	isReturning := p.wasInLastRound(sessionLastLSN)
@@ -70,7 +73,8 @@ func (p *gatherPolicy) join(lsn, sessionLastLSN uint64, now time.Duration) (star
 		p.rejoined++ // used to predict how many sessions have yet to return
 	}
 
-	// A trial tracks one delay, real or simulated. Without an open trial, there is no delay to end.
+	// A trial measures whether a delay pays. It counts the arrivals even if the round did not wait, to learn what
+	// waiting would have gained. Without an open trial, there is no delay to end.
 	trial := &p.trial
 	if !trial.open {
 		return false
@@ -96,8 +100,8 @@ func (p *gatherPolicy) wasInLastRound(lsn uint64) bool {
 	return p.durableBefore < lsn && lsn <= p.durable
 }
 
-// begin notes that a round could start, and returns how long it should wait at most. Records up to durable need no
-// round.
+// begin returns the longest time to delay the next round (a shared fsync or cluster commit), so that more sessions can
+// join it. Records up to the LSN durable need no round.
 func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Duration) {
 	p.dropDurable(durable)
 	roundTime := p.roundTime()
@@ -106,6 +110,8 @@ func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Durat
 	if enoughSessions || wasIdle {
 		return 0
 	}
+
+	// Always open a trial, which measures whether this wait would pay. Really wait only if recent trials scored well.
 	wait = min(roundTime, gatherMax)
 	p.trial = gatherTrial{open: true, begin: now, deadline: now + wait, pendingAtStart: len(p.pending)}
 	if p.score < gatherScoreToWait {
@@ -118,16 +124,22 @@ func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Durat
 // means that replies lag one round behind, because they wait for slaves: the next sessions to return are then those of
 // the round before.
 func (p *gatherPolicy) end(durable uint64, began, now time.Duration, lagging bool) {
+	// Finish measuring whether a delay of this round was worthwhile.
 	if p.trial.open {
 		p.scoreTrial(p.trial.deadline)
 	}
+
+	// Predict how many sessions the next round should wait for: those that are pending, and those that will send
+	// another request once they have their reply.
 	servedSessions := p.dropDurable(durable)
 	returningSessions := servedSessions
 	if lagging {
-		returningSessions = max(p.lastRoundSessions-p.rejoined, 0)
+		returningSessions = max(p.lastRoundSessions-p.rejoined, 0) // less those that are already back
 	}
 	expectedSessions := len(p.pending) + returningSessions
 	p.targetSessions = expectedSessions - expectedSessions/8 // a few slow clients must not hold up the others
+
+	// Remember this round for the next prediction.
 	p.roundTimes = [3]time.Duration{now - began, p.roundTimes[0], p.roundTimes[1]}
 	p.lastRoundEnd = now
 	p.lastRoundSessions = servedSessions
@@ -143,8 +155,10 @@ func (p *gatherPolicy) dropDurable(durable uint64) int {
 	return n
 }
 
-// scoreTrial ends the trial and scores it. A wait pays if it completes the group, and the sessions join clearly faster
-// than a round would have served those that were there. Arrivals that do not depend on replies join about equally fast.
+// scoreTrial ends the current trial, which measures whether delaying a group commit pays, and adjusts p.score. A delay
+// pays if all expected sessions arrive, and at over twice the rate at which an immediate commit would have served those
+// already pending. The margin rules out clients that send without waiting for replies, for which the two rates are
+// about equal.
 func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	t := &p.trial
 	t.open = false
@@ -163,6 +177,7 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	if complete && t.joined < t.pendingAtStart/2 { // waiting for a few stragglers says nothing about waiting for a group
 		return
 	}
+
 	p.score = max(p.score-gatherPenalty, 0)
 	sameClientsReturned := t.rejoined == t.joined
 	if complete && sameClientsReturned && p.score < gatherScoreToWait {
@@ -170,13 +185,14 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	}
 }
 
-// noteSlowTrial counts a trial in which the same clients returned, but too slowly, and now and then lets a few rounds wait
-// anyway. Where an fsync competes with the clients for CPU time, only a real wait shows how quickly they can return.
+// noteSlowTrial counts a group commit whose clients returned too slowly for a delay to pay. After enough of those, it
+// starts a probe: it lets a few commits wait anyway. Where an fsync competes with the clients for CPU time, only a real
+// wait shows how quickly they can return.
 func (p *gatherPolicy) noteSlowTrial() {
 	p.slowTrials++
 	threshold := gatherProbeAfter << p.probes // doubles with each failed probe
 	if p.slowTrials >= threshold {
-		p.score = gatherScoreToWait + gatherPenalty
+		p.score = gatherScoreToWait + gatherPenalty // high enough to keep waiting after one bad result
 		p.slowTrials = 0
 		p.probes = min(p.probes+1, gatherProbeDoublings)
 	}

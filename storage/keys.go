@@ -53,11 +53,13 @@ func (c *Session) makeCommitWaitForOthersLocked() {
 // lockAndFindNewestWithKey locks the index, and returns the newest live message with a job key, and the time at which
 // it took the lock. m.Message is nil if there is none. After an error, the index is not locked.
 func (c *Session) lockAndFindNewestWithKey(queueName []byte, key string) (m queue.Keyed, nowMS int64, err error) {
+	// The search unlocks the index for I/O, and calls this each time that it needs the lock.
 	lockIfOpen := func() (searchNeeded bool, err error) {
 		nowMS = c.s.lockIndex()
 		return true, c.s.unlockOnError(c.s.checkOpenLocked())
 	}
-	search := newKeySearch(key, queue.KeyToShow)
+
+	search := newKeySearch(key, queue.KeyToShow) // selects the newest live message
 	m, err = c.lockAndFindKey(queueName, &search, lockIfOpen)
 	return m, nowMS, err
 }
@@ -69,7 +71,7 @@ func (s *Store) describeKeyedLocked(m queue.Keyed, now int64) KeyInfo {
 	switch {
 	case reservation != nil:
 		info.State = Reserved
-		info.Deliveries = reservation.Earlier()
+		info.Deliveries = reservation.Earlier() // the number of deliveries before the current one
 	case m.State() != queue.Ready && m.Due > now:
 		info.State = Delayed
 		info.Due = timeOf(m.Due)
@@ -143,7 +145,9 @@ func (c *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (foun
 		search.Below = match.ID // the next call continues with older messages
 		c.cancelLocked(match)
 	} else if isFirst {
-		c.confirmReadOnCommitLocked() // "not found" may be due to another session's uncommitted removal
+		// The reply will be "not found", which may be due to another session's uncommitted removal. This request has no
+		// record of its own to wait for, so make Commit wait for those of the others.
+		c.confirmReadOnCommitLocked()
 	}
 	c.s.unlockIndex()
 	return found, nil
@@ -201,18 +205,20 @@ func (c *Session) supersedeLocked(q *queue.Queue, key string) {
 	}
 }
 
-// lockAndFindConflicts is lockAndCheckDuplicate that also finds the message that has p's job key: any live one for
-// PutAdd, otherwise the one to replace.
+// lockAndFindConflicts waits for capacity, locks the index, and looks up p's dedup ID and job key. duplicate reports a
+// known dedup ID. old is the message with the key, if any: any live one for PutAdd, otherwise the one to replace. now
+// is the time in Unix ms. The index stays locked unless there is an error.
 func (c *Session) lockAndFindConflicts(name []byte, p *PutRequest) (now int64, duplicate bool, old queue.Keyed, err error) {
 	if p.Key == "" {
 		now, duplicate, err = c.lockAndCheckDuplicate(name, p)
 		return now, duplicate, old, err
 	}
+
 	search := newKeySearch(p.Key, queue.KeyToUpdate)
 	if p.Mode == PutAdd {
 		search.Use = queue.KeyToAdd
 	} else if p.Delay > 0 {
-		search.Use = queue.KeyToRemove
+		search.Use = queue.KeyToRemove // a delayed job cannot update the old one in place
 	}
 
 	// The search unlocks the index for I/O. Each time it locks it again, now and duplicate must be refreshed.
@@ -224,7 +230,8 @@ func (c *Session) lockAndFindConflicts(name []byte, p *PutRequest) (now int64, d
 	return now, duplicate, old, err
 }
 
-// admitKeyedLocked is admitLocked for a message with a job key. old is what lockAndFindConflicts has found.
+// admitKeyedLocked decides whether to store p, which has a job key. old is the message that already has the key, if
+// any. It returns an error for a refusal, and false with no error for a request that succeeds without storing anything.
 func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rules, now int64, duplicate bool, old queue.Keyed) (store bool, err error) {
 	q := c.s.ix.Lookup(name)
 	found := old.Message != nil
@@ -243,6 +250,8 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 	default:
 		return true, nil
 	}
+
+	// The decision may rest on other sessions' uncommitted records, so the reply must wait for those.
 	c.confirmReadOnCommitLocked()
 	return false, err
 }
@@ -298,7 +307,7 @@ func (c *Session) lockAndFindKey(
 	for {
 		searchNeeded, err := lockAndCheck()
 		if err != nil {
-			return noMatch, err
+			return noMatch, err // a failed lockAndCheck leaves the index unlocked
 		}
 		if err := s.checkSupportsKeysLocked(); err != nil {
 			s.unlockIndex()

@@ -25,7 +25,8 @@ const (
 	minLeaseClockInterval = time.Millisecond // logs the lease clock if it has advanced at all
 )
 
-// leaseLoop logs leases as they age. It sleeps while there are none.
+// leaseLoop writes leases to the log once they are leaseLogAge old, so that they survive a restart. It also logs the
+// lease clock, the time from which they then continue. It sleeps while there are no leases.
 func (cm *committer) leaseLoop(ctx context.Context) {
 	for {
 		select {
@@ -33,12 +34,15 @@ func (cm *committer) leaseLoop(ctx context.Context) {
 			return
 		case <-cm.wakeLeases:
 		}
+
+		// Poll for as long as watchLeases finds leases.
 		for elapsed := time.Duration(0); cm.watchLeases(); elapsed += leaseLogEvery {
 			select {
 			case <-ctx.Done():
 				return
 			case <-time.After(leaseLogEvery):
 			}
+
 			// The clock is logged more often at first, so that leases expire even if the server keeps crashing.
 			clockInterval := min(max(elapsed/2, leaseLogAge), leaseClockEvery)
 			_ = cm.logLeases(leaseLogAge, clockInterval) // on a full disk, the next round tries again
@@ -72,10 +76,10 @@ func (cm *committer) isActiveMasterLocked() bool {
 }
 
 // logLeases writes the leases that are at least minAge old to the log, in batches, so that they survive a restart. It
-// does nothing on a slave.
+// does nothing on a slave, or if there are no leases.
 //
-// Each lease record also saves the current time, from which leases continue after a restart. If there is no lease to
-// write, logLeases saves the time alone, at most once per clockInterval.
+// Each lease record also saves the current time, from which leases continue after a restart. If leases exist but none
+// needs writing, logLeases saves the time alone, at most once per clockInterval.
 func (cm *committer) logLeases(minAge, clockInterval time.Duration) error {
 	if !cm.hasLeases() {
 		return nil
@@ -127,20 +131,25 @@ func (cm *committer) stageOldLeasesLocked(w *commitWaiter, cutoff time.Duration,
 		limit = 0
 	}
 
+	// Mark the leases that are old enough as changed, so that they get a record.
 	minAge := cm.ix.Mono() - cutoff
 	moreToMark := cm.ix.AgeLeases(minAge, int(limit))
+
+	// Stage a batch of all lease changes. It includes those that were already pending, even if limit is 0.
 	fits := cm.stageLeasesLocked(w, leaseBatch)
 	more = moreToMark || cm.ix.LeaseChanges() > 0
 	logFull = !fits || limit <= 0
 	return more, logFull
 }
 
-// stageLeasesLocked stages up to limit pending lease records for w. It returns false if the log ran out of room.
-// Outcomes come first, or a crash could leave a superseded message without its lease.
+// stageLeasesLocked stages up to limit pending lease records for w. It returns false if the log ran out of space.
 func (cm *committer) stageLeasesLocked(w *commitWaiter, limit int) (fits bool) {
+	// First stage the removals, dead letters and backoffs of ended deliveries. Otherwise a crash could keep the end of
+	// a lease, but lose the removal of its job, which a newer one with the same key has superseded.
 	if cm.isActiveMasterLocked() {
 		cm.stageOutcomesLocked(w)
 	}
+
 	for ; limit > 0 && cm.ix.LeaseChanges() > 0 && cm.isActiveMasterLocked(); limit-- {
 		if !cm.admission.logFitsRecordsLocked(leaseBytes / bodylessRecordBytes) {
 			return false
@@ -151,7 +160,8 @@ func (cm *committer) stageLeasesLocked(w *commitWaiter, limit int) (fits bool) {
 	return true
 }
 
-// stageEndedLeasesLocked stages the lease records that no client waits for, such as those of lapses.
+// stageEndedLeasesLocked stages the lease records that no client waits for, such as those of expired leases. If it has
+// staged any, it wakes the timekeeper to commit them.
 func (cm *committer) stageEndedLeasesLocked() {
 	if pendingBefore := cm.ix.LeaseChanges(); pendingBefore > 0 {
 		cm.stageLeasesLocked(&cm.systemWaiter, leaseBatch)
@@ -176,10 +186,12 @@ func (c *Session) unlockIndex() {
 	c.s.unlockIndex()
 }
 
-// prepareSendLocked prepares to send r to the client. In a cluster, that happens only if Commit confirms the
-// leadership.
+// prepareSendLocked marks the reservation r as sent to the client. For a lease in a cluster, it leaves that to Commit,
+// which must first confirm that this server is still the leader.
 func (c *Session) prepareSendLocked(r *queue.Reservation) {
-	if c.s.ix.SupersedesLease(r) { // a crash must not make the old receipt valid again
+	// If r replaces a logged lease, hold the reply until the staged records are written. A crash must not make the old
+	// receipt valid again.
+	if c.s.ix.SupersedesLease(r) {
 		c.pending.applyUpTo = c.s.stagedLSN
 	}
 
@@ -217,14 +229,17 @@ func (s *Store) SaveLeases() error {
 	if err := s.logLeases(anyLeaseAge, minLeaseClockInterval); err != nil {
 		return err
 	}
+
 	s.lockIndex()
 	s.ix.StopLeaseClock()
 	if s.isActiveMasterLocked() {
+		// Stage records for all delivery counts that exist only in memory.
 		for _, op := range s.ix.ProposeCounts(math.MaxInt) {
 			s.stageSystemLocked(&op)
 		}
 	}
 	s.unlockIndex()
+
 	if err := s.flush(); err != nil {
 		return err
 	}
@@ -245,9 +260,13 @@ func (cm *committer) suspendLeasesLocked() {
 	if cm.ix.Format() < queue.Format3 {
 		return
 	}
+
+	// Take back the leases that no client has received, which the next master must not inherit.
 	for _, unsent := range cm.ix.BeginHandover() {
 		cm.ix.Undeliver(unsent)
 	}
+
+	// Mark all other leases for logging. Stage their records, and the time from which they will continue.
 	cm.ix.AgeLeases(anyLeaseAge, math.MaxInt)
 	cm.stageLeasesLocked(&cm.systemWaiter, math.MaxInt)
 	cm.stageLeaseClockLocked(&cm.systemWaiter, minLeaseClockInterval)
@@ -304,26 +323,30 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 		_ = s.noteCorruption(err)
 	}
 
+	// Unlike the plain lock above, lockIndex also updates the index's clock.
 	s.lockIndex()
 	if !s.treeUnchangedLocked(version) {
-		rows = nil // out of date
+		rows = nil // out of date; Resume stops at the first lease that needs a row, and the next batch retries it
 	}
 	leases.Resume(leaseBatch, rows)
-	s.unlockIndexWithoutStaging()
+	s.unlockIndexWithoutStaging() // a new master's first record must be the one that starts its epoch
 }
 
 // markIfSuperseded marks a resumed reservation as superseded if a newer job has its key. Unlike lockAndFindKey, it
 // stages no record.
 func (s *Store) markIfSuperseded(leases *queue.LeaseResumer, r *queue.Reservation) (err error) {
+	// FindSuccessor does the marking. If it needs keys from disk first, it sets search.Key and search.From. Read that
+	// page of keys without the lock, and try again.
 	for search := new(keySearch); err == nil; {
 		s.lockIndex()
-		search.dropOutdatedPageLocked(r.Msg.Queue(), s.committer)
+		search.dropOutdatedPageLocked(r.Msg.Queue(), s.committer) // also sets search.queue
 		step := leases.FindSuccessor(r, &search.KeySearch)
 		queueNum := search.queue.Num
 		s.unlockIndexWithoutStaging()
 		if step != queue.KeyReadPage {
 			break
 		}
+
 		search.Page, err = s.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
 	}
 	return err

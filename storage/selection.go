@@ -132,8 +132,8 @@ func (sel *selection) selectsAllLive() bool {
 	return sel.filter.Live && sel.match == nil && sel.ids == nil
 }
 
-// limitToExistingLocked limits sel to the messages or reservations that exist now. The cutoff for dead letters comes from
-// count.
+// limitToExistingLocked limits sel to the messages or reservations that exist now. The cutoff for dead letters comes
+// from count.
 func (s *Store) limitToExistingLocked(sel *selection) {
 	sel.cutoff.arrival, sel.cutoff.receipt = s.ix.Latest()
 }
@@ -333,8 +333,8 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 	}
 }
 
-// recordReservedBatch adds a batch of reserved messages to the optional statistics of sel. It returns errScanLimitReached if
-// more batches follow, but the tally of job classes may read no more.
+// recordReservedBatch adds a batch of reserved messages to the optional statistics of sel. It returns
+// errScanLimitReached if more batches follow, but the tally of job classes may read no more.
 func (s *Store) recordReservedBatch(sel *selection, found reservedResult) error {
 	sel.tallyReserved(found.messages)
 	s.tallyUnreadableBodies(sel, Reserved)
