@@ -94,10 +94,10 @@ func (c *catalog) updateTotals(q *Queue, op *Op) {
 
 // queueMemory sums up the memory of all queues, in bytes: see Index.QueueBytes.
 type queueMemory struct {
-	created     int64 // queues that exist, and settings
-	awaited     int64 // queues that have waiters but do not exist yet
-	statistics  int64 // consumers, with their histograms, streaks and signs
-	streakTexts int64 // the error texts of streaks
+	created        int64 // queues that exist, and settings
+	awaited        int64 // queues that have waiters but do not exist yet
+	statistics     int64 // consumers, with their histograms, streaks and signs
+	errorTextBytes int64 // the error texts of streaks
 }
 
 // account adds (1) or subtracts (-1) the memory of q.
@@ -113,7 +113,7 @@ func (b *queueMemory) account(q *Queue, sign int64) {
 	}
 	if s := q.streak(); s != nil {
 		b.statistics += sign * streakCost
-		b.streakTexts += sign * s.textBytes()
+		b.errorTextBytes += sign * s.textBytes()
 	}
 	if q.Times() != nil {
 		b.statistics += sign * timesCost

@@ -186,8 +186,8 @@ func (c *checker) checkAge(gs, scratch *groupScheduler, g *group, hash uint64) {
 	refiled.ageHeapPos = 0
 	scratch.updateAgeHeap(&refiled)
 	if refiled.ageHeapPos != 0 {
-		want := groupAge{(*scratch.agesOf(&refiled))[refiled.ageHeapPos-1].since, g}
-		if g.ageHeapPos == 0 || (*gs.agesOf(g))[g.ageHeapPos-1] != want {
+		want := groupAge{(*scratch.ageHeapOf(&refiled))[refiled.ageHeapPos-1].since, g}
+		if g.ageHeapPos == 0 || (*gs.ageHeapOf(g))[g.ageHeapPos-1] != want {
 			c.fail("the age of group %x is out of date", hash)
 		}
 	}

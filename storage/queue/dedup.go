@@ -19,9 +19,9 @@ func HashDedup(name string, id []byte) DedupHash {
 
 // freshDedup holds dedup IDs from their proposal until a checkpoint has written them. Times are Unix ms.
 type freshDedup struct {
-	until   map[DedupHash]int64
-	applied []appliedDedup // in log order
-	watches map[DedupHash]dedupWatch
+	expiryByHash map[DedupHash]int64
+	applied      []appliedDedup // in log order
+	watches      map[DedupHash]dedupWatch
 }
 
 type appliedDedup struct {
@@ -40,10 +40,10 @@ type dedupWatch struct {
 func (d *freshDedup) bytes() int64 { return int64(len(d.applied)) * 96 }
 
 func (d *freshDedup) add(h DedupHash, until int64) {
-	if d.until == nil {
-		d.until = make(map[DedupHash]int64)
+	if d.expiryByHash == nil {
+		d.expiryByHash = make(map[DedupHash]int64)
 	}
-	d.until[h] = max(d.until[h], until)
+	d.expiryByHash[h] = max(d.expiryByHash[h], until)
 	if w, ok := d.watches[h]; ok {
 		d.watches[h] = dedupWatch{w.readers, max(w.until, until)}
 	}
@@ -51,8 +51,8 @@ func (d *freshDedup) add(h DedupHash, until int64) {
 
 // remove deletes an ID unless it has been renewed.
 func (d *freshDedup) remove(h DedupHash, until int64) {
-	if d.until[h] == until {
-		delete(d.until, h)
+	if d.expiryByHash[h] == until {
+		delete(d.expiryByHash, h)
 	}
 }
 
@@ -62,8 +62,8 @@ func (d *freshDedup) release(lsn uint64, n int) (done bool) {
 		d.remove(d.applied[0].hash, d.applied[0].until)
 		d.applied = d.applied[1:]
 	}
-	if len(d.applied)+len(d.until) == 0 {
-		d.applied, d.until = nil, nil // a map never shrinks
+	if len(d.applied)+len(d.expiryByHash) == 0 {
+		d.applied, d.expiryByHash = nil, nil // a map never shrinks
 	}
 	return n > 0
 }
@@ -94,7 +94,7 @@ func (ix *Index) applyDedup(q *Queue, op *Op) {
 // DuplicateInMemory reports whether the dedup ID id, whose hash is h, is in memory and has not expired. From format 3
 // on, the caller must also check the tree if the result is false. q is nil if the queue does not exist.
 func (ix *Index) DuplicateInMemory(q *Queue, id []byte, h DedupHash) bool {
-	if ix.freshDedup.until[h] > ix.now {
+	if ix.freshDedup.expiryByHash[h] > ix.now {
 		return true
 	}
 	return q != nil && ix.legacyDedup.bytes > 0 && ix.legacyDedup.seen(q.Num, id, ix.now)

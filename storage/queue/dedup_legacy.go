@@ -2,9 +2,9 @@ package queue
 
 // dedupTable holds the dedup IDs of formats 1 and 2, which the tree cannot look up, until they expire or are migrated.
 type dedupTable struct {
-	until map[string]int64
-	order sortedSet[dedupItem] // by time: queues may differ in how long they remember
-	bytes int64
+	expiryByKey map[string]int64
+	order       sortedSet[dedupItem] // by time: queues may differ in how long they remember
+	bytes       int64
 }
 
 type dedupItem struct {
@@ -19,7 +19,7 @@ func newDedupTable() dedupTable {
 		}
 		return a.key < b.key
 	}
-	return dedupTable{until: make(map[string]int64), order: newSortedSet(less)}
+	return dedupTable{expiryByKey: make(map[string]int64), order: newSortedSet(less)}
 }
 
 func dedupKey(queue uint32, key []byte) string {
@@ -30,15 +30,15 @@ func dedupKey(queue uint32, key []byte) string {
 
 func (d *dedupTable) add(queue uint32, key []byte, until int64) {
 	k := dedupKey(queue, key)
-	if _, have := d.until[k]; !have {
+	if _, have := d.expiryByKey[k]; !have {
 		d.bytes += int64(len(k)) + 96
 	}
-	d.until[k] = until
+	d.expiryByKey[k] = until
 	d.order.Load(dedupItem{k, until})
 }
 
 func (d *dedupTable) seen(queue uint32, key []byte, now int64) bool {
-	return d.until[dedupKey(queue, key)] > now
+	return d.expiryByKey[dedupKey(queue, key)] > now
 }
 
 // PruneDedup removes the expired dedup IDs of formats 1 and 2.
@@ -48,8 +48,8 @@ func (ix *Index) PruneDedup() { ix.legacyDedup.prune(ix.now) }
 func (d *dedupTable) prune(now int64) {
 	for first, ok := d.order.Min(); ok && first.until <= now; first, ok = d.order.Min() {
 		it, _ := d.order.PopMin()
-		if d.until[it.key] == it.until {
-			delete(d.until, it.key)
+		if d.expiryByKey[it.key] == it.until {
+			delete(d.expiryByKey, it.key)
 			d.bytes -= int64(len(it.key)) + 96
 		}
 	}

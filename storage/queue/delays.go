@@ -16,14 +16,14 @@ type delays struct {
 	diskOnly int64       // delayed messages that only the tree has
 	from     TimeKey     // rows of the tree's delayed lane before it are in memory; TimesEnd: all of them
 
-	at   int64  // Unix ms; the queue has nothing to do before then
-	turn uint64 // orders queues with the same at; 0: it is not in dueQueues
+	at  int64  // Unix ms; the queue has nothing to do before then
+	seq uint64 // orders queues with the same at; 0: it is not in dueQueues
 }
 
 // dueQueues are the queues with delayed messages, in the order of their turns.
 type dueQueues struct {
-	order sortedSet[*delays]
-	turns uint64
+	order   sortedSet[*delays]
+	lastSeq uint64
 
 	inMemory   int   // delayed messages in memory
 	diskOnly   int64 // delayed messages that only the tree has
@@ -38,7 +38,7 @@ const (
 )
 
 func newDueQueues() dueQueues {
-	less := func(a, b *delays) bool { return a.at < b.at || (a.at == b.at && a.turn < b.turn) }
+	less := func(a, b *delays) bool { return a.at < b.at || (a.at == b.at && a.seq < b.seq) }
 	return dueQueues{order: newSortedSet(less)}
 }
 
@@ -86,17 +86,17 @@ func (dq *dueQueues) prune(q *Queue) {
 
 // schedule gives d its next turn at the given time, after those that are waiting already.
 func (dq *dueQueues) schedule(d *delays, at int64) {
-	if d.turn != 0 {
+	if d.seq != 0 {
 		dq.order.Delete(d)
 	}
-	dq.turns++
-	d.at, d.turn = at, dq.turns
+	dq.lastSeq++
+	d.at, d.seq = at, dq.lastSeq
 	dq.order.Set(d)
 }
 
 // scheduleBy ensures that d's next turn is no later than at.
 func (dq *dueQueues) scheduleBy(d *delays, at int64) {
-	if d.turn == 0 || at < d.at {
+	if d.seq == 0 || at < d.at {
 		dq.schedule(d, at)
 	}
 }
@@ -154,8 +154,8 @@ func (dq *dueQueues) rereadFrom(q *Queue, k TimeKey) {
 	}
 }
 
-// warmLatestFirst returns the delayed messages that the tree has too and that are not due.
-func (dq *dueQueues) warmLatestFirst(now int64) (found []*Message) {
+// evictableLatestFirst returns the delayed messages that the tree has too and that are not due.
+func (dq *dueQueues) evictableLatestFirst(now int64) (found []*Message) {
 	scan(dq.order, func(d *delays) bool {
 		if d.set != nil {
 			d.set.each(func(m *Message) {

@@ -57,7 +57,7 @@ func maskURLPath(dst, line []byte) (masked, rest []byte) {
 func maskNextWord(dst, line []byte) (masked, rest []byte) {
 	wordLen := max(1, prefixLen(line, isPathByte))
 	word, rest := line[:wordLen], line[wordLen:]
-	domainLen := addressEnd(rest)
+	domainLen := emailDomainLen(rest)
 
 	switch {
 	case isPathByte(word[0]) && domainLen > 0: // "word@domain"
@@ -87,7 +87,7 @@ func appendMasked(text, word []byte) []byte {
 	for len(word) > 0 {
 		n := max(1, prefixLen(word, isAlnum))
 		switch part := word[:n]; {
-		case isUUID(word):
+		case hasUUIDPrefix(word):
 			n = uuidLen
 			text = append(text, "‹n›"...)
 		case isHexID(part):
@@ -161,8 +161,8 @@ func maskHosts(text []byte) []byte {
 	return maskLine([]byte(strings.NewReplacer("/‹path›", "/x", "‹n›", "0").Replace(string(text))), false)
 }
 
-// addressEnd returns the length of the "@domain" part of an email address at the start of b, or 0 if there is none.
-func addressEnd(b []byte) int {
+// emailDomainLen returns the length of the "@domain" part of an email address at the start of b, or 0 if there is none.
+func emailDomainLen(b []byte) int {
 	if len(b) < 2 || b[0] != '@' {
 		return 0
 	}
@@ -175,8 +175,8 @@ func addressEnd(b []byte) int {
 
 const uuidLen = 36
 
-// isUUID reports whether word begins with a UUID.
-func isUUID(word []byte) bool {
+// hasUUIDPrefix reports whether word begins with a UUID.
+func hasUUIDPrefix(word []byte) bool {
 	if len(word) < uuidLen {
 		return false
 	}

@@ -15,11 +15,11 @@ import (
 // Time alone clears neither, so a long backoff hides nothing.
 
 const (
-	highRate     = 0.3    // a failure rate is high from here on
-	lowRate      = 0.2    // a rate stays high until it falls below this, so that the verdict does not flap
-	highFailures = 10     // the least weight of the failures in a high rate
-	recoveryRun  = 6      // the fewest successes in a row that end a high rate early; see countSuccess
-	longestRun   = 10_000 // successes are counted up to here; the rate is low long before
+	highRate            = 0.3    // a failure rate is high from here on
+	lowRate             = 0.2    // a rate stays high until it falls below this, so that the verdict does not flap
+	minFailuresForAlarm = 10     // the least weight of the failures in a high rate
+	recoveryRun         = 6      // the fewest successes in a row that end a high rate early; see countSuccess
+	longestRun          = 10_000 // successes are counted up to here; the rate is low long before
 
 	failingScore = 5
 	maxScore     = 20 // six successes bring it below failingScore
@@ -32,8 +32,8 @@ const (
 
 	stragglers = 100 // old retries that a healthy queue may have; see isStraggler
 
-	streakCost       = int64(unsafe.Sizeof(streak{})) // without its error texts
-	streakTextBudget = 3 << 19                        // bytes of the error texts of all streaks; further errors are not named
+	streakCost             = int64(unsafe.Sizeof(streak{})) // without its error texts
+	maxTotalErrorTextBytes = 3 << 19                        // bytes of the error texts of all streaks; further errors are not named
 )
 
 // SpinAttempts is the number of attempts from which a job that is retried without a delay is said to spin.
@@ -194,7 +194,7 @@ func (ft *failureTracker) countFailure(q *Queue, message []byte, now int64) *str
 	ft.allocator.ensureConsumers(q)
 	q.consumers.FailedAttempts++
 	ft.stats.FailedAttempts++
-	return ft.rateFailure(q, message, now)
+	return ft.addToRateAndStreak(q, message, now)
 }
 
 // replayFailure counts a failed attempt that a record of another server or run reports, so that a new leader knows the
@@ -204,16 +204,16 @@ func (ix *Index) replayFailure(q *Queue, message []byte) *streak {
 	if ix.isReplica {
 		return ix.failures.countFailure(q, message, ix.now)
 	}
-	return ix.failures.rateFailure(q, message, ix.now)
+	return ix.failures.addToRateAndStreak(q, message, ix.now)
 }
 
-// rateFailure adds a failed attempt to q's failure rate and streak, but not to the counters.
-func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *streak {
+// addToRateAndStreak adds a failed attempt to q's failure rate and streak, but not to the counters.
+func (ft *failureTracker) addToRateAndStreak(q *Queue, message []byte, now int64) *streak {
 	s := ft.extendStreak(q, message, now)
 	rate := &q.consumers.failureRate
 	rate.add(now, true)
 	s.failuresUntilRearm = max(0, s.failuresUntilRearm-1)
-	if s.failuresUntilRearm == 0 && rate.failed >= highFailures && rate.failedFraction() >= highRate {
+	if s.failuresUntilRearm == 0 && rate.failed >= minFailuresForAlarm && rate.failedFraction() >= highRate {
 		s.rateAlarm = true
 	}
 	return s
@@ -280,7 +280,7 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	rateIsLow := stats.failureRate.failedFraction() < lowRate
 	if s.rateAlarm && (rateIsLow || s.hasLongSuccessRun()) {
 		s.rateAlarm = false
-		s.failuresUntilRearm = highFailures
+		s.failuresUntilRearm = minFailuresForAlarm
 	}
 
 	// The streak itself ends once both the rate and the score are back to normal.
@@ -305,7 +305,7 @@ func (s *streak) hasLongSuccessRun() bool {
 func (ft *failureTracker) endStreak(q *Queue) {
 	if s := q.streak(); s != nil {
 		q.consumers.streak = nil
-		ft.allocator.streakTexts -= s.textBytes()
+		ft.allocator.errorTextBytes -= s.textBytes()
 		ft.allocator.statistics -= streakCost
 	}
 }
@@ -325,15 +325,15 @@ func (s *streak) setError(index int, text string) {
 }
 
 // countError counts text among the three most frequent errors of s. A new error replaces the least frequent one and
-// inherits its count, unless its text would exceed streakTextBudget.
+// inherits its count, unless its text would exceed maxTotalErrorTextBytes.
 func (ft *failureTracker) countError(s *streak, text []byte) {
 	index := s.slotForError(text)
 	oldText := s.errors()[index]
 	addedBytes := int64(len(text) - len(oldText))
-	if addedBytes > 0 && ft.allocator.streakTexts+addedBytes > streakTextBudget {
+	if addedBytes > 0 && ft.allocator.errorTextBytes+addedBytes > maxTotalErrorTextBytes {
 		return
 	}
-	ft.allocator.streakTexts += addedBytes
+	ft.allocator.errorTextBytes += addedBytes
 	if oldText != string(text) {
 		s.setError(index, string(text))
 	}
@@ -368,7 +368,7 @@ func (ft *failureTracker) forgetError(s *streak, text string) {
 		if known == text {
 			s.setError(i, "")
 			s.counts[i] = 0
-			ft.allocator.streakTexts -= int64(len(text))
+			ft.allocator.errorTextBytes -= int64(len(text))
 		}
 	}
 }

@@ -17,7 +17,7 @@ type groupAge struct {
 	group *group
 }
 
-func (gs *groupScheduler) agesOf(g *group) *groupAges {
+func (gs *groupScheduler) ageHeapOf(g *group) *groupAges {
 	if g.isBlocked {
 		return &gs.blockedAges
 	}
@@ -35,11 +35,11 @@ func (gs *groupScheduler) updateAgeHeap(g *group) {
 	held := g.blockingRetries > 0 && gs.atLimit(g)
 	leavesHeap := oldestReady == 0 || held != g.isBlocked
 	if g.ageHeapPos != 0 && leavesHeap {
-		heap.Remove(gs.agesOf(g), int(g.ageHeapPos-1))
+		heap.Remove(gs.ageHeapOf(g), int(g.ageHeapPos-1))
 	}
 	g.isBlocked = held
 	if oldestReady != 0 {
-		gs.agesOf(g).setSince(g, oldestReady)
+		gs.ageHeapOf(g).setWaitingSince(g, oldestReady)
 	}
 }
 
@@ -55,8 +55,8 @@ func (g *group) waitingBehindSlotsSince() int64 {
 	return since
 }
 
-// setSince sorts g into the heap by since, and adds it first if it is in no heap.
-func (h *groupAges) setSince(g *group, since int64) {
+// setWaitingSince sorts g into the heap by since, and adds it first if it is in no heap.
+func (h *groupAges) setWaitingSince(g *group, since int64) {
 	if g.ageHeapPos == 0 {
 		h.Push(g)
 	}

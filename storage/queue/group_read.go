@@ -57,7 +57,7 @@ func (q *Queue) PlanGroupRead(maxRows int, maxReadAhead int64) *GroupRead {
 	// Read ahead only if all groups are in memory. Otherwise most are dropped from it before they are served again.
 	rowsPerGroup := firstGroup.minRowsToRead()
 	if gs.allGroupsKnown() {
-		rowsPerGroup = max(rowsPerGroup, gs.rowsPerGroup(maxRows, maxReadAhead))
+		rowsPerGroup = max(rowsPerGroup, gs.readAheadPerGroup(maxRows, maxReadAhead))
 	}
 
 	// Use the rest of maxRows for the groups that are served after firstGroup.
@@ -122,10 +122,10 @@ func (gs *groupScheduler) readTimeLimit() time.Duration {
 	return 20 * time.Millisecond
 }
 
-// rowsPerGroup returns how many rows the next read brings per group. Groups with equal windows run dry in the same
+// readAheadPerGroup returns how many rows the next read brings per group. Groups with equal windows run dry in the same
 // round, and a few gets would then have to read the windows of all. So a read that soon follows a full one spreads its
 // rows over many groups, which staggers them.
-func (gs *groupScheduler) rowsPerGroup(rows int, room int64) int {
+func (gs *groupScheduler) readAheadPerGroup(rows int, room int64) int {
 	share := int(min(room/int64(len(gs.byHash)), int64(rows)))
 	if gs.turns < gs.nextFullRead {
 		return min(share, rows/min(len(gs.byHash), maxGroupsPerRead))

@@ -218,9 +218,9 @@ func (gs *groupScheduler) setBusy(g *group, busy bool) {
 	}
 }
 
-// shrink follows each deletion of a group or a slot. Maps keep their memory, so it copies them once they are mostly
+// compactIfSparse follows each deletion of a group or a slot. Maps keep their memory, so it copies them once they are mostly
 // empty.
-func (gs *groupScheduler) shrink() {
+func (gs *groupScheduler) compactIfSparse() {
 	n := len(gs.byHash) + len(gs.slots)
 	gs.mostEntries = max(gs.mostEntries, n)
 	if n < gs.mostEntries/4-16 {
@@ -236,7 +236,7 @@ func (gs *groupScheduler) shrink() {
 // forget drops g from memory. If g may have cold messages, the known range shrinks to exclude it.
 func (gs *groupScheduler) forget(g *group) {
 	delete(gs.byHash, g.hash)
-	gs.shrink()
+	gs.compactIfSparse()
 	if g.diskOnlyFrom == noDiskOnly {
 		return
 	}

@@ -123,7 +123,7 @@ func (gs *groupScheduler) freeSlot(id uint64) {
 	}
 	if s, had := gs.slots[id]; had {
 		delete(gs.slots, id)
-		gs.shrink()
+		gs.compactIfSparse()
 		gs.beginUpdate(s.group.hash)
 		gs.countSlot(s, -1)
 		gs.endUpdate(s.group)

@@ -46,9 +46,9 @@ func (k *keyIndex) remove(m *Message) {
 	}
 }
 
-// each calls use for the messages of q that have this key and an ID less than below, newest first, until use returns
+// eachNewestFirst calls use for the messages of q that have this key and an ID less than below, newest first, until use returns
 // false.
-func (k *keyIndex) each(q *Queue, key string, below uint64, use func(keyItem) bool) {
+func (k *keyIndex) eachNewestFirst(q *Queue, key string, below uint64, use func(keyItem) bool) {
 	if k.items == nil {
 		return
 	}
@@ -64,7 +64,7 @@ func (k *keyIndex) each(q *Queue, key string, below uint64, use func(keyItem) bo
 // newest returns the newest item with s.Key and an ID less than below, or the zero item. It ignores waiting messages
 // that have expired at now (Unix ms), and reserved ones if s needs a waiting message.
 func (k *keyIndex) newest(q *Queue, s *KeySearch, below uint64, now int64) (found keyItem) {
-	k.each(q, s.Key, below, func(it keyItem) bool {
+	k.eachNewestFirst(q, s.Key, below, func(it keyItem) bool {
 		suits := it.m.Expire == 0 || it.m.Expire > now
 		if it.m.state == Reserved {
 			suits = s.Use <= KeyToShow

@@ -54,7 +54,7 @@ func TestDueQueuesTakeTurns(t *testing.T) {
 			t.Fatalf("%s: queue %q is next, want %q", step.name, next, step.next)
 		}
 	}
-	if due != (dueQueues{order: due.order, turns: due.turns}) {
+	if due != (dueQueues{order: due.order, lastSeq: due.lastSeq}) {
 		t.Errorf("still counted: %+v", due)
 	}
 }
@@ -125,10 +125,10 @@ func TestSuccessesEndAStreak(t *testing.T) {
 		failures, successes int
 		streak, high        bool
 	}{
-		{highFailures - 1, 0, true, false},
-		{highFailures, recoveryRun - 1, true, true},
-		{highFailures, recoveryRun, true, false},
-		{highFailures, 5 * highFailures, false, false},
+		{minFailuresForAlarm - 1, 0, true, false},
+		{minFailuresForAlarm, recoveryRun - 1, true, true},
+		{minFailuresForAlarm, recoveryRun, true, false},
+		{minFailuresForAlarm, 5 * minFailuresForAlarm, false, false},
 	} {
 		ft, q := failureTracker{allocator: new(queueMemory), stats: new(statistics)}, new(Queue)
 		for range c.failures {

@@ -12,7 +12,7 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	if q.reserved == 0 {
 		return false
 	}
-	ix.memory.keys.each(q, key, ix.nextID, func(it keyItem) bool {
+	ix.memory.keys.eachNewestFirst(q, key, ix.nextID, func(it keyItem) bool {
 		if r := it.m.reservation; it.m.state == Reserved && !r.superseded {
 			r.superseded = true
 			r.log.oldEnough = true
@@ -29,7 +29,7 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 // HasNewer reports whether a message with the key of k and a higher ID is reserved. An update must then not reuse k,
 // because FindSuccessor takes the highest ID for the latest version.
 func (ix *Index) HasNewer(k Keyed) (found bool) {
-	ix.memory.keys.each(k.queue, k.Key(), ix.nextID, func(it keyItem) bool {
+	ix.memory.keys.eachNewestFirst(k.queue, k.Key(), ix.nextID, func(it keyItem) bool {
 		found = it.id > k.ID && it.m.state == Reserved
 		return !found && it.id > k.ID
 	})
