@@ -24,11 +24,11 @@ func (ix *Index) ProposeOutcome(d Dying) Op {
 	case neverRetried:
 		return ix.proposeSuperseded(d)
 	}
-	var text []byte
-	if _, reported := d.m.Told(); len(reported) == 0 {
-		text = []byte(d.fallbackError)
+	var errorText []byte
+	if _, storedError := d.m.Told(); len(storedError) == 0 {
+		errorText = []byte(d.fallbackError)
 	}
-	op := ix.proposeDelay(d.m, d.m.Deliveries, d.retryAt, ix.deliveryFields(d.m, d.lastDelivery, text))
+	op := ix.proposeDelay(d.m, d.m.Deliveries, d.retryAt, ix.deliveryFields(d.m, d.lastDelivery, errorText))
 	if d.failure {
 		ix.markFailure(&op, d.fallbackError)
 	}
@@ -46,19 +46,19 @@ func (ix *Index) markFailure(op *Op, why string) {
 
 // releaseFailure returns why the attempt that a KindRelease ends has failed. The result is empty if it has not.
 func releaseFailure(op *Op) []byte {
-	f := op.More
-	if f == nil {
+	fields := op.More
+	if fields == nil {
 		return nil
 	}
-	if len(f.GroupText) > 0 {
-		return f.GroupText
+	if len(fields.GroupText) > 0 {
+		return fields.GroupText
 	}
 
-	workerLost := string(f.Error) == causes[CauseLapsed].text || string(f.Error) == causes[CauseDisconnected].text
-	if f.Suspect && workerLost { // becoming a suspect is no failure
+	workerLost := string(fields.Error) == causes[CauseLapsed].text || string(fields.Error) == causes[CauseDisconnected].text
+	if fields.Suspect && workerLost {
 		return nil
 	}
-	return f.Error
+	return fields.Error
 }
 
 // HasAttempts reports whether ProposeAttempt has work.
@@ -67,13 +67,13 @@ func (ix *Index) HasAttempts() bool { return len(ix.memory.unloggedAttempts) > 0
 // ProposeAttempt dequeues one failed attempt or new suspect, and returns the record that saves it. HasAttempts must be
 // true. ok is false if no record is needed any more, or if room is false because the log is full. In the latter case,
 // ProposeCounts saves the count later.
-func (ix *Index) ProposeAttempt(room bool) (op Op, ok bool) {
+func (ix *Index) ProposeAttempt(logHasRoom bool) (op Op, ok bool) {
 	m := ix.memory.unloggedAttempts[0]
 	ix.memory.unloggedAttempts[0] = nil
 	ix.memory.unloggedAttempts = ix.memory.unloggedAttempts[1:]
 	readyOrReserved := m.state == Ready || m.state == Reserved
-	if !room || !m.countUnsaved || !readyOrReserved || m.queue.isPurged(m.stamp()) {
+	if !logHasRoom || !m.countUnsaved || !readyOrReserved || m.queue.isPurged(m.stamp()) {
 		return Op{}, false
 	}
-	return m.proposeDeliveryCount(ix.deliveryFields(m, 0, nil)), true
+	return m.proposeDeliveryCount(ix.deliveryFields(m, 0 /* lastDeliveredAt */, nil /* errorText */)), true
 }

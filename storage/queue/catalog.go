@@ -102,18 +102,19 @@ type queueMemory struct {
 
 // account adds (1) or subtracts (-1) the memory of q.
 func (b *queueMemory) account(q *Queue, sign int64) {
-	n := sign * (queueCost + int64(len(q.Name)))
+	queueBytes := sign * (queueCost + int64(len(q.Name)))
 	if q.Num == 0 {
-		b.awaited += n
+		b.awaited += queueBytes
 	} else {
-		b.created += n
+		b.created += queueBytes
 	}
 	if q.consumers != nil {
-		b.statistics += sign * (consumersCost + q.consumers.signs.bytes())
+		unsafeAckBytes := q.consumers.signs.bytes()
+		b.statistics += sign * (consumersCost + unsafeAckBytes)
 	}
-	if s := q.streak(); s != nil {
+	if failureStreak := q.streak(); failureStreak != nil {
 		b.statistics += sign * streakCost
-		b.errorTextBytes += sign * s.textBytes()
+		b.errorTextBytes += sign * failureStreak.textBytes()
 	}
 	if q.Times() != nil {
 		b.statistics += sign * timesCost

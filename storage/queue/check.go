@@ -78,7 +78,9 @@ func (c *checker) checkMessage(m *Message, state State) {
 		c.fail("message %d has state %d among those of state %d", m.ID, m.state, state)
 	}
 	if m.fields.groupHash() != 0 && state != Delayed {
-		if gs := m.queue.groups; gs == nil || (gs.slots[m.ID].group != nil) != (state == Reserved) {
+		gs := m.queue.groups
+		wantSlot := state == Reserved
+		if gs == nil || gs.hasSlot(m.ID) != wantSlot {
 			c.fail("the slot of message %d does not match its state %d", m.ID, state)
 		}
 	}
@@ -93,12 +95,12 @@ func (c *checker) checkMessage(m *Message, state State) {
 // checkQueue checks each ready and delayed message that q has in memory, and reports the counters of q and of its
 // message groups that disagree with a recount.
 func (c *checker) checkQueue(q *Queue) {
-	var ready, warm int
+	var ready, cached int
 	q.scanReady(func(m *Message) bool {
 		c.checkMessage(m, Ready)
 		ready++
-		if !m.isDirty() { // warm means that its copy on disk is current
-			warm++
+		if !m.isDirty() { // cached, or warm: its copy on disk is current
+			cached++
 		}
 		return true
 	})
@@ -110,7 +112,7 @@ func (c *checker) checkQueue(q *Queue) {
 	}
 
 	c.checkCount("ready messages", q.readyInMemory(), ready)
-	c.checkCount("warm messages", int(q.cachedReady), warm)
+	c.checkCount("warm messages", int(q.cachedReady), cached)
 	c.checkCount("reserved messages", int(q.reserved), c.reserved[q])
 	if q.groups != nil {
 		c.checkGroups(q.groups)
@@ -163,7 +165,7 @@ func (c *checker) recountSlots(gs, scratch *groupScheduler) map[*group]group {
 			c.fail("message %d has a slot in a forgotten group", id)
 		}
 		recounted := counts[s.group]
-		scratch.countSlot(slot{&recounted, s.due}, 1)
+		scratch.countSlot(slot{group: &recounted, due: s.due}, 1)
 		counts[s.group] = recounted
 	}
 	return counts
@@ -182,16 +184,19 @@ func (c *checker) checkGetsTurn(gs *groupScheduler, g *group, hash uint64) {
 
 // checkAge compares g's entry in the age heaps of gs with the one that a copy of g gets in the scratch scheduler.
 func (c *checker) checkAge(gs, scratch *groupScheduler, g *group, hash uint64) {
-	refiled := *g
-	refiled.ageHeapPos = 0
-	scratch.updateAgeHeap(&refiled)
-	if refiled.ageHeapPos != 0 {
-		want := groupAge{(*scratch.ageHeapOf(&refiled))[refiled.ageHeapPos-1].since, g}
-		if g.ageHeapPos == 0 || (*gs.ageHeapOf(g))[g.ageHeapPos-1] != want {
+	clone := *g
+	clone.ageHeapPos = 0
+	scratch.updateAgeHeap(&clone)
+	if clone.ageHeapPos != 0 {
+		want := groupAge{since: scratch.ageEntry(&clone).since, group: g}
+		if g.ageHeapPos == 0 || gs.ageEntry(g) != want {
 			c.fail("the age of group %x is out of date", hash)
 		}
 	}
 }
+
+// ageEntry returns the entry of g, which must be in one of the age heaps.
+func (gs *groupScheduler) ageEntry(g *group) groupAge { return (*gs.ageHeapOf(g))[g.ageHeapPos-1] }
 
 func (c *checker) checkProcesses() {
 	held := make(map[*process]int)

@@ -32,7 +32,7 @@ type repeaters map[uint64]bool
 // noteSuspect is called before m is marked as a suspect. If m already is one, it becomes a repeater.
 func (t *ruleTable) noteSuspect(m *Message) {
 	if !m.Suspect() {
-		delete(t.repeaters, m.ID) // it was redriven
+		delete(t.repeaters, m.ID) // an entry may be left from before a redrive cleared the mark
 		return
 	}
 	if t.repeaters == nil || len(t.repeaters) >= maxRepeaters {
@@ -61,10 +61,10 @@ func (p *process) skipsUntil() time.Duration {
 }
 
 // firstUnsuspected is like firstReady, but passes over suspects. If there are too many, it finds nothing.
-func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
-	m, refill = q.firstReady()
+func (q *Queue) firstUnsuspected() (m *Message, needsDiskRead bool) {
+	m, needsDiskRead = q.firstReady()
 	if m == nil || !m.Suspect() {
-		return m, refill
+		return m, needsDiskRead
 	}
 	result := q.searchUnsuspected()
 	return result.message, result.readUngrouped || result.readGroup != nil || result.readMoreGroups
@@ -82,13 +82,14 @@ type searchResult struct {
 // that message, or else says what to read from disk before searching again. It is empty if nothing was found and no
 // read would help.
 //
-// maxSuspectCost bounds the search. Even at that bound, the next group still gets its first message examined.
+// maxSuspectCost bounds the search.
 func (q *Queue) searchUnsuspected() searchResult {
 	var cost uint32 // the messages examined so far; a large one counts as several
 
 	// Search the messages without a group. Those on disk matter if memory has no match, or if they may precede it.
 	ungrouped, tooCostly := q.firstUnsuspectedIn(&q.ready, &cost)
-	if !tooCostly && q.mayHaveDiskOnlyBefore(ungrouped) {
+	mustReadUngrouped := !tooCostly && q.mayHaveDiskOnlyBefore(ungrouped)
+	if mustReadUngrouped {
 		return searchResult{readUngrouped: true}
 	}
 	if q.groups == nil {
@@ -116,12 +117,13 @@ func (q *Queue) searchUnsuspected() searchResult {
 // searchGroupsInTurn tries q's groups in the order in which they are served, until one has an unsuspected message or
 // must be read from disk. It adds its work to cost, and gives up at maxSuspectCost.
 func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided bool) {
-	q.groups.eachInTurn(maxSuspectCost, func(g *group) (more bool) {
-		found, blocked := q.firstUnsuspectedIn(&g.ready, cost)
+	const maxGroups = maxSuspectCost
+	q.groups.eachInTurn(maxGroups, func(g *group) (more bool) {
+		found, readIsUseless := q.firstUnsuspectedIn(&g.ready, cost)
 		switch {
-		case g.diskOnlyFrom.isAfter(found): // none of the group's cold messages can come before it
+		case found != nil && g.diskOnlyFrom.isAfter(found): // none of the group's messages on disk can come before it
 			result, decided = searchResult{message: found}, true
-		case !blocked && g.diskOnlyFrom != noDiskOnly:
+		case !readIsUseless && g.mayHaveMessagesOnDisk():
 			result, decided = searchResult{readGroup: g}, true
 		}
 		return !decided && *cost < maxSuspectCost
@@ -135,21 +137,27 @@ func (q *Queue) firstUnsuspectedIn(l *lane, cost *uint32) (found *Message, block
 	l.scan(func(next *Message) bool {
 		if !next.Suspect() {
 			found = next
-		} else if next.fields.GroupHash != 0 && cmp.Or(next.fields.GroupLimit, q.groups.defaultLimit) == settings.GroupOrdered {
+		} else if q.inOrderedGroup(next) {
 			blocked = true // nothing may overtake it
 		}
 		*cost += 1 + next.Size/skipUnit
 		return found == nil && !blocked && *cost < maxSuspectCost
 	})
-	return found, blocked || (found == nil && *cost >= maxSuspectCost)
+
+	gaveUp := found == nil && *cost >= maxSuspectCost
+	return found, blocked || gaveUp
+}
+
+// inOrderedGroup reports whether m, which must have fields, is in a group that is delivered strictly in order.
+func (q *Queue) inOrderedGroup(m *Message) bool {
+	return m.fields.GroupHash != 0 && cmp.Or(m.fields.GroupLimit, q.groups.defaultLimit) == settings.GroupOrdered
 }
 
 // nextNonSuspect is like Head, but passes over suspects.
 func (ix *Index) nextNonSuspect(q *Queue) (m *Message, refill bool) {
-	m, refill = ix.nextReady(q, true)
+	m, refill = ix.nextReady(q, true /* skipSuspects */)
 	if refill {
-		ix.catalog.bytes.ensureConsumers(q)
-		q.consumers.skipCost += refillCost // ends a read whose suspects are evicted as fast as they are loaded
+		ix.chargeSkipBudget(q, refillCost)
 	}
 	return m, refill
 }

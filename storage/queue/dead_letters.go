@@ -53,18 +53,18 @@ func (ix *Index) TakeDying() []Dying {
 	if len(ix.dying) == 0 {
 		return nil
 	}
-	var d []Dying
-	for _, it := range ix.dying {
-		if it.m.queue.isPurged(it.m.stamp()) {
-			delete(ix.memory.stale, it.m.ID)
-			ix.memory.drop(it.m)
+	var pending []Dying
+	for _, d := range ix.dying {
+		if d.m.queue.isPurged(d.m.stamp()) {
+			delete(ix.memory.stale, d.m.ID)
+			ix.memory.drop(d.m)
 			continue
 		}
-		d = append(d, it)
+		pending = append(pending, d)
 	}
 	clear(ix.dying)
 	ix.dying = ix.dying[:0]
-	return d
+	return pending
 }
 
 // Spare makes d's message ready again when the record of its outcome could not be staged. The outcome is decided again
@@ -180,28 +180,28 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 		return ix.proposeRedriveOfDead(from, to, row)
 	}
 
-	old := ix.takeOutOfLane(from, lane, row)
-	if old == nil {
+	original := ix.takeOutOfLane(from, lane, row)
+	if original == nil {
 		return Op{}, false
 	}
 
 	// A new Message replaces the old one, which the record must identify so that it can be deleted.
-	m := newRedrivenMessage(to, row, ix.nextID)
-	op = m.newRedriveOp(from, row)
-	op.Old = old                 // in memory
+	moved := newRedrivenMessage(to, row, ix.nextID)
+	op = moved.newRedriveOp(from, row)
+	op.Old = original            // in memory
 	op.Position = row.Position() // on disk
 
 	// A delayed message that stays in its queue keeps its history. Any other starts afresh.
 	if from == to {
-		m.Deliveries = row.Deliveries
+		moved.Deliveries = row.Deliveries
 		op.Count = row.Deliveries
-		m.fields.Suspect = old.Suspect() // whether it may have crashed a worker
+		moved.fields.Suspect = original.Suspect() // whether it may have crashed a worker
 	}
 
 	// Transfer the message's size and job key now, so that requests see the move while the record is being written.
-	from.subtractFromStagedTotals(m.Size)
-	ix.memory.keys.remove(old)
-	ix.stageRedriven(m)
+	from.subtractFromStagedTotals(moved.Size)
+	ix.memory.keys.remove(original)
+	ix.stageRedriven(moved)
 	return op, true
 }
 
@@ -213,7 +213,7 @@ func (ix *Index) proposeRedriveOfDead(from, to *Queue, row *Row) (op Op, ok bool
 
 	m := newRedrivenMessage(to, row, ix.nextID)
 	op = m.newRedriveOp(from, row)
-	m.fields.Back = ix.now // its age restarts
+	m.fields.Back = ix.now // its age counts from this return; op shares these fields
 	if row.More != nil {
 		op.Group = row.More.Group // the error group that it leaves
 	}
@@ -236,7 +236,7 @@ func (m *Message) newRedriveOp(from *Queue, row *Row) Op {
 func (ix *Index) stageRedriven(m *Message) {
 	ix.memory.keys.add(m)
 	ix.memory.markLeaving(m.ID) // keeps the old row from being loaded or redriven again
-	ix.nextID++                 // m's stamp has used this number
+	ix.nextID++
 
 	to := m.queue
 	to.stagedStamp = m.fields.Stamp
@@ -326,7 +326,7 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 // so. The message may be ready, delayed or a dead letter.
 func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	ix.lastRedriveOrDiscardLSN = op.LSN
-	ix.provisionalDead.forget(op.ID) // if it was buried after an ambiguous ack, stop waiting for a clearer one
+	ix.provisionalDead.forget(op.ID) // a late ack can no longer remove it as a dead letter
 
 	// A new Message replaces the original, which is nil unless the source queue has it in memory.
 	var moved, original *Message

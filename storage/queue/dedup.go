@@ -45,7 +45,7 @@ func (d *freshDedup) add(h DedupHash, until int64) {
 	}
 	d.expiryByHash[h] = max(d.expiryByHash[h], until)
 	if w, ok := d.watches[h]; ok {
-		d.watches[h] = dedupWatch{w.readers, max(w.until, until)}
+		d.watches[h] = dedupWatch{readers: w.readers, until: max(w.until, until)}
 	}
 }
 
@@ -57,15 +57,15 @@ func (d *freshDedup) remove(h DedupHash, until int64) {
 }
 
 // release removes up to n IDs of the records up to lsn, and reports whether that was all of them.
-func (d *freshDedup) release(lsn uint64, n int) (done bool) {
-	for ; n > 0 && len(d.applied) > 0 && d.applied[0].lsn <= lsn; n-- {
+func (d *freshDedup) release(lsn uint64, budget int) (done bool) {
+	for ; budget > 0 && len(d.applied) > 0 && d.applied[0].lsn <= lsn; budget-- {
 		d.remove(d.applied[0].hash, d.applied[0].until)
 		d.applied = d.applied[1:]
 	}
 	if len(d.applied)+len(d.expiryByHash) == 0 {
 		d.applied, d.expiryByHash = nil, nil // a map never shrinks
 	}
-	return n > 0
+	return budget > 0
 }
 
 // rememberAndCopy remembers a dedup ID, if there is one. It returns a copy, because the caller may reuse its buffer

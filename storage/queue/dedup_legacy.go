@@ -22,6 +22,9 @@ func newDedupTable() dedupTable {
 	return dedupTable{expiryByKey: make(map[string]int64), order: newSortedSet(less)}
 }
 
+// dedupEntryOverhead is the memory of an entry of a dedupTable without its key, in bytes.
+const dedupEntryOverhead = 96
+
 func dedupKey(queue uint32, key []byte) string {
 	b := make([]byte, 0, 64)
 	b = append(b, byte(queue>>24), byte(queue>>16), byte(queue>>8), byte(queue))
@@ -31,7 +34,7 @@ func dedupKey(queue uint32, key []byte) string {
 func (d *dedupTable) add(queue uint32, key []byte, until int64) {
 	k := dedupKey(queue, key)
 	if _, have := d.expiryByKey[k]; !have {
-		d.bytes += int64(len(k)) + 96
+		d.bytes += int64(len(k)) + dedupEntryOverhead
 	}
 	d.expiryByKey[k] = until
 	d.order.Load(dedupItem{k, until})
@@ -47,10 +50,11 @@ func (ix *Index) PruneDedup() { ix.legacyDedup.prune(ix.now) }
 // prune removes the IDs that have expired by now, in Unix ms.
 func (d *dedupTable) prune(now int64) {
 	for first, ok := d.order.Min(); ok && first.until <= now; first, ok = d.order.Min() {
-		it, _ := d.order.PopMin()
-		if d.expiryByKey[it.key] == it.until {
-			delete(d.expiryByKey, it.key)
-			d.bytes -= int64(len(it.key)) + 96
+		d.order.PopMin()
+		renewed := d.expiryByKey[first.key] != first.until
+		if !renewed {
+			delete(d.expiryByKey, first.key)
+			d.bytes -= int64(len(first.key)) + dedupEntryOverhead
 		}
 	}
 }

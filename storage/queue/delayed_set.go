@@ -166,8 +166,8 @@ func (s *delayedSet) Min() (*Message, bool) {
 // each calls use for every message, in no particular order.
 func (s *delayedSet) each(use func(*Message)) {
 	scan(s.items, func(item delayedItem) bool { use(item.m); return true })
-	for _, g := range s.buckets {
-		for _, item := range g[1:] {
+	for _, bucket := range s.buckets {
+		for _, item := range bucket[1:] {
 			use(item.m)
 		}
 	}

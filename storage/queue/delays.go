@@ -86,7 +86,7 @@ func (dq *dueQueues) prune(q *Queue) {
 
 // schedule gives d its next turn at the given time, after those that are waiting already.
 func (dq *dueQueues) schedule(d *delays, at int64) {
-	if d.seq != 0 {
+	if d.isScheduled() {
 		dq.order.Delete(d)
 	}
 	dq.lastSeq++
@@ -94,9 +94,11 @@ func (dq *dueQueues) schedule(d *delays, at int64) {
 	dq.order.Set(d)
 }
 
+func (d *delays) isScheduled() bool { return d.seq != 0 }
+
 // scheduleBy ensures that d's next turn is no later than at.
 func (dq *dueQueues) scheduleBy(d *delays, at int64) {
-	if d.seq == 0 || at < d.at {
+	if !d.isScheduled() || at < d.at {
 		dq.schedule(d, at)
 	}
 }
@@ -118,13 +120,14 @@ func (dq *dueQueues) add(m *Message) {
 // remove is the reverse of add.
 func (dq *dueQueues) remove(m *Message) {
 	d := m.queue.delays
-	before := d.set.bytes()
+	bytesBefore := d.set.bytes()
 	d.set.Delete(m)
 	if d.set.Len() == 0 {
 		d.set = nil
 	}
 	dq.inMemory--
-	dq.setBytes += d.set.bytes() - before
+	freedBytes := bytesBefore - d.set.bytes() // a nil set has 0 bytes
+	dq.setBytes -= freedBytes
 	dq.prune(m.queue)
 }
 
@@ -189,7 +192,7 @@ func (ix *Index) DueTurns(n int) (turns []DueTurn) {
 		q := d.queue
 		turns = append(turns, DueTurn{
 			Queue:    q,
-			Cold:     d.diskOnly > 0 && d.from.At <= ix.now && !d.firstInMemory().less(d.from),
+			Cold:     d.nextDueMayBeOnDisk(ix.now),
 			From:     d.from,
 			PurgedID: q.purgedID,
 			InMemory: q.readyInMemory(),
@@ -197,6 +200,12 @@ func (ix *Index) DueTurns(n int) (turns []DueTurn) {
 		return true
 	})
 	return turns
+}
+
+// nextDueMayBeOnDisk reports whether the unread messages on disk, which begin at d.from, may include one that is due
+// at now and precedes all those in memory.
+func (d *delays) nextDueMayBeOnDisk(now int64) bool {
+	return d.diskOnly > 0 && d.from.At <= now && !d.firstInMemory().less(d.from)
 }
 
 func (d *delays) firstInMemory() TimeKey {
@@ -211,7 +220,7 @@ func (d *delays) firstInMemory() TimeKey {
 // changed since the read.
 func (ix *Index) FillDelayed(turn *DueTurn, rows []Row, next TimeKey) {
 	q := turn.Queue
-	if q.delays == nil || q.delays.from != turn.From { // an eviction has moved it back
+	if q.delays == nil || q.delays.from != turn.From {
 		return
 	}
 	q.delays.from = next
@@ -223,14 +232,14 @@ func (ix *Index) FillDelayed(turn *DueTurn, rows []Row, next TimeKey) {
 
 // loadDelayed takes a row of the delayed lane into memory, unless it is there or out of date.
 func (ix *Index) loadDelayed(q *Queue, row *Row) {
-	if row.Stamp() <= q.purgedID || ix.memory.isStaleOnDisk(row.ID) ||
-		ix.findInMemory(q, row.address(), row.Due, row.ID) != nil {
+	purged := row.Stamp() <= q.purgedID
+	if purged || ix.memory.isStaleOnDisk(row.ID) || ix.findInMemory(q, row.address(), row.Due, row.ID) != nil {
 		return
 	}
 	m := q.messageFromRow(row, LaneDelayed)
 	ix.memory.track(m)
 	ix.delayed.add(m)
-	ix.delayed.addDiskOnlyCount(q, -min(1, q.diskOnlyDelayed())) // an approximate index may have counted it out already
+	ix.delayed.addDiskOnlyCount(q, -min(1, q.diskOnlyDelayed()))
 }
 
 // MakeReady makes up to limit due messages of q ready, and sends q behind the other queues that have due messages. It
@@ -244,7 +253,8 @@ func (ix *Index) MakeReady(q *Queue, limit int) (n int) {
 		if d.diskOnly == 0 {
 			d.from = TimesEnd
 		}
-		ix.delayed.schedule(d, max(ix.now, min(d.firstInMemory().At, d.from.At)))
+		nextDue := min(d.firstInMemory().At, d.from.At)
+		ix.delayed.schedule(d, max(ix.now, nextDue))
 	}
 	return n
 }

@@ -24,7 +24,7 @@ func (ix *Index) ProposeDelivery(r *Reservation) (op Op, ok bool) {
 	}
 	r.counted = true
 	r.Msg.Deliveries = oneMoreAttempt(r.Msg.Deliveries)
-	return r.Msg.proposeDeliveryCount(nil), true
+	return r.Msg.proposeDeliveryCount(nil /* fields */), true
 }
 
 // Release returns r's message to its old position, and counts an attempt.

@@ -64,7 +64,7 @@ func maskNextWord(dst, line []byte) (masked, rest []byte) {
 		return append(dst, "‹address›"...), rest[domainLen:]
 	case wordLen > 1 && bytes.IndexByte(word, '/') >= 0:
 		return append(dst, "‹path›"...), skipLineNumber(rest)
-	case isStatusCode(dst, line): // keep it, because it tells errors apart
+	case isStatusCode(dst, line): // judged by the preceding text; kept because it tells errors apart
 		dst = append(dst, word[:statusLen]...)
 		return appendMasked(dst, word[statusLen:]), rest
 	default:
@@ -181,8 +181,11 @@ func hasUUIDPrefix(word []byte) bool {
 		return false
 	}
 	for i, c := range word[:uuidLen] {
-		dash := i == 8 || i == 13 || i == 18 || i == 23
-		if dash != (c == '-') || (!dash && !isHex(c)) {
+		wantDash := i == 8 || i == 13 || i == 18 || i == 23
+		if wantDash && c != '-' {
+			return false
+		}
+		if !wantDash && !isHex(c) {
 			return false
 		}
 	}

@@ -61,23 +61,34 @@ func startsWithUnit(b []byte) bool {
 
 // contextSuggestsStatus reports whether the text before and after a number marks it as a status code.
 func contextSuggestsStatus(before, nextWords []byte) bool {
+	trimmed := bytes.TrimRight(before, punctuation)
+	separator := before[len(trimmed):]
+
 	// Accept a code that starts the line, or follows a word such as "status" or "HTTP".
-	leadingText := strings.ToLower(string(bytes.TrimRight(before, punctuation)))
-	prevWord := leadingText[len(strings.TrimRight(leadingText, "abcdefghijklmnopqrstuvwxyz")):]
+	leadingText := strings.ToLower(string(trimmed))
+	prevWord := trailingLetters(leadingText)
 	if leadingText == "" || slices.Contains(statusLabels, prevWord) || namesProtocol(prevWord) {
 		return true
 	}
 
 	// Reject what looks like an ID, as in "user 404" or "order_id: 404".
-	separator := before[len(bytes.TrimRight(before, punctuation)):]
-	followsWord := prevWord != "" && !bytes.ContainsAny(separator, ":(['\"")
+	startsPhrase := bytes.ContainsAny(separator, ":(['\"")
+	followsWord := prevWord != "" && !startsPhrase
 	if followsWord || strings.HasSuffix(prevWord, "id") {
 		return false
 	}
 
 	// Any other number needs a reason phrase ("503 Service Unavailable"), or a protocol's name earlier in the line.
 	hasReason := len(nextWords) > 0 && 'A' <= nextWords[0] && nextWords[0] <= 'Z'
-	return len(separator) > 0 && (hasReason || (namesProtocol(leadingText) && bytes.IndexByte(separator, ' ') >= 0))
+	followsSpace := bytes.IndexByte(separator, ' ') >= 0 // unlike the port in "http://host:500"
+	followsProtocol := followsSpace && namesProtocol(leadingText)
+	return len(separator) > 0 && (hasReason || followsProtocol)
+}
+
+// trailingLetters returns the lowercase ASCII letters at the end of s.
+func trailingLetters(s string) string {
+	rest := strings.TrimRight(s, "abcdefghijklmnopqrstuvwxyz")
+	return s[len(rest):]
 }
 
 func namesProtocol(s string) bool { return strings.Contains(s, "http") || strings.Contains(s, "smtp") }

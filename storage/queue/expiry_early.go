@@ -12,11 +12,13 @@ const (
 // TakeEarlyExpiries.
 func (s *statistics) countExpiry(m *Message, now int64) {
 	q := m.queue
-	if m.Due < m.Expire {
+	expiredBeforeDue := m.Expire <= m.Due
+	if !expiredBeforeDue {
 		q.consumers.LastExpired, s.LastExpired = now, now
 		return
 	}
-	if q.consumers.LastExpiredEarly/earlyReportEvery != now/earlyReportEvery && len(s.earlyExpiries) < maxEarlyReports {
+	firstInInterval := q.consumers.LastExpiredEarly/earlyReportEvery != now/earlyReportEvery
+	if firstInInterval && len(s.earlyExpiries) < maxEarlyReports {
 		s.earlyExpiries = append(s.earlyExpiries, q)
 	}
 	for _, a := range [...]*Activity{&q.consumers.Activity, &s.Activity} {

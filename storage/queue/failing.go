@@ -63,11 +63,15 @@ type streak struct {
 
 // noteOutcome notes whether m, whose delivery has ended, spins. s may be nil.
 func (s *streak) noteOutcome(m *Message, o outcome) {
-	switch atOnce := o.delay == 0 && !o.dead && !o.removed; {
-	case s == nil:
-	case atOnce && o.failure && m.Deliveries >= SpinAttempts:
+	if s == nil {
+		return
+	}
+
+	retriedAtOnce := o.delay == 0 && !o.dead && !o.removed
+	switch {
+	case retriedAtOnce && o.failure && m.Deliveries >= SpinAttempts:
 		s.spinID, s.spinAttempts = m.ID, m.Deliveries
-	case !atOnce && s.spinID == m.ID:
+	case !retriedAtOnce && s.spinID == m.ID:
 		s.spinID = 0
 	}
 }
@@ -109,17 +113,17 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 		health.HeldAge = q.blockedGroupAge(now)
 	}
 
-	consumers := q.consumers
-	if consumers == nil {
+	stats := q.consumers
+	if stats == nil {
 		return health
 	}
-	health.Unreadable += int64(consumers.quarantined)
-	if consumers.retries != nil {
-		health.Retrying = int64(consumers.retries.byDue.Len())
+	health.Unreadable += int64(stats.quarantined)
+	if stats.retries != nil {
+		health.Retrying = int64(stats.retries.byDue.Len())
 	}
 
 	// A streak is a period of failures. It is reported only if it is long and severe enough.
-	if s := consumers.streak; s != nil && ix.isFailing(q, s, now) {
+	if s := stats.streak; s != nil && ix.isFailing(q, s, now) {
 		health.FailingSince = s.since
 		health.Failures = s.failures
 		health.TopError = s.topError()
@@ -130,12 +134,12 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	}
 
 	// Leave out the old failure rate of an idle queue, unless the queue still counts as failing.
-	rateIsRecent := now-consumers.failureRate.updatedAt < streakIdle
+	rateIsRecent := now-stats.failureRate.updatedAt < streakIdle
 	if health.FailingSince != 0 || rateIsRecent {
-		health.FailureRate = consumers.failureRate.failedFraction()
+		health.FailureRate = stats.failureRate.failedFraction()
 
 		// In an average over queues, each rate is weighted by the number of recent attempts.
-		health.RateWeight = consumers.failureRate.attempts * consumers.failureRate.decayFactor(now)
+		health.RateWeight = stats.failureRate.attempts * stats.failureRate.decayFactor(now)
 	}
 	return health
 }
@@ -152,18 +156,23 @@ func (q *Queue) blockedGroupAge(now int64) time.Duration {
 
 // isFailing reports whether q, whose streak is s, has a sign of failing that still matters at now.
 func (ix *Index) isFailing(q *Queue, s *streak, now int64) bool {
-	evident := s.rateAlarm || s.failureScore >= failingScore
-	lasts := now-s.noticedAt >= failingAfter || (now-s.noticedAt >= spinningAfter && ix.hasSpinningJob(s))
-	if (!evident && q.totals.Acked > 0) || !lasts { // a queue that has never had an ack needs only one failure
+	severe := s.rateAlarm || s.failureScore >= failingScore
+	if !severe && q.totals.Acked > 0 { // a queue that has never had an ack needs only one failure
+		return false
+	}
+
+	elapsed := now - s.noticedAt
+	longEnough := elapsed >= failingAfter || (elapsed >= spinningAfter && ix.hasSpinningJob(s))
+	if !longEnough {
 		return false
 	}
 
 	idle := now - s.lastActive
 	due := q.totals.Live - q.delayedCount()
-	working := due > 0 && idle < streakIdle
-	dying := q.totals.Dead > 0 && idle < dyingIdle
-	finishing := s.hasAcks && now-q.consumers.failureRate.updatedAt < finishedIdle
-	return q.hasRetries(ix.now) || working || (evident && (dying || finishing))
+	hasDueJobs := due > 0 && idle < streakIdle
+	diedRecently := q.totals.Dead > 0 && idle < dyingIdle
+	ackedRecently := s.hasAcks && now-q.consumers.failureRate.updatedAt < finishedIdle
+	return q.hasRetries(ix.now) || hasDueJobs || (severe && (diedRecently || ackedRecently))
 }
 
 func (q *Queue) hasRetries(now int64) bool { return q.retries() != nil || !q.tracksAllRetries(now) }
@@ -211,7 +220,7 @@ func (ix *Index) replayFailure(q *Queue, message []byte) *streak {
 func (ft *failureTracker) addToRateAndStreak(q *Queue, message []byte, now int64) *streak {
 	s := ft.extendStreak(q, message, now)
 	rate := &q.consumers.failureRate
-	rate.add(now, true)
+	rate.add(now, true /* failed */)
 	s.failuresUntilRearm = max(0, s.failuresUntilRearm-1)
 	if s.failuresUntilRearm == 0 && rate.failed >= minFailuresForAlarm && rate.failedFraction() >= highRate {
 		s.rateAlarm = true

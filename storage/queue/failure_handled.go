@@ -121,12 +121,18 @@ func (s FailureGroups) lowestRanked(match func(*FailureGroup) bool) (slot, match
 // ack, so Totals.Handled misses it.
 func (ix *Index) countAckedFailure(q *Queue, op *Op) {
 	ix.failureGroups.Add(q.Name, op.More)
+
+	failedAt := op.More.Died
+	isRecent := ix.now-failedAt < finishedIdle
 	if op.proposedLocally() {
-		ix.failures.countFailure(q, op.More.Error, ix.now).hasAcks = true
-	} else if ix.now-op.More.Died < finishedIdle {
-		ix.replayFailure(q, op.More.Error).hasAcks = true
+		streak := ix.failures.countFailure(q, op.More.Error, ix.now)
+		streak.hasAcks = true
+	} else if isRecent {
+		streak := ix.replayFailure(q, op.More.Error)
+		streak.hasAcks = true
 	}
-	if op.proposedLocally() && op.Reason != Failed {
+	loggedAsSuccess := op.Reason != Failed
+	if op.proposedLocally() && loggedAsSuccess {
 		q.consumers.HandledUnlogged++
 		ix.stats.HandledUnlogged++
 	}

@@ -17,7 +17,9 @@ type failureRate struct {
 
 // add counts an attempt that ends at now, Unix ms.
 func (r *failureRate) add(now int64, failed bool) {
-	if now-r.updatedAt >= 1000 || now < r.updatedAt {
+	const decayIntervalMS = 1000
+	clockWentBack := now < r.updatedAt
+	if now-r.updatedAt >= decayIntervalMS || clockWentBack {
 		keep := min(1, max(r.decayFactor(now), rateSample/r.attempts))
 		r.failed *= keep
 		r.attempts *= keep

@@ -42,18 +42,19 @@ func (ix *Index) proposeDeleteSettings(scope settings.Scope) Op {
 }
 
 // proposeForgetQueue returns the next step in removing q, if it is unused: first its ended pause goes, and then q.
-func (ix *Index) proposeForgetQueue(q *Queue, before int64) (op Op, ok bool) {
+func (ix *Index) proposeForgetQueue(q *Queue, cutoffMS int64) (op Op, ok bool) {
 	idle := q.stagedLive == 0 && q.totals.Live == 0 && q.totals.Dead == 0 && q.unappliedOps == 0 && !q.HasWaiters()
-	if !idle || q.lastUsed > before || ix.catalog.byName[q.Name] != q {
+	if !idle || q.lastUsed > cutoffMS || ix.catalog.byName[q.Name] != q {
 		return Op{}, false
 	}
 
-	of := settings.Scope{Name: q.Name}
-	own := ix.rules.ownSettings(of)
-	if ix.onlyEndedPause(&own, before) {
-		return ix.proposeDeleteSettings(of), true
+	scope := settings.Scope{Name: q.Name}
+	ownSettings := ix.rules.ownSettings(scope)
+	if ix.onlyEndedPause(&ownSettings, cutoffMS) {
+		return ix.proposeDeleteSettings(scope), true
 	}
-	if own.Has != 0 || ix.rules.isPaused(q, ix.now) || ix.catalog.reusesSoon(q.Num) {
+	hasSettings := ownSettings.Has != 0
+	if hasSettings || ix.rules.isPaused(q, ix.now) || ix.catalog.reusesSoon(q.Num) {
 		return Op{}, false
 	}
 

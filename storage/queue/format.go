@@ -21,12 +21,18 @@ func (op *Op) Format() int {
 	switch {
 	case op.Kind == KindFormat:
 		return int(op.ID)
-	case op.Position != 0, op.More.position() != 0, op.Reason == Failed, op.GroupHash != 0, op.More != nil && op.More.Key != "",
+	case op.Position != 0, op.More.position() != 0, // a move to the back of the queue
+		op.Reason == Failed,                 // an ack that reports a failure
+		op.GroupHash != 0,                   // a message group
+		op.More != nil && op.More.Key != "", // a job key
 		op.Kind == KindSettings && setsFormat4(op.Value):
 		return Format4
-	case op.More != nil && (op.More.Suspect || len(op.More.Worker) > 0), op.Kind > KindEpoch:
+	case op.More != nil && (op.More.Suspect || len(op.More.Worker) > 0),
+		op.Kind > KindEpoch: // leases and admin state
 		return Format3
-	case op.More != nil, op.Kind >= KindBury && op.Kind <= KindSchedule, op.Kind == KindRemove && op.Reason > Expired:
+	case op.More != nil, // any optional field
+		op.Kind >= KindBury && op.Kind <= KindSchedule, // dead letters, settings and schedules
+		op.Kind == KindRemove && op.Reason > Expired:   // a reason that format 1 lacks
 		return RecordFormat
 	}
 	return 1

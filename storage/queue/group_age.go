@@ -32,12 +32,12 @@ func (gs *groupScheduler) updateAgeHeap(g *group) {
 
 	// Groups that a delayed retry blocks (held groups) have a heap of their own. ageHeapPos counts from 1, and is 0 for
 	// a group in neither heap.
-	held := g.blockingRetries > 0 && gs.atLimit(g)
-	leavesHeap := oldestReady == 0 || held != g.isBlocked
+	nowBlocked := g.blockingRetries > 0 && gs.atLimit(g)
+	leavesHeap := oldestReady == 0 || nowBlocked != g.isBlocked
 	if g.ageHeapPos != 0 && leavesHeap {
 		heap.Remove(gs.ageHeapOf(g), int(g.ageHeapPos-1))
 	}
-	g.isBlocked = held
+	g.isBlocked = nowBlocked
 	if oldestReady != 0 {
 		gs.ageHeapOf(g).setWaitingSince(g, oldestReady)
 	}
@@ -66,7 +66,7 @@ func (h *groupAges) setWaitingSince(g *group, since int64) {
 }
 
 func (g *group) oldestDiskOnly() int64 {
-	if g.diskOnlyFrom == noDiskOnly {
+	if !g.mayHaveMessagesOnDisk() {
 		return 0
 	}
 	return g.diskOnlySince
@@ -83,13 +83,13 @@ func (g *group) oldest(cold bool) int64 {
 
 // oldest is group.oldest for all groups. For many groups without slots, it is an estimate from those that are served
 // next.
-func (gs *groupScheduler) oldest(cold bool) int64 {
-	at := earlier(gs.blockedAges.oldest(cold), gs.runningAges.oldest(cold))
+func (gs *groupScheduler) oldest(includeOnDisk bool) int64 {
+	at := earlier(gs.blockedAges.oldest(includeOnDisk), gs.runningAges.oldest(includeOnDisk))
 	gs.eachInTurn(groupsSampled, func(g *group) bool {
-		at = earlier(at, g.oldest(cold))
+		at = earlier(at, g.oldest(includeOnDisk))
 		return true
 	})
-	if cold && !gs.allGroupsKnown() {
+	if includeOnDisk && !gs.allGroupsKnown() {
 		at = earlier(at, gs.undiscoveredSince)
 	}
 	return at
@@ -97,9 +97,9 @@ func (gs *groupScheduler) oldest(cold bool) int64 {
 
 // oldest returns the earliest group.oldest near the top of the heap, or 0. It checks several groups, because the cold
 // messages of the first may be gone.
-func (h groupAges) oldest(cold bool) (at int64) {
+func (h groupAges) oldest(includeOnDisk bool) (at int64) {
 	for i, age := range h[:min(len(h), maxSamples)] {
-		at = earlier(at, age.group.oldest(cold))
+		at = earlier(at, age.group.oldest(includeOnDisk))
 		if at != 0 && i >= groupsSampled {
 			break
 		}
@@ -110,10 +110,10 @@ func (h groupAges) oldest(cold bool) (at int64) {
 // markAgeUnsure is called before op takes a message out of its group. A message without a slot may be the oldest cold
 // one, so the group's age is marked for PlanAgeRead to verify. gs may be nil.
 func (gs *groupScheduler) markAgeUnsure(op *Op) {
-	if gs == nil || gs.slots[op.ID].group != nil {
+	if gs == nil || gs.hasSlot(op.ID) {
 		return
 	}
-	if g := gs.byHash[op.GroupHash]; g != nil && g.diskOnlyFrom != noDiskOnly {
+	if g := gs.byHash[op.GroupHash]; g != nil && g.mayHaveMessagesOnDisk() {
 		g.ageUnsure = true
 	}
 }
@@ -128,7 +128,8 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	const rowsPerGroup = 64
 
 	// Only groups with a reserved message or a blocking retry need correcting, and each of those uses a slot.
-	if ix.allGroups.slots == 0 {
+	hasBusyGroups := ix.allGroups.slots != 0
+	if !hasBusyGroups {
 		return nil, nil
 	}
 
@@ -157,7 +158,9 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 func (gs *groupScheduler) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 	for _, ages := range [...]groupAges{gs.blockedAges, gs.runningAges} {
 		for _, age := range ages[:min(len(ages), maxSamples)] {
-			if g := age.group; g.ageUnsure && g.diskOnlyFrom != noDiskOnly && len(reads) < maxGroupsPerRead {
+			g := age.group
+			needsRead := g.ageUnsure && g.mayHaveMessagesOnDisk()
+			if needsRead && len(reads) < maxGroupsPerRead {
 				reads = append(reads, g.nextRead())
 			}
 			sampled++
@@ -172,14 +175,12 @@ func (gs *groupScheduler) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 	gs := q.groups
 	for _, found := range read.Groups {
-		// Skip a group that has left memory, or whose cold messages no longer begin where the read did.
-		hash, from := found.From.split()
-		outdated := gs == nil || gs.byHash[hash] == nil || gs.byHash[hash].diskOnlyFrom != from
-		if outdated {
+		// Skip a group that has left memory, or whose messages on disk no longer begin where the read did.
+		if gs == nil || !gs.isReadCurrent(&found) {
 			continue
 		}
 
-		g := gs.beginUpdate(hash)
+		g := gs.beginUpdate(found.groupHash())
 		ix.correctDiskOnlyAge(g, &found)
 		gs.endUpdate(g)
 	}
@@ -190,16 +191,16 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 // correctDiskOnlyAge takes the age of g's cold messages from the first row found that is neither in memory nor
 // outdated.
 func (ix *Index) correctDiskOnlyAge(g *group, found *GroupRows) {
-	firstCold := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&g.ready, &row) })
+	oldest := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&g.ready, &row) })
 	switch {
-	case firstCold >= 0:
-		g.diskOnlySince = found.Rows[firstCold].Since()
+	case oldest >= 0:
+		g.diskOnlySince = found.Rows[oldest].Since()
 		g.ageUnsure = false
 	case found.Next == ReadyPlace{}: // the group has no further rows
 		g.diskOnlyFrom = noDiskOnly
 		g.ageUnsure = false
-	default: // no row was cold, so the next read continues behind them
-		_, g.diskOnlyFrom = found.Next.split()
+	default: // no row qualified, so move the start of the next read past them
+		g.diskOnlyFrom = found.firstUnread()
 	}
 }
 

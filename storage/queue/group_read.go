@@ -41,7 +41,7 @@ const (
 // PlanGroupRead says what to read from disk so that q's message groups can deliver their next message. The caller
 // performs the read and passes it to FillGroups. The result is nil if no group needs a read now.
 //
-// maxRows limits the messages of this read. maxReadAhead limits those that all groups together load in advance.
+// The read aims for at most maxRows messages. maxReadAhead is a budget of messages that is divided among the groups.
 func (q *Queue) PlanGroupRead(maxRows int, maxReadAhead int64) *GroupRead {
 	gs := q.groups
 
@@ -98,10 +98,11 @@ func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []Group
 // or the last hash.
 func (gs *groupScheduler) planGroupDiscovery() *GroupRead {
 	from := (gs.cursor + gs.knownAhead) % hashSpace
+	unknownSpan := hashSpace - gs.knownAhead - gs.knownBehind
 	return &GroupRead{
 		Sweep:   true,
 		From:    from,
-		To:      min(hashSpace-1, from+hashSpace-gs.knownAhead-gs.knownBehind),
+		To:      min(hashSpace-1, from+unknownSpan),
 		Each:    1,
 		MaxTime: gs.readTimeLimit(),
 	}
@@ -125,21 +126,23 @@ func (gs *groupScheduler) readTimeLimit() time.Duration {
 // readAheadPerGroup returns how many rows the next read brings per group. Groups with equal windows run dry in the same
 // round, and a few gets would then have to read the windows of all. So a read that soon follows a full one spreads its
 // rows over many groups, which staggers them.
-func (gs *groupScheduler) readAheadPerGroup(rows int, room int64) int {
-	share := int(min(room/int64(len(gs.byHash)), int64(rows)))
+func (gs *groupScheduler) readAheadPerGroup(maxRows int, maxReadAhead int64) int {
+	share := int(min(maxReadAhead/int64(len(gs.byHash)), int64(maxRows)))
 	if gs.turns < gs.nextFullRead {
-		return min(share, rows/min(len(gs.byHash), maxGroupsPerRead))
+		return min(share, maxRows/min(len(gs.byHash), maxGroupsPerRead))
 	}
-	gs.nextFullRead = gs.turns + uint64(rows/4)
+
+	turnsBetweenFullReads := uint64(maxRows / 4) // each delivery is one turn
+	gs.nextFullRead = gs.turns + turnsBetweenFullReads
 	return share
 }
 
 // groupToRead returns the group that NeedsRefill asks for, or sweep if that is not known yet.
-func (q *Queue) groupToRead() (g *group, sweep bool) {
+func (q *Queue) groupToRead() (g *group, discoverGroups bool) {
 	if q.groups == nil {
 		return nil, false
 	}
-	if m, _ := q.firstReady(); m != nil { // a suspect
+	if m, _ := q.firstReady(); m != nil {
 		result := q.searchUnsuspected()
 		return result.readGroup, result.readMoreGroups
 	}
@@ -155,7 +158,7 @@ func (q *Queue) groupToRead() (g *group, sweep bool) {
 func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.isReplica }
 
 // FillGroups loads the messages that were read from disk for q's message groups, and offers them to waiting gets. The
-// data on disk must not have changed since the read. Parts of it that changes in memory have outdated are ignored.
+// data on disk must not have changed since the read. Results that became stale during the read are skipped.
 //
 // PlanGroupRead plans two kinds of read. A sweep discovers groups on disk, in the order of their hashes and one range
 // of hashes at a time. Any other read fetches more messages for groups that are in memory.
@@ -171,12 +174,12 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 		}
 		gs.extendKnownRange(read)
 		for i := range read.Groups {
-			ix.fillGroup(q, &read.Groups[i], true /* discovered */)
+			ix.fillGroup(q, &read.Groups[i], true /* fromGroupScan */)
 		}
 	} else {
 		for i := range read.Groups {
 			if gs.isReadCurrent(&read.Groups[i]) {
-				ix.fillGroup(q, &read.Groups[i], false /* discovered */)
+				ix.fillGroup(q, &read.Groups[i], false /* fromGroupScan */)
 			}
 		}
 	}
@@ -204,9 +207,8 @@ func (gs *groupScheduler) continuesKnownRange(sweep *GroupRead) bool {
 func (ix *Index) continueGroupSearch(q *Queue) {
 	gs := q.groups
 	gs.searching = q.NeedsRefill() && !ix.NothingCold(q)
-	if _, refill := q.firstReady(); refill && gs.searching {
-		ix.catalog.bytes.ensureConsumers(q)
-		q.consumers.skipCost += groupReadCost
+	if _, headUnknown := q.firstReady(); headUnknown && gs.searching {
+		ix.chargeSkipBudget(q, groupReadCost)
 	}
 	ix.refills.findNextGroup(q)
 }
@@ -214,7 +216,7 @@ func (ix *Index) continueGroupSearch(q *Queue) {
 // extendKnownRange adds the hashes that a sweep has covered to the known range.
 func (gs *groupScheduler) extendKnownRange(read *GroupRead) {
 	gs.knownAhead += read.To - read.From
-	if read.To == hashSpace-1 { // no group has the last hash
+	if read.To == hashSpace-1 { // To is exclusive, but no group has the last hash, so count that as scanned too
 		gs.knownAhead++
 	}
 	if len(read.Groups) > 0 {
@@ -222,9 +224,9 @@ func (gs *groupScheduler) extendKnownRange(read *GroupRead) {
 	}
 }
 
-// fillGroup loads the messages that were read from disk for one message group of q. discovered means that they come
-// from a search for further groups, so this group may not be in memory yet.
-func (ix *Index) fillGroup(q *Queue, read *GroupRows, discovered bool) {
+// fillGroup loads the messages that were read from disk for one message group of q. fromGroupScan means that they
+// come from a search for further groups, so this group may not be in memory yet.
+func (ix *Index) fillGroup(q *Queue, read *GroupRows, fromGroupScan bool) {
 	gs := q.groups
 	hash := read.groupHash()
 
@@ -242,7 +244,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, discovered bool) {
 		g.diskOnlyFrom = firstUnread // the group's next read continues where this one stopped
 	}
 	ix.loadGroupRows(q, g, read)
-	if discovered {
+	if fromGroupScan {
 		gs.estimateUndiscoveredAgeFrom(g)
 	}
 	gs.endUpdate(g)

@@ -186,14 +186,15 @@ func (gs *groupScheduler) shouldForget(g *group) bool {
 	if !isBare {
 		return false
 	}
-	if g.diskOnlyFrom == noDiskOnly {
+	if !g.mayHaveMessagesOnDisk() {
 		return true
 	}
 
 	// A queue may have queueShare times as many bare groups as the server still has room for. A group whose last read
 	// found only outdated rows stays even beyond that, or the same rows would be read forever.
-	roomForBare := int64(gs.bareGroups) < queueShare*(gs.all.maxBare-gs.all.bare)
-	return !roomForBare && g.fruitlessReads == 0
+	queueLimit := queueShare * (gs.all.maxBare - gs.all.bare)
+	tooMany := int64(gs.bareGroups) >= queueLimit
+	return tooMany && g.fruitlessReads == 0
 }
 
 // setIdle adds g to the idle groups, or removes it.
@@ -237,18 +238,20 @@ func (gs *groupScheduler) compactIfSparse() {
 func (gs *groupScheduler) forget(g *group) {
 	delete(gs.byHash, g.hash)
 	gs.compactIfSparse()
-	if g.diskOnlyFrom == noDiskOnly {
+	if !g.mayHaveMessagesOnDisk() {
 		return
 	}
-	switch d := gs.distance(g.hash); {
+	ahead := gs.distance(g.hash)
+	behind := hashSpace - ahead
+	switch {
 	case gs.allGroupsKnown():
-		gs.knownAhead = d
-		gs.knownBehind = hashSpace - d - 1
+		gs.knownAhead = ahead
+		gs.knownBehind = behind - 1
 		gs.undiscoveredSince = 0
-	case d < gs.knownAhead:
-		gs.knownAhead = d
-	case hashSpace-d <= gs.knownBehind:
-		gs.knownBehind = hashSpace - d - 1
+	case ahead < gs.knownAhead:
+		gs.knownAhead = ahead
+	case behind <= gs.knownBehind:
+		gs.knownBehind = behind - 1
 	}
 	gs.undiscoveredSince = earlier(gs.undiscoveredSince, g.diskOnlySince)
 }
@@ -257,7 +260,7 @@ func (gs *groupScheduler) forget(g *group) {
 // else.
 func (gs *groupScheduler) addToCounters(g *group, sign int) {
 	gs.messages += sign * g.ready.len()
-	if g.diskOnlyFrom != noDiskOnly {
+	if g.mayHaveMessagesOnDisk() {
 		gs.groupsOnDisk += sign
 	}
 	switch {
@@ -285,7 +288,8 @@ func (gs *groupScheduler) syncDefaultLimit(limit settings.GroupLimit) {
 	if limit != gs.defaultLimit {
 		gs.defaultLimit = limit
 		for _, s := range gs.slots {
-			gs.endUpdate(gs.beginUpdate(s.group.hash))
+			g := gs.beginUpdate(s.group.hash)
+			gs.endUpdate(g) // compares g with the new limit
 		}
 	}
 }
@@ -301,8 +305,8 @@ func (gs *groupScheduler) eachIdle(use func(*group) bool) {
 
 // nextGroup returns the group whose turn it is, or nil if none can deliver. If sweep is true, the caller must first
 // extend the known range by reading the tree.
-func (gs *groupScheduler) nextGroup() (g *group, sweep bool) {
-	if gs.skipCost >= maxSkipCost/2 { // a get is about to give up, although a busy group could deliver
+func (gs *groupScheduler) nextGroup() (g *group, discoverGroups bool) {
+	if gs.skipCost >= maxSkipCost/2 {
 		if i := slices.IndexFunc(gs.busy, func(g *group) bool { return g.hash != gs.lastSkippedHash }); i >= 0 {
 			return gs.busy[i], false
 		}
@@ -343,20 +347,23 @@ func (gs *groupScheduler) endTurn(hash uint64) {
 		return
 	}
 	if !gs.allGroupsKnown() {
-		d := gs.distance(hash) + 1
-		if d > gs.knownAhead { // served out of turn
+		step := gs.distance(hash) + 1
+		if step > gs.knownAhead { // the cursor would skip groups that are only on disk
 			return
 		}
-		gs.knownBehind, gs.knownAhead = gs.knownBehind+d, gs.knownAhead-d
+		gs.knownBehind, gs.knownAhead = gs.knownBehind+step, gs.knownAhead-step
 	}
 	gs.cursor = hash + 1
 }
 
 // hasReadyMessages reports whether g has ready messages in memory, or may have some on disk.
-func (g *group) hasReadyMessages() bool { return g.ready.head != nil || g.diskOnlyFrom != noDiskOnly }
+func (g *group) hasReadyMessages() bool { return g.ready.head != nil || g.mayHaveMessagesOnDisk() }
+
+// mayHaveMessagesOnDisk reports whether g may have ready messages that are not in memory.
+func (g *group) mayHaveMessagesOnDisk() bool { return g.diskOnlyFrom != noDiskOnly }
 
 func (g *group) needsRefill() bool {
-	return g.diskOnlyFrom != noDiskOnly && !g.diskOnlyFrom.isAfter(g.ready.head)
+	return g.mayHaveMessagesOnDisk() && !g.diskOnlyFrom.isAfter(g.ready.head)
 }
 
 // groupsSampled is how many groups one estimate looks at.

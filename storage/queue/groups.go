@@ -99,22 +99,26 @@ func (all *allGroups) takeSlot(m *Message, rules *ruleTable) {
 
 // takeSlot gives message id a slot, or changes the kind of the one that it has. f has its limit, and may have its
 // group's name.
-func (gs *groupScheduler) takeSlot(id, hash uint64, due int64, f *Fields) {
+func (gs *groupScheduler) takeSlot(id, hash uint64, retryDue int64, f *Fields) {
 	g := gs.beginUpdate(hash)
-	old, had := gs.slots[id]
-	if had {
+	old, hadSlot := gs.slots[id]
+	if hadSlot {
 		gs.countSlot(old, -1)
 	}
-	if !had || due == 0 {
+	isDelivery := retryDue == 0
+	if !hadSlot || isDelivery {
 		gs.turns++
 		g.limit = f.GroupLimit
 		g.name = cmp.Or(f.GroupName, g.name)
 		g.turn = gs.turns
 	}
-	gs.slots[id] = slot{g, due}
-	gs.countSlot(slot{g, due}, 1)
+	gs.slots[id] = slot{g, retryDue}
+	gs.countSlot(slot{g, retryDue}, 1)
 	gs.endUpdate(g)
 }
+
+// hasSlot reports whether message id counts against its group's concurrency limit.
+func (gs *groupScheduler) hasSlot(id uint64) bool { return gs.slots[id].group != nil }
 
 // freeSlot frees the slot of message id, if it has one. gs may be nil.
 func (gs *groupScheduler) freeSlot(id uint64) {
@@ -130,13 +134,13 @@ func (gs *groupScheduler) freeSlot(id uint64) {
 	}
 }
 
-func (gs *groupScheduler) countSlot(s slot, n int32) {
-	s.group.slots += n
-	gs.all.slots += int64(n)
+func (gs *groupScheduler) countSlot(s slot, delta int32) {
+	s.group.slots += delta
+	gs.all.slots += int64(delta)
 	if s.isBlockingRetry() {
-		s.group.blockingRetries += n
-		gs.blockingRetries += int64(n)
-		gs.all.blockingRetries += int64(n)
+		s.group.blockingRetries += delta
+		gs.blockingRetries += int64(delta)
+		gs.all.blockingRetries += int64(delta)
 	}
 }
 
@@ -241,18 +245,18 @@ const maxSamples = 2048
 // A retry blocks its ordered group by holding the group's only delivery slot. It is lost if it is due, but was not
 // found on disk. Only corruption causes that, and the group would otherwise stay blocked until a repair.
 func (ix *Index) FreeLostHolds() (freed int) {
-	samplesLeft := maxSamples
+	budget := maxSamples
 	for _, q := range ix.catalog.byNumber {
-		samplesLeft--
-		if samplesLeft < 0 || ix.allGroups.blockingRetries == 0 {
+		budget--
+		if budget < 0 || ix.allGroups.blockingRetries == 0 {
 			break
 		}
 		if q.groups == nil || q.groups.blockingRetries == 0 {
 			continue
 		}
 
-		lostIDs, sampled := ix.sampleLostHolds(q, samplesLeft)
-		samplesLeft -= sampled
+		lostIDs, sampled := ix.sampleLostHolds(q, budget)
+		budget -= sampled
 		if len(lostIDs) == 0 {
 			continue
 		}
@@ -349,6 +353,6 @@ func (ix *Index) GroupsFull(q *Queue) bool {
 		return false
 	}
 	q.groups.syncDefaultLimit(ix.rules.settingsOf(q).GroupLimit)
-	m, refill := q.firstReady()
-	return m == nil && !refill
+	m, needsDiskRead := q.firstReady()
+	return m == nil && !needsDiskRead
 }

@@ -83,8 +83,8 @@ func (ix *Index) Reservations(q *Queue, from uint64, use func(r *Reservation) bo
 		return
 	}
 	r := q.consumers.held.first
-	if at := ix.receipts[from]; at != nil && at.Msg.queue == q && at.working {
-		r = at
+	if start := ix.receipts[from]; start != nil && start.Msg.queue == q && start.working {
+		r = start
 	}
 	for ; r != nil; r = r.links[queueChain].next {
 		if r.Receipt >= from && r.isCurrent() && !use(r) {

@@ -57,22 +57,26 @@ func (k *keyIndex) eachNewestFirst(q *Queue, key string, below uint64, use func(
 		if it.hash != hash {
 			return false
 		}
-		return it.m.queue != q || it.m.Key() != key || q.isPurged(it.m.stamp()) || use(it)
+		hashCollision := it.m.queue != q || it.m.Key() != key
+		if hashCollision || q.isPurged(it.m.stamp()) {
+			return true
+		}
+		return use(it)
 	})
 }
 
 // newest returns the newest item with s.Key and an ID less than below, or the zero item. It ignores waiting messages
 // that have expired at now (Unix ms), and reserved ones if s needs a waiting message.
 func (k *keyIndex) newest(q *Queue, s *KeySearch, below uint64, now int64) (found keyItem) {
-	k.eachNewestFirst(q, s.Key, below, func(it keyItem) bool {
-		suits := it.m.Expire == 0 || it.m.Expire > now
+	k.eachNewestFirst(q, s.Key, below, func(it keyItem) (more bool) {
+		matches := it.m.Expire == 0 || it.m.Expire > now
 		if it.m.state == Reserved {
-			suits = s.Use <= KeyToShow
+			matches = s.Use == KeyToAdd || s.Use == KeyToShow
 		}
-		if suits {
+		if matches {
 			found = it
 		}
-		return !suits
+		return !matches
 	})
 	return found
 }

@@ -66,12 +66,14 @@ func (ix *Index) ResumeLeases() *LeaseResumer {
 	if ix.catalog.totals.Live > 0 {
 		ix.leaderSince = ix.now
 	}
-	ll := &ix.leases.log
-	ll.offset = time.Duration(ll.clock)*time.Millisecond - ix.leaseNow
-	ll.changed = fifo[uint64]{}
-	ll.stopped = false
-	rest := slices.SortedFunc(maps.Values(ll.applied), func(a, b *Lease) int { return cmp.Compare(a.Receipt, b.Receipt) })
-	return &LeaseResumer{ix: ix, pending: rest, holders: make(map[leaseOwner]*Holder)}
+	leaseLog := &ix.leases.log
+	leaseLog.offset = time.Duration(leaseLog.clock)*time.Millisecond - ix.leaseNow
+	leaseLog.changed = fifo[uint64]{}
+	leaseLog.stopped = false
+
+	byReceipt := func(a, b *Lease) int { return cmp.Compare(a.Receipt, b.Receipt) }
+	pending := slices.SortedFunc(maps.Values(leaseLog.applied), byReceipt)
+	return &LeaseResumer{ix: ix, pending: pending, holders: make(map[leaseOwner]*Holder)}
 }
 
 // LeasedRow is the result of looking up a leased message in the tree.
