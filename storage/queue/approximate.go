@@ -15,8 +15,10 @@ func (ix *Index) noteLoaded(n int) {
 	}
 }
 
-// Unload makes all messages of a replica cold, as after a restart. The tree must have every applied record, and rows
-// must be its queues. RestoreHold must follow for its holds.
+// Unload drops all messages of a replica from memory, as after a restart, so that they are read from disk again.
+//
+// The caller must first checkpoint every applied record, and pass the stored queues, by number, in rows. Afterwards it
+// must call RestoreHold for each stored retry that blocks a message group.
 func (ix *Index) Unload(rows map[uint32]QueueRow) {
 	for num, q := range ix.catalog.byNumber {
 		ix.delayed.dropAll(q, ix.memory.drop)
@@ -26,20 +28,23 @@ func (ix *Index) Unload(rows map[uint32]QueueRow) {
 		ix.allGroups.restoreScheduler(q, &row, ix.rules)
 		q.diskOnlySince = row.Since
 	}
+
+	// Drop what refers to those messages.
 	ix.timers.expiries.Clear()
 	ix.memory.laneMoves = nil
 	ix.timers.loaded = TimeKey{}
-	ix.approximate = false
+	ix.approximate = false // no outdated copy is left in memory
 }
 
-// resetLanes resets the lanes of q after its ready and delayed messages have been dropped from memory. delayed is the
-// number of rows in the tree's delayed lane, none of which is due before firstDue.
+// resetLanes marks all ready and delayed messages of q as only on disk, after they have been dropped from memory.
+// delayed is the number of delayed messages on disk, none of which is due before firstDue.
 func (ix *Index) resetLanes(q *Queue, delayed, firstDue int64) {
-	ix.delayed.addDiskOnlyCount(q, delayed-q.diskOnlyDelayed())
+	ix.delayed.addDiskOnlyCount(q, delayed-q.diskOnlyDelayed()) // brings the count to delayed
 	ix.delayed.rereadFrom(q, TimeKey{At: firstDue})
+
 	ix.unreadable -= q.unreadable
 	ix.allGroups.dropScheduler(q)
 	q.ready = lane{}
-	q.diskOnlyFrom = laneKey{}
+	q.diskOnlyFrom = laneKey{} // the lowest key, so the next read starts at the front
 	q.cachedReady, q.unreadable = 0, 0
 }

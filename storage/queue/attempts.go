@@ -16,14 +16,17 @@ func (ix *Index) proposeDelay(m *Message, count uint32, due int64, f *Fields) Op
 	return op
 }
 
-// ProposeOutcome returns the Op that delays d's message for its backoff, buries it, or removes it as superseded.
+// ProposeOutcome returns the log record for a message whose delivery has ended without an ack. The record makes it a
+// dead letter, removes it, or delays it until its retry.
 func (ix *Index) ProposeOutcome(d Dying) Op {
 	switch d.retryAt {
-	case 0:
+	case 0: // no retry was scheduled
 		return ix.ProposeBury(d)
-	case neverRetried:
+	case neverRetried: // a newer message has its job key
 		return ix.proposeSuperseded(d)
 	}
+
+	// Use the fallback only if the message has no error yet.
 	var errorText []byte
 	if _, storedError := d.m.Told(); len(storedError) == 0 {
 		errorText = []byte(d.fallbackError)
@@ -44,17 +47,22 @@ func (ix *Index) markFailure(op *Op, why string) {
 	}
 }
 
-// releaseFailure returns why the attempt that a KindRelease ends has failed. The result is empty if it has not.
+// releaseFailure returns the error of the attempt that the release record op ends. The result is empty if the attempt
+// did not fail.
 func releaseFailure(op *Op) []byte {
 	fields := op.More
 	if fields == nil {
 		return nil
 	}
+
+	// In a release record, GroupText holds the server's reason for a failure that came without an error.
 	if len(fields.GroupText) > 0 {
 		return fields.GroupText
 	}
 
-	workerLost := string(fields.Error) == causes[CauseLapsed].text || string(fields.Error) == causes[CauseDisconnected].text
+	// A message that is only suspected of having crashed its worker has not failed.
+	workerLost := string(fields.Error) == causes[CauseLapsed].text ||
+		string(fields.Error) == causes[CauseDisconnected].text
 	if fields.Suspect && workerLost {
 		return nil
 	}
@@ -64,13 +72,14 @@ func releaseFailure(op *Op) []byte {
 // HasAttempts reports whether ProposeAttempt has work.
 func (ix *Index) HasAttempts() bool { return len(ix.memory.unloggedAttempts) > 0 }
 
-// ProposeAttempt dequeues one failed attempt or new suspect, and returns the record that saves it. HasAttempts must be
-// true. ok is false if no record is needed any more, or if room is false because the log is full. In the latter case,
-// ProposeCounts saves the count later.
+// ProposeAttempt takes the next message with an unsaved attempt count or suspicion of a crash, and returns the record
+// that saves it. HasAttempts must be true. ok is false if no record is needed any more, or if the log has no room. In
+// the latter case, ProposeCounts saves the count later.
 func (ix *Index) ProposeAttempt(logHasRoom bool) (op Op, ok bool) {
 	m := ix.memory.unloggedAttempts[0]
 	ix.memory.unloggedAttempts[0] = nil
 	ix.memory.unloggedAttempts = ix.memory.unloggedAttempts[1:]
+
 	readyOrReserved := m.state == Ready || m.state == Reserved
 	if !logHasRoom || !m.countUnsaved || !readyOrReserved || m.queue.isPurged(m.stamp()) {
 		return Op{}, false

@@ -74,6 +74,7 @@ func (c *catalog) forget(q *Queue) {
 
 // updateTotals adds op to the totals of q, to the server's totals and, for a redrive, to those of the source queue.
 func (c *catalog) updateTotals(q *Queue, op *Op) {
+	// CountIn asks its callback for the totals of each queue that op changes. First direct all changes to the server's.
 	if op.Kind == KindPurge { // CountIn would count the messages of all queues as purged
 		c.totals.Purged += q.totals.Live
 		c.totals.Live -= q.totals.Live
@@ -81,6 +82,8 @@ func (c *catalog) updateTotals(q *Queue, op *Op) {
 	} else {
 		op.CountIn(func(uint32) *Totals { return &c.totals })
 	}
+
+	// Then count op again, in the queues' own totals.
 	op.CountIn(func(num uint32) *Totals {
 		if num == q.Num {
 			return &q.totals
@@ -88,7 +91,7 @@ func (c *catalog) updateTotals(q *Queue, op *Op) {
 		if from := c.byNumber[num]; from != nil {
 			return &from.totals
 		}
-		return new(Totals)
+		return new(Totals) // the source queue is gone, so discard its change
 	})
 }
 
@@ -100,14 +103,15 @@ type queueMemory struct {
 	errorTextBytes int64 // the error texts of streaks
 }
 
-// account adds (1) or subtracts (-1) the memory of q.
+// account adds the memory of q and its statistics to b if sign is 1, or subtracts it if sign is -1.
 func (b *queueMemory) account(q *Queue, sign int64) {
 	queueBytes := sign * (queueCost + int64(len(q.Name)))
-	if q.Num == 0 {
+	if q.Num == 0 { // gets wait for q, but no enqueue has created it yet
 		b.awaited += queueBytes
 	} else {
 		b.created += queueBytes
 	}
+
 	if q.consumers != nil {
 		unsafeAckBytes := q.consumers.signs.bytes()
 		b.statistics += sign * (consumersCost + unsafeAckBytes)

@@ -6,7 +6,7 @@ import (
 )
 
 // Check recounts the structures of the index, and reports each counter or lookup table that disagrees with them. It
-// visits every message in memory, so it is meant for tests. Records may be staged.
+// visits every message in memory, so it is meant for tests. It may be called while records are still being written.
 func (ix *Index) Check() error {
 	c := checker{ix: ix, reserved: make(map[*Queue]int)}
 	c.checkReserved()
@@ -17,7 +17,7 @@ func (ix *Index) Check() error {
 
 	c.checkCount("receipts", len(ix.receipts), len(ix.reservedByID))
 	c.checkCount("delayed messages", ix.delayed.inMemory, c.delayed)
-	c.allGroups.maxBare = ix.allGroups.maxBare
+	c.allGroups.maxBare = ix.allGroups.maxBare // a setting, which cannot be recounted
 	if c.allGroups != ix.allGroups {
 		c.fail("groups: counted %+v, found %+v", ix.allGroups, c.allGroups)
 	}
@@ -77,6 +77,8 @@ func (c *checker) checkMessage(m *Message, state State) {
 	if m.state != state {
 		c.fail("message %d has state %d among those of state %d", m.ID, m.state, state)
 	}
+
+	// A reserved message must use a slot of its group's concurrency limit, and a ready one must not.
 	if m.fields.groupHash() != 0 && state != Delayed {
 		gs := m.queue.groups
 		wantSlot := state == Reserved
@@ -84,6 +86,8 @@ func (c *checker) checkMessage(m *Message, state State) {
 			c.fail("the slot of message %d does not match its state %d", m.ID, state)
 		}
 	}
+
+	// A message with a job key must be in the key index.
 	if m.Key() != "" {
 		keys := &c.ix.memory.keys
 		if it, _ := keys.items.Get(keyItem{hash: keys.hash(m.queue, m.Key()), id: m.ID}); it.m != m {
@@ -107,13 +111,13 @@ func (c *checker) checkQueue(q *Queue) {
 	if q.delayedInMemory() > 0 {
 		q.delays.set.each(func(m *Message) {
 			c.checkMessage(m, Delayed)
-			c.delayed++
+			c.delayed++ // Check compares the sum over all queues
 		})
 	}
 
 	c.checkCount("ready messages", q.readyInMemory(), ready)
 	c.checkCount("warm messages", int(q.cachedReady), cached)
-	c.checkCount("reserved messages", int(q.reserved), c.reserved[q])
+	c.checkCount("reserved messages", int(q.reserved), c.reserved[q]) // recounted by checkReserved
 	if q.groups != nil {
 		c.checkGroups(q.groups)
 	}
@@ -156,16 +160,17 @@ func (c *checker) checkGroups(gs *groupScheduler) {
 // deliverableGroups returns how many groups are listed as able to deliver a message.
 func (gs *groupScheduler) deliverableGroups() int { return gs.idle.Len() + len(gs.busy) }
 
-// recountSlots counts gs's slots in scratch, and returns the counts by group. There is one slot for each reserved
-// message, and one for each retry that blocks its group (a hold).
+// recountSlots recounts how much of its concurrency limit each group of gs uses: one slot per reserved message or
+// blocking retry. It maps each group to a blank one that has only those counts, and adds the totals to scratch.
 func (c *checker) recountSlots(gs, scratch *groupScheduler) map[*group]group {
 	counts := make(map[*group]group)
 	for id, s := range gs.slots {
 		if gs.byHash[s.group.hash] != s.group {
 			c.fail("message %d has a slot in a forgotten group", id)
 		}
+
 		recounted := counts[s.group]
-		scratch.countSlot(slot{group: &recounted, due: s.due}, 1)
+		scratch.countSlot(slot{group: &recounted, due: s.due}, 1) // increments both recounted and scratch
 		counts[s.group] = recounted
 	}
 	return counts
@@ -182,11 +187,13 @@ func (c *checker) checkGetsTurn(gs *groupScheduler, g *group, hash uint64) {
 	}
 }
 
-// checkAge compares g's entry in the age heaps of gs with the one that a copy of g gets in the scratch scheduler.
+// checkAge verifies g's entry in the heaps that sort the groups of gs by their oldest message. It computes the right
+// entry by inserting a copy of g into the heaps of scratch.
 func (c *checker) checkAge(gs, scratch *groupScheduler, g *group, hash uint64) {
 	clone := *g
-	clone.ageHeapPos = 0
+	clone.ageHeapPos = 0 // positions start at 1, and 0 means in no heap
 	scratch.updateAgeHeap(&clone)
+
 	if clone.ageHeapPos != 0 {
 		want := groupAge{since: scratch.ageEntry(&clone).since, group: g}
 		if g.ageHeapPos == 0 || gs.ageEntry(g) != want {

@@ -29,12 +29,15 @@ func (h *Holder) Concurrent() bool { return h.concurrent }
 // entry costs one more crash, but no attempt.
 type repeaters map[uint64]bool
 
-// noteSuspect is called before m is marked as a suspect. If m already is one, it becomes a repeater.
+// noteSuspect tracks the repeaters: messages that were suspected more than once of crashing a worker. Call it before
+// marking m as a suspect.
 func (t *ruleTable) noteSuspect(m *Message) {
 	if !m.Suspect() {
 		delete(t.repeaters, m.ID) // an entry may be left from before a redrive cleared the mark
 		return
 	}
+
+	// Start over when the map is full. A lost entry costs one more crash, but no attempt.
 	if t.repeaters == nil || len(t.repeaters) >= maxRepeaters {
 		t.repeaters = repeaters{}
 	}
@@ -60,7 +63,8 @@ func (p *process) skipsUntil() time.Duration {
 	return p.concurrentSuspect.since + isolationWait
 }
 
-// firstUnsuspected is like firstReady, but passes over suspects. If there are too many, it finds nothing.
+// firstUnsuspected returns the first ready message of q that is not suspected of crashing a worker. It returns nil if
+// there is none, if too many suspects precede it, or if messages must first be read from disk.
 func (q *Queue) firstUnsuspected() (m *Message, needsDiskRead bool) {
 	m, needsDiskRead = q.firstReady()
 	if m == nil || !m.Suspect() {
@@ -114,8 +118,9 @@ func (q *Queue) searchUnsuspected() searchResult {
 	return searchResult{}
 }
 
-// searchGroupsInTurn tries q's groups in the order in which they are served, until one has an unsuspected message or
-// must be read from disk. It adds its work to cost, and gives up at maxSuspectCost.
+// searchGroupsInTurn searches q's groups, in delivery order, for a message that is not suspected of crashing a worker.
+// decided is true if it has found one, or a group that must be read from disk first. It adds its work to cost and gives
+// up at maxSuspectCost, but always examines the first group.
 func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided bool) {
 	const maxGroups = maxSuspectCost
 	q.groups.eachInTurn(maxGroups, func(g *group) (more bool) {
@@ -131,8 +136,9 @@ func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided b
 	return result, decided
 }
 
-// firstUnsuspectedIn returns the first message of l that is no suspect, and adds its work to cost. blocked means that
-// reading more of the lane would not help, because its group is ordered or cost has reached maxSuspectCost.
+// firstUnsuspectedIn returns the first of the ready messages l that is not suspected of crashing a worker, or nil. It
+// adds its work to cost. blocked means that loading more messages would not help, because a suspect holds up an ordered
+// group or cost has reached maxSuspectCost.
 func (q *Queue) firstUnsuspectedIn(l *lane, cost *uint32) (found *Message, blocked bool) {
 	l.scan(func(next *Message) bool {
 		if !next.Suspect() {
@@ -140,7 +146,7 @@ func (q *Queue) firstUnsuspectedIn(l *lane, cost *uint32) (found *Message, block
 		} else if q.inOrderedGroup(next) {
 			blocked = true // nothing may overtake it
 		}
-		*cost += 1 + next.Size/skipUnit
+		*cost += 1 + next.Size/skipUnit // a large message counts as several
 		return found == nil && !blocked && *cost < maxSuspectCost
 	})
 
@@ -153,10 +159,12 @@ func (q *Queue) inOrderedGroup(m *Message) bool {
 	return m.fields.GroupHash != 0 && cmp.Or(m.fields.GroupLimit, q.groups.defaultLimit) == settings.GroupOrdered
 }
 
-// nextNonSuspect is like Head, but passes over suspects.
+// nextNonSuspect returns the next ready message of q that is not suspected of crashing a worker, or nil. refill means
+// that the search is unfinished, usually because it needs a disk read.
 func (ix *Index) nextNonSuspect(q *Queue) (m *Message, refill bool) {
 	m, refill = ix.nextReady(q, true /* skipSuspects */)
 	if refill {
+		// Make the get give up eventually, in case suspects are evicted as fast as they are loaded.
 		ix.chargeSkipBudget(q, refillCost)
 	}
 	return m, refill

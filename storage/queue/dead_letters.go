@@ -47,35 +47,40 @@ func (ix *Index) retire(d Dying) {
 	ix.dying = append(ix.dying, d)
 }
 
-// TakeDying returns and clears the messages that need ProposeOutcome. It drops those that a staged purge removes
-// anyway.
+// TakeDying returns and clears the messages whose delivery has ended, but whose outcome is not logged yet. The caller
+// passes each to ProposeOutcome. Messages that a purge removes anyway are dropped instead.
 func (ix *Index) TakeDying() []Dying {
 	if len(ix.dying) == 0 {
 		return nil
 	}
+
 	var pending []Dying
 	for _, d := range ix.dying {
 		if d.m.queue.isPurged(d.m.stamp()) {
-			delete(ix.memory.stale, d.m.ID)
+			delete(ix.memory.stale, d.m.ID) // no record will follow that outdates its copy on disk
 			ix.memory.drop(d.m)
 			continue
 		}
 		pending = append(pending, d)
 	}
+
 	clear(ix.dying)
 	ix.dying = ix.dying[:0]
 	return pending
 }
 
-// Spare makes d's message ready again when the record of its outcome could not be staged. The outcome is decided again
-// when its next delivery ends.
+// Spare cancels the pending burial, removal or delay of d's message, and makes it ready again. Call it if the record of
+// that outcome could not be queued for writing. The outcome is decided again when the next delivery ends.
 func (ix *Index) Spare(d Dying) {
 	m := d.m
 	m.queue.leaving--
+
+	// The copy on disk was marked as stale for that record. Keep it marked only if an earlier change has outdated it.
 	delete(ix.memory.stale, m.ID)
 	if m.isDirty() {
 		ix.memory.markStale(m.ID, m.LSN)
 	}
+
 	ix.returnOrExpire(m)
 }
 
@@ -85,11 +90,13 @@ func (ix *Index) ProposeBury(d Dying) Op {
 	return ix.proposeBury(d)
 }
 
-// proposeBury returns the Op that makes d's message a dead letter. Unlike ProposeBury, it updates no statistics.
+// proposeBury returns the log record that makes d's message a dead letter. It leaves the queue's count of deaths to the
+// caller.
 func (ix *Index) proposeBury(d Dying) Op {
 	m, q := d.m, d.m.queue
 	fields := ix.deadLetterFields(&d)
 
+	// Free the message's job key and space now, and count the record as pending.
 	ix.memory.keys.remove(m)
 	q.subtractFromStagedTotals(m.Size)
 	q.unappliedOps++
@@ -143,12 +150,13 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 	ix.lastBuryLSN = op.LSN
 	ix.catalog.updateTotals(q, op)
 	ix.timers.cancelExpiry(op.ID, op.Expire)
-	q.noteBurialWritten(op)
+	q.noteBurialWritten(op) // the burial no longer counts as pending
 
 	// Until the next checkpoint, the disk may still have the message as a live one. Keep that copy from being loaded.
 	ix.memory.markStaleUntil(op.ID, op.LSN)
 
-	// If the job was buried only because an ack was ambiguous, it is tracked so that a later ack can still remove it.
+	// A job may be buried because an ack without a receipt could have meant another job. Track such a dead letter, so
+	// that a later ack can still remove it.
 	ix.provisionalDead.noteBuried(op.ID, &ix.memory)
 
 	m := ix.messageOf(q, op)
@@ -194,7 +202,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	// A delayed message that stays in its queue keeps its history. Any other starts afresh.
 	if from == to {
 		moved.Deliveries = row.Deliveries
-		op.Count = row.Deliveries
+		op.Count = row.Deliveries                 // the record's copy of the delivery count
 		moved.fields.Suspect = original.Suspect() // whether it may have crashed a worker
 	}
 
@@ -205,7 +213,8 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	return op, true
 }
 
-// proposeRedriveOfDead is ProposeRedrive for a dead letter, which the index does not keep.
+// proposeRedriveOfDead returns the log record that makes row, a dead letter of the queue from, a ready message of the
+// queue to. ok is false if row is outdated, for example because it has been redriven or discarded since it was read.
 func (ix *Index) proposeRedriveOfDead(from, to *Queue, row *Row) (op Op, ok bool) {
 	if ix.memory.isStaleOnDisk(row.ID) {
 		return Op{}, false
@@ -232,14 +241,17 @@ func (m *Message) newRedriveOp(from *Queue, row *Row) Op {
 	return op
 }
 
-// stageRedriven counts m, a result of newRedrivenMessage, into its destination while its record is being written.
+// stageRedriven adds m, a message that is being moved, to the job keys and totals of its destination queue while the
+// record of the move is being written.
 func (ix *Index) stageRedriven(m *Message) {
 	ix.memory.keys.add(m)
 	ix.memory.markLeaving(m.ID) // keeps the old row from being loaded or redriven again
+
+	// The caller has used nextID as m's stamp, the number that tells whether m arrived before or after a purge.
 	ix.nextID++
 
 	to := m.queue
-	to.stagedStamp = m.fields.Stamp
+	to.stagedStamp = m.fields.Stamp // so that the next purge covers m
 	to.addToStagedTotals(m.Size)
 	to.unappliedOps++
 }
@@ -296,7 +308,8 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 // row is the message as read from disk, and lane says whether it was ready or delayed there. The result is nil if the
 // message is no longer in that state, or is delayed but already due.
 func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
-	// Memory may know better than row. ok is false if the message has since been changed, reserved or removed.
+	// Memory may be newer than row. ok is false if the message has since been changed, reserved or removed. Otherwise,
+	// m is nil if it is only on disk.
 	m, currentLane, ok := ix.reconcileRow(q, lane, row)
 	cameDue := lane == LaneDelayed && row.Due <= ix.now
 	if !ok || currentLane != lane || cameDue {
@@ -305,11 +318,11 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 
 	switch {
 	case m == nil:
-		// The message is only on disk. Bring it into memory, but without its body, since this copy is never delivered.
+		// The pending record needs a Message to refer to. It is never delivered, so it needs no body.
 		m = q.messageFromRow(row, lane)
 		m.Body = nil
 		ix.memory.track(m)
-		if lane == LaneDelayed {
+		if lane == LaneDelayed { // the number of ready messages on disk is derived, not stored
 			ix.delayed.addDiskOnlyCount(q, -1)
 		}
 	case lane == LaneDelayed:
@@ -325,8 +338,8 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 // applyRedrive moves a message from its source queue to q and makes it ready, once the log has the record op that says
 // so. The message may be ready, delayed or a dead letter.
 func (ix *Index) applyRedrive(q *Queue, op *Op) {
-	ix.lastRedriveOrDiscardLSN = op.LSN
-	ix.provisionalDead.forget(op.ID) // a late ack can no longer remove it as a dead letter
+	ix.lastRedriveOrDiscardLSN = op.LSN // tells readers of dead letters which checkpoint to wait for
+	ix.provisionalDead.forget(op.ID)    // a late ack can no longer remove it as a dead letter
 
 	// A new Message replaces the original, which is nil unless the source queue has it in memory.
 	var moved, original *Message
@@ -353,17 +366,17 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	ix.serveWaiters(q)
 }
 
-// replayRedrive does the work of ProposeRedrive for a record from replication or recovery, which has no messages
-// attached. It returns the message in q, and the one in the source queue if that is live and in memory.
+// replayRedrive builds the message that op, a record from replication or recovery, moves to q, and transfers its size
+// between the queues' staged totals. old is the message that it replaces, if that is live and in memory.
 func (ix *Index) replayRedrive(q *Queue, op *Op) (m, old *Message) {
 	m = q.messageFromOp(op)
 	q.addToStagedTotals(m.Size)
-	ix.nextID = max(ix.nextID, m.stamp()+1)
+	ix.nextID = max(ix.nextID, m.stamp()+1) // the move has used up an ID as m's stamp
 
 	source := ix.catalog.byNumber[op.From]
 	wasDead := op.DiedAt != 0
 	if source == nil || wasDead {
-		return m, op.Old
+		return m, op.Old // nil in a replayed record
 	}
 
 	source.subtractFromStagedTotals(m.Size)

@@ -39,11 +39,14 @@ type dedupWatch struct {
 // bytes returns the approximate memory of the applied IDs. It leaves out staged IDs, which no checkpoint could free.
 func (d *freshDedup) bytes() int64 { return int64(len(d.applied)) * 96 }
 
+// add remembers the dedup ID with the hash h at least until the given time, in Unix ms.
 func (d *freshDedup) add(h DedupHash, until int64) {
 	if d.expiryByHash == nil {
 		d.expiryByHash = make(map[DedupHash]int64)
 	}
 	d.expiryByHash[h] = max(d.expiryByHash[h], until)
+
+	// Tell the sessions that are looking this ID up on disk, since their read may miss it.
 	if w, ok := d.watches[h]; ok {
 		d.watches[h] = dedupWatch{readers: w.readers, until: max(w.until, until)}
 	}
@@ -56,12 +59,14 @@ func (d *freshDedup) remove(h DedupHash, until int64) {
 	}
 }
 
-// release removes up to n IDs of the records up to lsn, and reports whether that was all of them.
+// release drops from memory the dedup IDs that a checkpoint up to lsn has written to disk. It drops at most budget of
+// them. done is false if that was used up, so that more may remain.
 func (d *freshDedup) release(lsn uint64, budget int) (done bool) {
 	for ; budget > 0 && len(d.applied) > 0 && d.applied[0].lsn <= lsn; budget-- {
 		d.remove(d.applied[0].hash, d.applied[0].until)
 		d.applied = d.applied[1:]
 	}
+
 	if len(d.applied)+len(d.expiryByHash) == 0 {
 		d.applied, d.expiryByHash = nil, nil // a map never shrinks
 	}
@@ -77,16 +82,19 @@ func (d *freshDedup) rememberAndCopy(q *Queue, dedup []byte, until int64) []byte
 	return bytes.Clone(dedup)
 }
 
-// applyDedup records the ID of an enqueue. Only now is its format known: an activation may have been staged just before
-// it.
+// applyDedup remembers the ID by which repeats of the enqueue op are detected, once the log has op.
 func (ix *Index) applyDedup(q *Queue, op *Op) {
 	d := &ix.freshDedup
 	h := HashDedup(q.Name, op.Dedup)
+
+	// Older data formats keep their IDs in legacyDedup, so move it there. A proposal always puts the ID in freshDedup,
+	// because the format may be upgraded before its record is applied.
 	if ix.Format() < Format3 {
 		d.remove(h, op.DedupUntil)
 		ix.legacyDedup.add(q.Num, op.Dedup, op.DedupUntil)
 		return
 	}
+
 	d.add(h, op.DedupUntil)
 	d.applied = append(d.applied, appliedDedup{h, op.DedupUntil, op.LSN})
 }

@@ -31,13 +31,14 @@ func dedupKey(queue uint32, key []byte) string {
 	return string(append(b, key...))
 }
 
+// add remembers a dedup ID of a queue until the given time, in Unix ms.
 func (d *dedupTable) add(queue uint32, key []byte, until int64) {
 	k := dedupKey(queue, key)
 	if _, have := d.expiryByKey[k]; !have {
 		d.bytes += int64(len(k)) + dedupEntryOverhead
 	}
 	d.expiryByKey[k] = until
-	d.order.Load(dedupItem{k, until})
+	d.order.Load(dedupItem{k, until}) // inserts; fastest for items that arrive in order
 }
 
 func (d *dedupTable) seen(queue uint32, key []byte, now int64) bool {

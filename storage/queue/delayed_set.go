@@ -167,7 +167,7 @@ func (s *delayedSet) Min() (*Message, bool) {
 func (s *delayedSet) each(use func(*Message)) {
 	scan(s.items, func(item delayedItem) bool { use(item.m); return true })
 	for _, bucket := range s.buckets {
-		for _, item := range bucket[1:] {
+		for _, item := range bucket[1:] { // the first of each bucket is also in s.items
 			use(item.m)
 		}
 	}

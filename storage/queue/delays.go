@@ -84,7 +84,8 @@ func (dq *dueQueues) prune(q *Queue) {
 	}
 }
 
-// schedule gives d its next turn at the given time, after those that are waiting already.
+// schedule sets when d, the delayed messages of one queue, is next checked for due ones. at is in Unix ms. Queues with
+// the same time are checked in the order in which they were scheduled.
 func (dq *dueQueues) schedule(d *delays, at int64) {
 	if d.isScheduled() {
 		dq.order.Delete(d)
@@ -117,7 +118,7 @@ func (dq *dueQueues) add(m *Message) {
 	dq.scheduleBy(d, m.Due)
 }
 
-// remove is the reverse of add.
+// remove takes m out of the delayed messages that its queue has in memory.
 func (dq *dueQueues) remove(m *Message) {
 	d := m.queue.delays
 	bytesBefore := d.set.bytes()
@@ -125,6 +126,7 @@ func (dq *dueQueues) remove(m *Message) {
 	if d.set.Len() == 0 {
 		d.set = nil
 	}
+
 	dq.inMemory--
 	freedBytes := bytesBefore - d.set.bytes() // a nil set has 0 bytes
 	dq.setBytes -= freedBytes
@@ -157,7 +159,8 @@ func (dq *dueQueues) rereadFrom(q *Queue, k TimeKey) {
 	}
 }
 
-// evictableLatestFirst returns the delayed messages that the tree has too and that are not due.
+// evictableLatestFirst returns the delayed messages that can be dropped from memory, latest due time first. Those are
+// the ones that have no unsaved changes (are not dirty) and are not due at now.
 func (dq *dueQueues) evictableLatestFirst(now int64) (found []*Message) {
 	scan(dq.order, func(d *delays) bool {
 		if d.set != nil {
@@ -169,6 +172,7 @@ func (dq *dueQueues) evictableLatestFirst(now int64) (found []*Message) {
 		}
 		return true
 	})
+
 	slices.SortFunc(found, func(a, b *Message) int { return cmp.Or(cmp.Compare(b.Due, a.Due), cmp.Compare(b.ID, a.ID)) })
 	return found
 }
@@ -183,7 +187,8 @@ type DueTurn struct {
 	InMemory int // its ready messages
 }
 
-// DueTurns returns the next turns, up to n. Each must be ended by MakeReady.
+// DueTurns describes up to n queues whose delayed messages may be due, in the order in which to serve them. The caller
+// must call MakeReady for each.
 func (ix *Index) DueTurns(n int) (turns []DueTurn) {
 	scan(ix.delayed.order, func(d *delays) bool {
 		if d.at > ix.now || len(turns) == n {
@@ -216,13 +221,16 @@ func (d *delays) firstInMemory() TimeKey {
 	return TimeKey{m.Due, m.ID, TimeDue}
 }
 
-// FillDelayed loads the rows that were read for a turn. next is where the following read begins. The tree must not have
-// changed since the read.
+// FillDelayed loads rows, the delayed messages of turn.Queue that were read from disk starting at turn.From. next is
+// where the following read begins. The data on disk must not have changed since the read.
 func (ix *Index) FillDelayed(turn *DueTurn, rows []Row, next TimeKey) {
 	q := turn.Queue
+
+	// Discard the rows if the queue's read position has moved meanwhile, as it does when messages are evicted.
 	if q.delays == nil || q.delays.from != turn.From {
 		return
 	}
+
 	q.delays.from = next
 	ix.noteLoaded(len(rows))
 	for i := range rows {
@@ -230,15 +238,18 @@ func (ix *Index) FillDelayed(turn *DueTurn, rows []Row, next TimeKey) {
 	}
 }
 
-// loadDelayed takes a row of the delayed lane into memory, unless it is there or out of date.
+// loadDelayed adds a delayed message that was read from disk to memory, unless it is purged, outdated or already there.
 func (ix *Index) loadDelayed(q *Queue, row *Row) {
 	purged := row.Stamp() <= q.purgedID
 	if purged || ix.memory.isStaleOnDisk(row.ID) || ix.findInMemory(q, row.address(), row.Due, row.ID) != nil {
 		return
 	}
+
 	m := q.messageFromRow(row, LaneDelayed)
 	ix.memory.track(m)
 	ix.delayed.add(m)
+
+	// One message fewer is only on disk. Stop at 0, because a replica's count may be too low.
 	ix.delayed.addDiskOnlyCount(q, -min(1, q.diskOnlyDelayed()))
 }
 
@@ -249,9 +260,11 @@ func (ix *Index) MakeReady(q *Queue, limit int) (n int) {
 		m, _ := q.delays.set.Min()
 		ix.promoteDue(m)
 	}
+
+	// Schedule q again for its earliest remaining message, in memory or on disk.
 	if d := q.delays; d != nil {
 		if d.diskOnly == 0 {
-			d.from = TimesEnd
+			d.from = TimesEnd // nothing is left to read from disk
 		}
 		nextDue := min(d.firstInMemory().At, d.from.At)
 		ix.delayed.schedule(d, max(ix.now, nextDue))

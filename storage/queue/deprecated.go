@@ -14,8 +14,8 @@ func (ix *Index) AtLimit(r *Reservation) bool {
 	return attemptsExhausted(ix.rules.settingsOf(r.Msg.queue), r.attemptNumber())
 }
 
-// ProposeDelivery returns the Op that counts r before it ends. ok is false if its queue has no limit of deliveries, or
-// r is counted already.
+// ProposeDelivery counts the delivery r as an attempt while it is still in progress, and returns the log record that
+// saves the count. ok is false if its queue has no limit of deliveries, or r is counted already.
 //
 // Deprecated: a crash of the server would cost the job an attempt.
 func (ix *Index) ProposeDelivery(r *Reservation) (op Op, ok bool) {

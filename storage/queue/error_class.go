@@ -55,7 +55,7 @@ func maskURLPath(dst, line []byte) (masked, rest []byte) {
 // maskNextWord masks the first word of line, or a single byte if no word starts there, and appends it to dst, the text
 // so far. rest is what remains of line.
 func maskNextWord(dst, line []byte) (masked, rest []byte) {
-	wordLen := max(1, prefixLen(line, isPathByte))
+	wordLen := max(1, prefixLen(line, isPathByte)) // a word consists of letters, digits and "/._-~"
 	word, rest := line[:wordLen], line[wordLen:]
 	domainLen := emailDomainLen(rest)
 

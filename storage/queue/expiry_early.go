@@ -17,10 +17,14 @@ func (s *statistics) countExpiry(m *Message, now int64) {
 		q.consumers.LastExpired, s.LastExpired = now, now
 		return
 	}
+
+	// Report each queue at most once per interval.
 	firstInInterval := q.consumers.LastExpiredEarly/earlyReportEvery != now/earlyReportEvery
 	if firstInInterval && len(s.earlyExpiries) < maxEarlyReports {
 		s.earlyExpiries = append(s.earlyExpiries, q)
 	}
+
+	// Count it for both the queue and the server.
 	for _, a := range [...]*Activity{&q.consumers.Activity, &s.Activity} {
 		a.ExpiredEarly++
 		a.LastExpiredEarly = now

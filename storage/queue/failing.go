@@ -33,7 +33,7 @@ const (
 	stragglers = 100 // old retries that a healthy queue may have; see isStraggler
 
 	streakCost             = int64(unsafe.Sizeof(streak{})) // without its error texts
-	maxTotalErrorTextBytes = 3 << 19                        // bytes of the error texts of all streaks; further errors are not named
+	maxTotalErrorTextBytes = 3 << 19                        // of all streaks; further errors are not named
 )
 
 // SpinAttempts is the number of attempts from which a job that is retried without a delay is said to spin.
@@ -61,7 +61,8 @@ type streak struct {
 	spinID       uint64 // the last job that was seen to spin, or 0
 }
 
-// noteOutcome notes whether m, whose delivery has ended, spins. s may be nil.
+// noteOutcome records whether m, whose delivery has ended, is spinning: failing again and again, and being retried
+// without a delay. s may be nil.
 func (s *streak) noteOutcome(m *Message, o outcome) {
 	if s == nil {
 		return
@@ -117,7 +118,7 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	if stats == nil {
 		return health
 	}
-	health.Unreadable += int64(stats.quarantined)
+	health.Unreadable += int64(stats.quarantined) // those found unreadable during a delivery
 	if stats.retries != nil {
 		health.Retrying = int64(stats.retries.byDue.Len())
 	}
@@ -154,19 +155,22 @@ func (q *Queue) blockedGroupAge(now int64) time.Duration {
 	return time.Duration(max(0, now-since)) * time.Millisecond
 }
 
-// isFailing reports whether q, whose streak is s, has a sign of failing that still matters at now.
+// isFailing reports whether to flag q as failing at now, in Unix ms. Its current period of failures, s, must be severe,
+// have lasted long enough, and still affect jobs.
 func (ix *Index) isFailing(q *Queue, s *streak, now int64) bool {
 	severe := s.rateAlarm || s.failureScore >= failingScore
 	if !severe && q.totals.Acked > 0 { // a queue that has never had an ack needs only one failure
 		return false
 	}
 
+	// A job that keeps failing without a delay (spins) starves the others, so it is reported sooner.
 	elapsed := now - s.noticedAt
 	longEnough := elapsed >= failingAfter || (elapsed >= spinningAfter && ix.hasSpinningJob(s))
 	if !longEnough {
 		return false
 	}
 
+	// The failures matter while jobs are left to run. Severe ones also matter for a while after the last job.
 	idle := now - s.lastActive
 	due := q.totals.Live - q.delayedCount()
 	hasDueJobs := due > 0 && idle < streakIdle
@@ -216,11 +220,14 @@ func (ix *Index) replayFailure(q *Queue, message []byte) *streak {
 	return ix.failures.addToRateAndStreak(q, message, ix.now)
 }
 
-// addToRateAndStreak adds a failed attempt to q's failure rate and streak, but not to the counters.
+// addToRateAndStreak adds a failed attempt to q's failure rate and to its current period of failures, which it returns.
+// It raises the alarm if the rate is high. It leaves the activity counters alone.
 func (ft *failureTracker) addToRateAndStreak(q *Queue, message []byte, now int64) *streak {
 	s := ft.extendStreak(q, message, now)
 	rate := &q.consumers.failureRate
 	rate.add(now, true /* failed */)
+
+	// After a recovery the rate may still be high, so it takes several new failures to raise the alarm again.
 	s.failuresUntilRearm = max(0, s.failuresUntilRearm-1)
 	if s.failuresUntilRearm == 0 && rate.failed >= minFailuresForAlarm && rate.failedFraction() >= highRate {
 		s.rateAlarm = true
@@ -232,13 +239,13 @@ func (ft *failureTracker) addToRateAndStreak(q *Queue, message []byte, now int64
 // streak. It starts a new one if there is none, or if q has been idle for streakIdle and has no retry pending. now is
 // in Unix ms.
 func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *streak {
-	ft.allocator.ensureConsumers(q)
+	ft.allocator.ensureConsumers(q) // allocates q.consumers, which has the queue's statistics
 	s := q.streak()
 	if s == nil || q.streakWentIdle(s, now) {
 		ft.endStreak(q)
 		s = &streak{since: now}
 		q.consumers.streak = s
-		ft.allocator.statistics += streakCost
+		ft.allocator.statistics += streakCost // bytes of memory
 	}
 
 	s.addFailure(now)
@@ -289,7 +296,7 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	rateIsLow := stats.failureRate.failedFraction() < lowRate
 	if s.rateAlarm && (rateIsLow || s.hasLongSuccessRun()) {
 		s.rateAlarm = false
-		s.failuresUntilRearm = minFailuresForAlarm
+		s.failuresUntilRearm = minFailuresForAlarm // only this many new failures can raise it again
 	}
 
 	// The streak itself ends once both the rate and the score are back to normal.
@@ -333,8 +340,9 @@ func (s *streak) setError(index int, text string) {
 	s.starts = [2]uint16{uint16(len(e[0])), uint16(len(e[0]) + len(e[1]))}
 }
 
-// countError counts text among the three most frequent errors of s. A new error replaces the least frequent one and
-// inherits its count, unless its text would exceed maxTotalErrorTextBytes.
+// countError counts text among the three most frequent errors of s, a queue's current period of failures. A new error
+// replaces the least frequent one and inherits its count, unless the texts of all queues would then take too much
+// memory.
 func (ft *failureTracker) countError(s *streak, text []byte) {
 	index := s.slotForError(text)
 	oldText := s.errors()[index]
@@ -397,7 +405,7 @@ func (ix *Index) CountRefusal(q *Queue) {
 	ix.stats.Refused++
 	ix.stats.LastRefused = ix.now
 	if q != nil {
-		ix.catalog.bytes.ensureConsumers(q)
+		ix.catalog.bytes.ensureConsumers(q) // allocates q.consumers, which also has the counters about producers
 		q.consumers.Refused++
 		q.consumers.LastRefused = ix.now
 	}

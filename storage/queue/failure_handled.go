@@ -117,8 +117,8 @@ func (s FailureGroups) lowestRanked(match func(*FailureGroup) bool) (slot, match
 	return slot, matches
 }
 
-// countAckedFailure counts op, a KindRemove of q that reports a failure. Before Format4 it is logged as a successful
-// ack, so Totals.Handled misses it.
+// countAckedFailure counts the failure that a worker has reported with its ack. op is the record that removes the job
+// from q.
 func (ix *Index) countAckedFailure(q *Queue, op *Op) {
 	ix.failureGroups.Add(q.Name, op.More)
 
@@ -131,6 +131,8 @@ func (ix *Index) countAckedFailure(q *Queue, op *Op) {
 		streak := ix.replayFailure(q, op.More.Error)
 		streak.hasAcks = true
 	}
+
+	// Before Format4, such an ack is logged as a success. Totals.Handled then misses it, so count it separately.
 	loggedAsSuccess := op.Reason != Failed
 	if op.proposedLocally() && loggedAsSuccess {
 		q.consumers.HandledUnlogged++

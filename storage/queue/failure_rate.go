@@ -20,11 +20,13 @@ func (r *failureRate) add(now int64, failed bool) {
 	const decayIntervalMS = 1000
 	clockWentBack := now < r.updatedAt
 	if now-r.updatedAt >= decayIntervalMS || clockWentBack {
+		// Let the earlier attempts fade, but not below a total weight of rateSample.
 		keep := min(1, max(r.decayFactor(now), rateSample/r.attempts))
 		r.failed *= keep
 		r.attempts *= keep
 		r.updatedAt = now
 	}
+
 	r.attempts++
 	if failed {
 		r.failed++

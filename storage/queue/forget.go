@@ -41,7 +41,8 @@ func (ix *Index) proposeDeleteSettings(scope settings.Scope) Op {
 	return ix.ProposeSettings(scope, settings.Values{})
 }
 
-// proposeForgetQueue returns the next step in removing q, if it is unused: first its ended pause goes, and then q.
+// proposeForgetQueue returns the record that deletes q, if q is empty and has not been used since cutoffMS. If its only
+// setting is an expired pause, the record deletes that instead, and a later call deletes q. ok is false if q must stay.
 func (ix *Index) proposeForgetQueue(q *Queue, cutoffMS int64) (op Op, ok bool) {
 	idle := q.stagedLive == 0 && q.totals.Live == 0 && q.totals.Dead == 0 && q.unappliedOps == 0 && !q.HasWaiters()
 	if !idle || q.lastUsed > cutoffMS || ix.catalog.byName[q.Name] != q {
@@ -53,6 +54,8 @@ func (ix *Index) proposeForgetQueue(q *Queue, cutoffMS int64) (op Op, ok bool) {
 	if ix.onlyEndedPause(&ownSettings, cutoffMS) {
 		return ix.proposeDeleteSettings(scope), true
 	}
+
+	// Queue numbers are reused in a cycle. Do not free one that a new queue would get soon.
 	hasSettings := ownSettings.Has != 0
 	if hasSettings || ix.rules.isPaused(q, ix.now) || ix.catalog.reusesSoon(q.Num) {
 		return Op{}, false

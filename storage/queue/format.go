@@ -20,7 +20,7 @@ const (
 func (op *Op) Format() int {
 	switch {
 	case op.Kind == KindFormat:
-		return int(op.ID)
+		return int(op.ID) // this kind of record has the format that it activates in ID
 	case op.Position != 0, op.More.position() != 0, // a move to the back of the queue
 		op.Reason == Failed,                 // an ack that reports a failure
 		op.GroupHash != 0,                   // a message group
@@ -33,7 +33,7 @@ func (op *Op) Format() int {
 	case op.More != nil, // any optional field
 		op.Kind >= KindBury && op.Kind <= KindSchedule, // dead letters, settings and schedules
 		op.Kind == KindRemove && op.Reason > Expired:   // a reason that format 1 lacks
-		return RecordFormat
+		return RecordFormat // format 2
 	}
 	return 1
 }

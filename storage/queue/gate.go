@@ -128,8 +128,13 @@ func (ix *Index) OpenGates() (wake bool) {
 	return wake
 }
 
+// openGates serves the waiting gets of the queues that a pause, a rate limit or max_reserved (their gate) may no longer
+// block. wake reports that the earliest scheduled opening has changed since the last call, so the caller's timer needs
+// resetting.
 func (ix *Index) openGates() (wake bool) {
 	g := &ix.rules.gates
+
+	// Collect the queues whose opening time has come.
 	for {
 		first, ok := g.openings.Min()
 		if !ok || first.at > ix.monotonicNow {
@@ -139,11 +144,13 @@ func (ix *Index) openGates() (wake bool) {
 		first.queue.consumers.gateOpensAt = 0
 		g.toRecheck = append(g.toRecheck, first.queue)
 	}
+
 	for _, q := range g.toRecheck {
 		ix.serveWaiters(q)
 	}
 	clear(g.toRecheck)
 	g.toRecheck = g.toRecheck[:0]
+
 	wake, g.wake = g.wake, false
 	return wake
 }

@@ -30,20 +30,22 @@ func (gs *groupScheduler) ageHeapOf(g *group) *groupAges {
 func (gs *groupScheduler) updateAgeHeap(g *group) {
 	oldestReady := g.waitingBehindSlotsSince()
 
-	// Groups that a delayed retry blocks (held groups) have a heap of their own. ageHeapPos counts from 1, and is 0 for
-	// a group in neither heap.
+	// Groups that a delayed retry blocks have a heap of their own. ageHeapPos counts from 1, and is 0 for a group in
+	// neither heap.
 	nowBlocked := g.blockingRetries > 0 && gs.atLimit(g)
 	leavesHeap := oldestReady == 0 || nowBlocked != g.isBlocked
 	if g.ageHeapPos != 0 && leavesHeap {
 		heap.Remove(gs.ageHeapOf(g), int(g.ageHeapPos-1))
 	}
-	g.isBlocked = nowBlocked
+
+	g.isBlocked = nowBlocked // selects the heap that ageHeapOf returns
 	if oldestReady != 0 {
 		gs.ageHeapOf(g).setWaitingSince(g, oldestReady)
 	}
 }
 
-// waitingBehindSlotsSince returns when g's oldest ready message became deliverable, or 0 if g has none or uses no slot.
+// waitingBehindSlotsSince returns since when, in Unix ms, g's oldest ready message has been deliverable. It returns 0
+// if there is none, or if g has no running job or blocking retry (g.slots) for it to wait behind.
 func (g *group) waitingBehindSlotsSince() int64 {
 	if g.slots <= 0 {
 		return 0
@@ -55,12 +57,13 @@ func (g *group) waitingBehindSlotsSince() int64 {
 	return since
 }
 
-// setWaitingSince sorts g into the heap by since, and adds it first if it is in no heap.
+// setWaitingSince records since when g's oldest message has waited, and moves g to its place in the heap. It adds g if
+// necessary.
 func (h *groupAges) setWaitingSince(g *group, since int64) {
 	if g.ageHeapPos == 0 {
-		h.Push(g)
+		h.Push(g) // only appends; heap.Fix below restores the order
 	}
-	i := int(g.ageHeapPos - 1)
+	i := int(g.ageHeapPos - 1) // positions start at 1
 	(*h)[i].since = since
 	heap.Fix(h, i)
 }
@@ -81,8 +84,8 @@ func (g *group) oldest(cold bool) int64 {
 	return g.ready.oldest()
 }
 
-// oldest is group.oldest for all groups. For many groups without slots, it is an estimate from those that are served
-// next.
+// oldest returns when the oldest ready message of any group became deliverable, in Unix ms, or 0 if there is none. With
+// many idle groups, it is an estimate from those that are served next.
 func (gs *groupScheduler) oldest(includeOnDisk bool) int64 {
 	at := earlier(gs.blockedAges.oldest(includeOnDisk), gs.runningAges.oldest(includeOnDisk))
 	gs.eachInTurn(groupsSampled, func(g *group) bool {
@@ -90,16 +93,18 @@ func (gs *groupScheduler) oldest(includeOnDisk bool) int64 {
 		return true
 	})
 	if includeOnDisk && !gs.allGroupsKnown() {
-		at = earlier(at, gs.undiscoveredSince)
+		at = earlier(at, gs.undiscoveredSince) // an estimate for the groups that are not in memory
 	}
 	return at
 }
 
-// oldest returns the earliest group.oldest near the top of the heap, or 0. It checks several groups, because the cold
-// messages of the first may be gone.
+// oldest returns when the oldest ready message of the groups near the top of the heap became deliverable, in Unix ms,
+// or 0. It checks several groups, because the messages that the first had on disk may be gone.
 func (h groupAges) oldest(includeOnDisk bool) (at int64) {
 	for i, age := range h[:min(len(h), maxSamples)] {
 		at = earlier(at, age.group.oldest(includeOnDisk))
+
+		// A small sample is enough. Go on toward maxSamples only while no message has been found.
 		if at != 0 && i >= groupsSampled {
 			break
 		}
@@ -107,10 +112,10 @@ func (h groupAges) oldest(includeOnDisk bool) (at int64) {
 	return at
 }
 
-// markAgeUnsure is called before op takes a message out of its group. A message without a slot may be the oldest cold
-// one, so the group's age is marked for PlanAgeRead to verify. gs may be nil.
+// markAgeUnsure notes that the cached age of a group's oldest message on disk must be read again, because op may take
+// that message out of the group. Call it before applying op. gs may be nil.
 func (gs *groupScheduler) markAgeUnsure(op *Op) {
-	if gs == nil || gs.hasSlot(op.ID) {
+	if gs == nil || gs.hasSlot(op.ID) { // a reserved or retrying message is not among the ready ones
 		return
 	}
 	if g := gs.byHash[op.GroupHash]; g != nil && g.mayHaveMessagesOnDisk() {
@@ -127,7 +132,7 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	// One row gives a group's age, but rows of removed messages may still precede it on disk.
 	const rowsPerGroup = 64
 
-	// Only groups with a reserved message or a blocking retry need correcting, and each of those uses a slot.
+	// Only busy groups, which have a running job or wait for a retry, need this. The others are read in their turn.
 	hasBusyGroups := ix.allGroups.slots != 0
 	if !hasBusyGroups {
 		return nil, nil
@@ -153,8 +158,8 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	return nil, nil
 }
 
-// groupsOfUnsureAge returns a read for each group whose age is in doubt, and how many groups it has sampled. It looks
-// near the top of both heaps, where the oldest groups are.
+// groupsOfUnsureAge returns a disk read request for each group whose oldest message on disk may have been removed, and
+// how many groups it has examined. It looks near the top of both heaps, where the oldest groups are.
 func (gs *groupScheduler) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 	for _, ages := range [...]groupAges{gs.blockedAges, gs.runningAges} {
 		for _, age := range ages[:min(len(ages), maxSamples)] {
@@ -169,9 +174,8 @@ func (gs *groupScheduler) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 	return reads, sampled
 }
 
-// FillAges corrects, for some message groups of q, the age of the oldest message that is only on disk (cold). read is a
-// read that PlanAgeRead planned and the caller has performed. The tree must not have changed since. FillAges loads no
-// messages.
+// FillAges takes the result of a disk read that PlanAgeRead planned, and updates each group's age of its oldest message
+// on disk. The data on disk must not have changed since the read. No messages are loaded.
 func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 	gs := q.groups
 	for _, found := range read.Groups {
@@ -188,8 +192,8 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 	ix.serveAfterGroupChange(q)
 }
 
-// correctDiskOnlyAge takes the age of g's cold messages from the first row found that is neither in memory nor
-// outdated.
+// correctDiskOnlyAge updates since when g's oldest disk-only message has waited. That message is the first of the rows
+// found on disk that is neither in memory nor outdated.
 func (ix *Index) correctDiskOnlyAge(g *group, found *GroupRows) {
 	oldest := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&g.ready, &row) })
 	switch {

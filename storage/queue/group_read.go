@@ -94,8 +94,10 @@ func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []Group
 	return reads
 }
 
-// planGroupDiscovery plans to read the first message of each group beyond the known range, up to the range's other end
-// or the last hash.
+// planGroupDiscovery plans a disk read that finds message groups which are not in memory.
+//
+// Group hashes form a ring. The groups from knownBehind before the cursor to knownAhead after it are in memory. The
+// read covers the rest of the ring, but does not wrap around.
 func (gs *groupScheduler) planGroupDiscovery() *GroupRead {
 	from := (gs.cursor + gs.knownAhead) % hashSpace
 	unknownSpan := hashSpace - gs.knownAhead - gs.knownBehind
@@ -103,7 +105,7 @@ func (gs *groupScheduler) planGroupDiscovery() *GroupRead {
 		Sweep:   true,
 		From:    from,
 		To:      min(hashSpace-1, from+unknownSpan),
-		Each:    1,
+		Each:    1, // message per group
 		MaxTime: gs.readTimeLimit(),
 	}
 }
@@ -123,11 +125,13 @@ func (gs *groupScheduler) readTimeLimit() time.Duration {
 	return 20 * time.Millisecond
 }
 
-// readAheadPerGroup returns how many rows the next read brings per group. Groups with equal windows run dry in the same
-// round, and a few gets would then have to read the windows of all. So a read that soon follows a full one spreads its
-// rows over many groups, which staggers them.
+// readAheadPerGroup returns how many messages the next disk read should load per group. That is normally a group's full
+// share of maxReadAhead, up to maxRows.
 func (gs *groupScheduler) readAheadPerGroup(maxRows int, maxReadAhead int64) int {
 	share := int(min(maxReadAhead/int64(len(gs.byHash)), int64(maxRows)))
+
+	// Groups that load equally many messages run out together, and a few gets would have to reload them all. To stagger
+	// them, a read that soon follows a full one spreads its rows over many groups.
 	if gs.turns < gs.nextFullRead {
 		return min(share, maxRows/min(len(gs.byHash), maxGroupsPerRead))
 	}
@@ -137,15 +141,20 @@ func (gs *groupScheduler) readAheadPerGroup(maxRows int, maxReadAhead int64) int
 	return share
 }
 
-// groupToRead returns the group that NeedsRefill asks for, or sweep if that is not known yet.
+// groupToRead returns the message group to read from disk so that q can deliver, or nil. discoverGroups means that
+// further groups must first be found on disk.
 func (q *Queue) groupToRead() (g *group, discoverGroups bool) {
 	if q.groups == nil {
 		return nil, false
 	}
+
+	// If the next message is in memory, a read is needed only to get past messages suspected of crashing a worker.
 	if m, _ := q.firstReady(); m != nil {
 		result := q.searchUnsuspected()
 		return result.readGroup, result.readMoreGroups
 	}
+
+	// The messages without a group are read first if it is their turn.
 	if _, refill := q.firstUngrouped(); refill && q.groups.ungroupedNext {
 		return nil, false
 	}
@@ -202,23 +211,27 @@ func (gs *groupScheduler) continuesKnownRange(sweep *GroupRead) bool {
 	return !gs.allGroupsKnown() && sweep.From == knownArcEnd
 }
 
-// continueGroupSearch searches on in the background if q's next message is still unknown after a read. It then charges
-// that read to the SkipBudget, so that a get does not search forever.
+// continueGroupSearch requests another background read if q's next message is still unknown after a read of its groups.
+// It charges the unsuccessful read to the gets that are searching, so that they give up eventually.
 func (ix *Index) continueGroupSearch(q *Queue) {
 	gs := q.groups
-	gs.searching = q.NeedsRefill() && !ix.NothingCold(q)
+	gs.searching = q.NeedsRefill() && !ix.NothingCold(q) // a read is needed, and the disk may have messages
+
+	// NeedsRefill is also true for a search past suspected messages, which is charged elsewhere.
 	if _, headUnknown := q.firstReady(); headUnknown && gs.searching {
 		ix.chargeSkipBudget(q, groupReadCost)
 	}
 	ix.refills.findNextGroup(q)
 }
 
-// extendKnownRange adds the hashes that a sweep has covered to the known range.
+// extendKnownRange adds the hashes that read has scanned on disk to the range of hashes whose groups are all in memory.
 func (gs *groupScheduler) extendKnownRange(read *GroupRead) {
 	gs.knownAhead += read.To - read.From
 	if read.To == hashSpace-1 { // To is exclusive, but no group has the last hash, so count that as scanned too
 		gs.knownAhead++
 	}
+
+	// The age of the groups that remain on disk will be estimated anew from those just found.
 	if len(read.Groups) > 0 {
 		gs.undiscoveredSince = 0
 	}
@@ -245,7 +258,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, fromGroupScan bool) {
 	}
 	ix.loadGroupRows(q, g, read)
 	if fromGroupScan {
-		gs.estimateUndiscoveredAgeFrom(g)
+		gs.estimateUndiscoveredAgeFrom(g) // g is a sample of the groups that the scan has yet to reach
 	}
 	gs.endUpdate(g)
 

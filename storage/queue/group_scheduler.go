@@ -30,7 +30,7 @@ type groupScheduler struct {
 	cursor                  uint64
 	knownBehind, knownAhead uint64 // the known range
 	turns                   uint64
-	nextFullRead            uint64 // in turns; see rowsPerGroup
+	nextFullRead            uint64 // in turns; see readAheadPerGroup
 	ungroupedNext           bool   // groups and the queue's other messages alternate
 	searching               bool   // the last read has left the next message unknown
 
@@ -90,16 +90,16 @@ const (
 // The others are found again in the tree.
 func (ix *Index) LimitGroups(bytes int64) { ix.allGroups.maxBare = bytes / messageGroupCost }
 
-// ensureScheduler returns the scheduler of q, creating it if necessary. A queue without one has no groups, neither in
-// memory nor in the tree's ready lane.
+// ensureScheduler returns the scheduler of q's message groups, creating it if necessary. A queue without one has no
+// ready messages in groups, neither in memory nor on disk.
 func (all *allGroups) ensureScheduler(q *Queue, rules *ruleTable) *groupScheduler {
 	if q.groups == nil {
 		q.groups = &groupScheduler{
 			byHash:        make(map[uint64]*group),
 			slots:         make(map[uint64]slot),
 			idle:          newSortedMap[uint64, *group](),
-			knownAhead:    hashSpace,
-			ungroupedNext: true,
+			knownAhead:    hashSpace, // no range of group hashes has to be searched on disk
+			ungroupedNext: true,      // messages without a group get the first turn
 			all:           all,
 		}
 		all.schedulers++
@@ -152,6 +152,9 @@ func (gs *groupScheduler) beginUpdate(hash uint64) *group {
 		gs.addToCounters(g, -1)
 		return g
 	}
+
+	// Within the known range of hashes, every group with messages on disk is in memory, so a new one has none there.
+	// Any other group must be read from its start, the zero key.
 	g = &group{hash: hash}
 	if gs.inKnownRange(hash) {
 		g.diskOnlyFrom = noDiskOnly
@@ -170,12 +173,12 @@ func (gs *groupScheduler) endUpdate(g *group) {
 	gs.updateAgeHeap(g)
 
 	if g.slots == 0 {
-		g.name = ""
+		g.name = "" // saves memory: only busy groups are reported by name
 	}
 	if forget {
 		gs.forget(g)
 	} else {
-		gs.addToCounters(g, 1)
+		gs.addToCounters(g, 1) // beginUpdate has left g out of the counters
 	}
 }
 
@@ -190,10 +193,11 @@ func (gs *groupScheduler) shouldForget(g *group) bool {
 		return true
 	}
 
-	// A queue may have queueShare times as many bare groups as the server still has room for. A group whose last read
-	// found only outdated rows stays even beyond that, or the same rows would be read forever.
+	// The queue's limit shrinks as the server's budget fills, which leaves room for other queues.
 	queueLimit := queueShare * (gs.all.maxBare - gs.all.bare)
 	tooMany := int64(gs.bareGroups) >= queueLimit
+
+	// Keep a group whose last read found only outdated rows, or the same rows would be read forever.
 	return tooMany && g.fruitlessReads == 0
 }
 
@@ -219,8 +223,8 @@ func (gs *groupScheduler) setBusy(g *group, busy bool) {
 	}
 }
 
-// compactIfSparse follows each deletion of a group or a slot. Maps keep their memory, so it copies them once they are mostly
-// empty.
+// compactIfSparse copies the maps and heaps of gs once they are mostly empty, since they never free memory. Call it
+// after deleting a group or a slot.
 func (gs *groupScheduler) compactIfSparse() {
 	n := len(gs.byHash) + len(gs.slots)
 	gs.mostEntries = max(gs.mostEntries, n)
@@ -234,13 +238,16 @@ func (gs *groupScheduler) compactIfSparse() {
 	}
 }
 
-// forget drops g from memory. If g may have cold messages, the known range shrinks to exclude it.
+// forget drops the message group g from memory, so that it has to be found on disk again if it has messages there.
 func (gs *groupScheduler) forget(g *group) {
 	delete(gs.byHash, g.hash)
 	gs.compactIfSparse()
 	if !g.mayHaveMessagesOnDisk() {
 		return
 	}
+
+	// Hashes form a ring, on which all groups from knownBehind before the cursor to knownAhead after it must be in
+	// memory. Shorten that range to exclude g.
 	ahead := gs.distance(g.hash)
 	behind := hashSpace - ahead
 	switch {
@@ -256,19 +263,20 @@ func (gs *groupScheduler) forget(g *group) {
 	gs.undiscoveredSince = earlier(gs.undiscoveredSince, g.diskOnlySince)
 }
 
-// addToCounters adds (1) or subtracts (-1) the messages and the memory of g. Its slots pay for a group that has nothing
-// else.
+// addToCounters adds the messages and the memory of g to the totals if sign is 1, or subtracts them if it is -1.
 func (gs *groupScheduler) addToCounters(g *group, sign int) {
 	gs.messages += sign * g.ready.len()
 	if g.mayHaveMessagesOnDisk() {
 		gs.groupsOnDisk += sign
 	}
+
+	// A group that has only running jobs or retries (slots) needs no case, because slotCost includes its memory.
 	switch {
-	case g.ready.rest != nil:
+	case g.ready.rest != nil: // it has allocated room for several ready messages
 		gs.all.readyBytes += int64(sign * (messageGroupCost + laneCost))
-	case g.ready.head != nil:
+	case g.ready.head != nil: // it has one ready message in memory
 		gs.all.readyBytes += int64(sign * messageGroupCost)
-	case g.slots == 0:
+	case g.slots == 0: // it has nothing in memory
 		gs.bareGroups += sign
 		gs.all.bare += int64(sign)
 	}
@@ -283,7 +291,8 @@ func (gs *groupScheduler) atLimit(g *group) bool {
 	return most > 0 && g.slots >= most
 }
 
-// syncDefaultLimit files the groups with slots again if the queue's setting has changed.
+// syncDefaultLimit sets the default concurrency limit of the queue's groups. If that has changed, it rechecks which of
+// the busy groups may deliver.
 func (gs *groupScheduler) syncDefaultLimit(limit settings.GroupLimit) {
 	if limit != gs.defaultLimit {
 		gs.defaultLimit = limit
@@ -303,14 +312,18 @@ func (gs *groupScheduler) eachIdle(use func(*group) bool) {
 	}
 }
 
-// nextGroup returns the group whose turn it is, or nil if none can deliver. If sweep is true, the caller must first
-// extend the known range by reading the tree.
+// nextGroup returns the message group whose turn it is, or nil if none can deliver. Idle groups go first, in hash
+// order. Busy ones, which have jobs in progress but are below their limit, follow. discoverGroups means that the caller
+// must first look for further groups on disk.
 func (gs *groupScheduler) nextGroup() (g *group, discoverGroups bool) {
+	// If a get has skipped so many groups that it is about to give up, try a busy one.
 	if gs.skipCost >= maxSkipCost/2 {
 		if i := slices.IndexFunc(gs.busy, func(g *group) bool { return g.hash != gs.lastSkippedHash }); i >= 0 {
 			return gs.busy[i], false
 		}
 	}
+
+	// Take the first idle group. Beyond knownAhead, a group that is only on disk may precede it.
 	gs.eachIdle(func(first *group) bool { g = first; return false })
 	switch {
 	case !gs.allGroupsKnown() && (g == nil || gs.distance(g.hash) >= gs.knownAhead):
@@ -339,13 +352,15 @@ func (gs *groupScheduler) skipTurn(hash uint64, cost uint32) {
 	}
 }
 
-// endTurn ends the turn of a group, or of the ungrouped messages if hash is 0. The cursor moves past the group if that
-// is idle and was served in turn.
+// endTurn ends the turn of a message group, or of the ungrouped messages if hash is 0. Idle groups take turns as a
+// cursor circles through their hashes, so the cursor moves past such a group.
 func (gs *groupScheduler) endTurn(hash uint64) {
-	gs.ungroupedNext = hash != 0
+	gs.ungroupedNext = hash != 0 // grouped and ungrouped messages alternate
 	if g := gs.byHash[hash]; g == nil || !g.isIdle {
 		return
 	}
+
+	// The range of hashes whose groups are in memory is measured from the cursor, so adjust both of its ends.
 	if !gs.allGroupsKnown() {
 		step := gs.distance(hash) + 1
 		if step > gs.knownAhead { // the cursor would skip groups that are only on disk

@@ -97,14 +97,17 @@ func (all *allGroups) takeSlot(m *Message, rules *ruleTable) {
 	}
 }
 
-// takeSlot gives message id a slot, or changes the kind of the one that it has. f has its limit, and may have its
-// group's name.
+// takeSlot makes message id use one slot of the concurrency limit of the group with this hash, replacing any slot that
+// it has. retryDue is 0 for a delivery, or else the time until which the message blocks the group as a retry. f has the
+// message's group limit, and may have the group's name.
 func (gs *groupScheduler) takeSlot(id, hash uint64, retryDue int64, f *Fields) {
 	g := gs.beginUpdate(hash)
 	old, hadSlot := gs.slots[id]
 	if hadSlot {
 		gs.countSlot(old, -1)
 	}
+
+	// The group takes the limit of its latest message, and goes behind the groups that are equally busy.
 	isDelivery := retryDue == 0
 	if !hadSlot || isDelivery {
 		gs.turns++
@@ -112,6 +115,7 @@ func (gs *groupScheduler) takeSlot(id, hash uint64, retryDue int64, f *Fields) {
 		g.name = cmp.Or(f.GroupName, g.name)
 		g.turn = gs.turns
 	}
+
 	gs.slots[id] = slot{g, retryDue}
 	gs.countSlot(slot{g, retryDue}, 1)
 	gs.endUpdate(g)
@@ -120,7 +124,7 @@ func (gs *groupScheduler) takeSlot(id, hash uint64, retryDue int64, f *Fields) {
 // hasSlot reports whether message id counts against its group's concurrency limit.
 func (gs *groupScheduler) hasSlot(id uint64) bool { return gs.slots[id].group != nil }
 
-// freeSlot frees the slot of message id, if it has one. gs may be nil.
+// freeSlot stops counting message id against its group's concurrency limit, if it was counted. gs may be nil.
 func (gs *groupScheduler) freeSlot(id uint64) {
 	if gs == nil {
 		return
@@ -128,12 +132,17 @@ func (gs *groupScheduler) freeSlot(id uint64) {
 	if s, had := gs.slots[id]; had {
 		delete(gs.slots, id)
 		gs.compactIfSparse()
+
+		// Update the group's count, and with it the group's place in the delivery order.
 		gs.beginUpdate(s.group.hash)
 		gs.countSlot(s, -1)
 		gs.endUpdate(s.group)
 	}
 }
 
+// countSlot adds delta, 1 or -1, to the counters that include s in its group, its queue (gs) and the server (gs.all). A
+// slot is one message's share of a group's concurrency limit. It belongs to a delivery, or to a delayed retry that
+// blocks the group.
 func (gs *groupScheduler) countSlot(s slot, delta int32) {
 	s.group.slots += delta
 	gs.all.slots += int64(delta)
@@ -144,13 +153,14 @@ func (gs *groupScheduler) countSlot(s slot, delta int32) {
 	}
 }
 
-// withHoldIfOrdered returns the fields f of a record that delays m, with a hold if m's group is ordered.
+// withHoldIfOrdered returns f, the fields of a record that delays m. If m's group is ordered, it first sets Holds, so
+// that the rest of the group waits for m's retry. f may be nil.
 func (t *ruleTable) withHoldIfOrdered(m *Message, f *Fields) *Fields {
 	if t.groupLimitOf(m) != settings.GroupOrdered {
 		return f
 	}
 	f = cmp.Or(f, new(Fields))
-	f.Holds, f.GroupLimit = true, m.fields.GroupLimit
+	f.Holds, f.GroupLimit = true, m.fields.GroupLimit // a replica may not have m in memory to look up the limit
 	return f
 }
 
@@ -183,7 +193,8 @@ func (ix *Index) applyToGroupSlots(q *Queue, op *Op) (changed *Queue) {
 		return nil
 	}
 
-	// If gets had given up looking for a group that may deliver, let them look again.
+	// A queue stops searching for a message once it has skipped too many blocked groups. This group may be able to
+	// deliver now, so let the search start over.
 	ix.reservationLimit.resumeGroupSearch(op.Msg, ix.rules)
 	return changed
 }
@@ -208,7 +219,8 @@ func (q *Queue) freeGroupSlot(op *Op) {
 	q.groups.freeSlot(op.ID)
 }
 
-// applyGroupLimit gives the limit in op to the group of op's message, provided that the message has a slot.
+// applyGroupLimit sets the concurrency limit of a message group to the one in op's fields. A group takes its limit from
+// its deliveries, so this applies only if op's message has a slot: it is reserved, or blocks the group as a retry.
 func (gs *groupScheduler) applyGroupLimit(op *Op) {
 	if _, hasSlot := gs.slots[op.ID]; !hasSlot {
 		return
@@ -245,6 +257,7 @@ const maxSamples = 2048
 // A retry blocks its ordered group by holding the group's only delivery slot. It is lost if it is due, but was not
 // found on disk. Only corruption causes that, and the group would otherwise stay blocked until a repair.
 func (ix *Index) FreeLostHolds() (freed int) {
+	// Each queue and each slot examined costs 1. The order of the maps makes the sample random.
 	budget := maxSamples
 	for _, q := range ix.catalog.byNumber {
 		budget--
@@ -270,7 +283,9 @@ func (ix *Index) FreeLostHolds() (freed int) {
 	return freed
 }
 
-// sampleLostHolds examines q's slots until it has exceeded budget, and returns the IDs of the lost holds among them.
+// sampleLostHolds returns the message IDs of retries that block a group of q and are due, but were not found on disk.
+// It examines the messages that count against their groups' limits (slots), and stops once their number, sampled,
+// exceeds budget.
 func (ix *Index) sampleLostHolds(q *Queue, budget int) (lostIDs []uint64, sampled int) {
 	for id, s := range q.groups.slots {
 		if ix.isLostHold(q, id, s) {
@@ -347,11 +362,13 @@ func (b *BusyGroup) noteBlockingRetry(id uint64) {
 	}
 }
 
-// GroupsFull reports whether q has ready messages, but only behind the limits of their groups.
+// GroupsFull reports whether q has ready messages, but all of them are in groups that are at their concurrency limit.
 func (ix *Index) GroupsFull(q *Queue) bool {
-	if q.groups == nil || q.ColdReady()+int64(q.readyInMemory()) <= 0 {
+	if q.groups == nil || q.ColdReady()+int64(q.readyInMemory()) <= 0 { // none on disk or in memory
 		return false
 	}
+
+	// Refresh the cached setting, and then see whether any message could be delivered.
 	q.groups.syncDefaultLimit(ix.rules.settingsOf(q).GroupLimit)
 	m, needsDiskRead := q.firstReady()
 	return m == nil && !needsDiskRead

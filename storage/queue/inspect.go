@@ -82,10 +82,14 @@ func (ix *Index) Reservations(q *Queue, from uint64, use func(r *Reservation) bo
 	if q.consumers == nil {
 		return
 	}
+
+	// The list has q's deliveries in progress (working). If the one with the given receipt is among them, start there.
 	r := q.consumers.held.first
 	if start := ix.receipts[from]; start != nil && start.Msg.queue == q && start.working {
 		r = start
 	}
+
+	// Skip those that a pending record, such as a purge, has already made invalid.
 	for ; r != nil; r = r.links[queueChain].next {
 		if r.Receipt >= from && r.isCurrent() && !use(r) {
 			return

@@ -46,12 +46,14 @@ func (k *keyIndex) remove(m *Message) {
 	}
 }
 
-// eachNewestFirst calls use for the messages of q that have this key and an ID less than below, newest first, until use returns
+// eachNewestFirst calls use for the messages of q that have this key and an ID less than below, until use returns
 // false.
 func (k *keyIndex) eachNewestFirst(q *Queue, key string, below uint64, use func(keyItem) bool) {
 	if k.items == nil {
 		return
 	}
+
+	// Items with the same hash are sorted by descending ID, so ascending visits the newest first.
 	hash := k.hash(q, key)
 	ascend(k.items, keyItem{hash: hash, id: below - 1}, func(it keyItem) bool {
 		if it.hash != hash {

@@ -10,16 +10,18 @@ import (
 )
 
 // BeginHandover prepares a leadership transfer. It ends all waits, so that nothing more is reserved while the caller
-// holds the lock, and ends the superseded reservations that have no lease. It returns the leases that no client has
-// received, which the next master must not inherit.
+// holds the lock. It returns the leases that no client has received, which the next master must not inherit.
 func (ix *Index) BeginHandover() (unsent []*Reservation) {
 	ix.endWaits()
+
+	// Walk the list of all deliveries in progress, from which abandon may unlink r.
 	for next := ix.working.first; next != nil; {
 		r := next
 		next = r.links[indexChain].next
 		if r.log.unsent && r.leased() {
 			unsent = append(unsent, r)
 		} else if r.superseded && r.deadline == 0 && r.isCurrent() {
+			// A newer message has taken over r's job key, and r has no lease with which to outlast the transfer.
 			ix.abandon(r, CauseServer)
 		}
 	}
@@ -61,11 +63,15 @@ type leaseOwner struct {
 	queue  uint32
 }
 
-// ResumeLeases starts the lease clock at its last logged value.
+// ResumeLeases restarts the logging of leases on a server that is about to become master. It returns a LeaseResumer,
+// with which the caller turns the leases in the log back into reservations.
 func (ix *Index) ResumeLeases() *LeaseResumer {
+	// If there are messages, workers may still ack deliveries of the previous master. This time excuses such acks.
 	if ix.catalog.totals.Live > 0 {
 		ix.leaderSince = ix.now
 	}
+
+	// The lease clock continues from its last logged value.
 	leaseLog := &ix.leases.log
 	leaseLog.offset = time.Duration(leaseLog.clock)*time.Millisecond - ix.leaseNow
 	leaseLog.changed = fifo[uint64]{}
