@@ -91,9 +91,9 @@ func (s *blockStats) add(block []byte, sign int64) {
 	}
 }
 
-// validBlock counts the corrupt rows among a block's entries, and reports whether these are well-formed and end with
+// validateBlock counts the corrupt rows among a block's entries, and reports whether these are well-formed and end with
 // the key last.
-func validBlock(entries, last []byte) (corrupt uint64, ok bool) {
+func validateBlock(entries, last []byte) (corrupt uint64, ok bool) {
 	var previous []byte
 	for e := entry(entries); len(e) > 0; e = e[e.size():] {
 		if !e.wellFormed() || (previous != nil && bytes.Compare(previous, e.key()) >= 0) {

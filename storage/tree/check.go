@@ -98,7 +98,7 @@ func (c *checker) checkAll() error {
 	}
 
 	c.view = newView(c.tally.tables, &c.image.source)
-	if err := c.checkPageUse(); err != nil {
+	if err := c.checkAllPages(); err != nil {
 		return err
 	}
 
@@ -149,9 +149,9 @@ func (c *checker) checkFormat() error {
 	return checkTables(stored, c.tally.tables)
 }
 
-// checkPageUse records the use of every page by walking the free list and the tree. It reports pages that are used
+// checkAllPages records the use of every page by walking the free list and the tree. It reports pages that are used
 // twice or not at all.
-func (c *checker) checkPageUse() error {
+func (c *checker) checkAllPages() error {
 	img := c.image
 	c.pageUses = make([]byte, img.pages)
 	c.pageUses[0], c.pageUses[1] = pageClaimed, pageClaimed // the meta pages
@@ -296,15 +296,15 @@ func (c *checker) noteBytesRead(bytes int) {
 // Check's callback.
 func (c *checker) checkLeaf(p *page) error {
 	// Loading the page has corrected a key, but only in memory. The file is still corrupt.
-	if p.restored {
-		c.addProblem(c.image.corruptBlockKey(p.id))
+	if p.keyWasCorrupt {
+		c.addProblem(c.image.corruptBlockKeyError(p.id))
 	}
 
 	for i := range p.count {
 		key := p.key(i)
 		value, sum, ok := verifyValue(key, p.value(i))
 		if ok {
-			ok = c.tally.add(key, value, sum)
+			ok = c.tally.addIfWellFormed(key, value, sum)
 		}
 		if !ok {
 			c.addProblem(c.image.corruptError(p.id, "row %d of page %d fails its checksum", i, p.id))
@@ -367,14 +367,14 @@ type tally struct {
 
 // tallied holds the totals of one row group, both as counted from its rows and as stored in its record.
 type tallied struct {
-	rows, record groupTotals
-	hidden       groupTotals // rows that a copy omits, because they are marked as deleted
-	listed       uint64      // blocks of a run, according to the manifest
+	found, recorded groupTotals
+	markedDeleted   groupTotals // rows that a copy omits, because they are marked as deleted
+	manifestBlocks  uint64      // blocks of a run, according to the manifest
 }
 
-// add counts a stored row, so that the rows found can later be compared with the totals that the file records. sum is
+// addIfWellFormed counts a stored row, so that the rows found can later be compared with the totals that the file records. sum is
 // the row's checksum, which the caller has verified. It returns false if the key or the value is malformed.
-func (t *tally) add(key, value []byte, sum uint32) bool {
+func (t *tally) addIfWellFormed(key, value []byte, sum uint32) bool {
 	// Spacers are only padding, and belong to no total.
 	if isSpacer(t.tables, key) {
 		return true
@@ -402,7 +402,7 @@ func (t *tally) addGroupRecord(key, value []byte) bool {
 	if !ok || !t.isGroup(key[1:]) {
 		return false
 	}
-	t.group(key[1:]).record = record
+	t.group(key[1:]).recorded = record
 	return true
 }
 
@@ -419,7 +419,7 @@ func (t *tally) addPlainRow(key, value []byte, sum uint32) bool {
 		return false
 	}
 	group := t.group(key[:1+groupLen])
-	group.rows.add(rowHash(sum, len(value)))
+	group.found.add(rowHash(sum, len(value)))
 	return true
 }
 
@@ -459,16 +459,16 @@ func (t *tally) mismatches(packedRows bool) []string {
 		switch g := t.groups[prefix]; {
 		case prefix[0] == prefixCount && !packedRows:
 		case prefix[0] == prefixCount && t.losses[prefix[1]].rows+t.losses[prefix[1]].blocks > 0: // reported as ErrRowsLost
-		case g.rows.count != g.record.count:
-			wrong = append(wrong, fmt.Sprintf("%s: found %d rows, but %d are recorded", t.name(prefix), g.rows.count, g.record.count))
-		case g.rows != g.record || (prefix[0] == prefixBlock && g.listed != g.rows.count):
-			wrong = append(wrong, fmt.Sprintf("%s: its %d rows differ from those that were written", t.name(prefix), g.rows.count))
+		case g.found.count != g.recorded.count:
+			wrong = append(wrong, fmt.Sprintf("%s: found %d rows, but %d are recorded", t.describeGroup(prefix), g.found.count, g.recorded.count))
+		case g.found != g.recorded || (prefix[0] == prefixBlock && g.manifestBlocks != g.found.count):
+			wrong = append(wrong, fmt.Sprintf("%s: its %d rows differ from those that were written", t.describeGroup(prefix), g.found.count))
 		}
 	}
 	return wrong
 }
 
-func (t *tally) name(prefix string) string {
+func (t *tally) describeGroup(prefix string) string {
 	kind := "group"
 	if prefix[0] == prefixBlock {
 		kind = "sorted run"

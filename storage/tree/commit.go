@@ -58,7 +58,7 @@ func (t *Tree) rescueCommit(id int) bool {
 // that state includes it. bbolt's rollback does not undo a meta page that it has written. All other pages were synced
 // before that one. The caller must hold t.writer.
 func (t *Tree) syncAfterFailedCommit(id int) (committed bool, err error) {
-	if err := catchPanic(t.path, "settle", func() error { return rewriteMeta(t.handle.file) }); err != nil {
+	if err := catchPanic(t.path, "settle", func() error { return rewriteAndSyncMeta(t.handle.file) }); err != nil {
 		return false, err
 	}
 	tx, err := t.begin(false)

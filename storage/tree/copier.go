@@ -81,8 +81,8 @@ func (c *copier) prepareManifests() ([]*packedTable, error) {
 	return packedTables, nil
 }
 
-// runBatches calls batch until it fails or has nothing left, and reports progress after each call.
-func (c *copier) runBatches(batch func() (more bool, err error)) (err error) {
+// repeatUntilDone calls batch until it fails or has nothing left, and reports progress after each call.
+func (c *copier) repeatUntilDone(batch func() (more bool, err error)) (err error) {
 	for more := true; more && err == nil; {
 		more, err = batch()
 		c.tree.testHook("copied")
@@ -102,7 +102,7 @@ func (c *copier) copyPlain() error {
 		return err
 	}
 
-	err := c.runBatches(func() (more bool, err error) { return c.commitPlainBatch(&cur) })
+	err := c.repeatUntilDone(func() (more bool, err error) { return c.commitPlainBatch(&cur) })
 	if err != nil {
 		return err
 	}
@@ -187,10 +187,10 @@ func (c *copier) verifyAndFilterRow(cur *cursor) (toCopy []byte, keep bool) {
 
 	wellFormed := false
 	if intact {
-		wellFormed = c.tally.add(key, value, sum) // counts the row, to detect missing ones later
+		wellFormed = c.tally.addIfWellFormed(key, value, sum) // counts the row, to detect missing ones later
 	}
 	if !wellFormed {
-		corruption := cur.checksumError(cur.leaf().index)
+		corruption := cur.checksumError(cur.position().index)
 		c.firstCorrupt = cmp.Or(c.firstCorrupt, corruption)
 		c.countCorruptRow(key, stored, intact)
 		return nil, false
@@ -218,7 +218,7 @@ func (c *copier) countCorruptRow(key, stored []byte, checksumMatches bool) {
 	value, sum := splitChecksum(stored)
 	run := c.tally.group(key[:runPrefixLen])
 	originalSum := originalChecksum(key, value, sum)
-	run.rows.add(rowHash(originalSum, len(value)))
+	run.found.add(rowHash(originalSum, len(value)))
 }
 
 // valueToCopy returns what the copy stores for an intact, tallied row, or nil to leave the row out.
@@ -235,7 +235,7 @@ func (c *copier) valueToCopy(key, stored []byte) []byte {
 		groupLen := c.view.tables[key[0]-prefixTable].GroupLen
 		group := c.tally.group(key[:1+groupLen])
 		value, sum := splitChecksum(stored)
-		group.hidden.add(rowHash(sum, len(value)))
+		group.markedDeleted.add(rowHash(sum, len(value)))
 		return nil
 	}
 	return stored
@@ -245,12 +245,12 @@ func (c *copier) valueToCopy(key, stored []byte) []byte {
 // skipped. Only the records tell which groups these belong to, because their keys may be corrupt.
 func (c *copier) adjustedGroupRecord(key []byte) []byte {
 	g := c.tally.group(key[1:])
-	if missing := g.record.count - g.rows.count; missing > 0 && missing <= c.unaccountedCorruptRows {
+	if missing := g.recorded.count - g.found.count; missing > 0 && missing <= c.unaccountedCorruptRows {
 		c.unaccountedCorruptRows -= missing
 		c.destManifests[key[1]].losses += missing
-		g.record = g.rows
+		g.recorded = g.found
 	}
-	copied := groupTotals{g.record.count - g.hidden.count, g.record.digest - g.hidden.digest}
+	copied := groupTotals{g.recorded.count - g.markedDeleted.count, g.recorded.digest - g.markedDeleted.digest}
 	if copied.count == 0 {
 		return nil
 	}
@@ -286,7 +286,7 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 		destTable := tx.view.newPackedTable(from.table, destManifest)
 		return c.copyRunBatch(tx.newPackedTx(destTable), scan)
 	}
-	return c.runBatches(func() (more bool, err error) {
+	return c.repeatUntilDone(func() (more bool, err error) {
 		err = c.dest.Update(copyBatch)
 		return scan.hasMore(), err
 	})

@@ -22,7 +22,7 @@ type source struct {
 	root     uint64
 
 	osReadAheadOff bool // data is bbolt's mapping, in which the kernel does not read ahead
-	fetches        int  // how many more pages beginLoad fetches
+	fetchesLeft    int  // how many more pages beginLoad fetches
 	levels         int  // of the tree; 0 before the first descent
 
 	yielder bulk.Yielder // of scans
@@ -36,8 +36,8 @@ type source struct {
 	patch func(offset int64, mapped, restored []byte) error // Tree.patchPage, if writing
 }
 
-// noteIfLarge notes the size of a page or value that a commit may copy.
-func (s *source) noteIfLarge(size int) {
+// countLargeCopy notes the size of a page or value that a commit may copy.
+func (s *source) countLargeCopy(size int) {
 	if size >= bulk.Large {
 		s.largeBytes += int64(size)
 	}
@@ -47,7 +47,7 @@ func (s *source) corruptError(id uint64, format string, args ...any) *CorruptErr
 	return &CorruptError{File: s.file, Offset: int64(id) * int64(s.pageSize), What: fmt.Sprintf(format, args...)}
 }
 
-func (s *source) corruptBlockKey(id uint64) *CorruptError {
+func (s *source) corruptBlockKeyError(id uint64) *CorruptError {
 	return s.corruptError(id, "the key of a block in page %d is corrupt", id)
 }
 
@@ -117,9 +117,9 @@ func (s *source) verifyAndRepair(p *page, firstKey []byte) error {
 	}
 
 	// bbolt reads the page from the file and would use the corrupt key, so write the corrected one there.
-	if s.writing && p.restored {
+	if s.writing && p.keyWasCorrupt {
 		if err := s.patch(int64(id)*int64(s.pageSize), raw, p.buf); err != nil {
-			return errors.Join(s.corruptBlockKey(id), err)
+			return errors.Join(s.corruptBlockKeyError(id), err)
 		}
 	}
 	return nil
@@ -133,8 +133,8 @@ func (s *source) rememberVerified(p *page) {
 			s.verified = make(map[uint64]struct{})
 		}
 		s.verified[p.id] = struct{}{}
-		s.noteIfLarge(len(p.buf))
-	} else if !p.restored {
+		s.countLargeCopy(len(p.buf))
+	} else if !p.keyWasCorrupt {
 		copy(s.recentLeaves[1:], s.recentLeaves[:])
 		s.recentLeaves[0] = p.id
 	}
@@ -204,8 +204,8 @@ func (c *cursor) row() (key, value []byte, ok bool) {
 	return l.page.key(l.index), l.page.value(l.index), true
 }
 
-// leaf returns the last level of the path, which between calls is the leaf's.
-func (c *cursor) leaf() *level { return &c.path[c.depth-1] }
+// position returns the last level of the path, which between calls is the leaf's.
+func (c *cursor) position() *level { return &c.path[c.depth-1] }
 
 // descend moves to the leaf in which key belongs, and to its first row at or after key. Unlike seek, it stays in that
 // leaf, so the cursor may end up past the leaf's last row.
@@ -267,10 +267,10 @@ func (c *cursor) seek(key []byte) error {
 	if err := c.descend(key); err != nil {
 		return c.skipCorrupt(err)
 	}
-	if err := c.checkKeyNotHidden(key); err != nil && c.onCorrupt == nil {
+	if err := c.verifyAdjacentRows(key); err != nil && c.onCorrupt == nil {
 		return err
 	}
-	if l := c.leaf(); l.index >= l.page.count {
+	if l := c.position(); l.index >= l.page.count {
 		return c.nextLeaf()
 	}
 	return nil
@@ -278,7 +278,7 @@ func (c *cursor) seek(key []byte) error {
 
 // next goes to the next row.
 func (c *cursor) next() error {
-	l := c.leaf()
+	l := c.position()
 	l.index++
 	if l.index < l.page.count {
 		return nil
@@ -288,12 +288,12 @@ func (c *cursor) next() error {
 
 // nextLeaf goes to the first row of the next leaf, or to the end.
 func (c *cursor) nextLeaf() error {
-	leaf := c.leaf().page
+	leaf := c.position().page
 	c.depth--
 	if err := c.skipCorrupt(c.nextSubtree()); err != nil || c.depth == 0 {
 		return err
 	}
-	if next := &c.leaf().page; !c.src.inOrder(&leaf, next) {
+	if next := &c.position().page; !c.src.inOrder(&leaf, next) {
 		return c.src.corruptError(leaf.id, "page %d overlaps the key range of page %d", leaf.id, next.id)
 	}
 	return nil
@@ -303,13 +303,13 @@ func (c *cursor) nextLeaf() error {
 // it climbs to an ancestor that does. At the end of the tree, c.depth becomes 0.
 func (c *cursor) nextSubtree() (err error) {
 	parent := c.depth
-	for c.depth > 0 && c.leaf().index+1 >= c.leaf().page.count {
+	for c.depth > 0 && c.position().index+1 >= c.position().page.count {
 		c.depth--
 	}
 	if c.depth == 0 {
 		return nil
 	}
-	l := c.leaf()
+	l := c.position()
 	l.index++
 	if c.depth == parent {
 		c.prefetcher.prefetchNextLeaves(c.src, l)
@@ -339,19 +339,19 @@ func (s *source) inOrder(p, q *page) bool {
 	return p.count == 0 || q.count == 0 || bytes.Compare(p.key(p.count-1), q.key(0)) < 0
 }
 
-// maxNeighbourCheck is the size of the largest row that is verified only because a search ended beside it. One large
+// maxVerifiedNeighborBytes is the size of the largest row that is verified only because a search ended beside it. One large
 // plain row can be the neighbour of millions of packed ones.
-const maxNeighbourCheck = 64 << 10
+const maxVerifiedNeighborBytes = 64 << 10
 
-// checkKeyNotHidden checks that corruption does not hide key. A nil result does not say whether the key exists. The
+// verifyAdjacentRows checks that corruption does not hide key. A nil result does not say whether the key exists. The
 // cursor must already be where key belongs, and key must be a stored key, whose first byte identifies its table. A row
 // with a corrupted key would be next to the cursor, so it verifies the row at the cursor and the one before it, within
 // the leaf. It returns an error if one fails its checksum and may belong to the same table. Rows larger than
-// maxNeighbourCheck are not verified.
-func (c *cursor) checkKeyNotHidden(key []byte) error {
-	l := c.leaf()
+// maxVerifiedNeighborBytes are not verified.
+func (c *cursor) verifyAdjacentRows(key []byte) error {
+	l := c.position()
 	for i := max(l.index-1, 0); i <= l.index && i < l.page.count; i++ {
-		if len(l.page.value(i)) > maxNeighbourCheck {
+		if len(l.page.value(i)) > maxVerifiedNeighborBytes {
 			continue
 		}
 		if _, _, ok := verifyValue(l.page.key(i), l.page.value(i)); !ok && mayBelongTo(key[0], l.page.key(i), l.page.value(i)) {
@@ -376,7 +376,7 @@ func mayBelongTo(prefix byte, key, stored []byte) bool {
 // If so, that row can appear to lie after end only because its key is corrupt. Other rows need no such check, because
 // the order within a leaf is verified. The cursor is unusable afterwards.
 func (c *cursor) nextLeafStartsBefore(end []byte) bool {
-	if l := c.leaf(); l.index+1 < l.page.count {
+	if l := c.position(); l.index+1 < l.page.count {
 		return false
 	}
 	c.depth--
@@ -391,7 +391,7 @@ func (c *cursor) nextLeafStartsBefore(end []byte) bool {
 // checksum there.
 func (c *cursor) checkWithinLeaf(key []byte) error {
 	if _, to := c.bounds(); to != nil && bytes.Compare(key, to) >= 0 {
-		id := c.leaf().page.id
+		id := c.position().page.id
 		return c.src.corruptError(id, "page %d overlaps the key range of the next page", id)
 	}
 	return nil
@@ -399,7 +399,7 @@ func (c *cursor) checkWithinLeaf(key []byte) error {
 
 // checksumError returns the error for a checksum mismatch in row i of the current leaf.
 func (c *cursor) checksumError(i int) *CorruptError {
-	l := c.leaf()
+	l := c.position()
 	return c.src.corruptError(l.page.id, "row %d of page %d fails its checksum", i, l.page.id)
 }
 

@@ -13,12 +13,12 @@ import (
 // same key in its runs, and removes the marked rows of a leaf together. A leaf that loses all its rows is freed without
 // a write.
 const (
-	deadPerLive = 7       // a leaf is rewritten once it has this many times as many deleted bytes as live ones
-	sweptMarks  = 16      // marks whose leaves a transaction revisits
-	forcedMarks = 256     // marks that RemoveDeleted removes
-	forcedBytes = 1 << 20 // bytes of leaves that RemoveDeleted rewrites; the copies need space before the originals are freed
-	joinedPages = 8       // size in pages up to which RemoveDeleted joins leaves
-	dropAfter   = 128     // leaves that a transaction visits before it unmaps their pages
+	minDeadToLiveRatio  = 7       // a leaf is rewritten once it has this many times as many deleted bytes as live ones
+	sweptMarks          = 16      // marks whose leaves a transaction revisits
+	forcedMarks         = 256     // marks that RemoveDeleted removes
+	maxForcedSweepBytes = 1 << 20 // bytes of leaves that RemoveDeleted rewrites; the copies need space before the originals are freed
+	joinedPages         = 8       // size in pages up to which RemoveDeleted joins leaves
+	dropAfter           = 128     // leaves that a transaction visits before it unmaps their pages
 )
 
 // isMarkedDeleted reports whether the plain row with this key is marked as deleted. If the mark is corrupt, the row
@@ -66,8 +66,8 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	if err != nil {
 		return false, nil // leave a corrupt leaf alone
 	}
-	leaf := &cur.leaf().page
-	_, alreadyDirty := p.tx.dirty[leaf.id]
+	leaf := &cur.position().page
+	_, alreadyDirty := p.tx.accountedPages[leaf.id]
 	contents := p.inspectLeaf(leaf, storedKey)
 
 	// A dirty leaf is rewritten anyway. For a clean one, decide whether to rewrite it.
@@ -135,7 +135,7 @@ func (p *packedTx) removeRowAndMark(storedKey []byte) error {
 type leafContents struct {
 	hasKey           bool     // the row is in the leaf
 	otherDeletedKeys [][]byte // stored keys of the other rows that are marked as deleted
-	mostlyDeleted    bool     // all these rows outweigh the live ones by the factor deadPerLive
+	mostlyDeleted    bool     // all these rows outweigh the live ones by the factor minDeadToLiveRatio
 }
 
 // inspectLeaf finds the deleted rows in a leaf page: the one with deletedKey, and those of the same table that are
@@ -160,7 +160,7 @@ func (p *packedTx) inspectLeaf(leaf *page, deletedKey []byte) (contents leafCont
 			liveBytes += size
 		}
 	}
-	contents.mostlyDeleted = deadBytes >= deadPerLive*liveBytes
+	contents.mostlyDeleted = deadBytes >= minDeadToLiveRatio*liveBytes
 	return contents
 }
 
@@ -175,10 +175,10 @@ func (p *packedTx) unmark(key []byte) {
 // countLeafAsFreed notes that the cursor's leaf is about to lose all its rows. It will be freed rather than rewritten,
 // so DirtyPages counts its parent instead.
 func (x *Tx) countLeafAsFreed(c *cursor) {
-	x.dirty[c.leaf().page.id] = struct{}{}
+	x.accountedPages[c.position().page.id] = struct{}{}
 	parent := c.parentID()
-	if _, known := x.dirty[parent]; !known {
-		x.dirty[parent] = struct{}{}
+	if _, known := x.accountedPages[parent]; !known {
+		x.accountedPages[parent] = struct{}{}
 		x.dirtyPages++
 	}
 }
@@ -232,7 +232,7 @@ func (p *packedTx) nextMarkedKeys() [][]byte {
 	}
 	scan.onDeleted = marks.visit
 	_ = scan.yieldBefore(nil, marks.add)
-	return marks.storedKeys
+	return marks.collectedKeys
 }
 
 // markCollector gathers a limited number of deletion marks from a scan of a table's runs.
@@ -241,8 +241,8 @@ type markCollector struct {
 	maxMarks  int
 	resumeKey *[]byte // receives the key at which a limit stops the scan
 
-	storedKeys [][]byte // of the marked rows
-	visited    int
+	collectedKeys [][]byte // of the marked rows
+	visited       int
 }
 
 // add collects the mark with this key, or returns ErrStop at a limit.
@@ -251,7 +251,7 @@ func (c *markCollector) add(key, _ []byte) error {
 		return err
 	}
 	storedKey := slices.Concat([]byte{tablePrefix(c.table)}, key)
-	c.storedKeys = append(c.storedKeys, storedKey)
+	c.collectedKeys = append(c.collectedKeys, storedKey)
 	return nil
 }
 
@@ -261,7 +261,7 @@ func (c *markCollector) visit(key []byte, _ int) error {
 	const visitsPerMark = 64
 
 	c.visited++
-	if len(c.storedKeys) < c.maxMarks && c.visited < visitsPerMark*c.maxMarks {
+	if len(c.collectedKeys) < c.maxMarks && c.visited < visitsPerMark*c.maxMarks {
 		return nil
 	}
 	*c.resumeKey = bytes.Clone(key)
@@ -327,16 +327,16 @@ func (t *Tree) countMarks(table int) (marks, rows uint64, err error) {
 
 // sweepTable runs forceSweep, and records in t.futile whether it made progress. The caller must hold t.merging.
 func (t *Tree) sweepTable(table int) error {
-	removed, reachedEnd, err := t.forceSweep(table, forcedBytes)
+	removed, reachedEnd, err := t.forceSweep(table, maxForcedSweepBytes)
 	if errors.Is(err, syscall.ENOSPC) { // a single leaf may still fit, and frees pages for the next ones
 		removed, reachedEnd, err = t.forceSweep(table, 1)
 	}
 
 	futile := &t.futile[table]
 	if _, corrupt := errors.AsType[*CorruptError](err); corrupt || (reachedEnd && !removed) {
-		futile.ends++
+		futile.passesWithoutProgress++
 	} else if removed && err == nil {
-		futile.ends = 0
+		futile.passesWithoutProgress = 0
 	}
 	return err
 }
@@ -344,8 +344,8 @@ func (t *Tree) sweepTable(table int) error {
 // futileSweeps ends the search for marks that cannot be removed, because their leaves are corrupt, until their number
 // changes.
 type futileSweeps struct {
-	marks uint64
-	ends  int // sweeps that reached the last mark since a row was removed
+	marks                 uint64
+	passesWithoutProgress int // sweeps that reached the last mark since a row was removed
 }
 
 // resetIfChanged forgets the earlier sweeps if the table's number of marks has changed.
@@ -357,7 +357,7 @@ func (f *futileSweeps) resetIfChanged(marks uint64) {
 
 // triedEveryMark reports whether a full round of sweeps has made no progress. A round may start anywhere, so it is full
 // only when it has reached the table's end twice.
-func (f *futileSweeps) triedEveryMark() bool { return f.ends >= 2 }
+func (f *futileSweeps) triedEveryMark() bool { return f.passesWithoutProgress >= 2 }
 
 // forceSweep removes the next marked rows in one transaction, which rewrites up to about maxBytes of leaves. ended
 // reports whether it reached the last mark. It takes t.writer, and does not need t.merging.
@@ -404,7 +404,7 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 		value, _, intact := verifyValue(key, stored)
 		g, ok := parseTotals(value)
 		if !intact || !ok {
-			return 0, v.cur.checksumError(v.cur.leaf().index)
+			return 0, v.cur.checksumError(v.cur.position().index)
 		}
 		count += g.count
 	}
@@ -426,12 +426,12 @@ func (v *View) readAhead(storedKey []byte) (err error) {
 		return err
 	}
 	leafIsRoot := c.depth < 2
-	if leafIsRoot || c.leaf().page.id == v.lastLeaf {
+	if leafIsRoot || c.position().page.id == v.lastLeaf {
 		return nil
 	}
 
 	// Lookups ascend if the previous one ended in the leaf just left of this one.
-	leaf, parent := &c.leaf().page, &c.path[c.depth-2]
+	leaf, parent := &c.position().page, &c.path[c.depth-2]
 	ascends := parent.index > 0 && parent.page.child(parent.index-1) == v.lastLeaf
 	v.lastLeaf = leaf.id
 

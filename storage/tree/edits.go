@@ -8,43 +8,43 @@ import (
 // edit is a buffered write to a packed table.
 type edit struct {
 	entry
-	replaces int // size of the entry that it hides, if known
+	replacedBytes int // size of the entry that it hides, if known
 }
 
 // editBuffer holds a transaction's edits as a stack of sorted segments. Each except the newest is less than half the
 // size of the one below. Edits in key order are only appended, and any other order costs a merge sort. It is guarded by
 // Tree.writer.
 type editBuffer struct {
-	edits  []edit
-	starts []int // where the segments after the first begin
-	spare  []edit
+	edits      []edit
+	boundaries []int // where the segments after the first begin
+	spare      []edit
 }
 
 // add buffers e. If its key does not follow the last one, it starts a new segment, after merging those of similar size.
 func (b *editBuffer) add(e edit) {
 	if n := len(b.edits); n > 0 && bytes.Compare(e.key(), b.edits[n-1].key()) <= 0 {
-		for top := len(b.starts); top > 0 && 2*len(b.segment(top)) >= len(b.segment(top-1)); top-- {
+		for top := len(b.boundaries); top > 0 && 2*len(b.segment(top)) >= len(b.segment(top-1)); top-- {
 			b.mergeTop()
 		}
-		b.starts = append(b.starts, len(b.edits))
+		b.boundaries = append(b.boundaries, len(b.edits))
 	}
 	b.edits = append(b.edits, e)
 }
 
 func (b *editBuffer) segment(i int) []edit {
 	s := b.edits
-	if i < len(b.starts) {
-		s = s[:b.starts[i]]
+	if i < len(b.boundaries) {
+		s = s[:b.boundaries[i]]
 	}
 	if i > 0 {
-		s = s[b.starts[i-1]:]
+		s = s[b.boundaries[i-1]:]
 	}
 	return s
 }
 
 // mergeTop merges the two newest segments. Of two edits with one key, the later wins.
 func (b *editBuffer) mergeTop() {
-	top := len(b.starts)
+	top := len(b.boundaries)
 	b.spare = append(b.spare[:0], b.segment(top-1)...)
 	older, newer := b.spare, b.segment(top)
 	out := b.edits[:len(b.edits)-len(older)-len(newer)]
@@ -60,12 +60,12 @@ func (b *editBuffer) mergeTop() {
 	}
 	out = append(out, older...)
 	b.edits = append(out, newer...)
-	b.starts = b.starts[:top-1]
+	b.boundaries = b.boundaries[:top-1]
 }
 
 // get returns the latest entry for key, or nil.
 func (b *editBuffer) get(key []byte) entry {
-	for i := len(b.starts); i >= 0; i-- {
+	for i := len(b.boundaries); i >= 0; i-- {
 		s := b.segment(i)
 		if len(s) == 0 || bytes.Compare(key, s[len(s)-1].key()) > 0 || bytes.Compare(key, s[0].key()) < 0 {
 			continue
@@ -79,7 +79,7 @@ func (b *editBuffer) get(key []byte) entry {
 
 // sorted returns the latest edit for each key, in key order.
 func (b *editBuffer) sorted() []edit {
-	for len(b.starts) > 0 {
+	for len(b.boundaries) > 0 {
 		b.mergeTop()
 	}
 	return b.edits

@@ -18,18 +18,18 @@ func (v *View) WriteTo(w io.Writer) (int64, error) {
 
 // freePageZeroer forwards a tree file to w with its free pages zeroed. The first Write must contain the meta page.
 type freePageZeroer struct {
-	w      io.Writer
-	image  image
-	free   []byte // by page: pageUnclaimed if it is not free
-	offset int64
-	buf    []byte
-	err    error
+	w              io.Writer
+	image          image
+	freelistClaims []byte // by page: pageUnclaimed if it is not free
+	offset         int64
+	buf            []byte
+	err            error
 }
 
 // Write forwards the next bytes of a tree file to b.w. It replaces free pages with zeros, because they may hold deleted
 // rows. The first call must get the meta page, which locates the list of free pages.
 func (b *freePageZeroer) Write(p []byte) (int, error) {
-	if b.free == nil {
+	if b.freelistClaims == nil {
 		b.err = b.findFree(p)
 		if b.err != nil {
 			return 0, b.err
@@ -53,7 +53,7 @@ func (b *freePageZeroer) zeroFreePages() {
 	for len(rest) > 0 {
 		leftInPage := pageSize - b.offset%pageSize
 		n := min(int64(len(rest)), leftInPage)
-		isFree := b.free[b.offset/pageSize] != pageUnclaimed
+		isFree := b.freelistClaims[b.offset/pageSize] != pageUnclaimed
 		if isFree {
 			clear(rest[:n])
 		}
@@ -70,12 +70,12 @@ func (b *freePageZeroer) findFree(metaPage []byte) error {
 	if !ok {
 		return m.corruptFile("its meta page is corrupt")
 	}
-	b.free = make([]byte, m.pages)
-	if err := m.claimFree(b.free); err != nil {
+	b.freelistClaims = make([]byte, m.pages)
+	if err := m.claimFree(b.freelistClaims); err != nil {
 		return err
 	}
 	list, err := m.rawPage(m.meta.freelist)
-	clear(b.free[m.meta.freelist:][:len(list)/m.pageSize]) // claimFree includes the list's own pages
+	clear(b.freelistClaims[m.meta.freelist:][:len(list)/m.pageSize]) // claimFree includes the list's own pages
 	return err
 }
 

@@ -8,24 +8,24 @@ import (
 
 // packing holds the thresholds for packed tables. They are not part of the file format.
 type packing struct {
-	blockBytes   int  // of a block, unless it has only one entry
-	rowBytes     int  // a larger row is stored as a plain row
-	spanEdits    int  // edits that share one choice between the base run and a new run
-	inPlaceBytes int  // how much a transaction may rewrite per table, beyond the size of its edits
-	minRunBytes  int  // see manifest.planMerge
-	stepBytes    int  // caps the argument of Merge
-	scatter      bool // send most spans to a new run even if they are dense
+	blockBytes        int  // of a block, unless it has only one entry
+	maxRowBytes       int  // a larger row is stored as a plain row
+	maxSpanEdits      int  // edits that share one choice between the base run and a new run
+	maxRewriteBytes   int  // how much a transaction may rewrite per table, beyond the size of its edits
+	minRunBytes       int  // see manifest.planMerge
+	maxMergeStepBytes int  // caps the argument of Merge
+	scatter           bool // send most spans to a new run even if they are dense
 }
 
 func defaultPacking(pageSize int) packing {
 	block := min(pageSize/4, 16<<10) - 64 // four blocks fit a page with their keys
 	return packing{
-		blockBytes:   block,
-		rowBytes:     block - offsetLen - footerLen,
-		spanEdits:    pageSize / 32,
-		inPlaceBytes: 128 * pageSize,
-		minRunBytes:  4 * pageSize,
-		stepBytes:    math.MaxInt,
+		blockBytes:        block,
+		maxRowBytes:       block - offsetLen - footerLen,
+		maxSpanEdits:      pageSize / 32,
+		maxRewriteBytes:   128 * pageSize,
+		minRunBytes:       4 * pageSize,
+		maxMergeStepBytes: math.MaxInt,
 	}
 }
 
@@ -36,9 +36,9 @@ func (t *Tree) StressRuns() {
 	defer t.writer.Unlock()
 	p := &t.packing
 	p.blockBytes = 190
-	p.spanEdits = 3
+	p.maxSpanEdits = 3
 	p.minRunBytes = 64
-	p.stepBytes = 400
+	p.maxMergeStepBytes = 400
 	p.scatter = true
 	t.rangesToCompact.eager.Store(true)
 }
@@ -66,7 +66,7 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 		return false, err
 	}
 
-	err = t.Update(func(x *Tx) error { return x.advanceMerge(next, min(maxBytes, t.packing.stepBytes)) })
+	err = t.Update(func(x *Tx) error { return x.advanceMerge(next, min(maxBytes, t.packing.maxMergeStepBytes)) })
 	if err != nil {
 		if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
 			t.mergeFailures[next]++ // lets the other merges go first
@@ -90,7 +90,7 @@ func (x *Tx) advanceMerge(id mergeID, maxBytes int) error {
 
 	// Find the merge again by its target's ID, because another Update may have changed the list of runs.
 	for target, end := range p.merges {
-		if p.runs[target].id == id.target {
+		if p.runs[target].id == id.targetRunID {
 			return p.merge(target, end, maxBytes)
 		}
 	}
@@ -98,8 +98,8 @@ func (x *Tx) advanceMerge(id mergeID, maxBytes int) error {
 }
 
 type mergeID struct {
-	table  int
-	target uint64 // ID of the run
+	table       int
+	targetRunID uint64 // ID of the run
 }
 
 // nextMerge chooses the unfinished merge of sorted runs to work on next. It takes the one that has failed least often,
@@ -168,7 +168,7 @@ func (p *packedTx) merge(target, end, maxBytes int) (err error) {
 	if err := r.skipTo(nil); err != nil {
 		return err
 	}
-	if len(r.heads) < len(r.runs)-1 {
+	if len(r.sources) < len(r.writers)-1 {
 		return p.src.corruptError(p.src.root, "table %s: a sorted run has lost its blocks", p.tx.tree.tables[p.table].Name)
 	}
 	if _, err := r.mergeThrough(nil, maxBytes); err != nil {
@@ -180,15 +180,15 @@ func (p *packedTx) merge(target, end, maxBytes int) (err error) {
 // rewrite moves entries into the oldest of some consecutive runs, the target, in key order. It is used inside Update,
 // which holds Tree.writer. Call finish to store the last entries.
 type rewrite struct {
-	runs  []*runWriter
-	heads merger // the runs other than the target
-	read  int    // bytes that mergeThrough has taken from them
+	writers   []*runWriter
+	sources   merger // the runs other than the target
+	readBytes int    // bytes that mergeThrough has taken from them
 }
 
 func (p *packedTx) newRewrite(target, end int) *rewrite {
 	r := &rewrite{}
 	for runIndex := target; runIndex < end; runIndex++ {
-		r.runs = append(r.runs, p.newRunWriter(runIndex))
+		r.writers = append(r.writers, p.newRunWriter(runIndex))
 	}
 	return r
 }
@@ -198,12 +198,12 @@ func (p *packedTx) newMergeIntoOldest(runCount int) *rewrite { return p.newRewri
 
 // skipTo leaves the entries before key in their runs.
 func (r *rewrite) skipTo(key []byte) error {
-	r.heads = r.heads[:0]
-	for _, w := range r.runs[1:] {
+	r.sources = r.sources[:0]
+	for _, w := range r.writers[1:] {
 		if err := w.skipTo(key); err != nil {
 			return err
 		}
-		r.heads.add(w.runCursor)
+		r.sources.add(w.runCursor)
 	}
 	return nil
 }
@@ -211,14 +211,14 @@ func (r *rewrite) skipTo(key []byte) error {
 // mergeThrough moves the entries up to the key last (nil: all) into the target, unless the transaction reaches maxBytes
 // first. In that case done is false.
 func (r *rewrite) mergeThrough(last []byte, maxBytes int) (done bool, err error) {
-	for len(r.heads) > 0 && (last == nil || bytes.Compare(r.heads[0].entry.key(), last) <= 0) {
+	for len(r.sources) > 0 && (last == nil || bytes.Compare(r.sources[0].entry.key(), last) <= 0) {
 		// Reading uses less memory than writing, but also needs a bound.
-		if max(r.runs[0].table.writtenBytes, r.read/2) >= maxBytes {
+		if max(r.writers[0].table.writtenBytes, r.readBytes/2) >= maxBytes {
 			return false, nil
 		}
-		e := r.heads[0].entry
-		r.read += len(e)
-		if err := r.put(e); err != nil {
+		e := r.sources[0].entry
+		r.readBytes += len(e)
+		if err := r.putAndAdvance(e); err != nil {
 			return false, err
 		}
 	}
@@ -233,24 +233,24 @@ func (r *rewrite) apply(span []edit) error {
 	}
 	for len(span) > 0 {
 		e := span[0].entry
-		if len(r.heads) > 0 && bytes.Compare(r.heads[0].entry.key(), e.key()) < 0 {
-			e = r.heads[0].entry
+		if len(r.sources) > 0 && bytes.Compare(r.sources[0].entry.key(), e.key()) < 0 {
+			e = r.sources[0].entry
 		} else {
 			span = span[1:]
 		}
-		if err := r.put(e); err != nil {
+		if err := r.putAndAdvance(e); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// put makes e, a row or a tombstone, the only version of its key in the runs that are being merged. It removes the key
+// putAndAdvance makes e, a row or a tombstone, the only version of its key in the runs that are being merged. It removes the key
 // from all of them, and writes e to the oldest, the target. Successive keys must ascend.
-func (r *rewrite) put(e entry) error {
-	target, key := r.runs[0], e.key()
-	dropFromRun := func(c *runCursor) error { return r.runs[c.runIndex-target.runIndex].dropEntry() }
-	if err := r.heads.advancePast(key, dropFromRun); err != nil {
+func (r *rewrite) putAndAdvance(e entry) error {
+	target, key := r.writers[0], e.key()
+	dropFromRun := func(c *runCursor) error { return r.writers[c.runIndex-target.runIndex].dropEntry() }
+	if err := r.sources.advancePast(key, dropFromRun); err != nil {
 		return err
 	}
 	if err := target.skipTo(key); err != nil {
@@ -278,7 +278,7 @@ func (w *runWriter) putAtCursor(e entry) error {
 }
 
 func (r *rewrite) finish() error {
-	for _, w := range r.runs {
+	for _, w := range r.writers {
 		if err := w.finish(); err != nil {
 			return err
 		}

@@ -58,7 +58,7 @@ func (r *packedRows) deliverRow(key, value []byte) error {
 	t := &r.checker.tally
 	if n := t.tables[r.table].GroupLen; n > 0 {
 		r.group = append(append(r.group[:0], prefixCount, tablePrefix(r.table)), key[:n]...)
-		t.group(r.group).rows.count++
+		t.group(r.group).found.count++
 	}
 	r.checker.noteBytesRead(len(key) + len(value))
 	if t.tables[r.table].DeferDeletes { // a mark
@@ -136,7 +136,7 @@ func (t *tally) addManifest(key, value []byte) bool {
 	}
 	table := int(key[1] - prefixTable)
 	for _, r := range m.runs {
-		t.group(runPrefix(table, r.id)).listed = uint64(r.blocks)
+		t.group(runPrefix(table, r.id)).manifestBlocks = uint64(r.blocks)
 	}
 	t.losses[key[1]].blocks = m.losses
 	return true
@@ -152,9 +152,9 @@ func (t *tally) addBlock(key, value []byte, sum uint32) bool {
 	if len(key) < runPrefixLen || !t.isTable(key[1]) {
 		return false
 	}
-	t.group(key[:runPrefixLen]).rows.add(rowHash(sum, len(value)))
+	t.group(key[:runPrefixLen]).found.add(rowHash(sum, len(value)))
 	entries, trailer := splitBlock(value)
-	corrupt, ok := validBlock(entries, key[runPrefixLen:])
+	corrupt, ok := validateBlock(entries, key[runPrefixLen:])
 	t.losses[key[1]].rows += corrupt
 	return ok && trailer.matches(key)
 }

@@ -31,15 +31,15 @@ func (v *View) packed(table int) (*packedTable, error) {
 	if table < 0 || table >= len(v.tables) || !v.tables[table].Packable {
 		return nil, nil
 	}
-	if v.runs == nil {
-		v.runs = make(map[int]*packedTable)
+	if v.packedTables == nil {
+		v.packedTables = make(map[int]*packedTable)
 	}
-	if p, known := v.runs[table]; known {
+	if p, known := v.packedTables[table]; known {
 		return p, nil
 	}
 	p, err := v.loadPacked(table)
 	if err == nil {
-		v.runs[table] = p
+		v.packedTables[table] = p
 	}
 	return p, err
 }
@@ -73,7 +73,7 @@ func (v *View) readManifest(table int) (*manifest, error) {
 		if m, ok := parseManifest(value); intact && ok {
 			return m, nil
 		}
-		return nil, v.cur.checksumError(v.cur.leaf().index)
+		return nil, v.cur.checksumError(v.cur.position().index)
 	}
 	found, err := v.seekPrefix([]byte{prefixBlock, tablePrefix(table)})
 	if found {
@@ -104,7 +104,7 @@ func (v *View) newPackedTable(table int, m *manifest) *packedTable {
 
 // newRunCursor returns an unpositioned cursor for p.runs[runIndex]. Index 0 is the oldest run.
 func (p *packedTable) newRunCursor(runIndex int) *runCursor {
-	return &runCursor{pages: &cursor{src: p.src}, prefix: runPrefix(p.table, p.runs[runIndex].id), runIndex: runIndex}
+	return &runCursor{treeCursor: &cursor{src: p.src}, prefix: runPrefix(p.table, p.runs[runIndex].id), runIndex: runIndex}
 }
 
 // hasRowsInRuns reports whether the table has runs that are used for rows, as opposed to deletion marks. p may be nil.
@@ -233,13 +233,13 @@ func (s *packedScan) startWithLossHandler(p *packedTable, from []byte, onLostEnt
 // resetForScan replaces the callbacks and the read-ahead state that an earlier scan may have left in the cursor. It
 // keeps the position.
 func (c *runCursor) resetForScan(onCorrupt func(*CorruptError), onLostEntries func(*CorruptError) error) {
-	c.pages.onCorrupt = onCorrupt
-	c.pages.prefetcher = leafPrefetcher{}
+	c.treeCursor.onCorrupt = onCorrupt
+	c.treeCursor.prefetcher = leafPrefetcher{}
 	c.onLostEntries = onLostEntries
 }
 
 // letOtherGoroutinesRun counts a step of a scan, and periodically yields the processor.
-func (c *runCursor) letOtherGoroutinesRun() { c.pages.src.yielder.Step() }
+func (c *runCursor) letOtherGoroutinesRun() { c.treeCursor.src.yielder.Step() }
 
 // takeScanCursors returns one cursor per run. It takes over those of the previous scan, which are often in the right
 // block already.

@@ -61,7 +61,7 @@ type page struct {
 	count int
 	leaf  bool
 
-	restored bool // buf is a copy in which the corrupt key of a block was corrected
+	keyWasCorrupt bool // buf is a copy in which the corrupt key of a block was corrected
 }
 
 func (p *page) element(i int) []byte { return p.buf[headerLen+elementLen*i:][:elementLen] }

@@ -21,8 +21,8 @@ const fetchesAfterSlow = 16
 // pages, which it may not need.
 func (s *source) beginLoad(id uint64) time.Time {
 	began := time.Now()
-	if s.fetches > 0 {
-		s.fetches--
+	if s.fetchesLeft > 0 {
+		s.fetchesLeft--
 		fetch(s.region(id, 1))
 	}
 	return began
@@ -31,7 +31,7 @@ func (s *source) beginLoad(id uint64) time.Time {
 // endLoad turns on fetching for the next loads if this one was slow.
 func (s *source) endLoad(began time.Time) {
 	if time.Since(began) >= slowLoad {
-		s.fetches = fetchesAfterSlow
+		s.fetchesLeft = fetchesAfterSlow
 	}
 }
 
@@ -39,7 +39,7 @@ func (s *source) endLoad(began time.Time) {
 // reads overlap. It returns false and does nothing while pages seem to be cached, and in a writer, whose loads have
 // side effects.
 func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
-	if s.fetches == 0 || s.writing {
+	if s.fetchesLeft == 0 || s.writing {
 		return false
 	}
 	stored := make([]byte, 0, 64)
@@ -48,7 +48,7 @@ func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
 			continue
 		}
 		stored = append(append(stored[:0], c.prefix...), key...)
-		if id, ok := s.leafOf(stored); ok && id != c.page {
+		if id, ok := s.leafOf(stored); ok && id != c.pageID {
 			s.prefetchPages(id, 1)
 		}
 	}
@@ -76,29 +76,29 @@ const maxAhead = 64
 // number, so that a short walk stays cheap. Ascending lookups count as a walk only while they stay among the prefetched
 // leaves.
 type leafPrefetcher struct {
-	parent uint64 // branch above the leaves
-	to     int    // index in parent of the first leaf not requested yet
-	n      int    // number of leaves in the last request
+	parent       uint64 // branch above the leaves
+	requestedEnd int    // index in parent of the first leaf not requested yet
+	windowSize   int    // number of leaves in the last request
 }
 
 // prefetchNextLeaves is called when the walk has moved on to another leaf below the branch l.
 func (a *leafPrefetcher) prefetchNextLeaves(s *source, l *level) {
-	if a.parent != l.page.id && a.n > 0 && l.index == 1 { // the walk has entered the next branch
-		a.parent, a.to = l.page.id, l.index
+	if a.parent != l.page.id && a.windowSize > 0 && l.index == 1 { // the walk has entered the next branch
+		a.parent, a.requestedEnd = l.page.id, l.index
 	}
-	if a.parent != l.page.id || l.index > a.to+1 { // a new walk, or a seek beyond the requested leaves
-		*a = leafPrefetcher{parent: l.page.id, to: l.index}
+	if a.parent != l.page.id || l.index > a.requestedEnd+1 { // a new walk, or a seek beyond the requested leaves
+		*a = leafPrefetcher{parent: l.page.id, requestedEnd: l.index}
 		return // most lookups and short scans end in this leaf
 	}
 
 	// Request more once half of the last request has been used.
-	if l.index < a.to-a.n/2 {
+	if l.index < a.requestedEnd-a.windowSize/2 {
 		return
 	}
-	a.n = min(max(2*a.n, 4), maxAhead)
-	from := max(a.to, l.index)
-	a.to = min(from+a.n, l.page.count)
-	s.prefetchChildren(&l.page, from, a.to)
+	a.windowSize = min(max(2*a.windowSize, 4), maxAhead)
+	from := max(a.requestedEnd, l.index)
+	a.requestedEnd = min(from+a.windowSize, l.page.count)
+	s.prefetchChildren(&l.page, from, a.requestedEnd)
 }
 
 // prefetchChildren requests the children [from, to) of a branch, with one call for each series of adjacent pages.

@@ -207,7 +207,7 @@ func (x *Tx) getPackedOrPlain(tableRuns *packedTx, key, storedKey []byte) (value
 
 // Count is like View.Count, but includes this transaction's writes.
 func (x *Tx) Count(table int, prefix []byte) (count uint64, err error) {
-	groups, err := countedGroups(x.tree.tables, table, prefix)
+	groups, err := rowCountGroups(x.tree.tables, table, prefix)
 	for _, name := range groups {
 		g, err := x.readGroup(append([]byte{prefixGroup}, name...))
 		if err != nil {

@@ -8,19 +8,19 @@ import (
 
 // runCursor walks over the entries of one sorted run. It belongs to its transaction's goroutine, and needs no lock.
 type runCursor struct {
-	pages    *cursor // at the current block. Cursors that only seek may share one.
-	prefix   []byte  // of the run's stored keys
-	runIndex int     // index in the manifest
+	treeCursor *cursor // at the current block. Cursors that only seek may share one.
+	prefix     []byte  // of the run's stored keys
+	runIndex   int     // index in the manifest
 
 	blockKey    []byte // the block's stored key
 	block       []byte
-	page        uint64
+	pageID      uint64
 	lostEntries bool  // the block is corrupt, and entries may be missing from it
 	offset      int   // of entry in block
 	entry       entry // nil at the end of the run
 
-	sought  []byte // the stored key for which seek last searched the pages
-	prevKey []byte // key of the entry before entry; nil if the cursor has not passed one since that search
+	searchKey []byte // the stored key for which seek last searched the pages
+	prevKey   []byte // key of the entry before entry; nil if the cursor has not passed one since that search
 
 	onLostEntries func(*CorruptError) error // called for each block that has lost entries; may be nil
 }
@@ -29,7 +29,7 @@ type runCursor struct {
 func (c *runCursor) seek(key []byte) error {
 	if c.needsSearch(key) {
 		if err := c.search(key); err != nil {
-			c.sought, c.prevKey = nil, nil
+			c.searchKey, c.prevKey = nil, nil
 			return err
 		}
 	}
@@ -47,8 +47,8 @@ func (c *runCursor) needsSearch(key []byte) bool {
 	ahead := false
 	if c.prevKey != nil {
 		ahead = bytes.Compare(key, c.prevKey) > 0
-	} else if len(c.sought) > 0 {
-		ahead = bytes.Compare(key, c.sought[runPrefixLen:]) >= 0
+	} else if len(c.searchKey) > 0 {
+		ahead = bytes.Compare(key, c.searchKey[runPrefixLen:]) >= 0
 	}
 	if !ahead {
 		return true
@@ -62,15 +62,15 @@ func (c *runCursor) needsSearch(key []byte) bool {
 // nil. Corruption is an error, unless c.pages.onCorrupt is set: then it is reported there and skipped.
 func (c *runCursor) search(key []byte) error {
 	// A block is stored under c.prefix plus its last key, so the first row at or after c.sought is the right one.
-	c.sought = append(c.sought[:0], c.prefix...)
-	c.sought = append(c.sought, key...)
+	c.searchKey = append(c.searchKey[:0], c.prefix...)
+	c.searchKey = append(c.searchKey, key...)
 	c.prevKey = nil
 	c.clearEntry()
 
-	if err := c.pages.descend(c.sought); err != nil {
+	if err := c.treeCursor.descend(c.searchKey); err != nil {
 		return c.resumeAfterCorruptPage(err)
 	}
-	searchEnd := *c.pages.leaf() // a copy of the position, because the cursor may move on
+	searchEnd := *c.treeCursor.position() // a copy of the position, because the cursor may move on
 
 	if err := c.loadBlockAtOrAfterCursor(); err != nil {
 		return err
@@ -88,7 +88,7 @@ func (c *runCursor) search(key []byte) error {
 // loadBlockAtOrAfterCursor loads the block that a search has found. If the search has ended past the last row of a
 // leaf, that block is in the next leaf.
 func (c *runCursor) loadBlockAtOrAfterCursor() error {
-	moveErr := c.pages.leaveFinishedLeaf()
+	moveErr := c.treeCursor.leaveFinishedLeaf()
 	if err := c.tolerateCorruption(moveErr); err != nil {
 		return err
 	}
@@ -104,7 +104,7 @@ func (c *runCursor) clearEntry() {
 // resumeAfterCorruptPage moves to the first block after the page at which a search has failed with pageErr. It returns
 // the error instead if the cursor does not tolerate corruption.
 func (c *runCursor) resumeAfterCorruptPage(pageErr error) error {
-	moveErr := c.pages.skipCorrupt(pageErr)
+	moveErr := c.treeCursor.skipCorrupt(pageErr)
 	if err := c.tolerateCorruption(moveErr); err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (c *runCursor) resumeAfterCorruptPage(pageErr error) error {
 
 // leaveFinishedLeaf goes to the next leaf if the cursor is past the last row of its own.
 func (c *cursor) leaveFinishedLeaf() error {
-	if l := c.leaf(); l.index == l.page.count {
+	if l := c.position(); l.index == l.page.count {
 		return c.nextLeaf()
 	}
 	return nil
@@ -131,7 +131,7 @@ func (c *runCursor) checkPrecedingRow(leaf *level) error {
 
 // mayBeMisplacedBlock reports whether a stored row may be a block with a corrupt key. A large row is not examined.
 func mayBeMisplacedBlock(key, stored []byte) bool {
-	if len(stored) > maxNeighbourCheck {
+	if len(stored) > maxVerifiedNeighborBytes {
 		return false
 	}
 	_, _, keyTrusted := openBlock(key, stored)
@@ -159,7 +159,7 @@ func (c *runCursor) nextBlock() error {
 
 // leaveBlock moves c.pages to the next stored row, without loading it.
 func (c *runCursor) leaveBlock() error {
-	err := c.pages.next()
+	err := c.treeCursor.next()
 	c.clearEntry()
 	return c.tolerateCorruption(err)
 }
@@ -174,11 +174,11 @@ func (c *runCursor) loadBlock() error {
 		case runEnded:
 			return nil
 		case blockCorrupt:
-			damage := c.misplacedBlockError(c.page)
-			if c.pages.onCorrupt == nil {
+			damage := c.misplacedBlockError(c.pageID)
+			if c.treeCursor.onCorrupt == nil {
 				return damage
 			}
-			c.pages.onCorrupt(damage)
+			c.treeCursor.onCorrupt(damage)
 			if err := c.leaveBlock(); err != nil {
 				return err
 			}
@@ -198,13 +198,13 @@ const (
 // readBlock decodes the B+ tree row at c.pages into c.block, and reports whether it continues the cursor's run. A run
 // is a sorted list of entries. It is stored in blocks, one per row, whose keys begin with c.prefix.
 func (c *runCursor) readBlock() blockStatus {
-	key, value, ok := c.pages.row()
+	key, value, ok := c.treeCursor.row()
 	if !ok {
 		return runEnded
 	}
 
 	c.blockKey = key
-	c.page = c.pages.leaf().page.id
+	c.pageID = c.treeCursor.position().page.id
 	var keyTrusted bool
 	c.block, c.lostEntries, keyTrusted = openBlock(key, value)
 	if !keyTrusted {
@@ -212,7 +212,7 @@ func (c *runCursor) readBlock() blockStatus {
 	}
 
 	if !bytes.HasPrefix(key, c.prefix) {
-		if err := c.pages.checkWithinLeaf(key); err != nil {
+		if err := c.treeCursor.checkWithinLeaf(key); err != nil {
 			return blockCorrupt // the row is in the wrong page, so the run may continue after it
 		}
 		return runEnded
@@ -236,8 +236,8 @@ func (c *runCursor) enterBlock() error {
 
 // tolerateCorruption reports corruption and returns nil if the cursor skips corrupt pages. Otherwise it returns err.
 func (c *runCursor) tolerateCorruption(err error) error {
-	if damage, ok := errors.AsType[*CorruptError](err); ok && c.pages.onCorrupt != nil {
-		c.pages.onCorrupt(damage)
+	if damage, ok := errors.AsType[*CorruptError](err); ok && c.treeCursor.onCorrupt != nil {
+		c.treeCursor.onCorrupt(damage)
 		return nil
 	}
 	return err
@@ -245,12 +245,12 @@ func (c *runCursor) tolerateCorruption(err error) error {
 
 // misplacedBlockError returns the error for a block whose key is corrupt or out of order.
 func (c *runCursor) misplacedBlockError(page uint64) *CorruptError {
-	return c.pages.src.corruptError(page, "a block of rows in page %d fails its checksum", page)
+	return c.treeCursor.src.corruptError(page, "a block of rows in page %d fails its checksum", page)
 }
 
 // checksumError returns the error for an unspecified row of the current block.
 func (c *runCursor) checksumError() *CorruptError {
-	return c.pages.src.corruptError(c.page, "a row of page %d fails its checksum", c.page)
+	return c.treeCursor.src.corruptError(c.pageID, "a row of page %d fails its checksum", c.pageID)
 }
 
 // corruptRowError returns the error for the row of the current block that has this key.

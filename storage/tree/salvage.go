@@ -31,7 +31,7 @@ func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 // entries holds the recovered entries, encoded. lost means that others may be missing. ok is false if nothing can be
 // used, because the block's key may itself be corrupt.
 func salvageBlock(key, value []byte) (entries []byte, lost, ok bool) {
-	s := salvage{lastKey: key[runPrefixLen:]}
+	s := salvage{maxKey: key[runPrefixLen:]}
 	entryBytes, blockTrailer := splitBlock(value)
 	trailerIntact := blockTrailer.matches(key)
 	if trailerIntact {
@@ -46,7 +46,7 @@ func salvageBlock(key, value []byte) (entries []byte, lost, ok bool) {
 
 	// A block must end with the entry that its key names. If that entry is gone, add a placeholder for it.
 	if !s.hasLastEntry() {
-		s.entries = appendEntry(s.entries, kindCorrupt, s.lastKey, nil)
+		s.entries = appendEntry(s.entries, kindCorrupt, s.maxKey, nil)
 		s.lost = true
 	}
 	return slices.Clip(s.entries), s.lost, true
@@ -55,23 +55,23 @@ func salvageBlock(key, value []byte) (entries []byte, lost, ok bool) {
 // salvage rebuilds a block that fails its checksum. It reads an entry only where a verified trailer or header says that
 // one begins, because a message body can contain anything, including valid entries.
 type salvage struct {
-	lastKey  []byte // key of the block's last entry
-	previous []byte // key of the entry that was added last
-	entries  []byte
-	lost     bool
+	maxKey  []byte // key of the block's last entry
+	prevKey []byte // key of the entry that was added last
+	entries []byte
+	lost    bool
 }
 
-func (s *salvage) hasLastEntry() bool { return s.previous != nil && bytes.Equal(s.previous, s.lastKey) }
+func (s *salvage) hasLastEntry() bool { return s.prevKey != nil && bytes.Equal(s.prevKey, s.maxKey) }
 
 // recoverByTrailer adds the entries at the offsets in the verified trailer t, and sets s.lost if one is unusable. For a
 // corrupt tombstone, it tries the duplicate in the tombstone's second half.
 func (s *salvage) recoverByTrailer(entries []byte, t trailer) {
 	for i := range t.entryCount() {
 		start, end, tombstone := t.entryRange(i)
-		e := verifiedHeader(entries[start:end])
+		e := entryIfHeaderIntact(entries[start:end])
 		if e == nil && tombstone {
 			start = (start + end) / 2
-			e = verifiedHeader(entries[start:end])
+			e = entryIfHeaderIntact(entries[start:end])
 		}
 		if len(e) != end-start || !s.add(e) {
 			s.lost = true
@@ -81,20 +81,20 @@ func (s *salvage) recoverByTrailer(entries []byte, t trailer) {
 
 // recoverByHeaders adds the entries before the first corrupt header, and reports whether they fit the block's key.
 func (s *salvage) recoverByHeaders(value []byte) bool {
-	for e := verifiedHeader(value); e != nil; e = verifiedHeader(value) {
+	for e := entryIfHeaderIntact(value); e != nil; e = entryIfHeaderIntact(value) {
 		if !s.add(e) {
 			return false
 		}
 		value = value[len(e):]
 	}
-	return len(s.lastKey) <= maxPackedKey
+	return len(s.maxKey) <= maxPackedKey
 }
 
 // add keeps an entry with a verified header, unless it is out of order.
 func (s *salvage) add(e entry) bool {
-	outOfOrder := s.previous != nil && bytes.Compare(s.previous, e.key()) >= 0
+	outOfOrder := s.prevKey != nil && bytes.Compare(s.prevKey, e.key()) >= 0
 	switch {
-	case outOfOrder || bytes.Compare(e.key(), s.lastKey) > 0:
+	case outOfOrder || bytes.Compare(e.key(), s.maxKey) > 0:
 		return false
 	case e.kind() == kindTombstone:
 		s.entries = appendTombstone(s.entries, e.key())
@@ -103,12 +103,12 @@ func (s *salvage) add(e entry) bool {
 	default:
 		s.entries = appendEntry(s.entries, kindCorrupt, e.key(), e.value())
 	}
-	s.previous = e.key()
+	s.prevKey = e.key()
 	return true
 }
 
-// verifiedHeader returns the entry at the start of b, or nil if its header or key is corrupt.
-func verifiedHeader(b []byte) entry {
+// entryIfHeaderIntact returns the entry at the start of b, or nil if its header or key is corrupt.
+func entryIfHeaderIntact(b []byte) entry {
 	if e := entry(b); !e.wellFormed() || binary.LittleEndian.Uint32(e) != e.keySum() {
 		return nil
 	}
@@ -123,13 +123,13 @@ func (p *page) restoreBlockKey(i int) {
 		return
 	}
 	start, end, _ := t.entryRange(t.entryCount() - 1)
-	last := verifiedHeader(entries[min(start, end):])
+	last := entryIfHeaderIntact(entries[min(start, end):])
 	if _, _, intact := verifyValue(key, stored); intact || last == nil {
 		return
 	}
 	original := slices.Concat(t.prefix(), last.key())
 	if original[0] == prefixBlock && len(original) == len(key) && t.matches(original) {
-		p.buf, p.restored = bytes.Clone(p.buf), true
+		p.buf, p.keyWasCorrupt = bytes.Clone(p.buf), true
 		copy(p.key(i), original)
 	}
 }
@@ -206,7 +206,7 @@ func (c *cursor) readRunInfo(prefix []byte) (run runInfo, ok bool, err error) {
 	// The checksum also covers the key, so verify it before looking at the prefix.
 	value, _, intact := verifyValue(key, stored)
 	if !intact {
-		return runInfo{}, false, c.checksumError(c.leaf().index)
+		return runInfo{}, false, c.checksumError(c.position().index)
 	}
 	if !bytes.HasPrefix(key, prefix) {
 		return runInfo{}, false, nil
@@ -214,7 +214,7 @@ func (c *cursor) readRunInfo(prefix []byte) (run runInfo, ok bool, err error) {
 
 	totals, wellFormed := parseTotals(value)
 	if !wellFormed {
-		return runInfo{}, false, c.checksumError(c.leaf().index)
+		return runInfo{}, false, c.checksumError(c.position().index)
 	}
 	run.id = binary.BigEndian.Uint64(key[len(prefix):])
 	run.blocks = int64(totals.count)
@@ -226,7 +226,7 @@ func (p *packedTable) recount() error {
 	for runIndex := range p.runs {
 		var stats blockStats
 		c := p.newRunCursor(runIndex)
-		c.pages.onCorrupt = func(*CorruptError) {}
+		c.treeCursor.onCorrupt = func(*CorruptError) {}
 		err := c.seek(nil)
 		for ; err == nil && c.entry != nil; err = c.nextBlock() {
 			stats.add(c.block, 1)

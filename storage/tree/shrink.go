@@ -164,8 +164,8 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 		}
 
 		// A restored page has a corrupt key that was corrected only in memory.
-		if _, _, intact := verifyValue(key, stored); !intact || v.cur.leaf().page.restored {
-			return v.cur.checksumError(v.cur.leaf().index)
+		if _, _, intact := verifyValue(key, stored); !intact || v.cur.position().page.keyWasCorrupt {
+			return v.cur.checksumError(v.cur.position().index)
 		}
 
 		if err := meter.add(elementLen + len(key) + len(stored)); err != nil {

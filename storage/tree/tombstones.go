@@ -71,7 +71,7 @@ func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
 		if p == nil {
 			return err
 		}
-		return p.compact(ranges, min(maxBytes, t.packing.stepBytes))
+		return p.compact(ranges, min(maxBytes, t.packing.maxMergeStepBytes))
 	})
 	return err == nil, err
 }

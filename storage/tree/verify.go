@@ -192,7 +192,7 @@ func (m *image) verify() error {
 		return err
 	}
 	c := checker{image: m, skippedLeafLevel: depth + 1}
-	if err := c.checkPageUse(); err != nil {
+	if err := c.checkAllPages(); err != nil {
 		return err
 	}
 	if len(c.report.Problems) > 0 {

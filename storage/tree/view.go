@@ -14,12 +14,12 @@ import (
 // View is a read transaction: a snapshot of the tree that later updates do not affect. Only the goroutine that runs the
 // callback of Tree.View may use it, and only until the callback returns. It needs no lock.
 type View struct {
-	tables []TableSpec
-	tx     *bbolt.Tx
-	src    *source
-	cur    cursor // of Get and Count
-	key    []byte
-	runs   map[int]*packedTable // by table, loaded on first use
+	tables       []TableSpec
+	tx           *bbolt.Tx
+	src          *source
+	cur          cursor // of Get and Count
+	storedKey    []byte
+	packedTables map[int]*packedTable // by table, loaded on first use
 
 	rangesToCompact *deletedRanges // may be nil
 	lastLeaf        uint64         // see readAhead
@@ -75,7 +75,7 @@ func catchFaults(file string, src *source, f func() error) (err error) {
 // Get returns the value of a row, which is valid during the transaction and must not be modified. Get verifies the
 // pages that it reads, so corruption produces a *CorruptError instead of a missing row.
 func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) {
-	if v.key, err = appendKey(v.key[:0], v.tables, table, key); err != nil {
+	if v.storedKey, err = appendKey(v.storedKey[:0], v.tables, table, key); err != nil {
 		return nil, false, err
 	}
 	packed, err := v.packed(table)
@@ -85,7 +85,7 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 
 	switch {
 	case packed == nil:
-		return v.getRaw(v.key)
+		return v.getRaw(v.storedKey)
 	case packed.defersDeletes:
 		return v.getUnlessMarkedDeleted(packed, key)
 	default:
@@ -98,10 +98,10 @@ func (v *View) getUnlessMarkedDeleted(packed *packedTable, key []byte) (value []
 	if packed.isMarkedDeleted(key) {
 		return nil, false, nil
 	}
-	if err := v.readAhead(v.key); err != nil {
+	if err := v.readAhead(v.storedKey); err != nil {
 		return nil, false, err
 	}
-	return v.getRaw(v.key)
+	return v.getRaw(v.storedKey)
 }
 
 // getFromRunsOrPlain is Get for a table that keeps its small rows in sorted runs. v.key must be key's stored form.
@@ -113,7 +113,7 @@ func (v *View) getFromRunsOrPlain(packed *packedTable, key []byte) (value []byte
 
 	// The row may be stored plain. If it is, damage in the runs does not matter.
 	if packed.hasPlainRows {
-		value, found, err = v.getRaw(v.key)
+		value, found, err = v.getRaw(v.storedKey)
 		if found || err != nil {
 			return value, found, err
 		}
@@ -137,14 +137,14 @@ func (v *View) getRaw(storedKey []byte) (value []byte, found bool, err error) {
 	key, storedValue, ok := v.cur.row()
 	if !ok || !bytes.Equal(key, storedKey) {
 		// Corruption in an adjacent row or page can make a key look absent. Both checks return nil for a true miss.
-		rowsErr := v.cur.checkKeyNotHidden(storedKey)
+		rowsErr := v.cur.verifyAdjacentRows(storedKey)
 		pagesErr := v.cur.verifySiblings()
 		return nil, false, errors.Join(rowsErr, pagesErr)
 	}
 
 	value, _, intact := verifyValue(key, storedValue)
 	if !intact {
-		return nil, false, v.cur.checksumError(v.cur.leaf().index)
+		return nil, false, v.cur.checksumError(v.cur.position().index)
 	}
 	return value, true, nil
 }
@@ -295,7 +295,7 @@ func (c *cursor) verifyAndYield(storedKey, storedValue []byte, yield func(key, v
 		return yield(key, value)
 	}
 
-	damage := c.checksumError(c.leaf().index)
+	damage := c.checksumError(c.position().index)
 	damage.Key = bytes.Clone(key)
 	if c.onCorrupt == nil {
 		return damage
@@ -318,13 +318,13 @@ func (v *View) isSpacerOrDeleted(table int, p *packedTable, storedKey []byte) bo
 func (c *cursor) checkScanEnd(table byte, end []byte) error {
 	key, stored, _ := c.row()
 	suspect := false
-	if len(stored) <= maxNeighbourCheck {
+	if len(stored) <= maxVerifiedNeighborBytes {
 		if _, _, ok := verifyValue(key, stored); ok {
 			return c.checkWithinLeaf(key)
 		}
 		suspect = c.onCorrupt == nil && mayBelongTo(table, key, stored)
 	}
-	damage := c.checksumError(c.leaf().index) // before the next call moves the cursor
+	damage := c.checksumError(c.position().index) // before the next call moves the cursor
 	if suspect || c.nextLeafStartsBefore(end) {
 		return damage
 	}
@@ -334,24 +334,24 @@ func (c *cursor) checkScanEnd(table byte, end []byte) error {
 // Count returns the number of rows whose keys begin with prefix, which must have the table's GroupLen bytes. It reads
 // only the group's records, and returns a *CorruptError if they are corrupt.
 func (v *View) Count(table int, prefix []byte) (count uint64, err error) {
-	groups, err := countedGroups(v.tables, table, prefix)
+	groups, err := rowCountGroups(v.tables, table, prefix)
 	for _, name := range groups {
-		v.key = append(append(v.key[:0], prefixGroup), name...)
-		value, found, err := v.getRaw(v.key)
+		v.storedKey = append(append(v.storedKey[:0], prefixGroup), name...)
+		value, found, err := v.getRaw(v.storedKey)
 		if err != nil {
 			return 0, err
 		}
 		g, ok := parseTotals(value)
 		if found && !ok {
-			return 0, v.cur.checksumError(v.cur.leaf().index)
+			return 0, v.cur.checksumError(v.cur.position().index)
 		}
 		count += g.count
 	}
 	return count, err
 }
 
-// countedGroups names the group records that count the rows with a prefix: the plain rows, and any packed ones.
-func countedGroups(tables []TableSpec, table int, prefix []byte) ([][]byte, error) {
+// rowCountGroups names the group records that count the rows with a prefix: the plain rows, and any packed ones.
+func rowCountGroups(tables []TableSpec, table int, prefix []byte) ([][]byte, error) {
 	packed, err := appendKey([]byte{prefixCount}, tables, table, prefix)
 	if err != nil {
 		return nil, err
