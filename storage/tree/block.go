@@ -37,6 +37,9 @@ func (e entry) live() bool { return e != nil && e.kind() != kindTombstone }
 func (e entry) keySum() uint32   { return crc32.Checksum(e[8:e.keyEnd()], castagnoli) }
 func (e entry) valueSum() uint32 { return crc32.Checksum(e[8:], castagnoli) }
 
+// valueIntact reports whether the entry matches its second checksum, which covers the value.
+func (e entry) valueIntact() bool { return binary.LittleEndian.Uint32(e[4:]) == e.valueSum() }
+
 // wellFormed reports whether e begins with a whole entry of a known kind.
 func (e entry) wellFormed() bool {
 	return len(e) >= entryHeaderLen && e.size() <= len(e) && e.kind() >= kindValue && e.kind() <= kindCorrupt
@@ -90,6 +93,9 @@ func (s *blockStats) add(block []byte, sign int64) {
 		}
 	}
 }
+
+func (s *blockStats) addBlock(block []byte)      { s.add(block, 1) }
+func (s *blockStats) subtractBlock(block []byte) { s.add(block, -1) }
 
 // validateBlock counts the corrupt rows among a block's entries, and reports whether these are well-formed and end with
 // the key last.

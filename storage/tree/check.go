@@ -102,8 +102,11 @@ func (c *checker) checkAll() error {
 		return err
 	}
 
-	// No plain row is left to trigger the delivery of the remaining packed rows. prefixGroup sorts after every table.
-	if err := c.recordIfCorrupt(c.packed.deliverBefore([]byte{prefixGroup})); err != nil {
+	// The walk over the pages has passed rows to Check's callback in key order, up to the last row that has a bbolt
+	// value of its own. Rows that are packed into shared values may sort after that one, so deliver those now.
+	afterAllTables := []byte{prefixGroup}
+	err := c.packed.deliverBefore(afterAllTables)
+	if err := c.recordIfCorrupt(err); err != nil {
 		return err
 	}
 
@@ -123,15 +126,18 @@ func (c *checker) checkMetaPages() {
 
 // reportTally adds to the report the row counts, the lost rows and the groups that differ from their records.
 func (c *checker) reportTally() {
-	for _, mismatch := range c.tally.mismatches(true) {
+	const includePackedRows = true
+	for _, mismatch := range c.tally.mismatches(includePackedRows) {
 		c.addProblem(&CorruptError{File: c.path, Offset: -1, What: mismatch})
 	}
 
-	for i := range c.report.Rows {
-		c.report.Rows[i] = c.tally.rows[prefixTable+i]
-		if loss := c.tally.losses[prefixTable+i]; loss.rows > 0 || loss.blocks > 0 {
-			c.addProblem(&CorruptError{File: c.path, Offset: -1, Err: ErrRowsLost,
-				What: fmt.Sprintf("table %s has %d corrupt rows and lost rows in %d places", c.tally.tables[i].Name, loss.rows, loss.blocks)})
+	for table := range c.report.Rows {
+		prefix := tablePrefix(table)
+		c.report.Rows[table] = c.tally.rows[prefix]
+		if loss := c.tally.losses[prefix]; loss.rows > 0 || loss.blocks > 0 {
+			what := fmt.Sprintf("table %s has %d corrupt rows and lost rows in %d places",
+				c.tally.tables[table].Name, loss.rows, loss.blocks)
+			c.addProblem(&CorruptError{File: c.path, Offset: -1, Err: ErrRowsLost, What: what})
 		}
 	}
 }
@@ -206,10 +212,11 @@ func (c *checker) claimOverflow(leafID uint64) error {
 func (c *checker) checkSubtree(id uint64, first, end []byte, depth int) error {
 	img := c.image
 
-	// Open checks only the file's structure, and saves time by claiming the leaves without reading them.
-	isSkippedLeaf := depth+1 == c.skippedLeafLevel
-	if isSkippedLeaf {
-		err := img.claim(c.pageUses, id, 1, pageUnreadLeaf)
+	// The quick check that runs when a file is opened claims the leaves without reading them.
+	level := depth + 1 // levels count from 1
+	if level == c.skippedLeafLevel {
+		const pageCount = 1 // an unread leaf's overflow pages are unknown
+		err := img.claim(c.pageUses, id, pageCount, pageUnreadLeaf)
 		return c.recordIfCorrupt(err)
 	}
 
@@ -295,18 +302,19 @@ func (c *checker) noteBytesRead(bytes int) {
 // checkLeaf verifies and counts the rows of a leaf, reports the corrupt ones, and passes the tables' live rows to
 // Check's callback.
 func (c *checker) checkLeaf(p *page) error {
-	// Loading the page has corrected a key, but only in memory. The file is still corrupt.
+	// Some corrupt keys are repaired when their page is loaded, but only in memory. Report them all the same.
 	if p.keyWasCorrupt {
 		c.addProblem(c.image.corruptBlockKeyError(p.id))
 	}
 
 	for i := range p.count {
 		key := p.key(i)
-		value, sum, ok := verifyValue(key, p.value(i))
-		if ok {
-			ok = c.tally.addIfWellFormed(key, value, sum)
+		value, sum, intact := verifyValue(key, p.value(i))
+		wellFormed := false
+		if intact {
+			wellFormed = c.tally.addIfWellFormed(key, value, sum)
 		}
-		if !ok {
+		if !wellFormed { // one message covers both a wrong checksum and a malformed row
 			c.addProblem(c.image.corruptError(p.id, "row %d of page %d fails its checksum", i, p.id))
 			continue
 		}
@@ -345,6 +353,9 @@ func (c *checker) deliverPlainRow(storedKey, value []byte) error {
 // tableOf returns the index of the table that a stored key belongs to. For the tree's own metadata, the result is
 // outside the range of the tables.
 func tableOf(storedKey []byte) int { return int(storedKey[0]) - prefixTable }
+
+// withoutTablePrefix returns a row's key, given its stored key, whose first byte identifies the table.
+func withoutTablePrefix(storedKey []byte) []byte { return storedKey[1:] }
 
 // deliver passes an intact row to the callback.
 func (c *checker) deliver(table int, key, value []byte) (err error) {
@@ -453,19 +464,32 @@ func (t *tally) group(prefix []byte) *tallied {
 
 // mismatches returns a message for each group whose rows do not match its record. Set packedRows if the rows inside
 // blocks were counted too.
-func (t *tally) mismatches(packedRows bool) []string {
-	var wrong []string
+func (t *tally) mismatches(includePackedRows bool) []string {
+	var messages []string
 	for _, prefix := range slices.Sorted(maps.Keys(t.groups)) {
-		switch g := t.groups[prefix]; {
-		case prefix[0] == prefixCount && !packedRows:
-		case prefix[0] == prefixCount && t.losses[prefix[1]].rows+t.losses[prefix[1]].blocks > 0: // reported as ErrRowsLost
+		// The prefix of a count of packed rows begins with prefixCount and the table's byte.
+		kind := prefix[0]
+		if kind == prefixCount {
+			if !includePackedRows {
+				continue
+			}
+			if loss := t.losses[prefix[1]]; loss.rows+loss.blocks > 0 {
+				continue // reported as ErrRowsLost
+			}
+		}
+
+		g := t.groups[prefix]
+		wrongBlockCount := kind == prefixBlock && g.manifestBlocks != g.found.count
+		switch {
 		case g.found.count != g.recorded.count:
-			wrong = append(wrong, fmt.Sprintf("%s: found %d rows, but %d are recorded", t.describeGroup(prefix), g.found.count, g.recorded.count))
-		case g.found != g.recorded || (prefix[0] == prefixBlock && g.manifestBlocks != g.found.count):
-			wrong = append(wrong, fmt.Sprintf("%s: its %d rows differ from those that were written", t.describeGroup(prefix), g.found.count))
+			messages = append(messages, fmt.Sprintf("%s: found %d rows, but %d are recorded",
+				t.describeGroup(prefix), g.found.count, g.recorded.count))
+		case g.found != g.recorded || wrongBlockCount:
+			messages = append(messages, fmt.Sprintf("%s: its %d rows differ from those that were written",
+				t.describeGroup(prefix), g.found.count))
 		}
 	}
-	return wrong
+	return messages
 }
 
 func (t *tally) describeGroup(prefix string) string {
@@ -473,8 +497,11 @@ func (t *tally) describeGroup(prefix string) string {
 	if prefix[0] == prefixBlock {
 		kind = "sorted run"
 	}
+
+	tableAndID := prefix
 	if !t.isTable(prefix[0]) {
-		prefix = prefix[1:]
+		tableAndID = prefix[1:]
 	}
-	return fmt.Sprintf("table %s, %s %x", t.tables[prefix[0]-prefixTable].Name, kind, prefix[1:])
+	table, id := tableAndID[0]-prefixTable, tableAndID[1:]
+	return fmt.Sprintf("table %s, %s %x", t.tables[table].Name, kind, id)
 }

@@ -58,10 +58,15 @@ func (t *Tree) rescueCommit(id int) bool {
 // that state includes it. bbolt's rollback does not undo a meta page that it has written. All other pages were synced
 // before that one. The caller must hold t.writer.
 func (t *Tree) syncAfterFailedCommit(id int) (committed bool, err error) {
-	if err := catchPanic(t.path, "settle", func() error { return rewriteAndSyncMeta(t.handle.file) }); err != nil {
+	// After a failed sync, the kernel may consider the meta page clean, so write it again before syncing.
+	syncMeta := func() error { return rewriteAndSyncMeta(t.handle.file) }
+	if err := catchPanic(t.path, "settle", syncMeta); err != nil {
 		return false, err
 	}
-	tx, err := t.begin(false)
+
+	// A read transaction has the ID of the last visible commit.
+	const writable = false
+	tx, err := t.begin(writable)
 	if err != nil {
 		return false, err
 	}

@@ -107,8 +107,8 @@ func (c *copier) copyPlain() error {
 		return err
 	}
 
-	// The batches leave out corrupt rows, and count those whose loss the copy cannot record. No row may vanish
-	// silently.
+	// The batches leave out corrupt rows. A table that packs rows accounts for them in a stored loss counter, which
+	// Check reports. Other tables have no such counter, so fail rather than let their rows vanish silently.
 	if c.unaccountedCorruptRows > 0 {
 		return c.firstCorrupt
 	}
@@ -173,30 +173,32 @@ func rowProgressBytes(key, stored []byte) int64 {
 // verifyAndFilterRow checks the cursor's row, counts it, and returns the value to store in the copy. keep is false if
 // the row is corrupt or deleted, or if a later pass of the copy rebuilds it.
 func (c *copier) verifyAndFilterRow(cur *cursor) (toCopy []byte, keep bool) {
-	key, stored, _ := cur.row()
-	value, sum, intact := verifyValue(key, stored)
+	key, checksummed, _ := cur.row()
+	payload, sum, intact := verifyValue(key, checksummed)
+
+	// Metadata that a later pass rebuilds may be corrupt without harm, so drop it before looking at intact.
 	if isRebuiltMetadata(key) {
 		return nil, false
 	}
 
 	// A spacer row is only padding, so even a corrupt one can be recreated.
 	if isSpacer(c.view.tables, key) {
-		zeros := make([]byte, len(value))
+		zeros := make([]byte, len(payload))
 		return withChecksum(key, zeros), true
 	}
 
 	wellFormed := false
 	if intact {
-		wellFormed = c.tally.addIfWellFormed(key, value, sum) // counts the row, to detect missing ones later
+		wellFormed = c.tally.addIfWellFormed(key, payload, sum) // counts the row, to detect missing ones later
 	}
 	if !wellFormed {
-		corruption := cur.checksumError(cur.position().index)
+		corruption := cur.currentRowChecksumError()
 		c.firstCorrupt = cmp.Or(c.firstCorrupt, corruption)
-		c.countCorruptRow(key, stored, intact)
+		c.countCorruptRow(key, checksummed, intact)
 		return nil, false
 	}
 
-	toCopy = c.valueToCopy(key, stored) // nil if the row is deleted or will be rebuilt
+	toCopy = c.valueToCopy(key, checksummed) // nil if the row had to be counted, but is not copied
 	return toCopy, toCopy != nil
 }
 
@@ -209,31 +211,39 @@ func isRebuiltMetadata(storedKey []byte) bool {
 // countCorruptRow adds a row to c.unaccountedCorruptRows, unless it is a block of packed rows that copyRuns can
 // salvage.
 func (c *copier) countCorruptRow(key, stored []byte, checksumMatches bool) {
-	if _, _, salvaged := openBlock(key, stored); !salvaged || checksumMatches {
+	// Salvage applies only to a block that fails its checksum, not to one that was written malformed.
+	_, _, keyTrusted := openBlock(key, stored)
+	salvageable := keyTrusted && !checksumMatches
+	if !salvageable {
 		c.unaccountedCorruptRows++
 		return
 	}
 
 	// Count the block as it was written, so that its run's totals still match.
 	value, sum := splitChecksum(stored)
-	run := c.tally.group(key[:runPrefixLen])
+	runTotals := c.tally.group(key[:runPrefixLen])
 	originalSum := originalChecksum(key, value, sum)
-	run.found.add(rowHash(originalSum, len(value)))
+	runTotals.found.add(rowHash(originalSum, len(value)))
 }
 
 // valueToCopy returns what the copy stores for an intact, tallied row, or nil to leave the row out.
 func (c *copier) valueToCopy(key, stored []byte) []byte {
+	// A key's first byte is its kind. A prefixGroup row holds the totals of the rows that begin with the rest of
+	// its key.
+	isBlock := key[0] == prefixBlock
+	isBlockTotals := bytes.HasPrefix(key, []byte{prefixGroup, prefixBlock})
+	isPackedTableTotals := key[0] == prefixGroup && c.destManifests[key[1]] != nil
+
 	switch {
-	case key[0] == prefixBlock || bytes.HasPrefix(key, []byte{prefixGroup, prefixBlock}):
-		// Blocks and their records are only tallied here, because copyRuns builds new ones.
-		return nil
-	case key[0] == prefixGroup && c.destManifests[key[1]] != nil:
+	case isBlock || isBlockTotals:
+		return nil // copyRuns packs the rows into new blocks
+	case isPackedTableTotals:
 		// The row holds totals of a packed table, which must not include the rows that were left out.
 		return c.adjustedGroupRecord(key)
 	case c.view.isMarkedDeleted(key):
 		// The row is marked as deleted. Leave it out, and let adjustedGroupRecord subtract it from its group.
-		groupLen := c.view.tables[key[0]-prefixTable].GroupLen
-		group := c.tally.group(key[:1+groupLen])
+		groupPrefixLen := 1 + c.view.tables[tableOf(key)].GroupLen // with the table's byte
+		group := c.tally.group(key[:groupPrefixLen])
 		value, sum := splitChecksum(stored)
 		group.markedDeleted.add(rowHash(sum, len(value)))
 		return nil
@@ -244,13 +254,22 @@ func (c *copier) valueToCopy(key, stored []byte) []byte {
 // adjustedGroupRecord returns the record for a group of plain rows in a packed table, without the rows that were
 // skipped. Only the records tell which groups these belong to, because their keys may be corrupt.
 func (c *copier) adjustedGroupRecord(key []byte) []byte {
-	g := c.tally.group(key[1:])
-	if missing := g.recorded.count - g.found.count; missing > 0 && missing <= c.unaccountedCorruptRows {
+	groupPrefix := key[1:]
+	tableByte := groupPrefix[0]
+	g := c.tally.group(groupPrefix)
+
+	// A corrupt row's key cannot be trusted, so attribute such rows to the groups that are short of rows.
+	missing := g.recorded.count - g.found.count
+	if missing > 0 && missing <= c.unaccountedCorruptRows {
 		c.unaccountedCorruptRows -= missing
-		c.destManifests[key[1]].losses += missing
+		c.destManifests[tableByte].losses += missing
 		g.recorded = g.found
 	}
-	copied := groupTotals{g.recorded.count - g.markedDeleted.count, g.recorded.digest - g.markedDeleted.digest}
+
+	copied := groupTotals{
+		count:  g.recorded.count - g.markedDeleted.count,
+		digest: g.recorded.digest - g.markedDeleted.digest,
+	}
 	if copied.count == 0 {
 		return nil
 	}
@@ -282,9 +301,11 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 		return err
 	}
 
+	// Each transaction opens the destination table again. They share destManifest, which tracks the growing run.
 	copyBatch := func(tx *Tx) error {
 		destTable := tx.view.newPackedTable(from.table, destManifest)
-		return c.copyRunBatch(tx.newPackedTx(destTable), scan)
+		tableWriter := tx.newPackedTx(destTable)
+		return c.copyRunBatch(tableWriter, scan)
 	}
 	return c.repeatUntilDone(func() (more bool, err error) {
 		err = c.dest.Update(copyBatch)
@@ -298,6 +319,7 @@ func (c *copier) copyRunBatch(dest *packedTx, scan *packedScan) error {
 	dest.manifestChanged = true // makes the commit store the run's new size
 	w := dest.newRunWriter(baseRun)
 
+	// c.doneBytes measures the whole copy's progress, in which these bytes count only in part: they are read twice.
 	batchEnd := c.doneBytes + progressFor(copyBatchBytes)
 	for c.doneBytes < batchEnd && scan.hasMore() {
 		e := scan.current().entry
@@ -310,7 +332,7 @@ func (c *copier) copyRunBatch(dest *packedTx, scan *packedScan) error {
 			}
 		}
 
-		bytesRead, err := scan.skipKey()
+		bytesRead, err := scan.skipKey() // moves past e and all older versions of its key
 		if err != nil {
 			return err
 		}

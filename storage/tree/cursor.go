@@ -53,15 +53,17 @@ func (s *source) corruptBlockKeyError(id uint64) *CorruptError {
 
 // rawPage returns page id with its overflow pages. It verifies only that they lie inside the file.
 func (s *source) rawPage(id uint64) ([]byte, error) {
-	if id < 2 || id >= s.pages {
+	if id < metaPageCount || id >= s.pages {
 		return nil, &CorruptError{File: s.file, Offset: -1, What: fmt.Sprintf("a reference to page %d of %d", id, s.pages)}
 	}
-	b := s.data[id*uint64(s.pageSize) : s.pages*uint64(s.pageSize)]
-	n := uint64(byteOrder.Uint32(b[12:])) + 1
-	if n > s.pages-id {
-		return nil, s.corruptError(id, "page %d: %d overflow pages extend past the end of the file", id, n-1)
+
+	rest := s.data[id*uint64(s.pageSize) : s.pages*uint64(s.pageSize)]
+	overflow := uint64(byteOrder.Uint32(rest[headerOverflowOffset:]))
+	pageCount := 1 + overflow
+	if pageCount > s.pages-id {
+		return nil, s.corruptError(id, "page %d: %d overflow pages extend past the end of the file", id, overflow)
 	}
-	return b[:n*uint64(s.pageSize)], nil
+	return rest[:pageCount*uint64(s.pageSize)], nil
 }
 
 // loadByID verifies and returns the page with this id, whichever key it begins with.
@@ -69,8 +71,7 @@ func (s *source) loadByID(id uint64) (page, error) { return s.load(id, nil) }
 
 // load verifies and returns the page with this id. Unless firstKey is nil, the page must begin with that key.
 func (s *source) load(id uint64, firstKey []byte) (page, error) {
-	// The first access to a page may read the disk. Where the OS does not read ahead, s does its own prefetching, but
-	// only after a slow load. Time this one to find out.
+	// Where the OS does not read ahead, time the first read of a page: a slow one turns prefetching on.
 	verified := s.isVerified(id)
 	if s.osReadAheadOff && !verified {
 		began := s.beginLoad(id)
@@ -84,7 +85,6 @@ func (s *source) load(id uint64, firstKey []byte) (page, error) {
 
 	p := parsePageHeader(id, raw)
 	if !verified {
-		// Some rows repeat their key in their value, so a corrupt key can be repaired. firstKey only helps to find them.
 		if err := s.verifyAndRepair(&p, firstKey); err != nil {
 			return page{}, err
 		}
@@ -103,7 +103,7 @@ func (s *source) isVerified(id uint64) bool {
 // parsePageHeader returns the unverified page whose bytes are raw.
 func parsePageHeader(id uint64, raw []byte) page {
 	// A page's header begins with its ID (8 bytes), its flags (2) and its number of elements (2).
-	flags := byteOrder.Uint16(raw[8:])
+	flags := byteOrder.Uint16(raw[headerFlagsOffset:])
 	count := byteOrder.Uint16(raw[10:])
 	return page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
 }
@@ -128,13 +128,15 @@ func (s *source) verifyAndRepair(p *page, firstKey []byte) error {
 // rememberVerified lets later loads of p skip verification. A reader keeps only its latest leaves, and none with a
 // corrected key, because that correction exists only in p.
 func (s *source) rememberVerified(p *page) {
-	if s.writing || !p.leaf {
+	keepUntilTxEnds := s.writing || !p.leaf
+	if keepUntilTxEnds {
 		if s.verified == nil {
 			s.verified = make(map[uint64]struct{})
 		}
 		s.verified[p.id] = struct{}{}
-		s.countLargeCopy(len(p.buf))
-	} else if !p.keyWasCorrupt {
+		s.countLargeCopy(len(p.buf)) // a commit may have to copy the page
+	} else if !p.keyWasCorrupt { // otherwise, the next load must repair the key again
+		// Push the leaf onto the front, and drop the oldest.
 		copy(s.recentLeaves[1:], s.recentLeaves[:])
 		s.recentLeaves[0] = p.id
 	}
@@ -158,9 +160,10 @@ func (s *source) beginGuardedRead() readGuard {
 // recoverAsCorruption, when deferred, ends the read. It turns a panic into a *CorruptError in *err, unless a caller's
 // callback raised it.
 func (g readGuard) recoverAsCorruption(err *error) {
-	endedInCallback := g.src.inCallback
-	g.src.inCallback = g.wasInCallback
-	if endedInCallback {
+	// inCallback is cleared when a callback returns, so it is still set only if one did not return.
+	callbackPanicked := g.src.inCallback
+	g.src.inCallback = g.wasInCallback // this read may be nested in another read's callback
+	if callbackPanicked {
 		return
 	}
 	if r := recover(); r != nil {
@@ -267,6 +270,9 @@ func (c *cursor) seek(key []byte) error {
 	if err := c.descend(key); err != nil {
 		return c.skipCorrupt(err)
 	}
+
+	// A neighboring row that fails its checksum may be the one sought, with a corrupted key. That is an error only
+	// without onCorrupt. A scan with onCorrupt continues, and reports the corrupt rows that it visits.
 	if err := c.verifyAdjacentRows(key); err != nil && c.onCorrupt == nil {
 		return err
 	}
@@ -288,34 +294,48 @@ func (c *cursor) next() error {
 
 // nextLeaf goes to the first row of the next leaf, or to the end.
 func (c *cursor) nextLeaf() error {
-	leaf := c.position().page
-	c.depth--
-	if err := c.skipCorrupt(c.nextSubtree()); err != nil || c.depth == 0 {
+	previous := c.position().page
+	c.moveToParent()
+	moveErr := c.nextSubtree()
+	if err := c.skipCorrupt(moveErr); err != nil {
 		return err
 	}
-	if next := &c.position().page; !c.src.inOrder(&leaf, next) {
-		return c.src.corruptError(leaf.id, "page %d overlaps the key range of page %d", leaf.id, next.id)
+	if c.atEnd() {
+		return nil
+	}
+
+	if next := &c.position().page; !c.src.inOrder(&previous, next) {
+		return c.src.corruptError(previous.id, "page %d overlaps the key range of page %d", previous.id, next.id)
 	}
 	return nil
 }
 
+// moveToParent removes the last page from the cursor's path.
+func (c *cursor) moveToParent() { c.depth-- }
+
+// atEnd reports whether the cursor has moved past the tree's last leaf.
+func (c *cursor) atEnd() bool { return c.depth == 0 }
+
 // nextSubtree moves to the first row of the next subtree. The path must end at a branch; if that has no further child,
 // it climbs to an ancestor that does. At the end of the tree, c.depth becomes 0.
 func (c *cursor) nextSubtree() (err error) {
-	parent := c.depth
-	for c.depth > 0 && c.position().index+1 >= c.position().page.count {
-		c.depth--
+	startDepth := c.depth
+	for !c.atEnd() && c.position().index+1 >= c.position().page.count {
+		c.moveToParent()
 	}
-	if c.depth == 0 {
+	if c.atEnd() {
 		return nil
 	}
-	l := c.position()
-	l.index++
-	if c.depth == parent {
-		c.prefetcher.prefetchNextLeaves(c.src, l)
+
+	pos := c.position()
+	pos.index++
+	if c.depth == startDepth { // after a climb, the children are branches, not leaves
+		c.prefetcher.prefetchNextLeaves(c.src, pos)
 	}
-	for err == nil && !l.page.leaf {
-		l, err = c.push(l.page.child(l.index), l.page.key(l.index))
+
+	// Descend to the subtree's first leaf.
+	for err == nil && !pos.page.leaf {
+		pos, err = c.push(pos.page.child(pos.index), pos.page.key(pos.index))
 	}
 	return err
 }
@@ -377,10 +397,11 @@ func mayBelongTo(prefix byte, key, stored []byte) bool {
 // the order within a leaf is verified. The cursor is unusable afterwards.
 func (c *cursor) nextLeafStartsBefore(end []byte) bool {
 	if l := c.position(); l.index+1 < l.page.count {
-		return false
+		return false // the order of the keys within a leaf is already verified
 	}
-	c.depth--
-	if c.nextSubtree() != nil {
+
+	c.moveToParent()
+	if err := c.nextSubtree(); err != nil {
 		return false // a read that needs that page reports the corruption
 	}
 	key, _, ok := c.row()
@@ -402,6 +423,9 @@ func (c *cursor) checksumError(i int) *CorruptError {
 	l := c.position()
 	return c.src.corruptError(l.page.id, "row %d of page %d fails its checksum", i, l.page.id)
 }
+
+// currentRowChecksumError returns the error for a corrupt row at the cursor.
+func (c *cursor) currentRowChecksumError() *CorruptError { return c.checksumError(c.position().index) }
 
 // verifySiblings verifies the left and right sibling of each page from the root down to the cursor's leaf. A write
 // needs this because bbolt may merge a page with a sibling, which it does not check. A lookup that finds nothing needs

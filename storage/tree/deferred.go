@@ -34,7 +34,7 @@ func (p *packedTable) isMarkedDeleted(key []byte) bool {
 // isMarkedDeleted is packedTable.isMarkedDeleted for a stored key of any kind.
 func (v *View) isMarkedDeleted(stored []byte) bool {
 	p, _ := v.packed(tableOf(stored))
-	return p.isMarkedDeleted(stored[1:])
+	return p.isMarkedDeleted(withoutTablePrefix(stored))
 }
 
 // hasDeleteMark is packedTable.isMarkedDeleted including the transaction's own edits.
@@ -47,13 +47,21 @@ func (p *packedTx) hasDeleteMark(key []byte) bool {
 
 // removeOrMarkDeleted deletes a row of a table with DeferDeletes. It removes the row now if that is cheap, and
 // otherwise marks it.
-func (p *packedTx) removeOrMarkDeleted(stored []byte) error {
-	key := stored[1:]
-	if gone, err := p.reclaim(stored); gone || err != nil || p.hasDeleteMark(key) {
+func (p *packedTx) removeOrMarkDeleted(storedKey []byte) error {
+	key := withoutTablePrefix(storedKey)
+	removed, err := p.reclaim(storedKey)
+	if err != nil {
 		return err
 	}
+	if removed || p.hasDeleteMark(key) {
+		return nil
+	}
+
+	// A deletion mark is itself a row, with the same key and no value. Marks are stored and counted separately.
 	p.incrementRowCount(key)
-	p.buffer.add(edit{entry: appendEntry(p.tx.buffers.alloc(entryHeaderLen + len(key))[:0], kindValue, key, nil)})
+	buf := p.tx.buffers.alloc(entryHeaderLen + len(key))
+	mark := appendEntry(buf[:0], kindValue, key, nil)
+	p.buffer.add(edit{entry: mark})
 	return nil
 }
 
@@ -74,20 +82,28 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	if !alreadyDirty {
 		if !contents.hasKey {
 			// At most the row's deletion mark is left, which is stored outside the leaf.
-			return p.removeRowsAndMarks(storedKey)
+			err = p.removeRowAndMark(storedKey)
+			return err == nil, err
 		}
 
+		// A forced sweep, which RemoveDeleted starts, frees space even if that means copying many live rows.
 		worthRewriting := contents.mostlyDeleted || p.isForcedSweep()
 		if !worthRewriting {
 			return false, nil
 		}
 
+		// The first removal would add the leaf to Tx.DirtyPages, but an empty leaf is freed without a write.
 		becomesEmpty := 1+len(contents.otherDeletedKeys) == leaf.count
 		if becomesEmpty {
 			p.tx.countLeafAsFreed(cur)
 		}
 	}
-	return p.removeRowsAndMarks(storedKey, contents.otherDeletedKeys...)
+
+	if err := p.removeRowAndMark(storedKey); err != nil {
+		return false, err
+	}
+	err = p.removeRowsAndMarks(contents.otherDeletedKeys)
+	return err == nil, err
 }
 
 // isForcedSweep reports whether the transaction is one of Tree.forceSweep, which frees marked rows even from leaves
@@ -110,16 +126,13 @@ func (p *packedTx) findLeaf(storedKey []byte) (*cursor, error) {
 }
 
 // removeRowsAndMarks removes the plain rows with these stored keys, and their marks. removed is true on success.
-func (p *packedTx) removeRowsAndMarks(first []byte, others ...[]byte) (removed bool, err error) {
-	if err := p.removeRowAndMark(first); err != nil {
-		return false, err
-	}
-	for _, storedKey := range others {
+func (p *packedTx) removeRowsAndMarks(storedKeys [][]byte) error {
+	for _, storedKey := range storedKeys {
 		if err := p.removeRowAndMark(storedKey); err != nil {
-			return false, err
+			return err
 		}
 	}
-	return true, nil
+	return nil
 }
 
 // removeRowAndMark removes a plain row and its deletion mark. Neither has to exist.
@@ -127,7 +140,7 @@ func (p *packedTx) removeRowAndMark(storedKey []byte) error {
 	if _, _, err := p.tx.removePlain(p.table, storedKey); err != nil {
 		return err
 	}
-	p.unmark(storedKey[1:])
+	p.unmark(withoutTablePrefix(storedKey))
 	return nil
 }
 
@@ -144,13 +157,14 @@ func (p *packedTx) inspectLeaf(leaf *page, deletedKey []byte) (contents leafCont
 	var deadBytes, liveBytes int
 	for i := range leaf.count {
 		key, size := leaf.key(i), len(leaf.value(i))
+		validKey := len(key) > p.groupLen // a key has the table's byte, and at least groupLen more
 		switch {
 		case bytes.Equal(key, deletedKey):
 			contents.hasKey = true
 			deadBytes += size
 		case tableOf(key) != tableOf(deletedKey) || isSpacer(p.tx.tree.tables, key):
 			continue // rows of other tables and padding are neither dead nor live
-		case len(key) > p.groupLen && p.hasDeleteMark(key[1:]): // a shorter key is invalid, and cannot be looked up
+		case validKey && p.hasDeleteMark(withoutTablePrefix(key)):
 			if contents.otherDeletedKeys == nil {
 				contents.otherDeletedKeys = make([][]byte, 0, 4)
 			}
@@ -175,6 +189,7 @@ func (p *packedTx) unmark(key []byte) {
 // countLeafAsFreed notes that the cursor's leaf is about to lose all its rows. It will be freed rather than rewritten,
 // so DirtyPages counts its parent instead.
 func (x *Tx) countLeafAsFreed(c *cursor) {
+	// Listing the leaf now keeps later writes from adding it to x.dirtyPages.
 	x.accountedPages[c.position().page.id] = struct{}{}
 	parent := c.parentID()
 	if _, known := x.accountedPages[parent]; !known {
@@ -192,18 +207,19 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 	guard := p.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	for _, storedKey := range p.nextMarkedKeys() {
-		key := storedKey[1:] // without the byte that identifies the table
+	markedKeys := p.nextMarkedKeys() // also advances sweepResumeKeys past these keys
+	for _, storedKey := range markedKeys {
+		key := withoutTablePrefix(storedKey)
 
 		// Reclaiming an earlier row of the same leaf may have removed this one too.
 		if !p.hasDeleteMark(key) {
 			continue
 		}
 
-		// A normal sweep skips leaves that are mostly live. A forced sweep rewrites those too, so cap its writes.
+		// A sweep that RemoveDeleted has forced also rewrites leaves that are mostly live, so cap its writes.
 		rewrittenBytes := p.tx.dirtyPages * p.src.pageSize
 		if p.isForcedSweep() && rewrittenBytes >= p.forcedSweepBytes {
-			p.tx.tree.sweepResumeKeys[p.table] = key // the next sweep resumes here
+			p.tx.tree.sweepResumeKeys[p.table] = key // rewinds to the first key that was not handled
 			break
 		}
 
@@ -226,12 +242,13 @@ func (p *packedTx) nextMarkedKeys() [][]byte {
 		return nil // a read that needs these marks reports the error
 	}
 
+	// At its limit, the collector sets *resumeKey and stops the scan with ErrStop.
 	marks := markCollector{table: p.table, maxMarks: sweptMarks, resumeKey: resumeKey}
 	if p.isForcedSweep() {
 		marks.maxMarks = forcedMarks
 	}
-	scan.onDeleted = marks.visit
-	_ = scan.yieldBefore(nil, marks.add)
+	scan.onDeleted = marks.visit         // marks that were removed are not collected, but count as work
+	_ = scan.yieldBefore(nil, marks.add) // whatever ends the scan, the keys collected so far are usable
 	return marks.collectedKeys
 }
 
@@ -317,6 +334,7 @@ func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more boo
 // countMarks returns the number of deletion marks in a table, and that of its rows, including the marked ones.
 func (t *Tree) countMarks(table int) (marks, rows uint64, err error) {
 	err = t.View(func(v *View) error {
+		// The file counts a table's rows under the table's prefix, and its marks under prefixCount plus that prefix.
 		var marksErr, rowsErr error
 		marks, marksErr = v.sumGroups(prefixCount, tablePrefix(table))
 		rows, rowsErr = v.sumGroups(tablePrefix(table))
@@ -329,11 +347,13 @@ func (t *Tree) countMarks(table int) (marks, rows uint64, err error) {
 func (t *Tree) sweepTable(table int) error {
 	removed, reachedEnd, err := t.forceSweep(table, maxForcedSweepBytes)
 	if errors.Is(err, syscall.ENOSPC) { // a single leaf may still fit, and frees pages for the next ones
-		removed, reachedEnd, err = t.forceSweep(table, 1)
+		const smallestBudget = 1 // byte, which stops the sweep after one leaf
+		removed, reachedEnd, err = t.forceSweep(table, smallestBudget)
 	}
 
 	futile := &t.futile[table]
-	if _, corrupt := errors.AsType[*CorruptError](err); corrupt || (reachedEnd && !removed) {
+	_, corrupt := errors.AsType[*CorruptError](err)
+	if corrupt || (reachedEnd && !removed) {
 		futile.passesWithoutProgress++
 	} else if removed && err == nil {
 		futile.passesWithoutProgress = 0
@@ -361,15 +381,15 @@ func (f *futileSweeps) triedEveryMark() bool { return f.passesWithoutProgress >=
 
 // forceSweep removes the next marked rows in one transaction, which rewrites up to about maxBytes of leaves. ended
 // reports whether it reached the last mark. It takes t.writer, and does not need t.merging.
-func (t *Tree) forceSweep(table, maxBytes int) (removed, ended bool, err error) {
+func (t *Tree) forceSweep(table, maxBytes int) (removed, reachedEnd bool, err error) {
 	err = t.Update(func(x *Tx) error {
-		p, err := x.packed(table)
-		if p != nil {
-			p.forcedSweepBytes = maxBytes
+		marks, err := x.packed(table)
+		if marks != nil { // nil if the table was never written, or on an error, which is returned below
+			marks.forcedSweepBytes = maxBytes // makes sweepMarks rewrite even mostly live leaves, up to this budget
 			x.mayJoinLeaves = true
-			removed, err = p.sweepMarks()
+			removed, err = marks.sweepMarks()
 		}
-		ended = t.sweepResumeKeys[table] == nil
+		reachedEnd = t.sweepResumeKeys[table] == nil
 		if err == nil && !removed {
 			return ErrStop // even an empty commit writes and syncs
 		}
@@ -378,7 +398,7 @@ func (t *Tree) forceSweep(table, maxBytes int) (removed, ended bool, err error) 
 	if errors.Is(err, ErrStop) {
 		err = nil
 	}
-	return removed, ended, err
+	return removed, reachedEnd, err
 }
 
 // joinLeaves makes the commit pack the leaves that lost rows, if Tx.mayJoinLeaves is set. bbolt joins such a leaf with
@@ -404,7 +424,7 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 		value, _, intact := verifyValue(key, stored)
 		g, ok := parseTotals(value)
 		if !intact || !ok {
-			return 0, v.cur.checksumError(v.cur.position().index)
+			return 0, v.cur.currentRowChecksumError()
 		}
 		count += g.count
 	}
@@ -430,12 +450,14 @@ func (v *View) readAhead(storedKey []byte) (err error) {
 		return nil
 	}
 
-	// Lookups ascend if the previous one ended in the leaf just left of this one.
-	leaf, parent := &c.position().page, &c.path[c.depth-2]
-	ascends := parent.index > 0 && parent.page.child(parent.index-1) == v.lastLeaf
+	leaf := &c.position().page
+	parent := &c.path[c.depth-2] // the branch page above, and the leaf's index in it
+
+	// Lookups are sequential if the previous one ended in the leaf just left of this one.
+	sequential := parent.index > 0 && parent.page.child(parent.index-1) == v.lastLeaf
 	v.lastLeaf = leaf.id
 
-	if ascends {
+	if sequential {
 		c.prefetcher.prefetchNextLeaves(v.src, parent)
 		v.src.prefetchOverflowPages(leaf) // a leaf can span pages, and the call above requests only the first
 	} else if _, value, ok := c.row(); ok {

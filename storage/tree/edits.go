@@ -22,8 +22,10 @@ type editBuffer struct {
 
 // add buffers e. If its key does not follow the last one, it starts a new segment, after merging those of similar size.
 func (b *editBuffer) add(e edit) {
-	if n := len(b.edits); n > 0 && bytes.Compare(e.key(), b.edits[n-1].key()) <= 0 {
-		for top := len(b.boundaries); top > 0 && 2*len(b.segment(top)) >= len(b.segment(top-1)); top-- {
+	n := len(b.edits)
+	outOfOrder := n > 0 && bytes.Compare(e.key(), b.edits[n-1].key()) <= 0
+	if outOfOrder {
+		for b.topNeedsMerge() { // keeps the number of segments logarithmic
 			b.mergeTop()
 		}
 		b.boundaries = append(b.boundaries, len(b.edits))
@@ -31,23 +33,35 @@ func (b *editBuffer) add(e edit) {
 	b.edits = append(b.edits, e)
 }
 
+// segmentCount returns the number of sorted segments. An empty buffer has one, which is empty.
+func (b *editBuffer) segmentCount() int { return len(b.boundaries) + 1 }
+
+// topNeedsMerge reports whether the newest segment is at least half as long as the one before it.
+func (b *editBuffer) topNeedsMerge() bool {
+	top := b.segmentCount() - 1
+	return top > 0 && 2*len(b.segment(top)) >= len(b.segment(top-1))
+}
+
 func (b *editBuffer) segment(i int) []edit {
-	s := b.edits
-	if i < len(b.boundaries) {
-		s = s[:b.boundaries[i]]
-	}
+	start, end := 0, len(b.edits)
 	if i > 0 {
-		s = s[b.boundaries[i-1]:]
+		start = b.boundaries[i-1]
 	}
-	return s
+	if i < len(b.boundaries) {
+		end = b.boundaries[i]
+	}
+	return b.edits[start:end]
 }
 
 // mergeTop merges the two newest segments. Of two edits with one key, the later wins.
 func (b *editBuffer) mergeTop() {
-	top := len(b.boundaries)
+	// The output overwrites both segments, so copy the older one aside. It never overtakes the unread part of the
+	// newer.
+	top := b.segmentCount() - 1
 	b.spare = append(b.spare[:0], b.segment(top-1)...)
 	older, newer := b.spare, b.segment(top)
 	out := b.edits[:len(b.edits)-len(older)-len(newer)]
+
 	for len(older) > 0 && len(newer) > 0 {
 		switch bytes.Compare(older[0].key(), newer[0].key()) {
 		case -1:
@@ -65,13 +79,15 @@ func (b *editBuffer) mergeTop() {
 
 // get returns the latest entry for key, or nil.
 func (b *editBuffer) get(key []byte) entry {
-	for i := len(b.boundaries); i >= 0; i-- {
-		s := b.segment(i)
-		if len(s) == 0 || bytes.Compare(key, s[len(s)-1].key()) > 0 || bytes.Compare(key, s[0].key()) < 0 {
+	compareKey := func(e edit, key []byte) int { return bytes.Compare(e.key(), key) }
+	for i := b.segmentCount() - 1; i >= 0; i-- {
+		edits := b.segment(i)
+		inRange := len(edits) > 0 && compareKey(edits[len(edits)-1], key) >= 0 && compareKey(edits[0], key) <= 0
+		if !inRange {
 			continue
 		}
-		if at, ok := slices.BinarySearchFunc(s, key, func(e edit, key []byte) int { return bytes.Compare(e.key(), key) }); ok {
-			return s[at].entry
+		if at, found := slices.BinarySearchFunc(edits, key, compareKey); found {
+			return edits[at].entry
 		}
 	}
 	return nil

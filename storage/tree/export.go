@@ -53,7 +53,7 @@ func (b *freePageZeroer) zeroFreePages() {
 	for len(rest) > 0 {
 		leftInPage := pageSize - b.offset%pageSize
 		n := min(int64(len(rest)), leftInPage)
-		isFree := b.freelistClaims[b.offset/pageSize] != pageUnclaimed
+		isFree := b.freelistClaims[b.offset/pageSize] == pageClaimed // claimed by the list of free pages
 		if isFree {
 			clear(rest[:n])
 		}
@@ -64,19 +64,27 @@ func (b *freePageZeroer) zeroFreePages() {
 
 // findFree fills b.free from the free list that metaPage refers to.
 func (b *freePageZeroer) findFree(metaPage []byte) error {
-	m := &b.image
+	img := &b.image
 	var ok bool
-	m.meta, ok = parseMeta(metaPage)
+	img.meta, ok = parseMeta(metaPage)
 	if !ok {
-		return m.corruptFile("its meta page is corrupt")
+		return img.corruptFile("its meta page is corrupt")
 	}
-	b.freelistClaims = make([]byte, m.pages)
-	if err := m.claimFree(b.freelistClaims); err != nil {
+
+	b.freelistClaims = make([]byte, img.pages)
+	if err := img.claimFree(b.freelistClaims); err != nil {
 		return err
 	}
-	list, err := m.rawPage(m.meta.freelist)
-	clear(b.freelistClaims[m.meta.freelist:][:len(list)/m.pageSize]) // claimFree includes the list's own pages
-	return err
+
+	// claimFree has also claimed the pages that store the list, but those are in use.
+	firstPage := img.meta.freelist
+	list, err := img.rawPage(firstPage)
+	if err != nil {
+		return err
+	}
+	pageCount := uint64(len(list) / img.pageSize)
+	clear(b.freelistClaims[firstPage : firstPage+pageCount])
+	return nil
 }
 
 // HeadLen is how many bytes IsFile needs.

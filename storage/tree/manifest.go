@@ -50,19 +50,33 @@ func (m *manifest) encode() []byte {
 }
 
 func parseManifest(value []byte) (m *manifest, ok bool) {
-	if len(value) < 8+runInfoLen || (len(value)-8)%runInfoLen != 0 {
+	const lossesLen = 8
+	runsLen := len(value) - lossesLen
+	if runsLen < runInfoLen || runsLen%runInfoLen != 0 {
 		return nil, false
 	}
-	m = &manifest{losses: binary.LittleEndian.Uint64(value), runs: make([]runInfo, 0, len(value)/runInfoLen)}
-	for b := range slices.Chunk(value[8:], runInfoLen) {
-		n := func(i int) int64 { return int64(binary.LittleEndian.Uint64(b[8*i:])) }
-		m.runs = append(m.runs, runInfo{
-			id:         uint64(n(0)),
-			merging:    b[runInfoLen-1] != 0,
-			blockStats: blockStats{blocks: n(1), bytes: n(2), rows: n(3), tombstones: n(4)},
-		})
+
+	m = &manifest{losses: binary.LittleEndian.Uint64(value), runs: make([]runInfo, 0, runsLen/runInfoLen)}
+	for encoded := range slices.Chunk(value[lossesLen:], runInfoLen) {
+		m.runs = append(m.runs, parseRunInfo(encoded))
 	}
+
+	// A run merges into an older one, so the oldest cannot be merging.
 	return m, !m.runs[0].merging
+}
+
+// parseRunInfo decodes one run of a manifest: five 8-byte numbers and a flag.
+func parseRunInfo(b []byte) runInfo {
+	return runInfo{
+		id: binary.LittleEndian.Uint64(b),
+		blockStats: blockStats{
+			blocks:     int64(binary.LittleEndian.Uint64(b[8:])),
+			bytes:      int64(binary.LittleEndian.Uint64(b[16:])),
+			rows:       int64(binary.LittleEndian.Uint64(b[24:])),
+			tombstones: int64(binary.LittleEndian.Uint64(b[32:])),
+		},
+		merging: b[40] != 0,
+	}
 }
 
 // appendEmptyRun adds a run that is newer than all others, and returns its index.
@@ -75,8 +89,9 @@ func (m *manifest) appendEmptyRun() int {
 // dropEmptyRuns removes empty runs, except the base run and targets of merges.
 func (m *manifest) dropEmptyRuns() {
 	for i := len(m.runs) - 1; i > 0; i-- {
-		target := !m.runs[i].merging && i+1 < len(m.runs) && m.runs[i+1].merging
-		if m.runs[i].blocks == 0 && !target {
+		// Only the sources of a merge are flagged as merging. They directly follow their target.
+		isMergeTarget := !m.runs[i].merging && i+1 < len(m.runs) && m.runs[i+1].merging
+		if m.runs[i].blocks == 0 && !isMergeTarget {
 			m.runs = slices.Delete(m.runs, i, i+1)
 		}
 	}
@@ -92,10 +107,15 @@ func (m *manifest) merges(yield func(target, end int) bool) {
 
 // newestMerge returns the newest merge among the first n runs. end is 0 if there is none.
 func (m *manifest) newestMerge(n int) (target, end int) {
-	for end = n; end > 0 && !m.runs[end-1].merging; {
+	// Go back to the last input.
+	end = n
+	for end > 0 && !m.runs[end-1].merging {
 		end--
 	}
-	for target = end - 1; target > 0 && m.runs[target].merging; {
+
+	// Go back over the inputs, to the run before them.
+	target = end - 1
+	for target > 0 && m.runs[target].merging {
 		target--
 	}
 	return target, end

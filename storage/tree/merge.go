@@ -18,14 +18,16 @@ type packing struct {
 }
 
 func defaultPacking(pageSize int) packing {
-	block := min(pageSize/4, 16<<10) - 64 // four blocks fit a page with their keys
+	const blocksPerPage, maxBlockBytes, keyAllowance = 4, 16 << 10, 64
+	blockBytes := min(pageSize/blocksPerPage, maxBlockBytes) - keyAllowance
 	return packing{
-		blockBytes:        block,
-		maxRowBytes:       block - offsetLen - footerLen,
-		maxSpanEdits:      pageSize / 32,
-		maxRewriteBytes:   128 * pageSize,
-		minRunBytes:       4 * pageSize,
-		maxMergeStepBytes: math.MaxInt,
+		blockBytes:  blockBytes,
+		maxRowBytes: blockBytes - offsetLen - footerLen, // fills a block, with the block's trailer
+
+		maxSpanEdits:      pageSize / 32,  // edits that go to a run together: a page of them, at 32 bytes each
+		maxRewriteBytes:   128 * pageSize, // bounds the existing data that a commit rewrites per table
+		minRunBytes:       4 * pageSize,   // smaller runs count as this size when merges are planned
+		maxMergeStepBytes: math.MaxInt,    // only tests limit it
 	}
 }
 
@@ -80,18 +82,18 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 
 // advanceMerge moves about maxBytes in the merge with this ID, unless it has ended.
 func (x *Tx) advanceMerge(id mergeID, maxBytes int) error {
-	p, err := x.packed(id.table)
+	table, err := x.packed(id.table)
 	if err != nil {
 		return err
 	}
-	if p == nil {
-		return nil
+	if table == nil {
+		return nil // the table has no runs
 	}
 
 	// Find the merge again by its target's ID, because another Update may have changed the list of runs.
-	for target, end := range p.merges {
-		if p.runs[target].id == id.targetRunID {
-			return p.merge(target, end, maxBytes)
+	for targetIndex, endIndex := range table.merges { // a merge covers table.runs[targetIndex:endIndex]
+		if table.runs[targetIndex].id == id.targetRunID {
+			return table.merge(targetIndex, endIndex, maxBytes)
 		}
 	}
 	return nil
@@ -142,14 +144,16 @@ func (t *Tree) unfinishedMerges() (merges []mergeCandidate, err error) {
 	err = t.View(func(v *View) (unreadable error) {
 		for table := range t.tables {
 			p, err := v.packed(table)
-			if p == nil { // not packed, or unreadable
+			if p == nil { // the table has no sorted runs, or is unreadable
 				unreadable = errors.Join(unreadable, err)
 				continue
 			}
 
-			for target := range p.merges {
-				id := mergeID{table, p.runs[target].id}
-				merges = append(merges, mergeCandidate{id: id, failures: t.mergeFailures[id], size: p.runs[target+1].bytes})
+			for targetIndex := range p.merges {
+				// The runs that are being merged directly follow the one that receives their rows.
+				target, firstSource := p.runs[targetIndex], p.runs[targetIndex+1]
+				id := mergeID{table: table, targetRunID: target.id}
+				merges = append(merges, mergeCandidate{id: id, failures: t.mergeFailures[id], size: firstSource.bytes})
 			}
 		}
 		return unreadable
@@ -165,13 +169,18 @@ func (p *packedTx) merge(target, end, maxBytes int) (err error) {
 
 	p.manifestChanged = true
 	r := p.newRewrite(target, end)
-	if err := r.skipTo(nil); err != nil {
+	var firstKey, lastKey []byte // both nil: the whole key range
+	if err := r.skipTo(firstKey); err != nil {
 		return err
 	}
-	if len(r.sources) < len(r.writers)-1 {
+
+	// r.sources omits runs without entries, but every listed source should have some.
+	listedSources := end - (target + 1)
+	if len(r.sources) < listedSources {
 		return p.src.corruptError(p.src.root, "table %s: a sorted run has lost its blocks", p.tx.tree.tables[p.table].Name)
 	}
-	if _, err := r.mergeThrough(nil, maxBytes); err != nil {
+
+	if _, err := r.mergeThrough(lastKey, maxBytes); err != nil {
 		return err
 	}
 	return r.finish()
@@ -199,7 +208,7 @@ func (p *packedTx) newMergeIntoOldest(runCount int) *rewrite { return p.newRewri
 // skipTo leaves the entries before key in their runs.
 func (r *rewrite) skipTo(key []byte) error {
 	r.sources = r.sources[:0]
-	for _, w := range r.writers[1:] {
+	for _, w := range r.sourceWriters() {
 		if err := w.skipTo(key); err != nil {
 			return err
 		}
@@ -208,15 +217,31 @@ func (r *rewrite) skipTo(key []byte) error {
 	return nil
 }
 
+func (r *rewrite) targetWriter() *runWriter    { return r.writers[0] }
+func (r *rewrite) sourceWriters() []*runWriter { return r.writers[1:] }
+
+// writerOf returns the writer for the run that c reads.
+func (r *rewrite) writerOf(c *runCursor) *runWriter {
+	return r.writers[c.runIndex-r.targetWriter().runIndex]
+}
+
+// nextSourceEntry returns the newest version of the lowest key left in the source runs. There must be one.
+func (r *rewrite) nextSourceEntry() entry { return r.sources[0].entry }
+
 // mergeThrough moves the entries up to the key last (nil: all) into the target, unless the transaction reaches maxBytes
 // first. In that case done is false.
 func (r *rewrite) mergeThrough(last []byte, maxBytes int) (done bool, err error) {
-	for len(r.sources) > 0 && (last == nil || bytes.Compare(r.sources[0].entry.key(), last) <= 0) {
-		// Reading uses less memory than writing, but also needs a bound.
-		if max(r.writers[0].table.writtenBytes, r.readBytes/2) >= maxBytes {
+	for len(r.sources) > 0 {
+		e := r.nextSourceEntry()
+		if last != nil && bytes.Compare(e.key(), last) > 0 {
+			break
+		}
+
+		// Reading uses less memory than writing, so it counts half.
+		spentBytes := max(r.targetWriter().table.writtenBytes, r.readBytes/2)
+		if spentBytes >= maxBytes {
 			return false, nil
 		}
-		e := r.sources[0].entry
 		r.readBytes += len(e)
 		if err := r.putAndAdvance(e); err != nil {
 			return false, err
@@ -231,10 +256,12 @@ func (r *rewrite) apply(span []edit) error {
 	if err := r.skipTo(span[0].key()); err != nil {
 		return err
 	}
+
 	for len(span) > 0 {
 		e := span[0].entry
-		if len(r.sources) > 0 && bytes.Compare(r.sources[0].entry.key(), e.key()) < 0 {
-			e = r.sources[0].entry
+		sourceComesFirst := len(r.sources) > 0 && bytes.Compare(r.nextSourceEntry().key(), e.key()) < 0
+		if sourceComesFirst {
+			e = r.nextSourceEntry() // putAndAdvance moves the sources past it
 		} else {
 			span = span[1:]
 		}
@@ -248,11 +275,13 @@ func (r *rewrite) apply(span []edit) error {
 // putAndAdvance makes e, a row or a tombstone, the only version of its key in the runs that are being merged. It removes the key
 // from all of them, and writes e to the oldest, the target. Successive keys must ascend.
 func (r *rewrite) putAndAdvance(e entry) error {
-	target, key := r.writers[0], e.key()
-	dropFromRun := func(c *runCursor) error { return r.writers[c.runIndex-target.runIndex].dropEntry() }
+	key := e.key()
+	dropFromRun := func(c *runCursor) error { return r.writerOf(c).dropEntry() }
 	if err := r.sources.advancePast(key, dropFromRun); err != nil {
 		return err
 	}
+
+	target := r.targetWriter()
 	if err := target.skipTo(key); err != nil {
 		return err
 	}

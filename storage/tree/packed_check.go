@@ -56,15 +56,19 @@ func (r *packedRows) ensureScanStarted() (err error) {
 // deliverRow tallies one packed row and passes it to Check's callback, unless it is a deferred-delete mark.
 func (r *packedRows) deliverRow(key, value []byte) error {
 	t := &r.checker.tally
-	if n := t.tables[r.table].GroupLen; n > 0 {
-		r.group = append(append(r.group[:0], prefixCount, tablePrefix(r.table)), key[:n]...)
+	spec := &t.tables[r.table]
+	if spec.GroupLen > 0 { // the file records a count for each key prefix of this length
+		r.group = appendCountPrefix(r.group[:0], r.table, key[:spec.GroupLen])
 		t.group(r.group).found.count++
 	}
 	r.checker.noteBytesRead(len(key) + len(value))
-	if t.tables[r.table].DeferDeletes { // a mark
-		return nil
+
+	if spec.DeferDeletes {
+		return nil // such a table's runs hold only deletion marks
 	}
-	t.rows[prefixTable+r.table]++
+	t.rows[tablePrefix(r.table)]++
+
+	// The flag keeps a panic in the callback from being reported as corruption.
 	r.checker.image.inCallback = true
 	err := r.checker.deliver(r.table, key, value)
 	r.checker.image.inCallback = false
@@ -131,14 +135,20 @@ func (m *manifest) ensureRun(id uint64) {
 // addManifest records how many blocks each run should have, and reports whether the manifest is valid.
 func (t *tally) addManifest(key, value []byte) bool {
 	m, ok := parseManifest(value)
-	if !ok || len(key) != 2 || !t.isTable(key[1]) {
+	const keyLen = 2 // prefixManifest and the table's byte
+	if !ok || len(key) != keyLen {
 		return false
 	}
-	table := int(key[1] - prefixTable)
+	tableByte := key[1]
+	if !t.isTable(tableByte) {
+		return false
+	}
+
+	table := int(tableByte - prefixTable)
 	for _, r := range m.runs {
 		t.group(runPrefix(table, r.id)).manifestBlocks = uint64(r.blocks)
 	}
-	t.losses[key[1]].blocks = m.losses
+	t.losses[tableByte].blocks = m.losses
 	return true
 }
 
@@ -148,13 +158,17 @@ func (t *tally) expectRuns(table int, m *manifest) {
 }
 
 // addBlock counts a block and its corrupt rows, and reports whether the block is well-formed.
-func (t *tally) addBlock(key, value []byte, sum uint32) bool {
+func (t *tally) addBlock(key, value []byte, checksum uint32) bool {
 	if len(key) < runPrefixLen || !t.isTable(key[1]) {
 		return false
 	}
-	t.group(key[:runPrefixLen]).found.add(rowHash(sum, len(value)))
+	tableByte, prefix, lastRowKey := key[1], key[:runPrefixLen], key[runPrefixLen:]
+
+	runTotals := t.group(prefix)
+	runTotals.found.add(rowHash(checksum, len(value)))
+
 	entries, trailer := splitBlock(value)
-	corrupt, ok := validateBlock(entries, key[runPrefixLen:])
-	t.losses[key[1]].rows += corrupt
+	corruptRows, ok := validateBlock(entries, lastRowKey)
+	t.losses[tableByte].rows += corruptRows
 	return ok && trailer.matches(key)
 }

@@ -31,6 +31,7 @@ func (v *View) packed(table int) (*packedTable, error) {
 	if table < 0 || table >= len(v.tables) || !v.tables[table].Packable {
 		return nil, nil
 	}
+
 	if v.packedTables == nil {
 		v.packedTables = make(map[int]*packedTable)
 	}
@@ -51,12 +52,14 @@ func (v *View) loadPacked(table int) (p *packedTable, err error) {
 
 	m, err := v.readManifest(table)
 	if err != nil {
-		if rebuilt, again := v.rebuildManifest(table); again == nil {
-			m, err = rebuilt, nil
+		rebuilt, rebuildErr := v.rebuildManifest(table)
+		if rebuildErr != nil {
+			return nil, err // the original cause
 		}
+		m = rebuilt
 	}
 	if m == nil {
-		return nil, err
+		return nil, nil
 	}
 	p = v.newPackedTable(table, m)
 	p.hasPlainRows = v.mayHavePlainRows(table)
@@ -68,15 +71,19 @@ func (v *View) readManifest(table int) (*manifest, error) {
 	if err := v.cur.descend(manifestKey(table)); err != nil {
 		return nil, err
 	}
+
 	if key, stored, _ := v.cur.row(); bytes.Equal(key, manifestKey(table)) {
 		value, _, intact := verifyValue(key, stored)
-		if m, ok := parseManifest(value); intact && ok {
-			return m, nil
+		m, wellFormed := parseManifest(value)
+		if !intact || !wellFormed {
+			return nil, v.cur.currentRowChecksumError()
 		}
-		return nil, v.cur.checksumError(v.cur.position().index)
+		return m, nil
 	}
-	found, err := v.seekPrefix([]byte{prefixBlock, tablePrefix(table)})
-	if found {
+
+	// Runs are stored in blocks. If the table has a block but no manifest, the file is corrupt.
+	hasBlocks, err := v.seekPrefix([]byte{prefixBlock, tablePrefix(table)})
+	if hasBlocks {
 		err = v.src.corruptError(v.src.root, "table %s: the list of its sorted runs is missing", v.tables[table].Name)
 	}
 	return nil, err
@@ -109,6 +116,9 @@ func (p *packedTable) newRunCursor(runIndex int) *runCursor {
 
 // hasRowsInRuns reports whether the table has runs that are used for rows, as opposed to deletion marks. p may be nil.
 func (p *packedTable) hasRowsInRuns() bool { return p != nil && !p.defersDeletes }
+
+// holdsAllRows reports whether the table has no rows outside its runs. p may be nil.
+func (p *packedTable) holdsAllRows() bool { return p != nil && !p.hasPlainRows }
 
 // lookupResult is what a table's sorted runs hold for a key.
 type lookupResult struct {

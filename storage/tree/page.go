@@ -14,6 +14,11 @@ const (
 	elementLen = 16 // leaf: flags u32, pos u32, keyLen u32, valueLen u32; branch: pos u32, keyLen u32, child u64
 	metaLen    = 64
 
+	headerFlagsOffset    = 8
+	headerOverflowOffset = 12
+	leafFlagsLen         = 4
+	metaPageCount        = 2 // pages 0 and 1
+
 	flagBranch   = 0x01
 	flagLeaf     = 0x02
 	flagFreelist = 0x10
@@ -70,10 +75,11 @@ func (p *page) element(i int) []byte { return p.buf[headerLen+elementLen*i:][:el
 func (p *page) key(i int) []byte {
 	e := p.element(i)
 	if p.leaf {
-		e = e[4:]
+		e = e[leafFlagsLen:]
 	}
-	start := headerLen + elementLen*i + int(byteOrder.Uint32(e))
-	return p.buf[start:][:byteOrder.Uint32(e[4:])]
+	distance, keyLen := byteOrder.Uint32(e), byteOrder.Uint32(e[4:])
+	keyStart := headerLen + elementLen*i + int(distance)
+	return p.buf[keyStart:][:keyLen]
 }
 
 // value returns the stored value of element i of a leaf.
@@ -148,15 +154,14 @@ func (p *page) verifyElements(firstKey []byte) (int, error) {
 		return 0, fmt.Errorf("page %d: %d elements do not fit in the page", p.id, p.count)
 	}
 
-	prevKey := firstKey // a stand-in, since the first element has no predecessor in this page
+	prevKey := firstKey // for element 0, only mayPrecedeBlock looks at it
 	for i := range p.count {
 		key, elementEnd, ok := p.verifyElement(i, contentEnd)
 		if !ok {
 			return 0, fmt.Errorf("page %d: element %d is at the wrong offset", p.id, i)
 		}
 
-		// Blocks sort after all ordinary rows, so only rows in that last part of the key space can need the repair.
-		// Judge the position by the previous key, because this row's own key may be the corrupt one.
+		// This element's key may be corrupt, so use the previous one to tell whether blocks can occur here.
 		if p.leaf && mayPrecedeBlock(prevKey) {
 			p.restoreBlockKey(i) // does nothing unless the row is a block with a corrupt key
 			key = p.key(i)
@@ -181,7 +186,7 @@ func (p *page) verifyHeader(isRoot bool) error {
 	if got := byteOrder.Uint64(p.buf); got != p.id {
 		return fmt.Errorf("page %d has the ID %d in its header", p.id, got)
 	}
-	if flags := byteOrder.Uint16(p.buf[8:]); flags != flagLeaf && flags != flagBranch {
+	if flags := byteOrder.Uint16(p.buf[headerFlagsOffset:]); flags != flagLeaf && flags != flagBranch {
 		return fmt.Errorf("page %d is of kind %#x, not a branch or leaf", p.id, flags)
 	}
 	if p.count == 0 && (!isRoot || !p.leaf) {
@@ -194,20 +199,25 @@ func (p *page) verifyHeader(isRoot bool) error {
 // content ends.
 func (p *page) verifyElement(i, start int) (key []byte, end int, ok bool) {
 	e := p.element(i)
-	values := 0
+	var distance, keyLen, valueLen int
 	if p.leaf {
-		if byteOrder.Uint32(e) != 0 {
+		if flags := byteOrder.Uint32(e); flags != 0 { // only nested buckets have flags, and the tree uses none
 			return nil, 0, false
 		}
-		values = int(byteOrder.Uint32(e[12:]))
-		e = e[4:]
+		distance = int(byteOrder.Uint32(e[4:]))
+		keyLen = int(byteOrder.Uint32(e[8:]))
+		valueLen = int(byteOrder.Uint32(e[12:]))
+	} else {
+		distance = int(byteOrder.Uint32(e))
+		keyLen = int(byteOrder.Uint32(e[4:]))
 	}
-	pos, keyLen := int(byteOrder.Uint32(e)), int(byteOrder.Uint32(e[4:]))
+	keyStart := headerLen + elementLen*i + distance
+
 	room := len(p.buf) - start // a corrupt length can be negative in a 32-bit int, and a sum can overflow
 	keyFits := keyLen > 0 && keyLen <= room
-	valueFits := values >= 0 && values <= room-keyLen
-	if headerLen+elementLen*i+pos != start || !keyFits || !valueFits {
+	valueFits := valueLen >= 0 && valueLen <= room-keyLen
+	if keyStart != start || !keyFits || !valueFits {
 		return nil, 0, false
 	}
-	return p.buf[start:][:keyLen], start + keyLen + values, true
+	return p.buf[start:][:keyLen], start + keyLen + valueLen, true
 }

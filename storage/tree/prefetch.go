@@ -39,16 +39,18 @@ func (s *source) endLoad(began time.Time) {
 // reads overlap. It returns false and does nothing while pages seem to be cached, and in a writer, whose loads have
 // side effects.
 func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
-	if s.fetchesLeft == 0 || s.writing {
+	diskWasSlow := s.fetchesLeft != 0 // a slow load sets this countdown
+	if !diskWasSlow || s.writing {
 		return false
 	}
-	stored := make([]byte, 0, 64)
+
+	blockKey := make([]byte, 0, 64)
 	for _, c := range runs {
 		if !c.needsSearch(key) {
 			continue
 		}
-		stored = append(append(stored[:0], c.prefix...), key...)
-		if id, ok := s.leafOf(stored); ok && id != c.pageID {
+		blockKey = c.appendBlockKey(blockKey[:0], key)
+		if id, ok := s.leafOf(blockKey); ok && id != c.pageID {
 			s.prefetchPages(id, 1)
 		}
 	}
@@ -82,33 +84,42 @@ type leafPrefetcher struct {
 }
 
 // prefetchNextLeaves is called when the walk has moved on to another leaf below the branch l.
-func (a *leafPrefetcher) prefetchNextLeaves(s *source, l *level) {
-	if a.parent != l.page.id && a.windowSize > 0 && l.index == 1 { // the walk has entered the next branch
-		a.parent, a.requestedEnd = l.page.id, l.index
+func (p *leafPrefetcher) prefetchNextLeaves(s *source, branch *level) {
+	// A scan makes no call for a branch's first leaf, so it shows up in the next branch at index 1.
+	enteredNextBranch := p.parent != branch.page.id && p.windowSize > 0 && branch.index == 1
+	if enteredNextBranch {
+		p.parent, p.requestedEnd = branch.page.id, branch.index
 	}
-	if a.parent != l.page.id || l.index > a.requestedEnd+1 { // a new walk, or a seek beyond the requested leaves
-		*a = leafPrefetcher{parent: l.page.id, requestedEnd: l.index}
+
+	isNewWalk := p.parent != branch.page.id || branch.index > p.requestedEnd+1
+	if isNewWalk {
+		*p = leafPrefetcher{parent: branch.page.id, requestedEnd: branch.index}
 		return // most lookups and short scans end in this leaf
 	}
 
 	// Request more once half of the last request has been used.
-	if l.index < a.requestedEnd-a.windowSize/2 {
+	leavesAhead := p.requestedEnd - branch.index
+	if leavesAhead > p.windowSize/2 {
 		return
 	}
-	a.windowSize = min(max(2*a.windowSize, 4), maxAhead)
-	from := max(a.requestedEnd, l.index)
-	a.requestedEnd = min(from+a.windowSize, l.page.count)
-	s.prefetchChildren(&l.page, from, a.requestedEnd)
+
+	const minAhead = 4
+	p.windowSize = min(max(2*p.windowSize, minAhead), maxAhead)
+	from := max(p.requestedEnd, branch.index)
+	p.requestedEnd = min(from+p.windowSize, branch.page.count)
+	s.prefetchChildren(&branch.page, from, p.requestedEnd)
 }
 
 // prefetchChildren requests the children [from, to) of a branch, with one call for each series of adjacent pages.
 func (s *source) prefetchChildren(branch *page, from, to int) {
-	for from < to {
-		first, n := branch.child(from), uint64(1)
-		for from++; from < to && branch.child(from) == first+n; from++ {
-			n++
+	for i := from; i < to; {
+		firstID := branch.child(i)
+		adjacent := 1
+		for i+adjacent < to && branch.child(i+adjacent) == firstID+uint64(adjacent) {
+			adjacent++
 		}
-		s.prefetchPages(first, n)
+		s.prefetchPages(firstID, uint64(adjacent))
+		i += adjacent
 	}
 }
 

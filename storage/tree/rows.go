@@ -44,7 +44,9 @@ func (x *Tx) putUnpacked(table int, storedKey, value []byte) error {
 			return err
 		}
 	}
-	return x.put(storedKey, value, x.groupDelta(table, storedKey))
+
+	totals := x.groupDelta(table, storedKey) // the row count and digest that put must update
+	return x.put(storedKey, value, totals)
 }
 
 // packsOnFirstWrite reports whether the table is packed by its first write, instead of by Tx.Pack. That is so for the
@@ -67,12 +69,15 @@ func (x *Tx) registerLazyTables(stage int) error {
 	for tables[len(tables)-1].Stage > stage {
 		tables = tables[:len(tables)-1]
 	}
-	if x.listedTables == 0 {
+
+	listUnread := x.listedTables == 0
+	if listUnread {
 		if value, found, err := x.view.getRaw(formatKey); found && err == nil {
 			stored, _ := parseFormat(value)
 			x.listedTables = len(stored)
 		} else {
-			tables = x.tree.tables // the row is corrupt, and may have listed them all
+			// The stored list is corrupt and may have been longer, so write all tables, whatever their stage.
+			tables = x.tree.tables
 		}
 	}
 	if x.listedTables >= len(tables) {
@@ -84,22 +89,23 @@ func (x *Tx) registerLazyTables(stage int) error {
 
 // Delete removes a row and returns its value, which is unverified and valid inside the transaction.
 func (x *Tx) Delete(table int, key []byte) (old []byte, found bool, err error) {
-	storedKey, packed, err := x.resolveKey(table, key) // storedKey is key with the table's prefix
+	storedKey, tableState, err := x.resolveKey(table, key) // storedKey is key with the table's prefix
 	if err != nil {
 		return nil, false, err
 	}
 
-	// A row is either plain, with a bbolt value of its own, or packed with others. Some tables have only plain rows.
-	if packed == nil {
+	// A row is either plain, with a bbolt value of its own, or packed with others. A table can have both kinds. One
+	// without extra state has only plain rows.
+	if tableState == nil {
 		return x.removePlain(table, storedKey)
 	}
 
 	// A deferred delete may only mark the row for later removal, so it cannot return the old value.
-	if packed.defersDeletes {
+	if tableState.defersDeletes {
 		return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.tree.tables[table].Name)
 	}
 
-	if packed.hasPlainRows {
+	if tableState.hasPlainRows {
 		old, found, err = x.removePlain(table, storedKey)
 		if err != nil || found {
 			return old, found, err
@@ -108,34 +114,36 @@ func (x *Tx) Delete(table int, key []byte) (old []byte, found bool, err error) {
 	if len(key) > maxPackedKey {
 		return nil, false, nil // no packed row can have this key
 	}
-	return packed.delete(key)
+	return tableState.delete(key)
 }
 
 // Discard removes a row, if it exists. It can be faster than Delete, because it need not find the old value.
 func (x *Tx) Discard(table int, key []byte) error {
-	storedKey, packed, err := x.resolveKey(table, key) // storedKey is key with the table's prefix
+	storedKey, tableState, err := x.resolveKey(table, key) // storedKey is key with the table's prefix
 	if err != nil {
 		return err
 	}
 
-	// A row is either plain, with a bbolt value of its own, or packed with others. Some tables have only plain rows.
-	if packed == nil {
+	// A row is either plain, with a bbolt value of its own, or packed with others. A table without extra state has
+	// only plain rows.
+	if tableState == nil {
 		_, _, err := x.removePlain(table, storedKey)
 		return err
 	}
 
-	// A table that defers deletes has only plain rows too, but may just mark the row for later removal.
-	if packed.defersDeletes {
-		return packed.removeOrMarkDeleted(storedKey)
+	// A table that defers deletes may just mark the row for later removal.
+	if tableState.defersDeletes {
+		return tableState.removeOrMarkDeleted(storedKey)
 	}
 
-	if packed.hasPlainRows {
+	// Any other table can have both kinds of rows.
+	if tableState.hasPlainRows {
 		_, found, err := x.removePlain(table, storedKey)
 		if err != nil || found {
 			return err
 		}
 	}
-	return packed.discard(key)
+	return tableState.discard(key)
 }
 
 // discard removes key from the sorted runs. It searches them only if a row count depends on whether the key exists.
@@ -208,12 +216,18 @@ func (x *Tx) getPackedOrPlain(tableRuns *packedTx, key, storedKey []byte) (value
 // Count is like View.Count, but includes this transaction's writes.
 func (x *Tx) Count(table int, prefix []byte) (count uint64, err error) {
 	groups, err := rowCountGroups(x.tree.tables, table, prefix)
-	for _, name := range groups {
-		g, err := x.readGroup(append([]byte{prefixGroup}, name...))
+	if err != nil {
+		return 0, err
+	}
+
+	// Rows that are stored singly and rows that are packed together are counted as separate groups.
+	for _, group := range groups {
+		stored, err := x.readGroup(append([]byte{prefixGroup}, group...))
 		if err != nil {
 			return 0, err
 		}
-		count += g.count + x.groupDeltaAt(name).count
+		pending := x.groupDeltaAt(group)
+		count += stored.count + pending.count
 	}
-	return count, err
+	return count, nil
 }

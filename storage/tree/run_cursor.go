@@ -44,17 +44,30 @@ func (c *runCursor) seek(key []byte) error {
 // needsSearch reports whether a seek to key must search the pages: it is the first, goes backward, or leaves the
 // current block.
 func (c *runCursor) needsSearch(key []byte) bool {
-	ahead := false
-	if c.prevKey != nil {
-		ahead = bytes.Compare(key, c.prevKey) > 0
-	} else if len(c.searchKey) > 0 {
-		ahead = bytes.Compare(key, c.searchKey[runPrefixLen:]) >= 0
+	movesForward := false
+	if c.prevKey != nil { // the last key that the cursor has passed
+		movesForward = bytes.Compare(key, c.prevKey) > 0
+	} else if len(c.searchKey) > 0 { // the cursor is still where the last search left it
+		lastSought := c.searchKey[runPrefixLen:]
+		movesForward = bytes.Compare(key, lastSought) >= 0
 	}
-	if !ahead {
+	if !movesForward {
 		return true
 	}
 
-	return c.entry != nil && bytes.Compare(key, c.entry.key()) > 0 && bytes.Compare(key, c.blockKey[runPrefixLen:]) > 0
+	mustAdvance := c.entry != nil && bytes.Compare(key, c.entry.key()) > 0
+	return mustAdvance && c.blockEndsBefore(key)
+}
+
+// blockEndsBefore reports whether the current block's last entry sorts before key.
+func (c *runCursor) blockEndsBefore(key []byte) bool {
+	return bytes.Compare(c.blockKey[runPrefixLen:], key) < 0
+}
+
+// appendBlockKey appends the stored key of a block of this run that ends with lastKey.
+func (c *runCursor) appendBlockKey(dst, lastKey []byte) []byte {
+	dst = append(dst, c.prefix...)
+	return append(dst, lastKey...)
 }
 
 // search moves the cursor to the start of the block in which key belongs. The cursor reads a sorted list of entries
@@ -62,15 +75,14 @@ func (c *runCursor) needsSearch(key []byte) bool {
 // nil. Corruption is an error, unless c.pages.onCorrupt is set: then it is reported there and skipped.
 func (c *runCursor) search(key []byte) error {
 	// A block is stored under c.prefix plus its last key, so the first row at or after c.sought is the right one.
-	c.searchKey = append(c.searchKey[:0], c.prefix...)
-	c.searchKey = append(c.searchKey, key...)
+	c.searchKey = c.appendBlockKey(c.searchKey[:0], key)
 	c.prevKey = nil
 	c.clearEntry()
 
 	if err := c.treeCursor.descend(c.searchKey); err != nil {
 		return c.resumeAfterCorruptPage(err)
 	}
-	searchEnd := *c.treeCursor.position() // a copy of the position, because the cursor may move on
+	searchEnd := *c.treeCursor.position() // a copy, because treeCursor may move on
 
 	if err := c.loadBlockAtOrAfterCursor(); err != nil {
 		return err
@@ -205,6 +217,8 @@ func (c *runCursor) readBlock() blockStatus {
 
 	c.blockKey = key
 	c.pageID = c.treeCursor.position().page.id
+
+	// openBlock salvages what it can of a corrupt block, unless the row's key may be corrupt too.
 	var keyTrusted bool
 	c.block, c.lostEntries, keyTrusted = openBlock(key, value)
 	if !keyTrusted {
@@ -270,21 +284,27 @@ func (m *merger) add(c *runCursor) {
 
 // reorderFirst restores the order after the first cursor has moved, or removes that cursor at the end of its run.
 func (m *merger) reorderFirst() {
-	heads := *m
-	c := heads[0]
+	cursors := *m
+	c := cursors[0]
 	if c.entry == nil {
-		*m = slices.Delete(heads, 0, 1)
+		*m = slices.Delete(cursors, 0, 1)
 		return
 	}
+
+	// Shift the cursors that now precede c to the left. With equal keys, the newer run comes first.
+	key := c.entry.key()
 	i := 0
-	for key := c.entry.key(); i+1 < len(heads); i++ {
-		next := heads[i+1]
-		if order := bytes.Compare(key, next.entry.key()); order < 0 || (order == 0 && c.runIndex > next.runIndex) {
+	for i+1 < len(cursors) {
+		next := cursors[i+1]
+		order := bytes.Compare(key, next.entry.key())
+		isNewer := c.runIndex > next.runIndex
+		if order < 0 || (order == 0 && isNewer) {
 			break
 		}
-		heads[i] = next
+		cursors[i] = next
+		i++
 	}
-	heads[i] = c
+	cursors[i] = c
 }
 
 // advancePast calls advance for each cursor that is at key.

@@ -73,7 +73,12 @@ func (s *salvage) recoverByTrailer(entries []byte, t trailer) {
 			start = (start + end) / 2
 			e = entryIfHeaderIntact(entries[start:end])
 		}
-		if len(e) != end-start || !s.add(e) {
+
+		if len(e) != end-start { // e is nil, or its header disagrees with the trailer
+			s.lost = true
+			continue
+		}
+		if inOrder := s.add(e); !inOrder {
 			s.lost = true
 		}
 	}
@@ -83,10 +88,12 @@ func (s *salvage) recoverByTrailer(entries []byte, t trailer) {
 func (s *salvage) recoverByHeaders(value []byte) bool {
 	for e := entryIfHeaderIntact(value); e != nil; e = entryIfHeaderIntact(value) {
 		if !s.add(e) {
-			return false
+			return false // the entry is out of order, or sorts after s.maxKey
 		}
 		value = value[len(e):]
 	}
+
+	// s.maxKey should be the last entry's key, so it cannot be longer than an entry allows.
 	return len(s.maxKey) <= maxPackedKey
 }
 
@@ -98,7 +105,7 @@ func (s *salvage) add(e entry) bool {
 		return false
 	case e.kind() == kindTombstone:
 		s.entries = appendTombstone(s.entries, e.key())
-	case binary.LittleEndian.Uint32(e[4:]) == e.valueSum():
+	case e.valueIntact():
 		s.entries = append(s.entries, e...)
 	default:
 		s.entries = appendEntry(s.entries, kindCorrupt, e.key(), e.value())
@@ -118,18 +125,27 @@ func entryIfHeaderIntact(b []byte) entry {
 // restoreBlockKey corrects the key of row i, in a copy of the leaf, if the row is a block and its key is corrupt.
 func (p *page) restoreBlockKey(i int) {
 	key, stored := p.key(i), p.value(i)
-	entries, t := splitBlock(stored[min(checksumLen, len(stored)):])
-	if t == nil || t.matches(key) {
+	value, _ := splitChecksum(stored)
+	entries, trailer := splitBlock(value)
+	if trailer == nil || trailer.matches(key) {
+		return // not a block, or its key is intact
+	}
+
+	start, end, _ := trailer.entryRange(trailer.entryCount() - 1)
+	lastEntry := entryIfHeaderIntact(entries[min(start, end):]) // start may be corrupt, but end was checked
+	if _, _, intact := verifyValue(key, stored); intact {
+		return // another kind of row, which only resembles a block
+	}
+	if lastEntry == nil {
 		return
 	}
-	start, end, _ := t.entryRange(t.entryCount() - 1)
-	last := entryIfHeaderIntact(entries[min(start, end):])
-	if _, _, intact := verifyValue(key, stored); intact || last == nil {
-		return
-	}
-	original := slices.Concat(t.prefix(), last.key())
-	if original[0] == prefixBlock && len(original) == len(key) && t.matches(original) {
-		p.buf, p.keyWasCorrupt = bytes.Clone(p.buf), true
+
+	// The trailer's checksum covers the key, so it confirms the reconstruction.
+	original := slices.Concat(trailer.prefix(), lastEntry.key())
+	plausible := original[0] == prefixBlock && len(original) == len(key)
+	if plausible && trailer.matches(original) {
+		p.buf = bytes.Clone(p.buf)
+		p.keyWasCorrupt = true
 		copy(p.key(i), original)
 	}
 }
@@ -158,8 +174,8 @@ func (t *Tree) patchPage(offset int64, mapped, restored []byte) error {
 // the runs consistent. The result is nil if the table has no blocks.
 func (v *View) rebuildManifest(table int) (*manifest, error) {
 	// Each run has a record that counts its blocks, whose key is this prefix followed by the run's ID.
-	prefix := []byte{prefixGroup, prefixBlock, tablePrefix(table)}
-	found, err := v.seekPrefix(prefix)
+	prefix := blockCountPrefix(table)
+	found, err := v.seekPrefix(prefix) // moves v.cur to the first record
 	if err != nil {
 		return nil, err
 	}
@@ -179,7 +195,7 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 		}
 
 		if run.id == baseRunID {
-			m.runs[baseRun] = run
+			m.runs[0] = run // replaces the empty one
 		} else {
 			m.runs = append(m.runs, run)
 		}
@@ -190,6 +206,9 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 	}
 	return m, nil
 }
+
+// blockCountPrefix returns the key prefix of the records that count the blocks in each of a table's runs.
+func blockCountPrefix(table int) []byte { return []byte{prefixGroup, prefixBlock, tablePrefix(table)} }
 
 // readRunInfo decodes the metadata row at the cursor, which gives the ID and the size of one of a table's sorted runs:
 //
@@ -206,7 +225,7 @@ func (c *cursor) readRunInfo(prefix []byte) (run runInfo, ok bool, err error) {
 	// The checksum also covers the key, so verify it before looking at the prefix.
 	value, _, intact := verifyValue(key, stored)
 	if !intact {
-		return runInfo{}, false, c.checksumError(c.position().index)
+		return runInfo{}, false, c.currentRowChecksumError()
 	}
 	if !bytes.HasPrefix(key, prefix) {
 		return runInfo{}, false, nil
@@ -214,7 +233,7 @@ func (c *cursor) readRunInfo(prefix []byte) (run runInfo, ok bool, err error) {
 
 	totals, wellFormed := parseTotals(value)
 	if !wellFormed {
-		return runInfo{}, false, c.checksumError(c.position().index)
+		return runInfo{}, false, c.currentRowChecksumError()
 	}
 	run.id = binary.BigEndian.Uint64(key[len(prefix):])
 	run.blocks = int64(totals.count)
@@ -229,7 +248,7 @@ func (p *packedTable) recount() error {
 		c.treeCursor.onCorrupt = func(*CorruptError) {}
 		err := c.seek(nil)
 		for ; err == nil && c.entry != nil; err = c.nextBlock() {
-			stats.add(c.block, 1)
+			stats.addBlock(c.block)
 		}
 		if err != nil {
 			return err

@@ -22,7 +22,7 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 		return err
 	}
 
-	// A table's rows can be in several parts of the file, each with its own key prefix, so there is one range per part.
+	// A table's rows can be stored under several key prefixes, so [from, to) becomes one range per prefix.
 	ranges := storedRanges(table, packed, from, to)
 
 	// spreadKeys may return more than n keys, so pick from them at even intervals.

@@ -152,7 +152,7 @@ func (t *Tree) VerifyRows(progress func(done, total int64) error) error {
 // VerifyRows reads every row in the view, and returns a *CorruptError for the first corrupt page or row. progress,
 // which must not be nil, is called with byte counts after every 64 KiB, and its error ends the call.
 func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
-	if err := v.cur.descend(nil); err != nil {
+	if err := v.cur.seekFirst(); err != nil {
 		return err
 	}
 
@@ -163,12 +163,14 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 			break
 		}
 
-		// A restored page has a corrupt key that was corrected only in memory.
-		if _, _, intact := verifyValue(key, stored); !intact || v.cur.position().page.keyWasCorrupt {
-			return v.cur.checksumError(v.cur.position().index)
+		// A key that was repaired in memory passes the checksum, but is still corrupt in the file.
+		_, _, intact := verifyValue(key, stored)
+		if !intact || v.cur.position().page.keyWasCorrupt {
+			return v.cur.currentRowChecksumError()
 		}
 
-		if err := meter.add(elementLen + len(key) + len(stored)); err != nil {
+		rowBytes := elementLen + len(key) + len(stored) // an element is bbolt's header for a row
+		if err := meter.add(rowBytes); err != nil {
 			return err
 		}
 		if err := v.cur.next(); err != nil {
@@ -217,7 +219,8 @@ func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total in
 	temp := path + newSuffix
 	h, err := t.copyTo(view, temp, progress)
 	if err == nil {
-		err = install(temp, path, h.db.Close())
+		closeErr := h.db.Close()
+		err = install(temp, path, closeErr) // renames temp, or removes it if closeErr is set
 	}
 	if err != nil {
 		return fmt.Errorf("copy %s to %s: %w", t.path, path, err)

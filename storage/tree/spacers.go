@@ -36,35 +36,48 @@ const (
 )
 
 // rowSpacerKeys returns the stored keys of the spacers that follow a plain row.
-func (x *Tx) rowSpacerKeys(table int, stored, value []byte) (keys [][]byte) {
-	if len(value) >= hugeRowBytes && len(stored)+len(rowSpacerMark) <= maxKeyLen && x.tree.tables[table].hasSpacers() {
-		for i := range byte(rowSpacers) {
-			keys = append(keys, slices.Concat(stored, []byte(rowSpacerMark), []byte{i}))
-		}
+func (x *Tx) rowSpacerKeys(table int, storedKey, value []byte) (keys [][]byte) {
+	isHuge := len(value) >= hugeRowBytes
+	suffixFits := len(storedKey)+len(rowSpacerMark) <= maxKeyLen
+	if !isHuge || !suffixFits || !x.tree.tables[table].hasSpacers() {
+		return nil
+	}
+
+	for i := range byte(rowSpacers) {
+		keys = append(keys, slices.Concat(storedKey, []byte(rowSpacerMark), []byte{i}))
 	}
 	return keys
 }
 
 // insertPlain adds a plain row and its spacers to a packed table.
-func (x *Tx) insertPlain(table int, stored, value []byte) error {
-	err := x.put(stored, value, x.groupDelta(table, stored))
-	for _, key := range x.rowSpacerKeys(table, stored, value) {
-		if err == nil {
-			err = x.putRaw(key, nil)
+func (x *Tx) insertPlain(table int, storedKey, value []byte) error {
+	totals := x.groupDelta(table, storedKey) // the row count and digest that put must update
+	if err := x.put(storedKey, value, totals); err != nil {
+		return err
+	}
+
+	for _, spacerKey := range x.rowSpacerKeys(table, storedKey, value) {
+		if err := x.putRaw(spacerKey, nil); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // removePlain removes a plain row, and its spacers if it has any.
-func (x *Tx) removePlain(table int, stored []byte) (old []byte, found bool, err error) {
-	old, found, err = x.remove(stored, x.groupDelta(table, stored))
-	for _, key := range x.rowSpacerKeys(table, stored, old) {
-		if err == nil {
-			_, _, err = x.remove(key, nil)
+func (x *Tx) removePlain(table int, storedKey []byte) (old []byte, found bool, err error) {
+	totals := x.groupDelta(table, storedKey) // the row count and digest that remove must update
+	old, found, err = x.remove(storedKey, totals)
+	if err != nil {
+		return old, found, err
+	}
+
+	for _, spacerKey := range x.rowSpacerKeys(table, storedKey, old) {
+		if _, _, err := x.remove(spacerKey, nil); err != nil { // spacers belong to no totals
+			return old, found, err
 		}
 	}
-	return old, found, err
+	return old, found, nil
 }
 
 // putSpacers writes the spacers at both ends of a table, if it is a kind of table that has them.
@@ -72,9 +85,12 @@ func (x *Tx) putSpacers(table int) error {
 	if !x.tree.tables[table].hasSpacers() {
 		return nil
 	}
+
 	for i, key := range spacerKeys {
+		// The outermost spacers keep their leaves over half full, so that bbolt does not merge those with a neighbor.
 		var padding []byte
-		if i == 0 || i == len(spacerKeys)-1 {
+		isOutermost := i == 0 || i == len(spacerKeys)-1
+		if isOutermost {
 			padding = make([]byte, x.src.pageSize/2)
 		}
 		if err := x.putRaw(append([]byte{tablePrefix(table)}, key...), padding); err != nil {
@@ -86,13 +102,21 @@ func (x *Tx) putSpacers(table int) error {
 
 // mayHavePlainRows reports whether a table has plain rows other than spacers, or corruption that could hide some.
 func (v *View) mayHavePlainRows(table int) bool {
-	first, _ := scanRange(table, make([]byte, v.tables[table].GroupLen), nil)
+	lowestKey := make([]byte, v.tables[table].GroupLen)
+	first, _ := scanRange(table, lowestKey, nil)
 	for err := v.cur.seek(first); err == nil; err = v.cur.next() {
-		if key, _, ok := v.cur.row(); !ok || key[0] != first[0] {
-			return ok && v.cur.checkWithinLeaf(key) != nil
-		} else if !isSpacer(v.tables, key) {
-			break
+		key, _, ok := v.cur.row()
+		if !ok {
+			return false // the end of the file
+		}
+		if tableOf(key) != table {
+			// The table ends here, unless corruption has put this row in the wrong page.
+			misplaced := v.cur.checkWithinLeaf(key) != nil
+			return misplaced
+		}
+		if !isSpacer(v.tables, key) {
+			return true
 		}
 	}
-	return true
+	return true // the cursor has met corruption
 }

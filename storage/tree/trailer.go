@@ -19,6 +19,9 @@ type trailer []byte
 func (t trailer) entryCount() int { return (len(t) - footerLen) / offsetLen }
 func (t trailer) prefix() []byte  { return t[len(t)-8-runPrefixLen : len(t)-8] }
 
+// keyAndEntriesChecksum returns the first of the two 4-byte checksums that end the trailer.
+func (t trailer) keyAndEntriesChecksum() uint32 { return binary.LittleEndian.Uint32(t[len(t)-8:]) }
+
 // entryRange returns where entry i lies in the block.
 func (t trailer) entryRange(i int) (start, end int, tombstone bool) {
 	if i > 0 {
@@ -36,7 +39,8 @@ func (t trailer) matches(key []byte) bool {
 // appendBlock appends the value of a block with the given stored key.
 func appendBlock(dst, key, entries []byte) []byte {
 	dst = append(dst, entries...)
-	start := len(dst)
+
+	trailerStart := len(dst)
 	for end := 0; end < len(entries); {
 		e := entry(entries[end:])
 		end += e.size()
@@ -46,9 +50,12 @@ func appendBlock(dst, key, entries []byte) []byte {
 		}
 		dst = binary.LittleEndian.AppendUint16(dst, offset)
 	}
-	dst = binary.LittleEndian.AppendUint16(dst, uint16((len(dst)-start)/offsetLen))
-	dst = binary.LittleEndian.AppendUint32(append(dst, key[:runPrefixLen]...), rowChecksum(key, entries))
-	return binary.LittleEndian.AppendUint32(dst, rowChecksum(key, dst[start:]))
+
+	entryCount := (len(dst) - trailerStart) / offsetLen
+	dst = binary.LittleEndian.AppendUint16(dst, uint16(entryCount))
+	dst = append(dst, key[:runPrefixLen]...)
+	dst = binary.LittleEndian.AppendUint32(dst, rowChecksum(key, entries))
+	return binary.LittleEndian.AppendUint32(dst, rowChecksum(key, dst[trailerStart:]))
 }
 
 // blockLen returns the size of a block with these entries.
@@ -84,7 +91,8 @@ func originalChecksum(key, value []byte, sum uint32) uint32 {
 		return sum
 	}
 	if _, t := splitBlock(value); t.matches(key) {
-		return crc32.Update(binary.LittleEndian.Uint32(t[len(t)-8:]), castagnoli, t)
+		// The row's checksum covers key, entries and trailer, so extend that of the first two.
+		return crc32.Update(t.keyAndEntriesChecksum(), castagnoli, t)
 	}
 	return sum
 }

@@ -135,10 +135,15 @@ func (m *image) claimFree(uses []byte) error {
 	}
 
 	id := m.meta.freelist
-	if got, flags := byteOrder.Uint64(raw), byteOrder.Uint16(raw[8:]); got != id || flags != flagFreelist {
-		return m.corruptError(id, "page %d is not the list of free pages: its header has ID %d, kind %#x", id, got, flags)
+	headerID := byteOrder.Uint64(raw)
+	flags := byteOrder.Uint16(raw[headerFlagsOffset:])
+	if headerID != id || flags != flagFreelist {
+		return m.corruptError(id, "page %d is not the list of free pages: its header has ID %d, kind %#x",
+			id, headerID, flags)
 	}
-	if err := m.claim(uses, id, uint64(len(raw)/m.pageSize), pageClaimed); err != nil {
+
+	pageCount := uint64(len(raw) / m.pageSize)
+	if err := m.claim(uses, id, pageCount, pageClaimed); err != nil {
 		return err
 	}
 

@@ -87,21 +87,21 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 	case packed == nil:
 		return v.getRaw(v.storedKey)
 	case packed.defersDeletes:
-		return v.getUnlessMarkedDeleted(packed, key)
+		return v.getUnlessMarkedDeleted(packed, v.storedKey)
 	default:
 		return v.getFromRunsOrPlain(packed, key)
 	}
 }
 
 // getUnlessMarkedDeleted is Get for a table whose deleted rows may still be stored. v.key must be key's stored form.
-func (v *View) getUnlessMarkedDeleted(packed *packedTable, key []byte) (value []byte, found bool, err error) {
-	if packed.isMarkedDeleted(key) {
+func (v *View) getUnlessMarkedDeleted(marks *packedTable, storedKey []byte) (value []byte, found bool, err error) {
+	if marks.isMarkedDeleted(withoutTablePrefix(storedKey)) {
 		return nil, false, nil
 	}
-	if err := v.readAhead(v.storedKey); err != nil {
+	if err := v.readAhead(storedKey); err != nil {
 		return nil, false, err
 	}
-	return v.getRaw(v.storedKey)
+	return v.getRaw(storedKey)
 }
 
 // getFromRunsOrPlain is Get for a table that keeps its small rows in sorted runs. v.key must be key's stored form.
@@ -144,7 +144,7 @@ func (v *View) getRaw(storedKey []byte) (value []byte, found bool, err error) {
 
 	value, _, intact := verifyValue(key, storedValue)
 	if !intact {
-		return nil, false, v.cur.checksumError(v.cur.position().index)
+		return nil, false, v.cur.currentRowChecksumError()
 	}
 	return value, true, nil
 }
@@ -169,11 +169,12 @@ func (v *View) ScanIntact(table int, from, to []byte, fn func(key, value []byte)
 // then skipped. If it is nil, corruption is an error.
 func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []byte) error,
 	deleted func(key []byte, size int) error, damaged func(*CorruptError)) (err error) {
-	packed, err := v.packed(table) // nil unless the table packs its small rows into sorted runs
+	packed, err := v.packed(table) // nil unless the table stores many small rows per bbolt value
 	if err != nil {
 		return err
 	}
 
+	// scan carries the callbacks for any kind of table. For packed rows, yieldRange also fills scan.cursors.
 	scan := &packedScan{onDeleted: deleted}
 	sawCorruption := false
 	if damaged != nil {
@@ -206,13 +207,14 @@ func (v *View) canReuseCursors(packed *packedTable) bool {
 //
 // A row is either plain, with a bbolt value of its own, or packed with others into a sorted run. packed describes the
 // table's runs, and is nil if it has none. scan is the reader for them, which yields nothing unless it is started here.
-func (v *View) yieldRange(table int, packed *packedTable, scan *packedScan, from, to []byte,
+func (v *View) yieldRange(table int, runs *packedTable, scan *packedScan, from, to []byte,
 	fn func(key, value []byte) error) (err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	if packed.hasRowsInRuns() { // false if packed is nil
-		if err := scan.start(packed, from); err != nil {
+	// Point scan at the packed rows. If there are none, it stays empty.
+	if runs.hasRowsInRuns() {
+		if err := scan.start(runs, from); err != nil {
 			return err
 		}
 	}
@@ -223,11 +225,10 @@ func (v *View) yieldRange(table int, packed *packedTable, scan *packedScan, from
 	// A panic in fn is not corruption, so exempt fn from the guard.
 	yield := func(key, value []byte) error { return v.callUnguarded(fn, key, value) }
 
-	allRowsPacked := packed != nil && !packed.hasPlainRows
-	if allRowsPacked {
+	if runs.holdsAllRows() {
 		return ignoreStop(scan.yieldBefore(to, yield))
 	}
-	return ignoreStop(v.scanMerged(table, packed, scan, from, to, yield))
+	return ignoreStop(v.scanMerged(table, runs, scan, from, to, yield))
 }
 
 // callUnguarded passes a row to fn, the callback of a scan, and lets a panic in fn propagate past any readGuard. It
@@ -259,7 +260,7 @@ func (v *View) scanMerged(table int, deleteMarks *packedTable, packedRows *packe
 	storedKey, storedValue, hasRow := plainRows.row()
 	for hasRow && bytes.Compare(storedKey, storedTo) < 0 {
 		if !v.isSpacerOrDeleted(table, deleteMarks, storedKey) { // a spacer is padding
-			key := storedKey[1:] // without the table's prefix
+			key := withoutTablePrefix(storedKey)
 			if err := packedRows.yieldBefore(key, yield); err != nil {
 				return err
 			}
@@ -289,13 +290,13 @@ func (v *View) scanMerged(table int, deleteMarks *packedTable, packedRows *packe
 // verifyAndYield passes the cursor's row, given in its stored form, to yield. A row that fails its checksum is reported
 // to c.onCorrupt instead, or is an error if that is nil.
 func (c *cursor) verifyAndYield(storedKey, storedValue []byte, yield func(key, value []byte) error) error {
-	key := storedKey[1:] // without the table's prefix
+	key := withoutTablePrefix(storedKey)
 	value, _, intact := verifyValue(storedKey, storedValue)
 	if intact {
 		return yield(key, value)
 	}
 
-	damage := c.checksumError(c.position().index)
+	damage := c.currentRowChecksumError()
 	damage.Key = bytes.Clone(key)
 	if c.onCorrupt == nil {
 		return damage
@@ -310,22 +311,26 @@ func (v *View) isSpacerOrDeleted(table int, p *packedTable, storedKey []byte) bo
 	if isSpacer(v.tables, storedKey) {
 		return true
 	}
-	return len(storedKey) > v.tables[table].GroupLen && p.isMarkedDeleted(storedKey[1:])
+	return len(storedKey) > v.tables[table].GroupLen && p.isMarkedDeleted(withoutTablePrefix(storedKey))
 }
 
 // checkScanEnd returns an error if the cursor's row is beyond the end of a scan only because its key may be corrupt.
 // table is the first byte of the scanned keys.
-func (c *cursor) checkScanEnd(table byte, end []byte) error {
+func (c *cursor) checkScanEnd(tableByte byte, end []byte) error {
 	key, stored, _ := c.row()
-	suspect := false
-	if len(stored) <= maxVerifiedNeighborBytes {
-		if _, _, ok := verifyValue(key, stored); ok {
-			return c.checkWithinLeaf(key)
+	mayBeInRange := false
+	if len(stored) <= maxVerifiedNeighborBytes { // a larger row is too costly to verify
+		if _, _, intact := verifyValue(key, stored); intact {
+			return c.checkWithinLeaf(key) // the key is right, but the row could be in the wrong page
 		}
-		suspect = c.onCorrupt == nil && mayBelongTo(table, key, stored)
+
+		// The row is corrupt. That fails a scan without a corruption handler, if the row may be from its table.
+		mayBeInRange = c.onCorrupt == nil && mayBelongTo(tableByte, key, stored)
 	}
-	damage := c.checksumError(c.position().index) // before the next call moves the cursor
-	if suspect || c.nextLeafStartsBefore(end) {
+
+	// Verified or not, the key must be corrupt if the next leaf begins inside the scanned range.
+	damage := c.currentRowChecksumError() // before the next call moves the cursor
+	if mayBeInRange || c.nextLeafStartsBefore(end) {
 		return damage
 	}
 	return nil
@@ -335,36 +340,44 @@ func (c *cursor) checkScanEnd(table byte, end []byte) error {
 // only the group's records, and returns a *CorruptError if they are corrupt.
 func (v *View) Count(table int, prefix []byte) (count uint64, err error) {
 	groups, err := rowCountGroups(v.tables, table, prefix)
-	for _, name := range groups {
-		v.storedKey = append(append(v.storedKey[:0], prefixGroup), name...)
+	if err != nil {
+		return 0, err
+	}
+
+	// Rows that are stored singly and rows that are packed together are counted as separate groups.
+	for _, group := range groups {
+		v.storedKey = append(v.storedKey[:0], prefixGroup)
+		v.storedKey = append(v.storedKey, group...)
 		value, found, err := v.getRaw(v.storedKey)
 		if err != nil {
 			return 0, err
 		}
-		g, ok := parseTotals(value)
-		if found && !ok {
-			return 0, v.cur.checksumError(v.cur.position().index)
+		totals, wellFormed := parseTotals(value)
+		if found && !wellFormed {
+			return 0, v.cur.currentRowChecksumError()
 		}
-		count += g.count
+		count += totals.count
 	}
-	return count, err
+	return count, nil
 }
 
 // rowCountGroups names the group records that count the rows with a prefix: the plain rows, and any packed ones.
 func rowCountGroups(tables []TableSpec, table int, prefix []byte) ([][]byte, error) {
-	packed, err := appendKey([]byte{prefixCount}, tables, table, prefix)
+	packedKey, err := appendKey([]byte{prefixCount}, tables, table, prefix)
 	if err != nil {
 		return nil, err
 	}
+	plainKey := packedKey[1:] // without prefixCount
+
 	switch spec := tables[table]; {
 	case len(prefix) != spec.GroupLen:
 		return nil, fmt.Errorf("table %s: a group of %d bytes; its groups have %d", spec.Name, len(prefix), spec.GroupLen)
 	case !spec.Packable:
-		return [][]byte{packed[1:]}, nil
+		return [][]byte{plainKey}, nil
 	case spec.DeferDeletes:
 		return nil, fmt.Errorf("table %s: a table that defers deletes keeps no row count", spec.Name)
 	case spec.GroupLen == 0:
 		return nil, fmt.Errorf("table %s: a packable table without groups keeps no row count", spec.Name)
 	}
-	return [][]byte{packed[1:], packed}, nil
+	return [][]byte{plainKey, packedKey}, nil
 }
