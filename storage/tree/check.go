@@ -90,7 +90,8 @@ func (c *checker) checkFile(f *os.File) (err error) {
 	return errors.Join(err, c.image.close())
 }
 
-// checkAll checks the meta pages, the format row, every page and row, and finally the group records.
+// checkAll checks the meta pages, the format row, and every page and row. It then compares the rows that it has found
+// with the totals that the file records.
 func (c *checker) checkAll() error {
 	c.checkMetaPages()
 	if err := c.checkFormat(); err != nil {
@@ -124,7 +125,8 @@ func (c *checker) checkMetaPages() {
 	}
 }
 
-// reportTally adds to the report the row counts, the lost rows and the groups that differ from their records.
+// reportTally adds each table's row count to the report. It also reports lost rows, and every difference between the
+// totals that were counted and those that the file records.
 func (c *checker) reportTally() {
 	const includePackedRows = true
 	for _, mismatch := range c.tally.mismatches(includePackedRows) {
@@ -383,8 +385,9 @@ type tallied struct {
 	manifestBlocks  uint64      // blocks of a run, according to the manifest
 }
 
-// addIfWellFormed counts a stored row, so that the rows found can later be compared with the totals that the file records. sum is
-// the row's checksum, which the caller has verified. It returns false if the key or the value is malformed.
+// addIfWellFormed counts a stored row, so that the rows found can later be compared with the totals that the file
+// records. sum is the row's checksum, which the caller has verified. It returns false if the key or the value is
+// malformed.
 func (t *tally) addIfWellFormed(key, value []byte, sum uint32) bool {
 	// Spacers are only padding, and belong to no total.
 	if isSpacer(t.tables, key) {
@@ -462,8 +465,8 @@ func (t *tally) group(prefix []byte) *tallied {
 	return g
 }
 
-// mismatches returns a message for each group whose rows do not match its record. Set packedRows if the rows inside
-// blocks were counted too.
+// mismatches returns a message for each group of rows in which the totals found differ from those that the file
+// records. Set includePackedRows if the rows inside blocks were counted too.
 func (t *tally) mismatches(includePackedRows bool) []string {
 	var messages []string
 	for _, prefix := range slices.Sorted(maps.Keys(t.groups)) {
@@ -492,6 +495,11 @@ func (t *tally) mismatches(includePackedRows bool) []string {
 	return messages
 }
 
+// describeGroup returns a label for error messages, such as "table jobs, group 002a". prefix has one of these forms:
+//
+//	             table byte, group ID
+//	prefixCount, table byte, group ID
+//	prefixBlock, table byte, run ID
 func (t *tally) describeGroup(prefix string) string {
 	kind := "group"
 	if prefix[0] == prefixBlock {

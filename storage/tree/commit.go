@@ -47,8 +47,8 @@ func (t *Tree) rescueCommit(id int) bool {
 	}
 
 	if committed {
-		// The transaction took effect although bbolt rolled it back. bbolt could now reuse pages that open readers still
-		// see, so the next Update must wait for them.
+		// The transaction took effect although bbolt rolled it back. bbolt could now reuse pages that open readers
+		// still see, so the next Update must wait for them.
 		t.handle.readersExposed = true
 	}
 	return committed

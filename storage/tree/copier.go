@@ -208,8 +208,8 @@ func isRebuiltMetadata(storedKey []byte) bool {
 	return storedKey[0] == prefixManifest || bytes.HasPrefix(storedKey, []byte{prefixGroup, prefixCount})
 }
 
-// countCorruptRow adds a row to c.unaccountedCorruptRows, unless it is a block of packed rows that copyRuns can
-// salvage.
+// countCorruptRow counts a row that fails its checksum, or passes it but is malformed. The row goes into
+// c.unaccountedCorruptRows, unless it is a block (many small rows in one value) that copyRuns can salvage.
 func (c *copier) countCorruptRow(key, stored []byte, checksumMatches bool) {
 	// Salvage applies only to a block that fails its checksum, not to one that was written malformed.
 	_, _, keyTrusted := openBlock(key, stored)
@@ -226,7 +226,7 @@ func (c *copier) countCorruptRow(key, stored []byte, checksumMatches bool) {
 	runTotals.found.add(rowHash(originalSum, len(value)))
 }
 
-// valueToCopy returns what the copy stores for an intact, tallied row, or nil to leave the row out.
+// valueToCopy returns what the copy stores for an intact row, or nil to leave the row out.
 func (c *copier) valueToCopy(key, stored []byte) []byte {
 	// A key's first byte is its kind. A prefixGroup row holds the totals of the rows that begin with the rest of
 	// its key.
@@ -251,8 +251,9 @@ func (c *copier) valueToCopy(key, stored []byte) []byte {
 	return stored
 }
 
-// adjustedGroupRecord returns the record for a group of plain rows in a packed table, without the rows that were
-// skipped. Only the records tell which groups these belong to, because their keys may be corrupt.
+// adjustedGroupRecord returns the encoded totals (count and digest) of a group of rows, less the corrupt and deleted
+// rows that the copy leaves out. It returns nil if no row is left. key is prefixGroup followed by the group's key
+// prefix.
 func (c *copier) adjustedGroupRecord(key []byte) []byte {
 	groupPrefix := key[1:]
 	tableByte := groupPrefix[0]
@@ -313,8 +314,8 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 	})
 }
 
-// copyRunBatch appends the next batch of live rows from scan to dest, a table in the copy. They all go into one sorted
-// list of rows, the table's base run.
+// copyRunBatch copies the live rows among the next copyBatchBytes of scan. dest is the writer for a table in the copy.
+// The rows are appended to that table's only run (sorted list of rows), which has the index baseRun.
 func (c *copier) copyRunBatch(dest *packedTx, scan *packedScan) error {
 	dest.manifestChanged = true // makes the commit store the run's new size
 	w := dest.newRunWriter(baseRun)

@@ -108,7 +108,8 @@ func parsePageHeader(id uint64, raw []byte) page {
 	return page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
 }
 
-// verifyAndRepair verifies p. In a write transaction, it also stores any block key that the verification has corrected.
+// verifyAndRepair verifies p, and repairs corrupt keys of blocks from the copy in their values. In a write transaction,
+// it also stores the repair. firstKey, which may be nil, only tells whether the page's first row can be a block.
 func (s *source) verifyAndRepair(p *page, firstKey []byte) error {
 	id := p.id
 	raw := p.buf
@@ -125,8 +126,8 @@ func (s *source) verifyAndRepair(p *page, firstKey []byte) error {
 	return nil
 }
 
-// rememberVerified lets later loads of p skip verification. A reader keeps only its latest leaves, and none with a
-// corrected key, because that correction exists only in p.
+// rememberVerified lets later loads of p skip verification. A write transaction remembers every page. A read
+// transaction remembers every branch, but only its latest leaves.
 func (s *source) rememberVerified(p *page) {
 	keepUntilTxEnds := s.writing || !p.leaf
 	if keepUntilTxEnds {
@@ -207,7 +208,7 @@ func (c *cursor) row() (key, value []byte, ok bool) {
 	return l.page.key(l.index), l.page.value(l.index), true
 }
 
-// position returns the last level of the path, which between calls is the leaf's.
+// position returns the page and index at the end of the cursor's path. Between calls, that page is a leaf.
 func (c *cursor) position() *level { return &c.path[c.depth-1] }
 
 // descend moves to the leaf in which key belongs, and to its first row at or after key. Unlike seek, it stays in that
@@ -359,8 +360,8 @@ func (s *source) inOrder(p, q *page) bool {
 	return p.count == 0 || q.count == 0 || bytes.Compare(p.key(p.count-1), q.key(0)) < 0
 }
 
-// maxVerifiedNeighborBytes is the size of the largest row that is verified only because a search ended beside it. One large
-// plain row can be the neighbour of millions of packed ones.
+// maxVerifiedNeighborBytes is the size of the largest row that is verified only because a search ended beside it. One
+// large plain row can be the neighbour of millions of packed ones.
 const maxVerifiedNeighborBytes = 64 << 10
 
 // verifyAdjacentRows checks that corruption does not hide key. A nil result does not say whether the key exists. The
@@ -392,9 +393,8 @@ func mayBelongTo(prefix byte, key, stored []byte) bool {
 	return ok
 }
 
-// nextLeafStartsBefore reports whether the cursor is at the last row of its leaf and the next leaf begins before end.
-// If so, that row can appear to lie after end only because its key is corrupt. Other rows need no such check, because
-// the order within a leaf is verified. The cursor is unusable afterwards.
+// nextLeafStartsBefore reports whether the cursor is at the last row of its leaf, and the next leaf begins before end.
+// A scan uses it to detect a corrupt key that has made it stop early. The cursor is unusable afterwards.
 func (c *cursor) nextLeafStartsBefore(end []byte) bool {
 	if l := c.position(); l.index+1 < l.page.count {
 		return false // the order of the keys within a leaf is already verified

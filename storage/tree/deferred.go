@@ -16,7 +16,7 @@ const (
 	minDeadToLiveRatio  = 7       // a leaf is rewritten once it has this many times as many deleted bytes as live ones
 	sweptMarks          = 16      // marks whose leaves a transaction revisits
 	forcedMarks         = 256     // marks that RemoveDeleted removes
-	maxForcedSweepBytes = 1 << 20 // bytes of leaves that RemoveDeleted rewrites; the copies need space before the originals are freed
+	maxForcedSweepBytes = 1 << 20 // of leaves per RemoveDeleted; the copies need space before the originals are freed
 	joinedPages         = 8       // size in pages up to which RemoveDeleted joins leaves
 	dropAfter           = 128     // leaves that a transaction visits before it unmaps their pages
 )
@@ -125,7 +125,7 @@ func (p *packedTx) findLeaf(storedKey []byte) (*cursor, error) {
 	return &p.probe.cur, err
 }
 
-// removeRowsAndMarks removes the plain rows with these stored keys, and their marks. removed is true on success.
+// removeRowsAndMarks removes the rows with these keys, and the entries that mark them as deleted.
 func (p *packedTx) removeRowsAndMarks(storedKeys [][]byte) error {
 	for _, storedKey := range storedKeys {
 		if err := p.removeRowAndMark(storedKey); err != nil {
@@ -152,7 +152,7 @@ type leafContents struct {
 }
 
 // inspectLeaf finds the deleted rows in a leaf page: the one with deletedKey, and those of the same table that are
-// already marked as deleted. The first byte of each key identifies its table.
+// already marked as deleted. It also reports whether they take far more space than the table's live rows in the leaf.
 func (p *packedTx) inspectLeaf(leaf *page, deletedKey []byte) (contents leafContents) {
 	var deadBytes, liveBytes int
 	for i := range leaf.count {
@@ -272,7 +272,8 @@ func (c *markCollector) add(key, _ []byte) error {
 	return nil
 }
 
-// visit counts an entry of the scan, and returns ErrStop at a limit.
+// visit counts one entry of a scan for deletion marks. Once c.add has collected enough marks, or too many entries were
+// visited, it saves key for the next scan and returns ErrStop.
 func (c *markCollector) visit(key []byte, _ int) error {
 	// The scan also passes the tombstones of removed marks, so the number of entries visited is limited as well.
 	const visitsPerMark = 64
@@ -343,7 +344,8 @@ func (t *Tree) countMarks(table int) (marks, rows uint64, err error) {
 	return marks, rows, err
 }
 
-// sweepTable runs forceSweep, and records in t.futile whether it made progress. The caller must hold t.merging.
+// sweepTable frees some of a table's rows that are marked as deleted. It counts the passes over the table that free
+// nothing, so that removeDeleted can give up. The caller must hold t.merging.
 func (t *Tree) sweepTable(table int) error {
 	removed, reachedEnd, err := t.forceSweep(table, maxForcedSweepBytes)
 	if errors.Is(err, syscall.ENOSPC) { // a single leaf may still fit, and frees pages for the next ones
@@ -379,8 +381,8 @@ func (f *futileSweeps) resetIfChanged(marks uint64) {
 // only when it has reached the table's end twice.
 func (f *futileSweeps) triedEveryMark() bool { return f.passesWithoutProgress >= 2 }
 
-// forceSweep removes the next marked rows in one transaction, which rewrites up to about maxBytes of leaves. ended
-// reports whether it reached the last mark. It takes t.writer, and does not need t.merging.
+// forceSweep removes the next rows that are marked as deleted, in one transaction that rewrites up to about maxBytes of
+// leaves. reachedEnd reports whether it got to the last such row. It takes t.writer, and does not need t.merging.
 func (t *Tree) forceSweep(table, maxBytes int) (removed, reachedEnd bool, err error) {
 	err = t.Update(func(x *Tx) error {
 		marks, err := x.packed(table)
@@ -435,8 +437,8 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 func (c *cursor) parentID() uint64 { return c.path[max(c.depth-2, 0)].page.id }
 
 // readAhead asks the kernel to read a row's pages in one piece, because bbolt has turned off the kernel's own
-// read-ahead. While lookups ascend, it requests the row's whole leaf and the following ones instead. storedKey is the
-// row's key with its table's prefix.
+// read-ahead. During sequential lookups, it requests the row's whole leaf and the following ones instead. storedKey is
+// the row's key with its table's prefix.
 func (v *View) readAhead(storedKey []byte) (err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)

@@ -20,7 +20,8 @@ type editBuffer struct {
 	spare      []edit
 }
 
-// add buffers e. If its key does not follow the last one, it starts a new segment, after merging those of similar size.
+// add appends e to the buffer, which is a stack of segments, each sorted by key. If e does not sort after the last
+// edit, it starts a new segment.
 func (b *editBuffer) add(e edit) {
 	n := len(b.edits)
 	outOfOrder := n > 0 && bytes.Compare(e.key(), b.edits[n-1].key()) <= 0
@@ -42,6 +43,7 @@ func (b *editBuffer) topNeedsMerge() bool {
 	return top > 0 && 2*len(b.segment(top)) >= len(b.segment(top-1))
 }
 
+// segment returns the i-th sorted part of b.edits. b.boundaries[i] is where part i ends and part i+1 begins.
 func (b *editBuffer) segment(i int) []edit {
 	start, end := 0, len(b.edits)
 	if i > 0 {
@@ -77,7 +79,7 @@ func (b *editBuffer) mergeTop() {
 	b.boundaries = b.boundaries[:top-1]
 }
 
-// get returns the latest entry for key, or nil.
+// get returns the latest entry for key, or nil. It searches the buffer's sorted segments, newest first.
 func (b *editBuffer) get(key []byte) entry {
 	compareKey := func(e edit, key []byte) int { return bytes.Compare(e.key(), key) }
 	for i := b.segmentCount() - 1; i >= 0; i-- {

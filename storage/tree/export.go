@@ -20,7 +20,7 @@ func (v *View) WriteTo(w io.Writer) (int64, error) {
 type freePageZeroer struct {
 	w              io.Writer
 	image          image
-	freelistClaims []byte // by page: pageUnclaimed if it is not free
+	freelistClaims []byte // by page: pageClaimed if it is free
 	offset         int64
 	buf            []byte
 	err            error
@@ -62,7 +62,8 @@ func (b *freePageZeroer) zeroFreePages() {
 	}
 }
 
-// findFree fills b.free from the free list that metaPage refers to.
+// findFree fills b.freelistClaims, which has one byte per page: pageClaimed if the page is free, and otherwise 0.
+// metaPage locates the list of free pages.
 func (b *freePageZeroer) findFree(metaPage []byte) error {
 	img := &b.image
 	var ok bool

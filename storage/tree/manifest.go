@@ -49,6 +49,9 @@ func (m *manifest) encode() []byte {
 	return dst
 }
 
+// parseManifest decodes a table's list of sorted runs, and reports whether it is valid. The sizes in bytes are:
+//
+//	| count of losses to corruption 8 | one or more runs, oldest first, runInfoLen each |
 func parseManifest(value []byte) (m *manifest, ok bool) {
 	const lossesLen = 8
 	runsLen := len(value) - lossesLen
@@ -86,7 +89,7 @@ func (m *manifest) appendEmptyRun() int {
 	return len(m.runs) - 1
 }
 
-// dropEmptyRuns removes empty runs, except the base run and targets of merges.
+// dropEmptyRuns removes empty runs from the list, except the oldest (index 0) and those that a merge is filling.
 func (m *manifest) dropEmptyRuns() {
 	for i := len(m.runs) - 1; i > 0; i-- {
 		// Only the sources of a merge are flagged as merging. They directly follow their target.
@@ -105,7 +108,8 @@ func (m *manifest) merges(yield func(target, end int) bool) {
 	}
 }
 
-// newestMerge returns the newest merge among the first n runs. end is 0 if there is none.
+// newestMerge finds the newest unfinished merge among the first n runs. Its output is m.runs[target], and its inputs
+// are m.runs[target+1:end]. Only inputs are flagged as merging. end is 0 if there is no merge.
 func (m *manifest) newestMerge(n int) (target, end int) {
 	// Go back to the last input.
 	end = n

@@ -17,6 +17,7 @@ type packing struct {
 	scatter           bool // send most spans to a new run even if they are dense
 }
 
+// defaultPacking returns the size limits for tables that pack small rows into blocks, which form sorted runs.
 func defaultPacking(pageSize int) packing {
 	const blocksPerPage, maxBlockBytes, keyAllowance = 4, 16 << 10, 64
 	blockBytes := min(pageSize/blocksPerPage, maxBlockBytes) - keyAllowance
@@ -80,7 +81,8 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 	return true, nil
 }
 
-// advanceMerge moves about maxBytes in the merge with this ID, unless it has ended.
+// advanceMerge continues a merge of a table's sorted runs: it moves about maxBytes from the newer runs into the oldest
+// of them, the target. It does nothing if that merge has ended.
 func (x *Tx) advanceMerge(id mergeID, maxBytes int) error {
 	table, err := x.packed(id.table)
 	if err != nil {
@@ -205,7 +207,8 @@ func (p *packedTx) newRewrite(target, end int) *rewrite {
 // newMergeIntoOldest returns a rewrite that merges the table's first runCount runs into the oldest one.
 func (p *packedTx) newMergeIntoOldest(runCount int) *rewrite { return p.newRewrite(baseRun, runCount) }
 
-// skipTo leaves the entries before key in their runs.
+// skipTo advances each source run of the merge to key, without merging the entries that it passes. It then has their
+// cursors in r.sources, ordered by their current keys.
 func (r *rewrite) skipTo(key []byte) error {
 	r.sources = r.sources[:0]
 	for _, w := range r.sourceWriters() {
@@ -250,8 +253,8 @@ func (r *rewrite) mergeThrough(last []byte, maxBytes int) (done bool, err error)
 	return true, nil
 }
 
-// apply moves the edits of span into the target, together with all entries between them. span must be sorted by key and
-// not empty.
+// apply writes the edits in span to the merge's target run, together with the source runs' entries that sort between
+// them. span must be sorted by key and not empty.
 func (r *rewrite) apply(span []edit) error {
 	if err := r.skipTo(span[0].key()); err != nil {
 		return err
@@ -272,8 +275,8 @@ func (r *rewrite) apply(span []edit) error {
 	return nil
 }
 
-// putAndAdvance makes e, a row or a tombstone, the only version of its key in the runs that are being merged. It removes the key
-// from all of them, and writes e to the oldest, the target. Successive keys must ascend.
+// putAndAdvance makes e, a row or a tombstone, the only version of its key in the runs that are being merged. It
+// removes the key from all of them, and writes e to the oldest, the target. Successive keys must ascend.
 func (r *rewrite) putAndAdvance(e entry) error {
 	key := e.key()
 	dropFromRun := func(c *runCursor) error { return r.writerOf(c).dropEntry() }

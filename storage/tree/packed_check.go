@@ -53,7 +53,7 @@ func (r *packedRows) ensureScanStarted() (err error) {
 	return err
 }
 
-// deliverRow tallies one packed row and passes it to Check's callback, unless it is a deferred-delete mark.
+// deliverRow counts one entry of a table's sorted runs, and passes it to Check's callback if it is a row.
 func (r *packedRows) deliverRow(key, value []byte) error {
 	t := &r.checker.tally
 	spec := &t.tables[r.table]
@@ -132,7 +132,8 @@ func (m *manifest) ensureRun(id uint64) {
 	}
 }
 
-// addManifest records how many blocks each run should have, and reports whether the manifest is valid.
+// addManifest decodes a table's manifest (its list of sorted runs), and reports whether it is valid. It notes how many
+// blocks each run should have, and how many losses to corruption the table has had.
 func (t *tally) addManifest(key, value []byte) bool {
 	m, ok := parseManifest(value)
 	const keyLen = 2 // prefixManifest and the table's byte
@@ -157,7 +158,8 @@ func (t *tally) expectRuns(table int, m *manifest) {
 	t.addManifest(manifestKey(table), m.encode())
 }
 
-// addBlock counts a block and its corrupt rows, and reports whether the block is well-formed.
+// addBlock counts a block (many rows in one value) and its corrupt rows, and reports whether it is well-formed. Its key
+// consists of prefixBlock, the table's byte and a run's ID, runPrefixLen bytes in all, and then its last row's key.
 func (t *tally) addBlock(key, value []byte, checksum uint32) bool {
 	if len(key) < runPrefixLen || !t.isTable(key[1]) {
 		return false

@@ -23,7 +23,8 @@ type packedTable struct {
 // maxLookupCursors bounds the memory of packedTable.cursorsByPrefix.
 const maxLookupCursors = 16 << 10
 
-// packed returns the runs of a table, or nil if it is not packed.
+// packed returns the cached reader for a packed table, one that stores many small rows per bbolt value. It returns nil
+// if the table's spec does not allow packing, or if the table has not been packed yet.
 func (v *View) packed(table int) (*packedTable, error) {
 	if v.isClosed() {
 		return nil, ErrClosed
@@ -45,7 +46,8 @@ func (v *View) packed(table int) (*packedTable, error) {
 	return p, err
 }
 
-// loadPacked is packed without the cache. It rebuilds an unreadable manifest in memory if it can.
+// loadPacked returns a new reader for a table's sorted runs, or nil if it has none. If the manifest, which lists the
+// runs, is unreadable, it tries to rebuild it in memory.
 func (v *View) loadPacked(table int) (p *packedTable, err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
@@ -66,7 +68,7 @@ func (v *View) loadPacked(table int) (p *packedTable, err error) {
 	return p, nil
 }
 
-// readManifest returns nil for a table that is not packed.
+// readManifest returns the stored list of a table's sorted runs, or nil if the table has none.
 func (v *View) readManifest(table int) (*manifest, error) {
 	if err := v.cur.descend(manifestKey(table)); err != nil {
 		return nil, err

@@ -71,7 +71,8 @@ type page struct {
 
 func (p *page) element(i int) []byte { return p.buf[headerLen+elementLen*i:][:elementLen] }
 
-// key returns the key of element i.
+// key returns the key of element i. An element locates its key with two 4-byte fields: the distance from the element to
+// the key, and the key's length. In a leaf, flags precede them.
 func (p *page) key(i int) []byte {
 	e := p.element(i)
 	if p.leaf {
@@ -195,8 +196,11 @@ func (p *page) verifyHeader(isRoot bool) error {
 	return nil
 }
 
-// verifyElement reports whether element i is well-formed and its key begins at start, and returns the key and where its
-// content ends.
+// verifyElement reports whether element i is well-formed and its key begins at the offset start. It returns the key,
+// and the offset after the key and value. An element's fields, with their sizes in bytes, are:
+//
+//	leaf:   | flags 4 | distance to the key 4 | key length 4 | value length 4 |
+//	branch:           | distance to the key 4 | key length 4 | child page 8   |
 func (p *page) verifyElement(i, start int) (key []byte, end int, ok bool) {
 	e := p.element(i)
 	var distance, keyLen, valueLen int

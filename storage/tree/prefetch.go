@@ -83,7 +83,8 @@ type leafPrefetcher struct {
 	windowSize   int    // number of leaves in the last request
 }
 
-// prefetchNextLeaves is called when the walk has moved on to another leaf below the branch l.
+// prefetchNextLeaves reads ahead of a sequential walk that has just moved to the leaf at branch.index. The window of
+// requested leaves doubles with each request, up to maxAhead.
 func (p *leafPrefetcher) prefetchNextLeaves(s *source, branch *level) {
 	// A scan makes no call for a branch's first leaf, so it shows up in the next branch at index 1.
 	enteredNextBranch := p.parent != branch.page.id && p.windowSize > 0 && branch.index == 1

@@ -53,8 +53,8 @@ func (x *Tx) putUnpacked(table int, storedKey, value []byte) error {
 // tables that later versions have added.
 func (s *TableSpec) packsOnFirstWrite() bool { return s.Packable && s.Stage > 0 }
 
-// resolveKey returns the key that bbolt sees, which is valid until the next call, and the table's sorted runs, or nil if
-// the table is not packed.
+// resolveKey returns the key that bbolt sees, which is valid until the next call, and the table's sorted runs, or nil
+// if the table is not packed.
 func (x *Tx) resolveKey(table int, key []byte) (storedKey []byte, tableRuns *packedTx, err error) {
 	if x.key, err = appendKey(x.key[:0], x.tree.tables, table, key); err != nil {
 		return nil, nil, err
@@ -63,7 +63,8 @@ func (x *Tx) resolveKey(table int, key []byte) (storedKey []byte, tableRuns *pac
 	return x.key, tableRuns, err
 }
 
-// registerLazyTables adds the tables up to a stage to the format row. It never shortens the list.
+// registerLazyTables extends the file's list of tables, the format row, to all tables whose Stage is at most stage.
+// Stage numbers the versions that have added tables. It never shortens the list.
 func (x *Tx) registerLazyTables(stage int) error {
 	tables := x.tree.tables
 	for tables[len(tables)-1].Stage > stage {
@@ -87,7 +88,8 @@ func (x *Tx) registerLazyTables(stage int) error {
 	return x.putRaw(formatKey, appendFormat(nil, tables))
 }
 
-// Delete removes a row and returns its value, which is unverified and valid inside the transaction.
+// Delete removes a row and returns its value, without verifying the checksum. The value is valid during the
+// transaction. For a table with DeferDeletes, Delete fails: call Discard instead.
 func (x *Tx) Delete(table int, key []byte) (old []byte, found bool, err error) {
 	storedKey, tableState, err := x.resolveKey(table, key) // storedKey is key with the table's prefix
 	if err != nil {
@@ -213,7 +215,8 @@ func (x *Tx) getPackedOrPlain(tableRuns *packedTx, key, storedKey []byte) (value
 	return nil, false, inRuns.corruption
 }
 
-// Count is like View.Count, but includes this transaction's writes.
+// Count returns the number of rows whose keys begin with prefix, including this transaction's writes. prefix must have
+// the table's GroupLen bytes, because the file stores a count for each such prefix.
 func (x *Tx) Count(table int, prefix []byte) (count uint64, err error) {
 	groups, err := rowCountGroups(x.tree.tables, table, prefix)
 	if err != nil {

@@ -70,11 +70,12 @@ func (c *runCursor) appendBlockKey(dst, lastKey []byte) []byte {
 	return append(dst, lastKey...)
 }
 
-// search moves the cursor to the start of the block in which key belongs. The cursor reads a sorted list of entries
-// that is divided into blocks, each stored as one row of the B+ tree. If key is beyond the last block, c.entry becomes
-// nil. Corruption is an error, unless c.pages.onCorrupt is set: then it is reported there and skipped.
+// search sets c.entry to the first entry of the block in which key belongs, or to nil if key is beyond the last block.
+// c reads a run: a sorted list of entries, divided into blocks, each of which is one row of the B+ tree.
+//
+// Corruption is an error, unless c.treeCursor.onCorrupt is set: then it is reported there and skipped.
 func (c *runCursor) search(key []byte) error {
-	// A block is stored under c.prefix plus its last key, so the first row at or after c.sought is the right one.
+	// A block is stored under c.prefix plus its last key, so the first row at or after c.searchKey is the right one.
 	c.searchKey = c.appendBlockKey(c.searchKey[:0], key)
 	c.prevKey = nil
 	c.clearEntry()
@@ -169,15 +170,16 @@ func (c *runCursor) nextBlock() error {
 	return c.loadBlock()
 }
 
-// leaveBlock moves c.pages to the next stored row, without loading it.
+// leaveBlock moves c.treeCursor to the next stored row, without loading it.
 func (c *runCursor) leaveBlock() error {
 	err := c.treeCursor.next()
 	c.clearEntry()
 	return c.tolerateCorruption(err)
 }
 
-// loadBlock moves to the first entry of the block at c.pages. The caller must have cleared c.entry, which stays nil at
-// the end of the run. A corrupt block is passed to c.pages.onCorrupt and skipped, or is an error if that is nil.
+// loadBlock moves to the first entry of the block at c.treeCursor. The caller must have cleared c.entry, which stays
+// nil at the end of the run. A corrupt block is passed to c.treeCursor.onCorrupt and skipped, or is an error if that is
+// nil.
 func (c *runCursor) loadBlock() error {
 	for {
 		switch c.readBlock() {
@@ -207,8 +209,8 @@ const (
 	runEnded                        // the run has no more blocks
 )
 
-// readBlock decodes the B+ tree row at c.pages into c.block, and reports whether it continues the cursor's run. A run
-// is a sorted list of entries. It is stored in blocks, one per row, whose keys begin with c.prefix.
+// readBlock decodes the B+ tree row at c.treeCursor into c.block, and reports whether it continues the cursor's run. A
+// run is a sorted list of entries. It is stored in blocks, one per row, whose keys begin with c.prefix.
 func (c *runCursor) readBlock() blockStatus {
 	key, value, ok := c.treeCursor.row()
 	if !ok {

@@ -37,7 +37,7 @@ func salvageBlock(key, value []byte) (entries []byte, lost, ok bool) {
 	if trailerIntact {
 		s.recoverByTrailer(entryBytes, blockTrailer)
 	} else {
-		// Without the offsets, walk from one entry's header to the next. The entries must ascend up to s.lastKey.
+		// Without the offsets, walk from one entry's header to the next. The entries must ascend up to s.maxKey.
 		entriesFitKey := s.recoverByHeaders(value)
 		if !entriesFitKey {
 			return nil, true, false
@@ -84,7 +84,8 @@ func (s *salvage) recoverByTrailer(entries []byte, t trailer) {
 	}
 }
 
-// recoverByHeaders adds the entries before the first corrupt header, and reports whether they fit the block's key.
+// recoverByHeaders adds a block's entries up to the first corrupt header. It returns false if the block's key, from
+// which s.maxKey is taken, cannot be trusted.
 func (s *salvage) recoverByHeaders(value []byte) bool {
 	for e := entryIfHeaderIntact(value); e != nil; e = entryIfHeaderIntact(value) {
 		if !s.add(e) {
@@ -97,7 +98,8 @@ func (s *salvage) recoverByHeaders(value []byte) bool {
 	return len(s.maxKey) <= maxPackedKey
 }
 
-// add keeps an entry with a verified header, unless it is out of order.
+// add appends e, whose header and key are intact, to the salvaged entries. If its value is corrupt, it is kept as
+// kindCorrupt. add returns false, and skips e, if its key is out of order or above s.maxKey.
 func (s *salvage) add(e entry) bool {
 	outOfOrder := s.prevKey != nil && bytes.Compare(s.prevKey, e.key()) >= 0
 	switch {
@@ -122,7 +124,9 @@ func entryIfHeaderIntact(b []byte) entry {
 	return firstEntry(b)
 }
 
-// restoreBlockKey corrects the key of row i, in a copy of the leaf, if the row is a block and its key is corrupt.
+// restoreBlockKey repairs the key of row i, in a copy of the leaf, if the row is a block and its key is corrupt. A
+// block's value is a list of entries and a trailer. Its key is a prefix, which the trailer repeats, plus its last
+// entry's key.
 func (p *page) restoreBlockKey(i int) {
 	key, stored := p.key(i), p.value(i)
 	value, _ := splitChecksum(stored)

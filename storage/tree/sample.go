@@ -12,10 +12,11 @@ type storedRange struct {
 	prefixLen  int
 }
 
-// Sample calls fn for at most n keys of a table from key from to before key to, which must not be nil. They are spread
-// evenly over the space that those rows take, so a prefix with a tenth of the bytes gets about a tenth of the keys. It
-// reads fewer than n pages per level of the tree. The keys are hints in no order: a row may be deleted, and a key need
-// not be well-formed.
+// Sample calls fn for at most n of a table's keys in [from, to). The bound to must not be nil. The keys are spread
+// evenly by size, so a prefix with a tenth of the bytes gets about a tenth of them.
+//
+// The keys are unsorted and unverified: one may be malformed, or belong to a deleted row. Sample reads fewer than n
+// pages per level of the tree.
 func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) error {
 	packed, err := v.packed(table) // nil unless the table packs its small rows into sorted runs
 	if err != nil {

@@ -213,8 +213,8 @@ func (t *Tree) CopyFile(path string) error { return t.CopyFileAt(t.View, path, n
 // Viewer is Tree.View, or a function that calls it at a moment of its choice.
 type Viewer = func(func(*View) error) error
 
-// CopyFileAt is CopyFile for the state that view selects. progress, unless nil, is called with bytes, and its error
-// ends the call.
+// CopyFileAt writes a verified, compacted copy of the tree, and atomically renames it to path. view opens the read
+// transaction to copy from. progress, unless nil, is called with byte counts, and its error ends the call.
 func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total int64) error) error {
 	temp := path + newSuffix
 	h, err := t.copyTo(view, temp, progress)

@@ -35,7 +35,8 @@ const (
 	rowSpacerMark = "\xff\xffspacer"
 )
 
-// rowSpacerKeys returns the stored keys of the spacers that follow a plain row.
+// rowSpacerKeys returns the keys of a row's spacers, or nil if it has none. Spacers are empty rows after a huge one.
+// They keep the next huge row out of its leaf page, which bbolt rewrites whole on any change.
 func (x *Tx) rowSpacerKeys(table int, storedKey, value []byte) (keys [][]byte) {
 	isHuge := len(value) >= hugeRowBytes
 	suffixFits := len(storedKey)+len(rowSpacerMark) <= maxKeyLen
@@ -49,7 +50,8 @@ func (x *Tx) rowSpacerKeys(table int, storedKey, value []byte) (keys [][]byte) {
 	return keys
 }
 
-// insertPlain adds a plain row and its spacers to a packed table.
+// insertPlain stores a row as a bbolt value of its own. After a huge row, it adds spacers: empty rows that keep other
+// huge rows out of its leaf page.
 func (x *Tx) insertPlain(table int, storedKey, value []byte) error {
 	totals := x.groupDelta(table, storedKey) // the row count and digest that put must update
 	if err := x.put(storedKey, value, totals); err != nil {
@@ -64,7 +66,7 @@ func (x *Tx) insertPlain(table int, storedKey, value []byte) error {
 	return nil
 }
 
-// removePlain removes a plain row, and its spacers if it has any.
+// removePlain removes a row that has a bbolt value of its own, and any spacers (padding rows) that follow it.
 func (x *Tx) removePlain(table int, storedKey []byte) (old []byte, found bool, err error) {
 	totals := x.groupDelta(table, storedKey) // the row count and digest that remove must update
 	old, found, err = x.remove(storedKey, totals)
@@ -80,7 +82,8 @@ func (x *Tx) removePlain(table int, storedKey []byte) (old []byte, found bool, e
 	return old, found, nil
 }
 
-// putSpacers writes the spacers at both ends of a table, if it is a kind of table that has them.
+// putSpacers writes dummy rows at both ends of a table, if it needs them. They keep its huge rows from sharing a leaf
+// page with other tables, and being rewritten whenever those change.
 func (x *Tx) putSpacers(table int) error {
 	if !x.tree.tables[table].hasSpacers() {
 		return nil
@@ -100,7 +103,8 @@ func (x *Tx) putSpacers(table int) error {
 	return nil
 }
 
-// mayHavePlainRows reports whether a table has plain rows other than spacers, or corruption that could hide some.
+// mayHavePlainRows reports whether a table has a row with a bbolt value of its own, or corruption that could hide one.
+// Spacers, which are only padding, do not count.
 func (v *View) mayHavePlainRows(table int) bool {
 	lowestKey := make([]byte, v.tables[table].GroupLen)
 	first, _ := scanRange(table, lowestKey, nil)

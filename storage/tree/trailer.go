@@ -36,7 +36,10 @@ func (t trailer) matches(key []byte) bool {
 	return t != nil && rowChecksum(key, t[:len(t)-4]) == binary.LittleEndian.Uint32(t[len(t)-4:])
 }
 
-// appendBlock appends the value of a block with the given stored key.
+// appendBlock appends the value of a block with the given stored key: the entries, and a trailer with these fields and
+// sizes in bytes. Both checksums also cover the key.
+//
+//	| end offset of each entry 2 | entry count 2 | key prefix 10 | entries' checksum 4 | trailer's checksum 4 |
 func appendBlock(dst, key, entries []byte) []byte {
 	dst = append(dst, entries...)
 
@@ -84,8 +87,8 @@ func splitBlock(value []byte) (entries []byte, t trailer) {
 	return value[:n:n], value[n:]
 }
 
-// originalChecksum returns the checksum with which a row was written. That is sum, the stored checksum, unless the row
-// is a block with an intact trailer, from which it is recomputed.
+// originalChecksum returns the checksum with which a row was written. The stored one, sum, may have been corrupted
+// since. It can be recomputed only for a block with an intact trailer. For any other row, the result is sum.
 func originalChecksum(key, value []byte, sum uint32) uint32 {
 	if key[0] != prefixBlock {
 		return sum

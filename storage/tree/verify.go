@@ -124,7 +124,8 @@ func (m *image) claim(uses []byte, id, n uint64, use byte) error {
 	return nil
 }
 
-// claimFree validates the free list, and claims both the pages that it lists and those that store it.
+// claimFree validates the list of free pages, and marks both the pages that it lists and those that store it. uses has
+// one byte per page of the file. Marking a page twice is an error, which detects a page with two owners.
 func (m *image) claimFree(uses []byte) error {
 	if m.meta.freelist == noFreelist {
 		return m.corruptFile("it has no list of free pages")

@@ -93,7 +93,7 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 	}
 }
 
-// getUnlessMarkedDeleted is Get for a table whose deleted rows may still be stored. v.key must be key's stored form.
+// getUnlessMarkedDeleted returns a row's value. A row that is still stored but listed in marks counts as absent.
 func (v *View) getUnlessMarkedDeleted(marks *packedTable, storedKey []byte) (value []byte, found bool, err error) {
 	if marks.isMarkedDeleted(withoutTablePrefix(storedKey)) {
 		return nil, false, nil
@@ -104,7 +104,8 @@ func (v *View) getUnlessMarkedDeleted(marks *packedTable, storedKey []byte) (val
 	return v.getRaw(storedKey)
 }
 
-// getFromRunsOrPlain is Get for a table that keeps its small rows in sorted runs. v.key must be key's stored form.
+// getFromRunsOrPlain is Get for a table that keeps its small rows in sorted runs. v.storedKey must be key's stored
+// form.
 func (v *View) getFromRunsOrPlain(packed *packedTable, key []byte) (value []byte, found bool, err error) {
 	inRuns, pageErr := packed.get(key)
 	if inRuns.entry.live() && inRuns.corruption == nil {
@@ -205,8 +206,8 @@ func (v *View) canReuseCursors(packed *packedTable) bool {
 
 // yieldRange calls fn, in key order, for a table's rows in [from, to), until fn returns ErrStop or fails.
 //
-// A row is either plain, with a bbolt value of its own, or packed with others into a sorted run. packed describes the
-// table's runs, and is nil if it has none. scan is the reader for them, which yields nothing unless it is started here.
+// A row is either plain, with a bbolt value of its own, or packed with others into a sorted run. runs is nil if the
+// table has none. scan is an empty iterator that carries the caller's callbacks.
 func (v *View) yieldRange(table int, runs *packedTable, scan *packedScan, from, to []byte,
 	fn func(key, value []byte) error) (err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic
@@ -314,8 +315,8 @@ func (v *View) isSpacerOrDeleted(table int, p *packedTable, storedKey []byte) bo
 	return len(storedKey) > v.tables[table].GroupLen && p.isMarkedDeleted(withoutTablePrefix(storedKey))
 }
 
-// checkScanEnd returns an error if the cursor's row is beyond the end of a scan only because its key may be corrupt.
-// table is the first byte of the scanned keys.
+// checkScanEnd checks that a corrupt key has not ended a scan early. The cursor must be at the row that stopped the
+// scan, whose key is at or after end. tableByte is the first byte of the scanned keys.
 func (c *cursor) checkScanEnd(tableByte byte, end []byte) error {
 	key, stored, _ := c.row()
 	mayBeInRange := false
@@ -337,7 +338,7 @@ func (c *cursor) checkScanEnd(tableByte byte, end []byte) error {
 }
 
 // Count returns the number of rows whose keys begin with prefix, which must have the table's GroupLen bytes. It reads
-// only the group's records, and returns a *CorruptError if they are corrupt.
+// only the counts that the file stores for that prefix, and returns a *CorruptError if they are corrupt.
 func (v *View) Count(table int, prefix []byte) (count uint64, err error) {
 	groups, err := rowCountGroups(v.tables, table, prefix)
 	if err != nil {
@@ -361,7 +362,8 @@ func (v *View) Count(table int, prefix []byte) (count uint64, err error) {
 	return count, nil
 }
 
-// rowCountGroups names the group records that count the rows with a prefix: the plain rows, and any packed ones.
+// rowCountGroups returns the keys under which the file counts a table's rows with a prefix. There is one for plain
+// rows, which are stored singly, and in a Packable table another for rows that are packed together.
 func rowCountGroups(tables []TableSpec, table int, prefix []byte) ([][]byte, error) {
 	packedKey, err := appendKey([]byte{prefixCount}, tables, table, prefix)
 	if err != nil {
