@@ -221,8 +221,8 @@ func (c *connection) nextWithin(within time.Duration) (kind byte, payload []byte
 	return c.in.next()
 }
 
-// nextUnlessIdle reads the next frame, however long that takes, unless the other side falls silent.
-func (c *connection) nextUnlessIdle() (kind byte, payload []byte, err error) {
+// nextWithIdleTimeout reads the next frame, however long that takes, unless the other side falls silent.
+func (c *connection) nextWithIdleTimeout() (kind byte, payload []byte, err error) {
 	c.source.timeout = idleTimeout
 	defer func() { c.source.timeout = 0 }()
 	return c.in.next()

@@ -39,7 +39,7 @@ type connectedSlave struct {
 	lag              lagClock
 	clock            wallclock.Offset
 	sent             []sentBatch // not acked
-	ackedAt          ulog.Place
+	ackedLogOffset   ulog.Place
 	copied, copySize int64
 }
 
@@ -112,7 +112,7 @@ type recordSender struct {
 
 	heartbeatTimer *time.Timer
 	waitTimer      *time.Timer
-	untilSync      syncCountdown
+	syncCountdown  syncCountdown
 	buf            []byte // reused for the next frame
 }
 
@@ -145,9 +145,9 @@ func (s *recordSender) sendOrWait() error {
 // awaitRecordsAfter waits for records after lsn. If some are written but no client has fsynced them in time, it fsyncs
 // them instead.
 func (s *recordSender) awaitRecordsAfter(lsn uint64) error {
-	remaining := s.untilSync.remaining(s.store)
+	remaining := s.syncCountdown.startOrContinue(s.store)
 	if remaining == 0 {
-		s.untilSync.stop()
+		s.syncCountdown.stop()
 		return s.store.SyncWritten(lsn)
 	}
 	return s.wait(s.records.More(), remaining)
@@ -159,7 +159,7 @@ func (s *recordSender) resetAfterBatch() {
 	if !s.slave.sendsTimes.Load() {
 		s.heartbeatTimer.Reset(heartbeatEvery)
 	}
-	s.untilSync.stop()
+	s.syncCountdown.stop()
 	if cap(s.buf) > maxReusedBytes {
 		s.buf = nil // do not keep the memory of a large body
 	}
@@ -202,9 +202,9 @@ type syncCountdown struct{ deadline time.Time }
 
 func (c *syncCountdown) stop() { c.deadline = time.Time{} }
 
-// remaining returns how much longer the unsynced records of st may wait, or 0 if their fsync is due. It starts the
+// startOrContinue returns how much longer the unsynced records of st may wait, or 0 if their fsync is due. It starts the
 // countdown when it first sees such records. If there are none, it returns noTimeout.
-func (c *syncCountdown) remaining(st *storage.Store) time.Duration {
+func (c *syncCountdown) startOrContinue(st *storage.Store) time.Duration {
 	switch {
 	case !st.Unsynced():
 		c.stop()

@@ -53,7 +53,7 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 	}
 
 	// Report the members that are still behind, or still in an election.
-	s.markPending(targetLSN)
+	s.markLaggingMembers(targetLSN)
 	return s, nil
 }
 
@@ -107,8 +107,8 @@ func pollStatusUntil(ctx context.Context, s Status, ask func() (Status, error), 
 	return s, true, nil
 }
 
-// markPending gives an error to the members that are still in an election, or have not reached targetLSN.
-func (s *Status) markPending(targetLSN uint64) {
+// markLaggingMembers gives an error to the members that are still in an election, or have not reached targetLSN.
+func (s *Status) markLaggingMembers(targetLSN uint64) {
 	for i := range s.Members {
 		switch m := &s.Members[i]; {
 		case m.State == StateElecting && m.Address == s.Leader:

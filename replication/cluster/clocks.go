@@ -140,29 +140,29 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 	return round
 }
 
-// ahead returns how far reported, one of the reading's times in Unix microseconds, is ahead of a clock that shows now
+// offsetFrom returns how far reported, one of the reading's times in Unix microseconds, is ahead of a clock that shows now
 // at the moment r.at. The result is negative if it is behind. Any difference that the request's round trip could
 // explain is left out.
-func (r *clockRound) ahead(reading clockReport, reported int64, now time.Time) time.Duration {
+func (r *clockRound) offsetFrom(reading clockReport, reported int64, now time.Time) time.Duration {
 	earliest := time.UnixMicro(reported).Add(r.at.Sub(reading.received))
 	latest := time.UnixMicro(reported + 1).Add(r.at.Sub(reading.sent))
 	return wallclock.Proven(earliest.Sub(now), latest.Sub(now))
 }
 
-// agreeing counts the clocks that agree with now.
-func (r *clockRound) agreeing(now time.Time) (count int) {
+// countAgreeing counts the clocks that agree with now.
+func (r *clockRound) countAgreeing(now time.Time) (count int) {
 	for _, reading := range r.readings {
-		if r.ahead(reading, reading.System, now).Abs() <= maxClockOffset {
+		if r.offsetFrom(reading, reading.System, now).Abs() <= maxClockOffset {
 			count++
 		}
 	}
 	return count
 }
 
-// furthestAhead returns how far the latest clock is ahead of now, or 0.
-func (r *clockRound) furthestAhead(now time.Time) (furthest time.Duration) {
+// maxClockLead returns how far the latest clock is ahead of now, or 0.
+func (r *clockRound) maxClockLead(now time.Time) (furthest time.Duration) {
 	for _, reading := range r.readings {
-		furthest = max(furthest, r.ahead(reading, reading.System, now))
+		furthest = max(furthest, r.offsetFrom(reading, reading.System, now))
 	}
 	return furthest
 }
@@ -172,23 +172,23 @@ func (r *clockRound) furthestAhead(now time.Time) (furthest time.Duration) {
 func (r *clockRound) medianRange(now time.Time) (least, most time.Duration) {
 	var offsets []time.Duration
 	for _, reading := range r.readings {
-		offsets = append(offsets, r.ahead(reading, reading.System, now))
+		offsets = append(offsets, r.offsetFrom(reading, reading.System, now))
 	}
 	slices.Sort(offsets)
 	return offsets[len(offsets)-r.quorum], offsets[r.quorum-1]
 }
 
-// majority returns the median of the voters' clocks, if the readings determine it and a majority agrees with it. Of the
+// agreedMedian returns the median of the voters' clocks, if the readings determine it and a majority agrees with it. Of the
 // possible medians, it takes the nearest to now. The time therefore moves only if a majority is ahead of it, or a
 // majority is behind.
-func (r *clockRound) majority(now time.Time) (median time.Time, agreed bool) {
+func (r *clockRound) agreedMedian(now time.Time) (median time.Time, agreed bool) {
 	if !r.quorumReportedTime() {
 		return time.Time{}, false
 	}
 
 	median = now.Add(wallclock.Proven(r.medianRange(now)))
 	least, most := r.medianRange(median)
-	return median, most-least < maxMedianRange && r.agreeing(median) >= r.quorum
+	return median, most-least < maxMedianRange && r.countAgreeing(median) >= r.quorum
 }
 
 // stillValid reports whether now, a majority's time from an earlier comparison, still holds. Some system clock must
@@ -197,8 +197,8 @@ func (r *clockRound) majority(now time.Time) (median time.Time, agreed bool) {
 func (r *clockRound) stillValid(now time.Time) bool {
 	count, shown := 0, false
 	for _, reading := range r.readings {
-		shown = shown || r.ahead(reading, reading.System, now).Abs() <= maxRememberedOffset
-		differs := reading.Majority != 0 && r.ahead(reading, reading.Majority, now).Abs() > maxRememberedOffset
+		shown = shown || r.offsetFrom(reading, reading.System, now).Abs() <= maxRememberedOffset
+		differs := reading.Majority != 0 && r.offsetFrom(reading, reading.Majority, now).Abs() > maxRememberedOffset
 		if !differs && !reading.Disputed {
 			count++
 		}
@@ -206,11 +206,11 @@ func (r *clockRound) stillValid(now time.Time) bool {
 	return shown && count >= r.quorum
 }
 
-// remembered returns the majority's time if a voter knows it from an earlier comparison, and otherwise now.
-func (r *clockRound) remembered(now time.Time) (_ time.Time, known bool) {
+// earlierAgreedTime returns the majority's time if a voter knows it from an earlier comparison, and otherwise now.
+func (r *clockRound) earlierAgreedTime(now time.Time) (_ time.Time, known bool) {
 	for _, reading := range r.readings {
 		if reading.Majority != 0 && !reading.Disputed {
-			return now.Add(r.ahead(reading, reading.Majority, now)), true
+			return now.Add(r.offsetFrom(reading, reading.Majority, now)), true
 		}
 	}
 	return now, false
@@ -232,7 +232,7 @@ func (n *Node) setClock(r *clockRound) time.Time {
 	now, isMajorityTime, fromThisRound := r.bestTime(clock)
 	if r.quorumResponded() {
 		// While the time is doubted, expiry times get this margin, so that a correction cannot shorten them.
-		clock.SetExpiryMargin(r.furthestAhead(now))
+		clock.SetExpiryMargin(r.maxClockLead(now))
 	}
 
 	switch {
@@ -244,7 +244,7 @@ func (n *Node) setClock(r *clockRound) time.Time {
 	case r.quorumResponded():
 		// Some voters run older releases, which respond without a time, so a majority may never agree. Trust this
 		// node's clock unless another contradicts it.
-		anyDisagrees := r.agreeing(now) < len(r.readings)
+		anyDisagrees := r.countAgreeing(now) < len(r.readings)
 		clock.SetDoubted(anyDisagrees)
 	}
 	return now
@@ -266,9 +266,9 @@ func (n *Node) followMajorityTime(r *clockRound, now time.Time, fromThisRound bo
 func (r *clockRound) bestTime(clock *wallclock.Clock) (now time.Time, known, agreed bool) {
 	now, known = clock.Majority(r.at)
 	if !known {
-		now, known = r.remembered(clock.System(r.at))
+		now, known = r.earlierAgreedTime(clock.System(r.at))
 	}
-	if median, ok := r.majority(now); ok {
+	if median, ok := r.agreedMedian(now); ok {
 		return median, true, true
 	}
 	return now, known, false
@@ -290,15 +290,15 @@ func (n *Node) compareClocks(peers []Peer) {
 
 	offsets := make(map[string]wallclock.Offset)
 	for address, reading := range round.readings {
-		offsets[address] = n.offsets.byAddress[address].Update(round.ahead(reading, reading.System, now), round.at)
+		offsets[address] = n.offsets.byAddress[address].Update(round.offsetFrom(reading, reading.System, now), round.at)
 	}
 	n.offsets.byAddress = offsets
 }
 
-// checkClockToLead gives an elected node a brief chance to learn the time before it sets any deadline. It may have just
+// refreshClockIfUnsure gives an elected node a brief chance to learn the time before it sets any deadline. It may have just
 // started. Or its machine was suspended, which stops the monotonic clock, and so leaves the majority's time behind the
 // system's.
-func (n *Node) checkClockToLead() {
+func (n *Node) refreshClockIfUnsure() {
 	at := time.Now()
 	now, trusted := n.clock.Read(at)
 	if trusted && now.Equal(n.clock.System(at)) {
@@ -327,7 +327,7 @@ func (n *Node) wrongClockLoop() {
 		}
 
 		// The successor must be healthy and caught up, and have a correct clock.
-		i := slices.IndexFunc(peers, n.canLeadOnTime)
+		i := slices.IndexFunc(peers, n.canLeadWithCorrectClock)
 		if i < 0 {
 			continue
 		}
@@ -341,8 +341,8 @@ func (n *Node) wrongClockLoop() {
 	}
 }
 
-// canLeadOnTime reports whether a voter could lead at once, and would have no reason to hand leadership back.
-func (n *Node) canLeadOnTime(p Peer) bool {
+// canLeadWithCorrectClock reports whether a voter could lead at once, and would have no reason to hand leadership back.
+func (n *Node) canLeadWithCorrectClock(p Peer) bool {
 	clock := p.Info.Clock
 	healthy := p.Err == nil && p.Info.Problem == ""
 	onTime := clock != nil && clock.Majority != 0 && !clock.farOff()

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	drainPath = ownPaths + "drain"
-	viaPath   = ownPaths + "via"
-	viaHeader = "Qserver-Via" // Client.Via for a forwarded HTTP request
+	drainPath     = clusterPathPrefix + "drain"
+	processIDPath = clusterPathPrefix + "via"
+	viaHeader     = "Qserver-Via" // Client.Via for a forwarded HTTP request
 
 	aliveTimeout = 5 * time.Second // a follower that takes longer to respond counts as gone
 	maxProbes    = 16              // concurrent requests of FollowerAlive to one follower
@@ -31,8 +31,8 @@ var ErrUnsupported = errors.New("the node's release does not support this reques
 // restart.
 func (n *Node) processID() string { return fmt.Sprintf("%s/%d", n.Address, n.startedAt.UnixNano()) }
 
-// serveVia responds with the name under which this node forwards clients, or "" while it is closing their connections.
-func (n *Node) serveVia(w http.ResponseWriter, _ *http.Request) {
+// serveProcessID responds with the name under which this node forwards clients, or "" while it is closing their connections.
+func (n *Node) serveProcessID(w http.ResponseWriter, _ *http.Request) {
 	via := ""
 	if n.attachedStore() != nil {
 		via = n.processID()
@@ -45,7 +45,7 @@ func (n *Node) FollowerAlive(ctx context.Context, via string) bool {
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
 	address, _, _ := strings.Cut(via, "/")
-	probes := n.network.probesOf(address)
+	probes := n.network.probeSemaphore(address)
 	select {
 	case probes <- struct{}{}:
 		defer func() { <-probes }()
@@ -53,11 +53,11 @@ func (n *Node) FollowerAlive(ctx context.Context, via string) bool {
 		return false
 	}
 	var current string
-	return n.callPeer(ctx, http.MethodGet, address, viaPath, nil, &current) == nil && current == via
+	return n.callPeer(ctx, http.MethodGet, address, processIDPath, nil, &current) == nil && current == via
 }
 
-// probesOf returns a follower's semaphore. With a shared one, a frozen follower would make the others look gone.
-func (w *network) probesOf(address string) chan struct{} {
+// probeSemaphore returns a follower's semaphore. With a shared one, a frozen follower would make the others look gone.
+func (w *network) probeSemaphore(address string) chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.probes[address] == nil {

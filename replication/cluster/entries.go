@@ -9,12 +9,12 @@ import (
 // entries is the in-memory index of the Raft log. Its entries have consecutive indexes, and the data of the newest ones
 // is cached. Callers of its methods hold entryLog.mu, except while the log is being opened or checked.
 type entries struct {
-	first      uint64 // index of list[0]
-	list       []entry
-	bytes      int64 // approximate size of all entries on disk
-	cached     int   // position in list before which no data is cached
-	memory     int64 // bytes of cached data
-	cacheBytes int64 // the limit for memory
+	first          uint64 // index of list[0]
+	list           []entry
+	diskBytes      int64 // approximate size of all entries on disk
+	firstCached    int   // position in list before which no data is cached
+	cachedBytes    int64 // bytes of cached data
+	maxCachedBytes int64 // the limit for cachedBytes
 }
 
 // entry describes one entry of the Raft log, and where it is stored.
@@ -50,10 +50,10 @@ func (t *entries) put(index uint64, e entry) {
 	}
 	t.truncate(int(index - t.first))
 	t.list = append(t.list, e)
-	t.bytes += e.cost()
-	t.memory += int64(cap(e.data))
-	for ; t.memory > t.cacheBytes && t.cached < len(t.list)-1; t.cached++ {
-		t.evict(t.cached)
+	t.diskBytes += e.cost()
+	t.cachedBytes += int64(cap(e.data))
+	for ; t.cachedBytes > t.maxCachedBytes && t.firstCached < len(t.list)-1; t.firstCached++ {
+		t.evict(t.firstCached)
 	}
 }
 
@@ -64,7 +64,7 @@ func (t *entries) truncate(n int) {
 	t.subtract(t.list[n:])
 	clear(t.list[n:])
 	t.list = t.list[:n]
-	t.cached = min(t.cached, n)
+	t.firstCached = min(t.firstCached, n)
 }
 
 // drop removes the first n entries.
@@ -73,20 +73,20 @@ func (t *entries) drop(n int) {
 	t.list = append(t.list[:0], t.list[n:]...)
 	clear(t.list[len(t.list) : len(t.list)+n])
 	t.first += uint64(n)
-	t.cached = max(0, t.cached-n)
+	t.firstCached = max(0, t.firstCached-n)
 }
 
 // subtract takes entries that are about to be removed out of the byte counts.
 func (t *entries) subtract(removed []entry) {
 	for i := range removed {
-		t.bytes -= removed[i].cost()
-		t.memory -= int64(cap(removed[i].data))
+		t.diskBytes -= removed[i].cost()
+		t.cachedBytes -= int64(cap(removed[i].data))
 	}
 }
 
 // evict evicts the data of list[i] from the cache.
 func (t *entries) evict(i int) {
-	t.memory -= int64(cap(t.list[i].data))
+	t.cachedBytes -= int64(cap(t.list[i].data))
 	t.list[i].data = nil
 }
 
@@ -104,7 +104,7 @@ func (t *entries) sizeAfter(index uint64) (bytes int64, count int) {
 // excess returns how many of the oldest entries must be dropped to leave at most keepBytes bytes and maxEntries
 // entries. It never counts the last entry, or one after the index `to`.
 func (t *entries) excess(to uint64, keepBytes int64) (n int) {
-	bytes := t.bytes
+	bytes := t.diskBytes
 	for n < len(t.list)-1 && t.first+uint64(n) <= to && (bytes > keepBytes || len(t.list)-n > maxEntries) {
 		bytes -= t.list[n].cost()
 		n++

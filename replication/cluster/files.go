@@ -21,12 +21,12 @@ import (
 // Names in the subdirectory "cluster" of the data directory. A small file consists of a line of JSON and a line with
 // its checksum.
 const (
-	clusterDirName = folder.ClusterName
-	identityFile   = "identity"
-	votesFile      = "votes"
-	snapshotFile   = "snapshot"
-	refusedFile    = "refused" // only in a copy of another node's directory; older releases ignore it
-	logDirName     = "log"
+	clusterDirName   = folder.ClusterName
+	identityFile     = "identity"
+	votesFile        = "votes"
+	snapshotMetaFile = "snapshot"
+	refusedFile      = "refused" // only in a copy of another node's directory; older releases ignore it
+	logDirName       = "log"
 )
 
 // fileFormat is the newest format of the directory "cluster" that this version reads. A file without the JSON field
@@ -115,7 +115,7 @@ func (f files) checkMayBeMissing(name string) error {
 		return nil
 	}
 	names, _ := f.fs.ReadDir(f.dir) // a new node has no directory
-	if slices.Contains(names, votesFile) || slices.Contains(names, snapshotFile) {
+	if slices.Contains(names, votesFile) || slices.Contains(names, snapshotMetaFile) {
 		return fmt.Errorf("%s: %w: it is missing; %s", filepath.Join(f.dir, name), folder.ErrDamaged, Advice)
 	}
 	return nil

@@ -50,8 +50,8 @@ func (n *Node) formatLoop() {
 	}
 }
 
-// formatBlockers lists the members that hold back the newest format, each with its reason.
-func formatBlockers(members []Member, peers []Peer) (blockers []string) {
+// formatUpgradeBlockers lists the members that hold back the newest format, each with its reason.
+func formatUpgradeBlockers(members []Member, peers []Peer) (blockers []string) {
 	for i, p := range peers {
 		reason := p.Info.FormatHeldBy
 		switch {

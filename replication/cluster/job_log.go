@@ -13,7 +13,7 @@ import (
 	"qserver/internal/joblog"
 )
 
-const jobLogPath = ownPaths + "job-log"
+const jobLogPath = clusterPathPrefix + "job-log"
 
 // OtherJobLogs returns a handle for searching the job log of each other member. Until this node knows the members, it
 // uses Options.Peers. A search goes directly to its node, so it works without a leader.

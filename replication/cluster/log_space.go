@@ -24,7 +24,7 @@ func (l *entryLog) prepareNextSegment() {
 // outOfSpace reports whether this node lacks the disk space to apply its next entry, or to store its leader's. It needs
 // no lock.
 func (l *entryLog) outOfSpace() bool {
-	return l.blockedIndex.Load() != 0 || (l.full.Load() && !l.leads())
+	return l.diskFullAtIndex.Load() != 0 || (l.full.Load() && !l.leads())
 }
 
 // controlBytes is the space that records leave in the log for elections and membership changes.

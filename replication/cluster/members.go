@@ -99,8 +99,8 @@ func (n *Node) info() Info {
 	info.Last = n.lastEntry() // the end of the Raft log
 	info.Members = n.members()
 
-	info.describeSetAsideData(n.Dir)
-	n.describeHealth(&info, store, server)
+	info.setArchivedDirs(n.Dir)
+	n.checkHealthInto(&info, store, server)
 	info.Clock = n.reportClock()
 	if n.stopping.Load() {
 		info.setProblem(errors.New(shuttingDown))
@@ -109,22 +109,22 @@ func (n *Node) info() Info {
 	info.HasLeader = new(n.HasLeader())
 	info.Lags = n.lagsIfLeading()
 	if store != nil {
-		info.describeStore(store)
+		info.setStoreState(store)
 	}
 
 	// The supported record format must be reported even during a reopen, so use server.Store, which stays set.
-	info.describeFormat(server.Store)
+	info.setFormat(server.Store)
 	return info
 }
 
-// describeSetAsideData lists the subdirectories of dataDir into which the node has moved earlier data.
-func (i *Info) describeSetAsideData(dataDir string) {
+// setArchivedDirs lists the subdirectories of dataDir into which the node has moved earlier data.
+func (i *Info) setArchivedDirs(dataDir string) {
 	i.Diverged = divergedDirs.list(dataDir)
 	i.Aside = unusableDirs.list(dataDir)
 }
 
-// describeHealth runs the node's health checks, and records their failures in info. store may be nil.
-func (n *Node) describeHealth(info *Info, store *storage.Store, server Server) {
+// checkHealthInto runs the node's health checks, and records their failures in info. store may be nil.
+func (n *Node) checkHealthInto(info *Info, store *storage.Store, server Server) {
 	if problem := storeProblem(store); problem != nil {
 		info.setProblem(problem)
 	}
@@ -145,9 +145,9 @@ func (n *Node) lagsIfLeading() map[string]lag {
 	return nil
 }
 
-// describeFormat sets the newest record format that the node accepts, and what holds back a newer one. store is nil
+// setFormat sets the newest record format that the node accepts, and what holds back a newer one. store is nil
 // until one has been attached.
-func (i *Info) describeFormat(store *storage.Store) {
+func (i *Info) setFormat(store *storage.Store) {
 	if store == nil {
 		i.FormatHeldBy = "starting"
 		return
@@ -167,8 +167,8 @@ func failureText(check func() error) string {
 	return ""
 }
 
-// describeStore sets the fields that only an open store can provide.
-func (i *Info) describeStore(store *storage.Store) {
+// setStoreState sets the fields that only an open store can provide.
+func (i *Info) setStoreState(store *storage.Store) {
 	i.Empty = store.Empty()
 	i.LSN = store.AppliedLSN()
 	i.Slaves = store.Retention().Connected()
@@ -208,28 +208,28 @@ func (n *Node) members() (list []Member) {
 
 // Paths of the requests between servers.
 const (
-	ownPaths    = "/cluster/v1/"
-	infoPath    = ownPaths + "info"
-	joinPath    = ownPaths + "join"
-	changePath  = ownPaths + "change"
-	refusalPath = ownPaths + "refusal"
+	clusterPathPrefix = "/cluster/v1/"
+	infoPath          = clusterPathPrefix + "info"
+	joinPath          = clusterPathPrefix + "join"
+	changePath        = clusterPathPrefix + "change"
+	refusedCopyPath   = clusterPathPrefix + "refusal"
 )
 
-// handler serves the HTTP requests of other nodes, which the cluster port has authenticated. Paths under ownPaths are
+// handler serves the HTTP requests of other nodes, which the cluster port has authenticated. Paths under clusterPathPrefix are
 // the cluster's own protocol. All others are API requests, which go to Server.API.
 func (n *Node) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+infoPath, n.serveInfo)
 	mux.HandleFunc("POST "+joinPath, n.serveJoin)
 	mux.HandleFunc("POST "+changePath, n.serveChange)
-	mux.HandleFunc("POST "+refusalPath, n.serveRefusal)
+	mux.HandleFunc("POST "+refusedCopyPath, n.serveRefusedCopy)
 	mux.HandleFunc("POST "+drainPath, n.serveDrain)
-	mux.HandleFunc("GET "+viaPath, n.serveVia)
+	mux.HandleFunc("GET "+processIDPath, n.serveProcessID)
 	mux.HandleFunc("GET "+jobLogPath, n.serveJobLog)
 
 	followers := &relay.Prober{Alive: n.memberAlive}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasPrefix(r.URL.EscapedPath(), ownPaths) {
+		if strings.HasPrefix(r.URL.EscapedPath(), clusterPathPrefix) {
 			mux.ServeHTTP(w, r) // only for these: a mux would redirect API paths with queues such as ".." and "a//b"
 			return
 		}
@@ -540,7 +540,7 @@ func (n *Node) Remove(address string) error {
 // ones. Any other node stops if it has been removed.
 func (n *Node) memberLoop() {
 	if n.addressChanged() {
-		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+seeMoved)
+		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+movedNodeDocs)
 	}
 
 	lastLeader := leaderSighting{at: time.Now()}

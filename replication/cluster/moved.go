@@ -9,7 +9,7 @@ import (
 // address can still dial the others, so it either finds a leader and reports the address, or is elected and records it
 // itself. If too many have moved for an election, the operator founds the cluster again from its most up-to-date node.
 
-const seeMoved = `"Changing addresses" in docs/cluster.md`
+const movedNodeDocs = `"Changing addresses" in docs/cluster.md`
 
 // addressChanged reports whether the configuration has another address for this node.
 func (n *Node) addressChanged() bool {
@@ -43,7 +43,7 @@ func (n *Node) adviseOnMoved(ctx context.Context, s *Status) {
 			m.State = StateUnreachable
 			m.Error = "it now runs at " + at
 			m.Advice = ""
-			s.Advice = "nodes have changed address. Delete nothing. If all nodes are running and still elect no leader, follow " + seeMoved +
+			s.Advice = "nodes have changed address. Delete nothing. If all nodes are running and still elect no leader, follow " + movedNodeDocs +
 				", or qserver cluster recover -help"
 		}
 	}

@@ -13,22 +13,22 @@ import (
 
 const (
 	pieceTime     = stallTimeout * 2 / 5 // how long a piece should take at most
-	closeCallTime = 2 * pieceTime        // after a piece that takes longer, the next one gets more time
+	slowPieceTime = 2 * pieceTime        // after a piece that takes longer, the next one gets more time
 	pieceGrowth   = 4                    // the factor by which a piece may exceed the largest before it
 )
 
 // sendProgress is what the leader has learned from sending entries to a follower. The zero value starts with the
 // smallest piece.
 type sendProgress struct {
-	maxBytes    int    // size limit of a piece; values below maxPart count as maxPart
-	resumeAfter uint64 // the last entry that the follower accepted before a request failed; 0: none
-	slow        bool   // the last piece came close to its deadline, so the next one may take up to busyTimeout
+	maxBytes         int    // size limit of a piece; values below maxPartBytes count as maxPartBytes
+	resumeAfter      uint64 // the last entry that the follower accepted before a request failed; 0: none
+	needsLongTimeout bool   // the last piece came close to its deadline, so the next one may take up to busyTimeout
 }
 
 // next returns how many of the entries go into the next piece, and their size.
 func (p *sendProgress) next(entries []*raft.Log) (count, bytes int) {
 	for _, e := range entries {
-		if count > 0 && bytes+len(e.Data) > max(p.maxBytes, maxPart) {
+		if count > 0 && bytes+len(e.Data) > max(p.maxBytes, maxPartBytes) {
 			break
 		}
 		count++
@@ -37,8 +37,8 @@ func (p *sendProgress) next(entries []*raft.Log) (count, bytes int) {
 	return count, bytes
 }
 
-// measure adapts the size limit to the time that an accepted piece took. A small, fast piece never lowers the limit.
-func (p *sendProgress) measure(bytes int, took time.Duration) {
+// adaptSizeLimit adapts the size limit to the time that an accepted piece took. A small, fast piece never lowers the limit.
+func (p *sendProgress) adaptSizeLimit(bytes int, took time.Duration) {
 	suits := int(float64(bytes) * min(pieceGrowth, float64(pieceTime)/float64(max(took, 1))))
 	if took > pieceTime || suits > p.maxBytes {
 		p.maxBytes = suits
@@ -106,16 +106,16 @@ func (t *transport) sendNextPiece(id raft.ServerID, target raft.ServerAddress, r
 	count, bytes := progress.next(request.Entries)
 	request.Entries = request.Entries[:count]
 	begin := time.Now()
-	err := t.sendPiece(id, target, request, resp, progress.slow)
+	err := t.sendPiece(id, target, request, resp, progress.needsLongTimeout)
 	took := time.Since(begin)
 
-	progress.slow = took > closeCallTime
+	progress.needsLongTimeout = took > slowPieceTime
 	if err != nil {
 		progress.maxBytes = 0 // start again with the smallest piece
 		return 0, err
 	}
 	if resp.Success {
-		progress.measure(bytes, took)
+		progress.adaptSizeLimit(bytes, took)
 	}
 	return count, nil
 }

@@ -33,7 +33,7 @@ func TestSuccessMeansThatAllPiecesWereSent(t *testing.T) {
 
 	request := raft.AppendEntriesRequest{Term: 2}
 	for i := range uint64(3) {
-		request.Entries = append(request.Entries, &raft.Log{Index: i + 1, Term: 2, Data: make([]byte, maxPart)})
+		request.Entries = append(request.Entries, &raft.Log{Index: i + 1, Term: 2, Data: make([]byte, maxPartBytes)})
 	}
 	var response raft.AppendEntriesResponse
 	done := make(chan error)

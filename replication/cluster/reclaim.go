@@ -60,7 +60,7 @@ func (n *Node) compactForSpace() int64 {
 	return thresholdBytes
 }
 
-// reserveFile holds the disk space that releaseApplied needs to replace snapshotFile. It contains only zeros.
+// reserveFile holds the disk space that releaseApplied needs to replace snapshotMetaFile. It contains only zeros.
 const (
 	reserveFile  = "reserve.tmp"
 	reserveBytes = 64 << 10
@@ -140,7 +140,7 @@ func (l *entryLog) markReleasable(index uint64) {
 // firstNeededIndex returns the first entry up to last that the store still needs, or last+1. It skips entries without
 // records, since they need no space.
 func firstNeededIndex(l *entryLog, store *storage.Store, last uint64) (uint64, error) {
-	searchFrom := min(cmp.Or(l.blockedIndex.Load(), last), last)
+	searchFrom := min(cmp.Or(l.diskFullAtIndex.Load(), last), last)
 	index, err := firstUnappliedIndex(l, store, searchFrom)
 	for ; err == nil && index <= last; index++ {
 		if _, hasRecords, err := readPart(l, index); hasRecords || err != nil {
@@ -183,7 +183,7 @@ func (n *Node) followerLags() bool {
 // released, it would need disk space for a snapshot.
 func (n *Node) followerCatchesUp() bool {
 	const inFlight = 8 // entries
-	return n.raft.Load().State() == raft.Leader && slices.ContainsFunc(n.otherVoters(), func(s raft.Server) bool {
+	return n.raft.Load().State() == raft.Leader && slices.ContainsFunc(n.otherVotersByProgress(), func(s raft.Server) bool {
 		return n.keepsUp(s.ID, maxEntries) && !n.keepsUp(s.ID, inFlight)
 	})
 }

@@ -115,13 +115,13 @@ func classifyChangeError(err error) error {
 	return fmt.Errorf("%w: %w; qserver cluster shows whether the change took effect", storage.ErrUnknownOutcome, err)
 }
 
-// nearEntries is how many entries a new member may lack when it gets its vote.
-const nearEntries = 100
+// maxNewVoterLagEntries is how many entries a new member may lack when it gets its vote.
+const maxNewVoterLagEntries = 100
 
 // promoteMembers gives a vote to new members that are reachable and have caught up.
 func (n *Node) promoteMembers() {
 	for _, s := range n.servers() {
-		ready := s.Suffrage != raft.Voter && len(n.membersAt(hostPort(s.Address))) == 1 && n.keepsUp(s.ID, nearEntries)
+		ready := s.Suffrage != raft.Voter && len(n.membersAt(hostPort(s.Address))) == 1 && n.keepsUp(s.ID, maxNewVoterLagEntries)
 		if !ready {
 			continue
 		}

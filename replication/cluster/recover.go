@@ -24,7 +24,7 @@ import (
 // IsMember reports whether a data directory belongs to a cluster node. It also returns true if the node's identity is
 // unreadable, or if SetAside was interrupted.
 func IsMember(dir string) bool {
-	if unusableDirs.unfinished(dir) || divergedDirs.unfinished(dir) {
+	if unusableDirs.moveInterrupted(dir) || divergedDirs.moveInterrupted(dir) {
 		return true
 	}
 	var self identity
@@ -57,8 +57,8 @@ type stoppedNode struct {
 // ErrLogCorrupt is wrapped by errors of LastEntry and Recover that RecoverStore can get around.
 var ErrLogCorrupt = errors.New("the Raft log is corrupt")
 
-// logError marks corruption as that of the Raft log.
-func logError(err error) error {
+// wrapRaftLogError marks corruption as that of the Raft log.
+func wrapRaftLogError(err error) error {
 	if err = folder.Classify(err); errors.Is(err, folder.ErrDamaged) {
 		return fmt.Errorf("%w: %w", ErrLogCorrupt, err)
 	}
@@ -87,8 +87,8 @@ func openStopped(dir string) (*stoppedNode, error) {
 	}
 
 	// Opening a deleted log would silently create an empty one.
-	if err := requireSegment(f); err != nil {
-		return nil, errors.Join(logError(err), lock.Close())
+	if err := requireRaftLogSegment(f); err != nil {
+		return nil, errors.Join(wrapRaftLogError(err), lock.Close())
 	}
 
 	node := &stoppedNode{dir: f.dir, lock: lock}
@@ -99,11 +99,11 @@ func openStopped(dir string) (*stoppedNode, error) {
 		leads:     func() bool { return false },
 	})
 	if err != nil {
-		return nil, errors.Join(logError(err), lock.Close())
+		return nil, errors.Join(wrapRaftLogError(err), lock.Close())
 	}
 
 	if err := node.findLast(f); err != nil {
-		return nil, errors.Join(logError(err), node.close())
+		return nil, errors.Join(wrapRaftLogError(err), node.close())
 	}
 	return node, nil
 }
@@ -112,10 +112,10 @@ func openStopped(dir string) (*stoppedNode, error) {
 // deleted.
 var ErrLogMissing = errors.New("the Raft log is missing")
 
-// requireSegment fails if a member's Raft log has been deleted. Opening it would create an empty one, and the node
+// requireRaftLogSegment fails if a member's Raft log has been deleted. Opening it would create an empty one, and the node
 // would vote for candidates that lack entries it has confirmed. A node's first segment is durable before it joins a
 // cluster, and its last is never removed.
-func requireSegment(f files) error {
+func requireRaftLogSegment(f files) error {
 	dir := filepath.Join(f.dir, logDirName)
 	names, err := f.fs.ReadDir(dir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -131,7 +131,7 @@ func requireSegment(f files) error {
 // missing between the two.
 func (m *stoppedNode) findLast(f files) error {
 	var s raft.SnapshotMeta
-	found, err := f.read(snapshotFile, &s)
+	found, err := f.read(snapshotMetaFile, &s)
 	if err != nil {
 		return err
 	}
@@ -200,7 +200,7 @@ func (m *stoppedNode) completeStore(dir string, progress func(step string, done,
 		err = fmt.Errorf("%w: %w", folder.ErrDamaged, err)
 	}
 	messages = store.Stats().Items
-	return messages, errors.Join(logError(err), store.Close())
+	return messages, errors.Join(wrapRaftLogError(err), store.Close())
 }
 
 // openFollower opens the store as a follower's, so that its next master begins an epoch and skips the receipts of any

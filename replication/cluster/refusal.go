@@ -41,7 +41,7 @@ func (n *Node) markSelfAsCopy(original string, peers []Peer) error {
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, p := range peers {
-		wg.Go(func() { _ = n.callPeer(ctx, http.MethodPost, p.Address, refusalPath, r, &struct{}{}) }) // older releases lack the path
+		wg.Go(func() { _ = n.callPeer(ctx, http.MethodPost, p.Address, refusedCopyPath, r, &struct{}{}) }) // older releases lack the path
 	}
 	wg.Wait()
 	return n.files.copyError(original)
@@ -60,11 +60,11 @@ func (f files) requireNotRefused() error {
 func (f files) copyError(original string) error {
 	return fmt.Errorf("%w: the same node was found running at %s, and two of them could elect two leaders. Keep this data; to add a node, use "+
 		"an empty data directory. If the other one is gone for good, see %s before you remove the file %s",
-		ErrCopy, original, seeMoved, filepath.Join(f.dir, refusedFile))
+		ErrCopy, original, movedNodeDocs, filepath.Join(f.dir, refusedFile))
 }
 
-// serveRefusal receives the report that a copy sends from markSelfAsCopy.
-func (n *Node) serveRefusal(w http.ResponseWriter, request *http.Request) {
+// serveRefusedCopy receives the report that a copy sends from markSelfAsCopy.
+func (n *Node) serveRefusedCopy(w http.ResponseWriter, request *http.Request) {
 	var r refusal
 	err := json.NewDecoder(io.LimitReader(request.Body, 64<<10)).Decode(&r)
 	if err == nil {
@@ -99,7 +99,7 @@ func (n *Node) RefusedCopies() map[string]string {
 	for _, m := range members {
 		if r := n.refusals[m.ID]; r.Original == m.Address && time.Since(r.noted) < refusalReportedFor {
 			texts[m.Address] = fmt.Sprintf("%s: a copy of its data directory was started at %s and refused. Keep the copy stopped, and see %s",
-				m.Address, r.Copy, seeMoved)
+				m.Address, r.Copy, movedNodeDocs)
 		}
 	}
 	return texts

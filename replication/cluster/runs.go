@@ -20,13 +20,13 @@ import (
 //	term in which the leader staged the run   u64
 //	number of this part, and count of parts   u32, u32
 //
-// A run of more than maxPart bytes is split, because Raft is so slow with large entries that the leader would be
+// A run of more than maxPartBytes is split, because Raft is so slow with large entries that the leader would be
 // deposed meanwhile. If a leader is lost before it has stored all parts, every node ignores them.
 //
 // The log rejects an entry that was staged in another term, because a new leader may have written other records since.
 const (
-	runTailLen = 40
-	maxPart    = 128 << 10
+	trailerLen   = 40
+	maxPartBytes = 128 << 10
 )
 
 // part is a decoded entry. Records holds only this part's bytes, while After and End describe the whole run.
@@ -38,20 +38,20 @@ type part struct {
 
 // splitRun returns the data of a run's entries, and takes the records out of r to free their memory.
 func splitRun(r *replica.Run, term uint64) (entries [][]byte) {
-	p := part{Run: *r, term: term, number: 1, total: max(1, uint32((len(r.Records)+maxPart-1)/maxPart))}
+	p := part{Run: *r, term: term, number: 1, total: max(1, uint32((len(r.Records)+maxPartBytes-1)/maxPartBytes))}
 	r.Records = nil
 	if p.total == 1 {
-		return [][]byte{p.appendTail(p.Records)}
+		return [][]byte{p.appendTrailer(p.Records)}
 	}
 	for rest := p.Records; len(rest) > 0; p.number++ {
-		n := min(maxPart, len(rest))
-		entries = append(entries, p.appendTail(append(make([]byte, 0, n+runTailLen), rest[:n]...)))
+		n := min(maxPartBytes, len(rest))
+		entries = append(entries, p.appendTrailer(append(make([]byte, 0, n+trailerLen), rest[:n]...)))
 		rest = rest[n:]
 	}
 	return entries
 }
 
-func (p *part) appendTail(b []byte) []byte {
+func (p *part) appendTrailer(b []byte) []byte {
 	le := binary.LittleEndian
 	b = le.AppendUint32(le.AppendUint64(b, p.After.LSN), p.After.Chain)
 	b = le.AppendUint32(le.AppendUint64(b, p.End.LSN), p.End.Chain)
@@ -60,11 +60,11 @@ func (p *part) appendTail(b []byte) []byte {
 
 // parsePart decodes an entry's data. The result's Records point into b.
 func parsePart(b []byte) (p part, err error) {
-	if len(b) < runTailLen {
+	if len(b) < trailerLen {
 		return p, fmt.Errorf("an entry of %d bytes is too short for records", len(b))
 	}
 	le := binary.LittleEndian
-	n := len(b) - runTailLen
+	n := len(b) - trailerLen
 	tail := b[n:]
 	p.After = ulog.Position{LSN: le.Uint64(tail), Chain: le.Uint32(tail[8:])}
 	p.End = ulog.Position{LSN: le.Uint64(tail[12:]), Chain: le.Uint32(tail[20:])}
@@ -103,7 +103,7 @@ func (a *runAssembler) add(p part) (r replica.Run, complete bool) {
 	switch {
 	case p.number == 1:
 		*a = runAssembler{run: p.Run, term: p.term, partsReceived: 1, partsTotal: p.total}
-		buffer := bulk.Make(int(p.total) * maxPart) // large enough for all parts
+		buffer := bulk.Make(int(p.total) * maxPartBytes) // large enough for all parts
 		a.run.Records = append(buffer[:0], p.Records...)
 	case sameRun && p.number == a.partsReceived+1:
 		a.partsReceived++

@@ -18,7 +18,7 @@ func TestRunParts(t *testing.T) {
 		term        uint64
 		first, last int // parts that are in the log
 	}
-	small, large, other := run(100, 1), run(5*maxPart/2, 2), run(2*maxPart, 2)
+	small, large, other := run(100, 1), run(5*maxPartBytes/2, 2), run(2*maxPartBytes, 2)
 	for _, tt := range []struct {
 		name string
 		log  []piece

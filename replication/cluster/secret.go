@@ -120,14 +120,14 @@ func (k *key) verify(s tls.ConnectionState) error {
 }
 
 // config returns a TLS configuration for either side. A dialer passes its one protocol, and a listener all that it
-// accepts. The configuration sends a new pass when dialing, and requires a valid one when accepting; see passLen.
+// accepts. The configuration sends a new pass when dialing, and requires a valid one when accepting; see signedNonceLen.
 func (k *key) config(protocols ...string) *tls.Config {
 	c := k.tls.Clone()
 	c.NextProtos = protocols
-	c.ServerName = k.passOf(strings.ToLower(rand.Text()))
+	c.ServerName = k.signedNonce(strings.ToLower(rand.Text()))
 	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		return withEitherKey(k, func(k *key) (*tls.Config, error) {
-			if name := hello.ServerName; len(name) != passLen || !hmac.Equal([]byte(name), []byte(k.passOf(name[:passLen/2]))) {
+			if name := hello.ServerName; len(name) != signedNonceLen || !hmac.Equal([]byte(name), []byte(k.signedNonce(name[:signedNonceLen/2]))) {
 				return nil, errSecret
 			}
 			return k.config(protocols...), nil
@@ -148,13 +148,13 @@ func (k *key) clientHandshake(ctx context.Context, c net.Conn, address, protocol
 	return t, nil
 }
 
-// passLen is the length of a pass: a nonce followed by its truncated HMAC. The dialer sends a pass as the server name
-// in its first TLS message, so that a stranger cannot make a node compute a handshake. An eavesdropper can replay a
-// pass, but gains only that computation.
-const passLen = 52
+// signedNonceLen is the length of a nonce followed by its truncated HMAC. The dialer sends that as the server name
+// in its first TLS message, so that a stranger cannot make a node compute a handshake. An eavesdropper can replay
+// it, but gains only that computation.
+const signedNonceLen = 52
 
-func (k *key) passOf(nonce string) string {
-	return nonce + hex.EncodeToString(k.sign("pass", []byte(nonce)))[:passLen/2]
+func (k *key) signedNonce(nonce string) string {
+	return nonce + hex.EncodeToString(k.sign("pass", []byte(nonce)))[:signedNonceLen/2]
 }
 
 // sign returns an HMAC of the given data, which proves knowledge of the secret. The label `what` names its purpose, so

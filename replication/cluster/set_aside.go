@@ -25,11 +25,11 @@ const (
 	divergedDirs asideKind = folder.DivergedPrefix // the cluster may lack some of the records
 )
 
-func (k asideKind) part(dir string) string { return filepath.Join(dir, string(k)+".part") }
+func (k asideKind) stagingDir(dir string) string { return filepath.Join(dir, string(k)+".part") }
 
-// unfinished reports whether a move of this kind was begun in the data directory dir, but not completed.
-func (k asideKind) unfinished(dir string) bool {
-	_, err := os.Stat(k.part(dir))
+// moveInterrupted reports whether a move of this kind was begun in the data directory dir, but not completed.
+func (k asideKind) moveInterrupted(dir string) bool {
+	_, err := os.Stat(k.stagingDir(dir))
 	return err == nil
 }
 
@@ -44,9 +44,9 @@ func (k asideKind) list(dir string) (paths []string) {
 	return paths
 }
 
-// gather moves the node's data to the part directory.
-func (k asideKind) gather(dir string) error {
-	part := k.part(dir)
+// moveToStagingDir moves the node's data to the part directory.
+func (k asideKind) moveToStagingDir(dir string) error {
+	part := k.stagingDir(dir)
 	if err := os.Mkdir(part, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
@@ -63,12 +63,12 @@ func (k asideKind) gather(dir string) error {
 
 // moveAside moves the node's data to a new directory of this kind, and returns its path.
 func (k asideKind) moveAside(dir string) (string, error) {
-	if err := k.gather(dir); err != nil {
+	if err := k.moveToStagingDir(dir); err != nil {
 		return "", err
 	}
 	for at := time.Now().UTC(); ; at = at.Add(time.Second) {
 		path := filepath.Join(dir, string(k)+at.Format("-20060102-150405"))
-		if err := os.Rename(k.part(dir), path); err == nil {
+		if err := os.Rename(k.stagingDir(dir), path); err == nil {
 			return path, ulog.OS{}.SyncDir(dir)
 		} else if !errors.Is(err, fs.ErrExist) {
 			return "", err
@@ -118,9 +118,9 @@ func SetAsideFor(dir string, why error) (aside string, err error) {
 // finishSetAside completes a SetAside or SetAsideFor that a crash has interrupted.
 func finishSetAside(dir string) (err error) {
 	switch {
-	case divergedDirs.unfinished(dir):
+	case divergedDirs.moveInterrupted(dir):
 		_, err = divergedDirs.moveAside(dir)
-	case unusableDirs.unfinished(dir):
+	case unusableDirs.moveInterrupted(dir):
 		_, err = unusableDirs.moveAside(dir)
 	}
 	return err

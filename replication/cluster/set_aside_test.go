@@ -24,7 +24,7 @@ func TestDivergedDataIsKept(t *testing.T) {
 		must(err)
 	}
 	must(os.WriteFile(tree, []byte{4}, 0o600))
-	must(os.Mkdir(divergedDirs.part(dir), 0o700))
+	must(os.Mkdir(divergedDirs.stagingDir(dir), 0o700))
 	if !IsMember(dir) {
 		t.Error("after a crash the directory is taken for a single server's")
 	}

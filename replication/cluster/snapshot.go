@@ -34,10 +34,10 @@ func (n *Node) asSnapshotStore() *snapshots { return (*snapshots)(n) }
 
 const historyLen = 16
 
-// List returns the one snapshot that snapshotFile describes, or none if the file does not exist.
+// List returns the one snapshot that snapshotMetaFile describes, or none if the file does not exist.
 func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 	m := new(raft.SnapshotMeta)
-	found, err := s.files.read(snapshotFile, m)
+	found, err := s.files.read(snapshotMetaFile, m)
 	if !found || err != nil {
 		return nil, err
 	}
@@ -59,12 +59,12 @@ func (s *snapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Co
 // sink implements raft.SnapshotSink. Data is written to it only for a snapshot from the leader; a local one has just
 // metadata.
 type sink struct {
-	n       *Node
-	meta    raft.SnapshotMeta
-	history []byte
-	file    *os.File
-	synced  int64
-	size    int64
+	n         *Node
+	meta      raft.SnapshotMeta
+	historyID []byte
+	treeFile  *os.File
+	synced    int64
+	size      int64
 }
 
 func (s *sink) ID() string { return s.meta.ID }
@@ -73,13 +73,13 @@ func (s *sink) ID() string { return s.meta.ID }
 // and are kept in memory. The rest is the store's tree file, which goes to disk and is fsynced periodically. Creating
 // that file waits until a store is attached.
 func (s *sink) Write(b []byte) (int, error) {
-	headLen := min(historyLen-len(s.history), len(b))
-	s.history = append(s.history, b[:headLen]...)
+	headLen := min(historyLen-len(s.historyID), len(b))
+	s.historyID = append(s.historyID, b[:headLen]...)
 	if headLen == len(b) {
 		return len(b), nil
 	}
 
-	if s.file == nil {
+	if s.treeFile == nil {
 		if err := s.createFile(); err != nil {
 			return 0, err
 		}
@@ -91,7 +91,7 @@ func (s *sink) Write(b []byte) (int, error) {
 
 // writeTree appends b to the incoming tree file, and fsyncs that after every storage.SyncEvery bytes.
 func (s *sink) writeTree(b []byte) (int, error) {
-	written, err := s.file.Write(b)
+	written, err := s.treeFile.Write(b)
 	s.size += int64(written)
 	if err != nil {
 		return written, err
@@ -101,7 +101,7 @@ func (s *sink) writeTree(b []byte) (int, error) {
 		return written, nil
 	}
 	s.synced = s.size
-	return written, s.file.Sync()
+	return written, s.treeFile.Sync()
 }
 
 // createFile waits until a store is attached, and creates the incoming tree file.
@@ -115,7 +115,7 @@ func (s *sink) createFile() error {
 	path := storage.IncomingPart(s.n.Dir)
 	err := ulog.OS{}.MkdirAll(filepath.Dir(path))
 	if err == nil {
-		s.file, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+		s.treeFile, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	}
 	if err != nil {
 		return err
@@ -126,31 +126,31 @@ func (s *sink) createFile() error {
 
 // Cancel aborts the snapshot, and deletes what has been received.
 func (s *sink) Cancel() error {
-	if len(s.history) > 0 { // otherwise Raft would read the rest of the snapshot, and do nothing else meanwhile
+	if len(s.historyID) > 0 { // otherwise Raft would read the rest of the snapshot, and do nothing else meanwhile
 		s.n.network.dropConns()
 	}
-	if s.file == nil {
+	if s.treeFile == nil {
 		return nil
 	}
-	return errors.Join(s.file.Close(), os.Remove(s.file.Name()))
+	return errors.Join(s.treeFile.Close(), os.Remove(s.treeFile.Name()))
 }
 
 // Close commits the snapshot. If that fails although the received tree is ready to install, it has the store reopened
 // anyway.
 func (s *sink) Close() error {
 	err := s.commit()
-	if err != nil && s.file != nil && folder.CopyReady(s.n.Dir) { // install it now, as after a crash: later it would replace newer records
+	if err != nil && s.treeFile != nil && folder.CopyReady(s.n.Dir) { // install it now, as after a crash: later it would replace newer records
 		err = errors.Join(err, s.n.asFSM().Restore(nil))
 	}
 	return err
 }
 
-// commit makes this the node's latest Raft snapshot, by writing its metadata to snapshotFile. It takes n.mu, and later
+// commit makes this the node's latest Raft snapshot, by writing its metadata to snapshotMetaFile. It takes n.mu, and later
 // n.snapshotFileMu.
 func (s *sink) commit() error {
 	// Only a snapshot from the leader has a file, which must be fsynced and verified first. For a local snapshot, the
 	// store already has the data.
-	if s.file != nil {
+	if s.treeFile != nil {
 		if err := s.finishFile(); err != nil {
 			return err
 		}
@@ -166,10 +166,10 @@ func (s *sink) commit() error {
 		return nil // a later snapshot was received while this one was being taken
 	}
 
-	if err := s.n.files.write(snapshotFile, &s.meta); err != nil {
+	if err := s.n.files.write(snapshotMetaFile, &s.meta); err != nil {
 		return err // Raft still relies on its old entries
 	}
-	if s.file != nil {
+	if s.treeFile != nil {
 		s.n.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term) // discards entries that do not connect to it
 	}
 	return nil
@@ -177,10 +177,10 @@ func (s *sink) commit() error {
 
 // finishFile fsyncs, closes and verifies the received tree, which the store installs when it is next opened.
 func (s *sink) finishFile() error {
-	if err := errors.Join(s.file.Sync(), s.file.Close()); err != nil {
+	if err := errors.Join(s.treeFile.Sync(), s.treeFile.Close()); err != nil {
 		return err
 	}
-	position, err := storage.ReadyCopy(s.n.Dir, [historyLen]byte(s.history), "cluster", nil)
+	position, err := storage.ReadyCopy(s.n.Dir, [historyLen]byte(s.historyID), "cluster", nil)
 	if err != nil {
 		return err
 	}
@@ -235,13 +235,13 @@ func (eof) Read([]byte) (int, error) { return 0, io.EOF }
 // snapshotReader reads an outgoing snapshot: the history's ID, and then a temporary copy of the tree. It slows down
 // while clients are busy.
 type snapshotReader struct {
-	file       *os.File
-	head       []byte
-	size       int64
-	pace       *storage.Pacer
-	release    func()
-	onProgress func() // called whenever a part has been written or sent
-	allRead    atomic.Bool
+	file         *os.File
+	unreadHeader []byte
+	size         int64
+	pace         *storage.Pacer
+	release      func()
+	onProgress   func() // called whenever a part has been written or sent
+	allRead      atomic.Bool
 }
 
 // snapshotStore writes a temporary copy of the store for a follower, and returns a reader for it. The copy covers at
@@ -298,15 +298,15 @@ func (c *snapshotReader) open(n *Node, store *storage.Store) error {
 	}
 
 	history := store.History()
-	c.head = history[:]
+	c.unreadHeader = history[:]
 	c.size = historyLen + info.Size()
 	return nil
 }
 
 func (c *snapshotReader) Read(b []byte) (int, error) {
-	if len(c.head) > 0 {
-		k := copy(b, c.head)
-		c.head = c.head[k:]
+	if len(c.unreadHeader) > 0 {
+		k := copy(b, c.unreadHeader)
+		c.unreadHeader = c.unreadHeader[k:]
 		return k, nil
 	}
 	c.onProgress()

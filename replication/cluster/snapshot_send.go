@@ -37,7 +37,7 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 
 	request := *args
 	request.Size = snapshot.size
-	err = t.callWhileProgressing(id, target, snapshot.patience, func(via *raft.NetworkTransport) error {
+	err = t.callWhileProgressing(id, target, snapshot.stallLimit, func(via *raft.NetworkTransport) error {
 		return via.InstallSnapshot(id, target, &request, resp, snapshot)
 	})
 	if err != nil {
@@ -50,9 +50,9 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	return nil
 }
 
-// patience returns how long the follower may show no progress. Once the whole snapshot is sent, the follower verifies
+// stallLimit returns how long the follower may show no progress. Once the whole snapshot is sent, the follower verifies
 // it silently, and the time allowed for that grows with the size.
-func (c *snapshotReader) patience() time.Duration {
+func (c *snapshotReader) stallLimit() time.Duration {
 	if c.allRead.Load() {
 		return verifyTimeout + time.Duration(c.size/slowestVerify)*time.Second
 	}

@@ -86,7 +86,7 @@ func (n *Node) Status(ctx context.Context) Status {
 	members, peers := n.queryMembers(ctx)
 	s.Format = n.format()
 	if s.Format < records.NewestFormat {
-		s.FormatHeldBy = strings.Join(formatBlockers(members, peers), ", ")
+		s.FormatHeldBy = strings.Join(formatUpgradeBlockers(members, peers), ", ")
 	}
 
 	s.Members = n.memberStatuses(ctx, members, peers, s.Leader)
@@ -219,7 +219,7 @@ func (n *Node) explainUnreachable(m *MemberStatus, p *Peer, hasLeader bool) {
 		}
 	case slices.ContainsFunc(n.members(), isRespondingVoter):
 		m.Error = "another member now has its address"
-		m.Advice = "start it at a new address, or remove it. See " + seeMoved
+		m.Advice = "start it at a new address, or remove it. See " + movedNodeDocs
 	case n.inOtherCluster(p):
 		m.Error = "it belongs to another cluster"
 	case p.Info.Cluster == "" && hasMessages:

@@ -21,8 +21,8 @@ import (
 // transferTimeout limits each step of a transfer. It equals raft's own limit, the leader's election timeout.
 func (n *Node) transferTimeout() time.Duration { return 2 * n.Timeout }
 
-// otherVoters returns the voters other than this server, the most advanced first.
-func (n *Node) otherVoters() []raft.Server {
+// otherVotersByProgress returns the voters other than this server, the most advanced first.
+func (n *Node) otherVotersByProgress() []raft.Server {
 	voters := slices.DeleteFunc(n.voters(), func(s raft.Server) bool { return string(s.ID) == n.self.ID })
 	has := make(map[raft.ServerID]uint64)
 	for _, s := range voters {
@@ -33,21 +33,21 @@ func (n *Node) otherVoters() []raft.Server {
 }
 
 const (
-	catchUpTimeout = 20 * time.Second // how long a request for a transfer waits for its target; below the timeouts of HTTP requests
-	firstAdvance   = time.Second      // how long it waits for a target that has not advanced lately, for example in a cluster that was idle
+	catchUpTimeout       = 20 * time.Second // how long a request for a transfer waits for its target; below the timeouts of HTTP requests
+	firstProgressTimeout = time.Second      // how long it waits for a target that has not advanced lately, for example in a cluster that was idle
 )
 
 // awaitCatchUp waits while the voter at address, if there is one, advances toward the entries that are committed now.
 // The leader serves clients meanwhile, which it cannot do during the transfer itself. It fails after catchUpTimeout, or
 // when the node closes. For a voter that is silent or stalled it returns nil, so the caller must still check the target.
 func (n *Node) awaitCatchUp(address string) error {
-	voters := n.otherVoters()
+	voters := n.otherVotersByProgress()
 	i := slices.IndexFunc(voters, func(s raft.Server) bool { return hostPort(s.Address) == address })
 	goal := n.raft.Load().CommitIndex()
 	for begin := time.Now(); i >= 0 && n.servingAsLeader.Load(); {
 		c := n.contactWith(voters[i].ID)
 		now := time.Since(n.startedAt)
-		stalled := now-c.advancedAt > stallTimeout && time.Since(begin) > firstAdvance
+		stalled := now-c.advancedAt > stallTimeout && time.Since(begin) > firstProgressTimeout
 		if c.matchIndex >= goal || now-c.lastAckedSend > mustLeadWithin || stalled {
 			break
 		}

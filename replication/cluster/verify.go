@@ -23,9 +23,9 @@ import (
 
 // loggedRun is an entry of the Raft log that has records.
 type loggedRun struct {
-	index      uint64
-	after, end uint64 // LSNs
-	complete   bool   // it is the last part of its run
+	raftIndex        uint64
+	prevLSN, lastLSN uint64 // LSNs
+	complete         bool   // it is the last part of its run
 }
 
 // noteRun keeps l.runs in step with l.entries while the log is replayed. The entry has just been put.
@@ -33,7 +33,7 @@ func (l *entryLog) noteRun(index uint64, kind raft.LogType, data []byte) {
 	if len(l.entries.list) == 1 {
 		l.runs = nil
 	}
-	for len(l.runs) > 0 && l.runs[len(l.runs)-1].index >= index {
+	for len(l.runs) > 0 && l.runs[len(l.runs)-1].raftIndex >= index {
 		l.runs = l.runs[:len(l.runs)-1]
 	}
 	if p, err := parsePart(data); kind == raft.LogCommand && err == nil {
@@ -66,7 +66,7 @@ func storeAhead(log, format string, args ...any) error {
 // verify checks that the node's files agree with each other, and returns the first contradiction. That reveals a
 // missing or outdated file. storeExtent tells how far the store's records reach, and is nil if that is unknown.
 func (v *inventory) verify(storeExtent *folder.Extent) error {
-	if _, err := v.read(snapshotFile, &v.snapshot); err != nil {
+	if _, err := v.read(snapshotMetaFile, &v.snapshot); err != nil {
 		return err
 	}
 
@@ -107,7 +107,7 @@ func (v *inventory) verifyTerm() error {
 func (v *inventory) verifyLogFollowsSnapshot() error {
 	if t := &v.log.entries; len(t.list) > 0 && t.first > v.snapshot.Index+1 {
 		return mismatch(filepath.Join(v.dir, logDirName), "entries %d to %d are missing: its first segments are lost, or %s is lost or outdated",
-			v.snapshot.Index+1, t.first-1, filepath.Join(v.dir, snapshotFile))
+			v.snapshot.Index+1, t.first-1, filepath.Join(v.dir, snapshotMetaFile))
 	}
 	return nil
 }
@@ -164,12 +164,12 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 func (v *inventory) lsnBounds() (minStoreLSN, logEndLSN uint64) {
 	for i, r := range v.log.runs {
 		if i == 0 {
-			minStoreLSN = r.after
+			minStoreLSN = r.prevLSN
 		}
 		if r.complete {
-			logEndLSN = r.end
-			if r.index <= v.snapshot.Index {
-				minStoreLSN = r.end
+			logEndLSN = r.lastLSN
+			if r.raftIndex <= v.snapshot.Index {
+				minStoreLSN = r.lastLSN
 			}
 		}
 	}
@@ -217,10 +217,10 @@ func CheckFiles(dir string, store *folder.Extent) error {
 	// A node that has joined a cluster must have a Raft log and a votes file.
 	v := inventory{files: f, member: self.Cluster != "", log: new(entryLog)}
 	if v.member {
-		if err := requireSegment(f); err != nil {
+		if err := requireRaftLogSegment(f); err != nil {
 			return err
 		}
-		if v.term, err = readStoredTerm(f); err != nil {
+		if v.term, err = readTermFromVotesFile(f); err != nil {
 			return err
 		}
 	}
@@ -233,8 +233,8 @@ func CheckFiles(dir string, store *folder.Extent) error {
 	return v.verify(store)
 }
 
-// readStoredTerm returns the term in the votes file, without changing the file.
-func readStoredTerm(f files) (uint64, error) {
+// readTermFromVotesFile returns the term in the votes file, without changing the file.
+func readTermFromVotesFile(f files) (uint64, error) {
 	votes, err := readVotes(f, os.O_RDONLY)
 	if err != nil {
 		return 0, err

@@ -104,7 +104,7 @@ func (v *votes) create(f files, path string) (err error) {
 	}
 	for range 2 {
 		if err == nil {
-			err = v.write()
+			err = v.writeOlderCopy()
 		}
 	}
 	if err == nil {
@@ -116,9 +116,9 @@ func (v *votes) create(f files, path string) (err error) {
 	return f.fs.SyncDir(f.dir)
 }
 
-// write overwrites the older half of the file with v.current, and fsyncs it. The caller holds v.mu, unless v is not
+// writeOlderCopy overwrites the older half of the file with v.current, and fsyncs it. The caller holds v.mu, unless v is not
 // shared yet.
-func (v *votes) write() error {
+func (v *votes) writeOlderCopy() error {
 	v.current.Number++
 	b, err := encodeChecksummed(&v.current)
 	if err != nil {
@@ -138,7 +138,7 @@ func (v *votes) write() error {
 // error. Instead, v.onFailure starts an orderly shutdown, and ensures that no other node learns of the vote.
 func (v *votes) persist() error {
 	for range 2 {
-		if err := v.write(); err != nil {
+		if err := v.writeOlderCopy(); err != nil {
 			v.onFailure(err)
 			break
 		}
