@@ -54,8 +54,11 @@ func (s *Slave) announceUpstream() (withdraw func()) {
 	if localMaster == nil {
 		return func() {}
 	}
-	_ = s.noteUpstream(nil) // an empty chain has no cycle
-	return func() { localMaster.upstream.Store(nil) }
+
+	// noteUpstream publishes this server's own hop, followed by the given ones. With none, it cannot find a cycle.
+	_ = s.noteUpstream(nil)
+	withdraw = func() { localMaster.upstream.Store(nil) }
+	return withdraw
 }
 
 // upstreamCycleError describes one lap of a cycle, whose hops have the form "ID ADDRESS".

@@ -12,9 +12,9 @@ import (
 
 // negotiate decides how to serve a slave that has sent the hello h. It returns modeStream with the records after the
 // slave's position, which the caller must close, or modeSnapshot if the slave needs a snapshot. A slave that cannot be
-// served gets a *Refused error. fetchSlaveSums is used to find the records that only the slave has.
-func (m *Master) negotiate(st *storage.Store, h *hello, name string,
-	fetchSlaveSums AskSums) (mode byte, records *replica.Stream, err error) {
+// served gets a *Refused error. If the two logs differ, fetchSlaveChecksums serves to locate the exact record.
+func (m *Master) negotiate(st *storage.Store, h *hello, slaveName string,
+	fetchSlaveChecksums AskSums) (mode byte, records *replica.Stream, err error) {
 	masterPos := st.Position()
 	switch {
 	case m.SID != 0 && int(h.sid) == m.SID:
@@ -23,20 +23,20 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string,
 		return 0, nil, &Refused{Code: CodeNotReady, Text: "this server has no data yet: it is waiting for a snapshot itself"}
 	case h.position.LSN == 0: // the slave has no usable data
 		return modeSnapshot, nil, nil
-	case h.history != st.History():
+	case h.history != st.History(): // a master shares its history ID with all its replicas
 		return 0, nil, refuseUnrelatedHistory(h)
 	}
 
 	// Refuse a slave that has records that this master lacks. Every promotion begins an epoch, so comparing the lists
 	// of epochs reveals records that another master wrote.
-	slaveOnly, commonLSN := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
-	diverged := slaveOnly > 0
+	slaveOnlyRecords, commonLSN := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
+	diverged := slaveOnlyRecords > 0
 	ahead := h.position.LSN > masterPos.LSN
 	if diverged || ahead {
 		commonLSN = min(commonLSN, masterPos.LSN)
-		return 0, nil, m.refuseSlaveOnlyRecords(st, h, commonLSN, diverged, fetchSlaveSums)
+		return 0, nil, m.refuseSlaveOnlyRecords(st, h, commonLSN, diverged, fetchSlaveChecksums)
 	}
-	return m.streamOrSnapshot(st, h, name, fetchSlaveSums)
+	return m.streamOrSnapshot(st, h, slaveName, fetchSlaveChecksums)
 }
 
 // refuseUnrelatedHistory returns the *Refused for a slave whose data does not stem from this master's history.
@@ -85,20 +85,25 @@ func checkSafeToOverwrite(st *storage.Store, h *hello, name string) error {
 		" keep it, and start the slave empty"}
 }
 
-// refuseSlaveOnlyRecords counts the records that only the slave has, and returns a *Refused that reports them.
-// According to their epochs, both logs agree at most up to the LSN common. If diverged is set, they are known to
-// differ; otherwise the slave may merely be ahead of the master.
-func (m *Master) refuseSlaveOnlyRecords(st *storage.Store, h *hello, common uint64, diverged bool, ask AskSums) error {
-	p, err := FindDivergence(st.Sums, ask, common)
+// refuseSlaveOnlyRecords counts the records that only the slave has, and returns a *Refused that reports them. Both
+// logs agree at most up to maxCommonLSN. Unless knownToDiffer is set, the slave may merely be ahead of the master.
+func (m *Master) refuseSlaveOnlyRecords(st *storage.Store, h *hello, maxCommonLSN uint64, knownToDiffer bool,
+	fetchSlaveChecksums AskSums) error {
+	byChecksum, err := FindDivergence(st.Sums, fetchSlaveChecksums, maxCommonLSN)
 	if err != nil {
 		return fmt.Errorf("find the slave's divergent records: %w", err)
 	}
-	if (p.Diverged && !p.Known) || (diverged && p.Common == h.position.LSN) {
+
+	// The checksums may show a difference but not where it begins, or be missing and show none at all.
+	startUnknown := byChecksum.Diverged && !byChecksum.Known
+	differenceMissed := knownToDiffer && byChecksum.Common == h.position.LSN
+	if startUnknown || differenceMissed {
 		return &Refused{Code: CodeDiverged, Text: "the slave has records that this master lacks; their number is unknown because the" +
 			" update logs do not go back to where they diverge"}
 	}
-	r := &Refused{Code: CodeDiverged, Own: h.position.LSN - p.Common, Common: p.Common}
-	if !p.Diverged && !diverged {
+
+	r := &Refused{Code: CodeDiverged, Own: h.position.LSN - byChecksum.Common, Common: byChecksum.Common}
+	if !byChecksum.Diverged && !knownToDiffer {
 		r.Code = CodeAhead
 		r.Text = fmt.Sprintf("the slave has %d more records than this master, which is at LSN %d", r.Own, r.Common)
 		return r
@@ -108,25 +113,29 @@ func (m *Master) refuseSlaveOnlyRecords(st *storage.Store, h *hello, common uint
 	return r
 }
 
-// OwnRecords compares the epochs of a master (mine) and of another server (theirs), whose last record is lsn. own is
-// how many records only the other server has, and common the LSN up to which both have the same. If the epochs agree
-// own is 0 and common is lsn. Both lists must be sorted, oldest first.
-func OwnRecords(mine, theirs []queue.Epoch, lsn uint64) (own, common uint64) {
-	// Each server remembers its last epochs only.
-	if len(mine) > 0 && len(theirs) > 0 {
-		first := max(mine[0].Number, theirs[0].Number)
-		mine, theirs = epochsFrom(mine, first), epochsFrom(theirs, first)
+// OwnRecords counts the records that a peer has and its master lacks, and returns the LSN up to which both have the
+// same. It compares their epochs, each of which is the range of records written by one master. Both lists must be
+// sorted, oldest first. peerLSN is the peer's last record. If the epochs agree, the results are 0 and peerLSN.
+func OwnRecords(master, peer []queue.Epoch, peerLSN uint64) (peerOnlyCount, commonLSN uint64) {
+	// Each server remembers its last epochs only, so start at the oldest that both may have.
+	if len(master) > 0 && len(peer) > 0 {
+		first := max(master[0].Number, peer[0].Number)
+		master, peer = epochsFrom(master, first), epochsFrom(peer, first)
 	}
-	for len(mine) > 0 && len(theirs) > 0 && mine[0] == theirs[0] {
-		mine, theirs = mine[1:], theirs[1:]
+
+	// Skip the epochs that both share.
+	for len(master) > 0 && len(peer) > 0 && master[0] == peer[0] {
+		master, peer = master[1:], peer[1:]
 	}
-	common = lsn
-	for _, rest := range [][]queue.Epoch{mine, theirs} {
+
+	// The common records end before the first remaining epoch of either side.
+	commonLSN = peerLSN
+	for _, rest := range [][]queue.Epoch{master, peer} {
 		if len(rest) > 0 {
-			common = min(common, rest[0].LSN-1)
+			commonLSN = min(commonLSN, rest[0].LSN-1)
 		}
 	}
-	return lsn - common, common
+	return peerLSN - commonLSN, commonLSN
 }
 
 // epochsFrom drops the epochs before number.

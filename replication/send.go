@@ -145,12 +145,13 @@ func (s *recordSender) sendOrWait() error {
 // awaitRecordsAfter waits for records after lsn. If some are written but no client has fsynced them in time, it fsyncs
 // them instead.
 func (s *recordSender) awaitRecordsAfter(lsn uint64) error {
-	remaining := s.syncCountdown.startOrContinue(s.store)
-	if remaining == 0 {
+	// The countdown starts when it first sees unsynced records. While there are none, it returns noTimeout.
+	untilSyncDue := s.syncCountdown.startOrContinue(s.store)
+	if untilSyncDue == 0 {
 		s.syncCountdown.stop()
 		return s.store.SyncWritten(lsn)
 	}
-	return s.wait(s.records.More(), remaining)
+	return s.wait(s.records.More(), untilSyncDue)
 }
 
 // resetAfterBatch prepares the timers and the buffer for the next frame.
@@ -202,8 +203,8 @@ type syncCountdown struct{ deadline time.Time }
 
 func (c *syncCountdown) stop() { c.deadline = time.Time{} }
 
-// startOrContinue returns how much longer the unsynced records of st may wait, or 0 if their fsync is due. It starts the
-// countdown when it first sees such records. If there are none, it returns noTimeout.
+// startOrContinue returns how much longer the unsynced records of st may wait, or 0 if their fsync is due. It starts
+// the countdown when it first sees such records. If there are none, it returns noTimeout.
 func (c *syncCountdown) startOrContinue(st *storage.Store) time.Duration {
 	switch {
 	case !st.Unsynced():

@@ -33,7 +33,7 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 		return s, err
 	}
 	if s.Err() != nil {
-		return s, nil
+		return s, nil // the check has worked, and s tells why the cluster is unhealthy
 	}
 
 	// Under load, even a healthy follower is always behind. It keeps up if it soon reaches the LSN that the leader has
@@ -42,12 +42,12 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 	for range catchUpAttempts {
 		targetLSN = s.member(s.Leader).LSN
 
-		var decided bool
-		s, decided, err = pollMembers(ctx, s, targetLSN, ask)
+		var caughtUpOrUnhealthy bool
+		s, caughtUpOrUnhealthy, err = pollMembers(ctx, s, targetLSN, ask)
 		if err != nil {
 			return s, err
 		}
-		if decided {
+		if caughtUpOrUnhealthy {
 			return s, nil
 		}
 	}
@@ -57,20 +57,22 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 	return s, nil
 }
 
-// pollMembers refreshes s, which must have a leader, by calling ask, and returns the last status. decided is true once
-// every member has reached targetLSN, or the status shows a problem. It is false if the caller should try again with a
-// new target, as after a timeout.
-func pollMembers(ctx context.Context, s Status, targetLSN uint64, ask func() (Status, error)) (last Status, decided bool, err error) {
+// pollMembers refreshes s, which must have a leader, and returns the last status. done is true once every member has
+// reached targetLSN, or the status shows a problem. It is false if the caller should try again with a new target, as
+// after a timeout.
+func pollMembers(ctx context.Context, s Status, targetLSN uint64,
+	fetchStatus func() (Status, error)) (last Status, done bool, err error) {
 	// targetLSN is the leader's LSN, which proves nothing if that node was elected but not leading yet. In that case,
-	// only wait for it to start leading, and return undecided.
+	// only wait for it to start leading, so that the caller can choose a new target.
 	if !s.leaderHasStarted() {
-		last, _, err = pollStatusUntil(ctx, s, ask, (*Status).leaderHasStarted)
+		last, _, err = pollStatusUntil(ctx, s, fetchStatus, (*Status).leaderHasStarted)
 		if err != nil {
 			return last, false, err
 		}
-		return last, last.Err() != nil, nil
+		clusterUnhealthy := last.Err() != nil
+		return last, clusterUnhealthy, nil
 	}
-	return pollStatusUntil(ctx, s, ask, func(s *Status) bool { return s.allReached(targetLSN) })
+	return pollStatusUntil(ctx, s, fetchStatus, func(s *Status) bool { return s.allReached(targetLSN) })
 }
 
 // leaderHasStarted reports whether the leader, which must exist, is past its election.

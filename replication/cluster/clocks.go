@@ -49,8 +49,11 @@ func (r *clockReport) noteRoundTrip(sent time.Time) {
 
 // farOff reports whether the node knows that its clock disagrees with the majority.
 func (r *clockReport) farOff() bool {
-	return r.Majority != 0 && time.UnixMicro(r.System).Sub(time.UnixMicro(r.Majority)).Abs() > maxClockOffset
+	return r.hasAgreedTime() && time.UnixMicro(r.System).Sub(time.UnixMicro(r.Majority)).Abs() > maxClockOffset
 }
+
+// hasAgreedTime reports whether the node knows a time on which a majority has agreed.
+func (r *clockReport) hasAgreedTime() bool { return r.Majority != 0 }
 
 // clockOffsets is the result of the last comparison.
 type clockOffsets struct {
@@ -140,8 +143,8 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 	return round
 }
 
-// offsetFrom returns how far reported, one of the reading's times in Unix microseconds, is ahead of a clock that shows now
-// at the moment r.at. The result is negative if it is behind. Any difference that the request's round trip could
+// offsetFrom returns how far reported, one of the reading's times in Unix microseconds, is ahead of a clock that shows
+// now at the moment r.at. The result is negative if it is behind. Any difference that the request's round trip could
 // explain is left out.
 func (r *clockRound) offsetFrom(reading clockReport, reported int64, now time.Time) time.Duration {
 	earliest := time.UnixMicro(reported).Add(r.at.Sub(reading.received))
@@ -149,10 +152,20 @@ func (r *clockRound) offsetFrom(reading clockReport, reported int64, now time.Ti
 	return wallclock.Proven(earliest.Sub(now), latest.Sub(now))
 }
 
-// countAgreeing counts the clocks that agree with now.
+// systemClockOffset returns how far a voter's system clock is ahead of now. It is negative if that clock is behind.
+func (r *clockRound) systemClockOffset(reading clockReport, now time.Time) time.Duration {
+	return r.offsetFrom(reading, reading.System, now)
+}
+
+// agreedTimeOffset returns how far the majority's time, as a voter remembers it, is ahead of now.
+func (r *clockRound) agreedTimeOffset(reading clockReport, now time.Time) time.Duration {
+	return r.offsetFrom(reading, reading.Majority, now)
+}
+
+// countAgreeing counts the voters whose system clocks are within maxClockOffset of now.
 func (r *clockRound) countAgreeing(now time.Time) (count int) {
 	for _, reading := range r.readings {
-		if r.offsetFrom(reading, reading.System, now).Abs() <= maxClockOffset {
+		if r.systemClockOffset(reading, now).Abs() <= maxClockOffset {
 			count++
 		}
 	}
@@ -162,55 +175,72 @@ func (r *clockRound) countAgreeing(now time.Time) (count int) {
 // maxClockLead returns how far the latest clock is ahead of now, or 0.
 func (r *clockRound) maxClockLead(now time.Time) (furthest time.Duration) {
 	for _, reading := range r.readings {
-		furthest = max(furthest, r.offsetFrom(reading, reading.System, now))
+		furthest = max(furthest, r.systemClockOffset(reading, now))
 	}
 	return furthest
 }
 
-// medianRange returns how far the median of the voters' clocks is ahead of now. Missing readings, or an even number of
-// voters, leave a range. There must be a majority of readings.
+// medianRange returns bounds for how far the median of the voters' clocks is ahead of now. They can differ if readings
+// are missing, or the number of voters is even. For example, if two of three voters report offsets of 1s and 4s, the
+// median is between 1s and 4s. A majority must have reported.
 func (r *clockRound) medianRange(now time.Time) (least, most time.Duration) {
 	var offsets []time.Duration
 	for _, reading := range r.readings {
-		offsets = append(offsets, r.offsetFrom(reading, reading.System, now))
+		offsets = append(offsets, r.systemClockOffset(reading, now))
 	}
 	slices.Sort(offsets)
-	return offsets[len(offsets)-r.quorum], offsets[r.quorum-1]
+
+	least = offsets[len(offsets)-r.quorum] // a majority is at least this far ahead
+	most = offsets[r.quorum-1]             // a majority is at most this far ahead
+	return least, most
 }
 
-// agreedMedian returns the median of the voters' clocks, if the readings determine it and a majority agrees with it. Of the
-// possible medians, it takes the nearest to now. The time therefore moves only if a majority is ahead of it, or a
-// majority is behind.
+// agreedMedian returns the median of the voters' clocks, and whether it is precise enough and a majority agrees with
+// it.
 func (r *clockRound) agreedMedian(now time.Time) (median time.Time, agreed bool) {
 	if !r.quorumReportedTime() {
 		return time.Time{}, false
 	}
 
-	median = now.Add(wallclock.Proven(r.medianRange(now)))
-	least, most := r.medianRange(median)
-	return median, most-least < maxMedianRange && r.countAgreeing(median) >= r.quorum
+	// Missing readings leave a range of possible medians. Take the nearest to now, so that the time moves only if a
+	// majority is ahead of it, or a majority is behind.
+	least, most := r.medianRange(now)
+	smallestCorrection := wallclock.Proven(least, most)
+	median = now.Add(smallestCorrection)
+
+	// Offsets omit what network delay could explain, which depends on the reference time. So measure again.
+	least, most = r.medianRange(median)
+	precise := most-least < maxMedianRange
+	return median, precise && r.countAgreeing(median) >= r.quorum
 }
 
-// stillValid reports whether now, a majority's time from an earlier comparison, still holds. Some system clock must
-// show it, and a majority must not remember another. Setting a system clock changes no node's memory of that time.
-// Pausing a machine does, and two nodes cannot tell whose is wrong.
-func (r *clockRound) stillValid(now time.Time) bool {
-	count, shown := 0, false
+// stillValid reports whether agreedTime, which has been running since the voters last agreed on a time, can still be
+// trusted. It must match at least one system clock, and a majority of the voters must have no objection to it.
+//
+// Each voter keeps its own copy of the agreed time. Setting the system clock does not affect that copy, but suspending
+// the machine makes it fall behind, and two nodes cannot tell whose is wrong.
+func (r *clockRound) stillValid(agreedTime time.Time) bool {
+	matchesSystemClock := false
+	supporters := 0
 	for _, reading := range r.readings {
-		shown = shown || r.offsetFrom(reading, reading.System, now).Abs() <= maxRememberedOffset
-		differs := reading.Majority != 0 && r.offsetFrom(reading, reading.Majority, now).Abs() > maxRememberedOffset
-		if !differs && !reading.Disputed {
-			count++
+		if r.systemClockOffset(reading, agreedTime).Abs() <= maxRememberedOffset {
+			matchesSystemClock = true
+		}
+
+		copyDiffers := reading.hasAgreedTime() && r.agreedTimeOffset(reading, agreedTime).Abs() > maxRememberedOffset
+		if !copyDiffers && !reading.Disputed { // Disputed: the voter doubts its own copy
+			supporters++
 		}
 	}
-	return shown && count >= r.quorum
+	return matchesSystemClock && supporters >= r.quorum
 }
 
-// earlierAgreedTime returns the majority's time if a voter knows it from an earlier comparison, and otherwise now.
+// earlierAgreedTime returns the current time according to an earlier agreement of the voters, if one of them remembers
+// it and does not dispute it. Otherwise it returns now and false.
 func (r *clockRound) earlierAgreedTime(now time.Time) (_ time.Time, known bool) {
 	for _, reading := range r.readings {
-		if reading.Majority != 0 && !reading.Disputed {
-			return now.Add(r.offsetFrom(reading, reading.Majority, now)), true
+		if reading.hasAgreedTime() && !reading.Disputed {
+			return now.Add(r.agreedTimeOffset(reading, now)), true
 		}
 	}
 	return now, false
@@ -229,15 +259,17 @@ func (n *Node) setClock(r *clockRound) time.Time {
 		return clock.System(r.at)
 	}
 
-	now, isMajorityTime, fromThisRound := r.bestTime(clock)
+	now, everAgreed, agreedThisRound := r.bestTime(clock)
 	if r.quorumResponded() {
-		// While the time is doubted, expiry times get this margin, so that a correction cannot shorten them.
+		// If now is wrong, the fastest clock may be right. While in doubt, extend expiry times by its lead, so that a
+		// correction cannot shorten them.
 		clock.SetExpiryMargin(r.maxClockLead(now))
 	}
 
 	switch {
-	case isMajorityTime:
-		n.followMajorityTime(r, now, fromThisRound)
+	case everAgreed:
+		// A majority has agreed on the time, in this round or an earlier one.
+		n.followMajorityTime(r, now, agreedThisRound)
 	case r.quorumReportedTime():
 		// Enough voters have sent their times, but they disagree.
 		clock.SetDoubted(true)
@@ -261,17 +293,20 @@ func (n *Node) followMajorityTime(r *clockRound, now time.Time, fromThisRound bo
 	n.clock.SetDoubted(n.offsets.majorityTimeStale.Load())
 }
 
-// bestTime returns the median on which a majority agrees in this round, or else the majority's time as clock or another
-// voter remembers it. With neither, known is false and now is the system's time.
-func (r *clockRound) bestTime(clock *wallclock.Clock) (now time.Time, known, agreed bool) {
-	now, known = clock.Majority(r.at)
-	if !known {
-		now, known = r.earlierAgreedTime(clock.System(r.at))
+// bestTime returns the most reliable current time. everAgreed reports whether a majority of the voters has agreed on
+// it, and agreedThisRound whether they have just done so. Without any agreement, it returns the system time.
+func (r *clockRound) bestTime(clock *wallclock.Clock) (now time.Time, everAgreed, agreedThisRound bool) {
+	// Start from an earlier agreement, which this node or else another voter may remember.
+	now, everAgreed = clock.Majority(r.at)
+	if !everAgreed {
+		now, everAgreed = r.earlierAgreedTime(clock.System(r.at))
 	}
+
+	// A new agreement overrides it.
 	if median, ok := r.agreedMedian(now); ok {
 		return median, true, true
 	}
-	return now, known, false
+	return now, everAgreed, false
 }
 
 // quorumReportedTime reports whether a majority of the voters has responded with a time.
@@ -280,24 +315,26 @@ func (r *clockRound) quorumReportedTime() bool { return len(r.readings) >= r.quo
 // quorumResponded is like quorumReportedTime, but also counts older releases, which report no time.
 func (r *clockRound) quorumResponded() bool { return len(r.readings)+r.withoutTime >= r.quorum }
 
-// compareClocks updates the node's clock and the offsets, given the responses of the other voters in peers. It takes
-// n.offsets.mu.
+// compareClocks sets the node's clock from the times that the other voters have reported in peers, and records how far
+// each voter's system clock is from the chosen time. It takes n.offsets.mu.
 func (n *Node) compareClocks(peers []Peer) {
 	n.offsets.mu.Lock()
 	defer n.offsets.mu.Unlock()
 	round := n.newClockRound(peers)
-	now := n.setClock(&round)
+	chosenTime := n.setClock(&round)
 
 	offsets := make(map[string]wallclock.Offset)
 	for address, reading := range round.readings {
-		offsets[address] = n.offsets.byAddress[address].Update(round.offsetFrom(reading, reading.System, now), round.at)
+		previous := n.offsets.byAddress[address]
+		skew := round.systemClockOffset(reading, chosenTime)
+		offsets[address] = previous.Update(skew, round.at)
 	}
 	n.offsets.byAddress = offsets
 }
 
-// refreshClockIfUnsure gives an elected node a brief chance to learn the time before it sets any deadline. It may have just
-// started. Or its machine was suspended, which stops the monotonic clock, and so leaves the majority's time behind the
-// system's.
+// refreshClockIfUnsure gives an elected node a brief chance to learn the time before it sets any deadline. It may have
+// just started. Or its machine was suspended, which stops the monotonic clock, and so leaves the majority's time behind
+// the system's.
 func (n *Node) refreshClockIfUnsure() {
 	at := time.Now()
 	now, trusted := n.clock.Read(at)
@@ -345,13 +382,17 @@ func (n *Node) wrongClockLoop() {
 func (n *Node) canLeadWithCorrectClock(p Peer) bool {
 	clock := p.Info.Clock
 	healthy := p.Err == nil && p.Info.Problem == ""
-	onTime := clock != nil && clock.Majority != 0 && !clock.farOff()
-	if !healthy || !onTime {
+	clockCorrect := clock != nil && clock.hasAgreedTime() && !clock.farOff()
+	if !healthy || !clockCorrect {
 		return false
 	}
+
+	// Given an address, chooseSuccessor checks that this voter responds and has caught up.
 	if _, err := n.chooseSuccessor(p.Address); err != nil {
 		return false
 	}
-	_, err := n.probe(n.ctx, p.Address) // see unreachableLoop
+
+	// A leader that accepts no new connections would give up leadership again.
+	_, err := n.probe(n.ctx, p.Address)
 	return err == nil
 }

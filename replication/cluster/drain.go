@@ -31,7 +31,8 @@ var ErrUnsupported = errors.New("the node's release does not support this reques
 // restart.
 func (n *Node) processID() string { return fmt.Sprintf("%s/%d", n.Address, n.startedAt.UnixNano()) }
 
-// serveProcessID responds with the name under which this node forwards clients, or "" while it is closing their connections.
+// serveProcessID responds with the name under which this node forwards clients, or "" while it is closing their
+// connections.
 func (n *Node) serveProcessID(w http.ResponseWriter, _ *http.Request) {
 	via := ""
 	if n.attachedStore() != nil {
@@ -40,20 +41,25 @@ func (n *Node) serveProcessID(w http.ResponseWriter, _ *http.Request) {
 	httpjson.Write(w, http.StatusOK, via)
 }
 
-// FollowerAlive reports whether the follower named by a Client.Via is reachable and has neither stopped nor restarted.
+// FollowerAlive reports whether a follower is reachable and has neither stopped nor restarted. via is its process ID
+// from Client.Via, in the form "ADDRESS/START-TIME".
 func (n *Node) FollowerAlive(ctx context.Context, via string) bool {
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
 	address, _, _ := strings.Cut(via, "/")
-	probes := n.network.probeSemaphore(address)
+
+	// Limit the concurrent requests to this follower.
+	semaphore := n.network.probeSemaphore(address)
 	select {
-	case probes <- struct{}{}:
-		defer func() { <-probes }()
+	case semaphore <- struct{}{}:
+		defer func() { <-semaphore }()
 	case <-ctx.Done():
 		return false
 	}
-	var current string
-	return n.callPeer(ctx, http.MethodGet, address, processIDPath, nil, &current) == nil && current == via
+
+	var currentProcessID string
+	err := n.callPeer(ctx, http.MethodGet, address, processIDPath, nil, &currentProcessID)
+	return err == nil && currentProcessID == via
 }
 
 // probeSemaphore returns a follower's semaphore. With a shared one, a frozen follower would make the others look gone.

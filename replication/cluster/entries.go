@@ -48,12 +48,16 @@ func (t *entries) put(index uint64, e entry) {
 	if len(t.list) == 0 {
 		t.first = index
 	}
+
 	t.truncate(int(index - t.first))
 	t.list = append(t.list, e)
 	t.diskBytes += e.cost()
 	t.cachedBytes += int64(cap(e.data))
-	for ; t.cachedBytes > t.maxCachedBytes && t.firstCached < len(t.list)-1; t.firstCached++ {
+
+	// Evict the oldest data first, but never that of the new entry.
+	for t.cachedBytes > t.maxCachedBytes && t.firstCached < len(t.list)-1 {
 		t.evict(t.firstCached)
+		t.firstCached++
 	}
 }
 
@@ -104,9 +108,15 @@ func (t *entries) sizeAfter(index uint64) (bytes int64, count int) {
 // excess returns how many of the oldest entries must be dropped to leave at most keepBytes bytes and maxEntries
 // entries. It never counts the last entry, or one after the index `to`.
 func (t *entries) excess(to uint64, keepBytes int64) (n int) {
-	bytes := t.diskBytes
-	for n < len(t.list)-1 && t.first+uint64(n) <= to && (bytes > keepBytes || len(t.list)-n > maxEntries) {
-		bytes -= t.list[n].cost()
+	remainingBytes := t.diskBytes
+	for n < len(t.list)-1 {
+		index := t.first + uint64(n)
+		withinLimits := remainingBytes <= keepBytes && len(t.list)-n <= maxEntries
+		if index > to || withinLimits {
+			break
+		}
+
+		remainingBytes -= t.list[n].cost()
 		n++
 	}
 	return n

@@ -50,14 +50,16 @@ func (n *Node) formatLoop() {
 	}
 }
 
-// formatUpgradeBlockers lists the members that hold back the newest format, each with its reason.
+// formatUpgradeBlockers lists the members that prevent an upgrade to the newest record format, each as "ADDRESS
+// (REASON)". peers[i] is the response of members[i].
 func formatUpgradeBlockers(members []Member, peers []Peer) (blockers []string) {
 	for i, p := range peers {
-		reason := p.Info.FormatHeldBy
+		maxReadableFormat := p.Info.Reads
+		reason := p.Info.FormatHeldBy // the member's own explanation, if it has one
 		switch {
 		case p.Err != nil || p.Info.ID != members[i].ID:
 			reason = "unreachable"
-		case p.Info.Reads >= records.NewestFormat:
+		case maxReadableFormat >= records.NewestFormat:
 			continue
 		case reason == "":
 			reason = "older version"
@@ -87,11 +89,17 @@ func (n *Node) checkAcceptsFormat(address string, reads int, heldBy string) erro
 	return nil
 }
 
-// addPeer is addServer for a node that accepts the active format.
+// checkPeerReadsFormat returns an error if p reports that it cannot read the cluster's record format.
+func (n *Node) checkPeerReadsFormat(p *Peer) error {
+	return n.checkAcceptsFormat(p.Address, p.Info.Reads, p.Info.FormatHeldBy)
+}
+
+// addPeer adds p to the cluster without a vote, or updates its address. It fails if p cannot read the cluster's record
+// format.
 func (n *Node) addPeer(p *Peer) error {
 	n.formatMu.Lock()
 	defer n.formatMu.Unlock()
-	if err := n.checkAcceptsFormat(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil {
+	if err := n.checkPeerReadsFormat(p); err != nil {
 		return err
 	}
 	return n.addServer(Member{ID: p.Info.ID, Address: p.Address})

@@ -39,16 +39,18 @@ func withConn(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, c)
 }
 
-// trackRequests notes the connection of each request that a member forwards, while next serves it.
+// trackRequests wraps next, and registers each request that a follower forwards while it is served. That lets the
+// leader abort the request if the follower falls silent.
 func (n *Node) trackRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		via := r.Header.Get(viaHeader)
+		via := r.Header.Get(viaHeader) // the follower's "ADDRESS/START-TIME"
 		if address, _, ok := strings.Cut(via, "/"); ok && len(n.membersAt(address)) > 0 {
 			c := r.Context().Value(connKey{}).(net.Conn)
 			n.mu.Lock()
 			n.forwardedRequests[c] = via
-			n.forwarders[via] = forwarder{hasClients: n.forwarders[via].hasClients}
+			n.resetForwarderSilenceLocked(via)
 			n.mu.Unlock()
+
 			defer func() {
 				n.mu.Lock()
 				defer n.mu.Unlock()
@@ -59,20 +61,28 @@ func (n *Node) trackRequests(next http.Handler) http.Handler {
 	})
 }
 
-// forwarderLoop tells the server of forwarders that have fallen silent.
+// resetForwarderSilenceLocked notes a sign of life from the follower via. The caller holds n.mu.
+func (n *Node) resetForwarderSilenceLocked(via string) {
+	f := n.forwarders[via]
+	f.lastContact, f.silentFor = 0, 0
+	n.forwarders[via] = f
+}
+
+// forwarderLoop watches the forwarders, which are the followers that forward clients to this node. When one stops
+// responding, it has the server close those clients' connections.
 func (n *Node) forwarderLoop() {
 	for n.awaitTick() {
 		members := n.members()
 		n.mu.Lock()
 		lost := n.dropSilentForwardersLocked(members)
-		tell := n.server.FollowerLost
+		onFollowerLost := n.server.FollowerLost
 		n.mu.Unlock()
 
-		for _, via := range lost {
-			address, _, _ := strings.Cut(via, "/")
+		for _, processID := range lost {
+			address, _, _ := strings.Cut(processID, "/") // "ADDRESS/START-TIME"
 			n.Log.Warn("a follower does not respond: closing the connections that it forwards, and releasing their unleased jobs", "follower", address)
-			if tell != nil {
-				tell(via)
+			if onFollowerLost != nil {
+				onFollowerLost(processID)
 			}
 		}
 	}

@@ -12,11 +12,16 @@ import (
 // down, so a goroutine that called f.Error would leak. The exported field ShutdownCh ends that call, but raft's future
 // types are unexported and it leaves the field nil.
 func awaitFuture(ctx context.Context, f raft.Future) error {
-	if field := reflect.Indirect(reflect.ValueOf(f)).FieldByName("ShutdownCh"); field.CanSet() { // a future that failed at once has none
+	future := reflect.Indirect(reflect.ValueOf(f))
+	shutdownField := future.FieldByName("ShutdownCh")
+	if shutdownField.CanSet() { // a future that failed at once has none
 		done := make(chan struct{})
-		defer context.AfterFunc(ctx, func() { close(done) })()
-		field.Set(reflect.ValueOf(done))
+		stop := context.AfterFunc(ctx, func() { close(done) })
+		defer stop()
+		shutdownField.Set(reflect.ValueOf(done))
 	}
+
+	// Raft reports the closed channel as a shutdown, which would be misleading after a timeout.
 	err := f.Error()
 	if errors.Is(err, raft.ErrRaftShutdown) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return context.Cause(ctx)

@@ -61,14 +61,21 @@ func (n *Node) serveJobLog(w http.ResponseWriter, r *http.Request) {
 	n.mu.Lock()
 	scan := n.server.ScanJobLog
 	n.mu.Unlock()
-	var request joblog.Request
 	if scan == nil {
 		respond(w, errors.New("it is starting"))
-	} else if err := json.NewDecoder(io.LimitReader(r.Body, maxPeerJSONBytes)).Decode(&request); err != nil {
-		respond(w, err)
-	} else if result, err := scan(r.Context(), request); err != nil {
-		respond(w, err)
-	} else {
-		httpjson.Write(w, http.StatusOK, result)
+		return
 	}
+
+	var request joblog.Request
+	if err := json.NewDecoder(io.LimitReader(r.Body, maxPeerJSONBytes)).Decode(&request); err != nil {
+		respond(w, err)
+		return
+	}
+
+	result, err := scan(r.Context(), request)
+	if err != nil {
+		respond(w, err)
+		return
+	}
+	httpjson.Write(w, http.StatusOK, result)
 }

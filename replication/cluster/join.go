@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -96,20 +95,20 @@ func (n *Node) requestAdmission(leader string) error {
 	return n.callPeer(ctx, http.MethodPost, leader, joinPath, Member{ID: n.self.ID, Address: n.Address}, &struct{}{})
 }
 
-// tryCreateCluster creates a cluster if all peers are ready and this node is the chosen founder. Its results are those
-// of tryJoin.
-func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
-	founder, reason := n.chooseFounder(peers)
-	if reason != "" {
-		return reason, nil
+// tryCreateCluster creates a cluster if all peers are ready and this node is the chosen founder. Otherwise waitReason
+// tells the operator what the node is waiting for, and the caller retries. An error is fatal.
+func (n *Node) tryCreateCluster(peers []Peer) (waitReason string, err error) {
+	founder, waitReason := n.chooseFounder(peers)
+	if waitReason != "" {
+		return waitReason, nil
 	}
 	if founder != n.Address {
 		return "waiting for " + founder + ", which will create the cluster", nil
 	}
 
 	for _, p := range peers {
-		if err := n.checkAcceptsFormat(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil {
-			return err.Error(), nil
+		if err := n.checkPeerReadsFormat(&p); err != nil {
+			return err.Error(), nil // not fatal: wait for the peer to be upgraded
 		}
 	}
 	return "", n.createCluster(peers)
@@ -149,16 +148,23 @@ func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 }
 
 // emptyFounder returns the address of the node that creates the cluster if none has messages. It prefers the one with
-// the most records, which may have dedup IDs, as after a restore. On a tie it takes the lowest address. It also does so
-// if any node runs an older release that reports no Reads, so that all nodes agree. peers must not be empty.
+// the most records, which may have dedup IDs, as after a restore. On a tie it takes the lowest address. peers must not
+// be empty.
 func emptyFounder(peers []Peer) string {
-	older := slices.ContainsFunc(peers, func(p Peer) bool { return p.Info.Reads == 0 })
-	return slices.MinFunc(peers, func(a, b Peer) int {
-		if !older && a.Info.LSN != b.Info.LSN {
-			return cmp.Compare(b.Info.LSN, a.Info.LSN)
+	// All nodes must agree, and older releases go by the address alone. They report no readable record format.
+	anyOlderRelease := slices.ContainsFunc(peers, func(p Peer) bool { return p.Info.Reads == 0 })
+
+	best := peers[0]
+	for _, p := range peers[1:] {
+		better := p.Info.LSN > best.Info.LSN
+		if anyOlderRelease || p.Info.LSN == best.Info.LSN {
+			better = p.Address < best.Address
 		}
-		return cmp.Compare(a.Address, b.Address)
-	}).Address
+		if better {
+			best = p
+		}
+	}
+	return best.Address
 }
 
 func sameList(a, b []string) bool {

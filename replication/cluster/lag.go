@@ -31,14 +31,21 @@ type followerProgress struct {
 	advancedAt   time.Duration // when it last made progress
 }
 
-// observe notes the follower's LSN and what the transport knows of it.
+// observe records a follower's position, and whether it has made progress: it has applied records, received Raft
+// entries that it needs, or is receiving a snapshot. lsn is its last applied record.
 func (p *followerProgress) observe(now time.Duration, lsn uint64, c contact) {
+	// Only a lasting snapshot counts, as short ones may be failing over and over. The transport aborts one that stalls.
+	const minSnapshotTime = stalledAfter / 3
 	if !c.copying {
 		p.notCopyingAt = now
 	}
-	receives := c.matchIndex > p.index && p.index < p.targetIndex // once it has the entries, only applying them is progress
-	copies := now-p.notCopyingAt > stalledAfter/3                 // the transport ends a snapshot that stalls; short ones may be failing over and over
-	if lsn != p.lsn || receives || copies {
+	snapshotTime := now - p.notCopyingAt
+
+	// Once the follower has the entries up to its target, only applying them is progress.
+	neededEntries := p.index < p.targetIndex
+	receivedEntries := c.matchIndex > p.index
+	appliedRecords := lsn != p.lsn
+	if appliedRecords || (neededEntries && receivedEntries) || snapshotTime > minSnapshotTime {
 		p.advancedAt = now
 	}
 	p.lsn, p.index = lsn, c.matchIndex
@@ -116,33 +123,46 @@ func (n *Node) observeFollower(p *followerProgress, id string, peer *Peer) {
 	p.observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(id)))
 }
 
-// publishLags moves the followers' targets toward the leader's lsn and index, and stores in n.lags those that have not
-// kept up for as long as Check would wait. A target is due only once a healthy follower would have applied it.
+// publishLags stores in n.lags a report on each follower that has been behind for too long. A follower is measured
+// against a target, an earlier position of the leader. Once it gets there, the leader's current lsn and index become
+// its next target.
 func (n *Node) publishLags(progress map[string]*followerProgress, lsn, index uint64) {
 	now := time.Since(n.startedAt)
-	limit := catchUpAttempts * applyTimeout(n.Timeout)
+	maxTimeBehind := catchUpAttempts * applyTimeout(n.Timeout)
 	lags := make(map[string]lag)
 	for id, p := range progress {
-		p.retarget(now, limit, lsn, index)
-		if now-p.keptUpAt > limit {
-			l := lag{Behind: now - p.keptUpAt, Idle: now - p.advancedAt, Copying: n.contactWith(raft.ServerID(id)).copying}
-			if now-p.targetSetAt > applyTimeout(n.Timeout) {
-				l.Due = p.targetLSN
+		p.retarget(now, maxTimeBehind, lsn, index)
+		behindFor := now - p.keptUpAt
+		if behindFor > maxTimeBehind {
+			report := lag{Behind: behindFor, Idle: now - p.advancedAt}
+			report.Copying = n.contactWith(raft.ServerID(id)).copying
+
+			targetOverdue := now-p.targetSetAt > applyTimeout(n.Timeout)
+			if targetOverdue {
+				report.Due = p.targetLSN // the LSN that a healthy follower would have applied by now
 			}
-			lags[id] = l
+			lags[id] = report
 		}
 	}
 	n.lags.Store(&lags)
 }
 
-// addLag adds the leader's report to the status of a follower that lacks records.
+// addLag records for how long a follower has been behind, according to the leader's report l, and marks it as stalled
+// or catching up.
 func (m *MemberStatus) addLag(l lag) {
 	m.LagMS = l.Behind.Milliseconds()
+	if m.State == StateUnreachable || m.State == StateFaulty {
+		return // keep the more serious state
+	}
+	if expectedLSN := l.Due; m.LSN >= expectedLSN {
+		return // it still has time, or has recovered since the report
+	}
+
 	switch {
-	case m.State == StateUnreachable || m.State == StateFaulty:
-	case m.LSN >= l.Due: // it may have recovered since the report
 	case l.Idle > stalledAfter:
-		m.State, m.Error = StateStalled, fmt.Sprintf("it is %d records behind, and has made no progress for %v", m.Lag, l.Idle.Truncate(time.Second))
+		m.State = StateStalled
+		m.Error = fmt.Sprintf("it is %d records behind, and has made no progress for %v",
+			m.Lag, l.Idle.Truncate(time.Second))
 		m.Advice = "check its log, its disk and its link to the leader; do not stop another node meanwhile"
 	case l.Copying:
 		m.State, m.Error = StateCatchingUp, "it is receiving a snapshot"

@@ -71,21 +71,33 @@ func (l lineage) forked(o lineage) bool {
 	return l.related(o) && knownA && knownB && a != b
 }
 
-// lineage describes this node. While its store is being reopened, it describes the previous one.
+// lineage returns what other nodes need to detect that their records have diverged from this node's: its store's
+// history ID, last LSN and epochs (which leader wrote which records). During a reopen, it uses the store that was
+// attached last.
 func (n *Node) lineage() lineage {
 	if n.raft.Load() == nil {
 		return lineage{Starting: true}
 	}
+
 	n.raftLog.mu.RLock()
-	seeded := n.raftLog.base.index != 0 // it has founded the cluster or received a snapshot
+	hasClusterData := n.raftLog.base.index != 0 // it has founded the cluster or received a snapshot
 	n.raftLog.mu.RUnlock()
+
 	n.mu.Lock()
 	store := n.server.Store
 	n.mu.Unlock()
-	l := lineage{Cluster: n.clusterID(), Leader: n.Confirmed(), LeaderAt: n.leaderAddress(), Reads: records.NewestFormat}
-	if seeded {
+
+	l := lineage{
+		Cluster:  n.clusterID(),
+		Leader:   n.Confirmed(), // whether this node leads, confirmed by a majority
+		LeaderAt: n.leaderAddress(),
+		Reads:    records.NewestFormat, // the newest record format that it can read
+	}
+	if hasClusterData {
 		l.History, l.LSN = store.History(), store.AppliedLSN()
-		for _, e := range store.Epochs() { // after the LSN, so that none up to it is missing
+
+		// Read the epochs after the LSN, so that they cover every record up to that LSN.
+		for _, e := range store.Epochs() {
 			l.Epochs = append(l.Epochs, epoch(e))
 		}
 	}
@@ -131,20 +143,27 @@ func (n *Node) checkConnectable(ctx context.Context, address string) error {
 func (n *Node) checkOverwritable(address string) error {
 	theirs, err := n.lineageOf(n.ctx, address)
 	own := n.lineage()
-	if err == nil && (theirs.forked(own) || (theirs.related(own) && theirs.LSN > max(own.LSN, n.loggedLSN()))) {
-		err = fmt.Errorf("%s has records that this server lacks", address)
+	if err != nil {
+		return err
 	}
-	return err
+
+	diverged := theirs.forked(own)
+	sameHistory := theirs.related(own) // otherwise their LSNs cannot be compared
+	if diverged || (sameHistory && theirs.LSN > max(own.LSN, n.loggedLSN())) {
+		return fmt.Errorf("%s has records that this server lacks", address)
+	}
+	return nil
 }
 
-// loggedLSN returns the LSN of the last complete run in the Raft log, or 0 if none can be read.
+// loggedLSN returns the LSN of the last record in the Raft log, or 0 if none can be read. A run (a batch of records)
+// may be split into parts, one per entry, and counts only if the log has its last part.
 func (n *Node) loggedLSN() uint64 {
 	for index, _ := n.raftLog.LastIndex(); index > 0; index-- {
-		p, ok, err := readPart(n.raftLog, index)
+		p, hasRecords, err := readPart(n.raftLog, index)
 		if err != nil {
 			break
 		}
-		if ok && p.number == p.total {
+		if hasRecords && p.isLastOfRun() {
 			return p.End.LSN
 		}
 	}
@@ -191,18 +210,27 @@ func (n *Node) possibleLeaders(leader string) (addresses []string) {
 	return addresses
 }
 
-// checkForkAt returns errForked if own has forked from the node at address, and that node or its leader proves it.
+// checkForkAt returns errForked if this node's records, which own describes, conflict with the leader's. It asks the
+// node at address and, if that is a follower with conflicting records, its leader too. An unreachable node proves
+// nothing, so the result is then nil.
 func (n *Node) checkForkAt(address string, own lineage) error {
 	theirs, err := n.lineageOf(n.ctx, address)
-	if err == nil && !theirs.Leader && theirs.LeaderAt != "" && theirs.forked(own) {
+	if err != nil || !theirs.forked(own) {
+		return nil
+	}
+
+	if !theirs.Leader {
 		// Only a leader's records decide. Ask this member's leader, which may have moved since the fork.
 		address = theirs.LeaderAt
+		if address == "" {
+			return nil
+		}
 		theirs, err = n.lineageOf(n.ctx, address)
+		if err != nil || !theirs.Leader || !theirs.forked(own) {
+			return nil
+		}
 	}
-	if err == nil && theirs.Leader && theirs.forked(own) {
-		return fmt.Errorf("%w: LSN %d differs on the leader %s", errForked, min(own.LSN, theirs.LSN), address)
-	}
-	return nil
+	return fmt.Errorf("%w: LSN %d differs on the leader %s", errForked, min(own.LSN, theirs.LSN), address)
 }
 
 // forkLoop stops the node if its committed records conflict with the leader's. Such a fork begins with a new leader, so

@@ -215,8 +215,8 @@ const (
 	refusedCopyPath   = clusterPathPrefix + "refusal"
 )
 
-// handler serves the HTTP requests of other nodes, which the cluster port has authenticated. Paths under clusterPathPrefix are
-// the cluster's own protocol. All others are API requests, which go to Server.API.
+// handler serves the HTTP requests of other nodes, which the cluster port has authenticated. Paths under
+// clusterPathPrefix are the cluster's own protocol. All others are API requests, which go to Server.API.
 func (n *Node) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+infoPath, n.serveInfo)
@@ -227,14 +227,15 @@ func (n *Node) handler() http.Handler {
 	mux.HandleFunc("GET "+processIDPath, n.serveProcessID)
 	mux.HandleFunc("GET "+jobLogPath, n.serveJobLog)
 
-	followers := &relay.Prober{Alive: n.memberAlive}
+	// The prober lets the API check that the follower which has forwarded a request is still alive.
+	followerProber := &relay.Prober{Alive: n.memberAlive}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasPrefix(r.URL.EscapedPath(), clusterPathPrefix) {
 			mux.ServeHTTP(w, r) // only for these: a mux would redirect API paths with queues such as ".." and "a//b"
 			return
 		}
 
-		n.serveForwardedAPI(w, r, followers)
+		n.serveForwardedAPI(w, r, followerProber)
 	})
 }
 
@@ -522,18 +523,21 @@ func (n *Node) Remove(address string) error {
 	if !n.servingAsLeader.Load() {
 		return ErrNotLeader
 	}
-	members := n.membersAt(address)
-	if len(members) > 1 { // keep the one that runs there
-		p := n.queryOne(n.ctx, address)
-		members = slices.DeleteFunc(members, func(m Member) bool { return m.ID == p.Info.ID })
+
+	toRemove := n.membersAt(address)
+	if len(toRemove) > 1 {
+		// A replaced node has left its old ID at this address. Spare the member that responds there now.
+		running := n.queryOne(n.ctx, address)
+		toRemove = slices.DeleteFunc(toRemove, func(m Member) bool { return m.ID == running.Info.ID })
 	}
+
 	switch {
-	case len(members) == 0:
+	case len(toRemove) == 0:
 		return fmt.Errorf("%s is not a member", address)
-	case members[0].ID == n.self.ID:
+	case toRemove[0].ID == n.self.ID:
 		return fmt.Errorf("%s is the leader: transfer leadership first (qserver cluster lead ADDRESS)", address)
 	}
-	return n.removeServer(raft.ServerID(members[0].ID))
+	return n.removeServer(raft.ServerID(toRemove[0].ID))
 }
 
 // memberLoop does the periodic upkeep of the membership. The leader gives new members their votes and removes replaced
@@ -599,21 +603,25 @@ func (n *Node) maintainMembers() {
 }
 
 // checkRemoved reports whether a confirmed leader no longer lists this node as a member. It returns false if no leader
-// responds.
+// responds. A node that has never received the membership does not count as removed, and requests admission again.
 func (n *Node) checkRemoved() bool {
 	addresses := append(addressesOf(n.members()), n.Peers...)
 	slices.Sort(addresses)
+
 	for _, p := range n.queryAll(n.ctx, slices.Compact(addresses)) {
-		if p.Err == nil && p.Info.Leader && p.Info.Cluster == n.clusterID() {
-			i := slices.IndexFunc(p.Info.Members, func(m Member) bool { return m.ID == n.self.ID })
-			if i < 0 && len(n.servers()) == 0 {
-				// The change that added this node was lost with its leader. Like any new node, it replaces a member or
-				// waits for Add.
-				_ = n.requestAdmission(p.Address)
-				return false
-			}
-			return i < 0
+		isOurLeader := p.Err == nil && p.Info.Leader && p.Info.Cluster == n.clusterID()
+		if !isOurLeader {
+			continue
 		}
+
+		listed := slices.ContainsFunc(p.Info.Members, func(m Member) bool { return m.ID == n.self.ID })
+		if !listed && len(n.members()) == 0 {
+			// The change that added this node was lost with its leader. Like any new node, it replaces a member or
+			// waits for Add.
+			_ = n.requestAdmission(p.Address)
+			return false
+		}
+		return !listed
 	}
 	return false
 }

@@ -25,10 +25,14 @@ type sendProgress struct {
 	needsLongTimeout bool   // the last piece came close to its deadline, so the next one may take up to busyTimeout
 }
 
-// next returns how many of the entries go into the next piece, and their size.
+// next returns how many of the entries fit into the next request to the follower, and their size. The first entry
+// always fits.
 func (p *sendProgress) next(entries []*raft.Log) (count, bytes int) {
+	const minLimit = maxPartBytes // the size of the records in one full entry
+	limit := max(p.maxBytes, minLimit)
+
 	for _, e := range entries {
-		if count > 0 && bytes+len(e.Data) > max(p.maxBytes, maxPartBytes) {
+		if count > 0 && bytes+len(e.Data) > limit {
 			break
 		}
 		count++
@@ -37,7 +41,8 @@ func (p *sendProgress) next(entries []*raft.Log) (count, bytes int) {
 	return count, bytes
 }
 
-// adaptSizeLimit adapts the size limit to the time that an accepted piece took. A small, fast piece never lowers the limit.
+// adaptSizeLimit adapts the size limit to the time that an accepted piece took. A small, fast piece never lowers the
+// limit.
 func (p *sendProgress) adaptSizeLimit(bytes int, took time.Duration) {
 	suits := int(float64(bytes) * min(pieceGrowth, float64(pieceTime)/float64(max(took, 1))))
 	if took > pieceTime || suits > p.maxBytes {
@@ -99,23 +104,23 @@ func (t *transport) saveProgress(id raft.ServerID, term uint64, progress *sendPr
 	t.n.updateContact(id, term, func(c *contact) { c.progress = *progress })
 }
 
-// sendNextPiece sends as many of request's entries as progress allows, adapts progress to the outcome, and returns
-// their number.
+// sendNextPiece sends a follower the first entries of request, and returns their number. limits determines the size and
+// timeout of that piece, and is then adapted to how long it took.
 func (t *transport) sendNextPiece(id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
-	resp *raft.AppendEntriesResponse, progress *sendProgress) (int, error) {
-	count, bytes := progress.next(request.Entries)
+	resp *raft.AppendEntriesResponse, limits *sendProgress) (int, error) {
+	count, bytes := limits.next(request.Entries)
 	request.Entries = request.Entries[:count]
 	begin := time.Now()
-	err := t.sendPiece(id, target, request, resp, progress.needsLongTimeout)
+	err := t.sendPiece(id, target, request, resp, limits.needsLongTimeout)
 	took := time.Since(begin)
 
-	progress.needsLongTimeout = took > slowPieceTime
+	limits.needsLongTimeout = took > slowPieceTime
 	if err != nil {
-		progress.maxBytes = 0 // start again with the smallest piece
+		limits.maxBytes = 0 // start again with the smallest piece
 		return 0, err
 	}
 	if resp.Success {
-		progress.adaptSizeLimit(bytes, took)
+		limits.adaptSizeLimit(bytes, took)
 	}
 	return count, nil
 }

@@ -238,11 +238,19 @@ func (n *Node) noteForwardFault(leader string, err error) {
 	if n.forwardFault() == nil {
 		n.Log.Warn("cannot forward clients to the leader: check DNS and the network", "leader", leader, "error", shortNetError(err))
 	}
-	n.lastForwardFault.Store(&forwardFault{leader, leaderUnreachableError(leader, err).Error(), n.reachesMajorityWithout(leader)})
+	n.lastForwardFault.Store(&forwardFault{
+		Leader:  leader,
+		Error:   leaderUnreachableError(leader, err).Error(),
+		CanLead: n.reachesMajorityWithout(leader),
+	})
+
+	// Test the established connections with a request, which uses a pooled one if it can.
 	ctx, cancel := n.untilLeaderChanges(n.ctx, leader, aliveTimeout)
 	defer cancel()
-	if n.callPeer(ctx, http.MethodGet, leader, infoPath, nil, new(Info)) != nil && leader == n.leaderAddress() {
-		n.closeForwardedExcept("")
+	pingErr := n.callPeer(ctx, http.MethodGet, leader, infoPath, nil, new(Info))
+	if pingErr != nil && leader == n.leaderAddress() {
+		const noException = ""
+		n.closeForwardedExcept(noException)
 	}
 }
 
@@ -278,15 +286,21 @@ func (n *Node) unreachableLoop() {
 		if !n.Leads() {
 			continue
 		}
+
 		peers, _, _ := n.queryVoters()
+		var candidates []string
+		for _, p := range peers {
+			fault := p.Info.ForwardFault // its failure to connect to a leader, if any
+			cannotReachUs := fault != nil && fault.Leader == n.Address
+			if cannotReachUs && fault.CanLead && p.Info.problem() == "" {
+				candidates = append(candidates, p.Address)
+			}
+		}
+
 		voters := len(peers) + 1
-		peers = slices.DeleteFunc(peers, func(p Peer) bool {
-			f := p.Info.ForwardFault
-			return f == nil || f.Leader != n.Address || !f.CanLead || p.Info.problem() != ""
-		})
-		if len(peers) > voters/2 {
-			n.Log.Warn("transferring leadership to another server", "server", peers[0].Address, "reason", "a majority cannot connect to this one")
-			if err := n.HandOver(peers[0].Address); err != nil {
+		if len(candidates) > voters/2 {
+			n.Log.Warn("transferring leadership to another server", "server", candidates[0], "reason", "a majority cannot connect to this one")
+			if err := n.HandOver(candidates[0]); err != nil {
 				n.Log.Warn("leadership transfer failed", "error", err)
 			}
 		}
@@ -296,16 +310,26 @@ func (n *Node) unreachableLoop() {
 // prefetchLoop keeps every member's name resolved. Followers rarely connect to each other, but one of them may be
 // elected while DNS is down.
 func (n *Node) prefetchLoop() {
+	if n.dialer == nil {
+		return // a custom Options.Dial resolves names itself
+	}
+
 	var known []Member
-	var last time.Time
-	for running := n.dialer != nil; running; running = n.awaitTick() {
-		if members := n.members(); !slices.Equal(members, known) || time.Since(last) >= prefetchInterval {
-			known, last = members, time.Now()
+	var prefetchedAt time.Time
+	for {
+		members := n.members()
+		if !slices.Equal(members, known) || time.Since(prefetchedAt) >= prefetchInterval {
+			known = members
+			prefetchedAt = time.Now()
 			for _, m := range members {
 				if m.Address != n.Address {
 					n.dialer.Prefetch(m.Address)
 				}
 			}
+		}
+
+		if !n.awaitTick() {
+			return
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"errors"
 	"math"
 	"os"
@@ -25,11 +24,15 @@ const snapshotEvery = 64 << 20
 // snapshotLoop takes Raft snapshots as the log grows, which releases the entries that the store has on disk. When disk
 // space is short, it does so more often and retains less.
 func (n *Node) snapshotLoop() {
+	const thresholdEntries = maxEntries / 8
 	for n.awaitTick() {
 		n.ensureReserveFile()
 
+		// Compacting shows how short space is, and thus how far the log may grow until the next snapshot.
 		thresholdBytes := n.compactForSpace()
-		if n.raftLog.hasGrownBy(n.raftLog.scaleToDisk(thresholdBytes), maxEntries/8) {
+		thresholdBytes = n.raftLog.scaleToDisk(thresholdBytes) // less on a small disk
+
+		if n.raftLog.hasGrownBy(thresholdBytes, thresholdEntries) {
 			if err := n.raft.Load().Snapshot().Error(); err != nil {
 				// This is expected after a start, until an entry has been applied.
 				n.Log.Debug("cannot truncate the Raft log; retrying", "error", err)
@@ -40,19 +43,23 @@ func (n *Node) snapshotLoop() {
 	}
 }
 
-// compactForSpace releases as many old entries as the free disk space calls for. It returns after how many bytes of new
-// ones a snapshot is due.
+// compactForSpace drops old Raft entries if disk space is short. It returns the snapshot threshold: the number of bytes
+// by which the log may grow between snapshots.
 func (n *Node) compactForSpace() int64 {
 	thresholdBytes := int64(snapshotEvery)
 	err := n.raftLog.compactIfDeferred()
 	if n.raftLog.outOfSpace() {
-		// Retain nothing: this node needs the space more than a future follower does.
+		// Entries can no longer be stored or applied. Retain nothing: this node needs the space more than a future
+		// follower does.
 		thresholdBytes = 0
 		err = errors.Join(err, n.raftLog.compact(keepNothing))
 	} else if n.diskFull() && !n.followerCatchesUp() {
-		// Retain little: acks must reuse the log's space, because the store needs the rest of the disk to drain.
+		// Space is low, but replication still works. Retain little: acks must reuse the log's space, because the store
+		// needs the rest of the disk to drain.
 		thresholdBytes = segmentBytes / 4
-		err = errors.Join(err, n.raftLog.compact(n.raftLog.retentionBytes(segmentBytes)))
+		const minKeepBytes = segmentBytes
+		keepBytes := n.raftLog.retentionBytes(minKeepBytes)
+		err = errors.Join(err, n.raftLog.compact(keepBytes))
 	}
 	if err != nil {
 		n.Log.Warn("cannot compact the Raft log", "error", err)
@@ -140,14 +147,23 @@ func (l *entryLog) markReleasable(index uint64) {
 // firstNeededIndex returns the first entry up to last that the store still needs, or last+1. It skips entries without
 // records, since they need no space.
 func firstNeededIndex(l *entryLog, store *storage.Store, last uint64) (uint64, error) {
-	searchFrom := min(cmp.Or(l.diskFullAtIndex.Load(), last), last)
+	// The store has applied nothing beyond an entry for which its disk was full.
+	searchFrom := last
+	if blockedAt := l.diskFullAtIndex.Load(); blockedAt != 0 {
+		searchFrom = min(blockedAt, last)
+	}
 	index, err := firstUnappliedIndex(l, store, searchFrom)
-	for ; err == nil && index <= last; index++ {
-		if _, hasRecords, err := readPart(l, index); hasRecords || err != nil {
+	if err != nil {
+		return index, err
+	}
+
+	for ; index <= last; index++ {
+		_, hasRecords, readErr := readPart(l, index)
+		if hasRecords || readErr != nil { // an unreadable entry counts as needed
 			break
 		}
 	}
-	return index, err
+	return index, nil
 }
 
 // reclaimLoop shortens the Raft log while the node is idle.
@@ -188,16 +204,21 @@ func (n *Node) followerCatchesUp() bool {
 	})
 }
 
-// idleRetention returns the bytes of entries that an idle node keeps, and whether it has older segments.
+// idleRetention reports whether the Raft log has more segment files than an idle node should keep. Only if it does,
+// keepBytes is the size of the entries in the segments that stay.
 func (l *entryLog) idleRetention() (keepBytes int64, excess bool) {
-	first := l.ulog.Last(math.MaxInt, l.retentionBytes(segmentBytes)).Segment
-	if first <= l.ulog.Segments()[0].Sequence {
+	// Keep as many of the newest segments as fit into the budget.
+	const noCountLimit = math.MaxInt
+	budgetBytes := l.retentionBytes(segmentBytes)
+	oldestKeptSegment := l.ulog.Last(noCountLimit, budgetBytes).Segment
+	if oldestKeptSegment <= l.ulog.Segments()[0].Sequence {
 		return 0, false
 	}
+
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	for _, e := range slices.Backward(l.entries.list) {
-		if e.at.Segment < first {
+		if e.at.Segment < oldestKeptSegment {
 			break
 		}
 		keepBytes += e.cost()

@@ -121,27 +121,38 @@ const maxNewVoterLagEntries = 100
 // promoteMembers gives a vote to new members that are reachable and have caught up.
 func (n *Node) promoteMembers() {
 	for _, s := range n.servers() {
-		ready := s.Suffrage != raft.Voter && len(n.membersAt(hostPort(s.Address))) == 1 && n.keepsUp(s.ID, maxNewVoterLagEntries)
-		if !ready {
+		if s.Suffrage == raft.Voter {
 			continue
 		}
+
+		// A replacement gets its vote only after the old member at its address has been removed.
+		sharesAddress := len(n.membersAt(hostPort(s.Address))) != 1
+		if sharesAddress || !n.keepsUp(s.ID, maxNewVoterLagEntries) {
+			continue
+		}
+
 		if err := n.promoteServer(s); err == nil {
 			n.Log.Info("a new member has caught up and is now a voter", "address", hostPort(s.Address))
 		}
 	}
 }
 
-// removeReplaced removes members at whose address another member responds. A replacement takes two changes, and the
-// leader may be lost between them. A replacement gets its vote afterwards, so a voter at another member's address has
-// merely moved there.
+// removeReplaced removes each member whose replacement responds at its address.
+//
+// Replacing a node takes three steps, between which the leader may be lost: add the new node without a vote, remove the
+// old one, and give the new one its vote. So a voter at another member's address is no replacement, but has moved
+// there.
 func (n *Node) removeReplaced() error {
 	members := n.members()
 	for _, old := range members {
 		for _, m := range members {
-			if m.Voter || m.Address != old.Address || m.ID == old.ID || old.ID == n.self.ID {
+			replacesOld := !m.Voter && m.Address == old.Address && m.ID != old.ID
+			if !replacesOld || old.ID == n.self.ID {
 				continue
 			}
-			if p := n.queryOne(n.ctx, m.Address); p.Err == nil && p.Info.ID == m.ID {
+
+			p := n.queryOne(n.ctx, m.Address)
+			if p.Err == nil && p.Info.ID == m.ID {
 				if err := n.removeServer(raft.ServerID(old.ID)); err != nil {
 					return err
 				}

@@ -22,13 +22,16 @@ import (
 // run on one goroutine, under the lock that openStopped has taken. IsMember needs no lock.
 
 // IsMember reports whether a data directory belongs to a cluster node. It also returns true if the node's identity is
-// unreadable, or if SetAside was interrupted.
+// unreadable.
 func IsMember(dir string) bool {
+	// Only a cluster node moves its unusable or diverged data away. If that was interrupted, the identity may be gone.
 	if unusableDirs.moveInterrupted(dir) || divergedDirs.moveInterrupted(dir) {
 		return true
 	}
+
+	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
 	var self identity
-	found, err := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}.read(identityFile, &self)
+	found, err := clusterFiles.read(identityFile, &self)
 	return err != nil || (found && self.Cluster != "")
 }
 
@@ -69,11 +72,16 @@ func wrapRaftLogError(err error) error {
 func lockStopped(dir string) (files, *folder.Lock, error) {
 	f := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}
 	var self identity
-	if found, err := f.read(identityFile, &self); errors.Is(err, folder.ErrNewerFormat) {
+	found, err := f.read(identityFile, &self)
+	switch {
+	case errors.Is(err, folder.ErrNewerFormat):
 		return f, nil, err
-	} else if err == nil && (!found || self.Cluster == "") {
+	case err != nil:
+	// An unreadable identity must not prevent recovery, which does not need it.
+	case !found || self.Cluster == "":
 		return f, nil, errors.New("it does not belong to a cluster")
 	}
+
 	lock, err := folder.Acquire(f.dir)
 	return f, lock, err
 }
@@ -112,9 +120,9 @@ func openStopped(dir string) (*stoppedNode, error) {
 // deleted.
 var ErrLogMissing = errors.New("the Raft log is missing")
 
-// requireRaftLogSegment fails if a member's Raft log has been deleted. Opening it would create an empty one, and the node
-// would vote for candidates that lack entries it has confirmed. A node's first segment is durable before it joins a
-// cluster, and its last is never removed.
+// requireRaftLogSegment fails if a member's Raft log has been deleted. Opening it would create an empty one, and the
+// node would vote for candidates that lack entries it has confirmed. A node's first segment is durable before it joins
+// a cluster, and its last is never removed.
 func requireRaftLogSegment(f files) error {
 	dir := filepath.Join(f.dir, logDirName)
 	names, err := f.fs.ReadDir(dir)
@@ -193,12 +201,17 @@ func (m *stoppedNode) completeStore(dir string, progress func(step string, done,
 	if err != nil {
 		return 0, err
 	}
+
 	last, _ := m.log.LastIndex()
-	if err = catchUp(m.log, store, last); errors.Is(err, errForked) {
-		err = nil // a leader of the other history has replaced the end of the log; the store has this node's records
+	err = catchUp(m.log, store, last)
+	if errors.Is(err, errForked) {
+		// The cluster had split, and a leader with conflicting records overwrote the end of the Raft log. Ignore those
+		// entries: the store has this node's own records.
+		err = nil
 	} else if errors.Is(err, replica.ErrStream) { // the log lacks the entries that follow the store
 		err = fmt.Errorf("%w: %w", folder.ErrDamaged, err)
 	}
+
 	messages = store.Stats().Items
 	return messages, errors.Join(wrapRaftLogError(err), store.Close())
 }

@@ -36,26 +36,40 @@ type part struct {
 	number, total uint32 // the first is 1
 }
 
-// splitRun returns the data of a run's entries, and takes the records out of r to free their memory.
+// splitRun encodes a run (a batch of records) as the data of one or more Raft entries. Each holds up to maxPartBytes of
+// the records, followed by a trailer that numbers the part. It clears r.Records to free their memory.
 func splitRun(r *replica.Run, term uint64) (entries [][]byte) {
-	p := part{Run: *r, term: term, number: 1, total: max(1, uint32((len(r.Records)+maxPartBytes-1)/maxPartBytes))}
+	partCount := (len(r.Records) + maxPartBytes - 1) / maxPartBytes // rounded up
+	p := part{Run: *r, term: term, number: 1, total: max(1, uint32(partCount))}
 	r.Records = nil
 	if p.total == 1 {
 		return [][]byte{p.appendTrailer(p.Records)}
 	}
+
 	for rest := p.Records; len(rest) > 0; p.number++ {
 		n := min(maxPartBytes, len(rest))
-		entries = append(entries, p.appendTrailer(append(make([]byte, 0, n+trailerLen), rest[:n]...)))
+		data := make([]byte, 0, n+trailerLen)
+		data = append(data, rest[:n]...)
+		data = p.appendTrailer(data)
+		entries = append(entries, data)
 		rest = rest[n:]
 	}
 	return entries
 }
 
+// isLastOfRun reports whether p completes its run.
+func (p *part) isLastOfRun() bool { return p.number == p.total }
+
+// appendTrailer appends the trailer that follows the records in p's entry.
 func (p *part) appendTrailer(b []byte) []byte {
 	le := binary.LittleEndian
-	b = le.AppendUint32(le.AppendUint64(b, p.After.LSN), p.After.Chain)
-	b = le.AppendUint32(le.AppendUint64(b, p.End.LSN), p.End.Chain)
-	return le.AppendUint32(le.AppendUint32(le.AppendUint64(b, p.term), p.number), p.total)
+	b = le.AppendUint64(b, p.After.LSN)
+	b = le.AppendUint32(b, p.After.Chain)
+	b = le.AppendUint64(b, p.End.LSN)
+	b = le.AppendUint32(b, p.End.Chain)
+	b = le.AppendUint64(b, p.term)
+	b = le.AppendUint32(b, p.number)
+	return le.AppendUint32(b, p.total)
 }
 
 // parsePart decodes an entry's data. The result's Records point into b.

@@ -32,13 +32,19 @@ type key struct {
 	verbatim *key // of a secret with its byte order mark (see textfile.SecretForms); nil: it has none
 }
 
-// newKey derives the key for a secret, and a second one if the secret has a byte order mark.
+// newKey derives the key for a secret, ignoring any byte order mark. Older releases include that mark, so a secret that
+// has one also gets a second key, k.verbatim, for rolling upgrades.
 func newKey(secret []byte) (k key, err error) {
 	forms := textfile.SecretForms(secret)
-	if k, err = deriveKey(forms[0]); err == nil && len(forms) > 1 {
-		k.verbatim = new(key)
-		*k.verbatim, err = deriveKey(forms[1])
+	withoutMark := forms[0]
+	k, err = deriveKey(withoutMark)
+	if err != nil || len(forms) == 1 {
+		return k, err
 	}
+
+	withMark := forms[1]
+	verbatim, err := deriveKey(withMark)
+	k.verbatim = &verbatim
 	return k, err
 }
 
@@ -120,20 +126,35 @@ func (k *key) verify(s tls.ConnectionState) error {
 }
 
 // config returns a TLS configuration for either side. A dialer passes its one protocol, and a listener all that it
-// accepts. The configuration sends a new pass when dialing, and requires a valid one when accepting; see signedNonceLen.
+// accepts.
+//
+// The dialer sends a nonce and its HMAC as the server name (SNI). The listener checks that first, so that strangers
+// cannot make it compute a handshake.
 func (k *key) config(protocols ...string) *tls.Config {
 	c := k.tls.Clone()
 	c.NextProtos = protocols
 	c.ServerName = k.signedNonce(strings.ToLower(rand.Text()))
+
+	// A listener continues with the configuration of the key that the dialer has used.
 	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		return withEitherKey(k, func(k *key) (*tls.Config, error) {
-			if name := hello.ServerName; len(name) != signedNonceLen || !hmac.Equal([]byte(name), []byte(k.signedNonce(name[:signedNonceLen/2]))) {
-				return nil, errSecret
-			}
+		if k.hasSigned(hello.ServerName) {
 			return k.config(protocols...), nil
-		})
+		}
+		if k.verbatim != nil && k.verbatim.hasSigned(hello.ServerName) { // the secret with its byte order mark
+			return k.verbatim.config(protocols...), nil
+		}
+		return nil, errSecret
 	}
 	return c
+}
+
+// hasSigned reports whether serverName consists of a nonce and its HMAC under k.
+func (k *key) hasSigned(serverName string) bool {
+	if len(serverName) != signedNonceLen {
+		return false
+	}
+	nonce := serverName[:signedNonceLen/2]
+	return hmac.Equal([]byte(serverName), []byte(k.signedNonce(nonce)))
 }
 
 // clientHandshake runs the TLS handshake as the client. It closes c on failure.

@@ -44,33 +44,40 @@ func (k asideKind) list(dir string) (paths []string) {
 	return paths
 }
 
-// moveToStagingDir moves the node's data to the part directory.
+// moveToStagingDir durably moves the node's files from the data directory dir into a temporary subdirectory, as the
+// first step of archiving them. It can be repeated after a crash.
 func (k asideKind) moveToStagingDir(dir string) error {
-	part := k.stagingDir(dir)
-	if err := os.Mkdir(part, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+	staging := k.stagingDir(dir)
+	if err := os.Mkdir(staging, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	if err := (ulog.OS{}).SyncDir(dir); err != nil {
 		return err
 	}
+
 	for _, name := range folder.SetAsideNames() {
-		if err := os.Rename(filepath.Join(dir, name), filepath.Join(part, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		err := os.Rename(filepath.Join(dir, name), filepath.Join(staging, name))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("set %s aside: %w", name, err)
 		}
 	}
-	return errors.Join(ulog.OS{}.SyncDir(part), ulog.OS{}.SyncDir(dir))
+	return errors.Join(ulog.OS{}.SyncDir(staging), ulog.OS{}.SyncDir(dir))
 }
 
-// moveAside moves the node's data to a new directory of this kind, and returns its path.
+// moveAside archives the node's data in a new subdirectory of dir, named KIND-DATE-TIME, and returns its path.
 func (k asideKind) moveAside(dir string) (string, error) {
 	if err := k.moveToStagingDir(dir); err != nil {
 		return "", err
 	}
+
+	// If the name is taken, try that of the next second.
 	for at := time.Now().UTC(); ; at = at.Add(time.Second) {
 		path := filepath.Join(dir, string(k)+at.Format("-20060102-150405"))
-		if err := os.Rename(k.stagingDir(dir), path); err == nil {
+		err := os.Rename(k.stagingDir(dir), path)
+		if err == nil {
 			return path, ulog.OS{}.SyncDir(dir)
-		} else if !errors.Is(err, fs.ErrExist) {
+		}
+		if !errors.Is(err, fs.ErrExist) {
 			return "", err
 		}
 	}

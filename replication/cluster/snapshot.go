@@ -126,9 +126,12 @@ func (s *sink) createFile() error {
 
 // Cancel aborts the snapshot, and deletes what has been received.
 func (s *sink) Cancel() error {
-	if len(s.historyID) > 0 { // otherwise Raft would read the rest of the snapshot, and do nothing else meanwhile
+	transferStarted := len(s.historyID) > 0 // a leader sends this ID first
+	if transferStarted {
+		// Disconnect, or Raft would read the rest of the snapshot, and do nothing else meanwhile.
 		s.n.network.dropConns()
 	}
+
 	if s.treeFile == nil {
 		return nil
 	}
@@ -145,12 +148,12 @@ func (s *sink) Close() error {
 	return err
 }
 
-// commit makes this the node's latest Raft snapshot, by writing its metadata to snapshotMetaFile. It takes n.mu, and later
-// n.snapshotFileMu.
+// commit makes this the node's latest Raft snapshot, by saving its metadata. The caller must hold neither n.mu, which
+// finishFile takes, nor n.snapshotFileMu.
 func (s *sink) commit() error {
-	// Only a snapshot from the leader has a file, which must be fsynced and verified first. For a local snapshot, the
-	// store already has the data.
-	if s.treeFile != nil {
+	// Data from the leader must be fsynced and verified first. For a local snapshot, the store already has the data.
+	fromLeader := s.treeFile != nil
+	if fromLeader {
 		if err := s.finishFile(); err != nil {
 			return err
 		}
@@ -166,10 +169,11 @@ func (s *sink) commit() error {
 		return nil // a later snapshot was received while this one was being taken
 	}
 
+	// Save the metadata before trimming the log, because Raft needs its old entries if that fails.
 	if err := s.n.files.write(snapshotMetaFile, &s.meta); err != nil {
-		return err // Raft still relies on its old entries
+		return err
 	}
-	if s.treeFile != nil {
+	if fromLeader {
 		s.n.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term) // discards entries that do not connect to it
 	}
 	return nil
@@ -180,7 +184,11 @@ func (s *sink) finishFile() error {
 	if err := errors.Join(s.treeFile.Sync(), s.treeFile.Close()); err != nil {
 		return err
 	}
-	position, err := storage.ReadyCopy(s.n.Dir, [historyLen]byte(s.historyID), "cluster", nil)
+
+	// Verify every row, and move the file to where the store looks for a snapshot to install.
+	const masterName = "cluster" // stands in for a master's address
+	var noProgress func(done, total int64)
+	position, err := storage.ReadyCopy(s.n.Dir, [historyLen]byte(s.historyID), masterName, noProgress)
 	if err != nil {
 		return err
 	}
@@ -303,18 +311,23 @@ func (c *snapshotReader) open(n *Node, store *storage.Store) error {
 	return nil
 }
 
+// Read returns the snapshot's header, and then its file. While the store is busy, it pauses after each read of the
+// file, so as not to slow down clients.
 func (c *snapshotReader) Read(b []byte) (int, error) {
 	if len(c.unreadHeader) > 0 {
-		k := copy(b, c.unreadHeader)
-		c.unreadHeader = c.unreadHeader[k:]
-		return k, nil
+		n := copy(b, c.unreadHeader)
+		c.unreadHeader = c.unreadHeader[n:]
+		return n, nil
 	}
+
 	c.onProgress()
 	begin := time.Now()
-	k, err := c.file.Read(b)
-	c.allRead.Store(err != nil)
-	c.pace.Rest(2 * time.Since(begin)) // the kernel needs about as long again to send it
-	return k, err
+	n, err := c.file.Read(b)
+	c.allRead.Store(err != nil) // io.EOF or a failure: no more data follows
+
+	workTime := 2 * time.Since(begin) // the kernel needs about as long again to send it
+	c.pace.Rest(workTime)             // sleeps in proportion
+	return n, err
 }
 
 // Close deletes the temporary file, unlocks n.snapshotSendMu, and lets the Raft log be compacted again.

@@ -73,13 +73,20 @@ func (n *Node) retainLogForReplay(id raft.ServerID, from uint64) {
 // up once that has grown by four times the follower's initial backlog.
 func (n *Node) awaitReplay(id raft.ServerID, from uint64) {
 	r := n.raft.Load()
-	last := r.LastIndex()
-	limit := last + 4*(last-from)
-	for had := from; n.sleep(replayCheckInterval); last = r.LastIndex() {
-		has := n.contactWith(id).matchIndex
-		if has <= had || has >= last || r.LastIndex() > limit {
+	target := r.LastIndex()
+	backlog := target - from
+	maxLastIndex := target + 4*backlog
+
+	previous := from
+	for n.sleep(replayCheckInterval) {
+		reached := n.contactWith(id).matchIndex
+		stalled := reached <= previous
+		caughtUp := reached >= target
+		if stalled || caughtUp || r.LastIndex() > maxLastIndex {
 			return
 		}
-		had = has
+
+		previous = reached
+		target = r.LastIndex()
 	}
 }

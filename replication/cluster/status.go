@@ -154,17 +154,20 @@ func (n *Node) adviseOnLostMajority(ctx context.Context, s *Status) {
 	}
 }
 
-// addLags adds how far each member is behind the leader. One with an error gets a count only if it has reported an LSN
-// of its own.
+// addLags records how far each member is behind the leader, both in records and in time.
 func (s *Status) addLags(leader *Info) {
 	for i := range s.Members {
-		if m := &s.Members[i]; m.LSN < leader.LSN {
-			if m.Error == "" || (m.Reachable && m.LSN > 0) {
-				m.Lag = leader.LSN - m.LSN
-			}
-			if l, ok := leader.Lags[m.ID]; ok {
-				m.addLag(l)
-			}
+		m := &s.Members[i]
+		if m.LSN >= leader.LSN {
+			continue
+		}
+
+		lsnKnown := m.Error == "" || (m.Reachable && m.LSN > 0)
+		if lsnKnown {
+			m.Lag = leader.LSN - m.LSN // in records
+		}
+		if report, ok := leader.Lags[m.ID]; ok {
+			m.addLag(report) // sets the time and the state
 		}
 	}
 }
@@ -233,14 +236,19 @@ func (n *Node) explainUnreachable(m *MemberStatus, p *Peer, hasLeader bool) {
 	}
 }
 
-// addReportedProblems adds the problems that show in a member's response p.
+// addReportedProblems sets m's error to the first problem that shows in its response p: it cannot read the record
+// format, cannot connect to the leader, or keeps diverged records.
 func (n *Node) addReportedProblems(m *MemberStatus, p *Peer) {
-	if err := n.checkAcceptsFormat(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil && p.Err == nil && p.Info.Problem == "" {
-		m.Error = err.Error()
+	formatErr := n.checkPeerReadsFormat(p)
+	otherwiseHealthy := p.Err == nil && p.Info.Problem == ""
+	if formatErr != nil && otherwiseHealthy {
+		m.Error = formatErr.Error()
 	}
+
 	if f := p.Info.ForwardFault; m.Error == "" && f != nil {
 		m.Error, m.Advice = "it "+f.Error, "check its DNS, and the network from it to the leader"
 	}
+
 	if m.Error == "" && len(p.Info.Diverged) > 0 {
 		m.Error = "it had records that the cluster may lack, so acknowledged messages may be missing; they are kept in " + strings.Join(p.Info.Diverged, " and ")
 		m.Advice = "recover the messages, then move or delete what was kept. " + seeDiverged
@@ -372,36 +380,45 @@ func (n *Node) changeHere(ctx context.Context, c change) error {
 // leading.
 func (n *Node) serveChange(w http.ResponseWriter, r *http.Request) {
 	var c change
-	err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&c)
-	for begin := time.Now(); err == nil && !n.servingAsLeader.Load() && time.Since(begin) < n.Wait; { // it was just elected
-		if !n.sleep(10 * time.Millisecond) {
-			err = ErrNotLeader
+	if err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&c); err != nil {
+		respond(w, err)
+		return
+	}
+
+	// A node that was just elected needs a moment before it serves as the leader.
+	begin := time.Now()
+	for !n.servingAsLeader.Load() && time.Since(begin) < n.Wait {
+		if !n.sleep(10 * time.Millisecond) { // the node is closing
+			respond(w, ErrNotLeader)
+			return
 		}
 	}
-	if err == nil {
-		err = n.changeHere(r.Context(), c)
-	}
-	respond(w, err)
+
+	respond(w, n.changeHere(r.Context(), c))
 }
 
 // Leader returns a handler that forwards requests to the leader's API, or nil if this node should serve them itself. It
 // returns nil only once a majority has confirmed this node's leadership, so that a leader that was paused does not
 // serve stale data. The caller must authenticate the requests first.
 func (n *Node) Leader() http.Handler {
-	led := n.servingAsLeader.Load()
-	if led && n.AwaitConfirmed() == nil {
+	wasLeader := n.servingAsLeader.Load()
+	if wasLeader && n.AwaitConfirmed() == nil {
 		return nil
 	}
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = r.Clone(r.Context())
 		r.Header.Set(viaHeader, n.processID())
-		switch at := n.awaitLeader(r.Context(), led); at {
+
+		// If this node was the leader, it has been deposed, and counts again only after it has stepped down.
+		leaderAddress := n.awaitLeader(r.Context(), wasLeader)
+		switch leaderAddress {
 		case "":
 			refuse(w, r, http.StatusServiceUnavailable, ErrNoLeader.Error()+": qserver cluster shows why")
-		case n.Address:
+		case n.Address: // this node was elected while the request waited
 			n.handler().ServeHTTP(w, r)
 		default:
-			forwardTo(n.network.api, at).ServeHTTP(w, r)
+			forwardTo(n.network.api, leaderAddress).ServeHTTP(w, r)
 		}
 	})
 }
@@ -434,20 +451,24 @@ func refuse(w http.ResponseWriter, r *http.Request, status int, text string) {
 }
 
 // awaitLeader returns the leader's address, or "" if there is none within Options.Wait of the call or of the last
-// leader's loss. Set led if this node's own leadership could not be confirmed: it then counts as the leader only after
-// it has been seen to step down.
-func (n *Node) awaitLeader(ctx context.Context, led bool) string {
-	for begin := time.Now(); ; {
-		if !n.servingAsLeader.Load() {
-			led = false
-		} else if !led {
+// leader's loss. With mustStepDownFirst, this node's current leadership is ignored: it counts only if it steps down and
+// leads again.
+func (n *Node) awaitLeader(ctx context.Context, mustStepDownFirst bool) string {
+	begin := time.Now()
+	for {
+		leading := n.servingAsLeader.Load()
+		if !leading {
+			mustStepDownFirst = false // it has stepped down
+		}
+		if leading && !mustStepDownFirst {
 			return n.Address
 		}
-		if at := n.leaderAddress(); at != "" && at != n.Address {
-			return at
+		if leader := n.leaderAddress(); leader != "" && leader != n.Address {
+			return leader
 		}
-		_, lost := n.watchLeader()
-		timedOut := time.Since(begin) > n.Wait || (!lost.IsZero() && time.Since(lost) > n.Wait)
+
+		_, leaderLostAt := n.watchLeader()
+		timedOut := time.Since(begin) > n.Wait || (!leaderLostAt.IsZero() && time.Since(leaderLostAt) > n.Wait)
 		if timedOut || ctx.Err() != nil || !n.sleep(10*time.Millisecond) {
 			return ""
 		}

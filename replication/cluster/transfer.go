@@ -39,18 +39,30 @@ const (
 
 // awaitCatchUp waits while the voter at address, if there is one, advances toward the entries that are committed now.
 // The leader serves clients meanwhile, which it cannot do during the transfer itself. It fails after catchUpTimeout, or
-// when the node closes. For a voter that is silent or stalled it returns nil, so the caller must still check the target.
+// when the node closes. For a voter that is silent or stalled it returns nil, so the caller must still check the
+// target.
 func (n *Node) awaitCatchUp(address string) error {
 	voters := n.otherVotersByProgress()
 	i := slices.IndexFunc(voters, func(s raft.Server) bool { return hostPort(s.Address) == address })
 	goal := n.raft.Load().CommitIndex()
-	for begin := time.Now(); i >= 0 && n.servingAsLeader.Load(); {
+	if i < 0 {
+		return nil
+	}
+
+	const maxSilence = mustLeadWithin
+	begin := time.Now()
+	for n.servingAsLeader.Load() {
 		c := n.contactWith(voters[i].ID)
-		now := time.Since(n.startedAt)
-		stalled := now-c.advancedAt > stallTimeout && time.Since(begin) > firstProgressTimeout
-		if c.matchIndex >= goal || now-c.lastAckedSend > mustLeadWithin || stalled {
+		uptime := time.Since(n.startedAt) // the times in c count from the node's start too
+		caughtUp := c.matchIndex >= goal
+		silent := uptime-c.lastAckedSend > maxSilence
+
+		// In an idle cluster no voter has advanced lately, so give it a moment to begin.
+		stalled := uptime-c.advancedAt > stallTimeout && time.Since(begin) > firstProgressTimeout
+		if caughtUp || silent || stalled {
 			break
 		}
+
 		if time.Since(begin) > catchUpTimeout || !n.sleep(5*time.Millisecond) {
 			return fmt.Errorf("%s is still catching up; try again when qserver cluster shows that it follows", address)
 		}
@@ -62,18 +74,23 @@ func (n *Node) awaitCatchUp(address string) error {
 // then cost an election. If Raft's transfer fails, this node steps down anyway.
 func (n *Node) transferTo(to raft.Server) error {
 	r := n.raft.Load()
-	for begin := time.Now(); r.State() == raft.Leader && n.contactWith(to.ID).matchIndex < r.LastIndex(); {
+	begin := time.Now()
+	for r.State() == raft.Leader && n.contactWith(to.ID).matchIndex < r.LastIndex() {
 		if time.Since(begin) > n.transferTimeout() || !n.sleep(time.Millisecond) {
 			return fmt.Errorf("%s did not catch up in time", hostPort(to.Address))
 		}
 	}
+
+	// The role and the term cannot be read atomically. Reading the term twice proves that this node led in that term.
 	term := r.CurrentTerm()
 	if r.State() != raft.Leader || r.CurrentTerm() != term {
 		return raft.ErrNotLeader
 	}
+
 	n.lastTransferTerm.Store(term)
 	err := awaitFuture(n.ctx, r.LeadershipTransferToServer(to.ID, to.Address))
 	if err != nil {
+		// Step down, because the target may still get the request and be elected during this leader's lease.
 		n.network.transport.inbox.resign(n.ctx, term)
 	}
 	return err

@@ -182,13 +182,16 @@ func (n *Node) checkTarget(c net.Conn) error {
 	if n.clusterID() == "" {
 		return io.EOF // the leader has added this node, which does not know that yet
 	}
-	if want := n.clusterID() + " " + n.self.ID; err == nil && string(line) != want {
-		err = errors.New("the connection is meant for a server that previously had this address")
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		time.Sleep(n.Timeout - time.Since(n.startedAt))
+	if want := n.clusterID() + " " + n.self.ID; string(line) != want {
+		return errors.New("the connection is meant for a server that previously had this address")
 	}
-	return err
+
+	untilOldLeaseExpires := n.Timeout - time.Since(n.startedAt) // negative except right after a start
+	time.Sleep(untilOldLeaseExpires)
+	return nil
 }
 
 // tapRaft lets the simulation inspect and delay the decrypted messages of an incoming connection. It is nil outside

@@ -28,16 +28,23 @@ type loggedRun struct {
 	complete         bool   // it is the last part of its run
 }
 
-// noteRun keeps l.runs in step with l.entries while the log is replayed. The entry has just been put.
+// noteRun records in l.runs which run (batch of the store's records) a Raft entry holds, if any. It is called while the
+// log is replayed, after the entry has been added to l.entries.
 func (l *entryLog) noteRun(index uint64, kind raft.LogType, data []byte) {
-	if len(l.entries.list) == 1 {
+	logStartsHere := len(l.entries.list) == 1
+	if logStartsHere {
 		l.runs = nil
 	}
+
+	// The entry overwrites all earlier ones from its index on.
 	for len(l.runs) > 0 && l.runs[len(l.runs)-1].raftIndex >= index {
 		l.runs = l.runs[:len(l.runs)-1]
 	}
-	if p, err := parsePart(data); kind == raft.LogCommand && err == nil {
-		l.runs = append(l.runs, loggedRun{index, p.After.LSN, p.End.LSN, p.number == p.total})
+
+	p, err := parsePart(data)
+	if kind == raft.LogCommand && err == nil {
+		run := loggedRun{raftIndex: index, prevLSN: p.After.LSN, lastLSN: p.End.LSN, complete: p.isLastOfRun()}
+		l.runs = append(l.runs, run)
 	}
 }
 
@@ -120,11 +127,14 @@ const firstSnapshotIndex = 2
 //
 // A record becomes durable first in the Raft log, then in the store's update log, and only then may a snapshot cover
 // it. So the store can be ahead of the Raft log only if it has just been installed from a snapshot.
+//
+// The store consists of a tree file and the update log, and numbers its records by LSN. The Raft log numbers its
+// entries by index, and each entry holds a range of LSNs.
 func (v *inventory) verifyStore(stored folder.Extent) error {
 	dataDir := filepath.Dir(v.dir)
 	raftLogDir := filepath.Join(v.dir, logDirName)
 	snapshotIndex := v.snapshot.Index
-	writtenSinceInstall := stored.Written // it has received records since it was created or installed from a snapshot
+	justInstalled := !stored.Written // it has received no record since it was created or installed from a snapshot
 
 	if stored.Absent && snapshotIndex > 0 {
 		return mismatch(folder.TreePath(dataDir), "the tree and the update log are missing")
@@ -133,7 +143,8 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 	// The Raft log should continue where the snapshot ends. A gap is normal only after the cluster's first snapshot, or
 	// after one that has just been installed.
 	hasGap := !v.log.entries.connectsTo(snapshotIndex, v.snapshot.Term)
-	gapIsNormal := snapshotIndex <= firstSnapshotIndex || !writtenSinceInstall
+	isFirstSnapshot := snapshotIndex <= firstSnapshotIndex
+	gapIsNormal := isFirstSnapshot || justInstalled
 	if hasGap && gapIsNormal {
 		return nil // there is nothing to compare
 	}
@@ -142,7 +153,7 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 			"it ends before entry %d, which the store has: its last segments are lost or outdated", snapshotIndex)
 	}
 
-	// The update log must reach all records that precede the Raft log, or that the snapshot covers.
+	// The store must not be too far behind: Raft replays no records that it has dropped, or that the snapshot covers.
 	minStoreLSN, raftLogEndLSN := v.lsnBounds()
 	if stored.LSN < minStoreLSN {
 		updateLogDir := folder.LogPath(dataDir)
@@ -150,8 +161,9 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 			"it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", stored.LSN, minStoreLSN)
 	}
 
+	// Nor may the store be ahead of the Raft log.
 	raftLogHasRecords := raftLogEndLSN > 0
-	if writtenSinceInstall && raftLogHasRecords && stored.LSN > raftLogEndLSN {
+	if !justInstalled && raftLogHasRecords && stored.LSN > raftLogEndLSN {
 		return storeAhead(raftLogDir,
 			"it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated",
 			raftLogEndLSN, stored.LSN)
@@ -159,13 +171,16 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 	return nil
 }
 
-// lsnBounds returns the LSN that the store must have reached, and that of the log's last complete run. The store must
-// have all records that precede the log or that the snapshot covers.
+// lsnBounds returns the LSN that the store must have reached, and the LSN at which the Raft log's last complete run
+// (batch of records) ends. The store must have all records from before the log's start, and all that the snapshot
+// covers.
 func (v *inventory) lsnBounds() (minStoreLSN, logEndLSN uint64) {
-	for i, r := range v.log.runs {
-		if i == 0 {
-			minStoreLSN = r.prevLSN
-		}
+	if len(v.log.runs) == 0 {
+		return 0, 0
+	}
+
+	minStoreLSN = v.log.runs[0].prevLSN
+	for _, r := range v.log.runs {
 		if r.complete {
 			logEndLSN = r.lastLSN
 			if r.raftIndex <= v.snapshot.Index {
@@ -195,9 +210,9 @@ func (n *Node) VerifyStore(store folder.Extent) error {
 }
 
 // CheckFiles verifies the cluster files in the data directory of a stopped node as a start does, without changing them.
-// store tells how far the store's records reach, and is nil if that is unknown. The error for missing or corrupt files
-// wraps storage.ErrDamaged.
-func CheckFiles(dir string, store *folder.Extent) error {
+// Unless storeExtent is nil, it also compares them with the message store's last LSN. The error for missing or corrupt
+// files wraps storage.ErrDamaged.
+func CheckFiles(dir string, storeExtent *folder.Extent) error {
 	f := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}
 	var self identity
 	found, err := f.read(identityFile, &self)
@@ -228,9 +243,9 @@ func CheckFiles(dir string, store *folder.Extent) error {
 	// Verify the Raft log while indexing its entries, and then compare the files with each other.
 	err = ulog.CheckAll(filepath.Join(f.dir, logDirName), f.fs, v.log.replay)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return folder.Classify(err)
+		return folder.Classify(err) // wraps corruption in ErrDamaged
 	}
-	return v.verify(store)
+	return v.verify(storeExtent)
 }
 
 // readTermFromVotesFile returns the term in the votes file, without changing the file.
