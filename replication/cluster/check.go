@@ -133,7 +133,8 @@ func (s *Status) member(address string) *MemberStatus {
 	return nil
 }
 
-// Err returns why no node should be stopped now. A nil result proves that stopping is safe only if s comes from Check.
+// Err returns why no node should be stopped now, or nil. A single status cannot show that the followers keep up, so nil
+// proves that stopping is safe only if s comes from Check, which watches their progress.
 func (s *Status) Err() error {
 	faulty, behind := 0, 0
 	for _, m := range s.Members {
@@ -142,7 +143,7 @@ func (s *Status) Err() error {
 			behind++
 		case m.Error != "":
 			faulty++
-		case !m.Voter:
+		case !m.Voter: // a new member gets its vote once it has caught up
 			behind++
 		}
 	}
@@ -152,7 +153,7 @@ func (s *Status) Err() error {
 		return errAlone
 	case s.Role == "joining":
 		return fmt.Errorf("%s is not in a cluster yet: %s", s.Address, s.Reason)
-	case s.Advice != "":
+	case s.Advice != "": // the cluster as a whole gets advice only if it cannot elect a leader
 		return fmt.Errorf("no leader: %s", s.Advice)
 	case s.member(s.Leader) == nil:
 		return errors.New("no leader at the moment: an election is in progress")

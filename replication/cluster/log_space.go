@@ -48,7 +48,9 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 	if err == nil || l.membershipChangedLocked(logs) {
 		return nil
 	}
-	l.deletedFrom = 0 // the entries that Raft has deleted were not replaced, so they still apply
+
+	// Raft's deletion of the log's end is deferred until the next write. That write is refused, so cancel the deletion.
+	l.deletedFrom = 0
 	if errors.Is(err, syscall.ENOSPC) {
 		return fmt.Errorf("%w: %w", errLogFull, err)
 	}

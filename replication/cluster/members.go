@@ -99,7 +99,7 @@ func (n *Node) info() Info {
 	info.Last = n.lastEntry() // the end of the Raft log
 	info.Members = n.members()
 
-	info.setArchivedDirs(n.Dir)
+	info.setArchivedDirs(n.Dir) // where it keeps corrupt or diverged data that it has replaced
 	n.checkHealthInto(&info, store, server)
 	info.Clock = n.reportClock()
 	if n.stopping.Load() {
@@ -582,7 +582,9 @@ func (n *Node) disconnectStrandedClients(last leaderSighting) leaderSighting {
 		return last
 	}
 
-	if leader == last.address { // connections to the old leader may have been opened during the election
+	// When the leader changes, electionLoop closes the old connections after a grace period. So act only on a leader
+	// that is seen for the second time, to catch connections that were opened during the election.
+	if leader == last.address {
 		n.closeForwardedExcept(leader)
 	}
 	return leaderSighting{address: leader, at: time.Now()}

@@ -162,12 +162,13 @@ func (n *Node) checkLeader() error {
 	return nil
 }
 
-// LeaderAccepts returns an error if a follower's leader refused new clients or enqueues at the last probe, which
-// Stalled renews. It does not block.
+// LeaderAccepts returns an error if this follower's leader refuses new clients or enqueues. It does not block, but uses
+// the cached result of the last probe of the leader. Call Node.Stalled first to refresh that cache.
 func (n *Node) LeaderAccepts() error {
 	n.leaderProbes.mu.Lock()
 	p := n.leaderProbes.last
 	n.leaderProbes.mu.Unlock()
+
 	switch {
 	case p == nil || p.leader != n.remoteLeaderAddress():
 		return nil
@@ -299,7 +300,8 @@ func (n *Node) unreachableLoop() {
 
 		voters := len(peers) + 1
 		if len(candidates) > voters/2 {
-			n.Log.Warn("transferring leadership to another server", "server", candidates[0], "reason", "a majority cannot connect to this one")
+			n.Log.Warn("transferring leadership to another server", "server", candidates[0],
+				"reason", "a majority cannot connect to this one")
 			if err := n.HandOver(candidates[0]); err != nil {
 				n.Log.Warn("leadership transfer failed", "error", err)
 			}

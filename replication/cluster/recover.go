@@ -77,7 +77,7 @@ func lockStopped(dir string) (files, *folder.Lock, error) {
 	case errors.Is(err, folder.ErrNewerFormat):
 		return f, nil, err
 	case err != nil:
-	// An unreadable identity must not prevent recovery, which does not need it.
+		// An unreadable identity must not prevent recovery, which does not need it.
 	case !found || self.Cluster == "":
 		return f, nil, errors.New("it does not belong to a cluster")
 	}

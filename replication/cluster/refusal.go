@@ -63,7 +63,8 @@ func (f files) copyError(original string) error {
 		ErrCopy, original, movedNodeDocs, filepath.Join(f.dir, refusedFile))
 }
 
-// serveRefusedCopy receives the report that a copy sends from markSelfAsCopy.
+// serveRefusedCopy receives the report of a process that was started on a copy of a member's data directory, and is
+// exiting for that reason. The report is kept for the cluster's status.
 func (n *Node) serveRefusedCopy(w http.ResponseWriter, request *http.Request) {
 	var r refusal
 	err := json.NewDecoder(io.LimitReader(request.Body, 64<<10)).Decode(&r)
@@ -89,11 +90,12 @@ func (n *Node) noteRefusal(r refusal) {
 	}
 }
 
-// RefusedCopies describes the copies that were refused in the last hour, by the address of the member. It omits members
-// that have moved since.
+// RefusedCopies returns a warning for each member whose data directory was copied and started as a second node in the
+// last hour. The key is the member's address. It omits members that have moved since.
 func (n *Node) RefusedCopies() map[string]string {
 	members := n.members()
 	texts := make(map[string]string)
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, m := range members {

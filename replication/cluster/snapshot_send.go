@@ -28,6 +28,7 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 		return err
 	}
 
+	// From the first note of progress to the end, lag reports show the follower as receiving a snapshot.
 	defer n.noteSnapshotEnd(id, args.Term)
 	snapshot, err := n.snapshotStore(func() { n.noteSnapshotProgress(id, args.Term) })
 	if err != nil {
@@ -35,6 +36,7 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	}
 	defer snapshot.Close()
 
+	// Sending has no fixed deadline. It is aborted if the follower makes no progress for snapshot.stallLimit.
 	request := *args
 	request.Size = snapshot.size
 	err = t.callWhileProgressing(id, target, snapshot.stallLimit, func(via *raft.NetworkTransport) error {

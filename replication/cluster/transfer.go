@@ -109,9 +109,13 @@ func transferTerm(request *raft.TimeoutNowRequest) (term uint64, known bool) {
 // TimeoutNow tells the target of a transfer to start an election. It gives up sooner than other requests. Raft ignores
 // the response.
 func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
+	// The target needs the term in order to reject a delayed request. There is no field for it, so append it to the
+	// sender's ID, which Raft ignores: "ID in term 7".
 	args.ID = fmt.Append(nil, t.n.self.ID, termSuffix, t.n.lastTransferTerm.Load())
+
+	// The goroutine ends when the network closes, at the latest.
 	done := make(chan error, 1)
-	go func() { done <- t.NetworkTransport.TimeoutNow(id, target, args, new(raft.TimeoutNowResponse)) }() // ends when the network closes, at the latest
+	go func() { done <- t.NetworkTransport.TimeoutNow(id, target, args, new(raft.TimeoutNowResponse)) }()
 	select {
 	case err := <-done:
 		return err

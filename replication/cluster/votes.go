@@ -116,8 +116,8 @@ func (v *votes) create(f files, path string) (err error) {
 	return f.fs.SyncDir(f.dir)
 }
 
-// writeOlderCopy overwrites the older half of the file with v.current, and fsyncs it. The caller holds v.mu, unless v is not
-// shared yet.
+// writeOlderCopy overwrites the older half of the file with v.current, and fsyncs it. The caller holds v.mu, unless v
+// is not shared yet.
 func (v *votes) writeOlderCopy() error {
 	v.current.Number++
 	b, err := encodeChecksummed(&v.current)
@@ -134,8 +134,11 @@ func (v *votes) writeOlderCopy() error {
 	return v.file.Sync()
 }
 
-// persist writes v.current to both halves. The caller holds v.mu. It always returns nil, because Raft would panic on an
-// error. Instead, v.onFailure starts an orderly shutdown, and ensures that no other node learns of the vote.
+// persist saves the current term and vote. The file holds two copies, which are overwritten in turn, so that one
+// survives a crash. The caller holds v.mu.
+//
+// It always returns nil, because Raft would panic on an error. Instead, v.onFailure starts an orderly shutdown, and
+// ensures that no other node learns of the vote.
 func (v *votes) persist() error {
 	for range 2 {
 		if err := v.writeOlderCopy(); err != nil {
@@ -177,7 +180,10 @@ func (v *votes) SetUint64(key []byte, n uint64) error {
 	defer v.mu.Unlock()
 	switch string(key) {
 	case keyTerm:
-		if n < v.current.Term { // the node would confirm entries against its vote; the inbox prevents the one known cause
+		if n < v.current.Term {
+			// A term must never decrease, or the node would accept entries from a leader that it has voted to replace.
+			// Stop the node instead of returning an error, on which Raft would panic.
+			// The one known cause is a race between heartbeats and votes, which type inbox prevents.
 			v.onFailure(fmt.Errorf("the term fell from %d to %d", v.current.Term, n))
 			return nil
 		}
