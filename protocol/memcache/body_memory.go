@@ -42,11 +42,11 @@ type bodyMemory struct {
 
 // bodyWaiter is a blocked request for n more bytes.
 type bodyWaiter struct {
-	c     bodyPeer
-	n     int64
-	size  int64 // the body's total size, including the n bytes
-	since time.Time
-	ready chan struct{} // closed when the memory is granted or the server closes
+	peer       bodyPeer
+	extraBytes int64
+	totalBytes int64 // the body's total size, including the n bytes
+	since      time.Time
+	ready      chan struct{} // closed when the memory is granted or the server closes
 }
 
 // take charges n more bytes of the memory budget to the client c, and blocks until they are available. It returns false
@@ -89,16 +89,16 @@ func (m *bodyMemory) grantOrQueue(c bodyPeer, n int64) (waiter *bodyWaiter, open
 // addWaiterLocked queues c's request for n more bytes, in order of size.
 func (m *bodyMemory) addWaiterLocked(c bodyPeer, n int64) *bodyWaiter {
 	waiter := &bodyWaiter{
-		c:     c,
-		n:     n,
-		size:  m.held[c] + n,
-		since: time.Now(),
-		ready: make(chan struct{}),
+		peer:       c,
+		extraBytes: n,
+		totalBytes: m.held[c] + n,
+		since:      time.Now(),
+		ready:      make(chan struct{}),
 	}
 	c.transferDeadline().Store(noDeadline) // waiting for memory does not make the peer slow
 
 	// Searching for size+1 puts waiter after the earlier ones of the same size.
-	at, _ := slices.BinarySearchFunc(m.waiting, waiter.size+1, func(o *bodyWaiter, size int64) int { return cmp.Compare(o.size, size) })
+	at, _ := slices.BinarySearchFunc(m.waiting, waiter.totalBytes+1, func(o *bodyWaiter, size int64) int { return cmp.Compare(o.totalBytes, size) })
 	m.waiting = slices.Insert(m.waiting, at, waiter)
 	return waiter
 }
@@ -135,16 +135,16 @@ func (m *bodyMemory) grantLocked(c bodyPeer, n int64) {
 func (m *bodyMemory) serveWaitersLocked() {
 	for len(m.waiting) > 0 {
 		next := 0
-		if m.shortfallLocked(m.waiting[0].n, m.waiting[0].size) > 0 {
+		if m.shortfallLocked(m.waiting[0].extraBytes, m.waiting[0].totalBytes) > 0 {
 			if m.overdraftPeer != nil {
 				return
 			}
 			next = m.oldestWaiterLocked()
-			m.overdraftPeer = m.waiting[next].c
+			m.overdraftPeer = m.waiting[next].peer
 		}
 
 		w := m.waiting[next]
-		m.grantLocked(w.c, w.n)
+		m.grantLocked(w.peer, w.extraBytes)
 		m.waiting = slices.Delete(m.waiting, next, next+1)
 		close(w.ready)
 	}
@@ -189,7 +189,7 @@ func (m *bodyMemory) watch() {
 	m.watching = again
 	m.mu.Unlock()
 	for _, c := range slow {
-		c.closeSlow()
+		c.abortSlowTransfer()
 	}
 	if again {
 		time.AfterFunc(bodyCheck, m.watch)
@@ -207,7 +207,7 @@ func (m *bodyMemory) slowPeersLocked() []bodyPeer {
 
 	// The waiter can proceed once enough memory is free, or once it can take over the right to exceed the budget.
 	first := m.waiting[0]
-	missing := m.shortfallLocked(first.n, first.size)
+	missing := m.shortfallLocked(first.extraBytes, first.totalBytes)
 	for i, c := range slow {
 		missing -= m.held[c]
 		if missing <= 0 || c == m.overdraftPeer {
@@ -231,8 +231,8 @@ func (m *bodyMemory) overduePeersLocked() (slow []bodyPeer) {
 	return slow
 }
 
-// overHalf returns the bytes in use minus half of the limit. The result may be negative.
-func (m *bodyMemory) overHalf() int64 {
+// bytesOverHalf returns the bytes in use minus half of the limit. The result may be negative.
+func (m *bodyMemory) bytesOverHalf() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.used + m.overdraftBytes - m.limit/2

@@ -13,12 +13,12 @@ const noDeadline = math.MaxInt64
 type bodyPeer interface {
 	transferDeadline() *atomic.Int64 // the deadline after which the peer counts as slow, in ns since bodyMemory.started
 	prepareToBlock()                 // called before blocking for memory
-	closeSlow()                      // aborts the transfer of a slow peer; bodyMemory.watch calls it with no lock held
+	abortSlowTransfer()              // aborts the transfer of a slow peer; bodyMemory.watch calls it with no lock held
 }
 
 func (c *conn) transferDeadline() *atomic.Int64 { return &c.bodyDeadline }
 
-func (c *conn) closeSlow() {
+func (c *conn) abortSlowTransfer() {
 	c.srv.noteSlow(c.peer)
 	c.forceClose()
 }
@@ -69,7 +69,7 @@ func (b *BodyShare) transferDeadline() *atomic.Int64 { return &b.deadline }
 
 func (b *BodyShare) prepareToBlock() {} // its caller has a goroutine of its own
 
-func (b *BodyShare) closeSlow() {
+func (b *BodyShare) abortSlowTransfer() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.abort != nil {

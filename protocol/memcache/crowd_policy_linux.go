@@ -4,31 +4,31 @@ package memcache
 
 import "time"
 
-// crowdPolicy decides whether many producers gather in the crowd, or stay spread over the dispatchers. Callers hold
+// gatherPolicy decides whether many producers gather in the crowd, or stay spread over the dispatchers. Callers hold
 // crowd.mu, and pass the current time as a duration since the server's start.
 //
 // The crowd's one thread saves CPU time, but is a limit where more cores are free. That thread is equally busy in both
 // cases, so the policy measures instead: now and then it tries the other arrangement, and switches if that is faster
 // twice in a row.
-type crowdPolicy struct {
-	worthGatheringUntil time.Duration // the load suits a crowd before this time
-	spread              bool          // the arrangement outside trials is crowdSpread
+type gatherPolicy struct {
+	steadyLoadUntil time.Duration // the load suits a crowd before this time
+	spread          bool          // the arrangement outside trials is producersSpread
 
 	windowStart  time.Duration // start of the current measuring window
 	windowConns  int           // connections committed in this window
 	step         int           // the trial's current window; -N means that the trial starts in N windows
 	rates        [trialSteps]float64
 	wonLastTrial bool // the other arrangement was faster in the last trial
-	trialsLost   int  // trials lost since the last switch, up to crowdDoublings
+	trialsLost   int  // trials lost since the last switch, up to maxTrialBackoffShift
 }
 
 // An arrangement determines which dispatchers serve producers.
 type arrangement = int32
 
 const (
-	noCrowd       arrangement = iota // they are few, or the disk is slow
-	crowdGathered                    // all use the crowd's dispatcher
-	crowdSpread                      // each uses its original dispatcher
+	ordinaryLoad      arrangement = iota // they are few, or the disk is slow
+	producersGathered                    // all use the crowd's dispatcher
+	producersSpread                      // each uses its original dispatcher
 )
 
 // The windows of a trial. Those in which connections move are not compared.
@@ -46,10 +46,10 @@ const (
 	gatherGracePeriod = 100 * time.Millisecond // a crowd outlasts its last large group by this time
 	trialResultTTL    = 30 * time.Second       // after a longer pause, earlier trials no longer count
 	windowLength      = 40 * time.Millisecond
-	crowdMargin       = 1.05 // how much faster a trial must be
+	minSpeedup        = 1.05 // how much faster a trial must be
 
-	crowdPause     = 16 // windows after a lost trial; each further one doubles them
-	crowdDoublings = 3
+	windowsBetweenTrials = 16 // windows after a lost trial; each further one doubles them
+	maxTrialBackoffShift = 3
 )
 
 // recordCommit records that conns connections have shared a commit, and returns whether producers should now gather on
@@ -58,20 +58,20 @@ const (
 //
 // The policy finds the faster arrangement by trials: it measures throughput in short windows, and now and then uses the
 // other arrangement for comparison.
-func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Duration) arrangement {
+func (p *gatherPolicy) recordCommit(conns int, worthGathering bool, now time.Duration) arrangement {
 	if p.trialsExpired(now) {
-		*p = crowdPolicy{}
+		*p = gatherPolicy{}
 	}
 
 	// Throughput is comparable only under steady load, so count this commit only if that load began before it.
-	if p.recentlyWorthGathering(now) {
+	if p.underSteadyLoad(now) {
 		p.windowConns += conns
 	} else {
 		p.discardMeasurement(now)
 	}
 
 	if worthGathering {
-		p.worthGatheringUntil = max(p.worthGatheringUntil, now+gatherGracePeriod)
+		p.steadyLoadUntil = max(p.steadyLoadUntil, now+gatherGracePeriod)
 		if conns >= maxGatheredConns { // too many for one event loop
 			p.spreadWithoutTrial()
 		}
@@ -79,37 +79,37 @@ func (p *crowdPolicy) recordCommit(conns int, worthGathering bool, now time.Dura
 
 	if took := now - p.windowStart; took >= windowLength {
 		connsPerSecond := float64(p.windowConns) / took.Seconds()
-		p.endWindow(connsPerSecond)
+		p.advanceTrial(connsPerSecond)
 		p.startWindow(now)
 	}
 	return p.arrangementAt(now)
 }
 
-// recentlyWorthGathering reports whether the load has suited a crowd within the last gatherGracePeriod.
-func (p *crowdPolicy) recentlyWorthGathering(now time.Duration) bool {
-	return now < p.worthGatheringUntil
+// underSteadyLoad reports whether the load has suited a crowd within the last gatherGracePeriod.
+func (p *gatherPolicy) underSteadyLoad(now time.Duration) bool {
+	return now < p.steadyLoadUntil
 }
 
 // trialsExpired reports whether the load last suited a crowd so long ago that earlier trials no longer count.
-func (p *crowdPolicy) trialsExpired(now time.Duration) bool {
-	return now-p.worthGatheringUntil > trialResultTTL
+func (p *gatherPolicy) trialsExpired(now time.Duration) bool {
+	return now-p.steadyLoadUntil > trialResultTTL
 }
 
 // startWindow starts an empty measuring window.
-func (p *crowdPolicy) startWindow(now time.Duration) {
+func (p *gatherPolicy) startWindow(now time.Duration) {
 	p.windowStart = now
 	p.windowConns = 0
 }
 
 // spreadWithoutTrial spreads the producers, and puts the next trial off for the longest pause.
-func (p *crowdPolicy) spreadWithoutTrial() {
+func (p *gatherPolicy) spreadWithoutTrial() {
 	p.spread = true
 	p.wonLastTrial = false
-	p.scheduleTrial(crowdPause << crowdDoublings)
+	p.scheduleTrial(windowsBetweenTrials << maxTrialBackoffShift)
 }
 
 // discardMeasurement empties the current window. The trial in progress, if any, starts over after that window.
-func (p *crowdPolicy) discardMeasurement(now time.Duration) {
+func (p *gatherPolicy) discardMeasurement(now time.Duration) {
 	p.startWindow(now)
 	if p.step >= stepBefore {
 		p.scheduleTrial(1)
@@ -117,12 +117,12 @@ func (p *crowdPolicy) discardMeasurement(now time.Duration) {
 }
 
 // scheduleTrial makes the next trial start after this many windows.
-func (p *crowdPolicy) scheduleTrial(windows int) { p.step = -windows }
+func (p *gatherPolicy) scheduleTrial(windows int) { p.step = -windows }
 
 // arrangementAt returns the arrangement in effect. A trial uses the opposite of the one that p.spread selects.
-func (p *crowdPolicy) arrangementAt(now time.Duration) arrangement {
-	if !p.recentlyWorthGathering(now) {
-		return noCrowd
+func (p *gatherPolicy) arrangementAt(now time.Duration) arrangement {
+	if !p.underSteadyLoad(now) {
+		return ordinaryLoad
 	}
 
 	spread := p.spread
@@ -130,15 +130,15 @@ func (p *crowdPolicy) arrangementAt(now time.Duration) arrangement {
 		spread = !spread
 	}
 	if spread {
-		return crowdSpread
+		return producersSpread
 	}
-	return crowdGathered
+	return producersGathered
 }
 
-// endWindow records the throughput of a finished measuring window. A trial is a series of windows that finds out
+// advanceTrial records the throughput of a finished measuring window. A trial is a series of windows that finds out
 // whether producers are faster on one event loop or spread over all: it measures the usual arrangement, the other one,
 // and the usual one again.
-func (p *crowdPolicy) endWindow(rate float64) {
+func (p *gatherPolicy) advanceTrial(rate float64) {
 	inTrial := p.step >= 0 // a negative step counts down to the next trial
 	if inTrial {
 		p.rates[p.step] = rate
@@ -151,21 +151,21 @@ func (p *crowdPolicy) endWindow(rate float64) {
 
 // endTrial acts on the rates of a finished trial. If the other arrangement wins, the trial is repeated, and a second win
 // makes it the usual one. A loss postpones the next trial.
-func (p *crowdPolicy) endTrial() {
+func (p *gatherPolicy) endTrial() {
 	usualRate := (p.rates[stepBefore] + p.rates[stepAfter]) / 2
-	wins := p.rates[stepOther] > crowdMargin*usualRate
+	wins := p.rates[stepOther] > minSpeedup*usualRate
 	switch {
 	case wins && p.wonLastTrial:
 		p.spread = !p.spread
 		p.wonLastTrial = false
 		p.trialsLost = 0
-		p.scheduleTrial(crowdPause)
+		p.scheduleTrial(windowsBetweenTrials)
 	case wins:
 		p.wonLastTrial = true
 		p.step = stepBefore
 	default:
 		p.wonLastTrial = false
-		p.scheduleTrial(crowdPause << p.trialsLost)
-		p.trialsLost = min(p.trialsLost+1, crowdDoublings)
+		p.scheduleTrial(windowsBetweenTrials << p.trialsLost)
+		p.trialsLost = min(p.trialsLost+1, maxTrialBackoffShift)
 	}
 }

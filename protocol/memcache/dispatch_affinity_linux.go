@@ -38,24 +38,24 @@ var oneThreadSuffices = spareproc.OneThreadSuffices // tests replace it
 // bestDispatcher returns the dispatcher at which c should rest.
 func (c *conn) bestDispatcher() *dispatcher {
 	s := c.srv
-	switch producers := s.crowd.arrangement.Load(); {
+	switch producers := s.producerLoop.arrangement.Load(); {
 	case s.Cluster != nil:
 		return c.loopAffinity.home // a job reaches its worker only after the cluster's commit, on another thread in any case
-	case c.loopAffinity.syncStreak == producerStreak && c.pendingGet == nil && producers == crowdGathered:
-		return s.crowd.dispatcher
-	case producers == noCrowd && oneThreadSuffices() && !s.dispatchers[0].saturated.Load():
+	case c.loopAffinity.syncStreak == producerStreak && c.pendingGet == nil && producers == producersGathered:
+		return s.producerLoop.dispatcher
+	case producers == ordinaryLoad && oneThreadSuffices() && !s.dispatchers[0].saturated.Load():
 		return s.dispatchers[0] // a job then reaches its worker without waking another thread
 	}
 	return c.loopAffinity.home
 }
 
-// restAtDispatcher transfers ownership of the idle connection to its best dispatcher. If it returns false, the caller
+// tryPark transfers ownership of the idle connection to its best dispatcher. If it returns false, the caller
 // still owns c.
-func (c *conn) restAtDispatcher() bool {
+func (c *conn) tryPark() bool {
 	if d := c.bestDispatcher(); d != c.dispatcher {
 		c.moveTo(d)
 	}
-	return c.dispatcher.rest(c)
+	return c.dispatcher.tryPark(c)
 }
 
 // moveTo changes c's dispatcher. No input is missed: the new epoll set reports what has arrived when the socket is

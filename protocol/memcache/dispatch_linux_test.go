@@ -31,7 +31,7 @@ func TestRestingConnectionIsWoken(t *testing.T) {
 	c := &conn{nc: nc, lowWaterRaised: true}
 	c.sock, _ = socketOf(nc)
 	c.sock.setLowWater(1 << 15)
-	if !d.rest(c) {
+	if !d.tryPark(c) {
 		t.Fatal("it does not rest")
 	}
 	c.sock.Control(func(fd uintptr) {
@@ -60,7 +60,7 @@ func TestReusedDescriptor(t *testing.T) {
 		}
 		t.Cleanup(func() { nc.Close() })
 		c := &conn{nc: nc}
-		if c.sock, _ = socketOf(nc); !d.rest(c) {
+		if c.sock, _ = socketOf(nc); !d.tryPark(c) {
 			t.Fatal("it does not rest")
 		}
 		return c

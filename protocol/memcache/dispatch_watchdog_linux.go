@@ -21,7 +21,7 @@ func (d *dispatcher) watch() {
 		wakeAt := now.Round(period).Add(period) // aligned, so that all watchdogs share one wake-up
 		time.Sleep(wakeAt.Sub(now))
 
-		if keepWatching := w.tick(d); !keepWatching {
+		if keepWatching := w.checkLoop(d); !keepWatching {
 			return
 		}
 	}
@@ -40,17 +40,17 @@ type loopWatchdog struct {
 	load        saturation
 }
 
-// tick checks the event loop at the end of a watchdog period. If one connection has occupied the loop for the whole
+// checkLoop checks the event loop at the end of a watchdog period. If one connection has occupied the loop for the whole
 // period, it starts a new goroutine for the loop. It also sets d.saturated if the loop never gets to sleep. It returns
 // false once the loop is closed, or has been idle for maxIdlePeriods.
-func (w *loopWatchdog) tick(d *dispatcher) (keepWatching bool) {
+func (w *loopWatchdog) checkLoop(d *dispatcher) (keepWatching bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
 	progressed := w.recordServed(d.served)
 	if !progressed && d.serving { // stuck on the same connection, so hand the loop to a new goroutine
 		d.recentlyStalled.Store(true)
-		d.passTurnLocked()
+		d.handOffLoopLocked()
 	}
 
 	// Keep watching while this round has work left, because only the next round would start another watchdog.
@@ -76,7 +76,7 @@ func (w *loopWatchdog) recordServed(served int) (progressed bool) {
 
 // saturation finds out whether a dispatcher never sleeps. Its CPU time does not show that if it waits for a core or for
 // the disk.
-type saturation struct{ awake, left int }
+type saturation struct{ awakeStreak, saturatedSamplesLeft int }
 
 const (
 	saturatedAfter = 16  // samples in a row that find it awake
@@ -85,13 +85,13 @@ const (
 
 // sample records whether the dispatcher is awake now, and reports whether it counts as saturated.
 func (s *saturation) sample(awake bool) (saturated bool) {
-	s.awake++
+	s.awakeStreak++
 	if !awake {
-		s.awake = 0
+		s.awakeStreak = 0
 	}
-	s.left = max(s.left-1, 0)
-	if s.awake >= saturatedAfter {
-		s.left = saturatedFor
+	s.saturatedSamplesLeft = max(s.saturatedSamplesLeft-1, 0)
+	if s.awakeStreak >= saturatedAfter {
+		s.saturatedSamplesLeft = saturatedFor
 	}
-	return s.left > 0
+	return s.saturatedSamplesLeft > 0
 }

@@ -59,9 +59,9 @@ func (c *conn) dismiss() {
 	}
 }
 
-// drainStep stops deliveries to conns and reports whether none holds an unleased message. Once maxPause has passed
+// stopDeliveries stops deliveries to conns and reports whether none holds an unleased message. Once maxPause has passed
 // since began, it closes those that hold none, so that their clients move to another node.
-func drainStep(conns []*conn, began time.Time) (drained bool) {
+func stopDeliveries(conns []*conn, began time.Time) (drained bool) {
 	drained = true
 	for _, c := range conns {
 		c.session.EndWaits()
@@ -85,7 +85,7 @@ func (s *Server) DrainLeader(ctx context.Context) bool {
 	began := time.Now()
 	deadline, limited := ctx.Deadline()
 	pollUntil(ctx, func() bool {
-		drainStep(s.servedVia(""), began)
+		stopDeliveries(s.servedVia(""), began)
 		if limited && time.Until(deadline) <= maxPause {
 			return true
 		}
@@ -95,7 +95,7 @@ func (s *Server) DrainLeader(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, maxPause)
 	defer cancel()
 	return pollUntil(ctx, func() bool {
-		drainStep(s.servedVia(""), began)
+		stopDeliveries(s.servedVia(""), began)
 		return s.Store.Held() == 0 || !s.Cluster.Leads()
 	})
 }
@@ -105,7 +105,7 @@ func (s *Server) DrainLeader(ctx context.Context) bool {
 // returns false if ctx ended first.
 func (s *Server) DrainFollower(ctx context.Context, via string) bool {
 	began := time.Now()
-	drained := pollUntil(ctx, func() bool { return drainStep(s.servedVia(via), began) })
+	drained := pollUntil(ctx, func() bool { return stopDeliveries(s.servedVia(via), began) })
 	closeGracefully(s.servedVia(via))
 	return drained
 }
@@ -154,9 +154,9 @@ func (s *Server) Forwards() bool { return len(s.forwarded()) > 0 }
 // of the clients that hold unleased messages. Each forwarded connection is closed as soon as it holds none. It returns
 // false if ctx ended first.
 func (s *Server) DrainForwarded(ctx context.Context, holders func(context.Context) (map[string]bool, error)) bool {
-	defer s.holderPolls.Store(0)
+	defer s.drainPollsBegun.Store(0)
 	return pollUntil(ctx, func() bool {
-		s.holderPolls.Add(1)
+		s.drainPollsBegun.Add(1)
 		holds, err := holders(ctx)
 		for _, c := range s.forwarded() {
 			if err == nil && !holds[c.peer] {
@@ -170,8 +170,8 @@ func (s *Server) DrainForwarded(ctx context.Context, holders func(context.Contex
 // mayForward reports whether the client's next input goes to the leader. During DrainForwarded it waits for a whole
 // poll, so that a worker that has just acked is disconnected before it takes another job.
 func (c *conn) mayForward() bool {
-	for first := c.srv.holderPolls.Load(); first > 0; time.Sleep(time.Millisecond) {
-		if now := c.srv.holderPolls.Load(); now == 0 || now >= first+2 {
+	for first := c.srv.drainPollsBegun.Load(); first > 0; time.Sleep(time.Millisecond) {
+		if now := c.srv.drainPollsBegun.Load(); now == 0 || now >= first+2 {
 			break
 		}
 	}

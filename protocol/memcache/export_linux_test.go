@@ -13,25 +13,25 @@ import (
 // AllowCrowds makes the servers that the test starts next treat any disk as fast. The result replaces spareproc.OneThreadSuffices.
 func AllowCrowds(t testing.TB) *atomic.Bool {
 	light := new(atomic.Bool)
-	procs, sync, suffices := runtime.GOMAXPROCS(2), crowdSync, oneThreadSuffices
-	crowdSync, oneThreadSuffices = time.Hour, light.Load
+	procs, sync, suffices := runtime.GOMAXPROCS(2), maxInlineSyncTime, oneThreadSuffices
+	maxInlineSyncTime, oneThreadSuffices = time.Hour, light.Load
 	t.Cleanup(func() {
 		runtime.GOMAXPROCS(procs)
-		crowdSync, oneThreadSuffices = sync, suffices
+		maxInlineSyncTime, oneThreadSuffices = sync, suffices
 	})
 	return light
 }
 
 // ForceCrowd gathers producers however few they are, or resets the policy.
 func (s *Server) ForceCrowd(on bool) {
-	s.crowd.mu.Lock()
-	defer s.crowd.mu.Unlock()
-	if s.crowd.policy = (crowdPolicy{}); on {
-		s.crowd.policy = crowdPolicy{worthGatheringUntil: math.MaxInt64, step: math.MinInt32}
+	s.producerLoop.mu.Lock()
+	defer s.producerLoop.mu.Unlock()
+	if s.producerLoop.policy = (gatherPolicy{}); on {
+		s.producerLoop.policy = gatherPolicy{steadyLoadUntil: math.MaxInt64, step: math.MinInt32}
 	}
 }
 
-func (s *Server) CrowdCommits() int64 { return s.crowd.commits.Load() }
+func (s *Server) CrowdCommits() int64 { return s.producerLoop.commits.Load() }
 
 // Seated counts the connections of the crowd's dispatcher and of the first one.
 func (s *Server) Seated() (crowd, first int) {
@@ -40,7 +40,7 @@ func (s *Server) Seated() (crowd, first int) {
 	for c := range s.conns {
 		c.handoffMu.Lock()
 		switch c.dispatcher {
-		case s.crowd.dispatcher:
+		case s.producerLoop.dispatcher:
 			crowd++
 		case s.dispatchers[0]:
 			first++

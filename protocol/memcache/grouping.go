@@ -22,13 +22,13 @@ func setJobOptions(p *storage.PutRequest, k *wire.Key) (err error) {
 	return nil
 }
 
-// resentInOrder reports whether the command is an enqueue that its client resends after a temporary error, and that
+// clientResendsInOrder reports whether the command is an enqueue that its client resends after a temporary error, and that
 // later ones must not overtake. The server cannot tell where a pipeline ends, so only closing the connection prevents
 // that.
 //
 // The client packages enqueue with ms and a dedup ID, and reconnect after such an error anyway. Other clients may need
 // their connection.
-func (c *conn) resentInOrder() bool {
+func (c *conn) clientResendsInOrder() bool {
 	o := c.cmd.Key.Options
 	return c.cmd.Protocol == wire.MetaText && o&wire.OptDedup != 0 && o&wire.JobOptions != 0
 }

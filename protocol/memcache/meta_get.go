@@ -139,11 +139,11 @@ func (c *conn) replyMetaValue(m *wire.Meta, d *storage.Delivery) {
 		c.replyMeta("HD", it)
 		return
 	}
-	b := c.out.body(m.AppendValue(c.out.begin(), it), d.Body)
+	b := c.out.appendBody(m.AppendValue(c.out.begin(), it), d.Body)
 	c.out.finish(append(b, '\r', '\n'))
 }
 
-// metaReserve handles an mg that reserves a message. If there is none, a quiet or blocking get continues in metaWait.
+// metaReserve handles an mg that reserves a message. If there is none, a quiet or blocking get continues in deferMetaGet.
 func (c *conn) metaReserve(m *wire.Meta) {
 	err := c.parseMetaKey(wire.OneOptions)
 	lease, ok := c.metaLease(m)
@@ -206,7 +206,7 @@ func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 	if missed := err == nil && !found; missed {
 		mayWait := quiet || c.waitTimeout(key) > 0
 		if mayWait {
-			c.metaWait(m, quiet)
+			c.deferMetaGet(m, quiet)
 			return false
 		}
 	}
@@ -224,9 +224,9 @@ func (c *conn) metaLease(m *wire.Meta) (lease time.Duration, ok bool) {
 	return c.leaseTime(m.Exptime)
 }
 
-// metaWait handles a get that found no message. A quiet get is saved until the mn that ends its pipeline. Any other get
+// deferMetaGet handles a get that found no message. A quiet get is saved until the mn that ends its pipeline. Any other get
 // sets up its wait now.
-func (c *conn) metaWait(m *wire.Meta, quiet bool) {
+func (c *conn) deferMetaGet(m *wire.Meta, quiet bool) {
 	q := &c.protoState.getPipeline
 	c.counts[getMisses]++
 	q.saveMiss(c.waitTimeout(&c.cmd.Key), c.cmd.Args)
@@ -245,7 +245,7 @@ func (c *conn) metaWait(m *wire.Meta, quiet bool) {
 // metaProtocol implements getProtocol for mg.
 type metaProtocol struct{}
 
-func (metaProtocol) load(c *conn, request []byte) time.Duration {
+func (metaProtocol) restoreGet(c *conn, request []byte) time.Duration {
 	c.protoState.meta.Parse(wire.VerbMetaGet, request)
 	c.parseMetaKey(wire.OneOptions)
 	lease, _ := c.metaLease(&c.protoState.meta)

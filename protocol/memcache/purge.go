@@ -12,7 +12,7 @@ import (
 // flushAll purges every queue, if that is allowed.
 func (c *conn) flushAll() {
 	switch err := c.cmd.ParseFlushAll(); {
-	case !c.mayFlush():
+	case !c.checkFlushAllowed():
 	case err != nil:
 		c.rejectCommand(err)
 	case c.purgeAll():
@@ -20,8 +20,8 @@ func (c *conn) flushAll() {
 	}
 }
 
-// mayFlush reports whether flush_all is allowed. If not, it has replied with the error.
-func (c *conn) mayFlush() bool {
+// checkFlushAllowed reports whether flush_all is allowed. If not, it has replied with the error.
+func (c *conn) checkFlushAllowed() bool {
 	if !c.srv.AllowFlushAll {
 		c.srv.warnRateLimited(c.host(), "flush_all refused", "peer", c.peer)
 		if c.cmd.Protocol == wire.Binary {
@@ -63,7 +63,7 @@ func (c *conn) flushQueue() {
 	case err == wire.ErrUnknown:
 		c.rejectCommand(err)
 		return
-	case !c.mayFlush():
+	case !c.checkFlushAllowed():
 		return
 	case err != nil:
 		c.rejectCommand(err)
@@ -85,7 +85,7 @@ func (c *conn) purgeCounted() (n int, ok bool) {
 		c.rejectCommand(err)
 		return 0, false
 	}
-	if c.srv.Accounts == nil && !c.mayFlush() {
+	if c.srv.Accounts == nil && !c.checkFlushAllowed() {
 		return 0, false
 	}
 	return c.purgeQueue()

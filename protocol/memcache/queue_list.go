@@ -11,9 +11,9 @@ import (
 // a multi-get. They also drop a value whose key they did not ask for, so the response cannot name the queue. Commands
 // on the reservation therefore accept the same list.
 
-// onReservation calls do for the reservation that the command's key selects, in whichever of the key's queues has it.
+// withSelectedReservation calls do for the reservation that the command's key selects, in whichever of the key's queues has it.
 // It returns do's error. A key with several queues needs a receipt, or the result is wire.ErrNeedsReceipt.
-func (c *conn) onReservation(do func(queue []byte, p storage.Pick) error) error {
+func (c *conn) withSelectedReservation(do func(queue []byte, p storage.Pick) error) error {
 	k := &c.cmd.Key
 	if k.Options&wire.OptOr == 0 {
 		return do(k.Name, pick(k))

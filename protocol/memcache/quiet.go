@@ -35,8 +35,8 @@ func (c *conn) enqueuesQuietly() bool {
 	return c.cmd.NoReply
 }
 
-// reportQuietRefusal tells the store that the current command was refused, if it is a quiet enqueue.
-func (c *conn) reportQuietRefusal(why error) {
+// reportIfQuietEnqueue tells the store that the current command was refused, if it is a quiet enqueue.
+func (c *conn) reportIfQuietEnqueue(why error) {
 	if !c.enqueuesQuietly() {
 		return
 	}
@@ -47,11 +47,11 @@ func (c *conn) reportQuietRefusal(why error) {
 	c.srv.Store.CountQuietRefusal(name, c.peer, why.Error())
 }
 
-// reportQuietIfPaused is reportQuietRefusal for storage.ErrNotStored, which has several causes.
+// reportQuietIfPaused is reportIfQuietEnqueue for storage.ErrNotStored, which has several causes.
 func (c *conn) reportQuietIfPaused() {
 	if c.enqueuesQuietly() {
 		if q, _ := c.srv.Store.PausedQueue(c.cmd.Key.Name); q.Pause.Enqueue {
-			c.reportQuietRefusal(errPaused)
+			c.reportIfQuietEnqueue(errPaused)
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"syscall"
 )
 
-// A divertible transport lies beneath a tls.Conn. After ReadThrough, it takes its input from r instead of its socket.
-type divertible interface{ ReadThrough(r io.Reader) }
+// A redirectableTransport transport lies beneath a tls.Conn. After ReadThrough, it takes its input from r instead of its socket.
+type redirectableTransport interface{ ReadThrough(r io.Reader) }
 
 // records reads all the TLS records that have arrived on a connection. A tls.Conn returns one at a time, of at most
 // 16 KiB, so each would otherwise get an fsync of its own.
@@ -23,21 +23,21 @@ type records struct {
 	err  error // what ended the input; crypto/tls reports some errors only once
 }
 
-// recordsOf takes over the reading of nc. It returns nil unless nc is a TLS connection that can be read without
+// takeOverTLSReads takes over the reading of nc. It returns nil unless nc is a TLS connection that can be read without
 // blocking.
-func recordsOf(nc net.Conn) *records {
+func takeOverTLSReads(nc net.Conn) *records {
 	secure, ok := nc.(*tls.Conn)
 	if !ok || !directIO {
 		return nil
 	}
-	transport, ok := secure.NetConn().(divertible)
+	transport, ok := secure.NetConn().(redirectableTransport)
 	sock, _ := socketOf(nc)
 	if !ok || sock == nil {
 		return nil
 	}
 
 	r := &records{conn: secure, raw: ciphertext{sock: sock}}
-	r.raw.reading = r.raw.attempt
+	r.raw.readCallback = r.raw.attempt
 	transport.ReadThrough(&r.raw)
 	return r
 }
@@ -89,10 +89,10 @@ type ciphertext struct {
 	drained bool // the last read emptied the socket, so a nonblocking one can save its system call
 
 	// The callback for socket reads, with its argument and results. They are fields so that a read does not allocate.
-	reading func(fd uintptr) bool // attempt, bound once
-	into    []byte
-	n       int
-	err     error
+	readCallback func(fd uintptr) bool // attempt, bound once
+	into         []byte
+	n            int
+	err          error
 }
 
 func (c *ciphertext) Read(p []byte) (int, error) {
@@ -101,7 +101,7 @@ func (c *ciphertext) Read(p []byte) (int, error) {
 	}
 
 	c.into = p
-	if err := c.sock.Read(c.reading); err != nil {
+	if err := c.sock.Read(c.readCallback); err != nil {
 		return 0, err
 	}
 	c.drained = c.n < len(p)

@@ -14,7 +14,7 @@ const (
 	Binary
 )
 
-// Command is a parsed command. Its slices point into the parsed line. In its methods, plain means that the whole key is
+// Command is a parsed command. Its slices point into the parsed line. In its methods, keyOptionsOff means that the whole key is
 // the queue name, and allowed is the set of key options to accept.
 type Command struct {
 	Verb     Verb
@@ -111,9 +111,9 @@ func (c *Command) BodyLength() (int64, error) {
 
 // ParseStore parses `<key> <flags> <exptime> <length> [<cas>] [noreply]`. It returns ErrTooLarge if the length exceeds
 // Key.MaxBody(maxItem).
-func (c *Command) ParseStore(allowed OptionSet, plain bool, maxItem int64) error {
-	if err := c.parseStore(allowed, plain); err != nil {
-		c.takeNoReply()
+func (c *Command) ParseStore(allowed OptionSet, keyOptionsOff bool, maxItem int64) error {
+	if err := c.parseStore(allowed, keyOptionsOff); err != nil {
+		c.detectNoReply()
 		return err
 	}
 	if c.Length > c.Key.MaxBody(maxItem) {
@@ -123,9 +123,9 @@ func (c *Command) ParseStore(allowed OptionSet, plain bool, maxItem int64) error
 }
 
 // parseStore parses the arguments of a set or a similar command into c:
-// `<key> <flags> <exptime> <length> [<cas>] [noreply]`. The key may have the options in allowed. If plain is true, the
+// `<key> <flags> <exptime> <length> [<cas>] [noreply]`. The key may have the options in allowed. If keyOptionsOff is true, the
 // whole key is the queue's name.
-func (c *Command) parseStore(allowed OptionSet, plain bool) error {
+func (c *Command) parseStore(allowed OptionSet, keyOptionsOff bool) error {
 	key, rest := CutWord(c.Args)
 	flags, rest := CutWord(rest)
 	exptime, rest := CutWord(rest)
@@ -152,7 +152,7 @@ func (c *Command) parseStore(allowed OptionSet, plain bool) error {
 			return ErrFormat
 		}
 	}
-	if err := c.Key.Parse(key, allowed, plain); err != nil {
+	if err := c.Key.Parse(key, allowed, keyOptionsOff); err != nil {
 		return err
 	}
 	return c.parseFlagsAndExptime(flags, exptime)
@@ -202,7 +202,7 @@ func (c *Command) ParseGat() (keys []byte, err error) {
 }
 
 // ParseDelete parses `<key> [0] [noreply]`.
-func (c *Command) ParseDelete(plain bool) error {
+func (c *Command) ParseDelete(keyOptionsOff bool) error {
 	key, rest := CutWord(c.Args)
 	if len(key) == 0 {
 		return ErrUnknown
@@ -211,15 +211,15 @@ func (c *Command) ParseDelete(plain bool) error {
 	if string(word) == "0" {
 		word, rest = CutWord(rest)
 	}
-	if !c.atEnd(word, rest) {
+	if !c.parseOptionalNoReply(word, rest) {
 		return ErrDeleteUsage
 	}
-	return c.Key.Parse(key, DeleteOptions|ReturnOptions|OptDead|OptKey, plain)
+	return c.Key.Parse(key, DeleteOptions|ReturnOptions|OptDead|OptKey, keyOptionsOff)
 }
 
 // ParseTouch parses `<key> <seconds> [noreply]`.
-func (c *Command) ParseTouch(plain bool) error {
-	seconds, err := c.parseKeyAndWord(TouchOptions, plain)
+func (c *Command) ParseTouch(keyOptionsOff bool) error {
+	seconds, err := c.parseKeyAndWord(TouchOptions, keyOptionsOff)
 	if err != nil {
 		return err
 	}
@@ -231,8 +231,8 @@ func (c *Command) ParseTouch(plain bool) error {
 }
 
 // ParseDelta parses `<key> <delta> [noreply]` of incr and decr.
-func (c *Command) ParseDelta(plain bool) error {
-	delta, err := c.parseKeyAndWord(DeltaOptions(c.Verb), plain)
+func (c *Command) ParseDelta(keyOptionsOff bool) error {
+	delta, err := c.parseKeyAndWord(DeltaOptions(c.Verb), keyOptionsOff)
 	if err != nil {
 		return err
 	}
@@ -252,34 +252,34 @@ func DeltaOptions(v Verb) OptionSet {
 }
 
 // parseKeyAndWord parses `<key> <word> [noreply]` and returns the word.
-func (c *Command) parseKeyAndWord(allowed OptionSet, plain bool) (word []byte, err error) {
+func (c *Command) parseKeyAndWord(allowed OptionSet, keyOptionsOff bool) (word []byte, err error) {
 	key, rest := CutWord(c.Args)
 	word, rest = CutWord(rest)
 	if len(word) == 0 {
 		return nil, ErrUnknown
 	}
-	if !c.atEnd(CutWord(rest)) {
+	if !c.parseOptionalNoReply(CutWord(rest)) {
 		return nil, ErrFormat
 	}
-	return word, c.Key.Parse(key, allowed, plain)
+	return word, c.Key.Parse(key, allowed, keyOptionsOff)
 }
 
-// atEnd reports whether the remaining arguments, word and rest, are empty or just noreply. It also sets c.NoReply.
-func (c *Command) atEnd(word, rest []byte) bool {
+// parseOptionalNoReply reports whether the remaining arguments, word and rest, are empty or just noreply. It also sets c.NoReply.
+func (c *Command) parseOptionalNoReply(word, rest []byte) bool {
 	if len(word) == 0 {
 		return true
 	}
-	c.takeNoReply()
+	c.detectNoReply()
 	extra, _ := CutWord(rest)
 	return string(word) == "noreply" && len(extra) == 0
 }
 
-// takeNoReply sets c.NoReply if the last word is noreply, even if the line is otherwise invalid.
-func (c *Command) takeNoReply() { c.NoReply = string(lastWord(c.Args)) == "noreply" }
+// detectNoReply sets c.NoReply if the last word is noreply, even if the line is otherwise invalid.
+func (c *Command) detectNoReply() { c.NoReply = string(lastWord(c.Args)) == "noreply" }
 
 // ParseVerbosity parses `<level> [noreply]`.
 func (c *Command) ParseVerbosity() error {
-	c.takeNoReply()
+	c.detectNoReply()
 	level, _ := CutWord(c.Args)
 	if _, ok := parseUint(level); !ok {
 		return ErrUnknown
@@ -289,18 +289,18 @@ func (c *Command) ParseVerbosity() error {
 
 // ParseFlushAll parses `[0] [noreply]`. A purge can't be delayed.
 func (c *Command) ParseFlushAll() error {
-	c.takeNoReply()
+	c.detectNoReply()
 	word, rest := CutWord(c.Args)
 	if len(word) > 0 && string(word) != "noreply" {
 		if delay, ok := parseExptime(word); !ok || delay != 0 {
 			return ErrExptime
 		}
 	}
-	return checkFlushRest(rest)
+	return checkOnlyZeroOrNoReply(rest)
 }
 
-// checkFlushRest rejects any argument other than 0 and noreply, such as a delay or another queue.
-func checkFlushRest(args []byte) error {
+// checkOnlyZeroOrNoReply rejects any argument other than 0 and noreply, such as a delay or another queue.
+func checkOnlyZeroOrNoReply(args []byte) error {
 	for word, rest := CutWord(args); len(word) > 0; word, rest = CutWord(rest) {
 		if string(word) != "0" && string(word) != "noreply" {
 			return ErrFormat
@@ -310,14 +310,14 @@ func checkFlushRest(args []byte) error {
 }
 
 // ParseFlush parses Kestrel's `<key> [noreply]`.
-func (c *Command) ParseFlush(plain bool) error {
-	c.takeNoReply()
+func (c *Command) ParseFlush(keyOptionsOff bool) error {
+	c.detectNoReply()
 	key, rest := CutWord(c.Args)
 	if len(key) == 0 {
 		return ErrUnknown
 	}
-	if err := checkFlushRest(rest); err != nil {
+	if err := checkOnlyZeroOrNoReply(rest); err != nil {
 		return err
 	}
-	return c.Key.Parse(key, 0, plain)
+	return c.Key.Parse(key, 0, keyOptionsOff)
 }

@@ -86,9 +86,9 @@ func (k *Key) misplacedOptionError(opt optionBits) error {
 // the command accepts, identifies the command: OptInfo means a get, and OptRelease a delete.
 func (k *Key) checkJobOptions(allowed OptionSet) error {
 	switch o := k.Options; {
-	case allowed&OptInfo != 0 && k.bits()&^optionBits(OptWait) != optionBits(OptKey|OptInfo):
+	case allowed&OptInfo != 0 && k.allOptions()&^optionBits(OptWait) != optionBits(OptKey|OptInfo):
 		return errKeyGet
-	case allowed&OptRelease != 0 && k.bits() != optionBits(OptKey):
+	case allowed&OptRelease != 0 && k.allOptions() != optionBits(OptKey):
 		return ErrCancel
 	case o&(OptFail|OptWorker) != 0:
 		return k.misplacedOptionError(optionBits(o & JobOptions))

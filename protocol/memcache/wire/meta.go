@@ -165,11 +165,11 @@ func (m *Meta) parseMode(value []byte, modes string, wrong error) error {
 }
 
 // ParseKey parses the command's key into k, together with the options that the flag L lists: `jobs Lt=500,open` means
-// the same as `jobs/t=500/open`. An option that is not in allowed is an error. plain means that the server takes the
+// the same as `jobs/t=500/open`. An option that is not in allowed is an error. keyOptionsOff means that the server takes the
 // whole key as the queue's name, so that only L can give options. k is valid until the next call.
-func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
+func (m *Meta) ParseKey(k *Key, allowed OptionSet, keyOptionsOff bool) error {
 	allowed = m.allowedOptions(allowed)
-	if plain {
+	if keyOptionsOff {
 		return m.parsePlainKey(k, allowed)
 	}
 	return m.parseKeyWithOptions(k, allowed)
@@ -186,20 +186,20 @@ func (m *Meta) allowedOptions(allowed OptionSet) OptionSet {
 
 // parseKeyWithOptions is ParseKey where both the key and the flag L can give options.
 func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
-	const plain = false
+	const keyOptionsOff = false
 	hasOptionList := len(m.options) > 0
 	isBase64 := m.Has('b')
 	if !hasOptionList && !isBase64 { // usually the key can be parsed in place
-		return k.Parse(m.Key, allowed, plain)
+		return k.Parse(m.Key, allowed, keyOptionsOff)
 	}
 
-	if err := m.fillKeyBuffer(); err != nil {
+	if err := m.decodeKeyIntoBuffer(); err != nil {
 		return err
 	}
 	if hasOptionList {
 		m.keyBuffer = m.appendOptionList(m.keyBuffer)
 	}
-	return k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, plain)
+	return k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, keyOptionsOff)
 }
 
 // parsePlainKey parses a meta command's key into k, on a server that does not accept options inside keys. The whole key
@@ -208,7 +208,7 @@ func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
 // Options can still come from the flag L, whose value is in m.options. For example, `mg jobs Lt=500,open` yields the
 // name jobs, with the options t=500 and open.
 func (m *Meta) parsePlainKey(k *Key, allowed OptionSet) error {
-	if err := m.fillKeyBuffer(); err != nil {
+	if err := m.decodeKeyIntoBuffer(); err != nil {
 		return err
 	}
 	name := m.keyBuffer
@@ -237,8 +237,8 @@ func (m *Meta) listsKnownOption() bool {
 	return len(m.options) > 0 && firstOption(m.options, anyOption) != ""
 }
 
-// fillKeyBuffer sets m.keyBuffer to the decoded key, and checks its length.
-func (m *Meta) fillKeyBuffer() error {
+// decodeKeyIntoBuffer sets m.keyBuffer to the decoded key, and checks its length.
+func (m *Meta) decodeKeyIntoBuffer() error {
 	key, err := m.appendDecodedKey(m.keyBuffer[:0])
 	if err != nil {
 		return err

@@ -41,8 +41,8 @@ func (k *Key) optionName(set optionBits) string {
 // as in the flag L, by commas.
 func firstOption(list []byte, set optionBits) string {
 	for word := range bytes.FieldsFuncSeq(list, func(r rune) bool { return r == '/' || r == ',' }) {
-		name, _, valued := bytes.Cut(word, []byte{'='})
-		if o := findOption(name, valued); o != nil && o.bit&set != 0 {
+		name, _, hasValue := bytes.Cut(word, []byte{'='})
+		if o := findOption(name, hasValue); o != nil && o.bit&set != 0 {
 			return string(name)
 		}
 	}
@@ -50,11 +50,11 @@ func firstOption(list []byte, set optionBits) string {
 }
 
 // unknownOptionError returns the error for a word that findOption does not know.
-func (k *Key) unknownOptionError(name []byte, valued bool) error {
+func (k *Key) unknownOptionError(name []byte, hasValue bool) error {
 	format := "%s needs a value"
-	if findOption(name, !valued) == nil {
+	if findOption(name, !hasValue) == nil {
 		format = "%+.32q is not an option" // some libraries have a small buffer for a response line
-	} else if valued {
+	} else if hasValue {
 		format = "%s takes no value"
 	}
 	return k.refuse(fmt.Sprintf(format, string(name)))
@@ -78,7 +78,7 @@ func (k *Key) checkUsedAlone(set OptionSet) error { return k.checkOnlyWith(set, 
 func (k *Key) conflict(opt OptionSet, others optionBits) error {
 	opt &= k.Options
 	opt &= -opt // keep the lowest bit: one option is enough for the error
-	others &= k.bits() &^ optionBits(opt)
+	others &= k.allOptions() &^ optionBits(opt)
 	if opt == 0 || others == 0 {
 		return nil
 	}

@@ -24,8 +24,8 @@ func TestOptionBeyondOptionSet(t *testing.T) {
 	defer func() { optionsByInitial['z'] = saved }()
 	optionsByInitial['z'] = []*optionSpec{{"z", 1 << 63, OptOpen, nil}}
 	var k Key
-	if err := k.Parse([]byte("q/z/open"), GetOptions, false); err != nil || k.bits() != 1<<63|optionBits(OptOpen) {
-		t.Errorf("got %x, %v", k.bits(), err)
+	if err := k.Parse([]byte("q/z/open"), GetOptions, false); err != nil || k.allOptions() != 1<<63|optionBits(OptOpen) {
+		t.Errorf("got %x, %v", k.allOptions(), err)
 	}
 	for _, tt := range []struct {
 		key     string
