@@ -79,7 +79,9 @@ func (c *Client) Add(ctx context.Context, m Message) (bool, error) {
 // AddMany is like [Client.EnqueueMany], but reports what [Client.Add] would for each message. A taken key is no error,
 // but appears as [ErrKeyTaken] in a [*BulkError] that has another cause.
 func (c *Client) AddMany(ctx context.Context, messages []Message) ([]bool, error) {
-	_, errs := c.enqueueAll(ctx, messages, true)
+	const unique = true
+	_, errs := c.enqueueAll(ctx, messages, unique)
+
 	stored := make([]bool, len(errs))
 	for i, err := range errs {
 		stored[i] = err == nil
@@ -93,7 +95,7 @@ func (c *Client) Cancel(ctx context.Context, queue, key string) (bool, error) {
 	if key == "" || !utf8.ValidString(key) {
 		return false, invalid("key %q: expected UTF-8 text of at least one character", key)
 	}
-	req, err := c.config.newRequest("md", queue, "", nil, "key="+encodeName(key))
+	req, err := c.config.newRequest(verbDelete, queue, noFlags, nil, "key="+encodeName(key))
 	if err != nil {
 		return false, err
 	}
@@ -101,5 +103,5 @@ func (c *Client) Cancel(ctx context.Context, queue, key string) (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("cancel %q in %q: %w", key, queue, err)
 	}
-	return r.code == "HD", nil
+	return r.code == codeOK, nil
 }

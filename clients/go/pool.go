@@ -119,13 +119,16 @@ func (p *pool) awaitTurn(ctx context.Context, limit time.Duration) (stalled time
 		return 0, nil
 	default:
 	}
-	for start := time.Now(); stalled < limit; stalled = p.stalledSince(start) {
+
+	start := time.Now()
+	for stalled < limit {
 		select {
 		case p.turns <- struct{}{}:
 			return p.stalledSince(start), nil
 		case <-ctx.Done():
 			return 0, ctx.Err()
 		case <-time.After(limit - stalled):
+			stalled = p.stalledSince(start)
 		}
 	}
 	return 0, fmt.Errorf("%w: all %d connections are waiting for it; nothing was sent", ErrUnavailable, maxConns)

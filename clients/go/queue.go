@@ -14,7 +14,7 @@ type Counts struct{ Ready, Reserved, Delayed, Dead int64 }
 // Counts returns a queue's counts, which are zero if it does not exist.
 func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 	var n Counts
-	req, err := c.config.newRequest("me", queue, "", nil) // meta debug, without flags or a body
+	req, err := c.config.newRequest(verbDebug, queue, noFlags, nil) // meta debug, without flags or a body
 	if err != nil {
 		return n, err
 	}
@@ -27,7 +27,7 @@ func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 	if err != nil {
 		return n, fmt.Errorf("count %q: %w", queue, err)
 	}
-	if r.code == "EN" { // no such queue
+	if r.code == codeMiss { // no such queue
 		return n, nil
 	}
 
@@ -42,7 +42,9 @@ func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 // Purge deletes all of a queue's messages except dead letters, and returns their number. It is never repeated once it
 // may have taken effect, because that would delete newer messages.
 func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
-	req, err := c.config.newRequest("ma", queue, "v", nil, "purge")
+	// The server implements a purge as an increment, whose value is the number of deleted messages.
+	const returnValue = "v"
+	req, err := c.config.newRequest(verbArithmetic, queue, returnValue, nil, "purge")
 	if err != nil {
 		return 0, err
 	}
@@ -56,20 +58,23 @@ func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
 // roundTripOnce runs a request, and does not repeat it once it may have taken effect.
 func (c *Client) roundTripOnce(ctx context.Context, req request) (response, error) {
 	var r response
-	var unknown error
+	var unknownOutcome error
 	err := c.retryAsProducer(ctx, func(cn *conn) (err error) {
-		if _, err := cn.roundTrip(ctx, request{line: "stats qserver"}); err != nil { // a stale connection would make the outcome unknown
+		// Test the connection first, because a stale one would make the outcome unknown.
+		ping := request{line: "stats qserver"}
+		if _, err := cn.roundTrip(ctx, ping); err != nil {
 			return err
 		}
 		r, err = cn.roundTrip(ctx, req)
-		notExecuted := strings.HasPrefix(r.rest, "no leader") || strings.HasPrefix(r.rest, "read-only")
+		errorText := r.rest
+		notExecuted := strings.HasPrefix(errorText, "no leader") || strings.HasPrefix(errorText, "read-only")
 		if err == nil || errors.Is(err, ErrRefused) || notExecuted {
 			return err
 		}
-		unknown = markUnknownIf(true, err)
+		unknownOutcome = fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 		cn.broken = true
 		c.avoidEndpoint(cn.endpoint)
 		return nil
 	})
-	return r, errors.Join(err, unknown)
+	return r, errors.Join(err, unknownOutcome)
 }

@@ -15,6 +15,29 @@ const (
 	maxDelay    = 10 * 365 * 24 * time.Hour
 )
 
+// The verbs of memcached's meta protocol.
+const (
+	verbGet        = "mg"
+	verbSet        = "ms"
+	verbDelete     = "md"
+	verbArithmetic = "ma"
+	verbDebug      = "me"
+)
+
+// The codes with which its responses start.
+const (
+	codeOK        = "HD"
+	codeValue     = "VA" // a body follows
+	codeMiss      = "EN"
+	codeExists    = "EX"
+	codeNotStored = "NS"
+	codeNotFound  = "NF"
+	codeDebug     = "ME"
+)
+
+// noFlags stands for the meta flags of a request that has none.
+const noFlags = ""
+
 // request is a command of memcached's meta protocol.
 type request struct {
 	line    string
@@ -39,7 +62,7 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 		return request{}, err
 	}
 
-	r := request{line: verb + " " + key, body: body, hasBody: verb == "ms"}
+	r := request{line: verb + " " + key, body: body, hasBody: verb == verbSet}
 	if r.hasBody {
 		r.line += " " + strconv.Itoa(len(body))
 	}

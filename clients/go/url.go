@@ -204,8 +204,11 @@ func (c *config) setTLSFile(file *string, name, value string) error {
 func (c *config) setSeconds(duration *time.Duration, name, value string) error {
 	seconds, err := strconv.ParseFloat(value, 64)
 	*duration = time.Duration(seconds * float64(time.Second))
-	// The negated range also rejects NaN, and its upper end fits a Duration. retry may be 0, but timeout may not.
-	if err != nil || !(seconds >= 0 && seconds <= 1e9) || c.timeout == 0 {
+
+	const maxSeconds = 1e9                             // fits a Duration
+	inRange := seconds >= 0 && seconds <= maxSeconds   // false for NaN
+	zeroTimeout := name == "timeout" && *duration == 0 // only retry may be 0
+	if err != nil || !inRange || zeroTimeout {
 		return fmt.Errorf("%s must be a positive number of seconds", name)
 	}
 	return nil

@@ -4,12 +4,17 @@ import (
 	"bytes"
 	"strconv"
 	"time"
+
+	"qserver/protocol/memcache/wire"
 )
 
 // attemptHint returns one of the hints that a worker adds when it ends a delivery by receipt, as in
 // Prun_us=1500,skipped=terminated. Older servers ignore the flag P, so a client needs no fallback.
 func (c *conn) attemptHint(name string) (value []byte, ok bool) {
-	list := c.hint("")
+	if c.cmd.Protocol != wire.MetaText {
+		return nil, false
+	}
+	list := c.protoState.meta.Hint()
 	if len(list) == 0 || c.cmd.Key.Receipt == 0 {
 		return nil, false
 	}

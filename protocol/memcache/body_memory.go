@@ -72,7 +72,9 @@ func (m *bodyMemory) grantOrQueue(c bodyPeer, n int64) (waiter *bodyWaiter, open
 	defer m.mu.Unlock()
 
 	mayExceedBudget := m.closed || c == m.overdraftPeer
-	if mayExceedBudget || m.shortfallLocked(n, m.held[c]+n) <= 0 {
+	totalBytes := m.held[c] + n
+	fits := m.shortfallLocked(n, totalBytes) <= 0
+	if fits || mayExceedBudget {
 		m.grantLocked(c, n)
 		return nil, !m.closed
 	}
@@ -98,7 +100,9 @@ func (m *bodyMemory) addWaiterLocked(c bodyPeer, n int64) *bodyWaiter {
 	c.transferDeadline().Store(noDeadline) // waiting for memory does not make the peer slow
 
 	// Searching for size+1 puts waiter after the earlier ones of the same size.
-	at, _ := slices.BinarySearchFunc(m.waiting, waiter.totalBytes+1, func(o *bodyWaiter, size int64) int { return cmp.Compare(o.totalBytes, size) })
+	at, _ := slices.BinarySearchFunc(m.waiting, waiter.totalBytes+1, func(o *bodyWaiter, size int64) int {
+		return cmp.Compare(o.totalBytes, size)
+	})
 	m.waiting = slices.Insert(m.waiting, at, waiter)
 	return waiter
 }
@@ -135,7 +139,8 @@ func (m *bodyMemory) grantLocked(c bodyPeer, n int64) {
 func (m *bodyMemory) serveWaitersLocked() {
 	for len(m.waiting) > 0 {
 		next := 0
-		if m.shortfallLocked(m.waiting[0].extraBytes, m.waiting[0].totalBytes) > 0 {
+		smallest := m.waiting[0]
+		if m.shortfallLocked(smallest.extraBytes, smallest.totalBytes) > 0 {
 			if m.overdraftPeer != nil {
 				return
 			}
@@ -164,12 +169,15 @@ func (m *bodyMemory) oldestWaiterLocked() (oldest int) {
 func (m *bodyMemory) release(c bodyPeer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.used -= m.held[c]
-	delete(m.held, c)
+
+	withinBudget := m.held[c]
 	if m.overdraftPeer == c {
-		m.used += m.overdraftBytes
+		withinBudget -= m.overdraftBytes // bytes granted beyond the budget were never added to m.used
 		m.overdraftPeer, m.overdraftBytes = nil, 0
 	}
+	m.used -= withinBudget
+	delete(m.held, c)
+
 	m.serveWaitersLocked()
 }
 

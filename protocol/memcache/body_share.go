@@ -72,7 +72,8 @@ func (b *BodyShare) prepareToBlock() {} // its caller has a goroutine of its own
 func (b *BodyShare) abortSlowTransfer() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.abort != nil {
+
+	if stillUploading := b.abort != nil; stillUploading {
 		b.srv.noteSlow(b.peer)
 		b.abort()
 	}

@@ -117,13 +117,15 @@ func (d *dispatcher) recordFailedPoll(c *conn) {
 
 // recordSlowYield records a yield that exceeded slowYieldTime. If the previous one was recent, it pauses all busy
 // polling.
-func (l *busyPoller) recordSlowYield(now, took time.Duration) {
-	if last := time.Duration(l.lastSlowYield.Swap(int64(now))); now-last > slowYieldWindowFactor*took {
+func (p *busyPoller) recordSlowYield(now, took time.Duration) {
+	previous := time.Duration(p.lastSlowYield.Swap(int64(now)))
+	isRecent := now-previous <= slowYieldWindowFactor*took
+	if !isRecent {
 		return
 	}
-	l.pollingConn.Store(nil)
-	if l.paused.CompareAndSwap(false, true) {
-		time.AfterFunc(busyPollPauseFactor*took, func() { l.paused.Store(false) })
+	p.pollingConn.Store(nil)
+	if p.paused.CompareAndSwap(false, true) {
+		time.AfterFunc(busyPollPauseFactor*took, func() { p.paused.Store(false) })
 	}
 }
 

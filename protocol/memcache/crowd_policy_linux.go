@@ -126,7 +126,8 @@ func (p *gatherPolicy) arrangementAt(now time.Duration) arrangement {
 	}
 
 	spread := p.spread
-	if p.step == stepMove || p.step == stepOther {
+	tryingOpposite := p.step == stepMove || p.step == stepOther // to compare its throughput
+	if tryingOpposite {
 		spread = !spread
 	}
 	if spread {
@@ -153,14 +154,14 @@ func (p *gatherPolicy) advanceTrial(rate float64) {
 // makes it the usual one. A loss postpones the next trial.
 func (p *gatherPolicy) endTrial() {
 	usualRate := (p.rates[stepBefore] + p.rates[stepAfter]) / 2
-	wins := p.rates[stepOther] > minSpeedup*usualRate
+	otherWins := p.rates[stepOther] > minSpeedup*usualRate
 	switch {
-	case wins && p.wonLastTrial:
+	case otherWins && p.wonLastTrial:
 		p.spread = !p.spread
 		p.wonLastTrial = false
 		p.trialsLost = 0
 		p.scheduleTrial(windowsBetweenTrials)
-	case wins:
+	case otherWins:
 		p.wonLastTrial = true
 		p.step = stepBefore
 	default:

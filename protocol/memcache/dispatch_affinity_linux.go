@@ -8,9 +8,6 @@ import (
 	"qserver/internal/spareproc"
 )
 
-// A connection "rests" while it waits at a dispatcher without a goroutine. The "crowd" is a large group of producers
-// that has its own dispatcher.
-
 // affinity holds the state from which bestDispatcher chooses a connection's dispatcher. Only the connection's owner
 // uses it.
 type affinity struct {
@@ -38,12 +35,15 @@ var oneThreadSuffices = spareproc.OneThreadSuffices // tests replace it
 // bestDispatcher returns the dispatcher at which c should rest.
 func (c *conn) bestDispatcher() *dispatcher {
 	s := c.srv
-	switch producers := s.producerLoop.arrangement.Load(); {
+	mode := s.producerLoop.arrangement.Load()
+	isProducer := c.loopAffinity.syncStreak == producerStreak // all its recent requests needed an fsync
+
+	switch {
 	case s.Cluster != nil:
 		return c.loopAffinity.home // a job reaches its worker only after the cluster's commit, on another thread in any case
-	case c.loopAffinity.syncStreak == producerStreak && c.pendingGet == nil && producers == producersGathered:
+	case isProducer && c.pendingGet == nil && mode == producersGathered:
 		return s.producerLoop.dispatcher
-	case producers == ordinaryLoad && oneThreadSuffices() && !s.dispatchers[0].saturated.Load():
+	case mode == ordinaryLoad && oneThreadSuffices() && !s.dispatchers[0].saturated.Load():
 		return s.dispatchers[0] // a job then reaches its worker without waking another thread
 	}
 	return c.loopAffinity.home

@@ -85,8 +85,9 @@ const (
 
 // sample records whether the dispatcher is awake now, and reports whether it counts as saturated.
 func (s *saturation) sample(awake bool) (saturated bool) {
-	s.awakeStreak++
-	if !awake {
+	if awake {
+		s.awakeStreak++
+	} else {
 		s.awakeStreak = 0
 	}
 	s.saturatedSamplesLeft = max(s.saturatedSamplesLeft-1, 0)

@@ -2,7 +2,6 @@ package memcache
 
 import (
 	"context"
-	"slices"
 	"time"
 )
 
@@ -47,6 +46,9 @@ func (s *Server) connsWhere(match func(*conn) bool) (list []*conn) {
 // servedAsLeader reports whether c has an open session that this server has served as the leader.
 func (c *conn) servedAsLeader() bool { return c.ranAsLeader.Load() && !c.sessionClosed.Load() }
 
+// noFollower makes servedVia select the clients that are connected directly.
+const noFollower = ""
+
 // servedVia returns the connections that the leader serves for one follower, or its direct ones if via is empty.
 func (s *Server) servedVia(via string) []*conn {
 	return s.connsWhere(func(c *conn) bool { return !c.sessionClosed.Load() && c.via == via && c.viaFollower == (via != "") })
@@ -83,19 +85,24 @@ func stopDeliveries(conns []*conn, began time.Time) (drained bool) {
 func (s *Server) DrainLeader(ctx context.Context) bool {
 	s.StopAccepting()
 	began := time.Now()
-	deadline, limited := ctx.Deadline()
+	deadline, hasDeadline := ctx.Deadline()
 	pollUntil(ctx, func() bool {
-		stopDeliveries(s.servedVia(""), began)
-		if limited && time.Until(deadline) <= maxPause {
+		stopDeliveries(s.servedVia(noFollower), began)
+		if hasDeadline && time.Until(deadline) <= maxPause {
 			return true
 		}
-		return !slices.ContainsFunc(s.connsWhere((*conn).servedAsLeader), func(c *conn) bool { return c.session.HoldsUnleased(began) })
+		for _, c := range s.connsWhere((*conn).servedAsLeader) {
+			if c.session.HoldsUnleased(began) {
+				return false
+			}
+		}
+		return true
 	})
 	s.Store.DeliverOnlyLeased()
 	ctx, cancel := context.WithTimeout(ctx, maxPause)
 	defer cancel()
 	return pollUntil(ctx, func() bool {
-		stopDeliveries(s.servedVia(""), began)
+		stopDeliveries(s.servedVia(noFollower), began)
 		return s.Store.Held() == 0 || !s.Cluster.Leads()
 	})
 }
@@ -144,7 +151,7 @@ func closeGracefully(conns []*conn) {
 
 // forwarded returns the connections that are being forwarded to a leader and have not been dismissed.
 func (s *Server) forwarded() []*conn {
-	return s.connsWhere(func(c *conn) bool { return c.leader.Load() != nil && !c.dismissed.Load() })
+	return s.connsWhere(func(c *conn) bool { return c.isForwardedToLeader() && !c.dismissed.Load() })
 }
 
 // Forwards reports whether any connection is being forwarded to a leader.
@@ -158,21 +165,29 @@ func (s *Server) DrainForwarded(ctx context.Context, holders func(context.Contex
 	return pollUntil(ctx, func() bool {
 		s.drainPollsBegun.Add(1)
 		holds, err := holders(ctx)
-		for _, c := range s.forwarded() {
-			if err == nil && !holds[c.peer] {
-				c.dismiss()
+		if err == nil { // otherwise the next poll asks again
+			for _, c := range s.forwarded() {
+				if !holds[c.peer] {
+					c.dismiss()
+				}
 			}
 		}
-		return !s.Forwards()
+		return len(s.forwarded()) == 0
 	})
 }
 
 // mayForward reports whether the client's next input goes to the leader. During DrainForwarded it waits for a whole
 // poll, so that a worker that has just acked is disconnected before it takes another job.
 func (c *conn) mayForward() bool {
-	for first := c.srv.drainPollsBegun.Load(); first > 0; time.Sleep(time.Millisecond) {
-		if now := c.srv.drainPollsBegun.Load(); now == 0 || now >= first+2 {
-			break
+	const notDraining = 0
+	if atStart := c.srv.drainPollsBegun.Load(); atStart != notDraining {
+		for {
+			begun := c.srv.drainPollsBegun.Load()
+			sawWholePoll := begun >= atStart+2 // the next poll is over once the one after it begins
+			if begun == notDraining || sawWholePoll {
+				break
+			}
+			time.Sleep(time.Millisecond)
 		}
 	}
 	return !c.mustClose()

@@ -16,6 +16,9 @@ const (
 	maxWarningKeys  = 256 // the map is cleared at this size
 )
 
+// noSubject makes all warnings with the same message share one rate limit.
+const noSubject = ""
+
 // warnRateLimited logs a warning, unless it was logged within the last minute with the same subject.
 func (s *Server) warnRateLimited(subject, msg string, args ...any) {
 	if s.warnings.due(msg + "\x00" + subject) {

@@ -14,17 +14,17 @@ import (
 // reserved message. Otherwise it peeks at the head of the queue.
 func (c *conn) metaGet(m *wire.Meta) {
 	err := m.Parse(wire.VerbMetaGet, c.cmd.Args)
-	if err != nil || !m.Has('q') {
+	if err != nil || !m.Has(flagQuiet) {
 		c.protoState.getPipeline.reset()
 	}
 	switch {
 	case err != nil:
 		c.rejectCommand(err)
-	case m.Has('T') && !m.Has('v'):
+	case m.Has(flagTime) && !m.Has(flagValue):
 		c.metaTouch(m)
-	case m.Has('T') && m.Has('u'):
+	case m.Has(flagTime) && m.Has(flagPeek):
 		c.rejectCommand(wire.ErrFlag)
-	case !m.Has('v') || m.Has('u'):
+	case !m.Has(flagValue) || m.Has(flagPeek):
 		c.metaPeek(m)
 	default:
 		c.metaReserve(m)
@@ -59,7 +59,8 @@ func (c *conn) metaTouch(m *wire.Meta) {
 // parseMetaTouch parses the key of a touch into c.cmd.Key, checks the flags and the permission, and returns the lease.
 func (c *conn) parseMetaTouch(m *wire.Meta) (time.Duration, error) {
 	// The message is not loaded, so refuse the flags that ask for its properties or for a peek.
-	if m.HasAny("cfhlsu") {
+	const propertyFlags = "cfhls" // receipt, client flags, redelivered, age and size
+	if m.HasAny(propertyFlags) || m.Has(flagPeek) {
 		return 0, wire.ErrFlag
 	}
 	if err := c.parseMetaKey(wire.TouchOptions); err != nil {
@@ -74,7 +75,7 @@ func (c *conn) parseMetaTouch(m *wire.Meta) (time.Duration, error) {
 
 // replyMetaMiss replies EN to a get that found nothing, unless the get is quiet.
 func (c *conn) replyMetaMiss(m *wire.Meta) {
-	if !m.Has('q') {
+	if !m.Has(flagQuiet) {
 		c.replyMetaCode("EN")
 	}
 }
@@ -122,7 +123,7 @@ func (c *conn) replyMetaResult(m *wire.Meta, d storage.Delivery, found bool, err
 		c.replyStoreError(err)
 	case found:
 		c.counts[getHits]++
-		if m.Has('q') {
+		if m.Has(flagQuiet) {
 			c.protoState.getPipeline.cancelWait()
 		}
 		c.replyMetaValue(m, &d)
@@ -134,13 +135,17 @@ func (c *conn) replyMetaResult(m *wire.Meta, d storage.Delivery, found bool, err
 
 // replyMetaValue replies with the requested flags of d, and with its body if the flag v is set.
 func (c *conn) replyMetaValue(m *wire.Meta, d *storage.Delivery) {
-	it := itemOf(d)
-	if !m.Has('v') {
-		c.replyMeta("HD", it)
+	item := itemOf(d)
+	if !m.Has(flagValue) {
+		c.replyMeta("HD", item)
 		return
 	}
-	b := c.out.appendBody(m.AppendValue(c.out.begin(), it), d.Body)
-	c.out.finish(append(b, '\r', '\n'))
+
+	b := c.out.begin()
+	b = m.AppendValue(b, item) // only the header line
+	b = c.out.appendBody(b, d.Body)
+	b = append(b, '\r', '\n')
+	c.out.finish(b)
 }
 
 // metaReserve handles an mg that reserves a message. If there is none, a quiet or blocking get continues in deferMetaGet.
@@ -169,7 +174,7 @@ func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 	gets := &c.protoState.getPipeline
 
 	// A repeated get in a pipeline takes no second message if the client could not tell the replies apart.
-	skipRepeats := m.Has('q') && metaProtocol{}.skipsRepeats(c)
+	skipRepeats := m.Has(flagQuiet) && metaProtocol{}.skipsRepeats(c)
 	if skipRepeats && gets.servedRequests.has(c.cmd.Args) {
 		c.counts[getMisses]++
 		return
@@ -188,12 +193,12 @@ func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 // pipeline.
 func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 	key := &c.cmd.Key
-	quiet := m.Has('q')
+	quiet := m.Has(flagQuiet)
 
 	// A key such as jobs/close or jobs/abort first acks or releases the connection's previous message.
 	pipeline := &c.protoState.getPipeline
-	progress := pipeline.stateFor(quiet) // which queues this multi-get has opened, and what it has reserved
-	if !c.endEarlierReservations(progress, key) {
+	state := pipeline.stateFor(quiet) // which queues this multi-get has opened, and what it has reserved
+	if !c.endEarlierReservations(state, key) {
 		return false
 	}
 	if onlyEndsReservations(key) {
@@ -202,10 +207,10 @@ func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 		return false
 	}
 
-	delivery, found, err := c.fetchOne(progress, key, lease)
+	delivery, found, err := c.fetchOne(state, key, lease)
 	if missed := err == nil && !found; missed {
-		mayWait := quiet || c.waitTimeout(key) > 0
-		if mayWait {
+		// A quiet get is part of a pipelined multi-get, and shares the wait if any of those gets has a timeout.
+		if quiet || c.waitTimeout(key) > 0 {
 			c.deferMetaGet(m, quiet)
 			return false
 		}
@@ -218,7 +223,7 @@ func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 // metaLease returns the lease that the flag T requests, or leaseUnspecified without T. ok is false if the expiry is in
 // the past.
 func (c *conn) metaLease(m *wire.Meta) (lease time.Duration, ok bool) {
-	if !m.Has('T') {
+	if !m.Has(flagTime) {
 		return leaseUnspecified, true
 	}
 	return c.leaseTime(m.Exptime)
@@ -227,18 +232,18 @@ func (c *conn) metaLease(m *wire.Meta) (lease time.Duration, ok bool) {
 // deferMetaGet handles a get that found no message. A quiet get is saved until the mn that ends its pipeline. Any other get
 // sets up its wait now.
 func (c *conn) deferMetaGet(m *wire.Meta, quiet bool) {
-	q := &c.protoState.getPipeline
+	pipeline := &c.protoState.getPipeline
 	c.counts[getMisses]++
-	q.saveMiss(c.waitTimeout(&c.cmd.Key), c.cmd.Args)
+	pipeline.saveMiss(c.waitTimeout(&c.cmd.Key), c.cmd.Args)
 	if quiet {
 		return
 	}
-	c.endGetPipeline(metaProtocol{}, func(n int, ok bool) {
-		if ok && n == 0 {
-			m.Parse(wire.VerbMetaGet, q.request(0))
+	c.endGetPipeline(metaProtocol{}, func(delivered int, ok bool) {
+		if missed := ok && delivered == 0; missed {
+			m.Parse(wire.VerbMetaGet, pipeline.request(0))
 			c.replyMetaMiss(m)
 		}
-		q.reset()
+		pipeline.reset()
 	})
 }
 
@@ -255,13 +260,13 @@ func (metaProtocol) restoreGet(c *conn, request []byte) time.Duration {
 // skipsRepeats is true if the client matches replies by key alone (k without O), because it would overlook a second
 // message.
 func (metaProtocol) skipsRepeats(c *conn) bool {
-	return c.protoState.meta.Has('k') && !c.protoState.meta.Has('O')
+	return c.protoState.meta.Has(flagKey) && !c.protoState.meta.Has(flagOpaque)
 }
 
 func (metaProtocol) deliver(c *conn, d storage.Delivery) { c.replyMetaValue(&c.protoState.meta, &d) }
 
 func (metaProtocol) miss(c *conn) {
-	if c.protoState.meta.Has('q') {
+	if c.protoState.meta.Has(flagQuiet) {
 		c.out.text(wire.Noop)
 		return
 	}

@@ -11,11 +11,16 @@ import (
 
 // flushAll purges every queue, if that is allowed.
 func (c *conn) flushAll() {
-	switch err := c.cmd.ParseFlushAll(); {
-	case !c.checkFlushAllowed():
-	case err != nil:
+	err := c.cmd.ParseFlushAll() // first, because noreply also applies to a refusal
+	if !c.checkFlushAllowed() {
+		return // it has replied with the error
+	}
+	if err != nil {
 		c.rejectCommand(err)
-	case c.purgeAll():
+		return
+	}
+
+	if ok := c.purgeAll(); ok { // otherwise it has replied with the error
 		c.replyText(wire.OK)
 	}
 }
@@ -59,13 +64,14 @@ func (c *conn) flushQueue() {
 	if err == nil {
 		err = c.checkPermission(access.Manage)
 	}
-	switch {
-	case err == wire.ErrUnknown:
-		c.rejectCommand(err)
-		return
-	case !c.checkFlushAllowed():
-		return
-	case err != nil:
+
+	// "Flushing is disabled" takes precedence over every error but a missing queue name.
+	if namesQueue := err != wire.ErrUnknown; namesQueue {
+		if !c.checkFlushAllowed() {
+			return // it has replied with the error
+		}
+	}
+	if err != nil {
 		c.rejectCommand(err)
 		return
 	}
@@ -99,16 +105,17 @@ func (c *conn) purgeQueue() (n int, ok bool) {
 		return 0, false
 	}
 	c.prepareToBlock()
-	p, err := c.srv.Store.PurgeExpected(c.cmd.Key.Name, -1)
+	const anyCount = -1 // purge however many messages the queue has
+	purged, err := c.srv.Store.PurgeExpected(c.cmd.Key.Name, anyCount)
 	if errors.Is(err, storage.ErrNotFound) {
 		return 0, true
 	}
-	detail := fmt.Sprintf("%d ready, %d delayed, %d reserved", p.Ready, p.Delayed, p.Reserved)
+	detail := fmt.Sprintf("%d ready, %d delayed, %d reserved", purged.Ready, purged.Delayed, purged.Reserved)
 	c.audit("purge", c.cmd.Key.Name, detail, err)
 	if err != nil {
 		c.replyStoreError(err)
 	}
-	return int(p.Ready + p.Delayed + p.Reserved), err == nil
+	return int(purged.Ready + purged.Delayed + purged.Reserved), err == nil
 }
 
 // deleteDead handles `delete QUEUE/dead=ID`, already parsed into c.cmd.Key. It checks the permission, commits the

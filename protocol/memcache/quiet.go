@@ -24,13 +24,16 @@ func (c *conn) enqueuesQuietly() bool {
 	default:
 		return false
 	}
+
+	// Workers also use set to report a failure or their name, which enqueues nothing.
 	switch {
 	case c.permissionToStore(c.cmd.Verb) != access.Put:
 		return false
 	case c.cmd.Protocol == wire.Binary:
-		return c.protoState.frame.Quiet && c.protoState.frame.CAS == 0
+		replacesBody := c.protoState.frame.CAS != 0 // of the reserved message with that receipt
+		return c.protoState.frame.Quiet && !replacesBody
 	case c.cmd.Protocol == wire.MetaText:
-		return c.protoState.meta.Has('q')
+		return c.protoState.meta.Has(flagQuiet)
 	}
 	return c.cmd.NoReply
 }

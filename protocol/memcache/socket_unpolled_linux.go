@@ -49,8 +49,7 @@ func canLeavePoller(nc net.Conn) bool {
 	case *net.TCPConn, *net.UnixConn: // always in the poller
 		return true
 	case *unpolledConn:
-		alreadyLeft := nc.direct(func(uintptr) {}) // a direct call succeeds only outside the poller
-		return !alreadyLeft
+		return nc.inPoller()
 	default: // closing another listener's connection may have further effects
 		return false
 	}
@@ -74,6 +73,13 @@ func (u *unpolledConn) direct(f func(fd uintptr)) (called bool) {
 		f(u.fd)
 	}
 	return u.file == nil
+}
+
+// inPoller reports whether the socket has returned to the runtime's poller.
+func (u *unpolledConn) inPoller() bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.file != nil
 }
 
 // polled returns the socket as a file. The first call adds it to the runtime's poller.

@@ -49,12 +49,17 @@ func (s *Server) RenewUsers() int {
 		if c.user.Name == "" {
 			continue
 		}
-		old := c.rights.Load()
-		switch {
-		case !s.renewLocked(c):
+
+		oldRights := c.rights.Load()
+		stillValid := s.renewLocked(c) // updates c.rights
+		if !stillValid {
 			c.forceClose()
 			closed++
-		case c.rights.Load().String() != old.String() && c.leader.Load() == nil:
+			continue
+		}
+
+		rightsChanged := c.rights.Load().String() != oldRights.String()
+		if rightsChanged && !c.isForwardedToLeader() {
 			c.interruptRead() // it may be waiting on a queue that is now forbidden
 		}
 	}

@@ -248,7 +248,7 @@ func DeltaOptions(v Verb) OptionSet {
 	if v == VerbIncr {
 		return OptKick | OptPurge
 	}
-	return 0
+	return noOptions
 }
 
 // parseKeyAndWord parses `<key> <word> [noreply]` and returns the word.
@@ -291,7 +291,8 @@ func (c *Command) ParseVerbosity() error {
 func (c *Command) ParseFlushAll() error {
 	c.detectNoReply()
 	word, rest := CutWord(c.Args)
-	if len(word) > 0 && string(word) != "noreply" {
+	hasDelay := len(word) > 0 && string(word) != "noreply"
+	if hasDelay {
 		if delay, ok := parseExptime(word); !ok || delay != 0 {
 			return ErrExptime
 		}
@@ -319,5 +320,5 @@ func (c *Command) ParseFlush(keyOptionsOff bool) error {
 	if err := checkOnlyZeroOrNoReply(rest); err != nil {
 		return err
 	}
-	return c.Key.Parse(key, 0, keyOptionsOff)
+	return c.Key.Parse(key, noOptions, keyOptionsOff)
 }

@@ -73,26 +73,31 @@ func parseName(_ *Key, option, encoded []byte) error {
 
 // misplacedOptionError returns the error for an option that the command does not take.
 func (k *Key) misplacedOptionError(opt optionBits) error {
+	set := OptionSet(opt)
 	switch {
-	case OptionSet(opt)&JobOptions == 0:
-		return k.refuse(k.optionName(opt) + " does not apply to this command")
-	case OptionSet(opt) == OptKey:
+	case set == OptKey:
 		return errKeyUse
+	case set&(OptGroup|OptGroupLimit) != 0:
+		return errGroupUse
 	}
-	return errGroupUse
+	return k.refuse(k.optionName(opt) + " does not apply to this command")
 }
 
 // checkJobOptions returns an error if the key's JobOptions conflict with its other options. allowed, the options that
 // the command accepts, identifies the command: OptInfo means a get, and OptRelease a delete.
 func (k *Key) checkJobOptions(allowed OptionSet) error {
-	switch o := k.Options; {
-	case allowed&OptInfo != 0 && k.allOptions()&^optionBits(OptWait) != optionBits(OptKey|OptInfo):
+	isGet := allowed&OptInfo != 0
+	isDelete := allowed&OptRelease != 0
+	isLookup := k.hasExactly(OptKey|OptInfo) || k.hasExactly(OptKey|OptInfo|OptWait) // jobs/key=K/info
+
+	switch {
+	case isGet && !isLookup:
 		return errKeyGet
-	case allowed&OptRelease != 0 && k.allOptions() != optionBits(OptKey):
+	case isDelete && !k.hasExactly(OptKey):
 		return ErrCancel
-	case o&(OptFail|OptWorker) != 0:
-		return k.misplacedOptionError(optionBits(o & JobOptions))
-	case o&(OptGroup|OptGroupLimit) == OptGroupLimit:
+	case k.hasAny(OptFail | OptWorker): // a set that enqueues nothing
+		return k.misplacedOptionError(optionBits(k.Options & JobOptions))
+	case k.hasAny(OptGroupLimit) && !k.hasAny(OptGroup):
 		return errLimitAlone
 	}
 	return nil

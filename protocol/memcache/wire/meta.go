@@ -138,7 +138,9 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 	case 't', 'l', 'I': // reject typos such as t60 for T60, or I60 for I T60, whose value would be ignored
 		ok = len(value) == 0
 	case 'c': // with a value, it is a typo for C, which makes ms replace a message
-		ok = len(value) == 0 || verb != VerbMetaSet
+		if verb == VerbMetaSet && len(value) > 0 {
+			return ErrToken
+		}
 	}
 
 	if !ok {
@@ -186,11 +188,11 @@ func (m *Meta) allowedOptions(allowed OptionSet) OptionSet {
 
 // parseKeyWithOptions is ParseKey where both the key and the flag L can give options.
 func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
-	const keyOptionsOff = false
+	const withKeyOptions = false // the value of the parameter keyOptionsOff
 	hasOptionList := len(m.options) > 0
 	isBase64 := m.Has('b')
 	if !hasOptionList && !isBase64 { // usually the key can be parsed in place
-		return k.Parse(m.Key, allowed, keyOptionsOff)
+		return k.Parse(m.Key, allowed, withKeyOptions)
 	}
 
 	if err := m.decodeKeyIntoBuffer(); err != nil {
@@ -199,7 +201,7 @@ func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
 	if hasOptionList {
 		m.keyBuffer = m.appendOptionList(m.keyBuffer)
 	}
-	return k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, keyOptionsOff)
+	return k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, withKeyOptions)
 }
 
 // parsePlainKey parses a meta command's key into k, on a server that does not accept options inside keys. The whole key
@@ -276,17 +278,21 @@ func (m *Meta) appendOptionList(key []byte) []byte {
 
 // needsKeyOptions reports whether a meta command would use the wrong queue if its key were plain. listed means that
 // list, the value of L, has options.
-func needsKeyOptions(key, list []byte, listed bool) bool {
-	_, inKey := cutOption(key)
-	if !listed {
-		return firstOption(inKey, optionBits(OptDedup|OptLease|OptWorker)) != "" // a client package's enqueue, get and greeting
+func needsKeyOptions(key, optionList []byte, hasOptionList bool) bool {
+	_, optionsInKey := cutOption(key)
+	if !hasOptionList {
+		// A slash may be part of a name, but qserver's client packages send these options, as in `mg jobs/lease=30`.
+		const sentByClientPackages = optionBits(OptDedup | OptLease | OptWorker)
+		return firstOption(optionsInKey, sentByClientPackages) != ""
 	}
-	for word := range bytes.SplitSeq(list, []byte{','}) {
-		if name, ok := bytes.CutPrefix(word, []byte("or=")); ok && len(unwrapName(name)) != len(name) {
+	for word := range bytes.SplitSeq(optionList, []byte{','}) {
+		name, namesQueue := bytes.CutPrefix(word, []byte("or="))
+		hasProxyMarkers := len(unwrapName(name)) != len(name)
+		if namesQueue && hasProxyMarkers {
 			return true
 		}
 	}
-	return len(inKey) > 0
+	return len(optionsInKey) > 0
 }
 
 // Item holds the properties of a message that meta flags can request.
@@ -357,7 +363,8 @@ func (it *Item) flagValue(flag byte) (value int64, ok bool) {
 		return it.Size, true
 	case 't':
 		if it.Lease <= 0 {
-			return -1, true
+			const noExpiry = -1
+			return noExpiry, true
 		}
 		return int64((it.Lease + time.Second - 1) / time.Second), true // rounded up
 	}

@@ -1,5 +1,7 @@
 package wire
 
+import "math"
+
 const (
 	MaxLength  = 2147483645   // the largest length of a body
 	maxExptime = 253402300799 // the end of the year 9999
@@ -7,19 +9,21 @@ const (
 
 // parseUint reads decimal digits, and nothing else, as a 64-bit number.
 func parseUint(b []byte) (uint64, bool) {
-	if len(b) == 0 || len(b) > 20 {
+	const maxDigits = 20 // of math.MaxUint64
+	if len(b) == 0 || len(b) > maxDigits {
 		return 0, false
 	}
 	var n uint64
-	for i, d := range b {
-		d -= '0'
-		if d > 9 {
+	for i, digit := range b {
+		digit -= '0'
+		if digit > 9 {
 			return 0, false
 		}
-		if i == 19 && (n > (1<<64-1)/10 || (n == (1<<64-1)/10 && d > 5)) {
+		mayOverflow := i == maxDigits-1
+		if mayOverflow && n > (math.MaxUint64-uint64(digit))/10 {
 			return 0, false
 		}
-		n = n*10 + uint64(d)
+		n = n*10 + uint64(digit)
 	}
 	return n, true
 }

@@ -51,11 +51,16 @@ func firstOption(list []byte, set optionBits) string {
 
 // unknownOptionError returns the error for a word that findOption does not know.
 func (k *Key) unknownOptionError(name []byte, hasValue bool) error {
-	format := "%s needs a value"
-	if findOption(name, !hasValue) == nil {
+	existsInOtherForm := findOption(name, !hasValue) != nil
+
+	var format string
+	switch {
+	case !existsInOtherForm:
 		format = "%+.32q is not an option" // some libraries have a small buffer for a response line
-	} else if hasValue {
+	case hasValue:
 		format = "%s takes no value"
+	default:
+		format = "%s needs a value"
 	}
 	return k.refuse(fmt.Sprintf(format, string(name)))
 }
@@ -76,11 +81,14 @@ func (k *Key) checkUsedAlone(set OptionSet) error { return k.checkOnlyWith(set, 
 
 // conflict returns an error that names both options if the key has one from opt and a different one from others.
 func (k *Key) conflict(opt OptionSet, others optionBits) error {
-	opt &= k.Options
-	opt &= -opt // keep the lowest bit: one option is enough for the error
-	others &= k.allOptions() &^ optionBits(opt)
-	if opt == 0 || others == 0 {
+	given := opt & k.Options
+	first := given & -given // the lowest bit: one option is enough for the error
+
+	// optionBits is the 64-bit form of an OptionSet, with the same bit for each option.
+	remaining := k.allOptions() &^ optionBits(first)
+	conflicting := remaining & others
+	if first == 0 || conflicting == 0 {
 		return nil
 	}
-	return k.Refuse(opt, "cannot be combined with "+k.optionName(others))
+	return k.Refuse(first, "cannot be combined with "+k.optionName(conflicting))
 }

@@ -37,20 +37,25 @@ func optionCount(name, text []byte, low, high uint64) (uint64, error) {
 
 // optionDuration parses a number of units, or a duration with its own unit, up to high units. It rounds up to
 // milliseconds, the precision of the log, so that a short lease does not become none.
-func optionDuration(name, text []byte, unit time.Duration, high uint64) (time.Duration, error) {
-	if hasUnit := len(text) > 0 && 'a' <= text[len(text)-1] && text[len(text)-1] <= 'z'; !hasUnit { // formatting an error is slow
-		if n, err := optionCount(name, text, 0, high); err == nil {
+func optionDuration(name, text []byte, unit time.Duration, maxUnits uint64) (time.Duration, error) {
+	// Do not try "5m" as a number, which would build an error only to discard it.
+	endsInLetter := len(text) > 0 && 'a' <= text[len(text)-1] && text[len(text)-1] <= 'z'
+	if !endsInLetter {
+		if n, err := optionCount(name, text, 0, maxUnits); err == nil {
 			return time.Duration(n) * unit, nil
 		}
 	}
 	var d time.Duration
-	limit := time.Duration(high) * unit
-	if value.Duration(&d, 0, limit).Set(string(text)) == nil {
+	limit := time.Duration(maxUnits) * unit
+	parser := value.Duration(&d, 0, limit) // stores its result in d
+	if err := parser.Set(string(text)); err == nil {
 		return (d + time.Millisecond - 1).Truncate(time.Millisecond), nil
 	}
 	units := "seconds"
 	if unit == time.Millisecond {
 		units = "milliseconds"
 	}
-	return 0, badValue(name, fmt.Sprintf("expected 0 to %d %s, or a duration such as 5m, up to %dd", high, units, limit/(24*time.Hour)))
+	maxDays := limit / (24 * time.Hour)
+	want := fmt.Sprintf("expected 0 to %d %s, or a duration such as 5m, up to %dd", maxUnits, units, maxDays)
+	return 0, badValue(name, want)
 }
