@@ -76,8 +76,11 @@ func (c *Client) Add(ctx context.Context, m Message) (bool, error) {
 	return stored[0], err
 }
 
-// AddMany is like [Client.EnqueueMany], but reports what [Client.Add] would for each message. A taken key is no error,
-// but appears as [ErrKeyTaken] in a [*BulkError] that has another cause.
+// AddMany enqueues messages in order, but skips each one whose key an unfinished message already has. It reports for
+// each message whether it is stored.
+//
+// Skipping is not an error. If a message fails for another reason, the error is a [*BulkError], which lists the skipped
+// messages as [ErrKeyTaken].
 func (c *Client) AddMany(ctx context.Context, messages []Message) ([]bool, error) {
 	const unique = true
 	_, errs := c.enqueueAll(ctx, messages, unique)

@@ -110,9 +110,10 @@ func (p *pool) close() {
 	p.closeIdle(func(*conn) bool { return true })
 }
 
-// awaitTurn waits until fewer than maxConns producer calls are running. stalled is how long it has waited since any
-// of them last got a response. If that reaches limit, it fails with ErrUnavailable. After a success, the caller
-// must call endTurn.
+// awaitTurn waits until fewer than maxConns producer calls are running. After a success, the caller must call endTurn.
+//
+// It fails with ErrUnavailable after waiting for limit, but each response to a running call restarts that clock.
+// stalled is the clock's final reading.
 func (p *pool) awaitTurn(ctx context.Context, limit time.Duration) (stalled time.Duration, err error) {
 	select {
 	case p.turns <- struct{}{}:

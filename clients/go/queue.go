@@ -14,7 +14,7 @@ type Counts struct{ Ready, Reserved, Delayed, Dead int64 }
 // Counts returns a queue's counts, which are zero if it does not exist.
 func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 	var n Counts
-	req, err := c.config.newRequest(verbDebug, queue, noFlags, nil) // meta debug, without flags or a body
+	req, err := c.config.newRequest(verbDebug, queue, noFlags, nil)
 	if err != nil {
 		return n, err
 	}
@@ -48,6 +48,7 @@ func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	r, err := c.roundTripOnce(ctx, req)
 	if err != nil {
 		return 0, fmt.Errorf("purge %q: %w", queue, err)
@@ -65,12 +66,15 @@ func (c *Client) roundTripOnce(ctx context.Context, req request) (response, erro
 		if _, err := cn.roundTrip(ctx, ping); err != nil {
 			return err
 		}
+
 		r, err = cn.roundTrip(ctx, req)
 		errorText := r.rest
 		notExecuted := strings.HasPrefix(errorText, "no leader") || strings.HasPrefix(errorText, "read-only")
 		if err == nil || errors.Is(err, ErrRefused) || notExecuted {
 			return err
 		}
+
+		// The request may have taken effect. Save the error, and return nil to stop the retries.
 		unknownOutcome = fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 		cn.broken = true
 		c.avoidEndpoint(cn.endpoint)

@@ -200,7 +200,7 @@ func (c *config) setTLSFile(file *string, name, value string) error {
 	return nil
 }
 
-// setSeconds sets one of c's durations.
+// setSeconds parses value, the number of seconds in the URL option name, into *duration.
 func (c *config) setSeconds(duration *time.Duration, name, value string) error {
 	seconds, err := strconv.ParseFloat(value, 64)
 	*duration = time.Duration(seconds * float64(time.Second))

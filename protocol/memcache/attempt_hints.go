@@ -8,8 +8,9 @@ import (
 	"qserver/protocol/memcache/wire"
 )
 
-// attemptHint returns one of the hints that a worker adds when it ends a delivery by receipt, as in
-// Prun_us=1500,skipped=terminated. Older servers ignore the flag P, so a client needs no fallback.
+// attemptHint returns the value of a hint that a worker has sent while ending a delivery by receipt. The meta flag P
+// carries the hints as a list, such as "run_us=1500,skipped=terminated". Older servers ignore that flag, so a client
+// needs no fallback.
 func (c *conn) attemptHint(name string) (value []byte, ok bool) {
 	if c.cmd.Protocol != wire.MetaText {
 		return nil, false
@@ -18,6 +19,7 @@ func (c *conn) attemptHint(name string) (value []byte, ok bool) {
 	if len(list) == 0 || c.cmd.Key.Receipt == 0 {
 		return nil, false
 	}
+
 	for hint := range bytes.SplitSeq(list, []byte(",")) {
 		if key, value, _ := bytes.Cut(hint, []byte("=")); string(key) == name {
 			return value, true

@@ -35,16 +35,16 @@ type bodyMemory struct {
 	held           map[bodyPeer]int64
 	overdraftPeer  bodyPeer      // the one peer that may exceed the limit, or nil
 	overdraftBytes int64         // bytes granted to overdraftPeer since it was chosen; not included in used
-	waiting        []*bodyWaiter // sorted by size, smallest first
+	waiting        []*bodyWaiter // sorted by totalBytes, smallest first
 	watching       bool          // watch is running or scheduled
 	closed         bool
 }
 
-// bodyWaiter is a blocked request for n more bytes.
+// bodyWaiter is a blocked request for more memory.
 type bodyWaiter struct {
 	peer       bodyPeer
 	extraBytes int64
-	totalBytes int64 // the body's total size, including the n bytes
+	totalBytes int64 // the body's total size, including extraBytes
 	since      time.Time
 	ready      chan struct{} // closed when the memory is granted or the server closes
 }
@@ -71,6 +71,8 @@ func (m *bodyMemory) grantOrQueue(c bodyPeer, n int64) (waiter *bodyWaiter, open
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
+	// One peer at a time may overdraw the budget, or incomplete bodies could wait for each other forever. After close,
+	// nobody may wait.
 	mayExceedBudget := m.closed || c == m.overdraftPeer
 	totalBytes := m.held[c] + n
 	fits := m.shortfallLocked(n, totalBytes) <= 0
@@ -134,8 +136,8 @@ func (m *bodyMemory) grantLocked(c bodyPeer, n int64) {
 	c.transferDeadline().Store(int64(time.Since(m.started) + bodyGrace))
 }
 
-// serveWaitersLocked grants memory to waiters, smallest first. If the smallest does not fit and no peer exceeds the
-// limit yet, the longest waiter is allowed to.
+// serveWaitersLocked grants memory to waiters, smallest body first. If even that does not fit, the oldest waiter may
+// overdraw the budget, which prevents a deadlock. Only one peer at a time may do so.
 func (m *bodyMemory) serveWaitersLocked() {
 	for len(m.waiting) > 0 {
 		next := 0

@@ -69,6 +69,8 @@ func (b *BodyShare) transferDeadline() *atomic.Int64 { return &b.deadline }
 
 func (b *BodyShare) prepareToBlock() {} // its caller has a goroutine of its own
 
+// abortSlowTransfer interrupts the upload that b accounts for. It is called when the body arrives too slowly while
+// others wait for its memory.
 func (b *BodyShare) abortSlowTransfer() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

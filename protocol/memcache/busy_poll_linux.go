@@ -54,6 +54,9 @@ func (d *dispatcher) countSingleConnRounds() {
 // busyPollInput spins for up to busyPollTime until c's next command arrives, which saves the cost of waking a sleeping
 // thread. It does so only if c is the server's one busy connection, and reports whether it read any input. It runs on
 // c's own goroutine, without a lock. c must have a dispatcher.
+//
+// While c is the polling connection, its socket's low-water mark (SO_RCVLOWAT) stays raised, so that small commands
+// wake no thread in epoll. The mark must be reset before c waits in any other way.
 func (c *conn) busyPollInput() bool {
 	d := c.dispatcher
 	if d.busyPoller.pollingConn.Load() != c {
@@ -102,27 +105,32 @@ func (c *conn) spinUntilInput(poller *busyPoller) bool {
 	return false
 }
 
-// recordFailedPoll lets c's next command restart the busy polling, or postpones it after maxFailedPolls failures in a
-// row.
+// recordFailedPoll records that busy polling found no command from c, and decides when to try again: after c's next
+// command, or much later after maxFailedPolls failures in a row.
 func (d *dispatcher) recordFailedPoll(c *conn) {
 	d.mu.Lock()
 	c.failedPolls++
+
+	// Each round of the event loop that serves only c increments singleConnRounds, and polling starts when that reaches
+	// busyPollAfterRounds. So setting the counter back delays the polling.
 	if c.failedPolls < maxFailedPolls {
-		d.singleConnRounds = min(d.singleConnRounds, busyPollAfterRounds-1)
+		d.singleConnRounds = min(d.singleConnRounds, busyPollAfterRounds-1) // at least one round to go
 	} else {
 		d.singleConnRounds = -busyPollBackoffRounds
 	}
 	d.mu.Unlock()
 }
 
-// recordSlowYield records a yield that exceeded slowYieldTime. If the previous one was recent, it pauses all busy
-// polling.
+// recordSlowYield records that yielding the CPU took longer than slowYieldTime. Two such yields in close succession
+// mean that other programs need the cores, so it then pauses all busy polling. now is the time since the server's
+// start.
 func (p *busyPoller) recordSlowYield(now, took time.Duration) {
 	previous := time.Duration(p.lastSlowYield.Swap(int64(now)))
 	isRecent := now-previous <= slowYieldWindowFactor*took
 	if !isRecent {
 		return
 	}
+
 	p.pollingConn.Store(nil)
 	if p.paused.CompareAndSwap(false, true) {
 		time.AfterFunc(busyPollPauseFactor*took, func() { p.paused.Store(false) })

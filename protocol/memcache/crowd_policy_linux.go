@@ -4,14 +4,14 @@ package memcache
 
 import "time"
 
-// gatherPolicy decides whether many producers gather in the crowd, or stay spread over the dispatchers. Callers hold
-// crowd.mu, and pass the current time as a duration since the server's start.
+// gatherPolicy decides whether many producers gather on their own loop, or stay spread over the dispatchers. Callers
+// hold producerLoop.mu, and pass the current time as a duration since the server's start.
 //
-// The crowd's one thread saves CPU time, but is a limit where more cores are free. That thread is equally busy in both
+// That loop's one thread saves CPU time, but is a limit where more cores are free. That thread is equally busy in both
 // cases, so the policy measures instead: now and then it tries the other arrangement, and switches if that is faster
 // twice in a row.
 type gatherPolicy struct {
-	steadyLoadUntil time.Duration // the load suits a crowd before this time
+	steadyLoadUntil time.Duration // gathering is worthwhile until this time
 	spread          bool          // the arrangement outside trials is producersSpread
 
 	windowStart  time.Duration // start of the current measuring window
@@ -27,7 +27,7 @@ type arrangement = int32
 
 const (
 	ordinaryLoad      arrangement = iota // they are few, or the disk is slow
-	producersGathered                    // all use the crowd's dispatcher
+	producersGathered                    // all use the producers' loop
 	producersSpread                      // each uses its original dispatcher
 )
 
@@ -42,8 +42,8 @@ const (
 )
 
 const (
-	maxGatheredConns  = 256                    // a group of this size saturates the dispatcher, and spreads the crowd at once
-	gatherGracePeriod = 100 * time.Millisecond // a crowd outlasts its last large group by this time
+	maxGatheredConns  = 256                    // a group of this size saturates the dispatcher, and is spread at once
+	gatherGracePeriod = 100 * time.Millisecond // a steady load outlasts its last large group by this time
 	trialResultTTL    = 30 * time.Second       // after a longer pause, earlier trials no longer count
 	windowLength      = 40 * time.Millisecond
 	minSpeedup        = 1.05 // how much faster a trial must be
@@ -60,10 +60,11 @@ const (
 // other arrangement for comparison.
 func (p *gatherPolicy) recordCommit(conns int, worthGathering bool, now time.Duration) arrangement {
 	if p.trialsExpired(now) {
-		*p = gatherPolicy{}
+		*p = gatherPolicy{} // after a long pause, start afresh
 	}
 
-	// Throughput is comparable only under steady load, so count this commit only if that load began before it.
+	// The load is steady while commits that are worth gathering follow each other within gatherGracePeriod. Only then
+	// is throughput comparable.
 	if p.underSteadyLoad(now) {
 		p.windowConns += conns
 	} else {
@@ -85,12 +86,12 @@ func (p *gatherPolicy) recordCommit(conns int, worthGathering bool, now time.Dur
 	return p.arrangementAt(now)
 }
 
-// underSteadyLoad reports whether the load has suited a crowd within the last gatherGracePeriod.
+// underSteadyLoad reports whether a commit was worth gathering for within the last gatherGracePeriod.
 func (p *gatherPolicy) underSteadyLoad(now time.Duration) bool {
 	return now < p.steadyLoadUntil
 }
 
-// trialsExpired reports whether the load last suited a crowd so long ago that earlier trials no longer count.
+// trialsExpired reports whether the last steady load ended so long ago that earlier trials no longer count.
 func (p *gatherPolicy) trialsExpired(now time.Duration) bool {
 	return now-p.steadyLoadUntil > trialResultTTL
 }
@@ -119,7 +120,8 @@ func (p *gatherPolicy) discardMeasurement(now time.Duration) {
 // scheduleTrial makes the next trial start after this many windows.
 func (p *gatherPolicy) scheduleTrial(windows int) { p.step = -windows }
 
-// arrangementAt returns the arrangement in effect. A trial uses the opposite of the one that p.spread selects.
+// arrangementAt returns where producers should run now: gathered on one dedicated event loop, or spread over all.
+// Without a steady load from many producers, it returns ordinaryLoad.
 func (p *gatherPolicy) arrangementAt(now time.Duration) arrangement {
 	if !p.underSteadyLoad(now) {
 		return ordinaryLoad
@@ -150,8 +152,8 @@ func (p *gatherPolicy) advanceTrial(rate float64) {
 	}
 }
 
-// endTrial acts on the rates of a finished trial. If the other arrangement wins, the trial is repeated, and a second win
-// makes it the usual one. A loss postpones the next trial.
+// endTrial evaluates a trial, which compares the throughput of two arrangements: producers gathered on one event loop,
+// or spread over all. If the usual one loses twice in a row, the other replaces it. Otherwise trials become rarer.
 func (p *gatherPolicy) endTrial() {
 	usualRate := (p.rates[stepBefore] + p.rates[stepAfter]) / 2
 	otherWins := p.rates[stepOther] > minSpeedup*usualRate
@@ -163,7 +165,7 @@ func (p *gatherPolicy) endTrial() {
 		p.scheduleTrial(windowsBetweenTrials)
 	case otherWins:
 		p.wonLastTrial = true
-		p.step = stepBefore
+		p.step = stepBefore // repeat the trial at once
 	default:
 		p.wonLastTrial = false
 		p.scheduleTrial(windowsBetweenTrials << p.trialsLost)

@@ -14,7 +14,7 @@ type affinity struct {
 	home              *dispatcher // the dispatcher assigned when it connected
 	syncStreak        uint8       // requests in a row that needed an fsync, up to producerStreak
 	requestAwaitsDisk bool        // the current request needs an fsync
-	runsSharedSync    bool        // it runs the crowd's next fsync
+	runsSharedSync    bool        // it runs the producers' next fsync
 }
 
 // producerStreak is the number of consecutive requests with an fsync that make a connection a producer. It keeps
@@ -32,7 +32,8 @@ func (s *affinity) updateSyncStreak() {
 
 var oneThreadSuffices = spareproc.OneThreadSuffices // tests replace it
 
-// bestDispatcher returns the dispatcher at which c should rest.
+// bestDispatcher chooses the event loop that should watch c while it is idle. By default that is its home, the one
+// assigned when it connected.
 func (c *conn) bestDispatcher() *dispatcher {
 	s := c.srv
 	mode := s.producerLoop.arrangement.Load()
@@ -58,15 +59,17 @@ func (c *conn) tryPark() bool {
 	return c.dispatcher.tryPark(c)
 }
 
-// moveTo changes c's dispatcher. No input is missed: the new epoll set reports what has arrived when the socket is
-// added.
+// moveTo removes c from its dispatcher's epoll set, and assigns it to d. d adds the socket to its own set when c is
+// next parked. No input is missed, because epoll then reports what has already arrived.
 func (c *conn) moveTo(d *dispatcher) {
 	c.handoffMu.Lock()
 	defer c.handoffMu.Unlock()
+
 	c.sock.Control(func(fd uintptr) { unix.EpollCtl(c.dispatcher.epfd, unix.EPOLL_CTL_DEL, int(fd), nil) })
 	c.dispatcher.forget(c)
+
 	c.dispatcher = d
 	if d.isProducerLoop() {
-		c.leavePoller()
+		c.leavePoller() // in the Go runtime's poller, each packet would wake a thread
 	}
 }

@@ -9,8 +9,8 @@ import "time"
 func (d *dispatcher) watch() {
 	period := maxTimePerConn
 
-	// Check the producers' dedicated loop more often. It runs fsyncs itself, and the runtime may need another 20 ms to
-	// replace a thread that is in one.
+	// The producers' loop blocks in fsync, and the Go runtime can take a whole further period to replace a blocked
+	// thread. Check that loop twice as often to make up for some of the delay.
 	if d.isProducerLoop() {
 		period /= 2
 	}
@@ -40,9 +40,9 @@ type loopWatchdog struct {
 	load        saturation
 }
 
-// checkLoop checks the event loop at the end of a watchdog period. If one connection has occupied the loop for the whole
-// period, it starts a new goroutine for the loop. It also sets d.saturated if the loop never gets to sleep. It returns
-// false once the loop is closed, or has been idle for maxIdlePeriods.
+// checkLoop checks the event loop at the end of a watchdog period. If one connection has occupied the loop for the
+// whole period, it starts a new goroutine for the loop. It also sets d.saturated if the loop never gets to sleep. It
+// returns false once the loop is closed, or has been idle for maxIdlePeriods.
 func (w *loopWatchdog) checkLoop(d *dispatcher) (keepWatching bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -83,13 +83,15 @@ const (
 	saturatedFor   = 250 // samples for which it then counts as saturated
 )
 
-// sample records whether the dispatcher is awake now, and reports whether it counts as saturated.
+// sample records whether the dispatcher is awake now, and reports whether it counts as saturated. It does once
+// saturatedAfter samples in a row have found it awake, and remains so for saturatedFor samples.
 func (s *saturation) sample(awake bool) (saturated bool) {
 	if awake {
 		s.awakeStreak++
 	} else {
 		s.awakeStreak = 0
 	}
+
 	s.saturatedSamplesLeft = max(s.saturatedSamplesLeft-1, 0)
 	if s.awakeStreak >= saturatedAfter {
 		s.saturatedSamplesLeft = saturatedFor

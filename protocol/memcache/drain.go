@@ -86,6 +86,8 @@ func (s *Server) DrainLeader(ctx context.Context) bool {
 	s.StopAccepting()
 	began := time.Now()
 	deadline, hasDeadline := ctx.Deadline()
+
+	// First wait for the unleased messages that were delivered before the drain began.
 	pollUntil(ctx, func() bool {
 		stopDeliveries(s.servedVia(noFollower), began)
 		if hasDeadline && time.Until(deadline) <= maxPause {
@@ -98,6 +100,8 @@ func (s *Server) DrainLeader(ctx context.Context) bool {
 		}
 		return true
 	})
+
+	// Then pause unleased deliveries to all clients, and wait for the remaining ones.
 	s.Store.DeliverOnlyLeased()
 	ctx, cancel := context.WithTimeout(ctx, maxPause)
 	defer cancel()
@@ -161,6 +165,7 @@ func (s *Server) Forwards() bool { return len(s.forwarded()) > 0 }
 // of the clients that hold unleased messages. Each forwarded connection is closed as soon as it holds none. It returns
 // false if ctx ended first.
 func (s *Server) DrainForwarded(ctx context.Context, holders func(context.Context) (map[string]bool, error)) bool {
+	// conn.mayForward watches this counter, to hold back each client's input for one whole poll. 0 means no drain.
 	defer s.drainPollsBegun.Store(0)
 	return pollUntil(ctx, func() bool {
 		s.drainPollsBegun.Add(1)

@@ -22,9 +22,9 @@ func setJobOptions(p *storage.PutRequest, k *wire.Key) (err error) {
 	return nil
 }
 
-// clientResendsInOrder reports whether the command is an enqueue that its client resends after a temporary error, and that
-// later ones must not overtake. The server cannot tell where a pipeline ends, so only closing the connection prevents
-// that.
+// clientResendsInOrder reports whether the command is an enqueue that its client resends after a temporary error, and
+// that later ones must not overtake. The server cannot tell where a pipeline ends, so only closing the connection
+// prevents that.
 //
 // The client packages enqueue with ms and a dedup ID, and reconnect after such an error anyway. Other clients may need
 // their connection.
@@ -33,15 +33,16 @@ func (c *conn) clientResendsInOrder() bool {
 	return c.cmd.Protocol == wire.MetaText && o&wire.OptDedup != 0 && o&wire.JobOptions != 0
 }
 
-// checkReplace returns an error if the key of a replace has options, but no job key.
+// checkReplace validates the options of a replace command. If it has any, they must include key=, which names the job
+// to replace.
 func checkReplace(k *wire.Key) error {
 	switch {
-	case k.Options == 0, k.Options&wire.OptKey != 0:
+	case k.Options == 0, k.Options&wire.OptKey != 0: // jobs, or jobs/key=a
 		return nil
-	case k.Options&wire.JobOptions != 0:
+	case k.Options&wire.JobOptions != 0: // jobs/group=g gets a fixed error text
 		return wire.ErrReplace
 	}
-	return k.Refuse(k.Options, "needs key= in a replace")
+	return k.Refuse(k.Options, "needs key= in a replace") // jobs/delay=5 gets an error that names the option
 }
 
 // cancel handles `delete QUEUE/key=K`, which cancels the waiting job with that key. If it returns false, it has replied

@@ -10,20 +10,21 @@ import (
 	"qserver/storage"
 )
 
-// metaGet handles mg. With the flag v and without u, it reserves a message. With T but no v, it sets the lease of a
-// reserved message. Otherwise it peeks at the head of the queue.
+// metaGet handles mg, the meta get. Depending on its flags, it sets the lease of a reserved message, peeks at the head
+// of the queue, or reserves a message.
 func (c *conn) metaGet(m *wire.Meta) {
 	err := m.Parse(wire.VerbMetaGet, c.cmd.Args)
 	if err != nil || !m.Has(flagQuiet) {
-		c.protoState.getPipeline.reset()
+		c.protoState.getPipeline.reset() // only a valid, quiet get continues a pipelined multi-get
 	}
+
 	switch {
 	case err != nil:
 		c.rejectCommand(err)
 	case m.Has(flagTime) && !m.Has(flagValue):
 		c.metaTouch(m)
 	case m.Has(flagTime) && m.Has(flagPeek):
-		c.rejectCommand(wire.ErrFlag)
+		c.rejectCommand(wire.ErrFlag) // a peek takes no lease
 	case !m.Has(flagValue) || m.Has(flagPeek):
 		c.metaPeek(m)
 	default:
@@ -124,7 +125,7 @@ func (c *conn) replyMetaResult(m *wire.Meta, d storage.Delivery, found bool, err
 	case found:
 		c.counts[getHits]++
 		if m.Has(flagQuiet) {
-			c.protoState.getPipeline.cancelWait()
+			c.protoState.getPipeline.cancelWait() // a pipeline of quiet gets waits only if all of them miss
 		}
 		c.replyMetaValue(m, &d)
 	default:
@@ -148,7 +149,8 @@ func (c *conn) replyMetaValue(m *wire.Meta, d *storage.Delivery) {
 	c.out.finish(b)
 }
 
-// metaReserve handles an mg that reserves a message. If there is none, a quiet or blocking get continues in deferMetaGet.
+// metaReserve handles an mg that reserves a message. If there is none, a quiet or blocking get continues in
+// deferMetaGet.
 func (c *conn) metaReserve(m *wire.Meta) {
 	err := c.parseMetaKey(wire.OneOptions)
 	lease, ok := c.metaLease(m)
@@ -186,18 +188,15 @@ func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
 	}
 }
 
-// metaFetch serves a validated meta get (mg), whose key is in c.cmd.Key. It replies with a message or a miss, or sets
-// up a wait for a message. It reports whether it found one.
-//
-// A get with the flag q is quiet: it is one part of a pipelined multi-get, and can wait only at the end of that
-// pipeline.
+// metaFetch serves a validated meta get (mg), whose key is in c.cmd.Key. It replies with a message or a miss, or defers
+// the get until a message arrives. It reports whether it found one.
 func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 	key := &c.cmd.Key
 	quiet := m.Has(flagQuiet)
 
 	// A key such as jobs/close or jobs/abort first acks or releases the connection's previous message.
 	pipeline := &c.protoState.getPipeline
-	state := pipeline.stateFor(quiet) // which queues this multi-get has opened, and what it has reserved
+	state := pipeline.stateFor(quiet) // quiet gets share their pipeline's state; any other starts afresh
 	if !c.endEarlierReservations(state, key) {
 		return false
 	}
@@ -229,8 +228,8 @@ func (c *conn) metaLease(m *wire.Meta) (lease time.Duration, ok bool) {
 	return c.leaseTime(m.Exptime)
 }
 
-// deferMetaGet handles a get that found no message. A quiet get is saved until the mn that ends its pipeline. Any other get
-// sets up its wait now.
+// deferMetaGet saves a get that found no message, to run it again when one arrives. A quiet get is part of a pipeline,
+// whose wait starts at the final no-op command. Any other get starts its wait now.
 func (c *conn) deferMetaGet(m *wire.Meta, quiet bool) {
 	pipeline := &c.protoState.getPipeline
 	c.counts[getMisses]++
@@ -238,8 +237,11 @@ func (c *conn) deferMetaGet(m *wire.Meta, quiet bool) {
 	if quiet {
 		return
 	}
+
+	// Treat this get as a pipeline of one. Ending it sets up the wait, after which the callback runs.
 	c.endGetPipeline(metaProtocol{}, func(delivered int, ok bool) {
 		if missed := ok && delivered == 0; missed {
+			// The miss echoes flags of the request. Use the saved copy, since the input buffer may have been reused.
 			m.Parse(wire.VerbMetaGet, pipeline.request(0))
 			c.replyMetaMiss(m)
 		}

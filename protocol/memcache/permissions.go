@@ -72,7 +72,10 @@ func (c *conn) permissionToGet() access.Right {
 	if c.cmd.Key.Options&wire.OptPeek != 0 {
 		return access.See
 	}
-	if c.cmd.Key.Options&wire.OptKey != 0 { // it shows no content, so a producer may ask too
+
+	// `get QUEUE/key=K/info` returns a job's state but not its body, so either See or Put suffices. Require Put only of
+	// a user who lacks See.
+	if c.cmd.Key.Options&wire.OptKey != 0 {
 		if c.checkPermission(access.See) == nil {
 			return access.See
 		}

@@ -75,6 +75,7 @@ func (c *conn) flushQueue() {
 		c.rejectCommand(err)
 		return
 	}
+
 	if _, ok := c.purgeQueue(); ok {
 		c.replyText(wire.End)
 	}
@@ -104,12 +105,14 @@ func (c *conn) purgeQueue() (n int, ok bool) {
 	if !c.commit() {
 		return 0, false
 	}
+
 	c.prepareToBlock()
 	const anyCount = -1 // purge however many messages the queue has
 	purged, err := c.srv.Store.PurgeExpected(c.cmd.Key.Name, anyCount)
 	if errors.Is(err, storage.ErrNotFound) {
 		return 0, true
 	}
+
 	detail := fmt.Sprintf("%d ready, %d delayed, %d reserved", purged.Ready, purged.Delayed, purged.Reserved)
 	c.audit("purge", c.cmd.Key.Name, detail, err)
 	if err != nil {
@@ -128,11 +131,11 @@ func (c *conn) deleteDead() bool {
 		return false
 	}
 
-	// A delete can also carry a receipt, or the meta flag I, which asks for a release. Both apply only to reserved
-	// messages.
+	// A receipt or a release applies only to reserved messages. The meta flag I, which asks for a release, has by now
+	// been added to k.Options.
 	hasOtherOptions := k.Options != wire.OptDead || k.Receipt != 0
 	if hasOtherOptions {
-		err := k.Refuse(wire.OptDead, "cannot be combined with a receipt or the flag I")
+		err := k.Refuse(wire.OptDead, "cannot be combined with a receipt or the flag I") // only builds the error
 		c.rejectCommand(err)
 		return false
 	}

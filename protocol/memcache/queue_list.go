@@ -11,8 +11,8 @@ import (
 // a multi-get. They also drop a value whose key they did not ask for, so the response cannot name the queue. Commands
 // on the reservation therefore accept the same list.
 
-// withSelectedReservation calls do for the reservation that the command's key selects, in whichever of the key's queues has it.
-// It returns do's error. A key with several queues needs a receipt, or the result is wire.ErrNeedsReceipt.
+// withSelectedReservation calls do for the reservation that the command's key selects, in whichever of the key's queues
+// has it. It returns do's error. A key with several queues needs a receipt, or the result is wire.ErrNeedsReceipt.
 func (c *conn) withSelectedReservation(do func(queue []byte, p storage.Pick) error) error {
 	k := &c.cmd.Key
 	if k.Options&wire.OptOr == 0 {

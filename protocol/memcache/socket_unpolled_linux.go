@@ -43,14 +43,15 @@ func (c *conn) leavePoller() {
 	c.sock.RawConn = unpolledSocket{u}
 }
 
-// canLeavePoller reports whether nc is in the runtime's poller, and can safely be replaced by a duplicate.
+// canLeavePoller reports whether nc is in the Go runtime's network poller, and can be taken out. That is done by
+// duplicating its descriptor and closing nc.
 func canLeavePoller(nc net.Conn) bool {
 	switch nc := nc.(type) {
 	case *net.TCPConn, *net.UnixConn: // always in the poller
 		return true
-	case *unpolledConn:
+	case *unpolledConn: // it has left before, but a blocking call puts it back
 		return nc.inPoller()
-	default: // closing another listener's connection may have further effects
+	default: // the Close of an unknown type may do more than close the descriptor
 		return false
 	}
 }

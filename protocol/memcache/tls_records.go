@@ -9,7 +9,7 @@ import (
 	"syscall"
 )
 
-// A redirectableTransport transport lies beneath a tls.Conn. After ReadThrough, it takes its input from r instead of its socket.
+// A redirectableTransport lies beneath a tls.Conn. After ReadThrough, it takes its input from r instead of its socket.
 type redirectableTransport interface{ ReadThrough(r io.Reader) }
 
 // records reads all the TLS records that have arrived on a connection. A tls.Conn returns one at a time, of at most
@@ -23,8 +23,8 @@ type records struct {
 	err  error // what ended the input; crypto/tls reports some errors only once
 }
 
-// takeOverTLSReads takes over the reading of nc. It returns nil unless nc is a TLS connection that can be read without
-// blocking.
+// takeOverTLSReads returns a reader that can read the TLS connection nc without blocking, and redirects nc's encrypted
+// input through it. It returns nil, and changes nothing, if nc is not TLS or does not support this.
 func takeOverTLSReads(nc net.Conn) *records {
 	secure, ok := nc.(*tls.Conn)
 	if !ok || !directIO {
@@ -37,8 +37,8 @@ func takeOverTLSReads(nc net.Conn) *records {
 	}
 
 	r := &records{conn: secure, raw: ciphertext{sock: sock}}
-	r.raw.readCallback = r.raw.attempt
-	transport.ReadThrough(&r.raw)
+	r.raw.readCallback = r.raw.attempt // bound once, so that reads do not allocate
+	transport.ReadThrough(&r.raw)      // crypto/tls now gets its input from r.raw
 	return r
 }
 
@@ -95,11 +95,13 @@ type ciphertext struct {
 	err          error
 }
 
+// Read reads encrypted bytes from the socket. With c.noWait, it returns EAGAIN instead of blocking.
 func (c *ciphertext) Read(p []byte) (int, error) {
 	if c.noWait && c.drained {
 		return 0, syscall.EAGAIN
 	}
 
+	// The callback reads into c.into, and sets c.n and c.err. A closure would cost an allocation per read.
 	c.into = p
 	if err := c.sock.Read(c.readCallback); err != nil {
 		return 0, err

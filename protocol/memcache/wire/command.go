@@ -14,8 +14,8 @@ const (
 	Binary
 )
 
-// Command is a parsed command. Its slices point into the parsed line. In its methods, keyOptionsOff means that the whole key is
-// the queue name, and allowed is the set of key options to accept.
+// Command is a parsed command. Its slices point into the parsed line. In its methods, keyOptionsOff means that the
+// whole key is the queue name, and allowed is the set of key options to accept.
 type Command struct {
 	Verb     Verb
 	Protocol Protocol
@@ -113,7 +113,7 @@ func (c *Command) BodyLength() (int64, error) {
 // Key.MaxBody(maxItem).
 func (c *Command) ParseStore(allowed OptionSet, keyOptionsOff bool, maxItem int64) error {
 	if err := c.parseStore(allowed, keyOptionsOff); err != nil {
-		c.detectNoReply()
+		c.detectNoReply() // parsing may have stopped early, but noreply applies even to a malformed line
 		return err
 	}
 	if c.Length > c.Key.MaxBody(maxItem) {
@@ -122,9 +122,8 @@ func (c *Command) ParseStore(allowed OptionSet, keyOptionsOff bool, maxItem int6
 	return nil
 }
 
-// parseStore parses the arguments of a set or a similar command into c:
-// `<key> <flags> <exptime> <length> [<cas>] [noreply]`. The key may have the options in allowed. If keyOptionsOff is true, the
-// whole key is the queue's name.
+// parseStore parses the arguments of a set or a similar command into c: `<key> <flags> <exptime> <length> [<cas>]
+// [noreply]`. The key may have the options in allowed. If keyOptionsOff is true, the whole key is the queue's name.
 func (c *Command) parseStore(allowed OptionSet, keyOptionsOff bool) error {
 	key, rest := CutWord(c.Args)
 	flags, rest := CutWord(rest)
@@ -264,7 +263,8 @@ func (c *Command) parseKeyAndWord(allowed OptionSet, keyOptionsOff bool) (word [
 	return word, c.Key.Parse(key, allowed, keyOptionsOff)
 }
 
-// parseOptionalNoReply reports whether the remaining arguments, word and rest, are empty or just noreply. It also sets c.NoReply.
+// parseOptionalNoReply reports whether the remaining arguments, word and rest, are empty or just noreply. It also sets
+// c.NoReply.
 func (c *Command) parseOptionalNoReply(word, rest []byte) bool {
 	if len(word) == 0 {
 		return true
@@ -289,7 +289,7 @@ func (c *Command) ParseVerbosity() error {
 
 // ParseFlushAll parses `[0] [noreply]`. A purge can't be delayed.
 func (c *Command) ParseFlushAll() error {
-	c.detectNoReply()
+	c.detectNoReply() // leaves the word in c.Args
 	word, rest := CutWord(c.Args)
 	hasDelay := len(word) > 0 && string(word) != "noreply"
 	if hasDelay {

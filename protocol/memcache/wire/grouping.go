@@ -83,8 +83,8 @@ func (k *Key) misplacedOptionError(opt optionBits) error {
 	return k.refuse(k.optionName(opt) + " does not apply to this command")
 }
 
-// checkJobOptions returns an error if the key's JobOptions conflict with its other options. allowed, the options that
-// the command accepts, identifies the command: OptInfo means a get, and OptRelease a delete.
+// checkJobOptions returns an error if the key's options group=, group_limit= or key= conflict with its command or its
+// other options. allowed, the options that the command accepts, identifies the command.
 func (k *Key) checkJobOptions(allowed OptionSet) error {
 	isGet := allowed&OptInfo != 0
 	isDelete := allowed&OptRelease != 0

@@ -109,22 +109,22 @@ func (m *Meta) parseFlags(verb Verb) error {
 func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 	ok := true
 	switch flag {
-	case 'T':
+	case 'T': // an expiry, lease or delay
 		m.Exptime, ok = parseExptime(value)
-	case 'F':
+	case 'F': // the client flags
 		var n uint64
 		n, ok = parseUint(value)
 		m.Flags = uint32(n)
 		ok = ok && n <= math.MaxUint32
-	case 'C':
+	case 'C': // the CAS value
 		m.Receipt, ok = parseUint(value)
-	case 'D':
+	case 'D': // the amount of an increment
 		m.Delta, ok = parseUint(value)
-	case 'J', 'N', 'E': // validated, but their values are not used
+	case 'J', 'N', 'E': // memcached's initial value, auto-create TTL and new CAS: validated, but not used
 		_, ok = parseUint(value)
-	case 'L':
+	case 'L': // a list of queue options, as in Lt=500,open
 		m.options = value
-	case 'P':
+	case 'P': // a hint, which a server may ignore
 		m.hint = value
 	case 'O': // an opaque token, which the reply echoes
 		if len(value) > maxOpaque {
@@ -135,9 +135,9 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 			return m.parseMode(value, "EAPRS", ErrSetMode) // add, append, prepend, replace or set
 		}
 		return m.parseMode(value, "ID+-", ErrArithmeticMode) // increment or decrement
-	case 't', 'l', 'I': // reject typos such as t60 for T60, or I60 for I T60, whose value would be ignored
+	case 't', 'l', 'I': // these take no value, so t60 is probably a typo for T60
 		ok = len(value) == 0
-	case 'c': // with a value, it is a typo for C, which makes ms replace a message
+	case 'c': // asks for the CAS value; in a set, c7 is probably a typo for C7
 		if verb == VerbMetaSet && len(value) > 0 {
 			return ErrToken
 		}
@@ -167,8 +167,8 @@ func (m *Meta) parseMode(value []byte, modes string, wrong error) error {
 }
 
 // ParseKey parses the command's key into k, together with the options that the flag L lists: `jobs Lt=500,open` means
-// the same as `jobs/t=500/open`. An option that is not in allowed is an error. keyOptionsOff means that the server takes the
-// whole key as the queue's name, so that only L can give options. k is valid until the next call.
+// the same as `jobs/t=500/open`. An option that is not in allowed is an error. keyOptionsOff means that the server
+// takes the whole key as the queue's name, so that only L can give options. k is valid until the next call.
 func (m *Meta) ParseKey(k *Key, allowed OptionSet, keyOptionsOff bool) error {
 	allowed = m.allowedOptions(allowed)
 	if keyOptionsOff {
@@ -186,7 +186,8 @@ func (m *Meta) allowedOptions(allowed OptionSet) OptionSet {
 	return allowed
 }
 
-// parseKeyWithOptions is ParseKey where both the key and the flag L can give options.
+// parseKeyWithOptions parses a meta command's key into k, with the options from both the key and the flag L. For
+// example, `mg jobs/open Lt=500` is parsed as jobs/open/t=500.
 func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
 	const withKeyOptions = false // the value of the parameter keyOptionsOff
 	hasOptionList := len(m.options) > 0
@@ -215,7 +216,8 @@ func (m *Meta) parsePlainKey(k *Key, allowed OptionSet) error {
 	}
 	name := m.keyBuffer
 
-	// Refuse a client that relies on options in a plain key, because it would silently use the wrong queue.
+	// Refuse a key such as jobs/lease=30, whose client would silently use the wrong queue. A name with a slash is also
+	// refused if L has options, so the parser below never splits a name.
 	hasOptionList := m.listsKnownOption()
 	if needsKeyOptions(name, m.options, hasOptionList) {
 		*k = Key{Raw: name, Name: name}
@@ -276,8 +278,8 @@ func (m *Meta) appendOptionList(key []byte) []byte {
 	return key
 }
 
-// needsKeyOptions reports whether a meta command would use the wrong queue if its key were plain. listed means that
-// list, the value of L, has options.
+// needsKeyOptions reports whether a meta command would use the wrong queue on a server that takes keys literally.
+// optionList is the value of the flag L, and hasOptionList says whether it names any option.
 func needsKeyOptions(key, optionList []byte, hasOptionList bool) bool {
 	_, optionsInKey := cutOption(key)
 	if !hasOptionList {
@@ -285,6 +287,8 @@ func needsKeyOptions(key, optionList []byte, hasOptionList bool) bool {
 		const sentByClientPackages = optionBits(OptDedup | OptLease | OptWorker)
 		return firstOption(optionsInKey, sentByClientPackages) != ""
 	}
+
+	// In `mg high Lor={low}`, the parser would strip the braces, although they are part of a literal name.
 	for word := range bytes.SplitSeq(optionList, []byte{','}) {
 		name, namesQueue := bytes.CutPrefix(word, []byte("or="))
 		hasProxyMarkers := len(unwrapName(name)) != len(name)
@@ -292,7 +296,7 @@ func needsKeyOptions(key, optionList []byte, hasOptionList bool) bool {
 			return true
 		}
 	}
-	return len(optionsInKey) > 0
+	return len(optionsInKey) > 0 // options in both places, as in `mg jobs/open Lt=500`
 }
 
 // Item holds the properties of a message that meta flags can request.
@@ -348,20 +352,20 @@ func (m *Meta) appendFlags(b []byte, item *Item) []byte {
 // flagValue returns the property that a meta flag requests. ok is false if the flag requests none.
 func (it *Item) flagValue(flag byte) (value int64, ok bool) {
 	switch flag {
-	case 'c':
+	case 'c': // memcached's "CAS value"
 		return int64(it.Receipt), true
-	case 'f':
+	case 'f': // "client flags"
 		return int64(it.Flags), true
-	case 'h':
+	case 'h': // "hit before"
 		if it.Redelivered {
 			return 1, true
 		}
 		return 0, true
-	case 'l':
+	case 'l': // "seconds since last access"
 		return int64(it.Age / time.Second), true
-	case 's':
+	case 's': // "size"
 		return it.Size, true
-	case 't':
+	case 't': // "time to live"
 		if it.Lease <= 0 {
 			const noExpiry = -1
 			return noExpiry, true

@@ -13,10 +13,11 @@ func parseUint(b []byte) (uint64, bool) {
 	if len(b) == 0 || len(b) > maxDigits {
 		return 0, false
 	}
+
 	var n uint64
 	for i, digit := range b {
 		digit -= '0'
-		if digit > 9 {
+		if digit > 9 { // a byte below '0' wraps around
 			return 0, false
 		}
 		mayOverflow := i == maxDigits-1

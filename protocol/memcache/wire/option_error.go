@@ -49,7 +49,7 @@ func firstOption(list []byte, set optionBits) string {
 	return ""
 }
 
-// unknownOptionError returns the error for a word that findOption does not know.
+// unknownOptionError returns the error for an option that does not exist, or that wrongly has or lacks a value.
 func (k *Key) unknownOptionError(name []byte, hasValue bool) error {
 	existsInOtherForm := findOption(name, !hasValue) != nil
 

@@ -35,8 +35,9 @@ func optionCount(name, text []byte, low, high uint64) (uint64, error) {
 	return n, nil
 }
 
-// optionDuration parses a number of units, or a duration with its own unit, up to high units. It rounds up to
-// milliseconds, the precision of the log, so that a short lease does not become none.
+// optionDuration parses an option's value: a number of units, such as "30", or a duration, such as "5m". The limit is
+// maxUnits times unit. It rounds up to milliseconds, the precision of the log, so that a short lease does not become
+// none.
 func optionDuration(name, text []byte, unit time.Duration, maxUnits uint64) (time.Duration, error) {
 	// Do not try "5m" as a number, which would build an error only to discard it.
 	endsInLetter := len(text) > 0 && 'a' <= text[len(text)-1] && text[len(text)-1] <= 'z'
@@ -45,12 +46,14 @@ func optionDuration(name, text []byte, unit time.Duration, maxUnits uint64) (tim
 			return time.Duration(n) * unit, nil
 		}
 	}
+
 	var d time.Duration
 	limit := time.Duration(maxUnits) * unit
 	parser := value.Duration(&d, 0, limit) // stores its result in d
 	if err := parser.Set(string(text)); err == nil {
 		return (d + time.Millisecond - 1).Truncate(time.Millisecond), nil
 	}
+
 	units := "seconds"
 	if unit == time.Millisecond {
 		units = "milliseconds"
