@@ -24,7 +24,7 @@ the server), -a-build and -b-build (flags of go build), or -a-server and -b-serv
 enqueue 200 bytes to 64 KiB to one of -queues queues, 36 % get and delete, 12 % take up to three by close/open, 5 % ask
 for the version, 1 % for stats. -profile takes a CPU profile of A, from which Go can optimize (-b-build -pgo=FILE).`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
-		m := &abMix{}
+		m := &abComparison{}
 		for i, name := range []string{"a", "b"} {
 			v := &m.variants[i]
 			v.name = strings.ToUpper(name)
@@ -78,24 +78,24 @@ func (v variant) target(ctx context.Context, e *env, sync string) (target, error
 // abRequests are the request types whose latencies are reported separately.
 var abRequests = []string{"set", "set of 8 KiB or more", "get", "get, none there", "delete", "close/open", "version", "stats"}
 
-// abSide holds the results of one variant over all rounds.
-type abSide struct {
+// abResults holds the results of one variant over all rounds.
+type abResults struct {
 	times          map[string]*latencies // by type of request
 	cpu, rss, peak []float64             // by round: µs per request, final RSS in MiB, and peak RSS in MiB
 }
 
-// abMix is the mixed workload that both variants receive, with their results. Index 0 is A and index 1 is B.
-type abMix struct {
+// abComparison is the mixed workload that both variants receive, with their results. Index 0 is A and index 1 is B.
+type abComparison struct {
 	variants        [2]variant
-	sides           [2]abSide
+	results         [2]abResults
 	rate            float64
 	workers, queues int
 	warmUpEnd       time.Time // end of the warm-up; earlier latencies are not recorded
 	requests        [2]atomic.Int64
 }
 
-// abLength returns the body size of message n. Most bodies are small.
-func abLength(n int64) int64 {
+// abBodySize returns the body size of message n. Most bodies are small.
+func abBodySize(n int64) int64 {
 	switch p := n * 37 % 100; {
 	case p < 70:
 		return 200
@@ -109,7 +109,7 @@ func abLength(n int64) int64 {
 
 // run compares the two server variants, A and B, under the same traffic for e.rounds rounds, and reports the results.
 // Unless profile is empty, it writes a CPU profile of A's first round to that file.
-func (m *abMix) run(ctx context.Context, e *env, syncMode, profile string) error {
+func (m *abComparison) run(ctx context.Context, e *env, syncMode, profile string) error {
 	// Build each variant if necessary, and give it a latency histogram for each type of request.
 	var targets []target
 	for i, v := range m.variants {
@@ -119,19 +119,19 @@ func (m *abMix) run(ctx context.Context, e *env, syncMode, profile string) error
 		}
 		targets = append(targets, t)
 
-		m.sides[i].times = make(map[string]*latencies)
+		m.results[i].times = make(map[string]*latencies)
 		for _, name := range abRequests {
-			m.sides[i].times[name] = newLatencies()
+			m.results[i].times[name] = newLatencies()
 		}
 	}
 
-	for turn := range e.rounds {
+	for round := range e.rounds {
 		var roundProfile string
-		if turn == 0 {
+		if round == 0 {
 			roundProfile = profile
 		}
-		if err := m.measureRound(ctx, e, targets, turn, roundProfile); err != nil {
-			return fmt.Errorf("turn %d: %w", turn+1, err)
+		if err := m.measureRound(ctx, e, targets, round, roundProfile); err != nil {
+			return fmt.Errorf("turn %d: %w", round+1, err)
 		}
 	}
 
@@ -140,7 +140,7 @@ func (m *abMix) run(ctx context.Context, e *env, syncMode, profile string) error
 }
 
 // measureRound starts both servers and measures one round. Unless profile is empty, it writes A's CPU profile to that file.
-func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn int, profile string) error {
+func (m *abComparison) measureRound(ctx context.Context, e *env, targets []target, round int, profile string) error {
 	var flags []string
 	if profile != "" {
 		flags = []string{"-pprof"}
@@ -162,7 +162,7 @@ func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn
 			m.requests[i].Store(0)
 		}
 
-		traffic := func() error { return m.sendTraffic(ctx, e, loads, turn) }
+		traffic := func() error { return m.sendTraffic(ctx, e, loads, round) }
 		if err := servers[0].profileDuring(ctx, profile, e.window, traffic); err != nil {
 			return err
 		}
@@ -171,10 +171,10 @@ func (m *abMix) measureRound(ctx context.Context, e *env, targets []target, turn
 }
 
 // loadOptions returns the queues and messages of one round.
-func (m *abMix) loadOptions() loadOptions {
-	// Each body is a prefix of this template, with the length that abLength picks.
+func (m *abComparison) loadOptions() loadOptions {
+	// Each body is a prefix of this template, with the length that abBodySize picks.
 	msg := newMessage(64 << 10)
-	msg.length = abLength
+	msg.length = abBodySize
 	return loadOptions{layout: manyQueues, queues: m.queues, queue: "ab", msg: msg}
 }
 
@@ -198,14 +198,14 @@ func (s *server) writeCPUProfile(ctx context.Context, file string, d time.Durati
 // sendTraffic sends m.rate random operations per second, through the warm-up and the measured window. loads holds the
 // connections to A and to B. Each worker has one of each, and alternates between them. turn is the number of the round,
 // and seeds the random choices.
-func (m *abMix) sendTraffic(ctx context.Context, e *env, loads [2]*load, turn int) error {
+func (m *abComparison) sendTraffic(ctx context.Context, e *env, loads [2]*load, round int) error {
 	began := time.Now()
 	m.warmUpEnd = began.Add(e.warmUpTime)
 	interval := time.Duration(float64(time.Second) / m.rate) // between two operations
 	perWorker := int(e.warmUpTime+e.window) / int(interval) / m.workers
 
 	return loads[0].eachSession(func(s *session) error {
-		w := m.newWorker([2]*session{s, loads[1].sessions[s.index]}, turn)
+		w := m.newWorker([2]*session{s, loads[1].sessions[s.index]}, round)
 
 		// Stagger the workers, so that together they send one operation per interval.
 		firstTick := began.Add(interval * time.Duration(s.index))
@@ -223,21 +223,21 @@ func (m *abMix) sendTraffic(ctx context.Context, e *env, loads [2]*load, turn in
 }
 
 // newWorker returns a worker whose random choices depend only on the round and on its sessions' index.
-func (m *abMix) newWorker(sessions [2]*session, turn int) *abWorker {
-	random := rand.New(rand.NewPCG(uint64(turn), uint64(sessions[0].index)))
+func (m *abComparison) newWorker(sessions [2]*session, round int) *abWorker {
+	random := rand.New(rand.NewPCG(uint64(round), uint64(sessions[0].index)))
 	zipf := rand.NewZipf(random, 1.5, 1, uint64(m.queues-1)) // gives a few queues most of the traffic
-	return &abWorker{abMix: m, sessions: sessions, random: random, zipf: zipf}
+	return &abWorker{abComparison: m, sessions: sessions, random: random, zipf: zipf}
 }
 
 // recordUsage verifies both loads, and records each server's memory and CPU time per request.
-func (m *abMix) recordUsage(ctx context.Context, loads [2]*load, cpuBefore [2]time.Duration) error {
+func (m *abComparison) recordUsage(ctx context.Context, loads [2]*load, cpuBefore [2]time.Duration) error {
 	for i, l := range loads {
 		cpu, err := l.proc.cpu()
 		memory, err2 := l.proc.memory()
 		if err := errors.Join(err, err2, l.drainAndCheck(ctx)); err != nil {
 			return fmt.Errorf("%s: %w", m.variants[i].name, err)
 		}
-		side := &m.sides[i]
+		side := &m.results[i]
 		side.cpu = append(side.cpu, float64((cpu-cpuBefore[i]).Microseconds())/float64(max(m.requests[i].Load(), 1)))
 		side.rss = append(side.rss, float64(memory.RSS)/(1<<20))
 		side.peak = append(side.peak, float64(memory.Peak)/(1<<20))
@@ -247,7 +247,7 @@ func (m *abMix) recordUsage(ctx context.Context, loads [2]*load, cpuBefore [2]ti
 
 // abWorker has a connection to each server.
 type abWorker struct {
-	*abMix
+	*abComparison
 	sessions [2]*session
 	random   *rand.Rand
 	zipf     *rand.Zipf
@@ -259,7 +259,7 @@ func (w *abWorker) timed(side int, request func() (name string, err error)) erro
 	name, err := request()
 	w.requests[side].Add(1)
 	if err == nil && began.After(w.warmUpEnd) {
-		w.sides[side].times[name].add(time.Since(began))
+		w.results[side].times[name].add(time.Since(began))
 	}
 	return err
 }
@@ -303,7 +303,7 @@ func (w *abWorker) enqueue(side int, queue int64) error {
 	return w.timed(side, func() (string, error) {
 		name := "set"
 		id := s.id(s.sent)
-		if abLength(id) >= 8<<10 {
+		if abBodySize(id) >= 8<<10 {
 			name = "set of 8 KiB or more"
 		}
 		s.sent++
@@ -335,15 +335,15 @@ func (w *abWorker) take(side int, key []byte, chain bool) error {
 
 // addTables adds two tables that compare server B with server A: the latency percentiles of each type of request, and
 // the CPU time and memory as medians of the rounds.
-func (m *abMix) addTables(e *env) {
-	a, b := m.sides[0], m.sides[1]
+func (m *abComparison) addTables(e *env) {
+	a, b := m.results[0], m.results[1]
 	what := fmt.Sprintf("A: %v; B: %v", m.variants[0], m.variants[1])
 	addABLatencyTable(e, what, a, b)
 	addABCostTable(e, what, a, b)
 }
 
 // addABLatencyTable compares the latencies of each type of request that both servers have handled.
-func addABLatencyTable(e *env, what string, a, b abSide) {
+func addABLatencyTable(e *env, what string, a, b abResults) {
 	t := e.table(what+": time of a request", "request", "of A", "of B", "A p50", "B p50", "p50, B/A", "A p90", "B p90", "p90, B/A", "A p99", "B p99", "p99, B/A")
 	for _, name := range abRequests {
 		timesA, timesB := a.times[name], b.times[name]
@@ -359,7 +359,7 @@ func addABLatencyTable(e *env, what string, a, b abSide) {
 }
 
 // addABCostTable compares the servers' CPU time and memory.
-func addABCostTable(e *env, what string, a, b abSide) {
+func addABCostTable(e *env, what string, a, b abResults) {
 	costs := e.table(what+": what it costs the server", "figure", "A", "B", "B/A")
 	addCost := func(name string, ofA, ofB []float64) {
 		medianA, medianB := spreadOf(ofA).Median, spreadOf(ofB).Median

@@ -66,7 +66,7 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 // then gets and deletes them. It returns the rates of these two steps, by server and round. If usePHP is set, it
 // measures with PHP's Memcached client instead of the Go client.
 func measureBlogRates(ctx context.Context, e *env, targets []target, n int, usePHP bool) (setRates, dequeueRates [][]rate, err error) {
-	runRound := (*load).blogRound
+	runRound := (*load).sequentialRound
 	if usePHP {
 		runRound = (*load).phpRound
 	}
@@ -76,7 +76,7 @@ func measureBlogRates(ctx context.Context, e *env, targets []target, n int, useP
 	options := loadOptions{queue: "testkey", msg: blogMessage()}
 	err = e.withLoads(ctx, targets, connections, options, func(loads []*load) error {
 		for _, l := range loads {
-			if _, _, err := l.blogRound(ctx, min(n, 1000)); err != nil { // a warm-up
+			if _, _, err := l.sequentialRound(ctx, min(n, 1000)); err != nil { // a warm-up
 				return fmt.Errorf("%v: %w", l, err)
 			}
 		}
@@ -112,13 +112,13 @@ func addBlogTables(e *env, all []target, n int, sets, takes [][]rate) {
 	table.summary(e)
 }
 
-// blogRound stores n messages one by one, and then gets and deletes them. It returns each phase's duration in seconds.
-func (l *load) blogRound(ctx context.Context, n int) (sets, takes float64, err error) {
+// sequentialRound stores n messages one by one, and then gets and deletes them. It returns each phase's duration in seconds.
+func (l *load) sequentialRound(ctx context.Context, n int) (setSeconds, dequeueSeconds float64, err error) {
 	s := l.sessions[0]
 	began := time.Now()
 	err = s.repeat(int64(n), enqueueOne)
-	sets = time.Since(began).Seconds()
-	if l.overwrites { // The sets overwrote one key, so store n separate messages for the gets.
+	setSeconds = time.Since(began).Seconds()
+	if l.overwritesOneKey { // The sets overwrote one key, so store n separate messages for the gets.
 		err = errors.Join(err, s.fill(int64(n)))
 	}
 	if err := errors.Join(err, l.checkCount(ctx, int64(n))); err != nil {
@@ -126,14 +126,14 @@ func (l *load) blogRound(ctx context.Context, n int) (sets, takes float64, err e
 	}
 	began = time.Now()
 	err = s.repeat(int64(n), getDelete)
-	return sets, time.Since(began).Seconds(), err
+	return setSeconds, time.Since(began).Seconds(), err
 }
 
 //go:embed blog.php
 var blogScript string
 
-// phpRound is like blogRound, but uses PHP's Memcached client. The script verifies the messages.
-func (l *load) phpRound(ctx context.Context, n int) (sets, takes float64, err error) {
+// phpRound is like sequentialRound, but uses PHP's Memcached client. The script verifies the messages.
+func (l *load) phpRound(ctx context.Context, n int) (setSeconds, dequeueSeconds float64, err error) {
 	host, port, err := net.SplitHostPort(l.addr)
 	if err != nil {
 		return 0, 0, err
@@ -142,8 +142,8 @@ func (l *load) phpRound(ctx context.Context, n int) (sets, takes float64, err er
 	if err != nil {
 		return 0, 0, fmt.Errorf("PHP's client: %w: %s", err, out)
 	}
-	_, err = fmt.Sscan(string(out), &sets, &takes)
-	return sets, takes, err
+	_, err = fmt.Sscan(string(out), &setSeconds, &dequeueSeconds)
+	return setSeconds, dequeueSeconds, err
 }
 
 // runBlogBacklog fills each server with n messages and drains it. For qserver, it also times a defrag.
@@ -155,7 +155,7 @@ func runBlogBacklog(ctx context.Context, e *env, n int64) error {
 		"server", "set a second", "RSS", "anonymous", "on disk", "on disk when all was taken", "defrag", "on disk then")
 	t.row("Kyoto Tycoon at 3,000,000, as published", blogSet, size(162<<20), nil, size(774<<20), size(813<<20), duration(2*time.Second), nil)
 	return e.withEachServer(ctx, isSingleManaged, func(s *server) error {
-		s.overwrites = false // else there is no backlog
+		s.overwritesOneKey = false // else there is no backlog
 		row, err := s.blogBacklog(ctx, n)
 		t.row(row...)
 		return err

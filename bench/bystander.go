@@ -53,7 +53,7 @@ func (b bystander) restartLoop(e *env) *openLoop {
 	}
 
 	loop := b.newOpenLoop(e, takeOptions{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
-	loop.begin = time.Now()
+	loop.startTime = time.Now()
 	loop.warmUpTime = 0
 	loop.window = 365 * 24 * time.Hour // until endWindow
 	loop.startLatency = b.waits

@@ -139,20 +139,20 @@ const maxPrefillBytes = 256 << 20
 
 // measure returns the rate of an operation. Set takes if the operation consumes messages, so that they are stored in
 // advance. If they run out during the window, measure retries with four times as many, up to maxPrefillBytes.
-func (l *load) measure(ctx context.Context, e *env, takes bool, do operation) (rate, error) {
-	most := max(int64(maxPrefillBytes/len(l.msg.body)/len(l.sessions)), 8)
+func (l *load) measure(ctx context.Context, e *env, consumesMessages bool, do operation) (rate, error) {
+	maxPerSession := max(int64(maxPrefillBytes/len(l.msg.body)/len(l.sessions)), 8)
 	for {
-		if err := l.prefillQueues(takes, most); err != nil {
+		if err := l.prefillQueues(consumesMessages, maxPerSession); err != nil {
 			return 0, err
 		}
 		perSecond, fullWindow, err := l.runClosedLoop(ctx, e, l.sessions, do)
 		hadEnough := fullWindow && !l.starved()
-		canStoreMore := takes && l.prefillPerSession < most
+		canStoreMore := consumesMessages && l.prefillPerSession < maxPerSession
 		failed := err != nil && !errors.Is(err, errWindowTooShort)
 		if hadEnough || !canStoreMore || failed {
 			return perSecond, err
 		}
-		l.prefillPerSession = min(4*l.prefillPerSession, most)
+		l.prefillPerSession = min(4*l.prefillPerSession, maxPerSession)
 	}
 }
 
@@ -170,22 +170,22 @@ func (l *load) starved() bool { return l.remaining() < l.prefetch()*int64(len(l.
 
 // prefillQueues prepares the queues for a window. It drains them if the messages per session exceed the limit `most`. If
 // `takes` is set, it then tops them up to l.prefillPerSession messages per session.
-func (l *load) prefillQueues(takes bool, most int64) error {
-	n := int64(len(l.sessions))
-	there := l.remaining()
-	if there > n*most {
+func (l *load) prefillQueues(consumesMessages bool, maxPerSession int64) error {
+	sessionCount := int64(len(l.sessions))
+	queued := l.remaining()
+	if queued > sessionCount*maxPerSession {
 		if err := l.eachSession((*session).drain); err != nil {
 			return err
 		}
-		there = 0
+		queued = 0
 	}
 	return l.eachSession(func(s *session) error {
-		if err := s.ackHeld(); err != nil || !takes {
+		if err := s.ackHeld(); err != nil || !consumesMessages {
 			return err
 		}
 		if l.ordered() {
 			return s.fill(l.prefillPerSession - (s.sent - s.taken))
 		}
-		return s.fill(l.prefillPerSession - there/n)
+		return s.fill(l.prefillPerSession - queued/sessionCount)
 	})
 }

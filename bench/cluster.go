@@ -220,7 +220,7 @@ func (r *clusterRun) rejoin(ctx context.Context, s *server) error {
 func (r *clusterRun) addLatencyRows(l *latencies, what string, median, most any) {
 	if n := l.count(); n > 0 {
 		r.figures.row(fmt.Sprintf("%s, median of %v", what, count(n)), duration(l.percentile(50)), median)
-		r.figures.row("the same, p90", duration(l.percentile(90)), noTarget)
+		r.figures.row("the same, p90", duration(l.percentile(90)), noGoal)
 		r.figures.row("the same, maximum", duration(l.percentile(100)), most)
 	}
 }
@@ -348,7 +348,7 @@ func (r *clusterRun) addCatchUpRows(result catchUpResult) {
 	before, meanwhile := result.before.percentile(99), result.meanwhile.percentile(99)
 	slowdown := float64(meanwhile) / float64(before)
 	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.missedMessages)), duration(result.took), "under 10 s")
-	r.figures.row("p99 of an enqueue before", duration(before), noTarget)
+	r.figures.row("p99 of an enqueue before", duration(before), noGoal)
 	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", duration(meanwhile), slowdown), "1.5 x")
 }
 

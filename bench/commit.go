@@ -62,8 +62,8 @@ func runCommit(ctx context.Context, e *env, local, slow []int) error {
 
 // commitTargetRatios are the targets for the ratio of one server to another, by connections and disk.
 var commitTargetRatios = map[[2]string]map[string]string{
-	{"qserver/enqueue", "redis/always"}:                     {"8 local": "1.3", "64 local": "1.15", "2 +2ms": "1.6", "8 +2ms": "1.6", "64 +2ms": "1.25"},
-	{"3xqserver/enqueue", beforeName + "3xqserver/enqueue"}: {"8 +2ms": "1.4 (against d15a7e8)"},
+	{"qserver/enqueue", "redis/always"}:                       {"8 local": "1.3", "64 local": "1.15", "2 +2ms": "1.6", "8 +2ms": "1.6", "64 +2ms": "1.25"},
+	{"3xqserver/enqueue", beforePrefix + "3xqserver/enqueue"}: {"8 +2ms": "1.4 (against d15a7e8)"},
 }
 
 func diskName(delay time.Duration) string {
@@ -75,9 +75,9 @@ func diskName(delay time.Duration) string {
 
 // commitTables have a row for each number of connections and disk, and a column for each server.
 type commitTables struct {
-	all           []target
-	against       int // index in all
-	ratios, rates *table
+	servers        []target
+	referenceIndex int // index in all
+	ratios, rates  *table
 }
 
 func newCommitTables(e *env, all []target) (*commitTables, error) {
@@ -91,8 +91,8 @@ func newCommitTables(e *env, all []target) (*commitTables, error) {
 	}
 	row := []string{"connections", "disk"}
 	return &commitTables{
-		all:     all,
-		against: against,
+		servers:        all,
+		referenceIndex: against,
 		ratios: e.table(fmt.Sprintf("enqueues of 200 bytes, as a ratio to %s in %d rounds", names[against], e.rounds),
 			slices.Concat(row, names[:against], names[against+1:], []string{"aim"})...),
 		rates: e.table("enqueues per second", slices.Concat(row, names)...),
@@ -111,16 +111,16 @@ func (c *commitTables) measureDisk(ctx context.Context, e *env, delay time.Durat
 }
 
 func (c *commitTables) measure(ctx context.Context, e *env, connections int) error {
-	found := make([][]rate, len(c.all))
-	err := e.withLoads(ctx, c.all, connections, loadOptions{queue: "bench", msg: newMessage(200)}, func(loads []*load) error {
+	ratesByServer := make([][]rate, len(c.servers))
+	err := e.withLoads(ctx, c.servers, connections, loadOptions{queue: "bench", msg: newMessage(200)}, func(loads []*load) error {
 		return inRounds(e.rounds, loads, func(i int, l *load) error {
 			perSecond, _, err := l.runClosedLoop(ctx, e, l.sessions, enqueueOne)
-			found[i] = append(found[i], perSecond)
+			ratesByServer[i] = append(ratesByServer[i], perSecond)
 			return err
 		})
 	})
 	if err == nil {
-		c.add(connections, diskName(e.fsyncDelay), found)
+		c.add(connections, diskName(e.fsyncDelay), ratesByServer)
 	}
 	return err
 }
@@ -131,10 +131,10 @@ func (c *commitTables) add(connections int, disk string, found [][]rate) {
 	var aim any
 	for i, rounds := range found {
 		rateRow = append(rateRow, spreadOf(rounds).Median)
-		if i != c.against {
-			ratioRow = append(ratioRow, ratios(rounds, found[c.against]))
+		if i != c.referenceIndex {
+			ratioRow = append(ratioRow, ratios(rounds, found[c.referenceIndex]))
 		}
-		if text := commitTargetRatios[[2]string{c.all[i].name, c.all[c.against].name}][fmt.Sprint(connections, " ", disk)]; text != "" {
+		if text := commitTargetRatios[[2]string{c.servers[i].name, c.servers[c.referenceIndex].name}][fmt.Sprint(connections, " ", disk)]; text != "" {
 			aim = text
 		}
 	}

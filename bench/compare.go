@@ -12,7 +12,7 @@ import (
 // or "" for all.
 type pair struct {
 	ours, theirs string
-	aims         map[string]string
+	targetRatios map[string]string
 }
 
 var pairs = []pair{
@@ -42,10 +42,10 @@ var pairs = []pair{
 	{"3xqserver/enqueue", "3xrabbitmq/quorum", nil},
 }
 
-// aim returns the most specific target ratio for an operation as text, or nil if there is none.
-func (p pair) aim(operation string, bytes, connections int) any {
+// targetRatio returns the most specific target ratio for an operation as text, or nil if there is none.
+func (p pair) targetRatio(operation string, bytes, connections int) any {
 	for _, key := range []string{fmt.Sprint(operation, " ", connections), operation, ""} {
-		if text := p.aims[key]; text != "" && bytes == 200 {
+		if text := p.targetRatios[key]; text != "" && bytes == 200 {
 			return text
 		}
 	}
@@ -113,7 +113,7 @@ func (c *comparison) defaultPairs(t target) (found []pair) {
 func (c *comparison) qserverPairs(t target) (found []pair) {
 	for _, other := range c.targets {
 		isExternal := other.externalSpec != ""
-		isEarlierBuild := other.name == beforeName+t.name
+		isEarlierBuild := other.name == beforePrefix+t.name
 		if isExternal || isEarlierBuild {
 			found = append(found, pair{ours: t.name, theirs: other.name})
 		}
@@ -137,21 +137,21 @@ func (e *env) newComparison(all []target, what string) *comparison {
 }
 
 // add reports one workload. found[i] holds the rates of server c.all[i] by round; a server without any is left out.
-func (c *comparison) add(operation string, bytes, connections int, found [][]rate) {
-	of := make(map[string][]rate)
-	for i, rounds := range found {
+func (c *comparison) add(operation string, bytes, connections int, ratesByServer [][]rate) {
+	ratesByName := make(map[string][]rate)
+	for i, rounds := range ratesByServer {
 		if len(rounds) > 0 {
-			of[c.targets[i].name] = rounds
+			ratesByName[c.targets[i].name] = rounds
 			c.rates.row(operation, count(bytes), count(connections), c.targets[i].name, spreadOf(rounds))
 		}
 	}
 	for _, p := range c.pairs {
-		if of[p.ours] == nil || of[p.theirs] == nil {
+		if ratesByName[p.ours] == nil || ratesByName[p.theirs] == nil {
 			continue
 		}
-		r := ratios(of[p.ours], of[p.theirs])
-		c.ratios.row(operation, count(bytes), count(connections), p.ours, p.theirs, r, p.aim(operation, bytes, connections))
-		if strings.HasPrefix(p.theirs, beforeName) {
+		r := ratios(ratesByName[p.ours], ratesByName[p.theirs])
+		c.ratios.row(operation, count(bytes), count(connections), p.ours, p.theirs, r, p.targetRatio(operation, bytes, connections))
+		if strings.HasPrefix(p.theirs, beforePrefix) {
 			c.ratiosToBefore[fmt.Sprintf("%s, %s, %d connections, %d bytes", p.ours, operation, connections, bytes)] = r.Median
 		}
 	}
@@ -173,18 +173,18 @@ func (c *comparison) addCPUTables(e *env, what string) {
 }
 
 // addCPU is like add, for the servers' CPU time.
-func (c *comparison) addCPU(operation string, bytes, connections int, found [][]microseconds) {
-	of := make(map[string][]microseconds)
-	for i, rounds := range found {
+func (c *comparison) addCPU(operation string, bytes, connections int, timesByServer [][]microseconds) {
+	timesByName := make(map[string][]microseconds)
+	for i, rounds := range timesByServer {
 		if len(rounds) > 0 {
-			of[c.targets[i].name] = rounds
+			timesByName[c.targets[i].name] = rounds
 			c.cpu.row(operation, count(bytes), count(connections), c.targets[i].name, spreadOf(rounds))
 		}
 	}
 
 	for _, p := range c.pairs {
-		if of[p.ours] != nil && of[p.theirs] != nil {
-			c.cpuRatios.row(operation, count(bytes), count(connections), p.ours, p.theirs, ratios(of[p.ours], of[p.theirs]))
+		if timesByName[p.ours] != nil && timesByName[p.theirs] != nil {
+			c.cpuRatios.row(operation, count(bytes), count(connections), p.ours, p.theirs, ratios(timesByName[p.ours], timesByName[p.theirs]))
 		}
 	}
 }

@@ -46,7 +46,7 @@ func TestBefore(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := now
-	before.name = beforeName + now.name
+	before.name = beforePrefix + now.name
 	e := &env{}
 	c := e.newComparison([]target{now, before}, "")
 	c.add("set", 200, 1, [][]rate{{10, 10, 50}, {10, 10, 10}})
@@ -79,7 +79,7 @@ func TestAims(t *testing.T) {
 		{"3xqserver/enqueue", "3xjetstream/always", "set", 200, 64, "1.7"},
 	} {
 		at := slices.IndexFunc(pairs, func(p pair) bool { return p.ours == tt.ours && p.theirs == tt.theirs })
-		if got := pairs[at].aim(tt.operation, tt.bytes, tt.connections); got != tt.want {
+		if got := pairs[at].targetRatio(tt.operation, tt.bytes, tt.connections); got != tt.want {
 			t.Errorf("%s against %s, %s at %d: got %v, want %v", tt.ours, tt.theirs, tt.operation, tt.connections, got, tt.want)
 		}
 	}

@@ -52,7 +52,7 @@ type deployPart struct {
 }
 
 // A kill is the interval between sending SIGKILL to a leader and its exit.
-type kill struct{ sent, exited time.Time }
+type kill struct{ signaledAt, exitedAt time.Time }
 
 // runDeploy checks that running jobs survive restarts of the server t, and reports what became of them. names selects
 // the parts: "rolling" restarts a cluster node by node, "single" restarts a single server, and "kill" kills a cluster's
@@ -237,7 +237,7 @@ func countOutcomes(jobs []fleetJob, kills []kill) (o deployOutcome) {
 		if j.reconnected {
 			o.reconnected++
 		}
-		o.longestWait = max(o.longestWait, j.runs[0].received.Sub(j.sent))
+		o.longestWait = max(o.longestWait, j.runs[0].receivedAt.Sub(j.sent))
 
 		o.addRepeats(j.runs, kills)
 	}
@@ -263,8 +263,8 @@ func (o *deployOutcome) addRepeats(runs []jobRun, kills []kill) {
 // leaseAge returns the age of run's lease at the last kill before the job's next run. killed is false if there was no kill between them.
 func leaseAge(run, next jobRun, kills []kill) (age time.Duration, killed bool) {
 	for _, k := range kills {
-		if k.exited.After(run.asked) && k.sent.Before(next.received) {
-			age, killed = max(0, k.sent.Sub(run.received)), true
+		if k.exitedAt.After(run.requestedAt) && k.signaledAt.Before(next.receivedAt) {
+			age, killed = max(0, k.signaledAt.Sub(run.receivedAt)), true
 		}
 	}
 	return age, killed

@@ -28,7 +28,7 @@ func TestJudge(t *testing.T) {
 		job := fleetJob{stored: tt.stored}
 		for _, ms := range tt.runs {
 			job.runs = append(job.runs, jobRun{at(ms - 50), at(ms)})
-			job.sent = job.runs[0].received
+			job.sent = job.runs[0].receivedAt
 		}
 		if got := countOutcomes([]fleetJob{job}, kills); !reflect.DeepEqual(got, tt.want) {
 			t.Errorf("%s: got %+v, want %+v", tt.name, got, tt.want)

@@ -45,7 +45,7 @@ type fleetJob struct {
 }
 
 // A jobRun is one delivery: when its get was sent, and when the response arrived.
-type jobRun struct{ asked, received time.Time }
+type jobRun struct{ requestedAt, receivedAt time.Time }
 
 // startFleet starts one producer and o.workers workers, which reconnect to the next of the servers after an error. The
 // caller must end them with the fleet's stop. To let the queue drain first, call stopProducing.
@@ -122,25 +122,25 @@ func (f *fleet) addJobIfNeeded() (id int, ok bool) {
 // work leases, runs and acks jobs until ctx is canceled or a job is corrupt. It takes f.mu to record each run.
 func (f *fleet) work(ctx context.Context, worker int) {
 	c := &client.Roaming{Addresses: f.addresses, Next: worker}
-	msg := newMessage(200)
+	expected := newMessage(200)
 	defer c.Disconnect()
 	random := rand.New(rand.NewPCG(1, uint64(worker)))
 
 	var generation int64
 	for ctx.Err() == nil {
 		// The generation changes after each round of restarts. Reconnect then, as a redeployed worker would.
-		if now := f.generation.Load(); now != generation {
-			generation = now
+		if current := f.generation.Load(); current != generation {
+			generation = current
 			c.Disconnect()
 		}
 
-		asked := time.Now()
+		requestedAt := time.Now()
 		job, ok := f.leaseJob(ctx, c)
 		if !ok {
 			continue
 		}
 
-		id, first, err := f.recordRun(msg, job, asked)
+		id, isFirstRun, err := f.recordRun(expected, job, requestedAt)
 		if err != nil {
 			return
 		}
@@ -151,7 +151,7 @@ func (f *fleet) work(ctx context.Context, worker int) {
 
 		// Ack retries until some node responds.
 		reconnected := c.Ack(ctx, []byte(fleetQueue), job.Receipt)
-		f.recordAck(id, first, reconnected)
+		f.recordAck(id, isFirstRun, reconnected)
 	}
 }
 
@@ -171,19 +171,19 @@ func (f *fleet) jobDuration(random *rand.Rand) time.Duration {
 }
 
 // recordAck records the end of a run. Only a job's first run makes room for the producer's next job.
-func (f *fleet) recordAck(id int64, first, reconnected bool) {
+func (f *fleet) recordAck(id int64, isFirstRun, reconnected bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	j := &f.jobs[id]
 	j.reconnected = j.reconnected || reconnected
-	if first && j.stored {
+	if isFirstRun && j.stored {
 		f.pending--
 	}
 }
 
 // recordRun verifies and records a delivery. It returns the job's number, and whether this is its first run.
-func (f *fleet) recordRun(msg *message, job client.Leased, asked time.Time) (id int64, first bool, err error) {
-	id, err = msg.verify(job.Body, job.Flags)
+func (f *fleet) recordRun(expected *message, job client.Leased, requestedAt time.Time) (id int64, isFirstRun bool, err error) {
+	id, err = expected.verify(job.Body, job.Flags)
 	f.locked(func() {
 		if err == nil && id >= int64(len(f.jobs)) {
 			err = fmt.Errorf("job %d was never enqueued", id)
@@ -192,8 +192,8 @@ func (f *fleet) recordRun(msg *message, job client.Leased, asked time.Time) (id 
 			f.corrupt = err
 			return
 		}
-		first = len(f.jobs[id].runs) == 0
-		f.jobs[id].runs = append(f.jobs[id].runs, jobRun{asked, time.Now()})
+		isFirstRun = len(f.jobs[id].runs) == 0
+		f.jobs[id].runs = append(f.jobs[id].runs, jobRun{requestedAt, time.Now()})
 	})
-	return id, first, err
+	return id, isFirstRun, err
 }

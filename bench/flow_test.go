@@ -34,7 +34,7 @@ func TestFlowTailTable(t *testing.T) {
 		return o
 	}
 	e := &env{}
-	all := []target{{name: "q", isQserver: true}, {name: beforeName + "q", isQserver: true}}
+	all := []target{{name: "q", isQserver: true}, {name: beforePrefix + "q", isQserver: true}}
 	loops := []runsByRate{{"450": {round(1), round(1), round(6)}}, {"450": {round(2), round(2), round(2)}}}
 	(&flowRun{rateSpecs: []string{"450"}}).addP99Table(e, "", e.pairUp(all), loops)
 	want := "[450 end to end q 1.00 ms (1.00 ms..6.00 ms) before: q 0.50 (0.50..3.00)]"

@@ -295,13 +295,13 @@ func (g *growPoint) reportAndVerify(ctx context.Context, t *table, axis growAxis
 
 // verifyRemaining drains and verifies the messages that are left. If they exceed drainLimit, it only checks their count.
 func (g *growPoint) verifyRemaining(ctx context.Context, drainLimit int64) error {
-	left := g.totalSent() - g.seen.received()
-	if left > drainLimit {
-		return g.checkCount(ctx, left)
+	undelivered := g.totalSent() - g.seen.received()
+	if undelivered > drainLimit {
+		return g.checkCount(ctx, undelivered)
 	}
 
 	if other := g.sessions[len(g.sessions)-1]; other.taken > 0 { // It still holds its message.
-		if err := errors.Join(g.checkCount(ctx, left+1), other.ack(other.currentKey)); err != nil {
+		if err := errors.Join(g.checkCount(ctx, undelivered+1), other.ack(other.currentKey)); err != nil {
 			return err
 		}
 	}

@@ -38,7 +38,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 	}
 
 	w := &idleWatch{e: e, server: s, table: t, connections: n, emptyRSS: empty.RSS}
-	if err := w.measure(ctx, noConnections, noTarget); err != nil {
+	if err := w.measure(ctx, noConnections, noGoal); err != nil {
 		return err
 	}
 
@@ -48,7 +48,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		return err
 	}
 	defer l.close()
-	if err := l.getNothingOnEach(); err != nil {
+	if err := l.warmUpWithEmptyGets(); err != nil {
 		return err
 	}
 
@@ -62,8 +62,8 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 	return w.measureWaiting(ctx, l)
 }
 
-// getNothingOnEach uses each session once, for a get that must find no message.
-func (l *load) getNothingOnEach() error {
+// warmUpWithEmptyGets uses each session once, for a get that must find no message.
+func (l *load) warmUpWithEmptyGets() error {
 	for _, session := range l.sessions {
 		if body, _, err := session.Get(session.key(0), l.minGetTimeout); err != nil || body != nil {
 			return errors.Join(err, errors.New("an empty server has a message"))
@@ -85,7 +85,7 @@ type idleWatch struct {
 }
 
 // measure lets the server settle, and then adds a row with its CPU and memory usage. connectionState is noConnections
-// or a description such as "10,000 idle". memoryTarget is the goal to print beside qserver's result, or noTarget.
+// or a description such as "10,000 idle". memoryTarget is the goal to print beside qserver's result, or noGoal.
 func (w *idleWatch) measure(ctx context.Context, connectionState string, memoryTarget any) error {
 	s := w.server
 	if err := sleep(ctx, w.e.warmUpTime); err != nil {
@@ -105,7 +105,7 @@ func (w *idleWatch) measure(ctx context.Context, connectionState string, memoryT
 		bytesPerConnection = count(m.RSS-w.emptyRSS) / count(w.connections)
 	}
 	if !s.isQserver {
-		memoryTarget = noTarget
+		memoryTarget = noGoal
 	}
 	w.table.row(s.name, connectionState, m.RSS, m.Anon, bytesPerConnection, cpu, memoryTarget)
 	return nil

@@ -40,10 +40,10 @@ most a second in every -frame. The rate goes up by -ramp from step to step, the 
 		fs.DurationVar(&j.wait, "wait", 500*time.Millisecond, "how long a worker's get waits")
 		positiveVar(fs, &j.ramp, "ramp", 100, "jobs a second of the first step, and the increase with each further step")
 		positiveVar(fs, &j.maxRate, "most", 2000, "jobs a second where the ramp ends")
-		fs.DurationVar(&j.frame, "frame", 10*time.Second, "length of a frame")
+		fs.DurationVar(&j.frameLength, "frame", 10*time.Second, "length of a frame")
 
 		return func(ctx context.Context, e *env) error {
-			if j.frame <= 0 || j.frame > e.window {
+			if j.frameLength <= 0 || j.frameLength > e.window {
 				return errors.New("-frame must be above 0, and not above -seconds")
 			}
 
@@ -71,7 +71,7 @@ most a second in every -frame. The rate goes up by -ramp from step to step, the 
 type jobsRun struct {
 	workforces          []workforce // by number of workers
 	url                 string
-	wait, frame         time.Duration
+	wait, frameLength   time.Duration
 	cost, ramp, maxRate int
 	steps               *table
 }
@@ -85,30 +85,30 @@ func (w workforce) String() string { return fmt.Sprintf("%d/%d", w.processes, w.
 // run finds how many workers each rate of jobs needs, for each server, kind of job and number of cores. It raises the
 // rate in steps, and reports the fewest processes and threads that keep up with each, and the highest rate reached.
 func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) error {
-	all, err := e.targets(isQueue)
+	targets, err := e.targets(isQueue)
 	if err != nil {
 		return err
 	}
 
-	fewest := e.table("fewest workers that pass, processes/threads", "server", "kind", "cores", "jobs a second", "workers")
-	highest := e.table("highest rate passed", "server", "kind", "cores", "jobs a second")
+	fewestWorkersTable := e.table("fewest workers that pass, processes/threads", "server", "kind", "cores", "jobs a second", "workers")
+	highestRateTable := e.table("highest rate passed", "server", "kind", "cores", "jobs a second")
 	j.steps = e.table("steps: latency until a job starts, and of the job", "server", "kind", "cores", "jobs a second", "processes/threads", "L = λW",
 		"start p50", "start p99", "job p50", "job p99", "worst frame's p99", "passed")
 
-	for _, t := range all {
+	for _, t := range targets {
 		for _, kind := range kinds {
 			ioTime, cpuTime, err := j.timeJob(ctx, kind)
 			if err != nil {
 				return err
 			}
 
-			for _, n := range cores {
-				step := jobsStep{jobsRun: j, kind: kind, cores: n, jobTime: ioTime + cpuTime, cpuTime: cpuTime}
-				passedRate, err := step.rampUp(ctx, e, t, fewest)
+			for _, coreCount := range cores {
+				step := jobsStep{jobsRun: j, kind: kind, cores: coreCount, jobTime: ioTime + cpuTime, cpuTime: cpuTime}
+				passedRate, err := step.rampUp(ctx, e, t, fewestWorkersTable)
 				if err != nil {
 					return err
 				}
-				highest.row(t.name, kind, count(n), rate(passedRate))
+				highestRateTable.row(t.name, kind, count(coreCount), rate(passedRate))
 			}
 		}
 	}
@@ -220,10 +220,10 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 func (j *jobsStep) newLoop(ctx context.Context, e *env, l *load) *openLoop {
 	loop := l.newOpenLoop(e, takeOptions{mode: "wait", wait: j.wait}, float64(j.perSecond))
 	loop.warmUpTime += 2 * j.jobTime
-	loop.frame = j.frame
+	loop.frameLength = j.frameLength
 	loop.drainTimeout = startLimit + 4*j.jobTime
-	for range loop.window / loop.frame {
-		loop.frames = append(loop.frames, newLatencies())
+	for range loop.window / loop.frameLength {
+		loop.latencyByFrame = append(loop.latencyByFrame, newLatencies())
 	}
 
 	loop.doJob = j.newHandler(ctx)
@@ -232,27 +232,27 @@ func (j *jobsStep) newLoop(ctx context.Context, e *env, l *load) *openLoop {
 
 // runCheckingFrames runs the loop beside checkFrames, so that the first frame that fails stops the producers. It returns
 // the result of checkFrames even with an error.
-func (o *openLoop) runCheckingFrames(ctx context.Context) (worst time.Duration, err error) {
-	var judging sync.WaitGroup
-	judged, cancel := context.WithCancel(ctx)
+func (o *openLoop) runCheckingFrames(ctx context.Context) (worstP99 time.Duration, err error) {
+	var checker sync.WaitGroup
+	checkCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	judging.Go(func() { worst = o.checkFrames(judged) })
+	checker.Go(func() { worstP99 = o.checkFrames(checkCtx) })
 	if err = o.run(ctx); err != nil {
 		cancel()
 	}
-	judging.Wait()
-	return worst, err
+	checker.Wait()
+	return worstP99, err
 }
 
 // addRow adds the step's outcome to j.steps. worst is the highest p99 of its frames.
-func (j *jobsStep) addRow(s *server, loop *openLoop, worst time.Duration, passed bool) {
+func (j *jobsStep) addRow(s *server, loop *openLoop, worstP99 time.Duration, passed bool) {
 	verdict := "no"
 	if passed {
 		verdict = "yes"
 	}
 	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()),
 		duration(loop.startLatency.percentile(50)), duration(loop.startLatency.percentile(99)),
-		duration(loop.jobDuration.percentile(50)), duration(loop.jobDuration.percentile(99)), duration(worst), verdict)
+		duration(loop.jobDuration.percentile(50)), duration(loop.jobDuration.percentile(99)), duration(worstP99), verdict)
 }
 
 // newHandler returns the function that runs a job. To compute, a worker needs its process's interpreter lock and a core.
@@ -274,9 +274,9 @@ func (j *jobsStep) newHandler(ctx context.Context) func(worker int) error {
 
 // checkFrames checks each frame once its jobs should have started, and stops the loop at the first that exceeds startLimit.
 // It returns the highest p99 of the checked frames, or maxLatency if ctx is canceled.
-func (o *openLoop) checkFrames(ctx context.Context) (worst time.Duration) {
-	each := o.messagesIn(o.frame)
-	for i, frame := range o.frames {
+func (o *openLoop) checkFrames(ctx context.Context) (worstP99 time.Duration) {
+	each := o.messagesIn(o.frameLength)
+	for i, frame := range o.latencyByFrame {
 		end := o.due(o.messagesIn(o.warmUpTime) + int64(i+1)*each)
 		if sleep(ctx, time.Until(end)+startLimit+100*time.Millisecond) != nil {
 			return maxLatency
@@ -284,11 +284,11 @@ func (o *openLoop) checkFrames(ctx context.Context) (worst time.Duration) {
 		for missing := each - frame.count(); missing > 0; missing-- {
 			frame.add(maxLatency) // This job has not started yet.
 		}
-		worst = max(worst, frame.percentile(99))
-		if worst > startLimit {
+		worstP99 = max(worstP99, frame.percentile(99))
+		if worstP99 > startLimit {
 			o.stopProducers.Store(true)
 			break
 		}
 	}
-	return worst
+	return worstP99
 }

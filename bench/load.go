@@ -218,7 +218,7 @@ func (l *load) drainAndCheck(ctx context.Context) error {
 	}
 
 	// If each session has kept overwriting one key of a cache, drain has left that key behind.
-	if l.overwrites {
+	if l.overwritesOneKey {
 		for _, s := range l.sessions {
 			if _, err := s.Delete(s.key(s.sent)); err != nil {
 				return err

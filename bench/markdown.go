@@ -91,7 +91,7 @@ func (r *report) publishedTables() (all []*table) {
 		if r.published != nil && !slices.Contains(r.published, i+1) {
 			continue
 		}
-		if last := len(all) - 1; last >= 0 && all[last].ofShapes() && t.ofShapes() && len(all[last].Rows) == len(t.Rows) {
+		if last := len(all) - 1; last >= 0 && all[last].isShapeTable() && t.isShapeTable() && len(all[last].Rows) == len(t.Rows) {
 			all[last] = all[last].joined(t)
 		} else {
 			all = append(all, t)
@@ -99,16 +99,16 @@ func (r *report) publishedTables() (all []*table) {
 	}
 	for i, t := range all {
 		if slices.Equal(t.Columns, rateColumns) || slices.Equal(t.Columns, cpuColumns) {
-			t = t.byServer()
+			t = t.pivotByServer()
 		}
-		all[i] = t.narrowed()
+		all[i] = t.withPublishedColumns()
 	}
 	return all
 }
 
-// narrowed returns a copy of t for publication in Markdown. It drops the columns that are listed in unpublished, and
+// withPublishedColumns returns a copy of t for publication in Markdown. It drops the columns that are listed in unpublished, and
 // renames those that are listed in headings.
-func (t *table) narrowed() *table {
+func (t *table) withPublishedColumns() *table {
 	var constants []string
 	narrow := &table{Name: t.Name, Rows: make([][]any, len(t.Rows))}
 	for at, column := range t.Columns {
@@ -151,9 +151,9 @@ func (t *table) distinct(column int) (texts []string) {
 	return texts
 }
 
-// byServer pivots a table that has one measurement per row. The result has a row for each server, and a column for each
+// pivotByServer pivots a table that has one measurement per row. The result has a row for each server, and a column for each
 // workload, such as "set, 8 connections".
-func (t *table) byServer() *table {
+func (t *table) pivotByServer() *table {
 	pivot := &table{Name: t.Name, Columns: []string{"server"}}
 	servers := t.distinct(serverColumn)
 	for _, name := range servers {
@@ -169,7 +169,7 @@ func (t *table) byServer() *table {
 	return pivot
 }
 
-// These index rateColumns and cpuColumns, one of which a table must have for byServer.
+// These index rateColumns and cpuColumns, one of which a table must have for pivotByServer.
 const (
 	operationColumn = iota
 	bytesColumn
@@ -204,7 +204,7 @@ func (t *table) ensureColumn(heading string) int {
 	return slices.Index(t.Columns, heading)
 }
 
-func (t *table) ofShapes() bool {
+func (t *table) isShapeTable() bool {
 	return len(t.Columns) > len(shapeColumns) && slices.Equal(t.Columns[:len(shapeColumns)], shapeColumns)
 }
 

@@ -72,7 +72,7 @@ func (l *load) noreplyRound(ctx context.Context, n int64) (setRate, takeRate rat
 	setRate = rateSince(setStart, n)
 
 	// If the sets have only overwritten one key of a cache, store n separate messages for the drain.
-	if l.overwrites {
+	if l.overwritesOneKey {
 		if err := s.fill(n); err != nil {
 			return 0, 0, err
 		}

@@ -20,23 +20,23 @@ type openLoop struct {
 	takeOptions
 	perSecond          float64
 	warmUpTime, window time.Duration
-	frame              time.Duration          // length of the window's separately measured intervals; 0 for none
+	frameLength        time.Duration          // length of the window's separately measured intervals; 0 for none
 	doJob              func(worker int) error // what is done with a message before it is acked
 	drainTimeout       time.Duration          // how long consumers may continue after the last enqueue
 
-	begin         time.Time
-	setLatency    *latencies    // from the intended time until the set was acknowledged
-	startLatency  *latencies    // from the intended time until a consumer started the job
-	frames        []*latencies  // the same, by frame
-	jobDuration   *latencies    // from the start of a job until its end
-	completed     atomic.Int64  // messages that were finished within the window
-	gets          atomic.Int64  // all gets so far
-	getsInWindow  atomic.Int64  // gets within the window; set by watch
-	cpuTime       time.Duration // of all nodes within the window, 0 if it is not known
-	cpu           any           // the server's share of a core within the window, nil if it is not known
-	cutoff        atomic.Int64  // the first message that was not due at endWindow; 0 until then
-	stopProducers atomic.Bool   // tells the producers to stop
-	stopConsumers atomic.Bool   // tells the consumers to stop
+	startTime      time.Time
+	setLatency     *latencies    // from the intended time until the set was acknowledged
+	startLatency   *latencies    // from the intended time until a consumer started the job
+	latencyByFrame []*latencies  // the same, by frame
+	jobDuration    *latencies    // from the start of a job until its end
+	completed      atomic.Int64  // messages that were finished within the window
+	gets           atomic.Int64  // all gets so far
+	getsInWindow   atomic.Int64  // gets within the window; set by watch
+	cpuTime        time.Duration // of all nodes within the window, 0 if it is not known
+	cpu            any           // the server's share of a core within the window, nil if it is not known
+	cutoff         atomic.Int64  // the first message that was not due at endWindow; 0 until then
+	stopProducers  atomic.Bool   // tells the producers to stop
+	stopConsumers  atomic.Bool   // tells the consumers to stop
 }
 
 // takeOptions configures how consumers get messages.
@@ -57,7 +57,7 @@ func (l *load) newOpenLoop(e *env, how takeOptions, perSecond float64) *openLoop
 		window:       e.window,
 		doJob:        func(int) error { return nil },
 		drainTimeout: 5 * time.Second,
-		begin:        time.Now().Add(20 * time.Millisecond),
+		startTime:    time.Now().Add(20 * time.Millisecond),
 		setLatency:   newLatencies(),
 		startLatency: newLatencies(),
 		jobDuration:  newLatencies(),
@@ -66,7 +66,7 @@ func (l *load) newOpenLoop(e *env, how takeOptions, perSecond float64) *openLoop
 
 // due is the intended time of a message.
 func (o *openLoop) due(id int64) time.Time {
-	return o.begin.Add(time.Duration(float64(id) / o.perSecond * float64(time.Second)))
+	return o.startTime.Add(time.Duration(float64(id) / o.perSecond * float64(time.Second)))
 }
 
 // isMeasured reports whether a message is due after the warm-up, and is therefore measured.
@@ -76,7 +76,7 @@ func (o *openLoop) isMeasured(id int64) bool { return id >= o.messagesIn(o.warmU
 func (o *openLoop) messagesIn(d time.Duration) int64 { return int64(d.Seconds() * o.perSecond) }
 
 // endWindow ends the window early. Unlike with stopProducers, overdue messages are still stored, so a stall at the end is measured.
-func (o *openLoop) endWindow() { o.cutoff.Store(o.messagesIn(time.Since(o.begin)) + 1) }
+func (o *openLoop) endWindow() { o.cutoff.Store(o.messagesIn(time.Since(o.startTime)) + 1) }
 
 // run delivers all messages and checks them.
 func (o *openLoop) run(ctx context.Context) error {
@@ -176,7 +176,7 @@ func paced(ctx context.Context, first time.Time, period time.Duration, do func()
 
 // recordJob records the throughput and latencies of message id, whose job ran from began to ended.
 func (o *openLoop) recordJob(id int64, began, ended time.Time) {
-	if at := ended.Sub(o.begin) - o.warmUpTime; at >= 0 && at < o.window {
+	if at := ended.Sub(o.startTime) - o.warmUpTime; at >= 0 && at < o.window {
 		o.completed.Add(1)
 	}
 	if !o.isMeasured(id) {
@@ -185,27 +185,27 @@ func (o *openLoop) recordJob(id int64, began, ended time.Time) {
 	late := began.Sub(o.due(id))
 	o.startLatency.add(late)
 	o.jobDuration.add(ended.Sub(began))
-	if o.frame > 0 {
-		if at := int((id - o.messagesIn(o.warmUpTime)) / max(o.messagesIn(o.frame), 1)); at < len(o.frames) {
-			o.frames[at].add(late)
+	if o.frameLength > 0 {
+		if at := int((id - o.messagesIn(o.warmUpTime)) / max(o.messagesIn(o.frameLength), 1)); at < len(o.latencyByFrame) {
+			o.latencyByFrame[at].add(late)
 		}
 	}
 }
 
 // watch measures the servers' CPU time and the number of gets during the window. It blocks until the window ends.
 func (o *openLoop) watch(ctx context.Context) {
-	look := func(at time.Duration) (cpu time.Duration, asked int64, err error) {
-		err = sleep(ctx, time.Until(o.begin.Add(at)))
+	waitAndSample := func(offset time.Duration) (cpu time.Duration, gets int64, err error) {
+		err = sleep(ctx, time.Until(o.startTime.Add(offset)))
 		if err == nil && o.proc != nil {
 			cpu, err = o.totalCPU()
 		}
 		return cpu, o.gets.Load(), err
 	}
-	before, asked, err := look(o.warmUpTime)
-	after, asked2, err2 := look(o.warmUpTime + o.window)
-	o.getsInWindow.Store(asked2 - asked)
-	if errors.Join(err, err2) == nil && o.proc != nil {
-		o.cpuTime = after - before
+	cpuBefore, getsBefore, beforeErr := waitAndSample(o.warmUpTime)
+	cpuAfter, getsAfter, afterErr := waitAndSample(o.warmUpTime + o.window)
+	o.getsInWindow.Store(getsAfter - getsBefore)
+	if errors.Join(beforeErr, afterErr) == nil && o.proc != nil {
+		o.cpuTime = cpuAfter - cpuBefore
 		o.cpu = share(o.cpuTime.Seconds() / o.window.Seconds())
 	}
 }

@@ -178,7 +178,7 @@ func (s *server) measurePayload(ctx context.Context, msg *message, rounds int, i
 	defer l.close()
 
 	// Even a cache must store each message under a new key, so that it can be verified.
-	l.overwrites = false
+	l.overwritesOneKey = false
 	best, err := l.sessions[0].fastestCommands(rounds)
 	if err != nil {
 		return r, err

@@ -31,22 +31,22 @@ type pipelineRun struct{ n, connections, batch, bytes int }
 // run compares how fast the servers fill and drain one queue of p.n messages, when the clients pipeline p.batch
 // commands per round trip.
 func (p *pipelineRun) run(ctx context.Context, e *env) error {
-	all, err := e.targets(func(t target) bool { return t.protocol != "memcached" && t.can("take") })
+	servers, err := e.targets(func(t target) bool { return t.protocol != "memcached" && t.can("take") })
 	if err != nil {
 		return err
 	}
 
 	// Collect the rates of both phases, by server and round.
-	fills, drains := make([][]rate, len(all)), make([][]rate, len(all))
+	fillRates, drainRates := make([][]rate, len(servers)), make([][]rate, len(servers))
 	o := loadOptions{layout: oneQueue, queue: "bench", msg: newMessage(p.bytes)}
-	err = e.withLoads(ctx, all, p.connections, o, func(loads []*load) error {
+	err = e.withLoads(ctx, servers, p.connections, o, func(loads []*load) error {
 		return inRounds(e.rounds, loads, func(i int, l *load) error {
 			fillRate, drainRate, err := p.measureRound(ctx, l)
 			if err != nil {
 				return err
 			}
-			fills[i] = append(fills[i], fillRate)
-			drains[i] = append(drains[i], drainRate)
+			fillRates[i] = append(fillRates[i], fillRate)
+			drainRates[i] = append(drainRates[i], drainRate)
 			return nil
 		})
 	})
@@ -54,9 +54,9 @@ func (p *pipelineRun) run(ctx context.Context, e *env) error {
 		return err
 	}
 
-	table := e.newComparison(all, fmt.Sprintf("%s messages in batches of %d", count(p.n), p.batch))
-	table.add("fill", p.bytes, p.connections, fills)
-	table.add("drain", p.bytes, p.connections, drains)
+	table := e.newComparison(servers, fmt.Sprintf("%s messages in batches of %d", count(p.n), p.batch))
+	table.add("fill", p.bytes, p.connections, fillRates)
+	table.add("drain", p.bytes, p.connections, drainRates)
 	table.summary(e)
 	return nil
 }

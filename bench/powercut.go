@@ -31,8 +31,8 @@ order of a group or the last version of a key, or if the control, qserver/never,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var parts []string
 		var parallel int
-		parsedVar(fs, &parts, "parts", strings.Join(cutPartNames, ","), "when to cut; crowd is no default, because it needs a fast disk and idle cores",
-			listOf(oneOf(append(slices.Clone(cutPartNames), "crowd")...)))
+		parsedVar(fs, &parts, "parts", strings.Join(cutWorkloadNames, ","), "when to cut; crowd is no default, because it needs a fast disk and idle cores",
+			listOf(oneOf(append(slices.Clone(cutWorkloadNames), "crowd")...)))
 		positiveVar(fs, &parallel, "parallel", 8, "cuts that run at the same time")
 		seed := fs.Uint64("seed", 0, "determines the moments of the cuts; random if 0")
 		return func(ctx context.Context, e *env) error {
@@ -58,20 +58,20 @@ const extraCuts = 20
 // A cutCase is one server with one kind of cut, and the sum of its outcomes.
 type cutCase struct {
 	target
-	part string
+	workload string
 
 	tally.Counts
-	groups      groupCounts
-	cuts, lossy int
-	inside      int     // cuts that interrupted the part's activity
-	failures    []error // of restarts, and of the part's check
+	groupCounts        groupCounts
+	cuts, cutsWithLoss int
+	cutsDuringActivity int     // cuts that interrupted the part's activity
+	failures           []error // of restarts, and of the part's check
 }
 
-func (c *cutCase) String() string { return c.name + ", " + c.part }
+func (c *cutCase) String() string { return c.name + ", " + c.workload }
 
-func (c *cutCase) hasActivity() bool { return cutParts[c.part].hasActivity }
+func (c *cutCase) hasActivity() bool { return cutWorkloads[c.workload].hasActivity }
 
-func (c *cutCase) hasGroups() bool { return c.isQserver && !cutParts[c.part].oldFormat }
+func (c *cutCase) hasGroups() bool { return c.isQserver && !cutWorkloads[c.workload].oldFormat }
 
 // fsyncs reports whether t is a qserver that guarantees to keep every acknowledged enqueue.
 func fsyncs(t target) bool {
@@ -83,9 +83,9 @@ func (c *cutCase) inconclusive() error {
 	switch {
 	case c.name == cutControl && c.Lost == 0:
 		return errors.New("the control lost nothing, so the cuts do not discard unsynced writes")
-	case c.hasActivity() && c.inside == 0:
+	case c.hasActivity() && c.cutsDuringActivity == 0:
 		return errors.New("no cut fell inside the activity")
-	case c.hasGroups() && fsyncs(c.target) && c.Acknowledged > 0 && min(c.groups.ordered, c.groups.keyChanges) == 0:
+	case c.hasGroups() && fsyncs(c.target) && c.Acknowledged > 0 && min(c.groupCounts.ordered, c.groupCounts.keyChanges) == 0:
 		return errors.New("the server acknowledged messages, but no ordered ones or no job keys")
 	}
 	return nil
@@ -100,7 +100,7 @@ func (c *cutCase) verdict() error {
 	if c.Corrupt > 0 || (c.Lost > 0 && fsyncs(c.target)) {
 		err = errors.Join(err, fmt.Errorf("%d acknowledged messages are lost, and %d delivered ones are corrupt", c.Lost, c.Corrupt))
 	}
-	if g := c.groups; g.misordered+g.wrongKeys > 0 && fsyncs(c.target) {
+	if g := c.groupCounts; g.misordered+g.wrongKeys > 0 && fsyncs(c.target) {
 		err = errors.Join(err, fmt.Errorf("%d deliveries are out of order, and %d job keys are wrong", g.misordered, g.wrongKeys))
 	}
 	if err != nil {
@@ -119,13 +119,13 @@ func cutCases(all []target, parts []string) (cases []*cutCase, err error) {
 	for i, t := range all {
 		for _, part := range parts {
 			if i == subject || part == "load" {
-				cases = append(cases, &cutCase{target: t, part: part})
+				cases = append(cases, &cutCase{target: t, workload: part})
 			}
 		}
 	}
 	if !slices.ContainsFunc(cases, func(c *cutCase) bool { return c.name == cutControl }) {
 		control, _ := parseServer(cutControl)
-		cases = append(cases, &cutCase{target: control, part: "load"})
+		cases = append(cases, &cutCase{target: control, workload: "load"})
 	}
 	return cases, nil
 }
@@ -135,12 +135,12 @@ var natsWithoutSyncInterval = regexp.MustCompile(`v2\.\d\.`)
 // runPowercut simulates power cuts, and reports how many acknowledged messages each server loses. parts names what the
 // servers are doing at the cut, such as "checkpoint". A case is one server with one part, and up to parallel cases are
 // cut at once. It fails if a qserver breaks its guarantees, or if its cuts prove nothing.
-func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed uint64) error {
+func runPowercut(ctx context.Context, e *env, workloads []string, parallel int, seed uint64) error {
 	all, err := e.targets(e.canCutPower)
 	if err != nil {
 		return err
 	}
-	cases, err := cutCases(all, parts)
+	cases, err := cutCases(all, workloads)
 	if err != nil {
 		return err
 	}
@@ -224,12 +224,12 @@ func reportCuts(e *env, cases []*cutCase) {
 		// inside counts the cuts that interrupted the intended activity, such as a checkpoint. A nil cell stays empty.
 		var inside, oldest any
 		if c.hasActivity() {
-			inside = count(c.inside)
+			inside = count(c.cutsDuringActivity)
 		}
 		if c.Lost > 0 {
 			oldest = duration(c.OldestLoss)
 		}
-		table.row(c.name, c.part, count(c.cuts), inside, count(c.Acknowledged), count(c.Lost), count(c.lossy), oldest,
+		table.row(c.name, c.workload, count(c.cuts), inside, count(c.Acknowledged), count(c.Lost), count(c.cutsWithLoss), oldest,
 			count(c.Corrupt), count(len(c.failures)))
 
 		// A failed recovery of qserver fails the whole run. That of another server only gets a note.
@@ -242,8 +242,8 @@ func reportCuts(e *env, cases []*cutCase) {
 	groupTable := e.table("Ordered groups and job keys after the same cuts", "server", "part", "ordered deliveries", "out of order", "key changes", "wrong keys")
 	for _, c := range cases {
 		if c.hasGroups() {
-			g := c.groups
-			groupTable.row(c.name, c.part, count(g.ordered), count(g.misordered), count(g.keyChanges), count(g.wrongKeys))
+			g := c.groupCounts
+			groupTable.row(c.name, c.workload, count(g.ordered), count(g.misordered), count(g.keyChanges), count(g.wrongKeys))
 		}
 	}
 }

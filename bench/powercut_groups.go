@@ -35,7 +35,7 @@ func (c *groupCounts) add(other groupCounts) {
 }
 
 // tenantKey puts every second message into a group without a limit, if the load has groups.
-func (r *cutRun) tenantKey(_, n int) []byte {
+func (r *powerCutRun) tenantKey(_, n int) []byte {
 	if !r.hasGroups || n%2 == 0 {
 		return []byte(cutQueue)
 	}
@@ -44,7 +44,7 @@ func (r *cutRun) tenantKey(_, n int) []byte {
 
 // orderedProducer returns a function that enqueues two messages into random ordered groups. Only one goroutine may call
 // that function, because r.order has no lock.
-func (r *cutRun) orderedProducer() func(client.Conn) error {
+func (r *powerCutRun) orderedProducer() func(client.Conn) error {
 	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
 	return func(c client.Conn) error {
 		return r.enqueue(c, 2, func(_, n int) []byte {
@@ -60,7 +60,7 @@ func jobKey(k int) []byte { return fmt.Appendf(nil, "%s/key=%d", keyedQueue, k) 
 // keyProducer returns a function that sets or cancels a random job key. Only one goroutine may call that function,
 // because r.expectedKeys and r.groups have no lock. A set updates the job in place if it names the same group, and
 // otherwise replaces the job.
-func (r *cutRun) keyProducer() func(client.Conn) error {
+func (r *powerCutRun) keyProducer() func(client.Conn) error {
 	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
 	version := 0 // The first set has version 1, because 0 is tally.Canceled.
 	return func(c client.Conn) error {
@@ -85,7 +85,7 @@ func (r *cutRun) keyProducer() func(client.Conn) error {
 		}
 
 		expected.Confirm()
-		r.groups.keyChanges++
+		r.groupCounts.keyChanges++
 		return nil
 	}
 }
@@ -93,7 +93,7 @@ func (r *cutRun) keyProducer() func(client.Conn) error {
 // checkKeys verifies after a power cut that each job key has the right job. Every set of a key has put a new version
 // number in the body. It looks up each key, drains keyedQueue to read the versions, and counts the keys that are wrong
 // in r.groups.wrongKeys. The load must have stopped.
-func (r *cutRun) checkKeys(ctx context.Context) error {
+func (r *powerCutRun) checkKeys(ctx context.Context) error {
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
@@ -115,7 +115,7 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 		versionsAllowed := r.expectedKeys[k].Allows(versions)
 		existsByDrain := len(versions) > 0
 		if !versionsAllowed || existsByLookup[k] != existsByDrain {
-			r.groups.wrongKeys++
+			r.groupCounts.wrongKeys++
 		}
 	}
 	return nil
@@ -134,11 +134,11 @@ func lookUpJobKeys(c client.Conn) (found [numJobKeys]bool, err error) {
 }
 
 // drainKeyVersions returns the versions that the server delivers for each key. It counts a malformed body as a wrong key.
-func (r *cutRun) drainKeyVersions(ctx context.Context) (waiting [numJobKeys][]int, err error) {
+func (r *powerCutRun) drainKeyVersions(ctx context.Context) (waiting [numJobKeys][]int, err error) {
 	err = r.drain(ctx, keyedQueue, func(body []byte) {
 		var k, version int
 		if _, err := fmt.Sscanf(string(body), keyedBodyFormat, &k, &version); err != nil || k < 0 || k >= numJobKeys {
-			r.groups.wrongKeys++
+			r.groupCounts.wrongKeys++
 			return
 		}
 		waiting[k] = append(waiting[k], version)

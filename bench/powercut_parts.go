@@ -21,31 +21,31 @@ import (
 // r.checkRecovery, and they need no lock. cutCase.cut calls r.wasInterrupted only after it has killed the processes and
 // waited for r.clients, so it may read what those goroutines wrote.
 
-// A cutPart decides what a server is doing when the power fails.
-type cutPart struct {
-	flags        []string                             // of qserver
-	runUntilCut  func(*cutRun, context.Context) error // starts the load, and returns at the moment of the cut
-	hasActivity  bool                                 // runUntilCut sets cutRun.wasInterrupted
-	oldFormat    bool                                 // the data format has no groups or job keys
-	keepsRunning bool                                 // the server is not stopped first, so the cut can fall inside a write or an fsync
+// A cutWorkload decides what a server is doing when the power fails.
+type cutWorkload struct {
+	flags        []string                                  // of qserver
+	runUntilCut  func(*powerCutRun, context.Context) error // starts the load, and returns at the moment of the cut
+	hasActivity  bool                                      // runUntilCut sets powerCutRun.wasInterrupted
+	oldFormat    bool                                      // the data format has no groups or job keys
+	keepsRunning bool                                      // the server is not stopped first, so the cut can fall inside a write or an fsync
 }
 
-var cutPartNames = []string{"load", "running", "checkpoint", "migration", "backup"}
+var cutWorkloadNames = []string{"load", "running", "checkpoint", "migration", "backup"}
 
-var cutParts = map[string]cutPart{
-	"load":       {runUntilCut: (*cutRun).runLoadUntilCut},
-	"running":    {runUntilCut: (*cutRun).runLoadUntilCut, keepsRunning: true},
-	"checkpoint": {runUntilCut: (*cutRun).checkpointUntilCut, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
-	"migration":  {runUntilCut: (*cutRun).migrateUntilCut, hasActivity: true, oldFormat: true, flags: []string{"-max-format", "2"}},
-	"backup":     {runUntilCut: (*cutRun).backUpUntilCut, hasActivity: true},
-	"crowd":      {runUntilCut: (*cutRun).runCrowdUntilCut, hasActivity: true, keepsRunning: true},
+var cutWorkloads = map[string]cutWorkload{
+	"load":       {runUntilCut: (*powerCutRun).runLoadUntilCut},
+	"running":    {runUntilCut: (*powerCutRun).runLoadUntilCut, keepsRunning: true},
+	"checkpoint": {runUntilCut: (*powerCutRun).checkpointUntilCut, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
+	"migration":  {runUntilCut: (*powerCutRun).migrateUntilCut, hasActivity: true, oldFormat: true, flags: []string{"-max-format", "2"}},
+	"backup":     {runUntilCut: (*powerCutRun).backUpUntilCut, hasActivity: true},
+	"crowd":      {runUntilCut: (*powerCutRun).runCrowdUntilCut, hasActivity: true, keepsRunning: true},
 }
 
 // cutBacklog is the number of messages that an activity works on.
 const cutBacklog = 10_000
 
 // sleepUpTo waits for a random part of d.
-func (r *cutRun) sleepUpTo(ctx context.Context, d time.Duration) error {
+func (r *powerCutRun) sleepUpTo(ctx context.Context, d time.Duration) error {
 	return sleep(ctx, time.Duration(r.random.Float64()*float64(d)))
 }
 
@@ -60,7 +60,7 @@ func poll(ctx context.Context, what string, condition func() bool) error {
 }
 
 // fill enqueues a backlog of n messages.
-func (r *cutRun) fill(ctx context.Context, n int, key func(i, number int) []byte) error {
+func (r *powerCutRun) fill(ctx context.Context, n int, key func(i, number int) []byte) error {
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
@@ -70,7 +70,7 @@ func (r *cutRun) fill(ctx context.Context, n int, key func(i, number int) []byte
 }
 
 // runLoadUntilCut starts the load, waits for the first acknowledgments, and returns after a random part of the window.
-func (r *cutRun) runLoadUntilCut(ctx context.Context) error {
+func (r *powerCutRun) runLoadUntilCut(ctx context.Context) error {
 	r.startLoad(ctx)
 	if err := eventually(ctx, "the server acknowledges enqueues", func() bool { return r.tally.Acknowledged() >= 2*cutProducers }); err != nil {
 		return err
@@ -80,7 +80,7 @@ func (r *cutRun) runLoadUntilCut(ctx context.Context) error {
 
 // runCrowdUntilCut starts a heavy load, and returns when the power should be cut. The cut is meant to hit the server
 // while it serves a crowd: so many busy producers that it dedicates one goroutine to their commands and fsyncs.
-func (r *cutRun) runCrowdUntilCut(ctx context.Context) error {
+func (r *powerCutRun) runCrowdUntilCut(ctx context.Context) error {
 	for range 64 {
 		if err := r.startCrowdProducer(ctx); err != nil {
 			return err
@@ -102,7 +102,7 @@ func (r *cutRun) runCrowdUntilCut(ctx context.Context) error {
 }
 
 // startCrowdProducer starts a client that enqueues without a pause until the cut.
-func (r *cutRun) startCrowdProducer(ctx context.Context) error {
+func (r *powerCutRun) startCrowdProducer(ctx context.Context) error {
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
@@ -120,7 +120,7 @@ func (r *cutRun) startCrowdProducer(ctx context.Context) error {
 
 // isServingCrowd reports whether the server is serving a crowd, that is, running the enqueues and fsyncs of many busy
 // producers on one dedicated goroutine. It watches crowd_commits, the count of that goroutine's commits, for 10 ms.
-func (r *cutRun) isServingCrowd(ctx context.Context) (bool, error) {
+func (r *powerCutRun) isServingCrowd(ctx context.Context) (bool, error) {
 	c, err := r.connect(ctx)
 	if err != nil {
 		return false, err
@@ -147,7 +147,7 @@ func (r *cutRun) isServingCrowd(ctx context.Context) (bool, error) {
 //
 // begin must start the activity and wait for its first write. The function that it returns reports whether the activity
 // has ended.
-func (r *cutRun) duringActivity(ctx context.Context, begin func() (ended func() bool, err error)) error {
+func (r *powerCutRun) duringActivity(ctx context.Context, begin func() (ended func() bool, err error)) error {
 	r.startLoad(ctx)
 
 	// Time the first run.
@@ -190,7 +190,7 @@ func (s *server) treeWatcher() func() bool {
 // checkpointUntilCut requests two checkpoints under load, and returns when the power should be cut: a random time after
 // the second has begun to write the tree (see duringActivity). The cut is inside if that request gets no response, which the
 // HTTP client reports as a *url.Error.
-func (r *cutRun) checkpointUntilCut(ctx context.Context) error {
+func (r *powerCutRun) checkpointUntilCut(ctx context.Context) error {
 	s := r.members[0]
 	return r.duringActivity(ctx, func() (func() bool, error) {
 		var err error
@@ -211,7 +211,7 @@ func (r *cutRun) checkpointUntilCut(ctx context.Context) error {
 
 // migrateUntilCut starts the upgrade from data format 2 to 3 under load, and blocks until the caller should cut the
 // power. The upgrade migrates the server's dedup IDs, so some are stored first.
-func (r *cutRun) migrateUntilCut(ctx context.Context) error {
+func (r *powerCutRun) migrateUntilCut(ctx context.Context) error {
 	s := r.members[0]
 	if err := r.storeDedupIDs(ctx); err != nil {
 		return err
@@ -252,7 +252,7 @@ const (
 )
 
 // storeDedupIDs enqueues cutDedupIDs messages, each with its own dedup ID.
-func (r *cutRun) storeDedupIDs(ctx context.Context) error {
+func (r *powerCutRun) storeDedupIDs(ctx context.Context) error {
 	if err := r.members[0].command(ctx, "set", cutQueue, "dedup_window=1h"); err != nil {
 		return err
 	}
@@ -261,7 +261,7 @@ func (r *cutRun) storeDedupIDs(ctx context.Context) error {
 
 // resendDedupIDs sends every dedup ID again. If the server has forgotten one, it stores the body "duplicate", which the
 // final drain counts as corrupt.
-func (r *cutRun) resendDedupIDs(ctx context.Context) error {
+func (r *powerCutRun) resendDedupIDs(ctx context.Context) error {
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
@@ -279,7 +279,7 @@ func cutDedupKey(i int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQ
 // awaitMigrationCut follows a data format upgrade in the log of s, and returns when the power should be cut. The server
 // first switches to the new format, and later migrates its dedup IDs in batches. The cut comes shortly after the switch
 // in a third of the calls, and otherwise shortly after the first batch.
-func (r *cutRun) awaitMigrationCut(ctx context.Context, s *server, log string) error {
+func (r *powerCutRun) awaitMigrationCut(ctx context.Context, s *server, log string) error {
 	hasSwitched := func() bool { return logContains(log, formatUpgradedText) }
 	if err := s.proc.pollWhileRunning(ctx, "the format switches", hasSwitched); err != nil {
 		return err
@@ -325,7 +325,7 @@ func (p *process) pollWhileRunning(ctx context.Context, what string, condition f
 // backUpUntilCut sets up a power cut while "qserver backup" writes to the server's disk, and returns when the power
 // should be cut. After the recovery, every backup that had succeeded must exist, and every one that exists must pass
 // "qserver check".
-func (r *cutRun) backUpUntilCut(ctx context.Context) error {
+func (r *powerCutRun) backUpUntilCut(ctx context.Context) error {
 	s := r.members[0]
 	var files []string
 	r.checkRecovery = func(ctx context.Context) error { return r.checkBackups(ctx, s.binary, files) }
@@ -342,7 +342,7 @@ func (r *cutRun) backUpUntilCut(ctx context.Context) error {
 }
 
 // beginBackup starts a backup of s to file, whose directory must be empty, and waits for its first write.
-func (r *cutRun) beginBackup(ctx context.Context, s *server, file string) (ended func() bool, err error) {
+func (r *powerCutRun) beginBackup(ctx context.Context, s *server, file string) (ended func() bool, err error) {
 	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "backup.log")
 	backup, err := startProcess(ctx, log, s.binary, "backup", file, "-admin", s.admin)
 	if err != nil {
@@ -362,7 +362,7 @@ func (r *cutRun) beginBackup(ctx context.Context, s *server, file string) (ended
 }
 
 // checkBackups verifies the output file of each backup process. Only an interrupted backup may have none.
-func (r *cutRun) checkBackups(ctx context.Context, binary string, files []string) error {
+func (r *powerCutRun) checkBackups(ctx context.Context, binary string, files []string) error {
 	for i, file := range files {
 		backup := r.otherProcesses[i]
 		if backup.cmd.ProcessState.ExitCode() > 0 {

@@ -16,22 +16,22 @@ import (
 	"qserver/bench/tally"
 )
 
-// The goroutine of cutCase.cut owns the cutRun; disksMu guards r.disks only while the nodes start.
+// The goroutine of cutCase.cut owns the powerCutRun; disksMu guards r.disks only while the nodes start.
 // The goroutines in r.clients share r.tally, which does its own locking. r.order, r.keys and r.groups have no lock:
 // each field of them has one writer among the clients, and the owner uses them only after kill has waited for the
 // clients.
 
 const (
-	cutQueue         = "jobs"
-	cutDiskSize      = 2 << 30
-	cutProducers     = 4
-	cutPause         = 4 * time.Millisecond // between a producer's enqueues
-	cutBurst         = 32                   // enqueues with which a producer catches up after a slow reply
-	requestsPerBatch = 250                  // requests in a pipeline
+	cutQueue           = "jobs"
+	cutDiskSize        = 2 << 30
+	cutProducers       = 4
+	requestInterval    = 4 * time.Millisecond // between a producer's enqueues
+	maxCatchUpEnqueues = 32                   // enqueues with which a producer catches up after a slow reply
+	requestsPerBatch   = 250                  // requests in a pipeline
 )
 
-// A cutRun is one power cut, with its own servers and disks.
-type cutRun struct {
+// A powerCutRun is one power cut, with its own servers and disks.
+type powerCutRun struct {
 	e              *env
 	random         *rand.Rand
 	members        members
@@ -41,7 +41,7 @@ type cutRun struct {
 	hasGroups    bool // the load includes message groups and job keys
 	order        tally.Order
 	expectedKeys [numJobKeys]tally.Key
-	groups       groupCounts
+	groupCounts  groupCounts
 
 	disksMu sync.Mutex // the nodes of a cluster start concurrently
 	disks   []*loopfs.Disk
@@ -58,9 +58,9 @@ type cutRun struct {
 // every acknowledged message. It adds the outcome to the case, even a failed recovery, and returns an error only if the
 // experiment itself fails.
 func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error) {
-	part := cutParts[c.part]
+	workload := cutWorkloads[c.workload]
 	// A separate generator keeps later cuts independent of how many random numbers this one draws.
-	r := &cutRun{
+	r := &powerCutRun{
 		e:         e,
 		random:    rand.New(rand.NewPCG(random.Uint64(), 0)),
 		stopLoad:  func() {},
@@ -74,14 +74,14 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 		err = errors.Join(err, closeErr)
 	}()
 
-	if err := r.start(ctx, c.target, part.flags); err != nil {
+	if err := r.start(ctx, c.target, workload.flags); err != nil {
 		return err
 	}
-	if err := part.runUntilCut(r, ctx); err != nil {
+	if err := workload.runUntilCut(r, ctx); err != nil {
 		return err
 	}
 
-	cutTime, err := r.cutPower(ctx, part)
+	cutTime, err := r.cutPower(ctx, workload)
 	if err != nil {
 		return err
 	}
@@ -90,9 +90,9 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 }
 
 // recoverAndRecord restarts the servers of r after the cut, and adds the outcome to the case, even a failed recovery.
-func (c *cutCase) recoverAndRecord(ctx context.Context, r *cutRun, cutTime time.Time) error {
+func (c *cutCase) recoverAndRecord(ctx context.Context, r *powerCutRun, cutTime time.Time) error {
 	// Note whether the cut has interrupted the intended activity, such as a checkpoint.
-	inside := c.hasActivity() && r.wasInterrupted()
+	interruptedActivity := c.hasActivity() && r.wasInterrupted()
 	if err := inParallel(r.disks, (*loopfs.Disk).Remount); err != nil {
 		return err
 	}
@@ -103,8 +103,8 @@ func (c *cutCase) recoverAndRecord(ctx context.Context, r *cutRun, cutTime time.
 	}
 
 	c.cuts++
-	if inside {
-		c.inside++
+	if interruptedActivity {
+		c.cutsDuringActivity++
 	}
 	if failure != nil {
 		c.failures = append(c.failures, fmt.Errorf("cut %d: %w", c.cuts, failure))
@@ -116,9 +116,9 @@ func (c *cutCase) recoverAndRecord(ctx context.Context, r *cutRun, cutTime time.
 }
 
 // cutPower cuts all disks, and ends the processes and the clients. It returns the time of the cut.
-func (r *cutRun) cutPower(ctx context.Context, part cutPart) (time.Time, error) {
+func (r *powerCutRun) cutPower(ctx context.Context, workload cutWorkload) (time.Time, error) {
 	// A server that outlived its disk could acknowledge messages that no real power cut would let it receive.
-	if !part.keepsRunning {
+	if !workload.keepsRunning {
 		if err := freeze(ctx, r.processes()); err != nil {
 			return time.Time{}, err
 		}
@@ -127,7 +127,7 @@ func (r *cutRun) cutPower(ctx context.Context, part cutPart) (time.Time, error) 
 	if err := inParallel(r.disks, (*loopfs.Disk).Cut); err != nil {
 		return time.Time{}, err
 	}
-	if part.keepsRunning {
+	if workload.keepsRunning {
 		time.Sleep(100 * time.Millisecond)
 	}
 
@@ -136,16 +136,16 @@ func (r *cutRun) cutPower(ctx context.Context, part cutPart) (time.Time, error) 
 }
 
 // addCounts adds the outcome of a run that has recovered from its cut.
-func (c *cutCase) addCounts(r *cutRun, cutAt time.Time) {
+func (c *cutCase) addCounts(r *powerCutRun, cutAt time.Time) {
 	counts := r.tally.Counts(cutAt)
 	c.Add(counts)
-	r.groups.ordered, r.groups.misordered = r.order.Check(&r.tally)
-	c.groups.add(r.groups)
-	c.lossy += min(counts.Lost, 1)
+	r.groupCounts.ordered, r.groupCounts.misordered = r.order.Check(&r.tally)
+	c.groupCounts.add(r.groupCounts)
+	c.cutsWithLoss += min(counts.Lost, 1)
 }
 
 // start starts the servers on new disks, and makes their initial state durable, as it would be on a server that has run for a while.
-func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
+func (r *powerCutRun) start(ctx context.Context, t target, flags []string) error {
 	t.keepsPorts = true
 	t.newData = r.newDataOnOwnDisk
 
@@ -168,7 +168,7 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 }
 
 // newDataOnOwnDisk creates a disk for one node, and returns a data directory on it.
-func (r *cutRun) newDataOnOwnDisk() (string, error) {
+func (r *powerCutRun) newDataOnOwnDisk() (string, error) {
 	r.disksMu.Lock()
 	defer r.disksMu.Unlock()
 	disk, err := loopfs.New(r.e.dir, cutDiskSize)
@@ -182,7 +182,7 @@ func (r *cutRun) newDataOnOwnDisk() (string, error) {
 
 // connect returns a connection to the first server, once that has loaded its data. It retries for up to a minute. An
 // error includes that of the last attempt, and the end of the server's log.
-func (r *cutRun) connect(ctx context.Context) (c client.Conn, err error) {
+func (r *powerCutRun) connect(ctx context.Context) (c client.Conn, err error) {
 	waitErr := eventually(ctx, "the server answers", func() bool {
 		if c, err = r.members[0].dial(ctx); err != nil {
 			return r.members[0].proc.exited() // Stop waiting for a server that has died.
@@ -209,7 +209,7 @@ func probeCutServer(c client.Conn) error {
 	return err
 }
 
-func (r *cutRun) processes() []*process {
+func (r *powerCutRun) processes() []*process {
 	all := slices.Clone(r.otherProcesses)
 	for _, s := range r.members {
 		if s.proc != nil {
@@ -220,7 +220,7 @@ func (r *cutRun) processes() []*process {
 }
 
 // kill ends all processes, and then the clients, so that these still read every acknowledgment that was sent.
-func (r *cutRun) kill() {
+func (r *powerCutRun) kill() {
 	for _, p := range r.processes() {
 		p.kill()
 	}
@@ -230,11 +230,11 @@ func (r *cutRun) kill() {
 
 // startLoad starts the clients that run until the power cut, and sets r.stopLoad to stop them. These are producers and,
 // for qserver, a worker that takes up to half of the messages.
-func (r *cutRun) startLoad(ctx context.Context) {
-	var loading context.Context
-	loading, r.stopLoad = context.WithCancel(ctx)
+func (r *powerCutRun) startLoad(ctx context.Context) {
+	var loopCtx context.Context
+	loopCtx, r.stopLoad = context.WithCancel(ctx)
 	repeat := func(s *server, request func(client.Conn) error) {
-		r.clients.Go(func() { s.repeatRequest(ctx, loading, request) })
+		r.clients.Go(func() { s.repeatRequest(ctx, loopCtx, request) })
 	}
 
 	for i := range cutProducers {
@@ -254,23 +254,23 @@ func (r *cutRun) startLoad(ctx context.Context) {
 	repeat(r.members[0], r.newWorker())
 }
 
-// steadyProducer returns a function that enqueues one message per cutPause, and catches up after a slow reply.
-func (r *cutRun) steadyProducer() func(client.Conn) error {
+// steadyProducer returns a function that enqueues one message per requestInterval, and catches up after a slow reply.
+func (r *powerCutRun) steadyProducer() func(client.Conn) error {
 	last := time.Now()
 	return func(c client.Conn) error {
-		due := max(1, int(time.Since(last)/cutPause))
+		due := max(1, int(time.Since(last)/requestInterval))
 		last = time.Now()
-		return r.enqueue(c, min(due, cutBurst), r.tenantKey)
+		return r.enqueue(c, min(due, maxCatchUpEnqueues), r.tenantKey)
 	}
 }
 
-// repeatRequest calls request after every cutPause until loading is canceled. It reconnects after an error.
-func (s *server) repeatRequest(ctx, loading context.Context, request func(client.Conn) error) {
+// repeatRequest calls request after every requestInterval until loading is canceled. It reconnects after an error.
+func (s *server) repeatRequest(connCtx, loopCtx context.Context, request func(client.Conn) error) {
 	for {
-		if err := sleep(loading, cutPause); err != nil {
+		if err := sleep(loopCtx, requestInterval); err != nil {
 			return
 		}
-		c, err := s.dial(ctx)
+		c, err := s.dial(connCtx)
 		if err != nil {
 			continue
 		}
@@ -279,7 +279,7 @@ func (s *server) repeatRequest(ctx, loading context.Context, request func(client
 			if err := request(c); err != nil {
 				break
 			}
-			if err := sleep(loading, cutPause); err != nil {
+			if err := sleep(loopCtx, requestInterval); err != nil {
 				break
 			}
 		}
@@ -289,7 +289,7 @@ func (s *server) repeatRequest(ctx, loading context.Context, request func(client
 
 // newWorker returns a function that takes at most one message per call. It acks the message or, in a load with groups,
 // sometimes fails it so that it is retried. Only one goroutine may call that function.
-func (r *cutRun) newWorker() func(client.Conn) error {
+func (r *powerCutRun) newWorker() func(client.Conn) error {
 	taken := 0
 	return func(c client.Conn) error {
 		// Leave half of the messages in the queue, so that the power cut has something to lose.
@@ -314,7 +314,7 @@ func (r *cutRun) newWorker() func(client.Conn) error {
 
 // recordDelivery records a delivery, and reports whether its body is intact. Only the single worker may call it while the load
 // runs.
-func (r *cutRun) recordDelivery(body []byte) bool {
+func (r *powerCutRun) recordDelivery(body []byte) bool {
 	n, intact := r.tally.Identify(body)
 	if intact {
 		r.order.Deliver(n)
@@ -323,14 +323,14 @@ func (r *cutRun) recordDelivery(body []byte) bool {
 }
 
 // recordFinished records a delivery that will be acked.
-func (r *cutRun) recordFinished(body []byte) {
+func (r *powerCutRun) recordFinished(body []byte) {
 	if r.recordDelivery(body) {
 		r.tally.Finish(body)
 	}
 }
 
 // enqueue stores n new messages in pipelines. key gets the index of each, and its number in the tally.
-func (r *cutRun) enqueue(c client.Conn, n int, key func(i, number int) []byte) error {
+func (r *powerCutRun) enqueue(c client.Conn, n int, key func(i, number int) []byte) error {
 	numbers := make([]int, n)
 	return pipelined(c, n, func(i int) {
 		var body []byte
@@ -347,7 +347,7 @@ func (r *cutRun) enqueue(c client.Conn, n int, key func(i, number int) []byte) e
 
 // recover restarts the servers after a power cut, and drains the queue to record which messages have survived. An error
 // means that the servers have not recovered properly.
-func (r *cutRun) recover(ctx context.Context) error {
+func (r *powerCutRun) recover(ctx context.Context) error {
 	if err := r.restartMembers(ctx); err != nil {
 		return err
 	}
@@ -370,7 +370,7 @@ func (r *cutRun) recover(ctx context.Context) error {
 }
 
 // restartMembers starts the servers again and, in a cluster, waits until all have caught up with the leader.
-func (r *cutRun) restartMembers(ctx context.Context) error {
+func (r *powerCutRun) restartMembers(ctx context.Context) error {
 	if err := inParallel(r.members, func(s *server) error { return s.launch(ctx, r.e) }); err != nil {
 		return err
 	}
@@ -387,7 +387,7 @@ func (r *cutRun) restartMembers(ctx context.Context) error {
 
 // drain takes all messages of a queue, and passes each body to finish. It acks them only on qserver, because no other
 // server limits how many unacked messages a connection may hold.
-func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byte)) error {
+func (r *powerCutRun) drain(ctx context.Context, queue string, finish func(body []byte)) error {
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
@@ -425,7 +425,7 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 }
 
 // waitToConfirmEmpty returns how long a get must find nothing before the queue counts as empty.
-func (r *cutRun) waitToConfirmEmpty(queue string) time.Duration {
+func (r *powerCutRun) waitToConfirmEmpty(queue string) time.Duration {
 	if r.hasGroups && queue == cutQueue {
 		return time.Second // outlasts the delay of a retry
 	}

@@ -44,21 +44,21 @@ func TestCutVerdict(t *testing.T) {
 		row    cutCase
 		want   string // in the error
 	}{
-		{"qserver/enqueue", cutCase{part: "load"}, ""},
-		{"qserver/enqueue", cutCase{part: "load", Counts: lost}, "1 acknowledged messages are lost"},
-		{"3xqserver/always", cutCase{part: "load", Counts: lost}, "1 acknowledged messages are lost"},
-		{"qserver/enqueue", cutCase{part: "load", failures: failed}, "does not start"},
-		{"qserver/enqueue", cutCase{part: "checkpoint"}, "no cut fell inside"},
-		{"qserver/enqueue", cutCase{part: "checkpoint", inside: 1}, ""},
-		{"qserver/enqueue", cutCase{part: "load", groups: groupCounts{misordered: 1}}, "1 deliveries are out of order"},
-		{"qserver/enqueue", cutCase{part: "load", groups: groupCounts{wrongKeys: 1}}, "1 job keys are wrong"},
-		{"qserver/enqueue", cutCase{part: "load", Counts: tally.Counts{Acknowledged: 1}}, "no job keys"},
-		{"qserver/never", cutCase{part: "load", Counts: lost, groups: groupCounts{wrongKeys: 1}}, ""},
-		{"qserver/interval=1s", cutCase{part: "load", Counts: lost}, ""},
-		{"qserver/never", cutCase{part: "load", Counts: lost}, ""},
-		{"qserver/never", cutCase{part: "load"}, "the control lost nothing"},
-		{"qserver/never", cutCase{part: "load", Counts: tally.Counts{Lost: 1, Corrupt: 1}}, "1 delivered ones are corrupt"},
-		{"redis/always", cutCase{part: "load", Counts: lost, failures: failed}, ""},
+		{"qserver/enqueue", cutCase{workload: "load"}, ""},
+		{"qserver/enqueue", cutCase{workload: "load", Counts: lost}, "1 acknowledged messages are lost"},
+		{"3xqserver/always", cutCase{workload: "load", Counts: lost}, "1 acknowledged messages are lost"},
+		{"qserver/enqueue", cutCase{workload: "load", failures: failed}, "does not start"},
+		{"qserver/enqueue", cutCase{workload: "checkpoint"}, "no cut fell inside"},
+		{"qserver/enqueue", cutCase{workload: "checkpoint", cutsDuringActivity: 1}, ""},
+		{"qserver/enqueue", cutCase{workload: "load", groupCounts: groupCounts{misordered: 1}}, "1 deliveries are out of order"},
+		{"qserver/enqueue", cutCase{workload: "load", groupCounts: groupCounts{wrongKeys: 1}}, "1 job keys are wrong"},
+		{"qserver/enqueue", cutCase{workload: "load", Counts: tally.Counts{Acknowledged: 1}}, "no job keys"},
+		{"qserver/never", cutCase{workload: "load", Counts: lost, groupCounts: groupCounts{wrongKeys: 1}}, ""},
+		{"qserver/interval=1s", cutCase{workload: "load", Counts: lost}, ""},
+		{"qserver/never", cutCase{workload: "load", Counts: lost}, ""},
+		{"qserver/never", cutCase{workload: "load"}, "the control lost nothing"},
+		{"qserver/never", cutCase{workload: "load", Counts: tally.Counts{Lost: 1, Corrupt: 1}}, "1 delivered ones are corrupt"},
+		{"redis/always", cutCase{workload: "load", Counts: lost, failures: failed}, ""},
 	} {
 		tt.row.target = mustParseServer(t, tt.server)
 		if err := tt.row.verdict(); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {

@@ -47,20 +47,20 @@ func (s *server) openProducers(ctx context.Context, n int, o loadOptions) (*prod
 
 // enqueueDuring makes producer i enqueue at server at[i] while do runs. It calls do only after every producer has had
 // an enqueue acknowledged.
-func (c *producerPool) enqueueDuring(ctx context.Context, at members, do func() error) error {
-	calling, stop := context.WithCancel(ctx)
-	var ended sync.WaitGroup
-	for i, one := range c.all {
-		one.destination = at[i]
-		one.answers = nil
-		ended.Go(func() { one.enqueueLoop(ctx, calling) })
+func (c *producerPool) enqueueDuring(ctx context.Context, servers members, do func() error) error {
+	loopCtx, stop := context.WithCancel(ctx)
+	var loops sync.WaitGroup
+	for i, p := range c.all {
+		p.destination = servers[i]
+		p.answers = nil
+		loops.Go(func() { p.enqueueLoop(ctx, loopCtx) })
 	}
 	_, err := c.awaitAnswers(ctx, time.Now())
 	if err == nil {
 		err = do()
 	}
 	stop()
-	ended.Wait()
+	loops.Wait()
 	return err
 }
 
@@ -109,14 +109,14 @@ func (c *producer) recordAttempt(a answer, err error) {
 // awaitAnswers returns each producer's first acknowledged enqueue that was sent at or after since. It waits up to a
 // minute for each.
 func (c *producerPool) awaitAnswers(ctx context.Context, since time.Time) (first []answer, err error) {
-	for _, one := range c.all {
+	for _, p := range c.all {
 		var a answer
 		err := eventually(ctx, "every client gets an answer", func() (ok bool) {
-			a, ok = one.firstAnswerSince(since)
+			a, ok = p.firstAnswerSince(since)
 			return ok
 		})
 		if err != nil {
-			return nil, errors.Join(err, one.lastError())
+			return nil, errors.Join(err, p.lastError())
 		}
 		first = append(first, a)
 	}
@@ -157,14 +157,14 @@ func (c *producer) longestGap(since time.Time) (longest time.Duration) {
 // collectLatencies adds to the histogram `to` the latency of every acknowledged enqueue that was sent at or after the time
 // `since`. It takes each producer's mu in turn.
 func (c *producerPool) collectLatencies(to *latencies, since time.Time) {
-	for _, one := range c.all {
-		one.mu.Lock()
-		for _, a := range one.answers {
+	for _, p := range c.all {
+		p.mu.Lock()
+		for _, a := range p.answers {
 			if !a.sent.Before(since) {
 				to.add(a.got.Sub(a.sent))
 			}
 		}
-		one.mu.Unlock()
+		p.mu.Unlock()
 	}
 }
 
@@ -175,8 +175,8 @@ func (c *producerPool) drainAndVerify(ctx context.Context, from *server) error {
 	if err := errors.Join(c.reconnect(ctx), c.eachSession((*session).drain)); err != nil {
 		return err
 	}
-	for _, one := range c.all {
-		for _, id := range one.unconfirmed {
+	for _, p := range c.all {
+		for _, id := range p.unconfirmed {
 			if !c.seen.has(id) {
 				c.seen.mark(id)
 			}

@@ -148,9 +148,9 @@ func (m *masterWithSlaves) measureFirstSlave(ctx context.Context, e *env, t *tab
 		return nil, 0, err
 	}
 
-	t.row("jobs per second without a slave", rateAlone, noTarget)
-	t.row("the same with a slave", rateWithSlave, noTarget)
-	t.row("the master's CPU time per job without a slave", cpuAlone.String(), noTarget)
+	t.row("jobs per second without a slave", rateAlone, noGoal)
+	t.row("the same with a slave", rateWithSlave, noGoal)
+	t.row("the master's CPU time per job without a slave", cpuAlone.String(), noGoal)
 	extraCPU := float64(cpuWithSlave)/float64(max(cpuAlone, 1)) - 1
 	t.row("the same with a slave", fmt.Sprintf("%v, %+.1f %%", cpuWithSlave, 100*extraCPU), extraCPUTarget)
 	return slave, rateWithSlave, nil
@@ -176,7 +176,7 @@ func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table
 
 	rateText := fmt.Sprintf("%v, %.0f %% of %v", rateDuring, 100*rateDuring/rateBefore, rateBefore)
 	t.row("jobs per second while a slave loads its snapshot", rateText, snapshotRateTarget)
-	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(n)), duration(took), noTarget)
+	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(n)), duration(took), noGoal)
 	return slave, nil
 }
 
@@ -293,14 +293,14 @@ const noLimit = 0
 
 // measureJobRate makes each session store, get and delete messages. Unless most is noLimit, it limits their total rate. The
 // results are the messages per second and the master's CPU time per message.
-func (l *load) measureJobRate(ctx context.Context, e *env, most float64) (perSecond rate, cpu time.Duration, err error) {
+func (l *load) measureJobRate(ctx context.Context, e *env, maxRate float64) (perSecond rate, cpu time.Duration, err error) {
 	before, err := l.proc.cpu()
 	began := time.Now()
 	var total atomic.Int64
 	perSecond, _, err2 := l.runClosedLoop(ctx, e, l.sessions, func(s *session) (int64, error) {
 		n := total.Add(1)
-		if most > 0 {
-			time.Sleep(time.Until(began.Add(time.Duration(float64(n) / most * float64(time.Second)))))
+		if maxRate > 0 {
+			time.Sleep(time.Until(began.Add(time.Duration(float64(n) / maxRate * float64(time.Second)))))
 		}
 		if _, err := enqueueOne(s); err != nil {
 			return 0, err

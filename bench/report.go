@@ -45,8 +45,8 @@ func (r *report) table(name string, columns ...string) *table {
 	return t
 }
 
-// noTarget is the empty cell in the column "aim" of a result that has no target value.
-var noTarget any
+// noGoal is the empty cell in the column "aim" of a result that has no target value.
+var noGoal any
 
 func (t *table) row(values ...any) { t.Rows = append(t.Rows, values) }
 

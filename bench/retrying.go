@@ -132,7 +132,7 @@ func (w *retryLoad) fill(ctx context.Context, put keyOption) error {
 	if err != nil {
 		return err
 	}
-	l, err := openBacklog(ctx, leader, shapeConnections, shape{put: put}, int64(w.retries.jobs), w.msg)
+	l, err := openBacklog(ctx, leader, shapeConnections, shape{enqueueOption: put}, int64(w.retries.jobs), w.msg)
 	if err != nil {
 		return err
 	}
@@ -143,13 +143,13 @@ func (w *retryLoad) fill(ctx context.Context, put keyOption) error {
 	}
 	var failed atomic.Int64
 	return inParallel(slices.Repeat(members{leader}, shapeConnections), func(s *server) error {
-		return w.work(ctx, s, func(_ time.Time, n int) bool { return failed.Add(int64(n)) < l.n })
+		return w.failJobsWhile(ctx, s, func(_ time.Time, n int) bool { return failed.Add(int64(n)) < l.n })
 	})
 }
 
-// work takes batches of jobs on a new connection, and releases each job with a random delay. It passes each batch's
+// failJobsWhile takes batches of jobs on a new connection, and releases each job with a random delay. It passes each batch's
 // start time and size to shouldContinue, and stops when that returns false. Calls may run concurrently.
-func (w *retryLoad) work(ctx context.Context, s *server, shouldContinue func(began time.Time, n int) bool) error {
+func (w *retryLoad) failJobsWhile(ctx context.Context, s *server, shouldContinue func(began time.Time, n int) bool) error {
 	c, err := s.dial(ctx)
 	if err != nil {
 		return err
@@ -256,7 +256,7 @@ func (w *retryLoad) workAndReconnect(ctx, loopCtx context.Context, s *server, wa
 		}
 		return loopCtx.Err() == nil
 	}
-	repeatUntilSuccess(loopCtx, func() error { return w.work(ctx, s, afterBatch) })
+	repeatUntilSuccess(loopCtx, func() error { return w.failJobsWhile(ctx, s, afterBatch) })
 }
 
 // A retryWatch finds the first batch of retries that began after the leader was killed.

@@ -21,7 +21,7 @@ var scaleOperations = []scaleOperation{
 	{"set", "set", false, enqueueOne},
 	{"take", "get+delete", true, getDelete},
 	{"lease", "leased get+delete", true, leaseAck},
-	{"chain", "close/open", true, closeOpen},
+	{"chain", "close/open", true, ackAndGetOne},
 	{"noreply", "noreply set", false, streamed},
 	{"meta", "set, pipelined meta", false, metaSet},
 	{"meta", "get+delete, pipelined meta", true, metaTake},
@@ -89,7 +89,7 @@ func applyDeliveryLimit(ctx context.Context, loads []*load, limit int) error {
 	}
 
 	for _, l := range loads {
-		if !l.isQserver || strings.HasPrefix(l.name, beforeName) {
+		if !l.isQserver || strings.HasPrefix(l.name, beforePrefix) {
 			continue
 		}
 		if err := l.limitDeliveries(ctx, limit); err != nil {

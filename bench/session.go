@@ -59,9 +59,9 @@ func (s *session) memcache() *client.Memcache {
 
 var errMissing = errors.New("a stored message is missing")
 
-// receive records a delivery and returns the message's number. It fails if the body or flags have changed, if the
+// verifyAndCount records a delivery and returns the message's number. It fails if the body or flags have changed, if the
 // message is a duplicate, or if the load is ordered and the message is out of order.
-func (s *session) receive(body []byte, flags uint32) (id int64, err error) {
+func (s *session) verifyAndCount(body []byte, flags uint32) (id int64, err error) {
 	if id, err = s.msg.verify(body, flags); err != nil {
 		return 0, err
 	}
@@ -81,7 +81,7 @@ func (s *session) get(key []byte, wait time.Duration) (id int64, err error) {
 	if err != nil || body == nil {
 		return -1, err
 	}
-	return s.receive(body, flags)
+	return s.verifyAndCount(body, flags)
 }
 
 // ack deletes a reserved message. It returns an error if the server finds none.
@@ -104,7 +104,7 @@ func (s *session) ackAndGet(key []byte, wait time.Duration) (id int64, err error
 	if err != nil || !s.hasUnacked {
 		return -1, err
 	}
-	return s.receive(body, flags)
+	return s.verifyAndCount(body, flags)
 }
 
 // ackHeld acks the message that ackAndGet has left unacked.
@@ -130,7 +130,7 @@ type operation func(s *session) (int64, error)
 
 // advanceSequence advances the sequence number after a set, except for a cache in which each connection overwrites one key.
 func (s *session) advanceSequence() {
-	if !s.load.overwrites {
+	if !s.load.overwritesOneKey {
 		s.sent++
 	}
 }
@@ -176,7 +176,7 @@ func leaseAck(s *session) (int64, error) {
 		return 0, s.shortfallError()
 	}
 
-	if _, err := s.receive(m.Body, m.Flags); err != nil {
+	if _, err := s.verifyAndCount(m.Body, m.Flags); err != nil {
 		return 0, err
 	}
 	if ok, err := s.memcache().Ack(key, m.Receipt); err != nil || !ok {
@@ -194,8 +194,8 @@ func (s *session) shortfallError() error {
 	return nil
 }
 
-// closeOpen is the operation that acks the previous message and gets the next in one round trip.
-func closeOpen(s *session) (int64, error) {
+// ackAndGetOne is the operation that acks the previous message and gets the next in one round trip.
+func ackAndGetOne(s *session) (int64, error) {
 	if s.nextBatchSize(1) == 0 {
 		return 0, nil
 	}
@@ -285,7 +285,7 @@ func (s *session) receiveMetaBatch() (took int64, err error) {
 		if body == nil { // the end of the batch
 			return took, nil
 		}
-		if _, err := s.receive(body, flags); err != nil {
+		if _, err := s.verifyAndCount(body, flags); err != nil {
 			return took, err
 		}
 		took++
@@ -408,7 +408,7 @@ func (s *session) getMany(n int64, key func(i int64) []byte) (ids []int64, err e
 			return nil, err
 		}
 		if body != nil {
-			id, err := s.receive(body, flags)
+			id, err := s.verifyAndCount(body, flags)
 			if err != nil {
 				return nil, err
 			}

@@ -143,11 +143,11 @@ type shapeRound struct {
 // fill enqueues the backlog.
 func (r *shapeRound) fill(ctx context.Context, e *env) (err error) {
 	l := r.backlog
-	if r.fillCPU, err = r.phaseWithBystander(ctx, e, "fill", l.fill); err != nil {
+	if r.fillCPU, err = r.measurePhaseCPU(ctx, e, "fill", l.fill); err != nil {
 		return err
 	}
-	r.writes.payload = l.msg.payload(l.n)
-	r.writes.filled, err = l.proc.fileIO()
+	r.writes.payloadBytes = l.msg.payloadBytes(l.n)
+	r.writes.afterFill, err = l.proc.fileIO()
 	return err
 }
 
@@ -159,7 +159,7 @@ func (r *shapeRound) restart(ctx context.Context, e *env) (err error) {
 	}
 
 	// The new process's counters start at zero, so they show what the recovery has cost.
-	if r.writes.restarted, err = s.proc.fileIO(); err != nil {
+	if r.writes.afterRestart, err = s.proc.fileIO(); err != nil {
 		return err
 	}
 	if r.restartCPU, err = s.proc.cpu(); err != nil {
@@ -175,7 +175,7 @@ func (r *shapeRound) restart(ctx context.Context, e *env) (err error) {
 // drain consumes the backlog, and checks that no message is lost or left.
 func (r *shapeRound) drain(ctx context.Context, e *env) (err error) {
 	l := r.backlog
-	if r.drainCPU, err = r.phaseWithBystander(ctx, e, "drain", l.drain); err != nil {
+	if r.drainCPU, err = r.measurePhaseCPU(ctx, e, "drain", l.drain); err != nil {
 		return err
 	}
 	if err := errors.Join(l.checkAllReceived(), l.checkCount(ctx, 0)); err != nil {
@@ -184,12 +184,12 @@ func (r *shapeRound) drain(ctx context.Context, e *env) (err error) {
 
 	// Wait, so that the bytes written can include the last checkpoint.
 	time.Sleep(r.shapeCase.settle)
-	r.writes.drained, err = l.proc.fileIO()
+	r.writes.afterDrain, err = l.proc.fileIO()
 	return err
 }
 
-// phaseWithBystander runs do while the bystander sends jobs, and returns the server's CPU time per message in µs.
-func (r *shapeRound) phaseWithBystander(ctx context.Context, e *env, name string, do func() error) (cpu ratio, err error) {
+// measurePhaseCPU runs do while the bystander sends jobs, and returns the server's CPU time per message in µs.
+func (r *shapeRound) measurePhaseCPU(ctx context.Context, e *env, name string, do func() error) (cpu ratio, err error) {
 	err = r.bystander.during(ctx, e, func() (err error) {
 		cpu, err = r.shapeCase.phase(e, name, r.backlog, do)
 		return err

@@ -16,14 +16,14 @@ import (
 
 // A shape is an order in which messages arrive and leave.
 type shape struct {
-	name, about string
-	redis       string // the data type that Redis uses for it, if any
-	queues      int    // a multiple of shapeConnections, so that no two connections share one; 0 for a single queue
-	put         keyOption
-	fail        keyOption // if set, the fill also delivers each message once, and deletes it with this option
-	expires     bool
-	kicked      bool
-	held        int // reservations that each connection keeps, to ack them in random order
+	name, about   string
+	redis         string // the data type that Redis uses for it, if any
+	queues        int    // a multiple of shapeConnections, so that no two connections share one; 0 for a single queue
+	enqueueOption keyOption
+	fail          keyOption // if set, the fill also delivers each message once, and deletes it with this option
+	expires       bool
+	needsKick     bool
+	held          int // reservations that each connection keeps, to ack them in random order
 }
 
 // A keyOption is an option of a qserver key. Its value is also the score in a sorted set.
@@ -54,25 +54,25 @@ var bury = keyOption{name: "/bury"}
 
 var allShapes = []shape{
 	{name: "ready", about: "first in, first out", redis: redisList},
-	{name: "equal", about: "the same delay for all", kicked: true,
-		put: delayOption("/delay=", func(*batchWorker) time.Duration { return 24 * time.Hour })},
-	{name: "descending", about: "each delay shorter than the last", redis: redisSortedSet, kicked: true,
-		put: delayOption("/delay=", func(w *batchWorker) time.Duration {
+	{name: "equal", about: "the same delay for all", needsKick: true,
+		enqueueOption: delayOption("/delay=", func(*batchWorker) time.Duration { return 24 * time.Hour })},
+	{name: "descending", about: "each delay shorter than the last", redis: redisSortedSet, needsKick: true,
+		enqueueOption: delayOption("/delay=", func(w *batchWorker) time.Duration {
 			return 24*time.Hour + time.Duration(w.backlog.n-w.id(w.sent))*time.Second
 		})},
-	{name: "delays", about: "random delays over 12 days", redis: redisSortedSet, kicked: true, put: delayOption("/delay=", (*batchWorker).longDelay)},
-	{name: "due", about: "random delays that end during the drain", put: delayOption("/delay=", (*batchWorker).shortDelay)},
-	{name: "priorities", about: "random priorities", put: randomPriority},
+	{name: "delays", about: "random delays over 12 days", redis: redisSortedSet, needsKick: true, enqueueOption: delayOption("/delay=", (*batchWorker).longDelay)},
+	{name: "due", about: "random delays that end during the drain", enqueueOption: delayOption("/delay=", (*batchWorker).shortDelay)},
+	{name: "priorities", about: "random priorities", enqueueOption: randomPriority},
 	{name: "expiry", about: "random TTLs over 12 days", expires: true},
 	{name: "queues", about: "5,000 queues, filled and drained round-robin", redis: redisList, queues: 5000},
-	{name: "retries", about: "the fill also delivers each message and releases it with a random delay", kicked: true,
+	{name: "retries", about: "the fill also delivers each message and releases it with a random delay", needsKick: true,
 		fail: delayOption("/release=", (*batchWorker).longDelay)},
-	{name: "dead", about: "random priorities; the fill also delivers and buries each message", kicked: true, put: randomPriority, fail: bury},
+	{name: "dead", about: "random priorities; the fill also delivers and buries each message", needsKick: true, enqueueOption: randomPriority, fail: bury},
 	{name: "acks", about: "20,000 reservations, acked in random order", held: 5000},
-	{name: "group", about: "one message group", put: inGroups(1)},
-	{name: "groups1k", about: "1,000 message groups", put: inGroups(1000)},
-	{name: "groups100k", about: "100,000 message groups", put: inGroups(100_000)},
-	{name: "groupeach", about: "a message group for each message", put: inGroups(math.MaxInt64)},
+	{name: "group", about: "one message group", enqueueOption: inGroups(1)},
+	{name: "groups1k", about: "1,000 message groups", enqueueOption: inGroups(1000)},
+	{name: "groups100k", about: "100,000 message groups", enqueueOption: inGroups(100_000)},
+	{name: "groupeach", about: "a message group for each message", enqueueOption: inGroups(math.MaxInt64)},
 }
 
 func describeShapes() (text string) {
@@ -85,12 +85,12 @@ func describeShapes() (text string) {
 // A backlogLoad fills and drains a backlog of one shape.
 type backlogLoad struct {
 	*load
-	shape    shape
-	n        int64
-	sorted   bool // the backlog is a Redis sorted set
-	began    time.Time
-	workers  []*batchWorker
-	progress atomic.Int64 // messages enqueued or deleted in the current phase
+	shape            shape
+	n                int64
+	isRedisSortedSet bool // the backlog is a Redis sorted set
+	began            time.Time
+	workers          []*batchWorker
+	progress         atomic.Int64 // messages enqueued or deleted in the current phase
 }
 
 // A batchWorker is one connection of a backlogLoad.
@@ -119,11 +119,11 @@ func openBacklog(ctx context.Context, s *server, connections int, shape shape, n
 	}
 
 	l := &backlogLoad{
-		load:   opened,
-		shape:  shape,
-		n:      n,
-		sorted: !s.isQserver && shape.redis == redisSortedSet,
-		began:  time.Now(),
+		load:             opened,
+		shape:            shape,
+		n:                n,
+		isRedisSortedSet: !s.isQserver && shape.redis == redisSortedSet,
+		began:            time.Now(),
 	}
 	for i, session := range l.sessions {
 		l.workers = append(l.workers, &batchWorker{session: session, backlog: l, random: rand.New(rand.NewPCG(1, uint64(i)))})
@@ -133,10 +133,10 @@ func openBacklog(ctx context.Context, s *server, connections int, shape shape, n
 
 // fill enqueues the backlog. If the shape has a fail option, it also delivers and fails each message once.
 func (l *backlogLoad) fill() error {
-	if err := l.pass((*batchWorker).enqueue); err != nil || l.shape.fail.name == "" {
+	if err := l.runWorkersUntilDone((*batchWorker).enqueue); err != nil || l.shape.fail.name == "" {
 		return err
 	}
-	if err := l.pass(func(w *batchWorker) (bool, error) { return w.consume(l.shape.fail) }); err != nil {
+	if err := l.runWorkersUntilDone(func(w *batchWorker) (bool, error) { return w.consume(l.shape.fail) }); err != nil {
 		return err
 	}
 	err := l.checkAllReceived()
@@ -147,11 +147,11 @@ func (l *backlogLoad) fill() error {
 // drain consumes the backlog, and kicks or waits for the messages that are not ready.
 func (l *backlogLoad) drain() error {
 	l.progress.Store(0)
-	if l.sorted {
-		return l.pass((*batchWorker).pop)
+	if l.isRedisSortedSet {
+		return l.runWorkersUntilDone((*batchWorker).pop)
 	}
 	for {
-		if err := l.pass(func(w *batchWorker) (bool, error) { return w.consume(keyOption{}) }); err != nil {
+		if err := l.runWorkersUntilDone(func(w *batchWorker) (bool, error) { return w.consume(keyOption{}) }); err != nil {
 			return err
 		}
 		if more, err := l.workers[0].replenish(); !more || err != nil {
@@ -160,8 +160,8 @@ func (l *backlogLoad) drain() error {
 	}
 }
 
-// pass repeats a step on every connection until it reports that no work is left.
-func (l *backlogLoad) pass(step func(w *batchWorker) (more bool, err error)) error {
+// runWorkersUntilDone repeats a step on every connection until it reports that no work is left.
+func (l *backlogLoad) runWorkersUntilDone(step func(w *batchWorker) (more bool, err error)) error {
 	return inParallel(l.workers, func(w *batchWorker) error {
 		for {
 			if more, err := step(w); !more || err != nil {
@@ -222,12 +222,12 @@ func (w *batchWorker) enqueue() (more bool, err error) {
 	for range n {
 		key, body := w.key(w.sent), w.msg.bodyOf(w.id(w.sent))
 		switch {
-		case w.backlog.sorted:
-			w.SortedSet().AppendAdd(key, shape.put.value(w), body)
+		case w.backlog.isRedisSortedSet:
+			w.SortedSet().AppendAdd(key, shape.enqueueOption.value(w), body)
 		case shape.expires:
 			w.memcache().AppendSetTTL(key, w.longDelay(), body)
 		default:
-			w.AppendSet(w.withOption(key, shape.put), 0, body)
+			w.AppendSet(w.withOption(key, shape.enqueueOption), 0, body)
 		}
 		w.sent++
 	}
@@ -283,7 +283,7 @@ func (w *batchWorker) readGetReply() error {
 	}
 
 	w.heldGetIDs = append(w.heldGetIDs, getID) // the delete needs the same key as the get
-	_, err = w.receive(body, flags)
+	_, err = w.verifyAndCount(body, flags)
 	return err
 }
 
@@ -308,7 +308,7 @@ func (w *batchWorker) deleteHeld(n int, o keyOption) error {
 
 // replenish kicks more messages or waits briefly for them to come due. It returns false if no more are expected.
 func (w *batchWorker) replenish() (more bool, err error) {
-	if w.backlog.shape.kicked {
+	if w.backlog.shape.needsKick {
 		defer w.recordStall(time.Now())
 		n, err := w.memcache().Kick(w.currentKey, 100*workerBatchSize)
 		return n > 0, err
@@ -323,7 +323,7 @@ func (w *batchWorker) replenish() (more bool, err error) {
 func (w *batchWorker) pop() (more bool, err error) {
 	defer w.recordStall(time.Now())
 	n, err := w.SortedSet().Pop(w.currentKey, workerBatchSize, func(body []byte) error {
-		_, err := w.receive(body, 0)
+		_, err := w.verifyAndCount(body, 0)
 		return err
 	})
 	w.backlog.progress.Add(n)

@@ -28,8 +28,8 @@ func (p *process) fileIO() (io fileIO, err error) {
 
 // shapeWrites are the counters of one round, each since the start of its process.
 type shapeWrites struct {
-	payload                    size
-	filled, restarted, drained fileIO
+	payloadBytes                        size
+	afterFill, afterRestart, afterDrain fileIO
 }
 
 // mixedMessage returns a message whose lengths are spread evenly from least to most bytes, in random order.
@@ -45,8 +45,8 @@ func mixedMessage(least, most int) *message {
 	return m
 }
 
-// payload returns the total size of the first n bodies.
-func (m *message) payload(n int64) (total size) {
+// payloadBytes returns the total size of the first n bodies.
+func (m *message) payloadBytes(n int64) (total size) {
 	if m.length == nil {
 		return size(n) * size(len(m.body))
 	}
@@ -60,10 +60,10 @@ func reportWrites(e *env, cases []*shapeCase) {
 	t := e.table("Bytes written per payload byte, and the work of the restart", "shape", "messages", "server", "payload",
 		"fill", "restart", "drain", "total", "restart reads", "restart writes")
 	for _, c := range cases {
-		if w := c.writes; w.payload > 0 && c.target.isQserver {
-			per := func(written size) ratio { return ratio(written) / ratio(w.payload) }
-			t.row(c.shape.name, count(c.n), c.target.name, w.payload, per(w.filled.written), per(w.restarted.written),
-				per(w.drained.written-w.restarted.written), per(w.filled.written+w.drained.written), w.restarted.read, w.restarted.written)
+		if w := c.writes; w.payloadBytes > 0 && c.target.isQserver {
+			per := func(written size) ratio { return ratio(written) / ratio(w.payloadBytes) }
+			t.row(c.shape.name, count(c.n), c.target.name, w.payloadBytes, per(w.afterFill.written), per(w.afterRestart.written),
+				per(w.afterDrain.written-w.afterRestart.written), per(w.afterFill.written+w.afterDrain.written), w.afterRestart.read, w.afterRestart.written)
 		}
 	}
 }

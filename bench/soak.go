@@ -60,107 +60,107 @@ var soakResources = []soakResource{
 	{"disk", "disk", 16 << 20, true},
 }
 
-// A soakPart is one deployment.
-type soakPart struct {
-	name      string
-	members   members
-	restarted members
-	slave     *server            // may be nil
-	samples   map[string][]int64 // by metric
-	outcome   soak.Outcome
+// A soakDeployment is one deployment.
+type soakDeployment struct {
+	name             string
+	members          members
+	serversToRestart members
+	slave            *server            // may be nil
+	samples          map[string][]int64 // by metric
+	outcome          soak.Outcome
 }
 
 // runSoak looks for lost jobs and resource leaks in three deployments of the server `single`: a master and a slave that
 // stay up, a server that keeps restarting, and a cluster in which two nodes do. They run at the same time, each with
 // rate jobs per second.
-func runSoak(ctx context.Context, e *env, single target, rate int) error {
-	single.keepsPorts = true
+func runSoak(ctx context.Context, e *env, base target, rate int) error {
+	base.keepsPorts = true
 	flags := []string{"-pprof", "-memory", soak.Memory, "-allow-flush-all"}
 
-	return e.withServers(ctx, soakTargets(single), func(servers []*server) error {
-		steady, restarted, leader := servers[0], servers[1], servers[2]
-		host, port, _ := net.SplitHostPort(steady.admin)
-		slave, err := single.start(ctx, e, append(flags, "-sid", "2", "-mhost", host, "-mport", port)...)
+	return e.withServers(ctx, soakTargets(base), func(servers []*server) error {
+		master, standalone, leader := servers[0], servers[1], servers[2]
+		host, port, _ := net.SplitHostPort(master.admin)
+		slave, err := base.start(ctx, e, append(flags, "-sid", "2", "-mhost", host, "-mport", port)...)
 		if err != nil {
 			return err
 		}
 
-		parts := []*soakPart{
-			{name: "steady", members: members{steady}, slave: slave},
-			{name: "restarted", members: members{restarted}, restarted: members{restarted}},
-			{name: "cluster", members: append(members{leader}, leader.otherNodes...), restarted: leader.otherNodes},
+		deployments := []*soakDeployment{
+			{name: "steady", members: members{master}, slave: slave},
+			{name: "restarted", members: members{standalone}, serversToRestart: members{standalone}},
+			{name: "cluster", members: append(members{leader}, leader.otherNodes...), serversToRestart: leader.otherNodes},
 		}
 
-		runErr := runSoakParts(ctx, e, parts, rate)
+		runErr := runSoakDeployments(ctx, e, deployments, rate)
 		stopErr := slave.stop()
 
 		// In a short run, logs and caches are still filling, so growth is no sign of a leak.
 		longEnough := float64(rate)*e.window.Seconds() >= soak.SteadyJobs
-		growthErr := reportSoak(e, single, parts, longEnough)
+		growthErr := reportSoak(e, base, deployments, longEnough)
 		return errors.Join(runErr, stopErr, growthErr)
 	}, flags...)
 }
 
 // soakTargets returns three variants of a server: a master, the server as it is, and a cluster.
-func soakTargets(single target) []target {
-	master := single
-	master.flags = slices.Concat(single.flags, []string{"-sid", "1"})
+func soakTargets(base target) []target {
+	master := base
+	master.flags = slices.Concat(base.flags, []string{"-sid", "1"})
 
-	clustered := single
+	clustered := base
 	clustered.clustered = true
-	clustered.flags = slices.Concat(single.flags, []string{"-cluster-timeout", "1s"}) // an election changes the sampled node's role
-	return []target{master, single, clustered}
+	clustered.flags = slices.Concat(base.flags, []string{"-cluster-timeout", "1s"}) // an election changes the sampled node's role
+	return []target{master, base, clustered}
 }
 
-// runSoakParts runs the deployments at the same time, and prints each failure at once.
-func runSoakParts(ctx context.Context, e *env, parts []*soakPart, rate int) error {
+// runSoakDeployments runs the deployments at the same time, and prints each failure at once.
+func runSoakDeployments(ctx context.Context, e *env, deployments []*soakDeployment, rate int) error {
 	progress := log.New(e.stderr, "soak: ", 0).Printf
-	return inParallel(parts, func(p *soakPart) error {
-		if err := p.run(ctx, e, rate, progress); err != nil {
-			progress("%s has failed: %v", p.name, err) // the others may run for a long time yet
-			return fmt.Errorf("%s: %w", p.name, err)
+	return inParallel(deployments, func(d *soakDeployment) error {
+		if err := d.run(ctx, e, rate, progress); err != nil {
+			progress("%s has failed: %v", d.name, err) // the others may run for a long time yet
+			return fmt.Errorf("%s: %w", d.name, err)
 		}
 		return nil
 	})
 }
 
 // run applies the workload for e.window while it samples resources and restarts servers. It then sets p.outcome.
-func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(string, ...any)) error {
-	work, err := soak.Start(ctx, p.workloadOptions(e.dir, rate))
+func (d *soakDeployment) run(ctx context.Context, e *env, rate int, progress func(string, ...any)) error {
+	work, err := soak.Start(ctx, d.workloadOptions(e.dir, rate))
 	if err != nil {
 		return err
 	}
 	defer work.Stop()
 
-	if err := p.sampleAndRestart(ctx, e, work, progress); err != nil {
+	if err := d.sampleAndRestart(ctx, e, work, progress); err != nil {
 		return err
 	}
 
 	// Check the slave both with the backlog and after it is drained.
-	backlogErr := p.checkSlave(ctx)
-	p.outcome, err = work.Finish(ctx)
-	drainedErr := p.checkSlave(ctx)
+	backlogErr := d.checkSlave(ctx)
+	d.outcome, err = work.Finish(ctx)
+	drainedErr := d.checkSlave(ctx)
 	return errors.Join(err, backlogErr, drainedErr)
 }
 
 // sampleAndRestart takes soakSamples samples over e.window, each followed by the restarts that are due.
-func (p *soakPart) sampleAndRestart(ctx context.Context, e *env, work *soak.Workload, progress func(string, ...any)) error {
-	p.samples = make(map[string][]int64)
+func (d *soakDeployment) sampleAndRestart(ctx context.Context, e *env, work *soak.Workload, progress func(string, ...any)) error {
+	d.samples = make(map[string][]int64)
 	began := time.Now()
 	for i := 1; i <= soakSamples; i++ {
 		sampleTime := began.Add(e.window * time.Duration(i) / soakSamples)
 		if err := sleep(ctx, time.Until(sampleTime)); err != nil {
 			return err
 		}
-		if err := p.sample(ctx); err != nil {
+		if err := d.sample(ctx); err != nil {
 			return err
 		}
-		if err := p.restartAfterSample(ctx, e, work, i); err != nil {
+		if err := d.restartAfterSample(ctx, e, work, i); err != nil {
 			return err
 		}
 
 		// The deployments run side by side, so only the one without restarts prints the progress.
-		if len(p.restarted) == 0 && i%3 == 0 {
+		if len(d.serversToRestart) == 0 && i%3 == 0 {
 			progress("%v of %v", time.Since(began).Round(time.Second), e.window)
 		}
 	}
@@ -169,32 +169,32 @@ func (p *soakPart) sampleAndRestart(ctx context.Context, e *env, work *soak.Work
 
 // restartAfterSample does the restarts that are due after sample i, from 1, so that e.rounds are spread
 // evenly over the run.
-func (p *soakPart) restartAfterSample(ctx context.Context, e *env, work *soak.Workload, i int) error {
-	if len(p.restarted) == 0 {
+func (d *soakDeployment) restartAfterSample(ctx context.Context, e *env, work *soak.Workload, sampleNumber int) error {
+	if len(d.serversToRestart) == 0 {
 		return nil
 	}
 
-	done := (i - 1) * e.rounds / soakSamples
-	due := i * e.rounds / soakSamples
-	for turn := done; turn < due; turn++ {
+	done := (sampleNumber - 1) * e.rounds / soakSamples
+	due := sampleNumber * e.rounds / soakSamples
+	for restartIndex := done; restartIndex < due; restartIndex++ {
 		// Disturb tells the workload that a restart is under way.
-		if err := work.Disturb(func() error { return p.restart(ctx, e, turn) }); err != nil {
-			return fmt.Errorf("restart %d: %w", turn+1, err)
+		if err := work.Disturb(func() error { return d.restart(ctx, e, restartIndex) }); err != nil {
+			return fmt.Errorf("restart %d: %w", restartIndex+1, err)
 		}
 	}
 	return nil
 }
 
 // workloadOptions returns the options for this deployment. Backups are written to dir, checked and removed.
-func (p *soakPart) workloadOptions(dir string, rate int) soak.Options {
-	first := p.members[0]
+func (d *soakDeployment) workloadOptions(dir string, rate int) soak.Options {
+	first := d.members[0]
 	admin := first.admin
 	binary := first.binary
-	file := filepath.Join(dir, p.name+".backup")
+	file := filepath.Join(dir, d.name+".backup")
 	backup := func(ctx context.Context) error { return backUpAndCheck(ctx, binary, admin, file) }
 
-	o := soak.Options{Admin: admin, Rate: rate, Restarts: len(p.restarted) > 0, Backup: backup}
-	for _, s := range p.members {
+	o := soak.Options{Admin: admin, Rate: rate, Restarts: len(d.serversToRestart) > 0, Backup: backup}
+	for _, s := range d.members {
 		o.Addresses = append(o.Addresses, s.addr)
 	}
 	return o
@@ -213,16 +213,16 @@ func backUpAndCheck(ctx context.Context, binary, admin, file string) error {
 }
 
 // checkSlave waits until the slave has had as many messages as its master in each queue.
-func (p *soakPart) checkSlave(ctx context.Context) error {
-	if p.slave == nil {
+func (d *soakDeployment) checkSlave(ctx context.Context) error {
+	if d.slave == nil {
 		return nil
 	}
-	page, _, err := getJSON[queuesPage](ctx, p.members[0], "/api/v1/queues")
+	page, _, err := getJSON[queuesPage](ctx, d.members[0], "/api/v1/queues")
 	for _, q := range page.Queues {
 		var last string
 		if timeout := eventually(ctx, "the slave has its master's count", func() bool {
-			want, masterErr := p.members[0].queueItems(ctx, q.Name)
-			got, slaveErr := p.slave.queueItems(ctx, q.Name)
+			want, masterErr := d.members[0].queueItems(ctx, q.Name)
+			got, slaveErr := d.slave.queueItems(ctx, q.Name)
 			err := errors.Join(masterErr, slaveErr)
 			last = fmt.Sprintf("%d messages instead of %d in %s, error %v", got, want, q.Name, err)
 			return err == nil && got == want
@@ -235,28 +235,28 @@ func (p *soakPart) checkSlave(ctx context.Context) error {
 
 // restart restarts one server, with SIGTERM if turn is even and SIGKILL if it is odd. In a cluster, it first makes that
 // node the leader. Afterwards it returns leadership to the first node, so that this is always sampled in the same role.
-func (p *soakPart) restart(ctx context.Context, e *env, turn int) error {
-	s := p.restarted[turn/2%len(p.restarted)]
-	if err := p.lead(ctx, s); err != nil {
+func (d *soakDeployment) restart(ctx context.Context, e *env, restartIndex int) error {
+	s := d.serversToRestart[restartIndex/2%len(d.serversToRestart)]
+	if err := d.lead(ctx, s); err != nil {
 		return err
 	}
 	if s.proc.exited() {
 		return fmt.Errorf("the server has exited: %s", s.proc.logTail())
 	}
-	if err := s.restart(ctx, e, turn%2 == 1); err != nil {
+	if err := s.restart(ctx, e, restartIndex%2 == 1); err != nil {
 		return err
 	}
-	return p.lead(ctx, p.members[0])
+	return d.lead(ctx, d.members[0])
 }
 
 // lead transfers leadership to s and waits until it leads. It does nothing for a single server.
-func (p *soakPart) lead(ctx context.Context, s *server) (err error) {
-	if len(p.members) == 1 {
+func (d *soakDeployment) lead(ctx context.Context, s *server) (err error) {
+	if len(d.members) == 1 {
 		return nil
 	}
 	timeout := eventually(ctx, "the leadership is transferred", func() bool {
 		var leader *server
-		if leader, err = p.members.awaitLeader(ctx); err == nil && leader != s {
+		if leader, err = d.members.awaitLeader(ctx); err == nil && leader != s {
 			err = leader.command(ctx, "cluster", "lead", s.clusterAddr)
 		}
 		return err == nil && leader == s
@@ -266,8 +266,8 @@ func (p *soakPart) lead(ctx context.Context, s *server) (err error) {
 
 // sample appends the first server's current use of each of soakResources, such as its heap and goroutines, to
 // p.samples.
-func (p *soakPart) sample(ctx context.Context) error {
-	text, err := p.members[0].soakMetrics(ctx)
+func (d *soakDeployment) sample(ctx context.Context) error {
+	text, err := d.members[0].soakMetrics(ctx)
 	if err != nil {
 		return err
 	}
@@ -277,7 +277,7 @@ func (p *soakPart) sample(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("metric %s: %w", r.metric, err)
 		}
-		p.samples[r.metric] = append(p.samples[r.metric], int64(value))
+		d.samples[r.metric] = append(d.samples[r.metric], int64(value))
 	}
 	return nil
 }
@@ -303,24 +303,24 @@ func (r soakResource) valueIn(metrics string) (float64, error) {
 
 // reportSoak adds tables of each deployment's job counts, resource usage and used features. judged says that the run
 // was long enough to show leaks. In that case, it returns an error for each resource that keeps growing.
-func reportSoak(e *env, t target, parts []*soakPart, judged bool) error {
+func reportSoak(e *env, t target, deployments []*soakDeployment, judged bool) error {
 	columns := []string{"count"}
-	for _, p := range parts {
-		columns = append(columns, p.name)
+	for _, d := range deployments {
+		columns = append(columns, d.name)
 	}
 	work := e.table(fmt.Sprintf("%v, %v, %d restarts", t, e.window, e.rounds), columns...)
-	addOutcomeRow(work, parts, "acknowledged jobs", func(o soak.Outcome) int { return o.Acknowledged })
-	addOutcomeRow(work, parts, "lost", func(o soak.Outcome) int { return o.Lost })
-	addOutcomeRow(work, parts, "corrupt", func(o soak.Outcome) int { return o.Corrupt })
-	addOutcomeRow(work, parts, "run twice", func(o soak.Outcome) int { return o.Repeated })
-	addOutcomeRow(work, parts, "out of order", func(o soak.Outcome) int { return o.Misordered })
-	addOutcomeRow(work, parts, "wrong results", func(o soak.Outcome) int { return o.Wrong })
+	addOutcomeRow(work, deployments, "acknowledged jobs", func(o soak.Outcome) int { return o.Acknowledged })
+	addOutcomeRow(work, deployments, "lost", func(o soak.Outcome) int { return o.Lost })
+	addOutcomeRow(work, deployments, "corrupt", func(o soak.Outcome) int { return o.Corrupt })
+	addOutcomeRow(work, deployments, "run twice", func(o soak.Outcome) int { return o.Repeated })
+	addOutcomeRow(work, deployments, "out of order", func(o soak.Outcome) int { return o.Misordered })
+	addOutcomeRow(work, deployments, "wrong results", func(o soak.Outcome) int { return o.Wrong })
 
-	growthErr := reportResourceTrends(e, parts, judged)
+	growthErr := reportResourceTrends(e, deployments, judged)
 
 	features := e.table("Features used", columns...)
 	for _, feature := range soak.Features {
-		addOutcomeRow(features, parts, string(feature), func(o soak.Outcome) int { return o.Used[feature] })
+		addOutcomeRow(features, deployments, string(feature), func(o soak.Outcome) int { return o.Used[feature] })
 	}
 	if !judged {
 		e.note("the limits do not apply: with fewer than %v jobs, the servers are still warming up", count(soak.SteadyJobs))
@@ -329,55 +329,55 @@ func reportSoak(e *env, t target, parts []*soakPart, judged bool) error {
 }
 
 // addOutcomeRow adds a row to t with one count for each deployment.
-func addOutcomeRow(t *table, parts []*soakPart, name string, value func(soak.Outcome) int) {
+func addOutcomeRow(t *table, deployments []*soakDeployment, name string, value func(soak.Outcome) int) {
 	cells := []any{name}
-	for _, p := range parts {
-		cells = append(cells, count(value(p.outcome)))
+	for _, d := range deployments {
+		cells = append(cells, count(value(d.outcome)))
 	}
 	t.row(cells...)
 }
 
 // reportResourceTrends adds the table of resources. If judged is set, it returns an error for each that keeps growing, and
 // for each deployment that ran too few jobs.
-func reportResourceTrends(e *env, parts []*soakPart, judged bool) (err error) {
+func reportResourceTrends(e *env, deployments []*soakDeployment, judged bool) (err error) {
 	resources := e.table("Median in each third of the run", "deployment", "resource", "first", "second", "last", "limit")
-	for _, p := range parts {
-		growthErr := p.addTrendRows(resources)
+	for _, d := range deployments {
+		growthErr := d.addTrendRows(resources)
 		if judged {
-			err = errors.Join(err, growthErr, p.checkEnoughJobs())
+			err = errors.Join(err, growthErr, d.checkEnoughJobs())
 		}
 	}
 	return err
 }
 
 // addTrendRows adds a row to t for each resource that has a trend, and returns an error for each that keeps growing.
-func (p *soakPart) addTrendRows(t *table) (err error) {
+func (d *soakDeployment) addTrendRows(t *table) (err error) {
 	for _, r := range soakResources {
-		trend, ok := p.trendOf(r)
+		trend, ok := d.trendOf(r)
 		if !ok {
 			continue
 		}
 
 		first, second, last := r.cell(trend.Medians[0]), r.cell(trend.Medians[1]), r.cell(trend.Medians[2])
-		t.row(p.name, r.name, first, second, last, r.cell(trend.Limit))
+		t.row(d.name, r.name, first, second, last, r.cell(trend.Limit))
 		if !trend.Flat() {
-			err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", p.name, r.name, second, last))
+			err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", d.name, r.name, second, last))
 		}
 	}
 	return err
 }
 
 // trendOf returns the trend of a resource, or false if its samples cannot show one.
-func (p *soakPart) trendOf(r soakResource) (soak.Trend, bool) {
-	incomplete := len(p.samples[r.metric]) < soakSamples
-	resetByRestarts := p.name == "restarted" && r.metric != "disk"
+func (d *soakDeployment) trendOf(r soakResource) (soak.Trend, bool) {
+	incomplete := len(d.samples[r.metric]) < soakSamples
+	resetByRestarts := d.name == "restarted" && r.metric != "disk"
 	if incomplete || resetByRestarts {
 		return soak.Trend{}, false
 	}
 
 	// Disk usage rises and falls, so its limit is based on an earlier peak instead of a median.
 	cyclic := r.metric == "disk"
-	return soak.TrendOf(p.samples[r.metric], r.slack, cyclic), true
+	return soak.TrendOf(d.samples[r.metric], r.slack, cyclic), true
 }
 
 // cell returns an amount of the resource as a table cell in its unit.
@@ -389,12 +389,12 @@ func (r soakResource) cell(n int64) any {
 }
 
 // checkEnoughJobs returns an error if the deployment ran jobs, but too few to show leaks.
-func (p *soakPart) checkEnoughJobs() error {
+func (d *soakDeployment) checkEnoughJobs() error {
 	// Each job of the main producer uses exactly one of these three features, so their sum counts its jobs.
-	used := p.outcome.Used
+	used := d.outcome.Used
 	n := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]
 	if n > 0 && n < soak.SteadyJobs {
-		return fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", p.name, n)
+		return fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", d.name, n)
 	}
 	return nil
 }

@@ -19,18 +19,18 @@ import (
 
 // A target is a server that can be measured: one to start, or one that is running.
 type target struct {
-	name            string
-	protocol        string // usually a name that client.Dial accepts; see server.dial
-	isQserver       bool   // it is a qserver that bench starts
-	cache           bool   // it keeps each message under a key of its own
-	overwrites      bool   // each connection overwrites one key, which is a cache's best case
-	blocksByDefault bool   // a get on an empty queue waits for 10 s unless told otherwise
-	clustered       bool   // clusterSize of them form a cluster
-	keepsPorts      bool   // it listens at the same addresses after a restart
-	binary          string // path of qserver; empty for the run's default build
-	flags           []string
-	args            peerArgs
-	newData         func() (string, error) // returns an empty data directory; nil: one in the run's directory
+	name             string
+	protocol         string // usually a name that client.Dial accepts; see server.dial
+	isQserver        bool   // it is a qserver that bench starts
+	cache            bool   // it keeps each message under a key of its own
+	overwritesOneKey bool   // each connection overwrites one key, which is a cache's best case
+	blocksByDefault  bool   // a get on an empty queue waits for 10 s unless told otherwise
+	clustered        bool   // clusterSize of them form a cluster
+	keepsPorts       bool   // it listens at the same addresses after a restart
+	binary           string // path of qserver; empty for the run's default build
+	flags            []string
+	args             peerArgs
+	newData          func() (string, error) // returns an empty data directory; nil: one in the run's directory
 
 	secure      bool         // clients use TLS and log in
 	credentials *credentials // set when a secure server starts
@@ -101,8 +101,8 @@ func (s *server) totalCPU() (total time.Duration, err error) {
 	return total, nil
 }
 
-// beforeName is the name prefix of servers that run the -before build.
-const beforeName = "before: "
+// beforePrefix is the name prefix of servers that run the -before build.
+const beforePrefix = "before: "
 
 // targets returns the servers of -target, followed by those of -servers. It leaves out, with a note, those that do not
 // support the scenario or that the optional filter rejects. It returns an error if none remains.
@@ -142,7 +142,7 @@ func (e *env) namedTargets() ([]target, error) {
 		}
 		found = append(found, t)
 		if t.isQserver && e.before != "" {
-			t.name, t.binary = beforeName+t.name, e.before
+			t.name, t.binary = beforePrefix+t.name, e.before
 			found = append(found, t)
 		}
 	}
@@ -154,7 +154,7 @@ func (e *env) namedTargets() ([]target, error) {
 func (e *env) serverWords() (distinct []string) {
 	words := strings.FieldsFunc(e.servers, func(r rune) bool { return r == ',' || r == ' ' })
 	if slices.Contains(words, "peers") {
-		words = slices.Concat(words, e.installedPeers())
+		words = slices.Concat(words, e.installedCompetitors())
 	}
 
 	for _, word := range words {
@@ -206,7 +206,7 @@ func parseServerKind(kind, setting string) (t target, known bool) {
 		return t, known
 	}
 
-	t, known = parsePeer(kind, setting)
+	t, known = parseCompetitor(kind, setting)
 	t.protocol = kind
 	return t, known
 }
@@ -245,14 +245,14 @@ func parseTarget(value string) (target, error) {
 
 	cache := protocol == "memcached"
 	return target{
-		name:            name,
-		protocol:        protocol,
-		cache:           cache,
-		overwrites:      cache,
-		blocksByDefault: protocol == "tycoon",
-		externalSpec:    value,
-		addr:            addr,
-		admin:           admin,
+		name:             name,
+		protocol:         protocol,
+		cache:            cache,
+		overwritesOneKey: cache,
+		blocksByDefault:  protocol == "tycoon",
+		externalSpec:     value,
+		addr:             addr,
+		admin:            admin,
 	}, nil
 }
 
@@ -456,22 +456,22 @@ var programs = map[string]struct{ path, version, about string }{
 	"jetstream":  {"nats-server", "--version", "a work queue in a file; fetch of one message, and an ack that is answered"},
 }
 
-// installedPeers expands "peers" in -servers: it returns each installed peer after the qserver that it is compared with.
+// installedCompetitors expands "peers" in -servers: it returns each installed peer after the qserver that it is compared with.
 // That qserver is listed even if its peer is missing, and the result can contain duplicates.
-func (e *env) installedPeers() (words []string) {
+func (e *env) installedCompetitors() (serverNames []string) {
 	for _, p := range pairs {
 		kind, setting, _ := strings.Cut(p.theirs, "/")
 		if p.theirs == "memcached/each" || strings.HasPrefix(p.ours, clusterPrefix) || strings.HasSuffix(p.ours, tlsSuffix) { // These must be named explicitly.
 			continue
 		}
-		words = append(words, p.ours)
+		serverNames = append(serverNames, p.ours)
 		if _, err := exec.LookPath(programs[kind].path); kind != "append" && err != nil {
 			e.note("%s %s is left out: %v", kind, setting, err)
 			continue
 		}
-		words = append(words, p.theirs)
+		serverNames = append(serverNames, p.theirs)
 	}
-	return words
+	return serverNames
 }
 
 // noteProgram adds a peer's version and usage note to the report.
@@ -491,9 +491,9 @@ func peerVersion(protocol string) string {
 	return version
 }
 
-// parsePeer returns the target for a server other than qserver, given the two halves of a name such as "redis/always"
+// parseCompetitor returns the target for a server other than qserver, given the two halves of a name such as "redis/always"
 // or "beanstalkd/50ms". The setting usually says when the server fsyncs. ok is false if the kind or setting is unknown.
-func parsePeer(kind, setting string) (t target, ok bool) {
+func parseCompetitor(kind, setting string) (t target, ok bool) {
 	interval, err := time.ParseDuration(setting)
 	isInterval := err == nil && interval > 0
 
@@ -502,7 +502,7 @@ func parsePeer(kind, setting string) (t target, ok bool) {
 		ok = setting == ""
 	case "memcached":
 		t.cache = true
-		t.overwrites = setting == ""
+		t.overwritesOneKey = setting == ""
 		ok = setting == "" || setting == "each"
 		t.args = memcachedArgs
 	case "beanstalkd":

@@ -196,7 +196,7 @@ func TestOpenLoopBeginsLate(t *testing.T) {
 	}
 	defer l.close()
 	o := l.newOpenLoop(&env{window: 20 * time.Second}, takeOptions{}, 1)
-	o.begin, o.drainTimeout = time.Now().Add(-time.Hour), 0
+	o.startTime, o.drainTimeout = time.Now().Add(-time.Hour), 0
 	if err := o.run(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -9,23 +9,23 @@ import (
 type beanstalk struct {
 	stream
 	using, watching []byte      // tubes
-	held            fifo[int64] // ids of the jobs that are reserved
+	reservedIDs     fifo[int64] // ids of the jobs that are reserved
 }
 
 // fifo is a queue of a connection's outstanding items. Append to all to push. It reuses its memory once it is empty.
 type fifo[T any] struct {
-	all  []T
-	from int
+	items []T
+	from  int
 }
 
 func (f *fifo[T]) pop() (first T, ok bool) {
-	if f.from == len(f.all) {
+	if f.from == len(f.items) {
 		return first, false
 	}
-	first = f.all[f.from]
+	first = f.items[f.from]
 	f.from++
-	if f.from == len(f.all) {
-		f.all, f.from = f.all[:0], 0
+	if f.from == len(f.items) {
+		f.items, f.from = f.items[:0], 0
 	}
 	return first, true
 }
@@ -55,7 +55,7 @@ func (c *beanstalk) AppendGet(key []byte, wait time.Duration) {
 
 // AppendDelete buffers a delete. Job 0 never exists.
 func (c *beanstalk) AppendDelete([]byte) {
-	id, _ := c.held.pop()
+	id, _ := c.reservedIDs.pop()
 	c.text("delete ").number(id).text("\r\n")
 }
 
@@ -88,7 +88,7 @@ func (c *beanstalk) ReadValue() (body []byte, flags uint32, err error) {
 	if !ok || id < 0 || n < 0 || len(rest) != 0 {
 		return nil, 0, replyError("reserve", line)
 	}
-	c.held.all = append(c.held.all, id)
+	c.reservedIDs.items = append(c.reservedIDs.items, id)
 	body, err = c.readBody("reserve", n, "\r\n")
 	return body, 0, err
 }

@@ -158,7 +158,7 @@ func (c *jetStream) ReadValue() (body []byte, flags uint32, err error) {
 	case err != nil:
 		return nil, 0, err
 	case status == "":
-		c.held.all = append(c.held.all, ack)
+		c.held.items = append(c.held.items, ack)
 		return body, 0, nil
 	case len(status) > 4 && (status[1:4] == "404" || status[1:4] == "408"): // empty queue, or timeout
 		return nil, 0, nil

@@ -69,7 +69,7 @@ func (c *RabbitMQ) Prepare(key []byte, replicas int) error {
 	return cmp.Or(c.err, err)
 }
 
-func (c *RabbitMQ) fail(err error) { c.err = cmp.Or(c.err, err) }
+func (c *RabbitMQ) keepFirstError(err error) { c.err = cmp.Or(c.err, err) }
 
 // use binds the connection to its only queue.
 func (c *RabbitMQ) use(key []byte) {
@@ -77,7 +77,7 @@ func (c *RabbitMQ) use(key []byte) {
 		c.queue = string(key)
 	}
 	if c.queue != string(key) {
-		c.fail(fmt.Errorf("the connection for queue %s cannot also use %s", c.queue, key))
+		c.keepFirstError(fmt.Errorf("the connection for queue %s cannot also use %s", c.queue, key))
 	}
 }
 
@@ -85,8 +85,8 @@ func (c *RabbitMQ) use(key []byte) {
 func (c *RabbitMQ) AppendSet(key []byte, _ uint32, body []byte) {
 	c.use(key)
 	confirm, err := c.channel.PublishWithDeferredConfirm("", c.queue, false, false, amqp.Publishing{DeliveryMode: amqp.Persistent, Body: body})
-	c.fail(err)
-	c.confirms.all = append(c.confirms.all, confirm)
+	c.keepFirstError(err)
+	c.confirms.items = append(c.confirms.items, confirm)
 }
 
 // AppendGet sets how long ReadValue waits. The server never reports an empty queue, so wait must allow for a delivery.
@@ -95,7 +95,7 @@ func (c *RabbitMQ) AppendGet(key []byte, wait time.Duration) {
 	if c.deliveries == nil {
 		var err error
 		c.deliveries, err = c.channel.Consume(c.queue, "", false, false, false, false, nil)
-		c.fail(err)
+		c.keepFirstError(err)
 	}
 	c.deadline = time.Now().Add(wait)
 }
@@ -104,10 +104,10 @@ func (c *RabbitMQ) AppendGet(key []byte, wait time.Duration) {
 func (c *RabbitMQ) AppendDelete([]byte) {
 	tag, ok := c.held.pop()
 	if !ok {
-		c.fail(errors.New("basic.ack: the connection holds no message"))
+		c.keepFirstError(errors.New("basic.ack: the connection holds no message"))
 		return
 	}
-	c.fail(c.channel.Ack(tag, false))
+	c.keepFirstError(c.channel.Ack(tag, false))
 }
 
 // Pending returns 0, because nothing is buffered.
@@ -131,7 +131,7 @@ func (c *RabbitMQ) ReadValue() (body []byte, flags uint32, err error) {
 		if !ok {
 			return nil, 0, errors.New("basic.consume: the subscription has ended")
 		}
-		c.held.all = append(c.held.all, delivery.DeliveryTag)
+		c.held.items = append(c.held.items, delivery.DeliveryTag)
 		return delivery.Body, 0, nil
 	case <-time.After(time.Until(c.deadline)):
 		return nil, 0, nil

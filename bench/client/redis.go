@@ -10,8 +10,8 @@ import (
 // connection holds, and LREM removes from there.
 type redis struct {
 	stream
-	name []byte       // scratch buffer of bulkHeld
-	held fifo[[]byte] // bodies that were taken and not deleted
+	name          []byte       // scratch buffer of bulkHeld
+	unackedBodies fifo[[]byte] // bodies that were taken and not deleted
 }
 
 func (c *redis) bulk(b []byte) { c.text("$").number(int64(len(b))).text("\r\n").data(b).text("\r\n") }
@@ -52,7 +52,7 @@ func (c *redis) AppendDelete(key []byte) {
 	c.text("*4\r\n$4\r\nLREM\r\n")
 	c.bulkHeld(key)
 	c.text("$2\r\n-1\r\n")
-	body, _ := c.held.pop()
+	body, _ := c.unackedBodies.pop()
 	c.bulk(body)
 }
 
@@ -89,13 +89,13 @@ func (c *redis) ReadValue() (body []byte, flags uint32, err error) {
 	if body, err = c.readBody("LMOVE", n, "\r\n"); err != nil {
 		return nil, 0, err
 	}
-	last := len(c.held.all)
-	if last < cap(c.held.all) { // Reuse the buffer of an earlier body, if any.
-		c.held.all = c.held.all[:last+1]
+	last := len(c.unackedBodies.items)
+	if last < cap(c.unackedBodies.items) { // Reuse the buffer of an earlier body, if any.
+		c.unackedBodies.items = c.unackedBodies.items[:last+1]
 	} else {
-		c.held.all = append(c.held.all, nil)
+		c.unackedBodies.items = append(c.unackedBodies.items, nil)
 	}
-	c.held.all[last] = append(c.held.all[last][:0], body...)
+	c.unackedBodies.items[last] = append(c.unackedBodies.items[last][:0], body...)
 	return body, 0, nil
 }
 

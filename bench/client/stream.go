@@ -14,11 +14,11 @@ const (
 
 // stream is a connection with its two buffers.
 type stream struct {
-	conn io.ReadWriteCloser
-	stop func() bool // detaches the context that would close conn; may be nil
-	out  []byte      // requests that were not sent yet
-	in   []byte      // in[r:w] was received and not read yet
-	r, w int
+	conn              io.ReadWriteCloser
+	stop              func() bool // detaches the context that would close conn; may be nil
+	out               []byte      // requests that were not sent yet
+	in                []byte      // in[r:w] was received and not read yet
+	readPos, writePos int
 }
 
 func newStream(conn io.ReadWriteCloser) stream {
@@ -65,12 +65,12 @@ func replyError(command string, line []byte) error {
 // readLine returns the next line without its end. It is valid until the next read.
 func (c *stream) readLine() ([]byte, error) {
 	for seen := 0; ; {
-		if i := bytes.IndexByte(c.in[c.r+seen:c.w], '\n'); i >= 0 {
-			line := c.in[c.r : c.r+seen+i]
-			c.r += seen + i + 1
+		if i := bytes.IndexByte(c.in[c.readPos+seen:c.writePos], '\n'); i >= 0 {
+			line := c.in[c.readPos : c.readPos+seen+i]
+			c.readPos += seen + i + 1
 			return bytes.TrimSuffix(line, []byte("\r")), nil
 		}
-		seen = c.w - c.r
+		seen = c.writePos - c.readPos
 		if err := c.fill(); err != nil {
 			return nil, err
 		}
@@ -96,14 +96,14 @@ func (c *stream) readBody(command string, n int64, end string) ([]byte, error) {
 		return nil, replyError(command, []byte("a length out of range"))
 	}
 	size := int(n)
-	for c.w-c.r < size+len(end) {
+	for c.writePos-c.readPos < size+len(end) {
 		if err := c.fill(); err != nil {
 			return nil, err
 		}
 	}
-	body := c.in[c.r : c.r+size : c.r+size]
-	tail := c.in[c.r+size : c.r+size+len(end)]
-	c.r += size + len(end)
+	body := c.in[c.readPos : c.readPos+size : c.readPos+size]
+	tail := c.in[c.readPos+size : c.readPos+size+len(end)]
+	c.readPos += size + len(end)
 	if string(tail) != end {
 		return nil, replyError(command, tail)
 	}
@@ -112,15 +112,15 @@ func (c *stream) readBody(command string, n int64, end string) ([]byte, error) {
 
 // fill reads from the connection once, and adds the bytes to the unread input, c.in[c.r:c.w].
 func (c *stream) fill() error {
-	if c.r == c.w {
-		c.r, c.w = 0, 0
+	if c.readPos == c.writePos {
+		c.readPos, c.writePos = 0, 0
 	}
-	if c.w == len(c.in) {
+	if c.writePos == len(c.in) {
 		c.makeRoom()
 	}
 
-	n, err := c.conn.Read(c.in[c.w:])
-	c.w += n
+	n, err := c.conn.Read(c.in[c.writePos:])
+	c.writePos += n
 	if n > 0 {
 		return nil
 	}
@@ -134,11 +134,11 @@ func (c *stream) fill() error {
 // moving would free nothing.
 func (c *stream) makeRoom() {
 	in := c.in
-	if c.r == 0 || len(in) < maxBuffer {
+	if c.readPos == 0 || len(in) < maxBuffer {
 		in = make([]byte, 2*len(in))
 	}
-	c.w = copy(in, c.in[c.r:c.w])
-	c.r = 0
+	c.writePos = copy(in, c.in[c.readPos:c.writePos])
+	c.readPos = 0
 	c.in = in
 }
 

@@ -25,11 +25,11 @@ func (w *Workload) keepBacklog(ctx, producing context.Context) {
 	w.everyNJobs(producing, 4, func(int) {
 		if missing >= 10 {
 			missing -= w.refill(ctx, min(missing, 100))
-		} else if w.consume(ctx, c, backlog, w.finishCopies) {
+		} else if w.consume(ctx, c, backlog, w.finishBacklogJob) {
 			missing++
 		}
 	})
-	w.drain(ctx, c, backlog, w.finishCopies)
+	w.drain(ctx, c, backlog, w.finishBacklogJob)
 }
 
 // refill enqueues count jobs in one HTTP request. It returns count if they were acknowledged, and otherwise 0.
@@ -53,8 +53,8 @@ func (w *Workload) refill(ctx context.Context, count int) int {
 	return count
 }
 
-// finishCopies records a finished backlog job, whose body must be bodyCopies copies of a Tally's body.
-func (w *Workload) finishCopies(body []byte) {
+// finishBacklogJob records a finished backlog job, whose body must be bodyCopies copies of a Tally's body.
+func (w *Workload) finishBacklogJob(body []byte) {
 	first := body[:len(body)/bodyCopies]
 	if !bytes.Equal(body, bytes.Repeat(first, bodyCopies)) {
 		first = nil // counts as corrupt

@@ -39,8 +39,8 @@ func TestScriptIsJudgedUnlessInterrupted(t *testing.T) {
 }
 
 func TestGroupLimit(t *testing.T) {
-	r := groupRound{groups: map[int]int{1: 0, 2: 2, 3: 2, 4: 2}}
-	held := []heldJob{{n: 0}, {n: 1}, {n: 2}, {n: 3}, {n: 4}}
+	r := groupRound{kindByJob: map[int]int{1: 0, 2: 2, 3: 2, 4: 2}}
+	held := []heldJob{{id: 0}, {id: 1}, {id: 2}, {id: 3}, {id: 4}}
 	if err := errors.Join(r.checkLimits(held[:4], 0), r.checkLimits(held, lease)); err != nil {
 		t.Error(err)
 	}
@@ -50,7 +50,7 @@ func TestGroupLimit(t *testing.T) {
 }
 
 func TestWrongOrderFailsDespiteRestarts(t *testing.T) {
-	w := Workload{Options: Options{Restarts: true}, used: make(map[Feature]int)}
+	w := Workload{Options: Options{Restarts: true}, featureUses: make(map[Feature]int)}
 	var r groupRound
 	for range 2 {
 		n, _ := w.tally.Next()
@@ -58,16 +58,16 @@ func TestWrongOrderFailsDespiteRestarts(t *testing.T) {
 		r.order.Assign(n, 0)
 	}
 	r.order.Deliver(1)
-	r.add("an event")
+	r.tracef("an event")
 	w.checkOrder(t.Context(), &r)
-	if w.misordered != 1 || len(w.wrong) != 1 || !strings.Contains(w.wrong[0].Error(), "an event") {
-		t.Errorf("got %d, %v", w.misordered, w.wrong)
+	if w.misordered != 1 || len(w.wrongResults) != 1 || !strings.Contains(w.wrongResults[0].Error(), "an event") {
+		t.Errorf("got %d, %v", w.misordered, w.wrongResults)
 	}
 }
 
 func TestLastingOutageFailsDespiteRestarts(t *testing.T) {
 	for uses := range 2 {
-		w := Workload{Options: Options{Restarts: true}, used: make(map[Feature]int)}
+		w := Workload{Options: Options{Restarts: true}, featureUses: make(map[Feature]int)}
 		w.outages = map[Feature]outage{Leases: {since: time.Now().Add(-2 * progressTimeout)}}
 		w.record(t.Context(), Leases, uses, nil)
 		for range outageErrors {
@@ -80,7 +80,7 @@ func TestLastingOutageFailsDespiteRestarts(t *testing.T) {
 }
 
 func TestJobKey(t *testing.T) {
-	var k jobKey
+	var k keyModel
 	for i, tt := range []struct{ got, want error }{
 		{k.applyResponse("replace", 1, "STORED", nil), errWrong},
 		{k.applyResponse("add", 1, "STORED", nil), nil},
@@ -104,9 +104,9 @@ func TestCorruptBacklogJob(t *testing.T) {
 	var w Workload
 	_, body := w.tally.Next()
 	body = bytes.Repeat(body, bodyCopies)
-	w.finishCopies(body)
+	w.finishBacklogJob(body)
 	body[len(body)-1]++
-	w.finishCopies(body)
+	w.finishBacklogJob(body)
 	if c := w.tally.Counts(time.Time{}); c.Corrupt != 1 {
 		t.Errorf("counts after one intact and one changed body: got %+v, want 1 corrupt", c)
 	}

@@ -18,7 +18,7 @@ import (
 
 const (
 	jobsAPI       = "/api/v1/queues/" + jobsQueue
-	expiring      = "expiring"
+	ttlQueue      = "expiring"
 	jobsPerChore  = 10
 	jobsPerBackup = 1200
 )
@@ -90,7 +90,7 @@ func (w *Workload) takeTicks(_ context.Context, c *client.Roaming, _ int) (int, 
 }
 
 func (w *Workload) expire(_ context.Context, c *client.Roaming, _ int) (int, error) {
-	c.Memcache().AppendSetTTL([]byte(expiring), 2*time.Second, []byte("nobody takes this"))
+	c.Memcache().AppendSetTTL([]byte(ttlQueue), 2*time.Second, []byte("nobody takes this"))
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}

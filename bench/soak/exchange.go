@@ -41,23 +41,23 @@ func (w *Workload) runScripts(ctx, producing context.Context) {
 // checkScript plays a script, and returns errWrong for an unexpected response unless the script overlapped Disturb. It
 // enqueues on the same connection before and after the script. If both enqueues succeed, there was no election, which
 // would have closed the connection, and the script's acks are durable.
-func (w *Workload) checkScript(send func(string) (string, error), steps []step, queue string, n int) error {
-	const enqueue = "set " + expiring + " 0 2 1|x"
-	before := w.restartEpoch.Load()
-	if _, err := send(enqueue); err != nil {
+func (w *Workload) checkScript(send func(string) (string, error), steps []step, queue string, round int) error {
+	const probeEnqueue = "set " + ttlQueue + " 0 2 1|x"
+	epochBefore := w.restartEpoch.Load()
+	if _, err := send(probeEnqueue); err != nil {
 		return err
 	}
-	result := play(send, append(steps, queueEmpty), queue, n)
-	if result != nil && !errors.Is(result, errWrong) {
-		return result
+	scriptErr := play(send, append(steps, queueEmpty), queue, round)
+	if scriptErr != nil && !errors.Is(scriptErr, errWrong) {
+		return scriptErr
 	}
-	if _, err := send(enqueue); err != nil {
+	if _, err := send(probeEnqueue); err != nil {
 		return err
 	}
-	if result != nil && w.disturbedSince(before) {
+	if scriptErr != nil && w.disturbedSince(epochBefore) {
 		return errors.New("interrupted by a restart")
 	}
-	return result
+	return scriptErr
 }
 
 // play runs a script: it sends each step's request, and matches the response against the step's regular expression. In
@@ -76,7 +76,7 @@ func play(send func(string) (string, error), steps []step, queue string, n int) 
 			return fmt.Errorf("%s: %w", request, err)
 		}
 
-		history.add("%s: %s", request, got)
+		history.tracef("%s: %s", request, got)
 		match := want.FindStringSubmatch(got)
 		if match == nil {
 			return history.wrongResult("the last response does not match %s", want)

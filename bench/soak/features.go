@@ -22,15 +22,15 @@ const (
 	Reconnects    Feature = "reconnects"
 	Disconnects   Feature = "disconnects with a job"
 
-	groupJobs   Feature = "deliveries under a group limit"
-	orderedJobs Feature = "deliveries in ordered groups"
-	keyChanges  Feature = "commands on job keys"
-	bulkJobs    Feature = "backlog jobs enqueued as NDJSON"
+	groupsFeature Feature = "deliveries under a group limit"
+	orderedJobs   Feature = "deliveries in ordered groups"
+	keyChanges    Feature = "commands on job keys"
+	bulkJobs      Feature = "backlog jobs enqueued as NDJSON"
 )
 
 // Features lists them for reports.
 var Features = append([]Feature{Priorities, Delays, Duplicates, LargeMessages, TTLs, Leases, ExpiredLeases, Failures, Redrives, Recurring,
-	Settings, HTTPJobs, Reads, Backups, Reconnects, Disconnects, groupJobs, orderedJobs, keyChanges, bulkJobs}, scriptFeatures()...)
+	Settings, HTTPJobs, Reads, Backups, Reconnects, Disconnects, groupsFeature, orderedJobs, keyChanges, bulkJobs}, scriptFeatures()...)
 
 func scriptFeatures() (all []Feature) {
 	for _, s := range scripts {

@@ -27,10 +27,10 @@ var groupKinds = []struct {
 // A groupRound enqueues keyed jobs into new groups and runs them, through any restarts.
 type groupRound struct {
 	trace
-	order   tally.Order
-	groups  map[int]int  // index into groupKinds, by job
-	pending map[int]bool // jobs that are stored and not finished
-	failing map[int]bool // jobs whose next delivery fails
+	order     tally.Order
+	kindByJob map[int]int  // index into groupKinds, by job
+	pending   map[int]bool // jobs that are stored and not finished
+	failing   map[int]bool // jobs whose next delivery fails
 
 	lastDelivery   time.Time // or the end of the enqueues, before the first delivery
 	lastConnection int       // the connectionNumber at the last lease
@@ -40,7 +40,7 @@ type groupRound struct {
 func connectionNumber(c *client.Roaming) int { return c.Next }
 
 type heldJob struct {
-	n       int
+	id      int
 	receipt int64
 	body    string
 }
@@ -49,7 +49,7 @@ type heldJob struct {
 // records a wrong result if a group exceeds its limit of running jobs, or if an ordered group's jobs arrive out of
 // order.
 func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) {
-	r := &groupRound{groups: make(map[int]int), pending: make(map[int]bool), failing: make(map[int]bool)}
+	r := &groupRound{kindByJob: make(map[int]int), pending: make(map[int]bool), failing: make(map[int]bool)}
 	w.enqueueGroups(ctx, c, r, round)
 
 	r.lastDelivery = time.Now()
@@ -59,9 +59,9 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 		began := time.Now()
 		held := w.leaseAllGrouped(ctx, c, r)
 		limitErr := r.checkLimits(held, time.Since(began))
-		w.record(ctx, groupJobs, len(held), limitErr)
+		w.record(ctx, groupsFeature, len(held), limitErr)
 		if began.Sub(r.lastDelivery) > progressTimeout {
-			w.recordError(ctx, groupJobs, r.wrongResult("jobs are not delivered: %v", r.pending))
+			w.recordError(ctx, groupsFeature, r.wrongResult("jobs are not delivered: %v", r.pending))
 			break
 		}
 
@@ -103,17 +103,17 @@ func (w *Workload) leaseAllGrouped(ctx context.Context, c *client.Roaming, r *gr
 
 // recordDelivery notes a delivery of job n for the trace, and for the checks of order and progress.
 func (r *groupRound) recordDelivery(n int, receipt int64) {
-	r.add("connection %d leased job %d with receipt %d", r.lastConnection, n, receipt)
+	r.tracef("connection %d leased job %d with receipt %d", r.lastConnection, n, receipt)
 	r.order.Deliver(n)
 	r.lastDelivery = time.Now()
 }
 
 // sendTraced sends a request, adds it to the round's trace, and reports whether a response arrived.
 func (w *Workload) sendTraced(ctx context.Context, c *client.Roaming, r *groupRound, request string) bool {
-	got, err := w.sendRecorded(ctx, c, groupJobs, request)
-	r.add("%.90s: %s, error %v", request, got, err)
+	got, err := w.sendAndRecordError(ctx, c, groupsFeature, request)
+	r.tracef("%.90s: %s, error %v", request, got, err)
 	if err == nil && !w.Restarts && strings.HasPrefix(request, "set") && got != "STORED" { // a restart may end a lease
-		w.recordError(ctx, groupJobs, r.wrongResult("the last response is not STORED"))
+		w.recordError(ctx, groupsFeature, r.wrongResult("the last response is not STORED"))
 	}
 	return err == nil
 }
@@ -123,7 +123,7 @@ func (w *Workload) enqueueGroups(ctx context.Context, c *client.Roaming, r *grou
 	for i := range jobsPerRound {
 		n, body := w.tally.Next()
 		g := min(i%4, 2)
-		r.groups[n] = g
+		r.kindByJob[n] = g
 		r.failing[n] = i%3 == 0
 		if groupKinds[g].option == "ordered" {
 			r.order.Assign(n, g)
@@ -139,17 +139,17 @@ func (w *Workload) enqueueGroups(ctx context.Context, c *client.Roaming, r *grou
 // failOrAck fails the held jobs that are due to fail, and acks the others. It repeats a failure while the lease lasts.
 func (w *Workload) failOrAck(ctx context.Context, c *client.Roaming, r *groupRound, held []heldJob, leasedAt time.Time) {
 	for _, job := range held {
-		if r.failing[job.n] {
-			for r.failing[job.n] && ctx.Err() == nil && time.Since(leasedAt) < lease {
-				request := fmt.Sprintf("set %s/fail/id=%d/%s 0 0 1|e", groupedQueue, job.receipt, groupKinds[r.groups[job.n]].failure)
-				r.failing[job.n] = !w.sendTraced(ctx, c, r, request)
+		if r.failing[job.id] {
+			for r.failing[job.id] && ctx.Err() == nil && time.Since(leasedAt) < lease {
+				request := fmt.Sprintf("set %s/fail/id=%d/%s 0 0 1|e", groupedQueue, job.receipt, groupKinds[r.kindByJob[job.id]].failure)
+				r.failing[job.id] = !w.sendTraced(ctx, c, r, request)
 			}
 			continue
 		}
 		w.tally.Finish([]byte(job.body))
-		delete(r.pending, job.n)
+		delete(r.pending, job.id)
 		c.Ack(ctx, []byte(groupedQueue), job.receipt)
-		r.add("connection %d acked job %d", connectionNumber(c), job.n)
+		r.tracef("connection %d acked job %d", connectionNumber(c), job.id)
 	}
 }
 
@@ -158,10 +158,10 @@ func (w *Workload) failOrAck(ctx context.Context, c *client.Roaming, r *groupRou
 func (r *groupRound) checkLimits(held []heldJob, within time.Duration) error {
 	running := make(map[int]int)
 	for _, job := range held {
-		if g, ok := r.groups[job.n]; ok && within < lease {
+		if g, ok := r.kindByJob[job.id]; ok && within < lease {
 			running[g]++
 			if running[g] > groupKinds[g].limit {
-				return r.wrongResult("job %d exceeds the limit of its group", job.n)
+				return r.wrongResult("job %d exceeds the limit of its group", job.id)
 			}
 		}
 	}

@@ -18,7 +18,7 @@ const (
 // runKey changes a new job key at random, and then checks which versions are delivered. Rounds must be numbered
 // consecutively from 0, because the number is an index into w.pastKeys.
 func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
-	k := w.changeKeyAtRandom(ctx, c, round)
+	model := w.changeKeyAtRandom(ctx, c, round)
 
 	var versions []int
 	w.drain(ctx, c, keyedQueue, func(body []byte) {
@@ -32,26 +32,26 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 		}
 	})
 
-	w.recordError(ctx, keyChanges, k.check(versions))
-	w.pastKeys = append(w.pastKeys, k)
+	w.recordError(ctx, keyChanges, model.check(versions))
+	w.pastKeys = append(w.pastKeys, model)
 }
 
 // changeKeyAtRandom sends up to eight random commands for one job key, which is the number of the round, and checks
 // each response. Each body has a new version number. The result tells which versions may now be waiting in the queue.
-func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, round int) jobKey {
-	var k jobKey
+func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, round int) keyModel {
+	var model keyModel
 	for version := 1; version <= 8; version++ {
 		command, request := randomKeyRequest(round, version)
-		got, err := w.sendRecorded(ctx, c, keyChanges, request)
-		k.add("%s: %s, error %v", request, got, err)
-		changeErr := k.applyResponse(command, version, got, err)
+		got, err := w.sendAndRecordError(ctx, c, keyChanges, request)
+		model.tracef("%s: %s, error %v", request, got, err)
+		changeErr := model.applyResponse(command, version, got, err)
 		w.record(ctx, keyChanges, 1, changeErr)
 		if err != nil {
 			break // the key may have two jobs now, of which a set would replace only one
 		}
 		w.pace()
 	}
-	return k
+	return model
 }
 
 // randomKeyRequest picks a command for the round's job key, and formats its request. An example is
@@ -66,7 +66,7 @@ func randomKeyRequest(round, version int) (command, request string) {
 	return command, request
 }
 
-type jobKey struct {
+type keyModel struct {
 	trace
 	versions tally.Key
 }
@@ -74,7 +74,7 @@ type jobKey struct {
 // applyResponse updates k, the expected state of a job key, after a set, add, replace or delete. got and sendErr are
 // the results of sending that command with the given version of the job. It returns sendErr if that is set, and
 // otherwise an error if got is not the response that the state predicts.
-func (k *jobKey) applyResponse(command string, version int, got string, sendErr error) error {
+func (k *keyModel) applyResponse(command string, version int, got string, sendErr error) error {
 	want, mutates := k.predict(command)
 	newVersion := version
 	if command == "delete" {
@@ -98,16 +98,16 @@ func (k *jobKey) applyResponse(command string, version int, got string, sendErr 
 }
 
 // markPossible notes that the key may have the given version.
-func (k *jobKey) markPossible(version int) { k.versions.Send(version) }
+func (k *keyModel) markPossible(version int) { k.versions.Send(version) }
 
 // markConfirmed notes that the server has acknowledged the given version.
-func (k *jobKey) markConfirmed(version int) {
+func (k *keyModel) markConfirmed(version int) {
 	k.versions.Send(version)
 	k.versions.Confirm()
 }
 
 // predict returns the response that a command should get, and whether the command changes the key's job.
-func (k *jobKey) predict(command string) (response string, mutates bool) {
+func (k *keyModel) predict(command string) (response string, mutates bool) {
 	free := k.versions.Allows(nil) // The key has no job.
 	switch {
 	case command == "delete" && free:
@@ -120,7 +120,7 @@ func (k *jobKey) predict(command string) (response string, mutates bool) {
 	return "STORED", true
 }
 
-func (k *jobKey) check(delivered []int) error {
+func (k *keyModel) check(delivered []int) error {
 	if !k.versions.Allows(delivered) {
 		return k.wrongResult("the versions %v were delivered", delivered)
 	}

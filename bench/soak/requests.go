@@ -36,7 +36,7 @@ func (w *Workload) try(ctx context.Context, c *client.Roaming, feature Feature, 
 	return true
 }
 
-func (w *Workload) sendRecorded(ctx context.Context, c *client.Roaming, feature Feature, request string) (got string, err error) {
+func (w *Workload) sendAndRecordError(ctx context.Context, c *client.Roaming, feature Feature, request string) (got string, err error) {
 	err = w.attempt(ctx, c, feature, func() error {
 		got, err = w.send(ctx, c, request)
 		return err
@@ -69,7 +69,7 @@ func (w *Workload) drain(ctx context.Context, c *client.Roaming, queue string, r
 		for w.consume(ctx, c, queue, run) {
 			progress = time.Now()
 		}
-		got, err := w.sendRecorded(ctx, c, Leases, "me "+queue)
+		got, err := w.sendAndRecordError(ctx, c, Leases, "me "+queue)
 		if err == nil && (got == "EN" || strings.Contains(got, noMessages)) {
 			return
 		}

@@ -13,7 +13,7 @@ var errWrong = errors.New("wrong result")
 // A trace lists the events that led to a result.
 type trace []string
 
-func (t *trace) add(format string, args ...any) {
+func (t *trace) tracef(format string, args ...any) {
 	*t = append(*t, time.Now().Format("\n\t15:04:05.000 ")+fmt.Sprintf(format, args...))
 }
 

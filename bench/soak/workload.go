@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	jobsQueue     = "jobs"
-	workers       = 4
-	lease         = 20 * time.Second
-	maxDeliveries = 3
-	jobsPerConn   = 25 // a worker then reconnects
-	wrongShown    = 10 // wrong results that are reported in full
-	outageErrors  = 10 // fewer errors in a row may each have met a restart
+	jobsQueue            = "jobs"
+	workers              = 4
+	lease                = 20 * time.Second
+	maxDeliveries        = 3
+	jobsPerConn          = 25 // a worker then reconnects
+	maxWrongResultsShown = 10 // wrong results that are reported in full
+	outageErrors         = 10 // fewer errors in a row may each have met a restart
 )
 
 // ErrCorrupt marks an error of Options.Backup that no restart excuses.
@@ -49,18 +49,18 @@ type Workload struct {
 
 	restartEpoch atomic.Int64 // odd during Disturb
 	misordered   int          // written only by runGroups
-	pastKeys     []jobKey     // by round; used only by runKey
+	pastKeys     []keyModel   // by round; used only by runKey
 
 	stopProducing, stopWorking context.CancelFunc
 	producers, workers         sync.WaitGroup
 
-	mu       sync.Mutex // guards the fields below
-	used     map[Feature]int
-	failures map[int]int  // by job
-	runs     map[int]*run // the latest, by job
-	err      error        // of the first request that must not have failed
-	wrong    []error
-	outages  map[Feature]outage
+	mu           sync.Mutex // guards the fields below
+	featureUses  map[Feature]int
+	failures     map[int]int  // by job
+	runs         map[int]*run // the latest, by job
+	err          error        // of the first request that must not have failed
+	wrongResults []error
+	outages      map[Feature]outage
 }
 
 // An outage is the failed requests since a feature's last use.
@@ -73,11 +73,11 @@ type outage struct {
 // [Workload.Finish] or [Workload.Stop].
 func Start(ctx context.Context, o Options) (*Workload, error) {
 	w := &Workload{
-		Options:  o,
-		used:     make(map[Feature]int),
-		failures: make(map[int]int),
-		runs:     make(map[int]*run),
-		outages:  make(map[Feature]outage),
+		Options:     o,
+		featureUses: make(map[Feature]int),
+		failures:    make(map[int]int),
+		runs:        make(map[int]*run),
+		outages:     make(map[Feature]outage),
 	}
 
 	if err := w.configureQueues(ctx); err != nil {
@@ -149,12 +149,12 @@ func (w *Workload) record(ctx context.Context, feature Feature, n int, err error
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err == nil {
-		w.used[feature] += n
+		w.featureUses[feature] += n
 		if n > 0 {
 			delete(w.outages, feature)
 		}
 	} else if errors.Is(err, errWrong) {
-		w.wrong = append(w.wrong, fmt.Errorf("%s: %w", feature, err))
+		w.wrongResults = append(w.wrongResults, fmt.Errorf("%s: %w", feature, err))
 	} else if (!w.Restarts || errors.Is(err, ErrCorrupt)) && w.err == nil && ctx.Err() == nil {
 		w.err = fmt.Errorf("%s: %w", feature, err)
 	} else if w.err == nil && ctx.Err() == nil {
@@ -289,20 +289,20 @@ func (w *Workload) failJob(ctx context.Context, c *client.Roaming, job client.Le
 }
 
 // finish counts a run of job n, and acks it.
-func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Leased, n int, restartEpoch int64) {
+func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Leased, jobID int, epochBeforeLease int64) {
 	w.tally.Finish(job.Body)
-	r, err := w.beginRun(n, restartEpoch)
+	jobRun, err := w.beginRun(jobID, epochBeforeLease)
 	w.recordError(ctx, Leases, err)
 	var deleted bool
-	ok := c.Try(ctx, func() (err error) {
+	responded := c.Try(ctx, func() (err error) {
 		deleted, err = c.Memcache().Ack([]byte(jobsQueue), job.Receipt)
 		return err
 	})
-	if !ok {
+	if !responded {
 		deleted = c.Ack(ctx, []byte(jobsQueue), job.Receipt)
 	}
 	if deleted {
-		w.confirmAck(r)
+		w.confirmAck(jobRun)
 	}
 }
 
@@ -338,8 +338,8 @@ func (w *Workload) Finish(ctx context.Context) (Outcome, error) {
 	w.producers.Wait()
 	err := w.awaitEmpty(ctx)
 	w.Stop()
-	o := Outcome{w.tally.Counts(time.Now()), w.used, w.misordered, len(w.wrong)}
-	return o, errors.Join(err, w.err, errors.Join(w.wrong[:min(o.Wrong, wrongShown)]...), o.verdict(w.Restarts))
+	o := Outcome{w.tally.Counts(time.Now()), w.featureUses, w.misordered, len(w.wrongResults)}
+	return o, errors.Join(err, w.err, errors.Join(w.wrongResults[:min(o.Wrong, maxWrongResultsShown)]...), o.verdict(w.Restarts))
 }
 
 // awaitEmpty waits until the workers have finished all jobs and the messages with a TTL have expired. Meanwhile, it
@@ -374,7 +374,7 @@ func (w *Workload) redriveAndCheckEmpty(ctx context.Context) error {
 			redriven, err := w.redriveJobsQueue(ctx)
 			w.record(ctx, Redrives, redriven, err)
 		}
-		mustDrain := q.Name == jobsQueue || q.Name == expiring
+		mustDrain := q.Name == jobsQueue || q.Name == ttlQueue
 		if remaining := q.Items + q.Dead; mustDrain && remaining > 0 {
 			errs = append(errs, fmt.Errorf("%d messages remain in the queue %s", remaining, q.Name))
 		}

@@ -8,17 +8,17 @@ const Canceled = 0
 // A Key tracks which versions of a job key may be waiting after a crash, if no worker takes them. Its zero value has no
 // job. It is not safe for concurrent use.
 type Key struct {
-	confirmed int
-	unknown   []int // sent without a reply; a cluster may apply these even after later ones
+	confirmed   int
+	unconfirmed []int // sent without a reply; a cluster may apply these even after later ones
 }
 
 // Send records a request that sets the key to a new version, or cancels it.
-func (k *Key) Send(version int) { k.unknown = append(k.unknown, version) }
+func (k *Key) Send(version int) { k.unconfirmed = append(k.unconfirmed, version) }
 
 // Confirm records the success of the last request. Call it at most once after each Send.
 func (k *Key) Confirm() {
-	last := len(k.unknown) - 1
-	k.confirmed, k.unknown = k.unknown[last], k.unknown[:last]
+	last := len(k.unconfirmed) - 1
+	k.confirmed, k.unconfirmed = k.unconfirmed[last], k.unconfirmed[:last]
 }
 
 // Allows reports whether exactly these versions may be waiting. An unconfirmed replacement may leave both its job and the old one.
@@ -27,7 +27,7 @@ func (k *Key) Allows(waiting []int) bool {
 		waiting = []int{Canceled}
 	}
 	for i, version := range waiting {
-		possible := version == k.confirmed || slices.Contains(k.unknown, version)
+		possible := version == k.confirmed || slices.Contains(k.unconfirmed, version)
 		if !possible || slices.Contains(waiting[:i], version) {
 			return false
 		}
