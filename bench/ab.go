@@ -94,14 +94,16 @@ type abComparison struct {
 	requests        [2]atomic.Int64
 }
 
-// abBodySize returns the body size of message n. Most bodies are small.
+// abBodySize returns the body size of message n: 70% have 200 bytes, 20% 1 KiB, 8% 8 KiB and 2% 64 KiB.
 func abBodySize(n int64) int64 {
-	switch p := n * 37 % 100; {
-	case p < 70:
+	// Multiplying by 37 shuffles 0 to 99, so that the sizes are interleaved, the same way in every run.
+	percentile := n * 37 % 100
+	switch {
+	case percentile < 70:
 		return 200
-	case p < 90:
+	case percentile < 90:
 		return 1 << 10
-	case p < 98:
+	case percentile < 98:
 		return 8 << 10
 	}
 	return 64 << 10
@@ -147,7 +149,7 @@ func (m *abComparison) measureRound(ctx context.Context, e *env, targets []targe
 	}
 
 	options := m.loadOptions()
-	return e.withServers(ctx, targets, func(servers []*server) (err error) {
+	measure := func(servers []*server) (err error) {
 		// Connect to both servers, and note their CPU time so far, so that the startup does not count.
 		var loads [2]*load
 		var cpuBefore [2]time.Duration
@@ -167,7 +169,8 @@ func (m *abComparison) measureRound(ctx context.Context, e *env, targets []targe
 			return err
 		}
 		return m.recordUsage(ctx, loads, cpuBefore)
-	}, flags...)
+	}
+	return e.withServers(ctx, targets, measure, flags...)
 }
 
 // loadOptions returns the queues and messages of one round.
@@ -270,9 +273,9 @@ func (w *abWorker) timed(side int, request func() (name string, err error)) erro
 func (w *abWorker) operation(side int) error {
 	const (
 		enqueueEnd   = 46
-		getDeleteEnd = enqueueEnd + 36
-		closeOpenEnd = getDeleteEnd + 12
-		versionEnd   = closeOpenEnd + 5
+		takeOneEnd   = enqueueEnd + 36
+		takeThreeEnd = takeOneEnd + 12
+		versionEnd   = takeThreeEnd + 5
 	)
 	s := w.sessions[side]
 	percentile := w.random.IntN(100)
@@ -281,9 +284,10 @@ func (w *abWorker) operation(side int) error {
 	switch {
 	case percentile < enqueueEnd:
 		return w.enqueue(side, queue)
-	case percentile < closeOpenEnd:
-		useCloseOpen := percentile >= getDeleteEnd
-		return w.take(side, s.numberedKey(queue), useCloseOpen)
+	case percentile < takeOneEnd:
+		return w.takeUpTo(1, side, s.numberedKey(queue))
+	case percentile < takeThreeEnd:
+		return w.takeUpTo(3, side, s.numberedKey(queue))
 	case percentile < versionEnd:
 		return w.timed(side, func() (string, error) {
 			_, err := s.memcache().Version()
@@ -311,23 +315,33 @@ func (w *abWorker) enqueue(side int, queue int64) error {
 	})
 }
 
-// take gets a message and deletes it. With chain set, it first gets up to two more by close/open, each of which acks
-// the previous message.
-func (w *abWorker) take(side int, key []byte, chain bool) error {
+// takeUpTo gets and acks up to limit messages from server A (side 0) or B (side 1), and times each request. After the
+// first get it uses the request "close/open", which acks the previous message and gets the next in one round trip.
+func (w *abWorker) takeUpTo(limit, side int, key []byte) error {
 	s := w.sessions[side]
-	id := int64(-1)
-	err := w.timed(side, func() (name string, err error) {
-		id, err = s.get(key, noWait)
-		if id < 0 {
+	var found bool // whether the latest request returned a message
+	get := func() (name string, err error) {
+		id, err := s.get(key, noWait)
+		found = id >= 0
+		if !found {
 			return "get, none there", err
 		}
 		return "get", err
-	})
-	for i := 0; chain && i < 2 && err == nil && id >= 0; i++ {
-		err = w.timed(side, func() (name string, err error) { id, err = s.ackAndGet(key, noWait); return "close/open", err })
 	}
+	ackAndGet := func() (name string, err error) {
+		id, err := s.ackAndGet(key, noWait)
+		found = id >= 0
+		return "close/open", err
+	}
+
+	err := w.timed(side, get)
+	for taken := 1; taken < limit && found && err == nil; taken++ {
+		err = w.timed(side, ackAndGet)
+	}
+
+	// The last message is acked here, so the session must not ack it again when it drains.
 	s.hasUnacked = false
-	if err != nil || id < 0 {
+	if err != nil || !found {
 		return err
 	}
 	return w.timed(side, func() (string, error) { return "delete", s.ack(key) })

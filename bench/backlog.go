@@ -61,16 +61,38 @@ func runDead(ctx context.Context, e *env, s *server, connections int, n int64, m
 		return err
 	}
 	defer l.close()
-	w := e.newPhaseRecorder(s)
-	return inOrder(
-		func() error { return w.fillAndCrash(ctx, l.load, "set, get, bury", n, 0, l.fill) },
-		func() error { return w.restart(ctx, l.load, withSIGTERM) },
-		w.step("kicked", n, func() error { _, err := l.sessions[0].memcache().Kick(l.sessions[0].currentKey, n); return err }),
-		func() error { return l.checkCount(ctx, n) },
-		func() error { return l.reconnect(ctx) }, // the server closes a connection whose first command takes more than 10 seconds to come
-		w.step("all taken", n, l.drain),
-		func() error { return l.drainAndCheck(ctx) },
-	)
+
+	recorder := e.newPhaseRecorder(s)
+	const wantLive = 0 // The server's message count leaves out dead letters.
+	if err := recorder.fillAndCrash(ctx, l.load, "set, get, bury", n, wantLive, l.fill); err != nil {
+		return err
+	}
+	if err := recorder.restart(ctx, l.load, withSIGTERM); err != nil {
+		return err
+	}
+
+	redriveAll := func() error {
+		first := l.sessions[0]
+		_, err := first.memcache().Kick(first.currentKey, n)
+		return err
+	}
+	if err := recorder.phase("kicked", n, redriveAll); err != nil {
+		return err
+	}
+	if err := l.checkCount(ctx, n); err != nil {
+		return err
+	}
+
+	// The server closes a connection whose first command takes more than 10 seconds to come.
+	if err := l.reconnect(ctx); err != nil {
+		return err
+	}
+	if err := recorder.phase("all taken", n, l.drain); err != nil {
+		return err
+	}
+
+	// Outside the timed phase, verify that every message has arrived and none is left.
+	return l.drainAndCheck(ctx)
 }
 
 // inOrder runs steps until one fails.
@@ -207,13 +229,21 @@ func (b *backlogRun) ackHeldAndVerify(ctx context.Context, l *load, holder *sess
 
 // reportFigures compares memory and disk usage with their targets. full is the disk usage of the whole backlog.
 func (b *backlogRun) reportFigures(e *env, w *phaseRecorder, full usage) error {
-	after, err := w.diskUsage()
+	drained, err := w.diskUsage() // The table is added even if this fails.
+
+	// The overhead is the peak beyond what an empty server uses and what its -memory flag allows.
+	memoryOverhead := w.peak.Anon - w.empty.Anon - b.memory
+	payloadBytes := b.messages * int64(len(blogBody)) // Every message has a body of this size.
+	diskWithoutLog := full.Rest
+	diskPerPayloadByte := ratio(float64(diskWithoutLog) / float64(payloadBytes))
+
 	t := e.table(w.name+": figures", "figure", "measured", "aim")
-	t.row("anonymous memory, highest, above -memory and an empty server's", w.peak.Anon-w.empty.Anon-b.memory, "64 MiB at most")
+	t.row("anonymous memory, highest, above -memory and an empty server's", memoryOverhead, "64 MiB at most")
 	t.row("RSS, highest, all told", w.peak.RSS, "under 160 MB, 152.6 MiB (Kyoto Tycoon: 162,640 kB)")
-	t.row("bytes on disk after a checkpoint, without the log, by payload bytes", ratio(float64(full.Rest)/float64(b.messages*int64(len(blogBody)))), "1.35 at most (Kyoto Tycoon: 1.11)")
+	t.row("bytes on disk after a checkpoint, without the log, by payload bytes",
+		diskPerPayloadByte, "1.35 at most (Kyoto Tycoon: 1.11)")
 	t.row("log on disk after a checkpoint", full.Log, "two segments")
-	t.row("folder after all was acked", after.total(), "64 MiB and two segments at most")
+	t.row("folder after all was acked", drained.total(), "64 MiB and two segments at most")
 	return err
 }
 
@@ -280,17 +310,17 @@ func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *l
 // measureDequeueRates measures get+delete alternately on a queue with a backlog and on an almost empty one, and returns
 // the rates by round. In a round, each session takes perSession messages.
 func measureDequeueRates(rounds int, backlog, empty *load, perSession int64) (backlogRates, emptyRates []rate, err error) {
-	// Leave out the backlog's last session: with -hold, its task is to keep one message unacked throughout.
-	usable := len(backlog.sessions) - 1
-	consumers := backlog.sessions[:min(len(empty.sessions), usable)]
+	// Use equally many consumers on both queues, if possible. The backlog's last session is not available, because it
+	// is set aside to keep one message unacked.
+	available := len(backlog.sessions) - 1
+	consumers := backlog.sessions[:min(len(empty.sessions), available)]
 
-	err = inRounds(rounds, []*load{backlog, empty}, func(_ int, l *load) error {
-		if l == backlog {
-			perSecond, err := getDeleteRate(consumers, perSession)
-			backlogRates = append(backlogRates, perSecond)
-			return err
-		}
-
+	measureBacklog := func() error {
+		perSecond, err := getDeleteRate(consumers, perSession)
+		backlogRates = append(backlogRates, perSecond)
+		return err
+	}
+	measureEmpty := func() error {
 		// The empty queue gets only the messages that one round takes.
 		if err := inParallel(empty.sessions, func(s *session) error { return s.fill(perSession) }); err != nil {
 			return err
@@ -298,6 +328,13 @@ func measureDequeueRates(rounds int, backlog, empty *load, perSession int64) (ba
 		perSecond, err := getDeleteRate(empty.sessions, perSession)
 		emptyRates = append(emptyRates, perSecond)
 		return err
+	}
+
+	err = inRounds(rounds, []*load{backlog, empty}, func(_ int, l *load) error {
+		if l == backlog {
+			return measureBacklog()
+		}
+		return measureEmpty()
 	})
 	return backlogRates, emptyRates, err
 }

@@ -116,14 +116,19 @@ func addBlogTables(e *env, all []target, n int, sets, takes [][]rate) {
 func (l *load) sequentialRound(ctx context.Context, n int) (setSeconds, dequeueSeconds float64, err error) {
 	s := l.sessions[0]
 	began := time.Now()
-	err = s.repeat(int64(n), enqueueOne)
+	setErr := s.repeat(int64(n), enqueueOne)
 	setSeconds = time.Since(began).Seconds()
-	if l.overwritesOneKey { // The sets overwrote one key, so store n separate messages for the gets.
-		err = errors.Join(err, s.fill(int64(n)))
+
+	// On memcached, the sets may have overwritten a single key. The gets need n separate messages.
+	var fillErr error
+	if l.overwritesOneKey {
+		fillErr = s.fill(int64(n))
 	}
-	if err := errors.Join(err, l.checkCount(ctx, int64(n))); err != nil {
+	countErr := l.checkCount(ctx, int64(n))
+	if err := errors.Join(setErr, fillErr, countErr); err != nil {
 		return 0, 0, err
 	}
+
 	began = time.Now()
 	err = s.repeat(int64(n), getDelete)
 	return setSeconds, time.Since(began).Seconds(), err

@@ -47,8 +47,8 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 // restartLoop returns a loop whose window begins now and lasts until endWindow.
 func (b bystander) restartLoop(e *env) *openLoop {
 	// Forget the previous call. Message numbers must start at 0, because they determine when each job is due.
-	b.seen = newLedger(b.senders)
-	for _, s := range b.sessions {
+	b.load.seen = newLedger(b.load.senders)
+	for _, s := range b.load.sessions {
 		s.sent = 0
 	}
 
@@ -61,14 +61,20 @@ func (b bystander) restartLoop(e *env) *openLoop {
 	return loop
 }
 
-// reportBystanders compares the rounds' p99, which varies far less than the extremes.
+// reportBystanders adds a table of how long bystanders waited for a worker. These are unrelated jobs that pass through
+// another queue during each case. The ratio to Redis uses the rounds' p99, which varies far less than the extremes.
 func reportBystanders(e *env, cases []*shapeCase) {
-	t := e.table("The bystander's wait", slices.Concat(shapeColumns, []string{"p99 by round, ms", "ratio to Redis", "p99.9 of all rounds", "max"})...)
+	t := e.newShapeTable("The bystander's wait", "p99 by round, ms", "ratio to Redis", "p99.9 of all rounds", "max")
 	for _, c := range cases {
-		var toRedis any
-		i := slices.IndexFunc(cases, func(o *shapeCase) bool { return !o.target.isQserver && o.shape.name == c.shape.name && o.n == c.n })
-		if i >= 0 && c.target.isQserver {
-			toRedis = ratiosOrNone(c.p99, cases[i].p99)
+		redisIndex := slices.IndexFunc(cases, func(other *shapeCase) bool {
+			isRedis := !other.target.isQserver // No other server takes part.
+			sameWorkload := other.shape.name == c.shape.name && other.n == c.n
+			return isRedis && sameWorkload
+		})
+
+		var toRedis any // A nil cell stays empty.
+		if redisIndex >= 0 && c.target.isQserver {
+			toRedis = ratiosOrNone(c.p99, cases[redisIndex].p99)
 		}
 		t.row(c.shape.name, count(c.n), c.target.name, spreadOf(c.p99), toRedis,
 			duration(c.bystander.percentile(99.9)), duration(c.bystander.percentile(100)))

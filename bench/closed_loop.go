@@ -140,7 +140,10 @@ const maxPrefillBytes = 256 << 20
 // measure returns the rate of an operation. Set takes if the operation consumes messages, so that they are stored in
 // advance. If they run out during the window, measure retries with four times as many, up to maxPrefillBytes.
 func (l *load) measure(ctx context.Context, e *env, consumesMessages bool, do operation) (rate, error) {
-	maxPerSession := max(int64(maxPrefillBytes/len(l.msg.body)/len(l.sessions)), 8)
+	const minPerSession = 8 // allowed however large the bodies are
+	maxMessages := maxPrefillBytes / len(l.msg.body)
+	maxPerSession := max(int64(maxMessages/len(l.sessions)), minPerSession)
+
 	for {
 		if err := l.prefillQueues(consumesMessages, maxPerSession); err != nil {
 			return 0, err
@@ -179,13 +182,20 @@ func (l *load) prefillQueues(consumesMessages bool, maxPerSession int64) error {
 		}
 		queued = 0
 	}
+
 	return l.eachSession(func(s *session) error {
-		if err := s.ackHeld(); err != nil || !consumesMessages {
+		if err := s.ackHeld(); err != nil {
 			return err
 		}
-		if l.ordered() {
-			return s.fill(l.prefillPerSession - (s.sent - s.taken))
+		if !consumesMessages {
+			return nil
 		}
+
+		if l.ordered() { // Each session reads back only its own messages.
+			ownQueued := s.sent - s.taken
+			return s.fill(l.prefillPerSession - ownQueued)
+		}
+		// The sessions share their messages, so each makes up an equal part of the shortfall.
 		return s.fill(l.prefillPerSession - queued/sessionCount)
 	})
 }

@@ -125,19 +125,28 @@ func (c *commitTables) measure(ctx context.Context, e *env, connections int) err
 	return err
 }
 
-// add writes the rows for the rates that each server reached, round by round.
-func (c *commitTables) add(connections int, disk string, found [][]rate) {
-	ratioRow, rateRow := []any{count(connections), disk}, []any{count(connections), disk}
-	var aim any
-	for i, rounds := range found {
-		rateRow = append(rateRow, spreadOf(rounds).Median)
+// add reports one workload: a row of each server's median rate, and a row of their ratios to the reference server.
+// ratesByServer[i] holds the rates of c.servers[i], by round.
+func (c *commitTables) add(connections int, disk string, ratesByServer [][]rate) {
+	workload := fmt.Sprint(connections, " ", disk) // such as "8 local"
+	referenceName := c.servers[c.referenceIndex].name
+	referenceRates := ratesByServer[c.referenceIndex]
+
+	rateRow := []any{count(connections), disk}
+	ratioRow := []any{count(connections), disk}
+	var targetRatio any // A nil cell stays empty.
+	for i, rates := range ratesByServer {
+		rateRow = append(rateRow, spreadOf(rates).Median)
 		if i != c.referenceIndex {
-			ratioRow = append(ratioRow, ratios(rounds, found[c.referenceIndex]))
+			ratioRow = append(ratioRow, ratios(rates, referenceRates))
 		}
-		if text := commitTargetRatios[[2]string{c.servers[i].name, c.servers[c.referenceIndex].name}][fmt.Sprint(connections, " ", disk)]; text != "" {
-			aim = text
+
+		serverPair := [2]string{c.servers[i].name, referenceName}
+		if text := commitTargetRatios[serverPair][workload]; text != "" {
+			targetRatio = text
 		}
 	}
-	c.ratios.row(append(ratioRow, aim)...)
+
+	c.ratios.row(append(ratioRow, targetRatio)...)
 	c.rates.row(rateRow...)
 }

@@ -44,8 +44,14 @@ var pairs = []pair{
 
 // targetRatio returns the most specific target ratio for an operation as text, or nil if there is none.
 func (p pair) targetRatio(operation string, bytes, connections int) any {
-	for _, key := range []string{fmt.Sprint(operation, " ", connections), operation, ""} {
-		if text := p.targetRatios[key]; text != "" && bytes == 200 {
+	const standardBodySize = 200 // Targets exist only for this size.
+	if bytes != standardBodySize {
+		return nil
+	}
+
+	const anyOperation = ""
+	for _, key := range []string{fmt.Sprint(operation, " ", connections), operation, anyOperation} {
+		if text := p.targetRatios[key]; text != "" {
 			return text
 		}
 	}
@@ -145,14 +151,20 @@ func (c *comparison) add(operation string, bytes, connections int, ratesByServer
 			c.rates.row(operation, count(bytes), count(connections), c.targets[i].name, spreadOf(rounds))
 		}
 	}
+
 	for _, p := range c.pairs {
-		if ratesByName[p.ours] == nil || ratesByName[p.theirs] == nil {
+		ours, theirs := ratesByName[p.ours], ratesByName[p.theirs]
+		if ours == nil || theirs == nil {
 			continue
 		}
-		r := ratios(ratesByName[p.ours], ratesByName[p.theirs])
-		c.ratios.row(operation, count(bytes), count(connections), p.ours, p.theirs, r, p.targetRatio(operation, bytes, connections))
+		measured := ratios(ours, theirs)
+		goal := p.targetRatio(operation, bytes, connections)
+		c.ratios.row(operation, count(bytes), count(connections), p.ours, p.theirs, measured, goal)
+
+		// Comparisons with an earlier build of qserver also go into the summary.
 		if strings.HasPrefix(p.theirs, beforePrefix) {
-			c.ratiosToBefore[fmt.Sprintf("%s, %s, %d connections, %d bytes", p.ours, operation, connections, bytes)] = r.Median
+			workload := fmt.Sprintf("%s, %s, %d connections, %d bytes", p.ours, operation, connections, bytes)
+			c.ratiosToBefore[workload] = measured.Median
 		}
 	}
 }
@@ -183,8 +195,9 @@ func (c *comparison) addCPU(operation string, bytes, connections int, timesBySer
 	}
 
 	for _, p := range c.pairs {
-		if timesByName[p.ours] != nil && timesByName[p.theirs] != nil {
-			c.cpuRatios.row(operation, count(bytes), count(connections), p.ours, p.theirs, ratios(timesByName[p.ours], timesByName[p.theirs]))
+		ours, theirs := timesByName[p.ours], timesByName[p.theirs]
+		if ours != nil && theirs != nil {
+			c.cpuRatios.row(operation, count(bytes), count(connections), p.ours, p.theirs, ratios(ours, theirs))
 		}
 	}
 }

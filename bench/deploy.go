@@ -263,8 +263,12 @@ func (o *deployOutcome) addRepeats(runs []jobRun, kills []kill) {
 // leaseAge returns the age of run's lease at the last kill before the job's next run. killed is false if there was no kill between them.
 func leaseAge(run, next jobRun, kills []kill) (age time.Duration, killed bool) {
 	for _, k := range kills {
-		if k.exitedAt.After(run.requestedAt) && k.signaledAt.Before(next.receivedAt) {
-			age, killed = max(0, k.signaledAt.Sub(run.receivedAt)), true
+		// The exact moments of a lease and a crash are unknown, so accept any kill that may lie between the leases.
+		mayFollowRun := k.exitedAt.After(run.requestedAt)
+		mayPrecedeNext := k.signaledAt.Before(next.receivedAt)
+		if mayFollowRun && mayPrecedeNext {
+			age = max(0, k.signaledAt.Sub(run.receivedAt)) // The lease was at least this old.
+			killed = true
 		}
 	}
 	return age, killed

@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	fleetQueue  = "deploy"
-	shortestJob = 100 * time.Millisecond
+	fleetQueue    = "deploy"
+	fleetJobBytes = 200
+	shortestJob   = 100 * time.Millisecond
 )
 
 type fleetOptions struct {
@@ -88,7 +89,7 @@ func (f *fleet) locked(do func()) {
 // redelivered at once.
 func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 	c := &client.Roaming{Addresses: f.addresses}
-	msg := newMessage(200)
+	msg := newMessage(fleetJobBytes)
 	defer c.Disconnect()
 
 	for ctx.Err() == nil && !enough.Load() {
@@ -121,9 +122,9 @@ func (f *fleet) addJobIfNeeded() (id int, ok bool) {
 
 // work leases, runs and acks jobs until ctx is canceled or a job is corrupt. It takes f.mu to record each run.
 func (f *fleet) work(ctx context.Context, worker int) {
-	c := &client.Roaming{Addresses: f.addresses, Next: worker}
-	expected := newMessage(200)
+	c := &client.Roaming{Addresses: f.addresses, Next: worker} // Next spreads the workers over the servers.
 	defer c.Disconnect()
+	expected := newMessage(fleetJobBytes) // to verify the bodies against
 	random := rand.New(rand.NewPCG(1, uint64(worker)))
 
 	var generation int64

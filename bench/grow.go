@@ -204,9 +204,10 @@ func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error
 		return round.timeMessage(sessions[next])
 	}
 
-	// Start one goroutine per worker, identified by its first session. A window that is too short for the loop's own
-	// rate is harmless, because addRound derives the rates from the latencies.
-	_, _, err := g.runClosedLoop(ctx, e, g.sessions[:workers], timeNextMessage)
+	// runClosedLoop calls timeNextMessage repeatedly, on one goroutine for each session that it is given. Its own rate
+	// is unused, and so is its error for having none: addRound derives the rates from the latencies.
+	firstSessions := g.sessions[:workers]
+	_, _, err := g.runClosedLoop(ctx, e, firstSessions, timeNextMessage)
 	if err != nil && !errors.Is(err, errWindowTooShort) {
 		return err
 	}
@@ -300,8 +301,12 @@ func (g *growPoint) verifyRemaining(ctx context.Context, drainLimit int64) error
 		return g.checkCount(ctx, undelivered)
 	}
 
-	if other := g.sessions[len(g.sessions)-1]; other.taken > 0 { // It still holds its message.
-		if err := errors.Join(g.checkCount(ctx, undelivered+1), other.ack(other.currentKey)); err != nil {
+	// The setup may have used the last session to keep one message unacked. The server counts that one too.
+	holder := g.sessions[len(g.sessions)-1]
+	if holder.taken > 0 {
+		countErr := g.checkCount(ctx, undelivered+1)
+		ackErr := holder.ack(holder.currentKey)
+		if err := errors.Join(countErr, ackErr); err != nil {
 			return err
 		}
 	}

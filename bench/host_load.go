@@ -20,14 +20,16 @@ func readCPUTimes() cpuTimes {
 }
 
 func parseCPUTimes(stat string) (t cpuTimes) {
+	const idleField, iowaitField, stealField = 4, 5, 8
+
 	line, _, _ := strings.Cut(stat, "\n")
 	for i, word := range strings.Fields(line) {
 		n, _ := strconv.ParseInt(word, 10, 64) // 0 for the name of the line
 		t.total += n
 		switch i {
-		case 4, 5:
+		case idleField, iowaitField:
 			t.idle += n
-		case 8:
+		case stealField:
 			t.steal = n
 			return t // the guest times that follow are part of the user times
 		}
@@ -65,7 +67,8 @@ func (e *env) watchSteal(read func() cpuTimes) (stop func()) {
 	go sampleSteal(read, first, result)
 
 	return func() {
-		if worst := <-result; worst >= 0.25 {
+		worst := <-result // This receive also makes sampleSteal return.
+		if worst >= 0.25 {
 			_, mean := read().since(first)
 			e.note("steal time was %.0f%% of the run, and %.0f%% of its worst second", 100*mean, 100*worst)
 		}

@@ -52,7 +52,8 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		return err
 	}
 
-	if err := w.measure(ctx, fmt.Sprintf("%s idle", count(n)), "RSS under 80 MB (76.3 MiB) at 10,000"); err != nil {
+	const memoryGoal = "RSS under 80 MB (76.3 MiB) at 10,000" // printed beside the result
+	if err := w.measure(ctx, fmt.Sprintf("%s idle", count(n)), memoryGoal); err != nil {
 		return err
 	}
 	if !s.isQserver {

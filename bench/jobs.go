@@ -219,9 +219,13 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 // newLoop returns an open loop that runs the step's jobs on l, with its window divided into frames.
 func (j *jobsStep) newLoop(ctx context.Context, e *env, l *load) *openLoop {
 	loop := l.newOpenLoop(e, takeOptions{mode: "wait", wait: j.wait}, float64(j.perSecond))
+
+	// Allow for slow jobs: the workers need time to get busy before the measurement, and to finish after it.
 	loop.warmUpTime += 2 * j.jobTime
-	loop.frameLength = j.frameLength
 	loop.drainTimeout = startLimit + 4*j.jobTime
+
+	// Divide the measurement period (the window) into equal intervals (frames), each with its own histogram.
+	loop.frameLength = j.frameLength
 	for range loop.window / loop.frameLength {
 		loop.latencyByFrame = append(loop.latencyByFrame, newLatencies())
 	}
@@ -272,19 +276,27 @@ func (j *jobsStep) newHandler(ctx context.Context) func(worker int) error {
 	}
 }
 
-// checkFrames checks each frame once its jobs should have started, and stops the loop at the first that exceeds startLimit.
-// It returns the highest p99 of the checked frames, or maxLatency if ctx is canceled.
+// checkFrames checks the p99 start latency of each frame, a fixed interval of the measurement, while the load runs. It
+// stops the producers at the first that exceeds startLimit. It returns the highest p99, or maxLatency if ctx ends.
 func (o *openLoop) checkFrames(ctx context.Context) (worstP99 time.Duration) {
-	each := o.messagesIn(o.frameLength)
-	for i, frame := range o.latencyByFrame {
-		end := o.due(o.messagesIn(o.warmUpTime) + int64(i+1)*each)
-		if sleep(ctx, time.Until(end)+startLimit+100*time.Millisecond) != nil {
+	const margin = 100 * time.Millisecond
+	warmUpJobs := o.messagesIn(o.warmUpTime)
+	jobsPerFrame := o.messagesIn(o.frameLength)
+
+	for i, histogram := range o.latencyByFrame {
+		// Wait until all jobs of the frame should have started.
+		firstJobOfNextFrame := warmUpJobs + int64(i+1)*jobsPerFrame
+		frameEnd := o.due(firstJobOfNextFrame)
+		if err := sleep(ctx, time.Until(frameEnd)+startLimit+margin); err != nil {
 			return maxLatency
 		}
-		for missing := each - frame.count(); missing > 0; missing-- {
-			frame.add(maxLatency) // This job has not started yet.
+
+		notStarted := jobsPerFrame - histogram.count()
+		for range notStarted {
+			histogram.add(maxLatency)
 		}
-		worstP99 = max(worstP99, frame.percentile(99))
+
+		worstP99 = max(worstP99, histogram.percentile(99))
 		if worstP99 > startLimit {
 			o.stopProducers.Store(true)
 			break

@@ -88,15 +88,20 @@ var (
 // publishedTables returns the tables that -tables selects, joined, pivoted and narrowed for Markdown.
 func (r *report) publishedTables() (all []*table) {
 	for i, t := range r.Tables {
-		if r.published != nil && !slices.Contains(r.published, i+1) {
+		isSelected := r.published == nil || slices.Contains(r.published, i+1) // The flag counts from 1.
+		if !isSelected {
 			continue
 		}
-		if last := len(all) - 1; last >= 0 && all[last].isShapeTable() && t.isShapeTable() && len(all[last].Rows) == len(t.Rows) {
+
+		// Put consecutive tables about the same cases side by side.
+		if last := len(all) - 1; last >= 0 && all[last].canJoin(t) {
 			all[last] = all[last].joined(t)
 		} else {
 			all = append(all, t)
 		}
 	}
+
+	// Give tables of rates and CPU times one row per server, and drop the columns that are not for publication.
 	for i, t := range all {
 		if slices.Equal(t.Columns, rateColumns) || slices.Equal(t.Columns, cpuColumns) {
 			t = t.pivotByServer()
@@ -206,6 +211,11 @@ func (t *table) ensureColumn(heading string) int {
 
 func (t *table) isShapeTable() bool {
 	return len(t.Columns) > len(shapeColumns) && slices.Equal(t.Columns[:len(shapeColumns)], shapeColumns)
+}
+
+// canJoin reports whether both tables come from the shapes scenario and have equally many rows.
+func (t *table) canJoin(other *table) bool {
+	return t.isShapeTable() && other.isShapeTable() && len(t.Rows) == len(other.Rows)
 }
 
 // joined puts two tables of the same shapes side by side.

@@ -140,8 +140,11 @@ func (l *ledger) mark(id int64) error {
 		pointer.CompareAndSwap(nil, new(chunk))
 		c = pointer.Load()
 	}
+
+	word := &c[(id%chunkBits)/64]
 	bit := uint64(1) << (id % 64)
-	if c[id%chunkBits/64].Or(bit)&bit != 0 {
+	oldWord := word.Or(bit)
+	if oldWord&bit != 0 {
 		return fmt.Errorf("message %d came twice", id)
 	}
 	return nil

@@ -139,11 +139,19 @@ func (o *openLoop) awaitConsumers(ctx context.Context) {
 
 // produce stores a sender's messages, each at its intended time, or at once if it is late.
 func (o *openLoop) produce(ctx context.Context, s *session) error {
-	return paced(ctx, o.due(s.id(0)), time.Duration(float64(o.senders)/o.perSecond*float64(time.Second)), func() (more bool, err error) {
+	// The senders take turns, so each sends at its share of the total rate.
+	secondsBetweenSends := float64(o.senders) / o.perSecond
+	interval := time.Duration(secondsBetweenSends * float64(time.Second))
+	firstDue := o.due(s.id(0))
+
+	return paced(ctx, firstDue, interval, func() (more bool, err error) {
 		id := s.id(s.sent)
-		if id >= cmp.Or(o.cutoff.Load(), o.messagesIn(o.warmUpTime+o.window)) || o.stopProducers.Load() {
+		plannedEndID := o.messagesIn(o.warmUpTime + o.window)
+		endID := cmp.Or(o.cutoff.Load(), plannedEndID) // The cutoff is 0 unless the run was ended early.
+		if id >= endID || o.stopProducers.Load() {
 			return false, nil
 		}
+
 		_, err = enqueueOne(s)
 		if o.isMeasured(id) {
 			o.setLatency.add(time.Since(o.due(id)))
@@ -176,18 +184,26 @@ func paced(ctx context.Context, first time.Time, period time.Duration, do func()
 
 // recordJob records the throughput and latencies of message id, whose job ran from began to ended.
 func (o *openLoop) recordJob(id int64, began, ended time.Time) {
-	if at := ended.Sub(o.startTime) - o.warmUpTime; at >= 0 && at < o.window {
+	// The throughput counts the jobs that ended during the measurement, and the latencies those that were due in it.
+	sinceWarmUp := ended.Sub(o.startTime) - o.warmUpTime
+	if sinceWarmUp >= 0 && sinceWarmUp < o.window {
 		o.completed.Add(1)
 	}
 	if !o.isMeasured(id) {
 		return
 	}
-	late := began.Sub(o.due(id))
-	o.startLatency.add(late)
+
+	startDelay := began.Sub(o.due(id))
+	o.startLatency.add(startDelay)
 	o.jobDuration.add(ended.Sub(began))
+
+	// If the measurement is divided into intervals (frames), also record the delay in the one in which the job was due.
 	if o.frameLength > 0 {
-		if at := int((id - o.messagesIn(o.warmUpTime)) / max(o.messagesIn(o.frameLength), 1)); at < len(o.latencyByFrame) {
-			o.latencyByFrame[at].add(late)
+		jobsSinceWarmUp := id - o.messagesIn(o.warmUpTime)
+		jobsPerFrame := max(o.messagesIn(o.frameLength), 1)
+		frame := int(jobsSinceWarmUp / jobsPerFrame)
+		if frame < len(o.latencyByFrame) {
+			o.latencyByFrame[frame].add(startDelay)
 		}
 	}
 }

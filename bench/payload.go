@@ -92,10 +92,24 @@ func payloadEncodings(rows int) ([]payloadEncoding, error) {
 	}
 
 	return []payloadEncoding{
-		{"JSON", func() ([]byte, error) { return json.Marshal(triples) }, duration(220 * time.Millisecond)},
-		{"YAML", func() ([]byte, error) { return yaml.Marshal(triples) }, duration(33 * time.Second)},
-		{"JSON in a YAML string", func() ([]byte, error) { return yaml.Marshal(map[string]string{"rows": string(text)}) }, nil},
-		{"path of a file", func() ([]byte, error) { return yaml.Marshal(map[string]string{"path": "/srv/user0000000.csv"}) }, nil},
+		{
+			name:      "JSON",
+			encode:    func() ([]byte, error) { return json.Marshal(triples) },
+			published: duration(220 * time.Millisecond),
+		},
+		{
+			name:      "YAML",
+			encode:    func() ([]byte, error) { return yaml.Marshal(triples) },
+			published: duration(33 * time.Second),
+		},
+		{
+			name:   "JSON in a YAML string",
+			encode: func() ([]byte, error) { return yaml.Marshal(map[string]string{"rows": string(text)}) },
+		},
+		{
+			name:   "path of a file",
+			encode: func() ([]byte, error) { return yaml.Marshal(map[string]string{"path": "/srv/user0000000.csv"}) },
+		},
 	}, nil
 }
 
@@ -183,7 +197,7 @@ func (s *server) measurePayload(ctx context.Context, msg *message, rounds int, i
 	if err != nil {
 		return r, err
 	}
-	r.set, r.get, r.delete = best[0], best[1], best[2]
+	r.set, r.get, r.delete = best.set, best.get, best.ack
 
 	if err := l.drainAndCheck(ctx); err != nil {
 		return r, err
@@ -204,23 +218,36 @@ func (s *server) measurePayload(ctx context.Context, msg *message, rounds int, i
 	return r, nil
 }
 
-// fastestCommands returns the shortest times of a set, a get and a delete in the given number of rounds.
-func (s *session) fastestCommands(rounds int) (best [3]time.Duration, err error) {
+// commandTimes holds the duration of each command in a message's life.
+type commandTimes struct{ set, get, ack time.Duration }
+
+// fastestCommands stores, gets and acks one message in each round, and returns the shortest time of each command.
+func (s *session) fastestCommands(rounds int) (best commandTimes, err error) {
 	for round := range rounds {
-		key := s.key(s.taken)
-		for i, do := range []func() error{
-			func() error { _, err := enqueueOne(s); return err },
-			func() error { _, err := s.get(key, noWait); return err },
-			func() error { return s.ack(key) },
-		} {
-			began := time.Now()
-			if err := do(); err != nil {
-				return best, err
-			}
-			if took := time.Since(began); round == 0 || took < best[i] {
-				best[i] = took
+		key := s.nextGetKey()
+		keepFastest := func(fastest *time.Duration, took time.Duration) {
+			if round == 0 || took < *fastest {
+				*fastest = took
 			}
 		}
+
+		began := time.Now()
+		if _, err := enqueueOne(s); err != nil {
+			return best, err
+		}
+		keepFastest(&best.set, time.Since(began))
+
+		began = time.Now()
+		if _, err := s.get(key, noWait); err != nil {
+			return best, err
+		}
+		keepFastest(&best.get, time.Since(began))
+
+		began = time.Now()
+		if err := s.ack(key); err != nil {
+			return best, err
+		}
+		keepFastest(&best.ack, time.Since(began))
 	}
 	return best, nil
 }

@@ -31,24 +31,28 @@ type pipelineRun struct{ n, connections, batch, bytes int }
 // run compares how fast the servers fill and drain one queue of p.n messages, when the clients pipeline p.batch
 // commands per round trip.
 func (p *pipelineRun) run(ctx context.Context, e *env) error {
-	servers, err := e.targets(func(t target) bool { return t.protocol != "memcached" && t.can("take") })
+	supportsDequeue := func(t target) bool { return t.protocol != "memcached" && t.can("take") }
+	servers, err := e.targets(supportsDequeue)
 	if err != nil {
 		return err
 	}
 
 	// Collect the rates of both phases, by server and round.
 	fillRates, drainRates := make([][]rate, len(servers)), make([][]rate, len(servers))
-	o := loadOptions{layout: oneQueue, queue: "bench", msg: newMessage(p.bytes)}
-	err = e.withLoads(ctx, servers, p.connections, o, func(loads []*load) error {
-		return inRounds(e.rounds, loads, func(i int, l *load) error {
-			fillRate, drainRate, err := p.measureRound(ctx, l)
-			if err != nil {
-				return err
-			}
-			fillRates[i] = append(fillRates[i], fillRate)
-			drainRates[i] = append(drainRates[i], drainRate)
-			return nil
-		})
+	measureServer := func(serverIndex int, l *load) error {
+		fillRate, drainRate, err := p.measureRound(ctx, l)
+		if err != nil {
+			return err
+		}
+		fillRates[serverIndex] = append(fillRates[serverIndex], fillRate)
+		drainRates[serverIndex] = append(drainRates[serverIndex], drainRate)
+		return nil
+	}
+
+	// Start the servers, and measure them in turn. A load is the set of client connections to one server.
+	options := loadOptions{layout: oneQueue, queue: "bench", msg: newMessage(p.bytes)}
+	err = e.withLoads(ctx, servers, p.connections, options, func(loads []*load) error {
+		return inRounds(e.rounds, loads, measureServer)
 	})
 	if err != nil {
 		return err

@@ -78,14 +78,17 @@ func fsyncs(t target) bool {
 	return t.isQserver && (strings.HasSuffix(t.name, "/enqueue") || strings.HasSuffix(t.name, "/always"))
 }
 
-// inconclusive returns why the case's cuts prove nothing so far, or nil.
+// inconclusive returns why the power cuts so far prove nothing about the server, or nil if they are a valid test.
 func (c *cutCase) inconclusive() error {
+	mustTestGroupsAndKeys := c.hasGroups() && fsyncs(c.target) && c.Acknowledged > 0
+	missedGroupsOrKeys := c.groupCounts.ordered == 0 || c.groupCounts.keyChanges == 0
+
 	switch {
-	case c.name == cutControl && c.Lost == 0:
+	case c.name == cutControl && c.Lost == 0: // The control server never fsyncs, so it must lose messages.
 		return errors.New("the control lost nothing, so the cuts do not discard unsynced writes")
-	case c.hasActivity() && c.cutsDuringActivity == 0:
+	case c.hasActivity() && c.cutsDuringActivity == 0: // The cuts were meant to interrupt, say, a checkpoint.
 		return errors.New("no cut fell inside the activity")
-	case c.hasGroups() && fsyncs(c.target) && c.Acknowledged > 0 && min(c.groupCounts.ordered, c.groupCounts.keyChanges) == 0:
+	case mustTestGroupsAndKeys && missedGroupsOrKeys:
 		return errors.New("the server acknowledged messages, but no ordered ones or no job keys")
 	}
 	return nil
@@ -109,23 +112,28 @@ func (c *cutCase) verdict() error {
 	return nil
 }
 
-// cutCases returns a case for each selected part on the first single qserver that fsyncs. The other servers get only
-// the part "load", if it is selected. The control always gets a case.
-func cutCases(all []target, parts []string) (cases []*cutCase, err error) {
-	subject := slices.IndexFunc(all, func(t target) bool { return fsyncs(t) && !t.clustered })
-	if subject < 0 && !slices.Contains(parts, "load") {
+// cutCases pairs servers with workloads, which say what a server is doing when its power is cut. The first standalone
+// qserver that fsyncs gets all the given workloads. The other servers get only the basic one, if it is among them.
+func cutCases(servers []target, workloads []string) (cases []*cutCase, err error) {
+	const basicWorkload = "load" // ordinary traffic, which every server supports
+
+	firstDurable := slices.IndexFunc(servers, func(t target) bool { return fsyncs(t) && !t.clustered })
+	if firstDurable < 0 && !slices.Contains(workloads, basicWorkload) {
 		return nil, errors.New("these -parts need qserver/enqueue or qserver/always in -servers")
 	}
-	for i, t := range all {
-		for _, part := range parts {
-			if i == subject || part == "load" {
-				cases = append(cases, &cutCase{target: t, workload: part})
+
+	for i, t := range servers {
+		for _, workload := range workloads {
+			if i == firstDurable || workload == basicWorkload {
+				cases = append(cases, &cutCase{target: t, workload: workload})
 			}
 		}
 	}
+
+	// Always include the control, a server that never fsyncs. Its losses prove that the cuts discard unsynced writes.
 	if !slices.ContainsFunc(cases, func(c *cutCase) bool { return c.name == cutControl }) {
 		control, _ := parseServer(cutControl)
-		cases = append(cases, &cutCase{target: control, workload: "load"})
+		cases = append(cases, &cutCase{target: control, workload: basicWorkload})
 	}
 	return cases, nil
 }
@@ -194,11 +202,19 @@ func (c *cutCase) newRandom(seed uint64) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, rowSeed))
 }
 
-// canCutPower reports whether a server can take part. It adds a note if a peer is missing or too old.
+// canCutPower reports whether a server can be tested with power cuts. It adds a note if a competitor's program is
+// missing or too old.
 func (e *env) canCutPower(t target) bool {
-	if t.externalSpec != "" || t.isQserver || !isQueue(t) {
-		return t.isQserver && !t.blocksByDefault
+	if t.isQserver {
+		return !t.blocksByDefault // In Kyoto Tycoon mode, each get on an empty queue would block.
 	}
+	if t.externalSpec != "" {
+		return false // It was started elsewhere, so its disk is out of reach.
+	}
+	if !isQueue(t) {
+		return false
+	}
+
 	version := peerVersion(t.protocol)
 	if t.protocol == "jetstream" && t.name != "jetstream/default" && natsWithoutSyncInterval.MatchString(version) {
 		e.note("sync_interval needs nats-server 2.10 or later")
@@ -218,18 +234,25 @@ func (c *cutCase) needsCut(wanted int) bool {
 // reportCuts adds two tables with the outcome of the power cuts: one of lost and corrupt messages, and one of ordered
 // groups and job keys.
 func reportCuts(e *env, cases []*cutCase) {
-	table := e.table("Acknowledged enqueues after power cuts", "server", "part", "cuts", "inside", "acknowledged", "lost",
-		"cuts with a loss", "oldest loss", "corrupt", "failed recoveries")
+	table := e.table("Acknowledged enqueues after power cuts",
+		"server", "part",
+		"cuts", "inside",
+		"acknowledged", "lost",
+		"cuts with a loss", "oldest loss",
+		"corrupt", "failed recoveries")
 	for _, c := range cases {
-		// inside counts the cuts that interrupted the intended activity, such as a checkpoint. A nil cell stays empty.
-		var inside, oldest any
-		if c.hasActivity() {
-			inside = count(c.cutsDuringActivity)
+		var cutsDuringActivity, oldestLoss any // A nil cell stays empty.
+		if c.hasActivity() {                   // such as a checkpoint, which the cuts should interrupt
+			cutsDuringActivity = count(c.cutsDuringActivity)
 		}
 		if c.Lost > 0 {
-			oldest = duration(c.OldestLoss)
+			oldestLoss = duration(c.OldestLoss)
 		}
-		table.row(c.name, c.workload, count(c.cuts), inside, count(c.Acknowledged), count(c.Lost), count(c.cutsWithLoss), oldest,
+		table.row(
+			c.name, c.workload,
+			count(c.cuts), cutsDuringActivity,
+			count(c.Acknowledged), count(c.Lost),
+			count(c.cutsWithLoss), oldestLoss,
 			count(c.Corrupt), count(len(c.failures)))
 
 		// A failed recovery of qserver fails the whole run. That of another server only gets a note.

@@ -61,30 +61,35 @@ func jobKey(k int) []byte { return fmt.Appendf(nil, "%s/key=%d", keyedQueue, k) 
 // because r.expectedKeys and r.groups have no lock. A set updates the job in place if it names the same group, and
 // otherwise replaces the job.
 func (r *powerCutRun) keyProducer() func(client.Conn) error {
+	const (
+		cancelOneIn = 8
+		groupCount  = 2 // A set updates the job in place if it names the same group, and otherwise replaces it.
+	)
 	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
 	version := 0 // The first set has version 1, because 0 is tally.Canceled.
 	return func(c client.Conn) error {
 		k := random.IntN(numJobKeys)
 
-		// expected only keeps records: Send notes a change as possible, and Confirm as certain. If the power fails in
-		// between, the final check accepts both outcomes.
+		// A change is possible once it is sent, and certain once it is acknowledged. If the power fails in between,
+		// the final check accepts both outcomes.
 		expected := &r.expectedKeys[k]
-		if random.IntN(8) == 0 {
-			expected.Send(tally.Canceled)
+		markPossible, markCertain := expected.Send, expected.Confirm
+		if random.IntN(cancelOneIn) == 0 {
+			markPossible(tally.Canceled)
 			if _, err := c.Delete(jobKey(k)); err != nil {
 				return err
 			}
 		} else {
 			version++
-			expected.Send(version)
-			key := fmt.Appendf(jobKey(k), "/group=%d", random.IntN(2))
+			markPossible(version)
+			key := fmt.Appendf(jobKey(k), "/group=%d", random.IntN(groupCount))
 			body := fmt.Appendf(nil, keyedBodyFormat, k, version)
 			if err := c.Set(key, noFlags, body); err != nil {
 				return err
 			}
 		}
 
-		expected.Confirm()
+		markCertain()
 		r.groupCounts.keyChanges++
 		return nil
 	}

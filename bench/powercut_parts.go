@@ -59,8 +59,11 @@ func poll(ctx context.Context, what string, condition func() bool) error {
 	return nil
 }
 
-// fill enqueues a backlog of n messages.
-func (r *powerCutRun) fill(ctx context.Context, n int, key func(i, number int) []byte) error {
+// A queueKeyFunc returns the key under which to enqueue a message. messageID identifies it within the whole run.
+type queueKeyFunc func(indexInBatch, messageID int) []byte
+
+// fill enqueues a backlog of n messages on a new connection. key chooses each message's queue and options.
+func (r *powerCutRun) fill(ctx context.Context, n int, key queueKeyFunc) error {
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
@@ -330,7 +333,8 @@ func (r *powerCutRun) backUpUntilCut(ctx context.Context) error {
 	var files []string
 	r.checkRecovery = func(ctx context.Context) error { return r.checkBackups(ctx, s.binary, files) }
 
-	return r.duringActivity(ctx, func() (func() bool, error) {
+	// duringActivity calls this twice: first to time a backup, and then for the one that the cut should interrupt.
+	startBackup := func() (hasEnded func() bool, err error) {
 		dir, err := os.MkdirTemp(r.disks[0].Path(), "backup-")
 		if err != nil {
 			return nil, err
@@ -338,7 +342,8 @@ func (r *powerCutRun) backUpUntilCut(ctx context.Context) error {
 		file := filepath.Join(dir, "queues.backup")
 		files = append(files, file)
 		return r.beginBackup(ctx, s, file)
-	})
+	}
+	return r.duringActivity(ctx, startBackup)
 }
 
 // beginBackup starts a backup of s to file, whose directory must be empty, and waits for its first write.

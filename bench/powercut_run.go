@@ -66,7 +66,9 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 		stopLoad:  func() {},
 		hasGroups: c.hasGroups(),
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute+e.window)
+
+	maxLoadDuration := e.window
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute+maxLoadDuration)
 	defer func() {
 		r.kill()
 		cancel()
@@ -329,20 +331,22 @@ func (r *powerCutRun) recordFinished(body []byte) {
 	}
 }
 
-// enqueue stores n new messages in pipelines. key gets the index of each, and its number in the tally.
-func (r *powerCutRun) enqueue(c client.Conn, n int, key func(i, number int) []byte) error {
-	numbers := make([]int, n)
-	return pipelined(c, n, func(i int) {
-		var body []byte
-		numbers[i], body = r.tally.Next()
-		c.AppendSet(key(i, numbers[i]), 0, body)
-	}, func(i int) error {
-		err := c.ReadStored()
-		if err == nil {
-			r.tally.Acknowledge(numbers[i])
+// enqueue stores n new messages with pipelined sets, and records in r.tally which of them the server acknowledges.
+func (r *powerCutRun) enqueue(c client.Conn, n int, key queueKeyFunc) error {
+	messageIDs := make([]int, n)
+	send := func(i int) {
+		id, body := r.tally.Next()
+		messageIDs[i] = id
+		c.AppendSet(key(i, id), noFlags, body)
+	}
+	readReply := func(i int) error {
+		if err := c.ReadStored(); err != nil {
+			return err
 		}
-		return err
-	})
+		r.tally.Acknowledge(messageIDs[i])
+		return nil
+	}
+	return pipelined(c, n, send, readReply)
 }
 
 // recover restarts the servers after a power cut, and drains the queue to record which messages have survived. An error

@@ -100,23 +100,36 @@ func freeze(ctx context.Context, all []*process) error {
 		p.cmd.Process.Signal(syscall.SIGSTOP)
 	}
 	return inParallel(all, func(p *process) error {
-		return eventually(ctx, p.cmd.Path+" stops", func() bool {
-			stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
-			if err != nil || bytes.Contains(stat, []byte(") T ")) {
-				return true
-			}
-			return bytes.Contains(stat, []byte(") t ")) && !p.hasActiveThread()
-		})
+		return eventually(ctx, p.cmd.Path+" stops", p.isStopped)
 	})
 }
 
-// hasActiveThread reports whether a thread runs, or sleeps interruptibly. Under strace a stopped process has the state "t", but so has
-// a single thread whose fsync is being delayed.
+// These match the state in /proc/PID/stat, which follows the program's name, as in "42 (qserver) T ...".
+const (
+	stateRunning  = ") R "
+	stateSleeping = ") S "
+	stateStopped  = ") T "
+	stateTraced   = ") t "
+)
+
+// isStopped reports whether SIGSTOP has taken effect. It also returns true if the process's state cannot be read.
+func (p *process) isStopped() bool {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
+	if err != nil || bytes.Contains(stat, []byte(stateStopped)) {
+		return true
+	}
+
+	// Under strace, a stopped process shows as traced. So does a single thread whose fsync is being delayed, so check
+	// the other threads too.
+	return bytes.Contains(stat, []byte(stateTraced)) && !p.hasActiveThread()
+}
+
+// hasActiveThread reports whether a thread runs, or sleeps interruptibly.
 func (p *process) hasActiveThread() bool {
 	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.cmd.Process.Pid))
 	return slices.ContainsFunc(threads, func(path string) bool {
 		stat, _ := os.ReadFile(path)
-		return bytes.Contains(stat, []byte(") R ")) || bytes.Contains(stat, []byte(") S "))
+		return bytes.Contains(stat, []byte(stateRunning)) || bytes.Contains(stat, []byte(stateSleeping))
 	})
 }
 
@@ -150,13 +163,24 @@ func (p *process) memory() (m memory, err error) {
 		return m, fmt.Errorf("memory: %w", err)
 	}
 	for line := range strings.Lines(string(b)) {
-		name, rest, _ := strings.Cut(line, ":")
-		if field := map[string]*size{"VmRSS": &m.RSS, "RssAnon": &m.Anon, "VmHWM": &m.Peak}[name]; field != nil {
-			n, _ := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
-			*field = size(n) << 10
+		name, value, _ := strings.Cut(line, ":")
+		switch name {
+		case "VmRSS":
+			m.RSS = parseKilobytes(value)
+		case "RssAnon":
+			m.Anon = parseKilobytes(value)
+		case "VmHWM":
+			m.Peak = parseKilobytes(value)
 		}
 	}
 	return m, nil
+}
+
+// parseKilobytes converts a value such as " 1024 kB" to bytes.
+func parseKilobytes(value string) size {
+	digits := strings.TrimSuffix(strings.TrimSpace(value), " kB")
+	n, _ := strconv.ParseInt(digits, 10, 64)
+	return size(n) << 10
 }
 
 // sampleAnon updates and returns the peak of anonymous memory, which the kernel does not track. p.peakAnon has no lock,
@@ -352,16 +376,25 @@ func (w *phaseRecorder) restart(ctx context.Context, l *load, kill bool) error {
 // awaitStableDisk waits until the data directory has kept its size for two seconds and, unless want is 0, has at most want
 // bytes. If limit passes first, it returns the latest usage without an error.
 func (w *phaseRecorder) awaitStableDisk(ctx context.Context, want size, limit time.Duration) (u usage, err error) {
-	const still = 2 * time.Second
+	const stableAfter = 2 * time.Second
 	began := time.Now()
-	for changed := began; time.Since(began) < limit && (time.Since(changed) < still || (want > 0 && u.total() > want)); {
-		now, err := w.diskUsage()
+	changedAt := began
+	for time.Since(began) < limit {
+		stable := time.Since(changedAt) >= stableAfter
+		tooLarge := want > 0 && u.total() > want
+		if stable && !tooLarge {
+			break
+		}
+
+		current, err := w.diskUsage()
 		if err != nil {
 			return u, err
 		}
-		if now != u {
-			u, changed = now, time.Now()
+		if current != u {
+			u = current
+			changedAt = time.Now()
 		}
+
 		if err := sleep(ctx, 50*time.Millisecond); err != nil {
 			return u, err
 		}

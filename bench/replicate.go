@@ -274,7 +274,10 @@ func sampleSlaveLag(ctx context.Context, master, slave *server) (applied, durabl
 
 // measureCatchUp stops the slave while the master's backlog is filled, and adds the rate at which it catches up to t.
 func (r *replicateRun) measureCatchUp(ctx context.Context, e *env, t *table, slave *server, backlog *load) error {
-	if err := errors.Join(slave.proc.stop(), backlog.sessions[0].fill(r.n), slave.launch(ctx, e)); err != nil {
+	stopErr := slave.proc.stop()
+	fillErr := backlog.sessions[0].fill(r.n)
+	launchErr := slave.launch(ctx, e)
+	if err := errors.Join(stopErr, fillErr, launchErr); err != nil {
 		return err
 	}
 
@@ -282,7 +285,10 @@ func (r *replicateRun) measureCatchUp(ctx context.Context, e *env, t *table, sla
 	if err := slave.awaitCatchUp(ctx, backlog.server); err != nil {
 		return err
 	}
-	t.row(fmt.Sprintf("catch-up in records per second, for %v of them", count(r.n)), rate(float64(r.n)/time.Since(began).Seconds()), rate(500_000))
+	const targetRate = rate(500_000)
+	measuredRate := rateSince(began, r.n)
+	t.row(fmt.Sprintf("catch-up in records per second, for %v of them", count(r.n)), measuredRate, targetRate)
+
 	if got, err := slave.queueItems(ctx, "backlog"); err != nil || got != r.n {
 		return errors.Join(err, fmt.Errorf("the slave counts %d messages of %d after it has caught up", got, r.n))
 	}
@@ -294,19 +300,24 @@ const noLimit = 0
 // measureJobRate makes each session store, get and delete messages. Unless most is noLimit, it limits their total rate. The
 // results are the messages per second and the master's CPU time per message.
 func (l *load) measureJobRate(ctx context.Context, e *env, maxRate float64) (perSecond rate, cpu time.Duration, err error) {
-	before, err := l.proc.cpu()
+	cpuBefore, beforeErr := l.proc.cpu()
 	began := time.Now()
-	var total atomic.Int64
-	perSecond, _, err2 := l.runClosedLoop(ctx, e, l.sessions, func(s *session) (int64, error) {
-		n := total.Add(1)
-		if maxRate > 0 {
-			time.Sleep(time.Until(began.Add(time.Duration(float64(n) / maxRate * float64(time.Second)))))
+
+	var jobCount atomic.Int64
+	runJob := func(s *session) (int64, error) {
+		n := jobCount.Add(1)
+		if maxRate > noLimit {
+			dueAfter := time.Duration(float64(n) / maxRate * float64(time.Second))
+			time.Sleep(dueAfter - time.Since(began))
 		}
 		if _, err := enqueueOne(s); err != nil {
 			return 0, err
 		}
 		return getDelete(s)
-	})
-	after, err3 := l.proc.cpu()
-	return perSecond, (after - before) / time.Duration(max(total.Load(), 1)), errors.Join(err, err2, err3)
+	}
+	perSecond, _, loopErr := l.runClosedLoop(ctx, e, l.sessions, runJob)
+
+	cpuAfter, afterErr := l.proc.cpu()
+	cpuPerJob := (cpuAfter - cpuBefore) / time.Duration(max(jobCount.Load(), 1))
+	return perSecond, cpuPerJob, errors.Join(beforeErr, loopErr, afterErr)
 }

@@ -187,8 +187,13 @@ func (r *report) replaceIn(file string) error {
 	if err != nil {
 		return err
 	}
-	markdown := r.markdown(string(text[:sections[0].from]))
-	return os.WriteFile(file, slices.Concat(text[:sections[at].from], []byte(markdown), text[sections[at].to:]), 0o644)
+
+	// The new text leaves out what the file's introduction already says, such as the machine.
+	introduction := string(text[:sections[0].from])
+	markdown := r.markdown(introduction)
+
+	before, after := text[:sections[at].from], text[sections[at].to:]
+	return os.WriteFile(file, slices.Concat(before, []byte(markdown), after), 0o644)
 }
 
 // These are the types of table cells. Each prints in a readable form, and marshals to JSON as a plain number in its

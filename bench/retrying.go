@@ -141,10 +141,13 @@ func (w *retryLoad) fill(ctx context.Context, put keyOption) error {
 	if err := l.fill(); err != nil {
 		return err
 	}
-	var failed atomic.Int64
-	return inParallel(slices.Repeat(members{leader}, shapeConnections), func(s *server) error {
-		return w.failJobsWhile(ctx, s, func(_ time.Time, n int) bool { return failed.Add(int64(n)) < l.n })
-	})
+
+	var failures atomic.Int64
+	needsMoreFailures := func(_ time.Time, justFailed int) bool {
+		return failures.Add(int64(justFailed)) < int64(w.retries.jobs)
+	}
+	serverByWorker := slices.Repeat(members{leader}, shapeConnections) // All workers connect to the leader.
+	return inParallel(serverByWorker, func(s *server) error { return w.failJobsWhile(ctx, s, needsMoreFailures) })
 }
 
 // failJobsWhile takes batches of jobs on a new connection, and releases each job with a random delay. It passes each batch's

@@ -44,6 +44,9 @@ func (s *session) key(sequence int64) []byte {
 	return s.currentKey
 }
 
+// nextGetKey returns the key from which the session gets its next message. It is valid until the next call of key.
+func (s *session) nextGetKey() []byte { return s.key(s.taken) }
+
 // numberedKey overwrites the last ten bytes of s.currentKey with n, and returns it. The layout must be manyQueues or
 // keyEach.
 func (s *session) numberedKey(n int64) []byte {
@@ -125,6 +128,9 @@ func (s *session) nextBatchSize(most int64) int64 {
 	return most
 }
 
+// hasTakenAll reports whether the session knows that no message is left for it. On a shared queue, it never does.
+func (s *session) hasTakenAll() bool { return s.nextBatchSize(1) == 0 }
+
 // An operation of a closed loop returns how many messages it has stored or taken, 0 if none is left to take.
 type operation func(s *session) (int64, error)
 
@@ -145,17 +151,20 @@ func enqueueOne(s *session) (int64, error) {
 // lastSequence returns the sequence number of the session's latest enqueue, even if that failed.
 func (s *session) lastSequence() int64 { return s.sent - 1 }
 
+// getDelete gets one message, verifies it and acks it. It returns the number of messages taken: 1, or 0 if none is
+// left.
 func getDelete(s *session) (int64, error) {
-	if s.nextBatchSize(1) == 0 {
+	if s.hasTakenAll() {
 		return 0, nil
 	}
-	key := s.key(s.taken)
+
+	key := s.nextGetKey()
 	id, err := s.get(key, noWait)
-	if err != nil || id < 0 {
-		if err == nil && s.load.ordered() {
-			err = errMissing
-		}
+	if err != nil {
 		return 0, err
+	}
+	if id < 0 { // The queue is empty, which is an error only if the session expected a message.
+		return 0, s.shortfallError()
 	}
 	return 1, s.ack(key)
 }
@@ -163,11 +172,11 @@ func getDelete(s *session) (int64, error) {
 // leaseAck leases one message, verifies it and acks it by its receipt. It returns the number of messages taken: 1, or 0
 // if none is left.
 func leaseAck(s *session) (int64, error) {
-	if s.nextBatchSize(1) == 0 {
+	if s.hasTakenAll() {
 		return 0, nil
 	}
 
-	key := s.key(s.taken)
+	key := s.nextGetKey()
 	m, err := s.memcache().Lease(key, noWait, time.Minute)
 	if err != nil {
 		return 0, err
@@ -194,12 +203,13 @@ func (s *session) shortfallError() error {
 	return nil
 }
 
-// ackAndGetOne is the operation that acks the previous message and gets the next in one round trip.
+// ackAndGetOne acks the previous message and gets the next in one round trip. It returns the number of messages taken:
+// 1, or 0 if none is left.
 func ackAndGetOne(s *session) (int64, error) {
-	if s.nextBatchSize(1) == 0 {
+	if s.hasTakenAll() {
 		return 0, nil
 	}
-	id, err := s.ackAndGet(s.key(s.taken), noWait)
+	id, err := s.ackAndGet(s.nextGetKey(), noWait)
 	if err != nil || id < 0 {
 		return 0, err
 	}
@@ -209,9 +219,13 @@ func ackAndGetOne(s *session) (int64, error) {
 // sendBytes is the approximate size of one write of pipelined or noreply sets.
 const sendBytes = 32 << 10
 
+// setOverheadBytes is the approximate size of a set without its body.
+const setOverheadBytes = 40
+
 // streamed stores some messages without replies, and returns when the server has read them.
 func streamed(s *session) (int64, error) {
-	n := max(min(256<<10, 2<<20/len(s.load.sessions))/(len(s.msg.body)+40), 1)
+	batchBytes := min(256<<10, (2<<20)/len(s.load.sessions))
+	n := max(batchBytes/(len(s.msg.body)+setOverheadBytes), 1)
 	return int64(n), s.setNoreply(int64(n))
 }
 
@@ -294,7 +308,11 @@ func (s *session) receiveMetaBatch() (took int64, err error) {
 
 // fill stores n messages in pipelined batches.
 func (s *session) fill(n int64) error {
-	batch := int64(min(256, sendBytes/(len(s.msg.body)+40)+1))
+	const maxBatch = 256
+	bytesPerSet := len(s.msg.body) + setOverheadBytes
+	setsPerWrite := sendBytes/bytesPerSet + 1
+	batch := int64(min(maxBatch, setsPerWrite))
+
 	for ; n > 0; n -= batch {
 		if err := s.setMany(min(n, batch)); err != nil {
 			return err
@@ -326,10 +344,15 @@ func (s *session) drain() error {
 		return err
 	}
 	if s.load.layout != manyQueues {
-		return s.drainFrom(s.key, 64)
+		const batchSize = 64
+		return s.drainFrom(s.key, batchSize)
 	}
+
+	// The sessions divide the numbered queues among them. Batches are small, because the messages are spread thinly.
+	const smallBatchSize = 4
 	for queue := s.index; queue < s.load.queues; queue += len(s.load.sessions) {
-		if err := s.drainFrom(func(int64) []byte { return s.numberedKey(int64(queue)) }, 4); err != nil {
+		sameKeyForAll := func(int64) []byte { return s.numberedKey(int64(queue)) }
+		if err := s.drainFrom(sameKeyForAll, smallBatchSize); err != nil {
 			return err
 		}
 	}

@@ -148,12 +148,17 @@ func (l *backlogLoad) fill() error {
 func (l *backlogLoad) drain() error {
 	l.progress.Store(0)
 	if l.isRedisSortedSet {
-		return l.runWorkersUntilDone((*batchWorker).pop)
+		return l.runWorkersUntilDone((*batchWorker).pop) // All its members can be popped at once, without acks.
 	}
+
+	var plainAck keyOption // a delete without an option such as "/bury"
+	consumeBatch := func(w *batchWorker) (more bool, err error) { return w.consume(plainAck) }
 	for {
-		if err := l.runWorkersUntilDone(func(w *batchWorker) (bool, error) { return w.consume(keyOption{}) }); err != nil {
+		if err := l.runWorkersUntilDone(consumeBatch); err != nil {
 			return err
 		}
+
+		// No message is ready now. Make more ready, or wait for them.
 		if more, err := l.workers[0].replenish(); !more || err != nil {
 			return err
 		}
@@ -223,11 +228,13 @@ func (w *batchWorker) enqueue() (more bool, err error) {
 		key, body := w.key(w.sent), w.msg.bodyOf(w.id(w.sent))
 		switch {
 		case w.backlog.isRedisSortedSet:
-			w.SortedSet().AppendAdd(key, shape.enqueueOption.value(w), body)
+			score := shape.enqueueOption.value(w) // Redis sorts by the number that qserver gets as a delay.
+			w.SortedSet().AppendAdd(key, score, body)
 		case shape.expires:
-			w.memcache().AppendSetTTL(key, w.longDelay(), body)
+			ttl := w.longDelay() // outlasts the run
+			w.memcache().AppendSetTTL(key, ttl, body)
 		default:
-			w.AppendSet(w.withOption(key, shape.enqueueOption), 0, body)
+			w.AppendSet(w.withOption(key, shape.enqueueOption), noFlags, body)
 		}
 		w.sent++
 	}
@@ -313,7 +320,10 @@ func (w *batchWorker) replenish() (more bool, err error) {
 		n, err := w.memcache().Kick(w.currentKey, 100*workerBatchSize)
 		return n > 0, err
 	}
-	if w.backlog.progress.Load() >= w.backlog.n || time.Since(w.lastDue) > startTimeout {
+
+	allConsumed := w.backlog.progress.Load() >= w.backlog.n
+	longOverdue := time.Since(w.lastDue) > startTimeout
+	if allConsumed || longOverdue {
 		return false, nil
 	}
 	time.Sleep(20 * time.Millisecond)

@@ -32,17 +32,24 @@ type shapeWrites struct {
 	afterFill, afterRestart, afterDrain fileIO
 }
 
-// mixedMessage returns a message whose lengths are spread evenly from least to most bytes, in random order.
-func mixedMessage(least, most int) *message {
-	m := newMessage(max(least, most))
-	if most > least {
-		m.length = func(n int64) int64 {
-			h := uint64(n) * 0x9e3779b97f4a7c15
-			h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
-			return int64(least) + int64((h^h>>27)>>8%uint64(most-least+1))
-		}
+// mixedMessage returns a template for bodies whose sizes are spread evenly from minBytes to maxBytes. A body's size
+// looks random, but depends only on its message number, so that the receiver can verify it.
+func mixedMessage(minBytes, maxBytes int) *message {
+	m := newMessage(max(minBytes, maxBytes))
+	if maxBytes > minBytes {
+		sizeCount := uint64(maxBytes - minBytes + 1)
+		m.length = func(n int64) int64 { return int64(minBytes) + int64(scramble(n)%sizeCount) }
 	}
 	return m
+}
+
+// scramble hashes n to 56 bits. The multipliers are those of the SplitMix64 generator.
+func scramble(n int64) uint64 {
+	h := uint64(n) * 0x9e3779b97f4a7c15
+	h ^= h >> 30
+	h *= 0xbf58476d1ce4e5b9
+	h ^= h >> 27
+	return h >> 8
 }
 
 // payloadBytes returns the total size of the first n bodies.
@@ -56,14 +63,28 @@ func (m *message) payloadBytes(n int64) (total size) {
 	return total
 }
 
+// reportWrites adds a table of qserver's write amplification while it fills a backlog, restarts and drains it.
 func reportWrites(e *env, cases []*shapeCase) {
-	t := e.table("Bytes written per payload byte, and the work of the restart", "shape", "messages", "server", "payload",
-		"fill", "restart", "drain", "total", "restart reads", "restart writes")
+	t := e.table("Bytes written per payload byte, and the work of the restart",
+		"shape", "messages", "server", "payload",
+		"fill", "restart", "drain", "total",
+		"restart reads", "restart writes")
 	for _, c := range cases {
-		if w := c.writes; w.payloadBytes > 0 && c.target.isQserver {
-			per := func(written size) ratio { return ratio(written) / ratio(w.payloadBytes) }
-			t.row(c.shape.name, count(c.n), c.target.name, w.payloadBytes, per(w.afterFill.written), per(w.afterRestart.written),
-				per(w.afterDrain.written-w.afterRestart.written), per(w.afterFill.written+w.afterDrain.written), w.afterRestart.read, w.afterRestart.written)
+		w := c.writes
+		if w.payloadBytes <= 0 || !c.target.isQserver {
+			continue
 		}
+
+		// The counters belong to the process, so they begin again at zero with the restart.
+		fill := w.afterFill.written
+		restart := w.afterRestart.written
+		drain := w.afterDrain.written - restart
+		total := fill + restart + drain
+
+		perPayloadByte := func(written size) ratio { return ratio(written) / ratio(w.payloadBytes) }
+		t.row(
+			c.shape.name, count(c.n), c.target.name, w.payloadBytes,
+			perPayloadByte(fill), perPayloadByte(restart), perPayloadByte(drain), perPayloadByte(total),
+			w.afterRestart.read, w.afterRestart.written)
 	}
 }

@@ -174,8 +174,9 @@ func (d *soakDeployment) restartAfterSample(ctx context.Context, e *env, work *s
 		return nil
 	}
 
-	done := (sampleNumber - 1) * e.rounds / soakSamples
-	due := sampleNumber * e.rounds / soakSamples
+	totalRestarts := e.rounds
+	done := (sampleNumber - 1) * totalRestarts / soakSamples
+	due := sampleNumber * totalRestarts / soakSamples
 	for restartIndex := done; restartIndex < due; restartIndex++ {
 		// Disturb tells the workload that a restart is under way.
 		if err := work.Disturb(func() error { return d.restart(ctx, e, restartIndex) }); err != nil {
@@ -217,33 +218,47 @@ func (d *soakDeployment) checkSlave(ctx context.Context) error {
 	if d.slave == nil {
 		return nil
 	}
-	page, _, err := getJSON[queuesPage](ctx, d.members[0], "/api/v1/queues")
-	for _, q := range page.Queues {
-		var last string
-		if timeout := eventually(ctx, "the slave has its master's count", func() bool {
-			want, masterErr := d.members[0].queueItems(ctx, q.Name)
-			got, slaveErr := d.slave.queueItems(ctx, q.Name)
-			err := errors.Join(masterErr, slaveErr)
-			last = fmt.Sprintf("%d messages instead of %d in %s, error %v", got, want, q.Name, err)
-			return err == nil && got == want
-		}); timeout != nil {
-			return fmt.Errorf("%w: %s", timeout, last)
+
+	page, _, listErr := getJSON[queuesPage](ctx, d.members[0], "/api/v1/queues")
+	for _, q := range page.Queues { // After an error, these are the queues that could be decoded, if any.
+		if err := d.awaitSameCount(ctx, q.Name); err != nil {
+			return err
 		}
 	}
-	return err
+	return listErr
 }
 
-// restart restarts one server, with SIGTERM if turn is even and SIGKILL if it is odd. In a cluster, it first makes that
-// node the leader. Afterwards it returns leadership to the first node, so that this is always sampled in the same role.
+// awaitSameCount waits until the slave and its master report the same number of messages in a queue.
+func (d *soakDeployment) awaitSameCount(ctx context.Context, queue string) error {
+	var lastResult string
+	countsMatch := func() bool {
+		want, masterErr := d.members[0].queueItems(ctx, queue)
+		got, slaveErr := d.slave.queueItems(ctx, queue)
+		err := errors.Join(masterErr, slaveErr)
+		lastResult = fmt.Sprintf("%d messages instead of %d in %s, error %v", got, want, queue, err)
+		return err == nil && got == want
+	}
+
+	if err := eventually(ctx, "the slave has its master's count", countsMatch); err != nil {
+		return fmt.Errorf("%w: %s", err, lastResult)
+	}
+	return nil
+}
+
+// restart restarts one server. In a cluster, it first makes that node the leader. Afterwards it returns leadership to
+// the first node, so that this is always sampled in the same role.
 func (d *soakDeployment) restart(ctx context.Context, e *env, restartIndex int) error {
-	s := d.serversToRestart[restartIndex/2%len(d.serversToRestart)]
+	// Each server in turn is restarted twice: first with SIGTERM, and then with SIGKILL.
+	s := d.serversToRestart[(restartIndex/2)%len(d.serversToRestart)]
+	useSIGKILL := restartIndex%2 == 1
+
 	if err := d.lead(ctx, s); err != nil {
 		return err
 	}
 	if s.proc.exited() {
 		return fmt.Errorf("the server has exited: %s", s.proc.logTail())
 	}
-	if err := s.restart(ctx, e, restartIndex%2 == 1); err != nil {
+	if err := s.restart(ctx, e, useSIGKILL); err != nil {
 		return err
 	}
 	return d.lead(ctx, d.members[0])

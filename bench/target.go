@@ -202,7 +202,10 @@ func parseServerKind(kind, setting string) (t target, known bool) {
 	// "tycoon" is a qserver too, started with Kyoto Tycoon's command line.
 	if kind == "qserver" || kind == "tycoon" {
 		t = target{protocol: "queue", isQserver: true, blocksByDefault: kind == "tycoon", flags: []string{"-sync", setting}}
-		known = setting != "" && !strings.Contains(setting, "+")
+
+		// The caller has removed the valid modifiers, such as "+tls".
+		hasUnknownModifier := strings.Contains(setting, "+")
+		known = setting != "" && !hasUnknownModifier
 		return t, known
 	}
 
@@ -346,28 +349,47 @@ func (s *server) launch(ctx context.Context, e *env) (err error) {
 // commandLine returns the arguments of a qserver.
 func (s *server) commandLine() []string {
 	args := []string{"-listen", s.addr, "-admin", s.admin, "-data", s.data}
-	if s.blocksByDefault {
-		host, port, _ := net.SplitHostPort(s.addr)
-		_, admin, _ := net.SplitHostPort(s.admin)
-		args = []string{"-host", host, "-port", admin, "-plsv", "ktplugservmemc.so",
-			"-plex", fmt.Sprintf("host=%s#port=%s#opts=fq", host, port), s.data + "#ktopts=p"}
+	if s.blocksByDefault { // Gets block by default when qserver is started as a drop-in for Kyoto Tycoon.
+		args = s.kyotoTycoonArgs()
 	}
 	return slices.Concat(args, s.secureFlags(), s.flags)
 }
 
+// kyotoTycoonArgs returns the server's addresses and data directory in the syntax of Kyoto Tycoon's command line.
+func (s *server) kyotoTycoonArgs() []string {
+	host, port, _ := net.SplitHostPort(s.addr)
+	_, adminPort, _ := net.SplitHostPort(s.admin)
+	return []string{
+		"-host", host, "-port", adminPort,
+		"-plsv", "ktplugservmemc.so", // the plug-in for the memcached protocol
+		"-plex", fmt.Sprintf("host=%s#port=%s#opts=fq", host, port), // its options: f for flags, q for queues
+		s.data + "#ktopts=p", // a persistent database
+	}
+}
+
 // choosePorts assigns free addresses, unless the server has run before and keepsPorts is set.
 func (s *server) choosePorts() (err error) {
-	choose := freePort
-	if s.keepsPorts {
-		if s.proc != nil {
-			return nil
-		}
-		choose = func() (string, error) { return nonEphemeralPort([]string{s.addr}) }
+	hasRun := s.proc != nil
+	if s.keepsPorts && hasRun {
+		return nil
 	}
-	if s.addr, err = choose(); err == nil && s.isQserver {
-		s.admin, err = choose()
+
+	if s.addr, err = s.freeAddress(); err != nil {
+		return err
+	}
+	if s.isQserver {
+		s.admin, err = s.freeAddress()
 	}
 	return err
+}
+
+// freeAddress returns a loopback address to listen at. A port that must stay free during a restart is chosen outside
+// the system's ephemeral range, and differs from that of s.addr.
+func (s *server) freeAddress() (string, error) {
+	if s.keepsPorts {
+		return nonEphemeralPort([]string{s.addr})
+	}
+	return freePort()
 }
 
 // exec starts the server's program and waits until it is ready.
@@ -460,12 +482,17 @@ var programs = map[string]struct{ path, version, about string }{
 // That qserver is listed even if its peer is missing, and the result can contain duplicates.
 func (e *env) installedCompetitors() (serverNames []string) {
 	for _, p := range pairs {
-		kind, setting, _ := strings.Cut(p.theirs, "/")
-		if p.theirs == "memcached/each" || strings.HasPrefix(p.ours, clusterPrefix) || strings.HasSuffix(p.ours, tlsSuffix) { // These must be named explicitly.
+		// Clusters, TLS and memcached's variant with a key for each message run only if they are named explicitly.
+		isCluster := strings.HasPrefix(p.ours, clusterPrefix)
+		usesTLS := strings.HasSuffix(p.ours, tlsSuffix)
+		if isCluster || usesTLS || p.theirs == "memcached/each" {
 			continue
 		}
 		serverNames = append(serverNames, p.ours)
-		if _, err := exec.LookPath(programs[kind].path); kind != "append" && err != nil {
+
+		kind, setting, _ := strings.Cut(p.theirs, "/")
+		needsProgram := kind != "append" // That one is no server: bench itself appends to a file.
+		if _, err := exec.LookPath(programs[kind].path); needsProgram && err != nil {
 			e.note("%s %s is left out: %v", kind, setting, err)
 			continue
 		}
@@ -531,18 +558,25 @@ func memcachedArgs(e *env, host, port, _ string) []string {
 	return args
 }
 
-func beanstalkdArgs(setting string, interval time.Duration) peerArgs {
-	sync := fmt.Sprintf("-f%d", interval.Milliseconds()) // -f0 syncs each job
-	if setting == "never" {
-		sync = "-F"
+// beanstalkdArgs returns a function that builds beanstalkd's command line. syncMode is "default" for no log at all, or
+// "never" for a log without fsyncs. In any other mode, it fsyncs once per interval, or after each job if that is 0.
+func beanstalkdArgs(syncMode string, interval time.Duration) peerArgs {
+	const (
+		maxJobBytes  = 256 << 20
+		logFileBytes = 512 << 20 // A job must fit into one file.
+	)
+	fsyncFlag := fmt.Sprintf("-f%d", interval.Milliseconds())
+	if syncMode == "never" {
+		fsyncFlag = "-F"
 	}
-	return func(e *env, host, port, data string) []string {
-		if setting == "default" {
+
+	return func(e *env, host, port, logDir string) []string {
+		if syncMode == "default" {
 			return []string{"-l", host, "-p", port}
 		}
-		args := []string{"-l", host, "-p", port, "-b", data, "-z", "268435456", sync}
+		args := []string{"-l", host, "-p", port, "-b", logDir, "-z", fmt.Sprint(maxJobBytes), fsyncFlag}
 		if e.largeBodies {
-			args = append(args, "-s", "536870912") // a job must fit into a file
+			args = append(args, "-s", fmt.Sprint(logFileBytes))
 		}
 		return args
 	}

@@ -16,18 +16,25 @@ type table struct {
 
 // firstTable parses the first table of the named section in results, the text of RESULTS.md.
 func firstTable(results, section string) (table, error) {
-	_, text, _ := strings.Cut(results, "<!-- begin "+section+":")
-	text, _, _ = strings.Cut(text, "<!-- end ")
-	_, text, _ = strings.Cut(text, "\n|")
-	text, _, _ = strings.Cut("|"+text, "\n\n")
+	_, fromSection, _ := strings.Cut(results, "<!-- begin "+section+":")
+	sectionText, _, _ := strings.Cut(fromSection, "<!-- end ")
+
+	// The table runs from the first line that begins with "|" to the next blank line.
+	_, afterFirstBar, _ := strings.Cut(sectionText, "\n|")
+	tableText, _, _ := strings.Cut("|"+afterFirstBar, "\n\n")
+
 	var rows [][]string
-	for line := range strings.SplitSeq(text, "\n") {
-		rows = append(rows, strings.Split(strings.TrimSuffix(strings.TrimPrefix(line, "| "), " |"), " | "))
+	for line := range strings.SplitSeq(tableText, "\n") { // such as "| redis | 1,200 |"
+		line = strings.TrimPrefix(line, "| ")
+		line = strings.TrimSuffix(line, " |")
+		rows = append(rows, strings.Split(line, " | "))
 	}
-	if len(rows) < 3 {
+
+	const firstDataRow = 2 // after the headings and the separator, "| --- |"
+	if len(rows) <= firstDataRow {
 		return table{}, fmt.Errorf("the section %q has no table", section)
 	}
-	return table{rows[0], rows[2:]}, nil
+	return table{columns: rows[0], rows: rows[firstDataRow:]}, nil
 }
 
 // cells returns a column's cells in the rows of one server.

@@ -82,14 +82,19 @@ func (c *beanstalk) ReadValue() (body []byte, flags uint32, err error) {
 	if err != nil || string(line) == "TIMED_OUT" {
 		return nil, 0, err
 	}
-	rest, ok := bytes.CutPrefix(line, []byte("RESERVED "))
-	id, rest := parseNumber(rest)
-	n, rest := parseNumber(rest)
-	if !ok || id < 0 || n < 0 || len(rest) != 0 {
+
+	rest, isReserved := bytes.CutPrefix(line, []byte("RESERVED "))
+	if !isReserved {
 		return nil, 0, replyError("reserve", line)
 	}
+	id, rest := parseNumber(rest)
+	size, rest := parseNumber(rest)
+	if id < 0 || size < 0 || len(rest) != 0 {
+		return nil, 0, replyError("reserve", line)
+	}
+
 	c.reservedIDs.items = append(c.reservedIDs.items, id)
-	body, err = c.readBody("reserve", n, "\r\n")
+	body, err = c.readBody("reserve", size, "\r\n")
 	return body, 0, err
 }
 

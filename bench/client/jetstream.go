@@ -124,24 +124,34 @@ func (c *jetStream) reply() (status, ack string, body []byte, err error) {
 	}
 }
 
-// readMessage reads the rest of a message for reply. words is its first line: "MSG subject sid [ack] size", or
-// "HMSG subject sid [ack] header-size size".
+// readMessage reads the content of a NATS message, given the words of its first line, which has one of these forms:
+//
+//	MSG subject sid [ack] total-size
+//	HMSG subject sid [ack] header-size total-size
+//
+// status is what follows "NATS/1.0" in the header, if any, and ack is the subject that acks the message.
 func (c *jetStream) readMessage(words [][]byte) (status, ack string, body []byte, err error) {
-	size, _ := strconv.ParseInt(string(words[len(words)-1]), 10, 64)
-	header := 0
+	totalSize, _ := strconv.ParseInt(string(words[len(words)-1]), 10, 64)
+	headerSize := 0
+	wordsWithAck := 5
 	if string(words[0]) == "HMSG" {
-		header, _ = strconv.Atoi(string(words[len(words)-2]))
-		words = words[:len(words)-1]
+		headerSize, _ = strconv.Atoi(string(words[len(words)-2]))
+		wordsWithAck = 6
 	}
-	if len(words) == 5 {
+	if len(words) == wordsWithAck {
 		ack = string(words[3])
 	}
 
-	if body, err = c.readBody("message", size, "\r\n"); err != nil {
+	content, err := c.readBody("message", totalSize, "\r\n")
+	if err != nil {
 		return "", "", nil, err
 	}
-	head, _, _ := bytes.Cut(body[:min(header, len(body))], []byte("\r\n"))
-	return string(bytes.TrimPrefix(head, []byte("NATS/1.0"))), ack, body[min(header, len(body)):], nil
+	headerSize = min(headerSize, len(content))
+	header, body := content[:headerSize], content[headerSize:]
+
+	statusLine, _, _ := bytes.Cut(header, []byte("\r\n"))
+	status = string(bytes.TrimPrefix(statusLine, []byte("NATS/1.0")))
+	return status, ack, body, nil
 }
 
 func (c *jetStream) ReadStored() error {

@@ -93,8 +93,10 @@ func (c *RabbitMQ) AppendSet(key []byte, _ uint32, body []byte) {
 func (c *RabbitMQ) AppendGet(key []byte, wait time.Duration) {
 	c.use(key)
 	if c.deliveries == nil {
+		const consumerTag = "" // The library generates one.
+		const autoAck, exclusive, noLocal, noWait = false, false, false, false
 		var err error
-		c.deliveries, err = c.channel.Consume(c.queue, "", false, false, false, false, nil)
+		c.deliveries, err = c.channel.Consume(c.queue, consumerTag, autoAck, exclusive, noLocal, noWait, nil)
 		c.keepFirstError(err)
 	}
 	c.deadline = time.Now().Add(wait)

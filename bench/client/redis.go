@@ -89,14 +89,21 @@ func (c *redis) ReadValue() (body []byte, flags uint32, err error) {
 	if body, err = c.readBody("LMOVE", n, "\r\n"); err != nil {
 		return nil, 0, err
 	}
-	last := len(c.unackedBodies.items)
-	if last < cap(c.unackedBodies.items) { // Reuse the buffer of an earlier body, if any.
-		c.unackedBodies.items = c.unackedBodies.items[:last+1]
-	} else {
-		c.unackedBodies.items = append(c.unackedBodies.items, nil)
-	}
-	c.unackedBodies.items[last] = append(c.unackedBodies.items[last][:0], body...)
+	c.rememberUnacked(body)
 	return body, 0, nil
+}
+
+// rememberUnacked appends a copy of body to c.unackedBodies.
+func (c *redis) rememberUnacked(body []byte) {
+	bodies := c.unackedBodies.items
+
+	// To save an allocation, reuse the buffer that an acked body may have left just beyond the end of the slice.
+	var buffer []byte
+	if spare := bodies[len(bodies):cap(bodies)]; len(spare) > 0 {
+		buffer = spare[0][:0]
+	}
+	buffer = append(buffer, body...)
+	c.unackedBodies.items = append(bodies, buffer)
 }
 
 // Count returns the sum of the lengths of all lists.

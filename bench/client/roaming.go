@@ -17,7 +17,7 @@ type Roaming struct {
 // pauses briefly, and the next call connects to the next address.
 func (c *Roaming) Try(ctx context.Context, request func() error) bool {
 	var err error
-	if c.Protocol == nil {
+	if !c.isConnected() {
 		c.Next++
 		c.Conn, err = Dial(ctx, "queue", c.Addresses[c.Next%len(c.Addresses)])
 	}
@@ -29,25 +29,32 @@ func (c *Roaming) Try(ctx context.Context, request func() error) bool {
 	return false
 }
 
+func (c *Roaming) isConnected() bool { return c.Conn.Protocol != nil }
+
 // Memcache returns the current connection, for a request passed to Try.
 func (c *Roaming) Memcache() *Memcache { return c.Protocol.(*Memcache) }
 
 // Ack repeats an ack until a server responds or ctx is done. It returns true only if the first attempt failed and a
 // later one deleted the job.
-func (c *Roaming) Ack(ctx context.Context, key []byte, receipt int64) (reconnected bool) {
-	var deleted bool
-	for ctx.Err() == nil && !c.Try(ctx, func() (err error) {
+func (c *Roaming) Ack(ctx context.Context, key []byte, receipt int64) (deletedOnRetry bool) {
+	var deleted, retried bool
+	sendAck := func() (err error) {
 		deleted, err = c.Memcache().Ack(key, receipt)
 		return err
-	}) {
-		reconnected = true
 	}
-	return reconnected && deleted
+
+	for ctx.Err() == nil {
+		if c.Try(ctx, sendAck) {
+			break
+		}
+		retried = true
+	}
+	return retried && deleted
 }
 
 // Disconnect closes the current connection, if any.
 func (c *Roaming) Disconnect() {
-	if c.Protocol != nil {
+	if c.isConnected() {
 		c.Close()
 		c.Protocol = nil
 	}

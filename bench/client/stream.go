@@ -64,13 +64,16 @@ func replyError(command string, line []byte) error {
 
 // readLine returns the next line without its end. It is valid until the next read.
 func (c *stream) readLine() ([]byte, error) {
-	for seen := 0; ; {
-		if i := bytes.IndexByte(c.in[c.readPos+seen:c.writePos], '\n'); i >= 0 {
-			line := c.in[c.readPos : c.readPos+seen+i]
-			c.readPos += seen + i + 1
-			return bytes.TrimSuffix(line, []byte("\r")), nil
+	searched := 0 // unread bytes that are known to hold no newline
+	for {
+		unread := c.in[c.readPos:c.writePos]
+		if i := bytes.IndexByte(unread[searched:], '\n'); i >= 0 {
+			lineLength := searched + i
+			c.readPos += lineLength + 1
+			return bytes.TrimSuffix(unread[:lineLength], []byte("\r")), nil
 		}
-		seen = c.writePos - c.readPos
+
+		searched = len(unread)
 		if err := c.fill(); err != nil {
 			return nil, err
 		}

@@ -19,12 +19,18 @@ const (
 
 // keepBacklog takes jobs from a standing backlog and refills it in bulk. Every job has a key, and every second one a group.
 func (w *Workload) keepBacklog(ctx, producing context.Context) {
+	const (
+		jobsPerStep = 4 // It takes one step for this many jobs of the main producer.
+		minRefill   = 10
+		maxRefill   = 100
+	)
 	c := &client.Roaming{Addresses: w.Addresses}
 	defer c.Disconnect()
+
 	missing := backlogJobs
-	w.everyNJobs(producing, 4, func(int) {
-		if missing >= 10 {
-			missing -= w.refill(ctx, min(missing, 100))
+	w.everyNJobs(producing, jobsPerStep, func(int) {
+		if missing >= minRefill {
+			missing -= w.refill(ctx, min(missing, maxRefill))
 		} else if w.consume(ctx, c, backlog, w.finishBacklogJob) {
 			missing++
 		}
@@ -38,10 +44,17 @@ func (w *Workload) refill(ctx context.Context, count int) int {
 	var numbers []int
 	for i := range count {
 		n, body := w.tally.Next()
-		group := []string{"", fmt.Sprintf(`, "group": "%d"`, n/10)}[i%2]
-		lines = fmt.Appendf(lines, `{"body": "%s", "key": "%d"%s}`+"\n", bytes.Repeat(body, bodyCopies), n, group)
+
+		// Every job has a key, and every second one also a group, which it shares with nearby jobs.
+		const numbersPerGroup = 10
+		groupField := ""
+		if i%2 == 1 {
+			groupField = fmt.Sprintf(`, "group": "%d"`, n/numbersPerGroup)
+		}
+		lines = fmt.Appendf(lines, `{"body": "%s", "key": "%d"%s}`+"\n", bytes.Repeat(body, bodyCopies), n, groupField)
 		numbers = append(numbers, n)
 	}
+
 	err := w.http(ctx, "POST", "/api/v1/queues/"+backlog+"/messages", string(lines), nil)
 	w.record(ctx, bulkJobs, count, err)
 	if err != nil {

@@ -103,15 +103,23 @@ func sendOrPoll(send func(string) (string, error), request string, want *regexp.
 	return got, err
 }
 
-// send selects the protocol by the request's first word.
+// send sends a request of a script, and returns the response as text. The first word selects the protocol:
+//
+//	GET queues/jobs        HTTP API; a POST has its JSON body as the third word
+//	BINARY set jobs hello  memcached's binary protocol; only a set has a body
+//	set jobs 0 0 5|hello   memcached's text protocol, with "|" for a line break
 func (w *Workload) send(ctx context.Context, c *client.Roaming, request string) (string, error) {
-	switch words := append(strings.Fields(request), ""); words[0] {
+	words := append(strings.Fields(request), "") // The extra word is the body of a request that has none.
+	switch words[0] {
 	case "GET", "POST":
+		method, path, body := words[0], words[1], words[2]
 		var response json.RawMessage
-		err := w.http(ctx, words[0], "/api/v1/"+words[1], words[2], &response)
+		err := w.http(ctx, method, "/api/v1/"+path, body, &response)
 		return string(response), err
 	case "BINARY":
-		return sendBinary(c.Addresses[c.Next%len(c.Addresses)], words[1], words[2], words[3])
+		command, key, body := words[1], words[2], words[3]
+		currentAddress := c.Addresses[c.Next%len(c.Addresses)]
+		return sendBinary(currentAddress, command, key, body)
 	}
 	return c.Memcache().Exchange(strings.ReplaceAll(request, "|", "\r\n"))
 }

@@ -121,31 +121,48 @@ func (w *Workload) sendTraced(ctx context.Context, c *client.Roaming, r *groupRo
 // enqueueGroups enqueues the jobs of a round, and chooses those that will fail.
 func (w *Workload) enqueueGroups(ctx context.Context, c *client.Roaming, r *groupRound, round int) {
 	for i := range jobsPerRound {
-		n, body := w.tally.Next()
-		g := min(i%4, 2)
-		r.kindByJob[n] = g
-		r.failing[n] = i%3 == 0
-		if groupKinds[g].option == "ordered" {
-			r.order.Assign(n, g)
+		jobID, body := w.tally.Next()
+
+		// Of every four jobs, the first two kinds of group get one each, and the last kind gets two.
+		kind := min(i%4, len(groupKinds)-1)
+		limitOption := groupKinds[kind].option
+		r.kindByJob[jobID] = kind
+		r.failing[jobID] = i%3 == 0
+		if limitOption == "ordered" {
+			r.order.Assign(jobID, kind)
 		}
-		request := fmt.Sprintf("set %s/group=%d-%d/group_limit=%s/key=%d 0 0 %d|%s", groupedQueue, round, g, groupKinds[g].option, n, len(body), body)
-		if w.sendTraced(ctx, c, r, request) {
-			w.tally.Acknowledge(n)
-			r.pending[n] = true
+
+		key := fmt.Sprintf("%s/group=%d-%d/group_limit=%s/key=%d", groupedQueue, round, kind, limitOption, jobID)
+		if w.sendTraced(ctx, c, r, setRequest(key, string(body))) {
+			w.tally.Acknowledge(jobID)
+			r.pending[jobID] = true
 		}
 	}
 }
 
-// failOrAck fails the held jobs that are due to fail, and acks the others. It repeats a failure while the lease lasts.
+// setRequest formats a set without flags or a TTL for [Workload.send], which turns the "|" into a line break.
+func setRequest(key, body string) string {
+	return fmt.Sprintf("set %s 0 0 %d|%s", key, len(body), body)
+}
+
+// failOrAck reports a failure for each held job that is marked in r.failing, and acks the others.
 func (w *Workload) failOrAck(ctx context.Context, c *client.Roaming, r *groupRound, held []heldJob, leasedAt time.Time) {
 	for _, job := range held {
 		if r.failing[job.id] {
-			for r.failing[job.id] && ctx.Err() == nil && time.Since(leasedAt) < lease {
-				request := fmt.Sprintf("set %s/fail/id=%d/%s 0 0 1|e", groupedQueue, job.receipt, groupKinds[r.kindByJob[job.id]].failure)
-				r.failing[job.id] = !w.sendTraced(ctx, c, r, request)
+			const errorText = "e"
+			kind := groupKinds[r.kindByJob[job.id]]
+			failKey := fmt.Sprintf("%s/fail/id=%d/%s", groupedQueue, job.receipt, kind.failure)
+
+			// Retry until a server responds or the lease expires.
+			for ctx.Err() == nil && time.Since(leasedAt) < lease {
+				if w.sendTraced(ctx, c, r, setRequest(failKey, errorText)) {
+					r.failing[job.id] = false // A job fails only once.
+					break
+				}
 			}
 			continue
 		}
+
 		w.tally.Finish([]byte(job.body))
 		delete(r.pending, job.id)
 		c.Ack(ctx, []byte(groupedQueue), job.receipt)

@@ -22,12 +22,20 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 
 	var versions []int
 	w.drain(ctx, c, keyedQueue, func(body []byte) {
-		var from, version int
-		if _, err := fmt.Sscanf(string(body), keyBody, &from, &version); err != nil {
-			w.tally.Identify(nil) // counts it as corrupt
-		} else if w.Restarts && from >= 0 && from < len(w.pastKeys) { // it may repeat, unless it was replaced or canceled
-			w.recordError(ctx, keyChanges, w.pastKeys[from].check([]int{version}))
-		} else if !w.Restarts || !slices.Contains(versions, version) { // a restart may repeat a delivery
+		var sentInRound, version int
+		if _, err := fmt.Sscanf(string(body), keyBody, &sentInRound, &version); err != nil {
+			w.tally.Identify(nil) // The tally counts a body that it cannot identify as corrupt.
+			return
+		}
+
+		fromEarlierRound := sentInRound >= 0 && sentInRound < len(w.pastKeys)
+		switch {
+		case w.Restarts && fromEarlierRound:
+			// A restart may bring back an old job, but not a version that was replaced or canceled.
+			w.recordError(ctx, keyChanges, w.pastKeys[sentInRound].check([]int{version}))
+		case w.Restarts && slices.Contains(versions, version):
+		// A restart may repeat a delivery, so count it only once.
+		default:
 			versions = append(versions, version)
 		}
 	})

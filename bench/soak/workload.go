@@ -148,16 +148,22 @@ func (w *Workload) everyNJobs(ctx context.Context, n int, do func(i int)) {
 func (w *Workload) record(ctx context.Context, feature Feature, n int, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if err == nil {
+
+	switch {
+	case err == nil:
 		w.featureUses[feature] += n
 		if n > 0 {
-			delete(w.outages, feature)
+			delete(w.outages, feature) // The feature works again.
 		}
-	} else if errors.Is(err, errWrong) {
+	case errors.Is(err, errWrong):
 		w.wrongResults = append(w.wrongResults, fmt.Errorf("%s: %w", feature, err))
-	} else if (!w.Restarts || errors.Is(err, ErrCorrupt)) && w.err == nil && ctx.Err() == nil {
+	case w.err != nil || ctx.Err() != nil:
+	// Ignore it: the run has already failed, or is being stopped.
+	case !w.Restarts || errors.Is(err, ErrCorrupt):
+		// No server restart can explain this error.
 		w.err = fmt.Errorf("%s: %w", feature, err)
-	} else if w.err == nil && ctx.Err() == nil {
+	default:
+		// A restart may explain it, so it fails the run only if the outage lasts too long.
 		w.err = w.extendOutageLocked(feature, err)
 	}
 }
@@ -336,10 +342,18 @@ type Outcome struct {
 func (w *Workload) Finish(ctx context.Context) (Outcome, error) {
 	w.stopProducing()
 	w.producers.Wait()
-	err := w.awaitEmpty(ctx)
+	drainErr := w.awaitEmpty(ctx)
 	w.Stop()
-	o := Outcome{w.tally.Counts(time.Now()), w.featureUses, w.misordered, len(w.wrongResults)}
-	return o, errors.Join(err, w.err, errors.Join(w.wrongResults[:min(o.Wrong, maxWrongResultsShown)]...), o.verdict(w.Restarts))
+
+	outcome := Outcome{
+		Counts:     w.tally.Counts(time.Now()),
+		Used:       w.featureUses,
+		Misordered: w.misordered,
+		Wrong:      len(w.wrongResults),
+	}
+	shown := min(len(w.wrongResults), maxWrongResultsShown)
+	wrongResultsErr := errors.Join(w.wrongResults[:shown]...)
+	return outcome, errors.Join(drainErr, w.err, wrongResultsErr, outcome.verdict(w.Restarts))
 }
 
 // awaitEmpty waits until the workers have finished all jobs and the messages with a TTL have expired. Meanwhile, it

@@ -24,11 +24,13 @@ func (k *Key) Confirm() {
 // Allows reports whether exactly these versions may be waiting. An unconfirmed replacement may leave both its job and the old one.
 func (k *Key) Allows(waiting []int) bool {
 	if len(waiting) == 0 {
-		waiting = []int{Canceled}
+		waiting = []int{Canceled} // Having no job is tracked as a version too, and must be possible like any other.
 	}
+
 	for i, version := range waiting {
 		possible := version == k.confirmed || slices.Contains(k.unconfirmed, version)
-		if !possible || slices.Contains(waiting[:i], version) {
+		duplicate := slices.Contains(waiting[:i], version)
+		if !possible || duplicate {
 			return false
 		}
 	}
