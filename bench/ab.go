@@ -112,7 +112,7 @@ func abBodySize(n int64) int64 {
 // run compares the two server variants, A and B, under the same traffic for e.rounds rounds, and reports the results.
 // Unless profile is empty, it writes a CPU profile of A's first round to that file.
 func (m *abComparison) run(ctx context.Context, e *env, syncMode, profile string) error {
-	// Build each variant if necessary, and give it a latency histogram for each type of request.
+	// Turn each variant into a target, which is a server that can be started, and prepare its latency histograms.
 	var targets []target
 	for i, v := range m.variants {
 		t, err := v.target(ctx, e, syncMode)
@@ -141,7 +141,8 @@ func (m *abComparison) run(ctx context.Context, e *env, syncMode, profile string
 	return nil
 }
 
-// measureRound starts both servers and measures one round. Unless profile is empty, it writes A's CPU profile to that file.
+// measureRound starts servers A and B, sends both the same mix of requests, and adds to m.results. The number of the
+// round seeds the random traffic. Unless profile is empty, it writes A's CPU profile to that file.
 func (m *abComparison) measureRound(ctx context.Context, e *env, targets []target, round int, profile string) error {
 	var flags []string
 	if profile != "" {
@@ -161,7 +162,7 @@ func (m *abComparison) measureRound(ctx context.Context, e *env, targets []targe
 			if cpuBefore[i], err = s.proc.cpu(); err != nil {
 				return err
 			}
-			m.requests[i].Store(0)
+			m.requests[i].Store(0) // recordUsage divides the CPU time by this round's requests.
 		}
 
 		traffic := func() error { return m.sendTraffic(ctx, e, loads, round) }
@@ -199,8 +200,8 @@ func (s *server) writeCPUProfile(ctx context.Context, file string, d time.Durati
 }
 
 // sendTraffic sends m.rate random operations per second, through the warm-up and the measured window. loads holds the
-// connections to A and to B. Each worker has one of each, and alternates between them. turn is the number of the round,
-// and seeds the random choices.
+// connections to A and to B. Each worker has one of each, and alternates between them. The number of the round seeds
+// the random choices.
 func (m *abComparison) sendTraffic(ctx context.Context, e *env, loads [2]*load, round int) error {
 	began := time.Now()
 	m.warmUpEnd = began.Add(e.warmUpTime)
@@ -268,8 +269,8 @@ func (w *abWorker) timed(side int, request func() (name string, err error)) erro
 }
 
 // operation runs one random operation against server A (side 0) or B (side 1), and records its latency by type of
-// request. Of 100 operations, 46 enqueue, 36 get and delete a message, 12 take up to three messages by close/open, 5
-// ask for the version and 1 for the statistics.
+// request. Of 100 operations, 46 enqueue, 36 consume one message, 12 consume up to three in a row, 5 request the
+// version and 1 the statistics.
 func (w *abWorker) operation(side int) error {
 	const (
 		enqueueEnd   = 46

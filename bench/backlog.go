@@ -55,6 +55,8 @@ memory and disk when it is filled, after restarts by kill -9 and SIGTERM, after 
 	},
 }
 
+// runDead measures what n dead letters cost a server. It enqueues and buries them, restarts the server after kill -9
+// and after SIGTERM, and then redrives and consumes them. Each phase adds a row with its time, memory and disk usage.
 func runDead(ctx context.Context, e *env, s *server, connections int, n int64, msg *message) error {
 	l, err := openBacklog(ctx, s, connections, shape{fail: bury}, n, msg)
 	if err != nil {

@@ -112,7 +112,7 @@ func addBlogTables(e *env, all []target, n int, sets, takes [][]rate) {
 	table.summary(e)
 }
 
-// sequentialRound stores n messages one by one, and then gets and deletes them. It returns each phase's duration in seconds.
+// sequentialRound stores n messages one by one, and then gets and deletes them. It returns each phase's duration.
 func (l *load) sequentialRound(ctx context.Context, n int) (setSeconds, dequeueSeconds float64, err error) {
 	s := l.sessions[0]
 	began := time.Now()

@@ -44,7 +44,8 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 	return <-done
 }
 
-// restartLoop returns a loop whose window begins now and lasts until endWindow.
+// restartLoop resets the bystander's message counts, and returns a new generator of jobs at a fixed rate. Its
+// measurement period (the window) begins now, and lasts until the caller calls endWindow.
 func (b bystander) restartLoop(e *env) *openLoop {
 	// Forget the previous call. Message numbers must start at 0, because they determine when each job is due.
 	b.load.seen = newLedger(b.load.senders)
@@ -56,7 +57,7 @@ func (b bystander) restartLoop(e *env) *openLoop {
 	loop.startTime = time.Now()
 	loop.warmUpTime = 0
 	loop.window = 365 * 24 * time.Hour // until endWindow
-	loop.startLatency = b.waits
+	loop.startLatency = b.waits        // All calls add their jobs' waits to the same histogram.
 	loop.drainTimeout = time.Minute
 	return loop
 }

@@ -137,8 +137,8 @@ func (l *load) cpuIfKnown() time.Duration {
 // maxPrefillBytes limits the bytes of all messages that a load stores in advance.
 const maxPrefillBytes = 256 << 20
 
-// measure returns the rate of an operation. Set takes if the operation consumes messages, so that they are stored in
-// advance. If they run out during the window, measure retries with four times as many, up to maxPrefillBytes.
+// measure returns the rate of an operation. If the operation consumes messages, they are stored in advance. If they run
+// out during the measurement, it is repeated with four times as many, up to maxPrefillBytes.
 func (l *load) measure(ctx context.Context, e *env, consumesMessages bool, do operation) (rate, error) {
 	const minPerSession = 8 // allowed however large the bodies are
 	maxMessages := maxPrefillBytes / len(l.msg.body)
@@ -171,8 +171,8 @@ func (l *load) remaining() (n int64) {
 // which would understate the rate.
 func (l *load) starved() bool { return l.remaining() < l.prefetch()*int64(len(l.sessions)) }
 
-// prefillQueues prepares the queues for a window. It drains them if the messages per session exceed the limit `most`. If
-// `takes` is set, it then tops them up to l.prefillPerSession messages per session.
+// prefillQueues prepares the queues for a measurement. It drains them if they hold more than maxPerSession messages per
+// session. If the measured operation consumes messages, it then tops them up to l.prefillPerSession per session.
 func (l *load) prefillQueues(consumesMessages bool, maxPerSession int64) error {
 	sessionCount := int64(len(l.sessions))
 	queued := l.remaining()

@@ -76,7 +76,7 @@ func diskName(delay time.Duration) string {
 // commitTables have a row for each number of connections and disk, and a column for each server.
 type commitTables struct {
 	servers        []target
-	referenceIndex int // index in all
+	referenceIndex int // of the server that the others are compared with
 	ratios, rates  *table
 }
 

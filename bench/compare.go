@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// A pair is two servers to compare, usually with the same fsync guarantee. aims holds the target ratios of ours to
-// theirs for 200-byte bodies on two cores. Its keys are an operation with a connection count ("set 64"), an operation,
-// or "" for all.
+// A pair is two servers to compare, usually with the same fsync guarantee. targetRatios holds the goals for the ratio
+// of ours to theirs, with 200-byte bodies on two cores. Its keys are an operation with a connection count ("set 64"),
+// an operation, or "" for all.
 type pair struct {
 	ours, theirs string
 	targetRatios map[string]string
@@ -142,7 +142,8 @@ func (e *env) newComparison(all []target, what string) *comparison {
 	return c
 }
 
-// add reports one workload. found[i] holds the rates of server c.all[i] by round; a server without any is left out.
+// add reports one workload: a row with each server's rate, and a row with the ratio of each pair of servers.
+// ratesByServer[i] holds the rates of c.targets[i], by round. A server without any is left out.
 func (c *comparison) add(operation string, bytes, connections int, ratesByServer [][]rate) {
 	ratesByName := make(map[string][]rate)
 	for i, rounds := range ratesByServer {
@@ -184,7 +185,8 @@ func (c *comparison) addCPUTables(e *env, what string) {
 	}
 }
 
-// addCPU is like add, for the servers' CPU time.
+// addCPU reports the CPU time per operation in one workload: a row for each server, and a row with the ratio of each
+// pair of servers. timesByServer[i] holds the times of c.targets[i], by round. A server without any is left out.
 func (c *comparison) addCPU(operation string, bytes, connections int, timesByServer [][]microseconds) {
 	timesByName := make(map[string][]microseconds)
 	for i, rounds := range timesByServer {

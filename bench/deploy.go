@@ -260,7 +260,8 @@ func (o *deployOutcome) addRepeats(runs []jobRun, kills []kill) {
 	}
 }
 
-// leaseAge returns the age of run's lease at the last kill before the job's next run. killed is false if there was no kill between them.
+// leaseAge takes two consecutive runs of a job, and returns how old the first one's lease was when a leader was last
+// killed between them. killed is false if none was.
 func leaseAge(run, next jobRun, kills []kill) (age time.Duration, killed bool) {
 	for _, k := range kills {
 		// The exact moments of a lease and a crash are unknown, so accept any kill that may lie between the leases.

@@ -198,7 +198,7 @@ func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error
 	round := growRound{sets: newLatencies(), gets: newLatencies(), getDeletes: newLatencies()}
 	nextByWorker := make([]int, workers)
 	timeNextMessage := func(firstSession *session) (int64, error) {
-		worker := firstSession.index
+		worker := firstSession.index // Worker i's first session is session i.
 		sessions, next := sessionsByWorker[worker], nextByWorker[worker]
 		nextByWorker[worker] = (next + 1) % len(sessions)
 		return round.timeMessage(sessions[next])

@@ -19,6 +19,9 @@ func readCPUTimes() cpuTimes {
 	return parseCPUTimes(string(stat))
 }
 
+// parseCPUTimes parses the first line of /proc/stat, whose fields after "cpu" are numbers of ticks:
+//
+//	cpu user nice system idle iowait irq softirq steal guest guest_nice
 func parseCPUTimes(stat string) (t cpuTimes) {
 	const idleField, iowaitField, stealField = 4, 5, 8
 

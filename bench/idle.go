@@ -48,6 +48,8 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		return err
 	}
 	defer l.close()
+
+	// Measure connections that have served a request, not just been accepted.
 	if err := l.warmUpWithEmptyGets(); err != nil {
 		return err
 	}

@@ -90,10 +90,16 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 		return err
 	}
 
-	fewestWorkersTable := e.table("fewest workers that pass, processes/threads", "server", "kind", "cores", "jobs a second", "workers")
+	// rampUp adds a row to the first table for each rate that passes, and to j.steps for each attempt.
+	fewestWorkersTable := e.table("fewest workers that pass, processes/threads",
+		"server", "kind", "cores", "jobs a second", "workers")
 	highestRateTable := e.table("highest rate passed", "server", "kind", "cores", "jobs a second")
-	j.steps = e.table("steps: latency until a job starts, and of the job", "server", "kind", "cores", "jobs a second", "processes/threads", "L = λW",
-		"start p50", "start p99", "job p50", "job p99", "worst frame's p99", "passed")
+	j.steps = e.table("steps: latency until a job starts, and of the job",
+		"server", "kind", "cores", "jobs a second", "processes/threads",
+		"L = λW", // the expected number of busy workers, by Little's law
+		"start p50", "start p99", "job p50", "job p99",
+		"worst frame's p99", // the start latency in the worst interval of the measurement
+		"passed")
 
 	for _, t := range targets {
 		for _, kind := range kinds {
@@ -216,7 +222,7 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 	return passed, err
 }
 
-// newLoop returns an open loop that runs the step's jobs on l, with its window divided into frames.
+// newLoop returns a load generator that sends j.perSecond jobs per second over the connections of l.
 func (j *jobsStep) newLoop(ctx context.Context, e *env, l *load) *openLoop {
 	loop := l.newOpenLoop(e, takeOptions{mode: "wait", wait: j.wait}, float64(j.perSecond))
 
@@ -234,8 +240,8 @@ func (j *jobsStep) newLoop(ctx context.Context, e *env, l *load) *openLoop {
 	return loop
 }
 
-// runCheckingFrames runs the loop beside checkFrames, so that the first frame that fails stops the producers. It returns
-// the result of checkFrames even with an error.
+// runCheckingFrames generates the load, and meanwhile checks how late jobs start in each frame, a fixed interval of the
+// measurement. The first frame over the limit stops the producers. It returns the highest p99, even with an error.
 func (o *openLoop) runCheckingFrames(ctx context.Context) (worstP99 time.Duration, err error) {
 	var checker sync.WaitGroup
 	checkCtx, cancel := context.WithCancel(ctx)
@@ -248,7 +254,7 @@ func (o *openLoop) runCheckingFrames(ctx context.Context) (worstP99 time.Duratio
 	return worstP99, err
 }
 
-// addRow adds the step's outcome to j.steps. worst is the highest p99 of its frames.
+// addRow adds the step's outcome to j.steps. worstP99 is the highest p99 of its frames.
 func (j *jobsStep) addRow(s *server, loop *openLoop, worstP99 time.Duration, passed bool) {
 	verdict := "no"
 	if passed {

@@ -85,7 +85,7 @@ var (
 	parameters = []string{"server", "shape", "messages", "bytes", "disk", "cuts"}
 )
 
-// publishedTables returns the tables that -tables selects, joined, pivoted and narrowed for Markdown.
+// publishedTables returns the tables that the -tables flag selects, rearranged to be compact in Markdown.
 func (r *report) publishedTables() (all []*table) {
 	for i, t := range r.Tables {
 		isSelected := r.published == nil || slices.Contains(r.published, i+1) // The flag counts from 1.
@@ -111,8 +111,8 @@ func (r *report) publishedTables() (all []*table) {
 	return all
 }
 
-// withPublishedColumns returns a copy of t for publication in Markdown. It drops the columns that are listed in unpublished, and
-// renames those that are listed in headings.
+// withPublishedColumns returns a copy of t for publication in Markdown. It drops the columns that are listed in
+// unpublished, and renames those that are listed in headings.
 func (t *table) withPublishedColumns() *table {
 	var constants []string
 	narrow := &table{Name: t.Name, Rows: make([][]any, len(t.Rows))}
@@ -156,8 +156,8 @@ func (t *table) distinct(column int) (texts []string) {
 	return texts
 }
 
-// pivotByServer pivots a table that has one measurement per row. The result has a row for each server, and a column for each
-// workload, such as "set, 8 connections".
+// pivotByServer pivots a table that has one measurement per row. The result has a row for each server, and a column for
+// each workload, such as "set, 8 connections".
 func (t *table) pivotByServer() *table {
 	pivot := &table{Name: t.Name, Columns: []string{"server"}}
 	servers := t.distinct(serverColumn)

@@ -134,6 +134,8 @@ func (l *ledger) mark(id int64) error {
 	if id < 0 || id >= chunkBits*maxChunks {
 		return fmt.Errorf("message %d was never stored", id)
 	}
+
+	// Allocate this part of the bitmap on first use. If goroutines race, all use the winner's chunk.
 	pointer := &l.chunks[id/chunkBits]
 	c := pointer.Load()
 	if c == nil {

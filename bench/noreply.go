@@ -71,7 +71,8 @@ func (l *load) noreplyRound(ctx context.Context, n int64) (setRate, takeRate rat
 	}
 	setRate = rateSince(setStart, n)
 
-	// If the sets have only overwritten one key of a cache, store n separate messages for the drain.
+	// The server may be a real memcached, where repeated sets of a key keep only one value. The drain needs n separate
+	// messages, so store them now, untimed.
 	if l.overwritesOneKey {
 		if err := s.fill(n); err != nil {
 			return 0, 0, err

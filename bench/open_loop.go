@@ -217,8 +217,10 @@ func (o *openLoop) watch(ctx context.Context) {
 		}
 		return cpu, o.gets.Load(), err
 	}
+
 	cpuBefore, getsBefore, beforeErr := waitAndSample(o.warmUpTime)
 	cpuAfter, getsAfter, afterErr := waitAndSample(o.warmUpTime + o.window)
+
 	o.getsInWindow.Store(getsAfter - getsBefore)
 	if errors.Join(beforeErr, afterErr) == nil && o.proc != nil {
 		o.cpuTime = cpuAfter - cpuBefore

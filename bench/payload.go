@@ -36,9 +36,9 @@ deleted -turns times. The time on the wire is that of the same bytes to a progra
 
 // runPayload measures where the time goes for one job whose argument is an array with the given number of rows. For
 // each encoding, it times the encoder, the bare transfer, and each server's set, get and delete. It also reports each
-// server's memory, the last time after it has been idle for idleTime.
+// server's memory: before the job, at its peak, and after a pause of idleTime.
 func runPayload(ctx context.Context, e *env, rows int, idleTime time.Duration) error {
-	e.largeBodies = true
+	e.largeBodies = true // Start memcached and beanstalkd with higher size limits.
 	supportsDequeue := func(t target) bool { return t.can("take") }
 	targets, err := e.targets(supportsDequeue)
 	if err != nil {
@@ -52,10 +52,13 @@ func runPayload(ctx context.Context, e *env, rows int, idleTime time.Duration) e
 
 	p := &payloadRun{e: e, targets: targets, idleTime: idleTime}
 
-	// For comparison, the last column has the encoding times from a blog post about Ruby's delayed_job.
+	// The first table has the costs without a server: the encoding, and a bare transfer over a local socket. For
+	// comparison, its last column has the encoding times from a blog post about Ruby's delayed_job.
 	p.encodingTable = e.table(
 		fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows)),
 		"encoding", "bytes", "encoded in", "on the wire", "delayed_job, as published")
+
+	// The second has each command's fastest round. "in the server" is the time of the set minus the bare transfer.
 	p.serverTable = e.table("stored, got and deleted, one at a time (best of the turns)",
 		"server", "encoding", "bytes", "set", "in the server", "get", "delete",
 		"RSS before", "peak", fmt.Sprintf("after %s", idleTime))
@@ -80,7 +83,8 @@ type payloadEncoding struct {
 	published any // the time that the post about delayed_job gives for it, if any
 }
 
-// payloadEncodings returns the encodings of an array with the given number of rows.
+// payloadEncodings returns the ways to encode an array with the given number of rows. The published times come from a
+// blog post about Ruby's delayed_job, and are only printed for comparison.
 func payloadEncodings(rows int) ([]payloadEncoding, error) {
 	triples := make([][3]any, rows)
 	for i := range triples {

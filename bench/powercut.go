@@ -63,8 +63,8 @@ type cutCase struct {
 	tally.Counts
 	groupCounts        groupCounts
 	cuts, cutsWithLoss int
-	cutsDuringActivity int     // cuts that interrupted the part's activity
-	failures           []error // of restarts, and of the part's check
+	cutsDuringActivity int     // cuts that interrupted the workload's activity
+	failures           []error // of restarts, and of the workload's check
 }
 
 func (c *cutCase) String() string { return c.name + ", " + c.workload }
@@ -140,9 +140,9 @@ func cutCases(servers []target, workloads []string) (cases []*cutCase, err error
 
 var natsWithoutSyncInterval = regexp.MustCompile(`v2\.\d\.`)
 
-// runPowercut simulates power cuts, and reports how many acknowledged messages each server loses. parts names what the
-// servers are doing at the cut, such as "checkpoint". A case is one server with one part, and up to parallel cases are
-// cut at once. It fails if a qserver breaks its guarantees, or if its cuts prove nothing.
+// runPowercut simulates power cuts, and reports how many acknowledged messages each server loses. workloads names what
+// the servers are doing at the cut, such as "checkpoint". A case is one server with one workload, and up to parallel
+// cases are cut at once. It fails if a qserver breaks its guarantees, or if its cuts prove nothing.
 func runPowercut(ctx context.Context, e *env, workloads []string, parallel int, seed uint64) error {
 	all, err := e.targets(e.canCutPower)
 	if err != nil {
@@ -262,11 +262,14 @@ func reportCuts(e *env, cases []*cutCase) {
 		}
 	}
 
-	groupTable := e.table("Ordered groups and job keys after the same cuts", "server", "part", "ordered deliveries", "out of order", "key changes", "wrong keys")
+	// A job key is wrong if its job was lost, or has a version that it cannot have after the acknowledged changes.
+	groupTable := e.table("Ordered groups and job keys after the same cuts", "server", "part",
+		"ordered deliveries", "out of order", "key changes", "wrong keys")
 	for _, c := range cases {
 		if c.hasGroups() {
 			g := c.groupCounts
-			groupTable.row(c.name, c.workload, count(g.ordered), count(g.misordered), count(g.keyChanges), count(g.wrongKeys))
+			groupTable.row(c.name, c.workload,
+				count(g.ordered), count(g.misordered), count(g.keyChanges), count(g.wrongKeys))
 		}
 	}
 }

@@ -58,8 +58,7 @@ func (r *powerCutRun) orderedProducer() func(client.Conn) error {
 func jobKey(k int) []byte { return fmt.Appendf(nil, "%s/key=%d", keyedQueue, k) }
 
 // keyProducer returns a function that sets or cancels a random job key. Only one goroutine may call that function,
-// because r.expectedKeys and r.groups have no lock. A set updates the job in place if it names the same group, and
-// otherwise replaces the job.
+// because r.expectedKeys and r.groupCounts have no lock.
 func (r *powerCutRun) keyProducer() func(client.Conn) error {
 	const (
 		cancelOneIn = 8
@@ -97,7 +96,7 @@ func (r *powerCutRun) keyProducer() func(client.Conn) error {
 
 // checkKeys verifies after a power cut that each job key has the right job. Every set of a key has put a new version
 // number in the body. It looks up each key, drains keyedQueue to read the versions, and counts the keys that are wrong
-// in r.groups.wrongKeys. The load must have stopped.
+// in r.groupCounts.wrongKeys. The load must have stopped.
 func (r *powerCutRun) checkKeys(ctx context.Context) error {
 	c, err := r.connect(ctx)
 	if err != nil {

@@ -17,9 +17,9 @@ import (
 )
 
 // The goroutine of cutCase.cut owns the powerCutRun; disksMu guards r.disks only while the nodes start.
-// The goroutines in r.clients share r.tally, which does its own locking. r.order, r.keys and r.groups have no lock:
-// each field of them has one writer among the clients, and the owner uses them only after kill has waited for the
-// clients.
+// The goroutines in r.clients share r.tally, which does its own locking. r.order, r.expectedKeys and r.groupCounts have
+// no lock: each field of them has one writer among the clients, and the owner uses them only after kill has waited for
+// the clients.
 
 const (
 	cutQueue           = "jobs"
@@ -49,7 +49,7 @@ type powerCutRun struct {
 	stopLoad context.CancelFunc
 	clients  sync.WaitGroup
 
-	// A part with an activity sets these.
+	// A workload with an activity sets these.
 	wasInterrupted func() bool                 // called after the cut: whether it interrupted the activity
 	checkRecovery  func(context.Context) error // called after the restart
 }
@@ -58,7 +58,8 @@ type powerCutRun struct {
 // every acknowledged message. It adds the outcome to the case, even a failed recovery, and returns an error only if the
 // experiment itself fails.
 func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error) {
-	workload := cutWorkloads[c.workload]
+	workload := cutWorkloads[c.workload] // what the servers are doing when the power fails
+
 	// A separate generator keeps later cuts independent of how many random numbers this one draws.
 	r := &powerCutRun{
 		e:         e,
@@ -91,7 +92,8 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 	return c.recoverAndRecord(ctx, r, cutTime)
 }
 
-// recoverAndRecord restarts the servers of r after the cut, and adds the outcome to the case, even a failed recovery.
+// recoverAndRecord restarts the servers of r after a simulated power cut, and adds the outcome to the totals in c. A
+// failed recovery is recorded as an outcome, not returned.
 func (c *cutCase) recoverAndRecord(ctx context.Context, r *powerCutRun, cutTime time.Time) error {
 	// Note whether the cut has interrupted the intended activity, such as a checkpoint.
 	interruptedActivity := c.hasActivity() && r.wasInterrupted()
@@ -256,7 +258,8 @@ func (r *powerCutRun) startLoad(ctx context.Context) {
 	repeat(r.members[0], r.newWorker())
 }
 
-// steadyProducer returns a function that enqueues one message per requestInterval, and catches up after a slow reply.
+// steadyProducer returns a function that enqueues one message for each requestInterval since its previous call, and at
+// least one, so that it catches up after a slow reply. The caller sleeps between the calls.
 func (r *powerCutRun) steadyProducer() func(client.Conn) error {
 	last := time.Now()
 	return func(c client.Conn) error {
@@ -266,7 +269,8 @@ func (r *powerCutRun) steadyProducer() func(client.Conn) error {
 	}
 }
 
-// repeatRequest calls request after every requestInterval until loading is canceled. It reconnects after an error.
+// repeatRequest keeps calling request, with a pause of requestInterval, until loopCtx is canceled. It reconnects after
+// an error. Its connections use connCtx, so that a request in flight can still finish when the loop is stopped.
 func (s *server) repeatRequest(connCtx, loopCtx context.Context, request func(client.Conn) error) {
 	for {
 		if err := sleep(loopCtx, requestInterval); err != nil {

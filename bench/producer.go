@@ -45,9 +45,10 @@ func (s *server) openProducers(ctx context.Context, n int, o loadOptions) (*prod
 	return c, nil
 }
 
-// enqueueDuring makes producer i enqueue at server at[i] while do runs. It calls do only after every producer has had
-// an enqueue acknowledged.
+// enqueueDuring makes producer i enqueue at servers[i] while do runs. It calls do only after every producer has had an
+// enqueue acknowledged.
 func (c *producerPool) enqueueDuring(ctx context.Context, servers members, do func() error) error {
+	// Canceling loopCtx ends the loops. Their connections use ctx, so that requests in flight can still finish.
 	loopCtx, stop := context.WithCancel(ctx)
 	var loops sync.WaitGroup
 	for i, p := range c.all {
@@ -55,10 +56,12 @@ func (c *producerPool) enqueueDuring(ctx context.Context, servers members, do fu
 		p.answers = nil
 		loops.Go(func() { p.enqueueLoop(ctx, loopCtx) })
 	}
+
 	_, err := c.awaitAnswers(ctx, time.Now())
 	if err == nil {
 		err = do()
 	}
+
 	stop()
 	loops.Wait()
 	return err
@@ -175,6 +178,8 @@ func (c *producerPool) drainAndVerify(ctx context.Context, from *server) error {
 	if err := errors.Join(c.reconnect(ctx), c.eachSession((*session).drain)); err != nil {
 		return err
 	}
+
+	// An enqueue that was never acknowledged may be lost. Mark it as seen, so that it does not count as missing.
 	for _, p := range c.all {
 		for _, id := range p.unconfirmed {
 			if !c.seen.has(id) {
@@ -182,6 +187,8 @@ func (c *producerPool) drainAndVerify(ctx context.Context, from *server) error {
 			}
 		}
 	}
+
+	// The queue is already empty, so this only checks that every message was seen and that the server counts none.
 	if err := c.drainAndCheck(ctx); err != nil {
 		return fmt.Errorf("some acknowledged messages are missing: %w", err)
 	}

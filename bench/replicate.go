@@ -297,8 +297,8 @@ func (r *replicateRun) measureCatchUp(ctx context.Context, e *env, t *table, sla
 
 const noLimit = 0
 
-// measureJobRate makes each session store, get and delete messages. Unless most is noLimit, it limits their total rate. The
-// results are the messages per second and the master's CPU time per message.
+// measureJobRate makes each session store, get and delete messages, together at most maxRate per second unless that is
+// noLimit. It returns the messages per second and the master's CPU time per message.
 func (l *load) measureJobRate(ctx context.Context, e *env, maxRate float64) (perSecond rate, cpu time.Duration, err error) {
 	cpuBefore, beforeErr := l.proc.cpu()
 	began := time.Now()

@@ -150,8 +150,8 @@ func (w *retryLoad) fill(ctx context.Context, put keyOption) error {
 	return inParallel(serverByWorker, func(s *server) error { return w.failJobsWhile(ctx, s, needsMoreFailures) })
 }
 
-// failJobsWhile takes batches of jobs on a new connection, and releases each job with a random delay. It passes each batch's
-// start time and size to shouldContinue, and stops when that returns false. Calls may run concurrently.
+// failJobsWhile takes batches of jobs on a new connection, and releases each job with a random delay. It passes each
+// batch's start time and size to shouldContinue, and stops when that returns false. Calls may run concurrently.
 func (w *retryLoad) failJobsWhile(ctx context.Context, s *server, shouldContinue func(began time.Time, n int) bool) error {
 	c, err := s.dial(ctx)
 	if err != nil {

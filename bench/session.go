@@ -62,8 +62,8 @@ func (s *session) memcache() *client.Memcache {
 
 var errMissing = errors.New("a stored message is missing")
 
-// verifyAndCount records a delivery and returns the message's number. It fails if the body or flags have changed, if the
-// message is a duplicate, or if the load is ordered and the message is out of order.
+// verifyAndCount records a delivery and returns the message's number. It fails if the body or flags have changed, if
+// the message is a duplicate, or if the load is ordered and the message is out of order.
 func (s *session) verifyAndCount(body []byte, flags uint32) (id int64, err error) {
 	if id, err = s.msg.verify(body, flags); err != nil {
 		return 0, err
@@ -247,7 +247,7 @@ func (s *session) setNoreply(n int64) error {
 // metaBatch returns the number of messages in one batch of meta commands.
 func (s *session) metaBatch() int64 { return int64(max(min(64, 512<<10/len(s.msg.body)), 1)) }
 
-// metaSet is the operation that enqueues a batch with quiet meta commands.
+// metaSet enqueues a batch of messages with memcached's meta set command, "ms", and returns their number.
 func metaSet(s *session) (int64, error) {
 	n := s.metaBatch()
 	for range n {
@@ -257,6 +257,8 @@ func metaSet(s *session) (int64, error) {
 	if err := s.memcache().FlushMeta(); err != nil {
 		return 0, err
 	}
+
+	// The sets are quiet: on success, the server sends only the end of the batch, which ReadValue returns as nil.
 	body, _, err := s.ReadValue()
 	if body != nil {
 		err = errors.New("a batch of ms was answered by a value")
@@ -338,7 +340,7 @@ func (s *session) setMany(n int64) error {
 	return nil
 }
 
-// drain takes all messages that are left: the session's own where each has a queue, else any.
+// drain gets, verifies and acks the messages that are left for this session.
 func (s *session) drain() error {
 	if err := s.ackHeld(); err != nil {
 		return err

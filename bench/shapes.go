@@ -140,7 +140,7 @@ type shapeRound struct {
 	writes            shapeWrites
 }
 
-// fill enqueues the backlog.
+// fill enqueues the backlog, and records the server's CPU time per message and its I/O counters afterwards.
 func (r *shapeRound) fill(ctx context.Context, e *env) (err error) {
 	l := r.backlog
 	if r.fillCPU, err = r.measurePhaseCPU(ctx, e, "fill", l.fill); err != nil {
@@ -172,7 +172,8 @@ func (r *shapeRound) restart(ctx context.Context, e *env) (err error) {
 	return r.bystander.reconnect(ctx)
 }
 
-// drain consumes the backlog, and checks that no message is lost or left.
+// drain consumes the backlog, and checks that no message is lost or left. It records the server's CPU time per message
+// and its I/O counters afterwards.
 func (r *shapeRound) drain(ctx context.Context, e *env) (err error) {
 	l := r.backlog
 	if r.drainCPU, err = r.measurePhaseCPU(ctx, e, "drain", l.drain); err != nil {

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// During pass, each batchWorker belongs to its own goroutine, and between passes to the caller of
-// fill or drain. The workers share the progress counter and the ledger, which are atomic.
+// During runWorkersUntilDone, each batchWorker belongs to its own goroutine, and otherwise to the caller of fill or
+// drain. The workers share the progress counter and the ledger, which are atomic.
 
 // A shape is an order in which messages arrive and leave.
 type shape struct {
@@ -60,14 +60,17 @@ var allShapes = []shape{
 		enqueueOption: delayOption("/delay=", func(w *batchWorker) time.Duration {
 			return 24*time.Hour + time.Duration(w.backlog.n-w.id(w.sent))*time.Second
 		})},
-	{name: "delays", about: "random delays over 12 days", redis: redisSortedSet, needsKick: true, enqueueOption: delayOption("/delay=", (*batchWorker).longDelay)},
-	{name: "due", about: "random delays that end during the drain", enqueueOption: delayOption("/delay=", (*batchWorker).shortDelay)},
+	{name: "delays", about: "random delays over 12 days", redis: redisSortedSet, needsKick: true,
+		enqueueOption: delayOption("/delay=", (*batchWorker).longDelay)},
+	{name: "due", about: "random delays that end during the drain",
+		enqueueOption: delayOption("/delay=", (*batchWorker).shortDelay)},
 	{name: "priorities", about: "random priorities", enqueueOption: randomPriority},
 	{name: "expiry", about: "random TTLs over 12 days", expires: true},
 	{name: "queues", about: "5,000 queues, filled and drained round-robin", redis: redisList, queues: 5000},
 	{name: "retries", about: "the fill also delivers each message and releases it with a random delay", needsKick: true,
 		fail: delayOption("/release=", (*batchWorker).longDelay)},
-	{name: "dead", about: "random priorities; the fill also delivers and buries each message", needsKick: true, enqueueOption: randomPriority, fail: bury},
+	{name: "dead", about: "random priorities; the fill also delivers and buries each message", needsKick: true,
+		enqueueOption: randomPriority, fail: bury},
 	{name: "acks", about: "20,000 reservations, acked in random order", held: 5000},
 	{name: "group", about: "one message group", enqueueOption: inGroups(1)},
 	{name: "groups1k", about: "1,000 message groups", enqueueOption: inGroups(1000)},
@@ -144,7 +147,7 @@ func (l *backlogLoad) fill() error {
 	return err
 }
 
-// drain consumes the backlog, and kicks or waits for the messages that are not ready.
+// drain consumes the whole backlog, including the messages that are delayed or dead.
 func (l *backlogLoad) drain() error {
 	l.progress.Store(0)
 	if l.isRedisSortedSet {
@@ -313,7 +316,8 @@ func (w *batchWorker) deleteHeld(n int, o keyOption) error {
 	})
 }
 
-// replenish kicks more messages or waits briefly for them to come due. It returns false if no more are expected.
+// replenish provides more ready messages during a drain. It either sends a kick, which makes delayed or dead messages
+// ready at once, or waits briefly for delays to end. It returns false if no more messages are expected.
 func (w *batchWorker) replenish() (more bool, err error) {
 	if w.backlog.shape.needsKick {
 		defer w.recordStall(time.Now())

@@ -60,7 +60,7 @@ var soakResources = []soakResource{
 	{"disk", "disk", 16 << 20, true},
 }
 
-// A soakDeployment is one deployment.
+// A soakDeployment is a group of servers with its own workload and results.
 type soakDeployment struct {
 	name             string
 	members          members
@@ -70,9 +70,11 @@ type soakDeployment struct {
 	outcome          soak.Outcome
 }
 
-// runSoak looks for lost jobs and resource leaks in three deployments of the server `single`: a master and a slave that
-// stay up, a server that keeps restarting, and a cluster in which two nodes do. They run at the same time, each with
-// rate jobs per second.
+// runSoak looks for lost jobs and resource leaks. It runs three deployments of the base server at the same time, each
+// with rate jobs per second:
+//   - a master and a slave, which both stay up
+//   - a standalone server, which keeps restarting
+//   - a cluster of three nodes, two of which keep restarting
 func runSoak(ctx context.Context, e *env, base target, rate int) error {
 	base.keepsPorts = true
 	flags := []string{"-pprof", "-memory", soak.Memory, "-allow-flush-all"}
@@ -124,7 +126,7 @@ func runSoakDeployments(ctx context.Context, e *env, deployments []*soakDeployme
 	})
 }
 
-// run applies the workload for e.window while it samples resources and restarts servers. It then sets p.outcome.
+// run applies the workload for e.window while it samples resources and restarts servers. It then sets d.outcome.
 func (d *soakDeployment) run(ctx context.Context, e *env, rate int, progress func(string, ...any)) error {
 	work, err := soak.Start(ctx, d.workloadOptions(e.dir, rate))
 	if err != nil {
@@ -167,8 +169,8 @@ func (d *soakDeployment) sampleAndRestart(ctx context.Context, e *env, work *soa
 	return nil
 }
 
-// restartAfterSample does the restarts that are due after sample i, from 1, so that e.rounds are spread
-// evenly over the run.
+// restartAfterSample performs the server restarts that are due after a sample of the resource usage. The restarts are
+// spread evenly over the samples, which are numbered from 1 to soakSamples.
 func (d *soakDeployment) restartAfterSample(ctx context.Context, e *env, work *soak.Workload, sampleNumber int) error {
 	if len(d.serversToRestart) == 0 {
 		return nil
@@ -280,7 +282,7 @@ func (d *soakDeployment) lead(ctx context.Context, s *server) (err error) {
 }
 
 // sample appends the first server's current use of each of soakResources, such as its heap and goroutines, to
-// p.samples.
+// d.samples.
 func (d *soakDeployment) sample(ctx context.Context) error {
 	text, err := d.members[0].soakMetrics(ctx)
 	if err != nil {

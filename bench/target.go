@@ -197,7 +197,7 @@ func parseServer(word string) (t target, err error) {
 	return t, nil
 }
 
-// parseServerKind returns the target for KIND/SETTING, and whether both are known.
+// parseServerKind returns the target for the two halves of a name such as "qserver/always", and whether both are known.
 func parseServerKind(kind, setting string) (t target, known bool) {
 	// "tycoon" is a qserver too, started with Kyoto Tycoon's command line.
 	if kind == "qserver" || kind == "tycoon" {
@@ -478,8 +478,8 @@ var programs = map[string]struct{ path, version, about string }{
 	"jetstream":  {"nats-server", "--version", "a work queue in a file; fetch of one message, and an ack that is answered"},
 }
 
-// installedCompetitors expands "peers" in -servers: it returns each installed peer after the qserver that it is compared with.
-// That qserver is listed even if its peer is missing, and the result can contain duplicates.
+// installedCompetitors expands "peers" in -servers: it returns each installed competitor after the qserver that it is
+// compared with. That qserver is listed even if its competitor is missing, and the result can contain duplicates.
 func (e *env) installedCompetitors() (serverNames []string) {
 	for _, p := range pairs {
 		// Clusters, TLS and memcached's variant with a key for each message run only if they are named explicitly.
@@ -518,16 +518,19 @@ func peerVersion(protocol string) string {
 	return version
 }
 
-// parseCompetitor returns the target for a server other than qserver, given the two halves of a name such as "redis/always"
-// or "beanstalkd/50ms". The setting usually says when the server fsyncs. ok is false if the kind or setting is unknown.
+// parseCompetitor returns the target for a server other than qserver, given the two halves of a name such as
+// "redis/always" or "beanstalkd/50ms". The setting usually says when the server fsyncs. ok is false if the kind or
+// setting is unknown.
 func parseCompetitor(kind, setting string) (t target, ok bool) {
 	interval, err := time.ParseDuration(setting)
 	isInterval := err == nil && interval > 0
 
 	switch kind {
 	case "append", "baseline":
+		// These are built into bench, and only append to a file and fsync it: directly, or behind a minimal server.
 		ok = setting == ""
 	case "memcached":
+		// It has no queues or disk. Each connection overwrites one key or, with "each", uses a key for each message.
 		t.cache = true
 		t.overwritesOneKey = setting == ""
 		ok = setting == "" || setting == "each"

@@ -12,7 +12,7 @@ type beanstalk struct {
 	reservedIDs     fifo[int64] // ids of the jobs that are reserved
 }
 
-// fifo is a queue of a connection's outstanding items. Append to all to push. It reuses its memory once it is empty.
+// fifo is a queue of a connection's outstanding items. Append to items to push. It reuses its memory once it is empty.
 type fifo[T any] struct {
 	items []T
 	from  int
@@ -77,6 +77,8 @@ func (c *beanstalk) ReadStored() error {
 	return err
 }
 
+// ReadValue reads the response to a reserve: "RESERVED <id> <bytes>", followed by the body. It keeps the job's ID for
+// the later delete. The body is nil if the reserve timed out.
 func (c *beanstalk) ReadValue() (body []byte, flags uint32, err error) {
 	line, err := c.reply()
 	if err != nil || string(line) == "TIMED_OUT" {

@@ -89,7 +89,8 @@ func (c *RabbitMQ) AppendSet(key []byte, _ uint32, body []byte) {
 	c.confirms.items = append(c.confirms.items, confirm)
 }
 
-// AppendGet sets how long ReadValue waits. The server never reports an empty queue, so wait must allow for a delivery.
+// AppendGet subscribes to the queue on its first call, and sets how long ReadValue waits for a delivery. The server
+// never reports an empty queue, so wait must be long enough for a message to arrive.
 func (c *RabbitMQ) AppendGet(key []byte, wait time.Duration) {
 	c.use(key)
 	if c.deliveries == nil {

@@ -81,6 +81,8 @@ func (c *redis) ReadDeleted() (bool, error) {
 	return n == 1, err
 }
 
+// ReadValue reads the response to a get. The body is nil if the queue was empty. It keeps a copy of the body, because
+// the ack, an LREM, identifies the message by its content.
 func (c *redis) ReadValue() (body []byte, flags uint32, err error) {
 	n, err := c.reply("LMOVE", '$')
 	if err != nil || n < 0 {

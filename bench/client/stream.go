@@ -14,10 +14,11 @@ const (
 
 // stream is a connection with its two buffers.
 type stream struct {
-	conn              io.ReadWriteCloser
-	stop              func() bool // detaches the context that would close conn; may be nil
-	out               []byte      // requests that were not sent yet
-	in                []byte      // in[r:w] was received and not read yet
+	conn io.ReadWriteCloser
+	stop func() bool // detaches the context that would close conn; may be nil
+	out  []byte      // requests that were not sent yet
+	in   []byte      // in[readPos:writePos] was received and not read yet
+
 	readPos, writePos int
 }
 
@@ -113,7 +114,7 @@ func (c *stream) readBody(command string, n int64, end string) ([]byte, error) {
 	return body, nil
 }
 
-// fill reads from the connection once, and adds the bytes to the unread input, c.in[c.r:c.w].
+// fill reads from the connection once, and adds the bytes to the unread input, c.in[c.readPos:c.writePos].
 func (c *stream) fill() error {
 	if c.readPos == c.writePos {
 		c.readPos, c.writePos = 0, 0

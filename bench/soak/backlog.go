@@ -17,7 +17,8 @@ const (
 	bodyCopies  = 40 // of a Tally's body in a job: 8,000 bytes
 )
 
-// keepBacklog takes jobs from a standing backlog and refills it in bulk. Every job has a key, and every second one a group.
+// keepBacklog keeps about backlogJobs jobs in a queue, by consuming them one by one and refilling it in bulk. Once
+// producing is canceled, it drains the queue. Its requests use ctx.
 func (w *Workload) keepBacklog(ctx, producing context.Context) {
 	const (
 		jobsPerStep = 4 // It takes one step for this many jobs of the main producer.

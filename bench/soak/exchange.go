@@ -38,19 +38,23 @@ func (w *Workload) runScripts(ctx, producing context.Context) {
 	})
 }
 
-// checkScript plays a script, and returns errWrong for an unexpected response unless the script overlapped Disturb. It
-// enqueues on the same connection before and after the script. If both enqueues succeed, there was no election, which
-// would have closed the connection, and the script's acks are durable.
+// checkScript sends a script's requests, and checks the responses. It returns errWrong for an unexpected one, unless a
+// deliberate restart during the script may have caused it.
 func (w *Workload) checkScript(send func(string) (string, error), steps []step, queue string, round int) error {
+	// Enqueue a probe on the same connection before and after the script. If both succeed, there was no election, which
+	// would have closed the connection, and the script's acks are durable. The probe has flags 0, a TTL of 2 seconds
+	// and the 1-byte body "x"; "|" stands for a line break.
 	const probeEnqueue = "set " + ttlQueue + " 0 2 1|x"
 	epochBefore := w.restartEpoch.Load()
 	if _, err := send(probeEnqueue); err != nil {
 		return err
 	}
+
 	scriptErr := play(send, append(steps, queueEmpty), queue, round)
 	if scriptErr != nil && !errors.Is(scriptErr, errWrong) {
 		return scriptErr
 	}
+
 	if _, err := send(probeEnqueue); err != nil {
 		return err
 	}

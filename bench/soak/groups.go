@@ -55,11 +55,14 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 	r.lastDelivery = time.Now()
 	r.lastConnection = connectionNumber(c) // so that leaseAllGrouped notices a reconnect
 	for len(r.pending) > 0 && ctx.Err() == nil {
-		// Lease all available jobs before settling any, so that a group over its limit would show.
+		// Lease all available jobs before settling any, so that a group over its limit would show. checkLimits skips
+		// its check if that took so long that a lease may have expired.
 		began := time.Now()
 		held := w.leaseAllGrouped(ctx, c, r)
 		limitErr := r.checkLimits(held, time.Since(began))
 		w.record(ctx, groupsFeature, len(held), limitErr)
+
+		// Give up if deliveries have stalled. leaseAllGrouped advances r.lastDelivery with each job.
 		if began.Sub(r.lastDelivery) > progressTimeout {
 			w.recordError(ctx, groupsFeature, r.wrongResult("jobs are not delivered: %v", r.pending))
 			break

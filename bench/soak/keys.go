@@ -52,6 +52,8 @@ func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, rou
 		command, request := randomKeyRequest(round, version)
 		got, err := w.sendAndRecordError(ctx, c, keyChanges, request)
 		model.tracef("%s: %s, error %v", request, got, err)
+
+		// Count the command as one use of the feature if the model predicted its response, or else record the error.
 		changeErr := model.applyResponse(command, version, got, err)
 		w.record(ctx, keyChanges, 1, changeErr)
 		if err != nil {
@@ -74,6 +76,7 @@ func randomKeyRequest(round, version int) (command, request string) {
 	return command, request
 }
 
+// A keyModel is the expected state of one job key, with a trace of the commands that led to it.
 type keyModel struct {
 	trace
 	versions tally.Key

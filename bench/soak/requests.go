@@ -16,8 +16,10 @@ const (
 	noMessages      = "ready=0 reserved=0 delayed=0 dead=0"
 )
 
-// attempt connects if necessary, and sends requests without counting a use of the feature.
+// attempt connects if necessary and calls request. It records any error under the given feature, and returns it. To
+// also count a success as a use of the feature, call [Workload.try] instead.
 func (w *Workload) attempt(ctx context.Context, c *client.Roaming, feature Feature, request func() error) error {
+	// Try skips the callback if it cannot connect, which leaves this error in place.
 	err := errors.New("cannot connect")
 	c.Try(ctx, func() error {
 		err = request()

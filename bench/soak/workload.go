@@ -143,8 +143,8 @@ func (w *Workload) everyNJobs(ctx context.Context, n int, do func(i int)) {
 	}
 }
 
-// record counts n uses of a feature if err is nil. Otherwise it keeps the error for Finish: always for a wrong result,
-// and else only the first that neither a restart nor the cancellation of ctx explains. It takes w.mu.
+// record counts n uses of a feature if err is nil. Otherwise it decides whether err fails the run, and if so keeps it
+// for Finish. It takes w.mu.
 func (w *Workload) record(ctx context.Context, feature Feature, n int, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -294,11 +294,16 @@ func (w *Workload) failJob(ctx context.Context, c *client.Roaming, job client.Le
 	})
 }
 
-// finish counts a run of job n, and acks it.
+// finish records that a job has run, and acks it. epochBeforeLease is the value of the restart counter, w.restartEpoch,
+// when the job was requested. It serves to tell whether a server restart explains a repeated run.
 func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Leased, jobID int, epochBeforeLease int64) {
 	w.tally.Finish(job.Body)
+
+	// An unexplained repeat is reported as a failure of the lease feature.
 	jobRun, err := w.beginRun(jobID, epochBeforeLease)
 	w.recordError(ctx, Leases, err)
+
+	// Send the first ack directly, because c.Ack, which retries, reports a deletion only by one of its retries.
 	var deleted bool
 	responded := c.Try(ctx, func() (err error) {
 		deleted, err = c.Memcache().Ack([]byte(jobsQueue), job.Receipt)
@@ -338,7 +343,8 @@ type Outcome struct {
 	Wrong      int // failed checks, including those of the order
 }
 
-// Finish stops the producers, and waits until all jobs are done and all TTLs have expired. The outcome is valid even with an error.
+// Finish stops the producers, and waits until all jobs are done and all TTLs have expired. The outcome is valid even
+// with an error.
 func (w *Workload) Finish(ctx context.Context) (Outcome, error) {
 	w.stopProducing()
 	w.producers.Wait()
@@ -369,7 +375,8 @@ func (w *Workload) awaitEmpty(ctx context.Context) error {
 	}
 }
 
-// redriveAndCheckEmpty returns dead jobs to their queue, and fails if any jobs or messages with a TTL remain.
+// redriveAndCheckEmpty returns dead jobs to their queue, and fails if any jobs or messages with a TTL remain. Jobs that
+// it has just redriven count as remaining, so the caller repeats it until the workers have finished them.
 func (w *Workload) redriveAndCheckEmpty(ctx context.Context) error {
 	var page struct {
 		Queues []struct {
@@ -384,7 +391,7 @@ func (w *Workload) redriveAndCheckEmpty(ctx context.Context) error {
 
 	for _, q := range page.Queues {
 		if q.Dead > 0 {
-			// Only the jobs queue is redriven, whichever queue has the dead letters.
+			// Only the dead letters of the jobs queue must still run. If q is another queue, this call is harmless.
 			redriven, err := w.redriveJobsQueue(ctx)
 			w.record(ctx, Redrives, redriven, err)
 		}

@@ -21,7 +21,8 @@ func (k *Key) Confirm() {
 	k.confirmed, k.unconfirmed = k.unconfirmed[last], k.unconfirmed[:last]
 }
 
-// Allows reports whether exactly these versions may be waiting. An unconfirmed replacement may leave both its job and the old one.
+// Allows reports whether the queue may hold exactly these versions of the key's job. There can be several, because an
+// unconfirmed replacement may leave both its job and the old one.
 func (k *Key) Allows(waiting []int) bool {
 	if len(waiting) == 0 {
 		waiting = []int{Canceled} // Having no job is tracked as a version too, and must be possible like any other.
