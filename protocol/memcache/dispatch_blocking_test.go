@@ -121,7 +121,7 @@ func TestWaitsHoldUpNobody(t *testing.T) {
 					if form[0] == 0x80 {
 						hello, answer = bin(0x0b, 0, "", ""), 24+len("1.2.3")
 					}
-					for range 2 { // it is at rest now
+					for range 2 { // it is parked now
 						io.WriteString(nc, hello)
 						io.ReadFull(nc, make([]byte, answer))
 					}

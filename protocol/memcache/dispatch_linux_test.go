@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Whoever looked for a client's commands had its socket wake nobody. That ends before the connection rests, or the next command would lie there.
+// Whoever looked for a client's commands had its socket wake nobody. That ends before the connection is parked, or the next command would lie there.
 func TestRestingConnectionIsWoken(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

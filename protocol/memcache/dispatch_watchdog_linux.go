@@ -30,13 +30,13 @@ func (d *dispatcher) watch() {
 // maxIdlePeriods is the number of periods in a row without a newly served connection after which watch may exit.
 const maxIdlePeriods = 3
 
-// notSampledYet differs from every count of served connections, so the first tick sees progress.
+// notSampledYet differs from every count of served connections, so the first check sees progress.
 const notSampledYet = -1
 
 // loopWatchdog is what watch remembers from one period to the next.
 type loopWatchdog struct {
-	lastServed  int // dispatcher.served at the last tick, or notSampledYet
-	idlePeriods int // ticks since that changed
+	lastServed  int // dispatcher.served at the last check, or notSampledYet
+	idlePeriods int // checks since that changed
 	load        saturation
 }
 

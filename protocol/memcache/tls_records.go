@@ -54,7 +54,7 @@ func (r *records) read(p []byte, noWait bool) (n int, err error) {
 	case errors.Is(err, syscall.EAGAIN):
 		err = errAgain
 	case errors.Is(err, os.ErrDeadlineExceeded):
-	// A later read may succeed.
+		// A later read may succeed.
 	case err != nil:
 		r.err = err
 	}
