@@ -12,7 +12,7 @@ import (
 )
 
 // Whoever looked for a client's commands had its socket wake nobody. That ends before the connection is parked, or the next command would lie there.
-func TestRestingConnectionIsWoken(t *testing.T) {
+func TestParkedConnectionIsWoken(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -32,7 +32,7 @@ func TestRestingConnectionIsWoken(t *testing.T) {
 	c.sock, _ = socketOf(nc)
 	c.sock.setLowWater(1 << 15)
 	if !d.tryPark(c) {
-		t.Fatal("it does not rest")
+		t.Fatal("it is not parked")
 	}
 	c.sock.Control(func(fd uintptr) {
 		if n, err := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVLOWAT); n != 1 || err != nil {
@@ -53,7 +53,7 @@ func TestReusedDescriptor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.close()
-	resting := func() *conn {
+	parked := func() *conn {
 		nc, err := net.Dial("tcp", ln.Addr().String())
 		if err != nil {
 			t.Fatal(err)
@@ -61,15 +61,15 @@ func TestReusedDescriptor(t *testing.T) {
 		t.Cleanup(func() { nc.Close() })
 		c := &conn{nc: nc}
 		if c.sock, _ = socketOf(nc); !d.tryPark(c) {
-			t.Fatal("it does not rest")
+			t.Fatal("it is not parked")
 		}
 		return c
 	}
-	old := resting()
+	old := parked()
 	closeTransport(old.nc)
-	next := resting()
+	next := parked()
 	for next.pollState.fd != old.pollState.fd {
-		next = resting()
+		next = parked()
 	}
 	d.forget(old)
 	if d.conns[next.pollState.fd] != next {

@@ -20,8 +20,8 @@ func goroutinesStarted() uint64 {
 	return sample[0].Value.Uint64()
 }
 
-// resting returns a client whose connection has been left to its dispatcher.
-func (s *server) resting() *client {
+// parked returns a client whose connection has been left to its dispatcher.
+func (s *server) parked() *client {
 	c := s.dial()
 	c.wantOpen()
 	c.wantOpen()
@@ -42,7 +42,7 @@ func TestWaitingGetsStartNoGoroutines(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.Sync = storage.SyncNever })
-			p, consumers := s.resting(), []*client{s.resting(), s.resting()} // on the producer's dispatcher, and on another
+			p, consumers := s.parked(), []*client{s.parked(), s.parked()} // on the producer's dispatcher, and on another
 			before := goroutinesStarted()
 			for i := range jobs {
 				c := consumers[i%2]
@@ -62,7 +62,7 @@ func TestWaitingGetsStartNoGoroutines(t *testing.T) {
 func TestMessageBeforeTheWaitBegins(t *testing.T) {
 	disk := new(badDisk)
 	s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.FS = disk })
-	holder, c := s.resting(), s.resting()
+	holder, c := s.parked(), s.parked()
 	holder.do("set q 0 0 1\r\nx\r\nget q\r\n", "STORED\r\nVALUE q 0 1\r\nx\r\nEND\r\n")
 	func() {
 		disk.slow.Lock()
@@ -91,7 +91,7 @@ func TestOnlyRunningCommandsCountAsBusy(t *testing.T) {
 		t.Helper()
 		eventually(t, fmt.Sprint("expected ", n, " busy connections"), func() bool { return s.Stats().Busy == n })
 	}
-	c, p := s.resting(), s.resting()
+	c, p := s.parked(), s.parked()
 	c.send("get q/t=600000\r\n")
 	s.awaitWaiters(1)
 	wantBusy(1)
@@ -108,7 +108,7 @@ func TestResumedGetNoticesHangUp(t *testing.T) {
 		o.Sync = storage.SyncNever
 		m.ExtraStats = func(func(name, value string)) { (<-work)() }
 	})
-	c, busy := s.resting(), s.resting()
+	c, busy := s.parked(), s.parked()
 	c.send("get q/t=600000/lease=600\r\n")
 	s.awaitWaiters(1)
 	enqueued := make(chan error, 1)

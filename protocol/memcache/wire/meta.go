@@ -189,11 +189,11 @@ func (m *Meta) allowedOptions(allowed OptionSet) OptionSet {
 // parseKeyWithOptions parses a meta command's key into k, with the options from both the key and the flag L. For
 // example, `mg jobs/open Lt=500` is parsed as jobs/open/t=500.
 func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
-	const withKeyOptions = false // the value of the parameter keyOptionsOff
+	const keyOptionsOff = false
 	hasOptionList := len(m.options) > 0
 	isBase64 := m.Has('b')
 	if !hasOptionList && !isBase64 { // usually the key can be parsed in place
-		return k.Parse(m.Key, allowed, withKeyOptions)
+		return k.Parse(m.Key, allowed, keyOptionsOff)
 	}
 
 	if err := m.decodeKeyIntoBuffer(); err != nil {
@@ -202,7 +202,7 @@ func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
 	if hasOptionList {
 		m.keyBuffer = m.appendOptionList(m.keyBuffer)
 	}
-	return k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, withKeyOptions)
+	return k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, keyOptionsOff)
 }
 
 // parsePlainKey parses a meta command's key into k, on a server that does not accept options inside keys. The whole key
