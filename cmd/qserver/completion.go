@@ -198,7 +198,7 @@ func settingCandidates() []string {
 // flagPlaceholders holds them for the flags' values.
 //
 // For example, with the operands QUEUE and TO, the arguments "mail -yes slow" give TO.
-func lastPlaceholder(args, operands []string, flagPlaceholders map[string]string) string {
+func lastPlaceholder(args, operandPlaceholders []string, flagPlaceholders map[string]string) string {
 	var placeholder, previous string
 	for _, arg := range args {
 		isFlagValue := flagPlaceholders[previous] != ""
@@ -208,10 +208,10 @@ func lastPlaceholder(args, operands []string, flagPlaceholders map[string]string
 		case isFlagValue:
 			placeholder = flagPlaceholders[previous]
 		case strings.HasPrefix(arg, "-"): // a flag uses up no operand
-		case len(operands) > 0:
-			placeholder = operands[0]
+		case len(operandPlaceholders) > 0:
+			placeholder = operandPlaceholders[0]
 			if !strings.HasSuffix(placeholder, "…") {
-				operands = operands[1:]
+				operandPlaceholders = operandPlaceholders[1:]
 			}
 		default:
 			placeholder = ""

@@ -23,19 +23,19 @@ func (b *bulkRequest) check(from string) error {
 	return cmp.Or(b.checkState(from), b.checkDestination(from), b.checkOptions())
 }
 
-func (b *bulkRequest) checkState(from string) error {
-	known := slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}, b.State)
+func (b *bulkRequest) checkState(sourceQueue string) error {
+	valid := slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}, b.State)
 	if b.State == apitypes.Live {
-		known = b.Do == "delete" || (b.onlySetsGroupLimit() && b.To == from)
+		valid = b.Do == "delete" || (b.onlySetsGroupLimit() && b.To == sourceQueue)
 	}
 
 	switch {
-	case !known:
+	case !valid:
 		return cli.UsageError("%s: unknown state %q; use ready, delayed, reserved or dead", b.Do, b.State)
 	case b.State == apitypes.Waiting && b.Do != "delete":
 		return cli.UsageError("%s: only a deletion can select ready and delayed messages together: use -state delayed or -state ready", b.Do)
 	case b.State == "reserved" && b.Do != "release":
-		return cli.UsageError("a worker has these messages: release them first, with %s", commandLine("redrive", from, "-state", "reserved"))
+		return cli.UsageError("a worker has these messages: release them first, with %s", commandLine("redrive", sourceQueue, "-state", "reserved"))
 	}
 	return nil
 }

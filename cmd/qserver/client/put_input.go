@@ -46,16 +46,16 @@ func newBodyLimit(ctx context.Context, r *remote.Server, queue string) bodyLimit
 }
 
 // readBody reads all of standard input as one message.
-func readBody(stdin *os.File, limit bodyLimit) ([]byte, error) {
+func readBody(stdin *os.File, fetchLimit bodyLimit) ([]byte, error) {
 	body, err := io.ReadAll(io.LimitReader(stdin, smallBody+1))
 	if err != nil || len(body) <= smallBody {
 		return body, inputError("standard input", err)
 	}
-	most, err := limit()
+	maxSize, err := fetchLimit()
 	if err != nil {
 		return nil, err
 	}
-	body, err = textfile.ReadRest(body, stdin, most)
+	body, err = textfile.ReadRest(body, stdin, maxSize)
 	return body, inputError("standard input", err)
 }
 

@@ -29,9 +29,9 @@ type streamReader struct {
 	file  *os.File
 	flush func() error
 
-	flushAt         time.Time // zero if nothing has been read since the last flush
-	readAfterSignal int       // bytes
-	start           string    // the first two bytes of the input
+	flushAt          time.Time // zero if nothing has been read since the last flush
+	bytesAfterCancel int       // read since ctx was canceled
+	firstBytes       string    // the first two bytes of the input
 }
 
 func (r *streamReader) Read(p []byte) (int, error) {
@@ -39,12 +39,12 @@ func (r *streamReader) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	n, err := r.file.Read(p)
-	r.start += string(p[:min(n, 2-len(r.start))])
+	r.firstBytes += string(p[:min(n, 2-len(r.firstBytes))])
 	if r.flushAt.IsZero() {
 		r.flushAt = time.Now().Add(gatherTime)
 	}
 	if r.ctx.Err() != nil {
-		r.readAfterSignal += n
+		r.bytesAfterCancel += n
 		if err == io.EOF { // the same signal may have ended the writer, so the input is not known to be complete
 			err = context.Cause(r.ctx)
 		}
@@ -54,7 +54,7 @@ func (r *streamReader) Read(p []byte) (int, error) {
 
 // isUTF16 reports whether the input began with a UTF-16 byte order mark.
 func (r *streamReader) isUTF16() bool {
-	return r.start == "\xff\xfe" || r.start == "\xfe\xff"
+	return r.firstBytes == "\xff\xfe" || r.firstBytes == "\xfe\xff"
 }
 
 // awaitInput returns nil once a read would not block. It calls flush if no input arrives by flushAt. After ctx is
@@ -72,7 +72,7 @@ func (r *streamReader) awaitInput() error {
 			return nil
 		}
 	}
-	if r.readAfterSignal < pipeCapacity && isReadable(r.file, 0) {
+	if r.bytesAfterCancel < pipeCapacity && isReadable(r.file, 0) {
 		return nil
 	}
 	return context.Cause(r.ctx)

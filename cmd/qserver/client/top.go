@@ -230,7 +230,7 @@ func writeTop(s cli.Screen, address string, report *topReport) error {
 	if err != nil {
 		return err
 	}
-	countPollers(&sum, queueRows) // count a worker for each queue that shows none, but has just delivered a message
+	addPollingWorkers(&sum, queueRows) // count a worker for each queue that shows none, but has just delivered a message
 
 	writeTopLine(s, cli.Bold, topHeadline(address, &sum))
 	if report.err != nil {
@@ -278,9 +278,9 @@ func topHeadline(address string, sum *apitypes.Summary[api.Problem]) string {
 		sum.Delayed, sum.Dead, sum.Workers, cli.Plural(sum.Workers, "worker"), sum.InPerS, sum.OutPerS, failed)
 }
 
-// countPollers gives each queue that has just delivered a message at least one worker, as the dashboard's charts do. A
+// addPollingWorkers gives each queue that has just delivered a message at least one worker, as the dashboard's charts do. A
 // polling worker whose jobs finish or fail at once is rarely seen holding one. It modifies sum and queues.
-func countPollers(sum *apitypes.Summary[api.Problem], queues []apitypes.Queue) {
+func addPollingWorkers(sum *apitypes.Summary[api.Problem], queues []apitypes.Queue) {
 	const recentMS = 10_000
 	for i := range queues {
 		q := &queues[i]

@@ -22,11 +22,11 @@ const (
 func (l *loader) fitMemory() {
 	c := l.config
 	limit := c.ContainerMemory
-	share := func(n int64) int64 { return containerShare(limit, n) }
-	lower := func(name string, size *int64, most int64) {
-		if !l.isExplicit(name) && *size > most {
-			*size = most
-			l.settings[name] = setting{settings.FormatSize(most), "container memory limit"}
+	share := func(divisor int64) int64 { return containerShare(limit, divisor) }
+	lower := func(name string, size *int64, maxSize int64) {
+		if !l.isExplicit(name) && *size > maxSize {
+			*size = maxSize
+			l.settings[name] = setting{settings.FormatSize(maxSize), "container memory limit"}
 		}
 	}
 	lower("memory", &c.Memory, max(minMemory, share(4)))

@@ -2,7 +2,7 @@
 // jobs, a newsletter, and a seller whose import floods a queue. After a simulated deploy, the workers of the queue
 // mail disappear, one job class is slow and another fails.
 //
-// Start reading at the table shop, which describes each queue, and at [Run]. [WritePast] fills the charts.
+// Start reading at the table shopQueues, which describes each queue, and at [Run]. [WritePast] fills the charts.
 package demo
 
 import (
@@ -73,8 +73,8 @@ func railsJob(class, arguments string) string {
 	return `{"job_class":"` + class + `","job_id":"ID","arguments":[` + arguments + `]}`
 }
 
-// shop lists the queues, sorted by name.
-var shop = []queue{
+// shopQueues lists the queues, sorted by name.
+var shopQueues = []queue{
 	{
 		name:        "default",
 		perSecond:   9,
@@ -180,8 +180,8 @@ func Run(ctx context.Context, memcached, http string) error {
 	defer r.clients.Wait()
 
 	// Start the clients of each of the shop's queues. The mail workers stop early, which is the outage.
-	for i := range shop {
-		q := &shop[i]
+	for i := range shopQueues {
+		q := &shopQueues[i]
 		r.startProducer(ctx, q)
 		if q.name == "mail" {
 			r.startWorkers(untilOutage, q)
@@ -208,8 +208,8 @@ type simulation struct {
 
 // runTimeline follows the timeline: a newsletter adds to the mail, a deploy follows, and much later the workers return.
 func (r *simulation) runTimeline(ctx context.Context) {
-	mailIndex := slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })
-	mail := &shop[mailIndex]
+	mailIndex := slices.IndexFunc(shopQueues, func(q queue) bool { return q.name == "mail" })
+	mail := &shopQueues[mailIndex]
 	newsletter := *mail
 	newsletter.perSecond = 27
 	sleep(ctx, newsletterAt)
@@ -273,15 +273,15 @@ func (r *simulation) setUp(ctx context.Context) error {
 func (r *simulation) createFailures(ctx context.Context) error {
 	c := r.connect(ctx)
 	defer c.Close()
-	for i := range shop {
-		for range shop[i].initialFailures {
-			if err := r.set(c, shop[i].name, shop[i].body); err != nil {
+	for i := range shopQueues {
+		for range shopQueues[i].initialFailures {
+			if err := r.set(c, shopQueues[i].name, shopQueues[i].body); err != nil {
 				return err
 			}
-			if _, err := c.Get(shop[i].name + "/t=5000"); err != nil {
+			if _, err := c.Get(shopQueues[i].name + "/t=5000"); err != nil {
 				return err
 			}
-			if err := r.set(c, shop[i].permanentFailureKey(), shop[i].reason); err != nil {
+			if err := r.set(c, shopQueues[i].permanentFailureKey(), shopQueues[i].reason); err != nil {
 				return err
 			}
 		}

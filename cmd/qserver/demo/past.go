@@ -23,10 +23,10 @@ func WritePast(dir string) error {
 		return err
 	}
 	p := &past{}
-	for _, q := range shop {
+	for _, q := range shopQueues {
 		p.queues = append(p.queues, storage.QueueStats{Name: q.name})
 	}
-	p.times = make([]storage.QueueTimes, len(shop))
+	p.times = make([]storage.QueueTimes, len(shopQueues))
 	now := time.Now()
 	r.Replay(now.Add(-7*24*time.Hour), 5*time.Minute, func(at time.Time) history.Source { return p.advanceTo(at) })
 	r.Replay(now.Add(-time.Hour), 30*time.Second, func(at time.Time) history.Source { return p.advanceTo(at) })
@@ -36,7 +36,7 @@ func WritePast(dir string) error {
 // past is a history.Source with the statistics of the healthy shop at some time before the demo.
 type past struct {
 	at     time.Time
-	queues []storage.QueueStats // in the order of shop
+	queues []storage.QueueStats // in the order of shopQueues
 	times  []storage.QueueTimes
 	totals storage.Stats
 }
@@ -51,9 +51,9 @@ func (p *past) advanceTo(at time.Time) *past {
 	p.at = at
 
 	p.simulateStorage(at)
-	for i := range shop {
-		simulateCounts(&shop[i], &p.queues[i], at, elapsedSeconds)
-		p.sampleTimes(&shop[i], &p.times[i], at)
+	for i := range shopQueues {
+		simulateCounts(&shopQueues[i], &p.queues[i], at, elapsedSeconds)
+		p.sampleTimes(&shopQueues[i], &p.times[i], at)
 	}
 	p.totals.QueueStats = p.sumQueues()
 	return p

@@ -33,7 +33,7 @@ type leftovers struct {
 	replayStartLSN uint64                         // the LSN at which the replay first began, before any interruption
 	removed        map[uint64]bool                // by id
 	purgedThrough  map[uint32]uint64              // by queue: the highest purged id
-	buried         map[uint64]uint32              // by id: 0 for a dead letter, which survives purges; after a redrive, its queue
+	redrivenTo     map[uint64]uint32              // by id: 0 for a dead letter, which survives purges; after a redrive, its queue
 	enqueueLSN     map[uint64]uint64              // by id: LSN of the enqueue or of the last redrive
 	updates        map[uint64]*leftover           // by id: the last update since then
 	groupLimits    map[uint64]settings.GroupLimit // by id: a group limit that was corrected after both of those
@@ -47,7 +47,7 @@ func findLeftovers(path string) (*leftovers, error) {
 		path:          path,
 		removed:       map[uint64]bool{},
 		purgedThrough: map[uint32]uint64{},
-		buried:        map[uint64]uint32{},
+		redrivenTo:    map[uint64]uint32{},
 		enqueueLSN:    map[uint64]uint64{},
 		updates:       map[uint64]*leftover{},
 		groupLimits:   map[uint64]settings.GroupLimit{},
@@ -61,8 +61,8 @@ func findLeftovers(path string) (*leftovers, error) {
 }
 
 const (
-	notRedriven = 0 // in leftovers.buried: still a dead letter
-	dueNow      = 0 // in leftovers.due: ready, without a delay
+	stillDead = 0 // in leftovers.redrivenTo: still a dead letter
+	dueNow    = 0 // in leftovers.due: ready, without a delay
 )
 
 // track notes what one log record does to its message. Once it has seen all records of the file in order, l knows which
@@ -88,7 +88,7 @@ func (l *leftovers) track(rec *offline.LogRecord) {
 	case queue.KindRelease:
 		l.due[op.ID] = dueAfterRelease(op)
 	case queue.KindBury: // the message has become a dead letter
-		l.buried[op.ID] = notRedriven
+		l.redrivenTo[op.ID] = stillDead
 		l.due[op.ID] = dueNow
 	case queue.KindRedrive:
 		l.trackRedrive(rec)
@@ -100,7 +100,7 @@ func (l *leftovers) trackPurge(op *queue.Op) {
 	l.purgedThrough[op.Queue] = max(l.purgedThrough[op.Queue], op.ID)
 
 	// A dead letter survives a purge, unless it was redriven into this queue before.
-	for id, redrivenTo := range l.buried {
+	for id, redrivenTo := range l.redrivenTo {
 		if redrivenTo == op.Queue {
 			l.removed[id] = true
 		}
@@ -121,7 +121,7 @@ func dueAfterRelease(op *queue.Op) int64 {
 // trackRedrive notes that a message starts afresh in the record's queue.
 func (l *leftovers) trackRedrive(rec *offline.LogRecord) {
 	op := &rec.Op
-	l.buried[op.ID] = op.Queue
+	l.redrivenTo[op.ID] = op.Queue
 	l.enqueueLSN[op.ID] = rec.LSN
 	l.due[op.ID] = dueNow // op.Due is from the queue that it left; a move keeps it with a KindRelease
 	delete(l.groupLimits, op.ID)
@@ -157,20 +157,20 @@ func (l *leftovers) eachRecord(fn func(*offline.LogRecord) error) error {
 
 // keepUpdate copies what a replay needs of rec, whose buffer the reader reuses.
 func (l *leftovers) keepUpdate(rec *offline.LogRecord) {
-	u := &leftover{lsn: rec.LSN, queue: rec.Name, op: rec.Op, body: bytes.Clone(rec.Body)}
-	if f := rec.Op.More; f != nil {
-		delete(l.groupLimits, u.op.ID)
-		u.op.More = new(*f)
-		u.op.More.Trace = bytes.Clone(f.Trace)
-	} else if earlier := l.updates[u.op.ID]; earlier != nil {
-		u.op.More = earlier.op.More
+	update := &leftover{lsn: rec.LSN, queue: rec.Name, op: rec.Op, body: bytes.Clone(rec.Body)}
+	if fields := rec.Op.More; fields != nil {
+		delete(l.groupLimits, update.op.ID)
+		update.op.More = new(*fields)
+		update.op.More.Trace = bytes.Clone(fields.Trace)
+	} else if earlier := l.updates[update.op.ID]; earlier != nil {
+		update.op.More = earlier.op.More
 	}
-	l.updates[u.op.ID] = u
+	l.updates[update.op.ID] = update
 }
 
 // isRemoved reports whether the file removes the message of op.
 func (l *leftovers) isRemoved(op *queue.Op) bool {
-	_, buried := l.buried[op.ID]
+	_, buried := l.redrivenTo[op.ID]
 	purged := op.ID <= l.purgedThrough[op.Queue] && !buried
 	return l.removed[op.ID] || purged
 }
@@ -200,7 +200,7 @@ func (l *leftovers) updatedOlderJobs() (jobs []*leftover, others int) {
 // The results count what it skipped. expired is the number of messages whose TTL has passed. skippedUpdates is the
 // number of updates without a job key to messages that the new master also has.
 func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, skippedUpdates int, err error) {
-	skippedUpdates, err = l.eachAsEnqueued(func(m leftover) error {
+	skippedUpdates, err = l.eachOriginal(func(m leftover) error {
 		l.applyLaterChanges(&m)
 		if m.lsn < fromLSN {
 			return nil
@@ -215,13 +215,13 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, ski
 	return expired, skippedUpdates, err
 }
 
-// eachAsEnqueued calls emit, in enqueue order, for each unfinished message in the log file that qserver rejoin saved
+// eachOriginal calls emit, in enqueue order, for each unfinished message in the log file that qserver rejoin saved
 // from a former master. Later changes to a message's body, due time and options are left for the caller to apply.
 //
 // The file may also update a message that was enqueued before the file begins. The new master has only the old version
 // of that message. If the update has a job key, a producer has submitted new work under that key, so the message is
 // emitted too. Otherwise the update is only counted, in skippedUpdates.
-func (l *leftovers) eachAsEnqueued(emit func(leftover) error) (skippedUpdates int, err error) {
+func (l *leftovers) eachOriginal(emit func(leftover) error) (skippedUpdates int, err error) {
 	// Start with the updated messages from before the file.
 	jobs, skippedUpdates := l.updatedOlderJobs()
 	for _, job := range jobs {
@@ -262,7 +262,7 @@ func (l *leftovers) applyLaterChanges(m *leftover) {
 	if limit := l.groupLimits[m.op.ID]; limit != 0 {
 		m.op.More = m.op.More.With(&queue.Fields{GroupLimit: limit})
 	}
-	if redrivenTo, buried := l.buried[m.op.ID]; buried && redrivenTo == notRedriven {
+	if redrivenTo, buried := l.redrivenTo[m.op.ID]; buried && redrivenTo == stillDead {
 		m.op.Expire = 0 // a burial ends the TTL, as it does in the store
 	}
 	if due, changed := l.due[m.op.ID]; changed {

@@ -14,9 +14,9 @@ import (
 const electionWait = 5 * time.Second
 
 // openAtLeader sends a request, and retries it for up to electionWait while a cluster's leader is changing.
-func openAtLeader(ctx context.Context, port replication.Client, method, uri, kind string, request []byte) (*http.Response, error) {
+func openAtLeader(ctx context.Context, client replication.Client, method, uri, contentType string, request []byte) (*http.Response, error) {
 	for deadline := time.Now().Add(electionWait); ; {
-		response, err := openOnce(ctx, port, method, uri, kind, request)
+		response, err := openOnce(ctx, client, method, uri, contentType, request)
 		if !leaderNotReady(ctx, err) || time.Now().After(deadline) {
 			return response, err
 		}

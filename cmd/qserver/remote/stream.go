@@ -17,14 +17,14 @@ var errUnresponsive = fmt.Errorf("has not responded for %v", ChangeTimeout)
 
 // Open is Ask for responses that are long or not JSON: the caller reads and closes the body. kind is the request's
 // Content-Type. If ctx has no deadline, the request may take as long as the server responds to other requests.
-func Open(ctx context.Context, port replication.Client, method, uri, kind string, request []byte) (*http.Response, error) {
+func Open(ctx context.Context, client replication.Client, method, uri, contentType string, request []byte) (*http.Response, error) {
 	if _, ok := ctx.Deadline(); ok {
-		return openAtLeader(ctx, port, method, uri, kind, request)
+		return openAtLeader(ctx, client, method, uri, contentType, request)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	s := &stream{ctx: ctx, cancel: cancel}
-	go s.watch(port)
-	response, err := openAtLeader(ctx, port, method, uri, kind, request)
+	go s.cancelIfUnresponsive(client)
+	response, err := openAtLeader(ctx, client, method, uri, contentType, request)
 	if err != nil {
 		cancel(nil)
 		return nil, cmp.Or(s.unresponsiveError(), err)
@@ -41,22 +41,22 @@ type stream struct {
 	body   io.ReadCloser
 }
 
-// watch cancels the request if the server is frozen, which TCP keepalives cannot detect. Only a probe that times out
+// cancelIfUnresponsive cancels the request if the server is frozen, which TCP keepalives cannot detect. Only a probe that times out
 // counts: other failures, such as those of DNS, say nothing about an open connection.
-func (s *stream) watch(port replication.Client) {
+func (s *stream) cancelIfUnresponsive(client replication.Client) {
 	for {
 		select {
 		case <-s.ctx.Done():
 			return
 		case <-time.After(getTimeout):
 		}
-		if probe(s.ctx, port, ChangeTimeout) == context.DeadlineExceeded {
-			s.cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w", port.Address, errUnresponsive)))
+		if probe(s.ctx, client, ChangeTimeout) == context.DeadlineExceeded {
+			s.cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w", client.Address, errUnresponsive)))
 		}
 	}
 }
 
-// unresponsiveError returns the error with which watch has canceled the request, if it has.
+// unresponsiveError returns the error with which cancelIfUnresponsive has canceled the request, if it has.
 func (s *stream) unresponsiveError() error {
 	if err := context.Cause(s.ctx); errors.Is(err, errUnresponsive) {
 		return err

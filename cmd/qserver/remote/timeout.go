@@ -25,11 +25,11 @@ type searchError string
 
 func (e searchError) Error() string { return string(e) }
 
-// explainSearchTimeout replaces err with the real cause if the context from withDefaultTimeout has canceled a search. The
+// explainIfSearchAborted replaces err with the real cause if the context from withDefaultTimeout has canceled a search. The
 // original error would suggest a wrong address.
-func explainSearchTimeout(ctx context.Context, port replication.Client, err error) error {
+func explainIfSearchAborted(ctx context.Context, client replication.Client, err error) error {
 	if why, ok := errors.AsType[searchError](context.Cause(ctx)); ok && cli.ExitCode(err) == cli.ExitUnavailable {
-		return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w; check its log and qserver status", port.Address, why))
+		return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w; check its log and qserver status", client.Address, why))
 	}
 	return err
 }
@@ -37,7 +37,7 @@ func explainSearchTimeout(ctx context.Context, port replication.Client, err erro
 // withDefaultTimeout returns a context with the time limit for a request: searchTimeout for a GET that reads messages,
 // getTimeout for any other GET, and ChangeTimeout for other methods. A search is also canceled if the server stops
 // responding to probes.
-func withDefaultTimeout(ctx context.Context, port replication.Client, method, uri string) (context.Context, context.CancelFunc) {
+func withDefaultTimeout(ctx context.Context, client replication.Client, method, uri string) (context.Context, context.CancelFunc) {
 	if method != http.MethodGet {
 		return context.WithTimeout(ctx, ChangeTimeout)
 	}
@@ -48,29 +48,29 @@ func withDefaultTimeout(ctx context.Context, port replication.Client, method, ur
 	ctx, giveUp := context.WithCancelCause(ctx)
 	go func() {
 		defer giveUp(searchError("stopped responding during the search"))
-		waitUntilUnresponsive(ctx, port, getTimeout, cli.NewTerminalProgress(os.Stderr).Report)
+		waitUntilUnresponsive(ctx, client, getTimeout, cli.NewTerminalProgress(os.Stderr).Report)
 	}()
 	return ctx, cancel
 }
 
 // probe returns nil if the server responds within limit, with any status, and context.DeadlineExceeded itself if the
 // time runs out.
-func probe(ctx context.Context, port replication.Client, limit time.Duration) error {
+func probe(ctx context.Context, client replication.Client, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	_, _, err := port.Ask(ctx, http.MethodGet, "/healthz", nil, 4<<10)
+	_, _, err := client.Ask(ctx, http.MethodGet, "/healthz", nil, 4<<10)
 	return cmp.Or(ctx.Err(), err)
 }
 
 // waitUntilUnresponsive probes the server at the interval `every`, and returns when the server does not respond or ctx ends.
-func waitUntilUnresponsive(ctx context.Context, port replication.Client, every time.Duration, progress func(step string, done, total int64)) {
+func waitUntilUnresponsive(ctx context.Context, client replication.Client, every time.Duration, progress func(step string, done, total int64)) {
 	for begun := time.Now(); ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(every):
 		}
-		if probe(ctx, port, getTimeout) != nil {
+		if probe(ctx, client, getTimeout) != nil {
 			return
 		}
 		progress("seconds spent waiting for the server's checkpoint and search", int64(time.Since(begun).Seconds()), 0)

@@ -81,11 +81,11 @@ func (c *certificates) reloadClientCAs() error {
 		return nil
 	}
 
-	pool, first, err := remote.ReadCertificates(file)
+	pool, firstToExpire, err := remote.ReadCertificates(file)
 	if err != nil {
 		return fmt.Errorf("-tls-ca: %w", err)
 	}
-	c.clientCAs.Store(&clientCAs{pool, expiry{"tls-ca", file, first}})
+	c.clientCAs.Store(&clientCAs{pool, expiry{"tls-ca", file, firstToExpire}})
 	return nil
 }
 

@@ -183,24 +183,24 @@ func (s *Server) needsFreshData(err error) bool {
 // rejoinEmpty moves this node's unusable data aside, provided that the cluster works without it. The node then joins as
 // a new member with an empty directory, and receives a snapshot. why is the error that made the data unusable. On
 // success, the result is errReopen. The store must already be closed.
-func (s *Server) rejoinEmpty(ctx context.Context, why error) error {
+func (s *Server) rejoinEmpty(ctx context.Context, dataErr error) error {
 	if err := s.closeCluster(); err != nil {
-		return errors.Join(why, err)
+		return errors.Join(dataErr, err)
 	}
 	s.cluster = nil
 
 	// The wait is bounded. Canceling it would turn a requested shutdown into a false report that the cluster has no
 	// leader.
 	if err := cluster.AwaitOthers(context.WithoutCancel(ctx), s.clusterOptions()); err != nil {
-		return notReplaced(why, err)
+		return cannotRejoinError(dataErr, err)
 	}
 
-	aside, err := cluster.SetAsideFor(s.dataDir, why)
+	aside, err := cluster.SetAsideFor(s.dataDir, dataErr)
 	if err != nil {
-		return errors.Join(why, err)
+		return errors.Join(dataErr, err)
 	}
 	s.setAside.Store(true)
-	s.log.Error("this server's data is unusable: fetching a snapshot from the other servers; the old data is kept", "error", why, "kept_in", aside)
+	s.log.Error("this server's data is unusable: fetching a snapshot from the other servers; the old data is kept", "error", dataErr, "kept_in", aside)
 
 	if err := s.openCluster(ctx); err != nil {
 		return err
@@ -208,14 +208,14 @@ func (s *Server) rejoinEmpty(ctx context.Context, why error) error {
 	return errReopen
 }
 
-// notReplaced explains why a node exits with its unusable data in place. awaitErr comes from cluster.AwaitOthers.
-func notReplaced(why, awaitErr error) error {
-	if errors.Is(why, storage.ErrDamaged) {
-		return fmt.Errorf("start the other nodes first, then this one again, so that it gets a snapshot from them (%w): %w", awaitErr, why)
+// cannotRejoinError explains why a node exits with its unusable data in place. awaitErr comes from cluster.AwaitOthers.
+func cannotRejoinError(dataErr, noLeaderErr error) error {
+	if errors.Is(dataErr, storage.ErrDamaged) {
+		return fmt.Errorf("start the other nodes first, then this one again, so that it gets a snapshot from them (%w): %w", noLeaderErr, dataErr)
 	}
 	// The records have diverged. The others may have a leader at an address that this node does not list, or may elect
 	// one later. A restart then rejoins, so the exit status must be one after which a service manager restarts the
 	// node.
 	return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%w. No node in its -cluster list leads, so it has not rejoined. Keep its data directory, "+
-		`which may have the only copy of some jobs, and see "Diverged records" in docs/cluster.md`, why))
+		`which may have the only copy of some jobs, and see "Diverged records" in docs/cluster.md`, dataErr))
 }

@@ -23,7 +23,7 @@ func TestAdviceWhenDataIsNotReplaced(t *testing.T) {
 		{errors.Join(cluster.ErrDiverged, syscall.EIO), "Keep its data directory", cli.ExitUnavailable},
 		{errors.Join(cluster.ErrDiverged, storage.ErrDamaged), "start the other nodes first", cli.ExitData},
 	} {
-		err := notReplaced(tt.why, cluster.ErrNoLeader)
+		err := cannotRejoinError(tt.why, cluster.ErrNoLeader)
 		if code := cli.ExitCode(err); code != tt.code || !strings.Contains(err.Error(), tt.advice) {
 			t.Errorf("got %q with exit status %d, want %q with %d", err, code, tt.advice, tt.code)
 		}

@@ -105,16 +105,16 @@ func compareInstalled(b *bundle, m *machine) (found installedFiles, err error) {
 
 // checkConflict returns why the bundle must not be installed, or nil. changes are the bundle's settings that the
 // configuration lacks. Edits are a conflict only at the first installation.
-func (f installedFiles) checkConflict(p plan, node string, changes []string, m *machine) error {
+func (f installedFiles) checkConflict(p plan, node string, missingSettings []string, m *machine) error {
 	if err := f.checkSameCluster(p, m); err != nil {
 		return err
 	}
 	if isFirst := slices.Contains(f.missing, secretFile); isFirst {
-		if err := f.checkFirstInstallation(changes, m); err != nil {
+		if err := f.checkFirstInstallation(missingSettings, m); err != nil {
 			return err
 		}
 	}
-	return f.checkStamp(p, node, changes, m)
+	return f.checkNodeAndRevision(p, node, missingSettings, m)
 }
 
 // checkSameCluster refuses a bundle that would take the machine out of its cluster.
@@ -129,10 +129,10 @@ func (f installedFiles) checkSameCluster(p plan, m *machine) error {
 }
 
 // checkFirstInstallation refuses existing files that could leave a server without the bundle's users or TLS.
-func (f installedFiles) checkFirstInstallation(changes []string, m *machine) error {
-	if f.config.edited && slices.ContainsFunc(changes, f.config.omitsKey) {
+func (f installedFiles) checkFirstInstallation(missingSettings []string, m *machine) error {
+	if f.config.edited && slices.ContainsFunc(missingSettings, f.config.omitsKey) {
 		return fmt.Errorf("%s was edited. Put these settings into it, but keep your own data directory and ports,"+
-			" and repeat the command (docs/init.md#a-server-that-already-runs):\n%s", m.configPath(configFile), strings.Join(changes, "\n"))
+			" and repeat the command (docs/init.md#a-server-that-already-runs):\n%s", m.configPath(configFile), strings.Join(missingSettings, "\n"))
 	}
 	if len(f.different) > 0 {
 		return fmt.Errorf("%s exists, and differs from the bundle's: see docs/init.md#a-server-that-already-runs", m.configPath(f.different[0]))
@@ -140,14 +140,14 @@ func (f installedFiles) checkFirstInstallation(changes []string, m *machine) err
 	return nil
 }
 
-// checkStamp refuses a configuration that was written for another node, or that an older bundle would change.
-func (f installedFiles) checkStamp(p plan, node string, changes []string, m *machine) error {
+// checkNodeAndRevision refuses a configuration that was written for another node, or that an older bundle would change.
+func (f installedFiles) checkNodeAndRevision(p plan, node string, missingSettings []string, m *machine) error {
 	config := m.configPath(configFile)
 	if f.config.node != "" && f.config.node != node {
 		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, move %s away and repeat the command", f.config.node, node, config)
 	}
 
-	wouldChange := !f.config.edited && len(changes) > 0
+	wouldChange := !f.config.edited && len(missingSettings) > 0
 	if wouldChange && p.Revision < f.config.revision {
 		return fmt.Errorf("%s is from a newer bundle: use that one, or move the file away and repeat the command", config)
 	}

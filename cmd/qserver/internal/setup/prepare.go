@@ -45,11 +45,11 @@ func prepare(ctx context.Context, d directory, change planChange, out reporter) 
 
 // updateDirectory brings the setup directory from the previous plan to the next, and returns the bundle that it saved.
 func updateDirectory(ctx context.Context, d directory, previous, next plan, out reporter) (*bundle, error) {
-	if err := renewRemovedCA(d, out); err != nil {
+	if err := recreateCAIfRemoved(d, out); err != nil {
 		return nil, err
 	}
 
-	packed, err := d.buildBundle(next)
+	newBundle, err := d.buildBundle(next)
 	if err != nil {
 		return nil, err
 	}
@@ -59,10 +59,10 @@ func updateDirectory(ctx context.Context, d directory, previous, next plan, out 
 	if err := d.updateAppEnvironment(previous, next, out); err != nil {
 		return nil, err
 	}
-	if err := d.saveBundle(packed); err != nil {
+	if err := d.saveBundle(newBundle); err != nil {
 		return nil, err
 	}
-	return packed, nil
+	return newBundle, nil
 }
 
 // warnOfRisks warns of choices that weaken availability or security.
@@ -75,8 +75,8 @@ func warnOfRisks(p plan, out reporter) {
 	}
 }
 
-// renewRemovedCA creates a new CA if the operator has asked for one, by removing the CA's two files.
-func renewRemovedCA(d directory, out reporter) error {
+// recreateCAIfRemoved creates a new CA if the operator has asked for one, by removing the CA's two files.
+func recreateCAIfRemoved(d directory, out reporter) error {
 	onlyCAWasRemoved := d.lacks(caFile) && d.lacks(caKeyFile) && !d.lacks(secretFile) && !d.lacks(bundleFile)
 	if !onlyCAWasRemoved {
 		return nil
