@@ -204,7 +204,7 @@ func lastPlaceholder(args, operandPlaceholders []string, flagPlaceholders map[st
 		isFlagValue := flagPlaceholders[previous] != ""
 		switch {
 		case isFlagValue && previous == "-server":
-			placeholder = "SERVER" // its help says NAME, as that of other flags does
+			placeholder = "SERVER" // the usage says NAME, which is too general to complete
 		case isFlagValue:
 			placeholder = flagPlaceholders[previous]
 		case strings.HasPrefix(arg, "-"): // a flag uses up no operand

@@ -42,13 +42,16 @@ func (q *logQueue) Write(line []byte) (int, error) {
 		q.popLocked()
 		q.dropped++
 	}
-	idle := q.drained == nil
-	if idle {
+
+	wasIdle := q.drained == nil // the channel exists only while the drain goroutine runs
+	if wasIdle {
 		q.drained = make(chan struct{})
 		go q.drain()
 	}
 	q.mu.Unlock()
-	if idle {
+
+	// If the output keeps up, wait for the line, so that a crash cannot lose it. A busy output may be stalled.
+	if wasIdle {
 		q.flush(logWriteWait)
 	}
 	return len(line), nil

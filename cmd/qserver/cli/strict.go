@@ -26,7 +26,8 @@ var plainOptions = strings.Fields(`
 func parseStrictly(flags *flag.FlagSet, args []string) ([]string, error) {
 	var mistake error
 	flags.VisitAll(func(f *flag.Flag) {
-		if !isSwitch(f) && !slices.Contains(plainOptions, f.Name) {
+		isSelector := !isSwitch(f) && !slices.Contains(plainOptions, f.Name)
+		if isSelector {
 			f.Value = &selector{Value: f.Value, name: f.Name, flags: flags, args: args, mistake: &mistake}
 		}
 	})

@@ -153,20 +153,26 @@ func explainCountChange(err error) error {
 var errSkipped = errors.New("skipped")
 
 // incompleteError returns an error if an action has left out some of its messages.
-func (b *bulkRequest) incompleteError(queue string, action apitypes.Action) (err error) {
-	listed := strings.Replace(b.State, apitypes.Waiting, "ready", 1)
-	others := max(action.Failed, int64(len(b.IDs))-action.Done)
+func (b *bulkRequest) incompleteError(queue string, action apitypes.Action) error {
+	peekState := strings.Replace(b.State, apitypes.Waiting, "ready", 1) // for the suggested qserver peek
+	idsNotDone := int64(len(b.IDs)) - action.Done                       // of those given with -id
+	skipped := max(action.Failed, idsNotDone)
+	spansStates := b.State == apitypes.Live || b.State == apitypes.Waiting
+
 	switch {
 	case action.Error != "":
-		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s; %d %s still %s", action.Error, action.Left, cli.Plural(int(action.Left), "message"), b.State))
-	case (b.State == apitypes.Live || b.State == apitypes.Waiting) && action.Failed > 0:
-		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w while workers were retrying them; pause the queue and run the command again",
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s; %d %s still %s",
+			action.Error, action.Left, cli.Plural(int(action.Left), "message"), b.State))
+	case spansStates && action.Failed > 0:
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf(
+			"%d %s %w while workers were retrying them; pause the queue and run the command again",
 			action.Failed, cli.Plural(int(action.Failed), "message"), errSkipped))
-	case others > 0 && !b.onlySetsGroupLimit():
-		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w: no longer %s, or unreadable; %s lists the remaining ones", others,
-			cli.Plural(int(others), "message"), errSkipped, b.State, commandLine("peek", queue, "-state", listed)))
+	case skipped > 0 && !b.onlySetsGroupLimit():
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf(
+			"%d %s %w: no longer %s, or unreadable; %s lists the remaining ones", skipped,
+			cli.Plural(int(skipped), "message"), errSkipped, b.State, commandLine("peek", queue, "-state", peekState)))
 	}
-	return err
+	return nil
 }
 
 var pastParticiples = map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}

@@ -90,8 +90,11 @@ func (c *bulkCommand) needsSelection(b *bulkRequest) bool {
 func (c *bulkCommand) countPurge(ctx context.Context, b *bulkRequest) (count apitypes.Count, err error) {
 	if c.showsSamples() {
 		count, err = c.countSelected(ctx, b)
+		if gotPreview := count.States != nil; gotPreview {
+			return count, err
+		}
 		_, refused := errors.AsType[*remote.RefusedError](err)
-		if count.States != nil || (err != nil && !refused) {
+		if err != nil && !refused {
 			return count, err
 		}
 	}

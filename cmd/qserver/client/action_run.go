@@ -144,9 +144,10 @@ func (c *bulkCommand) runWithoutConfirmation(ctx context.Context, b *bulkRequest
 	}
 	fmt.Fprint(c.stderr, p.text())
 
-	b.Selection = p.Selection
+	b.Selection = p.Selection // a token that limits the action to the previewed messages
 	err = c.perform(ctx, b, p.Count.Count)
-	if b.Selection != "" && selectionOutdated(err) { // the refusal's own text may say that nothing was changed
+	if b.Selection != "" && selectionOutdated(err) {
+		// Do not show err. It may say that nothing was changed, but the action is about to run.
 		return c.performWithoutPreview(ctx, b, errors.New("its selection had expired or grown"))
 	}
 	return err
@@ -156,13 +157,16 @@ func (c *bulkCommand) runWithoutConfirmation(ctx context.Context, b *bulkRequest
 func (c *bulkCommand) performWithoutPreview(ctx context.Context, b *bulkRequest, previewErr error) error {
 	b.Selection = ""
 	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), b, cli.NewProgress(c.stderr))
-	if err == nil || action.ID != "" {
+	started := err == nil || action.ID != ""
+	if started {
 		fmt.Fprintln(c.stderr, "the action was not limited by a preview:", previewErr)
 	}
 	if err != nil {
 		return err
 	}
-	return c.finish(ctx, b, 0, action)
+
+	const nonePreviewed = 0
+	return c.finish(ctx, b, nonePreviewed, action)
 }
 
 // selectionOutdated reports whether the server did not start an action because it has forgotten the preview, or because

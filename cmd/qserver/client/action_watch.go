@@ -42,7 +42,7 @@ func (w actionWatcher) watch(ctx context.Context, actionName string, action *api
 	for !action.Ended {
 		interrupted := w.sleep(pause, ctxDone)
 		if interrupted && canceling {
-			maxOutage = 0
+			maxOutage = 0 // second interrupt: give up at the next failure
 		} else if interrupted {
 			canceling = true
 			method = http.MethodDelete

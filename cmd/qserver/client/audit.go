@@ -52,14 +52,14 @@ func (c *auditEntry) who() string {
 	if c.Who != "" {
 		return cli.Quoted(c.Who) + " at " + c.From
 	}
-	says, _, _ := strings.Cut(c.Via, " ")
-	if says == "qserver" {
-		_, says, _ = strings.Cut(strings.TrimSuffix(c.Via, ")"), "(")
+	claim, _, _ := strings.Cut(c.Via, " ")
+	if claim == "qserver" {
+		_, claim, _ = strings.Cut(strings.TrimSuffix(c.Via, ")"), "(")
 	}
-	if says == "" {
+	if claim == "" {
 		return c.From
 	}
-	return c.From + " (says " + cli.Printable(says) + ")"
+	return c.From + " (says " + cli.Printable(claim) + ")"
 }
 
 // audit implements qserver audit, which prints the latest entries of the server's audit log. With -f, it then prints

@@ -301,10 +301,15 @@ func writeBacklog(s cli.Screen, b *apitypes.Backlog, state string) error {
 	if b.ClassesPartial {
 		note = fmt.Sprintf("; %d were read, and job classes may be missing", b.Scanned)
 	}
-	if _, err := fmt.Fprintf(s, "\n%d %s %s%s\n", b.Total, state, cli.Plural(int(b.Total), "message"), note); err != nil || len(b.Classes) == 0 {
+	_, err := fmt.Fprintf(s, "\n%d %s %s%s\n", b.Total, state, cli.Plural(int(b.Total), "message"), note)
+	if err != nil {
 		return err
 	}
-	t := cli.NewTable(">"+state, "class")
+	if len(b.Classes) == 0 {
+		return nil
+	}
+
+	t := cli.NewTable(">"+state, "class") // > aligns right
 	for _, c := range b.Classes {
 		t.Row(lowerBoundText(c.Count, b.Scanned < b.Total), className(c.Class))
 	}

@@ -107,10 +107,14 @@ func writeDeadGroups(s cli.Screen, list errorList, query errorQuery) error {
 }
 
 func writeErrors(s cli.Screen, groups []apitypes.ErrorGroup, class *string) error {
-	t := cli.NewTable(">messages", "first", "last", ">one of them", "queue", "error")
+	t := cli.NewTable(">messages", "first", "last", ">one of them", "queue", "error") // > aligns right
 	for _, g := range groups {
-		addErrorRows(t, g.Error, g.Breakdown, class, lowerBoundText(g.Count, class != nil && g.ClassesPartial),
-			g.First.Local().Format(time.DateTime), g.Last.Local().Format(time.DateTime), sampleText(g.Sample, g.Breakdown, class), cli.Quoted(g.Queue))
+		count := lowerBoundText(g.Count, class != nil && g.ClassesPartial)
+		first := g.First.Local().Format(time.DateTime)
+		last := g.Last.Local().Format(time.DateTime)
+		sampleID := sampleText(g.Sample, g.Breakdown, class)
+		leadingCells := []string{count, first, last, sampleID, cli.Quoted(g.Queue)}
+		addErrorRows(t, g.Error, g.Breakdown, class, leadingCells...)
 	}
 	return t.Write(withoutWidthLimit(s))
 }

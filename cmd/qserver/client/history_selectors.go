@@ -36,8 +36,10 @@ func (s *attemptSelectors) registerFlags(flags *flag.FlagSet) {
 	s.job.registerJobFlags(flags)
 	s.job.registerIgnoreCaseFlag(flags)
 	flags.Func("id", "", messageIDsFlag(&s.job.IDs))
-	flags.Func("error", "", func(listed string) error {
-		return listedTextFlag(&s.job.Filter.Error)(strings.ReplaceAll(listed, cli.EscapedQuote, "'"))
+	flags.Func("error", "", func(text string) error {
+		// The text may be pasted from a listing, which escapes single quotes.
+		setError := listedTextFlag(&s.job.Filter.Error)
+		return setError(strings.ReplaceAll(text, cli.EscapedQuote, "'"))
 	})
 	flags.Func("since", "", listedTextFlag(&s.since))
 	flags.Func("until", "", listedTextFlag(&s.until))

@@ -164,7 +164,8 @@ func writeDeliveryRows(m *apitypes.Message, row func(name, value string)) {
 	}
 
 	if h := m.Holder; h != nil {
-		row("held by", fmt.Sprintf("%s for %v, lease left: %s", workerLabel(h.Name, h.User, h.Address), wording.Duration(h.HeldMS), leaseText(h.LeaseMS)))
+		row("held by", fmt.Sprintf("%s for %v, lease left: %s",
+			workerLabel(h.Name, h.User, h.Address), wording.Duration(h.HeldMS), leaseText(h.LeaseMS)))
 	}
 	if m.Error != "" {
 		row("error", indented(m.Error))
@@ -176,8 +177,8 @@ func writeDeliveryRows(m *apitypes.Message, row func(name, value string)) {
 	timeRow("due", m.Due)
 
 	failed := "never"
-	if m.Deliveries > 0 {
-		failed = fmt.Sprintf("%d %s", m.Deliveries, cli.Plural(int(m.Deliveries), "time"))
+	if failures := m.Deliveries; failures > 0 { // a delivery in progress is not counted
+		failed = fmt.Sprintf("%d %s", failures, cli.Plural(int(failures), "time"))
 	}
 	row("failed", failed)
 	timeRow("enqueued", m.Enqueued)

@@ -48,15 +48,22 @@ func newBodyLimit(ctx context.Context, r *remote.Server, queue string) bodyLimit
 // readBody reads all of standard input as one message.
 func readBody(stdin *os.File, fetchLimit bodyLimit) ([]byte, error) {
 	body, err := io.ReadAll(io.LimitReader(stdin, smallBody+1))
-	if err != nil || len(body) <= smallBody {
+	if err != nil {
 		return body, inputError("standard input", err)
 	}
+	if len(body) <= smallBody {
+		return body, nil
+	}
+
 	maxSize, err := fetchLimit()
 	if err != nil {
 		return nil, err
 	}
 	body, err = textfile.ReadRest(body, stdin, maxSize)
-	return body, inputError("standard input", err)
+	if err != nil {
+		return body, inputError("standard input", err)
+	}
+	return body, nil
 }
 
 // readLine returns the next line of standard input, including its line end. The last line has none, and is returned

@@ -205,9 +205,11 @@ func (s *lineSender) checkTruncatedLine(ctx context.Context) error {
 
 // addToBatch appends a line to the batch, without its line end.
 func (s *lineSender) addToBatch(line []byte) error {
-	body := bytes.TrimSuffix(line, []byte("\n"))
-	if !s.raw {
-		body = textfile.FirstLine(line)
+	var body []byte
+	if s.raw {
+		body = bytes.TrimSuffix(line, []byte("\n")) // keeps a CR
+	} else {
+		body = textfile.FirstLine(line) // strips LF or CRLF
 		if err := s.checkFormat(body); err != nil {
 			return err
 		}
@@ -218,7 +220,7 @@ func (s *lineSender) addToBatch(line []byte) error {
 
 	s.linesRead++
 	message := s.template
-	message.Base64 = body
+	message.Base64 = body // the JSON encoder converts bytes to base64
 	return json.NewEncoder(&s.batch).Encode(message)
 }
 

@@ -39,7 +39,12 @@ func (r *streamReader) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	n, err := r.file.Read(p)
-	r.firstBytes += string(p[:min(n, 2-len(r.firstBytes))])
+
+	// Keep enough of the first bytes to recognize a UTF-16 byte order mark.
+	const bomSize = 2
+	missing := bomSize - len(r.firstBytes)
+	r.firstBytes += string(p[:min(n, missing)])
+
 	if r.flushAt.IsZero() {
 		r.flushAt = time.Now().Add(gatherTime)
 	}
@@ -65,7 +70,7 @@ func (r *streamReader) awaitInput() error {
 		if err := r.flush(); err != nil {
 			return err
 		}
-		r.flushAt = time.Time{}
+		r.flushAt = time.Time{} // the next Read schedules another flush
 	}
 	for r.ctx.Err() == nil {
 		if isReadable(r.file, signalCheckInterval) {

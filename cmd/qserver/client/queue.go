@@ -223,9 +223,11 @@ func writeDeadErrors(s cli.Screen, errorGroups []apitypes.ErrorGroup) error {
 		return nil
 	}
 	fmt.Fprintln(s)
-	t := cli.NewTable(">dead", ">one of them", "error")
+	t := cli.NewTable(">dead", ">one of them", "error") // > aligns right
+	var anyClass *string
 	for _, g := range errorGroups {
-		addErrorRows(t, g.Error, g.Breakdown, nil, fmt.Sprint(g.Count), fmt.Sprint(g.Sample))
+		leadingCells := []string{fmt.Sprint(g.Count), fmt.Sprint(g.Sample)}
+		addErrorRows(t, g.Error, g.Breakdown, anyClass, leadingCells...)
 	}
 	return t.Write(withoutWidthLimit(s))
 }

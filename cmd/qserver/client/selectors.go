@@ -161,7 +161,10 @@ func (b *bulkRequest) checkJobSelectors(ctx context.Context, r *remote.Server, q
 	probe.Filter.IgnoreCase = b.Filter.IgnoreCase
 	query := probe.query()
 	query.Set("limit", "1")
-	return getAndCheckFilters(ctx, r, withQuery(queuePath(queue, "messages"), query), query, new(struct{}))
+
+	uri := withQuery(queuePath(queue, "messages"), query)
+	var unusedResponse struct{}
+	return getAndCheckFilters(ctx, r, uri, query, &unusedResponse)
 }
 
 // errorEndpoints maps a message state to the endpoint that lists its errors.

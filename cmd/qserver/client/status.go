@@ -155,12 +155,22 @@ type peer struct {
 }
 
 func (p peer) String() string {
-	state := p.State + map[string]string{"gone": " (disconnected)", "lost": " (disconnected, needs a new snapshot)"}[p.State]
+	state := p.State
+	switch p.State {
+	case "gone":
+		state += " (disconnected)"
+	case "lost":
+		state += " (disconnected, needs a new snapshot)"
+	}
+
 	lag := fmt.Sprintf("%d %s (%v)", p.Records, cli.Plural(p.Records, "record"), wording.Duration(int64(p.Seconds*1000)))
 	if p.State == "connecting" || p.Error != "" {
 		lag = "unknown"
 	}
-	return cli.Printable(strings.TrimSuffix(fmt.Sprintf("%s for %v, lag %s; %s", state, wording.Duration(p.SinceMS), lag, p.Error), "; "))
+
+	text := fmt.Sprintf("%s for %v, lag %s; %s", state, wording.Duration(p.SinceMS), lag, p.Error)
+	text = strings.TrimSuffix(text, "; ") // if there is no error
+	return cli.Printable(text)
 }
 
 func writeReplication(w io.Writer, response json.RawMessage) error {
@@ -171,12 +181,15 @@ func writeReplication(w io.Writer, response json.RawMessage) error {
 		Master *peer
 		Slaves []peer
 	}
-	err := json.Unmarshal(response, &r)
+	decodeErr := json.Unmarshal(response, &r)
 	if r.Master != nil {
 		fmt.Fprintf(w, "master       %s: %v\n", cli.Printable(r.Master.Address), r.Master)
 	}
 	for _, p := range r.Slaves {
-		fmt.Fprintf(w, "slave        %s: %v\n", cli.Printable(strings.TrimSuffix(strings.Trim(string(p.SID), `"`)+" at "+p.Address, " at ")), p)
+		serverID := strings.Trim(string(p.SID), `"`) // SID is raw JSON
+		label := serverID + " at " + p.Address
+		label = strings.TrimSuffix(label, " at ") // if there is no address
+		fmt.Fprintf(w, "slave        %s: %v\n", cli.Printable(label), p)
 	}
-	return err
+	return decodeErr
 }

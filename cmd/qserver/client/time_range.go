@@ -35,12 +35,14 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 		return now.Add(-ago), nil
 	}
 
-	text = timeWords.Replace(strings.ToUpper(text))
+	text = timeWords.Replace(strings.ToUpper(text)) // for example, NOON becomes 12:00
 	if text == "NOW" {
 		return now, nil
 	}
 
-	if timeRange.MatchString(text) && !attachedOffset.MatchString(text) {
+	looksLikeRange := timeRange.MatchString(text)       // such as 14:00-15:00
+	mayBeZoneOffset := attachedOffset.MatchString(text) // such as 14:00-05:00
+	if looksLikeRange && !mayBeZoneOffset {
 		return time.Time{}, errTimeRange
 	}
 	return parseDateAndTime(text, now, start)
@@ -124,7 +126,8 @@ func withNumericZone(text string, now time.Time) string {
 	start := strings.LastIndexByte(text, ' ') + 1
 	lead, word := text[:start], text[start:]
 	if m := gmtOffset.FindStringSubmatch(word); m != nil {
-		return fmt.Sprintf("%s%s%02s%s", lead, cmp.Or(m[1], "+"), m[2], m[3])
+		sign, hours, colonMinutes := cmp.Or(m[1], "+"), m[2], m[3]
+		return fmt.Sprintf("%s%s%02s%s", lead, sign, hours, colonMinutes)
 	}
 
 	for months := range 12 {

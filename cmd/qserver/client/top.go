@@ -205,17 +205,26 @@ func readKeys(ctx context.Context, in io.Reader, keys chan<- byte) {
 }
 
 // draw repaints the terminal in place with a single write. It omits the lines that do not fit.
-func draw(s cli.Screen, address string, a *topReport) error {
+func draw(s cli.Screen, address string, report *topReport) error {
 	var text bytes.Buffer
 	page := s
 	page.Writer = &text
-	if err := writeTop(page, address, a); err != nil {
+	if err := writeTop(page, address, report); err != nil {
 		return err
 	}
+
 	lines := strings.Split(strings.TrimSuffix(text.String(), "\n"), "\n")
-	foot := "q quit  sort by: t trouble  n name  r ready  d dead  a age  i in  o out  w workers"
-	lines = append(lines[:min(len(lines), max(s.Height-1, 1))], s.Paint(cli.Faint, cli.Shorten(foot, s.Width)))
-	_, err := io.WriteString(s, "\x1b[H"+strings.Join(lines, "\x1b[K\r\n")+"\x1b[K\x1b[J")
+	keyHelp := "q quit  sort by: t trouble  n name  r ready  d dead  a age  i in  o out  w workers"
+	footer := s.Paint(cli.Faint, cli.Shorten(keyHelp, s.Width))
+	bodyHeight := min(len(lines), max(s.Height-1, 1))
+	lines = append(lines[:bodyHeight], footer)
+
+	const (
+		cursorHome      = "\x1b[H"
+		eraseRestOfLine = "\x1b[K"
+		eraseBelow      = "\x1b[J"
+	)
+	_, err := io.WriteString(s, cursorHome+strings.Join(lines, eraseRestOfLine+"\r\n")+eraseRestOfLine+eraseBelow)
 	return err
 }
 
@@ -230,7 +239,7 @@ func writeTop(s cli.Screen, address string, report *topReport) error {
 	if err != nil {
 		return err
 	}
-	addPollingWorkers(&sum, queueRows) // count a worker for each queue that shows none, but has just delivered a message
+	addPollingWorkers(&sum, queueRows)
 
 	writeTopLine(s, cli.Bold, topHeadline(address, &sum))
 	if report.err != nil {

@@ -22,17 +22,22 @@ const (
 func (l *loader) fitMemory() {
 	c := l.config
 	limit := c.ContainerMemory
-	share := func(divisor int64) int64 { return containerShare(limit, divisor) }
+	quarter := containerShare(limit, 4)
+	largestMessage := containerShare(limit, copiesPerMessage)
+
 	lower := func(name string, size *int64, maxSize int64) {
 		if !l.isExplicit(name) && *size > maxSize {
 			*size = maxSize
-			l.settings[name] = setting{settings.FormatSize(maxSize), "container memory limit"}
+			text := settings.FormatSize(maxSize)
+			l.settings[name] = setting{text: text, source: "container memory limit"}
 		}
 	}
-	lower("memory", &c.Memory, max(minMemory, share(4)))
-	lower("max-item-size", &c.MaxItemSize, share(copiesPerMessage))
-	lower("body-memory", &c.BodyMemory, max(c.MaxItemSize, share(4)))
-	c.Notes = append(c.Notes, fmt.Sprintf("container memory limit is %s: using -memory %s -body-memory %s -max-item-size %s", RoundSize(limit),
+	lower("memory", &c.Memory, max(minMemory, quarter))
+	lower("max-item-size", &c.MaxItemSize, largestMessage)
+	lower("body-memory", &c.BodyMemory, max(c.MaxItemSize, quarter))
+
+	c.Notes = append(c.Notes, fmt.Sprintf(
+		"container memory limit is %s: using -memory %s -body-memory %s -max-item-size %s", RoundSize(limit),
 		settings.FormatSize(c.Memory), settings.FormatSize(c.BodyMemory), settings.FormatSize(c.MaxItemSize)))
 }
 

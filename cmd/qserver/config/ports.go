@@ -45,7 +45,10 @@ func (l *loader) checkNotPeer(own listener) error {
 		samePort := own.port != 0 && own.port == peer.port
 		sameHost := own.host == peer.host || (own.onAllInterfaces() && peer.ip.IsLoopback())
 		if peerAddress != l.config.ClusterListen && samePort && sameHost {
-			return l.conflictError("cluster "+own.flag, "-cluster names %s as another node, but this server's -%s %s listens there", peerAddress, own.flag, own.text)
+			flagNames := "cluster " + own.flag // a space-separated list
+			return l.conflictError(flagNames,
+				"-cluster names %s as another node, but this server's -%s %s listens there",
+				peerAddress, own.flag, own.text)
 		}
 	}
 	return nil

@@ -141,12 +141,13 @@ func (t *tycoon) note(format string, args ...any) {
 }
 
 func (t *tycoon) setSyncEvery(s string) error {
-	var d time.Duration
-	if err := decimal(&d, time.Second)(s); err != nil {
+	var interval time.Duration
+	parseSeconds := decimal(&interval, time.Second)
+	if err := parseSeconds(s); err != nil {
 		return err
 	}
-	if d > 0 && (t.syncEvery == 0 || d < t.syncEvery) {
-		t.syncEvery = max(d, time.Millisecond)
+	if interval > 0 && (t.syncEvery == 0 || interval < t.syncEvery) {
+		t.syncEvery = max(interval, time.Millisecond)
 	}
 	return nil
 }

@@ -68,7 +68,7 @@ func Address(p *string) func(string) error {
 		} else if err != nil {
 			return errors.New("expected host:port, such as 127.0.0.1:9000")
 		}
-		if err := port(new(string))(number); err != nil {
+		if err := checkPortNumber(number); err != nil {
 			return err
 		}
 		*p = s
@@ -97,12 +97,19 @@ func addresses(p *[]string) func(string) error {
 
 func port(p *string) func(string) error {
 	return func(s string) error {
-		if _, err := strconv.ParseUint(s, 10, 16); err != nil {
-			return errors.New("expected a port from 0 to 65535")
+		if err := checkPortNumber(s); err != nil {
+			return err
 		}
 		*p = s
 		return nil
 	}
+}
+
+func checkPortNumber(s string) error {
+	if _, err := strconv.ParseUint(s, 10, 16); err != nil {
+		return errors.New("expected a port from 0 to 65535")
+	}
+	return nil
 }
 
 func hosts(p *[]string) func(string) error {

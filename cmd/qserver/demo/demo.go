@@ -274,14 +274,15 @@ func (r *simulation) createFailures(ctx context.Context) error {
 	c := r.connect(ctx)
 	defer c.Close()
 	for i := range shopQueues {
-		for range shopQueues[i].initialFailures {
-			if err := r.set(c, shopQueues[i].name, shopQueues[i].body); err != nil {
+		q := &shopQueues[i]
+		for range q.initialFailures {
+			if err := r.set(c, q.name, q.body); err != nil {
 				return err
 			}
-			if _, err := c.Get(shopQueues[i].name + "/t=5000"); err != nil {
+			if _, err := c.Get(q.name + "/t=5000"); err != nil {
 				return err
 			}
-			if err := r.set(c, shopQueues[i].permanentFailureKey(), shopQueues[i].reason); err != nil {
+			if err := r.set(c, q.permanentFailureKey(), q.reason); err != nil {
 				return err
 			}
 		}

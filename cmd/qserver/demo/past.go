@@ -100,11 +100,17 @@ func simulateCounts(q *queue, stats *storage.QueueStats, at time.Time, elapsedSe
 // sampleTimes adds enough samples for percentiles. Waits spread exponentially from about 0.1% to 20% of the queue's
 // usual work time, and work times evenly from about 50% to 150%.
 func (p *past) sampleTimes(q *queue, times *storage.QueueTimes, at time.Time) {
-	for k := range 20 {
-		quantile := float64(k+1) / 21
-		times.Wait.Add(time.Duration(float64(q.meanRunTime) * 0.001 * math.Exp(5.5*quantile) * (0.6 + 0.8*noise(at, q.name))))
-		times.Work.Add(time.Duration(float64(q.meanRunTime) * (0.5 + quantile)))
-		p.totals.Wait.Add(time.Duration(float64(q.meanRunTime) * 0.001 * math.Exp(5.5*quantile)))
+	const samples = 20
+	jitter := 0.6 + 0.8*noise(at, q.name) // from 0.6 to 1.4
+
+	for k := range samples {
+		quantile := float64(k+1) / (samples + 1)
+		wait := float64(q.meanRunTime) * 0.001 * math.Exp(5.5*quantile)
+		work := float64(q.meanRunTime) * (0.5 + quantile)
+
+		times.Wait.Add(time.Duration(wait * jitter))
+		times.Work.Add(time.Duration(work))
+		p.totals.Wait.Add(time.Duration(wait))
 	}
 }
 
@@ -129,16 +135,17 @@ func (p *past) QueueTimes(name []byte) (storage.QueueTimes, bool) {
 // loadFactor returns the load factor for a time of day. It averages about 1, and peaks at noon and in the evening.
 func loadFactor(at time.Time) float64 {
 	hour := float64(at.Hour()) + float64(at.Minute())/60
-	peak := func(middle, width float64) float64 {
-		d := math.Mod(hour-middle+36, 24) - 12
-		return math.Exp(-d * d / width)
+	bellCurve := func(peakHour, width float64) float64 {
+		hoursFromPeak := math.Mod(hour-peakHour+36, 24) - 12 // from -12 to 12, wrapping at midnight
+		return math.Exp(-hoursFromPeak * hoursFromPeak / width)
 	}
-	return 0.45 + 1.3*peak(21, 9) + 0.8*peak(12.5, 8)
+	return 0.45 + 1.3*bellCurve(21, 9) + 0.8*bellCurve(12.5, 8)
 }
 
 // noise returns a pseudorandom number from 0 to 1 that depends only on the time and the name.
 func noise(at time.Time, name string) float64 {
-	x := float64(at.Unix() / 30)
+	const stepSeconds = 30 // the result is constant for this long
+	x := float64(at.Unix() / stepSeconds)
 	for _, c := range name {
 		x = math.Mod(x*31.7+float64(c), 1e6)
 	}

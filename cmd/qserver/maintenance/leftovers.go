@@ -123,7 +123,7 @@ func (l *leftovers) trackRedrive(rec *offline.LogRecord) {
 	op := &rec.Op
 	l.redrivenTo[op.ID] = op.Queue
 	l.enqueueLSN[op.ID] = rec.LSN
-	l.due[op.ID] = dueNow // op.Due is from the queue that it left; a move keeps it with a KindRelease
+	l.due[op.ID] = dueNow // if a moved message keeps its delay, a later release record sets it again
 	delete(l.groupLimits, op.ID)
 	delete(l.updates, op.ID)
 }
@@ -177,20 +177,24 @@ func (l *leftovers) isRemoved(op *queue.Op) bool {
 
 // updatedOlderJobs examines the updates of messages that were enqueued before the file begins, which both servers have.
 // An update by job key is a producer's new job, so those are returned, in queue order. The others are only counted.
-func (l *leftovers) updatedOlderJobs() (jobs []*leftover, others int) {
+func (l *leftovers) updatedOlderJobs() (jobs []*leftover, withoutKey int) {
 	for id, u := range l.updates {
-		switch {
-		case l.enqueueLSN[id] != 0 || l.isRemoved(&u.op):
-		case u.op.More == nil || u.op.More.Key == "":
-			others++
-		default:
+		enqueuedInFile := l.enqueueLSN[id] != 0
+		if enqueuedInFile || l.isRemoved(&u.op) {
+			continue
+		}
+
+		hasJobKey := u.op.More != nil && u.op.More.Key != ""
+		if hasJobKey {
 			jobs = append(jobs, u)
+		} else {
+			withoutKey++
 		}
 	}
-	slices.SortFunc(jobs, func(a, b *leftover) int {
-		return cmp.Compare(cmp.Or(a.op.Position, a.op.ID), cmp.Or(b.op.Position, b.op.ID))
-	})
-	return jobs, others
+
+	queueOrder := func(m *leftover) uint64 { return cmp.Or(m.op.Position, m.op.ID) }
+	slices.SortFunc(jobs, func(a, b *leftover) int { return cmp.Compare(queueOrder(a), queueOrder(b)) })
+	return jobs, withoutKey
 }
 
 // each calls fn for the unfinished messages in a file saved by qserver rejoin, in enqueue order and with their latest
@@ -222,7 +226,8 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, ski
 // of that message. If the update has a job key, a producer has submitted new work under that key, so the message is
 // emitted too. Otherwise the update is only counted, in skippedUpdates.
 func (l *leftovers) eachOriginal(emit func(leftover) error) (skippedUpdates int, err error) {
-	// Start with the updated messages from before the file.
+	// Start with the jobs for which the file has an update but no enqueue. They have no LSN or body yet:
+	// applyLaterChanges supplies those.
 	jobs, skippedUpdates := l.updatedOlderJobs()
 	for _, job := range jobs {
 		if err := emit(leftover{queue: job.queue, op: job.op}); err != nil {
@@ -251,8 +256,8 @@ func (l *leftovers) applyLaterChanges(m *leftover) {
 		m.op.More = cmp.Or(update.op.More, m.op.More) // optional fields, such as the group and job key
 		m.body = update.body
 
-		// A replay skips the messages below its start LSN. If it includes the update but not the enqueue, raise the
-		// message's LSN so that the update is not lost.
+		// qserver ulog -put -from 10 would skip a message enqueued at LSN 5, and so lose its update at LSN 12.
+		// Treat such a message as enqueued at 10.
 		if m.lsn < l.replayStartLSN && l.replayStartLSN <= update.lsn {
 			m.lsn = l.replayStartLSN
 			m.enqueuedBeforeReplay = true
@@ -262,8 +267,8 @@ func (l *leftovers) applyLaterChanges(m *leftover) {
 	if limit := l.groupLimits[m.op.ID]; limit != 0 {
 		m.op.More = m.op.More.With(&queue.Fields{GroupLimit: limit})
 	}
-	if redrivenTo, buried := l.redrivenTo[m.op.ID]; buried && redrivenTo == stillDead {
-		m.op.Expire = 0 // a burial ends the TTL, as it does in the store
+	if redrivenTo, hasDied := l.redrivenTo[m.op.ID]; hasDied && redrivenTo == stillDead {
+		m.op.Expire = 0 // a dead letter loses its TTL, as it does in the store
 	}
 	if due, changed := l.due[m.op.ID]; changed {
 		m.op.Due = due

@@ -83,8 +83,8 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 
 	// The operand names the master, so refuse an -admin flag that names a different address.
 	if server.Admin != masterAddr {
-		const allowedFlags = "server admin-ca repl-secret-file"
-		if err := cli.OnlyFlags(flags, "rejoin", allowedFlags); err != nil {
+		const allFlagsExceptAdmin = "server admin-ca repl-secret-file"
+		if err := cli.OnlyFlags(flags, "rejoin", allFlagsExceptAdmin); err != nil {
 			return err
 		}
 	}
@@ -199,13 +199,16 @@ func (f *formerMaster) exportAndDiscard(commonLSN uint64, stdout io.Writer) erro
 }
 
 // fetchChecksums requests the checksums of the server's log at the given LSNs.
-func fetchChecksums(ctx context.Context, masterClient replication.Client, lsns []uint64) (s ulog.Sums, err error) {
+func fetchChecksums(ctx context.Context, masterClient replication.Client, lsns []uint64) (sums ulog.Sums, err error) {
 	var raw json.RawMessage
 	if err := remote.Ask(ctx, masterClient, http.MethodGet, replication.SumsURI(lsns), nil, &raw); err != nil {
-		return s, err
+		return sums, err
 	}
-	s, err = replication.ParseSums(raw)
-	return s, remote.NoAdminPort(masterClient, err)
+	sums, err = replication.ParseSums(raw)
+	if err != nil { // a qserver would have sent valid checksums
+		return sums, remote.NoAdminPort(masterClient, err)
+	}
+	return sums, nil
 }
 
 // exportPath returns the path of a new file for the records between two LSNs.

@@ -15,7 +15,9 @@ func (r *Server) setAdmin(text string) error {
 	if strings.Contains(text, "://") {
 		return r.setURL(text)
 	}
-	if config.Address(&r.Admin)(text) != nil {
+
+	setHostPort := config.Address(&r.Admin)
+	if err := setHostPort(text); err != nil {
 		return errors.New("expected host:port or a URL")
 	}
 	r.tls = false
@@ -35,12 +37,13 @@ func (r *Server) setURL(text string) error {
 	r.tls = u.Scheme == "https"
 	r.prefix = strings.TrimRight(u.EscapedPath(), "/")
 	r.addressParsed = true
-	port := "80"
+	defaultPort := "80"
 	switch {
 	case r.prefix == "":
-		port = "1978"
+		defaultPort = "1978"
 	case r.tls:
-		port = "443"
+		defaultPort = "443"
 	}
-	return config.Address(&r.Admin)(net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), port)))
+	setHostPort := config.Address(&r.Admin)
+	return setHostPort(net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPort)))
 }

@@ -32,7 +32,8 @@ func openAtLeader(ctx context.Context, client replication.Client, method, uri, c
 // longer does. Such a request had no effect.
 func leaderNotReady(ctx context.Context, err error) bool {
 	refused, ok := errors.AsType[*RefusedError](err)
-	if !ok || len(refused.IDs) > 0 {
+	partlyEnqueued := ok && len(refused.IDs) > 0
+	if !ok || partlyEnqueued {
 		return false
 	}
 	_, text, _ := strings.Cut(refused.Text, ": ") // after the address
@@ -40,7 +41,9 @@ func leaderNotReady(ctx context.Context, err error) bool {
 	case "no leader":
 		return refused.Status == http.StatusServiceUnavailable
 	case "no leader: qserver cluster shows why": // there has been none for a while, as when a new cluster's last node starts
-		return refused.Status == http.StatusServiceUnavailable && ctx.Value(reportsOutages{}) == nil
+		// Commands that display the server's state report such an outage, instead of waiting for a leader.
+		waitsForLeader := ctx.Value(reportsOutages{}) == nil
+		return refused.Status == http.StatusServiceUnavailable && waitsForLeader
 	case "this server is starting":
 		return refused.Status == http.StatusConflict
 	}

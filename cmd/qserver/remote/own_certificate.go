@@ -63,7 +63,7 @@ func (o ownCertificate) verifyIssuer(presented []*x509.Certificate) error {
 
 func (o ownCertificate) verifyName(presented *x509.Certificate) error {
 	own := o.chain[0]
-	names := slices.Clone(own.DNSNames) // VerifyHostname matches a wildcard with itself
+	names := slices.Clone(own.DNSNames)
 	for _, ip := range own.IPAddresses {
 		names = append(names, ip.String())
 	}

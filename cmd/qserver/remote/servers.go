@@ -115,9 +115,9 @@ var entryWord = regexp.MustCompile(`(ca=|password-file=|token-file=)("(?:[^"\\]|
 // splitEntry returns the words of a line of the server list, and removes the quotes around paths.
 func splitEntry(line string) (words []string) {
 	for _, match := range entryWord.FindAllStringSubmatch(line, -1) {
-		word := match[0]
-		if path, err := strconv.Unquote(match[2]); err == nil {
-			word = match[1] + path
+		word, option, quotedPath := match[0], match[1], match[2] // the last two are empty for a plain word
+		if path, err := strconv.Unquote(quotedPath); err == nil {
+			word = option + path
 		}
 		words = append(words, word)
 	}

@@ -21,6 +21,7 @@ func Open(ctx context.Context, client replication.Client, method, uri, contentTy
 	if _, ok := ctx.Deadline(); ok {
 		return openAtLeader(ctx, client, method, uri, contentType, request)
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	s := &stream{ctx: ctx, cancel: cancel}
 	go s.cancelIfUnresponsive(client)
@@ -29,6 +30,7 @@ func Open(ctx context.Context, client replication.Client, method, uri, contentTy
 		cancel(nil)
 		return nil, cmp.Or(s.unresponsiveError(), err)
 	}
+
 	s.body = response.Body
 	response.Body = s
 	return response, nil
@@ -44,14 +46,16 @@ type stream struct {
 // cancelIfUnresponsive cancels the request if the server is frozen, which TCP keepalives cannot detect. Only a probe that times out
 // counts: other failures, such as those of DNS, say nothing about an open connection.
 func (s *stream) cancelIfUnresponsive(client replication.Client) {
+	probeInterval, probeTimeout := getTimeout, ChangeTimeout
 	for {
 		select {
 		case <-s.ctx.Done():
 			return
-		case <-time.After(getTimeout):
+		case <-time.After(probeInterval):
 		}
-		if probe(s.ctx, client, ChangeTimeout) == context.DeadlineExceeded {
+		if probe(s.ctx, client, probeTimeout) == context.DeadlineExceeded {
 			s.cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w", client.Address, errUnresponsive)))
+			return
 		}
 	}
 }

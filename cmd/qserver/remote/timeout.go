@@ -41,10 +41,15 @@ func withDefaultTimeout(ctx context.Context, client replication.Client, method, 
 	if method != http.MethodGet {
 		return context.WithTimeout(ctx, ChangeTimeout)
 	}
-	if u, err := url.ParseRequestURI(uri); err != nil || routes.Find(method, u).Permission != access.See {
+
+	u, err := url.ParseRequestURI(uri)
+	isSearch := err == nil && routes.Find(method, u).Permission == access.See // the permission to read messages
+	if !isSearch {
 		return context.WithTimeout(ctx, getTimeout)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, searchTimeout, searchError(fmt.Sprintf("has not finished its checkpoint and search in %v", searchTimeout)))
+
+	timeoutErr := searchError(fmt.Sprintf("has not finished its checkpoint and search in %v", searchTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, searchTimeout, timeoutErr)
 	ctx, giveUp := context.WithCancelCause(ctx)
 	go func() {
 		defer giveUp(searchError("stopped responding during the search"))

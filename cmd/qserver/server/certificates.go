@@ -85,7 +85,10 @@ func (c *certificates) reloadClientCAs() error {
 	if err != nil {
 		return fmt.Errorf("-tls-ca: %w", err)
 	}
-	c.clientCAs.Store(&clientCAs{pool, expiry{"tls-ca", file, firstToExpire}})
+	c.clientCAs.Store(&clientCAs{
+		pool:   pool,
+		expiry: expiry{flag: "tls-ca", file: file, Certificate: firstToExpire},
+	})
 	return nil
 }
 

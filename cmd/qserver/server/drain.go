@@ -23,13 +23,14 @@ func (s *instance) drain(timeout time.Duration) {
 
 	var drained bool
 	if s.cluster == nil {
-		drained = s.drainStandalone(ctx, timeout)
+		drained = s.drainStandalone(ctx, timeout) // also closes the port
 	} else {
 		drained = s.drainNode(ctx, timeout)
 
-		// The time for acks is over. Give up any leadership, and shut down with a canceled ctx so as not to wait again.
-		s.cluster.Detach()
-		s.store.EndWaits()
+		s.cluster.Detach() // gives up any leadership
+		s.store.EndWaits() // ends the blocking gets
+
+		// Close the port. Cancel ctx first, or Shutdown would wait for acks again.
 		cancel()
 		_ = s.memcached.Shutdown(ctx)
 	}

@@ -114,7 +114,9 @@ func (s *instance) usesReplication() bool { return s.config.SID > 0 || len(s.rep
 // scanJobLogForPeer scans this node's job log for another cluster node, which has authenticated the user. It takes
 // the user's permissions from this node's accounts, which may be newer.
 func (s *Server) scanJobLogForPeer(ctx context.Context, r joblog.Request) (joblog.Result, error) {
-	if accounts := s.credentials.accounts; accounts != nil && r.User != access.Secret {
+	// access.Secret is the user name of clients that authenticate with the server's secret instead of an account.
+	needsAccount := r.User != access.Secret
+	if accounts := s.credentials.accounts; accounts != nil && needsAccount {
 		user, ok := accounts.User(r.User)
 		if !ok {
 			return joblog.Result{}, errors.New("the user is not in its -auth-file")

@@ -20,18 +20,26 @@ const pathOptions = mcwire.OptRequeue | mcwire.OptPurge | mcwire.OptWorker | mcw
 // queue of that name. A path such as a/b is accepted: HTTP clients can use it, and a memcached client gets an error for
 // it rather than another queue.
 func checkAddressable(name []byte) error {
+	const noOptions, keyOptionsOff = 0, false
 	var key mcwire.Key
-	if key.Parse(name, 0, false) == nil && bytes.Equal(key.Name, name) {
+	if key.Parse(name, noOptions, keyOptionsOff) == nil && bytes.Equal(key.Name, name) {
 		return nil
 	}
+
+	_, options, hasSlash := strings.Cut(string(name), "/")
+	option, _, hasValue := strings.Cut(options, "=")
+	optionLike := hasValue && strings.TrimFunc(option, unicode.IsLetter) == "" // also a misspelled one
+	if hasSlash && !optionLike {
+		// A plain path fails to parse before any option is recognized. Those in pathOptions count as ordinary words.
+		err := key.Parse(name, ^pathOptions, keyOptionsOff)
+		isPlainPath := err != nil && key.Options == noOptions
+		if isPlainPath {
+			return nil
+		}
+	}
+
 	cause, advice := "a / starts the options of a key", "choose another name"
-	_, options, found := strings.Cut(string(name), "/")
-	option, _, valued := strings.Cut(options, "=")
-	optionLike := valued && strings.TrimFunc(option, unicode.IsLetter) == "" // also a misspelled one
-	if found && !optionLike && key.Parse(name, ^pathOptions, false) != nil && key.Options == 0 {
-		return nil
-	}
-	if !found {
+	if !hasSlash {
 		cause = fmt.Sprintf("as a key it means the queue %q", key.Name)
 	} else if flag := optionFlags[option]; flag != "" {
 		advice = fmt.Sprintf("use the queue %q and the flag -%s (%[2]q in JSON)", key.Name, flag)

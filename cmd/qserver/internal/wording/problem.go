@@ -30,13 +30,14 @@ func Problem(p *api.Problem) string {
 	} else if p.Class != "" {
 		text += ", job class " + cli.Printable(p.Class)
 	}
-	if p.QuietRefused > 0 && p.Error != "" { // the producer did not wait for the reply, so it never saw this error
+	hasNoreplyRefusals := p.QuietRefused > 0
+	if hasNoreplyRefusals && p.Error != "" { // the producer did not wait for the reply, so it never saw this error
 		text += " (" + cli.Printable(p.Error) + ")"
 	}
 	if p.SinceMS > 0 {
 		text += ", since " + Moment(p.SinceMS)
 	}
-	if p.Mark != nil {
+	if p.Mark != nil { // an annotation on the timeline, such as a deploy
 		text += ", soon after " + cli.Quoted(p.Mark.Text)
 	}
 	if p.More > 0 {
