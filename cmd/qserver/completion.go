@@ -193,11 +193,11 @@ func settingCandidates() []string {
 	return names
 }
 
-// lastPlaceholder returns the word of a command's help, such as QUEUE, that the last of args stands for, or "" if there
-// is none. operands holds these placeholders for the positional arguments, in order; one that ends in … repeats.
-// flagPlaceholders holds them for the flags' values.
+// lastPlaceholder returns the usage placeholder that the last argument fills, or "" if there is none. For the usage
+// "QUEUE TO", the arguments "mail -yes slow" give TO.
 //
-// For example, with the operands QUEUE and TO, the arguments "mail -yes slow" give TO.
+// operandPlaceholders is in order, and one that ends in … repeats. flagPlaceholders maps a flag to the placeholder of
+// its value.
 func lastPlaceholder(args, operandPlaceholders []string, flagPlaceholders map[string]string) string {
 	var placeholder, previous string
 	for _, arg := range args {

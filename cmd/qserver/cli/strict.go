@@ -21,9 +21,11 @@ var strictCommands = strings.Fields(`
 var plainOptions = strings.Fields(`
 	admin-ca body body-file concurrency lease missed n pri rate repl-secret-file timeout ttl wait`)
 
-// parseStrictly is config.ParseArgs that also refuses an empty operand and a mistaken selector, unless the command
-// line only lists something.
+// parseStrictly parses the command line of a destructive command, and returns its operands. It refuses an empty
+// operand. It also refuses a selector (a flag that says what to act on, such as -class) that is empty, lacks its value
+// or has two values. A command line that only lists something is exempt.
 func parseStrictly(flags *flag.FlagSet, args []string) ([]string, error) {
+	// Wrap each selector, so that ParseArgs below stores the first such error in mistake.
 	var mistake error
 	flags.VisitAll(func(f *flag.Flag) {
 		isSelector := !isSwitch(f) && !slices.Contains(plainOptions, f.Name)

@@ -23,9 +23,12 @@ func (b *bulkRequest) check(from string) error {
 	return cmp.Or(b.checkState(from), b.checkDestination(from), b.checkOptions())
 }
 
+// checkState returns a usage error if the action b.Do cannot apply to the messages of sourceQueue in b.State. Two
+// values stand for several states: Waiting is ready or delayed, and Live is anything but dead.
 func (b *bulkRequest) checkState(sourceQueue string) error {
 	valid := slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}, b.State)
 	if b.State == apitypes.Live {
+		// Live is valid only for a deletion, or for setting group limits without moving the messages.
 		valid = b.Do == "delete" || (b.onlySetsGroupLimit() && b.To == sourceQueue)
 	}
 
@@ -82,6 +85,8 @@ func (c *bulkCommand) checkRole(ctx context.Context) error {
 	return nil
 }
 
+// checkPermission returns an error if the user may not manage the source or destination queue. It is only an early
+// check of what the server enforces anyway, so it returns nil if it cannot find out the user's permissions.
 func (c *bulkCommand) checkPermission(ctx context.Context, b *bulkRequest) error {
 	var me struct{ User, Rights string }
 	if err := c.server.Send(ctx, http.MethodGet, "/api/v1/me", nil, &me); err != nil {

@@ -85,8 +85,8 @@ func (c *bulkCommand) needsSelection(b *bulkRequest) bool {
 	return !c.dryRun
 }
 
-// countPurge is countSelected for a whole queue. The queue's own counters serve if no samples are needed, or if the
-// server gives no preview.
+// countPurge counts the messages that a purge would delete. If samples are to be shown, it requests a preview.
+// Otherwise, or if the server refuses or is too old to give one, it uses the queue's counters.
 func (c *bulkCommand) countPurge(ctx context.Context, b *bulkRequest) (count apitypes.Count, err error) {
 	if c.showsSamples() {
 		count, err = c.countSelected(ctx, b)

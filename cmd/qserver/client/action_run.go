@@ -135,8 +135,8 @@ func (b *bulkRequest) limitToPreview(selection string, previewed int64) {
 	}
 }
 
-// runWithoutConfirmation prints the preview and goes on. Nobody decides on this preview, so its failure must not fail a script. The
-// server then selects the messages itself, or refuses the action.
+// runWithoutConfirmation prints a preview and performs the action without asking. The preview is only informational, so
+// if it fails or becomes outdated, the action is requested without it.
 func (c *bulkCommand) runWithoutConfirmation(ctx context.Context, b *bulkRequest) error {
 	p, err := c.preview(ctx, b)
 	if err != nil {
@@ -153,7 +153,8 @@ func (c *bulkCommand) runWithoutConfirmation(ctx context.Context, b *bulkRequest
 	return err
 }
 
-// performWithoutPreview mentions previewErr only if the action has started, because a refusal usually has the same cause.
+// performWithoutPreview runs an action whose preview has failed with previewErr. It prints previewErr only if the
+// action starts. Otherwise the action's own error usually says the same.
 func (c *bulkCommand) performWithoutPreview(ctx context.Context, b *bulkRequest, previewErr error) error {
 	b.Selection = ""
 	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), b, cli.NewProgress(c.stderr))

@@ -44,6 +44,7 @@ func (w actionWatcher) watch(ctx context.Context, actionName string, action *api
 		if interrupted && canceling {
 			maxOutage = 0 // second interrupt: give up at the next failure
 		} else if interrupted {
+			// First interrupt: send DELETE instead of GET until one succeeds.
 			canceling = true
 			method = http.MethodDelete
 			maxOutage = cancelLimit

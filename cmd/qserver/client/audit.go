@@ -52,6 +52,8 @@ func (c *auditEntry) who() string {
 	if c.Who != "" {
 		return cli.Quoted(c.Who) + " at " + c.From
 	}
+
+	// Via is the User-Agent, such as "curl/8.5.0" or "qserver purge (ann@web1)".
 	claim, _, _ := strings.Cut(c.Via, " ")
 	if claim == "qserver" {
 		_, claim, _ = strings.Cut(strings.TrimSuffix(c.Via, ")"), "(")

@@ -293,6 +293,7 @@ func writeComparison(s cli.Screen, report *classReport) error {
 	return t.Write(s)
 }
 
+// writeBacklog prints the number of messages in a state, and a table of their job classes. b may be nil.
 func writeBacklog(s cli.Screen, b *apitypes.Backlog, state string) error {
 	if b == nil {
 		return nil

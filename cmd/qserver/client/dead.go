@@ -106,6 +106,7 @@ func writeDeadGroups(s cli.Screen, list errorList, query errorQuery) error {
 	return writeErrors(s, groups, query.class)
 }
 
+// writeErrors prints a table of messages grouped by error. class is the selected job class, or nil for all.
 func writeErrors(s cli.Screen, groups []apitypes.ErrorGroup, class *string) error {
 	t := cli.NewTable(">messages", "first", "last", ">one of them", "queue", "error") // > aligns right
 	for _, g := range groups {

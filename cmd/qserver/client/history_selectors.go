@@ -32,6 +32,7 @@ type attemptSelectors struct {
 	rangeText    string // " since TIME until TIME", or the part that was given; set by query
 }
 
+// registerFlags defines the flags that select attempts from the job log.
 func (s *attemptSelectors) registerFlags(flags *flag.FlagSet) {
 	s.job.registerJobFlags(flags)
 	s.job.registerIgnoreCaseFlag(flags)

@@ -45,7 +45,8 @@ func newBodyLimit(ctx context.Context, r *remote.Server, queue string) bodyLimit
 	})
 }
 
-// readBody reads all of standard input as one message.
+// readBody reads all of standard input as one message. fetchLimit asks the server for its size limit, so it is called
+// only if the input exceeds smallBody.
 func readBody(stdin *os.File, fetchLimit bodyLimit) ([]byte, error) {
 	body, err := io.ReadAll(io.LimitReader(stdin, smallBody+1))
 	if err != nil {

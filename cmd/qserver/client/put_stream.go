@@ -34,6 +34,8 @@ type streamReader struct {
 	firstBytes       string    // the first two bytes of the input
 }
 
+// Read waits for input and reads it. The first read after a flush schedules the next flush. Once a signal has canceled
+// ctx, Read counts the bytes so that awaitInput can limit them.
 func (r *streamReader) Read(p []byte) (int, error) {
 	if err := r.awaitInput(); err != nil {
 		return 0, err
@@ -62,21 +64,25 @@ func (r *streamReader) isUTF16() bool {
 	return r.firstBytes == "\xff\xfe" || r.firstBytes == "\xfe\xff"
 }
 
-// awaitInput returns nil once a read would not block. It calls flush if no input arrives by flushAt. After ctx is
-// canceled, it allows about pipeCapacity more bytes if they are available at once, and then returns the context's
-// cause.
+// awaitInput returns nil once a read would not block, or the context's cause once reading should stop.
 func (r *streamReader) awaitInput() error {
+	// If the input pauses until flushAt, send the lines that were read so far.
 	if r.ctx.Err() == nil && !isReadable(r.file, time.Until(r.flushAt)) {
 		if err := r.flush(); err != nil {
 			return err
 		}
 		r.flushAt = time.Time{} // the next Read schedules another flush
 	}
+
+	// Wait for input, in short steps so as to notice a cancellation.
 	for r.ctx.Err() == nil {
 		if isReadable(r.file, signalCheckInterval) {
 			return nil
 		}
 	}
+
+	// ctx is canceled. Drain what is already in the pipe, which would otherwise be lost, but at most about one
+	// pipe's worth, because the writer may never stop.
 	if r.bytesAfterCancel < pipeCapacity && isReadable(r.file, 0) {
 		return nil
 	}

@@ -155,6 +155,8 @@ func (b *bulkRequest) checkJobSelectors(ctx context.Context, r *remote.Server, q
 	if b.IDs != nil {
 		return cli.UsageError("-id cannot be combined with -class or -search: omit one of them")
 	}
+
+	// An older server ignores these filters, so try them on a harmless listing first.
 	probe := bulkRequest{State: "reserved"} // the cheapest state to search
 	probe.Filter.Class = b.Filter.Class
 	probe.Filter.Search = b.Filter.Search

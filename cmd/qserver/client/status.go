@@ -173,6 +173,8 @@ func (p peer) String() string {
 	return cli.Printable(text)
 }
 
+// writeReplication prints a line for the server's master and for each slave. If only part of response can be decoded,
+// it prints that part before it returns the error.
 func writeReplication(w io.Writer, response json.RawMessage) error {
 	if response == nil {
 		return nil

@@ -121,7 +121,8 @@ func isClearlyOffset(at time.Time, local *time.Location, hasDate bool) bool {
 	return offset == localOffset || (hasDate && -offset <= sinceMidnight)
 }
 
-// withNumericZone replaces a last word that names a zone as the dashboard does: GMT+9, or an abbreviation of now's zone.
+// withNumericZone replaces a time zone at the end of text with its offset: "14:00 GMT+9" becomes "14:00 +09". It knows
+// the two forms that the dashboard shows: a GMT offset, and an abbreviation of now's zone.
 func withNumericZone(text string, now time.Time) string {
 	start := strings.LastIndexByte(text, ' ') + 1
 	lead, word := text[:start], text[start:]
@@ -130,6 +131,7 @@ func withNumericZone(text string, now time.Time) string {
 		return fmt.Sprintf("%s%s%02s%s", lead, sign, hours, colonMinutes)
 	}
 
+	// Look through a whole year, to find the abbreviations of both standard and daylight saving time.
 	for months := range 12 {
 		if at := now.AddDate(0, -months, 0); at.Format("MST") == word {
 			return lead + at.Format("-07:00")

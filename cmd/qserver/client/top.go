@@ -239,6 +239,8 @@ func writeTop(s cli.Screen, address string, report *topReport) error {
 	if err != nil {
 		return err
 	}
+
+	// Workers that poll are invisible between polls. Add them to both the summary and the rows.
 	addPollingWorkers(&sum, queueRows)
 
 	writeTopLine(s, cli.Bold, topHeadline(address, &sum))

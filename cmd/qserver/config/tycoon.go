@@ -140,6 +140,8 @@ func (t *tycoon) note(format string, args ...any) {
 	t.config.Notes = append(t.config.Notes, fmt.Sprintf(format, args...))
 }
 
+// setSyncEvery parses -asi or -uasi, an interval between syncs in seconds. Both flags set t.syncEvery, so the shortest
+// interval wins, down to a millisecond. Zero means that the flag asks for no syncs.
 func (t *tycoon) setSyncEvery(s string) error {
 	var interval time.Duration
 	parseSeconds := decimal(&interval, time.Second)

@@ -279,9 +279,13 @@ func (r *simulation) createFailures(ctx context.Context) error {
 			if err := r.set(c, q.name, q.body); err != nil {
 				return err
 			}
+
+			// Take the job, waiting up to 5000 ms for it.
 			if _, err := c.Get(q.name + "/t=5000"); err != nil {
 				return err
 			}
+
+			// A set on a key such as mail/fail/bury fails the job that this connection holds.
 			if err := r.set(c, q.permanentFailureKey(), q.reason); err != nil {
 				return err
 			}

@@ -146,9 +146,13 @@ func loadFactor(at time.Time) float64 {
 func noise(at time.Time, name string) float64 {
 	const stepSeconds = 30 // the result is constant for this long
 	x := float64(at.Unix() / stepSeconds)
+
+	// Mix in the name. The constants are arbitrary.
 	for _, c := range name {
 		x = math.Mod(x*31.7+float64(c), 1e6)
 	}
+
+	// This is the sine hash known from shaders: the fractional part of a magnified sine looks random.
 	x = math.Sin(x) * 43758.5453
 	return x - math.Floor(x)
 }

@@ -155,14 +155,17 @@ func (l *leftovers) eachRecord(fn func(*offline.LogRecord) error) error {
 	}
 }
 
-// keepUpdate copies what a replay needs of rec, whose buffer the reader reuses.
+// keepUpdate remembers rec as the latest update of its message. It copies the data, because the reader reuses rec's
+// buffer.
 func (l *leftovers) keepUpdate(rec *offline.LogRecord) {
 	update := &leftover{lsn: rec.LSN, queue: rec.Name, op: rec.Op, body: bytes.Clone(rec.Body)}
 	if fields := rec.Op.More; fields != nil {
+		// The update has optional fields, which supersede any group limit that was set earlier.
 		delete(l.groupLimits, update.op.ID)
 		update.op.More = new(*fields)
 		update.op.More.Trace = bytes.Clone(fields.Trace)
 	} else if earlier := l.updates[update.op.ID]; earlier != nil {
+		// An update without optional fields keeps those of the previous update.
 		update.op.More = earlier.op.More
 	}
 	l.updates[update.op.ID] = update
@@ -175,8 +178,9 @@ func (l *leftovers) isRemoved(op *queue.Op) bool {
 	return l.removed[op.ID] || purged
 }
 
-// updatedOlderJobs examines the updates of messages that were enqueued before the file begins, which both servers have.
-// An update by job key is a producer's new job, so those are returned, in queue order. The others are only counted.
+// updatedOlderJobs finds the messages whose update is in the file saved by qserver rejoin, but whose enqueue is older.
+// The new master has only their old version. An update with a job key is new work from a producer, so those are
+// returned, in queue order. The others are only counted.
 func (l *leftovers) updatedOlderJobs() (jobs []*leftover, withoutKey int) {
 	for id, u := range l.updates {
 		enqueuedInFile := l.enqueueLSN[id] != 0
@@ -198,11 +202,9 @@ func (l *leftovers) updatedOlderJobs() (jobs []*leftover, withoutKey int) {
 }
 
 // each calls fn for the unfinished messages in a file saved by qserver rejoin, in enqueue order and with their latest
-// content. It begins at the log position fromLSN. A message that was enqueued before the replay's start
-// (l.replayStartLSN), but updated at or after it, counts as enqueued at that start.
+// content. It begins at the log position fromLSN.
 //
-// The results count what it skipped. expired is the number of messages whose TTL has passed. skippedUpdates is the
-// number of updates without a job key to messages that the new master also has.
+// It returns how many messages it skipped because their TTL has passed, and how many updates cannot be replayed.
 func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, skippedUpdates int, err error) {
 	skippedUpdates, err = l.eachOriginal(func(m leftover) error {
 		l.applyLaterChanges(&m)
@@ -219,12 +221,9 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, ski
 	return expired, skippedUpdates, err
 }
 
-// eachOriginal calls emit, in enqueue order, for each unfinished message in the log file that qserver rejoin saved
-// from a former master. Later changes to a message's body, due time and options are left for the caller to apply.
-//
-// The file may also update a message that was enqueued before the file begins. The new master has only the old version
-// of that message. If the update has a job key, a producer has submitted new work under that key, so the message is
-// emitted too. Otherwise the update is only counted, in skippedUpdates.
+// eachOriginal calls emit, in enqueue order, for each unfinished message in the log file that qserver rejoin saved from
+// a former master. The caller must apply later changes to the message with applyLaterChanges. skippedUpdates counts the
+// updates that cannot be replayed.
 func (l *leftovers) eachOriginal(emit func(leftover) error) (skippedUpdates int, err error) {
 	// Start with the jobs for which the file has an update but no enqueue. They have no LSN or body yet:
 	// applyLaterChanges supplies those.

@@ -37,6 +37,8 @@ func (r *Server) setURL(text string) error {
 	r.tls = u.Scheme == "https"
 	r.prefix = strings.TrimRight(u.EscapedPath(), "/")
 	r.addressParsed = true
+
+	// A URL with a path leads to a proxy, on the scheme's usual port. One without leads to qserver's own port.
 	defaultPort := "80"
 	switch {
 	case r.prefix == "":

@@ -61,6 +61,9 @@ func (o ownCertificate) verifyIssuer(presented []*x509.Certificate) error {
 	return fmt.Errorf("the server does not present the certificate in %s: reload it if you have replaced that file, or name its CA in admin-ca", o.file)
 }
 
+// verifyName accepts the server's certificate if it is the one in the local certificate file, covers one of that
+// certificate's names, or covers the host that was dialed. The file's names count because a local command dials an
+// address such as 127.0.0.1, which few certificates cover.
 func (o ownCertificate) verifyName(presented *x509.Certificate) error {
 	own := o.chain[0]
 	names := slices.Clone(own.DNSNames)
@@ -68,6 +71,7 @@ func (o ownCertificate) verifyName(presented *x509.Certificate) error {
 		names = append(names, ip.String())
 	}
 
+	// This also works for a name such as *.example.com, which matches the same wildcard in presented.
 	covers := func(name string) bool { return presented.VerifyHostname(name) == nil }
 	if presented.Equal(own) || slices.ContainsFunc(names, covers) {
 		return nil

@@ -112,7 +112,8 @@ func findEntry(list, name string) (words []string, lineNumber int) {
 // entryWord matches an option with a quoted path, or any other word. Quotes in a password are part of it.
 var entryWord = regexp.MustCompile(`(ca=|password-file=|token-file=)("(?:[^"\\]|\\.)*")|[^\s\v\x{85}\pZ]+`)
 
-// splitEntry returns the words of a line of the server list, and removes the quotes around paths.
+// splitEntry returns the words of a line of the server list, and removes the quotes around paths. For example, ca="my
+// ca.pem" is one word, with the option ca= and the path my ca.pem.
 func splitEntry(line string) (words []string) {
 	for _, match := range entryWord.FindAllStringSubmatch(line, -1) {
 		word, option, quotedPath := match[0], match[1], match[2] // the last two are empty for a plain word

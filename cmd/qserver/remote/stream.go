@@ -15,8 +15,8 @@ import (
 
 var errUnresponsive = fmt.Errorf("has not responded for %v", ChangeTimeout)
 
-// Open is Ask for responses that are long or not JSON: the caller reads and closes the body. kind is the request's
-// Content-Type. If ctx has no deadline, the request may take as long as the server responds to other requests.
+// Open sends a request to a server's HTTP port, and returns the response. The caller must close its body. If ctx has no
+// deadline, Open probes the server in the background, and cancels the request if a probe times out.
 func Open(ctx context.Context, client replication.Client, method, uri, contentType string, request []byte) (*http.Response, error) {
 	if _, ok := ctx.Deadline(); ok {
 		return openAtLeader(ctx, client, method, uri, contentType, request)
@@ -43,8 +43,8 @@ type stream struct {
 	body   io.ReadCloser
 }
 
-// cancelIfUnresponsive cancels the request if the server is frozen, which TCP keepalives cannot detect. Only a probe that times out
-// counts: other failures, such as those of DNS, say nothing about an open connection.
+// cancelIfUnresponsive cancels the request if the server is frozen, which TCP keepalives cannot detect. Only a probe
+// that times out counts: other failures, such as those of DNS, say nothing about an open connection.
 func (s *stream) cancelIfUnresponsive(client replication.Client) {
 	probeInterval, probeTimeout := getTimeout, ChangeTimeout
 	for {

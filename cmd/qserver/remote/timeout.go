@@ -25,8 +25,8 @@ type searchError string
 
 func (e searchError) Error() string { return string(e) }
 
-// explainIfSearchAborted replaces err with the real cause if the context from withDefaultTimeout has canceled a search. The
-// original error would suggest a wrong address.
+// explainIfSearchAborted replaces err with the real cause if the context from withDefaultTimeout has canceled a search.
+// The original error would suggest a wrong address.
 func explainIfSearchAborted(ctx context.Context, client replication.Client, err error) error {
 	if why, ok := errors.AsType[searchError](context.Cause(ctx)); ok && cli.ExitCode(err) == cli.ExitUnavailable {
 		return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w; check its log and qserver status", client.Address, why))
@@ -50,6 +50,8 @@ func withDefaultTimeout(ctx context.Context, client replication.Client, method, 
 
 	timeoutErr := searchError(fmt.Sprintf("has not finished its checkpoint and search in %v", searchTimeout))
 	ctx, cancel := context.WithTimeoutCause(ctx, searchTimeout, timeoutErr)
+
+	// Cancel early, with a different cause, if the server freezes. The goroutine also ends with ctx.
 	ctx, giveUp := context.WithCancelCause(ctx)
 	go func() {
 		defer giveUp(searchError("stopped responding during the search"))

@@ -181,8 +181,9 @@ func (s *Server) needsFreshData(err error) bool {
 }
 
 // rejoinEmpty moves this node's unusable data aside, provided that the cluster works without it. The node then joins as
-// a new member with an empty directory, and receives a snapshot. why is the error that made the data unusable. On
-// success, the result is errReopen. The store must already be closed.
+// a new member with an empty directory, and receives a snapshot. dataErr says why the data is unusable.
+//
+// The store must already be closed. On success, the result is errReopen, which tells the caller to open it again.
 func (s *Server) rejoinEmpty(ctx context.Context, dataErr error) error {
 	if err := s.closeCluster(); err != nil {
 		return errors.Join(dataErr, err)
@@ -208,7 +209,8 @@ func (s *Server) rejoinEmpty(ctx context.Context, dataErr error) error {
 	return errReopen
 }
 
-// cannotRejoinError explains why a node exits with its unusable data in place. awaitErr comes from cluster.AwaitOthers.
+// cannotRejoinError returns the error with which a node exits if its data is unusable (dataErr), and it has found no
+// leader (noLeaderErr) whose snapshot could replace that data.
 func cannotRejoinError(dataErr, noLeaderErr error) error {
 	if errors.Is(dataErr, storage.ErrDamaged) {
 		return fmt.Errorf("start the other nodes first, then this one again, so that it gets a snapshot from them (%w): %w", noLeaderErr, dataErr)

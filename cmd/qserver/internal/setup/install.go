@@ -103,8 +103,8 @@ func compareInstalled(b *bundle, m *machine) (found installedFiles, err error) {
 	return found, err
 }
 
-// checkConflict returns why the bundle must not be installed, or nil. changes are the bundle's settings that the
-// configuration lacks. Edits are a conflict only at the first installation.
+// checkConflict returns an error if the files on this machine conflict with the setup bundle that is to be installed.
+// missingSettings are the bundle's settings that the machine's configuration file lacks.
 func (f installedFiles) checkConflict(p plan, node string, missingSettings []string, m *machine) error {
 	if err := f.checkSameCluster(p, m); err != nil {
 		return err

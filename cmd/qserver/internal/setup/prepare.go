@@ -43,7 +43,8 @@ func prepare(ctx context.Context, d directory, change planChange, out reporter) 
 	return nil
 }
 
-// updateDirectory brings the setup directory from the previous plan to the next, and returns the bundle that it saved.
+// updateDirectory updates the setup directory for a new plan, which holds the user's choices, such as the hosts. It
+// saves and returns the new bundle: the plan together with the files that each node needs.
 func updateDirectory(ctx context.Context, d directory, previous, next plan, out reporter) (*bundle, error) {
 	if err := recreateCAIfRemoved(d, out); err != nil {
 		return nil, err
