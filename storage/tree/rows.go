@@ -89,7 +89,7 @@ func (x *Tx) registerLazyTables(stage int) error {
 }
 
 // Delete removes a row and returns its value, without verifying the checksum. The value is valid during the
-// transaction. For a table with DeferDeletes, Delete fails: call Discard instead.
+// transaction. For a table with DeferDeletes, call Discard instead: Delete fails once that table is packed.
 func (x *Tx) Delete(table int, key []byte) (old []byte, found bool, err error) {
 	storedKey, tableState, err := x.resolveKey(table, key) // storedKey is key with the table's prefix
 	if err != nil {
