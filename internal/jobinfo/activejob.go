@@ -33,7 +33,7 @@ func recognizeActiveJob(payload *node) *parsedJob {
 
 	arguments := payload.get("arguments")
 	job.truncated = arguments.missingOrTruncated()
-	job.private = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false
+	job.omitArgumentsFromLog = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false
 
 	// A mail job wraps a method call, as in ["UserMailer", "welcome", "deliver_now", {"args": [7]}]. Its class is then
 	// UserMailer#welcome, and the method's arguments are [7].

@@ -14,14 +14,14 @@ func recognizeCelery(payload *node) *parsedJob {
 	if task.class == "" || headers.get("argsrepr") == nil {
 		return nil
 	}
-	task.private = isRetry(headers)
+	task.omitArgumentsFromLog = isRetry(headers)
 	if shadow := headers.get("shadow").strIfComplete(); shadow != "" {
 		task.class = shadow
 		task.arguments = []field{{"(task)", headers.get("task")}}
 	}
 
 	body := &celeryBody{payload: payload}
-	task.searchOnlyArguments = func() []field { return task.celerySearchOnlyArguments(body) }
+	task.undisplayedArguments = func() []field { return task.undisplayedCeleryArguments(body) }
 	task.addCeleryArguments(headers, body)
 	return task
 }
@@ -31,15 +31,15 @@ func recognizeCelery(payload *node) *parsedJob {
 // preferred, because the producer may have masked secrets in them.
 func (c *parsedJob) addCeleryArguments(headers *node, body *celeryBody) {
 	for i, part := range celeryParts {
-		repr := headers.get(part.repr)
+		repr := headers.get(part.headerName)
 		var bodyValue *node
-		if hasCeleryEllipsis(repr) && body.mayReplaceHeader(part.repr) {
+		if hasCeleryEllipsis(repr) && body.mayReplaceHeader(part.headerName) {
 			bodyValue = markPythonSyntax(body.value().at(i))
 		}
 
 		// The body's value replaces a shortened header only if the two agree otherwise, because any other difference
 		// may be a mask.
-		if !bodyValue.missingOrTruncated() && isShortened(repr.text, bodyValue) {
+		if !bodyValue.missingOrTruncated() && isAbbreviationOf(repr.text, bodyValue) {
 			c.arguments = append(c.arguments, field{part.name, bodyValue})
 			c.replacedHeaders = append(c.replacedHeaders, repr.text)
 		} else {
@@ -64,35 +64,35 @@ func (c *parsedJob) addCeleryHeader(name string, repr, bodyValue *node) {
 	}
 	isEmpty := slices.Contains([]string{"", "()", "[]", "{}"}, repr.str())
 	if !isEmpty {
-		header := &node{text: repr.text, truncated: repr.truncated, omitted: bodyValue}
+		header := &node{text: repr.text, truncated: repr.truncated, searchOnly: bodyValue}
 		c.arguments = append(c.arguments, field{name, header})
 	}
 }
 
 // celeryParts pairs the positional and keyword arguments with their headers, in the order in which the body has them.
-var celeryParts = []struct{ name, repr string }{{"args", "argsrepr"}, {"kwargs", "kwargsrepr"}}
+var celeryParts = []struct{ name, headerName string }{{"args", "argsrepr"}, {"kwargs", "kwargsrepr"}}
 
 // isMasked reports whether the producer has passed its own representation. Celery copies such options to a message's properties.
 func isMasked(options *node, repr string) bool { return options.get(repr).is(kindString) }
 
-// celerySearchOnlyArguments returns the arguments of later tasks and, from a binary body, the task's own unless they are masked.
+// undisplayedCeleryArguments returns the arguments of later tasks and, from a binary body, the task's own unless they are masked.
 // It sets c.hasUnreadValues if any are missing.
-func (c *parsedJob) celerySearchOnlyArguments(body *celeryBody) (arguments []field) {
+func (c *parsedJob) undisplayedCeleryArguments(body *celeryBody) (arguments []field) {
 	root := body.value()
 	c.hasUnreadValues = c.hasUnreadValues || !root.is(kindList) || root.truncated
 	for i, part := range celeryParts {
-		if isMasked(body.payload.get("properties"), part.repr) {
+		if isMasked(body.payload.get("properties"), part.headerName) {
 			c.hasUnreadValues = true
 		} else if body.binaryParser() != nil && root.at(i) != nil {
 			arguments = append(arguments, field{part.name, markPythonSyntax(root.at(i))})
-		} else if hidesValues(body.payload.get("headers", part.repr).str(), root.at(i)) {
+		} else if hidesValues(body.payload.get("headers", part.headerName).str(), root.at(i)) {
 			c.hasUnreadValues = true
 		}
 	}
 
 	var chain celeryChain
 	chain.add(root.at(2))
-	c.hasUnreadValues = c.hasUnreadValues || chain.unread
+	c.hasUnreadValues = c.hasUnreadValues || chain.incomplete
 	return append(arguments, chain.arguments...)
 }
 
@@ -109,10 +109,10 @@ func recognizeCeleryProtocol1(payload *node) *parsedJob {
 		truncated: task.truncated,
 	}
 	c.hasUnreadValues = task.truncated
-	c.private = isRetry(task)
+	c.omitArgumentsFromLog = isRetry(task)
 	for _, part := range celeryParts {
 		c.arguments = append(c.arguments, task.get(part.name).members()...)
-		c.private = c.private || isMasked(payload.get("properties"), part.repr)
+		c.omitArgumentsFromLog = c.omitArgumentsFromLog || isMasked(payload.get("properties"), part.headerName)
 	}
 	return c
 }

@@ -57,9 +57,9 @@ func celeryBytes(payload *node) string {
 
 // celeryChain collects the arguments of signatures: the rest of a chain, callbacks, and the body of a chord.
 type celeryChain struct {
-	arguments []field
-	values    int  // in the signatures so far
-	unread    bool // some arguments are masked, malformed or beyond maxValues
+	arguments  []field
+	valueCount int  // in the signatures so far
+	incomplete bool // some arguments are masked, malformed or beyond maxValues
 }
 
 // add collects the signatures in n, which may be nil.
@@ -67,15 +67,15 @@ func (c *celeryChain) add(n *node) {
 	if n == nil {
 		return
 	}
-	c.unread = c.unread || n.truncated
+	c.incomplete = c.incomplete || n.truncated
 
 	if n.get("task") != nil && !n.get("subtask_type").is(kindString) {
 		c.addTask(n)
 		return
 	}
 	for f := range n.allFields {
-		if c.values > maxValues {
-			c.unread = true
+		if c.valueCount > maxValues {
+			c.incomplete = true
 			return
 		}
 		c.add(f.value)
@@ -83,10 +83,10 @@ func (c *celeryChain) add(n *node) {
 }
 
 func (c *celeryChain) addTask(task *node) {
-	c.values += countValues(task)
+	c.valueCount += countValues(task)
 	for _, part := range celeryParts {
-		if isMasked(task.get("options"), part.repr) {
-			c.unread = true
+		if isMasked(task.get("options"), part.headerName) {
+			c.incomplete = true
 		} else if value := task.get(part.name); value != nil {
 			c.arguments = append(c.arguments, field{value: markPythonSyntax(value)})
 		}

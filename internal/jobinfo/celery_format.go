@@ -37,7 +37,7 @@ func pythonValue(n *node) *node {
 	case class == "uuid" && len(hex) == 32:
 		dashed := strings.Join([]string{hex[:8], hex[8:12], hex[12:16], hex[16:20], hex[20:]}, "-")
 		uuid := &node{kind: kindString, text: dashed}
-		return &node{kind: kindInstance, text: "UUID", fields: []field{{value: uuid}}, omitted: &node{text: hex}}
+		return &node{kind: kindInstance, text: "UUID", fields: []field{{value: uuid}}, searchOnly: &node{text: hex}}
 	}
 	return n
 }
@@ -45,11 +45,11 @@ func pythonValue(n *node) *node {
 // findInCeleryHeaders searches the headers that a listing has replaced with the body's values. Only they have Python's syntax for
 // tuples, dates and numeric keys. A text without such syntax is not looked for, or 5 would match every date in May.
 func (s Search) findInCeleryHeaders(c *parsedJob) occurrence {
-	if len(c.replacedHeaders) == 0 || !strings.ContainsAny(s.text, "():") {
+	if len(c.replacedHeaders) == 0 || !strings.ContainsAny(s.query, "():") {
 		return occurrence{}
 	}
 
-	headers := cutWord.ReplaceAllString(strings.Join(c.replacedHeaders, "\n"), "...")
+	headers := truncatedWordPattern.ReplaceAllString(strings.Join(c.replacedHeaders, "\n"), "...")
 	if s.queryLooksEncoded {
 		l := lineWriter{limit: maxOutput}
 		l.writeUnquoted(headers)
@@ -58,8 +58,8 @@ func (s Search) findInCeleryHeaders(c *parsedJob) occurrence {
 	return s.findInDecoded(headers)
 }
 
-// cutWord matches a value that Celery may have cut short, such as 12... for 1234.
-var cutWord = regexp.MustCompile(`[^\s'(\[{]+\.\.\.`)
+// truncatedWordPattern matches a value that Celery may have cut short, such as 12... for 1234.
+var truncatedWordPattern = regexp.MustCompile(`[^\s'(\[{]+\.\.\.`)
 
 // neutralSyntax matches what the listings of other frameworks write differently from Python. Release 1.5 listed the values of a
 // Celery body that way too, so scripts may search for id: 7 rather than 'id': 7.

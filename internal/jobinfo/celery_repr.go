@@ -8,17 +8,17 @@ import (
 
 // Celery's saferepr shortens a representation at these limits.
 const (
-	reprLength = 1024 // characters
-	reprLevels = 3
+	maxReprLength = 1024 // characters
+	maxReprDepth  = 3
 )
 
-// isShortened reports whether repr is what Celery writes for a value that exceeds its limits. Any other difference between the two
+// isAbbreviationOf reports whether repr is what Celery writes for a value that exceeds its limits. Any other difference between the two
 // may be a mask: one that a signal handler sets leaves no other trace in the message.
-func isShortened(repr string, value *node) bool {
+func isAbbreviationOf(repr string, value *node) bool {
 	m := reprMatcher{repr: repr}
 	count := 0
 	for i := range repr {
-		if count == reprLength {
+		if count == maxReprLength {
 			m = reprMatcher{repr: repr[:i], long: true}
 			break
 		}
@@ -43,7 +43,7 @@ func hidesValues(repr string, arguments *node) bool {
 type reprMatcher struct {
 	repr      string
 	offset    int
-	long      bool // repr is only the first reprLength characters
+	long      bool // repr is only the first maxReprLength characters
 	shortened bool // a long string or a deep container was left out
 }
 
@@ -77,9 +77,9 @@ func (m *reprMatcher) matchValue(n *node, level int) bool {
 }
 
 // matchElements reports whether the Python text in m continues with the elements of the list or object n, such as
-// `1, 2` or `'a': 1`, and consumes them. level is n's nesting depth. At reprLevels, Celery writes "..." in their place.
+// `1, 2` or `'a': 1`, and consumes them. level is n's nesting depth. At maxReprDepth, Celery writes "..." in their place.
 func (m *reprMatcher) matchElements(n *node, level int) bool {
-	if level == reprLevels {
+	if level == maxReprDepth {
 		m.shortened = true
 		return m.consume("...")
 	}
@@ -106,11 +106,11 @@ func (m *reprMatcher) matchKey(name string) bool {
 
 // matchString consumes a string. Celery cuts a long one at the last space before the limit, which can be near its start.
 func (m *reprMatcher) matchString(text string) bool {
-	isLong := m.offset+len(text) >= reprLength
+	isLong := m.offset+len(text) >= maxReprLength
 	if !m.consume("'") {
 		return false
 	}
-	escaped := strings.ReplaceAll(shorten(text, utf8.UTFMax*reprLength), "'", `\'`)
+	escaped := strings.ReplaceAll(shorten(text, utf8.UTFMax*maxReprLength), "'", `\'`)
 	if m.consume(escaped) {
 		return m.consume("'")
 	}

@@ -12,7 +12,7 @@ func TestTextFromCeleryListingFindsEveryTask(t *testing.T) {
 		pickled = ")}(\x8c\x09client_idM\xd2\x04\x8c\x04name\x8c\x06O'Neil\x8c\x04paid\x88\x8c\x04noteNu}\x87."
 		packed  = "\x93\x90\x84\xa9client_id\xcd\x04\xd2\xa4name\xa6O'Neil\xa4paid\xc3\xa4note\xc0\x80"
 	)
-	long := `"html": "Hi ` + strings.Repeat("x", reprLength) + `"`
+	long := `"html": "Hi ` + strings.Repeat("x", maxReprLength) + `"`
 	task := func(repr, kwargs string) string { return celeryMessage(jsonType, "()", repr, "[[], "+kwargs+", {}]") }
 
 	for name, tt := range map[string]struct {
@@ -21,7 +21,7 @@ func TestTextFromCeleryListingFindsEveryTask(t *testing.T) {
 	}{
 		"short":          {task("{"+repr+"}", "{"+encoded+"}"), true},
 		"before the cut": {task("{"+repr+", 'html': 'Hi...'}", "{"+encoded+", "+long+"}"), true},
-		"after the cut":  {task("{'html': 'Hi "+strings.Repeat("x", reprLength-14)+"...', ...}", "{"+long+", "+encoded+"}"), false},
+		"after the cut":  {task("{'html': 'Hi "+strings.Repeat("x", maxReprLength-14)+"...', ...}", "{"+long+", "+encoded+"}"), false},
 		"deep":           {task("{'a': [[{...}]]}", `{"a": [[{`+encoded+`}]]}`), true},
 		"chained":        {shortenedTask(jsonType, `[[], {}, {"chain": [{"task": "t", "kwargs": {`+encoded+`}}]}]`), false},
 		"pickle":         {shortenedTask(pickleType, pickled), false},

@@ -89,26 +89,26 @@ func (d *decoder) decodeAmbiguousBackslash(text string) (rest string) {
 
 // textSyntax is what decodeText has learned from the quotes and brackets so far.
 type textSyntax struct {
-	jsonDepth          int  // open JSON lists and objects
-	escaped            bool // double-quoted strings have escapes even outside of JSON
-	backslashMayEscape bool // a quote has occurred outside of JSON
+	jsonDepth               int  // open JSON lists and objects
+	doubleQuotesHaveEscapes bool // double-quoted strings have escapes even outside of JSON
+	backslashMayEscape      bool // a quote has occurred outside of JSON
 }
 
 // newTextSyntax returns the state at the start of a text. In an escaped text, any backslash may start an escape, even
 // before the first quote.
 func newTextSyntax(escaped bool) textSyntax {
-	return textSyntax{escaped: escaped, backslashMayEscape: escaped}
+	return textSyntax{doubleQuotesHaveEscapes: escaped, backslashMayEscape: escaped}
 }
 
 // stringsHaveEscapes reports whether a double-quoted string that starts here has backslash escapes.
-func (s *textSyntax) stringsHaveEscapes() bool { return s.escaped || s.jsonDepth > 0 }
+func (s *textSyntax) stringsHaveEscapes() bool { return s.doubleQuotesHaveEscapes || s.jsonDepth > 0 }
 
 // noteQuoteOrBracket records the quote or bracket with which text starts, if any.
 func (s *textSyntax) noteQuoteOrBracket(text string) {
 	switch text[0] {
 	case '"', '\'':
 		s.backslashMayEscape = true
-		s.escaped = false // Celery's strings are in single quotes, and their backslashes are not escaped
+		s.doubleQuotesHaveEscapes = false // Celery's strings are in single quotes, and their backslashes are not escaped
 	case '[', '{':
 		if s.jsonDepth > 0 || startsJSON(text) {
 			s.jsonDepth++

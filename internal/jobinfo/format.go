@@ -83,11 +83,11 @@ type lineWriter struct {
 	shortened bool // detail has left something out
 
 	// For a search:
-	neverPython bool    // Celery's values are written like those of other frameworks
-	wrotePython bool    // neverPython would have made a difference
-	decoded     bool    // texts are written without escapes, and without any encoding of their own
-	repeatLimit int     // if not 0, a shared value is not written again after this many bytes
-	omitted     []field // what the abbreviations have left out
+	neverPython           bool    // Celery's values are written like those of other frameworks
+	wrotePython           bool    // neverPython would have made a difference
+	decoded               bool    // texts are written without escapes, and without any encoding of their own
+	skipRepeatsAfterBytes int     // if not 0, a shared value is not written again after this many bytes
+	omitted               []field // what the abbreviations have left out
 }
 
 // writeValue appends a parsed value to the line, as in "text", [1, 2], User(7) or Point {x: 1}. The line is either for
@@ -105,23 +105,23 @@ func (l *lineWriter) writeValue(n *node) {
 	}
 
 	// Serialized PHP can refer to one value many times. A search needs it only once, so a long line skips the repeats.
-	forSearch := l.repeatLimit > 0
+	forSearch := l.skipRepeatsAfterBytes > 0
 	if forSearch {
-		if n.written && l.Len() > l.repeatLimit {
+		if n.visited && l.Len() > l.skipRepeatsAfterBytes {
 			return
 		}
-		l.markWritten(n)
+		l.markVisited(n)
 	}
 
 	l.writeByKind(n)
 }
 
-// markWritten records that a search covers n. The first time, it also collects what n's short form leaves out.
-func (l *lineWriter) markWritten(n *node) {
-	if !n.written && n.omitted != nil {
-		l.omitted = append(l.omitted, field{value: n.omitted})
+// markVisited records that a search covers n. The first time, it also collects what n's short form leaves out.
+func (l *lineWriter) markVisited(n *node) {
+	if !n.visited && n.searchOnly != nil {
+		l.omitted = append(l.omitted, field{value: n.searchOnly})
 	}
-	n.written = true
+	n.visited = true
 }
 
 // writeByKind writes n with the class, quotes or brackets that its kind calls for.
@@ -174,11 +174,11 @@ func (l *lineWriter) maskedText(n *node) string {
 	if l.masker == nil {
 		return n.text
 	}
-	limit := l.detail.text
+	limit := l.detail.maxTextLen
 	if len(n.text) > limit {
 		l.shortened = true
 		if n.kind == kindString { // a literal can hold all of a Celery task's arguments
-			limit = shortText
+			limit = shortTextLen
 		}
 	}
 	return l.masker.Text(shorten(n.text, limit))
@@ -217,7 +217,7 @@ func (l *lineWriter) writeFields(n *node) {
 		}
 
 		count++
-		tooLongForJobLog := l.masker != nil && l.depth > 0 && count > l.detail.elements
+		tooLongForJobLog := l.masker != nil && l.depth > 0 && count > l.detail.maxElements
 		if tooLongForJobLog {
 			l.shortened = true
 			l.writeUnquoted(ellipsis)

@@ -51,7 +51,7 @@ func recognizeLaravel(payload *node) *parsedJob {
 
 		// A job can carry a chain of jobs to run after it. Their arguments are searchable but not displayed, so they
 		// are parsed only when a search asks for them.
-		result.searchOnlyArguments = func() []field { return result.chainedJobArguments(parser, job) }
+		result.undisplayedArguments = func() []field { return result.chainedJobArguments(parser, job) }
 	}
 	return result
 }

@@ -18,11 +18,11 @@ var (
 // Masker replaces the values whose names contain a secret's name, ignoring case and punctuation. A nil Masker knows the
 // built-in names. It is safe for concurrent use.
 type Masker struct {
-	names        [256][]string // folded, by their first byte
-	endings      []ending
-	trigrams     [trigrams]bool // the last trigram of each name
-	bypassFilter bool           // a name has no such trigram
-	extra        *Masker        // knows only the names that are not built in; nil if there are none
+	namesByFirstByte [256][]string // folded, by their first byte
+	endings          []ending
+	isFinalTrigram   [trigramCount]bool // the last trigram of each name
+	bypassFilter     bool               // a name has no such trigram
+	extra            *Masker            // knows only the names that are not built in; nil if there are none
 }
 
 // NewMasker returns a Masker for the built-in names and the extra ones. It ignores a name without a letter or digit.
@@ -38,7 +38,7 @@ func maskerOf(names []string) *Masker {
 	m := new(Masker)
 	for _, name := range names {
 		if folded := appendFolded(nil, name); len(folded) > 0 {
-			m.names[folded[0]] = append(m.names[folded[0]], string(folded))
+			m.namesByFirstByte[folded[0]] = append(m.namesByFirstByte[folded[0]], string(folded))
 			m.addEnding(string(folded))
 		}
 	}
@@ -48,12 +48,12 @@ func maskerOf(names []string) *Masker {
 // tail is a hash of the last ASCII letters and digits of a text. Each contributes its five low bits, which ignores case.
 type tail uint64
 
-const trigrams = 1 << 15 // the number of tails of three characters
+const trigramCount = 1 << 15 // the number of tails of three characters
 
-func (t tail) add(c byte) tail { return t<<5 | tail(c&31) }
+func (t tail) shiftIn(c byte) tail { return t<<5 | tail(c&31) }
 
 // ending is the tail of a name, and the bits that it occupies.
-type ending struct{ tail, bits tail }
+type ending struct{ tail, mask tail }
 
 var alphanumericBytes = newByteSet(alphanumerics)
 
@@ -61,11 +61,11 @@ var alphanumericBytes = newByteSet(alphanumerics)
 func (m *Masker) addEnding(name string) {
 	var e ending
 	for _, c := range []byte(name) {
-		e.tail = e.tail.add(c)
-		e.bits = e.bits.add(0xff)
+		e.tail = e.tail.shiftIn(c)
+		e.mask = e.mask.shiftIn(0xff)
 	}
 	m.endings = append(m.endings, e)
-	m.trigrams[e.tail%trigrams] = true
+	m.isFinalTrigram[e.tail%trigramCount] = true
 	m.bypassFilter = m.bypassFilter || len(name) < 3 || alphanumericBytes.prefixLen(name) < len(name)
 }
 
@@ -75,8 +75,8 @@ func (m *Masker) mayNameSecret(text string) bool {
 	var t tail
 	for i := range len(text) {
 		if c := text[i]; alphanumericBytes[c] {
-			t = t.add(c)
-			if m.trigrams[t%trigrams] && slices.ContainsFunc(m.endings, func(e ending) bool { return t&e.bits == e.tail }) {
+			t = t.shiftIn(c)
+			if m.isFinalTrigram[t%trigramCount] && slices.ContainsFunc(m.endings, func(e ending) bool { return t&e.mask == e.tail }) {
 				return true
 			}
 		}
@@ -104,7 +104,7 @@ func (m *Masker) isSecret(name string) bool {
 	}
 	folded := appendFolded(make([]byte, 0, 64), name)
 	for i, c := range folded {
-		for _, secret := range m.names[c] {
+		for _, secret := range m.namesByFirstByte[c] {
 			if end := i + len(secret); end <= len(folded) && string(folded[i:end]) == secret {
 				return true
 			}
@@ -132,7 +132,7 @@ func (m *Masker) replacement(secret field) *node {
 	}
 	if !secret.value.secret && !m.isExtra(secret.name) {
 		for _, f := range secret.value.fields[:min(len(secret.value.fields), maxRecordFields)] {
-			if f.name != "email" && isAddress(f.value) && m.namesAddress(f.name) {
+			if f.name != "email" && isAddress(f.value) && m.isAddressFieldName(f.name) {
 				kept = append(kept, f)
 			}
 		}

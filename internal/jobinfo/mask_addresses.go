@@ -18,17 +18,17 @@ var (
 // isExtra reports whether name contains one of the names that the operator has added. Those hide addresses too.
 func (m *Masker) isExtra(name string) bool { return m.extra != nil && m.extra.isSecret(name) }
 
-// namesAddress reports whether an address may stay visible under this name.
-func (m *Masker) namesAddress(name string) bool {
+// isAddressFieldName reports whether an address may stay visible under this name.
+func (m *Masker) isAddressFieldName(name string) bool {
 	return len(name) <= maxTextName && addressName.MatchString(name) && !m.isExtra(name)
 }
 
 // keepsAddress reports whether f is an address that stays visible, or a list of them.
 func (m *Masker) keepsAddress(f field) bool {
 	if !f.value.is(kindList) {
-		return isAddress(f.value) && m.namesAddress(f.name)
+		return isAddress(f.value) && m.isAddressFieldName(f.name)
 	}
-	if f.value.isShared() || !m.namesAddress(f.name) {
+	if f.value.isShared() || !m.isAddressFieldName(f.name) {
 		return false
 	}
 
@@ -43,9 +43,9 @@ func (m *Masker) keepsAddress(f field) bool {
 // isPlainAddress is keepsAddress for a value in text. before ends with its name.
 func (m *Masker) isPlainAddress(before, value string) bool {
 	_, name, _ := cutName(before)
-	return m.namesAddress(name) && addressInText.MatchString(value)
+	return m.isAddressFieldName(name) && addressInText.MatchString(value)
 }
 
 func isAddress(n *node) bool {
-	return len(n.strIfComplete()) <= shortText && address.MatchString(n.strIfComplete())
+	return len(n.strIfComplete()) <= shortTextLen && address.MatchString(n.strIfComplete())
 }

@@ -18,7 +18,7 @@ const (
 type node struct {
 	text         string
 	fields       []field
-	omitted      *node // what an abbreviation leaves out, but a search covers
+	searchOnly   *node // what an abbreviation leaves out, but a search covers
 	valueLimit   int32 // of values in each unparsed element
 	kind         kind
 	depth        uint8 // of unparsed elements; in a pickle, the levels below this value
@@ -27,7 +27,7 @@ type node struct {
 	secret       bool  // the application hides it, whatever its name
 	shared       bool  // a PHP reference points to it
 	beingWritten bool  // a line is writing it
-	written      bool  // a line has written it
+	visited      bool  // a line has written it
 }
 
 // field is a member of an object or, without a name, an element of a list.

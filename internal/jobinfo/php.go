@@ -87,7 +87,7 @@ func (p *phpParser) readTagged(tag string, depth int) *node {
 		p.readMembers(n, depth)
 		abbreviate(n) // reduces models, dates and the like to what identifies them
 	default:
-		n.text, n.omitted = p.readLiteral(tag)
+		n.text, n.searchOnly = p.readLiteral(tag)
 		if p.failed {
 			return nil
 		}
@@ -254,7 +254,7 @@ func abbreviateModel(n *node) {
 
 	keyName := n.get("primaryKey").str()
 	if key := attributes.get(keyName); key != nil {
-		n.omitted = attributes
+		n.searchOnly = attributes
 		n.fields = []field{{value: key}}
 	} else {
 		markHiddenAttributes(n, attributes)

@@ -115,7 +115,7 @@ func (p *pickleParser) memoized(index uint64) *node {
 	}
 
 	n := p.memo[index]
-	if len(n.text) <= shortText { // a search skips a repeated node, and would miss it after another key
+	if len(n.text) <= shortTextLen { // a search skips a repeated node, and would miss it after another key
 		return &node{kind: kindString, text: n.text}
 	}
 	return n

@@ -31,7 +31,7 @@ func Arguments(job *apitypes.Job) string {
 // It matches values, not their encoding: 18 does not occur in s:18:"…", nor nlee in "\nlee". Listings display such encodings,
 // however, so a text that has some itself, such as i:18; or \nlee, is also compared with what they display.
 type Search struct {
-	text              string
+	query             string
 	pattern           string // text, normalized
 	borders           []int  // for each length of a prefix of pattern, the longest shorter prefix that is also its suffix
 	mayEndInsideWord  bool   // it was copied from a shortened display, so it may end inside a word
@@ -50,7 +50,7 @@ func NewSearch(text string) Search {
 	text, open := strings.CutSuffix(strings.TrimSpace(text), ellipsis)
 	text = strings.TrimPrefix(text, ellipsis)
 
-	s := Search{text: text, mayEndInsideWord: open, hasMailAddress: strings.Contains(text, "@")}
+	s := Search{query: text, mayEndInsideWord: open, hasMailAddress: strings.Contains(text, "@")}
 	s.hasUnprintable = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
 	s.queryLooksEncoded = s.hasUnprintable || encodingSyntax.MatchString(text)
 	s.hasNeutralSyntax = neutralSyntax.MatchString(text)
@@ -65,7 +65,7 @@ func (s Search) IgnoringCase() Search {
 
 // compile returns s with its normalized pattern and the Knuth-Morris-Pratt table for it.
 func (s Search) compile() Search {
-	s.pattern = s.normalize(s.text)
+	s.pattern = s.normalize(s.query)
 	if s.hasUnprintable {
 		s.pattern = strings.Map(PreviewRune, s.pattern)
 	}
@@ -175,7 +175,7 @@ func (s Search) mayOccurIn(text string) bool {
 // hasEscapedWordByte reports whether text spells one of wordBytes, in either case, as \uXXXX.
 func hasEscapedWordByte(text string) bool {
 	for part := range strings.SplitSeq(text, `\`) {
-		r, _ := codeUnit(part)
+		r, _ := parseCodeUnit(part)
 		if lower := unicode.ToLower(r); lower < utf8.RuneSelf && wordBytes[lower] {
 			return true
 		}
@@ -189,8 +189,8 @@ func (s Search) findInDecoded(line string) occurrence { return s.find(unescape(l
 // findInDisplayedText searches text with its encoding, as a listing displays it.
 func (s Search) findInDisplayedText(line string) occurrence {
 	if s.mayEndInsideWord { // the text may end inside an escape
-		if i := strings.Index(line, s.text); i >= 0 && isDisplayedBoundary(line, i, s.hasMailAddress) {
-			return occurrence{line, i, i + len(s.text)}
+		if i := strings.Index(line, s.query); i >= 0 && isDisplayedBoundary(line, i, s.hasMailAddress) {
+			return occurrence{line, i, i + len(s.query)}
 		}
 	}
 	return s.find(unescape(line), isDisplayedBoundary)
@@ -213,12 +213,12 @@ func (s Search) find(line string, boundary boundaryFunc) occurrence {
 	if compared == line {
 		return occurrence{line, start, start + len(s.pattern)}
 	}
-	start = prefixLike(line, compared[:start])
-	return occurrence{line, start, start + prefixLike(line[start:], s.pattern)}
+	start = originalByteLen(line, compared[:start])
+	return occurrence{line, start, start + originalByteLen(line[start:], s.pattern)}
 }
 
-// prefixLike returns the length of the prefix of text that has as many characters as other.
-func prefixLike(text, other string) (length int) {
+// originalByteLen returns the length of the prefix of text that has as many characters as other.
+func originalByteLen(text, other string) (length int) {
 	for range other {
 		_, size := utf8.DecodeRuneInString(text[length:])
 		length += size

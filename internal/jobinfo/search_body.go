@@ -79,7 +79,7 @@ func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence 
 	}
 
 	// Listings shorten long arguments with an ellipsis. If the search text has one, try that short form.
-	if strings.Contains(s.text, ellipsis) {
+	if strings.Contains(s.query, ellipsis) {
 		job := parsed.format()
 		return s.findInDisplayedText(job.Class + " " + Arguments(job))
 	}
@@ -97,14 +97,14 @@ func (c *parsedJob) undecodedText(size int) string { return c.fullText(size, &li
 // from which the text's limit follows. It sets c.hasUnreadValues if any values are missing.
 func (c *parsedJob) fullText(size int, l *lineWriter) string {
 	l.limit = maxFullText(size)
-	l.repeatLimit = 2 * maxOutput
+	l.skipRepeatsAfterBytes = 2 * maxOutput
 	l.Grow(min(size/2, maxOutput))
 	l.writeUnquoted(shorten(c.class, maxName))
 	l.writePunctuation(" ")
 	l.writeArguments(c.arguments)
 
-	if c.searchOnlyArguments != nil {
-		l.omitted = append(l.omitted, c.searchOnlyArguments()...)
+	if c.undisplayedArguments != nil {
+		l.omitted = append(l.omitted, c.undisplayedArguments()...)
 	}
 	l.writeOmittedLines()
 
@@ -129,7 +129,7 @@ func (s Search) findInPlainBody(body []byte, flags uint32) (found occurrence, un
 	binary := isBinary(text, flags)
 	switch {
 	case s.isPreviewOf(text):
-		return wholeLineOccurrence(s.text), false
+		return wholeLineOccurrence(s.query), false
 	case MayBeFramework(body):
 		return occurrence{}, true
 	case binary && isCompressed(text, flags) && !s.hasUnprintable: // what is legible in it are fragments of words
@@ -161,18 +161,18 @@ func PreviewRune(r rune) rune {
 
 // isPreviewOf reports whether the text is all that a listing displays of a plain body. That can end inside a word or an escape.
 func (s Search) isPreviewOf(body string) bool {
-	if len(s.text) < minPreview {
+	if len(s.query) < minPreview {
 		return false
 	}
 
 	indent := len(body) - len(strings.TrimLeft(body, " "))
 	rest := body[indent:]
-	for _, typed := range s.text {
+	for _, typed := range s.query {
 		r, size := utf8.DecodeRuneInString(rest)
 		if size == 0 || PreviewRune(r) != typed {
 			return false
 		}
 		rest = rest[size:]
 	}
-	return s.mayEndInsideWord || rest == "" || indent+utf8.RuneCountInString(s.text) == previewLength
+	return s.mayEndInsideWord || rest == "" || indent+utf8.RuneCountInString(s.query) == previewLength
 }

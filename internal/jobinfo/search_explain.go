@@ -19,7 +19,7 @@ func (s Search) Explain(body []byte, flags uint32) Result {
 	}
 
 	e := explainer{search: s, excerpt: found.excerpt()} // a phrase that spans several values has no field
-	e.findInBody(body)
+	e.locateField(body)
 	names := slices.DeleteFunc(e.path, func(name string) bool { return name == "" })
 	return Result{Matched: true, Field: printableName(strings.Join(names, ".")), Excerpt: e.excerpt}
 }
@@ -31,9 +31,9 @@ type explainer struct {
 	excerpt string
 }
 
-// findInBody finds out where in a message's body the search text occurs. It reports whether a single name or value
+// locateField finds out where in a message's body the search text occurs. It reports whether a single name or value
 // matches, and records the names of the fields that lead to it in e.path.
-func (e *explainer) findInBody(body []byte) bool {
+func (e *explainer) locateField(body []byte) bool {
 	job := parse(body)
 	if job == nil { // not a known framework's job, but it may still have fields
 		text := string(body)
@@ -54,10 +54,10 @@ func (e *explainer) findInBody(body []byte) bool {
 	if e.findInValue(&node{fields: job.arguments}) {
 		return true
 	}
-	if job.searchOnlyArguments == nil {
+	if job.undisplayedArguments == nil {
 		return false
 	}
-	return e.findInValue(&node{fields: job.searchOnlyArguments()})
+	return e.findInValue(&node{fields: job.undisplayedArguments()})
 }
 
 func (e *explainer) findInField(f field) bool {
@@ -70,10 +70,10 @@ func (e *explainer) findInField(f field) bool {
 }
 
 func (e *explainer) findInValue(n *node) bool {
-	if n == nil || n.written || len(e.path) > 2*maxDepth { // references can form cycles and long chains
+	if n == nil || n.visited || len(e.path) > 2*maxDepth { // references can form cycles and long chains
 		return false
 	}
-	n.written = true
+	n.visited = true
 
 	if e.findInText(n.text) {
 		return true
@@ -83,7 +83,7 @@ func (e *explainer) findInValue(n *node) bool {
 			return true
 		}
 	}
-	return e.findInField(field{value: n.omitted})
+	return e.findInField(field{value: n.searchOnly})
 }
 
 func (e *explainer) findInText(text string) bool {

@@ -107,8 +107,8 @@ func isWordRune(r rune) bool {
 }
 
 const (
-	maxChanceWord = 6   // a longer word practically never occurs in random base64
-	minBase64     = 512 // a shorter run of its characters may be a path
+	maxCoincidenceLen = 6   // a longer word practically never occurs in random base64
+	minBase64         = 512 // a shorter run of its characters may be a path
 )
 
 var base64Bytes = newByteSet(alphanumerics + "+/")
@@ -116,7 +116,7 @@ var base64Bytes = newByteSet(alphanumerics + "+/")
 // insideBase64 reports whether line[start:end] is a short part of encoded data, and how much of that data follows. In one of five
 // megabytes of base64, "42" occurs by chance between two of the characters + and /.
 func insideBase64(line string, start, end int) (rest int, ok bool) {
-	if end-start > maxChanceWord || base64Bytes.prefixLen(line[start:end]) < end-start {
+	if end-start > maxCoincidenceLen || base64Bytes.prefixLen(line[start:end]) < end-start {
 		return 0, false
 	}
 	for start > 0 && base64Bytes[line[start-1]] {

@@ -13,13 +13,13 @@ type Summary struct {
 }
 
 // detail limits the bytes of each text and the elements of each list or object.
-type detail struct{ text, elements int }
+type detail struct{ maxTextLen, maxElements int }
 
-// shortText is enough for an ID, a name or a mail address.
-const shortText = 100
+// shortTextLen is enough for an ID, a name or a mail address.
+const shortTextLen = 100
 
 // detailLevels are tried in order until the arguments fit, so long values make way for short ones.
-var detailLevels = []detail{{maxValue, 1000}, {shortText, 1000}, {shortText, 50}, {shortText, 10}}
+var detailLevels = []detail{{maxValue, 1000}, {shortTextLen, 1000}, {shortTextLen, 50}, {shortTextLen, 10}}
 
 // Summarize describes the job in the first MaxInput bytes of a body for the job log: its class, its ID and one line of
 // arguments, with secrets masked. ok is false if the body is not a known framework's job. A nil m masks the default
@@ -32,7 +32,7 @@ func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
 
 	// Omit the arguments if they cannot be read, or must not outlive the job.
 	s = Summary{Framework: job.framework, Class: printableName(job.class), ID: printableName(job.id)}
-	if job.encrypted || (job.private && len(job.arguments) > 0) {
+	if job.encrypted || (job.omitArgumentsFromLog && len(job.arguments) > 0) {
 		s.Truncated = true
 		return s, true
 	}
@@ -85,7 +85,7 @@ func (m *Masker) SummarizePlain(body []byte, limit int) string {
 // shortenJSON abbreviates JSON text to at most limit bytes, for display. It cuts long strings and long inner lists
 // short with an ellipsis, to leave room for the fields after them. The result need not be valid JSON.
 func shortenJSON(text string, limit int) string {
-	out := make([]byte, 0, limit+2*shortText)
+	out := make([]byte, 0, limit+2*shortTextLen)
 	var openBrackets []int // offsets in out
 	for text != "" && len(out) < limit {
 		c := text[0]
@@ -94,7 +94,7 @@ func shortenJSON(text string, limit int) string {
 		switch c {
 		case '"':
 			end := closingQuote(text, c)
-			out = append(out, shorten(text[:end], shortText)...)
+			out = append(out, shorten(text[:end], shortTextLen)...)
 			out = append(out, c)
 			text = text[min(end+1, len(text)):]
 		case '[', '{':

@@ -151,12 +151,12 @@ func unescape(text string) string {
 
 // unicodeEscape decodes the uXXXX, or the surrogate pair, that follows a backslash. If there is none, size is 0.
 func unicodeEscape(text string) (r rune, size int) {
-	r, size = codeUnit(text)
+	r, size = parseCodeUnit(text)
 	if !utf16.IsSurrogate(r) {
 		return r, size
 	}
 	rest := strings.TrimLeft(text[size:], `\`)
-	low, size := codeUnit(rest)
+	low, size := parseCodeUnit(rest)
 	r = utf16.DecodeRune(r, low)
 	if r == utf8.RuneError {
 		return 0, 0
@@ -164,7 +164,7 @@ func unicodeEscape(text string) (r rune, size int) {
 	return r, len(text) - len(rest) + size
 }
 
-func codeUnit(text string) (r rune, size int) {
+func parseCodeUnit(text string) (r rune, size int) {
 	size = len("uXXXX")
 	if len(text) < size || text[0] != 'u' || hexDigits.prefixLen(text[1:size]) < size-1 {
 		return 0, 0
