@@ -39,7 +39,8 @@ func (c *parsedJob) addCeleryArguments(headers *node, body *celeryBody) {
 
 		// The body's value replaces a shortened header only if the two agree otherwise, because any other difference
 		// may be a mask.
-		if !bodyValue.missingOrTruncated() && isAbbreviationOf(repr.text, bodyValue) {
+		hasWholeValue := !bodyValue.missingOrTruncated() // false for nil
+		if hasWholeValue && isAbbreviationOf(repr.text, bodyValue) {
 			c.arguments = append(c.arguments, field{part.name, bodyValue})
 			c.replacedHeaders = append(c.replacedHeaders, repr.text)
 		} else {
@@ -91,7 +92,8 @@ func (c *parsedJob) undisplayedCeleryArguments(body *celeryBody) (arguments []fi
 	}
 
 	var chain celeryChain
-	chain.add(root.at(2))
+	laterTasks := root.at(2)
+	chain.add(laterTasks)
 	c.hasUnreadValues = c.hasUnreadValues || chain.incomplete
 	return append(arguments, chain.arguments...)
 }

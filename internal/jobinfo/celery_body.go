@@ -62,14 +62,15 @@ type celeryChain struct {
 	incomplete bool // some arguments are masked, malformed or beyond maxValues
 }
 
-// add collects the signatures in n, which may be nil.
+// add collects the arguments of every signature (a serialized task call) in n, which may be nil.
 func (c *celeryChain) add(n *node) {
 	if n == nil {
 		return
 	}
 	c.incomplete = c.incomplete || n.truncated
 
-	if n.get("task") != nil && !n.get("subtask_type").is(kindString) {
+	isSingleTask := n.get("task") != nil && !n.get("subtask_type").is(kindString) // not a chain, group or chord
+	if isSingleTask {
 		c.addTask(n)
 		return
 	}

@@ -20,7 +20,7 @@ var pythonLiterals = map[string]string{"null": "None", "true": "True", "false": 
 // Decimal('1.5') for an encoded decimal. It handles constants, decimals and UUIDs, and returns any other n unchanged.
 func pythonValue(n *node) *node {
 	if n.is(kindLiteral) && pythonLiterals[n.text] != "" {
-		return &node{text: pythonLiterals[n.text]}
+		return &node{kind: kindLiteral, text: pythonLiterals[n.text]}
 	}
 
 	// kombu, Celery's messaging library, encodes such types as {"__type__": …, "__value__": …}.
@@ -37,7 +37,8 @@ func pythonValue(n *node) *node {
 	case class == "uuid" && len(hex) == 32:
 		dashed := strings.Join([]string{hex[:8], hex[8:12], hex[12:16], hex[16:20], hex[20:]}, "-")
 		uuid := &node{kind: kindString, text: dashed}
-		return &node{kind: kindInstance, text: "UUID", fields: []field{{value: uuid}}, searchOnly: &node{text: hex}}
+		undashed := &node{kind: kindLiteral, text: hex} // not displayed, but a search finds it too
+		return &node{kind: kindInstance, text: "UUID", fields: []field{{value: uuid}}, searchOnly: undashed}
 	}
 	return n
 }
@@ -88,19 +89,22 @@ var neutralLiterals = func() *strings.Replacer {
 // inNeutralSyntax rewrites the job log's {'to': 'ann', 'cc': None} as {to: "ann", cc: null}.
 func inNeutralSyntax(arguments string) string {
 	var b strings.Builder
+	rest := arguments
 	for {
-		before, after, found := strings.Cut(arguments, "'")
+		before, after, found := strings.Cut(rest, "'")
 		b.WriteString(neutralLiterals.Replace(before))
 		if !found {
 			return b.String()
 		}
 
 		end := closingQuote(after, '\'')
-		arguments = strings.TrimPrefix(after[end:], "'")
-		if strings.HasPrefix(arguments, ":") {
-			b.WriteString(after[:end])
+		quoted := after[:end]
+		rest = strings.TrimPrefix(after[end:], "'")
+		isKey := strings.HasPrefix(rest, ":")
+		if isKey {
+			b.WriteString(quoted)
 		} else {
-			b.WriteString(`"` + after[:end] + `"`)
+			b.WriteString(`"` + quoted + `"`)
 		}
 	}
 }

@@ -16,16 +16,18 @@ const (
 // may be a mask: one that a signal handler sets leaves no other trace in the message.
 func isAbbreviationOf(repr string, value *node) bool {
 	m := reprMatcher{repr: repr}
-	count := 0
+	runeCount := 0
 	for i := range repr {
-		if count == maxReprLength {
+		if runeCount == maxReprLength {
 			m = reprMatcher{repr: repr[:i], long: true}
 			break
 		}
-		count++
+		runeCount++
 	}
+
 	matched := m.matchValue(value, 0)
-	return (matched && m.shortened) || m.atLimit()
+	matchedUpToCut := m.atLimit() // the match may have failed, but only for lack of further text
+	return (matched && m.shortened) || matchedUpToCut
 }
 
 // hidesValues reports whether a repr without gaps differs from the arguments, which may be nil. It is then a signal handler's mask,

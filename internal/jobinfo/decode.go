@@ -27,11 +27,18 @@ func (d *decoder) decodeValue(text string) {
 	case d.stringDepth > maxEncodings || !mayBeEncoded(text):
 		d.out.WriteString(text)
 	case startsPHP(text):
-		d.decodeText(d.decodePHP(text), false)
+		const escaped = false
+		afterPHP := d.decodePHP(text)
+		d.decodeText(afterPHP, escaped)
 	default:
-		isString := text[0] == '"' && closingQuote(text[1:], '"') == len(strings.TrimSpace(text))-2
-		d.decodeText(text, isString)
+		escaped := isOneQuotedString(text)
+		d.decodeText(text, escaped)
 	}
+}
+
+// isOneQuotedString reports whether the non-empty text is one double-quoted string, apart from trailing space.
+func isOneQuotedString(text string) bool {
+	return text[0] == '"' && closingQuote(text[1:], '"') == len(strings.TrimSpace(text))-len(`""`)
 }
 
 // decodeNested copies the contents of a string, which may be encoded in turn.
@@ -49,7 +56,7 @@ var syntaxBytes = newByteSet(`"'\[]{}aOC`)
 func (d *decoder) decodeText(text string, escaped bool) {
 	// The meaning of a quote or a backslash depends on the quotes and JSON brackets before it, which syntax tracks.
 	syntax := newTextSyntax(escaped)
-	isRecursiveCall := d.stringDepth > 0 // text comes from a string that has already been decoded
+	alreadyUnescaped := d.stringDepth > 0 // text comes from inside an enclosing string
 
 	for {
 		// Copy up to the next byte that may belong to an encoding.
@@ -63,7 +70,7 @@ func (d *decoder) decodeText(text string, escaped bool) {
 		switch c := text[0]; {
 		case c == '"' && syntax.stringsHaveEscapes(): // as in JSON
 			text = d.decodeQuoted(text[1:])
-		case c == '\\' && syntax.backslashMayEscape && !isRecursiveCall:
+		case c == '\\' && syntax.backslashMayEscape && !alreadyUnescaped:
 			// Outside of JSON, a backslash may be literal, as in 'C:\new', or an escape, as in 'Hello\nAnn'.
 			text = d.decodeAmbiguousBackslash(text[1:])
 		case isPHPContainerTag(c) && startsPHP(text):

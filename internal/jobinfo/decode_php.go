@@ -146,9 +146,12 @@ func (ls phpStack) countMaskedValue() {
 // each key equals its position.
 func (ls phpStack) countToken(token phpToken) (isKey, isListIndex bool) {
 	level := &ls[len(ls)-1]
-	isKey = len(ls) > 1 && !level.afterKey()
+	inContainer := len(ls) > 1 // ls[0] is the top level, which has no keys
+	isKey = inContainer && !level.afterKey()
 	if isKey {
-		equalsPosition := token.tag == 'i' && token.text == strconv.Itoa(level.tokens/2)
+		const integerTag = 'i'
+		position := level.tokens / 2 // keys and values alternate
+		equalsPosition := token.tag == integerTag && token.text == strconv.Itoa(position)
 		if !equalsPosition {
 			level.isMap = true
 		}

@@ -217,7 +217,8 @@ func (l *lineWriter) writeFields(n *node) {
 		}
 
 		count++
-		tooLongForJobLog := l.masker != nil && l.depth > 0 && count > l.detail.maxElements
+		isNested := l.depth > 0 // n is not the job's own argument list
+		tooLongForJobLog := l.masker != nil && isNested && count > l.detail.maxElements
 		if tooLongForJobLog {
 			l.shortened = true
 			l.writeUnquoted(ellipsis)
@@ -307,6 +308,9 @@ func (l *lineWriter) writeEscaped(text string, style quoteStyle) {
 	}
 }
 
+// escapes reports whether the visible character r needs an escape in this style.
+func (s quoteStyle) escapes(r rune) bool { return strings.ContainsRune(string(s), r) }
+
 // verbatimBytes returns the bytes that never need an escape in this style.
 func (s quoteStyle) verbatimBytes() *byteSet {
 	switch s {
@@ -325,7 +329,7 @@ func (l *lineWriter) writeCharacter(text string, style quoteStyle) (rest string)
 	char := text[:size]
 	if r == '\'' && style == singleQuoted {
 		char = `\'`
-	} else if !utf8.ValidString(char) || isInvisible(r) || strings.ContainsRune(string(style), r) {
+	} else if !utf8.ValidString(char) || isInvisible(r) || style.escapes(r) {
 		escaped := strconv.AppendQuote(make([]byte, 0, 16), char)
 		char = string(escaped[1 : len(escaped)-1]) // without the quotes
 	}

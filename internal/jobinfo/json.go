@@ -144,13 +144,16 @@ func (p *jsonParser) skipElements(depth int) *node {
 // readString reads a string after its opening quote. If the string is incomplete, nothing remains to be read.
 func (p *jsonParser) readString() (text string, complete bool) {
 	raw := p.rest
+
+	// Most strings are plain ASCII without escapes, and need no decoding.
 	end := doubleQuotedBytes.prefixLen(raw)
 	if end < len(raw) && raw[end] == '"' {
 		p.rest = raw[end+1:]
 		return raw[:end], true
 	}
+
 	end += closingQuote(raw[end:], '"')
-	p.rest = ""
+	p.rest = "" // unless the string proves complete and valid
 	if end >= len(raw) {
 		return unterminatedString(raw), false
 	}
@@ -202,7 +205,8 @@ func unquoteAny(raw string) (text string, ok bool) {
 
 // unterminatedString reads a string that the end of the input has cut off, possibly inside an escape or a character.
 func unterminatedString(raw string) string {
-	for end := len(raw); end > max(0, len(raw)-len(`\u0000`)); end-- {
+	const maxEscapeLen = len(`\u0000`)
+	for end := len(raw); end > max(0, len(raw)-maxEscapeLen); end-- {
 		if text, ok := unquote(raw[:end]); ok {
 			return strings.TrimRight(text, string(utf8.RuneError))
 		}

@@ -76,12 +76,17 @@ func (m *Masker) mayNameSecret(text string) bool {
 	for i := range len(text) {
 		if c := text[i]; alphanumericBytes[c] {
 			t = t.shiftIn(c)
-			if m.isFinalTrigram[t%trigramCount] && slices.ContainsFunc(m.endings, func(e ending) bool { return t&e.mask == e.tail }) {
+			if m.isFinalTrigram[t%trigramCount] && m.endsWithSecretName(t) {
 				return true
 			}
 		}
 	}
 	return m.bypassFilter || strings.Contains(text, `\u00`)
+}
+
+// endsWithSecretName reports whether t ends with the hash of a secret's name.
+func (m *Masker) endsWithSecretName(t tail) bool {
+	return slices.ContainsFunc(m.endings, func(e ending) bool { return t&e.mask == e.tail })
 }
 
 // appendFolded appends the letters and digits of name in lower case.
@@ -130,7 +135,9 @@ func (m *Masker) replacement(secret field) *node {
 	if email := secret.value.get("email"); strings.Contains(email.str(), "@") {
 		kept = append(kept, field{"email", email})
 	}
-	if !secret.value.secret && !m.isExtra(secret.name) {
+	hiddenByApp := secret.value.secret
+	hiddenByAppOrOperator := hiddenByApp || m.isExtra(secret.name)
+	if !hiddenByAppOrOperator {
 		for _, f := range secret.value.fields[:min(len(secret.value.fields), maxRecordFields)] {
 			if f.name != "email" && isAddress(f.value) && m.isAddressFieldName(f.name) {
 				kept = append(kept, f)

@@ -54,12 +54,17 @@ func (m *Masker) isSecretRecord(n *node) bool {
 
 // inSecretRecord is isSecretRecord for the text before and after a field's separator.
 func (m *Masker) inSecretRecord(before, after string) bool {
-	after = after[:min(len(after), 2*maxTextName)]
-	record := before[strings.LastIndexAny(before, "{}<")+1:] + after[:recordEnds.index(after)]
+	const maxLookahead = 2 * maxTextName
+	after = after[:min(len(after), maxLookahead)]
+	recordStart := strings.LastIndexAny(before, "{}<") + 1
+	recordEnd := recordEnds.index(after)
+	record := before[recordStart:] + after[:recordEnd]
 	if !m.mayNameSecret(record) {
 		return false
 	}
-	return slices.ContainsFunc(recordLabel.FindAllStringSubmatch(record, -1), func(match []string) bool { return m.isSecret(match[1]) })
+
+	labels := recordLabel.FindAllStringSubmatch(record, -1)
+	return slices.ContainsFunc(labels, func(match []string) bool { return m.isSecret(match[1]) })
 }
 
 // secretAfterLabel finds a secret that follows its label, a name such as "password", after only a comma or a space, as
@@ -114,9 +119,11 @@ func startsLabeledValue(label, text string) bool {
 // quotedSecretRange returns the range of the quoted value after the space with which rest starts, as in token 'S'. The
 // quoted text may itself name a secret that follows, as in secret 'api_key': S. The range is then empty.
 func (m *Masker) quotedSecretRange(rest string) (start, end int) {
-	start, end = valueRange(rest, 1, spaces)
-	afterQuote := strings.TrimLeft(rest[end:min(len(rest), end+8)], `\"' `)
-	isName := strings.IndexAny(afterQuote, ":=") == 0
+	start, end = valueRange(rest, len(" "), spaces)
+
+	const lookahead = 8 // bytes, for the closing quote, its escapes and spaces
+	afterQuote := strings.TrimLeft(rest[end:min(len(rest), end+lookahead)], `\"' `)
+	isName := strings.HasPrefix(afterQuote, ":") || strings.HasPrefix(afterQuote, "=")
 	if isName && m.isSecret(rest[start:end]) {
 		return 0, 0
 	}
@@ -132,8 +139,10 @@ func isFirstInList(beforeName string) bool {
 // optionValue returns the range of the value after the space with which rest starts. A value without quotes or brackets also ends
 // with the JSON string that contains the command.
 func optionValue(rest string) (start, end int) {
-	start, end = valueRange(rest, 1, spaces)
-	if !spaces[rest[start-1]] || strings.IndexAny(rest[start:end], "{[") == 0 {
+	start, end = valueRange(rest, len(" "), spaces)
+	isQuoted := !spaces[rest[start-1]] // the range excludes the quotes
+	isBracketed := strings.IndexAny(rest[start:end], "{[") == 0
+	if isQuoted || isBracketed {
 		return start, end
 	}
 	if match := stringEnd.FindStringIndex(rest[start:end]); match != nil {

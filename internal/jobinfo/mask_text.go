@@ -267,13 +267,14 @@ const minPathToken = 32
 // pathToken returns the range of a token in the next two segments of a path, as in /reset-password/TOKEN and /password/reset/TOKEN.
 func pathToken(path string) (start, end int) {
 	for range 2 {
-		segment, ok := strings.CutPrefix(strings.TrimLeft(path[end:], `\`), "/")
+		afterSlash, ok := strings.CutPrefix(strings.TrimLeft(path[end:], `\`), "/")
 		if !ok {
 			break
 		}
-		start = len(path) - len(segment)
-		end = start + tokenBytes.prefixLen(segment)
-		if end-start >= minPathToken || strings.HasPrefix(path[end:], ellipsis) {
+		start = len(path) - len(afterSlash)
+		end = start + tokenBytes.prefixLen(afterSlash)
+		isCutOff := strings.HasPrefix(path[end:], ellipsis) // it may have been long enough
+		if end-start >= minPathToken || isCutOff {
 			return start, end
 		}
 	}
@@ -287,7 +288,7 @@ func mayHaveURLPassword(text string) bool {
 
 // urlPassword returns the range of the password in a URL without its scheme.
 func urlPassword(url string) (start, end int) {
-	rest := strings.TrimLeft(url[1:], `\/`)
+	rest := strings.TrimLeft(url[len(":"):], `\/`)
 	authority := rest[:authorityEnds.index(rest)]
 	colon := strings.IndexByte(authority, ':')
 	if colon < 0 {

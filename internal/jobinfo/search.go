@@ -47,10 +47,10 @@ var encodingSyntax = regexp.MustCompile(`\\|[\d"N];|\d:["{]|\b[abdisrCEOR]:[-\d]
 
 // NewSearch returns a search for text, without surrounding space or ellipses. An empty text matches nothing.
 func NewSearch(text string) Search {
-	text, open := strings.CutSuffix(strings.TrimSpace(text), ellipsis)
+	text, endsWithEllipsis := strings.CutSuffix(strings.TrimSpace(text), ellipsis)
 	text = strings.TrimPrefix(text, ellipsis)
 
-	s := Search{query: text, mayEndInsideWord: open, hasMailAddress: strings.Contains(text, "@")}
+	s := Search{query: text, mayEndInsideWord: endsWithEllipsis, hasMailAddress: strings.Contains(text, "@")}
 	s.hasUnprintable = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
 	s.queryLooksEncoded = s.hasUnprintable || encodingSyntax.MatchString(text)
 	s.hasNeutralSyntax = neutralSyntax.MatchString(text)
@@ -98,12 +98,14 @@ func (s Search) Matches(class, id, arguments string) bool {
 	if class == "" {
 		return s.In(arguments)
 	}
-	if s.findInText(class+" "+arguments, true).ok() {
+
+	const isFormattedJob = true
+	if s.findInText(class+" "+arguments, isFormattedJob).ok() {
 		return true
 	}
 
 	mayBeCelery := strings.Contains(arguments, "args: ")
-	return s.hasNeutralSyntax && mayBeCelery && s.findInText(class+" "+inNeutralSyntax(arguments), true).ok()
+	return s.hasNeutralSyntax && mayBeCelery && s.findInText(class+" "+inNeutralSyntax(arguments), isFormattedJob).ok()
 }
 
 func (s Search) isID(id string) bool { return id != "" && s.pattern == s.normalize(id) }
@@ -155,7 +157,8 @@ func decodeForSearch(text string, isFormattedJob bool, d decoder) (decoded strin
 	d.out = new(strings.Builder)
 	d.out.Grow(len(text))
 	if isFormattedJob {
-		d.decodeText(text, isFormattedJob)
+		const escaped = true // formatting escapes every double-quoted string
+		d.decodeText(text, escaped)
 	} else {
 		d.decodeValue(text)
 	}
@@ -164,12 +167,14 @@ func decodeForSearch(text string, isFormattedJob bool, d decoder) (decoded strin
 
 // mayOccurIn rules out most encoded texts without decoding them, because they lack the pattern's first word.
 func (s Search) mayOccurIn(text string) bool {
-	word := s.pattern[wordBytes.index(s.pattern):]
-	word = word[:wordBytes.prefixLen(word)]
+	wordStart := wordBytes.index(s.pattern)
+	wordLen := wordBytes.prefixLen(s.pattern[wordStart:])
+	firstWord := s.pattern[wordStart : wordStart+wordLen]
+
 	if s.ignoreCase {
 		text = strings.ToLower(text)
 	}
-	return strings.Contains(text, word) || hasEscapedWordByte(text)
+	return strings.Contains(text, firstWord) || hasEscapedWordByte(text)
 }
 
 // hasEscapedWordByte reports whether text spells one of wordBytes, in either case, as \uXXXX.
@@ -270,12 +275,12 @@ func (s *Search) isWholeWords(line string, start, end int, isBoundary boundaryFu
 
 // nextCandidate returns the start of the next occurrence of s.pattern, even inside a word, or -1. It resumes at offset,
 // before which matched bytes of the pattern have already been seen.
-func (s *Search) nextCandidate(line string, offset, matched int) int {
-	for matched > 0 && offset < len(line) {
-		matched = s.advance(matched, line[offset])
+func (s *Search) nextCandidate(line string, offset, matchedLen int) int {
+	for matchedLen > 0 && offset < len(line) {
+		matchedLen = s.advance(matchedLen, line[offset])
 		offset++
-		if matched == len(s.pattern) {
-			return offset - matched
+		if matchedLen == len(s.pattern) {
+			return offset - matchedLen
 		}
 	}
 

@@ -27,7 +27,9 @@ func isBinary(body string, flags uint32) bool {
 	first, _ := utf8.DecodeRuneInString(start)
 	isMsgpack := body != "" && first == utf8.RuneError
 	isTextPickle := flags&pythonPickleFlag != 0 && strings.HasSuffix(body, ".") && strings.Contains(start, "p0\n")
-	return isMsgpack || isTextPickle || binaryBytes.index(start) < len(start)
+
+	hasControlByte := binaryBytes.index(start) < len(start)
+	return isMsgpack || isTextPickle || hasControlByte
 }
 
 // isCompressed reports whether a binary body is compressed by php-memcached, or with zlib or gzip as other clients do.

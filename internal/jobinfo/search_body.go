@@ -138,8 +138,10 @@ func (s Search) findInPlainBody(body []byte, flags uint32) (found occurrence, un
 		return occurrence{}, true
 	}
 
-	otherCharset := utf8.RuneCountInString(s.pattern) < len(s.pattern) && !utf8.ValidString(text)
-	return s.findInText(text, false), binary || otherCharset
+	const isFormattedJob = false
+	queryIsNonASCII := utf8.RuneCountInString(s.pattern) < len(s.pattern)
+	otherCharset := queryIsNonASCII && !utf8.ValidString(text)
+	return s.findInText(text, isFormattedJob), binary || otherCharset
 }
 
 // occursByChance reports whether the text is so short that more than one in 256 random bodies of that size contain it.
@@ -174,5 +176,8 @@ func (s Search) isPreviewOf(body string) bool {
 		}
 		rest = rest[size:]
 	}
-	return s.mayEndInsideWord || rest == "" || indent+utf8.RuneCountInString(s.query) == previewLength
+
+	matchedWholeBody := rest == ""
+	fillsPreview := indent+utf8.RuneCountInString(s.query) == previewLength
+	return s.mayEndInsideWord || matchedWholeBody || fillsPreview
 }

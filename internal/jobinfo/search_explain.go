@@ -103,7 +103,7 @@ func (e *explainer) findInText(text string) bool {
 // excerpt returns the occurrence with its surroundings. It starts at a word, so that a search for it finds the same job.
 func (o occurrence) excerpt() string {
 	start := max(0, o.start-excerptContext)
-	for start < o.start && !(utf8.RuneStart(o.line[start]) && isBoundary(o.line, start, true) && isBoundary(o.line, start, false)) {
+	for start < o.start && !canStartAnyMatch(o.line, start) {
 		start++
 	}
 
@@ -112,4 +112,10 @@ func (o occurrence) excerpt() string {
 		text = ellipsis + text
 	}
 	return strings.Clone(strings.Map(PreviewRune, text))
+}
+
+// canStartAnyMatch reports whether the offset i is a word boundary, whether or not the query is a mail address.
+func canStartAnyMatch(line string, i int) bool {
+	const forAddress, forOtherText = true, false
+	return utf8.RuneStart(line[i]) && isBoundary(line, i, forAddress) && isBoundary(line, i, forOtherText)
 }

@@ -72,7 +72,8 @@ func insideMailAddress(line string, i int) bool {
 // insideShape reports whether the punctuation mark line[i] belongs to a part of line that has the shape.
 func insideShape(line string, i int, shape string) bool {
 	for offset := range len(shape) {
-		if shape[offset] == line[i] && hasShape(line, i-offset, shape) {
+		start := i - offset // where the shape starts if line[i] is its byte at offset
+		if shape[offset] == line[i] && hasShape(line, start, shape) {
 			return true
 		}
 	}
@@ -89,7 +90,12 @@ func hasShape(line string, start int, shape string) bool {
 	}
 	for i := range len(shape) {
 		c := line[start+i]
-		if set := placeholders[shape[i]]; (set == nil && c != shape[i]) || (set != nil && !set[c]) {
+		allowed := placeholders[shape[i]]
+		matches := c == shape[i]
+		if allowed != nil {
+			matches = allowed[c]
+		}
+		if !matches {
 			return false
 		}
 	}

@@ -70,11 +70,19 @@ func (n *node) element(i int) *node {
 // emailFields names the elements of Email::__serialize().
 func emailFields(email *node) []field {
 	message := email.element(5)
-	content := []field{{"text", email.element(0)}, {"html", email.element(2)}, {"attachments", email.element(4)}, {"body", message.element(1)}}
-	headers := message.element(0).members()
-	if len(headers) > maxArguments || message.element(0).isShared() {
-		headers = []field{{"headers", message.element(0)}}
+	content := []field{
+		{"text", email.element(0)},
+		{"html", email.element(2)},
+		{"attachments", email.element(4)},
+		{"body", message.element(1)},
 	}
+
+	headersNode := message.element(0)
+	headers := headersNode.members()
+	if len(headers) > maxArguments || headersNode.isShared() {
+		headers = []field{{"headers", headersNode}}
+	}
+
 	fields := slices.Concat(headers, nonEmptyFields(content))
 	for i, f := range fields {
 		if f.value.is(kindList) && len(f.value.fields) == 1 { // a header can be repeated, but rarely is

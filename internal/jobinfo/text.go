@@ -156,17 +156,18 @@ func unicodeEscape(text string) (r rune, size int) {
 		return r, size
 	}
 	rest := strings.TrimLeft(text[size:], `\`)
-	low, size := parseCodeUnit(rest)
+	low, lowSize := parseCodeUnit(rest)
 	r = utf16.DecodeRune(r, low)
 	if r == utf8.RuneError {
 		return 0, 0
 	}
-	return r, len(text) - len(rest) + size
+	lowStart := len(text) - len(rest)
+	return r, lowStart + lowSize
 }
 
 func parseCodeUnit(text string) (r rune, size int) {
 	size = len("uXXXX")
-	if len(text) < size || text[0] != 'u' || hexDigits.prefixLen(text[1:size]) < size-1 {
+	if len(text) < size || text[0] != 'u' || hexDigits.prefixLen(text[1:size]) < len("XXXX") {
 		return 0, 0
 	}
 	unit, _ := strconv.ParseUint(text[1:size], 16, 16)
