@@ -47,7 +47,7 @@ func recognizeActiveJob(payload *node) *parsedJob {
 	// Record which parameter each of the method's arguments is for, so that secrets can later be masked by name.
 	job.parameters = pairWithParameterNames(payload.get("qserver_parameters"), methodArguments.members())
 
-	// The display is based on the job's whole argument list.
+	// Listings display the whole list even for a mail job: "UserMailer", "welcome", "deliver_now", {args: [7]}.
 	job.addActiveJobArguments(arguments)
 	return job
 }

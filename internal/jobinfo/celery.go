@@ -14,7 +14,9 @@ func recognizeCelery(payload *node) *parsedJob {
 	if task.class == "" || headers.get("argsrepr") == nil {
 		return nil
 	}
-	task.omitArgumentsFromLog = isRetry(headers)
+	task.omitArgumentsFromLog = isRetry(headers) // a retry has lost the producer's masks
+
+	// A shadow is a display name that overrides the task's. Keep the real name as an argument.
 	if shadow := headers.get("shadow").strIfComplete(); shadow != "" {
 		task.class = shadow
 		task.arguments = []field{{"(task)", headers.get("task")}}
@@ -32,9 +34,9 @@ func recognizeCelery(payload *node) *parsedJob {
 func (c *parsedJob) addCeleryArguments(headers *node, body *celeryBody) {
 	for i, part := range celeryParts {
 		repr := headers.get(part.headerName)
-		var bodyValue *node
+		var bodyValue *node // stays nil unless the header looks shortened
 		if hasCeleryEllipsis(repr) && body.mayReplaceHeader(part.headerName) {
-			bodyValue = markPythonSyntax(body.value().at(i))
+			bodyValue = markPythonSyntax(body.value().at(i)) // to be displayed like a header
 		}
 
 		// The body's value replaces a shortened header only if the two agree otherwise, because any other difference
@@ -44,7 +46,7 @@ func (c *parsedJob) addCeleryArguments(headers *node, body *celeryBody) {
 			c.arguments = append(c.arguments, field{part.name, bodyValue})
 			c.replacedHeaders = append(c.replacedHeaders, repr.text)
 		} else {
-			c.addCeleryHeader(part.name, repr, bodyValue)
+			c.addCeleryHeader(part.name, repr, bodyValue) // bodyValue is then only searched
 		}
 	}
 }
@@ -58,7 +60,8 @@ func (b *celeryBody) mayReplaceHeader(header string) bool {
 	return canList && !isMasked(b.payload.get("properties"), header)
 }
 
-// addCeleryHeader adds the header repr as an argument, unless it is empty. A search also covers bodyValue, if not nil.
+// addCeleryHeader adds an argument that displays repr, a header such as "(7, 'a')", unless it is empty. bodyValue, if
+// not nil, holds the same arguments from the body. It is searched but not displayed.
 func (c *parsedJob) addCeleryHeader(name string, repr, bodyValue *node) {
 	if repr.missingOrTruncated() || hasCeleryEllipsis(repr) {
 		c.truncated = true
@@ -76,11 +79,13 @@ var celeryParts = []struct{ name, headerName string }{{"args", "argsrepr"}, {"kw
 // isMasked reports whether the producer has passed its own representation. Celery copies such options to a message's properties.
 func isMasked(options *node, repr string) bool { return options.get(repr).is(kindString) }
 
-// undisplayedCeleryArguments returns the arguments of later tasks and, from a binary body, the task's own unless they are masked.
-// It sets c.hasUnreadValues if any are missing.
+// undisplayedCeleryArguments returns the arguments in a Celery body that listings do not display, but a search covers.
+// The body is [args, kwargs, tasks to run later]. It sets c.hasUnreadValues if any are malformed or masked.
 func (c *parsedJob) undisplayedCeleryArguments(body *celeryBody) (arguments []field) {
 	root := body.value()
 	c.hasUnreadValues = c.hasUnreadValues || !root.is(kindList) || root.truncated
+
+	// The task's own args and kwargs are needed only from a pickle or msgpack body, which listings never decode.
 	for i, part := range celeryParts {
 		if isMasked(body.payload.get("properties"), part.headerName) {
 			c.hasUnreadValues = true
@@ -111,6 +116,9 @@ func recognizeCeleryProtocol1(payload *node) *parsedJob {
 		truncated: task.truncated,
 	}
 	c.hasUnreadValues = task.truncated
+
+	// The body has args and kwargs unmasked. Keep them out of the job log if the producer has masked them, or may have:
+	// a retry loses its masks.
 	c.omitArgumentsFromLog = isRetry(task)
 	for _, part := range celeryParts {
 		c.arguments = append(c.arguments, task.get(part.name).members()...)

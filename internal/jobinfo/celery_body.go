@@ -83,6 +83,8 @@ func (c *celeryChain) add(n *node) {
 	}
 }
 
+// addTask collects a task's args and kwargs. It skips those that the producer has masked with the option argsrepr or
+// kwargsrepr, and then marks c incomplete.
 func (c *celeryChain) addTask(task *node) {
 	c.valueCount += countValues(task)
 	for _, part := range celeryParts {

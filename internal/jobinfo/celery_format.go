@@ -43,15 +43,16 @@ func pythonValue(n *node) *node {
 	return n
 }
 
-// findInCeleryHeaders searches the headers that a listing has replaced with the body's values. Only they have Python's syntax for
-// tuples, dates and numeric keys. A text without such syntax is not looked for, or 5 would match every date in May.
+// findInCeleryHeaders searches the shortened argsrepr and kwargsrepr headers, such as "(datetime.date(2026, 5, 1),
+// 12...", of a task that is listed with its body's values instead. Only headers have Python's syntax for tuples, dates
+// and numeric keys. A query without such syntax is skipped, or 5 would match every date in May.
 func (s Search) findInCeleryHeaders(c *parsedJob) occurrence {
 	if len(c.replacedHeaders) == 0 || !strings.ContainsAny(s.query, "():") {
 		return occurrence{}
 	}
 
 	headers := truncatedWordPattern.ReplaceAllString(strings.Join(c.replacedHeaders, "\n"), "...")
-	if s.queryLooksEncoded {
+	if s.queryLooksEncoded { // the query may have escapes such as \n, so escape the headers too
 		l := lineWriter{limit: maxOutput}
 		l.writeUnquoted(headers)
 		return s.findInDisplayedText(l.String())

@@ -12,9 +12,10 @@ const (
 	maxReprDepth  = 3
 )
 
-// isAbbreviationOf reports whether repr is what Celery writes for a value that exceeds its limits. Any other difference between the two
-// may be a mask: one that a signal handler sets leaves no other trace in the message.
+// isAbbreviationOf reports whether repr is what Celery writes for value when that exceeds its limits. Any other
+// difference may mean that a Celery hook has redacted repr, which leaves no other trace in the message.
 func isAbbreviationOf(repr string, value *node) bool {
+	// Compare only the first maxReprLength characters.
 	m := reprMatcher{repr: repr}
 	runeCount := 0
 	for i := range repr {
@@ -30,8 +31,8 @@ func isAbbreviationOf(repr string, value *node) bool {
 	return (matched && m.shortened) || matchedUpToCut
 }
 
-// hidesValues reports whether a repr without gaps differs from the arguments, which may be nil. It is then a signal handler's mask,
-// or has an object such as <Order object at 0x7f>.
+// hidesValues reports whether the Celery header repr differs from the arguments, which may be nil, although it is not
+// shortened with "...". Either a Celery hook has redacted it, or it has an object such as <Order object at 0x7f>.
 func hidesValues(repr string, arguments *node) bool {
 	if len(arguments.members()) == 0 || strings.Contains(repr, "...") {
 		return false
@@ -62,6 +63,8 @@ func (m *reprMatcher) consume(text string) bool {
 	return true
 }
 
+// matchValue reports whether the Python text in m continues with the JSON value n, and consumes it. level is n's
+// nesting depth. For a container, the text decides which brackets to expect, since JSON has no tuples.
 func (m *reprMatcher) matchValue(n *node, level int) bool {
 	switch {
 	case n.kind == kindLiteral:
@@ -70,16 +73,18 @@ func (m *reprMatcher) matchValue(n *node, level int) bool {
 		return m.matchString(n.text)
 	case n.get("__type__") != nil: // kombu's JSON for a date, UUID or Decimal
 		return m.matchConstructor()
-	case m.consume("{"):
+	case m.consume("{"): // a dict
 		return m.matchElements(n, level) && m.consume("}")
-	case m.consume("["):
+	case m.consume("["): // a list
 		return m.matchElements(n, level) && m.consume("]")
 	}
+
+	// Otherwise it must be a tuple, such as (1, 2) or (1,).
 	return m.consume("(") && m.matchElements(n, level) && (m.consume(")") || m.consume(",)"))
 }
 
-// matchElements reports whether the Python text in m continues with the elements of the list or object n, such as
-// `1, 2` or `'a': 1`, and consumes them. level is n's nesting depth. At maxReprDepth, Celery writes "..." in their place.
+// matchElements reports whether the Python text in m continues with the elements of the list or object n, such as `1,
+// 2` or `'a': 1`, and consumes them. level is n's nesting depth. At maxReprDepth, Celery writes "..." instead.
 func (m *reprMatcher) matchElements(n *node, level int) bool {
 	if level == maxReprDepth {
 		m.shortened = true
@@ -106,7 +111,8 @@ func (m *reprMatcher) matchKey(name string) bool {
 	return (m.matchString(name) || m.consume(name)) && m.consume(": ")
 }
 
-// matchString consumes a string. Celery cuts a long one at the last space before the limit, which can be near its start.
+// matchString reports whether m continues with text in quotes, either whole or cut short as in 'Dear...', and consumes
+// it. Celery cuts a long string at the last space before the limit, which can be near its start.
 func (m *reprMatcher) matchString(text string) bool {
 	isLong := m.offset+len(text) >= maxReprLength
 	if !m.consume("'") {
@@ -116,6 +122,8 @@ func (m *reprMatcher) matchString(text string) bool {
 	if m.consume(escaped) {
 		return m.consume("'")
 	}
+
+	// The failed consume has still advanced past the common prefix, so the ellipsis must come next.
 	m.shortened = true
 	return isLong && m.consume("...'")
 }

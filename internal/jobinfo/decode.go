@@ -21,7 +21,8 @@ func mayBeEncoded(text string) bool {
 	return strings.Contains(text, `\`) || startsPHP(text) || (strings.Contains(text, "{") && strings.Contains(text, ":{"))
 }
 
-// decodeValue copies a body, or the contents of a string.
+// decodeValue writes text to d.out with any JSON or serialized PHP in it decoded. text is a body, or the contents of a
+// string.
 func (d *decoder) decodeValue(text string) {
 	switch {
 	case d.stringDepth > maxEncodings || !mayBeEncoded(text):
@@ -41,7 +42,7 @@ func isOneQuotedString(text string) bool {
 	return text[0] == '"' && closingQuote(text[1:], '"') == len(strings.TrimSpace(text))-len(`""`)
 }
 
-// decodeNested copies the contents of a string, which may be encoded in turn.
+// decodeNested writes the contents of a string to d.out, decoding any JSON or serialized PHP in them.
 func (d *decoder) decodeNested(text string) {
 	d.stringDepth++
 	d.decodeValue(text)
@@ -68,9 +69,9 @@ func (d *decoder) decodeText(text string, escaped bool) {
 		}
 
 		switch c := text[0]; {
-		case c == '"' && syntax.stringsHaveEscapes(): // as in JSON
+		case c == '"' && syntax.stringsHaveEscapes(): // inside JSON, or in an escaped text
 			text = d.decodeQuoted(text[1:])
-		case c == '\\' && syntax.backslashMayEscape && !alreadyUnescaped:
+		case c == '\\' && syntax.backslashMayEscape && !alreadyUnescaped: // after a quote, or in an escaped text
 			// Outside of JSON, a backslash may be literal, as in 'C:\new', or an escape, as in 'Hello\nAnn'.
 			text = d.decodeAmbiguousBackslash(text[1:])
 		case isPHPContainerTag(c) && startsPHP(text):
@@ -114,8 +115,10 @@ func (s *textSyntax) stringsHaveEscapes() bool { return s.doubleQuotesHaveEscape
 func (s *textSyntax) noteQuoteOrBracket(text string) {
 	switch text[0] {
 	case '"', '\'':
+		// This quote is not JSON's, so the escaping rules are unknown from here on: a backslash may start an escape,
+		// but need not. Celery's strings, for example, do not escape their backslashes.
 		s.backslashMayEscape = true
-		s.doubleQuotesHaveEscapes = false // Celery's strings are in single quotes, and their backslashes are not escaped
+		s.doubleQuotesHaveEscapes = false
 	case '[', '{':
 		if s.jsonDepth > 0 || startsJSON(text) {
 			s.jsonDepth++
@@ -137,12 +140,13 @@ func startsJSON(text string) bool {
 	return first != "" && strings.IndexByte(`"[{`, first[0]) >= 0
 }
 
-// decodeQuoted copies a string after its opening quote, and returns the text that follows it.
+// decodeQuoted decodes a string, writes it to d.out in quotes, and returns the text after it. text starts just past the
+// opening quote. JSON or serialized PHP inside the string is decoded too.
 func (d *decoder) decodeQuoted(text string) (rest string) {
 	end := closingQuote(text, '"')
 	d.out.WriteByte('"')
 	d.decodeNested(decodeEscapes(text[:end]))
-	if end == len(text) {
+	if end == len(text) { // the closing quote is missing
 		return ""
 	}
 	d.out.WriteByte('"')

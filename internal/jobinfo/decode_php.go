@@ -47,15 +47,16 @@ func phpHeader(text string) phpToken {
 
 var phpNumberBytes = newByteSet("0123456789+-.EINFA") // with INF and NAN
 
-// startsPHP reports whether text starts with a serialized string, array or object, or is any other serialized value.
+// startsPHP reports whether text starts with a serialized PHP string, array or object, even a truncated one. Any other
+// value, such as i:7; must be the whole text.
 func startsPHP(text string) bool {
 	t := phpHeader(text)
 	switch t.tag {
-	case 's', 'E':
+	case 's', 'E': // a string or enum case, as in s:2:"hi";
 		return true
-	case 'a': // but not the end of quota:7:{"used":1}
+	case 'a': // an array is empty or starts with a key, as in a:1:{i:0;…, which rules out JSON after "a:7:"
 		return strings.HasPrefix(text, "a:0:{}") || startsLike(t.rest, "i:") || startsLike(t.rest, "s:")
-	case 'O', 'C':
+	case 'O', 'C': // an object, as in O:4:"User":…
 		_, afterClass, complete := strings.Cut(t.rest, `"`)
 		return !complete || strings.HasPrefix(afterClass, ":")
 	}
@@ -67,21 +68,22 @@ func startsLike(text, prefix string) bool {
 	return strings.HasPrefix(text, prefix) || strings.HasPrefix(prefix, strings.TrimSuffix(text, ellipsis))
 }
 
-// nextPHPToken reads the token with which text starts.
+// nextPHPToken reads the serialized PHP token with which text starts. Where the header's number is a length, the
+// result's text is the class or string that follows it.
 func nextPHPToken(text string) phpToken {
 	t := phpHeader(text)
 	switch t.tag {
-	case 'O', 'C':
+	case 'O', 'C': // an object: O:4:"User":1:{
 		t.text, t.rest, _ = strings.Cut(t.rest, `":`)
 		t.rest = strings.TrimPrefix(t.rest[digits.prefixLen(t.rest):], ":{")
-	case 's', 'E':
+	case 's', 'E': // a string or enum case: s:2:"hi";
 		size, _ := strconv.Atoi(t.text)
 		if size <= len(t.rest) && strings.HasPrefix(t.rest[size:], `";`) {
 			t.text, t.rest = t.rest[:size], t.rest[size+2:]
 		} else { // the job log has masked or shortened the string
 			t.text, t.rest, _ = strings.Cut(t.rest, `";`)
 		}
-	case 'a', 'b', 'r', 'R':
+	case 'a', 'b', 'r', 'R': // an array, boolean or reference, whose number is not searchable: a:2:{ b:1; r:3;
 		t.text = ""
 	}
 	return t

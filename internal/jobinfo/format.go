@@ -105,7 +105,7 @@ func (l *lineWriter) writeValue(n *node) {
 	}
 
 	// Serialized PHP can refer to one value many times. A search needs it only once, so a long line skips the repeats.
-	forSearch := l.skipRepeatsAfterBytes > 0
+	forSearch := l.skipRepeatsAfterBytes > 0 // only a search sets it
 	if forSearch {
 		if n.visited && l.Len() > l.skipRepeatsAfterBytes {
 			return
@@ -169,7 +169,9 @@ func (l *lineWriter) writeKey(name string) {
 	l.writePunctuation(": ")
 }
 
-// maskedText returns the text of a literal or string. For the job log, it is shortened and masked.
+// maskedText returns the text of a literal or string, which is masked and shortened if the line is for the job log. A
+// string longer than maxTextLen is cut to shortTextLen. A literal keeps maxTextLen bytes, because it can hold all of a
+// Celery task's arguments.
 func (l *lineWriter) maskedText(n *node) string {
 	if l.masker == nil {
 		return n.text
@@ -177,7 +179,7 @@ func (l *lineWriter) maskedText(n *node) string {
 	limit := l.detail.maxTextLen
 	if len(n.text) > limit {
 		l.shortened = true
-		if n.kind == kindString { // a literal can hold all of a Celery task's arguments
+		if n.kind == kindString {
 			limit = shortTextLen
 		}
 	}
@@ -228,7 +230,7 @@ func (l *lineWriter) writeFields(n *node) {
 		if n.kind == kindObject || f.name != "" {
 			l.writeKey(f.name)
 		}
-		l.writeValue(l.maskedValue(n, f, previous))
+		l.writeValue(l.maskedValue(n, f, previous)) // previous may label f as a secret, as "--password" does
 		previous = f.value
 	}
 }
@@ -345,7 +347,8 @@ func (l *lineWriter) writeCharacter(text string, style quoteStyle) (rest string)
 // isInvisible reports whether r has no glyph, and does not join the glyphs around it either.
 func isInvisible(r rune) bool { return !unicode.IsGraphic(r) && !unicode.Is(unicode.Join_Control, r) }
 
-// writeDecoded appends the values in text, or ends the line if they may not fit.
+// writeDecoded appends text with any JSON or serialized PHP in it decoded, so that s:2:"hi"; becomes "hi";. If text may
+// not fit, it ends the line instead.
 func (l *lineWriter) writeDecoded(text string) {
 	if l.full || l.Len()+len(text) > l.limit {
 		l.endWithEllipsis()

@@ -130,13 +130,14 @@ func (p *jsonParser) readField(container kind, depth int) (f field) {
 	return f
 }
 
-// skipElements advances to the closing bracket of a list, and returns the elements before it as one unparsed node.
+// skipElements returns the rest of a list as one unparsed node. The closing bracket, unless it is missing, ends the
+// node's text, to show that the last element is complete. It also stays in p.rest for the caller.
 func (p *jsonParser) skipElements(depth int) *node {
 	end := closingBracket(p.rest)
 	elements := p.rest[:min(end+1, len(p.rest))]
 	p.rest = p.rest[end:]
 
-	// Each level of unparsed lists gets half the limit, because their elements are in memory together.
+	// Each level of unparsed lists may parse half as many values, because all levels are in memory together.
 	limit := int32(p.valueLimit / 2)
 	return p.nodes.add(node{kind: kindUnparsed, text: elements, valueLimit: limit, depth: uint8(depth)})
 }
@@ -203,12 +204,13 @@ func unquoteAny(raw string) (text string, ok bool) {
 	return text, err == nil
 }
 
-// unterminatedString reads a string that the end of the input has cut off, possibly inside an escape or a character.
+// unterminatedString decodes a JSON string that is cut off, possibly inside an escape. It drops trailing bytes until
+// the rest is valid, and returns "" if that fails.
 func unterminatedString(raw string) string {
 	const maxEscapeLen = len(`\u0000`)
 	for end := len(raw); end > max(0, len(raw)-maxEscapeLen); end-- {
 		if text, ok := unquote(raw[:end]); ok {
-			return strings.TrimRight(text, string(utf8.RuneError))
+			return strings.TrimRight(text, string(utf8.RuneError)) // left by a partial character
 		}
 	}
 	return ""

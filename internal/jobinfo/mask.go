@@ -34,6 +34,8 @@ func NewMasker(extra []string) *Masker {
 	return m
 }
 
+// maskerOf returns a Masker for exactly these names, folded to lower-case letters and digits. It indexes each by its
+// first byte for exact comparison, and by its ending for the fast filter in mayNameSecret.
 func maskerOf(names []string) *Masker {
 	m := new(Masker)
 	for _, name := range names {
@@ -59,6 +61,7 @@ var alphanumericBytes = newByteSet(alphanumerics)
 
 // addEnding registers a folded name with the filter that mayNameSecret uses.
 func (m *Masker) addEnding(name string) {
+	// Pack the name's last characters into an integer, and build a mask of the bits that they occupy.
 	var e ending
 	for _, c := range []byte(name) {
 		e.tail = e.tail.shiftIn(c)
@@ -66,21 +69,26 @@ func (m *Masker) addEnding(name string) {
 	}
 	m.endings = append(m.endings, e)
 	m.isFinalTrigram[e.tail%trigramCount] = true
+
+	// The filter can detect only names of at least three characters, all ASCII.
 	m.bypassFilter = m.bypassFilter || len(name) < 3 || alphanumericBytes.prefixLen(name) < len(name)
 }
 
 // mayNameSecret reports whether text may contain a secret's name. It rules out most texts in one cheap pass, and can
 // give false positives.
 func (m *Masker) mayNameSecret(text string) bool {
-	var t tail
+	var t tail // the latest letters and digits, packed into an integer
 	for i := range len(text) {
 		if c := text[i]; alphanumericBytes[c] {
 			t = t.shiftIn(c)
+			// The low bits hold the last three characters. Looking those up usually saves the comparison.
 			if m.isFinalTrigram[t%trigramCount] && m.endsWithSecretName(t) {
 				return true
 			}
 		}
 	}
+
+	// The loop misses very short or non-ASCII names, which set bypassFilter, and letters escaped as in \u0061.
 	return m.bypassFilter || strings.Contains(text, `\u00`)
 }
 
@@ -149,5 +157,5 @@ func (m *Masker) replacement(secret field) *node {
 	if len(kept) == 0 {
 		return masked
 	}
-	return &node{kind: kindObject, fields: append(kept, field{ellipsis, masked})}
+	return &node{kind: kindObject, fields: append(kept, field{ellipsis, masked})} // {email: "a@b.c", …: [masked]}
 }

@@ -52,7 +52,9 @@ func (m *Masker) isSecretRecord(n *node) bool {
 	})
 }
 
-// inSecretRecord is isSecretRecord for the text before and after a field's separator.
+// inSecretRecord reports whether a field is in an object or HTML tag that names a secret, as "value" is in
+// {"name":"password","value":"S"}. before and after are the text around the field's separator. The record extends to
+// the nearest brace or < on each side.
 func (m *Masker) inSecretRecord(before, after string) bool {
 	const maxLookahead = 2 * maxTextName
 	after = after[:min(len(after), maxLookahead)]
@@ -116,8 +118,8 @@ func startsLabeledValue(label, text string) bool {
 	return !isNextOption
 }
 
-// quotedSecretRange returns the range of the quoted value after the space with which rest starts, as in token 'S'. The
-// quoted text may itself name a secret that follows, as in secret 'api_key': S. The range is then empty.
+// quotedSecretRange returns the range of S in rest, which is the ` 'S'` of `token 'S'`. The range is empty if the
+// quoted text is itself a secret's name with a value, as in `secret 'api_key': S`.
 func (m *Masker) quotedSecretRange(rest string) (start, end int) {
 	start, end = valueRange(rest, len(" "), spaces)
 
@@ -136,8 +138,7 @@ func isFirstInList(beforeName string) bool {
 	return strings.HasSuffix(beforeName, "[") || strings.HasSuffix(beforeName, "(")
 }
 
-// optionValue returns the range of the value after the space with which rest starts. A value without quotes or brackets also ends
-// with the JSON string that contains the command.
+// optionValue returns the range of S in rest, which is the ` S` of `mysql --password S`.
 func optionValue(rest string) (start, end int) {
 	start, end = valueRange(rest, len(" "), spaces)
 	isQuoted := !spaces[rest[start-1]] // the range excludes the quotes
@@ -145,6 +146,8 @@ func optionValue(rest string) (start, end int) {
 	if isQuoted || isBracketed {
 		return start, end
 	}
+
+	// The command may be in a JSON string, as in {"run":"mysql --password S"}. Stop at that string's end.
 	if match := stringEnd.FindStringIndex(rest[start:end]); match != nil {
 		end = start + match[0]
 	}

@@ -41,7 +41,7 @@ func (m *Masker) Text(text string) string {
 // maskAfterSeparators masks each secret in text that follows one of the separators.
 func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 	var masked []byte // the output for text[:copied]
-	copied := 0
+	copied := 0       // also the end of the previous secret
 	for scanFrom := 0; scanFrom < len(text); {
 		separatorAt := scanFrom + separators.index(text[scanFrom:])
 		if separatorAt == len(text) {
@@ -50,7 +50,7 @@ func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 		scanFrom = separatorAt + 1
 
 		start, end := m.secretAtSeparator(text, separatorAt, copied)
-		if start >= end {
+		if start >= end { // no secret here
 			continue
 		}
 
@@ -61,8 +61,8 @@ func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 		}
 		copied = max(copied, end)
 
-		// Resume after the secret if its end is certain. After a mere comma or space, as in `--password S`, the masked
-		// text may include the next secret's name, so it is scanned too.
+		// Resume after the secret if its end is certain. After a mere comma or space, the masked text may be the next
+		// secret's name, as "token:" is in `--password token: S`, so it is scanned too.
 		endIsCertain := !commaOrSpace[text[separatorAt]]
 		if endIsCertain {
 			scanFrom = end
@@ -78,6 +78,8 @@ func (m *Masker) maskAfterSeparators(text string, separators *byteSet) string {
 // secretAtSeparator finds the secret that follows the separator text[i], such as the = of password=S. It returns the
 // secret's range in text, or 0, 0 if there is none. previousEnd is where the previous secret ends.
 func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end int) {
+	// Secrets can overlap. In `--password token: S`, the space separates the first, "token:", whose colon starts
+	// another.
 	insideSecret := i < previousEnd
 	if insideSecret && commaOrSpace[text[i]] {
 		return 0, 0 // within a secret, only a clear separator such as = can start another
@@ -267,6 +269,7 @@ const minPathToken = 32
 // pathToken returns the range of a token in the next two segments of a path, as in /reset-password/TOKEN and /password/reset/TOKEN.
 func pathToken(path string) (start, end int) {
 	for range 2 {
+		// Continue after the previous segment. JSON may escape the slash as \/.
 		afterSlash, ok := strings.CutPrefix(strings.TrimLeft(path[end:], `\`), "/")
 		if !ok {
 			break
@@ -286,7 +289,8 @@ func mayHaveURLPassword(text string) bool {
 	return strings.Contains(afterSlash, "@") || strings.Contains(afterSlash, ellipsis)
 }
 
-// urlPassword returns the range of the password in a URL without its scheme.
+// urlPassword returns the range of S in a url such as "://user:S@host", whose slashes may be escaped. If there is no
+// password, end is at most start.
 func urlPassword(url string) (start, end int) {
 	rest := strings.TrimLeft(url[len(":"):], `\/`)
 	authority := rest[:authorityEnds.index(rest)]
@@ -294,6 +298,8 @@ func urlPassword(url string) (start, end int) {
 	if colon < 0 {
 		return 0, 0
 	}
+
+	// The password ends at the @, or at the ellipsis of a URL that is cut off. With neither, the colon precedes a port.
 	offset := len(url) - len(rest)
 	end = max(strings.LastIndexByte(authority, '@'), strings.Index(authority, ellipsis))
 	return offset + colon + 1, offset + end

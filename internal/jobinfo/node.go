@@ -27,7 +27,7 @@ type node struct {
 	secret       bool  // the application hides it, whatever its name
 	shared       bool  // a PHP reference points to it
 	beingWritten bool  // a line is writing it
-	visited      bool  // a line has written it
+	visited      bool  // a search has already written or examined it
 }
 
 // field is a member of an object or, without a name, an element of a list.

@@ -233,20 +233,23 @@ func abbreviate(n *node) {
 		n.text = shorten(n.get("class").str(), maxName)
 		n.fields = []field{{value: n.get("id")}}
 	case strings.HasPrefix(n.text, `Symfony\`) && abbreviateMail(n):
-	case n.get("items") != nil && n.get("escapeWhenCastingToString") != nil:
+		// abbreviateMail has recognized n and rewritten it.
+	case n.get("items") != nil && n.get("escapeWhenCastingToString") != nil: // a Laravel collection
 		n.kind, n.fields = kindInstance, []field{{value: n.get("items")}}
 	case n.get("attributes") != nil && n.get("primaryKey") != nil: // a model in a class without SerializesModels
 		abbreviateModel(n)
-	case n.get("date") != nil && n.get("timezone_type") != nil && n.get("timezone") != nil:
+	case n.get("date") != nil && n.get("timezone_type") != nil && n.get("timezone") != nil: // a DateTime
 		n.kind, n.fields = kindInstance, []field{{value: n.get("date")}, {value: n.get("timezone")}}
 	}
 }
 
-// abbreviateModel reduces an Eloquent model to its key or, if it has none, to its attributes.
+// abbreviateModel reduces an Eloquent model to its key, as in User(7), or without one to its attributes, as in
+// User({name: "Ann"}). Those in the model's list "hidden" are then marked as secrets.
 func abbreviateModel(n *node) {
 	attributes := n.get("attributes")
 
-	// Marking the hidden attributes again for each reference would take quadratic time, so hide the whole model.
+	// PHP back-references can share these lists among many models. Reading them for each would take quadratic time, so
+	// treat the whole model as a secret.
 	if attributes.isShared() || n.get("hidden").isShared() {
 		n.secret = true
 		return

@@ -114,8 +114,10 @@ func (p *pickleParser) memoized(index uint64) *node {
 		return opaque()
 	}
 
+	// A search may skip a node that it has already visited, and would then miss the string under a second key. A short
+	// string therefore gets a new node. A long one stays shared, so that its repeats can be skipped.
 	n := p.memo[index]
-	if len(n.text) <= shortTextLen { // a search skips a repeated node, and would miss it after another key
+	if len(n.text) <= shortTextLen {
 		return &node{kind: kindString, text: n.text}
 	}
 	return n

@@ -32,7 +32,7 @@ func Arguments(job *apitypes.Job) string {
 // however, so a text that has some itself, such as i:18; or \nlee, is also compared with what they display.
 type Search struct {
 	query             string
-	pattern           string // text, normalized
+	pattern           string // query, normalized
 	borders           []int  // for each length of a prefix of pattern, the longest shorter prefix that is also its suffix
 	mayEndInsideWord  bool   // it was copied from a shortened display, so it may end inside a word
 	ignoreCase        bool
@@ -51,6 +51,9 @@ func NewSearch(text string) Search {
 	text = strings.TrimPrefix(text, ellipsis)
 
 	s := Search{query: text, mayEndInsideWord: endsWithEllipsis, hasMailAddress: strings.Contains(text, "@")}
+
+	// The text may be copied from a listing. Note the signs of that, which make the search try displayed forms too: the
+	// placeholder ·, an encoding such as \n or i:18;, and non-Python syntax such as {cc: null}.
 	s.hasUnprintable = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
 	s.queryLooksEncoded = s.hasUnprintable || encodingSyntax.MatchString(text)
 	s.hasNeutralSyntax = neutralSyntax.MatchString(text)
@@ -104,6 +107,7 @@ func (s Search) Matches(class, id, arguments string) bool {
 		return true
 	}
 
+	// Celery's arguments are in Python's syntax, {'cc': None}. For a query such as {cc: null}, rewrite them and retry.
 	mayBeCelery := strings.Contains(arguments, "args: ")
 	return s.hasNeutralSyntax && mayBeCelery && s.findInText(class+" "+inNeutralSyntax(arguments), isFormattedJob).ok()
 }
@@ -152,7 +156,8 @@ func (s Search) findInText(text string, isFormattedJob bool) occurrence {
 	return occurrence{}
 }
 
-// decodeForSearch decodes the text of findInText with d, and reports whether it has ambiguous backslashes.
+// decodeForSearch uses d to decode the JSON and serialized PHP in text, which is a raw body or a formatted job such as
+// `Greet "Ann"`. ambiguous reports a backslash that may be either literal or an escape, as in 'C:\new'.
 func decodeForSearch(text string, isFormattedJob bool, d decoder) (decoded string, ambiguous bool) {
 	d.out = new(strings.Builder)
 	d.out.Grow(len(text))
@@ -165,7 +170,8 @@ func decodeForSearch(text string, isFormattedJob bool, d decoder) (decoded strin
 	return d.out.String(), d.ambiguous
 }
 
-// mayOccurIn rules out most encoded texts without decoding them, because they lack the pattern's first word.
+// mayOccurIn cheaply reports whether the pattern may occur in an encoded text. The text must contain the pattern's
+// first word, or an escape such as \u0061 that could spell a part of it.
 func (s Search) mayOccurIn(text string) bool {
 	wordStart := wordBytes.index(s.pattern)
 	wordLen := wordBytes.prefixLen(s.pattern[wordStart:])
@@ -191,9 +197,10 @@ func hasEscapedWordByte(text string) bool {
 // findInDecoded searches decoded text.
 func (s Search) findInDecoded(line string) occurrence { return s.find(unescape(line), isBoundary) }
 
-// findInDisplayedText searches text with its encoding, as a listing displays it.
+// findInDisplayedText searches a line that still has its encoding, such as \n or i:18;, as listings display it.
 func (s Search) findInDisplayedText(line string) occurrence {
-	if s.mayEndInsideWord { // the text may end inside an escape
+	// A query that was cut off may end in a partial escape, as in caf\u00, so first compare it without unescaping.
+	if s.mayEndInsideWord {
 		if i := strings.Index(line, s.query); i >= 0 && isDisplayedBoundary(line, i, s.hasMailAddress) {
 			return occurrence{line, i, i + len(s.query)}
 		}
@@ -201,7 +208,8 @@ func (s Search) findInDisplayedText(line string) occurrence {
 	return s.find(unescape(line), isDisplayedBoundary)
 }
 
-// find returns the first occurrence between two boundaries in an unescaped line.
+// find returns the first occurrence of the pattern as whole words in an unescaped line. boundary decides where words
+// start and end.
 func (s Search) find(line string, boundary boundaryFunc) occurrence {
 	compared := line
 	if s.ignoreCase {
@@ -218,11 +226,13 @@ func (s Search) find(line string, boundary boundaryFunc) occurrence {
 	if compared == line {
 		return occurrence{line, start, start + len(s.pattern)}
 	}
+
+	// Mapping the characters can change their sizes in bytes, so convert the offsets back to those in line.
 	start = originalByteLen(line, compared[:start])
 	return occurrence{line, start, start + originalByteLen(line[start:], s.pattern)}
 }
 
-// originalByteLen returns the length of the prefix of text that has as many characters as other.
+// originalByteLen returns the length in bytes of the prefix of text that has as many characters as other.
 func originalByteLen(text, other string) (length int) {
 	for range other {
 		_, size := utf8.DecodeRuneInString(text[length:])
@@ -273,8 +283,9 @@ func (s *Search) isWholeWords(line string, start, end int, isBoundary boundaryFu
 	return s.mayEndInsideWord || isBoundary(line, end, s.hasMailAddress)
 }
 
-// nextCandidate returns the start of the next occurrence of s.pattern, even inside a word, or -1. It resumes at offset,
-// before which matched bytes of the pattern have already been seen.
+// nextCandidate returns the start of the next occurrence of s.pattern, even inside a word, or -1. line[:offset] ends
+// with the pattern's first matchedLen bytes. It continues that partial match with the Knuth-Morris-Pratt algorithm, and
+// then uses the faster strings.Index.
 func (s *Search) nextCandidate(line string, offset, matchedLen int) int {
 	for matchedLen > 0 && offset < len(line) {
 		matchedLen = s.advance(matchedLen, line[offset])

@@ -24,8 +24,12 @@ func isBinary(body string, flags uint32) bool {
 	}
 
 	start := body[:min(len(body), sniffLength)]
+
+	// A msgpack map or array starts with bytes that are rarely valid UTF-8.
 	first, _ := utf8.DecodeRuneInString(start)
 	isMsgpack := body != "" && first == utf8.RuneError
+
+	// A pickle of protocol 0 stores its first value with the opcode "p0", and ends with STOP, a period.
 	isTextPickle := flags&pythonPickleFlag != 0 && strings.HasSuffix(body, ".") && strings.Contains(start, "p0\n")
 
 	hasControlByte := binaryBytes.index(start) < len(start)

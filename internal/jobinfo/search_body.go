@@ -57,13 +57,15 @@ func (c *parsedJob) hasUnsearchableParts() bool {
 // findInDisplayedForms is the fallback for a search text that is not among a job's decoded values. The user may have
 // copied it from a display of the job, so this renders the job in each form that could contain it, and searches that.
 func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence {
+	// Only Celery's headers have Python's syntax for tuples and dates.
 	if found := s.findInCeleryHeaders(parsed); found.ok() {
 		return found
 	}
 
 	// The search text has escapes or serialized PHP, such as \n or i:18;, which listings display undecoded.
 	if s.queryLooksEncoded {
-		// Rendering for a search marks values as written, and may skip them the next time, so start afresh.
+		// The caller's rendering has marked the nodes as visited, so another could skip them. Use a fresh tree from
+		// here on. Rendering it sets renderedAsPython again.
 		parsed = parse(body)
 		undecoded := parsed.undecodedText(len(body)) // the body's size limits the text's length
 		if found := s.findInDisplayedText(undecoded); found.ok() {
@@ -97,7 +99,7 @@ func (c *parsedJob) undecodedText(size int) string { return c.fullText(size, &li
 // from which the text's limit follows. It sets c.hasUnreadValues if any values are missing.
 func (c *parsedJob) fullText(size int, l *lineWriter) string {
 	l.limit = maxFullText(size)
-	l.skipRepeatsAfterBytes = 2 * maxOutput
+	l.skipRepeatsAfterBytes = 2 * maxOutput // bounds the text when many references share a value
 	l.Grow(min(size/2, maxOutput))
 	l.writeUnquoted(shorten(c.class, maxName))
 	l.writePunctuation(" ")
@@ -108,8 +110,8 @@ func (c *parsedJob) fullText(size int, l *lineWriter) string {
 	}
 	l.writeOmittedLines()
 
-	c.hasUnreadValues = c.hasUnreadValues || l.full
-	c.renderedAsPython = l.wrotePython
+	c.hasUnreadValues = c.hasUnreadValues || l.full // the text was cut off
+	c.renderedAsPython = l.wrotePython              // tells the search to try the non-Python syntax too
 	return l.String()
 }
 
@@ -123,18 +125,19 @@ func (l *lineWriter) writeOmittedLines() {
 	}
 }
 
-// findInPlainBody is findInBody for a body in which no framework's job was recognized.
+// findInPlainBody searches a body in which no framework's job was recognized. unread means that the body could not be
+// searched reliably, so it may contain the query even if nothing is found.
 func (s Search) findInPlainBody(body []byte, flags uint32) (found occurrence, unread bool) {
 	text := string(body)
 	binary := isBinary(text, flags)
 	switch {
-	case s.isPreviewOf(text):
+	case s.isPreviewOf(text): // the query was pasted from this body's listing
 		return wholeLineOccurrence(s.query), false
-	case MayBeFramework(body):
+	case MayBeFramework(body): // its raw bytes could reveal masked arguments
 		return occurrence{}, true
 	case binary && isCompressed(text, flags) && !s.hasUnprintable: // what is legible in it are fragments of words
 		return occurrence{}, true
-	case binary && s.occursByChance(len(text)):
+	case binary && s.occursByChance(len(text)): // so short a query would match random bytes
 		return occurrence{}, true
 	}
 
@@ -161,7 +164,8 @@ func PreviewRune(r rune) rune {
 	return unprintable
 }
 
-// isPreviewOf reports whether the text is all that a listing displays of a plain body. That can end inside a word or an escape.
+// isPreviewOf reports whether the query is the preview that a listing displays for a plain body, as when a user pastes
+// it. A preview is the body's start, and can end inside a word or an escape.
 func (s Search) isPreviewOf(body string) bool {
 	if len(s.query) < minPreview {
 		return false

@@ -11,15 +11,16 @@ const (
 	maxExcerpt     = 200 // bytes
 )
 
-// Explain is Check with the Field and Excerpt of the first match. It costs more, so use it for the jobs that are displayed.
+// Explain searches a body and reports the first match with its Field and Excerpt. It costs more than Check, so use it
+// for the jobs that are displayed.
 func (s Search) Explain(body []byte, flags uint32) Result {
 	found, unread := s.findInBody(body, flags)
 	if !found.ok() {
-		return Result{Unread: unread}
+		return Result{Unread: unread} // whether a part of the body could not be searched
 	}
 
 	e := explainer{search: s, excerpt: found.excerpt()} // a phrase that spans several values has no field
-	e.locateField(body)
+	e.locateField(body)                                 // sets e.path and narrows e.excerpt if a single field matches
 	names := slices.DeleteFunc(e.path, func(name string) bool { return name == "" })
 	return Result{Matched: true, Field: printableName(strings.Join(names, ".")), Excerpt: e.excerpt}
 }
@@ -54,6 +55,8 @@ func (e *explainer) locateField(body []byte) bool {
 	if e.findInValue(&node{fields: job.arguments}) {
 		return true
 	}
+
+	// Finally try the arguments that listings leave out, such as those of chained jobs.
 	if job.undisplayedArguments == nil {
 		return false
 	}
@@ -69,6 +72,8 @@ func (e *explainer) findInField(f field) bool {
 	return false
 }
 
+// findInValue reports whether the query occurs in n's text, its fields, or the values that its display leaves out. It
+// visits each node only once.
 func (e *explainer) findInValue(n *node) bool {
 	if n == nil || n.visited || len(e.path) > 2*maxDepth { // references can form cycles and long chains
 		return false

@@ -69,7 +69,8 @@ func insideMailAddress(line string, i int) bool {
 	return isWordRune(before) && isWordRune(after) && !pythonQuote
 }
 
-// insideShape reports whether the punctuation mark line[i] belongs to a part of line that has the shape.
+// insideShape reports whether the punctuation mark line[i] lies in a part of line that matches shape, a pattern such as
+// "dd:dd:dd" in which d stands for a digit.
 func insideShape(line string, i int, shape string) bool {
 	for offset := range len(shape) {
 		start := i - offset // where the shape starts if line[i] is its byte at offset
@@ -83,7 +84,8 @@ func insideShape(line string, i int, shape string) bool {
 // placeholders are the letters of a shape. Its other bytes stand for themselves.
 var placeholders = [256]*byteSet{'d': digits, 'x': hexDigits, 'M': newByteSet("01"), 'D': newByteSet("0123")}
 
-// hasShape reports whether line has the shape at the offset start.
+// hasShape reports whether line matches shape at the offset start. In a shape such as "dd:dd:dd", a placeholder letter
+// stands for a set of digits, and any other byte for itself.
 func hasShape(line string, start int, shape string) bool {
 	if start < 0 || start+len(shape) > len(line) {
 		return false
@@ -119,12 +121,14 @@ const (
 
 var base64Bytes = newByteSet(alphanumerics + "+/")
 
-// insideBase64 reports whether line[start:end] is a short part of encoded data, and how much of that data follows. In one of five
-// megabytes of base64, "42" occurs by chance between two of the characters + and /.
+// insideBase64 reports whether the match line[start:end] is short and lies in base64 data, and how many bytes of that
+// data follow. Such a match is a coincidence: a few megabytes of base64 are likely to contain "+42/".
 func insideBase64(line string, start, end int) (rest int, ok bool) {
-	if end-start > maxCoincidenceLen || base64Bytes.prefixLen(line[start:end]) < end-start {
+	if end-start > maxCoincidenceLen || base64Bytes.prefixLen(line[start:end]) < end-start { // long, or not all base64
 		return 0, false
 	}
+
+	// Extend the match to the whole run of base64 characters.
 	for start > 0 && base64Bytes[line[start-1]] {
 		start--
 	}

@@ -7,8 +7,9 @@ import (
 	"unicode/utf8"
 )
 
-// abbreviateMail reduces an object of Symfony's Mime component to what the application has put in it, with the headers first.
-// A search for a number would otherwise match the indexes and line lengths in every mail. It reports whether it knows the class.
+// abbreviateMail reduces an object of Symfony's Mime component to what the application has put in it, such as a Subject
+// header to its text. A search for a number would otherwise match Symfony's internals, such as each header's maximum
+// line length. It reports whether it knows the class.
 func abbreviateMail(n *node) bool {
 	// n.text is the object's class. Clearing it displays the object without that name.
 	class := strings.TrimPrefix(n.text, `Symfony\Component\Mime\`)
@@ -25,7 +26,7 @@ func abbreviateMail(n *node) bool {
 	case class == "Address":
 		n.text = ""
 	case class == `Header\Headers` && !n.get("headers").isShared():
-		// A list that PHP references share stays wrapped, since expanding it for each would take quadratic time.
+		// Unwrap the header list. If several objects referred to it, doing so for each would take quadratic time.
 		n.text = ""
 		n.fields = n.get("headers").members()
 	case strings.HasPrefix(class, `Header\`):
@@ -38,11 +39,12 @@ func abbreviateMail(n *node) bool {
 	return true
 }
 
-// replaceHeaderWithValue overwrites the header n with its value, whose property depends on the header's class. A shared
-// value must not be copied, so it is wrapped in a list.
+// replaceHeaderWithValue overwrites the mail header n with its value, whose property depends on the header's class. A
+// value that PHP back-references share is wrapped in a list, to avoid a copy for each. Otherwise a truncated header
+// stays, so that it remains marked as truncated.
 func replaceHeaderWithValue(n *node) {
 	value := cmp.Or(n.get("addresses"), n.get("address"), n.get("value"), n.get("ids"), n.get("dateTime"))
-	if value.isShared() {
+	if value.isShared() { // false for nil
 		*n = node{kind: kindList, fields: []field{{value: value}}, truncated: n.truncated}
 	} else if value != nil && !n.truncated {
 		*n = *value
@@ -67,7 +69,8 @@ func (n *node) element(i int) *node {
 	return element
 }
 
-// emailFields names the elements of Email::__serialize().
+// emailFields returns the headers and content of a Symfony Email as named fields. PHP serializes one as [text,
+// textCharset, html, htmlCharset, attachments, [headers, body]].
 func emailFields(email *node) []field {
 	message := email.element(5)
 	content := []field{
@@ -77,6 +80,7 @@ func emailFields(email *node) []field {
 		{"body", message.element(1)},
 	}
 
+	// Each header becomes a field, unless copying them is costly: there are many, or other mails refer to them too.
 	headersNode := message.element(0)
 	headers := headersNode.members()
 	if len(headers) > maxArguments || headersNode.isShared() {

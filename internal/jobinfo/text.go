@@ -59,7 +59,9 @@ func (s *byteSet) index(text string) int {
 // closingQuote returns the offset of the first quote that is not escaped, or len(text).
 func closingQuote(text string, quote byte) int { return closingNestedQuote(text, quote, 0) }
 
-// closingNestedQuote is closingQuote for a string whose own quotes have that many backslashes, as in JSON inside a JSON string.
+// closingNestedQuote returns the length of a string's contents, or len(text) if it is not closed. text starts after the
+// opening quote. backslashes is how many precede the string's own quotes: 0 for "a", 1 for \"a\" inside another string,
+// then 3, 7 and so on.
 func closingNestedQuote(text string, quote byte, backslashes int) int {
 	for i := 0; ; i++ {
 		n := strings.IndexByte(text[i:], quote)
@@ -71,7 +73,10 @@ func closingNestedQuote(text string, quote byte, backslashes int) int {
 		for found < i && text[i-found-1] == '\\' {
 			found++
 		}
-		found &= 2*backslashes + 1 // the others are escaped backslashes
+
+		// A literal backslash in the contents takes 2*(backslashes+1) of them, a power of two. Keep only the remainder.
+		// With backslashes = 1, finding 5 leaves 1, the closing quote, whereas 3 is a quote within the contents.
+		found &= 2*backslashes + 1
 		if found <= backslashes {
 			return i - found
 		}
@@ -155,6 +160,8 @@ func unicodeEscape(text string) (r rune, size int) {
 	if !utf16.IsSurrogate(r) {
 		return r, size
 	}
+
+	// The low surrogate may follow several backslashes, because each level of quoting doubles them.
 	rest := strings.TrimLeft(text[size:], `\`)
 	low, lowSize := parseCodeUnit(rest)
 	r = utf16.DecodeRune(r, low)
@@ -165,6 +172,7 @@ func unicodeEscape(text string) (r rune, size int) {
 	return r, lowStart + lowSize
 }
 
+// parseCodeUnit parses the UTF-16 escape, such as u00e9, with which text starts. It returns 0, 0 if there is none.
 func parseCodeUnit(text string) (r rune, size int) {
 	size = len("uXXXX")
 	if len(text) < size || text[0] != 'u' || hexDigits.prefixLen(text[1:size]) < len("XXXX") {
