@@ -129,7 +129,7 @@ func (o occurrence) ok() bool { return o.end > 0 }
 
 // findInText returns an occurrence of the search text in text, after decoding any JSON or serialized PHP there. The
 // result is zero if there is none. isFormattedJob means that text is not a raw body, but a job formatted for display,
-// such as `Greet "Hello\nAnn"`.
+// such as `Greet "Hello\nAnn"`, whose double-quoted strings are decoded even outside of JSON.
 func (s Search) findInText(text string, isFormattedJob bool) occurrence {
 	if !mayBeEncoded(text) {
 		return s.findInDecoded(text)
@@ -149,7 +149,7 @@ func (s Search) findInText(text string, isFormattedJob bool) occurrence {
 		return found
 	}
 
-	// The user may be searching for the encoding itself, such as i:18; in serialized PHP.
+	// The user may be searching for the encoding itself, such as i:18; in PHP, which listings display undecoded.
 	if s.queryLooksEncoded {
 		return s.findInDisplayedText(text)
 	}
