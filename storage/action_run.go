@@ -165,7 +165,7 @@ func newActionProgress(change *bulkChange, count actionCount, existing []actionP
 // logSpaceForAction is the log space for starting an action whose request has size bytes, in units of
 // bodylessRecordBytes.
 func logSpaceForAction(size int) int64 {
-	return int64(min(size, maxActionBytes))/bodylessRecordBytes + 2*progressLogSpace
+	return int64(min(size, maxActionBytes))/bodylessRecordBytes + 2*progressRecords
 }
 
 // canLogActionLocked reports whether an action whose request has size bytes can be written to the log. If not, the

@@ -337,7 +337,7 @@ func (s *Store) States(ids []MessageID) (map[MessageID]MessageState, error) {
 	const noGroup = 0
 	states := make(map[MessageID]MessageState, len(ids))
 	for _, m := range ids {
-		lookup := messageLookup{id: m.ID, readyRange: groupOrders(noGroup), treeUpToDate: true}
+		lookup := messageLookup{id: m.ID, readyRange: keyRangeOfGroup(noGroup), treeUpToDate: true}
 		found, err := s.findMessage([]byte(m.Queue), lookup)
 		switch {
 		case err == nil:

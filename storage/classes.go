@@ -64,7 +64,7 @@ func (c *Session) classifyFromDisk(r *queue.Reservation) {
 	}
 
 	// Report the read to the loader, which now and then frees the file's mapped pages. The body stays valid.
-	s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{reserved.row}})
+	s.loader.countMappedBytes(checkpoint.Window{Rows: []queue.Row{reserved.row}})
 
 	c.classify(r, reserved.row.Body)
 

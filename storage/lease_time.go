@@ -20,16 +20,16 @@ const (
 //
 // Every lockIndex advances it, so it does not matter whether a request or a timer is the first to run after a stall.
 type leaseTime struct {
-	now     time.Duration
-	seen    time.Duration // the latest monotonic time
-	skipped time.Duration // stalls since the last housekeeping
-	watched bool          // leaseLoop is awake; otherwise a gap only means that the store is idle
+	now           time.Duration
+	lastMono      time.Duration // the latest monotonic time
+	skipped       time.Duration // stalls since the last housekeeping
+	pausesOnStall bool          // leaseLoop is awake; otherwise a gap only means that the store is idle
 
 	writeStallsAt, syncStallsAt time.Duration // monotonic: when the write or fsync in progress becomes a stall; 0: there is none
 }
 
 // stallDeadline returns the monotonic time at which a wait that begins now becomes a stall.
-func (t *leaseTime) stallDeadline() time.Duration { return t.seen + stallAfter }
+func (t *leaseTime) stallDeadline() time.Duration { return t.lastMono + stallAfter }
 
 // runsUntil returns the monotonic time at which the lease time stops, or has stopped, unless the store makes progress.
 func (t *leaseTime) runsUntil() time.Duration {
@@ -45,20 +45,20 @@ func (t *leaseTime) runsUntil() time.Duration {
 
 // advance returns the lease time at mono. It never goes back, although callers read the clock before they get the lock.
 func (t *leaseTime) advance(mono time.Duration) time.Duration {
-	if mono > t.seen {
-		to := mono
-		if t.watched {
-			to = min(mono, max(t.seen, t.runsUntil()))
+	if mono > t.lastMono {
+		runUpTo := mono
+		if t.pausesOnStall {
+			runUpTo = min(mono, max(t.lastMono, t.runsUntil()))
 		}
-		t.now += to - t.seen
-		t.skipped += mono - to
-		t.seen = mono
+		t.now += runUpTo - t.lastMono
+		t.skipped += mono - runUpTo
+		t.lastMono = mono
 	}
 	return t.now
 }
 
 // stalled reports whether a write or fsync has stopped the lease time.
-func (t *leaseTime) stalled() bool { return t.runsUntil() <= t.seen }
+func (t *leaseTime) stalled() bool { return t.runsUntil() <= t.lastMono }
 
 // takeSkipped returns and resets the total duration of past stalls. During a stall it returns 0, so that the stall is
 // reported whole once it ends.

@@ -54,8 +54,8 @@ func (cm *committer) leaseLoop(ctx context.Context) {
 func (cm *committer) watchLeases() bool {
 	cm.lockIndex()
 	defer cm.indexMu.Unlock()
-	cm.leaseClock.watched = cm.hasLeasesLocked()
-	return cm.leaseClock.watched
+	cm.leaseClock.pausesOnStall = cm.hasLeasesLocked()
+	return cm.leaseClock.pausesOnStall
 }
 
 func (cm *committer) hasLeases() bool {

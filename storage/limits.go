@@ -111,12 +111,12 @@ func (s *Store) catalogBytesLocked() int64 {
 func (o *Options) maxScheduleBytes() int64 { return o.maxCatalogBytes() / 2 }
 
 // checkScheduleMemoryLocked returns an ErrNoMemory if v may not replace old, which may be nil.
-func (s *Store) checkScheduleMemoryLocked(old, v *queue.Schedule) error {
-	switch growth, limit := v.Bytes()-old.Bytes(), s.opts.maxScheduleBytes(); {
+func (s *Store) checkScheduleMemoryLocked(old, updated *queue.Schedule) error {
+	switch growth, limit := updated.Bytes()-old.Bytes(), s.opts.maxScheduleBytes(); {
 	case growth <= 0:
 	case s.ix.ScheduleBytes()+growth > limit:
 		return fmt.Errorf("%w: all recurring jobs and their bodies may take %s", ErrNoMemory, settings.FormatSize(limit))
-	case s.catalogFullLocked() && (old == nil || len(v.Body) > len(old.Body)):
+	case s.catalogFullLocked() && (old == nil || len(updated.Body) > len(old.Body)):
 		return ErrNoMemory
 	}
 	return nil

@@ -11,10 +11,10 @@ import (
 // ones from 4, so that producers of large bodies are slowed down while other queues keep their latency. Acks never
 // wait.
 const (
-	largeLagEighths = 28 // of Options.SegmentBytes
-	smallLagEighths = 32
-	largeBodyBytes  = 4 << 10
-	largeBodyYields = time.Second // after that it counts as small, or a flood of small ones could starve it
+	largeLagEighths  = 28 // of Options.SegmentBytes
+	smallLagEighths  = 32
+	largeBodyBytes   = 4 << 10
+	maxLargeBodyWait = time.Second // after that it counts as small, or a flood of small ones could starve it
 )
 
 // logLag is the state of that backpressure.
@@ -76,15 +76,15 @@ func (cm *committer) lagLimit(n int64, waited bool) int64 {
 }
 
 // awaitCheckpoint waits until a record with a body of n bytes need not wait for the checkpoint.
-func (cm *committer) awaitCheckpoint(n int64) {
+func (cm *committer) awaitCheckpoint(bodyBytes int64) {
 	for began := time.Now(); ; {
 		cm.indexMu.Lock()
-		advanced := cm.checkLagLocked(n, time.Since(began) >= largeBodyYields)
+		checkpointDone := cm.checkLagLocked(bodyBytes, time.Since(began) >= maxLargeBodyWait)
 		cm.indexMu.Unlock()
-		if advanced == nil {
+		if checkpointDone == nil {
 			return
 		}
-		<-advanced
+		<-checkpointDone
 	}
 }
 

@@ -94,8 +94,8 @@ func entriesForHeldGroups(all []*rankedGroup, limit int) int {
 
 // loadHoldingRetry sets g.HeldBy and g.Name from the retry that holds g, unless that has just gone. The tree must be up
 // to date.
-func (s *Store) loadHoldingRetry(name []byte, g *rankedGroup) error {
-	retry, err := s.findMessage(name, messageLookup{id: g.retryID, readyRange: groupOrders(g.hash), treeUpToDate: true})
+func (s *Store) loadHoldingRetry(queueName []byte, g *rankedGroup) error {
+	retry, err := s.findMessage(queueName, messageLookup{id: g.retryID, readyRange: keyRangeOfGroup(g.hash), treeUpToDate: true})
 	if errors.Is(err, ErrNotFound) {
 		return nil
 	}
@@ -111,7 +111,7 @@ func (s *Store) loadHoldingRetry(name []byte, g *rankedGroup) error {
 // readGroups returns a queue's message groups, the largest first. It combines the busy groups, which have reserved
 // messages or wait for a retry, with those that it finds in about budget bytes of the tree, where the limit seemingly
 // largest are counted first. complete is false if there may be others.
-func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedGroup, complete bool, err error) {
+func (s *Store) readGroups(name []byte, maxGroups int, maxScanBytes int64) (all []*rankedGroup, complete bool, err error) {
 	s.indexMu.Lock()
 	q := s.existingQueueLocked(name)
 	grouped := q != nil && s.ix.MayHaveGroups(q)
@@ -125,15 +125,15 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedG
 	if _, err := s.checkpointForSearch(name, queue.LaneReady); err != nil {
 		return nil, false, err
 	}
-	return s.measureGroups(q, limit, budget)
+	return s.measureGroups(q, maxGroups, maxScanBytes)
 }
 
 // measureGroups is readGroups for a queue whose ready messages are in the tree.
-func (s *Store) measureGroups(q *queue.Queue, limit int, budget int64) (all []*rankedGroup, complete bool, err error) {
-	query := checkpoint.GroupCount{Queue: q.Num, Reserved: s.reservedIDs(q), Largest: limit, Budget: budget}
+func (s *Store) measureGroups(q *queue.Queue, maxGroups int, maxBytes int64) (all []*rankedGroup, complete bool, err error) {
+	query := checkpoint.GroupCount{Queue: q.Num, Reserved: s.reservedIDs(q), Largest: maxGroups, Budget: maxBytes}
 	indexed := s.groupsInIndex(q)
 	query.PurgedID = indexed.purgedID
-	query.Wanted = chooseBusyGroups(indexed.busy, 2*limit)
+	query.Wanted = chooseBusyGroups(indexed.busy, 2*maxGroups)
 
 	s.searchMu.Lock()
 	sizes, sizesComplete, err := s.checkpointer.file.GroupSizes(query)
@@ -226,22 +226,22 @@ func rankGroups(
 
 // merge combines what the index and the tree know about one group. A partly counted group is weighted by its estimated
 // share of the queue's ready messages.
-func (indexed indexedGroups) merge(b queue.BusyGroup, size *checkpoint.GroupSize) *rankedGroup {
+func (indexed indexedGroups) merge(inMemory queue.BusyGroup, onDisk *checkpoint.GroupSize) *rankedGroup {
 	g := &rankedGroup{
-		hash:          b.Hash,
-		retryID:       b.HeldBy,
-		estimatedSize: size.Ready + b.Reserved,
+		hash:          inMemory.Hash,
+		retryID:       inMemory.HeldBy,
+		estimatedSize: onDisk.Ready + inMemory.Reserved,
 		MessageGroup: MessageGroup{
-			Name:     cmp.Or(b.Name, size.Name),
-			Limit:    cmp.Or(b.Limit, size.Limit, indexed.queueLimit, settings.GroupUnlimited),
-			Ready:    size.Ready,
-			Partial:  size.Partial,
-			Reserved: b.Reserved,
-			Full:     b.Full,
+			Name:     cmp.Or(inMemory.Name, onDisk.Name),
+			Limit:    cmp.Or(inMemory.Limit, onDisk.Limit, indexed.queueLimit, settings.GroupUnlimited),
+			Ready:    onDisk.Ready,
+			Partial:  onDisk.Partial,
+			Reserved: inMemory.Reserved,
+			Full:     inMemory.Full,
 		},
 	}
-	if size.Partial {
-		g.estimatedSize = max(g.estimatedSize, int64(size.Share*float64(indexed.ready)))
+	if onDisk.Partial {
+		g.estimatedSize = max(g.estimatedSize, int64(onDisk.Share*float64(indexed.ready)))
 	}
 	return g
 }
@@ -273,17 +273,17 @@ func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 }
 
 // MessageInGroup is Message for a message of a known group. Message has to look into every group for a ready one.
-func (s *Store) MessageInGroup(name []byte, group string, id uint64, most int) (Message, error) {
-	orders := groupOrders(queue.HashGroup(group))
-	m, err := s.findMessage(name, messageLookup{id: id, maxBody: most, readyRange: orders})
+func (s *Store) MessageInGroup(name []byte, group string, id uint64, maxBody int) (Message, error) {
+	keyRange := keyRangeOfGroup(queue.HashGroup(group))
+	m, err := s.findMessage(name, messageLookup{id: id, maxBody: maxBody, readyRange: keyRange})
 	if err == nil && m.GroupName != group {
 		return Message{}, ErrNotFound
 	}
 	return m, err
 }
 
-// groupOrders returns the part of the ready lane that has the group with this hash, or with 0 the ungrouped messages.
-func groupOrders(hash uint64) checkpoint.Orders {
+// keyRangeOfGroup returns the part of the ready lane that has the group with this hash, or with 0 the ungrouped messages.
+func keyRangeOfGroup(hash uint64) checkpoint.Orders {
 	return checkpoint.Orders{From: queue.OrderOf(hash, 0), Until: queue.OrderOf(max(hash+1, queue.FirstGroupHash), 0) - 1}
 }
 

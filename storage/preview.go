@@ -163,7 +163,7 @@ func (t *previewTally) samplesOf(sel *selection) []Message {
 	return chooseSamples(candidates, t.Samples)
 }
 
-func (t *previewTally) lacksCandidates(state MessageState) bool {
+func (t *previewTally) needsSamples(state MessageState) bool {
 	n := len(t.candidates[state])
 	hasRoom := n < maxCandidates && t.candidateBytes[state] < maxCandidateBytes
 	return n < t.Samples || (t.Samples > 0 && hasRoom)
@@ -175,7 +175,7 @@ func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Hol
 	t.matches++
 
 	hasBody := len(row.Body) == min(int(row.Size), shownBytes)
-	if !hasBody || !t.lacksCandidates(state) {
+	if !hasBody || !t.needsSamples(state) {
 		return
 	}
 	m := messageOf(state, row)
@@ -203,13 +203,13 @@ func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *que
 }
 
 // beginSearch prepares a count's next search of a state. It returns how many bytes of each body that search must return.
-func (sel *selection) beginSearch(state MessageState) (cut int) {
+func (sel *selection) beginSearch(state MessageState) (bodyBytes int) {
 	t := sel.previewTally
 	if t == nil {
 		return 0
 	}
 
-	sel.findings.locatesMatches = t.lacksCandidates(state)
+	sel.findings.locatesMatches = t.needsSamples(state)
 	if sel.findings.locatesMatches {
 		return shownBytes
 	}

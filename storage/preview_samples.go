@@ -23,25 +23,25 @@ func sampleKindOf(m *Message) sampleKind {
 	return kind
 }
 
-// repetition is lowest for the kind that adds most to those shown: a new state, then a new field, then a new error,
+// similarityTo is lowest for the kind that adds most to those shown: a new state, then a new field, then a new error,
 // and then the kind with the fewest samples.
-func (k sampleKind) repetition(shown []sampleKind) []int {
-	var state, field, errorClass, same int
+func (k sampleKind) similarityTo(shown []sampleKind) []int {
+	var stateShown, fieldShown, errorShown, identical int
 	for _, other := range shown {
 		if other.state == k.state {
-			state = 1
+			stateShown = 1
 		}
 		if other.field == k.field {
-			field = 1
+			fieldShown = 1
 		}
 		if other.errorClass == k.errorClass {
-			errorClass = 1
+			errorShown = 1
 		}
 		if other == k {
-			same++
+			identical++
 		}
 	}
-	return []int{state, field, errorClass, same}
+	return []int{stateShown, fieldShown, errorShown, identical}
 }
 
 // chooseSamples returns up to n of the candidates for a preview, in their original order. To show a variety, it prefers
@@ -67,7 +67,7 @@ func mostVariedKinds(kinds []sampleKind, n int) (chosen []int) {
 	var shown []sampleKind
 	for range min(n, len(kinds)) {
 		best := slices.MinFunc(remaining, func(a, b int) int {
-			return slices.Compare(kinds[a].repetition(shown), kinds[b].repetition(shown))
+			return slices.Compare(kinds[a].similarityTo(shown), kinds[b].similarityTo(shown))
 		})
 		shown = append(shown, kinds[best])
 		chosen = append(chosen, best)

@@ -13,18 +13,18 @@ const purgeAtOnce = 2000
 
 // PurgeAll purges every queue. It works in batches, between which other requests are served.
 func (s *Store) PurgeAll() (purged int64, err error) {
-	for after, more := "", true; more && err == nil; {
+	for lastName, more := "", true; more && err == nil; {
 		var n int64
-		n, err = s.purge(func() (some []*queue.Queue) {
-			s.ix.Queues(after, func(q *queue.Queue) bool {
-				some = append(some, q)
-				return len(some) < purgeAtOnce
+		n, err = s.purge(func() (batch []*queue.Queue) {
+			s.ix.Queues(lastName, func(q *queue.Queue) bool {
+				batch = append(batch, q)
+				return len(batch) < purgeAtOnce
 			})
-			more = len(some) == purgeAtOnce
+			more = len(batch) == purgeAtOnce
 			if more {
-				after = some[purgeAtOnce-1].Name
+				lastName = batch[purgeAtOnce-1].Name
 			}
-			return some
+			return batch
 		})
 		purged += n
 	}

@@ -3,9 +3,9 @@ package storage
 // readAhead divides the memory for windows among the queues that are being read from the tree. If every one of
 // thousands of queues read a full window, most messages would be evicted before their delivery and read again.
 type readAhead struct {
-	queues  map[uint32]struct{} // refilled in this period, which ends once they have had four refills on average
-	refills int
-	before  int // queues of the last period
+	queues        map[uint32]struct{} // refilled in this period, which ends once they have had four refills on average
+	refills       int
+	previousCount int // queues of the last period
 }
 
 // rowMemory is the approximate memory of a message in a window without its body, in bytes.
@@ -23,12 +23,12 @@ const expectedGrowth = 16
 func (r *readAhead) rows(queue uint32, bodyBytes, memory int64) int64 {
 	r.refills++
 	if r.queues == nil || r.refills > 4*len(r.queues)+64 {
-		*r = readAhead{queues: make(map[uint32]struct{}), before: len(r.queues)}
+		*r = readAhead{queues: make(map[uint32]struct{}), previousCount: len(r.queues)}
 	}
-	known := len(r.queues)
+	countBefore := len(r.queues)
 	r.queues[queue] = struct{}{}
-	shares := max(len(r.queues), r.before)
-	if shares > max(known, r.before) {
+	shares := max(len(r.queues), r.previousCount)
+	if shares > max(countBefore, r.previousCount) {
 		shares *= expectedGrowth
 	}
 	return max(1, memory/int64(shares)/(rowMemory+bodyBytes))

@@ -21,7 +21,7 @@ const (
 func (cp *checkpointer) reclaim() {
 	cp.treeMu.Lock()
 	defer cp.treeMu.Unlock()
-	cp.compactFrom(idleTreeBytes)
+	cp.compactIfAtLeast(idleTreeBytes)
 	if err := cp.reclaimLog(); err != nil {
 		cp.log.Warn("segment of the update log not released", "err", err)
 	}
@@ -47,19 +47,19 @@ func (cp *checkpointer) freeDeletedBodies() {
 	a.wakeCheckpointer.notify()
 }
 
-// compactFrom rewrites a mostly empty tree, unless its file is smaller than least bytes. It does not rewrite it if the
+// compactIfAtLeast rewrites a mostly empty tree, unless its file is smaller than least bytes. It does not rewrite it if the
 // disk lacks space even for the live bodies, because the attempt would fill the disk. The caller must hold treeMu.
-func (cp *checkpointer) compactFrom(least int64) {
+func (cp *checkpointer) compactIfAtLeast(minFileBytes int64) {
 	if cp.admission.filesRemoved.Load() {
 		return
 	}
 	cp.indexMu.Lock()
-	bodies := cp.ix.Summary().Bytes - cp.ix.FreshBytes()
+	bodyBytesInTree := cp.ix.Summary().Bytes - cp.ix.FreshBytes()
 	cp.indexMu.Unlock()
-	if free, _, err := folder.Space(cp.admission.dir); err == nil && free < bodies {
-		least = math.MaxInt64
+	if free, _, err := folder.Space(cp.admission.dir); err == nil && free < bodyBytesInTree {
+		minFileBytes = math.MaxInt64
 	}
-	cp.file.Compact(least)
+	cp.file.Compact(minFileBytes)
 }
 
 // reclaimLog releases the segments that are kept only for Options.LogSegments, and ends a large current segment. That

@@ -63,8 +63,8 @@ func (s *Store) ApplyMaster(b *replica.Batch) error {
 	// Apply the batch in chunks, each of which waits for its own memory and log space.
 	for from := 0; from < len(b.Ops); {
 		to, logBytes := s.nextChunk(b, from)
-		backlogBytes := addedBytes(b, from, to)
-		if err := s.admitChunk(logBytes, backlogBytes); err != nil {
+		newMessageBytes := addedBytes(b, from, to)
+		if err := s.admitChunk(logBytes, newMessageBytes); err != nil {
 			return err
 		}
 		if err := s.applyChunk(b, from, to); err != nil {
@@ -201,18 +201,18 @@ func (a *admission) spendDiskForChunk(logBytes int64) {
 }
 
 // chargeOverdraft adds backlogBytes to a replica's overdraft, or returns ErrDiskFull if that would exceed its limit.
-func (s *Store) chargeOverdraft(backlogBytes int64) error {
+func (s *Store) chargeOverdraft(messageBytes int64) error {
 	a := s.admission
-	if a.overdraftBytes+backlogBytes > min(maxOverdraft, s.opts.SegmentBytes/4) {
+	if a.overdraftBytes+messageBytes > min(maxOverdraft, s.opts.SegmentBytes/4) {
 		return ErrDiskFull
 	}
-	a.overdraftBytes += backlogBytes
+	a.overdraftBytes += messageBytes
 	return nil
 }
 
 // awaitMemoryForChunk waits while a checkpoint can free the memory that a replica lacks. It reports lacksMemory if none
 // can be freed because checkpoints fail on a full disk.
-func (s *Store) awaitMemoryForChunk() (lacksMemory bool, err error) {
+func (s *Store) awaitMemoryForChunk() (blockedByFullDisk bool, err error) {
 	a := s.admission
 	err = a.awaitMemory(s.checkChunkCanWait)
 
@@ -252,12 +252,12 @@ const maxOverdraft = 4 << 20
 func (s *Store) makeLogSpaceForChunk(n int64) (usesAckSpace bool, err error) {
 	s.indexMu.Lock()
 	fits := s.admission.logFitsBodyLocked(n)
-	fitsAsAcks := s.admission.logFitsRecordsLocked(n/bodylessRecordBytes + 1)
+	fitsInReserve := s.admission.logFitsRecordsLocked(n/bodylessRecordBytes + 1)
 	s.indexMu.Unlock()
 	if fits {
 		return false, nil
 	}
-	if err = s.makeLogSpace(n); errors.Is(err, ErrDiskFull) && fitsAsAcks {
+	if err = s.makeLogSpace(n); errors.Is(err, ErrDiskFull) && fitsInReserve {
 		return true, nil
 	}
 	return false, err

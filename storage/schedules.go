@@ -119,7 +119,7 @@ func msOf(t time.Time) int64 {
 // SetSchedule creates or replaces the recurring job named v.Name, and commits. If Line is unchanged, so is the next run
 // time: setting the same interval repeatedly does not restart it. The error for an invalid job wraps ErrBadSchedule.
 func (s *Store) SetSchedule(v Schedule) error {
-	spec, err := v.check(s.Now())
+	spec, err := v.parseAndValidate(s.Now())
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrBadSchedule, err)
 	}
@@ -162,8 +162,8 @@ func (v *Schedule) forIndex(spec cron.Spec, old *queue.Schedule) *queue.Schedule
 	return updated
 }
 
-// check validates v, and returns its parsed Line, which must have a run after now.
-func (v *Schedule) check(now time.Time) (cron.Spec, error) {
+// parseAndValidate validates v, and returns its parsed Line, which must have a run after now.
+func (v *Schedule) parseAndValidate(now time.Time) (cron.Spec, error) {
 	if err := (settings.Scope{Name: v.Name}).Check(); err != nil {
 		return cron.Spec{}, fmt.Errorf("its name is %q: %w", v.Name, err)
 	}
@@ -458,14 +458,14 @@ func planRun(v *queue.Schedule, now time.Time) (enqueue bool, next int64, err er
 		return false, 0, err
 	}
 	due := time.UnixMilli(v.Next)
-	missed := now.Add(-lateAfter)
+	missedBefore := now.Add(-lateAfter)
 	switch {
-	case !due.Before(missed):
+	case !due.Before(missedBefore):
 		return true, msOf(spec.Next(due)), nil
 	case !v.SkipMissed:
 		return true, msOf(spec.Next(now)), nil
 	}
-	last := spec.Next(missed)
+	last := spec.Next(missedBefore)
 	for next := last; !next.IsZero() && !next.After(now); next = spec.Next(next) { // a minute of them at most
 		last = next
 	}

@@ -77,9 +77,9 @@ func (s idSet) list(limit int) (ids []uint64) {
 	if s != nil {
 		ids = []uint64{}
 	}
-	for at, word := range s {
+	for wordIndex, word := range s {
 		for ; word != 0; word &= word - 1 {
-			ids = append(ids, at*64+uint64(bits.TrailingZeros64(word)))
+			ids = append(ids, wordIndex*64+uint64(bits.TrailingZeros64(word)))
 		}
 		if len(ids) > limit {
 			return nil
@@ -260,7 +260,7 @@ func firstKeyDueAfter(t time.Time) checkpoint.Place {
 
 // narrowRangeToGroup limits a range of the ready lane to the rows of one message group, which are adjacent.
 func narrowRangeToGroup(r checkpoint.LaneRange, groupName string) checkpoint.LaneRange {
-	group := groupOrders(queue.HashGroup(groupName))
+	group := keyRangeOfGroup(queue.HashGroup(groupName))
 	r.Until = group.Until
 	if r.From.Order < group.From {
 		r.From = checkpoint.Place{Order: group.From}
@@ -507,7 +507,7 @@ func (s *Store) recordScanBatch(sel *selection, state MessageState, found checkp
 
 // scanBatch runs one search of scan, and calls use for the rows that are still current.
 func (s *Store) scanBatch(sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) (checkpoint.Found, error) {
-	found, version, err := s.searchQueue([]byte(sel.queue), r, &sel.filter)
+	found, versionAtRead, err := s.searchQueue([]byte(sel.queue), r, &sel.filter)
 	if err != nil {
 		return found, err
 	}
@@ -515,7 +515,7 @@ func (s *Store) scanBatch(sel *selection, r checkpoint.LaneRange, use func(row *
 		s.eachUnpurged(sel.queue, found.Rows, use)
 		return found, nil
 	}
-	return found, s.eachStillInState([]byte(sel.queue), r, found, version, use)
+	return found, s.eachStillInState([]byte(sel.queue), r, found, versionAtRead, use)
 }
 
 // eachUnpurged is eachStillInState for live messages. It accepts rows that have changed since the checkpoint, so that a
@@ -539,7 +539,7 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 	if err != nil {
 		return err
 	}
-	if err := s.awaitOverdueReadyInMemory(ctx, sel, queueNum); err != nil {
+	if err := s.pollUntilNoneOverdue(ctx, sel, queueNum); err != nil {
 		return err
 	}
 
@@ -558,9 +558,9 @@ func (s *Store) awaitConcurrentCheckpoint() error {
 	return err
 }
 
-// awaitOverdueReadyInMemory waits for the timekeeper to make overdue messages ready. It polls until none of the
+// pollUntilNoneOverdue waits for the timekeeper to make overdue messages ready. It polls until none of the
 // selected messages that are due by now is still delayed. It fails if the store stops accepting changes.
-func (s *Store) awaitOverdueReadyInMemory(ctx context.Context, sel selection, queueNum uint32) error {
+func (s *Store) pollUntilNoneOverdue(ctx context.Context, sel selection, queueNum uint32) error {
 	// Delayed rows are ordered by due time, so the overdue ones reach from the start up to now.
 	sel.state = Delayed
 	sel.includeOverdue = true

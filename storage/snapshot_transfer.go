@@ -206,41 +206,41 @@ func ReadyCopy(dir string, history [16]byte, master string, progress func(done, 
 // with records, each piece of work is followed by a pause of several times its length. A request that arrives during a
 // piece may have to wait for it, so pieces must take well under a millisecond. A Pacer is not safe for concurrent use.
 type Pacer struct {
-	s      *Store
-	busy   bool
-	lsn    uint64        // the end of the log when busy was last computed
-	looked time.Time     // when that was
-	owed   time.Duration // accumulated pause that has not been taken yet
+	s            *Store
+	busy         bool
+	lsn          uint64        // the end of the log when busy was last computed
+	lastCheck    time.Time     // when that was
+	pendingPause time.Duration // accumulated pause that has not been taken yet
 }
 
 const (
-	pauseFactor    = 4                      // ratio of pause to work
-	minPause       = time.Millisecond       // shorter ones add up first: on Linux, an idle runtime sleeps whole milliseconds
-	maxPause       = 500 * time.Millisecond // the longest pause, because the receiver waits for signs of progress
-	busyCheckEvery = 20 * time.Millisecond
-	busyRecord     = 10 * time.Millisecond // the store is busy if it writes a record at least this often
+	pauseFactor        = 4                      // ratio of pause to work
+	minPause           = time.Millisecond       // shorter ones add up first: on Linux, an idle runtime sleeps whole milliseconds
+	maxPause           = 500 * time.Millisecond // the longest pause, because the receiver waits for signs of progress
+	busyCheckEvery     = 20 * time.Millisecond
+	busyRecordInterval = 10 * time.Millisecond // the store is busy if it writes a record at least this often
 )
 
 // NewPacer returns a Pacer that assumes that the store is busy until its first measurement.
 func (s *Store) NewPacer() *Pacer {
-	return &Pacer{s: s, busy: true, lsn: s.ulog.Written().LSN, looked: time.Now()}
+	return &Pacer{s: s, busy: true, lsn: s.ulog.Written().LSN, lastCheck: time.Now()}
 }
 
 // Rest pauses in proportion to worked, the duration of the last piece of work, if the store is busy.
 func (p *Pacer) Rest(worked time.Duration) {
 	now := time.Now()
-	if since := now.Sub(p.looked); since >= busyCheckEvery {
+	if elapsed := now.Sub(p.lastCheck); elapsed >= busyCheckEvery {
 		lsn := p.s.ulog.Written().LSN
-		p.busy = time.Duration(lsn-p.lsn)*busyRecord >= since
-		p.lsn, p.looked = lsn, now
+		p.busy = time.Duration(lsn-p.lsn)*busyRecordInterval >= elapsed
+		p.lsn, p.lastCheck = lsn, now
 	}
 	if !p.busy {
-		p.owed = 0
+		p.pendingPause = 0
 		return
 	}
-	p.owed = min(p.owed+pauseFactor*worked, maxPause)
-	if p.owed >= minPause {
-		time.Sleep(p.owed)
-		p.owed = 0
+	p.pendingPause = min(p.pendingPause+pauseFactor*worked, maxPause)
+	if p.pendingPause >= minPause {
+		time.Sleep(p.pendingPause)
+		p.pendingPause = 0
 	}
 }

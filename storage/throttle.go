@@ -85,9 +85,9 @@ func (c *Session) throttleGet() {
 // chargeBurst charges a session's records to the shared rate, and returns how long the session should wait. The wait
 // may end early when freed is closed. now is the time since the store's start.
 func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Duration, freed <-chan struct{}) {
-	most := a.memoryLimit.Load()
-	free := max(1, most-a.memoryUsed.Load())
-	if free >= most/4 || a.checkpointFailed.Load() || !a.lag.checkpointerRunning.Load() {
+	limit := a.memoryLimit.Load()
+	free := max(1, limit-a.memoryUsed.Load())
+	if free >= limit/4 || a.checkpointFailed.Load() || !a.lag.checkpointerRunning.Load() {
 		return 0, nil
 	}
 	a.mu.Lock()
@@ -96,9 +96,9 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 		return 0, nil
 	}
 	a.wakeCheckpointer.notify()
-	onset := delayTimesFreeBytes / time.Duration(most/4) // subtracted, so that the delay rises from zero
-	each := min(delayTimesFreeBytes/time.Duration(free)-onset, maxThrottle)
-	a.throttledUntil = min(max(a.throttledUntil, now)+time.Duration(min(records, messagesPerStep))*each, now+maxThrottle)
+	delayAtThreshold := delayTimesFreeBytes / time.Duration(limit/4) // subtracted, so that the delay rises from zero
+	delayPerRecord := min(delayTimesFreeBytes/time.Duration(free)-delayAtThreshold, maxThrottle)
+	a.throttledUntil = min(max(a.throttledUntil, now)+time.Duration(min(records, messagesPerStep))*delayPerRecord, now+maxThrottle)
 	return a.throttledUntil - now, a.freed
 }
 
@@ -109,9 +109,9 @@ func (cm *committer) runBackgroundBatch(work func()) {
 	began := time.Now()
 	work()
 	cm.unlockIndex()
-	if held := time.Since(began); held > minTurn && cm.admission.lag.checkpointerRunning.Load() {
-		time.Sleep(min(held, maxTurn))
+	if held := time.Since(began); held > longBatch && cm.admission.lag.checkpointerRunning.Load() {
+		time.Sleep(min(held, maxBatchPause))
 	}
 }
 
-const minTurn, maxTurn = 500 * time.Microsecond, 2 * time.Millisecond
+const longBatch, maxBatchPause = 500 * time.Microsecond, 2 * time.Millisecond

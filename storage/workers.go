@@ -43,8 +43,8 @@ func (c *Session) SetName(name string) error {
 	return nil
 }
 
-// workersAtOnce is how many workers and reserved messages Workers reads under one lock.
-const workersAtOnce = 128
+// maxItemsPerLock is how many workers and reserved messages Workers reads under one lock.
+const maxItemsPerLock = 128
 
 // Workers lists the connections that hold a message, wait for one, or have reserved one in the last 10 minutes. gone
 // lists up to 1,000 workers that disconnected in the last hour, most recent first.
@@ -55,10 +55,10 @@ func (s *Store) Workers() (workers []Worker, gone []Departure) {
 	s.unlockIndex()
 	for len(holders) > 0 {
 		s.lockIndex()
-		for look := 0; look < workersAtOnce && len(holders) > 0; look++ {
+		for items := 0; items < maxItemsPerLock && len(holders) > 0; items++ {
 			if w, ok := s.ix.Worker(holders[0]); ok {
 				workers = append(workers, w)
-				look += len(w.Held)
+				items += len(w.Held)
 			}
 			holders = holders[1:]
 		}
