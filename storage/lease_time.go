@@ -48,7 +48,8 @@ func (t *leaseTime) advance(mono time.Duration) time.Duration {
 	if mono > t.lastMono {
 		runUpTo := mono
 		if t.pausesOnStall {
-			runUpTo = min(mono, max(t.lastMono, t.runsUntil()))
+			pausesAt := max(t.lastMono, t.runsUntil())
+			runUpTo = min(mono, pausesAt)
 		}
 		t.now += runUpTo - t.lastMono
 		t.skipped += mono - runUpTo

@@ -112,8 +112,12 @@ func (o *Options) maxScheduleBytes() int64 { return o.maxCatalogBytes() / 2 }
 
 // checkScheduleMemoryLocked returns an ErrNoMemory if v may not replace old, which may be nil.
 func (s *Store) checkScheduleMemoryLocked(old, updated *queue.Schedule) error {
-	switch growth, limit := updated.Bytes()-old.Bytes(), s.opts.maxScheduleBytes(); {
+	growth := updated.Bytes() - old.Bytes()
+	limit := s.opts.maxScheduleBytes()
+
+	switch {
 	case growth <= 0:
+		return nil
 	case s.ix.ScheduleBytes()+growth > limit:
 		return fmt.Errorf("%w: all recurring jobs and their bodies may take %s", ErrNoMemory, settings.FormatSize(limit))
 	case s.catalogFullLocked() && (old == nil || len(updated.Body) > len(old.Body)):

@@ -79,7 +79,8 @@ func (cm *committer) lagLimit(n int64, waited bool) int64 {
 func (cm *committer) awaitCheckpoint(bodyBytes int64) {
 	for began := time.Now(); ; {
 		cm.indexMu.Lock()
-		checkpointDone := cm.checkLagLocked(bodyBytes, time.Since(began) >= maxLargeBodyWait)
+		treatAsSmall := time.Since(began) >= maxLargeBodyWait
+		checkpointDone := cm.checkLagLocked(bodyBytes, treatAsSmall)
 		cm.indexMu.Unlock()
 		if checkpointDone == nil {
 			return

@@ -95,7 +95,8 @@ func entriesForHeldGroups(all []*rankedGroup, limit int) int {
 // loadHoldingRetry sets g.HeldBy and g.Name from the retry that holds g, unless that has just gone. The tree must be up
 // to date.
 func (s *Store) loadHoldingRetry(queueName []byte, g *rankedGroup) error {
-	retry, err := s.findMessage(queueName, messageLookup{id: g.retryID, readyRange: keyRangeOfGroup(g.hash), treeUpToDate: true})
+	lookup := messageLookup{id: g.retryID, readyRange: keyRangeOfGroup(g.hash), treeUpToDate: true}
+	retry, err := s.findMessage(queueName, lookup)
 	if errors.Is(err, ErrNotFound) {
 		return nil
 	}

@@ -129,7 +129,10 @@ func (s *Store) previewFromCounters(ctx context.Context, sel *selection, q *Queu
 			t.candidates[state] = page.Messages
 		}
 	}
-	return q.Items, s.tallyPurge(ctx, *sel, q.Items)
+
+	// The counters do not know the job classes, so count those separately, into sel.classTally.
+	err := s.tallyPurge(ctx, *sel, q.Items)
+	return q.Items, err
 }
 
 func (q *QueueStats) inState(state MessageState) int64 {
@@ -196,10 +199,12 @@ func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *que
 	if sel.filter.Live {
 		state, _ = s.stateLocked(sel.queue, searched, row)
 	}
-	sel.previewTally.add(state, row, func() Holder {
+
+	holderIfReserved := func() Holder {
 		q := s.existingQueueLocked([]byte(sel.queue))
 		return s.copyReservedLocked(s.ix.HeldMessage(q, row.ID)).holder
-	})
+	}
+	sel.previewTally.add(state, row, holderIfReserved)
 }
 
 // beginSearch prepares a count's next search of a state. It returns how many bytes of each body that search must return.

@@ -69,11 +69,17 @@ func (s *Store) PurgeExpected(name []byte, expect int64) (Purged, error) {
 // selected ones.
 func (s *Store) PurgeSelected(name []byte, token string) (Purged, error) {
 	return s.purgeChecked(name, func(q *queue.Queue) error {
-		c, err := s.actions.confirmationLocked(&ActionRequest{Queue: q.Name, Filter: MessageFilter{Live: true}, Selection: token})
-		if err == nil && (q.GrewSince(c.cutoff.arrival) || c.updatedIDs == nil || len(c.updatedIDs) > 0) {
+		request := &ActionRequest{Queue: q.Name, Filter: MessageFilter{Live: true}, Selection: token}
+		c, err := s.actions.confirmationLocked(request)
+		if err != nil {
+			return err
+		}
+
+		updatesUnknown := c.updatedIDs == nil
+		if q.GrewSince(c.cutoff.arrival) || updatesUnknown || len(c.updatedIDs) > 0 {
 			return &ChangedError{q.StagedLive()}
 		}
-		return err
+		return nil
 	})
 }
 

@@ -21,14 +21,17 @@ const expectedGrowth = 16
 // rows counts a refill of a queue, and returns how many of its messages with bodies of bodyBytes fit its share of
 // memory. The caller must hold the index lock.
 func (r *readAhead) rows(queue uint32, bodyBytes, memory int64) int64 {
+	// Count the active queues in periods, so that idle ones drop out.
+	const refillsPerQueue, minRefillsPerPeriod = 4, 64
 	r.refills++
-	if r.queues == nil || r.refills > 4*len(r.queues)+64 {
+	if r.queues == nil || r.refills > refillsPerQueue*len(r.queues)+minRefillsPerPeriod {
 		*r = readAhead{queues: make(map[uint32]struct{}), previousCount: len(r.queues)}
 	}
 	countBefore := len(r.queues)
 	r.queues[queue] = struct{}{}
 	shares := max(len(r.queues), r.previousCount)
-	if shares > max(countBefore, r.previousCount) {
+	isGrowing := shares > max(countBefore, r.previousCount)
+	if isGrowing {
 		shares *= expectedGrowth
 	}
 	return max(1, memory/int64(shares)/(rowMemory+bodyBytes))

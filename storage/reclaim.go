@@ -69,10 +69,18 @@ func (cp *checkpointer) reclaimLog() error {
 	if total <= ulog.SmallBytes || !cp.mayReclaimLog() {
 		return nil
 	}
-	if err := cp.ulog.Release(cp.retention.Needed(cp.file.Base().Place)); err != nil {
+
+	// Release the segments before the oldest one that the tree or a slave needs.
+	checkpointedUpTo := cp.file.Base().Place
+	keepFrom := cp.retention.Needed(checkpointedUpTo)
+	if err := cp.ulog.Release(keepFrom); err != nil {
 		return err
 	}
-	if active <= ulog.SmallBytes || !cp.rotateLog() {
+
+	if active <= ulog.SmallBytes {
+		return nil
+	}
+	if rotated := cp.rotateLog(); !rotated {
 		return nil
 	}
 	cp.admission.prepareSpareSegment()
@@ -81,7 +89,13 @@ func (cp *checkpointer) reclaimLog() error {
 
 // mayReclaimLog reports whether an idle store can do without its large and old log segments. It takes the index lock.
 func (cp *checkpointer) mayReclaimLog() bool {
-	if _, used := cp.file.Size(); used >= largeTreeBytes || cp.opts.RetainAll || cp.admission.filesRemoved.Load() {
+	if _, used := cp.file.Size(); used >= largeTreeBytes {
+		return false // the log is small by comparison
+	}
+	if cp.opts.RetainAll {
+		return false
+	}
+	if cp.admission.filesRemoved.Load() { // someone has moved or deleted the data files
 		return false
 	}
 	if cp.admission.diskFull.Load() {

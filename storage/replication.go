@@ -203,7 +203,8 @@ func (a *admission) spendDiskForChunk(logBytes int64) {
 // chargeOverdraft adds backlogBytes to a replica's overdraft, or returns ErrDiskFull if that would exceed its limit.
 func (s *Store) chargeOverdraft(messageBytes int64) error {
 	a := s.admission
-	if a.overdraftBytes+messageBytes > min(maxOverdraft, s.opts.SegmentBytes/4) {
+	limit := min(maxOverdraft, s.opts.SegmentBytes/4)
+	if a.overdraftBytes+messageBytes > limit {
 		return ErrDiskFull
 	}
 	a.overdraftBytes += messageBytes

@@ -459,15 +459,16 @@ func planRun(v *queue.Schedule, now time.Time) (enqueue bool, next int64, err er
 	}
 	due := time.UnixMilli(v.Next)
 	missedBefore := now.Add(-lateAfter)
+	onTime := !due.Before(missedBefore)
 	switch {
-	case !due.Before(missedBefore):
+	case onTime:
 		return true, msOf(spec.Next(due)), nil
 	case !v.SkipMissed:
 		return true, msOf(spec.Next(now)), nil
 	}
 	last := spec.Next(missedBefore)
-	for next := last; !next.IsZero() && !next.After(now); next = spec.Next(next) { // a minute of them at most
-		last = next
+	for run := last; !run.IsZero() && !run.After(now); run = spec.Next(run) {
+		last = run
 	}
 	return false, msOf(last), nil
 }

@@ -18,17 +18,24 @@ type scheduleRewinder struct {
 // check rewinds the schedules after a start, a promotion, or a backward step of the clock. After an error, the next
 // call tries again.
 func (r *scheduleRewinder) check(c *Session) {
-	if c.s.Master() != "" || !c.s.wall.Trusted() {
+	isSlave := c.s.Master() != ""
+	if isSlave || !c.s.wall.Trusted() {
 		return
 	}
 	current := scheduleRewinder{checked: c.Now()}
 	if epochs := c.s.Epochs(); len(epochs) > 0 {
 		current.epoch = epochs[len(epochs)-1].Number
 	}
-	due := r.checked.IsZero() || current.epoch != r.epoch || current.checked.Before(r.checked)
-	if !due || c.rewindSchedules(current.checked) == nil {
-		*r = current
+
+	firstCheck := r.checked.IsZero()
+	promoted := current.epoch != r.epoch
+	clockWentBack := current.checked.Before(r.checked)
+	if firstCheck || promoted || clockWentBack {
+		if err := c.rewindSchedules(current.checked); err != nil {
+			return
+		}
 	}
+	*r = current // what the next call compares with
 }
 
 // rewindSchedules handles the recurring jobs whose next run was planned before the clock was set back, and would
@@ -53,7 +60,7 @@ func (c *Session) rewindSchedules(now time.Time) error {
 			continue
 		}
 
-		if worthReplanning := spec.TooFar(planned, now); !worthReplanning {
+		if !spec.TooFar(planned, now) {
 			leftLate = append(leftLate, schedule)
 			continue
 		}

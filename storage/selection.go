@@ -74,9 +74,11 @@ func (s idSet) remove(id uint64) {
 
 // list returns the IDs in no order, or nil if s is nil or has more than limit.
 func (s idSet) list(limit int) (ids []uint64) {
-	if s != nil {
-		ids = []uint64{}
+	if s == nil {
+		return nil
 	}
+
+	ids = []uint64{}
 	for wordIndex, word := range s {
 		for ; word != 0; word &= word - 1 {
 			ids = append(ids, wordIndex*64+uint64(bits.TrailingZeros64(word)))
@@ -140,10 +142,15 @@ func (s *Store) limitToExistingLocked(sel *selection) {
 
 // covers reports whether a waiting message in the selection's queue and state is selected.
 func (sel *selection) covers(row *queue.Row) bool {
+	hasGroup := row.More != nil && row.More.GroupName != ""
 	switch {
-	case sel.exceptGroupLimit != 0 && (row.More == nil || row.More.GroupName == "" || row.More.GroupLimit == sel.exceptGroupLimit):
+	case sel.exceptGroupLimit != 0 && (!hasGroup || row.More.GroupLimit == sel.exceptGroupLimit):
 		return false
-	case sel.arrival(row) > sel.cutoff.arrival, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
+	case sel.arrival(row) > sel.cutoff.arrival, sel.spared[row.ID]: // arrived or updated too late
+		return false
+	case sel.ids != nil && !sel.ids[row.ID]: // not among the requested IDs
+		return false
+	case sel.match != nil && !sel.match(row):
 		return false
 	case sel.countedIDs == nil:
 		return !sel.runningIDs.has(row.ID) && sel.coversByTime(row)

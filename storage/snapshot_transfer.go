@@ -169,8 +169,12 @@ type pacedFile struct {
 
 func (w *pacedFile) Write(p []byte) (n int, err error) {
 	n, err = w.f.Write(p)
+	doneBefore := w.done
 	w.done += int64(n)
-	if err == nil && w.done > maxUnsyncedBytes && w.done/SyncEvery != (w.done-int64(n))/SyncEvery {
+
+	isLargeFile := w.done > maxUnsyncedBytes
+	crossedSyncBoundary := w.done/SyncEvery != doneBefore/SyncEvery
+	if err == nil && isLargeFile && crossedSyncBoundary {
 		err = w.f.Sync()
 	}
 	if err == nil {
@@ -231,7 +235,8 @@ func (p *Pacer) Rest(worked time.Duration) {
 	now := time.Now()
 	if elapsed := now.Sub(p.lastCheck); elapsed >= busyCheckEvery {
 		lsn := p.s.ulog.Written().LSN
-		p.busy = time.Duration(lsn-p.lsn)*busyRecordInterval >= elapsed
+		newRecords := lsn - p.lsn
+		p.busy = time.Duration(newRecords)*busyRecordInterval >= elapsed
 		p.lsn, p.lastCheck = lsn, now
 	}
 	if !p.busy {

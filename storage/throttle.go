@@ -98,7 +98,11 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 	a.wakeCheckpointer.notify()
 	delayAtThreshold := delayTimesFreeBytes / time.Duration(limit/4) // subtracted, so that the delay rises from zero
 	delayPerRecord := min(delayTimesFreeBytes/time.Duration(free)-delayAtThreshold, maxThrottle)
-	a.throttledUntil = min(max(a.throttledUntil, now)+time.Duration(min(records, messagesPerStep))*delayPerRecord, now+maxThrottle)
+
+	// Queue this delay behind those of the other sessions.
+	start := max(a.throttledUntil, now)
+	charge := time.Duration(min(records, messagesPerStep)) * delayPerRecord
+	a.throttledUntil = min(start+charge, now+maxThrottle)
 	return a.throttledUntil - now, a.freed
 }
 
