@@ -43,7 +43,9 @@ func (t *leaseTime) runsUntil() time.Duration {
 	return until
 }
 
-// advance returns the lease time at mono. It never goes back, although callers read the clock before they get the lock.
+// advance moves the lease clock forward to the monotonic time mono, and returns its reading. The clock pauses while the
+// store stalls, so that workers do not lose their leases. It never goes back, although callers read mono before they
+// get the lock.
 func (t *leaseTime) advance(mono time.Duration) time.Duration {
 	if mono > t.lastMono {
 		runUpTo := mono

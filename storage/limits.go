@@ -110,7 +110,11 @@ func (s *Store) catalogBytesLocked() int64 {
 
 func (o *Options) maxScheduleBytes() int64 { return o.maxCatalogBytes() / 2 }
 
-// checkScheduleMemoryLocked returns an ErrNoMemory if v may not replace old, which may be nil.
+// checkScheduleMemoryLocked returns an ErrNoMemory if there is no memory to replace the recurring job old, which is nil
+// for a new job, with updated.
+//
+// Recurring jobs have their own limit. They are also part of the catalog, the memory that they share with queues and
+// settings. A full catalog refuses only new jobs and larger bodies.
 func (s *Store) checkScheduleMemoryLocked(old, updated *queue.Schedule) error {
 	growth := updated.Bytes() - old.Bytes()
 	limit := s.opts.maxScheduleBytes()

@@ -75,7 +75,8 @@ func (cm *committer) lagLimit(n int64, waited bool) int64 {
 	return largeLagEighths * eighth
 }
 
-// awaitCheckpoint waits until a record with a body of n bytes need not wait for the checkpoint.
+// awaitCheckpoint holds back a record with a body of bodyBytes while too much of the log is not checkpointed: 4
+// segments for a small body, and 3.5 for a large one. So that it cannot starve, a large body soon counts as small.
 func (cm *committer) awaitCheckpoint(bodyBytes int64) {
 	for began := time.Now(); ; {
 		cm.indexMu.Lock()

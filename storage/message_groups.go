@@ -68,12 +68,13 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 			if err := s.loadHoldingRetry(name, g); err != nil {
 				return nil, false, err
 			}
-		} else if freeEntries <= keptForHeld {
+		} else if freeEntries <= keptForHeld { // the remaining entries are all for held groups
 			complete = false
 			continue
 		}
 
-		if g.Name != "" { // otherwise its last message has just gone
+		// The name is read from one of the group's messages, so it is empty if the last has just been removed.
+		if g.Name != "" {
 			groups = append(groups, g.MessageGroup)
 		}
 	}
@@ -92,8 +93,8 @@ func entriesForHeldGroups(all []*rankedGroup, limit int) int {
 	return min(held, (limit+1)/2)
 }
 
-// loadHoldingRetry sets g.HeldBy and g.Name from the retry that holds g, unless that has just gone. The tree must be up
-// to date.
+// loadHoldingRetry looks up the failed message that blocks the ordered group g until its retry, and sets g.HeldBy and
+// g.Name from it. It does nothing if that message no longer exists. The tree must be up to date.
 func (s *Store) loadHoldingRetry(queueName []byte, g *rankedGroup) error {
 	lookup := messageLookup{id: g.retryID, readyRange: keyRangeOfGroup(g.hash), treeUpToDate: true}
 	retry, err := s.findMessage(queueName, lookup)
@@ -109,10 +110,13 @@ func (s *Store) loadHoldingRetry(queueName []byte, g *rankedGroup) error {
 	return nil
 }
 
-// readGroups returns a queue's message groups, the largest first. It combines the busy groups, which have reserved
-// messages or wait for a retry, with those that it finds in about budget bytes of the tree, where the limit seemingly
-// largest are counted first. complete is false if there may be others.
-func (s *Store) readGroups(name []byte, maxGroups int, maxScanBytes int64) (all []*rankedGroup, complete bool, err error) {
+// readGroups returns a queue's message groups, the largest first. complete is false if there may be others.
+//
+// Groups that have reserved messages or wait for a retry are known in memory. To find the rest, it reads about
+// maxScanBytes of the tree, and starts with the maxGroups groups that appear largest.
+func (s *Store) readGroups(
+	name []byte, maxGroups int, maxScanBytes int64,
+) (all []*rankedGroup, complete bool, err error) {
 	s.indexMu.Lock()
 	q := s.existingQueueLocked(name)
 	grouped := q != nil && s.ix.MayHaveGroups(q)
@@ -129,8 +133,14 @@ func (s *Store) readGroups(name []byte, maxGroups int, maxScanBytes int64) (all 
 	return s.measureGroups(q, maxGroups, maxScanBytes)
 }
 
-// measureGroups is readGroups for a queue whose ready messages are in the tree.
-func (s *Store) measureGroups(q *queue.Queue, maxGroups int, maxBytes int64) (all []*rankedGroup, complete bool, err error) {
+// measureGroups counts the messages in the groups of q, and returns the groups, the largest first. complete is false if
+// memory, the scan or the ranking may have missed one. A checkpoint must have written q's ready messages.
+//
+// It reads about maxBytes of the tree. It prefers the maxGroups groups that appear largest, and up to twice as many
+// busy ones: those that have reserved messages or wait for a retry.
+func (s *Store) measureGroups(
+	q *queue.Queue, maxGroups int, maxBytes int64,
+) (all []*rankedGroup, complete bool, err error) {
 	query := checkpoint.GroupCount{Queue: q.Num, Reserved: s.reservedIDs(q), Largest: maxGroups, Budget: maxBytes}
 	indexed := s.groupsInIndex(q)
 	query.PurgedID = indexed.purgedID
@@ -225,12 +235,12 @@ func rankGroups(
 	return all, mayOmitGroups
 }
 
-// merge combines what the index and the tree know about one group. A partly counted group is weighted by its estimated
-// share of the queue's ready messages.
+// merge combines what is known about one message group in memory and on disk. If the group was only partly counted, its
+// size is estimated from its share of the queue's ready messages.
 func (indexed indexedGroups) merge(inMemory queue.BusyGroup, onDisk *checkpoint.GroupSize) *rankedGroup {
 	g := &rankedGroup{
 		hash:          inMemory.Hash,
-		retryID:       inMemory.HeldBy,
+		retryID:       inMemory.HeldBy, // the failed message that blocks the group, if any
 		estimatedSize: onDisk.Ready + inMemory.Reserved,
 		MessageGroup: MessageGroup{
 			Name:     cmp.Or(inMemory.Name, onDisk.Name),
@@ -247,8 +257,9 @@ func (indexed indexedGroups) merge(inMemory queue.BusyGroup, onDisk *checkpoint.
 	return g
 }
 
-// reservedIDs returns the IDs of the reserved messages of q. It locks the index for one batch at a time, and stops once
-// it reaches the receipt that was newest at the start, so that busy workers cannot prolong it.
+// reservedIDs returns the IDs of the reserved messages of q. It visits them in batches, in the order of their receipts,
+// which number the reservations as they are made. It stops at the receipt that was newest at the start, so that busy
+// workers cannot prolong it.
 func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 	ids := make(map[uint64]bool)
 	s.indexMu.Lock()
@@ -258,7 +269,7 @@ func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 	var cursor uint64 // a receipt
 	for {
 		visited := 0
-		s.lockIndex()
+		s.lockIndex() // takes indexMu, and also updates the index's clocks
 		s.ix.Reservations(q, cursor, func(r *queue.Reservation) bool {
 			ids[r.Msg.ID] = true
 			cursor = r.Receipt
@@ -273,17 +284,19 @@ func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 	}
 }
 
-// MessageInGroup is Message for a message of a known group. Message has to look into every group for a ready one.
+// MessageInGroup returns the message with this ID from one message group of a queue, with up to maxBody bytes of its
+// body. It is faster than Store.Message, which has to search every group for a ready message.
 func (s *Store) MessageInGroup(name []byte, group string, id uint64, maxBody int) (Message, error) {
 	keyRange := keyRangeOfGroup(queue.HashGroup(group))
 	m, err := s.findMessage(name, messageLookup{id: id, maxBody: maxBody, readyRange: keyRange})
-	if err == nil && m.GroupName != group {
+	if err == nil && m.GroupName != group { // the range limits only ready messages, and hashes can collide
 		return Message{}, ErrNotFound
 	}
 	return m, err
 }
 
-// keyRangeOfGroup returns the part of the ready lane that has the group with this hash, or with 0 the ungrouped messages.
+// keyRangeOfGroup returns the range of sort keys of the ready messages in the group with this hash. The hash 0 stands
+// for the messages without a group.
 func keyRangeOfGroup(hash uint64) checkpoint.Orders {
 	return checkpoint.Orders{From: queue.OrderOf(hash, 0), Until: queue.OrderOf(max(hash+1, queue.FirstGroupHash), 0) - 1}
 }

@@ -166,13 +166,15 @@ func (t *previewTally) samplesOf(sel *selection) []Message {
 	return chooseSamples(candidates, t.Samples)
 }
 
+// needsSamples reports whether the preview wants more messages in this state to choose its samples from.
 func (t *previewTally) needsSamples(state MessageState) bool {
 	n := len(t.candidates[state])
 	hasRoom := n < maxCandidates && t.candidateBytes[state] < maxCandidateBytes
 	return n < t.Samples || (t.Samples > 0 && hasRoom)
 }
 
-// add counts a message, and keeps it if its state lacks candidates and the search has returned its body.
+// add counts a message. It also keeps it as a candidate for the preview's sample messages, if more are needed and the
+// search has returned its body. holder returns the worker, and is called only for a reserved message.
 func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Holder) {
 	t.states[state]++
 	t.matches++
@@ -196,7 +198,7 @@ func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *que
 	}
 
 	state := searched
-	if sel.filter.Live {
+	if sel.filter.Live { // this filter spans several states, and the message may be in any of them now
 		state, _ = s.stateLocked(sel.queue, searched, row)
 	}
 
@@ -207,7 +209,8 @@ func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *que
 	sel.previewTally.add(state, row, holderIfReserved)
 }
 
-// beginSearch prepares a count's next search of a state. It returns how many bytes of each body that search must return.
+// beginSearch prepares sel to search the next batch of messages in this state, and returns how many bytes of each body
+// to fetch. Bodies, and the places where they match, are needed only while a preview still collects samples.
 func (sel *selection) beginSearch(state MessageState) (bodyBytes int) {
 	t := sel.previewTally
 	if t == nil {

@@ -23,8 +23,9 @@ func sampleKindOf(m *Message) sampleKind {
 	return kind
 }
 
-// similarityTo is lowest for the kind that adds most to those shown: a new state, then a new field, then a new error,
-// and then the kind with the fewest samples.
+// similarityTo returns a sort key for slices.Compare that says how much k resembles the samples already shown. A new
+// state sorts first, then a new field in which the search matched, then a new error, and then the kind with the fewest
+// samples.
 func (k sampleKind) similarityTo(shown []sampleKind) []int {
 	var stateShown, fieldShown, errorShown, identical int
 	for _, other := range shown {
@@ -57,7 +58,8 @@ func chooseSamples(candidates []Message, n int) (samples []Message) {
 	return samples
 }
 
-// mostVariedKinds returns the ascending indexes of up to n kinds, each of which least repeats those chosen before it.
+// mostVariedKinds chooses up to n of the kinds, and returns their indexes in ascending order. Each round picks the one
+// least similar to those already chosen, comparing first the state, then the matched field, and then the error.
 func mostVariedKinds(kinds []sampleKind, n int) (chosen []int) {
 	var remaining []int
 	for i := range kinds {

@@ -14,6 +14,8 @@ const purgeAtOnce = 2000
 // PurgeAll purges every queue. It works in batches, between which other requests are served.
 func (s *Store) PurgeAll() (purged int64, err error) {
 	for lastName, more := "", true; more && err == nil; {
+		// purge calls this function once, with the index locked. It collects the next queues in order of name, and
+		// advances the loop.
 		var n int64
 		n, err = s.purge(func() (batch []*queue.Queue) {
 			s.ix.Queues(lastName, func(q *queue.Queue) bool {
@@ -64,9 +66,10 @@ func (s *Store) PurgeExpected(name []byte, expect int64) (Purged, error) {
 	})
 }
 
-// PurgeSelected is PurgeExpected for the token of a selection of all live messages. One record cannot spare any, so it
-// returns a *ChangedError if a message has arrived or was updated since. A Delete with the same token then removes the
-// selected ones.
+// PurgeSelected purges a queue, given the token from a preview of all its live messages.
+//
+// A purge is all or nothing, so it returns a *ChangedError if a message has arrived or was updated since the preview. A
+// Delete with the same token then removes just the selected ones. It returns ErrNotFound if there is no such queue.
 func (s *Store) PurgeSelected(name []byte, token string) (Purged, error) {
 	return s.purgeChecked(name, func(q *queue.Queue) error {
 		request := &ActionRequest{Queue: q.Name, Filter: MessageFilter{Live: true}, Selection: token}

@@ -73,7 +73,8 @@ func (r *quietRefusals) keyFor(name string, now time.Time) string {
 	return name
 }
 
-// QuietRefusalsWithoutQueue returns, by name, the refusals that no QueueStats has because their queue does not exist.
+// QuietRefusalsWithoutQueue returns the refused no-reply enqueues for queues that do not exist, sorted by queue name.
+// Those for an existing queue are in its QueueStats.
 func (s *Store) QuietRefusalsWithoutQueue() (list []QuietRefusals) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()

@@ -29,6 +29,8 @@ func (r *readAhead) rows(queue uint32, bodyBytes, memory int64) int64 {
 	}
 	countBefore := len(r.queues)
 	r.queues[queue] = struct{}{}
+
+	// Each queue gets an equal share. While their number grows, leave memory for those still to come.
 	shares := max(len(r.queues), r.previousCount)
 	isGrowing := shares > max(countBefore, r.previousCount)
 	if isGrowing {

@@ -47,17 +47,18 @@ func (cp *checkpointer) freeDeletedBodies() {
 	a.wakeCheckpointer.notify()
 }
 
-// compactIfAtLeast rewrites a mostly empty tree, unless its file is smaller than least bytes. It does not rewrite it if the
+// compactIfAtLeast rewrites a mostly empty tree if its file has at least minFileBytes. It does not rewrite it if the
 // disk lacks space even for the live bodies, because the attempt would fill the disk. The caller must hold treeMu.
 func (cp *checkpointer) compactIfAtLeast(minFileBytes int64) {
 	if cp.admission.filesRemoved.Load() {
 		return
 	}
 	cp.indexMu.Lock()
-	bodyBytesInTree := cp.ix.Summary().Bytes - cp.ix.FreshBytes()
+	bodyBytesInTree := cp.ix.Summary().Bytes - cp.ix.FreshBytes() // all, minus those not yet checkpointed
 	cp.indexMu.Unlock()
+
 	if free, _, err := folder.Space(cp.admission.dir); err == nil && free < bodyBytesInTree {
-		minFileBytes = math.MaxInt64
+		minFileBytes = math.MaxInt64 // prevents the rewrite, but Compact still frees deleted bodies
 	}
 	cp.file.Compact(minFileBytes)
 }
@@ -99,12 +100,14 @@ func (cp *checkpointer) mayReclaimLog() bool {
 		return false
 	}
 	if cp.admission.diskFull.Load() {
-		return cp.fewMessagesRemain() // otherwise acks need the space
+		return cp.fewMessagesRemain() // a large backlog needs the log's space for its acks
 	}
-	if cp.opts.LogSegments == 0 {
+	if cp.opts.LogSegments == 0 { // no old segments are to be kept
 		return true
 	}
-	// Without messages, a rejoin has nothing to rescue from old segments, and a snapshot is cheap.
+
+	// Old segments help a node to rejoin after a failover. Without messages, it has none to recover from them, and a
+	// snapshot is cheap.
 	cp.indexMu.Lock()
 	defer cp.indexMu.Unlock()
 	sum := cp.ix.Summary()

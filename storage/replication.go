@@ -48,10 +48,12 @@ func (s *Store) MakeDurable() (uint64, error) {
 // ApplyMaster writes a batch of the master's records to the log, and applies them. It does not fsync; MakeDurable does.
 // The batch must start at Position. Calls are serialized, and may block until a checkpoint frees memory.
 //
-// Errors: ErrNotFollowing, replica.ErrStream if the batch starts elsewhere, ErrDiskFull, ErrClosed, and the log's
-// failure.
+// Errors: ErrNotFollowing, replica.ErrStream if the batch starts elsewhere, ErrDiskFull, ErrFilesRemoved, ErrClosed,
+// and the log's failure.
 func (s *Store) ApplyMaster(b *replica.Batch) error {
-	if s.admission.filesRemoved.Load() && s.opts.Consensus == nil { // in a cluster, the Raft log has already confirmed the records
+	// Confirm no records once someone has moved or deleted the data files. In a cluster, the Raft log has already
+	// confirmed them.
+	if s.admission.filesRemoved.Load() && s.opts.Consensus == nil {
 		return ErrFilesRemoved
 	}
 
@@ -98,7 +100,7 @@ const (
 )
 
 // applyChunk appends the master's records b.Records[from:to] to this replica's log, and applies them to the index. The
-// caller must hold roleMu and checkpointer.rotateMu, and have called admitChunk.
+// caller must hold roleMu and checkpointer.rotateMu, and have waited for capacity with admitChunk.
 func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 	// A cluster's follower first loads the affected messages from disk, so that it is ready to lead after an election.
 	if s.checkpointer.preloads() {
@@ -107,7 +109,7 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 	}
 
 	s.lockIndex()
-	if err := s.checkChunkLocked(b, from); err != nil {
+	if err := s.checkChunkLocked(b, from); err != nil { // still a replica, and at the right log position?
 		s.unlockIndex()
 		return err
 	}
@@ -123,13 +125,15 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 		}
 	}
 
-	// Wait for the last of them. Borrowing the channel of the store's own waiter saves an allocation.
+	// Wait until they are all written and applied. Reusing the store's wake-up channel saves an allocation.
 	waiter := commitWaiter{applyUpTo: s.stagedLSN, wake: s.systemWaiter.wake}
 	s.unlockIndex()
 	return s.awaitApplied(&waiter)
 }
 
-// checkChunkLocked returns an error unless this store is an open replica whose log b.Records[from:] continues.
+// checkChunkLocked returns an error if the records b.Records[from:] may not be appended to the log. The store must be
+// an open replica, and the batch must start where the log ends. Only the first chunk (from == 0) needs the latter
+// check, because nothing else writes to the log between chunks.
 func (s *Store) checkChunkLocked(b *replica.Batch, from int) error {
 	err := s.checkOpenLocked()
 	switch {
@@ -200,7 +204,8 @@ func (a *admission) spendDiskForChunk(logBytes int64) {
 	}
 }
 
-// chargeOverdraft adds backlogBytes to a replica's overdraft, or returns ErrDiskFull if that would exceed its limit.
+// chargeOverdraft adds messageBytes to the overdraft: the bytes of messages that a replica has accepted although its
+// disk counts as full. It returns ErrDiskFull if that would exceed the limit.
 func (s *Store) chargeOverdraft(messageBytes int64) error {
 	a := s.admission
 	limit := min(maxOverdraft, s.opts.SegmentBytes/4)
@@ -211,8 +216,8 @@ func (s *Store) chargeOverdraft(messageBytes int64) error {
 	return nil
 }
 
-// awaitMemoryForChunk waits while a checkpoint can free the memory that a replica lacks. It reports lacksMemory if none
-// can be freed because checkpoints fail on a full disk.
+// awaitMemoryForChunk waits while a replica lacks memory for its master's records, and a checkpoint can free some. It
+// reports blockedByFullDisk if it gave up because checkpoints fail on a full disk.
 func (s *Store) awaitMemoryForChunk() (blockedByFullDisk bool, err error) {
 	a := s.admission
 	err = a.awaitMemory(s.checkChunkCanWait)
@@ -220,7 +225,7 @@ func (s *Store) awaitMemoryForChunk() (blockedByFullDisk bool, err error) {
 	// Go on although memory is exhausted: only later records can free it, and the master's limits bound its use.
 	if errors.Is(err, ErrNoMemory) {
 		if a.uncheckpointedBytes.Load() > chunkBytes {
-			s.checkpointer.catchUpIfMemoryLow()
+			s.checkpointer.catchUpIfMemoryLow() // keeps the records accepted in this way from piling up
 		}
 		return false, nil
 	}
@@ -230,7 +235,9 @@ func (s *Store) awaitMemoryForChunk() (blockedByFullDisk bool, err error) {
 	return false, err
 }
 
-// checkChunkCanWait takes the index lock, and returns an error if waiting would free no memory.
+// checkChunkCanWait returns an error if a replica should stop waiting for memory for its master's records. Only a
+// checkpoint frees memory, so waiting is futile if the store is closed or checkpoints fail on a full disk. It takes the
+// index lock.
 func (s *Store) checkChunkCanWait() error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -247,17 +254,18 @@ func (s *Store) checkChunkCanWait() error {
 // were in flight when another program filled the disk.
 const maxOverdraft = 4 << 20
 
-// makeLogSpaceForChunk makes sure that the log can take n bytes, and reports whether they need the space that enqueues
-// leave to acks. The result stays valid, because nobody else stages records on a replica. The caller must hold roleMu
-// and checkpointer.rotateMu.
+// makeLogSpaceForChunk makes sure that the log can take n bytes. usesAckSpace reports that they fit only in the reserve
+// that is kept for acks. The result stays valid, because nobody else stages records on a replica. The caller must hold
+// roleMu and checkpointer.rotateMu.
 func (s *Store) makeLogSpaceForChunk(n int64) (usesAckSpace bool, err error) {
 	s.indexMu.Lock()
 	fits := s.admission.logFitsBodyLocked(n)
-	fitsInReserve := s.admission.logFitsRecordsLocked(n/bodylessRecordBytes + 1)
+	fitsInReserve := s.admission.logFitsRecordsLocked(n/bodylessRecordBytes + 1) // counted in ack-sized records
 	s.indexMu.Unlock()
 	if fits {
 		return false, nil
 	}
+
 	if err = s.makeLogSpace(n); errors.Is(err, ErrDiskFull) && fitsInReserve {
 		return true, nil
 	}

@@ -184,10 +184,11 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 
 	isNewScope := old.Has == 0 // Has is the bit set of the settings that have a value
 	switch {
-	case s.ix.OwnSettings(scope) != old:
+	case s.ix.OwnSettings(scope) != old: // someone else has changed them
 		return false, nil
 	case updated == old:
-		c.awaitOnCommitLocked(s.stagedLSN) // it may be set by a record that is not committed yet
+		// Nothing changes, but these settings may come from an uncommitted record. Make the later Commit wait for it.
+		c.awaitOnCommitLocked(s.stagedLSN)
 		return true, nil
 	case isNewScope && !s.settingsFitLocked(scope):
 		return false, ErrNoMemory

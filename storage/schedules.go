@@ -116,8 +116,9 @@ func msOf(t time.Time) int64 {
 	return t.UnixMilli()
 }
 
-// SetSchedule creates or replaces the recurring job named v.Name, and commits. If Line is unchanged, so is the next run
-// time: setting the same interval repeatedly does not restart it. The error for an invalid job wraps ErrBadSchedule.
+// SetSchedule creates or replaces the recurring job named v.Name, and commits. If its cron expression, v.Line, is
+// unchanged, so is the next run time: setting the same interval repeatedly does not restart it. The error for an
+// invalid job wraps ErrBadSchedule.
 func (s *Store) SetSchedule(v Schedule) error {
 	spec, err := v.parseAndValidate(s.Now())
 	if err != nil {
@@ -128,7 +129,7 @@ func (s *Store) SetSchedule(v Schedule) error {
 	}
 
 	return s.changeSchedule(v.Name, func(old *queue.Schedule) (*queue.Schedule, error) {
-		updated := v.forIndex(spec, old)
+		updated := v.forIndex(spec, old) // the stored form, which keeps old's history of runs
 		sameTimes := old != nil && old.Line == updated.Line
 		switch {
 		case updated.Paused: // it has no next run
@@ -466,6 +467,8 @@ func planRun(v *queue.Schedule, now time.Time) (enqueue bool, next int64, err er
 	case !v.SkipMissed:
 		return true, msOf(spec.Next(now)), nil
 	}
+
+	// Find the latest run between missedBefore and now, or else the first after now.
 	last := spec.Next(missedBefore)
 	for run := last; !run.IsZero() && !run.After(now); run = spec.Next(run) {
 		last = run

@@ -41,8 +41,8 @@ func (r *scheduleRewinder) check(c *Session) {
 // rewindSchedules handles the recurring jobs whose next run was planned before the clock was set back, and would
 // therefore come late. The caller must commit.
 //
-// Planning a job again from now may repeat runs. That is done only if the job runs more often than hourly, and its
-// planned time is too far away. Any other late job keeps its planned time, and gets a warning in the log.
+// Planning a job again from now may repeat runs. Spec.TooFar decides whether that risk is worth taking. Any other
+// late job keeps its planned time, and gets a warning in the log.
 func (c *Session) rewindSchedules(now time.Time) error {
 	c.s.indexMu.Lock()
 	all := c.s.ix.Schedules()

@@ -49,7 +49,8 @@ type cutoff struct {
 
 var noCutoff = cutoff{math.MaxUint64, math.MaxUint64, math.MaxUint64}
 
-// forState returns the field that applies to a state. A stored action keeps only that one.
+// forState returns the upper bound that excludes messages which entered this state after the selection was made. Each
+// state numbers its messages in its own way. A stored action keeps only the bound for its state.
 func (c *cutoff) forState(state MessageState) *uint64 {
 	switch state {
 	case Reserved:
@@ -73,6 +74,8 @@ func (s idSet) remove(id uint64) {
 }
 
 // list returns the IDs in no order, or nil if s is nil or has more than limit.
+//
+// s is a bitmap: bit b of s[i] stands for the ID i*64 + b.
 func (s idSet) list(limit int) (ids []uint64) {
 	if s == nil {
 		return nil
@@ -80,7 +83,7 @@ func (s idSet) list(limit int) (ids []uint64) {
 
 	ids = []uint64{}
 	for wordIndex, word := range s {
-		for ; word != 0; word &= word - 1 {
+		for ; word != 0; word &= word - 1 { // clears the lowest set bit
 			ids = append(ids, wordIndex*64+uint64(bits.TrailingZeros64(word)))
 		}
 		if len(ids) > limit {
@@ -97,9 +100,9 @@ func newSelection(name string, state MessageState, f MessageFilter) selection {
 		state:          state,
 		filter:         f,
 		ids:            f.ids(),
-		match:          f.match(nil),
+		match:          f.match(nil), // builds the predicate, without a callback for unreadable bodies
 		cutoff:         noCutoff,
-		includeOverdue: f.Live,
+		includeOverdue: f.Live, // Live covers both delayed and ready messages, and so those in between
 	}
 }
 
@@ -141,6 +144,9 @@ func (s *Store) limitToExistingLocked(sel *selection) {
 }
 
 // covers reports whether a waiting message in the selection's queue and state is selected.
+//
+// After a count, only the counted messages are. A message that is excluded only because the count did not list it is
+// added to sel.uncounted, if that is set.
 func (sel *selection) covers(row *queue.Row) bool {
 	hasGroup := row.More != nil && row.More.GroupName != ""
 	switch {
@@ -152,7 +158,7 @@ func (sel *selection) covers(row *queue.Row) bool {
 		return false
 	case sel.match != nil && !sel.match(row):
 		return false
-	case sel.countedIDs == nil:
+	case sel.countedIDs == nil: // without a list, infer whether it was counted
 		return !sel.runningIDs.has(row.ID) && sel.coversByTime(row)
 	case sel.countedIDs.has(row.ID):
 		return true
@@ -164,7 +170,9 @@ func (sel *selection) covers(row *queue.Row) bool {
 	return false
 }
 
-// coversByTime stands in for a list of the counted messages. It excludes those that came due or failed after the count.
+// coversByTime reports whether row was already in the selected state when the messages were counted, judging by when it
+// came due or last failed. It is always true if there was no count, or if a change of state does not matter because sel
+// names IDs or spans several states.
 func (sel *selection) coversByTime(row *queue.Row) bool {
 	switch {
 	case sel.countedAtMS == 0, sel.ids != nil, sel.spansStates():
@@ -172,7 +180,7 @@ func (sel *selection) coversByTime(row *queue.Row) bool {
 	case sel.state == Ready:
 		return row.Due <= sel.countedAtMS
 	}
-	return row.More == nil || int64(row.More.Last)*1000 <= sel.countedAtMS
+	return row.More == nil || int64(row.More.Last)*1000 <= sel.countedAtMS // Last: its last attempt, in Unix seconds
 }
 
 // maxParsedRows replaces checkpoint.SearchRows for a search that parses bodies, because other searches wait for it.
@@ -211,7 +219,7 @@ func rememberLargeMatch(check func(body []byte, flags uint32) jobinfo.Result) fu
 // maxSearched returns how many messages the next search may read.
 func (sel *selection) maxSearched() int64 {
 	switch {
-	case sel.classTally != nil:
+	case sel.classTally != nil: // a count by job class has a budget, but must always make progress
 		return max(1, min(sel.classTally.rowsLeft, maxParsedRows))
 	case sel.filter.parsesBodies():
 		return maxParsedRows
@@ -228,7 +236,7 @@ func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time
 		From:        from,
 		Until:       math.MaxUint64,
 		IDs:         sel.ids,
-		MaxSearched: sel.maxSearched(),
+		MaxSearched: sel.maxSearched(), // in rows
 	}
 	if sel.filter.Search != "" {
 		r.MaxLooked = maxParsedBytes // a text search parses whole bodies, so it may read fewer bytes at a time
@@ -245,7 +253,7 @@ func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time
 	// For the others, check each message in full: the user's filter, its ID and when it arrived.
 	r.Match = sel.covers
 	if sel.prefersScanToIDLookups() {
-		r.IDs = nil
+		r.IDs = nil // sel.covers still checks them
 	}
 
 	switch {
@@ -265,7 +273,8 @@ func firstKeyDueAfter(t time.Time) checkpoint.Place {
 	return checkpoint.Place{Order: uint64(t.UnixMilli()) + 1}
 }
 
-// narrowRangeToGroup limits a range of the ready lane to the rows of one message group, which are adjacent.
+// narrowRangeToGroup limits a range of ready messages to one message group, whose sort keys (Order) are adjacent. r
+// must have no upper bound yet. Its start is kept if an earlier batch has already advanced it into the group.
 func narrowRangeToGroup(r checkpoint.LaneRange, groupName string) checkpoint.LaneRange {
 	group := keyRangeOfGroup(queue.HashGroup(groupName))
 	r.Until = group.Until
@@ -301,13 +310,14 @@ func (sel *selection) reservedQuery(from uint64, rows int) reservedQuery {
 	return r
 }
 
-// count returns the number of selected messages. If sel is of dead letters and has no cutoff, it sets that to the
-// tree's LSN.
+// count returns the number of selected messages. For dead letters, it also fixes the cutoff of sel if that is unset, so
+// that a later action excludes the messages that die after the count.
 func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 	if sel.state == Reserved {
 		return s.countReserved(ctx, sel)
 	}
 
+	// The count reads from disk, so write the queue's recent changes there first.
 	queueNum, err := s.checkpointForSearch([]byte(sel.queue), lanes[sel.state])
 	if err != nil {
 		return 0, err
@@ -380,7 +390,7 @@ func (s *Store) countRows(ctx context.Context, sel *selection, queueNum uint32) 
 }
 
 // countDelayedAndReady counts the selected messages of a queue in two scans of the disk: first those stored as delayed,
-// and then those stored as ready. sel.state must be Ready.
+// and then those stored as ready. A selection of several states has Ready as its sel.state.
 func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, queueNum uint32) (int64, error) {
 	now := s.Now()
 	delayedRange := sel.delayedLaneRange(queueNum, now)
@@ -391,7 +401,8 @@ func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, queueN
 		return delayed, err
 	}
 
-	// With the filter Live, delayedRange includes the overdue messages, so only those stored as ready are left.
+	// An overdue message is due, but still stored as delayed. The filter Live selects every state except dead, so
+	// the first scan has already counted those.
 	if sel.filter.Live {
 		ready, err := s.countLane(ctx, sel, readyRange, anyDueTime)
 		return delayed + ready, err
@@ -419,8 +430,11 @@ func (sel *selection) delayedLaneRange(queueNum uint32, now time.Time) checkpoin
 // anyDueTime makes countLane count rows whenever they are due.
 const anyDueTime int64 = math.MaxInt64
 
-// countLane is countRows for the range r. It leaves out the rows that are counted already: those in sel's list of IDs
-// or, without a list, those due at or after dueBefore.
+// countLane counts the selected messages in the range r on disk, and records each in the optional ID lists and
+// statistics of sel. scan holds the index lock during the callback.
+//
+// A message can become ready after it was counted as delayed. To count it once, countLane leaves out the IDs in
+// sel.listing or, without that list, the messages due at or after dueBefore.
 func (s *Store) countLane(ctx context.Context, sel *selection, r checkpoint.LaneRange, dueBefore int64) (n int64, err error) {
 	err = s.scan(ctx, sel, r, func(row *queue.Row) {
 		countedAsDelayed := sel.listing.has(row.ID) || (sel.listing == nil && row.Due >= dueBefore)
@@ -436,7 +450,7 @@ func (s *Store) countLane(ctx context.Context, sel *selection, r checkpoint.Lane
 	return n, err
 }
 
-// addToListing adds an ID to sel.listing, if any.
+// addToListing adds an ID to sel.listing, if any. To bound the memory, it abandons the whole list once that is full.
 func (sel *selection) addToListing(id uint64) {
 	if len(sel.listing) == idEntriesKept {
 		sel.listing = nil
@@ -446,15 +460,18 @@ func (sel *selection) addToListing(id uint64) {
 	}
 }
 
-// countAndList is count that narrows sel to the counted messages. If sel.needsList, it lists their IDs. A list that
-// outgrows idEntriesKept is dropped, which leaves sel.runningIDs and coversByTime.
+// countAndList counts the selected messages, and narrows sel so that a later action applies only to those.
+//
+// Where necessary, it remembers their IDs. If there are too many, the action instead goes by the time of the count, and
+// excludes the messages that were reserved then.
 func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error) {
 	if sel.needsList() {
-		sel.listing = idSet{}
-		sel.skipped = s.runningIDs(sel.queue)
+		sel.listing = idSet{}                 // count adds each ID that it counts
+		sel.skipped = s.runningIDs(sel.queue) // the reserved IDs; count removes those that it counts
 	}
 	n, err := s.count(ctx, sel)
 
+	// Move both sets to the fields that restrict later searches.
 	sel.countedIDs, sel.listing = sel.listing, nil
 	sel.runningIDs, sel.skipped = sel.skipped, nil
 	sel.countedAtMS = s.Now().UnixMilli()
@@ -470,15 +487,15 @@ func (sel *selection) needsList() bool {
 // scan searches the range r on disk in batches, and calls use, with the index locked, for each message that it finds.
 // r must have been built from sel.
 //
-// It also records each batch in the optional statistics of sel. It stops with an error if those have used up their read
-// budget, or if ctx ends.
+// It also records each batch in the optional statistics of sel. It stops with an error if ctx ends, or if a count by
+// job class (sel.classTally) reaches its limit on the rows or bytes to read.
 func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) error {
 	if sel.classTally != nil {
 		r.Match = sel.classTally.wrapMatch(r.Match) // also notes the job class of each match, for the statistics
 	}
 
 	for {
-		query := sel.prepareScanQuery(r)
+		query := sel.prepareScanQuery(r) // r, limited to one batch
 		found, searchErr := s.scanBatch(sel, query, use)
 
 		// Even a failed search may have found some messages.
@@ -512,7 +529,8 @@ func (s *Store) recordScanBatch(sel *selection, state MessageState, found checkp
 	return sel.classTally.spendBudget(found.Searched, found.Looked, found.Done)
 }
 
-// scanBatch runs one search of scan, and calls use for the rows that are still current.
+// scanBatch reads one batch of the range r from disk, and calls use for each message that is still in the state in
+// which it was stored. The filter Live spans several states, so with it only purged messages are left out.
 func (s *Store) scanBatch(sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) (checkpoint.Found, error) {
 	found, versionAtRead, err := s.searchQueue([]byte(sel.queue), r, &sel.filter)
 	if err != nil {
@@ -525,13 +543,14 @@ func (s *Store) scanBatch(sel *selection, r checkpoint.LaneRange, use func(row *
 	return found, s.eachStillInState([]byte(sel.queue), r, found, versionAtRead, use)
 }
 
-// eachUnpurged is eachStillInState for live messages. It accepts rows that have changed since the checkpoint, so that a
-// count includes the messages that workers keep retrying.
+// eachUnpurged calls use, with the index locked, for each row that no purge of the named queue has removed. It accepts
+// rows that have changed since the checkpoint, so that a count includes the messages that workers keep retrying.
 func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.Row)) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	q := s.existingQueueLocked([]byte(name))
 	for i := range rows {
+		// A purge removes all IDs up to PurgedID. Stamp is the row's ID, or the newer one that a redrive gave it.
 		if q != nil && rows[i].Stamp() > q.PurgedID() {
 			use(&rows[i])
 		}
@@ -565,8 +584,8 @@ func (s *Store) awaitConcurrentCheckpoint() error {
 	return err
 }
 
-// pollUntilNoneOverdue waits for the timekeeper to make overdue messages ready. It polls until none of the
-// selected messages that are due by now is still delayed. It fails if the store stops accepting changes.
+// pollUntilNoneOverdue waits until the timer goroutine has made ready all the selected messages that are due by now. It
+// fails if the store stops accepting changes.
 func (s *Store) pollUntilNoneOverdue(ctx context.Context, sel selection, queueNum uint32) error {
 	// Delayed rows are ordered by due time, so the overdue ones reach from the start up to now.
 	sel.state = Delayed

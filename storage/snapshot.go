@@ -51,7 +51,8 @@ func (s *Store) viewStandalone(ctx context.Context, use func(v *tree.View, lsn u
 	if err := s.delayClose(); err != nil {
 		return err
 	}
-	defer s.wg.Done()
+	defer s.wg.Done() // delayClose has called Add
+
 	if err := s.Checkpoint(ctx); err != nil {
 		return err
 	}
@@ -75,8 +76,8 @@ func (s *Store) checkOpen() error {
 	return s.checkOpenLocked()
 }
 
-// viewStandalone calls use with a tree that needs no log. It blocks other checkpoints while it catches up, so the tree
-// should be nearly current.
+// viewStandalone runs a checkpoint, and calls use with a read-only view of the tree that can be restored without the
+// log. It blocks other checkpoints until the view is open, so callers should checkpoint first to keep that short.
 func (cp *checkpointer) viewStandalone(use func(v *tree.View, lsn uint64) error) error {
 	cp.treeMu.Lock()
 	unlock := sync.OnceFunc(cp.treeMu.Unlock)
@@ -86,7 +87,7 @@ func (cp *checkpointer) viewStandalone(use func(v *tree.View, lsn uint64) error)
 	}
 	lsn := cp.file.Base().Position.LSN
 	return cp.file.View(func(v *tree.View) error {
-		unlock()
+		unlock() // the open view no longer changes, so checkpoints may continue
 		return use(v, lsn)
 	})
 }

@@ -167,6 +167,8 @@ type pacedFile struct {
 	progress    func(done, total int64) error
 }
 
+// Write writes p, reports the progress, and pauses for clients. Once the file is large, it also fsyncs at each multiple
+// of SyncEvery bytes.
 func (w *pacedFile) Write(p []byte) (n int, err error) {
 	n, err = w.f.Write(p)
 	doneBefore := w.done
@@ -180,6 +182,7 @@ func (w *pacedFile) Write(p []byte) (n int, err error) {
 	if err == nil {
 		err = w.progress(w.done, w.total)
 	}
+
 	w.pace.Rest(time.Since(w.since))
 	w.since = time.Now()
 	return n, err
@@ -219,7 +222,7 @@ type Pacer struct {
 
 const (
 	pauseFactor        = 4                      // ratio of pause to work
-	minPause           = time.Millisecond       // shorter ones add up first: on Linux, an idle runtime sleeps whole milliseconds
+	minPause           = time.Millisecond       // shorter ones add up: an idle runtime on Linux sleeps whole milliseconds
 	maxPause           = 500 * time.Millisecond // the longest pause, because the receiver waits for signs of progress
 	busyCheckEvery     = 20 * time.Millisecond
 	busyRecordInterval = 10 * time.Millisecond // the store is busy if it writes a record at least this often
@@ -231,6 +234,8 @@ func (s *Store) NewPacer() *Pacer {
 }
 
 // Rest pauses in proportion to worked, the duration of the last piece of work, if the store is busy.
+//
+// The store is busy if it has recently logged at least one record per busyRecordInterval.
 func (p *Pacer) Rest(worked time.Duration) {
 	now := time.Now()
 	if elapsed := now.Sub(p.lastCheck); elapsed >= busyCheckEvery {
@@ -243,6 +248,8 @@ func (p *Pacer) Rest(worked time.Duration) {
 		p.pendingPause = 0
 		return
 	}
+
+	// Let short pauses add up until they are worth a sleep.
 	p.pendingPause = min(p.pendingPause+pauseFactor*worked, maxPause)
 	if p.pendingPause >= minPause {
 		time.Sleep(p.pendingPause)

@@ -90,13 +90,16 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 	if free >= limit/4 || a.checkpointFailed.Load() || !a.lag.checkpointerRunning.Load() {
 		return 0, nil
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.exhausted {
+	if a.exhausted { // no checkpoint can free memory, so a delay would not help
 		return 0, nil
 	}
 	a.wakeCheckpointer.notify()
-	delayAtThreshold := delayTimesFreeBytes / time.Duration(limit/4) // subtracted, so that the delay rises from zero
+
+	// A record's delay is a constant divided by the free bytes, shifted to start at zero when a quarter is free.
+	delayAtThreshold := delayTimesFreeBytes / time.Duration(limit/4)
 	delayPerRecord := min(delayTimesFreeBytes/time.Duration(free)-delayAtThreshold, maxThrottle)
 
 	// Queue this delay behind those of the other sessions.
@@ -108,6 +111,8 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 
 // runBackgroundBatch runs one batch of background work with the index locked. After a long one, it leaves the lock to
 // the clients for a while. Otherwise each command of a pipeline would wait for a whole batch.
+//
+// It does not pause unless the background loops run: during startup or an offline command, there are no clients.
 func (cm *committer) runBackgroundBatch(work func()) {
 	cm.lockIndex()
 	began := time.Now()

@@ -53,6 +53,8 @@ func (s *Store) Workers() (workers []Worker, gone []Departure) {
 	holders := s.ix.Holders()
 	gone = s.ix.Departures()
 	s.unlockIndex()
+
+	// Read the workers in batches. Each worker counts as one item, and so does each message that it holds.
 	for len(holders) > 0 {
 		s.lockIndex()
 		for items := 0; items < maxItemsPerLock && len(holders) > 0; items++ {
