@@ -18,7 +18,7 @@ func (ix *Index) BeginHandover() (unsent []*Reservation) {
 	for next := ix.working.first; next != nil; {
 		r := next
 		next = r.links[indexChain].next
-		if r.log.unsent && r.leased() {
+		if r.logState.unsent && r.leased() {
 			unsent = append(unsent, r)
 		} else if r.superseded && r.deadline == 0 && r.isCurrent() {
 			// A newer message has taken over r's job key, and r has no lease with which to outlast the transfer.
@@ -32,8 +32,8 @@ func (ix *Index) BeginHandover() (unsent []*Reservation) {
 // follower.
 func (ix *Index) SuspendLeases() {
 	for _, m := range ix.reservedByID {
-		if r := m.reservation; r.log.logged && r.leased() {
-			r.log = leaseState{}
+		if r := m.reservation; r.logState.logged && r.leased() {
+			r.logState = leaseState{}
 			ix.recorder.Discard(&r.jobLogNote)
 			ix.endReservation(m)
 			ix.addToReadyLane(m)
@@ -74,11 +74,11 @@ func (ix *Index) ResumeLeases() *LeaseResumer {
 	// The lease clock continues from its last logged value.
 	leaseLog := &ix.leases.log
 	leaseLog.offset = time.Duration(leaseLog.clock)*time.Millisecond - ix.leaseNow
-	leaseLog.changed = fifo[uint64]{}
+	leaseLog.changedIDs = fifo[uint64]{}
 	leaseLog.stopped = false
 
 	byReceipt := func(a, b *Lease) int { return cmp.Compare(a.Receipt, b.Receipt) }
-	pending := slices.SortedFunc(maps.Values(leaseLog.applied), byReceipt)
+	pending := slices.SortedFunc(maps.Values(leaseLog.byMessageID), byReceipt)
 	return &LeaseResumer{ix: ix, pending: pending, holders: make(map[leaseOwner]*Holder)}
 }
 
@@ -122,7 +122,7 @@ func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 		}
 
 		if m == nil {
-			lr.ix.leases.log.changed.push(lease.ID) // ProposeLease will log its end
+			lr.ix.leases.log.changedIDs.push(lease.ID) // ProposeLease will log its end
 		} else {
 			lr.reserve(m, lease)
 		}
@@ -183,8 +183,8 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 		ix.reservationLimit.chargeHolderMemory(r)
 	}
 
-	ix.leases.add(r, ix.timeLeftOfLogged(lease), ix.leaseNow)
-	r.log = leaseState{oldEnough: true, logged: true} // only leases of a certain age are logged, and this one was
+	ix.leases.add(r, ix.remainingLeaseTime(lease), ix.leaseNow)
+	r.logState = leaseState{oldEnough: true, logged: true} // only leases of a certain age are logged, and this one was
 	if m.Key() != "" {
 		lr.keyed = append(lr.keyed, r) // FindSuccessor will look for a newer message with this job key
 	}
@@ -221,9 +221,9 @@ func (ix *Index) reservationFromLease(m *Message, lease *Lease, holder *Holder) 
 	return r
 }
 
-// timeLeftOfLogged returns the time until lease's deadline on the lease clock, which is paused while there is no
+// remainingLeaseTime returns the time until lease's deadline on the lease clock, which is paused while there is no
 // master. An expired lease gets 1 ns, because 0 means no lease.
-func (ix *Index) timeLeftOfLogged(lease *Lease) time.Duration {
+func (ix *Index) remainingLeaseTime(lease *Lease) time.Duration {
 	deadline := time.Duration(lease.Deadline)*time.Millisecond - ix.leases.log.offset
 	return max(1, deadline-ix.leaseNow)
 }

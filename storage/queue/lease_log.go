@@ -5,18 +5,18 @@ import "time"
 // leaseLog tracks which leases the log has, and which it still lacks. A follower only collects them: its messages stay
 // in their lanes until it leads.
 type leaseLog struct {
-	applied map[uint64]*Lease // by message ID
-	bytes   int64             // the memory of applied
-	clock   int64             // the last applied value of the lease clock
+	byMessageID map[uint64]*Lease // by message ID
+	bytes       int64             // the memory of applied
+	clock       int64             // the last applied value of the lease clock
 
 	// On a master:
-	offset    time.Duration // the lease clock minus Index.leaseNow
-	nextToAge *Reservation  // the first one in Index.working that AgeLeases has not visited
-	changed   fifo[uint64]  // messages that need a lease record
-	stopped   bool          // no more clock records
+	offset          time.Duration // the lease clock minus Index.leaseNow
+	oldestUnchecked *Reservation  // the first one in Index.working that AgeLeases has not visited
+	changedIDs      fifo[uint64]  // messages that need a lease record
+	stopped         bool          // no more clock records
 }
 
-// bytes is the approximate memory of an entry of leaseLog.applied.
+// bytes is the approximate memory of an entry of leaseLog.byMessageID.
 func (l *Lease) bytes() int64 {
 	if l == nil {
 		return 0
@@ -27,17 +27,17 @@ func (l *Lease) bytes() int64 {
 // leaseState is a reservation's part of the leaseLog.
 type leaseState struct {
 	oldEnough bool // it is old enough for its lease to be logged, or superseded
-	changed   bool // it is in leaseLog.changed
+	changed   bool // it is in leaseLog.changedIDs
 	logged    bool // its last staged record is a KindLease
 	unsent    bool // its client can't have it yet
 }
 
 // Logged reports whether r would be restored after a crash.
-func (r *Reservation) Logged() bool { return r.log.logged }
+func (r *Reservation) Logged() bool { return r.logState.logged }
 
 // MarkSent records that r is being sent to its client. Only then may a leadership transfer pass its lease to the next
 // master.
-func (r *Reservation) MarkSent() { r.log.unsent = false }
+func (r *Reservation) MarkSent() { r.logState.unsent = false }
 
 // leased reports whether r is a current reservation with a lease, on a readable message.
 func (r *Reservation) leased() bool { return r.deadline != 0 && r.belongsInLog() }
@@ -57,28 +57,28 @@ func (ll *leaseLog) apply(op *Op) {
 		}
 	case op.Kind == KindLeaseClock:
 		ll.clock = int64(op.ID)
-	case ll.applied != nil && op.Kind.EndsLease():
-		ll.bytes -= ll.applied[op.ID].bytes()
-		delete(ll.applied, op.ID)
-		if len(ll.applied) == 0 {
-			ll.applied = nil // maps don't shrink
+	case ll.byMessageID != nil && op.Kind.EndsLease():
+		ll.bytes -= ll.byMessageID[op.ID].bytes()
+		delete(ll.byMessageID, op.ID)
+		if len(ll.byMessageID) == 0 {
+			ll.byMessageID = nil // maps don't shrink
 		}
 	}
 }
 
 func (ll *leaseLog) add(l *Lease) {
-	if ll.applied == nil {
-		ll.applied = make(map[uint64]*Lease)
+	if ll.byMessageID == nil {
+		ll.byMessageID = make(map[uint64]*Lease)
 	}
-	ll.bytes += l.bytes() - ll.applied[l.ID].bytes()
-	ll.applied[l.ID] = l
+	ll.bytes += l.bytes() - ll.byMessageID[l.ID].bytes()
+	ll.byMessageID[l.ID] = l
 }
 
 // scheduleRecord schedules a record for r, whose lease has aged, changed or ended, if it needs one.
 func (ll *leaseLog) scheduleRecord(r *Reservation) {
-	if r.log.oldEnough && !r.log.changed && (r.log.logged || r.belongsInLog()) {
-		r.log.changed = true
-		ll.changed.push(r.Msg.ID)
+	if r.logState.oldEnough && !r.logState.changed && (r.logState.logged || r.belongsInLog()) {
+		r.logState.changed = true
+		ll.changedIDs.push(r.Msg.ID)
 	}
 }
 
@@ -89,14 +89,14 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 		return false
 	}
 	ll := &ix.leases.log
-	for r := ll.nextToAge; r != nil && max(0, ix.monotonicNow-r.since) >= age; r = ll.nextToAge {
+	for r := ll.oldestUnchecked; r != nil && max(0, ix.monotonicNow-r.since) >= age; r = ll.oldestUnchecked {
 		limit--
 		if limit < 0 {
 			return true
 		}
-		ll.nextToAge = r.links[indexChain].next
-		if !r.log.oldEnough {
-			r.log.oldEnough = true
+		ll.oldestUnchecked = r.links[indexChain].next
+		if !r.logState.oldEnough {
+			r.logState.oldEnough = true
 			ll.scheduleRecord(r)
 		}
 	}
@@ -104,13 +104,13 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 }
 
 // LeaseChanges is how many records ProposeLease has to make.
-func (ix *Index) LeaseChanges() int { return ix.leases.log.changed.len() }
+func (ix *Index) LeaseChanges() int { return ix.leases.log.changedIDs.len() }
 
 // ProposeLease returns the record that logs the next changed lease, so that leases survive a restart or failover.
 // LeaseChanges must be positive. The record describes the lease as it is now, so it is correct however long the change
 // had to wait for room in the log.
 func (ix *Index) ProposeLease() Op {
-	id := ix.leases.log.changed.pop()
+	id := ix.leases.log.changedIDs.pop()
 	m := ix.reservedByID[id]
 	if m == nil {
 		return Op{Kind: KindLeaseEnd, ID: id}
@@ -119,9 +119,9 @@ func (ix *Index) ProposeLease() Op {
 	// Only reservations that have lasted a while (aged) are logged. If the current one does not qualify, just end the
 	// lease that the log may have for the message.
 	r := m.reservation
-	r.log.changed = false
-	r.log.logged = r.log.oldEnough && r.belongsInLog()
-	if !r.log.logged {
+	r.logState.changed = false
+	r.logState.logged = r.logState.oldEnough && r.belongsInLog()
+	if !r.logState.logged {
 		return Op{Kind: KindLeaseEnd, ID: id}
 	}
 
@@ -161,7 +161,7 @@ func (r *Reservation) deadlineOn(offset time.Duration) int64 {
 func (ix *Index) ProposeLeaseClock(age time.Duration) (op Op, ok bool) {
 	ll := &ix.leases.log
 	now := ix.leases.log.clockAt(ix.leaseNow)
-	return Op{Kind: KindLeaseClock, ID: uint64(now)}, !ll.stopped && len(ll.applied) > 0 && now-ll.clock >= age.Milliseconds()
+	return Op{Kind: KindLeaseClock, ID: uint64(now)}, !ll.stopped && len(ll.byMessageID) > 0 && now-ll.clock >= age.Milliseconds()
 }
 
 // StopLeaseClock disables ProposeLeaseClock until the node leads again.
@@ -169,5 +169,5 @@ func (ix *Index) StopLeaseClock() { ix.leases.log.stopped = true }
 
 // SupersedesLease reports whether the log still has an earlier lease on r's message.
 func (ix *Index) SupersedesLease(r *Reservation) bool {
-	return !r.log.logged && ix.leases.log.applied[r.Msg.ID] != nil
+	return !r.logState.logged && ix.leases.log.byMessageID[r.Msg.ID] != nil
 }

@@ -149,7 +149,7 @@ func TestSuccessesEndAStreak(t *testing.T) {
 func TestProvisionalLetterDiesOnce(t *testing.T) {
 	all := provisionalDeadLetters{stats: new(statistics), recorder: new(attempts.Recorder)}
 	m := &Message{ID: 1, queue: &Queue{consumers: new(consumers)}}
-	l := &deliveryList{provisionalDead: []*provisionalDeadLetter{all.add(m, &Op{More: new(Fields)}, func(*Op) {})}}
+	l := &deliveryList{skippedLetters: []*provisionalDeadLetter{all.add(m, &Op{More: new(Fields)}, func(*Op) {})}}
 	for _, step := range []struct {
 		name  string
 		do    func()
@@ -160,8 +160,8 @@ func TestProvisionalLetterDiesOnce(t *testing.T) {
 		{"revealed", func() { all.revealList(l) }, Activity{Died: 1}, 1},
 		{"final", func() { all.finalizeList(l) }, Activity{Died: 1}, 0},
 	} {
-		if step.do(); all.stats.Activity != step.want || m.queue.consumers.Activity != step.want || all.owned != step.owned {
-			t.Fatalf("%s: %d owned, in all %+v, in the queue %+v", step.name, all.owned, all.stats.Activity, m.queue.consumers.Activity)
+		if step.do(); all.stats.Activity != step.want || m.queue.consumers.Activity != step.want || all.memoryUnits != step.owned {
+			t.Fatalf("%s: %d owned, in all %+v, in the queue %+v", step.name, all.memoryUnits, all.stats.Activity, m.queue.consumers.Activity)
 		}
 	}
 }

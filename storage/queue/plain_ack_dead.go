@@ -31,14 +31,14 @@ const MaxErrorGroups = 256
 
 // provisionalDeadLetter has what the record that removes a dead letter needs, so that the tree need not be read.
 type provisionalDeadLetter struct {
-	queue    *Queue
-	unproven *attempts.Unproven
-	id       uint64
-	lsn      uint64 // of the record that makes it a dead letter
-	group    uint64 // its error class
-	applied  bool   // the record that makes it a dead letter is applied
-	revealed bool   // it is counted in Activity.Died instead of Activity.Provisional
-	removing bool   // the record that removes it is staged
+	queue         *Queue
+	unproven      *attempts.Unproven
+	id            uint64
+	lsn           uint64 // of the record that makes it a dead letter
+	group         uint64 // its error class
+	burialApplied bool   // the record that makes it a dead letter is applied
+	revealed      bool   // it is counted in Activity.Died instead of Activity.Provisional
+	ackStaged     bool   // the record that removes it is staged
 }
 
 // provisionalCost includes a letter's entries in provisionalDeadLetters.byID and in one slice.
@@ -50,11 +50,11 @@ const provisionalShare = 4
 
 // provisionalDeadLetters tracks the provisional dead letters. Each belongs to a deliveryList, or else is in acked.
 type provisionalDeadLetters struct {
-	byID  map[uint64]*provisionalDeadLetter // without those that an operator has redriven or deleted
-	acked []*provisionalDeadLetter          // their removal is to be staged
-	owned int64                             // in heldLists and acked
+	byID        map[uint64]*provisionalDeadLetter // without those that an operator has redriven or deleted
+	acked       []*provisionalDeadLetter          // their removal is to be staged
+	memoryUnits int64                             // in heldLists and acked
 
-	parked map[uint64]*Reservation // the keys of every deliveryList.parked, by receipt
+	parkedByReceipt map[uint64]*Reservation // the keys of every deliveryList.parked, by receipt
 
 	stats    *statistics
 	recorder *attempts.Recorder
@@ -91,14 +91,14 @@ func (ix *Index) burySkipped(r *Reservation, stage func(*Op)) {
 	list := r.holder.listFor(q)
 	op := ix.proposeBuryUnfinished(r, skippedError)
 
-	clientIsUnsafe := list.ackWarning != nil
+	clientHasWarning := list.ackWarning != nil
 	memoryIsShort := !ix.provisionalDead.hasRoom(provisionalShare, ix.reservationLimit.total)
-	if clientIsUnsafe || memoryIsShort { // the dead letter is final at once
+	if clientHasWarning || memoryIsShort { // the dead letter is final at once
 		ix.stats.countDeath(q)
 		stage(&op)
 	} else {
 		letter := ix.provisionalDead.add(m, &op, stage)
-		list.provisionalDead = append(list.provisionalDead, letter)
+		list.skippedLetters = append(list.skippedLetters, letter)
 	}
 	ix.removeFromHolder(r)
 }
@@ -120,7 +120,7 @@ func (ix *Index) proposeBuryUnfinished(r *Reservation, text string) Op {
 
 // hasRoom reports whether the provisional dead letters take less than limit/share, where limit is that on reservations.
 func (all *provisionalDeadLetters) hasRoom(share, limit int64) bool {
-	return limit <= 0 || all.owned < limit/share
+	return limit <= 0 || all.memoryUnits < limit/share
 }
 
 // add stages op, which buries m, and tracks the dead letter.
@@ -130,24 +130,24 @@ func (all *provisionalDeadLetters) add(m *Message, op *Op, stage func(*Op)) *pro
 		op.More.Group, op.More.GroupText = 0, nil
 	}
 	stage(op)
-	p := &provisionalDeadLetter{queue: q, id: m.ID, lsn: op.LSN, group: op.More.Group}
+	letter := &provisionalDeadLetter{queue: q, id: m.ID, lsn: op.LSN, group: op.More.Group}
 	if all.byID == nil {
 		all.byID = make(map[uint64]*provisionalDeadLetter)
 	}
-	all.byID[p.id] = p
-	all.owned++
-	return p
+	all.byID[letter.id] = letter
+	all.memoryUnits++
+	return letter
 }
 
 // scheduleRemoval schedules the removal of l's provisional dead letters.
 func (all *provisionalDeadLetters) scheduleRemoval(l *deliveryList) {
-	all.acked = append(all.acked, l.provisionalDead...)
-	l.provisionalDead = nil
+	all.acked = append(all.acked, l.skippedLetters...)
+	l.skippedLetters = nil
 }
 
 // revealList makes l's provisional dead letters count like ordinary ones.
 func (all *provisionalDeadLetters) revealList(l *deliveryList) {
-	for _, p := range l.provisionalDead {
+	for _, p := range l.skippedLetters {
 		if all.byID[p.id] == p {
 			all.reveal(p)
 		}
@@ -156,11 +156,11 @@ func (all *provisionalDeadLetters) revealList(l *deliveryList) {
 
 // finalizeList makes ordinary dead letters of l's provisional ones.
 func (all *provisionalDeadLetters) finalizeList(l *deliveryList) {
-	for _, p := range l.provisionalDead {
+	for _, p := range l.skippedLetters {
 		all.finalize(p)
 	}
-	all.owned -= int64(len(l.provisionalDead))
-	l.provisionalDead = nil
+	all.memoryUnits -= int64(len(l.skippedLetters))
+	l.skippedLetters = nil
 }
 
 // finalize makes p an ordinary dead letter, unless it is one already or is gone.
@@ -177,63 +177,63 @@ func (ix *Index) HasProvenAcks() bool { return len(ix.provisionalDead.acked) > 0
 // must be true. ok is false if the dead letter has become final, or an operator has already redriven or deleted it.
 func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 	all := &ix.provisionalDead
-	p := all.acked[0]
+	letter := all.acked[0]
 	all.acked[0] = nil
 	all.acked = all.acked[1:]
 	if len(all.acked) == 0 {
 		all.acked = nil
 	}
-	all.owned--
-	if all.byID[p.id] != p || (p.applied && ix.memory.stale[p.id] == leavingLSN) {
+	all.memoryUnits--
+	if all.byID[letter.id] != letter || (letter.burialApplied && ix.memory.stale[letter.id] == leavingLSN) {
 		return Op{}, false
 	}
-	p.removing = true
-	ix.recorder.Prove(p.unproven, ix.now)
-	return ix.proposeDiscardDead(p.queue, p.id, p.lsn, p.group, Acked), true
+	letter.ackStaged = true
+	ix.recorder.Prove(letter.unproven, ix.now)
+	return ix.proposeDiscardDead(letter.queue, letter.id, letter.lsn, letter.group, Acked), true
 }
 
 // noteBuried is called when message id has become a dead letter.
 func (all *provisionalDeadLetters) noteBuried(id uint64, mem *memory) {
-	p := all.byID[id]
-	if p == nil {
+	letter := all.byID[id]
+	if letter == nil {
 		return
 	}
-	p.applied = true
-	if !p.revealed {
-		p.queue.consumers.Provisional++
+	letter.burialApplied = true
+	if !letter.revealed {
+		letter.queue.consumers.Provisional++
 		all.stats.Provisional++
 	}
-	if p.removing { // applyBury has overwritten the mark that keeps operators from it
+	if letter.ackStaged { // applyBury has overwritten the mark that keeps operators from it
 		mem.markLeaving(id)
 	}
 }
 
 // forget is called when the dead letter id, provisional or not, is gone or final.
 func (all *provisionalDeadLetters) forget(id uint64) {
-	p := all.byID[id]
-	if p == nil {
+	letter := all.byID[id]
+	if letter == nil {
 		return
 	}
 	delete(all.byID, id)
 	if len(all.byID) == 0 {
 		all.byID = nil // a map never shrinks
 	}
-	all.recorder.Forget(p.unproven)
-	p.unproven = nil
-	all.reveal(p)
+	all.recorder.Forget(letter.unproven)
+	letter.unproven = nil
+	all.reveal(letter)
 }
 
 // reveal stops counting p as provisional. Unless it was acked, its death counts now.
-func (all *provisionalDeadLetters) reveal(p *provisionalDeadLetter) {
-	if p.revealed {
+func (all *provisionalDeadLetters) reveal(letter *provisionalDeadLetter) {
+	if letter.revealed {
 		return
 	}
-	p.revealed = true
-	if !p.removing {
-		all.stats.countDeath(p.queue)
+	letter.revealed = true
+	if !letter.ackStaged {
+		all.stats.countDeath(letter.queue)
 	}
-	if p.applied {
-		p.queue.consumers.Provisional--
+	if letter.burialApplied {
+		letter.queue.consumers.Provisional--
 		all.stats.Provisional--
 	}
 }

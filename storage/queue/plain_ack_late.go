@@ -13,8 +13,8 @@ package queue
 const parkedError = skippedPrefix + "sent a late ack that may have meant this job\n" +
 	"The job probably finished, unless the worker prefetches. Ack by receipt to avoid this."
 
-// parkedSurcharge is the memory of a parked message's placeholder, in units of provisionalCost.
-const parkedSurcharge = 4
+// placeholderMemoryUnits is the memory of a parked message's placeholder, in units of provisionalCost.
+const placeholderMemoryUnits = 4
 
 // replyLag tracks how far a client's replies have fallen behind its leases since its list was last empty.
 type replyLag struct {
@@ -68,32 +68,32 @@ func (ix *Index) park(l *deliveryList, r *Reservation, p *provisionalDeadLetter)
 	if l.parked == nil {
 		l.parked = make(map[*Reservation]*provisionalDeadLetter)
 	}
-	if ix.provisionalDead.parked == nil {
-		ix.provisionalDead.parked = make(map[uint64]*Reservation)
+	if ix.provisionalDead.parkedByReceipt == nil {
+		ix.provisionalDead.parkedByReceipt = make(map[uint64]*Reservation)
 	}
 	h, q := r.holder, l.queue
 	placeholder := &Reservation{Msg: &Message{ID: p.id, queue: q}, Receipt: r.Receipt, holder: h, ended: true}
 	l.parked[placeholder] = p
-	ix.provisionalDead.parked[r.Receipt] = placeholder
+	ix.provisionalDead.parkedByReceipt[r.Receipt] = placeholder
 	l.gotNotFound = false // the late ack succeeds after all
 	ix.removeFromHolder(r)
 	l = h.listFor(q) // emptying a list can move it
 	l.items = append(l.items, placeholder)
-	ix.provisionalDead.owned += parkedSurcharge
+	ix.provisionalDead.memoryUnits += placeholderMemoryUnits
 }
 
 // unpark detaches and returns the dead letter of the placeholder r, or nil.
 func (all *provisionalDeadLetters) unpark(l *deliveryList, r *Reservation) *provisionalDeadLetter {
 	p := l.parked[r]
 	if p != nil {
-		all.owned -= parkedSurcharge
+		all.memoryUnits -= placeholderMemoryUnits
 		delete(l.parked, r)
 		if len(l.parked) == 0 {
 			l.parked = nil // a map never shrinks
 		}
-		delete(all.parked, r.Receipt)
-		if len(all.parked) == 0 {
-			all.parked = nil
+		delete(all.parkedByReceipt, r.Receipt)
+		if len(all.parkedByReceipt) == 0 {
+			all.parkedByReceipt = nil
 		}
 	}
 	return p
@@ -127,7 +127,7 @@ func (all *provisionalDeadLetters) stopParking(l *deliveryList) {
 // finalizeParked makes r's dead letter, if it has one, an ordinary one.
 func (all *provisionalDeadLetters) finalizeParked(l *deliveryList, r *Reservation) {
 	if p := all.unpark(l, r); p != nil {
-		all.owned--
+		all.memoryUnits--
 		all.finalize(p)
 	}
 }

@@ -11,7 +11,7 @@ import (
 const (
 	unsafeReportEvery = 60_000 // ms: a queue is logged once per interval
 	maxUnsafeReports  = 100    // queues between two calls of TakeUnsafeAcks
-	signsKept         = 16     // clients in a recentSigns
+	maxRecentWarnings = 16     // clients in a recentWarnings
 )
 
 // evidence is what a reply shows about its client, from weak to strong.
@@ -20,18 +20,18 @@ type evidence uint8
 const (
 	noEvidence evidence = iota
 	anyReply
-	firstProof // that it prefetches
-	caughtUp   // it prefetches, and has answered every delivery
+	firstProofOfPrefetching // that it prefetches
+	caughtUp                // it prefetches, and has answered every delivery
 	unattainable
 )
 
-// disproof returns the evidence that withdraws a sign.
-func disproof(sign string) evidence {
+// evidenceToDisprove returns the evidence that withdraws a sign.
+func evidenceToDisprove(sign string) evidence {
 	switch sign {
 	case signNoAcks:
 		return anyReply
 	case signIdle:
-		return firstProof
+		return firstProofOfPrefetching
 	case signGrowing: // one repeated ack does not explain many skipped jobs
 		return caughtUp
 	}
@@ -54,15 +54,15 @@ type UnsafeAck struct {
 // NeverAcks reports whether the client sends no acks at all, as if a get removed its job.
 func (u *UnsafeAck) NeverAcks() bool { return u.Sign == signNoAcks }
 
-// recentSigns has the last sign of each of a few clients, oldest first, so that withdrawing one leaves the others
+// recentWarnings has the last sign of each of a few clients, oldest first, so that withdrawing one leaves the others
 // reported.
-type recentSigns []*UnsafeAck
+type recentWarnings []*UnsafeAck
 
 // replace removes old and adds u, either of which may be nil. It returns the newest sign, or nil.
-func (s *recentSigns) replace(old, u *UnsafeAck) *UnsafeAck {
+func (s *recentWarnings) replace(old, latest *UnsafeAck) *UnsafeAck {
 	*s = slices.DeleteFunc(*s, func(x *UnsafeAck) bool { return x == old })
-	if u != nil {
-		*s = append(slices.Delete(*s, 0, max(0, len(*s)+1-signsKept)), u)
+	if latest != nil {
+		*s = append(slices.Delete(*s, 0, max(0, len(*s)+1-maxRecentWarnings)), latest)
 	}
 	if len(*s) == 0 {
 		return nil
@@ -70,7 +70,7 @@ func (s *recentSigns) replace(old, u *UnsafeAck) *UnsafeAck {
 	return (*s)[len(*s)-1]
 }
 
-func (s recentSigns) bytes() int64 {
+func (s recentWarnings) bytes() int64 {
 	n := int64(cap(s)) * int64(unsafe.Sizeof(s[0]))
 	for _, u := range s {
 		n += int64(unsafe.Sizeof(*u)) + u.Client.textBytes()
@@ -80,7 +80,7 @@ func (s recentSigns) bytes() int64 {
 
 // unsafeAckReports has the signs of all queues. A sign also decides the fate of its client's provisional dead letters.
 type unsafeAckReports struct {
-	recent   recentSigns
+	recent   recentWarnings
 	unlogged []*UnsafeAck // for TakeUnsafeAcks
 
 	catalog         *catalog
@@ -105,7 +105,7 @@ func (s *unsafeAckReports) report(h *Holder, q *Queue, sign string, now int64) {
 
 	var previous *UnsafeAck
 	if l := h.listFor(q); l != nil {
-		previous = s.attachSign(l, latest)
+		previous = s.swapWarning(l, latest)
 	}
 
 	s.catalog.bytes.ensureConsumers(q)
@@ -115,11 +115,11 @@ func (s *unsafeAckReports) report(h *Holder, q *Queue, sign string, now int64) {
 	s.replace(q, previous, latest) // only a client's latest sign is shown
 }
 
-// attachSign makes latest the sign that stands against l's client, and returns the one that it replaces, or nil.
-func (s *unsafeAckReports) attachSign(l *deliveryList, latest *UnsafeAck) (previous *UnsafeAck) {
+// swapWarning makes latest the sign that stands against l's client, and returns the one that it replaces, or nil.
+func (s *unsafeAckReports) swapWarning(l *deliveryList, latest *UnsafeAck) (previous *UnsafeAck) {
 	previous = l.ackWarning
 	l.ackWarning = latest
-	l.evidenceToWithdraw = max(l.evidenceToWithdraw, disproof(latest.Sign))
+	l.evidenceToWithdraw = max(l.evidenceToWithdraw, evidenceToDisprove(latest.Sign))
 
 	// The jobs that the client seemed to skip were kept as provisional dead letters, which raise no alert. Make
 	// them ordinary ones. After signIdle they count as such too, but the client may still prove them finished.
@@ -132,11 +132,11 @@ func (s *unsafeAckReports) attachSign(l *deliveryList, latest *UnsafeAck) (previ
 }
 
 // queueForLog adds sign to those that are yet to be logged, at most once per queue and interval.
-func (s *unsafeAckReports) queueForLog(q *Queue, sign *UnsafeAck) {
-	interval := sign.At / unsafeReportEvery
+func (s *unsafeAckReports) queueForLog(q *Queue, warning *UnsafeAck) {
+	interval := warning.At / unsafeReportEvery
 	alreadyLogged := interval == q.consumers.signLogged
 	if !alreadyLogged && len(s.unlogged) < maxUnsafeReports {
-		s.unlogged = append(s.unlogged, sign)
+		s.unlogged = append(s.unlogged, warning)
 		q.consumers.signLogged = interval
 	}
 }
@@ -150,13 +150,13 @@ func (s *unsafeAckReports) withdraw(l *deliveryList) {
 	l.ackWarning, l.evidenceToWithdraw = nil, noEvidence
 }
 
-func (s *unsafeAckReports) replace(q *Queue, old, u *UnsafeAck) {
-	use := q.consumers
-	before := use.signs.bytes()
-	use.LastUnsafeAck = use.signs.replace(old, u)
-	s.stats.LastUnsafeAck = s.recent.replace(old, u)
+func (s *unsafeAckReports) replace(q *Queue, old, latest *UnsafeAck) {
+	consumers := q.consumers
+	bytesBefore := consumers.signs.bytes()
+	consumers.LastUnsafeAck = consumers.signs.replace(old, latest)
+	s.stats.LastUnsafeAck = s.recent.replace(old, latest)
 	if s.catalog.byName[q.Name] == q { // a forgotten queue is no longer accounted for
-		s.catalog.bytes.statistics += use.signs.bytes() - before
+		s.catalog.bytes.statistics += consumers.signs.bytes() - bytesBefore
 	}
 }
 

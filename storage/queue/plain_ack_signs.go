@@ -35,7 +35,7 @@ const (
 	idleFor    = time.Minute // a client is idle if it has asked in vain for at least this long
 	idleFactor = 10          // extends idleFor to this multiple of the client's slowest ack
 
-	lateAckFor = 3_600_000 // ms after a lost connection in which its client may still send the ack on a new one
+	reconnectGraceMillis = 3_600_000 // ms after a lost connection in which its client may still send the ack on a new one
 
 	// A pool that closes its surplus connections looks like clients that reconnect, but closes the new one too, right
 	// after a delivery.
@@ -64,15 +64,15 @@ type ackWatch struct {
 }
 
 // noteDelivery notes a delivery, with which the client has n unanswered ones.
-func (w *ackWatch) noteDelivery(n int, now time.Duration) {
+func (w *ackWatch) noteDelivery(unanswered int, now time.Duration) {
 	w.lastActive = now
 	w.lastGetMissed = false
 	w.waitedForWork = false
-	if n == 1 && w.depth > 1 {
+	if unanswered == 1 && w.depth > 1 {
 		w.plateaus, w.acksAtDepth = 0, 0
 	}
-	if n > int(w.depth) {
-		w.depth = int32(n)
+	if unanswered > int(w.depth) {
+		w.depth = int32(unanswered)
 		w.acksAtDepth = 0
 		w.depthGrew = w.usesPlainAcks
 	}
@@ -85,7 +85,7 @@ func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.
 // It watches the client's depth, the most deliveries that it has had unanswered. With prefetching, the depth rises only
 // during a warm-up: 1 2 3 3 3 3. With skipping, it climbs from one plateau to the next: 1 1 1 1 2 2 2 2 3. The client
 // is therefore judged twice at each depth: at its first ack, and once it has stayed there for acksPerPlateau acks.
-func (l *deliveryList) watchAck(now time.Duration) (fallsBehind bool) {
+func (l *deliveryList) watchAck(now time.Duration) (seemsToSkip bool) {
 	watch := &l.watch
 	l.updateWarmUpEnd(now)
 
@@ -152,11 +152,11 @@ func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 }
 
 // watchClose returns the sign, if any, that a client gives by closing its connection now. lateAck is Holder.lateAck.
-func (l *deliveryList) watchClose(now time.Duration, lateAck bool) (sign string) {
+func (l *deliveryList) watchClose(now time.Duration, ackedWithoutJob bool) (sign string) {
 	if l.idleWithUnanswered() && ((l.watch.workedOneAtATime && l.maySkipJobs()) || l.watch.plateaus >= strandedPlateaus) {
 		return signClosed
 	}
-	if lateAck && !l.watch.usesPlainAcks && l.inProgress > 0 && now-l.watch.lastActive < droppedWithin {
+	if ackedWithoutJob && !l.watch.usesPlainAcks && l.inProgress > 0 && now-l.watch.lastActive < droppedWithin {
 		return signStray
 	}
 	return noSign
@@ -174,7 +174,7 @@ func (ix *Index) checkStrayAck(h *Holder, q *Queue) {
 	if q.consumers == nil || q.consumers.Working == 0 {
 		return
 	}
-	if h.listFor(q) != nil || ix.now-max(1000*int64(q.consumers.lastOrphanedAt), ix.leaderSince) > lateAckFor {
+	if h.listFor(q) != nil || ix.now-max(1000*int64(q.consumers.lastOrphanedAt), ix.leaderSince) > reconnectGraceMillis {
 		ix.unsafeAcks.reportIfAny(h, q, signStray, ix.now)
 	} else {
 		h.lateAck = true

@@ -24,7 +24,7 @@ func firstSign(steps string, pause time.Duration) (sign string) {
 			if l.watchAck(now) {
 				sign = cmp.Or(sign, signGrowing)
 			}
-			l.items, l.inProgress, l.soleUnanswered, l.watch.lastActive = l.items[1:], l.inProgress-1, 0, now
+			l.items, l.inProgress, l.lastJobReceipt, l.watch.lastActive = l.items[1:], l.inProgress-1, 0, now
 		case 'w':
 			now += pause
 		case 'c', 'C':

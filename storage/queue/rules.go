@@ -19,20 +19,20 @@ type Rules struct {
 
 // Pause combines all pauses that are active at now, in Unix ms. Until is when the first of them ends.
 func (r *Rules) Pause(now int64) settings.Pause {
-	var all settings.Pause
+	var combined settings.Pause
 	for _, p := range r.pauses {
 		switch {
 		case p.Until != 0 && p.Until <= now:
-		case !all.Enqueue && !all.Reserve:
-			all = p
+		case !combined.Enqueue && !combined.Reserve:
+			combined = p
 		default:
-			all.Enqueue, all.Reserve = all.Enqueue || p.Enqueue, all.Reserve || p.Reserve
-			if all.Until == 0 || (p.Until != 0 && p.Until < all.Until) {
-				all.Until = p.Until
+			combined.Enqueue, combined.Reserve = combined.Enqueue || p.Enqueue, combined.Reserve || p.Reserve
+			if combined.Until == 0 || (p.Until != 0 && p.Until < combined.Until) {
+				combined.Until = p.Until
 			}
 		}
 	}
-	return all
+	return combined
 }
 
 // rulesOver returns the rules in which own overrides under, which may be nil.
@@ -115,16 +115,16 @@ func (t *ruleTable) patternAtOrBefore(name string) (prefix string, p *prefixConf
 
 // resolve computes the effective settings of the named queue, or returns nil if none apply.
 func (t *ruleTable) resolve(name string) *Rules {
-	var under *Rules
+	var inherited *Rules
 	if settings.IsControlQueue(name) {
-		under = t.controlRules(name, len(name)+1)
+		inherited = t.controlRules(name, len(name)+1)
 	} else if _, p := t.longestPattern(name, len(name)+1); p != nil {
-		under = p.rules
+		inherited = p.rules
 	}
 	if own, ok := t.queues.Get(name); ok {
-		return rulesOver(*own, under)
+		return rulesOver(*own, inherited)
 	}
-	return under
+	return inherited
 }
 
 // controlRules combines the patterns of fewer than `below` bytes that apply to a control queue.
@@ -298,22 +298,22 @@ func (t *ruleTable) ownSettings(scope settings.Scope) settings.Values {
 }
 
 // Scopes returns the given scope, followed by the patterns that apply to it. Each overrides those after it.
-func (ix *Index) Scopes(of settings.Scope) []settings.Scope {
-	scopes := []settings.Scope{of}
+func (ix *Index) Scopes(scope settings.Scope) []settings.Scope {
+	scopes := []settings.Scope{scope}
 	if ix.rules == nil {
 		return scopes
 	}
-	below := len(of.Name)
-	if !of.Prefix {
-		below++
+	shorterThan := len(scope.Name)
+	if !scope.Prefix {
+		shorterThan++
 	}
 	for {
-		name, p := ix.rules.longestPattern(of.Name, below)
-		if p == nil || of.Exempt(name) {
+		name, p := ix.rules.longestPattern(scope.Name, shorterThan)
+		if p == nil || scope.Exempt(name) {
 			return scopes
 		}
 		scopes = append(scopes, settings.Scope{Name: name, Prefix: true})
-		below = len(name)
+		shorterThan = len(name)
 	}
 }
 

@@ -15,9 +15,9 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	ix.memory.keys.eachNewestFirst(q, key, ix.nextID, func(it keyItem) bool {
 		if r := it.m.reservation; it.m.state == Reserved && !r.superseded {
 			r.superseded = true
-			r.log.oldEnough = true
+			r.logState.oldEnough = true
 			marked = true
-			if !r.log.logged {
+			if !r.logState.logged {
 				ix.leases.log.scheduleRecord(r)
 			}
 		}
@@ -57,18 +57,18 @@ func (lr *LeaseResumer) FindSuccessor(r *Reservation, s *KeySearch) KeyStep {
 const neverRetried = -1
 
 // retireSuperseded ends r, and leaves the removal of its message for TakeDying.
-func (ix *Index) retireSuperseded(r *Reservation, e *Report, o outcome) {
-	d := Dying{m: r.Msg, retryAt: neverRetried}
+func (ix *Index) retireSuperseded(r *Reservation, report *Report, result outcome) {
+	dying := Dying{m: r.Msg, retryAt: neverRetried}
 	switch {
-	case !o.failure:
-	case len(e.Error) > 0:
-		d.error = e.Error
-	case e.Cause == CauseFailed:
-		d.error = []byte(causes[CauseReleased].text)
+	case !result.failure:
+	case len(report.Error) > 0:
+		dying.error = report.Error
+	case report.Cause == CauseFailed:
+		dying.error = []byte(causes[CauseReleased].text)
 	default:
-		d.error = []byte(causes[e.Cause].text)
+		dying.error = []byte(causes[report.Cause].text)
 	}
-	ix.retire(d)
+	ix.retire(dying)
 }
 
 // proposeSuperseded returns the Op that removes d's message: as a handled failure if it has failed, otherwise like any
