@@ -178,7 +178,8 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 
 	// Count the reservation against the limits of its message group and of the server.
 	ix.allGroups.takeSlot(m, ix.rules)
-	ix.registerReservation(r, 0 /* request */)
+	const noRequest = 0 // no client has asked for this delivery
+	ix.registerReservation(r, noRequest)
 	if isNewHolder {
 		ix.reservationLimit.chargeHolderMemory(r)
 	}

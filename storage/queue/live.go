@@ -13,6 +13,7 @@ import (
 func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 	switch m := ix.findInMemory(q, row.address(), row.Due, row.ID); {
 	case q.isPurged(row.Stamp()):
+		return nil
 	case m == nil && !ix.memory.isStaleOnDisk(row.ID):
 		m = q.messageFromRow(row, lane)
 		m.Body = nil

@@ -184,7 +184,10 @@ func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 		all.acked = nil
 	}
 	all.memoryUnits--
-	if all.byID[letter.id] != letter || (letter.burialApplied && ix.memory.stale[letter.id] == leavingLSN) {
+
+	finalOrGone := all.byID[letter.id] != letter
+	beingRemoved := letter.burialApplied && ix.memory.stale[letter.id] == leavingLSN
+	if finalOrGone || beingRemoved {
 		return Op{}, false
 	}
 	letter.ackStaged = true

@@ -62,7 +62,9 @@ type recentWarnings []*UnsafeAck
 func (s *recentWarnings) replace(old, latest *UnsafeAck) *UnsafeAck {
 	*s = slices.DeleteFunc(*s, func(x *UnsafeAck) bool { return x == old })
 	if latest != nil {
-		*s = append(slices.Delete(*s, 0, max(0, len(*s)+1-maxRecentWarnings)), latest)
+		excess := max(0, len(*s)+1-maxRecentWarnings)
+		*s = slices.Delete(*s, 0, excess)
+		*s = append(*s, latest)
 	}
 	if len(*s) == 0 {
 		return nil

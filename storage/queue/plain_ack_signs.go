@@ -153,10 +153,15 @@ func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 
 // watchClose returns the sign, if any, that a client gives by closing its connection now. lateAck is Holder.lateAck.
 func (l *deliveryList) watchClose(now time.Duration, ackedWithoutJob bool) (sign string) {
-	if l.idleWithUnanswered() && ((l.watch.workedOneAtATime && l.maySkipJobs()) || l.watch.plateaus >= strandedPlateaus) {
+	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs()
+	keptFallingBehind := l.watch.plateaus >= strandedPlateaus
+	if l.idleWithUnanswered() && (noLongerSerial || keptFallingBehind) {
 		return signClosed
 	}
-	if ackedWithoutJob && !l.watch.usesPlainAcks && l.inProgress > 0 && now-l.watch.lastActive < droppedWithin {
+
+	// A connection pool acks on the wrong connection, and closes a surplus one right after a delivery.
+	closedRightAfterDelivery := l.inProgress > 0 && now-l.watch.lastActive < droppedWithin
+	if ackedWithoutJob && !l.watch.usesPlainAcks && closedRightAfterDelivery {
 		return signStray
 	}
 	return noSign
@@ -174,7 +179,10 @@ func (ix *Index) checkStrayAck(h *Holder, q *Queue) {
 	if q.consumers == nil || q.consumers.Working == 0 {
 		return
 	}
-	if h.listFor(q) != nil || ix.now-max(1000*int64(q.consumers.lastOrphanedAt), ix.leaderSince) > reconnectGraceMillis {
+
+	usedQueueBefore := h.listFor(q) != nil
+	lastDisconnectMillis := max(1000*int64(q.consumers.lastOrphanedAt), ix.leaderSince)
+	if usedQueueBefore || ix.now-lastDisconnectMillis > reconnectGraceMillis {
 		ix.unsafeAcks.reportIfAny(h, q, signStray, ix.now)
 	} else {
 		h.lateAck = true

@@ -43,7 +43,10 @@ func (ix *Index) dropPurgedLanes(q *Queue) {
 // queues, so it runs only once for consecutive purges.
 func (ix *Index) endPurges() {
 	p := &ix.purges
-	if 8*p.timers >= int64(ix.timers.expiries.Len()) { // Expire ignores the few that stay
+
+	// Scan the timers only if an eighth of them may belong to purged messages. Expire ignores those that stay.
+	worthScanning := 8*p.timers >= int64(ix.timers.expiries.Len())
+	if worthScanning {
 		deleteEach(ix.timers.expiries, func(t Timer) bool { return t.Stamp <= t.Queue.purgedID })
 		p.timers = 0
 	}

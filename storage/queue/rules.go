@@ -116,9 +116,10 @@ func (t *ruleTable) patternAtOrBefore(name string) (prefix string, p *prefixConf
 // resolve computes the effective settings of the named queue, or returns nil if none apply.
 func (t *ruleTable) resolve(name string) *Rules {
 	var inherited *Rules
+	shorterThan := len(name) + 1 // the whole name counts as a prefix too
 	if settings.IsControlQueue(name) {
-		inherited = t.controlRules(name, len(name)+1)
-	} else if _, p := t.longestPattern(name, len(name)+1); p != nil {
+		inherited = t.controlRules(name, shorterThan)
+	} else if _, p := t.longestPattern(name, shorterThan); p != nil {
 		inherited = p.rules
 	}
 	if own, ok := t.queues.Get(name); ok {
@@ -162,8 +163,9 @@ func (t *ruleTable) rebuildPatterns(scope settings.Scope) {
 			return false
 		}
 		var inherited *Rules
-		if _, shorter := t.longestPattern(name, len(name)); shorter != nil {
-			inherited = shorter.rules
+		shorterThan := len(name) // excludes the pattern itself
+		if _, parent := t.longestPattern(name, shorterThan); parent != nil {
+			inherited = parent.rules
 		}
 		p.rules = rulesOver(p.explicitSettings, inherited)
 		return true
