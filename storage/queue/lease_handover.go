@@ -149,7 +149,8 @@ func (lr *LeaseResumer) takeMessage(lease *Lease, rows map[uint64]LeasedRow) (m 
 	return ix.loadLeased(ix.catalog.byNumber[lease.Queue], row), false
 }
 
-// loadLeased brings a cold message into memory, in no lane. It returns nil if the message no longer exists.
+// loadLeased brings a message that was read from disk into memory, without making it deliverable. It returns nil if the
+// message has been purged or its row is missing or outdated.
 func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	if q == nil || found.Row == nil || found.Row.Stamp() <= q.purgedID || ix.memory.isStaleOnDisk(found.Row.ID) {
 		return nil
@@ -213,7 +214,7 @@ func (ix *Index) reservationFromLease(m *Message, lease *Lease, holder *Holder) 
 		Receipt:        lease.Receipt,
 		Tag:            lease.Tag,
 		holder:         holder,
-		counted:        m.Deliveries > lease.Earlier,
+		counted:        m.Deliveries > lease.Earlier, // Earlier is the number of attempts before this one
 		excused:        true,
 		since:          ix.monotonicNow - heldFor,
 		reservedAtUnix: uint32(lease.Taken / 1000),

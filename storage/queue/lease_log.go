@@ -6,7 +6,7 @@ import "time"
 // in their lanes until it leads.
 type leaseLog struct {
 	byMessageID map[uint64]*Lease // by message ID
-	bytes       int64             // the memory of applied
+	bytes       int64             // the memory of byMessageID
 	clock       int64             // the last applied value of the lease clock
 
 	// On a master:
@@ -48,6 +48,7 @@ func (r *Reservation) belongsInLog() bool {
 	return (r.deadline != 0 || r.superseded) && !r.quarantined && r.isCurrent()
 }
 
+// apply updates the logged leases and the lease clock from the log record op.
 func (ll *leaseLog) apply(op *Op) {
 	switch {
 	case op.Kind == KindLease:
@@ -56,7 +57,7 @@ func (ll *leaseLog) apply(op *Op) {
 			ll.clock = l.Clock
 		}
 	case op.Kind == KindLeaseClock:
-		ll.clock = int64(op.ID)
+		ll.clock = int64(op.ID) // this kind of record stores the clock, in ms, as its ID
 	case ll.byMessageID != nil && op.Kind.EndsLease():
 		ll.bytes -= ll.byMessageID[op.ID].bytes()
 		delete(ll.byMessageID, op.ID)
@@ -82,10 +83,10 @@ func (ll *leaseLog) scheduleRecord(r *Reservation) {
 	}
 }
 
-// AgeLeases schedules records for the leases that are at least age old. It visits at most limit reservations, and
-// reports whether more are due.
+// AgeLeases schedules log records for the leases that are at least age old, so that they survive a restart. It visits
+// at most limit reservations, oldest first, and reports whether more are due.
 func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
-	if ix.Format() < Format3 {
+	if ix.Format() < Format3 { // older formats have no lease records
 		return false
 	}
 	ll := &ix.leases.log
@@ -116,7 +117,7 @@ func (ix *Index) ProposeLease() Op {
 		return Op{Kind: KindLeaseEnd, ID: id}
 	}
 
-	// Only reservations that have lasted a while (aged) are logged. If the current one does not qualify, just end the
+	// Log a reservation only if it is old enough, and still has a lease or is superseded. Otherwise just end the
 	// lease that the log may have for the message.
 	r := m.reservation
 	r.logState.changed = false

@@ -8,8 +8,9 @@ import (
 
 // This file handles an operator's changes to a live message, which may be ready, delayed or reserved.
 
-// LoadLive returns the message that the tree has as row in this lane, and brings it into memory if it is cold. It
-// returns nil if the message is leaving, has moved, or has another body by now.
+// LoadLive returns the message for row, which was read from the given lane on disk. If the message is not in memory, it
+// is loaded without its body. The result is nil if it has since been purged, moved or given another body, or is being
+// removed.
 func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 	switch m := ix.findInMemory(q, row.address(), row.Due, row.ID); {
 	case q.isPurged(row.Stamp()):

@@ -123,10 +123,12 @@ func (all *provisionalDeadLetters) hasRoom(share, limit int64) bool {
 	return limit <= 0 || all.memoryUnits < limit/share
 }
 
-// add stages op, which buries m, and tracks the dead letter.
+// add stages op, which makes m a dead letter, and tracks that as provisional: a later ack may still remove it.
 func (all *provisionalDeadLetters) add(m *Message, op *Op, stage func(*Op)) *provisionalDeadLetter {
 	q := m.queue
-	if q.totals.Dead+int64(q.consumers.stagedBurials) > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
+	if q.totals.Dead+int64(q.consumers.stagedBurials) > MaxErrorGroups {
+		// The tree may run out of error classes and use the overflow class, 0. Choose that now, because the record
+		// that removes the dead letter must name the class in which it is stored.
 		op.More.Group, op.More.GroupText = 0, nil
 	}
 	stage(op)
@@ -195,7 +197,8 @@ func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 	return ix.proposeDiscardDead(letter.queue, letter.id, letter.lsn, letter.group, Acked), true
 }
 
-// noteBuried is called when message id has become a dead letter.
+// noteBuried updates the counters once message id has become a dead letter. It does nothing unless the dead letter is
+// provisional, which means that a later ack may still remove it.
 func (all *provisionalDeadLetters) noteBuried(id uint64, mem *memory) {
 	letter := all.byID[id]
 	if letter == nil {
@@ -206,12 +209,13 @@ func (all *provisionalDeadLetters) noteBuried(id uint64, mem *memory) {
 		letter.queue.consumers.Provisional++
 		all.stats.Provisional++
 	}
-	if letter.ackStaged { // applyBury has overwritten the mark that keeps operators from it
+	if letter.ackStaged { // applyBury has overwritten the mark that prevents a second removal
 		mem.markLeaving(id)
 	}
 }
 
-// forget is called when the dead letter id, provisional or not, is gone or final.
+// forget stops tracking the dead letter id as one that a later ack may remove, because it is gone or has become
+// permanent. It ignores an ID that is not tracked.
 func (all *provisionalDeadLetters) forget(id uint64) {
 	letter := all.byID[id]
 	if letter == nil {
@@ -226,7 +230,8 @@ func (all *provisionalDeadLetters) forget(id uint64) {
 	all.reveal(letter)
 }
 
-// reveal stops counting p as provisional. Unless it was acked, its death counts now.
+// reveal takes letter out of the count of provisional dead letters, which raise no alert. Unless an ack is removing it,
+// it is counted as an ordinary dead letter instead.
 func (all *provisionalDeadLetters) reveal(letter *provisionalDeadLetter) {
 	if letter.revealed {
 		return

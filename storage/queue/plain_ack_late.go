@@ -47,8 +47,9 @@ func (s *unsafeAckReports) noteLagging(h *Holder, l *deliveryList, now int64) {
 	s.reportIfAny(h, l.queue, signLapsed, now)
 }
 
-// PickToPark follows a PickFor that found nothing for a plain ack. It returns the reservation to pass to
-// ProposeSkipped, or nil.
+// PickToPark returns h's newest reservation if an ack without a receipt, for which PickFor has just found nothing, may
+// have meant it. Otherwise it returns nil. The caller passes the result to ProposeSkipped, which sets the job aside as
+// a dead letter (parks it), so that it does not run again.
 func (ix *Index) PickToPark(h *Holder, q *Queue) *Reservation {
 	l := h.listFor(q)
 	if l == nil || !l.lateAckMayMeanNewest || l.style != overlaps || len(l.items) == 0 {
@@ -63,7 +64,8 @@ func (ix *Index) PickToPark(h *Holder, q *Queue) *Reservation {
 	return r
 }
 
-// park replaces r, the last item of l, by a placeholder that is tied to the dead letter p and keeps no body in memory.
+// park replaces r, the last delivery in l, by a placeholder without a body. r's message is becoming the dead letter p,
+// which is removed again if a late ack reaches the placeholder.
 func (ix *Index) park(l *deliveryList, r *Reservation, p *provisionalDeadLetter) {
 	if l.parked == nil {
 		l.parked = make(map[*Reservation]*provisionalDeadLetter)
@@ -82,7 +84,8 @@ func (ix *Index) park(l *deliveryList, r *Reservation, p *provisionalDeadLetter)
 	ix.provisionalDead.memoryUnits += placeholderMemoryUnits
 }
 
-// unpark detaches and returns the dead letter of the placeholder r, or nil.
+// unpark returns the dead letter that a late ack of the ended delivery r would remove, or nil, and deletes the link
+// between the two.
 func (all *provisionalDeadLetters) unpark(l *deliveryList, r *Reservation) *provisionalDeadLetter {
 	p := l.parked[r]
 	if p != nil {

@@ -25,7 +25,8 @@ const (
 	unattainable
 )
 
-// evidenceToDisprove returns the evidence that withdraws a sign.
+// evidenceToDisprove returns what a client must show for a warning about its acks to be withdrawn. sign is the behavior
+// that caused the warning. Some warnings are never withdrawn.
 func evidenceToDisprove(sign string) evidence {
 	switch sign {
 	case signNoAcks:
@@ -58,7 +59,8 @@ func (u *UnsafeAck) NeverAcks() bool { return u.Sign == signNoAcks }
 // reported.
 type recentWarnings []*UnsafeAck
 
-// replace removes old and adds u, either of which may be nil. It returns the newest sign, or nil.
+// replace removes the warning old and adds latest, either of which may be nil. If the list is full, the oldest warning
+// makes room. It returns the newest warning, or nil.
 func (s *recentWarnings) replace(old, latest *UnsafeAck) *UnsafeAck {
 	*s = slices.DeleteFunc(*s, func(x *UnsafeAck) bool { return x == old })
 	if latest != nil {
@@ -117,14 +119,15 @@ func (s *unsafeAckReports) report(h *Holder, q *Queue, sign string, now int64) {
 	s.replace(q, previous, latest) // only a client's latest sign is shown
 }
 
-// swapWarning makes latest the sign that stands against l's client, and returns the one that it replaces, or nil.
+// swapWarning makes latest the current warning about l's client, and returns the previous one, or nil. The evidence
+// needed to withdraw the warning can only rise.
 func (s *unsafeAckReports) swapWarning(l *deliveryList, latest *UnsafeAck) (previous *UnsafeAck) {
 	previous = l.ackWarning
 	l.ackWarning = latest
 	l.evidenceToWithdraw = max(l.evidenceToWithdraw, evidenceToDisprove(latest.Sign))
 
 	// The jobs that the client seemed to skip were kept as provisional dead letters, which raise no alert. Make
-	// them ordinary ones. After signIdle they count as such too, but the client may still prove them finished.
+	// them ordinary ones. If the client was only idle, just count them as ordinary: an ack may still remove them.
 	if latest.Sign != signIdle {
 		s.provisionalDead.finalizeList(l)
 	} else if previous == nil {
@@ -133,7 +136,8 @@ func (s *unsafeAckReports) swapWarning(l *deliveryList, latest *UnsafeAck) (prev
 	return previous
 }
 
-// queueForLog adds sign to those that are yet to be logged, at most once per queue and interval.
+// queueForLog schedules a log line for a warning that a client's acks may delete the wrong jobs, at most once per queue
+// and interval.
 func (s *unsafeAckReports) queueForLog(q *Queue, warning *UnsafeAck) {
 	interval := warning.At / unsafeReportEvery
 	alreadyLogged := interval == q.consumers.signLogged
@@ -152,6 +156,8 @@ func (s *unsafeAckReports) withdraw(l *deliveryList) {
 	l.ackWarning, l.evidenceToWithdraw = nil, noEvidence
 }
 
+// replace swaps old for latest in the recent warnings of q and of the server, and sets each LastUnsafeAck to the newest
+// warning left. old and latest may be nil.
 func (s *unsafeAckReports) replace(q *Queue, old, latest *UnsafeAck) {
 	consumers := q.consumers
 	bytesBefore := consumers.signs.bytes()

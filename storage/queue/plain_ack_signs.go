@@ -63,18 +63,19 @@ type ackWatch struct {
 	hasReplied       bool // it has acked or released a delivery, in any way
 }
 
-// noteDelivery notes a delivery, with which the client has n unanswered ones.
+// noteDelivery records a delivery, and updates w.depth, the most deliveries that the client has had unanswered at once.
+// A depth that keeps rising suggests that it skips jobs.
 func (w *ackWatch) noteDelivery(unanswered int, now time.Duration) {
 	w.lastActive = now
 	w.lastGetMissed = false
 	w.waitedForWork = false
-	if unanswered == 1 && w.depth > 1 {
+	if unanswered == 1 && w.depth > 1 { // the client has caught up
 		w.plateaus, w.acksAtDepth = 0, 0
 	}
 	if unanswered > int(w.depth) {
 		w.depth = int32(unanswered)
 		w.acksAtDepth = 0
-		w.depthGrew = w.usesPlainAcks
+		w.depthGrew = w.usesPlainAcks // growth before the first ack may be just prefetching
 	}
 }
 
@@ -135,8 +136,9 @@ func (l *deliveryList) plateauSuggestsSkipping() bool {
 	return noLongerSerial || tooManyLevels
 }
 
-// watchGet records a get before its result is known, and returns signIdle, signNoAcks or noSign. The get counts as a
-// miss until ackWatch.noteDelivery is called.
+// watchGet records a get before its result is known, and returns a reason to warn about the client: signIdle if it has
+// long waited for work despite unanswered jobs, signNoAcks if it holds very many jobs and has never replied, or else
+// noSign. The get counts as a miss until ackWatch.noteDelivery is called.
 func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 	w := &l.watch
 	if l.idleWithUnanswered() && now-w.lastActive > w.idleLimit() {
@@ -144,14 +146,15 @@ func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 		sign = signIdle
 	} else if !w.hasReplied && l.repliesOwed == 0 && l.inProgress >= noAcksDepth &&
 		l.items[len(l.items)-1].deadline == 0 && now >= w.warnAt {
-		w.warnAt = now + idleFor
+		w.warnAt = now + idleFor // do not repeat the warning until then
 		sign = signNoAcks
 	}
 	w.lastGetMissed = true
 	return sign
 }
 
-// watchClose returns the sign, if any, that a client gives by closing its connection now. lateAck is Holder.lateAck.
+// watchClose returns a reason to warn about the acks of a client that closes its connection now, or noSign.
+// ackedWithoutJob says that the connection has sent an ack while it held no job, as after a reconnect.
 func (l *deliveryList) watchClose(now time.Duration, ackedWithoutJob bool) (sign string) {
 	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs()
 	keptFallingBehind := l.watch.plateaus >= strandedPlateaus

@@ -36,8 +36,7 @@ func (ix *Index) pinOrListCold(p *Preload, op *Op) {
 		return
 	}
 
-	// A message that only leaves need not be loaded, unless its row alone tells whether it counts as delayed or
-	// ready.
+	// Read the message from disk if op modifies it, or if only its row can tell whether it is delayed or ready.
 	laneUnknown := op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID)
 	if op.changesInPlace() || laneUnknown {
 		p.Cold = append(p.Cold, op)
@@ -62,8 +61,8 @@ func (p *Preload) pin(m *Message) {
 	}
 }
 
-// FillPreload loads and pins the messages of p.Cold, whose rows must be in the same order. The tree must not have
-// changed since they were read.
+// FillPreload loads and pins the messages that the ops in p.Cold need from disk. rows has one entry for each op, in the
+// same order. The tree must not have changed since they were read.
 func (ix *Index) FillPreload(p *Preload, rows []LeasedRow) {
 	ix.noteLoaded(len(rows))
 	for i, found := range rows {
@@ -71,6 +70,7 @@ func (ix *Index) FillPreload(p *Preload, rows []LeasedRow) {
 		q := ix.catalog.byNumber[op.Source()]
 		switch {
 		case found.Row == nil || ix.messageOf(q, op) != nil:
+			// The message is gone, or already in memory.
 		case found.Lane == LaneDelayed:
 			ix.loadDelayed(q, found.Row)
 		default:

@@ -34,8 +34,9 @@ func (h *Holder) process() *process {
 	return &h.ownProcess
 }
 
-// JoinProcess makes h a concurrent holder that crashes together with the others of this ID. It has no effect if h has
-// joined a process already, or while its own process has a reservation or a withheld get.
+// JoinProcess records that the session h belongs to the worker process id, whose sessions run jobs concurrently and
+// crash together. It reports whether h now belongs to a process. It has no effect if h has already joined one, is
+// closed, or has a reservation or a postponed get.
 func (ix *Index) JoinProcess(h *Holder, id uint64) (joined bool) {
 	if h.sharedProcess != nil || h.heldCount > 0 || h.ownProcess.withheld.first != nil || h.closed {
 		return h.sharedProcess != nil

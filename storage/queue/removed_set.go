@@ -23,6 +23,8 @@ func (s *removedSet) add(id, lsn uint64) {
 func (s *removedSet) release(lsn uint64) {
 	for s.len() > 0 && s.order.at(0).lsn <= lsn {
 		id := s.order.pop().id
+
+		// Clear id's bit in the sparse bitset, which stores no empty words.
 		if rest := s.words[id/64] &^ (1 << (id % 64)); rest != 0 {
 			s.words[id/64] = rest
 		} else {

@@ -22,8 +22,8 @@ func (r *Rules) Pause(now int64) settings.Pause {
 	var combined settings.Pause
 	for _, p := range r.pauses {
 		switch {
-		case p.Until != 0 && p.Until <= now:
-		case !combined.Enqueue && !combined.Reserve:
+		case p.Until != 0 && p.Until <= now: // p has expired; 0 means that it never does
+		case !combined.Enqueue && !combined.Reserve: // p is the first active pause
 			combined = p
 		default:
 			combined.Enqueue, combined.Reserve = combined.Enqueue || p.Enqueue, combined.Reserve || p.Reserve
@@ -187,11 +187,11 @@ func (ix *Index) setRules(scope settings.Scope, values settings.Values) {
 		ix.rules = newRuleTable()
 	}
 	if values.Has&settings.HasWait != 0 {
-		ix.waitsSet.Store(true)
+		ix.waitsSet.Store(true) // remember that some scope has had a wait setting
 	}
 
 	old := ix.rules.ownSettings(scope)
-	ix.catalog.bytes.created += scopeCost(scope, &values) - scopeCost(scope, &old)
+	ix.catalog.bytes.created += scopeCost(scope, &values) - scopeCost(scope, &old) // the change in memory use
 	ix.rules.set(scope, values)
 	ix.recheckScope(scope)
 }
@@ -284,6 +284,7 @@ func (ix *Index) OwnSettings(scope settings.Scope) settings.Values {
 	return ix.rules.ownSettings(scope)
 }
 
+// ownSettings returns the settings that were set explicitly on scope, without inherited ones. t may be nil.
 func (t *ruleTable) ownSettings(scope settings.Scope) settings.Values {
 	switch {
 	case t == nil:
@@ -307,7 +308,7 @@ func (ix *Index) Scopes(scope settings.Scope) []settings.Scope {
 	}
 	shorterThan := len(scope.Name)
 	if !scope.Prefix {
-		shorterThan++
+		shorterThan++ // a queue also matches a prefix that equals its name
 	}
 	for {
 		name, p := ix.rules.longestPattern(scope.Name, shorterThan)

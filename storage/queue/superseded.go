@@ -6,8 +6,9 @@ package queue
 // The mark is not stored. A superseded reservation is logged as a lease, and the next master marks it again if its
 // successor is still live.
 
-// Supersede marks the reservations of q that have this job key, and reports whether any was not marked before. The
-// record of their successor must already be staged, so that no log has a removal without it.
+// Supersede marks the running jobs of q that have this job key as replaced by a newer message, so that they are removed
+// instead of retried. It reports whether any was not marked before. The newer message must already be staged, so that
+// the log never has the removal without the replacement.
 func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	if q.reserved == 0 {
 		return false
@@ -15,7 +16,7 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	ix.memory.keys.eachNewestFirst(q, key, ix.nextID, func(it keyItem) bool {
 		if r := it.m.reservation; it.m.state == Reserved && !r.superseded {
 			r.superseded = true
-			r.logState.oldEnough = true
+			r.logState.oldEnough = true // log the lease now, whatever its age
 			marked = true
 			if !r.logState.logged {
 				ix.leases.log.scheduleRecord(r)
@@ -42,8 +43,9 @@ func (r *Reservation) Superseded() bool { return r.superseded }
 // Keyed returns the resumed reservations that have a job key. Each needs FindSuccessor.
 func (lr *LeaseResumer) Keyed() []*Reservation { return lr.keyed }
 
-// FindSuccessor is FindKey for the newest message with the key of r. Only a set or replace can have enqueued that one
-// while r's message was live, so it then supersedes r. A message that was redriven or moved here proves nothing.
+// FindSuccessor runs one step of the search s for the newest message with r's job key, and sets r.superseded if that
+// was enqueued after r's message. Only a set or replace can have done so. A message that was redriven or moved here,
+// whose stamp differs from its ID, proves nothing.
 func (lr *LeaseResumer) FindSuccessor(r *Reservation, s *KeySearch) KeyStep {
 	s.Key = r.Msg.Key()
 	s.Use = KeyToShow
@@ -56,14 +58,15 @@ func (lr *LeaseResumer) FindSuccessor(r *Reservation, s *KeySearch) KeyStep {
 // neverRetried is the Dying.retryAt of a superseded message.
 const neverRetried = -1
 
-// retireSuperseded ends r, and leaves the removal of its message for TakeDying.
+// retireSuperseded ends r, whose job a newer one with the same key has replaced, and schedules the removal of its
+// message. It records an error text only if the attempt was a failure.
 func (ix *Index) retireSuperseded(r *Reservation, report *Report, result outcome) {
 	dying := Dying{m: r.Msg, retryAt: neverRetried}
 	switch {
 	case !result.failure:
 	case len(report.Error) > 0:
 		dying.error = report.Error
-	case report.Cause == CauseFailed:
+	case report.Cause == CauseFailed: // a failure without an error text is described as a release
 		dying.error = []byte(causes[CauseReleased].text)
 	default:
 		dying.error = []byte(causes[report.Cause].text)
@@ -71,8 +74,8 @@ func (ix *Index) retireSuperseded(r *Reservation, report *Report, result outcome
 	ix.retire(dying)
 }
 
-// proposeSuperseded returns the Op that removes d's message: as a handled failure if it has failed, otherwise like any
-// replaced message.
+// proposeSuperseded returns the Op that removes d's message, which a newer one with the same job key replaced while it
+// ran. If the job failed, the Op records the error and its time.
 func (ix *Index) proposeSuperseded(d Dying) Op {
 	op := ix.ProposeRemove(d.m, Deleted)
 	if d.error != nil {

@@ -21,6 +21,8 @@ func (t tagTable) find(h *Holder, q *Queue, tag []byte) *Reservation {
 	if own == nil {
 		return nil
 	}
+
+	// A match is both among the candidates and in h's own list, so scan the shorter of the two.
 	if len(own.items) < len(candidates) {
 		candidates = own.items
 	}

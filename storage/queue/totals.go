@@ -54,11 +54,12 @@ func (op *Op) CountIn(of func(queue uint32) *Totals) {
 	}
 }
 
+// removed counts the removal of one message.
 func (t *Totals) removed(why Reason) {
 	switch why {
 	case Acked:
 		t.Acked++
-	case Failed:
+	case Failed: // the job failed but is not retried, which counts as an ack and as a handled failure
 		t.Acked++
 		t.Handled++
 	case Expired:

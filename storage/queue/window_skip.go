@@ -6,12 +6,14 @@ const skipColdCost = maxSkipCost / 16
 // PurgedID is the highest Row.Stamp that a purge of q has removed.
 func (q *Queue) PurgedID() uint64 { return q.purgedID }
 
-// SkipCold is FillWindow for a refill that found only deleted and purged rows, up to and including last. It counts
-// against the SkipBudget of a read.
+// SkipCold advances q's disk cursor past last, after a read that began at (pri, id) and found only deleted and purged
+// rows. It returns false, and does nothing, if the cursor has moved since the read began.
 func (ix *Index) SkipCold(q *Queue, pri uint32, id uint64, last *Row) bool {
 	if q.diskOnlyFrom != (laneKey{pri, id}) {
 		return false
 	}
+
+	// Skip the rows, and charge that work to the budget that limits how much one read may skip.
 	q.diskOnlyFrom = last.key().next()
 	ix.catalog.bytes.ensureConsumers(q)
 	q.consumers.skipCost += skipColdCost
