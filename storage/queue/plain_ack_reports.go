@@ -112,7 +112,7 @@ func (s *unsafeAckReports) report(h *Holder, q *Queue, sign string, now int64) {
 		previous = s.swapWarning(l, latest)
 	}
 
-	s.catalog.bytes.ensureConsumers(q)
+	s.catalog.bytes.ensureConsumers(q) // allocates q.consumers on first use
 	s.queueForLog(q, latest)
 	q.consumers.UnsafeAcks++
 	s.stats.UnsafeAcks++
