@@ -251,8 +251,8 @@ func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replic
 
 		// Retain frees the log up to the ack, and marks the slave as recently seen. A slave of an older release needs
 		// that mark even while idle: it keeps the master from switching to a record format that the slave cannot read.
-		olderRelease := sl.maxFormat < queue.NewestFormat
-		if advanced || olderRelease {
+		holdsBackFormat := sl.maxFormat < queue.NewestFormat
+		if advanced || holdsBackFormat {
 			st.Retention().Retain(sl.name, received.durable)
 			m.mu.Lock()
 			m.notifyChangeLocked()
