@@ -249,8 +249,8 @@ func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replic
 		sl.updateClockOffset(&received, masterTime)
 		advanced := sl.recordAck(&received.ack)
 
-		// Retain frees the log up to the ack, and marks the slave as recently seen. A slave of an older release needs
-		// that mark even while idle: it keeps the master from switching to a record format that the slave cannot read.
+		// Retain frees the log up to the ack, and marks the slave as recently seen. A slave that does not accept the
+		// newest record format needs that mark even while idle: it keeps the master from switching to that format.
 		holdsBackFormat := sl.maxFormat < queue.NewestFormat
 		if advanced || holdsBackFormat {
 			st.Retention().Retain(sl.name, received.durable)

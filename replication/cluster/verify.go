@@ -24,7 +24,7 @@ import (
 // loggedRun is an entry of the Raft log that has records.
 type loggedRun struct {
 	raftIndex        uint64
-	prevLSN, lastLSN uint64 // LSNs
+	prevLSN, lastLSN uint64 // of the record before the run, and of its last record
 	complete         bool   // it is the last part of its run
 }
 
