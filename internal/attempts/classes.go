@@ -22,8 +22,8 @@ type Classes struct {
 	mu    sync.Mutex
 	since int64
 	table
-	mark     *apitypes.Mark
-	markedAt int64 // Unix ms
+	mark       *apitypes.Mark
+	deployedAt int64 // Unix ms
 }
 
 // NewClasses returns empty statistics that start at the current time.
@@ -69,18 +69,18 @@ func (c *Classes) Of(n *Note) string {
 }
 
 // end marks n as ended, and returns its job class, or "" if it has none. It counts only failures, successes and skips.
-func (c *Classes) end(n *Note, e *Ended, failed bool) string {
+func (c *Classes) end(delivery *Note, result *Ended, failed bool) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	class := n.class
-	n.class = nil
-	n.ended = true
+	class := delivery.class
+	delivery.class = nil
+	delivery.ended = true
 	if class == nil {
 		return ""
 	}
-	if failed || e.Outcome == apitypes.OutcomeSucceeded || e.dropped() {
-		if r := c.rowFor(e.Queue, class, e.Time); r != nil {
-			r.add(e, failed, c.markedAt)
+	if failed || result.Outcome == apitypes.OutcomeSucceeded || result.dropped() {
+		if r := c.rowFor(result.Queue, class, result.Time); r != nil {
+			r.add(result, failed, c.deployedAt)
 		}
 	}
 	c.names.release(class)
@@ -126,8 +126,8 @@ func (c *Classes) allLocked() []*row {
 
 func anyRow(*row) bool { return true }
 
-// read copies r under c.mu. The copy's series shares memory with r, and must not be used.
-func (c *Classes) read(r *row) row {
+// snapshot copies r under c.mu. The copy's series shares memory with r, and must not be used.
+func (c *Classes) snapshot(r *row) row {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return *r
@@ -137,7 +137,7 @@ func (c *Classes) read(r *row) row {
 func (c *Classes) Each(use func(Stats)) {
 	now := c.now().UnixMilli()
 	for _, r := range c.sorted(anyRow) {
-		r := c.read(r)
+		r := c.snapshot(r)
 		use(r.stats(now))
 	}
 }
@@ -146,7 +146,7 @@ func (c *Classes) Each(use func(Stats)) {
 func (c *Classes) Failing() (failing []Stats) {
 	now := c.now().UnixMilli()
 	for _, r := range c.sorted(func(r *row) bool { return r.streak.failing(now) }) {
-		if r := c.read(r); r.streak.failing(now) {
+		if r := c.snapshot(r); r.streak.failing(now) {
 			failing = append(failing, r.stats(now))
 		}
 	}
@@ -166,17 +166,17 @@ func (c *Classes) ClearFailing() {
 // List returns all rows by queue and class, without Series and QueueEscaped. They have Before and After once there is a mark.
 func (c *Classes) List() []apitypes.Class {
 	now := c.now().UnixMilli()
-	marked := c.LastMark() != nil
+	hasDeploy := c.LastMark() != nil
 	rows := c.sorted(anyRow)
 	list := make([]apitypes.Class, len(rows))
 	for i, r := range rows {
-		r := c.read(r)
+		r := c.snapshot(r)
 		list[i] = apitypes.Class{Queue: r.queue.name, Class: r.class.text, Other: r.isOther(), ClassFigures: r.total.summary()}
 		if r.streak.failing(now) {
 			list[i].FailingSinceMS = r.streak.first
 		}
-		if marked {
-			list[i].Before, list[i].After = new(r.before.summary()), new(r.after.summary())
+		if hasDeploy {
+			list[i].Before, list[i].After = new(r.beforeDeploy.summary()), new(r.sinceDeploy.summary())
 		}
 	}
 	return list
@@ -221,12 +221,12 @@ func (c *Classes) Mark(m apitypes.Mark) {
 	defer c.mu.Unlock()
 	now := c.now().UnixMilli()
 	for _, r := range c.allLocked() {
-		if r.before.count() == 0 || (r.after.count() > 0 && now-c.markedAt >= sameDeploy) {
-			r.before = r.after
+		if r.beforeDeploy.count() == 0 || (r.sinceDeploy.count() > 0 && now-c.deployedAt >= sameDeploy) {
+			r.beforeDeploy = r.sinceDeploy
 		}
-		r.after = periodStats{}
+		r.sinceDeploy = periodStats{}
 	}
-	c.mark, c.markedAt = &m, now
+	c.mark, c.deployedAt = &m, now
 }
 
 // LastMark returns the last argument of Mark since Restart, or nil.

@@ -56,17 +56,17 @@ type Recorder struct {
 	freeSlots     []uint16 // unused values of Note.bodySlot
 	bodyBytes     int
 	unprovenBytes int64
-	entry         Ended // a local variable would be allocated for each Log.Add
+	scratchEntry  Ended // a local variable would be allocated for each Log.Add
 
 	// The arguments of the last SetRunTime. They are kept here because a field in Note would enlarge every reservation.
-	timed   *Note
-	runTime time.Duration
+	runTimeOwner *Note
+	runTime      time.Duration
 }
 
 // SetRunTime notes how long a job ran according to its worker. End must follow before the store is unlocked, and counts the rest of the
 // delivery as waiting.
 func (r *Recorder) SetRunTime(n *Note, runTime time.Duration) {
-	r.timed = n
+	r.runTimeOwner = n
 	r.runTime = runTime
 }
 
@@ -105,17 +105,17 @@ func (r *Recorder) allocateBodySlot() uint16 {
 
 // End records the end of a delivery, which counts as a failure if failed is true. It fills in e.Wait and e.Class from
 // n. e.Body, which may be nil, is logged only if Keep has not retained a body.
-func (r *Recorder) End(n *Note, e *Ended, failed bool) {
-	e.Wait = n.wait()
-	if r.timed == n {
-		held := e.Run
-		e.Run = min(r.runTime, held)
-		e.Wait += held - e.Run
-		r.timed = nil
+func (r *Recorder) End(delivery *Note, result *Ended, failed bool) {
+	result.Wait = delivery.wait()
+	if r.runTimeOwner == delivery {
+		reservedFor := result.Run
+		result.Run = min(r.runTime, reservedFor)
+		result.Wait += reservedFor - result.Run
+		r.runTimeOwner = nil
 	}
-	e.Class = r.Classes.end(n, e, failed)
-	r.log(n, e)
-	r.dropBody(n)
+	result.Class = r.Classes.end(delivery, result, failed)
+	r.log(delivery, result)
+	r.dropBody(delivery)
 }
 
 // Discard ends a Note without a record: no client received the message, or the delivery continues on another server.
@@ -130,15 +130,15 @@ func (r *Recorder) log(n *Note, e *Ended) {
 	if r.Log == nil {
 		return
 	}
-	r.entry = *e
+	r.scratchEntry = *e
 	if n.bodySlot != 0 {
-		r.entry.Body = r.bodies[n.bodySlot-1]
+		r.scratchEntry.Body = r.bodies[n.bodySlot-1]
 	} else if cap(e.Body) > jobinfo.MaxInput {
-		r.entry.Body = nil
+		r.scratchEntry.Body = nil
 	}
-	r.entry.NoBody = r.entry.Body == nil
-	r.Log.Add(&r.entry)
-	r.entry = Ended{}
+	r.scratchEntry.NoBody = r.scratchEntry.Body == nil
+	r.Log.Add(&r.scratchEntry)
+	r.scratchEntry = Ended{}
 }
 
 func (r *Recorder) dropBody(n *Note) {
@@ -163,18 +163,18 @@ func (u *Unproven) bytes() int64 {
 
 // EndUnproven is like End, but only logs the delivery. It is counted once its ack is proven. The caller must later pass
 // the result to Prove or Forget. The result is nil if there is nothing to record, and both accept that.
-func (r *Recorder) EndUnproven(n *Note, e *Ended, failed bool) *Unproven {
+func (r *Recorder) EndUnproven(delivery *Note, result *Ended, failed bool) *Unproven {
 	r.Classes.mu.Lock()
-	note := *n
-	*n = Note{ended: true}
+	note := *delivery
+	*delivery = Note{ended: true}
 	r.Classes.mu.Unlock()
 	if note.class == nil && r.Log == nil {
 		return nil
 	}
-	e.Class = r.Classes.Of(&note)
-	e.Wait = note.wait()
-	r.log(&note, e)
-	u := &Unproven{note, *e, failed}
+	result.Class = r.Classes.Of(&note)
+	result.Wait = note.wait()
+	r.log(&note, result)
+	u := &Unproven{note, *result, failed}
 	u.entry.Error, u.entry.Body = nil, nil
 	r.unprovenBytes += u.bytes()
 	return u

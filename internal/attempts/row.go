@@ -11,34 +11,34 @@ import (
 // row of their own share an "other" row, which has neither a streak nor a series.
 type row struct {
 	rowKey
-	total, before, after periodStats // all attempts, the baseline before the last mark, and the attempts since that mark
-	lastAttempt          int64       // Unix ms of the last attempt
-	earlierAttempts      int64       // attempts before the class had this row
-	failedRunMS          float64     // the run time that total omits
-	streak               streak
-	series               series
+	total, beforeDeploy, sinceDeploy periodStats // all attempts, the baseline before the last mark, and the attempts since that mark
+	lastAttempt                      int64       // Unix ms of the last attempt
+	earlierAttempts                  int64       // attempts before the class had this row
+	failedRunMS                      float64     // the run time that total omits
+	streak                           streak
+	series                           series
 }
 
 func (r *row) isOther() bool { return r.class.text == "" }
 
 func (r *row) isObsolete(now int64) bool { return now-r.lastAttempt >= obsoleteAfter }
 
-func (r *row) add(e *Ended, failed bool, markedAt int64) {
-	r.lastAttempt = e.Time
-	if e.dropped() {
+func (r *row) add(attempt *Ended, failed bool, deployedAt int64) {
+	r.lastAttempt = attempt.Time
+	if attempt.dropped() {
 		r.total.skipped++
-		r.after.skipped++
+		r.sinceDeploy.skipped++
 		return
 	}
 
 	if !r.isOther() {
-		r.streak.add(e.Time, failed)
-		r.series.add(e, failed, r.after.count() == 0, markedAt)
+		r.streak.add(attempt.Time, failed)
+		r.series.add(attempt, failed, r.sinceDeploy.count() == 0, deployedAt)
 	}
-	r.total.add(e, failed)
-	r.after.add(e, failed)
+	r.total.add(attempt, failed)
+	r.sinceDeploy.add(attempt, failed)
 	if failed {
-		r.failedRunMS += milliseconds(e.Run)
+		r.failedRunMS += milliseconds(attempt.Run)
 	}
 }
 

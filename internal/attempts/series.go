@@ -59,15 +59,15 @@ func inSameInterval(a, b int64) bool { return a/pointIntervalMS == b/pointInterv
 func (s series) newest() *point { return &s[len(s)-1] }
 
 // shrink drops an expired point, or merges the two neighbors whose interval is the shortest for its age.
-func (s series) shrink(now, markedAt int64) series {
+func (s series) shrink(now, deployedAt int64) series {
 	if now-s[0].at > seriesSpan {
 		return slices.Delete(s, 0, 1)
 	}
-	best, least := 0, math.Inf(1)
+	best, lowestCost := 0, math.Inf(1)
 	for i := 1; i+1 < len(s); i++ {
 		cost := float64(s[i+1].at-s[i-1].at) / float64(now-s[i+1].at+pointIntervalMS)
-		if spansMark := s[i].at <= markedAt && markedAt < s[i+1].at; cost < least && !spansMark {
-			best, least = i, cost
+		if spansMark := s[i].at <= deployedAt && deployedAt < s[i+1].at; cost < lowestCost && !spansMark {
+			best, lowestCost = i, cost
 		}
 	}
 	a, b := s[best], s[best+1]

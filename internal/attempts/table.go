@@ -6,9 +6,9 @@ const (
 	maxRows   = 800  // of named classes, in all queues
 	maxQueues = 1000 // each may also have a row for its other classes
 
-	// ampleRows separates ordinary queues from those that may have a name for each job. A queue with fewer rows can take
+	// largeQueueRows separates ordinary queues from those that may have a name for each job. A queue with fewer rows can take
 	// those of idle queues, and one with more gives up its own first.
-	ampleRows = maxRows / 4
+	largeQueueRows = maxRows / 4
 
 	idleAfter     = 10 * 60_000        // ms without an attempt after which a row or queue can be evicted for another queue
 	obsoleteAfter = 8 * 24 * 3_600_000 // ms without an attempt after which a row is the first to go; a weekly job keeps its row
@@ -148,11 +148,11 @@ const (
 	rankActive
 )
 
-func (r *row) rank(now int64) int {
+func (r *row) evictionRank(now int64) int {
 	switch {
 	case r.isObsolete(now):
 		return rankObsolete
-	case r.queue.rows > ampleRows:
+	case r.queue.rows > largeQueueRows:
 		return rankLargeQueue
 	case r.queue.isIdle(now) && !r.streak.failing(now):
 		return rankIdleQueue
@@ -162,8 +162,8 @@ func (r *row) rank(now int64) int {
 
 // evictionOrder is negative if a should be evicted before b.
 func evictionOrder(a, b *row, now int64) int {
-	rank := a.rank(now)
-	if order := cmp.Compare(rank, b.rank(now)); order != 0 {
+	rank := a.evictionRank(now)
+	if order := cmp.Compare(rank, b.evictionRank(now)); order != 0 {
 		return order
 	}
 
@@ -175,10 +175,10 @@ func evictionOrder(a, b *row, now int64) int {
 
 // attemptsToReplace returns how many attempts a class of q needs to take the place of r.
 func (q *queueRows) attemptsToReplace(r *row, now int64) int64 {
-	switch rank := r.rank(now); {
+	switch rank := r.evictionRank(now); {
 	case rank == rankObsolete && r.queue != q:
 		return 1
-	case rank == rankIdleQueue && q.rows < ampleRows:
+	case rank == rankIdleQueue && q.rows < largeQueueRows:
 		return 1
 	case r.queue.rows < q.rows:
 		return maxWeight

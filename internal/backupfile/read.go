@@ -39,11 +39,11 @@ type Reader struct {
 	Header Header
 	Tree   Tree // set by Copy and Unpack
 
-	r      *bufio.Reader
-	sum    uint32
-	offset int64  // of the next byte
-	head   []byte // the preamble and the header frame
-	buf    []byte // the last frame, with its checksum
+	r         *bufio.Reader
+	sum       uint32
+	offset    int64  // of the next byte
+	rawHeader []byte // the preamble and the header frame
+	rawFrame  []byte // the last frame, with its checksum
 }
 
 // MagicLen is how many bytes identify a backup.
@@ -72,10 +72,10 @@ func (r *Reader) readPreamble() error {
 	if err := r.readChecksummed(len(magic) + 4); err != nil {
 		return err
 	}
-	if v := le.Uint32(r.buf[len(magic):]); v > version {
+	if v := le.Uint32(r.rawFrame[len(magic):]); v > version {
 		return fmt.Errorf("%w (backup format %d; this version reads up to %d)", folder.ErrNewerFormat, v, version)
 	}
-	r.head = slices.Clone(r.buf)
+	r.rawHeader = slices.Clone(r.rawFrame)
 	return nil
 }
 
@@ -91,7 +91,7 @@ func (r *Reader) readHeader() error {
 	if err := json.Unmarshal(payload, &r.Header); err != nil {
 		return r.corrupt("it has no header")
 	}
-	r.head = append(r.head, r.buf...)
+	r.rawHeader = append(r.rawHeader, r.rawFrame...)
 	return nil
 }
 
@@ -127,13 +127,13 @@ func (r *Reader) readError(err error) error {
 
 // readChecksummed reads n bytes and their checksum into r.buf, and verifies the checksum.
 func (r *Reader) readChecksummed(n int) error {
-	r.buf = slices.Grow(r.buf[:0], n+4)[:n+4]
-	if _, err := io.ReadFull(r.r, r.buf); err != nil {
+	r.rawFrame = slices.Grow(r.rawFrame[:0], n+4)[:n+4]
+	if _, err := io.ReadFull(r.r, r.rawFrame); err != nil {
 		return r.readError(err)
 	}
-	r.offset += int64(len(r.buf))
-	r.sum = crc32.Update(r.sum, castagnoli, r.buf[:n])
-	if r.sum != le.Uint32(r.buf[n:]) {
+	r.offset += int64(len(r.rawFrame))
+	r.sum = crc32.Update(r.sum, castagnoli, r.rawFrame[:n])
+	if r.sum != le.Uint32(r.rawFrame[n:]) {
 		return r.corrupt("checksum mismatch")
 	}
 	return nil
@@ -154,13 +154,13 @@ func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
 	if err := r.readChecksummed(headLen + int(n)); err != nil {
 		return 0, nil, err
 	}
-	return r.buf[0], r.buf[headLen:][:n], nil
+	return r.rawFrame[0], r.rawFrame[headLen:][:n], nil
 }
 
 // forEachFrame reads and validates the rest of the backup. It calls use for each frame, but for the end frame only if
 // the whole file is valid. size is the uncompressed size of a data frame, and 0 for other frames. step is the name that
 // progress gets for data frames.
-func (r *Reader) forEachFrame(step string, progress Progress, use func(payload []byte, size int) error) error {
+func (r *Reader) forEachFrame(progressLabel string, progress Progress, use func(payload []byte, size int) error) error {
 	var treeOffset int64
 	for {
 		kind, payload, err := r.readFrame()
@@ -178,7 +178,7 @@ func (r *Reader) forEachFrame(step string, progress Progress, use func(payload [
 		case kindData:
 			size = int(min(chunkSize, r.Tree.Bytes-treeOffset))
 			treeOffset += int64(size)
-			progress(step, treeOffset, r.Tree.Bytes)
+			progress(progressLabel, treeOffset, r.Tree.Bytes)
 		case kindEnd:
 			return use(payload, 0)
 		}
@@ -246,11 +246,11 @@ func (r *Reader) expectEOF() error {
 
 // Copy writes the whole backup to w. After an error, what it has written lacks the end frame.
 func (r *Reader) Copy(w io.Writer, progress Progress) error {
-	if _, err := w.Write(r.head); err != nil {
+	if _, err := w.Write(r.rawHeader); err != nil {
 		return err
 	}
 	return r.forEachFrame("copying", progress, func([]byte, int) error {
-		_, err := w.Write(r.buf)
+		_, err := w.Write(r.rawFrame)
 		return err
 	})
 }

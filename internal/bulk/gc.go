@@ -18,7 +18,7 @@ const slack = 64 << 20
 // postponed is the state shared by overlapping calls of PostponeGC.
 var postponed struct {
 	sync.Mutex
-	calls          int
+	activeCopies   int
 	savedGCPercent int   // the GC percentage to restore
 	savedLimit     int64 // the memory limit to restore
 	temporaryLimit int64 // the memory limit in effect meanwhile
@@ -46,8 +46,8 @@ func PostponeGC(size int64) (resume func()) {
 	p := &postponed
 	p.Lock()
 	defer p.Unlock()
-	p.calls++
-	if p.calls > 1 { // already postponed, so only make room for this copy
+	p.activeCopies++
+	if p.activeCopies > 1 { // already postponed, so only make room for this copy
 		p.temporaryLimit += size
 		debug.SetMemoryLimit(p.temporaryLimit)
 		return resumeGC
@@ -70,8 +70,8 @@ func resumeGC() {
 	p := &postponed
 	p.Lock()
 	defer p.Unlock()
-	p.calls--
-	if p.calls > 0 {
+	p.activeCopies--
+	if p.activeCopies > 0 {
 		return
 	}
 	debug.SetGCPercent(p.savedGCPercent)
@@ -87,7 +87,7 @@ func UnlessPostponed(stopWorld func()) {
 	p := &postponed
 	p.Lock()
 	defer p.Unlock()
-	if p.calls == 0 {
+	if p.activeCopies == 0 {
 		stopWorld()
 	}
 }
@@ -97,7 +97,7 @@ func SetMemoryLimit(limit int64) (previous int64) {
 	p := &postponed
 	p.Lock()
 	defer p.Unlock()
-	if p.calls == 0 {
+	if p.activeCopies == 0 {
 		return debug.SetMemoryLimit(limit)
 	}
 	previous = p.savedLimit

@@ -25,7 +25,7 @@ func withLineEnd(body []byte) []byte {
 // pipe-user-pages-soft, which shrinks the new pipes of all the user's processes.
 type input struct {
 	readEnd, writeEnd *os.File
-	feed              func() error // returns once the body has been written, or has no reader left
+	finishWriting     func() error // returns once the body has been written, or has no reader left
 }
 
 // openInput starts to write body. The caller must call feed, and close both ends.
@@ -36,13 +36,13 @@ func openInput(body []byte) (*input, error) {
 	}
 
 	rest := fillPipe(writeEnd, body)
-	return &input{readEnd: readEnd, writeEnd: writeEnd, feed: startFeeding(writeEnd, rest)}, nil
+	return &input{readEnd: readEnd, writeEnd: writeEnd, finishWriting: startFeeding(writeEnd, rest)}, nil
 }
 
 // discard frees the input of a command that did not start.
 func (in *input) discard() {
 	in.readEnd.Close()
-	in.feed()
+	in.finishWriting()
 	in.writeEnd.Close()
 }
 

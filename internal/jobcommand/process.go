@@ -116,7 +116,7 @@ func (p *process) wait(ctx context.Context) error {
 // feedInput writes the rest of the body and closes the command's input. If the write fails, it calls abort.
 func (p *process) feedInput(abort context.CancelCauseFunc, exited <-chan struct{}) {
 	defer p.stdin.writeEnd.Close()
-	if err := p.stdin.feed(); err != nil {
+	if err := p.stdin.finishWriting(); err != nil {
 		abort(err)
 		<-exited // keep the pipe open, or the command would take a part of the body for all of it
 	}

@@ -34,22 +34,22 @@ func (t *tail) add(output []byte) {
 // the top, because listings show and group errors by their first line. That is the message of an uncaught exception, or
 // else the last line.
 func (t *tail) summary() string {
-	searched := t.last(searchedBytes)
-	text := t.last(tailBytes)
-	if !strings.ContainsAny(searched, "\r\n") {
-		return text
+	longTail := t.last(searchedBytes)
+	shortTail := t.last(tailBytes)
+	if !strings.ContainsAny(longTail, "\r\n") {
+		return shortTail
 	}
 
-	reason := exceptionMessage(strings.Split(searched, "\n"))
+	reason := exceptionMessage(strings.Split(longTail, "\n"))
 	if reason == "" {
-		reason = text[strings.LastIndexAny(text, "\r\n")+1:]
+		reason = shortTail[strings.LastIndexAny(shortTail, "\r\n")+1:]
 	}
-	if reason == text {
-		return text
+	if reason == shortTail {
+		return shortTail
 	}
 
 	reason = strings.ToValidUTF8(reason[:min(len(reason), tailBytes)], "")
-	return strings.TrimSpace(reason) + "\n\n" + text
+	return strings.TrimSpace(reason) + "\n\n" + shortTail
 }
 
 // last returns up to size bytes from the end, as valid UTF-8 without surrounding space.

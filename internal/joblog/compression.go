@@ -64,7 +64,7 @@ func (w *writer) copyEntries(out io.Writer, f file, cutoff int64) error {
 		return readErr // the file may be intact, as when the process is out of file descriptors
 	}
 	w.addGap(unreadableGap(fromNanos(cutoff), fromNanos(f.to)))
-	return w.saveState()
+	return w.syncAndSaveState()
 }
 
 // writeCompressed atomically creates or replaces a compressed file with the lines that fill writes, and returns its size.

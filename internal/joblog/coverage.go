@@ -55,7 +55,7 @@ type leaderTerm struct {
 
 // unloggedPart returns the part of the term that precedes the leader's log, or all of it if the leader has left. ok is
 // false if the leader's own coverage says how much of the term was searched.
-func (t leaderTerm) unloggedPart(logs []apitypes.Coverage, pageEnd time.Time) (gap apitypes.Gap, ok bool) {
+func (t leaderTerm) unloggedPart(logs []apitypes.Coverage, searchedUntil time.Time) (gap apitypes.Gap, ok bool) {
 	gap = apitypes.Gap{From: t.start, To: t.end, Reason: apitypes.GapRemoved}
 	i := indexOfNode(logs, t.leader)
 	if i < 0 {
@@ -63,7 +63,7 @@ func (t leaderTerm) unloggedPart(logs []apitypes.Coverage, pageEnd time.Time) (g
 	}
 
 	logStart := logs[i].From
-	if logStart.Before(t.end) && logStart.Before(pageEnd) {
+	if logStart.Before(t.end) && logStart.Before(searchedUntil) {
 		return apitypes.Gap{}, false
 	}
 	gap.To = earlier(t.end, logStart)
@@ -71,14 +71,14 @@ func (t leaderTerm) unloggedPart(logs []apitypes.Coverage, pageEnd time.Time) (g
 }
 
 // withLeaderGap adds a gap to a leader's element of page, which it appends if that node has left.
-func withLeaderGap(page []apitypes.Coverage, leader string, gap apitypes.Gap) []apitypes.Coverage {
-	i := indexOfNode(page, leader)
+func withLeaderGap(nodes []apitypes.Coverage, leader string, gap apitypes.Gap) []apitypes.Coverage {
+	i := indexOfNode(nodes, leader)
 	if i < 0 {
-		i = len(page)
-		page = append(page, apitypes.Coverage{Node: leader, Error: "it was the leader, but no member has this address now"})
+		i = len(nodes)
+		nodes = append(nodes, apitypes.Coverage{Node: leader, Error: "it was the leader, but no member has this address now"})
 	}
-	page[i].Gaps = withGap(page[i].Gaps, gap)
-	return page
+	nodes[i].Gaps = withGap(nodes[i].Gaps, gap)
+	return nodes
 }
 
 // indexOfNode returns the index of a node's coverage, or -1.
@@ -102,11 +102,11 @@ func clipCoverage(c apitypes.Coverage, from, to time.Time) apitypes.Coverage {
 	if c.From.IsZero() {
 		return c
 	}
-	begins := c.From
+	logStart := c.From
 	c.From = later(c.From, from)
 	c.To = earlier(c.To, to)
 	if c.From.Sub(c.To) >= time.Millisecond { // less is possible because of distinctTime
-		return apitypes.Coverage{Node: c.Node, Error: c.Error, Begins: begins}
+		return apitypes.Coverage{Node: c.Node, Error: c.Error, Begins: logStart}
 	}
 	c.To = later(c.To, c.From)
 	c.Gaps = slices.DeleteFunc(slices.Clone(c.Gaps), func(g apitypes.Gap) bool { return g.To.Before(c.From) || g.From.After(c.To) })

@@ -132,7 +132,7 @@ func (w *writer) open() error {
 
 	removeErr := w.remove(tempName) // left by an interrupted compression
 	limitErr := w.enforceSizeLimit()
-	saveErr := w.saveState()
+	saveErr := w.syncAndSaveState()
 	return errors.Join(removeErr, limitErr, saveErr)
 }
 
@@ -197,7 +197,7 @@ func (w *writer) repairAndPruneFiles() (files []file, err error) {
 	listing = slices.DeleteFunc(listing, func(e fs.DirEntry) bool { return !isLogFileName(e.Name()) })
 
 	for i, e := range listing {
-		f, err := w.loadFile(e)
+		f, err := w.repairAndLoadFile(e)
 		if err != nil {
 			return nil, err
 		}
@@ -219,8 +219,8 @@ func (w *writer) repairAndPruneFiles() (files []file, err error) {
 	return files, nil
 }
 
-// loadFile returns a log file with its size and period, after repairing it if it is plain.
-func (w *writer) loadFile(e fs.DirEntry) (file, error) {
+// repairAndLoadFile returns a log file with its size and period, after repairing it if it is plain.
+func (w *writer) repairAndLoadFile(e fs.DirEntry) (file, error) {
 	f := parseName(e.Name())
 	if !f.compressed {
 		return w.repair(f)
@@ -253,7 +253,7 @@ func (w *writer) repair(plain file) (file, error) {
 // measureValidLines reads the plain file with that number from r, and returns its period and its size up to the end of
 // the last valid line.
 func measureValidLines(r io.Reader, number int64) (file, error) {
-	plain := file{number: number}
+	measured := file{number: number}
 	var offset int64
 	err := eachLine(bufio.NewReaderSize(r, maxLine), func(l line) error {
 		offset += int64(len(l))
@@ -262,12 +262,12 @@ func measureValidLines(r io.Reader, number int64) (file, error) {
 		}
 		if ns, ok := l.nanos(); ok {
 			const noReason = "" // only the gap's period is used
-			plain.extendPeriod(gapAt(ns/1e6, noReason))
-			plain.size = offset
+			measured.extendPeriod(gapAt(ns/1e6, noReason))
+			measured.size = offset
 		}
 		return nil
 	})
-	return plain, err
+	return measured, err
 }
 
 // loadState merges the state saved by the previous process into w.state, and records the downtime as a gap, a period
@@ -275,31 +275,31 @@ func measureValidLines(r io.Reader, number int64) (file, error) {
 // gap.
 func (w *writer) loadState() {
 	w.stateLoaded = true
-	sinceStart := w.state // what this process has recorded before it could open the directory
+	current := w.state // what this process has recorded before it could open the directory
 	var saved state
 	err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&saved)
 	if err != nil || saved.From.IsZero() {
-		w.markFilesUnreadable(sinceStart.From)
+		w.recordExistingFilesAsGap(current.From)
 		return
 	}
 
-	downtime := apitypes.Gap{From: earlier(saved.To, sinceStart.From), To: sinceStart.From, Reason: apitypes.GapCrashed}
+	downtime := apitypes.Gap{From: earlier(saved.To, current.From), To: current.From, Reason: apitypes.GapCrashed}
 	if saved.Stopped {
 		downtime.Reason = apitypes.GapStopped
 	}
 
 	w.state = saved
-	w.state.From = earlier(saved.From, sinceStart.From)
-	w.state.To = sinceStart.To
+	w.state.From = earlier(saved.From, current.From)
+	w.state.To = current.To
 	w.state.Stopped = false
-	for _, g := range sinceStart.Gaps {
+	for _, g := range current.Gaps {
 		w.addGap(g)
 	}
 	w.addGap(downtime)
 }
 
-// markFilesUnreadable extends the log back to its oldest file, and records the period from there to end as a gap.
-func (w *writer) markFilesUnreadable(end time.Time) {
+// recordExistingFilesAsGap extends the log back to its oldest file, and records the period from there to end as a gap.
+func (w *writer) recordExistingFilesAsGap(end time.Time) {
 	oldest := w.active
 	if len(w.closed) > 0 {
 		oldest = w.closed[0]
@@ -363,9 +363,9 @@ func (w *writer) recordNumberingHoles(now time.Time) time.Time {
 	return prevEnd
 }
 
-// saveState writes w.state, the period that the log covers and its gaps, to the state file and fsyncs it. It does
+// syncAndSaveState writes w.state, the period that the log covers and its gaps, to the state file and fsyncs it. It does
 // nothing if the directory is not open.
-func (w *writer) saveState() error {
+func (w *writer) syncAndSaveState() error {
 	if w.stateFile == nil {
 		return nil
 	}

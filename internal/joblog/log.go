@@ -187,28 +187,28 @@ func (l *Log) run(w *writer) {
 	}
 
 	// Two slices take turns as the queue: Add fills one while the other is written.
-	spareQueue := l.writeQueued(w, make([]attempts.Ended, 0, maxQueued))
+	emptyBuffer := l.writeQueued(w, make([]attempts.Ended, 0, maxQueued))
 	var writeDue <-chan time.Time
 	for {
 		select {
 		case <-l.wakeSoon:
 			writeDue = time.After(writeDelay)
 		case <-writeDue:
-			spareQueue = l.writeQueued(w, spareQueue)
+			emptyBuffer = l.writeQueued(w, emptyBuffer)
 		case <-l.wakeNow:
-			spareQueue = l.writeQueued(w, spareQueue)
+			emptyBuffer = l.writeQueued(w, emptyBuffer)
 		case flushed := <-l.flushes:
-			spareQueue = l.writeQueued(w, spareQueue)
+			emptyBuffer = l.writeQueued(w, emptyBuffer)
 			close(flushed)
 		case <-syncTicker.C:
-			spareQueue = l.writeQueued(w, spareQueue)
-			err := w.saveState()
+			emptyBuffer = l.writeQueued(w, emptyBuffer)
+			err := w.syncAndSaveState()
 			w.handleResult(err)
 		case <-expiry:
 			w.expire()
-			spareQueue = l.writeQueued(w, spareQueue)
+			emptyBuffer = l.writeQueued(w, emptyBuffer)
 		case <-l.stop:
-			l.writeQueued(w, spareQueue)
+			l.writeQueued(w, emptyBuffer)
 			w.stop()
 			return
 		}

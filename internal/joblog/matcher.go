@@ -101,11 +101,11 @@ func (m *matcher) selectsAttempt(l line) bool {
 // hasError reports whether m.Error occurs in the entry's error or its error class. If m.Error starts with a bracket, as
 // when it was copied from a listing, both are first prefixed with the job class as "[CLASS] ".
 func (m *matcher) hasError(l line) bool {
-	text := l.text(errorKey)
-	if text == "" {
+	logged := l.text(errorKey)
+	if logged == "" {
 		return false
 	}
-	if len(text) >= maxText && strings.HasPrefix(m.Error, text) { // the log has only its start
+	if len(logged) >= maxText && strings.HasPrefix(m.Error, logged) { // the log has only its start
 		return true
 	}
 	prefix := ""
@@ -113,6 +113,6 @@ func (m *matcher) hasError(l line) bool {
 		prefix = "[" + l.text(classKey) + "] "
 	}
 	// An error class takes a URL's password@host for a mail address, so a word must stand in for the password.
-	errorClass, _ := queue.GroupOf([]byte(strings.ReplaceAll(text, jobinfo.Mask+"@", "x@")))
-	return slices.ContainsFunc(m.errorSearches, func(s jobinfo.Search) bool { return s.In(prefix+text) || s.In(prefix+string(errorClass)) })
+	errorClass, _ := queue.GroupOf([]byte(strings.ReplaceAll(logged, jobinfo.Mask+"@", "x@")))
+	return slices.ContainsFunc(m.errorSearches, func(s jobinfo.Search) bool { return s.In(prefix+logged) || s.In(prefix+string(errorClass)) })
 }

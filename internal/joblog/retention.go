@@ -17,7 +17,7 @@ func (w *writer) enforceSizeLimit() error {
 		if err := w.removeClosed(0); err != nil {
 			return err
 		}
-		w.coverFrom(end)
+		w.setCoverageStart(end)
 	}
 	return nil
 }
@@ -35,7 +35,7 @@ func (w *writer) expire() {
 	if err := w.removeExpired(); err != nil {
 		w.warn(&w.expiryWarnAt, "the job log cannot remove some entries that are older than -job-log-age", err)
 	}
-	w.handleResult(w.saveState())
+	w.handleResult(w.syncAndSaveState())
 }
 
 // removeExpired deletes the files that have expired entirely, and rewrites those that have expired in part. It
@@ -55,7 +55,7 @@ func (w *writer) removeExpired() (err error) {
 			err = errors.Join(err, w.rewrite(slices.Index(w.closed, f), cutoff.UnixNano()))
 		}
 	}
-	w.coverFrom(earlier(later(w.state.From, cutoff), now))
+	w.setCoverageStart(earlier(later(w.state.From, cutoff), now))
 	return err
 }
 
@@ -75,8 +75,8 @@ func (w *writer) removeClosed(i int) error {
 	return nil
 }
 
-// coverFrom sets the start of the log's period, and forgets the earlier gaps.
-func (w *writer) coverFrom(from time.Time) {
+// setCoverageStart sets the start of the log's period, and forgets the earlier gaps.
+func (w *writer) setCoverageStart(from time.Time) {
 	w.state.From = from
 	w.state.Gaps = slices.DeleteFunc(slices.Clone(w.state.Gaps), func(g apitypes.Gap) bool { return g.To.Before(from) })
 }

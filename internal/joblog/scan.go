@@ -60,11 +60,11 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	defer cancel()
 	s.view = l.flush(flushCtx)
 
-	return s.runInTurn(ctx, m, r.Related)
+	return s.runExclusively(ctx, m, r.Related)
 }
 
-// runInTurn waits for the log's other scans, runs s in a goroutine, and waits for its result, all only until ctx ends.
-func (s *scan) runInTurn(ctx context.Context, m *matcher, related *Related) (Result, error) {
+// runExclusively waits for the log's other scans, runs s in a goroutine, and waits for its result, all only until ctx ends.
+func (s *scan) runExclusively(ctx context.Context, m *matcher, related *Related) (Result, error) {
 	// The goroutine holds the semaphore until it ends, even if the caller has given up.
 	select {
 	case s.log.scanning <- struct{}{}:
@@ -281,10 +281,10 @@ func (s *scan) read(ctx context.Context, f file, use func(line)) (whole bool) {
 	if s.reader.read(ctx, f, use) == nil {
 		return true
 	}
-	flushing, cancel := context.WithDeadline(ctx, s.deadline)
+	flushCtx, cancel := context.WithDeadline(ctx, s.deadline)
 	defer cancel()
-	if current := s.log.flush(flushing); current.hasExpired(f) {
-		s.Coverage.From = later(s.Coverage.From, current.coverage.From)
+	if latestFiles := s.log.flush(flushCtx); latestFiles.hasExpired(f) {
+		s.Coverage.From = later(s.Coverage.From, latestFiles.coverage.From)
 		return true
 	}
 	s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadableGap(fromNanos(f.from), fromNanos(f.to)))

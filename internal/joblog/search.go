@@ -50,62 +50,62 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 
 	// The search goes backward in time. pageStartNanos is how far back all nodes got, or 0 if they all finished.
 	s := &search{matcher: m, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
-	page, pageStartNanos := s.findPage(ctx, q)
+	matches, searchedBackTo := s.findPage(ctx, q)
 
 	// Add the other attempts of the same jobs, from any node and from the query's whole time range.
-	entries := s.withRelated(ctx, page)
-	history := apitypes.JobHistory{Jobs: s.groupByJob(page, entries)}
+	allAttempts := s.withRelated(ctx, matches)
+	history := apitypes.JobHistory{Jobs: s.groupByJob(matches, allAttempts)}
 
 	// With a time range, any job may have further attempts outside it.
 	hasRange := q.Since != 0 || q.Until != 0
 	history.Partial = s.partial || (hasRange && len(history.Jobs) > 0)
 
 	// Report which times were searched. Only a cluster's leader logs jobs, so the elections show whose log is missing.
-	from := fromNanos(max(pageStartNanos, q.Since))
+	from := fromNanos(max(searchedBackTo, q.Since))
 	to := fromNanos(q.pageEnd())
 	history.Coverage = pageCoverage(s.coverage, q.Elections, from, to)
 
 	// If the query reaches back further than this page, the next page continues from there.
-	if pageStartNanos > q.Since {
-		history.Next = s.nextCursor(page, pageStartNanos).String()
+	if searchedBackTo > q.Since {
+		history.Next = s.nextCursor(matches, searchedBackTo).String()
 	}
 	return history, ctx.Err()
 }
 
 // findPage returns one page of matching attempts from all nodes, newest first. floor is the time before which matches
 // were omitted, or 0 if none were.
-func (s *search) findPage(ctx context.Context, q Query) (page []entry, floor int64) {
-	firstPass := Request{Query: q, Budget: matchBudget}
-	firstPass.After.Before = q.pageEnd() // makes a node of version 1.4 apply q.Until
-	page, floor = s.scanNodes(ctx, firstPass)
+func (s *search) findPage(ctx context.Context, q Query) (page []entry, oldestNanos int64) {
+	request := Request{Query: q, Budget: matchBudget}
+	request.After.Before = q.pageEnd() // makes a node of version 1.4 apply q.Until
+	page, oldestNanos = s.scanNodes(ctx, request)
 
 	// Each node has applied the limit only to its own matches.
 	page = newestFirst(page)
-	return limitPage(page, floor, q.Limit)
+	return limitPage(page, oldestNanos, q.Limit)
 }
 
 // limitPage raises floor so that about limit entries of the sorted page remain, and returns these and the new floor.
 // Entries with the same time stay together, because pages are delimited by time.
-func limitPage(page []entry, floor int64, limit int) ([]entry, int64) {
+func limitPage(page []entry, oldestNanos int64, limit int) ([]entry, int64) {
 	for i := max(1, limit); i < len(page); i++ {
 		if page[i].Time.Before(page[i-1].Time) {
-			floor = max(floor, page[i].Time.UnixNano()+1)
+			oldestNanos = max(oldestNanos, page[i].Time.UnixNano()+1)
 			break
 		}
 	}
-	page = slices.DeleteFunc(page, func(e entry) bool { return e.Time.UnixNano() < floor })
-	return page, floor
+	page = slices.DeleteFunc(page, func(e entry) bool { return e.Time.UnixNano() < oldestNanos })
+	return page, oldestNanos
 }
 
 // nextCursor returns the cursor of the page after this one, whose entries reach back to floor.
-func (s *search) nextCursor(page []entry, floor int64) Cursor {
+func (s *search) nextCursor(page []entry, oldestNanos int64) Cursor {
 	nodeFailed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
-	newest := floor - 1
+	newest := oldestNanos - 1
 	if len(page) > 0 {
 		newest = page[0].Time.UnixNano()
 	}
 	return Cursor{
-		Before:  floor,
+		Before:  oldestNanos,
 		Newest:  cmp.Or(s.After.Newest, newest),
 		Partial: s.After.Partial || s.partial || nodeFailed,
 	}

@@ -137,7 +137,7 @@ func (w *writer) tryAppendBuffer() bool {
 
 // fillBuffer encodes attempts from the start of batch into w.buffer until that is full. It returns their period and
 // count, and the remaining attempts. An attempt whose line is too long becomes a gap.
-func (w *writer) fillBuffer(batch []attempts.Ended) (buffered apitypes.Gap, rest []attempts.Ended) {
+func (w *writer) fillBuffer(batch []attempts.Ended) (gapIfWriteFails apitypes.Gap, rest []attempts.Ended) {
 	w.buffer = w.buffer[:0]
 	for ; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
 		ended := &batch[0]
@@ -150,9 +150,9 @@ func (w *writer) fillBuffer(batch []attempts.Ended) (buffered apitypes.Gap, rest
 			w.addGap(gapAt(ended.Time, apitypes.GapDropped))
 			continue
 		}
-		buffered = mergeGaps(buffered, gapAt(ended.Time, apitypes.GapDropped))
+		gapIfWriteFails = mergeGaps(gapIfWriteFails, gapAt(ended.Time, apitypes.GapDropped))
 	}
-	return buffered, batch
+	return gapIfWriteFails, batch
 }
 
 // distinctTime converts Unix ms to a time, and adds a sequence number as nanoseconds. Attempts in the same millisecond
@@ -209,20 +209,20 @@ func (w *writer) rotate() error {
 		return err
 	}
 	defer created.Close()
-	firstPlain := w.active.number
+	firstUncompressed := w.active.number
 	if w.active.size > w.rotationSize() { // Size was lowered
-		firstPlain = next.number
+		firstUncompressed = next.number
 	}
 	w.closed = append(w.closed, w.active)
 	w.closedBytes += w.active.size
 	w.active = next
-	return errors.Join(w.compressBefore(firstPlain), w.enforceSizeLimit())
+	return errors.Join(w.compressBefore(firstUncompressed), w.enforceSizeLimit())
 }
 
 // stop records a clean stop. It leaves only one plain file, because release 1.4 would ignore a second.
 func (w *writer) stop() {
 	w.state.Stopped = true
-	if w.stateFile != nil && w.handleResult(w.saveState()) {
+	if w.stateFile != nil && w.handleResult(w.syncAndSaveState()) {
 		w.handleResult(w.compressBefore(w.active.number))
 	}
 }

@@ -84,7 +84,7 @@ func (g *Group) Publish(ctx context.Context, leader func() http.Handler) {
 
 // Journal is a replicated journal plus this server's pending entries. It is safe for concurrent use.
 //
-// Journal.mu guards the pending entries. Except for mergeLocked, the methods take it as needed. The store does its own
+// Journal.mu guards the pending entries. Except for mergeAndTrimLocked, the methods take it as needed. The store does its own
 // locking and is also called under Journal.mu, so callers must not hold the store's locks.
 type Journal struct {
 	Limit int // how many entries are kept; read-only
@@ -110,7 +110,7 @@ func (j *Journal) Add(e Entry) (published bool) {
 	defer j.mu.Unlock()
 	j.pending[e.Key] = e.Value
 	if len(j.pending) > 2*j.Limit {
-		j.mergeLocked()
+		j.mergeAndTrimLocked()
 	}
 	return false
 }
@@ -122,12 +122,12 @@ func (j *Journal) Commit() error { return j.store.CommitJournals() }
 func (j *Journal) Entries() []Entry {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return j.mergeLocked()
+	return j.mergeAndTrimLocked()
 }
 
-// mergeLocked returns the newest j.Limit of the stored and pending entries, oldest first. It also drops the pending
+// mergeAndTrimLocked returns the newest j.Limit of the stored and pending entries, oldest first. It also drops the pending
 // entries that were replicated or are too old. The caller holds j.mu.
-func (j *Journal) mergeLocked() []Entry {
+func (j *Journal) mergeAndTrimLocked() []Entry {
 	all := j.store.Journal(j.name)
 	for _, e := range all {
 		delete(j.pending, e.Key)
@@ -148,5 +148,5 @@ func (j *Journal) unpublished() []Entry {
 	if len(j.pending) == 0 {
 		return nil
 	}
-	return slices.DeleteFunc(j.mergeLocked(), func(e Entry) bool { return j.pending[e.Key] == nil })
+	return slices.DeleteFunc(j.mergeAndTrimLocked(), func(e Entry) bool { return j.pending[e.Key] == nil })
 }

@@ -50,8 +50,8 @@ func Connected(w io.Writer) bool {
 func Mark(w io.Writer, plain Priority) io.Writer { return marker{w, plain} }
 
 type marker struct {
-	w     io.Writer
-	plain Priority
+	w               io.Writer
+	defaultPriority Priority
 }
 
 func (m marker) Write(text []byte) (written int, err error) {
@@ -79,7 +79,7 @@ func (m marker) prefix(line []byte) string {
 		return ""
 	}
 
-	priority := m.plain
+	priority := m.defaultPriority
 	if match := slogLevel.FindSubmatch(line); match != nil {
 		priority = priorities[string(match[1])]
 	}

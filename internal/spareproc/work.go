@@ -12,13 +12,13 @@ import (
 const minWork = int32(period / napTime)
 
 var (
-	work       atomic.Int32             // stops counting at minWork, so that busy threads only read it
+	workCount  atomic.Int32             // stops counting at minWork, so that busy threads only read it
 	enoughWork = make(chan struct{}, 1) // signals that work has reached minWork
 )
 
 // NoteWork counts a client's command or a write to the log. It never blocks.
 func NoteWork() {
-	if work.Load() < minWork && work.Add(1) == minWork {
+	if workCount.Load() < minWork && workCount.Add(1) == minWork {
 		select {
 		case enoughWork <- struct{}{}:
 		default:
@@ -27,11 +27,11 @@ func NoteWork() {
 }
 
 // takeWork reports whether there was enough work since its last call.
-func takeWork() bool { return work.Swap(0) >= minWork }
+func takeWork() bool { return workCount.Swap(0) >= minWork }
 
 // awaitWork sleeps until there was enough work. It returns false once ctx has ended.
 func awaitWork(ctx context.Context) bool {
-	for ctx.Err() == nil && work.Load() < minWork {
+	for ctx.Err() == nil && workCount.Load() < minWork {
 		select {
 		case <-ctx.Done():
 		case <-enoughWork:

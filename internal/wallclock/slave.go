@@ -41,12 +41,12 @@ func (c *Clock) noteMaster(now time.Time, from source) {
 }
 
 // read is Clock.Read for a slave whose system clock shows system.
-func (m *masterTime) read(system, at time.Time) (now time.Time, trusted bool) {
+func (m *masterTime) read(systemTime, monotonicNow time.Time) (now time.Time, trusted bool) {
 	if m.source == unknown {
-		return system, false
+		return systemTime, false
 	}
-	if master := m.advancedTo(at); system.Sub(master) >= Tolerance {
+	if master := m.advancedTo(monotonicNow); systemTime.Sub(master) >= Tolerance {
 		return master, true
 	}
-	return system, true
+	return systemTime, true
 }

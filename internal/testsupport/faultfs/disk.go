@@ -41,9 +41,9 @@ type change struct {
 type fate int
 
 const (
-	open    fate = iota // not synced
-	lost                // a Sync failed after it: no later one makes it durable
-	durable             // synced; it stays pending if it follows a lost change, to preserve their order
+	notSynced     fate = iota // not synced
+	syncFailed                // a Sync failed after it: no later one makes it durable
+	syncSucceeded             // synced; it stays pending if it follows a lost change, to preserve their order
 )
 
 // apply returns the file contents b after the change. It may modify b.
@@ -183,13 +183,13 @@ func (n *inode) sync(failed bool) {
 	anyLost := false
 	for i := range n.pending {
 		c := &n.pending[i]
-		if c.fate == open {
-			c.fate = durable
+		if c.fate == notSynced {
+			c.fate = syncSucceeded
 			if failed {
-				c.fate = lost
+				c.fate = syncFailed
 			}
 		}
-		anyLost = anyLost || c.fate == lost
+		anyLost = anyLost || c.fate == syncFailed
 	}
 	if anyLost {
 		return
@@ -344,9 +344,9 @@ func (n *inode) contentsAfterSyncs(rng *rand.Rand) (b []byte, unsynced []change)
 	b = append([]byte(nil), n.durable...)
 	for _, c := range n.pending {
 		switch {
-		case c.fate == open:
+		case c.fate == notSynced:
 			unsynced = append(unsynced, c)
-		case c.fate == durable || rng.IntN(2) == 0:
+		case c.fate == syncSucceeded || rng.IntN(2) == 0:
 			b = c.apply(b)
 		}
 	}
@@ -415,12 +415,12 @@ func chooseCrashSize(pending []change, durable []byte, rng *rand.Rand) (chosen, 
 }
 
 // copyToBlocks copies a write into those blocks of b, of block bytes each, that it has reached. It never extends b.
-func (c *change) copyToBlocks(b []byte, block int64, reached func(number int64) bool) {
+func (c *change) copyToBlocks(dst []byte, blockSize int64, persisted func(number int64) bool) {
 	end := c.offset + int64(len(c.data))
 	for from := c.offset; from < end; {
-		to := min(end, from/block*block+block)
-		if reached(from/block) && to <= int64(len(b)) {
-			copy(b[from:to], c.data[from-c.offset:to-c.offset])
+		to := min(end, from/blockSize*blockSize+blockSize)
+		if persisted(from/blockSize) && to <= int64(len(dst)) {
+			copy(dst[from:to], c.data[from-c.offset:to-c.offset])
 		}
 		from = to
 	}

@@ -174,8 +174,8 @@ func (f *FS) begin(o Op) error {
 	return nil
 }
 
-// do applies a step and keeps it for Replay. It is called with mu held.
-func (f *FS) do(s step) {
+// applyStep applies a step and keeps it for Replay. It is called with mu held.
+func (f *FS) applyStep(s step) {
 	s.op = len(f.ops) - 1
 	f.steps = append(f.steps, s)
 	f.disk.apply(s)
@@ -211,10 +211,10 @@ func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 	case n != nil && flag&(os.O_CREATE|os.O_EXCL) == os.O_CREATE|os.O_EXCL:
 		return nil, pathError("open", name, fs.ErrExist)
 	case n == nil:
-		f.do(step{kind: Create, name: name})
+		f.applyStep(step{kind: Create, name: name})
 		n = f.disk.names[name]
 	case flag&os.O_TRUNC != 0:
-		f.do(step{kind: Truncate, inode: n.id})
+		f.applyStep(step{kind: Truncate, inode: n.id})
 	}
 	return &file{fs: f, name: name, inode: n}, nil
 }
@@ -248,7 +248,7 @@ func (f *FS) Rename(from, to string) error {
 	if n == nil {
 		return pathError("rename", from, fs.ErrNotExist)
 	}
-	f.do(step{kind: Rename, name: from, to: to, inode: n.id})
+	f.applyStep(step{kind: Rename, name: from, to: to, inode: n.id})
 	return nil
 }
 
@@ -263,7 +263,7 @@ func (f *FS) Remove(name string) error {
 	if f.disk.names[name] == nil {
 		return pathError("remove", name, fs.ErrNotExist)
 	}
-	f.do(step{kind: Remove, name: name})
+	f.applyStep(step{kind: Remove, name: name})
 	return nil
 }
 
@@ -274,7 +274,7 @@ func (f *FS) SyncDir(dir string) error {
 	if err := f.begin(Op{Kind: SyncDir, Name: dir}); err != nil {
 		return err
 	}
-	f.do(step{kind: SyncDir, name: filepath.Clean(dir)})
+	f.applyStep(step{kind: SyncDir, name: filepath.Clean(dir)})
 	return nil
 }
 
@@ -307,8 +307,8 @@ func (h *file) ReadAt(p []byte, off int64) (int, error) {
 		return 0, io.EOF
 	}
 	n := int(min(int64(len(p)), h.inode.size-off))
-	written := copy(p, h.inode.data[min(off, int64(len(h.inode.data))):])
-	clear(p[written:n])
+	copied := copy(p, h.inode.data[min(off, int64(len(h.inode.data))):])
+	clear(p[copied:n])
 	if n < len(p) {
 		return n, io.EOF
 	}
@@ -323,7 +323,7 @@ func (h *file) WriteAt(p []byte, off int64) (int, error) {
 
 	n, err := h.beginWrite(off, int64(len(p)))
 	if n > 0 {
-		h.fs.do(step{kind: Write, inode: h.inode.id, offset: off, data: append([]byte(nil), p[:n]...)})
+		h.fs.applyStep(step{kind: Write, inode: h.inode.id, offset: off, data: append([]byte(nil), p[:n]...)})
 	}
 	return int(n), err
 }
@@ -377,7 +377,7 @@ func (h *file) Allocate(size int64) error {
 		return pathError("allocate", h.name, syscall.ENOSPC)
 	}
 	if size > h.inode.size {
-		h.fs.do(step{kind: Truncate, inode: h.inode.id, offset: size})
+		h.fs.applyStep(step{kind: Truncate, inode: h.inode.id, offset: size})
 	}
 	return nil
 }
@@ -389,7 +389,7 @@ func (h *file) Sync() error {
 	if errors.Is(err, os.ErrClosed) {
 		return err
 	}
-	h.fs.do(step{kind: Sync, inode: h.inode.id, failed: err != nil})
+	h.fs.applyStep(step{kind: Sync, inode: h.inode.id, failed: err != nil})
 	return err
 }
 

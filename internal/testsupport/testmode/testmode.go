@@ -17,7 +17,7 @@ import (
 // Under the race detector, with -v or -json, it prints "testmode: reduced TestName" once for each test that asks. scripts/test all
 // repeats those tests at normal size.
 func Reduced() bool {
-	if shrunk.Load() {
+	if forceReduced.Load() {
 		return true
 	}
 	if Race && testing.Verbose() {
@@ -31,12 +31,12 @@ func Reduced() bool {
 
 // Shrink gives simulations the sizes of -short until t ends. No other test may run meanwhile.
 func Shrink(t *testing.T) {
-	shrunk.Store(true)
-	t.Cleanup(func() { shrunk.Store(false) })
+	forceReduced.Store(true)
+	t.Cleanup(func() { forceReduced.Store(false) })
 }
 
 var (
-	shrunk       atomic.Bool
+	forceReduced atomic.Bool
 	reported     sync.Map
 	testFunction = regexp.MustCompile(`^[^.]+\.((?:Test|Fuzz)\w+)`)
 )

@@ -47,16 +47,16 @@ type run struct {
 	jobs  atomic.Int64
 }
 
-var current atomic.Pointer[run]
+var activeRun atomic.Pointer[run]
 
 // Active reports whether a test is running with a shape.
-func Active() bool { return current.Load() != nil }
+func Active() bool { return activeRun.Load() != nil }
 
 // Run runs f as a subtest, at its smallest size, in which jobs have this shape. It fails if f has shaped no job.
 func (s Shape) Run(t *testing.T, name string, f func(*testing.T)) {
 	r := &run{shape: s}
-	current.Store(r)
-	defer current.Store(nil)
+	activeRun.Store(r)
+	defer activeRun.Store(nil)
 	t.Run(name+"/"+string(s), func(t *testing.T) {
 		t.Cleanup(func() {
 			if r.jobs.Load() == 0 && !t.Skipped() {
@@ -97,18 +97,18 @@ var groupNames = sync.OnceValue(func() (names []string) {
 // jobs also covers those. It returns p unchanged outside of [Run], if p already has a group or key, or if its mode or
 // priority rules them out.
 func Apply(p storage.PutRequest) storage.PutRequest {
-	r := current.Load()
+	active := activeRun.Load()
 	hasShape := p.Group != "" || p.Key != ""
 	canBeShaped := p.Mode == storage.PutSet && p.Priority <= queue.MaxGroupPriority
-	if r == nil || hasShape || !canBeShaped {
+	if active == nil || hasShape || !canBeShaped {
 		return p
 	}
 
 	// Number the jobs, so that each gets its own key and the groups are used in rotation.
-	n := int(r.jobs.Add(1) - 1)
+	n := int(active.jobs.Add(1) - 1)
 	names := groupNames()
 	key := strconv.Itoa(n)
-	switch r.shape {
+	switch active.shape {
 	case Keyed:
 		p.Key = key
 	case Grouped:
