@@ -78,7 +78,8 @@ func (c *Classes) end(delivery *Note, result *Ended, failed bool) string {
 	if class == nil {
 		return ""
 	}
-	if failed || result.Outcome == apitypes.OutcomeSucceeded || result.dropped() {
+	skipped := result.dropped()
+	if failed || skipped || result.Outcome == apitypes.OutcomeSucceeded {
 		if r := c.rowFor(result.Queue, class, result.Time); r != nil {
 			r.add(result, failed, c.deployedAt)
 		}
@@ -145,9 +146,12 @@ func (c *Classes) Each(use func(Stats)) {
 // Failing returns the job classes that keep failing, by queue and class.
 func (c *Classes) Failing() (failing []Stats) {
 	now := c.now().UnixMilli()
-	for _, r := range c.sorted(func(r *row) bool { return r.streak.failing(now) }) {
-		if r := c.snapshot(r); r.streak.failing(now) {
-			failing = append(failing, r.stats(now))
+	failingRows := c.sorted(func(r *row) bool { return r.streak.failing(now) })
+	for _, liveRow := range failingRows {
+		// Check again, because the class may have recovered since it was listed.
+		snapshot := c.snapshot(liveRow)
+		if snapshot.streak.failing(now) {
+			failing = append(failing, snapshot.stats(now))
 		}
 	}
 	return failing
@@ -169,8 +173,8 @@ func (c *Classes) List() []apitypes.Class {
 	hasDeploy := c.LastMark() != nil
 	rows := c.sorted(anyRow)
 	list := make([]apitypes.Class, len(rows))
-	for i, r := range rows {
-		r := c.snapshot(r)
+	for i, liveRow := range rows {
+		r := c.snapshot(liveRow)
 		list[i] = apitypes.Class{Queue: r.queue.name, Class: r.class.text, Other: r.isOther(), ClassFigures: r.total.summary()}
 		if r.streak.failing(now) {
 			list[i].FailingSinceMS = r.streak.first

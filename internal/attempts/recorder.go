@@ -174,7 +174,7 @@ func (r *Recorder) EndUnproven(delivery *Note, result *Ended, failed bool) *Unpr
 	result.Class = r.Classes.Of(&note)
 	result.Wait = note.wait()
 	r.log(&note, result)
-	u := &Unproven{note, *result, failed}
+	u := &Unproven{note: note, entry: *result, failed: failed}
 	u.entry.Error, u.entry.Body = nil, nil
 	r.unprovenBytes += u.bytes()
 	return u

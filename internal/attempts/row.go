@@ -33,7 +33,8 @@ func (r *row) add(attempt *Ended, failed bool, deployedAt int64) {
 
 	if !r.isOther() {
 		r.streak.add(attempt.Time, failed)
-		r.series.add(attempt, failed, r.sinceDeploy.count() == 0, deployedAt)
+		firstSinceDeploy := r.sinceDeploy.count() == 0
+		r.series.add(attempt, failed, firstSinceDeploy, deployedAt)
 	}
 	r.total.add(attempt, failed)
 	r.sinceDeploy.add(attempt, failed)

@@ -65,13 +65,18 @@ func (s series) shrink(now, deployedAt int64) series {
 	}
 	best, lowestCost := 0, math.Inf(1)
 	for i := 1; i+1 < len(s); i++ {
-		cost := float64(s[i+1].at-s[i-1].at) / float64(now-s[i+1].at+pointIntervalMS)
-		if spansMark := s[i].at <= deployedAt && deployedAt < s[i+1].at; cost < lowestCost && !spansMark {
+		// A point's time is the end of its interval, so points i and i+1 together begin at the time of i-1.
+		mergedSpan := s[i+1].at - s[i-1].at
+		age := now - s[i+1].at + pointIntervalMS
+		cost := float64(mergedSpan) / float64(age)
+		spansDeploy := s[i].at <= deployedAt && deployedAt < s[i+1].at
+		if cost < lowestCost && !spansDeploy {
 			best, lowestCost = i, cost
 		}
 	}
 	a, b := s[best], s[best+1]
-	return slices.Replace(s, best, best+2, point{b.at, a.succeeded + b.succeeded, a.failed + b.failed, a.runMS + b.runMS})
+	merged := point{at: b.at, succeeded: a.succeeded + b.succeeded, failed: a.failed + b.failed, runMS: a.runMS + b.runMS}
+	return slices.Replace(s, best, best+2, merged)
 }
 
 func (s series) summary() []apitypes.ClassPoint {

@@ -14,7 +14,8 @@ const (
 	obsoleteAfter = 8 * 24 * 3_600_000 // ms without an attempt after which a row is the first to go; a weekly job keeps its row
 	searchEvery   = 10_000             // ms before repeating a failed search for something to evict, which reads the whole table
 
-	maxWeight = 1 << 60
+	maxWeight           = 1 << 60
+	unreachableAttempts = maxWeight // more attempts than any class has
 )
 
 // table decides which classes have a row. Classes.mu guards it, and all its times are in Unix ms. An evicted row's
@@ -126,7 +127,7 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 // chooseVictim returns the first row in eviction order that a class of q has enough attempts to replace, or nil.
 // minNeeded is the fewest attempts that would replace any row.
 func (t *table) chooseVictim(q *queueRows, attempts, now int64) (victim *row, minNeeded int64) {
-	minNeeded = maxWeight
+	minNeeded = unreachableAttempts
 	for _, r := range t.rows {
 		needed := q.attemptsToReplace(r, now)
 		minNeeded = min(minNeeded, needed)
@@ -173,21 +174,26 @@ func evictionOrder(a, b *row, now int64) int {
 	return cmp.Or(cmp.Compare(b.queue.rows, a.queue.rows), cmp.Compare(a.weight(now), b.weight(now)))
 }
 
-// attemptsToReplace returns how many attempts a class of q needs to take the place of r.
-func (q *queueRows) attemptsToReplace(r *row, now int64) int64 {
-	switch rank := r.evictionRank(now); {
-	case rank == rankObsolete && r.queue != q:
-		return 1
+// attemptsToReplace returns how many attempts a new job class of q needs to evict victim from the full table. The
+// victim may belong to any queue. The rules aim to share the rows evenly among the active queues.
+func (q *queueRows) attemptsToReplace(victim *row, now int64) int64 {
+	const firstAttempt = 1
+	rank := victim.evictionRank(now)
+	victimIsIdle := now-victim.lastAttempt >= idleAfter
+
+	switch {
+	case rank == rankObsolete && victim.queue != q:
+		return firstAttempt // another queue has not used the row for days
 	case rank == rankIdleQueue && q.rows < largeQueueRows:
-		return 1
-	case r.queue.rows < q.rows:
-		return maxWeight
-	case r.queue.rows > q.rows+1: // this evens out the shares
-		return 1
-	case q.rows == 0 && now-r.lastAttempt >= idleAfter && !r.streak.failing(now):
-		return 1
+		return firstAttempt // an idle queue yields to one of ordinary size
+	case victim.queue.rows < q.rows:
+		return unreachableAttempts // q already has the larger share
+	case victim.queue.rows > q.rows+1:
+		return firstAttempt // this evens out the shares
+	case q.rows == 0 && victimIsIdle && !victim.streak.failing(now):
+		return firstAttempt // q gets its first row
 	}
-	return 2 * r.weight(now)
+	return 2 * victim.weight(now) // with similar shares, the new class must be twice as busy
 }
 
 // evictQueue removes the least recently active queue and its rows if it is idle, and reports whether it did. It spares

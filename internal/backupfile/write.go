@@ -56,16 +56,23 @@ func (w *Writer) BeginTree(t Tree) error {
 
 // Write appends bytes of the tree.
 func (w *Writer) Write(p []byte) (written int, err error) {
-	for written < len(p) && err == nil {
-		var n int
-		n, err = w.encoder.Write(p[written:min(len(p), written+chunkSize-w.filled)])
+	for len(p) > 0 {
+		freeInChunk := chunkSize - w.filled
+		n, err := w.encoder.Write(p[:min(len(p), freeInChunk)])
+		p = p[n:]
 		written += n
 		w.filled += n
-		if err == nil && w.filled == chunkSize {
-			err = w.flush()
+		if err != nil {
+			return written, err
+		}
+
+		if w.filled == chunkSize {
+			if err := w.flush(); err != nil {
+				return written, err
+			}
 		}
 	}
-	return written, err
+	return written, nil
 }
 
 // flush ends the current chunk.

@@ -37,11 +37,18 @@ const (
 // the cost per allocated byte is bounded.
 func (b Bounds) limit(u usage) int64 {
 	needed := u.live + u.overhead
-	limit := max(b.Floor, needed+max(u.scanned/4, (u.scanned-cheapScan)*3/4))
+
+	// The bytes to scan measure that cost. Allow a quarter of them, which saves memory in a small heap, or three
+	// quarters of those beyond cheapScan, which saves CPU time in a large one.
+	headroom := max(u.scanned/4, (u.scanned-cheapScan)*3/4)
+	limit := max(b.Floor, needed+headroom)
 	if b.Ceiling > 0 {
 		limit = min(limit, b.Ceiling)
 	}
-	return max(limit, needed+max(minHeadroom, u.live/8))
+
+	// Keep some headroom even if that exceeds the ceiling, or the collector would run continuously.
+	essentialHeadroom := max(minHeadroom, u.live/8)
+	return max(limit, needed+essentialHeadroom)
 }
 
 // holdTime is how long a raised limit stays. Otherwise the pages of each large message would be returned to the system and faulted in again.
@@ -73,7 +80,11 @@ func Run(ctx context.Context, b Bounds) {
 		collected := make(chan struct{})
 		// The new object is unreachable at once, so its cleanup signals that a collection has run.
 		runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected)
-		bulk.SetMemoryLimit(recent.add(b.limit(readUsage()), time.Now()))
+
+		wanted := b.limit(readUsage())
+		recentPeak := recent.add(wanted, time.Now())
+		bulk.SetMemoryLimit(recentPeak) // unlike package debug, bulk does not lower it during a large copy
+
 		select {
 		case <-ctx.Done():
 		case <-collected:

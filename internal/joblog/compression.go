@@ -57,10 +57,15 @@ func (w *writer) copyEntries(out io.Writer, f file, cutoff int64) error {
 			_, writeErr = out.Write(l)
 		}
 	})
-	if writeErr != nil || readErr == nil {
+	if writeErr != nil {
 		return writeErr
 	}
-	if errors.As(readErr, new(*fs.PathError)) && !errors.Is(readErr, fs.ErrNotExist) {
+	if readErr == nil {
+		return nil
+	}
+
+	_, isOSError := errors.AsType[*fs.PathError](readErr)
+	if isOSError && !errors.Is(readErr, fs.ErrNotExist) {
 		return readErr // the file may be intact, as when the process is out of file descriptors
 	}
 	w.addGap(unreadableGap(fromNanos(cutoff), fromNanos(f.to)))

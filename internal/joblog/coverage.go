@@ -28,14 +28,14 @@ func pageCoverage(wholeLogs []apitypes.Coverage, elections []Election, periodSta
 	if !ok { // not a cluster, or no log was searched
 		return coverage
 	}
-	periodStart = later(periodStart, oldest) // the response makes no claim about earlier times
+	reportedStart := later(periodStart, oldest) // the response makes no claim about earlier times
 
 	// Go back through the terms. Each ends at the next election, and the latest ends now.
 	termEnd := time.Now().UTC()
 	for _, election := range elections {
 		term := leaderTerm{leader: election.Node, start: election.At, end: termEnd}
 		termEnd = election.At
-		overlapsPeriod := term.end.After(periodStart) && term.start.Before(periodEnd)
+		overlapsPeriod := term.end.After(reportedStart) && term.start.Before(periodEnd)
 		if !overlapsPeriod {
 			continue
 		}
@@ -63,7 +63,8 @@ func (t leaderTerm) unloggedPart(logs []apitypes.Coverage, searchedUntil time.Ti
 	}
 
 	logStart := logs[i].From
-	if logStart.Before(t.end) && logStart.Before(searchedUntil) {
+	logStartsInTime := logStart.Before(t.end) && logStart.Before(searchedUntil)
+	if logStartsInTime {
 		return apitypes.Gap{}, false
 	}
 	gap.To = earlier(t.end, logStart)
@@ -105,7 +106,10 @@ func clipCoverage(c apitypes.Coverage, from, to time.Time) apitypes.Coverage {
 	logStart := c.From
 	c.From = later(c.From, from)
 	c.To = earlier(c.To, to)
-	if c.From.Sub(c.To) >= time.Millisecond { // less is possible because of distinctTime
+
+	// Entry times carry a sequence number below the millisecond, so From may exceed To by that much despite an overlap.
+	noOverlap := c.From.Sub(c.To) >= time.Millisecond
+	if noOverlap {
 		return apitypes.Coverage{Node: c.Node, Error: c.Error, Begins: logStart}
 	}
 	c.To = later(c.To, c.From)

@@ -72,13 +72,25 @@ var symfonyStamp = regexp.MustCompile(`TransportMessageIdStamp(?:\\+0id\\+";i:|"
 // symfonyJobID names a job after its first message, because Messenger has no job IDs. The transport in clients/php leaves that
 // message's stamp on each retry.
 func symfonyJobID(e *attempts.Ended) string {
+	const (
+		bodyField      = `"body":"`
+		base64Envelope = "TzozNjpc" // decodes to O:36:\, the start of a serialized PHP Envelope
+		searchedBytes  = 256
+	)
+
+	// A signed message wraps the envelope in JSON.
 	body := e.Body
-	if i := bytes.Index(body[:min(len(body), 256)], []byte(`"body":"TzozNjpc`)); i >= 0 { // signed, and in base64
-		body = body[i+len(`"body":"`):]
+	head := body[:min(len(body), searchedBytes)]
+	if i := bytes.Index(head, []byte(bodyField+base64Envelope)); i >= 0 {
+		body = body[i+len(bodyField):]
 	}
-	if body[0] != 'O' && body[0] != '{' {
-		body, _ = base64.StdEncoding.AppendDecode(nil, body) // the start suffices
+
+	isPHPObject := body[0] == 'O'
+	isJSON := body[0] == '{'
+	if !isPHPObject && !isJSON {
+		body, _ = base64.StdEncoding.AppendDecode(nil, body) // the part before an error is enough to find the stamp
 	}
+
 	if m := symfonyStamp.FindSubmatch(body); m != nil {
 		return "message-" + string(m[1])
 	}

@@ -72,12 +72,13 @@ func parseName(name string) (f file) {
 // parsing it and formatting the result.
 func isLogFileName(name string) bool { return parseName(name).name() == name }
 
-// extendPeriod extends the file's period to cover that of g.
-func (f *file) extendPeriod(g apitypes.Gap) {
-	if f.to == 0 {
-		f.from = g.From.UnixNano()
+// extendPeriod widens the time range of the file's entries to include the given one.
+func (f *file) extendPeriod(from, to time.Time) {
+	if f.to == 0 { // no entries yet
+		f.from = from.UnixNano()
 	}
-	f.from, f.to = min(f.from, g.From.UnixNano()), max(f.to, g.To.UnixNano())
+	f.from = min(f.from, from.UnixNano())
+	f.to = max(f.to, to.UnixNano())
 }
 
 // state records the period that the files cover, and its gaps. It is stored as JSON in the file stateName. Only the
@@ -261,8 +262,8 @@ func measureValidLines(r io.Reader, number int64) (file, error) {
 			return nil
 		}
 		if ns, ok := l.nanos(); ok {
-			const noReason = "" // only the gap's period is used
-			measured.extendPeriod(gapAt(ns/1e6, noReason))
+			ms := ns / 1e6
+			measured.extendPeriod(time.UnixMilli(ms), time.UnixMilli(ms+1))
 			measured.size = offset
 		}
 		return nil
@@ -283,13 +284,15 @@ func (w *writer) loadState() {
 		return
 	}
 
-	downtime := apitypes.Gap{From: earlier(saved.To, current.From), To: current.From, Reason: apitypes.GapCrashed}
+	startedAt := current.From
+	stoppedAt := earlier(saved.To, startedAt) // the clock may have been set back in between
+	downtime := apitypes.Gap{From: stoppedAt, To: startedAt, Reason: apitypes.GapCrashed}
 	if saved.Stopped {
 		downtime.Reason = apitypes.GapStopped
 	}
 
 	w.state = saved
-	w.state.From = earlier(saved.From, current.From)
+	w.state.From = earlier(saved.From, startedAt)
 	w.state.To = current.To
 	w.state.Stopped = false
 	for _, g := range current.Gaps {

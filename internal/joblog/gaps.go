@@ -32,17 +32,26 @@ func mergeGaps(a, b apitypes.Gap) apitypes.Gap {
 func withGap(gaps []apitypes.Gap, g apitypes.Gap) []apitypes.Gap {
 	gaps = append(slices.Clone(gaps), g)
 	slices.SortStableFunc(gaps, func(a, b apitypes.Gap) int { return a.From.Compare(b.From) })
+
+	// Find the closest pair with the same reason.
 	var first, second int
-	var least time.Duration
-	previous := make(map[string]int)
-	for j, g := range gaps {
-		if i, ok := previous[g.Reason]; ok && (second == 0 || g.From.Sub(gaps[i].To) < least) {
-			first, second = i, j
-			least = g.From.Sub(gaps[i].To)
+	var minDistance time.Duration
+	foundPair := false
+	lastIndexByReason := make(map[string]int)
+	for j, gap := range gaps {
+		if i, ok := lastIndexByReason[gap.Reason]; ok {
+			distance := gap.From.Sub(gaps[i].To)
+			if !foundPair || distance < minDistance {
+				first, second = i, j
+				minDistance = distance
+				foundPair = true
+			}
 		}
-		previous[g.Reason] = j
+		lastIndexByReason[gap.Reason] = j
 	}
-	if second == 0 || (least > time.Second && len(gaps) <= maxGaps) {
+
+	shouldMerge := minDistance <= time.Second || len(gaps) > maxGaps
+	if !foundPair || !shouldMerge {
 		return gaps
 	}
 	gaps[first] = mergeGaps(gaps[first], gaps[second])

@@ -28,9 +28,13 @@ func newMatcher(q Query, masker *jobinfo.Masker) (m *matcher, err error) {
 		return jobinfo.NewSearch(text)
 	}
 	m = &matcher{Query: q, search: newSearch(q.Search), class: appendEscaped(nil, q.Class)}
-	for _, text := range slices.Compact([]string{q.Error, masker.Text(q.Error)}) {
-		m.errorSearches = append(m.errorSearches, newSearch(text))
+
+	// Logged errors have their secrets masked, so also search for the masked form.
+	m.errorSearches = []jobinfo.Search{newSearch(q.Error)}
+	if masked := masker.Text(q.Error); masked != q.Error {
+		m.errorSearches = append(m.errorSearches, newSearch(masked))
 	}
+
 	m.prefilter = newPrefilter(m.search.Text(), q.IgnoreCase)
 	m.permissions, err = access.Parse(q.Rights)
 	return m, err
@@ -112,7 +116,12 @@ func (m *matcher) hasError(l line) bool {
 	if strings.HasPrefix(m.Error, "[") {
 		prefix = "[" + l.text(classKey) + "] "
 	}
-	// An error class takes a URL's password@host for a mail address, so a word must stand in for the password.
-	errorClass, _ := queue.GroupOf([]byte(strings.ReplaceAll(logged, jobinfo.Mask+"@", "x@")))
-	return slices.ContainsFunc(m.errorSearches, func(s jobinfo.Search) bool { return s.In(prefix+logged) || s.In(prefix+string(errorClass)) })
+
+	// Normalizing replaces the password@host of a URL as if it were a mail address. A masked password would not be
+	// recognized, so put a dummy in its place.
+	withDummyPassword := strings.ReplaceAll(logged, jobinfo.Mask+"@", "x@")
+	normalized, _ := queue.GroupOf([]byte(withDummyPassword))
+	return slices.ContainsFunc(m.errorSearches, func(s jobinfo.Search) bool {
+		return s.In(prefix+logged) || s.In(prefix+string(normalized))
+	})
 }

@@ -12,7 +12,10 @@ import (
 // file and the compressed copy of any file. Like all methods of writer, it runs on the writer goroutine and needs no
 // lock.
 func (w *writer) enforceSizeLimit() error {
-	for len(w.closed) > 0 && (len(w.closed) > maxFiles || stateBytes+w.closedBytes+2*w.rotationSize() > w.Size) {
+	reservedBytes := stateBytes + 2*w.rotationSize() // the state file, a full active file and one compressed copy
+	maxClosedBytes := w.Size - reservedBytes
+
+	for len(w.closed) > 0 && (len(w.closed) > maxFiles || w.closedBytes > maxClosedBytes) {
 		end := fromNanos(w.closed[0].to)
 		if err := w.removeClosed(0); err != nil {
 			return err
@@ -55,7 +58,10 @@ func (w *writer) removeExpired() (err error) {
 			err = errors.Join(err, w.rewrite(slices.Index(w.closed, f), cutoff.UnixNano()))
 		}
 	}
-	w.setCoverageStart(earlier(later(w.state.From, cutoff), now))
+
+	logStart := later(w.state.From, cutoff)
+	logStart = earlier(logStart, now) // not in the future, even if the clock was set back
+	w.setCoverageStart(logStart)
 	return err
 }
 

@@ -100,11 +100,15 @@ type scan struct {
 }
 
 func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
-	s.Revision = queryRevision
-	s.Coverage = s.coverage
+	s.Result.Revision = queryRevision // tells the requesting node which selectors this release understands
+	s.Result.Coverage = s.view.coverage
+
 	s.reader = newFileReader(s.log.opts.Dir)
 	defer s.reader.close()
-	files := slices.DeleteFunc(slices.Concat(s.closed, []file{s.active}), func(f file) bool { return !m.overlaps(f.from, f.to) })
+
+	outsideTimeRange := func(f file) bool { return !m.overlaps(f.from, f.to) }
+	files := slices.Concat(s.closed, []file{s.active})
+	files = slices.DeleteFunc(files, outsideTimeRange)
 	if related != nil {
 		s.findRelated(ctx, files, m, related)
 	} else {
@@ -196,11 +200,14 @@ func (s *scan) keep(l line) {
 // prune sorts s.Lines newest first, drops those beyond limit or maxResultBytes, and raises s.Floor above the dropped
 // ones. Lines with the same time stay together, because pages are delimited by time. A limit below 1 counts as 1.
 func (s *scan) prune(limit int) {
-	slices.SortFunc(s.Lines, func(a, b []byte) int { return bytes.Compare(line(b).timestamp(), line(a).timestamp()) })
+	timestamp := func(l line) []byte { return l.timestamp() }
+	slices.SortFunc(s.Lines, func(a, b []byte) int { return bytes.Compare(timestamp(b), timestamp(a)) })
+
 	s.bytes = 0
 	for i, l := range s.Lines {
 		full := i >= max(1, limit) || s.bytes+len(l) > maxResultBytes
-		if full && !bytes.Equal(line(l).timestamp(), line(s.Lines[i-1]).timestamp()) {
+		sameTimeAsPrevious := i > 0 && bytes.Equal(timestamp(l), timestamp(s.Lines[i-1]))
+		if full && !sameTimeAsPrevious {
 			ns, _ := line(l).nanos()
 			s.Lines = slices.Delete(s.Lines, i, len(s.Lines))
 			s.Floor = max(s.Floor, ns+1)
@@ -278,7 +285,7 @@ func (c relatedCounters) find(l line) *int {
 // read calls use with the entries of a file. If some are unreadable, it records the file's period as a gap and returns
 // false. Entries that retention has removed in the meantime only move the start of the coverage.
 func (s *scan) read(ctx context.Context, f file, use func(line)) (whole bool) {
-	if s.reader.read(ctx, f, use) == nil {
+	if err := s.reader.read(ctx, f, use); err == nil {
 		return true
 	}
 	flushCtx, cancel := context.WithDeadline(ctx, s.deadline)

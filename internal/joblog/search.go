@@ -65,8 +65,8 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	to := fromNanos(q.pageEnd())
 	history.Coverage = pageCoverage(s.coverage, q.Elections, from, to)
 
-	// If the query reaches back further than this page, the next page continues from there.
-	if searchedBackTo > q.Since {
+	hasMore := searchedBackTo > q.Since
+	if hasMore {
 		history.Next = s.nextCursor(matches, searchedBackTo).String()
 	}
 	return history, ctx.Err()
@@ -76,7 +76,10 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 // were omitted, or 0 if none were.
 func (s *search) findPage(ctx context.Context, q Query) (page []entry, oldestNanos int64) {
 	request := Request{Query: q, Budget: matchBudget}
-	request.After.Before = q.pageEnd() // makes a node of version 1.4 apply q.Until
+
+	// Nodes of version 1.4 ignore q.Until, so put the end of the time range into the cursor too.
+	cursor := &request.After
+	cursor.Before = q.pageEnd()
 	page, oldestNanos = s.scanNodes(ctx, request)
 
 	// Each node has applied the limit only to its own matches.
@@ -100,14 +103,16 @@ func limitPage(page []entry, oldestNanos int64, limit int) ([]entry, int64) {
 // nextCursor returns the cursor of the page after this one, whose entries reach back to floor.
 func (s *search) nextCursor(page []entry, oldestNanos int64) Cursor {
 	nodeFailed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
-	newest := oldestNanos - 1
+	newest := oldestNanos - 1 // an empty range, unless the page has entries
 	if len(page) > 0 {
 		newest = page[0].Time.UnixNano()
 	}
+
+	previous := s.After
 	return Cursor{
 		Before:  oldestNanos,
-		Newest:  cmp.Or(s.After.Newest, newest),
-		Partial: s.After.Partial || s.partial || nodeFailed,
+		Newest:  cmp.Or(previous.Newest, newest), // the first page sets it
+		Partial: previous.Partial || s.partial || nodeFailed,
 	}
 }
 
@@ -251,15 +256,15 @@ func (s *search) jobsToList(matchedAttempts, allAttempts []entry, keyOf func(ent
 	for _, e := range matchedAttempts {
 		wanted[keyOf(e)] = true
 	}
-	if s.After.Partial { // the earlier pages may have lacked some attempts of their jobs
+
+	cursor := s.After
+	if cursor.Partial { // the earlier pages may have lacked some attempts of their jobs
 		return wanted
 	}
 
 	// A job with a match in the period of the earlier pages was listed there.
 	for _, e := range allAttempts {
-		at := e.Time.UnixNano()
-		onEarlierPage := at >= s.After.Before && at <= s.After.Newest
-		if e.matches && onEarlierPage {
+		if e.matches && cursor.alreadyListed(e.Time.UnixNano()) {
 			delete(wanted, keyOf(e))
 		}
 	}
@@ -270,14 +275,16 @@ func (s *search) jobsToList(matchedAttempts, allAttempts []entry, keyOf func(ent
 // another attempt of the same message, if any has one.
 func jobKeyFunc(entries []entry) func(entry) jobKey {
 	keyByMessage := make(map[uint64]jobKey)
-	keyOf := func(e entry) jobKey {
+	for _, e := range entries {
+		if e.JobID != "" {
+			keyByMessage[e.ID] = jobKey{class: e.Class, jobID: e.JobID}
+		}
+	}
+
+	return func(e entry) jobKey {
 		if e.JobID != "" {
 			return jobKey{class: e.Class, jobID: e.JobID}
 		}
 		return cmp.Or(keyByMessage[e.ID], jobKey{message: e.ID})
 	}
-	for _, e := range entries {
-		keyByMessage[e.ID] = keyOf(e)
-	}
-	return keyOf
 }

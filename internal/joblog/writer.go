@@ -104,7 +104,7 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 
 		if buffered.Entries > 0 && w.tryAppendBuffer() {
 			written += buffered.Entries
-			w.active.extendPeriod(buffered)
+			w.active.extendPeriod(buffered.From, buffered.To)
 		} else {
 			w.addGap(buffered)
 		}

@@ -103,7 +103,7 @@ func (j *Journal) publish(e Entry) error { return j.store.AddToJournal(j.name, j
 
 // Add adds an entry and reports whether the store has taken it.
 func (j *Journal) Add(e Entry) (published bool) {
-	if j.publish(e) == nil {
+	if err := j.publish(e); err == nil {
 		return true
 	}
 	j.mu.Lock()

@@ -215,12 +215,17 @@ func (m Match) couldAffectResult(name, value string) bool {
 
 // couldAlterWrite reports whether a parameter of this name may be meant to change what the endpoint writes.
 func (m Match) couldAlterWrite(name string) bool {
+	resumes := strings.HasSuffix(m.Path, "/resume")
+	deletesByID := m.Methods[0] == http.MethodDelete && m.ID != ""
+	pausesJob := strings.HasSuffix(m.Path, "{job}/pause")
+
 	switch {
-	case strings.HasSuffix(m.Path, "/resume"): // a client may repeat the options of its pause
+	case resumes:
+		// A client may repeat the options of its pause. Refuse only filters on the queue or pattern in the path.
 		return m.Scoped && slices.Contains(selectors, name)
-	case m.Methods[0] == http.MethodDelete && m.ID != "": // a client may send the object that it deletes
-		return false
-	case strings.HasSuffix(m.Path, "{job}/pause"):
+	case deletesByID:
+		return false // a client may send the object that it deletes
+	case pausesJob:
 		return name == "until"
 	}
 	return IsInstruction(name)

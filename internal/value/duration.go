@@ -70,14 +70,19 @@ func ParseDuration(text string) (time.Duration, error) {
 func sumDurationParts(text string) (total time.Duration, units []string, err error) {
 	for {
 		number, unitName, rest := cutQuantity(text)
+		isBareNumber := len(units) == 0 && unitName == "" && rest == ""
 		unit := durationUnit(unitName)
+
+		// Check the number first, so that a malformed one gives ErrDuration even if it also lacks a unit.
 		nanos, err := scale(number, int64(unit), ErrDuration)
 		switch {
 		case err != nil:
 			return 0, nil, err
-		case len(units) == 0 && unitName == "" && rest == "":
+		case isBareNumber:
 			return 0, nil, errBareNumber
-		case unit == 0 || len(units) == maxParts:
+		case unit == 0: // unknown unit
+			return 0, nil, ErrDuration
+		case len(units) == maxParts:
 			return 0, nil, ErrDuration
 		case time.Duration(nanos) > math.MaxInt64-total:
 			return 0, nil, errTooLarge

@@ -21,12 +21,17 @@ func ParseSize(text string) (int64, error) {
 	if rest != "" {
 		return 0, errSize
 	}
-	unit = strings.TrimSuffix(Word(unit), "b")
-	if unit == "" && !strings.Contains(number, ".") {
+
+	lowerUnit := Word(unit)
+	prefix := strings.TrimSuffix(lowerUnit, "b") // "mib" becomes "mi"
+	isWholeBytes := prefix == "" && !strings.Contains(number, ".")
+	if isWholeBytes {
 		return scale(number, 1, errSize)
 	}
+
+	letter := strings.TrimSuffix(prefix, "i")
 	for _, u := range sizeUnits {
-		if strings.EqualFold(strings.TrimSuffix(unit, "i"), u.name[:1]) {
+		if strings.EqualFold(letter, u.name[:1]) {
 			return scale(number, u.size, errSize)
 		}
 	}

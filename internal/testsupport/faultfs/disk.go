@@ -295,10 +295,27 @@ func (f *FS) Crash(p Policy, seed uint64) *FS {
 // crashNames returns the directory entries that survive a crash.
 func (d *disk) crashNames(p Policy, rng *rand.Rand) map[string]*inode {
 	names := maps.Clone(d.durable)
-	survivors := rng.IntN(3) // none, all, some
+
+	// Unless the policy decides, a random mode says which of the unsynced changes survive.
+	const (
+		keepNone = iota
+		keepAll
+		keepSome
+		modeCount
+	)
+	mode := rng.IntN(modeCount)
 	for _, s := range d.pending {
-		keep := survivors == 1 || (survivors == 2 && rng.IntN(2) == 0)
-		if p == Kept || (p != Dropped && keep) {
+		keep := mode != keepNone
+		if mode == keepSome {
+			keep = rng.IntN(2) == 0
+		}
+		switch p {
+		case Kept:
+			keep = true
+		case Dropped:
+			keep = false
+		}
+		if keep {
 			d.applyNameChange(names, s)
 		}
 	}
@@ -343,11 +360,15 @@ func (n *inode) contentsAfterSyncs(rng *rand.Rand) (b []byte, unsynced []change)
 	// A change whose Sync failed survives at random, and one that was synced after it always does.
 	b = append([]byte(nil), n.durable...)
 	for _, c := range n.pending {
-		switch {
-		case c.fate == notSynced:
+		switch c.fate {
+		case notSynced:
 			unsynced = append(unsynced, c)
-		case c.fate == syncSucceeded || rng.IntN(2) == 0:
+		case syncSucceeded:
 			b = c.apply(b)
+		case syncFailed:
+			if rng.IntN(2) == 0 {
+				b = c.apply(b)
+			}
 		}
 	}
 	return b, unsynced
@@ -418,8 +439,10 @@ func chooseCrashSize(pending []change, durable []byte, rng *rand.Rand) (chosen, 
 func (c *change) copyToBlocks(dst []byte, blockSize int64, persisted func(number int64) bool) {
 	end := c.offset + int64(len(c.data))
 	for from := c.offset; from < end; {
-		to := min(end, from/blockSize*blockSize+blockSize)
-		if persisted(from/blockSize) && to <= int64(len(dst)) {
+		blockNumber := from / blockSize
+		blockEnd := (blockNumber + 1) * blockSize
+		to := min(end, blockEnd)
+		if persisted(blockNumber) && to <= int64(len(dst)) {
 			copy(dst[from:to], c.data[from-c.offset:to-c.offset])
 		}
 		from = to

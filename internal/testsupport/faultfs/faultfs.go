@@ -161,8 +161,8 @@ func (f *FS) Clone() *FS {
 
 func pathError(op, name string, err error) error { return &os.PathError{Op: op, Path: name, Err: err} }
 
-// begin numbers and records an operation, and returns the injected error, if any. The caller must hold f.mu.
-func (f *FS) begin(o Op) error {
+// recordAndCheck numbers and records an operation, and returns the injected error, if any. The caller must hold f.mu.
+func (f *FS) recordAndCheck(o Op) error {
 	o.N = len(f.ops)
 	f.ops = append(f.ops, o)
 	if f.inject == nil {
@@ -185,7 +185,7 @@ func (f *FS) applyStep(s step) {
 func (f *FS) MkdirAll(dir string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.begin(Op{Kind: MkdirAll, Name: dir})
+	return f.recordAndCheck(Op{Kind: MkdirAll, Name: dir})
 }
 
 // OpenFile opens a file. It ignores all flags but O_CREATE, O_EXCL and O_TRUNC.
@@ -201,7 +201,7 @@ func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 	}
 
 	// Record the operation, and fail if the test has injected an error for it.
-	if err := f.begin(Op{Kind: kind, Name: name}); err != nil {
+	if err := f.recordAndCheck(Op{Kind: kind, Name: name}); err != nil {
 		return nil, err
 	}
 
@@ -223,7 +223,7 @@ func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 func (f *FS) ReadDir(dir string) ([]string, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err := f.begin(Op{Kind: ReadDir, Name: dir}); err != nil {
+	if err := f.recordAndCheck(Op{Kind: ReadDir, Name: dir}); err != nil {
 		return nil, err
 	}
 	var names []string
@@ -241,7 +241,7 @@ func (f *FS) Rename(from, to string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	from, to = filepath.Clean(from), filepath.Clean(to)
-	if err := f.begin(Op{Kind: Rename, Name: from, To: to}); err != nil {
+	if err := f.recordAndCheck(Op{Kind: Rename, Name: from, To: to}); err != nil {
 		return err
 	}
 	n := f.disk.names[from]
@@ -257,7 +257,7 @@ func (f *FS) Remove(name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	name = filepath.Clean(name)
-	if err := f.begin(Op{Kind: Remove, Name: name}); err != nil {
+	if err := f.recordAndCheck(Op{Kind: Remove, Name: name}); err != nil {
 		return err
 	}
 	if f.disk.names[name] == nil {
@@ -271,7 +271,7 @@ func (f *FS) Remove(name string) error {
 func (f *FS) SyncDir(dir string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err := f.begin(Op{Kind: SyncDir, Name: dir}); err != nil {
+	if err := f.recordAndCheck(Op{Kind: SyncDir, Name: dir}); err != nil {
 		return err
 	}
 	f.applyStep(step{kind: SyncDir, name: filepath.Clean(dir)})
@@ -286,13 +286,14 @@ type file struct {
 	closed bool
 }
 
-// begin is like FS.begin, but also fails if the file is closed. The caller must hold h.fs.mu.
-func (h *file) begin(kind Kind, offset, n int64) error {
-	if err := h.fs.begin(Op{Kind: kind, Name: h.name, Offset: offset, Len: n}); err != nil {
+// recordAndCheck is like FS.recordAndCheck, but also fails if the file is closed. The caller must hold h.fs.mu.
+func (h *file) recordAndCheck(o Op) error {
+	o.Name = h.name
+	if err := h.fs.recordAndCheck(o); err != nil {
 		return err
 	}
 	if h.closed {
-		return pathError(string(kind), h.name, os.ErrClosed)
+		return pathError(string(o.Kind), h.name, os.ErrClosed)
 	}
 	return nil
 }
@@ -300,7 +301,7 @@ func (h *file) begin(kind Kind, offset, n int64) error {
 func (h *file) ReadAt(p []byte, off int64) (int, error) {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
-	if err := h.begin(Read, off, int64(len(p))); err != nil {
+	if err := h.recordAndCheck(Op{Kind: Read, Offset: off, Len: int64(len(p))}); err != nil {
 		return 0, err
 	}
 	if off >= h.inode.size {
@@ -328,9 +329,9 @@ func (h *file) WriteAt(p []byte, off int64) (int, error) {
 	return int(n), err
 }
 
-// beginWrite is begin for a write of n bytes. It also returns how many of them to store, even beside an error.
+// beginWrite is recordAndCheck for a write of n bytes. It also returns how many of them to store, even beside an error.
 func (h *file) beginWrite(off, n int64) (int64, error) {
-	err := h.begin(Write, off, n)
+	err := h.recordAndCheck(Op{Kind: Write, Offset: off, Len: n})
 	if _, isShort := errors.AsType[*short](err); isShort {
 		return n / 2, err
 	}
@@ -361,7 +362,7 @@ func (f *FS) maxSize(n *inode) int64 {
 func (h *file) Size() (int64, error) {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
-	if err := h.begin(Size, 0, 0); err != nil {
+	if err := h.recordAndCheck(Op{Kind: Size}); err != nil {
 		return 0, err
 	}
 	return h.inode.size, nil
@@ -370,7 +371,7 @@ func (h *file) Size() (int64, error) {
 func (h *file) Allocate(size int64) error {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
-	if err := h.begin(Allocate, 0, size); err != nil {
+	if err := h.recordAndCheck(Op{Kind: Allocate, Len: size}); err != nil {
 		return err
 	}
 	if size > h.fs.maxSize(h.inode) {
@@ -385,7 +386,7 @@ func (h *file) Allocate(size int64) error {
 func (h *file) Sync() error {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
-	err := h.begin(Sync, 0, 0)
+	err := h.recordAndCheck(Op{Kind: Sync})
 	if errors.Is(err, os.ErrClosed) {
 		return err
 	}
@@ -396,7 +397,7 @@ func (h *file) Sync() error {
 func (h *file) Close() error {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
-	err := h.begin(Close, 0, 0)
+	err := h.recordAndCheck(Op{Kind: Close})
 	h.closed = true
 	return err
 }

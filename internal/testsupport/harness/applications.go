@@ -18,17 +18,21 @@ var applications sync.Map // by directory, the func() error that installs it
 // application returns a directory outside the checkout, which the steps fill once per test package. name identifies it.
 func application(t testing.TB, language, name string, steps ...func(dir string) error) string {
 	t.Helper()
-	dir := filepath.Join(filepath.Dir(Package(t, language)), name)
-	install, _ := applications.LoadOrStore(dir, sync.OnceValue(func() error {
-		err := os.MkdirAll(dir, 0o755)
+	packageFile := Package(t, language) // the built client package, in a directory of its own
+	dir := filepath.Join(filepath.Dir(packageFile), name)
+	install := func() error {
+		if err := os.MkdirAll(dir, 0o755); err != nil {
+			return err
+		}
 		for _, step := range steps {
-			if err == nil {
-				err = step(dir)
+			if err := step(dir); err != nil {
+				return err
 			}
 		}
-		return err
-	}))
-	if err := install.(func() error)(); err != nil {
+		return nil
+	}
+
+	if err := runOnce(&applications, dir, install); err != nil {
 		t.Fatalf("installing %s: %v", name, err)
 	}
 	return dir

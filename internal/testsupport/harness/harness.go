@@ -87,13 +87,25 @@ func Eventually(t testing.TB, what string, done func() bool) {
 }
 
 func poll(done func() bool) bool {
-	// The pause grows, so that long waits leave the CPU to the programs that they wait for.
-	for start := time.Now(); !done(); time.Sleep(min(5*time.Millisecond+time.Since(start)/20, 200*time.Millisecond)) {
-		if time.Since(start) > Timeout {
+	const minPause, maxPause = 5 * time.Millisecond, 200 * time.Millisecond
+	start := time.Now()
+	for !done() {
+		elapsed := time.Since(start)
+		if elapsed > Timeout {
 			return false
 		}
+
+		// The pause grows, so that long waits leave the CPU to the programs that they wait for.
+		time.Sleep(min(minPause+elapsed/20, maxPause))
 	}
 	return true
+}
+
+// runOnce calls run only for the first use of key in cache. Every caller waits for that call, and gets its error.
+func runOnce(cache *sync.Map, key any, run func() error) error {
+	cached, _ := cache.LoadOrStore(key, sync.OnceValue(run))
+	once := cached.(func() error)
+	return once()
 }
 
 // probes holds the checks of Need, so that each runs once: some load a whole framework.
@@ -108,8 +120,9 @@ func Need(t testing.TB, what, flag, check string, programs ...string) string {
 		t.Skipf("it runs %s: run it without -short", what)
 	}
 	for _, program := range programs {
-		probe := sync.OnceValue(exec.Command(program, flag, check).Run)
-		if once, _ := probes.LoadOrStore([3]string{program, flag, check}, probe); once.(func() error)() == nil {
+		probe := exec.Command(program, flag, check)
+		key := [3]string{program, flag, check}
+		if err := runOnce(&probes, key, probe.Run); err == nil {
 			return program
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -104,13 +103,15 @@ func (p *Process) Output() string {
 // Line waits for a line that contains text. If the process exits without one, or after Timeout, it returns all output and false.
 func (p *Process) Line(text string) (line string, ok bool) {
 	poll(func() bool {
-		running := p.Running()
-		for line = range strings.Lines(p.Output()) {
-			if ok = strings.Contains(line, text) && strings.HasSuffix(line, "\n"); ok {
-				break
+		running := p.Running() // before reading, so that the last output of an exiting process is not missed
+		for candidate := range strings.Lines(p.Output()) {
+			isComplete := strings.HasSuffix(candidate, "\n")
+			if isComplete && strings.Contains(candidate, text) {
+				line, ok = candidate, true
+				return true
 			}
 		}
-		return ok || !running
+		return !running
 	})
 	if !ok {
 		return p.Output(), false
@@ -178,10 +179,19 @@ func (p *Process) Suspend() {
 	p.Signal(syscall.SIGSTOP)
 	Eventually(p.T, "all threads stop", func() bool {
 		stats, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.Pid))
-		return !slices.ContainsFunc(stats, func(stat string) bool {
-			b, err := os.ReadFile(stat)
-			return err == nil && !strings.Contains(strings.ToUpper(string(b)), ") T")
-		})
+		for _, path := range stats {
+			stat, err := os.ReadFile(path)
+			if err != nil {
+				continue // the thread has exited
+			}
+
+			// The file starts with "PID (NAME) STATE". A stopped thread has the state T, or t under a tracer.
+			isStopped := strings.Contains(strings.ToUpper(string(stat)), ") T")
+			if !isStopped {
+				return false
+			}
+		}
+		return true
 	})
 }
 

@@ -91,10 +91,13 @@ func (p *Process) Ready() bool {
 	if !ok {
 		return false
 	}
-	for text, field := range map[string]*string{"memcached port open": &p.Addr, "admin port open": &p.HTTP} {
-		if address := p.Logged(text, "address"); address != *field { // clients read a fixed address during restarts
-			*field = address
-		}
+
+	// Do not rewrite an unchanged address: that would be a data race with clients that read it during a restart.
+	if address := p.Logged("memcached port open", "address"); address != p.Addr {
+		p.Addr = address
+	}
+	if address := p.Logged("admin port open", "address"); address != p.HTTP {
+		p.HTTP = address
 	}
 	return true
 }

@@ -79,15 +79,15 @@ type Loss struct {
 // older.
 func (m Image) Losses(older Image) (losses []Loss) {
 	for _, name := range m.Names("") {
-		losses = append(losses, m.loss("no "+name, nil, name))
+		losses = append(losses, m.withoutFiles("no "+name, name))
 		if old, found := older[name]; found && !bytes.Equal(old, m[name]) {
-			losses = append(losses, m.loss("older "+name, older, name))
+			losses = append(losses, m.withFilesFrom("older "+name, older, name))
 		}
 	}
 
 	logs := m.segmentsByDir()
 	for _, dir := range slices.Sorted(maps.Keys(logs)) {
-		losses = append(losses, m.logLosses(older, dir, logs[dir])...)
+		losses = append(losses, m.copiesWithDamagedLog(older, dir, logs[dir])...)
 	}
 	return losses
 }
@@ -103,19 +103,24 @@ func (m Image) segmentsByDir() map[string][]string {
 	return logs
 }
 
-// logLosses returns copies of m in which the log in dir lacks several segments at either end, is missing, or comes from
+// copiesWithDamagedLog returns copies of m in which the log in dir lacks several segments at either end, is missing, or comes from
 // older.
-func (m Image) logLosses(older Image, dir string, segments []string) (losses []Loss) {
+func (m Image) copiesWithDamagedLog(older Image, dir string, segments []string) (losses []Loss) {
 	for n := 2; n < len(segments); n++ {
 		losses = append(losses,
-			m.loss(fmt.Sprintf("%s without its first %d", dir, n), nil, segments[:n]...),
-			m.loss(fmt.Sprintf("%s without its last %d", dir, n), nil, segments[len(segments)-n:]...),
+			m.withoutFiles(fmt.Sprintf("%s without its first %d", dir, n), segments[:n]...),
+			m.withoutFiles(fmt.Sprintf("%s without its last %d", dir, n), segments[len(segments)-n:]...),
 		)
 	}
-	return append(losses, m.loss("no "+dir, nil, dir+"/"), m.loss("older "+dir, older, dir+"/"))
+	return append(losses, m.withoutFiles("no "+dir, dir+"/"), m.withFilesFrom("older "+dir, older, dir+"/"))
 }
 
-// loss returns a named copy of m in which the files with these prefixes come from other, or are missing if it is nil.
-func (m Image) loss(name string, other Image, prefixes ...string) Loss {
+// withFilesFrom returns a named copy of m in which the files with these prefixes come from other, or are missing if it is nil.
+func (m Image) withFilesFrom(name string, other Image, prefixes ...string) Loss {
 	return Loss{Name: strings.ReplaceAll(name, "/", ":"), Image: m.Replace(other, prefixes...)}
+}
+
+// withoutFiles returns a named copy of m that lacks the files with these prefixes.
+func (m Image) withoutFiles(name string, prefixes ...string) Loss {
+	return m.withFilesFrom(name, nil, prefixes...)
 }

@@ -68,6 +68,11 @@ func repeatCommand(build *debug.BuildInfo, test string, seed uint64, short bool)
 	if short {
 		words = append(words, "-short")
 	}
-	pattern := strings.NewReplacer("/", "$/^", "'", `'\''`).Replace(regexp.QuoteMeta(test))
-	return fmt.Sprintf("%s %s -run '^%s$'", strings.Join(words, " "), strings.TrimSuffix(build.Path, ".test"), pattern)
+
+	// -run matches each level of a subtest separately, so A/b becomes ^A$/^b$.
+	pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(test), "/", "$/^") + "$"
+	shellQuoted := "'" + strings.ReplaceAll(pattern, "'", `'\''`) + "'"
+	packagePath := strings.TrimSuffix(build.Path, ".test")
+	words = append(words, packagePath, "-run", shellQuoted)
+	return strings.Join(words, " ")
 }
