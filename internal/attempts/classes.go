@@ -68,7 +68,8 @@ func (c *Classes) Of(n *Note) string {
 	return n.class.text
 }
 
-// end marks n as ended, and returns its job class, or "" if it has none. It counts only failures, successes and skips.
+// end marks a delivery as ended, and returns its job class, or "" if it has none. If the job failed, succeeded or was
+// skipped, it adds the result to the statistics of that class.
 func (c *Classes) end(delivery *Note, result *Ended, failed bool) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -103,7 +104,7 @@ type Stats struct {
 func (s Stats) Count() int64 { return s.Succeeded + s.Failed }
 
 // sorted returns the rows for which keep is true, ordered by queue and class. It calls keep with c.mu held. The rows
-// keep changing afterwards, so access their statistics through read.
+// keep changing afterwards, so access their statistics through snapshot.
 func (c *Classes) sorted(keep func(*row) bool) []*row {
 	c.mu.Lock()
 	rows := slices.DeleteFunc(c.allLocked(), func(r *row) bool { return !keep(r) })
@@ -167,7 +168,8 @@ func (c *Classes) ClearFailing() {
 	}
 }
 
-// List returns all rows by queue and class, without Series and QueueEscaped. They have Before and After once there is a mark.
+// List returns the statistics of all job classes, ordered by queue and class. If Mark has recorded a deploy, they
+// include the figures before and after it. The fields Series and QueueEscaped are left for the caller to fill in.
 func (c *Classes) List() []apitypes.Class {
 	now := c.now().UnixMilli()
 	hasDeploy := c.LastMark() != nil

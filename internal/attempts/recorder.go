@@ -92,7 +92,8 @@ func (r *Recorder) Keep(n *Note, body []byte) {
 	r.bodyBytes += bodyCost + cap(body)
 }
 
-// allocateBodySlot returns an unused value for Note.bodySlot.
+// allocateBodySlot returns the number of a free slot in r.bodies. Slots count from 1, because 0 in Note.bodySlot means
+// that no body is kept.
 func (r *Recorder) allocateBodySlot() uint16 {
 	if last := len(r.freeSlots) - 1; last >= 0 {
 		slot := r.freeSlots[last]
@@ -103,10 +104,13 @@ func (r *Recorder) allocateBodySlot() uint16 {
 	return uint16(len(r.bodies))
 }
 
-// End records the end of a delivery, which counts as a failure if failed is true. It fills in e.Wait and e.Class from
-// n. e.Body, which may be nil, is logged only if Keep has not retained a body.
+// End records the end of a delivery in the statistics and the job log. It fills in result.Wait and result.Class.
+// result.Body, which may be nil, is logged only if Keep has not retained a body.
 func (r *Recorder) End(delivery *Note, result *Ended, failed bool) {
 	result.Wait = delivery.wait()
+
+	// If the worker has reported this job's run time (see SetRunTime), the rest of the reservation counts as
+	// waiting.
 	if r.runTimeOwner == delivery {
 		reservedFor := result.Run
 		result.Run = min(r.runTime, reservedFor)
@@ -130,15 +134,17 @@ func (r *Recorder) log(n *Note, e *Ended) {
 	if r.Log == nil {
 		return
 	}
+
+	// A local copy would escape to the heap, so reuse a field.
 	r.scratchEntry = *e
 	if n.bodySlot != 0 {
-		r.scratchEntry.Body = r.bodies[n.bodySlot-1]
+		r.scratchEntry.Body = r.bodies[n.bodySlot-1] // slots count from 1
 	} else if cap(e.Body) > jobinfo.MaxInput {
-		r.scratchEntry.Body = nil
+		r.scratchEntry.Body = nil // the log's queue would keep the whole large buffer alive
 	}
 	r.scratchEntry.NoBody = r.scratchEntry.Body == nil
 	r.Log.Add(&r.scratchEntry)
-	r.scratchEntry = Ended{}
+	r.scratchEntry = Ended{} // lets the body be garbage collected
 }
 
 func (r *Recorder) dropBody(n *Note) {
@@ -161,9 +167,13 @@ func (u *Unproven) bytes() int64 {
 	return int64(unsafe.Sizeof(*u)) + int64(len(u.entry.Worker)+len(u.entry.Trace))
 }
 
-// EndUnproven is like End, but only logs the delivery. It is counted once its ack is proven. The caller must later pass
-// the result to Prove or Forget. The result is nil if there is nothing to record, and both accept that.
+// EndUnproven ends a delivery whose ack is in doubt: a plain ack names no message, so it may have meant another one.
+// The delivery is logged, but not yet counted in the statistics.
+//
+// The caller must later pass the returned value to Prove, which counts it, or to Forget. It is nil if there is nothing
+// to record, and both accept that.
 func (r *Recorder) EndUnproven(delivery *Note, result *Ended, failed bool) *Unproven {
+	// Take over the delivery's class and body, which must outlive its reservation.
 	r.Classes.mu.Lock()
 	note := *delivery
 	*delivery = Note{ended: true}
@@ -171,6 +181,7 @@ func (r *Recorder) EndUnproven(delivery *Note, result *Ended, failed bool) *Unpr
 	if note.class == nil && r.Log == nil {
 		return nil
 	}
+
 	result.Class = r.Classes.Of(&note)
 	result.Wait = note.wait()
 	r.log(&note, result)
@@ -180,8 +191,8 @@ func (r *Recorder) EndUnproven(delivery *Note, result *Ended, failed bool) *Unpr
 	return u
 }
 
-// Prove counts and logs u, now that its ack is known to have referred to it. now is in Unix ms. It does nothing if u is
-// nil or has already ended.
+// Prove counts and logs a delivery whose ack was ambiguous, and has turned out to be for this delivery. now is in Unix
+// ms. It does nothing if u is nil or has already ended.
 func (r *Recorder) Prove(u *Unproven, now int64) {
 	if u == nil || u.note.ended {
 		return
@@ -189,7 +200,7 @@ func (r *Recorder) Prove(u *Unproven, now int64) {
 	u.entry.Time = now
 	u.entry.Outcome = apitypes.OutcomeSucceeded
 	if u.failed {
-		u.entry.Outcome = apitypes.OutcomeHandled
+		u.entry.Outcome = apitypes.OutcomeHandled // the job failed, but its worker dealt with that and acked it
 	}
 	r.unprovenBytes -= u.bytes()
 	r.End(&u.note, &u.entry, u.failed)

@@ -23,14 +23,17 @@ func (r *row) isOther() bool { return r.class.text == "" }
 
 func (r *row) isObsolete(now int64) bool { return now-r.lastAttempt >= obsoleteAfter }
 
+// add counts a finished attempt in the row's totals, and in its figures since the last deploy. deployedAt is the time
+// of that deploy, in Unix ms.
 func (r *row) add(attempt *Ended, failed bool, deployedAt int64) {
 	r.lastAttempt = attempt.Time
-	if attempt.dropped() {
+	if attempt.dropped() { // the job's framework skipped it
 		r.total.skipped++
 		r.sinceDeploy.skipped++
 		return
 	}
 
+	// The "other" row mixes several classes, so it has no failure streak or history.
 	if !r.isOther() {
 		r.streak.add(attempt.Time, failed)
 		firstSinceDeploy := r.sinceDeploy.count() == 0

@@ -58,7 +58,8 @@ func inSameInterval(a, b int64) bool { return a/pointIntervalMS == b/pointInterv
 // newest returns the last point of a series that is not empty.
 func (s series) newest() *point { return &s[len(s)-1] }
 
-// shrink drops an expired point, or merges the two neighbors whose interval is the shortest for its age.
+// shrink drops an expired point, or merges the two neighbors whose interval is the shortest for its age. It does not
+// merge across the last deploy. Both times are in Unix ms.
 func (s series) shrink(now, deployedAt int64) series {
 	if now-s[0].at > seriesSpan {
 		return slices.Delete(s, 0, 1)

@@ -6,8 +6,8 @@ const (
 	maxRows   = 800  // of named classes, in all queues
 	maxQueues = 1000 // each may also have a row for its other classes
 
-	// largeQueueRows separates ordinary queues from those that may have a name for each job. A queue with fewer rows can take
-	// those of idle queues, and one with more gives up its own first.
+	// largeQueueRows separates ordinary queues from those that may have a name for each job. A queue with fewer
+	// rows can take those of idle queues, and one with more gives up its own first.
 	largeQueueRows = maxRows / 4
 
 	idleAfter     = 10 * 60_000        // ms without an attempt after which a row or queue can be evicted for another queue
@@ -86,17 +86,20 @@ func (t *table) findOrAddQueue(queue string, now int64) *queueRows {
 
 func searchedRecently(searched, now int64) bool { return searched <= now && now < searched+searchEvery }
 
-// admit returns a new row for a class. It returns nil if the name is unknown, or the table is full and no row can be
-// evicted.
+// admit gives a job class its own row of statistics. It returns nil for the placeholder that stands for unknown
+// classes, or if the table is full and no row can be evicted.
 func (t *table) admit(key rowKey, now int64) *row {
 	if key.class == &t.names.unknown {
 		return nil
 	}
+
+	// Count the attempts of each class that has no row yet, so that a busy one can evict a quieter one.
 	candidate := candidateKey(key.queue.name, key.class.text)
 	attempts := t.candidates.add(candidate)
 	if len(t.rows) == maxRows && !t.evictRowFor(key.queue, attempts, now) {
 		return nil
 	}
+
 	delete(t.candidates, candidate)
 	key.class.uses++
 	key.queue.rows++
@@ -124,8 +127,9 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 	return true
 }
 
-// chooseVictim returns the first row in eviction order that a class of q has enough attempts to replace, or nil.
-// minNeeded is the fewest attempts that would replace any row.
+// chooseVictim picks the row to evict from the full table for a new job class of q, which has run attempts times. Each
+// row yields only to a class with enough attempts. Of those that yield, victim is the first in eviction order, or nil.
+// minNeeded is the fewest attempts to which any row would yield.
 func (t *table) chooseVictim(q *queueRows, attempts, now int64) (victim *row, minNeeded int64) {
 	minNeeded = unreachableAttempts
 	for _, r := range t.rows {
@@ -149,6 +153,8 @@ const (
 	rankActive
 )
 
+// evictionRank classifies a row for eviction from the full table. Obsolete rows go first, then those of queues with
+// many rows, then those of idle queues, and active ones last.
 func (r *row) evictionRank(now int64) int {
 	switch {
 	case r.isObsolete(now):
@@ -169,8 +175,11 @@ func evictionOrder(a, b *row, now int64) int {
 	}
 
 	if rank == rankObsolete || rank == rankIdleQueue {
+		// Prefer the least recently used queue, and then its least recently used row.
 		return cmp.Or(cmp.Compare(a.queue.lastAttempt, b.queue.lastAttempt), cmp.Compare(a.lastAttempt, b.lastAttempt))
 	}
+
+	// Prefer the queue with the most rows (hence b before a), and then the row with the lowest weight.
 	return cmp.Or(cmp.Compare(b.queue.rows, a.queue.rows), cmp.Compare(a.weight(now), b.weight(now)))
 }
 

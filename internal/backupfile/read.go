@@ -157,9 +157,11 @@ func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
 	return r.rawFrame[0], r.rawFrame[headLen:][:n], nil
 }
 
-// forEachFrame reads and validates the rest of the backup. It calls use for each frame, but for the end frame only if
-// the whole file is valid. size is the uncompressed size of a data frame, and 0 for other frames. step is the name that
-// progress gets for data frames.
+// forEachFrame reads and validates the rest of the backup, and calls use for each frame. The end frame reaches use only
+// if the whole backup is valid.
+//
+// Data frames carry compressed chunks of the tree, the store's database file. For these, size is the uncompressed size,
+// and progress is reported under progressLabel. For other frames, size is 0.
 func (r *Reader) forEachFrame(progressLabel string, progress Progress, use func(payload []byte, size int) error) error {
 	var treeOffset int64
 	for {
@@ -250,6 +252,7 @@ func (r *Reader) Copy(w io.Writer, progress Progress) error {
 		return err
 	}
 	return r.forEachFrame("copying", progress, func([]byte, int) error {
+		// Copy the whole frame as it was read, with its checksum, rather than only its payload.
 		_, err := w.Write(r.rawFrame)
 		return err
 	})

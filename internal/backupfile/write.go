@@ -54,7 +54,7 @@ func (w *Writer) BeginTree(t Tree) error {
 	return w.writeFrame(kindTree, payload)
 }
 
-// Write appends bytes of the tree.
+// Write compresses bytes of the store's tree file into the backup. Every chunkSize bytes of input become one frame.
 func (w *Writer) Write(p []byte) (written int, err error) {
 	for len(p) > 0 {
 		freeInChunk := chunkSize - w.filled

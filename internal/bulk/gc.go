@@ -92,7 +92,8 @@ func UnlessPostponed(stopWorld func()) {
 	}
 }
 
-// SetMemoryLimit is debug.SetMemoryLimit, except that the limit is not lowered until a postponement ends.
+// SetMemoryLimit sets the runtime's soft memory limit, and returns the previous one. While PostponeGC holds off garbage
+// collection for a large copy, a lower limit could trigger a collection, so it applies only after the last such copy.
 func SetMemoryLimit(limit int64) (previous int64) {
 	p := &postponed
 	p.Lock()
@@ -101,7 +102,7 @@ func SetMemoryLimit(limit int64) (previous int64) {
 		return debug.SetMemoryLimit(limit)
 	}
 	previous = p.savedLimit
-	p.savedLimit = limit
+	p.savedLimit = limit // resumeGC applies it
 	p.temporaryLimit = max(p.temporaryLimit, limit)
 	debug.SetMemoryLimit(p.temporaryLimit)
 	return previous

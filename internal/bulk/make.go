@@ -9,11 +9,11 @@ import (
 // maxPlainMake is the largest size that Make leaves to the built-in make.
 const maxPlainMake = 2 << 20
 
-// Make is make([]byte, size) for a size that may be large.
+// Make allocates size zeroed bytes without stalling other goroutines, even if size is large.
 //
-// Most of the time that a large buffer costs goes to page faults. The built-in make takes them while it clears the memory, and a garbage
-// collection can hardly stop it there, for the reason that yield gives. Make has the kernel map the pages in system calls instead, during
-// which a goroutine delays neither a collection nor other goroutines.
+// A large buffer spends most of its time in page faults. The built-in make takes them while clearing the memory, where
+// the garbage collector can hardly preempt it, so a collection and all who wait for one are delayed. Make has the
+// kernel map the pages in system calls instead, which delay nobody.
 func Make(size int) []byte {
 	if size <= maxPlainMake {
 		return make([]byte, size)

@@ -75,7 +75,15 @@ func nodeMessage(lines []string) string {
 	return lastHeader(lines, stackHeader) // minified code is not underlined
 }
 
-// rubyMessage returns the message of the first of the adjacent reports that end lines. The others are its causes.
+// rubyMessage returns the message of the uncaught Ruby exception at the end of lines. Ruby prints an exception first
+// and its causes after it, so the result here is "no mail (RuntimeError)":
+//
+//	job.rb:4:in 'run': no mail (RuntimeError)    <- rubyHeader
+//	    from job.rb:9:in '<main>'                <- rubyFooter
+//	job.rb:2:in 'send': closed (IOError)         <- rubyHeader of the cause
+//	    from job.rb:9:in '<main>'
+//
+// It scans upward, and stops when the line above a header belongs to no further exception.
 func rubyMessage(lines []string) string {
 	message := ""
 	aboveHeader := false

@@ -28,7 +28,8 @@ type input struct {
 	finishWriting     func() error // returns once the body has been written, or has no reader left
 }
 
-// openInput starts to write body. The caller must call feed, and close both ends.
+// openInput creates the pipe for a command's standard input, and starts to write body to it. The caller must call
+// finishWriting, which blocks until the rest is written, and close both ends.
 func openInput(body []byte) (*input, error) {
 	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {

@@ -24,7 +24,8 @@ func CheckScript(command []string) error {
 	return fmt.Errorf("the script %q is empty; replace a script with mv, not cp", script)
 }
 
-// isEmptyFile is false for /dev/stdin, which is another file in the command than in the worker.
+// isEmptyFile reports whether path is an empty regular file. This process's standard input does not count, because the
+// child command gets a different /dev/stdin.
 func isEmptyFile(path string) bool {
 	info, err := os.Stat(path)
 	if err != nil || !info.Mode().IsRegular() || info.Size() > 0 {

@@ -44,7 +44,7 @@ func (t *tail) summary() string {
 	if reason == "" {
 		reason = shortTail[strings.LastIndexAny(shortTail, "\r\n")+1:]
 	}
-	if reason == shortTail {
+	if reason == shortTail { // as when the last line is so long that it fills shortTail
 		return shortTail
 	}
 

@@ -13,12 +13,11 @@ type Election struct {
 	At   time.Time
 }
 
-// pageCoverage reports how much of a period each node's job log covers, for one page of search results. A Coverage is a
-// node's time range with the gaps in it. wholeLogs has one for each node's entire log, and the result narrows them to
-// the period. elections must be sorted newest first.
+// pageCoverage reports which parts of a period, that of one page of search results, each node's job log covers.
+// wholeLogs has the time range and gaps of each node's entire log. elections must be sorted newest first.
 //
-// Only the leader logs attempts. Its term is therefore reported as a gap if it has since left the cluster, or if its
-// log begins only after the term or the period has ended.
+// Only the leader logs attempts, so a term whose log is gone is added as a gap. For example, if a node led from 1:00 to
+// 2:00, that hour is a gap if the node has left the cluster, or if its log now starts at 3:00.
 func pageCoverage(wholeLogs []apitypes.Coverage, elections []Election, periodStart, periodEnd time.Time) (coverage []apitypes.Coverage) {
 	for _, c := range wholeLogs {
 		coverage = append(coverage, clipCoverage(c, periodStart, periodEnd))
@@ -53,8 +52,11 @@ type leaderTerm struct {
 	start, end time.Time
 }
 
-// unloggedPart returns the part of the term that precedes the leader's log, or all of it if the leader has left. ok is
-// false if the leader's own coverage says how much of the term was searched.
+// unloggedPart returns, as a gap, the part of the term before the leader's log starts, or the whole term if the leader
+// has left the cluster.
+//
+// ok is false if the log starts before both the term and the searched period end. No gap is needed then, because the
+// search result already shows where that log starts.
 func (t leaderTerm) unloggedPart(logs []apitypes.Coverage, searchedUntil time.Time) (gap apitypes.Gap, ok bool) {
 	gap = apitypes.Gap{From: t.start, To: t.end, Reason: apitypes.GapRemoved}
 	i := indexOfNode(logs, t.leader)
@@ -71,7 +73,8 @@ func (t leaderTerm) unloggedPart(logs []apitypes.Coverage, searchedUntil time.Ti
 	return gap, true
 }
 
-// withLeaderGap adds a gap to a leader's element of page, which it appends if that node has left.
+// withLeaderGap adds gap to the leader's entry in nodes. It creates the entry if there is none, which means that the
+// leader has left the cluster.
 func withLeaderGap(nodes []apitypes.Coverage, leader string, gap apitypes.Gap) []apitypes.Coverage {
 	i := indexOfNode(nodes, leader)
 	if i < 0 {
@@ -98,7 +101,8 @@ func oldestClusterLogStart(logs []apitypes.Coverage) (oldest time.Time, ok bool)
 	return oldest, !oldest.IsZero()
 }
 
-// clipCoverage limits a log's coverage to a period. If the two do not overlap, the result has no period.
+// clipCoverage narrows a log's time range and gaps to the period between from and to. If the log lies outside it, the
+// result has no range, and its field Begins tells when the log starts.
 func clipCoverage(c apitypes.Coverage, from, to time.Time) apitypes.Coverage {
 	if c.From.IsZero() {
 		return c

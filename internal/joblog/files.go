@@ -251,8 +251,8 @@ func (w *writer) repair(plain file) (file, error) {
 	return valid, f.Truncate(valid.size)
 }
 
-// measureValidLines reads the plain file with that number from r, and returns its period and its size up to the end of
-// the last valid line.
+// measureValidLines reads the uncompressed log file with that number from r. It returns the time range of its entries,
+// and its size up to the end of the last valid line.
 func measureValidLines(r io.Reader, number int64) (file, error) {
 	measured := file{number: number}
 	var offset int64
@@ -291,6 +291,7 @@ func (w *writer) loadState() {
 		downtime.Reason = apitypes.GapStopped
 	}
 
+	// The merged state covers the time ranges of both processes, and has the gaps of both.
 	w.state = saved
 	w.state.From = earlier(saved.From, startedAt)
 	w.state.To = current.To
@@ -301,13 +302,15 @@ func (w *writer) loadState() {
 	w.addGap(downtime)
 }
 
-// recordExistingFilesAsGap extends the log back to its oldest file, and records the period from there to end as a gap.
+// recordExistingFilesAsGap handles the loss of the saved state, without which nobody knows whether the files are
+// complete. It sets the log's start to its oldest entry, and records the time from there to end as a gap: entries may
+// be missing in it.
 func (w *writer) recordExistingFilesAsGap(end time.Time) {
 	oldest := w.active
 	if len(w.closed) > 0 {
 		oldest = w.closed[0]
 	}
-	if oldest.size > 0 { // their gaps are unknown
+	if oldest.size > 0 {
 		w.state.From = fromNanos(oldest.from)
 		w.addGap(unreadableGap(w.state.From, end))
 	}
@@ -366,8 +369,8 @@ func (w *writer) recordNumberingHoles(now time.Time) time.Time {
 	return prevEnd
 }
 
-// syncAndSaveState writes w.state, the period that the log covers and its gaps, to the state file and fsyncs it. It does
-// nothing if the directory is not open.
+// syncAndSaveState writes w.state, the period that the log covers and its gaps, to the state file and fsyncs it. It
+// does nothing if the directory is not open.
 func (w *writer) syncAndSaveState() error {
 	if w.stateFile == nil {
 		return nil

@@ -95,6 +95,7 @@ func (l *Log) Start() { l.started.Do(func() { go l.run(newWriter(l.opts)) }) }
 
 // Close writes what is queued, but waits for that only until ctx ends. Call it once.
 func (l *Log) Close(ctx context.Context) {
+	// If Start was never called, no writer will close l.done. Do that here, which also disables a later Start.
 	l.started.Do(func() { close(l.done) })
 	close(l.stop)
 	select {
@@ -186,7 +187,8 @@ func (l *Log) run(w *writer) {
 		expiry = time.Tick(w.expiryInterval())
 	}
 
-	// Two slices take turns as the queue: Add fills one while the other is written.
+	// Two slices take turns as the queue: Add fills one while the other is written. writeQueued gives Add the
+	// empty one, writes the filled one, and returns that one emptied.
 	emptyBuffer := l.writeQueued(w, make([]attempts.Ended, 0, maxQueued))
 	var writeDue <-chan time.Time
 	for {

@@ -20,6 +20,8 @@ type matcher struct {
 	class         []byte // as a line spells it
 }
 
+// newMatcher prepares q for matching raw lines of the log. These are JSON, so it escapes the job class as they do. It
+// fails if the query's permissions are malformed.
 func newMatcher(q Query, masker *jobinfo.Masker) (m *matcher, err error) {
 	newSearch := func(text string) jobinfo.Search {
 		if q.IgnoreCase {
@@ -102,8 +104,9 @@ func (m *matcher) selectsAttempt(l line) bool {
 	return (len(m.Queue) == 0 || l.queue() == string(m.Queue)) && m.permits(l)
 }
 
-// hasError reports whether m.Error occurs in the entry's error or its error class. If m.Error starts with a bracket, as
-// when it was copied from a listing, both are first prefixed with the job class as "[CLASS] ".
+// hasError reports whether an entry's error contains the text that the query asks for: m.Error, compiled as
+// m.errorSearches. It also tries the normalized form by which listings group errors. A query copied from a listing may
+// start with the job class, as in "[MailJob] timeout".
 func (m *matcher) hasError(l line) bool {
 	logged := l.text(errorKey)
 	if logged == "" {

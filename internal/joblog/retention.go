@@ -8,9 +8,8 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// enforceSizeLimit removes the oldest files until at most maxFiles remain, and w.Size leaves space for a full active
-// file and the compressed copy of any file. Like all methods of writer, it runs on the writer goroutine and needs no
-// lock.
+// enforceSizeLimit removes the oldest closed files until at most maxFiles remain, and the log can stay within its size
+// limit, w.Size.
 func (w *writer) enforceSizeLimit() error {
 	reservedBytes := stateBytes + 2*w.rotationSize() // the state file, a full active file and one compressed copy
 	maxClosedBytes := w.Size - reservedBytes
@@ -46,11 +45,16 @@ func (w *writer) expire() {
 func (w *writer) removeExpired() (err error) {
 	now := time.Now().UTC()
 	cutoff := now.Add(-w.Age).Truncate(time.Millisecond)
-	// Shippers follow the active file, so it is never rewritten. Closing it early leaves them time to finish.
+
+	// External log shippers tail the active file, so it is never rewritten. Rotating it at half the maximum age leaves
+	// them time to finish.
 	if w.active.size > 0 && w.active.from < now.Add(-w.Age/2).UnixNano() {
 		err = w.rotate()
 	}
-	for _, f := range w.closed { // all of them, because the clock may have been set back
+
+	// Check every file, because the clock may have been set back. The loop keeps the original slice while removals
+	// replace w.closed, so each file's current index must be looked up.
+	for _, f := range w.closed {
 		switch {
 		case f.to <= cutoff.UnixNano():
 			err = errors.Join(err, w.removeClosed(slices.Index(w.closed, f)))

@@ -43,8 +43,8 @@ type Result struct {
 	Revision int               `json:"revision"` // the node's queryRevision
 }
 
-// Scan searches this node's job log for the attempts that r asks for. It returns when ctx ends, even if the disk hangs.
-// A nil Log reports that it is off.
+// Scan searches this node's job log for the attempts that match r.Query or, if r.Related is set, that have one of its
+// IDs. Scans run one at a time. It returns when ctx ends, even if the disk hangs. A nil Log reports that it is off.
 func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	if l == nil {
 		return Result{Coverage: apitypes.Coverage{Off: true}}, nil
@@ -58,12 +58,13 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	s := &scan{log: l, deadline: time.Now().Add(r.Budget)}
 	flushCtx, cancel := context.WithTimeout(ctx, r.Budget)
 	defer cancel()
-	s.view = l.flush(flushCtx)
+	s.view = l.flush(flushCtx) // returns the list of files as of the flush
 
 	return s.runExclusively(ctx, m, r.Related)
 }
 
-// runExclusively waits for the log's other scans, runs s in a goroutine, and waits for its result, all only until ctx ends.
+// runExclusively waits for the log's other scans, runs s in a goroutine, and waits for its result, all only until ctx
+// ends.
 func (s *scan) runExclusively(ctx context.Context, m *matcher, related *Related) (Result, error) {
 	// The goroutine holds the semaphore until it ends, even if the caller has given up.
 	select {
@@ -99,6 +100,8 @@ type scan struct {
 	noArgumentsGap, maskedGap apitypes.Gap
 }
 
+// run searches the log files in the query's time range, and fills in s.Result. It collects the attempts with the IDs in
+// related or, if that is nil, the newest ones that match m.
 func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
 	s.Result.Revision = queryRevision // tells the requesting node which selectors this release understands
 	s.Result.Coverage = s.view.coverage
@@ -173,7 +176,8 @@ func (s *scan) searchFile(ctx context.Context, f file, m *matcher) {
 	s.prune(m.Limit)
 }
 
-// searchLine keeps an entry that matches, and notes the time of one that might have.
+// searchLine adds a log entry to the result if it matches. If truncation or masking has removed text that could have
+// matched, it adds the time of the entry to a gap, a period that the result reports as not fully searched.
 func (s *scan) searchLine(l line, m *matcher) {
 	switch {
 	case m.matches(l):
@@ -183,7 +187,7 @@ func (s *scan) searchLine(l line, m *matcher) {
 		if s.bytes > 2*maxResultBytes {
 			s.prune(m.Limit)
 		}
-	case m.mightMatchUntruncated(l):
+	case m.mightMatchUntruncated(l): // the job's arguments were not logged in full
 		ns, _ := l.nanos()
 		s.noArgumentsGap = mergeGaps(s.noArgumentsGap, gapAt(ns/1e6, apitypes.GapNoArguments))
 	case m.mightMatchUnmasked(l):
@@ -288,6 +292,8 @@ func (s *scan) read(ctx context.Context, f file, use func(line)) (whole bool) {
 	if err := s.reader.read(ctx, f, use); err == nil {
 		return true
 	}
+
+	// Retention may have deleted f since the scan began. A flush returns the latest list of files, which tells.
 	flushCtx, cancel := context.WithDeadline(ctx, s.deadline)
 	defer cancel()
 	if latestFiles := s.log.flush(flushCtx); latestFiles.hasExpired(f) {

@@ -48,7 +48,7 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 		return apitypes.JobHistory{}, err
 	}
 
-	// The search goes backward in time. pageStartNanos is how far back all nodes got, or 0 if they all finished.
+	// The search goes backward in time. searchedBackTo is how far all nodes got, in Unix ns, or 0 if they finished.
 	s := &search{matcher: m, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
 	matches, searchedBackTo := s.findPage(ctx, q)
 
@@ -60,7 +60,7 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	hasRange := q.Since != 0 || q.Until != 0
 	history.Partial = s.partial || (hasRange && len(history.Jobs) > 0)
 
-	// Report which times were searched. Only a cluster's leader logs jobs, so the elections show whose log is missing.
+	// Report which times were searched. q.Elections lists which node led, and thus logged the jobs, at which time.
 	from := fromNanos(max(searchedBackTo, q.Since))
 	to := fromNanos(q.pageEnd())
 	history.Coverage = pageCoverage(s.coverage, q.Elections, from, to)
@@ -72,8 +72,8 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	return history, ctx.Err()
 }
 
-// findPage returns one page of matching attempts from all nodes, newest first. floor is the time before which matches
-// were omitted, or 0 if none were.
+// findPage returns one page of matching attempts from all nodes, newest first. Matches before the Unix time oldestNanos
+// were omitted. It is 0 if none were.
 func (s *search) findPage(ctx context.Context, q Query) (page []entry, oldestNanos int64) {
 	request := Request{Query: q, Budget: matchBudget}
 
@@ -87,12 +87,13 @@ func (s *search) findPage(ctx context.Context, q Query) (page []entry, oldestNan
 	return limitPage(page, oldestNanos, q.Limit)
 }
 
-// limitPage raises floor so that about limit entries of the sorted page remain, and returns these and the new floor.
-// Entries with the same time stay together, because pages are delimited by time.
+// limitPage cuts page, which is sorted newest first, to about limit entries, none before the Unix time oldestNanos. It
+// returns them with that bound, raised to the cut. Entries with the same time stay together, because pages are
+// delimited by time.
 func limitPage(page []entry, oldestNanos int64, limit int) ([]entry, int64) {
 	for i := max(1, limit); i < len(page); i++ {
 		if page[i].Time.Before(page[i-1].Time) {
-			oldestNanos = max(oldestNanos, page[i].Time.UnixNano()+1)
+			oldestNanos = max(oldestNanos, page[i].Time.UnixNano()+1) // +1 excludes page[i] itself
 			break
 		}
 	}
@@ -100,7 +101,8 @@ func limitPage(page []entry, oldestNanos int64, limit int) ([]entry, int64) {
 	return page, oldestNanos
 }
 
-// nextCursor returns the cursor of the page after this one, whose entries reach back to floor.
+// nextCursor returns the cursor for the next, older page, given that this one reaches back to oldestNanos. A cursor
+// holds the time range [Before, Newest] that all pages so far have listed.
 func (s *search) nextCursor(page []entry, oldestNanos int64) Cursor {
 	nodeFailed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
 	newest := oldestNanos - 1 // an empty range, unless the page has entries
@@ -116,11 +118,11 @@ func (s *search) nextCursor(page []entry, oldestNanos int64) Cursor {
 	}
 }
 
-// scanNodes sends a request to the nodes that have not failed, in parallel, and returns their entries. A search's first
-// pass asks for the attempts that match. Later passes set r.Related, to ask for the other attempts of the jobs found.
+// scanNodes sends a request to the nodes that have not failed, in parallel, and returns their entries. A node may
+// truncate its result by leaving out the older entries. completeSince is the latest such cutoff, in Unix ns, or 0.
 //
-// A node may return only its newest matches. In the first pass, completeSince is the time, in Unix ns, from which the
-// matches of all nodes are complete, or 0 if none were left out. In later passes, an incomplete result sets s.partial.
+// A search's first pass asks for matches, and stores in s.coverage which times each node's log covers. Later passes ask
+// for the other attempts of the jobs found (r.Related), and set s.partial if any may be missing.
 func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, completeSince int64) {
 	ctx, cancel := context.WithTimeout(ctx, r.Budget+replyTime)
 	defer cancel()

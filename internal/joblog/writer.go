@@ -135,8 +135,9 @@ func (w *writer) tryAppendBuffer() bool {
 	return w.handleResult(err)
 }
 
-// fillBuffer encodes attempts from the start of batch into w.buffer until that is full. It returns their period and
-// count, and the remaining attempts. An attempt whose line is too long becomes a gap.
+// fillBuffer encodes attempts from the start of batch into w.buffer until that is full, and returns the rest. It also
+// returns the period and count of the encoded ones, as the gap to record should the buffer not get written. An attempt
+// whose line is too long is recorded as a gap at once.
 func (w *writer) fillBuffer(batch []attempts.Ended) (gapIfWriteFails apitypes.Gap, rest []attempts.Ended) {
 	w.buffer = w.buffer[:0]
 	for ; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
@@ -204,13 +205,15 @@ func (w *writer) appendBuffer() error {
 // drop the unread rest of a deleted file.
 func (w *writer) rotate() error {
 	next := file{number: w.active.number + 1}
-	created, err := openFile(w.Dir, next.name(), os.O_WRONLY|os.O_CREATE) // preserves the numbering if all other files expire
+
+	// Create the next file now, empty, so that the numbering survives even if all other files expire.
+	created, err := openFile(w.Dir, next.name(), os.O_WRONLY|os.O_CREATE)
 	if err != nil {
 		return err
 	}
 	defer created.Close()
 	firstUncompressed := w.active.number
-	if w.active.size > w.rotationSize() { // Size was lowered
+	if w.active.size > w.rotationSize() { // the size limit was lowered, so compress this oversized file now
 		firstUncompressed = next.number
 	}
 	w.closed = append(w.closed, w.active)

@@ -65,14 +65,16 @@ func NewGroup(st Store) *Group {
 // ones, and Publish stops at the first refusal.
 func (g *Group) all() []*Journal { return []*Journal{g.Audit, g.Marks, g.Events, g.Logouts, g.Backups} }
 
-// Publish retries the pending entries. leader returns a proxy to the cluster's leader, or nil.
+// Publish retries the entries that could not be stored earlier. It skips those that are too large. At any other error
+// it stops, and leaves the rest for the next call. leader returns a proxy to the cluster's leader, or nil if there is
+// none to forward to.
 func (g *Group) Publish(ctx context.Context, leader func() http.Handler) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	for _, j := range g.all() {
 		for _, e := range j.unpublished() {
 			err := j.publish(e)
-			if errors.Is(err, storage.ErrReadOnly) {
+			if errors.Is(err, storage.ErrReadOnly) { // this server is not the leader
 				err = forward(ctx, leader(), j.name, e)
 			}
 			if err != nil && !errors.Is(err, storage.ErrTooLarge) {
@@ -84,8 +86,8 @@ func (g *Group) Publish(ctx context.Context, leader func() http.Handler) {
 
 // Journal is a replicated journal plus this server's pending entries. It is safe for concurrent use.
 //
-// Journal.mu guards the pending entries. Except for mergeAndTrimLocked, the methods take it as needed. The store does its own
-// locking and is also called under Journal.mu, so callers must not hold the store's locks.
+// Journal.mu guards the pending entries. Except for mergeAndTrimLocked, the methods take it as needed. The store does
+// its own locking and is also called under Journal.mu, so callers must not hold the store's locks.
 type Journal struct {
 	Limit int // how many entries are kept; read-only
 
@@ -101,7 +103,8 @@ func (j *Journal) Version() uint64 { return j.store.JournalVersion() }
 
 func (j *Journal) publish(e Entry) error { return j.store.AddToJournal(j.name, j.Limit, e) }
 
-// Add adds an entry and reports whether the store has taken it.
+// Add writes an entry to the replicated store, and reports whether that succeeded. If not, the entry waits in j.pending
+// for Group.Publish to retry it.
 func (j *Journal) Add(e Entry) (published bool) {
 	if err := j.publish(e); err == nil {
 		return true
@@ -109,6 +112,8 @@ func (j *Journal) Add(e Entry) (published bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.pending[e.Key] = e.Value
+
+	// Bound the memory. Trimming sorts all entries, so let twice the limit gather first.
 	if len(j.pending) > 2*j.Limit {
 		j.mergeAndTrimLocked()
 	}
@@ -125,8 +130,8 @@ func (j *Journal) Entries() []Entry {
 	return j.mergeAndTrimLocked()
 }
 
-// mergeAndTrimLocked returns the newest j.Limit of the stored and pending entries, oldest first. It also drops the pending
-// entries that were replicated or are too old. The caller holds j.mu.
+// mergeAndTrimLocked returns the newest j.Limit of the stored and pending entries, oldest first. It also drops the
+// pending entries that were replicated or are too old. The caller holds j.mu.
 func (j *Journal) mergeAndTrimLocked() []Entry {
 	all := j.store.Journal(j.name)
 	for _, e := range all {

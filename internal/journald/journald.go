@@ -72,8 +72,9 @@ var (
 	priorities    = map[string]Priority{"ERROR": Error, "WARN": Warning, "INFO": Info, "DEBUG": Debug}
 )
 
-// prefix returns the text to write before line. A newline precedes the mark, because a child process that shares the
-// stream may have left its last line unfinished. The journal discards empty lines.
+// prefix returns the priority tag, such as <4>, to write before line, or "" if line is empty or already has one. A
+// newline precedes the tag, because a child process that shares the stream may have left its last line unfinished. The
+// journal discards empty lines.
 func (m marker) prefix(line []byte) string {
 	if markedOrEmpty.Match(line) {
 		return ""

@@ -110,7 +110,9 @@ func (m Match) checkParameter(name, value string, query url.Values, inBody func(
 	return nil
 }
 
-// CheckUnusedBody is CheckQuery for the fields of a body that the endpoint does not read.
+// CheckUnusedBody checks the body fields of a request whose endpoint reads no body. It returns an error for a field
+// that is unsafe to ignore, such as a filter on a deletion, unless the query has the same value, so that nothing is
+// lost.
 func (m Match) CheckUnusedBody(fields, query url.Values) error {
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		for _, value := range fields[name] {
@@ -213,7 +215,9 @@ func (m Match) couldAffectResult(name, value string) bool {
 	return m.couldNarrowList(name)
 }
 
-// couldAlterWrite reports whether a parameter of this name may be meant to change what the endpoint writes.
+// couldAlterWrite reports whether a client that sends this unsupported parameter to a mutating endpoint probably
+// expects it to have an effect. The caller then refuses the request. For example, ignoring "until" would pause a
+// recurring job for good.
 func (m Match) couldAlterWrite(name string) bool {
 	resumes := strings.HasSuffix(m.Path, "/resume")
 	deletesByID := m.Methods[0] == http.MethodDelete && m.ID != ""

@@ -108,7 +108,8 @@ func Find(method string, u *url.URL) Match {
 			continue
 		}
 
-		// A catch-all route must not serve a path that has a route of its own, or that was rewritten.
+		// A catch-all route must not serve a path that has a route of its own, or that was rewritten. Table lists
+		// specific routes before their catch-all, so they have been seen by now.
 		isCatchAll := route.Fallback()
 		hasOwnRoute := allowedMethods != nil
 		if isCatchAll && (hasOwnRoute || byQuery) {
@@ -121,6 +122,8 @@ func Find(method string, u *url.URL) Match {
 		}
 		if !isCatchAll {
 			allowedMethods = append(allowedMethods, route.Methods...)
+
+			// The refusal inherits this route's authentication rule, whichever of the three it has.
 			authFlags |= route.Flags & (Public | NeverAnonymous | SecretOnly)
 		}
 	}
@@ -137,15 +140,17 @@ func refusalFlags(method, path string) Flags {
 	return MethodFlags(method)
 }
 
-// canonical returns the path as Table spells it. Many clients rewrite the segments "." and "..", so /queue/settings?name=.. stands for
-// /queues/%2E%2E/settings; byQuery reports that form.
+// canonical returns the path of u in the form that the route table uses.
+//
+// A queue may be named "." or "..", which many clients remove from a path. The API therefore also accepts
+// /queue/settings?name=Q for /queues/Q/settings. byQuery reports that u has this form.
 func canonical(u *url.URL) (path string, byQuery bool) {
 	path = u.EscapedPath()
 	if rest, ok := strings.CutPrefix(path, APIPrefix+"/queue"); ok && (rest == "" || rest[0] == '/') {
 		return APIPrefix + "/queues/" + url.PathEscape(u.Query().Get("name")) + rest, true
 	}
 	if strings.HasPrefix(path, RPCPrefix) {
-		return u.Path, false // /rpc/%63lear is clear
+		return u.Path, false // procedure names are matched after percent-decoding
 	}
 	return path, false
 }

@@ -8,11 +8,14 @@ import (
 	"unicode/utf8"
 )
 
-// Quote returns text as one word of a command line.
+// Quote returns text as one word of a shell command, in single quotes if necessary. Quotes, backslashes and unprintable
+// characters become calls of printf:
 //
-// The server's log escapes double quotes, backslashes and unprintable characters, which would change a pasted command. Those are
-// written as `printf '\042'`, because backquotes read a doubled backslash as a single one. Tabs and line feeds stay as they are,
-// because the shell would drop them from the output of printf.
+//	a b  ->  'a b'
+//	a"b  ->  'a'`printf '\042'`'b'
+//
+// This form still works when pasted from the server's log: the log doubles each backslash, and backquotes undo that.
+// Tabs and line feeds stay literal, because the shell would drop them from the output of printf.
 func Quote(text string) string {
 	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-.:/@"
 	if text != "" && strings.Trim(text, plain) == "" {
@@ -25,6 +28,7 @@ func Quote(text string) string {
 			word = append(word, text[:size]...)
 		} else {
 			for _, b := range []byte(text[:size]) {
+				// Close the single quote, substitute the byte by its octal code, and reopen the quote.
 				word = fmt.Appendf(word, "'`printf '\\%03o'`'", b)
 			}
 		}

@@ -13,11 +13,13 @@ const minWork = int32(period / napTime)
 
 var (
 	workCount  atomic.Int32             // stops counting at minWork, so that busy threads only read it
-	enoughWork = make(chan struct{}, 1) // signals that work has reached minWork
+	enoughWork = make(chan struct{}, 1) // signals that workCount has reached minWork
 )
 
-// NoteWork counts a client's command or a write to the log. It never blocks.
+// NoteWork counts a client's command or a write to the log. When the count reaches minWork, it wakes Run, which sleeps
+// while the server is idle. It never blocks.
 func NoteWork() {
+	// Stop counting at minWork, so that busy threads only read the counter and do not contend for it.
 	if workCount.Load() < minWork && workCount.Add(1) == minWork {
 		select {
 		case enoughWork <- struct{}{}:
@@ -29,7 +31,8 @@ func NoteWork() {
 // takeWork reports whether there was enough work since its last call.
 func takeWork() bool { return workCount.Swap(0) >= minWork }
 
-// awaitWork sleeps until there was enough work. It returns false once ctx has ended.
+// awaitWork sleeps until NoteWork has counted minWork commands or log writes, which means that the server is no longer
+// idle. It returns false once ctx has ended.
 func awaitWork(ctx context.Context) bool {
 	for ctx.Err() == nil && workCount.Load() < minWork {
 		select {

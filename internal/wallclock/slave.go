@@ -40,7 +40,9 @@ func (c *Clock) noteMaster(now time.Time, from source) {
 	}
 }
 
-// read is Clock.Read for a slave whose system clock shows system.
+// read returns the time that a slave should use: its own systemTime, or the master's time if the slave is ahead by
+// Tolerance or more. Only a clock that is ahead is corrected, because it would end delays early. trusted is false until
+// the master's time is known. monotonicNow, from time.Now, tells how far that has advanced since it was received.
 func (m *masterTime) read(systemTime, monotonicNow time.Time) (now time.Time, trusted bool) {
 	if m.source == unknown {
 		return systemTime, false

@@ -435,7 +435,8 @@ func chooseCrashSize(pending []change, durable []byte, rng *rand.Rand) (chosen, 
 	return chosen, len(b)
 }
 
-// copyToBlocks copies a write into those blocks of b, of block bytes each, that it has reached. It never extends b.
+// copyToBlocks applies the write c to the file contents dst block by block, and skips the blocks for which persisted is
+// false. It never extends dst.
 func (c *change) copyToBlocks(dst []byte, blockSize int64, persisted func(number int64) bool) {
 	end := c.offset + int64(len(c.data))
 	for from := c.offset; from < end; {

@@ -286,7 +286,8 @@ type file struct {
 	closed bool
 }
 
-// recordAndCheck is like FS.recordAndCheck, but also fails if the file is closed. The caller must hold h.fs.mu.
+// recordAndCheck records an operation on this file. It fails if the test injects an error or the file is closed. The
+// caller must hold h.fs.mu.
 func (h *file) recordAndCheck(o Op) error {
 	o.Name = h.name
 	if err := h.fs.recordAndCheck(o); err != nil {
@@ -307,6 +308,8 @@ func (h *file) ReadAt(p []byte, off int64) (int, error) {
 	if off >= h.inode.size {
 		return 0, io.EOF
 	}
+
+	// A file can be longer than its stored data, as after Allocate. The rest reads as zeros.
 	n := int(min(int64(len(p)), h.inode.size-off))
 	copied := copy(p, h.inode.data[min(off, int64(len(h.inode.data))):])
 	clear(p[copied:n])
@@ -359,6 +362,7 @@ func (f *FS) maxSize(n *inode) int64 {
 	return max(left, n.size)
 }
 
+// Size returns the file's length, unless the file is closed or the test injects an error.
 func (h *file) Size() (int64, error) {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
@@ -383,6 +387,8 @@ func (h *file) Allocate(size int64) error {
 	return nil
 }
 
+// Sync makes the file's changes durable. A Sync that fails with an injected error is applied to the disk too, because a
+// crash may then lose those changes even after a later Sync.
 func (h *file) Sync() error {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()

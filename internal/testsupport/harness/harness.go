@@ -86,6 +86,7 @@ func Eventually(t testing.TB, what string, done func() bool) {
 	}
 }
 
+// poll waits until done returns true. It returns false if that takes longer than Timeout.
 func poll(done func() bool) bool {
 	const minPause, maxPause = 5 * time.Millisecond, 200 * time.Millisecond
 	start := time.Now()

@@ -132,7 +132,9 @@ func (p *Process) Stat(name string) int {
 // Talk sends commands on a new connection and returns all responses. The last command must be quit.
 func (p *Process) Talk(t testing.TB, commands string) string {
 	t.Helper()
-	c, err := Dial(p.Addr) // the cleanup of MustDial would interrupt a goroutine that an earlier cleanup stops
+
+	// Avoid MustDial: its t.Cleanup could close the connection while a background goroutine is still in Talk.
+	c, err := Dial(p.Addr)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -27,8 +27,11 @@ type Stalls struct {
 // threadWait holds how long a thread has waited for a CPU, in total and during its current stall.
 type threadWait struct{ total, stall time.Duration }
 
-// WatchStalls measures the test process and, on Linux, these processes and their descendants, from now until the end of the
-// test. Call it after the programs have booted, because a boot on a busy machine is one long stall.
+// WatchStalls records the longest stall, a time in which a thread is ready to run but gets no CPU, until the test ends.
+// A test uses the result to tell an overloaded machine from a slow program.
+//
+// It watches the test process and, on Linux, these processes and their descendants. Call it after the programs have
+// booted, because a boot on a busy machine is one long stall.
 func WatchStalls(t testing.TB, processes ...*Process) *Stalls {
 	s := &Stalls{threads: map[string]threadWait{}}
 	for _, p := range processes {

@@ -78,7 +78,7 @@ type Loss struct {
 // Losses returns damaged copies of the data directory m, in which files are missing or come from the earlier snapshot
 // older.
 func (m Image) Losses(older Image) (losses []Loss) {
-	for _, name := range m.Names("") {
+	for _, name := range m.Names("") { // the empty prefix selects every file
 		losses = append(losses, m.withoutFiles("no "+name, name))
 		if old, found := older[name]; found && !bytes.Equal(old, m[name]) {
 			losses = append(losses, m.withFilesFrom("older "+name, older, name))
@@ -103,9 +103,10 @@ func (m Image) segmentsByDir() map[string][]string {
 	return logs
 }
 
-// copiesWithDamagedLog returns copies of m in which the log in dir lacks several segments at either end, is missing, or comes from
-// older.
+// copiesWithDamagedLog returns copies of m in which the log in dir lacks several segments at either end, is missing, or
+// comes from older.
 func (m Image) copiesWithDamagedLog(older Image, dir string, segments []string) (losses []Loss) {
+	// Start at 2, because Losses already removes each single file.
 	for n := 2; n < len(segments); n++ {
 		losses = append(losses,
 			m.withoutFiles(fmt.Sprintf("%s without its first %d", dir, n), segments[:n]...),
@@ -115,7 +116,8 @@ func (m Image) copiesWithDamagedLog(older Image, dir string, segments []string) 
 	return append(losses, m.withoutFiles("no "+dir, dir+"/"), m.withFilesFrom("older "+dir, older, dir+"/"))
 }
 
-// withFilesFrom returns a named copy of m in which the files with these prefixes come from other, or are missing if it is nil.
+// withFilesFrom returns a named copy of m in which the files with these prefixes come from other, or are missing if it
+// is nil.
 func (m Image) withFilesFrom(name string, other Image, prefixes ...string) Loss {
 	return Loss{Name: strings.ReplaceAll(name, "/", ":"), Image: m.Replace(other, prefixes...)}
 }

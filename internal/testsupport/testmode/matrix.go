@@ -25,8 +25,9 @@ func Divide(t testing.TB, isRepetition bool) {
 	}
 }
 
-// Simulation returns the size of a simulation that is too slow for CI at its full size: full in scripts/test matrix, and
-// otherwise [Size](normal, reduced). As with [Divide], the top-level test must be listed in scripts/matrix-tests.
+// Simulation chooses the size of a simulation that is too slow for CI at its full size. It returns reduced with -short
+// or the race detector, full under "scripts/test matrix", and otherwise normal. The top-level test must be listed in
+// scripts/matrix-tests.
 func Simulation[T any](t testing.TB, full, normal, reduced T) T {
 	t.Helper()
 	if Reduced() {
@@ -35,6 +36,8 @@ func Simulation[T any](t testing.TB, full, normal, reduced T) T {
 	if Matrix() {
 		return full
 	}
+
+	// "Repetition" is the term for a test variant that only the matrix run includes.
 	t.Logf("the full size is a repetition: set %s=1 to run it", MatrixVariable)
 	return normal
 }

@@ -57,7 +57,8 @@ func SeedFlag(name string) *uint64 {
 	return &seed
 }
 
-// repeatCommand includes -race and -short, because they change the size of a simulation and so its course.
+// repeatCommand returns the shell command that reruns one test with the same seed. It includes -race and -short,
+// because they change the size of a simulation and so its course.
 func repeatCommand(build *debug.BuildInfo, test string, seed uint64, short bool) string {
 	words := []string{fmt.Sprintf("%s=%d go test -count=1", seedVariable, seed)}
 	for _, s := range build.Settings {

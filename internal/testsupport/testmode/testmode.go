@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// Reduced reports whether simulations should run fewer rounds on less data: with -short, and under the race detector.
+// Reduced reports whether simulations should run fewer rounds on less data: with -short, under the race detector,
+// and in a test that has called [Shrink].
 //
 // Under the race detector, with -v or -json, it prints "testmode: reduced TestName" once for each test that asks. scripts/test all
 // repeats those tests at normal size.

@@ -93,9 +93,9 @@ var groupNames = sync.OnceValue(func() (names []string) {
 	return names
 })
 
-// Apply adds a group, a key or both to an enqueue, as the shape of the running test demands, so that a test for plain
-// jobs also covers those. It returns p unchanged outside of [Run], if p already has a group or key, or if its mode or
-// priority rules them out.
+// Apply adds a message group, a job key or both to an enqueue, so that a test for plain jobs also covers those. [Run]
+// selects the combination, which is called a shape. Apply returns p unchanged outside of Run, if p already has a group
+// or key, or if its mode or priority rules them out.
 func Apply(p storage.PutRequest) storage.PutRequest {
 	active := activeRun.Load()
 	hasShape := p.Group != "" || p.Key != ""
@@ -115,9 +115,9 @@ func Apply(p storage.PutRequest) storage.PutRequest {
 		p.Group, p.Key = names[0], key
 	case Ordered:
 		p.Group, p.GroupLimit = names[0], settings.GroupOrdered
-	case Few:
+	case Few: // three unordered groups
 		p.Group = names[n%3]
-	case Many:
+	case Many: // many ordered groups, and keys too
 		p.Group = names[n%len(names)]
 		p.GroupLimit = settings.GroupOrdered
 		p.Key = key
@@ -125,9 +125,10 @@ func Apply(p storage.PutRequest) storage.PutRequest {
 	return p
 }
 
-// Options is Apply for the memcached protocol. It returns what follows the queue's name in a set.
+// Options returns the suffix, such as "/group=7/key=0", to append to the queue's name in a memcached set. It gives the
+// next job the group and key that the current variant of the test calls for. It is empty outside of [Run].
 func Options() (options string) {
-	p := Apply(storage.PutRequest{})
+	p := Apply(storage.PutRequest{}) // fills in only the group and key options
 	if p.Group != "" {
 		options += "/group=" + p.Group
 	}
