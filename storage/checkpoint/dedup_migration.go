@@ -52,7 +52,7 @@ func (f *File) readOldDedup(now int64) (oldKeys [][]byte, newRows []schema.Dedup
 // replaceOldDedup deletes oldKeys from the table Dedup and writes newRows, in one transaction.
 func (f *File) replaceOldDedup(oldKeys [][]byte, newRows []schema.DedupHashRow) error {
 	return f.Update(func(tx *tree.Tx) error {
-		// Pack makes the tree store the new rows in sorted runs, which f.merge later combines.
+		// Pack makes the tree store the new rows in sorted runs, which f.advanceMerges later combines.
 		if err := tx.Pack(); err != nil {
 			return err
 		}
