@@ -6,7 +6,7 @@ import (
 	"math"
 )
 
-// The column failed has frames of its own after all slots, so that earlier releases, which do not know it, can use the
+// colFailed has frames of its own after all slots, so that earlier releases, which do not know it, can use the
 // same file:
 //
 //	432 of 2,016 bytes   crc32c of the slot's frame u32 | for each row, the upper half of an f32

@@ -45,8 +45,8 @@ type Recorder struct {
 
 	spareCounters []counters // buffer for the next sample; only Run uses it
 
-	// mu guards the fields below. Only Run changes tracked, indexes, queues and all, so it reads them without the lock.
-	// It also updates a tracker's sampling state without the lock, because queries read only the tracker's id.
+	// mu guards the fields below. Only Run changes tracked, indexes, lastCounters and all, so it reads them without the
+	// lock. It also updates a tracker's sampling state without the lock, because queries read only the tracker's id.
 	mu           sync.Mutex
 	lastSampleAt time.Time // the time of the newest point of each series
 	rings        [len(ranges)][]slot

@@ -20,7 +20,7 @@ type counters struct {
 	enqueueRate, ackRate float32 // per second, since the previous sample
 	ready                uint32
 
-	failed, handled uint32 // failed attempts, and the part of out that reported a failure
+	failed, handled uint32 // failed attempts, and the part of acked that reported a failure
 	handledRate     float32
 }
 
