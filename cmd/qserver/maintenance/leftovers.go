@@ -123,7 +123,7 @@ func (l *leftovers) trackRedrive(rec *offline.LogRecord) {
 	op := &rec.Op
 	l.redrivenTo[op.ID] = op.Queue
 	l.enqueueLSN[op.ID] = rec.LSN
-	l.due[op.ID] = dueNow // if a moved message keeps its delay, a later release record sets it again
+	l.due[op.ID] = dueNow // op.Due is from the old queue; a move that keeps the delay logs a release afterward
 	delete(l.groupLimits, op.ID)
 	delete(l.updates, op.ID)
 }

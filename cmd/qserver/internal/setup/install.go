@@ -104,7 +104,8 @@ func compareInstalled(b *bundle, m *machine) (found installedFiles, err error) {
 }
 
 // checkConflict returns an error if the files on this machine conflict with the setup bundle that is to be installed.
-// missingSettings are the bundle's settings that the machine's configuration file lacks.
+// missingSettings are the bundle's settings that the machine's configuration file lacks. Edits to that file are a
+// conflict only at the first installation.
 func (f installedFiles) checkConflict(p plan, node string, missingSettings []string, m *machine) error {
 	if err := f.checkSameCluster(p, m); err != nil {
 		return err
