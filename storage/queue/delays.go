@@ -144,7 +144,8 @@ func (dq *dueQueues) dropAll(q *Queue, drop func(*Message)) {
 	}
 }
 
-// addDiskOnlyCount counts n more delayed messages of q that are only in the tree. If n is positive, unload must follow.
+// addDiskOnlyCount counts n more delayed messages of q that are only in the tree. If n is positive, rereadFrom must
+// follow.
 func (dq *dueQueues) addDiskOnlyCount(q *Queue, n int64) {
 	dq.delaysOf(q).diskOnly += n
 	dq.diskOnly += n

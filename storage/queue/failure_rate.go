@@ -11,7 +11,7 @@ const (
 )
 
 type failureRate struct {
-	failed, attempts float64 // weights as of at
+	failed, attempts float64 // weights as of updatedAt
 	updatedAt        int64   // Unix ms, at most a second before the last attempt
 }
 
