@@ -52,7 +52,7 @@ const provisionalShare = 4
 type provisionalDeadLetters struct {
 	byID        map[uint64]*provisionalDeadLetter // without those that an operator has redriven or deleted
 	acked       []*provisionalDeadLetter          // their removal is to be staged
-	memoryUnits int64                             // in heldLists and acked
+	memoryUnits int64                             // one per letter in a deliveryList or acked, plus parked placeholders
 
 	parkedByReceipt map[uint64]*Reservation // the keys of every deliveryList.parked, by receipt
 
