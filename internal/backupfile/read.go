@@ -67,7 +67,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 	return r, nil
 }
 
-// readPreamble reads the magic and the 4-byte format version, and keeps their raw bytes in r.head for Copy.
+// readPreamble reads the magic and the 4-byte format version, and keeps their raw bytes in r.rawHeader for Copy.
 func (r *Reader) readPreamble() error {
 	if err := r.readChecksummed(len(magic) + 4); err != nil {
 		return err
@@ -79,7 +79,7 @@ func (r *Reader) readPreamble() error {
 	return nil
 }
 
-// readHeader decodes the first frame, which is JSON, into r.Header, and appends its raw bytes to r.head.
+// readHeader decodes the first frame, which is JSON, into r.Header, and appends its raw bytes to r.rawHeader.
 func (r *Reader) readHeader() error {
 	kind, payload, err := r.readFrame()
 	if err != nil {
@@ -125,7 +125,7 @@ func (r *Reader) readError(err error) error {
 	return err
 }
 
-// readChecksummed reads n bytes and their checksum into r.buf, and verifies the checksum.
+// readChecksummed reads n bytes and their checksum into r.rawFrame, and verifies the checksum.
 func (r *Reader) readChecksummed(n int) error {
 	r.rawFrame = slices.Grow(r.rawFrame[:0], n+4)[:n+4]
 	if _, err := io.ReadFull(r.r, r.rawFrame); err != nil {

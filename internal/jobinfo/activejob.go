@@ -85,8 +85,8 @@ func (c *parsedJob) setRecurringTask(class string, triggerArguments *node) {
 // addActiveJobArguments deserializes the elements of arguments and adds them to the job.
 func (c *parsedJob) addActiveJobArguments(arguments *node) {
 	for _, argument := range arguments.members() {
-		// Keyword arguments arrive as one marked hash, and are listed singly. Look for the mark before deserialize
-		// drops it.
+		// Keyword arguments arrive as one marked hash, and are listed singly. Look for the mark before
+		// unwrapActiveJobValues drops it.
 		isKeywordHash := argument.value.get("_aj_ruby2_keywords") != nil
 		unwrapActiveJobValues(argument.value)
 		if isKeywordHash {

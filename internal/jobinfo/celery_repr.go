@@ -83,8 +83,8 @@ func (m *reprMatcher) matchValue(n *node, level int) bool {
 	return m.consume("(") && m.matchElements(n, level) && (m.consume(")") || m.consume(",)"))
 }
 
-// matchElements reports whether the Python text in m continues with the elements of the list or object n, such as `1,
-// 2` or `'a': 1`, and consumes them. level is n's nesting depth. At maxReprDepth, Celery writes "..." instead.
+// matchElements reports whether the Python text in m continues with the elements of the list or object n, such as
+// `1, 2` or `'a': 1`, and consumes them. level is n's nesting depth. At maxReprDepth, Celery writes "..." instead.
 func (m *reprMatcher) matchElements(n *node, level int) bool {
 	if level == maxReprDepth {
 		m.shortened = true

@@ -122,7 +122,7 @@ const (
 var base64Bytes = newByteSet(alphanumerics + "+/")
 
 // insideBase64 reports whether the match line[start:end] is short and lies in base64 data, and how many bytes of that
-// data follow. Such a match is a coincidence: a few megabytes of base64 are likely to contain "+42/".
+// data follow. Such a match is a coincidence: about once in 4 MB of base64, "42" has a + or / on each side.
 func insideBase64(line string, start, end int) (rest int, ok bool) {
 	if end-start > maxCoincidenceLen || base64Bytes.prefixLen(line[start:end]) < end-start { // long, or not all base64
 		return 0, false

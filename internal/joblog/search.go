@@ -43,7 +43,7 @@ type search struct {
 // Search searches the job logs of all nodes, and returns one page of the jobs that match q, newest first. A page covers
 // the same period on every node. A node that fails is reported in the result's Coverage.
 func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, error) {
-	m, err := newMatcher(q, nil) // nil: no masker for secrets
+	m, err := newMatcher(q, nil) // nil: the default masker
 	if err != nil {
 		return apitypes.JobHistory{}, err
 	}

@@ -15,8 +15,8 @@ var sizeUnits = []struct {
 
 var errSize = errors.New("expected a size: bytes, or a number with KiB, MiB, GiB or TiB (k, M, g as well)")
 
-// ParseSize parses 1048576, 64MiB, 512Mi, 256 MB or 1.5g, and returns bytes, rounded down. Only the first letter of a
-// unit matters, in either case: M, MB, Mi and MiB all mean 1024 * 1024. A number of plain bytes must be whole.
+// ParseSize parses 1048576, 64MiB, 512Mi, 256 MB or 1.5g, and returns bytes, rounded down. A unit may be in either
+// case, and M, MB, Mi and MiB all mean 1024 * 1024. A number of plain bytes must be whole.
 func ParseSize(text string) (int64, error) {
 	number, unit, rest := cutQuantity(clean(text))
 	if rest != "" {
