@@ -91,7 +91,8 @@ func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class 
 // minFailedAckLogSpace is the log space for a handled failure with a short reason, in units of bodylessRecordBytes.
 const minFailedAckLogSpace = 3
 
-// logSpaceForFailedAck returns the log space for a handled failure with this reason and class, in units of bodylessRecordBytes.
+// logSpaceForFailedAck returns the log space for a handled failure with this reason and class, in units of
+// bodylessRecordBytes.
 func logSpaceForFailedAck(reason, class []byte) int64 {
 	return minFailedAckLogSpace + int64(len(class))/bodylessRecordBytes + int64(len(reason))/bodylessRecordBytes
 }

@@ -86,8 +86,8 @@ func (as *actions) trimConfirmationsLocked(keep *confirmation) {
 	})
 }
 
-// beginConfirmation limits sel to the messages that exist now, and starts to note their updates. releaseConfirmation must
-// follow.
+// beginConfirmation limits sel to the messages that exist now, and starts to note their updates. releaseConfirmation
+// must follow.
 func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
