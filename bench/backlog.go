@@ -134,9 +134,9 @@ type backlogRun struct {
 // maxDrainedBytes is the most that a data directory may occupy once all messages are acked: 64 MiB plus two log segments.
 const maxDrainedBytes = size(3 * 64 << 20)
 
-// run measures what a backlog of b.messages messages costs one server. It fills a queue, restarts the server after kill
-// -9 and after SIGTERM, and drains the queue. Each phase adds a table row with its duration and the memory and disk
-// usage.
+// run measures what a backlog of b.messages messages costs one server. It fills a queue, restarts the server after
+// kill -9 and after SIGTERM, and drains the queue. Each phase adds a table row with its duration and the memory and
+// disk usage.
 func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	// Open a session for each worker, and one more, the holder. With -hold, it keeps the oldest message unacked during
 	// the drain, to show whether that keeps the server from reclaiming disk space.

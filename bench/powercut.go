@@ -242,7 +242,8 @@ func reportCuts(e *env, cases []*cutCase) {
 		"corrupt", "failed recoveries")
 	for _, c := range cases {
 		var cutsDuringActivity, oldestLoss any // A nil cell stays empty.
-		if c.hasActivity() {                   // such as a checkpoint, which the cuts should interrupt
+
+		if c.hasActivity() { // such as a checkpoint, which the cuts should interrupt
 			cutsDuringActivity = count(c.cutsDuringActivity)
 		}
 		if c.Lost > 0 {

@@ -151,7 +151,7 @@ func (l *backlogLoad) fill() error {
 func (l *backlogLoad) drain() error {
 	l.progress.Store(0)
 	if l.isRedisSortedSet {
-		return l.runWorkersUntilDone((*batchWorker).pop) // All its members can be popped at once, without acks.
+		return l.runWorkersUntilDone((*batchWorker).pop) // Popping ignores the delays, and needs no acks.
 	}
 
 	var plainAck keyOption // a delete without an option such as "/bury"

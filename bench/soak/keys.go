@@ -34,7 +34,7 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 			// A restart may bring back an old job, but not a version that was replaced or canceled.
 			w.recordError(ctx, keyChanges, w.pastKeys[sentInRound].check([]int{version}))
 		case w.Restarts && slices.Contains(versions, version):
-		// A restart may repeat a delivery, so count it only once.
+			// A restart may repeat a delivery, so count it only once.
 		default:
 			versions = append(versions, version)
 		}

@@ -158,7 +158,7 @@ func (w *Workload) record(ctx context.Context, feature Feature, n int, err error
 	case errors.Is(err, errWrong):
 		w.wrongResults = append(w.wrongResults, fmt.Errorf("%s: %w", feature, err))
 	case w.err != nil || ctx.Err() != nil:
-	// Ignore it: the run has already failed, or is being stopped.
+		// Ignore it: the run has already failed, or is being stopped.
 	case !w.Restarts || errors.Is(err, ErrCorrupt):
 		// No server restart can explain this error.
 		w.err = fmt.Errorf("%s: %w", feature, err)
