@@ -8,8 +8,8 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// TestCallers has clients enqueue at a server that does wrong with a message. The check must tell, unless that message had no answer and is lost.
-func TestCallers(t *testing.T) {
+// TestProducers has clients enqueue at a server that does wrong with a message. The check must tell, unless that message had no answer and is lost.
+func TestProducers(t *testing.T) {
 	const message = 3
 	for _, tt := range []struct {
 		name     string

@@ -115,9 +115,9 @@ func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 	e.Machine = thisMachine(e.dir)
 	e.Command = e.commandToRepeat(fs, s)
 
-	const maxIdleShare = 0.05
+	const maxBusyShare = 0.05
 	busyShare := measureCPUUse(e.idleCheckTime)
-	if busyShare > maxIdleShare {
+	if busyShare > maxBusyShare {
 		e.note("the machine was not idle before the run: %.0f %% of its cores were busy; compare ratios only",
 			100*busyShare)
 	}

@@ -18,7 +18,7 @@ func mustParseServer(t *testing.T, word string) target {
 	return server
 }
 
-func TestCutRows(t *testing.T) {
+func TestCutCases(t *testing.T) {
 	for _, tt := range []struct{ servers, parts, want string }{
 		{"redis/always", "load backup", "[redis/always, load qserver/never, load]"},
 		{"qserver/never 3xqserver/enqueue qserver/always qserver/enqueue", "load backup",
