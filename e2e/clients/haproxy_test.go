@@ -15,7 +15,7 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// TestHAProxy runs the configuration of docs/proxies.md in front of the production set-up.
+// TestHAProxy runs the configuration of docs/haproxy.md in front of the production set-up.
 func TestHAProxy(t *testing.T) {
 	t.Parallel()
 	program := testmode.NeedProgram(t, "haproxy")
@@ -43,7 +43,7 @@ func TestHAProxy(t *testing.T) {
 // writeHAProxyConfig writes the manual's configuration with the test's addresses, and returns its path.
 func writeHAProxyConfig(t *testing.T, production *harness.Production, address string) string {
 	config := "global\n    maxconn 100\ndefaults\n    option log-health-checks\n"
-	for _, block := range harness.CodeBlocks(t, "../../docs/proxies.md") {
+	for _, block := range harness.CodeBlocks(t, "../../docs/haproxy.md") {
 		if block.Language == "haproxy" {
 			config += block.Text
 		}

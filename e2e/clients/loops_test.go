@@ -40,9 +40,11 @@ var manualLoops = []struct {
 	{name: "PHP Memcached sharded", page: "docs/proxies.md", marker: "new Memcached(",
 		setup:     []string{"$queue = ", phpWork + "$queue = ", "10.0.0.1", "127.0.0.1", "10.0.0.2", "127.0.0.1"},
 		noEnqueue: []string{"$queue->setByKey('mail', 'mail/pri=", "// "}},
-	{name: "PHP Memcache", page: "docs/clients.md", marker: "new Memcache(",
+	{name: "PHP Memcache", page: "docs/other-clients.md", marker: "new Memcache(",
 		noEnqueue: []string{"$queue->set('mail',", "// "}},
 	{name: "pymemcache", page: "docs/clients.md", marker: "pymemcache",
+		noEnqueue: []string{"if not queue.set(", "if False: # "}},
+	{name: "pymemcache pooled", page: "docs/clients.md", marker: "PooledClient",
 		noEnqueue: []string{"if not queue.set(", "if False: # "}},
 	{name: "gomemcache", page: "docs/clients.md", marker: "gomemcache",
 		noEnqueue: []string{"err := queue.Set(", "err := error(nil); err != nil { // "}},
@@ -50,11 +52,11 @@ var manualLoops = []struct {
 		noEnqueue: []string{`queue.set("mail/dedup=`, "# "}},
 	{name: "memjs", page: "docs/clients.md", marker: "memjs",
 		noEnqueue: []string{"queue.set('mail',", "Promise.resolve() // "}},
-	{name: "Cache::Memcached", page: "docs/clients.md", marker: "use Cache::Memcached;", noError: true,
+	{name: "Cache::Memcached", page: "docs/other-clients.md", marker: "use Cache::Memcached;", noError: true,
 		noEnqueue: []string{"$queue->set('mail',", "# "}},
 	{name: "Cache::Memcached::Fast", page: "docs/clients.md", marker: "use Cache::Memcached::Fast;", noError: true,
 		noEnqueue: []string{"$queue->set('mail',", "# "}},
-	{name: "Memcached::libmemcached", page: "docs/clients.md", marker: "use Memcached::libmemcached;", noError: true,
+	{name: "Memcached::libmemcached", page: "docs/other-clients.md", marker: "use Memcached::libmemcached;", noError: true,
 		noEnqueue: []string{"$queue->memcached_set('mail',", "# "}},
 }
 
@@ -111,7 +113,7 @@ func TestLoopsSurviveUndecodableJobs(t *testing.T) {
 	}{
 		// Memcached 3.2.0 often crashes if the body does not even start like a serialized value.
 		{"PHP Memcached", "README.md", "new Memcached(", "a:1:{junk", 4, 1, counts{delayed: 2, reserved: 1}}, // each run adds a failing job
-		{"PHP Memcache", "docs/clients.md", "new Memcache(", "junk", 1, 0, counts{delayed: 1}},
+		{"PHP Memcache", "docs/other-clients.md", "new Memcache(", "junk", 1, 0, counts{delayed: 1}},
 		{"Dalli", "docs/clients.md", "Dalli", "\x04\x08o:\x0cUnknown\x00", 1, 0, counts{reserved: 1}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -19,7 +19,6 @@ func clientMatrix(t *testing.T) map[string][]string {
 	}
 	operations := []string{"enqueue", "reserve", "ack", "ack by receipt", "wait", "extend", "nack", "batch"}
 	_, section, _ := strings.Cut(string(text), "\n## Calls\n")
-	section, _, _ = strings.Cut(section, "\n#")
 	common := make([]string, len(operations))
 	rows := make(map[string][]string)
 	for line := range strings.Lines(section) {

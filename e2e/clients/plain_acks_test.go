@@ -112,7 +112,7 @@ var sharedClients = []struct {
 			`fmt.Sprintf("mail/id=%d", job.CasID)`, `"mail"`, "err = queue.Set(", "// "},
 	},
 	{
-		name: "pymemcache",
+		name: "PooledClient", // of pymemcache
 		work: "def work(to):",
 		wait: `    __import__("socket").create_connection(("127.0.0.1", %s)).recv(1)`,
 		naive: []string{`, receipt = queue.gets(f"mail/lease={randint(60, 119)}")`, ` = queue.get("mail")`,
