@@ -1,0 +1,131 @@
+package cluster
+
+import (
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"qserver/storage"
+)
+
+// The leader holds a lease. A follower elects no other leader until it has heard nothing from this one for
+// Options.Timeout. So if a majority has accepted requests that were sent at time T or later, no other node can lead
+// before T plus Timeout. The lease lasts three quarters of that, to allow for clock drift: with a timeout of 300 ms, it
+// expires at T + 225 ms. Raft has a lease of its own, but checks it only at intervals.
+
+// contact is what the leader knows of a follower.
+type contact struct {
+	lastAckedSend time.Duration // send time of the last request that it has accepted, since Node.startedAt
+	matchIndex    uint64        // the last entry that it is known to have
+	term          uint64        // of that request: in a later term the log may have other entries
+
+	advancedAt time.Duration // when matchIndex last rose or bytes of a snapshot last moved to it, since Node.startedAt; 0: not in this term
+	copying    bool          // a snapshot for it is being written, sent or verified
+	progress   sendProgress
+}
+
+// contactWith returns what the leader has learned about a follower in the current term.
+func (n *Node) contactWith(id raft.ServerID) contact {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if c := n.contacts[id]; c.term == n.raft.Load().CurrentTerm() {
+		return c
+	}
+	return contact{}
+}
+
+// keepsUp reports whether a follower responds, and lacks at most lag entries.
+func (n *Node) keepsUp(id raft.ServerID, lag uint64) bool {
+	c := n.contactWith(id)
+	return time.Since(n.startedAt)-c.lastAckedSend <= n.Timeout && c.matchIndex > 0 && c.matchIndex+lag >= n.raft.Load().LastIndex()
+}
+
+// updateContact changes what is known of a follower in a term, unless a later term has begun. It calls update with n.mu
+// held.
+func (n *Node) updateContact(id raft.ServerID, term uint64, update func(*contact)) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.updateContactLocked(id, term, update)
+}
+
+// updateContactLocked is updateContact for a caller that holds n.mu.
+func (n *Node) updateContactLocked(id raft.ServerID, term uint64, update func(*contact)) {
+	c := n.contacts[id]
+	if term > c.term {
+		c = contact{term: term}
+	}
+	if term == c.term {
+		update(&c)
+		n.contacts[id] = c
+	}
+}
+
+// noteSnapshotProgress notes that a snapshot for a follower has advanced.
+func (n *Node) noteSnapshotProgress(id raft.ServerID, term uint64) {
+	n.updateContact(id, term, func(c *contact) {
+		c.copying = true
+		c.advancedAt = time.Since(n.startedAt)
+	})
+}
+
+// noteSnapshotEnd notes that a snapshot for a follower has been sent, or has failed.
+func (n *Node) noteSnapshotEnd(id raft.ServerID, term uint64) {
+	n.updateContact(id, term, func(c *contact) { c.copying = false })
+}
+
+// noteContact records that a follower has accepted a request that was sent at the time `sent` (since Node.startedAt),
+// and has the log up to index. It then recomputes the leader's lease. It takes n.mu.
+func (n *Node) noteContact(id raft.ServerID, term uint64, sent time.Duration, index uint64) {
+	voters := n.voters()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.updateContactLocked(id, term, func(c *contact) {
+		c.lastAckedSend = max(c.lastAckedSend, sent)
+		if index > c.matchIndex {
+			c.matchIndex = index
+			c.advancedAt = time.Since(n.startedAt)
+		}
+	})
+
+	n.renewLeaseLocked(voters)
+}
+
+// renewLeaseLocked extends the leader's lease, during which no other node can be elected. It counts from the last
+// contact with a majority of voters. All times are relative to n.startedAt. The caller holds n.mu.
+func (n *Node) renewLeaseLocked(voters []raft.Server) {
+	var contactTimes []time.Duration
+	for _, v := range voters {
+		if string(v.ID) != n.self.ID {
+			contactTimes = append(contactTimes, n.contacts[v.ID].lastAckedSend)
+		}
+	}
+	slices.Sort(contactTimes)
+
+	// A follower elects no other leader for n.Timeout after a contact. Leave a quarter of that for clock drift.
+	leaseDuration := n.Timeout * 3 / 4
+	followersNeeded := len(voters) / 2 // with this server they are a majority
+	if followersNeeded > 0 && followersNeeded <= len(contactTimes) {
+		mostRecent := contactTimes[len(contactTimes)-followersNeeded:]
+		majorityContact := mostRecent[0]
+		n.leaseExpiry.Store(int64(majorityContact + leaseDuration))
+	}
+}
+
+// Confirmed implements storage.Consensus. It reports whether this node leads, and either holds the lease or is the only
+// voter. During a leadership transfer it becomes false once the commands in flight have their replies.
+func (n *Node) Confirmed() bool {
+	return n.mayReply() && (int64(time.Since(n.startedAt)) < n.leaseExpiry.Load() || len(n.voters()) == 1)
+}
+
+// AwaitConfirmed implements storage.Consensus. It waits until the followers' responses renew the lease, if that has
+// expired. It returns storage.ErrDeposed if this node no longer leads.
+func (n *Node) AwaitConfirmed() error {
+	for !n.Confirmed() {
+		if !n.mayReply() || n.raft.Load().State() != raft.Leader {
+			return storage.ErrDeposed
+		}
+		time.Sleep(2 * time.Millisecond)
+	}
+	return nil
+}
