@@ -1,0 +1,154 @@
+package tree
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+)
+
+// tally counts rows as they are read in the order of their keys, to compare the groups with their records.
+type tally struct {
+	tables []TableSpec
+	rows   [256]int64 // by first byte of the stored key
+	groups map[string]*tallied
+	last   *tallied
+	prefix []byte
+	losses [256]struct{ rows, blocks uint64 } // kindCorrupt entries and manifest.losses, indexed like rows
+}
+
+// tallied holds the totals of one row group, both as counted from its rows and as stored in its record.
+type tallied struct {
+	found, recorded groupTotals
+	markedDeleted   groupTotals // rows that a copy omits, because they are marked as deleted
+	manifestBlocks  uint64      // blocks of a run, according to the manifest
+}
+
+// addIfWellFormed counts a stored row, so that the rows found can later be compared with the totals that the file
+// records. sum is the row's checksum, which the caller has verified. It returns false if the key or the value is
+// malformed.
+func (t *tally) addIfWellFormed(key, value []byte, sum uint32) bool {
+	// Spacers are only padding, and belong to no total.
+	if isSpacer(t.tables, key) {
+		return true
+	}
+
+	// The key's first byte tells the tree's internal rows from those of a table.
+	prefix := key[0]
+	t.rows[prefix]++
+	switch prefix {
+	case prefixFormat:
+		return bytes.Equal(key, formatKey)
+	case prefixGroup:
+		return t.addGroupRecord(key, value)
+	case prefixManifest:
+		return t.addManifest(key, value)
+	case prefixBlock:
+		return t.addBlock(key, value, sum)
+	}
+	return t.addPlainRow(key, value, sum)
+}
+
+// addGroupRecord notes the totals that a group should have, and reports whether their record is well-formed.
+func (t *tally) addGroupRecord(key, value []byte) bool {
+	record, ok := parseTotals(value)
+	if !ok || !t.isGroup(key[1:]) {
+		return false
+	}
+	t.group(key[1:]).recorded = record
+	return true
+}
+
+// addPlainRow counts a table's row, and reports whether its key is well-formed.
+func (t *tally) addPlainRow(key, value []byte, sum uint32) bool {
+	prefix := key[0]
+	if !t.isTable(prefix) {
+		return false
+	}
+
+	// A table's row counts toward its group: the rows whose keys share their first GroupLen bytes.
+	groupLen := t.tables[prefix-prefixTable].GroupLen
+	if len(key) < 1+groupLen {
+		return false
+	}
+	group := t.group(key[:1+groupLen])
+	group.found.add(rowHash(sum, len(value)))
+	return true
+}
+
+func (t *tally) isTable(b byte) bool { return b >= prefixTable && int(b-prefixTable) < len(t.tables) }
+
+// isGroup reports whether prefix names a group of plain rows, a group of packed rows or a run.
+func (t *tally) isGroup(prefix []byte) bool {
+	if len(prefix) == runPrefixLen && prefix[0] == prefixBlock {
+		return t.isTable(prefix[1])
+	}
+	prefix = bytes.TrimPrefix(prefix, []byte{prefixCount})
+	return len(prefix) > 0 && t.isTable(prefix[0]) && len(prefix) == 1+t.tables[prefix[0]-prefixTable].GroupLen
+}
+
+// group returns the totals for a stored key prefix, creating them if necessary. It caches the last result.
+func (t *tally) group(prefix []byte) *tallied {
+	if t.last != nil && bytes.Equal(prefix, t.prefix) {
+		return t.last
+	}
+	g := t.groups[string(prefix)]
+	if g == nil {
+		if t.groups == nil {
+			t.groups = make(map[string]*tallied)
+		}
+		g = &tallied{}
+		t.groups[string(prefix)] = g
+	}
+	t.last, t.prefix = g, append(t.prefix[:0], prefix...)
+	return g
+}
+
+// mismatches returns a message for each group of rows in which the totals found differ from those that the file
+// records. Set includePackedRows if the rows inside blocks were counted too.
+func (t *tally) mismatches(includePackedRows bool) []string {
+	var messages []string
+	for _, prefix := range slices.Sorted(maps.Keys(t.groups)) {
+		// The prefix of a count of packed rows begins with prefixCount and the table's byte.
+		kind := prefix[0]
+		if kind == prefixCount {
+			if !includePackedRows {
+				continue
+			}
+			if loss := t.losses[prefix[1]]; loss.rows+loss.blocks > 0 {
+				continue // reported as ErrRowsLost
+			}
+		}
+
+		g := t.groups[prefix]
+		wrongBlockCount := kind == prefixBlock && g.manifestBlocks != g.found.count
+		switch {
+		case g.found.count != g.recorded.count:
+			messages = append(messages, fmt.Sprintf("%s: found %d rows, but %d are recorded",
+				t.describeGroup(prefix), g.found.count, g.recorded.count))
+		case g.found != g.recorded || wrongBlockCount:
+			messages = append(messages, fmt.Sprintf("%s: its %d rows differ from those that were written",
+				t.describeGroup(prefix), g.found.count))
+		}
+	}
+	return messages
+}
+
+// describeGroup returns a label for error messages, such as "table jobs, group 002a". prefix has one of these forms:
+//
+//	             table byte, group ID
+//	prefixCount, table byte, group ID
+//	prefixBlock, table byte, run ID
+func (t *tally) describeGroup(prefix string) string {
+	kind := "group"
+	if prefix[0] == prefixBlock {
+		kind = "sorted run"
+	}
+
+	tableAndID := prefix
+	if !t.isTable(prefix[0]) {
+		tableAndID = prefix[1:]
+	}
+	table, id := tableAndID[0]-prefixTable, tableAndID[1:]
+	return fmt.Sprintf("table %s, %s %x", t.tables[table].Name, kind, id)
+}
