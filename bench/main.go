@@ -12,7 +12,8 @@
 // tables; dead is in backlog.go. The other files are shared:
 //
 //	env.go                      common flags; starts servers, and measures them in rounds
-//	target.go, process.go       the servers, their processes, and their memory and disk usage
+//	target.go, competitors.go   the servers to measure, and the competitors' command lines
+//	server.go, process.go       running servers, their processes, and their memory and disk usage
 //	members.go                  clusters; rabbitmq.go and redis_replicas.go start those of RabbitMQ, Redis and Valkey
 //	secure.go                   certificates and logins of the servers with TLS
 //	baseline.go, slow_disk.go   a server that only appends and syncs; a delay for every fsync
