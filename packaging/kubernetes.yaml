@@ -1,4 +1,4 @@
-# A three-node cluster. docs/install.md explains the image and the secret that it needs.
+# A three-node cluster. docs/kubernetes.md explains the image and the secret that it needs.
 apiVersion: v1
 kind: Service
 metadata:
