@@ -15,7 +15,7 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// accessSpec restates docs/security.md by hand. It must not be generated from routes.Table.
+// accessSpec restates docs/security.md and docs/access.md by hand. It must not be generated from routes.Table.
 var accessSpec = []struct {
 	class, permission, servedBy string
 	requests                    string // "~" stands for /api/v1

@@ -230,7 +230,7 @@ func TestSupersededVersionAfterAPowerCut(t *testing.T) {
 	})
 }
 
-// docs/groups.md bounds the wait of a debounced job by putting the minute into its key.
+// docs/job-keys.md bounds the wait of a debounced job by putting the minute into its key.
 func TestDebounceByTheMinute(t *testing.T) {
 	withKeys(t, func(k *keyTest) {
 		const step = 10
