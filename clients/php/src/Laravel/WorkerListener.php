@@ -32,8 +32,9 @@ final class WorkerListener
     /** This round has included a long poll or a sleep. */
     private bool $waited = false;
     private string $connection = '';
-    /** @var ?array{mixed} the time of the last queue:restart, as of the worker's first wait */
-    private ?array $lastRestart = null;
+    /** The time of the last queue:restart, as of the worker's first wait. It is null if there was none. */
+    private mixed $lastRestart = null;
+    private bool $lastRestartKnown = false;
     /** @var array<QserverJob> the popped jobs; there are several if a job runs a worker itself */
     private array $jobs = [];
 
@@ -75,7 +76,10 @@ final class WorkerListener
     {
         $this->waited = true;
         $this->spins = 0;
-        $this->lastRestart ??= [$this->restartTime()];
+        if (!$this->lastRestartKnown) {
+            $this->lastRestart = $this->restartTime();
+            $this->lastRestartKnown = true;
+        }
     }
 
     /**
@@ -94,7 +98,7 @@ final class WorkerListener
         if ($this->app instanceof Application && $this->app->isDownForMaintenance()) {
             return false;
         }
-        if ($this->lastRestart !== [$this->restartTime()]) {
+        if (!$this->lastRestartKnown || $this->lastRestart !== $this->restartTime()) {
             return false;
         }
 
@@ -192,7 +196,7 @@ final class WorkerListener
 
     private function onStopping(): void
     {
-        $this->lastRestart = null;
+        $this->lastRestartKnown = false;
         $this->waited = false;
     }
 
