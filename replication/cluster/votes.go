@@ -137,8 +137,8 @@ func (v *votes) writeOlderCopy() error {
 // persist saves the current term and vote. The file holds two copies, which are overwritten in turn, so that one
 // survives a crash. The caller holds v.mu.
 //
-// It always returns nil, because Raft would panic on an error. Instead, v.onFailure starts an orderly shutdown, and
-// ensures that no other node learns of the vote.
+// It always returns nil, because Raft panics if it cannot save its term. Instead, v.onFailure starts an orderly
+// shutdown, and ensures that no other node learns of the vote.
 func (v *votes) persist() error {
 	for range 2 {
 		if err := v.writeOlderCopy(); err != nil {
