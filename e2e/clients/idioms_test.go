@@ -98,6 +98,9 @@ func (c idiom) wantFailureShown(t *testing.T) {
 // consumedQueue matches the first queue of a consumer.
 var consumedQueue = regexp.MustCompile(`qserver (?:take|work) ([\w.-]+)`)
 
+// usesReceipt matches the HTTP requests that end a reservation.
+var usesReceipt = regexp.MustCompile(`/sms/(ack|fail|requeue) `)
+
 // prepareQueues creates the messages without which the idiom would have nothing to commit.
 func (c idiom) prepareQueues(conn *harness.Conn) {
 	if match := consumedQueue.FindStringSubmatch(c.script); match != nil {
@@ -105,7 +108,7 @@ func (c idiom) prepareQueues(conn *harness.Conn) {
 	}
 
 	switch {
-	case strings.Contains(c.script, "$queue/ack"):
+	case usesReceipt.MatchString(c.script):
 		conn.Do("set sms 0 0 1\r\nx\r\n", "STORED")
 		conn.WantTaken("sms/lease=600", "x")
 	case strings.Contains(c.script, "keys?key=user9"):
