@@ -69,27 +69,33 @@ func (n *node) element(i int) *node {
 	return element
 }
 
-// emailFields returns the headers and content of a Symfony Email as named fields. PHP serializes one as [text,
-// textCharset, html, htmlCharset, attachments, [headers, body]].
+// emailFields returns the headers and content of a Symfony Email as named fields.
 func emailFields(email *node) []field {
-	message := email.element(5)
+	// PHP serializes an Email as [text, textCharset, html, htmlCharset, attachments, message], and that message as
+	// [headers, body].
+	const textIndex, htmlIndex, attachmentsIndex, messageIndex = 0, 2, 4, 5
+	const headersIndex, bodyIndex = 0, 1
+
+	message := email.element(messageIndex)
 	content := []field{
-		{"text", email.element(0)},
-		{"html", email.element(2)},
-		{"attachments", email.element(4)},
-		{"body", message.element(1)},
+		{"text", email.element(textIndex)},
+		{"html", email.element(htmlIndex)},
+		{"attachments", email.element(attachmentsIndex)},
+		{"body", message.element(bodyIndex)},
 	}
 
 	// Each header becomes a field, unless copying them is costly: there are many, or other mails refer to them too.
-	headersNode := message.element(0)
+	headersNode := message.element(headersIndex)
 	headers := headersNode.members()
 	if len(headers) > maxArguments || headersNode.isShared() {
 		headers = []field{{"headers", headersNode}}
 	}
 
 	fields := slices.Concat(headers, nonEmptyFields(content))
+
+	// The attachments and the values of each header are lists. Show any list of one item as just that item.
 	for i, f := range fields {
-		if f.value.is(kindList) && len(f.value.fields) == 1 { // a header can be repeated, but rarely is
+		if f.value.is(kindList) && len(f.value.fields) == 1 {
 			fields[i].value = f.value.element(0)
 		}
 	}
