@@ -24,16 +24,18 @@ func applyTimeout(electionTimeout time.Duration) time.Duration {
 // slow fsync can cost it one.
 const catchUpAttempts = 3
 
-// Check returns the cluster's status once its followers have proven that they keep up, or have failed to. ask returns
-// the current status of one node, which may run an older release. If Err of the result is nil, a cluster of three or
-// more can lose any one node.
+// Check watches whether the followers keep up with the leader, and returns the cluster's last status. ask returns the
+// current status of one node, which may run an older release.
+//
+// An error means that the check could not run. The verdict is in Status.Err: if that is nil, a cluster of three or more
+// can lose any one node.
 func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 	s, err := ask()
 	if err != nil {
 		return s, err
 	}
 	if s.Err() != nil {
-		return s, nil // the check has worked, and s tells why the cluster is unhealthy
+		return s, nil // s says why the cluster is unhealthy
 	}
 
 	// Under load, even a healthy follower is always behind. It keeps up if it soon reaches the LSN that the leader has
@@ -42,12 +44,12 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 	for range catchUpAttempts {
 		targetLSN = s.member(s.Leader).LSN
 
-		var caughtUpOrUnhealthy bool
-		s, caughtUpOrUnhealthy, err = pollMembers(ctx, s, targetLSN, ask)
+		var outcome pollOutcome
+		s, outcome, err = pollMembers(ctx, s, targetLSN, ask)
 		if err != nil {
 			return s, err
 		}
-		if caughtUpOrUnhealthy {
+		if outcome == pollCaughtUp || outcome == pollUnhealthy {
 			return s, nil
 		}
 	}
@@ -57,22 +59,38 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 	return s, nil
 }
 
-// pollMembers refreshes s, which must have a leader, and returns the last status. done is true once every member has
-// reached targetLSN, or the status shows a problem. It is false if the caller should try again with a new target, as
-// after a timeout.
+// pollOutcome is the result of one attempt to see the members catch up.
+type pollOutcome int
+
+const (
+	pollUndecided pollOutcome = iota // try again with a new target, as after a timeout
+	pollCaughtUp                     // every member has reached the target
+	pollUnhealthy                    // the status shows a problem
+)
+
+// pollMembers refreshes s, which must have a leader, until every member has reached targetLSN, a problem appears, or
+// time runs out. It returns the last status.
 func pollMembers(ctx context.Context, s Status, targetLSN uint64,
-	fetchStatus func() (Status, error)) (last Status, done bool, err error) {
+	fetchStatus func() (Status, error)) (Status, pollOutcome, error) {
+	goal := func(s *Status) bool { return s.allReached(targetLSN) }
+
 	// targetLSN is the leader's LSN, which proves nothing if that node was elected but not leading yet. In that case,
 	// only wait for it to start leading, so that the caller can choose a new target.
-	if !s.leaderHasStarted() {
-		last, _, err = pollStatusUntil(ctx, s, fetchStatus, (*Status).leaderHasStarted)
-		if err != nil {
-			return last, false, err
-		}
-		clusterUnhealthy := last.Err() != nil
-		return last, clusterUnhealthy, nil
+	targetIsValid := s.leaderHasStarted()
+	if !targetIsValid {
+		goal = (*Status).leaderHasStarted
 	}
-	return pollStatusUntil(ctx, s, fetchStatus, func(s *Status) bool { return s.allReached(targetLSN) })
+
+	last, inTime, err := pollStatusUntil(ctx, s, fetchStatus, goal)
+	switch {
+	case err != nil:
+		return last, pollUndecided, err
+	case last.Err() != nil:
+		return last, pollUnhealthy, nil
+	case inTime && targetIsValid:
+		return last, pollCaughtUp, nil
+	}
+	return last, pollUndecided, nil
 }
 
 // leaderHasStarted reports whether the leader, which must exist, is past its election.
