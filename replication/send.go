@@ -294,23 +294,21 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 	sl.withLock(func() { sl.state = StateCopying })
 	begin := time.Now()
 
-	// Until the file is ready, heartbeats keep the slave from timing out.
+	// Waiting for the lock and writing the file can take long, so heartbeats keep the slave from timing out. If one
+	// fails, the next progress report returns its error, which aborts the work.
 	stopHeartbeats, heartbeatErr := startHeartbeats(st, sl.conn)
-	defer stopHeartbeats()
-
+	defer stopHeartbeats() // safe to call twice
 	progress := &snapshotReporter{slave: sl, log: log, heartbeatErr: heartbeatErr}
+
 	if err := m.lockSnapshot(progress); err != nil {
 		return err
 	}
 	defer m.snapshotMu.Unlock()
 
 	path, err := st.WriteCopy(sl.name, progress.writing)
-	stopHeartbeats()
-	if isConnClosed(err) || errors.Is(err, os.ErrDeadlineExceeded) {
-		return err
-	}
+	stopHeartbeats() // sendFile needs the connection to itself
 	if err != nil {
-		return &Refused{Code: CodeCopy, Text: "the master cannot create a snapshot: " + err.Error()}
+		return snapshotWriteError(err)
 	}
 	defer os.Remove(path)
 
@@ -321,6 +319,15 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 	log.Info("snapshot sent to the slave", "bytes", size, "seconds", time.Since(begin).Seconds())
 	drainBeforeClose(sl.conn) // closing with unread input could lose the snapshot's end
 	return nil
+}
+
+// snapshotWriteError turns a failure to write a snapshot into a *Refused for the slave. It returns err unchanged if the
+// cause is a closed connection or a timeout.
+func snapshotWriteError(err error) error {
+	if isConnClosed(err) || errors.Is(err, os.ErrDeadlineExceeded) {
+		return err
+	}
+	return &Refused{Code: CodeCopy, Text: "the master cannot create a snapshot: " + err.Error()}
 }
 
 // lockSnapshot takes m.snapshotMu, or fails if the slave disconnects first.
