@@ -116,6 +116,8 @@ func (m *Master) refuseSlaveOnlyRecords(st *storage.Store, h *hello, maxCommonLS
 // OwnRecords counts the records that a peer has and its master lacks, and returns the LSN up to which both have the
 // same. It compares their epochs, each of which is the range of records written by one master. Both lists must be
 // sorted, oldest first. peerLSN is the peer's last record. If the epochs agree, the results are 0 and peerLSN.
+//
+// For example, if only the master has an epoch that begins at LSN 101, and the peer is at LSN 105, they are 5 and 100.
 func OwnRecords(master, peer []queue.Epoch, peerLSN uint64) (peerOnlyCount, commonLSN uint64) {
 	// Each server remembers its last epochs only, so start at the oldest that both may have.
 	if len(master) > 0 && len(peer) > 0 {
@@ -128,12 +130,13 @@ func OwnRecords(master, peer []queue.Epoch, peerLSN uint64) (peerOnlyCount, comm
 		master, peer = master[1:], peer[1:]
 	}
 
-	// The common records end before the first remaining epoch of either side.
+	// The common records end before the first remaining epoch of either side. An epoch's LSN is its first record.
 	commonLSN = peerLSN
-	for _, rest := range [][]queue.Epoch{master, peer} {
-		if len(rest) > 0 {
-			commonLSN = min(commonLSN, rest[0].LSN-1)
-		}
+	if len(master) > 0 {
+		commonLSN = min(commonLSN, master[0].LSN-1)
+	}
+	if len(peer) > 0 {
+		commonLSN = min(commonLSN, peer[0].LSN-1)
 	}
 	return peerLSN - commonLSN, commonLSN
 }
