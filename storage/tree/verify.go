@@ -44,13 +44,15 @@ func (m *image) corruptFile(format string, args ...any) *CorruptError {
 
 // findMeta selects the newest valid meta page, as bbolt does, and checks that a file of size bytes has all its pages.
 func (m *image) findMeta(size int64) error {
-	parsed := m.parseMetaPages(size)
-	secondIsNewer := m.metaValid[1] && parsed[1].txid > parsed[0].txid
+	first, second := m.parseMetaPages(size)
+	m.metaValid = [2]bool{first.valid, second.valid}
+
+	secondIsNewer := second.valid && second.txid > first.txid
 	switch {
-	case m.metaValid[0] && !secondIsNewer:
-		m.meta = parsed[0]
-	case m.metaValid[1]:
-		m.meta = parsed[1]
+	case first.valid && !secondIsNewer:
+		m.meta = first.meta
+	case second.valid:
+		m.meta = second.meta
 	default:
 		return m.corruptFile("both of its meta pages are corrupt")
 	}
@@ -66,29 +68,36 @@ func (m *image) findMeta(size int64) error {
 	return nil
 }
 
-// parseMetaPages decodes both meta pages of a file of size bytes, and records in m.metaValid which are valid.
-func (m *image) parseMetaPages(size int64) [2]meta {
-	var parsed [2]meta
-	parsed[0], m.metaValid[0] = parseMeta(m.data)
-	if m.metaValid[0] {
-		offset := int64(parsed[0].pageSize)
-		if offset < size {
-			parsed[1], m.metaValid[1] = parseMeta(m.data[offset:])
-		}
-	} else {
-		parsed[1], m.metaValid[1] = m.searchSecondMeta(size)
+// parsedMeta is the result of decoding one meta page.
+type parsedMeta struct {
+	meta
+	valid bool
+}
+
+// parseMetaPages decodes the two meta pages, which are pages 0 and 1 of the file.
+func (m *image) parseMetaPages(fileSize int64) (first, second parsedMeta) {
+	first.meta, first.valid = parseMeta(m.data)
+	if !first.valid {
+		// The page size is unknown, and so is the offset of the second page.
+		second.meta, second.valid = m.searchSecondMeta(fileSize)
+		return first, second
+	}
+
+	secondOffset := int64(first.pageSize)
+	if secondOffset < fileSize {
+		second.meta, second.valid = parseMeta(m.data[secondOffset:])
 	}
 
 	// The two are identical only if the disk has written one page over the other. Only the original counts as valid.
-	if m.metaValid[0] && m.metaValid[1] && parsed[0] == parsed[1] {
+	if second.valid && first.meta == second.meta {
 		originalPageID := byteOrder.Uint64(m.data) // a page begins with its ID, which was copied too
 		if originalPageID == 0 {
-			m.metaValid[1] = false
+			second.valid = false
 		} else {
-			m.metaValid[0] = false
+			first.valid = false
 		}
 	}
-	return parsed
+	return first, second
 }
 
 // searchSecondMeta looks for the second meta page at every possible page size, for a file that has lost the first.
