@@ -18,19 +18,19 @@ func (v *View) WriteTo(w io.Writer) (int64, error) {
 
 // freePageZeroer forwards a tree file to w with its free pages zeroed. The first Write must contain the meta page.
 type freePageZeroer struct {
-	w              io.Writer
-	image          image
-	freelistClaims []byte // by page: pageClaimed if it is free
-	offset         int64
-	buf            []byte
-	err            error
+	w      io.Writer
+	image  image
+	isFree []bool // by page ID
+	offset int64
+	buf    []byte
+	err    error
 }
 
 // Write forwards the next bytes of a tree file to b.w. It replaces free pages with zeros, because they may hold deleted
 // rows. The first call must get the meta page, which locates the list of free pages.
 func (b *freePageZeroer) Write(p []byte) (int, error) {
-	if b.freelistClaims == nil {
-		b.err = b.findFree(p)
+	if b.isFree == nil {
+		b.isFree, b.err = b.findFree(p)
 		if b.err != nil {
 			return 0, b.err
 		}
@@ -53,8 +53,7 @@ func (b *freePageZeroer) zeroFreePages() {
 	for len(rest) > 0 {
 		leftInPage := pageSize - b.offset%pageSize
 		n := min(int64(len(rest)), leftInPage)
-		isFree := b.freelistClaims[b.offset/pageSize] == pageClaimed // claimed by the list of free pages
-		if isFree {
+		if b.isFree[b.offset/pageSize] {
 			clear(rest[:n])
 		}
 		rest = rest[n:]
@@ -62,30 +61,35 @@ func (b *freePageZeroer) zeroFreePages() {
 	}
 }
 
-// findFree fills b.freelistClaims, which has one byte per page: pageClaimed if the page is free, and otherwise 0.
-// metaPage locates the list of free pages.
-func (b *freePageZeroer) findFree(metaPage []byte) error {
+// findFree reports, by page ID, which pages of the file are free. metaPage locates the list of free pages.
+func (b *freePageZeroer) findFree(metaPage []byte) ([]bool, error) {
 	img := &b.image
 	var ok bool
 	img.meta, ok = parseMeta(metaPage)
 	if !ok {
-		return img.corruptFile("its meta page is corrupt")
+		return nil, img.corruptFile("its meta page is corrupt")
 	}
 
-	b.freelistClaims = make([]byte, img.pages)
-	if err := img.claimFree(b.freelistClaims); err != nil {
-		return err
+	// Mark the pages that belong to the list: the free ones that it names, and those that store the list itself.
+	marks := make([]byte, img.pages)
+	if err := img.claimFree(marks); err != nil {
+		return nil, err
 	}
 
-	// claimFree has also claimed the pages that store the list, but those are in use.
-	firstPage := img.meta.freelist
-	list, err := img.rawPage(firstPage)
+	listStart := img.meta.freelist
+	list, err := img.rawPage(listStart)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	pageCount := uint64(len(list) / img.pageSize)
-	clear(b.freelistClaims[firstPage : firstPage+pageCount])
-	return nil
+	listEnd := listStart + uint64(len(list)/img.pageSize)
+
+	isFree := make([]bool, img.pages)
+	for id := range img.pages {
+		belongsToList := marks[id] == pageClaimed
+		storesList := listStart <= id && id < listEnd
+		isFree[id] = belongsToList && !storesList
+	}
+	return isFree, nil
 }
 
 // HeadLen is how many bytes IsFile needs.
