@@ -26,12 +26,15 @@ func TreeMissing(dir string) bool {
 // CheckWithoutTree reads the update log of a directory that has no tree file, and returns how far its records reach.
 // The error wraps ErrTreeMissing if the log cannot rebuild the tree. A directory without a log counts as empty.
 func CheckWithoutTree(dir string, disk ulog.FS) (extent Extent, err error) {
-	_, err = ulog.Check(LogPath(dir), disk, ulog.Position{}, ulog.Place{}, func(r *ulog.Record) error {
+	// Without a tree, no record has been applied, so read the log from its very beginning.
+	var beforeFirstRecord ulog.Position
+	var startOfLog ulog.Place
+	_, err = ulog.Check(LogPath(dir), disk, beforeFirstRecord, startOfLog, func(r *ulog.Record) error {
 		extent.LSN = r.LSN
 		return nil
 	})
 	extent.Written = extent.LSN > 0
-	extent.Absent = !extent.Written
+	extent.Absent = extent.LSN == 0 // neither a tree nor a record
 
 	// A rebuild needs every record. A log whose first records were deleted also shows up as corrupt.
 	if _, corrupt := errors.AsType[*ulog.CorruptError](err); corrupt {
