@@ -54,7 +54,7 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 
 	// Add the other attempts of the same jobs, from any node and from the query's whole time range.
 	allAttempts := s.withRelated(ctx, matches)
-	history := apitypes.JobHistory{Jobs: s.groupByJob(matches, allAttempts)}
+	history := apitypes.JobHistory{Jobs: s.listJobs(matches, allAttempts)}
 
 	// With a time range, any job may have further attempts outside it.
 	hasRange := q.Since != 0 || q.Until != 0
@@ -229,19 +229,27 @@ type jobKey struct {
 	message      uint64
 }
 
-// groupByJob groups allAttempts by job, and keeps their order. It returns only the jobs that have one of
-// matchedAttempts, and omits those that an earlier page of results has listed in full.
-func (s *search) groupByJob(matchedAttempts, allAttempts []entry) []apitypes.LoggedJob {
+// listJobs returns the jobs for one page of results, each with its share of allAttempts. A job is listed if it has one
+// of matchedAttempts, unless an earlier page has listed it in full.
+func (s *search) listJobs(matchedAttempts, allAttempts []entry) []apitypes.LoggedJob {
 	keyOf := jobKeyFunc(allAttempts)
 	wanted := s.jobsToList(matchedAttempts, allAttempts, keyOf)
 
+	var listed []entry
+	for _, e := range allAttempts {
+		if wanted[keyOf(e)] {
+			listed = append(listed, e)
+		}
+	}
+	return groupByJob(listed, keyOf)
+}
+
+// groupByJob collects the entries that have the same key into one job, and keeps their order. It never returns nil.
+func groupByJob(entries []entry, keyOf func(entry) jobKey) []apitypes.LoggedJob {
 	jobs := []apitypes.LoggedJob{}
 	jobIndex := make(map[jobKey]int)
-	for _, e := range allAttempts {
+	for _, e := range entries {
 		key := keyOf(e)
-		if !wanted[key] {
-			continue
-		}
 		if _, ok := jobIndex[key]; !ok {
 			jobIndex[key] = len(jobs)
 			jobs = append(jobs, apitypes.LoggedJob{})
