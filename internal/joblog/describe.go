@@ -41,22 +41,33 @@ func describe(ended *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
 	switch {
 	case recognized:
 		attempt.Class = job.Class
-		attempt.JobID = job.ID
+		attempt.JobID = loggedJobID(ended, job.Framework, job.Class, job.ID)
 		attempt.Arguments = job.Arguments
 		attempt.Truncated = job.Truncated
-		if job.Framework == "Symfony" {
-			attempt.JobID = symfonyJobID(ended) // Symfony has no job IDs, so derive one from the job's first message
-		} else if job.Class == recurringClass {
-			attempt.JobID = "" // all runs have the same ID, and would appear as one job
-		}
-	case ended.NoBody || ended.Class != "" || jobinfo.MayBeFramework(ended.Body):
-		// The body is missing, or may be a framework's payload whose raw bytes would reveal masked arguments.
-		attempt.Truncated = true
+	case ended.NoBody || mayRevealMaskedArguments(ended):
+		attempt.Truncated = true // nothing of the body is logged
 	default:
 		attempt.Arguments = masker.SummarizePlain(ended.Body, maxText)
 		attempt.Truncated = len(ended.Body) > maxText
 	}
 	return attempt
+}
+
+// loggedJobID returns the ID that links the attempts of a framework's job, or "" if there is none.
+func loggedJobID(ended *attempts.Ended, framework, class, idInPayload string) string {
+	switch {
+	case framework == "Symfony":
+		return symfonyJobID(ended) // Symfony has no job IDs, so derive one from the job's first message
+	case class == recurringClass:
+		return "" // all runs have the same ID, and would appear as one job
+	}
+	return idInPayload
+}
+
+// mayRevealMaskedArguments reports whether an unrecognized body may still be a framework's payload, whose raw bytes
+// would show the arguments that are normally masked.
+func mayRevealMaskedArguments(ended *attempts.Ended) bool {
+	return ended.Class != "" || jobinfo.MayBeFramework(ended.Body)
 }
 
 // escapeQueue spells a name as the API's queue_escaped does.
