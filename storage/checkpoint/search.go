@@ -95,31 +95,41 @@ type laneSearch struct {
 	skippedSinceSeek int      // unwanted rows since the last seek
 }
 
-// scanLane passes the messages in the range of the search to s.visitRow, and corrupt ones to s.noteCorrupt. Messages
-// are sorted by (Order, ID); see Place. The range starts at s.cursor, and s.query.Until is its last Order.
+// scanLane visits the messages from s.cursor to the end of the query's range. That takes one scan, unless a search by
+// ID seeks past unwanted rows: each seek starts a new scan.
 func (s *laneSearch) scanLane() error {
-	query := &s.query
-
-	// End the scan by its key range, because the first row past query.Until may lie behind many deleted ones.
-	end := laneEnd(query.Queue, query.Lane)
-	if query.Until < math.MaxUint64 {
-		end = schema.MessageKey(query.Queue, query.Lane, query.Until+1, 0)
-	}
-
-	for s.cursor.Order <= query.Until {
-		s.mustSeek = false
-		s.skippedSinceSeek = 0 // visitRow counts these to decide when to jump
-		from := schema.MessageKey(query.Queue, query.Lane, s.cursor.Order, s.cursor.ID)
-		if err := s.view.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt); err != nil {
+	end := s.query.endKey()
+	for s.cursor.Order <= s.query.Until {
+		mustSeek, err := s.scanFromCursor(end)
+		if err != nil {
 			return err
 		}
-
-		// One scan is enough, unless visitRow stopped it to jump over unwanted rows. It has then advanced s.cursor.
-		if !s.mustSeek {
+		if !mustSeek {
 			break
 		}
 	}
 	return nil
+}
+
+// scanFromCursor passes the messages from s.cursor up to the key end to s.visitRow, and corrupt ones to s.noteCorrupt.
+// mustSeek reports that visitRow has stopped the scan, and moved s.cursor to where the next one must start.
+func (s *laneSearch) scanFromCursor(end []byte) (mustSeek bool, err error) {
+	s.mustSeek = false
+	s.skippedSinceSeek = 0
+
+	from := schema.MessageKey(s.query.Queue, s.query.Lane, s.cursor.Order, s.cursor.ID)
+	err = s.view.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt)
+	return s.mustSeek, err
+}
+
+// endKey returns the first key after the range. A scan ends at this key rather than at the first row past r.Until,
+// because many deleted rows may precede that row.
+func (r *LaneRange) endKey() []byte {
+	if r.Until == math.MaxUint64 {
+		return laneEnd(r.Queue, r.Lane)
+	}
+	const lowestID = 0
+	return schema.MessageKey(r.Queue, r.Lane, r.Until+1, lowestID)
 }
 
 // visitRow is called for each message that the search scans, and adds it to s.found if the query selects it. It returns
