@@ -230,19 +230,16 @@ func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *Gro
 
 	// The key suffices for counting. Decode the value only to learn the group's name, or to check for a purge.
 	mayBePurged := id <= g.PurgedID // a purge never removes a higher ID
-	if size.Name == "" || mayBePurged {
-		row, err := schema.DecodeMessage(key, value)
+	needsName := size.Name == ""
+	if needsName || mayBePurged {
+		fields, err := g.decodeGroupFields(key, value)
 		if err != nil {
-			return g.file.corruptError("message row", err)
+			return err
 		}
-		if isPurged(&row, g.PurgedID) {
+		if fields == nil { // purged, or in no group
 			return nil
 		}
-		fields := row.More
-		if fields == nil {
-			return nil // a message without optional fields belongs to no group
-		}
-		if size.Name == "" {
+		if needsName {
 			size.Name, size.Limit = fields.GroupName, fields.GroupLimit
 		}
 	}
@@ -251,4 +248,17 @@ func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *Gro
 		size.Ready++
 	}
 	return nil
+}
+
+// decodeGroupFields returns the optional fields of a stored message, which include its group's name and limit. It
+// returns nil if the message is purged or has no such fields.
+func (g *groupCounter) decodeGroupFields(key, value []byte) (*queue.Fields, error) {
+	row, err := schema.DecodeMessage(key, value)
+	if err != nil {
+		return nil, g.file.corruptError("message row", err)
+	}
+	if isPurged(&row, g.PurgedID) {
+		return nil, nil
+	}
+	return row.More, nil
 }
