@@ -56,35 +56,48 @@ type searchPage struct {
 	err      error
 }
 
-// searchQueue adds the matching messages of q to the page, starting at cursor. It returns true if the search should go
-// on to the next queue. Otherwise it has set either p.err, or p.next if the page has reached its limit on size or
-// effort.
-func (p *searchPage) searchQueue(q *storage.QueueStats, cursor searchCursor) bool {
+// searchedStates lists the states of messages in ascending order, in which a search visits them.
+var searchedStates = [...]storage.MessageState{storage.Ready, storage.Delayed, storage.Reserved, storage.Dead}
+
+// searchQueue adds the matching messages of q to the page, state by state, beginning at start. It returns false if the
+// page has ended, at one of its limits or with an error in p.err.
+func (p *searchPage) searchQueue(q *storage.QueueStats, start searchCursor) (keepGoing bool) {
 	if !p.r.mayListQueue(q.Name) {
 		return true
 	}
 
-	// Go through the states in order, of which Dead is the last.
-	for cursor.state <= storage.Dead {
-		if messagesIn(q, cursor.state) <= 0 {
-			cursor.state++
-			cursor.after = fromStart
+	for _, state := range searchedStates {
+		alreadySearched := state < start.state
+		if alreadySearched || messagesIn(q, state) <= 0 {
 			continue
 		}
-		if p.budgetSpent() {
-			p.next = cursor.String()
-			return false
-		}
 
-		cursor.after, p.err = p.searchBatch(q.Name, cursor)
-		if p.err != nil {
-			return false
+		cursor := searchCursor{queue: start.queue, state: state, after: fromStart}
+		if state == start.state {
+			cursor = start
 		}
-		if cursor.after == "" { // that was the last batch of this state
-			cursor.state++
+		if !p.searchState(q.Name, cursor) {
+			return false
 		}
 	}
 	return true
+}
+
+// searchState adds a queue's matching messages in cursor.state to the page, and reports whether it got through them
+// all. If not, it has set p.err, or p.next if the page has reached one of its limits.
+func (p *searchPage) searchState(queue string, cursor searchCursor) (finished bool) {
+	for !p.budgetSpent() {
+		cursor.after, p.err = p.searchBatch(queue, cursor)
+		if p.err != nil {
+			return false
+		}
+		if wasLastBatch := cursor.after == ""; wasLastBatch {
+			return true
+		}
+	}
+
+	p.next = cursor.String()
+	return false
 }
 
 // budgetSpent reports whether the page has reached one of its limits.
