@@ -82,23 +82,25 @@ func (s *delayedSet) bucket(due int64, id uint64) ([]delayedItem, int) {
 	return g, slices.IndexFunc(g, func(item delayedItem) bool { return item.id == id && item.due == due })
 }
 
-// Delete removes m, if it is in the set.
+// Delete removes m, if it is in the set. A message is either in the sorted s.items or in an unsorted bucket, except
+// that the earliest of each bucket is in both.
 func (s *delayedSet) Delete(m *Message) {
 	bucket, i := s.bucket(m.Due, m.ID)
-	switch {
-	case i < 0: // in no bucket, so at most in the sorted s.items
-		if s.deleteFromItems(m) {
-			s.n--
+	inBucket := i >= 0
+	earliestOfBucket := i == 0
+
+	if !inBucket || earliestOfBucket {
+		if found := s.deleteFromItems(m); !found {
+			return
 		}
-	case i == 0: // the earliest of its bucket, which it represents in s.items
-		if s.deleteFromItems(m) {
-			s.n--
-			rest := s.deleteFromBucket(bucket, i)
-			s.indexEarliest(rest)
-		}
-	default: // only in its bucket
-		s.n--
-		s.deleteFromBucket(bucket, i)
+	}
+	s.n--
+
+	if inBucket {
+		bucket = s.deleteFromBucket(bucket, i)
+	}
+	if earliestOfBucket {
+		s.indexEarliest(bucket) // the next earliest replaces m in s.items
 	}
 }
 
