@@ -176,9 +176,14 @@ func (c *jetStream) ReadValue() (body []byte, flags uint32, err error) {
 	return nil, 0, replyError("fetch", []byte(status))
 }
 
+// ReadDeleted reads the reply to an ack, and reports whether the server has confirmed it.
 func (c *jetStream) ReadDeleted() (bool, error) {
 	status, _, _, err := c.reply()
-	return err == nil && status == "", err
+	if err != nil {
+		return false, err
+	}
+	confirmed := status == "" // only a failure has a status code
+	return confirmed, nil
 }
 
 // Count returns the sum of the streams' messages.
