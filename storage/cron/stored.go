@@ -53,15 +53,25 @@ func storedForm(line string) (string, error) {
 	return line, nil
 }
 
-// needsBothDays reports whether both day fields restrict the days, and one of them starts with "*".
+// needsBothDays reports whether a date must match both the day of the month and the weekday of a cron line, rather than
+// either. That is so if both fields restrict the days, and one of them starts with "*":
+//
+//	0 0 */2 * MON   true: Mondays that fall on an odd day
+//	0 0 15 * MON    false: the 15th, and also every Monday
+//	0 0 * * MON     false: only the weekday restricts the days
 func needsBothDays(words []string) bool {
-	if len(words) < 5 {
+	const dayIndex, weekdayIndex = 2, 4
+	if len(words) <= weekdayIndex {
 		return false
 	}
-	day, weekday := words[2], words[4]
-	return (day[0] == '*' || weekday[0] == '*') && !isWildcard(day) && !isWildcard(weekday)
+
+	day, weekday := words[dayIndex], words[weekdayIndex]
+	eitherStartsWithStar := day[0] == '*' || weekday[0] == '*'
+	bothRestrict := !isWildcard(day) && !isWildcard(weekday)
+	return eitherStartsWithStar && bothRestrict
 }
 
+// isWildcard reports whether one of the comma-separated parts of a cron field is "*" or "?", with no step other than 1.
 func isWildcard(field string) bool {
 	for part := range strings.SplitSeq(field, ",") {
 		part = strings.TrimSuffix(part, "/1")
