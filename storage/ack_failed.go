@@ -2,6 +2,7 @@ package storage
 
 import (
 	"qserver/internal/apitypes"
+	"qserver/internal/attempts"
 	"qserver/internal/jobinfo"
 	"qserver/storage/queue"
 )
@@ -13,35 +14,50 @@ const maxClassRead = 1 << 20
 // It is for failures that are handled elsewhere, such as in a framework's own store. The caller may reply once Commit
 // has returned nil.
 func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
-	s := c.s
-
-	// Wait until the log has space for the ack's record. Then lock the index, and find the reservation to ack.
-	reservation, skipped, err := c.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, p)
+	job, buried, err := c.prepareFailedAck(name, p, reason)
 	if err != nil {
 		return err
 	}
+	if buried {
+		return nil // the ack may have been meant for another job, so this one was kept as a dead letter
+	}
+
+	// The job class is usually known since the delivery. If not, parse it from the body. That may read from disk, so it
+	// happens between the two calls that lock the index.
+	class := []byte(c.s.Classes().Of(job.jobLogEntry))
+	if len(class) == 0 {
+		class = c.classOf(&job.message)
+	}
+
+	return c.ackFailedWithClass(name, job.receipt, reason, class)
+}
+
+// failedJob holds what AckFailed needs from a reservation while the index is unlocked.
+type failedJob struct {
+	receipt     uint64
+	jobLogEntry *attempts.Note // what the job log has recorded about this delivery
+	message     reservedMessage
+}
+
+// prepareFailedAck waits until the log has space for an ack, and returns the data of the reserved job that p selects. If
+// the worker seems to have skipped that job, it makes it a dead letter instead. It locks and unlocks the index.
+func (c *Session) prepareFailedAck(name []byte, p Pick, reason []byte) (job failedJob, buried bool, err error) {
+	reservation, skipped, err := c.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, p)
+	if err != nil {
+		return failedJob{}, false, err // the index is locked only on success
+	}
 
 	// An ack without a receipt applies to the session's oldest job, which may be the wrong one: a worker gets A, skips
-	// it without a reply, then gets and acks B. If that seems to have happened, keep A as a dead letter.
+	// it without a reply, then gets and acks B.
 	if skipped {
 		c.burySkippedAsFailedLocked(reservation, reason)
-		s.unlockIndex()
-		return nil
+	} else {
+		job.receipt = reservation.Receipt
+		job.jobLogEntry = reservation.Note()
+		job.message = c.s.copyReservedLocked(reservation)
 	}
-
-	// Copy what is needed and unlock, because the body may have to be read from disk.
-	receipt := reservation.Receipt
-	jobLogEntry := reservation.Note() // what the job log has recorded about this delivery
-	message := s.copyReservedLocked(reservation)
-	s.unlockIndex()
-
-	// The job class is usually known since the delivery. If not, parse it from the body.
-	class := []byte(s.Classes().Of(jobLogEntry))
-	if len(class) == 0 {
-		class = c.classOf(&message)
-	}
-
-	return c.ackFailedWithClass(name, receipt, reason, class)
+	c.s.unlockIndex()
+	return job, skipped, nil
 }
 
 // burySkippedAsFailedLocked makes a dead letter of a skipped delivery, and counts a failure with this reason.
