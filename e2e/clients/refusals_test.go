@@ -65,7 +65,7 @@ func TestShellExamplesReportRefusals(t *testing.T) {
 	for page, markers := range map[string][]string{
 		"docs/dashboard.md": {"@mail-dead.ndjson"},
 		"docs/groups.md":    {"seq 1000"},
-		"docs/http.md":      {"$queue/messages", "$queue/take", "$queue/ack", `"tenant42"`, `"unique"`, "-X DELETE", "-X PATCH", "/actions"},
+		"docs/http.md":      {"/sms/messages", "/sms/take", "/sms/ack", `"tenant42"`, `"unique"`, "-X DELETE", "-X PATCH", "/actions"},
 		"docs/recurring.md": {"-X PUT"},
 	} {
 		for _, marker := range markers {
@@ -73,8 +73,7 @@ func TestShellExamplesReportRefusals(t *testing.T) {
 			for name, s := range refusing {
 				cmd := harness.BoundedCommand(t, "sh", "-c", strings.NewReplacer("11211", s.Port(), "1978", s.HTTPPort()).Replace(line))
 				cmd.Dir = dir
-				cmd.Env = append(harness.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "QSERVER_ADMIN="+s.HTTP,
-					"queue=http://"+s.HTTP+"/api/v1/queues/sms")
+				cmd.Env = append(harness.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "QSERVER_ADMIN="+s.HTTP)
 				out, err := cmd.CombinedOutput()
 				if err == nil || !reason.Match(out) {
 					t.Errorf("%s: %s: got %v and %.300q, want the refusal as a failure", name, line, err, out)
