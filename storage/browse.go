@@ -450,7 +450,7 @@ func (s *Store) currentMessageOf(name []byte, r checkpoint.LaneRange, row queue.
 		return Message{}, nil
 	}
 
-	// The lane says whether the message is ready, delayed or dead.
+	// The lane indicates whether the message is ready, delayed or dead.
 	currentLane, ok := s.ix.LaneNow(q, r.Lane, &rows[0])
 	if !ok {
 		return Message{}, nil

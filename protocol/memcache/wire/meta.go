@@ -279,7 +279,7 @@ func (m *Meta) appendOptionList(key []byte) []byte {
 }
 
 // needsKeyOptions reports whether a meta command would use the wrong queue on a server that takes keys literally.
-// optionList is the value of the flag L, and hasOptionList says whether it names any option.
+// optionList is the value of the flag L, and hasOptionList reports whether it names any option.
 func needsKeyOptions(key, optionList []byte, hasOptionList bool) bool {
 	_, optionsInKey := cutOption(key)
 	if !hasOptionList {
