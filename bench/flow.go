@@ -352,8 +352,8 @@ func addMergedLatencyRows(t *table, name string, rounds []*openLoop) {
 	for _, o := range rounds {
 		wanted = append(wanted, rate(o.perSecond))
 		through = append(through, rate(float64(o.completed.Load())/o.window.Seconds()))
-		started.h.Merge(o.startLatency.h)
-		stored.h.Merge(o.setLatency.h)
+		started.histogram.Merge(o.startLatency.histogram)
+		stored.histogram.Merge(o.setLatency.histogram)
 	}
 
 	t.row(append([]any{name, spreadOf(wanted).Median, spreadOf(through).Median, "end to end"}, started.percentiles()...)...)

@@ -254,8 +254,8 @@ func (g *growPoint) addRound(round growRound, workers int) error {
 		if l.count() == 0 {
 			return errors.New("nothing was done within the window")
 		}
-		g.times[i].h.Merge(l.h)
-		g.rates[i] = append(g.rates[i], rate(float64(workers)*float64(time.Second)/l.h.Mean()))
+		g.times[i].histogram.Merge(l.histogram)
+		g.rates[i] = append(g.rates[i], rate(float64(workers)*float64(time.Second)/l.histogram.Mean()))
 	}
 	return nil
 }

@@ -37,7 +37,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		return err
 	}
 
-	w := &idleWatch{e: e, server: s, table: t, connections: n, emptyRSS: empty.RSS}
+	w := &idleWatch{env: e, server: s, table: t, connections: n, emptyRSS: empty.RSS}
 	if err := w.measure(ctx, noConnections, noGoal); err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ const noConnections = "none"
 
 // An idleWatch measures one server in several states, and adds a row to table for each.
 type idleWatch struct {
-	e           *env
+	env         *env
 	server      *server
 	table       *table
 	connections int
@@ -91,10 +91,10 @@ type idleWatch struct {
 // or a description such as "10,000 idle". memoryTarget is the goal to print beside qserver's result, or noGoal.
 func (w *idleWatch) measure(ctx context.Context, connectionState string, memoryTarget any) error {
 	s := w.server
-	if err := sleep(ctx, w.e.warmUpTime); err != nil {
+	if err := sleep(ctx, w.env.warmUpTime); err != nil {
 		return err
 	}
-	cpu, err := s.proc.coreShareDuring(ctx, w.e.window)
+	cpu, err := s.proc.coreShareDuring(ctx, w.env.window)
 	if err != nil {
 		return err
 	}
@@ -136,7 +136,7 @@ func (w *idleWatch) measureWaiting(ctx context.Context, l *load) error {
 
 	// Block each of the n connections in a get.
 	getsDone := make(chan error, 1)
-	getTimeout := w.e.window + 5*time.Minute // far longer than the measurement
+	getTimeout := w.env.window + 5*time.Minute // far longer than the measurement
 	go func() { getsDone <- l.awaitOneMessageEach(getTimeout) }()
 
 	// abortGets ends the gets by closing their connections, and returns an error that says how many were served.

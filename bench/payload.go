@@ -50,7 +50,7 @@ func runPayload(ctx context.Context, e *env, rows int, idleTime time.Duration) e
 		return err
 	}
 
-	p := &payloadRun{e: e, targets: targets, idleTime: idleTime}
+	p := &payloadRun{env: e, targets: targets, idleTime: idleTime}
 
 	// The first table has the costs without a server: the encoding, and a bare transfer over a local socket. For
 	// comparison, its last column has the encoding times from a blog post about Ruby's delayed_job.
@@ -119,7 +119,7 @@ func payloadEncodings(rows int) ([]payloadEncoding, error) {
 
 // A payloadRun holds what the measurements of all encodings share.
 type payloadRun struct {
-	e                          *env
+	env                        *env
 	targets                    []target
 	idleTime                   time.Duration
 	encodingTable, serverTable *table
@@ -137,7 +137,7 @@ func (p *payloadRun) measureEncoding(ctx context.Context, encoding payloadEncodi
 
 	// Collect the encoder's garbage before the transfer is timed.
 	debug.FreeOSMemory()
-	networkTime, err := transferTime(ctx, body, p.e.rounds)
+	networkTime, err := transferTime(ctx, body, p.env.rounds)
 	if err != nil {
 		return nil, 0, fmt.Errorf("%s on the wire: %w", encoding.name, err)
 	}
@@ -155,9 +155,9 @@ func (p *payloadRun) measureServers(ctx context.Context, encoding string, body [
 
 	// Each message carries its number for verification, in place of the digits of "user0000000" in the body.
 	msg := &message{body: body, numberOffset: bytes.Index(body, []byte("user0000000")) + len("user"), numberWidth: 7}
-	return p.e.withServers(ctx, p.targets, func(servers []*server) error {
+	return p.env.withServers(ctx, p.targets, func(servers []*server) error {
 		for _, s := range servers {
-			r, err := s.measurePayload(ctx, msg, p.e.rounds, p.idleTime)
+			r, err := s.measurePayload(ctx, msg, p.env.rounds, p.idleTime)
 			if err != nil {
 				return fmt.Errorf("%v, %s: %w", s, encoding, err)
 			}

@@ -78,7 +78,7 @@ func (r *powerCutRun) runLoadUntilCut(ctx context.Context) error {
 	if err := eventually(ctx, "the server acknowledges enqueues", func() bool { return r.tally.Acknowledged() >= 2*cutProducers }); err != nil {
 		return err
 	}
-	return r.sleepUpTo(ctx, r.e.window)
+	return r.sleepUpTo(ctx, r.env.window)
 }
 
 // runCrowdUntilCut starts a heavy load, and returns when the power should be cut. The cut is meant to hit the server
@@ -235,7 +235,7 @@ func (r *powerCutRun) migrateUntilCut(ctx context.Context) error {
 	// After the restart, the server must still recognize every dedup ID.
 	r.checkRecovery = r.resendDedupIDs
 
-	proc, err := r.e.startServer(ctx, log, s.binary, s.commandLine()...)
+	proc, err := r.env.startServer(ctx, log, s.binary, s.commandLine()...)
 	if err != nil {
 		return err
 	}

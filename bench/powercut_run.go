@@ -32,7 +32,7 @@ const (
 
 // A powerCutRun is one power cut, with its own servers and disks.
 type powerCutRun struct {
-	e              *env
+	env            *env
 	random         *rand.Rand
 	members        members
 	otherProcesses []*process // other processes that lose power with the servers
@@ -62,7 +62,7 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 
 	// A separate generator keeps later cuts independent of how many random numbers this one draws.
 	r := &powerCutRun{
-		e:         e,
+		env:       e,
 		random:    rand.New(rand.NewPCG(random.Uint64(), 0)),
 		stopLoad:  func() {},
 		hasGroups: c.hasGroups(),
@@ -154,7 +154,7 @@ func (r *powerCutRun) start(ctx context.Context, t target, flags []string) error
 	t.newData = r.newDataOnOwnDisk
 
 	// Record the servers even after an error, so that the caller kills them.
-	s, err := t.start(ctx, r.e, flags...)
+	s, err := t.start(ctx, r.env, flags...)
 	if s != nil {
 		r.members = append(members{s}, s.otherNodes...)
 	}
@@ -175,7 +175,7 @@ func (r *powerCutRun) start(ctx context.Context, t target, flags []string) error
 func (r *powerCutRun) newDataOnOwnDisk() (string, error) {
 	r.disksMu.Lock()
 	defer r.disksMu.Unlock()
-	disk, err := loopfs.New(r.e.dir, cutDiskSize)
+	disk, err := loopfs.New(r.env.dir, cutDiskSize)
 	if err != nil {
 		return "", err
 	}
@@ -379,7 +379,7 @@ func (r *powerCutRun) recover(ctx context.Context) error {
 
 // restartMembers starts the servers again and, in a cluster, waits until all have caught up with the leader.
 func (r *powerCutRun) restartMembers(ctx context.Context) error {
-	if err := inParallel(r.members, func(s *server) error { return s.launch(ctx, r.e) }); err != nil {
+	if err := inParallel(r.members, func(s *server) error { return s.launch(ctx, r.env) }); err != nil {
 		return err
 	}
 	if len(r.members) <= 1 {

@@ -281,8 +281,8 @@ func ratios[T ~float64](of, by []T) spread[ratio] {
 
 // latencies is a histogram from 1 µs to 1 minute with three significant digits. Its methods are safe for concurrent use.
 type latencies struct {
-	mu sync.Mutex
-	h  *hdrhistogram.Histogram
+	mu        sync.Mutex
+	histogram *hdrhistogram.Histogram
 }
 
 const (
@@ -291,13 +291,13 @@ const (
 )
 
 func newLatencies() *latencies {
-	return &latencies{h: hdrhistogram.New(int64(minLatency), int64(maxLatency), 3)}
+	return &latencies{histogram: hdrhistogram.New(int64(minLatency), int64(maxLatency), 3)}
 }
 
 // add records d, clamped to the histogram's range.
 func (l *latencies) add(d time.Duration) {
 	l.mu.Lock()
-	l.h.RecordValue(int64(min(max(d, minLatency), maxLatency))) // cannot fail within its range
+	l.histogram.RecordValue(int64(min(max(d, minLatency), maxLatency))) // cannot fail within its range
 	l.mu.Unlock()
 }
 
@@ -305,19 +305,19 @@ func (l *latencies) add(d time.Duration) {
 func (l *latencies) merge(other *latencies) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.h.Merge(other.h)
+	l.histogram.Merge(other.histogram)
 }
 
 func (l *latencies) count() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.h.TotalCount()
+	return l.histogram.TotalCount()
 }
 
 func (l *latencies) percentile(percentile float64) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return time.Duration(l.h.ValueAtPercentile(percentile))
+	return time.Duration(l.histogram.ValueAtPercentile(percentile))
 }
 
 // percentiles are the column headings for the values that latencies.percentiles returns.

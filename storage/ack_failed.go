@@ -24,7 +24,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 
 	// The job class is usually known since the delivery. If not, parse it from the body. That may read from disk, so it
 	// happens between the two calls that lock the index.
-	class := []byte(c.s.Classes().Of(job.jobLogEntry))
+	class := []byte(c.store.Classes().Of(job.jobLogEntry))
 	if len(class) == 0 {
 		class = c.classOf(&job.message)
 	}
@@ -54,17 +54,17 @@ func (c *Session) prepareFailedAck(name []byte, p Pick, reason []byte) (job fail
 	} else {
 		job.receipt = reservation.Receipt
 		job.jobLogEntry = reservation.Note()
-		job.message = c.s.copyReservedLocked(reservation)
+		job.message = c.store.copyReservedLocked(reservation)
 	}
-	c.s.unlockIndex()
+	c.store.unlockIndex()
 	return job, skipped, nil
 }
 
 // burySkippedAsFailedLocked makes a dead letter of a skipped delivery, and counts a failure with this reason.
 func (c *Session) burySkippedAsFailedLocked(r *queue.Reservation, reason []byte) {
 	const failed = true
-	keptReason := c.s.truncateErrorLocked(reason)
-	c.s.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
+	keptReason := c.store.truncateErrorLocked(reason)
+	c.store.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
 	c.burySkippedLocked(r, failed, keptReason)
 }
 
@@ -72,7 +72,7 @@ func (c *Session) burySkippedAsFailedLocked(r *queue.Reservation, reason []byte)
 // and job class. The session's next Commit writes the removal to the log. It takes the index lock.
 func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class []byte) error {
 	const failed = true
-	s := c.s
+	s := c.store
 	if err := c.lockIndexWithLogSpace(minFailedAckLogSpace); err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func (c *Session) classOf(h *reservedMessage) []byte {
 			return nil
 		}
 		c.notifyWillBlock()
-		h.loadBody(c.s.loader, maxClassRead)
+		h.loadBody(c.store.loader, maxClassRead)
 	}
 	return jobinfo.AppendClass(nil, h.row.Body)
 }

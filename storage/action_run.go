@@ -127,7 +127,7 @@ func (s *Store) newActionRun(req *ActionRequest, change *bulkChange, count actio
 	spared := map[uint64]bool{}
 	maps.Copy(spared, change.spared)
 	maps.Copy(spared, count.uncounted)
-	return &actionRun{s: s, change: change, rate: req.Rate, encodedRequest: encoded, encodedIDs: encodeIDs(req, spared)}, nil
+	return &actionRun{store: s, change: change, rate: req.Rate, encodedRequest: encoded, encodedIDs: encodeIDs(req, spared)}, nil
 }
 
 // checkActionStartLocked returns an error if an action cannot start now that its messages are counted.
@@ -178,7 +178,7 @@ func (r *actionRun) storedBytes() int { return len(r.encodedRequest) + len(r.enc
 
 // saveLocked stores the action's request, IDs and progress in the admin state.
 func (r *actionRun) saveLocked() {
-	s, p := r.s, &r.actionProgress
+	s, p := r.store, &r.actionProgress
 	s.setActionLocked(p, requestPrefix, r.encodedRequest)
 	s.setActionLocked(p, idsPrefix, r.encodedIDs)
 	s.saveProgressLocked(p)
@@ -220,7 +220,7 @@ func (s *Store) resumeActionsLocked() {
 // passes run without the index lock.
 type actionRun struct {
 	actionProgress
-	s         *Store
+	store     *Store
 	ctx       context.Context
 	interrupt context.CancelFunc
 	change    *bulkChange // constant once the action runs
@@ -233,7 +233,7 @@ type actionRun struct {
 // resumeLocked restarts an unfinished bulk action in the background, from its saved progress p. It is called after a
 // restart, or a promotion to master.
 func (s *Store) resumeLocked(p actionProgress) {
-	run := &actionRun{actionProgress: p, s: s, resumed: true}
+	run := &actionRun{actionProgress: p, store: s, resumed: true}
 	run.encodedRequest, run.encodedIDs = s.storedRequestAndIDsLocked(p.id)
 
 	// An action with an unreadable request is launched too, so that its failure is recorded like any other.
@@ -276,10 +276,10 @@ func (change *bulkChange) setCutoff(last uint64) {
 
 // launchLocked registers r as running, and starts a goroutine that calls run and records its result.
 func (r *actionRun) launchLocked(run func() error) {
-	r.ctx, r.interrupt = context.WithCancel(r.s.actions.ctx)
-	r.s.actions.running[r.id] = r
+	r.ctx, r.interrupt = context.WithCancel(r.store.actions.ctx)
+	r.store.actions.running[r.id] = r
 	r.change.action = r
-	r.s.wg.Go(func() { r.finish(run()) })
+	r.store.wg.Go(func() { r.finish(run()) })
 }
 
 // processMessages applies the action to its remaining messages. It works in passes, each over the messages of one
@@ -346,7 +346,7 @@ func (r *actionRun) updateTreeForPass(change *bulkChange, pass int) error {
 	// This pass looks for delayed messages that have come due, so wait until they are stored as ready. An action on all
 	// live (ready, delayed and reserved) messages does not wait for that.
 	if pass == passCameDue && !change.filter.Live {
-		return r.s.awaitDue(r.ctx, change.selection)
+		return r.store.awaitDue(r.ctx, change.selection)
 	}
 
 	if pass == passReady && !r.resumed {
@@ -357,7 +357,7 @@ func (r *actionRun) updateTreeForPass(change *bulkChange, pass int) error {
 		return nil
 	}
 
-	_, err := r.s.checkpointForSearch([]byte(change.queue), lanes[change.state])
+	_, err := r.store.checkpointForSearch([]byte(change.queue), lanes[change.state])
 	return err
 }
 
@@ -365,7 +365,7 @@ func (r *actionRun) updateTreeForPass(change *bulkChange, pass int) error {
 // updates r.Total. It reports whether to run another round: messages remain, and maxRounds is not reached. Messages
 // that workers have taken out of the selected states no longer count.
 func (r *actionRun) endRound() (again bool, err error) {
-	remaining, err := r.s.count(r.ctx, new(r.change.selection))
+	remaining, err := r.store.count(r.ctx, new(r.change.selection))
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, err
 	}
@@ -379,7 +379,7 @@ func (r *actionRun) endRound() (again bool, err error) {
 // runSteps applies change to the remaining messages that are in change.state, in steps of a limited size. It sleeps
 // between the steps to keep to the action's rate.
 func (r *actionRun) runSteps(change *bulkChange) error {
-	s := r.s
+	s := r.store
 	session := s.internalSession()
 	limit := r.stepSize()
 	nextStepAt := time.Now()
@@ -447,8 +447,8 @@ func (r *actionRun) interrupted() error {
 // recoverActionProgressLocked can count them after a crash.
 func (r *actionRun) beginStepLocked() {
 	if r != nil {
-		r.StepLSN = r.s.stagedLSN + 1
-		r.s.saveProgressLocked(&r.actionProgress)
+		r.StepLSN = r.store.stagedLSN + 1
+		r.store.saveProgressLocked(&r.actionProgress)
 	}
 }
 
@@ -464,7 +464,7 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 		next.Order = math.MaxUint64
 	}
 
-	s := r.s
+	s := r.store
 	r.addDone(int64(moved))
 	r.At = next
 	r.StepLSN = 0 // no step is in progress
@@ -484,7 +484,7 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 // finish ends the action with the result err. It does nothing if the action was interrupted. If the result must be
 // logged but the store accepts no changes, it leaves the action for the next master to resume.
 func (r *actionRun) finish(err error) {
-	s := r.s
+	s := r.store
 	s.indexMu.Lock()
 	interrupted := r.ctx.Err() != nil
 	onlyInMemory := r.Volatile

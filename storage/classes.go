@@ -21,7 +21,7 @@ func (s *Store) Classes() *attempts.Classes { return s.ix.Recorder().Classes }
 // classify gives a delivery its job class. That may parse the body, so the index must not be locked.
 func (c *Session) classify(r *queue.Reservation, body []byte) {
 	c.class = jobinfo.AppendClass(c.class[:0], body)
-	c.s.Classes().Assign(r.Note(), c.class)
+	c.store.Classes().Assign(r.Note(), c.class)
 }
 
 // A start or failover reads the bodies of the first minLeasesToClassify leases, and continues with the others until
@@ -51,7 +51,7 @@ func (s *Store) classifyResumed() {
 // classifyFromDisk loads the body of r, unless it is too large, and finds its job class. It also keeps the body for the
 // job log. Reading and parsing can be slow, so they happen without the index lock.
 func (c *Session) classifyFromDisk(r *queue.Reservation) {
-	s := c.s
+	s := c.store
 	s.indexMu.Lock()
 	reserved := s.copyReservedLocked(r)
 	s.indexMu.Unlock()

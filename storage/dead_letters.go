@@ -30,7 +30,7 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 	c.notifyWillBlock()
 
 	// Dead letters are searched in the tree on disk, so the newest ones must be written there first.
-	if err := c.s.checkpointDeadLetters(); err != nil {
+	if err := c.store.checkpointDeadLetters(); err != nil {
 		return err
 	}
 

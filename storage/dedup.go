@@ -23,7 +23,7 @@ func (c *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, 
 	}
 
 	// The index is unlocked now. Look the ID up without asking for space, and refuse p only if it is new.
-	s := c.s
+	s := c.store
 	noSpace := err
 	lockIgnoringSpace := func() (int64, error) {
 		lockedAt := s.lockIndex()
@@ -43,7 +43,7 @@ func (c *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, 
 func (c *Session) lockAndLookUpDedup(
 	name []byte, p *PutRequest, lock func() (now int64, err error),
 ) (now int64, duplicate bool, err error) {
-	s, file := c.s, c.s.checkpointer.file
+	s, file := c.store, c.store.checkpointer.file
 	now, err = lock()
 	if err != nil {
 		return now, false, err

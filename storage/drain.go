@@ -12,34 +12,34 @@ import (
 // EndWaits stops deliveries to this session. Its current blocking get, if any, and all later gets end without a
 // message.
 func (c *Session) EndWaits() {
-	c.s.lockIndex()
-	defer c.s.unlockIndex()
+	c.store.lockIndex()
+	defer c.store.unlockIndex()
 	c.draining = true
 	if c.waiter != nil {
-		c.s.ix.Refuse(c.waiter) // wakes the blocked get with no result
+		c.store.ix.Refuse(c.waiter) // wakes the blocked get with no result
 	}
 }
 
 // HoldsUnleased reports whether the session holds a message without a lease that it reserved no later than the given
 // time.
 func (c *Session) HoldsUnleased(at time.Time) bool {
-	c.s.indexMu.Lock()
-	defer c.s.indexMu.Unlock()
-	return c.holder.HoldsUnleased(at.Sub(c.s.start))
+	c.store.indexMu.Lock()
+	defer c.store.indexMu.Unlock()
+	return c.holder.HoldsUnleased(at.Sub(c.store.start))
 }
 
 // Interrupt marks the session as ended by a server, not by its client. Call it before Close. Its deliveries then count
 // no attempt, including leases that later expire without having been touched.
 func (c *Session) Interrupt() {
-	c.s.indexMu.Lock()
-	defer c.s.indexMu.Unlock()
-	c.s.ix.Interrupt(&c.holder)
+	c.store.indexMu.Lock()
+	defer c.store.indexMu.Unlock()
+	c.store.ix.Interrupt(&c.holder)
 }
 
 // Excuse marks leased deliveries that may never reach their client. Until confirm is called, they count no attempt if
 // they expire without having been touched. confirm may be called after Close.
 func (c *Session) Excuse(deliveries []Delivery) (confirm func()) {
-	s := c.s
+	s := c.store
 	receipts := make([]uint64, len(deliveries))
 	for i := range deliveries {
 		receipts[i] = deliveries[i].Receipt
@@ -71,7 +71,7 @@ func (c *Session) refusedByShutdownLocked(q *queue.Queue, o ReserveOptions) bool
 	if c.draining {
 		return true
 	}
-	if !c.s.onlyLeased || o.Remove {
+	if !c.store.onlyLeased || o.Remove {
 		return false
 	}
 
@@ -83,6 +83,6 @@ func (c *Session) refusedByShutdownLocked(q *queue.Queue, o ReserveOptions) bool
 	if q == nil {
 		return true
 	}
-	rules := c.s.ix.RulesOf(q)
+	rules := c.store.ix.RulesOf(q)
 	return rules == nil || rules.Lease <= 0
 }

@@ -35,19 +35,19 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	if err != nil {
 		return KeyInfo{}, err
 	}
-	defer c.s.unlockIndex()
+	defer c.store.unlockIndex()
 
 	c.makeCommitWaitForOthersLocked()
 	if match.Message == nil {
 		return KeyInfo{}, ErrNotFound
 	}
-	return c.s.describeKeyedLocked(match, nowMS), nil
+	return c.store.describeKeyedLocked(match, nowMS), nil
 }
 
 // makeCommitWaitForOthersLocked makes the next Commit wait until the records that any session has staged so far are
 // applied.
 func (c *Session) makeCommitWaitForOthersLocked() {
-	c.pending.applyUpTo = max(c.pending.applyUpTo, c.s.stagedLSN)
+	c.pending.applyUpTo = max(c.pending.applyUpTo, c.store.stagedLSN)
 }
 
 // lockAndFindNewestWithKey locks the index, and returns the newest live message with a job key, and the time at which
@@ -55,8 +55,8 @@ func (c *Session) makeCommitWaitForOthersLocked() {
 func (c *Session) lockAndFindNewestWithKey(queueName []byte, key string) (m queue.Keyed, nowMS int64, err error) {
 	// The search unlocks the index for I/O, and calls this each time that it needs the lock.
 	lockIfOpen := func() (searchNeeded bool, err error) {
-		nowMS = c.s.lockIndex()
-		return true, c.s.unlockOnError(c.s.checkOpenLocked())
+		nowMS = c.store.lockIndex()
+		return true, c.store.unlockOnError(c.store.checkOpenLocked())
 	}
 
 	search := newKeySearch(key, queue.KeyToShow) // selects the newest live message
@@ -87,7 +87,7 @@ func newKeySearch(key string, use queue.KeyUse) keySearch {
 // checkpointIfRowsOutdated brings the rows of cold (on-disk) messages up to date. A replica applies records to such
 // messages without reading their rows.
 func (c *Session) checkpointIfRowsOutdated() error {
-	s := c.s
+	s := c.store
 	s.indexMu.Lock()
 	changedLSN := s.ix.ColdChanged()
 	treeBehind := changedLSN > s.tree.lsn
@@ -149,7 +149,7 @@ func (c *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (foun
 		// record of its own to wait for, so make Commit wait for those of the others.
 		c.confirmReadOnCommitLocked()
 	}
-	c.s.unlockIndex()
+	c.store.unlockIndex()
 	return found, nil
 }
 
@@ -158,7 +158,7 @@ func (c *Session) lockIndexForCancel() (searchNeeded bool, err error) {
 	if err := c.lockIndexForOneRecord(); err != nil {
 		return false, err
 	}
-	return true, c.s.unlockOnError(c.s.checkAcceptsChangesLocked())
+	return true, c.store.unlockOnError(c.store.checkAcceptsChangesLocked())
 }
 
 // commitCancels commits the removals so far, so that a key with many messages cannot fill the memory with them.
@@ -167,14 +167,14 @@ func (c *Session) commitCancels() error {
 	if err := c.Commit(); err != nil {
 		return err
 	}
-	c.s.checkpointer.catchUpIfMemoryLow()
+	c.store.checkpointer.catchUpIfMemoryLow()
 	return nil
 }
 
 // cancelLocked stages the removal of a waiting message, and makes Commit wait until it is as durable as an enqueue.
 // Unlike a lost ack, a lost cancellation would run a job that must not run.
 func (c *Session) cancelLocked(m queue.Keyed) {
-	op := c.s.ix.ProposeCancel(m)
+	op := c.store.ix.ProposeCancel(m)
 	c.stageLocked(&op, nil)
 	c.awaitOnCommitLocked(op.LSN)
 	c.readAfterLSN = op.LSN
@@ -183,15 +183,15 @@ func (c *Session) cancelLocked(m queue.Keyed) {
 // confirmReadOnCommitLocked prepares the next Commit for a response that stages no record of its own. Such a response
 // may depend on any staged record and, in a cluster, on this server still being the leader. Commit then waits for both.
 func (c *Session) confirmReadOnCommitLocked() {
-	c.awaitOnCommitLocked(c.s.stagedLSN)
-	c.mustConfirmLeader = c.s.opts.Consensus != nil
+	c.awaitOnCommitLocked(c.store.stagedLSN)
+	c.mustConfirmLeader = c.store.opts.Consensus != nil
 }
 
 // updateLocked stages the record that gives old the content of job, and returns its ID.
 func (c *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte, until int64) uint64 {
-	op := c.s.ix.ProposeUpdate(old, job, dedup, until)
+	op := c.store.ix.ProposeUpdate(old, job, dedup, until)
 	c.stageLocked(&op, op.Body)
-	c.s.ix.UpdateStaged(&op)
+	c.store.ix.UpdateStaged(&op)
 	c.readAfterLSN = op.LSN
 	return op.ID
 }
@@ -199,9 +199,9 @@ func (c *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte
 // supersedeLocked marks the running jobs with this key as superseded, and makes Commit wait for their lease records.
 // Call it after staging the records that store the new job.
 func (c *Session) supersedeLocked(q *queue.Queue, key string) {
-	if c.s.ix.Supersede(q, key) {
-		c.s.stageLeasesLocked(&c.pending, leaseBatch)
-		c.awaitOnCommitLocked(c.s.stagedLSN)
+	if c.store.ix.Supersede(q, key) {
+		c.store.stageLeasesLocked(&c.pending, leaseBatch)
+		c.awaitOnCommitLocked(c.store.stagedLSN)
 	}
 }
 
@@ -233,7 +233,7 @@ func (c *Session) lockAndFindConflicts(name []byte, p *PutRequest) (now int64, d
 // admitKeyedLocked decides whether to store p, which has a job key. old is the message that already has the key, if
 // any. It returns an error for a refusal, and false with no error for a request that succeeds without storing anything.
 func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rules, now int64, duplicate bool, old queue.Keyed) (store bool, err error) {
-	q := c.s.ix.Lookup(name)
+	q := c.store.ix.Lookup(name)
 	found := old.Message != nil
 	switch {
 	case duplicate: // a request that is sent again must neither replace a newer job nor collide with its own
@@ -244,7 +244,7 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 	case rules != nil && rules.Pause(now).Enqueue:
 		err = ErrNotStored
 	case rules != nil && exceedsQueueLimits(rules, q, old, int64(len(p.Body))):
-		c.s.ix.CountRefusal(q)
+		c.store.ix.CountRefusal(q)
 		err = ErrNotStored
 	case p.isExistenceProbe(now): // not a job: a memcached client only tests whether the key exists
 	default:
@@ -299,7 +299,7 @@ func (c *Session) lockAndFindKey(
 	name []byte, search *keySearch, lockAndCheck func() (searchNeeded bool, err error),
 ) (match queue.Keyed, err error) {
 	var noMatch queue.Keyed
-	s := c.s
+	s := c.store
 	if err := value.CheckName([]byte(search.Key)); err != nil {
 		return noMatch, fmt.Errorf("%w: key: %w", ErrBadOption, err)
 	}
@@ -352,12 +352,12 @@ func (s *Store) findKeyInMemoryLocked(q *queue.Queue, search *keySearch) (match 
 func (c *Session) fetchForKeySearch(search *keySearch, needed queue.KeyStep, queueNum uint32) (err error) {
 	c.notifyWillBlock()
 	if needed == queue.KeyAwaitStaged {
-		return c.s.writeAndApplyStaged()
+		return c.store.writeAndApplyStaged()
 	}
 
-	search.Page, err = c.s.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
+	search.Page, err = c.store.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
 	if err != nil {
-		return c.s.noteCorruption(err)
+		return c.store.noteCorruption(err)
 	}
 	return nil
 }

@@ -25,11 +25,11 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	c.notifyWillBlock() // calls the session's OnWait hook, because a kick waits for the disk
 
 	// Finish all pending writes, so that the queue's counts of dead and delayed messages are current.
-	if err := c.s.writeAndApplyStaged(); err != nil {
+	if err := c.store.writeAndApplyStaged(); err != nil {
 		return 0, err
 	}
 
-	plan, hasMessages, err := c.s.planKick(name)
+	plan, hasMessages, err := c.store.planKick(name)
 	if err != nil {
 		return 0, err
 	}
@@ -38,7 +38,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	}
 
 	// The messages are read from disk, so run checkpoints until the newest of them is there.
-	if err := c.s.checkpointer.catchUpTo(plan.lastAddedLSN); err != nil {
+	if err := c.store.checkpointer.catchUpTo(plan.lastAddedLSN); err != nil {
 		return 0, err
 	}
 
@@ -48,9 +48,9 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	}
 
 	// The moved messages keep their old rows on disk for a while. Save the position, so that the next kick skips them.
-	c.s.indexMu.Lock()
-	defer c.s.indexMu.Unlock()
-	c.s.lastKick = plan
+	c.store.indexMu.Lock()
+	defer c.store.indexMu.Unlock()
+	c.store.lastKick = plan
 	return moved, nil
 }
 
@@ -128,7 +128,7 @@ func (c *Session) kickFrom(
 		// The step found only stale rows, of messages that others have moved. A checkpoint removes those from disk.
 		emptySteps++
 		if emptySteps%emptyStepsPerCheckpoint == 0 {
-			if _, err := c.s.checkpointForSearch(name, lanes[state]); err != nil {
+			if _, err := c.store.checkpointForSearch(name, lanes[state]); err != nil {
 				return moved, cursor, err
 			}
 		}

@@ -182,8 +182,8 @@ func (cm *committer) stageLeaseClockLocked(w *commitWaiter, age time.Duration) {
 // unlockIndex is committer.unlockIndex for a command that may have changed a logged lease or failed an attempt: its
 // response waits for the records. The caller must hold the index lock.
 func (c *Session) unlockIndex() {
-	c.s.stageLeasesLocked(&c.pending, leaseBatch)
-	c.s.unlockIndex()
+	c.store.stageLeasesLocked(&c.pending, leaseBatch)
+	c.store.unlockIndex()
 }
 
 // prepareSendLocked marks the reservation r as sent to the client. For a lease in a cluster, it leaves that to Commit,
@@ -191,11 +191,11 @@ func (c *Session) unlockIndex() {
 func (c *Session) prepareSendLocked(r *queue.Reservation) {
 	// If r replaces a logged lease, hold the reply until the staged records are written. A crash must not make the old
 	// receipt valid again.
-	if c.s.ix.SupersedesLease(r) {
-		c.pending.applyUpTo = c.s.stagedLSN
+	if c.store.ix.SupersedesLease(r) {
+		c.pending.applyUpTo = c.store.stagedLSN
 	}
 
-	inCluster := c.s.opts.Consensus != nil
+	inCluster := c.store.opts.Consensus != nil
 	isLeased := r.Deadline() != 0
 	if inCluster && isLeased {
 		c.unsentLeases = append(c.unsentLeases, r)
@@ -210,9 +210,9 @@ func (c *Session) confirmLeases() error {
 	if len(c.unsentLeases) == 0 {
 		return nil
 	}
-	c.s.indexMu.Lock()
-	defer c.s.indexMu.Unlock()
-	if !c.s.isActiveMasterLocked() {
+	c.store.indexMu.Lock()
+	defer c.store.indexMu.Unlock()
+	if !c.store.isActiveMasterLocked() {
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, ErrDeposed)
 	}
 	for _, r := range c.unsentLeases {

@@ -70,12 +70,12 @@ func (s *Store) checkSize(n int64) error {
 
 // CheckSize returns the error that Enqueue would return for a body of n bytes, so that a caller can stop reading one
 // early.
-func (c *Session) CheckSize(n int64) error { return c.s.checkSize(n) }
+func (c *Session) CheckSize(n int64) error { return c.store.checkSize(n) }
 
 // CountTooLarge counts an enqueue to the named queue that was refused as too large. That is up to the protocols, which
 // refuse most such messages without calling Enqueue.
 func (c *Session) CountTooLarge(name []byte) {
-	s := c.s
+	s := c.store
 	s.lockIndex()
 	defer s.unlockIndex()
 	s.ix.CountRefusal(s.existingQueueLocked(name))
@@ -150,7 +150,7 @@ func (o *Options) maxReservations() int64 {
 
 // ensureQueueLocked returns the named queue, and stages its creation if it does not exist.
 func (c *Session) ensureQueueLocked(name []byte) (*queue.Queue, error) {
-	s := c.s
+	s := c.store
 	if q := s.existingQueueLocked(name); q != nil {
 		return q, nil
 	}

@@ -169,7 +169,7 @@ func editedSettings(v settings.Values, change func(*settings.Values) error) (set
 // storeSettings stages the record that changes a scope's settings from old to updated. stored is false if the settings
 // no longer equal old. The caller must commit.
 func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Values) (stored bool, err error) {
-	s := c.s
+	s := c.store
 	if err := c.lockIndexForOneRecord(); err != nil {
 		return false, err
 	}

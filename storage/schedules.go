@@ -248,7 +248,7 @@ func (s *Store) schedule(name string) *queue.Schedule {
 // stored is false if old is no longer current. The change's record is only staged for the log, so the caller must call
 // Commit.
 func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (stored bool, err error) {
-	s := c.s
+	s := c.store
 	size := 0
 	if updated != nil {
 		size = len(updated.Body)
@@ -370,7 +370,7 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 func (c *Session) runSchedules() time.Duration {
 	uncommittedBytes := 0
 	for {
-		schedule := c.s.nextScheduleToRun()
+		schedule := c.store.nextScheduleToRun()
 		if schedule == nil {
 			return 0
 		}
@@ -389,7 +389,7 @@ func (c *Session) runSchedules() time.Duration {
 		uncommittedBytes += len(schedule.Body)
 		if uncommittedBytes >= maxScheduleCommitBytes {
 			uncommittedBytes = 0
-			if err := c.s.commit(&c.pending); err != nil {
+			if err := c.store.commit(&c.pending); err != nil {
 				return scheduleRetryDelay
 			}
 		}
@@ -412,7 +412,7 @@ func (s *Store) nextScheduleToRun() *queue.Schedule {
 func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 	enqueue, next, err := planRun(sched, now)
 	if err != nil {
-		c.s.log.Error("recurring job paused: its schedule can no longer be parsed", "schedule", sched.Name, "err", err)
+		c.store.log.Error("recurring job paused: its schedule can no longer be parsed", "schedule", sched.Name, "err", err)
 		paused := *sched
 		paused.Next = 0
 		paused.Paused = true
@@ -439,7 +439,7 @@ func (c *Session) skipRefusedRun(sched *queue.Schedule, now time.Time, next int6
 	const noMessageID = 0
 	previousSkipped := sched.Last != 0 && sched.LastID == noMessageID
 	if !previousSkipped {
-		c.s.log.Warn("recurring job skipped: its queue is paused or full", "schedule", sched.Name, "queue", sched.Queue, "err", refusal)
+		c.store.log.Warn("recurring job skipped: its queue is paused or full", "schedule", sched.Name, "queue", sched.Queue, "err", refusal)
 	}
 
 	advanced := sched.Moved(next, now.UnixMilli(), noMessageID)

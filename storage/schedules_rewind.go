@@ -18,12 +18,12 @@ type scheduleRewinder struct {
 // check rewinds the schedules after a start, a promotion, or a backward step of the clock. After an error, the next
 // call tries again.
 func (r *scheduleRewinder) check(c *Session) {
-	isSlave := c.s.Master() != ""
-	if isSlave || !c.s.wall.Trusted() {
+	isSlave := c.store.Master() != ""
+	if isSlave || !c.store.wall.Trusted() {
 		return
 	}
 	current := scheduleRewinder{checked: c.Now()}
-	if epochs := c.s.Epochs(); len(epochs) > 0 {
+	if epochs := c.store.Epochs(); len(epochs) > 0 {
 		current.epoch = epochs[len(epochs)-1].Number
 	}
 
@@ -44,9 +44,9 @@ func (r *scheduleRewinder) check(c *Session) {
 // Planning a job again from now may repeat runs. Spec.TooFar decides whether that risk is worth taking. Any other
 // late job keeps its planned time, and gets a warning in the log.
 func (c *Session) rewindSchedules(now time.Time) error {
-	c.s.indexMu.Lock()
-	all := c.s.ix.Schedules()
-	c.s.indexMu.Unlock()
+	c.store.indexMu.Lock()
+	all := c.store.ix.Schedules()
+	c.store.indexMu.Unlock()
 
 	var leftLate []*queue.Schedule
 	for _, schedule := range all {
@@ -72,7 +72,7 @@ func (c *Session) rewindSchedules(now time.Time) error {
 
 	// Warn last: after an error above, the caller tries again, which would repeat the warnings.
 	for _, schedule := range leftLate {
-		c.s.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
+		c.store.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
 			"schedule", schedule.Name, "next", timeOf(schedule.Next))
 	}
 	return nil
@@ -98,7 +98,7 @@ func (c *Session) rewindScheduleTo(schedule *queue.Schedule, next time.Time) err
 		return errScheduleChanged
 	}
 
-	c.s.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
+	c.store.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
 		"schedule", schedule.Name, "planned", planned, "next", timeOf(rewound.Next))
 	return nil
 }

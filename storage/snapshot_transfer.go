@@ -134,7 +134,7 @@ func (s *Store) catchUpForSnapshot(progress func(done, total int64) error) error
 
 // writeViewPaced writes v to f in chunks, and yields to clients between them.
 func (s *Store) writeViewPaced(f *os.File, v *tree.View, progress func(done, total int64) error) error {
-	paced := &pacedFile{f: f, pace: s.NewPacer(), since: time.Now(), total: v.Size(), progress: progress}
+	paced := &pacedFile{file: f, pace: s.NewPacer(), since: time.Now(), total: v.Size(), progress: progress}
 	w := bufio.NewWriterSize(paced, snapshotChunkBytes)
 	if _, err := v.WriteTo(w); err != nil {
 		return err
@@ -160,7 +160,7 @@ func (s *Store) verifyTree(progress func(done, total int64) error) (corrupt bool
 
 // pacedFile writes a snapshot to f. After each write, it reports progress and pauses as its Pacer decides.
 type pacedFile struct {
-	f           *os.File
+	file        *os.File
 	pace        *Pacer
 	since       time.Time // the end of the last rest
 	done, total int64
@@ -170,14 +170,14 @@ type pacedFile struct {
 // Write writes p, reports the progress, and pauses for clients. Once the file is large, it also fsyncs at each multiple
 // of SyncEvery bytes.
 func (w *pacedFile) Write(p []byte) (n int, err error) {
-	n, err = w.f.Write(p)
+	n, err = w.file.Write(p)
 	doneBefore := w.done
 	w.done += int64(n)
 
 	isLargeFile := w.done > maxUnsyncedBytes
 	crossedSyncBoundary := w.done/SyncEvery != doneBefore/SyncEvery
 	if err == nil && isLargeFile && crossedSyncBoundary {
-		err = w.f.Sync()
+		err = w.file.Sync()
 	}
 	if err == nil {
 		err = w.progress(w.done, w.total)
@@ -213,7 +213,7 @@ func ReadyCopy(dir string, history [16]byte, master string, progress func(done, 
 // with records, each piece of work is followed by a pause of several times its length. A request that arrives during a
 // piece may have to wait for it, so pieces must take well under a millisecond. A Pacer is not safe for concurrent use.
 type Pacer struct {
-	s            *Store
+	store        *Store
 	busy         bool
 	lsn          uint64        // the end of the log when busy was last computed
 	lastCheck    time.Time     // when that was
@@ -230,7 +230,7 @@ const (
 
 // NewPacer returns a Pacer that assumes that the store is busy until its first measurement.
 func (s *Store) NewPacer() *Pacer {
-	return &Pacer{s: s, busy: true, lsn: s.ulog.Written().LSN, lastCheck: time.Now()}
+	return &Pacer{store: s, busy: true, lsn: s.ulog.Written().LSN, lastCheck: time.Now()}
 }
 
 // Rest pauses in proportion to worked, the duration of the last piece of work, if the store is busy.
@@ -239,7 +239,7 @@ func (s *Store) NewPacer() *Pacer {
 func (p *Pacer) Rest(worked time.Duration) {
 	now := time.Now()
 	if elapsed := now.Sub(p.lastCheck); elapsed >= busyCheckEvery {
-		lsn := p.s.ulog.Written().LSN
+		lsn := p.store.ulog.Written().LSN
 		newRecords := lsn - p.lsn
 		p.busy = time.Duration(newRecords)*busyRecordInterval >= elapsed
 		p.lsn, p.lastCheck = lsn, now

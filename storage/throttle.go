@@ -32,13 +32,13 @@ func (c *Session) throttle() {
 	}
 
 	// Each session may write at a modest rate without any delay.
-	now := time.Since(c.s.start)
+	now := time.Since(c.store.start)
 	if overdrawn := c.burst.spendAllowance(now); !overdrawn {
 		return
 	}
 
 	// Faster sessions share a rate that falls with the free memory.
-	delay, memoryFreedCh := c.s.admission.chargeBurst(records, now)
+	delay, memoryFreedCh := c.store.admission.chargeBurst(records, now)
 	if delay < minThrottle { // too short to sleep; it carries over to the next check
 		return
 	}
@@ -48,7 +48,7 @@ func (c *Session) throttle() {
 
 // sleepThrottled waits for delay or until freed is closed, and counts the session as throttled meanwhile.
 func (c *Session) sleepThrottled(delay time.Duration, freed <-chan struct{}) {
-	a := c.s.admission
+	a := c.store.admission
 	a.throttleDelays.Add(1)
 	a.throttled.Add(1)
 	defer a.throttled.Add(-1)
@@ -57,7 +57,7 @@ func (c *Session) sleepThrottled(delay time.Duration, freed <-chan struct{}) {
 
 	// Write the session's records before sleeping, because others may wait for them. If that fails, the request meets
 	// the error in its next step.
-	if err := c.s.awaitApplied(&c.pending); err != nil {
+	if err := c.store.awaitApplied(&c.pending); err != nil {
 		return
 	}
 	select {
@@ -77,7 +77,7 @@ func (b *burst) spendAllowance(now time.Duration) (overdrawn bool) {
 // throttleGet is throttle for a worker, whose acks take memory until the tree has them. It applies only while acks use
 // over a quarter of the limit, so that producers do not slow down workers.
 func (c *Session) throttleGet() {
-	if a := c.s.admission; a.staleBytes.Load() > a.memoryLimit.Load()/4 {
+	if a := c.store.admission; a.staleBytes.Load() > a.memoryLimit.Load()/4 {
 		c.throttle()
 	}
 }

@@ -29,9 +29,9 @@ func (c *Session) SetName(name string) error {
 	if len(name) > queue.MaxWorkerName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) }) {
 		return ErrWorkerName
 	}
-	c.s.indexMu.Lock()
-	defer c.s.indexMu.Unlock()
-	if err := c.s.checkAcceptsChangesLocked(); err != nil {
+	c.store.indexMu.Lock()
+	defer c.store.indexMu.Unlock()
+	if err := c.store.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
 	var client Client

@@ -252,7 +252,7 @@ func (r *request) audit(do string, err error) {
 	// they cannot push other entries out of the log.
 	_, denied := errors.AsType[permissionDenied](err)
 	rateLimited := denied || !r.user.Rights.MaySome(access.Manage)
-	if rateLimited && !r.h.Audit.shouldRecordRefusal(r.user.Name) {
+	if rateLimited && !r.handler.Audit.shouldRecordRefusal(r.user.Name) {
 		return
 	}
 
@@ -260,7 +260,7 @@ func (r *request) audit(do string, err error) {
 
 	// Anyone can cause an anonymous denial, so those are not replicated to other servers.
 	localOnly := denied && r.auditEntry.Who == ""
-	r.h.Audit.add(r.auditEntry, localOnly)
+	r.handler.Audit.add(r.auditEntry, localOnly)
 }
 
 // completeChange sets the sender and result of r.auditEntry, and its action and queue unless the handler has done so.
@@ -316,7 +316,7 @@ func listChanges(r *request) error {
 	// A filter may have to read the whole log, so wait until no other scan is running.
 	nextURL := ""
 	var rows []*Change
-	err = r.h.scanThrottle.Take(r.Context(), func() error {
+	err = r.handler.scanThrottle.Take(r.Context(), func() error {
 		rows, nextURL = r.auditPage(query, after, limit)
 		return nil
 	})
@@ -345,7 +345,7 @@ func parseAuditCursor(after string) (int64, error) {
 func (r *request) auditPage(query url.Values, after int64, limit int) (rows []*Change, nextURL string) {
 	filter := query.Get("filter")
 	lastNumber := int64(0)
-	r.h.Audit.eachBefore(after, func(number int64, c *Change) bool {
+	r.handler.Audit.eachBefore(after, func(number int64, c *Change) bool {
 		if !r.mayRead(c) || (filter != "" && !c.Matches(filter)) {
 			return true
 		}

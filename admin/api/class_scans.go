@@ -146,13 +146,13 @@ func (h *Handler) versionOf(key scanKey) scanVersion {
 // read runs without the cache's lock, but under Handler.readThrottle, which admits one reader of messages at a time. A
 // caller that is already running under readThrottle would wait for itself.
 func (r *request) cachedScan(key scanKey, read func(*classScan) error) (classScan, error) {
-	if cached, ok := r.h.scans.get(key, r.h.versionOf(key)); ok {
+	if cached, ok := r.handler.scans.get(key, r.handler.versionOf(key)); ok {
 		return cached, nil
 	}
 
 	var scan classScan
-	err := r.runThrottled(r.h.readThrottle, func() (err error) {
-		scan, err = r.h.refreshScan(key, read)
+	err := r.runThrottled(r.handler.readThrottle, func() (err error) {
+		scan, err = r.handler.refreshScan(key, read)
 		return err
 	})
 	return scan, err

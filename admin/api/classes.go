@@ -94,7 +94,7 @@ func listClasses(r *request) error {
 
 	classes := st.Classes()
 	var metadata apitypes.ClassList // the response's fields other than the rows
-	err = r.runThrottled(r.h.scanThrottle, func() error {
+	err = r.runThrottled(r.handler.scanThrottle, func() error {
 		// Read these after the wait, so that they match the rows. The mark is that of the latest deploy.
 		metadata = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
 		return r.addClassRows(page, classes.List(), jobFilter.Class)

@@ -66,7 +66,7 @@ func countMessages(r *request) error {
 	}
 
 	if options.progress {
-		progress := &countProgress{r: r}
+		progress := &countProgress{req: r}
 		options.Progress = progress.update
 		return progress.respond(func() (apitypes.Count, error) { return r.count(query, options) })
 	}
@@ -88,7 +88,7 @@ func (r *request) count(query url.Values, o countOptions) (count apitypes.Count,
 	needsPreview := o.preview || o.progress || query.Has("search")
 	usePreview := canPreview && needsPreview
 
-	err = r.scanMatching(query, r.h.countThrottle, func(state storage.MessageState, f storage.MessageFilter) (err error) {
+	err = r.scanMatching(query, r.handler.countThrottle, func(state storage.MessageState, f storage.MessageFilter) (err error) {
 		if usePreview {
 			count, err = r.countWithPreview(st, state, f, o)
 		} else {
@@ -128,7 +128,7 @@ func (r *request) previewToJSON(p *storage.Preview, o countOptions) apitypes.Cou
 		count.States[state.String()] = n
 	}
 	for i := range p.Samples {
-		count.Samples = append(count.Samples, messageToJSON(&p.Samples[i], r.h.now()))
+		count.Samples = append(count.Samples, messageToJSON(&p.Samples[i], r.handler.now()))
 	}
 	return count
 }

@@ -14,7 +14,7 @@ const progressInterval = 250 * time.Millisecond
 // countProgress streams the progress of a count. A separate goroutine writes it, so that a client that does not read
 // cannot hold up the count, for which others wait.
 type countProgress struct {
-	r       *request
+	req     *request
 	latest  atomic.Pointer[apitypes.CountProgress]
 	started bool // a line has been written, and with it the status
 }
@@ -33,7 +33,7 @@ func (p *countProgress) respond(count func() (apitypes.Count, error)) error {
 	case p.started:
 		p.writeLine(result)
 	case err == nil:
-		WriteJSON(p.r.w, http.StatusOK, result)
+		WriteJSON(p.req.w, http.StatusOK, result)
 	}
 	return err
 }
@@ -61,14 +61,14 @@ func (p *countProgress) reportWhile(count func() (apitypes.Count, error)) (apity
 
 // writeLine ignores errors, because a failed write cancels the request's context.
 func (p *countProgress) writeLine(v any) {
-	w := p.r.w
+	w := p.req.w
 	if !p.started {
 		w.Header().Set("Content-Type", "application/x-ndjson")
 		w.Header().Set("X-Accel-Buffering", "no") // for nginx
 		p.started = true
 	}
 
-	p.r.resetWriteDeadline()
+	p.req.resetWriteDeadline()
 	w.Write(append(marshal(v), '\n'))
 	http.NewResponseController(w).Flush()
 }

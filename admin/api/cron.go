@@ -155,7 +155,7 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 	if len(messages) == 0 {
 		return nil, nil
 	}
-	err = r.runThrottled(r.h.readThrottle, func() (err error) {
+	err = r.runThrottled(r.handler.readThrottle, func() (err error) {
 		states, err = r.store.States(messages)
 		return err
 	})

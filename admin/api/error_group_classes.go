@@ -28,7 +28,7 @@ type errorGroupID struct {
 
 // jobClassLookup adds job classes to one listing of dead letters or retries, which the store groups by error alone.
 type jobClassLookup struct {
-	r                       *request
+	req                     *request
 	state                   storage.MessageState // Dead, or Delayed for retries
 	wantedClass, wantedText string
 	scans                   map[string]classScan // by queue
@@ -43,7 +43,7 @@ func newJobClassLookup(r *request, query url.Values, state storage.MessageState,
 		return nil, err
 	}
 	c := &jobClassLookup{
-		r:           r,
+		req:         r,
 		state:       state,
 		wantedClass: jobFilter.Class,
 		wantedText:  query.Get("filter"),
@@ -70,7 +70,7 @@ func newJobClassLookup(r *request, query url.Values, state storage.MessageState,
 
 // queuesWithErrors returns the visible queues that have dead letters or, if state is Delayed, retries.
 func (r *request) queuesWithErrors(state storage.MessageState) (queues []string, err error) {
-	err = r.runThrottled(r.h.scanThrottle, func() error {
+	err = r.runThrottled(r.handler.scanThrottle, func() error {
 		r.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 			hasMessages := (state == storage.Dead && q.Dead > 0) || (state == storage.Delayed && q.Retrying > 0)
 			if hasMessages && r.mayListQueue(q.Name) {
@@ -90,11 +90,11 @@ func (c *jobClassLookup) load(queue string) {
 		return
 	}
 	began := time.Now()
-	found, err := c.r.cachedScan(scanKey{queue: queue, state: c.state, byError: true}, func(s *classScan) (err error) {
-		if st, ok := c.r.store.(classStore); ok {
-			s.byError, err = st.ErrorClasses(c.r.Context(), []byte(queue), c.state, scanLimit)
+	found, err := c.req.cachedScan(scanKey{queue: queue, state: c.state, byError: true}, func(s *classScan) (err error) {
+		if st, ok := c.req.store.(classStore); ok {
+			s.byError, err = st.ErrorClasses(c.req.Context(), []byte(queue), c.state, scanLimit)
 		} else {
-			s.byError, err = firstPageClasses(c.r.store, queue, c.state)
+			s.byError, err = firstPageClasses(c.req.store, queue, c.state)
 		}
 		return err
 	})
@@ -150,7 +150,7 @@ func (c *jobClassLookup) describe(id errorGroupID, groupSize, wantedCount int64)
 		b.Classes = []apitypes.ClassCount{{Class: c.wantedClass, Count: wantedCount}}
 	}
 
-	_, supportsClassActions := c.r.store.(classStore)
+	_, supportsClassActions := c.req.store.(classStore)
 	for _, class := range b.Classes { // the most frequent first
 		if class.Class != "" {
 			if !supportsClassActions {
@@ -187,9 +187,9 @@ func (c *jobClassLookup) sample(id errorGroupID, count, selected int64, ofGroup 
 func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 	began := time.Now()
 	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.wantedClass, group: id.group}
-	found, _ := c.r.cachedScan(key, func(s *classScan) error {
+	found, _ := c.req.cachedScan(key, func(s *classScan) error {
 		f := storage.MessageFilter{Class: c.wantedClass, HasGroup: true, Group: id.group, Retrying: c.state == storage.Delayed}
-		page, err := c.r.store.Messages([]byte(id.queue), c.state, f, fromStart, 1)
+		page, err := c.req.store.Messages([]byte(id.queue), c.state, f, fromStart, 1)
 		if len(page.Messages) > 0 {
 			s.sample = page.Messages[0].ID
 		}

@@ -44,7 +44,7 @@ func listErrors(r *request) error {
 		return err
 	}
 
-	err = r.runThrottled(r.h.readThrottle, func() error { return r.addErrorGroups(page, queue, classes) })
+	err = r.runThrottled(r.handler.readThrottle, func() error { return r.addErrorGroups(page, queue, classes) })
 	if err := ignoreNotFound(err); err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func (e *events) close() { e.once.Do(func() { close(e.done) }) }
 // stream is one client that reads events.
 // It belongs to its request's goroutine.
 type stream struct {
-	r               *request
+	req             *request
 	control         *http.ResponseController
 	lastSummary     []byte                     // the last summary sent, without its constantly changing times
 	lastAuditNumber int64                      // number of the last audit entry handled
@@ -46,8 +46,8 @@ func streamEvents(r *request) error {
 		return badRequest{errors.New("a request for events has no body")}
 	}
 	select {
-	case r.h.events.streams <- struct{}{}:
-		defer func() { <-r.h.events.streams }()
+	case r.handler.events.streams <- struct{}{}:
+		defer func() { <-r.handler.events.streams }()
 	default:
 		return fmt.Errorf("%d clients are already reading events: close some, or poll /summary instead", maxStreams)
 	}
@@ -59,7 +59,7 @@ func streamEvents(r *request) error {
 
 // openEventStream prepares the response to r for the events from now on.
 func openEventStream(r *request) *stream {
-	s := &stream{r: r, control: http.NewResponseController(r.w), sentActions: make(map[string]apitypes.Action)}
+	s := &stream{req: r, control: http.NewResponseController(r.w), sentActions: make(map[string]apitypes.Action)}
 	s.control.SetReadDeadline(time.Time{}) // the request has been read
 	s.skipPastEvents()
 
@@ -78,9 +78,9 @@ func (s *stream) run() {
 		}
 		select {
 		case <-tick.C:
-		case <-s.r.Context().Done():
+		case <-s.req.Context().Done():
 			return
-		case <-s.r.h.events.done:
+		case <-s.req.handler.events.done:
 			return
 		}
 	}
@@ -88,8 +88,8 @@ func (s *stream) run() {
 
 // skipPastEvents keeps the stream from reporting existing audit entries, and actions that have already ended.
 func (s *stream) skipPastEvents() {
-	_, s.lastAuditNumber = s.r.h.Audit.entries()
-	for _, action := range s.r.store.Actions() {
+	_, s.lastAuditNumber = s.req.handler.Audit.entries()
+	for _, action := range s.req.store.Actions() {
 		if a := actionToJSON(&action); a.Ended {
 			s.sentActions[a.ID] = a
 		}
@@ -123,12 +123,12 @@ func (s *stream) sendUpdates() error {
 
 // renewUser refreshes the user's permissions, and returns errNoUser if the login is revoked.
 func (s *stream) renewUser() error {
-	if s.r.h.Renew == nil {
+	if s.req.handler.Renew == nil {
 		return nil
 	}
 
-	user, exists := s.r.h.Renew(s.r.user)
-	s.r.user = user
+	user, exists := s.req.handler.Renew(s.req.user)
+	s.req.user = user
 	if !exists {
 		return errNoUser
 	}
@@ -139,7 +139,7 @@ func (s *stream) renewUser() error {
 func (s *stream) send(data []byte) error {
 	s.lastWrite = time.Now()
 	s.control.SetWriteDeadline(s.lastWrite.Add(eventDeadline))
-	if _, err := s.r.w.Write(data); err != nil {
+	if _, err := s.req.w.Write(data); err != nil {
 		return err
 	}
 	return s.control.Flush()
@@ -147,7 +147,7 @@ func (s *stream) send(data []byte) error {
 
 func (s *stream) writeChangedSummary(out *bytes.Buffer) {
 	// Time alone would make every summary differ, so compare it without the clock, and its age in steps of 10 seconds.
-	summary := s.r.h.summary(s.r.user.Rights)
+	summary := s.req.handler.summary(s.req.user.Rights)
 	compared := *summary
 	compared.NowMS, compared.OldestMS = 0, summary.OldestMS/10_000
 	if text := marshal(compared); !bytes.Equal(text, s.lastSummary) {
@@ -157,9 +157,9 @@ func (s *stream) writeChangedSummary(out *bytes.Buffer) {
 }
 
 func (s *stream) writeNewAuditEntries(out *bytes.Buffer) {
-	if entries, count := s.r.h.Audit.entries(); count > s.lastAuditNumber {
+	if entries, count := s.req.handler.Audit.entries(); count > s.lastAuditNumber {
 		for _, e := range entries {
-			if e.number > s.lastAuditNumber && s.r.mayRead(&e.Change) {
+			if e.number > s.lastAuditNumber && s.req.mayRead(&e.Change) {
 				writeEvent(out, "audit", &e.Change)
 			}
 		}
@@ -171,11 +171,11 @@ func (s *stream) writeChangedActions(out *bytes.Buffer) {
 	// Rebuild the map, so that it loses the actions that the store has forgotten.
 	previous := s.sentActions
 	s.sentActions = make(map[string]apitypes.Action)
-	for _, action := range s.r.store.Actions() {
+	for _, action := range s.req.store.Actions() {
 		a := actionToJSON(&action)
 		old, ok := previous[a.ID]
 		changed := !ok || old.Done != a.Done || old.Failed != a.Failed || old.Ended != a.Ended
-		if s.r.mayListQueue(action.Queue) && changed {
+		if s.req.mayListQueue(action.Queue) && changed {
 			writeEvent(out, "action", a)
 		}
 		s.sentActions[a.ID] = a

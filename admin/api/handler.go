@@ -137,7 +137,7 @@ func (h *Handler) newRequest(w http.ResponseWriter, r *http.Request, match route
 	return &request{
 		Request:    r,
 		w:          w,
-		h:          h,
+		handler:    h,
 		store:      h.Store,
 		user:       access.UserOf(r.Context()),
 		names:      names{match.Scope, match.ID},

@@ -33,7 +33,7 @@ var errNoHistory = errors.New("this server records no history")
 // showHistory responds with the chart data of the last hour, day or week, for the queue in the path or for all queues
 // together.
 func showHistory(r *request) error {
-	if r.h.History == nil {
+	if r.handler.History == nil {
 		return errNoHistory
 	}
 
@@ -50,7 +50,7 @@ func showHistory(r *request) error {
 		FromMS: unixMilliOrZero(series.From),
 		StepMS: series.Step.Milliseconds(),
 		Series: nullableSeries(series),
-		Marks:  r.h.marksSince(series.From),
+		Marks:  r.handler.marksSince(series.From),
 	}
 
 	WriteJSON(r.w, http.StatusOK, response)
@@ -76,13 +76,13 @@ func (r *request) historySeries(timeRange history.Range) (history.Series, error)
 		if err := r.checkSeesAll(); err != nil {
 			return history.Series{}, err
 		}
-		return r.h.History.TotalSeries(timeRange), nil
+		return r.handler.History.TotalSeries(timeRange), nil
 	}
 
 	if err := r.checkQueueExists(); err != nil {
 		return history.Series{}, err
 	}
-	return r.h.History.Series(r.scope.Name, timeRange), nil
+	return r.handler.History.Series(r.scope.Name, timeRange), nil
 }
 
 // nullableSeries replaces the unknown values, which are NaN, with nil. JSON has no NaN.
@@ -126,8 +126,8 @@ func (h *Handler) marksSince(start time.Time) []markJSON {
 
 func listMarks(r *request) error {
 	marks := []markJSON{}
-	if r.h.History != nil {
-		for _, m := range r.h.History.Marks() {
+	if r.handler.History != nil {
+		for _, m := range r.handler.History.Marks() {
 			marks = append(marks, markToJSON(m))
 		}
 	}
@@ -140,11 +140,11 @@ func addMark(r *request) error {
 	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
-	if r.h.History == nil {
+	if r.handler.History == nil {
 		return errNoHistory
 	}
 	r.auditEntry.Text = body.Text
-	m, err := r.h.History.Mark(body.Text, r.user.Name)
+	m, err := r.handler.History.Mark(body.Text, r.user.Name)
 	if err != nil {
 		return badRequest{err}
 	}

@@ -13,7 +13,7 @@ const smallBody = 16 << 10
 
 // input reads the body of a request: as a whole, or line by line.
 type input struct {
-	r       *request
+	req     *request
 	source  *bufio.Reader
 	byLine  bool                              // read line by line
 	limit   int                               // maximum bytes in part
@@ -56,7 +56,7 @@ func (in *input) resetPart() {
 	in.part = in.part[:0]
 	if cap(in.part) > 2*smallBody {
 		in.part = nil
-		in.r.release(in.r.h.largeRequestSlots)
+		in.req.release(in.req.handler.largeRequestSlots)
 		in.setReadTimeout(streamTimeout)
 	}
 }
@@ -80,12 +80,12 @@ func (in *input) appendToPart(piece []byte) error {
 // acquireSlotIfLarge waits for a slot once the part is large. To limit memory, only a few requests may read such a part
 // at once.
 func (in *input) acquireSlotIfLarge() error {
-	slots := in.r.h.largeRequestSlots
-	if len(in.part) <= smallBody || in.r.holds(slots) {
+	slots := in.req.handler.largeRequestSlots
+	if len(in.part) <= smallBody || in.req.holds(slots) {
 		return nil
 	}
 
-	if err := in.r.acquire(slots); err != nil {
+	if err := in.req.acquire(slots); err != nil {
 		return err
 	}
 	in.setReadTimeout(transferTimeout) // shorter, so that a slow client does not hold up the others
@@ -96,7 +96,7 @@ func (in *input) acquireSlotIfLarge() error {
 // would otherwise get a connection reset instead of the response.
 func (in *input) discardRest() {
 	in.part = nil
-	in.r.release(in.r.h.largeRequestSlots)
+	in.req.release(in.req.handler.largeRequestSlots)
 	for in.hasMore {
 		in.readChunk()
 	}
@@ -134,5 +134,5 @@ func (in *input) readChunk() ([]byte, error) {
 
 // setReadTimeout sets the read deadline to the current time plus the duration `pause`.
 func (in *input) setReadTimeout(pause time.Duration) {
-	http.NewResponseController(in.r.w).SetReadDeadline(time.Now().Add(pause))
+	http.NewResponseController(in.req.w).SetReadDeadline(time.Now().Add(pause))
 }

@@ -31,18 +31,18 @@ func searchJobLog(r *request) error {
 	// Free the slot during the search, which can wait for an unresponsive node.
 	r.releaseSlots()
 	var found apitypes.JobHistory
-	if r.h.JobLog == nil {
+	if r.handler.JobLog == nil {
 		found.Jobs = []apitypes.LoggedJob{}
 		found.Coverage = []apitypes.Coverage{{Off: true}} // tells the client that the job log is off
 	} else {
-		if found, err = r.h.JobLog(r.Context(), q); err != nil {
+		if found, err = r.handler.JobLog(r.Context(), q); err != nil {
 			return err
 		}
 	}
 	found.Ignored = routes.Find(r.Method, r.URL).UnusedParameters(r.URL.Query())
 
 	// Take a slot again for writing the list. It is released when the request ends.
-	if err := r.acquire(r.h.listSlots); err != nil {
+	if err := r.acquire(r.handler.listSlots); err != nil {
 		return err
 	}
 	r.resetWriteDeadline()
@@ -157,10 +157,10 @@ func timeParameter(query url.Values, name string, now time.Time) (int64, error) 
 
 // clusterElections returns the recorded elections of cluster leaders, newest first. It omits promotions of slaves.
 func (r *request) clusterElections() (elections []joblog.Election) {
-	if r.h.History == nil {
+	if r.handler.History == nil {
 		return nil
 	}
-	for _, e := range r.h.History.Events() {
+	for _, e := range r.handler.History.Events() {
 		if e.Kind == history.Election && strings.Contains(e.Server, ":") { // a promoted slave has a name without a port
 			elections = append(elections, joblog.Election{Node: e.Server, At: e.At})
 		}

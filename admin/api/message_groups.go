@@ -40,7 +40,7 @@ func listMessageGroups(r *request) error {
 
 // readMessageGroups returns up to limit message groups of the queue in the path, and whether those are all.
 func (r *request) readMessageGroups(limit int) (groups []storage.MessageGroup, complete bool, err error) {
-	err = r.runThrottled(r.h.readThrottle, func() (err error) {
+	err = r.runThrottled(r.handler.readThrottle, func() (err error) {
 		groups, complete, err = asFullStore(r.store).MessageGroups([]byte(r.scope.Name), limit)
 		return err
 	})

@@ -101,9 +101,9 @@ func listMessages(r *request) error {
 // readMatchingPage waits for its turn, and returns up to limit messages that match query.
 func (r *request) readMatchingPage(query url.Values, limit int) (page storage.MessagePage, err error) {
 	// Listings run one at a time. Text searches can be slow, so they wait in a separate line.
-	limiter := r.h.readThrottle
+	limiter := r.handler.readThrottle
 	if query.Has("search") || query.Get("filter") != "" {
-		limiter = r.h.searchThrottle
+		limiter = r.handler.searchThrottle
 	}
 
 	err = r.scanMatching(query, limiter, func(state storage.MessageState, f storage.MessageFilter) (err error) {
@@ -120,7 +120,7 @@ func (r *request) writeMessagePage(query url.Values, page storage.MessagePage) {
 		nextURL = r.nextPageURL(query, page.Next)
 	}
 
-	toJSON := func(m *storage.Message) any { return messageToJSON(m, r.h.now()) }
+	toJSON := func(m *storage.Message) any { return messageToJSON(m, r.handler.now()) }
 	searchFields := apitypes.MessageList{
 		Searched:   page.Searched,
 		Unread:     r.unreadField(query.Get("search"), page.Unread),
@@ -250,7 +250,7 @@ func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
 	}
 
 	var m storage.Message
-	err = r.runThrottled(r.h.readThrottle, func() (err error) {
+	err = r.runThrottled(r.handler.readThrottle, func() (err error) {
 		m, err = r.loadMessage(group, id, maxBytes)
 		return err
 	})
@@ -272,7 +272,7 @@ func showMessage(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, messageToJSON(m, r.h.now()))
+	WriteJSON(r.w, http.StatusOK, messageToJSON(m, r.handler.now()))
 	return nil
 }
 
@@ -286,7 +286,7 @@ func showBody(r *request) error {
 	// The first read truncates a long body. To limit memory, only a few requests may hold a whole one, so wait for a
 	// slot before reading it again. The slot is released when the request ends.
 	if m.Size > len(m.Body) {
-		if err := r.acquire(r.h.largeResponseSlots); err != nil {
+		if err := r.acquire(r.handler.largeResponseSlots); err != nil {
 			return err
 		}
 		m, err = r.readMessage(math.MaxInt)

@@ -36,8 +36,8 @@ func patternPause(p storage.PausedPattern, now time.Time) *apitypes.Paused {
 
 // patternPauses returns the paused patterns for the list of queues.
 func (r *request) patternPauses() (pauses []apitypes.Paused) {
-	for _, p := range r.h.pausedPatterns(r.user.Rights) {
-		if j := patternPause(p, r.h.now()); j != nil && len(pauses) < defaultLimit {
+	for _, p := range r.handler.pausedPatterns(r.user.Rights) {
+		if j := patternPause(p, r.handler.now()); j != nil && len(pauses) < defaultLimit {
 			pauses = append(pauses, *j)
 		}
 	}

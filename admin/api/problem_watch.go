@@ -187,7 +187,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 
 // problemScan is one pass over all queues for the problem log.
 type problemScan struct {
-	h           *Handler
+	handler     *Handler
 	log         *problemLog
 	loggedKinds map[string][]string // by queue, as of the start
 	explain     func(*Problem)
@@ -209,7 +209,7 @@ func (h *Handler) newProblemScan(l *problemLog) *problemScan {
 	}
 
 	return &problemScan{
-		h:           h,
+		handler:     h,
 		log:         l,
 		loggedKinds: loggedKinds,
 		explain:     h.newExplainer(),
@@ -226,7 +226,7 @@ func (s *problemScan) visit(q *storage.QueueStats) {
 	// A more severe problem or a pause can hide a logged problem, which must not count as its end.
 	s.keepHiddenOpen(q)
 
-	s.kinds = s.h.appendShownKinds(s.kinds[:0], q, s.now, s.state)
+	s.kinds = s.handler.appendShownKinds(s.kinds[:0], q, s.now, s.state)
 	for _, kind := range s.kinds {
 		switch {
 		case q.Name == "": // stands for refusals that name no queue, which are logged with the store's problems
@@ -244,7 +244,7 @@ func (s *problemScan) visit(q *storage.QueueStats) {
 // keepHiddenOpen keeps each logged problem of q open while another problem or a pause only hides it.
 func (s *problemScan) keepHiddenOpen(q *storage.QueueStats) {
 	for _, kind := range s.loggedKinds[q.Name] {
-		if s.h.hasProblem(q, kind, s.now, s.state) || hiddenByPause(q, kind) {
+		if s.handler.hasProblem(q, kind, s.now, s.state) || hiddenByPause(q, kind) {
 			s.log.keepOpen(problemKey{kind: kind, queue: q.Name})
 		}
 	}

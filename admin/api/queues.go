@@ -130,9 +130,9 @@ func showQueue(r *request) error {
 	if !ok {
 		return r.queueNotFound()
 	}
-	j := r.h.queueToJSON(&q, r.h.currentState())
+	j := r.handler.queueToJSON(&q, r.handler.currentState())
 	if j.Paused != nil {
-		r.h.setPausingPattern(j.Paused, r.scope.Name)
+		r.handler.setPausingPattern(j.Paused, r.scope.Name)
 	}
 	WriteJSON(r.w, http.StatusOK, j)
 	return nil
@@ -207,14 +207,14 @@ func listQueues(r *request) error {
 	if err != nil {
 		return err
 	}
-	list, err := r.h.parseQueueList(query, limit)
+	list, err := r.handler.parseQueueList(query, limit)
 	if err != nil {
 		return err
 	}
 
 	var rows []rankedQueue
 	var hasMore bool
-	err = r.h.scanThrottle.Take(r.Context(), func() error {
+	err = r.handler.scanThrottle.Take(r.Context(), func() error {
 		rows, hasMore = list.readPage(r) // also sets list.total and list.matching
 		return nil
 	})
@@ -223,12 +223,12 @@ func listQueues(r *request) error {
 	}
 
 	nextURL := ""
-	state := r.h.currentState() // the server's role and failing job classes, to find each queue's problem
+	state := r.handler.currentState() // the server's role and failing job classes, to find each queue's problem
 	if hasMore {
 		nextURL = list.urlAfter(r, query, &rows[len(rows)-1])
 	}
 
-	toJSON := func(q *rankedQueue) any { return r.h.listedQueueToJSON(&q.queue, state) }
+	toJSON := func(q *rankedQueue) any { return r.handler.listedQueueToJSON(&q.queue, state) }
 	totals := apitypes.QueueList{PausedPatterns: r.patternPauses(), Total: list.total, Matching: list.matching}
 	writeList(r.w, "queues", rows, toJSON, nextURL, totals)
 	return nil

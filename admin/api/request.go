@@ -30,10 +30,10 @@ const (
 // request holds the state of one API request. It is not safe for concurrent use.
 type request struct {
 	*http.Request
-	w     http.ResponseWriter
-	h     *Handler
-	store Store
-	user  access.User
+	w       http.ResponseWriter
+	handler *Handler
+	store   Store
+	user    access.User
 	names
 	permission access.Right // the permission that the endpoint requires
 	auditEntry Change       // what the handler has changed, for the audit log
@@ -42,7 +42,7 @@ type request struct {
 
 // readJSON decodes a JSON body of at most limit bytes into v. Unknown or repeated fields and trailing data are errors.
 func (r *request) readJSON(limit int64, v any) error {
-	in := input{r: r, source: bufio.NewReader(http.MaxBytesReader(r.w, r.Body, limit)), limit: int(limit)}
+	in := input{req: r, source: bufio.NewReader(http.MaxBytesReader(r.w, r.Body, limit)), limit: int(limit)}
 	body, err := in.next()
 	if err == nil {
 		body = textfile.Decode(body)
@@ -97,7 +97,7 @@ func (r *request) beginList() (query url.Values, limit int, err error) {
 	if query, err = r.parseQuery(); err != nil {
 		return nil, 0, err
 	}
-	if err := r.acquire(r.h.listSlots); err != nil {
+	if err := r.acquire(r.handler.listSlots); err != nil {
 		return nil, 0, err
 	}
 	r.resetWriteDeadline()

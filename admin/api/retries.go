@@ -33,8 +33,8 @@ func listRetries(r *request) error {
 	}
 
 	// Add a row for each error group. The pager keeps only the rows of the requested page.
-	list := retryList{r: r, page: page, classes: classes}
-	err = r.runThrottled(r.h.scanThrottle, func() error {
+	list := retryList{req: r, page: page, classes: classes}
+	err = r.runThrottled(r.handler.scanThrottle, func() error {
 		if allQueues {
 			list.addVisibleQueues()
 			return nil
@@ -54,7 +54,7 @@ func listRetries(r *request) error {
 
 // retryList collects one page of retries, grouped by error.
 type retryList struct {
-	r       *request
+	req     *request
 	page    *pager[retryGroupJSON]
 	classes *jobClassLookup
 	partial bool // error classes may be missing
@@ -62,10 +62,10 @@ type retryList struct {
 
 // addVisibleQueues adds the rows of every queue that the user may see.
 func (l *retryList) addVisibleQueues() {
-	l.r.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
+	l.req.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 		// Retrying counts only the tracked retries, so any queue with delayed messages may have more.
 		mayHaveRetries := q.Retrying > 0 || q.Delayed > 0
-		if mayHaveRetries && l.r.mayListQueue(q.Name) {
+		if mayHaveRetries && l.req.mayListQueue(q.Name) {
 			l.addQueue(q.Name)
 		}
 		return true
@@ -74,7 +74,7 @@ func (l *retryList) addVisibleQueues() {
 
 // addQueue adds a row for each of a queue's error groups that passes ?filter= and ?class=.
 func (l *retryList) addQueue(queue string) {
-	groups, complete := asFullStore(l.r.store).RetryGroups([]byte(queue))
+	groups, complete := asFullStore(l.req.store).RetryGroups([]byte(queue))
 	if !complete {
 		l.partial = true
 	}

@@ -43,7 +43,7 @@ func parseSearchCursor(after string) (searchCursor, error) {
 
 // searchPage collects one page of a search.
 type searchPage struct {
-	r      *request
+	req    *request
 	filter storage.MessageFilter
 	limit  int
 
@@ -62,7 +62,7 @@ var searchedStates = [...]storage.MessageState{storage.Ready, storage.Delayed, s
 // searchQueue adds the matching messages of q to the page, state by state, beginning at start. It returns false if the
 // page has ended, at one of its limits or with an error in p.err.
 func (p *searchPage) searchQueue(q *storage.QueueStats, start searchCursor) (keepGoing bool) {
-	if !p.r.mayListQueue(q.Name) {
+	if !p.req.mayListQueue(q.Name) {
 		return true
 	}
 
@@ -108,7 +108,7 @@ func (p *searchPage) budgetSpent() bool {
 // searchBatch adds the matches of one call to the store. It returns where to continue, or "" at the end of the state.
 func (p *searchPage) searchBatch(queue string, cursor searchCursor) (next string, err error) {
 	began := time.Now()
-	page, err := p.r.messagePage(queue, cursor.state, p.filter, cursor.after, p.limit-len(p.found))
+	page, err := p.req.messagePage(queue, cursor.state, p.filter, cursor.after, p.limit-len(p.found))
 	if err := ignoreNotFound(err); err != nil {
 		return "", err
 	}
@@ -141,8 +141,8 @@ func searchQueues(r *request) error {
 		return err
 	}
 
-	page := searchPage{r: r, filter: filter, limit: limit}
-	err = r.runThrottled(r.h.searchThrottle, func() error { return page.fill(cursor) })
+	page := searchPage{req: r, filter: filter, limit: limit}
+	err = r.runThrottled(r.handler.searchThrottle, func() error { return page.fill(cursor) })
 	if err != nil {
 		return err
 	}
@@ -155,18 +155,18 @@ func searchQueues(r *request) error {
 func (p *searchPage) write(query url.Values) {
 	nextURL := ""
 	if p.next != "" {
-		nextURL = p.r.nextPageURL(query, p.next)
+		nextURL = p.req.nextPageURL(query, p.next)
 	}
 
 	toJSON := func(m *keyed[storage.Message]) any {
-		row := messageToJSON(&m.row, p.r.h.now())
+		row := messageToJSON(&m.row, p.req.handler.now())
 		queue := m.key
 		row.Queue, row.QueueEscaped = validUTF8(queue), escapeName(queue)
 		return row
 	}
-	writeList(p.r.w, "messages", p.found, toJSON, nextURL, apitypes.MessageList{
+	writeList(p.req.w, "messages", p.found, toJSON, nextURL, apitypes.MessageList{
 		Searched:   p.searched,
-		Unread:     p.r.unreadField(p.filter.Search, p.unread), // bodies that could not be searched completely
+		Unread:     p.req.unreadField(p.filter.Search, p.unread), // bodies that could not be searched completely
 		Class:      p.filter.Class,
 		Search:     p.filter.Search,
 		IgnoreCase: p.filter.IgnoreCase,
@@ -176,9 +176,9 @@ func (p *searchPage) write(query url.Values) {
 // fill searches the queues in order from cursor on, until the page ends.
 func (p *searchPage) fill(cursor searchCursor) error {
 	// Finish the cursor's queue first, if it still exists. EachQueue starts after that name.
-	if q, exists := p.r.store.Queue([]byte(cursor.queue)); exists && !p.searchQueue(&q, cursor) {
+	if q, exists := p.req.store.Queue([]byte(cursor.queue)); exists && !p.searchQueue(&q, cursor) {
 		return p.err
 	}
-	p.r.store.EachQueue(cursor.queue, func(q *storage.QueueStats) bool { return p.searchQueue(q, searchCursor{queue: q.Name}) })
+	p.req.store.EachQueue(cursor.queue, func(q *storage.QueueStats) bool { return p.searchQueue(q, searchCursor{queue: q.Name}) })
 	return p.err
 }

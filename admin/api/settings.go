@@ -115,7 +115,7 @@ func listSettings(r *request) error {
 			continue
 		}
 
-		row.fill(scope, &values, r.h.now())
+		row.fill(scope, &values, r.handler.now())
 		if !row.isEmpty() {
 			page.add(row)
 		}
@@ -242,7 +242,7 @@ func pause(r *request) error {
 		body.By = r.user.Name
 	}
 	body.By = cmp.Or(body.By, r.user.Name)
-	p, err := body.toPause(r.h.now())
+	p, err := body.toPause(r.handler.now())
 	if err != nil {
 		return badRequest{err}
 	}
@@ -283,7 +283,7 @@ func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope, n
 // still apply. It also refuses to end only a part of a pause.
 func resume(r *request) error {
 	byScope := asFullStore(r.store).SettingsFor(r.scope)
-	if patterns := pausedPatterns(byScope, r.scope, r.h.now()); len(patterns) > 0 {
+	if patterns := pausedPatterns(byScope, r.scope, r.handler.now()); len(patterns) > 0 {
 		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.scope, patterns[0])}
 	}
 
@@ -293,7 +293,7 @@ func resume(r *request) error {
 		_ = json.NewDecoder(io.LimitReader(r.Body, smallBody)).Decode(&params) // any other body is ignored
 	}
 	resumesPart := params.What == "enqueue" || params.What == "reserve"
-	current := pauseToJSON(byScope[r.scope].Pause, r.h.now()) // nil if nothing is paused
+	current := pauseToJSON(byScope[r.scope].Pause, r.handler.now()) // nil if nothing is paused
 	if resumesPart && current != nil && current.What != params.What {
 		return badRequest{fmt.Errorf("what would be ignored: resume ends the whole pause (%s); "+
 			"to keep a part, pause again with that part", current.What)}
@@ -315,7 +315,7 @@ func changePause(r *request, p settings.Pause) error {
 		WriteJSON(r.w, http.StatusOK, struct {
 			Name   string           `json:"name"`
 			Paused *apitypes.Paused `json:"paused"`
-		}{validUTF8(r.scope.String()), pauseToJSON(p, r.h.now())})
+		}{validUTF8(r.scope.String()), pauseToJSON(p, r.handler.now())})
 		return nil
 	}
 	return showQueue(r)

@@ -104,7 +104,7 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 
 // summaryBuilder adds up the queues that are visible with one set of permissions.
 type summaryBuilder struct {
-	h       *Handler
+	handler *Handler
 	rights  *access.Rights
 	seesAll bool
 	now     time.Time
@@ -120,7 +120,7 @@ type summaryBuilder struct {
 func (h *Handler) newSummaryBuilder(rights *access.Rights) *summaryBuilder {
 	now := h.now()
 	return &summaryBuilder{
-		h:       h,
+		handler: h,
 		rights:  rights,
 		seesAll: rights.MayAll(access.Count, ""),
 		now:     now,
@@ -132,7 +132,7 @@ func (h *Handler) newSummaryBuilder(rights *access.Rights) *summaryBuilder {
 
 // addExistingQueues adds the counts, rates and problems of the queues in the store.
 func (b *summaryBuilder) addExistingQueues() {
-	b.h.Store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
+	b.handler.Store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 		b.lastRefused = later(b.lastRefused, q.LastRefused)
 		if b.isVisible(q.Name) {
 			addQueueCounts(b.summary, q)
@@ -145,7 +145,7 @@ func (b *summaryBuilder) addExistingQueues() {
 
 // addProblemsOfNonexistentQueues adds the problems of queues that were never created, or were removed while idle.
 func (b *summaryBuilder) addProblemsOfNonexistentQueues() {
-	for _, q := range b.h.missingQueues(b.state) {
+	for _, q := range b.handler.missingQueues(b.state) {
 		if b.isVisible(q.Name) {
 			b.addProblems(&q)
 		}
@@ -154,7 +154,7 @@ func (b *summaryBuilder) addProblemsOfNonexistentQueues() {
 
 // addProblems offers the problems of q to b.worst, which keeps only the most severe few of each kind.
 func (b *summaryBuilder) addProblems(q *storage.QueueStats) {
-	for _, kind := range b.h.appendShownKinds(nil, q, b.now, b.state) {
+	for _, kind := range b.handler.appendShownKinds(nil, q, b.now, b.state) {
 		withDetails := b.rights.May(access.See, q.Name)
 		b.worst.addQueue(kind, b.state.problems(q, kind, b.now, withDetails))
 	}
@@ -165,7 +165,7 @@ func (b *summaryBuilder) addRates(q *storage.QueueStats) {
 	b.failed += q.FailureRate * q.RateWeight
 	b.attempts += q.RateWeight
 	if !b.seesAll { // otherwise the history has the total rates
-		recent := b.h.recentActivity(q.Name)
+		recent := b.handler.recentActivity(q.Name)
 		b.summary.InPerS += recent.In
 		b.summary.OutPerS += recent.Out
 	}
@@ -174,8 +174,8 @@ func (b *summaryBuilder) addRates(q *storage.QueueStats) {
 // finishRates sets the overall rates. That of failures is the mean of the queues' rates, weighted by recent attempts.
 func (b *summaryBuilder) finishRates() {
 	summary := b.summary
-	if b.seesAll && b.h.History != nil {
-		total := b.h.History.Total()
+	if b.seesAll && b.handler.History != nil {
+		total := b.handler.History.Total()
 		summary.InPerS, summary.OutPerS = total.In, total.Out
 	}
 	summary.InPerS, summary.OutPerS = roundRate(summary.InPerS), roundRate(summary.OutPerS)
@@ -187,7 +187,7 @@ func (b *summaryBuilder) finishRates() {
 
 // countAckedFailures counts the jobs that failed but were acked.
 func (b *summaryBuilder) countAckedFailures() {
-	for _, g := range asFullStore(b.h.Store).FailureGroups() {
+	for _, g := range asFullStore(b.handler.Store).FailureGroups() {
 		if b.isVisible(g.Queue) {
 			b.summary.HandledFailures += g.Count
 		}
@@ -444,6 +444,6 @@ func (s *summaries) awaitRefreshLocked(refreshed <-chan struct{}) {
 }
 
 func showSummary(r *request) error {
-	WriteJSON(r.w, http.StatusOK, r.h.summary(r.user.Rights))
+	WriteJSON(r.w, http.StatusOK, r.handler.summary(r.user.Rights))
 	return nil
 }

@@ -98,8 +98,8 @@ func enqueue(r *request) error {
 	defer messages.releaseBodyMemory()
 
 	// Tell the sender of a stream how large a message may be.
-	if messages.in.byLine && r.h.MaxItemSize > 0 {
-		r.w.Header().Set(apitypes.MaxItemSizeHeader, strconv.FormatInt(r.h.MaxItemSize, 10))
+	if messages.in.byLine && r.handler.MaxItemSize > 0 {
+		r.w.Header().Set(apitypes.MaxItemSizeHeader, strconv.FormatInt(r.handler.MaxItemSize, 10))
 	}
 
 	ids, line, err := r.storeMessages(session, messages)
@@ -256,9 +256,9 @@ func reserve(r *request) error {
 // awaitLargeResponseSlot takes one of the slots that limit the memory for large bodies, unless r has one. It waits even
 // if the client has disconnected, because a delivery cannot be aborted.
 func (r *request) awaitLargeResponseSlot() {
-	if !r.holds(r.h.largeResponseSlots) {
-		r.h.largeResponseSlots <- struct{}{}
-		r.tokens = append(r.tokens, r.h.largeResponseSlots) // released when the request ends
+	if !r.holds(r.handler.largeResponseSlots) {
+		r.handler.largeResponseSlots <- struct{}{}
+		r.tokens = append(r.tokens, r.handler.largeResponseSlots) // released when the request ends
 	}
 }
 

@@ -24,12 +24,12 @@ const statusLogicalError = 450
 
 // call is one call of a procedure.
 type call struct {
-	h     *Handler
-	w     http.ResponseWriter
-	r     *http.Request
-	in    map[string]string
-	out   map[string]string
-	store Store // nil where the procedure needs none
+	handler *Handler
+	w       http.ResponseWriter
+	r       *http.Request
+	in      map[string]string
+	out     map[string]string
+	store   Store // nil where the procedure needs none
 
 	largeBodySlot *slot
 }
@@ -91,7 +91,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	c := &call{h: h, w: w, r: r, out: map[string]string{}, largeBodySlot: &slot{pool: h.largeBodySlots}}
+	c := &call{handler: h, w: w, r: r, out: map[string]string{}, largeBodySlot: &slot{pool: h.largeBodySlots}}
 	defer c.largeBodySlot.release()
 	if err := c.prepare(proc, name); err != nil {
 		c.writeError(name, err)
@@ -112,7 +112,7 @@ func (c *call) writeError(procedure string, err error) {
 		rpcErr = systemError(err)
 	}
 	if rpcErr.code == http.StatusInternalServerError {
-		c.h.Log.Error("procedure failed", "procedure", procedure, "peer", c.r.RemoteAddr, "error", err)
+		c.handler.Log.Error("procedure failed", "procedure", procedure, "peer", c.r.RemoteAddr, "error", err)
 	}
 	Refuse(c.w, rpcErr.code, rpcErr.message)
 }
@@ -150,9 +150,9 @@ func (c *call) prepare(p procedure, name string) error {
 	if !p.needsStore {
 		return nil
 	}
-	c.store = c.h.Store()
+	c.store = c.handler.Store()
 	if c.store == nil {
-		return &rpcError{http.StatusServiceUnavailable, c.h.Recovering()}
+		return &rpcError{http.StatusServiceUnavailable, c.handler.Recovering()}
 	}
 	if p.takesDB && !isDatabase(c.in["DB"], c.store.Stats().Path) {
 		return &rpcError{http.StatusBadRequest, "no such database"}
@@ -177,17 +177,17 @@ func echo(_ context.Context, c *call) error {
 
 // purge implements the procedure "clear", which purges all queues.
 func purge(_ context.Context, c *call) error {
-	if c.r.Method == http.MethodGet && c.h.FromBrowser(c.r) {
+	if c.r.Method == http.MethodGet && c.handler.FromBrowser(c.r) {
 		return &rpcError{http.StatusForbidden, "a browser cannot call clear with GET: use POST"}
 	}
-	if !c.h.AllowClear {
+	if !c.handler.AllowClear {
 		return dbError(statusLogicalError, codeNoPermission, "no permission", "clear not allowed")
 	}
 	n, err := c.store.PurgeAll()
 	if err != nil {
 		return systemError(err)
 	}
-	c.h.Log.Info("all queues purged", "messages", n, "peer", c.r.RemoteAddr)
+	c.handler.Log.Info("all queues purged", "messages", n, "peer", c.r.RemoteAddr)
 	return nil
 }
 
@@ -219,7 +219,7 @@ func logRemove(_ context.Context, c *call) error {
 	if err != nil {
 		return systemError(err)
 	}
-	c.h.Log.Info("update log files removed", "files", removed, "peer", c.r.RemoteAddr)
+	c.handler.Log.Info("update log files removed", "files", removed, "peer", c.r.RemoteAddr)
 	return nil
 }
 

@@ -56,7 +56,7 @@ func status(_ context.Context, c *call) error {
 // report describes the server, using Kyoto Tycoon's keys.
 func report(_ context.Context, c *call) error {
 	stats := c.store.Stats()
-	traffic := c.h.Traffic()
+	traffic := c.handler.Traffic()
 	now := time.Now()
 	c.out["db_0"] = printable(fmt.Sprintf("count=%d size=%d path=%s", stats.Items, diskBytes(stats), stats.Path))
 
@@ -64,7 +64,7 @@ func report(_ context.Context, c *call) error {
 		"db_total_count": stats.Items,
 		"db_total_size":  diskBytes(stats),
 
-		"serv_conn_count":   traffic.Connections + c.h.Connections(),
+		"serv_conn_count":   traffic.Connections + c.handler.Connections(),
 		"serv_task_count":   traffic.Busy,
 		"serv_thread_count": int64(spareproc.Cores()),
 		"serv_proc_id":      int64(os.Getpid()),
@@ -83,16 +83,16 @@ func report(_ context.Context, c *call) error {
 	}
 
 	c.out["serv_current_time"] = fmt.Sprintf("%d.%06d", now.Unix(), now.Nanosecond()/1000)
-	c.out["serv_running_term"] = formatSeconds(now.Sub(c.h.Started))
-	c.out["conf_kt_version"] = printable(c.h.Version + " (qserver)")
+	c.out["serv_running_term"] = formatSeconds(now.Sub(c.handler.Started))
+	c.out["conf_kt_version"] = printable(c.handler.Version + " (qserver)")
 	c.out["conf_kt_features"] = "(queue)(atomic)(durable)"
 	c.out["conf_kc_version"] = "none"
 	c.out["conf_kc_features"] = "none"
 	c.out["conf_os_name"] = runtime.GOOS
 	maps.Copy(c.out, systemUsage())
 
-	if c.h.Master != nil {
-		if m, ok := c.h.Master(); ok {
+	if c.handler.Master != nil {
+		if m, ok := c.handler.Master(); ok {
 			c.out["repl_master_host"] = printable(m.Host)
 			c.out["repl_master_port"] = strconv.Itoa(m.Port)
 			c.out["repl_timestamp"] = strconv.FormatInt(m.Position.UnixNano(), 10)

@@ -28,7 +28,7 @@ func synchronize(ctx context.Context, c *call) error {
 		return &rpcError{http.StatusBadRequest, "command must be the bare name of a program"}
 	}
 
-	ctx, cancel := c.h.detach(ctx, c.w)
+	ctx, cancel := c.handler.detach(ctx, c.w)
 	defer cancel()
 	if err := c.store.Sync(); err != nil {
 		return systemError(err)
@@ -42,7 +42,7 @@ func synchronize(ctx context.Context, c *call) error {
 	if name == "" {
 		return nil
 	}
-	return c.h.runCommand(ctx, c.store, name)
+	return c.handler.runCommand(ctx, c.store, name)
 }
 
 // detach returns a context that outlives the request, and is canceled after CommandTimeout or by Close. It extends the

@@ -24,7 +24,7 @@ func TestPreVoteDelays(t *testing.T) {
 		delay := func(node string, peer raft.ServerID, term int) time.Duration {
 			n := &Node{ctx: t.Context()}
 			n.Timeout, n.self.ID = timeout, node
-			from, began := &transport{NetworkTransport: over, n: n}, time.Now()
+			from, began := &transport{NetworkTransport: over, node: n}, time.Now()
 			if from.RequestPreVote(peer, "peer", &raft.RequestPreVoteRequest{Term: uint64(term)}, new(raft.RequestPreVoteResponse)) == nil {
 				t.Fatal("a closed connection has responded")
 			}

@@ -10,7 +10,7 @@ import (
 // A record from a newer version must stop the node without ErrDiverged, which would set its intact data aside.
 func TestNewerRecordIsNotDivergence(t *testing.T) {
 	n := &Node{Options: Options{Dir: t.TempDir()}, events: make(chan error, 1)}
-	if (&feeder{n: n}).shouldRetry(folder.ErrNewerFormat) {
+	if (&feeder{node: n}).shouldRetry(folder.ErrNewerFormat) {
 		t.Fatal("the node continues")
 	}
 	if err := <-n.Events(); !errors.Is(err, folder.ErrNewerFormat) || errors.Is(err, ErrDiverged) {

@@ -18,7 +18,7 @@ const busyTimeout = 3 * time.Minute
 // stops responding, or makes no progress for the duration that patience returns. It uses a new connection, because
 // heartbeats do not show whether an idle one from the pool still works.
 func (t *transport) callWhileProgressing(id raft.ServerID, target raft.ServerAddress, patience func() time.Duration, request func(*raft.NetworkTransport) error) error {
-	n := t.n
+	n := t.node
 	conn, err := (&streamLayer{n}).Dial(target, stallTimeout)
 	if err != nil {
 		return err

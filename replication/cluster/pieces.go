@@ -95,13 +95,13 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 
 // loadProgress returns a follower's progress in term, or the zero value if none is stored.
 func (t *transport) loadProgress(id raft.ServerID, term uint64) (progress sendProgress) {
-	t.n.updateContact(id, term, func(c *contact) { progress = c.progress })
+	t.node.updateContact(id, term, func(c *contact) { progress = c.progress })
 	return progress
 }
 
 // saveProgress stores a follower's progress, unless a later term has begun.
 func (t *transport) saveProgress(id raft.ServerID, term uint64, progress *sendProgress) {
-	t.n.updateContact(id, term, func(c *contact) { c.progress = *progress })
+	t.node.updateContact(id, term, func(c *contact) { c.progress = *progress })
 }
 
 // sendNextPiece sends a follower the first entries of request, and returns their number. limits determines the size and

@@ -29,7 +29,7 @@ func TestSuccessMeansThatAllPiecesWereSent(t *testing.T) {
 	port := &singleConnLayer{connQueue: newConnQueue("follower")}
 	follower := open(port)
 	port.put(far)
-	leader := &transport{NetworkTransport: open(&singleConnLayer{newConnQueue("leader"), near}), n: &Node{raftLog: entries, contacts: make(map[raft.ServerID]contact)}}
+	leader := &transport{NetworkTransport: open(&singleConnLayer{newConnQueue("leader"), near}), node: &Node{raftLog: entries, contacts: make(map[raft.ServerID]contact)}}
 
 	request := raft.AppendEntriesRequest{Term: 2}
 	for i := range uint64(3) {

@@ -46,7 +46,7 @@ func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 
 // Create returns the sink for a new snapshot, which is either local or received from the leader.
 func (s *snapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, _ raft.Transport) (raft.SnapshotSink, error) {
-	return &sink{n: (*Node)(s), meta: raft.SnapshotMeta{
+	return &sink{node: (*Node)(s), meta: raft.SnapshotMeta{
 		Version:            v,
 		ID:                 fmt.Sprintf("%d-%d-%d", term, index, time.Now().UnixNano()),
 		Index:              index,
@@ -59,7 +59,7 @@ func (s *snapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Co
 // sink implements raft.SnapshotSink. Data is written to it only for a snapshot from the leader; a local one has just
 // metadata.
 type sink struct {
-	n         *Node
+	node      *Node
 	meta      raft.SnapshotMeta
 	historyID []byte
 	treeFile  *os.File
@@ -106,13 +106,13 @@ func (s *sink) writeTree(b []byte) (int, error) {
 
 // createFile waits until a store is attached, and creates the incoming tree file.
 func (s *sink) createFile() error {
-	for s.n.attachedStore() == nil { // opening the store would delete the partial file
-		if !s.n.sleep(10 * time.Millisecond) {
+	for s.node.attachedStore() == nil { // opening the store would delete the partial file
+		if !s.node.sleep(10 * time.Millisecond) {
 			return errNoStore
 		}
 	}
 
-	path := storage.IncomingPart(s.n.Dir)
+	path := storage.IncomingPart(s.node.Dir)
 	err := ulog.OS{}.MkdirAll(filepath.Dir(path))
 	if err == nil {
 		s.treeFile, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
@@ -120,7 +120,7 @@ func (s *sink) createFile() error {
 	if err != nil {
 		return err
 	}
-	s.n.Log.Info("receiving a snapshot from the leader")
+	s.node.Log.Info("receiving a snapshot from the leader")
 	return nil
 }
 
@@ -129,7 +129,7 @@ func (s *sink) Cancel() error {
 	transferStarted := len(s.historyID) > 0 // a leader sends this ID first
 	if transferStarted {
 		// Disconnect, or Raft would read the rest of the snapshot, and do nothing else meanwhile.
-		s.n.network.dropConns()
+		s.node.network.dropConns()
 	}
 
 	if s.treeFile == nil {
@@ -142,8 +142,8 @@ func (s *sink) Cancel() error {
 // anyway.
 func (s *sink) Close() error {
 	err := s.commit()
-	if err != nil && s.treeFile != nil && folder.CopyReady(s.n.Dir) { // install it now, as after a crash: later it would replace newer records
-		err = errors.Join(err, s.n.asFSM().Restore(nil))
+	if err != nil && s.treeFile != nil && folder.CopyReady(s.node.Dir) { // install it now, as after a crash: later it would replace newer records
+		err = errors.Join(err, s.node.asFSM().Restore(nil))
 	}
 	return err
 }
@@ -159,9 +159,9 @@ func (s *sink) commit() error {
 		}
 	}
 
-	s.n.snapshotFileMu.Lock()
-	defer s.n.snapshotFileMu.Unlock()
-	saved, err := s.n.asSnapshotStore().List()
+	s.node.snapshotFileMu.Lock()
+	defer s.node.snapshotFileMu.Unlock()
+	saved, err := s.node.asSnapshotStore().List()
 	if err != nil {
 		return err
 	}
@@ -170,11 +170,11 @@ func (s *sink) commit() error {
 	}
 
 	// Save the metadata before trimming the log, because Raft needs its old entries if that fails.
-	if err := s.n.files.write(snapshotMetaFile, &s.meta); err != nil {
+	if err := s.node.files.write(snapshotMetaFile, &s.meta); err != nil {
 		return err
 	}
 	if fromLeader {
-		s.n.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term) // discards entries that do not connect to it
+		s.node.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term) // discards entries that do not connect to it
 	}
 	return nil
 }
@@ -188,15 +188,15 @@ func (s *sink) finishFile() error {
 	// Verify every row, and move the file to where the store looks for a snapshot to install.
 	const masterName = "cluster" // stands in for a master's address
 	var noProgress func(done, total int64)
-	position, err := storage.ReadyCopy(s.n.Dir, [historyLen]byte(s.historyID), masterName, noProgress)
+	position, err := storage.ReadyCopy(s.node.Dir, [historyLen]byte(s.historyID), masterName, noProgress)
 	if err != nil {
 		return err
 	}
 
-	s.n.Log.Info("snapshot received from the leader", "bytes", s.size, "lsn", position.LSN)
-	s.n.mu.Lock()
-	s.n.committedLSN = max(s.n.committedLSN, position.LSN) // this node must not lead until its store has reached that LSN
-	s.n.mu.Unlock()
+	s.node.Log.Info("snapshot received from the leader", "bytes", s.size, "lsn", position.LSN)
+	s.node.mu.Lock()
+	s.node.committedLSN = max(s.node.committedLSN, position.LSN) // this node must not lead until its store has reached that LSN
+	s.node.mu.Unlock()
 	return nil
 }
 

@@ -17,7 +17,7 @@ const (
 // It fails if the snapshot would destroy records that only the follower has. After a success, the Raft log is retained
 // while the follower catches up.
 func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, _ io.Reader) error {
-	n := t.n
+	n := t.node
 
 	// Copying the store is expensive, so first wait until the follower is reachable. The term may end meanwhile.
 	t.awaitPeer(id, target, args.Term)

@@ -111,7 +111,7 @@ func transferTerm(request *raft.TimeoutNowRequest) (term uint64, known bool) {
 func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
 	// The target needs the term in order to reject a delayed request. There is no field for it, so append it to the
 	// sender's ID, which Raft ignores: "ID in term 7".
-	args.ID = fmt.Append(nil, t.n.self.ID, termSuffix, t.n.lastTransferTerm.Load())
+	args.ID = fmt.Append(nil, t.node.self.ID, termSuffix, t.node.lastTransferTerm.Load())
 
 	// The goroutine ends when the network closes, at the latest.
 	done := make(chan error, 1)
@@ -119,7 +119,7 @@ func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(t.n.transferTimeout()):
+	case <-time.After(t.node.transferTimeout()):
 		return fmt.Errorf("%s did not respond in time", hostPort(target))
 	}
 }

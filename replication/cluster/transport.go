@@ -20,7 +20,7 @@ import (
 // Raft calls it from several goroutines.
 type transport struct {
 	*raft.NetworkTransport
-	n     *Node
+	node  *Node
 	inbox *inbox
 }
 
@@ -32,12 +32,12 @@ const maxIdleConns = 4
 
 // startTransport creates Raft's transport, which starts accepting connections.
 func (w *network) startTransport() *transport {
-	t := &transport{n: w.n, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream:          &streamLayer{w.n},
+	t := &transport{node: w.node, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream:          &streamLayer{w.node},
 		MaxPool:         maxIdleConns,
 		MaxRPCsInFlight: 1,
 		Timeout:         stallTimeout,
-		Logger:          newLogger(w.n.Log),
+		Logger:          newLogger(w.node.Log),
 	})}
 	t.inbox = newInbox(t.NetworkTransport.Consumer())
 	w.mu.Lock()
@@ -54,7 +54,7 @@ func (t *transport) skipDeadConns(request func() error) (err error) {
 	for range maxIdleConns + 1 {
 		err = request()
 		_, unreachable := errors.AsType[dialError](err)
-		if err == nil || unreachable || time.Since(begin) > t.n.Timeout {
+		if err == nil || unreachable || time.Since(begin) > t.node.Timeout {
 			break
 		}
 	}
@@ -63,7 +63,7 @@ func (t *transport) skipDeadConns(request func() error) (err error) {
 
 // AppendEntries sends a follower entries, the commit index, or a heartbeat.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (err error) {
-	if err := t.n.requireTerm(args.Term); err != nil {
+	if err := t.node.requireTerm(args.Term); err != nil {
 		return err
 	}
 	if len(args.Entries) > 0 {
@@ -82,11 +82,11 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 func (t *transport) sendEntries(over *raft.NetworkTransport, id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
 	resp *raft.AppendEntriesResponse) error {
 	matched := request.PrevLogEntry + uint64(len(request.Entries)) // later entries may be an old leader's
-	request.LeaderCommitIndex = min(request.LeaderCommitIndex, t.n.raftLog.syncedIndex(), matched)
-	sent := time.Since(t.n.startedAt)
+	request.LeaderCommitIndex = min(request.LeaderCommitIndex, t.node.raftLog.syncedIndex(), matched)
+	sent := time.Since(t.node.startedAt)
 	err := over.AppendEntries(id, target, &request, resp)
 	if err == nil && resp.Success && resp.Term == request.Term {
-		t.n.noteContact(id, request.Term, sent, matched)
+		t.node.noteContact(id, request.Term, sent, matched)
 	}
 	return err
 }
@@ -94,17 +94,17 @@ func (t *transport) sendEntries(over *raft.NetworkTransport, id raft.ServerID, t
 // awaitPeer waits until a member accepts a connection, its ID or address leaves the configuration, or this node no
 // longer leads in term. Raft's own backoff would keep a node that has returned waiting for up to ten seconds.
 func (t *transport) awaitPeer(id raft.ServerID, target raft.ServerAddress, term uint64) {
-	r := t.n.raft.Load()
+	r := t.node.raft.Load()
 	for r != nil && r.State() == raft.Leader && r.CurrentTerm() == term {
-		if !slices.ContainsFunc(t.n.servers(), func(s raft.Server) bool { return s.ID == id && s.Address == target }) {
+		if !slices.ContainsFunc(t.node.servers(), func(s raft.Server) bool { return s.ID == id && s.Address == target }) {
 			return
 		}
-		c, err := (&streamLayer{t.n}).Dial(target, time.Second)
+		c, err := (&streamLayer{t.node}).Dial(target, time.Second)
 		if err == nil {
 			c.Close()
 			return
 		}
-		if !t.n.sleep(100 * time.Millisecond) {
+		if !t.node.sleep(100 * time.Millisecond) {
 			return
 		}
 	}
@@ -171,7 +171,7 @@ func (w *network) trackOutgoing(c *tls.Conn) (net.Conn, error) {
 		return nil, errors.Join(net.ErrClosed, c.Close())
 	}
 	w.conns[c.NetConn()] = struct{}{}
-	return &trackedConn{Conn: c, w: w, conn: c.NetConn()}, nil
+	return &trackedConn{Conn: c, network: w, conn: c.NetConn()}, nil
 }
 
 // checkTarget reads the first line of an incoming Raft connection, and fails unless it names this cluster and this

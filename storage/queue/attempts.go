@@ -28,10 +28,10 @@ func (ix *Index) ProposeOutcome(d Dying) Op {
 
 	// Use the fallback only if the message has no error yet.
 	var errorText []byte
-	if _, storedError := d.m.Told(); len(storedError) == 0 {
+	if _, storedError := d.msg.Told(); len(storedError) == 0 {
 		errorText = []byte(d.fallbackError)
 	}
-	op := ix.proposeDelay(d.m, d.m.Deliveries, d.retryAt, ix.deliveryFields(d.m, d.lastDelivery, errorText))
+	op := ix.proposeDelay(d.msg, d.msg.Deliveries, d.retryAt, ix.deliveryFields(d.msg, d.lastDelivery, errorText))
 	if d.failure {
 		ix.markFailure(&op, d.fallbackError)
 	}

@@ -46,7 +46,7 @@ func (c *checker) checkKeyIndex() {
 		return
 	}
 	scan(keys, func(it keyItem) bool {
-		if it.m.state == Dropped || it.m.Key() == "" {
+		if it.msg.state == Dropped || it.msg.Key() == "" {
 			c.fail("the key index has message %d, which is gone", it.id)
 		}
 		return true
@@ -90,7 +90,7 @@ func (c *checker) checkMessage(m *Message, state State) {
 	// A message with a job key must be in the key index.
 	if m.Key() != "" {
 		keys := &c.ix.memory.keys
-		if it, _ := keys.items.Get(keyItem{hash: keys.hash(m.queue, m.Key()), id: m.ID}); it.m != m {
+		if it, _ := keys.items.Get(keyItem{hash: keys.hash(m.queue, m.Key()), id: m.ID}); it.msg != m {
 			c.fail("the key index lacks message %d", m.ID)
 		}
 	}

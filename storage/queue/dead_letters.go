@@ -10,7 +10,7 @@ import (
 
 // Dying is a message whose delivery has ended, and that ProposeOutcome will bury, delay or remove.
 type Dying struct {
-	m             *Message
+	msg           *Message
 	lastDelivery  uint32 // Unix s when its last delivery was made
 	error         []byte // why its last delivery failed; nil if no error was reported
 	fallbackError string // the error to record if the message has none
@@ -37,13 +37,13 @@ func (q *Queue) subtractFromStagedTotals(size uint32) {
 func (ix *Index) retireAsDead(r *Reservation, text []byte, why string) {
 	m := r.Msg
 	worker := r.Client().Name
-	ix.retire(Dying{m: m, lastDelivery: r.reservedAtUnix, error: text, fallbackError: why, worker: worker})
+	ix.retire(Dying{msg: m, lastDelivery: r.reservedAtUnix, error: text, fallbackError: why, worker: worker})
 }
 
 // retire ends the reservation of d's message, and keeps the message for TakeDying.
 func (ix *Index) retire(d Dying) {
-	ix.endReservation(d.m)
-	ix.memory.markPendingRemoval(d.m)
+	ix.endReservation(d.msg)
+	ix.memory.markPendingRemoval(d.msg)
 	ix.dying = append(ix.dying, d)
 }
 
@@ -56,9 +56,9 @@ func (ix *Index) TakeDying() []Dying {
 
 	var pending []Dying
 	for _, d := range ix.dying {
-		if d.m.queue.isPurged(d.m.stamp()) {
-			delete(ix.memory.stale, d.m.ID) // no record will follow that outdates its copy on disk
-			ix.memory.drop(d.m)
+		if d.msg.queue.isPurged(d.msg.stamp()) {
+			delete(ix.memory.stale, d.msg.ID) // no record will follow that outdates its copy on disk
+			ix.memory.drop(d.msg)
 			continue
 		}
 		pending = append(pending, d)
@@ -72,7 +72,7 @@ func (ix *Index) TakeDying() []Dying {
 // Spare cancels the pending burial, removal or delay of d's message, and makes it ready again. Call it if the record of
 // that outcome could not be queued for writing. The outcome is decided again when the next delivery ends.
 func (ix *Index) Spare(d Dying) {
-	m := d.m
+	m := d.msg
 	m.queue.leaving--
 
 	// The copy on disk was marked as stale for that record. Keep it marked only if an earlier change has outdated it.
@@ -86,14 +86,14 @@ func (ix *Index) Spare(d Dying) {
 
 // ProposeBury returns the Op that makes d's message a dead letter.
 func (ix *Index) ProposeBury(d Dying) Op {
-	ix.stats.countDeath(d.m.queue)
+	ix.stats.countDeath(d.msg.queue)
 	return ix.proposeBury(d)
 }
 
 // proposeBury returns the log record that makes d's message a dead letter. It leaves the queue's count of deaths to the
 // caller.
 func (ix *Index) proposeBury(d Dying) Op {
-	m, q := d.m, d.m.queue
+	m, q := d.msg, d.msg.queue
 	fields := ix.deadLetterFields(&d)
 
 	// Free the message's job key and space now, and count the record as pending.
@@ -113,7 +113,7 @@ func (ix *Index) proposeBury(d Dying) Op {
 
 // deadLetterFields returns the fields that say when, where and why d's message has died.
 func (ix *Index) deadLetterFields(d *Dying) *Fields {
-	m, q := d.m, d.m.queue
+	m, q := d.msg, d.msg.queue
 	fields := &Fields{
 		First: cmp.Or(m.firstDelivery(), d.lastDelivery),
 		Last:  d.lastDelivery,

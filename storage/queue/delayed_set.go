@@ -22,7 +22,7 @@ const (
 type delayedItem struct {
 	due int64
 	id  uint64
-	m   *Message
+	msg *Message
 }
 
 func (a delayedItem) less(b delayedItem) bool {
@@ -154,23 +154,23 @@ func (s *delayedSet) indexEarliest(g []delayedItem) {
 // Get returns the message with the due time and id of key.
 func (s *delayedSet) Get(key *Message) (*Message, bool) {
 	if g, i := s.bucket(key.Due, key.ID); i >= 0 {
-		return g[i].m, true
+		return g[i].msg, true
 	}
 	item, ok := s.items.Get(delayedItem{due: key.Due, id: key.ID})
-	return item.m, ok
+	return item.msg, ok
 }
 
 func (s *delayedSet) Min() (*Message, bool) {
 	item, ok := s.items.Min()
-	return item.m, ok
+	return item.msg, ok
 }
 
 // each calls use for every message, in no particular order.
 func (s *delayedSet) each(use func(*Message)) {
-	scan(s.items, func(item delayedItem) bool { use(item.m); return true })
+	scan(s.items, func(item delayedItem) bool { use(item.msg); return true })
 	for _, bucket := range s.buckets {
 		for _, item := range bucket[1:] { // the first of each bucket is also in s.items
-			use(item.m)
+			use(item.msg)
 		}
 	}
 }

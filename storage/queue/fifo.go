@@ -5,12 +5,12 @@ package queue
 type fifo[T any] struct {
 	chunks [][]T // all full but the last
 	head   int   // items of the first chunk that were popped
-	n      int
+	count  int
 }
 
 const fifoChunk = 1024
 
-func (f *fifo[T]) len() int { return f.n }
+func (f *fifo[T]) len() int { return f.count }
 
 func (f *fifo[T]) at(i int) T {
 	i += f.head
@@ -24,7 +24,7 @@ func (f *fifo[T]) push(v T) {
 		last++
 	}
 	f.chunks[last] = append(f.chunks[last], v)
-	f.n++
+	f.count++
 }
 
 // pop removes and returns the oldest item. The list must not be empty.
@@ -33,9 +33,9 @@ func (f *fifo[T]) pop() T {
 	v := f.chunks[0][f.head]
 	f.chunks[0][f.head] = zero
 	f.head++
-	f.n--
+	f.count--
 	switch {
-	case f.n == 0 && len(f.chunks) == 1:
+	case f.count == 0 && len(f.chunks) == 1:
 		f.chunks[0], f.head = f.chunks[0][:0], 0
 	case f.head == fifoChunk:
 		f.chunks[0] = nil

@@ -13,7 +13,7 @@ type keyIndex struct {
 // keyItem sorts the messages of one key together, newest first.
 type keyItem struct {
 	hash, id uint64
-	m        *Message
+	msg      *Message
 	checked  uint64 // evictions + 1 when the tree was seen to have no newer cold message with this key
 }
 
@@ -41,7 +41,7 @@ func (k *keyIndex) remove(m *Message) {
 	if m.Key() == "" || k.items == nil {
 		return
 	}
-	if it, ok := k.items.Delete(keyItem{hash: k.hash(m.queue, m.Key()), id: m.ID}); ok && it.m != m {
+	if it, ok := k.items.Delete(keyItem{hash: k.hash(m.queue, m.Key()), id: m.ID}); ok && it.msg != m {
 		k.items.Set(it) // m was redriven within its queue, and the entry belongs to the new Message
 	}
 }
@@ -59,8 +59,8 @@ func (k *keyIndex) eachNewestFirst(q *Queue, key string, below uint64, use func(
 		if it.hash != hash {
 			return false
 		}
-		hashCollision := it.m.queue != q || it.m.Key() != key
-		if hashCollision || q.isPurged(it.m.stamp()) {
+		hashCollision := it.msg.queue != q || it.msg.Key() != key
+		if hashCollision || q.isPurged(it.msg.stamp()) {
 			return true
 		}
 		return use(it)
@@ -71,8 +71,8 @@ func (k *keyIndex) eachNewestFirst(q *Queue, key string, below uint64, use func(
 // that have expired at now (Unix ms), and reserved ones if s needs a waiting message.
 func (k *keyIndex) newest(q *Queue, s *KeySearch, below uint64, now int64) (found keyItem) {
 	k.eachNewestFirst(q, s.Key, below, func(it keyItem) (more bool) {
-		matches := it.m.Expire == 0 || it.m.Expire > now
-		if it.m.state == Reserved {
+		matches := it.msg.Expire == 0 || it.msg.Expire > now
+		if it.msg.state == Reserved {
 			matches = s.Use == KeyToAdd || s.Use == KeyToShow
 		}
 		if matches {

@@ -37,7 +37,7 @@ func AppendLease(b []byte, l *Lease) []byte {
 
 // DecodeLease decodes the lease on message id. The result does not refer to b.
 func DecodeLease(id uint64, b []byte) (*Lease, error) {
-	d := decoder{b: b}
+	d := decoder{buf: b}
 	lease := &Lease{ID: id}
 	lease.Queue = d.u32()
 	lease.GroupHash, lease.Pri = d.groupAndPriority()
@@ -53,12 +53,12 @@ func DecodeLease(id uint64, b []byte) (*Lease, error) {
 	lease.Client.Name = string(d.bytes())
 
 	// The position is optional and never encoded as 0, so a zero byte counts as trailing data.
-	if len(d.b) != 0 && d.b[0] != 0 {
+	if len(d.buf) != 0 && d.buf[0] != 0 {
 		lease.Position = d.u64()
 	}
 
-	if len(d.b) != 0 {
-		d.fail(fmt.Errorf("%d trailing bytes", len(d.b)))
+	if len(d.buf) != 0 {
+		d.fail(fmt.Errorf("%d trailing bytes", len(d.buf)))
 	}
 	if d.err != nil {
 		return nil, fmt.Errorf("lease on message %d: %w", id, d.err)

@@ -132,7 +132,7 @@ func DecodeHead(head []byte, bodyLen int, op *Op) error {
 	}
 
 	// The decoder returns zeros after its first error, which is checked at the end.
-	d := decoder{b: head}
+	d := decoder{buf: head}
 	op.Kind = Kind(d.byte())
 	if op.Kind == positionPrefix {
 		op.Position = d.u64()
@@ -144,8 +144,8 @@ func DecodeHead(head []byte, bodyLen int, op *Op) error {
 		return fmt.Errorf("record of unknown kind %d", op.Kind)
 	}
 
-	if len(d.b) != 0 {
-		d.fail(fmt.Errorf("%d trailing bytes", len(d.b)))
+	if len(d.buf) != 0 {
+		d.fail(fmt.Errorf("%d trailing bytes", len(d.buf)))
 	}
 	if d.err != nil {
 		return fmt.Errorf("record of kind %d: %w", op.Kind, d.err)
@@ -194,7 +194,7 @@ func (d *decoder) messageOp(op *Op, bodyLen int) bool {
 		op.Size = uint32(bodyLen)
 
 		// Only an update by job key continues with a dedup ID and fields.
-		if len(d.b) > 0 {
+		if len(d.buf) > 0 {
 			d.dedup(op)
 			op.More = d.fields()
 			if op.More == nil || op.More.Key == "" {
@@ -300,17 +300,17 @@ func (d *decoder) controlOp(op *Op) bool {
 
 // decoder reads the fields of a head; after its first error it returns zeros.
 type decoder struct {
-	b   []byte
+	buf []byte
 	err error
 }
 
 func (d *decoder) u64() uint64 {
-	v, n := binary.Uvarint(d.b)
+	v, n := binary.Uvarint(d.buf)
 	if n <= 0 {
 		d.fail(errShort)
 		return 0
 	}
-	d.b = d.b[n:]
+	d.buf = d.buf[n:]
 	return v
 }
 
@@ -347,23 +347,23 @@ func (d *decoder) relativeTime(base int64) int64 {
 }
 
 func (d *decoder) byte() byte {
-	if len(d.b) == 0 {
+	if len(d.buf) == 0 {
 		d.fail(errShort)
 		return 0
 	}
-	c := d.b[0]
-	d.b = d.b[1:]
+	c := d.buf[0]
+	d.buf = d.buf[1:]
 	return c
 }
 
 func (d *decoder) bytes() []byte {
 	n := d.u64()
-	if n > uint64(len(d.b)) {
+	if n > uint64(len(d.buf)) {
 		d.fail(errShort)
 		return nil
 	}
-	s := d.b[:n:n]
-	d.b = d.b[n:]
+	s := d.buf[:n:n]
+	d.buf = d.buf[n:]
 	return s
 }
 
@@ -376,11 +376,11 @@ func (d *decoder) dedup(op *Op) {
 
 // rest consumes and returns the remaining bytes, or nil if there are none.
 func (d *decoder) rest() []byte {
-	if len(d.b) == 0 {
+	if len(d.buf) == 0 {
 		return nil
 	}
-	s := d.b
-	d.b = nil
+	s := d.buf
+	d.buf = nil
 	return s
 }
 
@@ -397,5 +397,5 @@ func (d *decoder) fail(err error) {
 	if d.err == nil {
 		d.err = err
 	}
-	d.b = nil
+	d.buf = nil
 }

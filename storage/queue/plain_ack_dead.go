@@ -115,7 +115,7 @@ func (ix *Index) buryAfterLateAck(r *Reservation, stage func(*Op)) {
 // proposeBuryUnfinished marks r's message as leaving, and returns the Op that makes it a dead letter with this error.
 func (ix *Index) proposeBuryUnfinished(r *Reservation, text string) Op {
 	r.Msg.state = Leaving
-	return ix.proposeBury(Dying{m: r.Msg, lastDelivery: r.reservedAtUnix, error: []byte(text), worker: r.Client().Name})
+	return ix.proposeBury(Dying{msg: r.Msg, lastDelivery: r.reservedAtUnix, error: []byte(text), worker: r.Client().Name})
 }
 
 // hasRoom reports whether the provisional dead letters take less than limit/share, where limit is that on reservations.

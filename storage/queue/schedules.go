@@ -58,7 +58,7 @@ func AppendSchedule(b []byte, s *Schedule) []byte {
 
 // DecodeSchedule is the reverse of AppendSchedule. The result does not refer to value.
 func DecodeSchedule(name string, value []byte) (*Schedule, error) {
-	d := decoder{b: value}
+	d := decoder{buf: value}
 	s := &Schedule{Name: name, Next: d.time(), Last: d.time(), LastID: d.u64()}
 	state := d.u64()
 	s.SkipMissed = state&scheduleSkips != 0
@@ -69,7 +69,7 @@ func DecodeSchedule(name string, value []byte) (*Schedule, error) {
 	s.Queue = string(d.bytes())
 	s.Line = string(d.bytes())
 	s.Body = slices.Clone(d.bytes())
-	if d.err == nil && len(d.b) > 0 {
+	if d.err == nil && len(d.buf) > 0 {
 		d.err = errors.New("schedule has trailing bytes")
 	}
 	return s, d.err

@@ -14,7 +14,7 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 		return false
 	}
 	ix.memory.keys.eachNewestFirst(q, key, ix.nextID, func(it keyItem) bool {
-		if r := it.m.reservation; it.m.state == Reserved && !r.superseded {
+		if r := it.msg.reservation; it.msg.state == Reserved && !r.superseded {
 			r.superseded = true
 			r.logState.oldEnough = true // log the lease now, whatever its age
 			marked = true
@@ -31,7 +31,7 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 // because FindSuccessor takes the highest ID for the latest version.
 func (ix *Index) HasNewer(k Keyed) (found bool) {
 	ix.memory.keys.eachNewestFirst(k.queue, k.Key(), ix.nextID, func(it keyItem) bool {
-		found = it.id > k.ID && it.m.state == Reserved
+		found = it.id > k.ID && it.msg.state == Reserved
 		return !found && it.id > k.ID
 	})
 	return found
@@ -61,7 +61,7 @@ const neverRetried = -1
 // retireSuperseded ends r, whose job a newer one with the same key has replaced, and schedules the removal of its
 // message. It records an error text only if the attempt was a failure.
 func (ix *Index) retireSuperseded(r *Reservation, report *Report, result outcome) {
-	dying := Dying{m: r.Msg, retryAt: neverRetried}
+	dying := Dying{msg: r.Msg, retryAt: neverRetried}
 	switch {
 	case !result.failure:
 	case len(report.Error) > 0:
@@ -77,7 +77,7 @@ func (ix *Index) retireSuperseded(r *Reservation, report *Report, result outcome
 // proposeSuperseded returns the Op that removes d's message, which a newer one with the same job key replaced while it
 // ran. If the job failed, the Op records the error and its time.
 func (ix *Index) proposeSuperseded(d Dying) Op {
-	op := ix.ProposeRemove(d.m, Deleted)
+	op := ix.ProposeRemove(d.msg, Deleted)
 	if d.error != nil {
 		op.Reason = Failed
 		op.More = &Fields{Died: ix.now, Error: d.error}

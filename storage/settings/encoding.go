@@ -83,11 +83,11 @@ func appendLengthPrefixed(b, s []byte) []byte {
 // server may ignore part of a record.
 func Decode(b []byte) (Values, error) {
 	var v Values
-	d := decoder{b: b}
+	d := decoder{buf: b}
 	next := 0 // index in definitions, whose order the tags must follow
-	for len(d.b) > 0 {
-		tag := d.b[0]
-		d.b = d.b[1:]
+	for len(d.buf) > 0 {
+		tag := d.buf[0]
+		d.buf = d.buf[1:]
 		i, ok := indexOfTag(tag, next)
 		if !ok {
 			return Values{}, fmt.Errorf("setting with tag %d is unknown, or out of order", tag)
@@ -116,7 +116,7 @@ func indexOfTag(tag byte, from int) (int, bool) {
 
 // decoder reads values; after its first error it returns zeros.
 type decoder struct {
-	b   []byte
+	buf []byte
 	err error
 }
 
@@ -154,14 +154,14 @@ func (d *decoder) readRate(p *float64) {
 
 // readPosition decodes a nested Position.
 func (d *decoder) readPosition(p *Position) {
-	nested := decoder{b: d.bytes(), err: d.err}
+	nested := decoder{buf: d.bytes(), err: d.err}
 	*p = Position(nested.numberUpTo(uint64(PositionBack)))
 	d.finishNested(nested)
 }
 
 // readGroupLimit decodes a nested GroupLimit.Number.
 func (d *decoder) readGroupLimit(p *GroupLimit) {
-	nested := decoder{b: d.bytes(), err: d.err}
+	nested := decoder{buf: d.bytes(), err: d.err}
 	number := nested.numberUpTo(math.MaxUint64)
 	limit, err := GroupLimitOf(number)
 	if err != nil {
@@ -172,7 +172,7 @@ func (d *decoder) readGroupLimit(p *GroupLimit) {
 }
 
 func (d *decoder) readBackoff(p *Backoff) {
-	in := decoder{b: d.bytes(), err: d.err}
+	in := decoder{buf: d.bytes(), err: d.err}
 	*p = Backoff{Kind: BackoffKind(in.numberUpTo(uint64(BackoffSidekiq))), From: in.duration(), To: in.duration()}
 	reversed := p.From > p.To && p.Kind == BackoffDouble
 	lacksDelay := p.From == 0 && (p.Kind == BackoffFixed || p.Kind == BackoffDouble)
@@ -183,7 +183,7 @@ func (d *decoder) readBackoff(p *Backoff) {
 }
 
 func (d *decoder) readPause(p *Pause) {
-	in := decoder{b: d.bytes(), err: d.err}
+	in := decoder{buf: d.bytes(), err: d.err}
 	flags := in.numberUpTo(pausesEnqueue | pausesReserve)
 	*p = Pause{
 		Enqueue: flags&pausesEnqueue != 0,
@@ -198,12 +198,12 @@ func (d *decoder) readPause(p *Pause) {
 
 // numberUpTo reads a number up to high.
 func (d *decoder) numberUpTo(high uint64) uint64 {
-	v, n := binary.Uvarint(d.b)
+	v, n := binary.Uvarint(d.buf)
 	if n <= 0 {
 		d.fail(errors.New("truncated"))
 		return 0
 	}
-	d.b = d.b[n:]
+	d.buf = d.buf[n:]
 	if v > high {
 		d.fail(errors.New("number out of range"))
 		return 0
@@ -217,19 +217,19 @@ func (d *decoder) duration() time.Duration {
 
 // bytes reads a length-prefixed byte string. The result points into the input.
 func (d *decoder) bytes() []byte {
-	n := d.numberUpTo(uint64(len(d.b)))
-	if n > uint64(len(d.b)) { // reading the length has shortened d.b
+	n := d.numberUpTo(uint64(len(d.buf)))
+	if n > uint64(len(d.buf)) { // reading the length has shortened d.b
 		d.fail(errors.New("truncated"))
 		return nil
 	}
-	s := d.b[:n]
-	d.b = d.b[n:]
+	s := d.buf[:n]
+	d.buf = d.buf[n:]
 	return s
 }
 
 // finishNested finishes a nested value that was read with in. It fails d if in has an error or unread bytes.
 func (d *decoder) finishNested(in decoder) {
-	if in.err == nil && len(in.b) > 0 {
+	if in.err == nil && len(in.buf) > 0 {
 		in.err = errors.New("trailing bytes")
 	}
 	if in.err != nil {
@@ -241,5 +241,5 @@ func (d *decoder) fail(err error) {
 	if d.err == nil {
 		d.err = err
 	}
-	d.b = nil
+	d.buf = nil
 }
