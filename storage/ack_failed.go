@@ -13,8 +13,8 @@ const maxClassRead = 1 << 20
 // AckFailed removes the reserved message that p selects, and counts its job as failed, with its reason and job class.
 // It is for failures that are handled elsewhere, such as in a framework's own store. The caller may reply once Commit
 // has returned nil.
-func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
-	job, buried, err := c.prepareFailedAck(name, p, reason)
+func (sess *Session) AckFailed(name []byte, p Pick, reason []byte) error {
+	job, buried, err := sess.prepareFailedAck(name, p, reason)
 	if err != nil {
 		return err
 	}
@@ -24,12 +24,12 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 
 	// The job class is usually known since the delivery. If not, parse it from the body. That may read from disk, so it
 	// happens between the two calls that lock the index.
-	class := []byte(c.store.Classes().Of(job.jobLogEntry))
+	class := []byte(sess.store.Classes().Of(job.jobLogEntry))
 	if len(class) == 0 {
-		class = c.classOf(&job.message)
+		class = sess.classOf(&job.message)
 	}
 
-	return c.ackFailedWithClass(name, job.receipt, reason, class)
+	return sess.ackFailedWithClass(name, job.receipt, reason, class)
 }
 
 // failedJob holds what AckFailed needs from a reservation while the index is unlocked.
@@ -41,8 +41,8 @@ type failedJob struct {
 
 // prepareFailedAck waits until the log has space for an ack, and returns the data of the reserved job that p selects. If
 // the worker seems to have skipped that job, it makes it a dead letter instead. It locks and unlocks the index.
-func (c *Session) prepareFailedAck(name []byte, p Pick, reason []byte) (job failedJob, buried bool, err error) {
-	reservation, skipped, err := c.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, p)
+func (sess *Session) prepareFailedAck(name []byte, p Pick, reason []byte) (job failedJob, buried bool, err error) {
+	reservation, skipped, err := sess.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, p)
 	if err != nil {
 		return failedJob{}, false, err // the index is locked only on success
 	}
@@ -50,36 +50,36 @@ func (c *Session) prepareFailedAck(name []byte, p Pick, reason []byte) (job fail
 	// An ack without a receipt applies to the session's oldest job, which may be the wrong one: a worker gets A, skips
 	// it without a reply, then gets and acks B.
 	if skipped {
-		c.burySkippedAsFailedLocked(reservation, reason)
+		sess.burySkippedAsFailedLocked(reservation, reason)
 	} else {
 		job.receipt = reservation.Receipt
 		job.jobLogEntry = reservation.Note()
-		job.message = c.store.copyReservedLocked(reservation)
+		job.message = sess.store.copyReservedLocked(reservation)
 	}
-	c.store.unlockIndex()
+	sess.store.unlockIndex()
 	return job, skipped, nil
 }
 
 // burySkippedAsFailedLocked makes a dead letter of a skipped delivery, and counts a failure with this reason.
-func (c *Session) burySkippedAsFailedLocked(r *queue.Reservation, reason []byte) {
+func (sess *Session) burySkippedAsFailedLocked(r *queue.Reservation, reason []byte) {
 	const failed = true
-	keptReason := c.store.truncateErrorLocked(reason)
-	c.store.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
-	c.burySkippedLocked(r, failed, keptReason)
+	keptReason := sess.store.truncateErrorLocked(reason)
+	sess.store.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
+	sess.burySkippedLocked(r, failed, keptReason)
 }
 
 // ackFailedWithClass removes the message that is reserved under receipt, and counts its job as failed, with this reason
 // and job class. The session's next Commit writes the removal to the log. It takes the index lock.
-func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class []byte) error {
+func (sess *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class []byte) error {
 	const failed = true
-	s := c.store
-	if err := c.lockIndexWithLogSpace(minFailedAckLogSpace); err != nil {
+	s := sess.store
+	if err := sess.lockIndexWithLogSpace(minFailedAckLogSpace); err != nil {
 		return err
 	}
 	defer s.unlockIndex()
 
 	// Look the reservation up again, because it may have ended while the caller had the index unlocked.
-	r, err := c.findReservationLocked(lookUpOnly, name, Pick{Receipt: receipt})
+	r, err := sess.findReservationLocked(lookUpOnly, name, Pick{Receipt: receipt})
 	if err != nil {
 		return err
 	}
@@ -96,11 +96,11 @@ func (c *Session) ackFailedWithClass(name []byte, receipt uint64, reason, class 
 
 	// Remove the message.
 	op := s.ix.ProposeAckFailed(r, loggedReason, class)
-	c.stageAckLocked(r, op)
+	sess.stageAckLocked(r, op)
 
 	// A job that its worker seemed to skip is kept as a dead letter. The worker's later acks can prove that it was
 	// finished after all, so remove such dead letters now.
-	s.removeAckedDeadLettersLocked(&c.pending)
+	s.removeAckedDeadLettersLocked(&sess.pending)
 	return nil
 }
 
@@ -115,13 +115,13 @@ func logSpaceForFailedAck(reason, class []byte) int64 {
 
 // classOf returns the job class in the payload of a reserved message, or nil. It may read the body from disk, so the
 // index must not be locked.
-func (c *Session) classOf(h *reservedMessage) []byte {
+func (sess *Session) classOf(h *reservedMessage) []byte {
 	if h.row.Body == nil {
 		if h.row.Size > maxClassRead {
 			return nil
 		}
-		c.notifyWillBlock()
-		h.loadBody(c.store.loader, maxClassRead)
+		sess.notifyWillBlock()
+		h.loadBody(sess.store.loader, maxClassRead)
 	}
 	return jobinfo.AppendClass(nil, h.row.Body)
 }

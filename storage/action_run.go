@@ -452,11 +452,11 @@ func (r *actionRun) beginStepLocked() {
 	}
 }
 
-// endStepLocked saves the progress after a step, and makes the next Commit of c wait for it. It must follow the step's
-// records before the lock is released. next is where the next step starts, or zero after the last one.
+// endStepLocked saves the progress after a step, and makes the next Commit of sess wait for it. It must follow the
+// step's records before the lock is released. next is where the next step starts, or zero after the last one.
 //
 // It does nothing if r is nil, as for a change that belongs to no action.
-func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) {
+func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Place) {
 	if r == nil {
 		return
 	}
@@ -478,7 +478,7 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 	} else {
 		s.saveProgressLocked(&r.actionProgress)
 	}
-	c.pending.applyUpTo = s.stagedLSN
+	sess.pending.applyUpTo = s.stagedLSN
 }
 
 // finish ends the action with the result err. It does nothing if the action was interrupted. If the result must be

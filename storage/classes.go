@@ -19,9 +19,9 @@ import (
 func (s *Store) Classes() *attempts.Classes { return s.ix.Recorder().Classes }
 
 // classify gives a delivery its job class. That may parse the body, so the index must not be locked.
-func (c *Session) classify(r *queue.Reservation, body []byte) {
-	c.class = jobinfo.AppendClass(c.class[:0], body)
-	c.store.Classes().Assign(r.Note(), c.class)
+func (sess *Session) classify(r *queue.Reservation, body []byte) {
+	sess.class = jobinfo.AppendClass(sess.class[:0], body)
+	sess.store.Classes().Assign(r.Note(), sess.class)
 }
 
 // A start or failover reads the bodies of the first minLeasesToClassify leases, and continues with the others until
@@ -50,8 +50,8 @@ func (s *Store) classifyResumed() {
 
 // classifyFromDisk loads the body of r, unless it is too large, and finds its job class. It also keeps the body for the
 // job log. Reading and parsing can be slow, so they happen without the index lock.
-func (c *Session) classifyFromDisk(r *queue.Reservation) {
-	s := c.store
+func (sess *Session) classifyFromDisk(r *queue.Reservation) {
+	s := sess.store
 	s.indexMu.Lock()
 	reserved := s.copyReservedLocked(r)
 	s.indexMu.Unlock()
@@ -66,7 +66,7 @@ func (c *Session) classifyFromDisk(r *queue.Reservation) {
 	// Report the read to the loader, which now and then frees the file's mapped pages. The body stays valid.
 	s.loader.countMappedBytes(checkpoint.Window{Rows: []queue.Row{reserved.row}})
 
-	c.classify(r, reserved.row.Body)
+	sess.classify(r, reserved.row.Body)
 
 	s.indexMu.Lock()
 	s.ix.Recorder().Keep(r.Note(), reserved.row.Body)

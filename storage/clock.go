@@ -67,7 +67,7 @@ func (s *Store) noteMastersTime(ops []queue.Op) {
 func (s *Store) Now() time.Time { return s.wall.Now() }
 
 // Now is Store.Now.
-func (c *Session) Now() time.Time { return c.store.Now() }
+func (sess *Session) Now() time.Time { return sess.store.Now() }
 
 // expiryLocked returns the Unix ms to store for an expiry time. While the clock is not trusted, it adds a margin to
 // future times, in case the clock is behind.

@@ -26,11 +26,11 @@ func ErrorText(message string) string {
 
 // DeleteDead removes the dead letter with this ID and commits. It returns ErrNotFound if the queue has none, even if a
 // live message has the ID.
-func (c *Session) DeleteDead(name []byte, id uint64) error {
-	c.notifyWillBlock()
+func (sess *Session) DeleteDead(name []byte, id uint64) error {
+	sess.notifyWillBlock()
 
 	// Dead letters are searched in the tree on disk, so the newest ones must be written there first.
-	if err := c.store.checkpointDeadLetters(); err != nil {
+	if err := sess.store.checkpointDeadLetters(); err != nil {
 		return err
 	}
 
@@ -40,7 +40,7 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 	change := bulkChange{selection: sel, kind: Delete, reason: queue.Deleted}
 	var cursor checkpoint.Place
 	for {
-		deleted, next, done, err := c.runBulkStep(&change, cursor, limit)
+		deleted, next, done, err := sess.runBulkStep(&change, cursor, limit)
 		if err != nil {
 			return err
 		}
@@ -169,7 +169,7 @@ func (s *Store) expireDead(ctx context.Context) error {
 }
 
 // expireDeadBefore deletes the named queue's dead letters that died no later than diedBefore, in Unix ms.
-func (c *Session) expireDeadBefore(ctx context.Context, name string, diedBefore int64) error {
+func (sess *Session) expireDeadBefore(ctx context.Context, name string, diedBefore int64) error {
 	change := bulkChange{
 		selection:  newSelection(name, Dead, MessageFilter{}),
 		kind:       Delete,
@@ -179,7 +179,7 @@ func (c *Session) expireDeadBefore(ctx context.Context, name string, diedBefore 
 
 	var cursor checkpoint.Place
 	for ctx.Err() == nil {
-		_, next, done, err := c.runBulkStep(&change, cursor, messagesPerStep)
+		_, next, done, err := sess.runBulkStep(&change, cursor, messagesPerStep)
 		if err != nil || done {
 			return err
 		}

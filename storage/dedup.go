@@ -14,22 +14,22 @@ import (
 //
 // A duplicate succeeds even if disk or memory is full. A refusal would tell a client that resends a stored job that the
 // job is not stored.
-func (c *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, duplicate bool, err error) {
-	lockWithSpace := func() (int64, error) { return c.lockIndexForBody(len(p.Body)) }
-	now, duplicate, err = c.lockAndLookUpDedup(name, p, lockWithSpace)
+func (sess *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, duplicate bool, err error) {
+	lockWithSpace := func() (int64, error) { return sess.lockIndexForBody(len(p.Body)) }
+	now, duplicate, err = sess.lockAndLookUpDedup(name, p, lockWithSpace)
 	outOfSpace := errors.Is(err, ErrDiskFull) || errors.Is(err, ErrNoMemory)
 	if len(p.Dedup) == 0 || !outOfSpace {
 		return now, duplicate, err
 	}
 
 	// The index is unlocked now. Look the ID up without asking for space, and refuse p only if it is new.
-	s := c.store
+	s := sess.store
 	noSpace := err
 	lockIgnoringSpace := func() (int64, error) {
 		lockedAt := s.lockIndex()
 		return lockedAt, s.unlockOnError(s.checkAcceptsChangesLocked())
 	}
-	now, duplicate, err = c.lockAndLookUpDedup(name, p, lockIgnoringSpace)
+	now, duplicate, err = sess.lockAndLookUpDedup(name, p, lockIgnoringSpace)
 	if err == nil && !duplicate {
 		err = s.unlockOnError(noSpace)
 	}
@@ -40,10 +40,10 @@ func (c *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, 
 // index is locked if and only if err is nil.
 //
 // lock must either lock the index and return the current time in Unix ms, or fail and leave it unlocked.
-func (c *Session) lockAndLookUpDedup(
+func (sess *Session) lockAndLookUpDedup(
 	name []byte, p *PutRequest, lock func() (now int64, err error),
 ) (now int64, duplicate bool, err error) {
-	s, file := c.store, c.store.checkpointer.file
+	s, file := sess.store, sess.store.checkpointer.file
 	now, err = lock()
 	if err != nil {
 		return now, false, err
@@ -63,7 +63,7 @@ func (c *Session) lockAndLookUpDedup(
 	// The ID may be on disk. Read it without the lock, and watch for other enqueues of the same ID meanwhile.
 	s.ix.WatchDedup(hash)
 	s.unlockIndex()
-	c.notifyWillBlock()
+	sess.notifyWillBlock()
 	expiryOnDisk, err := s.readDedupExpiry(hash)
 	if err != nil {
 		s.cancelDedupWatch(hash)

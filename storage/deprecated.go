@@ -13,28 +13,28 @@ import (
 // Backoff is Release with a delay that doubles with each failed delivery.
 //
 // Deprecated: Use [Session.Fail] with [ByBackoff].
-func (c *Session) Backoff(name []byte, p Pick, delay time.Duration) error {
+func (sess *Session) Backoff(name []byte, p Pick, delay time.Duration) error {
 	if delay <= 0 { // Fail would apply the queue's backoff
-		return c.Release(name, p, 0)
+		return sess.Release(name, p, 0)
 	}
-	return c.Fail(name, p, Failure{How: ByBackoff, Delay: delay})
+	return sess.Fail(name, p, Failure{How: ByBackoff, Delay: delay})
 }
 
 // GiveBack releases the messages of a queue that the session holds without a lease.
 //
 // Deprecated: Use [Session.ReleaseUnleased].
-func (c *Session) GiveBack(name []byte) { c.ReleaseUnleased(name) }
+func (sess *Session) GiveBack(name []byte) { sess.ReleaseUnleased(name) }
 
 // CommitRound commits the session's records.
 //
 // Deprecated: Use [Session.Commit].
-func (c *Session) CommitRound() error { return c.Commit() }
+func (sess *Session) CommitRound() error { return sess.Commit() }
 
 // AwaitsSync reports whether Commit will wait for the disk or for slaves.
 //
 // Deprecated: Use [Session.Awaits].
-func (c *Session) AwaitsSync() bool {
-	disk, slaves := c.Awaits()
+func (sess *Session) AwaitsSync() bool {
+	disk, slaves := sess.Awaits()
 	return disk || slaves
 }
 

@@ -11,35 +11,35 @@ import (
 
 // EndWaits stops deliveries to this session. Its current blocking get, if any, and all later gets end without a
 // message.
-func (c *Session) EndWaits() {
-	c.store.lockIndex()
-	defer c.store.unlockIndex()
-	c.draining = true
-	if c.waiter != nil {
-		c.store.ix.Refuse(c.waiter) // wakes the blocked get with no result
+func (sess *Session) EndWaits() {
+	sess.store.lockIndex()
+	defer sess.store.unlockIndex()
+	sess.draining = true
+	if sess.waiter != nil {
+		sess.store.ix.Refuse(sess.waiter) // wakes the blocked get with no result
 	}
 }
 
 // HoldsUnleased reports whether the session holds a message without a lease that it reserved no later than the given
 // time.
-func (c *Session) HoldsUnleased(at time.Time) bool {
-	c.store.indexMu.Lock()
-	defer c.store.indexMu.Unlock()
-	return c.holder.HoldsUnleased(at.Sub(c.store.start))
+func (sess *Session) HoldsUnleased(at time.Time) bool {
+	sess.store.indexMu.Lock()
+	defer sess.store.indexMu.Unlock()
+	return sess.holder.HoldsUnleased(at.Sub(sess.store.start))
 }
 
 // Interrupt marks the session as ended by a server, not by its client. Call it before Close. Its deliveries then count
 // no attempt, including leases that later expire without having been touched.
-func (c *Session) Interrupt() {
-	c.store.indexMu.Lock()
-	defer c.store.indexMu.Unlock()
-	c.store.ix.Interrupt(&c.holder)
+func (sess *Session) Interrupt() {
+	sess.store.indexMu.Lock()
+	defer sess.store.indexMu.Unlock()
+	sess.store.ix.Interrupt(&sess.holder)
 }
 
 // Excuse marks leased deliveries that may never reach their client. Until confirm is called, they count no attempt if
 // they expire without having been touched. confirm may be called after Close.
-func (c *Session) Excuse(deliveries []Delivery) (confirm func()) {
-	s := c.store
+func (sess *Session) Excuse(deliveries []Delivery) (confirm func()) {
+	s := sess.store
 	receipts := make([]uint64, len(deliveries))
 	for i := range deliveries {
 		receipts[i] = deliveries[i].Receipt
@@ -67,11 +67,11 @@ func (s *Store) DeliverOnlyLeased() {
 // refusedByShutdownLocked reports whether a shutdown keeps the messages of q from this get. A draining session gets
 // none. After DeliverOnlyLeased, a get must either remove its message or lease it. q is nil if the queue does not exist
 // yet.
-func (c *Session) refusedByShutdownLocked(q *queue.Queue, o ReserveOptions) bool {
-	if c.draining {
+func (sess *Session) refusedByShutdownLocked(q *queue.Queue, o ReserveOptions) bool {
+	if sess.draining {
 		return true
 	}
-	if !c.store.onlyLeased || o.Remove {
+	if !sess.store.onlyLeased || o.Remove {
 		return false
 	}
 
@@ -83,6 +83,6 @@ func (c *Session) refusedByShutdownLocked(q *queue.Queue, o ReserveOptions) bool
 	if q == nil {
 		return true
 	}
-	rules := c.store.ix.RulesOf(q)
+	rules := sess.store.ix.RulesOf(q)
 	return rules == nil || rules.Lease <= 0
 }

@@ -119,14 +119,14 @@ func (f *findings) locateMatches(messages []Message) {
 }
 
 // locate returns where the filter's Search, or else its Text, occurs in a matching message with its whole body.
-func (f *findings) locate(m *Message) *apitypes.Match {
+func (f *findings) locate(msg *Message) *apitypes.Match {
 	if f.filter.Search != "" {
-		found := f.search.Explain(m.Body, m.Flags)
+		found := f.search.Explain(msg.Body, msg.Flags)
 		return &apitypes.Match{Field: found.Field, Text: found.Excerpt}
 	}
 
 	fields := []string{"body", "error", "trace"}
-	for i, value := range [][]byte{m.Body, m.Error, m.Trace} {
+	for i, value := range [][]byte{msg.Body, msg.Error, msg.Trace} {
 		if at := bytes.Index(value, []byte(f.filter.Text)); at >= 0 {
 			return &apitypes.Match{Field: fields[i], Text: excerpt(value, at, len(f.filter.Text))}
 		}

@@ -25,42 +25,42 @@ type KeyInfo struct {
 //
 // The result may reflect other sessions' uncommitted changes. Call Commit, which waits for them, before replying to the
 // client. Errors: ErrNotFound, ErrBadOption, ErrOldFormat, ErrDamaged, ErrClosed, ErrFailed.
-func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
+func (sess *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	// The search may read messages from disk, where a slave updates them only at a checkpoint.
-	if err := c.checkpointIfRowsOutdated(); err != nil {
+	if err := sess.checkpointIfRowsOutdated(); err != nil {
 		return KeyInfo{}, err
 	}
 
-	match, nowMS, err := c.lockAndFindNewestWithKey(name, key)
+	match, nowMS, err := sess.lockAndFindNewestWithKey(name, key)
 	if err != nil {
 		return KeyInfo{}, err
 	}
-	defer c.store.unlockIndex()
+	defer sess.store.unlockIndex()
 
-	c.makeCommitWaitForOthersLocked()
+	sess.makeCommitWaitForOthersLocked()
 	if match.Message == nil {
 		return KeyInfo{}, ErrNotFound
 	}
-	return c.store.describeKeyedLocked(match, nowMS), nil
+	return sess.store.describeKeyedLocked(match, nowMS), nil
 }
 
 // makeCommitWaitForOthersLocked makes the next Commit wait until the records that any session has staged so far are
 // applied.
-func (c *Session) makeCommitWaitForOthersLocked() {
-	c.pending.applyUpTo = max(c.pending.applyUpTo, c.store.stagedLSN)
+func (sess *Session) makeCommitWaitForOthersLocked() {
+	sess.pending.applyUpTo = max(sess.pending.applyUpTo, sess.store.stagedLSN)
 }
 
 // lockAndFindNewestWithKey locks the index, and returns the newest live message with a job key, and the time at which
 // it took the lock. m.Message is nil if there is none. After an error, the index is not locked.
-func (c *Session) lockAndFindNewestWithKey(queueName []byte, key string) (m queue.Keyed, nowMS int64, err error) {
+func (sess *Session) lockAndFindNewestWithKey(queueName []byte, key string) (m queue.Keyed, nowMS int64, err error) {
 	// The search unlocks the index for I/O, and calls this each time that it needs the lock.
 	lockIfOpen := func() (searchNeeded bool, err error) {
-		nowMS = c.store.lockIndex()
-		return true, c.store.unlockOnError(c.store.checkOpenLocked())
+		nowMS = sess.store.lockIndex()
+		return true, sess.store.unlockOnError(sess.store.checkOpenLocked())
 	}
 
 	search := newKeySearch(key, queue.KeyToShow) // selects the newest live message
-	m, err = c.lockAndFindKey(queueName, &search, lockIfOpen)
+	m, err = sess.lockAndFindKey(queueName, &search, lockIfOpen)
 	return m, nowMS, err
 }
 
@@ -86,8 +86,8 @@ func newKeySearch(key string, use queue.KeyUse) keySearch {
 
 // checkpointIfRowsOutdated brings the rows of cold (on-disk) messages up to date. A replica applies records to such
 // messages without reading their rows.
-func (c *Session) checkpointIfRowsOutdated() error {
-	s := c.store
+func (sess *Session) checkpointIfRowsOutdated() error {
+	s := sess.store
 	s.indexMu.Lock()
 	changedLSN := s.ix.ColdChanged()
 	treeBehind := changedLSN > s.tree.lsn
@@ -96,7 +96,7 @@ func (c *Session) checkpointIfRowsOutdated() error {
 		return nil
 	}
 
-	c.notifyWillBlock()
+	sess.notifyWillBlock()
 	return s.checkpointer.catchUpTo(changedLSN)
 }
 
@@ -106,11 +106,11 @@ const cancelsPerCommit = 1024
 // Cancel removes the ready and delayed messages that have a job key, and returns their number. A reserved one is left
 // to its worker. Once Commit has returned nil, the removals are as durable as an enqueue. Errors: ErrNotFound if none
 // waits, ErrBadOption, ErrOldFormat, ErrDiskFull, ErrDamaged, ErrReadOnly, ErrClosed, ErrFailed.
-func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
+func (sess *Session) Cancel(name []byte, key string) (removed int, err error) {
 	search := newKeySearch(key, queue.KeyToRemove)
 	for {
 		isFirst := removed == 0
-		found, err := c.cancelNext(name, &search, isFirst)
+		found, err := sess.cancelNext(name, &search, isFirst)
 		if err != nil {
 			return removed, err
 		}
@@ -120,7 +120,7 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 
 		removed++
 		if removed%cancelsPerCommit == 0 {
-			if err := c.commitCancels(); err != nil {
+			if err := sess.commitCancels(); err != nil {
 				return removed, err
 			}
 		}
@@ -134,8 +134,8 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 
 // cancelNext removes the newest waiting message that search finds, and reports whether there was one. isFirst says that
 // the request has removed none so far. It takes and releases the index lock.
-func (c *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (found bool, err error) {
-	match, err := c.lockAndFindKey(name, search, c.lockIndexForCancel)
+func (sess *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (found bool, err error) {
+	match, err := sess.lockAndFindKey(name, search, sess.lockIndexForCancel)
 	if err != nil {
 		return false, err
 	}
@@ -143,74 +143,74 @@ func (c *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (foun
 	found = match.Message != nil
 	if found {
 		search.Below = match.ID // the next call continues with older messages
-		c.cancelLocked(match)
+		sess.cancelLocked(match)
 	} else if isFirst {
 		// The reply will be "not found", which may be due to another session's uncommitted removal. This request has no
 		// record of its own to wait for, so make Commit wait for those of the others.
-		c.confirmReadOnCommitLocked()
+		sess.confirmReadOnCommitLocked()
 	}
-	c.store.unlockIndex()
+	sess.store.unlockIndex()
 	return found, nil
 }
 
 // lockIndexForCancel is the lock function of lockAndFindKey for a caller that stages one removal.
-func (c *Session) lockIndexForCancel() (searchNeeded bool, err error) {
-	if err := c.lockIndexForOneRecord(); err != nil {
+func (sess *Session) lockIndexForCancel() (searchNeeded bool, err error) {
+	if err := sess.lockIndexForOneRecord(); err != nil {
 		return false, err
 	}
-	return true, c.store.unlockOnError(c.store.checkAcceptsChangesLocked())
+	return true, sess.store.unlockOnError(sess.store.checkAcceptsChangesLocked())
 }
 
 // commitCancels commits the removals so far, so that a key with many messages cannot fill the memory with them.
-func (c *Session) commitCancels() error {
-	c.notifyWillBlock()
-	if err := c.Commit(); err != nil {
+func (sess *Session) commitCancels() error {
+	sess.notifyWillBlock()
+	if err := sess.Commit(); err != nil {
 		return err
 	}
-	c.store.checkpointer.catchUpIfMemoryLow()
+	sess.store.checkpointer.catchUpIfMemoryLow()
 	return nil
 }
 
 // cancelLocked stages the removal of a waiting message, and makes Commit wait until it is as durable as an enqueue.
 // Unlike a lost ack, a lost cancellation would run a job that must not run.
-func (c *Session) cancelLocked(m queue.Keyed) {
-	op := c.store.ix.ProposeCancel(m)
-	c.stageLocked(&op, nil)
-	c.awaitOnCommitLocked(op.LSN)
-	c.readAfterLSN = op.LSN
+func (sess *Session) cancelLocked(m queue.Keyed) {
+	op := sess.store.ix.ProposeCancel(m)
+	sess.stageLocked(&op, nil)
+	sess.awaitOnCommitLocked(op.LSN)
+	sess.readAfterLSN = op.LSN
 }
 
 // confirmReadOnCommitLocked prepares the next Commit for a response that stages no record of its own. Such a response
 // may depend on any staged record and, in a cluster, on this server still being the leader. Commit then waits for both.
-func (c *Session) confirmReadOnCommitLocked() {
-	c.awaitOnCommitLocked(c.store.stagedLSN)
-	c.mustConfirmLeader = c.store.opts.Consensus != nil
+func (sess *Session) confirmReadOnCommitLocked() {
+	sess.awaitOnCommitLocked(sess.store.stagedLSN)
+	sess.mustConfirmLeader = sess.store.opts.Consensus != nil
 }
 
 // updateLocked stages the record that gives old the content of job, and returns its ID.
-func (c *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte, until int64) uint64 {
-	op := c.store.ix.ProposeUpdate(old, job, dedup, until)
-	c.stageLocked(&op, op.Body)
-	c.store.ix.UpdateStaged(&op)
-	c.readAfterLSN = op.LSN
+func (sess *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte, until int64) uint64 {
+	op := sess.store.ix.ProposeUpdate(old, job, dedup, until)
+	sess.stageLocked(&op, op.Body)
+	sess.store.ix.UpdateStaged(&op)
+	sess.readAfterLSN = op.LSN
 	return op.ID
 }
 
 // supersedeLocked marks the running jobs with this key as superseded, and makes Commit wait for their lease records.
 // Call it after staging the records that store the new job.
-func (c *Session) supersedeLocked(q *queue.Queue, key string) {
-	if c.store.ix.Supersede(q, key) {
-		c.store.stageLeasesLocked(&c.pending, leaseBatch)
-		c.awaitOnCommitLocked(c.store.stagedLSN)
+func (sess *Session) supersedeLocked(q *queue.Queue, key string) {
+	if sess.store.ix.Supersede(q, key) {
+		sess.store.stageLeasesLocked(&sess.pending, leaseBatch)
+		sess.awaitOnCommitLocked(sess.store.stagedLSN)
 	}
 }
 
 // lockAndFindConflicts waits for capacity, locks the index, and looks up p's dedup ID and job key. duplicate reports a
 // known dedup ID. old is the message with the key, if any: any live one for PutAdd, otherwise the one to replace. now
 // is the time in Unix ms. The index stays locked unless there is an error.
-func (c *Session) lockAndFindConflicts(name []byte, p *PutRequest) (now int64, duplicate bool, old queue.Keyed, err error) {
+func (sess *Session) lockAndFindConflicts(name []byte, p *PutRequest) (now int64, duplicate bool, old queue.Keyed, err error) {
 	if p.Key == "" {
-		now, duplicate, err = c.lockAndCheckDuplicate(name, p)
+		now, duplicate, err = sess.lockAndCheckDuplicate(name, p)
 		return now, duplicate, old, err
 	}
 
@@ -223,17 +223,17 @@ func (c *Session) lockAndFindConflicts(name []byte, p *PutRequest) (now int64, d
 
 	// The search unlocks the index for I/O. Each time it locks it again, now and duplicate must be refreshed.
 	lockAndCheck := func() (searchNeeded bool, err error) {
-		now, duplicate, err = c.lockAndCheckDuplicate(name, p)
+		now, duplicate, err = sess.lockAndCheckDuplicate(name, p)
 		return !duplicate, err
 	}
-	old, err = c.lockAndFindKey(name, &search, lockAndCheck)
+	old, err = sess.lockAndFindKey(name, &search, lockAndCheck)
 	return now, duplicate, old, err
 }
 
 // admitKeyedLocked decides whether to store p, which has a job key. old is the message that already has the key, if
 // any. It returns an error for a refusal, and false with no error for a request that succeeds without storing anything.
-func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rules, now int64, duplicate bool, old queue.Keyed) (store bool, err error) {
-	q := c.store.ix.Lookup(name)
+func (sess *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rules, now int64, duplicate bool, old queue.Keyed) (store bool, err error) {
+	q := sess.store.ix.Lookup(name)
 	found := old.Message != nil
 	switch {
 	case duplicate: // a request that is sent again must neither replace a newer job nor collide with its own
@@ -244,7 +244,7 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 	case rules != nil && rules.Pause(now).Enqueue:
 		err = ErrNotStored
 	case rules != nil && exceedsQueueLimits(rules, q, old, int64(len(p.Body))):
-		c.store.ix.CountRefusal(q)
+		sess.store.ix.CountRefusal(q)
 		err = ErrNotStored
 	case p.isExistenceProbe(now): // not a job: a memcached client only tests whether the key exists
 	default:
@@ -252,7 +252,7 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 	}
 
 	// The decision may rest on other sessions' uncommitted records, so the reply must wait for those.
-	c.confirmReadOnCommitLocked()
+	sess.confirmReadOnCommitLocked()
 	return false, err
 }
 
@@ -295,11 +295,11 @@ func (k *keySearch) dropOutdatedPageLocked(q *queue.Queue, cm *committer) {
 //
 // The search releases the lock for I/O, so the caller's own checks must be repeated each time. lockAndCheck takes the
 // lock and makes those checks. It returns false if they make the search unnecessary, as for a duplicate enqueue.
-func (c *Session) lockAndFindKey(
+func (sess *Session) lockAndFindKey(
 	name []byte, search *keySearch, lockAndCheck func() (searchNeeded bool, err error),
 ) (match queue.Keyed, err error) {
 	var noMatch queue.Keyed
-	s := c.store
+	s := sess.store
 	if err := value.CheckName([]byte(search.Key)); err != nil {
 		return noMatch, fmt.Errorf("%w: key: %w", ErrBadOption, err)
 	}
@@ -326,7 +326,7 @@ func (c *Session) lockAndFindKey(
 		// The answer needs more keys from disk, or a pending write to finish. Do that without the lock, and try again.
 		queueNum := q.Num
 		s.unlockIndex()
-		if err := c.fetchForKeySearch(search, nextStep, queueNum); err != nil {
+		if err := sess.fetchForKeySearch(search, nextStep, queueNum); err != nil {
 			return noMatch, err
 		}
 	}
@@ -349,15 +349,15 @@ func (s *Store) findKeyInMemoryLocked(q *queue.Queue, search *keySearch) (match 
 
 // fetchForKeySearch provides what the index needs to continue a search. It either waits until the staged records are
 // applied, or reads another page of keys from disk. The index must not be locked.
-func (c *Session) fetchForKeySearch(search *keySearch, needed queue.KeyStep, queueNum uint32) (err error) {
-	c.notifyWillBlock()
+func (sess *Session) fetchForKeySearch(search *keySearch, needed queue.KeyStep, queueNum uint32) (err error) {
+	sess.notifyWillBlock()
 	if needed == queue.KeyAwaitStaged {
-		return c.store.writeAndApplyStaged()
+		return sess.store.writeAndApplyStaged()
 	}
 
-	search.Page, err = c.store.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
+	search.Page, err = sess.store.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
 	if err != nil {
-		return c.store.noteCorruption(err)
+		return sess.store.noteCorruption(err)
 	}
 	return nil
 }

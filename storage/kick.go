@@ -21,15 +21,15 @@ const emptyStepsPerCheckpoint = 32
 // Kick makes up to n dead letters of the queue ready again, in the order in which they died. If there are none, it
 // makes up to n delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist. Other
 // errors are as for Enqueue.
-func (c *Session) Kick(name []byte, n int) (moved int, err error) {
-	c.notifyWillBlock() // calls the session's OnWait hook, because a kick waits for the disk
+func (sess *Session) Kick(name []byte, n int) (moved int, err error) {
+	sess.notifyWillBlock() // calls the session's OnWait hook, because a kick waits for the disk
 
 	// Finish all pending writes, so that the queue's counts of dead and delayed messages are current.
-	if err := c.store.writeAndApplyStaged(); err != nil {
+	if err := sess.store.writeAndApplyStaged(); err != nil {
 		return 0, err
 	}
 
-	plan, hasMessages, err := c.store.planKick(name)
+	plan, hasMessages, err := sess.store.planKick(name)
 	if err != nil {
 		return 0, err
 	}
@@ -38,19 +38,19 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	}
 
 	// The messages are read from disk, so run checkpoints until the newest of them is there.
-	if err := c.store.checkpointer.catchUpTo(plan.lastAddedLSN); err != nil {
+	if err := sess.store.checkpointer.catchUpTo(plan.lastAddedLSN); err != nil {
 		return 0, err
 	}
 
-	moved, plan.resumeAt, err = c.kickFrom(name, plan.state, plan.resumeAt, n)
+	moved, plan.resumeAt, err = sess.kickFrom(name, plan.state, plan.resumeAt, n)
 	if err != nil {
 		return moved, err
 	}
 
 	// The moved messages keep their old rows on disk for a while. Save the position, so that the next kick skips them.
-	c.store.indexMu.Lock()
-	defer c.store.indexMu.Unlock()
-	c.store.lastKick = plan
+	sess.store.indexMu.Lock()
+	defer sess.store.indexMu.Unlock()
+	sess.store.lastKick = plan
 	return moved, nil
 }
 
@@ -98,7 +98,7 @@ func (s *Store) lastAddedLSNLocked(state MessageState) uint64 {
 
 // kickFrom makes up to n of a queue's dead or delayed messages ready, as chosen by state. It reads them from disk in
 // small steps, starting at cursor, and returns the position at which it stopped.
-func (c *Session) kickFrom(
+func (sess *Session) kickFrom(
 	name []byte, state MessageState, cursor checkpoint.Place, n int,
 ) (moved int, next checkpoint.Place, err error) {
 	allInState := newSelection(string(name), state, MessageFilter{})
@@ -107,11 +107,11 @@ func (c *Session) kickFrom(
 	emptySteps := 0
 	for moved < n {
 		if state == Delayed {
-			cursor = c.skipAlreadyDue(cursor) // those become ready without a kick
+			cursor = sess.skipAlreadyDue(cursor) // those become ready without a kick
 		}
 
 		limit := min(n-moved, messagesPerStep)
-		stepMoved, stepEnd, done, err := c.runBulkStep(&makeReady, cursor, limit)
+		stepMoved, stepEnd, done, err := sess.runBulkStep(&makeReady, cursor, limit)
 		cursor = stepEnd
 		if err != nil {
 			return moved, cursor, err
@@ -128,7 +128,7 @@ func (c *Session) kickFrom(
 		// The step found only stale rows, of messages that others have moved. A checkpoint removes those from disk.
 		emptySteps++
 		if emptySteps%emptyStepsPerCheckpoint == 0 {
-			if _, err := c.store.checkpointForSearch(name, lanes[state]); err != nil {
+			if _, err := sess.store.checkpointForSearch(name, lanes[state]); err != nil {
 				return moved, cursor, err
 			}
 		}
@@ -137,9 +137,9 @@ func (c *Session) kickFrom(
 }
 
 // skipAlreadyDue moves a cursor among the delayed messages, which are sorted by due time, past those that are due.
-func (c *Session) skipAlreadyDue(cursor checkpoint.Place) checkpoint.Place {
+func (sess *Session) skipAlreadyDue(cursor checkpoint.Place) checkpoint.Place {
 	dueMS := cursor.Order
-	if dueMS <= uint64(c.Now().UnixMilli()) {
+	if dueMS <= uint64(sess.Now().UnixMilli()) {
 		return checkpoint.Place{} // runBulkStep then starts at the first message that is not due yet
 	}
 	return cursor

@@ -181,24 +181,24 @@ func (cm *committer) stageLeaseClockLocked(w *commitWaiter, age time.Duration) {
 
 // unlockIndex is committer.unlockIndex for a command that may have changed a logged lease or failed an attempt: its
 // response waits for the records. The caller must hold the index lock.
-func (c *Session) unlockIndex() {
-	c.store.stageLeasesLocked(&c.pending, leaseBatch)
-	c.store.unlockIndex()
+func (sess *Session) unlockIndex() {
+	sess.store.stageLeasesLocked(&sess.pending, leaseBatch)
+	sess.store.unlockIndex()
 }
 
 // prepareSendLocked marks the reservation r as sent to the client. For a lease in a cluster, it leaves that to Commit,
 // which must first confirm that this server is still the leader.
-func (c *Session) prepareSendLocked(r *queue.Reservation) {
+func (sess *Session) prepareSendLocked(r *queue.Reservation) {
 	// If r replaces a logged lease, hold the reply until the staged records are written. A crash must not make the old
 	// receipt valid again.
-	if c.store.ix.SupersedesLease(r) {
-		c.pending.applyUpTo = c.store.stagedLSN
+	if sess.store.ix.SupersedesLease(r) {
+		sess.pending.applyUpTo = sess.store.stagedLSN
 	}
 
-	inCluster := c.store.opts.Consensus != nil
+	inCluster := sess.store.opts.Consensus != nil
 	isLeased := r.Deadline() != 0
 	if inCluster && isLeased {
-		c.unsentLeases = append(c.unsentLeases, r)
+		sess.unsentLeases = append(sess.unsentLeases, r)
 	} else {
 		r.MarkSent()
 	}
@@ -206,20 +206,20 @@ func (c *Session) prepareSendLocked(r *queue.Reservation) {
 
 // confirmLeases marks the session's new leases as sent, or fails if this server is no longer the leader. That settles
 // the race with a leadership transfer: either the client gets its leases and the next leader has them, or neither does.
-func (c *Session) confirmLeases() error {
-	if len(c.unsentLeases) == 0 {
+func (sess *Session) confirmLeases() error {
+	if len(sess.unsentLeases) == 0 {
 		return nil
 	}
-	c.store.indexMu.Lock()
-	defer c.store.indexMu.Unlock()
-	if !c.store.isActiveMasterLocked() {
+	sess.store.indexMu.Lock()
+	defer sess.store.indexMu.Unlock()
+	if !sess.store.isActiveMasterLocked() {
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, ErrDeposed)
 	}
-	for _, r := range c.unsentLeases {
+	for _, r := range sess.unsentLeases {
 		r.MarkSent()
 	}
-	clear(c.unsentLeases)
-	c.unsentLeases = c.unsentLeases[:0]
+	clear(sess.unsentLeases)
+	sess.unsentLeases = sess.unsentLeases[:0]
 	return nil
 }
 

@@ -70,12 +70,12 @@ func (s *Store) checkSize(n int64) error {
 
 // CheckSize returns the error that Enqueue would return for a body of n bytes, so that a caller can stop reading one
 // early.
-func (c *Session) CheckSize(n int64) error { return c.store.checkSize(n) }
+func (sess *Session) CheckSize(n int64) error { return sess.store.checkSize(n) }
 
 // CountTooLarge counts an enqueue to the named queue that was refused as too large. That is up to the protocols, which
 // refuse most such messages without calling Enqueue.
-func (c *Session) CountTooLarge(name []byte) {
-	s := c.store
+func (sess *Session) CountTooLarge(name []byte) {
+	s := sess.store
 	s.lockIndex()
 	defer s.unlockIndex()
 	s.ix.CountRefusal(s.existingQueueLocked(name))
@@ -149,8 +149,8 @@ func (o *Options) maxReservations() int64 {
 }
 
 // ensureQueueLocked returns the named queue, and stages its creation if it does not exist.
-func (c *Session) ensureQueueLocked(name []byte) (*queue.Queue, error) {
-	s := c.store
+func (sess *Session) ensureQueueLocked(name []byte) (*queue.Queue, error) {
+	s := sess.store
 	if q := s.existingQueueLocked(name); q != nil {
 		return q, nil
 	}
@@ -158,6 +158,6 @@ func (c *Session) ensureQueueLocked(name []byte) (*queue.Queue, error) {
 		return nil, s.admission.refuseForMemory() // queues can't leave memory
 	}
 	q, create, _ := s.ix.ProposeCreate(name)
-	c.stageLocked(&create, nil)
+	sess.stageLocked(&create, nil)
 	return q, nil
 }

@@ -15,10 +15,10 @@ type sampleKind struct {
 	errorClass string
 }
 
-func sampleKindOf(m *Message) sampleKind {
-	kind := sampleKind{state: m.State, errorClass: ErrorText(string(m.Error))}
-	if m.Match != nil {
-		kind.field = m.Match.Field
+func sampleKindOf(msg *Message) sampleKind {
+	kind := sampleKind{state: msg.State, errorClass: ErrorText(string(msg.Error))}
+	if msg.Match != nil {
+		kind.field = msg.Match.Field
 	}
 	return kind
 }

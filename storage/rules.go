@@ -168,9 +168,9 @@ func editedSettings(v settings.Values, change func(*settings.Values) error) (set
 
 // storeSettings stages the record that changes a scope's settings from old to updated. stored is false if the settings
 // no longer equal old. The caller must commit.
-func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Values) (stored bool, err error) {
-	s := c.store
-	if err := c.lockIndexForOneRecord(); err != nil {
+func (sess *Session) storeSettings(scope settings.Scope, old, updated settings.Values) (stored bool, err error) {
+	s := sess.store
+	if err := sess.lockIndexForOneRecord(); err != nil {
 		return false, err
 	}
 	defer s.unlockIndex()
@@ -188,7 +188,7 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 		return false, nil
 	case updated == old:
 		// Nothing changes, but these settings may come from an uncommitted record. Make the later Commit wait for it.
-		c.awaitOnCommitLocked(s.stagedLSN)
+		sess.awaitOnCommitLocked(s.stagedLSN)
 		return true, nil
 	case isNewScope && !s.settingsFitLocked(scope):
 		return false, ErrNoMemory
@@ -197,11 +197,11 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 	// Settings for a single queue create it if it is missing.
 	if !scope.Prefix {
 		if _, createOp, isNew := s.ix.ProposeCreate([]byte(scope.Name)); isNew {
-			c.stageLocked(&createOp, nil)
+			sess.stageLocked(&createOp, nil)
 		}
 	}
 	op := s.ix.ProposeSettings(scope, updated)
-	c.stageLocked(&op, nil)
+	sess.stageLocked(&op, nil)
 	return true, nil
 }
 

@@ -247,13 +247,13 @@ func (s *Store) schedule(name string) *queue.Schedule {
 // replaceSchedule replaces the recurring job old with updated. A nil old creates it, and a nil updated removes it.
 // stored is false if old is no longer current. The change's record is only staged for the log, so the caller must call
 // Commit.
-func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (stored bool, err error) {
-	s := c.store
+func (sess *Session) replaceSchedule(name string, old, updated *queue.Schedule) (stored bool, err error) {
+	s := sess.store
 	size := 0
 	if updated != nil {
 		size = len(updated.Body)
 	}
-	if _, err := c.lockIndexForBody(size); err != nil {
+	if _, err := sess.lockIndexForBody(size); err != nil {
 		return false, err
 	}
 	defer s.unlockIndex()
@@ -263,12 +263,12 @@ func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (st
 	}
 	if updated == old {
 		// Nothing changes. Commit must still wait, because the record that stored old may not be durable yet.
-		c.awaitOnCommitLocked(s.stagedLSN)
+		sess.awaitOnCommitLocked(s.stagedLSN)
 		return true, nil
 	}
 	if updated == nil {
 		op := s.ix.ProposeUnschedule(name)
-		c.stageLocked(&op, nil)
+		sess.stageLocked(&op, nil)
 		return true, nil
 	}
 
@@ -279,7 +279,7 @@ func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (st
 		return false, err
 	}
 	op := s.ix.ProposeSchedule(updated)
-	c.stageLocked(&op, nil)
+	sess.stageLocked(&op, nil)
 	return true, nil
 }
 
@@ -294,7 +294,7 @@ var errScheduleChanged = errors.New("the schedule has changed")
 
 // enqueueRun enqueues the message of v. The same record advances the schedule to next (Unix ms), so a crash cannot
 // separate the two.
-func (c *Session) enqueueRun(v *queue.Schedule, next int64) (id uint64, err error) {
+func (sess *Session) enqueueRun(v *queue.Schedule, next int64) (id uint64, err error) {
 	p := PutRequest{Body: v.Body, Flags: v.Flags, Priority: v.Pri, Unset: UnsetDelay, recurring: &recurringRun{v, next}}
 	if v.Pri == DefaultPriority {
 		p.Unset |= UnsetPriority
@@ -302,9 +302,9 @@ func (c *Session) enqueueRun(v *queue.Schedule, next int64) (id uint64, err erro
 	if v.TTL == 0 {
 		p.Unset |= UnsetExpire
 	} else {
-		p.Expire = c.Now().Add(time.Duration(v.TTL) * time.Millisecond)
+		p.Expire = sess.Now().Add(time.Duration(v.TTL) * time.Millisecond)
 	}
-	return c.Enqueue([]byte(v.Queue), p)
+	return sess.Enqueue([]byte(v.Queue), p)
 }
 
 // RunSchedule enqueues the message of a recurring job now, even if the job is paused. Its next run time is unchanged.
@@ -367,21 +367,21 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 
 // runSchedules enqueues a message for each recurring job that is due. It returns how long to sleep, or 0 to sleep until
 // woken. It commits whenever the messages fill a batch, and the caller must commit the rest.
-func (c *Session) runSchedules() time.Duration {
+func (sess *Session) runSchedules() time.Duration {
 	uncommittedBytes := 0
 	for {
-		schedule := c.store.nextScheduleToRun()
+		schedule := sess.store.nextScheduleToRun()
 		if schedule == nil {
 			return 0
 		}
 
-		now := c.Now()
+		now := sess.Now()
 		if now.UnixMilli() < schedule.Next {
 			untilDue := time.UnixMilli(schedule.Next).Sub(now) // always positive
 			return min(untilDue, maxScheduleSleep)             // the clock may be changed during the sleep
 		}
 
-		if err := c.runSchedule(schedule, now); err != nil && !errors.Is(err, errScheduleChanged) {
+		if err := sess.runSchedule(schedule, now); err != nil && !errors.Is(err, errScheduleChanged) {
 			return scheduleRetryDelay
 		}
 
@@ -389,7 +389,7 @@ func (c *Session) runSchedules() time.Duration {
 		uncommittedBytes += len(schedule.Body)
 		if uncommittedBytes >= maxScheduleCommitBytes {
 			uncommittedBytes = 0
-			if err := c.store.commit(&c.pending); err != nil {
+			if err := sess.store.commit(&sess.pending); err != nil {
 				return scheduleRetryDelay
 			}
 		}
@@ -409,41 +409,41 @@ func (s *Store) nextScheduleToRun() *queue.Schedule {
 
 // runSchedule enqueues or skips the due run of sched, and advances it. It pauses a schedule that cannot be parsed.
 // After an error, the run is still due.
-func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
+func (sess *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 	enqueue, next, err := planRun(sched, now)
 	if err != nil {
-		c.store.log.Error("recurring job paused: its schedule can no longer be parsed", "schedule", sched.Name, "err", err)
+		sess.store.log.Error("recurring job paused: its schedule can no longer be parsed", "schedule", sched.Name, "err", err)
 		paused := *sched
 		paused.Next = 0
 		paused.Paused = true
-		_, err = c.replaceSchedule(sched.Name, sched, &paused)
+		_, err = sess.replaceSchedule(sched.Name, sched, &paused)
 		return err
 	}
 
 	if !enqueue {
 		advanced := sched.Moved(next, sched.Last, sched.LastID) // a copy that is due at next, with the same last run
-		_, err = c.replaceSchedule(sched.Name, sched, advanced)
+		_, err = sess.replaceSchedule(sched.Name, sched, advanced)
 		return err
 	}
 
-	_, err = c.enqueueRun(sched, next)
-	c.skipWaitForSlaves() // no client awaits a response
+	_, err = sess.enqueueRun(sched, next)
+	sess.skipWaitForSlaves() // no client awaits a response
 	if errors.Is(err, ErrNotStored) || errors.Is(err, ErrNoMemory) {
-		return c.skipRefusedRun(sched, now, next, err)
+		return sess.skipRefusedRun(sched, now, next, err)
 	}
 	return err
 }
 
 // skipRefusedRun advances sched to next, past a run that its queue has refused. The run is recorded, and not retried.
-func (c *Session) skipRefusedRun(sched *queue.Schedule, now time.Time, next int64, refusal error) error {
+func (sess *Session) skipRefusedRun(sched *queue.Schedule, now time.Time, next int64, refusal error) error {
 	const noMessageID = 0
 	previousSkipped := sched.Last != 0 && sched.LastID == noMessageID
 	if !previousSkipped {
-		c.store.log.Warn("recurring job skipped: its queue is paused or full", "schedule", sched.Name, "queue", sched.Queue, "err", refusal)
+		sess.store.log.Warn("recurring job skipped: its queue is paused or full", "schedule", sched.Name, "queue", sched.Queue, "err", refusal)
 	}
 
 	advanced := sched.Moved(next, now.UnixMilli(), noMessageID)
-	_, err := c.replaceSchedule(sched.Name, sched, advanced)
+	_, err := sess.replaceSchedule(sched.Name, sched, advanced)
 	return err
 }
 

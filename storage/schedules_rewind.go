@@ -17,13 +17,13 @@ type scheduleRewinder struct {
 
 // check rewinds the schedules after a start, a promotion, or a backward step of the clock. After an error, the next
 // call tries again.
-func (r *scheduleRewinder) check(c *Session) {
-	isSlave := c.store.Master() != ""
-	if isSlave || !c.store.wall.Trusted() {
+func (r *scheduleRewinder) check(sess *Session) {
+	isSlave := sess.store.Master() != ""
+	if isSlave || !sess.store.wall.Trusted() {
 		return
 	}
-	current := scheduleRewinder{checked: c.Now()}
-	if epochs := c.store.Epochs(); len(epochs) > 0 {
+	current := scheduleRewinder{checked: sess.Now()}
+	if epochs := sess.store.Epochs(); len(epochs) > 0 {
 		current.epoch = epochs[len(epochs)-1].Number
 	}
 
@@ -31,7 +31,7 @@ func (r *scheduleRewinder) check(c *Session) {
 	promoted := current.epoch != r.epoch
 	clockWentBack := current.checked.Before(r.checked)
 	if firstCheck || promoted || clockWentBack {
-		if err := c.rewindSchedules(current.checked); err != nil {
+		if err := sess.rewindSchedules(current.checked); err != nil {
 			return
 		}
 	}
@@ -43,10 +43,10 @@ func (r *scheduleRewinder) check(c *Session) {
 //
 // Planning a job again from now may repeat runs. Spec.TooFar decides whether that risk is worth taking. Any other
 // late job keeps its planned time, and gets a warning in the log.
-func (c *Session) rewindSchedules(now time.Time) error {
-	c.store.indexMu.Lock()
-	all := c.store.ix.Schedules()
-	c.store.indexMu.Unlock()
+func (sess *Session) rewindSchedules(now time.Time) error {
+	sess.store.indexMu.Lock()
+	all := sess.store.ix.Schedules()
+	sess.store.indexMu.Unlock()
 
 	var leftLate []*queue.Schedule
 	for _, schedule := range all {
@@ -65,14 +65,14 @@ func (c *Session) rewindSchedules(now time.Time) error {
 			continue
 		}
 
-		if err := c.rewindScheduleTo(schedule, spec.Next(now)); err != nil {
+		if err := sess.rewindScheduleTo(schedule, spec.Next(now)); err != nil {
 			return err
 		}
 	}
 
 	// Warn last: after an error above, the caller tries again, which would repeat the warnings.
 	for _, schedule := range leftLate {
-		c.store.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
+		sess.store.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
 			"schedule", schedule.Name, "next", timeOf(schedule.Next))
 	}
 	return nil
@@ -86,11 +86,11 @@ func plannedBeforeClockSetBack(spec cron.Spec, planned, now time.Time) bool {
 }
 
 // rewindScheduleTo moves the next run of a recurring job back to next, and warns about it.
-func (c *Session) rewindScheduleTo(schedule *queue.Schedule, next time.Time) error {
+func (sess *Session) rewindScheduleTo(schedule *queue.Schedule, next time.Time) error {
 	planned := timeOf(schedule.Next)
 	rewound := *schedule
 	rewound.Next = msOf(next)
-	stored, err := c.replaceSchedule(schedule.Name, schedule, &rewound)
+	stored, err := sess.replaceSchedule(schedule.Name, schedule, &rewound)
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func (c *Session) rewindScheduleTo(schedule *queue.Schedule, next time.Time) err
 		return errScheduleChanged
 	}
 
-	c.store.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
+	sess.store.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
 		"schedule", schedule.Name, "planned", planned, "next", timeOf(rewound.Next))
 	return nil
 }

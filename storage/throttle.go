@@ -25,39 +25,39 @@ type burst struct {
 
 // throttle delays a session that writes fast while memory is short, so that memory does not reach the limit at which
 // every enqueue must wait. Call it before a request that takes memory.
-func (c *Session) throttle() {
-	records := c.burst.recordsSinceCheck
+func (sess *Session) throttle() {
+	records := sess.burst.recordsSinceCheck
 	if records < recordsPerThrottleCheck {
 		return
 	}
 
 	// Each session may write at a modest rate without any delay.
-	now := time.Since(c.store.start)
-	if overdrawn := c.burst.spendAllowance(now); !overdrawn {
+	now := time.Since(sess.store.start)
+	if overdrawn := sess.burst.spendAllowance(now); !overdrawn {
 		return
 	}
 
 	// Faster sessions share a rate that falls with the free memory.
-	delay, memoryFreedCh := c.store.admission.chargeBurst(records, now)
+	delay, memoryFreedCh := sess.store.admission.chargeBurst(records, now)
 	if delay < minThrottle { // too short to sleep; it carries over to the next check
 		return
 	}
 
-	c.sleepThrottled(delay, memoryFreedCh)
+	sess.sleepThrottled(delay, memoryFreedCh)
 }
 
 // sleepThrottled waits for delay or until freed is closed, and counts the session as throttled meanwhile.
-func (c *Session) sleepThrottled(delay time.Duration, freed <-chan struct{}) {
-	a := c.store.admission
+func (sess *Session) sleepThrottled(delay time.Duration, freed <-chan struct{}) {
+	a := sess.store.admission
 	a.throttleDelays.Add(1)
 	a.throttled.Add(1)
 	defer a.throttled.Add(-1)
 
-	c.notifyWillBlock()
+	sess.notifyWillBlock()
 
 	// Write the session's records before sleeping, because others may wait for them. If that fails, the request meets
 	// the error in its next step.
-	if err := c.store.awaitApplied(&c.pending); err != nil {
+	if err := sess.store.awaitApplied(&sess.pending); err != nil {
 		return
 	}
 	select {
@@ -76,9 +76,9 @@ func (b *burst) spendAllowance(now time.Duration) (overdrawn bool) {
 
 // throttleGet is throttle for a worker, whose acks take memory until the tree has them. It applies only while acks use
 // over a quarter of the limit, so that producers do not slow down workers.
-func (c *Session) throttleGet() {
-	if a := c.store.admission; a.staleBytes.Load() > a.memoryLimit.Load()/4 {
-		c.throttle()
+func (sess *Session) throttleGet() {
+	if a := sess.store.admission; a.staleBytes.Load() > a.memoryLimit.Load()/4 {
+		sess.throttle()
 	}
 }
 

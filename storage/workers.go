@@ -24,22 +24,22 @@ var ErrWorkerName = fmt.Errorf("expected a name of at most %d bytes of printable
 
 // SetName sets the Name of the session's Client, without surrounding white space. It returns ErrWorkerName, or the
 // error of a store that serves no workers: the name would not reach the one that does.
-func (c *Session) SetName(name string) error {
+func (sess *Session) SetName(name string) error {
 	name = strings.TrimSpace(name)
 	if len(name) > queue.MaxWorkerName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) }) {
 		return ErrWorkerName
 	}
-	c.store.indexMu.Lock()
-	defer c.store.indexMu.Unlock()
-	if err := c.store.checkAcceptsChangesLocked(); err != nil {
+	sess.store.indexMu.Lock()
+	defer sess.store.indexMu.Unlock()
+	if err := sess.store.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
 	var client Client
-	if c.holder.Client != nil {
-		client = *c.holder.Client
+	if sess.holder.Client != nil {
+		client = *sess.holder.Client
 	}
 	client.Name = strings.Clone(name)
-	c.holder.Client = &client
+	sess.holder.Client = &client
 	return nil
 }
 

@@ -19,7 +19,7 @@ import (
 
 // searchJobLog responds with the logged jobs that match the query, or with none if the job log is off.
 func searchJobLog(r *request) error {
-	params, limit, err := r.beginList() // takes one of r.h.listSlots, which limit concurrent listings
+	params, limit, err := r.beginList() // takes one of Handler.listSlots, which limit concurrent listings
 	if err != nil {
 		return err
 	}

@@ -4,15 +4,15 @@ import "cmp"
 
 // This file proposes the records that save attempt counts and backoffs.
 
-// proposeDelay returns the Op that delays m, which is reserved or leaving, until due, with count as its number of
+// proposeDelay returns the Op that delays msg, which is reserved or leaving, until due, with count as its number of
 // failed deliveries.
-func (ix *Index) proposeDelay(m *Message, count uint32, due int64, f *Fields) Op {
-	m.state = Leaving
-	m.queue.unappliedOps++
-	op := m.newOp(KindRelease)
+func (ix *Index) proposeDelay(msg *Message, count uint32, due int64, f *Fields) Op {
+	msg.state = Leaving
+	msg.queue.unappliedOps++
+	op := msg.newOp(KindRelease)
 	op.Count = count
 	op.NewDue = due
-	op.More = ix.rules.withHoldIfOrdered(m, f)
+	op.More = ix.rules.withHoldIfOrdered(msg, f)
 	return op
 }
 

@@ -72,26 +72,26 @@ func (c *checker) checkCount(what string, counted, found int) {
 	}
 }
 
-// checkMessage checks m, which was found among the messages of this state.
-func (c *checker) checkMessage(m *Message, state State) {
-	if m.state != state {
-		c.fail("message %d has state %d among those of state %d", m.ID, m.state, state)
+// checkMessage checks msg, which was found among the messages of this state.
+func (c *checker) checkMessage(msg *Message, state State) {
+	if msg.state != state {
+		c.fail("message %d has state %d among those of state %d", msg.ID, msg.state, state)
 	}
 
 	// A reserved message must use a slot of its group's concurrency limit, and a ready one must not.
-	if m.fields.groupHash() != 0 && state != Delayed {
-		gs := m.queue.groups
+	if msg.fields.groupHash() != 0 && state != Delayed {
+		gs := msg.queue.groups
 		wantSlot := state == Reserved
-		if gs == nil || gs.hasSlot(m.ID) != wantSlot {
-			c.fail("the slot of message %d does not match its state %d", m.ID, state)
+		if gs == nil || gs.hasSlot(msg.ID) != wantSlot {
+			c.fail("the slot of message %d does not match its state %d", msg.ID, state)
 		}
 	}
 
 	// A message with a job key must be in the key index.
-	if m.Key() != "" {
+	if msg.Key() != "" {
 		keys := &c.ix.memory.keys
-		if it, _ := keys.items.Get(keyItem{hash: keys.hash(m.queue, m.Key()), id: m.ID}); it.msg != m {
-			c.fail("the key index lacks message %d", m.ID)
+		if it, _ := keys.items.Get(keyItem{hash: keys.hash(msg.queue, msg.Key()), id: msg.ID}); it.msg != msg {
+			c.fail("the key index lacks message %d", msg.ID)
 		}
 	}
 }

@@ -30,10 +30,10 @@ func (h *Holder) Concurrent() bool { return h.concurrent }
 type repeaters map[uint64]bool
 
 // noteSuspect tracks the repeaters: messages that were suspected more than once of crashing a worker. Call it before
-// marking m as a suspect.
-func (t *ruleTable) noteSuspect(m *Message) {
-	if !m.Suspect() {
-		delete(t.repeaters, m.ID) // an entry may be left from before a redrive cleared the mark
+// marking msg as a suspect.
+func (t *ruleTable) noteSuspect(msg *Message) {
+	if !msg.Suspect() {
+		delete(t.repeaters, msg.ID) // an entry may be left from before a redrive cleared the mark
 		return
 	}
 
@@ -41,17 +41,17 @@ func (t *ruleTable) noteSuspect(m *Message) {
 	if t.repeaters == nil || len(t.repeaters) >= maxRepeaters {
 		t.repeaters = repeaters{}
 	}
-	t.repeaters[m.ID] = true
+	t.repeaters[msg.ID] = true
 }
 
-// runsAlone reports whether m is a suspect that h gets only alone.
-func (t *ruleTable) runsAlone(h *Holder, m *Message) bool {
-	return t.needsIsolation(m) && (!h.concurrent || t.repeaters[m.ID])
+// runsAlone reports whether msg is a suspect that h gets only alone.
+func (t *ruleTable) runsAlone(h *Holder, msg *Message) bool {
+	return t.needsIsolation(msg) && (!h.concurrent || t.repeaters[msg.ID])
 }
 
-// mustSkipSuspect reports whether h must pass over m, the head of its queue, and the suspects behind it.
-func (t *ruleTable) mustSkipSuspect(h *Holder, m *Message, mono time.Duration) bool {
-	return mono < h.process().skipsUntil() && t.needsIsolation(m)
+// mustSkipSuspect reports whether h must pass over msg, the head of its queue, and the suspects behind it.
+func (t *ruleTable) mustSkipSuspect(h *Holder, msg *Message, mono time.Duration) bool {
+	return mono < h.process().skipsUntil() && t.needsIsolation(msg)
 }
 
 // skipsUntil is when p may start a further suspect, on the monotonic clock. Without a limit, long jobs that a deploy
@@ -65,10 +65,10 @@ func (p *process) skipsUntil() time.Duration {
 
 // firstUnsuspected returns the first ready message of q that is not suspected of crashing a worker. It returns nil if
 // there is none, if too many suspects precede it, or if messages must first be read from disk.
-func (q *Queue) firstUnsuspected() (m *Message, needsDiskRead bool) {
-	m, needsDiskRead = q.firstReady()
-	if m == nil || !m.Suspect() {
-		return m, needsDiskRead
+func (q *Queue) firstUnsuspected() (msg *Message, needsDiskRead bool) {
+	msg, needsDiskRead = q.firstReady()
+	if msg == nil || !msg.Suspect() {
+		return msg, needsDiskRead
 	}
 	result := q.searchUnsuspected()
 	return result.message, result.readUngrouped || result.readGroup != nil || result.readMoreGroups
@@ -154,18 +154,18 @@ func (q *Queue) firstUnsuspectedIn(l *lane, cost *uint32) (found *Message, block
 	return found, blocked || gaveUp
 }
 
-// inOrderedGroup reports whether m, which must have fields, is in a group that is delivered strictly in order.
-func (q *Queue) inOrderedGroup(m *Message) bool {
-	return m.fields.GroupHash != 0 && cmp.Or(m.fields.GroupLimit, q.groups.defaultLimit) == settings.GroupOrdered
+// inOrderedGroup reports whether msg, which must have fields, is in a group that is delivered strictly in order.
+func (q *Queue) inOrderedGroup(msg *Message) bool {
+	return msg.fields.GroupHash != 0 && cmp.Or(msg.fields.GroupLimit, q.groups.defaultLimit) == settings.GroupOrdered
 }
 
 // nextNonSuspect returns the next ready message of q that is not suspected of crashing a worker, or nil. refill means
 // that the search is unfinished, usually because it needs a disk read.
-func (ix *Index) nextNonSuspect(q *Queue) (m *Message, refill bool) {
-	m, refill = ix.nextReady(q, true /* skipSuspects */)
+func (ix *Index) nextNonSuspect(q *Queue) (msg *Message, refill bool) {
+	msg, refill = ix.nextReady(q, true /* skipSuspects */)
 	if refill {
 		// Make the get give up eventually, in case suspects are evicted as fast as they are loaded.
 		ix.chargeSkipBudget(q, refillCost)
 	}
-	return m, refill
+	return msg, refill
 }

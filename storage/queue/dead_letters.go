@@ -241,18 +241,18 @@ func (m *Message) newRedriveOp(from *Queue, row *Row) Op {
 	return op
 }
 
-// stageRedriven adds m, a message that is being moved, to the job keys and totals of its destination queue while the
+// stageRedriven adds msg, a message that is being moved, to the job keys and totals of its destination queue while the
 // record of the move is being written.
-func (ix *Index) stageRedriven(m *Message) {
-	ix.memory.keys.add(m)
-	ix.memory.markLeaving(m.ID) // keeps the old row from being loaded or redriven again
+func (ix *Index) stageRedriven(msg *Message) {
+	ix.memory.keys.add(msg)
+	ix.memory.markLeaving(msg.ID) // keeps the old row from being loaded or redriven again
 
-	// The caller has used nextID as m's stamp, the number that tells whether m arrived before or after a purge.
+	// The caller has used nextID as msg's stamp, the number that tells whether msg arrived before or after a purge.
 	ix.nextID++
 
-	to := m.queue
-	to.stagedStamp = m.fields.Stamp // so that the next purge covers m
-	to.addToStagedTotals(m.Size)
+	to := msg.queue
+	to.stagedStamp = msg.fields.Stamp // so that the next purge covers msg
+	to.addToStagedTotals(msg.Size)
 	to.unappliedOps++
 }
 

@@ -43,12 +43,12 @@ func (s *delayedSet) bytes() int64 {
 
 func (s *delayedSet) Len() int { return s.n }
 
-// Set adds m, which must not be in the set. To save sorting, a large set collects new messages in unsorted buckets of
+// Set adds msg, which must not be in the set. To save sorting, a large set collects new messages in unsorted buckets of
 // neighboring IDs, and keeps only the earliest of each bucket in the sorted s.items.
-func (s *delayedSet) Set(m *Message) {
+func (s *delayedSet) Set(msg *Message) {
 	s.n++
-	item := delayedItem{m.Due, m.ID, m}
-	loadedFromDisk := !m.isDirty()
+	item := delayedItem{msg.Due, msg.ID, msg}
+	loadedFromDisk := !msg.isDirty()
 
 	// Sorting is cheap in a small set, and for messages from disk, which are read in due order.
 	if loadedFromDisk || s.n <= smallSetLen {
@@ -59,11 +59,11 @@ func (s *delayedSet) Set(m *Message) {
 	if s.buckets == nil {
 		s.buckets = make(map[uint64][]delayedItem)
 	}
-	key := m.ID / idsPerBucket
+	key := msg.ID / idsPerBucket
 	bucket := append(s.buckets[key], item)
 	s.buckets[key] = bucket
 
-	// If m is now the earliest of its bucket, it goes to the bucket's front and represents it in s.items.
+	// If msg is now the earliest of its bucket, it goes to the bucket's front and represents it in s.items.
 	if len(bucket) == 1 {
 		s.items.Set(item)
 		return
@@ -82,15 +82,15 @@ func (s *delayedSet) bucket(due int64, id uint64) ([]delayedItem, int) {
 	return g, slices.IndexFunc(g, func(item delayedItem) bool { return item.id == id && item.due == due })
 }
 
-// Delete removes m, if it is in the set. A message is either in the sorted s.items or in an unsorted bucket, except
+// Delete removes msg, if it is in the set. A message is either in the sorted s.items or in an unsorted bucket, except
 // that the earliest of each bucket is in both.
-func (s *delayedSet) Delete(m *Message) {
-	bucket, i := s.bucket(m.Due, m.ID)
+func (s *delayedSet) Delete(msg *Message) {
+	bucket, i := s.bucket(msg.Due, msg.ID)
 	inBucket := i >= 0
 	earliestOfBucket := i == 0
 
 	if !inBucket || earliestOfBucket {
-		if found := s.deleteFromItems(m); !found {
+		if found := s.deleteFromItems(msg); !found {
 			return
 		}
 	}
@@ -100,7 +100,7 @@ func (s *delayedSet) Delete(m *Message) {
 		bucket = s.deleteFromBucket(bucket, i)
 	}
 	if earliestOfBucket {
-		s.indexEarliest(bucket) // the next earliest replaces m in s.items
+		s.indexEarliest(bucket) // the next earliest replaces msg in s.items
 	}
 }
 
@@ -113,13 +113,13 @@ func (s *delayedSet) deleteFromBucket(bucket []delayedItem, i int) []delayedItem
 	return s.setBucket(number, bucket[:last])
 }
 
-// deleteFromItems removes m from s.items. The earliest message needs no search.
-func (s *delayedSet) deleteFromItems(m *Message) (found bool) {
-	if first, _ := s.Min(); first == m {
+// deleteFromItems removes msg from s.items. The earliest message needs no search.
+func (s *delayedSet) deleteFromItems(msg *Message) (found bool) {
+	if first, _ := s.Min(); first == msg {
 		s.items.PopMin()
 		return true
 	}
-	_, found = s.items.Delete(delayedItem{due: m.Due, id: m.ID})
+	_, found = s.items.Delete(delayedItem{due: msg.Due, id: msg.ID})
 	return found
 }
 

@@ -59,11 +59,11 @@ func (q *Queue) diskOnlyDelayed() int64 {
 func (q *Queue) delayedCount() int64 { return int64(q.delayedInMemory()) + q.diskOnlyDelayed() }
 
 // findDelayed returns a delayed message that is in memory, or nil.
-func (q *Queue) findDelayed(due int64, id uint64) (m *Message) {
+func (q *Queue) findDelayed(due int64, id uint64) (msg *Message) {
 	if q.delayedInMemory() > 0 {
-		m, _ = q.delays.set.Get(&Message{Due: due, ID: id})
+		msg, _ = q.delays.set.Get(&Message{Due: due, ID: id})
 	}
-	return m
+	return msg
 }
 
 // delaysOf returns q.delays, creating it if necessary.
@@ -104,25 +104,25 @@ func (dq *dueQueues) scheduleBy(d *delays, at int64) {
 	}
 }
 
-// add makes m a delayed message in memory. m must not be in any lane.
-func (dq *dueQueues) add(m *Message) {
-	d := dq.delaysOf(m.queue)
+// add makes msg a delayed message in memory. msg must not be in any lane.
+func (dq *dueQueues) add(msg *Message) {
+	d := dq.delaysOf(msg.queue)
 	before := d.set.bytes()
 	if d.set == nil {
 		d.set = newDelayedSet()
 	}
-	m.state, m.storedLane = Delayed, LaneDelayed
-	d.set.Set(m)
+	msg.state, msg.storedLane = Delayed, LaneDelayed
+	d.set.Set(msg)
 	dq.inMemory++
 	dq.setBytes += d.set.bytes() - before
-	dq.scheduleBy(d, m.Due)
+	dq.scheduleBy(d, msg.Due)
 }
 
-// remove takes m out of the delayed messages that its queue has in memory.
-func (dq *dueQueues) remove(m *Message) {
-	d := m.queue.delays
+// remove takes msg out of the delayed messages that its queue has in memory.
+func (dq *dueQueues) remove(msg *Message) {
+	d := msg.queue.delays
 	bytesBefore := d.set.bytes()
-	d.set.Delete(m)
+	d.set.Delete(msg)
 	if d.set.Len() == 0 {
 		d.set = nil
 	}
@@ -130,7 +130,7 @@ func (dq *dueQueues) remove(m *Message) {
 	dq.inMemory--
 	freedBytes := bytesBefore - d.set.bytes() // a nil set has 0 bytes
 	dq.setBytes -= freedBytes
-	dq.prune(m.queue)
+	dq.prune(msg.queue)
 }
 
 // dropAll takes all delayed messages of q out of memory, and calls drop for each.
@@ -273,16 +273,16 @@ func (ix *Index) MakeReady(q *Queue, limit int) (n int) {
 	return n
 }
 
-// promoteDue moves m, which is due, from the delayed messages to its lane, unless it has expired.
-func (ix *Index) promoteDue(m *Message) {
-	if ix.expired(m.Expire) && !ix.isReplica {
-		ix.expire(m)
+// promoteDue moves msg, which is due, from the delayed messages to its lane, unless it has expired.
+func (ix *Index) promoteDue(msg *Message) {
+	if ix.expired(msg.Expire) && !ix.isReplica {
+		ix.expire(msg)
 		return
 	}
-	q := m.queue
-	ix.delayed.remove(m)
-	ix.failures.untrackRetry(q, m.Due, m.ID, ix.now)
-	ix.addToReadyLane(m)
-	ix.memory.noteLaneMove(m)
+	q := msg.queue
+	ix.delayed.remove(msg)
+	ix.failures.untrackRetry(q, msg.Due, msg.ID, ix.now)
+	ix.addToReadyLane(msg)
+	ix.memory.noteLaneMove(msg)
 	ix.serveWaiters(q)
 }

@@ -8,11 +8,11 @@ const (
 	maxEarlyReports  = 100    // queues between two calls of TakeEarlyExpiries
 )
 
-// countExpiry records that m has expired. If that happened before it was due, its queue may be listed for
+// countExpiry records that msg has expired. If that happened before it was due, its queue may be listed for
 // TakeEarlyExpiries.
-func (s *statistics) countExpiry(m *Message, now int64) {
-	q := m.queue
-	expiredBeforeDue := m.Expire <= m.Due
+func (s *statistics) countExpiry(msg *Message, now int64) {
+	q := msg.queue
+	expiredBeforeDue := msg.Expire <= msg.Due
 	if !expiredBeforeDue {
 		q.consumers.LastExpired, s.LastExpired = now, now
 		return

@@ -61,18 +61,18 @@ type streak struct {
 	spinID       uint64 // the last job that was seen to spin, or 0
 }
 
-// noteOutcome records whether m, whose delivery has ended, is spinning: failing again and again, and being retried
+// noteOutcome records whether msg, whose delivery has ended, is spinning: failing again and again, and being retried
 // without a delay. s may be nil.
-func (s *streak) noteOutcome(m *Message, o outcome) {
+func (s *streak) noteOutcome(msg *Message, o outcome) {
 	if s == nil {
 		return
 	}
 
 	retriedAtOnce := o.delay == 0 && !o.dead && !o.removed
 	switch {
-	case retriedAtOnce && o.failure && m.Deliveries >= SpinAttempts:
-		s.spinID, s.spinAttempts = m.ID, m.Deliveries
-	case !retriedAtOnce && s.spinID == m.ID:
+	case retriedAtOnce && o.failure && msg.Deliveries >= SpinAttempts:
+		s.spinID, s.spinAttempts = msg.ID, msg.Deliveries
+	case !retriedAtOnce && s.spinID == msg.ID:
 		s.spinID = 0
 	}
 }

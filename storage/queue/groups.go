@@ -62,14 +62,14 @@ func (m *Message) SetGroup(name string, limit settings.GroupLimit) {
 	}
 }
 
-// GroupLimitOf returns the limit that applies while m is the latest delivery of its group; 0 if it has no group.
-func (ix *Index) GroupLimitOf(m *Message) settings.GroupLimit { return ix.rules.groupLimitOf(m) }
+// GroupLimitOf returns the limit that applies while msg is the latest delivery of its group; 0 if it has no group.
+func (ix *Index) GroupLimitOf(msg *Message) settings.GroupLimit { return ix.rules.groupLimitOf(msg) }
 
-func (t *ruleTable) groupLimitOf(m *Message) settings.GroupLimit {
-	if m.fields.groupHash() == 0 {
+func (t *ruleTable) groupLimitOf(msg *Message) settings.GroupLimit {
+	if msg.fields.groupHash() == 0 {
 		return 0
 	}
-	return cmp.Or(m.fields.GroupLimit, t.settingsOf(m.queue).GroupLimit, settings.GroupUnlimited)
+	return cmp.Or(msg.fields.GroupLimit, t.settingsOf(msg.queue).GroupLimit, settings.GroupUnlimited)
 }
 
 // slot is the part of its group's limit that one message takes.
@@ -90,10 +90,10 @@ type Hold struct {
 	Limit     settings.GroupLimit // the message's own
 }
 
-// takeSlot gives m, which is being reserved, a slot if it has a group.
-func (all *allGroups) takeSlot(m *Message, rules *ruleTable) {
-	if hash := m.fields.groupHash(); hash != 0 {
-		all.ensureScheduler(m.queue, rules).takeSlot(m.ID, hash, 0, m.fields)
+// takeSlot gives msg, which is being reserved, a slot if it has a group.
+func (all *allGroups) takeSlot(msg *Message, rules *ruleTable) {
+	if hash := msg.fields.groupHash(); hash != 0 {
+		all.ensureScheduler(msg.queue, rules).takeSlot(msg.ID, hash, 0, msg.fields)
 	}
 }
 
@@ -153,14 +153,14 @@ func (gs *groupScheduler) countSlot(s slot, delta int32) {
 	}
 }
 
-// withHoldIfOrdered returns f, the fields of a record that delays m. If m's group is ordered, it first sets Holds, so
-// that the rest of the group waits for m's retry. f may be nil.
-func (t *ruleTable) withHoldIfOrdered(m *Message, f *Fields) *Fields {
-	if t.groupLimitOf(m) != settings.GroupOrdered {
+// withHoldIfOrdered returns f, the fields of a record that delays msg. If msg's group is ordered, it first sets Holds,
+// so that the rest of the group waits for msg's retry. f may be nil.
+func (t *ruleTable) withHoldIfOrdered(msg *Message, f *Fields) *Fields {
+	if t.groupLimitOf(msg) != settings.GroupOrdered {
 		return f
 	}
 	f = cmp.Or(f, new(Fields))
-	f.Holds, f.GroupLimit = true, m.fields.GroupLimit // a replica may not have m in memory to look up the limit
+	f.Holds, f.GroupLimit = true, msg.fields.GroupLimit // a replica may not have msg in memory to look up the limit
 	return f
 }
 

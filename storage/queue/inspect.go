@@ -19,9 +19,9 @@ func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (now TreeLane, ok bo
 // reconcileRow checks a message that was read from disk against memory, which may be newer, and updates row's delivery
 // history from there. lane says whether row was stored as ready, delayed or dead.
 //
-// m is the message if it is in memory, and currentLane says which of the three it is now. ok is false if the row is
+// msg is the message if it is in memory, and currentLane says which of the three it is now. ok is false if the row is
 // outdated, or if the message is purged, reserved, or about to be moved or removed.
-func (ix *Index) reconcileRow(q *Queue, lane TreeLane, row *Row) (m *Message, currentLane TreeLane, ok bool) {
+func (ix *Index) reconcileRow(q *Queue, lane TreeLane, row *Row) (msg *Message, currentLane TreeLane, ok bool) {
 	if ix.memory.isStaleOnDisk(row.ID) {
 		return nil, lane, false
 	}
@@ -32,30 +32,30 @@ func (ix *Index) reconcileRow(q *Queue, lane TreeLane, row *Row) (m *Message, cu
 		return nil, lane, false
 	}
 
-	m = ix.findInMemory(q, row.address(), row.Due, row.ID)
-	if m == nil { // the row is the only copy
+	msg = ix.findInMemory(q, row.address(), row.Due, row.ID)
+	if msg == nil { // the row is the only copy
 		return nil, lane, true
 	}
-	if m.BodyLSN > ix.lsn { // a record with a new body is still being written
-		return m, lane, false
+	if msg.BodyLSN > ix.lsn { // a record with a new body is still being written
+		return msg, lane, false
 	}
 
-	row.copyDeliveryHistory(m)
-	switch m.state {
+	row.copyDeliveryHistory(msg)
+	switch msg.state {
 	case Ready:
-		return m, LaneReady, true
+		return msg, LaneReady, true
 	case Delayed:
-		return m, LaneDelayed, true
+		return msg, LaneDelayed, true
 	default:
-		return m, lane, false
+		return msg, lane, false
 	}
 }
 
-// copyDeliveryHistory gives r the delivery count of m, and the time of its first delivery.
-func (r *Row) copyDeliveryHistory(m *Message) {
-	r.Deliveries = m.Deliveries
-	if m.firstDeliveredAt != 0 {
-		r.More = r.More.With(&Fields{First: m.firstDelivery()})
+// copyDeliveryHistory gives r the delivery count of msg, and the time of its first delivery.
+func (r *Row) copyDeliveryHistory(msg *Message) {
+	r.Deliveries = msg.Deliveries
+	if msg.firstDeliveredAt != 0 {
+		r.More = r.More.With(&Fields{First: msg.firstDelivery()})
 	}
 }
 

@@ -26,23 +26,23 @@ func (k *keyIndex) hash(q *Queue, key string) uint64 {
 	return maphash.String(k.seed, key) + uint64(q.Num)
 }
 
-func (k *keyIndex) add(m *Message) {
-	if m.Key() == "" {
+func (k *keyIndex) add(msg *Message) {
+	if msg.Key() == "" {
 		return
 	}
 	if k.items == nil {
 		k.items = newSortedSet(keyItem.less)
 		k.seed = maphash.MakeSeed()
 	}
-	k.items.Set(keyItem{k.hash(m.queue, m.Key()), m.ID, m, 0})
+	k.items.Set(keyItem{k.hash(msg.queue, msg.Key()), msg.ID, msg, 0})
 }
 
-func (k *keyIndex) remove(m *Message) {
-	if m.Key() == "" || k.items == nil {
+func (k *keyIndex) remove(msg *Message) {
+	if msg.Key() == "" || k.items == nil {
 		return
 	}
-	if it, ok := k.items.Delete(keyItem{hash: k.hash(m.queue, m.Key()), id: m.ID}); ok && it.msg != m {
-		k.items.Set(it) // m was redriven within its queue, and the entry belongs to the new Message
+	if it, ok := k.items.Delete(keyItem{hash: k.hash(msg.queue, msg.Key()), id: msg.ID}); ok && it.msg != msg {
+		k.items.Set(it) // msg was redriven within its queue, and the entry belongs to the new Message
 	}
 }
 

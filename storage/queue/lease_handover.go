@@ -130,16 +130,16 @@ func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 	}
 }
 
-// takeMessage takes lease's message out of the ready or delayed ones in memory, or else builds it from rows. m is nil
+// takeMessage takes lease's message out of the ready or delayed ones in memory, or else builds it from rows. msg is nil
 // if the message no longer exists, or if its row must be read first.
-func (lr *LeaseResumer) takeMessage(lease *Lease, rows map[uint64]LeasedRow) (m *Message, needsRow bool) {
+func (lr *LeaseResumer) takeMessage(lease *Lease, rows map[uint64]LeasedRow) (msg *Message, needsRow bool) {
 	ix := lr.ix
-	if m := lr.inMemory(lease); m != nil {
-		if m.state == Delayed { // it was due by the clock of the node that delivered it
-			ix.memory.noteLaneMove(m) // a checkpoint must store it as ready
+	if msg := lr.inMemory(lease); msg != nil {
+		if msg.state == Delayed { // it was due by the clock of the node that delivered it
+			ix.memory.noteLaneMove(msg) // a checkpoint must store it as ready
 		}
-		ix.detach(m)
-		return m, false
+		ix.detach(msg)
+		return msg, false
 	}
 
 	row, wasRead := rows[lease.ID]
@@ -164,21 +164,21 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	return m
 }
 
-// reserve recreates the reservation of m from its logged lease, after a restart or failover.
-func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
+// reserve recreates the reservation of msg from its logged lease, after a restart or failover.
+func (lr *LeaseResumer) reserve(msg *Message, lease *Lease) {
 	ix := lr.ix
 	holder, isNewHolder := lr.ensureHolder(lease) // stands in for the worker's lost session
-	r := ix.reservationFromLease(m, lease, holder)
+	r := ix.reservationFromLease(msg, lease, holder)
 
 	// The lease may know of attempts that were not saved with the message.
 	priorAttempts := lease.Earlier
-	if m.Deliveries < priorAttempts {
-		m.Deliveries = priorAttempts
-		m.countUnsaved = true
+	if msg.Deliveries < priorAttempts {
+		msg.Deliveries = priorAttempts
+		msg.countUnsaved = true
 	}
 
 	// Count the reservation against the limits of its message group and of the server.
-	ix.allGroups.takeSlot(m, ix.rules)
+	ix.allGroups.takeSlot(msg, ix.rules)
 	const noRequest = 0 // no client has asked for this delivery
 	ix.registerReservation(r, noRequest)
 	if isNewHolder {
@@ -187,7 +187,7 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 
 	ix.leases.add(r, ix.remainingLeaseTime(lease), ix.leaseNow)
 	r.logState = leaseState{oldEnough: true, logged: true} // only leases of a certain age are logged, and this one was
-	if m.Key() != "" {
+	if msg.Key() != "" {
 		lr.keyed = append(lr.keyed, r) // FindSuccessor will look for a newer message with this job key
 	}
 }
@@ -204,17 +204,17 @@ func (lr *LeaseResumer) ensureHolder(lease *Lease) (h *Holder, isNew bool) {
 	return h, true
 }
 
-// reservationFromLease builds the reservation of m that lease describes, without registering it. The reservation is
+// reservationFromLease builds the reservation of msg that lease describes, without registering it. The reservation is
 // excused: if it expires untouched, that costs no attempt, because its worker may have finished and been unable to ack.
-func (ix *Index) reservationFromLease(m *Message, lease *Lease, holder *Holder) *Reservation {
+func (ix *Index) reservationFromLease(msg *Message, lease *Lease, holder *Holder) *Reservation {
 	heldFor := time.Duration(max(0, ix.now-lease.Taken)) * time.Millisecond
-	waitedFor := time.Duration(lease.Taken-m.deliverableSince()) * time.Millisecond
+	waitedFor := time.Duration(lease.Taken-msg.deliverableSince()) * time.Millisecond
 	r := &Reservation{
-		Msg:            m,
+		Msg:            msg,
 		Receipt:        lease.Receipt,
 		Tag:            lease.Tag,
 		holder:         holder,
-		counted:        m.Deliveries > lease.Earlier, // Earlier is the number of attempts before this one
+		counted:        msg.Deliveries > lease.Earlier, // Earlier is the number of attempts before this one
 		excused:        true,
 		since:          ix.monotonicNow - heldFor,
 		reservedAtUnix: uint32(lease.Taken / 1000),

@@ -129,15 +129,15 @@ func (ix *Index) ProposeLease() Op {
 	return Op{Kind: KindLease, ID: id, Value: ix.encodeLeaseOf(m)}
 }
 
-// encodeLeaseOf returns the current lease on the reserved message m, as the value of a log record.
-func (ix *Index) encodeLeaseOf(m *Message) []byte {
-	r := m.reservation
+// encodeLeaseOf returns the current lease on the reserved message msg, as the value of a log record.
+func (ix *Index) encodeLeaseOf(msg *Message) []byte {
+	r := msg.reservation
 	lease := Lease{
-		Queue:     m.queue.Num,
-		Pri:       m.Pri,
-		Position:  m.fields.position(),
-		GroupHash: m.fields.groupHash(),
-		Due:       m.Due,
+		Queue:     msg.queue.Num,
+		Pri:       msg.Pri,
+		Position:  msg.fields.position(),
+		GroupHash: msg.fields.groupHash(),
+		Due:       msg.Due,
 		Receipt:   r.Receipt,
 		Earlier:   r.Earlier(),
 		Clock:     ix.leases.log.clockAt(ix.leaseNow),

@@ -29,21 +29,22 @@ func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 	return nil
 }
 
-// ProposeDelete returns the Op that removes m, a result of LoadLive. As after a purge, its worker's ack finds nothing.
-func (ix *Index) ProposeDelete(m *Message) Op {
-	ix.detach(m)
-	ix.memory.markPendingRemoval(m)
-	return ix.ProposeRemove(m, Deleted)
+// ProposeDelete returns the Op that removes msg, a result of LoadLive. As after a purge, its worker's ack finds
+// nothing.
+func (ix *Index) ProposeDelete(msg *Message) Op {
+	ix.detach(msg)
+	ix.memory.markPendingRemoval(msg)
+	return ix.ProposeRemove(msg, Deleted)
 }
 
-// ProposeGroupLimit returns the Op that gives m, a grouped result of LoadLive, another limit. The fields of a KindCount
-// are merged into the message's, so it keeps everything else. It also stays in its lane, where no successor can
-// overtake it.
-func (ix *Index) ProposeGroupLimit(m *Message, limit settings.GroupLimit) Op {
-	f := cmp.Or(ix.deliveryFields(m, 0, nil), new(Fields))
+// ProposeGroupLimit returns the Op that gives msg, a grouped result of LoadLive, another limit. The fields of a
+// KindCount are merged into the message's, so it keeps everything else. It also stays in its lane, where no successor
+// can overtake it.
+func (ix *Index) ProposeGroupLimit(msg *Message, limit settings.GroupLimit) Op {
+	f := cmp.Or(ix.deliveryFields(msg, 0, nil), new(Fields))
 	f.GroupLimit = limit
-	ix.memory.mergeFields(m, f)
-	return m.proposeDeliveryCount(f)
+	ix.memory.mergeFields(msg, f)
+	return msg.proposeDeliveryCount(f)
 }
 
 // GrewSince reports whether this server has enqueued or redriven a message into q since Latest returned stamp.

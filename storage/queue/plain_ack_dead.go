@@ -123,16 +123,16 @@ func (all *provisionalDeadLetters) hasRoom(share, limit int64) bool {
 	return limit <= 0 || all.memoryUnits < limit/share
 }
 
-// add stages op, which makes m a dead letter, and tracks that as provisional: a later ack may still remove it.
-func (all *provisionalDeadLetters) add(m *Message, op *Op, stage func(*Op)) *provisionalDeadLetter {
-	q := m.queue
+// add stages op, which makes msg a dead letter, and tracks that as provisional: a later ack may still remove it.
+func (all *provisionalDeadLetters) add(msg *Message, op *Op, stage func(*Op)) *provisionalDeadLetter {
+	q := msg.queue
 	if q.totals.Dead+int64(q.consumers.stagedBurials) > MaxErrorGroups {
 		// The tree may run out of error classes and use the overflow class, 0. Choose that now, because the record
 		// that removes the dead letter must name the class in which it is stored.
 		op.More.Group, op.More.GroupText = 0, nil
 	}
 	stage(op)
-	letter := &provisionalDeadLetter{queue: q, id: m.ID, lsn: op.LSN, group: op.More.Group}
+	letter := &provisionalDeadLetter{queue: q, id: msg.ID, lsn: op.LSN, group: op.More.Group}
 	if all.byID == nil {
 		all.byID = make(map[uint64]*provisionalDeadLetter)
 	}

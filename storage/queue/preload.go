@@ -53,11 +53,11 @@ func (op *Op) leavesLane() bool {
 	return op.Kind == KindBury || op.Kind == KindRedrive || (op.Kind == KindRemove && op.Due != 0)
 }
 
-// pin prevents the eviction of m until EndPreload. m may be nil.
-func (p *Preload) pin(m *Message) {
-	if m != nil {
-		m.pinCount++
-		p.pinned = append(p.pinned, m)
+// pin prevents the eviction of msg until EndPreload. msg may be nil.
+func (p *Preload) pin(msg *Message) {
+	if msg != nil {
+		msg.pinCount++
+		p.pinned = append(p.pinned, msg)
 	}
 }
 

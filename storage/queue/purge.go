@@ -90,11 +90,11 @@ func (ix *Index) purgeHeldChain(q *Queue) {
 	}
 }
 
-// dropReservedIfPurged ends the reservation of m and drops m, if it has been purged.
-func (ix *Index) dropReservedIfPurged(m *Message) {
-	if m.purgeApplied() {
-		ix.endReservation(m)
-		ix.memory.purge(m)
+// dropReservedIfPurged ends the reservation of msg and drops msg, if it has been purged.
+func (ix *Index) dropReservedIfPurged(msg *Message) {
+	if msg.purgeApplied() {
+		ix.endReservation(msg)
+		ix.memory.purge(msg)
 	}
 }
 
