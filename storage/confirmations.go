@@ -49,27 +49,27 @@ type confirmation struct {
 
 // SelectMessages is CountMessages that also returns a token for ActionRequest.Selection. Only this Store knows the
 // token. It expires after an hour, or when newer selections displace it.
-func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter) (n int64, token string, err error) {
-	p, err := s.PreviewMessages(ctx, name, state, f, PreviewOptions{Select: true})
-	return p.Count, p.Token, err
+func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageState, filter MessageFilter) (count int64, token string, err error) {
+	preview, err := s.PreviewMessages(ctx, name, state, filter, PreviewOptions{Select: true})
+	return preview.Count, preview.Token, err
 }
 
-// issueToken completes c with the result of its count, and drops the oldest confirmations beyond the limits.
-func (s *Store) issueToken(c *confirmation, sel *selection, p *Preview) string {
+// issueToken completes confirm with the result of its count, and drops the oldest confirmations beyond the limits.
+func (s *Store) issueToken(confirm *confirmation, sel *selection, preview *Preview) string {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 
-	c.token = rand.Text()
-	c.cutoff = sel.cutoff
-	c.countedAtMS = sel.countedAtMS
-	c.countedIDs = sel.countedIDs
-	c.runningIDs = sel.runningIDs
-	c.count = p.Count
-	c.unreadable = p.Unread
-	c.issued = time.Now()
+	confirm.token = rand.Text()
+	confirm.cutoff = sel.cutoff
+	confirm.countedAtMS = sel.countedAtMS
+	confirm.countedIDs = sel.countedIDs
+	confirm.runningIDs = sel.runningIDs
+	confirm.count = preview.Count
+	confirm.unreadable = preview.Unread
+	confirm.issued = time.Now()
 
-	s.actions.trimConfirmationsLocked(c)
-	return c.token
+	s.actions.trimConfirmationsLocked(confirm)
+	return confirm.token
 }
 
 // trimConfirmationsLocked drops the oldest confirmations beyond the limits, except for keep and those still counting.
@@ -93,7 +93,7 @@ func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	defer s.indexMu.Unlock()
 	s.actions.expireConfirmationsLocked()
 	s.limitToExistingLocked(sel)
-	c := &confirmation{
+	confirm := &confirmation{
 		request: ActionRequest{
 			Queue:  sel.queue,
 			State:  sel.state,
@@ -102,84 +102,84 @@ func (s *Store) beginConfirmation(sel *selection) *confirmation {
 		cutoff:     sel.cutoff,
 		updatedIDs: map[uint64]bool{},
 	}
-	s.actions.confirmations = slices.Insert(s.actions.confirmations, 0, c)
-	return c
+	s.actions.confirmations = slices.Insert(s.actions.confirmations, 0, confirm)
+	return confirm
 }
 
-// releaseConfirmation forgets c unless it has a token.
-func (s *Store) releaseConfirmation(c *confirmation) {
+// releaseConfirmation forgets confirm unless it has a token.
+func (s *Store) releaseConfirmation(confirm *confirmation) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool { return other == c && c.token == "" })
+	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool { return other == confirm && confirm.token == "" })
 }
 
 func (as *actions) expireConfirmationsLocked() {
 	if len(as.confirmations) > 0 {
 		oldest := time.Now().Add(-confirmationLife)
-		as.confirmations = slices.DeleteFunc(as.confirmations, func(c *confirmation) bool { return c.token != "" && c.issued.Before(oldest) })
+		as.confirmations = slices.DeleteFunc(as.confirmations, func(confirm *confirmation) bool { return confirm.token != "" && confirm.issued.Before(oldest) })
 	}
 }
 
-// confirmationLocked returns the confirmation of r's token.
-func (as *actions) confirmationLocked(r *ActionRequest) (*confirmation, error) {
+// confirmationLocked returns the confirmation of req's token.
+func (as *actions) confirmationLocked(req *ActionRequest) (*confirmation, error) {
 	as.expireConfirmationsLocked()
-	for _, c := range as.confirmations {
-		if c.token != "" && c.token == r.Selection && reflect.DeepEqual(c.request, ActionRequest{Queue: r.Queue, State: r.State, Filter: r.Filter}) {
-			return c, nil
+	for _, confirm := range as.confirmations {
+		if confirm.token != "" && confirm.token == req.Selection && reflect.DeepEqual(confirm.request, ActionRequest{Queue: req.Queue, State: req.State, Filter: req.Filter}) {
+			return confirm, nil
 		}
 	}
 	return nil, errSelectionExpired
 }
 
-// planAction returns the change that r asks for, and a confirmation, which remembers the selected messages and tracks
+// planAction returns the change that req asks for, and a confirmation, which remembers the selected messages and tracks
 // updates to them. After success, the caller must call releaseConfirmation.
 //
-// An operator may preview an action before confirming it. In that case, planAction limits both r and the change to the
+// An operator may preview an action before confirming it. In that case, planAction limits both req and the change to the
 // previewed messages.
-func (s *Store) planAction(r *ActionRequest) (*bulkChange, *confirmation, error) {
-	r.SelectedMS = 0 // only the store may set the time of selection
+func (s *Store) planAction(req *ActionRequest) (*bulkChange, *confirmation, error) {
+	req.SelectedMS = 0 // only the store may set the time of selection
 
 	// Without a preview, no confirmation exists yet, so create one for the messages that exist now.
-	if !r.confirmsPreview() {
-		change := r.bulkChange()
+	if !req.confirmsPreview() {
+		change := req.bulkChange()
 		confirm := s.beginConfirmation(&change.selection)
 		return change, confirm, nil
 	}
 
 	// Reuse the confirmation that the preview has created.
-	preview, err := s.currentConfirmation(r)
+	preview, err := s.currentConfirmation(req)
 	if err != nil {
 		return nil, nil, err
 	}
-	s.limitRequestToPreview(r, preview)
+	s.limitRequestToPreview(req, preview)
 
-	change := r.bulkChange()
+	change := req.bulkChange()
 	change.cutoff = preview.cutoff         // excludes the messages that arrived later
 	change.countedIDs = preview.countedIDs // excludes those that did not match then
 	change.runningIDs = preview.runningIDs // excludes those that were running then
 	return change, preview, nil
 }
 
-// limitRequestToPreview copies the time and, if possible, the message IDs of a preview into r. The request is written
+// limitRequestToPreview copies the time and, if possible, the message IDs of a preview into req. The request is written
 // to the log, so they survive a restart.
-func (s *Store) limitRequestToPreview(r *ActionRequest, preview *confirmation) {
-	r.SelectedMS = preview.countedAtMS
+func (s *Store) limitRequestToPreview(req *ActionRequest, preview *confirmation) {
+	req.SelectedMS = preview.countedAtMS
 
 	// A full disk needs its log space for removals, so add no list. Replacing one is fine, since it can only shrink.
-	if r.Filter.IDs == nil && s.admission.diskFull.Load() {
+	if req.Filter.IDs == nil && s.admission.diskFull.Load() {
 		return
 	}
 	if ids := preview.countedIDs.list(maxStoredIDs); ids != nil {
-		r.Filter.IDs = ids
+		req.Filter.IDs = ids
 	}
 }
 
-// currentConfirmation returns the confirmation for r's token, or errSelectionExpired if it is no longer valid.
-func (s *Store) currentConfirmation(r *ActionRequest) (*confirmation, error) {
+// currentConfirmation returns the confirmation for req's token, or errSelectionExpired if it is no longer valid.
+func (s *Store) currentConfirmation(req *ActionRequest) (*confirmation, error) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 
-	confirm, err := s.actions.confirmationLocked(r)
+	confirm, err := s.actions.confirmationLocked(req)
 	if err != nil {
 		return nil, err
 	}
@@ -194,28 +194,28 @@ func (change *bulkChange) deletesReadyOrDelayed() bool {
 	return change.kind == Delete && change.selectsWaiting()
 }
 
-// protectUpdatedJobs makes a delete of waiting messages spare the updates that c has noted, and all later ones. It does
-// nothing for other changes, and returns errSelectionExpired if c no longer knows its updates. It takes the index lock
+// protectUpdatedJobs makes a delete of waiting messages spare the updates that confirm has noted, and all later ones. It does
+// nothing for other changes, and returns errSelectionExpired if confirm no longer knows its updates. It takes the index lock
 // to add change to actions.runningDeletes; call forgetDeleteLocked when the delete ends or fails to start.
-func (s *Store) protectUpdatedJobs(change *bulkChange, c *confirmation) error {
+func (s *Store) protectUpdatedJobs(change *bulkChange, confirm *confirmation) error {
 	if !change.deletesReadyOrDelayed() {
 		return nil
 	}
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	if c.updatedIDs == nil || !slices.Contains(s.actions.confirmations, c) {
+	if confirm.updatedIDs == nil || !slices.Contains(s.actions.confirmations, confirm) {
 		return errSelectionExpired
 	}
-	change.spared = maps.Clone(c.updatedIDs)
+	change.spared = maps.Clone(confirm.updatedIDs)
 	s.actions.runningDeletes = append(s.actions.runningDeletes, change)
 	return nil
 }
 
-// mayDeleteAfterUpdate reports whether this delete could remove old after p has updated it in place. The caller must
+// mayDeleteAfterUpdate reports whether this delete could remove old after req has updated it in place. The caller must
 // hold the index lock.
-func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, p *PutRequest) bool {
+func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, req *PutRequest) bool {
 	sel, row := change.selection, old.Row()
-	otherGroup := sel.filter.GroupName != "" && sel.filter.GroupName != p.Group
+	otherGroup := sel.filter.GroupName != "" && sel.filter.GroupName != req.Group
 	otherState := sel.state == Delayed && row.Due == 0
 	if otherGroup || otherState {
 		return false
@@ -223,7 +223,7 @@ func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, p *PutRequest
 
 	// Assume that the filter matches if it cannot be evaluated now.
 	const maxSearchedBody = 64 << 10
-	tooSlowUnderLock := sel.filter.parsesBodies() || len(p.Body) > maxSearchedBody
+	tooSlowUnderLock := sel.filter.parsesBodies() || len(req.Body) > maxSearchedBody
 	errorUnknown := sel.state == Delayed // the job is delayed again only by a future failure
 	if tooSlowUnderLock || errorUnknown {
 		sel.match = nil
@@ -231,50 +231,50 @@ func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, p *PutRequest
 
 	// Apply the update to a copy of the row, and test that.
 	row.More = new(*row.More)
-	row.Body = p.Body
+	row.Body = req.Body
 	row.Deliveries = 0
-	row.More.Trace = p.Trace
+	row.More.Trace = req.Trace
 	row.More.Error = nil
 	return sel.covers(&row)
 }
 
-// admitUpdateLocked reports whether the ready message old may be updated in place by p. It may not if a running bulk
+// admitUpdateLocked reports whether the ready message old may be updated in place by req. It may not if a running bulk
 // delete could then remove the new job.
-func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
+func (as *actions) admitUpdateLocked(old *queue.Message, req *PutRequest) bool {
 	name := old.Queue().Name
 	for _, change := range as.runningDeletes {
-		if change.queue == name && change.mayDeleteAfterUpdate(old, p) {
+		if change.queue == name && change.mayDeleteAfterUpdate(old, req) {
 			return false
 		}
 	}
 
 	// Tell the deletes that still await confirmation about the update, so that they will spare the job.
 	as.expireConfirmationsLocked()
-	as.noteUpdateLocked(old, p)
+	as.noteUpdateLocked(old, req)
 	return true
 }
 
-// noteUpdateLocked records that p updates old, in each confirmation that may have counted old. A confirmation is the
+// noteUpdateLocked records that req updates old, in each confirmation that may have counted old. A confirmation is the
 // count for a bulk action that has yet to start.
-func (as *actions) noteUpdateLocked(old *queue.Message, p *PutRequest) {
+func (as *actions) noteUpdateLocked(old *queue.Message, req *PutRequest) {
 	name := old.Queue().Name
-	noted := 0
+	totalIDs := 0
 	row := old.Row()
-	for _, c := range as.confirmations {
-		group := c.request.Filter.GroupName
-		selectsWaiting := c.request.State <= Delayed // ready or delayed
-		watchesQueue := c.updatedIDs != nil && c.request.Queue == name && selectsWaiting
-		arrivedBeforeCount := row.Stamp() <= c.cutoff.arrival
-		inGroup := group == "" || group == p.Group
+	for _, confirm := range as.confirmations {
+		group := confirm.request.Filter.GroupName
+		selectsWaiting := confirm.request.State <= Delayed // ready or delayed
+		watchesQueue := confirm.updatedIDs != nil && confirm.request.Queue == name && selectsWaiting
+		arrivedBeforeCount := row.Stamp() <= confirm.cutoff.arrival
+		inGroup := group == "" || group == req.Group
 		if watchesQueue && arrivedBeforeCount && inGroup {
-			c.updatedIDs[row.ID] = true
+			confirm.updatedIDs[row.ID] = true
 		}
 
 		// All confirmations share one limit. One that exceeds it stops tracking updates, and can no longer start a
 		// delete.
-		if noted+len(c.updatedIDs) > updatedIDsKept {
-			c.updatedIDs = nil
+		if totalIDs+len(confirm.updatedIDs) > updatedIDsKept {
+			confirm.updatedIDs = nil
 		}
-		noted += len(c.updatedIDs)
+		totalIDs += len(confirm.updatedIDs)
 	}
 }

@@ -88,13 +88,13 @@ func (s *Store) ErrorGroups(name []byte, fn func(ErrorGroup)) error {
 
 	s.searchMu.Lock()
 	defer s.searchMu.Unlock()
-	err = s.checkpointer.file.ErrorGroups(selectedQueue, func(g *schema.ErrorGroup) {
-		if g.Queue != cachedNum {
+	err = s.checkpointer.file.ErrorGroups(selectedQueue, func(group *schema.ErrorGroup) {
+		if group.Queue != cachedNum {
 			s.indexMu.Lock()
-			cachedNum, cachedName = g.Queue, s.ix.NameOf(g.Queue)
+			cachedNum, cachedName = group.Queue, s.ix.NameOf(group.Queue)
 			s.indexMu.Unlock()
 		}
-		fn(errorGroupOf(cachedName, g))
+		fn(errorGroupOf(cachedName, group))
 	})
 	if err != nil {
 		return s.noteCorruption(err)
@@ -103,19 +103,19 @@ func (s *Store) ErrorGroups(name []byte, fn func(ErrorGroup)) error {
 }
 
 // errorGroupOf converts a stored error group of the named queue to the form that listings show.
-func errorGroupOf(queueName string, g *schema.ErrorGroup) ErrorGroup {
-	text := g.Text
-	if g.Group == 0 {
+func errorGroupOf(queueName string, group *schema.ErrorGroup) ErrorGroup {
+	text := group.Text
+	if group.Group == 0 {
 		text = "other errors"
 	}
 	return ErrorGroup{
 		Queue:  queueName,
 		Text:   text,
-		Group:  g.Group,
-		Count:  int64(g.Count),
-		First:  time.UnixMilli(g.First),
-		Last:   time.UnixMilli(g.Last),
-		Sample: g.Sample,
+		Group:  group.Group,
+		Count:  int64(group.Count),
+		First:  time.UnixMilli(group.First),
+		Last:   time.UnixMilli(group.Last),
+		Sample: group.Sample,
 	}
 }
 
@@ -143,7 +143,7 @@ func (s *Store) expireDeadLoop(ctx context.Context) {
 // expireDead deletes the expired dead letters of all queues. It does nothing on a slave, or while the clock is not
 // trusted.
 func (s *Store) expireDead(ctx context.Context) error {
-	c := s.internalSession()
+	sess := s.internalSession()
 	afterName := "" // the queues are visited in batches, in the order of their names
 	for {
 		nowMS := s.lockIndex() // locking also reads the clock
@@ -156,7 +156,7 @@ func (s *Store) expireDead(ctx context.Context) error {
 
 		for _, q := range withDeadTTL {
 			diedBefore := nowMS - q.TTL.Milliseconds()
-			if err := c.expireDeadBefore(ctx, q.Queue, diedBefore); err != nil {
+			if err := sess.expireDeadBefore(ctx, q.Queue, diedBefore); err != nil {
 				return err
 			}
 		}

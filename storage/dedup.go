@@ -9,51 +9,51 @@ import (
 	"qserver/storage/tree"
 )
 
-// lockAndCheckDuplicate waits for capacity for p's body, locks the index, and reports whether p repeats a dedup ID.
+// lockAndCheckDuplicate waits for capacity for req's body, locks the index, and reports whether req repeats a dedup ID.
 // That result is valid while the index stays locked. After an error, the index is not locked.
 //
 // A duplicate succeeds even if disk or memory is full. A refusal would tell a client that resends a stored job that the
 // job is not stored.
-func (sess *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, duplicate bool, err error) {
-	lockWithSpace := func() (int64, error) { return sess.lockIndexForBody(len(p.Body)) }
-	now, duplicate, err = sess.lockAndLookUpDedup(name, p, lockWithSpace)
+func (sess *Session) lockAndCheckDuplicate(name []byte, req *PutRequest) (now int64, duplicate bool, err error) {
+	lockWithSpace := func() (int64, error) { return sess.lockIndexForBody(len(req.Body)) }
+	now, duplicate, err = sess.lockAndLookUpDedup(name, req, lockWithSpace)
 	outOfSpace := errors.Is(err, ErrDiskFull) || errors.Is(err, ErrNoMemory)
-	if len(p.Dedup) == 0 || !outOfSpace {
+	if len(req.Dedup) == 0 || !outOfSpace {
 		return now, duplicate, err
 	}
 
-	// The index is unlocked now. Look the ID up without asking for space, and refuse p only if it is new.
+	// The index is unlocked now. Look the ID up without asking for space, and refuse req only if it is new.
 	s := sess.store
 	noSpace := err
 	lockIgnoringSpace := func() (int64, error) {
 		lockedAt := s.lockIndex()
 		return lockedAt, s.unlockOnError(s.checkAcceptsChangesLocked())
 	}
-	now, duplicate, err = sess.lockAndLookUpDedup(name, p, lockIgnoringSpace)
+	now, duplicate, err = sess.lockAndLookUpDedup(name, req, lockIgnoringSpace)
 	if err == nil && !duplicate {
 		err = s.unlockOnError(noSpace)
 	}
 	return now, duplicate, err
 }
 
-// lockAndLookUpDedup locks the index, and reports whether p repeats a dedup ID that has not expired. On return, the
+// lockAndLookUpDedup locks the index, and reports whether req repeats a dedup ID that has not expired. On return, the
 // index is locked if and only if err is nil.
 //
 // lock must either lock the index and return the current time in Unix ms, or fail and leave it unlocked.
 func (sess *Session) lockAndLookUpDedup(
-	name []byte, p *PutRequest, lock func() (now int64, err error),
+	name []byte, req *PutRequest, lock func() (now int64, err error),
 ) (now int64, duplicate bool, err error) {
 	s, file := sess.store, sess.store.checkpointer.file
 	now, err = lock()
 	if err != nil {
 		return now, false, err
 	}
-	if len(p.Dedup) == 0 {
+	if len(req.Dedup) == 0 {
 		return now, false, nil
 	}
 
-	hash := queue.HashDedup(string(name), p.Dedup)
-	if s.ix.DuplicateInMemory(s.ix.Lookup(name), p.Dedup, hash) {
+	hash := queue.HashDedup(string(name), req.Dedup)
+	if s.ix.DuplicateInMemory(s.ix.Lookup(name), req.Dedup, hash) {
 		return now, true, nil
 	}
 	if !file.MayHaveDedup(hash) {

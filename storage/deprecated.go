@@ -13,11 +13,11 @@ import (
 // Backoff is Release with a delay that doubles with each failed delivery.
 //
 // Deprecated: Use [Session.Fail] with [ByBackoff].
-func (sess *Session) Backoff(name []byte, p Pick, delay time.Duration) error {
+func (sess *Session) Backoff(name []byte, pick Pick, delay time.Duration) error {
 	if delay <= 0 { // Fail would apply the queue's backoff
-		return sess.Release(name, p, 0)
+		return sess.Release(name, pick, 0)
 	}
-	return sess.Fail(name, p, Failure{How: ByBackoff, Delay: delay})
+	return sess.Fail(name, pick, Failure{How: ByBackoff, Delay: delay})
 }
 
 // GiveBack releases the messages of a queue that the session holds without a lease.
@@ -79,10 +79,10 @@ func (s *Store) Keep(name string, lsn uint64) { s.retention.Retain(name, lsn) }
 // Deprecated: Use [Store.Retention] and [replica.Retention.Slaves].
 func (s *Store) Kept() []KeptFor { return s.retention.Slaves() }
 
-// Shared records that n slaves follow, and that enough of them have the log up to lsn.
+// Shared records that slaves slaves follow, and that enough of them have the log up to lsn.
 //
 // Deprecated: Use [Store.ReplicatedTo].
-func (s *Store) Shared(lsn uint64, n int) { s.ReplicatedTo(lsn, n) }
+func (s *Store) Shared(lsn uint64, slaves int) { s.ReplicatedTo(lsn, slaves) }
 
 // SharedState is the state of semi-synchronous replication.
 //
@@ -100,8 +100,8 @@ type SharedState struct {
 //
 // Deprecated: Use [Store.QuorumState].
 func (s *Store) SharedState() SharedState {
-	q := s.QuorumState()
-	return SharedState{Need: q.Need, Away: q.Degraded, Refuse: q.Refuses, LSN: q.LSN, Late: q.Timeouts, Timeout: q.Timeout}
+	state := s.QuorumState()
+	return SharedState{Need: state.Need, Away: state.Degraded, Refuse: state.Refuses, LSN: state.LSN, Late: state.Timeouts, Timeout: state.Timeout}
 }
 
 // Yield turns a master into a slave.
@@ -145,4 +145,4 @@ func Discard(dir string) error { return folder.Discard(dir) }
 // WriteFile replaces a file atomically.
 //
 // Deprecated: Use [folder.WriteFile].
-func WriteFile(path string, b []byte) error { return folder.WriteFile(path, b) }
+func WriteFile(path string, data []byte) error { return folder.WriteFile(path, data) }

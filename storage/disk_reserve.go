@@ -26,11 +26,11 @@ const (
 // space too. On a full disk, it releases the reserve once most messages are gone. It checks every second, until ctx is
 // canceled.
 func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
-	_, total, err := folder.Space(cp.admission.dir)
+	_, diskSize, err := folder.Space(cp.admission.dir)
 	if err != nil {
 		return
 	}
-	reserve := diskReserve{size: min(diskReserveBytes, total/32)}
+	reserve := diskReserve{size: min(diskReserveBytes, diskSize/32)}
 	defer reserve.release()
 
 	tick := time.NewTicker(time.Second)
@@ -80,17 +80,17 @@ func (r *diskReserve) release() {
 
 // diskBytes is the size of the tree and the log.
 func (cp *checkpointer) diskBytes() int64 {
-	tree, _ := cp.file.Size()
-	log, _ := cp.ulog.Size()
-	return tree + log
+	treeBytes, _ := cp.file.Size()
+	logBytes, _ := cp.ulog.Size()
+	return treeBytes + logBytes
 }
 
 // fewMessagesRemain reports whether the remaining messages are few, and take a small part of the store's files.
 func (cp *checkpointer) fewMessagesRemain() bool {
 	cp.indexMu.Lock()
-	sum := cp.ix.Summary()
+	summary := cp.ix.Summary()
 	cp.indexMu.Unlock()
-	return sum.Live <= drainedMessages && sum.Bytes <= cp.diskBytes()/4
+	return summary.Live <= drainedMessages && summary.Bytes <= cp.diskBytes()/4
 }
 
 // allocateUnlinked allocates size bytes in an unlinked file in dir. Closing the file frees the space.
@@ -99,15 +99,15 @@ func allocateUnlinked(dir string, size int64) (ulog.File, error) {
 		return nil, err
 	}
 	path := filepath.Join(dir, "reserve-"+rand.Text())
-	f, err := ulog.OS{}.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL)
+	file, err := ulog.OS{}.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL)
 	if err != nil {
 		return nil, err
 	}
 	if err = os.Remove(path); err == nil {
-		err = f.Allocate(size)
+		err = file.Allocate(size)
 	}
 	if err != nil {
-		return nil, errors.Join(err, f.Close())
+		return nil, errors.Join(err, file.Close())
 	}
-	return f, nil
+	return file, nil
 }

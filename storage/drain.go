@@ -44,15 +44,15 @@ func (sess *Session) Excuse(deliveries []Delivery) (confirm func()) {
 	for i := range deliveries {
 		receipts[i] = deliveries[i].Receipt
 	}
-	set := func(excused bool) {
+	setExcused := func(excused bool) {
 		s.indexMu.Lock()
 		defer s.indexMu.Unlock()
 		for _, receipt := range receipts {
 			s.ix.SetExcused(receipt, excused)
 		}
 	}
-	set(true)
-	return func() { set(false) }
+	setExcused(true)
+	return func() { setExcused(false) }
 }
 
 // DeliverOnlyLeased makes queues look empty from now on, unless the get or the queue's settings specify a lease.
@@ -67,16 +67,16 @@ func (s *Store) DeliverOnlyLeased() {
 // refusedByShutdownLocked reports whether a shutdown keeps the messages of q from this get. A draining session gets
 // none. After DeliverOnlyLeased, a get must either remove its message or lease it. q is nil if the queue does not exist
 // yet.
-func (sess *Session) refusedByShutdownLocked(q *queue.Queue, o ReserveOptions) bool {
+func (sess *Session) refusedByShutdownLocked(q *queue.Queue, opts ReserveOptions) bool {
 	if sess.draining {
 		return true
 	}
-	if !sess.store.onlyLeased || o.Remove {
+	if !sess.store.onlyLeased || opts.Remove {
 		return false
 	}
 
-	if clientChoseLease := !o.Unasked; clientChoseLease {
-		return o.Lease <= 0
+	if clientChoseLease := !opts.Unasked; clientChoseLease {
+		return opts.Lease <= 0
 	}
 
 	// The queue's settings decide whether there is a lease.

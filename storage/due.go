@@ -36,7 +36,7 @@ func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	t.runBackgroundBatch(func() { t.makeDueReadyLocked(plans, version) })
 
 	// A postponed queue is limited to at most shortBatch rows. Only the others are a reason to continue at once.
-	more = slices.ContainsFunc(plans, func(p dueQueuePlan) bool { return p.limits.Rows > shortBatch })
+	more = slices.ContainsFunc(plans, func(plan dueQueuePlan) bool { return plan.limits.Rows > shortBatch })
 	return more, throttled || readFailed
 }
 
@@ -96,33 +96,33 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePla
 	dueQueues := t.ix.DueTurns(maxQueues) // queues with due messages take turns; these are next
 
 	plans = make([]dueQueuePlan, len(dueQueues))
-	for i, q := range dueQueues {
-		limits := unthrottledDueLimits(q, len(dueQueues), now, budget)
+	for i, turn := range dueQueues {
+		limits := unthrottledDueLimits(turn, len(dueQueues), now, budget)
 		if memoryTight {
 			limits.Horizon = now // do not read ahead to messages that are due later
 			limits.Bodies = false
 		}
-		if throttleAll || (memoryTight && t.hasPlentyReady(q)) {
+		if throttleAll || (memoryTight && t.hasPlentyReady(turn)) {
 			limits.Rows = max(1, shortBatch/len(dueQueues))
 			throttled = true
 		}
-		plans[i] = dueQueuePlan{turn: q, limits: limits}
+		plans[i] = dueQueuePlan{turn: turn, limits: limits}
 	}
 	return plans, throttled
 }
 
-// hasPlentyReady reports whether q already has as many ready messages in memory as a queue normally keeps there.
-func (t *timekeeper) hasPlentyReady(q queue.DueTurn) bool { return q.InMemory >= t.opts.Window }
+// hasPlentyReady reports whether turn already has as many ready messages in memory as a queue normally keeps there.
+func (t *timekeeper) hasPlentyReady(turn queue.DueTurn) bool { return turn.InMemory >= t.opts.Window }
 
-// unthrottledDueLimits returns the limits for reading the delayed messages of q that are due or nearly due, if this
-// many queues share the batch. q gets at most a quarter of the batch's rows, and all queues together load about 1/64 of
+// unthrottledDueLimits returns the limits for reading the delayed messages of turn that are due or nearly due, if this
+// many queues share the batch. turn gets at most a quarter of the batch's rows, and all queues together load about 1/64 of
 // the memory budget.
-func unthrottledDueLimits(q queue.DueTurn, queues int, now, budget int64) checkpoint.DelayedRange {
+func unthrottledDueLimits(turn queue.DueTurn, queues int, now, budget int64) checkpoint.DelayedRange {
 	return checkpoint.DelayedRange{
-		Queue:     q.Queue.Num,
-		From:      q.From,
+		Queue:     turn.Queue.Num,
+		From:      turn.From,
 		Horizon:   now + timerLookahead.Milliseconds(),
-		PurgedID:  q.PurgedID,
+		PurgedID:  turn.PurgedID,
 		Rows:      timerBatchSize / max(queues, 4),
 		Bytes:     budget / 64 / int64(queues), // loaded into memory
 		ReadBytes: skipBytes / int64(queues),   // scanned, including the deleted rows that are skipped

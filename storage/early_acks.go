@@ -53,7 +53,7 @@ func (a *ackTimer) stop() {
 // included them within maxAckDelay. It runs until ctx ends or the log fails.
 func (cm *committer) ackLoop(ctx context.Context) {
 	// No client waits for these commits, so they may be delayed until more records can share them.
-	w := commitWaiter{acceptsCommitDelay: true, wake: make(chan struct{}, 1)}
+	waiter := commitWaiter{acceptsCommitDelay: true, wake: make(chan struct{}, 1)}
 	for {
 		select {
 		case <-ctx.Done():
@@ -63,7 +63,7 @@ func (cm *committer) ackLoop(ctx context.Context) {
 		case <-cm.earlyAckTimer.due.C:
 		}
 
-		if err := cm.writeAndApplyStagedAs(&w); err != nil {
+		if err := cm.writeAndApplyStagedAs(&waiter); err != nil {
 			return
 		}
 

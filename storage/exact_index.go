@@ -23,32 +23,32 @@ func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 		return func() {}
 	}
 
-	p := cp.ix.BeginPreload(ops)
-	cp.loadColdLocked(&p)
+	preload := cp.ix.BeginPreload(ops)
+	cp.loadColdLocked(&preload)
 	return func() {
 		cp.indexMu.Lock()
 		defer cp.indexMu.Unlock()
-		cp.ix.EndPreload(&p)
+		cp.ix.EndPreload(&preload)
 	}
 }
 
-// loadColdLocked loads p.Cold, the messages that are only on disk. It releases the index lock while it reads them, and
+// loadColdLocked loads preload.Cold, the messages that are only on disk. It releases the index lock while it reads them, and
 // reads them again if a checkpoint intervenes.
 //
 // It gives up after loadAttempts, and leaves the messages on disk. It does not report read errors, because the next
 // checkpoint reads the same rows and reports them.
-func (cp *checkpointer) loadColdLocked(p *queue.Preload) {
+func (cp *checkpointer) loadColdLocked(preload *queue.Preload) {
 	for range loadAttempts {
-		if len(p.Cold) == 0 {
+		if len(preload.Cold) == 0 {
 			return
 		}
 
 		version := cp.treeVersionLocked()
 		cp.unlockIndex()
-		rows, err := cp.file.RowsOf(p.Cold)
+		rows, err := cp.file.RowsOf(preload.Cold)
 		cp.lockIndex()
 		if err == nil && cp.treeUnchangedLocked(version) {
-			cp.ix.FillPreload(p, rows) // empties p.Cold, which ends the loop
+			cp.ix.FillPreload(preload, rows) // empties preload.Cold, which ends the loop
 		}
 	}
 }
@@ -115,8 +115,8 @@ func (cp *checkpointer) unloadIndex() error {
 
 	// Drop the messages, and reset the queues to their state in the tree.
 	cp.ix.Unload(queues)
-	for _, h := range holds {
-		cp.ix.RestoreHold(h)
+	for _, hold := range holds {
+		cp.ix.RestoreHold(hold)
 	}
 	cp.tree.generation++ // invalidates the reads in progress
 	cp.publishMemoryUseLocked()

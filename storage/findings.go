@@ -30,37 +30,37 @@ type findings struct {
 //
 // If ctx ends, no further row matches, so the caller must discard the incomplete result of the search.
 func (sel *selection) enableMatchDetails(ctx context.Context) {
-	f := &findings{filter: sel.filter, search: sel.filter.search(), largeBodyMatches: map[uint64]*apitypes.Match{}}
-	sel.findings = f
+	details := &findings{filter: sel.filter, search: sel.filter.search(), largeBodyMatches: map[uint64]*apitypes.Match{}}
+	sel.findings = details
 	if !sel.filter.searchesText() {
 		return
 	}
 
-	passesFilter := sel.filter.match(f.noteUnreadable)
+	passesFilter := sel.filter.match(details.noteUnreadable)
 	sel.match = func(row *queue.Row) bool {
 		if ctx.Err() != nil || !passesFilter(row) {
 			return false
 		}
 
 		// A listing truncates a large body, so locate the match now, while the body is whole. The state is irrelevant.
-		if f.locatesMatches && len(row.Body) > shownBytes && f.largeBodyMatches[row.ID] == nil {
-			f.largeBodyMatches[row.ID] = f.locate(new(messageOf(Ready, row)))
+		if details.locatesMatches && len(row.Body) > shownBytes && details.largeBodyMatches[row.ID] == nil {
+			details.largeBodyMatches[row.ID] = details.locate(new(messageOf(Ready, row)))
 		}
 		return true
 	}
 }
 
 func (f *findings) noteUnreadable(row *queue.Row) {
-	bare := *row
-	bare.Body = nil
-	f.unreadableRows = append(f.unreadableRows, bare)
+	withoutBody := *row
+	withoutBody.Body = nil
+	f.unreadableRows = append(f.unreadableRows, withoutBody)
 }
 
 // noteCorrupt counts what a search of the tree had to skip. A page counts as one body, since its rows are unknown. It
 // does nothing if f is nil.
-func (f *findings) noteCorrupt(n int64) {
+func (f *findings) noteCorrupt(count int64) {
 	if f != nil && f.filter.Search != "" {
-		f.unreadable += n
+		f.unreadable += count
 	}
 }
 
@@ -68,22 +68,22 @@ func (f *findings) noteCorrupt(n int64) {
 // them. It skips a row whose message has left the states that sel selects, as a reserved or purged one may have. It
 // takes the index lock.
 func (s *Store) tallyUnreadableBodies(sel *selection, searchedState MessageState) {
-	f := sel.findings
-	if f == nil {
+	details := sel.findings
+	if details == nil {
 		return
 	}
 
-	for rows := range slices.Chunk(f.unreadableRows, messagesPerStep) {
+	for rows := range slices.Chunk(details.unreadableRows, messagesPerStep) {
 		s.lockIndex()
 		for i := range rows {
 			currentState, ok := s.stateLocked(sel.queue, searchedState, &rows[i])
 			if ok && slices.Contains(sel.states(), currentState) {
-				f.unreadable++
+				details.unreadable++
 			}
 		}
 		s.unlockIndex()
 	}
-	f.unreadableRows = f.unreadableRows[:0]
+	details.unreadableRows = details.unreadableRows[:0]
 }
 
 // stateLocked returns the current state of a message that a search of the state `searched` has found. If the row is
@@ -110,10 +110,10 @@ func (f *findings) locateMatches(messages []Message) {
 		return
 	}
 	for i := range messages {
-		m := &messages[i]
-		m.Match = f.largeBodyMatches[m.ID]
-		if m.Match == nil {
-			m.Match = f.locate(m)
+		msg := &messages[i]
+		msg.Match = f.largeBodyMatches[msg.ID]
+		if msg.Match == nil {
+			msg.Match = f.locate(msg)
 		}
 	}
 }
@@ -136,15 +136,15 @@ func (f *findings) locate(msg *Message) *apitypes.Match {
 
 // excerpt returns the match value[at:at+n] with its surroundings, as a short printable line. An ellipsis marks each
 // side that was cut, as in "…before MATCH after…".
-func excerpt(value []byte, at, n int) string {
-	const margin, longest = 20, 80 // bytes
+func excerpt(value []byte, matchStart, matchLen int) string {
+	const margin, maxMatchLen = 20, 80 // bytes
 
 	// Shrink the margins so that they do not split a UTF-8 character.
-	start := max(0, at-margin)
-	for start < at && !utf8.RuneStart(value[start]) {
+	start := max(0, matchStart-margin)
+	for start < matchStart && !utf8.RuneStart(value[start]) {
 		start++
 	}
-	matchEnd := at + min(n, longest)
+	matchEnd := matchStart + min(matchLen, maxMatchLen)
 	end := min(len(value), matchEnd+margin)
 	for end > matchEnd && end < len(value) && !utf8.RuneStart(value[end]) {
 		end--

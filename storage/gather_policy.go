@@ -150,9 +150,9 @@ func (p *gatherPolicy) end(durable uint64, began, now time.Duration, lagging boo
 
 // dropDurable removes and counts the sessions whose records are durable.
 func (p *gatherPolicy) dropDurable(durable uint64) int {
-	n, _ := slices.BinarySearch(p.pending, durable+1)
-	p.pending = slices.Delete(p.pending, 0, n)
-	return n
+	count, _ := slices.BinarySearch(p.pending, durable+1)
+	p.pending = slices.Delete(p.pending, 0, count)
+	return count
 }
 
 // scoreTrial ends the current trial, which measures whether delaying a group commit pays, and adjusts p.score. A delay
@@ -160,13 +160,13 @@ func (p *gatherPolicy) dropDurable(durable uint64) int {
 // already pending. The margin rules out clients that send without waiting for replies, for which the two rates are
 // about equal.
 func (p *gatherPolicy) scoreTrial(now time.Duration) {
-	t := &p.trial
-	t.open = false
-	complete := t.pendingAtStart+t.joined >= p.targetSessions
+	trial := &p.trial
+	trial.open = false
+	complete := trial.pendingAtStart+trial.joined >= p.targetSessions
 
 	// This is joined/elapsed > 2*pendingAtStart/roundTime, without the divisions.
-	elapsed := now - t.begin
-	joinedQuickly := time.Duration(t.joined)*p.roundTime() > 2*time.Duration(t.pendingAtStart)*elapsed
+	elapsed := now - trial.begin
+	joinedQuickly := time.Duration(trial.joined)*p.roundTime() > 2*time.Duration(trial.pendingAtStart)*elapsed
 	if complete && joinedQuickly {
 		p.score = min(p.score+1, gatherScoreMax)
 		if p.score == gatherScoreMax {
@@ -174,12 +174,12 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 		}
 		return
 	}
-	if complete && t.joined < t.pendingAtStart/2 { // waiting for a few stragglers says nothing about waiting for a group
+	if complete && trial.joined < trial.pendingAtStart/2 { // waiting for a few stragglers says nothing about waiting for a group
 		return
 	}
 
 	p.score = max(p.score-gatherPenalty, 0)
-	sameClientsReturned := t.rejoined == t.joined
+	sameClientsReturned := trial.rejoined == trial.joined
 	if complete && sameClientsReturned && p.score < gatherScoreToWait {
 		p.noteSlowTrial()
 	}

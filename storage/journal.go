@@ -38,11 +38,11 @@ func (s *Store) JournalVersion() uint64 {
 //
 // It never blocks: the change is committed to the update log in the background, or by CommitJournals. It fails on a
 // slave, before data format 3, and when the update log has no space.
-func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
+func (s *Store) AddToJournal(name string, limit int, entry JournalEntry) error {
 	// Journals are stored in the admin state, a replicated key-value map, each under its own key prefix.
 	prefix := journalPrefix(name)
-	key := prefix + e.Key
-	if len(key) > maxJournalKey || len(e.Value) > maxJournalValue {
+	key := prefix + entry.Key
+	if len(key) > maxJournalKey || len(entry.Value) > maxJournalValue {
 		return ErrTooLarge
 	}
 
@@ -59,7 +59,7 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 	}
 
 	// The update log needs space for the value and two keys: those of the new entry and of an evicted one.
-	logBytes := int64(len(e.Value) + 2*maxJournalKey)
+	logBytes := int64(len(entry.Value) + 2*maxJournalKey)
 	if s.admission.diskFull.Load() || !s.admission.logFitsBodyLocked(logBytes) {
 		return ErrDiskFull
 	}
@@ -67,13 +67,13 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 	entries, firstKey := s.countJournalLocked(prefix)
 	if entries >= limit {
 		// An entry that sorts before all others would itself be the one to evict.
-		if e.Key < firstKey {
+		if entry.Key < firstKey {
 			return nil
 		}
 		s.setAdminStateLocked(prefix+firstKey, nil) // deletes the entry
 	}
 
-	s.setAdminStateLocked(key, e.Value)
+	s.setAdminStateLocked(key, entry.Value)
 	s.wakeTimekeeper.notify() // the timekeeper is the background goroutine that commits the change
 	return nil
 }

@@ -51,8 +51,8 @@ func (sess *Session) makeCommitWaitForOthersLocked() {
 }
 
 // lockAndFindNewestWithKey locks the index, and returns the newest live message with a job key, and the time at which
-// it took the lock. m.Message is nil if there is none. After an error, the index is not locked.
-func (sess *Session) lockAndFindNewestWithKey(queueName []byte, key string) (m queue.Keyed, nowMS int64, err error) {
+// it took the lock. match.Message is nil if there is none. After an error, the index is not locked.
+func (sess *Session) lockAndFindNewestWithKey(queueName []byte, key string) (match queue.Keyed, nowMS int64, err error) {
 	// The search unlocks the index for I/O, and calls this each time that it needs the lock.
 	lockIfOpen := func() (searchNeeded bool, err error) {
 		nowMS = sess.store.lockIndex()
@@ -60,21 +60,21 @@ func (sess *Session) lockAndFindNewestWithKey(queueName []byte, key string) (m q
 	}
 
 	search := newKeySearch(key, queue.KeyToShow) // selects the newest live message
-	m, err = sess.lockAndFindKey(queueName, &search, lockIfOpen)
-	return m, nowMS, err
+	match, err = sess.lockAndFindKey(queueName, &search, lockIfOpen)
+	return match, nowMS, err
 }
 
-// describeKeyedLocked returns the KeyInfo for m at now, Unix ms.
-func (s *Store) describeKeyedLocked(m queue.Keyed, now int64) KeyInfo {
-	info := KeyInfo{ID: m.ID, State: Ready, Deliveries: m.Deliveries}
-	reservation := s.ix.HeldMessage(m.Queue(), m.ID)
+// describeKeyedLocked returns the KeyInfo for msg at now, Unix ms.
+func (s *Store) describeKeyedLocked(msg queue.Keyed, now int64) KeyInfo {
+	info := KeyInfo{ID: msg.ID, State: Ready, Deliveries: msg.Deliveries}
+	reservation := s.ix.HeldMessage(msg.Queue(), msg.ID)
 	switch {
 	case reservation != nil:
 		info.State = Reserved
 		info.Deliveries = reservation.Earlier() // the number of deliveries before the current one
-	case m.State() != queue.Ready && m.Due > now:
+	case msg.State() != queue.Ready && msg.Due > now:
 		info.State = Delayed
-		info.Due = timeOf(m.Due)
+		info.Due = timeOf(msg.Due)
 	}
 	return info
 }
@@ -173,8 +173,8 @@ func (sess *Session) commitCancels() error {
 
 // cancelLocked stages the removal of a waiting message, and makes Commit wait until it is as durable as an enqueue.
 // Unlike a lost ack, a lost cancellation would run a job that must not run.
-func (sess *Session) cancelLocked(m queue.Keyed) {
-	op := sess.store.ix.ProposeCancel(m)
+func (sess *Session) cancelLocked(msg queue.Keyed) {
+	op := sess.store.ix.ProposeCancel(msg)
 	sess.stageLocked(&op, nil)
 	sess.awaitOnCommitLocked(op.LSN)
 	sess.readAfterLSN = op.LSN
@@ -188,8 +188,8 @@ func (sess *Session) confirmReadOnCommitLocked() {
 }
 
 // updateLocked stages the record that gives old the content of job, and returns its ID.
-func (sess *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte, until int64) uint64 {
-	op := sess.store.ix.ProposeUpdate(old, job, dedup, until)
+func (sess *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte, dedupUntil int64) uint64 {
+	op := sess.store.ix.ProposeUpdate(old, job, dedup, dedupUntil)
 	sess.stageLocked(&op, op.Body)
 	sess.store.ix.UpdateStaged(&op)
 	sess.readAfterLSN = op.LSN
@@ -205,48 +205,48 @@ func (sess *Session) supersedeLocked(q *queue.Queue, key string) {
 	}
 }
 
-// lockAndFindConflicts waits for capacity, locks the index, and looks up p's dedup ID and job key. duplicate reports a
+// lockAndFindConflicts waits for capacity, locks the index, and looks up req's dedup ID and job key. duplicate reports a
 // known dedup ID. old is the message with the key, if any: any live one for PutAdd, otherwise the one to replace. now
 // is the time in Unix ms. The index stays locked unless there is an error.
-func (sess *Session) lockAndFindConflicts(name []byte, p *PutRequest) (now int64, duplicate bool, old queue.Keyed, err error) {
-	if p.Key == "" {
-		now, duplicate, err = sess.lockAndCheckDuplicate(name, p)
+func (sess *Session) lockAndFindConflicts(name []byte, req *PutRequest) (now int64, duplicate bool, old queue.Keyed, err error) {
+	if req.Key == "" {
+		now, duplicate, err = sess.lockAndCheckDuplicate(name, req)
 		return now, duplicate, old, err
 	}
 
-	search := newKeySearch(p.Key, queue.KeyToUpdate)
-	if p.Mode == PutAdd {
+	search := newKeySearch(req.Key, queue.KeyToUpdate)
+	if req.Mode == PutAdd {
 		search.Use = queue.KeyToAdd
-	} else if p.Delay > 0 {
+	} else if req.Delay > 0 {
 		search.Use = queue.KeyToRemove // a delayed job cannot update the old one in place
 	}
 
 	// The search unlocks the index for I/O. Each time it locks it again, now and duplicate must be refreshed.
 	lockAndCheck := func() (searchNeeded bool, err error) {
-		now, duplicate, err = sess.lockAndCheckDuplicate(name, p)
+		now, duplicate, err = sess.lockAndCheckDuplicate(name, req)
 		return !duplicate, err
 	}
 	old, err = sess.lockAndFindKey(name, &search, lockAndCheck)
 	return now, duplicate, old, err
 }
 
-// admitKeyedLocked decides whether to store p, which has a job key. old is the message that already has the key, if
+// admitKeyedLocked decides whether to store req, which has a job key. old is the message that already has the key, if
 // any. It returns an error for a refusal, and false with no error for a request that succeeds without storing anything.
-func (sess *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rules, now int64, duplicate bool, old queue.Keyed) (store bool, err error) {
+func (sess *Session) admitKeyedLocked(name []byte, req *PutRequest, rules *queue.Rules, now int64, duplicate bool, old queue.Keyed) (store bool, err error) {
 	q := sess.store.ix.Lookup(name)
 	found := old.Message != nil
 	switch {
 	case duplicate: // a request that is sent again must neither replace a newer job nor collide with its own
-	case p.Mode == PutAdd && found:
+	case req.Mode == PutAdd && found:
 		err = ErrKeyExists
-	case p.Mode == PutReplace && !found:
+	case req.Mode == PutReplace && !found:
 		err = ErrNotStored
 	case rules != nil && rules.Pause(now).Enqueue:
 		err = ErrNotStored
-	case rules != nil && exceedsQueueLimits(rules, q, old, int64(len(p.Body))):
+	case rules != nil && exceedsQueueLimits(rules, q, old, int64(len(req.Body))):
 		sess.store.ix.CountRefusal(q)
 		err = ErrNotStored
-	case p.isExistenceProbe(now): // not a job: a memcached client only tests whether the key exists
+	case req.isExistenceProbe(now): // not a job: a memcached client only tests whether the key exists
 	default:
 		return true, nil
 	}
