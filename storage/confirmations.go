@@ -75,7 +75,7 @@ func (s *Store) issueToken(confirm *confirmation, sel *selection, preview *Previ
 // trimConfirmationsLocked drops the oldest confirmations beyond the limits, except for keep and those still counting.
 func (as *actions) trimConfirmationsLocked(keep *confirmation) {
 	// The list is ordered newest first, so the running totals exceed the limits at its oldest entries.
-	seen, idEntries := 0, 0
+	var seen, idEntries int
 	as.confirmations = slices.DeleteFunc(as.confirmations, func(other *confirmation) bool {
 		seen++
 		idEntries += len(other.countedIDs) + len(other.runningIDs) + len(other.request.Filter.IDs)
@@ -114,17 +114,27 @@ func (s *Store) releaseConfirmation(confirm *confirmation) {
 }
 
 func (as *actions) expireConfirmationsLocked() {
-	if len(as.confirmations) > 0 {
-		oldest := time.Now().Add(-confirmationLife)
-		as.confirmations = slices.DeleteFunc(as.confirmations, func(confirm *confirmation) bool { return confirm.token != "" && confirm.issued.Before(oldest) })
+	if len(as.confirmations) == 0 {
+		return
 	}
+
+	oldestValid := time.Now().Add(-confirmationLife)
+	as.confirmations = slices.DeleteFunc(as.confirmations, func(confirm *confirmation) bool {
+		return confirm.token != "" && confirm.issued.Before(oldestValid)
+	})
 }
 
 // confirmationLocked returns the confirmation of req's token.
 func (as *actions) confirmationLocked(req *ActionRequest) (*confirmation, error) {
 	as.expireConfirmationsLocked()
 	for _, confirm := range as.confirmations {
-		if confirm.token != "" && confirm.token == req.Selection && reflect.DeepEqual(confirm.request, ActionRequest{Queue: req.Queue, State: req.State, Filter: req.Filter}) {
+		tokenMatches := confirm.token != "" && confirm.token == req.Selection
+		if !tokenMatches {
+			continue
+		}
+
+		wanted := ActionRequest{Queue: req.Queue, State: req.State, Filter: req.Filter}
+		if reflect.DeepEqual(confirm.request, wanted) {
 			return confirm, nil
 		}
 	}
@@ -214,7 +224,8 @@ func (s *Store) protectUpdatedJobs(change *bulkChange, confirm *confirmation) er
 // mayDeleteAfterUpdate reports whether this delete could remove old after req has updated it in place. The caller must
 // hold the index lock.
 func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, req *PutRequest) bool {
-	sel, row := change.selection, old.Row()
+	sel := change.selection
+	row := old.Row()
 	otherGroup := sel.filter.GroupName != "" && sel.filter.GroupName != req.Group
 	otherState := sel.state == Delayed && row.Due == 0
 	if otherGroup || otherState {

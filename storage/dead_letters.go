@@ -91,7 +91,8 @@ func (s *Store) ErrorGroups(name []byte, fn func(ErrorGroup)) error {
 	err = s.checkpointer.file.ErrorGroups(selectedQueue, func(group *schema.ErrorGroup) {
 		if group.Queue != cachedNum {
 			s.indexMu.Lock()
-			cachedNum, cachedName = group.Queue, s.ix.NameOf(group.Queue)
+			cachedNum = group.Queue
+			cachedName = s.ix.NameOf(group.Queue)
 			s.indexMu.Unlock()
 		}
 		fn(errorGroupOf(cachedName, group))
@@ -180,8 +181,11 @@ func (sess *Session) expireDeadBefore(ctx context.Context, name string, diedBefo
 	var cursor checkpoint.Place
 	for ctx.Err() == nil {
 		_, next, done, err := sess.runBulkStep(&change, cursor, messagesPerStep)
-		if err != nil || done {
+		if err != nil {
 			return err
+		}
+		if done {
+			return nil
 		}
 		cursor = next
 	}

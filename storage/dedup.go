@@ -30,10 +30,14 @@ func (sess *Session) lockAndCheckDuplicate(name []byte, req *PutRequest) (now in
 		return lockedAt, s.unlockOnError(s.checkAcceptsChangesLocked())
 	}
 	now, duplicate, err = sess.lockAndLookUpDedup(name, req, lockIgnoringSpace)
-	if err == nil && !duplicate {
-		err = s.unlockOnError(noSpace)
+	if err != nil {
+		return now, duplicate, err
 	}
-	return now, duplicate, err
+	if !duplicate {
+		s.unlockIndex()
+		return now, false, noSpace
+	}
+	return now, true, nil
 }
 
 // lockAndLookUpDedup locks the index, and reports whether req repeats a dedup ID that has not expired. On return, the
@@ -43,7 +47,8 @@ func (sess *Session) lockAndCheckDuplicate(name []byte, req *PutRequest) (now in
 func (sess *Session) lockAndLookUpDedup(
 	name []byte, req *PutRequest, lock func() (now int64, err error),
 ) (now int64, duplicate bool, err error) {
-	s, file := sess.store, sess.store.checkpointer.file
+	s := sess.store
+	file := s.checkpointer.file
 	now, err = lock()
 	if err != nil {
 		return now, false, err
@@ -53,7 +58,8 @@ func (sess *Session) lockAndLookUpDedup(
 	}
 
 	hash := queue.HashDedup(string(name), req.Dedup)
-	if s.ix.DuplicateInMemory(s.ix.Lookup(name), req.Dedup, hash) {
+	q := s.ix.Lookup(name)
+	if s.ix.DuplicateInMemory(q, req.Dedup, hash) {
 		return now, true, nil
 	}
 	if !file.MayHaveDedup(hash) {
@@ -125,7 +131,10 @@ func (cp *checkpointer) maintainDedup(ctx context.Context) {
 // sweepDedup does one step of deleting expired dedup IDs from the tree, and reports whether another is due. The caller
 // must hold treeMu.
 func (cp *checkpointer) sweepDedup() (more bool) {
-	more, err := cp.file.SweepDedup(cp.wall.ExpiredUpTo(), cp.opts.Memory/8)
+	expiryCutoffMS := cp.wall.ExpiredUpTo()
+	bloomFilterBytes := cp.opts.Memory / 8 // the limit for the filters that the sweep rebuilds
+
+	more, err := cp.file.SweepDedup(expiryCutoffMS, bloomFilterBytes)
 	if err != nil {
 		cp.log.Warn("deletion of expired dedup IDs failed and will be retried", "err", err)
 	}
@@ -144,8 +153,11 @@ type dedupMigration struct {
 func (cp *checkpointer) migrateDedup() (more bool) {
 	migration := &cp.dedupMigration
 	now := time.Now()
-	if migration.done || !cp.treeHasFormat3() || now.Before(migration.retryAt) {
+	if migration.done || !cp.treeHasFormat3() {
 		return false
+	}
+	if now.Before(migration.retryAt) {
+		return false // backing off after a failure
 	}
 
 	expiryCutoffMS := cp.wall.ExpiredUpTo() // expired IDs need not be moved

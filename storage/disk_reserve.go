@@ -103,10 +103,10 @@ func allocateUnlinked(dir string, size int64) (ulog.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err = os.Remove(path); err == nil {
-		err = file.Allocate(size)
+	if err := os.Remove(path); err != nil {
+		return nil, errors.Join(err, file.Close())
 	}
-	if err != nil {
+	if err := file.Allocate(size); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return file, nil

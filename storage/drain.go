@@ -25,7 +25,8 @@ func (sess *Session) EndWaits() {
 func (sess *Session) HoldsUnleased(at time.Time) bool {
 	sess.store.indexMu.Lock()
 	defer sess.store.indexMu.Unlock()
-	return sess.holder.HoldsUnleased(at.Sub(sess.store.start))
+	sinceStart := at.Sub(sess.store.start) // the index measures time from the store's start
+	return sess.holder.HoldsUnleased(sinceStart)
 }
 
 // Interrupt marks the session as ended by a server, not by its client. Call it before Close. Its deliveries then count

@@ -84,7 +84,8 @@ func (t *timekeeper) makeDueReadyLocked(plans []dueQueuePlan, version treeVersio
 // log space is short.
 func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePlan, throttled bool) {
 	// Messages that become ready stay in memory until the next checkpoint, so slow down as memory fills up.
-	used, budget := t.ix.Bytes(), t.memoryBudgetLocked()
+	used := t.ix.Bytes()
+	budget := t.memoryBudgetLocked()
 	memoryTight := used > budget/8*5
 	memoryNearlyFull := used > budget/8*7
 	throttleAll := logFull || memoryNearlyFull
@@ -102,7 +103,8 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePla
 			limits.Horizon = now // do not read ahead to messages that are due later
 			limits.Bodies = false
 		}
-		if throttleAll || (memoryTight && t.hasPlentyReady(turn)) {
+		canWait := memoryTight && t.hasPlentyReady(turn)
+		if throttleAll || canWait {
 			limits.Rows = max(1, shortBatch/len(dueQueues))
 			throttled = true
 		}

@@ -47,7 +47,10 @@ func (cp *checkpointer) loadColdLocked(preload *queue.Preload) {
 		cp.unlockIndex()
 		rows, err := cp.file.RowsOf(preload.Cold)
 		cp.lockIndex()
-		if err == nil && cp.treeUnchangedLocked(version) {
+		if err != nil {
+			continue
+		}
+		if cp.treeUnchangedLocked(version) {
 			cp.ix.FillPreload(preload, rows) // empties preload.Cold, which ends the loop
 		}
 	}
@@ -125,5 +128,7 @@ func (cp *checkpointer) unloadIndex() error {
 
 // shouldUnloadIndexLocked reports whether this is a replica whose index may be stale, and whose tree has every record.
 func (cp *checkpointer) shouldUnloadIndexLocked() bool {
-	return cp.ix.Approximate() && cp.ix.Following() && cp.tree.lsn == cp.stagedLSN
+	staleReplica := cp.ix.Approximate() && cp.ix.Following()
+	treeCaughtUp := cp.tree.lsn == cp.stagedLSN
+	return staleReplica && treeCaughtUp
 }

@@ -24,9 +24,11 @@ const SaveBacklog = "do not stop this server, which may have the only copy of it
 
 // enableFileRemovalCheck enables checkFilesPresent, unless the log is on a simulated file system.
 func (a *admission) enableFileRemovalCheck() {
-	if _, err := os.Stat(a.ulog.ActivePath()); err == nil {
-		a.logDir, _ = os.Stat(folder.LogPath(a.dir))
+	if _, err := os.Stat(a.ulog.ActivePath()); err != nil {
+		return // the log is not on the real file system
 	}
+
+	a.logDir, _ = os.Stat(folder.LogPath(a.dir)) // nil after an error, which leaves the check disabled
 }
 
 // missingFile returns a path that no longer leads to the store's data, or "". Other errors, such as EIO, prove nothing.
@@ -34,13 +36,17 @@ func (a *admission) missingFile() string {
 	if folder.TreeMissing(a.dir) {
 		return folder.TreePath(a.dir)
 	}
-	if info, err := os.Stat(folder.LogPath(a.dir)); err == nil && !os.SameFile(info, a.logDir) {
-		return folder.LogPath(a.dir)
+	logPath := folder.LogPath(a.dir)
+	info, err := os.Stat(logPath)
+	logDirReplaced := err == nil && !os.SameFile(info, a.logDir)
+	if logDirReplaced {
+		return logPath
 	}
 
 	// The log may move to a new segment and delete this one during Stat, so check afterwards that it is still active.
 	segment := a.ulog.ActivePath()
-	if _, err := os.Stat(segment); errors.Is(err, fs.ErrNotExist) && segment == a.ulog.ActivePath() {
+	_, err = os.Stat(segment)
+	if errors.Is(err, fs.ErrNotExist) && segment == a.ulog.ActivePath() {
 		return segment
 	}
 	return ""

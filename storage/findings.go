@@ -43,8 +43,10 @@ func (sel *selection) enableMatchDetails(ctx context.Context) {
 		}
 
 		// A listing truncates a large body, so locate the match now, while the body is whole. The state is irrelevant.
-		if details.locatesMatches && len(row.Body) > shownBytes && details.largeBodyMatches[row.ID] == nil {
-			details.largeBodyMatches[row.ID] = details.locate(new(messageOf(Ready, row)))
+		shownTruncated := details.locatesMatches && len(row.Body) > shownBytes
+		if shownTruncated && details.largeBodyMatches[row.ID] == nil {
+			msg := messageOf(Ready, row)
+			details.largeBodyMatches[row.ID] = details.locate(&msg)
 		}
 		return true
 	}
@@ -126,9 +128,12 @@ func (f *findings) locate(msg *Message) *apitypes.Match {
 	}
 
 	fields := []string{"body", "error", "trace"}
-	for i, value := range [][]byte{msg.Body, msg.Error, msg.Trace} {
-		if at := bytes.Index(value, []byte(f.filter.Text)); at >= 0 {
-			return &apitypes.Match{Field: fields[i], Text: excerpt(value, at, len(f.filter.Text))}
+	values := [][]byte{msg.Body, msg.Error, msg.Trace}
+	for i, value := range values {
+		matchStart := bytes.Index(value, []byte(f.filter.Text))
+		if matchStart >= 0 {
+			text := excerpt(value, matchStart, len(f.filter.Text))
+			return &apitypes.Match{Field: fields[i], Text: text}
 		}
 	}
 	return nil
@@ -137,7 +142,10 @@ func (f *findings) locate(msg *Message) *apitypes.Match {
 // excerpt returns the match value[at:at+n] with its surroundings, as a short printable line. An ellipsis marks each
 // side that was cut, as in "…before MATCH after…".
 func excerpt(value []byte, matchStart, matchLen int) string {
-	const margin, maxMatchLen = 20, 80 // bytes
+	const (
+		margin      = 20 // bytes shown on each side of the match
+		maxMatchLen = 80 // bytes
+	)
 
 	// Shrink the margins so that they do not split a UTF-8 character.
 	start := max(0, matchStart-margin)

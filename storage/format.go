@@ -26,7 +26,8 @@ func (s *Store) Format() int {
 func (s *Store) NoteReader(name string, format int) bool {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	if format < max(s.stagedFormat, queue.RecordFormat) {
+	activeFormat := max(s.stagedFormat, queue.RecordFormat) // RecordFormat is active from the start
+	if format < activeFormat {
 		return false
 	}
 	s.retention.Reads(name, format)
@@ -41,7 +42,9 @@ func (s *Store) Reads() int {
 }
 
 func (cm *committer) readableFormatLocked() int {
-	return max(cm.ix.Format(), min(cm.opts.MaxFormat, cm.retention.CommonFormat()))
+	active := cm.ix.Format()
+	acceptedByAll := min(cm.opts.MaxFormat, cm.retention.CommonFormat())
+	return max(active, acceptedByAll)
 }
 
 // FormatHeldBy returns a human-readable list of what keeps this server from accepting the newest format. It is empty if
@@ -69,7 +72,8 @@ func (s *Store) FormatHeldBy() string {
 // checkFormatLocked returns ErrOldFormat if records of this format must not be written yet.
 func (cm *committer) checkFormatLocked(format int) error {
 	if format > cm.ix.Format() {
-		return fmt.Errorf("%w: it needs data format %d; qserver status shows what holds the format back, such as -max-format", ErrOldFormat, format)
+		return fmt.Errorf("%w: it needs data format %d; "+
+			"qserver status shows what holds the format back, such as -max-format", ErrOldFormat, format)
 	}
 	return nil
 }
@@ -84,15 +88,17 @@ func (s *Store) UpgradeFormatTo(format int) error {
 	s.lockIndex()
 	format = min(format, s.readableFormatLocked())
 	current := max(s.stagedFormat, queue.RecordFormat) // RecordFormat is active from the start
-	upgrade := format > current && s.checkAcceptsChangesLocked() == nil && !s.admission.diskFull.Load()
-	if upgrade {
-		s.stageSystemLocked(&queue.Op{Kind: queue.KindFormat, ID: uint64(format)})
-	}
-	s.unlockIndex()
-
-	if !upgrade {
+	if format <= current {
+		s.unlockIndex()
 		return nil
 	}
+	if s.checkAcceptsChangesLocked() != nil || s.admission.diskFull.Load() {
+		s.unlockIndex()
+		return nil
+	}
+
+	s.stageSystemLocked(&queue.Op{Kind: queue.KindFormat, ID: uint64(format)})
+	s.unlockIndex()
 	return s.flush()
 }
 

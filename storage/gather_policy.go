@@ -56,8 +56,11 @@ type gatherTrial struct {
 
 // roundTime is the median of the last three rounds, so a single stall does not change it.
 func (p *gatherPolicy) roundTime() time.Duration {
-	a, b, c := p.roundTimes[0], p.roundTimes[1], p.roundTimes[2]
-	return max(min(a, b), min(max(a, b), c))
+	shorter := min(p.roundTimes[0], p.roundTimes[1])
+	longer := max(p.roundTimes[0], p.roundTimes[1])
+
+	// The median is the third value, clamped between the other two.
+	return max(shorter, min(longer, p.roundTimes[2]))
 }
 
 // join adds a session to the next round of the group commit, in which many sessions share one fsync or cluster commit.
@@ -174,7 +177,8 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 		}
 		return
 	}
-	if complete && trial.joined < trial.pendingAtStart/2 { // waiting for a few stragglers says nothing about waiting for a group
+	onlyStragglers := trial.joined < trial.pendingAtStart/2
+	if complete && onlyStragglers { // waiting for a few stragglers says nothing about waiting for a group
 		return
 	}
 

@@ -21,7 +21,7 @@ func (s *Store) Journal(name string) (entries []JournalEntry) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	for key, value := range s.ix.AdminRange(journalPrefix(name)) {
-		entries = append(entries, JournalEntry{key, value})
+		entries = append(entries, JournalEntry{Key: key, Value: value})
 	}
 	return entries
 }
@@ -105,8 +105,12 @@ func (s *Store) setAdminStateLocked(key string, value []byte) {
 
 // commitAdmin commits all staged records, with an fsync if a change of settings would get one.
 func (s *Store) commitAdmin() error {
-	if err := s.flush(); err != nil || !s.mustSync(queue.KindSettings) {
+	if err := s.flush(); err != nil {
 		return err
 	}
-	return s.commit(&commitWaiter{syncUpTo: s.applied.Load(), wake: make(chan struct{}, 1)})
+	if !s.mustSync(queue.KindSettings) {
+		return nil
+	}
+	waiter := commitWaiter{syncUpTo: s.applied.Load(), wake: make(chan struct{}, 1)}
+	return s.commit(&waiter)
 }

@@ -56,7 +56,8 @@ func (sess *Session) lockAndFindNewestWithKey(queueName []byte, key string) (mat
 	// The search unlocks the index for I/O, and calls this each time that it needs the lock.
 	lockIfOpen := func() (searchNeeded bool, err error) {
 		nowMS = sess.store.lockIndex()
-		return true, sess.store.unlockOnError(sess.store.checkOpenLocked())
+		err = sess.store.checkOpenLocked()
+		return true, sess.store.unlockOnError(err)
 	}
 
 	search := newKeySearch(key, queue.KeyToShow) // selects the newest live message
@@ -158,7 +159,8 @@ func (sess *Session) lockIndexForCancel() (searchNeeded bool, err error) {
 	if err := sess.lockIndexForOneRecord(); err != nil {
 		return false, err
 	}
-	return true, sess.store.unlockOnError(sess.store.checkAcceptsChangesLocked())
+	err = sess.store.checkAcceptsChangesLocked()
+	return true, sess.store.unlockOnError(err)
 }
 
 // commitCancels commits the removals so far, so that a key with many messages cannot fill the memory with them.
@@ -259,10 +261,10 @@ func (sess *Session) admitKeyedLocked(name []byte, req *PutRequest, rules *queue
 // exceedsQueueLimits reports whether a body of this size, which replaces old if there is one, is beyond the limits of
 // q. q may be nil.
 func exceedsQueueLimits(rules *queue.Rules, q *queue.Queue, old queue.Keyed, size int64) bool {
-	switch {
-	case q == nil:
+	if q == nil { // this would be the queue's first message
 		return rules.Full(1, size)
-	case old.Message == nil:
+	}
+	if old.Message == nil {
 		return rules.Full(q.StagedLive()+1, q.StagedBytes()+size)
 	}
 	growth := size - int64(old.Size)
