@@ -47,14 +47,18 @@ type confirmation struct {
 	outdated          bool  // there has been another master since
 }
 
-// SelectMessages is CountMessages that also returns a token for ActionRequest.Selection. Only this Store knows the
-// token. It expires after an hour, or when newer selections displace it.
-func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageState, filter MessageFilter) (count int64, token string, err error) {
+// SelectMessages counts the matching messages, and returns a token that limits a later action to them
+// (ActionRequest.Selection). Only this Store knows the token. It expires after an hour, or when newer selections
+// displace it.
+func (s *Store) SelectMessages(
+	ctx context.Context, name []byte, state MessageState, filter MessageFilter,
+) (count int64, token string, err error) {
 	preview, err := s.PreviewMessages(ctx, name, state, filter, PreviewOptions{Select: true})
 	return preview.Count, preview.Token, err
 }
 
-// issueToken completes confirm with the result of its count, and drops the oldest confirmations beyond the limits.
+// issueToken stores the result of a count in confirm, and returns a new token by which an action can refer to it. It
+// also drops the oldest confirmations beyond the limits.
 func (s *Store) issueToken(confirm *confirmation, sel *selection, preview *Preview) string {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -91,8 +95,10 @@ func (as *actions) trimConfirmationsLocked(keep *confirmation) {
 func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	s.actions.expireConfirmationsLocked()
 	s.limitToExistingLocked(sel)
+
 	confirm := &confirmation{
 		request: ActionRequest{
 			Queue:  sel.queue,
@@ -106,13 +112,17 @@ func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	return confirm
 }
 
-// releaseConfirmation forgets confirm unless it has a token.
+// releaseConfirmation forgets confirm, unless a token was issued with which a later action may still use it.
 func (s *Store) releaseConfirmation(confirm *confirmation) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool { return other == confirm && confirm.token == "" })
+
+	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool {
+		return other == confirm && confirm.token == ""
+	})
 }
 
+// expireConfirmationsLocked drops the confirmations whose tokens are older than confirmationLife.
 func (as *actions) expireConfirmationsLocked() {
 	if len(as.confirmations) == 0 {
 		return
@@ -124,9 +134,11 @@ func (as *actions) expireConfirmationsLocked() {
 	})
 }
 
-// confirmationLocked returns the confirmation of req's token.
+// confirmationLocked looks up the confirmation for the token in req.Selection. It returns errSelectionExpired if the
+// token is unknown, or was issued for another queue, state or filter.
 func (as *actions) confirmationLocked(req *ActionRequest) (*confirmation, error) {
 	as.expireConfirmationsLocked()
+
 	for _, confirm := range as.confirmations {
 		tokenMatches := confirm.token != "" && confirm.token == req.Selection
 		if !tokenMatches {
@@ -144,8 +156,8 @@ func (as *actions) confirmationLocked(req *ActionRequest) (*confirmation, error)
 // planAction returns the change that req asks for, and a confirmation, which remembers the selected messages and tracks
 // updates to them. After success, the caller must call releaseConfirmation.
 //
-// An operator may preview an action before confirming it. In that case, planAction limits both req and the change to the
-// previewed messages.
+// An operator may preview an action before confirming it. In that case, planAction limits both req and the change to
+// the previewed messages.
 func (s *Store) planAction(req *ActionRequest) (*bulkChange, *confirmation, error) {
 	req.SelectedMS = 0 // only the store may set the time of selection
 
@@ -179,6 +191,7 @@ func (s *Store) limitRequestToPreview(req *ActionRequest, preview *confirmation)
 	if req.Filter.IDs == nil && s.admission.diskFull.Load() {
 		return
 	}
+
 	if ids := preview.countedIDs.list(maxStoredIDs); ids != nil {
 		req.Filter.IDs = ids
 	}
@@ -204,18 +217,22 @@ func (change *bulkChange) deletesReadyOrDelayed() bool {
 	return change.kind == Delete && change.selectsWaiting()
 }
 
-// protectUpdatedJobs makes a delete of waiting messages spare the updates that confirm has noted, and all later ones. It does
-// nothing for other changes, and returns errSelectionExpired if confirm no longer knows its updates. It takes the index lock
-// to add change to actions.runningDeletes; call forgetDeleteLocked when the delete ends or fails to start.
+// protectUpdatedJobs makes a delete of waiting messages spare the updates that confirm has noted, and all later ones.
+// It does nothing for other changes, and returns errSelectionExpired if confirm no longer knows its updates. It takes
+// the index lock to add change to actions.runningDeletes; call forgetDeleteLocked when the delete ends or fails to
+// start.
 func (s *Store) protectUpdatedJobs(change *bulkChange, confirm *confirmation) error {
 	if !change.deletesReadyOrDelayed() {
 		return nil
 	}
+
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	if confirm.updatedIDs == nil || !slices.Contains(s.actions.confirmations, confirm) {
 		return errSelectionExpired
 	}
+
 	change.spared = maps.Clone(confirm.updatedIDs)
 	s.actions.runningDeletes = append(s.actions.runningDeletes, change)
 	return nil
@@ -226,6 +243,7 @@ func (s *Store) protectUpdatedJobs(change *bulkChange, confirm *confirmation) er
 func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, req *PutRequest) bool {
 	sel := change.selection
 	row := old.Row()
+
 	otherGroup := sel.filter.GroupName != "" && sel.filter.GroupName != req.Group
 	otherState := sel.state == Delayed && row.Due == 0
 	if otherGroup || otherState {
@@ -271,6 +289,7 @@ func (as *actions) noteUpdateLocked(old *queue.Message, req *PutRequest) {
 	name := old.Queue().Name
 	totalIDs := 0
 	row := old.Row()
+
 	for _, confirm := range as.confirmations {
 		group := confirm.request.Filter.GroupName
 		selectsWaiting := confirm.request.State <= Delayed // ready or delayed

@@ -18,7 +18,8 @@ type ErrorGroup struct {
 	Sample      uint64    // id of one of them
 }
 
-// ErrorText returns the Text of the group that an error belongs to.
+// ErrorText returns the first line of an error message, with its numbers, IDs and paths masked. This is the Text of
+// the error's ErrorGroup.
 func ErrorText(message string) string {
 	text, _ := queue.GroupOf([]byte(message))
 	return string(text)
@@ -38,6 +39,7 @@ func (sess *Session) DeleteDead(name []byte, id uint64) error {
 	const limit = 1
 	sel := newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}})
 	change := bulkChange{selection: sel, kind: Delete, reason: queue.Deleted}
+
 	var cursor checkpoint.Place
 	for {
 		deleted, next, done, err := sess.runBulkStep(&change, cursor, limit)
@@ -88,6 +90,7 @@ func (s *Store) ErrorGroups(name []byte, fn func(ErrorGroup)) error {
 
 	s.searchMu.Lock()
 	defer s.searchMu.Unlock()
+
 	err = s.checkpointer.file.ErrorGroups(selectedQueue, func(group *schema.ErrorGroup) {
 		if group.Queue != cachedNum {
 			s.indexMu.Lock()
@@ -109,6 +112,7 @@ func errorGroupOf(queueName string, group *schema.ErrorGroup) ErrorGroup {
 	if group.Group == 0 {
 		text = "other errors"
 	}
+
 	return ErrorGroup{
 		Queue:  queueName,
 		Text:   text,
@@ -127,6 +131,7 @@ const expireDeadEvery = time.Minute
 func (s *Store) expireDeadLoop(ctx context.Context) {
 	tick := time.NewTicker(expireDeadEvery)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -135,6 +140,7 @@ func (s *Store) expireDeadLoop(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
+
 		if err := s.expireDead(ctx); err != nil && ctx.Err() == nil {
 			s.log.Warn("cannot remove expired dead letters; will retry", "err", err)
 		}

@@ -49,6 +49,7 @@ func (sess *Session) lockAndLookUpDedup(
 ) (now int64, duplicate bool, err error) {
 	s := sess.store
 	file := s.checkpointer.file
+
 	now, err = lock()
 	if err != nil {
 		return now, false, err
@@ -81,6 +82,7 @@ func (sess *Session) lockAndLookUpDedup(
 		s.cancelDedupWatch(hash)
 		return now, false, err
 	}
+
 	expiryFromWatch := s.ix.UnwatchDedup(hash)
 	duplicate = expiryOnDisk > now || expiryFromWatch > now
 	return now, duplicate, nil
@@ -93,7 +95,7 @@ func (s *Store) cancelDedupWatch(hash queue.DedupHash) {
 	s.ix.UnwatchDedup(hash)
 }
 
-// readDedupExpiry reads from the tree until when a dedup ID is remembered, in Unix ms, or 0 if it is unknown. A corrupt
+// readDedupExpiry reads a dedup ID's expiry time from the tree, in Unix ms. It returns 0 for an unknown ID. A corrupt
 // entry is logged, and counts as unknown: a repeated job is better than a lost one.
 func (s *Store) readDedupExpiry(hash queue.DedupHash) (int64, error) {
 	expiresAt, err := s.checkpointer.file.DedupUntil(hash)
@@ -122,6 +124,7 @@ func (cp *checkpointer) maintainDedup(ctx context.Context) {
 		moreToMigrate := cp.migrateDedup()
 		moreToSweep := cp.sweepDedup()
 		cp.treeMu.Unlock()
+
 		if !moreToMigrate && !moreToSweep {
 			return
 		}

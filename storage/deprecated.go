@@ -10,7 +10,7 @@ import (
 
 // This file keeps names that release ae20f92 exported.
 
-// Backoff is Release with a delay that doubles with each failed delivery.
+// Backoff releases the picked message with a delay that doubles with each failed delivery.
 //
 // Deprecated: Use [Session.Fail] with [ByBackoff].
 func (sess *Session) Backoff(name []byte, pick Pick, delay time.Duration) error {
@@ -79,7 +79,7 @@ func (s *Store) Keep(name string, lsn uint64) { s.retention.Retain(name, lsn) }
 // Deprecated: Use [Store.Retention] and [replica.Retention.Slaves].
 func (s *Store) Kept() []KeptFor { return s.retention.Slaves() }
 
-// Shared records that slaves slaves follow, and that enough of them have the log up to lsn.
+// Shared records how many slaves follow, and that enough of them have the log up to lsn.
 //
 // Deprecated: Use [Store.ReplicatedTo].
 func (s *Store) Shared(lsn uint64, slaves int) { s.ReplicatedTo(lsn, slaves) }
@@ -101,7 +101,14 @@ type SharedState struct {
 // Deprecated: Use [Store.QuorumState].
 func (s *Store) SharedState() SharedState {
 	state := s.QuorumState()
-	return SharedState{Need: state.Need, Away: state.Degraded, Refuse: state.Refuses, LSN: state.LSN, Late: state.Timeouts, Timeout: state.Timeout}
+	return SharedState{
+		Need:    state.Need,
+		Away:    state.Degraded,
+		Refuse:  state.Refuses,
+		LSN:     state.LSN,
+		Late:    state.Timeouts,
+		Timeout: state.Timeout,
+	}
 }
 
 // Yield turns a master into a slave.

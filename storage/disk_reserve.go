@@ -30,11 +30,13 @@ func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 	if err != nil {
 		return
 	}
+
 	reserve := diskReserve{size: min(diskReserveBytes, diskSize/32)}
 	defer reserve.release()
 
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -52,11 +54,13 @@ func (cp *checkpointer) adjustDiskReserve(reserve *diskReserve) {
 	switch {
 	case cp.diskBytes() < size: // a store this small needs no reserve
 		reserve.release()
+
 	case cp.admission.diskFull.Load():
 		// Release it only if the next checkpoint is small. A large one would use up the freed space.
 		if cp.fewMessagesRemain() && cp.admission.uncheckpointedBytes.Load() <= size/2 {
 			reserve.release()
 		}
+
 	case reserve.file == nil && !cp.admission.filesRemoved.Load(): // not held, and the data directory is still in place
 		if hasRoom := cp.admission.diskBudget.Load() > 2*size; hasRoom {
 			reserve.file, _ = allocateUnlinked(folder.OutgoingPath(cp.admission.dir), size) // retried at the next tick
@@ -78,7 +82,7 @@ func (r *diskReserve) release() {
 	}
 }
 
-// diskBytes is the size of the tree and the log.
+// diskBytes returns the combined size of the tree and the log.
 func (cp *checkpointer) diskBytes() int64 {
 	treeBytes, _ := cp.file.Size()
 	logBytes, _ := cp.ulog.Size()
@@ -90,6 +94,7 @@ func (cp *checkpointer) fewMessagesRemain() bool {
 	cp.indexMu.Lock()
 	summary := cp.ix.Summary()
 	cp.indexMu.Unlock()
+
 	return summary.Live <= drainedMessages && summary.Bytes <= cp.diskBytes()/4
 }
 
@@ -98,11 +103,13 @@ func allocateUnlinked(dir string, size int64) (ulog.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
+
 	path := filepath.Join(dir, "reserve-"+rand.Text())
 	file, err := ulog.OS{}.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := os.Remove(path); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}

@@ -14,6 +14,7 @@ import (
 func (sess *Session) EndWaits() {
 	sess.store.lockIndex()
 	defer sess.store.unlockIndex()
+
 	sess.draining = true
 	if sess.waiter != nil {
 		sess.store.ix.Refuse(sess.waiter) // wakes the blocked get with no result
@@ -25,6 +26,7 @@ func (sess *Session) EndWaits() {
 func (sess *Session) HoldsUnleased(at time.Time) bool {
 	sess.store.indexMu.Lock()
 	defer sess.store.indexMu.Unlock()
+
 	sinceStart := at.Sub(sess.store.start) // the index measures time from the store's start
 	return sess.holder.HoldsUnleased(sinceStart)
 }
@@ -45,6 +47,7 @@ func (sess *Session) Excuse(deliveries []Delivery) (confirm func()) {
 	for i := range deliveries {
 		receipts[i] = deliveries[i].Receipt
 	}
+
 	setExcused := func(excused bool) {
 		s.indexMu.Lock()
 		defer s.indexMu.Unlock()
@@ -52,6 +55,7 @@ func (sess *Session) Excuse(deliveries []Delivery) (confirm func()) {
 			s.ix.SetExcused(receipt, excused)
 		}
 	}
+
 	setExcused(true)
 	return func() { setExcused(false) }
 }
@@ -61,6 +65,7 @@ func (sess *Session) Excuse(deliveries []Delivery) (confirm func()) {
 func (s *Store) DeliverOnlyLeased() {
 	s.lockIndex()
 	defer s.unlockIndex()
+
 	s.onlyLeased = true
 	s.ix.EndCurrentWaits()
 }

@@ -76,6 +76,7 @@ func (t *timekeeper) makeDueReadyLocked(plans []dueQueuePlan, version treeVersio
 		}
 		t.ix.MakeReady(plan.turn.Queue, plan.limits.Rows)
 	}
+
 	t.checkPressureLocked()
 }
 
@@ -103,22 +104,24 @@ func (t *timekeeper) planDueLocked(now int64, logFull bool) (plans []dueQueuePla
 			limits.Horizon = now // do not read ahead to messages that are due later
 			limits.Bodies = false
 		}
+
 		canWait := memoryTight && t.hasPlentyReady(turn)
 		if throttleAll || canWait {
 			limits.Rows = max(1, shortBatch/len(dueQueues))
 			throttled = true
 		}
+
 		plans[i] = dueQueuePlan{turn: turn, limits: limits}
 	}
 	return plans, throttled
 }
 
-// hasPlentyReady reports whether turn already has as many ready messages in memory as a queue normally keeps there.
+// hasPlentyReady reports whether turn's queue already has as many ready messages in memory as a queue normally keeps.
 func (t *timekeeper) hasPlentyReady(turn queue.DueTurn) bool { return turn.InMemory >= t.opts.Window }
 
-// unthrottledDueLimits returns the limits for reading the delayed messages of turn that are due or nearly due, if this
-// many queues share the batch. turn gets at most a quarter of the batch's rows, and all queues together load about 1/64 of
-// the memory budget.
+// unthrottledDueLimits returns the limits for reading one queue's delayed messages that are due or nearly due, if this
+// many queues share the batch. It gets at most a quarter of the batch's rows, and all queues together load about 1/64
+// of the memory budget.
 func unthrottledDueLimits(turn queue.DueTurn, queues int, now, budget int64) checkpoint.DelayedRange {
 	return checkpoint.DelayedRange{
 		Queue:     turn.Queue.Num,

@@ -19,13 +19,14 @@ type ackTimer struct {
 	pending bool        // there is such an ack
 }
 
+// newAckTimer returns a stopped timer.
 func newAckTimer() ackTimer {
-	due := time.NewTimer(time.Hour)
+	due := time.NewTimer(time.Hour) // any duration will do, since start resets it
 	due.Stop()
 	return ackTimer{due: due}
 }
 
-// start is called when an early ack is staged. A later ack does not postpone an earlier one.
+// start starts the timer for a newly staged ack, unless it is already running for an earlier one.
 func (a *ackTimer) start() {
 	if !a.pending {
 		a.pending = true
@@ -33,15 +34,15 @@ func (a *ackTimer) start() {
 	}
 }
 
-// restart is called when a commit for early acks ends. The acks that were staged meanwhile begin their wait now.
-// Otherwise a steady stream of acks would cause commits back to back, each of which costs every node an fsync.
+// restart gives the acks that were staged during a commit their full delay again, once that commit ends. Otherwise a
+// steady stream of acks would cause commits back to back, each of which costs every node an fsync.
 func (a *ackTimer) restart() {
 	if a.pending {
 		a.due.Reset(maxAckDelay)
 	}
 }
 
-// stop is called when a commit takes all staged records.
+// stop cancels the timer. Call it when a commit takes all staged records, which leaves no ack waiting.
 func (a *ackTimer) stop() {
 	if a.pending {
 		a.pending = false

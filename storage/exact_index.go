@@ -18,6 +18,7 @@ func (cp *checkpointer) preloads() bool {
 func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 	cp.lockIndex()
 	defer cp.unlockIndex()
+
 	isMaster := cp.master == ""
 	if isMaster || cp.checkOpenLocked() != nil {
 		return func() {}
@@ -32,8 +33,8 @@ func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 	}
 }
 
-// loadColdLocked loads preload.Cold, the messages that are only on disk. It releases the index lock while it reads them, and
-// reads them again if a checkpoint intervenes.
+// loadColdLocked loads preload.Cold, the messages that are only on disk. It releases the index lock while it reads
+// them, and reads them again if a checkpoint intervenes.
 //
 // It gives up after loadAttempts, and leaves the messages on disk. It does not report read errors, because the next
 // checkpoint reads the same rows and reports them.
@@ -47,6 +48,7 @@ func (cp *checkpointer) loadColdLocked(preload *queue.Preload) {
 		cp.unlockIndex()
 		rows, err := cp.file.RowsOf(preload.Cold)
 		cp.lockIndex()
+
 		if err != nil {
 			continue
 		}
@@ -67,6 +69,7 @@ func (cp *checkpointer) prepareToLead() error {
 	if err := cp.catchUpTo(lastChangeLSN); err != nil {
 		return err
 	}
+
 	if !cp.indexMayBeStale() {
 		return nil
 	}

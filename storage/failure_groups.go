@@ -10,6 +10,7 @@ type FailureGroup = queue.FailureGroup
 func (s *Store) FailureGroups() []FailureGroup {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	now, _ := s.clock()
 	return s.ix.FailureGroups(now)
 }

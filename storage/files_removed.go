@@ -36,6 +36,7 @@ func (a *admission) missingFile() string {
 	if folder.TreeMissing(a.dir) {
 		return folder.TreePath(a.dir)
 	}
+
 	logPath := folder.LogPath(a.dir)
 	info, err := os.Stat(logPath)
 	logDirReplaced := err == nil && !os.SameFile(info, a.logDir)

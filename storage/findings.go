@@ -30,7 +30,11 @@ type findings struct {
 //
 // If ctx ends, no further row matches, so the caller must discard the incomplete result of the search.
 func (sel *selection) enableMatchDetails(ctx context.Context) {
-	details := &findings{filter: sel.filter, search: sel.filter.search(), largeBodyMatches: map[uint64]*apitypes.Match{}}
+	details := &findings{
+		filter:           sel.filter,
+		search:           sel.filter.search(),
+		largeBodyMatches: map[uint64]*apitypes.Match{},
+	}
 	sel.findings = details
 	if !sel.filter.searchesText() {
 		return
@@ -52,14 +56,15 @@ func (sel *selection) enableMatchDetails(ctx context.Context) {
 	}
 }
 
+// noteUnreadable remembers a row whose body the search could not read, so that tallyUnreadableBodies can count it.
 func (f *findings) noteUnreadable(row *queue.Row) {
 	withoutBody := *row
 	withoutBody.Body = nil
 	f.unreadableRows = append(f.unreadableRows, withoutBody)
 }
 
-// noteCorrupt counts what a search of the tree had to skip. A page counts as one body, since its rows are unknown. It
-// does nothing if f is nil.
+// noteCorrupt adds the corrupt items that a search of the tree had to skip to the unreadable bodies. A page counts as
+// one body, since its rows are unknown. It does nothing if f is nil.
 func (f *findings) noteCorrupt(count int64) {
 	if f != nil && f.filter.Search != "" {
 		f.unreadable += count
@@ -85,6 +90,7 @@ func (s *Store) tallyUnreadableBodies(sel *selection, searchedState MessageState
 		}
 		s.unlockIndex()
 	}
+
 	details.unreadableRows = details.unreadableRows[:0]
 }
 
@@ -111,6 +117,7 @@ func (f *findings) locateMatches(messages []Message) {
 	if !f.filter.searchesText() {
 		return
 	}
+
 	for i := range messages {
 		msg := &messages[i]
 		msg.Match = f.largeBodyMatches[msg.ID]
@@ -139,8 +146,8 @@ func (f *findings) locate(msg *Message) *apitypes.Match {
 	return nil
 }
 
-// excerpt returns the match value[at:at+n] with its surroundings, as a short printable line. An ellipsis marks each
-// side that was cut, as in "…before MATCH after…".
+// excerpt returns a match in value with its surroundings, as a short printable line. An ellipsis marks each side that
+// was cut, as in "…before MATCH after…".
 func excerpt(value []byte, matchStart, matchLen int) string {
 	const (
 		margin      = 20 // bytes shown on each side of the match
@@ -152,6 +159,7 @@ func excerpt(value []byte, matchStart, matchLen int) string {
 	for start < matchStart && !utf8.RuneStart(value[start]) {
 		start++
 	}
+
 	matchEnd := matchStart + min(matchLen, maxMatchLen)
 	end := min(len(value), matchEnd+margin)
 	for end > matchEnd && end < len(value) && !utf8.RuneStart(value[end]) {

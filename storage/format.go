@@ -14,7 +14,7 @@ import (
 // ErrOldFormat is returned for an operation that needs a record format that is not active yet.
 var ErrOldFormat = errors.New("not available until all servers are upgraded")
 
-// Format is the active record format.
+// Format returns the active record format.
 func (s *Store) Format() int {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -26,21 +26,25 @@ func (s *Store) Format() int {
 func (s *Store) NoteReader(name string, format int) bool {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	activeFormat := max(s.stagedFormat, queue.RecordFormat) // RecordFormat is active from the start
 	if format < activeFormat {
 		return false
 	}
+
 	s.retention.Reads(name, format)
 	return true
 }
 
-// Reads is the newest record format that this server and its slaves accept.
+// Reads returns the newest record format that this server and its slaves accept.
 func (s *Store) Reads() int {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	return s.readableFormatLocked()
 }
 
+// readableFormatLocked returns the newest record format that this server and its slaves accept. It is never older than
+// the active format.
 func (cm *committer) readableFormatLocked() int {
 	active := cm.ix.Format()
 	acceptedByAll := min(cm.opts.MaxFormat, cm.retention.CommonFormat())
@@ -52,9 +56,11 @@ func (cm *committer) readableFormatLocked() int {
 func (s *Store) FormatHeldBy() string {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	if s.ix.Format() == queue.NewestFormat {
 		return ""
 	}
+
 	var blockers []string
 	if s.opts.MaxFormat < queue.NewestFormat {
 		blockers = append(blockers, fmt.Sprint("-max-format ", s.opts.MaxFormat))
@@ -132,7 +138,9 @@ func (s *Store) fenceTree(format int) {
 	if err := s.checkpointer.file.Fence(); err != nil {
 		s.log.Warn("cannot record the new data format in the tree; the next checkpoint will", "err", err)
 	}
-	if s.applied.Load() > 0 {
-		s.log.Info("data format upgraded: older releases can no longer open this directory or replicate from it", "format", format)
+
+	if s.applied.Load() > 0 { // not worth reporting for a new data directory
+		s.log.Info("data format upgraded: older releases can no longer open this directory or replicate from it",
+			"format", format)
 	}
 }

@@ -54,7 +54,8 @@ type gatherTrial struct {
 	rejoined               int // of the latter, those that the last round had covered
 }
 
-// roundTime is the median of the last three rounds, so a single stall does not change it.
+// roundTime returns the typical duration of a group commit. It takes the median of the last three, so that a single
+// stall does not change it.
 func (p *gatherPolicy) roundTime() time.Duration {
 	shorter := min(p.roundTimes[0], p.roundTimes[1])
 	longer := max(p.roundTimes[0], p.roundTimes[1])
@@ -107,6 +108,7 @@ func (p *gatherPolicy) wasInLastRound(lsn uint64) bool {
 // join it. Records up to the LSN durable need no round.
 func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Duration) {
 	p.dropDurable(durable)
+
 	roundTime := p.roundTime()
 	enoughSessions := len(p.pending) >= p.targetSessions
 	wasIdle := now-p.lastRoundEnd > gatherStaleRounds*roundTime
@@ -153,6 +155,7 @@ func (p *gatherPolicy) end(durable uint64, began, now time.Duration, lagging boo
 
 // dropDurable removes and counts the sessions whose records are durable.
 func (p *gatherPolicy) dropDurable(durable uint64) int {
+	// pending is sorted, so the index of the first later LSN is the number of durable ones.
 	count, _ := slices.BinarySearch(p.pending, durable+1)
 	p.pending = slices.Delete(p.pending, 0, count)
 	return count
@@ -177,6 +180,7 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 		}
 		return
 	}
+
 	onlyStragglers := trial.joined < trial.pendingAtStart/2
 	if complete && onlyStragglers { // waiting for a few stragglers says nothing about waiting for a group
 		return

@@ -14,19 +14,21 @@ const (
 	maxJournalValue = 32 << 10
 )
 
+// journalPrefix returns the prefix of the named journal's keys in the admin state.
 func journalPrefix(name string) string { return "journal/" + name + "/" }
 
 // Journal returns the entries of a journal in key order.
 func (s *Store) Journal(name string) (entries []JournalEntry) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	for key, value := range s.ix.AdminRange(journalPrefix(name)) {
 		entries = append(entries, JournalEntry{Key: key, Value: value})
 	}
 	return entries
 }
 
-// JournalVersion changes whenever a journal may have changed.
+// JournalVersion returns a number that changes whenever a journal may have changed.
 func (s *Store) JournalVersion() uint64 {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -48,6 +50,7 @@ func (s *Store) AddToJournal(name string, limit int, entry JournalEntry) error {
 
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	if err := s.checkFormatLocked(queue.Format3); err != nil {
 		return err
 	}
@@ -99,6 +102,7 @@ func (s *Store) setAdminStateLocked(key string, value []byte) {
 		s.ix.SetAdmin(key, value)
 		return
 	}
+
 	op := s.ix.ProposeAdmin(key, value)
 	s.stageSystemLocked(&op)
 }
@@ -111,6 +115,7 @@ func (s *Store) commitAdmin() error {
 	if !s.mustSync(queue.KindSettings) {
 		return nil
 	}
+
 	waiter := commitWaiter{syncUpTo: s.applied.Load(), wake: make(chan struct{}, 1)}
 	return s.commit(&waiter)
 }

@@ -52,7 +52,9 @@ func (sess *Session) makeCommitWaitForOthersLocked() {
 
 // lockAndFindNewestWithKey locks the index, and returns the newest live message with a job key, and the time at which
 // it took the lock. match.Message is nil if there is none. After an error, the index is not locked.
-func (sess *Session) lockAndFindNewestWithKey(queueName []byte, key string) (match queue.Keyed, nowMS int64, err error) {
+func (sess *Session) lockAndFindNewestWithKey(
+	queueName []byte, key string,
+) (match queue.Keyed, nowMS int64, err error) {
 	// The search unlocks the index for I/O, and calls this each time that it needs the lock.
 	lockIfOpen := func() (searchNeeded bool, err error) {
 		nowMS = sess.store.lockIndex()
@@ -68,6 +70,7 @@ func (sess *Session) lockAndFindNewestWithKey(queueName []byte, key string) (mat
 // describeKeyedLocked returns the KeyInfo for msg at now, Unix ms.
 func (s *Store) describeKeyedLocked(msg queue.Keyed, now int64) KeyInfo {
 	info := KeyInfo{ID: msg.ID, State: Ready, Deliveries: msg.Deliveries}
+
 	reservation := s.ix.HeldMessage(msg.Queue(), msg.ID)
 	switch {
 	case reservation != nil:
@@ -80,7 +83,7 @@ func (s *Store) describeKeyedLocked(msg queue.Keyed, now int64) KeyInfo {
 	return info
 }
 
-// newKeySearch starts a search for a message with this job key. use says which of them it is for.
+// newKeySearch starts a search for a message with this job key. If several have the key, use determines which is found.
 func newKeySearch(key string, use queue.KeyUse) keySearch {
 	return keySearch{KeySearch: queue.KeySearch{Key: key, Use: use}}
 }
@@ -150,15 +153,18 @@ func (sess *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (f
 		// record of its own to wait for, so make Commit wait for those of the others.
 		sess.confirmReadOnCommitLocked()
 	}
+
 	sess.store.unlockIndex()
 	return found, nil
 }
 
-// lockIndexForCancel is the lock function of lockAndFindKey for a caller that stages one removal.
+// lockIndexForCancel locks the index once the log has space for one removal, and checks that the store accepts changes.
+// After an error, the index is not locked. It is a callback for lockAndFindKey, and never skips the search.
 func (sess *Session) lockIndexForCancel() (searchNeeded bool, err error) {
 	if err := sess.lockIndexForOneRecord(); err != nil {
 		return false, err
 	}
+
 	err = sess.store.checkAcceptsChangesLocked()
 	return true, sess.store.unlockOnError(err)
 }
@@ -169,6 +175,7 @@ func (sess *Session) commitCancels() error {
 	if err := sess.Commit(); err != nil {
 		return err
 	}
+
 	sess.store.checkpointer.catchUpIfMemoryLow()
 	return nil
 }
@@ -179,7 +186,7 @@ func (sess *Session) cancelLocked(msg queue.Keyed) {
 	op := sess.store.ix.ProposeCancel(msg)
 	sess.stageLocked(&op, nil)
 	sess.awaitOnCommitLocked(op.LSN)
-	sess.readAfterLSN = op.LSN
+	sess.readAfterLSN = op.LSN // the session's next get must see the removal
 }
 
 // confirmReadOnCommitLocked prepares the next Commit for a response that stages no record of its own. Such a response
@@ -193,8 +200,8 @@ func (sess *Session) confirmReadOnCommitLocked() {
 func (sess *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte, dedupUntil int64) uint64 {
 	op := sess.store.ix.ProposeUpdate(old, job, dedup, dedupUntil)
 	sess.stageLocked(&op, op.Body)
-	sess.store.ix.UpdateStaged(&op)
-	sess.readAfterLSN = op.LSN
+	sess.store.ix.UpdateStaged(&op) // tells the message where its new body is in the log
+	sess.readAfterLSN = op.LSN      // the session's next get must see the update
 	return op.ID
 }
 
@@ -207,10 +214,12 @@ func (sess *Session) supersedeLocked(q *queue.Queue, key string) {
 	}
 }
 
-// lockAndFindConflicts waits for capacity, locks the index, and looks up req's dedup ID and job key. duplicate reports a
-// known dedup ID. old is the message with the key, if any: any live one for PutAdd, otherwise the one to replace. now
+// lockAndFindConflicts waits for capacity, locks the index, and looks up req's dedup ID and job key. duplicate reports
+// a known dedup ID. old is the message with the key, if any: any live one for PutAdd, otherwise the one to replace. now
 // is the time in Unix ms. The index stays locked unless there is an error.
-func (sess *Session) lockAndFindConflicts(name []byte, req *PutRequest) (now int64, duplicate bool, old queue.Keyed, err error) {
+func (sess *Session) lockAndFindConflicts(
+	name []byte, req *PutRequest,
+) (now int64, duplicate bool, old queue.Keyed, err error) {
 	if req.Key == "" {
 		now, duplicate, err = sess.lockAndCheckDuplicate(name, req)
 		return now, duplicate, old, err
@@ -234,9 +243,12 @@ func (sess *Session) lockAndFindConflicts(name []byte, req *PutRequest) (now int
 
 // admitKeyedLocked decides whether to store req, which has a job key. old is the message that already has the key, if
 // any. It returns an error for a refusal, and false with no error for a request that succeeds without storing anything.
-func (sess *Session) admitKeyedLocked(name []byte, req *PutRequest, rules *queue.Rules, now int64, duplicate bool, old queue.Keyed) (store bool, err error) {
+func (sess *Session) admitKeyedLocked(
+	name []byte, req *PutRequest, rules *queue.Rules, now int64, duplicate bool, old queue.Keyed,
+) (store bool, err error) {
 	q := sess.store.ix.Lookup(name)
 	found := old.Message != nil
+
 	switch {
 	case duplicate: // a request that is sent again must neither replace a newer job nor collide with its own
 	case req.Mode == PutAdd && found:
@@ -267,6 +279,8 @@ func exceedsQueueLimits(rules *queue.Rules, q *queue.Queue, old queue.Keyed, siz
 	if old.Message == nil {
 		return rules.Full(q.StagedLive()+1, q.StagedBytes()+size)
 	}
+
+	// A replacement adds no message, so only a larger body can exceed a limit.
 	growth := size - int64(old.Size)
 	return growth > 0 && rules.Full(0, q.StagedBytes()+growth)
 }
@@ -286,6 +300,7 @@ func (k *keySearch) dropOutdatedPageLocked(q *queue.Queue, cm *committer) {
 		k.From = 0
 		k.queue = q
 	}
+
 	if !cm.treeUnchangedLocked(k.version) {
 		k.Page = nil
 		k.version = cm.treeVersionLocked()
@@ -315,6 +330,7 @@ func (sess *Session) lockAndFindKey(
 			s.unlockIndex()
 			return noMatch, err
 		}
+
 		q := s.existingQueueLocked(name)
 		if !searchNeeded || q == nil {
 			return noMatch, nil // still locked
