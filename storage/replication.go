@@ -15,11 +15,11 @@ import (
 
 // Position returns the log position after the last written record. It waits until that record is applied.
 func (s *Store) Position() ulog.Position {
-	p := s.ulog.Written()
-	if p.LSN > s.applied.Load() { // written, but not applied yet
-		_ = s.awaitApplied(&commitWaiter{applyUpTo: p.LSN, wake: make(chan struct{}, 1)})
+	written := s.ulog.Written()
+	if written.LSN > s.applied.Load() { // written, but not applied yet
+		_ = s.awaitApplied(&commitWaiter{applyUpTo: written.LSN, wake: make(chan struct{}, 1)})
 	}
-	return p
+	return written
 }
 
 // NeedsCopy reports whether this slave lacks records that a repair had to omit. Only a snapshot from its master can
@@ -50,7 +50,7 @@ func (s *Store) MakeDurable() (uint64, error) {
 //
 // Errors: ErrNotFollowing, replica.ErrStream if the batch starts elsewhere, ErrDiskFull, ErrFilesRemoved, ErrClosed,
 // and the log's failure.
-func (s *Store) ApplyMaster(b *replica.Batch) error {
+func (s *Store) ApplyMaster(batch *replica.Batch) error {
 	// Confirm no records once someone has moved or deleted the data files. In a cluster, the Raft log has already
 	// confirmed them.
 	if s.admission.filesRemoved.Load() && s.opts.Consensus == nil {
@@ -63,13 +63,13 @@ func (s *Store) ApplyMaster(b *replica.Batch) error {
 	defer s.checkpointer.rotateMu.Unlock()
 
 	// Apply the batch in chunks, each of which waits for its own memory and log space.
-	for from := 0; from < len(b.Ops); {
-		to, logBytes := s.nextChunk(b, from)
-		newMessageBytes := addedBytes(b, from, to)
+	for from := 0; from < len(batch.Ops); {
+		to, logBytes := s.nextChunk(batch, from)
+		newMessageBytes := addedBytes(batch, from, to)
 		if err := s.admitChunk(logBytes, newMessageBytes); err != nil {
 			return err
 		}
-		if err := s.applyChunk(b, from, to); err != nil {
+		if err := s.applyChunk(batch, from, to); err != nil {
 			return err
 		}
 		from = to
@@ -77,21 +77,21 @@ func (s *Store) ApplyMaster(b *replica.Batch) error {
 	return nil
 }
 
-// nextChunk chooses the records b.Records[from:to] to stage under one hold of the index lock, and returns their size in
+// nextChunk chooses the records batch.Records[from:to] to stage under one hold of the index lock, and returns their size in
 // the log.
-func (s *Store) nextChunk(b *replica.Batch, from int) (to int, bytes int64) {
-	most := min(chunkBytes, s.opts.SegmentBytes/8)
-	for to = from; to < len(b.Records); to++ {
-		r := &b.Records[to]
-		n := int64(len(r.Head) + len(r.Body) + recordCost)
-		tooLarge := to > from && bytes+n > most
+func (s *Store) nextChunk(batch *replica.Batch, from int) (to int, logBytes int64) {
+	maxBytes := min(chunkBytes, s.opts.SegmentBytes/8)
+	for to = from; to < len(batch.Records); to++ {
+		record := &batch.Records[to]
+		recordBytes := int64(len(record.Head) + len(record.Body) + recordCost)
+		tooLarge := to > from && logBytes+recordBytes > maxBytes
 		preloadFull := to-from == preloadRecords && s.opts.Consensus != nil
 		if tooLarge || preloadFull {
 			break
 		}
-		bytes += n
+		logBytes += recordBytes
 	}
-	return to, bytes
+	return to, logBytes
 }
 
 const (
@@ -99,27 +99,27 @@ const (
 	recordCost = 40 // bytes that a record takes in the log in addition to its head and body
 )
 
-// applyChunk appends the master's records b.Records[from:to] to this replica's log, and applies them to the index. The
+// applyChunk appends the master's records batch.Records[from:to] to this replica's log, and applies them to the index. The
 // caller must hold roleMu and checkpointer.rotateMu, and have waited for capacity with admitChunk.
-func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
+func (s *Store) applyChunk(batch *replica.Batch, from, to int) error {
 	// A cluster's follower first loads the affected messages from disk, so that it is ready to lead after an election.
 	if s.checkpointer.preloads() {
-		release := s.checkpointer.preload(b.Ops[from:to])
+		release := s.checkpointer.preload(batch.Ops[from:to])
 		defer release()
 	}
 
 	s.lockIndex()
-	if err := s.checkChunkLocked(b, from); err != nil { // still a replica, and at the right log position?
+	if err := s.checkChunkLocked(batch, from); err != nil { // still a replica, and at the right log position?
 		s.unlockIndex()
 		return err
 	}
 
-	s.noteMastersTime(b.Ops[from:to]) // a replica's clock follows the timestamps of its master's enqueues
+	s.noteMastersTime(batch.Ops[from:to]) // a replica's clock follows the timestamps of its master's enqueues
 
-	// Stage the records, which queues them for the next write to the log. op is the decoded form of r.
+	// Stage the records, which queues them for the next write to the log. op is the decoded form of record.
 	for i := from; i < to; i++ {
-		op, r := &b.Ops[i], &b.Records[i]
-		s.stageEncodedLocked(op, r.Head, r.Body)
+		op, record := &batch.Ops[i], &batch.Records[i]
+		s.stageEncodedLocked(op, record.Head, record.Body)
 		if op.Due != 0 {
 			s.timekeeper.wakeAtLocked(op.Due)
 		}
@@ -131,31 +131,31 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 	return s.awaitApplied(&waiter)
 }
 
-// checkChunkLocked returns an error if the records b.Records[from:] may not be appended to the log. The store must be
+// checkChunkLocked returns an error if the records batch.Records[from:] may not be appended to the log. The store must be
 // an open replica, and the batch must start where the log ends. Only the first chunk (from == 0) needs the latter
 // check, because nothing else writes to the log between chunks.
-func (s *Store) checkChunkLocked(b *replica.Batch, from int) error {
+func (s *Store) checkChunkLocked(batch *replica.Batch, from int) error {
 	err := s.checkOpenLocked()
 	switch {
 	case err != nil:
 		return err
 	case s.master == "":
 		return ErrNotFollowing
-	case from == 0 && s.ulog.Staged() != b.After:
+	case from == 0 && s.ulog.Staged() != batch.After:
 		return fmt.Errorf("%w: they follow LSN %d with checksum %08x, but this log is at LSN %d with checksum %08x", replica.ErrStream,
-			b.After.LSN, b.After.Chain, s.ulog.Staged().LSN, s.ulog.Staged().Chain)
+			batch.After.LSN, batch.After.Chain, s.ulog.Staged().LSN, s.ulog.Staged().Chain)
 	}
 	return nil
 }
 
 // addedBytes estimates how much these records add to the backlog. It is 0 for acks, leases and the like.
-func addedBytes(b *replica.Batch, from, to int) (n int64) {
+func addedBytes(batch *replica.Batch, from, to int) (total int64) {
 	for i := from; i < to; i++ {
-		if body := len(b.Records[i].Body); body > 0 || b.Ops[i].Kind == queue.KindEnqueue {
-			n += int64(body) + messageOverheadBytes
+		if bodyBytes := len(batch.Records[i].Body); bodyBytes > 0 || batch.Ops[i].Kind == queue.KindEnqueue {
+			total += int64(bodyBytes) + messageOverheadBytes
 		}
 	}
-	return n
+	return total
 }
 
 // admitChunk waits until a replica has capacity for a chunk of its master's records. logBytes is the size of all the
@@ -254,19 +254,19 @@ func (s *Store) checkChunkCanWait() error {
 // were in flight when another program filled the disk.
 const maxOverdraft = 4 << 20
 
-// makeLogSpaceForChunk makes sure that the log can take n bytes. usesAckSpace reports that they fit only in the reserve
+// makeLogSpaceForChunk makes sure that the log can take size bytes. usesAckSpace reports that they fit only in the reserve
 // that is kept for acks. The result stays valid, because nobody else stages records on a replica. The caller must hold
 // roleMu and checkpointer.rotateMu.
-func (s *Store) makeLogSpaceForChunk(n int64) (usesAckSpace bool, err error) {
+func (s *Store) makeLogSpaceForChunk(size int64) (usesAckSpace bool, err error) {
 	s.indexMu.Lock()
-	fits := s.admission.logFitsBodyLocked(n)
-	fitsInReserve := s.admission.logFitsRecordsLocked(n/bodylessRecordBytes + 1) // counted in ack-sized records
+	fits := s.admission.logFitsBodyLocked(size)
+	fitsInReserve := s.admission.logFitsRecordsLocked(size/bodylessRecordBytes + 1) // counted in ack-sized records
 	s.indexMu.Unlock()
 	if fits {
 		return false, nil
 	}
 
-	if err = s.makeLogSpace(n); errors.Is(err, ErrDiskFull) && fitsInReserve {
+	if err = s.makeLogSpace(size); errors.Is(err, ErrDiskFull) && fitsInReserve {
 		return true, nil
 	}
 	return false, err
@@ -290,8 +290,8 @@ func (s *Store) BehindBytes(lsn uint64) int64 {
 	if lsn >= s.ulog.Written().LSN {
 		return 0
 	}
-	at, _ := s.ulog.PlaceOf(lsn)
-	return s.BytesFrom(at)
+	place, _ := s.ulog.PlaceOf(lsn)
+	return s.BytesFrom(place)
 }
 
 // BytesFrom estimates how many bytes of the log follow at, such as a stream's position. It is meant for display.

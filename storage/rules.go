@@ -17,9 +17,9 @@ type Setting struct {
 }
 
 // Settings returns the effective settings of a queue or a prefix, and where each value comes from.
-func (s *Store) Settings(of settings.Scope) []Setting {
+func (s *Store) Settings(scope settings.Scope) []Setting {
 	s.indexMu.Lock()
-	scopes := s.ix.Scopes(of)
+	scopes := s.ix.Scopes(scope)
 	explicit := make([]settings.Values, len(scopes))
 	for i := range scopes {
 		explicit[i] = s.ix.OwnSettings(scopes[i])
@@ -27,15 +27,15 @@ func (s *Store) Settings(of settings.Scope) []Setting {
 	s.indexMu.Unlock()
 
 	defaults := settings.Values{Has: settings.All, Wait: s.opts.Wait, DedupWindow: s.opts.DedupWindow, Priority: DefaultPriority}
-	var out []Setting
+	var effective []Setting
 	for _, name := range settings.Names() {
 		setting, found := firstExplicitSetting(name, scopes, explicit)
 		if !found {
 			setting = Setting{Name: name, Value: defaults.Text(name), From: "default"}
 		}
-		out = append(out, setting)
+		effective = append(effective, setting)
 	}
-	return out
+	return effective
 }
 
 // firstExplicitSetting returns the named setting of the first scope that sets it. explicit has each scope's values.
@@ -68,11 +68,11 @@ func (s *Store) EachSettings() iter.Seq2[settings.Scope, settings.Values] {
 }
 
 // SettingsFor returns the own settings of a scope and of the patterns that match it.
-func (s *Store) SettingsFor(of settings.Scope) map[settings.Scope]settings.Values {
+func (s *Store) SettingsFor(target settings.Scope) map[settings.Scope]settings.Values {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	found := make(map[settings.Scope]settings.Values)
-	for _, scope := range s.ix.Scopes(of) {
+	for _, scope := range s.ix.Scopes(target) {
 		found[scope] = s.ix.OwnSettings(scope)
 	}
 	return found
@@ -94,14 +94,14 @@ func (s *Store) PausedPatterns() (paused []PausedPattern) {
 }
 
 // PausedQueue returns the name and pause of a queue, which need not exist. ok is false if it is not paused.
-func (s *Store) PausedQueue(name []byte) (st QueueStats, ok bool) {
+func (s *Store) PausedQueue(name []byte) (stats QueueStats, ok bool) {
 	now, _ := s.clock()
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	if rules := s.ix.RulesFor(name); rules != nil {
-		st = QueueStats{Name: string(name), Pause: rules.Pause(now)}
+		stats = QueueStats{Name: string(name), Pause: rules.Pause(now)}
 	}
-	return st, st.Pause.Enqueue || st.Pause.Reserve
+	return stats, stats.Pause.Enqueue || stats.Pause.Reserve
 }
 
 // maxReasonBytes is the limit on a pause's reason and on its author, in bytes.
@@ -113,57 +113,57 @@ var ErrBadReason = fmt.Errorf("the reason and the author of a pause may have at 
 // ChangeSettings changes the explicit settings of a queue or prefix, including its pause, and commits. It creates a
 // queue that does not exist. change edits a copy of the current settings, and is called again if they change
 // concurrently. If it fails, nothing changes, and its error is returned as it is.
-func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) error) error {
-	if err := s.checkSettingsScope(of); err != nil {
+func (s *Store) ChangeSettings(scope settings.Scope, change func(*settings.Values) error) error {
+	if err := s.checkSettingsScope(scope); err != nil {
 		return err
 	}
 
-	c := s.internalSession()
+	sess := s.internalSession()
 	for {
 		s.indexMu.Lock()
-		old := s.ix.OwnSettings(of)
+		old := s.ix.OwnSettings(scope)
 		s.indexMu.Unlock()
 
 		updated, err := editedSettings(old, change)
 		if err != nil {
 			return err
 		}
-		stored, err := c.storeSettings(of, old, updated)
+		stored, err := sess.storeSettings(scope, old, updated)
 		if err != nil {
 			return err
 		}
 		if stored {
-			return c.Commit()
+			return sess.Commit()
 		}
 	}
 }
 
 // checkSettingsScope returns an error if a scope is invalid, or names a new queue that may not be created.
-func (s *Store) checkSettingsScope(of settings.Scope) error {
-	if err := of.Check(); err != nil {
+func (s *Store) checkSettingsScope(scope settings.Scope) error {
+	if err := scope.Check(); err != nil {
 		return err
 	}
-	if _, exists := s.Queue([]byte(of.Name)); !of.Prefix && !exists {
-		return s.checkQueueName([]byte(of.Name))
+	if _, exists := s.Queue([]byte(scope.Name)); !scope.Prefix && !exists {
+		return s.checkQueueName([]byte(scope.Name))
 	}
 	return nil
 }
 
-// editedSettings returns v as change leaves it, or ErrBadReason if the texts of its pause are too long.
-func editedSettings(v settings.Values, change func(*settings.Values) error) (settings.Values, error) {
-	if err := change(&v); err != nil {
+// editedSettings returns values as change leaves it, or ErrBadReason if the texts of its pause are too long.
+func editedSettings(values settings.Values, change func(*settings.Values) error) (settings.Values, error) {
+	if err := change(&values); err != nil {
 		return settings.Values{}, err
 	}
 
 	// A pause that stops nothing is removed, together with its reason.
-	if !v.Pause.Enqueue && !v.Pause.Reserve {
-		v.Has &^= settings.HasPause
-		v.Pause = settings.Pause{}
+	if !values.Pause.Enqueue && !values.Pause.Reserve {
+		values.Has &^= settings.HasPause
+		values.Pause = settings.Pause{}
 	}
-	if len(v.Pause.Reason) > maxReasonBytes || len(v.Pause.By) > maxReasonBytes {
+	if len(values.Pause.Reason) > maxReasonBytes || len(values.Pause.By) > maxReasonBytes {
 		return settings.Values{}, ErrBadReason
 	}
-	return v, nil
+	return values, nil
 }
 
 // storeSettings stages the record that changes a scope's settings from old to updated. stored is false if the settings
@@ -205,11 +205,11 @@ func (sess *Session) storeSettings(scope settings.Scope, old, updated settings.V
 	return true, nil
 }
 
-// checkSettingsFormatLocked returns an ErrOldFormat that names a setting of v that the active format cannot store.
-func (s *Store) checkSettingsFormatLocked(v *settings.Values) error {
-	if err := s.checkFormatLocked(queue.Format4); err != nil && v.Has&queue.Format4Settings != 0 {
+// checkSettingsFormatLocked returns an ErrOldFormat that names a setting of values that the active format cannot store.
+func (s *Store) checkSettingsFormatLocked(values *settings.Values) error {
+	if err := s.checkFormatLocked(queue.Format4); err != nil && values.Has&queue.Format4Settings != 0 {
 		name := "retry_position"
-		if v.Has&settings.HasGroupLimit != 0 {
+		if values.Has&settings.HasGroupLimit != 0 {
 			name = "group_limit"
 		}
 		return fmt.Errorf("%s is %w", name, err)
@@ -219,32 +219,32 @@ func (s *Store) checkSettingsFormatLocked(v *settings.Values) error {
 
 // DefaultWait returns how long a get of this queue waits if its client specifies no timeout. That is the queue's wait
 // setting, or the given duration if the queue has none.
-func (s *Store) DefaultWait(name []byte, otherwise time.Duration) time.Duration {
+func (s *Store) DefaultWait(name []byte, fallback time.Duration) time.Duration {
 	if !s.ix.WaitsSet() {
-		return otherwise
+		return fallback
 	}
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	if r := s.ix.RulesFor(name); r != nil && r.Has&settings.HasWait != 0 {
-		return r.Wait
+	if rules := s.ix.RulesFor(name); rules != nil && rules.Has&settings.HasWait != 0 {
+		return rules.Wait
 	}
-	return otherwise
+	return fallback
 }
 
-// applyQueueDefaults applies the queue's settings r to the fields of p that the client omitted. now is in Unix ms. It
+// applyQueueDefaults applies the queue's settings rules to the fields of req that the client omitted. now is in Unix ms. It
 // returns the queue's dedup window, or window if the queue has none.
-func applyQueueDefaults(p *PutRequest, r *queue.Rules, now int64, window time.Duration) time.Duration {
-	if p.Unset&UnsetDelay != 0 {
-		p.Delay = r.Delay
+func applyQueueDefaults(req *PutRequest, rules *queue.Rules, nowMS int64, window time.Duration) time.Duration {
+	if req.Unset&UnsetDelay != 0 {
+		req.Delay = rules.Delay
 	}
-	if p.Unset&UnsetPriority != 0 && r.Has&settings.HasPriority != 0 {
-		p.Priority = r.Priority
+	if req.Unset&UnsetPriority != 0 && rules.Has&settings.HasPriority != 0 {
+		req.Priority = rules.Priority
 	}
-	if p.Unset&UnsetExpire != 0 && r.TTL > 0 {
-		p.Expire = time.UnixMilli(now).Add(r.TTL)
+	if req.Unset&UnsetExpire != 0 && rules.TTL > 0 {
+		req.Expire = time.UnixMilli(nowMS).Add(rules.TTL)
 	}
-	if r.Has&settings.HasDedupWindow != 0 {
-		return r.DedupWindow
+	if rules.Has&settings.HasDedupWindow != 0 {
+		return rules.DedupWindow
 	}
 	return window
 }

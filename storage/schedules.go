@@ -62,11 +62,11 @@ func (s *Store) Schedules() []Schedule {
 	s.indexMu.Lock()
 	all := s.ix.Schedules()
 	s.indexMu.Unlock()
-	out := make([]Schedule, len(all))
-	for i, v := range all {
-		out[i] = describeSchedule(v)
+	described := make([]Schedule, len(all))
+	for i, schedule := range all {
+		described[i] = describeSchedule(schedule)
 	}
-	return out
+	return described
 }
 
 // ScheduleByName returns one schedule. ok is false if it does not exist.
@@ -78,26 +78,26 @@ func (s *Store) ScheduleByName(name string) (_ Schedule, ok bool) {
 }
 
 // describeSchedule converts a recurring job from the index's form to the one that the store's callers see.
-func describeSchedule(v *queue.Schedule) Schedule {
-	out := Schedule{
-		Name:       v.Name,
-		Queue:      v.Queue,
-		Body:       v.Body,
-		Flags:      v.Flags,
-		Priority:   v.Pri,
-		TTL:        time.Duration(v.TTL) * time.Millisecond,
-		SkipMissed: v.SkipMissed,
-		Paused:     v.Paused,
-		Next:       timeOf(v.Next),
-		Last:       timeOf(v.Last),
-		LastID:     v.LastID,
+func describeSchedule(stored *queue.Schedule) Schedule {
+	described := Schedule{
+		Name:       stored.Name,
+		Queue:      stored.Queue,
+		Body:       stored.Body,
+		Flags:      stored.Flags,
+		Priority:   stored.Pri,
+		TTL:        time.Duration(stored.TTL) * time.Millisecond,
+		SkipMissed: stored.SkipMissed,
+		Paused:     stored.Paused,
+		Next:       timeOf(stored.Next),
+		Last:       timeOf(stored.Last),
+		LastID:     stored.LastID,
 	}
 
-	out.Line, out.LegacyDays = cron.Describe(v.Line)
-	for _, run := range v.Runs {
-		out.Runs = append(out.Runs, ScheduleRun{timeOf(run.At), run.ID})
+	described.Line, described.LegacyDays = cron.Describe(stored.Line)
+	for _, run := range stored.Runs {
+		described.Runs = append(described.Runs, ScheduleRun{timeOf(run.At), run.ID})
 	}
-	return out
+	return described
 }
 
 // timeOf converts Unix ms to a time, and 0 to the zero time.
@@ -116,20 +116,20 @@ func msOf(t time.Time) int64 {
 	return t.UnixMilli()
 }
 
-// SetSchedule creates or replaces the recurring job named v.Name, and commits. If its cron expression, v.Line, is
+// SetSchedule creates or replaces the recurring job named schedule.Name, and commits. If its cron expression, schedule.Line, is
 // unchanged, so is the next run time: setting the same interval repeatedly does not restart it. The error for an
 // invalid job wraps ErrBadSchedule.
-func (s *Store) SetSchedule(v Schedule) error {
-	spec, err := v.parseAndValidate(s.Now())
+func (s *Store) SetSchedule(schedule Schedule) error {
+	spec, err := schedule.parseAndValidate(s.Now())
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrBadSchedule, err)
 	}
-	if err := s.checkMessage([]byte(v.Queue), &PutRequest{Body: v.Body}); err != nil {
+	if err := s.checkMessage([]byte(schedule.Queue), &PutRequest{Body: schedule.Body}); err != nil {
 		return fmt.Errorf("%w: %w", ErrBadSchedule, err)
 	}
 
-	return s.changeSchedule(v.Name, func(old *queue.Schedule) (*queue.Schedule, error) {
-		updated := v.forIndex(spec, old) // the stored form, which keeps old's history of runs
+	return s.changeSchedule(schedule.Name, func(old *queue.Schedule) (*queue.Schedule, error) {
+		updated := schedule.forIndex(spec, old) // the stored form, which keeps old's history of runs
 		sameTimes := old != nil && old.Line == updated.Line
 		switch {
 		case updated.Paused: // it has no next run
@@ -223,19 +223,19 @@ func (s *Store) RemoveSchedule(name string) error {
 // not exist, and a nil result removes it. change must not modify old. It is called again if the schedule changes or
 // runs concurrently.
 func (s *Store) changeSchedule(name string, change func(old *queue.Schedule) (*queue.Schedule, error)) error {
-	c := s.internalSession()
+	sess := s.internalSession()
 	for stored := false; !stored; {
 		old := s.schedule(name)
-		v, err := change(old)
+		updated, err := change(old)
 		if err != nil {
 			return err
 		}
-		if stored, err = c.replaceSchedule(name, old, v); err != nil {
+		if stored, err = sess.replaceSchedule(name, old, updated); err != nil {
 			return err
 		}
 	}
 	s.wakeSchedules.notify()
-	return c.Commit()
+	return sess.Commit()
 }
 
 func (s *Store) schedule(name string) *queue.Schedule {
@@ -292,31 +292,31 @@ type recurringRun struct {
 // errScheduleChanged is returned by the enqueue of a run if its schedule has changed or advanced since it was read.
 var errScheduleChanged = errors.New("the schedule has changed")
 
-// enqueueRun enqueues the message of v. The same record advances the schedule to next (Unix ms), so a crash cannot
+// enqueueRun enqueues the message of schedule. The same record advances the schedule to next (Unix ms), so a crash cannot
 // separate the two.
-func (sess *Session) enqueueRun(v *queue.Schedule, next int64) (id uint64, err error) {
-	p := PutRequest{Body: v.Body, Flags: v.Flags, Priority: v.Pri, Unset: UnsetDelay, recurring: &recurringRun{v, next}}
-	if v.Pri == DefaultPriority {
-		p.Unset |= UnsetPriority
+func (sess *Session) enqueueRun(schedule *queue.Schedule, next int64) (id uint64, err error) {
+	req := PutRequest{Body: schedule.Body, Flags: schedule.Flags, Priority: schedule.Pri, Unset: UnsetDelay, recurring: &recurringRun{schedule, next}}
+	if schedule.Pri == DefaultPriority {
+		req.Unset |= UnsetPriority
 	}
-	if v.TTL == 0 {
-		p.Unset |= UnsetExpire
+	if schedule.TTL == 0 {
+		req.Unset |= UnsetExpire
 	} else {
-		p.Expire = sess.Now().Add(time.Duration(v.TTL) * time.Millisecond)
+		req.Expire = sess.Now().Add(time.Duration(schedule.TTL) * time.Millisecond)
 	}
-	return sess.Enqueue([]byte(v.Queue), p)
+	return sess.Enqueue([]byte(schedule.Queue), req)
 }
 
 // RunSchedule enqueues the message of a recurring job now, even if the job is paused. Its next run time is unchanged.
 // It returns ErrNotFound if the job does not exist, and the errors of Session.Enqueue.
 func (s *Store) RunSchedule(name string) (id uint64, err error) {
-	c := s.internalSession()
+	sess := s.internalSession()
 	for err = errScheduleChanged; errors.Is(err, errScheduleChanged); {
 		v := s.schedule(name)
 		if v == nil {
 			return 0, noSchedule(name)
 		}
-		id, err = c.enqueueRun(v, v.Next)
+		id, err = sess.enqueueRun(v, v.Next)
 	}
 	if errors.Is(err, ErrNotStored) {
 		err = fmt.Errorf("%w: its queue is paused or full", err)
@@ -324,7 +324,7 @@ func (s *Store) RunSchedule(name string) (id uint64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	return id, c.Commit()
+	return id, sess.Commit()
 }
 
 func noSchedule(name string) error {
@@ -334,7 +334,7 @@ func noSchedule(name string) error {
 // scheduleLoop enqueues the messages of recurring jobs when they are due, until ctx ends or the log fails. It has its
 // own goroutine because an enqueue may wait for memory or log space, which must not delay the store's other timers.
 func (s *Store) scheduleLoop(ctx context.Context) {
-	c := s.internalSession()
+	sess := s.internalSession()
 
 	// Start the first pass by the signal, since an already expired timer can crash the race detector in tests.
 	s.wakeSchedules.notify()
@@ -352,9 +352,9 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 		case <-timer.C:
 		}
 
-		rewinder.check(c) // plans runs again if the clock was set back
-		wait := c.runSchedules()
-		if err := s.commit(&c.pending); err != nil {
+		rewinder.check(sess) // plans runs again if the clock was set back
+		wait := sess.runSchedules()
+		if err := s.commit(&sess.pending); err != nil {
 			return
 		}
 
@@ -447,24 +447,24 @@ func (sess *Session) skipRefusedRun(sched *queue.Schedule, now time.Time, next i
 	return err
 }
 
-// planRun decides whether v, which is due, enqueues a message now. next is its next run in Unix ms, or 0 if there is
+// planRun decides whether schedule, which is due, enqueues a message now. next is its next run in Unix ms, or 0 if there is
 // none.
 //
 // A run that is at most lateAfter overdue gets its own message. Older runs are missed, and share a single message. With
 // SkipMissed they get none, and the schedule continues with its latest run within the past lateAfter, or else with its
 // next future run.
-func planRun(v *queue.Schedule, now time.Time) (enqueue bool, next int64, err error) {
-	spec, err := cron.ParseStored(v.Line)
+func planRun(schedule *queue.Schedule, now time.Time) (enqueue bool, next int64, err error) {
+	spec, err := cron.ParseStored(schedule.Line)
 	if err != nil {
 		return false, 0, err
 	}
-	due := time.UnixMilli(v.Next)
+	due := time.UnixMilli(schedule.Next)
 	missedBefore := now.Add(-lateAfter)
 	onTime := !due.Before(missedBefore)
 	switch {
 	case onTime:
 		return true, msOf(spec.Next(due)), nil
-	case !v.SkipMissed:
+	case !schedule.SkipMissed:
 		return true, msOf(spec.Next(now)), nil
 	}
 

@@ -91,16 +91,16 @@ func (s idSet) list(limit int) (ids []uint64) {
 	return ids
 }
 
-// newSelection selects the messages that match f, whenever they arrive.
-func newSelection(name string, state MessageState, f MessageFilter) selection {
+// newSelection selects the messages that match filter, whenever they arrive.
+func newSelection(name string, state MessageState, filter MessageFilter) selection {
 	return selection{
 		queue:          name,
 		state:          state,
-		filter:         f,
-		ids:            f.ids(),
-		match:          f.match(nil), // builds the predicate, without a callback for unreadable bodies
+		filter:         filter,
+		ids:            filter.ids(),
+		match:          filter.match(nil), // builds the predicate, without a callback for unreadable bodies
 		cutoff:         noCutoff,
-		includeOverdue: f.Live, // Live covers both delayed and ready messages, and so those in between
+		includeOverdue: filter.Live, // Live covers both delayed and ready messages, and so those in between
 	}
 }
 
@@ -195,20 +195,20 @@ const maxParsedBytes = 4 << 20
 // search reads at most one such body.
 func rememberLargeMatch(check func(body []byte, flags uint32) jobinfo.Result) func([]byte, uint32) jobinfo.Result {
 	seed := maphash.MakeSeed()
-	var last atomic.Uint64
+	var lastMatchHash atomic.Uint64
 	return func(body []byte, flags uint32) jobinfo.Result {
 		if len(body) < maxParsedBytes {
 			return check(body, flags)
 		}
 
 		hash := maphash.Bytes(seed, body) ^ uint64(flags)
-		if hash == last.Load() {
+		if hash == lastMatchHash.Load() {
 			return jobinfo.Result{Matched: true}
 		}
 
 		result := check(body, flags)
 		if result.Matched {
-			last.Store(hash)
+			lastMatchHash.Store(hash)
 		}
 		return result
 	}
@@ -228,7 +228,7 @@ func (sel *selection) maxSearched() int64 {
 // laneRange returns the query that finds the selected messages on disk, starting at the sort key `from`. It covers one
 // lane: a queue's ready, delayed or dead messages. The caller sets the limits on what is returned.
 func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time.Time) checkpoint.LaneRange {
-	r := checkpoint.LaneRange{
+	query := checkpoint.LaneRange{
 		Queue:       queueNum,
 		Lane:        lanes[sel.state],
 		From:        from,
@@ -237,30 +237,30 @@ func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time
 		MaxSearched: sel.maxSearched(), // in rows
 	}
 	if sel.filter.Search != "" {
-		r.MaxLooked = maxParsedBytes // a text search parses whole bodies, so it may read fewer bytes at a time
+		query.MaxLooked = maxParsedBytes // a text search parses whole bodies, so it may read fewer bytes at a time
 	}
 
 	// Dead letters are sorted by the LSN of their death. Ending the range excludes those that died after the selection
 	// was made, which leaves only the user's filter to check.
 	if sel.state == Dead {
-		r.Until = sel.cutoff.deathLSN
-		r.Match = sel.match
-		return r
+		query.Until = sel.cutoff.deathLSN
+		query.Match = sel.match
+		return query
 	}
 
 	// For the others, check each message in full: the user's filter, its ID and when it arrived.
-	r.Match = sel.covers
+	query.Match = sel.covers
 	if sel.prefersScanToIDLookups() {
-		r.IDs = nil // sel.covers still checks them
+		query.IDs = nil // sel.covers still checks them
 	}
 
 	switch {
 	case sel.state == Delayed && !sel.includeOverdue && from == startOfLane:
-		r.From = firstKeyDueAfter(now)
+		query.From = firstKeyDueAfter(now)
 	case sel.state == Ready && sel.filter.GroupName != "":
-		r = narrowRangeToGroup(r, sel.filter.GroupName)
+		query = narrowRangeToGroup(query, sel.filter.GroupName)
 	}
-	return r
+	return query
 }
 
 // startOfLane is the lowest sort key of any lane.
@@ -271,15 +271,15 @@ func firstKeyDueAfter(t time.Time) checkpoint.Place {
 	return checkpoint.Place{Order: uint64(t.UnixMilli()) + 1}
 }
 
-// narrowRangeToGroup limits a range of ready messages to one message group, whose sort keys (Order) are adjacent. r
+// narrowRangeToGroup limits a range of ready messages to one message group, whose sort keys (Order) are adjacent. query
 // must have no upper bound yet. Its start is kept if an earlier batch has already advanced it into the group.
-func narrowRangeToGroup(r checkpoint.LaneRange, groupName string) checkpoint.LaneRange {
+func narrowRangeToGroup(query checkpoint.LaneRange, groupName string) checkpoint.LaneRange {
 	group := keyRangeOfGroup(queue.HashGroup(groupName))
-	r.Until = group.Until
-	if r.From.Order < group.From {
-		r.From = checkpoint.Place{Order: group.From}
+	query.Until = group.Until
+	if query.From.Order < group.From {
+		query.From = checkpoint.Place{Order: group.From}
 	}
-	return r
+	return query
 }
 
 // prefersScanToIDLookups reports whether sel is for a bulk action on more IDs than fit in one batch. Every batch would
@@ -292,7 +292,7 @@ func (sel *selection) prefersScanToIDLookups() bool {
 // reservedQuery returns the parameters with which searchReserved finds up to rows selected reservations, starting at
 // the receipt from.
 func (sel *selection) reservedQuery(from uint64, rows int) reservedQuery {
-	r := reservedQuery{
+	query := reservedQuery{
 		firstReceipt: from,
 		lastReceipt:  sel.cutoff.receipt,
 		ids:          sel.ids,
@@ -303,7 +303,7 @@ func (sel *selection) reservedQuery(from uint64, rows int) reservedQuery {
 		maxSearched:  sel.maxSearched(),
 	}
 	if sel.classTally != nil {
-		r.match, r.loadBodies = sel.classTally.wrapMatch(r.match), true
+		query.match, query.loadBodies = sel.classTally.wrapMatch(query.match), true
 	}
-	return r
+	return query
 }

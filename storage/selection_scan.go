@@ -30,21 +30,21 @@ func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 
 // countReserved counts the reserved messages that sel selects, in batches. It also records each batch in the optional
 // statistics of sel, and stops with an error if those have used up their read budget.
-func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err error) {
+func (s *Store) countReserved(ctx context.Context, sel *selection) (count int64, err error) {
 	var cursor uint64
 	for {
 		query := sel.prepareReservedQuery(cursor)
 		found, searchErr := s.searchReserved([]byte(sel.queue), query)
 
 		// Even a failed search may have found some messages.
-		n += int64(len(found.messages))
+		count += int64(len(found.messages))
 		budgetErr := s.recordReservedBatch(sel, found)
 		if err := cmp.Or(searchErr, ctx.Err(), budgetErr); err != nil {
-			return n, err
+			return count, err
 		}
 
 		if done := found.next == 0; done {
-			return n, nil
+			return count, nil
 		}
 		cursor = found.next
 	}
@@ -62,11 +62,11 @@ func (s *Store) recordReservedBatch(sel *selection, found reservedResult) error 
 
 // prepareReservedQuery begins the batch of a count that starts at the receipt from, and returns its query.
 func (sel *selection) prepareReservedQuery(from uint64) reservedQuery {
-	r := sel.reservedQuery(from, messagesPerStep)
-	r.maxBytes = pageBytes
-	r.maxBody = sel.beginSearch(Reserved) // 0 unless a preview still needs samples
-	r.loadBodies = r.loadBodies || r.maxBody > 0
-	return r
+	query := sel.reservedQuery(from, messagesPerStep)
+	query.maxBytes = pageBytes
+	query.maxBody = sel.beginSearch(Reserved) // 0 unless a preview still needs samples
+	query.loadBodies = query.loadBodies || query.maxBody > 0
+	return query
 }
 
 // tallyReserved adds messages to sel's tally of job classes and to its preview, if it has those.
@@ -82,7 +82,7 @@ func (sel *selection) tallyReserved(messages []reservedMessage) {
 
 // countRows counts the messages that sel selects among the tree's rows for the queue queueNum. It also adds them to
 // sel's list of IDs, its tally of job classes and its preview, if it has those.
-func (s *Store) countRows(ctx context.Context, sel *selection, queueNum uint32) (n int64, err error) {
+func (s *Store) countRows(ctx context.Context, sel *selection, queueNum uint32) (count int64, err error) {
 	if sel.spansStates() && sel.state == Ready {
 		return s.countDelayedAndReady(ctx, sel, queueNum)
 	}
@@ -130,24 +130,24 @@ func (sel *selection) delayedLaneRange(queueNum uint32, now time.Time) checkpoin
 // anyDueTime makes countLane count rows whenever they are due.
 const anyDueTime int64 = math.MaxInt64
 
-// countLane counts the selected messages in the range r on disk, and records each in the optional ID lists and
+// countLane counts the selected messages in the range query on disk, and records each in the optional ID lists and
 // statistics of sel. scan holds the index lock during the callback.
 //
 // A message can become ready after it was counted as delayed. To count it once, countLane leaves out the IDs in
 // sel.listing or, without that list, the messages due at or after dueBefore.
-func (s *Store) countLane(ctx context.Context, sel *selection, r checkpoint.LaneRange, dueBefore int64) (n int64, err error) {
-	err = s.scan(ctx, sel, r, func(row *queue.Row) {
+func (s *Store) countLane(ctx context.Context, sel *selection, query checkpoint.LaneRange, dueBefore int64) (count int64, err error) {
+	err = s.scan(ctx, sel, query, func(row *queue.Row) {
 		countedAsDelayed := sel.listing.has(row.ID) || (sel.listing == nil && row.Due >= dueBefore)
 		if countedAsDelayed {
 			return
 		}
-		n++
+		count++
 		sel.addToListing(row.ID)
 		sel.skipped.remove(row.ID)
 		sel.classTally.add(row.ID)
-		s.previewRowLocked(sel, stateOf(r.Lane), row)
+		s.previewRowLocked(sel, stateOf(query.Lane), row)
 	})
-	return n, err
+	return count, err
 }
 
 // addToListing adds an ID to sel.listing, if any. To bound the memory, it abandons the whole list once that is full.
@@ -169,13 +169,13 @@ func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error)
 		sel.listing = idSet{}                 // count adds each ID that it counts
 		sel.skipped = s.runningIDs(sel.queue) // the reserved IDs; count removes those that it counts
 	}
-	n, err := s.count(ctx, sel)
+	count, err := s.count(ctx, sel)
 
 	// Move both sets to the fields that restrict later searches.
 	sel.countedIDs, sel.listing = sel.listing, nil
 	sel.runningIDs, sel.skipped = sel.skipped, nil
 	sel.countedAtMS = s.Now().UnixMilli()
-	return n, err
+	return count, err
 }
 
 // needsList reports whether an old message can begin to match, because it comes due, fails or is updated by job key.
@@ -211,13 +211,13 @@ func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange
 	}
 }
 
-// prepareScanQuery begins a batch of a scan, and returns r with the limits for that batch.
-func (sel *selection) prepareScanQuery(r checkpoint.LaneRange) checkpoint.LaneRange {
-	r.Rows = messagesPerStep
-	r.Bytes = pageBytes
-	r.MaxSearched = sel.maxSearched()
-	r.Cut = sel.beginSearch(stateOf(r.Lane)) // bytes per body: 0 unless a preview still needs samples
-	return r
+// prepareScanQuery begins a batch of a scan, and returns query with the limits for that batch.
+func (sel *selection) prepareScanQuery(query checkpoint.LaneRange) checkpoint.LaneRange {
+	query.Rows = messagesPerStep
+	query.Bytes = pageBytes
+	query.MaxSearched = sel.maxSearched()
+	query.Cut = sel.beginSearch(stateOf(query.Lane)) // bytes per body: 0 unless a preview still needs samples
+	return query
 }
 
 // recordScanBatch adds what a batch has read, or failed to read, to the optional statistics of sel. It returns
@@ -229,10 +229,10 @@ func (s *Store) recordScanBatch(sel *selection, state MessageState, found checkp
 	return sel.classTally.spendBudget(found.Searched, found.Looked, found.Done)
 }
 
-// scanBatch reads one batch of the range r from disk, and calls use for each message that is still in the state in
+// scanBatch reads one batch of the range query from disk, and calls use for each message that is still in the state in
 // which it was stored. The filter Live spans several states, so with it only purged messages are left out.
-func (s *Store) scanBatch(sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) (checkpoint.Found, error) {
-	found, versionAtRead, err := s.searchQueue([]byte(sel.queue), r, &sel.filter)
+func (s *Store) scanBatch(sel *selection, query checkpoint.LaneRange, use func(row *queue.Row)) (checkpoint.Found, error) {
+	found, versionAtRead, err := s.searchQueue([]byte(sel.queue), query, &sel.filter)
 	if err != nil {
 		return found, err
 	}
@@ -240,7 +240,7 @@ func (s *Store) scanBatch(sel *selection, r checkpoint.LaneRange, use func(row *
 		s.eachUnpurged(sel.queue, found.Rows, use)
 		return found, nil
 	}
-	return found, s.eachStillInState([]byte(sel.queue), r, found, versionAtRead, use)
+	return found, s.eachStillInState([]byte(sel.queue), query, found, versionAtRead, use)
 }
 
 // eachUnpurged calls use, with the index locked, for each row that no purge of the named queue has removed. It accepts

@@ -35,8 +35,8 @@ type Snapshot struct {
 // Snapshot calls use with a state that includes everything acknowledged so far. The tree reuses no pages until use
 // returns, so use must not wait for the network.
 func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
-	return folder.Classify(s.viewStandalone(ctx, func(v *tree.View, lsn uint64) error {
-		p := &Snapshot{LSN: lsn, Size: v.Size(), ctx: ctx, store: s, view: v, pace: s.NewPacer(), since: time.Now()}
+	return folder.Classify(s.viewStandalone(ctx, func(view *tree.View, lsn uint64) error {
+		p := &Snapshot{LSN: lsn, Size: view.Size(), ctx: ctx, store: s, view: view, pace: s.NewPacer(), since: time.Now()}
 		defer func() {
 			if p.file != nil {
 				p.file.Close()
@@ -47,7 +47,7 @@ func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
 }
 
 // viewStandalone calls use with a tree that has every record so far and needs no log. Close waits for it.
-func (s *Store) viewStandalone(ctx context.Context, use func(v *tree.View, lsn uint64) error) error {
+func (s *Store) viewStandalone(ctx context.Context, use func(view *tree.View, lsn uint64) error) error {
 	if err := s.delayClose(); err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (s *Store) checkOpen() error {
 
 // viewStandalone runs a checkpoint, and calls use with a read-only view of the tree that can be restored without the
 // log. It blocks other checkpoints until the view is open, so callers should checkpoint first to keep that short.
-func (cp *checkpointer) viewStandalone(use func(v *tree.View, lsn uint64) error) error {
+func (cp *checkpointer) viewStandalone(use func(view *tree.View, lsn uint64) error) error {
 	cp.treeMu.Lock()
 	unlock := sync.OnceFunc(cp.treeMu.Unlock)
 	defer unlock()
@@ -86,27 +86,27 @@ func (cp *checkpointer) viewStandalone(use func(v *tree.View, lsn uint64) error)
 		return err
 	}
 	lsn := cp.file.Base().Position.LSN
-	return cp.file.View(func(v *tree.View) error {
+	return cp.file.View(func(view *tree.View) error {
 		unlock() // the open view no longer changes, so checkpoints may continue
-		return use(v, lsn)
+		return use(view, lsn)
 	})
 }
 
 // Verify checks the checksum of every row. It omits corrupt messages where Store.CopyTo would, and fails on other
 // corruption. progress is called with bytes, and its error ends the call.
 func (p *Snapshot) Verify(progress func(done, total int64) error) error {
-	step := func(done, total int64) error {
+	pauseAndReport := func(done, total int64) error {
 		if err := p.pause(); err != nil {
 			return err
 		}
 		return progress(done, total)
 	}
-	err := p.view.VerifyRows(step)
+	err := p.view.VerifyRows(pauseAndReport)
 	if !errors.Is(folder.Classify(err), ErrDamaged) {
 		return err
 	}
 	_ = p.store.noteCorruption(err)
-	return p.salvage(step)
+	return p.salvage(pauseAndReport)
 }
 
 // salvage copies the intact rows of a corrupt tree to a temporary file, which becomes the snapshot's content.
@@ -161,11 +161,11 @@ type pacedSnapshot struct {
 	w io.Writer
 }
 
-func (p pacedSnapshot) Write(b []byte) (int, error) {
+func (p pacedSnapshot) Write(data []byte) (int, error) {
 	if err := p.pause(); err != nil {
 		return 0, err
 	}
-	return p.w.Write(b)
+	return p.w.Write(data)
 }
 
 // RenewSnapshot turns the verified snapshot at path into the tree of a new data directory. It gets its own history and

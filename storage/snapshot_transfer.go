@@ -59,28 +59,28 @@ func (s *Store) createOutgoingSnapshot(slave string, corrupt bool, progress func
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
-	f, err := os.CreateTemp(dir, "tree-*")
+	file, err := os.CreateTemp(dir, "tree-*")
 	if err != nil {
 		return "", err
 	}
 
-	writeErr := s.writeSendableSnapshot(f, slave, corrupt, progress)
-	closeErr := f.Close()
+	writeErr := s.writeSendableSnapshot(file, slave, corrupt, progress)
+	closeErr := file.Close()
 	if err := errors.Join(writeErr, closeErr); err != nil {
-		removeErr := os.Remove(f.Name())
+		removeErr := os.Remove(file.Name())
 		return "", errors.Join(fmt.Errorf("create a snapshot for a slave: %w", err), removeErr)
 	}
-	return f.Name(), nil
+	return file.Name(), nil
 }
 
-// writeSendableSnapshot writes a snapshot to f, salvages it if the tree is corrupt, and syncs the log.
-func (s *Store) writeSendableSnapshot(f *os.File, slave string, corrupt bool, progress func(done, total int64) error) error {
-	if err := s.writeSnapshot(f, slave, progress); err != nil {
+// writeSendableSnapshot writes a snapshot to file, salvages it if the tree is corrupt, and syncs the log.
+func (s *Store) writeSendableSnapshot(file *os.File, slave string, corrupt bool, progress func(done, total int64) error) error {
+	if err := s.writeSnapshot(file, slave, progress); err != nil {
 		return err
 	}
 	if corrupt {
 		report := func(done, total int64) { _ = progress(done, total) }
-		if err := s.checkpointer.file.SalvageCopy(f.Name(), report); err != nil {
+		if err := s.checkpointer.file.SalvageCopy(file.Name(), report); err != nil {
 			return err
 		}
 	}
@@ -89,24 +89,24 @@ func (s *Store) writeSendableSnapshot(f *os.File, slave string, corrupt bool, pr
 	return s.Sync()
 }
 
-// writeSnapshot writes a copy of the tree to f, and retains the log after it for the named slave, if any. The copy is
+// writeSnapshot writes a copy of the tree to file, and retains the log after it for the named slave, if any. The copy is
 // consistent without the log, because the slave may be backed up or promoted before it gets another record.
-func (s *Store) writeSnapshot(f *os.File, slave string, progress func(done, total int64) error) error {
+func (s *Store) writeSnapshot(file *os.File, slave string, progress func(done, total int64) error) error {
 	// Bring the tree nearly up to date first, because viewStandalone blocks other checkpoints while it does the rest.
 	if err := s.catchUpForSnapshot(progress); err != nil {
 		return err
 	}
 
-	return s.checkpointer.viewStandalone(func(v *tree.View, lsn uint64) error {
+	return s.checkpointer.viewStandalone(func(view *tree.View, lsn uint64) error {
 		// Do not start a copy that cannot fit, because the attempt would take the space that acks need.
-		if free, _, err := folder.Space(s.dir); err == nil && free < v.Size() {
-			return fmt.Errorf("it needs %d MiB: %w", v.Size()>>20+1, syscall.ENOSPC)
+		if free, _, err := folder.Space(s.dir); err == nil && free < view.Size() {
+			return fmt.Errorf("it needs %d MiB: %w", view.Size()>>20+1, syscall.ENOSPC)
 		}
 		if slave != "" {
 			s.retention.Retain(slave, lsn)
 		}
 
-		return s.writeViewPaced(f, v, progress)
+		return s.writeViewPaced(file, view, progress)
 	})
 }
 
@@ -132,23 +132,23 @@ func (s *Store) catchUpForSnapshot(progress func(done, total int64) error) error
 	return nil
 }
 
-// writeViewPaced writes v to f in chunks, and yields to clients between them.
-func (s *Store) writeViewPaced(f *os.File, v *tree.View, progress func(done, total int64) error) error {
-	paced := &pacedFile{file: f, pace: s.NewPacer(), since: time.Now(), total: v.Size(), progress: progress}
-	w := bufio.NewWriterSize(paced, snapshotChunkBytes)
-	if _, err := v.WriteTo(w); err != nil {
+// writeViewPaced writes view to file in chunks, and yields to clients between them.
+func (s *Store) writeViewPaced(file *os.File, view *tree.View, progress func(done, total int64) error) error {
+	paced := &pacedFile{file: file, pace: s.NewPacer(), since: time.Now(), total: view.Size(), progress: progress}
+	buffered := bufio.NewWriterSize(paced, snapshotChunkBytes)
+	if _, err := view.WriteTo(buffered); err != nil {
 		return err
 	}
-	return w.Flush()
+	return buffered.Flush()
 }
 
 // verifyTree reports whether the tree is corrupt. A receiver would reject a plain copy of it as corrupted in transit.
 func (s *Store) verifyTree(progress func(done, total int64) error) (corrupt bool, err error) {
-	pace := s.NewPacer()
-	since := time.Now()
+	pacer := s.NewPacer()
+	workBegan := time.Now()
 	err = s.checkpointer.file.VerifyRows(func(_, total int64) error {
-		pace.Rest(time.Since(since))
-		since = time.Now()
+		pacer.Rest(time.Since(workBegan))
+		workBegan = time.Now()
 		return progress(0, total)
 	})
 	if errors.Is(folder.Classify(err), ErrDamaged) {
@@ -167,12 +167,12 @@ type pacedFile struct {
 	progress    func(done, total int64) error
 }
 
-// Write writes p, reports the progress, and pauses for clients. Once the file is large, it also fsyncs at each multiple
+// Write writes data, reports the progress, and pauses for clients. Once the file is large, it also fsyncs at each multiple
 // of SyncEvery bytes.
-func (w *pacedFile) Write(p []byte) (n int, err error) {
-	n, err = w.file.Write(p)
+func (w *pacedFile) Write(data []byte) (written int, err error) {
+	written, err = w.file.Write(data)
 	doneBefore := w.done
-	w.done += int64(n)
+	w.done += int64(written)
 
 	isLargeFile := w.done > maxUnsyncedBytes
 	crossedSyncBoundary := w.done/SyncEvery != doneBefore/SyncEvery
@@ -185,7 +185,7 @@ func (w *pacedFile) Write(p []byte) (n int, err error) {
 
 	w.pace.Rest(time.Since(w.since))
 	w.since = time.Now()
-	return n, err
+	return written, err
 }
 
 const (
@@ -202,11 +202,11 @@ const (
 // It returns the snapshot's log position. history is the master's history ID, and master is its host:port. progress,
 // unless nil, is called periodically with the number of verified bytes.
 func ReadyCopy(dir string, history [16]byte, master string, progress func(done, total int64)) (ulog.Position, error) {
-	at, err := checkpoint.AdoptCopy(IncomingPart(dir), history, master, progress)
+	position, err := checkpoint.AdoptCopy(IncomingPart(dir), history, master, progress)
 	if err != nil {
-		return at, folder.Classify(err)
+		return position, folder.Classify(err)
 	}
-	return at, folder.AcceptCopy(dir)
+	return position, folder.AcceptCopy(dir)
 }
 
 // Pacer slows down background work, such as a snapshot for a slave, to protect client latency. While the store is busy
