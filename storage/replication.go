@@ -17,7 +17,8 @@ import (
 func (s *Store) Position() ulog.Position {
 	written := s.ulog.Written()
 	if written.LSN > s.applied.Load() { // written, but not applied yet
-		_ = s.awaitApplied(&commitWaiter{applyUpTo: written.LSN, wake: make(chan struct{}, 1)})
+		waiter := commitWaiter{applyUpTo: written.LSN, wake: make(chan struct{}, 1)}
+		_ = s.awaitApplied(&waiter)
 	}
 	return written
 }
@@ -118,7 +119,8 @@ func (s *Store) applyChunk(batch *replica.Batch, from, to int) error {
 
 	// Stage the records, which queues them for the next write to the log. op is the decoded form of record.
 	for i := from; i < to; i++ {
-		op, record := &batch.Ops[i], &batch.Records[i]
+		op := &batch.Ops[i]
+		record := &batch.Records[i]
 		s.stageEncodedLocked(op, record.Head, record.Body)
 		if op.Due != 0 {
 			s.timekeeper.wakeAtLocked(op.Due)
@@ -135,15 +137,17 @@ func (s *Store) applyChunk(batch *replica.Batch, from, to int) error {
 // an open replica, and the batch must start where the log ends. Only the first chunk (from == 0) needs the latter
 // check, because nothing else writes to the log between chunks.
 func (s *Store) checkChunkLocked(batch *replica.Batch, from int) error {
-	err := s.checkOpenLocked()
-	switch {
-	case err != nil:
+	if err := s.checkOpenLocked(); err != nil {
 		return err
-	case s.master == "":
+	}
+	if s.master == "" {
 		return ErrNotFollowing
-	case from == 0 && s.ulog.Staged() != batch.After:
-		return fmt.Errorf("%w: they follow LSN %d with checksum %08x, but this log is at LSN %d with checksum %08x", replica.ErrStream,
-			batch.After.LSN, batch.After.Chain, s.ulog.Staged().LSN, s.ulog.Staged().Chain)
+	}
+
+	logEnd := s.ulog.Staged()
+	if from == 0 && logEnd != batch.After {
+		return fmt.Errorf("%w: they follow LSN %d with checksum %08x, but this log is at LSN %d with checksum %08x",
+			replica.ErrStream, batch.After.LSN, batch.After.Chain, logEnd.LSN, logEnd.Chain)
 	}
 	return nil
 }
@@ -151,7 +155,9 @@ func (s *Store) checkChunkLocked(batch *replica.Batch, from int) error {
 // addedBytes estimates how much these records add to the backlog. It is 0 for acks, leases and the like.
 func addedBytes(batch *replica.Batch, from, to int) (total int64) {
 	for i := from; i < to; i++ {
-		if bodyBytes := len(batch.Records[i].Body); bodyBytes > 0 || batch.Ops[i].Kind == queue.KindEnqueue {
+		bodyBytes := len(batch.Records[i].Body)
+		addsMessage := bodyBytes > 0 || batch.Ops[i].Kind == queue.KindEnqueue
+		if addsMessage {
 			total += int64(bodyBytes) + messageOverheadBytes
 		}
 	}
@@ -183,7 +189,8 @@ func (s *Store) admitChunk(logBytes, newMessageBytes int64) error {
 	}
 
 	// During a shortage, accept only a few more MiB of messages in total: the overdraft.
-	if logNearlyFull || lacksMemory || s.admission.lacksDiskForMessages(newMessageBytes) {
+	hasShortage := logNearlyFull || lacksMemory || s.admission.lacksDiskForMessages(newMessageBytes)
+	if hasShortage {
 		return s.chargeOverdraft(newMessageBytes)
 	}
 	s.admission.overdraftBytes = 0
@@ -207,24 +214,23 @@ func (a *admission) spendDiskForChunk(logBytes int64) {
 // chargeOverdraft adds messageBytes to the overdraft: the bytes of messages that a replica has accepted although its
 // disk counts as full. It returns ErrDiskFull if that would exceed the limit.
 func (s *Store) chargeOverdraft(messageBytes int64) error {
-	a := s.admission
 	limit := min(maxOverdraft, s.opts.SegmentBytes/4)
-	if a.overdraftBytes+messageBytes > limit {
+	if s.admission.overdraftBytes+messageBytes > limit {
 		return ErrDiskFull
 	}
-	a.overdraftBytes += messageBytes
+
+	s.admission.overdraftBytes += messageBytes
 	return nil
 }
 
 // awaitMemoryForChunk waits while a replica lacks memory for its master's records, and a checkpoint can free some. It
 // reports blockedByFullDisk if it gave up because checkpoints fail on a full disk.
 func (s *Store) awaitMemoryForChunk() (blockedByFullDisk bool, err error) {
-	a := s.admission
-	err = a.awaitMemory(s.checkChunkCanWait)
+	err = s.admission.awaitMemory(s.checkChunkCanWait)
 
 	// Go on although memory is exhausted: only later records can free it, and the master's limits bound its use.
 	if errors.Is(err, ErrNoMemory) {
-		if a.uncheckpointedBytes.Load() > chunkBytes {
+		if s.admission.uncheckpointedBytes.Load() > chunkBytes {
 			s.checkpointer.catchUpIfMemoryLow() // keeps the records accepted in this way from piling up
 		}
 		return false, nil
@@ -266,7 +272,8 @@ func (s *Store) makeLogSpaceForChunk(size int64) (usesAckSpace bool, err error) 
 		return false, nil
 	}
 
-	if err = s.makeLogSpace(size); errors.Is(err, ErrDiskFull) && fitsInReserve {
+	err = s.makeLogSpace(size)
+	if errors.Is(err, ErrDiskFull) && fitsInReserve {
 		return true, nil
 	}
 	return false, err

@@ -89,7 +89,9 @@ func (s *Store) PausedPatterns() (paused []PausedPattern) {
 	now, _ := s.clock()
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	s.ix.PausedPatterns(now, func(of settings.Scope, p settings.Pause) { paused = append(paused, PausedPattern{of, p}) })
+	s.ix.PausedPatterns(now, func(scope settings.Scope, pause settings.Pause) {
+		paused = append(paused, PausedPattern{Scope: scope, Pause: pause})
+	})
 	return paused
 }
 
@@ -98,10 +100,14 @@ func (s *Store) PausedQueue(name []byte) (stats QueueStats, ok bool) {
 	now, _ := s.clock()
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	if rules := s.ix.RulesFor(name); rules != nil {
-		stats = QueueStats{Name: string(name), Pause: rules.Pause(now)}
+	rules := s.ix.RulesFor(name)
+	if rules == nil {
+		return QueueStats{}, false
 	}
-	return stats, stats.Pause.Enqueue || stats.Pause.Reserve
+
+	stats = QueueStats{Name: string(name), Pause: rules.Pause(now)}
+	paused := stats.Pause.Enqueue || stats.Pause.Reserve
+	return stats, paused
 }
 
 // maxReasonBytes is the limit on a pause's reason and on its author, in bytes.
@@ -143,7 +149,9 @@ func (s *Store) checkSettingsScope(scope settings.Scope) error {
 	if err := scope.Check(); err != nil {
 		return err
 	}
-	if _, exists := s.Queue([]byte(scope.Name)); !scope.Prefix && !exists {
+	_, exists := s.Queue([]byte(scope.Name))
+	namesNewQueue := !scope.Prefix && !exists
+	if namesNewQueue {
 		return s.checkQueueName([]byte(scope.Name))
 	}
 	return nil
@@ -207,7 +215,12 @@ func (sess *Session) storeSettings(scope settings.Scope, old, updated settings.V
 
 // checkSettingsFormatLocked returns an ErrOldFormat that names a setting of values that the active format cannot store.
 func (s *Store) checkSettingsFormatLocked(values *settings.Values) error {
-	if err := s.checkFormatLocked(queue.Format4); err != nil && values.Has&queue.Format4Settings != 0 {
+	needsFormat4 := values.Has&queue.Format4Settings != 0
+	if !needsFormat4 {
+		return nil
+	}
+
+	if err := s.checkFormatLocked(queue.Format4); err != nil {
 		name := "retry_position"
 		if values.Has&settings.HasGroupLimit != 0 {
 			name = "group_limit"

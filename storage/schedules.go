@@ -71,10 +71,11 @@ func (s *Store) Schedules() []Schedule {
 
 // ScheduleByName returns one schedule. ok is false if it does not exist.
 func (s *Store) ScheduleByName(name string) (_ Schedule, ok bool) {
-	if v := s.schedule(name); v != nil {
-		return describeSchedule(v), true
+	schedule := s.schedule(name)
+	if schedule == nil {
+		return Schedule{}, false
 	}
-	return Schedule{}, false
+	return describeSchedule(schedule), true
 }
 
 // describeSchedule converts a recurring job from the index's form to the one that the store's callers see.
@@ -95,7 +96,7 @@ func describeSchedule(stored *queue.Schedule) Schedule {
 
 	described.Line, described.LegacyDays = cron.Describe(stored.Line)
 	for _, run := range stored.Runs {
-		described.Runs = append(described.Runs, ScheduleRun{timeOf(run.At), run.ID})
+		described.Runs = append(described.Runs, ScheduleRun{At: timeOf(run.At), ID: run.ID})
 	}
 	return described
 }
@@ -136,7 +137,8 @@ func (s *Store) SetSchedule(schedule Schedule) error {
 		case sameTimes && old.Next != 0:
 			updated.Next = old.Next
 		default:
-			updated.Next = msOf(spec.Next(s.Now()))
+			nextRun := spec.Next(s.Now())
+			updated.Next = msOf(nextRun)
 		}
 		return updated, nil
 	})
@@ -172,16 +174,20 @@ func (v *Schedule) parseAndValidate(now time.Time) (cron.Spec, error) {
 		return cron.Spec{}, fmt.Errorf("its queue is %q: %w", v.Queue, err)
 	}
 	spec, err := cron.Parse(v.Line)
-	switch {
-	case err != nil:
-	case spec.Next(now).IsZero():
-		err = fmt.Errorf("%q has no future run", v.Line)
-	case len(v.Body) > maxScheduleBody:
-		err = fmt.Errorf("its message has %d bytes, but the limit is %d", len(v.Body), maxScheduleBody)
-	case v.TTL < 0 || v.TTL%time.Millisecond != 0:
-		err = errors.New("the TTL of its messages must be a whole, non-negative number of milliseconds")
+	if err != nil {
+		return spec, err
 	}
-	return spec, err
+	if spec.Next(now).IsZero() {
+		return spec, fmt.Errorf("%q has no future run", v.Line)
+	}
+
+	if len(v.Body) > maxScheduleBody {
+		return spec, fmt.Errorf("its message has %d bytes, but the limit is %d", len(v.Body), maxScheduleBody)
+	}
+	if v.TTL < 0 || v.TTL%time.Millisecond != 0 {
+		return spec, errors.New("the TTL of its messages must be a whole, non-negative number of milliseconds")
+	}
+	return spec, nil
 }
 
 // PauseSchedule pauses or resumes a recurring job. Runs that fall into the pause are skipped. It returns ErrNotFound if
@@ -196,15 +202,18 @@ func (s *Store) PauseSchedule(name string, paused bool) error {
 		}
 
 		updated := *old
-		updated.Next = 0
 		updated.Paused = paused
-		if !paused {
-			spec, err := cron.ParseStored(old.Line)
-			if err != nil {
-				return nil, err
-			}
-			updated.Next = msOf(spec.Next(s.Now()))
+		if paused {
+			updated.Next = 0 // no next run
+			return &updated, nil
 		}
+
+		spec, err := cron.ParseStored(old.Line)
+		if err != nil {
+			return nil, err
+		}
+		nextRun := spec.Next(s.Now())
+		updated.Next = msOf(nextRun)
 		return &updated, nil
 	})
 }
@@ -224,18 +233,21 @@ func (s *Store) RemoveSchedule(name string) error {
 // runs concurrently.
 func (s *Store) changeSchedule(name string, change func(old *queue.Schedule) (*queue.Schedule, error)) error {
 	sess := s.internalSession()
-	for stored := false; !stored; {
+	for {
 		old := s.schedule(name)
 		updated, err := change(old)
 		if err != nil {
 			return err
 		}
-		if stored, err = sess.replaceSchedule(name, old, updated); err != nil {
+		stored, err := sess.replaceSchedule(name, old, updated)
+		if err != nil {
 			return err
 		}
+		if stored {
+			s.wakeSchedules.notify()
+			return sess.Commit()
+		}
 	}
-	s.wakeSchedules.notify()
-	return sess.Commit()
 }
 
 func (s *Store) schedule(name string) *queue.Schedule {
@@ -295,14 +307,21 @@ var errScheduleChanged = errors.New("the schedule has changed")
 // enqueueRun enqueues the message of schedule. The same record advances the schedule to next (Unix ms), so a crash cannot
 // separate the two.
 func (sess *Session) enqueueRun(schedule *queue.Schedule, next int64) (id uint64, err error) {
-	req := PutRequest{Body: schedule.Body, Flags: schedule.Flags, Priority: schedule.Pri, Unset: UnsetDelay, recurring: &recurringRun{schedule, next}}
+	req := PutRequest{
+		Body:      schedule.Body,
+		Flags:     schedule.Flags,
+		Priority:  schedule.Pri,
+		Unset:     UnsetDelay, // the queue's settings apply to the fields marked as unset
+		recurring: &recurringRun{schedule: schedule, next: next},
+	}
 	if schedule.Pri == DefaultPriority {
 		req.Unset |= UnsetPriority
 	}
 	if schedule.TTL == 0 {
 		req.Unset |= UnsetExpire
 	} else {
-		req.Expire = sess.Now().Add(time.Duration(schedule.TTL) * time.Millisecond)
+		ttl := time.Duration(schedule.TTL) * time.Millisecond
+		req.Expire = sess.Now().Add(ttl)
 	}
 	return sess.Enqueue([]byte(schedule.Queue), req)
 }
@@ -311,20 +330,25 @@ func (sess *Session) enqueueRun(schedule *queue.Schedule, next int64) (id uint64
 // It returns ErrNotFound if the job does not exist, and the errors of Session.Enqueue.
 func (s *Store) RunSchedule(name string) (id uint64, err error) {
 	sess := s.internalSession()
-	for err = errScheduleChanged; errors.Is(err, errScheduleChanged); {
-		v := s.schedule(name)
-		if v == nil {
+	for {
+		schedule := s.schedule(name)
+		if schedule == nil {
 			return 0, noSchedule(name)
 		}
-		id, err = sess.enqueueRun(v, v.Next)
+
+		id, err = sess.enqueueRun(schedule, schedule.Next)
+		if errors.Is(err, errScheduleChanged) {
+			continue // try again with its new version
+		}
+		if errors.Is(err, ErrNotStored) {
+			return 0, fmt.Errorf("%w: its queue is paused or full", err)
+		}
+		if err != nil {
+			return 0, err
+		}
+
+		return id, sess.Commit()
 	}
-	if errors.Is(err, ErrNotStored) {
-		err = fmt.Errorf("%w: its queue is paused or full", err)
-	}
-	if err != nil {
-		return 0, err
-	}
-	return id, sess.Commit()
 }
 
 func noSchedule(name string) error {

@@ -62,13 +62,25 @@ func (c *cutoff) forState(state MessageState) *uint64 {
 // idSet is a sparse bitmap, with one word for 64 consecutive IDs.
 type idSet map[uint64]uint64
 
-func (s idSet) add(id uint64)      { s[id/64] |= 1 << (id % 64) }
-func (s idSet) has(id uint64) bool { return s[id/64]&(1<<(id%64)) != 0 }
+// add puts id in the set. For example, ID 130 is bit 2 of word 2.
+func (s idSet) add(id uint64) {
+	bit := uint64(1) << (id % 64)
+	s[id/64] |= bit
+}
+
+// has reports whether id is in the set, which may be nil.
+func (s idSet) has(id uint64) bool {
+	bit := uint64(1) << (id % 64)
+	return s[id/64]&bit != 0
+}
 
 func (s idSet) remove(id uint64) {
-	if s.has(id) {
-		s[id/64] &^= 1 << (id % 64)
+	if !s.has(id) {
+		return
 	}
+
+	bit := uint64(1) << (id % 64)
+	s[id/64] &^= bit
 }
 
 // list returns the IDs in no order, or nil if s is nil or has more than limit.
@@ -81,8 +93,10 @@ func (s idSet) list(limit int) (ids []uint64) {
 
 	ids = []uint64{}
 	for wordIndex, word := range s {
-		for ; word != 0; word &= word - 1 { // clears the lowest set bit
-			ids = append(ids, wordIndex*64+uint64(bits.TrailingZeros64(word)))
+		for word != 0 {
+			lowestBit := uint64(bits.TrailingZeros64(word))
+			ids = append(ids, wordIndex*64+lowestBit)
+			word &= word - 1 // clears that bit
 		}
 		if len(ids) > limit {
 			return nil
@@ -132,7 +146,8 @@ func (sel *selection) states() []MessageState {
 
 // selectsAllLive reports whether the selection is of all live messages.
 func (sel *selection) selectsAllLive() bool {
-	return sel.filter.Live && sel.match == nil && sel.ids == nil
+	unfiltered := sel.match == nil && sel.ids == nil
+	return sel.filter.Live && unfiltered
 }
 
 // limitToExistingLocked limits sel to the messages or reservations that exist now. The cutoff for dead letters comes
@@ -146,19 +161,28 @@ func (s *Store) limitToExistingLocked(sel *selection) {
 // After a count, only the counted messages are. A message that is excluded only because the count did not list it is
 // added to sel.uncounted, if that is set.
 func (sel *selection) covers(row *queue.Row) bool {
-	hasGroup := row.More != nil && row.More.GroupName != ""
-	switch {
-	case sel.exceptGroupLimit != 0 && (!hasGroup || row.More.GroupLimit == sel.exceptGroupLimit):
+	if sel.exceptGroupLimit != 0 { // only grouped messages with another limit are wanted
+		hasGroup := row.More != nil && row.More.GroupName != ""
+		if !hasGroup || row.More.GroupLimit == sel.exceptGroupLimit {
+			return false
+		}
+	}
+
+	if sel.arrival(row) > sel.cutoff.arrival || sel.spared[row.ID] {
+		return false // arrived or updated too late
+	}
+	if sel.ids != nil && !sel.ids[row.ID] {
+		return false // not among the requested IDs
+	}
+	if sel.match != nil && !sel.match(row) {
 		return false
-	case sel.arrival(row) > sel.cutoff.arrival, sel.spared[row.ID]: // arrived or updated too late
-		return false
-	case sel.ids != nil && !sel.ids[row.ID]: // not among the requested IDs
-		return false
-	case sel.match != nil && !sel.match(row):
-		return false
-	case sel.countedIDs == nil: // without a list, infer whether it was counted
+	}
+
+	// The message matches. Check that it was also counted, which must be inferred if the count kept no list.
+	if sel.countedIDs == nil {
 		return !sel.runningIDs.has(row.ID) && sel.coversByTime(row)
-	case sel.countedIDs.has(row.ID):
+	}
+	if sel.countedIDs.has(row.ID) {
 		return true
 	}
 
@@ -172,13 +196,21 @@ func (sel *selection) covers(row *queue.Row) bool {
 // came due or last failed. It is always true if there was no count, or if a change of state does not matter because sel
 // names IDs or spans several states.
 func (sel *selection) coversByTime(row *queue.Row) bool {
-	switch {
-	case sel.countedAtMS == 0, sel.ids != nil, sel.spansStates():
+	neverCounted := sel.countedAtMS == 0
+	ignoresStateChanges := sel.ids != nil || sel.spansStates()
+	if neverCounted || ignoresStateChanges {
 		return true
-	case sel.state == Ready:
+	}
+
+	if sel.state == Ready {
 		return row.Due <= sel.countedAtMS
 	}
-	return row.More == nil || int64(row.More.Last)*1000 <= sel.countedAtMS // Last: its last attempt, in Unix seconds
+
+	if row.More == nil {
+		return true // no attempt is recorded
+	}
+	lastAttemptMS := int64(row.More.Last) * 1000 // Last is in Unix seconds
+	return lastAttemptMS <= sel.countedAtMS
 }
 
 // maxParsedRows replaces checkpoint.SearchRows for a search that parses bodies, because other searches wait for it.
@@ -254,8 +286,9 @@ func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time
 		query.IDs = nil // sel.covers still checks them
 	}
 
+	skipsOverdue := sel.state == Delayed && !sel.includeOverdue
 	switch {
-	case sel.state == Delayed && !sel.includeOverdue && from == startOfLane:
+	case skipsOverdue && from == startOfLane:
 		query.From = firstKeyDueAfter(now)
 	case sel.state == Ready && sel.filter.GroupName != "":
 		query = narrowRangeToGroup(query, sel.filter.GroupName)
@@ -303,7 +336,8 @@ func (sel *selection) reservedQuery(from uint64, rows int) reservedQuery {
 		maxSearched:  sel.maxSearched(),
 	}
 	if sel.classTally != nil {
-		query.match, query.loadBodies = sel.classTally.wrapMatch(query.match), true
+		query.match = sel.classTally.wrapMatch(query.match)
+		query.loadBodies = true // a job's class is parsed from its body
 	}
 	return query
 }

@@ -86,7 +86,8 @@ func (s *Store) countRows(ctx context.Context, sel *selection, queueNum uint32) 
 	if sel.spansStates() && sel.state == Ready {
 		return s.countDelayedAndReady(ctx, sel, queueNum)
 	}
-	return s.countLane(ctx, sel, sel.laneRange(queueNum, startOfLane, s.Now()), anyDueTime)
+	query := sel.laneRange(queueNum, startOfLane, s.Now())
+	return s.countLane(ctx, sel, query, anyDueTime)
 }
 
 // countDelayedAndReady counts the selected messages of a queue in two scans of the disk: first those stored as delayed,
@@ -137,9 +138,11 @@ const anyDueTime int64 = math.MaxInt64
 // sel.listing or, without that list, the messages due at or after dueBefore.
 func (s *Store) countLane(ctx context.Context, sel *selection, query checkpoint.LaneRange, dueBefore int64) (count int64, err error) {
 	err = s.scan(ctx, sel, query, func(row *queue.Row) {
-		countedAsDelayed := sel.listing.has(row.ID) || (sel.listing == nil && row.Due >= dueBefore)
-		if countedAsDelayed {
-			return
+		if sel.listing.has(row.ID) {
+			return // already counted
+		}
+		if sel.listing == nil && row.Due >= dueBefore {
+			return // counted as delayed, judging by its due time
 		}
 		count++
 		sel.addToListing(row.ID)
@@ -172,8 +175,10 @@ func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error)
 	count, err := s.count(ctx, sel)
 
 	// Move both sets to the fields that restrict later searches.
-	sel.countedIDs, sel.listing = sel.listing, nil
-	sel.runningIDs, sel.skipped = sel.skipped, nil
+	sel.countedIDs = sel.listing
+	sel.runningIDs = sel.skipped
+	sel.listing = nil
+	sel.skipped = nil
 	sel.countedAtMS = s.Now().UnixMilli()
 	return count, err
 }
@@ -181,7 +186,15 @@ func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error)
 // needsList reports whether an old message can begin to match, because it comes due, fails or is updated by job key.
 // The cutoff is enough for live messages that are selected by group or ID.
 func (sel *selection) needsList() bool {
-	return sel.selectsWaiting() && (!sel.filter.Live || sel.filter.readsBodies() || sel.filter.testsFailure())
+	if !sel.selectsWaiting() {
+		return false
+	}
+	if !sel.filter.Live {
+		return true // a message can enter the selected state
+	}
+
+	// All live states are selected, so only a new body or failure matters. For a group or ID, the cutoff is enough.
+	return sel.filter.readsBodies() || sel.filter.testsFailure()
 }
 
 // scan searches the range r on disk in batches, and calls use, with the index locked, for each message that it finds.
@@ -249,9 +262,13 @@ func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 	q := s.existingQueueLocked([]byte(name))
+	if q == nil {
+		return
+	}
+
 	for i := range rows {
 		// A purge removes all IDs up to PurgedID. Stamp is the row's ID, or the newer one that a redrive gave it.
-		if q != nil && rows[i].Stamp() > q.PurgedID() {
+		if rows[i].Stamp() > q.PurgedID() {
 			use(&rows[i])
 		}
 	}
@@ -300,8 +317,11 @@ func (s *Store) pollUntilNoneOverdue(ctx context.Context, sel selection, queueNu
 
 		stillDelayed := false
 		scanErr := s.scan(ctx, &sel, overdue, func(*queue.Row) { stillDelayed = true })
-		if err := cmp.Or(storeErr, scanErr); err != nil { // the store's error takes precedence
-			return err
+		if storeErr != nil {
+			return storeErr
+		}
+		if scanErr != nil {
+			return scanErr
 		}
 		if !stillDelayed {
 			return nil

@@ -35,15 +35,25 @@ type Snapshot struct {
 // Snapshot calls use with a state that includes everything acknowledged so far. The tree reuses no pages until use
 // returns, so use must not wait for the network.
 func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
-	return folder.Classify(s.viewStandalone(ctx, func(view *tree.View, lsn uint64) error {
-		p := &Snapshot{LSN: lsn, Size: view.Size(), ctx: ctx, store: s, view: view, pace: s.NewPacer(), since: time.Now()}
+	err := s.viewStandalone(ctx, func(view *tree.View, lsn uint64) error {
+		snapshot := &Snapshot{
+			LSN:   lsn,
+			Size:  view.Size(),
+			ctx:   ctx,
+			store: s,
+			view:  view,
+			pace:  s.NewPacer(),
+			since: time.Now(),
+		}
 		defer func() {
-			if p.file != nil {
-				p.file.Close()
+			if snapshot.file != nil { // opened if Verify has salvaged a corrupt tree
+				snapshot.file.Close()
 			}
 		}()
-		return use(p)
-	}))
+
+		return use(snapshot)
+	})
+	return folder.Classify(err)
 }
 
 // viewStandalone calls use with a tree that has every record so far and needs no log. Close waits for it.
@@ -63,11 +73,12 @@ func (s *Store) viewStandalone(ctx context.Context, use func(view *tree.View, ls
 func (s *Store) delayClose() error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	err := s.checkOpenLocked()
-	if err == nil {
-		s.wg.Add(1)
+	if err := s.checkOpenLocked(); err != nil {
+		return err
 	}
-	return err
+
+	s.wg.Add(1)
+	return nil
 }
 
 func (s *Store) checkOpen() error {
@@ -102,7 +113,8 @@ func (p *Snapshot) Verify(progress func(done, total int64) error) error {
 		return progress(done, total)
 	}
 	err := p.view.VerifyRows(pauseAndReport)
-	if !errors.Is(folder.Classify(err), ErrDamaged) {
+	corrupt := errors.Is(folder.Classify(err), ErrDamaged)
+	if !corrupt {
 		return err
 	}
 	_ = p.store.noteCorruption(err)
@@ -139,10 +151,11 @@ func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 
 // WriteTo writes the snapshot as a tree file, for RenewSnapshot. The time spent in w counts as work.
 func (p *Snapshot) WriteTo(w io.Writer) (int64, error) {
+	paced := pacedSnapshot{Snapshot: p, w: w}
 	if p.Salvaged {
-		return io.Copy(pacedSnapshot{p, w}, p.file)
+		return io.Copy(paced, p.file)
 	}
-	return p.view.WriteTo(pacedSnapshot{p, w})
+	return p.view.WriteTo(paced)
 }
 
 // pause yields to clients in proportion to the work since the last pause. It returns an error if the context is

@@ -99,8 +99,11 @@ func (s *Store) writeSnapshot(file *os.File, slave string, progress func(done, t
 
 	return s.checkpointer.viewStandalone(func(view *tree.View, lsn uint64) error {
 		// Do not start a copy that cannot fit, because the attempt would take the space that acks need.
-		if free, _, err := folder.Space(s.dir); err == nil && free < view.Size() {
-			return fmt.Errorf("it needs %d MiB: %w", view.Size()>>20+1, syscall.ENOSPC)
+		freeBytes, _, err := folder.Space(s.dir)
+		spaceKnown := err == nil
+		if spaceKnown && freeBytes < view.Size() {
+			neededMiB := view.Size()>>20 + 1
+			return fmt.Errorf("it needs %d MiB: %w", neededMiB, syscall.ENOSPC)
 		}
 		if slave != "" {
 			s.retention.Retain(slave, lsn)
@@ -176,7 +179,8 @@ func (w *pacedFile) Write(data []byte) (written int, err error) {
 
 	isLargeFile := w.done > maxUnsyncedBytes
 	crossedSyncBoundary := w.done/SyncEvery != doneBefore/SyncEvery
-	if err == nil && isLargeFile && crossedSyncBoundary {
+	needsSync := isLargeFile && crossedSyncBoundary
+	if err == nil && needsSync {
 		err = w.file.Sync()
 	}
 	if err == nil {
@@ -242,7 +246,8 @@ func (p *Pacer) Rest(worked time.Duration) {
 		lsn := p.store.ulog.Written().LSN
 		newRecords := lsn - p.lsn
 		p.busy = time.Duration(newRecords)*busyRecordInterval >= elapsed
-		p.lsn, p.lastCheck = lsn, now
+		p.lsn = lsn
+		p.lastCheck = now
 	}
 	if !p.busy {
 		p.pendingPause = 0
