@@ -70,6 +70,7 @@ func (s *Store) ApplyMaster(batch *replica.Batch) error {
 		if err := s.admitChunk(logBytes, newMessageBytes); err != nil {
 			return err
 		}
+
 		if err := s.applyChunk(batch, from, to); err != nil {
 			return err
 		}
@@ -78,18 +79,20 @@ func (s *Store) ApplyMaster(batch *replica.Batch) error {
 	return nil
 }
 
-// nextChunk chooses the records batch.Records[from:to] to stage under one hold of the index lock, and returns their size in
-// the log.
+// nextChunk chooses the records batch.Records[from:to] to stage under one hold of the index lock, and returns their
+// size in the log. It always takes the first record, however large.
 func (s *Store) nextChunk(batch *replica.Batch, from int) (to int, logBytes int64) {
 	maxBytes := min(chunkBytes, s.opts.SegmentBytes/8)
 	for to = from; to < len(batch.Records); to++ {
 		record := &batch.Records[to]
 		recordBytes := int64(len(record.Head) + len(record.Body) + recordCost)
+
 		tooLarge := to > from && logBytes+recordBytes > maxBytes
 		preloadFull := to-from == preloadRecords && s.opts.Consensus != nil
 		if tooLarge || preloadFull {
 			break
 		}
+
 		logBytes += recordBytes
 	}
 	return to, logBytes
@@ -100,8 +103,8 @@ const (
 	recordCost = 40 // bytes that a record takes in the log in addition to its head and body
 )
 
-// applyChunk appends the master's records batch.Records[from:to] to this replica's log, and applies them to the index. The
-// caller must hold roleMu and checkpointer.rotateMu, and have waited for capacity with admitChunk.
+// applyChunk appends the master's records batch.Records[from:to] to this replica's log, and applies them to the index.
+// The caller must hold roleMu and checkpointer.rotateMu, and have waited for capacity with admitChunk.
 func (s *Store) applyChunk(batch *replica.Batch, from, to int) error {
 	// A cluster's follower first loads the affected messages from disk, so that it is ready to lead after an election.
 	if s.checkpointer.preloads() {
@@ -133,8 +136,8 @@ func (s *Store) applyChunk(batch *replica.Batch, from, to int) error {
 	return s.awaitApplied(&waiter)
 }
 
-// checkChunkLocked returns an error if the records batch.Records[from:] may not be appended to the log. The store must be
-// an open replica, and the batch must start where the log ends. Only the first chunk (from == 0) needs the latter
+// checkChunkLocked returns an error if the records batch.Records[from:] may not be appended to the log. The store must
+// be an open replica, and the batch must start where the log ends. Only the first chunk (from == 0) needs the latter
 // check, because nothing else writes to the log between chunks.
 func (s *Store) checkChunkLocked(batch *replica.Batch, from int) error {
 	if err := s.checkOpenLocked(); err != nil {
@@ -152,7 +155,7 @@ func (s *Store) checkChunkLocked(batch *replica.Batch, from int) error {
 	return nil
 }
 
-// addedBytes estimates how much these records add to the backlog. It is 0 for acks, leases and the like.
+// addedBytes estimates how much batch.Records[from:to] add to the backlog. Acks, leases and the like add nothing.
 func addedBytes(batch *replica.Batch, from, to int) (total int64) {
 	for i := from; i < to; i++ {
 		bodyBytes := len(batch.Records[i].Body)
@@ -193,6 +196,7 @@ func (s *Store) admitChunk(logBytes, newMessageBytes int64) error {
 	if hasShortage {
 		return s.chargeOverdraft(newMessageBytes)
 	}
+
 	s.admission.overdraftBytes = 0
 	return nil
 }
@@ -235,6 +239,7 @@ func (s *Store) awaitMemoryForChunk() (blockedByFullDisk bool, err error) {
 		}
 		return false, nil
 	}
+
 	if errors.Is(err, ErrDiskFull) {
 		return true, nil
 	}
@@ -247,6 +252,7 @@ func (s *Store) awaitMemoryForChunk() (blockedByFullDisk bool, err error) {
 func (s *Store) checkChunkCanWait() error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	if err := s.checkOpenLocked(); err != nil {
 		return err
 	}
@@ -260,9 +266,9 @@ func (s *Store) checkChunkCanWait() error {
 // were in flight when another program filled the disk.
 const maxOverdraft = 4 << 20
 
-// makeLogSpaceForChunk makes sure that the log can take size bytes. usesAckSpace reports that they fit only in the reserve
-// that is kept for acks. The result stays valid, because nobody else stages records on a replica. The caller must hold
-// roleMu and checkpointer.rotateMu.
+// makeLogSpaceForChunk makes sure that the log can take size bytes. usesAckSpace reports that they fit only in the
+// reserve that is kept for acks. The result stays valid, because nobody else stages records on a replica. The caller
+// must hold roleMu and checkpointer.rotateMu.
 func (s *Store) makeLogSpaceForChunk(size int64) (usesAckSpace bool, err error) {
 	s.indexMu.Lock()
 	fits := s.admission.logFitsBodyLocked(size)
@@ -279,7 +285,7 @@ func (s *Store) makeLogSpaceForChunk(size int64) (usesAckSpace bool, err error) 
 	return false, err
 }
 
-// AppliedLSN is the LSN of the last record that is applied.
+// AppliedLSN returns the log sequence number of the last record that has been applied to the index.
 func (s *Store) AppliedLSN() uint64 { return s.applied.Load() }
 
 // The rest of this file is the master's side. Package replica implements its streams and log retention.
@@ -297,6 +303,7 @@ func (s *Store) BehindBytes(lsn uint64) int64 {
 	if lsn >= s.ulog.Written().LSN {
 		return 0
 	}
+
 	place, _ := s.ulog.PlaceOf(lsn)
 	return s.BytesFrom(place)
 }
@@ -307,7 +314,7 @@ func (s *Store) BytesFrom(at ulog.Place) int64 { return s.ulog.Behind(at) }
 // Unsynced reports whether some written records are not fsynced yet. Streams do not return such records.
 func (s *Store) Unsynced() bool { return s.ulog.Written().LSN > s.ulog.Synced() }
 
-// SyncedLSN is the LSN up to which the log is known to be on the disk.
+// SyncedLSN returns the log sequence number up to which the log is known to be on disk.
 func (s *Store) SyncedLSN() uint64 { return s.ulog.Synced() }
 
 // SyncWritten fsyncs the log, unless a record after lsn is already fsynced.

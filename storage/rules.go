@@ -26,7 +26,13 @@ func (s *Store) Settings(scope settings.Scope) []Setting {
 	}
 	s.indexMu.Unlock()
 
-	defaults := settings.Values{Has: settings.All, Wait: s.opts.Wait, DedupWindow: s.opts.DedupWindow, Priority: DefaultPriority}
+	defaults := settings.Values{
+		Has:         settings.All,
+		Wait:        s.opts.Wait,
+		DedupWindow: s.opts.DedupWindow,
+		Priority:    DefaultPriority,
+	}
+
 	var effective []Setting
 	for _, name := range settings.Names() {
 		setting, found := firstExplicitSetting(name, scopes, explicit)
@@ -67,10 +73,11 @@ func (s *Store) EachSettings() iter.Seq2[settings.Scope, settings.Values] {
 	return s.ix.SettingsSnapshot()
 }
 
-// SettingsFor returns the own settings of a scope and of the patterns that match it.
+// SettingsFor returns the explicit settings of a queue or prefix, and those of each pattern that matches it.
 func (s *Store) SettingsFor(target settings.Scope) map[settings.Scope]settings.Values {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	found := make(map[settings.Scope]settings.Values)
 	for _, scope := range s.ix.Scopes(target) {
 		found[scope] = s.ix.OwnSettings(scope)
@@ -89,6 +96,7 @@ func (s *Store) PausedPatterns() (paused []PausedPattern) {
 	now, _ := s.clock()
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	s.ix.PausedPatterns(now, func(scope settings.Scope, pause settings.Pause) {
 		paused = append(paused, PausedPattern{Scope: scope, Pause: pause})
 	})
@@ -100,6 +108,7 @@ func (s *Store) PausedQueue(name []byte) (stats QueueStats, ok bool) {
 	now, _ := s.clock()
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	rules := s.ix.RulesFor(name)
 	if rules == nil {
 		return QueueStats{}, false
@@ -134,6 +143,7 @@ func (s *Store) ChangeSettings(scope settings.Scope, change func(*settings.Value
 		if err != nil {
 			return err
 		}
+
 		stored, err := sess.storeSettings(scope, old, updated)
 		if err != nil {
 			return err
@@ -149,6 +159,7 @@ func (s *Store) checkSettingsScope(scope settings.Scope) error {
 	if err := scope.Check(); err != nil {
 		return err
 	}
+
 	_, exists := s.Queue([]byte(scope.Name))
 	namesNewQueue := !scope.Prefix && !exists
 	if namesNewQueue {
@@ -157,7 +168,8 @@ func (s *Store) checkSettingsScope(scope settings.Scope) error {
 	return nil
 }
 
-// editedSettings returns values as change leaves it, or ErrBadReason if the texts of its pause are too long.
+// editedSettings applies change to a copy of values, and returns that copy. It fails with ErrBadReason if the reason or
+// author of the resulting pause is too long.
 func editedSettings(values settings.Values, change func(*settings.Values) error) (settings.Values, error) {
 	if err := change(&values); err != nil {
 		return settings.Values{}, err
@@ -168,6 +180,7 @@ func editedSettings(values settings.Values, change func(*settings.Values) error)
 		values.Has &^= settings.HasPause
 		values.Pause = settings.Pause{}
 	}
+
 	if len(values.Pause.Reason) > maxReasonBytes || len(values.Pause.By) > maxReasonBytes {
 		return settings.Values{}, ErrBadReason
 	}
@@ -208,12 +221,14 @@ func (sess *Session) storeSettings(scope settings.Scope, old, updated settings.V
 			sess.stageLocked(&createOp, nil)
 		}
 	}
+
 	op := s.ix.ProposeSettings(scope, updated)
 	sess.stageLocked(&op, nil)
 	return true, nil
 }
 
-// checkSettingsFormatLocked returns an ErrOldFormat that names a setting of values that the active format cannot store.
+// checkSettingsFormatLocked checks that the active data format can store values. If not, it returns an ErrOldFormat
+// that names the setting.
 func (s *Store) checkSettingsFormatLocked(values *settings.Values) error {
 	needsFormat4 := values.Has&queue.Format4Settings != 0
 	if !needsFormat4 {
@@ -233,18 +248,20 @@ func (s *Store) checkSettingsFormatLocked(values *settings.Values) error {
 // DefaultWait returns how long a get of this queue waits if its client specifies no timeout. That is the queue's wait
 // setting, or the given duration if the queue has none.
 func (s *Store) DefaultWait(name []byte, fallback time.Duration) time.Duration {
-	if !s.ix.WaitsSet() {
+	if !s.ix.WaitsSet() { // saves taking the lock if no queue has the setting
 		return fallback
 	}
+
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	if rules := s.ix.RulesFor(name); rules != nil && rules.Has&settings.HasWait != 0 {
 		return rules.Wait
 	}
 	return fallback
 }
 
-// applyQueueDefaults applies the queue's settings rules to the fields of req that the client omitted. now is in Unix ms. It
+// applyQueueDefaults fills in the fields of req that the client omitted (req.Unset) from the queue's settings. It
 // returns the queue's dedup window, or window if the queue has none.
 func applyQueueDefaults(req *PutRequest, rules *queue.Rules, nowMS int64, window time.Duration) time.Duration {
 	if req.Unset&UnsetDelay != 0 {
@@ -256,6 +273,7 @@ func applyQueueDefaults(req *PutRequest, rules *queue.Rules, nowMS int64, window
 	if req.Unset&UnsetExpire != 0 && rules.TTL > 0 {
 		req.Expire = time.UnixMilli(nowMS).Add(rules.TTL)
 	}
+
 	if rules.Has&settings.HasDedupWindow != 0 {
 		return rules.DedupWindow
 	}

@@ -33,7 +33,7 @@ type Schedule struct {
 	LegacyDays bool
 }
 
-// Spec returns the times of a schedule that Store.Schedules returned.
+// Spec parses the cron expression of a schedule that Store.Schedules returned.
 func (v *Schedule) Spec() (cron.Spec, error) {
 	if v.LegacyDays {
 		return cron.ParseStored(v.Line)
@@ -62,6 +62,7 @@ func (s *Store) Schedules() []Schedule {
 	s.indexMu.Lock()
 	all := s.ix.Schedules()
 	s.indexMu.Unlock()
+
 	described := make([]Schedule, len(all))
 	for i, schedule := range all {
 		described[i] = describeSchedule(schedule)
@@ -109,7 +110,7 @@ func timeOf(ms int64) time.Time {
 	return time.UnixMilli(ms)
 }
 
-// msOf is the reverse of timeOf.
+// msOf converts a time to Unix ms, and the zero time to 0.
 func msOf(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
@@ -117,9 +118,9 @@ func msOf(t time.Time) int64 {
 	return t.UnixMilli()
 }
 
-// SetSchedule creates or replaces the recurring job named schedule.Name, and commits. If its cron expression, schedule.Line, is
-// unchanged, so is the next run time: setting the same interval repeatedly does not restart it. The error for an
-// invalid job wraps ErrBadSchedule.
+// SetSchedule creates or replaces the recurring job named schedule.Name, and commits. If its cron expression,
+// schedule.Line, is unchanged, so is the next run time: setting the same interval repeatedly does not restart it. The
+// error for an invalid job wraps ErrBadSchedule.
 func (s *Store) SetSchedule(schedule Schedule) error {
 	spec, err := schedule.parseAndValidate(s.Now())
 	if err != nil {
@@ -144,7 +145,8 @@ func (s *Store) SetSchedule(schedule Schedule) error {
 	})
 }
 
-// forIndex converts v, whose parsed Line is spec, to the index's form, with the past runs of old, if any.
+// forIndex converts the schedule to the form that the index stores. spec is its parsed Line. If it replaces the
+// schedule old, it inherits that one's past runs.
 func (v *Schedule) forIndex(spec cron.Spec, old *queue.Schedule) *queue.Schedule {
 	updated := &queue.Schedule{
 		Name:       v.Name,
@@ -157,6 +159,7 @@ func (v *Schedule) forIndex(spec cron.Spec, old *queue.Schedule) *queue.Schedule
 		SkipMissed: v.SkipMissed,
 		Paused:     v.Paused,
 	}
+
 	if old != nil {
 		updated.Last = old.Last
 		updated.LastID = old.LastID
@@ -173,6 +176,7 @@ func (v *Schedule) parseAndValidate(now time.Time) (cron.Spec, error) {
 	if err := (settings.Scope{Name: v.Queue}).Check(); err != nil {
 		return cron.Spec{}, fmt.Errorf("its queue is %q: %w", v.Queue, err)
 	}
+
 	spec, err := cron.Parse(v.Line)
 	if err != nil {
 		return spec, err
@@ -224,7 +228,7 @@ func (s *Store) RemoveSchedule(name string) error {
 		if old == nil {
 			return nil, noSchedule(name)
 		}
-		return nil, nil
+		return nil, nil // a nil schedule removes it
 	})
 }
 
@@ -239,6 +243,7 @@ func (s *Store) changeSchedule(name string, change func(old *queue.Schedule) (*q
 		if err != nil {
 			return err
 		}
+
 		stored, err := sess.replaceSchedule(name, old, updated)
 		if err != nil {
 			return err
@@ -250,6 +255,7 @@ func (s *Store) changeSchedule(name string, change func(old *queue.Schedule) (*q
 	}
 }
 
+// schedule returns the named recurring job, or nil if it does not exist. The caller must not modify it.
 func (s *Store) schedule(name string) *queue.Schedule {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -265,6 +271,7 @@ func (sess *Session) replaceSchedule(name string, old, updated *queue.Schedule) 
 	if updated != nil {
 		size = len(updated.Body)
 	}
+
 	if _, err := sess.lockIndexForBody(size); err != nil {
 		return false, err
 	}
@@ -290,6 +297,7 @@ func (sess *Session) replaceSchedule(name string, old, updated *queue.Schedule) 
 	if err := s.checkScheduleMemoryLocked(old, updated); err != nil {
 		return false, err
 	}
+
 	op := s.ix.ProposeSchedule(updated)
 	sess.stageLocked(&op, nil)
 	return true, nil
@@ -304,8 +312,8 @@ type recurringRun struct {
 // errScheduleChanged is returned by the enqueue of a run if its schedule has changed or advanced since it was read.
 var errScheduleChanged = errors.New("the schedule has changed")
 
-// enqueueRun enqueues the message of schedule. The same record advances the schedule to next (Unix ms), so a crash cannot
-// separate the two.
+// enqueueRun enqueues the message of schedule. The same record advances the schedule to next (Unix ms), so a crash
+// cannot separate the two.
 func (sess *Session) enqueueRun(schedule *queue.Schedule, next int64) (id uint64, err error) {
 	req := PutRequest{
 		Body:      schedule.Body,
@@ -317,12 +325,14 @@ func (sess *Session) enqueueRun(schedule *queue.Schedule, next int64) (id uint64
 	if schedule.Pri == DefaultPriority {
 		req.Unset |= UnsetPriority
 	}
+
 	if schedule.TTL == 0 {
 		req.Unset |= UnsetExpire
 	} else {
 		ttl := time.Duration(schedule.TTL) * time.Millisecond
 		req.Expire = sess.Now().Add(ttl)
 	}
+
 	return sess.Enqueue([]byte(schedule.Queue), req)
 }
 
@@ -351,6 +361,7 @@ func (s *Store) RunSchedule(name string) (id uint64, err error) {
 	}
 }
 
+// noSchedule returns the error for a recurring job that does not exist.
 func noSchedule(name string) error {
 	return fmt.Errorf("%w: there is no recurring job %q", ErrNotFound, name)
 }
@@ -436,7 +447,9 @@ func (s *Store) nextScheduleToRun() *queue.Schedule {
 func (sess *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 	enqueue, next, err := planRun(sched, now)
 	if err != nil {
-		sess.store.log.Error("recurring job paused: its schedule can no longer be parsed", "schedule", sched.Name, "err", err)
+		sess.store.log.Error("recurring job paused: its schedule can no longer be parsed",
+			"schedule", sched.Name, "err", err)
+
 		paused := *sched
 		paused.Next = 0
 		paused.Paused = true
@@ -463,7 +476,8 @@ func (sess *Session) skipRefusedRun(sched *queue.Schedule, now time.Time, next i
 	const noMessageID = 0
 	previousSkipped := sched.Last != 0 && sched.LastID == noMessageID
 	if !previousSkipped {
-		sess.store.log.Warn("recurring job skipped: its queue is paused or full", "schedule", sched.Name, "queue", sched.Queue, "err", refusal)
+		sess.store.log.Warn("recurring job skipped: its queue is paused or full",
+			"schedule", sched.Name, "queue", sched.Queue, "err", refusal)
 	}
 
 	advanced := sched.Moved(next, now.UnixMilli(), noMessageID)
@@ -471,8 +485,8 @@ func (sess *Session) skipRefusedRun(sched *queue.Schedule, now time.Time, next i
 	return err
 }
 
-// planRun decides whether schedule, which is due, enqueues a message now. next is its next run in Unix ms, or 0 if there is
-// none.
+// planRun decides whether schedule, which is due, enqueues a message now. next is its next run in Unix ms, or 0 if
+// there is none.
 //
 // A run that is at most lateAfter overdue gets its own message. Older runs are missed, and share a single message. With
 // SkipMissed they get none, and the schedule continues with its latest run within the past lateAfter, or else with its
@@ -482,6 +496,7 @@ func planRun(schedule *queue.Schedule, now time.Time) (enqueue bool, next int64,
 	if err != nil {
 		return false, 0, err
 	}
+
 	due := time.UnixMilli(schedule.Next)
 	missedBefore := now.Add(-lateAfter)
 	onTime := !due.Before(missedBefore)

@@ -22,6 +22,7 @@ func (r *scheduleRewinder) check(sess *Session) {
 	if isSlave || !sess.store.wall.Trusted() {
 		return
 	}
+
 	current := scheduleRewinder{checked: sess.Now()}
 	if epochs := sess.store.Epochs(); len(epochs) > 0 {
 		current.epoch = epochs[len(epochs)-1].Number
@@ -90,6 +91,7 @@ func (sess *Session) rewindScheduleTo(schedule *queue.Schedule, next time.Time) 
 	planned := timeOf(schedule.Next)
 	rewound := *schedule
 	rewound.Next = msOf(next)
+
 	stored, err := sess.replaceSchedule(schedule.Name, schedule, &rewound)
 	if err != nil {
 		return err

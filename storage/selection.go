@@ -74,6 +74,7 @@ func (s idSet) has(id uint64) bool {
 	return s[id/64]&bit != 0
 }
 
+// remove takes id out of the set, which may be nil.
 func (s idSet) remove(id uint64) {
 	if !s.has(id) {
 		return
@@ -98,6 +99,7 @@ func (s idSet) list(limit int) (ids []uint64) {
 			ids = append(ids, wordIndex*64+lowestBit)
 			word &= word - 1 // clears that bit
 		}
+
 		if len(ids) > limit {
 			return nil
 		}
@@ -121,8 +123,8 @@ func newSelection(name string, state MessageState, filter MessageFilter) selecti
 // selectsWaiting reports whether the selection is of waiting messages: ready or delayed ones.
 func (sel *selection) selectsWaiting() bool { return sel.state == Ready || sel.state == Delayed }
 
-// arrival orders waiting messages by when they were enqueued, redriven or sent to the back. A selection of several
-// states follows a message through its retries.
+// arrival returns a sequence number for when a waiting message was enqueued, redriven or sent to the back. A selection
+// of several states ignores moves to the back, so that it follows a message through its retries.
 func (sel *selection) arrival(row *queue.Row) uint64 {
 	if sel.spansStates() {
 		return row.Stamp()
@@ -144,7 +146,7 @@ func (sel *selection) states() []MessageState {
 	return []MessageState{sel.state}
 }
 
-// selectsAllLive reports whether the selection is of all live messages.
+// selectsAllLive reports whether the selection covers every ready, delayed and reserved message, with no other filter.
 func (sel *selection) selectsAllLive() bool {
 	unfiltered := sel.match == nil && sel.ids == nil
 	return sel.filter.Live && unfiltered
@@ -228,6 +230,7 @@ const maxParsedBytes = 4 << 20
 func rememberLargeMatch(check func(body []byte, flags uint32) jobinfo.Result) func([]byte, uint32) jobinfo.Result {
 	seed := maphash.MakeSeed()
 	var lastMatchHash atomic.Uint64
+
 	return func(body []byte, flags uint32) jobinfo.Result {
 		if len(body) < maxParsedBytes {
 			return check(body, flags)
@@ -335,6 +338,7 @@ func (sel *selection) reservedQuery(from uint64, rows int) reservedQuery {
 		maxBytes:     math.MaxInt,
 		maxSearched:  sel.maxSearched(),
 	}
+
 	if sel.classTally != nil {
 		query.match = sel.classTally.wrapMatch(query.match)
 		query.loadBodies = true // a job's class is parsed from its body

@@ -22,6 +22,7 @@ func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	if sel.state == Dead && sel.cutoff.deathLSN == noCutoff.deathLSN {
 		sel.cutoff.deathLSN = s.checkpointer.treeLSN()
 	}
@@ -56,6 +57,7 @@ func (s *Store) recordReservedBatch(sel *selection, found reservedResult) error 
 	sel.tallyReserved(found.messages)
 	s.tallyUnreadableBodies(sel, Reserved)
 	sel.previewTally.reportProgress(found.searched)
+
 	done := found.next == 0
 	return sel.classTally.spendBudget(found.searched, found.bytesSearched, done)
 }
@@ -86,6 +88,7 @@ func (s *Store) countRows(ctx context.Context, sel *selection, queueNum uint32) 
 	if sel.spansStates() && sel.state == Ready {
 		return s.countDelayedAndReady(ctx, sel, queueNum)
 	}
+
 	query := sel.laneRange(queueNum, startOfLane, s.Now())
 	return s.countLane(ctx, sel, query, anyDueTime)
 }
@@ -120,7 +123,7 @@ func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, queueN
 	return delayed + ready, err
 }
 
-// delayedLaneRange is laneRange for counting the delayed part of a selection that spans states.
+// delayedLaneRange returns the query that finds the delayed messages of a selection that spans several states.
 func (sel *selection) delayedLaneRange(queueNum uint32, now time.Time) checkpoint.LaneRange {
 	delayed := *sel
 	delayed.state = Delayed
@@ -131,12 +134,14 @@ func (sel *selection) delayedLaneRange(queueNum uint32, now time.Time) checkpoin
 // anyDueTime makes countLane count rows whenever they are due.
 const anyDueTime int64 = math.MaxInt64
 
-// countLane counts the selected messages in the range query on disk, and records each in the optional ID lists and
+// countLane counts the selected messages that query finds on disk, and records each in the optional ID lists and
 // statistics of sel. scan holds the index lock during the callback.
 //
 // A message can become ready after it was counted as delayed. To count it once, countLane leaves out the IDs in
 // sel.listing or, without that list, the messages due at or after dueBefore.
-func (s *Store) countLane(ctx context.Context, sel *selection, query checkpoint.LaneRange, dueBefore int64) (count int64, err error) {
+func (s *Store) countLane(
+	ctx context.Context, sel *selection, query checkpoint.LaneRange, dueBefore int64,
+) (count int64, err error) {
 	err = s.scan(ctx, sel, query, func(row *queue.Row) {
 		if sel.listing.has(row.ID) {
 			return // already counted
@@ -144,6 +149,7 @@ func (s *Store) countLane(ctx context.Context, sel *selection, query checkpoint.
 		if sel.listing == nil && row.Due >= dueBefore {
 			return // counted as delayed, judging by its due time
 		}
+
 		count++
 		sel.addToListing(row.ID)
 		sel.skipped.remove(row.ID)
@@ -169,8 +175,8 @@ func (sel *selection) addToListing(id uint64) {
 // excludes the messages that were reserved then.
 func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error) {
 	if sel.needsList() {
-		sel.listing = idSet{}                 // count adds each ID that it counts
-		sel.skipped = s.runningIDs(sel.queue) // the reserved IDs; count removes those that it counts
+		sel.listing = idSet{}                 // s.count adds each ID that it counts
+		sel.skipped = s.runningIDs(sel.queue) // the reserved IDs; s.count removes those that it counts
 	}
 	count, err := s.count(ctx, sel)
 
@@ -179,12 +185,13 @@ func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error)
 	sel.runningIDs = sel.skipped
 	sel.listing = nil
 	sel.skipped = nil
+
 	sel.countedAtMS = s.Now().UnixMilli()
 	return count, err
 }
 
-// needsList reports whether an old message can begin to match, because it comes due, fails or is updated by job key.
-// The cutoff is enough for live messages that are selected by group or ID.
+// needsList reports whether a count must remember the IDs that it counted. It must if an old message can begin to match
+// later, because it comes due, fails or is updated by job key.
 func (sel *selection) needsList() bool {
 	if !sel.selectsWaiting() {
 		return false
@@ -242,13 +249,16 @@ func (s *Store) recordScanBatch(sel *selection, state MessageState, found checkp
 	return sel.classTally.spendBudget(found.Searched, found.Looked, found.Done)
 }
 
-// scanBatch reads one batch of the range query from disk, and calls use for each message that is still in the state in
+// scanBatch reads one batch of query's results from disk, and calls use for each message that is still in the state in
 // which it was stored. The filter Live spans several states, so with it only purged messages are left out.
-func (s *Store) scanBatch(sel *selection, query checkpoint.LaneRange, use func(row *queue.Row)) (checkpoint.Found, error) {
+func (s *Store) scanBatch(
+	sel *selection, query checkpoint.LaneRange, use func(row *queue.Row),
+) (checkpoint.Found, error) {
 	found, versionAtRead, err := s.searchQueue([]byte(sel.queue), query, &sel.filter)
 	if err != nil {
 		return found, err
 	}
+
 	if sel.filter.Live {
 		s.eachUnpurged(sel.queue, found.Rows, use)
 		return found, nil
@@ -261,6 +271,7 @@ func (s *Store) scanBatch(sel *selection, query checkpoint.LaneRange, use func(r
 func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.Row)) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	q := s.existingQueueLocked([]byte(name))
 	if q == nil {
 		return
@@ -323,6 +334,7 @@ func (s *Store) pollUntilNoneOverdue(ctx context.Context, sel selection, queueNu
 		if scanErr != nil {
 			return scanErr
 		}
+
 		if !stillDelayed {
 			return nil
 		}

@@ -73,6 +73,7 @@ func (s *Store) viewStandalone(ctx context.Context, use func(view *tree.View, ls
 func (s *Store) delayClose() error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	if err := s.checkOpenLocked(); err != nil {
 		return err
 	}
@@ -81,6 +82,7 @@ func (s *Store) delayClose() error {
 	return nil
 }
 
+// checkOpen returns an error if the store has been closed or has failed.
 func (s *Store) checkOpen() error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -93,9 +95,11 @@ func (cp *checkpointer) viewStandalone(use func(view *tree.View, lsn uint64) err
 	cp.treeMu.Lock()
 	unlock := sync.OnceFunc(cp.treeMu.Unlock)
 	defer unlock()
+
 	if err := cp.checkpointStandaloneLocked(); err != nil {
 		return err
 	}
+
 	lsn := cp.file.Base().Position.LSN
 	return cp.file.View(func(view *tree.View) error {
 		unlock() // the open view no longer changes, so checkpoints may continue
@@ -112,11 +116,13 @@ func (p *Snapshot) Verify(progress func(done, total int64) error) error {
 		}
 		return progress(done, total)
 	}
+
 	err := p.view.VerifyRows(pauseAndReport)
 	corrupt := errors.Is(folder.Classify(err), ErrDamaged)
 	if !corrupt {
 		return err
 	}
+
 	_ = p.store.noteCorruption(err)
 	return p.salvage(pauseAndReport)
 }
@@ -135,6 +141,7 @@ func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 	if err != nil {
 		return err
 	}
+
 	p.file, err = os.Open(path)
 	if err != nil {
 		return err
@@ -149,7 +156,8 @@ func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 	return nil
 }
 
-// WriteTo writes the snapshot as a tree file, for RenewSnapshot. The time spent in w counts as work.
+// WriteTo writes the snapshot as a tree file, for RenewSnapshot. It pauses for clients between writes, in proportion to
+// the time that it has worked, including the time spent in w.
 func (p *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	paced := pacedSnapshot{Snapshot: p, w: w}
 	if p.Salvaged {
@@ -163,6 +171,7 @@ func (p *Snapshot) WriteTo(w io.Writer) (int64, error) {
 func (p *Snapshot) pause() error {
 	p.pace.Rest(time.Since(p.since))
 	p.since = time.Now()
+
 	if err := context.Cause(p.ctx); err != nil {
 		return err
 	}
@@ -174,6 +183,7 @@ type pacedSnapshot struct {
 	w io.Writer
 }
 
+// Write pauses for clients if the store is busy, and then writes data.
 func (p pacedSnapshot) Write(data []byte) (int, error) {
 	if err := p.pause(); err != nil {
 		return 0, err

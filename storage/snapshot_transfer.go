@@ -40,6 +40,7 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 		}
 		return s.checkOpen()
 	}
+
 	if name != "" {
 		s.retention.Retain(name, s.checkpointer.treeLSN())
 	}
@@ -54,7 +55,9 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 }
 
 // createOutgoingSnapshot writes a snapshot to a new file in outgoing/, which it removes again after a failure.
-func (s *Store) createOutgoingSnapshot(slave string, corrupt bool, progress func(done, total int64) error) (path string, err error) {
+func (s *Store) createOutgoingSnapshot(
+	slave string, corrupt bool, progress func(done, total int64) error,
+) (path string, err error) {
 	dir := folder.OutgoingPath(s.dir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
@@ -74,10 +77,13 @@ func (s *Store) createOutgoingSnapshot(slave string, corrupt bool, progress func
 }
 
 // writeSendableSnapshot writes a snapshot to file, salvages it if the tree is corrupt, and syncs the log.
-func (s *Store) writeSendableSnapshot(file *os.File, slave string, corrupt bool, progress func(done, total int64) error) error {
+func (s *Store) writeSendableSnapshot(
+	file *os.File, slave string, corrupt bool, progress func(done, total int64) error,
+) error {
 	if err := s.writeSnapshot(file, slave, progress); err != nil {
 		return err
 	}
+
 	if corrupt {
 		report := func(done, total int64) { _ = progress(done, total) }
 		if err := s.checkpointer.file.SalvageCopy(file.Name(), report); err != nil {
@@ -89,8 +95,8 @@ func (s *Store) writeSendableSnapshot(file *os.File, slave string, corrupt bool,
 	return s.Sync()
 }
 
-// writeSnapshot writes a copy of the tree to file, and retains the log after it for the named slave, if any. The copy is
-// consistent without the log, because the slave may be backed up or promoted before it gets another record.
+// writeSnapshot writes a copy of the tree to file, and retains the log after it for the named slave, if any. The copy
+// is consistent without the log, because the slave may be backed up or promoted before it gets another record.
 func (s *Store) writeSnapshot(file *os.File, slave string, progress func(done, total int64) error) error {
 	// Bring the tree nearly up to date first, because viewStandalone blocks other checkpoints while it does the rest.
 	if err := s.catchUpForSnapshot(progress); err != nil {
@@ -105,6 +111,7 @@ func (s *Store) writeSnapshot(file *os.File, slave string, progress func(done, t
 			neededMiB := view.Size()>>20 + 1
 			return fmt.Errorf("it needs %d MiB: %w", neededMiB, syscall.ENOSPC)
 		}
+
 		if slave != "" {
 			s.retention.Retain(slave, lsn)
 		}
@@ -137,7 +144,14 @@ func (s *Store) catchUpForSnapshot(progress func(done, total int64) error) error
 
 // writeViewPaced writes view to file in chunks, and yields to clients between them.
 func (s *Store) writeViewPaced(file *os.File, view *tree.View, progress func(done, total int64) error) error {
-	paced := &pacedFile{file: file, pace: s.NewPacer(), since: time.Now(), total: view.Size(), progress: progress}
+	paced := &pacedFile{
+		file:     file,
+		pace:     s.NewPacer(),
+		since:    time.Now(),
+		total:    view.Size(),
+		progress: progress,
+	}
+
 	buffered := bufio.NewWriterSize(paced, snapshotChunkBytes)
 	if _, err := view.WriteTo(buffered); err != nil {
 		return err
@@ -152,8 +166,9 @@ func (s *Store) verifyTree(progress func(done, total int64) error) (corrupt bool
 	err = s.checkpointer.file.VerifyRows(func(_, total int64) error {
 		pacer.Rest(time.Since(workBegan))
 		workBegan = time.Now()
-		return progress(0, total)
+		return progress(0, total) // nothing is copied yet
 	})
+
 	if errors.Is(folder.Classify(err), ErrDamaged) {
 		_ = s.noteCorruption(err)
 		return true, nil
@@ -170,8 +185,8 @@ type pacedFile struct {
 	progress    func(done, total int64) error
 }
 
-// Write writes data, reports the progress, and pauses for clients. Once the file is large, it also fsyncs at each multiple
-// of SyncEvery bytes.
+// Write writes data, reports the progress, and pauses for clients. Once the file is large, it also fsyncs at each
+// multiple of SyncEvery bytes.
 func (w *pacedFile) Write(data []byte) (written int, err error) {
 	written, err = w.file.Write(data)
 	doneBefore := w.done
@@ -249,6 +264,7 @@ func (p *Pacer) Rest(worked time.Duration) {
 		p.lsn = lsn
 		p.lastCheck = now
 	}
+
 	if !p.busy {
 		p.pendingPause = 0
 		return
