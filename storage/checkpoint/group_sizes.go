@@ -45,22 +45,22 @@ const (
 // GroupSizes counts the ready messages of message groups, keyed by group hash. If complete is true, the groups that
 // are missing from sizes have no ready messages. It needs no lock.
 func (f *File) GroupSizes(query GroupCount) (sizes map[uint64]*GroupSize, complete bool, err error) {
-	g := groupCounter{GroupCount: query, file: f, sizes: make(map[uint64]*GroupSize)}
+	counter := groupCounter{GroupCount: query, file: f, sizes: make(map[uint64]*GroupSize)}
 
 	// The budget limits the bytes read. Most of it goes to the requested groups and the largest ones.
 	quarterBudget := query.Budget / 4
-	err = f.View(func(v *tree.View) (err error) {
-		g.view = v
-		if err = g.countWantedAndLargest(3 * quarterBudget); err == nil {
-			complete, err = g.countOthers(quarterBudget)
+	err = f.View(func(view *tree.View) (err error) {
+		counter.view = view
+		if err = counter.countWantedAndLargest(3 * quarterBudget); err == nil {
+			complete, err = counter.countOthers(quarterBudget)
 		}
 		return err
 	})
 
-	if wasLongRead := g.spent > query.Budget/8; wasLongRead {
+	if wasLongRead := counter.spent > query.Budget/8; wasLongRead {
 		f.DropPages() // keeps the memory-mapped file from filling resident memory
 	}
-	return g.sizes, complete, err
+	return counter.sizes, complete, err
 }
 
 // groupCounter is one call of GroupSizes.
@@ -100,7 +100,7 @@ type groupSample struct {
 }
 
 func (g *groupCounter) sampleGroups() (groupSample, error) {
-	s := groupSample{hits: make(map[uint64]int), lastKey: make(map[uint64][]byte)}
+	sample := groupSample{hits: make(map[uint64]int), lastKey: make(map[uint64][]byte)}
 	from, to := groupStart(g.Queue, queue.FirstGroupHash), laneEnd(g.Queue, queue.LaneReady)
 	err := g.view.Sample(schema.Messages, from, to, groupSamples, func(key []byte) {
 		order, _, err := schema.DecodeMessageKey(key)
@@ -108,15 +108,15 @@ func (g *groupCounter) sampleGroups() (groupSample, error) {
 			return
 		}
 		hash := groupHashOf(order)
-		s.hits[hash]++
-		s.totalHits++
-		if slices.Compare(key, s.lastKey[hash]) > 0 {
-			s.lastKey[hash] = key
+		sample.hits[hash]++
+		sample.totalHits++
+		if slices.Compare(key, sample.lastKey[hash]) > 0 {
+			sample.lastKey[hash] = key
 		}
 	})
 
-	maps.DeleteFunc(s.hits, func(_ uint64, n int) bool { return n == 1 }) // a single hit may be chance
-	return s, err
+	maps.DeleteFunc(sample.hits, func(_ uint64, hits int) bool { return hits == 1 }) // a single hit may be chance
+	return sample, err
 }
 
 // chooseGroups returns the hashes of the groups with the most hits and of the wanted ones, each once, smallest first.

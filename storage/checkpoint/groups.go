@@ -17,12 +17,12 @@ import (
 // limits also selects the queue; its Pri and ID are ignored. The caller must not hold a lock that the callback
 // request.Removed takes, such as the index lock.
 func (f *File) ReadGroups(limits WindowRange, request *queue.GroupRead) error {
-	return f.View(func(v *tree.View) error {
-		g := groupReader{file: f, view: v, limits: limits, read: request, began: time.Now()}
+	return f.View(func(view *tree.View) error {
+		reader := groupReader{file: f, view: view, limits: limits, read: request, began: time.Now()}
 		if request.Sweep {
-			return g.sweep()
+			return reader.sweep()
 		}
-		return g.refill()
+		return reader.refill()
 	})
 }
 
@@ -63,8 +63,8 @@ func (g *groupReader) scan(from queue.ReadyPlace, endHash uint64, visit func(at 
 }
 
 // groupStart returns a lower bound for the keys of the message group with this hash.
-func groupStart(q uint32, hash uint64) []byte {
-	return schema.MessageKey(q, queue.LaneReady, queue.OrderOf(hash, 0), 0)
+func groupStart(queueNum uint32, hash uint64) []byte {
+	return schema.MessageKey(queueNum, queue.LaneReady, queue.OrderOf(hash, 0), 0)
 }
 
 // collectRow appends a stored message to rows, the result for its message group, unless the message was removed or its
@@ -124,10 +124,10 @@ func (g *groupReader) hasEnough(rows *queue.GroupRows) bool {
 
 // spendSkipBudget ends the read of a group once the budget for skipped rows is spent. That bounds the time taken by a
 // long run of deleted rows.
-func (g *groupReader) spendSkipBudget(rows *queue.GroupRows, at queue.ReadyPlace, size int) {
+func (g *groupReader) spendSkipBudget(rows *queue.GroupRows, skipped queue.ReadyPlace, size int) {
 	g.limits.SkipBytes -= int64(rowScanOverhead + size)
 	if g.limits.SkipBytes <= 0 {
-		rows.Next = queue.ReadyPlace{Order: at.Order, ID: at.ID + 1}
+		rows.Next = queue.ReadyPlace{Order: skipped.Order, ID: skipped.ID + 1}
 	}
 }
 
@@ -159,8 +159,8 @@ func (g *groupReader) refill() error {
 func (g *groupReader) refillGroup(rows *queue.GroupRows) error {
 	// Messages are sorted by their group's hash, so this group ends where hash+1 begins.
 	hash := groupHashOf(rows.From.Order)
-	return g.scan(rows.From, hash+1, func(at queue.ReadyPlace, key, value []byte, size int) error {
-		if err := g.collectRow(rows, at, key, value, size); err != nil {
+	return g.scan(rows.From, hash+1, func(sortKey queue.ReadyPlace, key, value []byte, size int) error {
+		if err := g.collectRow(rows, sortKey, key, value, size); err != nil {
 			return err
 		}
 		if hitLimit(rows) {
@@ -176,21 +176,21 @@ const seeksAfterLongGroup = 7
 // sweep reads the first messages of each group with a hash in [g.read.From, g.read.To), and seeks past the rest of
 // a long group. If it runs into its limits, it lowers g.read.To to the first group that it has not read.
 func (g *groupReader) sweep() error {
-	s := groupSweep{reader: g, seekHash: max(g.read.From, queue.FirstGroupHash), mustSeek: true}
+	state := groupSweep{reader: g, seekHash: max(g.read.From, queue.FirstGroupHash), mustSeek: true}
 
-	// Each round is one seek, followed by a scan that lasts until it meets a long group. s.visitRow then sets
-	// s.mustSeek, and advances s.seekHash past that group.
-	for s.mustSeek && s.seekHash < g.read.To {
-		s.mustSeek = false
-		s.skippedRows = 0
+	// Each round is one seek, followed by a scan that lasts until it meets a long group. state.visitRow then sets
+	// state.mustSeek, and advances state.seekHash past that group.
+	for state.mustSeek && state.seekHash < g.read.To {
+		state.mustSeek = false
+		state.skippedRows = 0
 		const firstPriority = 0
-		from := queue.ReadyPlace{Order: queue.OrderOf(s.seekHash, firstPriority)}
-		if err := g.scan(from, g.read.To, s.visitRow); err != nil {
+		from := queue.ReadyPlace{Order: queue.OrderOf(state.seekHash, firstPriority)}
+		if err := g.scan(from, g.read.To, state.visitRow); err != nil {
 			return err
 		}
 	}
 
-	s.finishGroup()
+	state.finishGroup()
 	return nil
 }
 
@@ -258,8 +258,8 @@ func (s *groupSweep) finishGroup() {
 
 // mayHaveGroups reports whether a queue may have ready messages that belong to a message group. A deleted one counts,
 // because skipping those can take long.
-func (f *File) mayHaveGroups(v *tree.View, queueNum uint32) (found bool, err error) {
+func (f *File) mayHaveGroups(view *tree.View, queueNum uint32) (found bool, err error) {
 	from, to := groupStart(queueNum, queue.FirstGroupHash), laneEnd(queueNum, queue.LaneReady)
-	err = f.visitFirstKey(v, from, to, func([]byte) { found = true })
+	err = f.visitFirstKey(view, from, to, func([]byte) { found = true })
 	return found, err
 }

@@ -26,19 +26,19 @@ func (b *batch) deleteHold(key []byte, row *queue.Row) {
 // Holds returns the intact holds of all queues. A corrupt one lets the next message of its group overtake a retry.
 // Holds needs no lock.
 func (f *File) Holds() (holds []queue.Hold, err error) {
-	err = f.View(func(v *tree.View) error {
-		return f.eachHold(v, func(h queue.Hold) { holds = append(holds, h) })
+	err = f.View(func(view *tree.View) error {
+		return f.eachHold(view, func(hold queue.Hold) { holds = append(holds, hold) })
 	})
 	return holds, err
 }
 
-func (f *File) eachHold(v *tree.View, use func(queue.Hold)) error {
-	return v.ScanIntact(schema.Holds, nil, nil, func(key, value []byte) error {
-		h, err := schema.DecodeHold(key, value)
+func (f *File) eachHold(view *tree.View, visit func(queue.Hold)) error {
+	return view.ScanIntact(schema.Holds, nil, nil, func(key, value []byte) error {
+		hold, err := schema.DecodeHold(key, value)
 		if err != nil {
 			return f.corruptError("hold row", err)
 		}
-		use(h)
+		visit(hold)
 		return nil
 	}, f.logCorrupt)
 }

@@ -51,8 +51,8 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 
 // hasCompleteIDIndex reports whether the table IDs is marked as complete.
 func (f *File) hasCompleteIDIndex() (complete bool, err error) {
-	err = f.View(func(v *tree.View) (err error) {
-		_, complete, err = v.Get(schema.Meta, schema.IDsKey)
+	err = f.View(func(view *tree.View) (err error) {
+		_, complete, err = view.Get(schema.Meta, schema.IDsKey)
 		return err
 	})
 	return complete, err
@@ -61,16 +61,16 @@ func (f *File) hasCompleteIDIndex() (complete bool, err error) {
 // writeIDChunk writes rows in as many transactions as it takes, and returns indexed plus the number written.
 func (f *File) writeIDChunk(rows []idRow, indexed int64, progress func(done int64)) (int64, error) {
 	for len(rows) > 0 {
-		n, err := f.putIDRows(rows)
+		written, err := f.putIDRows(rows)
 		if err != nil {
 			return indexed, err
 		}
-		rows = rows[n:]
-		indexed += int64(n)
+		rows = rows[written:]
+		indexed += int64(written)
 
-		writtenBytes := n * writeOverhead // an estimate
-		f.advanceMerges(writtenBytes)     // compacts the tree, or reads would slow down
-		f.DropPages()                     // keeps the resident memory small
+		writtenBytes := written * writeOverhead // an estimate
+		f.advanceMerges(writtenBytes)           // compacts the tree, or reads would slow down
+		f.DropPages()                           // keeps the resident memory small
 		progress(indexed)
 	}
 	return indexed, nil
@@ -95,8 +95,8 @@ func (f *File) readSortedIDRows(rows []idRow, from []byte) (_ []idRow, next []by
 // An entry holds the parts of the message's key (see schema.DecodeMessage).
 func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, err error) {
 	bytesRead := 0
-	err = f.View(func(v *tree.View) error {
-		return v.ScanIntact(schema.Messages, from, nil, func(key, value []byte) error {
+	err = f.View(func(view *tree.View) error {
+		return view.ScanIntact(schema.Messages, from, nil, func(key, value []byte) error {
 			queueNum := binary.BigEndian.Uint32(key)
 			order, id, err := schema.DecodeMessageKey(key)
 			if err != nil {
@@ -133,23 +133,23 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 }
 
 // putIDRows writes as many rows to the ID index as fit in one transaction, and returns their number.
-func (f *File) putIDRows(rows []idRow) (n int, err error) {
+func (f *File) putIDRows(rows []idRow) (written int, err error) {
 	const pageLimit = maxDirtyPages / 3
 	rowLimit := min(len(rows), maxBatchRows)
 
 	err = f.Update(func(tx *tree.Tx) error {
-		for n < rowLimit && tx.DirtyPages() < pageLimit {
-			r := rows[n]
-			n++
+		for written < rowLimit && tx.DirtyPages() < pageLimit {
+			row := rows[written]
+			written++
 
-			value := schema.AppendID(nil, r.messageKey())
-			if err := tx.Put(schema.IDs, schema.IDKey(r.queue, r.id), value); err != nil {
+			value := schema.AppendID(nil, row.messageKey())
+			if err := tx.Put(schema.IDs, schema.IDKey(row.queue, row.id), value); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
-	return n, err
+	return written, err
 }
 
 // messageKey returns the key in the table Messages that r refers to.

@@ -37,8 +37,8 @@ func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, readyRange O
 	// consults the index by ID first, since the message may have been delayed or buried meanwhile.
 	for {
 		var found Found
-		err := f.View(func(v *tree.View) (err error) {
-			found, lane, err = f.searchByID(v, id, query)
+		err := f.View(func(view *tree.View) (err error) {
+			found, lane, err = f.searchByID(view, id, query)
 			return err
 		})
 		if err != nil {
@@ -59,51 +59,51 @@ func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, readyRange O
 // searchByID looks up a message, and also returns whether it is stored as ready, delayed or dead. It first tries the
 // key that the ID index has for it. Most ready messages are not in that index, so it then searches readyRange. If that
 // search stops at a limit, Found.Done is false.
-func (f *File) searchByID(v *tree.View, id uint64, readyRange LaneRange) (Found, queue.TreeLane, error) {
-	key, err := f.keyByID(v, readyRange.Queue, id)
+func (f *File) searchByID(view *tree.View, id uint64, readyRange LaneRange) (Found, queue.TreeLane, error) {
+	key, err := f.keyByID(view, readyRange.Queue, id)
 	if err != nil {
 		return Found{}, queue.LaneReady, err
 	}
 
 	if key != nil {
 		exactRange := rangeAtKey(readyRange, key)
-		found, err := f.search(v, exactRange)
+		found, err := f.search(view, exactRange)
 		if err != nil || len(found.Rows) > 0 {
 			return found, exactRange.Lane, err
 		}
 	}
 
-	found, err := f.search(v, readyRange)
+	found, err := f.search(view, readyRange)
 	return found, queue.LaneReady, err
 }
 
-// rangeAtKey returns a copy of r that starts at a valid message key, and ends with that key's Place.Order.
-func rangeAtKey(r LaneRange, key []byte) LaneRange {
-	r.Lane = schema.LaneOf(key)
-	r.From = sortKeyOf(key)
-	r.Until = r.From.Order
-	return r
+// rangeAtKey returns a copy of query that starts at a valid message key, and ends with that key's Place.Order.
+func rangeAtKey(query LaneRange, key []byte) LaneRange {
+	query.Lane = schema.LaneOf(key)
+	query.From = sortKeyOf(key)
+	query.Until = query.From.Order
+	return query
 }
 
 // idSeeker returns the first place, not before at, where a wanted message may be stored. ok is false if there is
 // none.
 type idSeeker func(at Place) (next Place, ok bool)
 
-// newIDSeeker returns a function that tells a search for the messages in r.IDs where to look next. That function takes
+// newIDSeeker returns a function that tells a search for the messages in query.IDs where to look next. That function takes
 // the sort key (a Place) that the search has reached. It returns the next one worth reading, or false if none is left.
 //
 // The tree has an index from ID to sort key, but it omits most ready messages. Those are sorted by priority and then by
 // ID, so the search probes each priority in turn. For example, a search for ID 7 that has reached (priority 1, ID 9)
 // is past the only spot for it in priority 1, and continues at (priority 2, ID 7).
-func (f *File) newIDSeeker(v *tree.View, r *LaneRange) (idSeeker, error) {
-	ids := slices.Sorted(maps.Keys(r.IDs))
-	indexed, err := f.indexedSortKeys(v, r, ids)
+func (f *File) newIDSeeker(view *tree.View, query *LaneRange) (idSeeker, error) {
+	ids := slices.Sorted(maps.Keys(query.IDs))
+	indexed, err := f.indexedSortKeys(view, query, ids)
 	if err != nil {
 		return nil, err
 	}
 
 	return func(from Place) (Place, bool) {
-		probe, hasProbe := nextUnindexedSortKey(r.Lane, ids, from)
+		probe, hasProbe := nextUnindexedSortKey(query.Lane, ids, from)
 
 		// Return the probe or the next sort key from the index, whichever is lower.
 		i, _ := slices.BinarySearchFunc(indexed, from, compareSortKeys)
@@ -134,15 +134,15 @@ func nextUnindexedSortKey(lane queue.TreeLane, sortedIDs []uint64, from Place) (
 }
 
 // indexedSortKeys looks up each message in the ID index, and returns their sort keys in ascending order. It omits those
-// that are not indexed, or not in the state that r.Lane selects (ready, delayed or dead).
-func (f *File) indexedSortKeys(v *tree.View, r *LaneRange, ids []uint64) ([]Place, error) {
+// that are not indexed, or not in the state that query.Lane selects (ready, delayed or dead).
+func (f *File) indexedSortKeys(view *tree.View, query *LaneRange, ids []uint64) ([]Place, error) {
 	var sortKeys []Place
 	for _, id := range ids {
-		key, err := f.keyByID(v, r.Queue, id)
+		key, err := f.keyByID(view, query.Queue, id)
 		if err != nil {
 			return nil, err
 		}
-		if key != nil && schema.LaneOf(key) == r.Lane {
+		if key != nil && schema.LaneOf(key) == query.Lane {
 			sortKeys = append(sortKeys, sortKeyOf(key))
 		}
 	}
@@ -157,15 +157,15 @@ func compareSortKeys(a, b Place) int {
 
 // keyByID looks up a message in the table IDs, and returns its key in Messages, or nil if it has no intact row
 // there.
-func (f *File) keyByID(v *tree.View, q uint32, id uint64) ([]byte, error) {
-	key := schema.IDKey(q, id)
-	value, found, err := v.Get(schema.IDs, key)
+func (f *File) keyByID(view *tree.View, queueNum uint32, id uint64) ([]byte, error) {
+	indexKey := schema.IDKey(queueNum, id)
+	value, found, err := view.Get(schema.IDs, indexKey)
 	if err != nil || !found {
 		return nil, f.ignoreCorruption(err)
 	}
-	message, err := schema.DecodeID(key, value)
+	messageKey, err := schema.DecodeID(indexKey, value)
 	if err != nil {
 		return nil, f.corruptError("id row", err)
 	}
-	return message, nil
+	return messageKey, nil
 }

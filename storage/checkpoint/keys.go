@@ -24,9 +24,9 @@ func (b *batch) deleteJobKey(row *queue.Row) {
 }
 
 // deleteStaleJobKey deletes the job key of a message that is removed, buried or moved to another queue.
-func (b *batch) deleteStaleJobKey(r *changedRow) {
-	if r.removed || r.Died != 0 || r.Queue != r.old.Queue {
-		b.deleteJobKey(&r.old)
+func (b *batch) deleteStaleJobKey(row *changedRow) {
+	if row.removed || row.Died != 0 || row.Queue != row.old.Queue {
+		b.deleteJobKey(&row.old)
 	}
 }
 
@@ -49,8 +49,8 @@ func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.Ke
 	oldest := schema.AppendKeyRow(nil, queueNum, jobKey, 0)
 
 	defer f.dropPagesLater() // keeps the memory-mapped file from filling resident memory
-	err := f.View(func(v *tree.View) error {
-		return v.ScanIntact(schema.Keys, newest, oldest, func(entryKey, entryValue []byte) error {
+	err := f.View(func(view *tree.View) error {
+		return view.ScanIntact(schema.Keys, newest, oldest, func(entryKey, entryValue []byte) error {
 			_, id, groupAndPriority, err := schema.DecodeKeyRow(entryKey, entryValue)
 			if err != nil {
 				return f.ignoreCorruption(f.corruptError("job key row", err))
@@ -62,7 +62,7 @@ func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.Ke
 				return tree.ErrStop
 			}
 
-			row, found, err := f.keyedMessage(v, queueNum, id, groupAndPriority)
+			row, found, err := f.keyedMessage(view, queueNum, id, groupAndPriority)
 			if err != nil {
 				return f.ignoreCorruption(err)
 			}
@@ -83,19 +83,19 @@ func holdsJobKey(row *queue.Row, jobKey string) bool {
 }
 
 // keyedMessage reads the message that a row of the table Keys refers to, without its body.
-func (f *File) keyedMessage(v *tree.View, queueNum uint32, id, groupAndPriority uint64) (row queue.KeyRow, found bool, err error) {
+func (f *File) keyedMessage(view *tree.View, queueNum uint32, id, groupAndPriority uint64) (row queue.KeyRow, found bool, err error) {
 	// Try the key of an ordinary ready message first.
 	key := schema.AppendReadyKey(nil, queueNum, groupAndPriority, noPosition, id)
-	value, found, err := v.Get(schema.Messages, key)
+	value, found, err := view.Get(schema.Messages, key)
 	if err = f.ignoreCorruption(err); err != nil {
 		return row, false, err
 	}
 
 	// Any other message is in the ID index.
 	if !found {
-		key, err = f.keyByID(v, queueNum, id)
+		key, err = f.keyByID(view, queueNum, id)
 		if key != nil {
-			value, found, err = v.Get(schema.Messages, key)
+			value, found, err = view.Get(schema.Messages, key)
 		}
 	}
 	if err != nil || !found {

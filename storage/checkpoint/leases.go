@@ -38,12 +38,12 @@ func (b *batch) initLeaseChanges() error {
 func (b *batch) applyToLeases(op *queue.Op) error {
 	switch {
 	case op.Kind == queue.KindLease:
-		l, err := queue.DecodeLease(op.ID, op.Value)
+		lease, err := queue.DecodeLease(op.ID, op.Value)
 		if err != nil {
 			return err
 		}
 		b.leases.rows[op.ID] = bytes.Clone(op.Value)
-		b.leases.setClock(l.Clock)
+		b.leases.setClock(lease.Clock)
 	case op.Kind == queue.KindLeaseClock: // op.ID is the clock's value
 		b.leases.setClock(int64(op.ID))
 	case op.Kind.EndsLease():
@@ -85,13 +85,13 @@ func (b *batch) writeLeases() {
 }
 
 // restoreLeases adds the intact leases to ix. A corrupt one costs a redelivery.
-func (f *File) restoreLeases(v *tree.View, ix *queue.Index) error {
-	return v.ScanIntact(schema.Leases, nil, nil, func(key, value []byte) error {
-		l, err := schema.DecodeLease(key, value)
+func (f *File) restoreLeases(view *tree.View, ix *queue.Index) error {
+	return view.ScanIntact(schema.Leases, nil, nil, func(key, value []byte) error {
+		lease, err := schema.DecodeLease(key, value)
 		if err != nil {
 			return f.corruptError("lease row", err)
 		}
-		ix.RestoreLease(l)
+		ix.RestoreLease(lease)
 		return nil
 	}, f.logCorrupt)
 }
@@ -99,13 +99,13 @@ func (f *File) restoreLeases(v *tree.View, ix *queue.Index) error {
 // LeasedRows looks up the messages of leases. The result has an entry for each message ID, even after an error.
 func (f *File) LeasedRows(leases []*queue.Lease) (map[uint64]queue.LeasedRow, error) {
 	rows := make(map[uint64]queue.LeasedRow, len(leases))
-	for _, l := range leases {
-		rows[l.ID] = queue.LeasedRow{}
+	for _, lease := range leases {
+		rows[lease.ID] = queue.LeasedRow{}
 	}
-	return rows, f.View(func(v *tree.View) (err error) {
-		for _, l := range leases {
-			keys := schema.PossibleKeys(l.Queue, queue.OrderOf(l.GroupHash, l.Pri), l.Position, l.Due, l.ID)
-			if rows[l.ID], err = f.firstIntactRow(v, keys); err != nil {
+	return rows, f.View(func(view *tree.View) (err error) {
+		for _, lease := range leases {
+			keys := schema.PossibleKeys(lease.Queue, queue.OrderOf(lease.GroupHash, lease.Pri), lease.Position, lease.Due, lease.ID)
+			if rows[lease.ID], err = f.firstIntactRow(view, keys); err != nil {
 				return err
 			}
 		}
@@ -117,10 +117,10 @@ func (f *File) LeasedRows(leases []*queue.Lease) (map[uint64]queue.LeasedRow, er
 // has a nil Row if the message is missing or corrupt. It needs no lock.
 func (f *File) RowsOf(ops []*queue.Op) ([]queue.LeasedRow, error) {
 	rows := make([]queue.LeasedRow, len(ops))
-	err := f.View(func(v *tree.View) (err error) {
+	err := f.View(func(view *tree.View) (err error) {
 		for i, op := range ops {
 			// A message with a due time may be stored as delayed or as ready, under different keys.
-			rows[i], err = f.firstIntactRow(v, possibleKeys(op))
+			rows[i], err = f.firstIntactRow(view, possibleKeys(op))
 			if err != nil {
 				return err
 			}
@@ -131,9 +131,9 @@ func (f *File) RowsOf(ops []*queue.Op) ([]queue.LeasedRow, error) {
 }
 
 // firstIntactRow returns the first intact message under one of keys, without its body. Row is nil if there is none.
-func (f *File) firstIntactRow(v *tree.View, keys [][]byte) (queue.LeasedRow, error) {
+func (f *File) firstIntactRow(view *tree.View, keys [][]byte) (queue.LeasedRow, error) {
 	for _, key := range keys {
-		value, found, err := v.Get(schema.Messages, key)
+		value, found, err := view.Get(schema.Messages, key)
 		if err == nil && found {
 			var row queue.Row
 			if row, err = schema.DecodeMessage(key, value); err == nil {

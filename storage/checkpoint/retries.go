@@ -29,13 +29,13 @@ func (q *changedQueue) trackLastRetryDue(op *queue.Op) {
 
 // RetryBound returns a time, in Unix ms, after which none of the queue's retries in the tree is due. It returns
 // Unbounded if that time is unknown, and 0 if the tree does not have the queue. It needs no lock.
-func (f *File) RetryBound(num uint32) (bound uint64, err error) {
-	err = f.View(func(v *tree.View) error {
-		value, found, err := v.Get(schema.Queues, schema.QueueKey(num))
+func (f *File) RetryBound(queueNum uint32) (bound uint64, err error) {
+	err = f.View(func(view *tree.View) error {
+		value, found, err := view.Get(schema.Queues, schema.QueueKey(queueNum))
 		if err != nil || !found {
 			return err
 		}
-		q, err := schema.DecodeQueue(schema.QueueKey(num), value)
+		q, err := schema.DecodeQueue(schema.QueueKey(queueNum), value)
 		bound = Unbounded
 		if q.RetriesBounded {
 			bound = uint64(q.LastRetry)

@@ -51,35 +51,35 @@ type Found struct {
 	Done     bool  // there are no more
 }
 
-// Search reads the messages that r selects, in lane order. It may reach a limit before it finds any, so continue
+// Search reads the messages that query selects, in lane order. It may reach a limit before it finds any, so continue
 // from found.Next until found.Done is set. It needs no lock.
-func (f *File) Search(r LaneRange) (found Found, err error) {
-	err = f.View(func(v *tree.View) (err error) {
-		found, err = f.search(v, r)
+func (f *File) Search(query LaneRange) (found Found, err error) {
+	err = f.View(func(view *tree.View) (err error) {
+		found, err = f.search(view, query)
 		return err
 	})
 	return found, err
 }
 
-// search reads from v the messages that r selects, in key order. If it stops at one of r's limits, found.Done is false
+// search reads from view the messages that query selects, in key order. If it stops at one of query's limits, found.Done is false
 // and found.Next says where to continue.
-func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
-	s := laneSearch{file: f, view: v, query: r, cursor: r.From}
-	if r.IDs != nil {
+func (f *File) search(view *tree.View, query LaneRange) (found Found, err error) {
+	state := laneSearch{file: f, view: view, query: query, cursor: query.From}
+	if query.IDs != nil {
 		// A search by ID jumps between the places where those messages may be stored.
-		if s.nextCandidate, err = f.newIDSeeker(v, &r); err != nil {
+		if state.nextCandidate, err = f.newIDSeeker(view, &query); err != nil {
 			return found, err
 		}
-		first, ok := s.nextCandidate(s.cursor)
+		first, ok := state.nextCandidate(state.cursor)
 		if !ok {
 			return Found{Done: true}, nil
 		}
-		s.cursor = first
+		state.cursor = first
 	}
-	s.found.Done = true // unless visitRow stops at a limit
+	state.found.Done = true // unless visitRow stops at a limit
 
-	err = s.scanLane()
-	return s.found, err
+	err = state.scanLane()
+	return state.found, err
 }
 
 // laneSearch is the state of one File.search.
@@ -212,33 +212,33 @@ const usualRows = 256
 // rows.
 const skipsBeforeSeek = 8
 
-// decodeIfMatching decodes a message and reports whether r.Match accepts it. If so, row has a copy of the body,
-// truncated to r.Cut. A message with a corrupt body is reported to damaged and not chosen.
-func (f *File) decodeIfMatching(v *tree.View, r *LaneRange, key, value []byte, damaged func(*tree.CorruptError)) (row queue.Row, chosen bool, err error) {
+// decodeIfMatching decodes a message and reports whether query.Match accepts it. If so, row has a copy of the body,
+// truncated to query.Cut. A message with a corrupt body is reported to damaged and not chosen.
+func (f *File) decodeIfMatching(view *tree.View, query *LaneRange, key, value []byte, onCorrupt func(*tree.CorruptError)) (row queue.Row, matches bool, err error) {
 	if row, err = schema.DecodeMessage(key, value); err != nil {
 		return row, false, f.corruptError("message row", err)
 	}
-	if err := f.attachBody(v, &row); err != nil {
+	if err := f.attachBody(view, &row); err != nil {
 		if damage, ok := errors.AsType[*tree.CorruptError](err); ok {
-			damaged(damage)
+			onCorrupt(damage)
 			return row, false, nil
 		}
 		return row, false, err
 	}
-	if r.Match != nil && !r.Match(&row) {
+	if query.Match != nil && !query.Match(&row) {
 		return row, false, nil
 	}
-	row.Body = bulk.Append([]byte{}, row.Body[:min(len(row.Body), r.Cut)])
+	row.Body = bulk.Append([]byte{}, row.Body[:min(len(row.Body), query.Cut)])
 	return row, true, nil
 }
 
-// Reread returns the current state of rows that Search found for r. It omits those that are gone or no longer
+// Reread returns the current state of rows that Search found for query. It omits those that are gone or no longer
 // match.
-func (f *File) Reread(r LaneRange, rows []queue.Row) (current []queue.Row, err error) {
-	err = f.View(func(v *tree.View) error {
+func (f *File) Reread(query LaneRange, rows []queue.Row) (current []queue.Row, err error) {
+	err = f.View(func(view *tree.View) error {
 		for i := range rows {
-			key := keyInLane(r.Queue, r.Lane, &rows[i])
-			value, found, err := v.Get(schema.Messages, key)
+			key := keyInLane(query.Queue, query.Lane, &rows[i])
+			value, found, err := view.Get(schema.Messages, key)
 			if err = f.ignoreCorruption(err); err != nil {
 				return err
 			}
@@ -246,11 +246,11 @@ func (f *File) Reread(r LaneRange, rows []queue.Row) (current []queue.Row, err e
 				continue
 			}
 
-			row, chosen, err := f.decodeIfMatching(v, &r, key, value, f.logCorrupt)
+			row, matches, err := f.decodeIfMatching(view, &query, key, value, f.logCorrupt)
 			if err != nil {
 				return err
 			}
-			if chosen {
+			if matches {
 				current = append(current, row)
 			}
 		}
@@ -259,14 +259,14 @@ func (f *File) Reread(r LaneRange, rows []queue.Row) (current []queue.Row, err e
 	return current, err
 }
 
-func keyInLane(q uint32, lane queue.TreeLane, row *queue.Row) []byte {
+func keyInLane(queueNum uint32, lane queue.TreeLane, row *queue.Row) []byte {
 	switch lane {
 	case queue.LaneReady:
-		return schema.AppendReadyKey(nil, q, row.Order(), row.Position(), row.ID)
+		return schema.AppendReadyKey(nil, queueNum, row.Order(), row.Position(), row.ID)
 	case queue.LaneDelayed:
-		return schema.MessageKey(q, lane, uint64(row.Due), row.ID)
+		return schema.MessageKey(queueNum, lane, uint64(row.Due), row.ID)
 	}
-	return schema.DeadKey(q, row.Died, row.ID)
+	return schema.DeadKey(queueNum, row.Died, row.ID)
 }
 
 // Find looks up a message by its ID, and returns it with at most maxBodyBytes of its body. ok is false if the tree has
@@ -277,18 +277,18 @@ func (f *File) Find(queueNum uint32, id uint64, maxBodyBytes int) (row queue.Row
 
 // ErrorGroups calls each for every error group of the dead letters of queue num. If num is 0, it visits the groups
 // of all queues, which may be millions.
-func (f *File) ErrorGroups(num uint32, each func(g *schema.ErrorGroup)) error {
+func (f *File) ErrorGroups(queueNum uint32, visit func(group *schema.ErrorGroup)) error {
 	var from, to []byte
-	if num != 0 {
-		from, to = schema.QueueKey(num), schema.QueueKey(num+1)
+	if queueNum != 0 {
+		from, to = schema.QueueKey(queueNum), schema.QueueKey(queueNum+1)
 	}
-	return f.View(func(v *tree.View) error {
-		return v.ScanIntact(schema.Errors, from, to, func(key, value []byte) error {
-			g, err := schema.DecodeErrorGroup(key, value)
+	return f.View(func(view *tree.View) error {
+		return view.ScanIntact(schema.Errors, from, to, func(key, value []byte) error {
+			group, err := schema.DecodeErrorGroup(key, value)
 			if err != nil {
 				return f.corruptError("error group row", err)
 			}
-			each(&g)
+			visit(&group)
 			return nil
 		}, f.logCorrupt)
 	})

@@ -13,14 +13,14 @@ import (
 // AdoptCopy verifies every row of the file at path, a snapshot of another node's tree, and prepares it for use by
 // this node. The local log must begin after the returned position. history is the ID that all nodes with this data
 // share, and master is the host:port of the master to follow.
-func AdoptCopy(path string, history [16]byte, master string, progress func(done, total int64)) (at ulog.Position, err error) {
+func AdoptCopy(path string, history [16]byte, master string, progress func(done, total int64)) (position ulog.Position, err error) {
 	report, err := tree.Check(path, tree.Options{Tables: schema.Specs()}, progress, nil)
 	if err != nil {
-		return at, fmt.Errorf("verify the snapshot: %w", err)
+		return position, fmt.Errorf("verify the snapshot: %w", err)
 	}
 	for _, problem := range report.Problems {
 		if !errors.Is(problem, tree.ErrRowsLost) { // the other node does not have those rows either
-			return at, fmt.Errorf("verify the snapshot: %w", problem)
+			return position, fmt.Errorf("verify the snapshot: %w", problem)
 		}
 	}
 
@@ -56,12 +56,12 @@ func (f *File) BackupAt(view tree.Viewer, path string) error {
 // The mark is in schema.Base, the row that describes the last checkpoint. change may edit that row and write others in
 // the same transaction.
 func detachFromLog(path string, change func(*tree.Tx, *schema.Base) error) (position ulog.Position, err error) {
-	t, err := tree.Open(path, tree.Options{Tables: schema.Specs()})
+	snapshot, err := tree.Open(path, tree.Options{Tables: schema.Specs()})
 	if err != nil {
 		return position, fmt.Errorf("open the snapshot: %w", err)
 	}
 
-	err = t.Update(func(tx *tree.Tx) error {
+	err = snapshot.Update(func(tx *tree.Tx) error {
 		base, err := storedOrInitialBase(tx)
 		if err != nil {
 			return err
@@ -77,7 +77,7 @@ func detachFromLog(path string, change func(*tree.Tx, *schema.Base) error) (posi
 
 		return putBase(tx, &base)
 	})
-	closeErr := t.Close()
+	closeErr := snapshot.Close()
 	if err := errors.Join(err, closeErr); err != nil {
 		return position, fmt.Errorf("prepare the snapshot: %w", err)
 	}
@@ -99,8 +99,8 @@ func storedOrInitialBase(tx *tree.Tx) (base schema.Base, err error) {
 
 // putBase writes both copies of the row that holds the log position and the counters.
 func putBase(tx *tree.Tx, base *schema.Base) error {
-	meta := schema.AppendBase(nil, base)
-	return errors.Join(tx.Put(schema.Meta, schema.BaseKey, meta), tx.Put(schema.MetaCopy, schema.BaseKey, meta))
+	value := schema.AppendBase(nil, base)
+	return errors.Join(tx.Put(schema.Meta, schema.BaseKey, value), tx.Put(schema.MetaCopy, schema.BaseKey, value))
 }
 
 // EditAdmin changes the table Admin of the closed tree at path. edit returns the new value of a key, or nil to keep it.
@@ -118,8 +118,8 @@ func EditAdmin(path string, edit func(key string, value []byte) []byte) error {
 // row's new value, or nil to keep it.
 func editAdminRows(t *tree.Tree, edit func(key string, value []byte) []byte) error {
 	changed := make(map[string][]byte)
-	err := t.View(func(v *tree.View) error {
-		return v.Scan(schema.Admin, nil, nil, func(key, value []byte) error {
+	err := t.View(func(view *tree.View) error {
+		return view.Scan(schema.Admin, nil, nil, func(key, value []byte) error {
 			if edited := edit(string(key), value); edited != nil {
 				changed[string(key)] = edited
 			}

@@ -37,21 +37,21 @@ func Renew(path string, receiptsToSkip uint64, recount bool) error {
 
 // prepareRenewal returns the keys of the leases in the snapshot at path, and recounts its messages if recount is set.
 func prepareRenewal(path string, recount bool) ([][]byte, error) {
-	f, err := Open(path, slog.New(slog.DiscardHandler))
+	snapshot, err := Open(path, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return nil, err
 	}
 
-	leaseKeys, err := f.leaseKeys()
+	leaseKeys, err := snapshot.leaseKeys()
 	if err != nil {
-		return nil, errors.Join(err, f.Close())
+		return nil, errors.Join(err, snapshot.Close())
 	}
 	if recount {
-		if err := f.forceRecount(); err != nil {
-			return nil, errors.Join(err, f.Close())
+		if err := snapshot.forceRecount(); err != nil {
+			return nil, errors.Join(err, snapshot.Close())
 		}
 	}
-	return leaseKeys, f.Close()
+	return leaseKeys, snapshot.Close()
 }
 
 // startOwnHistory makes the tree forget its master, and gives it a random history ID.
@@ -66,8 +66,8 @@ func startOwnHistory(tx *tree.Tx) error {
 
 // leaseKeys returns the keys of all leases, without that of the lease clock.
 func (f *File) leaseKeys() (keys [][]byte, err error) {
-	err = f.View(func(v *tree.View) error {
-		return v.Scan(schema.Leases, schema.LeaseKey(leaseClockID+1), nil, func(key, _ []byte) error {
+	err = f.View(func(view *tree.View) error {
+		return view.Scan(schema.Leases, schema.LeaseKey(leaseClockID+1), nil, func(key, _ []byte) error {
 			keys = append(keys, bytes.Clone(key))
 			return nil
 		})

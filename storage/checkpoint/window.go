@@ -29,17 +29,17 @@ type Window struct {
 }
 
 // ReadWindow reads the next page of a queue's ready messages that have no message group, with their bodies, in delivery
-// order and within the limits of r. It skips purged and corrupt ones.
-func (f *File) ReadWindow(r WindowRange) (Window, error) {
-	w := windowReader{file: f, limits: r, window: Window{Rows: make([]queue.Row, 0, r.Rows), Complete: true}}
-	from := schema.MessageKey(r.Queue, queue.LaneReady, uint64(r.Pri), r.ID)
-	to := groupStart(r.Queue, queue.FirstGroupHash) // grouped messages sort after all others
+// order and within the limits of query. It skips purged and corrupt ones.
+func (f *File) ReadWindow(query WindowRange) (Window, error) {
+	reader := windowReader{file: f, limits: query, window: Window{Rows: make([]queue.Row, 0, query.Rows), Complete: true}}
+	from := schema.MessageKey(query.Queue, queue.LaneReady, uint64(query.Pri), query.ID)
+	to := groupStart(query.Queue, queue.FirstGroupHash) // grouped messages sort after all others
 
-	err := f.View(func(v *tree.View) error {
-		w.view = v
-		return v.ScanWithDeleted(schema.Messages, from, to, w.collectRow, w.skipRow, f.logCorrupt)
+	err := f.View(func(view *tree.View) error {
+		reader.view = view
+		return view.ScanWithDeleted(schema.Messages, from, to, reader.collectRow, reader.skipRow, f.logCorrupt)
 	})
-	return w.window, err
+	return reader.window, err
 }
 
 // windowReader is the state of one ReadWindow call.
@@ -96,8 +96,8 @@ func (w *windowReader) skipRow(key []byte, size int) error {
 	w.window.Complete = false
 	if len(w.window.Rows) == 0 {
 		// row has the ID and any position (in More), but not the priority, which DecodeMessage takes from the value.
-		pri, _, _ := schema.DecodeMessageKey(key)
-		w.window.Skipped = &queue.Row{Pri: uint32(pri), ID: row.ID, More: row.More}
+		priority, _, _ := schema.DecodeMessageKey(key)
+		w.window.Skipped = &queue.Row{Pri: uint32(priority), ID: row.ID, More: row.More}
 	}
 	return tree.ErrStop
 }

@@ -57,18 +57,18 @@ var (
 )
 
 // Parse parses a line that a user wrote. A date that never occurs, such as 30 February, is an error.
-func Parse(line string) (s Spec, err error) {
+func Parse(line string) (spec Spec, err error) {
 	if len(line) > MaxLine {
 		return Spec{}, lineError(line, errLong)
 	}
 	stored, err := storedForm(line)
 	if err == nil {
-		s, err = parse(stored)
+		spec, err = parse(stored)
 	}
 	if err != nil {
 		return Spec{}, lineError(line, err)
 	}
-	return s, nil
+	return spec, nil
 }
 
 func lineError(line string, err error) error {
@@ -216,12 +216,12 @@ func (s Spec) frequent() bool {
 		allMonths   = 1<<13 - 2 // 1 to 12
 		allWeekdays = 1<<7 - 1  // 0 to 6
 	)
-	f := s.fields
-	if f == nil { // an interval or a single time
+	fields := s.fields
+	if fields == nil { // an interval or a single time
 		return s.every > 0 && s.every < time.Hour
 	}
-	everyDay := f.Dom&allDays == allDays && f.Month&allMonths == allMonths && f.Dow&allWeekdays == allWeekdays
-	return everyDay && s.everyHour() && bits.OnesCount64(f.Minute&allMinutes) > 1
+	everyDay := fields.Dom&allDays == allDays && fields.Month&allMonths == allMonths && fields.Dow&allWeekdays == allWeekdays
+	return everyDay && s.everyHour() && bits.OnesCount64(fields.Minute&allMinutes) > 1
 }
 
 // Zone is the time zone of the line; UTC if it has none.

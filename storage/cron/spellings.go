@@ -88,13 +88,13 @@ func respellZone(zone string) string {
 
 // respellKeyword normalizes a line that starts with "every", "at" or a short form. It may modify words.
 func respellKeyword(words []string) ([]string, error) {
-	first := value.Word(words[0])
-	first = cmp.Or(aliases[first], first)
-	if first == "every" {
+	keyword := value.Word(words[0])
+	keyword = cmp.Or(aliases[keyword], keyword)
+	if keyword == "every" {
 		return respellEvery(words[1:])
 	}
-	if first == "at" || shortForms[first] != "" {
-		words[0] = first
+	if keyword == "at" || shortForms[keyword] != "" {
+		words[0] = keyword
 	}
 	return words, nil
 }
@@ -133,11 +133,11 @@ func respellEvery(words []string) ([]string, error) {
 	}
 
 	// Other periods are converted to that syntax: "every 1d" becomes "every 24h".
-	d, err := value.ParsePeriod(text)
+	interval, err := value.ParsePeriod(text)
 	if err != nil {
 		return nil, intervalError(text)
 	}
-	return []string{"every", value.FormatDuration(d)}, nil
+	return []string{"every", value.FormatDuration(interval)}, nil
 }
 
 // respellEveryAt converts "every PERIOD at …" to five fields. Further words, such as a time zone, follow them.

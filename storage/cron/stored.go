@@ -19,12 +19,12 @@ func (s Spec) Stored() string { return s.stored }
 
 // ParseStored reads a line that any release has stored, with the meaning that it had in that release.
 func ParseStored(stored string) (Spec, error) {
-	s, err := parse(stored)
+	spec, err := parse(stored)
 	if err != nil {
 		line, _ := Describe(stored)
 		return Spec{}, lineError(line, err)
 	}
-	return s, nil
+	return spec, nil
 }
 
 // Describe returns a stored line as it is shown to users. legacyDays reports that the stored line runs when either day field matches,

@@ -64,18 +64,18 @@ func IncomingPart(dir string) string { return filepath.Join(dir, incomingDir, "t
 func IncomingTree(dir string) string { return filepath.Join(dir, incomingDir, treeFile) }
 
 // RolePath returns the file that stores the role set by qserver promote or qserver follow.
-func RolePath(data string) string { return filepath.Join(data, roleFile) }
+func RolePath(dir string) string { return filepath.Join(dir, roleFile) }
 
 // RemoveRole durably deletes the stored role, if any, so that the command-line flags apply again.
-func RemoveRole(data string) error { return removeRole(data, ulog.OS{}) }
+func RemoveRole(dir string) error { return removeRole(dir, ulog.OS{}) }
 
-func removeRole(data string, disk ulog.FS) error {
-	err := disk.Remove(RolePath(data))
+func removeRole(dir string, disk ulog.FS) error {
+	err := disk.Remove(RolePath(dir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return disk.SyncDir(data)
+	return disk.SyncDir(dir)
 }

@@ -32,12 +32,12 @@ var (
 
 // Classify wraps an error of the log or the tree in ErrInUse, ErrDamaged or ErrNewerFormat, if it is of that kind.
 func Classify(err error) error {
-	var inLog *ulog.CorruptError
-	var inTree *tree.CorruptError
+	var corruptLog *ulog.CorruptError
+	var corruptTree *tree.CorruptError
 	switch {
 	case err == nil:
 		return nil
-	case errors.As(err, &inLog) || errors.As(err, &inTree):
+	case errors.As(err, &corruptLog) || errors.As(err, &corruptTree):
 		return fmt.Errorf("%w: %w", ErrDamaged, err)
 	case errors.Is(err, tree.ErrInUse):
 		return fmt.Errorf("%w: %w", ErrInUse, err)
@@ -55,33 +55,33 @@ type Lock struct{ f *os.File }
 
 // Acquire locks dir without waiting. If the directory is in use, the error wraps ErrInUse and names the process.
 func Acquire(dir string) (*Lock, error) {
-	name := filepath.Join(dir, lockFile)
-	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
+	path := filepath.Join(dir, lockFile)
+	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, Classify(err)
 	}
 
-	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+	err = syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
-		holder, _ := io.ReadAll(io.LimitReader(f, 64))
-		f.Close()
+		holder, _ := io.ReadAll(io.LimitReader(file, 64))
+		file.Close()
 		return nil, fmt.Errorf("%w: %s is open in process %s; stop that process first", ErrInUse, dir, strings.TrimSpace(string(holder)))
 	}
 	if err != nil {
-		f.Close()
-		return nil, fmt.Errorf("lock %s: %w", name, err)
+		file.Close()
+		return nil, fmt.Errorf("lock %s: %w", path, err)
 	}
 
 	// Record this process's ID, for the error above.
-	l := &Lock{f}
-	if err := f.Truncate(0); err != nil {
-		return nil, errors.Join(err, l.Close())
+	lock := &Lock{file}
+	if err := file.Truncate(0); err != nil {
+		return nil, errors.Join(err, lock.Close())
 	}
 	pidLine := fmt.Appendf(nil, "%d\n", os.Getpid())
-	if _, err := f.WriteAt(pidLine, 0); err != nil {
-		return nil, errors.Join(err, l.Close())
+	if _, err := file.WriteAt(pidLine, 0); err != nil {
+		return nil, errors.Join(err, lock.Close())
 	}
-	return l, nil
+	return lock, nil
 }
 
 // AcquireExisting is like Acquire, but fails if dir has no tree or has an unfinished restore.
@@ -106,11 +106,11 @@ func (l *Lock) Close() error {
 
 // Space returns the bytes available to this user on dir's file system, and its total size.
 func Space(dir string) (free, total int64, err error) {
-	var st unix.Statfs_t
-	if err := unix.Statfs(dir, &st); err != nil {
+	var stats unix.Statfs_t
+	if err := unix.Statfs(dir, &stats); err != nil {
 		return 0, 0, err
 	}
-	return int64(st.Bavail) * blockSize(&st), int64(st.Blocks) * blockSize(&st), nil
+	return int64(stats.Bavail) * blockSize(&stats), int64(stats.Blocks) * blockSize(&stats), nil
 }
 
 // ExplainPermission adds advice about file ownership to a permission error, and returns other errors unchanged.
