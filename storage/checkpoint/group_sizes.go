@@ -51,9 +51,11 @@ func (f *File) GroupSizes(query GroupCount) (sizes map[uint64]*GroupSize, comple
 	quarterBudget := query.Budget / 4
 	err = f.View(func(view *tree.View) (err error) {
 		counter.view = view
-		if err = counter.countWantedAndLargest(3 * quarterBudget); err == nil {
-			complete, err = counter.countOthers(quarterBudget)
+		if err := counter.countWantedAndLargest(3 * quarterBudget); err != nil {
+			return err
 		}
+
+		complete, err = counter.countOthers(quarterBudget)
 		return err
 	})
 
@@ -83,8 +85,12 @@ func (g *groupCounter) countWantedAndLargest(budget int64) error {
 
 	// Count each group within an equal share of the remaining budget.
 	for i, hash := range chosen {
-		g.sizes[hash] = &GroupSize{Share: float64(sample.hits[hash]) / float64(max(1, sample.totalHits))}
-		groupBudget := max(0, budget-g.spent) / int64(len(chosen)-i)
+		share := float64(sample.hits[hash]) / float64(max(1, sample.totalHits))
+		g.sizes[hash] = &GroupSize{Share: share}
+
+		budgetLeft := max(0, budget-g.spent)
+		groupsLeft := int64(len(chosen) - i)
+		groupBudget := budgetLeft / groupsLeft
 		if err := g.countGroup(hash, sample.lastKey[hash], groupBudget); err != nil {
 			return err
 		}
@@ -101,7 +107,8 @@ type groupSample struct {
 
 func (g *groupCounter) sampleGroups() (groupSample, error) {
 	sample := groupSample{hits: make(map[uint64]int), lastKey: make(map[uint64][]byte)}
-	from, to := groupStart(g.Queue, queue.FirstGroupHash), laneEnd(g.Queue, queue.LaneReady)
+	from := groupStart(g.Queue, queue.FirstGroupHash)
+	to := laneEnd(g.Queue, queue.LaneReady)
 	err := g.view.Sample(schema.Messages, from, to, groupSamples, func(key []byte) {
 		order, _, err := schema.DecodeMessageKey(key)
 		if err != nil {
@@ -121,9 +128,17 @@ func (g *groupCounter) sampleGroups() (groupSample, error) {
 
 // chooseGroups returns the hashes of the groups with the most hits and of the wanted ones, each once, smallest first.
 func (g *groupCounter) chooseGroups(hits map[uint64]int) []uint64 {
-	byHits := func(a, b uint64) int { return cmp.Or(cmp.Compare(hits[a], hits[b]), cmp.Compare(a, b)) }
-	chosen := slices.SortedFunc(maps.Keys(hits), byHits)
-	chosen = append(chosen[max(0, len(chosen)-g.Largest):], g.Wanted...)
+	byHits := func(a, b uint64) int {
+		if hits[a] != hits[b] {
+			return cmp.Compare(hits[a], hits[b])
+		}
+		return cmp.Compare(a, b) // makes duplicates adjacent, for Compact
+	}
+
+	sampled := slices.SortedFunc(maps.Keys(hits), byHits)
+	firstLarge := max(0, len(sampled)-g.Largest)
+
+	chosen := append(sampled[firstLarge:], g.Wanted...)
 	slices.SortFunc(chosen, byHits)
 	return slices.Compact(chosen)
 }
@@ -132,7 +147,9 @@ func (g *groupCounter) chooseGroups(hits map[uint64]int) []uint64 {
 func (g *groupCounter) countGroup(hash uint64, lastSampledKey []byte, budget int64) error {
 	size := g.sizes[hash]
 	countFrom := func(from []byte) (complete bool, err error) {
-		return g.scan(from, groupStart(g.Queue, hash+1), g.spent+budget, func(uint64) *GroupSize { return size })
+		groupEnd := groupStart(g.Queue, hash+1)
+		maxSpent := g.spent + budget
+		return g.scan(from, groupEnd, maxSpent, func(uint64) *GroupSize { return size })
 	}
 
 	reachedEnd, err := countFrom(groupStart(g.Queue, hash))
@@ -240,7 +257,8 @@ func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *Gro
 			return nil
 		}
 		if needsName {
-			size.Name, size.Limit = fields.GroupName, fields.GroupLimit
+			size.Name = fields.GroupName
+			size.Limit = fields.GroupLimit
 		}
 	}
 

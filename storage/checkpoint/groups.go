@@ -39,8 +39,12 @@ type groupReader struct {
 
 // budgetSpent reports whether the read has reached one of its limits on rows, bytes or time.
 func (g *groupReader) budgetSpent() bool {
-	limitReached := g.limits.Rows <= 0 || g.limits.Bytes <= 0 || g.limits.SkipBytes <= 0
-	return limitReached || (g.read.MaxTime > 0 && time.Since(g.began) > g.read.MaxTime)
+	if g.limits.Rows <= 0 || g.limits.Bytes <= 0 || g.limits.SkipBytes <= 0 {
+		return true
+	}
+
+	hasTimeLimit := g.read.MaxTime > 0
+	return hasTimeLimit && time.Since(g.began) > g.read.MaxTime
 }
 
 // scan visits the rows of the queue's ready messages, starting at the position `from` and stopping before the group
@@ -64,7 +68,9 @@ func (g *groupReader) scan(from queue.ReadyPlace, endHash uint64, visit func(at 
 
 // groupStart returns a lower bound for the keys of the message group with this hash.
 func groupStart(queueNum uint32, hash uint64) []byte {
-	return schema.MessageKey(queueNum, queue.LaneReady, queue.OrderOf(hash, 0), 0)
+	const firstPriority, lowestID = 0, 0
+	order := queue.OrderOf(hash, firstPriority)
+	return schema.MessageKey(queueNum, queue.LaneReady, order, lowestID)
 }
 
 // collectRow appends a stored message to rows, the result for its message group, unless the message was removed or its
@@ -259,7 +265,8 @@ func (s *groupSweep) finishGroup() {
 // mayHaveGroups reports whether a queue may have ready messages that belong to a message group. A deleted one counts,
 // because skipping those can take long.
 func (f *File) mayHaveGroups(view *tree.View, queueNum uint32) (found bool, err error) {
-	from, to := groupStart(queueNum, queue.FirstGroupHash), laneEnd(queueNum, queue.LaneReady)
+	from := groupStart(queueNum, queue.FirstGroupHash)
+	to := laneEnd(queueNum, queue.LaneReady)
 	err = f.visitFirstKey(view, from, to, func([]byte) { found = true })
 	return found, err
 }

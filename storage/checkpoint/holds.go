@@ -9,16 +9,24 @@ import (
 // putHold writes the hold of the message under key, if it has one. A hold records that a delayed retry keeps the
 // slot of its ordered message group.
 func (b *batch) putHold(key []byte, row *queue.Row) {
-	if schema.HasHold(key, row) {
-		b.put(schema.Holds, b.idKey(row), b.takeAppended(schema.AppendHold(b.reserveSmall(), row)))
+	if !schema.HasHold(key, row) {
+		return
 	}
+
+	holdKey := b.idKey(row)
+	slab := schema.AppendHold(b.reserveSmall(), row)
+	b.put(schema.Holds, holdKey, b.takeAppended(slab))
 }
 
 // deleteHold is the reverse of putHold. A row with a zero enqueue time stands in for a corrupt one whose fields are
 // unknown, so it is assumed to have a hold if it is delayed.
 func (b *batch) deleteHold(key []byte, row *queue.Row) {
-	standIn := row.Enqueued == unknownEnqueueTime
-	if schema.HasHold(key, row) || (standIn && schema.LaneOf(key) == queue.LaneDelayed) {
+	// A row without an enqueue time stands in for a corrupt one. Its fields are unknown, so assume that it has a hold
+	// if it is delayed.
+	fieldsUnknown := row.Enqueued == unknownEnqueueTime
+	mayHaveHold := fieldsUnknown && schema.LaneOf(key) == queue.LaneDelayed
+
+	if schema.HasHold(key, row) || mayHaveHold {
 		b.del(schema.Holds, b.idKey(row))
 	}
 }

@@ -37,10 +37,13 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 	var indexed int64
 	from := []byte{} // the first key of the next chunk, or nil after the last chunk
 	for from != nil {
-		if rows, from, err = f.readSortedIDRows(rows[:0], from); err != nil {
+		rows, from, err = f.readSortedIDRows(rows[:0], from)
+		if err != nil {
 			return err
 		}
-		if indexed, err = f.writeIDChunk(rows, indexed, progress); err != nil {
+
+		indexed, err = f.writeIDChunk(rows, indexed, progress)
+		if err != nil {
 			return err
 		}
 	}
@@ -84,7 +87,12 @@ func (f *File) readSortedIDRows(rows []idRow, from []byte) (_ []idRow, next []by
 			return nil, nil, err
 		}
 	}
-	slices.SortFunc(rows, func(a, b idRow) int { return cmp.Or(cmp.Compare(a.queue, b.queue), cmp.Compare(a.id, b.id)) })
+	slices.SortFunc(rows, func(a, b idRow) int {
+		if a.queue != b.queue {
+			return cmp.Compare(a.queue, b.queue)
+		}
+		return cmp.Compare(a.id, b.id)
+	})
 	return rows, from, nil
 }
 

@@ -152,7 +152,10 @@ func (f *File) indexedSortKeys(view *tree.View, query *LaneRange, ids []uint64) 
 }
 
 func compareSortKeys(a, b Place) int {
-	return cmp.Or(cmp.Compare(a.Order, b.Order), cmp.Compare(a.ID, b.ID))
+	if a.Order != b.Order {
+		return cmp.Compare(a.Order, b.Order)
+	}
+	return cmp.Compare(a.ID, b.ID)
 }
 
 // keyByID looks up a message in the table IDs, and returns its key in Messages, or nil if it has no intact row
@@ -160,8 +163,11 @@ func compareSortKeys(a, b Place) int {
 func (f *File) keyByID(view *tree.View, queueNum uint32, id uint64) ([]byte, error) {
 	indexKey := schema.IDKey(queueNum, id)
 	value, found, err := view.Get(schema.IDs, indexKey)
-	if err != nil || !found {
+	if err != nil {
 		return nil, f.ignoreCorruption(err)
+	}
+	if !found {
+		return nil, nil
 	}
 	messageKey, err := schema.DecodeID(indexKey, value)
 	if err != nil {

@@ -1,7 +1,6 @@
 package checkpoint
 
 import (
-	"cmp"
 	"math"
 
 	"qserver/storage/queue"
@@ -11,9 +10,13 @@ import (
 
 // putJobKey adds the row of a message's job key, if it has one.
 func (b *batch) putJobKey(row *queue.Row) {
-	if schema.HasKeyRow(row) {
-		b.put(schema.Keys, b.keyRow(row), b.takeAppended(schema.AppendKeyValue(b.reserveSmall(), row)))
+	if !schema.HasKeyRow(row) {
+		return
 	}
+
+	indexKey := b.keyRow(row)
+	slab := schema.AppendKeyValue(b.reserveSmall(), row)
+	b.put(schema.Keys, indexKey, b.takeAppended(slab))
 }
 
 // deleteJobKey is the reverse of putJobKey.
@@ -25,13 +28,16 @@ func (b *batch) deleteJobKey(row *queue.Row) {
 
 // deleteStaleJobKey deletes the job key of a message that is removed, buried or moved to another queue.
 func (b *batch) deleteStaleJobKey(row *changedRow) {
-	if row.removed || row.Died != 0 || row.Queue != row.old.Queue {
+	buried := row.Died != 0
+	moved := row.Queue != row.old.Queue
+	if row.removed || buried || moved {
 		b.deleteJobKey(&row.old)
 	}
 }
 
 func (b *batch) keyRow(row *queue.Row) []byte {
-	return b.takeAppended(schema.AppendKeyRow(b.reserveSmall(), row.Queue, row.More.Key, row.ID))
+	slab := schema.AppendKeyRow(b.reserveSmall(), row.Queue, row.More.Key, row.ID)
+	return b.takeAppended(slab)
 }
 
 // keyPageRows is how many rows one call of ReadKey looks at.
@@ -41,11 +47,15 @@ const keyPageRows = 64
 // the newest message if that is 0. It needs no lock, but may block on the disk. Corrupt rows are logged and left out,
 // because a repeated job is better than a lost one.
 func (f *File) ReadKey(queueNum uint32, jobKey string, fromID uint64) (*queue.KeyPage, error) {
+	if fromID == 0 {
+		fromID = math.MaxUint64
+	}
+
 	page := new(queue.KeyPage)
 	examined := 0
 
 	// The table Keys is an index with one entry per message, sorted by queue, hash of the job key, and descending ID.
-	newest := schema.AppendKeyRow(nil, queueNum, jobKey, cmp.Or(fromID, math.MaxUint64))
+	newest := schema.AppendKeyRow(nil, queueNum, jobKey, fromID)
 	oldest := schema.AppendKeyRow(nil, queueNum, jobKey, 0)
 
 	defer f.dropPagesLater() // keeps the memory-mapped file from filling resident memory
@@ -94,17 +104,20 @@ func (f *File) keyedMessage(view *tree.View, queueNum uint32, id, groupAndPriori
 	// Any other message is in the ID index.
 	if !found {
 		key, err = f.keyByID(view, queueNum, id)
-		if key != nil {
-			value, found, err = view.Get(schema.Messages, key)
+		if err != nil || key == nil {
+			return row, false, err
 		}
-	}
-	if err != nil || !found {
-		return row, false, err
+
+		value, found, err = view.Get(schema.Messages, key)
+		if err != nil || !found {
+			return row, false, err
+		}
 	}
 
 	if row.Row, err = schema.DecodeMessage(key, value); err != nil {
 		return row, false, f.corruptError("message row", err)
 	}
-	row.Lane, row.Body = schema.LaneOf(key), nil
+	row.Lane = schema.LaneOf(key)
+	row.Body = nil
 	return row, true, nil
 }

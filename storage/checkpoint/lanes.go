@@ -9,7 +9,7 @@ import (
 // LiveQueues returns the queues that have live messages, by number.
 func (f *File) LiveQueues() (map[uint32]queue.QueueRow, error) {
 	rows := make(map[uint32]queue.QueueRow)
-	return rows, f.View(func(view *tree.View) error {
+	err := f.View(func(view *tree.View) error {
 		return view.Scan(schema.Queues, nil, nil, func(key, value []byte) error {
 			q, err := schema.DecodeQueue(key, value)
 			if err != nil {
@@ -22,6 +22,7 @@ func (f *File) LiveQueues() (map[uint32]queue.QueueRow, error) {
 			return err
 		})
 	})
+	return rows, err
 }
 
 // readLanes sets the fields of q that are derived from its messages.
@@ -29,22 +30,33 @@ func (f *File) readLanes(view *tree.View, q *schema.Queue) (err error) {
 	if q.Totals.Live == 0 {
 		return nil
 	}
-	if q.Delayed, err = f.countDelayed(view, q); err == nil {
-		q.Since, err = f.oldestSince(view, q)
+
+	if q.Delayed, err = f.countDelayed(view, q); err != nil {
+		return err
 	}
-	if err == nil && q.Totals.Live > q.Delayed {
-		q.Grouped, err = f.mayHaveGroups(view, q.Num)
+	if q.Since, err = f.oldestSince(view, q); err != nil {
+		return err
 	}
-	if err == nil && q.Delayed > 0 {
-		q.FirstDue, err = f.firstDue(view, q.Num)
+
+	if hasReady := q.Totals.Live > q.Delayed; hasReady {
+		if q.Grouped, err = f.mayHaveGroups(view, q.Num); err != nil {
+			return err
+		}
 	}
-	return err
+
+	if q.Delayed > 0 {
+		if q.FirstDue, err = f.firstDue(view, q.Num); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // firstDue returns the earliest due time of a queue's delayed messages, or 0 if it has none. A deleted one counts,
 // because skipping those can take long.
 func (f *File) firstDue(view *tree.View, queueNum uint32) (earliest int64, err error) {
-	from, to := laneStart(queueNum, queue.LaneDelayed), laneEnd(queueNum, queue.LaneDelayed)
+	from := laneStart(queueNum, queue.LaneDelayed)
+	to := laneEnd(queueNum, queue.LaneDelayed)
 	err = f.visitFirstKey(view, from, to, func(key []byte) {
 		due, _, _ := schema.DecodeMessageKey(key) // ReadDelayed reports an invalid key
 		earliest = int64(due)

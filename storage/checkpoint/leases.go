@@ -54,7 +54,8 @@ func (b *batch) applyToLeases(op *queue.Op) error {
 
 // setClock replaces the row leaseClockID, which keeps the latest value of the clock on which deadlines are measured.
 func (c *leaseChanges) setClock(clock int64) {
-	c.rows[leaseClockID] = queue.AppendLease(c.rows[leaseClockID][:0], &queue.Lease{Clock: clock})
+	buf := c.rows[leaseClockID][:0] // reuses the previous value's memory
+	c.rows[leaseClockID] = queue.AppendLease(buf, &queue.Lease{Clock: clock})
 }
 
 // endLease drops the lease of op's message, whether it is in the batch or in the tree.
@@ -102,15 +103,19 @@ func (f *File) LeasedRows(leases []*queue.Lease) (map[uint64]queue.LeasedRow, er
 	for _, lease := range leases {
 		rows[lease.ID] = queue.LeasedRow{}
 	}
-	return rows, f.View(func(view *tree.View) (err error) {
+	err := f.View(func(view *tree.View) (err error) {
 		for _, lease := range leases {
-			keys := schema.PossibleKeys(lease.Queue, queue.OrderOf(lease.GroupHash, lease.Pri), lease.Position, lease.Due, lease.ID)
-			if rows[lease.ID], err = f.firstIntactRow(view, keys); err != nil {
+			order := queue.OrderOf(lease.GroupHash, lease.Pri)
+			keys := schema.PossibleKeys(lease.Queue, order, lease.Position, lease.Due, lease.ID)
+
+			rows[lease.ID], err = f.firstIntactRow(view, keys)
+			if err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+	return rows, err
 }
 
 // RowsOf looks up the message of each record in ops, without its body. Element i of the result belongs to ops[i], and
@@ -134,19 +139,26 @@ func (f *File) RowsOf(ops []*queue.Op) ([]queue.LeasedRow, error) {
 func (f *File) firstIntactRow(view *tree.View, keys [][]byte) (queue.LeasedRow, error) {
 	for _, key := range keys {
 		value, found, err := view.Get(schema.Messages, key)
-		if err == nil && found {
-			var row queue.Row
-			if row, err = schema.DecodeMessage(key, value); err == nil {
-				row.Body = nil
-				return queue.LeasedRow{Row: &row, Lane: schema.LaneOf(key)}, nil
+		if err != nil {
+			if err := f.ignoreCorruption(err); err != nil {
+				return queue.LeasedRow{}, err
 			}
+			continue // the message may be intact under another key
+		}
+		if !found {
+			continue
 		}
 
-		// Try the next key if the row is missing (err is nil) or the tree reports corruption. Any other error in
-		// reading or decoding ends the search.
-		if err = f.ignoreCorruption(err); err != nil {
-			return queue.LeasedRow{}, err
+		row, err := schema.DecodeMessage(key, value)
+		if err != nil {
+			if err := f.ignoreCorruption(err); err != nil {
+				return queue.LeasedRow{}, err
+			}
+			continue
 		}
+
+		row.Body = nil
+		return queue.LeasedRow{Row: &row, Lane: schema.LaneOf(key)}, nil
 	}
 	return queue.LeasedRow{}, nil
 }

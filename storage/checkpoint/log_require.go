@@ -18,10 +18,13 @@ func (f *File) RequireLog() error {
 	base := f.base
 	base.Place = f.ulog.End()
 	err := f.Update(func(tx *tree.Tx) error { return putBase(tx, &base) })
-	if err == nil {
-		f.base = base
-	} else if errors.Is(err, syscall.ENOSPC) {
+	if errors.Is(err, syscall.ENOSPC) {
 		return nil
 	}
-	return err
+	if err != nil {
+		return err
+	}
+
+	f.base = base
+	return nil
 }

@@ -177,9 +177,15 @@ func (s *laneSearch) collectIfMatching(key, value []byte) error {
 }
 
 func (s *laneSearch) limitReached() bool {
-	r, found := &s.query, &s.found
-	overBudget := found.Searched >= cmp.Or(r.MaxSearched, SearchRows) || found.Looked >= cmp.Or(r.MaxLooked, SearchBytes)
-	return len(found.Rows) == r.Rows || r.Bytes <= 0 || overBudget
+	resultIsFull := len(s.found.Rows) == s.query.Rows || s.query.Bytes <= 0
+	if resultIsFull {
+		return true
+	}
+
+	// A limit of 0 selects the default.
+	maxRowsExamined := cmp.Or(s.query.MaxSearched, SearchRows)
+	maxBytesExamined := cmp.Or(s.query.MaxLooked, SearchBytes)
+	return s.found.Searched >= maxRowsExamined || s.found.Looked >= maxBytesExamined
 }
 
 // skipRow counts one unwanted row in a search by ID. After skipsBeforeSeek of them, it stops the scan and requests a
@@ -228,7 +234,8 @@ func (f *File) decodeIfMatching(view *tree.View, query *LaneRange, key, value []
 	if query.Match != nil && !query.Match(&row) {
 		return row, false, nil
 	}
-	row.Body = bulk.Append([]byte{}, row.Body[:min(len(row.Body), query.Cut)])
+	keptBytes := min(len(row.Body), query.Cut)
+	row.Body = bulk.Append([]byte{}, row.Body[:keptBytes])
 	return row, true, nil
 }
 
@@ -265,8 +272,9 @@ func keyInLane(queueNum uint32, lane queue.TreeLane, row *queue.Row) []byte {
 		return schema.AppendReadyKey(nil, queueNum, row.Order(), row.Position(), row.ID)
 	case queue.LaneDelayed:
 		return schema.MessageKey(queueNum, lane, uint64(row.Due), row.ID)
+	default:
+		return schema.DeadKey(queueNum, row.Died, row.ID)
 	}
-	return schema.DeadKey(queueNum, row.Died, row.ID)
 }
 
 // Find looks up a message by its ID, and returns it with at most maxBodyBytes of its body. ok is false if the tree has
@@ -278,9 +286,10 @@ func (f *File) Find(queueNum uint32, id uint64, maxBodyBytes int) (row queue.Row
 // ErrorGroups calls each for every error group of the dead letters of queue num. If num is 0, it visits the groups
 // of all queues, which may be millions.
 func (f *File) ErrorGroups(queueNum uint32, visit func(group *schema.ErrorGroup)) error {
-	var from, to []byte
+	var from, to []byte // nil bounds select the whole table
 	if queueNum != 0 {
-		from, to = schema.QueueKey(queueNum), schema.QueueKey(queueNum+1)
+		from = schema.QueueKey(queueNum)
+		to = schema.QueueKey(queueNum + 1)
 	}
 	return f.View(func(view *tree.View) error {
 		return view.ScanIntact(schema.Errors, from, to, func(key, value []byte) error {

@@ -45,7 +45,8 @@ func (f *File) BackupAt(view tree.Viewer, path string) error {
 	if err := f.CopyFileAt(view, path, nil); err != nil {
 		return err
 	}
-	_, err := detachFromLog(path, func(*tree.Tx, *schema.Base) error { return nil })
+	changeNothing := func(*tree.Tx, *schema.Base) error { return nil }
+	_, err := detachFromLog(path, changeNothing)
 	return err
 }
 
@@ -91,7 +92,8 @@ func storedOrInitialBase(tx *tree.Tx) (base schema.Base, err error) {
 		return base, err
 	}
 	if !found {
-		base.NextID, base.NextQueue = 1, 1
+		base.NextID = 1
+		base.NextQueue = 1
 		return base, nil
 	}
 	return schema.DecodeBase(bytes.Clone(value))
@@ -100,7 +102,9 @@ func storedOrInitialBase(tx *tree.Tx) (base schema.Base, err error) {
 // putBase writes both copies of the row that holds the log position and the counters.
 func putBase(tx *tree.Tx, base *schema.Base) error {
 	value := schema.AppendBase(nil, base)
-	return errors.Join(tx.Put(schema.Meta, schema.BaseKey, value), tx.Put(schema.MetaCopy, schema.BaseKey, value))
+	primaryErr := tx.Put(schema.Meta, schema.BaseKey, value)
+	copyErr := tx.Put(schema.MetaCopy, schema.BaseKey, value)
+	return errors.Join(primaryErr, copyErr)
 }
 
 // EditAdmin changes the table Admin of the closed tree at path. edit returns the new value of a key, or nil to keep it.

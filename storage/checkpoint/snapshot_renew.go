@@ -67,7 +67,8 @@ func startOwnHistory(tx *tree.Tx) error {
 // leaseKeys returns the keys of all leases, without that of the lease clock.
 func (f *File) leaseKeys() (keys [][]byte, err error) {
 	err = f.View(func(view *tree.View) error {
-		return view.Scan(schema.Leases, schema.LeaseKey(leaseClockID+1), nil, func(key, _ []byte) error {
+		firstLeaseKey := schema.LeaseKey(leaseClockID + 1)
+		return view.Scan(schema.Leases, firstLeaseKey, nil, func(key, _ []byte) error {
 			keys = append(keys, bytes.Clone(key))
 			return nil
 		})
@@ -77,9 +78,11 @@ func (f *File) leaseKeys() (keys [][]byte, err error) {
 
 // forceRecount runs Recount even if no repair has asked for it.
 func (f *File) forceRecount() error {
-	if err := f.Update(func(tx *tree.Tx) error { return tx.Put(schema.Meta, schema.RecountKey, nil) }); err != nil {
+	requestRecount := func(tx *tree.Tx) error { return tx.Put(schema.Meta, schema.RecountKey, nil) }
+	if err := f.Update(requestRecount); err != nil {
 		return err
 	}
-	_, err := f.Recount(false)
+	const keepMarker = false
+	_, err := f.Recount(keepMarker)
 	return err
 }

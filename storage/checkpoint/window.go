@@ -105,6 +105,7 @@ func (w *windowReader) skipRow(key []byte, size int) error {
 // copyAndCharge returns row with a copy of its body, and subtracts the size of its body and fields from r.Bytes.
 func (r *WindowRange) copyAndCharge(row queue.Row) queue.Row {
 	r.Bytes -= int64(len(row.Body)) + optionalFieldsSize(row.More)
-	row.Body = bulk.Append(bulk.Make(len(row.Body))[:0], row.Body)
+	buf := bulk.Make(len(row.Body))
+	row.Body = bulk.Append(buf[:0], row.Body)
 	return row
 }

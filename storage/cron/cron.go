@@ -61,10 +61,13 @@ func Parse(line string) (spec Spec, err error) {
 	if len(line) > MaxLine {
 		return Spec{}, lineError(line, errLong)
 	}
+
 	stored, err := storedForm(line)
-	if err == nil {
-		spec, err = parse(stored)
+	if err != nil {
+		return Spec{}, lineError(line, err)
 	}
+
+	spec, err = parse(stored)
 	if err != nil {
 		return Spec{}, lineError(line, err)
 	}
@@ -110,20 +113,24 @@ func parseCrontab(line string, words []string) (Spec, error) {
 	if strings.Contains(line, "TZ=") {
 		return Spec{}, errors.New("write the time zone after the fields, without TZ=")
 	}
-	if len(words) != 5 && len(words) != 6 {
+
+	const fieldCount = 5
+	hasZone := len(words) == fieldCount+1
+	if len(words) != fieldCount && !hasZone {
 		return Spec{}, errForm
 	}
 
 	spec := Spec{stored: line, zone: time.UTC}
-	if len(words) == 6 {
-		zone, err := time.LoadLocation(words[5])
+	if hasZone {
+		zoneName := words[fieldCount]
+		zone, err := time.LoadLocation(zoneName)
 		if err != nil || zone == time.Local {
-			return Spec{}, fmt.Errorf("unknown time zone %q: write one like Europe/Berlin", words[5])
+			return Spec{}, fmt.Errorf("unknown time zone %q: write one like Europe/Berlin", zoneName)
 		}
 		spec.zone = zone
 	}
 
-	fields, err := parseFields(words[:5])
+	fields, err := parseFields(words[:fieldCount])
 	if err != nil {
 		return Spec{}, fieldError(words, err)
 	}
@@ -161,12 +168,15 @@ func fieldError(words []string, err error) error {
 	for i, name := range [...]string{"minute", "hour", "day", "month", "weekday"} {
 		alone := []string{"*", "*", "*", "*", "*"}
 		alone[i] = words[i]
-		if _, err := parseFields(alone); err != nil {
-			if strings.HasPrefix(words[i], "*/") {
-				return fmt.Errorf("its %s can't be %q: a step must fit in the field's range; write a longer interval like 'every 90m'", name, words[i])
-			}
-			return fmt.Errorf("its %s can't be %q", name, words[i])
+		if _, err := parseFields(alone); err == nil {
+			continue
 		}
+
+		if strings.HasPrefix(words[i], "*/") {
+			return fmt.Errorf("its %s can't be %q: a step must fit in the field's range; "+
+				"write a longer interval like 'every 90m'", name, words[i])
+		}
+		return fmt.Errorf("its %s can't be %q", name, words[i])
 	}
 	return err
 }
@@ -204,7 +214,14 @@ func (s Spec) TooFar(planned, now time.Time) bool {
 	if s.every > 0 {
 		return planned.After(next.Add(time.Second))
 	}
-	return planned.After(s.Next(next)) && planned.After(s.Next(now.Add(shortStep)))
+
+	skipsSeveralRuns := planned.After(s.Next(next))
+	if !skipsSeveralRuns {
+		return false
+	}
+
+	runAfterShortStep := s.Next(now.Add(shortStep))
+	return planned.After(runAfterShortStep)
 }
 
 // frequent reports whether consecutive runs are always less than an hour apart.
@@ -220,8 +237,11 @@ func (s Spec) frequent() bool {
 	if fields == nil { // an interval or a single time
 		return s.every > 0 && s.every < time.Hour
 	}
-	everyDay := fields.Dom&allDays == allDays && fields.Month&allMonths == allMonths && fields.Dow&allWeekdays == allWeekdays
-	return everyDay && s.everyHour() && bits.OnesCount64(fields.Minute&allMinutes) > 1
+
+	everyDate := fields.Dom&allDays == allDays && fields.Month&allMonths == allMonths
+	everyDay := everyDate && fields.Dow&allWeekdays == allWeekdays
+	runsPerHour := bits.OnesCount64(fields.Minute & allMinutes)
+	return everyDay && s.everyHour() && runsPerHour > 1
 }
 
 // Zone is the time zone of the line; UTC if it has none.
@@ -233,8 +253,8 @@ func (s Spec) Zone() *time.Location {
 }
 
 func (s Spec) everyHour() bool {
-	const all = 1<<24 - 1
-	return s.fields.Hour&all == all
+	const allHours = 1<<24 - 1 // one bit for each hour from 0 to 23
+	return s.fields.Hour&allHours == allHours
 }
 
 // The cron library's own handling of UTC offset changes drops or doubles runs. nextByClock and nextByElapsedTime
@@ -244,7 +264,9 @@ func (s Spec) everyHour() bool {
 // reaches it.
 func (s Spec) nextByClock(after time.Time) time.Time {
 	// UTC stands for a clock without a zone here, so that the search sees no daylight saving time.
-	wallTime := time.Date(after.Year(), after.Month(), after.Day(), after.Hour(), after.Minute(), after.Second(), 0, time.UTC)
+	year, month, day := after.Date()
+	hour, minute, second := after.Clock()
+	wallTime := time.Date(year, month, day, hour, minute, second, 0, time.UTC)
 	for {
 		wallTime = s.fields.Next(wallTime)
 		if wallTime.IsZero() {
@@ -264,9 +286,10 @@ func firstAt(wallTime time.Time, zone *time.Location) time.Time {
 	// Walk through the periods in which the zone's UTC offset is constant, starting a day early.
 	periodStart := wallTime.Add(-24 * time.Hour).In(zone) // no zone is that far from UTC
 	for {
-		_, offset := periodStart.Zone()
+		_, offsetSeconds := periodStart.Zone()
+		offset := time.Duration(offsetSeconds) * time.Second
 		periodEnd := offsetEnd(periodStart)
-		candidate := wallTime.Add(-time.Duration(offset) * time.Second).In(zone)
+		candidate := wallTime.Add(-offset).In(zone) // 09:00 at an offset of +2h is 07:00 UTC
 		if candidate.Before(periodStart) {
 			return periodStart // the clock has skipped it
 		}
@@ -284,8 +307,11 @@ func (s Spec) nextByElapsedTime(after time.Time) time.Time {
 	for {
 		name, offset := periodStart.Zone()
 		periodEnd := offsetEnd(periodStart)
-		next := s.fields.Next(after.In(time.FixedZone(name, offset)))
-		if next.IsZero() || periodEnd.IsZero() || next.Before(periodEnd) {
+		fixedZone := time.FixedZone(name, offset)
+
+		next := s.fields.Next(after.In(fixedZone))
+		withinPeriod := periodEnd.IsZero() || next.Before(periodEnd)
+		if next.IsZero() || withinPeriod {
 			return next.In(s.zone)
 		}
 

@@ -1,7 +1,6 @@
 package cron
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
@@ -63,11 +62,13 @@ func respell(words []string) ([]string, error) {
 // respellFields checks that words starts with exactly five fields, and replaces each step that spans its whole field,
 // such as "*/60", by the one value that it selects.
 func respellFields(words []string) error {
-	if len(words) < 5 {
+	const fieldCount = 5
+	if len(words) < fieldCount {
 		return errForm
 	}
-	if len(words) > 5 && resemblesField(words[5]) {
-		return errors.New("it has more than five fields, and seconds and years are not supported: write 'MINUTE HOUR DAY MONTH WEEKDAY [ZONE]' or 'every 30s'")
+	if len(words) > fieldCount && resemblesField(words[fieldCount]) {
+		return errors.New("it has more than five fields, and seconds and years are not supported: " +
+			"write 'MINUTE HOUR DAY MONTH WEEKDAY [ZONE]' or 'every 30s'")
 	}
 
 	for i, steps := range wholeSteps {
@@ -89,7 +90,9 @@ func respellZone(zone string) string {
 // respellKeyword normalizes a line that starts with "every", "at" or a short form. It may modify words.
 func respellKeyword(words []string) ([]string, error) {
 	keyword := value.Word(words[0])
-	keyword = cmp.Or(aliases[keyword], keyword)
+	if canonical, ok := aliases[keyword]; ok {
+		keyword = canonical
+	}
 	if keyword == "every" {
 		return respellEvery(words[1:])
 	}
@@ -101,14 +104,17 @@ func respellKeyword(words []string) ([]string, error) {
 
 // cutZoneVariable removes a leading CRON_TZ=ZONE or TZ=ZONE.
 func cutZoneVariable(words []string) (zone string, rest []string, found bool) {
-	if len(words) > 0 {
-		name, zone, _ := strings.Cut(words[0], "=")
-		name = value.Word(name)
-		if name == "cron_tz" || name == "tz" {
-			return strings.Trim(zone, `"'`), words[1:], true
-		}
+	if len(words) == 0 {
+		return "", words, false
 	}
-	return "", words, false
+
+	name, zone, _ := strings.Cut(words[0], "=")
+	name = value.Word(name)
+	if name != "cron_tz" && name != "tz" {
+		return "", words, false
+	}
+
+	return strings.Trim(zone, `"'`), words[1:], true
 }
 
 // resemblesField reports whether the word in the place of the time zone is a weekday or a year.
@@ -142,18 +148,28 @@ func respellEvery(words []string) ([]string, error) {
 
 // respellEveryAt converts "every PERIOD at …" to five fields. Further words, such as a time zone, follow them.
 func respellEveryAt(period string, at []string) ([]string, error) {
-	if period == "hour" && len(at) > 1 && value.Word(at[0]) == "minute" {
-		return append([]string{at[1], "*", "*", "*", "*"}, at[2:]...), nil
+	// "every hour at minute 7" becomes "7 * * * *".
+	namesMinute := len(at) > 1 && value.Word(at[0]) == "minute"
+	if period == "hour" && namesMinute {
+		fields := []string{at[1], "*", "*", "*", "*"}
+		return append(fields, at[2:]...), nil
 	}
+
+	// "every monday at 18:00" becomes "0 18 * * MON".
 	weekdays := map[string]string{"day": "*", "weekday": "MON-FRI"}
-	for d := range time.Saturday + 1 {
-		weekdays[value.Word(d.String())] = strings.ToUpper(d.String()[:3])
+	for day := time.Sunday; day <= time.Saturday; day++ {
+		name := day.String()
+		weekdays[value.Word(name)] = strings.ToUpper(name[:3])
 	}
+
 	clock, err := time.Parse("15:04", at[0])
 	if err != nil || weekdays[period] == "" {
-		return nil, errors.New("write 'every hour at minute 7', 'every day at 03:15' or 'every monday at 18:00', with a 24-hour clock")
+		return nil, errors.New("write 'every hour at minute 7', 'every day at 03:15' or 'every monday at 18:00', " +
+			"with a 24-hour clock")
 	}
-	return append([]string{strconv.Itoa(clock.Minute()), strconv.Itoa(clock.Hour()), "*", "*", weekdays[period]}, at[1:]...), nil
+
+	fields := []string{strconv.Itoa(clock.Minute()), strconv.Itoa(clock.Hour()), "*", "*", weekdays[period]}
+	return append(fields, at[1:]...), nil
 }
 
 func intervalError(text string) error {

@@ -31,7 +31,8 @@ func ParseStored(stored string) (Spec, error) {
 // whereas Parse requires both; line equals stored in that case.
 func Describe(stored string) (line string, legacyDays bool) {
 	line, marked := strings.CutSuffix(stored, bothDaysMarker)
-	return line, !marked && needsBothDays(strings.Fields(line))
+	legacyDays = !marked && needsBothDays(strings.Fields(line))
+	return line, legacyDays
 }
 
 // storedForm rewrites a schedule that a user wrote in the syntax that every release can parse. For example, "@every 1d"
@@ -65,7 +66,8 @@ func needsBothDays(words []string) bool {
 		return false
 	}
 
-	day, weekday := words[dayIndex], words[weekdayIndex]
+	day := words[dayIndex]
+	weekday := words[weekdayIndex]
 	eitherStartsWithStar := day[0] == '*' || weekday[0] == '*'
 	bothRestrict := !isWildcard(day) && !isWildcard(weekday)
 	return eitherStartsWithStar && bothRestrict

@@ -44,7 +44,8 @@ func Classify(err error) error {
 	case errors.Is(err, tree.ErrNewerFormat) || errors.Is(err, ulog.ErrNewerFormat):
 		return fmt.Errorf("%w: %w", ErrNewerFormat, err)
 	case errors.Is(err, syscall.ELOOP):
-		return fmt.Errorf("%w: a data directory must not contain symbolic links: replace the link with the file itself", err)
+		return fmt.Errorf("%w: a data directory must not contain symbolic links: "+
+			"replace the link with the file itself", err)
 	}
 	return err
 }
@@ -63,9 +64,12 @@ func Acquire(dir string) (*Lock, error) {
 
 	err = syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
-		holder, _ := io.ReadAll(io.LimitReader(file, 64))
+		const maxPIDBytes = 64
+		content, _ := io.ReadAll(io.LimitReader(file, maxPIDBytes))
 		file.Close()
-		return nil, fmt.Errorf("%w: %s is open in process %s; stop that process first", ErrInUse, dir, strings.TrimSpace(string(holder)))
+
+		holderPID := strings.TrimSpace(string(content))
+		return nil, fmt.Errorf("%w: %s is open in process %s; stop that process first", ErrInUse, dir, holderPID)
 	}
 	if err != nil {
 		file.Close()
@@ -73,7 +77,7 @@ func Acquire(dir string) (*Lock, error) {
 	}
 
 	// Record this process's ID, for the error above.
-	lock := &Lock{file}
+	lock := &Lock{f: file}
 	if err := file.Truncate(0); err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
@@ -101,7 +105,9 @@ func AcquireExisting(dir string) (*Lock, error) {
 // Close releases the lock. It unlocks explicitly, because a child process that is just starting may briefly keep
 // the file open.
 func (l *Lock) Close() error {
-	return errors.Join(syscall.Flock(int(l.f.Fd()), syscall.LOCK_UN), l.f.Close())
+	unlockErr := syscall.Flock(int(l.f.Fd()), syscall.LOCK_UN)
+	closeErr := l.f.Close()
+	return errors.Join(unlockErr, closeErr)
 }
 
 // Space returns the bytes available to this user on dir's file system, and its total size.
@@ -110,7 +116,9 @@ func Space(dir string) (free, total int64, err error) {
 	if err := unix.Statfs(dir, &stats); err != nil {
 		return 0, 0, err
 	}
-	return int64(stats.Bavail) * blockSize(&stats), int64(stats.Blocks) * blockSize(&stats), nil
+	free = int64(stats.Bavail) * blockSize(&stats)
+	total = int64(stats.Blocks) * blockSize(&stats)
+	return free, total, nil
 }
 
 // ExplainPermission adds advice about file ownership to a permission error, and returns other errors unchanged.
