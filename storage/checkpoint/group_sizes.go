@@ -105,15 +105,18 @@ type groupSample struct {
 	totalHits int
 }
 
+// sampleGroups samples the keys of the queue's ready, grouped messages, to estimate which groups are the largest.
 func (g *groupCounter) sampleGroups() (groupSample, error) {
 	sample := groupSample{hits: make(map[uint64]int), lastKey: make(map[uint64][]byte)}
 	from := groupStart(g.Queue, queue.FirstGroupHash)
 	to := laneEnd(g.Queue, queue.LaneReady)
+
 	err := g.view.Sample(schema.Messages, from, to, groupSamples, func(key []byte) {
 		order, _, err := schema.DecodeMessageKey(key)
 		if err != nil {
 			return
 		}
+
 		hash := groupHashOf(order)
 		sample.hits[hash]++
 		sample.totalHits++
@@ -212,13 +215,16 @@ func (g *groupCounter) findOrAddSize(hash uint64) *GroupSize {
 
 // scan counts the ready messages with keys in [from, to), each in the GroupSize that sizeOf returns for its message
 // group. It adds the cost of the read, in bytes, to g.spent. Once that exceeds maxSpent, it stops and returns false.
-func (g *groupCounter) scan(from, to []byte, maxSpent int64, sizeOf func(hash uint64) *GroupSize) (complete bool, err error) {
+func (g *groupCounter) scan(
+	from, to []byte, maxSpent int64, sizeOf func(hash uint64) *GroupSize,
+) (complete bool, err error) {
 	complete = true
 	chargeRow := func(_ []byte, size int) error {
 		if g.spent > maxSpent {
 			complete = false
 			return tree.ErrStop
 		}
+
 		g.spent += int64(countedRowCost + size)
 		return nil
 	}
@@ -243,6 +249,7 @@ func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *Gro
 	if err != nil {
 		return g.file.corruptError("message row", err)
 	}
+
 	size := sizeOf(groupHashOf(groupAndPriority))
 
 	// The key suffices for counting. Decode the value only to learn the group's name, or to check for a purge.
@@ -256,6 +263,7 @@ func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *Gro
 		if fields == nil { // purged, or in no group
 			return nil
 		}
+
 		if needsName {
 			size.Name = fields.GroupName
 			size.Limit = fields.GroupLimit
@@ -275,6 +283,7 @@ func (g *groupCounter) decodeGroupFields(key, value []byte) (*queue.Fields, erro
 	if err != nil {
 		return nil, g.file.corruptError("message row", err)
 	}
+
 	if isPurged(&row, g.PurgedID) {
 		return nil, nil
 	}

@@ -49,15 +49,19 @@ func (g *groupReader) budgetSpent() bool {
 
 // scan visits the rows of the queue's ready messages, starting at the position `from` and stopping before the group
 // whose hash is endHash. For a deleted row, visit receives a nil value.
-func (g *groupReader) scan(from queue.ReadyPlace, endHash uint64, visit func(at queue.ReadyPlace, key, value []byte, size int) error) error {
+func (g *groupReader) scan(
+	from queue.ReadyPlace, endHash uint64, visit func(at queue.ReadyPlace, key, value []byte, size int) error,
+) error {
 	visitKey := func(key, value []byte, size int) error {
 		order, _, err := schema.DecodeMessageKey(key)
 		if err != nil {
 			return g.file.corruptError("message row", err)
 		}
+
 		position := schema.PlaceInOrder(key) // the ID, unless the message was sent to the back of its queue
 		return visit(queue.ReadyPlace{Order: order, ID: position}, key, value, size)
 	}
+
 	onLive := func(key, value []byte) error { return visitKey(key, value, len(value)) }
 	onDeleted := func(key []byte, size int) error { return visitKey(key, nil, size) }
 
@@ -78,7 +82,9 @@ func groupStart(queueNum uint32, hash uint64) []byte {
 //
 // Both the messages returned and the bytes skipped are limited. At either limit, collectRow sets rows.Next to the sort
 // key at which the next read resumes.
-func (g *groupReader) collectRow(rows *queue.GroupRows, sortKey queue.ReadyPlace, key, value []byte, bytesRead int) error {
+func (g *groupReader) collectRow(
+	rows *queue.GroupRows, sortKey queue.ReadyPlace, key, value []byte, bytesRead int,
+) error {
 	isTombstone := value == nil
 	if !isTombstone && g.hasEnough(rows) {
 		rows.Next = sortKey
@@ -103,6 +109,7 @@ func (g *groupReader) collectRow(rows *queue.GroupRows, sortKey queue.ReadyPlace
 		err := fmt.Errorf("message %d is stored outside its group or priority", row.ID)
 		return g.file.ignoreCorruption(g.file.corruptError("message row", err))
 	}
+
 	if isPurged(&row, g.limits.PurgedID) {
 		g.spendSkipBudget(rows, sortKey, bytesRead)
 		return nil
@@ -116,6 +123,7 @@ func (g *groupReader) appendWithBody(rows *queue.GroupRows, row *queue.Row) erro
 	if err := g.file.attachBody(g.view, row); err != nil {
 		return g.file.ignoreCorruption(err)
 	}
+
 	g.limits.Rows--
 	copied := g.limits.copyAndCharge(*row)
 	rows.Rows = append(rows.Rows, copied)
@@ -133,10 +141,11 @@ func (g *groupReader) hasEnough(rows *queue.GroupRows) bool {
 func (g *groupReader) spendSkipBudget(rows *queue.GroupRows, skipped queue.ReadyPlace, size int) {
 	g.limits.SkipBytes -= int64(rowScanOverhead + size)
 	if g.limits.SkipBytes <= 0 {
-		rows.Next = queue.ReadyPlace{Order: skipped.Order, ID: skipped.ID + 1}
+		rows.Next = queue.ReadyPlace{Order: skipped.Order, ID: skipped.ID + 1} // the next read resumes after this row
 	}
 }
 
+// removalPending reports whether the message stored under key has been removed, although the tree still has its row.
 func (g *groupReader) removalPending(key []byte) bool {
 	_, id, _ := schema.DecodeMessageKey(key) // scan has checked it
 	return g.read.Removed != nil && g.read.Removed(id)
@@ -169,6 +178,7 @@ func (g *groupReader) refillGroup(rows *queue.GroupRows) error {
 		if err := g.collectRow(rows, sortKey, key, value, size); err != nil {
 			return err
 		}
+
 		if hitLimit(rows) {
 			return tree.ErrStop
 		}
@@ -189,6 +199,7 @@ func (g *groupReader) sweep() error {
 	for state.mustSeek && state.seekHash < g.read.To {
 		state.mustSeek = false
 		state.skippedRows = 0
+
 		const firstPriority = 0
 		from := queue.ReadyPlace{Order: queue.OrderOf(state.seekHash, firstPriority)}
 		if err := g.scan(from, g.read.To, state.visitRow); err != nil {
@@ -267,6 +278,7 @@ func (s *groupSweep) finishGroup() {
 func (f *File) mayHaveGroups(view *tree.View, queueNum uint32) (found bool, err error) {
 	from := groupStart(queueNum, queue.FirstGroupHash)
 	to := laneEnd(queueNum, queue.LaneReady)
+
 	err = f.visitFirstKey(view, from, to, func([]byte) { found = true })
 	return found, err
 }

@@ -18,8 +18,7 @@ func (b *batch) putHold(key []byte, row *queue.Row) {
 	b.put(schema.Holds, holdKey, b.takeAppended(slab))
 }
 
-// deleteHold is the reverse of putHold. A row with a zero enqueue time stands in for a corrupt one whose fields are
-// unknown, so it is assumed to have a hold if it is delayed.
+// deleteHold deletes the hold (see putHold) of the message under key, if it has one.
 func (b *batch) deleteHold(key []byte, row *queue.Row) {
 	// A row without an enqueue time stands in for a corrupt one. Its fields are unknown, so assume that it has a hold
 	// if it is delayed.
@@ -40,12 +39,14 @@ func (f *File) Holds() (holds []queue.Hold, err error) {
 	return holds, err
 }
 
+// eachHold calls visit for each stored hold, which is a delayed retry that blocks its ordered message group.
 func (f *File) eachHold(view *tree.View, visit func(queue.Hold)) error {
 	return view.ScanIntact(schema.Holds, nil, nil, func(key, value []byte) error {
 		hold, err := schema.DecodeHold(key, value)
 		if err != nil {
 			return f.corruptError("hold row", err)
 		}
+
 		visit(hold)
 		return nil
 	}, f.logCorrupt)

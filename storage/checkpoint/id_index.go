@@ -68,6 +68,7 @@ func (f *File) writeIDChunk(rows []idRow, indexed int64, progress func(done int6
 		if err != nil {
 			return indexed, err
 		}
+
 		rows = rows[written:]
 		indexed += int64(written)
 
@@ -87,6 +88,7 @@ func (f *File) readSortedIDRows(rows []idRow, from []byte) (_ []idRow, next []by
 			return nil, nil, err
 		}
 	}
+
 	slices.SortFunc(rows, func(a, b idRow) int {
 		if a.queue != b.queue {
 			return cmp.Compare(a.queue, b.queue)

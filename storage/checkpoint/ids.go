@@ -22,7 +22,9 @@ var AllOrders = Orders{0, math.MaxUint64}
 //
 // Delayed and dead messages are indexed by ID, but most ready ones must be searched for. They are sorted by message
 // group and priority, and readyRange limits the search to a range of those (see queue.OrderOf).
-func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, readyRange Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
+func (f *File) FindIn(
+	queueNum uint32, id uint64, maxBodyBytes int, readyRange Orders,
+) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
 	query := LaneRange{
 		Queue: queueNum,
 		From:  Place{Order: readyRange.From},
@@ -44,6 +46,7 @@ func (f *File) FindIn(queueNum uint32, id uint64, maxBodyBytes int, readyRange O
 		if err != nil {
 			return row, lane, false, f.ignoreCorruption(err)
 		}
+
 		if len(found.Rows) > 0 {
 			return found.Rows[0], lane, true, nil
 		}
@@ -89,8 +92,9 @@ func rangeAtKey(query LaneRange, key []byte) LaneRange {
 // none.
 type idSeeker func(at Place) (next Place, ok bool)
 
-// newIDSeeker returns a function that tells a search for the messages in query.IDs where to look next. That function takes
-// the sort key (a Place) that the search has reached. It returns the next one worth reading, or false if none is left.
+// newIDSeeker returns a function that tells a search for the messages in query.IDs where to look next. That function
+// takes the sort key (a Place) that the search has reached. It returns the next one worth reading, or false if none is
+// left.
 //
 // The tree has an index from ID to sort key, but it omits most ready messages. Those are sorted by priority and then by
 // ID, so the search probes each priority in turn. For example, a search for ID 7 that has reached (priority 1, ID 9)
@@ -142,6 +146,7 @@ func (f *File) indexedSortKeys(view *tree.View, query *LaneRange, ids []uint64) 
 		if err != nil {
 			return nil, err
 		}
+
 		if key != nil && schema.LaneOf(key) == query.Lane {
 			sortKeys = append(sortKeys, sortKeyOf(key))
 		}
@@ -151,6 +156,7 @@ func (f *File) indexedSortKeys(view *tree.View, query *LaneRange, ids []uint64) 
 	return sortKeys, nil
 }
 
+// compareSortKeys orders two messages of one lane as the tree does: by Order, and then by ID.
 func compareSortKeys(a, b Place) int {
 	if a.Order != b.Order {
 		return cmp.Compare(a.Order, b.Order)
@@ -169,6 +175,7 @@ func (f *File) keyByID(view *tree.View, queueNum uint32, id uint64) ([]byte, err
 	if !found {
 		return nil, nil
 	}
+
 	messageKey, err := schema.DecodeID(indexKey, value)
 	if err != nil {
 		return nil, f.corruptError("id row", err)

@@ -8,7 +8,7 @@ import (
 	"qserver/storage/tree"
 )
 
-// putJobKey adds the row of a message's job key, if it has one.
+// putJobKey adds a message to the table Keys, the index by job key, unless it has no job key or is a dead letter.
 func (b *batch) putJobKey(row *queue.Row) {
 	if !schema.HasKeyRow(row) {
 		return
@@ -19,7 +19,7 @@ func (b *batch) putJobKey(row *queue.Row) {
 	b.put(schema.Keys, indexKey, b.takeAppended(slab))
 }
 
-// deleteJobKey is the reverse of putJobKey.
+// deleteJobKey removes a message from the table Keys, the index by job key, if it has an entry there.
 func (b *batch) deleteJobKey(row *queue.Row) {
 	if schema.HasKeyRow(row) {
 		b.del(schema.Keys, b.keyRow(row))
@@ -35,6 +35,7 @@ func (b *batch) deleteStaleJobKey(row *changedRow) {
 	}
 }
 
+// keyRow encodes the key of a message's entry in the table Keys. The message must have a job key.
 func (b *batch) keyRow(row *queue.Row) []byte {
 	slab := schema.AppendKeyRow(b.reserveSmall(), row.Queue, row.More.Key, row.ID)
 	return b.takeAppended(slab)
@@ -93,7 +94,9 @@ func holdsJobKey(row *queue.Row, jobKey string) bool {
 }
 
 // keyedMessage reads the message that a row of the table Keys refers to, without its body.
-func (f *File) keyedMessage(view *tree.View, queueNum uint32, id, groupAndPriority uint64) (row queue.KeyRow, found bool, err error) {
+func (f *File) keyedMessage(
+	view *tree.View, queueNum uint32, id, groupAndPriority uint64,
+) (row queue.KeyRow, found bool, err error) {
 	// Try the key of an ordinary ready message first.
 	key := schema.AppendReadyKey(nil, queueNum, groupAndPriority, noPosition, id)
 	value, found, err := view.Get(schema.Messages, key)
@@ -117,6 +120,7 @@ func (f *File) keyedMessage(view *tree.View, queueNum uint32, id, groupAndPriori
 	if row.Row, err = schema.DecodeMessage(key, value); err != nil {
 		return row, false, f.corruptError("message row", err)
 	}
+
 	row.Lane = schema.LaneOf(key)
 	row.Body = nil
 	return row, true, nil

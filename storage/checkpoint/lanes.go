@@ -15,6 +15,7 @@ func (f *File) LiveQueues() (map[uint32]queue.QueueRow, error) {
 			if err != nil {
 				return f.corruptError("queue row", err)
 			}
+
 			err = f.readLanes(view, &q)
 			if q.Totals.Live > 0 {
 				rows[q.Num] = q.QueueRow
@@ -25,7 +26,8 @@ func (f *File) LiveQueues() (map[uint32]queue.QueueRow, error) {
 	return rows, err
 }
 
-// readLanes sets the fields of q that are derived from its messages.
+// readLanes fills in the fields of q that are derived from its stored messages: how many are delayed, how long the
+// oldest has been ready, whether any has a message group, and when the first delayed one is due.
 func (f *File) readLanes(view *tree.View, q *schema.Queue) (err error) {
 	if q.Totals.Live == 0 {
 		return nil
@@ -57,6 +59,7 @@ func (f *File) readLanes(view *tree.View, q *schema.Queue) (err error) {
 func (f *File) firstDue(view *tree.View, queueNum uint32) (earliest int64, err error) {
 	from := laneStart(queueNum, queue.LaneDelayed)
 	to := laneEnd(queueNum, queue.LaneDelayed)
+
 	err = f.visitFirstKey(view, from, to, func(key []byte) {
 		due, _, _ := schema.DecodeMessageKey(key) // ReadDelayed reports an invalid key
 		earliest = int64(due)
@@ -74,5 +77,6 @@ func (f *File) visitFirstKey(view *tree.View, from, to []byte, visit func(key []
 		visit(key)
 		return tree.ErrStop
 	}
+
 	return view.ScanWithDeleted(schema.Messages, from, to, onLive, onDeleted, f.logCorrupt)
 }

@@ -30,6 +30,7 @@ func (b *batch) initLeaseChanges() error {
 			leaseCount = 0
 		}
 	}
+
 	b.leases.treeHasLeases = leaseCount > 0
 	return err
 }
@@ -42,6 +43,7 @@ func (b *batch) applyToLeases(op *queue.Op) error {
 		if err != nil {
 			return err
 		}
+
 		b.leases.rows[op.ID] = bytes.Clone(op.Value)
 		b.leases.setClock(lease.Clock)
 	case op.Kind == queue.KindLeaseClock: // op.ID is the clock's value
@@ -75,6 +77,7 @@ func (b *batch) endLease(op *queue.Op) {
 	}
 }
 
+// writeLeases turns the batch's lease changes into writes to the tree. A nil value marks a lease that has ended.
 func (b *batch) writeLeases() {
 	for id, value := range b.leases.rows {
 		if value == nil {
@@ -92,6 +95,7 @@ func (f *File) restoreLeases(view *tree.View, ix *queue.Index) error {
 		if err != nil {
 			return f.corruptError("lease row", err)
 		}
+
 		ix.RestoreLease(lease)
 		return nil
 	}, f.logCorrupt)
@@ -103,6 +107,7 @@ func (f *File) LeasedRows(leases []*queue.Lease) (map[uint64]queue.LeasedRow, er
 	for _, lease := range leases {
 		rows[lease.ID] = queue.LeasedRow{}
 	}
+
 	err := f.View(func(view *tree.View) (err error) {
 		for _, lease := range leases {
 			order := queue.OrderOf(lease.GroupHash, lease.Pri)
@@ -160,5 +165,6 @@ func (f *File) firstIntactRow(view *tree.View, keys [][]byte) (queue.LeasedRow, 
 		row.Body = nil
 		return queue.LeasedRow{Row: &row, Lane: schema.LaneOf(key)}, nil
 	}
+
 	return queue.LeasedRow{}, nil
 }

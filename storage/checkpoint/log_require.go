@@ -13,8 +13,9 @@ import (
 // disk is full, RequireLog returns nil and leaves this to that checkpoint. Call it after Replay, before f is shared.
 func (f *File) RequireLog() error {
 	if f.base.Place != (ulog.Place{}) {
-		return nil
+		return nil // already recorded
 	}
+
 	base := f.base
 	base.Place = f.ulog.End()
 	err := f.Update(func(tx *tree.Tx) error { return putBase(tx, &base) })

@@ -35,6 +35,7 @@ func (f *File) RetryBound(queueNum uint32) (bound uint64, err error) {
 		if err != nil || !found {
 			return err
 		}
+
 		q, err := schema.DecodeQueue(schema.QueueKey(queueNum), value)
 		bound = Unbounded
 		if q.RetriesBounded {
@@ -57,6 +58,7 @@ func (f *File) SetRetryBound(queueNum uint32, latestRetryDue int64) error {
 		if err != nil || !found {
 			return err
 		}
+
 		q, err := schema.DecodeQueue(key, value)
 		if err != nil {
 			return err

@@ -61,8 +61,8 @@ func (f *File) Search(query LaneRange) (found Found, err error) {
 	return found, err
 }
 
-// search reads from view the messages that query selects, in key order. If it stops at one of query's limits, found.Done is false
-// and found.Next says where to continue.
+// search reads from view the messages that query selects, in key order. If it stops at one of query's limits,
+// found.Done is false and found.Next says where to continue.
 func (f *File) search(view *tree.View, query LaneRange) (found Found, err error) {
 	state := laneSearch{file: f, view: view, query: query, cursor: query.From}
 	if query.IDs != nil {
@@ -70,6 +70,7 @@ func (f *File) search(view *tree.View, query LaneRange) (found Found, err error)
 		if state.nextCandidate, err = f.newIDSeeker(view, &query); err != nil {
 			return found, err
 		}
+
 		first, ok := state.nextCandidate(state.cursor)
 		if !ok {
 			return Found{Done: true}, nil
@@ -128,6 +129,7 @@ func (r *LaneRange) endKey() []byte {
 	if r.Until == math.MaxUint64 {
 		return laneEnd(r.Queue, r.Lane)
 	}
+
 	const lowestID = 0
 	return schema.MessageKey(r.Queue, r.Lane, r.Until+1, lowestID)
 }
@@ -145,6 +147,7 @@ func (s *laneSearch) visitRow(key, value []byte) error {
 		s.found.Done = false
 		return tree.ErrStop
 	}
+
 	s.found.Searched++
 	if s.query.IDs != nil && !s.query.IDs[id] {
 		return s.skipRow(key, order)
@@ -176,6 +179,7 @@ func (s *laneSearch) collectIfMatching(key, value []byte) error {
 	return nil
 }
 
+// limitReached reports whether the search has returned or examined as many rows or bytes as the query allows.
 func (s *laneSearch) limitReached() bool {
 	resultIsFull := len(s.found.Rows) == s.query.Rows || s.query.Bytes <= 0
 	if resultIsFull {
@@ -202,10 +206,12 @@ func (s *laneSearch) skipRow(key []byte, order uint64) error {
 	if s.skippedSinceSeek < skipsBeforeSeek {
 		return nil
 	}
+
 	s.cursor, s.mustSeek = s.nextCandidate(sortKeyOf(key))
 	return tree.ErrStop
 }
 
+// noteCorrupt counts and logs a corrupt row, body or page that the search skips.
 func (s *laneSearch) noteCorrupt(damage *tree.CorruptError) {
 	s.found.Corrupt++
 	s.file.logCorrupt(damage)
@@ -219,11 +225,14 @@ const usualRows = 256
 const skipsBeforeSeek = 8
 
 // decodeIfMatching decodes a message and reports whether query.Match accepts it. If so, row has a copy of the body,
-// truncated to query.Cut. A message with a corrupt body is reported to damaged and not chosen.
-func (f *File) decodeIfMatching(view *tree.View, query *LaneRange, key, value []byte, onCorrupt func(*tree.CorruptError)) (row queue.Row, matches bool, err error) {
+// truncated to query.Cut. A message with a corrupt body is reported to onCorrupt, and does not match.
+func (f *File) decodeIfMatching(
+	view *tree.View, query *LaneRange, key, value []byte, onCorrupt func(*tree.CorruptError),
+) (row queue.Row, matches bool, err error) {
 	if row, err = schema.DecodeMessage(key, value); err != nil {
 		return row, false, f.corruptError("message row", err)
 	}
+
 	if err := f.attachBody(view, &row); err != nil {
 		if damage, ok := errors.AsType[*tree.CorruptError](err); ok {
 			onCorrupt(damage)
@@ -231,9 +240,11 @@ func (f *File) decodeIfMatching(view *tree.View, query *LaneRange, key, value []
 		}
 		return row, false, err
 	}
+
 	if query.Match != nil && !query.Match(&row) {
 		return row, false, nil
 	}
+
 	keptBytes := min(len(row.Body), query.Cut)
 	row.Body = bulk.Append([]byte{}, row.Body[:keptBytes])
 	return row, true, nil
@@ -266,6 +277,7 @@ func (f *File) Reread(query LaneRange, rows []queue.Row) (current []queue.Row, e
 	return current, err
 }
 
+// keyInLane returns the key that a message has when it is stored in the given lane: as ready, delayed or dead.
 func keyInLane(queueNum uint32, lane queue.TreeLane, row *queue.Row) []byte {
 	switch lane {
 	case queue.LaneReady:
@@ -279,24 +291,28 @@ func keyInLane(queueNum uint32, lane queue.TreeLane, row *queue.Row) []byte {
 
 // Find looks up a message by its ID, and returns it with at most maxBodyBytes of its body. ok is false if the tree has
 // no such intact message.
-func (f *File) Find(queueNum uint32, id uint64, maxBodyBytes int) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
+func (f *File) Find(
+	queueNum uint32, id uint64, maxBodyBytes int,
+) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
 	return f.FindIn(queueNum, id, maxBodyBytes, AllOrders)
 }
 
-// ErrorGroups calls each for every error group of the dead letters of queue num. If num is 0, it visits the groups
-// of all queues, which may be millions.
+// ErrorGroups calls visit for every error group of a queue's dead letters. If queueNum is 0, it visits the groups of
+// all queues, which may be millions.
 func (f *File) ErrorGroups(queueNum uint32, visit func(group *schema.ErrorGroup)) error {
 	var from, to []byte // nil bounds select the whole table
 	if queueNum != 0 {
 		from = schema.QueueKey(queueNum)
 		to = schema.QueueKey(queueNum + 1)
 	}
+
 	return f.View(func(view *tree.View) error {
 		return view.ScanIntact(schema.Errors, from, to, func(key, value []byte) error {
 			group, err := schema.DecodeErrorGroup(key, value)
 			if err != nil {
 				return f.corruptError("error group row", err)
 			}
+
 			visit(&group)
 			return nil
 		}, f.logCorrupt)

@@ -13,11 +13,14 @@ import (
 // AdoptCopy verifies every row of the file at path, a snapshot of another node's tree, and prepares it for use by
 // this node. The local log must begin after the returned position. history is the ID that all nodes with this data
 // share, and master is the host:port of the master to follow.
-func AdoptCopy(path string, history [16]byte, master string, progress func(done, total int64)) (position ulog.Position, err error) {
+func AdoptCopy(
+	path string, history [16]byte, master string, progress func(done, total int64),
+) (position ulog.Position, err error) {
 	report, err := tree.Check(path, tree.Options{Tables: schema.Specs()}, progress, nil)
 	if err != nil {
 		return position, fmt.Errorf("verify the snapshot: %w", err)
 	}
+
 	for _, problem := range report.Problems {
 		if !errors.Is(problem, tree.ErrRowsLost) { // the other node does not have those rows either
 			return position, fmt.Errorf("verify the snapshot: %w", problem)
@@ -40,11 +43,12 @@ func (f *File) SalvageCopy(path string, progress func(done, total int64)) error 
 // Backup writes a snapshot of the tree to path. The snapshot needs no log: a new log begins at its position.
 func (f *File) Backup(path string) error { return f.BackupAt(f.View, path) }
 
-// BackupAt is Backup for the state that view selects.
+// BackupAt writes a snapshot of the tree, in the state that view selects, to path. The snapshot needs no log.
 func (f *File) BackupAt(view tree.Viewer, path string) error {
 	if err := f.CopyFileAt(view, path, nil); err != nil {
 		return err
 	}
+
 	changeNothing := func(*tree.Tx, *schema.Base) error { return nil }
 	_, err := detachFromLog(path, changeNothing)
 	return err
@@ -78,6 +82,7 @@ func detachFromLog(path string, change func(*tree.Tx, *schema.Base) error) (posi
 
 		return putBase(tx, &base)
 	})
+
 	closeErr := snapshot.Close()
 	if err := errors.Join(err, closeErr); err != nil {
 		return position, fmt.Errorf("prepare the snapshot: %w", err)
@@ -91,11 +96,13 @@ func storedOrInitialBase(tx *tree.Tx) (base schema.Base, err error) {
 	if err != nil {
 		return base, err
 	}
+
 	if !found {
 		base.NextID = 1
 		base.NextQueue = 1
 		return base, nil
 	}
+
 	return schema.DecodeBase(bytes.Clone(value))
 }
 

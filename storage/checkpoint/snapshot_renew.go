@@ -25,11 +25,13 @@ func Renew(path string, receiptsToSkip uint64, recount bool) error {
 	// Make the changes in the transaction that marks the snapshot as needing no log. That opens the file again.
 	_, err = detachFromLog(path, func(tx *tree.Tx, base *schema.Base) error {
 		base.Receipts += receiptsToSkip
+
 		for _, key := range leaseKeys {
 			if _, _, err := tx.Delete(schema.Leases, key); err != nil {
 				return err
 			}
 		}
+
 		return startOwnHistory(tx)
 	})
 	return err
@@ -46,11 +48,13 @@ func prepareRenewal(path string, recount bool) ([][]byte, error) {
 	if err != nil {
 		return nil, errors.Join(err, snapshot.Close())
 	}
+
 	if recount {
 		if err := snapshot.forceRecount(); err != nil {
 			return nil, errors.Join(err, snapshot.Close())
 		}
 	}
+
 	return leaseKeys, snapshot.Close()
 }
 
@@ -59,6 +63,7 @@ func startOwnHistory(tx *tree.Tx) error {
 	// A new history ID keeps replication from mistaking this data for that of the original server.
 	var history [16]byte
 	rand.Read(history[:])
+
 	_, _, deleteErr := tx.Delete(schema.Meta, schema.MasterKey)
 	putErr := tx.Put(schema.Meta, schema.HistoryKey, history[:])
 	return errors.Join(deleteErr, putErr)
@@ -82,6 +87,7 @@ func (f *File) forceRecount() error {
 	if err := f.Update(requestRecount); err != nil {
 		return err
 	}
+
 	const keepMarker = false
 	_, err := f.Recount(keepMarker)
 	return err

@@ -31,7 +31,12 @@ type Window struct {
 // ReadWindow reads the next page of a queue's ready messages that have no message group, with their bodies, in delivery
 // order and within the limits of query. It skips purged and corrupt ones.
 func (f *File) ReadWindow(query WindowRange) (Window, error) {
-	reader := windowReader{file: f, limits: query, window: Window{Rows: make([]queue.Row, 0, query.Rows), Complete: true}}
+	reader := windowReader{
+		file:   f,
+		limits: query,
+		window: Window{Rows: make([]queue.Row, 0, query.Rows), Complete: true}, // until a limit stops the scan
+	}
+
 	from := schema.MessageKey(query.Queue, queue.LaneReady, uint64(query.Pri), query.ID)
 	to := groupStart(query.Queue, queue.FirstGroupHash) // grouped messages sort after all others
 
@@ -70,6 +75,7 @@ func (w *windowReader) collectRow(key, value []byte) error {
 	if err := w.file.attachBody(w.view, &row); err != nil {
 		return w.file.ignoreCorruption(err)
 	}
+
 	copied := w.limits.copyAndCharge(row) // deducts its size from the bytes that the page has left
 	w.window.Rows = append(w.window.Rows, copied)
 	return nil
@@ -93,6 +99,7 @@ func (w *windowReader) skipRow(key []byte, size int) error {
 	if err != nil {
 		return w.file.corruptError("message row", err)
 	}
+
 	w.window.Complete = false
 	if len(w.window.Rows) == 0 {
 		// row has the ID and any position (in More), but not the priority, which DecodeMessage takes from the value.
@@ -105,6 +112,7 @@ func (w *windowReader) skipRow(key []byte, size int) error {
 // copyAndCharge returns row with a copy of its body, and subtracts the size of its body and fields from r.Bytes.
 func (r *WindowRange) copyAndCharge(row queue.Row) queue.Row {
 	r.Bytes -= int64(len(row.Body)) + optionalFieldsSize(row.More)
+
 	buf := bulk.Make(len(row.Body))
 	row.Body = bulk.Append(buf[:0], row.Body)
 	return row

@@ -74,6 +74,7 @@ func Parse(line string) (spec Spec, err error) {
 	return spec, nil
 }
 
+// lineError wraps err with the invalid schedule, of which it quotes at most MaxLine characters.
 func lineError(line string, err error) error {
 	return fmt.Errorf("%.*q is not a valid schedule: %w", MaxLine, line, err)
 }
@@ -93,12 +94,14 @@ func parse(line string) (Spec, error) {
 			return Spec{}, intervalError(words[1])
 		}
 		return Spec{stored: line, every: interval}, nil
+
 	case len(words) == 2 && words[0] == "at":
 		at, err := time.Parse(time.RFC3339, words[1])
 		if err != nil || at.UTC().Year() > 9999 {
 			return Spec{}, fmt.Errorf("write the time as 2030-01-02T03:04:05Z, not %q", words[1])
 		}
 		return Spec{stored: line, at: at}, nil
+
 	case len(words) > 0 && shortForms[words[0]] != "":
 		fields := strings.Fields(shortForms[words[0]])
 		words = append(fields, words[1:]...)
@@ -150,11 +153,13 @@ func parseCrontab(line string, words []string) (Spec, error) {
 // space, so it never shows up among the line's words.
 func requiresBothDays(line string) bool { return strings.HasSuffix(line, bothDaysMarker) }
 
+// parseFields parses the five fields of a crontab line, such as "0 9 * * 1-5", into bit sets of the selected values.
 func parseFields(words []string) (*cron.SpecSchedule, error) {
 	parsed, err := parser.Parse(strings.Join(words, " "))
 	if err != nil {
 		return nil, err
 	}
+
 	fields := parsed.(*cron.SpecSchedule)
 	if fields.Minute == 0 || fields.Hour == 0 { // a lone comma; the library would try every minute of 40 years
 		return nil, errors.New("a field is empty")
@@ -178,6 +183,7 @@ func fieldError(words []string, err error) error {
 		}
 		return fmt.Errorf("its %s can't be %q", name, words[i])
 	}
+
 	return err
 }
 
@@ -207,9 +213,11 @@ func (s Spec) Next(after time.Time) time.Time {
 // or only the runs of the next 15 minutes.
 func (s Spec) TooFar(planned, now time.Time) bool {
 	const shortStep = 15 * time.Minute
+
 	if !s.frequent() {
 		return false
 	}
+
 	next := s.Next(now)
 	if s.every > 0 {
 		return planned.After(next.Add(time.Second))
@@ -233,6 +241,7 @@ func (s Spec) frequent() bool {
 		allMonths   = 1<<13 - 2 // 1 to 12
 		allWeekdays = 1<<7 - 1  // 0 to 6
 	)
+
 	fields := s.fields
 	if fields == nil { // an interval or a single time
 		return s.every > 0 && s.every < time.Hour
@@ -244,7 +253,7 @@ func (s Spec) frequent() bool {
 	return everyDay && s.everyHour() && runsPerHour > 1
 }
 
-// Zone is the time zone of the line; UTC if it has none.
+// Zone returns the schedule's time zone, or UTC if it has none.
 func (s Spec) Zone() *time.Location {
 	if s.zone == nil {
 		return time.UTC
@@ -252,6 +261,7 @@ func (s Spec) Zone() *time.Location {
 	return s.zone
 }
 
+// everyHour reports whether the hour field selects all 24 hours. s must be a crontab line.
 func (s Spec) everyHour() bool {
 	const allHours = 1<<24 - 1 // one bit for each hour from 0 to 23
 	return s.fields.Hour&allHours == allHours
@@ -267,6 +277,7 @@ func (s Spec) nextByClock(after time.Time) time.Time {
 	year, month, day := after.Date()
 	hour, minute, second := after.Clock()
 	wallTime := time.Date(year, month, day, hour, minute, second, 0, time.UTC)
+
 	for {
 		wallTime = s.fields.Next(wallTime)
 		if wallTime.IsZero() {
@@ -290,12 +301,14 @@ func firstAt(wallTime time.Time, zone *time.Location) time.Time {
 		offset := time.Duration(offsetSeconds) * time.Second
 		periodEnd := offsetEnd(periodStart)
 		candidate := wallTime.Add(-offset).In(zone) // 09:00 at an offset of +2h is 07:00 UTC
+
 		if candidate.Before(periodStart) {
 			return periodStart // the clock has skipped it
 		}
 		if periodEnd.IsZero() || candidate.Before(periodEnd) {
 			return candidate
 		}
+
 		periodStart = periodEnd
 	}
 }
@@ -322,12 +335,14 @@ func (s Spec) nextByElapsedTime(after time.Time) time.Time {
 
 // offsetEnd returns a time after t before which t's UTC offset does not change, or the zero time if it never does.
 //
-// Where Go extrapolates a zone's rules, ZoneBounds ends each year after 365 days. On the last day of a leap year that is not after t.
+// Where Go extrapolates a zone's rules, ZoneBounds ends each year after 365 days. On the last day of a leap year that
+// is not after t.
 func offsetEnd(t time.Time) time.Time {
 	_, end := t.ZoneBounds()
 	if end.IsZero() || end.After(t) {
 		return end
 	}
+
 	const day = 24 * time.Hour
 	return t.Truncate(day).Add(day) // the next midnight in UTC
 }

@@ -32,6 +32,7 @@ func respell(words []string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if words[0] == "every" || words[0] == "at" {
 		if hasZone {
 			return nil, errors.New("an interval or a single time takes no time zone")
@@ -53,6 +54,7 @@ func respell(words []string) ([]string, error) {
 		}
 		words = append(words, zone)
 	}
+
 	if len(words) > zoneAt {
 		words[zoneAt] = respellZone(words[zoneAt])
 	}
@@ -93,9 +95,11 @@ func respellKeyword(words []string) ([]string, error) {
 	if canonical, ok := aliases[keyword]; ok {
 		keyword = canonical
 	}
+
 	if keyword == "every" {
 		return respellEvery(words[1:])
 	}
+
 	if keyword == "at" || shortForms[keyword] != "" {
 		words[0] = keyword
 	}
@@ -179,8 +183,10 @@ func intervalError(text string) error {
 // ianaName matches the form of the names in the time zone database.
 var ianaName = regexp.MustCompile(`^[A-Z][\w+-]*(/[A-Z][\w+-]*)*$`)
 
-// CheckZone refuses the other files of a machine's zoneinfo directory, such as localtime: they can differ or be missing on the next
-// master. It is for new schedules. Parse accepts these zones, because stored schedules may have them.
+// CheckZone returns an error unless the time zone is named like an IANA zone, such as Europe/Berlin. Other files in a
+// machine's zoneinfo directory, such as localtime, can differ or be missing on the next master.
+//
+// Call it for new schedules. Parse accepts those zones, because stored schedules may have them.
 func (s Spec) CheckZone() error {
 	if name := s.Zone().String(); !ianaName.MatchString(name) {
 		return fmt.Errorf("the time zone %q depends on the server's machine: write one like Europe/Berlin", name)

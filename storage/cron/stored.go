@@ -27,8 +27,8 @@ func ParseStored(stored string) (Spec, error) {
 	return spec, nil
 }
 
-// Describe returns a stored line as it is shown to users. legacyDays reports that the stored line runs when either day field matches,
-// whereas Parse requires both; line equals stored in that case.
+// Describe returns a stored line as it is shown to users. legacyDays reports whether the stored line runs when either
+// day field matches, although Parse would require both. In that case, line equals stored.
 func Describe(stored string) (line string, legacyDays bool) {
 	line, marked := strings.CutSuffix(stored, bothDaysMarker)
 	legacyDays = !marked && needsBothDays(strings.Fields(line))
@@ -43,6 +43,7 @@ func storedForm(line string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	if !slices.Equal(words, strings.Fields(line)) {
 		line = strings.Join(words, " ")
 	}

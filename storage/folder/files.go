@@ -51,7 +51,7 @@ func TreePath(dir string) string { return filepath.Join(dir, treeFile) }
 // LogPath returns the directory of the update log in the data directory dir.
 func LogPath(dir string) string { return filepath.Join(dir, logDir) }
 
-// SlavesPath is the file that says which slaves the log is retained for.
+// SlavesPath returns the path of the file that lists the slaves for which the log is retained.
 func SlavesPath(dir string) string { return filepath.Join(dir, slavesFile) }
 
 // OutgoingPath returns the directory for snapshots that are being sent to slaves.
@@ -60,7 +60,7 @@ func OutgoingPath(dir string) string { return filepath.Join(dir, outgoingDir) }
 // IncomingPart returns the path to which a snapshot is downloaded.
 func IncomingPart(dir string) string { return filepath.Join(dir, incomingDir, "tree.part") }
 
-// IncomingTree is a received snapshot that the next start installs.
+// IncomingTree returns the path of a completely received snapshot, which the next start installs.
 func IncomingTree(dir string) string { return filepath.Join(dir, incomingDir, treeFile) }
 
 // RolePath returns the file that stores the role set by qserver promote or qserver follow.
@@ -69,6 +69,7 @@ func RolePath(dir string) string { return filepath.Join(dir, roleFile) }
 // RemoveRole durably deletes the stored role, if any, so that the command-line flags apply again.
 func RemoveRole(dir string) error { return removeRole(dir, ulog.OS{}) }
 
+// removeRole deletes the role file, if there is one, and syncs dir so that the deletion survives a crash.
 func removeRole(dir string, disk ulog.FS) error {
 	err := disk.Remove(RolePath(dir))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -77,5 +78,6 @@ func removeRole(dir string, disk ulog.FS) error {
 	if err != nil {
 		return err
 	}
+
 	return disk.SyncDir(dir)
 }

@@ -34,6 +34,7 @@ var (
 func Classify(err error) error {
 	var corruptLog *ulog.CorruptError
 	var corruptTree *tree.CorruptError
+
 	switch {
 	case err == nil:
 		return nil
@@ -81,6 +82,7 @@ func Acquire(dir string) (*Lock, error) {
 	if err := file.Truncate(0); err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
+
 	pidLine := fmt.Appendf(nil, "%d\n", os.Getpid())
 	if _, err := file.WriteAt(pidLine, 0); err != nil {
 		return nil, errors.Join(err, lock.Close())
@@ -88,17 +90,21 @@ func Acquire(dir string) (*Lock, error) {
 	return lock, nil
 }
 
-// AcquireExisting is like Acquire, but fails if dir has no tree or has an unfinished restore.
+// AcquireExisting locks an existing data directory without waiting. Unlike Acquire, it fails if dir has no tree or has
+// an unfinished restore.
 func AcquireExisting(dir string) (*Lock, error) {
 	if _, err := os.Stat(dir); err != nil {
 		return nil, err
 	}
+
 	if err := RefuseUnfinishedRestore(dir); err != nil {
 		return nil, err
 	}
+
 	if _, err := os.Stat(TreePath(dir)); err != nil {
 		return nil, fmt.Errorf("%s is not a qserver data directory: %w", dir, err)
 	}
+
 	return Acquire(dir)
 }
 
@@ -116,6 +122,7 @@ func Space(dir string) (free, total int64, err error) {
 	if err := unix.Statfs(dir, &stats); err != nil {
 		return 0, 0, err
 	}
+
 	free = int64(stats.Bavail) * blockSize(&stats)
 	total = int64(stats.Blocks) * blockSize(&stats)
 	return free, total, nil
@@ -127,5 +134,7 @@ func ExplainPermission(dir string, err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	return fmt.Errorf("%w; the directory and its contents must belong to the server's user: chown -R USER %s", err, shell.Quote(dir))
+
+	return fmt.Errorf("%w; the directory and its contents must belong to the server's user: chown -R USER %s",
+		err, shell.Quote(dir))
 }
