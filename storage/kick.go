@@ -18,10 +18,10 @@ type kickCursor struct {
 // emptyStepsPerCheckpoint is the number of steps that move nothing after which a kick runs a checkpoint.
 const emptyStepsPerCheckpoint = 32
 
-// Kick makes up to n dead letters of the queue ready again, in the order in which they died. If there are none, it
-// makes up to n delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist. Other
+// Kick makes up to limit dead letters of the queue ready again, in the order in which they died. If there are none, it
+// makes up to limit delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist. Other
 // errors are as for Enqueue.
-func (sess *Session) Kick(name []byte, n int) (moved int, err error) {
+func (sess *Session) Kick(name []byte, limit int) (moved int, err error) {
 	sess.notifyWillBlock() // calls the session's OnWait hook, because a kick waits for the disk
 
 	// Finish all pending writes, so that the queue's counts of dead and delayed messages are current.
@@ -42,7 +42,7 @@ func (sess *Session) Kick(name []byte, n int) (moved int, err error) {
 		return 0, err
 	}
 
-	moved, plan.resumeAt, err = sess.kickFrom(name, plan.state, plan.resumeAt, n)
+	moved, plan.resumeAt, err = sess.kickFrom(name, plan.state, plan.resumeAt, limit)
 	if err != nil {
 		return moved, err
 	}
@@ -96,21 +96,21 @@ func (s *Store) lastAddedLSNLocked(state MessageState) uint64 {
 	return min(s.lastDelayLSN, s.applied.Load())
 }
 
-// kickFrom makes up to n of a queue's dead or delayed messages ready, as chosen by state. It reads them from disk in
+// kickFrom makes up to maxMessages of a queue's dead or delayed messages ready, as chosen by state. It reads them from disk in
 // small steps, starting at cursor, and returns the position at which it stopped.
 func (sess *Session) kickFrom(
-	name []byte, state MessageState, cursor checkpoint.Place, n int,
+	name []byte, state MessageState, cursor checkpoint.Place, maxMessages int,
 ) (moved int, next checkpoint.Place, err error) {
 	allInState := newSelection(string(name), state, MessageFilter{})
 	makeReady := bulkChange{selection: allInState, kind: Redrive, to: string(name)}
 
 	emptySteps := 0
-	for moved < n {
+	for moved < maxMessages {
 		if state == Delayed {
 			cursor = sess.skipAlreadyDue(cursor) // those become ready without a kick
 		}
 
-		limit := min(n-moved, messagesPerStep)
+		limit := min(maxMessages-moved, messagesPerStep)
 		stepMoved, stepEnd, done, err := sess.runBulkStep(&makeReady, cursor, limit)
 		cursor = stepEnd
 		if err != nil {

@@ -124,8 +124,8 @@ func (cm *committer) leaseBatchSizeLocked() int64 {
 }
 
 // stageOldLeasesLocked chooses up to limit leases that began by the monotonic time cutoff, and stages a batch of
-// lease records for w. It reports whether more remain, and whether the log was short of space.
-func (cm *committer) stageOldLeasesLocked(w *commitWaiter, cutoff time.Duration, limit int64) (more, logFull bool) {
+// lease records for waiter. It reports whether more remain, and whether the log was short of space.
+func (cm *committer) stageOldLeasesLocked(waiter *commitWaiter, cutoff time.Duration, limit int64) (more, logFull bool) {
 	// Log no new leases if they would take the log space that is reserved for acks.
 	if !cm.admission.logFitsBodyLocked(limit * leaseBytes) {
 		limit = 0
@@ -136,18 +136,18 @@ func (cm *committer) stageOldLeasesLocked(w *commitWaiter, cutoff time.Duration,
 	moreToMark := cm.ix.AgeLeases(minAge, int(limit))
 
 	// Stage a batch of all lease changes. It includes those that were already pending, even if limit is 0.
-	fits := cm.stageLeasesLocked(w, leaseBatch)
+	fits := cm.stageLeasesLocked(waiter, leaseBatch)
 	more = moreToMark || cm.ix.LeaseChanges() > 0
 	logFull = !fits || limit <= 0
 	return more, logFull
 }
 
-// stageLeasesLocked stages up to limit pending lease records for w. It returns false if the log ran out of space.
-func (cm *committer) stageLeasesLocked(w *commitWaiter, limit int) (fits bool) {
+// stageLeasesLocked stages up to limit pending lease records for waiter. It returns false if the log ran out of space.
+func (cm *committer) stageLeasesLocked(waiter *commitWaiter, limit int) (fits bool) {
 	// First stage the removals, dead letters and backoffs of ended deliveries. Otherwise a crash could keep the end of
 	// a lease, but lose the removal of its job, which a newer one with the same key has superseded.
 	if cm.isActiveMasterLocked() {
-		cm.stageOutcomesLocked(w)
+		cm.stageOutcomesLocked(waiter)
 	}
 
 	for ; limit > 0 && cm.ix.LeaseChanges() > 0 && cm.isActiveMasterLocked(); limit-- {
@@ -155,7 +155,7 @@ func (cm *committer) stageLeasesLocked(w *commitWaiter, limit int) (fits bool) {
 			return false
 		}
 		op := cm.ix.ProposeLease()
-		cm.stageForWaiterLocked(w, &op, nil)
+		cm.stageForWaiterLocked(waiter, &op, nil)
 	}
 	return true
 }
@@ -171,11 +171,11 @@ func (cm *committer) stageEndedLeasesLocked() {
 	}
 }
 
-// stageLeaseClockLocked stages a record of the lease clock for w, if its logged value is at least age old and the log
+// stageLeaseClockLocked stages a record of the lease clock for waiter, if its logged value is at least age old and the log
 // has space.
-func (cm *committer) stageLeaseClockLocked(w *commitWaiter, age time.Duration) {
-	if op, due := cm.ix.ProposeLeaseClock(age); due && cm.admission.logFitsRecordsLocked(1) {
-		cm.stageForWaiterLocked(w, &op, nil)
+func (cm *committer) stageLeaseClockLocked(waiter *commitWaiter, minAge time.Duration) {
+	if op, due := cm.ix.ProposeLeaseClock(minAge); due && cm.admission.logFitsRecordsLocked(1) {
+		cm.stageForWaiterLocked(waiter, &op, nil)
 	}
 }
 
@@ -186,21 +186,21 @@ func (sess *Session) unlockIndex() {
 	sess.store.unlockIndex()
 }
 
-// prepareSendLocked marks the reservation r as sent to the client. For a lease in a cluster, it leaves that to Commit,
+// prepareSendLocked marks the reservation reservation as sent to the client. For a lease in a cluster, it leaves that to Commit,
 // which must first confirm that this server is still the leader.
-func (sess *Session) prepareSendLocked(r *queue.Reservation) {
-	// If r replaces a logged lease, hold the reply until the staged records are written. A crash must not make the old
+func (sess *Session) prepareSendLocked(reservation *queue.Reservation) {
+	// If reservation replaces a logged lease, hold the reply until the staged records are written. A crash must not make the old
 	// receipt valid again.
-	if sess.store.ix.SupersedesLease(r) {
+	if sess.store.ix.SupersedesLease(reservation) {
 		sess.pending.applyUpTo = sess.store.stagedLSN
 	}
 
 	inCluster := sess.store.opts.Consensus != nil
-	isLeased := r.Deadline() != 0
+	isLeased := reservation.Deadline() != 0
 	if inCluster && isLeased {
-		sess.unsentLeases = append(sess.unsentLeases, r)
+		sess.unsentLeases = append(sess.unsentLeases, reservation)
 	} else {
-		r.MarkSent()
+		reservation.MarkSent()
 	}
 }
 
@@ -215,8 +215,8 @@ func (sess *Session) confirmLeases() error {
 	if !sess.store.isActiveMasterLocked() {
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, ErrDeposed)
 	}
-	for _, r := range sess.unsentLeases {
-		r.MarkSent()
+	for _, reservation := range sess.unsentLeases {
+		reservation.MarkSent()
 	}
 	clear(sess.unsentLeases)
 	sess.unsentLeases = sess.unsentLeases[:0]
@@ -289,8 +289,8 @@ func (s *Store) resumeLeases() {
 	}
 
 	// While a job with a key was running, a producer may have superseded it by enqueuing another with the same key.
-	for _, r := range leases.Keyed() {
-		if err := s.markIfSuperseded(leases, r); err != nil {
+	for _, reservation := range leases.Keyed() {
+		if err := s.markIfSuperseded(leases, reservation); err != nil {
 			_ = s.noteCorruption(err)
 		}
 	}
@@ -334,13 +334,13 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 
 // markIfSuperseded marks a resumed reservation as superseded if a newer job has its key. Unlike lockAndFindKey, it
 // stages no record.
-func (s *Store) markIfSuperseded(leases *queue.LeaseResumer, r *queue.Reservation) (err error) {
+func (s *Store) markIfSuperseded(leases *queue.LeaseResumer, reservation *queue.Reservation) (err error) {
 	// FindSuccessor does the marking. If it needs keys from disk first, it sets search.Key and search.From. Read that
 	// page of keys without the lock, and try again.
 	for search := new(keySearch); err == nil; {
 		s.lockIndex()
-		search.dropOutdatedPageLocked(r.Msg.Queue(), s.committer) // also sets search.queue
-		step := leases.FindSuccessor(r, &search.KeySearch)
+		search.dropOutdatedPageLocked(reservation.Msg.Queue(), s.committer) // also sets search.queue
+		step := leases.FindSuccessor(reservation, &search.KeySearch)
 		queueNum := search.queue.Num
 		s.unlockIndexWithoutStaging()
 		if step != queue.KeyReadPage {

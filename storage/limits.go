@@ -20,39 +20,39 @@ var ErrTooLarge = errors.New("message too large")
 // maxDedup is the longest dedup key in bytes. It covers any memcached command line and fits into a key of the tree.
 const maxDedup = 8 << 10
 
-// checkMessage returns an error if p may not be submitted to the named queue.
-func (s *Store) checkMessage(name []byte, p *PutRequest) error {
-	if !p.FromKey {
+// checkMessage returns an error if request may not be submitted to the named queue.
+func (s *Store) checkMessage(name []byte, request *PutRequest) error {
+	if !request.FromKey {
 		if err := s.checkQueueName(name); err != nil {
 			return err
 		}
 	}
 	switch {
-	case len(p.Trace) > queue.MaxTrace:
-		return fmt.Errorf("%w: trace has %d bytes; it may have %d", ErrTooLarge, len(p.Trace), queue.MaxTrace)
-	case len(p.Dedup) > maxDedup:
-		return fmt.Errorf("%w: dedup has %d bytes; it may have %d", ErrTooLarge, len(p.Dedup), maxDedup)
+	case len(request.Trace) > queue.MaxTrace:
+		return fmt.Errorf("%w: trace has %d bytes; it may have %d", ErrTooLarge, len(request.Trace), queue.MaxTrace)
+	case len(request.Dedup) > maxDedup:
+		return fmt.Errorf("%w: dedup has %d bytes; it may have %d", ErrTooLarge, len(request.Dedup), maxDedup)
 	}
-	return s.checkSize(int64(len(p.Body)))
+	return s.checkSize(int64(len(request.Body)))
 }
 
 // ErrBadOption is wrapped by the error for an invalid message group or job key, or for an option that cannot be
 // combined with one.
 var ErrBadOption = errors.New("invalid option")
 
-// checkGroupLocked returns an error if p, with the settings of its queue filled in, cannot have its group or limit.
-func (s *Store) checkGroupLocked(p *PutRequest) error {
+// checkGroupLocked returns an error if request, with the settings of its queue filled in, cannot have its group or limit.
+func (s *Store) checkGroupLocked(request *PutRequest) error {
 	switch {
-	case p.Group == "" && p.GroupLimit == 0:
+	case request.Group == "" && request.GroupLimit == 0:
 		return nil
-	case p.Group == "":
+	case request.Group == "":
 		return fmt.Errorf("%w: group_limit needs a group", ErrBadOption)
-	case !p.GroupLimit.Valid():
-		return fmt.Errorf("%w: group_limit is %d; it may be at most %d", ErrBadOption, p.GroupLimit, settings.MaxGroupLimit)
-	case p.Priority > queue.MaxGroupPriority:
-		return fmt.Errorf("%w: the priority is %d; in a group it may be at most %d", ErrBadOption, p.Priority, queue.MaxGroupPriority)
+	case !request.GroupLimit.Valid():
+		return fmt.Errorf("%w: group_limit is %d; it may be at most %d", ErrBadOption, request.GroupLimit, settings.MaxGroupLimit)
+	case request.Priority > queue.MaxGroupPriority:
+		return fmt.Errorf("%w: the priority is %d; in a group it may be at most %d", ErrBadOption, request.Priority, queue.MaxGroupPriority)
 	}
-	if err := value.CheckName([]byte(p.Group)); err != nil {
+	if err := value.CheckName([]byte(request.Group)); err != nil {
 		return fmt.Errorf("%w: group: %w", ErrBadOption, err)
 	}
 	if err := s.checkFormatLocked(queue.Format4); err != nil {
@@ -61,16 +61,16 @@ func (s *Store) checkGroupLocked(p *PutRequest) error {
 	return nil
 }
 
-func (s *Store) checkSize(n int64) error {
-	if n > s.opts.MaxItemSize {
+func (s *Store) checkSize(size int64) error {
+	if size > s.opts.MaxItemSize {
 		return fmt.Errorf("%w: the body has more than the %d bytes that -max-item-size allows", ErrTooLarge, s.opts.MaxItemSize)
 	}
 	return nil
 }
 
-// CheckSize returns the error that Enqueue would return for a body of n bytes, so that a caller can stop reading one
+// CheckSize returns the error that Enqueue would return for a body of size bytes, so that a caller can stop reading one
 // early.
-func (sess *Session) CheckSize(n int64) error { return sess.store.checkSize(n) }
+func (sess *Session) CheckSize(size int64) error { return sess.store.checkSize(size) }
 
 // CountTooLarge counts an enqueue to the named queue that was refused as too large. That is up to the protocols, which
 // refuse most such messages without calling Enqueue.
@@ -134,9 +134,9 @@ func (o *Options) maxCatalogBytes() int64 { return o.Memory / 4 * 5 }
 
 // settingsFitLocked reports whether a scope may get its first settings. Patterns and existing queues have 1% of
 // headroom, so that an operator can still pause them after a client has filled the catalog.
-func (s *Store) settingsFitLocked(of settings.Scope) bool {
+func (s *Store) settingsFitLocked(scope settings.Scope) bool {
 	limit := s.opts.maxCatalogBytes()
-	if of.Prefix || s.existingQueueLocked([]byte(of.Name)) != nil {
+	if scope.Prefix || s.existingQueueLocked([]byte(scope.Name)) != nil {
 		limit += limit / 100
 	}
 	return s.catalogBytesLocked() < limit

@@ -60,19 +60,19 @@ func (cm *committer) checkpointCanReduceLagLocked() bool {
 }
 
 // bytesUntilLagCheck returns how many bytes may be staged before the lag, now behind, is measured again.
-func (cm *committer) bytesUntilLagCheck(behind int64) int64 {
+func (cm *committer) bytesUntilLagCheck(lagBytes int64) int64 {
 	eighth := cm.opts.SegmentBytes / 8
-	return min(largeLagEighths*eighth-behind, eighth/8) // records without a body are not charged
+	return min(largeLagEighths*eighth-lagBytes, eighth/8) // records without a body are not charged
 }
 
-// lagLimit returns the lag in bytes above which a body of n bytes waits. Large bodies are held back first. Once they
+// lagLimit returns the lag in bytes above which a body of bodyBytes bytes waits. Large bodies are held back first. Once they
 // have waited, they count as small, so that they cannot starve.
-func (cm *committer) lagLimit(n int64, waited bool) int64 {
-	eighth := cm.opts.SegmentBytes / 8
-	if n < largeBodyBytes || waited {
-		return smallLagEighths * eighth
+func (cm *committer) lagLimit(bodyBytes int64, waited bool) int64 {
+	segmentEighth := cm.opts.SegmentBytes / 8
+	if bodyBytes < largeBodyBytes || waited {
+		return smallLagEighths * segmentEighth
 	}
-	return largeLagEighths * eighth
+	return largeLagEighths * segmentEighth
 }
 
 // awaitCheckpoint holds back a record with a body of bodyBytes while too much of the log is not checkpointed: 4
@@ -91,7 +91,7 @@ func (cm *committer) awaitCheckpoint(bodyBytes int64) {
 }
 
 // setCheckpointerRunning records whether the checkpointer's loop is running, and wakes the waiters.
-func (a *admission) setCheckpointerRunning(runs bool) {
-	a.lag.checkpointerRunning.Store(runs)
+func (a *admission) setCheckpointerRunning(running bool) {
+	a.lag.checkpointerRunning.Store(running)
 	a.wake()
 }

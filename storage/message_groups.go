@@ -57,15 +57,15 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 	}
 
 	keptForHeld := entriesForHeldGroups(all, limit)
-	for _, g := range all {
+	for _, group := range all {
 		freeEntries := limit - len(groups)
 		if freeEntries <= 0 {
 			return groups, false, nil
 		}
 
-		if g.heldByRetry() {
+		if group.heldByRetry() {
 			keptForHeld--
-			if err := s.loadHoldingRetry(name, g); err != nil {
+			if err := s.loadHoldingRetry(name, group); err != nil {
 				return nil, false, err
 			}
 		} else if freeEntries <= keptForHeld { // the remaining entries are all for held groups
@@ -74,8 +74,8 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 		}
 
 		// The name is read from one of the group's messages, so it is empty if the last has just been removed.
-		if g.Name != "" {
-			groups = append(groups, g.MessageGroup)
+		if group.Name != "" {
+			groups = append(groups, group.MessageGroup)
 		}
 	}
 	return groups, complete, nil
@@ -85,18 +85,18 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 // for the retry of a failed message, however small they are.
 func entriesForHeldGroups(all []*rankedGroup, limit int) int {
 	held := 0
-	for _, g := range all {
-		if g.heldByRetry() {
+	for _, group := range all {
+		if group.heldByRetry() {
 			held++
 		}
 	}
 	return min(held, (limit+1)/2)
 }
 
-// loadHoldingRetry looks up the failed message that blocks the ordered group g until its retry, and sets g.HeldBy and
-// g.Name from it. It does nothing if that message no longer exists. The tree must be up to date.
-func (s *Store) loadHoldingRetry(queueName []byte, g *rankedGroup) error {
-	lookup := messageLookup{id: g.retryID, readyRange: keyRangeOfGroup(g.hash), treeUpToDate: true}
+// loadHoldingRetry looks up the failed message that blocks the ordered group group until its retry, and sets group.HeldBy and
+// group.Name from it. It does nothing if that message no longer exists. The tree must be up to date.
+func (s *Store) loadHoldingRetry(queueName []byte, group *rankedGroup) error {
+	lookup := messageLookup{id: group.retryID, readyRange: keyRangeOfGroup(group.hash), treeUpToDate: true}
 	retry, err := s.findMessage(queueName, lookup)
 	if errors.Is(err, ErrNotFound) {
 		return nil
@@ -105,8 +105,8 @@ func (s *Store) loadHoldingRetry(queueName []byte, g *rankedGroup) error {
 		return err
 	}
 
-	g.Name = retry.GroupName
-	g.HeldBy = &retry
+	group.Name = retry.GroupName
+	group.HeldBy = &retry
 	return nil
 }
 
@@ -180,13 +180,13 @@ func (s *Store) groupsInIndex(q *queue.Queue) (indexed indexedGroups) {
 	return indexed
 }
 
-// chooseBusyGroups sorts busy, and returns up to n groups to count whatever their size: first those that wait for the
+// chooseBusyGroups sorts busy, and returns up to limit groups to count whatever their size: first those that wait for the
 // oldest retries, then those with the most reservations.
-func chooseBusyGroups(busy []queue.BusyGroup, n int) (hashes []uint64) {
+func chooseBusyGroups(busy []queue.BusyGroup, limit int) (hashes []uint64) {
 	slices.SortFunc(busy, func(a, b queue.BusyGroup) int {
 		return cmp.Or(compareRetryIDs(a.HeldBy, b.HeldBy), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
 	})
-	for _, b := range busy[:min(len(busy), n)] {
+	for _, b := range busy[:min(len(busy), limit)] {
 		hashes = append(hashes, b.Hash)
 	}
 	return hashes
@@ -238,7 +238,7 @@ func rankGroups(
 // merge combines what is known about one message group in memory and on disk. If the group was only partly counted, its
 // size is estimated from its share of the queue's ready messages.
 func (indexed indexedGroups) merge(inMemory queue.BusyGroup, onDisk *checkpoint.GroupSize) *rankedGroup {
-	g := &rankedGroup{
+	group := &rankedGroup{
 		hash:          inMemory.Hash,
 		retryID:       inMemory.HeldBy, // the failed message that blocks the group, if any
 		estimatedSize: onDisk.Ready + inMemory.Reserved,
@@ -252,9 +252,9 @@ func (indexed indexedGroups) merge(inMemory queue.BusyGroup, onDisk *checkpoint.
 		},
 	}
 	if onDisk.Partial {
-		g.estimatedSize = max(g.estimatedSize, int64(onDisk.Share*float64(indexed.ready)))
+		group.estimatedSize = max(group.estimatedSize, int64(onDisk.Share*float64(indexed.ready)))
 	}
-	return g
+	return group
 }
 
 // reservedIDs returns the IDs of the reserved messages of q. It visits them in batches, in the order of their receipts,
@@ -270,9 +270,9 @@ func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 	for {
 		visited := 0
 		s.lockIndex() // takes indexMu, and also updates the index's clocks
-		s.ix.Reservations(q, cursor, func(r *queue.Reservation) bool {
-			ids[r.Msg.ID] = true
-			cursor = r.Receipt
+		s.ix.Reservations(q, cursor, func(reservation *queue.Reservation) bool {
+			ids[reservation.Msg.ID] = true
+			cursor = reservation.Receipt
 			visited++
 			return visited < reservationsPerBatch
 		})
@@ -288,11 +288,11 @@ func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 // body. It is faster than Store.Message, which has to search every group for a ready message.
 func (s *Store) MessageInGroup(name []byte, group string, id uint64, maxBody int) (Message, error) {
 	keyRange := keyRangeOfGroup(queue.HashGroup(group))
-	m, err := s.findMessage(name, messageLookup{id: id, maxBody: maxBody, readyRange: keyRange})
-	if err == nil && m.GroupName != group { // the range limits only ready messages, and hashes can collide
+	msg, err := s.findMessage(name, messageLookup{id: id, maxBody: maxBody, readyRange: keyRange})
+	if err == nil && msg.GroupName != group { // the range limits only ready messages, and hashes can collide
 		return Message{}, ErrNotFound
 	}
-	return m, err
+	return msg, err
 }
 
 // keyRangeOfGroup returns the range of sort keys of the ready messages in the group with this hash. The hash 0 stands
@@ -301,10 +301,10 @@ func keyRangeOfGroup(hash uint64) checkpoint.Orders {
 	return checkpoint.Orders{From: queue.OrderOf(hash, 0), Until: queue.OrderOf(max(hash+1, queue.FirstGroupHash), 0) - 1}
 }
 
-// checkFilter returns an error if f names an invalid message group. Before format 4, it refuses every group, because an
+// checkFilter returns an error if filter names an invalid message group. Before format 4, it refuses every group, because an
 // older master would resume an action without that part of its filter. It takes the index lock.
-func (s *Store) checkFilter(f *MessageFilter) error {
+func (s *Store) checkFilter(filter *MessageFilter) error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	return s.checkGroupLocked(&PutRequest{Group: f.GroupName})
+	return s.checkGroupLocked(&PutRequest{Group: filter.GroupName})
 }

@@ -6,9 +6,9 @@ const staleMax = 128 << 10
 // checkPressureLocked keeps memory within its budget. Above half of the budget it drops bodies, and above five eighths
 // it requests a checkpoint. It also requests one for the other reasons of checkpointDueLocked.
 func (cm *committer) checkPressureLocked() {
-	most := cm.memoryBudgetLocked()
-	cm.ix.DropBodies(most / 2)
-	if cm.checkpointDueLocked(cm.publishMemoryUseLocked() > most/8*5, staleMax, cm.opts.SegmentBytes) {
+	budget := cm.memoryBudgetLocked()
+	cm.ix.DropBodies(budget / 2)
+	if cm.checkpointDueLocked(cm.publishMemoryUseLocked() > budget/8*5, staleMax, cm.opts.SegmentBytes) {
 		cm.admission.wakeCheckpointer.notify()
 	}
 }
@@ -16,29 +16,29 @@ func (cm *committer) checkPressureLocked() {
 // memoryBudgetLocked returns the memory budget for messages: Options.Memory minus what queues and reservations use, but
 // at least a quarter of Options.Memory.
 func (cm *committer) memoryBudgetLocked() int64 {
-	least := cm.opts.Memory / 4
+	minBudget := cm.opts.Memory / 4
 	if cm.master != "" { // a replica that old dedup IDs have filled must still receive the activation that frees them
-		least += cm.ix.LegacyDedupBytes()
+		minBudget += cm.ix.LegacyDedupBytes()
 	}
-	return max(cm.opts.Memory-cm.ix.QueueBytes()-cm.ix.ReservedBytes(), least)
+	return max(cm.opts.Memory-cm.ix.QueueBytes()-cm.ix.ReservedBytes(), minBudget)
 }
 
 // publishMemoryUseLocked tells admission how much memory messages take, and returns it.
 func (cm *committer) publishMemoryUseLocked() int64 {
-	n := cm.ix.Bytes()
-	cm.admission.memoryUsed.Store(n)
+	usedBytes := cm.ix.Bytes()
+	cm.admission.memoryUsed.Store(usedBytes)
 	cm.admission.memoryLimit.Store(cm.memoryBudgetLocked())
 	cm.admission.staleBytes.Store(cm.ix.StaleBytes())
 	cm.admission.uncheckpointedBytes.Store(cm.ix.FreshBytes())
-	return n
+	return usedBytes
 }
 
 // checkpointDueLocked reports whether a checkpoint is due: memory is short, the disk is full, the tree has more than
 // stale outdated rows, or more than length bytes of the log are not in the tree. While most of those bytes are live
 // messages, three times as many are allowed, since a backlog that is drained soon need not reach the tree.
-func (cm *committer) checkpointDueLocked(memoryShort bool, stale int, length int64) bool {
-	behind := cm.ulog.Behind(cm.tree.logOffset)
-	diskShort := cm.admission.diskFull.Load() && behind > 0
-	logTooLong := behind > 3*length || (behind > length && cm.ix.FreshBytes() < behind/2)
-	return memoryShort || diskShort || logTooLong || cm.ix.StaleRows() > stale
+func (cm *committer) checkpointDueLocked(memoryShort bool, maxStaleRows int, maxLogBytes int64) bool {
+	lagBytes := cm.ulog.Behind(cm.tree.logOffset)
+	diskShort := cm.admission.diskFull.Load() && lagBytes > 0
+	logTooLong := lagBytes > 3*maxLogBytes || (lagBytes > maxLogBytes && cm.ix.FreshBytes() < lagBytes/2)
+	return memoryShort || diskShort || logTooLong || cm.ix.StaleRows() > maxStaleRows
 }

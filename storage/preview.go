@@ -31,59 +31,59 @@ type Preview struct {
 }
 
 // PreviewMessages is a dry run of a bulk action: it describes the messages that match this state and filter now. If
-// o.Select is set, the result includes a token, which limits a later action to these same messages.
+// opts.Select is set, the result includes a token, which limits a later action to these same messages.
 //
 // It changes no message, and stops when ctx ends. It returns ErrNotFound, with zeros in States, if there is no such
 // queue.
 func (s *Store) PreviewMessages(
-	ctx context.Context, name []byte, state MessageState, f MessageFilter, o PreviewOptions,
+	ctx context.Context, name []byte, state MessageState, filter MessageFilter, opts PreviewOptions,
 ) (Preview, error) {
-	if err := s.checkFilter(&f); err != nil {
+	if err := s.checkFilter(&filter); err != nil {
 		return Preview{}, err
 	}
 
-	sel := newSelection(string(name), state, f)
+	sel := newSelection(string(name), state, filter)
 	sel.enableMatchDetails(ctx) // the search will note where the filter matches, and which bodies it cannot read
-	if o.Classes {
+	if opts.Classes {
 		sel.classTally = newClassTally(math.MaxInt64, math.MaxInt64) // no limit on the rows or bytes that are read
 	}
 
-	if o.Select {
-		return s.previewWithToken(ctx, &sel, o)
+	if opts.Select {
+		return s.previewWithToken(ctx, &sel, opts)
 	}
-	return s.previewWithoutToken(ctx, &sel, o)
+	return s.previewWithoutToken(ctx, &sel, opts)
 }
 
 // previewWithoutToken describes the messages of sel that exist now.
-func (s *Store) previewWithoutToken(ctx context.Context, sel *selection, o PreviewOptions) (Preview, error) {
+func (s *Store) previewWithoutToken(ctx context.Context, sel *selection, opts PreviewOptions) (Preview, error) {
 	s.indexMu.Lock()
 	s.limitToExistingLocked(sel)
 	s.indexMu.Unlock()
-	return s.preview(ctx, sel, o)
+	return s.preview(ctx, sel, opts)
 }
 
 // previewWithToken describes the messages of sel that exist now, and remembers them under the result's Token.
-func (s *Store) previewWithToken(ctx context.Context, sel *selection, o PreviewOptions) (Preview, error) {
+func (s *Store) previewWithToken(ctx context.Context, sel *selection, opts PreviewOptions) (Preview, error) {
 	confirm := s.beginConfirmation(sel) // also excludes later messages from sel
 	defer s.releaseConfirmation(confirm)
 
-	p, err := s.preview(ctx, sel, o)
+	preview, err := s.preview(ctx, sel, opts)
 	if err != nil {
-		return p, err
+		return preview, err
 	}
-	p.Token = s.issueToken(confirm, sel, &p)
-	return p, nil
+	preview.Token = s.issueToken(confirm, sel, &preview)
+	return preview, nil
 }
 
 // preview counts the selected messages, and chooses samples of them. It also narrows sel to what it has counted, so
 // that a bulk action can later apply to the same messages.
-func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (Preview, error) {
+func (s *Store) preview(ctx context.Context, sel *selection, opts PreviewOptions) (Preview, error) {
 	// Finish all pending writes, so that the queue's counters include every selected message.
 	if err := s.writeAndApplyStaged(); err != nil {
 		return Preview{}, err
 	}
 	stats, exists := s.Queue([]byte(sel.queue))
-	tally := newPreviewTally(o, sel.states(), &stats)
+	tally := newPreviewTally(opts, sel.states(), &stats)
 
 	// If every live message is selected, the queue's counters have the numbers. Otherwise it takes a search.
 	var count int64
@@ -99,40 +99,40 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 	return tally.toPreview(sel, count), nil
 }
 
-// previewBySearch searches for the messages of sel, adds them to t, and returns their number. It narrows sel to them.
-func (s *Store) previewBySearch(ctx context.Context, sel *selection, t *previewTally) (int64, error) {
-	sel.previewTally = t // the search fills it, along with sel.findings and sel.classTally
+// previewBySearch searches for the messages of sel, adds them to tally, and returns their number. It narrows sel to them.
+func (s *Store) previewBySearch(ctx context.Context, sel *selection, tally *previewTally) (int64, error) {
+	sel.previewTally = tally // the search fills it, along with sel.findings and sel.classTally
 	return s.countAndList(ctx, sel)
 }
 
 // toPreview assembles what a finished count has collected in t and sel.
 func (t *previewTally) toPreview(sel *selection, count int64) Preview {
-	p := Preview{Count: count, States: t.states, Unread: sel.findings.unreadable}
-	p.Samples = t.samplesOf(sel)
+	preview := Preview{Count: count, States: t.states, Unread: sel.findings.unreadable}
+	preview.Samples = t.samplesOf(sel)
 	if sel.classTally != nil {
-		p.Classes = sel.classTally.breakdown(noErrorGroup) // a preview does not divide the classes by error
+		preview.Classes = sel.classTally.breakdown(noErrorGroup) // a preview does not divide the classes by error
 	}
-	return p
+	return preview
 }
 
-// previewFromCounters fills t for a selection of all live messages, and returns their number. It uses the queue's
+// previewFromCounters fills tally for a selection of all live messages, and returns their number. It uses the queue's
 // counters, because a purge need not read the backlog. It notes the time of the count in sel.
-func (s *Store) previewFromCounters(ctx context.Context, sel *selection, q *QueueStats, t *previewTally) (int64, error) {
+func (s *Store) previewFromCounters(ctx context.Context, sel *selection, stats *QueueStats, tally *previewTally) (int64, error) {
 	sel.countedAtMS = s.Now().UnixMilli()
 	for _, state := range sel.states() {
-		t.states[state] = q.inState(state)
-		if t.states[state] > 0 && t.Samples > 0 {
+		tally.states[state] = stats.inState(state)
+		if tally.states[state] > 0 && tally.Samples > 0 {
 			// Read one page to choose samples from. Ignore errors, because a corrupt disk must not prevent a purge.
 			part := *sel
 			part.state = state
-			page, _ := s.listPage(ctx, part, checkpoint.Place{}, max(t.Samples, messagesPerStep))
-			t.candidates[state] = page.Messages
+			page, _ := s.listPage(ctx, part, checkpoint.Place{}, max(tally.Samples, messagesPerStep))
+			tally.candidates[state] = page.Messages
 		}
 	}
 
 	// The counters do not know the job classes, so count those separately, into sel.classTally.
-	err := s.tallyPurge(ctx, *sel, q.Items)
-	return q.Items, err
+	err := s.tallyPurge(ctx, *sel, stats.Items)
+	return stats.Items, err
 }
 
 func (q *QueueStats) inState(state MessageState) int64 {
@@ -149,14 +149,14 @@ type previewTally struct {
 	searched, total, matches int64
 }
 
-// newPreviewTally returns an empty tally for a search of these states of the queue q.
-func newPreviewTally(o PreviewOptions, states []MessageState, q *QueueStats) *previewTally {
-	t := &previewTally{PreviewOptions: o, states: map[MessageState]int64{}}
+// newPreviewTally returns an empty tally for a search of these states of the queue stats.
+func newPreviewTally(opts PreviewOptions, states []MessageState, stats *QueueStats) *previewTally {
+	tally := &previewTally{PreviewOptions: opts, states: map[MessageState]int64{}}
 	for _, state := range states {
-		t.states[state] = 0
-		t.total += q.inState(state)
+		tally.states[state] = 0
+		tally.total += stats.inState(state)
 	}
-	return t
+	return tally
 }
 
 // samplesOf chooses the samples among t's candidates, each with the place where the filter of sel matched.
@@ -183,12 +183,12 @@ func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Hol
 	if !hasBody || !t.needsSamples(state) {
 		return
 	}
-	m := messageOf(state, row)
+	msg := messageOf(state, row)
 	if state == Reserved {
-		m.Holder = new(holder())
+		msg.Holder = new(holder())
 	}
-	t.candidates[state] = append(t.candidates[state], m)
-	t.candidateBytes[state] += m.Size
+	t.candidates[state] = append(t.candidates[state], msg)
+	t.candidateBytes[state] += msg.Size
 }
 
 // previewRowLocked adds a message to the preview of sel, if any. A search of the state `searched` has found it.
@@ -212,12 +212,12 @@ func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *que
 // beginSearch prepares sel to search the next batch of messages in this state, and returns how many bytes of each body
 // to fetch. Bodies, and the places where they match, are needed only while a preview still collects samples.
 func (sel *selection) beginSearch(state MessageState) (bodyBytes int) {
-	t := sel.previewTally
-	if t == nil {
+	tally := sel.previewTally
+	if tally == nil {
 		return 0
 	}
 
-	sel.findings.locatesMatches = t.needsSamples(state)
+	sel.findings.locatesMatches = tally.needsSamples(state)
 	if sel.findings.locatesMatches {
 		return shownBytes
 	}

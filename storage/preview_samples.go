@@ -45,29 +45,29 @@ func (k sampleKind) similarityTo(shown []sampleKind) []int {
 	return []int{stateShown, fieldShown, errorShown, identical}
 }
 
-// chooseSamples returns up to n of the candidates for a preview, in their original order. To show a variety, it prefers
+// chooseSamples returns up to limit of the candidates for a preview, in their original order. To show a variety, it prefers
 // messages that differ in their state, the field that matched, or the class of their error.
-func chooseSamples(candidates []Message, n int) (samples []Message) {
+func chooseSamples(candidates []Message, limit int) (samples []Message) {
 	var kinds []sampleKind
 	for i := range candidates {
 		kinds = append(kinds, sampleKindOf(&candidates[i]))
 	}
-	for _, i := range mostVariedKinds(kinds, n) {
+	for _, i := range mostVariedKinds(kinds, limit) {
 		samples = append(samples, candidates[i])
 	}
 	return samples
 }
 
-// mostVariedKinds chooses up to n of the kinds, and returns their indexes in ascending order. Each round picks the one
+// mostVariedKinds chooses up to limit of the kinds, and returns their indexes in ascending order. Each round picks the one
 // least similar to those already chosen, comparing first the state, then the matched field, and then the error.
-func mostVariedKinds(kinds []sampleKind, n int) (chosen []int) {
+func mostVariedKinds(kinds []sampleKind, limit int) (chosen []int) {
 	var remaining []int
 	for i := range kinds {
 		remaining = append(remaining, i)
 	}
 
 	var shown []sampleKind
-	for range min(n, len(kinds)) {
+	for range min(limit, len(kinds)) {
 		best := slices.MinFunc(remaining, func(a, b int) int {
 			return slices.Compare(kinds[a].similarityTo(shown), kinds[b].similarityTo(shown))
 		})

@@ -35,7 +35,7 @@ func (s *Store) PurgeAll() (purged int64, err error) {
 
 // purge purges the queues that queuesLocked returns, skipping nil entries, and commits. It calls queuesLocked with the
 // index locked.
-func (s *Store) purge(queuesLocked func() []*queue.Queue) (n int64, err error) {
+func (s *Store) purge(queuesLocked func() []*queue.Queue) (total int64, err error) {
 	s.lockIndex()
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		s.unlockIndex()
@@ -45,11 +45,11 @@ func (s *Store) purge(queuesLocked func() []*queue.Queue) (n int64, err error) {
 		if q != nil {
 			op, purged := s.ix.ProposePurge(q)
 			s.stageSystemLocked(&op)
-			n += purged
+			total += purged
 		}
 	}
 	s.unlockIndex()
-	return n, s.flush()
+	return total, s.flush()
 }
 
 // Purged is how many messages of each state a purge has removed.
@@ -73,13 +73,13 @@ func (s *Store) PurgeExpected(name []byte, expect int64) (Purged, error) {
 func (s *Store) PurgeSelected(name []byte, token string) (Purged, error) {
 	return s.purgeChecked(name, func(q *queue.Queue) error {
 		request := &ActionRequest{Queue: q.Name, Filter: MessageFilter{Live: true}, Selection: token}
-		c, err := s.actions.confirmationLocked(request)
+		confirm, err := s.actions.confirmationLocked(request)
 		if err != nil {
 			return err
 		}
 
-		updatesUnknown := c.updatedIDs == nil
-		if q.GrewSince(c.cutoff.arrival) || updatesUnknown || len(c.updatedIDs) > 0 {
+		updatesUnknown := confirm.updatedIDs == nil
+		if q.GrewSince(confirm.cutoff.arrival) || updatesUnknown || len(confirm.updatedIDs) > 0 {
 			return &ChangedError{q.StagedLive()}
 		}
 		return nil
@@ -92,28 +92,28 @@ func (s *Store) purgeChecked(name []byte, checkLocked func(*queue.Queue) error) 
 	if err := s.writeAndApplyStaged(); err != nil {
 		return Purged{}, err
 	}
-	p, err := s.proposePurge(name, checkLocked)
+	purged, err := s.proposePurge(name, checkLocked)
 	if err != nil {
 		return Purged{}, err
 	}
-	return p, s.flush()
+	return purged, s.flush()
 }
 
 // proposePurge stages the record that purges the named queue, unless checkLocked returns an error, and returns how many
 // messages of each state it removes. It takes the index lock. The caller must commit.
-func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) (p Purged, err error) {
+func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) (purged Purged, err error) {
 	s.lockIndex()
 	defer s.unlockIndex()
 
 	if err := s.checkAcceptsChangesLocked(); err != nil {
-		return p, err
+		return purged, err
 	}
 	q := s.existingQueueLocked(name)
 	if q == nil {
-		return p, ErrNotFound
+		return purged, ErrNotFound
 	}
 	if err := checkLocked(q); err != nil {
-		return p, err
+		return purged, err
 	}
 
 	counts := q.Counts()
@@ -121,8 +121,8 @@ func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) 
 	s.stageSystemLocked(&op)
 
 	// total reflects the records that are not applied yet, but counts does not. Make the parts add up to total.
-	p.Reserved = min(counts.Reserved, total)
-	p.Delayed = min(counts.Delayed, total-p.Reserved)
-	p.Ready = total - p.Reserved - p.Delayed
-	return p, nil
+	purged.Reserved = min(counts.Reserved, total)
+	purged.Delayed = min(counts.Delayed, total-purged.Reserved)
+	purged.Ready = total - purged.Reserved - purged.Delayed
+	return purged, nil
 }

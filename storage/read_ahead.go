@@ -20,7 +20,7 @@ const expectedGrowth = 16
 
 // rows counts a refill of a queue, and returns how many of its messages with bodies of bodyBytes fit its share of
 // memory. The caller must hold the index lock.
-func (r *readAhead) rows(queue uint32, bodyBytes, memory int64) int64 {
+func (r *readAhead) rows(queueNum uint32, bodyBytes, memory int64) int64 {
 	// Count the active queues in periods, so that idle ones drop out.
 	const refillsPerQueue, minRefillsPerPeriod = 4, 64
 	r.refills++
@@ -28,7 +28,7 @@ func (r *readAhead) rows(queue uint32, bodyBytes, memory int64) int64 {
 		*r = readAhead{queues: make(map[uint32]struct{}), previousCount: len(r.queues)}
 	}
 	countBefore := len(r.queues)
-	r.queues[queue] = struct{}{}
+	r.queues[queueNum] = struct{}{}
 
 	// Each queue gets an equal share. While their number grows, leave memory for those still to come.
 	shares := max(len(r.queues), r.previousCount)

@@ -66,8 +66,8 @@ func (cp *checkpointer) compactIfAtLeast(minFileBytes int64) {
 // reclaimLog releases the segments that are kept only for Options.LogSegments, and ends a large current segment. That
 // one is released in a later pass, which gives tailers time to leave it. The caller must hold treeMu.
 func (cp *checkpointer) reclaimLog() error {
-	total, active := cp.ulog.Size()
-	if total <= ulog.SmallBytes || !cp.mayReclaimLog() {
+	totalBytes, activeSegmentBytes := cp.ulog.Size()
+	if totalBytes <= ulog.SmallBytes || !cp.mayReclaimLog() {
 		return nil
 	}
 
@@ -78,7 +78,7 @@ func (cp *checkpointer) reclaimLog() error {
 		return err
 	}
 
-	if active <= ulog.SmallBytes {
+	if activeSegmentBytes <= ulog.SmallBytes {
 		return nil
 	}
 	if rotated := cp.rotateLog(); !rotated {
@@ -110,8 +110,8 @@ func (cp *checkpointer) mayReclaimLog() bool {
 	// snapshot is cheap.
 	cp.indexMu.Lock()
 	defer cp.indexMu.Unlock()
-	sum := cp.ix.Summary()
-	return sum.Live+sum.Dead == 0
+	summary := cp.ix.Summary()
+	return summary.Live+summary.Dead == 0
 }
 
 // rotateLog continues the log in a new, small segment, so that the current one can be deleted, and reports whether it
