@@ -80,7 +80,9 @@ func (s *Store) planKick(name []byte) (plan kickCursor, hasMessages bool, err er
 
 	// Continue where the previous kick stopped, unless a message may have been added to this state since then.
 	previous := s.lastKick
-	if previous.queue == plan.queue && previous.state == plan.state && previous.lastAddedLSN == plan.lastAddedLSN {
+	sameLane := previous.queue == plan.queue && previous.state == plan.state
+	nothingAdded := previous.lastAddedLSN == plan.lastAddedLSN
+	if sameLane && nothingAdded {
 		plan.resumeAt = previous.resumeAt
 	}
 	return plan, true, nil
@@ -139,7 +141,8 @@ func (sess *Session) kickFrom(
 // skipAlreadyDue moves a cursor among the delayed messages, which are sorted by due time, past those that are due.
 func (sess *Session) skipAlreadyDue(cursor checkpoint.Place) checkpoint.Place {
 	dueMS := cursor.Order
-	if dueMS <= uint64(sess.Now().UnixMilli()) {
+	nowMS := uint64(sess.Now().UnixMilli())
+	if dueMS <= nowMS {
 		return checkpoint.Place{} // runBulkStep then starts at the first message that is not due yet
 	}
 	return cursor

@@ -47,16 +47,19 @@ func (t *leaseTime) runsUntil() time.Duration {
 // store stalls, so that workers do not lose their leases. It never goes back, although callers read mono before they
 // get the lock.
 func (t *leaseTime) advance(mono time.Duration) time.Duration {
-	if mono > t.lastMono {
-		runUpTo := mono
-		if t.pausesOnStall {
-			pausesAt := max(t.lastMono, t.runsUntil())
-			runUpTo = min(mono, pausesAt)
-		}
-		t.now += runUpTo - t.lastMono
-		t.skipped += mono - runUpTo
-		t.lastMono = mono
+	if mono <= t.lastMono {
+		return t.now
 	}
+
+	runUpTo := mono
+	if t.pausesOnStall {
+		pausesAt := max(t.lastMono, t.runsUntil())
+		runUpTo = min(mono, pausesAt)
+	}
+
+	t.now += runUpTo - t.lastMono
+	t.skipped += mono - runUpTo
+	t.lastMono = mono
 	return t.now
 }
 
@@ -65,9 +68,12 @@ func (t *leaseTime) stalled() bool { return t.runsUntil() <= t.lastMono }
 
 // takeSkipped returns and resets the total duration of past stalls. During a stall it returns 0, so that the stall is
 // reported whole once it ends.
-func (t *leaseTime) takeSkipped() (d time.Duration) {
-	if !t.stalled() {
-		d, t.skipped = t.skipped, 0
+func (t *leaseTime) takeSkipped() time.Duration {
+	if t.stalled() {
+		return 0
 	}
-	return d
+
+	skipped := t.skipped
+	t.skipped = 0
+	return skipped
 }

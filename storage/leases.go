@@ -66,13 +66,19 @@ func (cm *committer) hasLeases() bool {
 
 // hasLeasesLocked reports whether this store is the master, and has running leases or lease changes to log.
 func (cm *committer) hasLeasesLocked() bool {
-	_, some := cm.ix.NextLease()
-	return cm.isActiveMasterLocked() && (some || cm.ix.LeaseChanges() > 0)
+	if !cm.isActiveMasterLocked() {
+		return false
+	}
+
+	_, hasRunningLease := cm.ix.NextLease()
+	return hasRunningLease || cm.ix.LeaseChanges() > 0
 }
 
 // isActiveMasterLocked reports whether the store is an open master or leader whose log works.
 func (cm *committer) isActiveMasterLocked() bool {
-	return cm.err == nil && !cm.closed && cm.master == ""
+	logWorks := cm.err == nil
+	followsMaster := cm.master != ""
+	return logWorks && !cm.closed && !followsMaster
 }
 
 // logLeases writes the leases that are at least minAge old to the log, in batches, so that they survive a restart. It
@@ -120,7 +126,8 @@ func (w *commitWaiter) hasNoRecords() bool { return w.applyUpTo == 0 }
 // leaseBatchSizeLocked returns how many leases to log at once, at least 1. A batch must fit even a small log segment,
 // so it is limited to about the space that the log reserves for acks.
 func (cm *committer) leaseBatchSizeLocked() int64 {
-	return min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
+	leasesThatFit := cm.admission.ackReserveLocked() / leaseBytes
+	return min(leaseBatch, 1+leasesThatFit)
 }
 
 // stageOldLeasesLocked chooses up to limit leases that began by the monotonic time cutoff, and stages a batch of
@@ -150,8 +157,13 @@ func (cm *committer) stageLeasesLocked(waiter *commitWaiter, limit int) (fits bo
 		cm.stageOutcomesLocked(waiter)
 	}
 
-	for ; limit > 0 && cm.ix.LeaseChanges() > 0 && cm.isActiveMasterLocked(); limit-- {
-		if !cm.admission.logFitsRecordsLocked(leaseBytes / bodylessRecordBytes) {
+	const recordsPerLease = leaseBytes / bodylessRecordBytes // log space is counted in records without a body
+	for range limit {
+		hasChanges := cm.ix.LeaseChanges() > 0
+		if !hasChanges || !cm.isActiveMasterLocked() {
+			break
+		}
+		if !cm.admission.logFitsRecordsLocked(recordsPerLease) {
 			return false
 		}
 		op := cm.ix.ProposeLease()
@@ -163,18 +175,24 @@ func (cm *committer) stageLeasesLocked(waiter *commitWaiter, limit int) (fits bo
 // stageEndedLeasesLocked stages the lease records that no client waits for, such as those of expired leases. If it has
 // staged any, it wakes the timekeeper to commit them.
 func (cm *committer) stageEndedLeasesLocked() {
-	if pendingBefore := cm.ix.LeaseChanges(); pendingBefore > 0 {
-		cm.stageLeasesLocked(&cm.systemWaiter, leaseBatch)
-		if cm.ix.LeaseChanges() < pendingBefore {
-			cm.wakeTimekeeper.notify()
-		}
+	pendingBefore := cm.ix.LeaseChanges()
+	if pendingBefore <= 0 {
+		return
+	}
+
+	cm.stageLeasesLocked(&cm.systemWaiter, leaseBatch)
+
+	stagedAny := cm.ix.LeaseChanges() < pendingBefore
+	if stagedAny {
+		cm.wakeTimekeeper.notify()
 	}
 }
 
 // stageLeaseClockLocked stages a record of the lease clock for waiter, if its logged value is at least age old and the log
 // has space.
 func (cm *committer) stageLeaseClockLocked(waiter *commitWaiter, minAge time.Duration) {
-	if op, due := cm.ix.ProposeLeaseClock(minAge); due && cm.admission.logFitsRecordsLocked(1) {
+	op, due := cm.ix.ProposeLeaseClock(minAge)
+	if due && cm.admission.logFitsRecordsLocked(1) {
 		cm.stageForWaiterLocked(waiter, &op, nil)
 	}
 }
@@ -337,25 +355,34 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 func (s *Store) markIfSuperseded(leases *queue.LeaseResumer, reservation *queue.Reservation) (err error) {
 	// FindSuccessor does the marking. If it needs keys from disk first, it sets search.Key and search.From. Read that
 	// page of keys without the lock, and try again.
-	for search := new(keySearch); err == nil; {
+	search := new(keySearch)
+	for {
 		s.lockIndex()
 		search.dropOutdatedPageLocked(reservation.Msg.Queue(), s.committer) // also sets search.queue
 		step := leases.FindSuccessor(reservation, &search.KeySearch)
 		queueNum := search.queue.Num
 		s.unlockIndexWithoutStaging()
 		if step != queue.KeyReadPage {
-			break
+			return nil
 		}
 
 		search.Page, err = s.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
+		if err != nil {
+			return err
+		}
 	}
-	return err
 }
 
 // receiptGap returns how many receipts to skip when the log may lack its last records, and with them receipts that
 // workers hold. It is random because several servers may continue from the same position, and small enough for receipts
 // to stay exact as JSON numbers.
-func receiptGap() uint64 { return 1<<32 + rand.Uint64N(1<<36) }
+func receiptGap() uint64 {
+	const (
+		minGap      = 1 << 32
+		randomRange = 1 << 36
+	)
+	return minGap + rand.Uint64N(randomRange)
+}
 
 // SkipReceipts avoids the receipts that lost records may have issued. Call it after a repair, before the store serves
 // clients.

@@ -105,7 +105,10 @@ func (s *Store) catalogFullLocked() bool { return s.catalogBytesLocked() >= s.op
 // catalogBytesLocked is how much of maxCatalogBytes is used. Schedules beyond their share, which an older version or a
 // larger Memory has accepted, do not take the room of queues.
 func (s *Store) catalogBytesLocked() int64 {
-	return s.ix.CatalogBytes() - max(0, s.ix.ScheduleBytes()-s.opts.maxScheduleBytes())
+	// An older version or a larger Memory may have accepted more recurring jobs than their limit now allows. Leave
+	// out the excess, so that it does not take the room of queues.
+	excessScheduleBytes := max(0, s.ix.ScheduleBytes()-s.opts.maxScheduleBytes())
+	return s.ix.CatalogBytes() - excessScheduleBytes
 }
 
 func (o *Options) maxScheduleBytes() int64 { return o.maxCatalogBytes() / 2 }
@@ -117,14 +120,18 @@ func (o *Options) maxScheduleBytes() int64 { return o.maxCatalogBytes() / 2 }
 // settings. A full catalog refuses only new jobs and larger bodies.
 func (s *Store) checkScheduleMemoryLocked(old, updated *queue.Schedule) error {
 	growth := updated.Bytes() - old.Bytes()
-	limit := s.opts.maxScheduleBytes()
-
-	switch {
-	case growth <= 0:
+	if growth <= 0 {
 		return nil
-	case s.ix.ScheduleBytes()+growth > limit:
-		return fmt.Errorf("%w: all recurring jobs and their bodies may take %s", ErrNoMemory, settings.FormatSize(limit))
-	case s.catalogFullLocked() && (old == nil || len(updated.Body) > len(old.Body)):
+	}
+
+	limit := s.opts.maxScheduleBytes()
+	if s.ix.ScheduleBytes()+growth > limit {
+		return fmt.Errorf("%w: all recurring jobs and their bodies may take %s",
+			ErrNoMemory, settings.FormatSize(limit))
+	}
+
+	isNewOrLarger := old == nil || len(updated.Body) > len(old.Body)
+	if s.catalogFullLocked() && isNewOrLarger {
 		return ErrNoMemory
 	}
 	return nil
@@ -145,7 +152,9 @@ func (s *Store) settingsFitLocked(scope settings.Scope) bool {
 // maxReservations returns the limit on the reservations of all sessions, in units of queue.SlotBytes. It is large
 // enough for one session to reach MaxHeld with plain reservations.
 func (o *Options) maxReservations() int64 {
-	return max(o.Memory/queue.SlotBytes, 2*int64(min(o.MaxHeld, math.MaxInt32)))
+	unitsInMemory := o.Memory / queue.SlotBytes
+	maxPerSession := int64(min(o.MaxHeld, math.MaxInt32)) // capped so that doubling cannot overflow
+	return max(unitsInMemory, 2*maxPerSession)
 }
 
 // ensureQueueLocked returns the named queue, and stages its creation if it does not exist.

@@ -56,13 +56,18 @@ func (cm *committer) checkLagLocked(bodyBytes int64, waited bool) (retry <-chan 
 func (cm *committer) checkpointCanReduceLagLocked() bool {
 	a := cm.admission
 	checkpointsWork := a.lag.checkpointerRunning.Load() && !a.checkpointFailed.Load()
-	return checkpointsWork && cm.tree.lsn < cm.applied.Load()
+	treeIsBehind := cm.tree.lsn < cm.applied.Load()
+	return checkpointsWork && treeIsBehind
 }
 
 // bytesUntilLagCheck returns how many bytes may be staged before the lag, now behind, is measured again.
 func (cm *committer) bytesUntilLagCheck(lagBytes int64) int64 {
-	eighth := cm.opts.SegmentBytes / 8
-	return min(largeLagEighths*eighth-lagBytes, eighth/8) // records without a body are not charged
+	segmentEighth := cm.opts.SegmentBytes / 8
+	untilLargeBodiesWait := largeLagEighths*segmentEighth - lagBytes
+
+	// Records without a body add to the lag uncounted, so measure at least 64 times per segment.
+	maxInterval := segmentEighth / 8
+	return min(untilLargeBodiesWait, maxInterval)
 }
 
 // lagLimit returns the lag in bytes above which a body of bodyBytes bytes waits. Large bodies are held back first. Once they
@@ -78,7 +83,8 @@ func (cm *committer) lagLimit(bodyBytes int64, waited bool) int64 {
 // awaitCheckpoint holds back a record with a body of bodyBytes while too much of the log is not checkpointed: 4
 // segments for a small body, and 3.5 for a large one. So that it cannot starve, a large body soon counts as small.
 func (cm *committer) awaitCheckpoint(bodyBytes int64) {
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		cm.indexMu.Lock()
 		treatAsSmall := time.Since(began) >= maxLargeBodyWait
 		checkpointDone := cm.checkLagLocked(bodyBytes, treatAsSmall)

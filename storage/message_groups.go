@@ -154,7 +154,8 @@ func (s *Store) measureGroups(
 	}
 
 	all, mayOmitGroups := rankGroups(indexed, sizes, sizesComplete)
-	return all, indexed.busyComplete && sizesComplete && !mayOmitGroups, nil
+	complete = indexed.busyComplete && sizesComplete && !mayOmitGroups
+	return all, complete, nil
 }
 
 // indexedGroups is what the index knows about a queue's message groups at one moment.
@@ -184,10 +185,16 @@ func (s *Store) groupsInIndex(q *queue.Queue) (indexed indexedGroups) {
 // oldest retries, then those with the most reservations.
 func chooseBusyGroups(busy []queue.BusyGroup, limit int) (hashes []uint64) {
 	slices.SortFunc(busy, func(a, b queue.BusyGroup) int {
-		return cmp.Or(compareRetryIDs(a.HeldBy, b.HeldBy), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
+		return cmp.Or(
+			compareRetryIDs(a.HeldBy, b.HeldBy),
+			cmp.Compare(b.Reserved, a.Reserved),
+			cmp.Compare(a.Hash, b.Hash),
+		)
 	})
-	for _, b := range busy[:min(len(busy), limit)] {
-		hashes = append(hashes, b.Hash)
+
+	count := min(len(busy), limit)
+	for _, group := range busy[:count] {
+		hashes = append(hashes, group.Hash)
 	}
 	return hashes
 }
@@ -252,7 +259,8 @@ func (indexed indexedGroups) merge(inMemory queue.BusyGroup, onDisk *checkpoint.
 		},
 	}
 	if onDisk.Partial {
-		group.estimatedSize = max(group.estimatedSize, int64(onDisk.Share*float64(indexed.ready)))
+		estimatedReady := int64(onDisk.Share * float64(indexed.ready))
+		group.estimatedSize = max(group.estimatedSize, estimatedReady)
 	}
 	return group
 }
@@ -289,16 +297,25 @@ func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 func (s *Store) MessageInGroup(name []byte, group string, id uint64, maxBody int) (Message, error) {
 	keyRange := keyRangeOfGroup(queue.HashGroup(group))
 	msg, err := s.findMessage(name, messageLookup{id: id, maxBody: maxBody, readyRange: keyRange})
-	if err == nil && msg.GroupName != group { // the range limits only ready messages, and hashes can collide
+	if err != nil {
+		return msg, err
+	}
+
+	// Check the name too: the range limits only ready messages, and hashes can collide.
+	if msg.GroupName != group {
 		return Message{}, ErrNotFound
 	}
-	return msg, err
+	return msg, nil
 }
 
 // keyRangeOfGroup returns the range of sort keys of the ready messages in the group with this hash. The hash 0 stands
 // for the messages without a group.
 func keyRangeOfGroup(hash uint64) checkpoint.Orders {
-	return checkpoint.Orders{From: queue.OrderOf(hash, 0), Until: queue.OrderOf(max(hash+1, queue.FirstGroupHash), 0) - 1}
+	nextHash := max(hash+1, queue.FirstGroupHash)
+	return checkpoint.Orders{
+		From:  queue.OrderOf(hash, 0),
+		Until: queue.OrderOf(nextHash, 0) - 1, // just before the next group's first key
+	}
 }
 
 // checkFilter returns an error if filter names an invalid message group. Before format 4, it refuses every group, because an

@@ -8,7 +8,10 @@ const staleMax = 128 << 10
 func (cm *committer) checkPressureLocked() {
 	budget := cm.memoryBudgetLocked()
 	cm.ix.DropBodies(budget / 2)
-	if cm.checkpointDueLocked(cm.publishMemoryUseLocked() > budget/8*5, staleMax, cm.opts.SegmentBytes) {
+
+	usedBytes := cm.publishMemoryUseLocked()
+	memoryShort := usedBytes > budget/8*5
+	if cm.checkpointDueLocked(memoryShort, staleMax, cm.opts.SegmentBytes) {
 		cm.admission.wakeCheckpointer.notify()
 	}
 }
@@ -17,10 +20,14 @@ func (cm *committer) checkPressureLocked() {
 // at least a quarter of Options.Memory.
 func (cm *committer) memoryBudgetLocked() int64 {
 	minBudget := cm.opts.Memory / 4
-	if cm.master != "" { // a replica that old dedup IDs have filled must still receive the activation that frees them
+	isReplica := cm.master != ""
+	if isReplica {
+		// Even if dedup IDs in the old format fill its memory, it must receive the format upgrade that frees them.
 		minBudget += cm.ix.LegacyDedupBytes()
 	}
-	return max(cm.opts.Memory-cm.ix.QueueBytes()-cm.ix.ReservedBytes(), minBudget)
+
+	remaining := cm.opts.Memory - cm.ix.QueueBytes() - cm.ix.ReservedBytes()
+	return max(remaining, minBudget)
 }
 
 // publishMemoryUseLocked tells admission how much memory messages take, and returns it.
@@ -39,6 +46,19 @@ func (cm *committer) publishMemoryUseLocked() int64 {
 func (cm *committer) checkpointDueLocked(memoryShort bool, maxStaleRows int, maxLogBytes int64) bool {
 	lagBytes := cm.ulog.Behind(cm.tree.logOffset)
 	diskShort := cm.admission.diskFull.Load() && lagBytes > 0
-	logTooLong := lagBytes > 3*maxLogBytes || (lagBytes > maxLogBytes && cm.ix.FreshBytes() < lagBytes/2)
-	return memoryShort || diskShort || logTooLong || cm.ix.StaleRows() > maxStaleRows
+	if memoryShort || diskShort {
+		return true
+	}
+
+	// Allow three times as much log while it is mostly live messages: a backlog that is drained soon need not reach
+	// the tree.
+	mostlyGarbage := cm.ix.FreshBytes() < lagBytes/2
+	if mostlyGarbage && lagBytes > maxLogBytes {
+		return true
+	}
+	if lagBytes > 3*maxLogBytes {
+		return true
+	}
+
+	return cm.ix.StaleRows() > maxStaleRows
 }

@@ -125,7 +125,8 @@ func (s *Store) previewFromCounters(ctx context.Context, sel *selection, stats *
 			// Read one page to choose samples from. Ignore errors, because a corrupt disk must not prevent a purge.
 			part := *sel
 			part.state = state
-			page, _ := s.listPage(ctx, part, checkpoint.Place{}, max(tally.Samples, messagesPerStep))
+			pageSize := max(tally.Samples, messagesPerStep)
+			page, _ := s.listPage(ctx, part, checkpoint.Place{}, pageSize)
 			tally.candidates[state] = page.Messages
 		}
 	}
@@ -136,7 +137,13 @@ func (s *Store) previewFromCounters(ctx context.Context, sel *selection, stats *
 }
 
 func (q *QueueStats) inState(state MessageState) int64 {
-	return [...]int64{Ready: q.Ready, Delayed: q.Delayed, Reserved: q.Reserved, Dead: q.Dead}[state]
+	countByState := [...]int64{
+		Ready:    q.Ready,
+		Delayed:  q.Delayed,
+		Reserved: q.Reserved,
+		Dead:     q.Dead,
+	}
+	return countByState[state]
 }
 
 // previewTally collects a Preview during a count. It belongs to the goroutine that counts.
@@ -168,9 +175,14 @@ func (t *previewTally) samplesOf(sel *selection) []Message {
 
 // needsSamples reports whether the preview wants more messages in this state to choose its samples from.
 func (t *previewTally) needsSamples(state MessageState) bool {
-	n := len(t.candidates[state])
-	hasRoom := n < maxCandidates && t.candidateBytes[state] < maxCandidateBytes
-	return n < t.Samples || (t.Samples > 0 && hasRoom)
+	count := len(t.candidates[state])
+	if count < t.Samples {
+		return true
+	}
+
+	// Collect more candidates than samples, so that there is a variety to choose from.
+	hasRoom := count < maxCandidates && t.candidateBytes[state] < maxCandidateBytes
+	return t.Samples > 0 && hasRoom
 }
 
 // add counts a message. It also keeps it as a candidate for the preview's sample messages, if more are needed and the
@@ -226,8 +238,11 @@ func (sel *selection) beginSearch(state MessageState) (bodyBytes int) {
 
 // reportProgress reports the progress after a search. It does nothing if t is nil.
 func (t *previewTally) reportProgress(searched int64) {
-	if t != nil && t.Progress != nil {
-		t.searched += searched
-		t.Progress(t.searched, max(t.total, t.searched), t.matches)
+	if t == nil || t.Progress == nil {
+		return
 	}
+
+	t.searched += searched
+	total := max(t.total, t.searched) // the total from before the search may be too low
+	t.Progress(t.searched, total, t.matches)
 }

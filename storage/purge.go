@@ -13,24 +13,31 @@ const purgeAtOnce = 2000
 
 // PurgeAll purges every queue. It works in batches, between which other requests are served.
 func (s *Store) PurgeAll() (purged int64, err error) {
-	for lastName, more := "", true; more && err == nil; {
-		// purge calls this function once, with the index locked. It collects the next queues in order of name, and
-		// advances the loop.
-		var n int64
-		n, err = s.purge(func() (batch []*queue.Queue) {
-			s.ix.Queues(lastName, func(q *queue.Queue) bool {
-				batch = append(batch, q)
-				return len(batch) < purgeAtOnce
-			})
-			more = len(batch) == purgeAtOnce
-			if more {
-				lastName = batch[purgeAtOnce-1].Name
-			}
-			return batch
+	lastName := ""
+	more := true
+
+	// nextBatchLocked collects the queues that follow lastName, in order of name, and advances the loop below.
+	nextBatchLocked := func() (batch []*queue.Queue) {
+		s.ix.Queues(lastName, func(q *queue.Queue) bool {
+			batch = append(batch, q)
+			return len(batch) < purgeAtOnce
 		})
-		purged += n
+
+		more = len(batch) == purgeAtOnce
+		if more {
+			lastName = batch[purgeAtOnce-1].Name
+		}
+		return batch
 	}
-	return purged, err
+
+	for more {
+		count, err := s.purge(nextBatchLocked)
+		purged += count
+		if err != nil {
+			return purged, err
+		}
+	}
+	return purged, nil
 }
 
 // purge purges the queues that queuesLocked returns, skipping nil entries, and commits. It calls queuesLocked with the
@@ -59,8 +66,9 @@ type Purged struct{ Ready, Delayed, Reserved int64 }
 // *ChangedError, and ErrNotFound if there is no such queue.
 func (s *Store) PurgeExpected(name []byte, expect int64) (Purged, error) {
 	return s.purgeChecked(name, func(q *queue.Queue) error {
-		if n := q.StagedLive(); expect >= 0 && n != expect {
-			return &ChangedError{n}
+		live := q.StagedLive()
+		if expect >= 0 && live != expect {
+			return &ChangedError{Now: live}
 		}
 		return nil
 	})
@@ -78,9 +86,10 @@ func (s *Store) PurgeSelected(name []byte, token string) (Purged, error) {
 			return err
 		}
 
-		updatesUnknown := confirm.updatedIDs == nil
-		if q.GrewSince(confirm.cutoff.arrival) || updatesUnknown || len(confirm.updatedIDs) > 0 {
-			return &ChangedError{q.StagedLive()}
+		hasNewMessages := q.GrewSince(confirm.cutoff.arrival)
+		mayHaveUpdates := confirm.updatedIDs == nil || len(confirm.updatedIDs) > 0 // nil means unknown
+		if hasNewMessages || mayHaveUpdates {
+			return &ChangedError{Now: q.StagedLive()}
 		}
 		return nil
 	})
@@ -106,14 +115,14 @@ func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) 
 	defer s.unlockIndex()
 
 	if err := s.checkAcceptsChangesLocked(); err != nil {
-		return purged, err
+		return Purged{}, err
 	}
 	q := s.existingQueueLocked(name)
 	if q == nil {
-		return purged, ErrNotFound
+		return Purged{}, ErrNotFound
 	}
 	if err := checkLocked(q); err != nil {
-		return purged, err
+		return Purged{}, err
 	}
 
 	counts := q.Counts()

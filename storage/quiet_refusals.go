@@ -35,12 +35,13 @@ type quietRefusals struct {
 // CountQuietRefusal counts a refused enqueue whose producer does not wait for a reply. name may be invalid or empty. Do
 // not call it for a refusal by a size or memory limit: the store counts those separately.
 func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
+	shortReason := reason[:min(len(reason), maxQuietReason)]
 	entry := &QuietRefusals{
 		Queue:  string(name),
 		Count:  1,
 		Last:   s.Now(),
 		Client: client,
-		Reason: strings.Clone(reason[:min(len(reason), maxQuietReason)]),
+		Reason: strings.Clone(shortReason), // a substring would keep all of a long reason in memory
 	}
 
 	s.indexMu.Lock()
@@ -65,9 +66,13 @@ func (r *quietRefusals) keyFor(name string, now time.Time) string {
 		return name
 	}
 
-	maps.DeleteFunc(r.byQueue, func(_ string, old *QuietRefusals) bool { return now.Sub(old.Last) > quietKept })
+	maps.DeleteFunc(r.byQueue, func(_ string, old *QuietRefusals) bool {
+		return now.Sub(old.Last) > quietKept
+	})
+
+	tableFull := len(r.byQueue) >= maxQuietQueues
 	scope := settings.Scope{Name: name}
-	if len(r.byQueue) >= maxQuietQueues || scope.Check() != nil {
+	if tableFull || scope.Check() != nil {
 		return ""
 	}
 	return name
@@ -78,7 +83,9 @@ func (r *quietRefusals) keyFor(name string, now time.Time) string {
 func (s *Store) QuietRefusalsWithoutQueue() (list []QuietRefusals) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(s.quiet.byQueue)) {
+
+	names := slices.Sorted(maps.Keys(s.quiet.byQueue))
+	for _, name := range names {
 		if s.existingQueueLocked([]byte(name)) == nil {
 			list = append(list, *s.quiet.byQueue[name])
 		}

@@ -22,9 +22,13 @@ const expectedGrowth = 16
 // memory. The caller must hold the index lock.
 func (r *readAhead) rows(queueNum uint32, bodyBytes, memory int64) int64 {
 	// Count the active queues in periods, so that idle ones drop out.
-	const refillsPerQueue, minRefillsPerPeriod = 4, 64
+	const (
+		refillsPerQueue     = 4
+		minRefillsPerPeriod = 64
+	)
 	r.refills++
-	if r.queues == nil || r.refills > refillsPerQueue*len(r.queues)+minRefillsPerPeriod {
+	refillsPerPeriod := refillsPerQueue*len(r.queues) + minRefillsPerPeriod
+	if r.queues == nil || r.refills > refillsPerPeriod {
 		*r = readAhead{queues: make(map[uint32]struct{}), previousCount: len(r.queues)}
 	}
 	countBefore := len(r.queues)
@@ -36,5 +40,8 @@ func (r *readAhead) rows(queueNum uint32, bodyBytes, memory int64) int64 {
 	if isGrowing {
 		shares *= expectedGrowth
 	}
-	return max(1, memory/int64(shares)/(rowMemory+bodyBytes))
+
+	bytesPerQueue := memory / int64(shares)
+	bytesPerRow := rowMemory + bodyBytes
+	return max(1, bytesPerQueue/bytesPerRow)
 }

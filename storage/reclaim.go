@@ -57,7 +57,9 @@ func (cp *checkpointer) compactIfAtLeast(minFileBytes int64) {
 	bodyBytesInTree := cp.ix.Summary().Bytes - cp.ix.FreshBytes() // all, minus those not yet checkpointed
 	cp.indexMu.Unlock()
 
-	if free, _, err := folder.Space(cp.admission.dir); err == nil && free < bodyBytesInTree {
+	freeBytes, _, err := folder.Space(cp.admission.dir)
+	lacksSpace := err == nil && freeBytes < bodyBytesInTree
+	if lacksSpace {
 		minFileBytes = math.MaxInt64 // prevents the rewrite, but Compact still frees deleted bodies
 	}
 	cp.file.Compact(minFileBytes)
