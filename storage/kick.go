@@ -19,8 +19,8 @@ type kickCursor struct {
 const emptyStepsPerCheckpoint = 32
 
 // Kick makes up to limit dead letters of the queue ready again, in the order in which they died. If there are none, it
-// makes up to limit delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist. Other
-// errors are as for Enqueue.
+// makes up to limit delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist.
+// Other errors are as for Enqueue.
 func (sess *Session) Kick(name []byte, limit int) (moved int, err error) {
 	sess.notifyWillBlock() // calls the session's OnWait hook, because a kick waits for the disk
 
@@ -63,10 +63,12 @@ func (s *Store) planKick(name []byte) (plan kickCursor, hasMessages bool, err er
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return kickCursor{}, false, err
 	}
+
 	q := s.existingQueueLocked(name)
 	if q == nil {
 		return kickCursor{}, false, ErrNotFound
 	}
+
 	counts := q.Counts()
 	if counts.Dead+counts.Delayed == 0 {
 		return kickCursor{}, false, nil
@@ -98,8 +100,8 @@ func (s *Store) lastAddedLSNLocked(state MessageState) uint64 {
 	return min(s.lastDelayLSN, s.applied.Load())
 }
 
-// kickFrom makes up to maxMessages of a queue's dead or delayed messages ready, as chosen by state. It reads them from disk in
-// small steps, starting at cursor, and returns the position at which it stopped.
+// kickFrom makes up to maxMessages of a queue's dead or delayed messages ready, as chosen by state. It reads them from
+// disk in small steps, starting at cursor, and returns the position at which it stopped.
 func (sess *Session) kickFrom(
 	name []byte, state MessageState, cursor checkpoint.Place, maxMessages int,
 ) (moved int, next checkpoint.Place, err error) {
@@ -118,11 +120,13 @@ func (sess *Session) kickFrom(
 		if err != nil {
 			return moved, cursor, err
 		}
+
 		runtime.Gosched() // lets other clients run between the steps of a long kick
 		moved += stepMoved
 		if done {
 			break
 		}
+
 		if stepMoved > 0 {
 			continue
 		}

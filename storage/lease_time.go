@@ -34,12 +34,15 @@ func (t *leaseTime) stallDeadline() time.Duration { return t.lastMono + stallAft
 // runsUntil returns the monotonic time at which the lease time stops, or has stopped, unless the store makes progress.
 func (t *leaseTime) runsUntil() time.Duration {
 	until := t.stallDeadline()
+
+	// A write or fsync that is in progress may stall sooner. 0 means that there is none.
 	if t.writeStallsAt != 0 {
 		until = min(until, t.writeStallsAt)
 	}
 	if t.syncStallsAt != 0 {
 		until = min(until, t.syncStallsAt)
 	}
+
 	return until
 }
 

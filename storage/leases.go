@@ -50,10 +50,12 @@ func (cm *committer) leaseLoop(ctx context.Context) {
 	}
 }
 
-// watchLeases reports whether leaseLoop has work, and so will keep advancing the leaseTime.
+// watchLeases reports whether leaseLoop has work. While it does, the loop advances the lease clock regularly, so
+// watchLeases also tells the clock to treat a longer gap as a stall, which does not count against leases.
 func (cm *committer) watchLeases() bool {
 	cm.lockIndex()
 	defer cm.indexMu.Unlock()
+
 	cm.leaseClock.pausesOnStall = cm.hasLeasesLocked()
 	return cm.leaseClock.pausesOnStall
 }
@@ -102,6 +104,7 @@ func (cm *committer) logLeases(minAge, clockInterval time.Duration) error {
 			cm.unlockIndex()
 			return nil
 		}
+
 		batchSize := cm.leaseBatchSizeLocked()
 		moreLeases, logFull := cm.stageOldLeasesLocked(&pendingCommit, cutoff, batchSize)
 		if pendingCommit.hasNoRecords() {
@@ -166,6 +169,7 @@ func (cm *committer) stageLeasesLocked(waiter *commitWaiter, limit int) (fits bo
 		if !cm.admission.logFitsRecordsLocked(recordsPerLease) {
 			return false
 		}
+
 		op := cm.ix.ProposeLease()
 		cm.stageForWaiterLocked(waiter, &op, nil)
 	}
@@ -188,8 +192,8 @@ func (cm *committer) stageEndedLeasesLocked() {
 	}
 }
 
-// stageLeaseClockLocked stages a record of the lease clock for waiter, if its logged value is at least age old and the log
-// has space.
+// stageLeaseClockLocked stages a record that saves the lease clock, from which leases continue after a restart, and
+// makes waiter wait for it. It does so only if the logged value is at least minAge old and the log has space.
 func (cm *committer) stageLeaseClockLocked(waiter *commitWaiter, minAge time.Duration) {
 	op, due := cm.ix.ProposeLeaseClock(minAge)
 	if due && cm.admission.logFitsRecordsLocked(1) {
@@ -197,18 +201,18 @@ func (cm *committer) stageLeaseClockLocked(waiter *commitWaiter, minAge time.Dur
 	}
 }
 
-// unlockIndex is committer.unlockIndex for a command that may have changed a logged lease or failed an attempt: its
-// response waits for the records. The caller must hold the index lock.
+// unlockIndex stages a batch of pending lease records, and releases the index lock, which the caller must hold. Use it
+// after a command that may have changed a logged lease or failed an attempt, so that its reply waits for the records.
 func (sess *Session) unlockIndex() {
 	sess.store.stageLeasesLocked(&sess.pending, leaseBatch)
 	sess.store.unlockIndex()
 }
 
-// prepareSendLocked marks the reservation reservation as sent to the client. For a lease in a cluster, it leaves that to Commit,
+// prepareSendLocked marks a reservation as sent to the client. For a lease in a cluster, it leaves that to Commit,
 // which must first confirm that this server is still the leader.
 func (sess *Session) prepareSendLocked(reservation *queue.Reservation) {
-	// If reservation replaces a logged lease, hold the reply until the staged records are written. A crash must not make the old
-	// receipt valid again.
+	// If reservation replaces a logged lease, hold the reply until the staged records are written. A crash must not
+	// make the old receipt valid again.
 	if sess.store.ix.SupersedesLease(reservation) {
 		sess.pending.applyUpTo = sess.store.stagedLSN
 	}
@@ -228,14 +232,17 @@ func (sess *Session) confirmLeases() error {
 	if len(sess.unsentLeases) == 0 {
 		return nil
 	}
+
 	sess.store.indexMu.Lock()
 	defer sess.store.indexMu.Unlock()
 	if !sess.store.isActiveMasterLocked() {
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, ErrDeposed)
 	}
+
 	for _, reservation := range sess.unsentLeases {
 		reservation.MarkSent()
 	}
+
 	clear(sess.unsentLeases)
 	sess.unsentLeases = sess.unsentLeases[:0]
 	return nil
@@ -264,8 +271,8 @@ func (s *Store) SaveLeases() error {
 	return s.Sync()
 }
 
-// prepareLeaseTransfer logs the bulk of the leases while the log can still be extended, which suspendLeasesLocked can't
-// do.
+// prepareLeaseTransfer writes the current leases to the log before another server takes over. suspendLeasesLocked logs
+// the rest later, but holds the index lock and so cannot extend the log if they need more space.
 func (cm *committer) prepareLeaseTransfer() {
 	if err := cm.logLeases(anyLeaseAge, leaseClockEvery); err != nil {
 		cm.log.Warn("cannot save all leases: some reserved messages may be redelivered", "err", err)
@@ -384,8 +391,8 @@ func receiptGap() uint64 {
 	return minGap + rand.Uint64N(randomRange)
 }
 
-// SkipReceipts avoids the receipts that lost records may have issued. Call it after a repair, before the store serves
-// clients.
+// SkipReceipts advances the receipt numbers past those that lost log records may have issued, so that none is used
+// twice. Call it after a repair, before the store serves clients.
 func (s *Store) SkipReceipts() error {
 	s.lockIndex()
 	if s.isActiveMasterLocked() {
@@ -393,5 +400,6 @@ func (s *Store) SkipReceipts() error {
 		s.replenishReceiptsLocked()
 	}
 	s.unlockIndex()
+
 	return s.flush()
 }

@@ -27,12 +27,14 @@ func (s *Store) checkMessage(name []byte, request *PutRequest) error {
 			return err
 		}
 	}
+
 	switch {
 	case len(request.Trace) > queue.MaxTrace:
 		return fmt.Errorf("%w: trace has %d bytes; it may have %d", ErrTooLarge, len(request.Trace), queue.MaxTrace)
 	case len(request.Dedup) > maxDedup:
 		return fmt.Errorf("%w: dedup has %d bytes; it may have %d", ErrTooLarge, len(request.Dedup), maxDedup)
 	}
+
 	return s.checkSize(int64(len(request.Body)))
 }
 
@@ -40,7 +42,8 @@ func (s *Store) checkMessage(name []byte, request *PutRequest) error {
 // combined with one.
 var ErrBadOption = errors.New("invalid option")
 
-// checkGroupLocked returns an error if request, with the settings of its queue filled in, cannot have its group or limit.
+// checkGroupLocked validates the message group and group limit of an enqueue. The settings of the queue must already
+// be filled into request.
 func (s *Store) checkGroupLocked(request *PutRequest) error {
 	switch {
 	case request.Group == "" && request.GroupLimit == 0:
@@ -48,10 +51,13 @@ func (s *Store) checkGroupLocked(request *PutRequest) error {
 	case request.Group == "":
 		return fmt.Errorf("%w: group_limit needs a group", ErrBadOption)
 	case !request.GroupLimit.Valid():
-		return fmt.Errorf("%w: group_limit is %d; it may be at most %d", ErrBadOption, request.GroupLimit, settings.MaxGroupLimit)
+		return fmt.Errorf("%w: group_limit is %d; it may be at most %d",
+			ErrBadOption, request.GroupLimit, settings.MaxGroupLimit)
 	case request.Priority > queue.MaxGroupPriority:
-		return fmt.Errorf("%w: the priority is %d; in a group it may be at most %d", ErrBadOption, request.Priority, queue.MaxGroupPriority)
+		return fmt.Errorf("%w: the priority is %d; in a group it may be at most %d",
+			ErrBadOption, request.Priority, queue.MaxGroupPriority)
 	}
+
 	if err := value.CheckName([]byte(request.Group)); err != nil {
 		return fmt.Errorf("%w: group: %w", ErrBadOption, err)
 	}
@@ -61,9 +67,11 @@ func (s *Store) checkGroupLocked(request *PutRequest) error {
 	return nil
 }
 
+// checkSize returns an ErrTooLarge if a body of size bytes exceeds Options.MaxItemSize.
 func (s *Store) checkSize(size int64) error {
 	if size > s.opts.MaxItemSize {
-		return fmt.Errorf("%w: the body has more than the %d bytes that -max-item-size allows", ErrTooLarge, s.opts.MaxItemSize)
+		return fmt.Errorf("%w: the body has more than the %d bytes that -max-item-size allows",
+			ErrTooLarge, s.opts.MaxItemSize)
 	}
 	return nil
 }
@@ -78,6 +86,7 @@ func (sess *Session) CountTooLarge(name []byte) {
 	s := sess.store
 	s.lockIndex()
 	defer s.unlockIndex()
+
 	s.ix.CountRefusal(s.existingQueueLocked(name))
 	s.admission.tooLarge.Add(1)
 }
@@ -102,8 +111,7 @@ func (nameError) Is(target error) bool { return target == settings.ErrName }
 // queues and schedules are refused. At the default Memory, 200,000 queues with names of 64 bytes must fit.
 func (s *Store) catalogFullLocked() bool { return s.catalogBytesLocked() >= s.opts.maxCatalogBytes() }
 
-// catalogBytesLocked is how much of maxCatalogBytes is used. Schedules beyond their share, which an older version or a
-// larger Memory has accepted, do not take the room of queues.
+// catalogBytesLocked returns the memory that queues, settings and recurring jobs use, out of maxCatalogBytes.
 func (s *Store) catalogBytesLocked() int64 {
 	// An older version or a larger Memory may have accepted more recurring jobs than their limit now allows. Leave
 	// out the excess, so that it does not take the room of queues.
@@ -111,6 +119,7 @@ func (s *Store) catalogBytesLocked() int64 {
 	return s.ix.CatalogBytes() - excessScheduleBytes
 }
 
+// maxScheduleBytes returns the memory limit for recurring jobs: half of what they share with queues and settings.
 func (o *Options) maxScheduleBytes() int64 { return o.maxCatalogBytes() / 2 }
 
 // checkScheduleMemoryLocked returns an ErrNoMemory if there is no memory to replace the recurring job old, which is nil
@@ -137,15 +146,17 @@ func (s *Store) checkScheduleMemoryLocked(old, updated *queue.Schedule) error {
 	return nil
 }
 
+// maxCatalogBytes returns the memory limit for queues, settings and recurring jobs together: 125% of Memory.
 func (o *Options) maxCatalogBytes() int64 { return o.Memory / 4 * 5 }
 
-// settingsFitLocked reports whether a scope may get its first settings. Patterns and existing queues have 1% of
-// headroom, so that an operator can still pause them after a client has filled the catalog.
+// settingsFitLocked reports whether there is memory for the first settings of a queue or name pattern. Patterns and
+// existing queues have 1% of headroom, so that an operator can still pause them after a client has filled the catalog.
 func (s *Store) settingsFitLocked(scope settings.Scope) bool {
 	limit := s.opts.maxCatalogBytes()
 	if scope.Prefix || s.existingQueueLocked([]byte(scope.Name)) != nil {
 		limit += limit / 100
 	}
+
 	return s.catalogBytesLocked() < limit
 }
 
@@ -163,9 +174,11 @@ func (sess *Session) ensureQueueLocked(name []byte) (*queue.Queue, error) {
 	if q := s.existingQueueLocked(name); q != nil {
 		return q, nil
 	}
+
 	if s.catalogFullLocked() {
 		return nil, s.admission.refuseForMemory() // queues can't leave memory
 	}
+
 	q, create, _ := s.ix.ProposeCreate(name)
 	sess.stageLocked(&create, nil)
 	return q, nil

@@ -37,6 +37,7 @@ func (cm *committer) checkLagLocked(bodyBytes int64, waited bool) (retry <-chan 
 	if a.lag.bytesUntilCheck >= 0 {
 		return nil
 	}
+
 	lagBytes := cm.ulog.Behind(cm.tree.logOffset)
 	a.lag.bytesUntilCheck = cm.bytesUntilLagCheck(lagBytes)
 	if lagBytes <= cm.lagLimit(bodyBytes, waited) {
@@ -48,6 +49,7 @@ func (cm *committer) checkLagLocked(bodyBytes int64, waited bool) (retry <-chan 
 	if !cm.checkpointCanReduceLagLocked() {
 		return nil
 	}
+
 	a.wakeCheckpointer.notify()
 	return retry
 }
@@ -60,7 +62,8 @@ func (cm *committer) checkpointCanReduceLagLocked() bool {
 	return checkpointsWork && treeIsBehind
 }
 
-// bytesUntilLagCheck returns how many bytes may be staged before the lag, now behind, is measured again.
+// bytesUntilLagCheck returns how many bytes may be staged before the lag is measured again. lagBytes is the current
+// lag: the part of the log that is not checkpointed yet.
 func (cm *committer) bytesUntilLagCheck(lagBytes int64) int64 {
 	segmentEighth := cm.opts.SegmentBytes / 8
 	untilLargeBodiesWait := largeLagEighths*segmentEighth - lagBytes
@@ -70,8 +73,8 @@ func (cm *committer) bytesUntilLagCheck(lagBytes int64) int64 {
 	return min(untilLargeBodiesWait, maxInterval)
 }
 
-// lagLimit returns the lag in bytes above which a body of bodyBytes bytes waits. Large bodies are held back first. Once they
-// have waited, they count as small, so that they cannot starve.
+// lagLimit returns how many bytes of the log may await a checkpoint before a body of this size must wait. Large bodies
+// are held back first. Once they have waited, they count as small, so that they cannot starve.
 func (cm *committer) lagLimit(bodyBytes int64, waited bool) int64 {
 	segmentEighth := cm.opts.SegmentBytes / 8
 	if bodyBytes < largeBodyBytes || waited {
@@ -89,6 +92,7 @@ func (cm *committer) awaitCheckpoint(bodyBytes int64) {
 		treatAsSmall := time.Since(began) >= maxLargeBodyWait
 		checkpointDone := cm.checkLagLocked(bodyBytes, treatAsSmall)
 		cm.indexMu.Unlock()
+
 		if checkpointDone == nil {
 			return
 		}

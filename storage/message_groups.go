@@ -90,11 +90,12 @@ func entriesForHeldGroups(all []*rankedGroup, limit int) int {
 			held++
 		}
 	}
+
 	return min(held, (limit+1)/2)
 }
 
-// loadHoldingRetry looks up the failed message that blocks the ordered group group until its retry, and sets group.HeldBy and
-// group.Name from it. It does nothing if that message no longer exists. The tree must be up to date.
+// loadHoldingRetry looks up the failed message that blocks an ordered group until its retry, and sets the group's
+// HeldBy and Name from it. It does nothing if that message no longer exists. The tree must be up to date.
 func (s *Store) loadHoldingRetry(queueName []byte, group *rankedGroup) error {
 	lookup := messageLookup{id: group.retryID, readyRange: keyRangeOfGroup(group.hash), treeUpToDate: true}
 	retry, err := s.findMessage(queueName, lookup)
@@ -121,12 +122,14 @@ func (s *Store) readGroups(
 	q := s.existingQueueLocked(name)
 	grouped := q != nil && s.ix.MayHaveGroups(q)
 	s.indexMu.Unlock()
+
 	if q == nil {
 		return nil, false, ErrNotFound
 	}
 	if !grouped {
 		return nil, true, nil
 	}
+
 	if _, err := s.checkpointForSearch(name, queue.LaneReady); err != nil {
 		return nil, false, err
 	}
@@ -181,8 +184,8 @@ func (s *Store) groupsInIndex(q *queue.Queue) (indexed indexedGroups) {
 	return indexed
 }
 
-// chooseBusyGroups sorts busy, and returns up to limit groups to count whatever their size: first those that wait for the
-// oldest retries, then those with the most reservations.
+// chooseBusyGroups sorts busy, and returns up to limit groups to count whatever their size: first those that wait for
+// the oldest retries, then those with the most reservations.
 func chooseBusyGroups(busy []queue.BusyGroup, limit int) (hashes []uint64) {
 	slices.SortFunc(busy, func(a, b queue.BusyGroup) int {
 		return cmp.Or(
@@ -201,7 +204,8 @@ func chooseBusyGroups(busy []queue.BusyGroup, limit int) (hashes []uint64) {
 
 // compareRetryIDs orders groups by the IDs of the retries that hold them. A group without a hold has 0, and sorts last.
 func compareRetryIDs(a, b uint64) int {
-	return cmp.Compare(a-1, b-1) // 0 wraps around
+	// Subtracting 1 wraps 0 around to the largest uint64, and keeps the order of all other IDs.
+	return cmp.Compare(a-1, b-1)
 }
 
 // rankGroups merges what is known about a queue's message groups in memory and on disk into one list, the largest group
@@ -258,6 +262,7 @@ func (indexed indexedGroups) merge(inMemory queue.BusyGroup, onDisk *checkpoint.
 			Full:     inMemory.Full,
 		},
 	}
+
 	if onDisk.Partial {
 		estimatedReady := int64(onDisk.Share * float64(indexed.ready))
 		group.estimatedSize = max(group.estimatedSize, estimatedReady)
@@ -318,8 +323,8 @@ func keyRangeOfGroup(hash uint64) checkpoint.Orders {
 	}
 }
 
-// checkFilter returns an error if filter names an invalid message group. Before format 4, it refuses every group, because an
-// older master would resume an action without that part of its filter. It takes the index lock.
+// checkFilter returns an error if filter names an invalid message group. Before format 4, it refuses every group,
+// because an older master would resume an action without that part of its filter. It takes the index lock.
 func (s *Store) checkFilter(filter *MessageFilter) error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()

@@ -30,7 +30,8 @@ func (cm *committer) memoryBudgetLocked() int64 {
 	return max(remaining, minBudget)
 }
 
-// publishMemoryUseLocked tells admission how much memory messages take, and returns it.
+// publishMemoryUseLocked copies the index's memory figures to admission, which uses them to slow clients down. It
+// returns the bytes that messages use.
 func (cm *committer) publishMemoryUseLocked() int64 {
 	usedBytes := cm.ix.Bytes()
 	cm.admission.memoryUsed.Store(usedBytes)
@@ -41,8 +42,7 @@ func (cm *committer) publishMemoryUseLocked() int64 {
 }
 
 // checkpointDueLocked reports whether a checkpoint is due: memory is short, the disk is full, the tree has more than
-// stale outdated rows, or more than length bytes of the log are not in the tree. While most of those bytes are live
-// messages, three times as many are allowed, since a backlog that is drained soon need not reach the tree.
+// maxStaleRows outdated rows, or more than maxLogBytes of the log are not in the tree.
 func (cm *committer) checkpointDueLocked(memoryShort bool, maxStaleRows int, maxLogBytes int64) bool {
 	lagBytes := cm.ulog.Behind(cm.tree.logOffset)
 	diskShort := cm.admission.diskFull.Load() && lagBytes > 0

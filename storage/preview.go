@@ -59,6 +59,7 @@ func (s *Store) previewWithoutToken(ctx context.Context, sel *selection, opts Pr
 	s.indexMu.Lock()
 	s.limitToExistingLocked(sel)
 	s.indexMu.Unlock()
+
 	return s.preview(ctx, sel, opts)
 }
 
@@ -71,6 +72,7 @@ func (s *Store) previewWithToken(ctx context.Context, sel *selection, opts Previ
 	if err != nil {
 		return preview, err
 	}
+
 	preview.Token = s.issueToken(confirm, sel, &preview)
 	return preview, nil
 }
@@ -96,10 +98,12 @@ func (s *Store) preview(ctx context.Context, sel *selection, opts PreviewOptions
 	if err != nil {
 		return Preview{States: tally.states}, err
 	}
+
 	return tally.toPreview(sel, count), nil
 }
 
-// previewBySearch searches for the messages of sel, adds them to tally, and returns their number. It narrows sel to them.
+// previewBySearch searches for the messages of sel, adds them to tally, and returns their number. It narrows sel to
+// them.
 func (s *Store) previewBySearch(ctx context.Context, sel *selection, tally *previewTally) (int64, error) {
 	sel.previewTally = tally // the search fills it, along with sel.findings and sel.classTally
 	return s.countAndList(ctx, sel)
@@ -117,7 +121,9 @@ func (t *previewTally) toPreview(sel *selection, count int64) Preview {
 
 // previewFromCounters fills tally for a selection of all live messages, and returns their number. It uses the queue's
 // counters, because a purge need not read the backlog. It notes the time of the count in sel.
-func (s *Store) previewFromCounters(ctx context.Context, sel *selection, stats *QueueStats, tally *previewTally) (int64, error) {
+func (s *Store) previewFromCounters(
+	ctx context.Context, sel *selection, stats *QueueStats, tally *previewTally,
+) (int64, error) {
 	sel.countedAtMS = s.Now().UnixMilli()
 	for _, state := range sel.states() {
 		tally.states[state] = stats.inState(state)
@@ -136,6 +142,7 @@ func (s *Store) previewFromCounters(ctx context.Context, sel *selection, stats *
 	return stats.Items, err
 }
 
+// inState returns how many of the queue's messages are in the given state.
 func (q *QueueStats) inState(state MessageState) int64 {
 	countByState := [...]int64{
 		Ready:    q.Ready,
@@ -156,11 +163,12 @@ type previewTally struct {
 	searched, total, matches int64
 }
 
-// newPreviewTally returns an empty tally for a search of these states of the queue stats.
+// newPreviewTally returns an empty tally for a search of a queue's messages in these states. It takes their total, for
+// progress reports, from the queue's stats.
 func newPreviewTally(opts PreviewOptions, states []MessageState, stats *QueueStats) *previewTally {
 	tally := &previewTally{PreviewOptions: opts, states: map[MessageState]int64{}}
 	for _, state := range states {
-		tally.states[state] = 0
+		tally.states[state] = 0 // the preview lists a state even if nothing in it matches
 		tally.total += stats.inState(state)
 	}
 	return tally
@@ -195,6 +203,7 @@ func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Hol
 	if !hasBody || !t.needsSamples(state) {
 		return
 	}
+
 	msg := messageOf(state, row)
 	if state == Reserved {
 		msg.Holder = new(holder())
@@ -236,7 +245,8 @@ func (sel *selection) beginSearch(state MessageState) (bodyBytes int) {
 	return 0
 }
 
-// reportProgress reports the progress after a search. It does nothing if t is nil.
+// reportProgress adds a batch of searched messages to the count, and calls t.Progress. It does nothing if t or the
+// callback is nil.
 func (t *previewTally) reportProgress(searched int64) {
 	if t == nil || t.Progress == nil {
 		return

@@ -15,6 +15,7 @@ type sampleKind struct {
 	errorClass string
 }
 
+// sampleKindOf returns the properties of msg in which a preview's samples should differ.
 func sampleKindOf(msg *Message) sampleKind {
 	kind := sampleKind{state: msg.State, errorClass: ErrorText(string(msg.Error))}
 	if msg.Match != nil {
@@ -42,24 +43,26 @@ func (k sampleKind) similarityTo(shown []sampleKind) []int {
 			identical++
 		}
 	}
+
 	return []int{stateShown, fieldShown, errorShown, identical}
 }
 
-// chooseSamples returns up to limit of the candidates for a preview, in their original order. To show a variety, it prefers
-// messages that differ in their state, the field that matched, or the class of their error.
+// chooseSamples returns up to limit of the candidates for a preview, in their original order. To show a variety, it
+// prefers messages that differ in their state, the field that matched, or the class of their error.
 func chooseSamples(candidates []Message, limit int) (samples []Message) {
 	var kinds []sampleKind
 	for i := range candidates {
 		kinds = append(kinds, sampleKindOf(&candidates[i]))
 	}
+
 	for _, i := range mostVariedKinds(kinds, limit) {
 		samples = append(samples, candidates[i])
 	}
 	return samples
 }
 
-// mostVariedKinds chooses up to limit of the kinds, and returns their indexes in ascending order. Each round picks the one
-// least similar to those already chosen, comparing first the state, then the matched field, and then the error.
+// mostVariedKinds chooses up to limit of the kinds, and returns their indexes in ascending order. Each round picks the
+// one least similar to those already chosen, comparing first the state, then the matched field, and then the error.
 func mostVariedKinds(kinds []sampleKind, limit int) (chosen []int) {
 	var remaining []int
 	for i := range kinds {
@@ -75,6 +78,7 @@ func mostVariedKinds(kinds []sampleKind, limit int) (chosen []int) {
 		chosen = append(chosen, best)
 		remaining = slices.DeleteFunc(remaining, func(i int) bool { return i == best })
 	}
+
 	slices.Sort(chosen)
 	return chosen
 }

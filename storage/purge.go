@@ -5,7 +5,9 @@ import "qserver/storage/queue"
 // Purge removes the ready, delayed and reserved messages of a queue with a single record, commits, and returns their
 // number. For an unknown queue it returns 0 and no error.
 func (s *Store) Purge(name []byte) (int64, error) {
-	return s.purge(func() []*queue.Queue { return []*queue.Queue{s.existingQueueLocked(name)} })
+	return s.purge(func() []*queue.Queue {
+		return []*queue.Queue{s.existingQueueLocked(name)}
+	})
 }
 
 // purgeAtOnce is how many queues PurgeAll purges under one lock.
@@ -40,14 +42,15 @@ func (s *Store) PurgeAll() (purged int64, err error) {
 	return purged, nil
 }
 
-// purge purges the queues that queuesLocked returns, skipping nil entries, and commits. It calls queuesLocked with the
-// index locked.
+// purge removes the live messages of the queues that queuesLocked returns, commits, and returns their number. It calls
+// queuesLocked with the index locked, and skips nil entries.
 func (s *Store) purge(queuesLocked func() []*queue.Queue) (total int64, err error) {
 	s.lockIndex()
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		s.unlockIndex()
 		return 0, err
 	}
+
 	for _, q := range queuesLocked() {
 		if q != nil {
 			op, purged := s.ix.ProposePurge(q)
@@ -56,14 +59,16 @@ func (s *Store) purge(queuesLocked func() []*queue.Queue) (total int64, err erro
 		}
 	}
 	s.unlockIndex()
+
 	return total, s.flush()
 }
 
 // Purged is how many messages of each state a purge has removed.
 type Purged struct{ Ready, Delayed, Reserved int64 }
 
-// PurgeExpected is Purge if the queue has exactly expect live messages, or any number if that is -1. Errors: a
-// *ChangedError, and ErrNotFound if there is no such queue.
+// PurgeExpected removes the ready, delayed and reserved messages of a queue, provided that there are exactly expect of
+// them. An expect of -1 accepts any number. It returns a *ChangedError if the number differs, and ErrNotFound if there
+// is no such queue.
 func (s *Store) PurgeExpected(name []byte, expect int64) (Purged, error) {
 	return s.purgeChecked(name, func(q *queue.Queue) error {
 		live := q.StagedLive()
@@ -101,10 +106,12 @@ func (s *Store) purgeChecked(name []byte, checkLocked func(*queue.Queue) error) 
 	if err := s.writeAndApplyStaged(); err != nil {
 		return Purged{}, err
 	}
+
 	purged, err := s.proposePurge(name, checkLocked)
 	if err != nil {
 		return Purged{}, err
 	}
+
 	return purged, s.flush()
 }
 
@@ -117,6 +124,7 @@ func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) 
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return Purged{}, err
 	}
+
 	q := s.existingQueueLocked(name)
 	if q == nil {
 		return Purged{}, ErrNotFound

@@ -31,6 +31,7 @@ func (r *readAhead) rows(queueNum uint32, bodyBytes, memory int64) int64 {
 	if r.queues == nil || r.refills > refillsPerPeriod {
 		*r = readAhead{queues: make(map[uint32]struct{}), previousCount: len(r.queues)}
 	}
+
 	countBefore := len(r.queues)
 	r.queues[queueNum] = struct{}{}
 

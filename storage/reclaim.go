@@ -21,29 +21,33 @@ const (
 func (cp *checkpointer) reclaim() {
 	cp.treeMu.Lock()
 	defer cp.treeMu.Unlock()
+
 	cp.compactIfAtLeast(idleTreeBytes)
 	if err := cp.reclaimLog(); err != nil {
 		cp.log.Warn("segment of the update log not released", "err", err)
 	}
 }
 
-// freeDeletedBodies frees the space of deleted bodies while the disk is full or nearly so. If it is not done, the loop
-// calls it again.
+// freeDeletedBodies frees the space of deleted bodies while the disk is full or nearly so. It stops after freeingSteps
+// steps, so that a checkpoint can run, and then wakes the checkpointer's loop to call it again.
 func (cp *checkpointer) freeDeletedBodies() {
 	a := cp.admission
 	for range freeingSteps {
 		if !a.diskLow.Load() && !a.diskFull.Load() {
 			return
 		}
+
 		cp.treeMu.Lock()
 		more := cp.file.FreeDeletedBodies()
 		cp.treeMu.Unlock()
 		if !more {
 			return
 		}
+
 		cp.file.DropPages()
 		a.refreshDiskBudget()
 	}
+
 	a.wakeCheckpointer.notify()
 }
 
@@ -53,6 +57,7 @@ func (cp *checkpointer) compactIfAtLeast(minFileBytes int64) {
 	if cp.admission.filesRemoved.Load() {
 		return
 	}
+
 	cp.indexMu.Lock()
 	bodyBytesInTree := cp.ix.Summary().Bytes - cp.ix.FreshBytes() // all, minus those not yet checkpointed
 	cp.indexMu.Unlock()
@@ -86,6 +91,7 @@ func (cp *checkpointer) reclaimLog() error {
 	if rotated := cp.rotateLog(); !rotated {
 		return nil
 	}
+
 	cp.admission.prepareSpareSegment()
 	return cp.retention.Save() // after a crash, a slave whose saved position was released would count as lost
 }
@@ -135,6 +141,7 @@ func (cp *checkpointer) rotateLog() bool {
 		cp.indexMu.Unlock()
 		return false
 	}
+
 	cp.writeRotationAndUnlockIndex(rotation)
 	return true
 }
