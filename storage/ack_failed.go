@@ -10,11 +10,11 @@ import (
 // maxClassRead is the largest body that is read from disk only to find its job class.
 const maxClassRead = 1 << 20
 
-// AckFailed removes the reserved message that p selects, and counts its job as failed, with its reason and job class.
+// AckFailed removes the reserved message that pick selects, and counts its job as failed, with its reason and job class.
 // It is for failures that are handled elsewhere, such as in a framework's own store. The caller may reply once Commit
 // has returned nil.
-func (sess *Session) AckFailed(name []byte, p Pick, reason []byte) error {
-	job, buried, err := sess.prepareFailedAck(name, p, reason)
+func (sess *Session) AckFailed(name []byte, pick Pick, reason []byte) error {
+	job, buried, err := sess.prepareFailedAck(name, pick, reason)
 	if err != nil {
 		return err
 	}
@@ -39,10 +39,10 @@ type failedJob struct {
 	message     reservedMessage
 }
 
-// prepareFailedAck waits until the log has space for an ack, and returns the data of the reserved job that p selects. If
+// prepareFailedAck waits until the log has space for an ack, and returns the data of the reserved job that pick selects. If
 // the worker seems to have skipped that job, it makes it a dead letter instead. It locks and unlocks the index.
-func (sess *Session) prepareFailedAck(name []byte, p Pick, reason []byte) (job failedJob, buried bool, err error) {
-	reservation, skipped, err := sess.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, p)
+func (sess *Session) prepareFailedAck(name []byte, pick Pick, reason []byte) (job failedJob, buried bool, err error) {
+	reservation, skipped, err := sess.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, pick)
 	if err != nil {
 		return failedJob{}, false, err // the index is locked only on success
 	}
@@ -61,11 +61,11 @@ func (sess *Session) prepareFailedAck(name []byte, p Pick, reason []byte) (job f
 }
 
 // burySkippedAsFailedLocked makes a dead letter of a skipped delivery, and counts a failure with this reason.
-func (sess *Session) burySkippedAsFailedLocked(r *queue.Reservation, reason []byte) {
+func (sess *Session) burySkippedAsFailedLocked(reservation *queue.Reservation, reason []byte) {
 	const failed = true
 	keptReason := sess.store.truncateErrorLocked(reason)
-	sess.store.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
-	sess.burySkippedLocked(r, failed, keptReason)
+	sess.store.ix.CountUnloggedFailure(reservation.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
+	sess.burySkippedLocked(reservation, failed, keptReason)
 }
 
 // ackFailedWithClass removes the message that is reserved under receipt, and counts its job as failed, with this reason
@@ -79,7 +79,7 @@ func (sess *Session) ackFailedWithClass(name []byte, receipt uint64, reason, cla
 	defer s.unlockIndex()
 
 	// Look the reservation up again, because it may have ended while the caller had the index unlocked.
-	r, err := sess.findReservationLocked(lookUpOnly, name, Pick{Receipt: receipt})
+	reservation, err := sess.findReservationLocked(lookUpOnly, name, Pick{Receipt: receipt})
 	if err != nil {
 		return err
 	}
@@ -91,12 +91,12 @@ func (sess *Session) ackFailedWithClass(name []byte, receipt uint64, reason, cla
 
 	// Add the run time to the statistics. The job log shows a failure that was handled outside the server.
 	loggedReason := s.truncateErrorLocked(reason)
-	s.ix.CountWork(r)
-	s.ix.Record(r, apitypes.OutcomeHandled, failed, loggedReason)
+	s.ix.CountWork(reservation)
+	s.ix.Record(reservation, apitypes.OutcomeHandled, failed, loggedReason)
 
 	// Remove the message.
-	op := s.ix.ProposeAckFailed(r, loggedReason, class)
-	sess.stageAckLocked(r, op)
+	op := s.ix.ProposeAckFailed(reservation, loggedReason, class)
+	sess.stageAckLocked(reservation, op)
 
 	// A job that its worker seemed to skip is kept as a dead letter. The worker's later acks can prove that it was
 	// finished after all, so remove such dead letters now.
@@ -115,13 +115,13 @@ func logSpaceForFailedAck(reason, class []byte) int64 {
 
 // classOf returns the job class in the payload of a reserved message, or nil. It may read the body from disk, so the
 // index must not be locked.
-func (sess *Session) classOf(h *reservedMessage) []byte {
-	if h.row.Body == nil {
-		if h.row.Size > maxClassRead {
+func (sess *Session) classOf(reserved *reservedMessage) []byte {
+	if reserved.row.Body == nil {
+		if reserved.row.Size > maxClassRead {
 			return nil
 		}
 		sess.notifyWillBlock()
-		h.loadBody(sess.store.loader, maxClassRead)
+		reserved.loadBody(sess.store.loader, maxClassRead)
 	}
-	return jobinfo.AppendClass(nil, h.row.Body)
+	return jobinfo.AppendClass(nil, reserved.row.Body)
 }

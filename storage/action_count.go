@@ -120,12 +120,12 @@ func (s *Store) recountPreviewed(ctx context.Context, sel *selection, preview *c
 		s.noteUncountedReservations(sel)
 	}
 
-	n, err := s.count(ctx, sel)
+	matches, err := s.count(ctx, sel)
 	tooManyToList := sel.needsList() && sel.countedIDs == nil
-	if err == nil && tooManyToList && n > preview.count {
-		err = &ChangedError{n}
+	if err == nil && tooManyToList && matches > preview.count {
+		err = &ChangedError{matches}
 	}
-	return actionCount{matches: n, unreadable: preview.unreadable, uncounted: sel.uncounted}, err
+	return actionCount{matches: matches, unreadable: preview.unreadable, uncounted: sel.uncounted}, err
 }
 
 // noteUncountedReservations adds the running jobs that a preview did not count to sel.uncounted. They may yet return to

@@ -40,9 +40,9 @@ func newActions() actions {
 
 // interruptLocked ensures that the goroutine of an action stages nothing more.
 func (as *actions) interruptLocked(id string) {
-	if r := as.running[id]; r != nil {
-		r.interrupt()
-		as.forgetDeleteLocked(r.change)
+	if run := as.running[id]; run != nil {
+		run.interrupt()
+		as.forgetDeleteLocked(run.change)
 		delete(as.running, id)
 	}
 }
@@ -209,9 +209,9 @@ func (s *Store) resumeActionsLocked() {
 	for id := range s.actions.running { // left over from an earlier term
 		s.actions.interruptLocked(id)
 	}
-	for _, p := range s.allProgressLocked() {
-		if !p.Ended {
-			s.resumeLocked(p)
+	for _, progress := range s.allProgressLocked() {
+		if !progress.Ended {
+			s.resumeLocked(progress)
 		}
 	}
 }
@@ -230,20 +230,20 @@ type actionRun struct {
 	encodedRequest, encodedIDs []byte // as stored
 }
 
-// resumeLocked restarts an unfinished bulk action in the background, from its saved progress p. It is called after a
+// resumeLocked restarts an unfinished bulk action in the background, from its saved progress progress. It is called after a
 // restart, or a promotion to master.
-func (s *Store) resumeLocked(p actionProgress) {
-	run := &actionRun{actionProgress: p, store: s, resumed: true}
-	run.encodedRequest, run.encodedIDs = s.storedRequestAndIDsLocked(p.id)
+func (s *Store) resumeLocked(progress actionProgress) {
+	run := &actionRun{actionProgress: progress, store: s, resumed: true}
+	run.encodedRequest, run.encodedIDs = s.storedRequestAndIDsLocked(progress.id)
 
 	// An action with an unreadable request is launched too, so that its failure is recorded like any other.
 	request, requestErr := decodeRequest(run.encodedRequest)
 	sparedIDs, idsErr := decodeIDs(run.encodedIDs, &request) // also puts the selected IDs into request
 	readErr := cmp.Or(requestErr, idsErr, request.check())
 
-	// Rebuild what the action does. p.Until is its original cutoff, which leaves out the messages that arrived later.
+	// Rebuild what the action does. progress.Until is its original cutoff, which leaves out the messages that arrived later.
 	change := request.bulkChange()
-	change.setCutoff(p.Until)
+	change.setCutoff(progress.Until)
 	change.spared = sparedIDs
 	run.change = change
 	run.rate = request.Rate
@@ -428,9 +428,9 @@ func (r *actionRun) stepSize() int {
 	return messagesPerStep
 }
 
-// timeToMove returns how long n messages take at the action's rate, which must be positive.
-func (r *actionRun) timeToMove(n int) time.Duration {
-	seconds := float64(n) / r.rate
+// timeToMove returns how long count messages take at the action's rate, which must be positive.
+func (r *actionRun) timeToMove(count int) time.Duration {
+	seconds := float64(count) / r.rate
 	return time.Duration(seconds * float64(time.Second))
 }
 
@@ -503,11 +503,11 @@ func (r *actionRun) finish(err error) {
 // of a write.
 func (s *Store) CancelAction(id string) error {
 	s.indexMu.Lock()
-	p, found := s.progressLocked(id)
+	progress, found := s.progressLocked(id)
 	writeErr := s.checkAcceptsChangesLocked()
-	canEnd := p.Volatile || writeErr == nil // a volatile action is only in memory, and needs no log record
-	if found && !p.Ended && canEnd {
-		s.endActionLocked(&p, errors.New("stopped"))
+	canEnd := progress.Volatile || writeErr == nil // a volatile action is only in memory, and needs no log record
+	if found && !progress.Ended && canEnd {
+		s.endActionLocked(&progress, errors.New("stopped"))
 	}
 	s.indexMu.Unlock()
 
@@ -515,7 +515,7 @@ func (s *Store) CancelAction(id string) error {
 	switch {
 	case !found:
 		return ErrNotFound
-	case p.Volatile:
+	case progress.Volatile:
 		return nil
 	case writeErr != nil:
 		return writeErr

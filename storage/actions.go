@@ -140,22 +140,22 @@ func (e *ChangedError) Error() string {
 	return fmt.Sprintf("the messages have changed: %d match now", e.Now)
 }
 
-// StartAction starts the bulk action r in the background, on the messages that match its filter now. Nothing starts if
+// StartAction starts the bulk action req in the background, on the messages that match its filter now. Nothing starts if
 // ctx ends before they are counted.
 //
-// Errors: ErrBadAction, ErrBadOption, ErrOldFormat, ErrNotFound if there is no such queue, settings.ErrName if r.To is
-// not a valid name, a *ChangedError if the count is not r.Expect, and those of any write, such as ErrReadOnly and
+// Errors: ErrBadAction, ErrBadOption, ErrOldFormat, ErrNotFound if there is no such queue, settings.ErrName if req.To is
+// not a valid name, a *ChangedError if the count is not req.Expect, and those of any write, such as ErrReadOnly and
 // ErrDiskFull.
-func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Action, err error) {
-	if err := r.check(); err != nil {
+func (s *Store) StartAction(ctx context.Context, req ActionRequest) (started Action, err error) {
+	if err := req.check(); err != nil {
 		return Action{}, err
 	}
-	if err := s.checkFilter(&r.Filter); err != nil {
+	if err := s.checkFilter(&req.Filter); err != nil {
 		return Action{}, err
 	}
 
 	// plan says what to do with which messages. confirm tracks the updates that producers make to them meanwhile.
-	plan, confirm, err := s.planAction(&r)
+	plan, confirm, err := s.planAction(&req)
 	if err != nil {
 		return Action{}, err
 	}
@@ -171,11 +171,11 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 	}
 	defer s.releaseActionCapacity(plan)
 
-	count, err := s.countForAction(ctx, &r, plan, confirm)
+	count, err := s.countForAction(ctx, &req, plan, confirm)
 	if err != nil {
 		return Action{}, err
 	}
-	return s.saveAndLaunchAction(r, plan, count)
+	return s.saveAndLaunchAction(req, plan, count)
 }
 
 // checkActionDestination returns an error unless the destination of change is a valid name and, if it is another queue,
@@ -227,14 +227,14 @@ func (s *Store) CountMessages(ctx context.Context, name []byte, state MessageSta
 	return s.countMessages(ctx, name, state, f, nil)
 }
 
-// countMessages implements CountMessages. If t is not nil, it also counts the messages by job class in t.
-func (s *Store) countMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter, t *classTally) (int64, error) {
-	if err := s.checkFilter(&f); err != nil {
+// countMessages implements CountMessages. If tally is not nil, it also counts the messages by job class in tally.
+func (s *Store) countMessages(ctx context.Context, name []byte, state MessageState, filter MessageFilter, tally *classTally) (int64, error) {
+	if err := s.checkFilter(&filter); err != nil {
 		return 0, err
 	}
 
-	sel := newSelection(string(name), state, f)
-	sel.classTally = t
+	sel := newSelection(string(name), state, filter)
+	sel.classTally = tally
 
 	// Leave out the messages that arrive during the count.
 	s.indexMu.Lock()

@@ -18,9 +18,9 @@ type alarm struct {
 	file *os.File // nil if it could not be opened
 }
 
-// set makes the alarm go off after d, or cancels it if d is 0. The alarm only wakes the Go runtime, so that it runs its
+// set makes the alarm go off after delay, or cancels it if delay is 0. The alarm only wakes the Go runtime, so that it runs its
 // timers on time. Errors are ignored, because those timers are then merely late.
-func (a *alarm) set(d time.Duration) {
+func (a *alarm) set(delay time.Duration) {
 	a.once.Do(func() {
 		if fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC); err == nil {
 			a.file = os.NewFile(uintptr(fd), "timerfd")
@@ -30,7 +30,7 @@ func (a *alarm) set(d time.Duration) {
 	// If the timerfd could not be created, a.file is nil, and SyscallConn returns an error.
 	if raw, err := a.file.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
-			_ = unix.TimerfdSettime(int(fd), 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(int64(d))}, nil)
+			_ = unix.TimerfdSettime(int(fd), 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(int64(delay))}, nil)
 		})
 	}
 }

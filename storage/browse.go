@@ -37,7 +37,7 @@ var lanes = [...]queue.TreeLane{Ready: queue.LaneReady, Delayed: queue.LaneDelay
 // stateOf is the reverse of lanes.
 func stateOf(lane queue.TreeLane) MessageState { return MessageState(slices.Index(lanes[:], lane)) }
 
-// Messages returns up to limit messages of a queue that have this state and match f. after is "" for the first page,
+// Messages returns up to limit messages of a queue that have this state and match filter. after is "" for the first page,
 // and otherwise the previous page's Next.
 //
 // Ready messages come in delivery order, delayed ones by due time, reserved ones by time of reservation, and dead ones
@@ -45,13 +45,13 @@ func stateOf(lane queue.TreeLane) MessageState { return MessageState(slices.Inde
 // It may then be empty, although Next is set.
 //
 // Errors: ErrNotFound if the queue does not exist, ErrBadPage, ErrBadOption, ErrOldFormat, ErrDamaged.
-func (s *Store) Messages(name []byte, state MessageState, f MessageFilter, after string, limit int) (page MessagePage, err error) {
-	return s.MessagesContext(context.Background(), name, state, f, after, limit)
+func (s *Store) Messages(name []byte, state MessageState, filter MessageFilter, after string, limit int) (page MessagePage, err error) {
+	return s.MessagesContext(context.Background(), name, state, filter, after, limit)
 }
 
 // MessagesContext is Messages that stops searching when ctx ends.
-func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageState, f MessageFilter, after string, limit int) (page MessagePage, err error) {
-	if err := s.checkFilter(&f); err != nil {
+func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageState, filter MessageFilter, after string, limit int) (page MessagePage, err error) {
+	if err := s.checkFilter(&filter); err != nil {
 		return page, err
 	}
 	var from checkpoint.Place
@@ -61,7 +61,7 @@ func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageS
 		}
 	}
 
-	sel := newSelection(string(name), state, f)
+	sel := newSelection(string(name), state, filter)
 	sel.includeOverdue = true
 	return s.listPage(ctx, sel, from, limit)
 }
@@ -192,8 +192,8 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 // lastLaneChangeLocked returns the LSN of the last record that may have changed this lane of any queue.
 func (s *Store) lastLaneChangeLocked(lane queue.TreeLane) uint64 {
 	if lane == queue.LaneDead {
-		_, changed := s.ix.LastDeath()
-		return changed
+		_, lastChangeLSN := s.ix.LastDeath()
+		return lastChangeLSN
 	}
 	return s.applied.Load()
 }
@@ -208,24 +208,24 @@ func (s *Store) queueNumberLocked(name []byte) uint32 {
 
 // search calls File.Search while holding turn, which limits concurrent searches. Pass its results to eachStillInState
 // or lockAndRefreshRows, which check that the rows are still valid.
-func (s *Store) search(turn *sync.Mutex, r checkpoint.LaneRange) (found checkpoint.Found, version treeVersion, err error) {
+func (s *Store) search(turn *sync.Mutex, query checkpoint.LaneRange) (found checkpoint.Found, version treeVersion, err error) {
 	turn.Lock()
 	defer turn.Unlock()
 	s.indexMu.Lock()
 	version = s.treeVersionLocked()
 	s.indexMu.Unlock()
-	if found, err = s.checkpointer.file.Search(r); err != nil {
+	if found, err = s.checkpointer.file.Search(query); err != nil {
 		err = s.noteCorruption(err)
 	}
 	return found, version, err
 }
 
 // eachStillInState calls use, with the index locked, for the found rows whose messages are still in the searched lane
-// (ready, delayed or dead). found and version are the results of a search for r.
+// (ready, delayed or dead). found and version are the results of a search for query.
 func (s *Store) eachStillInState(
-	name []byte, r checkpoint.LaneRange, found checkpoint.Found, version treeVersion, use func(row *queue.Row),
+	name []byte, query checkpoint.LaneRange, found checkpoint.Found, version treeVersion, use func(row *queue.Row),
 ) error {
-	rows, err := s.lockAndRefreshRows(r, found.Rows, version, s.lockIndexForBrowsing)
+	rows, err := s.lockAndRefreshRows(query, found.Rows, version, s.lockIndexForBrowsing)
 	if err != nil {
 		return err
 	}
@@ -233,10 +233,10 @@ func (s *Store) eachStillInState(
 
 	q := s.existingQueueLocked(name)
 	for i := range rows {
-		if q == nil || q.Num != r.Queue {
+		if q == nil || q.Num != query.Queue {
 			break // the queue was deleted, or deleted and recreated
 		}
-		if currentLane, ok := s.ix.LaneNow(q, r.Lane, &rows[i]); ok && currentLane == r.Lane {
+		if currentLane, ok := s.ix.LaneNow(q, query.Lane, &rows[i]); ok && currentLane == query.Lane {
 			use(&rows[i])
 		}
 	}
@@ -250,11 +250,11 @@ func (s *Store) lockIndexForBrowsing([]queue.Row) error {
 	return nil
 }
 
-// lockAndRefreshRows locks the index by calling lock, and returns the current version of the rows that a search for r
+// lockAndRefreshRows locks the index by calling lock, and returns the current version of the rows that a search for query
 // has found. If a checkpoint has run since they were read, it unlocks the index, reads them again and retries. After an
 // error, the index is not locked.
 func (s *Store) lockAndRefreshRows(
-	r checkpoint.LaneRange, rows []queue.Row, version treeVersion, lock func([]queue.Row) error,
+	query checkpoint.LaneRange, rows []queue.Row, version treeVersion, lock func([]queue.Row) error,
 ) ([]queue.Row, error) {
 	for {
 		if err := lock(rows); err != nil {
@@ -266,7 +266,7 @@ func (s *Store) lockAndRefreshRows(
 		version = s.treeVersionLocked()
 		s.unlockIndex()
 		var err error
-		if rows, err = s.checkpointer.file.Reread(r, rows); err != nil {
+		if rows, err = s.checkpointer.file.Reread(query, rows); err != nil {
 			return nil, s.noteCorruption(err)
 		}
 	}
@@ -274,7 +274,7 @@ func (s *Store) lockAndRefreshRows(
 
 // messageOf converts a stored row to the Message that listings show. The result shares the row's body.
 func messageOf(state MessageState, row *queue.Row) Message {
-	m := Message{
+	msg := Message{
 		ID:         row.ID,
 		State:      state,
 		Flags:      row.Flags,
@@ -287,27 +287,27 @@ func messageOf(state MessageState, row *queue.Row) Message {
 	}
 
 	if state == Delayed {
-		m.Due = timeOf(row.Due)
+		msg.Due = timeOf(row.Due)
 	}
 	if optional := row.More; optional != nil {
 		// The times of the first and last delivery are stored in seconds, and all others in milliseconds.
 		const msPerSecond = 1000
-		m.First = timeOf(int64(optional.First) * msPerSecond)
-		m.Last = timeOf(int64(optional.Last) * msPerSecond)
-		m.Trace = optional.Trace
-		m.Key = optional.Key
+		msg.First = timeOf(int64(optional.First) * msPerSecond)
+		msg.Last = timeOf(int64(optional.Last) * msPerSecond)
+		msg.Trace = optional.Trace
+		msg.Key = optional.Key
 
 		// These describe a failure. Group is the number that dead letters with similar errors share.
-		m.Error = optional.Error
-		m.Died = timeOf(optional.Died)
-		m.Group = optional.Group
-		m.LastWorker = string(optional.Worker)
+		msg.Error = optional.Error
+		msg.Died = timeOf(optional.Died)
+		msg.Group = optional.Group
+		msg.LastWorker = string(optional.Worker)
 
 		// These describe the message group, which the producer has chosen.
-		m.GroupName = optional.GroupName
-		m.GroupLimit = optional.GroupLimit
+		msg.GroupName = optional.GroupName
+		msg.GroupLimit = optional.GroupLimit
 	}
-	return m
+	return msg
 }
 
 // findAttempts is the number of attempts to find a message whose state keeps changing.
@@ -315,8 +315,8 @@ const findAttempts = 4
 
 // Message returns the message with this ID in the named queue, whatever its state. The parameter most limits the
 // returned body, in bytes. It returns ErrNotFound if there is no such message.
-func (s *Store) Message(name []byte, id uint64, most int) (Message, error) {
-	return s.findMessage(name, messageLookup{id: id, maxBody: most, readyRange: checkpoint.AllOrders})
+func (s *Store) Message(name []byte, id uint64, maxBody int) (Message, error) {
+	return s.findMessage(name, messageLookup{id: id, maxBody: maxBody, readyRange: checkpoint.AllOrders})
 }
 
 // MessageID names a message.
@@ -336,12 +336,12 @@ func (s *Store) States(ids []MessageID) (map[MessageID]MessageState, error) {
 
 	const noGroup = 0
 	states := make(map[MessageID]MessageState, len(ids))
-	for _, m := range ids {
-		lookup := messageLookup{id: m.ID, readyRange: keyRangeOfGroup(noGroup), treeUpToDate: true}
-		found, err := s.findMessage([]byte(m.Queue), lookup)
+	for _, wanted := range ids {
+		lookup := messageLookup{id: wanted.ID, readyRange: keyRangeOfGroup(noGroup), treeUpToDate: true}
+		found, err := s.findMessage([]byte(wanted.Queue), lookup)
 		switch {
 		case err == nil:
-			states[m] = found.State
+			states[wanted] = found.State
 		case !errors.Is(err, ErrNotFound):
 			return nil, err
 		}
@@ -360,13 +360,13 @@ type messageLookup struct {
 // findMessage finds a message by its ID. It looks among the reservations, and then in the tree.
 func (s *Store) findMessage(name []byte, lookup messageLookup) (Message, error) {
 	for range findAttempts {
-		if m, ok := s.findReserved(name, lookup.id, lookup.maxBody); ok {
-			return m, nil
+		if msg, ok := s.findReserved(name, lookup.id, lookup.maxBody); ok {
+			return msg, nil
 		}
 
-		m, stateChanged, err := s.findInTree(name, lookup)
+		msg, stateChanged, err := s.findInTree(name, lookup)
 		if !stateChanged {
-			return m, err
+			return msg, err
 		}
 		lookup.treeUpToDate = false
 	}
@@ -374,12 +374,12 @@ func (s *Store) findMessage(name []byte, lookup messageLookup) (Message, error) 
 }
 
 // findReserved returns the reserved message with this ID, with up to maxBody bytes of its body.
-func (s *Store) findReserved(name []byte, id uint64, maxBody int) (m Message, ok bool) {
+func (s *Store) findReserved(name []byte, id uint64, maxBody int) (msg Message, ok bool) {
 	s.lockIndex()
 	var reserved reservedMessage
 	if q := s.existingQueueLocked(name); q != nil {
-		if r := s.ix.HeldMessage(q, id); r != nil {
-			reserved = s.copyReservedLocked(r)
+		if reservation := s.ix.HeldMessage(q, id); reservation != nil {
+			reserved = s.copyReservedLocked(reservation)
 		}
 	}
 	s.unlockIndex()
@@ -392,11 +392,11 @@ func (s *Store) findReserved(name []byte, id uint64, maxBody int) (m Message, ok
 
 // findInTree returns the ready, delayed or dead message with the ID lookup.id, or ErrNotFound. If the message's state
 // has just changed, it only reports stateChanged, and the caller should look again.
-func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, stateChanged bool, err error) {
+func (s *Store) findInTree(name []byte, lookup messageLookup) (msg Message, stateChanged bool, err error) {
 	// A checkpoint for the ready messages writes all records to the tree, so it covers the other states too.
 	if !lookup.treeUpToDate {
 		if _, err := s.checkpointForSearch(name, queue.LaneReady); err != nil {
-			return m, false, err
+			return msg, false, err
 		}
 	}
 
@@ -408,16 +408,16 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, stateC
 	queueNum := s.queueNumberLocked(name)
 	s.indexMu.Unlock()
 	if queueNum == 0 {
-		return m, false, ErrNotFound
+		return msg, false, ErrNotFound
 	}
 
 	// Search the queue's ready, delayed and dead lists (its lanes). Of the ready one, only readyRange is searched.
 	row, lane, found, err := s.checkpointer.file.FindIn(queueNum, lookup.id, lookup.maxBody, lookup.readyRange)
 	if err != nil {
-		return m, false, s.noteCorruption(err)
+		return msg, false, s.noteCorruption(err)
 	}
 	if !found {
-		return m, false, ErrNotFound
+		return msg, false, ErrNotFound
 	}
 
 	// Check the row against the index. If a checkpoint has changed the tree, the row is first read again.
@@ -426,32 +426,32 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (m Message, stateC
 		Lane:  lane,
 		Cut:   lookup.maxBody, // the body is truncated to this length
 	}
-	m, err = s.currentMessageOf(name, rereadFrom, row, version)
+	msg, err = s.currentMessageOf(name, rereadFrom, row, version)
 	if err != nil {
-		return m, false, err
+		return msg, false, err
 	}
-	stateChanged = m.ID == 0 // an outdated row yields the zero Message
-	return m, stateChanged, nil
+	stateChanged = msg.ID == 0 // an outdated row yields the zero Message
+	return msg, stateChanged, nil
 }
 
-// currentMessageOf returns the message for a row that was read from r, or the zero Message if the row is outdated. It
+// currentMessageOf returns the message for a row that was read from query, or the zero Message if the row is outdated. It
 // takes the state from the index, because the tree lags behind.
-func (s *Store) currentMessageOf(name []byte, r checkpoint.LaneRange, row queue.Row, version treeVersion) (Message, error) {
+func (s *Store) currentMessageOf(name []byte, query checkpoint.LaneRange, row queue.Row, version treeVersion) (Message, error) {
 	// Lock the index. If the tree has changed since version, this reads the row again, and drops it if it is gone.
-	rows, err := s.lockAndRefreshRows(r, []queue.Row{row}, version, s.lockIndexForBrowsing)
+	rows, err := s.lockAndRefreshRows(query, []queue.Row{row}, version, s.lockIndexForBrowsing)
 	if err != nil {
 		return Message{}, err
 	}
 	defer s.unlockIndex()
 
 	q := s.existingQueueLocked(name)
-	sameQueue := q != nil && q.Num == r.Queue
+	sameQueue := q != nil && q.Num == query.Queue
 	if !sameQueue || len(rows) == 0 {
 		return Message{}, nil
 	}
 
 	// The lane indicates whether the message is ready, delayed or dead.
-	currentLane, ok := s.ix.LaneNow(q, r.Lane, &rows[0])
+	currentLane, ok := s.ix.LaneNow(q, query.Lane, &rows[0])
 	if !ok {
 		return Message{}, nil
 	}

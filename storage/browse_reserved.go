@@ -16,39 +16,39 @@ type reservedMessage struct {
 	src    bodySource
 }
 
-func (s *Store) copyReservedLocked(r *queue.Reservation) reservedMessage {
-	h := reservedMessage{row: r.Msg.Row(), msg: r.Msg, src: s.loader.bodySourceLocked(r.Msg)}
-	h.holder = Holder{Client: r.Client(), Since: s.ix.Since(r), Lease: s.ix.LeaseLeft(r), Receipt: r.Receipt}
-	h.row.Deliveries = r.Earlier()
-	return h
+func (s *Store) copyReservedLocked(reservation *queue.Reservation) reservedMessage {
+	reserved := reservedMessage{row: reservation.Msg.Row(), msg: reservation.Msg, src: s.loader.bodySourceLocked(reservation.Msg)}
+	reserved.holder = Holder{Client: reservation.Client(), Since: s.ix.Since(reservation), Lease: s.ix.LeaseLeft(reservation), Receipt: reservation.Receipt}
+	reserved.row.Deliveries = reservation.Earlier()
+	return reserved
 }
 
 // loadBody reads the message's body if it is not in memory, and truncates it to the given number of bytes. ok is false
 // if the message was removed meanwhile. An unreadable body is left nil. The index must not be locked.
-func (h *reservedMessage) loadBody(l *loader, most int) (ok bool) {
-	if h.row.Body == nil && most > 0 {
-		var d Delivery
-		ok, err := l.loadBody(&d, h.msg, h.src, func() {})
+func (h *reservedMessage) loadBody(bodyLoader *loader, maxBytes int) (ok bool) {
+	if h.row.Body == nil && maxBytes > 0 {
+		var delivery Delivery
+		ok, err := bodyLoader.loadBody(&delivery, h.msg, h.src, func() {})
 		if !ok && err == nil {
 			return false
 		}
-		h.row.Body = d.Body
+		h.row.Body = delivery.Body
 	}
-	h.truncateBody(most)
+	h.truncateBody(maxBytes)
 	return true
 }
 
-// truncateBody shortens the body to n bytes.
-func (h *reservedMessage) truncateBody(n int) {
-	if len(h.row.Body) > n {
-		h.row.Body = bulk.Append([]byte{}, h.row.Body[:n])
+// truncateBody shortens the body to maxBytes bytes.
+func (h *reservedMessage) truncateBody(maxBytes int) {
+	if len(h.row.Body) > maxBytes {
+		h.row.Body = bulk.Append([]byte{}, h.row.Body[:maxBytes])
 	}
 }
 
 func (h *reservedMessage) message() Message {
-	m := messageOf(Reserved, &h.row)
-	m.Holder = &h.holder
-	return m
+	msg := messageOf(Reserved, &h.row)
+	msg.Holder = &h.holder
+	return msg
 }
 
 // reservedQuery selects the reserved messages that searchReserved returns.
@@ -81,29 +81,29 @@ const reservedBatch = 250
 // bodyCost is the overhead of finding one body, as the approximate number of bytes that could be searched in that time.
 const bodyCost = 4 << 10
 
-// searchReserved returns the reserved messages that r selects, oldest reservation first. It stops at the limits of r,
+// searchReserved returns the reserved messages that query selects, oldest reservation first. It stops at the limits of query,
 // possibly before it has found any; continue at found.next. It locks the index for one batch at a time.
-func (s *Store) searchReserved(name []byte, r reservedQuery) (found reservedResult, err error) {
+func (s *Store) searchReserved(name []byte, query reservedQuery) (found reservedResult, err error) {
 	buf := make([]reservedMessage, 0, reservedBatch+1) // the extra entry shows whether another batch follows
 	for {
-		batch, err := s.appendReserved(buf, name, &r)
+		batch, err := s.appendReserved(buf, name, &query)
 		if err != nil {
 			return found, err
 		}
 
 		batch, nextReceipt := cutReservedBatch(batch)
 		for i := range batch {
-			if found.reachedLimit(&r) {
+			if found.reachedLimit(&query) {
 				found.next = batch[i].holder.Receipt
 				return found, nil
 			}
-			found.addIfMatches(&batch[i], &r, s.loader)
+			found.addIfMatches(&batch[i], &query, s.loader)
 		}
 
 		if nextReceipt == 0 {
 			return found, nil
 		}
-		r.firstReceipt = nextReceipt
+		query.firstReceipt = nextReceipt
 	}
 }
 
@@ -116,26 +116,26 @@ func cutReservedBatch(copies []reservedMessage) (batch []reservedMessage, nextRe
 	return copies[:reservedBatch], copies[reservedBatch].holder.Receipt
 }
 
-// reachedLimit reports whether the search has found or examined as much as r allows.
-func (found *reservedResult) reachedLimit(r *reservedQuery) bool {
-	pageFull := len(found.messages) >= r.maxMessages || found.bytesReturned >= r.maxBytes
-	budgetSpent := found.searched >= r.maxSearched || found.bytesSearched >= checkpoint.SearchBytes
+// reachedLimit reports whether the search has found or examined as much as query allows.
+func (found *reservedResult) reachedLimit(query *reservedQuery) bool {
+	pageFull := len(found.messages) >= query.maxMessages || found.bytesReturned >= query.maxBytes
+	budgetSpent := found.searched >= query.maxSearched || found.bytesSearched >= checkpoint.SearchBytes
 	return pageFull || budgetSpent
 }
 
-// addIfMatches counts reserved as searched, and adds it to the result if r matches it.
-func (found *reservedResult) addIfMatches(reserved *reservedMessage, r *reservedQuery, l *loader) {
+// addIfMatches counts reserved as searched, and adds it to the result if query matches it.
+func (found *reservedResult) addIfMatches(reserved *reservedMessage, query *reservedQuery, bodyLoader *loader) {
 	found.searched++
-	if r.loadBodies {
-		if loaded := reserved.loadBody(l, math.MaxInt); !loaded {
+	if query.loadBodies {
+		if loaded := reserved.loadBody(bodyLoader, math.MaxInt); !loaded {
 			return
 		}
 		found.bytesSearched += bodyCost
 	}
 	found.bytesSearched += int64(len(reserved.row.Body))
 
-	if r.match == nil || r.match(&reserved.row) {
-		reserved.truncateBody(r.maxBody)
+	if query.match == nil || query.match(&reserved.row) {
+		reserved.truncateBody(query.maxBody)
 		found.bytesReturned += len(reserved.row.Body)
 		found.messages = append(found.messages, *reserved)
 	}
@@ -153,11 +153,11 @@ func (s *Store) appendReserved(dst []reservedMessage, name []byte, query *reserv
 		return nil, ErrNotFound
 	}
 
-	add := func(res *queue.Reservation) (more bool) {
-		if res.Receipt > query.lastReceipt {
+	add := func(reservation *queue.Reservation) (more bool) {
+		if reservation.Receipt > query.lastReceipt {
 			return false
 		}
-		dst = append(dst, s.copyReservedLocked(res))
+		dst = append(dst, s.copyReservedLocked(reservation))
 		return len(dst) < cap(dst)
 	}
 
@@ -168,11 +168,11 @@ func (s *Store) appendReserved(dst []reservedMessage, name []byte, query *reserv
 	}
 
 	withWantedIDs := s.ix.ReservationsOf(q, query.ids)
-	for _, res := range withWantedIDs {
-		if res.Receipt < query.firstReceipt {
+	for _, reservation := range withWantedIDs {
+		if reservation.Receipt < query.firstReceipt {
 			continue
 		}
-		if more := add(res); !more {
+		if more := add(reservation); !more {
 			break
 		}
 	}
@@ -182,11 +182,11 @@ func (s *Store) appendReserved(dst []reservedMessage, name []byte, query *reserv
 // listReserved fills page with up to limit selected reservations, starting at the receipt from. It returns the receipt
 // at which the next page starts, or 0 after the last page.
 func (s *Store) listReserved(page *MessagePage, sel *selection, from uint64, limit int) (next uint64, err error) {
-	r := sel.reservedQuery(from, limit)
-	r.loadBodies = true
-	r.maxBytes = pageBytes
-	r.maxBody = shownBytes
-	found, err := s.searchReserved([]byte(sel.queue), r)
+	query := sel.reservedQuery(from, limit)
+	query.loadBodies = true
+	query.maxBytes = pageBytes
+	query.maxBody = shownBytes
+	found, err := s.searchReserved([]byte(sel.queue), query)
 	for i := range found.messages {
 		page.Messages = append(page.Messages, found.messages[i].message())
 	}

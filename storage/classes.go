@@ -19,9 +19,9 @@ import (
 func (s *Store) Classes() *attempts.Classes { return s.ix.Recorder().Classes }
 
 // classify gives a delivery its job class. That may parse the body, so the index must not be locked.
-func (sess *Session) classify(r *queue.Reservation, body []byte) {
+func (sess *Session) classify(reservation *queue.Reservation, body []byte) {
 	sess.class = jobinfo.AppendClass(sess.class[:0], body)
-	sess.store.Classes().Assign(r.Note(), sess.class)
+	sess.store.Classes().Assign(reservation.Note(), sess.class)
 }
 
 // A start or failover reads the bodies of the first minLeasesToClassify leases, and continues with the others until
@@ -38,22 +38,22 @@ func (s *Store) classifyResumed() {
 	resumed := s.ix.Working()
 	s.indexMu.Unlock()
 
-	c := s.internalSession()
+	session := s.internalSession()
 	began := time.Now()
-	for i, r := range resumed {
+	for i, reservation := range resumed {
 		if i >= minLeasesToClassify && time.Since(began) > classifyTimeLimit {
 			return
 		}
-		c.classifyFromDisk(r)
+		session.classifyFromDisk(reservation)
 	}
 }
 
-// classifyFromDisk loads the body of r, unless it is too large, and finds its job class. It also keeps the body for the
+// classifyFromDisk loads the body of reservation, unless it is too large, and finds its job class. It also keeps the body for the
 // job log. Reading and parsing can be slow, so they happen without the index lock.
-func (sess *Session) classifyFromDisk(r *queue.Reservation) {
+func (sess *Session) classifyFromDisk(reservation *queue.Reservation) {
 	s := sess.store
 	s.indexMu.Lock()
-	reserved := s.copyReservedLocked(r)
+	reserved := s.copyReservedLocked(reservation)
 	s.indexMu.Unlock()
 	if reserved.row.Size > maxClassRead {
 		return
@@ -66,10 +66,10 @@ func (sess *Session) classifyFromDisk(r *queue.Reservation) {
 	// Report the read to the loader, which now and then frees the file's mapped pages. The body stays valid.
 	s.loader.countMappedBytes(checkpoint.Window{Rows: []queue.Row{reserved.row}})
 
-	sess.classify(r, reserved.row.Body)
+	sess.classify(reservation, reserved.row.Body)
 
 	s.indexMu.Lock()
-	s.ix.Recorder().Keep(r.Note(), reserved.row.Body)
+	s.ix.Recorder().Keep(reservation.Note(), reserved.row.Body)
 	s.indexMu.Unlock()
 }
 
@@ -178,18 +178,18 @@ func (t *classTally) breakdown(group uint64) apitypes.Breakdown {
 // CountClasses counts a queue's matching messages by job class. It stops after reading limit messages or about 64 MiB.
 // Scanned is how many it has counted. Total is the same, unless it has stopped early: then it is the number of all
 // messages in the selected states.
-func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageState, f MessageFilter, limit int64) (apitypes.Backlog, error) {
+func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageState, filter MessageFilter, limit int64) (apitypes.Backlog, error) {
 	tally := newClassTally(limit, checkpoint.SearchBytes)
-	scanned, err := s.countMessages(ctx, name, state, f, tally)
+	scanned, err := s.countMessages(ctx, name, state, filter, tally)
 
 	total := scanned
 	if errors.Is(err, errScanLimitReached) {
-		q, _ := s.Queue(name)
-		total = q.inState(state)
-		if state == Ready && f.Live {
-			total = q.Items // ready, delayed and reserved
-		} else if state == Ready && f.AndDelayed {
-			total += q.Delayed
+		stats, _ := s.Queue(name)
+		total = stats.inState(state)
+		if state == Ready && filter.Live {
+			total = stats.Items // ready, delayed and reserved
+		} else if state == Ready && filter.AndDelayed {
+			total += stats.Delayed
 		}
 		tally.partial = true
 		err = nil
@@ -201,23 +201,23 @@ func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageStat
 
 // SelectClasses is SelectMessages that also returns the job classes of the selected messages. For all live messages of
 // a queue, which are selected without reading them, the classes come from a bounded scan.
-func (s *Store) SelectClasses(ctx context.Context, name []byte, state MessageState, f MessageFilter) (int64, string, apitypes.Breakdown, error) {
-	p, err := s.PreviewMessages(ctx, name, state, f, PreviewOptions{Select: true, Classes: true})
-	return p.Count, p.Token, p.Classes, err
+func (s *Store) SelectClasses(ctx context.Context, name []byte, state MessageState, filter MessageFilter) (int64, string, apitypes.Breakdown, error) {
+	preview, err := s.PreviewMessages(ctx, name, state, filter, PreviewOptions{Select: true, Classes: true})
+	return preview.Count, preview.Token, preview.Classes, err
 }
 
-// tallyPurge counts the n messages of a purge by job class, in sel.classTally. A failed read only makes the tally
+// tallyPurge counts the total messages of a purge by job class, in sel.classTally. A failed read only makes the tally
 // partial, because a full or damaged disk is when a purge is needed.
-func (s *Store) tallyPurge(ctx context.Context, sel selection, n int64) error {
-	t := sel.classTally
-	if t == nil {
+func (s *Store) tallyPurge(ctx context.Context, sel selection, total int64) error {
+	tally := sel.classTally
+	if tally == nil {
 		return nil
 	}
 
 	// The count fills the tally as it reads the messages, up to these limits.
-	t.rowsLeft, t.bytesLeft = maxPurgeTallyRows, checkpoint.SearchBytes
+	tally.rowsLeft, tally.bytesLeft = maxPurgeTallyRows, checkpoint.SearchBytes
 	counted, err := s.count(ctx, &sel)
-	t.partial = t.partial || counted < n || err != nil
+	tally.partial = tally.partial || counted < total || err != nil
 	return ctx.Err()
 }
 
@@ -225,18 +225,18 @@ func (s *Store) tallyPurge(ctx context.Context, sel selection, n int64) error {
 // the group's number. It stops after reading limit messages or about 64 MiB. Every Breakdown is then partial, and
 // groups may be missing.
 func (s *Store) ErrorClasses(ctx context.Context, name []byte, state MessageState, limit int64) (map[uint64]apitypes.Breakdown, error) {
-	f := MessageFilter{Retrying: state == Delayed}
-	t := newClassTally(limit, checkpoint.SearchBytes)
-	t.groupOf = f.errorGroup
-	if _, err := s.countMessages(ctx, name, state, f, t); errors.Is(err, errScanLimitReached) {
-		t.partial = true
+	filter := MessageFilter{Retrying: state == Delayed}
+	tally := newClassTally(limit, checkpoint.SearchBytes)
+	tally.groupOf = filter.errorGroup
+	if _, err := s.countMessages(ctx, name, state, filter, tally); errors.Is(err, errScanLimitReached) {
+		tally.partial = true
 	} else if err != nil {
 		return nil, err
 	}
 
-	groups := make(map[uint64]apitypes.Breakdown, len(t.counts))
-	for group := range t.counts {
-		groups[group] = t.breakdown(group)
+	groups := make(map[uint64]apitypes.Breakdown, len(tally.counts))
+	for group := range tally.counts {
+		groups[group] = tally.breakdown(group)
 	}
 	return groups, nil
 }

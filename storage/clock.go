@@ -9,15 +9,15 @@ import (
 )
 
 // clockOf returns the clock of a cluster's node, or a new one for a master or slave.
-func clockOf(o *Options) *wallclock.Clock {
-	if node, ok := o.Consensus.(interface{ Clock() *wallclock.Clock }); ok {
+func clockOf(opts *Options) *wallclock.Clock {
+	if node, ok := opts.Consensus.(interface{ Clock() *wallclock.Clock }); ok {
 		return node.Clock()
 	}
 
 	clock := new(wallclock.Clock)
-	clock.Shift(o.clockShift) // zero, unless a test simulates a wrong system clock
+	clock.Shift(opts.clockShift) // zero, unless a test simulates a wrong system clock
 
-	isSlave := o.Master != "" && o.Consensus == nil // a Consensus without a Clock method also gets here
+	isSlave := opts.Master != "" && opts.Consensus == nil // a Consensus without a Clock method also gets here
 	if isSlave {
 		clock.Follow() // take the time from the master
 	}
@@ -71,17 +71,17 @@ func (sess *Session) Now() time.Time { return sess.store.Now() }
 
 // expiryLocked returns the Unix ms to store for an expiry time. While the clock is not trusted, it adds a margin to
 // future times, in case the clock is behind.
-func (cm *committer) expiryLocked(at time.Time) int64 {
-	if cm.ix.ExpirySuspended() && at.After(cm.wall.Now()) {
-		at = at.Add(cm.wall.ExpiryMargin())
+func (cm *committer) expiryLocked(expiry time.Time) int64 {
+	if cm.ix.ExpirySuspended() && expiry.After(cm.wall.Now()) {
+		expiry = expiry.Add(cm.wall.ExpiryMargin())
 	}
-	return at.UnixMilli()
+	return expiry.UnixMilli()
 }
 
 // clock returns the wall time in Unix ms, for stored times, and the monotonic time since the store was opened, for
 // durations. It needs no lock.
-func (cm *committer) clock() (now int64, mono time.Duration) {
-	at := time.Now()
-	wall, _ := cm.wall.Read(at)
-	return wall.UnixMilli(), at.Sub(cm.start)
+func (cm *committer) clock() (unixMS int64, sinceOpen time.Duration) {
+	systemTime := time.Now()
+	wall, _ := cm.wall.Read(systemTime)
+	return wall.UnixMilli(), systemTime.Sub(cm.start)
 }
