@@ -110,7 +110,9 @@ const minFailedAckLogSpace = 3
 // logSpaceForFailedAck returns the log space for a handled failure with this reason and class, in units of
 // bodylessRecordBytes.
 func logSpaceForFailedAck(reason, class []byte) int64 {
-	return minFailedAckLogSpace + int64(len(class))/bodylessRecordBytes + int64(len(reason))/bodylessRecordBytes
+	classSpace := int64(len(class)) / bodylessRecordBytes
+	reasonSpace := int64(len(reason)) / bodylessRecordBytes
+	return minFailedAckLogSpace + classSpace + reasonSpace
 }
 
 // classOf returns the job class in the payload of a reserved message, or nil. It may read the body from disk, so the

@@ -45,7 +45,7 @@ func (s *Store) countForAction(
 		return count, err
 	}
 	if expectsCount && req.Expect != count.matches {
-		return count, &ChangedError{count.matches}
+		return count, &ChangedError{Now: count.matches}
 	}
 
 	change.limitToCounted(&sel)
@@ -66,8 +66,13 @@ func (r *ActionRequest) confirmsPreview() bool { return r.Selection != "" }
 // Messages that arrive after the count are excluded anyway, but older ones can start to match by failing or getting a
 // new body.
 func mustListCountedIDs(req *ActionRequest, change *bulkChange) bool {
-	canGrow := change.state == Delayed || (change.deletesReadyOrDelayed() && change.filter.readsBodies())
-	return !req.confirmsPreview() && change.ids == nil && canGrow
+	if req.confirmsPreview() || change.ids != nil {
+		return false // the preview or the filter already identifies the messages
+	}
+
+	growsByFailure := change.state == Delayed
+	growsByNewBody := change.deletesReadyOrDelayed() && change.filter.readsBodies()
+	return growsByFailure || growsByNewBody
 }
 
 // protectThenCount registers a delete as running, and only then counts its messages. Registering protects the jobs that
@@ -121,11 +126,16 @@ func (s *Store) recountPreviewed(ctx context.Context, sel *selection, preview *c
 	}
 
 	matches, err := s.count(ctx, sel)
-	tooManyToList := sel.needsList() && sel.countedIDs == nil
-	if err == nil && tooManyToList && matches > preview.count {
-		err = &ChangedError{matches}
+	count := actionCount{matches: matches, unreadable: preview.unreadable, uncounted: sel.uncounted}
+	if err != nil {
+		return count, err
 	}
-	return actionCount{matches: matches, unreadable: preview.unreadable, uncounted: sel.uncounted}, err
+
+	tooManyToList := sel.needsList() && sel.countedIDs == nil
+	if tooManyToList && matches > preview.count {
+		return count, &ChangedError{Now: matches}
+	}
+	return count, nil
 }
 
 // noteUncountedReservations adds the running jobs that a preview did not count to sel.uncounted. They may yet return to

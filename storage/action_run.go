@@ -40,11 +40,14 @@ func newActions() actions {
 
 // interruptLocked ensures that the goroutine of an action stages nothing more.
 func (as *actions) interruptLocked(id string) {
-	if run := as.running[id]; run != nil {
-		run.interrupt()
-		as.forgetDeleteLocked(run.change)
-		delete(as.running, id)
+	run := as.running[id]
+	if run == nil {
+		return
 	}
+
+	run.interrupt()
+	as.forgetDeleteLocked(run.change)
+	delete(as.running, id)
 }
 
 // forgetDeleteLocked removes change from the deletes that updates by job key must take into account.
@@ -60,16 +63,22 @@ func (s *Store) reserveActionCapacity() error {
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
-	if n := len(s.actions.running) + s.actions.reservedSlots; n >= maxRunningActions {
-		all := s.allProgressLocked()
-		oldest := "still counting its messages"
-		if i := slices.IndexFunc(all, func(p actionProgress) bool { return !p.Ended }); i >= 0 {
-			oldest = all[i].id
-		}
-		return fmt.Errorf("%d actions are running: wait for one to finish, or stop one; the oldest is %s", n, oldest)
+
+	active := len(s.actions.running) + s.actions.reservedSlots
+	if active < maxRunningActions {
+		s.actions.reservedSlots++
+		return nil
 	}
-	s.actions.reservedSlots++
-	return nil
+
+	// The limit is reached. Name the oldest unfinished action, so that the operator can stop it.
+	oldest := "still counting its messages" // an action gets its ID only after the count
+	for _, progress := range s.allProgressLocked() {
+		if !progress.Ended {
+			oldest = progress.id
+			break
+		}
+	}
+	return fmt.Errorf("%d actions are running: wait for one to finish, or stop one; the oldest is %s", active, oldest)
 }
 
 // saveAndLaunchAction saves a bulk action whose messages have been counted, and starts it in the background. It returns
@@ -142,7 +151,8 @@ func (s *Store) checkActionStartLocked(req *ActionRequest, change *bulkChange, c
 	}
 
 	// A redrive needs as many slaves as an enqueue does. Refuse it now, since it would only wait once it runs.
-	if req.Do == Redrive && count.matches > 0 && s.quorum.refusesEnqueues() {
+	redrivesMessages := req.Do == Redrive && count.matches > 0
+	if redrivesMessages && s.quorum.refusesEnqueues() {
 		return ErrFewSlaves
 	}
 	return nil
@@ -158,14 +168,17 @@ func newActionProgress(change *bulkChange, count actionCount, existing []actionP
 		newest := existing[len(existing)-1]
 		progress.Number = newest.Number + 1
 	}
-	progress.id = strconv.FormatInt(time.Now().UnixMilli(), 36) + "-" + strconv.FormatInt(progress.Number, 10)
+	// The ID is the time in base 36 and the number, such as "mf3k2x1c-7".
+	timestamp := strconv.FormatInt(time.Now().UnixMilli(), 36)
+	progress.id = timestamp + "-" + strconv.FormatInt(progress.Number, 10)
 	return progress
 }
 
 // logSpaceForAction is the log space for starting an action whose request has size bytes, in units of
 // bodylessRecordBytes.
 func logSpaceForAction(size int) int64 {
-	return int64(min(size, maxActionBytes))/bodylessRecordBytes + 2*progressRecords
+	requestBytes := int64(min(size, maxActionBytes)) // a larger request is not logged
+	return requestBytes/bodylessRecordBytes + 2*progressRecords
 }
 
 // canLogActionLocked reports whether an action whose request has size bytes can be written to the log. If not, the
@@ -178,10 +191,10 @@ func (r *actionRun) storedBytes() int { return len(r.encodedRequest) + len(r.enc
 
 // saveLocked stores the action's request, IDs and progress in the admin state.
 func (r *actionRun) saveLocked() {
-	s, p := r.store, &r.actionProgress
-	s.setActionLocked(p, requestPrefix, r.encodedRequest)
-	s.setActionLocked(p, idsPrefix, r.encodedIDs)
-	s.saveProgressLocked(p)
+	progress := &r.actionProgress
+	r.store.setActionLocked(progress, requestPrefix, r.encodedRequest)
+	r.store.setActionLocked(progress, idsPrefix, r.encodedIDs)
+	r.store.saveProgressLocked(progress)
 }
 
 // resumeActions continues the unfinished actions, now and whenever this server becomes the master.
@@ -279,7 +292,10 @@ func (r *actionRun) launchLocked(run func() error) {
 	r.ctx, r.interrupt = context.WithCancel(r.store.actions.ctx)
 	r.store.actions.running[r.id] = r
 	r.change.action = r
-	r.store.wg.Go(func() { r.finish(run()) })
+	r.store.wg.Go(func() {
+		err := run()
+		r.finish(err)
+	})
 }
 
 // processMessages applies the action to its remaining messages. It works in passes, each over the messages of one
@@ -423,9 +439,12 @@ func (r *actionRun) runSteps(change *bulkChange) error {
 // stepSize returns how many messages one step may move: with a rate, about a tenth of a second's worth.
 func (r *actionRun) stepSize() int {
 	if r.rate > 0 {
-		return int(max(1, min(messagesPerStep, r.rate/10)))
+		const stepsPerSecond = 10
+		size := min(messagesPerStep, r.rate/stepsPerSecond)
+		return int(max(1, size))
 	}
-	return messagesPerStep
+
+	return messagesPerStep // the rate is unlimited
 }
 
 // timeToMove returns how long count messages take at the action's rate, which must be positive.
@@ -446,10 +465,12 @@ func (r *actionRun) interrupted() error {
 // beginStepLocked saves the LSN at which a step starts. It must directly precede the step's records, so that
 // recoverActionProgressLocked can count them after a crash.
 func (r *actionRun) beginStepLocked() {
-	if r != nil {
-		r.StepLSN = r.store.stagedLSN + 1
-		r.store.saveProgressLocked(&r.actionProgress)
+	if r == nil {
+		return // the change belongs to no action
 	}
+
+	r.StepLSN = r.store.stagedLSN + 1 // the LSN that the progress record below will get
+	r.store.saveProgressLocked(&r.actionProgress)
 }
 
 // endStepLocked saves the progress after a step, and makes the next Commit of sess wait for it. It must follow the
@@ -472,7 +493,8 @@ func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Plac
 	// A volatile action exists only in memory. If an upgrade of the data format now allows it, log the whole action.
 	// Otherwise save only its progress.
 	size := r.storedBytes()
-	if r.Volatile && s.canLogActionLocked(size) && s.admission.logFitsRecordsLocked(logSpaceForAction(size)) {
+	becameLoggable := r.Volatile && s.canLogActionLocked(size)
+	if becameLoggable && s.admission.logFitsRecordsLocked(logSpaceForAction(size)) {
 		r.Volatile = false
 		r.saveLocked()
 	} else {
@@ -485,18 +507,23 @@ func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Plac
 // logged but the store accepts no changes, it leaves the action for the next master to resume.
 func (r *actionRun) finish(err error) {
 	s := r.store
+
 	s.indexMu.Lock()
-	interrupted := r.ctx.Err() != nil
-	onlyInMemory := r.Volatile
-	ends := !interrupted && (onlyInMemory || s.checkAcceptsChangesLocked() == nil)
-	if ends {
-		s.endActionLocked(&r.actionProgress, err)
+	if r.ctx.Err() != nil { // interrupted
+		s.indexMu.Unlock()
+		return
 	}
+
+	mustLogResult := !r.Volatile
+	if mustLogResult && s.checkAcceptsChangesLocked() != nil {
+		s.indexMu.Unlock()
+		return
+	}
+
+	s.endActionLocked(&r.actionProgress, err)
 	s.indexMu.Unlock()
 
-	if ends {
-		_ = s.commitAdmin() // after a failure, the next master ends it
-	}
+	_ = s.commitAdmin() // after a failure, the next master ends it
 }
 
 // CancelAction ends an action early. Once it has returned nil, the action never resumes. Errors: ErrNotFound, and those
@@ -505,8 +532,10 @@ func (s *Store) CancelAction(id string) error {
 	s.indexMu.Lock()
 	progress, found := s.progressLocked(id)
 	writeErr := s.checkAcceptsChangesLocked()
+
+	unfinished := found && !progress.Ended
 	canEnd := progress.Volatile || writeErr == nil // a volatile action is only in memory, and needs no log record
-	if found && !progress.Ended && canEnd {
+	if unfinished && canEnd {
 		s.endActionLocked(&progress, errors.New("stopped"))
 	}
 	s.indexMu.Unlock()

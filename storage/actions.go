@@ -44,7 +44,8 @@ var ErrBadAction = errors.New("invalid action")
 
 // check returns an error that wraps ErrBadAction if the fields of r are invalid or cannot be combined.
 func (r *ActionRequest) check() error {
-	if r.Do > MarkDead || r.State > Dead || !r.GroupLimit.Valid() {
+	knownKindAndState := r.Do <= MarkDead && r.State <= Dead
+	if !knownKindAndState || !r.GroupLimit.Valid() {
 		return ErrBadAction
 	}
 	if err := r.checkGroupLimit(); err != nil {
@@ -66,7 +67,7 @@ func (r *ActionRequest) checkGroupLimit() error {
 		return nil
 	case r.Do != Redrive:
 		return fmt.Errorf("%w: only a move or a redrive can change the group limit", ErrBadAction)
-	case !r.toOtherQueue() && !r.Filter.Live && r.State != Dead:
+	case r.oneStateInPlace() && r.State != Dead:
 		return fmt.Errorf("%w: to change the group limit within a queue, select the state live", ErrBadAction)
 	}
 	return nil
@@ -77,11 +78,17 @@ func (r *ActionRequest) checkGroupLimit() error {
 // Two flags of the filter widen the state Ready. AndDelayed adds the delayed messages. Live, which users call the state
 // live, adds the delayed and the reserved ones.
 func (r *ActionRequest) checkState() error {
-	allowsLive := r.State == Ready && !r.toOtherQueue() && (r.Do == Delete || r.GroupLimit != 0)
+	readyInSameQueue := r.State == Ready && !r.toOtherQueue()
+	deletesOrSetsLimit := r.Do == Delete || r.GroupLimit != 0
+	allowsLive := readyInSameQueue && deletesOrSetsLimit
+	deletesReady := r.Do == Delete && r.State == Ready
+
 	switch {
 	case r.Filter.Live && !allowsLive:
-		return fmt.Errorf("%w: the state live applies only to a delete, or to a change of the group limit within a queue", ErrBadAction)
-	case r.Filter.AndDelayed && (r.Do != Delete || r.State != Ready):
+		return fmt.Errorf(
+			"%w: the state live applies only to a delete, or to a change of the group limit within a queue",
+			ErrBadAction)
+	case r.Filter.AndDelayed && !deletesReady:
 		return fmt.Errorf("%w: only a delete can cover both ready and delayed messages", ErrBadAction)
 	case r.Do == MarkDead && r.State != Delayed:
 		return fmt.Errorf("%w: only delayed messages can be buried", ErrBadAction)
@@ -95,10 +102,12 @@ func (r *ActionRequest) checkState() error {
 
 // checkDestination returns an error if r has a destination queue that it cannot use, or lacks one that it needs.
 func (r *ActionRequest) checkDestination() error {
-	switch {
-	case r.Do != Redrive && r.toOtherQueue():
+	if r.Do != Redrive && r.toOtherQueue() {
 		return fmt.Errorf("%w: only a redrive can have a destination queue", ErrBadAction)
-	case r.Do == Redrive && r.State == Ready && r.oneStateInPlace():
+	}
+
+	redrivesReady := r.Do == Redrive && r.State == Ready
+	if redrivesReady && r.oneStateInPlace() {
 		return fmt.Errorf("%w: these messages are already ready; the destination must be another queue", ErrBadAction)
 	}
 	return nil
@@ -112,7 +121,7 @@ func (r *ActionRequest) oneStateInPlace() bool { return !r.toOtherQueue() && !r.
 
 // keepsDue reports whether KeepDue takes effect, which it does only when delayed messages move to another queue.
 func (r *ActionRequest) keepsDue() bool {
-	return r.KeepDue && r.State == Delayed && r.To != "" && r.To != r.Queue
+	return r.KeepDue && r.State == Delayed && r.toOtherQueue()
 }
 
 // Action is a running or finished ActionRequest with its progress. From format 3 on, it resumes after a restart or a
@@ -181,7 +190,8 @@ func (s *Store) StartAction(ctx context.Context, req ActionRequest) (started Act
 // checkActionDestination returns an error unless the destination of change is a valid name and, if it is another queue,
 // one that workers can address.
 func (s *Store) checkActionDestination(change *bulkChange) error {
-	if err := (settings.Scope{Name: change.to}).Check(); err != nil {
+	destination := settings.Scope{Name: change.to}
+	if err := destination.Check(); err != nil {
 		return err
 	}
 	if change.to == change.queue {

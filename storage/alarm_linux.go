@@ -22,17 +22,23 @@ type alarm struct {
 // timers on time. Errors are ignored, because those timers are then merely late.
 func (a *alarm) set(delay time.Duration) {
 	a.once.Do(func() {
-		if fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC); err == nil {
-			a.file = os.NewFile(uintptr(fd), "timerfd")
+		fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC)
+		if err != nil {
+			return
 		}
+		a.file = os.NewFile(uintptr(fd), "timerfd")
 	})
 
 	// If the timerfd could not be created, a.file is nil, and SyscallConn returns an error.
-	if raw, err := a.file.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			_ = unix.TimerfdSettime(int(fd), 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(int64(delay))}, nil)
-		})
+	raw, err := a.file.SyscallConn()
+	if err != nil {
+		return
 	}
+
+	_ = raw.Control(func(fd uintptr) {
+		expiry := unix.ItimerSpec{Value: unix.NsecToTimespec(int64(delay))}
+		_ = unix.TimerfdSettime(int(fd), 0, &expiry, nil)
+	})
 }
 
 // close may run concurrently with set, which does nothing afterwards.

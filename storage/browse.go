@@ -214,10 +214,12 @@ func (s *Store) search(turn *sync.Mutex, query checkpoint.LaneRange) (found chec
 	s.indexMu.Lock()
 	version = s.treeVersionLocked()
 	s.indexMu.Unlock()
-	if found, err = s.checkpointer.file.Search(query); err != nil {
-		err = s.noteCorruption(err)
+
+	found, err = s.checkpointer.file.Search(query)
+	if err != nil {
+		return found, version, s.noteCorruption(err)
 	}
-	return found, version, err
+	return found, version, nil
 }
 
 // eachStillInState calls use, with the index locked, for the found rows whose messages are still in the searched lane
@@ -236,8 +238,11 @@ func (s *Store) eachStillInState(
 		if q == nil || q.Num != query.Queue {
 			break // the queue was deleted, or deleted and recreated
 		}
-		if currentLane, ok := s.ix.LaneNow(q, query.Lane, &rows[i]); ok && currentLane == query.Lane {
-			use(&rows[i])
+
+		row := &rows[i]
+		currentLane, ok := s.ix.LaneNow(q, query.Lane, row)
+		if ok && currentLane == query.Lane {
+			use(row)
 		}
 	}
 	return nil
@@ -339,12 +344,14 @@ func (s *Store) States(ids []MessageID) (map[MessageID]MessageState, error) {
 	for _, wanted := range ids {
 		lookup := messageLookup{id: wanted.ID, readyRange: keyRangeOfGroup(noGroup), treeUpToDate: true}
 		found, err := s.findMessage([]byte(wanted.Queue), lookup)
-		switch {
-		case err == nil:
-			states[wanted] = found.State
-		case !errors.Is(err, ErrNotFound):
+		if errors.Is(err, ErrNotFound) {
+			continue
+		}
+		if err != nil {
 			return nil, err
 		}
+
+		states[wanted] = found.State
 	}
 	return states, nil
 }
@@ -384,8 +391,11 @@ func (s *Store) findReserved(name []byte, id uint64, maxBody int) (msg Message, 
 	}
 	s.unlockIndex()
 
-	if reserved.msg == nil || !reserved.loadBody(s.loader, maxBody) {
-		return Message{}, false
+	if reserved.msg == nil {
+		return Message{}, false // it is not reserved
+	}
+	if !reserved.loadBody(s.loader, maxBody) {
+		return Message{}, false // it was removed meanwhile
 	}
 	return reserved.message(), true
 }

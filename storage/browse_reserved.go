@@ -17,9 +17,16 @@ type reservedMessage struct {
 }
 
 func (s *Store) copyReservedLocked(reservation *queue.Reservation) reservedMessage {
-	reserved := reservedMessage{row: reservation.Msg.Row(), msg: reservation.Msg, src: s.loader.bodySourceLocked(reservation.Msg)}
-	reserved.holder = Holder{Client: reservation.Client(), Since: s.ix.Since(reservation), Lease: s.ix.LeaseLeft(reservation), Receipt: reservation.Receipt}
-	reserved.row.Deliveries = reservation.Earlier()
+	msg := reservation.Msg
+	reserved := reservedMessage{row: msg.Row(), msg: msg, src: s.loader.bodySourceLocked(msg)}
+
+	reserved.holder = Holder{
+		Client:  reservation.Client(),
+		Since:   s.ix.Since(reservation),
+		Lease:   s.ix.LeaseLeft(reservation),
+		Receipt: reservation.Receipt,
+	}
+	reserved.row.Deliveries = reservation.Earlier() // excludes the current delivery
 	return reserved
 }
 
@@ -28,8 +35,11 @@ func (s *Store) copyReservedLocked(reservation *queue.Reservation) reservedMessa
 func (h *reservedMessage) loadBody(bodyLoader *loader, maxBytes int) (ok bool) {
 	if h.row.Body == nil && maxBytes > 0 {
 		var delivery Delivery
-		ok, err := bodyLoader.loadBody(&delivery, h.msg, h.src, func() {})
-		if !ok && err == nil {
+		ignoreBlocking := func() {}
+		loaded, err := bodyLoader.loadBody(&delivery, h.msg, h.src, ignoreBlocking)
+
+		removed := !loaded && err == nil
+		if removed {
 			return false
 		}
 		h.row.Body = delivery.Body
@@ -134,11 +144,13 @@ func (found *reservedResult) addIfMatches(reserved *reservedMessage, query *rese
 	}
 	found.bytesSearched += int64(len(reserved.row.Body))
 
-	if query.match == nil || query.match(&reserved.row) {
-		reserved.truncateBody(query.maxBody)
-		found.bytesReturned += len(reserved.row.Body)
-		found.messages = append(found.messages, *reserved)
+	if query.match != nil && !query.match(&reserved.row) {
+		return
 	}
+
+	reserved.truncateBody(query.maxBody)
+	found.bytesReturned += len(reserved.row.Body)
+	found.messages = append(found.messages, *reserved)
 }
 
 // appendReserved appends copies of the queue's reservations to dst, in the order of their receipts, until dst is at its

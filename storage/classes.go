@@ -137,7 +137,9 @@ func (t *classTally) add(id uint64) {
 	}
 
 	found := t.batchByID[id]
-	switch counts := t.counts[found.group]; {
+	counts := t.counts[found.group]
+
+	switch {
 	case counts == nil:
 		t.counts[found.group] = map[string]int64{found.class: 1}
 	case len(counts) < maxClassesPerGroup || counts[found.class] > 0:
@@ -157,22 +159,29 @@ func (t *classTally) spendBudget(rows, bytes int64, done bool) error {
 	clear(t.batchByID)
 	t.rowsLeft -= rows
 	t.bytesLeft -= bytes
-	if done || (t.rowsLeft > 0 && t.bytesLeft > 0) {
-		return nil
+
+	budgetSpent := t.rowsLeft <= 0 || t.bytesLeft <= 0
+	if budgetSpent && !done {
+		return errScanLimitReached
 	}
-	return errScanLimitReached
+	return nil
 }
 
 // breakdown returns the counts of one error group by job class, largest first.
 func (t *classTally) breakdown(group uint64) apitypes.Breakdown {
-	b := apitypes.Breakdown{ClassesPartial: t.partial}
-	for class, n := range t.counts[group] {
-		b.Classes = append(b.Classes, apitypes.ClassCount{Class: class, Count: n})
+	var classes []apitypes.ClassCount
+	for class, count := range t.counts[group] {
+		classes = append(classes, apitypes.ClassCount{Class: class, Count: count})
 	}
-	slices.SortFunc(b.Classes, func(a, b apitypes.ClassCount) int {
-		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Class, b.Class))
+
+	slices.SortFunc(classes, func(a, b apitypes.ClassCount) int {
+		if a.Count != b.Count {
+			return cmp.Compare(b.Count, a.Count)
+		}
+		return cmp.Compare(a.Class, b.Class)
 	})
-	return b
+
+	return apitypes.Breakdown{Classes: classes, ClassesPartial: t.partial}
 }
 
 // CountClasses counts a queue's matching messages by job class. It stops after reading limit messages or about 64 MiB.
@@ -215,9 +224,13 @@ func (s *Store) tallyPurge(ctx context.Context, sel selection, total int64) erro
 	}
 
 	// The count fills the tally as it reads the messages, up to these limits.
-	tally.rowsLeft, tally.bytesLeft = maxPurgeTallyRows, checkpoint.SearchBytes
+	tally.rowsLeft = maxPurgeTallyRows
+	tally.bytesLeft = checkpoint.SearchBytes
+
 	counted, err := s.count(ctx, &sel)
-	tally.partial = tally.partial || counted < total || err != nil
+	if err != nil || counted < total {
+		tally.partial = true
+	}
 	return ctx.Err()
 }
 
@@ -228,7 +241,9 @@ func (s *Store) ErrorClasses(ctx context.Context, name []byte, state MessageStat
 	filter := MessageFilter{Retrying: state == Delayed}
 	tally := newClassTally(limit, checkpoint.SearchBytes)
 	tally.groupOf = filter.errorGroup
-	if _, err := s.countMessages(ctx, name, state, filter, tally); errors.Is(err, errScanLimitReached) {
+
+	_, err := s.countMessages(ctx, name, state, filter, tally)
+	if errors.Is(err, errScanLimitReached) {
 		tally.partial = true
 	} else if err != nil {
 		return nil, err

@@ -30,11 +30,14 @@ func (s *Store) Clock() *wallclock.Clock { return s.wall }
 // useMastersClock is called when a master becomes a slave. It continues from its own time until it hears from its
 // successor. A cluster's node keeps the majority's time in either role.
 func (s *Store) useMastersClock() {
-	if s.opts.Consensus == nil {
-		now := s.Now()
-		s.wall.Follow()
-		s.wall.NoteRecord(now)
+	if s.opts.Consensus != nil {
+		return // a cluster's node keeps the majority's time in either role
 	}
+
+	// Continue from this server's own time until it hears from the new master.
+	now := s.Now()
+	s.wall.Follow()
+	s.wall.NoteRecord(now)
 }
 
 // useOwnClock switches from the master's time to the system clock when this server is promoted. It makes a first batch
