@@ -10,9 +10,9 @@ import (
 // maxClassRead is the largest body that is read from disk only to find its job class.
 const maxClassRead = 1 << 20
 
-// AckFailed removes the reserved message that pick selects, and counts its job as failed, with its reason and job class.
-// It is for failures that are handled elsewhere, such as in a framework's own store. The caller may reply once Commit
-// has returned nil.
+// AckFailed removes the reserved message that pick selects, and counts its job as failed, with its reason and job
+// class. It is for failures that are handled elsewhere, such as in a framework's own store. The caller may reply once
+// Commit has returned nil.
 func (sess *Session) AckFailed(name []byte, pick Pick, reason []byte) error {
 	job, buried, err := sess.prepareFailedAck(name, pick, reason)
 	if err != nil {
@@ -39,8 +39,9 @@ type failedJob struct {
 	message     reservedMessage
 }
 
-// prepareFailedAck waits until the log has space for an ack, and returns the data of the reserved job that pick selects. If
-// the worker seems to have skipped that job, it makes it a dead letter instead. It locks and unlocks the index.
+// prepareFailedAck waits until the log has space for an ack, and returns the data of the reserved job that pick
+// selects. If the worker seems to have skipped that job, it makes it a dead letter instead. It locks and unlocks the
+// index.
 func (sess *Session) prepareFailedAck(name []byte, pick Pick, reason []byte) (job failedJob, buried bool, err error) {
 	reservation, skipped, err := sess.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, pick)
 	if err != nil {
@@ -57,6 +58,7 @@ func (sess *Session) prepareFailedAck(name []byte, pick Pick, reason []byte) (jo
 		job.message = sess.store.copyReservedLocked(reservation)
 	}
 	sess.store.unlockIndex()
+
 	return job, skipped, nil
 }
 
@@ -65,6 +67,7 @@ func (sess *Session) burySkippedAsFailedLocked(reservation *queue.Reservation, r
 	const failed = true
 	keptReason := sess.store.truncateErrorLocked(reason)
 	sess.store.ix.CountUnloggedFailure(reservation.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
+
 	sess.burySkippedLocked(reservation, failed, keptReason)
 }
 
@@ -122,8 +125,10 @@ func (sess *Session) classOf(reserved *reservedMessage) []byte {
 		if reserved.row.Size > maxClassRead {
 			return nil
 		}
+
 		sess.notifyWillBlock()
 		reserved.loadBody(sess.store.loader, maxClassRead)
 	}
+
 	return jobinfo.AppendClass(nil, reserved.row.Body)
 }

@@ -44,6 +44,7 @@ func (s *Store) countForAction(
 	if err != nil {
 		return count, err
 	}
+
 	if expectsCount && req.Expect != count.matches {
 		return count, &ChangedError{Now: count.matches}
 	}
@@ -62,7 +63,7 @@ func (s *Store) countForAction(
 // confirmsPreview reports whether r confirms an earlier preview.
 func (r *ActionRequest) confirmsPreview() bool { return r.Selection != "" }
 
-// mustListCountedIDs reports whether change needs a list of IDs, and neither a token nor the filter provides one.
+// mustListCountedIDs reports whether the count must save the IDs that it finds, so that change touches no others.
 // Messages that arrive after the count are excluded anyway, but older ones can start to match by failing or getting a
 // new body.
 func mustListCountedIDs(req *ActionRequest, change *bulkChange) bool {
@@ -90,6 +91,7 @@ func (s *Store) protectThenCount(
 	if req.confirmsPreview() {
 		return s.recountPreviewed(ctx, &sel, confirm)
 	}
+
 	const listsIDs = false
 	return s.countWithoutPreview(ctx, &sel, listsIDs)
 }
@@ -106,11 +108,13 @@ func (change *bulkChange) limitToCounted(sel *selection) {
 // IDs in sel, which then selects no other messages.
 func (s *Store) countWithoutPreview(ctx context.Context, sel *selection, listsIDs bool) (count actionCount, err error) {
 	sel.enableMatchDetails(ctx) // makes sel.findings count the bodies that cannot be searched
+
 	if listsIDs {
 		count.matches, err = s.countAndList(ctx, sel)
 	} else {
 		count.matches, err = s.count(ctx, sel)
 	}
+
 	count.unreadable = sel.findings.unreadable
 	return count, err
 }

@@ -38,7 +38,7 @@ func newActions() actions {
 	return actions{ctx: ctx, stop: stop, running: make(map[string]*actionRun)}
 }
 
-// interruptLocked ensures that the goroutine of an action stages nothing more.
+// interruptLocked tells the goroutine of an action to stop, if it is running. It stages no more records after that.
 func (as *actions) interruptLocked(id string) {
 	run := as.running[id]
 	if run == nil {
@@ -60,6 +60,7 @@ func (as *actions) forgetDeleteLocked(change *bulkChange) {
 func (s *Store) reserveActionCapacity() error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
@@ -136,7 +137,14 @@ func (s *Store) newActionRun(req *ActionRequest, change *bulkChange, count actio
 	spared := map[uint64]bool{}
 	maps.Copy(spared, change.spared)
 	maps.Copy(spared, count.uncounted)
-	return &actionRun{store: s, change: change, rate: req.Rate, encodedRequest: encoded, encodedIDs: encodeIDs(req, spared)}, nil
+
+	return &actionRun{
+		store:          s,
+		change:         change,
+		rate:           req.Rate,
+		encodedRequest: encoded,
+		encodedIDs:     encodeIDs(req, spared),
+	}, nil
 }
 
 // checkActionStartLocked returns an error if an action cannot start now that its messages are counted.
@@ -168,13 +176,14 @@ func newActionProgress(change *bulkChange, count actionCount, existing []actionP
 		newest := existing[len(existing)-1]
 		progress.Number = newest.Number + 1
 	}
+
 	// The ID is the time in base 36 and the number, such as "mf3k2x1c-7".
 	timestamp := strconv.FormatInt(time.Now().UnixMilli(), 36)
 	progress.id = timestamp + "-" + strconv.FormatInt(progress.Number, 10)
 	return progress
 }
 
-// logSpaceForAction is the log space for starting an action whose request has size bytes, in units of
+// logSpaceForAction returns the log space needed to start an action whose request has size bytes, in units of
 // bodylessRecordBytes.
 func logSpaceForAction(size int) int64 {
 	requestBytes := int64(min(size, maxActionBytes)) // a larger request is not logged
@@ -187,6 +196,7 @@ func (s *Store) canLogActionLocked(size int) bool {
 	return s.ix.Format() >= queue.Format3 && size <= maxActionBytes
 }
 
+// storedBytes returns the size of the action's request and message IDs in their stored form.
 func (r *actionRun) storedBytes() int { return len(r.encodedRequest) + len(r.encodedIDs) }
 
 // saveLocked stores the action's request, IDs and progress in the admin state.
@@ -201,6 +211,7 @@ func (r *actionRun) saveLocked() {
 func (s *Store) resumeActions() {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	s.actions.storeStarted = true
 	s.resumeActionsLocked()
 }
@@ -222,6 +233,7 @@ func (s *Store) resumeActionsLocked() {
 	for id := range s.actions.running { // left over from an earlier term
 		s.actions.interruptLocked(id)
 	}
+
 	for _, progress := range s.allProgressLocked() {
 		if !progress.Ended {
 			s.resumeLocked(progress)
@@ -243,7 +255,7 @@ type actionRun struct {
 	encodedRequest, encodedIDs []byte // as stored
 }
 
-// resumeLocked restarts an unfinished bulk action in the background, from its saved progress progress. It is called after a
+// resumeLocked restarts an unfinished bulk action in the background, from its saved progress. It is called after a
 // restart, or a promotion to master.
 func (s *Store) resumeLocked(progress actionProgress) {
 	run := &actionRun{actionProgress: progress, store: s, resumed: true}
@@ -254,7 +266,7 @@ func (s *Store) resumeLocked(progress actionProgress) {
 	sparedIDs, idsErr := decodeIDs(run.encodedIDs, &request) // also puts the selected IDs into request
 	readErr := cmp.Or(requestErr, idsErr, request.check())
 
-	// Rebuild what the action does. progress.Until is its original cutoff, which leaves out the messages that arrived later.
+	// Rebuild what the action does. Its original cutoff leaves out the messages that arrived later.
 	change := request.bulkChange()
 	change.setCutoff(progress.Until)
 	change.spared = sparedIDs
@@ -281,7 +293,8 @@ func (s *Store) storedRequestAndIDsLocked(actionID string) (request, ids []byte)
 	return s.ix.Admin(requestPrefix + actionID), s.ix.Admin(idsPrefix + actionID)
 }
 
-// setCutoff sets the cutoff for the state that change selects. last is the last value that is included.
+// setCutoff makes change ignore the messages that came after last. Depending on the selected state, last is an arrival
+// number, a receipt or the LSN of a message's death.
 func (change *bulkChange) setCutoff(last uint64) {
 	field := change.cutoff.forState(change.state)
 	*field = last
@@ -292,6 +305,7 @@ func (r *actionRun) launchLocked(run func() error) {
 	r.ctx, r.interrupt = context.WithCancel(r.store.actions.ctx)
 	r.store.actions.running[r.id] = r
 	r.change.action = r
+
 	r.store.wg.Go(func() {
 		err := run()
 		r.finish(err)
@@ -327,6 +341,7 @@ func (r *actionRun) processMessages() error {
 	}
 }
 
+// isLastPassOfRound reports whether the current pass is the third of its round (ready, delayed, and ready again).
 func (r *actionRun) isLastPassOfRound() bool { return r.Pass%passesPerRound == passCameDue }
 
 // advanceToNextPass moves the cursor to the start of the next pass.
@@ -481,6 +496,7 @@ func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Plac
 	if r == nil {
 		return
 	}
+
 	if next == (checkpoint.Place{}) { // the last step: a successor must not start over
 		next.Order = math.MaxUint64
 	}
@@ -500,6 +516,7 @@ func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Plac
 	} else {
 		s.saveProgressLocked(&r.actionProgress)
 	}
+
 	sess.pending.applyUpTo = s.stagedLSN
 }
 

@@ -48,6 +48,7 @@ func (r *ActionRequest) check() error {
 	if !knownKindAndState || !r.GroupLimit.Valid() {
 		return ErrBadAction
 	}
+
 	if err := r.checkGroupLimit(); err != nil {
 		return err
 	}
@@ -149,11 +150,11 @@ func (e *ChangedError) Error() string {
 	return fmt.Sprintf("the messages have changed: %d match now", e.Now)
 }
 
-// StartAction starts the bulk action req in the background, on the messages that match its filter now. Nothing starts if
-// ctx ends before they are counted.
+// StartAction starts the bulk action req in the background, on the messages that match its filter now. Nothing starts
+// if ctx ends before they are counted.
 //
-// Errors: ErrBadAction, ErrBadOption, ErrOldFormat, ErrNotFound if there is no such queue, settings.ErrName if req.To is
-// not a valid name, a *ChangedError if the count is not req.Expect, and those of any write, such as ErrReadOnly and
+// Errors: ErrBadAction, ErrBadOption, ErrOldFormat, ErrNotFound if there is no such queue, settings.ErrName if req.To
+// is not a valid name, a *ChangedError if the count is not req.Expect, and those of any write, such as ErrReadOnly and
 // ErrDiskFull.
 func (s *Store) StartAction(ctx context.Context, req ActionRequest) (started Action, err error) {
 	if err := req.check(); err != nil {
@@ -194,6 +195,7 @@ func (s *Store) checkActionDestination(change *bulkChange) error {
 	if err := destination.Check(); err != nil {
 		return err
 	}
+
 	if change.to == change.queue {
 		return nil
 	}
@@ -238,7 +240,9 @@ func (s *Store) CountMessages(ctx context.Context, name []byte, state MessageSta
 }
 
 // countMessages implements CountMessages. If tally is not nil, it also counts the messages by job class in tally.
-func (s *Store) countMessages(ctx context.Context, name []byte, state MessageState, filter MessageFilter, tally *classTally) (int64, error) {
+func (s *Store) countMessages(
+	ctx context.Context, name []byte, state MessageState, filter MessageFilter, tally *classTally,
+) (int64, error) {
 	if err := s.checkFilter(&filter); err != nil {
 		return 0, err
 	}

@@ -18,8 +18,8 @@ type alarm struct {
 	file *os.File // nil if it could not be opened
 }
 
-// set makes the alarm go off after delay, or cancels it if delay is 0. The alarm only wakes the Go runtime, so that it runs its
-// timers on time. Errors are ignored, because those timers are then merely late.
+// set makes the alarm go off after delay, or cancels it if delay is 0. The alarm only wakes the Go runtime, so that it
+// runs its timers on time. Errors are ignored, because those timers are then merely late.
 func (a *alarm) set(delay time.Duration) {
 	a.once.Do(func() {
 		fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC)
@@ -41,9 +41,10 @@ func (a *alarm) set(delay time.Duration) {
 	})
 }
 
-// close may run concurrently with set, which does nothing afterwards.
+// close releases the alarm's file descriptor. It may run concurrently with set, which does nothing afterwards.
 func (a *alarm) close() {
-	a.once.Do(func() {})
+	a.once.Do(func() {}) // waits for a set that is opening the file, and keeps later ones from opening it
+
 	if a.file != nil {
 		a.file.Close()
 	}

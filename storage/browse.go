@@ -34,26 +34,32 @@ var ErrBadPage = errors.New("after is invalid: use the next value from the previ
 // lanes maps each state except Reserved to its lane in the tree.
 var lanes = [...]queue.TreeLane{Ready: queue.LaneReady, Delayed: queue.LaneDelayed, Dead: queue.LaneDead}
 
-// stateOf is the reverse of lanes.
+// stateOf returns the state of the messages in a lane of the tree: Ready, Delayed or Dead.
 func stateOf(lane queue.TreeLane) MessageState { return MessageState(slices.Index(lanes[:], lane)) }
 
-// Messages returns up to limit messages of a queue that have this state and match filter. after is "" for the first page,
-// and otherwise the previous page's Next.
+// Messages returns up to limit messages of a queue that have this state and match filter. after is "" for the first
+// page, and otherwise the previous page's Next.
 //
 // Ready messages come in delivery order, delayed ones by due time, reserved ones by time of reservation, and dead ones
 // by time of death. A page ends early after examining about 100,000 messages (10,000 with Class or Search) or 64 MiB.
 // It may then be empty, although Next is set.
 //
 // Errors: ErrNotFound if the queue does not exist, ErrBadPage, ErrBadOption, ErrOldFormat, ErrDamaged.
-func (s *Store) Messages(name []byte, state MessageState, filter MessageFilter, after string, limit int) (page MessagePage, err error) {
+func (s *Store) Messages(
+	name []byte, state MessageState, filter MessageFilter, after string, limit int,
+) (page MessagePage, err error) {
 	return s.MessagesContext(context.Background(), name, state, filter, after, limit)
 }
 
-// MessagesContext is Messages that stops searching when ctx ends.
-func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageState, filter MessageFilter, after string, limit int) (page MessagePage, err error) {
+// MessagesContext returns a page of a queue's messages, as Messages does, but stops searching when ctx ends.
+func (s *Store) MessagesContext(
+	ctx context.Context, name []byte, state MessageState, filter MessageFilter, after string, limit int,
+) (page MessagePage, err error) {
 	if err := s.checkFilter(&filter); err != nil {
 		return page, err
 	}
+
+	// The cursor is the sort key at which the page starts, such as "1024.57".
 	var from checkpoint.Place
 	if after != "" {
 		if _, err := fmt.Sscanf(after, "%d.%d", &from.Order, &from.ID); err != nil {
@@ -68,7 +74,9 @@ func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageS
 
 // listPage returns up to limit of the messages that sel selects, starting at the sort key `from`. If more may follow,
 // page.Next is the cursor of the next page.
-func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Place, limit int) (page MessagePage, err error) {
+func (s *Store) listPage(
+	ctx context.Context, sel selection, from checkpoint.Place, limit int,
+) (page MessagePage, err error) {
 	// Make a text search count the unreadable bodies in sel.findings. A listing also needs the position of each match.
 	sel.enableMatchDetails(ctx)
 	sel.findings.locatesMatches = true
@@ -206,11 +214,14 @@ func (s *Store) queueNumberLocked(name []byte) uint32 {
 	return 0
 }
 
-// search calls File.Search while holding turn, which limits concurrent searches. Pass its results to eachStillInState
-// or lockAndRefreshRows, which check that the rows are still valid.
-func (s *Store) search(turn *sync.Mutex, query checkpoint.LaneRange) (found checkpoint.Found, version treeVersion, err error) {
+// search reads the rows that match query from the tree. It holds turn meanwhile, which limits concurrent searches. Pass
+// its results to eachStillInState or lockAndRefreshRows, which check that the rows are still valid.
+func (s *Store) search(
+	turn *sync.Mutex, query checkpoint.LaneRange,
+) (found checkpoint.Found, version treeVersion, err error) {
 	turn.Lock()
 	defer turn.Unlock()
+
 	s.indexMu.Lock()
 	version = s.treeVersionLocked()
 	s.indexMu.Unlock()
@@ -255,9 +266,9 @@ func (s *Store) lockIndexForBrowsing([]queue.Row) error {
 	return nil
 }
 
-// lockAndRefreshRows locks the index by calling lock, and returns the current version of the rows that a search for query
-// has found. If a checkpoint has run since they were read, it unlocks the index, reads them again and retries. After an
-// error, the index is not locked.
+// lockAndRefreshRows locks the index by calling lock, and returns the current version of the rows that a search for
+// query has found. If a checkpoint has run since they were read, it unlocks the index, reads them again and retries.
+// After an error, the index is not locked.
 func (s *Store) lockAndRefreshRows(
 	query checkpoint.LaneRange, rows []queue.Row, version treeVersion, lock func([]queue.Row) error,
 ) ([]queue.Row, error) {
@@ -268,8 +279,10 @@ func (s *Store) lockAndRefreshRows(
 		if s.treeUnchangedLocked(version) {
 			return rows, nil
 		}
+
 		version = s.treeVersionLocked()
 		s.unlockIndex()
+
 		var err error
 		if rows, err = s.checkpointer.file.Reread(query, rows); err != nil {
 			return nil, s.noteCorruption(err)
@@ -294,6 +307,7 @@ func messageOf(state MessageState, row *queue.Row) Message {
 	if state == Delayed {
 		msg.Due = timeOf(row.Due)
 	}
+
 	if optional := row.More; optional != nil {
 		// The times of the first and last delivery are stored in seconds, and all others in milliseconds.
 		const msPerSecond = 1000
@@ -318,8 +332,8 @@ func messageOf(state MessageState, row *queue.Row) Message {
 // findAttempts is the number of attempts to find a message whose state keeps changing.
 const findAttempts = 4
 
-// Message returns the message with this ID in the named queue, whatever its state. The parameter most limits the
-// returned body, in bytes. It returns ErrNotFound if there is no such message.
+// Message returns the message with this ID in the named queue, whatever its state, with up to maxBody bytes of its
+// body. It returns ErrNotFound if there is no such message.
 func (s *Store) Message(name []byte, id uint64, maxBody int) (Message, error) {
 	return s.findMessage(name, messageLookup{id: id, maxBody: maxBody, readyRange: checkpoint.AllOrders})
 }
@@ -375,7 +389,8 @@ func (s *Store) findMessage(name []byte, lookup messageLookup) (Message, error) 
 		if !stateChanged {
 			return msg, err
 		}
-		lookup.treeUpToDate = false
+
+		lookup.treeUpToDate = false // the next attempt needs a checkpoint to see the new state
 	}
 	return Message{}, ErrNotFound
 }
@@ -440,13 +455,16 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (msg Message, stat
 	if err != nil {
 		return msg, false, err
 	}
+
 	stateChanged = msg.ID == 0 // an outdated row yields the zero Message
 	return msg, stateChanged, nil
 }
 
-// currentMessageOf returns the message for a row that was read from query, or the zero Message if the row is outdated. It
+// currentMessageOf returns the message for a row that query has found, or the zero Message if the row is outdated. It
 // takes the state from the index, because the tree lags behind.
-func (s *Store) currentMessageOf(name []byte, query checkpoint.LaneRange, row queue.Row, version treeVersion) (Message, error) {
+func (s *Store) currentMessageOf(
+	name []byte, query checkpoint.LaneRange, row queue.Row, version treeVersion,
+) (Message, error) {
 	// Lock the index. If the tree has changed since version, this reads the row again, and drops it if it is gone.
 	rows, err := s.lockAndRefreshRows(query, []queue.Row{row}, version, s.lockIndexForBrowsing)
 	if err != nil {

@@ -16,6 +16,7 @@ type reservedMessage struct {
 	src    bodySource
 }
 
+// copyReservedLocked copies a reserved message and the details of its worker, for use after the index is unlocked.
 func (s *Store) copyReservedLocked(reservation *queue.Reservation) reservedMessage {
 	msg := reservation.Msg
 	reserved := reservedMessage{row: msg.Row(), msg: msg, src: s.loader.bodySourceLocked(msg)}
@@ -44,17 +45,19 @@ func (h *reservedMessage) loadBody(bodyLoader *loader, maxBytes int) (ok bool) {
 		}
 		h.row.Body = delivery.Body
 	}
+
 	h.truncateBody(maxBytes)
 	return true
 }
 
-// truncateBody shortens the body to maxBytes bytes.
+// truncateBody shortens the body to maxBytes. It copies that part, so that it does not keep the whole body in memory.
 func (h *reservedMessage) truncateBody(maxBytes int) {
 	if len(h.row.Body) > maxBytes {
 		h.row.Body = bulk.Append([]byte{}, h.row.Body[:maxBytes])
 	}
 }
 
+// message converts the copy to the Message that listings show, including the worker that holds it.
 func (h *reservedMessage) message() Message {
 	msg := messageOf(Reserved, &h.row)
 	msg.Holder = &h.holder
@@ -91,8 +94,8 @@ const reservedBatch = 250
 // bodyCost is the overhead of finding one body, as the approximate number of bytes that could be searched in that time.
 const bodyCost = 4 << 10
 
-// searchReserved returns the reserved messages that query selects, oldest reservation first. It stops at the limits of query,
-// possibly before it has found any; continue at found.next. It locks the index for one batch at a time.
+// searchReserved returns the reserved messages that query selects, oldest reservation first. It stops at the limits of
+// query, possibly before it has found any; continue at found.next. It locks the index for one batch at a time.
 func (s *Store) searchReserved(name []byte, query reservedQuery) (found reservedResult, err error) {
 	buf := make([]reservedMessage, 0, reservedBatch+1) // the extra entry shows whether another batch follows
 	for {
@@ -198,10 +201,12 @@ func (s *Store) listReserved(page *MessagePage, sel *selection, from uint64, lim
 	query.loadBodies = true
 	query.maxBytes = pageBytes
 	query.maxBody = shownBytes
+
 	found, err := s.searchReserved([]byte(sel.queue), query)
 	for i := range found.messages {
 		page.Messages = append(page.Messages, found.messages[i].message())
 	}
+
 	page.Searched = found.searched
 	return found.next, err
 }

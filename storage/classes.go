@@ -48,8 +48,8 @@ func (s *Store) classifyResumed() {
 	}
 }
 
-// classifyFromDisk loads the body of reservation, unless it is too large, and finds its job class. It also keeps the body for the
-// job log. Reading and parsing can be slow, so they happen without the index lock.
+// classifyFromDisk loads the body of reservation, unless it is too large, and finds its job class. It also keeps the
+// body for the job log. Reading and parsing can be slow, so they happen without the index lock.
 func (sess *Session) classifyFromDisk(reservation *queue.Reservation) {
 	s := sess.store
 	s.indexMu.Lock()
@@ -187,7 +187,9 @@ func (t *classTally) breakdown(group uint64) apitypes.Breakdown {
 // CountClasses counts a queue's matching messages by job class. It stops after reading limit messages or about 64 MiB.
 // Scanned is how many it has counted. Total is the same, unless it has stopped early: then it is the number of all
 // messages in the selected states.
-func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageState, filter MessageFilter, limit int64) (apitypes.Backlog, error) {
+func (s *Store) CountClasses(
+	ctx context.Context, name []byte, state MessageState, filter MessageFilter, limit int64,
+) (apitypes.Backlog, error) {
 	tally := newClassTally(limit, checkpoint.SearchBytes)
 	scanned, err := s.countMessages(ctx, name, state, filter, tally)
 
@@ -200,6 +202,7 @@ func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageStat
 		} else if state == Ready && filter.AndDelayed {
 			total += stats.Delayed
 		}
+
 		tally.partial = true
 		err = nil
 	}
@@ -208,15 +211,17 @@ func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageStat
 	return apitypes.Backlog{Breakdown: classes, Scanned: scanned, Total: max(scanned, total)}, err
 }
 
-// SelectClasses is SelectMessages that also returns the job classes of the selected messages. For all live messages of
-// a queue, which are selected without reading them, the classes come from a bounded scan.
-func (s *Store) SelectClasses(ctx context.Context, name []byte, state MessageState, filter MessageFilter) (int64, string, apitypes.Breakdown, error) {
+// SelectClasses returns the count and token that SelectMessages would, and the job classes of the selected messages.
+// For all live messages of a queue, which are selected without reading them, the classes come from a bounded scan.
+func (s *Store) SelectClasses(
+	ctx context.Context, name []byte, state MessageState, filter MessageFilter,
+) (int64, string, apitypes.Breakdown, error) {
 	preview, err := s.PreviewMessages(ctx, name, state, filter, PreviewOptions{Select: true, Classes: true})
 	return preview.Count, preview.Token, preview.Classes, err
 }
 
-// tallyPurge counts the total messages of a purge by job class, in sel.classTally. A failed read only makes the tally
-// partial, because a full or damaged disk is when a purge is needed.
+// tallyPurge counts the messages of a purge by job class, in sel.classTally. total is how many there are. A failed read
+// only makes the tally partial, because a purge must still work on a full or damaged disk.
 func (s *Store) tallyPurge(ctx context.Context, sel selection, total int64) error {
 	tally := sel.classTally
 	if tally == nil {
@@ -237,7 +242,9 @@ func (s *Store) tallyPurge(ctx context.Context, sel selection, total int64) erro
 // ErrorClasses counts job classes for each ErrorGroup (state Dead) or RetryGroup (Delayed) of a queue. The map's key is
 // the group's number. It stops after reading limit messages or about 64 MiB. Every Breakdown is then partial, and
 // groups may be missing.
-func (s *Store) ErrorClasses(ctx context.Context, name []byte, state MessageState, limit int64) (map[uint64]apitypes.Breakdown, error) {
+func (s *Store) ErrorClasses(
+	ctx context.Context, name []byte, state MessageState, limit int64,
+) (map[uint64]apitypes.Breakdown, error) {
 	filter := MessageFilter{Retrying: state == Delayed}
 	tally := newClassTally(limit, checkpoint.SearchBytes)
 	tally.groupOf = filter.errorGroup

@@ -27,8 +27,7 @@ func clockOf(opts *Options) *wallclock.Clock {
 // Clock returns the clock behind Now. Package replication passes the master's time to it.
 func (s *Store) Clock() *wallclock.Clock { return s.wall }
 
-// useMastersClock is called when a master becomes a slave. It continues from its own time until it hears from its
-// successor. A cluster's node keeps the majority's time in either role.
+// useMastersClock makes the clock follow the new master's time when this server becomes a slave.
 func (s *Store) useMastersClock() {
 	if s.opts.Consensus != nil {
 		return // a cluster's node keeps the majority's time in either role
@@ -46,6 +45,7 @@ func (s *Store) useOwnClock() {
 	if s.opts.Consensus != nil {
 		return // a cluster's node keeps the majority's time in either role
 	}
+
 	s.wall.TrustSystem()
 
 	// If the server was not a slave, Start runs the first batch.
@@ -69,7 +69,7 @@ func (s *Store) noteMastersTime(ops []queue.Op) {
 // whose clock differs from the majority of its cluster, and on a slave whose clock is ahead of its master's.
 func (s *Store) Now() time.Time { return s.wall.Now() }
 
-// Now is Store.Now.
+// Now returns the store's current time, from which to compute deadlines. See Store.Now.
 func (sess *Session) Now() time.Time { return sess.store.Now() }
 
 // expiryLocked returns the Unix ms to store for an expiry time. While the clock is not trusted, it adds a margin to
