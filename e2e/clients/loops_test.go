@@ -44,17 +44,17 @@ var manualLoops = []struct {
 		noEnqueue: []string{"$queue->set('mail',", "// "}},
 	{name: "pymemcache", page: "docs/clients.md", marker: "pymemcache",
 		noEnqueue: []string{"if not queue.set(", "if False: # "}},
-	{name: "pymemcache pooled", page: "docs/clients.md", marker: "PooledClient",
+	{name: "pymemcache pooled", page: "docs/other-clients.md", marker: "PooledClient",
 		noEnqueue: []string{"if not queue.set(", "if False: # "}},
-	{name: "gomemcache", page: "docs/clients.md", marker: "gomemcache",
+	{name: "gomemcache", page: "docs/other-clients.md", marker: "gomemcache",
 		noEnqueue: []string{"err := queue.Set(", "err := error(nil); err != nil { // "}},
-	{name: "Dalli", page: "docs/clients.md", marker: "Dalli",
+	{name: "Dalli", page: "docs/other-clients.md", marker: "Dalli",
 		noEnqueue: []string{`queue.set("mail/dedup=`, "# "}},
-	{name: "memjs", page: "docs/clients.md", marker: "memjs",
+	{name: "memjs", page: "docs/other-clients.md", marker: "memjs",
 		noEnqueue: []string{"queue.set('mail',", "Promise.resolve() // "}},
 	{name: "Cache::Memcached", page: "docs/other-clients.md", marker: "use Cache::Memcached;", noError: true,
 		noEnqueue: []string{"$queue->set('mail',", "# "}},
-	{name: "Cache::Memcached::Fast", page: "docs/clients.md", marker: "use Cache::Memcached::Fast;", noError: true,
+	{name: "Cache::Memcached::Fast", page: "docs/other-clients.md", marker: "use Cache::Memcached::Fast;", noError: true,
 		noEnqueue: []string{"$queue->set('mail',", "# "}},
 	{name: "Memcached::libmemcached", page: "docs/other-clients.md", marker: "use Memcached::libmemcached;", noError: true,
 		noEnqueue: []string{"$queue->memcached_set('mail',", "# "}},
@@ -114,7 +114,7 @@ func TestLoopsSurviveUndecodableJobs(t *testing.T) {
 		// Memcached 3.2.0 often crashes if the body does not even start like a serialized value.
 		{"PHP Memcached", "README.md", "new Memcached(", "a:1:{junk", 4, 1, counts{delayed: 2, reserved: 1}}, // each run adds a failing job
 		{"PHP Memcache", "docs/other-clients.md", "new Memcache(", "junk", 1, 0, counts{delayed: 1}},
-		{"Dalli", "docs/clients.md", "Dalli", "\x04\x08o:\x0cUnknown\x00", 1, 0, counts{reserved: 1}},
+		{"Dalli", "docs/other-clients.md", "Dalli", "\x04\x08o:\x0cUnknown\x00", 1, 0, counts{reserved: 1}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -148,7 +148,7 @@ func TestLoopsSurviveOrReportClosedConnection(t *testing.T) {
 			c.Close()
 		}
 	}()
-	wantLoudFailure(t, "no response to set", loopCommand(t, harness.PortOf(l.Addr().String()), "docs/clients.md", "memjs", "15_000", "1000"))
+	wantLoudFailure(t, "no response to set", loopCommand(t, harness.PortOf(l.Addr().String()), "docs/other-clients.md", "memjs", "15_000", "1000"))
 }
 
 // runLoop runs the page's first example that contains marker, after these changes. It returns the completed jobs, sorted.

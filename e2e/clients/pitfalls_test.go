@@ -40,7 +40,7 @@ func TestPHPExampleStoresPlainJSON(t *testing.T) {
 	}
 }
 
-// TestReadmeLoopWithChildPerJob checks the advice of docs/clients.md for a PHP worker that forks: without quit, its ack fails.
+// TestReadmeLoopWithChildPerJob checks the advice of docs/other-clients.md for a PHP worker that forks: without quit, its ack fails.
 func TestReadmeLoopWithChildPerJob(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "PHP with pcntl (php-cli on Debian)", "-r", `exit(function_exists("pcntl_fork") ? 0 : 1);`, "php")
@@ -55,7 +55,7 @@ func TestDalliExampleSurvivesStall(t *testing.T) {
 	for suffix, want := range map[string]int{option: 1, "": 2} {
 		s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 		// A loaded machine adds stalls of its own, so Dalli must not give up.
-		enqueueExample(t, "docs/clients.md", "ruby", "127.0.0.1:11211", stallingProxy(t, s.Addr, "mail"),
+		enqueueExample(t, "docs/other-clients.md", "ruby", "127.0.0.1:11211", stallingProxy(t, s.Addr, "mail"),
 			"socket_timeout: 10", "socket_max_failures: 60", option, suffix)
 		harness.Eventually(t, "the enqueues", func() bool { return s.State(t, "mail").Items >= want })
 		if got := s.State(t, "mail").Items; suffix == option && got != 1 {

@@ -95,7 +95,7 @@ func testBlogLoop(t *testing.T, php string, first, last *harness.Process, disrup
 	}
 }
 
-// sharedClients describe changes to the examples of docs/clients.md in which eight workers share a client.
+// sharedClients describe changes to the examples of docs/other-clients.md in which eight workers share a client.
 var sharedClients = []struct {
 	name    string
 	work    string   // the first line of the function that runs a job
@@ -149,7 +149,7 @@ func TestSharedClients(t *testing.T) {
 			s = harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 			enqueueAll(t, s, "mail", 0, jobs...)
 			wait := []string{c.work, c.work + "\n" + fmt.Sprintf(c.wait, startBarrier(t, 8))}
-			done = runLoop(t, s, "docs/clients.md", c.name, slices.Concat(wait, c.imports, changes)...)
+			done = runLoop(t, s, "docs/other-clients.md", c.name, slices.Concat(wait, c.imports, changes)...)
 			return s, done, lostJobs(t, s, "mail", jobs, done)
 		}
 		t.Run(c.name+" as documented", func(t *testing.T) {

@@ -22,7 +22,7 @@ func TestExamples(t *testing.T) {
 	t.Parallel()
 	program := harness.Binary(t)
 	for _, page := range []string{"docs/backup.md", "docs/clients.md", "docs/commands.md", "docs/concepts.md", "docs/protocol.md", "docs/retries.md",
-		"docs/other-clients.md", "docs/job-keys.md",
+		"docs/other-clients.md", "docs/job-keys.md", "docs/search.md",
 		"docs/groups.md", "docs/http.md", "docs/operations.md", "docs/recurring.md", "docs/queues.md", "docs/tutorial.md", "docs/deploying-workers.md"} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
