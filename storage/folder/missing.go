@@ -29,8 +29,8 @@ func CheckWithoutTree(dir string, disk ulog.FS) (extent Extent, err error) {
 	// Without a tree, no record has been applied, so read the log from its very beginning.
 	var beforeFirstRecord ulog.Position
 	var startOfLog ulog.Place
-	_, err = ulog.Check(LogPath(dir), disk, beforeFirstRecord, startOfLog, func(r *ulog.Record) error {
-		extent.LSN = r.LSN
+	_, err = ulog.Check(LogPath(dir), disk, beforeFirstRecord, startOfLog, func(record *ulog.Record) error {
+		extent.LSN = record.LSN
 		return nil
 	})
 	extent.Written = extent.LSN > 0

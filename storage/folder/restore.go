@@ -88,9 +88,9 @@ func missingDirs(dir string) (missing []string) {
 
 func (r *Restore) checkEmpty() error {
 	entries, err := os.ReadDir(r.dir)
-	for _, e := range entries {
-		if name := e.Name(); name != "lost+found" && name != lockFile && !strings.HasPrefix(name, restoringFile) {
-			return fmt.Errorf("%w: it contains %q", ErrNotEmpty, e.Name())
+	for _, entry := range entries {
+		if name := entry.Name(); name != "lost+found" && name != lockFile && !strings.HasPrefix(name, restoringFile) {
+			return fmt.Errorf("%w: it contains %q", ErrNotEmpty, entry.Name())
 		}
 	}
 	return err
@@ -99,9 +99,9 @@ func (r *Restore) checkEmpty() error {
 // removeScratch removes the files that were made from File, such as by a repair.
 func (r *Restore) removeScratch() error {
 	entries, err := os.ReadDir(r.dir)
-	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), restoringFile+".") {
-			err = errors.Join(err, os.Remove(filepath.Join(r.dir, e.Name())))
+	for _, entry := range entries {
+		if strings.HasPrefix(entry.Name(), restoringFile+".") {
+			err = errors.Join(err, os.Remove(filepath.Join(r.dir, entry.Name())))
 		}
 	}
 	return err
@@ -131,8 +131,8 @@ func (r *Restore) Close() (err error) {
 		err = errors.Join(err, r.lock.Close())
 	}
 	if !r.committed {
-		for _, d := range r.created {
-			_ = os.Remove(d) // another process may be using it by now
+		for _, dir := range r.created {
+			_ = os.Remove(dir) // another process may be using it by now
 		}
 	}
 	return err

@@ -56,21 +56,21 @@ func (c *Counts[T]) Add(d time.Duration) {
 }
 
 // Total is how many durations were counted.
-func (c *Counts[T]) Total() (n uint64) {
-	for _, v := range c.Buckets {
-		n += uint64(v)
+func (c *Counts[T]) Total() (total uint64) {
+	for _, count := range c.Buckets {
+		total += uint64(count)
 	}
-	return n
+	return total
 }
 
 // Quantile estimates the q-quantile, for q from 0 to 1, by linear interpolation within its bucket. The result is 0
 // for an empty histogram, and exceeds a known Max only if the whole bucket does: see bucketRange.
 func (c *Counts[T]) Quantile(q float64) time.Duration {
 	rank := q * float64(c.Total())
-	below := 0.0
-	for i, n := range c.Buckets {
-		if n == 0 || below+float64(n) < rank {
-			below += float64(n)
+	countBelow := 0.0
+	for i, count := range c.Buckets {
+		if count == 0 || countBelow+float64(count) < rank {
+			countBelow += float64(count)
 			continue
 		}
 		if i == len(Bounds) { // the last bucket has no upper bound
@@ -78,7 +78,7 @@ func (c *Counts[T]) Quantile(q float64) time.Duration {
 		}
 
 		low, high := c.bucketRange(i)
-		fraction := (rank - below) / float64(n)
+		fraction := (rank - countBelow) / float64(count)
 		return low + time.Duration(fraction*float64(high-low))
 	}
 	return 0
@@ -107,21 +107,21 @@ type Shared struct {
 	buckets [Buckets]atomic.Uint64
 }
 
-// Add counts d n times.
-func (s *Shared) Add(d time.Duration, n uint64) {
+// Add counts d count times.
+func (s *Shared) Add(d time.Duration, count uint64) {
 	for added := false; !added; {
-		old := s.sum.Load()
-		sum := math.Float64frombits(old) + float64(d)*float64(n)
-		added = s.sum.CompareAndSwap(old, math.Float64bits(sum))
+		oldBits := s.sum.Load()
+		sum := math.Float64frombits(oldBits) + float64(d)*float64(count)
+		added = s.sum.CompareAndSwap(oldBits, math.Float64bits(sum))
 	}
-	s.buckets[bucket(d)].Add(n)
+	s.buckets[bucket(d)].Add(count)
 }
 
 // Counts returns what was counted so far.
-func (s *Shared) Counts() (c Counts[uint64]) {
-	c.Sum = math.Float64frombits(s.sum.Load()) / float64(time.Second)
+func (s *Shared) Counts() (counts Counts[uint64]) {
+	counts.Sum = math.Float64frombits(s.sum.Load()) / float64(time.Second)
 	for i := range s.buckets {
-		c.Buckets[i] = s.buckets[i].Load()
+		counts.Buckets[i] = s.buckets[i].Load()
 	}
-	return c
+	return counts
 }

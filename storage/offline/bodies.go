@@ -67,8 +67,8 @@ func compareBodyRefs(a, b bodyRef) int {
 // counted too, before its error is returned. All messages must have been recorded first.
 func (l *bodyLedger) addBody(key, value []byte) error {
 	id, err := schema.DecodeBodyKey(key)
-	if r := l.findRef(id, uint32(len(value))); r != nil {
-		r.found = true
+	if ref := l.findRef(id, uint32(len(value))); ref != nil {
+		ref.found = true
 	} else {
 		l.orphans++
 		if l.orphans == 1 {
@@ -81,10 +81,10 @@ func (l *bodyLedger) addBody(key, value []byte) error {
 // missing returns the messages that lack their bodies.
 func (l *bodyLedger) missing() (refs []bodyRef) {
 	l.sort()
-	for _, r := range l.refs {
+	for _, ref := range l.refs {
 		// Of several references to one body, only the first is marked as found. findRef returns that one.
-		if !r.found && !l.findRef(r.id, r.size).found {
-			refs = append(refs, r)
+		if !ref.found && !l.findRef(ref.id, ref.size).found {
+			refs = append(refs, ref)
 		}
 	}
 	return refs
@@ -109,34 +109,34 @@ func (l *bodyLedger) claimBody(row *queue.Row) bool {
 	if !row.Apart {
 		return true // the body is in the message's own row
 	}
-	r := l.findRef(row.ID, row.Size)
-	if r == nil {
+	ref := l.findRef(row.ID, row.Size)
+	if ref == nil {
 		return false
 	}
-	r.kept = r.found
-	return r.found
+	ref.kept = ref.found
+	return ref.found
 }
 
 func (l *bodyLedger) keepsBody(key, value []byte) bool {
 	id, _ := schema.DecodeBodyKey(key)
-	r := l.findRef(id, uint32(len(value)))
-	return r != nil && r.kept
+	ref := l.findRef(id, uint32(len(value)))
+	return ref != nil && ref.kept
 }
 
 // compareBodies reports missing and orphaned bodies. A message without its body then counts as a lost row.
 func (c *checker) compareBodies(path string) {
-	for _, p := range c.bodies.problems() {
-		p.File = path
-		c.addProblem(p)
+	for _, problem := range c.bodies.problems() {
+		problem.File = path
+		c.addProblem(problem)
 		c.lossProblems++
 	}
-	for _, r := range c.bodies.missing() {
-		q := c.queues[r.queue]
-		if r.dead {
+	for _, ref := range c.bodies.missing() {
+		q := c.queues[ref.queue]
+		if ref.dead {
 			q.dead--
-		} else if r.live {
+		} else if ref.live {
 			q.rows--
-			q.bytes -= int64(r.size)
+			q.bytes -= int64(ref.size)
 		}
 	}
 }

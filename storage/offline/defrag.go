@@ -82,11 +82,11 @@ func eraseExpiredFailure(key string, value []byte) []byte {
 	if !schema.IsFailureGroup([]byte(key)) {
 		return nil
 	}
-	_, g, err := schema.DecodeFailureGroup([]byte(key), value)
-	if err != nil || !g.EraseIfExpired(time.Now().UnixMilli()) {
+	_, group, err := schema.DecodeFailureGroup([]byte(key), value)
+	if err != nil || !group.EraseIfExpired(time.Now().UnixMilli()) {
 		return nil
 	}
-	return schema.AppendFailureGroup(nil, &g)
+	return schema.AppendFailureGroup(nil, &group)
 }
 
 func fileSizes(dir string) (treeBytes, logBytes int64, err error) {

@@ -47,14 +47,14 @@ func (g *groupCheck) addMessage(key []byte, row *queue.Row) {
 	}
 
 	if holdKey, holdValue := holdOf(key, row); holdKey != nil {
-		g.updateHoldSums(row.Queue, func(s *holdSums) { s.want.add(holdKey, holdValue) })
+		g.updateHoldSums(row.Queue, func(sums *holdSums) { sums.want.add(holdKey, holdValue) })
 	}
 }
 
 // addHold counts a row of the table Holds.
 func (g *groupCheck) addHold(key, value []byte) error {
-	h, err := schema.DecodeHold(key, value)
-	g.updateHoldSums(h.Queue, func(s *holdSums) { s.have.add(key, value) })
+	hold, err := schema.DecodeHold(key, value)
+	g.updateHoldSums(hold.Queue, func(sums *holdSums) { sums.have.add(key, value) })
 	return err
 }
 
@@ -85,25 +85,25 @@ func (g *groupCheck) updateHoldSums(queueNum uint32, update func(*holdSums)) {
 // incomplete or nil.
 func (g *groupCheck) problems(queues map[uint32]*checkedQueue) []string {
 	found := slices.Clone(g.misplaced)
-	for _, num := range slices.Sorted(maps.Keys(g.holds)) {
-		name := fmt.Sprint("number ", num)
-		if q := queues[num]; q != nil {
+	for _, queueNum := range slices.Sorted(maps.Keys(g.holds)) {
+		name := fmt.Sprint("number ", queueNum)
+		if q := queues[queueNum]; q != nil {
 			name = fmt.Sprintf("%q", q.Name)
 		}
-		if s := g.holds[num]; s.want != s.have {
-			found = append(found, fmt.Sprintf("queue %s: its %d retries that hold an ordered group do not match its %d holds", name, s.want.rows, s.have.rows))
+		if sums := g.holds[queueNum]; sums.want != sums.have {
+			found = append(found, fmt.Sprintf("queue %s: its %d retries that hold an ordered group do not match its %d holds", name, sums.want.rows, sums.have.rows))
 		}
 	}
 	return found
 }
 
 // addProblemsTo adds the problems to rep, unless that has other damage to explain them.
-func (g *groupCheck) addProblemsTo(rep *tree.Report, path string) {
-	if len(rep.Problems) > 0 {
+func (g *groupCheck) addProblemsTo(report *tree.Report, path string) {
+	if len(report.Problems) > 0 {
 		return
 	}
 	for _, what := range g.problems(nil) {
-		rep.Problems = append(rep.Problems, &tree.CorruptError{File: path, Offset: unknown, What: what})
+		report.Problems = append(report.Problems, &tree.CorruptError{File: path, Offset: unknown, What: what})
 	}
 }
 

@@ -31,14 +31,14 @@ func (s *keySum) add(key, value []byte) {
 
 // checkKeyRow checks a row of the table Keys.
 func (c *checker) checkKeyRow(key, value []byte) error {
-	num, _, _, err := schema.DecodeKeyRow(key, value)
+	queueNum, _, _, err := schema.DecodeKeyRow(key, value)
 	if err != nil {
 		return err
 	}
-	if c.queues[num] == nil {
+	if c.queues[queueNum] == nil {
 		return errors.New("job key row: its queue does not exist")
 	}
-	c.queues[num].haveJobKeys.add(key, value)
+	c.queues[queueNum].haveJobKeys.add(key, value)
 	return nil
 }
 
@@ -71,8 +71,8 @@ func (l *keyLedger) addRow(table int, key, value []byte) {
 }
 
 // addProblemsTo adds a mismatch to rep, unless that has other damage to explain it.
-func (l *keyLedger) addProblemsTo(rep *tree.Report, path string) {
-	if l.want != l.have && len(rep.Problems) == 0 {
-		rep.Problems = append(rep.Problems, &tree.CorruptError{File: path, Offset: unknown, What: "the index of job keys does not match the messages"})
+func (l *keyLedger) addProblemsTo(report *tree.Report, path string) {
+	if l.want != l.have && len(report.Problems) == 0 {
+		report.Problems = append(report.Problems, &tree.CorruptError{File: path, Offset: unknown, What: "the index of job keys does not match the messages"})
 	}
 }

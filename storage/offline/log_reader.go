@@ -38,16 +38,16 @@ type LogReader struct {
 // no data. If a server has the directory open, a queue's name is known only once the record that creates it has
 // been read.
 func OpenLog(path string, from uint64) (*LogReader, error) {
-	fi, err := os.Stat(path)
+	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
 	}
-	if fi.Mode().IsRegular() {
+	if info.Mode().IsRegular() {
 		return openDiverged(path, from)
 	}
 
-	dir := folder.LogPath(path)
-	if _, err := os.Stat(dir); err != nil {
+	logDir := folder.LogPath(path)
+	if _, err := os.Stat(logDir); err != nil {
 		return nil, fmt.Errorf("%s is not a qserver data directory: %w", path, err)
 	}
 
@@ -57,7 +57,7 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 		return nil, folder.Classify(err)
 	}
 
-	tailer, err := ulog.OpenTailer(dir, ulog.OS{}, from)
+	tailer, err := ulog.OpenTailer(logDir, ulog.OS{}, from)
 	if err != nil {
 		return nil, err
 	}
@@ -89,8 +89,8 @@ func queueNames(dir string) (map[uint32]string, error) {
 		}
 		return nil
 	}
-	scanErr := t.View(func(v *tree.View) error {
-		return v.Scan(schema.Queues, nil, nil, addName)
+	scanErr := t.View(func(view *tree.View) error {
+		return view.Scan(schema.Queues, nil, nil, addName)
 	})
 	closeErr := t.Close()
 	return names, errors.Join(scanErr, closeErr)

@@ -160,8 +160,8 @@ func (s *salvage) putBatch(tx *tree.Tx) error {
 		}
 	}
 
-	for _, w := range s.batch {
-		if err := tx.Put(w.table, w.key, w.value); err != nil {
+	for _, row := range s.batch {
+		if err := tx.Put(row.table, row.key, row.value); err != nil {
 			return err
 		}
 	}

@@ -55,7 +55,7 @@ func (c *checker) checkSnapshotRows(ctx context.Context, path string, progress P
 // snapshotReport finishes the check of a snapshot whose rows are intact.
 func (c *checker) snapshotReport() SnapshotReport {
 	c.compareCounters() // adds mismatches to c.report.Problems
-	r := SnapshotReport{
+	report := SnapshotReport{
 		NeedsLog: c.needsLog(),
 		Recount:  c.recountPending || len(c.report.Problems) > 0,
 		Lossy:    c.lossProblems > 0,
@@ -69,24 +69,24 @@ func (c *checker) snapshotReport() SnapshotReport {
 	}
 
 	c.reportQueues()
-	r.CheckReport = c.report
-	r.Problems = nil // they do not make the snapshot unusable, and Recount and Lossy sum them up
-	return r
+	report.CheckReport = c.report
+	report.Problems = nil // they do not make the snapshot unusable, and Recount and Lossy sum them up
+	return report
 }
 
 // PrepareSnapshot turns the snapshot at path into the tree of a new data directory, with its own history and no
-// reservations. r is the result of CheckSnapshot.
+// reservations. report is the result of CheckSnapshot.
 //
-// If the snapshot's server had lost rows to corruption (r.Lossy), the file is repaired first. That leaves other files
+// If the snapshot's server had lost rows to corruption (report.Lossy), the file is repaired first. That leaves other files
 // whose names begin with path.
-func PrepareSnapshot(path string, r SnapshotReport, progress Progress) error {
-	if r.Lossy {
+func PrepareSnapshot(path string, report SnapshotReport, progress Progress) error {
+	if report.Lossy {
 		var unusedReport RepairReport
 		if _, err := unusedReport.repairTree(path, progress); err != nil {
 			return folder.Classify(err)
 		}
 	}
 
-	needsRecount := r.Recount || r.Lossy
+	needsRecount := report.Recount || report.Lossy
 	return storage.RenewSnapshot(path, needsRecount)
 }

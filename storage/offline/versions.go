@@ -78,6 +78,6 @@ func (v *versions) chooseLatest(table int, key, value []byte) error {
 
 // outdated reports whether chooseLatest has found a later row of the same message.
 func (v *versions) outdated(key []byte, row *queue.Row) bool {
-	latest, several := v.duplicates[row.ID]
-	return several && latest.key != string(key)
+	latest, isDuplicate := v.duplicates[row.ID]
+	return isDuplicate && latest.key != string(key)
 }

@@ -8,9 +8,9 @@ package queue
 // Approximate reports whether the index needs Unload.
 func (ix *Index) Approximate() bool { return ix.approximate }
 
-// noteLoaded is called when n rows are loaded from the tree. It marks the index as approximate if they may be outdated.
-func (ix *Index) noteLoaded(n int) {
-	if n > 0 && ix.diskOnlyChangedLSN > ix.memory.treeLSN {
+// noteLoaded is called when rowCount rows are loaded from the tree. It marks the index as approximate if they may be outdated.
+func (ix *Index) noteLoaded(rowCount int) {
+	if rowCount > 0 && ix.diskOnlyChangedLSN > ix.memory.treeLSN {
 		ix.approximate = true
 	}
 }
@@ -22,7 +22,7 @@ func (ix *Index) noteLoaded(n int) {
 func (ix *Index) Unload(rows map[uint32]QueueRow) {
 	for num, q := range ix.catalog.byNumber {
 		ix.delayed.dropAll(q, ix.memory.drop)
-		q.scanReady(func(m *Message) bool { ix.memory.drop(m); return true })
+		q.scanReady(func(msg *Message) bool { ix.memory.drop(msg); return true })
 		row := rows[num]
 		ix.resetLanes(q, row.Delayed, row.FirstDue)
 		ix.allGroups.restoreScheduler(q, &row, ix.rules)

@@ -6,44 +6,44 @@ import "cmp"
 
 // proposeDelay returns the Op that delays msg, which is reserved or leaving, until due, with count as its number of
 // failed deliveries.
-func (ix *Index) proposeDelay(msg *Message, count uint32, due int64, f *Fields) Op {
+func (ix *Index) proposeDelay(msg *Message, count uint32, due int64, fields *Fields) Op {
 	msg.state = Leaving
 	msg.queue.unappliedOps++
 	op := msg.newOp(KindRelease)
 	op.Count = count
 	op.NewDue = due
-	op.More = ix.rules.withHoldIfOrdered(msg, f)
+	op.More = ix.rules.withHoldIfOrdered(msg, fields)
 	return op
 }
 
 // ProposeOutcome returns the log record for a message whose delivery has ended without an ack. The record makes it a
 // dead letter, removes it, or delays it until its retry.
-func (ix *Index) ProposeOutcome(d Dying) Op {
-	switch d.retryAt {
+func (ix *Index) ProposeOutcome(outcome Dying) Op {
+	switch outcome.retryAt {
 	case 0: // no retry was scheduled
-		return ix.ProposeBury(d)
+		return ix.ProposeBury(outcome)
 	case neverRetried: // a newer message has its job key
-		return ix.proposeSuperseded(d)
+		return ix.proposeSuperseded(outcome)
 	}
 
 	// Use the fallback only if the message has no error yet.
 	var errorText []byte
-	if _, storedError := d.msg.Told(); len(storedError) == 0 {
-		errorText = []byte(d.fallbackError)
+	if _, storedError := outcome.msg.Told(); len(storedError) == 0 {
+		errorText = []byte(outcome.fallbackError)
 	}
-	op := ix.proposeDelay(d.msg, d.msg.Deliveries, d.retryAt, ix.deliveryFields(d.msg, d.lastDelivery, errorText))
-	if d.failure {
-		ix.markFailure(&op, d.fallbackError)
+	op := ix.proposeDelay(outcome.msg, outcome.msg.Deliveries, outcome.retryAt, ix.deliveryFields(outcome.msg, outcome.lastDelivery, errorText))
+	if outcome.failure {
+		ix.markFailure(&op, outcome.fallbackError)
 	}
 	return op
 }
 
 // markFailure tells replicas that op, a KindRelease without an error from the worker, ends a failed attempt. Without
 // the mark, it looks like an expected release. No message keeps GroupText, so releases 1.2 to 1.5 ignore it.
-func (ix *Index) markFailure(op *Op, why string) {
+func (ix *Index) markFailure(op *Op, reason string) {
 	if ix.Format() >= Format4 {
 		op.More = cmp.Or(op.More, new(Fields))
-		op.More.GroupText = []byte(why)
+		op.More.GroupText = []byte(reason)
 	}
 }
 
@@ -76,13 +76,13 @@ func (ix *Index) HasAttempts() bool { return len(ix.memory.unloggedAttempts) > 0
 // that saves it. HasAttempts must be true. ok is false if no record is needed any more, or if the log has no room. In
 // the latter case, ProposeCounts saves the count later.
 func (ix *Index) ProposeAttempt(logHasRoom bool) (op Op, ok bool) {
-	m := ix.memory.unloggedAttempts[0]
+	msg := ix.memory.unloggedAttempts[0]
 	ix.memory.unloggedAttempts[0] = nil
 	ix.memory.unloggedAttempts = ix.memory.unloggedAttempts[1:]
 
-	readyOrReserved := m.state == Ready || m.state == Reserved
-	if !logHasRoom || !m.countUnsaved || !readyOrReserved || m.queue.isPurged(m.stamp()) {
+	readyOrReserved := msg.state == Ready || msg.state == Reserved
+	if !logHasRoom || !msg.countUnsaved || !readyOrReserved || msg.queue.isPurged(msg.stamp()) {
 		return Op{}, false
 	}
-	return m.proposeDeliveryCount(ix.deliveryFields(m, 0 /* lastDeliveredAt */, nil /* errorText */)), true
+	return msg.proposeDeliveryCount(ix.deliveryFields(msg, 0 /* lastDeliveredAt */, nil /* errorText */)), true
 }

@@ -29,13 +29,13 @@ func (ix *Index) Check() error {
 // checkReserved checks the reserved messages, and counts them by queue.
 func (c *checker) checkReserved() {
 	ix := c.ix
-	for id, m := range ix.reservedByID {
-		c.reserved[m.queue]++
-		if m.ID != id || m.reservation == nil || ix.receipts[m.reservation.Receipt] != m.reservation {
+	for id, msg := range ix.reservedByID {
+		c.reserved[msg.queue]++
+		if msg.ID != id || msg.reservation == nil || ix.receipts[msg.reservation.Receipt] != msg.reservation {
 			c.fail("message %d is held without its receipt", id)
 		}
-		if m.state != Leaving {
-			c.checkMessage(m, Reserved)
+		if msg.state != Leaving {
+			c.checkMessage(msg, Reserved)
 		}
 	}
 }
@@ -45,9 +45,9 @@ func (c *checker) checkKeyIndex() {
 	if keys == nil {
 		return
 	}
-	scan(keys, func(it keyItem) bool {
-		if it.msg.state == Dropped || it.msg.Key() == "" {
-			c.fail("the key index has message %d, which is gone", it.id)
+	scan(keys, func(item keyItem) bool {
+		if item.msg.state == Dropped || item.msg.Key() == "" {
+			c.fail("the key index has message %d, which is gone", item.id)
 		}
 		return true
 	})
@@ -90,7 +90,7 @@ func (c *checker) checkMessage(msg *Message, state State) {
 	// A message with a job key must be in the key index.
 	if msg.Key() != "" {
 		keys := &c.ix.memory.keys
-		if it, _ := keys.items.Get(keyItem{hash: keys.hash(msg.queue, msg.Key()), id: msg.ID}); it.msg != msg {
+		if item, _ := keys.items.Get(keyItem{hash: keys.hash(msg.queue, msg.Key()), id: msg.ID}); item.msg != msg {
 			c.fail("the key index lacks message %d", msg.ID)
 		}
 	}
@@ -100,17 +100,17 @@ func (c *checker) checkMessage(msg *Message, state State) {
 // message groups that disagree with a recount.
 func (c *checker) checkQueue(q *Queue) {
 	var ready, cached int
-	q.scanReady(func(m *Message) bool {
-		c.checkMessage(m, Ready)
+	q.scanReady(func(msg *Message) bool {
+		c.checkMessage(msg, Ready)
 		ready++
-		if !m.isDirty() { // cached, or warm: its copy on disk is current
+		if !msg.isDirty() { // cached, or warm: its copy on disk is current
 			cached++
 		}
 		return true
 	})
 	if q.delayedInMemory() > 0 {
-		q.delays.set.each(func(m *Message) {
-			c.checkMessage(m, Delayed)
+		q.delays.set.each(func(msg *Message) {
+			c.checkMessage(msg, Delayed)
 			c.delayed++ // Check compares the sum over all queues
 		})
 	}
@@ -134,15 +134,15 @@ func (c *checker) checkGroups(gs *groupScheduler) {
 	wantByGroup := c.recountSlots(gs, &want)
 
 	deliverable := 0
-	for hash, g := range gs.byHash {
-		want.addToCounters(g, +1)
-		c.checkCount("slots of a group", int(g.slots), int(wantByGroup[g].slots))
-		c.checkCount("holds of a group", int(g.blockingRetries), int(wantByGroup[g].blockingRetries))
-		c.checkAge(gs, &want, g, hash) // also fills the age heaps of want
+	for hash, grp := range gs.byHash {
+		want.addToCounters(grp, +1)
+		c.checkCount("slots of a group", int(grp.slots), int(wantByGroup[grp].slots))
+		c.checkCount("holds of a group", int(grp.blockingRetries), int(wantByGroup[grp].blockingRetries))
+		c.checkAge(gs, &want, grp, hash) // also fills the age heaps of want
 
-		if !gs.atLimit(g) && g.hasReadyMessages() {
+		if !gs.atLimit(grp) && grp.hasReadyMessages() {
 			deliverable++
-			c.checkGetsTurn(gs, g, hash)
+			c.checkGetsTurn(gs, grp, hash)
 		}
 	}
 	c.checkCount("groups that can deliver", gs.deliverableGroups(), deliverable)
@@ -164,57 +164,59 @@ func (gs *groupScheduler) deliverableGroups() int { return gs.idle.Len() + len(g
 // blocking retry. It maps each group to a blank one that has only those counts, and adds the totals to scratch.
 func (c *checker) recountSlots(gs, scratch *groupScheduler) map[*group]group {
 	counts := make(map[*group]group)
-	for id, s := range gs.slots {
-		if gs.byHash[s.group.hash] != s.group {
+	for id, usedSlot := range gs.slots {
+		if gs.byHash[usedSlot.group.hash] != usedSlot.group {
 			c.fail("message %d has a slot in a forgotten group", id)
 		}
 
-		recounted := counts[s.group]
-		scratch.countSlot(slot{group: &recounted, due: s.due}, 1) // increments both recounted and scratch
-		counts[s.group] = recounted
+		recounted := counts[usedSlot.group]
+		scratch.countSlot(slot{group: &recounted, due: usedSlot.due}, 1) // increments both recounted and scratch
+		counts[usedSlot.group] = recounted
 	}
 	return counts
 }
 
-// checkGetsTurn verifies that g, which can deliver, is listed in gs.idle or gs.busy. Otherwise it would never be
+// checkGetsTurn verifies that grp, which can deliver, is listed in gs.idle or gs.busy. Otherwise it would never be
 // served.
-func (c *checker) checkGetsTurn(gs *groupScheduler, g *group, hash uint64) {
+func (c *checker) checkGetsTurn(gs *groupScheduler, grp *group, hash uint64) {
 	idle, _ := gs.idle.Get(hash)
-	listedAsIdle := idle == g
-	listedAsBusy := g.busyHeapPos != 0 && gs.busy[g.busyHeapPos-1] == g
+	listedAsIdle := idle == grp
+	listedAsBusy := grp.busyHeapPos != 0 && gs.busy[grp.busyHeapPos-1] == grp
 	if !listedAsIdle && !listedAsBusy {
 		c.fail("group %x can deliver, but gets no turn", hash)
 	}
 }
 
-// checkAge verifies g's entry in the heaps that sort the groups of gs by their oldest message. It computes the right
-// entry by inserting a copy of g into the heaps of scratch.
-func (c *checker) checkAge(gs, scratch *groupScheduler, g *group, hash uint64) {
-	clone := *g
+// checkAge verifies grp's entry in the heaps that sort the groups of gs by their oldest message. It computes the right
+// entry by inserting a copy of grp into the heaps of scratch.
+func (c *checker) checkAge(gs, scratch *groupScheduler, grp *group, hash uint64) {
+	clone := *grp
 	clone.ageHeapPos = 0 // positions start at 1, and 0 means in no heap
 	scratch.updateAgeHeap(&clone)
 
 	if clone.ageHeapPos != 0 {
-		want := groupAge{since: scratch.ageEntry(&clone).since, group: g}
-		if g.ageHeapPos == 0 || gs.ageEntry(g) != want {
+		want := groupAge{since: scratch.ageEntry(&clone).since, group: grp}
+		if grp.ageHeapPos == 0 || gs.ageEntry(grp) != want {
 			c.fail("the age of group %x is out of date", hash)
 		}
 	}
 }
 
-// ageEntry returns the entry of g, which must be in one of the age heaps.
-func (gs *groupScheduler) ageEntry(g *group) groupAge { return (*gs.ageHeapOf(g))[g.ageHeapPos-1] }
+// ageEntry returns the entry of grp, which must be in one of the age heaps.
+func (gs *groupScheduler) ageEntry(grp *group) groupAge {
+	return (*gs.ageHeapOf(grp))[grp.ageHeapPos-1]
+}
 
 func (c *checker) checkProcesses() {
 	held := make(map[*process]int)
-	for r := c.ix.working.first; r != nil; r = r.links[indexChain].next {
-		held[r.holder.process()]++
+	for reservation := c.ix.working.first; reservation != nil; reservation = reservation.links[indexChain].next {
+		held[reservation.holder.process()]++
 	}
-	for p, n := range held {
-		c.checkCount("reservations of a process", p.held, n)
+	for proc, count := range held {
+		c.checkCount("reservations of a process", proc.held, count)
 	}
-	for id, p := range c.ix.processes {
-		if p.holders == 0 && held[p] == 0 {
+	for id, proc := range c.ix.processes {
+		if proc.holders == 0 && held[proc] == 0 {
 			c.fail("process %d is kept without a holder or reservation", id)
 		}
 	}
