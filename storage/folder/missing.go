@@ -58,7 +58,8 @@ func hasRemains(dir string) bool {
 
 // AcquireDamaged is AcquireExisting for a directory that may have lost its tree.
 func AcquireDamaged(dir string) (*Lock, error) {
-	if TreeMissing(dir) && hasRemains(dir) && RefuseUnfinishedRestore(dir) == nil {
+	lostItsTree := TreeMissing(dir) && hasRemains(dir)
+	if lostItsTree && RefuseUnfinishedRestore(dir) == nil {
 		return Acquire(dir)
 	}
 	return AcquireExisting(dir)

@@ -12,12 +12,19 @@ var reservedNames = append([]string{lockFile, discardMarker, restoringFile, Clus
 // Owner returns the data directory whose server uses path, or "" if there is none. path is absolute, contains no symbolic link, and need
 // not exist.
 func Owner(path string) string {
-	for dir := filepath.Dir(path); dir != path; path, dir = dir, filepath.Dir(dir) {
-		if slices.Contains(reservedNames, filepath.Base(path)) && isDataDir(dir) {
-			return dir
+	// Walk up from path, because it may lie inside a reserved directory.
+	for {
+		parent := filepath.Dir(path)
+		if parent == path { // the root
+			return ""
 		}
+
+		hasReservedName := slices.Contains(reservedNames, filepath.Base(path))
+		if hasReservedName && isDataDir(parent) {
+			return parent
+		}
+		path = parent
 	}
-	return ""
 }
 
 func isDataDir(dir string) bool {
@@ -25,5 +32,9 @@ func isDataDir(dir string) bool {
 		info, err := os.Lstat(filepath.Join(dir, name))
 		return err == nil && info.Mode().IsRegular()
 	}
-	return isFile(lockFile) && (isFile(treeFile) || isFile(restoringFile))
+
+	if !isFile(lockFile) {
+		return false
+	}
+	return isFile(treeFile) || isFile(restoringFile)
 }

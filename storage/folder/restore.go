@@ -77,11 +77,14 @@ func (r *Restore) begin() error {
 
 // missingDirs returns the directories that MkdirAll would create for dir, innermost first.
 func missingDirs(dir string) (missing []string) {
-	for d := filepath.Clean(dir); d != filepath.Dir(d); d = filepath.Dir(d) {
-		if _, err := os.Lstat(d); !errors.Is(err, fs.ErrNotExist) {
+	path := filepath.Clean(dir)
+	for path != filepath.Dir(path) { // stops at "/" or "."
+		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 			break
 		}
-		missing = append(missing, d)
+
+		missing = append(missing, path)
+		path = filepath.Dir(path)
 	}
 	return missing
 }
@@ -89,8 +92,10 @@ func missingDirs(dir string) (missing []string) {
 func (r *Restore) checkEmpty() error {
 	entries, err := os.ReadDir(r.dir)
 	for _, entry := range entries {
-		if name := entry.Name(); name != "lost+found" && name != lockFile && !strings.HasPrefix(name, restoringFile) {
-			return fmt.Errorf("%w: it contains %q", ErrNotEmpty, entry.Name())
+		name := entry.Name()
+		belongsToRestore := name == lockFile || strings.HasPrefix(name, restoringFile)
+		if !belongsToRestore && name != "lost+found" {
+			return fmt.Errorf("%w: it contains %q", ErrNotEmpty, name)
 		}
 	}
 	return err
@@ -101,7 +106,8 @@ func (r *Restore) removeScratch() error {
 	entries, err := os.ReadDir(r.dir)
 	for _, entry := range entries {
 		if strings.HasPrefix(entry.Name(), restoringFile+".") {
-			err = errors.Join(err, os.Remove(filepath.Join(r.dir, entry.Name())))
+			path := filepath.Join(r.dir, entry.Name())
+			err = errors.Join(err, os.Remove(path))
 		}
 	}
 	return err

@@ -52,7 +52,8 @@ type Counts[T uint32 | uint64] struct {
 func (c *Counts[T]) Add(d time.Duration) {
 	c.Sum += d.Seconds()
 	c.Buckets[bucket(d)]++
-	c.Max, c.RecentMax = max(c.Max, d), max(c.RecentMax, d)
+	c.Max = max(c.Max, d)
+	c.RecentMax = max(c.RecentMax, d)
 }
 
 // Total is how many durations were counted.
@@ -109,17 +110,21 @@ type Shared struct {
 
 // Add counts d count times.
 func (s *Shared) Add(d time.Duration, count uint64) {
-	for added := false; !added; {
+	// Floats have no atomic addition, so retry until no other goroutine has changed the sum meanwhile.
+	for {
 		oldBits := s.sum.Load()
 		sum := math.Float64frombits(oldBits) + float64(d)*float64(count)
-		added = s.sum.CompareAndSwap(oldBits, math.Float64bits(sum))
+		if s.sum.CompareAndSwap(oldBits, math.Float64bits(sum)) {
+			break
+		}
 	}
 	s.buckets[bucket(d)].Add(count)
 }
 
 // Counts returns what was counted so far.
 func (s *Shared) Counts() (counts Counts[uint64]) {
-	counts.Sum = math.Float64frombits(s.sum.Load()) / float64(time.Second)
+	sumNanos := math.Float64frombits(s.sum.Load())
+	counts.Sum = sumNanos / float64(time.Second)
 	for i := range s.buckets {
 		counts.Buckets[i] = s.buckets[i].Load()
 	}

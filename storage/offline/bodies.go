@@ -29,27 +29,31 @@ type bodyRef struct {
 // addMessage records a message's reference to its body, if that is stored in a separate row. purgedUpToID is the
 // highest ID that a purge of its queue has covered.
 func (l *bodyLedger) addMessage(row *queue.Row, purgedUpToID uint64) {
-	isDeadLetter := row.Died != 0
-	if row.Apart {
-		isPurged := row.Stamp() <= purgedUpToID // the stamp is its ID, or a newer one from a redrive
-		l.refs = append(l.refs, bodyRef{
-			id:    row.ID,
-			size:  row.Size,
-			queue: row.Queue,
-			dead:  isDeadLetter,
-			live:  !isDeadLetter && !isPurged,
-		})
+	if !row.Apart {
+		return // the body is in the message's own row
 	}
+
+	isDeadLetter := row.Died != 0
+	isPurged := row.Stamp() <= purgedUpToID // the stamp is its ID, or a newer one from a redrive
+	l.refs = append(l.refs, bodyRef{
+		id:    row.ID,
+		size:  row.Size,
+		queue: row.Queue,
+		dead:  isDeadLetter,
+		live:  !isDeadLetter && !isPurged,
+	})
 }
 
 // findRef returns the first reference to this body, or nil. Only corruption leaves several, and they then share the
 // result.
 func (l *bodyLedger) findRef(id uint64, size uint32) *bodyRef {
 	l.sort()
-	if i, ok := slices.BinarySearchFunc(l.refs, bodyRef{id: id, size: size}, compareBodyRefs); ok {
-		return &l.refs[i]
+
+	i, found := slices.BinarySearchFunc(l.refs, bodyRef{id: id, size: size}, compareBodyRefs)
+	if !found {
+		return nil
 	}
-	return nil
+	return &l.refs[i]
 }
 
 func (l *bodyLedger) sort() {
@@ -93,12 +97,14 @@ func (l *bodyLedger) missing() (refs []bodyRef) {
 // problems describes missing and orphaned bodies.
 func (l *bodyLedger) problems() (found []Problem) {
 	if missing := l.missing(); len(missing) > 0 {
-		found = append(found, Problem{Offset: unknown, Messages: int64(len(missing)),
-			What: fmt.Sprintf("the bodies of %d messages are missing, starting with message %d", len(missing), missing[0].id)})
+		what := fmt.Sprintf("the bodies of %d messages are missing, starting with message %d",
+			len(missing), missing[0].id)
+		found = append(found, Problem{Offset: unknown, What: what, Messages: int64(len(missing))})
 	}
 	if l.orphans > 0 {
-		found = append(found, Problem{Offset: unknown,
-			What: fmt.Sprintf("%d bodies belong to no message, starting with that of message %d", l.orphans, l.firstOrphanID)})
+		what := fmt.Sprintf("%d bodies belong to no message, starting with that of message %d",
+			l.orphans, l.firstOrphanID)
+		found = append(found, Problem{Offset: unknown, What: what})
 	}
 	return found
 }

@@ -73,7 +73,8 @@ func compactFiles(dir string, logBytes int64, progress Progress, log *slog.Logge
 		}
 	}
 
-	_, _, err := tree.Defrag(folder.TreePath(dir), tree.Options{Tables: schema.Specs(), Log: log}, stepProgress(progress, "defrag"))
+	opts := tree.Options{Tables: schema.Specs(), Log: log}
+	_, _, err := tree.Defrag(folder.TreePath(dir), opts, stepProgress(progress, "defrag"))
 	return err
 }
 
@@ -83,7 +84,12 @@ func eraseExpiredFailure(key string, value []byte) []byte {
 		return nil
 	}
 	_, group, err := schema.DecodeFailureGroup([]byte(key), value)
-	if err != nil || !group.EraseIfExpired(time.Now().UnixMilli()) {
+	if err != nil {
+		return nil
+	}
+
+	erased := group.EraseIfExpired(time.Now().UnixMilli())
+	if !erased {
 		return nil
 	}
 	return schema.AppendFailureGroup(nil, &group)
@@ -213,25 +219,33 @@ func hasReplicated(dir string, file *checkpoint.File) (bool, error) {
 		return true, err
 	}
 	_, master, err := file.Role()
-	return master != "" || len(file.Base().Epochs) > 0, err
+	hasChangedMaster := len(file.Base().Epochs) > 0
+	return master != "" || hasChangedMaster, err
 }
 
 // catchUp does the work that a crash has left: it replays the log, restores ix, and deletes the rows of purged
 // messages. The caller must hold the directory's lock.
 func catchUp(file *checkpoint.File, ix *queue.Index, progress Progress) error {
-	err := file.IndexIDs(func(done int64) { progress("indexing message IDs", done, 0) })
-	if err == nil {
-		err = file.Replay(checkpoint.BatchBytes, stepProgress(progress, "replaying the update log"))
+	reportIndexing := func(done int64) { progress("indexing message IDs", done, 0 /* total unknown */) }
+	if err := file.IndexIDs(reportIndexing); err != nil {
+		return err
 	}
-	if err == nil {
-		err = file.Restore(ix, time.Now().UnixMilli()) // finds the unfinished purges
+
+	if err := file.Replay(checkpoint.BatchBytes, stepProgress(progress, "replaying the update log")); err != nil {
+		return err
+	}
+	if err := file.Restore(ix, time.Now().UnixMilli()); err != nil { // finds the unfinished purges
+		return err
 	}
 
 	// Each checkpoint deletes a batch of purged rows, so write empty ones until none are left.
 	const noNewRecords = 0
-	for batches := int64(1); err == nil && file.Sweeping(); batches++ {
-		err = file.Advance(noNewRecords, queue.IDSet{} /* skip */, nil /* moves */)
-		progress("deleting purged messages", batches, 0)
+	for batches := int64(1); file.Sweeping(); batches++ {
+		err := file.Advance(noNewRecords, queue.IDSet{} /* skip */, nil /* moves */)
+		progress("deleting purged messages", batches, 0 /* total unknown */)
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }

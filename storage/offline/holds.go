@@ -33,7 +33,12 @@ func holdOf(key []byte, row *queue.Row) (holdKey, value []byte) {
 // correctKey returns the key under which row belongs. It differs from key only for a ready message that is stored
 // outside its group or priority.
 func correctKey(key []byte, row *queue.Row) []byte {
-	if order, _, _ := schema.DecodeMessageKey(key); schema.LaneOf(key) != queue.LaneReady || order == row.Order() {
+	if schema.LaneOf(key) != queue.LaneReady {
+		return key
+	}
+
+	storedOrder, _, _ := schema.DecodeMessageKey(key)
+	if storedOrder == row.Order() {
 		return key
 	}
 	return schema.AppendReadyKey(nil, row.Queue, row.Order(), row.Position(), row.ID)
@@ -42,7 +47,8 @@ func correctKey(key []byte, row *queue.Row) []byte {
 // addMessage checks that a message is stored under the right key. If it is a delayed retry that blocks its ordered
 // group, it must also have a row in the table Holds, which is added to the queue's expected sum.
 func (g *groupCheck) addMessage(key []byte, row *queue.Row) {
-	if !bytes.Equal(key, correctKey(key, row)) && len(g.misplaced) < maxMisplaced {
+	isMisplaced := !bytes.Equal(key, correctKey(key, row))
+	if isMisplaced && len(g.misplaced) < maxMisplaced {
 		g.misplaced = append(g.misplaced, fmt.Sprintf("message %d is stored outside its group or priority", row.ID))
 	}
 
@@ -90,8 +96,12 @@ func (g *groupCheck) problems(queues map[uint32]*checkedQueue) []string {
 		if q := queues[queueNum]; q != nil {
 			name = fmt.Sprintf("%q", q.Name)
 		}
-		if sums := g.holds[queueNum]; sums.want != sums.have {
-			found = append(found, fmt.Sprintf("queue %s: its %d retries that hold an ordered group do not match its %d holds", name, sums.want.rows, sums.have.rows))
+
+		sums := g.holds[queueNum]
+		if sums.want != sums.have {
+			what := fmt.Sprintf("queue %s: its %d retries that hold an ordered group do not match its %d holds",
+				name, sums.want.rows, sums.have.rows)
+			found = append(found, what)
 		}
 	}
 	return found
@@ -109,7 +119,7 @@ func (g *groupCheck) addProblemsTo(report *tree.Report, path string) {
 
 // rebuildHold derives a message's row of the table Holds.
 func (s *salvage) rebuildHold(key []byte, row *queue.Row) {
-	if key, value := holdOf(key, row); key != nil {
-		s.put(schema.Holds, key, value)
+	if holdKey, holdValue := holdOf(key, row); holdKey != nil {
+		s.put(schema.Holds, holdKey, holdValue)
 	}
 }

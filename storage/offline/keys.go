@@ -15,7 +15,10 @@ func jobKeyRowOf(row *queue.Row) (key, value []byte) {
 	if !schema.HasKeyRow(row) {
 		return nil, nil
 	}
-	return schema.AppendKeyRow(nil, row.Queue, row.More.Key, row.ID), schema.AppendKeyValue(nil, row)
+
+	key = schema.AppendKeyRow(nil, row.Queue, row.More.Key, row.ID)
+	value = schema.AppendKeyValue(nil, row)
+	return key, value
 }
 
 // keySum is a count and an order-independent checksum of rows of the table Keys or Holds, so that two sets of rows can
@@ -23,10 +26,13 @@ func jobKeyRowOf(row *queue.Row) (key, value []byte) {
 type keySum struct{ rows, sum int64 }
 
 func (s *keySum) add(key, value []byte) {
-	if key != nil {
-		s.rows++
-		s.sum += checksum(append(key[:len(key):len(key)], value...))
+	if key == nil {
+		return
 	}
+
+	wholeRow := append(key[:len(key):len(key)], value...) // capped, so that append cannot write into key's buffer
+	s.rows++
+	s.sum += checksum(wholeRow)
 }
 
 // checkKeyRow checks a row of the table Keys.
@@ -35,17 +41,21 @@ func (c *checker) checkKeyRow(key, value []byte) error {
 	if err != nil {
 		return err
 	}
-	if c.queues[queueNum] == nil {
+
+	q := c.queues[queueNum]
+	if q == nil {
 		return errors.New("job key row: its queue does not exist")
 	}
-	c.queues[queueNum].haveJobKeys.add(key, value)
+
+	q.haveJobKeys.add(key, value)
 	return nil
 }
 
 func (c *checker) compareKeys(q *checkedQueue) {
 	if q.wantJobKeys != q.haveJobKeys {
-		c.addProblem(Problem{File: folder.TreePath(c.dir), Offset: unknown,
-			What: fmt.Sprintf("queue %q: its %d messages with a job key do not match the %d rows of its key index", q.Name, q.wantJobKeys.rows, q.haveJobKeys.rows)})
+		what := fmt.Sprintf("queue %q: its %d messages with a job key do not match the %d rows of its key index",
+			q.Name, q.wantJobKeys.rows, q.haveJobKeys.rows)
+		c.addProblem(Problem{File: folder.TreePath(c.dir), Offset: unknown, What: what})
 	}
 }
 
@@ -73,6 +83,7 @@ func (l *keyLedger) addRow(table int, key, value []byte) {
 // addProblemsTo adds a mismatch to rep, unless that has other damage to explain it.
 func (l *keyLedger) addProblemsTo(report *tree.Report, path string) {
 	if l.want != l.have && len(report.Problems) == 0 {
-		report.Problems = append(report.Problems, &tree.CorruptError{File: path, Offset: unknown, What: "the index of job keys does not match the messages"})
+		const what = "the index of job keys does not match the messages"
+		report.Problems = append(report.Problems, &tree.CorruptError{File: path, Offset: unknown, What: what})
 	}
 }

@@ -137,7 +137,9 @@ func (r *LogReader) decode(raw *ulog.Record) error {
 	if source := op.Source(); source != op.Queue { // the message moves between queues
 		r.rec.From = r.names[source]
 	}
-	if op.Kind == queue.KindEnqueue || op.Kind == queue.KindReplace || op.Kind == queue.KindRedrive {
+
+	switch op.Kind {
+	case queue.KindEnqueue, queue.KindReplace, queue.KindRedrive:
 		r.rec.Body = raw.Body
 	}
 	return nil

@@ -119,8 +119,8 @@ func (s *salvage) rebuildTimeRows(key []byte, row *queue.Row) {
 	lane := schema.LaneOf(key)
 	for _, event := range schema.TimeKeys(row) {
 		// A delayed message can still come due or expire. A ready one can only expire, and a dead one does neither.
-		isPending := lane == queue.LaneDelayed || (lane == queue.LaneReady && event.Kind == queue.TimeExpire)
-		if isPending {
+		isExpiryOfReady := lane == queue.LaneReady && event.Kind == queue.TimeExpire
+		if lane == queue.LaneDelayed || isExpiryOfReady {
 			s.put(schema.Times, schema.TimeKey(event), schema.AppendTime(nil, row))
 		}
 	}
@@ -136,7 +136,7 @@ func (s *salvage) copyAndFlushIfFull(table int, key, value []byte) error {
 }
 
 func (s *salvage) put(table int, key, value []byte) {
-	s.batch = append(s.batch, tableRow{table, key, value})
+	s.batch = append(s.batch, tableRow{table: table, key: key, value: value})
 	s.size += len(key) + len(value)
 }
 
@@ -144,7 +144,8 @@ func (s *salvage) put(table int, key, value []byte) {
 func (s *salvage) flush() error {
 	err := s.newTree.Update(s.putBatch)
 	s.written += int64(len(s.batch))
-	s.batch, s.size = nil, 0
+	s.batch = nil
+	s.size = 0
 	if err != nil {
 		return err
 	}

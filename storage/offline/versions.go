@@ -36,7 +36,8 @@ func (v *versions) add(key []byte) {
 		return
 	}
 	if v.seen == nil {
-		v.seen, v.duplicates = make(map[uint64]uint64), make(map[uint64]version)
+		v.seen = make(map[uint64]uint64)
+		v.duplicates = make(map[uint64]version)
 	}
 
 	// v.seen is a bit set of IDs.

@@ -37,7 +37,10 @@ func (ix *Index) AdminRange(prefix string) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
 		entriesOf(ix.admin).Ascend(prefix, func(key string, value []byte) bool {
 			rest, ok := strings.CutPrefix(key, prefix)
-			return ok && yield(rest, value)
+			if !ok {
+				return false // past the last key with the prefix
+			}
+			return yield(rest, value)
 		})
 	}
 }

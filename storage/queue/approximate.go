@@ -10,7 +10,8 @@ func (ix *Index) Approximate() bool { return ix.approximate }
 
 // noteLoaded is called when rowCount rows are loaded from the tree. It marks the index as approximate if they may be outdated.
 func (ix *Index) noteLoaded(rowCount int) {
-	if rowCount > 0 && ix.diskOnlyChangedLSN > ix.memory.treeLSN {
+	treeIsOutdated := ix.diskOnlyChangedLSN > ix.memory.treeLSN
+	if rowCount > 0 && treeIsOutdated {
 		ix.approximate = true
 	}
 }
@@ -46,5 +47,6 @@ func (ix *Index) resetLanes(q *Queue, delayed, firstDue int64) {
 	ix.allGroups.dropScheduler(q)
 	q.ready = lane{}
 	q.diskOnlyFrom = laneKey{} // the lowest key, so the next read starts at the front
-	q.cachedReady, q.unreadable = 0, 0
+	q.cachedReady = 0
+	q.unreadable = 0
 }

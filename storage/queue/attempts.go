@@ -1,7 +1,5 @@
 package queue
 
-import "cmp"
-
 // This file proposes the records that save attempt counts and backoffs.
 
 // proposeDelay returns the Op that delays msg, which is reserved or leaving, until due, with count as its number of
@@ -31,7 +29,9 @@ func (ix *Index) ProposeOutcome(outcome Dying) Op {
 	if _, storedError := outcome.msg.Told(); len(storedError) == 0 {
 		errorText = []byte(outcome.fallbackError)
 	}
-	op := ix.proposeDelay(outcome.msg, outcome.msg.Deliveries, outcome.retryAt, ix.deliveryFields(outcome.msg, outcome.lastDelivery, errorText))
+
+	fields := ix.deliveryFields(outcome.msg, outcome.lastDelivery, errorText)
+	op := ix.proposeDelay(outcome.msg, outcome.msg.Deliveries, outcome.retryAt, fields)
 	if outcome.failure {
 		ix.markFailure(&op, outcome.fallbackError)
 	}
@@ -41,10 +41,14 @@ func (ix *Index) ProposeOutcome(outcome Dying) Op {
 // markFailure tells replicas that op, a KindRelease without an error from the worker, ends a failed attempt. Without
 // the mark, it looks like an expected release. No message keeps GroupText, so releases 1.2 to 1.5 ignore it.
 func (ix *Index) markFailure(op *Op, reason string) {
-	if ix.Format() >= Format4 {
-		op.More = cmp.Or(op.More, new(Fields))
-		op.More.GroupText = []byte(reason)
+	if ix.Format() < Format4 {
+		return
 	}
+
+	if op.More == nil {
+		op.More = new(Fields)
+	}
+	op.More.GroupText = []byte(reason)
 }
 
 // releaseFailure returns the error of the attempt that the release record op ends. The result is empty if the attempt
@@ -80,9 +84,14 @@ func (ix *Index) ProposeAttempt(logHasRoom bool) (op Op, ok bool) {
 	ix.memory.unloggedAttempts[0] = nil
 	ix.memory.unloggedAttempts = ix.memory.unloggedAttempts[1:]
 
-	readyOrReserved := msg.state == Ready || msg.state == Reserved
-	if !logHasRoom || !msg.countUnsaved || !readyOrReserved || msg.queue.isPurged(msg.stamp()) {
+	if !logHasRoom || !msg.countUnsaved {
 		return Op{}, false
 	}
-	return msg.proposeDeliveryCount(ix.deliveryFields(msg, 0 /* lastDeliveredAt */, nil /* errorText */)), true
+	readyOrReserved := msg.state == Ready || msg.state == Reserved
+	if !readyOrReserved || msg.queue.isPurged(msg.stamp()) {
+		return Op{}, false
+	}
+
+	fields := ix.deliveryFields(msg, 0 /* lastDeliveredAt */, nil /* errorText */)
+	return msg.proposeDeliveryCount(fields), true
 }

@@ -38,7 +38,8 @@ func (c *catalog) dropName(q *Queue) {
 
 // dropUncreated forgets q when no enqueue has created it and nobody waits in it.
 func (c *catalog) dropUncreated(q *Queue) {
-	if q.Num == 0 && !q.HasWaiters() && c.byName[q.Name] == q {
+	isUnused := q.Num == 0 && !q.HasWaiters() // a queue gets its number when it is created
+	if isUnused && c.byName[q.Name] == q {
 		c.dropName(q)
 	}
 }

@@ -31,7 +31,9 @@ func (c *checker) checkReserved() {
 	ix := c.ix
 	for id, msg := range ix.reservedByID {
 		c.reserved[msg.queue]++
-		if msg.ID != id || msg.reservation == nil || ix.receipts[msg.reservation.Receipt] != msg.reservation {
+
+		hasReceipt := msg.reservation != nil && ix.receipts[msg.reservation.Receipt] == msg.reservation
+		if msg.ID != id || !hasReceipt {
 			c.fail("message %d is held without its receipt", id)
 		}
 		if msg.state != Leaving {
@@ -90,7 +92,9 @@ func (c *checker) checkMessage(msg *Message, state State) {
 	// A message with a job key must be in the key index.
 	if msg.Key() != "" {
 		keys := &c.ix.memory.keys
-		if item, _ := keys.items.Get(keyItem{hash: keys.hash(msg.queue, msg.Key()), id: msg.ID}); item.msg != msg {
+		hash := keys.hash(msg.queue, msg.Key())
+		item, _ := keys.items.Get(keyItem{hash: hash, id: msg.ID})
+		if item.msg != msg {
 			c.fail("the key index lacks message %d", msg.ID)
 		}
 	}
@@ -193,18 +197,20 @@ func (c *checker) checkAge(gs, scratch *groupScheduler, grp *group, hash uint64)
 	clone := *grp
 	clone.ageHeapPos = 0 // positions start at 1, and 0 means in no heap
 	scratch.updateAgeHeap(&clone)
+	if clone.ageHeapPos == 0 {
+		return // the group needs no entry
+	}
 
-	if clone.ageHeapPos != 0 {
-		want := groupAge{since: scratch.ageEntry(&clone).since, group: grp}
-		if grp.ageHeapPos == 0 || gs.ageEntry(grp) != want {
-			c.fail("the age of group %x is out of date", hash)
-		}
+	want := groupAge{since: scratch.ageEntry(&clone).since, group: grp}
+	if grp.ageHeapPos == 0 || gs.ageEntry(grp) != want {
+		c.fail("the age of group %x is out of date", hash)
 	}
 }
 
 // ageEntry returns the entry of grp, which must be in one of the age heaps.
 func (gs *groupScheduler) ageEntry(grp *group) groupAge {
-	return (*gs.ageHeapOf(grp))[grp.ageHeapPos-1]
+	ages := *gs.ageHeapOf(grp)
+	return ages[grp.ageHeapPos-1] // positions start at 1
 }
 
 func (c *checker) checkProcesses() {
