@@ -49,14 +49,16 @@ func CheckWithoutTree(dir string, disk ulog.FS) (extent Extent, err error) {
 // ErrTreeMissing is wrapped, together with ErrDamaged, by the error for a directory that has lost its tree.
 var ErrTreeMissing = errors.New("the tree is missing, and the update log cannot rebuild it")
 
-// hasRemains reports whether a directory without a tree is a data directory nevertheless.
+// hasRemains reports whether dir has log segments or cluster state, which identify a data directory even if its tree
+// is lost.
 func hasRemains(dir string) bool {
 	segments, _ := os.ReadDir(LogPath(dir))
 	_, err := os.Stat(filepath.Join(dir, ClusterName))
 	return len(segments) > 0 || err == nil
 }
 
-// AcquireDamaged is AcquireExisting for a directory that may have lost its tree.
+// AcquireDamaged locks an existing data directory for a check or repair. Unlike AcquireExisting, it accepts one that
+// has lost its tree.
 func AcquireDamaged(dir string) (*Lock, error) {
 	lostItsTree := TreeMissing(dir) && hasRemains(dir)
 	if lostItsTree && RefuseUnfinishedRestore(dir) == nil {

@@ -27,6 +27,7 @@ func Owner(path string) string {
 	}
 }
 
+// isDataDir reports whether dir has a lock file and a tree, even one that is still being restored.
 func isDataDir(dir string) bool {
 	isFile := func(name string) bool {
 		info, err := os.Lstat(filepath.Join(dir, name))

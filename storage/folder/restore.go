@@ -89,6 +89,8 @@ func missingDirs(dir string) (missing []string) {
 	return missing
 }
 
+// checkEmpty returns an error that wraps ErrNotEmpty if the directory contains anything but lost+found and the files
+// that a restore creates.
 func (r *Restore) checkEmpty() error {
 	entries, err := os.ReadDir(r.dir)
 	for _, entry := range entries {
@@ -130,12 +132,14 @@ func (r *Restore) Close() (err error) {
 	if r.File != nil {
 		err = r.File.Close()
 	}
+
 	if r.lock != nil {
 		if !r.committed {
 			err = errors.Join(err, r.removeScratch(), removeAll(r.dir, treeFile, restoringFile, lockFile))
 		}
 		err = errors.Join(err, r.lock.Close())
 	}
+
 	if !r.committed {
 		for _, dir := range r.created {
 			_ = os.Remove(dir) // another process may be using it by now

@@ -30,6 +30,7 @@ func bucket(d time.Duration) int {
 	if d > Bounds[middle] {
 		from = middle + 1
 	}
+
 	for i := from; i < len(Bounds); i++ {
 		if d <= Bounds[i] {
 			return i
@@ -48,7 +49,7 @@ type Counts[T uint32 | uint64] struct {
 	RecentMax time.Duration // the same since its reader last reset it
 }
 
-// Add counts d.
+// Add records one duration in the histogram.
 func (c *Counts[T]) Add(d time.Duration) {
 	c.Sum += d.Seconds()
 	c.Buckets[bucket(d)]++
@@ -56,7 +57,7 @@ func (c *Counts[T]) Add(d time.Duration) {
 	c.RecentMax = max(c.RecentMax, d)
 }
 
-// Total is how many durations were counted.
+// Total returns the number of durations recorded.
 func (c *Counts[T]) Total() (total uint64) {
 	for _, count := range c.Buckets {
 		total += uint64(count)
@@ -108,7 +109,7 @@ type Shared struct {
 	buckets [Buckets]atomic.Uint64
 }
 
-// Add counts d count times.
+// Add records the duration d as many times as count says.
 func (s *Shared) Add(d time.Duration, count uint64) {
 	// Floats have no atomic addition, so retry until no other goroutine has changed the sum meanwhile.
 	for {
@@ -118,6 +119,7 @@ func (s *Shared) Add(d time.Duration, count uint64) {
 			break
 		}
 	}
+
 	s.buckets[bucket(d)].Add(count)
 }
 

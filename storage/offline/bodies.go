@@ -56,6 +56,7 @@ func (l *bodyLedger) findRef(id uint64, size uint32) *bodyRef {
 	return &l.refs[i]
 }
 
+// sort orders the references for binary search. Only the first call does any work.
 func (l *bodyLedger) sort() {
 	if !l.sorted {
 		slices.SortFunc(l.refs, compareBodyRefs)
@@ -63,6 +64,7 @@ func (l *bodyLedger) sort() {
 	}
 }
 
+// compareBodyRefs orders references by message ID, and then by size.
 func compareBodyRefs(a, b bodyRef) int {
 	return cmp.Or(cmp.Compare(a.id, b.id), cmp.Compare(a.size, b.size))
 }
@@ -85,6 +87,7 @@ func (l *bodyLedger) addBody(key, value []byte) error {
 // missing returns the messages that lack their bodies.
 func (l *bodyLedger) missing() (refs []bodyRef) {
 	l.sort()
+
 	for _, ref := range l.refs {
 		// Of several references to one body, only the first is marked as found. findRef returns that one.
 		if !ref.found && !l.findRef(ref.id, ref.size).found {
@@ -101,6 +104,7 @@ func (l *bodyLedger) problems() (found []Problem) {
 			len(missing), missing[0].id)
 		found = append(found, Problem{Offset: unknown, What: what, Messages: int64(len(missing))})
 	}
+
 	if l.orphans > 0 {
 		what := fmt.Sprintf("%d bodies belong to no message, starting with that of message %d",
 			l.orphans, l.firstOrphanID)
@@ -115,14 +119,17 @@ func (l *bodyLedger) claimBody(row *queue.Row) bool {
 	if !row.Apart {
 		return true // the body is in the message's own row
 	}
+
 	ref := l.findRef(row.ID, row.Size)
 	if ref == nil {
 		return false
 	}
+
 	ref.kept = ref.found
 	return ref.found
 }
 
+// keepsBody reports whether a row of the table Bodies belongs to a message that the repair has kept.
 func (l *bodyLedger) keepsBody(key, value []byte) bool {
 	id, _ := schema.DecodeBodyKey(key)
 	ref := l.findRef(id, uint32(len(value)))
@@ -136,6 +143,7 @@ func (c *checker) compareBodies(path string) {
 		c.addProblem(problem)
 		c.lossProblems++
 	}
+
 	for _, ref := range c.bodies.missing() {
 		q := c.queues[ref.queue]
 		if ref.dead {

@@ -78,11 +78,13 @@ func compactFiles(dir string, logBytes int64, progress Progress, log *slog.Logge
 	return err
 }
 
-// eraseExpiredFailure returns the row of an expired group of handled failures without its texts, and nil for any other row.
+// eraseExpiredFailure erases the error texts from a row of the admin state, if it is an expired group of handled
+// failures. It returns the new value, or nil to leave the row unchanged.
 func eraseExpiredFailure(key string, value []byte) []byte {
 	if !schema.IsFailureGroup([]byte(key)) {
 		return nil
 	}
+
 	_, group, err := schema.DecodeFailureGroup([]byte(key), value)
 	if err != nil {
 		return nil
@@ -95,11 +97,13 @@ func eraseExpiredFailure(key string, value []byte) []byte {
 	return schema.AppendFailureGroup(nil, &group)
 }
 
+// fileSizes returns the sizes of the tree and of the update log in dir. A missing log has size 0.
 func fileSizes(dir string) (treeBytes, logBytes int64, err error) {
 	files, err := os.ReadDir(folder.LogPath(dir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, 0, err
 	}
+
 	for _, file := range files {
 		info, err := file.Info()
 		if err != nil {
@@ -107,6 +111,7 @@ func fileSizes(dir string) (treeBytes, logBytes int64, err error) {
 		}
 		logBytes += info.Size()
 	}
+
 	info, err := os.Stat(folder.TreePath(dir))
 	if err != nil {
 		return 0, 0, err
@@ -182,6 +187,7 @@ func rejoinNeedsLog(dir string, file *checkpoint.File, ix *queue.Index) (bool, e
 	if err != nil {
 		return false, err
 	}
+
 	summary := ix.Summary()
 	hasMessages := summary.Live+summary.Dead > 0
 	return replicated && hasMessages, nil
@@ -213,11 +219,13 @@ func suspendDedupExpiryIfReplica(file *checkpoint.File) error {
 // hasReplicated reports whether dir has ever had a slave or a master, outside a cluster. The slaves file outlasts its entries.
 func hasReplicated(dir string, file *checkpoint.File) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, folder.ClusterName)); err == nil {
-		return false, nil
+		return false, nil // a cluster node
 	}
+
 	if _, err := os.Stat(folder.SlavesPath(dir)); !errors.Is(err, fs.ErrNotExist) {
 		return true, err
 	}
+
 	_, master, err := file.Role()
 	hasChangedMaster := len(file.Base().Epochs) > 0
 	return master != "" || hasChangedMaster, err

@@ -57,7 +57,8 @@ func (g *groupCheck) addMessage(key []byte, row *queue.Row) {
 	}
 }
 
-// addHold counts a row of the table Holds.
+// addHold adds a row of the table Holds to its queue's checksum of actual rows. An invalid row is added too, before its
+// error is returned.
 func (g *groupCheck) addHold(key, value []byte) error {
 	hold, err := schema.DecodeHold(key, value)
 	g.updateHoldSums(hold.Queue, func(sums *holdSums) { sums.have.add(key, value) })
@@ -82,6 +83,7 @@ func (g *groupCheck) updateHoldSums(queueNum uint32, update func(*holdSums)) {
 	if g.holds == nil {
 		g.holds = make(map[uint32]holdSums)
 	}
+
 	sums := g.holds[queueNum]
 	update(&sums)
 	g.holds[queueNum] = sums
@@ -107,17 +109,18 @@ func (g *groupCheck) problems(queues map[uint32]*checkedQueue) []string {
 	return found
 }
 
-// addProblemsTo adds the problems to rep, unless that has other damage to explain them.
+// addProblemsTo adds the mismatches to report, unless it already lists other corruption, which would explain them.
 func (g *groupCheck) addProblemsTo(report *tree.Report, path string) {
 	if len(report.Problems) > 0 {
 		return
 	}
+
 	for _, what := range g.problems(nil) {
 		report.Problems = append(report.Problems, &tree.CorruptError{File: path, Offset: unknown, What: what})
 	}
 }
 
-// rebuildHold derives a message's row of the table Holds.
+// rebuildHold adds a row for a message to the table Holds, if it is a delayed retry that blocks its ordered group.
 func (s *salvage) rebuildHold(key []byte, row *queue.Row) {
 	if holdKey, holdValue := holdOf(key, row); holdKey != nil {
 		s.put(schema.Holds, holdKey, holdValue)

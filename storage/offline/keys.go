@@ -25,6 +25,7 @@ func jobKeyRowOf(row *queue.Row) (key, value []byte) {
 // be compared in constant memory.
 type keySum struct{ rows, sum int64 }
 
+// add includes a row in the count and the checksum. A nil key stands for no row, and is ignored.
 func (s *keySum) add(key, value []byte) {
 	if key == nil {
 		return
@@ -35,7 +36,7 @@ func (s *keySum) add(key, value []byte) {
 	s.sum += checksum(wholeRow)
 }
 
-// checkKeyRow checks a row of the table Keys.
+// checkKeyRow checks a row of the table Keys, the index of job keys, and adds it to its queue's checksum.
 func (c *checker) checkKeyRow(key, value []byte) error {
 	queueNum, _, _, err := schema.DecodeKeyRow(key, value)
 	if err != nil {
@@ -51,6 +52,7 @@ func (c *checker) checkKeyRow(key, value []byte) error {
 	return nil
 }
 
+// compareKeys reports a problem if q's index of job keys does not match its messages.
 func (c *checker) compareKeys(q *checkedQueue) {
 	if q.wantJobKeys != q.haveJobKeys {
 		what := fmt.Sprintf("queue %q: its %d messages with a job key do not match the %d rows of its key index",
@@ -59,7 +61,7 @@ func (c *checker) compareKeys(q *checkedQueue) {
 	}
 }
 
-// rebuildJobKeyRow derives a message's row of the table Keys.
+// rebuildJobKeyRow adds a message to the new tree's index of job keys, if it belongs there.
 func (s *salvage) rebuildJobKeyRow(row *queue.Row) {
 	if key, value := jobKeyRowOf(row); key != nil {
 		s.put(schema.Keys, key, value)
@@ -69,6 +71,8 @@ func (s *salvage) rebuildJobKeyRow(row *queue.Row) {
 // keyLedger compares the whole table Keys with the messages, so that a repair knows whether to rebuild it.
 type keyLedger struct{ want, have keySum }
 
+// addRow adds a row of the table Keys to the actual sum, or the row that a message should have there to the expected
+// sum. It ignores other tables and invalid messages.
 func (l *keyLedger) addRow(table int, key, value []byte) {
 	switch table {
 	case schema.Keys:
@@ -80,7 +84,7 @@ func (l *keyLedger) addRow(table int, key, value []byte) {
 	}
 }
 
-// addProblemsTo adds a mismatch to rep, unless that has other damage to explain it.
+// addProblemsTo adds a mismatch to report, unless it already lists other corruption, which would explain it.
 func (l *keyLedger) addProblemsTo(report *tree.Report, path string) {
 	if l.want != l.have && len(report.Problems) == 0 {
 		const what = "the index of job keys does not match the messages"

@@ -64,8 +64,11 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 	return &LogReader{names: names, from: from, next: tailer.Next, close: tailer.Close}, nil
 }
 
+// isTreeUnavailable reports whether err means that the tree is in use, missing or corrupt.
 func isTreeUnavailable(err error) bool {
-	return errors.Is(err, folder.ErrInUse) || errors.Is(err, os.ErrNotExist) || errors.Is(folder.Classify(err), folder.ErrDamaged)
+	return errors.Is(err, folder.ErrInUse) ||
+		errors.Is(err, os.ErrNotExist) ||
+		errors.Is(folder.Classify(err), folder.ErrDamaged)
 }
 
 // queueNames locks a data directory and reads the queue names, by number, from its tree. The map is usable even

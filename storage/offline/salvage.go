@@ -64,6 +64,7 @@ func (s *salvage) copyMessage(key, value []byte) error {
 	// are all drawn from NextID.
 	s.base.NextID = max(s.base.NextID, row.ID+1, row.Stamp()+1, row.Position()+1)
 	s.base.NextQueue = max(s.base.NextQueue, row.Queue+1)
+
 	if s.versions.outdated(key, &row) || !s.bodies.claimBody(&row) {
 		return nil
 	}
@@ -135,6 +136,7 @@ func (s *salvage) copyAndFlushIfFull(table int, key, value []byte) error {
 	return s.flush()
 }
 
+// put adds a row to the batch that flush writes. It does not copy key and value.
 func (s *salvage) put(table int, key, value []byte) {
 	s.batch = append(s.batch, tableRow{table: table, key: key, value: value})
 	s.size += len(key) + len(value)
@@ -149,6 +151,7 @@ func (s *salvage) flush() error {
 	if err != nil {
 		return err
 	}
+
 	return s.mergeRuns()
 }
 

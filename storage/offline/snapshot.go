@@ -36,6 +36,7 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 func (c *checker) checkSnapshotRows(ctx context.Context, path string, progress Progress) error {
 	const rowsPerReport = 4096
 	var rows, messages int64
+
 	return c.checkTree(path, progress, func(table int) error {
 		if table == schema.Messages {
 			messages++
@@ -45,6 +46,7 @@ func (c *checker) checkSnapshotRows(ctx context.Context, path string, progress P
 		if rows%rowsPerReport != 0 {
 			return nil
 		}
+
 		if progress != nil && table == schema.Messages {
 			progress("messages verified", messages, 0 /* total unknown */)
 		}
@@ -77,8 +79,8 @@ func (c *checker) snapshotReport() SnapshotReport {
 // PrepareSnapshot turns the snapshot at path into the tree of a new data directory, with its own history and no
 // reservations. report is the result of CheckSnapshot.
 //
-// If the snapshot's server had lost rows to corruption (report.Lossy), the file is repaired first. That leaves other files
-// whose names begin with path.
+// If the snapshot's server had lost rows to corruption (report.Lossy), the file is repaired first. That leaves other
+// files whose names begin with path.
 func PrepareSnapshot(path string, report SnapshotReport, progress Progress) error {
 	if report.Lossy {
 		var unusedReport RepairReport

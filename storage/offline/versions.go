@@ -22,11 +22,20 @@ type version struct {
 	key                   string
 }
 
-// compare follows the life of a message. Each redrive raises its stamp. Until the next one, its position, deliveries and due time
-// grow, and a burial comes last. With all else equal, it has come due and moved to the ready lane, which has the lower keys.
+// compare orders two rows of one message, and returns a positive number if a is the later one.
+//
+// The order follows the life of a message. Each redrive raises its stamp. Until the next one, its position, deliveries
+// and due time grow, and a burial comes last. With all else equal, it has come due and moved to the ready lane, which
+// has the lower keys.
 func (a version) compare(b version) int {
-	return cmp.Or(cmp.Compare(a.stamp, b.stamp), cmp.Compare(a.died, b.died), cmp.Compare(a.position, b.position),
-		cmp.Compare(a.deliveries, b.deliveries), cmp.Compare(a.due, b.due), cmp.Compare(b.key, a.key))
+	return cmp.Or(
+		cmp.Compare(a.stamp, b.stamp),
+		cmp.Compare(a.died, b.died),
+		cmp.Compare(a.position, b.position),
+		cmp.Compare(a.deliveries, b.deliveries),
+		cmp.Compare(a.due, b.due),
+		cmp.Compare(b.key, a.key), // reversed: the lower key is the later row
+	)
 }
 
 // add notes the ID in a message's key, and adds it to v.duplicates if it was seen before.
@@ -35,6 +44,7 @@ func (v *versions) add(key []byte) {
 	if err != nil {
 		return
 	}
+
 	if v.seen == nil {
 		v.seen = make(map[uint64]uint64)
 		v.duplicates = make(map[uint64]version)
@@ -54,10 +64,12 @@ func (v *versions) chooseLatest(table int, key, value []byte) error {
 	if table != schema.Messages {
 		return nil
 	}
+
 	row, err := schema.DecodeMessage(key, value)
 	if err != nil {
 		return nil // the repair copies an undecodable row as it is
 	}
+
 	latest, isDuplicate := v.duplicates[row.ID]
 	if !isDuplicate {
 		return nil

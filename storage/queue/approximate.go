@@ -5,10 +5,10 @@ package queue
 // message. A node with an approximate index must not become master: it would deliver old bodies and attempt counts, or
 // look for messages in the wrong lane. Unload makes the index exact again.
 
-// Approximate reports whether the index needs Unload.
+// Approximate reports whether a replica's index may hold outdated messages or counts. Unload makes it exact again.
 func (ix *Index) Approximate() bool { return ix.approximate }
 
-// noteLoaded is called when rowCount rows are loaded from the tree. It marks the index as approximate if they may be outdated.
+// noteLoaded marks the index as approximate if the rows that were just loaded from the tree may be outdated.
 func (ix *Index) noteLoaded(rowCount int) {
 	treeIsOutdated := ix.diskOnlyChangedLSN > ix.memory.treeLSN
 	if rowCount > 0 && treeIsOutdated {
@@ -23,7 +23,11 @@ func (ix *Index) noteLoaded(rowCount int) {
 func (ix *Index) Unload(rows map[uint32]QueueRow) {
 	for num, q := range ix.catalog.byNumber {
 		ix.delayed.dropAll(q, ix.memory.drop)
-		q.scanReady(func(msg *Message) bool { ix.memory.drop(msg); return true })
+		q.scanReady(func(msg *Message) bool {
+			ix.memory.drop(msg)
+			return true
+		})
+
 		row := rows[num]
 		ix.resetLanes(q, row.Delayed, row.FirstDue)
 		ix.allGroups.restoreScheduler(q, &row, ix.rules)

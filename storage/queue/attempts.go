@@ -7,6 +7,7 @@ package queue
 func (ix *Index) proposeDelay(msg *Message, count uint32, due int64, fields *Fields) Op {
 	msg.state = Leaving
 	msg.queue.unappliedOps++
+
 	op := msg.newOp(KindRelease)
 	op.Count = count
 	op.NewDue = due
@@ -73,7 +74,7 @@ func releaseFailure(op *Op) []byte {
 	return fields.Error
 }
 
-// HasAttempts reports whether ProposeAttempt has work.
+// HasAttempts reports whether any message is waiting for ProposeAttempt to save its attempt count.
 func (ix *Index) HasAttempts() bool { return len(ix.memory.unloggedAttempts) > 0 }
 
 // ProposeAttempt takes the next message with an unsaved attempt count or suspicion of a crash, and returns the record

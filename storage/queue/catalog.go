@@ -27,10 +27,12 @@ func (c *catalog) addName(q *Queue) {
 	if old := c.byName[q.Name]; old != nil {
 		c.bytes.account(old, -1)
 	}
+
 	c.bytes.account(q, 1)
 	c.byName[q.Name] = q
 }
 
+// dropName unregisters q's name, and stops counting its memory.
 func (c *catalog) dropName(q *Queue) {
 	delete(c.byName, q.Name)
 	c.bytes.account(q, -1)
@@ -44,6 +46,7 @@ func (c *catalog) dropUncreated(q *Queue) {
 	}
 }
 
+// applyCreate registers a new queue, once the log has the record op that creates it.
 func (c *catalog) applyCreate(op *Op) {
 	q := c.byName[string(op.Name)]
 	if q == nil || q.Num != op.Queue { // another node proposed it
@@ -51,6 +54,7 @@ func (c *catalog) applyCreate(op *Op) {
 		q = &Queue{Name: string(op.Name), Num: op.Queue}
 		c.addName(q)
 	}
+
 	c.byNumber[q.Num] = q
 	c.sorted.Set(q)
 }
@@ -68,7 +72,8 @@ func (c *catalog) forget(q *Queue) {
 	c.forgotten.Add(q.totals)
 	delete(c.byNumber, q.Num)
 	c.sorted.Delete(q)
-	if c.byName[q.Name] == q {
+
+	if c.byName[q.Name] == q { // a newer queue may have taken the name
 		c.dropName(q)
 	}
 }

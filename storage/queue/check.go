@@ -42,11 +42,13 @@ func (c *checker) checkReserved() {
 	}
 }
 
+// checkKeyIndex verifies that every message in the index of job keys is still in memory and has a key.
 func (c *checker) checkKeyIndex() {
 	keys := c.ix.memory.keys.items
 	if keys == nil {
 		return
 	}
+
 	scan(keys, func(item keyItem) bool {
 		if item.msg.state == Dropped || item.msg.Key() == "" {
 			c.fail("the key index has message %d, which is gone", item.id)
@@ -64,10 +66,12 @@ type checker struct {
 	err       error
 }
 
+// fail adds an inconsistency to the error that Check returns.
 func (c *checker) fail(format string, args ...any) {
 	c.err = errors.Join(c.err, fmt.Errorf("index: "+format, args...))
 }
 
+// checkCount records an inconsistency if a counter of the index differs from what a recount has found.
 func (c *checker) checkCount(what string, counted, found int) {
 	if counted != found {
 		c.fail("%s: counted %d, found %d", what, counted, found)
@@ -112,6 +116,7 @@ func (c *checker) checkQueue(q *Queue) {
 		}
 		return true
 	})
+
 	if q.delayedInMemory() > 0 {
 		q.delays.set.each(func(msg *Message) {
 			c.checkMessage(msg, Delayed)
@@ -213,14 +218,17 @@ func (gs *groupScheduler) ageEntry(grp *group) groupAge {
 	return ages[grp.ageHeapPos-1] // positions start at 1
 }
 
+// checkProcesses recounts the reservations of each worker process, and verifies that no unused process is kept.
 func (c *checker) checkProcesses() {
 	held := make(map[*process]int)
 	for reservation := c.ix.working.first; reservation != nil; reservation = reservation.links[indexChain].next {
 		held[reservation.holder.process()]++
 	}
+
 	for proc, count := range held {
 		c.checkCount("reservations of a process", proc.held, count)
 	}
+
 	for id, proc := range c.ix.processes {
 		if proc.holders == 0 && held[proc] == 0 {
 			c.fail("process %d is kept without a holder or reservation", id)
