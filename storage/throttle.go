@@ -48,10 +48,10 @@ func (sess *Session) throttle() {
 
 // sleepThrottled waits for delay or until freed is closed, and counts the session as throttled meanwhile.
 func (sess *Session) sleepThrottled(delay time.Duration, freed <-chan struct{}) {
-	a := sess.store.admission
-	a.throttleDelays.Add(1)
-	a.throttled.Add(1)
-	defer a.throttled.Add(-1)
+	limiter := sess.store.admission
+	limiter.throttleDelays.Add(1)
+	limiter.throttled.Add(1)
+	defer limiter.throttled.Add(-1)
 
 	sess.notifyWillBlock()
 

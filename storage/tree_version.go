@@ -43,9 +43,9 @@ func (cm *committer) treeVersionForGroupsLocked(q *queue.Queue) treeVersion {
 	return treeVersion{generation: cm.tree.generation, queue: q, purgedID: q.PurgedID()}
 }
 
-// treeUnchangedLocked reports whether v is still the tree's version, so that the rows read since v was taken may be
+// treeUnchangedLocked reports whether version is still the tree's version, so that the rows read since version was taken may be
 // passed to the index. The caller must keep the index lock until it has used them.
-func (cm *committer) treeUnchangedLocked(v treeVersion) bool {
-	purged := v.queue != nil && v.queue.PurgedID() != v.purgedID
-	return v.generation == cm.tree.generation && !purged
+func (cm *committer) treeUnchangedLocked(version treeVersion) bool {
+	purged := version.queue != nil && version.queue.PurgedID() != version.purgedID
+	return version.generation == cm.tree.generation && !purged
 }

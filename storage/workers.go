@@ -58,9 +58,9 @@ func (s *Store) Workers() (workers []Worker, gone []Departure) {
 	for len(holders) > 0 {
 		s.lockIndex()
 		for items := 0; items < maxItemsPerLock && len(holders) > 0; items++ {
-			if w, ok := s.ix.Worker(holders[0]); ok {
-				workers = append(workers, w)
-				items += len(w.Held)
+			if worker, ok := s.ix.Worker(holders[0]); ok {
+				workers = append(workers, worker)
+				items += len(worker.Held)
 			}
 			holders = holders[1:]
 		}

@@ -34,11 +34,11 @@ func (f *File) AdoptOldBackup() (bool, error) {
 func (f *File) writtenByLaterRelease() (bool, error) {
 	// Every later release writes schema.IDsKey when it starts. A repair replaces that row with schema.RecountKey.
 	var indexed, repaired bool
-	err := f.View(func(v *tree.View) (err error) {
-		if _, indexed, err = v.Get(schema.Meta, schema.IDsKey); err != nil {
+	err := f.View(func(view *tree.View) (err error) {
+		if _, indexed, err = view.Get(schema.Meta, schema.IDsKey); err != nil {
 			return err
 		}
-		_, repaired, err = v.Get(schema.Meta, schema.RecountKey)
+		_, repaired, err = view.Get(schema.Meta, schema.RecountKey)
 		return err
 	})
 	return indexed || repaired, err

@@ -48,14 +48,14 @@ func (b *batch) applyToDeadLetter(op *queue.Op) error {
 }
 
 // buryRow turns row into the dead letter of op, a KindBury record, in the given error group.
-func buryRow(row *queue.Row, op *queue.Op, group uint64) {
+func buryRow(row *queue.Row, op *queue.Op, errorGroup uint64) {
 	row.Deliveries = op.Count
 	row.Died = op.LSN
 	row.Due = 0
 	row.Expire = 0
 	row.More = row.More.With(op.More)
 	if row.More != nil {
-		row.More.Group = group
+		row.More.Group = errorGroup
 	}
 }
 
@@ -91,9 +91,9 @@ type errorGroupCounts struct {
 
 // get returns the batch's mutable copy of an error group, which counts a queue's dead letters with similar errors. It
 // loads the group from the tree on first use. Its Count is 0 if it does not exist.
-func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGroup, error) {
-	if g := c.changed[errorGroupKey{queueNum, group}]; g != nil {
-		return g, nil
+func (c *errorGroupCounts) get(queueNum uint32, groupID uint64) (*schema.ErrorGroup, error) {
+	if errorGroup := c.changed[errorGroupKey{queueNum, groupID}]; errorGroup != nil {
+		return errorGroup, nil
 	}
 
 	if c.changed == nil {
@@ -105,12 +105,12 @@ func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGrou
 		return nil, err
 	}
 
-	g, err := c.readGroup(queueNum, group)
+	errorGroup, err := c.readGroup(queueNum, groupID)
 	if err != nil {
 		return nil, err
 	}
-	c.changed[errorGroupKey{queueNum, group}] = &g
-	return &g, nil
+	c.changed[errorGroupKey{queueNum, groupID}] = &errorGroup
+	return &errorGroup, nil
 }
 
 // loadGroupCount makes sure that c.groupsPerQueue has the queue, so that its groups can be limited.
@@ -118,20 +118,20 @@ func (c *errorGroupCounts) loadGroupCount(queueNum uint32) error {
 	if _, known := c.groupsPerQueue[queueNum]; known {
 		return nil
 	}
-	n, err := c.tx.Count(schema.Errors, schema.QueueKey(queueNum))
+	count, err := c.tx.Count(schema.Errors, schema.QueueKey(queueNum))
 	if err != nil {
 		return err
 	}
-	c.groupsPerQueue[queueNum] = n
+	c.groupsPerQueue[queueNum] = count
 	return nil
 }
 
 // readGroup returns an error group from the tree, or an empty one if it has no row.
-func (c *errorGroupCounts) readGroup(queueNum uint32, group uint64) (schema.ErrorGroup, error) {
-	key := schema.ErrorGroupKey(queueNum, group)
+func (c *errorGroupCounts) readGroup(queueNum uint32, groupID uint64) (schema.ErrorGroup, error) {
+	key := schema.ErrorGroupKey(queueNum, groupID)
 	value, found, err := c.tx.Get(schema.Errors, key)
 	if err != nil || !found {
-		return schema.ErrorGroup{Queue: queueNum, Group: group}, err
+		return schema.ErrorGroup{Queue: queueNum, Group: groupID}, err
 	}
 	return schema.DecodeErrorGroup(key, value)
 }
@@ -177,38 +177,38 @@ func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (groupID uint64, err erro
 const catchAllGroup = 0
 
 // getOrCatchAll is get that returns the catch-all group instead of exceeding the queue's limit on groups.
-func (c *errorGroupCounts) getOrCatchAll(queueNum uint32, group uint64) (*schema.ErrorGroup, error) {
-	g, err := c.get(queueNum, group)
+func (c *errorGroupCounts) getOrCatchAll(queueNum uint32, groupID uint64) (*schema.ErrorGroup, error) {
+	errorGroup, err := c.get(queueNum, groupID)
 	if err != nil {
 		return nil, err
 	}
-	isNewClass := g.Count == 0 && g.Group != catchAllGroup
+	isNewClass := errorGroup.Count == 0 && errorGroup.Group != catchAllGroup
 	if isNewClass && c.groupsPerQueue[queueNum] >= queue.MaxErrorGroups {
 		return c.get(queueNum, catchAllGroup)
 	}
-	return g, nil
+	return errorGroup, nil
 }
 
 // removeDeadLetter takes a dead letter out of its group.
-func (c *errorGroupCounts) removeDeadLetter(num uint32, group uint64) error {
-	g, err := c.get(num, group)
-	if err != nil || g.Count == 0 {
+func (c *errorGroupCounts) removeDeadLetter(queueNum uint32, groupID uint64) error {
+	errorGroup, err := c.get(queueNum, groupID)
+	if err != nil || errorGroup.Count == 0 {
 		return err
 	}
-	g.Count--
-	if g.Count == 0 {
-		c.groupsPerQueue[num]--
+	errorGroup.Count--
+	if errorGroup.Count == 0 {
+		c.groupsPerQueue[queueNum]--
 	}
 	return nil
 }
 
 func (b *batch) writeErrorGroups() {
-	for k, g := range b.errorGroups.changed {
-		key := schema.ErrorGroupKey(k.queue, k.group)
-		if g.Count == 0 {
+	for id, errorGroup := range b.errorGroups.changed {
+		key := schema.ErrorGroupKey(id.queue, id.group)
+		if errorGroup.Count == 0 {
 			b.del(schema.Errors, key)
 		} else {
-			b.put(schema.Errors, key, schema.AppendErrorGroup(nil, g))
+			b.put(schema.Errors, key, schema.AppendErrorGroup(nil, errorGroup))
 		}
 	}
 }

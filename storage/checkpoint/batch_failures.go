@@ -41,11 +41,11 @@ func (c *failureChanges) load(tx *tree.Tx) error {
 			continue
 		}
 
-		_, g, err := schema.DecodeFailureGroup(key, value)
+		_, group, err := schema.DecodeFailureGroup(key, value)
 		if err != nil {
 			return err
 		}
-		c.groups.Restore(slot, g)
+		c.groups.Restore(slot, group)
 	}
 	return nil
 }

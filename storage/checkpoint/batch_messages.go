@@ -124,8 +124,8 @@ func (b *batch) loadRow(op *queue.Op) (row *newRow, err error) {
 		return &b.newRows[i], nil
 	}
 
-	if r := b.changed[op.ID]; r != nil {
-		return &r.newRow, nil
+	if change := b.changed[op.ID]; change != nil {
+		return &change.newRow, nil
 	}
 
 	return b.loadStoredRow(op)
@@ -255,12 +255,12 @@ func (b *batch) messageKey(row *queue.Row) []byte {
 	return b.takeAppended(schema.AppendMessageKey(b.reserveSmall(), row))
 }
 
-func (b *batch) readyKey(q uint32, order, position, id uint64) []byte {
-	return b.takeAppended(schema.AppendReadyKey(b.reserveSmall(), q, order, position, id))
+func (b *batch) readyKey(queueNum uint32, order, position, id uint64) []byte {
+	return b.takeAppended(schema.AppendReadyKey(b.reserveSmall(), queueNum, order, position, id))
 }
 
-func (b *batch) timeKey(k queue.TimeKey) []byte {
-	return b.takeAppended(schema.AppendTimeKey(b.reserveSmall(), k))
+func (b *batch) timeKey(key queue.TimeKey) []byte {
+	return b.takeAppended(schema.AppendTimeKey(b.reserveSmall(), key))
 }
 
 func (b *batch) idKey(row *queue.Row) []byte {
@@ -283,8 +283,8 @@ func (b *batch) reserveSmall() []byte { return b.reserveSlab(schema.MaxMessageOv
 // putMessage adds the writes for a message's row and the index rows that refer to it. value is the encoded row, or
 // nil to encode it here. isNew asserts that the tree has no row under the message's key.
 func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
-	for _, k := range schema.TimeKeys(row) {
-		b.put(schema.Times, b.timeKey(k), b.timeValue(row))
+	for _, timer := range schema.TimeKeys(row) {
+		b.put(schema.Times, b.timeKey(timer), b.timeValue(row))
 	}
 
 	if value == nil {
@@ -300,68 +300,68 @@ func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 	}
 }
 
-// putChanged queues the writes that take a stored message from its old state, r.old, to its new one, or that delete it
-// if r.removed is set. They cover its own row, its body, and its rows in the tables that index messages by time, ID and
+// putChanged queues the writes that take a stored message from its old state, change.old, to its new one, or that delete it
+// if change.removed is set. They cover its own row, its body, and its rows in the tables that index messages by time, ID and
 // job key.
-func (b *batch) putChanged(r *changedRow) {
-	b.putChangedBody(r)
+func (b *batch) putChanged(change *changedRow) {
+	b.putChangedBody(change)
 
 	// Delete the old rows that the message no longer needs. putMessage overwrites the others.
-	b.deleteStaleTimes(r)
-	newKey := b.messageKey(&r.Row)
-	keyChanged := !bytes.Equal(newKey, r.oldKey)
-	if r.removed || keyChanged {
-		b.del(schema.Messages, r.oldKey)
+	b.deleteStaleTimes(change)
+	newKey := b.messageKey(&change.Row)
+	keyChanged := !bytes.Equal(newKey, change.oldKey)
+	if change.removed || keyChanged {
+		b.del(schema.Messages, change.oldKey)
 	}
-	b.deleteStaleIDAndHold(r, newKey) // a hold is the row by which a delayed retry blocks its ordered group
-	b.deleteStaleJobKey(r)
+	b.deleteStaleIDAndHold(change, newKey) // a hold is the row by which a delayed retry blocks its ordered group
+	b.deleteStaleJobKey(change)
 
-	if r.removed {
+	if change.removed {
 		return
 	}
 
 	// A message whose delay has ended keeps its past due time. For any other, value is nil and putMessage encodes it.
-	value := b.encodeWithElapsedDueTime(r)
-	b.putMessage(&r.Row, value, keyChanged)
+	value := b.encodeWithElapsedDueTime(change)
+	b.putMessage(&change.Row, value, keyChanged)
 }
 
 // deleteStaleIDAndHold deletes the message's rows in the tables IDs and Holds, unless it needs them under newKey.
-func (b *batch) deleteStaleIDAndHold(r *changedRow, newKey []byte) {
-	leftQueue := r.removed || r.Queue != r.old.Queue
+func (b *batch) deleteStaleIDAndHold(change *changedRow, newKey []byte) {
+	leftQueue := change.removed || change.Queue != change.old.Queue
 	keepsIDRow := !leftQueue && schema.NeedsIDRow(newKey)
-	if schema.NeedsIDRow(r.oldKey) && !keepsIDRow {
-		b.del(schema.IDs, b.idKey(&r.old))
+	if schema.NeedsIDRow(change.oldKey) && !keepsIDRow {
+		b.del(schema.IDs, b.idKey(&change.old))
 	}
 
 	// A hold is the row by which a delayed retry blocks its ordered group.
-	keepsHold := !leftQueue && schema.HasHold(newKey, &r.Row)
+	keepsHold := !leftQueue && schema.HasHold(newKey, &change.Row)
 	if !keepsHold {
-		b.deleteHold(r.oldKey, &r.old)
+		b.deleteHold(change.oldKey, &change.old)
 	}
 }
 
 // encodeWithElapsedDueTime encodes a message whose delay has ended, and returns nil for any other. In the batch, such a
 // message has Due 0, so that it gets the key of a ready message. Its stored value must keep the original due time.
-func (b *batch) encodeWithElapsedDueTime(r *changedRow) []byte {
-	delayHasEnded := r.Due == 0 && r.elapsedDueTime != 0
+func (b *batch) encodeWithElapsedDueTime(change *changedRow) []byte {
+	delayHasEnded := change.Due == 0 && change.elapsedDueTime != 0
 	if !delayHasEnded {
 		return nil
 	}
 
-	row := r.Row
-	row.Due = r.elapsedDueTime
+	row := change.Row
+	row.Due = change.elapsedDueTime
 	return b.encode(&row)
 }
 
 // deleteStaleTimes deletes the rows of the due and expiry times that the message no longer has.
-func (b *batch) deleteStaleTimes(r *changedRow) {
+func (b *batch) deleteStaleTimes(change *changedRow) {
 	var keptTimeKeys []queue.TimeKey
-	if !r.removed {
-		keptTimeKeys = schema.TimeKeys(&r.Row)
+	if !change.removed {
+		keptTimeKeys = schema.TimeKeys(&change.Row)
 	}
-	for _, k := range schema.TimeKeys(&r.old) {
-		if !slices.Contains(keptTimeKeys, k) {
-			b.del(schema.Times, b.timeKey(k))
+	for _, oldKey := range schema.TimeKeys(&change.old) {
+		if !slices.Contains(keptTimeKeys, oldKey) {
+			b.del(schema.Times, b.timeKey(oldKey))
 		}
 	}
 }
@@ -376,13 +376,13 @@ func (b *batch) applyPurge(q *changedQueue, op *queue.Op) {
 	for i := range b.newRows {
 		b.newRows[i].purge(op.Queue)
 	}
-	for _, r := range b.changed {
-		r.purge(op.Queue)
+	for _, change := range b.changed {
+		change.purge(op.Queue)
 	}
 }
 
-func (r *newRow) purge(q uint32) {
-	if r.Queue == q && r.Died == 0 {
+func (r *newRow) purge(queueNum uint32) {
+	if r.Queue == queueNum && r.Died == 0 {
 		r.removed = true
 	}
 }

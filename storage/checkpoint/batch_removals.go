@@ -51,35 +51,35 @@ func (b *batch) deleteRemoved() error {
 	for pending := b.removals; len(pending) > 0; {
 		keyAt := func(index int) []byte { return pending[index].key }
 		for i := range b.sorter.Order(len(pending), keyAt) {
-			r := &pending[i]
-			found, err := b.deleteMessage(r)
+			msg := &pending[i]
+			found, err := b.deleteMessage(msg)
 			if err != nil {
 				return err
 			}
-			if !found && schema.LaneOf(r.key) == queue.LaneDelayed {
-				r.key = b.readyKey(r.queue, r.order, r.position, r.id) // for the second pass
+			if !found && schema.LaneOf(msg.key) == queue.LaneDelayed {
+				msg.key = b.readyKey(msg.queue, msg.order, msg.position, msg.id) // for the second pass
 			} else {
-				r.key = nil // done
+				msg.key = nil // done
 			}
 		}
 
-		isDone := func(r removal) bool { return r.key == nil }
+		isDone := func(msg removal) bool { return msg.key == nil }
 		pending = slices.DeleteFunc(pending, isDone)
 	}
 	return nil
 }
 
-// deleteMessage deletes the row under r.key, even if it is corrupt, together with its body and index rows.
-func (b *batch) deleteMessage(r *removal) (found bool, err error) {
+// deleteMessage deletes the row under msg.key, even if it is corrupt, together with its body and index rows.
+func (b *batch) deleteMessage(msg *removal) (found bool, err error) {
 	// Start with what is known even if the row is corrupt.
-	row := queue.Row{ID: r.id, Queue: r.queue, Due: r.due, Expire: r.expire}
+	row := queue.Row{ID: msg.id, Queue: msg.queue, Due: msg.due, Expire: msg.expire}
 	row.Apart = true // the body may be in the table Bodies, so delete it there too
 
-	value, found, err := b.tx.Get(schema.Messages, r.key)
+	value, found, err := b.tx.Get(schema.Messages, msg.key)
 	if isCorrupt(err) {
 		err = nil // found still tells whether there is a row to delete
 	} else if found {
-		row, err = schema.DecodeMessage(r.key, value)
+		row, err = schema.DecodeMessage(msg.key, value)
 	}
 	if err != nil || !found {
 		return false, err
@@ -87,21 +87,21 @@ func (b *batch) deleteMessage(r *removal) (found bool, err error) {
 
 	b.writtenBytes += len(value)
 	b.deleteBody(&row)
-	b.deleteReferences(r.key, &row)
-	return true, b.writeNow(schema.Messages, &treeWrite{key: r.key, del: true})
+	b.deleteReferences(msg.key, &row)
+	return true, b.writeNow(schema.Messages, &treeWrite{key: msg.key, del: true})
 }
 
 // deleteReferences deletes the rows of the other tables that refer to the message under key.
 func (b *batch) deleteReferences(key []byte, row *queue.Row) {
-	ready := schema.LaneOf(key) == queue.LaneReady
+	isReady := schema.LaneOf(key) == queue.LaneReady
 	b.deleteHold(key, row)
 	b.deleteJobKey(row)
 	if schema.NeedsIDRow(key) {
 		b.del(schema.IDs, b.idKey(row))
 	}
-	for _, k := range schema.TimeKeys(row) {
-		if !ready || k.Kind != queue.TimeDue { // a message lost that row when it moved to the ready lane
-			b.del(schema.Times, b.timeKey(k))
+	for _, timer := range schema.TimeKeys(row) {
+		if !isReady || timer.Kind != queue.TimeDue { // a message lost that row when it moved to the ready lane
+			b.del(schema.Times, b.timeKey(timer))
 		}
 	}
 }

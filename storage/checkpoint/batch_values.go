@@ -14,11 +14,11 @@ type tableKey struct {
 }
 
 func (b *batch) writePendingValues() {
-	for k, value := range b.pendingValues {
+	for rowKey, value := range b.pendingValues {
 		if len(value) == 0 {
-			b.del(k.table, []byte(k.key))
+			b.del(rowKey.table, []byte(rowKey.key))
 		} else {
-			b.put(k.table, []byte(k.key), value)
+			b.put(rowKey.table, []byte(rowKey.key), value)
 		}
 	}
 }
@@ -55,10 +55,10 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 
 // currentValue returns a row's value from the batch, or else from the tree. It is empty if the row is missing or
 // deleted.
-func (b *batch) currentValue(k tableKey) ([]byte, error) {
-	if value, changed := b.pendingValues[k]; changed {
+func (b *batch) currentValue(rowKey tableKey) ([]byte, error) {
+	if value, changed := b.pendingValues[rowKey]; changed {
 		return value, nil
 	}
-	value, _, err := b.tx.Get(k.table, []byte(k.key))
+	value, _, err := b.tx.Get(rowKey.table, []byte(rowKey.key))
 	return value, err
 }

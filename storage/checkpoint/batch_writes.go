@@ -49,17 +49,17 @@ func (b *batch) flush() error {
 }
 
 // writeNow performs one write in the batch's transaction, or returns errTooManyDirtyPages if the batch must be split.
-func (b *batch) writeNow(table int, w *treeWrite) error {
-	b.writtenBytes += writeOverhead + len(w.key) + len(w.value)
+func (b *batch) writeNow(table int, write *treeWrite) error {
+	b.writtenBytes += writeOverhead + len(write.key) + len(write.value)
 	switch {
 	case b.tx.DirtyPages() > maxDirtyPages && b.maxRows > minBatchRows:
 		return errTooManyDirtyPages
-	case w.del:
-		return b.tx.Discard(table, w.key)
-	case w.isNew:
-		return b.tx.Insert(table, w.key, w.value)
+	case write.del:
+		return b.tx.Discard(table, write.key)
+	case write.isNew:
+		return b.tx.Insert(table, write.key, write.value)
 	}
-	return b.tx.Put(table, w.key, w.value)
+	return b.tx.Put(table, write.key, write.value)
 }
 
 // LimitNextBatch caps the next batch at about the given number of bytes. The caller must hold the writer lock (see

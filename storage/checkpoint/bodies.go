@@ -37,39 +37,39 @@ func (b *batch) bodyKey(id uint64) []byte {
 }
 
 // putNewBody queues the write of a new message's body to the table Bodies, if it is too large to be inline in the
-// message's row. r.Apart records that decision.
-func (b *batch) putNewBody(r *newRow) {
-	changedSinceEnqueue := r.encoded == nil
+// message's row. row.Apart records that decision.
+func (b *batch) putNewBody(row *newRow) {
+	changedSinceEnqueue := row.encoded == nil
 	if changedSinceEnqueue { // the body may have been replaced, so decide again
-		r.Apart = b.needsBodyRow(r.Body)
+		row.Apart = b.needsBodyRow(row.Body)
 	}
-	if r.Apart {
-		b.put(schema.Bodies, b.bodyKey(r.ID), r.Body)
+	if row.Apart {
+		b.put(schema.Bodies, b.bodyKey(row.ID), row.Body)
 	}
 }
 
 // putChangedBody writes or deletes a changed message's row in the table Bodies, as needed. Only a large body has such a
 // row, which the flag Apart indicates.
-func (b *batch) putChangedBody(r *changedRow) {
-	bodyRowIsCurrent := r.Apart // a record that replaces the body clears this flag
-	if bodyRowIsCurrent && !r.removed {
+func (b *batch) putChangedBody(change *changedRow) {
+	bodyRowIsCurrent := change.Apart // a record that replaces the body clears this flag
+	if bodyRowIsCurrent && !change.removed {
 		return
 	}
 
 	// Decide where the body belongs now.
-	r.Apart = !r.removed && b.needsBodyRow(r.Body)
-	if !r.Apart {
-		b.deleteBody(&r.old)
+	change.Apart = !change.removed && b.needsBodyRow(change.Body)
+	if !change.Apart {
+		b.deleteBody(&change.old)
 		return
 	}
 
-	key := b.bodyKey(r.ID)
-	if r.old.Apart { // a move or redrive repeats the body in its record, so it may be unchanged
-		if stored, _, err := b.tx.Get(schema.Bodies, key); err == nil && bytes.Equal(stored, r.Body) {
+	key := b.bodyKey(change.ID)
+	if change.old.Apart { // a move or redrive repeats the body in its record, so it may be unchanged
+		if stored, _, err := b.tx.Get(schema.Bodies, key); err == nil && bytes.Equal(stored, change.Body) {
 			return
 		}
 	}
-	b.put(schema.Bodies, key, r.Body)
+	b.put(schema.Bodies, key, change.Body)
 }
 
 func (b *batch) deleteBody(row *queue.Row) {
@@ -93,14 +93,14 @@ func (f *File) logRemovalFailure(err error) {
 	}
 }
 
-// attachBody loads row.Body from the table Bodies if it is stored apart. The body is valid only while v is open. A
+// attachBody loads row.Body from the table Bodies if it is stored apart. The body is valid only while view is open. A
 // missing or corrupt body yields a *tree.CorruptError.
-func (f *File) attachBody(v *tree.View, row *queue.Row) error {
+func (f *File) attachBody(view *tree.View, row *queue.Row) error {
 	if !row.Apart {
 		return nil
 	}
 	var key [8]byte
-	body, found, err := v.Get(schema.Bodies, schema.AppendBodyKey(key[:0], row.ID))
+	body, found, err := view.Get(schema.Bodies, schema.AppendBodyKey(key[:0], row.ID))
 	if err == nil && (!found || len(body) != int(row.Size)) {
 		err = f.corruptError("body row", fmt.Errorf("message %d lacks its body of %d bytes", row.ID, row.Size))
 	}

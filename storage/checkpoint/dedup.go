@@ -39,21 +39,21 @@ func sortDedup(rows []schema.DedupHashRow) []schema.DedupHashRow {
 // putDedup writes sorted rows. If the transaction fails, their bits in the filters are only false positives.
 func (f *File) putDedup(tx *tree.Tx, rows []schema.DedupHashRow) error {
 	var value []byte
-	for i, r := range rows {
-		value = schema.AppendDedupHash(value[:0], r)
+	for i, row := range rows {
+		value = schema.AppendDedupHash(value[:0], row)
 		if err := tx.Put(schema.DedupHashes, rows[i].Hash[:], value); err != nil {
 			return err
 		}
-		f.dedup.add(r)
+		f.dedup.add(row)
 	}
 	return nil
 }
 
 // DedupUntil returns the end of an ID's window in Unix ms, or 0 if the tree does not have the ID. It may block on the
 // disk. It needs no lock.
-func (f *File) DedupUntil(h queue.DedupHash) (until int64, err error) {
-	err = f.View(func(v *tree.View) error {
-		until, err = f.dedupUntil(v, h)
+func (f *File) DedupUntil(hash queue.DedupHash) (until int64, err error) {
+	err = f.View(func(view *tree.View) error {
+		until, err = f.dedupUntil(view, hash)
 		return err
 	})
 	f.dropPagesLater()
@@ -63,24 +63,24 @@ func (f *File) DedupUntil(h queue.DedupHash) (until int64, err error) {
 // dropPagesLater makes the next SweepDedup release the pages of the tree's file that a lookup has made resident.
 func (f *File) dropPagesLater() { f.hasPagesToDrop.Store(true) }
 
-func (f *File) dedupUntil(v *tree.View, h queue.DedupHash) (int64, error) {
-	value, found, err := v.Get(schema.DedupHashes, h[:])
+func (f *File) dedupUntil(view *tree.View, hash queue.DedupHash) (int64, error) {
+	value, found, err := view.Get(schema.DedupHashes, hash[:])
 	if !found {
 		return 0, err
 	}
-	r, err := schema.DecodeDedupHash(h[:], value)
+	row, err := schema.DecodeDedupHash(hash[:], value)
 	if err != nil {
 		return 0, f.corruptError("dedup hash row", err)
 	}
-	return r.Until, nil
+	return row.Until, nil
 }
 
 // restoreDedup loads the unexpired dedup IDs of formats 1 and 2 into ix. Those of later formats stay on disk, in the
 // table DedupHashes, so that the startup time does not depend on their number.
-func (f *File) restoreDedup(v *tree.View, ix *queue.Index, now int64) error {
+func (f *File) restoreDedup(view *tree.View, ix *queue.Index, now int64) error {
 	// Check only whether DedupHashes has a first row. If so, allocate its shards, whose Bloom filters SweepDedup
 	// builds later.
-	err := v.ScanIntact(schema.DedupHashes, nil, nil, func(_, _ []byte) error {
+	err := view.ScanIntact(schema.DedupHashes, nil, nil, func(_, _ []byte) error {
 		f.dedup.shards = make([]dedupShard, shardCount)
 		return tree.ErrStop
 	}, f.logCorrupt)
@@ -89,7 +89,7 @@ func (f *File) restoreDedup(v *tree.View, ix *queue.Index, now int64) error {
 	}
 
 	// The older table is sorted by expiry time, so start at now.
-	return v.Scan(schema.Dedup, schema.DedupKey(now, 0, nil), nil, func(key, _ []byte) error {
+	return view.Scan(schema.Dedup, schema.DedupKey(now, 0, nil), nil, func(key, _ []byte) error {
 		until, queueNum, dedupID, err := schema.DecodeDedupKey(key)
 		if err == nil {
 			ix.RestoreDedup(queueNum, dedupID, until)
@@ -142,18 +142,18 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 }
 
 // sweepDueShards sweeps the shards that need it, each at most once, starting where the previous call stopped. more
-// reports that s reached its bounds first. An error does not keep the other shards from being swept.
-func (f *File) sweepDueShards(s *dedupSweep) (swept []int, more bool, firstErr error) {
+// reports that sweep reached its bounds first. An error does not keep the other shards from being swept.
+func (f *File) sweepDueShards(sweep *dedupSweep) (swept []int, more bool, firstErr error) {
 	for range f.dedup.shards {
-		if s.rowsRead >= dedupSweepReads || len(s.expired) == s.maxDeletes {
+		if sweep.rowsRead >= dedupSweepReads || len(sweep.expired) == sweep.maxDeletes {
 			return swept, true, firstErr
 		}
 
 		i := f.dedup.next
 		f.dedup.next = (i + 1) % shardCount
-		if f.dedup.shards[i].needsSweep(s.now) {
+		if f.dedup.shards[i].needsSweep(sweep.now) {
 			swept = append(swept, i)
-			err := f.sweepShard(s, i)
+			err := f.sweepShard(sweep, i)
 			firstErr = cmp.Or(firstErr, err)
 		}
 	}
@@ -161,17 +161,17 @@ func (f *File) sweepDueShards(s *dedupSweep) (swept []int, more bool, firstErr e
 }
 
 // sweepShard reads the dedup IDs of shard i, which is one range of their hashes. It rebuilds the shard's Bloom filter
-// from the unexpired ones, and adds the others to s.expired for the caller to delete. If they do not all fit, the shard
+// from the unexpired ones, and adds the others to sweep.expired for the caller to delete. If they do not all fit, the shard
 // will be swept again. The caller must hold the writer lock (see File).
-func (f *File) sweepShard(s *dedupSweep, i int) error {
-	allExpiredFit, err := f.scanShard(s, i)
+func (f *File) sweepShard(sweep *dedupSweep, i int) error {
+	allExpiredFit, err := f.scanShard(sweep, i)
 	if err != nil {
 		return err
 	}
 
-	shard := newShard(len(s.live), s.maxFilterWords, s.now)
-	for _, r := range s.live {
-		shard.add(r)
+	shard := newShard(len(sweep.live), sweep.maxFilterWords, sweep.now)
+	for _, row := range sweep.live {
+		shard.add(row)
 	}
 	if !allExpiredFit {
 		shard.addsBeforeSweep = 0 // a full shard is due for a sweep
@@ -180,23 +180,23 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 	return nil
 }
 
-// scanShard sets s.live to the unexpired IDs of shard i, and adds as many of the others to s.expired as fit.
-func (f *File) scanShard(s *dedupSweep, i int) (allExpiredFit bool, err error) {
-	s.live = s.live[:0]
+// scanShard sets sweep.live to the unexpired IDs of shard i, and adds as many of the others to sweep.expired as fit.
+func (f *File) scanShard(sweep *dedupSweep, i int) (allExpiredFit bool, err error) {
+	sweep.live = sweep.live[:0]
 	allExpiredFit = true
-	err = f.View(func(v *tree.View) error {
-		return v.ScanIntact(schema.DedupHashes, shardStart(i), shardStart(i+1), func(key, value []byte) error {
-			s.rowsRead++
-			r, err := schema.DecodeDedupHash(key, value)
+	err = f.View(func(view *tree.View) error {
+		return view.ScanIntact(schema.DedupHashes, shardStart(i), shardStart(i+1), func(key, value []byte) error {
+			sweep.rowsRead++
+			row, err := schema.DecodeDedupHash(key, value)
 			if err != nil {
 				return f.ignoreCorruption(f.corruptError("dedup hash row", err))
 			}
 
 			switch {
-			case r.Until > s.now:
-				s.live = append(s.live, r)
-			case len(s.expired) < s.maxDeletes:
-				s.expired = append(s.expired, r.Hash)
+			case row.Until > sweep.now:
+				sweep.live = append(sweep.live, row)
+			case len(sweep.expired) < sweep.maxDeletes:
+				sweep.expired = append(sweep.expired, row.Hash)
 			default:
 				allExpiredFit = false
 			}

@@ -32,18 +32,18 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 
 // readOldDedup returns the first keys of the table Dedup, the rows that replace them, and the table's number of rows.
 func (f *File) readOldDedup(now int64) (oldKeys [][]byte, newRows []schema.DedupHashRow, total uint64, err error) {
-	err = f.View(func(v *tree.View) (err error) {
-		if total, err = v.Count(schema.Dedup, nil); err != nil {
+	err = f.View(func(view *tree.View) (err error) {
+		if total, err = view.Count(schema.Dedup, nil); err != nil {
 			return err
 		}
 		if total == 0 {
 			return nil
 		}
 
-		if oldKeys, err = firstDedupKeys(v, f.maxBytes/4); err != nil {
+		if oldKeys, err = firstDedupKeys(view, f.maxBytes/4); err != nil {
 			return err
 		}
-		newRows, err = f.convertDedup(v, oldKeys, now)
+		newRows, err = f.convertDedup(view, oldKeys, now)
 		return err
 	})
 	return oldKeys, newRows, total, err
@@ -66,9 +66,9 @@ func (f *File) replaceOldDedup(oldKeys [][]byte, newRows []schema.DedupHashRow) 
 }
 
 // firstDedupKeys returns as many keys of the table Dedup as can be deleted with about maxBytes of writes.
-func firstDedupKeys(v *tree.View, maxBytes int64) (keys [][]byte, err error) {
+func firstDedupKeys(view *tree.View, maxBytes int64) (keys [][]byte, err error) {
 	bytesLeft := maxBytes
-	err = v.Scan(schema.Dedup, nil, nil, func(key, _ []byte) error {
+	err = view.Scan(schema.Dedup, nil, nil, func(key, _ []byte) error {
 		keys = append(keys, bytes.Clone(key))
 		bytesLeft -= int64(writeOverhead + len(key))
 		if bytesLeft <= 0 {
@@ -81,53 +81,53 @@ func firstDedupKeys(v *tree.View, maxBytes int64) (keys [][]byte, err error) {
 
 // convertDedup converts keys of the old table Dedup into rows for the table DedupHashes, sorted by hash. It omits the
 // IDs that have expired by now (Unix ms), have been renewed, or whose queue no longer exists.
-func (f *File) convertDedup(v *tree.View, keys [][]byte, now int64) ([]schema.DedupHashRow, error) {
+func (f *File) convertDedup(view *tree.View, keys [][]byte, now int64) ([]schema.DedupHashRow, error) {
 	var rows []schema.DedupHashRow
 	queueNames := make(map[uint32]string)
 	for _, key := range keys {
-		until, num, id, err := schema.DecodeDedupKey(key)
+		until, queueNum, id, err := schema.DecodeDedupKey(key)
 		if err != nil {
 			return nil, err
 		}
-		if _, known := queueNames[num]; !known {
-			if queueNames[num], err = queueName(v, num); err != nil {
+		if _, known := queueNames[queueNum]; !known {
+			if queueNames[queueNum], err = queueName(view, queueNum); err != nil {
 				return nil, err
 			}
 		}
 
-		name := queueNames[num]
+		name := queueNames[queueNum]
 		queueExists := name != ""
 		if queueExists && until > now {
 			rows = append(rows, schema.DedupHashRow{Hash: queue.HashDedup(name, id), Until: until})
 		}
 	}
 
-	return f.dropRenewedDedup(v, sortDedup(rows))
+	return f.dropRenewedDedup(view, sortDedup(rows))
 }
 
 // dropRenewedDedup removes from rows, in place, the IDs that were renewed in format 3. These already have a row in
 // DedupHashes, whose later end must not be overwritten.
-func (f *File) dropRenewedDedup(v *tree.View, rows []schema.DedupHashRow) ([]schema.DedupHashRow, error) {
+func (f *File) dropRenewedDedup(view *tree.View, rows []schema.DedupHashRow) ([]schema.DedupHashRow, error) {
 	latest := rows[:0]
-	for _, r := range rows {
-		storedUntil, err := f.dedupUntil(v, r.Hash)
+	for _, row := range rows {
+		storedUntil, err := f.dedupUntil(view, row.Hash)
 		if err = f.ignoreCorruption(err); err != nil {
 			return nil, err
 		}
-		if r.Until > storedUntil {
-			latest = append(latest, r)
+		if row.Until > storedUntil {
+			latest = append(latest, row)
 		}
 	}
 	return latest, nil
 }
 
 // queueName returns "" for a queue that has been forgotten.
-func queueName(v *tree.View, num uint32) (string, error) {
-	value, found, err := v.Get(schema.Queues, schema.QueueKey(num))
+func queueName(view *tree.View, queueNum uint32) (string, error) {
+	value, found, err := view.Get(schema.Queues, schema.QueueKey(queueNum))
 	if !found {
 		return "", err
 	}
-	q, err := schema.DecodeQueue(schema.QueueKey(num), value)
+	q, err := schema.DecodeQueue(schema.QueueKey(queueNum), value)
 	if q.Forgotten {
 		return "", err
 	}

@@ -48,13 +48,13 @@ func newShard(idCount, maxFilterWords int, now int64) dedupShard {
 	}
 }
 
-func (s *dedupShard) add(r schema.DedupHashRow) {
+func (s *dedupShard) add(row schema.DedupHashRow) {
 	if s.filter != nil {
-		word, mask := s.filter.locate(r.Hash)
+		word, mask := s.filter.locate(row.Hash)
 		*word |= mask
 	}
 	s.addsBeforeSweep--
-	s.firstExpiry = min(s.firstExpiry, r.Until)
+	s.firstExpiry = min(s.firstExpiry, row.Until)
 }
 
 // needsSweep reports whether the shard needs a sweep: its filter is full or not built yet, or it has expired IDs and
@@ -63,7 +63,9 @@ func (s *dedupShard) needsSweep(now int64) bool {
 	return s.addsBeforeSweep <= 0 || max(s.firstExpiry, s.noSweepBefore) <= now-now%sweepPeriod
 }
 
-func shardOf(h queue.DedupHash) int { return int(binary.BigEndian.Uint16(h[:]) >> (16 - shardBits)) }
+func shardOf(hash queue.DedupHash) int {
+	return int(binary.BigEndian.Uint16(hash[:]) >> (16 - shardBits))
+}
 
 // shardStart returns the first key of a shard, or nil for the end of the table.
 func shardStart(i int) []byte {
@@ -74,7 +76,7 @@ func shardStart(i int) []byte {
 }
 
 // add records a dedup ID in the shard that covers its hash.
-func (d *dedupShards) add(r schema.DedupHashRow) {
+func (d *dedupShards) add(row schema.DedupHashRow) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
@@ -84,13 +86,13 @@ func (d *dedupShards) add(r schema.DedupHashRow) {
 		d.shards = append(d.shards, newShard(noIDs, noFilterLimit, unixEpoch))
 	}
 
-	d.shards[shardOf(r.Hash)].add(r)
+	d.shards[shardOf(row.Hash)].add(row)
 }
 
-func (d *dedupShards) replace(i int, s dedupShard) {
+func (d *dedupShards) replace(i int, shard dedupShard) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.shards[i] = s
+	d.shards[i] = shard
 }
 
 // retryLater schedules another sweep for expired IDs in these shards, at least sweepPeriod after now (Unix ms).
@@ -103,25 +105,25 @@ func (d *dedupShards) retryLater(shards []int, now int64) {
 	}
 }
 
-// MayHaveDedup returns false if the tree certainly has no unexpired row for h. It does no I/O, and is valid after Restore.
-func (f *File) MayHaveDedup(h queue.DedupHash) bool {
-	d := &f.dedup
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.shards != nil && d.shards[shardOf(h)].filter.mayHave(h)
+// MayHaveDedup returns false if the tree certainly has no unexpired row for hash. It does no I/O, and is valid after Restore.
+func (f *File) MayHaveDedup(hash queue.DedupHash) bool {
+	dedup := &f.dedup
+	dedup.mu.Lock()
+	defer dedup.mu.Unlock()
+	return dedup.shards != nil && dedup.shards[shardOf(hash)].filter.mayHave(hash)
 }
 
 // bloom is a blocked Bloom filter that sets four bits of one word per hash. A nil filter matches everything.
 type bloom []uint64
 
-func (b bloom) locate(h queue.DedupHash) (word *uint64, mask uint64) {
-	return &b[binary.BigEndian.Uint32(h[4:])%uint32(len(b))], 1<<(h[8]%64) | 1<<(h[9]%64) | 1<<(h[10]%64) | 1<<(h[11]%64)
+func (b bloom) locate(hash queue.DedupHash) (word *uint64, mask uint64) {
+	return &b[binary.BigEndian.Uint32(hash[4:])%uint32(len(b))], 1<<(hash[8]%64) | 1<<(hash[9]%64) | 1<<(hash[10]%64) | 1<<(hash[11]%64)
 }
 
-func (b bloom) mayHave(h queue.DedupHash) bool {
+func (b bloom) mayHave(hash queue.DedupHash) bool {
 	if b == nil {
 		return true
 	}
-	word, mask := b.locate(h)
+	word, mask := b.locate(hash)
 	return *word&mask == mask
 }

@@ -19,15 +19,15 @@ type DelayedRange struct {
 	Bodies    bool  // keep small bodies, which saves a lookup for each delivery
 }
 
-// ReadDelayed reads a page of a queue's delayed messages in due order, within the limits of r. It skips purged and
+// ReadDelayed reads a page of a queue's delayed messages in due order, within the limits of query. It skips purged and
 // corrupt ones. next is where the following page begins, or queue.TimesEnd if there is none.
-func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey, err error) {
-	page := delayedPage{file: f, limits: r, next: queue.TimesEnd}
+func (f *File) ReadDelayed(query DelayedRange) (rows []queue.Row, next queue.TimeKey, err error) {
+	page := delayedPage{file: f, limits: query, next: queue.TimesEnd}
 
-	from := schema.MessageKey(r.Queue, queue.LaneDelayed, uint64(r.From.At), r.From.ID)
-	to := laneEnd(r.Queue, queue.LaneDelayed)
-	err = f.View(func(v *tree.View) error {
-		return v.ScanWithDeleted(schema.Messages, from, to, page.collectRow, page.spendBudgetOrEndPage, f.logCorrupt)
+	from := schema.MessageKey(query.Queue, queue.LaneDelayed, uint64(query.From.At), query.From.ID)
+	to := laneEnd(query.Queue, queue.LaneDelayed)
+	err = f.View(func(view *tree.View) error {
+		return view.ScanWithDeleted(schema.Messages, from, to, page.collectRow, page.spendBudgetOrEndPage, f.logCorrupt)
 	})
 	return page.rows, page.next, err
 }

@@ -17,16 +17,16 @@ const MaxLaneMoves = 50_000
 // following read begins, and more reports that further rows up to horizon remain.
 //
 // Deprecated: use Expiries and ReadDelayed.
-func (f *File) Times(from queue.TimeKey, horizon int64, max int) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
-	return f.TimesAndBodies(from, horizon, max, new(int64))
+func (f *File) Times(from queue.TimeKey, horizon int64, maxRows int) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
+	return f.TimesAndBodies(from, horizon, maxRows, new(int64))
 }
 
 // TimesAndBodies is Times that also reads the small bodies of due messages, which saves a lookup for each delivery. It subtracts
 // their sizes from budget and does not exceed it.
 //
 // Deprecated: use Expiries and ReadDelayed.
-func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, max int, budget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
-	return f.ReadTimes(from, horizon, max, math.MaxInt64, budget)
+func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, maxRows int, budget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
+	return f.ReadTimes(from, horizon, maxRows, math.MaxInt64, budget)
 }
 
 // ReadTimes reads up to maxRows due and expiry times, from the key start up to horizon (Unix ms). next is where the
@@ -39,12 +39,12 @@ func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, max int, budget
 func (f *File) ReadTimes(start queue.TimeKey, horizon int64, maxRows int, maxFieldBytes int64, bodyBudget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
 	completeRows := 0
 	fieldBytesLeft := maxFieldBytes
-	err = f.View(func(v *tree.View) (err error) {
-		rows, next, more, err = f.scanTimes(v, start, horizon, maxRows)
+	err = f.View(func(view *tree.View) (err error) {
+		rows, next, more, err = f.scanTimes(view, start, horizon, maxRows)
 		if err != nil {
 			return err
 		}
-		completeRows, fieldBytesLeft, err = f.attachMessages(v, rows, maxFieldBytes, bodyBudget)
+		completeRows, fieldBytesLeft, err = f.attachMessages(view, rows, maxFieldBytes, bodyBudget)
 		return err
 	})
 
@@ -62,7 +62,7 @@ func (f *File) ReadTimes(start queue.TimeKey, horizon int64, maxRows int, maxFie
 // It stops after an error, or once the messages' optional fields exceed maxFieldBytes.
 //
 // Small bodies are included while they fit into *bodyBudget, from which their sizes are subtracted.
-func (f *File) attachMessages(v *tree.View, timers []queue.TimeRow, maxFieldBytes int64, bodyBudget *int64) (handled int, fieldBytesLeft int64, err error) {
+func (f *File) attachMessages(view *tree.View, timers []queue.TimeRow, maxFieldBytes int64, bodyBudget *int64) (handled int, fieldBytesLeft int64, err error) {
 	fieldBytesLeft = maxFieldBytes
 	for handled < len(timers) && fieldBytesLeft >= 0 {
 		timer := &timers[handled]
@@ -71,7 +71,7 @@ func (f *File) attachMessages(v *tree.View, timers []queue.TimeRow, maxFieldByte
 			continue
 		}
 
-		readErr := readDelayed(v, timer, bodyBudget) // sets timer.Row if the message exists
+		readErr := readDelayed(view, timer, bodyBudget) // sets timer.Row if the message exists
 		if timer.Row != nil {
 			fieldBytesLeft -= optionalFieldsSize(timer.Row.More)
 		}
@@ -84,9 +84,9 @@ func (f *File) attachMessages(v *tree.View, timers []queue.TimeRow, maxFieldByte
 
 // readDelayed sets timer.Row to the timer's delayed message if it exists, even if it can be decoded only in part. The
 // body is included if it is small, inline and fits into *bodyBudget, from which its size is then subtracted.
-func readDelayed(v *tree.View, timer *queue.TimeRow, bodyBudget *int64) error {
+func readDelayed(view *tree.View, timer *queue.TimeRow, bodyBudget *int64) error {
 	key := schema.MessageKey(timer.Queue, queue.LaneDelayed, uint64(timer.At), timer.ID)
-	value, found, err := v.Get(schema.Messages, key)
+	value, found, err := view.Get(schema.Messages, key)
 	if err != nil || !found {
 		return err
 	}
@@ -107,14 +107,14 @@ func readDelayed(v *tree.View, timer *queue.TimeRow, bodyBudget *int64) error {
 // Body is BodyAt for a message without a group.
 //
 // Deprecated: use BodyAt.
-func (f *File) Body(q, pri uint32, id uint64, dues ...int64) (body []byte, err error) {
-	return f.BodyAt(q, uint64(pri), id, dues...)
+func (f *File) Body(queueNum, priority uint32, id uint64, dues ...int64) (body []byte, err error) {
+	return f.BodyAt(queueNum, uint64(priority), id, dues...)
 }
 
 // Window is ReadWindow that includes purged messages, and skips any number of deleted ones.
 //
 // Deprecated: use ReadWindow.
-func (f *File) Window(q, pri uint32, id uint64, maxRows int, maxBytes int64) (rows []queue.Row, complete bool, err error) {
-	w, err := f.ReadWindow(WindowRange{Queue: q, Pri: pri, ID: id, Rows: maxRows, Bytes: maxBytes, SkipBytes: math.MaxInt64})
-	return w.Rows, w.Complete, err
+func (f *File) Window(queueNum, priority uint32, id uint64, maxRows int, maxBytes int64) (rows []queue.Row, complete bool, err error) {
+	window, err := f.ReadWindow(WindowRange{Queue: queueNum, Pri: priority, ID: id, Rows: maxRows, Bytes: maxBytes, SkipBytes: math.MaxInt64})
+	return window.Rows, window.Complete, err
 }
