@@ -69,15 +69,20 @@ func (sess *Session) sleepThrottled(delay time.Duration, freed <-chan struct{}) 
 // spendAllowance charges the records since the last check to the session's allowance, which grows with the clock and
 // holds at most a second. Only a session that has overdrawn it is charged to the shared rate.
 func (b *burst) spendAllowance(now time.Duration) (overdrawn bool) {
-	spent := max(b.spent+time.Duration(b.recordsSinceCheck)*slowRecord, now-time.Second)
-	*b = burst{spent: min(spent, now)}
-	return spent > now
+	cost := time.Duration(b.recordsSinceCheck) * slowRecord
+	spentUpTo := max(b.spent+cost, now-time.Second)
+
+	b.recordsSinceCheck = 0
+	b.spent = min(spentUpTo, now) // an overdraft is not carried over
+	return spentUpTo > now
 }
 
 // throttleGet is throttle for a worker, whose acks take memory until the tree has them. It applies only while acks use
 // over a quarter of the limit, so that producers do not slow down workers.
 func (sess *Session) throttleGet() {
-	if a := sess.store.admission; a.staleBytes.Load() > a.memoryLimit.Load()/4 {
+	ackBytes := sess.store.admission.staleBytes.Load()
+	memoryLimit := sess.store.admission.memoryLimit.Load()
+	if ackBytes > memoryLimit/4 {
 		sess.throttle()
 	}
 }
@@ -87,8 +92,12 @@ func (sess *Session) throttleGet() {
 func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Duration, freed <-chan struct{}) {
 	limit := a.memoryLimit.Load()
 	free := max(1, limit-a.memoryUsed.Load())
-	if free >= limit/4 || a.checkpointFailed.Load() || !a.lag.checkpointerRunning.Load() {
+	threshold := limit / 4
+	if free >= threshold {
 		return 0, nil
+	}
+	if a.checkpointFailed.Load() || !a.lag.checkpointerRunning.Load() {
+		return 0, nil // waiting would free no memory
 	}
 
 	a.mu.Lock()
@@ -99,8 +108,9 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 	a.wakeCheckpointer.notify()
 
 	// A record's delay is a constant divided by the free bytes, shifted to start at zero when a quarter is free.
-	delayAtThreshold := delayTimesFreeBytes / time.Duration(limit/4)
-	delayPerRecord := min(delayTimesFreeBytes/time.Duration(free)-delayAtThreshold, maxThrottle)
+	delayAtThreshold := delayTimesFreeBytes / time.Duration(threshold)
+	unshiftedDelay := delayTimesFreeBytes / time.Duration(free)
+	delayPerRecord := min(unshiftedDelay-delayAtThreshold, maxThrottle)
 
 	// Queue this delay behind those of the other sessions.
 	start := max(a.throttledUntil, now)
@@ -118,7 +128,8 @@ func (cm *committer) runBackgroundBatch(work func()) {
 	began := time.Now()
 	work()
 	cm.unlockIndex()
-	if held := time.Since(began); held > longBatch && cm.admission.lag.checkpointerRunning.Load() {
+	held := time.Since(began)
+	if held > longBatch && cm.admission.lag.checkpointerRunning.Load() {
 		time.Sleep(min(held, maxBatchPause))
 	}
 }

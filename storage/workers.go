@@ -26,7 +26,12 @@ var ErrWorkerName = fmt.Errorf("expected a name of at most %d bytes of printable
 // error of a store that serves no workers: the name would not reach the one that does.
 func (sess *Session) SetName(name string) error {
 	name = strings.TrimSpace(name)
-	if len(name) > queue.MaxWorkerName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) }) {
+	if len(name) > queue.MaxWorkerName {
+		return ErrWorkerName
+	}
+
+	isUnprintable := func(char rune) bool { return !unicode.IsGraphic(char) }
+	if !utf8.ValidString(name) || strings.ContainsFunc(name, isUnprintable) {
 		return ErrWorkerName
 	}
 	sess.store.indexMu.Lock()

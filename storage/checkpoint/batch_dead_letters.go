@@ -10,7 +10,7 @@ import (
 
 // possibleKeys returns the keys under which op's message may be stored, the most likely first.
 func possibleKeys(op *queue.Op) [][]byte {
-	if op.DiedAt != 0 {
+	if isDeadLetter := op.DiedAt != 0; isDeadLetter {
 		return [][]byte{schema.DeadKey(op.Source(), op.DiedAt, op.ID)}
 	}
 	return schema.PossibleKeys(op.Source(), op.Order(), op.Position, op.Due, op.ID)
@@ -92,7 +92,8 @@ type errorGroupCounts struct {
 // get returns the batch's mutable copy of an error group, which counts a queue's dead letters with similar errors. It
 // loads the group from the tree on first use. Its Count is 0 if it does not exist.
 func (c *errorGroupCounts) get(queueNum uint32, groupID uint64) (*schema.ErrorGroup, error) {
-	if errorGroup := c.changed[errorGroupKey{queueNum, groupID}]; errorGroup != nil {
+	key := errorGroupKey{queue: queueNum, group: groupID}
+	if errorGroup := c.changed[key]; errorGroup != nil {
 		return errorGroup, nil
 	}
 
@@ -109,7 +110,7 @@ func (c *errorGroupCounts) get(queueNum uint32, groupID uint64) (*schema.ErrorGr
 	if err != nil {
 		return nil, err
 	}
-	c.changed[errorGroupKey{queueNum, groupID}] = &errorGroup
+	c.changed[key] = &errorGroup
 	return &errorGroup, nil
 }
 
@@ -152,7 +153,8 @@ func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
 // the catch-all group.
 func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (groupID uint64, err error) {
 	fields := optionalFieldsOrZero(op.More)
-	errorClass, diedAt := fields.Group, fields.Died
+	errorClass := fields.Group
+	diedAt := fields.Died
 
 	group, err := c.getOrCatchAll(op.Queue, errorClass)
 	if err != nil {
@@ -192,8 +194,11 @@ func (c *errorGroupCounts) getOrCatchAll(queueNum uint32, groupID uint64) (*sche
 // removeDeadLetter takes a dead letter out of its group.
 func (c *errorGroupCounts) removeDeadLetter(queueNum uint32, groupID uint64) error {
 	errorGroup, err := c.get(queueNum, groupID)
-	if err != nil || errorGroup.Count == 0 {
+	if err != nil {
 		return err
+	}
+	if errorGroup.Count == 0 {
+		return nil // the group does not exist
 	}
 	errorGroup.Count--
 	if errorGroup.Count == 0 {

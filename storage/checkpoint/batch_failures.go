@@ -52,6 +52,8 @@ func (c *failureChanges) load(tx *tree.Tx) error {
 
 func (b *batch) writeFailures() {
 	for slot := range b.failures.changed {
-		b.put(schema.Admin, schema.FailureGroupKey(slot), schema.AppendFailureGroup(nil, &b.failures.groups[slot]))
+		key := schema.FailureGroupKey(slot)
+		value := schema.AppendFailureGroup(nil, &b.failures.groups[slot])
+		b.put(schema.Admin, key, value)
 	}
 }

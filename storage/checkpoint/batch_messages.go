@@ -103,7 +103,8 @@ func (b *batch) updateLiveRow(row *newRow, op *queue.Op) {
 	case queue.KindRelease:
 		row.Due = op.NewDue
 	case queue.KindReplace:
-		row.Flags, row.Expire = op.Flags, op.Expire
+		row.Flags = op.Flags
+		row.Expire = op.Expire
 		row.Body = b.copyToSlab(op.Body)
 		row.Size = op.Size
 		row.Apart = false // whether the new body needs a row of its own is decided when it is written
@@ -117,7 +118,8 @@ func (b *batch) updateLiveRow(row *newRow, op *queue.Op) {
 func (b *batch) loadRow(op *queue.Op) (row *newRow, err error) {
 	// A message that this batch has enqueued can only be in newRows.
 	if op.ID >= b.firstNewID {
-		i, found := sort.Find(len(b.newRows), func(i int) int { return cmp.Compare(op.ID, b.newRows[i].ID) })
+		compareID := func(i int) int { return cmp.Compare(op.ID, b.newRows[i].ID) }
+		i, found := sort.Find(len(b.newRows), compareID)
 		if !found {
 			return nil, nil
 		}
@@ -185,7 +187,12 @@ func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (*newRow, error) 
 // keepsBody reports whether a record of this kind rewrites a stored message with its old body. The other kinds replace
 // the body or remove the message.
 func keepsBody(kind queue.Kind) bool {
-	return kind == queue.KindRelease || kind == queue.KindCount || kind == queue.KindBury
+	switch kind {
+	case queue.KindRelease, queue.KindCount, queue.KindBury:
+		return true
+	default:
+		return false
+	}
 }
 
 // standInForCorruptRow adds to the batch a substitute for the unreadable message under key, and returns it, so that op
@@ -252,29 +259,41 @@ func (b *batch) encode(row *queue.Row) []byte {
 
 // messageKey returns the key under which row belongs.
 func (b *batch) messageKey(row *queue.Row) []byte {
-	return b.takeAppended(schema.AppendMessageKey(b.reserveSmall(), row))
+	slab := b.reserveSmall()
+	slab = schema.AppendMessageKey(slab, row)
+	return b.takeAppended(slab)
 }
 
 func (b *batch) readyKey(queueNum uint32, order, position, id uint64) []byte {
-	return b.takeAppended(schema.AppendReadyKey(b.reserveSmall(), queueNum, order, position, id))
+	slab := b.reserveSmall()
+	slab = schema.AppendReadyKey(slab, queueNum, order, position, id)
+	return b.takeAppended(slab)
 }
 
 func (b *batch) timeKey(key queue.TimeKey) []byte {
-	return b.takeAppended(schema.AppendTimeKey(b.reserveSmall(), key))
+	slab := b.reserveSmall()
+	slab = schema.AppendTimeKey(slab, key)
+	return b.takeAppended(slab)
 }
 
 func (b *batch) idKey(row *queue.Row) []byte {
-	return b.takeAppended(schema.AppendIDKey(b.reserveSmall(), row.Queue, row.ID))
+	slab := b.reserveSmall()
+	slab = schema.AppendIDKey(slab, row.Queue, row.ID)
+	return b.takeAppended(slab)
 }
 
 // idValue returns the value by which the table IDs refers to messageKey.
 func (b *batch) idValue(messageKey []byte) []byte {
-	return b.takeAppended(schema.AppendID(b.reserveSmall(), messageKey))
+	slab := b.reserveSmall()
+	slab = schema.AppendID(slab, messageKey)
+	return b.takeAppended(slab)
 }
 
 // timeValue returns the value of the message's rows in the table Times.
 func (b *batch) timeValue(row *queue.Row) []byte {
-	return b.takeAppended(schema.AppendTime(b.reserveSmall(), row))
+	slab := b.reserveSmall()
+	slab = schema.AppendTime(slab, row)
+	return b.takeAppended(slab)
 }
 
 // reserveSmall returns a slab with capacity for any key of a message, or for its value in Times or IDs.
@@ -382,7 +401,8 @@ func (b *batch) applyPurge(q *changedQueue, op *queue.Op) {
 }
 
 func (r *newRow) purge(queueNum uint32) {
-	if r.Queue == queueNum && r.Died == 0 {
+	isDeadLetter := r.Died != 0
+	if r.Queue == queueNum && !isDeadLetter {
 		r.removed = true
 	}
 }
@@ -390,7 +410,11 @@ func (r *newRow) purge(queueNum uint32) {
 // moveDueRows moves the rows of messages that came due from the delayed lane to the ready lane, until the batch has
 // maxBytes of them. It leaves in b.dueMovesLeft those that it has not reached. A corrupt row stays where it is.
 func (b *batch) moveDueRows(maxBytes int64) error {
-	for n := 0; len(b.dueMovesLeft) > 0 && n < b.maxRows && b.memoryBytes < maxBytes; n++ {
+	for range b.maxRows {
+		if len(b.dueMovesLeft) == 0 || b.memoryBytes >= maxBytes {
+			break
+		}
+
 		move := b.dueMovesLeft[0]
 		b.dueMovesLeft = b.dueMovesLeft[1:]
 
@@ -438,7 +462,8 @@ func (b *batch) reindexAsReady(move queue.LaneMove, readyKey []byte) {
 	if move.Holds { // it was a retry that blocked its ordered group
 		b.del(schema.Holds, b.idKey(&delayed))
 	}
-	b.del(schema.Times, b.timeKey(queue.TimeKey{At: move.Due, ID: move.ID, Kind: queue.TimeDue}))
+	dueTimer := queue.TimeKey{At: move.Due, ID: move.ID, Kind: queue.TimeDue}
+	b.del(schema.Times, b.timeKey(dueTimer))
 
 	// The index by ID has all delayed messages, but only those ready ones that were sent to the back of their queue.
 	idKey := b.idKey(&delayed)

@@ -48,7 +48,8 @@ func (b *batch) removeLater(op *queue.Op) {
 // deleteRemoved deletes the messages in b.removals from the tree, in key order. It takes at most two passes: a delayed
 // message that the first does not find may have come due, so the second looks for it among the ready ones.
 func (b *batch) deleteRemoved() error {
-	for pending := b.removals; len(pending) > 0; {
+	pending := b.removals
+	for len(pending) > 0 {
 		keyAt := func(index int) []byte { return pending[index].key }
 		for i := range b.sorter.Order(len(pending), keyAt) {
 			msg := &pending[i]
@@ -100,9 +101,10 @@ func (b *batch) deleteReferences(key []byte, row *queue.Row) {
 		b.del(schema.IDs, b.idKey(row))
 	}
 	for _, timer := range schema.TimeKeys(row) {
-		if !isReady || timer.Kind != queue.TimeDue { // a message lost that row when it moved to the ready lane
-			b.del(schema.Times, b.timeKey(timer))
+		if isReady && timer.Kind == queue.TimeDue {
+			continue // that row was deleted when the message became ready
 		}
+		b.del(schema.Times, b.timeKey(timer))
 	}
 }
 

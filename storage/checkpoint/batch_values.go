@@ -29,7 +29,7 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 	name := string(op.More.Schedule)
 	nextRunAt := op.More.Next
 
-	rowKey := tableKey{schema.Schedules, name}
+	rowKey := tableKey{table: schema.Schedules, key: name}
 	value, err := b.currentValue(rowKey)
 	if err != nil {
 		return err
@@ -44,7 +44,8 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 	}
 
 	// Store a copy of the schedule that is moved forward by this run.
-	ranAt, messageID := op.Enqueued, op.ID
+	ranAt := op.Enqueued
+	messageID := op.ID
 	afterRun := schedule.Moved(nextRunAt, ranAt, messageID)
 	b.pendingValues[rowKey] = queue.AppendSchedule(nil, afterRun)
 

@@ -37,7 +37,8 @@ func (b *batch) del(table int, key []byte) {
 // flush executes the collected writes, each table in key order, which is cheapest for the tree. No two have the same key.
 func (b *batch) flush() error {
 	for table, writes := range b.writes {
-		for i := range b.sorter.Order(len(writes), func(i int) []byte { return writes[i].key }) {
+		keyAt := func(i int) []byte { return writes[i].key }
+		for i := range b.sorter.Order(len(writes), keyAt) {
 			if err := b.writeNow(table, &writes[i]); err != nil {
 				return err
 			}
@@ -51,9 +52,12 @@ func (b *batch) flush() error {
 // writeNow performs one write in the batch's transaction, or returns errTooManyDirtyPages if the batch must be split.
 func (b *batch) writeNow(table int, write *treeWrite) error {
 	b.writtenBytes += writeOverhead + len(write.key) + len(write.value)
-	switch {
-	case b.tx.DirtyPages() > maxDirtyPages && b.maxRows > minBatchRows:
+	canSplit := b.maxRows > minBatchRows
+	if b.tx.DirtyPages() > maxDirtyPages && canSplit {
 		return errTooManyDirtyPages
+	}
+
+	switch {
 	case write.del:
 		return b.tx.Discard(table, write.key)
 	case write.isNew:
@@ -95,7 +99,8 @@ func (f *File) advanceMerges(writtenBytes int) {
 			merged, err = f.Merge(stepBytes)
 		}
 
-		if err = f.ignoreCorruption(err); err != nil && !errors.Is(err, syscall.ENOSPC) {
+		err = f.ignoreCorruption(err)
+		if err != nil && !errors.Is(err, syscall.ENOSPC) {
 			f.log.Warn("merge of the tree's sorted runs failed and will be retried", "err", err)
 		}
 		if !merged {

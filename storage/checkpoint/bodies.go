@@ -22,10 +22,19 @@ func defaultIsLargeBody(body []byte) bool { return len(body) >= apartBytes }
 // StressRuns is for tests. It calls Tree.StressRuns, and also stores about half of the small bodies apart.
 func (f *File) StressRuns() {
 	f.Tree.StressRuns()
-	f.isLargeBody.Store(new(func(body []byte) bool {
-		n := len(body)
-		return defaultIsLargeBody(body) || (n > 0 && (n+int(body[n-1]))%2 == 0)
-	}))
+	treatAsLarge := func(body []byte) bool {
+		if defaultIsLargeBody(body) {
+			return true
+		}
+		if len(body) == 0 {
+			return false
+		}
+
+		// The choice is arbitrary, but always the same for a given body.
+		lastByte := int(body[len(body)-1])
+		return (len(body)+lastByte)%2 == 0
+	}
+	f.isLargeBody.Store(&treatAsLarge)
 }
 
 func (b *batch) needsBodyRow(body []byte) bool {
@@ -33,7 +42,9 @@ func (b *batch) needsBodyRow(body []byte) bool {
 }
 
 func (b *batch) bodyKey(id uint64) []byte {
-	return b.takeAppended(schema.AppendBodyKey(b.reserveSmall(), id))
+	slab := b.reserveSmall()
+	slab = schema.AppendBodyKey(slab, id)
+	return b.takeAppended(slab)
 }
 
 // putNewBody queues the write of a new message's body to the table Bodies, if it is too large to be inline in the
@@ -65,7 +76,8 @@ func (b *batch) putChangedBody(change *changedRow) {
 
 	key := b.bodyKey(change.ID)
 	if change.old.Apart { // a move or redrive repeats the body in its record, so it may be unchanged
-		if stored, _, err := b.tx.Get(schema.Bodies, key); err == nil && bytes.Equal(stored, change.Body) {
+		stored, _, err := b.tx.Get(schema.Bodies, key)
+		if err == nil && bytes.Equal(stored, change.Body) {
 			return
 		}
 	}
@@ -88,7 +100,8 @@ func (f *File) FreeDeletedBodies() (more bool) {
 
 // logRemovalFailure logs why deleted bodies were not removed. A failure loses nothing.
 func (f *File) logRemovalFailure(err error) {
-	if err := f.ignoreCorruption(err); err != nil && !errors.Is(err, syscall.ENOSPC) {
+	err = f.ignoreCorruption(err)
+	if err != nil && !errors.Is(err, syscall.ENOSPC) {
 		f.log.Warn("deleted bodies were not removed from the tree; will retry", "err", err)
 	}
 }
@@ -99,11 +112,18 @@ func (f *File) attachBody(view *tree.View, row *queue.Row) error {
 	if !row.Apart {
 		return nil
 	}
-	var key [8]byte
-	body, found, err := view.Get(schema.Bodies, schema.AppendBodyKey(key[:0], row.ID))
-	if err == nil && (!found || len(body) != int(row.Size)) {
-		err = f.corruptError("body row", fmt.Errorf("message %d lacks its body of %d bytes", row.ID, row.Size))
+	var keyBuf [8]byte
+	key := schema.AppendBodyKey(keyBuf[:0], row.ID)
+	body, found, err := view.Get(schema.Bodies, key)
+	row.Body = body
+	row.Apart = false
+	if err != nil {
+		return err
 	}
-	row.Body, row.Apart = body, false
-	return err
+
+	if !found || len(body) != int(row.Size) {
+		cause := fmt.Errorf("message %d lacks its body of %d bytes", row.ID, row.Size)
+		return f.corruptError("body row", cause)
+	}
+	return nil
 }

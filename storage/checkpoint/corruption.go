@@ -20,13 +20,18 @@ type DamageLog struct {
 
 // Note logs err, unless it was logged before.
 func (d *DamageLog) Note(err error) {
-	if d.n.Load() >= 100 {
+	const maxLogged = 100
+	if d.n.Load() >= maxLogged {
 		return
 	}
-	if _, known := d.logged.LoadOrStore(err.Error(), true); !known {
-		d.n.Add(1)
-		d.Log.Error("stored data is corrupt: stop the server and run qserver check", "err", err)
+
+	_, alreadyLogged := d.logged.LoadOrStore(err.Error(), true)
+	if alreadyLogged {
+		return
 	}
+
+	d.n.Add(1)
+	d.Log.Error("stored data is corrupt: stop the server and run qserver check", "err", err)
 }
 
 // Any reports whether any corruption has been logged.

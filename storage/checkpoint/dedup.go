@@ -21,17 +21,27 @@ const (
 // hashed and collected in b.dedup for putDedup, unless it has already expired.
 func (b *batch) addDedup(op *queue.Op) {
 	if b.format < queue.Format3 {
-		b.put(schema.Dedup, schema.DedupKey(op.DedupUntil, op.Queue, op.Dedup), nil)
-	} else if op.DedupUntil > b.expiredUpTo {
-		b.dedup = append(b.dedup, schema.DedupHashRow{Hash: queue.HashDedup(b.queues[op.Queue].Name, op.Dedup), Until: op.DedupUntil})
-		b.writtenBytes += dedupRowBytes
+		key := schema.DedupKey(op.DedupUntil, op.Queue, op.Dedup)
+		b.put(schema.Dedup, key, nil)
+		return
 	}
+	if op.DedupUntil <= b.expiredUpTo {
+		return
+	}
+
+	q := b.queues[op.Queue]
+	hash := queue.HashDedup(q.Name, op.Dedup)
+	b.dedup = append(b.dedup, schema.DedupHashRow{Hash: hash, Until: op.DedupUntil})
+	b.writtenBytes += dedupRowBytes
 }
 
 // sortDedup sorts rows by hash and keeps the latest of each.
 func sortDedup(rows []schema.DedupHashRow) []schema.DedupHashRow {
 	slices.SortFunc(rows, func(a, b schema.DedupHashRow) int {
-		return cmp.Or(bytes.Compare(a.Hash[:], b.Hash[:]), cmp.Compare(b.Until, a.Until))
+		if byHash := bytes.Compare(a.Hash[:], b.Hash[:]); byHash != 0 {
+			return byHash
+		}
+		return cmp.Compare(b.Until, a.Until) // latest first, because CompactFunc keeps the first
 	})
 	return slices.CompactFunc(rows, func(a, b schema.DedupHashRow) bool { return a.Hash == b.Hash })
 }
@@ -80,21 +90,25 @@ func (f *File) dedupUntil(view *tree.View, hash queue.DedupHash) (int64, error) 
 func (f *File) restoreDedup(view *tree.View, ix *queue.Index, now int64) error {
 	// Check only whether DedupHashes has a first row. If so, allocate its shards, whose Bloom filters SweepDedup
 	// builds later.
-	err := view.ScanIntact(schema.DedupHashes, nil, nil, func(_, _ []byte) error {
+	allocateShardsAndStop := func(_, _ []byte) error {
 		f.dedup.shards = make([]dedupShard, shardCount)
 		return tree.ErrStop
-	}, f.logCorrupt)
+	}
+	err := view.ScanIntact(schema.DedupHashes, nil, nil, allocateShardsAndStop, f.logCorrupt)
 	if err != nil {
 		return err
 	}
 
 	// The older table is sorted by expiry time, so start at now.
-	return view.Scan(schema.Dedup, schema.DedupKey(now, 0, nil), nil, func(key, _ []byte) error {
+	firstUnexpired := schema.DedupKey(now, 0, nil)
+	return view.Scan(schema.Dedup, firstUnexpired, nil, func(key, _ []byte) error {
 		until, queueNum, dedupID, err := schema.DecodeDedupKey(key)
-		if err == nil {
-			ix.RestoreDedup(queueNum, dedupID, until)
+		if err != nil {
+			return err
 		}
-		return err
+
+		ix.RestoreDedup(queueNum, dedupID, until)
+		return nil
 	})
 }
 
@@ -151,10 +165,14 @@ func (f *File) sweepDueShards(sweep *dedupSweep) (swept []int, more bool, firstE
 
 		i := f.dedup.next
 		f.dedup.next = (i + 1) % shardCount
-		if f.dedup.shards[i].needsSweep(sweep.now) {
-			swept = append(swept, i)
-			err := f.sweepShard(sweep, i)
-			firstErr = cmp.Or(firstErr, err)
+		if !f.dedup.shards[i].needsSweep(sweep.now) {
+			continue
+		}
+
+		swept = append(swept, i)
+		err := f.sweepShard(sweep, i)
+		if firstErr == nil {
+			firstErr = err
 		}
 	}
 	return swept, false, firstErr
@@ -184,24 +202,26 @@ func (f *File) sweepShard(sweep *dedupSweep, i int) error {
 func (f *File) scanShard(sweep *dedupSweep, i int) (allExpiredFit bool, err error) {
 	sweep.live = sweep.live[:0]
 	allExpiredFit = true
-	err = f.View(func(view *tree.View) error {
-		return view.ScanIntact(schema.DedupHashes, shardStart(i), shardStart(i+1), func(key, value []byte) error {
-			sweep.rowsRead++
-			row, err := schema.DecodeDedupHash(key, value)
-			if err != nil {
-				return f.ignoreCorruption(f.corruptError("dedup hash row", err))
-			}
+	collectRow := func(key, value []byte) error {
+		sweep.rowsRead++
+		row, err := schema.DecodeDedupHash(key, value)
+		if err != nil {
+			return f.ignoreCorruption(f.corruptError("dedup hash row", err))
+		}
 
-			switch {
-			case row.Until > sweep.now:
-				sweep.live = append(sweep.live, row)
-			case len(sweep.expired) < sweep.maxDeletes:
-				sweep.expired = append(sweep.expired, row.Hash)
-			default:
-				allExpiredFit = false
-			}
-			return nil
-		}, f.logCorrupt)
+		switch {
+		case row.Until > sweep.now:
+			sweep.live = append(sweep.live, row)
+		case len(sweep.expired) < sweep.maxDeletes:
+			sweep.expired = append(sweep.expired, row.Hash)
+		default:
+			allExpiredFit = false
+		}
+		return nil
+	}
+
+	err = f.View(func(view *tree.View) error {
+		return view.ScanIntact(schema.DedupHashes, shardStart(i), shardStart(i+1), collectRow, f.logCorrupt)
 	})
 	return allExpiredFit, err
 }
@@ -220,10 +240,12 @@ func (f *File) deleteDedup(hashes []queue.DedupHash) error {
 		}
 		return nil
 	})
-	if err == nil {
-		// Deleted rows keep their space until the tree merges its sorted runs.
-		writtenBytes := len(hashes) * dedupRowBytes
-		f.advanceMerges(writtenBytes)
+	if err != nil {
+		return err
 	}
-	return err
+
+	// Deleted rows keep their space until the tree merges its sorted runs.
+	writtenBytes := len(hashes) * dedupRowBytes
+	f.advanceMerges(writtenBytes)
+	return nil
 }

@@ -123,11 +123,13 @@ func (f *File) dropRenewedDedup(view *tree.View, rows []schema.DedupHashRow) ([]
 
 // queueName returns "" for a queue that has been forgotten.
 func queueName(view *tree.View, queueNum uint32) (string, error) {
-	value, found, err := view.Get(schema.Queues, schema.QueueKey(queueNum))
+	key := schema.QueueKey(queueNum)
+	value, found, err := view.Get(schema.Queues, key)
 	if !found {
 		return "", err
 	}
-	q, err := schema.DecodeQueue(schema.QueueKey(queueNum), value)
+
+	q, err := schema.DecodeQueue(key, value)
 	if q.Forgotten {
 		return "", err
 	}

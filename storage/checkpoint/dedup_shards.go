@@ -60,11 +60,19 @@ func (s *dedupShard) add(row schema.DedupHashRow) {
 // needsSweep reports whether the shard needs a sweep: its filter is full or not built yet, or it has expired IDs and
 // noSweepBefore has passed.
 func (s *dedupShard) needsSweep(now int64) bool {
-	return s.addsBeforeSweep <= 0 || max(s.firstExpiry, s.noSweepBefore) <= now-now%sweepPeriod
+	if s.addsBeforeSweep <= 0 {
+		return true
+	}
+
+	// Round the time down, so that several shards come due together and share a transaction.
+	periodStart := now - now%sweepPeriod
+	dueAt := max(s.firstExpiry, s.noSweepBefore)
+	return dueAt <= periodStart
 }
 
 func shardOf(hash queue.DedupHash) int {
-	return int(binary.BigEndian.Uint16(hash[:]) >> (16 - shardBits))
+	prefix := binary.BigEndian.Uint16(hash[:])
+	return int(prefix >> (16 - shardBits))
 }
 
 // shardStart returns the first key of a shard, or nil for the end of the table.
@@ -72,7 +80,8 @@ func shardStart(i int) []byte {
 	if i == shardCount {
 		return nil
 	}
-	return binary.BigEndian.AppendUint16(nil, uint16(i<<(16-shardBits)))
+	prefix := uint16(i << (16 - shardBits)) // the index fills the top bits: shard 1 starts at 0x0040
+	return binary.BigEndian.AppendUint16(nil, prefix)
 }
 
 // add records a dedup ID in the shard that covers its hash.
@@ -81,12 +90,17 @@ func (d *dedupShards) add(row schema.DedupHashRow) {
 	defer d.mu.Unlock()
 
 	// Create the shards on first use: empty, and with no delay before their first sweep.
-	const noIDs, noFilterLimit, unixEpoch = 0, math.MaxInt, 0
+	const (
+		noIDs         = 0
+		noFilterLimit = math.MaxInt
+		unixEpoch     = 0
+	)
 	for len(d.shards) < shardCount {
 		d.shards = append(d.shards, newShard(noIDs, noFilterLimit, unixEpoch))
 	}
 
-	d.shards[shardOf(row.Hash)].add(row)
+	shard := &d.shards[shardOf(row.Hash)]
+	shard.add(row)
 }
 
 func (d *dedupShards) replace(i int, shard dedupShard) {
@@ -110,14 +124,26 @@ func (f *File) MayHaveDedup(hash queue.DedupHash) bool {
 	dedup := &f.dedup
 	dedup.mu.Lock()
 	defer dedup.mu.Unlock()
-	return dedup.shards != nil && dedup.shards[shardOf(hash)].filter.mayHave(hash)
+	if dedup.shards == nil {
+		return false // the table is empty
+	}
+
+	shard := &dedup.shards[shardOf(hash)]
+	return shard.filter.mayHave(hash)
 }
 
 // bloom is a blocked Bloom filter that sets four bits of one word per hash. A nil filter matches everything.
 type bloom []uint64
 
 func (b bloom) locate(hash queue.DedupHash) (word *uint64, mask uint64) {
-	return &b[binary.BigEndian.Uint32(hash[4:])%uint32(len(b))], 1<<(hash[8]%64) | 1<<(hash[9]%64) | 1<<(hash[10]%64) | 1<<(hash[11]%64)
+	// The first bytes have selected the shard. Bytes 4 to 7 select the word, and each of the next four selects a bit.
+	wordIndex := binary.BigEndian.Uint32(hash[4:]) % uint32(len(b))
+
+	const bitsPerWord = 64
+	for _, hashByte := range hash[8:12] {
+		mask |= 1 << (hashByte % bitsPerWord)
+	}
+	return &b[wordIndex], mask
 }
 
 func (b bloom) mayHave(hash queue.DedupHash) bool {

@@ -48,8 +48,8 @@ func (p *delayedPage) spendBudgetOrEndPage(key []byte, size int) error {
 		return p.file.corruptError("message row", err)
 	}
 
-	resultBytesLeft, scanBytesLeft := p.limits.Bytes, p.limits.ReadBytes
-	pageFull := len(p.rows) == p.limits.Rows || resultBytesLeft <= 0 || scanBytesLeft <= 0
+	outOfBytes := p.limits.Bytes <= 0 || p.limits.ReadBytes <= 0
+	pageFull := len(p.rows) == p.limits.Rows || outOfBytes
 	dueTooLate := int64(due) > p.limits.Horizon
 	if pageFull || dueTooLate {
 		p.next = queue.TimeKey{At: int64(due), ID: id}
@@ -89,5 +89,6 @@ func (p *delayedPage) collectRow(key, value []byte) error {
 // includesBodyOf reports whether the page returns row with its body. Bodies must be requested, and this one must be
 // small and not stored in a separate table.
 func (p *delayedPage) includesBodyOf(row *queue.Row) bool {
-	return p.limits.Bodies && !row.Apart && len(row.Body) < smallBody
+	smallAndInline := !row.Apart && len(row.Body) < smallBody
+	return p.limits.Bodies && smallAndInline
 }

@@ -17,16 +17,22 @@ const MaxLaneMoves = 50_000
 // following read begins, and more reports that further rows up to horizon remain.
 //
 // Deprecated: use Expiries and ReadDelayed.
-func (f *File) Times(from queue.TimeKey, horizon int64, maxRows int) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
-	return f.TimesAndBodies(from, horizon, maxRows, new(int64))
+func (f *File) Times(
+	from queue.TimeKey, horizon int64, maxRows int,
+) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
+	var bodyBudget int64 // 0 leaves out all bodies
+	return f.TimesAndBodies(from, horizon, maxRows, &bodyBudget)
 }
 
 // TimesAndBodies is Times that also reads the small bodies of due messages, which saves a lookup for each delivery. It subtracts
 // their sizes from budget and does not exceed it.
 //
 // Deprecated: use Expiries and ReadDelayed.
-func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, maxRows int, budget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
-	return f.ReadTimes(from, horizon, maxRows, math.MaxInt64, budget)
+func (f *File) TimesAndBodies(
+	from queue.TimeKey, horizon int64, maxRows int, budget *int64,
+) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
+	const unlimitedFieldBytes = math.MaxInt64
+	return f.ReadTimes(from, horizon, maxRows, unlimitedFieldBytes, budget)
 }
 
 // ReadTimes reads up to maxRows due and expiry times, from the key start up to horizon (Unix ms). next is where the
