@@ -60,6 +60,7 @@ func (sess *Session) sleepThrottled(delay time.Duration, freed <-chan struct{}) 
 	if err := sess.store.awaitApplied(&sess.pending); err != nil {
 		return
 	}
+
 	select {
 	case <-freed:
 	case <-time.After(delay):
@@ -77,8 +78,8 @@ func (b *burst) spendAllowance(now time.Duration) (overdrawn bool) {
 	return spentUpTo > now
 }
 
-// throttleGet is throttle for a worker, whose acks take memory until the tree has them. It applies only while acks use
-// over a quarter of the limit, so that producers do not slow down workers.
+// throttleGet delays a fast worker while memory is short, because its acks take memory until the tree has them. It
+// applies only while acks use over a quarter of the limit, so that producers do not slow down workers.
 func (sess *Session) throttleGet() {
 	ackBytes := sess.store.admission.staleBytes.Load()
 	memoryLimit := sess.store.admission.memoryLimit.Load()
@@ -102,9 +103,11 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if a.exhausted { // no checkpoint can free memory, so a delay would not help
 		return 0, nil
 	}
+
 	a.wakeCheckpointer.notify()
 
 	// A record's delay is a constant divided by the free bytes, shifted to start at zero when a quarter is free.
@@ -128,6 +131,7 @@ func (cm *committer) runBackgroundBatch(work func()) {
 	began := time.Now()
 	work()
 	cm.unlockIndex()
+
 	held := time.Since(began)
 	if held > longBatch && cm.admission.lag.checkpointerRunning.Load() {
 		time.Sleep(min(held, maxBatchPause))

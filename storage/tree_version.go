@@ -43,8 +43,8 @@ func (cm *committer) treeVersionForGroupsLocked(q *queue.Queue) treeVersion {
 	return treeVersion{generation: cm.tree.generation, queue: q, purgedID: q.PurgedID()}
 }
 
-// treeUnchangedLocked reports whether version is still the tree's version, so that the rows read since version was taken may be
-// passed to the index. The caller must keep the index lock until it has used them.
+// treeUnchangedLocked reports whether version is still current, so that the rows read since it was taken may be passed
+// to the index. The caller must keep the index lock until it has used them.
 func (cm *committer) treeUnchangedLocked(version treeVersion) bool {
 	purged := version.queue != nil && version.queue.PurgedID() != version.purgedID
 	return version.generation == cm.tree.generation && !purged

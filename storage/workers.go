@@ -22,8 +22,9 @@ type Departure = queue.Departure
 // ErrWorkerName is returned for a name that is too long or not safe to display.
 var ErrWorkerName = fmt.Errorf("expected a name of at most %d bytes of printable UTF-8", queue.MaxWorkerName)
 
-// SetName sets the Name of the session's Client, without surrounding white space. It returns ErrWorkerName, or the
-// error of a store that serves no workers: the name would not reach the one that does.
+// SetName sets the Name of the session's Client, without surrounding white space. It returns ErrWorkerName for an
+// invalid name. It also fails on a store that serves no workers, such as a slave, because the name would not reach the
+// store that does.
 func (sess *Session) SetName(name string) error {
 	name = strings.TrimSpace(name)
 	if len(name) > queue.MaxWorkerName {
@@ -34,11 +35,14 @@ func (sess *Session) SetName(name string) error {
 	if !utf8.ValidString(name) || strings.ContainsFunc(name, isUnprintable) {
 		return ErrWorkerName
 	}
+
 	sess.store.indexMu.Lock()
 	defer sess.store.indexMu.Unlock()
+
 	if err := sess.store.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
+
 	var client Client
 	if sess.holder.Client != nil {
 		client = *sess.holder.Client
@@ -70,7 +74,9 @@ func (s *Store) Workers() (workers []Worker, gone []Departure) {
 			holders = holders[1:]
 		}
 		s.unlockIndex()
+
 		runtime.Gosched() // let goroutines that wait for the lock go first
 	}
+
 	return workers, gone
 }

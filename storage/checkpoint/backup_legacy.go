@@ -38,6 +38,7 @@ func (f *File) writtenByLaterRelease() (bool, error) {
 		if _, indexed, err = view.Get(schema.Meta, schema.IDsKey); err != nil {
 			return err
 		}
+
 		_, repaired, err = view.Get(schema.Meta, schema.RecountKey)
 		return err
 	})

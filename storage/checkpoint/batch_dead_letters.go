@@ -53,6 +53,7 @@ func buryRow(row *queue.Row, op *queue.Op, errorGroup uint64) {
 	row.Died = op.LSN
 	row.Due = 0
 	row.Expire = 0
+
 	row.More = row.More.With(op.More)
 	if row.More != nil {
 		row.More.Group = errorGroup
@@ -110,19 +111,22 @@ func (c *errorGroupCounts) get(queueNum uint32, groupID uint64) (*schema.ErrorGr
 	if err != nil {
 		return nil, err
 	}
+
 	c.changed[key] = &errorGroup
 	return &errorGroup, nil
 }
 
-// loadGroupCount makes sure that c.groupsPerQueue has the queue, so that its groups can be limited.
+// loadGroupCount counts a queue's error groups in the tree, once per batch, so that their number can be limited.
 func (c *errorGroupCounts) loadGroupCount(queueNum uint32) error {
 	if _, known := c.groupsPerQueue[queueNum]; known {
 		return nil
 	}
+
 	count, err := c.tx.Count(schema.Errors, schema.QueueKey(queueNum))
 	if err != nil {
 		return err
 	}
+
 	c.groupsPerQueue[queueNum] = count
 	return nil
 }
@@ -134,6 +138,7 @@ func (c *errorGroupCounts) readGroup(queueNum uint32, groupID uint64) (schema.Er
 	if err != nil || !found {
 		return schema.ErrorGroup{Queue: queueNum, Group: groupID}, err
 	}
+
 	return schema.DecodeErrorGroup(key, value)
 }
 
@@ -142,6 +147,7 @@ func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
 	if op.Kind == queue.KindBury {
 		return c.addDeadLetter(op)
 	}
+
 	if wasDead := op.DiedAt != 0; wasDead {
 		err = c.removeDeadLetter(op.Source(), op.Group)
 	}
@@ -169,6 +175,7 @@ func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (groupID uint64, err erro
 			group.Text = string(fields.GroupText)
 		}
 	}
+
 	group.Count++
 	group.Last = diedAt
 	group.Sample = op.ID
@@ -178,12 +185,14 @@ func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (groupID uint64, err erro
 // catchAllGroup is the error group of the dead letters that have none of their own.
 const catchAllGroup = 0
 
-// getOrCatchAll is get that returns the catch-all group instead of exceeding the queue's limit on groups.
+// getOrCatchAll returns the batch's mutable copy of an error group. If that group would be new, and the queue already
+// has the maximum number of groups, it returns the catch-all group instead.
 func (c *errorGroupCounts) getOrCatchAll(queueNum uint32, groupID uint64) (*schema.ErrorGroup, error) {
 	errorGroup, err := c.get(queueNum, groupID)
 	if err != nil {
 		return nil, err
 	}
+
 	isNewClass := errorGroup.Count == 0 && errorGroup.Group != catchAllGroup
 	if isNewClass && c.groupsPerQueue[queueNum] >= queue.MaxErrorGroups {
 		return c.get(queueNum, catchAllGroup)
@@ -191,7 +200,8 @@ func (c *errorGroupCounts) getOrCatchAll(queueNum uint32, groupID uint64) (*sche
 	return errorGroup, nil
 }
 
-// removeDeadLetter takes a dead letter out of its group.
+// removeDeadLetter subtracts one dead letter from an error group. An empty group no longer counts toward its queue's
+// limit on groups.
 func (c *errorGroupCounts) removeDeadLetter(queueNum uint32, groupID uint64) error {
 	errorGroup, err := c.get(queueNum, groupID)
 	if err != nil {
@@ -200,6 +210,7 @@ func (c *errorGroupCounts) removeDeadLetter(queueNum uint32, groupID uint64) err
 	if errorGroup.Count == 0 {
 		return nil // the group does not exist
 	}
+
 	errorGroup.Count--
 	if errorGroup.Count == 0 {
 		c.groupsPerQueue[queueNum]--
@@ -207,6 +218,7 @@ func (c *errorGroupCounts) removeDeadLetter(queueNum uint32, groupID uint64) err
 	return nil
 }
 
+// writeErrorGroups queues a write for each changed error group, or a deletion if it has no dead letters left.
 func (b *batch) writeErrorGroups() {
 	for id, errorGroup := range b.errorGroups.changed {
 		key := schema.ErrorGroupKey(id.queue, id.group)

@@ -50,6 +50,7 @@ func (c *failureChanges) load(tx *tree.Tx) error {
 	return nil
 }
 
+// writeFailures queues a write for each changed group of the failures that workers have reported with their acks.
 func (b *batch) writeFailures() {
 	for slot := range b.failures.changed {
 		key := schema.FailureGroupKey(slot)

@@ -19,6 +19,7 @@ func (b *batch) applyEnqueue(op *queue.Op) error {
 	if len(op.Dedup) > 0 {
 		b.addDedup(op)
 	}
+
 	fromRecurringJob := op.More != nil && len(op.More.Schedule) > 0
 	if fromRecurringJob {
 		if err := b.advanceSchedule(op); err != nil {
@@ -85,6 +86,7 @@ func (b *batch) applyToLiveMessage(op *queue.Op) error {
 	if row == nil {
 		return nil // normally the message was never stored, because it was already known to be acked
 	}
+
 	if op.Kind == queue.KindRemove {
 		row.removed = true
 	} else {
@@ -133,7 +135,8 @@ func (b *batch) loadRow(op *queue.Op) (row *newRow, err error) {
 	return b.loadStoredRow(op)
 }
 
-// loadStoredRow is loadRow for a message that the batch has not met yet.
+// loadStoredRow reads op's message from the tree, adds a mutable copy to the batch, and returns that. It returns nil if
+// the message has no row, or if the row is corrupt and op needs its body.
 func (b *batch) loadStoredRow(op *queue.Op) (*newRow, error) {
 	// A message with a due time may be stored as delayed or as ready, under different keys.
 	for _, key := range possibleKeys(op) {
@@ -147,10 +150,12 @@ func (b *batch) loadStoredRow(op *queue.Op) (*newRow, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		if found {
 			return b.addChangedRow(op, key, value)
 		}
 	}
+
 	return nil, nil
 }
 
@@ -161,6 +166,7 @@ func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (*newRow, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	after := newRow{Row: before}
 	before.Body = nil
 	b.memoryBytes += optionalFieldsSize(before.More)
@@ -257,25 +263,29 @@ func (b *batch) encode(row *queue.Row) []byte {
 	return b.takeAppended(slab)
 }
 
-// messageKey returns the key under which row belongs.
+// messageKey encodes row's key in the table Messages into the batch's shared buffer (slab).
 func (b *batch) messageKey(row *queue.Row) []byte {
 	slab := b.reserveSmall()
 	slab = schema.AppendMessageKey(slab, row)
 	return b.takeAppended(slab)
 }
 
+// readyKey encodes the key of a ready message into the batch's shared buffer (slab). order combines its group and
+// priority. position is 0 unless it was sent to the back of its queue.
 func (b *batch) readyKey(queueNum uint32, order, position, id uint64) []byte {
 	slab := b.reserveSmall()
 	slab = schema.AppendReadyKey(slab, queueNum, order, position, id)
 	return b.takeAppended(slab)
 }
 
+// timeKey encodes the key of a due or expiry time in the table Times into the batch's shared buffer (slab).
 func (b *batch) timeKey(key queue.TimeKey) []byte {
 	slab := b.reserveSmall()
 	slab = schema.AppendTimeKey(slab, key)
 	return b.takeAppended(slab)
 }
 
+// idKey encodes a message's key in the tables IDs and Holds into the batch's shared buffer (slab).
 func (b *batch) idKey(row *queue.Row) []byte {
 	slab := b.reserveSmall()
 	slab = schema.AppendIDKey(slab, row.Queue, row.ID)
@@ -319,9 +329,9 @@ func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 	}
 }
 
-// putChanged queues the writes that take a stored message from its old state, change.old, to its new one, or that delete it
-// if change.removed is set. They cover its own row, its body, and its rows in the tables that index messages by time, ID and
-// job key.
+// putChanged queues the writes that take a stored message from its old state, change.old, to its new one, or that
+// delete it if change.removed is set. They cover its own row, its body, and its rows in the tables that index messages
+// by time, ID and job key.
 func (b *batch) putChanged(change *changedRow) {
 	b.putChangedBody(change)
 
@@ -378,6 +388,7 @@ func (b *batch) deleteStaleTimes(change *changedRow) {
 	if !change.removed {
 		keptTimeKeys = schema.TimeKeys(&change.Row)
 	}
+
 	for _, oldKey := range schema.TimeKeys(&change.old) {
 		if !slices.Contains(keptTimeKeys, oldKey) {
 			b.del(schema.Times, b.timeKey(oldKey))
@@ -400,6 +411,7 @@ func (b *batch) applyPurge(q *changedQueue, op *queue.Op) {
 	}
 }
 
+// purge marks the message as removed if it is in the given queue. Dead letters survive a purge.
 func (r *newRow) purge(queueNum uint32) {
 	isDeadLetter := r.Died != 0
 	if r.Queue == queueNum && !isDeadLetter {
@@ -462,6 +474,7 @@ func (b *batch) reindexAsReady(move queue.LaneMove, readyKey []byte) {
 	if move.Holds { // it was a retry that blocked its ordered group
 		b.del(schema.Holds, b.idKey(&delayed))
 	}
+
 	dueTimer := queue.TimeKey{At: move.Due, ID: move.ID, Kind: queue.TimeDue}
 	b.del(schema.Times, b.timeKey(dueTimer))
 

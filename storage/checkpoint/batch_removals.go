@@ -57,6 +57,7 @@ func (b *batch) deleteRemoved() error {
 			if err != nil {
 				return err
 			}
+
 			if !found && schema.LaneOf(msg.key) == queue.LaneDelayed {
 				msg.key = b.readyKey(msg.queue, msg.order, msg.position, msg.id) // for the second pass
 			} else {
@@ -100,6 +101,7 @@ func (b *batch) deleteReferences(key []byte, row *queue.Row) {
 	if schema.NeedsIDRow(key) {
 		b.del(schema.IDs, b.idKey(row))
 	}
+
 	for _, timer := range schema.TimeKeys(row) {
 		if isReady && timer.Kind == queue.TimeDue {
 			continue // that row was deleted when the message became ready

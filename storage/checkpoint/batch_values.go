@@ -13,6 +13,7 @@ type tableKey struct {
 	key   string
 }
 
+// writePendingValues queues a write for each changed setting, admin key and schedule. An empty value deletes the row.
 func (b *batch) writePendingValues() {
 	for rowKey, value := range b.pendingValues {
 		if len(value) == 0 {
@@ -60,6 +61,7 @@ func (b *batch) currentValue(rowKey tableKey) ([]byte, error) {
 	if value, changed := b.pendingValues[rowKey]; changed {
 		return value, nil
 	}
+
 	value, _, err := b.tx.Get(rowKey.table, []byte(rowKey.key))
 	return value, err
 }

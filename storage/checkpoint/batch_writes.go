@@ -43,6 +43,7 @@ func (b *batch) flush() error {
 				return err
 			}
 		}
+
 		clear(writes)
 		b.writes[table] = writes[:0]
 	}
@@ -52,6 +53,7 @@ func (b *batch) flush() error {
 // writeNow performs one write in the batch's transaction, or returns errTooManyDirtyPages if the batch must be split.
 func (b *batch) writeNow(table int, write *treeWrite) error {
 	b.writtenBytes += writeOverhead + len(write.key) + len(write.value)
+
 	canSplit := b.maxRows > minBatchRows
 	if b.tx.DirtyPages() > maxDirtyPages && canSplit {
 		return errTooManyDirtyPages
@@ -74,13 +76,14 @@ func (f *File) LimitNextBatch(bytes int64) { f.maxBytes = min(f.maxBytes, bytes)
 // writer lock (see File).
 func (f *File) adjustMaxRows(dirtyPages int) {
 	switch {
-	case dirtyPages > maxDirtyPages:
+	case dirtyPages > maxDirtyPages: // over the limit
 		f.maxRows /= 4
-	case dirtyPages > maxDirtyPages*3/4:
+	case dirtyPages > maxDirtyPages*3/4: // close to it
 		f.maxRows -= f.maxRows / 4
-	case dirtyPages < maxDirtyPages/3:
+	case dirtyPages < maxDirtyPages/3: // far below it
 		f.maxRows *= 2
 	}
+
 	f.maxRows = min(max(f.maxRows, minBatchRows), maxBatchRows)
 }
 
@@ -106,6 +109,7 @@ func (f *File) advanceMerges(writtenBytes int) {
 		if !merged {
 			return
 		}
+
 		f.DropPages() // keeps the resident memory small
 	}
 }

@@ -19,9 +19,11 @@ const apartBytes = 3800
 
 func defaultIsLargeBody(body []byte) bool { return len(body) >= apartBytes }
 
-// StressRuns is for tests. It calls Tree.StressRuns, and also stores about half of the small bodies apart.
+// StressRuns makes a few small messages exercise the code for large data sets, for tests. It calls Tree.StressRuns, and
+// also stores about half of the small bodies in the table Bodies, as if they were large.
 func (f *File) StressRuns() {
 	f.Tree.StressRuns()
+
 	treatAsLarge := func(body []byte) bool {
 		if defaultIsLargeBody(body) {
 			return true
@@ -37,10 +39,12 @@ func (f *File) StressRuns() {
 	f.isLargeBody.Store(&treatAsLarge)
 }
 
+// needsBodyRow reports whether body belongs in the table Bodies instead of in its message's row.
 func (b *batch) needsBodyRow(body []byte) bool {
 	return b.isLargeBody(body) && b.format >= queue.Format4
 }
 
+// bodyKey encodes a message's key in the table Bodies into the batch's shared buffer (slab).
 func (b *batch) bodyKey(id uint64) []byte {
 	slab := b.reserveSmall()
 	slab = schema.AppendBodyKey(slab, id)
@@ -54,6 +58,7 @@ func (b *batch) putNewBody(row *newRow) {
 	if changedSinceEnqueue { // the body may have been replaced, so decide again
 		row.Apart = b.needsBodyRow(row.Body)
 	}
+
 	if row.Apart {
 		b.put(schema.Bodies, b.bodyKey(row.ID), row.Body)
 	}
@@ -84,6 +89,7 @@ func (b *batch) putChangedBody(change *changedRow) {
 	b.put(schema.Bodies, key, change.Body)
 }
 
+// deleteBody queues the deletion of a message's body, if it is stored apart from its row.
 func (b *batch) deleteBody(row *queue.Row) {
 	if row.Apart {
 		b.del(schema.Bodies, b.bodyKey(row.ID))
@@ -98,7 +104,8 @@ func (f *File) FreeDeletedBodies() (more bool) {
 	return more
 }
 
-// logRemovalFailure logs why deleted bodies were not removed. A failure loses nothing.
+// logRemovalFailure logs why deleted bodies were not removed, unless err is nil or the disk is full. A failure loses
+// nothing.
 func (f *File) logRemovalFailure(err error) {
 	err = f.ignoreCorruption(err)
 	if err != nil && !errors.Is(err, syscall.ENOSPC) {
@@ -112,6 +119,7 @@ func (f *File) attachBody(view *tree.View, row *queue.Row) error {
 	if !row.Apart {
 		return nil
 	}
+
 	var keyBuf [8]byte
 	key := schema.AppendBodyKey(keyBuf[:0], row.ID)
 	body, found, err := view.Get(schema.Bodies, key)

@@ -18,7 +18,7 @@ type DamageLog struct {
 	n      atomic.Int32
 }
 
-// Note logs err, unless it was logged before.
+// Note logs a corruption error, unless it was logged before or too many others were.
 func (d *DamageLog) Note(err error) {
 	const maxLogged = 100
 	if d.n.Load() >= maxLogged {
@@ -50,5 +50,5 @@ func (f *File) ignoreCorruption(err error) error {
 	return err
 }
 
-// logCorrupt is the callback by which a scan logs the corrupt rows that it skips.
+// logCorrupt logs a corruption error once. Scans take it as their callback for the rows that they skip.
 func (f *File) logCorrupt(err *tree.CorruptError) { f.damage.Note(err) }

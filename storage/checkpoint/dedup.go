@@ -35,7 +35,7 @@ func (b *batch) addDedup(op *queue.Op) {
 	b.writtenBytes += dedupRowBytes
 }
 
-// sortDedup sorts rows by hash and keeps the latest of each.
+// sortDedup sorts rows by hash, in place. Of several rows with the same hash, it keeps the one that expires last.
 func sortDedup(rows []schema.DedupHashRow) []schema.DedupHashRow {
 	slices.SortFunc(rows, func(a, b schema.DedupHashRow) int {
 		if byHash := bytes.Compare(a.Hash[:], b.Hash[:]); byHash != 0 {
@@ -43,10 +43,12 @@ func sortDedup(rows []schema.DedupHashRow) []schema.DedupHashRow {
 		}
 		return cmp.Compare(b.Until, a.Until) // latest first, because CompactFunc keeps the first
 	})
+
 	return slices.CompactFunc(rows, func(a, b schema.DedupHashRow) bool { return a.Hash == b.Hash })
 }
 
-// putDedup writes sorted rows. If the transaction fails, their bits in the filters are only false positives.
+// putDedup writes sorted dedup IDs to the tree, and adds them to the Bloom filters in memory. If the transaction fails,
+// the filters need no rollback, because extra bits only cause false positives.
 func (f *File) putDedup(tx *tree.Tx, rows []schema.DedupHashRow) error {
 	var value []byte
 	for i, row := range rows {
@@ -54,6 +56,7 @@ func (f *File) putDedup(tx *tree.Tx, rows []schema.DedupHashRow) error {
 		if err := tx.Put(schema.DedupHashes, rows[i].Hash[:], value); err != nil {
 			return err
 		}
+
 		f.dedup.add(row)
 	}
 	return nil
@@ -66,6 +69,7 @@ func (f *File) DedupUntil(hash queue.DedupHash) (until int64, err error) {
 		until, err = f.dedupUntil(view, hash)
 		return err
 	})
+
 	f.dropPagesLater()
 	return until, err
 }
@@ -73,11 +77,13 @@ func (f *File) DedupUntil(hash queue.DedupHash) (until int64, err error) {
 // dropPagesLater makes the next SweepDedup release the pages of the tree's file that a lookup has made resident.
 func (f *File) dropPagesLater() { f.hasPagesToDrop.Store(true) }
 
+// dedupUntil returns when the dedup ID with this hash expires, in Unix ms, or 0 if view does not have it.
 func (f *File) dedupUntil(view *tree.View, hash queue.DedupHash) (int64, error) {
 	value, found, err := view.Get(schema.DedupHashes, hash[:])
 	if !found {
 		return 0, err
 	}
+
 	row, err := schema.DecodeDedupHash(hash[:], value)
 	if err != nil {
 		return 0, f.corruptError("dedup hash row", err)
@@ -179,8 +185,8 @@ func (f *File) sweepDueShards(sweep *dedupSweep) (swept []int, more bool, firstE
 }
 
 // sweepShard reads the dedup IDs of shard i, which is one range of their hashes. It rebuilds the shard's Bloom filter
-// from the unexpired ones, and adds the others to sweep.expired for the caller to delete. If they do not all fit, the shard
-// will be swept again. The caller must hold the writer lock (see File).
+// from the unexpired ones, and adds the others to sweep.expired for the caller to delete. If they do not all fit, the
+// shard will be swept again. The caller must hold the writer lock (see File).
 func (f *File) sweepShard(sweep *dedupSweep, i int) error {
 	allExpiredFit, err := f.scanShard(sweep, i)
 	if err != nil {
@@ -194,6 +200,7 @@ func (f *File) sweepShard(sweep *dedupSweep, i int) error {
 	if !allExpiredFit {
 		shard.addsBeforeSweep = 0 // a full shard is due for a sweep
 	}
+
 	f.dedup.replace(i, shard)
 	return nil
 }
@@ -202,6 +209,7 @@ func (f *File) sweepShard(sweep *dedupSweep, i int) error {
 func (f *File) scanShard(sweep *dedupSweep, i int) (allExpiredFit bool, err error) {
 	sweep.live = sweep.live[:0]
 	allExpiredFit = true
+
 	collectRow := func(key, value []byte) error {
 		sweep.rowsRead++
 		row, err := schema.DecodeDedupHash(key, value)

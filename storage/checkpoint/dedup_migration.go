@@ -25,6 +25,7 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 	}
 
 	f.advanceMerges(len(newRows) * dedupRowBytes)
+
 	left = total - uint64(len(oldKeys))
 	f.log.Info("migrating dedup IDs to data format 3", "migrated", len(oldKeys), "remaining", left)
 	return left, nil
@@ -43,6 +44,7 @@ func (f *File) readOldDedup(now int64) (oldKeys [][]byte, newRows []schema.Dedup
 		if oldKeys, err = firstDedupKeys(view, f.maxBytes/4); err != nil {
 			return err
 		}
+
 		newRows, err = f.convertDedup(view, oldKeys, now)
 		return err
 	})
@@ -56,11 +58,13 @@ func (f *File) replaceOldDedup(oldKeys [][]byte, newRows []schema.DedupHashRow) 
 		if err := tx.Pack(); err != nil {
 			return err
 		}
+
 		for _, key := range oldKeys {
 			if err := tx.Discard(schema.Dedup, key); err != nil {
 				return err
 			}
 		}
+
 		return f.putDedup(tx, newRows)
 	})
 }
@@ -70,6 +74,7 @@ func firstDedupKeys(view *tree.View, maxBytes int64) (keys [][]byte, err error) 
 	bytesLeft := maxBytes
 	err = view.Scan(schema.Dedup, nil, nil, func(key, _ []byte) error {
 		keys = append(keys, bytes.Clone(key))
+
 		bytesLeft -= int64(writeOverhead + len(key))
 		if bytesLeft <= 0 {
 			return tree.ErrStop
@@ -89,6 +94,7 @@ func (f *File) convertDedup(view *tree.View, keys [][]byte, now int64) ([]schema
 		if err != nil {
 			return nil, err
 		}
+
 		if _, known := queueNames[queueNum]; !known {
 			if queueNames[queueNum], err = queueName(view, queueNum); err != nil {
 				return nil, err
@@ -114,14 +120,16 @@ func (f *File) dropRenewedDedup(view *tree.View, rows []schema.DedupHashRow) ([]
 		if err = f.ignoreCorruption(err); err != nil {
 			return nil, err
 		}
+
 		if row.Until > storedUntil {
 			latest = append(latest, row)
 		}
 	}
+
 	return latest, nil
 }
 
-// queueName returns "" for a queue that has been forgotten.
+// queueName looks up a queue's name by its number. It returns "" if the queue has been deleted (forgotten).
 func queueName(view *tree.View, queueNum uint32) (string, error) {
 	key := schema.QueueKey(queueNum)
 	value, found, err := view.Get(schema.Queues, key)

@@ -40,6 +40,7 @@ type dedupShard struct {
 func newShard(idCount, maxFilterWords int, now int64) dedupShard {
 	capacity := idCount + idCount/2 + minAddsBeforeSweep
 	filterWords := max(1, min(capacity/idsPerWord, maxFilterWords))
+
 	return dedupShard{
 		filter:          make(bloom, filterWords),
 		addsBeforeSweep: capacity,
@@ -48,11 +49,14 @@ func newShard(idCount, maxFilterWords int, now int64) dedupShard {
 	}
 }
 
+// add sets a dedup ID's bits in the shard's Bloom filter, if that has been built, and updates when the shard needs its
+// next sweep.
 func (s *dedupShard) add(row schema.DedupHashRow) {
 	if s.filter != nil {
 		word, mask := s.filter.locate(row.Hash)
 		*word |= mask
 	}
+
 	s.addsBeforeSweep--
 	s.firstExpiry = min(s.firstExpiry, row.Until)
 }
@@ -70,6 +74,7 @@ func (s *dedupShard) needsSweep(now int64) bool {
 	return dueAt <= periodStart
 }
 
+// shardOf returns the index of the shard that covers hash, which is its first shardBits bits.
 func shardOf(hash queue.DedupHash) int {
 	prefix := binary.BigEndian.Uint16(hash[:])
 	return int(prefix >> (16 - shardBits))
@@ -80,6 +85,7 @@ func shardStart(i int) []byte {
 	if i == shardCount {
 		return nil
 	}
+
 	prefix := uint16(i << (16 - shardBits)) // the index fills the top bits: shard 1 starts at 0x0040
 	return binary.BigEndian.AppendUint16(nil, prefix)
 }
@@ -119,11 +125,13 @@ func (d *dedupShards) retryLater(shards []int, now int64) {
 	}
 }
 
-// MayHaveDedup returns false if the tree certainly has no unexpired row for hash. It does no I/O, and is valid after Restore.
+// MayHaveDedup reports whether the tree may have an unexpired dedup ID with this hash. Only false is certain. It does
+// no I/O, and is valid after Restore.
 func (f *File) MayHaveDedup(hash queue.DedupHash) bool {
 	dedup := &f.dedup
 	dedup.mu.Lock()
 	defer dedup.mu.Unlock()
+
 	if dedup.shards == nil {
 		return false // the table is empty
 	}
@@ -135,6 +143,7 @@ func (f *File) MayHaveDedup(hash queue.DedupHash) bool {
 // bloom is a blocked Bloom filter that sets four bits of one word per hash. A nil filter matches everything.
 type bloom []uint64
 
+// locate returns the word of the filter, and the bits in it, that stand for hash.
 func (b bloom) locate(hash queue.DedupHash) (word *uint64, mask uint64) {
 	// The first bytes have selected the shard. Bytes 4 to 7 select the word, and each of the next four selects a bit.
 	wordIndex := binary.BigEndian.Uint32(hash[4:]) % uint32(len(b))
@@ -146,10 +155,12 @@ func (b bloom) locate(hash queue.DedupHash) (word *uint64, mask uint64) {
 	return &b[wordIndex], mask
 }
 
+// mayHave reports whether hash may have been added to the filter. Only false is certain.
 func (b bloom) mayHave(hash queue.DedupHash) bool {
 	if b == nil {
-		return true
+		return true // the filter has not been built yet
 	}
+
 	word, mask := b.locate(hash)
 	return *word&mask == mask
 }

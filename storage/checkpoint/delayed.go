@@ -66,6 +66,7 @@ func (p *delayedPage) collectRow(key, value []byte) error {
 	if err := p.spendBudgetOrEndPage(key, len(value)); err != nil {
 		return err
 	}
+
 	row, err := schema.DecodeMessage(key, value)
 	if err != nil {
 		return p.file.corruptError("message row", err)
@@ -75,7 +76,7 @@ func (p *delayedPage) collectRow(key, value []byte) error {
 	}
 
 	if p.includesBodyOf(&row) {
-		row.Body = append([]byte{}, row.Body...)
+		row.Body = append([]byte{}, row.Body...) // a copy, which is not nil even if the body is empty
 	} else {
 		row.Body = nil
 	}

@@ -13,7 +13,7 @@ import (
 // Deprecated: Write splits the moves into batches itself.
 const MaxLaneMoves = 50_000
 
-// Times reads up to max due and expiry times, from the key from up to horizon (Unix ms). next is where the
+// Times reads up to maxRows due and expiry times, from the key from up to horizon (Unix ms). next is where the
 // following read begins, and more reports that further rows up to horizon remain.
 //
 // Deprecated: use Expiries and ReadDelayed.
@@ -24,8 +24,8 @@ func (f *File) Times(
 	return f.TimesAndBodies(from, horizon, maxRows, &bodyBudget)
 }
 
-// TimesAndBodies is Times that also reads the small bodies of due messages, which saves a lookup for each delivery. It subtracts
-// their sizes from budget and does not exceed it.
+// TimesAndBodies reads due and expiry times like Times, and also the small bodies of due messages, which saves a lookup
+// for each delivery. It subtracts their sizes from budget and does not exceed it.
 //
 // Deprecated: use Expiries and ReadDelayed.
 func (f *File) TimesAndBodies(
@@ -42,7 +42,9 @@ func (f *File) TimesAndBodies(
 // sizes are subtracted. The read stops early after about maxFieldBytes of optional fields, such as errors and traces.
 //
 // Deprecated: use Expiries and ReadDelayed.
-func (f *File) ReadTimes(start queue.TimeKey, horizon int64, maxRows int, maxFieldBytes int64, bodyBudget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
+func (f *File) ReadTimes(
+	start queue.TimeKey, horizon int64, maxRows int, maxFieldBytes int64, bodyBudget *int64,
+) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
 	completeRows := 0
 	fieldBytesLeft := maxFieldBytes
 	err = f.View(func(view *tree.View) (err error) {
@@ -50,6 +52,7 @@ func (f *File) ReadTimes(start queue.TimeKey, horizon int64, maxRows int, maxFie
 		if err != nil {
 			return err
 		}
+
 		completeRows, fieldBytesLeft, err = f.attachMessages(view, rows, maxFieldBytes, bodyBudget)
 		return err
 	})
@@ -68,7 +71,9 @@ func (f *File) ReadTimes(start queue.TimeKey, horizon int64, maxRows int, maxFie
 // It stops after an error, or once the messages' optional fields exceed maxFieldBytes.
 //
 // Small bodies are included while they fit into *bodyBudget, from which their sizes are subtracted.
-func (f *File) attachMessages(view *tree.View, timers []queue.TimeRow, maxFieldBytes int64, bodyBudget *int64) (handled int, fieldBytesLeft int64, err error) {
+func (f *File) attachMessages(
+	view *tree.View, timers []queue.TimeRow, maxFieldBytes int64, bodyBudget *int64,
+) (handled int, fieldBytesLeft int64, err error) {
 	fieldBytesLeft = maxFieldBytes
 	for handled < len(timers) && fieldBytesLeft >= 0 {
 		timer := &timers[handled]
@@ -85,6 +90,7 @@ func (f *File) attachMessages(view *tree.View, timers []queue.TimeRow, maxFieldB
 			return handled, fieldBytesLeft, err
 		}
 	}
+
 	return handled, fieldBytesLeft, nil
 }
 
@@ -106,21 +112,32 @@ func readDelayed(view *tree.View, timer *queue.TimeRow, bodyBudget *int64) error
 	} else {
 		row.Body = nil
 	}
+
 	timer.Row = &row
 	return decodeErr
 }
 
-// Body is BodyAt for a message without a group.
+// Body reads the body of a message that has no group. See BodyAt for the details.
 //
 // Deprecated: use BodyAt.
 func (f *File) Body(queueNum, priority uint32, id uint64, dues ...int64) (body []byte, err error) {
 	return f.BodyAt(queueNum, uint64(priority), id, dues...)
 }
 
-// Window is ReadWindow that includes purged messages, and skips any number of deleted ones.
+// Window reads a queue's ready messages, starting at the given priority and ID. Unlike ReadWindow, it always includes
+// purged messages, and skips any number of deleted ones.
 //
 // Deprecated: use ReadWindow.
-func (f *File) Window(queueNum, priority uint32, id uint64, maxRows int, maxBytes int64) (rows []queue.Row, complete bool, err error) {
-	window, err := f.ReadWindow(WindowRange{Queue: queueNum, Pri: priority, ID: id, Rows: maxRows, Bytes: maxBytes, SkipBytes: math.MaxInt64})
+func (f *File) Window(
+	queueNum, priority uint32, id uint64, maxRows int, maxBytes int64,
+) (rows []queue.Row, complete bool, err error) {
+	window, err := f.ReadWindow(WindowRange{
+		Queue:     queueNum,
+		Pri:       priority,
+		ID:        id,
+		Rows:      maxRows,
+		Bytes:     maxBytes,
+		SkipBytes: math.MaxInt64,
+	})
 	return window.Rows, window.Complete, err
 }
