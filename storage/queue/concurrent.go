@@ -44,14 +44,14 @@ func (t *ruleTable) noteSuspect(msg *Message) {
 	t.repeaters[msg.ID] = true
 }
 
-// runsAlone reports whether msg is a suspect that h gets only alone.
-func (t *ruleTable) runsAlone(h *Holder, msg *Message) bool {
-	return t.needsIsolation(msg) && (!h.concurrent || t.repeaters[msg.ID])
+// runsAlone reports whether msg is a suspect that holder gets only alone.
+func (t *ruleTable) runsAlone(holder *Holder, msg *Message) bool {
+	return t.needsIsolation(msg) && (!holder.concurrent || t.repeaters[msg.ID])
 }
 
-// mustSkipSuspect reports whether h must pass over msg, the head of its queue, and the suspects behind it.
-func (t *ruleTable) mustSkipSuspect(h *Holder, msg *Message, mono time.Duration) bool {
-	return mono < h.process().skipsUntil() && t.needsIsolation(msg)
+// mustSkipSuspect reports whether holder must pass over msg, the head of its queue, and the suspects behind it.
+func (t *ruleTable) mustSkipSuspect(holder *Holder, msg *Message, monotonicNow time.Duration) bool {
+	return monotonicNow < holder.process().skipsUntil() && t.needsIsolation(msg)
 }
 
 // skipsUntil is when p may start a further suspect, on the monotonic clock. Without a limit, long jobs that a deploy
@@ -123,24 +123,24 @@ func (q *Queue) searchUnsuspected() searchResult {
 // up at maxSuspectCost, but always examines the first group.
 func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided bool) {
 	const maxGroups = maxSuspectCost
-	q.groups.eachInTurn(maxGroups, func(g *group) (more bool) {
-		found, readIsUseless := q.firstUnsuspectedIn(&g.ready, cost)
+	q.groups.eachInTurn(maxGroups, func(grp *group) (more bool) {
+		found, readIsUseless := q.firstUnsuspectedIn(&grp.ready, cost)
 		switch {
-		case found != nil && g.diskOnlyFrom.isAfter(found): // none of the group's messages on disk can come before it
+		case found != nil && grp.diskOnlyFrom.isAfter(found): // none of the group's messages on disk can come before it
 			result, decided = searchResult{message: found}, true
-		case !readIsUseless && g.mayHaveMessagesOnDisk():
-			result, decided = searchResult{readGroup: g}, true
+		case !readIsUseless && grp.mayHaveMessagesOnDisk():
+			result, decided = searchResult{readGroup: grp}, true
 		}
 		return !decided && *cost < maxSuspectCost
 	})
 	return result, decided
 }
 
-// firstUnsuspectedIn returns the first of the ready messages l that is not suspected of crashing a worker, or nil. It
+// firstUnsuspectedIn returns the first of the ready messages ready that is not suspected of crashing a worker, or nil. It
 // adds its work to cost. blocked means that loading more messages would not help, because a suspect holds up an ordered
 // group or cost has reached maxSuspectCost.
-func (q *Queue) firstUnsuspectedIn(l *lane, cost *uint32) (found *Message, blocked bool) {
-	l.scan(func(next *Message) bool {
+func (q *Queue) firstUnsuspectedIn(ready *lane, cost *uint32) (found *Message, blocked bool) {
+	ready.scan(func(next *Message) bool {
 		if !next.Suspect() {
 			found = next
 		} else if q.inOrderedGroup(next) {

@@ -32,19 +32,19 @@ func (q *Queue) subtractFromStagedTotals(size uint32) {
 	q.stagedBytes -= int64(size)
 }
 
-// retireAsDead ends r and queues its message to become a dead letter. text is the worker's error, and why is the
+// retireAsDead ends reservation and queues its message to become a dead letter. text is the worker's error, and why is the
 // fallback.
-func (ix *Index) retireAsDead(r *Reservation, text []byte, why string) {
-	m := r.Msg
-	worker := r.Client().Name
-	ix.retire(Dying{msg: m, lastDelivery: r.reservedAtUnix, error: text, fallbackError: why, worker: worker})
+func (ix *Index) retireAsDead(reservation *Reservation, errorText []byte, fallbackError string) {
+	m := reservation.Msg
+	worker := reservation.Client().Name
+	ix.retire(Dying{msg: m, lastDelivery: reservation.reservedAtUnix, error: errorText, fallbackError: fallbackError, worker: worker})
 }
 
-// retire ends the reservation of d's message, and keeps the message for TakeDying.
-func (ix *Index) retire(d Dying) {
-	ix.endReservation(d.msg)
-	ix.memory.markPendingRemoval(d.msg)
-	ix.dying = append(ix.dying, d)
+// retire ends the reservation of dying's message, and keeps the message for TakeDying.
+func (ix *Index) retire(dying Dying) {
+	ix.endReservation(dying.msg)
+	ix.memory.markPendingRemoval(dying.msg)
+	ix.dying = append(ix.dying, dying)
 }
 
 // TakeDying returns and clears the messages whose delivery has ended, but whose outcome is not logged yet. The caller
@@ -55,13 +55,13 @@ func (ix *Index) TakeDying() []Dying {
 	}
 
 	var pending []Dying
-	for _, d := range ix.dying {
-		if d.msg.queue.isPurged(d.msg.stamp()) {
-			delete(ix.memory.stale, d.msg.ID) // no record will follow that outdates its copy on disk
-			ix.memory.drop(d.msg)
+	for _, dying := range ix.dying {
+		if dying.msg.queue.isPurged(dying.msg.stamp()) {
+			delete(ix.memory.stale, dying.msg.ID) // no record will follow that outdates its copy on disk
+			ix.memory.drop(dying.msg)
 			continue
 		}
-		pending = append(pending, d)
+		pending = append(pending, dying)
 	}
 
 	clear(ix.dying)
@@ -69,69 +69,69 @@ func (ix *Index) TakeDying() []Dying {
 	return pending
 }
 
-// Spare cancels the pending burial, removal or delay of d's message, and makes it ready again. Call it if the record of
+// Spare cancels the pending burial, removal or delay of dying's message, and makes it ready again. Call it if the record of
 // that outcome could not be queued for writing. The outcome is decided again when the next delivery ends.
-func (ix *Index) Spare(d Dying) {
-	m := d.msg
-	m.queue.leaving--
+func (ix *Index) Spare(dying Dying) {
+	msg := dying.msg
+	msg.queue.leaving--
 
 	// The copy on disk was marked as stale for that record. Keep it marked only if an earlier change has outdated it.
-	delete(ix.memory.stale, m.ID)
-	if m.isDirty() {
-		ix.memory.markStale(m.ID, m.LSN)
+	delete(ix.memory.stale, msg.ID)
+	if msg.isDirty() {
+		ix.memory.markStale(msg.ID, msg.LSN)
 	}
 
-	ix.returnOrExpire(m)
+	ix.returnOrExpire(msg)
 }
 
-// ProposeBury returns the Op that makes d's message a dead letter.
-func (ix *Index) ProposeBury(d Dying) Op {
-	ix.stats.countDeath(d.msg.queue)
-	return ix.proposeBury(d)
+// ProposeBury returns the Op that makes dying's message a dead letter.
+func (ix *Index) ProposeBury(dying Dying) Op {
+	ix.stats.countDeath(dying.msg.queue)
+	return ix.proposeBury(dying)
 }
 
-// proposeBury returns the log record that makes d's message a dead letter. It leaves the queue's count of deaths to the
+// proposeBury returns the log record that makes dying's message a dead letter. It leaves the queue's count of deaths to the
 // caller.
-func (ix *Index) proposeBury(d Dying) Op {
-	m, q := d.msg, d.msg.queue
-	fields := ix.deadLetterFields(&d)
+func (ix *Index) proposeBury(dying Dying) Op {
+	msg, q := dying.msg, dying.msg.queue
+	fields := ix.deadLetterFields(&dying)
 
 	// Free the message's job key and space now, and count the record as pending.
-	ix.memory.keys.remove(m)
-	q.subtractFromStagedTotals(m.Size)
+	ix.memory.keys.remove(msg)
+	q.subtractFromStagedTotals(msg.Size)
 	q.unappliedOps++
 	q.consumers.stagedBurials++
 	q.lastUsed = ix.now
 
-	op := m.newOp(KindBury)
-	op.Size = m.Size
-	op.Count = m.Deliveries
-	op.Expire = m.Expire
+	op := msg.newOp(KindBury)
+	op.Size = msg.Size
+	op.Count = msg.Deliveries
+	op.Expire = msg.Expire
 	op.More = fields
 	return op
 }
 
-// deadLetterFields returns the fields that say when, where and why d's message has died.
-func (ix *Index) deadLetterFields(d *Dying) *Fields {
-	m, q := d.msg, d.msg.queue
+// deadLetterFields returns the fields that say when, where and why dying's message has died.
+func (ix *Index) deadLetterFields(dying *Dying) *Fields {
+	msg, q := dying.msg, dying.msg.queue
 	fields := &Fields{
-		First: cmp.Or(m.firstDelivery(), d.lastDelivery),
-		Last:  d.lastDelivery,
+		First: cmp.Or(msg.firstDelivery(), dying.lastDelivery),
+		Last:  dying.lastDelivery,
 		Died:  ix.timeOfDeath(q),
-		Error: d.error,
+		Error: dying.error,
 	}
-	if d.worker != "" && ix.Format() >= Format3 {
-		fields.Worker = []byte(d.worker[:min(len(d.worker), MaxWorkerName)])
+	if dying.worker != "" && ix.Format() >= Format3 {
+		fields.Worker = []byte(dying.worker[:min(len(dying.worker), MaxWorkerName)])
 	}
 
 	// Classify the dead letter by this delivery's error, or else by an earlier one, or else by how the delivery ended.
 	// The record need not repeat an earlier error, because the message's row has it.
-	errorText := d.error
-	if len(errorText) == 0 && m.fields != nil {
-		errorText = m.fields.Error
+	errorText := dying.error
+	if len(errorText) == 0 && msg.fields != nil {
+		errorText = msg.fields.Error
 	}
 	if len(errorText) == 0 {
-		errorText = []byte(d.fallbackError)
+		errorText = []byte(dying.fallbackError)
 		fields.Error = errorText
 	}
 	fields.GroupText, fields.Group = GroupOf(errorText)
@@ -159,13 +159,13 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 	// that a later ack can still remove it.
 	ix.provisionalDead.noteBuried(op.ID, &ix.memory)
 
-	m := ix.messageOf(q, op)
-	if m == nil { // it is only on disk
+	msg := ix.messageOf(q, op)
+	if msg == nil { // it is only on disk
 		ix.uncountIfDelayedOnDisk(q, op.Due, op.ID)
 		return
 	}
-	ix.detach(m)
-	ix.memory.forget(m)
+	ix.detach(msg)
+	ix.memory.forget(msg)
 }
 
 // noteBurialWritten updates the counters of q that run ahead of the log, now that op, a KindBury, has been written.
@@ -220,14 +220,14 @@ func (ix *Index) proposeRedriveOfDead(from, to *Queue, row *Row) (op Op, ok bool
 		return Op{}, false
 	}
 
-	m := newRedrivenMessage(to, row, ix.nextID)
-	op = m.newRedriveOp(from, row)
-	m.fields.Back = ix.now // its age counts from this return; op shares these fields
+	msg := newRedrivenMessage(to, row, ix.nextID)
+	op = msg.newRedriveOp(from, row)
+	msg.fields.Back = ix.now // its age counts from this return; op shares these fields
 	if row.More != nil {
 		op.Group = row.More.Group // the error group that it leaves
 	}
 
-	ix.stageRedriven(m)
+	ix.stageRedriven(msg)
 	return op, true
 }
 
@@ -295,10 +295,10 @@ func newRedrivenMessage(to *Queue, row *Row, freshID uint64) *Message {
 // redrive, without releasing the lock, so that both are applied together. If a crash truncates the log between the two,
 // the message becomes ready early.
 func (ix *Index) ProposeKeepDue(redrive *Op) Op {
-	m := redrive.Msg
-	m.withholdUntilApplied()
-	op := m.newOp(KindRelease)
-	op.Count, op.NewDue = m.Deliveries, redrive.Due
+	msg := redrive.Msg
+	msg.withholdUntilApplied()
+	op := msg.newOp(KindRelease)
+	op.Count, op.NewDue = msg.Deliveries, redrive.Due
 	return op
 }
 
@@ -309,30 +309,30 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 // message is no longer in that state, or is delayed but already due.
 func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	// Memory may be newer than row. ok is false if the message has since been changed, reserved or removed. Otherwise,
-	// m is nil if it is only on disk.
-	m, currentLane, ok := ix.reconcileRow(q, lane, row)
+	// msg is nil if it is only on disk.
+	msg, currentLane, ok := ix.reconcileRow(q, lane, row)
 	cameDue := lane == LaneDelayed && row.Due <= ix.now
 	if !ok || currentLane != lane || cameDue {
 		return nil
 	}
 
 	switch {
-	case m == nil:
+	case msg == nil:
 		// The pending record needs a Message to refer to. It is never delivered, so it needs no body.
-		m = q.messageFromRow(row, lane)
-		m.Body = nil
-		ix.memory.track(m)
+		msg = q.messageFromRow(row, lane)
+		msg.Body = nil
+		ix.memory.track(msg)
 		if lane == LaneDelayed { // the number of ready messages on disk is derived, not stored
 			ix.delayed.addDiskOnlyCount(q, -1)
 		}
 	case lane == LaneDelayed:
-		ix.delayed.remove(m)
+		ix.delayed.remove(msg)
 	default:
-		q.removeReady(m)
+		q.removeReady(msg)
 	}
 
-	ix.memory.markPendingRemoval(m)
-	return m
+	ix.memory.markPendingRemoval(msg)
+	return msg
 }
 
 // applyRedrive moves a message from its source queue to q and makes it ready, once the log has the record op that says
@@ -368,51 +368,51 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 
 // replayRedrive builds the message that op, a record from replication or recovery, moves to q, and transfers its size
 // between the queues' staged totals. old is the message that it replaces, if that is live and in memory.
-func (ix *Index) replayRedrive(q *Queue, op *Op) (m, old *Message) {
-	m = q.messageFromOp(op)
-	q.addToStagedTotals(m.Size)
-	ix.nextID = max(ix.nextID, m.stamp()+1) // the move has used up an ID as m's stamp
+func (ix *Index) replayRedrive(q *Queue, op *Op) (msg, old *Message) {
+	msg = q.messageFromOp(op)
+	q.addToStagedTotals(msg.Size)
+	ix.nextID = max(ix.nextID, msg.stamp()+1) // the move has used up an ID as msg's stamp
 
 	source := ix.catalog.byNumber[op.From]
 	wasDead := op.DiedAt != 0
 	if source == nil || wasDead {
-		return m, op.Old // nil in a replayed record
+		return msg, op.Old // nil in a replayed record
 	}
 
-	source.subtractFromStagedTotals(m.Size)
+	source.subtractFromStagedTotals(msg.Size)
 	old = ix.findInMemory(source, op.address(), op.Due, op.ID)
 	if old == nil { // only the tree has it
 		ix.uncountIfDelayedOnDisk(source, op.Due, op.ID)
 	}
-	return m, old
+	return msg, old
 }
 
 // ProposeDiscard returns the Op that permanently removes an unreserved message of q. row is the message as read from
 // the given lane of the tree. ok is false if it is no longer in that lane.
-func (ix *Index) ProposeDiscard(q *Queue, lane TreeLane, row *Row, why Reason) (op Op, ok bool) {
+func (ix *Index) ProposeDiscard(q *Queue, lane TreeLane, row *Row, reason Reason) (op Op, ok bool) {
 	if lane != LaneDead {
-		m := ix.takeOutOfLane(q, lane, row)
-		if m == nil {
+		msg := ix.takeOutOfLane(q, lane, row)
+		if msg == nil {
 			return Op{}, false
 		}
-		return ix.ProposeRemove(m, why), true
+		return ix.ProposeRemove(msg, reason), true
 	}
 	if ix.memory.isStaleOnDisk(row.ID) {
 		return Op{}, false
 	}
-	var group uint64
+	var errorClass uint64
 	if row.More != nil {
-		group = row.More.Group
+		errorClass = row.More.Group
 	}
-	return ix.proposeDiscardDead(q, row.ID, row.Died, group, why), true
+	return ix.proposeDiscardDead(q, row.ID, row.Died, errorClass, reason), true
 }
 
 // proposeDiscardDead returns the Op that removes a dead letter of this error class, which the record at LSN died has
 // made.
-func (ix *Index) proposeDiscardDead(q *Queue, id, died, group uint64, why Reason) Op {
+func (ix *Index) proposeDiscardDead(q *Queue, id, burialLSN, errorClass uint64, reason Reason) Op {
 	ix.memory.markLeaving(id)
 	q.unappliedOps++
-	return Op{Kind: KindDiscard, Reason: why, Staged: true, Queue: q.Num, ID: id, DiedAt: died, Group: group}
+	return Op{Kind: KindDiscard, Reason: reason, Staged: true, Queue: q.Num, ID: id, DiedAt: burialLSN, Group: errorClass}
 }
 
 func (ix *Index) applyDiscard(q *Queue, op *Op) {

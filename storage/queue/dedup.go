@@ -11,9 +11,9 @@ import (
 type DedupHash [16]byte
 
 // HashDedup returns the hash of a dedup ID. The function is part of the on-disk format.
-func HashDedup(name string, id []byte) DedupHash {
-	b := binary.BigEndian.AppendUint32(make([]byte, 0, 256), uint32(len(name)))
-	sum := sha256.Sum256(append(append(b, name...), id...))
+func HashDedup(queueName string, id []byte) DedupHash {
+	buf := binary.BigEndian.AppendUint32(make([]byte, 0, 256), uint32(len(queueName)))
+	sum := sha256.Sum256(append(append(buf, queueName...), id...))
 	return DedupHash(sum[:])
 }
 
@@ -39,23 +39,23 @@ type dedupWatch struct {
 // bytes returns the approximate memory of the applied IDs. It leaves out staged IDs, which no checkpoint could free.
 func (d *freshDedup) bytes() int64 { return int64(len(d.applied)) * 96 }
 
-// add remembers the dedup ID with the hash h at least until the given time, in Unix ms.
-func (d *freshDedup) add(h DedupHash, until int64) {
+// add remembers the dedup ID with the hash hash at least until the given time, in Unix ms.
+func (d *freshDedup) add(hash DedupHash, until int64) {
 	if d.expiryByHash == nil {
 		d.expiryByHash = make(map[DedupHash]int64)
 	}
-	d.expiryByHash[h] = max(d.expiryByHash[h], until)
+	d.expiryByHash[hash] = max(d.expiryByHash[hash], until)
 
 	// Tell the sessions that are looking this ID up on disk, since their read may miss it.
-	if w, ok := d.watches[h]; ok {
-		d.watches[h] = dedupWatch{readers: w.readers, until: max(w.until, until)}
+	if watch, ok := d.watches[hash]; ok {
+		d.watches[hash] = dedupWatch{readers: watch.readers, until: max(watch.until, until)}
 	}
 }
 
 // remove deletes an ID unless it has been renewed.
-func (d *freshDedup) remove(h DedupHash, until int64) {
-	if d.expiryByHash[h] == until {
-		delete(d.expiryByHash, h)
+func (d *freshDedup) remove(hash DedupHash, until int64) {
+	if d.expiryByHash[hash] == until {
+		delete(d.expiryByHash, hash)
 	}
 }
 
@@ -84,25 +84,25 @@ func (d *freshDedup) rememberAndCopy(q *Queue, dedup []byte, until int64) []byte
 
 // applyDedup remembers the ID by which repeats of the enqueue op are detected, once the log has op.
 func (ix *Index) applyDedup(q *Queue, op *Op) {
-	d := &ix.freshDedup
-	h := HashDedup(q.Name, op.Dedup)
+	fresh := &ix.freshDedup
+	hash := HashDedup(q.Name, op.Dedup)
 
 	// Older data formats keep their IDs in legacyDedup, so move it there. A proposal always puts the ID in freshDedup,
 	// because the format may be upgraded before its record is applied.
 	if ix.Format() < Format3 {
-		d.remove(h, op.DedupUntil)
+		fresh.remove(hash, op.DedupUntil)
 		ix.legacyDedup.add(q.Num, op.Dedup, op.DedupUntil)
 		return
 	}
 
-	d.add(h, op.DedupUntil)
-	d.applied = append(d.applied, appliedDedup{h, op.DedupUntil, op.LSN})
+	fresh.add(hash, op.DedupUntil)
+	fresh.applied = append(fresh.applied, appliedDedup{hash, op.DedupUntil, op.LSN})
 }
 
-// DuplicateInMemory reports whether the dedup ID id, whose hash is h, is in memory and has not expired. From format 3
+// DuplicateInMemory reports whether the dedup ID id, whose hash is hash, is in memory and has not expired. From format 3
 // on, the caller must also check the tree if the result is false. q is nil if the queue does not exist.
-func (ix *Index) DuplicateInMemory(q *Queue, id []byte, h DedupHash) bool {
-	if ix.freshDedup.expiryByHash[h] > ix.now {
+func (ix *Index) DuplicateInMemory(q *Queue, id []byte, hash DedupHash) bool {
+	if ix.freshDedup.expiryByHash[hash] > ix.now {
 		return true
 	}
 	return q != nil && ix.legacyDedup.bytes > 0 && ix.legacyDedup.seen(q.Num, id, ix.now)
@@ -110,25 +110,25 @@ func (ix *Index) DuplicateInMemory(q *Queue, id []byte, h DedupHash) bool {
 
 // WatchDedup starts to track enqueues of an ID while the caller reads the tree. A checkpoint could otherwise move the
 // ID from the index to the tree behind the reader's back.
-func (ix *Index) WatchDedup(h DedupHash) {
-	d := &ix.freshDedup
-	if d.watches == nil {
-		d.watches = make(map[DedupHash]dedupWatch)
+func (ix *Index) WatchDedup(hash DedupHash) {
+	fresh := &ix.freshDedup
+	if fresh.watches == nil {
+		fresh.watches = make(map[DedupHash]dedupWatch)
 	}
-	w := d.watches[h]
-	w.readers++
-	d.watches[h] = w
+	watch := fresh.watches[hash]
+	watch.readers++
+	fresh.watches[hash] = watch
 }
 
 // UnwatchDedup ends one WatchDedup. If the ID was enqueued meanwhile, it returns the end of that window in Unix ms.
-func (ix *Index) UnwatchDedup(h DedupHash) (until int64) {
-	d := &ix.freshDedup
-	w := d.watches[h]
-	w.readers--
-	if w.readers == 0 {
-		delete(d.watches, h)
+func (ix *Index) UnwatchDedup(hash DedupHash) (until int64) {
+	fresh := &ix.freshDedup
+	watch := fresh.watches[hash]
+	watch.readers--
+	if watch.readers == 0 {
+		delete(fresh.watches, hash)
 	} else {
-		d.watches[h] = w
+		fresh.watches[hash] = watch
 	}
-	return w.until
+	return watch.until
 }

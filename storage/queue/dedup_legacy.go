@@ -26,19 +26,19 @@ func newDedupTable() dedupTable {
 const dedupEntryOverhead = 96
 
 func dedupKey(queue uint32, key []byte) string {
-	b := make([]byte, 0, 64)
-	b = append(b, byte(queue>>24), byte(queue>>16), byte(queue>>8), byte(queue))
-	return string(append(b, key...))
+	buf := make([]byte, 0, 64)
+	buf = append(buf, byte(queue>>24), byte(queue>>16), byte(queue>>8), byte(queue))
+	return string(append(buf, key...))
 }
 
 // add remembers a dedup ID of a queue until the given time, in Unix ms.
 func (d *dedupTable) add(queue uint32, key []byte, until int64) {
-	k := dedupKey(queue, key)
-	if _, have := d.expiryByKey[k]; !have {
-		d.bytes += int64(len(k)) + dedupEntryOverhead
+	tableKey := dedupKey(queue, key)
+	if _, exists := d.expiryByKey[tableKey]; !exists {
+		d.bytes += int64(len(tableKey)) + dedupEntryOverhead
 	}
-	d.expiryByKey[k] = until
-	d.order.Load(dedupItem{k, until}) // inserts; fastest for items that arrive in order
+	d.expiryByKey[tableKey] = until
+	d.order.Load(dedupItem{tableKey, until}) // inserts; fastest for items that arrive in order
 }
 
 func (d *dedupTable) seen(queue uint32, key []byte, now int64) bool {

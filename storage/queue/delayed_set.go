@@ -78,8 +78,8 @@ func (s *delayedSet) Set(msg *Message) {
 
 // bucket returns the bucket for id and the message's index in it, or -1.
 func (s *delayedSet) bucket(due int64, id uint64) ([]delayedItem, int) {
-	g := s.buckets[id/idsPerBucket]
-	return g, slices.IndexFunc(g, func(item delayedItem) bool { return item.id == id && item.due == due })
+	bucket := s.buckets[id/idsPerBucket]
+	return bucket, slices.IndexFunc(bucket, func(item delayedItem) bool { return item.id == id && item.due == due })
 }
 
 // Delete removes msg, if it is in the set. A message is either in the sorted s.items or in an unsorted bucket, except
@@ -124,37 +124,37 @@ func (s *delayedSet) deleteFromItems(msg *Message) (found bool) {
 }
 
 // setBucket stores a bucket that has shrunk, and returns it.
-func (s *delayedSet) setBucket(number uint64, g []delayedItem) []delayedItem {
-	if len(g) == 0 {
+func (s *delayedSet) setBucket(number uint64, bucket []delayedItem) []delayedItem {
+	if len(bucket) == 0 {
 		delete(s.buckets, number)
 		return nil
 	}
-	if len(g) < cap(g)/4 {
-		g = slices.Clone(g)
+	if len(bucket) < cap(bucket)/4 {
+		bucket = slices.Clone(bucket)
 	}
-	s.buckets[number] = g
-	return g
+	s.buckets[number] = bucket
+	return bucket
 }
 
-// indexEarliest moves the least item of g, if any, to its front and into s.items.
-func (s *delayedSet) indexEarliest(g []delayedItem) {
-	if len(g) == 0 {
+// indexEarliest moves the least item of bucket, if any, to its front and into s.items.
+func (s *delayedSet) indexEarliest(bucket []delayedItem) {
+	if len(bucket) == 0 {
 		return
 	}
-	least := 0
-	for i := range g {
-		if g[i].less(g[least]) {
-			least = i
+	earliest := 0
+	for i := range bucket {
+		if bucket[i].less(bucket[earliest]) {
+			earliest = i
 		}
 	}
-	g[0], g[least] = g[least], g[0]
-	s.items.Set(g[0])
+	bucket[0], bucket[earliest] = bucket[earliest], bucket[0]
+	s.items.Set(bucket[0])
 }
 
 // Get returns the message with the due time and id of key.
 func (s *delayedSet) Get(key *Message) (*Message, bool) {
-	if g, i := s.bucket(key.Due, key.ID); i >= 0 {
-		return g[i].msg, true
+	if bucket, i := s.bucket(key.Due, key.ID); i >= 0 {
+		return bucket[i].msg, true
 	}
 	item, ok := s.items.Get(delayedItem{due: key.Due, id: key.ID})
 	return item.msg, ok

@@ -84,51 +84,51 @@ func (dq *dueQueues) prune(q *Queue) {
 	}
 }
 
-// schedule sets when d, the delayed messages of one queue, is next checked for due ones. at is in Unix ms. Queues with
+// schedule sets when delayed, the delayed messages of one queue, is next checked for due ones. at is in Unix ms. Queues with
 // the same time are checked in the order in which they were scheduled.
-func (dq *dueQueues) schedule(d *delays, at int64) {
-	if d.isScheduled() {
-		dq.order.Delete(d)
+func (dq *dueQueues) schedule(delayed *delays, at int64) {
+	if delayed.isScheduled() {
+		dq.order.Delete(delayed)
 	}
 	dq.lastSeq++
-	d.at, d.seq = at, dq.lastSeq
-	dq.order.Set(d)
+	delayed.at, delayed.seq = at, dq.lastSeq
+	dq.order.Set(delayed)
 }
 
 func (d *delays) isScheduled() bool { return d.seq != 0 }
 
-// scheduleBy ensures that d's next turn is no later than at.
-func (dq *dueQueues) scheduleBy(d *delays, at int64) {
-	if !d.isScheduled() || at < d.at {
-		dq.schedule(d, at)
+// scheduleBy ensures that delayed's next turn is no later than at.
+func (dq *dueQueues) scheduleBy(delayed *delays, at int64) {
+	if !delayed.isScheduled() || at < delayed.at {
+		dq.schedule(delayed, at)
 	}
 }
 
 // add makes msg a delayed message in memory. msg must not be in any lane.
 func (dq *dueQueues) add(msg *Message) {
-	d := dq.delaysOf(msg.queue)
-	before := d.set.bytes()
-	if d.set == nil {
-		d.set = newDelayedSet()
+	delayed := dq.delaysOf(msg.queue)
+	bytesBefore := delayed.set.bytes()
+	if delayed.set == nil {
+		delayed.set = newDelayedSet()
 	}
 	msg.state, msg.storedLane = Delayed, LaneDelayed
-	d.set.Set(msg)
+	delayed.set.Set(msg)
 	dq.inMemory++
-	dq.setBytes += d.set.bytes() - before
-	dq.scheduleBy(d, msg.Due)
+	dq.setBytes += delayed.set.bytes() - bytesBefore
+	dq.scheduleBy(delayed, msg.Due)
 }
 
 // remove takes msg out of the delayed messages that its queue has in memory.
 func (dq *dueQueues) remove(msg *Message) {
-	d := msg.queue.delays
-	bytesBefore := d.set.bytes()
-	d.set.Delete(msg)
-	if d.set.Len() == 0 {
-		d.set = nil
+	delayed := msg.queue.delays
+	bytesBefore := delayed.set.bytes()
+	delayed.set.Delete(msg)
+	if delayed.set.Len() == 0 {
+		delayed.set = nil
 	}
 
 	dq.inMemory--
-	freedBytes := bytesBefore - d.set.bytes() // a nil set has 0 bytes
+	freedBytes := bytesBefore - delayed.set.bytes() // a nil set has 0 bytes
 	dq.setBytes -= freedBytes
 	dq.prune(msg.queue)
 }
@@ -144,30 +144,30 @@ func (dq *dueQueues) dropAll(q *Queue, drop func(*Message)) {
 	}
 }
 
-// addDiskOnlyCount counts n more delayed messages of q that are only in the tree. If n is positive, rereadFrom must
+// addDiskOnlyCount counts delta more delayed messages of q that are only in the tree. If delta is positive, rereadFrom must
 // follow.
-func (dq *dueQueues) addDiskOnlyCount(q *Queue, n int64) {
-	dq.delaysOf(q).diskOnly += n
-	dq.diskOnly += n
+func (dq *dueQueues) addDiskOnlyCount(q *Queue, delta int64) {
+	dq.delaysOf(q).diskOnly += delta
+	dq.diskOnly += delta
 	dq.prune(q)
 }
 
-// rereadFrom notes that the delayed lane of q must be read again from k on.
-func (dq *dueQueues) rereadFrom(q *Queue, k TimeKey) {
-	if d := q.delays; d != nil && k.less(d.from) {
-		d.from = k
-		dq.scheduleBy(d, k.At)
+// rereadFrom notes that the delayed lane of q must be read again from key on.
+func (dq *dueQueues) rereadFrom(q *Queue, key TimeKey) {
+	if delayed := q.delays; delayed != nil && key.less(delayed.from) {
+		delayed.from = key
+		dq.scheduleBy(delayed, key.At)
 	}
 }
 
 // evictableLatestFirst returns the delayed messages that can be dropped from memory, latest due time first. Those are
 // the ones that have no unsaved changes (are not dirty) and are not due at now.
 func (dq *dueQueues) evictableLatestFirst(now int64) (found []*Message) {
-	scan(dq.order, func(d *delays) bool {
-		if d.set != nil {
-			d.set.each(func(m *Message) {
-				if !m.isDirty() && m.Due > now {
-					found = append(found, m)
+	scan(dq.order, func(delayed *delays) bool {
+		if delayed.set != nil {
+			delayed.set.each(func(msg *Message) {
+				if !msg.isDirty() && msg.Due > now {
+					found = append(found, msg)
 				}
 			})
 		}
@@ -188,18 +188,18 @@ type DueTurn struct {
 	InMemory int // its ready messages
 }
 
-// DueTurns describes up to n queues whose delayed messages may be due, in the order in which to serve them. The caller
+// DueTurns describes up to limit queues whose delayed messages may be due, in the order in which to serve them. The caller
 // must call MakeReady for each.
-func (ix *Index) DueTurns(n int) (turns []DueTurn) {
-	scan(ix.delayed.order, func(d *delays) bool {
-		if d.at > ix.now || len(turns) == n {
+func (ix *Index) DueTurns(limit int) (turns []DueTurn) {
+	scan(ix.delayed.order, func(delayed *delays) bool {
+		if delayed.at > ix.now || len(turns) == limit {
 			return false
 		}
-		q := d.queue
+		q := delayed.queue
 		turns = append(turns, DueTurn{
 			Queue:    q,
-			Cold:     d.nextDueMayBeOnDisk(ix.now),
-			From:     d.from,
+			Cold:     delayed.nextDueMayBeOnDisk(ix.now),
+			From:     delayed.from,
 			PurgedID: q.purgedID,
 			InMemory: q.readyInMemory(),
 		})
@@ -218,8 +218,8 @@ func (d *delays) firstInMemory() TimeKey {
 	if d.set == nil {
 		return TimesEnd
 	}
-	m, _ := d.set.Min()
-	return TimeKey{m.Due, m.ID, TimeDue}
+	msg, _ := d.set.Min()
+	return TimeKey{msg.Due, msg.ID, TimeDue}
 }
 
 // FillDelayed loads rows, the delayed messages of turn.Queue that were read from disk starting at turn.From. next is
@@ -246,9 +246,9 @@ func (ix *Index) loadDelayed(q *Queue, row *Row) {
 		return
 	}
 
-	m := q.messageFromRow(row, LaneDelayed)
-	ix.memory.track(m)
-	ix.delayed.add(m)
+	msg := q.messageFromRow(row, LaneDelayed)
+	ix.memory.track(msg)
+	ix.delayed.add(msg)
 
 	// One message fewer is only on disk. Stop at 0, because a replica's count may be too low.
 	ix.delayed.addDiskOnlyCount(q, -min(1, q.diskOnlyDelayed()))
@@ -256,21 +256,21 @@ func (ix *Index) loadDelayed(q *Queue, row *Row) {
 
 // MakeReady makes up to limit due messages of q ready, and sends q behind the other queues that have due messages. It
 // returns how many messages it has handled.
-func (ix *Index) MakeReady(q *Queue, limit int) (n int) {
-	for ; n < limit && q.delayedInMemory() > 0 && q.delays.firstInMemory().At <= ix.now; n++ {
-		m, _ := q.delays.set.Min()
-		ix.promoteDue(m)
+func (ix *Index) MakeReady(q *Queue, limit int) (handled int) {
+	for ; handled < limit && q.delayedInMemory() > 0 && q.delays.firstInMemory().At <= ix.now; handled++ {
+		msg, _ := q.delays.set.Min()
+		ix.promoteDue(msg)
 	}
 
 	// Schedule q again for its earliest remaining message, in memory or on disk.
-	if d := q.delays; d != nil {
-		if d.diskOnly == 0 {
-			d.from = TimesEnd // nothing is left to read from disk
+	if delayed := q.delays; delayed != nil {
+		if delayed.diskOnly == 0 {
+			delayed.from = TimesEnd // nothing is left to read from disk
 		}
-		nextDue := min(d.firstInMemory().At, d.from.At)
-		ix.delayed.schedule(d, max(ix.now, nextDue))
+		nextDue := min(delayed.firstInMemory().At, delayed.from.At)
+		ix.delayed.schedule(delayed, max(ix.now, nextDue))
 	}
-	return n
+	return handled
 }
 
 // promoteDue moves msg, which is due, from the delayed messages to its lane, unless it has expired.

@@ -2,14 +2,14 @@ package queue
 
 import "time"
 
-// Interrupt records that a server, not the client, is ending h's session. CloseHolder then releases h's unleased
+// Interrupt records that a server, not the client, is ending holder's session. CloseHolder then releases holder's unleased
 // messages without counting an attempt. Its leases continue, but the client may never have received their messages, so
 // they do not count an attempt either if they expire without a touch.
-func (ix *Index) Interrupt(h *Holder) {
-	h.interrupted = true
-	for i := range h.deliveryLists {
-		for _, r := range h.deliveryLists[i].items {
-			r.excused = true
+func (ix *Index) Interrupt(holder *Holder) {
+	holder.interrupted = true
+	for i := range holder.deliveryLists {
+		for _, reservation := range holder.deliveryLists[i].items {
+			reservation.excused = true
 		}
 	}
 }
@@ -17,8 +17,8 @@ func (ix *Index) Interrupt(h *Holder) {
 // SetExcused sets whether the lease with this receipt, if it still runs, may lapse untouched without counting an
 // attempt.
 func (ix *Index) SetExcused(receipt uint64, excused bool) {
-	if r := ix.receipts[receipt]; r != nil {
-		r.excused = excused
+	if reservation := ix.receipts[receipt]; reservation != nil {
+		reservation.excused = excused
 	}
 }
 
@@ -26,8 +26,8 @@ func (ix *Index) SetExcused(receipt uint64, excused bool) {
 // clock.
 func (h *Holder) HoldsUnleased(at time.Duration) bool {
 	for i := range h.deliveryLists {
-		for _, r := range h.deliveryLists[i].items {
-			if r.isCurrent() && r.deadline == 0 && r.since <= at {
+		for _, reservation := range h.deliveryLists[i].items {
+			if reservation.isCurrent() && reservation.deadline == 0 && reservation.since <= at {
 				return true
 			}
 		}

@@ -22,9 +22,9 @@ func GroupOf(message []byte) (text []byte, group uint64) {
 
 // GroupNumber returns the nonzero hash that identifies the error class with this text.
 func GroupNumber(text []byte) uint64 {
-	h := fnv.New64a()
-	h.Write(text)
-	return max(1, h.Sum64())
+	hasher := fnv.New64a()
+	hasher.Write(text)
+	return max(1, hasher.Sum64())
 }
 
 // maskLine replaces the variable parts of an error's first line by placeholders, so that similar errors get the same
@@ -72,30 +72,30 @@ func maskNextWord(dst, line []byte) (masked, rest []byte) {
 	}
 }
 
-// skipLineNumber returns b, the text after a path, without a leading line number such as ":17".
-func skipLineNumber(b []byte) []byte {
-	if len(b) < 2 || b[0] != ':' {
-		return b
+// skipLineNumber returns afterPath, the text after a path, without a leading line number such as ":17".
+func skipLineNumber(afterPath []byte) []byte {
+	if len(afterPath) < 2 || afterPath[0] != ':' {
+		return afterPath
 	}
-	digits := prefixLen(b[1:], isDigit)
-	return b[1+digits:]
+	digits := prefixLen(afterPath[1:], isDigit)
+	return afterPath[1+digits:]
 }
 
 // appendMasked appends word with its numbers and ids masked: digits, UUIDs, and hexadecimal words of eight or more
 // characters with a digit.
 func appendMasked(text, word []byte) []byte {
 	for len(word) > 0 {
-		n := max(1, prefixLen(word, isAlnum))
-		switch part := word[:n]; {
+		partLen := max(1, prefixLen(word, isAlnum))
+		switch part := word[:partLen]; {
 		case hasUUIDPrefix(word):
-			n = uuidLen
+			partLen = uuidLen
 			text = append(text, "‹n›"...)
 		case isHexID(part):
 			text = append(text, "‹n›"...)
 		default:
 			text = appendMaskingDigits(text, part)
 		}
-		word = word[n:]
+		word = word[partLen:]
 	}
 	return text
 }
@@ -116,10 +116,10 @@ func isHexID(word []byte) bool {
 	return len(word) >= 8 && prefixLen(word, isHex) == len(word) && bytes.ContainsAny(word, "0123456789")
 }
 
-// hostEnd returns the offset in b at which a URL's host and port end. For "://example.com:80/path", that is the offset
-// of "/path". It returns 0 if b does not start with "://" and a host, or if the URL has credentials.
-func hostEnd(b []byte) int {
-	host, ok := bytes.CutPrefix(b, []byte("://"))
+// hostEnd returns the offset in text at which a URL's host and port end. For "://example.com:80/path", that is the offset
+// of "/path". It returns 0 if text does not start with "://" and a host, or if the URL has credentials.
+func hostEnd(text []byte) int {
+	host, ok := bytes.CutPrefix(text, []byte("://"))
 	if !ok {
 		return 0
 	}
@@ -132,7 +132,7 @@ func hostEnd(b []byte) int {
 	if len(rest) == len(host) { // the host is empty
 		return 0
 	}
-	return len(b) - len(rest)
+	return len(text) - len(rest)
 }
 
 // skipHostAndPort removes a host and port from the start of rest. Masked numbers count as part of them, so that masking
@@ -161,16 +161,16 @@ func maskHosts(text []byte) []byte {
 	return maskLine([]byte(strings.NewReplacer("/‹path›", "/x", "‹n›", "0").Replace(string(text))), false)
 }
 
-// emailDomainLen returns the length of the "@domain" part of an email address at the start of b, or 0 if there is none.
-func emailDomainLen(b []byte) int {
-	if len(b) < 2 || b[0] != '@' {
+// emailDomainLen returns the length of the "@domain" part of an email address at the start of text, or 0 if there is none.
+func emailDomainLen(text []byte) int {
+	if len(text) < 2 || text[0] != '@' {
 		return 0
 	}
-	n := prefixLen(b[1:], isPathByte)
-	if n == 0 {
+	domainLen := prefixLen(text[1:], isPathByte)
+	if domainLen == 0 {
 		return 0
 	}
-	return 1 + n
+	return 1 + domainLen
 }
 
 const uuidLen = 36
@@ -180,26 +180,26 @@ func hasUUIDPrefix(word []byte) bool {
 	if len(word) < uuidLen {
 		return false
 	}
-	for i, c := range word[:uuidLen] {
+	for i, char := range word[:uuidLen] {
 		wantDash := i == 8 || i == 13 || i == 18 || i == 23
-		if wantDash && c != '-' {
+		if wantDash && char != '-' {
 			return false
 		}
-		if !wantDash && !isHex(c) {
+		if !wantDash && !isHex(char) {
 			return false
 		}
 	}
 	return true
 }
 
-// prefixLen returns the number of leading bytes of b that satisfy the predicate.
-func prefixLen(b []byte, is func(c byte) bool) int {
-	for i, c := range b {
-		if !is(c) {
+// prefixLen returns the number of leading bytes of text that satisfy the predicate.
+func prefixLen(text []byte, matches func(c byte) bool) int {
+	for i, c := range text {
+		if !matches(c) {
 			return i
 		}
 	}
-	return len(b)
+	return len(text)
 }
 
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
@@ -209,11 +209,11 @@ func isPathByte(c byte) bool {
 	return isAlnum(c) || c == '/' || c == '.' || c == '_' || c == '-' || c == '~'
 }
 
-// firstRunes returns the first n characters of text.
-func firstRunes(text []byte, n int) []byte {
+// firstRunes returns the first count characters of text.
+func firstRunes(text []byte, count int) []byte {
 	for i := range string(text) {
-		n--
-		if n < 0 {
+		count--
+		if count < 0 {
 			return text[:i]
 		}
 	}

@@ -48,14 +48,14 @@ func isStatusCode(before, rest []byte) bool {
 	return hasSMTPCode || contextSuggestsStatus(before, nextWords)
 }
 
-// startsWithEnhancedCode reports whether b begins like the enhanced SMTP code "5.1.1", with class as its first digit.
-func startsWithEnhancedCode(b []byte, class byte) bool {
-	return len(b) >= len("5.1.") && b[0] == class && b[1] == '.' && b[3] == '.'
+// startsWithEnhancedCode reports whether text begins like the enhanced SMTP code "5.1.1", with class as its first digit.
+func startsWithEnhancedCode(text []byte, class byte) bool {
+	return len(text) >= len("5.1.") && text[0] == class && text[1] == '.' && text[3] == '.'
 }
 
-// startsWithUnit reports whether the first word of b is a unit, such as "ms".
-func startsWithUnit(b []byte) bool {
-	word := b[:prefixLen(b, isAlnum)]
+// startsWithUnit reports whether the first word of text is a unit, such as "ms".
+func startsWithUnit(text []byte) bool {
+	word := text[:prefixLen(text, isAlnum)]
 	return slices.Contains(units, strings.ToLower(string(word)))
 }
 
@@ -85,13 +85,15 @@ func contextSuggestsStatus(before, nextWords []byte) bool {
 	return len(separator) > 0 && (hasReason || followsProtocol)
 }
 
-// trailingLetters returns the lowercase ASCII letters at the end of s.
-func trailingLetters(s string) string {
-	rest := strings.TrimRight(s, "abcdefghijklmnopqrstuvwxyz")
-	return s[len(rest):]
+// trailingLetters returns the lowercase ASCII letters at the end of text.
+func trailingLetters(text string) string {
+	rest := strings.TrimRight(text, "abcdefghijklmnopqrstuvwxyz")
+	return text[len(rest):]
 }
 
-func namesProtocol(s string) bool { return strings.Contains(s, "http") || strings.Contains(s, "smtp") }
+func namesProtocol(text string) bool {
+	return strings.Contains(text, "http") || strings.Contains(text, "smtp")
+}
 
 // MaskStatusCodes masks the status codes in a group's text. The result names the group that earlier releases gave the
 // same errors.

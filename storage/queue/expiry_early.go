@@ -25,9 +25,9 @@ func (s *statistics) countExpiry(msg *Message, now int64) {
 	}
 
 	// Count it for both the queue and the server.
-	for _, a := range [...]*Activity{&q.consumers.Activity, &s.Activity} {
-		a.ExpiredEarly++
-		a.LastExpiredEarly = now
+	for _, activity := range [...]*Activity{&q.consumers.Activity, &s.Activity} {
+		activity.ExpiredEarly++
+		activity.LastExpiredEarly = now
 	}
 }
 

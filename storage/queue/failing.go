@@ -63,24 +63,24 @@ type streak struct {
 
 // noteOutcome records whether msg, whose delivery has ended, is spinning: failing again and again, and being retried
 // without a delay. s may be nil.
-func (s *streak) noteOutcome(msg *Message, o outcome) {
+func (s *streak) noteOutcome(msg *Message, result outcome) {
 	if s == nil {
 		return
 	}
 
-	retriedAtOnce := o.delay == 0 && !o.dead && !o.removed
+	retriedAtOnce := result.delay == 0 && !result.dead && !result.removed
 	switch {
-	case retriedAtOnce && o.failure && msg.Deliveries >= SpinAttempts:
+	case retriedAtOnce && result.failure && msg.Deliveries >= SpinAttempts:
 		s.spinID, s.spinAttempts = msg.ID, msg.Deliveries
 	case !retriedAtOnce && s.spinID == msg.ID:
 		s.spinID = 0
 	}
 }
 
-// hasSpinningJob reports whether s has a spinning job that is still ready or reserved.
-func (ix *Index) hasSpinningJob(s *streak) bool {
-	_, ready := ix.memory.releasedAt[s.spinID]
-	return ready || ix.reservedByID[s.spinID] != nil
+// hasSpinningJob reports whether period has a spinning job that is still ready or reserved.
+func (ix *Index) hasSpinningJob(period *streak) bool {
+	_, ready := ix.memory.releasedAt[period.spinID]
+	return ready || ix.reservedByID[period.spinID] != nil
 }
 
 // Health describes work that a queue is not getting done.
@@ -124,13 +124,13 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	}
 
 	// A streak is a period of failures. It is reported only if it is long and severe enough.
-	if s := stats.streak; s != nil && ix.isFailing(q, s, now) {
-		health.FailingSince = s.since
-		health.Failures = s.failures
-		health.TopError = s.topError()
-		if ix.hasSpinningJob(s) { // one that keeps failing, and is retried without a delay
-			health.SpinningJob = s.spinID
-			health.SpinningAttempts = int64(s.spinAttempts)
+	if period := stats.streak; period != nil && ix.isFailing(q, period, now) {
+		health.FailingSince = period.since
+		health.Failures = period.failures
+		health.TopError = period.topError()
+		if ix.hasSpinningJob(period) { // one that keeps failing, and is retried without a delay
+			health.SpinningJob = period.spinID
+			health.SpinningAttempts = int64(period.spinAttempts)
 		}
 	}
 
@@ -155,27 +155,27 @@ func (q *Queue) blockedGroupAge(now int64) time.Duration {
 	return time.Duration(max(0, now-since)) * time.Millisecond
 }
 
-// isFailing reports whether to flag q as failing at now, in Unix ms. Its current period of failures, s, must be severe,
+// isFailing reports whether to flag q as failing at now, in Unix ms. Its current period of failures, period, must be severe,
 // have lasted long enough, and still affect jobs.
-func (ix *Index) isFailing(q *Queue, s *streak, now int64) bool {
-	severe := s.rateAlarm || s.failureScore >= failingScore
+func (ix *Index) isFailing(q *Queue, period *streak, now int64) bool {
+	severe := period.rateAlarm || period.failureScore >= failingScore
 	if !severe && q.totals.Acked > 0 { // a queue that has never had an ack needs only one failure
 		return false
 	}
 
 	// A job that keeps failing without a delay (spins) starves the others, so it is reported sooner.
-	elapsed := now - s.noticedAt
-	longEnough := elapsed >= failingAfter || (elapsed >= spinningAfter && ix.hasSpinningJob(s))
+	elapsed := now - period.noticedAt
+	longEnough := elapsed >= failingAfter || (elapsed >= spinningAfter && ix.hasSpinningJob(period))
 	if !longEnough {
 		return false
 	}
 
 	// The failures matter while jobs are left to run. Severe ones also matter for a while after the last job.
-	idle := now - s.lastActive
+	idle := now - period.lastActive
 	due := q.totals.Live - q.delayedCount()
 	hasDueJobs := due > 0 && idle < streakIdle
 	diedRecently := q.totals.Dead > 0 && idle < dyingIdle
-	ackedRecently := s.hasAcks && now-q.consumers.failureRate.updatedAt < finishedIdle
+	ackedRecently := period.hasAcks && now-q.consumers.failureRate.updatedAt < finishedIdle
 	return q.hasRetries(ix.now) || hasDueJobs || (severe && (diedRecently || ackedRecently))
 }
 
@@ -203,36 +203,36 @@ type failureTracker struct {
 }
 
 // countFailure counts a failed attempt of q. message is its error, if known.
-func (ft *failureTracker) countFailure(q *Queue, message []byte, now int64) *streak {
+func (ft *failureTracker) countFailure(q *Queue, errorText []byte, now int64) *streak {
 	ft.allocator.ensureConsumers(q)
 	q.consumers.FailedAttempts++
 	ft.stats.FailedAttempts++
-	return ft.addToRateAndStreak(q, message, now)
+	return ft.addToRateAndStreak(q, errorText, now)
 }
 
 // replayFailure counts a failed attempt that a record of another server or run reports, so that a new leader knows the
 // streak. The activity counters cover only the time since the server started, so they omit records replayed during
 // recovery.
-func (ix *Index) replayFailure(q *Queue, message []byte) *streak {
+func (ix *Index) replayFailure(q *Queue, errorText []byte) *streak {
 	if ix.isReplica {
-		return ix.failures.countFailure(q, message, ix.now)
+		return ix.failures.countFailure(q, errorText, ix.now)
 	}
-	return ix.failures.addToRateAndStreak(q, message, ix.now)
+	return ix.failures.addToRateAndStreak(q, errorText, ix.now)
 }
 
 // addToRateAndStreak adds a failed attempt to q's failure rate and to its current period of failures, which it returns.
 // It raises the alarm if the rate is high. It leaves the activity counters alone.
-func (ft *failureTracker) addToRateAndStreak(q *Queue, message []byte, now int64) *streak {
-	s := ft.extendStreak(q, message, now)
+func (ft *failureTracker) addToRateAndStreak(q *Queue, errorText []byte, now int64) *streak {
+	period := ft.extendStreak(q, errorText, now)
 	rate := &q.consumers.failureRate
 	rate.add(now, true /* failed */)
 
 	// After a recovery the rate may still be high, so it takes several new failures to raise the alarm again.
-	s.failuresUntilRearm = max(0, s.failuresUntilRearm-1)
-	if s.failuresUntilRearm == 0 && rate.failed >= minFailuresForAlarm && rate.failedFraction() >= highRate {
-		s.rateAlarm = true
+	period.failuresUntilRearm = max(0, period.failuresUntilRearm-1)
+	if period.failuresUntilRearm == 0 && rate.failed >= minFailuresForAlarm && rate.failedFraction() >= highRate {
+		period.rateAlarm = true
 	}
-	return s
+	return period
 }
 
 // extendStreak adds a failed attempt to q's streak, the record of its current period of failures, and returns the
@@ -240,26 +240,26 @@ func (ft *failureTracker) addToRateAndStreak(q *Queue, message []byte, now int64
 // in Unix ms.
 func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *streak {
 	ft.allocator.ensureConsumers(q) // allocates q.consumers, which has the queue's statistics
-	s := q.streak()
-	if s == nil || q.streakWentIdle(s, now) {
+	period := q.streak()
+	if period == nil || q.streakWentIdle(period, now) {
 		ft.endStreak(q)
-		s = &streak{since: now}
-		q.consumers.streak = s
+		period = &streak{since: now}
+		q.consumers.streak = period
 		ft.allocator.statistics += streakCost // bytes of memory
 	}
 
-	s.addFailure(now)
+	period.addFailure(now)
 
 	if len(errorText) > 0 {
 		errorClass, _ := GroupOf(errorText)
-		ft.countError(s, errorClass)
+		ft.countError(period, errorClass)
 	}
-	return s
+	return period
 }
 
-// streakWentIdle reports whether q, whose streak is s, has been idle for streakIdle and has no retry pending.
-func (q *Queue) streakWentIdle(s *streak, now int64) bool {
-	lastActive := max(s.lastActive, q.consumers.failureRate.updatedAt)
+// streakWentIdle reports whether q, whose streak is period, has been idle for streakIdle and has no retry pending.
+func (q *Queue) streakWentIdle(period *streak, now int64) bool {
+	lastActive := max(period.lastActive, q.consumers.failureRate.updatedAt)
 	return now-lastActive >= streakIdle && !q.hasRetries(now)
 }
 
@@ -285,22 +285,22 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	stats.LastAcked = now // also for a get that acks at once
 	stats.failureRate.add(now, false /* failed */)
 
-	s := stats.streak
-	if s == nil {
+	period := stats.streak
+	if period == nil {
 		return
 	}
-	s.addSuccess() // lowers s.failureScore, which each failure raises
+	period.addSuccess() // lowers period.failureScore, which each failure raises
 
 	// Recovery has two stages. First the alarm about a high failure rate is cleared. The rate falls slowly, so many
 	// successes in a row suffice too.
 	rateIsLow := stats.failureRate.failedFraction() < lowRate
-	if s.rateAlarm && (rateIsLow || s.hasLongSuccessRun()) {
-		s.rateAlarm = false
-		s.failuresUntilRearm = minFailuresForAlarm // only this many new failures can raise it again
+	if period.rateAlarm && (rateIsLow || period.hasLongSuccessRun()) {
+		period.rateAlarm = false
+		period.failuresUntilRearm = minFailuresForAlarm // only this many new failures can raise it again
 	}
 
 	// The streak itself ends once both the rate and the score are back to normal.
-	if rateIsLow && s.failureScore == 0 {
+	if rateIsLow && period.failureScore == 0 {
 		ft.endStreak(q)
 	}
 }
@@ -334,34 +334,34 @@ func (s *streak) errors() [3]string {
 
 // setError replaces one of the errors. groupTextMax keeps their offsets within 16 bits.
 func (s *streak) setError(index int, text string) {
-	e := s.errors()
-	e[index] = text
-	s.texts = strings.Join(e[:], "")
-	s.starts = [2]uint16{uint16(len(e[0])), uint16(len(e[0]) + len(e[1]))}
+	texts := s.errors()
+	texts[index] = text
+	s.texts = strings.Join(texts[:], "")
+	s.starts = [2]uint16{uint16(len(texts[0])), uint16(len(texts[0]) + len(texts[1]))}
 }
 
-// countError counts text among the three most frequent errors of s, a queue's current period of failures. A new error
+// countError counts text among the three most frequent errors of period, a queue's current period of failures. A new error
 // replaces the least frequent one and inherits its count, unless the texts of all queues would then take too much
 // memory.
-func (ft *failureTracker) countError(s *streak, text []byte) {
-	index := s.slotForError(text)
-	oldText := s.errors()[index]
+func (ft *failureTracker) countError(period *streak, text []byte) {
+	index := period.slotForError(text)
+	oldText := period.errors()[index]
 	addedBytes := int64(len(text) - len(oldText))
 	if addedBytes > 0 && ft.allocator.errorTextBytes+addedBytes > maxTotalErrorTextBytes {
 		return
 	}
 	ft.allocator.errorTextBytes += addedBytes
 	if oldText != string(text) {
-		s.setError(index, string(text))
+		period.setError(index, string(text))
 	}
 
-	s.counts[index]++
+	period.counts[index]++
 
 	// Halve all counts now and then, so that old errors fade.
 	const halveAt = 512
-	if s.counts[index] == halveAt {
-		for i := range s.counts {
-			s.counts[i] /= 2
+	if period.counts[index] == halveAt {
+		for i := range period.counts {
+			period.counts[i] /= 2
 		}
 	}
 }
@@ -380,21 +380,21 @@ func (s *streak) slotForError(text []byte) int {
 	return rarest
 }
 
-func (ft *failureTracker) forgetError(s *streak, text string) {
-	for i, known := range s.errors() {
+func (ft *failureTracker) forgetError(period *streak, text string) {
+	for i, known := range period.errors() {
 		if known == text {
-			s.setError(i, "")
-			s.counts[i] = 0
+			period.setError(i, "")
+			period.counts[i] = 0
 			ft.allocator.errorTextBytes -= int64(len(text))
 		}
 	}
 }
 
 func (s *streak) topError() (top string) {
-	most := uint16(0)
+	topCount := uint16(0)
 	for i, count := range s.counts {
-		if count > most {
-			top, most = s.errors()[i], count
+		if count > topCount {
+			top, topCount = s.errors()[i], count
 		}
 	}
 	return top

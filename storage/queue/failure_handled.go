@@ -46,53 +46,53 @@ func (g *FailureGroup) EraseIfExpired(now int64) bool {
 type FailureGroups []FailureGroup
 
 // Restore puts a stored group into its slot.
-func (s *FailureGroups) Restore(slot int, g FailureGroup) {
+func (s *FailureGroups) Restore(slot int, grp FailureGroup) {
 	*s = append(*s, make(FailureGroups, max(0, slot+1-len(*s)))...)
-	(*s)[slot] = g
+	(*s)[slot] = grp
 }
 
 // Add counts a failure that a worker has reported with its ack, and returns the index in s of the group that counts it.
-// Failures share a group if they have the same queue, the same job class (f.Class) and a similar error (f.Error).
-// f.Died is the time of the failure. At the limit of s or of the queue, a new group replaces an old one.
-func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
-	text, _ := GroupOf(f.Error)
-	key := failureGroupKey(queue, f.Class, text)
-	slot = slices.IndexFunc(*s, func(g FailureGroup) bool { return g.Key == key })
+// Failures share a group if they have the same queue, the same job class (failure.Class) and a similar error (failure.Error).
+// failure.Died is the time of the failure. At the limit of s or of the queue, a new group replaces an old one.
+func (s *FailureGroups) Add(queue string, failure *Fields) (slot int) {
+	text, _ := GroupOf(failure.Error)
+	key := failureGroupKey(queue, failure.Class, text)
+	slot = slices.IndexFunc(*s, func(grp FailureGroup) bool { return grp.Key == key })
 	isNew := slot < 0
 	if isNew {
 		slot = s.slotFor(queue)
 	}
-	if isNew || (*s)[slot].expired(f.Died) {
-		s.Restore(slot, FailureGroup{Key: key, Queue: queue, First: f.Died})
+	if isNew || (*s)[slot].expired(failure.Died) {
+		s.Restore(slot, FailureGroup{Key: key, Queue: queue, First: failure.Died})
 	}
 
-	(*s)[slot].addFailure(f, text)
+	(*s)[slot].addFailure(failure, text)
 	return slot
 }
 
-// addFailure counts the failure f in g. text is its error as GroupOf returns it.
-func (g *FailureGroup) addFailure(f *Fields, text []byte) {
+// addFailure counts the failure failure in g. text is its error as GroupOf returns it.
+func (g *FailureGroup) addFailure(failure *Fields, text []byte) {
 	if g.Class == "" && g.Text == "" { // the group is new, or EraseIfExpired has cleared its texts
-		g.Class, g.Text = string(f.Class), string(text)
+		g.Class, g.Text = string(failure.Class), string(text)
 	}
 	g.Count++
-	g.Last = max(g.Last, f.Died)
-	if g.Error != string(f.Error) { // the comparison saves an allocation
-		g.Error = string(f.Error)
+	g.Last = max(g.Last, failure.Died)
+	if g.Error != string(failure.Error) { // the comparison saves an allocation
+		g.Error = string(failure.Error)
 	}
 }
 
 func failureGroupKey(queue string, class, text []byte) uint64 {
-	b := appendBytes(make([]byte, 0, 512), []byte(queue))
-	b = appendBytes(b, class)
-	return GroupNumber(append(b, text...))
+	buf := appendBytes(make([]byte, 0, 512), []byte(queue))
+	buf = appendBytes(buf, class)
+	return GroupNumber(append(buf, text...))
 }
 
 // slotFor returns the index in s at which to store a new failure group of queue. That is len(s) while there is room. If
 // the queue or s as a whole has reached its limit, it is the index of the group to replace: the one with the lowest
 // rank, which reflects how recent and frequent its failures are.
 func (s FailureGroups) slotFor(queue string) int {
-	lowestOfQueue, groupsOfQueue := s.lowestRanked(func(g *FailureGroup) bool { return g.Queue == queue })
+	lowestOfQueue, groupsOfQueue := s.lowestRanked(func(grp *FailureGroup) bool { return grp.Queue == queue })
 	if groupsOfQueue >= queueFailureGroups {
 		return lowestOfQueue
 	}
@@ -147,7 +147,7 @@ func (ix *Index) CountUnloggedFailure(q *Queue, reason []byte) {
 }
 
 // RestoreFailureGroup adds a group that the tree has.
-func (ix *Index) RestoreFailureGroup(slot int, g FailureGroup) { ix.failureGroups.Restore(slot, g) }
+func (ix *Index) RestoreFailureGroup(slot int, grp FailureGroup) { ix.failureGroups.Restore(slot, grp) }
 
 // FailureGroups returns a copy of the groups that have not expired at now, Unix ms.
 func (ix *Index) FailureGroups(now int64) []FailureGroup {

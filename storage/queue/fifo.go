@@ -17,20 +17,20 @@ func (f *fifo[T]) at(i int) T {
 	return f.chunks[i/fifoChunk][i%fifoChunk]
 }
 
-func (f *fifo[T]) push(v T) {
+func (f *fifo[T]) push(item T) {
 	last := len(f.chunks) - 1
 	if last < 0 || len(f.chunks[last]) == fifoChunk {
 		f.chunks = append(f.chunks, make([]T, 0, fifoChunk))
 		last++
 	}
-	f.chunks[last] = append(f.chunks[last], v)
+	f.chunks[last] = append(f.chunks[last], item)
 	f.count++
 }
 
 // pop removes and returns the oldest item. The list must not be empty.
 func (f *fifo[T]) pop() T {
 	var zero T
-	v := f.chunks[0][f.head]
+	item := f.chunks[0][f.head]
 	f.chunks[0][f.head] = zero
 	f.head++
 	f.count--
@@ -41,5 +41,5 @@ func (f *fifo[T]) pop() T {
 		f.chunks[0] = nil
 		f.chunks, f.head = f.chunks[1:], 0
 	}
-	return v
+	return item
 }

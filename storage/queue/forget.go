@@ -92,9 +92,9 @@ func (ix *Index) obsoletePrefixScopes(cutoffMS int64, limit int) (found []settin
 	return found
 }
 
-func (ix *Index) onlyEndedPause(v *settings.Values, before int64) bool {
+func (ix *Index) onlyEndedPause(values *settings.Values, cutoffMS int64) bool {
 	if ix.expirySuspended { // the pause applies again if the clock is corrected
 		return false
 	}
-	return v.Has == settings.HasPause && v.Pause.Until != 0 && v.Pause.Until <= before
+	return values.Has == settings.HasPause && values.Pause.Until != 0 && values.Pause.Until <= cutoffMS
 }

@@ -42,8 +42,8 @@ func (op *Op) Format() int {
 const Format4Settings = settings.HasRetryPosition | settings.HasGroupLimit
 
 func setsFormat4(encoded []byte) bool {
-	v, err := settings.Decode(encoded)
-	return err == nil && v.Has&Format4Settings != 0
+	values, err := settings.Decode(encoded)
+	return err == nil && values.Has&Format4Settings != 0
 }
 
 // Format is the active format as of the last applied record. It is at least RecordFormat and never decreases.

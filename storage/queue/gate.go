@@ -32,10 +32,10 @@ const (
 	rateWakeInterval = 5 * time.Millisecond  // openings are rounded up to this, so that deliveries share a wake-up
 )
 
-// mayDeliver reports whether q, whose rules are r, may deliver now. If not, it arranges for q's waiters to be served
+// mayDeliver reports whether q, whose rules are rules, may deliver now. If not, it arranges for q's waiters to be served
 // when the gate may have opened.
-func (g *gates) mayDeliver(q *Queue, r *Rules, now int64, mono time.Duration) bool {
-	open, until := q.checkGate(r, now, mono)
+func (g *gates) mayDeliver(q *Queue, rules *Rules, now int64, monotonicNow time.Duration) bool {
+	open, until := q.checkGate(rules, now, monotonicNow)
 	if !open && q.HasWaiters() && q.Num != 0 { // a queue that no enqueue has created has nothing to deliver
 		g.blockUntil(q, until)
 	}
@@ -78,14 +78,14 @@ func (q *Queue) checkGate(rules *Rules, now int64, mono time.Duration) (open boo
 
 // CountsReserved reports whether q has a max_reserved limit.
 func (ix *Index) CountsReserved(q *Queue) bool {
-	r := ix.rules.forQueue(q)
-	return r != nil && r.MaxReserved > 0
+	rules := ix.rules.forQueue(q)
+	return rules != nil && rules.MaxReserved > 0
 }
 
 // spendRate counts a delivery against q's rate.
-func (q *Queue) spendRate(r *Rules, mono time.Duration) {
-	if rate := r.Rate; rate > 0 {
-		q.consumers.nextDeliveryAt = max(q.consumers.nextDeliveryAt, mono-rateBurst) + time.Duration(float64(time.Second)/rate)
+func (q *Queue) spendRate(rules *Rules, monotonicNow time.Duration) {
+	if rate := rules.Rate; rate > 0 {
+		q.consumers.nextDeliveryAt = max(q.consumers.nextDeliveryAt, monotonicNow-rateBurst) + time.Duration(float64(time.Second)/rate)
 	}
 }
 
@@ -132,26 +132,26 @@ func (ix *Index) OpenGates() (wake bool) {
 // block. wake reports that the earliest scheduled opening has changed since the last call, so the caller's timer needs
 // resetting.
 func (ix *Index) openGates() (wake bool) {
-	g := &ix.rules.gates
+	allGates := &ix.rules.gates
 
 	// Collect the queues whose opening time has come.
 	for {
-		first, ok := g.openings.Min()
+		first, ok := allGates.openings.Min()
 		if !ok || first.at > ix.monotonicNow {
 			break
 		}
-		g.openings.PopMin()
+		allGates.openings.PopMin()
 		first.queue.consumers.gateOpensAt = 0
-		g.toRecheck = append(g.toRecheck, first.queue)
+		allGates.toRecheck = append(allGates.toRecheck, first.queue)
 	}
 
-	for _, q := range g.toRecheck {
+	for _, q := range allGates.toRecheck {
 		ix.serveWaiters(q)
 	}
-	clear(g.toRecheck)
-	g.toRecheck = g.toRecheck[:0]
+	clear(allGates.toRecheck)
+	allGates.toRecheck = allGates.toRecheck[:0]
 
-	wake, g.wake = g.wake, false
+	wake, allGates.wake = allGates.wake, false
 	return wake
 }
 

@@ -17,30 +17,30 @@ type groupAge struct {
 	group *group
 }
 
-func (gs *groupScheduler) ageHeapOf(g *group) *groupAges {
-	if g.isBlocked {
+func (gs *groupScheduler) ageHeapOf(grp *group) *groupAges {
+	if grp.isBlocked {
 		return &gs.blockedAges
 	}
 	return &gs.runningAges
 }
 
-// updateAgeHeap updates the entry of the message group g in the heaps that sort groups by their oldest ready message.
+// updateAgeHeap updates the entry of the message group grp in the heaps that sort groups by their oldest ready message.
 // They let monitoring see the age of messages that wait behind their group's limit. A group is listed only while it has
-// ready messages and uses some of that limit (g.slots > 0).
-func (gs *groupScheduler) updateAgeHeap(g *group) {
-	oldestReady := g.waitingBehindSlotsSince()
+// ready messages and uses some of that limit (grp.slots > 0).
+func (gs *groupScheduler) updateAgeHeap(grp *group) {
+	oldestReady := grp.waitingBehindSlotsSince()
 
 	// Groups that a delayed retry blocks have a heap of their own. ageHeapPos counts from 1, and is 0 for a group in
 	// neither heap.
-	nowBlocked := g.blockingRetries > 0 && gs.atLimit(g)
-	leavesHeap := oldestReady == 0 || nowBlocked != g.isBlocked
-	if g.ageHeapPos != 0 && leavesHeap {
-		heap.Remove(gs.ageHeapOf(g), int(g.ageHeapPos-1))
+	nowBlocked := grp.blockingRetries > 0 && gs.atLimit(grp)
+	leavesHeap := oldestReady == 0 || nowBlocked != grp.isBlocked
+	if grp.ageHeapPos != 0 && leavesHeap {
+		heap.Remove(gs.ageHeapOf(grp), int(grp.ageHeapPos-1))
 	}
 
-	g.isBlocked = nowBlocked // selects the heap that ageHeapOf returns
+	grp.isBlocked = nowBlocked // selects the heap that ageHeapOf returns
 	if oldestReady != 0 {
-		gs.ageHeapOf(g).setWaitingSince(g, oldestReady)
+		gs.ageHeapOf(grp).setWaitingSince(grp, oldestReady)
 	}
 }
 
@@ -57,13 +57,13 @@ func (g *group) waitingBehindSlotsSince() int64 {
 	return since
 }
 
-// setWaitingSince records since when g's oldest message has waited, and moves g to its place in the heap. It adds g if
+// setWaitingSince records since when grp's oldest message has waited, and moves grp to its place in the heap. It adds grp if
 // necessary.
-func (h *groupAges) setWaitingSince(g *group, since int64) {
-	if g.ageHeapPos == 0 {
-		h.Push(g) // only appends; heap.Fix below restores the order
+func (h *groupAges) setWaitingSince(grp *group, since int64) {
+	if grp.ageHeapPos == 0 {
+		h.Push(grp) // only appends; heap.Fix below restores the order
 	}
-	i := int(g.ageHeapPos - 1) // positions start at 1
+	i := int(grp.ageHeapPos - 1) // positions start at 1
 	(*h)[i].since = since
 	heap.Fix(h, i)
 }
@@ -77,8 +77,8 @@ func (g *group) oldestDiskOnly() int64 {
 
 // oldest returns when the oldest ready message of g became deliverable, in Unix ms, or 0 if there is none. cold tells
 // it whether the queue has any cold messages, because a group does not notice when its own are removed.
-func (g *group) oldest(cold bool) int64 {
-	if cold {
+func (g *group) oldest(includeOnDisk bool) int64 {
+	if includeOnDisk {
 		return earlier(g.ready.oldest(), g.oldestDiskOnly())
 	}
 	return g.ready.oldest()
@@ -87,29 +87,29 @@ func (g *group) oldest(cold bool) int64 {
 // oldest returns when the oldest ready message of any group became deliverable, in Unix ms, or 0 if there is none. With
 // many idle groups, it is an estimate from those that are served next.
 func (gs *groupScheduler) oldest(includeOnDisk bool) int64 {
-	at := earlier(gs.blockedAges.oldest(includeOnDisk), gs.runningAges.oldest(includeOnDisk))
-	gs.eachInTurn(groupsSampled, func(g *group) bool {
-		at = earlier(at, g.oldest(includeOnDisk))
+	since := earlier(gs.blockedAges.oldest(includeOnDisk), gs.runningAges.oldest(includeOnDisk))
+	gs.eachInTurn(groupsSampled, func(grp *group) bool {
+		since = earlier(since, grp.oldest(includeOnDisk))
 		return true
 	})
 	if includeOnDisk && !gs.allGroupsKnown() {
-		at = earlier(at, gs.undiscoveredSince) // an estimate for the groups that are not in memory
+		since = earlier(since, gs.undiscoveredSince) // an estimate for the groups that are not in memory
 	}
-	return at
+	return since
 }
 
 // oldest returns when the oldest ready message of the groups near the top of the heap became deliverable, in Unix ms,
 // or 0. It checks several groups, because the messages that the first had on disk may be gone.
-func (h groupAges) oldest(includeOnDisk bool) (at int64) {
+func (h groupAges) oldest(includeOnDisk bool) (since int64) {
 	for i, age := range h[:min(len(h), maxSamples)] {
-		at = earlier(at, age.group.oldest(includeOnDisk))
+		since = earlier(since, age.group.oldest(includeOnDisk))
 
 		// A small sample is enough. Go on toward maxSamples only while no message has been found.
-		if at != 0 && i >= groupsSampled {
+		if since != 0 && i >= groupsSampled {
 			break
 		}
 	}
-	return at
+	return since
 }
 
 // markAgeUnsure notes that the cached age of a group's oldest message on disk must be read again, because op may take
@@ -118,8 +118,8 @@ func (gs *groupScheduler) markAgeUnsure(op *Op) {
 	if gs == nil || gs.hasSlot(op.ID) { // a reserved or retrying message is not among the ready ones
 		return
 	}
-	if g := gs.byHash[op.GroupHash]; g != nil && g.mayHaveMessagesOnDisk() {
-		g.ageUnsure = true
+	if grp := gs.byHash[op.GroupHash]; grp != nil && grp.mayHaveMessagesOnDisk() {
+		grp.ageUnsure = true
 	}
 }
 
@@ -163,10 +163,10 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 func (gs *groupScheduler) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 	for _, ages := range [...]groupAges{gs.blockedAges, gs.runningAges} {
 		for _, age := range ages[:min(len(ages), maxSamples)] {
-			g := age.group
-			needsRead := g.ageUnsure && g.mayHaveMessagesOnDisk()
+			grp := age.group
+			needsRead := grp.ageUnsure && grp.mayHaveMessagesOnDisk()
 			if needsRead && len(reads) < maxGroupsPerRead {
-				reads = append(reads, g.nextRead())
+				reads = append(reads, grp.nextRead())
 			}
 			sampled++
 		}
@@ -177,34 +177,34 @@ func (gs *groupScheduler) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 // FillAges takes the result of a disk read that PlanAgeRead planned, and updates each group's age of its oldest message
 // on disk. The data on disk must not have changed since the read. No messages are loaded.
 func (ix *Index) FillAges(q *Queue, read *GroupRead) {
-	gs := q.groups
+	scheduler := q.groups
 	for _, found := range read.Groups {
 		// Skip a group that has left memory, or whose messages on disk no longer begin where the read did.
-		if gs == nil || !gs.isReadCurrent(&found) {
+		if scheduler == nil || !scheduler.isReadCurrent(&found) {
 			continue
 		}
 
-		g := gs.beginUpdate(found.groupHash())
-		ix.correctDiskOnlyAge(g, &found)
-		gs.endUpdate(g)
+		grp := scheduler.beginUpdate(found.groupHash())
+		ix.correctDiskOnlyAge(grp, &found)
+		scheduler.endUpdate(grp)
 	}
 
 	ix.serveAfterGroupChange(q)
 }
 
-// correctDiskOnlyAge updates since when g's oldest disk-only message has waited. That message is the first of the rows
+// correctDiskOnlyAge updates since when grp's oldest disk-only message has waited. That message is the first of the rows
 // found on disk that is neither in memory nor outdated.
-func (ix *Index) correctDiskOnlyAge(g *group, found *GroupRows) {
-	oldest := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&g.ready, &row) })
+func (ix *Index) correctDiskOnlyAge(grp *group, found *GroupRows) {
+	oldest := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&grp.ready, &row) })
 	switch {
 	case oldest >= 0:
-		g.diskOnlySince = found.Rows[oldest].Since()
-		g.ageUnsure = false
+		grp.diskOnlySince = found.Rows[oldest].Since()
+		grp.ageUnsure = false
 	case found.Next == ReadyPlace{}: // the group has no further rows
-		g.diskOnlyFrom = noDiskOnly
-		g.ageUnsure = false
+		grp.diskOnlyFrom = noDiskOnly
+		grp.ageUnsure = false
 	default: // no row qualified, so move the start of the next read past them
-		g.diskOnlyFrom = found.firstUnread()
+		grp.diskOnlyFrom = found.firstUnread()
 	}
 }
 
@@ -216,17 +216,17 @@ func (h groupAges) Swap(i, j int) {
 	h[i].group.ageHeapPos, h[j].group.ageHeapPos = int32(i+1), int32(j+1)
 }
 
-func (h *groupAges) Push(x any) {
-	g := x.(*group)
-	*h = append(*h, groupAge{group: g})
-	g.ageHeapPos = int32(len(*h))
+func (h *groupAges) Push(item any) {
+	grp := item.(*group)
+	*h = append(*h, groupAge{group: grp})
+	grp.ageHeapPos = int32(len(*h))
 }
 
 func (h *groupAges) Pop() any {
 	last := len(*h) - 1
-	g := (*h)[last].group
+	grp := (*h)[last].group
 	(*h)[last] = groupAge{}
-	g.ageHeapPos = 0
+	grp.ageHeapPos = 0
 	*h = (*h)[:last]
-	return g
+	return grp
 }
