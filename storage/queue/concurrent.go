@@ -46,7 +46,12 @@ func (t *ruleTable) noteSuspect(msg *Message) {
 
 // runsAlone reports whether msg is a suspect that holder gets only alone.
 func (t *ruleTable) runsAlone(holder *Holder, msg *Message) bool {
-	return t.needsIsolation(msg) && (!holder.concurrent || t.repeaters[msg.ID])
+	if !t.needsIsolation(msg) {
+		return false
+	}
+
+	// A worker that runs several jobs at once isolates only a message that was suspected repeatedly.
+	return !holder.concurrent || t.repeaters[msg.ID]
 }
 
 // mustSkipSuspect reports whether holder must pass over msg, the head of its queue, and the suspects behind it.
@@ -71,7 +76,8 @@ func (q *Queue) firstUnsuspected() (msg *Message, needsDiskRead bool) {
 		return msg, needsDiskRead
 	}
 	result := q.searchUnsuspected()
-	return result.message, result.readUngrouped || result.readGroup != nil || result.readMoreGroups
+	needsDiskRead = result.readUngrouped || result.readGroup != nil || result.readMoreGroups
+	return result.message, needsDiskRead
 }
 
 // searchResult is a message, or else what must be read from the tree to find one.
@@ -127,9 +133,11 @@ func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided b
 		found, readIsUseless := q.firstUnsuspectedIn(&grp.ready, cost)
 		switch {
 		case found != nil && grp.diskOnlyFrom.isAfter(found): // none of the group's messages on disk can come before it
-			result, decided = searchResult{message: found}, true
+			result = searchResult{message: found}
+			decided = true
 		case !readIsUseless && grp.mayHaveMessagesOnDisk():
-			result, decided = searchResult{readGroup: grp}, true
+			result = searchResult{readGroup: grp}
+			decided = true
 		}
 		return !decided && *cost < maxSuspectCost
 	})
@@ -147,7 +155,8 @@ func (q *Queue) firstUnsuspectedIn(ready *lane, cost *uint32) (found *Message, b
 			blocked = true // nothing may overtake it
 		}
 		*cost += 1 + next.Size/skipUnit // a large message counts as several
-		return found == nil && !blocked && *cost < maxSuspectCost
+		decided := found != nil || blocked
+		return !decided && *cost < maxSuspectCost
 	})
 
 	gaveUp := found == nil && *cost >= maxSuspectCost
@@ -156,7 +165,12 @@ func (q *Queue) firstUnsuspectedIn(ready *lane, cost *uint32) (found *Message, b
 
 // inOrderedGroup reports whether msg, which must have fields, is in a group that is delivered strictly in order.
 func (q *Queue) inOrderedGroup(msg *Message) bool {
-	return msg.fields.GroupHash != 0 && cmp.Or(msg.fields.GroupLimit, q.groups.defaultLimit) == settings.GroupOrdered
+	if msg.fields.GroupHash == 0 {
+		return false // it has no group
+	}
+
+	limit := cmp.Or(msg.fields.GroupLimit, q.groups.defaultLimit)
+	return limit == settings.GroupOrdered
 }
 
 // nextNonSuspect returns the next ready message of q that is not suspected of crashing a worker, or nil. refill means

@@ -35,9 +35,13 @@ func (q *Queue) subtractFromStagedTotals(size uint32) {
 // retireAsDead ends reservation and queues its message to become a dead letter. text is the worker's error, and why is the
 // fallback.
 func (ix *Index) retireAsDead(reservation *Reservation, errorText []byte, fallbackError string) {
-	m := reservation.Msg
-	worker := reservation.Client().Name
-	ix.retire(Dying{msg: m, lastDelivery: reservation.reservedAtUnix, error: errorText, fallbackError: fallbackError, worker: worker})
+	ix.retire(Dying{
+		msg:           reservation.Msg,
+		lastDelivery:  reservation.reservedAtUnix,
+		error:         errorText,
+		fallbackError: fallbackError,
+		worker:        reservation.Client().Name,
+	})
 }
 
 // retire ends the reservation of dying's message, and keeps the message for TakeDying.
@@ -93,7 +97,8 @@ func (ix *Index) ProposeBury(dying Dying) Op {
 // proposeBury returns the log record that makes dying's message a dead letter. It leaves the queue's count of deaths to the
 // caller.
 func (ix *Index) proposeBury(dying Dying) Op {
-	msg, q := dying.msg, dying.msg.queue
+	msg := dying.msg
+	q := msg.queue
 	fields := ix.deadLetterFields(&dying)
 
 	// Free the message's job key and space now, and count the record as pending.
@@ -113,15 +118,16 @@ func (ix *Index) proposeBury(dying Dying) Op {
 
 // deadLetterFields returns the fields that say when, where and why dying's message has died.
 func (ix *Index) deadLetterFields(dying *Dying) *Fields {
-	msg, q := dying.msg, dying.msg.queue
+	msg := dying.msg
 	fields := &Fields{
 		First: cmp.Or(msg.firstDelivery(), dying.lastDelivery),
 		Last:  dying.lastDelivery,
-		Died:  ix.timeOfDeath(q),
+		Died:  ix.timeOfDeath(msg.queue),
 		Error: dying.error,
 	}
 	if dying.worker != "" && ix.Format() >= Format3 {
-		fields.Worker = []byte(dying.worker[:min(len(dying.worker), MaxWorkerName)])
+		nameLen := min(len(dying.worker), MaxWorkerName)
+		fields.Worker = []byte(dying.worker[:nameLen])
 	}
 
 	// Classify the dead letter by this delivery's error, or else by an earlier one, or else by how the delivery ended.
@@ -298,7 +304,8 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 	msg := redrive.Msg
 	msg.withholdUntilApplied()
 	op := msg.newOp(KindRelease)
-	op.Count, op.NewDue = msg.Deliveries, redrive.Due
+	op.Count = msg.Deliveries
+	op.NewDue = redrive.Due
 	return op
 }
 
@@ -311,8 +318,9 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	// Memory may be newer than row. ok is false if the message has since been changed, reserved or removed. Otherwise,
 	// msg is nil if it is only on disk.
 	msg, currentLane, ok := ix.reconcileRow(q, lane, row)
+	leftLane := !ok || currentLane != lane
 	cameDue := lane == LaneDelayed && row.Due <= ix.now
-	if !ok || currentLane != lane || cameDue {
+	if leftLane || cameDue {
 		return nil
 	}
 
@@ -344,7 +352,8 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	// A new Message replaces the original, which is nil unless the source queue has it in memory.
 	var moved, original *Message
 	if op.proposedLocally() {
-		moved, original = op.Msg, op.Old
+		moved = op.Msg
+		original = op.Old
 	} else { // a record from replication or recovery has no messages attached
 		moved, original = ix.replayRedrive(q, op)
 	}
@@ -447,7 +456,7 @@ func (ix *Index) OldDead(after string) (found []OldDead, next string) {
 		rules := ix.rules.forQueue(q)
 		hasTTL := rules != nil && rules.DeadTTL > 0
 		if hasTTL && q.totals.Dead > 0 {
-			found = append(found, OldDead{q.Name, rules.DeadTTL})
+			found = append(found, OldDead{Queue: q.Name, TTL: rules.DeadTTL})
 		}
 		return true
 	})

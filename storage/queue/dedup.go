@@ -12,8 +12,12 @@ type DedupHash [16]byte
 
 // HashDedup returns the hash of a dedup ID. The function is part of the on-disk format.
 func HashDedup(queueName string, id []byte) DedupHash {
-	buf := binary.BigEndian.AppendUint32(make([]byte, 0, 256), uint32(len(queueName)))
-	sum := sha256.Sum256(append(append(buf, queueName...), id...))
+	buf := make([]byte, 0, 256)
+	buf = binary.BigEndian.AppendUint32(buf, uint32(len(queueName))) // tells "ab"+"c" from "a"+"bc"
+	buf = append(buf, queueName...)
+	buf = append(buf, id...)
+
+	sum := sha256.Sum256(buf)
 	return DedupHash(sum[:])
 }
 
@@ -37,7 +41,10 @@ type dedupWatch struct {
 }
 
 // bytes returns the approximate memory of the applied IDs. It leaves out staged IDs, which no checkpoint could free.
-func (d *freshDedup) bytes() int64 { return int64(len(d.applied)) * 96 }
+func (d *freshDedup) bytes() int64 {
+	const bytesPerID = 96
+	return int64(len(d.applied)) * bytesPerID
+}
 
 // add remembers the dedup ID with the hash hash at least until the given time, in Unix ms.
 func (d *freshDedup) add(hash DedupHash, until int64) {
@@ -48,7 +55,8 @@ func (d *freshDedup) add(hash DedupHash, until int64) {
 
 	// Tell the sessions that are looking this ID up on disk, since their read may miss it.
 	if watch, ok := d.watches[hash]; ok {
-		d.watches[hash] = dedupWatch{readers: watch.readers, until: max(watch.until, until)}
+		watch.until = max(watch.until, until)
+		d.watches[hash] = watch
 	}
 }
 
@@ -62,13 +70,20 @@ func (d *freshDedup) remove(hash DedupHash, until int64) {
 // release drops from memory the dedup IDs that a checkpoint up to lsn has written to disk. It drops at most budget of
 // them. done is false if that was used up, so that more may remain.
 func (d *freshDedup) release(lsn uint64, budget int) (done bool) {
-	for ; budget > 0 && len(d.applied) > 0 && d.applied[0].lsn <= lsn; budget-- {
-		d.remove(d.applied[0].hash, d.applied[0].until)
+	for budget > 0 && len(d.applied) > 0 {
+		oldest := d.applied[0]
+		if oldest.lsn > lsn {
+			break
+		}
+
+		d.remove(oldest.hash, oldest.until)
 		d.applied = d.applied[1:]
+		budget--
 	}
 
-	if len(d.applied)+len(d.expiryByHash) == 0 {
-		d.applied, d.expiryByHash = nil, nil // a map never shrinks
+	if len(d.applied) == 0 && len(d.expiryByHash) == 0 {
+		d.applied = nil
+		d.expiryByHash = nil // a map never shrinks
 	}
 	return budget > 0
 }
@@ -96,7 +111,7 @@ func (ix *Index) applyDedup(q *Queue, op *Op) {
 	}
 
 	fresh.add(hash, op.DedupUntil)
-	fresh.applied = append(fresh.applied, appliedDedup{hash, op.DedupUntil, op.LSN})
+	fresh.applied = append(fresh.applied, appliedDedup{hash: hash, until: op.DedupUntil, lsn: op.LSN})
 }
 
 // DuplicateInMemory reports whether the dedup ID id, whose hash is hash, is in memory and has not expired. From format 3
@@ -105,7 +120,9 @@ func (ix *Index) DuplicateInMemory(q *Queue, id []byte, hash DedupHash) bool {
 	if ix.freshDedup.expiryByHash[hash] > ix.now {
 		return true
 	}
-	return q != nil && ix.legacyDedup.bytes > 0 && ix.legacyDedup.seen(q.Num, id, ix.now)
+
+	mayHaveLegacyIDs := q != nil && ix.legacyDedup.bytes > 0
+	return mayHaveLegacyIDs && ix.legacyDedup.seen(q.Num, id, ix.now)
 }
 
 // WatchDedup starts to track enqueues of an ID while the caller reads the tree. A checkpoint could otherwise move the

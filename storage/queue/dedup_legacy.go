@@ -38,7 +38,7 @@ func (d *dedupTable) add(queue uint32, key []byte, until int64) {
 		d.bytes += int64(len(tableKey)) + dedupEntryOverhead
 	}
 	d.expiryByKey[tableKey] = until
-	d.order.Load(dedupItem{tableKey, until}) // inserts; fastest for items that arrive in order
+	d.order.Load(dedupItem{key: tableKey, until: until}) // inserts; fastest for items that arrive in order
 }
 
 func (d *dedupTable) seen(queue uint32, key []byte, now int64) bool {
@@ -50,7 +50,11 @@ func (ix *Index) PruneDedup() { ix.legacyDedup.prune(ix.now) }
 
 // prune removes the IDs that have expired by now, in Unix ms.
 func (d *dedupTable) prune(now int64) {
-	for first, ok := d.order.Min(); ok && first.until <= now; first, ok = d.order.Min() {
+	for {
+		first, ok := d.order.Min()
+		if !ok || first.until > now {
+			return
+		}
 		d.order.PopMin()
 		renewed := d.expiryByKey[first.key] != first.until
 		if !renewed {

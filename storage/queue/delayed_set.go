@@ -26,7 +26,10 @@ type delayedItem struct {
 }
 
 func (a delayedItem) less(b delayedItem) bool {
-	return a.due < b.due || (a.due == b.due && a.id < b.id)
+	if a.due != b.due {
+		return a.due < b.due
+	}
+	return a.id < b.id
 }
 
 func newDelayedSet() *delayedSet {
@@ -47,7 +50,7 @@ func (s *delayedSet) Len() int { return s.n }
 // neighboring IDs, and keeps only the earliest of each bucket in the sorted s.items.
 func (s *delayedSet) Set(msg *Message) {
 	s.n++
-	item := delayedItem{msg.Due, msg.ID, msg}
+	item := delayedItem{due: msg.Due, id: msg.ID, msg: msg}
 	loadedFromDisk := !msg.isDirty()
 
 	// Sorting is cheap in a small set, and for messages from disk, which are read in due order.
@@ -79,7 +82,8 @@ func (s *delayedSet) Set(msg *Message) {
 // bucket returns the bucket for id and the message's index in it, or -1.
 func (s *delayedSet) bucket(due int64, id uint64) ([]delayedItem, int) {
 	bucket := s.buckets[id/idsPerBucket]
-	return bucket, slices.IndexFunc(bucket, func(item delayedItem) bool { return item.id == id && item.due == due })
+	i := slices.IndexFunc(bucket, func(item delayedItem) bool { return item.id == id && item.due == due })
+	return bucket, i
 }
 
 // Delete removes msg, if it is in the set. A message is either in the sorted s.items or in an unsorted bucket, except

@@ -38,7 +38,12 @@ const (
 )
 
 func newDueQueues() dueQueues {
-	less := func(a, b *delays) bool { return a.at < b.at || (a.at == b.at && a.seq < b.seq) }
+	less := func(a, b *delays) bool {
+		if a.at != b.at {
+			return a.at < b.at
+		}
+		return a.seq < b.seq
+	}
 	return dueQueues{order: newSortedSet(less)}
 }
 
@@ -60,9 +65,11 @@ func (q *Queue) delayedCount() int64 { return int64(q.delayedInMemory()) + q.dis
 
 // findDelayed returns a delayed message that is in memory, or nil.
 func (q *Queue) findDelayed(due int64, id uint64) (msg *Message) {
-	if q.delayedInMemory() > 0 {
-		msg, _ = q.delays.set.Get(&Message{Due: due, ID: id})
+	if q.delayedInMemory() == 0 {
+		return nil
 	}
+
+	msg, _ = q.delays.set.Get(&Message{Due: due, ID: id})
 	return msg
 }
 
@@ -77,8 +84,14 @@ func (dq *dueQueues) delaysOf(q *Queue) *delays {
 
 // prune forgets the delays of q once they are empty.
 func (dq *dueQueues) prune(q *Queue) {
-	if d := q.delays; d != nil && d.set == nil && d.diskOnly == 0 {
-		dq.order.Delete(d)
+	delayed := q.delays
+	if delayed == nil {
+		return
+	}
+
+	isEmpty := delayed.set == nil && delayed.diskOnly == 0
+	if isEmpty {
+		dq.order.Delete(delayed)
 		q.delays = nil
 		dq.queueBytes -= delaysCost
 	}
@@ -91,7 +104,8 @@ func (dq *dueQueues) schedule(delayed *delays, at int64) {
 		dq.order.Delete(delayed)
 	}
 	dq.lastSeq++
-	delayed.at, delayed.seq = at, dq.lastSeq
+	delayed.at = at
+	delayed.seq = dq.lastSeq
 	dq.order.Set(delayed)
 }
 
@@ -111,7 +125,9 @@ func (dq *dueQueues) add(msg *Message) {
 	if delayed.set == nil {
 		delayed.set = newDelayedSet()
 	}
-	msg.state, msg.storedLane = Delayed, LaneDelayed
+
+	msg.state = Delayed
+	msg.storedLane = LaneDelayed
 	delayed.set.Set(msg)
 	dq.inMemory++
 	dq.setBytes += delayed.set.bytes() - bytesBefore
@@ -135,13 +151,17 @@ func (dq *dueQueues) remove(msg *Message) {
 
 // dropAll takes all delayed messages of q out of memory, and calls drop for each.
 func (dq *dueQueues) dropAll(q *Queue, drop func(*Message)) {
-	if d := q.delays; q.delayedInMemory() > 0 {
-		d.set.each(drop)
-		dq.inMemory -= d.set.Len()
-		dq.setBytes -= d.set.bytes()
-		d.set = nil
-		dq.prune(q)
+	if q.delayedInMemory() == 0 {
+		return
 	}
+
+	delayed := q.delays
+	delayed.set.each(drop)
+
+	dq.inMemory -= delayed.set.Len()
+	dq.setBytes -= delayed.set.bytes()
+	delayed.set = nil
+	dq.prune(q)
 }
 
 // addDiskOnlyCount counts delta more delayed messages of q that are only in the tree. If delta is positive, rereadFrom must
@@ -164,17 +184,24 @@ func (dq *dueQueues) rereadFrom(q *Queue, key TimeKey) {
 // the ones that have no unsaved changes (are not dirty) and are not due at now.
 func (dq *dueQueues) evictableLatestFirst(now int64) (found []*Message) {
 	scan(dq.order, func(delayed *delays) bool {
-		if delayed.set != nil {
-			delayed.set.each(func(msg *Message) {
-				if !msg.isDirty() && msg.Due > now {
-					found = append(found, msg)
-				}
-			})
+		if delayed.set == nil {
+			return true
 		}
+
+		delayed.set.each(func(msg *Message) {
+			if !msg.isDirty() && msg.Due > now {
+				found = append(found, msg)
+			}
+		})
 		return true
 	})
 
-	slices.SortFunc(found, func(a, b *Message) int { return cmp.Or(cmp.Compare(b.Due, a.Due), cmp.Compare(b.ID, a.ID)) })
+	slices.SortFunc(found, func(a, b *Message) int {
+		if a.Due != b.Due {
+			return cmp.Compare(b.Due, a.Due)
+		}
+		return cmp.Compare(b.ID, a.ID)
+	})
 	return found
 }
 
@@ -211,7 +238,13 @@ func (ix *Index) DueTurns(limit int) (turns []DueTurn) {
 // nextDueMayBeOnDisk reports whether the unread messages on disk, which begin at d.from, may include one that is due
 // at now and precedes all those in memory.
 func (d *delays) nextDueMayBeOnDisk(now int64) bool {
-	return d.diskOnly > 0 && d.from.At <= now && !d.firstInMemory().less(d.from)
+	mayHaveDueOnDisk := d.diskOnly > 0 && d.from.At <= now
+	if !mayHaveDueOnDisk {
+		return false
+	}
+
+	memoryComesFirst := d.firstInMemory().less(d.from)
+	return !memoryComesFirst
 }
 
 func (d *delays) firstInMemory() TimeKey {
@@ -219,7 +252,7 @@ func (d *delays) firstInMemory() TimeKey {
 		return TimesEnd
 	}
 	msg, _ := d.set.Min()
-	return TimeKey{msg.Due, msg.ID, TimeDue}
+	return TimeKey{At: msg.Due, ID: msg.ID, Kind: TimeDue}
 }
 
 // FillDelayed loads rows, the delayed messages of turn.Queue that were read from disk starting at turn.From. next is
@@ -242,7 +275,10 @@ func (ix *Index) FillDelayed(turn *DueTurn, rows []Row, next TimeKey) {
 // loadDelayed adds a delayed message that was read from disk to memory, unless it is purged, outdated or already there.
 func (ix *Index) loadDelayed(q *Queue, row *Row) {
 	purged := row.Stamp() <= q.purgedID
-	if purged || ix.memory.isStaleOnDisk(row.ID) || ix.findInMemory(q, row.address(), row.Due, row.ID) != nil {
+	if purged || ix.memory.isStaleOnDisk(row.ID) {
+		return
+	}
+	if ix.findInMemory(q, row.address(), row.Due, row.ID) != nil {
 		return
 	}
 
@@ -251,15 +287,21 @@ func (ix *Index) loadDelayed(q *Queue, row *Row) {
 	ix.delayed.add(msg)
 
 	// One message fewer is only on disk. Stop at 0, because a replica's count may be too low.
-	ix.delayed.addDiskOnlyCount(q, -min(1, q.diskOnlyDelayed()))
+	decrease := min(1, q.diskOnlyDelayed())
+	ix.delayed.addDiskOnlyCount(q, -decrease)
 }
 
 // MakeReady makes up to limit due messages of q ready, and sends q behind the other queues that have due messages. It
 // returns how many messages it has handled.
 func (ix *Index) MakeReady(q *Queue, limit int) (handled int) {
-	for ; handled < limit && q.delayedInMemory() > 0 && q.delays.firstInMemory().At <= ix.now; handled++ {
+	for handled < limit && q.delayedInMemory() > 0 {
 		msg, _ := q.delays.set.Min()
+		if msg.Due > ix.now {
+			break
+		}
+
 		ix.promoteDue(msg)
+		handled++
 	}
 
 	// Schedule q again for its earliest remaining message, in memory or on disk.

@@ -11,7 +11,8 @@ import (
 //
 // Deprecated: End applies the limit.
 func (ix *Index) AtLimit(reservation *Reservation) bool {
-	return attemptsExhausted(ix.rules.settingsOf(reservation.Msg.queue), reservation.attemptNumber())
+	queueSettings := ix.rules.settingsOf(reservation.Msg.queue)
+	return attemptsExhausted(queueSettings, reservation.attemptNumber())
 }
 
 // ProposeDelivery counts the delivery reservation as an attempt while it is still in progress, and returns the log record that
@@ -59,7 +60,8 @@ func (ix *Index) CountFailure(reservation *Reservation, message []byte) {
 func (ix *Index) Requeue(reservation *Reservation, due int64) (op Op, ok bool) {
 	report := Report{Cause: CauseRequeued}
 	if due != 0 {
-		report.Delay = time.Duration(max(1, due-ix.now)) * time.Millisecond
+		delayMS := max(1, due-ix.now)
+		report.Delay = time.Duration(delayMS) * time.Millisecond
 	}
 	return ix.End(reservation, report)
 }
@@ -71,7 +73,9 @@ func (ix *Index) Requeue(reservation *Reservation, due int64) (op Op, ok bool) {
 func (ix *Index) ProposeRelease(reservation *Reservation, due int64, errorText []byte) Op {
 	ix.removeFromHolder(reservation)
 	ix.countOutcome(reservation, &Report{Cause: CauseFailed}, outcome{countsAsAttempt: true})
-	return ix.proposeDelay(reservation.Msg, reservation.attemptNumber(), due, ix.deliveryFields(reservation.Msg, reservation.reservedAtUnix, errorText))
+
+	fields := ix.deliveryFields(reservation.Msg, reservation.reservedAtUnix, errorText)
+	return ix.proposeDelay(reservation.Msg, reservation.attemptNumber(), due, fields)
 }
 
 // MakeDueReady makes up to limit due messages that are in memory ready. It reports whether more may be due.

@@ -27,7 +27,8 @@ func (ix *Index) SetExcused(receipt uint64, excused bool) {
 func (h *Holder) HoldsUnleased(at time.Duration) bool {
 	for i := range h.deliveryLists {
 		for _, reservation := range h.deliveryLists[i].items {
-			if reservation.isCurrent() && reservation.deadline == 0 && reservation.since <= at {
+			heldWithoutLease := reservation.isCurrent() && reservation.deadline == 0
+			if heldWithoutLease && reservation.since <= at {
 				return true
 			}
 		}

@@ -16,7 +16,10 @@ const groupTextMax = 200
 // GroupOf needs no lock. It avoids regular expressions because it often runs while other clients wait for the index.
 func GroupOf(message []byte) (text []byte, group uint64) {
 	line, _, _ := bytes.Cut(bytes.TrimSpace(message), []byte("\n"))
-	text = maskLine(bytes.TrimSpace(firstRunes(line, groupTextMax)), true)
+	line = firstRunes(line, groupTextMax)
+	line = bytes.TrimSpace(line)
+
+	text = maskLine(line, true /* keepHosts */)
 	return text, GroupNumber(text)
 }
 
@@ -56,7 +59,8 @@ func maskURLPath(dst, line []byte) (masked, rest []byte) {
 // so far. rest is what remains of line.
 func maskNextWord(dst, line []byte) (masked, rest []byte) {
 	wordLen := max(1, prefixLen(line, isPathByte)) // a word consists of letters, digits and "/._-~"
-	word, rest := line[:wordLen], line[wordLen:]
+	word := line[:wordLen]
+	rest = line[wordLen:]
 	domainLen := emailDomainLen(rest)
 
 	switch {
@@ -86,7 +90,9 @@ func skipLineNumber(afterPath []byte) []byte {
 func appendMasked(text, word []byte) []byte {
 	for len(word) > 0 {
 		partLen := max(1, prefixLen(word, isAlnum))
-		switch part := word[:partLen]; {
+		part := word[:partLen]
+
+		switch {
 		case hasUUIDPrefix(word):
 			partLen = uuidLen
 			text = append(text, "‹n›"...)
@@ -104,16 +110,25 @@ func appendMasked(text, word []byte) []byte {
 func appendMaskingDigits(text, part []byte) []byte {
 	for len(part) > 0 {
 		if digits := prefixLen(part, isDigit); digits > 0 {
-			text, part = append(text, "‹n›"...), part[digits:]
+			text = append(text, "‹n›"...)
+			part = part[digits:]
 			continue
 		}
-		text, part = append(text, part[0]), part[1:]
+
+		text = append(text, part[0])
+		part = part[1:]
 	}
 	return text
 }
 
 func isHexID(word []byte) bool {
-	return len(word) >= 8 && prefixLen(word, isHex) == len(word) && bytes.ContainsAny(word, "0123456789")
+	const minIDLen = 8
+	if len(word) < minIDLen {
+		return false
+	}
+
+	allHex := prefixLen(word, isHex) == len(word)
+	return allHex && bytes.ContainsAny(word, "0123456789")
 }
 
 // hostEnd returns the offset in text at which a URL's host and port end. For "://example.com:80/path", that is the offset
@@ -123,8 +138,10 @@ func hostEnd(text []byte) int {
 	if !ok {
 		return 0
 	}
-	authority := host[:prefixLen(host, func(c byte) bool { return c > ' ' && c != '/' })]
-	if bytes.IndexByte(authority, '@') >= 0 {
+
+	authorityLen := prefixLen(host, func(char byte) bool { return char > ' ' && char != '/' })
+	hasCredentials := bytes.IndexByte(host[:authorityLen], '@') >= 0
+	if hasCredentials {
 		return 0
 	}
 
@@ -158,7 +175,11 @@ func maskHosts(text []byte) []byte {
 	if !bytes.Contains(text, []byte("://")) {
 		return text
 	}
-	return maskLine([]byte(strings.NewReplacer("/‹path›", "/x", "‹n›", "0").Replace(string(text))), false)
+
+	// Turn the placeholders back into sample values, so that each URL can be masked again as a whole.
+	replacer := strings.NewReplacer("/‹path›", "/x", "‹n›", "0")
+	sample := replacer.Replace(string(text))
+	return maskLine([]byte(sample), false /* keepHosts */)
 }
 
 // emailDomainLen returns the length of the "@domain" part of an email address at the start of text, or 0 if there is none.
@@ -170,7 +191,7 @@ func emailDomainLen(text []byte) int {
 	if domainLen == 0 {
 		return 0
 	}
-	return 1 + domainLen
+	return len("@") + domainLen
 }
 
 const uuidLen = 36
@@ -203,10 +224,23 @@ func prefixLen(text []byte, matches func(c byte) bool) int {
 }
 
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
-func isHex(c byte) bool   { return isDigit(c) || ('a' <= c|0x20 && c|0x20 <= 'f') }
-func isAlnum(c byte) bool { return isDigit(c) || ('a' <= c|0x20 && c|0x20 <= 'z') }
+
+func isHex(c byte) bool {
+	lower := c | 0x20 // turns an ASCII letter into lowercase
+	return isDigit(c) || ('a' <= lower && lower <= 'f')
+}
+
+func isAlnum(c byte) bool {
+	lower := c | 0x20 // turns an ASCII letter into lowercase
+	return isDigit(c) || ('a' <= lower && lower <= 'z')
+}
 func isPathByte(c byte) bool {
-	return isAlnum(c) || c == '/' || c == '.' || c == '_' || c == '-' || c == '~'
+	switch c {
+	case '/', '.', '_', '-', '~':
+		return true
+	default:
+		return isAlnum(c)
+	}
 }
 
 // firstRunes returns the first count characters of text.

@@ -50,13 +50,19 @@ func isStatusCode(before, rest []byte) bool {
 
 // startsWithEnhancedCode reports whether text begins like the enhanced SMTP code "5.1.1", with class as its first digit.
 func startsWithEnhancedCode(text []byte, class byte) bool {
-	return len(text) >= len("5.1.") && text[0] == class && text[1] == '.' && text[3] == '.'
+	if len(text) < len("5.1.") {
+		return false
+	}
+
+	hasDots := text[1] == '.' && text[3] == '.'
+	return text[0] == class && hasDots
 }
 
 // startsWithUnit reports whether the first word of text is a unit, such as "ms".
 func startsWithUnit(text []byte) bool {
-	word := text[:prefixLen(text, isAlnum)]
-	return slices.Contains(units, strings.ToLower(string(word)))
+	wordLen := prefixLen(text, isAlnum)
+	word := strings.ToLower(string(text[:wordLen]))
+	return slices.Contains(units, word)
 }
 
 // contextSuggestsStatus reports whether the text before and after a number marks it as a status code.

@@ -14,7 +14,8 @@ func (s *statistics) countExpiry(msg *Message, now int64) {
 	q := msg.queue
 	expiredBeforeDue := msg.Expire <= msg.Due
 	if !expiredBeforeDue {
-		q.consumers.LastExpired, s.LastExpired = now, now
+		q.consumers.LastExpired = now
+		s.LastExpired = now
 		return
 	}
 
@@ -40,7 +41,7 @@ type EarlyExpiry struct {
 // TakeEarlyExpiries returns the queues that are to be reported since the last call.
 func (ix *Index) TakeEarlyExpiries() (found []EarlyExpiry) {
 	for _, q := range ix.stats.earlyExpiries {
-		found = append(found, EarlyExpiry{q.Name, q.consumers.ExpiredEarly})
+		found = append(found, EarlyExpiry{Queue: q.Name, Total: q.consumers.ExpiredEarly})
 	}
 	ix.stats.earlyExpiries = nil
 	return found

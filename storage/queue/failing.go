@@ -69,9 +69,12 @@ func (s *streak) noteOutcome(msg *Message, result outcome) {
 	}
 
 	retriedAtOnce := result.delay == 0 && !result.dead && !result.removed
+	keepsFailing := result.failure && msg.Deliveries >= SpinAttempts
+
 	switch {
-	case retriedAtOnce && result.failure && msg.Deliveries >= SpinAttempts:
-		s.spinID, s.spinAttempts = msg.ID, msg.Deliveries
+	case retriedAtOnce && keepsFailing:
+		s.spinID = msg.ID
+		s.spinAttempts = msg.Deliveries
 	case !retriedAtOnce && s.spinID == msg.ID:
 		s.spinID = 0
 	}
@@ -176,7 +179,8 @@ func (ix *Index) isFailing(q *Queue, period *streak, now int64) bool {
 	hasDueJobs := due > 0 && idle < streakIdle
 	diedRecently := q.totals.Dead > 0 && idle < dyingIdle
 	ackedRecently := period.hasAcks && now-q.consumers.failureRate.updatedAt < finishedIdle
-	return q.hasRetries(ix.now) || hasDueJobs || (severe && (diedRecently || ackedRecently))
+	recentlySevere := severe && (diedRecently || ackedRecently)
+	return q.hasRetries(ix.now) || hasDueJobs || recentlySevere
 }
 
 func (q *Queue) hasRetries(now int64) bool { return q.retries() != nil || !q.tracksAllRetries(now) }
@@ -184,8 +188,15 @@ func (q *Queue) hasRetries(now int64) bool { return q.retries() != nil || !q.tra
 // isStraggler reports whether a restored retry, last delivered at the given Unix ms, is no evidence that q is failing.
 // The order of failures and acks is not stored, and a healthy queue collects a few retries with long backoffs.
 func (q *Queue) isStraggler(delivered, now int64) bool {
-	set := q.retries()
-	return now-delivered >= streakIdle && set != nil && int64(set.byDue.Len()) <= min(stragglers, q.totals.Acked/10)
+	retries := q.retries()
+	isRecent := now-delivered < streakIdle
+	if isRecent || retries == nil {
+		return false
+	}
+
+	const acksPerRetry = 10
+	maxHealthyRetries := min(stragglers, q.totals.Acked/acksPerRetry)
+	return int64(retries.byDue.Len()) <= maxHealthyRetries
 }
 
 func (q *Queue) streak() *streak {
@@ -229,7 +240,8 @@ func (ft *failureTracker) addToRateAndStreak(q *Queue, errorText []byte, now int
 
 	// After a recovery the rate may still be high, so it takes several new failures to raise the alarm again.
 	period.failuresUntilRearm = max(0, period.failuresUntilRearm-1)
-	if period.failuresUntilRearm == 0 && rate.failed >= minFailuresForAlarm && rate.failedFraction() >= highRate {
+	rateIsHigh := rate.failed >= minFailuresForAlarm && rate.failedFraction() >= highRate
+	if period.failuresUntilRearm == 0 && rateIsHigh {
 		period.rateAlarm = true
 	}
 	return period
@@ -319,17 +331,22 @@ func (s *streak) hasLongSuccessRun() bool {
 }
 
 func (ft *failureTracker) endStreak(q *Queue) {
-	if s := q.streak(); s != nil {
-		q.consumers.streak = nil
-		ft.allocator.errorTextBytes -= s.textBytes()
-		ft.allocator.statistics -= streakCost
+	period := q.streak()
+	if period == nil {
+		return
 	}
+
+	q.consumers.streak = nil
+	ft.allocator.errorTextBytes -= period.textBytes()
+	ft.allocator.statistics -= streakCost
 }
 
 func (s *streak) textBytes() int64 { return int64(len(s.texts)) }
 
 func (s *streak) errors() [3]string {
-	return [3]string{s.texts[:s.starts[0]], s.texts[s.starts[0]:s.starts[1]], s.texts[s.starts[1]:]}
+	secondStart := s.starts[0]
+	thirdStart := s.starts[1]
+	return [3]string{s.texts[:secondStart], s.texts[secondStart:thirdStart], s.texts[thirdStart:]}
 }
 
 // setError replaces one of the errors. groupTextMax keeps their offsets within 16 bits.
@@ -337,7 +354,10 @@ func (s *streak) setError(index int, text string) {
 	texts := s.errors()
 	texts[index] = text
 	s.texts = strings.Join(texts[:], "")
-	s.starts = [2]uint16{uint16(len(texts[0])), uint16(len(texts[0]) + len(texts[1]))}
+
+	secondStart := len(texts[0])
+	thirdStart := secondStart + len(texts[1])
+	s.starts = [2]uint16{uint16(secondStart), uint16(thirdStart)}
 }
 
 // countError counts text among the three most frequent errors of period, a queue's current period of failures. A new error
@@ -394,7 +414,8 @@ func (s *streak) topError() (top string) {
 	topCount := uint16(0)
 	for i, count := range s.counts {
 		if count > topCount {
-			top, topCount = s.errors()[i], count
+			top = s.errors()[i]
+			topCount = count
 		}
 	}
 	return top

@@ -26,7 +26,13 @@ type FailureGroup struct {
 
 // rank orders groups for eviction, the lowest first. Each failure counts as a minute of recency, up to an hour, so that
 // a flood of unique errors does not evict a frequent one.
-func (g *FailureGroup) rank() int64 { return g.Last + 60_000*min(g.Count, 60) }
+func (g *FailureGroup) rank() int64 {
+	const (
+		bonusPerFailureMS = 60_000
+		maxFailures       = 60
+	)
+	return g.Last + bonusPerFailureMS*min(g.Count, maxFailures)
+}
 
 func (g *FailureGroup) expired(now int64) bool { return now-g.Last > failureGroupTTL }
 
@@ -47,7 +53,8 @@ type FailureGroups []FailureGroup
 
 // Restore puts a stored group into its slot.
 func (s *FailureGroups) Restore(slot int, grp FailureGroup) {
-	*s = append(*s, make(FailureGroups, max(0, slot+1-len(*s)))...)
+	missingSlots := max(0, slot+1-len(*s))
+	*s = append(*s, make(FailureGroups, missingSlots)...)
 	(*s)[slot] = grp
 }
 
@@ -73,7 +80,8 @@ func (s *FailureGroups) Add(queue string, failure *Fields) (slot int) {
 // addFailure counts the failure failure in g. text is its error as GroupOf returns it.
 func (g *FailureGroup) addFailure(failure *Fields, text []byte) {
 	if g.Class == "" && g.Text == "" { // the group is new, or EraseIfExpired has cleared its texts
-		g.Class, g.Text = string(failure.Class), string(text)
+		g.Class = string(failure.Class)
+		g.Text = string(text)
 	}
 	g.Count++
 	g.Last = max(g.Last, failure.Died)
@@ -83,9 +91,11 @@ func (g *FailureGroup) addFailure(failure *Fields, text []byte) {
 }
 
 func failureGroupKey(queue string, class, text []byte) uint64 {
-	buf := appendBytes(make([]byte, 0, 512), []byte(queue))
+	buf := make([]byte, 0, 512)
+	buf = appendBytes(buf, []byte(queue))
 	buf = appendBytes(buf, class)
-	return GroupNumber(append(buf, text...))
+	buf = append(buf, text...)
+	return GroupNumber(buf)
 }
 
 // slotFor returns the index in s at which to store a new failure group of queue. That is len(s) while there is room. If
@@ -143,7 +153,8 @@ func (ix *Index) countAckedFailure(q *Queue, op *Op) {
 // CountUnloggedFailure counts a handled failure that no record carries, because its ack has landed on a skipped
 // delivery.
 func (ix *Index) CountUnloggedFailure(q *Queue, reason []byte) {
-	ix.failures.countFailure(q, reason, ix.now).hasAcks = true
+	streak := ix.failures.countFailure(q, reason, ix.now)
+	streak.hasAcks = true
 }
 
 // RestoreFailureGroup adds a group that the tree has.
@@ -151,5 +162,9 @@ func (ix *Index) RestoreFailureGroup(slot int, grp FailureGroup) { ix.failureGro
 
 // FailureGroups returns a copy of the groups that have not expired at now, Unix ms.
 func (ix *Index) FailureGroups(now int64) []FailureGroup {
-	return slices.DeleteFunc(slices.Clone(ix.failureGroups), func(g FailureGroup) bool { return g.Key == 0 || g.expired(now) })
+	groups := slices.Clone(ix.failureGroups)
+	return slices.DeleteFunc(groups, func(grp FailureGroup) bool {
+		isEmptySlot := grp.Key == 0
+		return isEmptySlot || grp.expired(now)
+	})
 }

@@ -21,7 +21,9 @@ func (r *failureRate) add(now int64, failed bool) {
 	clockWentBack := now < r.updatedAt
 	if now-r.updatedAt >= decayIntervalMS || clockWentBack {
 		// Let the earlier attempts fade, but not below a total weight of rateSample.
-		keep := min(1, max(r.decayFactor(now), rateSample/r.attempts))
+		minKeep := rateSample / r.attempts
+		keep := max(r.decayFactor(now), minKeep)
+		keep = min(1, keep) // a total that is already lower must not grow
 		r.failed *= keep
 		r.attempts *= keep
 		r.updatedAt = now
@@ -35,7 +37,9 @@ func (r *failureRate) add(now int64, failed bool) {
 
 // decayFactor is the factor by which the weights have shrunk at now.
 func (r *failureRate) decayFactor(now int64) float64 {
-	return math.Exp2(-float64(max(0, now-r.updatedAt)) / rateHalfLife)
+	elapsedMS := max(0, now-r.updatedAt) // the clock may have gone back
+	halfLives := float64(elapsedMS) / rateHalfLife
+	return math.Exp2(-halfLives)
 }
 
 // failedFraction is the rate, 0 to 1.

@@ -35,11 +35,13 @@ func (f *fifo[T]) pop() T {
 	f.head++
 	f.count--
 	switch {
-	case f.count == 0 && len(f.chunks) == 1:
-		f.chunks[0], f.head = f.chunks[0][:0], 0
-	case f.head == fifoChunk:
+	case f.count == 0 && len(f.chunks) == 1: // the list is empty, so reuse its chunk
+		f.chunks[0] = f.chunks[0][:0]
+		f.head = 0
+	case f.head == fifoChunk: // the first chunk is used up, so free it
 		f.chunks[0] = nil
-		f.chunks, f.head = f.chunks[1:], 0
+		f.chunks = f.chunks[1:]
+		f.head = 0
 	}
 	return item
 }

@@ -44,8 +44,12 @@ func (ix *Index) proposeDeleteSettings(scope settings.Scope) Op {
 // proposeForgetQueue returns the record that deletes q, if q is empty and has not been used since cutoffMS. If its only
 // setting is an expired pause, the record deletes that instead, and a later call deletes q. ok is false if q must stay.
 func (ix *Index) proposeForgetQueue(q *Queue, cutoffMS int64) (op Op, ok bool) {
-	idle := q.stagedLive == 0 && q.totals.Live == 0 && q.totals.Dead == 0 && q.unappliedOps == 0 && !q.HasWaiters()
-	if !idle || q.lastUsed > cutoffMS || ix.catalog.byName[q.Name] != q {
+	isEmpty := q.stagedLive == 0 && q.totals.Live == 0 && q.totals.Dead == 0
+	inUse := q.unappliedOps != 0 || q.HasWaiters() || q.lastUsed > cutoffMS
+	if !isEmpty || inUse {
+		return Op{}, false
+	}
+	if ix.catalog.byName[q.Name] != q { // it is already being deleted
 		return Op{}, false
 	}
 
@@ -96,5 +100,8 @@ func (ix *Index) onlyEndedPause(values *settings.Values, cutoffMS int64) bool {
 	if ix.expirySuspended { // the pause applies again if the clock is corrected
 		return false
 	}
-	return values.Has == settings.HasPause && values.Pause.Until != 0 && values.Pause.Until <= cutoffMS
+
+	onlyPause := values.Has == settings.HasPause
+	hasEnded := values.Pause.Until != 0 && values.Pause.Until <= cutoffMS // 0 means that it never ends
+	return onlyPause && hasEnded
 }

@@ -43,7 +43,10 @@ const Format4Settings = settings.HasRetryPosition | settings.HasGroupLimit
 
 func setsFormat4(encoded []byte) bool {
 	values, err := settings.Decode(encoded)
-	return err == nil && values.Has&Format4Settings != 0
+	if err != nil {
+		return false
+	}
+	return values.Has&Format4Settings != 0
 }
 
 // Format is the active format as of the last applied record. It is at least RecordFormat and never decreases.

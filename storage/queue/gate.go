@@ -36,10 +36,15 @@ const (
 // when the gate may have opened.
 func (g *gates) mayDeliver(q *Queue, rules *Rules, now int64, monotonicNow time.Duration) bool {
 	open, until := q.checkGate(rules, now, monotonicNow)
-	if !open && q.HasWaiters() && q.Num != 0 { // a queue that no enqueue has created has nothing to deliver
+	if open {
+		return true
+	}
+
+	exists := q.Num != 0 // a queue that no enqueue has created has nothing to deliver
+	if exists && q.HasWaiters() {
 		g.blockUntil(q, until)
 	}
-	return open
+	return false
 }
 
 // checkGate reports whether q's pauses, its max_reserved and its rate limit allow a delivery. If not, until is the
@@ -84,8 +89,10 @@ func (ix *Index) CountsReserved(q *Queue) bool {
 
 // spendRate counts a delivery against q's rate.
 func (q *Queue) spendRate(rules *Rules, monotonicNow time.Duration) {
-	if rate := rules.Rate; rate > 0 {
-		q.consumers.nextDeliveryAt = max(q.consumers.nextDeliveryAt, monotonicNow-rateBurst) + time.Duration(float64(time.Second)/rate)
+	if rules.Rate > 0 {
+		interval := time.Duration(float64(time.Second) / rules.Rate)
+		start := max(q.consumers.nextDeliveryAt, monotonicNow-rateBurst) // catch up on at most rateBurst
+		q.consumers.nextDeliveryAt = start + interval
 	}
 }
 
@@ -96,9 +103,10 @@ func (g *gates) blockUntil(q *Queue, until time.Duration) {
 	if until == 0 || until == q.consumers.gateOpensAt {
 		return
 	}
-	g.openings.Delete(opening{q.consumers.gateOpensAt, q})
+
+	g.openings.Delete(opening{at: q.consumers.gateOpensAt, queue: q})
 	q.consumers.gateOpensAt = until
-	g.openings.Set(opening{until, q})
+	g.openings.Set(opening{at: until, queue: q})
 	if first, _ := g.openings.Min(); first.queue == q {
 		g.wake = true
 	}
@@ -107,7 +115,7 @@ func (g *gates) blockUntil(q *Queue, until time.Duration) {
 // forgetGate stops tracking q after its last waiter has left.
 func (g *gates) forgetGate(q *Queue) {
 	delete(g.blocked, q)
-	g.openings.Delete(opening{q.consumers.gateOpensAt, q})
+	g.openings.Delete(opening{at: q.consumers.gateOpensAt, queue: q})
 	q.consumers.gateOpensAt = 0
 }
 
@@ -122,7 +130,10 @@ func (g *gates) scheduleRecheck(q *Queue) {
 // OpenGates serves the queues whose gates may have opened since the last call. wake reports that NextOpening may be
 // earlier than before, or that TakeCold has new queues.
 func (ix *Index) OpenGates() (wake bool) {
-	wake = ix.rules != nil && ix.openGates()
+	if ix.rules != nil {
+		wake = ix.openGates()
+	}
+
 	wake = wake || ix.refills.grown
 	ix.refills.grown = false
 	return wake
@@ -151,7 +162,8 @@ func (ix *Index) openGates() (wake bool) {
 	clear(allGates.toRecheck)
 	allGates.toRecheck = allGates.toRecheck[:0]
 
-	wake, allGates.wake = allGates.wake, false
+	wake = allGates.wake
+	allGates.wake = false
 	return wake
 }
 

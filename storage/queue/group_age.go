@@ -213,7 +213,10 @@ func (h groupAges) Less(i, j int) bool { return h[i].since < h[j].since }
 
 func (h groupAges) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].group.ageHeapPos, h[j].group.ageHeapPos = int32(i+1), int32(j+1)
+
+	// Each group knows its position in the heap, counted from 1.
+	h[i].group.ageHeapPos = int32(i + 1)
+	h[j].group.ageHeapPos = int32(j + 1)
 }
 
 func (h *groupAges) Push(item any) {
