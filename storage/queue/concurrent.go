@@ -18,7 +18,7 @@ const (
 	refillCost     = maxSkipCost / 16
 )
 
-// SetConcurrent makes h a concurrent holder.
+// SetConcurrent marks h as belonging to a worker that runs several jobs at once.
 func (h *Holder) SetConcurrent() { h.concurrent = true }
 
 // Concurrent reports whether h is a concurrent holder. The goroutine that calls SetConcurrent may call it without the
@@ -44,7 +44,7 @@ func (t *ruleTable) noteSuspect(msg *Message) {
 	t.repeaters[msg.ID] = true
 }
 
-// runsAlone reports whether msg is a suspect that holder gets only alone.
+// runsAlone reports whether msg may have crashed a worker, and must be the only job that holder runs.
 func (t *ruleTable) runsAlone(holder *Holder, msg *Message) bool {
 	if !t.needsIsolation(msg) {
 		return false
@@ -59,8 +59,8 @@ func (t *ruleTable) mustSkipSuspect(holder *Holder, msg *Message, monotonicNow t
 	return monotonicNow < holder.process().skipsUntil() && t.needsIsolation(msg)
 }
 
-// skipsUntil is when p may start a further suspect, on the monotonic clock. Without a limit, long jobs that a deploy
-// has killed together would run one after another.
+// skipsUntil returns the monotonic time until which p skips suspects because it is running one, or 0 if it is not.
+// Without a time limit, long jobs that a deploy has killed together would run one after another.
 func (p *process) skipsUntil() time.Duration {
 	if p.concurrentSuspect == nil {
 		return 0
@@ -75,6 +75,7 @@ func (q *Queue) firstUnsuspected() (msg *Message, needsDiskRead bool) {
 	if msg == nil || !msg.Suspect() {
 		return msg, needsDiskRead
 	}
+
 	result := q.searchUnsuspected()
 	needsDiskRead = result.readUngrouped || result.readGroup != nil || result.readMoreGroups
 	return result.message, needsDiskRead
@@ -102,6 +103,7 @@ func (q *Queue) searchUnsuspected() searchResult {
 	if mustReadUngrouped {
 		return searchResult{readUngrouped: true}
 	}
+
 	if q.groups == nil {
 		return searchResult{message: ungrouped}
 	}
@@ -110,6 +112,7 @@ func (q *Queue) searchUnsuspected() searchResult {
 	if ungrouped != nil && q.groups.ungroupedNext {
 		return searchResult{message: ungrouped}
 	}
+
 	if result, found := q.searchGroupsInTurn(&cost); found {
 		return result
 	}
@@ -129,6 +132,7 @@ func (q *Queue) searchUnsuspected() searchResult {
 // up at maxSuspectCost, but always examines the first group.
 func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided bool) {
 	const maxGroups = maxSuspectCost
+
 	q.groups.eachInTurn(maxGroups, func(grp *group) (more bool) {
 		found, readIsUseless := q.firstUnsuspectedIn(&grp.ready, cost)
 		switch {
@@ -139,14 +143,16 @@ func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided b
 			result = searchResult{readGroup: grp}
 			decided = true
 		}
+
 		return !decided && *cost < maxSuspectCost
 	})
+
 	return result, decided
 }
 
-// firstUnsuspectedIn returns the first of the ready messages ready that is not suspected of crashing a worker, or nil. It
-// adds its work to cost. blocked means that loading more messages would not help, because a suspect holds up an ordered
-// group or cost has reached maxSuspectCost.
+// firstUnsuspectedIn returns the first message in ready that is not suspected of crashing a worker, or nil. It adds its
+// work to cost. blocked means that loading more messages would not help, because a suspect holds up an ordered group or
+// cost has reached maxSuspectCost.
 func (q *Queue) firstUnsuspectedIn(ready *lane, cost *uint32) (found *Message, blocked bool) {
 	ready.scan(func(next *Message) bool {
 		if !next.Suspect() {
@@ -154,6 +160,7 @@ func (q *Queue) firstUnsuspectedIn(ready *lane, cost *uint32) (found *Message, b
 		} else if q.inOrderedGroup(next) {
 			blocked = true // nothing may overtake it
 		}
+
 		*cost += 1 + next.Size/skipUnit // a large message counts as several
 		decided := found != nil || blocked
 		return !decided && *cost < maxSuspectCost

@@ -26,14 +26,14 @@ func (q *Queue) addToStagedTotals(size uint32) {
 	q.stagedBytes += int64(size)
 }
 
-// subtractFromStagedTotals is the reverse of addToStagedTotals.
+// subtractFromStagedTotals takes a message of the given size out of q's staged totals, which include unapplied records.
 func (q *Queue) subtractFromStagedTotals(size uint32) {
 	q.stagedLive--
 	q.stagedBytes -= int64(size)
 }
 
-// retireAsDead ends reservation and queues its message to become a dead letter. text is the worker's error, and why is the
-// fallback.
+// retireAsDead ends a reservation and queues its message to become a dead letter. errorText comes from the worker.
+// fallbackError is recorded if the message has no error at all.
 func (ix *Index) retireAsDead(reservation *Reservation, errorText []byte, fallbackError string) {
 	ix.retire(Dying{
 		msg:           reservation.Msg,
@@ -44,7 +44,7 @@ func (ix *Index) retireAsDead(reservation *Reservation, errorText []byte, fallba
 	})
 }
 
-// retire ends the reservation of dying's message, and keeps the message for TakeDying.
+// retire ends the reservation of a dying message, and keeps the message for TakeDying.
 func (ix *Index) retire(dying Dying) {
 	ix.endReservation(dying.msg)
 	ix.memory.markPendingRemoval(dying.msg)
@@ -65,6 +65,7 @@ func (ix *Index) TakeDying() []Dying {
 			ix.memory.drop(dying.msg)
 			continue
 		}
+
 		pending = append(pending, dying)
 	}
 
@@ -73,8 +74,8 @@ func (ix *Index) TakeDying() []Dying {
 	return pending
 }
 
-// Spare cancels the pending burial, removal or delay of dying's message, and makes it ready again. Call it if the record of
-// that outcome could not be queued for writing. The outcome is decided again when the next delivery ends.
+// Spare cancels the pending burial, removal or delay of a dying message, and makes it ready again. Call it if the
+// record of that outcome could not be queued for writing. The outcome is decided again when the next delivery ends.
 func (ix *Index) Spare(dying Dying) {
 	msg := dying.msg
 	msg.queue.leaving--
@@ -88,14 +89,14 @@ func (ix *Index) Spare(dying Dying) {
 	ix.returnOrExpire(msg)
 }
 
-// ProposeBury returns the Op that makes dying's message a dead letter.
+// ProposeBury counts the death of a message, and returns the log record that makes it a dead letter.
 func (ix *Index) ProposeBury(dying Dying) Op {
 	ix.stats.countDeath(dying.msg.queue)
 	return ix.proposeBury(dying)
 }
 
-// proposeBury returns the log record that makes dying's message a dead letter. It leaves the queue's count of deaths to the
-// caller.
+// proposeBury returns the log record that makes a dying message a dead letter. It leaves the queue's count of deaths to
+// the caller.
 func (ix *Index) proposeBury(dying Dying) Op {
 	msg := dying.msg
 	q := msg.queue
@@ -116,7 +117,7 @@ func (ix *Index) proposeBury(dying Dying) Op {
 	return op
 }
 
-// deadLetterFields returns the fields that say when, where and why dying's message has died.
+// deadLetterFields returns the fields that say when, where and why a message has died.
 func (ix *Index) deadLetterFields(dying *Dying) *Fields {
 	msg := dying.msg
 	fields := &Fields{
@@ -125,6 +126,7 @@ func (ix *Index) deadLetterFields(dying *Dying) *Fields {
 		Died:  ix.timeOfDeath(msg.queue),
 		Error: dying.error,
 	}
+
 	if dying.worker != "" && ix.Format() >= Format3 {
 		nameLen := min(len(dying.worker), MaxWorkerName)
 		fields.Worker = []byte(dying.worker[:nameLen])
@@ -140,6 +142,7 @@ func (ix *Index) deadLetterFields(dying *Dying) *Fields {
 		errorText = []byte(dying.fallbackError)
 		fields.Error = errorText
 	}
+
 	fields.GroupText, fields.Group = GroupOf(errorText)
 	return fields
 }
@@ -170,6 +173,7 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 		ix.uncountIfDelayedOnDisk(q, op.Due, op.ID)
 		return
 	}
+
 	ix.detach(msg)
 	ix.memory.forget(msg)
 }
@@ -303,6 +307,7 @@ func newRedrivenMessage(to *Queue, row *Row, freshID uint64) *Message {
 func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 	msg := redrive.Msg
 	msg.withholdUntilApplied()
+
 	op := msg.newOp(KindRelease)
 	op.Count = msg.Deliveries
 	op.NewDue = redrive.Due
@@ -371,6 +376,7 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 		q.leaving++ // counts the messages that are withheld in this way
 		return
 	}
+
 	ix.addToReadyLane(moved)
 	ix.serveWaiters(q)
 }
@@ -406,9 +412,11 @@ func (ix *Index) ProposeDiscard(q *Queue, lane TreeLane, row *Row, reason Reason
 		}
 		return ix.ProposeRemove(msg, reason), true
 	}
+
 	if ix.memory.isStaleOnDisk(row.ID) {
 		return Op{}, false
 	}
+
 	var errorClass uint64
 	if row.More != nil {
 		errorClass = row.More.Group
@@ -416,14 +424,25 @@ func (ix *Index) ProposeDiscard(q *Queue, lane TreeLane, row *Row, reason Reason
 	return ix.proposeDiscardDead(q, row.ID, row.Died, errorClass, reason), true
 }
 
-// proposeDiscardDead returns the Op that removes a dead letter of this error class, which the record at LSN died has
-// made.
+// proposeDiscardDead returns the log record that removes the dead letter id from q. burialLSN identifies the record
+// that made it a dead letter.
 func (ix *Index) proposeDiscardDead(q *Queue, id, burialLSN, errorClass uint64, reason Reason) Op {
-	ix.memory.markLeaving(id)
+	ix.memory.markLeaving(id) // keeps it from being redriven or discarded again
 	q.unappliedOps++
-	return Op{Kind: KindDiscard, Reason: reason, Staged: true, Queue: q.Num, ID: id, DiedAt: burialLSN, Group: errorClass}
+
+	return Op{
+		Kind:   KindDiscard,
+		Reason: reason,
+		Staged: true,
+		Queue:  q.Num,
+		ID:     id,
+		DiedAt: burialLSN,
+		Group:  errorClass,
+	}
 }
 
+// applyDiscard removes a dead letter of q, once the log has the record op that says so. Its copy on disk is marked as
+// outdated until a checkpoint deletes it.
 func (ix *Index) applyDiscard(q *Queue, op *Op) {
 	ix.lastRedriveOrDiscardLSN = op.LSN
 	ix.provisionalDead.forget(op.ID)
@@ -450,6 +469,7 @@ func (ix *Index) OldDead(after string) (found []OldDead, next string) {
 		if scanned == maxQueuesPerScan {
 			return false
 		}
+
 		scanned++
 		lastName = q.Name
 

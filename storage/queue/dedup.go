@@ -46,7 +46,7 @@ func (d *freshDedup) bytes() int64 {
 	return int64(len(d.applied)) * bytesPerID
 }
 
-// add remembers the dedup ID with the hash hash at least until the given time, in Unix ms.
+// add remembers the hash of a dedup ID at least until the given time, in Unix ms.
 func (d *freshDedup) add(hash DedupHash, until int64) {
 	if d.expiryByHash == nil {
 		d.expiryByHash = make(map[DedupHash]int64)
@@ -114,7 +114,7 @@ func (ix *Index) applyDedup(q *Queue, op *Op) {
 	fresh.applied = append(fresh.applied, appliedDedup{hash: hash, until: op.DedupUntil, lsn: op.LSN})
 }
 
-// DuplicateInMemory reports whether the dedup ID id, whose hash is hash, is in memory and has not expired. From format 3
+// DuplicateInMemory reports whether a dedup ID, given with its hash, is in memory and has not expired. From format 3
 // on, the caller must also check the tree if the result is false. q is nil if the queue does not exist.
 func (ix *Index) DuplicateInMemory(q *Queue, id []byte, hash DedupHash) bool {
 	if ix.freshDedup.expiryByHash[hash] > ix.now {
@@ -132,6 +132,7 @@ func (ix *Index) WatchDedup(hash DedupHash) {
 	if fresh.watches == nil {
 		fresh.watches = make(map[DedupHash]dedupWatch)
 	}
+
 	watch := fresh.watches[hash]
 	watch.readers++
 	fresh.watches[hash] = watch
@@ -141,11 +142,13 @@ func (ix *Index) WatchDedup(hash DedupHash) {
 func (ix *Index) UnwatchDedup(hash DedupHash) (until int64) {
 	fresh := &ix.freshDedup
 	watch := fresh.watches[hash]
+
 	watch.readers--
 	if watch.readers == 0 {
 		delete(fresh.watches, hash)
 	} else {
 		fresh.watches[hash] = watch
 	}
+
 	return watch.until
 }

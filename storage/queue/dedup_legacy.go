@@ -19,12 +19,14 @@ func newDedupTable() dedupTable {
 		}
 		return a.key < b.key
 	}
+
 	return dedupTable{expiryByKey: make(map[string]int64), order: newSortedSet(less)}
 }
 
 // dedupEntryOverhead is the memory of an entry of a dedupTable without its key, in bytes.
 const dedupEntryOverhead = 96
 
+// dedupKey returns the table's key for a dedup ID: the queue's number in four big-endian bytes, followed by the ID.
 func dedupKey(queue uint32, key []byte) string {
 	buf := make([]byte, 0, 64)
 	buf = append(buf, byte(queue>>24), byte(queue>>16), byte(queue>>8), byte(queue))
@@ -37,10 +39,12 @@ func (d *dedupTable) add(queue uint32, key []byte, until int64) {
 	if _, exists := d.expiryByKey[tableKey]; !exists {
 		d.bytes += int64(len(tableKey)) + dedupEntryOverhead
 	}
+
 	d.expiryByKey[tableKey] = until
 	d.order.Load(dedupItem{key: tableKey, until: until}) // inserts; fastest for items that arrive in order
 }
 
+// seen reports whether the queue has a dedup ID that equals key and has not expired at now, in Unix ms.
 func (d *dedupTable) seen(queue uint32, key []byte, now int64) bool {
 	return d.expiryByKey[dedupKey(queue, key)] > now
 }
@@ -56,6 +60,7 @@ func (d *dedupTable) prune(now int64) {
 			return
 		}
 		d.order.PopMin()
+
 		renewed := d.expiryByKey[first.key] != first.until
 		if !renewed {
 			delete(d.expiryByKey, first.key)
@@ -69,7 +74,7 @@ func (ix *Index) RestoreDedup(queue uint32, key []byte, until int64) {
 	ix.legacyDedup.add(queue, key, until)
 }
 
-// LegacyDedupBytes is the memory that the dedup IDs of formats 1 and 2 take.
+// LegacyDedupBytes returns the memory used by the dedup IDs of formats 1 and 2.
 func (ix *Index) LegacyDedupBytes() int64 { return ix.legacyDedup.bytes }
 
 // DropLegacyDedup frees the dedup IDs of formats 1 and 2. The tree must have migrated all of them.

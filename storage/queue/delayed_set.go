@@ -36,7 +36,7 @@ func newDelayedSet() *delayedSet {
 	return &delayedSet{items: newSortedSet(delayedItem.less)}
 }
 
-// bytes is the memory of s beyond what messageCost counts. s may be nil.
+// bytes returns the memory that s uses beyond what messageCost counts. s may be nil.
 func (s *delayedSet) bytes() int64 {
 	if s == nil {
 		return 0
@@ -111,6 +111,7 @@ func (s *delayedSet) Delete(msg *Message) {
 // deleteFromBucket removes item i of bucket, fills the gap with the last item, and returns the shortened bucket.
 func (s *delayedSet) deleteFromBucket(bucket []delayedItem, i int) []delayedItem {
 	number := bucket[i].id / idsPerBucket
+
 	last := len(bucket) - 1
 	bucket[i] = bucket[last]
 	bucket[last] = delayedItem{}
@@ -123,6 +124,7 @@ func (s *delayedSet) deleteFromItems(msg *Message) (found bool) {
 		s.items.PopMin()
 		return true
 	}
+
 	_, found = s.items.Delete(delayedItem{due: msg.Due, id: msg.ID})
 	return found
 }
@@ -133,24 +135,27 @@ func (s *delayedSet) setBucket(number uint64, bucket []delayedItem) []delayedIte
 		delete(s.buckets, number)
 		return nil
 	}
+
 	if len(bucket) < cap(bucket)/4 {
-		bucket = slices.Clone(bucket)
+		bucket = slices.Clone(bucket) // frees the unused capacity
 	}
 	s.buckets[number] = bucket
 	return bucket
 }
 
-// indexEarliest moves the least item of bucket, if any, to its front and into s.items.
+// indexEarliest moves the earliest item of bucket, if any, to its front, and adds it to the sorted s.items.
 func (s *delayedSet) indexEarliest(bucket []delayedItem) {
 	if len(bucket) == 0 {
 		return
 	}
+
 	earliest := 0
 	for i := range bucket {
 		if bucket[i].less(bucket[earliest]) {
 			earliest = i
 		}
 	}
+
 	bucket[0], bucket[earliest] = bucket[earliest], bucket[0]
 	s.items.Set(bucket[0])
 }
@@ -160,10 +165,12 @@ func (s *delayedSet) Get(key *Message) (*Message, bool) {
 	if bucket, i := s.bucket(key.Due, key.ID); i >= 0 {
 		return bucket[i].msg, true
 	}
+
 	item, ok := s.items.Get(delayedItem{due: key.Due, id: key.ID})
 	return item.msg, ok
 }
 
+// Min returns the message that is due first, or false if the set is empty.
 func (s *delayedSet) Min() (*Message, bool) {
 	item, ok := s.items.Min()
 	return item.msg, ok
@@ -171,7 +178,11 @@ func (s *delayedSet) Min() (*Message, bool) {
 
 // each calls use for every message, in no particular order.
 func (s *delayedSet) each(use func(*Message)) {
-	scan(s.items, func(item delayedItem) bool { use(item.msg); return true })
+	scan(s.items, func(item delayedItem) bool {
+		use(item.msg)
+		return true
+	})
+
 	for _, bucket := range s.buckets {
 		for _, item := range bucket[1:] { // the first of each bucket is also in s.items
 			use(item.msg)

@@ -44,6 +44,7 @@ func newDueQueues() dueQueues {
 		}
 		return a.seq < b.seq
 	}
+
 	return dueQueues{order: newSortedSet(less)}
 }
 
@@ -54,6 +55,7 @@ func (q *Queue) delayedInMemory() int {
 	return q.delays.set.Len()
 }
 
+// diskOnlyDelayed returns how many of q's delayed messages are on disk but not in memory.
 func (q *Queue) diskOnlyDelayed() int64 {
 	if q.delays == nil {
 		return 0
@@ -97,12 +99,13 @@ func (dq *dueQueues) prune(q *Queue) {
 	}
 }
 
-// schedule sets when delayed, the delayed messages of one queue, is next checked for due ones. at is in Unix ms. Queues with
-// the same time are checked in the order in which they were scheduled.
+// schedule sets when the delayed messages of one queue are next checked for due ones. at is in Unix ms. Queues with the
+// same time are checked in the order in which they were scheduled.
 func (dq *dueQueues) schedule(delayed *delays, at int64) {
 	if delayed.isScheduled() {
 		dq.order.Delete(delayed)
 	}
+
 	dq.lastSeq++
 	delayed.at = at
 	delayed.seq = dq.lastSeq
@@ -111,7 +114,7 @@ func (dq *dueQueues) schedule(delayed *delays, at int64) {
 
 func (d *delays) isScheduled() bool { return d.seq != 0 }
 
-// scheduleBy ensures that delayed's next turn is no later than at.
+// scheduleBy ensures that the delayed messages of one queue are checked no later than at, in Unix ms.
 func (dq *dueQueues) scheduleBy(delayed *delays, at int64) {
 	if !delayed.isScheduled() || at < delayed.at {
 		dq.schedule(delayed, at)
@@ -121,7 +124,7 @@ func (dq *dueQueues) scheduleBy(delayed *delays, at int64) {
 // add makes msg a delayed message in memory. msg must not be in any lane.
 func (dq *dueQueues) add(msg *Message) {
 	delayed := dq.delaysOf(msg.queue)
-	bytesBefore := delayed.set.bytes()
+	bytesBefore := delayed.set.bytes() // a nil set has 0 bytes
 	if delayed.set == nil {
 		delayed.set = newDelayedSet()
 	}
@@ -129,6 +132,7 @@ func (dq *dueQueues) add(msg *Message) {
 	msg.state = Delayed
 	msg.storedLane = LaneDelayed
 	delayed.set.Set(msg)
+
 	dq.inMemory++
 	dq.setBytes += delayed.set.bytes() - bytesBefore
 	dq.scheduleBy(delayed, msg.Due)
@@ -164,15 +168,15 @@ func (dq *dueQueues) dropAll(q *Queue, drop func(*Message)) {
 	dq.prune(q)
 }
 
-// addDiskOnlyCount counts delta more delayed messages of q that are only in the tree. If delta is positive, rereadFrom must
-// follow.
+// addDiskOnlyCount adds delta to the number of q's delayed messages that are only on disk. If delta is positive, the
+// caller must then call rereadFrom.
 func (dq *dueQueues) addDiskOnlyCount(q *Queue, delta int64) {
 	dq.delaysOf(q).diskOnly += delta
 	dq.diskOnly += delta
 	dq.prune(q)
 }
 
-// rereadFrom notes that the delayed lane of q must be read again from key on.
+// rereadFrom notes that q's delayed messages must be read from disk again, starting no later than key.
 func (dq *dueQueues) rereadFrom(q *Queue, key TimeKey) {
 	if delayed := q.delays; delayed != nil && key.less(delayed.from) {
 		delayed.from = key
@@ -215,13 +219,14 @@ type DueTurn struct {
 	InMemory int // its ready messages
 }
 
-// DueTurns describes up to limit queues whose delayed messages may be due, in the order in which to serve them. The caller
-// must call MakeReady for each.
+// DueTurns describes up to limit queues whose delayed messages may be due, in the order in which to serve them. The
+// caller must call MakeReady for each.
 func (ix *Index) DueTurns(limit int) (turns []DueTurn) {
 	scan(ix.delayed.order, func(delayed *delays) bool {
 		if delayed.at > ix.now || len(turns) == limit {
 			return false
 		}
+
 		q := delayed.queue
 		turns = append(turns, DueTurn{
 			Queue:    q,
@@ -247,10 +252,12 @@ func (d *delays) nextDueMayBeOnDisk(now int64) bool {
 	return !memoryComesFirst
 }
 
+// firstInMemory returns the sort key of the earliest delayed message in memory, or TimesEnd if there is none.
 func (d *delays) firstInMemory() TimeKey {
 	if d.set == nil {
 		return TimesEnd
 	}
+
 	msg, _ := d.set.Min()
 	return TimeKey{At: msg.Due, ID: msg.ID, Kind: TimeDue}
 }
@@ -315,15 +322,17 @@ func (ix *Index) MakeReady(q *Queue, limit int) (handled int) {
 	return handled
 }
 
-// promoteDue moves msg, which is due, from the delayed messages to its lane, unless it has expired.
+// promoteDue makes msg, a delayed message that has come due, ready for delivery, unless it has expired.
 func (ix *Index) promoteDue(msg *Message) {
 	if ix.expired(msg.Expire) && !ix.isReplica {
 		ix.expire(msg)
 		return
 	}
+
 	q := msg.queue
 	ix.delayed.remove(msg)
 	ix.failures.untrackRetry(q, msg.Due, msg.ID, ix.now)
+
 	ix.addToReadyLane(msg)
 	ix.memory.noteLaneMove(msg)
 	ix.serveWaiters(q)

@@ -7,7 +7,7 @@ import (
 	"qserver/storage/settings"
 )
 
-// AtLimit reports whether reservation's message becomes a dead letter if this attempt fails.
+// AtLimit reports whether the reserved message becomes a dead letter if this attempt fails.
 //
 // Deprecated: End applies the limit.
 func (ix *Index) AtLimit(reservation *Reservation) bool {
@@ -15,46 +15,55 @@ func (ix *Index) AtLimit(reservation *Reservation) bool {
 	return attemptsExhausted(queueSettings, reservation.attemptNumber())
 }
 
-// ProposeDelivery counts the delivery reservation as an attempt while it is still in progress, and returns the log record that
-// saves the count. ok is false if its queue has no limit of deliveries, or reservation is counted already.
+// ProposeDelivery counts a delivery as an attempt while it is still in progress, and returns the log record that saves
+// the count. ok is false if its queue has no limit of deliveries, or the delivery is counted already.
 //
 // Deprecated: a crash of the server would cost the job an attempt.
 func (ix *Index) ProposeDelivery(reservation *Reservation) (op Op, ok bool) {
 	if !ix.rules.limitsDeliveries(reservation.Msg.queue) || reservation.counted {
 		return Op{}, false
 	}
+
 	reservation.counted = true
 	reservation.Msg.Deliveries = oneMoreAttempt(reservation.Msg.Deliveries)
 	return reservation.Msg.proposeDeliveryCount(nil /* fields */), true
 }
 
-// Release returns reservation's message to its old position, and counts an attempt.
+// Release returns the reserved message to its old position, and counts an attempt.
 //
 // Deprecated: use End.
 func (ix *Index) Release(reservation *Reservation) {
 	ix.End(reservation, Report{Cause: CauseReleased, Position: settings.PositionKeep})
 }
 
-// Fail is Release with an error. With bury, the message becomes a dead letter. If ok is true, op must be staged.
+// Fail releases the reserved message, counts an attempt and records its error. With bury, the message becomes a dead
+// letter. If ok is true, op must be staged.
 //
 // Deprecated: use End.
 func (ix *Index) Fail(reservation *Reservation, errorText []byte, bury bool) (op Op, ok bool) {
-	report := Report{Cause: CauseFailed, Retry: RetryAfterDelay, Position: settings.PositionKeep, Error: errorText, Expected: true}
+	report := Report{
+		Cause:    CauseFailed,
+		Retry:    RetryAfterDelay,
+		Position: settings.PositionKeep,
+		Error:    errorText,
+		Expected: true,
+	}
 	if bury {
 		report.Retry = RetryNever
 	}
+
 	return ix.End(reservation, report)
 }
 
-// CountFailure counts the failure that reservation's worker reports, before Fail or ProposeRelease.
+// CountFailure counts a failure that a worker reports. Call it before Fail or ProposeRelease.
 //
 // Deprecated: End counts failures.
 func (ix *Index) CountFailure(reservation *Reservation, message []byte) {
 	ix.failures.countFailure(reservation.Msg.queue, message, ix.now)
 }
 
-// Requeue ends reservation without counting an attempt. Its message is ready again at due, Unix ms, or at once if due is 0. If ok
-// is true, op must be staged.
+// Requeue ends reservation without counting an attempt. Its message is ready again at due, Unix ms, or at once if due
+// is 0. If ok is true, op must be staged.
 //
 // Deprecated: use End.
 func (ix *Index) Requeue(reservation *Reservation, due int64) (op Op, ok bool) {
@@ -66,8 +75,8 @@ func (ix *Index) Requeue(reservation *Reservation, due int64) (op Op, ok bool) {
 	return ix.End(reservation, report)
 }
 
-// ProposeRelease ends reservation, counts an attempt whatever the limit, and returns the Op that makes its message ready again at
-// due, Unix ms.
+// ProposeRelease ends reservation, counts an attempt whatever the limit, and returns the Op that makes its message
+// ready again at due, Unix ms.
 //
 // Deprecated: use End.
 func (ix *Index) ProposeRelease(reservation *Reservation, due int64, errorText []byte) Op {
@@ -88,7 +97,7 @@ func (ix *Index) MakeDueReady(limit int) (more bool) {
 	return limit <= 0
 }
 
-// Duplicate is DuplicateInMemory for a queue that exists.
+// Duplicate reports whether the dedup ID key of q is in memory and has not expired. q must not be nil.
 //
 // Deprecated: it misses the IDs that only the tree has. Use DuplicateInMemory, and then read the tree.
 func (ix *Index) Duplicate(q *Queue, key []byte) bool {
@@ -104,12 +113,12 @@ func (ix *Index) EvictWarm(target int64, limits Limits) {
 	}
 }
 
-// RetryBytes is the memory for tracking retries. It has a fixed budget, and no other sum includes it. Only tests use
-// it.
+// RetryBytes returns the memory used to track retries. It has a fixed budget, and no other sum includes it. Only tests
+// use it.
 func (ix *Index) RetryBytes() int64 { return ix.failures.retryBytes }
 
-// FailureGroupBytes is the memory of the failure groups. Their number limits it, and no other sum includes it. Only
-// tests use it.
+// FailureGroupBytes returns the memory used by the failure groups. Their number limits it, and no other sum includes
+// it. Only tests use it.
 func (ix *Index) FailureGroupBytes() int64 {
 	size := int64(cap(ix.failureGroups)) * int64(unsafe.Sizeof(FailureGroup{}))
 	for _, grp := range ix.failureGroups {

@@ -2,9 +2,9 @@ package queue
 
 import "time"
 
-// Interrupt records that a server, not the client, is ending holder's session. CloseHolder then releases holder's unleased
-// messages without counting an attempt. Its leases continue, but the client may never have received their messages, so
-// they do not count an attempt either if they expire without a touch.
+// Interrupt records that a server, not the client, is ending holder's session. CloseHolder then releases holder's
+// unleased messages without counting an attempt. Its leases continue, but the client may never have received their
+// messages, so they do not count an attempt either if they expire without a touch.
 func (ix *Index) Interrupt(holder *Holder) {
 	holder.interrupted = true
 	for i := range holder.deliveryLists {

@@ -46,10 +46,11 @@ func maskLine(line []byte, keepHosts bool) []byte {
 	return masked
 }
 
-// maskURLPath appends a placeholder to dst if line, which follows a URL's host, starts with a path. rest follows that.
+// maskURLPath appends a placeholder to dst if line, the text after a URL's host, starts with a path. rest is what
+// remains of line.
 func maskURLPath(dst, line []byte) (masked, rest []byte) {
 	pathLen := prefixLen(line, isPathByte)
-	if pathLen <= 1 {
+	if pathLen <= 1 { // no path, or just "/"
 		return dst, line
 	}
 	return append(dst, "/‹path›"...), line[pathLen:]
@@ -76,11 +77,12 @@ func maskNextWord(dst, line []byte) (masked, rest []byte) {
 	}
 }
 
-// skipLineNumber returns afterPath, the text after a path, without a leading line number such as ":17".
+// skipLineNumber removes a leading line number, such as ":17", from the text after a path.
 func skipLineNumber(afterPath []byte) []byte {
 	if len(afterPath) < 2 || afterPath[0] != ':' {
 		return afterPath
 	}
+
 	digits := prefixLen(afterPath[1:], isDigit)
 	return afterPath[1+digits:]
 }
@@ -101,6 +103,7 @@ func appendMasked(text, word []byte) []byte {
 		default:
 			text = appendMaskingDigits(text, part)
 		}
+
 		word = word[partLen:]
 	}
 	return text
@@ -121,6 +124,7 @@ func appendMaskingDigits(text, part []byte) []byte {
 	return text
 }
 
+// isHexID reports whether word looks like a hexadecimal ID, such as "3fa85f64". It must contain a decimal digit.
 func isHexID(word []byte) bool {
 	const minIDLen = 8
 	if len(word) < minIDLen {
@@ -131,8 +135,8 @@ func isHexID(word []byte) bool {
 	return allHex && bytes.ContainsAny(word, "0123456789")
 }
 
-// hostEnd returns the offset in text at which a URL's host and port end. For "://example.com:80/path", that is the offset
-// of "/path". It returns 0 if text does not start with "://" and a host, or if the URL has credentials.
+// hostEnd returns the offset in text at which a URL's host and port end. For "://example.com:80/path", that is the
+// offset of "/path". It returns 0 if text does not start with "://" and a host, or if the URL has credentials.
 func hostEnd(text []byte) int {
 	host, ok := bytes.CutPrefix(text, []byte("://"))
 	if !ok {
@@ -160,6 +164,7 @@ func skipHostAndPort(rest []byte) []byte {
 			rest = after
 			continue
 		}
+
 		inName := isPathByte(rest[0]) && rest[0] != '/'
 		startsPort := len(rest) > 1 && rest[0] == ':' && isDigit(rest[1])
 		if !inName && !startsPort {
@@ -170,7 +175,7 @@ func skipHostAndPort(rest []byte) []byte {
 	return rest
 }
 
-// maskHosts masks the hosts of URLs in a group's text.
+// maskHosts masks the hosts of URLs in the text of an error class.
 func maskHosts(text []byte) []byte {
 	if !bytes.Contains(text, []byte("://")) {
 		return text
@@ -182,11 +187,13 @@ func maskHosts(text []byte) []byte {
 	return maskLine([]byte(sample), false /* keepHosts */)
 }
 
-// emailDomainLen returns the length of the "@domain" part of an email address at the start of text, or 0 if there is none.
+// emailDomainLen returns the length of the "@domain" part of an email address at the start of text, or 0 if there is
+// none.
 func emailDomainLen(text []byte) int {
 	if len(text) < 2 || text[0] != '@' {
 		return 0
 	}
+
 	domainLen := prefixLen(text[1:], isPathByte)
 	if domainLen == 0 {
 		return 0
@@ -196,11 +203,12 @@ func emailDomainLen(text []byte) int {
 
 const uuidLen = 36
 
-// hasUUIDPrefix reports whether word begins with a UUID.
+// hasUUIDPrefix reports whether word begins with a UUID, such as "123e4567-e89b-12d3-a456-426614174000".
 func hasUUIDPrefix(word []byte) bool {
 	if len(word) < uuidLen {
 		return false
 	}
+
 	for i, char := range word[:uuidLen] {
 		wantDash := i == 8 || i == 13 || i == 18 || i == 23
 		if wantDash && char != '-' {
@@ -210,6 +218,7 @@ func hasUUIDPrefix(word []byte) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -234,6 +243,8 @@ func isAlnum(c byte) bool {
 	lower := c | 0x20 // turns an ASCII letter into lowercase
 	return isDigit(c) || ('a' <= lower && lower <= 'z')
 }
+
+// isPathByte reports whether c counts as part of a file path or of the path of a URL.
 func isPathByte(c byte) bool {
 	switch c {
 	case '/', '.', '_', '-', '~':

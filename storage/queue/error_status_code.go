@@ -48,7 +48,8 @@ func isStatusCode(before, rest []byte) bool {
 	return hasSMTPCode || contextSuggestsStatus(before, nextWords)
 }
 
-// startsWithEnhancedCode reports whether text begins like the enhanced SMTP code "5.1.1", with class as its first digit.
+// startsWithEnhancedCode reports whether text begins like the enhanced SMTP code "5.1.1", with class as its first
+// digit.
 func startsWithEnhancedCode(text []byte, class byte) bool {
 	if len(text) < len("5.1.") {
 		return false
@@ -97,6 +98,7 @@ func trailingLetters(text string) string {
 	return text[len(rest):]
 }
 
+// namesProtocol reports whether the lowercase text mentions a protocol that has status codes.
 func namesProtocol(text string) bool {
 	return strings.Contains(text, "http") || strings.Contains(text, "smtp")
 }

@@ -38,11 +38,12 @@ type EarlyExpiry struct {
 	Total int64 // since start
 }
 
-// TakeEarlyExpiries returns the queues that are to be reported since the last call.
+// TakeEarlyExpiries returns and clears the list of queues to report because a message expired before it was due.
 func (ix *Index) TakeEarlyExpiries() (found []EarlyExpiry) {
 	for _, q := range ix.stats.earlyExpiries {
 		found = append(found, EarlyExpiry{Queue: q.Name, Total: q.consumers.ExpiredEarly})
 	}
+
 	ix.stats.earlyExpiries = nil
 	return found
 }

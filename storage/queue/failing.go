@@ -80,7 +80,7 @@ func (s *streak) noteOutcome(msg *Message, result outcome) {
 	}
 }
 
-// hasSpinningJob reports whether period has a spinning job that is still ready or reserved.
+// hasSpinningJob reports whether a job that kept failing without a delay in this period is still ready or reserved.
 func (ix *Index) hasSpinningJob(period *streak) bool {
 	_, ready := ix.memory.releasedAt[period.spinID]
 	return ready || ix.reservedByID[period.spinID] != nil
@@ -121,6 +121,7 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	if stats == nil {
 		return health
 	}
+
 	health.Unreadable += int64(stats.quarantined) // those found unreadable during a delivery
 	if stats.retries != nil {
 		health.Retrying = int64(stats.retries.byDue.Len())
@@ -155,10 +156,11 @@ func (q *Queue) blockedGroupAge(now int64) time.Duration {
 	if since == 0 {
 		return 0
 	}
+
 	return time.Duration(max(0, now-since)) * time.Millisecond
 }
 
-// isFailing reports whether to flag q as failing at now, in Unix ms. Its current period of failures, period, must be severe,
+// isFailing reports whether to flag q as failing at now, in Unix ms. Its current period of failures must be severe,
 // have lasted long enough, and still affect jobs.
 func (ix *Index) isFailing(q *Queue, period *streak, now int64) bool {
 	severe := period.rateAlarm || period.failureScore >= failingScore
@@ -183,6 +185,7 @@ func (ix *Index) isFailing(q *Queue, period *streak, now int64) bool {
 	return q.hasRetries(ix.now) || hasDueJobs || recentlySevere
 }
 
+// hasRetries reports whether q has a pending retry, or may have one that is not tracked.
 func (q *Queue) hasRetries(now int64) bool { return q.retries() != nil || !q.tracksAllRetries(now) }
 
 // isStraggler reports whether a restored retry, last delivered at the given Unix ms, is no evidence that q is failing.
@@ -199,6 +202,7 @@ func (q *Queue) isStraggler(delivered, now int64) bool {
 	return int64(retries.byDue.Len()) <= maxHealthyRetries
 }
 
+// streak returns q's current period of failures, or nil if there is none.
 func (q *Queue) streak() *streak {
 	if q.consumers == nil {
 		return nil
@@ -213,7 +217,7 @@ type failureTracker struct {
 	stats      *statistics
 }
 
-// countFailure counts a failed attempt of q. message is its error, if known.
+// countFailure counts a failed attempt of q, and returns q's current period of failures. errorText may be empty.
 func (ft *failureTracker) countFailure(q *Queue, errorText []byte, now int64) *streak {
 	ft.allocator.ensureConsumers(q)
 	q.consumers.FailedAttempts++
@@ -269,7 +273,8 @@ func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *s
 	return period
 }
 
-// streakWentIdle reports whether q, whose streak is period, has been idle for streakIdle and has no retry pending.
+// streakWentIdle reports whether q's period of failures is over: q has been idle for streakIdle and has no retry
+// pending.
 func (q *Queue) streakWentIdle(period *streak, now int64) bool {
 	lastActive := max(period.lastActive, q.consumers.failureRate.updatedAt)
 	return now-lastActive >= streakIdle && !q.hasRetries(now)
@@ -282,8 +287,10 @@ func (s *streak) addFailure(now int64) {
 	if s.failureScore == 0 && !s.rateAlarm {
 		s.noticedAt = now
 	}
+
 	s.failureScore = min(s.failureScore+1, maxScore)
 	s.lastActive = now
+
 	s.longestSuccessRun = max(s.longestSuccessRun, s.successRun)
 	s.successRun = 0
 	s.failures++
@@ -330,6 +337,7 @@ func (s *streak) hasLongSuccessRun() bool {
 	return s.successRun >= max(recoveryRun, 2*s.longestSuccessRun)
 }
 
+// endStreak ends q's current period of failures, if any, and stops counting its memory.
 func (ft *failureTracker) endStreak(q *Queue) {
 	period := q.streak()
 	if period == nil {
@@ -343,6 +351,7 @@ func (ft *failureTracker) endStreak(q *Queue) {
 
 func (s *streak) textBytes() int64 { return int64(len(s.texts)) }
 
+// errors returns the three most frequent errors of s, which are stored as one string. Unused entries are empty.
 func (s *streak) errors() [3]string {
 	secondStart := s.starts[0]
 	thirdStart := s.starts[1]
@@ -360,7 +369,7 @@ func (s *streak) setError(index int, text string) {
 	s.starts = [2]uint16{uint16(secondStart), uint16(thirdStart)}
 }
 
-// countError counts text among the three most frequent errors of period, a queue's current period of failures. A new error
+// countError counts text among the three most frequent errors of a queue's current period of failures. A new error
 // replaces the least frequent one and inherits its count, unless the texts of all queues would then take too much
 // memory.
 func (ft *failureTracker) countError(period *streak, text []byte) {
@@ -370,6 +379,7 @@ func (ft *failureTracker) countError(period *streak, text []byte) {
 	if addedBytes > 0 && ft.allocator.errorTextBytes+addedBytes > maxTotalErrorTextBytes {
 		return
 	}
+
 	ft.allocator.errorTextBytes += addedBytes
 	if oldText != string(text) {
 		period.setError(index, string(text))
@@ -400,6 +410,7 @@ func (s *streak) slotForError(text []byte) int {
 	return rarest
 }
 
+// forgetError removes text from the most frequent errors of a period of failures.
 func (ft *failureTracker) forgetError(period *streak, text string) {
 	for i, known := range period.errors() {
 		if known == text {
@@ -410,6 +421,7 @@ func (ft *failureTracker) forgetError(period *streak, text string) {
 	}
 }
 
+// topError returns the most frequent error of s, or "" if none is known.
 func (s *streak) topError() (top string) {
 	topCount := uint16(0)
 	for i, count := range s.counts {
@@ -425,6 +437,7 @@ func (s *streak) topError() (top string) {
 func (ix *Index) CountRefusal(q *Queue) {
 	ix.stats.Refused++
 	ix.stats.LastRefused = ix.now
+
 	if q != nil {
 		ix.catalog.bytes.ensureConsumers(q) // allocates q.consumers, which also has the counters about producers
 		q.consumers.Refused++

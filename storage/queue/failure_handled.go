@@ -42,6 +42,7 @@ func (g *FailureGroup) EraseIfExpired(now int64) bool {
 	if !g.expired(now) {
 		return false
 	}
+
 	g.Class = ""
 	g.Text = ""
 	g.Error = ""
@@ -51,7 +52,7 @@ func (g *FailureGroup) EraseIfExpired(now int64) bool {
 // FailureGroups has a group in each slot, or the zero value where a stored one was lost. Groups outlive their queues.
 type FailureGroups []FailureGroup
 
-// Restore puts a stored group into its slot.
+// Restore puts a stored group into its slot, and grows s if it is too short.
 func (s *FailureGroups) Restore(slot int, grp FailureGroup) {
 	missingSlots := max(0, slot+1-len(*s))
 	*s = append(*s, make(FailureGroups, missingSlots)...)
@@ -59,11 +60,13 @@ func (s *FailureGroups) Restore(slot int, grp FailureGroup) {
 }
 
 // Add counts a failure that a worker has reported with its ack, and returns the index in s of the group that counts it.
-// Failures share a group if they have the same queue, the same job class (failure.Class) and a similar error (failure.Error).
-// failure.Died is the time of the failure. At the limit of s or of the queue, a new group replaces an old one.
+// Failures share a group if they have the same queue, the same job class (failure.Class) and a similar error
+// (failure.Error). failure.Died is the time of the failure. At the limit of s or of the queue, a new group replaces an
+// old one.
 func (s *FailureGroups) Add(queue string, failure *Fields) (slot int) {
 	text, _ := GroupOf(failure.Error)
 	key := failureGroupKey(queue, failure.Class, text)
+
 	slot = slices.IndexFunc(*s, func(grp FailureGroup) bool { return grp.Key == key })
 	isNew := slot < 0
 	if isNew {
@@ -77,19 +80,22 @@ func (s *FailureGroups) Add(queue string, failure *Fields) (slot int) {
 	return slot
 }
 
-// addFailure counts the failure failure in g. text is its error as GroupOf returns it.
+// addFailure counts a failure in g. text is its error as GroupOf returns it.
 func (g *FailureGroup) addFailure(failure *Fields, text []byte) {
 	if g.Class == "" && g.Text == "" { // the group is new, or EraseIfExpired has cleared its texts
 		g.Class = string(failure.Class)
 		g.Text = string(text)
 	}
+
 	g.Count++
 	g.Last = max(g.Last, failure.Died)
+
 	if g.Error != string(failure.Error) { // the comparison saves an allocation
 		g.Error = string(failure.Error)
 	}
 }
 
+// failureGroupKey returns the nonzero hash that identifies the failures with this queue, job class and error text.
 func failureGroupKey(queue string, class, text []byte) uint64 {
 	buf := make([]byte, 0, 512)
 	buf = appendBytes(buf, []byte(queue))
@@ -106,9 +112,11 @@ func (s FailureGroups) slotFor(queue string) int {
 	if groupsOfQueue >= queueFailureGroups {
 		return lowestOfQueue
 	}
+
 	if len(s) < MaxFailureGroups {
 		return len(s)
 	}
+
 	lowest, _ := s.lowestRanked(func(*FailureGroup) bool { return true })
 	return lowest
 }
@@ -119,6 +127,7 @@ func (s FailureGroups) lowestRanked(match func(*FailureGroup) bool) (slot, match
 		if !match(&s[i]) {
 			continue
 		}
+
 		if matches == 0 || s[i].rank() < s[slot].rank() {
 			slot = i
 		}
@@ -157,7 +166,7 @@ func (ix *Index) CountUnloggedFailure(q *Queue, reason []byte) {
 	streak.hasAcks = true
 }
 
-// RestoreFailureGroup adds a group that the tree has.
+// RestoreFailureGroup adds a failure group that was read from disk.
 func (ix *Index) RestoreFailureGroup(slot int, grp FailureGroup) { ix.failureGroups.Restore(slot, grp) }
 
 // FailureGroups returns a copy of the groups that have not expired at now, Unix ms.

@@ -24,6 +24,7 @@ func (r *failureRate) add(now int64, failed bool) {
 		minKeep := rateSample / r.attempts
 		keep := max(r.decayFactor(now), minKeep)
 		keep = min(1, keep) // a total that is already lower must not grow
+
 		r.failed *= keep
 		r.attempts *= keep
 		r.updatedAt = now
@@ -35,12 +36,13 @@ func (r *failureRate) add(now int64, failed bool) {
 	}
 }
 
-// decayFactor is the factor by which the weights have shrunk at now.
+// decayFactor returns the share of their weight that the counted attempts keep at now, such as 0.25 after two
+// half-lives.
 func (r *failureRate) decayFactor(now int64) float64 {
 	elapsedMS := max(0, now-r.updatedAt) // the clock may have gone back
 	halfLives := float64(elapsedMS) / rateHalfLife
 	return math.Exp2(-halfLives)
 }
 
-// failedFraction is the rate, 0 to 1.
+// failedFraction returns the share of recent attempts that failed, from 0 to 1.
 func (r *failureRate) failedFraction() float64 { return r.failed / max(1, r.attempts) }

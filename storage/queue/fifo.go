@@ -12,6 +12,7 @@ const fifoChunk = 1024
 
 func (f *fifo[T]) len() int { return f.count }
 
+// at returns the item at index i, where 0 is the oldest.
 func (f *fifo[T]) at(i int) T {
 	i += f.head
 	return f.chunks[i/fifoChunk][i%fifoChunk]
@@ -23,6 +24,7 @@ func (f *fifo[T]) push(item T) {
 		f.chunks = append(f.chunks, make([]T, 0, fifoChunk))
 		last++
 	}
+
 	f.chunks[last] = append(f.chunks[last], item)
 	f.count++
 }
@@ -34,6 +36,7 @@ func (f *fifo[T]) pop() T {
 	f.chunks[0][f.head] = zero
 	f.head++
 	f.count--
+
 	switch {
 	case f.count == 0 && len(f.chunks) == 1: // the list is empty, so reuse its chunk
 		f.chunks[0] = f.chunks[0][:0]
@@ -43,5 +46,6 @@ func (f *fifo[T]) pop() T {
 		f.chunks = f.chunks[1:]
 		f.head = 0
 	}
+
 	return item
 }

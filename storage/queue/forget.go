@@ -32,6 +32,7 @@ func (ix *Index) ProposeForget(cutoff int64, limit int) []Op {
 		}
 		return true
 	})
+
 	ix.catalog.forgetFrom = resumeAfter
 	return ops
 }
@@ -86,16 +87,19 @@ func (ix *Index) obsoletePrefixScopes(cutoffMS int64, limit int) (found []settin
 			resumeAt = prefix
 			return false
 		}
+
 		scanned++
 		if ix.onlyEndedPause(&config.explicitSettings, cutoffMS) {
 			found = append(found, settings.Scope{Name: prefix, Prefix: true})
 		}
 		return true
 	})
+
 	rules.cleanupCursor = resumeAt
 	return found
 }
 
+// onlyEndedPause reports whether values contains nothing but a pause that ended at or before cutoffMS, a Unix time.
 func (ix *Index) onlyEndedPause(values *settings.Values, cutoffMS int64) bool {
 	if ix.expirySuspended { // the pause applies again if the clock is corrected
 		return false

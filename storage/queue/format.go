@@ -21,26 +21,31 @@ func (op *Op) Format() int {
 	switch {
 	case op.Kind == KindFormat:
 		return int(op.ID) // this kind of record has the format that it activates in ID
+
 	case op.Position != 0, op.More.position() != 0, // a move to the back of the queue
 		op.Reason == Failed,                 // an ack that reports a failure
 		op.GroupHash != 0,                   // a message group
 		op.More != nil && op.More.Key != "", // a job key
 		op.Kind == KindSettings && setsFormat4(op.Value):
 		return Format4
+
 	case op.More != nil && (op.More.Suspect || len(op.More.Worker) > 0),
 		op.Kind > KindEpoch: // leases and admin state
 		return Format3
+
 	case op.More != nil, // any optional field
 		op.Kind >= KindBury && op.Kind <= KindSchedule, // dead letters, settings and schedules
 		op.Kind == KindRemove && op.Reason > Expired:   // a reason that format 1 lacks
 		return RecordFormat // format 2
 	}
+
 	return 1
 }
 
 // Format4Settings are the settings that need Format4.
 const Format4Settings = settings.HasRetryPosition | settings.HasGroupLimit
 
+// setsFormat4 reports whether the encoded settings are valid and include one that needs Format4.
 func setsFormat4(encoded []byte) bool {
 	values, err := settings.Decode(encoded)
 	if err != nil {
@@ -49,7 +54,7 @@ func setsFormat4(encoded []byte) bool {
 	return values.Has&Format4Settings != 0
 }
 
-// Format is the active format as of the last applied record. It is at least RecordFormat and never decreases.
+// Format returns the active format as of the last applied record. It is at least RecordFormat and never decreases.
 func (ix *Index) Format() int { return max(ix.format, RecordFormat) }
 
 // RestoreFormat sets the active format of a new index to that of the tree.

@@ -24,6 +24,7 @@ func newGates() gates {
 		}
 		return a.queue.Num < b.queue.Num
 	}
+
 	return gates{blocked: make(map[*Queue]struct{}), openings: newSortedSet(less)}
 }
 
@@ -32,8 +33,8 @@ const (
 	rateWakeInterval = 5 * time.Millisecond  // openings are rounded up to this, so that deliveries share a wake-up
 )
 
-// mayDeliver reports whether q, whose rules are rules, may deliver now. If not, it arranges for q's waiters to be served
-// when the gate may have opened.
+// mayDeliver reports whether q's pauses, its max_reserved and its rate limit allow a delivery now. If not, it arranges
+// for q's waiters to be served when that may have changed.
 func (g *gates) mayDeliver(q *Queue, rules *Rules, now int64, monotonicNow time.Duration) bool {
 	open, until := q.checkGate(rules, now, monotonicNow)
 	if open {
@@ -73,11 +74,13 @@ func (q *Queue) checkGate(rules *Rules, now int64, mono time.Duration) (open boo
 	if rules.MaxReserved > 0 && inProgress >= int64(rules.MaxReserved) {
 		return false, 0
 	}
+
 	if rules.Rate > 0 && consumers.nextDeliveryAt > mono {
 		// Round up, so that several deliveries share one wake-up.
 		nextTick := (consumers.nextDeliveryAt/rateWakeInterval + 1) * rateWakeInterval
 		return false, nextTick
 	}
+
 	return true, 0
 }
 
@@ -87,7 +90,7 @@ func (ix *Index) CountsReserved(q *Queue) bool {
 	return rules != nil && rules.MaxReserved > 0
 }
 
-// spendRate counts a delivery against q's rate.
+// spendRate counts a delivery against q's rate limit, if any, by postponing the next one: by 250 ms at a rate of 4.
 func (q *Queue) spendRate(rules *Rules, monotonicNow time.Duration) {
 	if rules.Rate > 0 {
 		interval := time.Duration(float64(time.Second) / rules.Rate)
@@ -107,8 +110,9 @@ func (g *gates) blockUntil(q *Queue, until time.Duration) {
 	g.openings.Delete(opening{at: q.consumers.gateOpensAt, queue: q})
 	q.consumers.gateOpensAt = until
 	g.openings.Set(opening{at: until, queue: q})
+
 	if first, _ := g.openings.Min(); first.queue == q {
-		g.wake = true
+		g.wake = true // the timer must be reset to the new earliest opening
 	}
 }
 
@@ -151,6 +155,7 @@ func (ix *Index) openGates() (wake bool) {
 		if !ok || first.at > ix.monotonicNow {
 			break
 		}
+
 		allGates.openings.PopMin()
 		first.queue.consumers.gateOpensAt = 0
 		allGates.toRecheck = append(allGates.toRecheck, first.queue)
@@ -173,6 +178,7 @@ func (ix *Index) NextOpening() (at time.Duration, ok bool) {
 	if ix.rules == nil {
 		return 0, false
 	}
+
 	first, ok := ix.rules.openings.Min()
 	return first.at, ok
 }

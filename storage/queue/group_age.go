@@ -17,6 +17,7 @@ type groupAge struct {
 	group *group
 }
 
+// ageHeapOf returns the heap in which grp belongs, depending on whether a retry blocks it.
 func (gs *groupScheduler) ageHeapOf(grp *group) *groupAges {
 	if grp.isBlocked {
 		return &gs.blockedAges
@@ -50,6 +51,7 @@ func (g *group) waitingBehindSlotsSince() int64 {
 	if g.slots <= 0 {
 		return 0
 	}
+
 	since := g.oldestDiskOnly() // among the messages that are only on disk
 	if g.ready.head != nil {
 		since = earlier(since, g.ready.head.deliverableSince())
@@ -57,17 +59,19 @@ func (g *group) waitingBehindSlotsSince() int64 {
 	return since
 }
 
-// setWaitingSince records since when grp's oldest message has waited, and moves grp to its place in the heap. It adds grp if
-// necessary.
+// setWaitingSince records since when grp's oldest message has waited, and moves grp to its place in the heap. It adds
+// grp if necessary.
 func (h *groupAges) setWaitingSince(grp *group, since int64) {
 	if grp.ageHeapPos == 0 {
 		h.Push(grp) // only appends; heap.Fix below restores the order
 	}
+
 	i := int(grp.ageHeapPos - 1) // positions start at 1
 	(*h)[i].since = since
 	heap.Fix(h, i)
 }
 
+// oldestDiskOnly returns since when, in Unix ms, g's oldest disk-only message has waited, or 0 if there is none.
 func (g *group) oldestDiskOnly() int64 {
 	if !g.mayHaveMessagesOnDisk() {
 		return 0
@@ -75,8 +79,8 @@ func (g *group) oldestDiskOnly() int64 {
 	return g.diskOnlySince
 }
 
-// oldest returns when the oldest ready message of g became deliverable, in Unix ms, or 0 if there is none. cold tells
-// it whether the queue has any cold messages, because a group does not notice when its own are removed.
+// oldest returns when the oldest ready message of g became deliverable, in Unix ms, or 0 if there is none. Set
+// includeOnDisk only if the queue has disk-only messages, because a group does not notice when its own are removed.
 func (g *group) oldest(includeOnDisk bool) int64 {
 	if includeOnDisk {
 		return earlier(g.ready.oldest(), g.oldestDiskOnly())
@@ -88,10 +92,12 @@ func (g *group) oldest(includeOnDisk bool) int64 {
 // many idle groups, it is an estimate from those that are served next.
 func (gs *groupScheduler) oldest(includeOnDisk bool) int64 {
 	since := earlier(gs.blockedAges.oldest(includeOnDisk), gs.runningAges.oldest(includeOnDisk))
+
 	gs.eachInTurn(groupsSampled, func(grp *group) bool {
 		since = earlier(since, grp.oldest(includeOnDisk))
 		return true
 	})
+
 	if includeOnDisk && !gs.allGroupsKnown() {
 		since = earlier(since, gs.undiscoveredSince) // an estimate for the groups that are not in memory
 	}
@@ -118,6 +124,7 @@ func (gs *groupScheduler) markAgeUnsure(op *Op) {
 	if gs == nil || gs.hasSlot(op.ID) { // a reserved or retrying message is not among the ready ones
 		return
 	}
+
 	if grp := gs.byHash[op.GroupHash]; grp != nil && grp.mayHaveMessagesOnDisk() {
 		grp.ageUnsure = true
 	}
@@ -192,10 +199,11 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 	ix.serveAfterGroupChange(q)
 }
 
-// correctDiskOnlyAge updates since when grp's oldest disk-only message has waited. That message is the first of the rows
-// found on disk that is neither in memory nor outdated.
+// correctDiskOnlyAge updates since when grp's oldest disk-only message has waited. That message is the first of the
+// rows found on disk that is neither in memory nor outdated.
 func (ix *Index) correctDiskOnlyAge(grp *group, found *GroupRows) {
 	oldest := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&grp.ready, &row) })
+
 	switch {
 	case oldest >= 0:
 		grp.diskOnlySince = found.Rows[oldest].Since()
@@ -219,15 +227,18 @@ func (h groupAges) Swap(i, j int) {
 	h[j].group.ageHeapPos = int32(j + 1)
 }
 
+// Push appends item, a *group, and records its position. It implements heap.Interface.
 func (h *groupAges) Push(item any) {
 	grp := item.(*group)
 	*h = append(*h, groupAge{group: grp})
 	grp.ageHeapPos = int32(len(*h))
 }
 
+// Pop removes and returns the last group, and marks it as being in no heap. It implements heap.Interface.
 func (h *groupAges) Pop() any {
 	last := len(*h) - 1
 	grp := (*h)[last].group
+
 	(*h)[last] = groupAge{}
 	grp.ageHeapPos = 0
 	*h = (*h)[:last]

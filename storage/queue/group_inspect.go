@@ -1,7 +1,6 @@
 package queue
 
-// MayHaveGroups is false if q has no grouped message that is ready or has a slot. A follower does not know its cold
-// messages, so from format 4 on it always reports true.
+// MayHaveGroups reports whether q may have a grouped message that is ready or counts toward its group's limit.
 func (ix *Index) MayHaveGroups(q *Queue) bool {
 	if q.groups != nil {
 		return true
