@@ -30,33 +30,33 @@ const catchUpAttempts = 3
 // An error means that the check could not run. The verdict is in Status.Err: if that is nil, a cluster of three or more
 // can lose any one node.
 func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
-	s, err := ask()
+	status, err := ask()
 	if err != nil {
-		return s, err
+		return status, err
 	}
-	if s.Err() != nil {
-		return s, nil // s says why the cluster is unhealthy
+	if status.Err() != nil {
+		return status, nil // status says why the cluster is unhealthy
 	}
 
 	// Under load, even a healthy follower is always behind. It keeps up if it soon reaches the LSN that the leader has
 	// now. A slow fsync can cost it one attempt, so it gets several.
 	var targetLSN uint64
 	for range catchUpAttempts {
-		targetLSN = s.member(s.Leader).LSN
+		targetLSN = status.member(status.Leader).LSN
 
 		var outcome pollOutcome
-		s, outcome, err = pollMembers(ctx, s, targetLSN, ask)
+		status, outcome, err = pollMembers(ctx, status, targetLSN, ask)
 		if err != nil {
-			return s, err
+			return status, err
 		}
 		if outcome == pollCaughtUp || outcome == pollUnhealthy {
-			return s, nil
+			return status, nil
 		}
 	}
 
 	// Report the members that are still behind, or still in an election.
-	s.markLaggingMembers(targetLSN)
-	return s, nil
+	status.markLaggingMembers(targetLSN)
+	return status, nil
 }
 
 // pollOutcome is the result of one attempt to see the members catch up.
@@ -68,20 +68,20 @@ const (
 	pollUnhealthy                    // the status shows a problem
 )
 
-// pollMembers refreshes s, which must have a leader, until every member has reached targetLSN, a problem appears, or
+// pollMembers refreshes status, which must have a leader, until every member has reached targetLSN, a problem appears, or
 // time runs out. It returns the last status.
-func pollMembers(ctx context.Context, s Status, targetLSN uint64,
+func pollMembers(ctx context.Context, status Status, targetLSN uint64,
 	fetchStatus func() (Status, error)) (Status, pollOutcome, error) {
-	goal := func(s *Status) bool { return s.allReached(targetLSN) }
+	goal := func(status *Status) bool { return status.allReached(targetLSN) }
 
 	// targetLSN is the leader's LSN, which proves nothing if that node was elected but not leading yet. In that case,
 	// only wait for it to start leading, so that the caller can choose a new target.
-	targetIsValid := s.leaderHasStarted()
+	targetIsValid := status.leaderHasStarted()
 	if !targetIsValid {
 		goal = (*Status).leaderHasStarted
 	}
 
-	last, inTime, err := pollStatusUntil(ctx, s, fetchStatus, goal)
+	last, inTime, err := pollStatusUntil(ctx, status, fetchStatus, goal)
 	switch {
 	case err != nil:
 		return last, pollUndecided, err
@@ -98,54 +98,54 @@ func (s *Status) leaderHasStarted() bool { return s.member(s.Leader).State != St
 
 // allReached reports whether every member has the records up to lsn, and none is in an election.
 func (s *Status) allReached(lsn uint64) bool {
-	return !slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.LSN < lsn || m.State == StateElecting })
+	return !slices.ContainsFunc(s.Members, func(member MemberStatus) bool { return member.LSN < lsn || member.State == StateElecting })
 }
 
-// pollStatusUntil refreshes s by calling ask until it shows a problem or satisfies done. inTime reports whether either
+// pollStatusUntil refreshes status by calling ask until it shows a problem or satisfies done. inTime reports whether either
 // has happened within applyTimeout.
-func pollStatusUntil(ctx context.Context, s Status, ask func() (Status, error), done func(*Status) bool) (last Status, inTime bool, err error) {
-	nodeTimeout := cmp.Or(time.Duration(s.TimeoutMS)*time.Millisecond, time.Second)
+func pollStatusUntil(ctx context.Context, status Status, fetchStatus func() (Status, error), done func(*Status) bool) (last Status, inTime bool, err error) {
+	nodeTimeout := cmp.Or(time.Duration(status.TimeoutMS)*time.Millisecond, time.Second)
 	begin := time.Now()
 	pause := 5 * time.Millisecond
-	for s.Err() == nil && !done(&s) {
+	for status.Err() == nil && !done(&status) {
 		if time.Since(begin) > applyTimeout(nodeTimeout) {
-			return s, false, nil
+			return status, false, nil
 		}
 
 		select {
 		case <-ctx.Done():
-			return s, false, ctx.Err()
+			return status, false, ctx.Err()
 		case <-time.After(pause):
 		}
 		pause = min(2*pause, 100*time.Millisecond)
 
-		s, err = ask()
+		status, err = fetchStatus()
 		if err != nil {
-			return s, false, err
+			return status, false, err
 		}
 	}
-	return s, true, nil
+	return status, true, nil
 }
 
 // markLaggingMembers gives an error to the members that are still in an election, or have not reached targetLSN.
 func (s *Status) markLaggingMembers(targetLSN uint64) {
 	for i := range s.Members {
-		switch m := &s.Members[i]; {
-		case m.State == StateElecting && m.Address == s.Leader:
-			m.State, m.Error = StateFaulty, "it was elected, but has not started leading yet"
-		case m.State == StateElecting:
-			m.State = StateFaulty
-			m.Error = "it gets no heartbeats from the leader"
-			m.Advice = "check the network between it and " + s.Leader
-		case m.LSN < targetLSN:
-			m.markCatchingUp()
+		switch member := &s.Members[i]; {
+		case member.State == StateElecting && member.Address == s.Leader:
+			member.State, member.Error = StateFaulty, "it was elected, but has not started leading yet"
+		case member.State == StateElecting:
+			member.State = StateFaulty
+			member.Error = "it gets no heartbeats from the leader"
+			member.Advice = "check the network between it and " + s.Leader
+		case member.LSN < targetLSN:
+			member.markCatchingUp()
 		}
 	}
 }
 
 // member returns the member at an address, or nil.
 func (s *Status) member(address string) *MemberStatus {
-	if i := slices.IndexFunc(s.Members, func(m MemberStatus) bool { return m.Address == address }); i >= 0 {
+	if i := slices.IndexFunc(s.Members, func(member MemberStatus) bool { return member.Address == address }); i >= 0 {
 		return &s.Members[i]
 	}
 	return nil
@@ -155,13 +155,13 @@ func (s *Status) member(address string) *MemberStatus {
 // proves that stopping is safe only if s comes from Check, which watches their progress.
 func (s *Status) Err() error {
 	faulty, behind := 0, 0
-	for _, m := range s.Members {
+	for _, member := range s.Members {
 		switch {
-		case m.State == StateCatchingUp:
+		case member.State == StateCatchingUp:
 			behind++
-		case m.Error != "":
+		case member.Error != "":
 			faulty++
-		case !m.Voter: // a new member gets its vote once it has caught up
+		case !member.Voter: // a new member gets its vote once it has caught up
 			behind++
 		}
 	}
@@ -199,7 +199,7 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 	}
 
 	leader := n.queryOne(ctx, address)
-	isSelfAsVoter := func(m Member) bool { return m.ID == n.self.ID && m.Voter }
+	isSelfAsVoter := func(member Member) bool { return member.ID == n.self.ID && member.Voter }
 	switch {
 	case leader.Err != nil:
 		return fmt.Errorf("the leader does not respond: %w", leader.Err)

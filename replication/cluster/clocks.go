@@ -95,9 +95,9 @@ func (n *Node) WrongClocks() map[string]string {
 
 // reportClock returns this node's system time and, if it is known, the majority's time.
 func (n *Node) reportClock() *clockReport {
-	at := time.Now()
-	report := &clockReport{System: n.clock.System(at).UnixMicro()}
-	if majority, known := n.clock.Majority(at); known {
+	now := time.Now()
+	report := &clockReport{System: n.clock.System(now).UnixMicro()}
+	if majority, known := n.clock.Majority(now); known {
 		report.Majority = majority.UnixMicro()
 		report.Disputed = n.offsets.majorityTimeStale.Load()
 	}
@@ -127,7 +127,7 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 	peers = append([]Peer{own}, peers...)
 
 	for _, voter := range voters {
-		i := slices.IndexFunc(peers, func(p Peer) bool { return p.Err == nil && p.Info.ID == string(voter.ID) })
+		i := slices.IndexFunc(peers, func(peer Peer) bool { return peer.Err == nil && peer.Info.ID == string(voter.ID) })
 		if i < 0 {
 			continue
 		}
@@ -251,45 +251,45 @@ func (r *clockRound) earlierAgreedTime(now time.Time) (_ time.Time, known bool) 
 //
 // The node follows the time on which a majority agrees, so that one wrong system clock cannot expire messages early. If
 // the right time is unclear, the clock is marked as doubted, which suspends expiry.
-func (n *Node) setClock(r *clockRound) time.Time {
+func (n *Node) setClock(round *clockRound) time.Time {
 	clock := &n.clock
-	if r.alone { // with a single voter, a majority's time would only lag behind the system clock, as after a suspend
+	if round.alone { // with a single voter, a majority's time would only lag behind the system clock, as after a suspend
 		clock.TrustSystem()
 		n.offsets.majorityTimeStale.Store(false)
-		return clock.System(r.at)
+		return clock.System(round.at)
 	}
 
-	now, everAgreed, agreedThisRound := r.bestTime(clock)
-	if r.quorumResponded() {
+	now, everAgreed, agreedThisRound := round.bestTime(clock)
+	if round.quorumResponded() {
 		// If now is wrong, the fastest clock may be right. While in doubt, extend expiry times by its lead, so that a
 		// correction cannot shorten them.
-		clock.SetExpiryMargin(r.maxClockLead(now))
+		clock.SetExpiryMargin(round.maxClockLead(now))
 	}
 
 	switch {
 	case everAgreed:
 		// A majority has agreed on the time, in this round or an earlier one.
-		n.followMajorityTime(r, now, agreedThisRound)
-	case r.quorumReportedTime():
+		n.followMajorityTime(round, now, agreedThisRound)
+	case round.quorumReportedTime():
 		// Enough voters have sent their times, but they disagree.
 		clock.SetDoubted(true)
-	case r.quorumResponded():
+	case round.quorumResponded():
 		// Some voters run older releases, which respond without a time, so a majority may never agree. Trust this
 		// node's clock unless another contradicts it.
-		anyDisagrees := r.countAgreeing(now) < len(r.readings)
+		anyDisagrees := round.countAgreeing(now) < len(round.readings)
 		clock.SetDoubted(anyDisagrees)
 	}
 	return now
 }
 
 // followMajorityTime sets the node's clock to now, a time on which a majority has agreed. If that agreement is from an
-// earlier round and r contradicts it, the clock is marked as doubted. The caller holds n.offsets.mu.
-func (n *Node) followMajorityTime(r *clockRound, now time.Time, fromThisRound bool) {
-	if r.quorumReportedTime() { // otherwise the previous verdict stands
-		valid := fromThisRound || r.stillValid(now)
+// earlier round and round contradicts it, the clock is marked as doubted. The caller holds n.offsets.mu.
+func (n *Node) followMajorityTime(round *clockRound, now time.Time, fromThisRound bool) {
+	if round.quorumReportedTime() { // otherwise the previous verdict stands
+		valid := fromThisRound || round.stillValid(now)
 		n.offsets.majorityTimeStale.Store(!valid)
 	}
-	n.clock.SetMajority(now, r.at)
+	n.clock.SetMajority(now, round.at)
 	n.clock.SetDoubted(n.offsets.majorityTimeStale.Load())
 }
 
@@ -379,20 +379,20 @@ func (n *Node) wrongClockLoop() {
 }
 
 // canLeadWithCorrectClock reports whether a voter could lead at once, and would have no reason to hand leadership back.
-func (n *Node) canLeadWithCorrectClock(p Peer) bool {
-	clock := p.Info.Clock
-	healthy := p.Err == nil && p.Info.Problem == ""
+func (n *Node) canLeadWithCorrectClock(peer Peer) bool {
+	clock := peer.Info.Clock
+	healthy := peer.Err == nil && peer.Info.Problem == ""
 	clockCorrect := clock != nil && clock.hasAgreedTime() && !clock.farOff()
 	if !healthy || !clockCorrect {
 		return false
 	}
 
 	// Given an address, chooseSuccessor checks that this voter responds and has caught up.
-	if _, err := n.chooseSuccessor(p.Address); err != nil {
+	if _, err := n.chooseSuccessor(peer.Address); err != nil {
 		return false
 	}
 
 	// A leader that accepts no new connections would give up leadership again.
-	_, err := n.probe(n.ctx, p.Address)
+	_, err := n.probe(n.ctx, peer.Address)
 	return err == nil
 }

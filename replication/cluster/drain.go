@@ -76,7 +76,7 @@ func (w *network) probeSemaphore(address string) chan struct{} {
 // are contacted.
 func (n *Node) memberAlive(via string) bool {
 	address, _, _ := strings.Cut(via, "/")
-	return slices.ContainsFunc(n.members(), func(m Member) bool { return m.Address == address }) && n.FollowerAlive(n.ctx, via)
+	return slices.ContainsFunc(n.members(), func(member Member) bool { return member.Address == address }) && n.FollowerAlive(n.ctx, via)
 }
 
 type drainRequest struct {
@@ -99,8 +99,8 @@ func (n *Node) Drain(ctx context.Context, limit time.Duration) (drained bool, er
 
 // serveDrain is the leader's side of Drain.
 func (n *Node) serveDrain(w http.ResponseWriter, r *http.Request) {
-	var req drainRequest
-	if err := json.NewDecoder(io.LimitReader(r.Body, maxClientBytes)).Decode(&req); err != nil || req.Via == "" {
+	var request drainRequest
+	if err := json.NewDecoder(io.LimitReader(r.Body, maxClientBytes)).Decode(&request); err != nil || request.Via == "" {
 		httpjson.WriteError(w, http.StatusBadRequest, "the request names no follower")
 		return
 	}
@@ -111,9 +111,9 @@ func (n *Node) serveDrain(w http.ResponseWriter, r *http.Request) {
 		respond(w, ErrNotLeader)
 		return
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), req.Limit)
+	ctx, cancel := context.WithTimeout(r.Context(), request.Limit)
 	defer cancel()
-	httpjson.Write(w, http.StatusOK, drain(ctx, req.Via))
+	httpjson.Write(w, http.StatusOK, drain(ctx, request.Via))
 }
 
 // finishLeading stops taking commands and waits for the replies to those in flight. The caller holds n.roleMu, and
@@ -138,10 +138,10 @@ func (n *Node) GetFromLeader(ctx context.Context, path string, header http.Heade
 	if leader == "" {
 		return nil, ErrNoLeader
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+leader+path, nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+leader+path, nil)
 	if err != nil {
 		return nil, err
 	}
-	r.Header = header
-	return n.network.api.RoundTrip(r)
+	request.Header = header
+	return n.network.api.RoundTrip(request)
 }

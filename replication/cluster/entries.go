@@ -39,9 +39,9 @@ func (t *entries) next() uint64 { return t.first + uint64(len(t.list)) }
 // has reports whether there is an entry with this index.
 func (t *entries) has(index uint64) bool { return index >= t.first && index < t.next() }
 
-// put stores e at index as the new last entry, replacing all entries from that index on. If index is neither in the
+// put stores newEntry at index as the new last entry, replacing all entries from that index on. If index is neither in the
 // list nor directly after it, the list is cleared first. Old data is evicted from the cache as needed.
-func (t *entries) put(index uint64, e entry) {
+func (t *entries) put(index uint64, newEntry entry) {
 	if !t.has(index) && index != t.next() {
 		t.clear()
 	}
@@ -50,9 +50,9 @@ func (t *entries) put(index uint64, e entry) {
 	}
 
 	t.truncate(int(index - t.first))
-	t.list = append(t.list, e)
-	t.diskBytes += e.cost()
-	t.cachedBytes += int64(cap(e.data))
+	t.list = append(t.list, newEntry)
+	t.diskBytes += newEntry.cost()
+	t.cachedBytes += int64(cap(newEntry.data))
 
 	// Evict the oldest data first, but never that of the new entry.
 	for t.cachedBytes > t.maxCachedBytes && t.firstCached < len(t.list)-1 {
@@ -63,21 +63,21 @@ func (t *entries) put(index uint64, e entry) {
 
 func (t *entries) clear() { t.truncate(0) }
 
-// truncate removes all but the first n entries.
-func (t *entries) truncate(n int) {
-	t.subtract(t.list[n:])
-	clear(t.list[n:])
-	t.list = t.list[:n]
-	t.firstCached = min(t.firstCached, n)
+// truncate removes all but the first count entries.
+func (t *entries) truncate(count int) {
+	t.subtract(t.list[count:])
+	clear(t.list[count:])
+	t.list = t.list[:count]
+	t.firstCached = min(t.firstCached, count)
 }
 
-// drop removes the first n entries.
-func (t *entries) drop(n int) {
-	t.subtract(t.list[:n])
-	t.list = append(t.list[:0], t.list[n:]...)
-	clear(t.list[len(t.list) : len(t.list)+n])
-	t.first += uint64(n)
-	t.firstCached = max(0, t.firstCached-n)
+// drop removes the first count entries.
+func (t *entries) drop(count int) {
+	t.subtract(t.list[:count])
+	t.list = append(t.list[:0], t.list[count:]...)
+	clear(t.list[len(t.list) : len(t.list)+count])
+	t.first += uint64(count)
+	t.firstCached = max(0, t.firstCached-count)
 }
 
 // subtract takes entries that are about to be removed out of the byte counts.
@@ -96,9 +96,9 @@ func (t *entries) evict(i int) {
 
 // sizeAfter returns the size of the data, and the number, of the entries that follow index.
 func (t *entries) sizeAfter(index uint64) (bytes int64, count int) {
-	for i, e := range t.list {
+	for i, entry := range t.list {
 		if t.first+uint64(i) > index {
-			bytes += int64(e.size)
+			bytes += int64(entry.size)
 			count++
 		}
 	}
@@ -107,30 +107,30 @@ func (t *entries) sizeAfter(index uint64) (bytes int64, count int) {
 
 // excess returns how many of the oldest entries must be dropped to leave at most keepBytes bytes and maxEntries
 // entries. It never counts the last entry, or one after the index `to`.
-func (t *entries) excess(to uint64, keepBytes int64) (n int) {
+func (t *entries) excess(to uint64, keepBytes int64) (count int) {
 	remainingBytes := t.diskBytes
-	for n < len(t.list)-1 {
-		index := t.first + uint64(n)
-		withinLimits := remainingBytes <= keepBytes && len(t.list)-n <= maxEntries
+	for count < len(t.list)-1 {
+		index := t.first + uint64(count)
+		withinLimits := remainingBytes <= keepBytes && len(t.list)-count <= maxEntries
 		if index > to || withinLimits {
 			break
 		}
 
-		remainingBytes -= t.list[n].cost()
-		n++
+		remainingBytes -= t.list[count].cost()
+		count++
 	}
-	return n
+	return count
 }
 
 // syncedTo returns the Raft index up to which entries are durable, given that the log is fsynced up to lsn. It returns
 // 0 if no entry was ever added.
 func (t *entries) syncedTo(lsn uint64) uint64 {
-	n := len(t.list)
-	for n > 0 && t.list[n-1].lsn > lsn {
-		n--
+	syncedCount := len(t.list)
+	for syncedCount > 0 && t.list[syncedCount-1].lsn > lsn {
+		syncedCount--
 	}
 	if t.first == 0 {
 		return 0
 	}
-	return t.first + uint64(n) - 1
+	return t.first + uint64(syncedCount) - 1
 }

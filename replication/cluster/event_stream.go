@@ -21,8 +21,8 @@ type eventStream struct {
 	request context.Context
 }
 
-func (s eventStream) Read(b []byte) (int, error) {
-	n, err := s.ReadCloser.Read(b)
+func (s eventStream) Read(buf []byte) (int, error) {
+	n, err := s.ReadCloser.Read(buf)
 	if err != nil && s.request.Err() != nil {
 		return n, io.EOF
 	}

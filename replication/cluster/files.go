@@ -40,10 +40,10 @@ type files struct {
 	dir string
 }
 
-// write atomically and durably replaces the named file with a line that holds v as JSON, and a line with its checksum.
+// write atomically and durably replaces the named file with a line that holds value as JSON, and a line with its checksum.
 // Writes of the same file must not overlap.
-func (f files) write(name string, v any) error {
-	b, err := encodeChecksummed(v)
+func (f files) write(name string, value any) error {
+	content, err := encodeChecksummed(value)
 	if err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ func (f files) write(name string, v any) error {
 		return err
 	}
 
-	if _, err := file.WriteAt(b, 0); err != nil {
+	if _, err := file.WriteAt(content, 0); err != nil {
 		closeErr := file.Close()
 		return fmt.Errorf("write %s: %w", path, errors.Join(err, closeErr))
 	}
@@ -74,9 +74,9 @@ func (f files) write(name string, v any) error {
 // errFileCorrupt is wrapped by the error for a small file that is corrupt.
 var errFileCorrupt = fmt.Errorf("%w: checksum mismatch", folder.ErrDamaged)
 
-// read verifies the checksum of the named state file, and decodes its JSON into v. A missing file yields false and no
+// read verifies the checksum of the named state file, and decodes its JSON into value. A missing file yields false and no
 // error, unless it is the identity file and other files show that the node must have had one.
-func (f files) read(name string, v any) (found bool, err error) {
+func (f files) read(name string, value any) (found bool, err error) {
 	path := filepath.Join(f.dir, name)
 	file, err := f.fs.OpenFile(path, os.O_RDONLY)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -91,18 +91,18 @@ func (f files) read(name string, v any) (found bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	b := make([]byte, size)
-	if n, err := file.ReadAt(b, 0); n < len(b) {
+	content := make([]byte, size)
+	if bytesRead, err := file.ReadAt(content, 0); bytesRead < len(content) {
 		return false, fmt.Errorf("read %s: %w", path, err)
 	}
 
-	// Check the format first, since a newer file may not decode into v.
+	// Check the format first, since a newer file may not decode into value.
 	var header struct{ Format int }
-	intact := decodeChecksummed(b, &header)
+	intact := decodeChecksummed(content, &header)
 	if intact && header.Format > fileFormat {
 		return false, fmt.Errorf("%s: %w (cluster format %d; this version reads up to %d)", path, folder.ErrNewerFormat, header.Format, fileFormat)
 	}
-	if !decodeChecksummed(b, v) {
+	if !decodeChecksummed(content, value) {
 		return false, fmt.Errorf("%s: %w", path, errFileCorrupt)
 	}
 	return true, nil
@@ -121,17 +121,17 @@ func (f files) checkMayBeMissing(name string) error {
 	return nil
 }
 
-// encodeChecksummed returns a line with v as JSON, followed by a line with its checksum.
-func encodeChecksummed(v any) ([]byte, error) {
-	b, err := json.Marshal(v)
-	return fmt.Appendf(append(b, '\n'), "%08x\n", crc32.Checksum(b, castagnoli)), err
+// encodeChecksummed returns a line with value as JSON, followed by a line with its checksum.
+func encodeChecksummed(value any) ([]byte, error) {
+	line, err := json.Marshal(value)
+	return fmt.Appendf(append(line, '\n'), "%08x\n", crc32.Checksum(line, castagnoli)), err
 }
 
-// decodeChecksummed decodes the output of encodeChecksummed into v. It returns false if b is truncated or corrupt.
-func decodeChecksummed(b []byte, v any) bool {
-	line, rest, _ := bytes.Cut(b, []byte("\n"))
-	sum, _, whole := bytes.Cut(rest, []byte("\n"))
-	return whole && string(sum) == fmt.Sprintf("%08x", crc32.Checksum(line, castagnoli)) && json.Unmarshal(line, v) == nil
+// decodeChecksummed decodes the output of encodeChecksummed into value. It returns false if content is truncated or corrupt.
+func decodeChecksummed(content []byte, value any) bool {
+	line, rest, _ := bytes.Cut(content, []byte("\n"))
+	storedChecksum, _, complete := bytes.Cut(rest, []byte("\n"))
+	return complete && string(storedChecksum) == fmt.Sprintf("%08x", crc32.Checksum(line, castagnoli)) && json.Unmarshal(line, value) == nil
 }
 
 // remove durably removes a file, if it exists.

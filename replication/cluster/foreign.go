@@ -13,25 +13,25 @@ import (
 const adviceStartEmpty = "stop it, move its data away, and start it with an empty data directory"
 
 // inOtherCluster reports whether a node belongs to another cluster than this one.
-func (n *Node) inOtherCluster(p *Peer) bool {
-	return p.Err == nil && p.Info.Cluster != "" && p.Info.Cluster != n.clusterID()
+func (n *Node) inOtherCluster(peer *Peer) bool {
+	return peer.Err == nil && peer.Info.Cluster != "" && peer.Info.Cluster != n.clusterID()
 }
 
-// adviseOnForeign adds advice for the operator to s if nodes of another cluster respond at some members' addresses.
+// adviseOnForeign adds advice for the operator to status if nodes of another cluster respond at some members' addresses.
 // That happens when a restore has founded a new cluster there, and a node returns with its old data. The side that has
-// a leader counts as the live one. peers holds the responses, in the order of s.Members.
-func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
-	isForeign := func(p Peer) bool { return n.inOtherCluster(&p) }
+// a leader counts as the live one. peers holds the responses, in the order of status.Members.
+func (n *Node) adviseOnForeign(status *Status, peers []Peer) {
+	isForeign := func(peer Peer) bool { return n.inOtherCluster(&peer) }
 	if !slices.ContainsFunc(peers, isForeign) {
 		return
 	}
 
 	// A witness is a node of the other cluster that leads it, or knows of its leader.
-	witness := slices.IndexFunc(peers, func(p Peer) bool {
-		hasLeader := p.Info.HasLeader != nil && *p.Info.HasLeader
-		return isForeign(p) && (p.Info.Leader || hasLeader)
+	witness := slices.IndexFunc(peers, func(peer Peer) bool {
+		hasLeader := peer.Info.HasLeader != nil && *peer.Info.HasLeader
+		return isForeign(peer) && (peer.Info.Leader || hasLeader)
 	})
-	weHaveLeader := s.Leader != ""
+	weHaveLeader := status.Leader != ""
 	theyHaveLeader := witness >= 0
 
 	var advice string // for the foreign members
@@ -42,27 +42,27 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 		advice = adviceStartEmpty + ". Keep that data: it may have messages that this cluster lacks"
 	case theyHaveLeader:
 		advice = "leave it running"
-		n.adviseSelfIsStale(s, &peers[witness])
+		n.adviseSelfIsStale(status, &peers[witness])
 	default:
-		s.Advice = "the nodes belong to different clusters, and none has a leader. Delete nothing: start the remaining nodes, and run qserver cluster again"
+		status.Advice = "the nodes belong to different clusters, and none has a leader. Delete nothing: start the remaining nodes, and run qserver cluster again"
 	}
 
-	for i, p := range peers {
-		if isForeign(p) {
-			s.Members[i].Advice = advice
+	for i, peer := range peers {
+		if isForeign(peer) {
+			status.Members[i].Advice = advice
 		}
 	}
 }
 
 // adviseSelfIsStale reports that this node's cluster has been replaced by the one that witness belongs to.
-func (n *Node) adviseSelfIsStale(s *Status, witness *Peer) {
-	s.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. Leave them running. " +
+func (n *Node) adviseSelfIsStale(status *Status, witness *Peer) {
+	status.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. Leave them running. " +
 		"If you restored nothing, they may have started empty: keep this node's data, which may be the only copy of its messages"
-	if self := s.member(n.Address); self != nil {
+	if self := status.member(n.Address); self != nil {
 		self.State = StateFaulty
 		self.Error = "it has old data: its cluster has been replaced"
 		self.Advice = adviceStartEmpty
-		if !slices.ContainsFunc(witness.Info.Members, func(m Member) bool { return m.Address == n.Address }) {
+		if !slices.ContainsFunc(witness.Info.Members, func(member Member) bool { return member.Address == n.Address }) {
 			self.Advice += "; then run qserver cluster add " + shell.Quote(n.Address) + " on " + witness.Address
 		}
 	}

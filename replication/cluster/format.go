@@ -22,12 +22,12 @@ func (n *Node) upgradeFormat() {
 	}
 
 	members, peers := n.queryMembers(n.ctx)
-	common := records.NewestFormat
-	for i, p := range peers {
-		if p.Err != nil || p.Info.ID != members[i].ID {
+	commonFormat := records.NewestFormat
+	for i, peer := range peers {
+		if peer.Err != nil || peer.Info.ID != members[i].ID {
 			return // this member's format is unknown
 		}
-		common = min(common, p.Info.Reads)
+		commonFormat = min(commonFormat, peer.Info.Reads)
 	}
 
 	// No member can be added while this lock is held.
@@ -36,7 +36,7 @@ func (n *Node) upgradeFormat() {
 	if !slices.Equal(members, n.members()) {
 		return // the membership has changed during the query
 	}
-	if err := store.UpgradeFormatTo(common); err != nil {
+	if err := store.UpgradeFormatTo(commonFormat); err != nil {
 		n.Log.Warn("cannot upgrade the data format", "error", err)
 	}
 }
@@ -53,18 +53,18 @@ func (n *Node) formatLoop() {
 // formatUpgradeBlockers lists the members that prevent an upgrade to the newest record format, each as "ADDRESS
 // (REASON)". peers[i] is the response of members[i].
 func formatUpgradeBlockers(members []Member, peers []Peer) (blockers []string) {
-	for i, p := range peers {
-		maxReadableFormat := p.Info.Reads
-		reason := p.Info.FormatHeldBy // the member's own explanation, if it has one
+	for i, peer := range peers {
+		maxReadableFormat := peer.Info.Reads
+		reason := peer.Info.FormatHeldBy // the member's own explanation, if it has one
 		switch {
-		case p.Err != nil || p.Info.ID != members[i].ID:
+		case peer.Err != nil || peer.Info.ID != members[i].ID:
 			reason = "unreachable"
 		case maxReadableFormat >= records.NewestFormat:
 			continue
 		case reason == "":
 			reason = "older version"
 		}
-		blockers = append(blockers, fmt.Sprintf("%s (%s)", p.Address, reason))
+		blockers = append(blockers, fmt.Sprintf("%s (%s)", peer.Address, reason))
 	}
 	return blockers
 }
@@ -89,18 +89,18 @@ func (n *Node) checkAcceptsFormat(address string, reads int, heldBy string) erro
 	return nil
 }
 
-// checkPeerReadsFormat returns an error if p reports that it cannot read the cluster's record format.
-func (n *Node) checkPeerReadsFormat(p *Peer) error {
-	return n.checkAcceptsFormat(p.Address, p.Info.Reads, p.Info.FormatHeldBy)
+// checkPeerReadsFormat returns an error if peer reports that it cannot read the cluster's record format.
+func (n *Node) checkPeerReadsFormat(peer *Peer) error {
+	return n.checkAcceptsFormat(peer.Address, peer.Info.Reads, peer.Info.FormatHeldBy)
 }
 
-// addPeer adds p to the cluster without a vote, or updates its address. It fails if p cannot read the cluster's record
+// addPeer adds peer to the cluster without a vote, or updates its address. It fails if peer cannot read the cluster's record
 // format.
-func (n *Node) addPeer(p *Peer) error {
+func (n *Node) addPeer(peer *Peer) error {
 	n.formatMu.Lock()
 	defer n.formatMu.Unlock()
-	if err := n.checkPeerReadsFormat(p); err != nil {
+	if err := n.checkPeerReadsFormat(peer); err != nil {
 		return err
 	}
-	return n.addServer(Member{ID: p.Info.ID, Address: p.Address})
+	return n.addServer(Member{ID: peer.Info.ID, Address: peer.Address})
 }

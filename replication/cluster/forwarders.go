@@ -35,8 +35,8 @@ func (n *Node) noteForwarder(via string) {
 type connKey struct{}
 
 // withConn stores an HTTP connection in its context, for trackRequests.
-func withConn(ctx context.Context, c net.Conn) context.Context {
-	return context.WithValue(ctx, connKey{}, c)
+func withConn(ctx context.Context, conn net.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, conn)
 }
 
 // trackRequests wraps next, and registers each request that a follower forwards while it is served. That lets the
@@ -45,16 +45,16 @@ func (n *Node) trackRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		via := r.Header.Get(viaHeader) // the follower's "ADDRESS/START-TIME"
 		if address, _, ok := strings.Cut(via, "/"); ok && len(n.membersAt(address)) > 0 {
-			c := r.Context().Value(connKey{}).(net.Conn)
+			conn := r.Context().Value(connKey{}).(net.Conn)
 			n.mu.Lock()
-			n.forwardedRequests[c] = via
+			n.forwardedRequests[conn] = via
 			n.resetForwarderSilenceLocked(via)
 			n.mu.Unlock()
 
 			defer func() {
 				n.mu.Lock()
 				defer n.mu.Unlock()
-				delete(n.forwardedRequests, c)
+				delete(n.forwardedRequests, conn)
 			}()
 		}
 		next.ServeHTTP(w, r)
@@ -63,9 +63,9 @@ func (n *Node) trackRequests(next http.Handler) http.Handler {
 
 // resetForwarderSilenceLocked notes a sign of life from the follower via. The caller holds n.mu.
 func (n *Node) resetForwarderSilenceLocked(via string) {
-	f := n.forwarders[via]
-	f.lastContact, f.silentFor = 0, 0
-	n.forwarders[via] = f
+	follower := n.forwarders[via]
+	follower.lastContact, follower.silentFor = 0, 0
+	n.forwarders[via] = follower
 }
 
 // forwarderLoop watches the forwarders, which are the followers that forward clients to this node. When one stops
@@ -92,17 +92,17 @@ func (n *Node) forwarderLoop() {
 // returns those that also have memcached connections, which the caller must close to release their jobs. It must be
 // called once per tick, with n.mu held.
 func (n *Node) dropSilentForwardersLocked(members []Member) (lost []string) {
-	for via, f := range n.forwarders {
+	for via, follower := range n.forwarders {
 		address, _, _ := strings.Cut(via, "/") // via is "ADDRESS/START-TIME"
-		f.tick(n.lastContactLocked(members, address))
+		follower.tick(n.lastContactLocked(members, address))
 		if !n.servingAsLeader.Load() {
-			f.hasClients = false
+			follower.hasClients = false
 		}
-		n.forwarders[via] = f
+		n.forwarders[via] = follower
 
-		if f.silentFor >= aliveTimeout+n.Timeout {
+		if follower.silentFor >= aliveTimeout+n.Timeout {
 			delete(n.forwarders, via)
-			if f.hasClients {
+			if follower.hasClients {
 				lost = append(lost, via)
 			}
 			n.abortRequestsLocked(via)
@@ -125,9 +125,9 @@ func (f *forwarder) tick(lastContact time.Duration) {
 // holds n.mu.
 func (n *Node) lastContactLocked(members []Member, address string) time.Duration {
 	var lastContact time.Duration
-	for id, c := range n.contacts {
-		if slices.ContainsFunc(members, func(m Member) bool { return m.ID == string(id) && m.Address == address }) {
-			lastContact = max(lastContact, c.lastAckedSend)
+	for id, contact := range n.contacts {
+		if slices.ContainsFunc(members, func(member Member) bool { return member.ID == string(id) && member.Address == address }) {
+			lastContact = max(lastContact, contact.lastAckedSend)
 		}
 	}
 	return lastContact
@@ -135,9 +135,9 @@ func (n *Node) lastContactLocked(members []Member, address string) time.Duration
 
 // abortRequestsLocked closes the HTTP requests that the follower via has forwarded. The caller holds n.mu.
 func (n *Node) abortRequestsLocked(via string) {
-	for c, from := range n.forwardedRequests {
-		if from == via {
-			go c.Close() // it takes the network's lock
+	for conn, forwardedBy := range n.forwardedRequests {
+		if forwardedBy == via {
+			go conn.Close() // it takes the network's lock
 		}
 	}
 }

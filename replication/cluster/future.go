@@ -12,8 +12,8 @@ import (
 // down, so a goroutine that called f.Error would leak. The exported field ShutdownCh ends that call, but raft's future
 // types are unexported and it leaves the field nil.
 func awaitFuture(ctx context.Context, f raft.Future) error {
-	future := reflect.Indirect(reflect.ValueOf(f))
-	shutdownField := future.FieldByName("ShutdownCh")
+	futureStruct := reflect.Indirect(reflect.ValueOf(f))
+	shutdownField := futureStruct.FieldByName("ShutdownCh")
 	if shutdownField.CanSet() { // a future that failed at once has none
 		done := make(chan struct{})
 		stop := context.AfterFunc(ctx, func() { close(done) })

@@ -29,8 +29,8 @@ func (n *Node) OtherJobLogs() (logs []joblog.Node) {
 		if address == n.Address {
 			continue
 		}
-		scan := func(ctx context.Context, r joblog.Request) (joblog.Result, error) {
-			return n.scanJobLogAt(ctx, address, r)
+		scan := func(ctx context.Context, request joblog.Request) (joblog.Result, error) {
+			return n.scanJobLogAt(ctx, address, request)
 		}
 		logs = append(logs, joblog.Node{Name: address, Scan: scan})
 	}
@@ -38,9 +38,9 @@ func (n *Node) OtherJobLogs() (logs []joblog.Node) {
 }
 
 // scanJobLogAt searches the job log of the node at address.
-func (n *Node) scanJobLogAt(ctx context.Context, address string, r joblog.Request) (joblog.Result, error) {
+func (n *Node) scanJobLogAt(ctx context.Context, address string, request joblog.Request) (joblog.Result, error) {
 	var result joblog.Result
-	err := n.callPeer(ctx, http.MethodGet, address, jobLogPath, r, &result)
+	err := n.callPeer(ctx, http.MethodGet, address, jobLogPath, request, &result)
 	if errors.Is(err, ErrUnsupported) {
 		return result, n.explainNoJobLog(ctx, address)
 	}

@@ -57,19 +57,19 @@ func (n *Node) tryJoin() (reason string, err error) {
 	peers := n.queryAll(n.ctx, n.Peers)
 
 	// If a cluster already lists this node as a member, adopt that cluster.
-	for _, p := range peers {
-		if p.Err != nil || p.Info.Cluster == "" {
+	for _, peer := range peers {
+		if peer.Err != nil || peer.Info.Cluster == "" {
 			continue
 		}
-		if slices.ContainsFunc(p.Info.Members, func(m Member) bool { return m.ID == n.self.ID }) {
-			return "", n.adoptCluster(p.Info.Cluster)
+		if slices.ContainsFunc(peer.Info.Members, func(member Member) bool { return member.ID == n.self.ID }) {
+			return "", n.adoptCluster(peer.Info.Cluster)
 		}
 	}
 
 	// Otherwise ask a leader for admission, if there is one. A later attempt then finds this node listed.
-	for _, p := range peers {
-		if p.Err == nil && p.Info.Leader {
-			return n.applyForMembership(p.Address), nil
+	for _, peer := range peers {
+		if peer.Err == nil && peer.Info.Leader {
+			return n.applyForMembership(peer.Address), nil
 		}
 	}
 
@@ -106,8 +106,8 @@ func (n *Node) tryCreateCluster(peers []Peer) (waitReason string, err error) {
 		return "waiting for " + founder + ", which will create the cluster", nil
 	}
 
-	for _, p := range peers {
-		if err := n.checkPeerReadsFormat(&p); err != nil {
+	for _, peer := range peers {
+		if err := n.checkPeerReadsFormat(&peer); err != nil {
 			return err.Error(), nil // not fatal: wait for the peer to be upgraded
 		}
 	}
@@ -117,19 +117,19 @@ func (n *Node) tryCreateCluster(peers []Peer) (waitReason string, err error) {
 // chooseFounder returns the address of the peer that creates the cluster, or the reason why none can yet.
 func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 	var withMessages, missing []string
-	for _, p := range peers {
+	for _, peer := range peers {
 		switch {
-		case p.Err != nil:
-			missing = append(missing, fmt.Sprintf("%s (%v)", p.Address, p.Err))
-		case p.Info.Cluster != "":
-			return "", fmt.Sprintf("%s belongs to a cluster that has no leader now; run qserver cluster there for details", p.Address)
-		case p.Info.Address != p.Address:
-			return "", fmt.Sprintf("the server at %s identifies itself as %s: its -cluster-listen must match its address in -cluster", p.Address, p.Info.Address)
-		case !sameList(p.Info.Peers, n.Peers):
-			return "", fmt.Sprintf("%s has a different list: -cluster must be the same on all servers; it has %s, and this server has %s", p.Address,
-				strings.Join(p.Info.Peers, ","), strings.Join(n.Peers, ","))
-		case !p.Info.Empty:
-			withMessages = append(withMessages, p.Address)
+		case peer.Err != nil:
+			missing = append(missing, fmt.Sprintf("%s (%v)", peer.Address, peer.Err))
+		case peer.Info.Cluster != "":
+			return "", fmt.Sprintf("%s belongs to a cluster that has no leader now; run qserver cluster there for details", peer.Address)
+		case peer.Info.Address != peer.Address:
+			return "", fmt.Sprintf("the server at %s identifies itself as %s: its -cluster-listen must match its address in -cluster", peer.Address, peer.Info.Address)
+		case !sameList(peer.Info.Peers, n.Peers):
+			return "", fmt.Sprintf("%s has a different list: -cluster must be the same on all servers; it has %s, and this server has %s", peer.Address,
+				strings.Join(peer.Info.Peers, ","), strings.Join(n.Peers, ","))
+		case !peer.Info.Empty:
+			withMessages = append(withMessages, peer.Address)
 		}
 	}
 	if len(missing) > 0 {
@@ -152,16 +152,16 @@ func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 // be empty.
 func emptyFounder(peers []Peer) string {
 	// All nodes must agree, and older releases go by the address alone. They report no readable record format.
-	anyOlderRelease := slices.ContainsFunc(peers, func(p Peer) bool { return p.Info.Reads == 0 })
+	anyOlderRelease := slices.ContainsFunc(peers, func(peer Peer) bool { return peer.Info.Reads == 0 })
 
 	best := peers[0]
-	for _, p := range peers[1:] {
-		better := p.Info.LSN > best.Info.LSN
-		if anyOlderRelease || p.Info.LSN == best.Info.LSN {
-			better = p.Address < best.Address
+	for _, peer := range peers[1:] {
+		better := peer.Info.LSN > best.Info.LSN
+		if anyOlderRelease || peer.Info.LSN == best.Info.LSN {
+			better = peer.Address < best.Address
 		}
 		if better {
-			best = p
+			best = peer
 		}
 	}
 	return best.Address
@@ -175,19 +175,19 @@ func sameList(a, b []string) bool {
 // createCluster creates a cluster with all peers as voters. Its history starts with this node's data, which the others
 // receive as a snapshot.
 func (n *Node) createCluster(peers []Peer) error {
-	var c raft.Configuration
-	for _, p := range peers {
-		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(p.Info.ID), Address: peerAddress(p.Info.ID, p.Address)})
+	var membership raft.Configuration
+	for _, peer := range peers {
+		membership.Servers = append(membership.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(peer.Info.ID), Address: peerAddress(peer.Info.ID, peer.Address)})
 	}
 
 	// Record the first membership in a Raft snapshot, which needs no data because the store has it. Its index,
 	// firstSnapshotIndex, is 2: Raft treats index 1 as the start of the log, and would send the others no snapshot.
 	const term, configurationIndex = 1, 1
-	s, err := n.asSnapshotStore().Create(raft.SnapshotVersionMax, firstSnapshotIndex, term, c, configurationIndex, nil)
+	snapshot, err := n.asSnapshotStore().Create(raft.SnapshotVersionMax, firstSnapshotIndex, term, membership, configurationIndex, nil)
 	if err != nil {
 		return err
 	}
-	if err := s.Close(); err != nil {
+	if err := snapshot.Close(); err != nil {
 		return err
 	}
 	if err := n.votes.SetUint64([]byte(keyTerm), term); err != nil {
@@ -203,47 +203,47 @@ func (n *Node) createCluster(peers []Peer) error {
 }
 
 // adoptCluster durably records the cluster's ID in this node's identity, and starts Raft.
-func (n *Node) adoptCluster(cluster string) error {
+func (n *Node) adoptCluster(clusterID string) error {
 	self := n.self
-	self.Cluster = cluster
+	self.Cluster = clusterID
 	if err := n.files.write(identityFile, &self); err != nil {
 		return err
 	}
 	n.mu.Lock()
-	n.self.Cluster = cluster
+	n.self.Cluster = clusterID
 	n.mu.Unlock()
 	return n.startRaft()
 }
 
-// AwaitOthers waits until another node is the leader, confirmed by a majority. The node that o describes must be
+// AwaitOthers waits until another node is the leader, confirmed by a majority. The node that options describes must be
 // closed, so success proves that the cluster works without it. After a timeout, the error wraps ErrNoLeader.
-func AwaitOthers(ctx context.Context, o Options) error {
-	o.setDefaults()
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second+8*o.Timeout) // an election can take several rounds
+func AwaitOthers(ctx context.Context, options Options) error {
+	options.setDefaults()
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second+8*options.Timeout) // an election can take several rounds
 	defer cancel()
 
 	// Querying the others needs only a node's key and network, without its files or Raft.
-	n := &Node{Options: o, ctx: ctx}
+	node := &Node{Options: options, ctx: ctx}
 	var err error
-	if n.key, err = newKey(o.Secret); err != nil {
+	if node.key, err = newKey(options.Secret); err != nil {
 		return err
 	}
-	n.network = newNetwork(n)
-	defer n.network.close()
+	node.network = newNetwork(node)
+	defer node.network.close()
 
-	others := slices.DeleteFunc(slices.Clone(o.Peers), func(at string) bool { return at == o.Address })
+	others := slices.DeleteFunc(slices.Clone(options.Peers), func(address string) bool { return address == options.Address })
 
 	// Wait a full election timeout first. Until then, a leader's confirmation may still rest on this node's last
 	// response.
-	pause := o.Timeout
-	for n.sleep(pause) {
-		peers := n.queryAll(ctx, others)
-		for _, p := range peers {
-			if p.Err == nil && p.Info.Leader {
+	pause := options.Timeout
+	for node.sleep(pause) {
+		peers := node.queryAll(ctx, others)
+		for _, peer := range peers {
+			if peer.Err == nil && peer.Info.Leader {
 				return nil
 			}
 		}
-		pause = o.Timeout / 4
+		pause = options.Timeout / 4
 	}
 	return fmt.Errorf("%w: a majority of the servers must be running without this one", ErrNoLeader)
 }

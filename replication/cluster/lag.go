@@ -33,35 +33,35 @@ type followerProgress struct {
 
 // observe records a follower's position, and whether it has made progress: it has applied records, received Raft
 // entries that it needs, or is receiving a snapshot. lsn is its last applied record.
-func (p *followerProgress) observe(now time.Duration, lsn uint64, c contact) {
+func (p *followerProgress) observe(now time.Duration, lsn uint64, raftContact contact) {
 	// Only a lasting snapshot counts, as short ones may be failing over and over. The transport aborts one that stalls.
 	const minSnapshotTime = stalledAfter / 3
-	if !c.copying {
+	if !raftContact.copying {
 		p.notCopyingAt = now
 	}
 	snapshotTime := now - p.notCopyingAt
 
 	// Once the follower has the entries up to its target, only applying them is progress.
 	neededEntries := p.index < p.targetIndex
-	receivedEntries := c.matchIndex > p.index
+	receivedEntries := raftContact.matchIndex > p.index
 	appliedRecords := lsn != p.lsn
 	if appliedRecords || (neededEntries && receivedEntries) || snapshotTime > minSnapshotTime {
 		p.advancedAt = now
 	}
-	p.lsn, p.index = lsn, c.matchIndex
+	p.lsn, p.index = lsn, raftContact.matchIndex
 }
 
 // retarget moves the target to the leader's position if the follower has reached it. It has kept up if that took no
 // longer than limit.
-func (p *followerProgress) retarget(now, limit time.Duration, lsn, index uint64) {
+func (p *followerProgress) retarget(now, limit time.Duration, leaderLSN, leaderIndex uint64) {
 	if p.lsn < p.targetLSN {
 		return
 	}
-	if p.lsn >= lsn || now-p.targetSetAt <= limit {
+	if p.lsn >= leaderLSN || now-p.targetSetAt <= limit {
 		p.keptUpAt = now
 	}
-	p.targetLSN = lsn
-	p.targetIndex = index
+	p.targetLSN = leaderLSN
+	p.targetIndex = leaderIndex
 	p.targetSetAt = now
 	p.advancedAt = now
 }
@@ -70,15 +70,15 @@ func (p *followerProgress) retarget(now, limit time.Duration, lsn, index uint64)
 func (n *Node) lagLoop() {
 	var progress map[string]*followerProgress // by member ID
 	for term := uint64(0); n.awaitTick(); {
-		r := n.raft.Load()
+		raftNode := n.raft.Load()
 		store := n.attachedStore()
-		if !n.servingAsLeader.Load() || store == nil || r.CurrentTerm() != term {
+		if !n.servingAsLeader.Load() || store == nil || raftNode.CurrentTerm() != term {
 			progress = nil
-			term = r.CurrentTerm()
+			term = raftNode.CurrentTerm()
 			n.lags.Store(nil)
 			continue
 		}
-		progress = n.measureLag(progress, store.AppliedLSN(), r.LastIndex())
+		progress = n.measureLag(progress, store.AppliedLSN(), raftNode.LastIndex())
 	}
 }
 
@@ -88,17 +88,17 @@ func (n *Node) lagLoop() {
 func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint64) map[string]*followerProgress {
 	progress := make(map[string]*followerProgress)
 	var behind []Member // as last seen; only these need a query
-	for _, m := range n.members() {
-		if m.ID == n.self.ID {
+	for _, member := range n.members() {
+		if member.ID == n.self.ID {
 			continue
 		}
-		p := previous[m.ID]
-		if p == nil {
-			p = &followerProgress{keptUpAt: time.Since(n.startedAt)}
+		follower := previous[member.ID]
+		if follower == nil {
+			follower = &followerProgress{keptUpAt: time.Since(n.startedAt)}
 		}
-		progress[m.ID] = p
-		if p.lsn < lsn {
-			behind = append(behind, m)
+		progress[member.ID] = follower
+		if follower.lsn < lsn {
+			behind = append(behind, member)
 		}
 	}
 
@@ -111,16 +111,16 @@ func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint
 	return progress
 }
 
-// observeFollower updates p with the response from the address of the member id.
-func (n *Node) observeFollower(p *followerProgress, id string, peer *Peer) {
+// observeFollower updates progress with the response from the address of the member id.
+func (n *Node) observeFollower(progress *followerProgress, id string, peer *Peer) {
 	now := time.Since(n.startedAt)
 	responded := peer.Err == nil && peer.Info.ID == id
 	if !responded || peer.Info.problem() == problemOpening {
 		// Status reports these problems separately. Do not count this time as a stall once the node is back.
-		p.advancedAt = now
+		progress.advancedAt = now
 		return
 	}
-	p.observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(id)))
+	progress.observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(id)))
 }
 
 // publishLags stores in n.lags a report on each follower that has been behind for too long. A follower is measured
@@ -130,16 +130,16 @@ func (n *Node) publishLags(progress map[string]*followerProgress, lsn, index uin
 	now := time.Since(n.startedAt)
 	maxTimeBehind := catchUpAttempts * applyTimeout(n.Timeout)
 	lags := make(map[string]lag)
-	for id, p := range progress {
-		p.retarget(now, maxTimeBehind, lsn, index)
-		behindFor := now - p.keptUpAt
+	for id, follower := range progress {
+		follower.retarget(now, maxTimeBehind, lsn, index)
+		behindFor := now - follower.keptUpAt
 		if behindFor > maxTimeBehind {
-			report := lag{Behind: behindFor, Idle: now - p.advancedAt}
+			report := lag{Behind: behindFor, Idle: now - follower.advancedAt}
 			report.Copying = n.contactWith(raft.ServerID(id)).copying
 
-			targetOverdue := now-p.targetSetAt > applyTimeout(n.Timeout)
+			targetOverdue := now-follower.targetSetAt > applyTimeout(n.Timeout)
 			if targetOverdue {
-				report.Due = p.targetLSN // the LSN that a healthy follower would have applied by now
+				report.Due = follower.targetLSN // the LSN that a healthy follower would have applied by now
 			}
 			lags[id] = report
 		}
@@ -147,24 +147,24 @@ func (n *Node) publishLags(progress map[string]*followerProgress, lsn, index uin
 	n.lags.Store(&lags)
 }
 
-// addLag records for how long a follower has been behind, according to the leader's report l, and marks it as stalled
+// addLag records for how long a follower has been behind, according to the leader's report report, and marks it as stalled
 // or catching up.
-func (m *MemberStatus) addLag(l lag) {
-	m.LagMS = l.Behind.Milliseconds()
+func (m *MemberStatus) addLag(report lag) {
+	m.LagMS = report.Behind.Milliseconds()
 	if m.State == StateUnreachable || m.State == StateFaulty {
 		return // keep the more serious state
 	}
-	if expectedLSN := l.Due; m.LSN >= expectedLSN {
+	if expectedLSN := report.Due; m.LSN >= expectedLSN {
 		return // it still has time, or has recovered since the report
 	}
 
 	switch {
-	case l.Idle > stalledAfter:
+	case report.Idle > stalledAfter:
 		m.State = StateStalled
 		m.Error = fmt.Sprintf("it is %d records behind, and has made no progress for %v",
-			m.Lag, l.Idle.Truncate(time.Second))
+			m.Lag, report.Idle.Truncate(time.Second))
 		m.Advice = "check its log, its disk and its link to the leader; do not stop another node meanwhile"
-	case l.Copying:
+	case report.Copying:
 		m.State, m.Error = StateCatchingUp, "it is receiving a snapshot"
 		m.Advice = "wait; its lag falls only when the snapshot is complete"
 	default:
