@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,7 +16,8 @@ import (
 // applyTimeout is how long a healthy follower may take to apply a committed record. Unless another record follows, Raft
 // tells it of the commit after up to two election timeouts.
 func applyTimeout(electionTimeout time.Duration) time.Duration {
-	return 2*electionTimeout + 500*time.Millisecond
+	const margin = 500 * time.Millisecond
+	return 2*electionTimeout + margin
 }
 
 // catchUpAttempts is how many such periods in a row a follower must miss before it counts as behind. A checkpoint or a
@@ -98,15 +98,31 @@ func (s *Status) leaderHasStarted() bool { return s.member(s.Leader).State != St
 
 // allReached reports whether every member has the records up to lsn, and none is in an election.
 func (s *Status) allReached(lsn uint64) bool {
-	return !slices.ContainsFunc(s.Members, func(member MemberStatus) bool { return member.LSN < lsn || member.State == StateElecting })
+	for _, member := range s.Members {
+		if member.LSN < lsn || member.State == StateElecting {
+			return false
+		}
+	}
+	return true
 }
 
 // pollStatusUntil refreshes status by calling ask until it shows a problem or satisfies done. inTime reports whether either
 // has happened within applyTimeout.
-func pollStatusUntil(ctx context.Context, status Status, fetchStatus func() (Status, error), done func(*Status) bool) (last Status, inTime bool, err error) {
-	nodeTimeout := cmp.Or(time.Duration(status.TimeoutMS)*time.Millisecond, time.Second)
+func pollStatusUntil(
+	ctx context.Context, status Status, fetchStatus func() (Status, error), done func(*Status) bool,
+) (last Status, inTime bool, err error) {
+	const (
+		firstPause = 5 * time.Millisecond
+		maxPause   = 100 * time.Millisecond
+	)
+
+	nodeTimeout := time.Duration(status.TimeoutMS) * time.Millisecond
+	if nodeTimeout == 0 { // the node did not report it
+		nodeTimeout = time.Second
+	}
+
 	begin := time.Now()
-	pause := 5 * time.Millisecond
+	pause := firstPause
 	for status.Err() == nil && !done(&status) {
 		if time.Since(begin) > applyTimeout(nodeTimeout) {
 			return status, false, nil
@@ -117,7 +133,7 @@ func pollStatusUntil(ctx context.Context, status Status, fetchStatus func() (Sta
 			return status, false, ctx.Err()
 		case <-time.After(pause):
 		}
-		pause = min(2*pause, 100*time.Millisecond)
+		pause = min(2*pause, maxPause)
 
 		status, err = fetchStatus()
 		if err != nil {
@@ -130,9 +146,11 @@ func pollStatusUntil(ctx context.Context, status Status, fetchStatus func() (Sta
 // markLaggingMembers gives an error to the members that are still in an election, or have not reached targetLSN.
 func (s *Status) markLaggingMembers(targetLSN uint64) {
 	for i := range s.Members {
-		switch member := &s.Members[i]; {
+		member := &s.Members[i]
+		switch {
 		case member.State == StateElecting && member.Address == s.Leader:
-			member.State, member.Error = StateFaulty, "it was elected, but has not started leading yet"
+			member.State = StateFaulty
+			member.Error = "it was elected, but has not started leading yet"
 		case member.State == StateElecting:
 			member.State = StateFaulty
 			member.Error = "it gets no heartbeats from the leader"
@@ -145,8 +163,10 @@ func (s *Status) markLaggingMembers(targetLSN uint64) {
 
 // member returns the member at an address, or nil.
 func (s *Status) member(address string) *MemberStatus {
-	if i := slices.IndexFunc(s.Members, func(member MemberStatus) bool { return member.Address == address }); i >= 0 {
-		return &s.Members[i]
+	for i := range s.Members {
+		if s.Members[i].Address == address {
+			return &s.Members[i]
+		}
 	}
 	return nil
 }
@@ -154,7 +174,7 @@ func (s *Status) member(address string) *MemberStatus {
 // Err returns why no node should be stopped now, or nil. A single status cannot show that the followers keep up, so nil
 // proves that stopping is safe only if s comes from Check, which watches their progress.
 func (s *Status) Err() error {
-	faulty, behind := 0, 0
+	var faulty, behind int
 	for _, member := range s.Members {
 		switch {
 		case member.State == StateCatchingUp:
@@ -216,6 +236,8 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 
 // awaitLeaderLSN waits for at most applyTimeout until the store has applied the records up to leaderLSN.
 func (n *Node) awaitLeaderLSN(ctx context.Context, leaderLSN uint64) error {
+	const pollInterval = 10 * time.Millisecond
+
 	begin := time.Now()
 	for {
 		store := n.attachedStore()
@@ -228,7 +250,7 @@ func (n *Node) awaitLeaderLSN(ctx context.Context, leaderLSN uint64) error {
 		}
 
 		outOfTime := time.Since(begin) > applyTimeout(n.Timeout) || ctx.Err() != nil
-		if outOfTime || !n.sleep(10*time.Millisecond) {
+		if outOfTime || !n.sleep(pollInterval) {
 			return fmt.Errorf("catching up: %d records behind", leaderLSN-lsn)
 		}
 	}

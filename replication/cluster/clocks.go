@@ -49,7 +49,13 @@ func (r *clockReport) noteRoundTrip(sent time.Time) {
 
 // farOff reports whether the node knows that its clock disagrees with the majority.
 func (r *clockReport) farOff() bool {
-	return r.hasAgreedTime() && time.UnixMicro(r.System).Sub(time.UnixMicro(r.Majority)).Abs() > maxClockOffset
+	if !r.hasAgreedTime() {
+		return false
+	}
+
+	systemTime := time.UnixMicro(r.System)
+	majorityTime := time.UnixMicro(r.Majority)
+	return systemTime.Sub(majorityTime).Abs() > maxClockOffset
 }
 
 // hasAgreedTime reports whether the node knows a time on which a majority has agreed.
@@ -117,8 +123,11 @@ type clockRound struct {
 // responses of peers. It leaves out nodes that have no vote or did not respond.
 func (n *Node) newClockRound(peers []Peer) clockRound {
 	voters := n.voters()
-	round := clockRound{quorum: len(voters)/2 + 1, readings: make(map[string]clockReport)}
-	round.alone = len(voters) == 1 && string(voters[0].ID) == n.self.ID
+	round := clockRound{
+		quorum:   len(voters)/2 + 1,
+		readings: make(map[string]clockReport),
+		alone:    len(voters) == 1 && string(voters[0].ID) == n.self.ID,
+	}
 
 	// Treat this node's own time as one more response, with a round trip of almost zero.
 	sent := time.Now()
@@ -147,8 +156,13 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 // now at the moment r.at. The result is negative if it is behind. Any difference that the request's round trip could
 // explain is left out.
 func (r *clockRound) offsetFrom(reading clockReport, reported int64, now time.Time) time.Duration {
-	earliest := time.UnixMicro(reported).Add(r.at.Sub(reading.received))
-	latest := time.UnixMicro(reported + 1).Add(r.at.Sub(reading.sent))
+	// The voter read its clock at some moment between the request and the response.
+	minAge := r.at.Sub(reading.received)
+	maxAge := r.at.Sub(reading.sent)
+
+	// By r.at, that clock shows a time in this range.
+	earliest := time.UnixMicro(reported).Add(minAge)
+	latest := time.UnixMicro(reported + 1).Add(maxAge) // +1, because reported was rounded down
 	return wallclock.Proven(earliest.Sub(now), latest.Sub(now))
 }
 
@@ -240,7 +254,8 @@ func (r *clockRound) stillValid(agreedTime time.Time) bool {
 func (r *clockRound) earlierAgreedTime(now time.Time) (_ time.Time, known bool) {
 	for _, reading := range r.readings {
 		if reading.hasAgreedTime() && !reading.Disputed {
-			return now.Add(r.agreedTimeOffset(reading, now)), true
+			offset := r.agreedTimeOffset(reading, now)
+			return now.Add(offset), true
 		}
 	}
 	return now, false

@@ -76,7 +76,8 @@ func (w *network) probeSemaphore(address string) chan struct{} {
 // are contacted.
 func (n *Node) memberAlive(via string) bool {
 	address, _, _ := strings.Cut(via, "/")
-	return slices.ContainsFunc(n.members(), func(member Member) bool { return member.Address == address }) && n.FollowerAlive(n.ctx, via)
+	isMember := slices.ContainsFunc(n.members(), func(member Member) bool { return member.Address == address })
+	return isMember && n.FollowerAlive(n.ctx, via)
 }
 
 type drainRequest struct {
@@ -93,14 +94,18 @@ func (n *Node) Drain(ctx context.Context, limit time.Duration) (drained bool, er
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit+drainSlack)
 	defer cancel()
-	err = n.callPeer(ctx, http.MethodPost, leader, drainPath, drainRequest{n.processID(), limit}, &drained)
+
+	request := drainRequest{Via: n.processID(), Limit: limit}
+	err = n.callPeer(ctx, http.MethodPost, leader, drainPath, request, &drained)
 	return drained, err
 }
 
 // serveDrain is the leader's side of Drain.
 func (n *Node) serveDrain(w http.ResponseWriter, r *http.Request) {
 	var request drainRequest
-	if err := json.NewDecoder(io.LimitReader(r.Body, maxClientBytes)).Decode(&request); err != nil || request.Via == "" {
+	body := io.LimitReader(r.Body, maxClientBytes)
+	err := json.NewDecoder(body).Decode(&request)
+	if err != nil || request.Via == "" {
 		httpjson.WriteError(w, http.StatusBadRequest, "the request names no follower")
 		return
 	}
@@ -113,7 +118,9 @@ func (n *Node) serveDrain(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), request.Limit)
 	defer cancel()
-	httpjson.Write(w, http.StatusOK, drain(ctx, request.Via))
+
+	drained := drain(ctx, request.Via)
+	httpjson.Write(w, http.StatusOK, drained)
 }
 
 // finishLeading stops taking commands and waits for the replies to those in flight. The caller holds n.roleMu, and

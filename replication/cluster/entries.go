@@ -74,8 +74,11 @@ func (t *entries) truncate(count int) {
 // drop removes the first count entries.
 func (t *entries) drop(count int) {
 	t.subtract(t.list[:count])
-	t.list = append(t.list[:0], t.list[count:]...)
-	clear(t.list[len(t.list) : len(t.list)+count])
+
+	// Move the remaining entries to the front, and clear the vacated slots for the garbage collector.
+	remaining := copy(t.list, t.list[count:])
+	clear(t.list[remaining:])
+	t.list = t.list[:remaining]
 	t.first += uint64(count)
 	t.firstCached = max(0, t.firstCached-count)
 }
@@ -97,7 +100,8 @@ func (t *entries) evict(i int) {
 // sizeAfter returns the size of the data, and the number, of the entries that follow index.
 func (t *entries) sizeAfter(index uint64) (bytes int64, count int) {
 	for i, entry := range t.list {
-		if t.first+uint64(i) > index {
+		entryIndex := t.first + uint64(i)
+		if entryIndex > index {
 			bytes += int64(entry.size)
 			count++
 		}
@@ -111,7 +115,8 @@ func (t *entries) excess(to uint64, keepBytes int64) (count int) {
 	remainingBytes := t.diskBytes
 	for count < len(t.list)-1 {
 		index := t.first + uint64(count)
-		withinLimits := remainingBytes <= keepBytes && len(t.list)-count <= maxEntries
+		remainingEntries := len(t.list) - count
+		withinLimits := remainingBytes <= keepBytes && remainingEntries <= maxEntries
 		if index > to || withinLimits {
 			break
 		}
@@ -125,12 +130,14 @@ func (t *entries) excess(to uint64, keepBytes int64) (count int) {
 // syncedTo returns the Raft index up to which entries are durable, given that the log is fsynced up to lsn. It returns
 // 0 if no entry was ever added.
 func (t *entries) syncedTo(lsn uint64) uint64 {
+	if t.first == 0 {
+		return 0
+	}
+
+	// Skip the entries at the end that are not fsynced yet.
 	syncedCount := len(t.list)
 	for syncedCount > 0 && t.list[syncedCount-1].lsn > lsn {
 		syncedCount--
-	}
-	if t.first == 0 {
-		return 0
 	}
 	return t.first + uint64(syncedCount) - 1
 }

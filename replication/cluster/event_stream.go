@@ -10,8 +10,9 @@ import (
 // endEventStreamOnCancel makes a forwarded event stream end normally when this node cancels the request, as it does at
 // a logout. The proxy would abort the client's connection, which is right only for a response that can be incomplete.
 func endEventStreamOnCancel(response *http.Response) error {
-	if strings.HasPrefix(response.Header.Get("Content-Type"), "text/event-stream") {
-		response.Body = eventStream{response.Body, response.Request.Context()}
+	contentType := response.Header.Get("Content-Type")
+	if strings.HasPrefix(contentType, "text/event-stream") {
+		response.Body = eventStream{ReadCloser: response.Body, request: response.Request.Context()}
 	}
 	return nil
 }

@@ -124,19 +124,30 @@ func (f files) checkMayBeMissing(name string) error {
 // encodeChecksummed returns a line with value as JSON, followed by a line with its checksum.
 func encodeChecksummed(value any) ([]byte, error) {
 	line, err := json.Marshal(value)
-	return fmt.Appendf(append(line, '\n'), "%08x\n", crc32.Checksum(line, castagnoli)), err
+	checksum := crc32.Checksum(line, castagnoli)
+	return fmt.Appendf(line, "\n%08x\n", checksum), err
 }
 
 // decodeChecksummed decodes the output of encodeChecksummed into value. It returns false if content is truncated or corrupt.
 func decodeChecksummed(content []byte, value any) bool {
 	line, rest, _ := bytes.Cut(content, []byte("\n"))
 	storedChecksum, _, complete := bytes.Cut(rest, []byte("\n"))
-	return complete && string(storedChecksum) == fmt.Sprintf("%08x", crc32.Checksum(line, castagnoli)) && json.Unmarshal(line, value) == nil
+	if !complete {
+		return false
+	}
+
+	checksum := crc32.Checksum(line, castagnoli)
+	if string(storedChecksum) != fmt.Sprintf("%08x", checksum) {
+		return false
+	}
+
+	return json.Unmarshal(line, value) == nil
 }
 
 // remove durably removes a file, if it exists.
 func (f files) remove(name string) error {
-	if err := f.fs.Remove(filepath.Join(f.dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err := f.fs.Remove(filepath.Join(f.dir, name))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return f.fs.SyncDir(f.dir)

@@ -14,7 +14,8 @@ const adviceStartEmpty = "stop it, move its data away, and start it with an empt
 
 // inOtherCluster reports whether a node belongs to another cluster than this one.
 func (n *Node) inOtherCluster(peer *Peer) bool {
-	return peer.Err == nil && peer.Info.Cluster != "" && peer.Info.Cluster != n.clusterID()
+	inAnyCluster := peer.Err == nil && peer.Info.Cluster != ""
+	return inAnyCluster && peer.Info.Cluster != n.clusterID()
 }
 
 // adviseOnForeign adds advice for the operator to status if nodes of another cluster respond at some members' addresses.
@@ -37,14 +38,16 @@ func (n *Node) adviseOnForeign(status *Status, peers []Peer) {
 	var advice string // for the foreign members
 	switch {
 	case weHaveLeader && theyHaveLeader:
-		advice = "two clusters are serving clients. Delete nothing: stop the nodes of the one that was replaced, and keep their data until its messages are processed"
+		advice = "two clusters are serving clients. Delete nothing: " +
+			"stop the nodes of the one that was replaced, and keep their data until its messages are processed"
 	case weHaveLeader:
 		advice = adviceStartEmpty + ". Keep that data: it may have messages that this cluster lacks"
 	case theyHaveLeader:
 		advice = "leave it running"
 		n.adviseSelfIsStale(status, &peers[witness])
 	default:
-		status.Advice = "the nodes belong to different clusters, and none has a leader. Delete nothing: start the remaining nodes, and run qserver cluster again"
+		status.Advice = "the nodes belong to different clusters, and none has a leader. " +
+			"Delete nothing: start the remaining nodes, and run qserver cluster again"
 	}
 
 	for i, peer := range peers {
@@ -56,14 +59,21 @@ func (n *Node) adviseOnForeign(status *Status, peers []Peer) {
 
 // adviseSelfIsStale reports that this node's cluster has been replaced by the one that witness belongs to.
 func (n *Node) adviseSelfIsStale(status *Status, witness *Peer) {
-	status.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. Leave them running. " +
-		"If you restored nothing, they may have started empty: keep this node's data, which may be the only copy of its messages"
-	if self := status.member(n.Address); self != nil {
-		self.State = StateFaulty
-		self.Error = "it has old data: its cluster has been replaced"
-		self.Advice = adviceStartEmpty
-		if !slices.ContainsFunc(witness.Info.Members, func(member Member) bool { return member.Address == n.Address }) {
-			self.Advice += "; then run qserver cluster add " + shell.Quote(n.Address) + " on " + witness.Address
-		}
+	status.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. " +
+		"Leave them running. If you restored nothing, they may have started empty: " +
+		"keep this node's data, which may be the only copy of its messages"
+
+	self := status.member(n.Address)
+	if self == nil {
+		return
+	}
+	self.State = StateFaulty
+	self.Error = "it has old data: its cluster has been replaced"
+	self.Advice = adviceStartEmpty
+
+	// An empty node joins by itself only if the new cluster has a member at its address.
+	hasOurAddress := func(member Member) bool { return member.Address == n.Address }
+	if !slices.ContainsFunc(witness.Info.Members, hasOurAddress) {
+		self.Advice += "; then run qserver cluster add " + shell.Quote(n.Address) + " on " + witness.Address
 	}
 }

@@ -83,10 +83,14 @@ func (n *Node) format() int {
 // checkAcceptsFormat returns an error if a node does not accept the active format. Versions that predate format 3
 // report 0.
 func (n *Node) checkAcceptsFormat(address string, reads int, heldBy string) error {
-	if format := n.format(); max(reads, records.RecordFormat) < format {
-		return fmt.Errorf("the cluster uses data format %d, which %s does not accept (%s)", format, address, cmp.Or(heldBy, "older version: upgrade it"))
+	activeFormat := n.format()
+	newestAccepted := max(reads, records.RecordFormat) // versions that predate format 3 report 0
+	if newestAccepted >= activeFormat {
+		return nil
 	}
-	return nil
+
+	reason := cmp.Or(heldBy, "older version: upgrade it")
+	return fmt.Errorf("the cluster uses data format %d, which %s does not accept (%s)", activeFormat, address, reason)
 }
 
 // checkPeerReadsFormat returns an error if peer reports that it cannot read the cluster's record format.

@@ -44,7 +44,10 @@ func withConn(ctx context.Context, conn net.Conn) context.Context {
 func (n *Node) trackRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		via := r.Header.Get(viaHeader) // the follower's "ADDRESS/START-TIME"
-		if address, _, ok := strings.Cut(via, "/"); ok && len(n.membersAt(address)) > 0 {
+		address, _, wellFormed := strings.Cut(via, "/")
+		fromMember := wellFormed && len(n.membersAt(address)) > 0
+
+		if fromMember {
 			conn := r.Context().Value(connKey{}).(net.Conn)
 			n.mu.Lock()
 			n.forwardedRequests[conn] = via
@@ -64,7 +67,8 @@ func (n *Node) trackRequests(next http.Handler) http.Handler {
 // resetForwarderSilenceLocked notes a sign of life from the follower via. The caller holds n.mu.
 func (n *Node) resetForwarderSilenceLocked(via string) {
 	follower := n.forwarders[via]
-	follower.lastContact, follower.silentFor = 0, 0
+	follower.lastContact = 0
+	follower.silentFor = 0
 	n.forwarders[via] = follower
 }
 
@@ -80,7 +84,8 @@ func (n *Node) forwarderLoop() {
 
 		for _, processID := range lost {
 			address, _, _ := strings.Cut(processID, "/") // "ADDRESS/START-TIME"
-			n.Log.Warn("a follower does not respond: closing the connections that it forwards, and releasing their unleased jobs", "follower", address)
+			n.Log.Warn("a follower does not respond: closing the connections that it forwards, "+
+				"and releasing their unleased jobs", "follower", address)
 			if onFollowerLost != nil {
 				onFollowerLost(processID)
 			}
@@ -126,7 +131,10 @@ func (f *forwarder) tick(lastContact time.Duration) {
 func (n *Node) lastContactLocked(members []Member, address string) time.Duration {
 	var lastContact time.Duration
 	for id, contact := range n.contacts {
-		if slices.ContainsFunc(members, func(member Member) bool { return member.ID == string(id) && member.Address == address }) {
+		isAtAddress := slices.ContainsFunc(members, func(member Member) bool {
+			return member.ID == string(id) && member.Address == address
+		})
+		if isAtAddress {
 			lastContact = max(lastContact, contact.lastAckedSend)
 		}
 	}

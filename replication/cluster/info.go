@@ -142,7 +142,10 @@ func (i *Info) setStoreState(store *storage.Store) {
 	i.Empty = store.Empty()
 	i.LSN = store.AppliedLSN()
 	i.Slaves = store.Retention().Connected()
-	if err := store.Writable(); err != nil && !errors.Is(err, storage.ErrReadOnly) {
+
+	// Being read-only is normal for a follower.
+	err := store.Writable()
+	if err != nil && !errors.Is(err, storage.ErrReadOnly) {
 		i.Unwritable = err.Error()
 	}
 }

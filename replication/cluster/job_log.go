@@ -49,8 +49,10 @@ func (n *Node) scanJobLogAt(ctx context.Context, address string, request joblog.
 
 // explainNoJobLog returns the error for a node whose release has no job log.
 func (n *Node) explainNoJobLog(ctx context.Context, address string) error {
+	peer := n.queryOne(ctx, address)
+
 	release := "an older release"
-	if version := n.queryOne(ctx, address).Info.Version; version != "" {
+	if version := peer.Info.Version; version != "" {
 		release = "qserver " + version
 	}
 	return fmt.Errorf("it runs %s, which has no job log", release)
@@ -67,7 +69,8 @@ func (n *Node) serveJobLog(w http.ResponseWriter, r *http.Request) {
 	}
 
 	var request joblog.Request
-	if err := json.NewDecoder(io.LimitReader(r.Body, maxPeerJSONBytes)).Decode(&request); err != nil {
+	body := io.LimitReader(r.Body, maxPeerJSONBytes)
+	if err := json.NewDecoder(body).Decode(&request); err != nil {
 		respond(w, err)
 		return
 	}

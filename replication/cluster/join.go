@@ -26,6 +26,8 @@ import (
 // join keeps trying to join or create a cluster, until that succeeds or the node closes. Meanwhile it shows what it is
 // waiting for in the node's status and log. An error stops the node.
 func (n *Node) join() {
+	const retryPause = 200 * time.Millisecond
+
 	loggedReason := ""
 	for {
 		reason, err := n.tryJoin()
@@ -45,7 +47,8 @@ func (n *Node) join() {
 			n.Log.Info("not in a cluster yet", "reason", reason)
 			loggedReason = reason
 		}
-		if !n.sleep(200 * time.Millisecond) {
+
+		if !n.sleep(retryPause) {
 			return
 		}
 	}
@@ -57,11 +60,12 @@ func (n *Node) tryJoin() (reason string, err error) {
 	peers := n.queryAll(n.ctx, n.Peers)
 
 	// If a cluster already lists this node as a member, adopt that cluster.
+	isSelf := func(member Member) bool { return member.ID == n.self.ID }
 	for _, peer := range peers {
 		if peer.Err != nil || peer.Info.Cluster == "" {
 			continue
 		}
-		if slices.ContainsFunc(peer.Info.Members, func(member Member) bool { return member.ID == n.self.ID }) {
+		if slices.ContainsFunc(peer.Info.Members, isSelf) {
 			return "", n.adoptCluster(peer.Info.Cluster)
 		}
 	}
@@ -79,8 +83,10 @@ func (n *Node) tryJoin() (reason string, err error) {
 // applyForMembership asks the leader to admit this node, unless it has messages, and returns what it now waits for.
 func (n *Node) applyForMembership(leader string) (reason string) {
 	if !n.info().Empty {
-		return fmt.Sprintf("%s belongs to a cluster, and this server has messages of its own: move its data directory away, or enqueue them in the cluster; "+
-			"to replace the cluster's messages with these, as after a restore, stop all other nodes and move their data away", leader)
+		return fmt.Sprintf("%s belongs to a cluster, and this server has messages of its own: "+
+			"move its data directory away, or enqueue them in the cluster; "+
+			"to replace the cluster's messages with these, as after a restore, "+
+			"stop all other nodes and move their data away", leader)
 	}
 	if err := n.requestAdmission(leader); err != nil {
 		return err.Error()
@@ -92,7 +98,10 @@ func (n *Node) applyForMembership(leader string) (reason string) {
 func (n *Node) requestAdmission(leader string) error {
 	ctx, cancel := context.WithTimeout(n.ctx, 2*changeTimeout)
 	defer cancel()
-	return n.callPeer(ctx, http.MethodPost, leader, joinPath, Member{ID: n.self.ID, Address: n.Address}, &struct{}{})
+
+	self := Member{ID: n.self.ID, Address: n.Address}
+	var emptyResponse struct{}
+	return n.callPeer(ctx, http.MethodPost, leader, joinPath, self, &emptyResponse)
 }
 
 // tryCreateCluster creates a cluster if all peers are ready and this node is the chosen founder. Otherwise waitReason
@@ -122,18 +131,23 @@ func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 		case peer.Err != nil:
 			missing = append(missing, fmt.Sprintf("%s (%v)", peer.Address, peer.Err))
 		case peer.Info.Cluster != "":
-			return "", fmt.Sprintf("%s belongs to a cluster that has no leader now; run qserver cluster there for details", peer.Address)
+			return "", fmt.Sprintf("%s belongs to a cluster that has no leader now; "+
+				"run qserver cluster there for details", peer.Address)
 		case peer.Info.Address != peer.Address:
-			return "", fmt.Sprintf("the server at %s identifies itself as %s: its -cluster-listen must match its address in -cluster", peer.Address, peer.Info.Address)
+			return "", fmt.Sprintf("the server at %s identifies itself as %s: "+
+				"its -cluster-listen must match its address in -cluster", peer.Address, peer.Info.Address)
 		case !sameList(peer.Info.Peers, n.Peers):
-			return "", fmt.Sprintf("%s has a different list: -cluster must be the same on all servers; it has %s, and this server has %s", peer.Address,
-				strings.Join(peer.Info.Peers, ","), strings.Join(n.Peers, ","))
+			theirList := strings.Join(peer.Info.Peers, ",")
+			ourList := strings.Join(n.Peers, ",")
+			return "", fmt.Sprintf("%s has a different list: -cluster must be the same on all servers; "+
+				"it has %s, and this server has %s", peer.Address, theirList, ourList)
 		case !peer.Info.Empty:
 			withMessages = append(withMessages, peer.Address)
 		}
 	}
 	if len(missing) > 0 {
-		return "", "waiting for " + strings.Join(missing, " and ") + ": the cluster forms once all servers in -cluster have responded"
+		servers := strings.Join(missing, " and ")
+		return "", "waiting for " + servers + ": the cluster forms once all servers in -cluster have responded"
 	}
 
 	// The cluster starts with its founder's data, so at most one server may have messages.
@@ -143,7 +157,9 @@ func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 	case 1:
 		return withMessages[0], ""
 	default:
-		return "", fmt.Sprintf("%s have messages, but only one server may; move the data of the others away, and start them with empty data directories", strings.Join(withMessages, " and "))
+		servers := strings.Join(withMessages, " and ")
+		return "", fmt.Sprintf("%s have messages, but only one server may; "+
+			"move the data of the others away, and start them with empty data directories", servers)
 	}
 }
 
@@ -168,8 +184,9 @@ func emptyFounder(peers []Peer) string {
 }
 
 func sameList(a, b []string) bool {
-	a, b = slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b))
-	return slices.Equal(a, b)
+	sortedA := slices.Sorted(slices.Values(a))
+	sortedB := slices.Sorted(slices.Values(b))
+	return slices.Equal(sortedA, sortedB)
 }
 
 // createCluster creates a cluster with all peers as voters. Its history starts with this node's data, which the others
@@ -182,8 +199,12 @@ func (n *Node) createCluster(peers []Peer) error {
 
 	// Record the first membership in a Raft snapshot, which needs no data because the store has it. Its index,
 	// firstSnapshotIndex, is 2: Raft treats index 1 as the start of the log, and would send the others no snapshot.
-	const term, configurationIndex = 1, 1
-	snapshot, err := n.asSnapshotStore().Create(raft.SnapshotVersionMax, firstSnapshotIndex, term, membership, configurationIndex, nil)
+	const (
+		term            = 1
+		membershipIndex = 1
+	)
+	snapshot, err := n.asSnapshotStore().Create(
+		raft.SnapshotVersionMax, firstSnapshotIndex, term, membership, membershipIndex, nil)
 	if err != nil {
 		return err
 	}
@@ -198,7 +219,8 @@ func (n *Node) createCluster(peers []Peer) error {
 	if len(peers) == 2 {
 		n.Log.Warn("a cluster of two servers stops if either one fails: use three to tolerate a failure")
 	}
-	clusterID := rand.Text()[:12]
+	const clusterIDLength = 12
+	clusterID := rand.Text()[:clusterIDLength]
 	return n.adoptCluster(clusterID) // saves the ID and starts Raft
 }
 
@@ -219,19 +241,21 @@ func (n *Node) adoptCluster(clusterID string) error {
 // closed, so success proves that the cluster works without it. After a timeout, the error wraps ErrNoLeader.
 func AwaitOthers(ctx context.Context, options Options) error {
 	options.setDefaults()
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second+8*options.Timeout) // an election can take several rounds
+	timeout := 10*time.Second + 8*options.Timeout // an election can take several rounds
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	// Querying the others needs only a node's key and network, without its files or Raft.
-	node := &Node{Options: options, ctx: ctx}
-	var err error
-	if node.key, err = newKey(options.Secret); err != nil {
+	clusterKey, err := newKey(options.Secret)
+	if err != nil {
 		return err
 	}
+	node := &Node{Options: options, ctx: ctx, key: clusterKey}
 	node.network = newNetwork(node)
 	defer node.network.close()
 
-	others := slices.DeleteFunc(slices.Clone(options.Peers), func(address string) bool { return address == options.Address })
+	isSelf := func(address string) bool { return address == options.Address }
+	others := slices.DeleteFunc(slices.Clone(options.Peers), isSelf)
 
 	// Wait a full election timeout first. Until then, a leader's confirmation may still rest on this node's last
 	// response.

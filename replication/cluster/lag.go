@@ -39,16 +39,17 @@ func (p *followerProgress) observe(now time.Duration, lsn uint64, raftContact co
 	if !raftContact.copying {
 		p.notCopyingAt = now
 	}
-	snapshotTime := now - p.notCopyingAt
+	receivingSnapshot := now-p.notCopyingAt > minSnapshotTime
 
 	// Once the follower has the entries up to its target, only applying them is progress.
-	neededEntries := p.index < p.targetIndex
-	receivedEntries := raftContact.matchIndex > p.index
+	receivedNeededEntries := p.index < p.targetIndex && raftContact.matchIndex > p.index
 	appliedRecords := lsn != p.lsn
-	if appliedRecords || (neededEntries && receivedEntries) || snapshotTime > minSnapshotTime {
+	if appliedRecords || receivedNeededEntries || receivingSnapshot {
 		p.advancedAt = now
 	}
-	p.lsn, p.index = lsn, raftContact.matchIndex
+
+	p.lsn = lsn
+	p.index = raftContact.matchIndex
 }
 
 // retarget moves the target to the leader's position if the follower has reached it. It has kept up if that took no
@@ -57,7 +58,10 @@ func (p *followerProgress) retarget(now, limit time.Duration, leaderLSN, leaderI
 	if p.lsn < p.targetLSN {
 		return
 	}
-	if p.lsn >= leaderLSN || now-p.targetSetAt <= limit {
+
+	hasAllRecords := p.lsn >= leaderLSN
+	reachedInTime := now-p.targetSetAt <= limit
+	if hasAllRecords || reachedInTime {
 		p.keptUpAt = now
 	}
 	p.targetLSN = leaderLSN
@@ -69,10 +73,14 @@ func (p *followerProgress) retarget(now, limit time.Duration, leaderLSN, leaderI
 // lagLoop keeps Node.lags current while this node leads. It sends no requests while all followers have every record.
 func (n *Node) lagLoop() {
 	var progress map[string]*followerProgress // by member ID
-	for term := uint64(0); n.awaitTick(); {
+	var term uint64                           // in which progress was measured
+
+	for n.awaitTick() {
 		raftNode := n.raft.Load()
 		store := n.attachedStore()
-		if !n.servingAsLeader.Load() || store == nil || raftNode.CurrentTerm() != term {
+		leading := n.servingAsLeader.Load() && store != nil
+		if !leading || raftNode.CurrentTerm() != term {
+			// Discard the measurements of an earlier leadership.
 			progress = nil
 			term = raftNode.CurrentTerm()
 			n.lags.Store(nil)
@@ -102,7 +110,8 @@ func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint
 		}
 	}
 
-	for i, peer := range n.queryAll(n.ctx, addressesOf(behind)) {
+	peers := n.queryAll(n.ctx, addressesOf(behind))
+	for i, peer := range peers {
 		id := behind[i].ID
 		n.observeFollower(progress[id], id, &peer)
 	}
@@ -120,7 +129,9 @@ func (n *Node) observeFollower(progress *followerProgress, id string, peer *Peer
 		progress.advancedAt = now
 		return
 	}
-	progress.observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(id)))
+
+	raftContact := n.contactWith(raft.ServerID(id))
+	progress.observe(now, peer.Info.LSN, raftContact)
 }
 
 // publishLags stores in n.lags a report on each follower that has been behind for too long. A follower is measured
@@ -133,16 +144,20 @@ func (n *Node) publishLags(progress map[string]*followerProgress, lsn, index uin
 	for id, follower := range progress {
 		follower.retarget(now, maxTimeBehind, lsn, index)
 		behindFor := now - follower.keptUpAt
-		if behindFor > maxTimeBehind {
-			report := lag{Behind: behindFor, Idle: now - follower.advancedAt}
-			report.Copying = n.contactWith(raft.ServerID(id)).copying
-
-			targetOverdue := now-follower.targetSetAt > applyTimeout(n.Timeout)
-			if targetOverdue {
-				report.Due = follower.targetLSN // the LSN that a healthy follower would have applied by now
-			}
-			lags[id] = report
+		if behindFor <= maxTimeBehind {
+			continue
 		}
+
+		report := lag{
+			Behind:  behindFor,
+			Idle:    now - follower.advancedAt,
+			Copying: n.contactWith(raft.ServerID(id)).copying,
+		}
+		targetOverdue := now-follower.targetSetAt > applyTimeout(n.Timeout)
+		if targetOverdue {
+			report.Due = follower.targetLSN // the LSN that a healthy follower would have applied by now
+		}
+		lags[id] = report
 	}
 	n.lags.Store(&lags)
 }
@@ -165,7 +180,8 @@ func (m *MemberStatus) addLag(report lag) {
 			m.Lag, report.Idle.Truncate(time.Second))
 		m.Advice = "check its log, its disk and its link to the leader; do not stop another node meanwhile"
 	case report.Copying:
-		m.State, m.Error = StateCatchingUp, "it is receiving a snapshot"
+		m.State = StateCatchingUp
+		m.Error = "it is receiving a snapshot"
 		m.Advice = "wait; its lag falls only when the snapshot is complete"
 	default:
 		m.markCatchingUp()
@@ -173,6 +189,7 @@ func (m *MemberStatus) addLag(report lag) {
 }
 
 func (m *MemberStatus) markCatchingUp() {
-	m.State, m.Error = StateCatchingUp, "it is catching up"
+	m.State = StateCatchingUp
+	m.Error = "it is catching up"
 	m.Advice = "wait; if it does not gain on the leader, its disk or link is too slow for the load"
 }
