@@ -13,8 +13,8 @@ import (
 // it, by applying within applyTimeout what the leader had when it was asked. This needs only the LSNs, which every
 // release reports.
 
-// applyTimeout is how long a healthy follower may take to apply a committed record. Unless another record follows, Raft
-// tells it of the commit after up to two election timeouts.
+// applyTimeout returns how long a healthy follower may take to apply a committed record. Unless another record follows,
+// Raft tells it of the commit after up to two election timeouts.
 func applyTimeout(electionTimeout time.Duration) time.Duration {
 	const margin = 500 * time.Millisecond
 	return 2*electionTimeout + margin
@@ -68,8 +68,8 @@ const (
 	pollUnhealthy                    // the status shows a problem
 )
 
-// pollMembers refreshes status, which must have a leader, until every member has reached targetLSN, a problem appears, or
-// time runs out. It returns the last status.
+// pollMembers refreshes status, which must have a leader, until every member has reached targetLSN, a problem appears,
+// or time runs out. It returns the last status.
 func pollMembers(ctx context.Context, status Status, targetLSN uint64,
 	fetchStatus func() (Status, error)) (Status, pollOutcome, error) {
 	goal := func(status *Status) bool { return status.allReached(targetLSN) }
@@ -93,7 +93,7 @@ func pollMembers(ctx context.Context, status Status, targetLSN uint64,
 	return last, pollUndecided, nil
 }
 
-// leaderHasStarted reports whether the leader, which must exist, is past its election.
+// leaderHasStarted reports whether the elected leader has started leading. s must have a leader.
 func (s *Status) leaderHasStarted() bool { return s.member(s.Leader).State != StateElecting }
 
 // allReached reports whether every member has the records up to lsn, and none is in an election.
@@ -106,8 +106,8 @@ func (s *Status) allReached(lsn uint64) bool {
 	return true
 }
 
-// pollStatusUntil refreshes status by calling ask until it shows a problem or satisfies done. inTime reports whether either
-// has happened within applyTimeout.
+// pollStatusUntil refreshes status until it shows a problem or satisfies done. inTime reports whether either has
+// happened within applyTimeout.
 func pollStatusUntil(
 	ctx context.Context, status Status, fetchStatus func() (Status, error), done func(*Status) bool,
 ) (last Status, inTime bool, err error) {
@@ -213,6 +213,7 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 	if n.servingAsLeader.Load() {
 		return nil
 	}
+
 	address := n.leaderAddress()
 	if address == "" {
 		return ErrNoLeader
@@ -244,6 +245,7 @@ func (n *Node) awaitLeaderLSN(ctx context.Context, leaderLSN uint64) error {
 		if err := storeProblem(store); err != nil {
 			return err
 		}
+
 		lsn := store.AppliedLSN()
 		if lsn >= leaderLSN {
 			return nil

@@ -39,7 +39,8 @@ type clockReport struct {
 	sent, received time.Time // by the node that asked; the report was made at an unknown moment between them
 }
 
-// noteRoundTrip is called when the response to a request arrives. r may be nil.
+// noteRoundTrip records that the report was requested at sent and has just arrived, so that comparisons can allow for
+// the network's delay. r may be nil.
 func (r *clockReport) noteRoundTrip(sent time.Time) {
 	if r != nil {
 		r.sent = sent
@@ -79,8 +80,9 @@ func (n *Node) ClockOffsets() map[string]wallclock.Offset {
 	return maps.Clone(n.offsets.byAddress)
 }
 
-// WrongClocks returns a sentence for each voter whose clock is wrong, by address.
+// WrongClocks returns a warning for the operator about each voter whose clock is wrong, by address.
 func (n *Node) WrongClocks() map[string]string {
+	// Describe the time with which the clocks were compared.
 	reference := "the majority"
 	if _, known := n.clock.Majority(time.Now()); !known {
 		reference = "that of " + n.Address
@@ -90,6 +92,7 @@ func (n *Node) WrongClocks() map[string]string {
 	if !n.clock.Trusted() {
 		reference += ", and either may be wrong; nothing expires until a majority of the clocks agree"
 	}
+
 	wrong := make(map[string]string)
 	for address, offset := range n.ClockOffsets() {
 		if offset.Wrong() {
@@ -103,6 +106,7 @@ func (n *Node) WrongClocks() map[string]string {
 func (n *Node) reportClock() *clockReport {
 	now := time.Now()
 	report := &clockReport{System: n.clock.System(now).UnixMicro()}
+
 	if majority, known := n.clock.Majority(now); known {
 		report.Majority = majority.UnixMicro()
 		report.Disputed = n.offsets.majorityTimeStale.Load()
@@ -136,10 +140,13 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 	peers = append([]Peer{own}, peers...)
 
 	for _, voter := range voters {
-		i := slices.IndexFunc(peers, func(peer Peer) bool { return peer.Err == nil && peer.Info.ID == string(voter.ID) })
+		i := slices.IndexFunc(peers, func(peer Peer) bool {
+			return peer.Err == nil && peer.Info.ID == string(voter.ID)
+		})
 		if i < 0 {
 			continue
 		}
+
 		report := peers[i].Info.Clock
 		if report == nil { // an older release
 			round.withoutTime++
@@ -163,6 +170,7 @@ func (r *clockRound) offsetFrom(reading clockReport, reported int64, now time.Ti
 	// By r.at, that clock shows a time in this range.
 	earliest := time.UnixMicro(reported).Add(minAge)
 	latest := time.UnixMicro(reported + 1).Add(maxAge) // +1, because reported was rounded down
+
 	return wallclock.Proven(earliest.Sub(now), latest.Sub(now))
 }
 
@@ -304,6 +312,7 @@ func (n *Node) followMajorityTime(round *clockRound, now time.Time, fromThisRoun
 		valid := fromThisRound || round.stillValid(now)
 		n.offsets.majorityTimeStale.Store(!valid)
 	}
+
 	n.clock.SetMajority(now, round.at)
 	n.clock.SetDoubted(n.offsets.majorityTimeStale.Load())
 }
@@ -327,7 +336,8 @@ func (r *clockRound) bestTime(clock *wallclock.Clock) (now time.Time, everAgreed
 // quorumReportedTime reports whether a majority of the voters has responded with a time.
 func (r *clockRound) quorumReportedTime() bool { return len(r.readings) >= r.quorum }
 
-// quorumResponded is like quorumReportedTime, but also counts older releases, which report no time.
+// quorumResponded reports whether a majority of the voters has responded, including those of older releases, which
+// report no time.
 func (r *clockRound) quorumResponded() bool { return len(r.readings)+r.withoutTime >= r.quorum }
 
 // compareClocks sets the node's clock from the times that the other voters have reported in peers, and records how far
@@ -335,6 +345,7 @@ func (r *clockRound) quorumResponded() bool { return len(r.readings)+r.withoutTi
 func (n *Node) compareClocks(peers []Peer) {
 	n.offsets.mu.Lock()
 	defer n.offsets.mu.Unlock()
+
 	round := n.newClockRound(peers)
 	chosenTime := n.setClock(&round)
 
@@ -347,19 +358,23 @@ func (n *Node) compareClocks(peers []Peer) {
 	n.offsets.byAddress = offsets
 }
 
-// refreshClockIfUnsure gives an elected node a brief chance to learn the time before it sets any deadline. It may have
-// just started. Or its machine was suspended, which stops the monotonic clock, and so leaves the majority's time behind
-// the system's.
+// refreshClockIfUnsure compares the voters' clocks again, unless this node's time is trusted and matches its system
+// clock. That gives an elected node a brief chance to learn the time before it sets any deadline.
+//
+// The node may have just started. Or its machine was suspended, which stops the monotonic clock, and so leaves the
+// majority's time behind the system's.
 func (n *Node) refreshClockIfUnsure() {
 	at := time.Now()
 	now, trusted := n.clock.Read(at)
 	if trusted && now.Equal(n.clock.System(at)) {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(n.ctx, n.Timeout)
 	defer cancel()
 	_, peers := n.queryMembers(ctx)
 	n.compareClocks(peers)
+
 	if !n.clock.Trusted() {
 		n.Log.Warn("no majority has confirmed this server's clock: nothing expires until one does")
 	}
@@ -385,7 +400,8 @@ func (n *Node) wrongClockLoop() {
 		}
 
 		successor := peers[i].Address
-		n.Log.Warn("transferring leadership to another server", "server", successor, "reason", "this server's clock is wrong")
+		n.Log.Warn("transferring leadership to another server",
+			"server", successor, "reason", "this server's clock is wrong")
 		if err := n.HandOver(successor); err != nil {
 			n.Log.Warn("leadership transfer failed", "error", err)
 		}

@@ -62,18 +62,20 @@ func (n *Node) FollowerAlive(ctx context.Context, via string) bool {
 	return err == nil && currentProcessID == via
 }
 
-// probeSemaphore returns a follower's semaphore. With a shared one, a frozen follower would make the others look gone.
+// probeSemaphore returns the semaphore that limits concurrent probes of the follower at address. Each follower has its
+// own, or a frozen one would make the others look gone.
 func (w *network) probeSemaphore(address string) chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.probes[address] == nil {
 		w.probes[address] = make(chan struct{}, maxProbes)
 	}
 	return w.probes[address]
 }
 
-// memberAlive is FollowerAlive for a viaHeader. An older follower passes on whatever its client sent, so only members
-// are contacted.
+// memberAlive reports whether via, the process ID from a viaHeader, belongs to a member that is still running. Only
+// members are contacted, because an older follower passes on whatever header its client sent.
 func (n *Node) memberAlive(via string) bool {
 	address, _, _ := strings.Cut(via, "/")
 	isMember := slices.ContainsFunc(n.members(), func(member Member) bool { return member.Address == address })
@@ -92,6 +94,7 @@ func (n *Node) Drain(ctx context.Context, limit time.Duration) (drained bool, er
 	if leader == "" {
 		return false, ErrNoLeader
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, limit+drainSlack)
 	defer cancel()
 
@@ -100,7 +103,8 @@ func (n *Node) Drain(ctx context.Context, limit time.Duration) (drained bool, er
 	return drained, err
 }
 
-// serveDrain is the leader's side of Drain.
+// serveDrain handles a follower's Drain request on the leader. It drains the connections that the follower forwards,
+// and responds with whether that finished in time.
 func (n *Node) serveDrain(w http.ResponseWriter, r *http.Request) {
 	var request drainRequest
 	body := io.LimitReader(r.Body, maxClientBytes)
@@ -109,6 +113,7 @@ func (n *Node) serveDrain(w http.ResponseWriter, r *http.Request) {
 		httpjson.WriteError(w, http.StatusBadRequest, "the request names no follower")
 		return
 	}
+
 	n.mu.Lock()
 	drain := n.server.DrainFollower
 	n.mu.Unlock()
@@ -116,6 +121,7 @@ func (n *Node) serveDrain(w http.ResponseWriter, r *http.Request) {
 		respond(w, ErrNotLeader)
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), request.Limit)
 	defer cancel()
 
@@ -129,8 +135,10 @@ func (n *Node) finishLeading() {
 	n.mu.Lock()
 	finish := n.server.FinishLeading
 	n.mu.Unlock()
+
 	n.finishing.Store(true)
 	n.setLeading(false)
+
 	if finish != nil {
 		finish()
 	}
@@ -145,10 +153,12 @@ func (n *Node) GetFromLeader(ctx context.Context, path string, header http.Heade
 	if leader == "" {
 		return nil, ErrNoLeader
 	}
+
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+leader+path, nil)
 	if err != nil {
 		return nil, err
 	}
 	request.Header = header
+
 	return n.network.api.RoundTrip(request)
 }

@@ -31,6 +31,7 @@ type entry struct {
 // entryCost is the approximate overhead of an entry on disk, in bytes.
 const entryCost = 100
 
+// cost returns the approximate number of bytes that the entry takes on disk.
 func (e *entry) cost() int64 { return int64(e.size) + entryCost }
 
 // next returns the index after the last entry.
@@ -39,8 +40,8 @@ func (t *entries) next() uint64 { return t.first + uint64(len(t.list)) }
 // has reports whether there is an entry with this index.
 func (t *entries) has(index uint64) bool { return index >= t.first && index < t.next() }
 
-// put stores newEntry at index as the new last entry, replacing all entries from that index on. If index is neither in the
-// list nor directly after it, the list is cleared first. Old data is evicted from the cache as needed.
+// put stores newEntry at index as the new last entry, replacing all entries from that index on. If index is neither in
+// the list nor directly after it, the list is cleared first. Old data is evicted from the cache as needed.
 func (t *entries) put(index uint64, newEntry entry) {
 	if !t.has(index) && index != t.next() {
 		t.clear()
@@ -61,12 +62,14 @@ func (t *entries) put(index uint64, newEntry entry) {
 	}
 }
 
+// clear removes all entries.
 func (t *entries) clear() { t.truncate(0) }
 
 // truncate removes all but the first count entries.
 func (t *entries) truncate(count int) {
 	t.subtract(t.list[count:])
-	clear(t.list[count:])
+	clear(t.list[count:]) // for the garbage collector
+
 	t.list = t.list[:count]
 	t.firstCached = min(t.firstCached, count)
 }
@@ -79,6 +82,7 @@ func (t *entries) drop(count int) {
 	remaining := copy(t.list, t.list[count:])
 	clear(t.list[remaining:])
 	t.list = t.list[:remaining]
+
 	t.first += uint64(count)
 	t.firstCached = max(0, t.firstCached-count)
 }
@@ -91,13 +95,13 @@ func (t *entries) subtract(removed []entry) {
 	}
 }
 
-// evict evicts the data of list[i] from the cache.
+// evict drops the cached data of list[i], which leaves it only on disk.
 func (t *entries) evict(i int) {
 	t.cachedBytes -= int64(cap(t.list[i].data))
 	t.list[i].data = nil
 }
 
-// sizeAfter returns the size of the data, and the number, of the entries that follow index.
+// sizeAfter returns the total data size and the number of the entries after index.
 func (t *entries) sizeAfter(index uint64) (bytes int64, count int) {
 	for i, entry := range t.list {
 		entryIndex := t.first + uint64(i)
@@ -139,5 +143,6 @@ func (t *entries) syncedTo(lsn uint64) uint64 {
 	for syncedCount > 0 && t.list[syncedCount-1].lsn > lsn {
 		syncedCount--
 	}
+
 	return t.first + uint64(syncedCount) - 1
 }

@@ -22,6 +22,8 @@ type eventStream struct {
 	request context.Context
 }
 
+// Read reads from the response's body. Once the request is canceled, it reports any error as a normal end of the
+// stream.
 func (s eventStream) Read(buf []byte) (int, error) {
 	n, err := s.ReadCloser.Read(buf)
 	if err != nil && s.request.Err() != nil {

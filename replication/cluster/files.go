@@ -40,8 +40,8 @@ type files struct {
 	dir string
 }
 
-// write atomically and durably replaces the named file with a line that holds value as JSON, and a line with its checksum.
-// Writes of the same file must not overlap.
+// write atomically and durably replaces the named file with a line that holds value as JSON, and a line with its
+// checksum. Writes of the same file must not overlap.
 func (f files) write(name string, value any) error {
 	content, err := encodeChecksummed(value)
 	if err != nil {
@@ -59,6 +59,7 @@ func (f files) write(name string, value any) error {
 		closeErr := file.Close()
 		return fmt.Errorf("write %s: %w", path, errors.Join(err, closeErr))
 	}
+
 	syncErr := file.Sync()
 	closeErr := file.Close()
 	if err := errors.Join(syncErr, closeErr); err != nil {
@@ -74,8 +75,8 @@ func (f files) write(name string, value any) error {
 // errFileCorrupt is wrapped by the error for a small file that is corrupt.
 var errFileCorrupt = fmt.Errorf("%w: checksum mismatch", folder.ErrDamaged)
 
-// read verifies the checksum of the named state file, and decodes its JSON into value. A missing file yields false and no
-// error, unless it is the identity file and other files show that the node must have had one.
+// read verifies the checksum of the named state file, and decodes its JSON into value. A missing file yields false and
+// no error, unless it is the identity file and other files show that the node must have had one.
 func (f files) read(name string, value any) (found bool, err error) {
 	path := filepath.Join(f.dir, name)
 	file, err := f.fs.OpenFile(path, os.O_RDONLY)
@@ -91,6 +92,7 @@ func (f files) read(name string, value any) (found bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	content := make([]byte, size)
 	if bytesRead, err := file.ReadAt(content, 0); bytesRead < len(content) {
 		return false, fmt.Errorf("read %s: %w", path, err)
@@ -100,8 +102,10 @@ func (f files) read(name string, value any) (found bool, err error) {
 	var header struct{ Format int }
 	intact := decodeChecksummed(content, &header)
 	if intact && header.Format > fileFormat {
-		return false, fmt.Errorf("%s: %w (cluster format %d; this version reads up to %d)", path, folder.ErrNewerFormat, header.Format, fileFormat)
+		return false, fmt.Errorf("%s: %w (cluster format %d; this version reads up to %d)",
+			path, folder.ErrNewerFormat, header.Format, fileFormat)
 	}
+
 	if !decodeChecksummed(content, value) {
 		return false, fmt.Errorf("%s: %w", path, errFileCorrupt)
 	}
@@ -114,6 +118,7 @@ func (f files) checkMayBeMissing(name string) error {
 	if name != identityFile {
 		return nil
 	}
+
 	names, _ := f.fs.ReadDir(f.dir) // a new node has no directory
 	if slices.Contains(names, votesFile) || slices.Contains(names, snapshotMetaFile) {
 		return fmt.Errorf("%s: %w: it is missing; %s", filepath.Join(f.dir, name), folder.ErrDamaged, Advice)
@@ -128,7 +133,8 @@ func encodeChecksummed(value any) ([]byte, error) {
 	return fmt.Appendf(line, "\n%08x\n", checksum), err
 }
 
-// decodeChecksummed decodes the output of encodeChecksummed into value. It returns false if content is truncated or corrupt.
+// decodeChecksummed decodes the output of encodeChecksummed into value. It returns false if content is truncated or
+// corrupt.
 func decodeChecksummed(content []byte, value any) bool {
 	line, rest, _ := bytes.Cut(content, []byte("\n"))
 	storedChecksum, _, complete := bytes.Cut(rest, []byte("\n"))

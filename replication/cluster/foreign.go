@@ -18,9 +18,9 @@ func (n *Node) inOtherCluster(peer *Peer) bool {
 	return inAnyCluster && peer.Info.Cluster != n.clusterID()
 }
 
-// adviseOnForeign adds advice for the operator to status if nodes of another cluster respond at some members' addresses.
-// That happens when a restore has founded a new cluster there, and a node returns with its old data. The side that has
-// a leader counts as the live one. peers holds the responses, in the order of status.Members.
+// adviseOnForeign adds advice for the operator to status if nodes of another cluster respond at some members'
+// addresses. That happens when a restore has founded a new cluster there, and a node returns with its old data. The
+// side that has a leader counts as the live one. peers holds the responses, in the order of status.Members.
 func (n *Node) adviseOnForeign(status *Status, peers []Peer) {
 	isForeign := func(peer Peer) bool { return n.inOtherCluster(&peer) }
 	if !slices.ContainsFunc(peers, isForeign) {
@@ -57,7 +57,8 @@ func (n *Node) adviseOnForeign(status *Status, peers []Peer) {
 	}
 }
 
-// adviseSelfIsStale reports that this node's cluster has been replaced by the one that witness belongs to.
+// adviseSelfIsStale notes in status that this node's cluster has been replaced by the one that witness belongs to, and
+// tells the operator how to make this node join the new one.
 func (n *Node) adviseSelfIsStale(status *Status, witness *Peer) {
 	status.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. " +
 		"Leave them running. If you restored nothing, they may have started empty: " +

@@ -36,6 +36,7 @@ func (n *Node) upgradeFormat() {
 	if !slices.Equal(members, n.members()) {
 		return // the membership has changed during the query
 	}
+
 	if err := store.UpgradeFormatTo(commonFormat); err != nil {
 		n.Log.Warn("cannot upgrade the data format", "error", err)
 	}
@@ -64,24 +65,27 @@ func formatUpgradeBlockers(members []Member, peers []Peer) (blockers []string) {
 		case reason == "":
 			reason = "older version"
 		}
+
 		blockers = append(blockers, fmt.Sprintf("%s (%s)", peer.Address, reason))
 	}
 	return blockers
 }
 
-// format is the active format. While the store is being reopened, it is that of the previous one.
+// format returns the record format that the cluster uses. While the store is being reopened, it asks the previous
+// store.
 func (n *Node) format() int {
 	n.mu.Lock()
 	store := n.server.Store
 	n.mu.Unlock()
+
 	if store == nil {
 		return records.RecordFormat
 	}
 	return store.Format()
 }
 
-// checkAcceptsFormat returns an error if a node does not accept the active format. Versions that predate format 3
-// report 0.
+// checkAcceptsFormat returns an error if the node at address does not accept the cluster's record format. reads is the
+// newest format that it accepts, and heldBy its explanation for that limit, if any.
 func (n *Node) checkAcceptsFormat(address string, reads int, heldBy string) error {
 	activeFormat := n.format()
 	newestAccepted := max(reads, records.RecordFormat) // versions that predate format 3 report 0
@@ -98,11 +102,12 @@ func (n *Node) checkPeerReadsFormat(peer *Peer) error {
 	return n.checkAcceptsFormat(peer.Address, peer.Info.Reads, peer.Info.FormatHeldBy)
 }
 
-// addPeer adds peer to the cluster without a vote, or updates its address. It fails if peer cannot read the cluster's record
-// format.
+// addPeer adds peer to the cluster without a vote, or updates its address. It fails if peer cannot read the cluster's
+// record format.
 func (n *Node) addPeer(peer *Peer) error {
 	n.formatMu.Lock()
 	defer n.formatMu.Unlock()
+
 	if err := n.checkPeerReadsFormat(peer); err != nil {
 		return err
 	}

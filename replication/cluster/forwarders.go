@@ -27,6 +27,7 @@ type forwarder struct {
 func (n *Node) noteForwarder(via string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if via != "" {
 		n.forwarders[via] = forwarder{hasClients: true}
 	}
@@ -60,6 +61,7 @@ func (n *Node) trackRequests(next http.Handler) http.Handler {
 				delete(n.forwardedRequests, conn)
 			}()
 		}
+
 		next.ServeHTTP(w, r)
 	})
 }
@@ -122,6 +124,7 @@ func (f *forwarder) tick(lastContact time.Duration) {
 		f.silentFor += tickInterval
 		return
 	}
+
 	f.lastContact = lastContact
 	f.silentFor = 0
 }

@@ -98,6 +98,7 @@ func (n *Node) checkHealthInto(info *Info, store *storage.Store, server Server) 
 	if problem := storeProblem(store); problem != nil {
 		info.setProblem(problem)
 	}
+
 	info.Stalled = failureText(n.checkLocalStall) // why writes hang
 	info.Refuses = failureText(server.Accepts)    // why new clients are refused
 	info.ReloadError = failureText(server.ReloadFailure)
@@ -109,6 +110,7 @@ func (n *Node) lagsIfLeading() map[string]lag {
 	if !n.servingAsLeader.Load() {
 		return nil
 	}
+
 	if lags := n.lags.Load(); lags != nil {
 		return *lags
 	}
@@ -122,6 +124,7 @@ func (i *Info) setFormat(store *storage.Store) {
 		i.FormatHeldBy = "starting"
 		return
 	}
+
 	i.Reads = store.Reads()
 	i.FormatHeldBy = store.FormatHeldBy()
 }
@@ -131,6 +134,7 @@ func failureText(check func() error) string {
 	if check == nil {
 		return ""
 	}
+
 	if err := check(); err != nil {
 		return err.Error()
 	}

@@ -29,6 +29,7 @@ func (n *Node) OtherJobLogs() (logs []joblog.Node) {
 		if address == n.Address {
 			continue
 		}
+
 		scan := func(ctx context.Context, request joblog.Request) (joblog.Result, error) {
 			return n.scanJobLogAt(ctx, address, request)
 		}

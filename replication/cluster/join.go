@@ -88,6 +88,7 @@ func (n *Node) applyForMembership(leader string) (reason string) {
 			"to replace the cluster's messages with these, as after a restore, "+
 			"stop all other nodes and move their data away", leader)
 	}
+
 	if err := n.requestAdmission(leader); err != nil {
 		return err.Error()
 	}
@@ -120,6 +121,7 @@ func (n *Node) tryCreateCluster(peers []Peer) (waitReason string, err error) {
 			return err.Error(), nil // not fatal: wait for the peer to be upgraded
 		}
 	}
+
 	return "", n.createCluster(peers)
 }
 
@@ -145,6 +147,7 @@ func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 			withMessages = append(withMessages, peer.Address)
 		}
 	}
+
 	if len(missing) > 0 {
 		servers := strings.Join(missing, " and ")
 		return "", "waiting for " + servers + ": the cluster forms once all servers in -cluster have responded"
@@ -183,6 +186,7 @@ func emptyFounder(peers []Peer) string {
 	return best.Address
 }
 
+// sameList reports whether a and b have the same elements, in any order.
 func sameList(a, b []string) bool {
 	sortedA := slices.Sorted(slices.Values(a))
 	sortedB := slices.Sorted(slices.Values(b))
@@ -194,7 +198,11 @@ func sameList(a, b []string) bool {
 func (n *Node) createCluster(peers []Peer) error {
 	var membership raft.Configuration
 	for _, peer := range peers {
-		membership.Servers = append(membership.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(peer.Info.ID), Address: peerAddress(peer.Info.ID, peer.Address)})
+		membership.Servers = append(membership.Servers, raft.Server{
+			Suffrage: raft.Voter,
+			ID:       raft.ServerID(peer.Info.ID),
+			Address:  peerAddress(peer.Info.ID, peer.Address),
+		})
 	}
 
 	// Record the first membership in a Raft snapshot, which needs no data because the store has it. Its index,
@@ -211,6 +219,7 @@ func (n *Node) createCluster(peers []Peer) error {
 	if err := snapshot.Close(); err != nil {
 		return err
 	}
+
 	if err := n.votes.SetUint64([]byte(keyTerm), term); err != nil {
 		return err
 	}
@@ -219,6 +228,7 @@ func (n *Node) createCluster(peers []Peer) error {
 	if len(peers) == 2 {
 		n.Log.Warn("a cluster of two servers stops if either one fails: use three to tolerate a failure")
 	}
+
 	const clusterIDLength = 12
 	clusterID := rand.Text()[:clusterIDLength]
 	return n.adoptCluster(clusterID) // saves the ID and starts Raft
@@ -231,9 +241,11 @@ func (n *Node) adoptCluster(clusterID string) error {
 	if err := n.files.write(identityFile, &self); err != nil {
 		return err
 	}
+
 	n.mu.Lock()
 	n.self.Cluster = clusterID
 	n.mu.Unlock()
+
 	return n.startRaft()
 }
 
@@ -269,5 +281,6 @@ func AwaitOthers(ctx context.Context, options Options) error {
 		}
 		pause = options.Timeout / 4
 	}
+
 	return fmt.Errorf("%w: a majority of the servers must be running without this one", ErrNoLeader)
 }

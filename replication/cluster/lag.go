@@ -64,6 +64,7 @@ func (p *followerProgress) retarget(now, limit time.Duration, leaderLSN, leaderI
 	if hasAllRecords || reachedInTime {
 		p.keptUpAt = now
 	}
+
 	p.targetLSN = leaderLSN
 	p.targetIndex = leaderIndex
 	p.targetSetAt = now
@@ -86,6 +87,7 @@ func (n *Node) lagLoop() {
 			n.lags.Store(nil)
 			continue
 		}
+
 		progress = n.measureLag(progress, store.AppliedLSN(), raftNode.LastIndex())
 	}
 }
@@ -100,11 +102,13 @@ func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint
 		if member.ID == n.self.ID {
 			continue
 		}
+
 		follower := previous[member.ID]
 		if follower == nil {
 			follower = &followerProgress{keptUpAt: time.Since(n.startedAt)}
 		}
 		progress[member.ID] = follower
+
 		if follower.lsn < lsn {
 			behind = append(behind, member)
 		}
@@ -120,7 +124,7 @@ func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint
 	return progress
 }
 
-// observeFollower updates progress with the response from the address of the member id.
+// observeFollower updates the progress of the member id from peer, the result of querying that member's address.
 func (n *Node) observeFollower(progress *followerProgress, id string, peer *Peer) {
 	now := time.Since(n.startedAt)
 	responded := peer.Err == nil && peer.Info.ID == id
@@ -140,6 +144,7 @@ func (n *Node) observeFollower(progress *followerProgress, id string, peer *Peer
 func (n *Node) publishLags(progress map[string]*followerProgress, lsn, index uint64) {
 	now := time.Since(n.startedAt)
 	maxTimeBehind := catchUpAttempts * applyTimeout(n.Timeout)
+
 	lags := make(map[string]lag)
 	for id, follower := range progress {
 		follower.retarget(now, maxTimeBehind, lsn, index)
@@ -159,10 +164,11 @@ func (n *Node) publishLags(progress map[string]*followerProgress, lsn, index uin
 		}
 		lags[id] = report
 	}
+
 	n.lags.Store(&lags)
 }
 
-// addLag records for how long a follower has been behind, according to the leader's report report, and marks it as stalled
+// addLag records for how long a follower has been behind, according to the leader's report, and marks it as stalled
 // or catching up.
 func (m *MemberStatus) addLag(report lag) {
 	m.LagMS = report.Behind.Milliseconds()
@@ -188,6 +194,7 @@ func (m *MemberStatus) addLag(report lag) {
 	}
 }
 
+// markCatchingUp marks the member as behind the leader, with advice for the operator.
 func (m *MemberStatus) markCatchingUp() {
 	m.State = StateCatchingUp
 	m.Error = "it is catching up"
