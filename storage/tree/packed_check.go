@@ -55,18 +55,18 @@ func (r *packedRows) ensureScanStarted() (err error) {
 
 // deliverRow counts one entry of a table's sorted runs, and passes it to Check's callback if it is a row.
 func (r *packedRows) deliverRow(key, value []byte) error {
-	t := &r.checker.tally
-	spec := &t.tables[r.table]
+	counts := &r.checker.tally
+	spec := &counts.tables[r.table]
 	if spec.GroupLen > 0 { // the file records a count for each key prefix of this length
 		r.group = appendCountPrefix(r.group[:0], r.table, key[:spec.GroupLen])
-		t.group(r.group).found.count++
+		counts.group(r.group).found.count++
 	}
 	r.checker.noteBytesRead(len(key) + len(value))
 
 	if spec.DeferDeletes {
 		return nil // such a table's runs hold only deletion marks
 	}
-	t.rows[tablePrefix(r.table)]++
+	counts.rows[tablePrefix(r.table)]++
 
 	// The flag keeps a panic in the callback from being reported as corruption.
 	r.checker.image.inCallback = true
@@ -78,22 +78,22 @@ func (r *packedRows) deliverRow(key, value []byte) error {
 // findRuns returns a reader for the sorted runs of r.table. The stored list of runs, the manifest, may be corrupt, so
 // it also searches the file for the runs' blocks. It ignores errors, which the check of the pages reports.
 func (r *packedRows) findRuns() *packedTable {
-	v := newView(r.checker.tally.tables, &r.checker.image.source)
-	p, _ := v.packed(r.table)
-	if p == nil {
-		p = v.newPackedTable(r.table, &manifest{})
+	view := newView(r.checker.tally.tables, &r.checker.image.source)
+	packed, _ := view.packed(r.table)
+	if packed == nil {
+		packed = view.newPackedTable(r.table, &manifest{})
 	}
 
-	c := cursor{src: p.src, onCorrupt: func(*CorruptError) {}}
-	id, found := c.seekRun(r.table, 0)
+	cur := cursor{src: packed.src, onCorrupt: func(*CorruptError) {}}
+	id, found := cur.seekRun(r.table, 0)
 	for found {
-		p.ensureRun(id)
+		packed.ensureRun(id)
 		if id == math.MaxUint64 { // id+1 would wrap around
 			break
 		}
-		id, found = c.seekRun(r.table, id+1)
+		id, found = cur.seekRun(r.table, id+1)
 	}
-	return p
+	return packed
 }
 
 // seekRun returns the ID of the table's first run from minID on that has a usable block. It ignores errors.
@@ -135,7 +135,7 @@ func (m *manifest) ensureRun(id uint64) {
 // addManifest decodes a table's manifest (its list of sorted runs), and reports whether it is valid. It notes how many
 // blocks each run should have, and how many losses to corruption the table has had.
 func (t *tally) addManifest(key, value []byte) bool {
-	m, ok := parseManifest(value)
+	parsed, ok := parseManifest(value)
 	const keyLen = 2 // prefixManifest and the table's byte
 	if !ok || len(key) != keyLen {
 		return false
@@ -146,16 +146,16 @@ func (t *tally) addManifest(key, value []byte) bool {
 	}
 
 	table := int(tableByte - prefixTable)
-	for _, r := range m.runs {
-		t.group(runPrefix(table, r.id)).manifestBlocks = uint64(r.blocks)
+	for _, run := range parsed.runs {
+		t.group(runPrefix(table, run.id)).manifestBlocks = uint64(run.blocks)
 	}
-	t.losses[tableByte].blocks = m.losses
+	t.losses[tableByte].blocks = parsed.losses
 	return true
 }
 
-// expectRuns records how many blocks each run of a table should have according to m.
-func (t *tally) expectRuns(table int, m *manifest) {
-	t.addManifest(manifestKey(table), m.encode())
+// expectRuns records how many blocks each run of a table should have according to expected.
+func (t *tally) expectRuns(table int, expected *manifest) {
+	t.addManifest(manifestKey(table), expected.encode())
 }
 
 // addBlock counts a block (many rows in one value) and its corrupt rows, and reports whether it is well-formed. Its key

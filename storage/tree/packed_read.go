@@ -36,36 +36,36 @@ func (v *View) packed(table int) (*packedTable, error) {
 	if v.packedTables == nil {
 		v.packedTables = make(map[int]*packedTable)
 	}
-	if p, known := v.packedTables[table]; known {
-		return p, nil
+	if reader, known := v.packedTables[table]; known {
+		return reader, nil
 	}
-	p, err := v.loadPacked(table)
+	reader, err := v.loadPacked(table)
 	if err == nil {
-		v.packedTables[table] = p
+		v.packedTables[table] = reader
 	}
-	return p, err
+	return reader, err
 }
 
 // loadPacked returns a new reader for a table's sorted runs, or nil if it has none. If the manifest, which lists the
 // runs, is unreadable, it tries to rebuild it in memory.
-func (v *View) loadPacked(table int) (p *packedTable, err error) {
+func (v *View) loadPacked(table int) (reader *packedTable, err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	m, err := v.readManifest(table)
+	runList, err := v.readManifest(table)
 	if err != nil {
 		rebuilt, rebuildErr := v.rebuildManifest(table)
 		if rebuildErr != nil {
 			return nil, err // the original cause
 		}
-		m = rebuilt
+		runList = rebuilt
 	}
-	if m == nil {
+	if runList == nil {
 		return nil, nil
 	}
-	p = v.newPackedTable(table, m)
-	p.hasPlainRows = v.mayHavePlainRows(table)
-	return p, nil
+	reader = v.newPackedTable(table, runList)
+	reader.hasPlainRows = v.mayHavePlainRows(table)
+	return reader, nil
 }
 
 // readManifest returns the stored list of a table's sorted runs, or nil if the table has none.
@@ -76,11 +76,11 @@ func (v *View) readManifest(table int) (*manifest, error) {
 
 	if key, stored, _ := v.cur.row(); bytes.Equal(key, manifestKey(table)) {
 		value, _, intact := verifyValue(key, stored)
-		m, wellFormed := parseManifest(value)
+		runList, wellFormed := parseManifest(value)
 		if !intact || !wellFormed {
 			return nil, v.cur.currentRowChecksumError()
 		}
-		return m, nil
+		return runList, nil
 	}
 
 	// Runs are stored in blocks. If the table has a block but no manifest, the file is corrupt.
@@ -100,14 +100,14 @@ func (v *View) seekPrefix(prefix []byte) (bool, error) {
 	return bytes.HasPrefix(key, prefix), nil
 }
 
-func (v *View) newPackedTable(table int, m *manifest) *packedTable {
+func (v *View) newPackedTable(table int, runList *manifest) *packedTable {
 	return &packedTable{
 		src:           v.src,
 		hasPlainRows:  true,
 		table:         table,
 		groupLen:      v.tables[table].GroupLen,
 		defersDeletes: v.tables[table].DeferDeletes,
-		manifest:      m,
+		manifest:      runList,
 	}
 }
 
@@ -140,24 +140,24 @@ func (p *packedTable) get(key []byte) (result lookupResult, err error) {
 
 	// A newer run overrides an older one, so search from the newest.
 	for i := len(cursors) - 1; i >= 0; i-- {
-		c := &cursors[i]
-		if err := c.seek(key); err != nil {
+		cur := &cursors[i]
+		if err := cur.seek(key); err != nil {
 			return lookupResult{}, err
 		}
-		if c.entry == nil { // the run ends before key
+		if cur.entry == nil { // the run ends before key
 			continue
 		}
-		if !bytes.Equal(c.entry.key(), key) {
-			if c.lostEntries { // corruption has destroyed entries here, and key may have been among them
-				result.corruption = c.checksumError()
+		if !bytes.Equal(cur.entry.key(), key) {
+			if cur.lostEntries { // corruption has destroyed entries here, and key may have been among them
+				result.corruption = cur.checksumError()
 			}
 			continue
 		}
 
-		if c.entry.kind() == kindCorrupt {
-			return lookupResult{entry: c.entry, corruption: c.checksumError()}, nil
+		if cur.entry.kind() == kindCorrupt {
+			return lookupResult{entry: cur.entry, corruption: cur.checksumError()}, nil
 		}
-		return lookupResult{entry: c.entry}, nil
+		return lookupResult{entry: cur.entry}, nil
 	}
 	return result, nil
 }
@@ -202,12 +202,12 @@ type packedScan struct {
 }
 
 // scan starts a scan at the key from.
-func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedScan, error) {
-	s := &packedScan{onCorrupt: damaged}
-	if err := s.start(p, from); err != nil {
+func (p *packedTable) scan(from []byte, onCorrupt func(*CorruptError)) (*packedScan, error) {
+	scan := &packedScan{onCorrupt: onCorrupt}
+	if err := scan.start(p, from); err != nil {
 		return nil, err
 	}
-	return s, nil
+	return scan, nil
 }
 
 // start begins a scan of p at the key from. Lost entries are handled like any other corruption.
@@ -225,19 +225,19 @@ func (s *packedScan) startWithLossHandler(p *packedTable, from []byte, onLostEnt
 	s.heads = make(merger, 0, len(p.runs))
 
 	prefetched := false
-	for i, c := range s.cursors {
-		c.letOtherGoroutinesRun()
+	for i, cur := range s.cursors {
+		cur.letOtherGoroutinesRun()
 
 		// As soon as a seek has had to wait for the disk, prefetch for all remaining runs, so that their reads overlap.
 		if !prefetched {
 			prefetched = p.src.prefetchIfDiskWasSlow(s.cursors[i:], from)
 		}
 
-		c.resetForScan(s.onCorrupt, onLostEntries)
-		if err := c.seek(from); err != nil {
+		cur.resetForScan(s.onCorrupt, onLostEntries)
+		if err := cur.seek(from); err != nil {
 			return err
 		}
-		s.heads.add(c)
+		s.heads.add(cur)
 	}
 	return nil
 }
@@ -265,11 +265,11 @@ func (p *packedTable) takeScanCursors() []*runCursor {
 }
 
 // handleCorruption passes corruption to s.onCorrupt, or returns it as an error if that is nil.
-func (s *packedScan) handleCorruption(damage *CorruptError) error {
+func (s *packedScan) handleCorruption(corruption *CorruptError) error {
 	if s.onCorrupt == nil {
-		return damage
+		return corruption
 	}
-	s.onCorrupt(damage)
+	s.onCorrupt(corruption)
 	return nil
 }
 
@@ -279,29 +279,29 @@ func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) e
 	for s.hasMore() {
 		cur := s.current()
 		cur.letOtherGoroutinesRun()
-		e := cur.entry
-		if end != nil && bytes.Compare(e.key(), end) >= 0 {
+		entry := cur.entry
+		if end != nil && bytes.Compare(entry.key(), end) >= 0 {
 			break
 		}
 
-		switch e.kind() {
+		switch entry.kind() {
 		case kindValue:
 			s.rows++
-			if err := fn(e.key(), e.value()); err != nil {
+			if err := fn(entry.key(), entry.value()); err != nil {
 				return err
 			}
 		case kindCorrupt:
-			if err := s.handleCorruption(cur.corruptRowError(e.key())); err != nil {
+			if err := s.handleCorruption(cur.corruptRowError(entry.key())); err != nil {
 				return err
 			}
 		default: // kindTombstone
-			if err := s.skipTombstone(e.key()); err != nil {
+			if err := s.skipTombstone(entry.key()); err != nil {
 				return err
 			}
 			continue // skipTombstone has already advanced the scan
 		}
 
-		if err := s.advancePast(e.key()); err != nil {
+		if err := s.advancePast(entry.key()); err != nil {
 			return err
 		}
 	}
@@ -335,9 +335,9 @@ func (s *packedScan) skipTombstone(key []byte) error {
 
 // skipKey skips the current key in all runs, and returns the size of its entries.
 func (s *packedScan) skipKey() (size int, err error) {
-	err = s.heads.advancePast(s.current().entry.key(), func(c *runCursor) error {
-		size += len(c.entry)
-		return c.next()
+	err = s.heads.advancePast(s.current().entry.key(), func(cur *runCursor) error {
+		size += len(cur.entry)
+		return cur.next()
 	})
 	return size, err
 }

@@ -39,24 +39,24 @@ type meta struct {
 	txid     uint64
 }
 
-// parseMeta decodes the first 80 bytes of the meta page b, and reports whether they are valid.
-func parseMeta(b []byte) (meta, bool) {
-	if len(b) < headerLen+metaLen {
+// parseMeta decodes the first 80 bytes of the meta page buf, and reports whether they are valid.
+func parseMeta(buf []byte) (meta, bool) {
+	if len(buf) < headerLen+metaLen {
 		return meta{}, false
 	}
-	b = b[headerLen:]
+	buf = buf[headerLen:]
 	sum := fnv.New64a()
-	sum.Write(b[:56])
-	m := meta{
-		pageSize: int(byteOrder.Uint32(b[8:])),
-		root:     byteOrder.Uint64(b[16:]),
-		freelist: byteOrder.Uint64(b[32:]),
-		pages:    byteOrder.Uint64(b[40:]),
-		txid:     byteOrder.Uint64(b[48:]),
+	sum.Write(buf[:56])
+	parsed := meta{
+		pageSize: int(byteOrder.Uint32(buf[8:])),
+		root:     byteOrder.Uint64(buf[16:]),
+		freelist: byteOrder.Uint64(buf[32:]),
+		pages:    byteOrder.Uint64(buf[40:]),
+		txid:     byteOrder.Uint64(buf[48:]),
 	}
-	ok := byteOrder.Uint32(b) == metaMagic && byteOrder.Uint32(b[4:]) == metaVersion && byteOrder.Uint64(b[56:]) == sum.Sum64() &&
-		m.pageSize >= 1024 && m.pageSize <= 1<<24 && m.pageSize&(m.pageSize-1) == 0
-	return m, ok
+	ok := byteOrder.Uint32(buf) == metaMagic && byteOrder.Uint32(buf[4:]) == metaVersion && byteOrder.Uint64(buf[56:]) == sum.Sum64() &&
+		parsed.pageSize >= 1024 && parsed.pageSize <= 1<<24 && parsed.pageSize&(parsed.pageSize-1) == 0
+	return parsed, ok
 }
 
 // page is a branch or leaf. Its accessors assume that it has passed verify.
@@ -74,37 +74,37 @@ func (p *page) element(i int) []byte { return p.buf[headerLen+elementLen*i:][:el
 // key returns the key of element i. An element locates its key with two 4-byte fields: the distance from the element to
 // the key, and the key's length. In a leaf, flags precede them.
 func (p *page) key(i int) []byte {
-	e := p.element(i)
+	element := p.element(i)
 	if p.leaf {
-		e = e[leafFlagsLen:]
+		element = element[leafFlagsLen:]
 	}
-	distance, keyLen := byteOrder.Uint32(e), byteOrder.Uint32(e[4:])
+	distance, keyLen := byteOrder.Uint32(element), byteOrder.Uint32(element[4:])
 	keyStart := headerLen + elementLen*i + int(distance)
 	return p.buf[keyStart:][:keyLen]
 }
 
 // value returns the stored value of element i of a leaf.
 func (p *page) value(i int) []byte {
-	e := p.element(i)
-	start := headerLen + elementLen*i + int(byteOrder.Uint32(e[4:])) + int(byteOrder.Uint32(e[8:]))
-	return p.buf[start:][:byteOrder.Uint32(e[12:])]
+	element := p.element(i)
+	start := headerLen + elementLen*i + int(byteOrder.Uint32(element[4:])) + int(byteOrder.Uint32(element[8:]))
+	return p.buf[start:][:byteOrder.Uint32(element[12:])]
 }
 
 // child returns the page that element i of a branch points to.
 func (p *page) child(i int) uint64 { return byteOrder.Uint64(p.element(i)[8:]) }
 
-// search returns the first element whose key is not below key, looking from element i on.
-func (p *page) search(i int, key []byte) int {
-	lo, hi := i, p.count
-	for lo < hi {
-		m := int(uint(lo+hi) / 2)
-		if bytes.Compare(p.key(m), key) < 0 {
-			lo = m + 1
+// search returns the first element whose key is not below key, looking from element start on.
+func (p *page) search(start int, key []byte) int {
+	low, high := start, p.count
+	for low < high {
+		middle := int(uint(low+high) / 2)
+		if bytes.Compare(p.key(middle), key) < 0 {
+			low = middle + 1
 		} else {
-			hi = m
+			high = middle
 		}
 	}
-	return lo
+	return low
 }
 
 // searchBranch returns the element of a branch under which key belongs.
@@ -184,8 +184,8 @@ func mayPrecedeBlock(storedKey []byte) bool {
 
 // verifyHeader checks the page's ID and kind, and that only a root leaf is empty.
 func (p *page) verifyHeader(isRoot bool) error {
-	if got := byteOrder.Uint64(p.buf); got != p.id {
-		return fmt.Errorf("page %d has the ID %d in its header", p.id, got)
+	if headerID := byteOrder.Uint64(p.buf); headerID != p.id {
+		return fmt.Errorf("page %d has the ID %d in its header", p.id, headerID)
 	}
 	if flags := byteOrder.Uint16(p.buf[headerFlagsOffset:]); flags != flagLeaf && flags != flagBranch {
 		return fmt.Errorf("page %d is of kind %#x, not a branch or leaf", p.id, flags)
@@ -202,18 +202,18 @@ func (p *page) verifyHeader(isRoot bool) error {
 //	leaf:   | flags 4 | distance to the key 4 | key length 4 | value length 4 |
 //	branch:           | distance to the key 4 | key length 4 | child page 8   |
 func (p *page) verifyElement(i, start int) (key []byte, end int, ok bool) {
-	e := p.element(i)
+	element := p.element(i)
 	var distance, keyLen, valueLen int
 	if p.leaf {
-		if flags := byteOrder.Uint32(e); flags != 0 { // only nested buckets have flags, and the tree uses none
+		if flags := byteOrder.Uint32(element); flags != 0 { // only nested buckets have flags, and the tree uses none
 			return nil, 0, false
 		}
-		distance = int(byteOrder.Uint32(e[4:]))
-		keyLen = int(byteOrder.Uint32(e[8:]))
-		valueLen = int(byteOrder.Uint32(e[12:]))
+		distance = int(byteOrder.Uint32(element[4:]))
+		keyLen = int(byteOrder.Uint32(element[8:]))
+		valueLen = int(byteOrder.Uint32(element[12:]))
 	} else {
-		distance = int(byteOrder.Uint32(e))
-		keyLen = int(byteOrder.Uint32(e[4:]))
+		distance = int(byteOrder.Uint32(element))
+		keyLen = int(byteOrder.Uint32(element[4:]))
 	}
 	keyStart := headerLen + elementLen*i + distance
 

@@ -45,12 +45,12 @@ func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
 	}
 
 	blockKey := make([]byte, 0, 64)
-	for _, c := range runs {
-		if !c.needsSearch(key) {
+	for _, run := range runs {
+		if !run.needsSearch(key) {
 			continue
 		}
-		blockKey = c.appendBlockKey(blockKey[:0], key)
-		if id, ok := s.leafOf(blockKey); ok && id != c.pageID {
+		blockKey = run.appendBlockKey(blockKey[:0], key)
+		if id, ok := s.leafOf(blockKey); ok && id != run.pageID {
 			s.prefetchPages(id, 1)
 		}
 	}
@@ -58,15 +58,15 @@ func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
 }
 
 // leafOf finds the leaf of a stored key without reading it. It leaves a corrupt branch for the seek to report.
-func (s *source) leafOf(stored []byte) (id uint64, ok bool) {
-	id, first := s.root, []byte(nil)
+func (s *source) leafOf(storedKey []byte) (id uint64, ok bool) {
+	id, firstKey := s.root, []byte(nil)
 	for range s.levels - 1 {
-		p, err := s.load(id, first)
-		if err != nil || p.leaf {
+		branch, err := s.load(id, firstKey)
+		if err != nil || branch.leaf {
 			return 0, false
 		}
-		i := p.searchBranch(stored)
-		id, first = p.child(i), p.key(i)
+		i := branch.searchBranch(storedKey)
+		id, firstKey = branch.child(i), branch.key(i)
 	}
 	return id, true
 }
@@ -85,7 +85,7 @@ type leafPrefetcher struct {
 
 // prefetchNextLeaves reads ahead of a sequential walk that has just moved to the leaf at branch.index. The window of
 // requested leaves doubles with each request, up to maxAhead.
-func (p *leafPrefetcher) prefetchNextLeaves(s *source, branch *level) {
+func (p *leafPrefetcher) prefetchNextLeaves(src *source, branch *level) {
 	// A scan makes no call for a branch's first leaf, so it shows up in the next branch at index 1.
 	enteredNextBranch := p.parent != branch.page.id && p.windowSize > 0 && branch.index == 1
 	if enteredNextBranch {
@@ -108,7 +108,7 @@ func (p *leafPrefetcher) prefetchNextLeaves(s *source, branch *level) {
 	p.windowSize = min(max(2*p.windowSize, minAhead), maxAhead)
 	from := max(p.requestedEnd, branch.index)
 	p.requestedEnd = min(from+p.windowSize, branch.page.count)
-	s.prefetchChildren(&branch.page, from, p.requestedEnd)
+	src.prefetchChildren(&branch.page, from, p.requestedEnd)
 }
 
 // prefetchChildren requests the children [from, to) of a branch, with one call for each series of adjacent pages.
@@ -124,15 +124,15 @@ func (s *source) prefetchChildren(branch *page, from, to int) {
 	}
 }
 
-// prefetchPages asks the kernel to prefetch n pages starting at id.
-func (s *source) prefetchPages(id, n uint64) { willNeed(s.region(id, n)) }
+// prefetchPages asks the kernel to prefetch count pages starting at id.
+func (s *source) prefetchPages(id, count uint64) { willNeed(s.region(id, count)) }
 
-// region returns n pages from id on, aligned for madvise. It is empty if a corrupt reference points outside the file,
+// region returns count pages from id on, aligned for madvise. It is empty if a corrupt reference points outside the file,
 // which load reports.
-func (s *source) region(id, n uint64) []byte {
-	if id >= s.pages || n > s.pages-id {
+func (s *source) region(id, count uint64) []byte {
+	if id >= s.pages || count > s.pages-id {
 		return nil
 	}
 	start := id * uint64(s.pageSize) &^ uint64(os.Getpagesize()-1)
-	return s.data[start : (id+n)*uint64(s.pageSize)]
+	return s.data[start : (id+count)*uint64(s.pageSize)]
 }

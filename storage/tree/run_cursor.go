@@ -188,11 +188,11 @@ func (c *runCursor) loadBlock() error {
 		case runEnded:
 			return nil
 		case blockCorrupt:
-			damage := c.misplacedBlockError(c.pageID)
+			corruption := c.misplacedBlockError(c.pageID)
 			if c.treeCursor.onCorrupt == nil {
-				return damage
+				return corruption
 			}
-			c.treeCursor.onCorrupt(damage)
+			c.treeCursor.onCorrupt(corruption)
 			if err := c.leaveBlock(); err != nil {
 				return err
 			}
@@ -252,16 +252,16 @@ func (c *runCursor) enterBlock() error {
 
 // tolerateCorruption reports corruption and returns nil if the cursor skips corrupt pages. Otherwise it returns err.
 func (c *runCursor) tolerateCorruption(err error) error {
-	if damage, ok := errors.AsType[*CorruptError](err); ok && c.treeCursor.onCorrupt != nil {
-		c.treeCursor.onCorrupt(damage)
+	if corruption, ok := errors.AsType[*CorruptError](err); ok && c.treeCursor.onCorrupt != nil {
+		c.treeCursor.onCorrupt(corruption)
 		return nil
 	}
 	return err
 }
 
 // misplacedBlockError returns the error for a block whose key is corrupt or out of order.
-func (c *runCursor) misplacedBlockError(page uint64) *CorruptError {
-	return c.treeCursor.src.corruptError(page, "a block of rows in page %d fails its checksum", page)
+func (c *runCursor) misplacedBlockError(pageID uint64) *CorruptError {
+	return c.treeCursor.src.corruptError(pageID, "a block of rows in page %d fails its checksum", pageID)
 }
 
 // checksumError returns the error for an unspecified row of the current block.
@@ -279,34 +279,34 @@ func (c *runCursor) corruptRowError(key []byte) *CorruptError {
 // merger orders cursors by their current key, and for equal keys from the newest run to the oldest.
 type merger []*runCursor
 
-func (m *merger) add(c *runCursor) {
-	*m = slices.Insert(*m, 0, c)
+func (m *merger) add(cur *runCursor) {
+	*m = slices.Insert(*m, 0, cur)
 	m.reorderFirst()
 }
 
 // reorderFirst restores the order after the first cursor has moved, or removes that cursor at the end of its run.
 func (m *merger) reorderFirst() {
 	cursors := *m
-	c := cursors[0]
-	if c.entry == nil {
+	moved := cursors[0]
+	if moved.entry == nil {
 		*m = slices.Delete(cursors, 0, 1)
 		return
 	}
 
-	// Shift the cursors that now precede c to the left. With equal keys, the newer run comes first.
-	key := c.entry.key()
+	// Shift the cursors that now precede moved to the left. With equal keys, the newer run comes first.
+	key := moved.entry.key()
 	i := 0
 	for i+1 < len(cursors) {
 		next := cursors[i+1]
 		order := bytes.Compare(key, next.entry.key())
-		isNewer := c.runIndex > next.runIndex
+		isNewer := moved.runIndex > next.runIndex
 		if order < 0 || (order == 0 && isNewer) {
 			break
 		}
 		cursors[i] = next
 		i++
 	}
-	cursors[i] = c
+	cursors[i] = moved
 }
 
 // advancePast calls advance for each cursor that is at key.

@@ -31,25 +31,25 @@ func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 // entries holds the recovered entries, encoded. lost means that others may be missing. ok is false if nothing can be
 // used, because the block's key may itself be corrupt.
 func salvageBlock(key, value []byte) (entries []byte, lost, ok bool) {
-	s := salvage{maxKey: key[runPrefixLen:]}
+	salvaged := salvage{maxKey: key[runPrefixLen:]}
 	entryBytes, blockTrailer := splitBlock(value)
 	trailerIntact := blockTrailer.matches(key)
 	if trailerIntact {
-		s.recoverByTrailer(entryBytes, blockTrailer)
+		salvaged.recoverByTrailer(entryBytes, blockTrailer)
 	} else {
-		// Without the offsets, walk from one entry's header to the next. The entries must ascend up to s.maxKey.
-		entriesFitKey := s.recoverByHeaders(value)
+		// Without the offsets, walk from one entry's header to the next. The entries must ascend up to salvaged.maxKey.
+		entriesFitKey := salvaged.recoverByHeaders(value)
 		if !entriesFitKey {
 			return nil, true, false
 		}
 	}
 
 	// A block must end with the entry that its key names. If that entry is gone, add a placeholder for it.
-	if !s.hasLastEntry() {
-		s.entries = appendEntry(s.entries, kindCorrupt, s.maxKey, nil)
-		s.lost = true
+	if !salvaged.hasLastEntry() {
+		salvaged.entries = appendEntry(salvaged.entries, kindCorrupt, salvaged.maxKey, nil)
+		salvaged.lost = true
 	}
-	return slices.Clip(s.entries), s.lost, true
+	return slices.Clip(salvaged.entries), salvaged.lost, true
 }
 
 // salvage rebuilds a block that fails its checksum. It reads an entry only where a verified trailer or header says that
@@ -63,22 +63,22 @@ type salvage struct {
 
 func (s *salvage) hasLastEntry() bool { return s.prevKey != nil && bytes.Equal(s.prevKey, s.maxKey) }
 
-// recoverByTrailer adds the entries at the offsets in the verified trailer t, and sets s.lost if one is unusable. For a
+// recoverByTrailer adds the entries at the offsets in the verified trailer blockTrailer, and sets s.lost if one is unusable. For a
 // corrupt tombstone, it tries the duplicate in the tombstone's second half.
-func (s *salvage) recoverByTrailer(entries []byte, t trailer) {
-	for i := range t.entryCount() {
-		start, end, tombstone := t.entryRange(i)
-		e := entryIfHeaderIntact(entries[start:end])
-		if e == nil && tombstone {
+func (s *salvage) recoverByTrailer(entries []byte, blockTrailer trailer) {
+	for i := range blockTrailer.entryCount() {
+		start, end, isTombstone := blockTrailer.entryRange(i)
+		entry := entryIfHeaderIntact(entries[start:end])
+		if entry == nil && isTombstone {
 			start = (start + end) / 2
-			e = entryIfHeaderIntact(entries[start:end])
+			entry = entryIfHeaderIntact(entries[start:end])
 		}
 
-		if len(e) != end-start { // e is nil, or its header disagrees with the trailer
+		if len(entry) != end-start { // entry is nil, or its header disagrees with the trailer
 			s.lost = true
 			continue
 		}
-		if inOrder := s.add(e); !inOrder {
+		if inOrder := s.add(entry); !inOrder {
 			s.lost = true
 		}
 	}
@@ -87,41 +87,41 @@ func (s *salvage) recoverByTrailer(entries []byte, t trailer) {
 // recoverByHeaders adds a block's entries up to the first corrupt header. It returns false if the block's key, from
 // which s.maxKey is taken, cannot be trusted.
 func (s *salvage) recoverByHeaders(value []byte) bool {
-	for e := entryIfHeaderIntact(value); e != nil; e = entryIfHeaderIntact(value) {
-		if !s.add(e) {
+	for entry := entryIfHeaderIntact(value); entry != nil; entry = entryIfHeaderIntact(value) {
+		if !s.add(entry) {
 			return false // the entry is out of order, or sorts after s.maxKey
 		}
-		value = value[len(e):]
+		value = value[len(entry):]
 	}
 
 	// s.maxKey should be the last entry's key, so it cannot be longer than an entry allows.
 	return len(s.maxKey) <= maxPackedKey
 }
 
-// add appends e, whose header and key are intact, to the salvaged entries. If its value is corrupt, it is kept as
-// kindCorrupt. add returns false, and skips e, if its key is out of order or above s.maxKey.
-func (s *salvage) add(e entry) bool {
-	outOfOrder := s.prevKey != nil && bytes.Compare(s.prevKey, e.key()) >= 0
+// add appends found, whose header and key are intact, to the salvaged entries. If its value is corrupt, it is kept as
+// kindCorrupt. add returns false, and skips found, if its key is out of order or above s.maxKey.
+func (s *salvage) add(found entry) bool {
+	outOfOrder := s.prevKey != nil && bytes.Compare(s.prevKey, found.key()) >= 0
 	switch {
-	case outOfOrder || bytes.Compare(e.key(), s.maxKey) > 0:
+	case outOfOrder || bytes.Compare(found.key(), s.maxKey) > 0:
 		return false
-	case e.kind() == kindTombstone:
-		s.entries = appendTombstone(s.entries, e.key())
-	case e.valueIntact():
-		s.entries = append(s.entries, e...)
+	case found.kind() == kindTombstone:
+		s.entries = appendTombstone(s.entries, found.key())
+	case found.valueIntact():
+		s.entries = append(s.entries, found...)
 	default:
-		s.entries = appendEntry(s.entries, kindCorrupt, e.key(), e.value())
+		s.entries = appendEntry(s.entries, kindCorrupt, found.key(), found.value())
 	}
-	s.prevKey = e.key()
+	s.prevKey = found.key()
 	return true
 }
 
-// entryIfHeaderIntact returns the entry at the start of b, or nil if its header or key is corrupt.
-func entryIfHeaderIntact(b []byte) entry {
-	if e := entry(b); !e.wellFormed() || binary.LittleEndian.Uint32(e) != e.keySum() {
+// entryIfHeaderIntact returns the entry at the start of buf, or nil if its header or key is corrupt.
+func entryIfHeaderIntact(buf []byte) entry {
+	if candidate := entry(buf); !candidate.wellFormed() || binary.LittleEndian.Uint32(candidate) != candidate.keySum() {
 		return nil
 	}
-	return firstEntry(b)
+	return firstEntry(buf)
 }
 
 // restoreBlockKey repairs the key of row i, in a copy of the leaf, if the row is a block and its key is corrupt. A
@@ -188,7 +188,7 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 	}
 
 	// The oldest run, the base, is always listed, even if it is empty and so has no record.
-	m := &manifest{runs: []runInfo{{id: baseRunID}}, rebuilt: true}
+	runList := &manifest{runs: []runInfo{{id: baseRunID}}, rebuilt: true}
 	for {
 		run, ok, err := v.cur.readRunInfo(prefix)
 		if err != nil {
@@ -199,16 +199,16 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 		}
 
 		if run.id == baseRunID {
-			m.runs[0] = run // replaces the empty one
+			runList.runs[0] = run // replaces the empty one
 		} else {
-			m.runs = append(m.runs, run)
+			runList.runs = append(runList.runs, run)
 		}
 
 		if err := v.cur.next(); err != nil {
 			return nil, err
 		}
 	}
-	return m, nil
+	return runList, nil
 }
 
 // blockCountPrefix returns the key prefix of the records that count the blocks in each of a table's runs.
@@ -248,11 +248,11 @@ func (c *cursor) readRunInfo(prefix []byte) (run runInfo, ok bool, err error) {
 func (p *packedTable) recount() error {
 	for runIndex := range p.runs {
 		var stats blockStats
-		c := p.newRunCursor(runIndex)
-		c.treeCursor.onCorrupt = func(*CorruptError) {}
-		err := c.seek(nil)
-		for ; err == nil && c.entry != nil; err = c.nextBlock() {
-			stats.addBlock(c.block)
+		cur := p.newRunCursor(runIndex)
+		cur.treeCursor.onCorrupt = func(*CorruptError) {}
+		err := cur.seek(nil)
+		for ; err == nil && cur.entry != nil; err = cur.nextBlock() {
+			stats.addBlock(cur.block)
 		}
 		if err != nil {
 			return err

@@ -12,12 +12,12 @@ type storedRange struct {
 	prefixLen  int
 }
 
-// Sample calls fn for at most n of a table's keys in [from, to). The bound to must not be nil. The keys are spread
+// Sample calls fn for at most limit of a table's keys in [from, to). The bound to must not be nil. The keys are spread
 // evenly by size, so a prefix with a tenth of the bytes gets about a tenth of them.
 //
-// The keys are unsorted and unverified: one may be malformed, or belong to a deleted row. Sample reads fewer than n
+// The keys are unsorted and unverified: one may be malformed, or belong to a deleted row. Sample reads fewer than limit
 // pages per level of the tree.
-func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) error {
+func (v *View) Sample(table int, from, to []byte, limit int, fn func(key []byte)) error {
 	packed, err := v.packed(table) // nil unless the table packs its small rows into sorted runs
 	if err != nil {
 		return err
@@ -26,14 +26,14 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 	// A table's rows can be stored under several key prefixes, so [from, to) becomes one range per prefix.
 	ranges := storedRanges(table, packed, from, to)
 
-	// spreadKeys may return more than n keys, so pick from them at even intervals.
-	keys, err := v.spreadKeys(ranges, n)
-	sampleSize := min(n, len(keys)) // the keys found before an error are used too
+	// spreadKeys may return more than limit keys, so pick from them at even intervals.
+	keys, err := v.spreadKeys(ranges, limit)
+	sampleSize := min(limit, len(keys)) // the keys found before an error are used too
 	for i := range sampleSize {
 		key := keys[i*len(keys)/sampleSize]
-		for _, r := range ranges {
-			if r.contains(key) {
-				fn(r.stripPrefix(key))
+		for _, keyRange := range ranges {
+			if keyRange.contains(key) {
+				fn(keyRange.stripPrefix(key))
 			}
 		}
 	}
@@ -70,33 +70,33 @@ func (r storedRange) overlaps(low, high []byte) bool {
 
 // spreadKeys returns keys that are spread over ranges, for sampling them without reading all their rows. It descends
 // the B+ tree level by level, following only the keys that lead into ranges. It returns those of the first level that
-// has at least n, or else those of the leaves.
-func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error) {
+// has at least minKeys, or else those of the leaves.
+func (v *View) spreadKeys(ranges []storedRange, minKeys int) (keys [][]byte, err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic, which is the only source of err
 	defer guard.recoverAsCorruption(&err)
 
 	levelPages := []uint64{v.src.root}
 	for range maxDepth {
-		if len(levelPages) == 0 || len(keys) >= n {
+		if len(levelPages) == 0 || len(keys) >= minKeys {
 			break
 		}
 
 		var nextLevelPages []uint64
 		keys = keys[:0] // this level's keys replace those of the level above
 		for _, id := range levelPages {
-			p, err := v.src.loadByID(id)
+			page, err := v.src.loadByID(id)
 			if err != nil {
 				continue // a sample can do without a corrupt page
 			}
 
-			for i := range p.count {
-				if !p.elementOverlaps(i, ranges) {
+			for i := range page.count {
+				if !page.elementOverlaps(i, ranges) {
 					continue
 				}
 
-				keys = append(keys, p.key(i))
-				if !p.leaf {
-					nextLevelPages = append(nextLevelPages, p.child(i))
+				keys = append(keys, page.key(i))
+				if !page.leaf {
+					nextLevelPages = append(nextLevelPages, page.child(i))
 				}
 			}
 		}

@@ -100,24 +100,24 @@ func (t *Tree) copyTo(view Viewer, tempPath string, progress func(done, total in
 	pageSize := t.handle.pageSize
 	t.mu.RUnlock()
 	const create = true
-	h, err := openHandle(tempPath, pageSize, create, t.opts.Log)
+	newHandle, err := openHandle(tempPath, pageSize, create, t.opts.Log)
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(tempPath))
 	}
 
-	dest := &Tree{path: tempPath, tables: t.tables, opts: t.opts, handle: h, packing: defaultPacking(pageSize)}
+	dest := &Tree{path: tempPath, tables: t.tables, opts: t.opts, handle: newHandle, packing: defaultPacking(pageSize)}
 	if err := t.copyAndSync(view, dest, progress); err != nil {
-		return nil, errors.Join(err, h.db.Close(), os.RemoveAll(tempPath))
+		return nil, errors.Join(err, newHandle.db.Close(), os.RemoveAll(tempPath))
 	}
-	return h, nil
+	return newHandle, nil
 }
 
 // copyAndSync writes the rows that view selects to the empty tree dest, and makes them durable.
 func (t *Tree) copyAndSync(view Viewer, dest *Tree, progress func(done, total int64) error) error {
 	dest.handle.db.NoSync = true // one sync at the end is enough
-	err := view(func(v *View) error {
-		c := copier{tree: t, view: v, dest: dest, progress: progress}
-		return c.copy()
+	err := view(func(snapshot *View) error {
+		rowCopier := copier{tree: t, view: snapshot, dest: dest, progress: progress}
+		return rowCopier.copy()
 	})
 	if err != nil {
 		return err
@@ -216,11 +216,11 @@ type Viewer = func(func(*View) error) error
 // CopyFileAt writes a verified, compacted copy of the tree, and atomically renames it to path. view opens the read
 // transaction to copy from. progress, unless nil, is called with byte counts, and its error ends the call.
 func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total int64) error) error {
-	temp := path + newSuffix
-	h, err := t.copyTo(view, temp, progress)
+	tempPath := path + newSuffix
+	copied, err := t.copyTo(view, tempPath, progress)
 	if err == nil {
-		closeErr := h.db.Close()
-		err = install(temp, path, closeErr) // renames temp, or removes it if closeErr is set
+		closeErr := copied.db.Close()
+		err = install(tempPath, path, closeErr) // renames temp, or removes it if closeErr is set
 	}
 	if err != nil {
 		return fmt.Errorf("copy %s to %s: %w", t.path, path, err)
@@ -230,21 +230,21 @@ func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total in
 
 // Defrag is Shrink for a file that is not open. It returns the file's size in bytes before and after. progress, unless
 // nil, is called periodically with the bytes of rows copied. A crash leaves either the old or the new file intact.
-func Defrag(path string, o Options, progress func(done, total int64)) (before, after int64, err error) {
+func Defrag(path string, opts Options, progress func(done, total int64)) (before, after int64, err error) {
 	if _, err := os.Stat(path); err != nil {
 		return 0, 0, err
 	}
-	t, err := Open(path, o)
+	tree, err := Open(path, opts)
 	if err != nil {
 		return 0, 0, err
 	}
-	before, _ = t.Size()
-	err = t.shrink(func(done, total int64) error {
+	before, _ = tree.Size()
+	err = tree.shrink(func(done, total int64) error {
 		if progress != nil {
 			progress(done, total)
 		}
 		return nil
 	})
-	after, _ = t.Size()
-	return before, after, errors.Join(err, t.Close())
+	after, _ = tree.Size()
+	return before, after, errors.Join(err, tree.Close())
 }

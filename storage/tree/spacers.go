@@ -21,10 +21,10 @@ const maxSpacerKey = 3
 func (s *TableSpec) hasSpacers() bool { return s.Packable && s.GroupLen > maxSpacerKey }
 
 // isSpacer reports whether a stored key belongs to a spacer.
-func isSpacer(tables []TableSpec, stored []byte) bool {
-	table := int(stored[0]) - prefixTable
+func isSpacer(tables []TableSpec, storedKey []byte) bool {
+	table := int(storedKey[0]) - prefixTable
 	return table >= 0 && table < len(tables) && tables[table].hasSpacers() &&
-		(len(stored) <= 1+maxSpacerKey || bytes.HasSuffix(stored[:len(stored)-1], []byte(rowSpacerMark)))
+		(len(storedKey) <= 1+maxSpacerKey || bytes.HasSuffix(storedKey[:len(storedKey)-1], []byte(rowSpacerMark)))
 }
 
 // Adjacent huge rows would also share a leaf, and adding one would rewrite up to five in memory. So each is followed by
@@ -44,8 +44,8 @@ func (x *Tx) rowSpacerKeys(table int, storedKey, value []byte) (keys [][]byte) {
 		return nil
 	}
 
-	for i := range byte(rowSpacers) {
-		keys = append(keys, slices.Concat(storedKey, []byte(rowSpacerMark), []byte{i}))
+	for counter := range byte(rowSpacers) {
+		keys = append(keys, slices.Concat(storedKey, []byte(rowSpacerMark), []byte{counter}))
 	}
 	return keys
 }

@@ -92,16 +92,16 @@ func (t *tally) group(prefix []byte) *tallied {
 	if t.last != nil && bytes.Equal(prefix, t.prefix) {
 		return t.last
 	}
-	g := t.groups[string(prefix)]
-	if g == nil {
+	totals := t.groups[string(prefix)]
+	if totals == nil {
 		if t.groups == nil {
 			t.groups = make(map[string]*tallied)
 		}
-		g = &tallied{}
-		t.groups[string(prefix)] = g
+		totals = &tallied{}
+		t.groups[string(prefix)] = totals
 	}
-	t.last, t.prefix = g, append(t.prefix[:0], prefix...)
-	return g
+	t.last, t.prefix = totals, append(t.prefix[:0], prefix...)
+	return totals
 }
 
 // mismatches returns a message for each group of rows in which the totals found differ from those that the file
@@ -120,15 +120,15 @@ func (t *tally) mismatches(includePackedRows bool) []string {
 			}
 		}
 
-		g := t.groups[prefix]
-		wrongBlockCount := kind == prefixBlock && g.manifestBlocks != g.found.count
+		totals := t.groups[prefix]
+		wrongBlockCount := kind == prefixBlock && totals.manifestBlocks != totals.found.count
 		switch {
-		case g.found.count != g.recorded.count:
+		case totals.found.count != totals.recorded.count:
 			messages = append(messages, fmt.Sprintf("%s: found %d rows, but %d are recorded",
-				t.describeGroup(prefix), g.found.count, g.recorded.count))
-		case g.found != g.recorded || wrongBlockCount:
+				t.describeGroup(prefix), totals.found.count, totals.recorded.count))
+		case totals.found != totals.recorded || wrongBlockCount:
 			messages = append(messages, fmt.Sprintf("%s: its %d rows differ from those that were written",
-				t.describeGroup(prefix), g.found.count))
+				t.describeGroup(prefix), totals.found.count))
 		}
 	}
 	return messages

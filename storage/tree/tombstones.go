@@ -29,9 +29,9 @@ type deletedRanges struct {
 
 // addIfMostlyTombstones adds the range of a finished scan if it skipped many tombstones and few live rows. It does
 // nothing if d is nil.
-func (d *deletedRanges) addIfMostlyTombstones(table int, s *packedScan) {
-	if d != nil && s.tombstones > 0 && (s.tombstones >= max(minRangeTombstones, 4*s.rows) || d.eager.Load()) {
-		d.add(deletedRange{table, bytes.Clone(s.firstDeleted), bytes.Clone(s.lastDeleted)})
+func (d *deletedRanges) addIfMostlyTombstones(table int, scan *packedScan) {
+	if d != nil && scan.tombstones > 0 && (scan.tombstones >= max(minRangeTombstones, 4*scan.rows) || d.eager.Load()) {
+		d.add(deletedRange{table, bytes.Clone(scan.firstDeleted), bytes.Clone(scan.lastDeleted)})
 	}
 }
 
@@ -47,11 +47,11 @@ func (d *deletedRanges) take() (taken []deletedRange) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var rest []deletedRange
-	for _, r := range d.ranges {
-		if r.table == d.ranges[0].table {
-			taken = append(taken, r)
+	for _, keyRange := range d.ranges {
+		if keyRange.table == d.ranges[0].table {
+			taken = append(taken, keyRange)
 		} else {
-			rest = append(rest, r)
+			rest = append(rest, keyRange)
 		}
 	}
 	d.ranges = rest
@@ -66,12 +66,12 @@ func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
 	if len(ranges) == 0 {
 		return false, nil
 	}
-	err = t.Update(func(x *Tx) error {
-		p, err := x.packed(ranges[0].table)
-		if p == nil {
+	err = t.Update(func(tx *Tx) error {
+		packed, err := tx.packed(ranges[0].table)
+		if packed == nil {
 			return err
 		}
-		return p.compact(ranges, min(maxBytes, t.packing.maxMergeStepBytes))
+		return packed.compact(ranges, min(maxBytes, t.packing.maxMergeStepBytes))
 	})
 	return err == nil, err
 }

@@ -45,10 +45,10 @@ func appendBlock(dst, key, entries []byte) []byte {
 
 	trailerStart := len(dst)
 	for end := 0; end < len(entries); {
-		e := entry(entries[end:])
-		end += e.size()
+		current := entry(entries[end:])
+		end += current.size()
 		offset := uint16(end)
-		if !e.live() {
+		if !current.live() {
 			offset |= tombstoneBit
 		}
 		dst = binary.LittleEndian.AppendUint16(dst, offset)
@@ -63,28 +63,28 @@ func appendBlock(dst, key, entries []byte) []byte {
 
 // blockLen returns the size of a block with these entries.
 func blockLen(entries []byte) int {
-	n := len(entries) + footerLen
-	for e := entry(entries); len(e) > 0; e = e[e.size():] {
-		n += offsetLen
+	size := len(entries) + footerLen
+	for rest := entry(entries); len(rest) > 0; rest = rest[rest.size():] {
+		size += offsetLen
 	}
-	return n
+	return size
 }
 
 // splitBlock returns the unverified parts of a block's value, or nil if their lengths are inconsistent.
-func splitBlock(value []byte) (entries []byte, t trailer) {
-	footer := len(value) - footerLen
-	if footer < 0 {
+func splitBlock(value []byte) (entries []byte, blockTrailer trailer) {
+	footerStart := len(value) - footerLen
+	if footerStart < 0 {
 		return nil, nil
 	}
-	entryCount := int(binary.LittleEndian.Uint16(value[footer:]))
-	n := footer - entryCount*offsetLen
-	if entryCount == 0 || n <= 0 {
+	entryCount := int(binary.LittleEndian.Uint16(value[footerStart:]))
+	entriesLen := footerStart - entryCount*offsetLen
+	if entryCount == 0 || entriesLen <= 0 {
 		return nil, nil
 	}
-	if _, end, _ := trailer(value[n:]).entryRange(entryCount - 1); end != n {
+	if _, end, _ := trailer(value[entriesLen:]).entryRange(entryCount - 1); end != entriesLen {
 		return nil, nil
 	}
-	return value[:n:n], value[n:]
+	return value[:entriesLen:entriesLen], value[entriesLen:]
 }
 
 // originalChecksum returns the checksum with which a row was written. The stored one, sum, may have been corrupted
