@@ -24,7 +24,8 @@ func (r *packedRows) deliverBefore(storedKey []byte) (err error) {
 	guard := src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	endTable, endKey := tableOf(storedKey), storedKey[1:]
+	endTable := tableOf(storedKey)
+	endKey := storedKey[1:] // without the table's byte
 	tableCount := len(r.checker.tally.tables)
 	for r.table < tableCount && r.table <= endTable {
 		if err := r.ensureScanStarted(); err != nil {
@@ -46,10 +47,13 @@ func (r *packedRows) deliverBefore(storedKey []byte) (err error) {
 
 // ensureScanStarted starts r.scan at the first row of r.table, unless it is under way.
 func (r *packedRows) ensureScanStarted() (err error) {
-	if r.scan == nil {
-		ignoreCorruption := func(*CorruptError) {} // the check of the pages reports it
-		r.scan, err = r.findRuns().scan(nil, ignoreCorruption)
+	if r.scan != nil {
+		return nil
 	}
+
+	ignoreCorruption := func(*CorruptError) {} // the check of the pages reports it
+	runs := r.findRuns()
+	r.scan, err = runs.scan(nil, ignoreCorruption)
 	return err
 }
 
@@ -103,7 +107,8 @@ func (c *cursor) seekRun(table int, minID uint64) (id uint64, found bool) {
 
 	prefix := runPrefix(table, minID)
 	key := c.seekTrustedKey(prefix)
-	if len(key) < runPrefixLen || !bytes.HasPrefix(key, prefix[:idOffset]) {
+	inTableRuns := len(key) >= runPrefixLen && bytes.HasPrefix(key, prefix[:idOffset])
+	if !inTableRuns {
 		return 0, false
 	}
 	return binary.BigEndian.Uint64(key[idOffset:]), true
@@ -117,7 +122,8 @@ func (c *cursor) seekTrustedKey(from []byte) []byte {
 		if !ok {
 			return nil
 		}
-		if _, _, keyTrusted := openBlock(key, stored); keyTrusted && bytes.Compare(key, from) >= 0 {
+		_, _, keyTrusted := openBlock(key, stored)
+		if keyTrusted && bytes.Compare(key, from) >= 0 {
 			return key
 		}
 		_ = c.next()
@@ -126,7 +132,8 @@ func (c *cursor) seekTrustedKey(from []byte) []byte {
 
 // ensureRun adds a run with this ID to the list, unless it is there.
 func (m *manifest) ensureRun(id uint64) {
-	i, listed := slices.BinarySearchFunc(m.runs, id, func(r runInfo, id uint64) int { return cmp.Compare(r.id, id) })
+	compareID := func(run runInfo, id uint64) int { return cmp.Compare(run.id, id) }
+	i, listed := slices.BinarySearchFunc(m.runs, id, compareID)
 	if !listed {
 		m.runs = slices.Insert(m.runs, i, runInfo{id: id})
 	}
@@ -147,7 +154,8 @@ func (t *tally) addManifest(key, value []byte) bool {
 
 	table := int(tableByte - prefixTable)
 	for _, run := range parsed.runs {
-		t.group(runPrefix(table, run.id)).manifestBlocks = uint64(run.blocks)
+		runTotals := t.group(runPrefix(table, run.id))
+		runTotals.manifestBlocks = uint64(run.blocks)
 	}
 	t.losses[tableByte].blocks = parsed.losses
 	return true
@@ -164,7 +172,10 @@ func (t *tally) addBlock(key, value []byte, checksum uint32) bool {
 	if len(key) < runPrefixLen || !t.isTable(key[1]) {
 		return false
 	}
-	tableByte, prefix, lastRowKey := key[1], key[:runPrefixLen], key[runPrefixLen:]
+
+	tableByte := key[1]
+	prefix := key[:runPrefixLen]
+	lastRowKey := key[runPrefixLen:]
 
 	runTotals := t.group(prefix)
 	runTotals.found.add(rowHash(checksum, len(value)))

@@ -29,7 +29,8 @@ func (v *View) packed(table int) (*packedTable, error) {
 	if v.isClosed() {
 		return nil, ErrClosed
 	}
-	if table < 0 || table >= len(v.tables) || !v.tables[table].Packable {
+	tableExists := table >= 0 && table < len(v.tables)
+	if !tableExists || !v.tables[table].Packable {
 		return nil, nil
 	}
 
@@ -40,10 +41,12 @@ func (v *View) packed(table int) (*packedTable, error) {
 		return reader, nil
 	}
 	reader, err := v.loadPacked(table)
-	if err == nil {
-		v.packedTables[table] = reader
+	if err != nil {
+		return reader, err
 	}
-	return reader, err
+
+	v.packedTables[table] = reader // nil is cached too
+	return reader, nil
 }
 
 // loadPacked returns a new reader for a table's sorted runs, or nil if it has none. If the manifest, which lists the
@@ -74,7 +77,8 @@ func (v *View) readManifest(table int) (*manifest, error) {
 		return nil, err
 	}
 
-	if key, stored, _ := v.cur.row(); bytes.Equal(key, manifestKey(table)) {
+	key, stored, _ := v.cur.row()
+	if bytes.Equal(key, manifestKey(table)) {
 		value, _, intact := verifyValue(key, stored)
 		runList, wellFormed := parseManifest(value)
 		if !intact || !wellFormed {
@@ -291,7 +295,8 @@ func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) e
 				return err
 			}
 		case kindCorrupt:
-			if err := s.handleCorruption(cur.corruptRowError(entry.key())); err != nil {
+			corruption := cur.corruptRowError(entry.key())
+			if err := s.handleCorruption(corruption); err != nil {
 				return err
 			}
 		default: // kindTombstone
@@ -327,15 +332,19 @@ func (s *packedScan) skipTombstone(key []byte) error {
 	}
 	s.lastDeleted = key
 	size, err := s.skipKey()
-	if err != nil || s.onDeleted == nil {
+	if err != nil {
 		return err
+	}
+	if s.onDeleted == nil {
+		return nil
 	}
 	return s.onDeleted(key, size)
 }
 
 // skipKey skips the current key in all runs, and returns the size of its entries.
 func (s *packedScan) skipKey() (size int, err error) {
-	err = s.heads.advancePast(s.current().entry.key(), func(cur *runCursor) error {
+	key := s.current().entry.key()
+	err = s.heads.advancePast(key, func(cur *runCursor) error {
 		size += len(cur.entry)
 		return cur.next()
 	})

@@ -44,9 +44,10 @@ func parseMeta(buf []byte) (meta, bool) {
 	if len(buf) < headerLen+metaLen {
 		return meta{}, false
 	}
+
 	buf = buf[headerLen:]
-	sum := fnv.New64a()
-	sum.Write(buf[:56])
+	magic := byteOrder.Uint32(buf)
+	version := byteOrder.Uint32(buf[4:])
 	parsed := meta{
 		pageSize: int(byteOrder.Uint32(buf[8:])),
 		root:     byteOrder.Uint64(buf[16:]),
@@ -54,9 +55,22 @@ func parseMeta(buf []byte) (meta, bool) {
 		pages:    byteOrder.Uint64(buf[40:]),
 		txid:     byteOrder.Uint64(buf[48:]),
 	}
-	ok := byteOrder.Uint32(buf) == metaMagic && byteOrder.Uint32(buf[4:]) == metaVersion && byteOrder.Uint64(buf[56:]) == sum.Sum64() &&
-		parsed.pageSize >= 1024 && parsed.pageSize <= 1<<24 && parsed.pageSize&(parsed.pageSize-1) == 0
-	return parsed, ok
+	if magic != metaMagic || version != metaVersion {
+		return parsed, false
+	}
+
+	const checksumOffset = 56
+	sum := fnv.New64a()
+	sum.Write(buf[:checksumOffset])
+	if byteOrder.Uint64(buf[checksumOffset:]) != sum.Sum64() {
+		return parsed, false
+	}
+
+	const minPageSize = 1 << 10
+	const maxPageSize = 16 << 20
+	sizeInRange := parsed.pageSize >= minPageSize && parsed.pageSize <= maxPageSize
+	isPowerOfTwo := parsed.pageSize&(parsed.pageSize-1) == 0
+	return parsed, sizeInRange && isPowerOfTwo
 }
 
 // page is a branch or leaf. Its accessors assume that it has passed verify.
@@ -78,7 +92,9 @@ func (p *page) key(i int) []byte {
 	if p.leaf {
 		element = element[leafFlagsLen:]
 	}
-	distance, keyLen := byteOrder.Uint32(element), byteOrder.Uint32(element[4:])
+
+	distance := byteOrder.Uint32(element)
+	keyLen := byteOrder.Uint32(element[4:])
 	keyStart := headerLen + elementLen*i + int(distance)
 	return p.buf[keyStart:][:keyLen]
 }
@@ -86,16 +102,24 @@ func (p *page) key(i int) []byte {
 // value returns the stored value of element i of a leaf.
 func (p *page) value(i int) []byte {
 	element := p.element(i)
-	start := headerLen + elementLen*i + int(byteOrder.Uint32(element[4:])) + int(byteOrder.Uint32(element[8:]))
-	return p.buf[start:][:byteOrder.Uint32(element[12:])]
+	keyDistance := int(byteOrder.Uint32(element[4:])) // from the start of the element
+	keyLen := int(byteOrder.Uint32(element[8:]))
+	valueLen := byteOrder.Uint32(element[12:])
+
+	start := headerLen + elementLen*i + keyDistance + keyLen
+	return p.buf[start:][:valueLen]
 }
 
 // child returns the page that element i of a branch points to.
-func (p *page) child(i int) uint64 { return byteOrder.Uint64(p.element(i)[8:]) }
+func (p *page) child(i int) uint64 {
+	const childOffset = 8 // after the key's distance and length
+	return byteOrder.Uint64(p.element(i)[childOffset:])
+}
 
 // search returns the first element whose key is not below key, looking from element start on.
 func (p *page) search(start int, key []byte) int {
-	low, high := start, p.count
+	low := start
+	high := p.count
 	for low < high {
 		middle := int(uint(low+high) / 2)
 		if bytes.Compare(p.key(middle), key) < 0 {
@@ -110,10 +134,15 @@ func (p *page) search(start int, key []byte) int {
 // searchBranch returns the element of a branch under which key belongs.
 func (p *page) searchBranch(key []byte) int {
 	i := p.search(0, key)
-	if i > 0 && (i == p.count || !bytes.Equal(p.key(i), key)) {
-		i--
+	if i == 0 {
+		return 0 // the first child also takes any lower key
 	}
-	return i
+
+	beginsWithKey := i < p.count && bytes.Equal(p.key(i), key)
+	if beginsWithKey {
+		return i
+	}
+	return i - 1 // the last child that begins before key
 }
 
 // endsBefore reports whether all keys of the page sort before key.
@@ -187,10 +216,12 @@ func (p *page) verifyHeader(isRoot bool) error {
 	if headerID := byteOrder.Uint64(p.buf); headerID != p.id {
 		return fmt.Errorf("page %d has the ID %d in its header", p.id, headerID)
 	}
-	if flags := byteOrder.Uint16(p.buf[headerFlagsOffset:]); flags != flagLeaf && flags != flagBranch {
+	flags := byteOrder.Uint16(p.buf[headerFlagsOffset:])
+	if flags != flagLeaf && flags != flagBranch {
 		return fmt.Errorf("page %d is of kind %#x, not a branch or leaf", p.id, flags)
 	}
-	if p.count == 0 && (!isRoot || !p.leaf) {
+	mayBeEmpty := isRoot && p.leaf
+	if p.count == 0 && !mayBeEmpty {
 		return fmt.Errorf("page %d is empty", p.id)
 	}
 	return nil
@@ -215,13 +246,19 @@ func (p *page) verifyElement(i, start int) (key []byte, end int, ok bool) {
 		distance = int(byteOrder.Uint32(element))
 		keyLen = int(byteOrder.Uint32(element[4:]))
 	}
+
 	keyStart := headerLen + elementLen*i + distance
+	if keyStart != start {
+		return nil, 0, false
+	}
 
 	room := len(p.buf) - start // a corrupt length can be negative in a 32-bit int, and a sum can overflow
 	keyFits := keyLen > 0 && keyLen <= room
 	valueFits := valueLen >= 0 && valueLen <= room-keyLen
-	if keyStart != start || !keyFits || !valueFits {
+	if !keyFits || !valueFits {
 		return nil, 0, false
 	}
-	return p.buf[start:][:keyLen], start + keyLen + valueLen, true
+	key = p.buf[start:][:keyLen]
+	end = start + keyLen + valueLen
+	return key, end, true
 }

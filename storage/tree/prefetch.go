@@ -50,7 +50,8 @@ func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
 			continue
 		}
 		blockKey = run.appendBlockKey(blockKey[:0], key)
-		if id, ok := s.leafOf(blockKey); ok && id != run.pageID {
+		id, ok := s.leafOf(blockKey)
+		if ok && id != run.pageID { // the cursor's current leaf is already loaded
 			s.prefetchPages(id, 1)
 		}
 	}
@@ -59,14 +60,16 @@ func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
 
 // leafOf finds the leaf of a stored key without reading it. It leaves a corrupt branch for the seek to report.
 func (s *source) leafOf(storedKey []byte) (id uint64, ok bool) {
-	id, firstKey := s.root, []byte(nil)
+	id = s.root
+	var firstKey []byte // of page id, according to its parent; nil for the root
 	for range s.levels - 1 {
 		branch, err := s.load(id, firstKey)
 		if err != nil || branch.leaf {
 			return 0, false
 		}
 		i := branch.searchBranch(storedKey)
-		id, firstKey = branch.child(i), branch.key(i)
+		id = branch.child(i)
+		firstKey = branch.key(i)
 	}
 	return id, true
 }
@@ -87,9 +90,11 @@ type leafPrefetcher struct {
 // requested leaves doubles with each request, up to maxAhead.
 func (p *leafPrefetcher) prefetchNextLeaves(src *source, branch *level) {
 	// A scan makes no call for a branch's first leaf, so it shows up in the next branch at index 1.
-	enteredNextBranch := p.parent != branch.page.id && p.windowSize > 0 && branch.index == 1
-	if enteredNextBranch {
-		p.parent, p.requestedEnd = branch.page.id, branch.index
+	wasPrefetching := p.windowSize > 0
+	enteredNextBranch := p.parent != branch.page.id && branch.index == 1
+	if wasPrefetching && enteredNextBranch {
+		p.parent = branch.page.id
+		p.requestedEnd = branch.index
 	}
 
 	isNewWalk := p.parent != branch.page.id || branch.index > p.requestedEnd+1
@@ -133,6 +138,12 @@ func (s *source) region(id, count uint64) []byte {
 	if id >= s.pages || count > s.pages-id {
 		return nil
 	}
-	start := id * uint64(s.pageSize) &^ uint64(os.Getpagesize()-1)
-	return s.data[start : (id+count)*uint64(s.pageSize)]
+
+	pageSize := uint64(s.pageSize)
+	start := id * pageSize
+	end := (id + count) * pageSize
+
+	osPageSize := uint64(os.Getpagesize())
+	alignedStart := start &^ (osPageSize - 1) // rounds down to a multiple of osPageSize
+	return s.data[alignedStart:end]
 }

@@ -5,10 +5,16 @@ import "fmt"
 // The row operations of a write transaction. Each chooses between a table's plain rows and its sorted runs.
 
 // Put stores a row, replacing any row with the same key. key and value are copied.
-func (x *Tx) Put(table int, key, value []byte) error { return x.store(table, key, value, false) }
+func (x *Tx) Put(table int, key, value []byte) error {
+	const isNew = false
+	return x.store(table, key, value, isNew)
+}
 
 // Insert is Put for a key that the table must not have. It saves a packed table the search through its runs.
-func (x *Tx) Insert(table int, key, value []byte) error { return x.store(table, key, value, true) }
+func (x *Tx) Insert(table int, key, value []byte) error {
+	const isNew = true
+	return x.store(table, key, value, isNew)
+}
 
 // store adds or replaces a row, for Put and Insert. isNew promises that the key does not exist, which can save the
 // search for an old version.
@@ -56,7 +62,8 @@ func (s *TableSpec) packsOnFirstWrite() bool { return s.Packable && s.Stage > 0 
 // resolveKey returns the key that bbolt sees, which is valid until the next call, and the table's sorted runs, or nil
 // if the table is not packed.
 func (x *Tx) resolveKey(table int, key []byte) (storedKey []byte, tableRuns *packedTx, err error) {
-	if x.key, err = appendKey(x.key[:0], x.tree.tables, table, key); err != nil {
+	x.key, err = appendKey(x.key[:0], x.tree.tables, table, key)
+	if err != nil {
 		return nil, nil, err
 	}
 	tableRuns, err = x.packed(table)
@@ -73,7 +80,8 @@ func (x *Tx) registerLazyTables(stage int) error {
 
 	listUnread := x.listedTables == 0
 	if listUnread {
-		if value, found, err := x.view.getRaw(formatKey); found && err == nil {
+		value, found, err := x.view.getRaw(formatKey)
+		if found && err == nil {
 			stored, _ := parseFormat(value)
 			x.listedTables = len(stored)
 		} else {
@@ -225,7 +233,8 @@ func (x *Tx) Count(table int, prefix []byte) (count uint64, err error) {
 
 	// Rows that are stored singly and rows that are packed together are counted as separate groups.
 	for _, group := range groups {
-		stored, err := x.readGroup(append([]byte{prefixGroup}, group...))
+		recordKey := append([]byte{prefixGroup}, group...)
+		stored, err := x.readGroup(recordKey)
 		if err != nil {
 			return 0, err
 		}

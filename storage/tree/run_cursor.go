@@ -29,7 +29,9 @@ type runCursor struct {
 func (c *runCursor) seek(key []byte) error {
 	if c.needsSearch(key) {
 		if err := c.search(key); err != nil {
-			c.searchKey, c.prevKey = nil, nil
+			// Forget the position, so that the next seek searches again.
+			c.searchKey = nil
+			c.prevKey = nil
 			return err
 		}
 	}
@@ -61,7 +63,8 @@ func (c *runCursor) needsSearch(key []byte) bool {
 
 // blockEndsBefore reports whether the current block's last entry sorts before key.
 func (c *runCursor) blockEndsBefore(key []byte) bool {
-	return bytes.Compare(c.blockKey[runPrefixLen:], key) < 0
+	lastKey := c.blockKey[runPrefixLen:] // a block is stored under the run's prefix and its last entry's key
+	return bytes.Compare(lastKey, key) < 0
 }
 
 // appendBlockKey appends the stored key of a block of this run that ends with lastKey.
@@ -126,7 +129,8 @@ func (c *runCursor) resumeAfterCorruptPage(pageErr error) error {
 
 // leaveFinishedLeaf goes to the next leaf if the cursor is past the last row of its own.
 func (c *cursor) leaveFinishedLeaf() error {
-	if l := c.position(); l.index == l.page.count {
+	leaf := c.position()
+	if leaf.index == leaf.page.count {
 		return c.nextLeaf()
 	}
 	return nil
@@ -135,11 +139,19 @@ func (c *cursor) leaveFinishedLeaf() error {
 // checkPrecedingRow checks the row before the one at which a search ended in leaf. It could be the block with the entry
 // sought, if corruption has lowered its key.
 func (c *runCursor) checkPrecedingRow(leaf *level) error {
-	left := leaf.index - 1
-	if left >= 0 && mayBeMisplacedBlock(leaf.page.key(left), leaf.page.value(left)) {
-		return c.tolerateCorruption(c.misplacedBlockError(leaf.page.id))
+	previous := leaf.index - 1
+	if previous < 0 {
+		return nil
 	}
-	return nil
+
+	key := leaf.page.key(previous)
+	stored := leaf.page.value(previous)
+	if !mayBeMisplacedBlock(key, stored) {
+		return nil
+	}
+
+	corruption := c.misplacedBlockError(leaf.page.id)
+	return c.tolerateCorruption(corruption)
 }
 
 // mayBeMisplacedBlock reports whether a stored row may be a block with a corrupt key. A large row is not examined.
@@ -244,19 +256,23 @@ func (c *runCursor) readBlock() blockStatus {
 // enterBlock moves to the first entry of the current block. If only a part of it was salvaged, it reports the loss.
 func (c *runCursor) enterBlock() error {
 	c.entry = firstEntry(c.block)
-	if c.lostEntries && c.onLostEntries != nil {
-		return c.onLostEntries(c.corruptRowError([]byte{}))
+	if !c.lostEntries || c.onLostEntries == nil {
+		return nil
 	}
-	return nil
+
+	unknownKey := []byte{}
+	return c.onLostEntries(c.corruptRowError(unknownKey))
 }
 
 // tolerateCorruption reports corruption and returns nil if the cursor skips corrupt pages. Otherwise it returns err.
 func (c *runCursor) tolerateCorruption(err error) error {
-	if corruption, ok := errors.AsType[*CorruptError](err); ok && c.treeCursor.onCorrupt != nil {
-		c.treeCursor.onCorrupt(corruption)
-		return nil
+	corruption, isCorruption := errors.AsType[*CorruptError](err)
+	if !isCorruption || c.treeCursor.onCorrupt == nil {
+		return err
 	}
-	return err
+
+	c.treeCursor.onCorrupt(corruption)
+	return nil
 }
 
 // misplacedBlockError returns the error for a block whose key is corrupt or out of order.
@@ -299,8 +315,8 @@ func (m *merger) reorderFirst() {
 	for i+1 < len(cursors) {
 		next := cursors[i+1]
 		order := bytes.Compare(key, next.entry.key())
-		isNewer := moved.runIndex > next.runIndex
-		if order < 0 || (order == 0 && isNewer) {
+		winsTie := order == 0 && moved.runIndex > next.runIndex
+		if order < 0 || winsTie {
 			break
 		}
 		cursors[i] = next
@@ -311,8 +327,13 @@ func (m *merger) reorderFirst() {
 
 // advancePast calls advance for each cursor that is at key.
 func (m *merger) advancePast(key []byte, advance func(*runCursor) error) error {
-	for len(*m) > 0 && bytes.Equal((*m)[0].entry.key(), key) {
-		if err := advance((*m)[0]); err != nil {
+	for len(*m) > 0 {
+		first := (*m)[0]
+		if !bytes.Equal(first.entry.key(), key) {
+			break
+		}
+
+		if err := advance(first); err != nil {
 			return err
 		}
 		m.reorderFirst()

@@ -14,7 +14,8 @@ import (
 // that is not a block, there are no entries, and ok reports whether its checksum matches.
 func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 	value, _, intact := verifyValue(key, stored)
-	if key[0] != prefixBlock || len(key) < runPrefixLen {
+	isBlock := key[0] == prefixBlock && len(key) >= runPrefixLen
+	if !isBlock {
 		return nil, false, intact
 	}
 
@@ -87,7 +88,12 @@ func (s *salvage) recoverByTrailer(entries []byte, blockTrailer trailer) {
 // recoverByHeaders adds a block's entries up to the first corrupt header. It returns false if the block's key, from
 // which s.maxKey is taken, cannot be trusted.
 func (s *salvage) recoverByHeaders(value []byte) bool {
-	for entry := entryIfHeaderIntact(value); entry != nil; entry = entryIfHeaderIntact(value) {
+	for {
+		entry := entryIfHeaderIntact(value)
+		if entry == nil {
+			break
+		}
+
 		if !s.add(entry) {
 			return false // the entry is out of order, or sorts after s.maxKey
 		}
@@ -102,9 +108,11 @@ func (s *salvage) recoverByHeaders(value []byte) bool {
 // kindCorrupt. add returns false, and skips found, if its key is out of order or above s.maxKey.
 func (s *salvage) add(found entry) bool {
 	outOfOrder := s.prevKey != nil && bytes.Compare(s.prevKey, found.key()) >= 0
-	switch {
-	case outOfOrder || bytes.Compare(found.key(), s.maxKey) > 0:
+	if outOfOrder || bytes.Compare(found.key(), s.maxKey) > 0 {
 		return false
+	}
+
+	switch {
 	case found.kind() == kindTombstone:
 		s.entries = appendTombstone(s.entries, found.key())
 	case found.valueIntact():
@@ -118,7 +126,13 @@ func (s *salvage) add(found entry) bool {
 
 // entryIfHeaderIntact returns the entry at the start of buf, or nil if its header or key is corrupt.
 func entryIfHeaderIntact(buf []byte) entry {
-	if candidate := entry(buf); !candidate.wellFormed() || binary.LittleEndian.Uint32(candidate) != candidate.keySum() {
+	candidate := entry(buf)
+	if !candidate.wellFormed() {
+		return nil
+	}
+
+	storedSum := binary.LittleEndian.Uint32(candidate) // an entry begins with the checksum of its header and key
+	if storedSum != candidate.keySum() {
 		return nil
 	}
 	return firstEntry(buf)
@@ -128,7 +142,8 @@ func entryIfHeaderIntact(buf []byte) entry {
 // block's value is a list of entries and a trailer. Its key is a prefix, which the trailer repeats, plus its last
 // entry's key.
 func (p *page) restoreBlockKey(i int) {
-	key, stored := p.key(i), p.value(i)
+	key := p.key(i)
+	stored := p.value(i)
 	value, _ := splitChecksum(stored)
 	entries, trailer := splitBlock(value)
 	if trailer == nil || trailer.matches(key) {
@@ -247,15 +262,18 @@ func (c *cursor) readRunInfo(prefix []byte) (run runInfo, ok bool, err error) {
 // recount completes a rebuilt manifest by reading every block.
 func (p *packedTable) recount() error {
 	for runIndex := range p.runs {
-		var stats blockStats
 		cur := p.newRunCursor(runIndex)
-		cur.treeCursor.onCorrupt = func(*CorruptError) {}
-		err := cur.seek(nil)
-		for ; err == nil && cur.entry != nil; err = cur.nextBlock() {
-			stats.addBlock(cur.block)
-		}
-		if err != nil {
+		cur.treeCursor.onCorrupt = func(*CorruptError) {} // skip corrupt blocks instead of failing
+		if err := cur.seek(nil); err != nil {
 			return err
+		}
+
+		var stats blockStats
+		for cur.entry != nil {
+			stats.addBlock(cur.block)
+			if err := cur.nextBlock(); err != nil {
+				return err
+			}
 		}
 		stats.blocks = p.runs[runIndex].blocks // includes unreadable ones
 		p.runs[runIndex].blockStats = stats

@@ -45,15 +45,17 @@ func storedRanges(table int, packed *packedTable, from, to []byte) []storedRange
 	// The rows may be stored plain or in any run, and each of these places has its own key prefix.
 	first, end := scanRange(table, from, to)
 	ranges := []storedRange{{first: first, end: end, prefixLen: 1}}
-	if packed != nil {
-		for _, run := range packed.runs {
-			prefix := runPrefix(table, run.id)
-			ranges = append(ranges, storedRange{
-				first:     slices.Concat(prefix, from),
-				end:       slices.Concat(prefix, to),
-				prefixLen: len(prefix),
-			})
-		}
+	if packed == nil {
+		return ranges
+	}
+
+	for _, run := range packed.runs {
+		prefix := runPrefix(table, run.id)
+		ranges = append(ranges, storedRange{
+			first:     slices.Concat(prefix, from),
+			end:       slices.Concat(prefix, to),
+			prefixLen: len(prefix),
+		})
 	}
 	return ranges
 }
@@ -65,7 +67,12 @@ func (r storedRange) stripPrefix(storedKey []byte) []byte { return storedKey[r.p
 
 // overlaps reports whether r has a key from low to high. A nil high has no end.
 func (r storedRange) overlaps(low, high []byte) bool {
-	return bytes.Compare(low, r.end) < 0 && (high == nil || bytes.Compare(high, r.first) >= 0)
+	endsBeforeLow := bytes.Compare(low, r.end) >= 0
+	if endsBeforeLow {
+		return false
+	}
+
+	return high == nil || bytes.Compare(high, r.first) >= 0
 }
 
 // spreadKeys returns keys that are spread over ranges, for sampling them without reading all their rows. It descends
@@ -114,5 +121,8 @@ func (p *page) elementOverlaps(i int, ranges []storedRange) bool {
 	} else if i+1 < p.count {
 		upperBound = p.key(i + 1)
 	}
-	return slices.ContainsFunc(ranges, func(r storedRange) bool { return r.overlaps(p.key(i), upperBound) })
+
+	return slices.ContainsFunc(ranges, func(keyRange storedRange) bool {
+		return keyRange.overlaps(p.key(i), upperBound)
+	})
 }

@@ -131,7 +131,8 @@ func (t *Tree) copyAndSync(view Viewer, dest *Tree, progress func(done, total in
 // Copy writes the last committed state of the file to w, page by page and unverified. Open verifies the structure of
 // the result; use CopyFile to verify the rows too. Update may run concurrently, but the file grows until Copy returns.
 func (t *Tree) Copy(w io.Writer) error {
-	tx, err := t.begin(false)
+	const writable = false
+	tx, err := t.begin(writable)
 	if err != nil {
 		return err
 	}
@@ -195,11 +196,13 @@ func (m *verifyMeter) add(size int) error {
 	)
 
 	m.done += int64(size)
-	if m.done/progressInterval == m.reported/progressInterval {
+	progressDue := m.done/progressInterval != m.reported/progressInterval
+	if !progressDue {
 		return nil
 	}
 
-	if m.done/releaseInterval != m.reported/releaseInterval {
+	releaseDue := m.done/releaseInterval != m.reported/releaseInterval
+	if releaseDue {
 		dropPages(m.view.src.data)
 	}
 	m.reported = m.done
@@ -218,10 +221,12 @@ type Viewer = func(func(*View) error) error
 func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total int64) error) error {
 	tempPath := path + newSuffix
 	copied, err := t.copyTo(view, tempPath, progress)
-	if err == nil {
-		closeErr := copied.db.Close()
-		err = install(tempPath, path, closeErr) // renames temp, or removes it if closeErr is set
+	if err != nil {
+		return fmt.Errorf("copy %s to %s: %w", t.path, path, err)
 	}
+
+	closeErr := copied.db.Close()
+	err = install(tempPath, path, closeErr) // renames the file, or removes it if closeErr is set
 	if err != nil {
 		return fmt.Errorf("copy %s to %s: %w", t.path, path, err)
 	}

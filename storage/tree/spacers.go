@@ -23,8 +23,20 @@ func (s *TableSpec) hasSpacers() bool { return s.Packable && s.GroupLen > maxSpa
 // isSpacer reports whether a stored key belongs to a spacer.
 func isSpacer(tables []TableSpec, storedKey []byte) bool {
 	table := int(storedKey[0]) - prefixTable
-	return table >= 0 && table < len(tables) && tables[table].hasSpacers() &&
-		(len(storedKey) <= 1+maxSpacerKey || bytes.HasSuffix(storedKey[:len(storedKey)-1], []byte(rowSpacerMark)))
+	inTable := table >= 0 && table < len(tables)
+	if !inTable || !tables[table].hasSpacers() {
+		return false
+	}
+
+	// The spacers at the ends of a table have shorter keys than any row.
+	keyLen := len(storedKey) - 1 // without the table's byte
+	if keyLen <= maxSpacerKey {
+		return true
+	}
+
+	// Those after a huge row end with rowSpacerMark and a one-byte counter.
+	withoutCounter := storedKey[:len(storedKey)-1]
+	return bytes.HasSuffix(withoutCounter, []byte(rowSpacerMark))
 }
 
 // Adjacent huge rows would also share a leaf, and adding one would rewrite up to five in memory. So each is followed by
@@ -40,12 +52,16 @@ const (
 func (x *Tx) rowSpacerKeys(table int, storedKey, value []byte) (keys [][]byte) {
 	isHuge := len(value) >= hugeRowBytes
 	suffixFits := len(storedKey)+len(rowSpacerMark) <= maxKeyLen
-	if !isHuge || !suffixFits || !x.tree.tables[table].hasSpacers() {
+	if !isHuge || !suffixFits {
+		return nil
+	}
+	if !x.tree.tables[table].hasSpacers() {
 		return nil
 	}
 
 	for counter := range byte(rowSpacers) {
-		keys = append(keys, slices.Concat(storedKey, []byte(rowSpacerMark), []byte{counter}))
+		key := slices.Concat(storedKey, []byte(rowSpacerMark), []byte{counter})
+		keys = append(keys, key)
 	}
 	return keys
 }
@@ -96,7 +112,9 @@ func (x *Tx) putSpacers(table int) error {
 		if isOutermost {
 			padding = make([]byte, x.src.pageSize/2)
 		}
-		if err := x.putRaw(append([]byte{tablePrefix(table)}, key...), padding); err != nil {
+
+		storedKey := append([]byte{tablePrefix(table)}, key...)
+		if err := x.putRaw(storedKey, padding); err != nil {
 			return err
 		}
 	}
@@ -108,7 +126,11 @@ func (x *Tx) putSpacers(table int) error {
 func (v *View) mayHavePlainRows(table int) bool {
 	lowestKey := make([]byte, v.tables[table].GroupLen)
 	first, _ := scanRange(table, lowestKey, nil)
-	for err := v.cur.seek(first); err == nil; err = v.cur.next() {
+	if err := v.cur.seek(first); err != nil {
+		return true // corruption could hide a row
+	}
+
+	for {
 		key, _, ok := v.cur.row()
 		if !ok {
 			return false // the end of the file
@@ -121,6 +143,9 @@ func (v *View) mayHavePlainRows(table int) bool {
 		if !isSpacer(v.tables, key) {
 			return true
 		}
+
+		if err := v.cur.next(); err != nil {
+			return true // corruption could hide a row
+		}
 	}
-	return true // the cursor has met corruption
 }

@@ -52,10 +52,16 @@ func (t *tally) addIfWellFormed(key, value []byte, sum uint32) bool {
 // addGroupRecord notes the totals that a group should have, and reports whether their record is well-formed.
 func (t *tally) addGroupRecord(key, value []byte) bool {
 	record, ok := parseTotals(value)
-	if !ok || !t.isGroup(key[1:]) {
+	if !ok {
 		return false
 	}
-	t.group(key[1:]).recorded = record
+
+	groupPrefix := key[1:] // without the prefixGroup byte
+	if !t.isGroup(groupPrefix) {
+		return false
+	}
+
+	t.group(groupPrefix).recorded = record
 	return true
 }
 
@@ -68,15 +74,19 @@ func (t *tally) addPlainRow(key, value []byte, sum uint32) bool {
 
 	// A table's row counts toward its group: the rows whose keys share their first GroupLen bytes.
 	groupLen := t.tables[prefix-prefixTable].GroupLen
-	if len(key) < 1+groupLen {
+	prefixLen := 1 + groupLen // with the table's byte
+	if len(key) < prefixLen {
 		return false
 	}
-	group := t.group(key[:1+groupLen])
+
+	group := t.group(key[:prefixLen])
 	group.found.add(rowHash(sum, len(value)))
 	return true
 }
 
-func (t *tally) isTable(b byte) bool { return b >= prefixTable && int(b-prefixTable) < len(t.tables) }
+func (t *tally) isTable(tableByte byte) bool {
+	return tableByte >= prefixTable && int(tableByte-prefixTable) < len(t.tables)
+}
 
 // isGroup reports whether prefix names a group of plain rows, a group of packed rows or a run.
 func (t *tally) isGroup(prefix []byte) bool {
@@ -84,7 +94,12 @@ func (t *tally) isGroup(prefix []byte) bool {
 		return t.isTable(prefix[1])
 	}
 	prefix = bytes.TrimPrefix(prefix, []byte{prefixCount})
-	return len(prefix) > 0 && t.isTable(prefix[0]) && len(prefix) == 1+t.tables[prefix[0]-prefixTable].GroupLen
+	if len(prefix) == 0 || !t.isTable(prefix[0]) {
+		return false
+	}
+
+	table := prefix[0] - prefixTable
+	return len(prefix) == 1+t.tables[table].GroupLen
 }
 
 // group returns the totals for a stored key prefix, creating them if necessary. It caches the last result.
@@ -100,7 +115,8 @@ func (t *tally) group(prefix []byte) *tallied {
 		totals = &tallied{}
 		t.groups[string(prefix)] = totals
 	}
-	t.last, t.prefix = totals, append(t.prefix[:0], prefix...)
+	t.last = totals
+	t.prefix = append(t.prefix[:0], prefix...)
 	return totals
 }
 
@@ -124,11 +140,13 @@ func (t *tally) mismatches(includePackedRows bool) []string {
 		wrongBlockCount := kind == prefixBlock && totals.manifestBlocks != totals.found.count
 		switch {
 		case totals.found.count != totals.recorded.count:
-			messages = append(messages, fmt.Sprintf("%s: found %d rows, but %d are recorded",
-				t.describeGroup(prefix), totals.found.count, totals.recorded.count))
+			message := fmt.Sprintf("%s: found %d rows, but %d are recorded",
+				t.describeGroup(prefix), totals.found.count, totals.recorded.count)
+			messages = append(messages, message)
 		case totals.found != totals.recorded || wrongBlockCount:
-			messages = append(messages, fmt.Sprintf("%s: its %d rows differ from those that were written",
-				t.describeGroup(prefix), totals.found.count))
+			message := fmt.Sprintf("%s: its %d rows differ from those that were written",
+				t.describeGroup(prefix), totals.found.count)
+			messages = append(messages, message)
 		}
 	}
 	return messages
@@ -149,6 +167,8 @@ func (t *tally) describeGroup(prefix string) string {
 	if !t.isTable(prefix[0]) {
 		tableAndID = prefix[1:]
 	}
-	table, id := tableAndID[0]-prefixTable, tableAndID[1:]
+
+	table := tableAndID[0] - prefixTable
+	id := tableAndID[1:]
 	return fmt.Sprintf("table %s, %s %x", t.tables[table].Name, kind, id)
 }

@@ -30,16 +30,32 @@ type deletedRanges struct {
 // addIfMostlyTombstones adds the range of a finished scan if it skipped many tombstones and few live rows. It does
 // nothing if d is nil.
 func (d *deletedRanges) addIfMostlyTombstones(table int, scan *packedScan) {
-	if d != nil && scan.tombstones > 0 && (scan.tombstones >= max(minRangeTombstones, 4*scan.rows) || d.eager.Load()) {
-		d.add(deletedRange{table, bytes.Clone(scan.firstDeleted), bytes.Clone(scan.lastDeleted)})
+	if d == nil || scan.tombstones <= 0 {
+		return
 	}
+
+	const minTombstonesPerRow = 4
+	threshold := max(minRangeTombstones, minTombstonesPerRow*scan.rows)
+	if scan.tombstones < threshold && !d.eager.Load() { // only tests set eager
+		return
+	}
+
+	// Copy the keys, which are valid only during the scan's transaction.
+	d.add(deletedRange{
+		table: table,
+		first: bytes.Clone(scan.firstDeleted),
+		last:  bytes.Clone(scan.lastDeleted),
+	})
 }
 
 // add queues ranges, and drops those beyond maxDeletedRanges.
 func (d *deletedRanges) add(ranges ...deletedRange) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.ranges = append(d.ranges, ranges[:min(len(ranges), maxDeletedRanges-len(d.ranges))]...)
+
+	room := maxDeletedRanges - len(d.ranges)
+	count := min(len(ranges), room)
+	d.ranges = append(d.ranges, ranges[:count]...)
 }
 
 // take removes the ranges of the table that has waited longest, and returns them in key order.
@@ -68,10 +84,15 @@ func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
 	}
 	err = t.Update(func(tx *Tx) error {
 		packed, err := tx.packed(ranges[0].table)
-		if packed == nil {
+		if err != nil {
 			return err
 		}
-		return packed.compact(ranges, min(maxBytes, t.packing.maxMergeStepBytes))
+		if packed == nil {
+			return nil // the table has no runs
+		}
+
+		stepBytes := min(maxBytes, t.packing.maxMergeStepBytes)
+		return packed.compact(ranges, stepBytes)
 	})
 	return err == nil, err
 }

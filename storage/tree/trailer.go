@@ -17,7 +17,13 @@ const (
 type trailer []byte
 
 func (t trailer) entryCount() int { return (len(t) - footerLen) / offsetLen }
-func (t trailer) prefix() []byte  { return t[len(t)-8-runPrefixLen : len(t)-8] }
+
+// prefix returns the trailer's copy of the start of the block's key, which identifies the table and the run.
+func (t trailer) prefix() []byte {
+	const checksumsLen = 8 // the two 4-byte checksums that end the trailer
+	end := len(t) - checksumsLen
+	return t[end-runPrefixLen : end]
+}
 
 // keyAndEntriesChecksum returns the first of the two 4-byte checksums that end the trailer.
 func (t trailer) keyAndEntriesChecksum() uint32 { return binary.LittleEndian.Uint32(t[len(t)-8:]) }
@@ -25,15 +31,26 @@ func (t trailer) keyAndEntriesChecksum() uint32 { return binary.LittleEndian.Uin
 // entryRange returns where entry i lies in the block.
 func (t trailer) entryRange(i int) (start, end int, tombstone bool) {
 	if i > 0 {
-		start = int(binary.LittleEndian.Uint16(t[offsetLen*(i-1):]) &^ tombstoneBit)
+		previousOffset := binary.LittleEndian.Uint16(t[offsetLen*(i-1):])
+		start = int(previousOffset &^ tombstoneBit)
 	}
-	s := binary.LittleEndian.Uint16(t[offsetLen*i:])
-	return start, int(s &^ tombstoneBit), s&tombstoneBit != 0
+
+	offset := binary.LittleEndian.Uint16(t[offsetLen*i:])
+	end = int(offset &^ tombstoneBit)
+	tombstone = offset&tombstoneBit != 0
+	return start, end, tombstone
 }
 
 // matches reports whether both the trailer and the block's stored key are intact.
 func (t trailer) matches(key []byte) bool {
-	return t != nil && rowChecksum(key, t[:len(t)-4]) == binary.LittleEndian.Uint32(t[len(t)-4:])
+	if t == nil {
+		return false
+	}
+
+	// The trailer ends with a checksum of the key and the rest of the trailer.
+	sumStart := len(t) - crc32.Size
+	storedSum := binary.LittleEndian.Uint32(t[sumStart:])
+	return rowChecksum(key, t[:sumStart]) == storedSum
 }
 
 // appendBlock appends the value of a block with the given stored key: the entries, and a trailer with these fields and
@@ -58,14 +75,19 @@ func appendBlock(dst, key, entries []byte) []byte {
 	dst = binary.LittleEndian.AppendUint16(dst, uint16(entryCount))
 	dst = append(dst, key[:runPrefixLen]...)
 	dst = binary.LittleEndian.AppendUint32(dst, rowChecksum(key, entries))
-	return binary.LittleEndian.AppendUint32(dst, rowChecksum(key, dst[trailerStart:]))
+
+	trailerSum := rowChecksum(key, dst[trailerStart:])
+	return binary.LittleEndian.AppendUint32(dst, trailerSum)
 }
 
 // blockLen returns the size of a block with these entries.
 func blockLen(entries []byte) int {
 	size := len(entries) + footerLen
-	for rest := entry(entries); len(rest) > 0; rest = rest[rest.size():] {
+
+	rest := entry(entries)
+	for len(rest) > 0 {
 		size += offsetLen
+		rest = rest[rest.size():] // skip one entry
 	}
 	return size
 }
@@ -81,10 +103,15 @@ func splitBlock(value []byte) (entries []byte, blockTrailer trailer) {
 	if entryCount == 0 || entriesLen <= 0 {
 		return nil, nil
 	}
-	if _, end, _ := trailer(value[entriesLen:]).entryRange(entryCount - 1); end != entriesLen {
+
+	// The last entry must end where the trailer begins.
+	blockTrailer = value[entriesLen:]
+	_, lastEntryEnd, _ := blockTrailer.entryRange(entryCount - 1)
+	if lastEntryEnd != entriesLen {
 		return nil, nil
 	}
-	return value[:entriesLen:entriesLen], value[entriesLen:]
+
+	return value[:entriesLen:entriesLen], blockTrailer
 }
 
 // originalChecksum returns the checksum with which a row was written. The stored one, sum, may have been corrupted
@@ -93,9 +120,12 @@ func originalChecksum(key, value []byte, sum uint32) uint32 {
 	if key[0] != prefixBlock {
 		return sum
 	}
-	if _, t := splitBlock(value); t.matches(key) {
-		// The row's checksum covers key, entries and trailer, so extend that of the first two.
-		return crc32.Update(t.keyAndEntriesChecksum(), castagnoli, t)
+
+	_, blockTrailer := splitBlock(value)
+	if !blockTrailer.matches(key) {
+		return sum
 	}
-	return sum
+
+	// The row's checksum covers key, entries and trailer, so extend that of the first two.
+	return crc32.Update(blockTrailer.keyAndEntriesChecksum(), castagnoli, blockTrailer)
 }
