@@ -27,6 +27,7 @@ func (r *packedRows) deliverBefore(storedKey []byte) (err error) {
 	endTable := tableOf(storedKey)
 	endKey := storedKey[1:] // without the table's byte
 	tableCount := len(r.checker.tally.tables)
+
 	for r.table < tableCount && r.table <= endTable {
 		if err := r.ensureScanStarted(); err != nil {
 			return err
@@ -42,6 +43,7 @@ func (r *packedRows) deliverBefore(storedKey []byte) (err error) {
 		r.table++
 		r.scan = nil
 	}
+
 	return nil
 }
 
@@ -97,6 +99,7 @@ func (r *packedRows) findRuns() *packedTable {
 		}
 		id, found = cur.seekRun(r.table, id+1)
 	}
+
 	return packed
 }
 
@@ -111,6 +114,7 @@ func (c *cursor) seekRun(table int, minID uint64) (id uint64, found bool) {
 	if !inTableRuns {
 		return 0, false
 	}
+
 	return binary.BigEndian.Uint64(key[idOffset:]), true
 }
 
@@ -122,6 +126,7 @@ func (c *cursor) seekTrustedKey(from []byte) []byte {
 		if !ok {
 			return nil
 		}
+
 		_, _, keyTrusted := openBlock(key, stored)
 		if keyTrusted && bytes.Compare(key, from) >= 0 {
 			return key
@@ -130,7 +135,7 @@ func (c *cursor) seekTrustedKey(from []byte) []byte {
 	}
 }
 
-// ensureRun adds a run with this ID to the list, unless it is there.
+// ensureRun adds an empty run with this ID to the manifest, unless it is already listed. The runs stay sorted by ID.
 func (m *manifest) ensureRun(id uint64) {
 	compareID := func(run runInfo, id uint64) int { return cmp.Compare(run.id, id) }
 	i, listed := slices.BinarySearchFunc(m.runs, id, compareID)
@@ -147,6 +152,7 @@ func (t *tally) addManifest(key, value []byte) bool {
 	if !ok || len(key) != keyLen {
 		return false
 	}
+
 	tableByte := key[1]
 	if !t.isTable(tableByte) {
 		return false
@@ -161,7 +167,7 @@ func (t *tally) addManifest(key, value []byte) bool {
 	return true
 }
 
-// expectRuns records how many blocks each run of a table should have according to expected.
+// expectRuns records how many blocks each sorted run of a table should have, according to the given manifest.
 func (t *tally) expectRuns(table int, expected *manifest) {
 	t.addManifest(manifestKey(table), expected.encode())
 }

@@ -40,6 +40,7 @@ func (v *View) packed(table int) (*packedTable, error) {
 	if reader, known := v.packedTables[table]; known {
 		return reader, nil
 	}
+
 	reader, err := v.loadPacked(table)
 	if err != nil {
 		return reader, err
@@ -66,6 +67,7 @@ func (v *View) loadPacked(table int) (reader *packedTable, err error) {
 	if runList == nil {
 		return nil, nil
 	}
+
 	reader = v.newPackedTable(table, runList)
 	reader.hasPlainRows = v.mayHavePlainRows(table)
 	return reader, nil
@@ -100,10 +102,13 @@ func (v *View) seekPrefix(prefix []byte) (bool, error) {
 	if err := v.cur.seek(prefix); err != nil {
 		return false, err
 	}
+
 	key, _, _ := v.cur.row()
 	return bytes.HasPrefix(key, prefix), nil
 }
 
+// newPackedTable returns a reader for the sorted runs in runList. To be safe, the reader assumes that the table also
+// has plain rows, which are stored outside the runs.
 func (v *View) newPackedTable(table int, runList *manifest) *packedTable {
 	return &packedTable{
 		src:           v.src,
@@ -117,7 +122,11 @@ func (v *View) newPackedTable(table int, runList *manifest) *packedTable {
 
 // newRunCursor returns an unpositioned cursor for p.runs[runIndex]. Index 0 is the oldest run.
 func (p *packedTable) newRunCursor(runIndex int) *runCursor {
-	return &runCursor{treeCursor: &cursor{src: p.src}, prefix: runPrefix(p.table, p.runs[runIndex].id), runIndex: runIndex}
+	return &runCursor{
+		treeCursor: &cursor{src: p.src},
+		prefix:     runPrefix(p.table, p.runs[runIndex].id),
+		runIndex:   runIndex,
+	}
 }
 
 // hasRowsInRuns reports whether the table has runs that are used for rows, as opposed to deletion marks. p may be nil.
@@ -151,6 +160,7 @@ func (p *packedTable) get(key []byte) (result lookupResult, err error) {
 		if cur.entry == nil { // the run ends before key
 			continue
 		}
+
 		if !bytes.Equal(cur.entry.key(), key) {
 			if cur.lostEntries { // corruption has destroyed entries here, and key may have been among them
 				result.corruption = cur.checksumError()
@@ -163,6 +173,7 @@ func (p *packedTable) get(key []byte) (result lookupResult, err error) {
 		}
 		return lookupResult{entry: cur.entry}, nil
 	}
+
 	return result, nil
 }
 
@@ -205,7 +216,8 @@ type packedScan struct {
 	firstDeleted, lastDeleted []byte
 }
 
-// scan starts a scan at the key from.
+// scan starts a scan of the table's sorted runs at the key from. If onCorrupt is nil, corruption is an error. Otherwise
+// the scan reports it to onCorrupt and continues.
 func (p *packedTable) scan(from []byte, onCorrupt func(*CorruptError)) (*packedScan, error) {
 	scan := &packedScan{onCorrupt: onCorrupt}
 	if err := scan.start(p, from); err != nil {
@@ -262,6 +274,7 @@ func (c *runCursor) letOtherGoroutinesRun() { c.treeCursor.src.yielder.Step() }
 func (p *packedTable) takeScanCursors() []*runCursor {
 	cursors := p.idleCursors
 	p.idleCursors = nil
+
 	for runIndex := len(cursors); runIndex < len(p.runs); runIndex++ {
 		cursors = append(cursors, p.newRunCursor(runIndex))
 	}
@@ -324,13 +337,15 @@ func (s *packedScan) advancePast(key []byte) error {
 	return s.heads.advancePast(key, (*runCursor).next)
 }
 
-// skipTombstone skips the current key, which is deleted, and reports it to s.onDeleted.
+// skipTombstone advances the scan past the current key, which is deleted, and reports it to s.onDeleted. It also tracks
+// the range of deleted keys, which is compacted later if it holds mostly tombstones.
 func (s *packedScan) skipTombstone(key []byte) error {
 	s.tombstones++
 	if s.tombstones == 1 {
 		s.firstDeleted = key
 	}
 	s.lastDeleted = key
+
 	size, err := s.skipKey()
 	if err != nil {
 		return err
@@ -338,6 +353,7 @@ func (s *packedScan) skipTombstone(key []byte) error {
 	if s.onDeleted == nil {
 		return nil
 	}
+
 	return s.onDeleted(key, size)
 }
 

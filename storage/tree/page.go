@@ -39,7 +39,10 @@ type meta struct {
 	txid     uint64
 }
 
-// parseMeta decodes the first 80 bytes of the meta page buf, and reports whether they are valid.
+// parseMeta decodes the first 80 bytes of a bbolt meta page, and reports whether they are valid. After the page header
+// come these fields, with their sizes in bytes:
+//
+//	| magic 4 | version 4 | page size 4 | flags 4 | root 8 | sequence 8 | freelist 8 | pages 8 | txid 8 | checksum 8 |
 func parseMeta(buf []byte) (meta, bool) {
 	if len(buf) < headerLen+metaLen {
 		return meta{}, false
@@ -83,6 +86,7 @@ type page struct {
 	keyWasCorrupt bool // buf is a copy in which the corrupt key of a block was corrected
 }
 
+// element returns the fixed-size descriptor of the page's row or child i. These form an array after the page header.
 func (p *page) element(i int) []byte { return p.buf[headerLen+elementLen*i:][:elementLen] }
 
 // key returns the key of element i. An element locates its key with two 4-byte fields: the distance from the element to
@@ -99,7 +103,7 @@ func (p *page) key(i int) []byte {
 	return p.buf[keyStart:][:keyLen]
 }
 
-// value returns the stored value of element i of a leaf.
+// value returns the stored value of row i of a leaf. It directly follows the row's key.
 func (p *page) value(i int) []byte {
 	element := p.element(i)
 	keyDistance := int(byteOrder.Uint32(element[4:])) // from the start of the element
@@ -116,7 +120,8 @@ func (p *page) child(i int) uint64 {
 	return byteOrder.Uint64(p.element(i)[childOffset:])
 }
 
-// search returns the first element whose key is not below key, looking from element start on.
+// search returns the index of the first element at or after start whose key is not below key, or p.count if there is
+// none. It uses binary search.
 func (p *page) search(start int, key []byte) int {
 	low := start
 	high := p.count
@@ -131,7 +136,7 @@ func (p *page) search(start int, key []byte) int {
 	return low
 }
 
-// searchBranch returns the element of a branch under which key belongs.
+// searchBranch returns the index of the child in which key belongs. A branch stores the first key of each child.
 func (p *page) searchBranch(key []byte) int {
 	i := p.search(0, key)
 	if i == 0 {
@@ -199,9 +204,11 @@ func (p *page) verifyElements(firstKey []byte) (int, error) {
 		if i > 0 && bytes.Compare(prevKey, key) >= 0 {
 			return 0, fmt.Errorf("page %d: key %d is out of order", p.id, i)
 		}
+
 		prevKey = key
 		contentEnd = elementEnd
 	}
+
 	return contentEnd, nil
 }
 
@@ -216,10 +223,12 @@ func (p *page) verifyHeader(isRoot bool) error {
 	if headerID := byteOrder.Uint64(p.buf); headerID != p.id {
 		return fmt.Errorf("page %d has the ID %d in its header", p.id, headerID)
 	}
+
 	flags := byteOrder.Uint16(p.buf[headerFlagsOffset:])
 	if flags != flagLeaf && flags != flagBranch {
 		return fmt.Errorf("page %d is of kind %#x, not a branch or leaf", p.id, flags)
 	}
+
 	mayBeEmpty := isRoot && p.leaf
 	if p.count == 0 && !mayBeEmpty {
 		return fmt.Errorf("page %d is empty", p.id)
@@ -258,6 +267,7 @@ func (p *page) verifyElement(i, start int) (key []byte, end int, ok bool) {
 	if !keyFits || !valueFits {
 		return nil, 0, false
 	}
+
 	key = p.buf[start:][:keyLen]
 	end = start + keyLen + valueLen
 	return key, end, true

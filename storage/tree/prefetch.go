@@ -13,7 +13,8 @@ var slowLoad = 50 * time.Microsecond
 // fetchesAfterSlow is above one because cached branches and recent runs lie between the uncached leaves.
 const fetchesAfterSlow = 16
 
-// beginLoad precedes the first access to page id, and returns the argument for endLoad.
+// beginLoad starts timing the first access to page id, and returns the start time for endLoad. If a recent load was
+// slow, it also fetches the whole page from disk.
 //
 // Outside the page cache, a page of 16 KiB usually costs four page faults, each with its own disk read. The Go
 // scheduler does not see a fault, so other goroutines lose that core meanwhile. fetch avoids both, but wastes CPU time
@@ -28,7 +29,8 @@ func (s *source) beginLoad(id uint64) time.Time {
 	return began
 }
 
-// endLoad turns on fetching for the next loads if this one was slow.
+// endLoad finishes timing a page load. A slow one has probably read the disk, so beginLoad will fetch the next few
+// pages whole, instead of leaving them to page faults.
 func (s *source) endLoad(began time.Time) {
 	if time.Since(began) >= slowLoad {
 		s.fetchesLeft = fetchesAfterSlow
@@ -49,6 +51,7 @@ func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
 		if !run.needsSearch(key) {
 			continue
 		}
+
 		blockKey = run.appendBlockKey(blockKey[:0], key)
 		id, ok := s.leafOf(blockKey)
 		if ok && id != run.pageID { // the cursor's current leaf is already loaded
@@ -58,15 +61,18 @@ func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
 	return true
 }
 
-// leafOf finds the leaf of a stored key without reading it. It leaves a corrupt branch for the seek to report.
+// leafOf returns the page ID of the leaf in which storedKey belongs, without reading that leaf. If a branch is corrupt,
+// it returns false, and leaves the error for the seek to report.
 func (s *source) leafOf(storedKey []byte) (id uint64, ok bool) {
 	id = s.root
 	var firstKey []byte // of page id, according to its parent; nil for the root
+
 	for range s.levels - 1 {
 		branch, err := s.load(id, firstKey)
 		if err != nil || branch.leaf {
 			return 0, false
 		}
+
 		i := branch.searchBranch(storedKey)
 		id = branch.child(i)
 		firstKey = branch.key(i)
@@ -124,6 +130,7 @@ func (s *source) prefetchChildren(branch *page, from, to int) {
 		for i+adjacent < to && branch.child(i+adjacent) == firstID+uint64(adjacent) {
 			adjacent++
 		}
+
 		s.prefetchPages(firstID, uint64(adjacent))
 		i += adjacent
 	}
@@ -132,8 +139,8 @@ func (s *source) prefetchChildren(branch *page, from, to int) {
 // prefetchPages asks the kernel to prefetch count pages starting at id.
 func (s *source) prefetchPages(id, count uint64) { willNeed(s.region(id, count)) }
 
-// region returns count pages from id on, aligned for madvise. It is empty if a corrupt reference points outside the file,
-// which load reports.
+// region returns the mapped memory of count pages from id on, aligned for madvise. It is empty if a corrupt reference
+// points outside the file, which load reports.
 func (s *source) region(id, count uint64) []byte {
 	if id >= s.pages || count > s.pages-id {
 		return nil

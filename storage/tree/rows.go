@@ -10,7 +10,8 @@ func (x *Tx) Put(table int, key, value []byte) error {
 	return x.store(table, key, value, isNew)
 }
 
-// Insert is Put for a key that the table must not have. It saves a packed table the search through its runs.
+// Insert stores a new row. The table must not already have the key. That promise makes Insert faster than Put in a
+// packed table, which need not search its runs for an old version.
 func (x *Tx) Insert(table int, key, value []byte) error {
 	const isNew = true
 	return x.store(table, key, value, isNew)
@@ -23,6 +24,7 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 	if err != nil {
 		return err
 	}
+
 	spec := &x.tree.tables[table]
 	if isSpacer(x.tree.tables, storedKey) { // the tree's own padding rows
 		return fmt.Errorf("table %s: key %x is reserved for spacers", spec.Name, key)
@@ -66,6 +68,7 @@ func (x *Tx) resolveKey(table int, key []byte) (storedKey []byte, tableRuns *pac
 	if err != nil {
 		return nil, nil, err
 	}
+
 	tableRuns, err = x.packed(table)
 	return x.key, tableRuns, err
 }
@@ -92,6 +95,7 @@ func (x *Tx) registerLazyTables(stage int) error {
 	if x.listedTables >= len(tables) {
 		return nil
 	}
+
 	x.listedTables = len(tables)
 	return x.putRaw(formatKey, appendFormat(nil, tables))
 }
@@ -121,6 +125,7 @@ func (x *Tx) Delete(table int, key []byte) (old []byte, found bool, err error) {
 			return old, found, err
 		}
 	}
+
 	if len(key) > maxPackedKey {
 		return nil, false, nil // no packed row can have this key
 	}
@@ -238,6 +243,7 @@ func (x *Tx) Count(table int, prefix []byte) (count uint64, err error) {
 		if err != nil {
 			return 0, err
 		}
+
 		pending := x.groupDeltaAt(group)
 		count += stored.count + pending.count
 	}

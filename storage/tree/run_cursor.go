@@ -35,6 +35,7 @@ func (c *runCursor) seek(key []byte) error {
 			return err
 		}
 	}
+
 	for c.entry != nil && bytes.Compare(c.entry.key(), key) < 0 {
 		if err := c.next(); err != nil {
 			return err
@@ -159,11 +160,12 @@ func mayBeMisplacedBlock(key, stored []byte) bool {
 	if len(stored) > maxVerifiedNeighborBytes {
 		return false
 	}
+
 	_, _, keyTrusted := openBlock(key, stored)
 	return !keyTrusted && mayBelongTo(prefixBlock, key, stored)
 }
 
-// next goes to the next entry.
+// next advances to the run's next entry, which may be in the next block. At the end of the run, c.entry becomes nil.
 func (c *runCursor) next() error {
 	c.prevKey = c.entry.key()
 	c.offset += len(c.entry)
@@ -171,6 +173,7 @@ func (c *runCursor) next() error {
 		c.entry = firstEntry(c.block[c.offset:])
 		return nil
 	}
+
 	return c.nextBlock()
 }
 
@@ -204,6 +207,7 @@ func (c *runCursor) loadBlock() error {
 			if c.treeCursor.onCorrupt == nil {
 				return corruption
 			}
+
 			c.treeCursor.onCorrupt(corruption)
 			if err := c.leaveBlock(); err != nil {
 				return err
@@ -264,7 +268,8 @@ func (c *runCursor) enterBlock() error {
 	return c.onLostEntries(c.corruptRowError(unknownKey))
 }
 
-// tolerateCorruption reports corruption and returns nil if the cursor skips corrupt pages. Otherwise it returns err.
+// tolerateCorruption passes a corruption error to the cursor's onCorrupt callback, and returns nil so that the caller
+// continues. If there is no callback, or err is not corruption, it returns err.
 func (c *runCursor) tolerateCorruption(err error) error {
 	corruption, isCorruption := errors.AsType[*CorruptError](err)
 	if !isCorruption || c.treeCursor.onCorrupt == nil {
@@ -295,6 +300,7 @@ func (c *runCursor) corruptRowError(key []byte) *CorruptError {
 // merger orders cursors by their current key, and for equal keys from the newest run to the oldest.
 type merger []*runCursor
 
+// add inserts a cursor at its place in the key order. A cursor that is at the end of its run is left out.
 func (m *merger) add(cur *runCursor) {
 	*m = slices.Insert(*m, 0, cur)
 	m.reorderFirst()
@@ -309,7 +315,7 @@ func (m *merger) reorderFirst() {
 		return
 	}
 
-	// Shift the cursors that now precede moved to the left. With equal keys, the newer run comes first.
+	// Shift the cursors that now precede the moved one to the left. With equal keys, the newer run comes first.
 	key := moved.entry.key()
 	i := 0
 	for i+1 < len(cursors) {
@@ -319,13 +325,15 @@ func (m *merger) reorderFirst() {
 		if order < 0 || winsTie {
 			break
 		}
+
 		cursors[i] = next
 		i++
 	}
 	cursors[i] = moved
 }
 
-// advancePast calls advance for each cursor that is at key.
+// advancePast calls advance for each cursor that is at key, and keeps the cursors in order. key must be their lowest
+// current key, and advance must move the cursor forward.
 func (m *merger) advancePast(key []byte, advance func(*runCursor) error) error {
 	for len(*m) > 0 {
 		first := (*m)[0]

@@ -22,6 +22,7 @@ func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 	if !intact {
 		return salvageBlock(key, value)
 	}
+
 	entries, blockTrailer := splitBlock(value)
 	return entries, false, blockTrailer != nil
 }
@@ -38,7 +39,7 @@ func salvageBlock(key, value []byte) (entries []byte, lost, ok bool) {
 	if trailerIntact {
 		salvaged.recoverByTrailer(entryBytes, blockTrailer)
 	} else {
-		// Without the offsets, walk from one entry's header to the next. The entries must ascend up to salvaged.maxKey.
+		// Without the offsets, walk from one entry's header to the next. The entries must ascend up to maxKey.
 		entriesFitKey := salvaged.recoverByHeaders(value)
 		if !entriesFitKey {
 			return nil, true, false
@@ -62,10 +63,11 @@ type salvage struct {
 	lost    bool
 }
 
+// hasLastEntry reports whether the block's last entry, the one that the block's key names, has been recovered.
 func (s *salvage) hasLastEntry() bool { return s.prevKey != nil && bytes.Equal(s.prevKey, s.maxKey) }
 
-// recoverByTrailer adds the entries at the offsets in the verified trailer blockTrailer, and sets s.lost if one is unusable. For a
-// corrupt tombstone, it tries the duplicate in the tombstone's second half.
+// recoverByTrailer adds the entries at the offsets in a block's verified trailer, and sets s.lost if one is unusable.
+// For a corrupt tombstone, it tries the duplicate in the tombstone's second half.
 func (s *salvage) recoverByTrailer(entries []byte, blockTrailer trailer) {
 	for i := range blockTrailer.entryCount() {
 		start, end, isTombstone := blockTrailer.entryRange(i)
@@ -104,8 +106,8 @@ func (s *salvage) recoverByHeaders(value []byte) bool {
 	return len(s.maxKey) <= maxPackedKey
 }
 
-// add appends found, whose header and key are intact, to the salvaged entries. If its value is corrupt, it is kept as
-// kindCorrupt. add returns false, and skips found, if its key is out of order or above s.maxKey.
+// add appends an entry, whose header and key are intact, to the salvaged entries. If its value is corrupt, it is kept
+// as kindCorrupt. add returns false, and skips the entry, if its key is out of order or above s.maxKey.
 func (s *salvage) add(found entry) bool {
 	outOfOrder := s.prevKey != nil && bytes.Compare(s.prevKey, found.key()) >= 0
 	if outOfOrder || bytes.Compare(found.key(), s.maxKey) > 0 {
@@ -120,6 +122,7 @@ func (s *salvage) add(found entry) bool {
 	default:
 		s.entries = appendEntry(s.entries, kindCorrupt, found.key(), found.value())
 	}
+
 	s.prevKey = found.key()
 	return true
 }
@@ -135,6 +138,7 @@ func entryIfHeaderIntact(buf []byte) entry {
 	if storedSum != candidate.keySum() {
 		return nil
 	}
+
 	return firstEntry(buf)
 }
 
@@ -181,9 +185,12 @@ func (t *Tree) patchPage(offset int64, mapped, restored []byte) error {
 			return err
 		}
 	}
+
+	// The memory mapping must now show the writes.
 	if !bytes.Equal(mapped, restored) {
 		return errors.New("the corrected key cannot be read back")
 	}
+
 	t.opts.Log.Warn("corrected a corrupt block key", "file", t.path, "offset", offset)
 	return nil
 }
@@ -254,12 +261,14 @@ func (c *cursor) readRunInfo(prefix []byte) (run runInfo, ok bool, err error) {
 	if !wellFormed {
 		return runInfo{}, false, c.currentRowChecksumError()
 	}
+
 	run.id = binary.BigEndian.Uint64(key[len(prefix):])
 	run.blocks = int64(totals.count)
 	return run, true, nil
 }
 
-// recount completes a rebuilt manifest by reading every block.
+// recount reads every block to compute the size and the row counts of each sorted run. A manifest that was rebuilt
+// after corruption lacks them.
 func (p *packedTable) recount() error {
 	for runIndex := range p.runs {
 		cur := p.newRunCursor(runIndex)
@@ -275,6 +284,7 @@ func (p *packedTable) recount() error {
 				return err
 			}
 		}
+
 		stats.blocks = p.runs[runIndex].blocks // includes unreadable ones
 		p.runs[runIndex].blockStats = stats
 	}

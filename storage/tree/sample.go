@@ -65,7 +65,7 @@ func (r storedRange) contains(storedKey []byte) bool { return r.overlaps(storedK
 // stripPrefix returns the row's key for a stored key in r.
 func (r storedRange) stripPrefix(storedKey []byte) []byte { return storedKey[r.prefixLen:] }
 
-// overlaps reports whether r has a key from low to high. A nil high has no end.
+// overlaps reports whether r overlaps the inclusive key range [low, high]. A nil high means no upper bound.
 func (r storedRange) overlaps(low, high []byte) bool {
 	endsBeforeLow := bytes.Compare(low, r.end) >= 0
 	if endsBeforeLow {

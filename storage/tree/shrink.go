@@ -66,10 +66,12 @@ func (t *Tree) renameOverFile(newHandle *handle, tempPath string) error {
 // swapHandle makes new transactions use newHandle, and returns the previous handle. The caller must hold t.writer.
 func (t *Tree) swapHandle(newHandle *handle) *handle {
 	t.testHook("swap")
+
 	t.mu.Lock()
 	oldHandle := t.handle
 	t.handle = newHandle
 	t.mu.Unlock()
+
 	t.testHook("swapped")
 	return oldHandle
 }
@@ -80,6 +82,8 @@ func (t *Tree) closeAfterReaders(old *handle) error {
 	if old.db.Stats().OpenTxN == 0 {
 		return old.db.Close()
 	}
+
+	// Close blocks until the open transactions end, so run it in the background.
 	t.retired.Go(func() {
 		if err := old.db.Close(); err != nil {
 			t.opts.Log.Info("error closing the replaced tree file", "file", t.path, "err", err)
@@ -99,13 +103,20 @@ func (t *Tree) copyTo(view Viewer, tempPath string, progress func(done, total in
 	t.mu.RLock()
 	pageSize := t.handle.pageSize
 	t.mu.RUnlock()
+
 	const create = true
 	newHandle, err := openHandle(tempPath, pageSize, create, t.opts.Log)
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(tempPath))
 	}
 
-	dest := &Tree{path: tempPath, tables: t.tables, opts: t.opts, handle: newHandle, packing: defaultPacking(pageSize)}
+	dest := &Tree{
+		path:    tempPath,
+		tables:  t.tables,
+		opts:    t.opts,
+		handle:  newHandle,
+		packing: defaultPacking(pageSize),
+	}
 	if err := t.copyAndSync(view, dest, progress); err != nil {
 		return nil, errors.Join(err, newHandle.db.Close(), os.RemoveAll(tempPath))
 	}
@@ -137,6 +148,7 @@ func (t *Tree) Copy(w io.Writer) error {
 		return err
 	}
 	defer func() { _ = tx.Rollback() }()
+
 	if _, err := tx.WriteTo(w); err != nil {
 		return fmt.Errorf("copy %s: %w", t.path, err)
 	}
@@ -205,6 +217,7 @@ func (m *verifyMeter) add(size int) error {
 	if releaseDue {
 		dropPages(m.view.src.data)
 	}
+
 	m.reported = m.done
 	return m.progress(m.done, m.view.tx.Size())
 }
@@ -233,16 +246,20 @@ func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total in
 	return nil
 }
 
-// Defrag is Shrink for a file that is not open. It returns the file's size in bytes before and after. progress, unless
-// nil, is called periodically with the bytes of rows copied. A crash leaves either the old or the new file intact.
+// Defrag compacts a file that is not open, as Shrink does, and returns its size in bytes before and after. progress,
+// unless nil, is called periodically with the bytes of rows copied. A crash leaves either the old or the new file
+// intact.
 func Defrag(path string, opts Options, progress func(done, total int64)) (before, after int64, err error) {
+	// Open would create a missing file.
 	if _, err := os.Stat(path); err != nil {
 		return 0, 0, err
 	}
+
 	tree, err := Open(path, opts)
 	if err != nil {
 		return 0, 0, err
 	}
+
 	before, _ = tree.Size()
 	err = tree.shrink(func(done, total int64) error {
 		if progress != nil {
@@ -251,5 +268,6 @@ func Defrag(path string, opts Options, progress func(done, total int64)) (before
 		return nil
 	})
 	after, _ = tree.Size()
+
 	return before, after, errors.Join(err, tree.Close())
 }

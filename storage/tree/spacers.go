@@ -18,9 +18,11 @@ var spacerKeys = [...]string{
 
 const maxSpacerKey = 3
 
+// hasSpacers reports whether the table uses spacers: padding rows that keep a huge row from sharing a leaf page with
+// other data. Its own keys must be longer than those in spacerKeys, so that the two cannot be confused.
 func (s *TableSpec) hasSpacers() bool { return s.Packable && s.GroupLen > maxSpacerKey }
 
-// isSpacer reports whether a stored key belongs to a spacer.
+// isSpacer reports whether storedKey belongs to a spacer, a padding row that readers skip.
 func isSpacer(tables []TableSpec, storedKey []byte) bool {
 	table := int(storedKey[0]) - prefixTable
 	inTable := table >= 0 && table < len(tables)

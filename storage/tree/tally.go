@@ -84,15 +84,21 @@ func (t *tally) addPlainRow(key, value []byte, sum uint32) bool {
 	return true
 }
 
+// isTable reports whether tableByte, taken from a stored key, identifies a known table. Table n has prefixTable+n.
 func (t *tally) isTable(tableByte byte) bool {
 	return tableByte >= prefixTable && int(tableByte-prefixTable) < len(t.tables)
 }
 
-// isGroup reports whether prefix names a group of plain rows, a group of packed rows or a run.
+// isGroup reports whether prefix names a set of rows for which the file can record totals. There are three forms:
+//
+//	plain rows:               table byte, GroupLen bytes of key
+//	packed rows: prefixCount, table byte, GroupLen bytes of key
+//	sorted run:  prefixBlock, table byte, run ID
 func (t *tally) isGroup(prefix []byte) bool {
 	if len(prefix) == runPrefixLen && prefix[0] == prefixBlock {
 		return t.isTable(prefix[1])
 	}
+
 	prefix = bytes.TrimPrefix(prefix, []byte{prefixCount})
 	if len(prefix) == 0 || !t.isTable(prefix[0]) {
 		return false
@@ -107,6 +113,7 @@ func (t *tally) group(prefix []byte) *tallied {
 	if t.last != nil && bytes.Equal(prefix, t.prefix) {
 		return t.last
 	}
+
 	totals := t.groups[string(prefix)]
 	if totals == nil {
 		if t.groups == nil {
@@ -115,6 +122,7 @@ func (t *tally) group(prefix []byte) *tallied {
 		totals = &tallied{}
 		t.groups[string(prefix)] = totals
 	}
+
 	t.last = totals
 	t.prefix = append(t.prefix[:0], prefix...)
 	return totals

@@ -27,8 +27,8 @@ type deletedRanges struct {
 	ranges []deletedRange
 }
 
-// addIfMostlyTombstones adds the range of a finished scan if it skipped many tombstones and few live rows. It does
-// nothing if d is nil.
+// addIfMostlyTombstones queues the key range of a finished scan for compaction, if the scan skipped many tombstones and
+// found few live rows. It does nothing if d is nil.
 func (d *deletedRanges) addIfMostlyTombstones(table int, scan *packedScan) {
 	if d == nil || scan.tombstones <= 0 {
 		return
@@ -62,6 +62,7 @@ func (d *deletedRanges) add(ranges ...deletedRange) {
 func (d *deletedRanges) take() (taken []deletedRange) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	var rest []deletedRange
 	for _, keyRange := range d.ranges {
 		if keyRange.table == d.ranges[0].table {
@@ -71,6 +72,7 @@ func (d *deletedRanges) take() (taken []deletedRange) {
 		}
 	}
 	d.ranges = rest
+
 	slices.SortFunc(taken, func(a, b deletedRange) int { return bytes.Compare(a.first, b.first) })
 	return taken
 }
@@ -82,6 +84,7 @@ func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
 	if len(ranges) == 0 {
 		return false, nil
 	}
+
 	err = t.Update(func(tx *Tx) error {
 		packed, err := tx.packed(ranges[0].table)
 		if err != nil {
@@ -112,6 +115,7 @@ func (p *packedTx) compact(ranges []deletedRange, maxBytes int) (err error) {
 		if err := merge.skipTo(keyRange.first); err != nil {
 			return err
 		}
+
 		done, err := merge.mergeThrough(keyRange.last, maxBytes)
 		if err != nil {
 			return err
@@ -121,5 +125,6 @@ func (p *packedTx) compact(ranges []deletedRange, maxBytes int) (err error) {
 			break
 		}
 	}
+
 	return merge.finish()
 }

@@ -16,6 +16,7 @@ const (
 // restore the block's key and checksum, so that salvage never has to search message bodies for entries.
 type trailer []byte
 
+// entryCount returns the number of entries in the block. The trailer has one offset for each, and then the footer.
 func (t trailer) entryCount() int { return (len(t) - footerLen) / offsetLen }
 
 // prefix returns the trailer's copy of the start of the block's key, which identifies the table and the run.
@@ -28,7 +29,8 @@ func (t trailer) prefix() []byte {
 // keyAndEntriesChecksum returns the first of the two 4-byte checksums that end the trailer.
 func (t trailer) keyAndEntriesChecksum() uint32 { return binary.LittleEndian.Uint32(t[len(t)-8:]) }
 
-// entryRange returns where entry i lies in the block.
+// entryRange returns the byte range [start, end) of entry i in the block, and whether the entry is a tombstone. The
+// trailer stores the offset at which each entry ends, with the top bit set for a tombstone.
 func (t trailer) entryRange(i int) (start, end int, tombstone bool) {
 	if i > 0 {
 		previousOffset := binary.LittleEndian.Uint16(t[offsetLen*(i-1):])
@@ -64,6 +66,7 @@ func appendBlock(dst, key, entries []byte) []byte {
 	for end := 0; end < len(entries); {
 		current := entry(entries[end:])
 		end += current.size()
+
 		offset := uint16(end)
 		if !current.live() {
 			offset |= tombstoneBit
@@ -80,7 +83,7 @@ func appendBlock(dst, key, entries []byte) []byte {
 	return binary.LittleEndian.AppendUint32(dst, trailerSum)
 }
 
-// blockLen returns the size of a block with these entries.
+// blockLen returns the size of a block with these encoded entries, including an offset for each and the footer.
 func blockLen(entries []byte) int {
 	size := len(entries) + footerLen
 
@@ -92,12 +95,16 @@ func blockLen(entries []byte) int {
 	return size
 }
 
-// splitBlock returns the unverified parts of a block's value, or nil if their lengths are inconsistent.
+// splitBlock splits a block's value into its entries and its trailer, or returns nil if their lengths are inconsistent.
+// It verifies no checksum. The layout is:
+//
+//	| entries | end offset of each entry | footer, which begins with the entry count |
 func splitBlock(value []byte) (entries []byte, blockTrailer trailer) {
 	footerStart := len(value) - footerLen
 	if footerStart < 0 {
 		return nil, nil
 	}
+
 	entryCount := int(binary.LittleEndian.Uint16(value[footerStart:]))
 	entriesLen := footerStart - entryCount*offsetLen
 	if entryCount == 0 || entriesLen <= 0 {
