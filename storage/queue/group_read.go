@@ -26,7 +26,7 @@ type GroupRows struct {
 // ReadyPlace is a position in the tree's ready lane: an order, and an ID or a Fields.Position.
 type ReadyPlace struct{ Order, ID uint64 }
 
-func (p ReadyPlace) split() (hash uint64, k laneKey) {
+func (p ReadyPlace) split() (hash uint64, key laneKey) {
 	hash, pri := SplitOrder(p.Order)
 	return hash, laneKey{pri, p.ID}
 }
@@ -81,13 +81,13 @@ func (g *group) minRowsToRead() int {
 func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []GroupRows {
 	reads := []GroupRows{first.nextRead()}
 	examined := 0
-	gs.eachIdle(func(g *group) (more bool) {
+	gs.eachIdle(func(grp *group) (more bool) {
 		examined++
 		if examined > 2*maxGroupsPerRead || len(reads) >= maxGroups {
 			return false
 		}
-		if g != first && g.needsRefill() {
-			reads = append(reads, g.nextRead())
+		if grp != first && grp.needsRefill() {
+			reads = append(reads, grp.nextRead())
 		}
 		return true
 	})
@@ -143,19 +143,19 @@ func (gs *groupScheduler) readAheadPerGroup(maxRows int, maxReadAhead int64) int
 
 // groupToRead returns the message group to read from disk so that q can deliver, or nil. discoverGroups means that
 // further groups must first be found on disk.
-func (q *Queue) groupToRead() (g *group, discoverGroups bool) {
+func (q *Queue) groupToRead() (grp *group, discoverGroups bool) {
 	if q.groups == nil {
 		return nil, false
 	}
 
 	// If the next message is in memory, a read is needed only to get past messages suspected of crashing a worker.
-	if m, _ := q.firstReady(); m != nil {
+	if msg, _ := q.firstReady(); msg != nil {
 		result := q.searchUnsuspected()
 		return result.readGroup, result.readMoreGroups
 	}
 
 	// The messages without a group are read first if it is their turn.
-	if _, refill := q.firstUngrouped(); refill && q.groups.ungroupedNext {
+	if _, needsDiskRead := q.firstUngrouped(); needsDiskRead && q.groups.ungroupedNext {
 		return nil, false
 	}
 	return q.groups.nextGroup()
@@ -200,15 +200,15 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 // isReadCurrent reports whether read's group is still in memory, and its unread messages still begin where read did.
 func (gs *groupScheduler) isReadCurrent(read *GroupRows) bool {
 	hash, from := read.From.split()
-	g := gs.byHash[hash]
-	return g != nil && g.diskOnlyFrom == from
+	grp := gs.byHash[hash]
+	return grp != nil && grp.diskOnlyFrom == from
 }
 
 // continuesKnownRange reports whether sweep began at the end of the known range, the range of hashes within which
 // memory knows all groups. A sweep is of no use if that end has moved since it was planned.
 func (gs *groupScheduler) continuesKnownRange(sweep *GroupRead) bool {
-	knownArcEnd := (gs.cursor + gs.knownAhead) % hashSpace
-	return !gs.allGroupsKnown() && sweep.From == knownArcEnd
+	knownRangeEnd := (gs.cursor + gs.knownAhead) % hashSpace
+	return !gs.allGroupsKnown() && sweep.From == knownRangeEnd
 }
 
 // continueGroupSearch requests another background read if q's next message is still unknown after a read of its groups.
@@ -251,26 +251,26 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, fromGroupScan bool) {
 	}
 
 	// beginUpdate creates the group if necessary. endUpdate gives it its new place in the delivery order.
-	g := gs.beginUpdate(hash)
+	grp := gs.beginUpdate(hash)
 	firstUnread := read.firstUnread()
-	if existing == nil || g.diskOnlyFrom.less(firstUnread) {
-		g.diskOnlyFrom = firstUnread // the group's next read continues where this one stopped
+	if existing == nil || grp.diskOnlyFrom.less(firstUnread) {
+		grp.diskOnlyFrom = firstUnread // the group's next read continues where this one stopped
 	}
-	ix.loadGroupRows(q, g, read)
+	ix.loadGroupRows(q, grp, read)
 	if fromGroupScan {
-		gs.estimateUndiscoveredAgeFrom(g) // g is a sample of the groups that the scan has yet to reach
+		gs.estimateUndiscoveredAgeFrom(grp) // grp is a sample of the groups that the scan has yet to reach
 	}
-	gs.endUpdate(g)
+	gs.endUpdate(grp)
 
-	// If the read stopped before it found a message, g needs another. Do not keep the other groups waiting for that.
+	// If the read stopped before it found a message, grp needs another. Do not keep the other groups waiting for that.
 	if len(read.Rows) == 0 && read.hasMore() {
-		gs.letNextGroupGoFirst(g, hash)
+		gs.letNextGroupGoFirst(grp, hash)
 	}
 }
 
-// estimateUndiscoveredAgeFrom takes g as a sample of how long the groups that are not in memory have been waiting.
-func (gs *groupScheduler) estimateUndiscoveredAgeFrom(g *group) {
-	gs.undiscoveredSince = earlier(gs.undiscoveredSince, g.diskOnlySince)
+// estimateUndiscoveredAgeFrom takes grp as a sample of how long the groups that are not in memory have been waiting.
+func (gs *groupScheduler) estimateUndiscoveredAgeFrom(grp *group) {
+	gs.undiscoveredSince = earlier(gs.undiscoveredSince, grp.diskOnlySince)
 }
 
 // groupHash returns the hash of the group that was read.
@@ -282,12 +282,12 @@ func (read *GroupRows) groupHash() uint64 {
 // hasMore reports whether the read stopped before the end of the group's rows.
 func (read *GroupRows) hasMore() bool { return read.firstUnread() != noDiskOnly }
 
-// noteDiskOnlyAge takes the age of g's cold messages from their first rows, unless it is known. After a restart,
+// noteDiskOnlyAge takes the age of grp's cold messages from their first rows, unless it is known. After a restart,
 // nothing else tells how long they have waited.
-func (gs *groupScheduler) noteDiskOnlyAge(g *group, rows []Row) {
-	if g.diskOnlySince == 0 && len(rows) > 0 {
-		g.diskOnlySince = rows[0].Since()
-		gs.updateAgeHeap(g)
+func (gs *groupScheduler) noteDiskOnlyAge(grp *group, rows []Row) {
+	if grp.diskOnlySince == 0 && len(rows) > 0 {
+		grp.diskOnlySince = rows[0].Since()
+		gs.updateAgeHeap(grp)
 	}
 }
 
@@ -300,39 +300,39 @@ func (read *GroupRows) firstUnread() laneKey {
 	return next
 }
 
-// letNextGroupGoFirst lets the next group go first if it is g's turn, so that g's fruitless reads do not hold it up.
-func (gs *groupScheduler) letNextGroupGoFirst(g *group, hash uint64) {
-	if first, _ := gs.nextGroup(); first == g {
+// letNextGroupGoFirst lets the next group go first if it is grp's turn, so that grp's fruitless reads do not hold it up.
+func (gs *groupScheduler) letNextGroupGoFirst(grp *group, hash uint64) {
+	if first, _ := gs.nextGroup(); first == grp {
 		gs.skipTurn(hash, groupReadCost)
 	}
 }
 
-// loadGroupRows adds the rows that were read from disk to the ready messages of the group g. It skips those that are
+// loadGroupRows adds the rows that were read from disk to the ready messages of the group grp. It skips those that are
 // outdated or already in memory.
-func (ix *Index) loadGroupRows(q *Queue, g *group, read *GroupRows) {
+func (ix *Index) loadGroupRows(q *Queue, grp *group, read *GroupRows) {
 	ix.noteLoaded(len(read.Rows))
 
 	loadedAny := false
 	for i := range read.Rows {
 		row := &read.Rows[i]
-		if ix.isLoadedOrStale(&g.ready, row) {
+		if ix.isLoadedOrStale(&grp.ready, row) {
 			continue
 		}
-		m := q.messageFromRow(row, LaneReady)
-		ix.memory.track(m)
-		m.state = Ready
-		g.ready.put(m)
+		msg := q.messageFromRow(row, LaneReady)
+		ix.memory.track(msg)
+		msg.state = Ready
+		grp.ready.put(msg)
 		q.cachedReady++
 		loadedAny = true
 
 		// Estimate how long the messages that remain on disk have waited, by the last one loaded.
-		g.diskOnlySince = m.deliverableSince()
+		grp.diskOnlySince = msg.deliverableSince()
 	}
 
 	// Each fruitless read in a row makes the next one larger.
-	if loadedAny || !g.needsRefill() {
-		g.fruitlessReads = 0
+	if loadedAny || !grp.needsRefill() {
+		grp.fruitlessReads = 0
 	} else {
-		g.fruitlessReads = min(g.fruitlessReads+1, maxFruitlessReads)
+		grp.fruitlessReads = min(grp.fruitlessReads+1, maxFruitlessReads)
 	}
 }

@@ -114,8 +114,8 @@ func (all *allGroups) dropScheduler(q *Queue) {
 	if gs == nil {
 		return
 	}
-	for _, g := range gs.byHash {
-		gs.addToCounters(g, -1)
+	for _, grp := range gs.byHash {
+		gs.addToCounters(grp, -1)
 	}
 	all.slots -= int64(len(gs.slots))
 	all.blockingRetries -= gs.blockingRetries
@@ -140,56 +140,56 @@ func (gs *groupScheduler) distance(hash uint64) uint64 { return (hash - gs.curso
 
 // inKnownRange reports whether hash lies within the known range.
 func (gs *groupScheduler) inKnownRange(hash uint64) bool {
-	d := gs.distance(hash)
-	return d < gs.knownAhead || hashSpace-d <= gs.knownBehind
+	ahead := gs.distance(hash)
+	return ahead < gs.knownAhead || hashSpace-ahead <= gs.knownBehind
 }
 
 // beginUpdate returns the group with this hash, creating it if necessary, and takes it out of the accounting. The
 // caller may change the group, and must then pass it to endUpdate.
 func (gs *groupScheduler) beginUpdate(hash uint64) *group {
-	g := gs.byHash[hash]
-	if g != nil {
-		gs.addToCounters(g, -1)
-		return g
+	grp := gs.byHash[hash]
+	if grp != nil {
+		gs.addToCounters(grp, -1)
+		return grp
 	}
 
 	// Within the known range of hashes, every group with messages on disk is in memory, so a new one has none there.
 	// Any other group must be read from its start, the zero key.
-	g = &group{hash: hash}
+	grp = &group{hash: hash}
 	if gs.inKnownRange(hash) {
-		g.diskOnlyFrom = noDiskOnly
+		grp.diskOnlyFrom = noDiskOnly
 	}
-	gs.byHash[hash] = g
-	return g
+	gs.byHash[hash] = grp
+	return grp
 }
 
-// endUpdate puts the message group g back into the delivery order after a change that beginUpdate began. If g can
-// deliver, it is listed as busy or idle, depending on whether any of its messages count against its limit (g.slots).
-func (gs *groupScheduler) endUpdate(g *group) {
-	forget := gs.shouldForget(g)
-	canDeliver := !forget && g.hasReadyMessages() && !gs.atLimit(g)
-	gs.setIdle(g, canDeliver && g.slots == 0)
-	gs.setBusy(g, canDeliver && g.slots > 0)
-	gs.updateAgeHeap(g)
+// endUpdate puts the message group grp back into the delivery order after a change that beginUpdate began. If grp can
+// deliver, it is listed as busy or idle, depending on whether any of its messages count against its limit (grp.slots).
+func (gs *groupScheduler) endUpdate(grp *group) {
+	forget := gs.shouldForget(grp)
+	canDeliver := !forget && grp.hasReadyMessages() && !gs.atLimit(grp)
+	gs.setIdle(grp, canDeliver && grp.slots == 0)
+	gs.setBusy(grp, canDeliver && grp.slots > 0)
+	gs.updateAgeHeap(grp)
 
-	if g.slots == 0 {
-		g.name = "" // saves memory: only busy groups are reported by name
+	if grp.slots == 0 {
+		grp.name = "" // saves memory: only busy groups are reported by name
 	}
 	if forget {
-		gs.forget(g)
+		gs.forget(grp)
 	} else {
-		gs.addToCounters(g, 1) // beginUpdate has left g out of the counters
+		gs.addToCounters(grp, 1) // beginUpdate has left grp out of the counters
 	}
 }
 
-// shouldForget reports whether to drop g from memory. A bare group, which has neither slots nor messages in memory, is
+// shouldForget reports whether to drop grp from memory. A bare group, which has neither slots nor messages in memory, is
 // dropped if it has no messages on disk (cold) either, or if there are too many such groups.
-func (gs *groupScheduler) shouldForget(g *group) bool {
-	isBare := g.slots == 0 && g.ready.head == nil
+func (gs *groupScheduler) shouldForget(grp *group) bool {
+	isBare := grp.slots == 0 && grp.ready.head == nil
 	if !isBare {
 		return false
 	}
-	if !g.mayHaveMessagesOnDisk() {
+	if !grp.mayHaveMessagesOnDisk() {
 		return true
 	}
 
@@ -198,57 +198,57 @@ func (gs *groupScheduler) shouldForget(g *group) bool {
 	tooMany := int64(gs.bareGroups) >= queueLimit
 
 	// Keep a group whose last read found only outdated rows, or the same rows would be read forever.
-	return tooMany && g.fruitlessReads == 0
+	return tooMany && grp.fruitlessReads == 0
 }
 
-// setIdle adds g to the idle groups, or removes it.
-func (gs *groupScheduler) setIdle(g *group, idle bool) {
-	if idle && !g.isIdle {
-		gs.idle.Set(g.hash, g)
-	} else if !idle && g.isIdle {
-		gs.idle.Delete(g.hash)
+// setIdle adds grp to the idle groups, or removes it.
+func (gs *groupScheduler) setIdle(grp *group, idle bool) {
+	if idle && !grp.isIdle {
+		gs.idle.Set(grp.hash, grp)
+	} else if !idle && grp.isIdle {
+		gs.idle.Delete(grp.hash)
 	}
-	g.isIdle = idle
+	grp.isIdle = idle
 }
 
-// setBusy adds g to the heap of busy groups, updates its place there, or removes it.
-func (gs *groupScheduler) setBusy(g *group, busy bool) {
+// setBusy adds grp to the heap of busy groups, updates its place there, or removes it.
+func (gs *groupScheduler) setBusy(grp *group, busy bool) {
 	switch {
-	case busy && g.busyHeapPos == 0:
-		heap.Push(&gs.busy, g)
+	case busy && grp.busyHeapPos == 0:
+		heap.Push(&gs.busy, grp)
 	case busy:
-		heap.Fix(&gs.busy, int(g.busyHeapPos-1))
-	case g.busyHeapPos != 0:
-		heap.Remove(&gs.busy, int(g.busyHeapPos-1))
+		heap.Fix(&gs.busy, int(grp.busyHeapPos-1))
+	case grp.busyHeapPos != 0:
+		heap.Remove(&gs.busy, int(grp.busyHeapPos-1))
 	}
 }
 
 // compactIfSparse copies the maps and heaps of gs once they are mostly empty, since they never free memory. Call it
 // after deleting a group or a slot.
 func (gs *groupScheduler) compactIfSparse() {
-	n := len(gs.byHash) + len(gs.slots)
-	gs.mostEntries = max(gs.mostEntries, n)
-	if n < gs.mostEntries/4-16 {
+	entries := len(gs.byHash) + len(gs.slots)
+	gs.mostEntries = max(gs.mostEntries, entries)
+	if entries < gs.mostEntries/4-16 {
 		gs.byHash = maps.Collect(maps.All(gs.byHash))
 		gs.slots = maps.Collect(maps.All(gs.slots))
 		gs.busy = append(busyGroups(nil), gs.busy...)
 		gs.blockedAges = append(groupAges(nil), gs.blockedAges...)
 		gs.runningAges = append(groupAges(nil), gs.runningAges...)
-		gs.mostEntries = n
+		gs.mostEntries = entries
 	}
 }
 
-// forget drops the message group g from memory, so that it has to be found on disk again if it has messages there.
-func (gs *groupScheduler) forget(g *group) {
-	delete(gs.byHash, g.hash)
+// forget drops the message group grp from memory, so that it has to be found on disk again if it has messages there.
+func (gs *groupScheduler) forget(grp *group) {
+	delete(gs.byHash, grp.hash)
 	gs.compactIfSparse()
-	if !g.mayHaveMessagesOnDisk() {
+	if !grp.mayHaveMessagesOnDisk() {
 		return
 	}
 
 	// Hashes form a ring, on which all groups from knownBehind before the cursor to knownAhead after it must be in
-	// memory. Shorten that range to exclude g.
-	ahead := gs.distance(g.hash)
+	// memory. Shorten that range to exclude grp.
+	ahead := gs.distance(grp.hash)
 	behind := hashSpace - ahead
 	switch {
 	case gs.allGroupsKnown():
@@ -260,35 +260,35 @@ func (gs *groupScheduler) forget(g *group) {
 	case behind <= gs.knownBehind:
 		gs.knownBehind = behind - 1
 	}
-	gs.undiscoveredSince = earlier(gs.undiscoveredSince, g.diskOnlySince)
+	gs.undiscoveredSince = earlier(gs.undiscoveredSince, grp.diskOnlySince)
 }
 
-// addToCounters adds the messages and the memory of g to the totals if sign is 1, or subtracts them if it is -1.
-func (gs *groupScheduler) addToCounters(g *group, sign int) {
-	gs.messages += sign * g.ready.len()
-	if g.mayHaveMessagesOnDisk() {
+// addToCounters adds the messages and the memory of grp to the totals if sign is 1, or subtracts them if it is -1.
+func (gs *groupScheduler) addToCounters(grp *group, sign int) {
+	gs.messages += sign * grp.ready.len()
+	if grp.mayHaveMessagesOnDisk() {
 		gs.groupsOnDisk += sign
 	}
 
 	// A group that has only running jobs or retries (slots) needs no case, because slotCost includes its memory.
 	switch {
-	case g.ready.rest != nil: // it has allocated room for several ready messages
+	case grp.ready.rest != nil: // it has allocated room for several ready messages
 		gs.all.readyBytes += int64(sign * (messageGroupCost + laneCost))
-	case g.ready.head != nil: // it has one ready message in memory
+	case grp.ready.head != nil: // it has one ready message in memory
 		gs.all.readyBytes += int64(sign * messageGroupCost)
-	case g.slots == 0: // it has nothing in memory
+	case grp.slots == 0: // it has nothing in memory
 		gs.bareGroups += sign
 		gs.all.bare += int64(sign)
 	}
 }
 
-func (gs *groupScheduler) limitOf(g *group) settings.GroupLimit {
-	return cmp.Or(g.limit, gs.defaultLimit, settings.GroupUnlimited)
+func (gs *groupScheduler) limitOf(grp *group) settings.GroupLimit {
+	return cmp.Or(grp.limit, gs.defaultLimit, settings.GroupUnlimited)
 }
 
-func (gs *groupScheduler) atLimit(g *group) bool {
-	most := gs.limitOf(g).Slots()
-	return most > 0 && g.slots >= most
+func (gs *groupScheduler) atLimit(grp *group) bool {
+	maxSlots := gs.limitOf(grp).Slots()
+	return maxSlots > 0 && grp.slots >= maxSlots
 }
 
 // syncDefaultLimit sets the default concurrency limit of the queue's groups. If that has changed, it rechecks which of
@@ -297,8 +297,8 @@ func (gs *groupScheduler) syncDefaultLimit(limit settings.GroupLimit) {
 	if limit != gs.defaultLimit {
 		gs.defaultLimit = limit
 		for _, s := range gs.slots {
-			g := gs.beginUpdate(s.group.hash)
-			gs.endUpdate(g) // compares g with the new limit
+			grp := gs.beginUpdate(s.group.hash)
+			gs.endUpdate(grp) // compares grp with the new limit
 		}
 	}
 }
@@ -306,32 +306,32 @@ func (gs *groupScheduler) syncDefaultLimit(limit settings.GroupLimit) {
 // eachIdle calls use for the idle groups in the order of their turns, until use returns false.
 func (gs *groupScheduler) eachIdle(use func(*group) bool) {
 	more := true
-	entriesOf(gs.idle).Ascend(gs.cursor, func(_ uint64, g *group) bool { more = use(g); return more })
+	entriesOf(gs.idle).Ascend(gs.cursor, func(_ uint64, grp *group) bool { more = use(grp); return more })
 	if more {
-		entriesOf(gs.idle).Scan(func(hash uint64, g *group) bool { return hash < gs.cursor && use(g) })
+		entriesOf(gs.idle).Scan(func(hash uint64, grp *group) bool { return hash < gs.cursor && use(grp) })
 	}
 }
 
 // nextGroup returns the message group whose turn it is, or nil if none can deliver. Idle groups go first, in hash
 // order. Busy ones, which have jobs in progress but are below their limit, follow. discoverGroups means that the caller
 // must first look for further groups on disk.
-func (gs *groupScheduler) nextGroup() (g *group, discoverGroups bool) {
+func (gs *groupScheduler) nextGroup() (grp *group, discoverGroups bool) {
 	// If a get has skipped so many groups that it is about to give up, try a busy one.
 	if gs.skipCost >= maxSkipCost/2 {
-		if i := slices.IndexFunc(gs.busy, func(g *group) bool { return g.hash != gs.lastSkippedHash }); i >= 0 {
+		if i := slices.IndexFunc(gs.busy, func(grp *group) bool { return grp.hash != gs.lastSkippedHash }); i >= 0 {
 			return gs.busy[i], false
 		}
 	}
 
 	// Take the first idle group. Beyond knownAhead, a group that is only on disk may precede it.
-	gs.eachIdle(func(first *group) bool { g = first; return false })
+	gs.eachIdle(func(first *group) bool { grp = first; return false })
 	switch {
-	case !gs.allGroupsKnown() && (g == nil || gs.distance(g.hash) >= gs.knownAhead):
+	case !gs.allGroupsKnown() && (grp == nil || gs.distance(grp.hash) >= gs.knownAhead):
 		return nil, true
-	case g == nil && len(gs.busy) > 0:
+	case grp == nil && len(gs.busy) > 0:
 		return gs.busy[0], false
 	}
-	return g, false
+	return grp, false
 }
 
 // noteDelivery ends the turn of the group with this hash, or with 0 that of the ungrouped messages. gs may be nil.
@@ -356,7 +356,7 @@ func (gs *groupScheduler) skipTurn(hash uint64, cost uint32) {
 // cursor circles through their hashes, so the cursor moves past such a group.
 func (gs *groupScheduler) endTurn(hash uint64) {
 	gs.ungroupedNext = hash != 0 // grouped and ungrouped messages alternate
-	if g := gs.byHash[hash]; g == nil || !g.isIdle {
+	if grp := gs.byHash[hash]; grp == nil || !grp.isIdle {
 		return
 	}
 
@@ -384,16 +384,16 @@ func (g *group) needsRefill() bool {
 // groupsSampled is how many groups one estimate looks at.
 const groupsSampled = 64
 
-// eachInTurn calls use for the first n groups that can deliver, about in the order of their turns, until use returns
+// eachInTurn calls use for the first maxGroups groups that can deliver, about in the order of their turns, until use returns
 // false.
-func (gs *groupScheduler) eachInTurn(n int, use func(*group) bool) {
-	left, more := n, true
-	gs.eachIdle(func(g *group) bool {
-		left--
-		more = use(g)
-		return more && left > 0
+func (gs *groupScheduler) eachInTurn(maxGroups int, use func(*group) bool) {
+	remaining, more := maxGroups, true
+	gs.eachIdle(func(grp *group) bool {
+		remaining--
+		more = use(grp)
+		return more && remaining > 0
 	})
-	for i := 0; more && i < min(left, len(gs.busy)); i++ {
+	for i := 0; more && i < min(remaining, len(gs.busy)); i++ {
 		more = use(gs.busy[i])
 	}
 }
@@ -412,17 +412,17 @@ func (h busyGroups) Swap(i, j int) {
 	h[i].busyHeapPos, h[j].busyHeapPos = int32(i+1), int32(j+1)
 }
 
-func (h *busyGroups) Push(x any) {
-	g := x.(*group)
-	*h = append(*h, g)
-	g.busyHeapPos = int32(len(*h))
+func (h *busyGroups) Push(item any) {
+	grp := item.(*group)
+	*h = append(*h, grp)
+	grp.busyHeapPos = int32(len(*h))
 }
 
 func (h *busyGroups) Pop() any {
 	last := len(*h) - 1
-	g := (*h)[last]
+	grp := (*h)[last]
 	(*h)[last] = nil
-	g.busyHeapPos = 0
+	grp.busyHeapPos = 0
 	*h = (*h)[:last]
-	return g
+	return grp
 }

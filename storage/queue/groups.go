@@ -98,27 +98,27 @@ func (all *allGroups) takeSlot(msg *Message, rules *ruleTable) {
 }
 
 // takeSlot makes message id use one slot of the concurrency limit of the group with this hash, replacing any slot that
-// it has. retryDue is 0 for a delivery, or else the time until which the message blocks the group as a retry. f has the
+// it has. retryDue is 0 for a delivery, or else the time until which the message blocks the group as a retry. fields has the
 // message's group limit, and may have the group's name.
-func (gs *groupScheduler) takeSlot(id, hash uint64, retryDue int64, f *Fields) {
-	g := gs.beginUpdate(hash)
-	old, hadSlot := gs.slots[id]
+func (gs *groupScheduler) takeSlot(id, hash uint64, retryDue int64, fields *Fields) {
+	grp := gs.beginUpdate(hash)
+	oldSlot, hadSlot := gs.slots[id]
 	if hadSlot {
-		gs.countSlot(old, -1)
+		gs.countSlot(oldSlot, -1)
 	}
 
 	// The group takes the limit of its latest message, and goes behind the groups that are equally busy.
 	isDelivery := retryDue == 0
 	if !hadSlot || isDelivery {
 		gs.turns++
-		g.limit = f.GroupLimit
-		g.name = cmp.Or(f.GroupName, g.name)
-		g.turn = gs.turns
+		grp.limit = fields.GroupLimit
+		grp.name = cmp.Or(fields.GroupName, grp.name)
+		grp.turn = gs.turns
 	}
 
-	gs.slots[id] = slot{g, retryDue}
-	gs.countSlot(slot{g, retryDue}, 1)
-	gs.endUpdate(g)
+	gs.slots[id] = slot{grp, retryDue}
+	gs.countSlot(slot{grp, retryDue}, 1)
+	gs.endUpdate(grp)
 }
 
 // hasSlot reports whether message id counts against its group's concurrency limit.
@@ -140,28 +140,28 @@ func (gs *groupScheduler) freeSlot(id uint64) {
 	}
 }
 
-// countSlot adds delta, 1 or -1, to the counters that include s in its group, its queue (gs) and the server (gs.all). A
+// countSlot adds delta, 1 or -1, to the counters that include groupSlot in its group, its queue (gs) and the server (gs.all). A
 // slot is one message's share of a group's concurrency limit. It belongs to a delivery, or to a delayed retry that
 // blocks the group.
-func (gs *groupScheduler) countSlot(s slot, delta int32) {
-	s.group.slots += delta
+func (gs *groupScheduler) countSlot(groupSlot slot, delta int32) {
+	groupSlot.group.slots += delta
 	gs.all.slots += int64(delta)
-	if s.isBlockingRetry() {
-		s.group.blockingRetries += delta
+	if groupSlot.isBlockingRetry() {
+		groupSlot.group.blockingRetries += delta
 		gs.blockingRetries += int64(delta)
 		gs.all.blockingRetries += int64(delta)
 	}
 }
 
-// withHoldIfOrdered returns f, the fields of a record that delays msg. If msg's group is ordered, it first sets Holds,
-// so that the rest of the group waits for msg's retry. f may be nil.
-func (t *ruleTable) withHoldIfOrdered(msg *Message, f *Fields) *Fields {
+// withHoldIfOrdered returns fields, the fields of a record that delays msg. If msg's group is ordered, it first sets Holds,
+// so that the rest of the group waits for msg's retry. fields may be nil.
+func (t *ruleTable) withHoldIfOrdered(msg *Message, fields *Fields) *Fields {
 	if t.groupLimitOf(msg) != settings.GroupOrdered {
-		return f
+		return fields
 	}
-	f = cmp.Or(f, new(Fields))
-	f.Holds, f.GroupLimit = true, msg.fields.GroupLimit // a replica may not have msg in memory to look up the limit
-	return f
+	fields = cmp.Or(fields, new(Fields))
+	fields.Holds, fields.GroupLimit = true, msg.fields.GroupLimit // a replica may not have msg in memory to look up the limit
+	return fields
 }
 
 // applyToGroupSlots updates the concurrency limit of a message group for the log record op. A message took one slot of
@@ -225,9 +225,9 @@ func (gs *groupScheduler) applyGroupLimit(op *Op) {
 	if _, hasSlot := gs.slots[op.ID]; !hasSlot {
 		return
 	}
-	g := gs.beginUpdate(op.GroupHash)
-	g.limit = op.More.GroupLimit
-	gs.endUpdate(g)
+	grp := gs.beginUpdate(op.GroupHash)
+	grp.limit = op.More.GroupLimit
+	gs.endUpdate(grp)
 }
 
 // serveAfterGroupChange serves the waiters of q, whose groups may have a free slot, and forgets its scheduler once that
@@ -240,9 +240,9 @@ func (ix *Index) serveAfterGroupChange(q *Queue) {
 }
 
 // RestoreHold adds a hold that was read from the tree. Call it after RestoreQueue or Unload.
-func (ix *Index) RestoreHold(h Hold) {
-	if q := ix.catalog.byNumber[h.Queue]; q != nil && h.Stamp > q.purgedID {
-		ix.allGroups.ensureScheduler(q, ix.rules).takeSlot(h.ID, h.GroupHash, h.Due, &Fields{GroupLimit: h.Limit})
+func (ix *Index) RestoreHold(hold Hold) {
+	if q := ix.catalog.byNumber[hold.Queue]; q != nil && hold.Stamp > q.purgedID {
+		ix.allGroups.ensureScheduler(q, ix.rules).takeSlot(hold.ID, hold.GroupHash, hold.Due, &Fields{GroupLimit: hold.Limit})
 		ix.refills.findNextGroup(q)
 	}
 }
@@ -287,8 +287,8 @@ func (ix *Index) FreeLostHolds() (freed int) {
 // It examines the messages that count against their groups' limits (slots), and stops once their number, sampled,
 // exceeds budget.
 func (ix *Index) sampleLostHolds(q *Queue, budget int) (lostIDs []uint64, sampled int) {
-	for id, s := range q.groups.slots {
-		if ix.isLostHold(q, id, s) {
+	for id, groupSlot := range q.groups.slots {
+		if ix.isLostHold(q, id, groupSlot) {
 			lostIDs = append(lostIDs, id)
 		}
 		sampled++
@@ -299,11 +299,11 @@ func (ix *Index) sampleLostHolds(q *Queue, budget int) (lostIDs []uint64, sample
 	return lostIDs, sampled
 }
 
-// isLostHold reports whether s belongs to a retry that is due but missing: its part of the delayed lane has been read,
+// isLostHold reports whether groupSlot belongs to a retry that is due but missing: its part of the delayed lane has been read,
 // yet it is not in memory and no record has outdated its row.
-func (ix *Index) isLostHold(q *Queue, id uint64, s slot) bool {
-	overdue := s.isBlockingRetry() && s.due <= ix.now
-	return overdue && ix.timers.isLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStaleOnDisk(id)
+func (ix *Index) isLostHold(q *Queue, id uint64, groupSlot slot) bool {
+	overdue := groupSlot.isBlockingRetry() && groupSlot.due <= ix.now
+	return overdue && ix.timers.isLoaded(q, groupSlot.due, id) && q.findDelayed(groupSlot.due, id) == nil && !ix.memory.isStaleOnDisk(id)
 }
 
 // BusyGroup is a message group that has reserved messages, or a retry that holds it.
@@ -348,9 +348,9 @@ func (ix *Index) BusyGroups(q *Queue, maxMessages int) (busy []BusyGroup, comple
 	return busy, true
 }
 
-// newBusyGroup describes g as if all its slots were reservations.
-func (gs *groupScheduler) newBusyGroup(g *group) BusyGroup {
-	return BusyGroup{Hash: g.hash, Name: g.name, Limit: gs.limitOf(g), Reserved: int64(g.slots), Full: gs.atLimit(g)}
+// newBusyGroup describes grp as if all its slots were reservations.
+func (gs *groupScheduler) newBusyGroup(grp *group) BusyGroup {
+	return BusyGroup{Hash: grp.hash, Name: grp.name, Limit: gs.limitOf(grp), Reserved: int64(grp.slots), Full: gs.atLimit(grp)}
 }
 
 // noteBlockingRetry records that one slot of b is no reservation, but held by the retry id. b reports the lowest such
@@ -370,6 +370,6 @@ func (ix *Index) GroupsFull(q *Queue) bool {
 
 	// Refresh the cached setting, and then see whether any message could be delivered.
 	q.groups.syncDefaultLimit(ix.rules.settingsOf(q).GroupLimit)
-	m, needsDiskRead := q.firstReady()
-	return m == nil && !needsDiskRead
+	msg, needsDiskRead := q.firstReady()
+	return msg == nil && !needsDiskRead
 }

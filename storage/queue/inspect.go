@@ -11,9 +11,9 @@ import (
 // LaneNow returns the current lane of a message that was read as row from the given lane of the tree. ok is false if
 // the message is reserved or gone, or if the row is outdated. It updates row with the delivery count and first delivery
 // time from memory.
-func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (now TreeLane, ok bool) {
-	_, now, ok = ix.reconcileRow(q, lane, row)
-	return now, ok
+func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (currentLane TreeLane, ok bool) {
+	_, currentLane, ok = ix.reconcileRow(q, lane, row)
+	return currentLane, ok
 }
 
 // reconcileRow checks a message that was read from disk against memory, which may be newer, and updates row's delivery
@@ -78,20 +78,20 @@ func (m *Message) Row() Row {
 
 // Reservations calls use for the current reservations of q, in the order in which they were made, from the given
 // receipt on, until use returns false.
-func (ix *Index) Reservations(q *Queue, from uint64, use func(r *Reservation) bool) {
+func (ix *Index) Reservations(q *Queue, fromReceipt uint64, use func(reservation *Reservation) bool) {
 	if q.consumers == nil {
 		return
 	}
 
 	// The list has q's deliveries in progress (working). If the one with the given receipt is among them, start there.
-	r := q.consumers.held.first
-	if start := ix.receipts[from]; start != nil && start.Msg.queue == q && start.working {
-		r = start
+	reservation := q.consumers.held.first
+	if start := ix.receipts[fromReceipt]; start != nil && start.Msg.queue == q && start.working {
+		reservation = start
 	}
 
 	// Skip those that a pending record, such as a purge, has already made invalid.
-	for ; r != nil; r = r.links[queueChain].next {
-		if r.Receipt >= from && r.isCurrent() && !use(r) {
+	for ; reservation != nil; reservation = reservation.links[queueChain].next {
+		if reservation.Receipt >= fromReceipt && reservation.isCurrent() && !use(reservation) {
 			return
 		}
 	}
@@ -101,8 +101,8 @@ func (ix *Index) Reservations(q *Queue, from uint64, use func(r *Reservation) bo
 // made.
 func (ix *Index) ReservationsOf(q *Queue, ids map[uint64]bool) (found []*Reservation) {
 	for id := range ids {
-		if r := ix.HeldMessage(q, id); r != nil && r.working {
-			found = append(found, r)
+		if reservation := ix.HeldMessage(q, id); reservation != nil && reservation.working {
+			found = append(found, reservation)
 		}
 	}
 	slices.SortFunc(found, func(a, b *Reservation) int { return cmp.Compare(a.Receipt, b.Receipt) })
@@ -116,33 +116,33 @@ func (ix *Index) Latest() (stamp, receipt uint64) { return ix.nextID - 1, ix.nex
 // stays in the holder's list, so that the worker's next ack does not remove a different message. ok is false if the
 // delivery has ended or the message is unreadable.
 func (ix *Index) Return(q *Queue, receipt uint64) (ok bool) {
-	r := ix.receipts[receipt]
-	if r == nil || r.Msg.queue != q || !r.isCurrent() || r.quarantined {
+	reservation := ix.receipts[receipt]
+	if reservation == nil || reservation.Msg.queue != q || !reservation.isCurrent() || reservation.quarantined {
 		return false
 	}
-	ix.abandon(r, CauseOperator)
+	ix.abandon(reservation, CauseOperator)
 	return true
 }
 
 // HeldMessage returns the current reservation of the message of q with this id, or nil.
 func (ix *Index) HeldMessage(q *Queue, id uint64) *Reservation {
-	if m := ix.reservedByID[id]; m != nil && m.queue == q && m.reservation != nil && m.reservation.isCurrent() {
-		return m.reservation
+	if msg := ix.reservedByID[id]; msg != nil && msg.queue == q && msg.reservation != nil && msg.reservation.isCurrent() {
+		return msg.reservation
 	}
 	return nil
 }
 
-// Since is when r was made.
-func (ix *Index) Since(r *Reservation) time.Time {
-	return time.UnixMilli(ix.now).Add(r.since - ix.monotonicNow)
+// Since is when reservation was made.
+func (ix *Index) Since(reservation *Reservation) time.Time {
+	return time.UnixMilli(ix.now).Add(reservation.since - ix.monotonicNow)
 }
 
-// LeaseLeft returns the remaining time of r's lease, or 0 if it has no lease.
-func (ix *Index) LeaseLeft(r *Reservation) time.Duration {
-	if r.deadline == 0 {
+// LeaseLeft returns the remaining time of reservation's lease, or 0 if it has no lease.
+func (ix *Index) LeaseLeft(reservation *Reservation) time.Duration {
+	if reservation.deadline == 0 {
 		return 0
 	}
-	return max(1, r.deadline-ix.leaseNow)
+	return max(1, reservation.deadline-ix.leaseNow)
 }
 
 // Client returns the client that made the reservation, or the zero value if it is unknown. Its session may have ended.

@@ -41,42 +41,42 @@ func (k *keyIndex) remove(msg *Message) {
 	if msg.Key() == "" || k.items == nil {
 		return
 	}
-	if it, ok := k.items.Delete(keyItem{hash: k.hash(msg.queue, msg.Key()), id: msg.ID}); ok && it.msg != msg {
-		k.items.Set(it) // msg was redriven within its queue, and the entry belongs to the new Message
+	if item, ok := k.items.Delete(keyItem{hash: k.hash(msg.queue, msg.Key()), id: msg.ID}); ok && item.msg != msg {
+		k.items.Set(item) // msg was redriven within its queue, and the entry belongs to the new Message
 	}
 }
 
 // eachNewestFirst calls use for the messages of q that have this key and an ID less than below, until use returns
 // false.
-func (k *keyIndex) eachNewestFirst(q *Queue, key string, below uint64, use func(keyItem) bool) {
+func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, use func(keyItem) bool) {
 	if k.items == nil {
 		return
 	}
 
 	// Items with the same hash are sorted by descending ID, so ascending visits the newest first.
 	hash := k.hash(q, key)
-	ascend(k.items, keyItem{hash: hash, id: below - 1}, func(it keyItem) bool {
-		if it.hash != hash {
+	ascend(k.items, keyItem{hash: hash, id: belowID - 1}, func(item keyItem) bool {
+		if item.hash != hash {
 			return false
 		}
-		hashCollision := it.msg.queue != q || it.msg.Key() != key
-		if hashCollision || q.isPurged(it.msg.stamp()) {
+		hashCollision := item.msg.queue != q || item.msg.Key() != key
+		if hashCollision || q.isPurged(item.msg.stamp()) {
 			return true
 		}
-		return use(it)
+		return use(item)
 	})
 }
 
-// newest returns the newest item with s.Key and an ID less than below, or the zero item. It ignores waiting messages
-// that have expired at now (Unix ms), and reserved ones if s needs a waiting message.
-func (k *keyIndex) newest(q *Queue, s *KeySearch, below uint64, now int64) (found keyItem) {
-	k.eachNewestFirst(q, s.Key, below, func(it keyItem) (more bool) {
-		matches := it.msg.Expire == 0 || it.msg.Expire > now
-		if it.msg.state == Reserved {
-			matches = s.Use == KeyToAdd || s.Use == KeyToShow
+// newest returns the newest item with search.Key and an ID less than below, or the zero item. It ignores waiting messages
+// that have expired at now (Unix ms), and reserved ones if search needs a waiting message.
+func (k *keyIndex) newest(q *Queue, search *KeySearch, belowID uint64, now int64) (found keyItem) {
+	k.eachNewestFirst(q, search.Key, belowID, func(item keyItem) (more bool) {
+		matches := item.msg.Expire == 0 || item.msg.Expire > now
+		if item.msg.state == Reserved {
+			matches = search.Use == KeyToAdd || search.Use == KeyToShow
 		}
 		if matches {
-			found = it
+			found = item
 		}
 		return !matches
 	})
@@ -84,9 +84,9 @@ func (k *keyIndex) newest(q *Queue, s *KeySearch, below uint64, now int64) (foun
 }
 
 // hasNoNewerOnDisk reports whether the tree is still known to have no newer cold message with the item's key.
-func (k *keyIndex) hasNoNewerOnDisk(it keyItem) bool { return it.checked > k.evictions }
+func (k *keyIndex) hasNoNewerOnDisk(item keyItem) bool { return item.checked > k.evictions }
 
-func (k *keyIndex) markNoNewerOnDisk(it keyItem) {
-	it.checked = k.evictions + 1
-	k.items.Set(it)
+func (k *keyIndex) markNoNewerOnDisk(item keyItem) {
+	item.checked = k.evictions + 1
+	k.items.Set(item)
 }

@@ -14,15 +14,15 @@ import (
 func (ix *Index) BeginHandover() (unsent []*Reservation) {
 	ix.endWaits()
 
-	// Walk the list of all deliveries in progress, from which abandon may unlink r.
+	// Walk the list of all deliveries in progress, from which abandon may unlink reservation.
 	for next := ix.working.first; next != nil; {
-		r := next
-		next = r.links[indexChain].next
-		if r.logState.unsent && r.leased() {
-			unsent = append(unsent, r)
-		} else if r.superseded && r.deadline == 0 && r.isCurrent() {
-			// A newer message has taken over r's job key, and r has no lease with which to outlast the transfer.
-			ix.abandon(r, CauseServer)
+		reservation := next
+		next = reservation.links[indexChain].next
+		if reservation.logState.unsent && reservation.leased() {
+			unsent = append(unsent, reservation)
+		} else if reservation.superseded && reservation.deadline == 0 && reservation.isCurrent() {
+			// A newer message has taken over reservation's job key, and reservation has no lease with which to outlast the transfer.
+			ix.abandon(reservation, CauseServer)
 		}
 	}
 	return unsent
@@ -31,21 +31,21 @@ func (ix *Index) BeginHandover() (unsent []*Reservation) {
 // SuspendLeases leaves the logged leases to the next master. Their messages return to their lanes unchanged, as on a
 // follower.
 func (ix *Index) SuspendLeases() {
-	for _, m := range ix.reservedByID {
-		if r := m.reservation; r.logState.logged && r.leased() {
-			r.logState = leaseState{}
-			ix.recorder.Discard(&r.jobLogNote)
-			ix.endReservation(m)
-			ix.addToReadyLane(m)
+	for _, msg := range ix.reservedByID {
+		if reservation := msg.reservation; reservation.logState.logged && reservation.leased() {
+			reservation.logState = leaseState{}
+			ix.recorder.Discard(&reservation.jobLogNote)
+			ix.endReservation(msg)
+			ix.addToReadyLane(msg)
 		}
 	}
 }
 
 // RestoreLease adds a row of the tree's lease table: a lease, or the lease clock if its ID is 0.
-func (ix *Index) RestoreLease(l *Lease) {
-	ix.leases.log.clock = max(ix.leases.log.clock, l.Clock)
-	if l.ID != 0 {
-		ix.leases.log.add(l)
+func (ix *Index) RestoreLease(lease *Lease) {
+	ix.leases.log.clock = max(ix.leases.log.clock, lease.Clock)
+	if lease.ID != 0 {
+		ix.leases.log.add(lease)
 	}
 }
 
@@ -91,40 +91,40 @@ type LeasedRow struct {
 // Left is how many leases remain.
 func (lr *LeaseResumer) Left() int { return len(lr.pending) }
 
-// Cold returns those of the next n leases whose messages are not in memory.
-func (lr *LeaseResumer) Cold(n int) (cold []*Lease) {
-	for _, l := range lr.pending[:min(n, len(lr.pending))] {
-		if lr.inMemory(l) == nil {
-			cold = append(cold, l)
+// Cold returns those of the next count leases whose messages are not in memory.
+func (lr *LeaseResumer) Cold(count int) (cold []*Lease) {
+	for _, lease := range lr.pending[:min(count, len(lr.pending))] {
+		if lr.inMemory(lease) == nil {
+			cold = append(cold, lease)
 		}
 	}
 	return cold
 }
 
-func (lr *LeaseResumer) inMemory(l *Lease) *Message {
-	if q := lr.ix.catalog.byNumber[l.Queue]; q != nil {
-		return lr.ix.findInMemory(q, l.address(), l.Due, l.ID)
+func (lr *LeaseResumer) inMemory(lease *Lease) *Message {
+	if q := lr.ix.catalog.byNumber[lease.Queue]; q != nil {
+		return lr.ix.findInMemory(q, lease.address(), lease.Due, lease.ID)
 	}
 	return nil
 }
 
-// Resume turns up to n logged leases back into reservations, so that workers keep their jobs across a restart or
+// Resume turns up to count logged leases back into reservations, so that workers keep their jobs across a restart or
 // failover. A lease whose message no longer exists ends.
 //
-// rows has, by ID, the messages that Cold(n) reported as not in memory. Resume stops early at a message that has left
+// rows has, by ID, the messages that Cold(count) reported as not in memory. Resume stops early at a message that has left
 // memory since, so that the caller can read that one too.
-func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
-	for range min(n, len(lr.pending)) {
+func (lr *LeaseResumer) Resume(count int, rows map[uint64]LeasedRow) {
+	for range min(count, len(lr.pending)) {
 		lease := lr.pending[0]
-		m, needsRow := lr.takeMessage(lease, rows)
+		msg, needsRow := lr.takeMessage(lease, rows)
 		if needsRow {
 			return
 		}
 
-		if m == nil {
+		if msg == nil {
 			lr.ix.leases.log.changedIDs.push(lease.ID) // ProposeLease will log its end
 		} else {
-			lr.reserve(m, lease)
+			lr.reserve(msg, lease)
 		}
 		lr.pending = lr.pending[1:]
 	}
@@ -155,20 +155,20 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	if q == nil || found.Row == nil || found.Row.Stamp() <= q.purgedID || ix.memory.isStaleOnDisk(found.Row.ID) {
 		return nil
 	}
-	m := q.messageFromRow(found.Row, found.Lane)
-	ix.memory.track(m)
+	msg := q.messageFromRow(found.Row, found.Lane)
+	ix.memory.track(msg)
 	if found.Lane == LaneDelayed {
 		ix.delayed.addDiskOnlyCount(q, -1)
-		ix.memory.noteLaneMove(m)
+		ix.memory.noteLaneMove(msg)
 	}
-	return m
+	return msg
 }
 
 // reserve recreates the reservation of msg from its logged lease, after a restart or failover.
 func (lr *LeaseResumer) reserve(msg *Message, lease *Lease) {
 	ix := lr.ix
 	holder, isNewHolder := lr.ensureHolder(lease) // stands in for the worker's lost session
-	r := ix.reservationFromLease(msg, lease, holder)
+	reservation := ix.reservationFromLease(msg, lease, holder)
 
 	// The lease may know of attempts that were not saved with the message.
 	priorAttempts := lease.Earlier
@@ -180,28 +180,28 @@ func (lr *LeaseResumer) reserve(msg *Message, lease *Lease) {
 	// Count the reservation against the limits of its message group and of the server.
 	ix.allGroups.takeSlot(msg, ix.rules)
 	const noRequest = 0 // no client has asked for this delivery
-	ix.registerReservation(r, noRequest)
+	ix.registerReservation(reservation, noRequest)
 	if isNewHolder {
-		ix.reservationLimit.chargeHolderMemory(r)
+		ix.reservationLimit.chargeHolderMemory(reservation)
 	}
 
-	ix.leases.add(r, ix.remainingLeaseTime(lease), ix.leaseNow)
-	r.logState = leaseState{oldEnough: true, logged: true} // only leases of a certain age are logged, and this one was
+	ix.leases.add(reservation, ix.remainingLeaseTime(lease), ix.leaseNow)
+	reservation.logState = leaseState{oldEnough: true, logged: true} // only leases of a certain age are logged, and this one was
 	if msg.Key() != "" {
-		lr.keyed = append(lr.keyed, r) // FindSuccessor will look for a newer message with this job key
+		lr.keyed = append(lr.keyed, reservation) // FindSuccessor will look for a newer message with this job key
 	}
 }
 
 // ensureHolder returns the holder for lease. The original sessions are gone, so the leases of one client in one queue
 // share a holder that is already closed.
-func (lr *LeaseResumer) ensureHolder(lease *Lease) (h *Holder, isNew bool) {
+func (lr *LeaseResumer) ensureHolder(lease *Lease) (holder *Holder, isNew bool) {
 	owner := leaseOwner{lease.Client, lease.Queue}
-	if h := lr.holders[owner]; h != nil {
-		return h, false
+	if holder := lr.holders[owner]; holder != nil {
+		return holder, false
 	}
-	h = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true}
-	lr.holders[owner] = h
-	return h, true
+	holder = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true}
+	lr.holders[owner] = holder
+	return holder, true
 }
 
 // reservationFromLease builds the reservation of msg that lease describes, without registering it. The reservation is
@@ -209,7 +209,7 @@ func (lr *LeaseResumer) ensureHolder(lease *Lease) (h *Holder, isNew bool) {
 func (ix *Index) reservationFromLease(msg *Message, lease *Lease, holder *Holder) *Reservation {
 	heldFor := time.Duration(max(0, ix.now-lease.Taken)) * time.Millisecond
 	waitedFor := time.Duration(lease.Taken-msg.deliverableSince()) * time.Millisecond
-	r := &Reservation{
+	reservation := &Reservation{
 		Msg:            msg,
 		Receipt:        lease.Receipt,
 		Tag:            lease.Tag,
@@ -219,8 +219,8 @@ func (ix *Index) reservationFromLease(msg *Message, lease *Lease, holder *Holder
 		since:          ix.monotonicNow - heldFor,
 		reservedAtUnix: uint32(lease.Taken / 1000),
 	}
-	r.jobLogNote = attempts.NewNote(waitedFor)
-	return r
+	reservation.jobLogNote = attempts.NewNote(waitedFor)
+	return reservation
 }
 
 // remainingLeaseTime returns the time until lease's deadline on the lease clock, which is paused while there is no
@@ -230,9 +230,9 @@ func (ix *Index) remainingLeaseTime(lease *Lease) time.Duration {
 	return max(1, deadline-ix.leaseNow)
 }
 
-// SkipReceipts leaves out the next n receipts. The record of ProposeReceipts must follow.
-func (ix *Index) SkipReceipts(n uint64) {
-	next := max(ix.receiptsEnd, ix.receiptsStagedEnd) + n
+// SkipReceipts leaves out the next count receipts. The record of ProposeReceipts must follow.
+func (ix *Index) SkipReceipts(count uint64) {
+	next := max(ix.receiptsEnd, ix.receiptsStagedEnd) + count
 	ix.nextReceipt = next
 	ix.receiptsEnd = next
 	ix.receiptsStagedEnd = next

@@ -52,9 +52,9 @@ func (r *Reservation) belongsInLog() bool {
 func (ll *leaseLog) apply(op *Op) {
 	switch {
 	case op.Kind == KindLease:
-		if l, err := DecodeLease(op.ID, op.Value); err == nil { // DecodeHead has validated it
-			ll.add(l)
-			ll.clock = l.Clock
+		if lease, err := DecodeLease(op.ID, op.Value); err == nil { // DecodeHead has validated it
+			ll.add(lease)
+			ll.clock = lease.Clock
 		}
 	case op.Kind == KindLeaseClock:
 		ll.clock = int64(op.ID) // this kind of record stores the clock, in ms, as its ID
@@ -67,19 +67,19 @@ func (ll *leaseLog) apply(op *Op) {
 	}
 }
 
-func (ll *leaseLog) add(l *Lease) {
+func (ll *leaseLog) add(lease *Lease) {
 	if ll.byMessageID == nil {
 		ll.byMessageID = make(map[uint64]*Lease)
 	}
-	ll.bytes += l.bytes() - ll.byMessageID[l.ID].bytes()
-	ll.byMessageID[l.ID] = l
+	ll.bytes += lease.bytes() - ll.byMessageID[lease.ID].bytes()
+	ll.byMessageID[lease.ID] = lease
 }
 
-// scheduleRecord schedules a record for r, whose lease has aged, changed or ended, if it needs one.
-func (ll *leaseLog) scheduleRecord(r *Reservation) {
-	if r.logState.oldEnough && !r.logState.changed && (r.logState.logged || r.belongsInLog()) {
-		r.logState.changed = true
-		ll.changedIDs.push(r.Msg.ID)
+// scheduleRecord schedules a record for reservation, whose lease has aged, changed or ended, if it needs one.
+func (ll *leaseLog) scheduleRecord(reservation *Reservation) {
+	if reservation.logState.oldEnough && !reservation.logState.changed && (reservation.logState.logged || reservation.belongsInLog()) {
+		reservation.logState.changed = true
+		ll.changedIDs.push(reservation.Msg.ID)
 	}
 }
 
@@ -89,16 +89,16 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 	if ix.Format() < Format3 { // older formats have no lease records
 		return false
 	}
-	ll := &ix.leases.log
-	for r := ll.oldestUnchecked; r != nil && max(0, ix.monotonicNow-r.since) >= age; r = ll.oldestUnchecked {
+	log := &ix.leases.log
+	for reservation := log.oldestUnchecked; reservation != nil && max(0, ix.monotonicNow-reservation.since) >= age; reservation = log.oldestUnchecked {
 		limit--
 		if limit < 0 {
 			return true
 		}
-		ll.oldestUnchecked = r.links[indexChain].next
-		if !r.logState.oldEnough {
-			r.logState.oldEnough = true
-			ll.scheduleRecord(r)
+		log.oldestUnchecked = reservation.links[indexChain].next
+		if !reservation.logState.oldEnough {
+			reservation.logState.oldEnough = true
+			log.scheduleRecord(reservation)
 		}
 	}
 	return false
@@ -112,39 +112,39 @@ func (ix *Index) LeaseChanges() int { return ix.leases.log.changedIDs.len() }
 // had to wait for room in the log.
 func (ix *Index) ProposeLease() Op {
 	id := ix.leases.log.changedIDs.pop()
-	m := ix.reservedByID[id]
-	if m == nil {
+	msg := ix.reservedByID[id]
+	if msg == nil {
 		return Op{Kind: KindLeaseEnd, ID: id}
 	}
 
 	// Log a reservation only if it is old enough, and still has a lease or is superseded. Otherwise just end the
 	// lease that the log may have for the message.
-	r := m.reservation
-	r.logState.changed = false
-	r.logState.logged = r.logState.oldEnough && r.belongsInLog()
-	if !r.logState.logged {
+	reservation := msg.reservation
+	reservation.logState.changed = false
+	reservation.logState.logged = reservation.logState.oldEnough && reservation.belongsInLog()
+	if !reservation.logState.logged {
 		return Op{Kind: KindLeaseEnd, ID: id}
 	}
 
-	return Op{Kind: KindLease, ID: id, Value: ix.encodeLeaseOf(m)}
+	return Op{Kind: KindLease, ID: id, Value: ix.encodeLeaseOf(msg)}
 }
 
 // encodeLeaseOf returns the current lease on the reserved message msg, as the value of a log record.
 func (ix *Index) encodeLeaseOf(msg *Message) []byte {
-	r := msg.reservation
+	reservation := msg.reservation
 	lease := Lease{
 		Queue:     msg.queue.Num,
 		Pri:       msg.Pri,
 		Position:  msg.fields.position(),
 		GroupHash: msg.fields.groupHash(),
 		Due:       msg.Due,
-		Receipt:   r.Receipt,
-		Earlier:   r.Earlier(),
+		Receipt:   reservation.Receipt,
+		Earlier:   reservation.Earlier(),
 		Clock:     ix.leases.log.clockAt(ix.leaseNow),
-		Deadline:  r.deadlineOn(ix.leases.log.offset),
-		Taken:     max(0, ix.Since(r).UnixMilli()),
-		Tag:       r.Tag,
-		Client:    r.Client(),
+		Deadline:  reservation.deadlineOn(ix.leases.log.offset),
+		Taken:     max(0, ix.Since(reservation).UnixMilli()),
+		Tag:       reservation.Tag,
+		Client:    reservation.Client(),
 	}
 	return AppendLease(make([]byte, 0, 64), &lease)
 }
@@ -160,15 +160,15 @@ func (r *Reservation) deadlineOn(offset time.Duration) int64 {
 // ProposeLeaseClock returns the record that logs the lease clock, if a lease depends on it and the logged value is at
 // least age old.
 func (ix *Index) ProposeLeaseClock(age time.Duration) (op Op, ok bool) {
-	ll := &ix.leases.log
+	log := &ix.leases.log
 	now := ix.leases.log.clockAt(ix.leaseNow)
-	return Op{Kind: KindLeaseClock, ID: uint64(now)}, !ll.stopped && len(ll.byMessageID) > 0 && now-ll.clock >= age.Milliseconds()
+	return Op{Kind: KindLeaseClock, ID: uint64(now)}, !log.stopped && len(log.byMessageID) > 0 && now-log.clock >= age.Milliseconds()
 }
 
 // StopLeaseClock disables ProposeLeaseClock until the node leads again.
 func (ix *Index) StopLeaseClock() { ix.leases.log.stopped = true }
 
-// SupersedesLease reports whether the log still has an earlier lease on r's message.
-func (ix *Index) SupersedesLease(r *Reservation) bool {
-	return !r.logState.logged && ix.leases.log.byMessageID[r.Msg.ID] != nil
+// SupersedesLease reports whether the log still has an earlier lease on reservation's message.
+func (ix *Index) SupersedesLease(reservation *Reservation) bool {
+	return !reservation.logState.logged && ix.leases.log.byMessageID[reservation.Msg.ID] != nil
 }

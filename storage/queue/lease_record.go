@@ -22,46 +22,46 @@ type Lease struct {
 	Client   Client
 }
 
-// AppendLease appends the encoding of l, without its ID.
-func AppendLease(b []byte, l *Lease) []byte {
-	b = appendUvarints(b, uint64(l.Queue), OrderOf(l.GroupHash, l.Pri), uint64(l.Due), l.Receipt, uint64(l.Earlier))
-	b = appendUvarints(b, uint64(l.Clock), uint64(l.Deadline), uint64(l.Taken))
-	for _, s := range [...]string{l.Tag, l.Client.Address, l.Client.User, l.Client.Name} {
-		b = appendBytes(b, []byte(s))
+// AppendLease appends the encoding of lease, without its ID.
+func AppendLease(buf []byte, lease *Lease) []byte {
+	buf = appendUvarints(buf, uint64(lease.Queue), OrderOf(lease.GroupHash, lease.Pri), uint64(lease.Due), lease.Receipt, uint64(lease.Earlier))
+	buf = appendUvarints(buf, uint64(lease.Clock), uint64(lease.Deadline), uint64(lease.Taken))
+	for _, text := range [...]string{lease.Tag, lease.Client.Address, lease.Client.User, lease.Client.Name} {
+		buf = appendBytes(buf, []byte(text))
 	}
-	if l.Position != 0 {
-		b = appendUvarints(b, l.Position)
+	if lease.Position != 0 {
+		buf = appendUvarints(buf, lease.Position)
 	}
-	return b
+	return buf
 }
 
-// DecodeLease decodes the lease on message id. The result does not refer to b.
-func DecodeLease(id uint64, b []byte) (*Lease, error) {
-	d := decoder{buf: b}
+// DecodeLease decodes the lease on message id. The result does not refer to buf.
+func DecodeLease(id uint64, buf []byte) (*Lease, error) {
+	dec := decoder{buf: buf}
 	lease := &Lease{ID: id}
-	lease.Queue = d.u32()
-	lease.GroupHash, lease.Pri = d.groupAndPriority()
-	lease.Due = d.time()
-	lease.Receipt = d.u64()
-	lease.Earlier = d.u32() // the number of earlier attempts
-	lease.Clock = d.time()  // when the record was written, on the same clock as Deadline
-	lease.Deadline = d.time()
-	lease.Taken = d.time() // when the message was reserved
-	lease.Tag = string(d.bytes())
-	lease.Client.Address = string(d.bytes())
-	lease.Client.User = string(d.bytes())
-	lease.Client.Name = string(d.bytes())
+	lease.Queue = dec.u32()
+	lease.GroupHash, lease.Pri = dec.groupAndPriority()
+	lease.Due = dec.time()
+	lease.Receipt = dec.u64()
+	lease.Earlier = dec.u32() // the number of earlier attempts
+	lease.Clock = dec.time()  // when the record was written, on the same clock as Deadline
+	lease.Deadline = dec.time()
+	lease.Taken = dec.time() // when the message was reserved
+	lease.Tag = string(dec.bytes())
+	lease.Client.Address = string(dec.bytes())
+	lease.Client.User = string(dec.bytes())
+	lease.Client.Name = string(dec.bytes())
 
 	// The position is optional and never encoded as 0, so a zero byte counts as trailing data.
-	if len(d.buf) != 0 && d.buf[0] != 0 {
-		lease.Position = d.u64()
+	if len(dec.buf) != 0 && dec.buf[0] != 0 {
+		lease.Position = dec.u64()
 	}
 
-	if len(d.buf) != 0 {
-		d.fail(fmt.Errorf("%d trailing bytes", len(d.buf)))
+	if len(dec.buf) != 0 {
+		dec.fail(fmt.Errorf("%d trailing bytes", len(dec.buf)))
 	}
-	if d.err != nil {
-		return nil, fmt.Errorf("lease on message %d: %w", id, d.err)
+	if dec.err != nil {
+		return nil, fmt.Errorf("lease on message %d: %w", id, dec.err)
 	}
 	return lease, nil
 }

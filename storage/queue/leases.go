@@ -20,30 +20,30 @@ func lessLease(a, b *Reservation) bool {
 	return a.Receipt < b.Receipt
 }
 
-// add registers r with a lease that expires at now+d, or as unleased if d is not positive. r must not be in the table.
-func (t *leaseTable) add(r *Reservation, d, now time.Duration) {
-	if d <= 0 {
+// add registers reservation with a lease that expires at now+d, or as unleased if duration is not positive. reservation must not be in the table.
+func (t *leaseTable) add(reservation *Reservation, duration, now time.Duration) {
+	if duration <= 0 {
 		t.unleased++
 	} else {
-		r.deadline = now + d
-		t.byDeadline.Set(r)
+		reservation.deadline = now + duration
+		t.byDeadline.Set(reservation)
 	}
-	t.log.scheduleRecord(r)
+	t.log.scheduleRecord(reservation)
 }
 
-// remove unregisters r, whether or not it has a lease, and clears its deadline.
-func (t *leaseTable) remove(r *Reservation) {
-	if r.deadline == 0 {
+// remove unregisters reservation, whether or not it has a lease, and clears its deadline.
+func (t *leaseTable) remove(reservation *Reservation) {
+	if reservation.deadline == 0 {
 		t.unleased--
 		return
 	}
-	t.byDeadline.Delete(r)
-	r.deadline = 0
+	t.byDeadline.Delete(reservation)
+	reservation.deadline = 0
 }
 
-// dropDeadline keeps the leased reservation r from expiring, without logging that.
-func (t *leaseTable) dropDeadline(r *Reservation) {
-	t.byDeadline.Delete(r)
-	r.deadline = 0
+// dropDeadline keeps the leased reservation reservation from expiring, without logging that.
+func (t *leaseTable) dropDeadline(reservation *Reservation) {
+	t.byDeadline.Delete(reservation)
+	reservation.deadline = 0
 	t.unleased++
 }

@@ -12,19 +12,19 @@ import (
 // is loaded without its body. The result is nil if it has since been purged, moved or given another body, or is being
 // removed.
 func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
-	switch m := ix.findInMemory(q, row.address(), row.Due, row.ID); {
+	switch msg := ix.findInMemory(q, row.address(), row.Due, row.ID); {
 	case q.isPurged(row.Stamp()):
 		return nil
-	case m == nil && !ix.memory.isStaleOnDisk(row.ID):
-		m = q.messageFromRow(row, lane)
-		m.Body = nil
-		m.state = Ready
+	case msg == nil && !ix.memory.isStaleOnDisk(row.ID):
+		msg = q.messageFromRow(row, lane)
+		msg.Body = nil
+		msg.state = Ready
 		if lane == LaneDelayed {
-			m.state = Delayed
+			msg.state = Delayed
 		}
-		return ix.ensureInMemory(Keyed{Message: m, diskOnly: true})
-	case m != nil && m.state != Leaving && ix.BodyInTree(m):
-		return m
+		return ix.ensureInMemory(Keyed{Message: msg, diskOnly: true})
+	case msg != nil && msg.state != Leaving && ix.BodyInTree(msg):
+		return msg
 	}
 	return nil
 }
@@ -41,10 +41,10 @@ func (ix *Index) ProposeDelete(msg *Message) Op {
 // KindCount are merged into the message's, so it keeps everything else. It also stays in its lane, where no successor
 // can overtake it.
 func (ix *Index) ProposeGroupLimit(msg *Message, limit settings.GroupLimit) Op {
-	f := cmp.Or(ix.deliveryFields(msg, 0, nil), new(Fields))
-	f.GroupLimit = limit
-	ix.memory.mergeFields(msg, f)
-	return msg.proposeDeliveryCount(f)
+	fields := cmp.Or(ix.deliveryFields(msg, 0, nil), new(Fields))
+	fields.GroupLimit = limit
+	ix.memory.mergeFields(msg, fields)
+	return msg.proposeDeliveryCount(fields)
 }
 
 // GrewSince reports whether this server has enqueued or redriven a message into q since Latest returned stamp.

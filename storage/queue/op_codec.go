@@ -11,85 +11,85 @@ import (
 // positionPrefix and a varint precede the kind in the head of an Op that has a Position. No Kind has this value.
 const positionPrefix = 0x7f
 
-// AppendHead appends to b the head of op's log record, which is everything but a message's body: a kind byte, then
+// AppendHead appends to buf the head of op's log record, which is everything but a message's body: a kind byte, then
 // unsigned varints, then byte strings with their length in front. For example, the creation of queue 7, "mail", is
 // "\x01\x07\x04mail". op.More holds the optional fields, and op.Count is the message's number of deliveries.
-func AppendHead(b []byte, op *Op) []byte {
+func AppendHead(buf []byte, op *Op) []byte {
 	// Only a message that was moved to the back of its queue has a position. It precedes the kind.
 	if op.Position != 0 {
-		b = append(b, positionPrefix)
-		b = appendUvarints(b, op.Position)
+		buf = append(buf, positionPrefix)
+		buf = appendUvarints(buf, op.Position)
 	}
-	b = append(b, byte(op.Kind))
+	buf = append(buf, byte(op.Kind))
 
 	switch op.Kind {
 	case KindCreate:
-		b = appendUvarints(b, uint64(op.Queue))
-		b = appendBytes(b, op.Name)
+		buf = appendUvarints(buf, uint64(op.Queue))
+		buf = appendBytes(buf, op.Name)
 	case KindEnqueue:
-		b = appendUvarints(b, uint64(op.Queue), op.ID, op.Order(), uint64(op.Flags))
-		b = appendUvarints(b, uint64(op.Enqueued), relativeTime(op.Due, op.Enqueued), relativeTime(op.Expire, op.Enqueued))
-		b = appendDedup(b, op)
-		b = AppendFields(b, op.More)
+		buf = appendUvarints(buf, uint64(op.Queue), op.ID, op.Order(), uint64(op.Flags))
+		buf = appendUvarints(buf, uint64(op.Enqueued), relativeTime(op.Due, op.Enqueued), relativeTime(op.Expire, op.Enqueued))
+		buf = appendDedup(buf, op)
+		buf = AppendFields(buf, op.More)
 	case KindRemove:
-		b = append(b, byte(op.Reason))
-		b = appendUvarints(b, uint64(op.Queue), op.ID, op.Order(), uint64(op.Size))
-		b = appendUvarints(b, uint64(op.Due), uint64(op.Expire))
+		buf = append(buf, byte(op.Reason))
+		buf = appendUvarints(buf, uint64(op.Queue), op.ID, op.Order(), uint64(op.Size))
+		buf = appendUvarints(buf, uint64(op.Due), uint64(op.Expire))
 		if op.Reason == Failed {
-			b = AppendFields(b, op.More)
+			buf = AppendFields(buf, op.More)
 		}
 	case KindRelease:
-		b = appendUvarints(b, uint64(op.Queue), op.ID, op.Order(), uint64(op.Count))
-		b = appendUvarints(b, uint64(op.Due), uint64(op.NewDue))
-		b = AppendFields(b, op.More)
+		buf = appendUvarints(buf, uint64(op.Queue), op.ID, op.Order(), uint64(op.Count))
+		buf = appendUvarints(buf, uint64(op.Due), uint64(op.NewDue))
+		buf = AppendFields(buf, op.More)
 	case KindReplace:
-		b = appendUvarints(b, uint64(op.Queue), op.ID, op.Order(), uint64(op.Count))
-		b = appendUvarints(b, uint64(op.Due), uint64(op.Flags))
-		b = appendUvarints(b, uint64(op.OldSize), uint64(op.OldExpire), uint64(op.Expire))
+		buf = appendUvarints(buf, uint64(op.Queue), op.ID, op.Order(), uint64(op.Count))
+		buf = appendUvarints(buf, uint64(op.Due), uint64(op.Flags))
+		buf = appendUvarints(buf, uint64(op.OldSize), uint64(op.OldExpire), uint64(op.Expire))
 		if op.isJobKeyUpdate() {
-			b = appendDedup(b, op)
-			b = AppendFields(b, op.More)
+			buf = appendDedup(buf, op)
+			buf = AppendFields(buf, op.More)
 		}
 	case KindPurge: // removes the messages up to ID
-		b = appendUvarints(b, uint64(op.Queue), op.ID)
+		buf = appendUvarints(buf, uint64(op.Queue), op.ID)
 	case KindForget: // deletes an empty queue
-		b = appendUvarints(b, uint64(op.Queue))
+		buf = appendUvarints(buf, uint64(op.Queue))
 	case KindReceipts, KindFormat: // ID is the end of the receipts set aside, or the format's number
-		b = appendUvarints(b, op.ID)
+		buf = appendUvarints(buf, op.ID)
 	case KindLease, KindLeaseEnd, KindLeaseClock: // ID is the message's, or the time on the lease clock
-		b = appendUvarints(b, op.ID)
-		b = append(b, op.Value...)
+		buf = appendUvarints(buf, op.ID)
+		buf = append(buf, op.Value...)
 	case KindEpoch: // another node writes from here on
-		b = appendUvarints(b, op.ID, op.Nonce)
+		buf = appendUvarints(buf, op.ID, op.Nonce)
 	case KindCount:
-		b = appendUvarints(b, uint64(op.Queue), op.ID, op.Order(), uint64(op.Count))
-		b = appendUvarints(b, uint64(op.Due))
-		b = AppendFields(b, op.More)
+		buf = appendUvarints(buf, uint64(op.Queue), op.ID, op.Order(), uint64(op.Count))
+		buf = appendUvarints(buf, uint64(op.Due))
+		buf = AppendFields(buf, op.More)
 	case KindBury:
-		b = appendUvarints(b, uint64(op.Queue), op.ID, op.Order(), uint64(op.Size))
-		b = appendUvarints(b, uint64(op.Count), uint64(op.Due), uint64(op.Expire))
-		b = AppendFields(b, op.More)
+		buf = appendUvarints(buf, uint64(op.Queue), op.ID, op.Order(), uint64(op.Size))
+		buf = appendUvarints(buf, uint64(op.Count), uint64(op.Due), uint64(op.Expire))
+		buf = AppendFields(buf, op.More)
 	case KindRedrive:
-		b = appendUvarints(b, uint64(op.Queue), op.ID, op.Order(), uint64(op.Flags))
-		b = appendUvarints(b, uint64(op.Count), uint64(op.Enqueued), uint64(op.Expire))
-		b = appendUvarints(b, uint64(op.From), uint64(op.Due), op.DiedAt, op.Group)
-		b = AppendFields(b, op.More)
+		buf = appendUvarints(buf, uint64(op.Queue), op.ID, op.Order(), uint64(op.Flags))
+		buf = appendUvarints(buf, uint64(op.Count), uint64(op.Enqueued), uint64(op.Expire))
+		buf = appendUvarints(buf, uint64(op.From), uint64(op.Due), op.DiedAt, op.Group)
+		buf = AppendFields(buf, op.More)
 	case KindDiscard:
-		b = append(b, byte(op.Reason))
-		b = appendUvarints(b, uint64(op.Queue), op.ID, op.DiedAt, op.Group)
+		buf = append(buf, byte(op.Reason))
+		buf = appendUvarints(buf, uint64(op.Queue), op.ID, op.DiedAt, op.Group)
 	case KindSettings:
 		prefix := byte(0)
 		if op.Prefix {
 			prefix = 1
 		}
-		b = append(b, prefix)
-		b = appendBytes(b, op.Name)
-		b = append(b, op.Value...)
+		buf = append(buf, prefix)
+		buf = appendBytes(buf, op.Name)
+		buf = append(buf, op.Value...)
 	case KindSchedule, KindAdmin:
-		b = appendBytes(b, op.Name)
-		b = append(b, op.Value...)
+		buf = appendBytes(buf, op.Name)
+		buf = append(buf, op.Value...)
 	}
-	return b
+	return buf
 }
 
 // relativeTime encodes t compactly as its offset from base plus one, or as 0 if t is 0. A nonzero t must not be before
@@ -101,23 +101,23 @@ func relativeTime(t, base int64) uint64 {
 	return uint64(t-base) + 1
 }
 
-func appendUvarints(b []byte, numbers ...uint64) []byte {
-	for _, n := range numbers {
-		b = binary.AppendUvarint(b, n)
+func appendUvarints(buf []byte, numbers ...uint64) []byte {
+	for _, number := range numbers {
+		buf = binary.AppendUvarint(buf, number)
 	}
-	return b
+	return buf
 }
 
-func appendDedup(b []byte, op *Op) []byte {
-	b = appendBytes(b, op.Dedup)
+func appendDedup(buf []byte, op *Op) []byte {
+	buf = appendBytes(buf, op.Dedup)
 	if len(op.Dedup) > 0 {
-		b = binary.AppendUvarint(b, uint64(op.DedupUntil))
+		buf = binary.AppendUvarint(buf, uint64(op.DedupUntil))
 	}
-	return b
+	return buf
 }
 
-func appendBytes(b, s []byte) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+func appendBytes(buf, data []byte) []byte {
+	return append(binary.AppendUvarint(buf, uint64(len(data))), data...)
 }
 
 var errShort = errors.New("truncated")
@@ -132,23 +132,23 @@ func DecodeHead(head []byte, bodyLen int, op *Op) error {
 	}
 
 	// The decoder returns zeros after its first error, which is checked at the end.
-	d := decoder{buf: head}
-	op.Kind = Kind(d.byte())
+	dec := decoder{buf: head}
+	op.Kind = Kind(dec.byte())
 	if op.Kind == positionPrefix {
-		op.Position = d.u64()
-		op.Kind = Kind(d.byte())
+		op.Position = dec.u64()
+		op.Kind = Kind(dec.byte())
 	}
 
-	known := d.messageOp(op, bodyLen) || d.controlOp(op)
+	known := dec.messageOp(op, bodyLen) || dec.controlOp(op)
 	if !known {
 		return fmt.Errorf("record of unknown kind %d", op.Kind)
 	}
 
-	if len(d.buf) != 0 {
-		d.fail(fmt.Errorf("%d trailing bytes", len(d.buf)))
+	if len(dec.buf) != 0 {
+		dec.fail(fmt.Errorf("%d trailing bytes", len(dec.buf)))
 	}
-	if d.err != nil {
-		return fmt.Errorf("record of kind %d: %w", op.Kind, d.err)
+	if dec.err != nil {
+		return fmt.Errorf("record of kind %d: %w", op.Kind, dec.err)
 	}
 	return nil
 }
@@ -305,22 +305,22 @@ type decoder struct {
 }
 
 func (d *decoder) u64() uint64 {
-	v, n := binary.Uvarint(d.buf)
-	if n <= 0 {
+	number, size := binary.Uvarint(d.buf)
+	if size <= 0 {
 		d.fail(errShort)
 		return 0
 	}
-	d.buf = d.buf[n:]
-	return v
+	d.buf = d.buf[size:]
+	return number
 }
 
 func (d *decoder) u32() uint32 {
-	v := d.u64()
-	if v > 1<<32-1 {
+	number := d.u64()
+	if number > 1<<32-1 {
 		d.fail(errors.New("number exceeds 32 bits"))
 		return 0
 	}
-	return uint32(v)
+	return uint32(number)
 }
 
 // groupAndPriority reads a message's group hash and priority, which OrderOf has packed into one number.
@@ -329,21 +329,21 @@ func (d *decoder) groupAndPriority() (groupHash uint64, pri uint32) {
 }
 
 func (d *decoder) time() int64 {
-	v := d.u64()
-	if v > 1<<62 {
+	millis := d.u64()
+	if millis > 1<<62 {
 		d.fail(errors.New("time out of range"))
 		return 0
 	}
-	return int64(v)
+	return int64(millis)
 }
 
 // relativeTime reads a time that is encoded relative to base.
 func (d *decoder) relativeTime(base int64) int64 {
-	v := d.time()
-	if v == 0 {
+	encoded := d.time()
+	if encoded == 0 {
 		return 0
 	}
-	return base + v - 1
+	return base + encoded - 1
 }
 
 func (d *decoder) byte() byte {
@@ -351,20 +351,20 @@ func (d *decoder) byte() byte {
 		d.fail(errShort)
 		return 0
 	}
-	c := d.buf[0]
+	first := d.buf[0]
 	d.buf = d.buf[1:]
-	return c
+	return first
 }
 
 func (d *decoder) bytes() []byte {
-	n := d.u64()
-	if n > uint64(len(d.buf)) {
+	size := d.u64()
+	if size > uint64(len(d.buf)) {
 		d.fail(errShort)
 		return nil
 	}
-	s := d.buf[:n:n]
-	d.buf = d.buf[n:]
-	return s
+	data := d.buf[:size:size]
+	d.buf = d.buf[size:]
+	return data
 }
 
 func (d *decoder) dedup(op *Op) {
@@ -379,18 +379,18 @@ func (d *decoder) rest() []byte {
 	if len(d.buf) == 0 {
 		return nil
 	}
-	s := d.buf
+	remaining := d.buf
 	d.buf = nil
-	return s
+	return remaining
 }
 
 // fields decodes the block of fields that is left.
 func (d *decoder) fields() *Fields {
-	f, err := DecodeFields(d.rest())
+	fields, err := DecodeFields(d.rest())
 	if err != nil {
 		d.fail(err)
 	}
-	return f
+	return fields
 }
 
 func (d *decoder) fail(err error) {
