@@ -28,7 +28,7 @@ type ReadyPlace struct{ Order, ID uint64 }
 
 func (p ReadyPlace) split() (hash uint64, key laneKey) {
 	hash, pri := SplitOrder(p.Order)
-	return hash, laneKey{pri, p.ID}
+	return hash, laneKey{pri: pri, id: p.ID}
 }
 
 const (
@@ -112,7 +112,9 @@ func (gs *groupScheduler) planGroupDiscovery() *GroupRead {
 
 // nextRead returns the read that starts where the cold messages of g begin.
 func (g *group) nextRead() GroupRows {
-	return GroupRows{From: ReadyPlace{OrderOf(g.hash, g.diskOnlyFrom.pri), g.diskOnlyFrom.id}}
+	order := OrderOf(g.hash, g.diskOnlyFrom.pri)
+	start := ReadyPlace{Order: order, ID: g.diskOnlyFrom.id}
+	return GroupRows{From: start}
 }
 
 // readTimeLimit limits how long a get waits for groups that it does not need: outside the page cache, each costs
@@ -128,12 +130,15 @@ func (gs *groupScheduler) readTimeLimit() time.Duration {
 // readAheadPerGroup returns how many messages the next disk read should load per group. That is normally a group's full
 // share of maxReadAhead, up to maxRows.
 func (gs *groupScheduler) readAheadPerGroup(maxRows int, maxReadAhead int64) int {
-	share := int(min(maxReadAhead/int64(len(gs.byHash)), int64(maxRows)))
+	groupCount := len(gs.byHash)
+	evenShare := maxReadAhead / int64(groupCount)
+	share := int(min(evenShare, int64(maxRows)))
 
 	// Groups that load equally many messages run out together, and a few gets would have to reload them all. To stagger
 	// them, a read that soon follows a full one spreads its rows over many groups.
 	if gs.turns < gs.nextFullRead {
-		return min(share, maxRows/min(len(gs.byHash), maxGroupsPerRead))
+		groupsPerRead := min(groupCount, maxGroupsPerRead)
+		return min(share, maxRows/groupsPerRead)
 	}
 
 	turnsBetweenFullReads := uint64(maxRows / 4) // each delivery is one turn
@@ -285,7 +290,8 @@ func (read *GroupRows) hasMore() bool { return read.firstUnread() != noDiskOnly 
 // noteDiskOnlyAge takes the age of grp's cold messages from their first rows, unless it is known. After a restart,
 // nothing else tells how long they have waited.
 func (gs *groupScheduler) noteDiskOnlyAge(grp *group, rows []Row) {
-	if grp.diskOnlySince == 0 && len(rows) > 0 {
+	ageUnknown := grp.diskOnlySince == 0
+	if ageUnknown && len(rows) > 0 {
 		grp.diskOnlySince = rows[0].Since()
 		gs.updateAgeHeap(grp)
 	}

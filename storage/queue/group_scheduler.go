@@ -126,11 +126,13 @@ func (all *allGroups) dropScheduler(q *Queue) {
 // restoreScheduler gives q, all of whose messages are cold, a scheduler that knows nothing yet, if the tree's ready
 // lane may have groups.
 func (all *allGroups) restoreScheduler(q *Queue, row *QueueRow, rules *ruleTable) {
-	if row.Grouped {
-		gs := all.ensureScheduler(q, rules)
-		gs.knownAhead = 0
-		gs.undiscoveredSince = row.Since
+	if !row.Grouped {
+		return
 	}
+
+	gs := all.ensureScheduler(q, rules)
+	gs.knownAhead = 0 // every group has yet to be found on disk
+	gs.undiscoveredSince = row.Since
 }
 
 // allGroupsKnown reports whether the known range covers all hashes, so that every group with cold messages is in
@@ -141,7 +143,8 @@ func (gs *groupScheduler) distance(hash uint64) uint64 { return (hash - gs.curso
 // inKnownRange reports whether hash lies within the known range.
 func (gs *groupScheduler) inKnownRange(hash uint64) bool {
 	ahead := gs.distance(hash)
-	return ahead < gs.knownAhead || hashSpace-ahead <= gs.knownBehind
+	behind := hashSpace - ahead
+	return ahead < gs.knownAhead || behind <= gs.knownBehind
 }
 
 // beginUpdate returns the group with this hash, creating it if necessary, and takes it out of the accounting. The
@@ -213,13 +216,16 @@ func (gs *groupScheduler) setIdle(grp *group, idle bool) {
 
 // setBusy adds grp to the heap of busy groups, updates its place there, or removes it.
 func (gs *groupScheduler) setBusy(grp *group, busy bool) {
+	inHeap := grp.busyHeapPos != 0
+	heapIndex := int(grp.busyHeapPos - 1) // busyHeapPos counts from 1
+
 	switch {
-	case busy && grp.busyHeapPos == 0:
+	case busy && !inHeap:
 		heap.Push(&gs.busy, grp)
 	case busy:
-		heap.Fix(&gs.busy, int(grp.busyHeapPos-1))
-	case grp.busyHeapPos != 0:
-		heap.Remove(&gs.busy, int(grp.busyHeapPos-1))
+		heap.Fix(&gs.busy, heapIndex)
+	case inHeap:
+		heap.Remove(&gs.busy, heapIndex)
 	}
 }
 
@@ -228,14 +234,19 @@ func (gs *groupScheduler) setBusy(grp *group, busy bool) {
 func (gs *groupScheduler) compactIfSparse() {
 	entries := len(gs.byHash) + len(gs.slots)
 	gs.mostEntries = max(gs.mostEntries, entries)
-	if entries < gs.mostEntries/4-16 {
-		gs.byHash = maps.Collect(maps.All(gs.byHash))
-		gs.slots = maps.Collect(maps.All(gs.slots))
-		gs.busy = append(busyGroups(nil), gs.busy...)
-		gs.blockedAges = append(groupAges(nil), gs.blockedAges...)
-		gs.runningAges = append(groupAges(nil), gs.runningAges...)
-		gs.mostEntries = entries
+
+	const slack = 16 // entries; small maps are not worth copying
+	isSparse := entries < gs.mostEntries/4-slack
+	if !isSparse {
+		return
 	}
+
+	gs.byHash = maps.Collect(maps.All(gs.byHash))
+	gs.slots = maps.Collect(maps.All(gs.slots))
+	gs.busy = append(busyGroups(nil), gs.busy...)
+	gs.blockedAges = append(groupAges(nil), gs.blockedAges...)
+	gs.runningAges = append(groupAges(nil), gs.runningAges...)
+	gs.mostEntries = entries
 }
 
 // forget drops the message group grp from memory, so that it has to be found on disk again if it has messages there.
@@ -294,22 +305,33 @@ func (gs *groupScheduler) atLimit(grp *group) bool {
 // syncDefaultLimit sets the default concurrency limit of the queue's groups. If that has changed, it rechecks which of
 // the busy groups may deliver.
 func (gs *groupScheduler) syncDefaultLimit(limit settings.GroupLimit) {
-	if limit != gs.defaultLimit {
-		gs.defaultLimit = limit
-		for _, s := range gs.slots {
-			grp := gs.beginUpdate(s.group.hash)
-			gs.endUpdate(grp) // compares grp with the new limit
-		}
+	if limit == gs.defaultLimit {
+		return
+	}
+
+	gs.defaultLimit = limit
+	for _, taken := range gs.slots {
+		grp := gs.beginUpdate(taken.group.hash)
+		gs.endUpdate(grp) // compares grp with the new limit
 	}
 }
 
 // eachIdle calls use for the idle groups in the order of their turns, until use returns false.
 func (gs *groupScheduler) eachIdle(use func(*group) bool) {
+	// Visit the groups from the cursor up to the highest hash.
 	more := true
-	entriesOf(gs.idle).Ascend(gs.cursor, func(_ uint64, grp *group) bool { more = use(grp); return more })
-	if more {
-		entriesOf(gs.idle).Scan(func(hash uint64, grp *group) bool { return hash < gs.cursor && use(grp) })
+	entriesOf(gs.idle).Ascend(gs.cursor, func(_ uint64, grp *group) bool {
+		more = use(grp)
+		return more
+	})
+	if !more {
+		return
 	}
+
+	// Wrap around, and visit those before the cursor.
+	entriesOf(gs.idle).Scan(func(hash uint64, grp *group) bool {
+		return hash < gs.cursor && use(grp)
+	})
 }
 
 // nextGroup returns the message group whose turn it is, or nil if none can deliver. Idle groups go first, in hash
@@ -318,17 +340,25 @@ func (gs *groupScheduler) eachIdle(use func(*group) bool) {
 func (gs *groupScheduler) nextGroup() (grp *group, discoverGroups bool) {
 	// If a get has skipped so many groups that it is about to give up, try a busy one.
 	if gs.skipCost >= maxSkipCost/2 {
-		if i := slices.IndexFunc(gs.busy, func(grp *group) bool { return grp.hash != gs.lastSkippedHash }); i >= 0 {
+		notJustSkipped := func(busy *group) bool { return busy.hash != gs.lastSkippedHash }
+		if i := slices.IndexFunc(gs.busy, notJustSkipped); i >= 0 {
 			return gs.busy[i], false
 		}
 	}
 
-	// Take the first idle group. Beyond knownAhead, a group that is only on disk may precede it.
-	gs.eachIdle(func(first *group) bool { grp = first; return false })
-	switch {
-	case !gs.allGroupsKnown() && (grp == nil || gs.distance(grp.hash) >= gs.knownAhead):
+	// Take the first idle group.
+	gs.eachIdle(func(first *group) bool {
+		grp = first
+		return false
+	})
+
+	// Beyond knownAhead, a group that is only on disk may precede it.
+	foundInKnownRange := grp != nil && gs.distance(grp.hash) < gs.knownAhead
+	if !gs.allGroupsKnown() && !foundInKnownRange {
 		return nil, true
-	case grp == nil && len(gs.busy) > 0:
+	}
+
+	if grp == nil && len(gs.busy) > 0 {
 		return gs.busy[0], false
 	}
 	return grp, false
@@ -336,20 +366,24 @@ func (gs *groupScheduler) nextGroup() (grp *group, discoverGroups bool) {
 
 // noteDelivery ends the turn of the group with this hash, or with 0 that of the ungrouped messages. gs may be nil.
 func (gs *groupScheduler) noteDelivery(hash uint64) {
-	if gs != nil {
-		gs.skipCost = 0
-		gs.endTurn(hash)
+	if gs == nil {
+		return
 	}
+
+	gs.skipCost = 0
+	gs.endTurn(hash)
 }
 
 // skipTurn ends a turn that delivered nothing, for example because its messages had expired, so that it does not hold
 // up other groups. It adds cost to skipCost. gs may be nil.
 func (gs *groupScheduler) skipTurn(hash uint64, cost uint32) {
-	if gs != nil {
-		gs.skipCost = min(gs.skipCost+cost, maxSkipCost)
-		gs.lastSkippedHash = hash
-		gs.endTurn(hash)
+	if gs == nil {
+		return
 	}
+
+	gs.skipCost = min(gs.skipCost+cost, maxSkipCost)
+	gs.lastSkippedHash = hash
+	gs.endTurn(hash)
 }
 
 // endTurn ends the turn of a message group, or of the ungrouped messages if hash is 0. Idle groups take turns as a
@@ -366,7 +400,8 @@ func (gs *groupScheduler) endTurn(hash uint64) {
 		if step > gs.knownAhead { // the cursor would skip groups that are only on disk
 			return
 		}
-		gs.knownBehind, gs.knownAhead = gs.knownBehind+step, gs.knownAhead-step
+		gs.knownBehind += step
+		gs.knownAhead -= step
 	}
 	gs.cursor = hash + 1
 }
@@ -378,7 +413,12 @@ func (g *group) hasReadyMessages() bool { return g.ready.head != nil || g.mayHav
 func (g *group) mayHaveMessagesOnDisk() bool { return g.diskOnlyFrom != noDiskOnly }
 
 func (g *group) needsRefill() bool {
-	return g.mayHaveMessagesOnDisk() && !g.diskOnlyFrom.isAfter(g.ready.head)
+	if !g.mayHaveMessagesOnDisk() {
+		return false
+	}
+
+	nextIsInMemory := g.diskOnlyFrom.isAfter(g.ready.head)
+	return !nextIsInMemory
 }
 
 // groupsSampled is how many groups one estimate looks at.
@@ -387,7 +427,8 @@ const groupsSampled = 64
 // eachInTurn calls use for the first maxGroups groups that can deliver, about in the order of their turns, until use returns
 // false.
 func (gs *groupScheduler) eachInTurn(maxGroups int, use func(*group) bool) {
-	remaining, more := maxGroups, true
+	remaining := maxGroups
+	more := true
 	gs.eachIdle(func(grp *group) bool {
 		remaining--
 		more = use(grp)
@@ -404,12 +445,18 @@ type busyGroups []*group
 func (h busyGroups) Len() int { return len(h) }
 
 func (h busyGroups) Less(i, j int) bool {
-	return cmp.Or(cmp.Compare(h[i].slots, h[j].slots), cmp.Compare(h[i].turn, h[j].turn)) < 0
+	if h[i].slots != h[j].slots {
+		return h[i].slots < h[j].slots
+	}
+	return h[i].turn < h[j].turn
 }
 
 func (h busyGroups) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].busyHeapPos, h[j].busyHeapPos = int32(i+1), int32(j+1)
+
+	// Positions count from 1, because 0 means that a group is not in the heap.
+	h[i].busyHeapPos = int32(i + 1)
+	h[j].busyHeapPos = int32(j + 1)
 }
 
 func (h *busyGroups) Push(item any) {

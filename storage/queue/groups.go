@@ -37,7 +37,10 @@ func HashGroup(name string) uint64 {
 		return 0
 	}
 	sum := sha256.Sum256([]byte(name))
-	return min(max(binary.BigEndian.Uint64(sum[:])>>priorityBits, FirstGroupHash), hashSpace-2) // the end of its range must be an order too
+	hash := binary.BigEndian.Uint64(sum[:]) >> priorityBits
+
+	const lastGroupHash = hashSpace - 2 // a group's key range ends at hash+1, which must fit in 48 bits too
+	return min(max(hash, FirstGroupHash), lastGroupHash)
 }
 
 // OrderOf returns the number that sorts a message in the tree's ready lane. Without a group, that is its priority.
@@ -45,21 +48,26 @@ func OrderOf(groupHash uint64, pri uint32) uint64 { return groupHash<<priorityBi
 
 // SplitOrder is the reverse of OrderOf.
 func SplitOrder(order uint64) (groupHash uint64, pri uint32) {
-	if order>>priorityBits < FirstGroupHash {
-		return 0, uint32(order)
+	groupHash = order >> priorityBits
+	if groupHash < FirstGroupHash {
+		return 0, uint32(order) // the message has no group, so its priority may use 32 bits
 	}
-	return order >> priorityBits, uint32(order & MaxGroupPriority)
+	return groupHash, uint32(order & MaxGroupPriority)
 }
 
 // SetGroup assigns m to a message group before it is enqueued. Call it after SetFields, which would overwrite the
 // group.
 func (m *Message) SetGroup(name string, limit settings.GroupLimit) {
-	if name != "" {
-		m.fields = cmp.Or(m.fields, new(Fields))
-		m.fields.GroupName = name
-		m.fields.GroupHash = HashGroup(name)
-		m.fields.GroupLimit = limit
+	if name == "" {
+		return
 	}
+
+	if m.fields == nil {
+		m.fields = new(Fields)
+	}
+	m.fields.GroupName = name
+	m.fields.GroupHash = HashGroup(name)
+	m.fields.GroupLimit = limit
 }
 
 // GroupLimitOf returns the limit that applies while msg is the latest delivery of its group; 0 if it has no group.
@@ -69,7 +77,8 @@ func (t *ruleTable) groupLimitOf(msg *Message) settings.GroupLimit {
 	if msg.fields.groupHash() == 0 {
 		return 0
 	}
-	return cmp.Or(msg.fields.GroupLimit, t.settingsOf(msg.queue).GroupLimit, settings.GroupUnlimited)
+	queueLimit := t.settingsOf(msg.queue).GroupLimit
+	return cmp.Or(msg.fields.GroupLimit, queueLimit, settings.GroupUnlimited)
 }
 
 // slot is the part of its group's limit that one message takes.
@@ -92,9 +101,13 @@ type Hold struct {
 
 // takeSlot gives msg, which is being reserved, a slot if it has a group.
 func (all *allGroups) takeSlot(msg *Message, rules *ruleTable) {
-	if hash := msg.fields.groupHash(); hash != 0 {
-		all.ensureScheduler(msg.queue, rules).takeSlot(msg.ID, hash, 0, msg.fields)
+	hash := msg.fields.groupHash()
+	if hash == 0 {
+		return // msg has no group
 	}
+
+	gs := all.ensureScheduler(msg.queue, rules)
+	gs.takeSlot(msg.ID, hash, 0 /* retryDue */, msg.fields)
 }
 
 // takeSlot makes message id use one slot of the concurrency limit of the group with this hash, replacing any slot that
@@ -116,8 +129,9 @@ func (gs *groupScheduler) takeSlot(id, hash uint64, retryDue int64, fields *Fiel
 		grp.turn = gs.turns
 	}
 
-	gs.slots[id] = slot{grp, retryDue}
-	gs.countSlot(slot{grp, retryDue}, 1)
+	newSlot := slot{group: grp, due: retryDue}
+	gs.slots[id] = newSlot
+	gs.countSlot(newSlot, 1)
 	gs.endUpdate(grp)
 }
 
@@ -129,15 +143,19 @@ func (gs *groupScheduler) freeSlot(id uint64) {
 	if gs == nil {
 		return
 	}
-	if s, had := gs.slots[id]; had {
-		delete(gs.slots, id)
-		gs.compactIfSparse()
 
-		// Update the group's count, and with it the group's place in the delivery order.
-		gs.beginUpdate(s.group.hash)
-		gs.countSlot(s, -1)
-		gs.endUpdate(s.group)
+	freed, ok := gs.slots[id]
+	if !ok {
+		return
 	}
+
+	delete(gs.slots, id)
+	gs.compactIfSparse()
+
+	// Update the group's count, and with it the group's place in the delivery order.
+	gs.beginUpdate(freed.group.hash)
+	gs.countSlot(freed, -1)
+	gs.endUpdate(freed.group)
 }
 
 // countSlot adds delta, 1 or -1, to the counters that include groupSlot in its group, its queue (gs) and the server (gs.all). A
@@ -159,8 +177,12 @@ func (t *ruleTable) withHoldIfOrdered(msg *Message, fields *Fields) *Fields {
 	if t.groupLimitOf(msg) != settings.GroupOrdered {
 		return fields
 	}
-	fields = cmp.Or(fields, new(Fields))
-	fields.Holds, fields.GroupLimit = true, msg.fields.GroupLimit // a replica may not have msg in memory to look up the limit
+
+	if fields == nil {
+		fields = new(Fields)
+	}
+	fields.Holds = true
+	fields.GroupLimit = msg.fields.GroupLimit // a replica may not have msg in memory to look up the limit
 	return fields
 }
 
@@ -210,7 +232,8 @@ func (op *Op) isBlockingRetry() bool { return op.Kind == KindRelease && op.More.
 
 // setsGroupLimit reports whether op gives its message a new group limit. That travels in the fields of a KindCount.
 func (op *Op) setsGroupLimit() bool {
-	return op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0
+	hasGroupLimit := op.More != nil && op.More.GroupLimit != 0
+	return op.Kind == KindCount && hasGroupLimit
 }
 
 // freeGroupSlot frees the slot, if any, of the message that op releases, moves or removes. q need not have groups.
@@ -234,17 +257,28 @@ func (gs *groupScheduler) applyGroupLimit(op *Op) {
 // is empty.
 func (ix *Index) serveAfterGroupChange(q *Queue) {
 	ix.serveWaiters(q)
-	if gs := q.groups; gs != nil && len(gs.byHash) == 0 && gs.allGroupsKnown() {
+
+	gs := q.groups
+	if gs == nil {
+		return
+	}
+
+	noGroupsLeft := len(gs.byHash) == 0 && gs.allGroupsKnown() // neither in memory nor on disk
+	if noGroupsLeft {
 		ix.allGroups.dropScheduler(q)
 	}
 }
 
 // RestoreHold adds a hold that was read from the tree. Call it after RestoreQueue or Unload.
 func (ix *Index) RestoreHold(hold Hold) {
-	if q := ix.catalog.byNumber[hold.Queue]; q != nil && hold.Stamp > q.purgedID {
-		ix.allGroups.ensureScheduler(q, ix.rules).takeSlot(hold.ID, hold.GroupHash, hold.Due, &Fields{GroupLimit: hold.Limit})
-		ix.refills.findNextGroup(q)
+	q := ix.catalog.byNumber[hold.Queue]
+	if q == nil || hold.Stamp <= q.purgedID {
+		return // the queue is gone, or the message was purged
 	}
+
+	gs := ix.allGroups.ensureScheduler(q, ix.rules)
+	gs.takeSlot(hold.ID, hold.GroupHash, hold.Due, &Fields{GroupLimit: hold.Limit})
+	ix.refills.findNextGroup(q)
 }
 
 // maxSamples is how many queues and slots one call of FreeLostHolds looks at. The order of a map makes them a random
@@ -303,7 +337,18 @@ func (ix *Index) sampleLostHolds(q *Queue, budget int) (lostIDs []uint64, sample
 // yet it is not in memory and no record has outdated its row.
 func (ix *Index) isLostHold(q *Queue, id uint64, groupSlot slot) bool {
 	overdue := groupSlot.isBlockingRetry() && groupSlot.due <= ix.now
-	return overdue && ix.timers.isLoaded(q, groupSlot.due, id) && q.findDelayed(groupSlot.due, id) == nil && !ix.memory.isStaleOnDisk(id)
+	if !overdue {
+		return false
+	}
+	if !ix.timers.isLoaded(q, groupSlot.due, id) {
+		return false // its part of the delayed messages has yet to be read from disk
+	}
+	if q.findDelayed(groupSlot.due, id) != nil {
+		return false // it is in memory
+	}
+
+	// A row that a log record has outdated is skipped on purpose.
+	return !ix.memory.isStaleOnDisk(id)
 }
 
 // BusyGroup is a message group that has reserved messages, or a retry that holds it.
@@ -364,7 +409,12 @@ func (b *BusyGroup) noteBlockingRetry(id uint64) {
 
 // GroupsFull reports whether q has ready messages, but all of them are in groups that are at their concurrency limit.
 func (ix *Index) GroupsFull(q *Queue) bool {
-	if q.groups == nil || q.ColdReady()+int64(q.readyInMemory()) <= 0 { // none on disk or in memory
+	if q.groups == nil {
+		return false
+	}
+
+	readyCount := q.ColdReady() + int64(q.readyInMemory()) // on disk and in memory
+	if readyCount <= 0 {
 		return false
 	}
 

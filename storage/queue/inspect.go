@@ -85,13 +85,19 @@ func (ix *Index) Reservations(q *Queue, fromReceipt uint64, use func(reservation
 
 	// The list has q's deliveries in progress (working). If the one with the given receipt is among them, start there.
 	reservation := q.consumers.held.first
-	if start := ix.receipts[fromReceipt]; start != nil && start.Msg.queue == q && start.working {
-		reservation = start
+	if start := ix.receipts[fromReceipt]; start != nil {
+		isInList := start.Msg.queue == q && start.working
+		if isInList {
+			reservation = start
+		}
 	}
 
 	// Skip those that a pending record, such as a purge, has already made invalid.
 	for ; reservation != nil; reservation = reservation.links[queueChain].next {
-		if reservation.Receipt >= fromReceipt && reservation.isCurrent() && !use(reservation) {
+		if reservation.Receipt < fromReceipt || !reservation.isCurrent() {
+			continue
+		}
+		if !use(reservation) {
 			return
 		}
 	}
@@ -101,7 +107,8 @@ func (ix *Index) Reservations(q *Queue, fromReceipt uint64, use func(reservation
 // made.
 func (ix *Index) ReservationsOf(q *Queue, ids map[uint64]bool) (found []*Reservation) {
 	for id := range ids {
-		if reservation := ix.HeldMessage(q, id); reservation != nil && reservation.working {
+		reservation := ix.HeldMessage(q, id)
+		if reservation != nil && reservation.working {
 			found = append(found, reservation)
 		}
 	}
@@ -117,7 +124,10 @@ func (ix *Index) Latest() (stamp, receipt uint64) { return ix.nextID - 1, ix.nex
 // delivery has ended or the message is unreadable.
 func (ix *Index) Return(q *Queue, receipt uint64) (ok bool) {
 	reservation := ix.receipts[receipt]
-	if reservation == nil || reservation.Msg.queue != q || !reservation.isCurrent() || reservation.quarantined {
+	if reservation == nil || reservation.Msg.queue != q {
+		return false
+	}
+	if !reservation.isCurrent() || reservation.quarantined {
 		return false
 	}
 	ix.abandon(reservation, CauseOperator)
@@ -126,15 +136,21 @@ func (ix *Index) Return(q *Queue, receipt uint64) (ok bool) {
 
 // HeldMessage returns the current reservation of the message of q with this id, or nil.
 func (ix *Index) HeldMessage(q *Queue, id uint64) *Reservation {
-	if msg := ix.reservedByID[id]; msg != nil && msg.queue == q && msg.reservation != nil && msg.reservation.isCurrent() {
-		return msg.reservation
+	msg := ix.reservedByID[id]
+	if msg == nil || msg.queue != q {
+		return nil
 	}
-	return nil
+	if msg.reservation == nil || !msg.reservation.isCurrent() {
+		return nil
+	}
+
+	return msg.reservation
 }
 
 // Since is when reservation was made.
 func (ix *Index) Since(reservation *Reservation) time.Time {
-	return time.UnixMilli(ix.now).Add(reservation.since - ix.monotonicNow)
+	heldFor := ix.monotonicNow - reservation.since
+	return time.UnixMilli(ix.now).Add(-heldFor)
 }
 
 // LeaseLeft returns the remaining time of reservation's lease, or 0 if it has no lease.
@@ -142,7 +158,8 @@ func (ix *Index) LeaseLeft(reservation *Reservation) time.Duration {
 	if reservation.deadline == 0 {
 		return 0
 	}
-	return max(1, reservation.deadline-ix.leaseNow)
+	remaining := reservation.deadline - ix.leaseNow
+	return max(time.Nanosecond, remaining) // 0 would mean no lease
 }
 
 // Client returns the client that made the reservation, or the zero value if it is unknown. Its session may have ended.

@@ -20,7 +20,12 @@ type keyItem struct {
 // keyCost is the memory of a keyItem in a node that is half empty.
 const keyCost = 72
 
-func (a keyItem) less(b keyItem) bool { return a.hash < b.hash || (a.hash == b.hash && a.id > b.id) }
+func (a keyItem) less(b keyItem) bool {
+	if a.hash != b.hash {
+		return a.hash < b.hash
+	}
+	return a.id > b.id
+}
 
 func (k *keyIndex) hash(q *Queue, key string) uint64 {
 	return maphash.String(k.seed, key) + uint64(q.Num)
@@ -34,14 +39,17 @@ func (k *keyIndex) add(msg *Message) {
 		k.items = newSortedSet(keyItem.less)
 		k.seed = maphash.MakeSeed()
 	}
-	k.items.Set(keyItem{k.hash(msg.queue, msg.Key()), msg.ID, msg, 0})
+	hash := k.hash(msg.queue, msg.Key())
+	k.items.Set(keyItem{hash: hash, id: msg.ID, msg: msg})
 }
 
 func (k *keyIndex) remove(msg *Message) {
 	if msg.Key() == "" || k.items == nil {
 		return
 	}
-	if item, ok := k.items.Delete(keyItem{hash: k.hash(msg.queue, msg.Key()), id: msg.ID}); ok && item.msg != msg {
+	hash := k.hash(msg.queue, msg.Key())
+	item, ok := k.items.Delete(keyItem{hash: hash, id: msg.ID})
+	if ok && item.msg != msg {
 		k.items.Set(item) // msg was redriven within its queue, and the entry belongs to the new Message
 	}
 }
@@ -55,7 +63,8 @@ func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, use fun
 
 	// Items with the same hash are sorted by descending ID, so ascending visits the newest first.
 	hash := k.hash(q, key)
-	ascend(k.items, keyItem{hash: hash, id: belowID - 1}, func(item keyItem) bool {
+	start := keyItem{hash: hash, id: belowID - 1}
+	ascend(k.items, start, func(item keyItem) bool {
 		if item.hash != hash {
 			return false
 		}

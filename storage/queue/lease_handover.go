@@ -20,8 +20,12 @@ func (ix *Index) BeginHandover() (unsent []*Reservation) {
 		next = reservation.links[indexChain].next
 		if reservation.logState.unsent && reservation.leased() {
 			unsent = append(unsent, reservation)
-		} else if reservation.superseded && reservation.deadline == 0 && reservation.isCurrent() {
-			// A newer message has taken over reservation's job key, and reservation has no lease with which to outlast the transfer.
+			continue
+		}
+
+		// If a newer message has taken over its job key, a reservation needs a lease to outlast the transfer.
+		supersededWithoutLease := reservation.superseded && reservation.deadline == 0
+		if supersededWithoutLease && reservation.isCurrent() {
 			ix.abandon(reservation, CauseServer)
 		}
 	}
@@ -32,12 +36,16 @@ func (ix *Index) BeginHandover() (unsent []*Reservation) {
 // follower.
 func (ix *Index) SuspendLeases() {
 	for _, msg := range ix.reservedByID {
-		if reservation := msg.reservation; reservation.logState.logged && reservation.leased() {
-			reservation.logState = leaseState{}
-			ix.recorder.Discard(&reservation.jobLogNote)
-			ix.endReservation(msg)
-			ix.addToReadyLane(msg)
+		reservation := msg.reservation
+		hasLoggedLease := reservation.logState.logged && reservation.leased()
+		if !hasLoggedLease {
+			continue
 		}
+
+		reservation.logState = leaseState{} // keeps the end of the reservation out of the log
+		ix.recorder.Discard(&reservation.jobLogNote)
+		ix.endReservation(msg)
+		ix.addToReadyLane(msg)
 	}
 }
 
@@ -73,7 +81,8 @@ func (ix *Index) ResumeLeases() *LeaseResumer {
 
 	// The lease clock continues from its last logged value.
 	leaseLog := &ix.leases.log
-	leaseLog.offset = time.Duration(leaseLog.clock)*time.Millisecond - ix.leaseNow
+	loggedClock := time.Duration(leaseLog.clock) * time.Millisecond
+	leaseLog.offset = loggedClock - ix.leaseNow
 	leaseLog.changedIDs = fifo[uint64]{}
 	leaseLog.stopped = false
 
@@ -93,7 +102,8 @@ func (lr *LeaseResumer) Left() int { return len(lr.pending) }
 
 // Cold returns those of the next count leases whose messages are not in memory.
 func (lr *LeaseResumer) Cold(count int) (cold []*Lease) {
-	for _, lease := range lr.pending[:min(count, len(lr.pending))] {
+	batchSize := min(count, len(lr.pending))
+	for _, lease := range lr.pending[:batchSize] {
 		if lr.inMemory(lease) == nil {
 			cold = append(cold, lease)
 		}
@@ -102,10 +112,12 @@ func (lr *LeaseResumer) Cold(count int) (cold []*Lease) {
 }
 
 func (lr *LeaseResumer) inMemory(lease *Lease) *Message {
-	if q := lr.ix.catalog.byNumber[lease.Queue]; q != nil {
-		return lr.ix.findInMemory(q, lease.address(), lease.Due, lease.ID)
+	q := lr.ix.catalog.byNumber[lease.Queue]
+	if q == nil {
+		return nil
 	}
-	return nil
+
+	return lr.ix.findInMemory(q, lease.address(), lease.Due, lease.ID)
 }
 
 // Resume turns up to count logged leases back into reservations, so that workers keep their jobs across a restart or
@@ -146,13 +158,19 @@ func (lr *LeaseResumer) takeMessage(lease *Lease, rows map[uint64]LeasedRow) (ms
 	if !wasRead {
 		return nil, true
 	}
-	return ix.loadLeased(ix.catalog.byNumber[lease.Queue], row), false
+	q := ix.catalog.byNumber[lease.Queue]
+	return ix.loadLeased(q, row), false
 }
 
 // loadLeased brings a message that was read from disk into memory, without making it deliverable. It returns nil if the
 // message has been purged or its row is missing or outdated.
 func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
-	if q == nil || found.Row == nil || found.Row.Stamp() <= q.purgedID || ix.memory.isStaleOnDisk(found.Row.ID) {
+	if q == nil || found.Row == nil {
+		return nil
+	}
+
+	purged := found.Row.Stamp() <= q.purgedID
+	if purged || ix.memory.isStaleOnDisk(found.Row.ID) {
 		return nil
 	}
 	msg := q.messageFromRow(found.Row, found.Lane)
@@ -195,7 +213,7 @@ func (lr *LeaseResumer) reserve(msg *Message, lease *Lease) {
 // ensureHolder returns the holder for lease. The original sessions are gone, so the leases of one client in one queue
 // share a holder that is already closed.
 func (lr *LeaseResumer) ensureHolder(lease *Lease) (holder *Holder, isNew bool) {
-	owner := leaseOwner{lease.Client, lease.Queue}
+	owner := leaseOwner{client: lease.Client, queue: lease.Queue}
 	if holder := lr.holders[owner]; holder != nil {
 		return holder, false
 	}
@@ -227,7 +245,7 @@ func (ix *Index) reservationFromLease(msg *Message, lease *Lease, holder *Holder
 // master. An expired lease gets 1 ns, because 0 means no lease.
 func (ix *Index) remainingLeaseTime(lease *Lease) time.Duration {
 	deadline := time.Duration(lease.Deadline)*time.Millisecond - ix.leases.log.offset
-	return max(1, deadline-ix.leaseNow)
+	return max(time.Nanosecond, deadline-ix.leaseNow)
 }
 
 // SkipReceipts leaves out the next count receipts. The record of ProposeReceipts must follow.

@@ -21,7 +21,8 @@ func (l *Lease) bytes() int64 {
 	if l == nil {
 		return 0
 	}
-	return 200 + int64(len(l.Tag)) + l.Client.textBytes()
+	const fixedBytes = 200 // the struct and its map entry
+	return fixedBytes + int64(len(l.Tag)) + l.Client.textBytes()
 }
 
 // leaseState is a reservation's part of the leaseLog.
@@ -45,17 +46,26 @@ func (r *Reservation) leased() bool { return r.deadline != 0 && r.belongsInLog()
 // belongsInLog reports whether r is logged once it has aged. A superseded reservation without a lease is logged with a
 // deadline in the past, so the next master ends it at once.
 func (r *Reservation) belongsInLog() bool {
-	return (r.deadline != 0 || r.superseded) && !r.quarantined && r.isCurrent()
+	// A reservation whose job key a newer message has taken over (superseded) is logged even without a lease. Its
+	// deadline is then in the past, so the next master ends it at once.
+	hasLease := r.deadline != 0
+	if !hasLease && !r.superseded {
+		return false
+	}
+
+	return !r.quarantined && r.isCurrent()
 }
 
 // apply updates the logged leases and the lease clock from the log record op.
 func (ll *leaseLog) apply(op *Op) {
 	switch {
 	case op.Kind == KindLease:
-		if lease, err := DecodeLease(op.ID, op.Value); err == nil { // DecodeHead has validated it
-			ll.add(lease)
-			ll.clock = lease.Clock
+		lease, err := DecodeLease(op.ID, op.Value)
+		if err != nil {
+			return // cannot happen: DecodeHead has validated it
 		}
+		ll.add(lease)
+		ll.clock = lease.Clock
 	case op.Kind == KindLeaseClock:
 		ll.clock = int64(op.ID) // this kind of record stores the clock, in ms, as its ID
 	case ll.byMessageID != nil && op.Kind.EndsLease():
@@ -71,16 +81,23 @@ func (ll *leaseLog) add(lease *Lease) {
 	if ll.byMessageID == nil {
 		ll.byMessageID = make(map[uint64]*Lease)
 	}
-	ll.bytes += lease.bytes() - ll.byMessageID[lease.ID].bytes()
+	previous := ll.byMessageID[lease.ID] // may be nil
+	ll.bytes += lease.bytes() - previous.bytes()
 	ll.byMessageID[lease.ID] = lease
 }
 
 // scheduleRecord schedules a record for reservation, whose lease has aged, changed or ended, if it needs one.
 func (ll *leaseLog) scheduleRecord(reservation *Reservation) {
-	if reservation.logState.oldEnough && !reservation.logState.changed && (reservation.logState.logged || reservation.belongsInLog()) {
-		reservation.logState.changed = true
-		ll.changedIDs.push(reservation.Msg.ID)
+	state := &reservation.logState
+	if !state.oldEnough || state.changed {
+		return // too young to log, or already scheduled
 	}
+	if !state.logged && !reservation.belongsInLog() {
+		return // there is no lease to log, and none to end
+	}
+
+	state.changed = true
+	ll.changedIDs.push(reservation.Msg.ID)
 }
 
 // AgeLeases schedules log records for the leases that are at least age old, so that they survive a restart. It visits
@@ -90,7 +107,12 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 		return false
 	}
 	log := &ix.leases.log
-	for reservation := log.oldestUnchecked; reservation != nil && max(0, ix.monotonicNow-reservation.since) >= age; reservation = log.oldestUnchecked {
+	for log.oldestUnchecked != nil {
+		reservation := log.oldestUnchecked
+		heldFor := max(0, ix.monotonicNow-reservation.since)
+		if heldFor < age {
+			break // the rest are younger still
+		}
 		limit--
 		if limit < 0 {
 			return true
@@ -146,7 +168,9 @@ func (ix *Index) encodeLeaseOf(msg *Message) []byte {
 		Tag:       reservation.Tag,
 		Client:    reservation.Client(),
 	}
-	return AppendLease(make([]byte, 0, 64), &lease)
+	const initialCapacity = 64
+	buf := make([]byte, 0, initialCapacity)
+	return AppendLease(buf, &lease)
 }
 
 // clockAt returns the lease clock, in ms, at a time of Index.leaseNow.
@@ -154,15 +178,21 @@ func (ll *leaseLog) clockAt(now time.Duration) int64 { return max(0, now+ll.offs
 
 // deadlineOn returns r's deadline on the lease clock, rounded up.
 func (r *Reservation) deadlineOn(offset time.Duration) int64 {
-	return max(0, r.deadline+offset+time.Millisecond-1).Milliseconds()
+	const roundUp = time.Millisecond - 1 // so that the lease is never shortened
+	deadline := r.deadline + offset
+	return max(0, deadline+roundUp).Milliseconds()
 }
 
 // ProposeLeaseClock returns the record that logs the lease clock, if a lease depends on it and the logged value is at
 // least age old.
 func (ix *Index) ProposeLeaseClock(age time.Duration) (op Op, ok bool) {
 	log := &ix.leases.log
-	now := ix.leases.log.clockAt(ix.leaseNow)
-	return Op{Kind: KindLeaseClock, ID: uint64(now)}, !log.stopped && len(log.byMessageID) > 0 && now-log.clock >= age.Milliseconds()
+	now := log.clockAt(ix.leaseNow)
+	op = Op{Kind: KindLeaseClock, ID: uint64(now)} // this kind of record stores the clock as its ID
+
+	clockInUse := !log.stopped && len(log.byMessageID) > 0
+	isDue := now-log.clock >= age.Milliseconds()
+	return op, clockInUse && isDue
 }
 
 // StopLeaseClock disables ProposeLeaseClock until the node leads again.
@@ -170,5 +200,9 @@ func (ix *Index) StopLeaseClock() { ix.leases.log.stopped = true }
 
 // SupersedesLease reports whether the log still has an earlier lease on reservation's message.
 func (ix *Index) SupersedesLease(reservation *Reservation) bool {
-	return !reservation.logState.logged && ix.leases.log.byMessageID[reservation.Msg.ID] != nil
+	if reservation.logState.logged {
+		return false // its own lease has replaced any earlier one
+	}
+
+	return ix.leases.log.byMessageID[reservation.Msg.ID] != nil
 }

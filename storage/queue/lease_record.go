@@ -24,7 +24,8 @@ type Lease struct {
 
 // AppendLease appends the encoding of lease, without its ID.
 func AppendLease(buf []byte, lease *Lease) []byte {
-	buf = appendUvarints(buf, uint64(lease.Queue), OrderOf(lease.GroupHash, lease.Pri), uint64(lease.Due), lease.Receipt, uint64(lease.Earlier))
+	order := OrderOf(lease.GroupHash, lease.Pri)
+	buf = appendUvarints(buf, uint64(lease.Queue), order, uint64(lease.Due), lease.Receipt, uint64(lease.Earlier))
 	buf = appendUvarints(buf, uint64(lease.Clock), uint64(lease.Deadline), uint64(lease.Taken))
 	for _, text := range [...]string{lease.Tag, lease.Client.Address, lease.Client.User, lease.Client.Name} {
 		buf = appendBytes(buf, []byte(text))

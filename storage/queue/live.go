@@ -1,10 +1,6 @@
 package queue
 
-import (
-	"cmp"
-
-	"qserver/storage/settings"
-)
+import "qserver/storage/settings"
 
 // This file handles an operator's changes to a live message, which may be ready, delayed or reserved.
 
@@ -12,21 +8,30 @@ import (
 // is loaded without its body. The result is nil if it has since been purged, moved or given another body, or is being
 // removed.
 func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
-	switch msg := ix.findInMemory(q, row.address(), row.Due, row.ID); {
-	case q.isPurged(row.Stamp()):
+	msg := ix.findInMemory(q, row.address(), row.Due, row.ID)
+	if q.isPurged(row.Stamp()) {
 		return nil
-	case msg == nil && !ix.memory.isStaleOnDisk(row.ID):
-		msg = q.messageFromRow(row, lane)
-		msg.Body = nil
-		msg.state = Ready
-		if lane == LaneDelayed {
-			msg.state = Delayed
+	}
+
+	if msg != nil {
+		if msg.state == Leaving || !ix.BodyInTree(msg) {
+			return nil // it is being moved or removed, or has a newer body than row
 		}
-		return ix.ensureInMemory(Keyed{Message: msg, diskOnly: true})
-	case msg != nil && msg.state != Leaving && ix.BodyInTree(msg):
 		return msg
 	}
-	return nil
+
+	// The message is not in memory, so load it unless the row is outdated.
+	if ix.memory.isStaleOnDisk(row.ID) {
+		return nil
+	}
+
+	msg = q.messageFromRow(row, lane)
+	msg.Body = nil
+	msg.state = Ready
+	if lane == LaneDelayed {
+		msg.state = Delayed
+	}
+	return ix.ensureInMemory(Keyed{Message: msg, diskOnly: true})
 }
 
 // ProposeDelete returns the Op that removes msg, a result of LoadLive. As after a purge, its worker's ack finds
@@ -41,7 +46,10 @@ func (ix *Index) ProposeDelete(msg *Message) Op {
 // KindCount are merged into the message's, so it keeps everything else. It also stays in its lane, where no successor
 // can overtake it.
 func (ix *Index) ProposeGroupLimit(msg *Message, limit settings.GroupLimit) Op {
-	fields := cmp.Or(ix.deliveryFields(msg, 0, nil), new(Fields))
+	fields := ix.deliveryFields(msg, 0 /* lastDeliveredAt */, nil /* errorText */)
+	if fields == nil {
+		fields = new(Fields)
+	}
 	fields.GroupLimit = limit
 	ix.memory.mergeFields(msg, fields)
 	return msg.proposeDeliveryCount(fields)

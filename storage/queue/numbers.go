@@ -14,11 +14,17 @@ func (c *catalog) takeNum() uint32 {
 	for {
 		num := c.nextNum
 		c.nextNum++
-		if num != 0 && num != math.MaxUint32 && c.byNumber[num] == nil {
+
+		// 0 means no queue. The highest number is left out because num+1 must end the queue's range of keys.
+		isValid := num != 0 && num != math.MaxUint32
+		if isValid && c.byNumber[num] == nil {
 			return num
 		}
 	}
 }
 
 // reusesSoon reports whether the cycle is less than reuseDistance before num.
-func (c *catalog) reusesSoon(num uint32) bool { return num-c.nextNum < reuseDistance }
+func (c *catalog) reusesSoon(num uint32) bool {
+	stepsAway := num - c.nextNum // wraps around, as the numbers do
+	return stepsAway < reuseDistance
+}

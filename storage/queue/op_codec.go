@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 
 	"qserver/storage/settings"
 )
@@ -28,7 +29,9 @@ func AppendHead(buf []byte, op *Op) []byte {
 		buf = appendBytes(buf, op.Name)
 	case KindEnqueue:
 		buf = appendUvarints(buf, uint64(op.Queue), op.ID, op.Order(), uint64(op.Flags))
-		buf = appendUvarints(buf, uint64(op.Enqueued), relativeTime(op.Due, op.Enqueued), relativeTime(op.Expire, op.Enqueued))
+		due := relativeTime(op.Due, op.Enqueued)
+		expire := relativeTime(op.Expire, op.Enqueued)
+		buf = appendUvarints(buf, uint64(op.Enqueued), due, expire)
 		buf = appendDedup(buf, op)
 		buf = AppendFields(buf, op.More)
 	case KindRemove:
@@ -117,7 +120,8 @@ func appendDedup(buf []byte, op *Op) []byte {
 }
 
 func appendBytes(buf, data []byte) []byte {
-	return append(binary.AppendUvarint(buf, uint64(len(data))), data...)
+	buf = binary.AppendUvarint(buf, uint64(len(data)))
+	return append(buf, data...)
 }
 
 var errShort = errors.New("truncated")
@@ -316,7 +320,7 @@ func (d *decoder) u64() uint64 {
 
 func (d *decoder) u32() uint32 {
 	number := d.u64()
-	if number > 1<<32-1 {
+	if number > math.MaxUint32 {
 		d.fail(errors.New("number exceeds 32 bits"))
 		return 0
 	}
@@ -329,8 +333,9 @@ func (d *decoder) groupAndPriority() (groupHash uint64, pri uint32) {
 }
 
 func (d *decoder) time() int64 {
+	const maxMillis = 1 << 62
 	millis := d.u64()
-	if millis > 1<<62 {
+	if millis > maxMillis {
 		d.fail(errors.New("time out of range"))
 		return 0
 	}
