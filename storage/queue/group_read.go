@@ -26,6 +26,7 @@ type GroupRows struct {
 // ReadyPlace is a position in the tree's ready lane: an order, and an ID or a Fields.Position.
 type ReadyPlace struct{ Order, ID uint64 }
 
+// split returns the hash of p's message group, and the sort key of p within that group.
 func (p ReadyPlace) split() (hash uint64, key laneKey) {
 	hash, pri := SplitOrder(p.Order)
 	return hash, laneKey{pri: pri, id: p.ID}
@@ -80,17 +81,20 @@ func (g *group) minRowsToRead() int {
 // next, if their first message may be on disk too.
 func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []GroupRows {
 	reads := []GroupRows{first.nextRead()}
+
 	examined := 0
 	gs.eachIdle(func(grp *group) (more bool) {
 		examined++
 		if examined > 2*maxGroupsPerRead || len(reads) >= maxGroups {
 			return false
 		}
+
 		if grp != first && grp.needsRefill() {
 			reads = append(reads, grp.nextRead())
 		}
 		return true
 	})
+
 	return reads
 }
 
@@ -101,6 +105,7 @@ func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []Group
 func (gs *groupScheduler) planGroupDiscovery() *GroupRead {
 	from := (gs.cursor + gs.knownAhead) % hashSpace
 	unknownSpan := hashSpace - gs.knownAhead - gs.knownBehind
+
 	return &GroupRead{
 		Sweep:   true,
 		From:    from,
@@ -110,7 +115,7 @@ func (gs *groupScheduler) planGroupDiscovery() *GroupRead {
 	}
 }
 
-// nextRead returns the read that starts where the cold messages of g begin.
+// nextRead returns a read that starts at the first of g's messages that are only on disk.
 func (g *group) nextRead() GroupRows {
 	order := OrderOf(g.hash, g.diskOnlyFrom.pri)
 	start := ReadyPlace{Order: order, ID: g.diskOnlyFrom.id}
@@ -122,8 +127,9 @@ func (g *group) nextRead() GroupRows {
 // a slow disk; see groupReadCost.
 func (gs *groupScheduler) readTimeLimit() time.Duration {
 	if gs.searching {
-		return 0
+		return 0 // no limit
 	}
+
 	return 20 * time.Millisecond
 }
 
@@ -163,13 +169,16 @@ func (q *Queue) groupToRead() (grp *group, discoverGroups bool) {
 	if _, needsDiskRead := q.firstUngrouped(); needsDiskRead && q.groups.ungroupedNext {
 		return nil, false
 	}
+
 	return q.groups.nextGroup()
 }
 
-// NothingCold reports whether a GroupRead of q would find no message, so that FillGroups may take it unread. Groups do
-// not notice when their cold messages expire or are moved, and would search through the deleted rows. A follower's
-// count may be inexact.
-func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.isReplica }
+// NothingCold reports whether all of q's ready messages are known to be in memory. The caller may then pass a
+// GroupRead to FillGroups without performing it. Groups do not notice when their messages on disk expire or are moved,
+// and would otherwise search through the deleted rows.
+func (ix *Index) NothingCold(q *Queue) bool {
+	return q.ColdReady() == 0 && !ix.isReplica // a replica's count may be inexact
+}
 
 // FillGroups loads the messages that were read from disk for q's message groups, and offers them to waiting gets. The
 // data on disk must not have changed since the read. Results that became stale during the read are skipped.
@@ -186,6 +195,7 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 		if !gs.continuesKnownRange(read) {
 			return // outdated: it does not start where the hashes discovered so far end
 		}
+
 		gs.extendKnownRange(read)
 		for i := range read.Groups {
 			ix.fillGroup(q, &read.Groups[i], true /* fromGroupScan */)
@@ -226,6 +236,7 @@ func (ix *Index) continueGroupSearch(q *Queue) {
 	if _, headUnknown := q.firstReady(); headUnknown && gs.searching {
 		ix.chargeSkipBudget(q, groupReadCost)
 	}
+
 	ix.refills.findNextGroup(q)
 }
 
@@ -261,10 +272,12 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, fromGroupScan bool) {
 	if existing == nil || grp.diskOnlyFrom.less(firstUnread) {
 		grp.diskOnlyFrom = firstUnread // the group's next read continues where this one stopped
 	}
+
 	ix.loadGroupRows(q, grp, read)
 	if fromGroupScan {
 		gs.estimateUndiscoveredAgeFrom(grp) // grp is a sample of the groups that the scan has yet to reach
 	}
+
 	gs.endUpdate(grp)
 
 	// If the read stopped before it found a message, grp needs another. Do not keep the other groups waiting for that.
@@ -287,8 +300,8 @@ func (read *GroupRows) groupHash() uint64 {
 // hasMore reports whether the read stopped before the end of the group's rows.
 func (read *GroupRows) hasMore() bool { return read.firstUnread() != noDiskOnly }
 
-// noteDiskOnlyAge takes the age of grp's cold messages from their first rows, unless it is known. After a restart,
-// nothing else tells how long they have waited.
+// noteDiskOnlyAge records since when grp's messages on disk have been waiting, unless that is already known. rows are
+// the first of those messages. After a restart, nothing else tells their age.
 func (gs *groupScheduler) noteDiskOnlyAge(grp *group, rows []Row) {
 	ageUnknown := grp.diskOnlySince == 0
 	if ageUnknown && len(rows) > 0 {
@@ -306,7 +319,7 @@ func (read *GroupRows) firstUnread() laneKey {
 	return next
 }
 
-// letNextGroupGoFirst lets the next group go first if it is grp's turn, so that grp's fruitless reads do not hold it up.
+// letNextGroupGoFirst skips the turn of grp if it is next, so that its fruitless reads do not hold up other groups.
 func (gs *groupScheduler) letNextGroupGoFirst(grp *group, hash uint64) {
 	if first, _ := gs.nextGroup(); first == grp {
 		gs.skipTurn(hash, groupReadCost)
@@ -324,6 +337,7 @@ func (ix *Index) loadGroupRows(q *Queue, grp *group, read *GroupRows) {
 		if ix.isLoadedOrStale(&grp.ready, row) {
 			continue
 		}
+
 		msg := q.messageFromRow(row, LaneReady)
 		ix.memory.track(msg)
 		msg.state = Ready

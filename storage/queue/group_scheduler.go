@@ -104,6 +104,7 @@ func (all *allGroups) ensureScheduler(q *Queue, rules *ruleTable) *groupSchedule
 		}
 		all.schedulers++
 	}
+
 	q.groups.syncDefaultLimit(rules.settingsOf(q).GroupLimit)
 	return q.groups
 }
@@ -114,17 +115,19 @@ func (all *allGroups) dropScheduler(q *Queue) {
 	if gs == nil {
 		return
 	}
+
 	for _, grp := range gs.byHash {
 		gs.addToCounters(grp, -1)
 	}
+
 	all.slots -= int64(len(gs.slots))
 	all.blockingRetries -= gs.blockingRetries
 	all.schedulers--
 	q.groups = nil
 }
 
-// restoreScheduler gives q, all of whose messages are cold, a scheduler that knows nothing yet, if the tree's ready
-// lane may have groups.
+// restoreScheduler gives q a group scheduler if its stored row says that it may have grouped messages. All of q's
+// messages must be only on disk, so the scheduler starts without knowing any group.
 func (all *allGroups) restoreScheduler(q *Queue, row *QueueRow, rules *ruleTable) {
 	if !row.Grouped {
 		return
@@ -137,10 +140,12 @@ func (all *allGroups) restoreScheduler(q *Queue, row *QueueRow, rules *ruleTable
 
 // allGroupsKnown reports whether the known range covers all hashes, so that every group with cold messages is in
 // memory.
-func (gs *groupScheduler) allGroupsKnown() bool        { return gs.knownBehind+gs.knownAhead >= hashSpace }
+func (gs *groupScheduler) allGroupsKnown() bool { return gs.knownBehind+gs.knownAhead >= hashSpace }
+
+// distance returns how far hash lies ahead of the cursor. Hashes form a ring, so the one just behind it is farthest.
 func (gs *groupScheduler) distance(hash uint64) uint64 { return (hash - gs.cursor) % hashSpace }
 
-// inKnownRange reports whether hash lies within the known range.
+// inKnownRange reports whether hash lies in the range around the cursor whose groups are all in memory.
 func (gs *groupScheduler) inKnownRange(hash uint64) bool {
 	ahead := gs.distance(hash)
 	behind := hashSpace - ahead
@@ -162,6 +167,7 @@ func (gs *groupScheduler) beginUpdate(hash uint64) *group {
 	if gs.inKnownRange(hash) {
 		grp.diskOnlyFrom = noDiskOnly
 	}
+
 	gs.byHash[hash] = grp
 	return grp
 }
@@ -178,6 +184,7 @@ func (gs *groupScheduler) endUpdate(grp *group) {
 	if grp.slots == 0 {
 		grp.name = "" // saves memory: only busy groups are reported by name
 	}
+
 	if forget {
 		gs.forget(grp)
 	} else {
@@ -185,8 +192,8 @@ func (gs *groupScheduler) endUpdate(grp *group) {
 	}
 }
 
-// shouldForget reports whether to drop grp from memory. A bare group, which has neither slots nor messages in memory, is
-// dropped if it has no messages on disk (cold) either, or if there are too many such groups.
+// shouldForget reports whether to drop grp from memory. A bare group, which has neither slots nor messages in memory,
+// is dropped if it has no messages on disk (cold) either, or if there are too many such groups.
 func (gs *groupScheduler) shouldForget(grp *group) bool {
 	isBare := grp.slots == 0 && grp.ready.head == nil
 	if !isBare {
@@ -211,6 +218,7 @@ func (gs *groupScheduler) setIdle(grp *group, idle bool) {
 	} else if !idle && grp.isIdle {
 		gs.idle.Delete(grp.hash)
 	}
+
 	grp.isIdle = idle
 }
 
@@ -253,6 +261,7 @@ func (gs *groupScheduler) compactIfSparse() {
 func (gs *groupScheduler) forget(grp *group) {
 	delete(gs.byHash, grp.hash)
 	gs.compactIfSparse()
+
 	if !grp.mayHaveMessagesOnDisk() {
 		return
 	}
@@ -271,6 +280,7 @@ func (gs *groupScheduler) forget(grp *group) {
 	case behind <= gs.knownBehind:
 		gs.knownBehind = behind - 1
 	}
+
 	gs.undiscoveredSince = earlier(gs.undiscoveredSince, grp.diskOnlySince)
 }
 
@@ -293,12 +303,14 @@ func (gs *groupScheduler) addToCounters(grp *group, sign int) {
 	}
 }
 
+// limitOf returns grp's concurrency limit: its own, or else the queue's default, or else GroupUnlimited.
 func (gs *groupScheduler) limitOf(grp *group) settings.GroupLimit {
 	return cmp.Or(grp.limit, gs.defaultLimit, settings.GroupUnlimited)
 }
 
+// atLimit reports whether grp has reached its concurrency limit, and so may not deliver another message.
 func (gs *groupScheduler) atLimit(grp *group) bool {
-	maxSlots := gs.limitOf(grp).Slots()
+	maxSlots := gs.limitOf(grp).Slots() // 0 means no limit
 	return maxSlots > 0 && grp.slots >= maxSlots
 }
 
@@ -364,7 +376,8 @@ func (gs *groupScheduler) nextGroup() (grp *group, discoverGroups bool) {
 	return grp, false
 }
 
-// noteDelivery ends the turn of the group with this hash, or with 0 that of the ungrouped messages. gs may be nil.
+// noteDelivery ends the turn of the group with this hash, which has just delivered a message. A hash of 0 stands for
+// the messages without a group. gs may be nil.
 func (gs *groupScheduler) noteDelivery(hash uint64) {
 	if gs == nil {
 		return
@@ -403,6 +416,7 @@ func (gs *groupScheduler) endTurn(hash uint64) {
 		gs.knownBehind += step
 		gs.knownAhead -= step
 	}
+
 	gs.cursor = hash + 1
 }
 
@@ -412,6 +426,7 @@ func (g *group) hasReadyMessages() bool { return g.ready.head != nil || g.mayHav
 // mayHaveMessagesOnDisk reports whether g may have ready messages that are not in memory.
 func (g *group) mayHaveMessagesOnDisk() bool { return g.diskOnlyFrom != noDiskOnly }
 
+// needsRefill reports whether g's next message may be only on disk, so that g needs a read before it can deliver.
 func (g *group) needsRefill() bool {
 	if !g.mayHaveMessagesOnDisk() {
 		return false
@@ -424,8 +439,8 @@ func (g *group) needsRefill() bool {
 // groupsSampled is how many groups one estimate looks at.
 const groupsSampled = 64
 
-// eachInTurn calls use for the first maxGroups groups that can deliver, about in the order of their turns, until use returns
-// false.
+// eachInTurn calls use for the first maxGroups groups that can deliver, about in the order of their turns, until use
+// returns false.
 func (gs *groupScheduler) eachInTurn(maxGroups int, use func(*group) bool) {
 	remaining := maxGroups
 	more := true
@@ -434,6 +449,8 @@ func (gs *groupScheduler) eachInTurn(maxGroups int, use func(*group) bool) {
 		more = use(grp)
 		return more && remaining > 0
 	})
+
+	// Busy groups, which have jobs in progress, are served after the idle ones.
 	for i := 0; more && i < min(remaining, len(gs.busy)); i++ {
 		more = use(gs.busy[i])
 	}
@@ -444,6 +461,7 @@ type busyGroups []*group
 
 func (h busyGroups) Len() int { return len(h) }
 
+// Less puts the group with the fewest slots in use first. Among equals, the one served longest ago goes first.
 func (h busyGroups) Less(i, j int) bool {
 	if h[i].slots != h[j].slots {
 		return h[i].slots < h[j].slots
@@ -459,17 +477,21 @@ func (h busyGroups) Swap(i, j int) {
 	h[j].busyHeapPos = int32(j + 1)
 }
 
+// Push implements heap.Interface. It appends a group, and records its position, counting from 1.
 func (h *busyGroups) Push(item any) {
 	grp := item.(*group)
 	*h = append(*h, grp)
 	grp.busyHeapPos = int32(len(*h))
 }
 
+// Pop implements heap.Interface. It removes and returns the last group.
 func (h *busyGroups) Pop() any {
 	last := len(*h) - 1
 	grp := (*h)[last]
-	(*h)[last] = nil
-	grp.busyHeapPos = 0
+
+	(*h)[last] = nil    // so that the array does not keep grp alive
+	grp.busyHeapPos = 0 // not in the heap
 	*h = (*h)[:last]
+
 	return grp
 }

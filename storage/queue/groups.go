@@ -30,12 +30,13 @@ const (
 	FirstGroupHash = 1 << (32 - priorityBits)
 )
 
-// HashGroup returns the number that stands for a group's name in records and keys; 0 for "". It is part of their
-// formats.
+// HashGroup returns the 48-bit number that identifies a message group in log records and in keys on disk, or 0 for "".
+// The computation is part of those formats, and must not change.
 func HashGroup(name string) uint64 {
 	if name == "" {
 		return 0
 	}
+
 	sum := sha256.Sum256([]byte(name))
 	hash := binary.BigEndian.Uint64(sum[:]) >> priorityBits
 
@@ -46,12 +47,13 @@ func HashGroup(name string) uint64 {
 // OrderOf returns the number that sorts a message in the tree's ready lane. Without a group, that is its priority.
 func OrderOf(groupHash uint64, pri uint32) uint64 { return groupHash<<priorityBits | uint64(pri) }
 
-// SplitOrder is the reverse of OrderOf.
+// SplitOrder unpacks a sort key that OrderOf has made into the message's group hash and priority.
 func SplitOrder(order uint64) (groupHash uint64, pri uint32) {
 	groupHash = order >> priorityBits
 	if groupHash < FirstGroupHash {
 		return 0, uint32(order) // the message has no group, so its priority may use 32 bits
 	}
+
 	return groupHash, uint32(order & MaxGroupPriority)
 }
 
@@ -70,13 +72,17 @@ func (m *Message) SetGroup(name string, limit settings.GroupLimit) {
 	m.fields.GroupLimit = limit
 }
 
-// GroupLimitOf returns the limit that applies while msg is the latest delivery of its group; 0 if it has no group.
+// GroupLimitOf returns the concurrency limit that msg's group has while msg is its latest delivery. It returns 0 if
+// msg has no group.
 func (ix *Index) GroupLimitOf(msg *Message) settings.GroupLimit { return ix.rules.groupLimitOf(msg) }
 
+// groupLimitOf returns the concurrency limit for msg's group: the one that msg carries, or else its queue's, or else
+// GroupUnlimited. It returns 0 if msg has no group.
 func (t *ruleTable) groupLimitOf(msg *Message) settings.GroupLimit {
 	if msg.fields.groupHash() == 0 {
 		return 0
 	}
+
 	queueLimit := t.settingsOf(msg.queue).GroupLimit
 	return cmp.Or(msg.fields.GroupLimit, queueLimit, settings.GroupUnlimited)
 }
@@ -87,6 +93,7 @@ type slot struct {
 	due   int64 // of the retry that holds it, Unix ms; 0: a reservation has it
 }
 
+// isBlockingRetry reports whether s belongs to a delayed retry that blocks its group, rather than to a reservation.
 func (s slot) isBlockingRetry() bool { return s.due != 0 }
 
 // Hold is the slot that the retry of an ordered message keeps until it is due or removed.
@@ -99,7 +106,7 @@ type Hold struct {
 	Limit     settings.GroupLimit // the message's own
 }
 
-// takeSlot gives msg, which is being reserved, a slot if it has a group.
+// takeSlot counts msg, which is being reserved, against the concurrency limit of its group, if it has one.
 func (all *allGroups) takeSlot(msg *Message, rules *ruleTable) {
 	hash := msg.fields.groupHash()
 	if hash == 0 {
@@ -111,8 +118,8 @@ func (all *allGroups) takeSlot(msg *Message, rules *ruleTable) {
 }
 
 // takeSlot makes message id use one slot of the concurrency limit of the group with this hash, replacing any slot that
-// it has. retryDue is 0 for a delivery, or else the time until which the message blocks the group as a retry. fields has the
-// message's group limit, and may have the group's name.
+// it has. retryDue is 0 for a delivery, or else the time until which the message blocks the group as a retry. fields
+// has the message's group limit, and may have the group's name.
 func (gs *groupScheduler) takeSlot(id, hash uint64, retryDue int64, fields *Fields) {
 	grp := gs.beginUpdate(hash)
 	oldSlot, hadSlot := gs.slots[id]
@@ -158,12 +165,13 @@ func (gs *groupScheduler) freeSlot(id uint64) {
 	gs.endUpdate(freed.group)
 }
 
-// countSlot adds delta, 1 or -1, to the counters that include groupSlot in its group, its queue (gs) and the server (gs.all). A
-// slot is one message's share of a group's concurrency limit. It belongs to a delivery, or to a delayed retry that
-// blocks the group.
+// countSlot adds delta, 1 or -1, to the counters that include groupSlot in its group, its queue (gs) and the server
+// (gs.all). A slot is one message's share of a group's concurrency limit. It belongs to a delivery, or to a delayed
+// retry that blocks the group.
 func (gs *groupScheduler) countSlot(groupSlot slot, delta int32) {
 	groupSlot.group.slots += delta
 	gs.all.slots += int64(delta)
+
 	if groupSlot.isBlockingRetry() {
 		groupSlot.group.blockingRetries += delta
 		gs.blockingRetries += int64(delta)
@@ -171,8 +179,8 @@ func (gs *groupScheduler) countSlot(groupSlot slot, delta int32) {
 	}
 }
 
-// withHoldIfOrdered returns fields, the fields of a record that delays msg. If msg's group is ordered, it first sets Holds,
-// so that the rest of the group waits for msg's retry. fields may be nil.
+// withHoldIfOrdered completes and returns the fields of a record that delays msg. If msg's group is ordered, it sets
+// Holds, so that the rest of the group waits for msg's retry. fields may be nil.
 func (t *ruleTable) withHoldIfOrdered(msg *Message, fields *Fields) *Fields {
 	if t.groupLimitOf(msg) != settings.GroupOrdered {
 		return fields
@@ -248,13 +256,14 @@ func (gs *groupScheduler) applyGroupLimit(op *Op) {
 	if _, hasSlot := gs.slots[op.ID]; !hasSlot {
 		return
 	}
+
 	grp := gs.beginUpdate(op.GroupHash)
 	grp.limit = op.More.GroupLimit
 	gs.endUpdate(grp)
 }
 
-// serveAfterGroupChange serves the waiters of q, whose groups may have a free slot, and forgets its scheduler once that
-// is empty.
+// serveAfterGroupChange offers q's messages to waiting gets, because a group may have fallen below its concurrency
+// limit. It then frees q's group scheduler if no group is left.
 func (ix *Index) serveAfterGroupChange(q *Queue) {
 	ix.serveWaiters(q)
 
@@ -269,7 +278,8 @@ func (ix *Index) serveAfterGroupChange(q *Queue) {
 	}
 }
 
-// RestoreHold adds a hold that was read from the tree. Call it after RestoreQueue or Unload.
+// RestoreHold makes a message group wait for a delayed retry again, from a hold that was read from disk. Call it after
+// RestoreQueue or Unload.
 func (ix *Index) RestoreHold(hold Hold) {
 	q := ix.catalog.byNumber[hold.Queue]
 	if q == nil || hold.Stamp <= q.purgedID {
@@ -325,16 +335,17 @@ func (ix *Index) sampleLostHolds(q *Queue, budget int) (lostIDs []uint64, sample
 		if ix.isLostHold(q, id, groupSlot) {
 			lostIDs = append(lostIDs, id)
 		}
+
 		sampled++
 		if sampled > budget {
 			break
 		}
 	}
+
 	return lostIDs, sampled
 }
 
-// isLostHold reports whether groupSlot belongs to a retry that is due but missing: its part of the delayed lane has been read,
-// yet it is not in memory and no record has outdated its row.
+// isLostHold reports whether groupSlot blocks its group for a retry, message id, that is due but cannot be found.
 func (ix *Index) isLostHold(q *Queue, id uint64, groupSlot slot) bool {
 	overdue := groupSlot.isBlockingRetry() && groupSlot.due <= ix.now
 	if !overdue {
@@ -390,16 +401,23 @@ func (ix *Index) BusyGroups(q *Queue, maxMessages int) (busy []BusyGroup, comple
 			busy[i].noteBlockingRetry(messageID)
 		}
 	}
+
 	return busy, true
 }
 
-// newBusyGroup describes grp as if all its slots were reservations.
+// newBusyGroup returns a summary of grp. It counts blocking retries as reserved, which noteBlockingRetry corrects.
 func (gs *groupScheduler) newBusyGroup(grp *group) BusyGroup {
-	return BusyGroup{Hash: grp.hash, Name: grp.name, Limit: gs.limitOf(grp), Reserved: int64(grp.slots), Full: gs.atLimit(grp)}
+	return BusyGroup{
+		Hash:     grp.hash,
+		Name:     grp.name,
+		Limit:    gs.limitOf(grp),
+		Reserved: int64(grp.slots),
+		Full:     gs.atLimit(grp),
+	}
 }
 
-// noteBlockingRetry records that one slot of b is no reservation, but held by the retry id. b reports the lowest such
-// ID.
+// noteBlockingRetry records that message id, which b has counted as reserved, is in fact a retry that blocks the group.
+// HeldBy keeps the lowest such ID.
 func (b *BusyGroup) noteBlockingRetry(id uint64) {
 	b.Reserved--
 	if b.HeldBy == 0 || id < b.HeldBy {

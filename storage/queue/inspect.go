@@ -112,11 +112,13 @@ func (ix *Index) ReservationsOf(q *Queue, ids map[uint64]bool) (found []*Reserva
 			found = append(found, reservation)
 		}
 	}
+
 	slices.SortFunc(found, func(a, b *Reservation) int { return cmp.Compare(a.Receipt, b.Receipt) })
 	return found
 }
 
-// Latest returns the last stamp and the last receipt so far: messages and deliveries that come later have greater ones.
+// Latest returns the last numbers given to a message (stamp) and to a delivery (receipt). Later messages and deliveries
+// get greater ones.
 func (ix *Index) Latest() (stamp, receipt uint64) { return ix.nextID - 1, ix.nextReceipt - 1 }
 
 // Return releases the delivery with this receipt on behalf of an operator, without counting an attempt. A placeholder
@@ -130,6 +132,7 @@ func (ix *Index) Return(q *Queue, receipt uint64) (ok bool) {
 	if !reservation.isCurrent() || reservation.quarantined {
 		return false
 	}
+
 	ix.abandon(reservation, CauseOperator)
 	return true
 }
@@ -147,7 +150,7 @@ func (ix *Index) HeldMessage(q *Queue, id uint64) *Reservation {
 	return msg.reservation
 }
 
-// Since is when reservation was made.
+// Since returns the wall-clock time at which the reservation was made.
 func (ix *Index) Since(reservation *Reservation) time.Time {
 	heldFor := ix.monotonicNow - reservation.since
 	return time.UnixMilli(ix.now).Add(-heldFor)
@@ -158,6 +161,7 @@ func (ix *Index) LeaseLeft(reservation *Reservation) time.Duration {
 	if reservation.deadline == 0 {
 		return 0
 	}
+
 	remaining := reservation.deadline - ix.leaseNow
 	return max(time.Nanosecond, remaining) // 0 would mean no lease
 }

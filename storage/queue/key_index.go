@@ -20,6 +20,7 @@ type keyItem struct {
 // keyCost is the memory of a keyItem in a node that is half empty.
 const keyCost = 72
 
+// less orders items by the hash of their job key, and the newest message first among equal hashes.
 func (a keyItem) less(b keyItem) bool {
 	if a.hash != b.hash {
 		return a.hash < b.hash
@@ -27,26 +28,32 @@ func (a keyItem) less(b keyItem) bool {
 	return a.id > b.id
 }
 
+// hash returns the hash of a job key in q. It includes the queue's number, because all queues share the index.
 func (k *keyIndex) hash(q *Queue, key string) uint64 {
 	return maphash.String(k.seed, key) + uint64(q.Num)
 }
 
+// add indexes msg by its job key, if it has one.
 func (k *keyIndex) add(msg *Message) {
 	if msg.Key() == "" {
 		return
 	}
+
 	if k.items == nil {
 		k.items = newSortedSet(keyItem.less)
 		k.seed = maphash.MakeSeed()
 	}
+
 	hash := k.hash(msg.queue, msg.Key())
 	k.items.Set(keyItem{hash: hash, id: msg.ID, msg: msg})
 }
 
+// remove takes msg out of the index of job keys, if it is there.
 func (k *keyIndex) remove(msg *Message) {
 	if msg.Key() == "" || k.items == nil {
 		return
 	}
+
 	hash := k.hash(msg.queue, msg.Key())
 	item, ok := k.items.Delete(keyItem{hash: hash, id: msg.ID})
 	if ok && item.msg != msg {
@@ -54,7 +61,7 @@ func (k *keyIndex) remove(msg *Message) {
 	}
 }
 
-// eachNewestFirst calls use for the messages of q that have this key and an ID less than below, until use returns
+// eachNewestFirst calls use for the messages of q that have this job key and an ID less than belowID, until use returns
 // false.
 func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, use func(keyItem) bool) {
 	if k.items == nil {
@@ -68,34 +75,41 @@ func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, use fun
 		if item.hash != hash {
 			return false
 		}
+
 		hashCollision := item.msg.queue != q || item.msg.Key() != key
 		if hashCollision || q.isPurged(item.msg.stamp()) {
 			return true
 		}
+
 		return use(item)
 	})
 }
 
-// newest returns the newest item with search.Key and an ID less than below, or the zero item. It ignores waiting messages
-// that have expired at now (Unix ms), and reserved ones if search needs a waiting message.
+// newest returns the newest item with search.Key and an ID less than belowID, or the zero item. It ignores waiting
+// messages that have expired at now (Unix ms), and reserved ones if the search needs a waiting message.
 func (k *keyIndex) newest(q *Queue, search *KeySearch, belowID uint64, now int64) (found keyItem) {
 	k.eachNewestFirst(q, search.Key, belowID, func(item keyItem) (more bool) {
 		matches := item.msg.Expire == 0 || item.msg.Expire > now
 		if item.msg.state == Reserved {
 			matches = search.Use == KeyToAdd || search.Use == KeyToShow
 		}
+
 		if matches {
 			found = item
 		}
 		return !matches
 	})
+
 	return found
 }
 
-// hasNoNewerOnDisk reports whether the tree is still known to have no newer cold message with the item's key.
+// hasNoNewerOnDisk reports whether the disk is known to have no newer message with the item's job key. That holds from
+// markNoNewerOnDisk until any message with a key is evicted from memory.
 func (k *keyIndex) hasNoNewerOnDisk(item keyItem) bool { return item.checked > k.evictions }
 
+// markNoNewerOnDisk remembers that the disk has no newer message with the item's job key, to spare later searches a
+// read.
 func (k *keyIndex) markNoNewerOnDisk(item keyItem) {
-	item.checked = k.evictions + 1
+	item.checked = k.evictions + 1 // valid until the next eviction
 	k.items.Set(item)
 }

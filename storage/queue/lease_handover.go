@@ -18,6 +18,7 @@ func (ix *Index) BeginHandover() (unsent []*Reservation) {
 	for next := ix.working.first; next != nil; {
 		reservation := next
 		next = reservation.links[indexChain].next
+
 		if reservation.logState.unsent && reservation.leased() {
 			unsent = append(unsent, reservation)
 			continue
@@ -29,11 +30,12 @@ func (ix *Index) BeginHandover() (unsent []*Reservation) {
 			ix.abandon(reservation, CauseServer)
 		}
 	}
+
 	return unsent
 }
 
-// SuspendLeases leaves the logged leases to the next master. Their messages return to their lanes unchanged, as on a
-// follower.
+// SuspendLeases ends the reservations whose leases are in the log, without logging that, so that the next master can
+// resume them. Their messages become ready again unchanged, as they are on a replica.
 func (ix *Index) SuspendLeases() {
 	for _, msg := range ix.reservedByID {
 		reservation := msg.reservation
@@ -49,7 +51,8 @@ func (ix *Index) SuspendLeases() {
 	}
 }
 
-// RestoreLease adds a row of the tree's lease table: a lease, or the lease clock if its ID is 0.
+// RestoreLease adds a lease that was read from disk, and advances the lease clock to its time. An entry whose ID is 0
+// carries only the clock.
 func (ix *Index) RestoreLease(lease *Lease) {
 	ix.leases.log.clock = max(ix.leases.log.clock, lease.Clock)
 	if lease.ID != 0 {
@@ -97,10 +100,11 @@ type LeasedRow struct {
 	Lane TreeLane
 }
 
-// Left is how many leases remain.
+// Left returns the number of leases that have yet to be resumed.
 func (lr *LeaseResumer) Left() int { return len(lr.pending) }
 
-// Cold returns those of the next count leases whose messages are not in memory.
+// Cold returns those of the next count leases whose messages are not in memory. The caller reads these from disk, and
+// passes them to Resume.
 func (lr *LeaseResumer) Cold(count int) (cold []*Lease) {
 	batchSize := min(count, len(lr.pending))
 	for _, lease := range lr.pending[:batchSize] {
@@ -108,9 +112,11 @@ func (lr *LeaseResumer) Cold(count int) (cold []*Lease) {
 			cold = append(cold, lease)
 		}
 	}
+
 	return cold
 }
 
+// inMemory returns the leased message if it is in memory, or else nil.
 func (lr *LeaseResumer) inMemory(lease *Lease) *Message {
 	q := lr.ix.catalog.byNumber[lease.Queue]
 	if q == nil {
@@ -123,8 +129,8 @@ func (lr *LeaseResumer) inMemory(lease *Lease) *Message {
 // Resume turns up to count logged leases back into reservations, so that workers keep their jobs across a restart or
 // failover. A lease whose message no longer exists ends.
 //
-// rows has, by ID, the messages that Cold(count) reported as not in memory. Resume stops early at a message that has left
-// memory since, so that the caller can read that one too.
+// rows has, by ID, the messages that Cold(count) reported as not in memory. Resume stops early at a message that has
+// left memory since, so that the caller can read that one too.
 func (lr *LeaseResumer) Resume(count int, rows map[uint64]LeasedRow) {
 	for range min(count, len(lr.pending)) {
 		lease := lr.pending[0]
@@ -158,6 +164,7 @@ func (lr *LeaseResumer) takeMessage(lease *Lease, rows map[uint64]LeasedRow) (ms
 	if !wasRead {
 		return nil, true
 	}
+
 	q := ix.catalog.byNumber[lease.Queue]
 	return ix.loadLeased(q, row), false
 }
@@ -173,12 +180,14 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	if purged || ix.memory.isStaleOnDisk(found.Row.ID) {
 		return nil
 	}
+
 	msg := q.messageFromRow(found.Row, found.Lane)
 	ix.memory.track(msg)
 	if found.Lane == LaneDelayed {
 		ix.delayed.addDiskOnlyCount(q, -1)
-		ix.memory.noteLaneMove(msg)
+		ix.memory.noteLaneMove(msg) // it was delivered, so a checkpoint must store it as ready
 	}
+
 	return msg
 }
 
@@ -204,7 +213,9 @@ func (lr *LeaseResumer) reserve(msg *Message, lease *Lease) {
 	}
 
 	ix.leases.add(reservation, ix.remainingLeaseTime(lease), ix.leaseNow)
-	reservation.logState = leaseState{oldEnough: true, logged: true} // only leases of a certain age are logged, and this one was
+
+	// Only leases of a certain age are logged, and this one was.
+	reservation.logState = leaseState{oldEnough: true, logged: true}
 	if msg.Key() != "" {
 		lr.keyed = append(lr.keyed, reservation) // FindSuccessor will look for a newer message with this job key
 	}
@@ -217,6 +228,7 @@ func (lr *LeaseResumer) ensureHolder(lease *Lease) (holder *Holder, isNew bool) 
 	if holder := lr.holders[owner]; holder != nil {
 		return holder, false
 	}
+
 	holder = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true}
 	lr.holders[owner] = holder
 	return holder, true
@@ -227,6 +239,7 @@ func (lr *LeaseResumer) ensureHolder(lease *Lease) (holder *Holder, isNew bool) 
 func (ix *Index) reservationFromLease(msg *Message, lease *Lease, holder *Holder) *Reservation {
 	heldFor := time.Duration(max(0, ix.now-lease.Taken)) * time.Millisecond
 	waitedFor := time.Duration(lease.Taken-msg.deliverableSince()) * time.Millisecond
+
 	reservation := &Reservation{
 		Msg:            msg,
 		Receipt:        lease.Receipt,
@@ -235,8 +248,9 @@ func (ix *Index) reservationFromLease(msg *Message, lease *Lease, holder *Holder
 		counted:        msg.Deliveries > lease.Earlier, // Earlier is the number of attempts before this one
 		excused:        true,
 		since:          ix.monotonicNow - heldFor,
-		reservedAtUnix: uint32(lease.Taken / 1000),
+		reservedAtUnix: uint32(lease.Taken / 1000), // ms to seconds
 	}
+
 	reservation.jobLogNote = attempts.NewNote(waitedFor)
 	return reservation
 }
@@ -248,9 +262,11 @@ func (ix *Index) remainingLeaseTime(lease *Lease) time.Duration {
 	return max(time.Nanosecond, deadline-ix.leaseNow)
 }
 
-// SkipReceipts leaves out the next count receipts. The record of ProposeReceipts must follow.
+// SkipReceipts jumps count numbers past the receipts set aside so far, to avoid any that lost log records may have
+// issued. That leaves none available, so the record of ProposeReceipts must follow.
 func (ix *Index) SkipReceipts(count uint64) {
 	next := max(ix.receiptsEnd, ix.receiptsStagedEnd) + count
+
 	ix.nextReceipt = next
 	ix.receiptsEnd = next
 	ix.receiptsStagedEnd = next

@@ -16,11 +16,12 @@ type leaseLog struct {
 	stopped         bool          // no more clock records
 }
 
-// bytes is the approximate memory of an entry of leaseLog.byMessageID.
+// bytes returns the approximate memory that l takes in leaseLog.byMessageID, or 0 if l is nil.
 func (l *Lease) bytes() int64 {
 	if l == nil {
 		return 0
 	}
+
 	const fixedBytes = 200 // the struct and its map entry
 	return fixedBytes + int64(len(l.Tag)) + l.Client.textBytes()
 }
@@ -43,8 +44,7 @@ func (r *Reservation) MarkSent() { r.logState.unsent = false }
 // leased reports whether r is a current reservation with a lease, on a readable message.
 func (r *Reservation) leased() bool { return r.deadline != 0 && r.belongsInLog() }
 
-// belongsInLog reports whether r is logged once it has aged. A superseded reservation without a lease is logged with a
-// deadline in the past, so the next master ends it at once.
+// belongsInLog reports whether r should be logged once it is old enough, so that it survives a restart or failover.
 func (r *Reservation) belongsInLog() bool {
 	// A reservation whose job key a newer message has taken over (superseded) is logged even without a lease. Its
 	// deadline is then in the past, so the next master ends it at once.
@@ -77,16 +77,19 @@ func (ll *leaseLog) apply(op *Op) {
 	}
 }
 
+// add remembers a logged lease, in place of any earlier one on the same message.
 func (ll *leaseLog) add(lease *Lease) {
 	if ll.byMessageID == nil {
 		ll.byMessageID = make(map[uint64]*Lease)
 	}
+
 	previous := ll.byMessageID[lease.ID] // may be nil
 	ll.bytes += lease.bytes() - previous.bytes()
 	ll.byMessageID[lease.ID] = lease
 }
 
-// scheduleRecord schedules a record for reservation, whose lease has aged, changed or ended, if it needs one.
+// scheduleRecord requests a log record for a reservation whose lease has aged, changed or ended, if it needs one.
+// ProposeLease later makes the record.
 func (ll *leaseLog) scheduleRecord(reservation *Reservation) {
 	state := &reservation.logState
 	if !state.oldEnough || state.changed {
@@ -106,6 +109,7 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 	if ix.Format() < Format3 { // older formats have no lease records
 		return false
 	}
+
 	log := &ix.leases.log
 	for log.oldestUnchecked != nil {
 		reservation := log.oldestUnchecked
@@ -117,16 +121,18 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 		if limit < 0 {
 			return true
 		}
+
 		log.oldestUnchecked = reservation.links[indexChain].next
 		if !reservation.logState.oldEnough {
 			reservation.logState.oldEnough = true
 			log.scheduleRecord(reservation)
 		}
 	}
+
 	return false
 }
 
-// LeaseChanges is how many records ProposeLease has to make.
+// LeaseChanges returns the number of lease changes that are waiting for ProposeLease to log them.
 func (ix *Index) LeaseChanges() int { return ix.leases.log.changedIDs.len() }
 
 // ProposeLease returns the record that logs the next changed lease, so that leases survive a restart or failover.
@@ -168,15 +174,16 @@ func (ix *Index) encodeLeaseOf(msg *Message) []byte {
 		Tag:       reservation.Tag,
 		Client:    reservation.Client(),
 	}
+
 	const initialCapacity = 64
 	buf := make([]byte, 0, initialCapacity)
 	return AppendLease(buf, &lease)
 }
 
-// clockAt returns the lease clock, in ms, at a time of Index.leaseNow.
+// clockAt converts now, a value of Index.leaseNow, to milliseconds on the lease clock, which log records use.
 func (ll *leaseLog) clockAt(now time.Duration) int64 { return max(0, now+ll.offset).Milliseconds() }
 
-// deadlineOn returns r's deadline on the lease clock, rounded up.
+// deadlineOn returns r's deadline in milliseconds on the lease clock, which is offset ahead of Index.leaseNow.
 func (r *Reservation) deadlineOn(offset time.Duration) int64 {
 	const roundUp = time.Millisecond - 1 // so that the lease is never shortened
 	deadline := r.deadline + offset

@@ -22,14 +22,17 @@ type Lease struct {
 	Client   Client
 }
 
-// AppendLease appends the encoding of lease, without its ID.
+// AppendLease appends the encoding of lease to buf, without its ID: numbers as varints, then strings with their length
+// in front, and last the position if there is one.
 func AppendLease(buf []byte, lease *Lease) []byte {
 	order := OrderOf(lease.GroupHash, lease.Pri)
 	buf = appendUvarints(buf, uint64(lease.Queue), order, uint64(lease.Due), lease.Receipt, uint64(lease.Earlier))
 	buf = appendUvarints(buf, uint64(lease.Clock), uint64(lease.Deadline), uint64(lease.Taken))
+
 	for _, text := range [...]string{lease.Tag, lease.Client.Address, lease.Client.User, lease.Client.Name} {
 		buf = appendBytes(buf, []byte(text))
 	}
+
 	if lease.Position != 0 {
 		buf = appendUvarints(buf, lease.Position)
 	}
@@ -39,6 +42,7 @@ func AppendLease(buf []byte, lease *Lease) []byte {
 // DecodeLease decodes the lease on message id. The result does not refer to buf.
 func DecodeLease(id uint64, buf []byte) (*Lease, error) {
 	dec := decoder{buf: buf}
+
 	lease := &Lease{ID: id}
 	lease.Queue = dec.u32()
 	lease.GroupHash, lease.Pri = dec.groupAndPriority()
@@ -48,6 +52,7 @@ func DecodeLease(id uint64, buf []byte) (*Lease, error) {
 	lease.Clock = dec.time()  // when the record was written, on the same clock as Deadline
 	lease.Deadline = dec.time()
 	lease.Taken = dec.time() // when the message was reserved
+
 	lease.Tag = string(dec.bytes())
 	lease.Client.Address = string(dec.bytes())
 	lease.Client.User = string(dec.bytes())

@@ -13,6 +13,7 @@ func newLeaseTable() leaseTable {
 	return leaseTable{byDeadline: newSortedSet(lessLease)}
 }
 
+// lessLease orders reservations by the deadline of their lease, and breaks ties by receipt.
 func lessLease(a, b *Reservation) bool {
 	if a.deadline != b.deadline {
 		return a.deadline < b.deadline
@@ -20,7 +21,8 @@ func lessLease(a, b *Reservation) bool {
 	return a.Receipt < b.Receipt
 }
 
-// add registers reservation with a lease that expires at now+d, or as unleased if duration is not positive. reservation must not be in the table.
+// add registers a reservation with a lease that expires at now+duration, or as unleased if duration is not positive.
+// The reservation must not be in the table yet.
 func (t *leaseTable) add(reservation *Reservation, duration, now time.Duration) {
 	if duration <= 0 {
 		t.unleased++
@@ -28,6 +30,7 @@ func (t *leaseTable) add(reservation *Reservation, duration, now time.Duration) 
 		reservation.deadline = now + duration
 		t.byDeadline.Set(reservation)
 	}
+
 	t.log.scheduleRecord(reservation)
 }
 
@@ -37,11 +40,12 @@ func (t *leaseTable) remove(reservation *Reservation) {
 		t.unleased--
 		return
 	}
+
 	t.byDeadline.Delete(reservation)
 	reservation.deadline = 0
 }
 
-// dropDeadline keeps the leased reservation reservation from expiring, without logging that.
+// dropDeadline keeps a leased reservation from expiring, without logging that.
 func (t *leaseTable) dropDeadline(reservation *Reservation) {
 	t.byDeadline.Delete(reservation)
 	reservation.deadline = 0

@@ -34,23 +34,24 @@ func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 	return ix.ensureInMemory(Keyed{Message: msg, diskOnly: true})
 }
 
-// ProposeDelete returns the Op that removes msg, a result of LoadLive. As after a purge, its worker's ack finds
-// nothing.
+// ProposeDelete withdraws msg, a result of LoadLive, and returns the log record that removes it. If a worker has
+// reserved msg, its ack will find nothing, as after a purge.
 func (ix *Index) ProposeDelete(msg *Message) Op {
 	ix.detach(msg)
 	ix.memory.markPendingRemoval(msg)
 	return ix.ProposeRemove(msg, Deleted)
 }
 
-// ProposeGroupLimit returns the Op that gives msg, a grouped result of LoadLive, another limit. The fields of a
-// KindCount are merged into the message's, so it keeps everything else. It also stays in its lane, where no successor
-// can overtake it.
+// ProposeGroupLimit gives msg, a grouped result of LoadLive, a new concurrency limit, and returns the log record for
+// that. It uses a KindCount record, whose fields are merged into the message's. So msg keeps its other fields and its
+// place in the queue, where no successor can overtake it.
 func (ix *Index) ProposeGroupLimit(msg *Message, limit settings.GroupLimit) Op {
 	fields := ix.deliveryFields(msg, 0 /* lastDeliveredAt */, nil /* errorText */)
 	if fields == nil {
 		fields = new(Fields)
 	}
 	fields.GroupLimit = limit
+
 	ix.memory.mergeFields(msg, fields)
 	return msg.proposeDeliveryCount(fields)
 }

@@ -9,7 +9,7 @@ import "math"
 // reuseDistance is how far the cycle advances, at least, between a queue's removal and the reuse of its number.
 const reuseDistance = 1 << 30
 
-// takeNum returns the next free number. It omits 0, which means none, and the highest, so that num+1 ends a key range.
+// takeNum returns the next unused queue number. Numbers wrap around.
 func (c *catalog) takeNum() uint32 {
 	for {
 		num := c.nextNum
@@ -23,7 +23,7 @@ func (c *catalog) takeNum() uint32 {
 	}
 }
 
-// reusesSoon reports whether the cycle is less than reuseDistance before num.
+// reusesSoon reports whether takeNum will reach the queue number num in fewer than reuseDistance steps.
 func (c *catalog) reusesSoon(num uint32) bool {
 	stepsAway := num - c.nextNum // wraps around, as the numbers do
 	return stepsAway < reuseDistance

@@ -92,6 +92,7 @@ func AppendHead(buf []byte, op *Op) []byte {
 		buf = appendBytes(buf, op.Name)
 		buf = append(buf, op.Value...)
 	}
+
 	return buf
 }
 
@@ -111,6 +112,7 @@ func appendUvarints(buf []byte, numbers ...uint64) []byte {
 	return buf
 }
 
+// appendDedup appends op's deduplication ID and, unless that is empty, the time until which it is remembered.
 func appendDedup(buf []byte, op *Op) []byte {
 	buf = appendBytes(buf, op.Dedup)
 	if len(op.Dedup) > 0 {
@@ -119,6 +121,7 @@ func appendDedup(buf []byte, op *Op) []byte {
 	return buf
 }
 
+// appendBytes appends data with its length in front, as a varint. For example, "mail" becomes "\x04mail".
 func appendBytes(buf, data []byte) []byte {
 	buf = binary.AppendUvarint(buf, uint64(len(data)))
 	return append(buf, data...)
@@ -238,6 +241,7 @@ func (d *decoder) messageOp(op *Op, bodyLen int) bool {
 	default:
 		return false
 	}
+
 	return true
 }
 
@@ -299,6 +303,7 @@ func (d *decoder) controlOp(op *Op) bool {
 	default:
 		return false
 	}
+
 	return true
 }
 
@@ -308,22 +313,26 @@ type decoder struct {
 	err error
 }
 
+// u64 reads an unsigned varint.
 func (d *decoder) u64() uint64 {
 	number, size := binary.Uvarint(d.buf)
 	if size <= 0 {
 		d.fail(errShort)
 		return 0
 	}
+
 	d.buf = d.buf[size:]
 	return number
 }
 
+// u32 reads an unsigned varint that must fit in 32 bits.
 func (d *decoder) u32() uint32 {
 	number := d.u64()
 	if number > math.MaxUint32 {
 		d.fail(errors.New("number exceeds 32 bits"))
 		return 0
 	}
+
 	return uint32(number)
 }
 
@@ -332,6 +341,7 @@ func (d *decoder) groupAndPriority() (groupHash uint64, pri uint32) {
 	return SplitOrder(d.u64())
 }
 
+// time reads a time in milliseconds, which is encoded as an unsigned varint.
 func (d *decoder) time() int64 {
 	const maxMillis = 1 << 62
 	millis := d.u64()
@@ -339,39 +349,46 @@ func (d *decoder) time() int64 {
 		d.fail(errors.New("time out of range"))
 		return 0
 	}
+
 	return int64(millis)
 }
 
-// relativeTime reads a time that is encoded relative to base.
+// relativeTime reads a time that is encoded as its offset from base plus one. 0 stands for no time.
 func (d *decoder) relativeTime(base int64) int64 {
 	encoded := d.time()
 	if encoded == 0 {
 		return 0
 	}
+
 	return base + encoded - 1
 }
 
+// byte reads one byte.
 func (d *decoder) byte() byte {
 	if len(d.buf) == 0 {
 		d.fail(errShort)
 		return 0
 	}
+
 	first := d.buf[0]
 	d.buf = d.buf[1:]
 	return first
 }
 
+// bytes reads a byte string with its length in front. The result points into the input.
 func (d *decoder) bytes() []byte {
 	size := d.u64()
 	if size > uint64(len(d.buf)) {
 		d.fail(errShort)
 		return nil
 	}
-	data := d.buf[:size:size]
+
+	data := d.buf[:size:size] // limit the capacity, so that an append cannot overwrite the input
 	d.buf = d.buf[size:]
 	return data
 }
 
+// dedup reads into op a deduplication ID and, unless that is empty, the time until which it is remembered.
 func (d *decoder) dedup(op *Op) {
 	op.Dedup = d.bytes()
 	if len(op.Dedup) > 0 {
@@ -384,12 +401,13 @@ func (d *decoder) rest() []byte {
 	if len(d.buf) == 0 {
 		return nil
 	}
+
 	remaining := d.buf
 	d.buf = nil
 	return remaining
 }
 
-// fields decodes the block of fields that is left.
+// fields decodes the remaining bytes as a message's optional fields.
 func (d *decoder) fields() *Fields {
 	fields, err := DecodeFields(d.rest())
 	if err != nil {
@@ -398,6 +416,7 @@ func (d *decoder) fields() *Fields {
 	return fields
 }
 
+// fail records err unless there is an earlier error. It discards the input, so that further reads return zeros.
 func (d *decoder) fail(err error) {
 	if d.err == nil {
 		d.err = err
