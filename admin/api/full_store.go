@@ -33,8 +33,8 @@ var _ fullStore = (*storage.Store)(nil)
 
 // asFullStore returns st as a fullStore, with fallbacks for any methods that it lacks.
 func asFullStore(st Store) fullStore {
-	if f, ok := st.(fullStore); ok {
-		return f
+	if full, ok := st.(fullStore); ok {
+		return full
 	}
 	return partialStore{st}
 }
@@ -71,9 +71,9 @@ func (s partialStore) ScheduleByName(name string) (storage.Schedule, bool) {
 	}); ok {
 		return st.ScheduleByName(name)
 	}
-	for _, v := range s.Schedules() {
-		if v.Name == name {
-			return v, true
+	for _, schedule := range s.Schedules() {
+		if schedule.Name == name {
+			return schedule, true
 		}
 	}
 	return storage.Schedule{}, false
@@ -127,13 +127,13 @@ func (s partialStore) MessageGroups(name []byte, limit int) ([]storage.MessageGr
 	return nil, false, nil
 }
 
-func (s partialStore) MessageInGroup(name []byte, group string, id uint64, most int) (storage.Message, error) {
+func (s partialStore) MessageInGroup(name []byte, group string, id uint64, maxBytes int) (storage.Message, error) {
 	if st, ok := s.Store.(interface {
 		MessageInGroup([]byte, string, uint64, int) (storage.Message, error)
 	}); ok {
-		return st.MessageInGroup(name, group, id, most)
+		return st.MessageInGroup(name, group, id, maxBytes)
 	}
-	return s.Message(name, id, most)
+	return s.Message(name, id, maxBytes)
 }
 
 func (s partialStore) CancelAction(id string) error {
@@ -144,9 +144,9 @@ func (s partialStore) CancelAction(id string) error {
 	return nil
 }
 
-func (s partialStore) SelectMessages(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter) (int64, string, error) {
-	n, err := s.CountMessages(ctx, name, state, f)
-	return n, "", err
+func (s partialStore) SelectMessages(ctx context.Context, name []byte, state storage.MessageState, filter storage.MessageFilter) (int64, string, error) {
+	count, err := s.CountMessages(ctx, name, state, filter)
+	return count, "", err
 }
 
 func (s partialStore) PurgeSelected([]byte, string) (storage.Purged, error) {

@@ -82,12 +82,12 @@ type Handler struct {
 }
 
 // New returns a Handler.
-func New(o Options) *Handler {
-	if o.Audit == nil {
-		o.Audit = new(Audit)
+func New(opts Options) *Handler {
+	if opts.Audit == nil {
+		opts.Audit = new(Audit)
 	}
 	return &Handler{
-		Options:            o,
+		Options:            opts,
 		listSlots:          make(semaphore, 32),
 		largeResponseSlots: make(semaphore, 2),
 		largeRequestSlots:  make(semaphore, 4),
@@ -155,34 +155,34 @@ func (r *request) needsAudit(match routes.Match, err error) bool {
 }
 
 // writeNoRoute writes the error for an unknown endpoint or an unsupported method.
-func writeNoRoute(w http.ResponseWriter, m routes.Match) {
-	status, why := m.Refusal(w.Header())
-	httpjson.WriteError(w, status, why)
+func writeNoRoute(w http.ResponseWriter, match routes.Match) {
+	status, reason := match.Refusal(w.Header())
+	httpjson.WriteError(w, status, reason)
 }
 
 // authorize returns an error if the sender lacks the endpoint's permission for the queue or pattern in the path. If the
 // path names neither, having the permission for any queue is sufficient.
-func (r *request) authorize(a routes.Match) error {
+func (r *request) authorize(match routes.Match) error {
 	rights := r.user.Rights
 	ok, of := true, "any queue"
 	switch {
-	case a.Permission == 0:
+	case match.Permission == 0:
 	case r.scope.Prefix:
-		ok, of = rights.MayAll(a.Permission, r.scope.Name), "all queues "+validUTF8(r.scope.String())
-	case a.Scoped:
-		ok, of = rights.May(a.Permission, r.scope.Name), "queue "+validUTF8(r.scope.Name)
+		ok, of = rights.MayAll(match.Permission, r.scope.Name), "all queues "+validUTF8(r.scope.String())
+	case match.Scoped:
+		ok, of = rights.May(match.Permission, r.scope.Name), "queue "+validUTF8(r.scope.Name)
 	default:
-		ok = rights.MaySome(a.Permission)
+		ok = rights.MaySome(match.Permission)
 	}
 	if ok {
 		return nil
 	}
-	return r.forbidden(a.Permission, of)
+	return r.forbidden(match.Permission, of)
 }
 
 // forbidden returns the error for a missing permission. of names the queues concerned, such as "queue mail".
-func (r *request) forbidden(need access.Right, of string) error {
-	return permissionDenied{fmt.Errorf("user %s has no right to %s %s, only: %s", r.user.Name, need, of, r.user.Rights)}
+func (r *request) forbidden(need access.Right, queues string) error {
+	return permissionDenied{fmt.Errorf("user %s has no right to %s %s, only: %s", r.user.Name, need, queues, r.user.Rights)}
 }
 
 // checkPermission returns an error if the sender lacks a permission for queue. Use it for queues that the path does not

@@ -24,8 +24,8 @@ type historyJSON struct {
 
 type markJSON apitypes.Mark
 
-func markToJSON(m history.Mark) markJSON {
-	return markJSON{AtMS: unixMilliOrZero(m.At), Text: m.Text, By: m.By}
+func markToJSON(mark history.Mark) markJSON {
+	return markJSON{AtMS: unixMilliOrZero(mark.At), Text: mark.Text, By: mark.By}
 }
 
 var errNoHistory = errors.New("this server records no history")
@@ -90,8 +90,8 @@ func nullableSeries(series history.Series) map[string][]*float64 {
 	result := make(map[string][]*float64)
 	for name, values := range series.Values {
 		points := make([]*float64, len(values))
-		for i, v := range values {
-			if !math.IsNaN(v) {
+		for i, value := range values {
+			if !math.IsNaN(value) {
 				points[i] = &values[i]
 			}
 		}
@@ -104,18 +104,18 @@ func nullableSeries(series history.Series) map[string][]*float64 {
 // added, such as deploys, and the servers' events, such as elections.
 func (h *Handler) marksSince(start time.Time) []markJSON {
 	marks := []markJSON{}
-	for _, m := range h.History.Marks() {
-		if !m.At.Before(start) {
-			marks = append(marks, markToJSON(m))
+	for _, mark := range h.History.Marks() {
+		if !mark.At.Before(start) {
+			marks = append(marks, markToJSON(mark))
 		}
 	}
-	for _, e := range h.History.Events() {
-		if !e.At.Before(start) {
+	for _, event := range h.History.Events() {
+		if !event.At.Before(start) {
 			marks = append(marks, markJSON{
-				AtMS:   unixMilliOrZero(e.At),
-				Text:   string(e.Kind) + " " + e.Server,
-				Kind:   string(e.Kind),
-				Server: e.Server,
+				AtMS:   unixMilliOrZero(event.At),
+				Text:   string(event.Kind) + " " + event.Server,
+				Kind:   string(event.Kind),
+				Server: event.Server,
 			})
 		}
 	}
@@ -127,8 +127,8 @@ func (h *Handler) marksSince(start time.Time) []markJSON {
 func listMarks(r *request) error {
 	marks := []markJSON{}
 	if r.handler.History != nil {
-		for _, m := range r.handler.History.Marks() {
-			marks = append(marks, markToJSON(m))
+		for _, mark := range r.handler.History.Marks() {
+			marks = append(marks, markToJSON(mark))
 		}
 	}
 	WriteJSON(r.w, http.StatusOK, map[string]any{"marks": marks})
@@ -144,14 +144,14 @@ func addMark(r *request) error {
 		return errNoHistory
 	}
 	r.auditEntry.Text = body.Text
-	m, err := r.handler.History.Mark(body.Text, r.user.Name)
+	mark, err := r.handler.History.Mark(body.Text, r.user.Name)
 	if err != nil {
 		return badRequest{err}
 	}
 	if st, ok := r.store.(classStore); ok {
-		st.Classes().Mark(apitypes.Mark(markToJSON(m)))
+		st.Classes().Mark(apitypes.Mark(markToJSON(mark)))
 	}
-	WriteJSON(r.w, http.StatusOK, markToJSON(m))
+	WriteJSON(r.w, http.StatusOK, markToJSON(mark))
 	return nil
 }
 
@@ -168,19 +168,19 @@ type histogramJSON struct {
 	P99    float64  `json:"p99_ms"`
 }
 
-func histogramToJSON(c *histogram.Counts[uint32]) histogramJSON {
-	return histogramJSON{c.Buckets[:], fractionalMillis(c.Quantile(0.5)), fractionalMillis(c.Quantile(0.99))}
+func histogramToJSON(counts *histogram.Counts[uint32]) histogramJSON {
+	return histogramJSON{counts.Buckets[:], fractionalMillis(counts.Quantile(0.5)), fractionalMillis(counts.Quantile(0.99))}
 }
 
 func showTimes(r *request) error {
 	if err := r.checkQueueExists(); err != nil {
 		return err
 	}
-	t, _ := r.store.QueueTimes([]byte(r.scope.Name))
-	answer := timesJSON{Wait: histogramToJSON(&t.Wait), Work: histogramToJSON(&t.Work)}
+	times, _ := r.store.QueueTimes([]byte(r.scope.Name))
+	response := timesJSON{Wait: histogramToJSON(&times.Wait), Work: histogramToJSON(&times.Work)}
 	for _, bound := range histogram.Bounds {
-		answer.Bounds = append(answer.Bounds, fractionalMillis(bound))
+		response.Bounds = append(response.Bounds, fractionalMillis(bound))
 	}
-	WriteJSON(r.w, http.StatusOK, answer)
+	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }

@@ -109,18 +109,18 @@ func (in *input) discardBody() {
 	in.discardRest()
 }
 
-// startsWith reports whether c is the next byte after any white space. It consumes nothing.
-func (in *input) startsWith(c byte) (bool, error) {
-	for n := 0; ; n++ {
-		start, err := in.source.Peek(n + 1)
+// startsWith reports whether want is the next byte after any white space. It consumes nothing.
+func (in *input) startsWith(want byte) (bool, error) {
+	for offset := 0; ; offset++ {
+		peeked, err := in.source.Peek(offset + 1)
 		if err == io.EOF || err == bufio.ErrBufferFull {
 			return false, nil
 		}
 		if err != nil {
 			return false, err
 		}
-		if b := start[n]; b != ' ' && b != '\t' && b != '\r' && b != '\n' {
-			return b == c, nil
+		if b := peeked[offset]; b != ' ' && b != '\t' && b != '\r' && b != '\n' {
+			return b == want, nil
 		}
 	}
 }
@@ -133,6 +133,6 @@ func (in *input) readChunk() ([]byte, error) {
 }
 
 // setReadTimeout sets the read deadline to the current time plus the duration `pause`.
-func (in *input) setReadTimeout(pause time.Duration) {
-	http.NewResponseController(in.req.w).SetReadDeadline(time.Now().Add(pause))
+func (in *input) setReadTimeout(timeout time.Duration) {
+	http.NewResponseController(in.req.w).SetReadDeadline(time.Now().Add(timeout))
 }

@@ -23,7 +23,7 @@ func searchJobLog(r *request) error {
 	if err != nil {
 		return err
 	}
-	q, err := r.jobLogQuery(params, limit)
+	search, err := r.jobLogQuery(params, limit)
 	if err != nil {
 		return err
 	}
@@ -35,7 +35,7 @@ func searchJobLog(r *request) error {
 		found.Jobs = []apitypes.LoggedJob{}
 		found.Coverage = []apitypes.Coverage{{Off: true}} // tells the client that the job log is off
 	} else {
-		if found, err = r.handler.JobLog(r.Context(), q); err != nil {
+		if found, err = r.handler.JobLog(r.Context(), search); err != nil {
 			return err
 		}
 	}
@@ -51,8 +51,8 @@ func searchJobLog(r *request) error {
 }
 
 // jobLogQuery parses the parameters of a job log search, and checks the permission if they name a queue.
-func (r *request) jobLogQuery(params url.Values, limit int) (q joblog.Query, err error) {
-	q = joblog.Query{
+func (r *request) jobLogQuery(params url.Values, limit int) (search joblog.Query, err error) {
+	search = joblog.Query{
 		Queue:     []byte(params.Get("queue")),
 		Class:     params.Get("class"),
 		Search:    params.Get("search"),
@@ -62,25 +62,25 @@ func (r *request) jobLogQuery(params url.Values, limit int) (q joblog.Query, err
 		Elections: r.clusterElections(),   // reveal former leaders whose entries are missing
 	}
 	if err := checkClassAndSearch(params); err != nil {
-		return q, badRequest{err}
+		return search, badRequest{err}
 	}
-	if q.ID, err = parseLoggedJobID(params.Get("id")); err != nil {
-		return q, badRequest{err}
+	if search.ID, err = parseLoggedJobID(params.Get("id")); err != nil {
+		return search, badRequest{err}
 	}
-	if q.After, err = joblog.ParseCursor(params.Get("after")); err != nil {
-		return q, badRequest{err}
+	if search.After, err = joblog.ParseCursor(params.Get("after")); err != nil {
+		return search, badRequest{err}
 	}
 
-	rangeErr := readTimeRange(params, &q)           // since, until
-	selectorErr := readAttemptSelectors(params, &q) // error, ignore_case, outcome
+	rangeErr := readTimeRange(params, &search)           // since, until
+	selectorErr := readAttemptSelectors(params, &search) // error, ignore_case, outcome
 	if err := errors.Join(rangeErr, selectorErr); err != nil {
-		return q, badRequest{err}
+		return search, badRequest{err}
 	}
 
-	if len(q.Queue) == 0 {
-		return q, nil
+	if len(search.Queue) == 0 {
+		return search, nil
 	}
-	return q, r.checkPermission(r.permission, string(q.Queue))
+	return search, r.checkPermission(r.permission, string(search.Queue))
 }
 
 // checkClassAndSearch returns an error if the parameter class or search is given but empty.
@@ -106,33 +106,33 @@ func parseLoggedJobID(text string) (uint64, error) {
 	return id, nil
 }
 
-func readAttemptSelectors(query url.Values, q *joblog.Query) (err error) {
-	q.Error = query.Get("error")
-	if q.Error != "" && jobinfo.NewSearch(q.Error).Text() == "" {
+func readAttemptSelectors(params url.Values, search *joblog.Query) (err error) {
+	search.Error = params.Get("error")
+	if search.Error != "" && jobinfo.NewSearch(search.Error).Text() == "" {
 		return errors.New("error must not be blank; omit it to list all jobs")
 	}
-	switch query.Get("ignore_case") {
+	switch params.Get("ignore_case") {
 	case "true":
-		q.IgnoreCase = true
+		search.IgnoreCase = true
 	case "", "false":
 	default:
 		return errors.New("ignore_case must be true or false")
 	}
-	if text := query.Get("outcome"); text != "" {
-		q.Outcomes, err = joblog.ParseOutcomes(text)
+	if text := params.Get("outcome"); text != "" {
+		search.Outcomes, err = joblog.ParseOutcomes(text)
 	}
 	return err
 }
 
-func readTimeRange(query url.Values, q *joblog.Query) (err error) {
+func readTimeRange(params url.Values, search *joblog.Query) (err error) {
 	now := time.Now()
-	if q.Since, err = timeParameter(query, "since", now); err != nil {
+	if search.Since, err = timeParameter(params, "since", now); err != nil {
 		return err
 	}
-	if q.Until, err = timeParameter(query, "until", now); err != nil {
+	if search.Until, err = timeParameter(params, "until", now); err != nil {
 		return err
 	}
-	if q.Until != 0 && q.Since >= q.Until {
+	if search.Until != 0 && search.Since >= search.Until {
 		return errors.New("since must be earlier than until")
 	}
 	return nil
@@ -160,9 +160,9 @@ func (r *request) clusterElections() (elections []joblog.Election) {
 	if r.handler.History == nil {
 		return nil
 	}
-	for _, e := range r.handler.History.Events() {
-		if e.Kind == history.Election && strings.Contains(e.Server, ":") { // a promoted slave has a name without a port
-			elections = append(elections, joblog.Election{Node: e.Server, At: e.At})
+	for _, event := range r.handler.History.Events() {
+		if event.Kind == history.Election && strings.Contains(event.Server, ":") { // a promoted slave has a name without a port
+			elections = append(elections, joblog.Election{Node: event.Server, At: event.At})
 		}
 	}
 	return elections

@@ -18,15 +18,15 @@ func explainJSON(err error) error {
 	if _, ok := errors.AsType[*json.SyntaxError](err); ok {
 		return fmt.Errorf("it is not valid JSON (%w)", err)
 	}
-	wrong, ok := errors.AsType[*json.UnmarshalTypeError](err)
+	typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err)
 	if !ok {
 		return err
 	}
-	mismatch := fmt.Errorf("expected %s, got %s", jsonType(wrong.Type), wrong.Value)
-	if wrong.Field == "" {
+	mismatch := fmt.Errorf("expected %s, got %s", jsonType(typeErr.Type), typeErr.Value)
+	if typeErr.Field == "" {
 		return mismatch
 	}
-	return fmt.Errorf("field %q: %w", strings.ToLower(wrong.Field), mismatch)
+	return fmt.Errorf("field %q: %w", strings.ToLower(typeErr.Field), mismatch)
 }
 
 // jsonType describes the JSON values that decode into t, for the error message about a field of the wrong type.

@@ -11,7 +11,7 @@ import (
 
 // withKey serves a request about the job whose key is in ?key=. It calls do in a new session, commits, and responds
 // with do's result as JSON. If do returns storage.ErrNotFound, noun says what is missing, such as "waiting message".
-func (r *request) withKey(noun string, do func(s *storage.Session, key string) (any, error)) error {
+func (r *request) withKey(noun string, do func(session *storage.Session, key string) (any, error)) error {
 	// The key is in the query because a path cannot carry keys such as "..".
 	query, err := r.parseQuery()
 	if err != nil {
@@ -22,13 +22,13 @@ func (r *request) withKey(noun string, do func(s *storage.Session, key string) (
 		return err
 	}
 
-	s := r.store.NewSession()
-	defer s.Close()
-	response, doErr := do(s, key)
+	session := r.store.NewSession()
+	defer session.Close()
+	response, doErr := do(session, key)
 
 	// Commit even if do has failed, because a response such as "not found" may rest on changes that are not durable
 	// yet.
-	if err := s.Commit(); err != nil {
+	if err := session.Commit(); err != nil {
 		return err
 	}
 
@@ -44,16 +44,16 @@ func (r *request) withKey(noun string, do func(s *storage.Session, key string) (
 }
 
 func showKeyedJob(r *request) error {
-	return r.withKey("message", func(s *storage.Session, key string) (any, error) {
-		i, err := s.KeyInfo([]byte(r.scope.Name), key)
-		return apitypes.KeyedJob{ID: i.ID, State: i.State.String(), Deliveries: i.Deliveries, Due: i.Due.UTC()}, err
+	return r.withKey("message", func(session *storage.Session, key string) (any, error) {
+		info, err := session.KeyInfo([]byte(r.scope.Name), key)
+		return apitypes.KeyedJob{ID: info.ID, State: info.State.String(), Deliveries: info.Deliveries, Due: info.Due.UTC()}, err
 	})
 }
 
 func cancelKeyedJob(r *request) error {
-	return r.withKey("waiting message", func(s *storage.Session, key string) (any, error) {
-		n, err := s.Cancel([]byte(r.scope.Name), key)
-		r.auditEntry.Text = fmt.Sprintf("key %q, %d canceled", key, n)
-		return apitypes.Canceled{Canceled: n}, err
+	return r.withKey("waiting message", func(session *storage.Session, key string) (any, error) {
+		count, err := session.Cancel([]byte(r.scope.Name), key)
+		r.auditEntry.Text = fmt.Sprintf("key %q, %d canceled", key, count)
+		return apitypes.Canceled{Canceled: count}, err
 	})
 }

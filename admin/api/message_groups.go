@@ -30,8 +30,8 @@ func listMessageGroups(r *request) error {
 	}
 
 	list := apitypes.MessageGroups{Groups: []apitypes.MessageGroup{}, Complete: complete}
-	for _, g := range groups {
-		list.Groups = append(list.Groups, messageGroupToJSON(g))
+	for _, group := range groups {
+		list.Groups = append(list.Groups, messageGroupToJSON(group))
 	}
 
 	WriteJSON(r.w, http.StatusOK, list)
@@ -50,16 +50,16 @@ func (r *request) readMessageGroups(limit int) (groups []storage.MessageGroup, c
 	return groups, complete, err
 }
 
-func messageGroupToJSON(g storage.MessageGroup) apitypes.MessageGroup {
+func messageGroupToJSON(group storage.MessageGroup) apitypes.MessageGroup {
 	row := apitypes.MessageGroup{
-		Group:      validUTF8(g.Name),
-		GroupLimit: g.Limit.String(),
-		Ready:      g.Ready,
-		Partial:    g.Partial,
-		Reserved:   g.Reserved,
-		Full:       g.Full,
+		Group:      validUTF8(group.Name),
+		GroupLimit: group.Limit.String(),
+		Ready:      group.Ready,
+		Partial:    group.Partial,
+		Reserved:   group.Reserved,
+		Full:       group.Full,
 	}
-	if m := g.HeldBy; m != nil {
+	if m := group.HeldBy; m != nil {
 		row.HeldBy = &apitypes.Hold{ID: m.ID, Deliveries: m.Deliveries, Due: m.Due.UTC(), Error: validUTF8(string(m.Error))}
 	}
 	return row
@@ -67,11 +67,11 @@ func messageGroupToJSON(g storage.MessageGroup) apitypes.MessageGroup {
 
 // loadMessage looks up a message of the queue in the path. `most` limits the bytes of its body. group is its message
 // group, or "" if that is unknown.
-func (r *request) loadMessage(group string, id uint64, most int) (storage.Message, error) {
+func (r *request) loadMessage(group string, id uint64, maxBytes int) (storage.Message, error) {
 	if group != "" {
-		return asFullStore(r.store).MessageInGroup([]byte(r.scope.Name), group, id, most)
+		return asFullStore(r.store).MessageInGroup([]byte(r.scope.Name), group, id, maxBytes)
 	}
-	return r.store.Message([]byte(r.scope.Name), id, most)
+	return r.store.Message([]byte(r.scope.Name), id, maxBytes)
 }
 
 // optionalName validates an optional message group or job key, and returns "" if it is absent. An empty name is
@@ -96,21 +96,21 @@ func queriedName(query url.Values, field string) (string, error) {
 	return optionalName(field, optionalParameter(query, field))
 }
 
-// copyGroupAndKey copies the group of m, its limit and its job key to p.
-func (m *newMessage) copyGroupAndKey(p *storage.PutRequest) (err error) {
-	if p.Group, err = optionalName("group", m.Group); err != nil {
+// copyGroupAndKey copies the group of m, its limit and its job key to put.
+func (m *newMessage) copyGroupAndKey(put *storage.PutRequest) (err error) {
+	if put.Group, err = optionalName("group", m.Group); err != nil {
 		return err
 	}
-	if p.Key, err = optionalName("key", m.Key); err != nil {
+	if put.Key, err = optionalName("key", m.Key); err != nil {
 		return err
 	}
-	if m.Unique && p.Key == "" {
+	if m.Unique && put.Key == "" {
 		return badRequest{errors.New("unique needs a key")}
 	}
 	if m.Unique {
-		p.Mode = storage.PutAdd
+		put.Mode = storage.PutAdd
 	}
-	p.GroupLimit, err = optionalLimit(m.GroupLimit)
+	put.GroupLimit, err = optionalLimit(m.GroupLimit)
 	return err
 }
 
@@ -128,9 +128,9 @@ func optionalLimit(given json.RawMessage) (settings.GroupLimit, error) {
 }
 
 // limitText formats a group limit, or returns "" if none was set.
-func limitText(l settings.GroupLimit) string {
-	if l == 0 {
+func limitText(limit settings.GroupLimit) string {
+	if limit == 0 {
 		return ""
 	}
-	return l.String()
+	return limit.String()
 }

@@ -18,41 +18,41 @@ import (
 )
 
 // messageToJSON converts a message to its JSON form. If it is reserved, that includes the worker that holds it.
-func messageToJSON(m *storage.Message, now time.Time) apitypes.Message {
+func messageToJSON(msg *storage.Message, now time.Time) apitypes.Message {
 	result := apitypes.Message{
-		ID:         m.ID,
-		State:      m.State.String(),
-		Priority:   m.Priority,
-		Flags:      m.Flags,
-		Deliveries: m.Deliveries,
-		Enqueued:   m.Enqueued.UTC(),
-		Due:        m.Due.UTC(),
-		Expires:    m.Expires.UTC(),
-		First:      m.First.UTC(),
-		Last:       m.Last.UTC(),
-		Died:       m.Died.UTC(),
-		Trace:      validUTF8(string(m.Trace)),
-		Error:      validUTF8(string(m.Error)),
-		LastWorker: validUTF8(m.LastWorker),
-		Group:      validUTF8(m.GroupName),
-		GroupLimit: limitText(m.GroupLimit),
-		Key:        validUTF8(m.Key),
-		Size:       m.Size,
-		Job:        jobinfo.Describe(m.Body),
-		Match:      m.Match,
-		Preview:    preview(m.Body),
-		Body:       bodyText(m.Body),
-		Base64:     nonNil(m.Body),
+		ID:         msg.ID,
+		State:      msg.State.String(),
+		Priority:   msg.Priority,
+		Flags:      msg.Flags,
+		Deliveries: msg.Deliveries,
+		Enqueued:   msg.Enqueued.UTC(),
+		Due:        msg.Due.UTC(),
+		Expires:    msg.Expires.UTC(),
+		First:      msg.First.UTC(),
+		Last:       msg.Last.UTC(),
+		Died:       msg.Died.UTC(),
+		Trace:      validUTF8(string(msg.Trace)),
+		Error:      validUTF8(string(msg.Error)),
+		LastWorker: validUTF8(msg.LastWorker),
+		Group:      validUTF8(msg.GroupName),
+		GroupLimit: limitText(msg.GroupLimit),
+		Key:        validUTF8(msg.Key),
+		Size:       msg.Size,
+		Job:        jobinfo.Describe(msg.Body),
+		Match:      msg.Match,
+		Preview:    preview(msg.Body),
+		Body:       bodyText(msg.Body),
+		Base64:     nonNil(msg.Body),
 	}
 
-	if h := m.Holder; h != nil {
+	if holder := msg.Holder; holder != nil {
 		result.Holder = &apitypes.Holder{
-			Address: validUTF8(h.Address),
-			User:    validUTF8(h.User),
-			Name:    validUTF8(h.Name),
-			HeldMS:  now.Sub(h.Since).Milliseconds(),
-			LeaseMS: h.Lease.Milliseconds(),
-			Receipt: h.Receipt,
+			Address: validUTF8(holder.Address),
+			User:    validUTF8(holder.User),
+			Name:    validUTF8(holder.Name),
+			HeldMS:  now.Sub(holder.Since).Milliseconds(),
+			LeaseMS: holder.Lease.Milliseconds(),
+			Receipt: holder.Receipt,
 		}
 	}
 	return result
@@ -60,20 +60,20 @@ func messageToJSON(m *storage.Message, now time.Time) apitypes.Message {
 
 // preview returns the first 240 characters of a body as one printable line.
 func preview(body []byte) string {
-	const most = 240
-	var b strings.Builder
-	n := 0
-	for _, c := range string(body[:min(len(body), 4*most)]) {
-		n++
-		if n > most {
+	const maxChars = 240
+	var line strings.Builder
+	count := 0
+	for _, char := range string(body[:min(len(body), 4*maxChars)]) {
+		count++
+		if count > maxChars {
 			break
 		}
-		if !unicode.IsPrint(c) {
-			c = '·'
+		if !unicode.IsPrint(char) {
+			char = '·'
 		}
-		b.WriteRune(c)
+		line.WriteRune(char)
 	}
-	return b.String()
+	return line.String()
 }
 
 // listMessages responds with a page of a queue's messages that are in one state and match the query.
@@ -106,8 +106,8 @@ func (r *request) readMatchingPage(query url.Values, limit int) (page storage.Me
 		limiter = r.handler.searchThrottle
 	}
 
-	err = r.scanMatching(query, limiter, func(state storage.MessageState, f storage.MessageFilter) (err error) {
-		page, err = r.messagePage(r.scope.Name, state, f, query.Get("after"), limit)
+	err = r.scanMatching(query, limiter, func(state storage.MessageState, filter storage.MessageFilter) (err error) {
+		page, err = r.messagePage(r.scope.Name, state, filter, query.Get("after"), limit)
 		return err
 	})
 	return page, err
@@ -120,7 +120,7 @@ func (r *request) writeMessagePage(query url.Values, page storage.MessagePage) {
 		nextURL = r.nextPageURL(query, page.Next)
 	}
 
-	toJSON := func(m *storage.Message) any { return messageToJSON(m, r.handler.now()) }
+	toJSON := func(msg *storage.Message) any { return messageToJSON(msg, r.handler.now()) }
 	searchFields := apitypes.MessageList{
 		Searched:   page.Searched,
 		Unread:     r.unreadField(query.Get("search"), page.Unread),
@@ -136,14 +136,14 @@ func searchIgnoresCase(query url.Values) bool {
 }
 
 // messagePage returns a page of a queue's messages. A search stops when the client has left.
-func (r *request) messagePage(queue string, state storage.MessageState, f storage.MessageFilter, after string, limit int) (storage.MessagePage, error) {
+func (r *request) messagePage(queue string, state storage.MessageState, filter storage.MessageFilter, after string, limit int) (storage.MessagePage, error) {
 	if err := r.Context().Err(); err != nil {
 		return storage.MessagePage{}, err
 	}
-	if st, ok := r.store.(previewStore); ok && f.Search != "" {
-		return st.MessagesContext(r.Context(), []byte(queue), state, f, after, limit)
+	if st, ok := r.store.(previewStore); ok && filter.Search != "" {
+		return st.MessagesContext(r.Context(), []byte(queue), state, filter, after, limit)
 	}
-	return r.store.Messages([]byte(queue), state, f, after, limit)
+	return r.store.Messages([]byte(queue), state, filter, after, limit)
 }
 
 // scanMatching parses the message state and filter from query, waits for limiter, and calls scan with them. It treats
@@ -176,8 +176,8 @@ func (r *request) parseMessageSelection(query url.Values) (state storage.Message
 	filter.Text = query.Get("filter")
 
 	state = storage.Ready
-	if v := query.Get("state"); v != "" {
-		state, filter, err = parseStateFilter(v, filter) // "retrying", for example, sets filter.Retrying
+	if stateName := query.Get("state"); stateName != "" {
+		state, filter, err = parseStateFilter(stateName, filter) // "retrying", for example, sets filter.Retrying
 		if err != nil {
 			return state, filter, err
 		}
@@ -249,9 +249,9 @@ func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
 		return nil, err
 	}
 
-	var m storage.Message
+	var msg storage.Message
 	err = r.runThrottled(r.handler.readThrottle, func() (err error) {
-		m, err = r.loadMessage(group, id, maxBytes)
+		msg, err = r.loadMessage(group, id, maxBytes)
 		return err
 	})
 	if errors.Is(err, storage.ErrNotFound) {
@@ -263,42 +263,42 @@ func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &m, nil
+	return &msg, nil
 }
 
 func showMessage(r *request) error {
-	m, err := r.readMessage(shownBytes)
+	msg, err := r.readMessage(shownBytes)
 	if err != nil {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, messageToJSON(m, r.handler.now()))
+	WriteJSON(r.w, http.StatusOK, messageToJSON(msg, r.handler.now()))
 	return nil
 }
 
 // showBody responds with the whole body of the message named in the path, as a download.
 func showBody(r *request) error {
-	m, err := r.readMessage(shownBytes)
+	msg, err := r.readMessage(shownBytes)
 	if err != nil {
 		return err
 	}
 
 	// The first read truncates a long body. To limit memory, only a few requests may hold a whole one, so wait for a
 	// slot before reading it again. The slot is released when the request ends.
-	if m.Size > len(m.Body) {
+	if msg.Size > len(msg.Body) {
 		if err := r.acquire(r.handler.largeResponseSlots); err != nil {
 			return err
 		}
-		m, err = r.readMessage(math.MaxInt)
+		msg, err = r.readMessage(math.MaxInt)
 		if err != nil {
 			return err
 		}
-		r.resetWriteDeadlineFor(m.Size)
+		r.resetWriteDeadlineFor(msg.Size)
 	}
 
 	r.w.Header().Set("Content-Type", "application/octet-stream")
 	r.w.Header().Set("Content-Disposition", "attachment; filename="+r.id)
-	r.w.Header().Set("Content-Length", strconv.Itoa(len(m.Body)))
-	r.w.Write(m.Body)
+	r.w.Header().Set("Content-Length", strconv.Itoa(len(msg.Body)))
+	r.w.Write(msg.Body)
 	return nil
 }

@@ -70,10 +70,10 @@ func (p *pager[T]) each(use func(*T)) {
 // and the fields of the structs in more are added to the response.
 func (p *pager[T]) write(name string, show func(*T) any, more ...any) {
 	p.sortAndTrim()
-	next := ""
+	nextURL := ""
 	if len(p.rows) > p.limit {
 		p.rows = p.rows[:p.limit]
-		next = p.r.nextPageURL(p.query, p.rows[p.limit-1].key)
+		nextURL = p.r.nextPageURL(p.query, p.rows[p.limit-1].key)
 	}
-	writeList(p.r.w, name, p.rows, func(k *keyed[T]) any { return show(&k.row) }, next, more...)
+	writeList(p.r.w, name, p.rows, func(k *keyed[T]) any { return show(&k.row) }, nextURL, more...)
 }

@@ -26,19 +26,19 @@ func (h *Handler) pausedPatterns(rights *access.Rights) []storage.PausedPattern 
 }
 
 // patternPause returns the JSON form of a pattern's pause, or nil if the pause has ended.
-func patternPause(p storage.PausedPattern, now time.Time) *apitypes.Paused {
-	j := pauseToJSON(p.Pause, now)
-	if j != nil {
-		j.Pattern = validUTF8(p.Scope.String())
+func patternPause(pattern storage.PausedPattern, now time.Time) *apitypes.Paused {
+	pause := pauseToJSON(pattern.Pause, now)
+	if pause != nil {
+		pause.Pattern = validUTF8(pattern.Scope.String())
 	}
-	return j
+	return pause
 }
 
 // patternPauses returns the paused patterns for the list of queues.
 func (r *request) patternPauses() (pauses []apitypes.Paused) {
-	for _, p := range r.handler.pausedPatterns(r.user.Rights) {
-		if j := patternPause(p, r.handler.now()); j != nil && len(pauses) < defaultLimit {
-			pauses = append(pauses, *j)
+	for _, pattern := range r.handler.pausedPatterns(r.user.Rights) {
+		if pause := patternPause(pattern, r.handler.now()); pause != nil && len(pauses) < defaultLimit {
+			pauses = append(pauses, *pause)
 		}
 	}
 	return pauses
@@ -65,15 +65,15 @@ func (h *Handler) pausedPatternProblems(rights *access.Rights, shown []Problem, 
 	return problems
 }
 
-func (h *Handler) patternProblem(p storage.PausedPattern, j *apitypes.Paused, now time.Time) Problem {
+func (h *Handler) patternProblem(pattern storage.PausedPattern, pause *apitypes.Paused, now time.Time) Problem {
 	problem := Problem{
 		Kind:         apitypes.ProblemPaused,
-		Level:        pauseLevel(now.Sub(j.Since)),
-		Queue:        j.Pattern,
-		QueueEscaped: escapeName(p.Scope.String()),
-		SinceMS:      p.Pause.Since,
-		Paused:       (*pausedJSON)(j),
+		Level:        pauseLevel(now.Sub(pause.Since)),
+		Queue:        pause.Pattern,
+		QueueEscaped: escapeName(pattern.Scope.String()),
+		SinceMS:      pattern.Pause.Since,
+		Paused:       (*pausedJSON)(pause),
 	}
-	h.addAdvice(&problem, p.Scope.String())
+	h.addAdvice(&problem, pattern.Scope.String())
 	return problem
 }

@@ -67,8 +67,8 @@ func newProblemLog(log *slog.Logger, describe Describer) *problemLog {
 // their end, because the new role may be unable to observe them.
 func (l *problemLog) beginRound(leads bool) {
 	if leads != l.leads {
-		for _, p := range l.problems {
-			if !p.ended {
+		for _, problem := range l.problems {
+			if !problem.ended {
 				l.log.Info("the server's role has changed, so its earlier problems are no longer tracked")
 				break
 			}
@@ -82,26 +82,26 @@ func (l *problemLog) beginRound(leads bool) {
 
 // quotaFor returns the rate limit of a kind of problem, and starts a new period if the last one is over.
 func (l *problemLog) quotaFor(kind string) *kindLimit {
-	k := l.limits[kind]
-	if k == nil {
-		k = new(kindLimit)
-		l.limits[kind] = k
+	quota := l.limits[kind]
+	if quota == nil {
+		quota = new(kindLimit)
+		l.limits[kind] = quota
 	}
-	if l.now.Sub(k.period) >= logPeriod {
-		k.period, k.begins = l.now, 0
+	if l.now.Sub(quota.period) >= logPeriod {
+		quota.period, quota.begins = l.now, 0
 	}
-	return k
+	return quota
 }
 
 // remainingQuota returns how many more problems of a kind may begin now.
 func (l *problemLog) remainingQuota(kind string) int {
-	k := l.quotaFor(kind)
-	return min(beginsPerPeriod-k.begins, maxTracked-k.tracked)
+	quota := l.quotaFor(kind)
+	return min(beginsPerPeriod-quota.begins, maxTracked-quota.tracked)
 }
 
 func (l *problemLog) isOpen(key problemKey) bool {
-	p := l.problems[key]
-	return p != nil && !p.ended
+	problem := l.problems[key]
+	return problem != nil && !problem.ended
 }
 
 // keepOpen notes that a problem has not ended, although it may be hidden.
@@ -121,24 +121,24 @@ func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems
 		return
 	}
 
-	for _, p := range problems {
+	for _, problem := range problems {
 		if addDetails != nil {
-			addDetails(&p)
+			addDetails(&problem)
 		}
-		l.writeProblem(message, key, &p)
+		l.writeProblem(message, key, &problem)
 	}
 }
 
-// writeProblem logs p with its description and advice.
-func (l *problemLog) writeProblem(message string, key problemKey, p *Problem) {
+// writeProblem logs problem with its description and advice.
+func (l *problemLog) writeProblem(message string, key problemKey, problem *Problem) {
 	level := slog.LevelWarn
-	if p.Level == apitypes.LevelNote {
+	if problem.Level == apitypes.LevelNote {
 		level = slog.LevelInfo
 	}
 
-	text, command := l.describe(p)
-	l.write(level, message, key, slog.String("class", p.Class), slog.String("problem", text),
-		slog.String("advice", p.Advice), slog.String("command", command))
+	text, command := l.describe(problem)
+	l.write(level, message, key, slog.String("class", problem.Class), slog.String("problem", text),
+		slog.String("advice", problem.Advice), slog.String("command", command))
 }
 
 // track records that a problem has begun or changed, and returns the message for the log. fingerprint stands for the
@@ -187,14 +187,14 @@ func fingerprintOf(problems []Problem) string {
 	hasDigit := func(word string) bool { return strings.ContainsFunc(word, unicode.IsDigit) }
 
 	var fingerprint []byte
-	for _, p := range problems {
-		refusedNoreply := p.QuietRefused > 0
-		fingerprint = fmt.Appendln(fingerprint, p.Level, p.Job, p.Disconnected, p.NeverAcks, refusedNoreply)
-		if p.Kind == apitypes.ProblemClassFailing {
-			fingerprint = fmt.Appendln(fingerprint, p.Class)
+	for _, problem := range problems {
+		refusedNoreply := problem.QuietRefused > 0
+		fingerprint = fmt.Appendln(fingerprint, problem.Level, problem.Job, problem.Disconnected, problem.NeverAcks, refusedNoreply)
+		if problem.Kind == apitypes.ProblemClassFailing {
+			fingerprint = fmt.Appendln(fingerprint, problem.Class)
 		}
-		if p.Queue == "" { // server-wide problems differ by their text
-			wordsWithoutDigits := slices.DeleteFunc(strings.Fields(p.Text), hasDigit)
+		if problem.Queue == "" { // server-wide problems differ by their text
+			wordsWithoutDigits := slices.DeleteFunc(strings.Fields(problem.Text), hasDigit)
 			fingerprint = fmt.Appendln(fingerprint, wordsWithoutDigits)
 		}
 	}
@@ -223,18 +223,18 @@ func (l *problemLog) logSuppressedCount(kind string, queues int) {
 // time, so that it counts as flapping if it returns.
 func (l *problemLog) endRound() {
 	var ended []problemKey
-	for key, p := range l.problems {
-		unseenFor := l.now.Sub(p.seen)
+	for key, problem := range l.problems {
+		unseenFor := l.now.Sub(problem.seen)
 		gracePeriod := endsAfter
-		if p.flapping {
+		if problem.flapping {
 			gracePeriod = flappingEndsAfter
 		}
 
 		switch {
-		case p.ended && unseenFor >= forgetAfter:
+		case problem.ended && unseenFor >= forgetAfter:
 			delete(l.problems, key)
 			l.quotaFor(key.kind).tracked--
-		case !p.ended && unseenFor >= gracePeriod:
+		case !problem.ended && unseenFor >= gracePeriod:
 			ended = append(ended, key)
 		}
 	}
@@ -243,10 +243,10 @@ func (l *problemLog) endRound() {
 		return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.queue, b.queue))
 	})
 	for _, key := range ended {
-		p := l.problems[key]
-		l.write(slog.LevelInfo, "problem ended", key, slog.Duration("lasted", p.seen.Sub(p.began).Round(time.Second)))
-		p.ended = true
-		p.seen = l.now // forgetAfter counts from here
+		problem := l.problems[key]
+		l.write(slog.LevelInfo, "problem ended", key, slog.Duration("lasted", problem.seen.Sub(problem.began).Round(time.Second)))
+		problem.ended = true
+		problem.seen = l.now // forgetAfter counts from here
 	}
 }
 

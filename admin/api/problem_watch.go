@@ -40,22 +40,22 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 
 // watchQueues logs the problems of the queues and the store until ctx ends. It includes memoryProblems, which
 // watchServer keeps up to date.
-func (h *Handler) watchQueues(ctx context.Context, l *problemLog, memoryProblems *atomic.Pointer[[]Problem]) {
+func (h *Handler) watchQueues(ctx context.Context, log *problemLog, memoryProblems *atomic.Pointer[[]Problem]) {
 	var lastScanTook, scanBeforeTook time.Duration
 	for sleepUnlessDone(ctx, pauseAfterScans(lastScanTook, scanBeforeTook)) {
-		l.beginRound(h.isLeader())
-		problems, lastEnqueueRefusal, took := h.observeQueues(l)
+		log.beginRound(h.isLeader())
+		problems, lastEnqueueRefusal, took := h.observeQueues(log)
 		scanBeforeTook, lastScanTook = lastScanTook, took
 		if ctx.Err() != nil {
 			return
 		}
-		if h.isLeader() != l.leads { // the role changed during the scan
+		if h.isLeader() != log.leads { // the role changed during the scan
 			continue
 		}
 
 		problems = append(problems, *memoryProblems.Load()...)
-		h.observeStore(l, lastEnqueueRefusal, problems)
-		l.endRound()
+		h.observeStore(log, lastEnqueueRefusal, problems)
+		log.endRound()
 	}
 }
 
@@ -65,76 +65,76 @@ func pauseAfterScans(last, previous time.Duration) time.Duration {
 	return max(watchQueuesEvery, 100*min(last, previous))
 }
 
-// sleepUnlessDone waits for d, and returns false as soon as ctx is done.
-func sleepUnlessDone(ctx context.Context, d time.Duration) bool {
+// sleepUnlessDone waits for duration, and returns false as soon as ctx is done.
+func sleepUnlessDone(ctx context.Context, duration time.Duration) bool {
 	select {
 	case <-ctx.Done():
-	case <-time.After(d):
+	case <-time.After(duration):
 	}
 	return ctx.Err() == nil
 }
 
 // watchServer logs the problems of the server and its replicas until ctx ends. It stores memory problems in
 // memoryProblemsOut instead, so that watchQueues can log them together with the store's.
-func (h *Handler) watchServer(ctx context.Context, l *problemLog, memoryProblemsOut *atomic.Pointer[[]Problem]) {
+func (h *Handler) watchServer(ctx context.Context, log *problemLog, memoryProblemsOut *atomic.Pointer[[]Problem]) {
 	for sleepUnlessDone(ctx, watchServerEvery) {
 		wasLeader := h.isLeader()
 		var problems, memoryProblems []Problem
-		for _, p := range h.Problems() {
-			if p.Kind == apitypes.ProblemMemory {
-				memoryProblems = append(memoryProblems, p)
+		for _, problem := range h.Problems() {
+			if problem.Kind == apitypes.ProblemMemory {
+				memoryProblems = append(memoryProblems, problem)
 			} else {
-				problems = append(problems, p)
+				problems = append(problems, problem)
 			}
 		}
 		memoryProblemsOut.Store(&memoryProblems)
 
 		// Discard the round if the server's role has changed meanwhile.
 		if ctx.Err() == nil && h.isLeader() == wasLeader {
-			l.beginRound(wasLeader)
-			observeAll(l, problems)
-			l.endRound()
+			log.beginRound(wasLeader)
+			observeAll(log, problems)
+			log.endRound()
 		}
 	}
 }
 
 // observeAll observes problems that are not those of one queue.
-func observeAll(l *problemLog, problems []Problem) {
+func observeAll(log *problemLog, problems []Problem) {
 	byKey := make(map[problemKey][]Problem)
-	for _, p := range problems {
-		if advice := serverAdvice[p.Kind]; p.Advice == "" && advice != "" {
-			p.Advice, p.Command = advice, cmp.Or(p.Command, "qserver status")
+	for _, problem := range problems {
+		if advice := serverAdvice[problem.Kind]; problem.Advice == "" && advice != "" {
+			problem.Advice, problem.Command = advice, cmp.Or(problem.Command, "qserver status")
 		}
-		key := problemKey{p.Kind, p.Queue, p.Server}
-		byKey[key] = append(byKey[key], p)
+		key := problemKey{problem.Kind, problem.Queue, problem.Server}
+		byKey[key] = append(byKey[key], problem)
 	}
-	for key, same := range byKey {
-		l.observe(key, nil, same...)
+	for key, related := range byKey {
+		log.observe(key, nil, related...)
 	}
 }
 
-// observeStore reports the problems of the store and of paused patterns to l, which logs new problems and ends those
-// that are no longer reported. others are reported with them, because l merges server-wide problems of one kind.
+// observeStore reports the problems of the store and of paused patterns to log, which logs new problems and ends those
+// that are no longer reported. others are reported with them, because log merges server-wide problems of one kind.
 // lastQueueRefusal is when an existing queue last refused an enqueue.
-func (h *Handler) observeStore(l *problemLog, lastQueueRefusal time.Time, others []Problem) {
+func (h *Handler) observeStore(log *problemLog, lastQueueRefusal time.Time, others []Problem) {
 	now := h.now()
 	stats := h.Store.Stats()
 	problems := append(storeProblems(&stats, lastQueueRefusal, now), others...)
-	for _, p := range asFullStore(h.Store).PausedPatterns() {
-		if pause := patternPause(p, now); pause != nil {
-			problems = append(problems, h.patternProblem(p, pause, now))
+	for _, pattern := range asFullStore(h.Store).PausedPatterns() {
+		if pause := patternPause(pattern, now); pause != nil {
+			problems = append(problems, h.patternProblem(pattern, pause, now))
 		}
 	}
-	observeAll(l, problems)
+	observeAll(log, problems)
 
 	// An out-of-memory problem replaces the warning about too many queues, but does not end it.
 	if stats.QueuesFull {
-		l.keepOpen(problemKey{kind: apitypes.ProblemMemory})
+		log.keepOpen(problemKey{kind: apitypes.ProblemMemory})
 	}
 
 	// Likewise, a queue's own refusal replaces the server-wide problem of refused enqueues.
 	if now.Sub(stats.LastRefused) < recentRefusalWindow {
-		l.keepOpen(problemKey{kind: apitypes.ProblemRefused})
+		log.keepOpen(problemKey{kind: apitypes.ProblemRefused})
 	}
 }
 
@@ -165,11 +165,11 @@ func (n *unloggedQueues) add(q *storage.QueueStats) {
 	}
 }
 
-// observeQueues scans all queues and reports their problems to l, which logs the new and changed ones. It returns the
+// observeQueues scans all queues and reports their problems to log, which logs the new and changed ones. It returns the
 // problems that name no queue, for the caller to report, the last time that any queue refused an enqueue, and how long
 // the scan took.
-func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused time.Time, took time.Duration) {
-	scan := h.newProblemScan(l)
+func (h *Handler) observeQueues(log *problemLog) (unnamed []Problem, lastRefused time.Time, took time.Duration) {
+	scan := h.newProblemScan(log)
 	h.Store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 		scan.visit(q)
 		return true
@@ -179,7 +179,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 	for _, q := range h.missingQueues(scan.state) {
 		scan.visit(&q)
 	}
-	took = time.Since(l.now)
+	took = time.Since(log.now)
 
 	scan.logNewProblems()
 	return scan.withoutQueue, scan.lastRefused, took
@@ -200,17 +200,17 @@ type problemScan struct {
 	lastRefused  time.Time // the latest refusal of an enqueue by any queue
 }
 
-// newProblemScan prepares a scan for the current round of l.
-func (h *Handler) newProblemScan(l *problemLog) *problemScan {
-	loggedKinds := l.kindsByQueue()
+// newProblemScan prepares a scan for the current round of log.
+func (h *Handler) newProblemScan(log *problemLog) *problemScan {
+	loggedKinds := log.kindsByQueue()
 	newByKind := make(map[string]*unloggedQueues)
 	for _, kind := range kindsOfProblems {
-		newByKind[kind] = &unloggedQueues{capacity: l.remainingQuota(kind)}
+		newByKind[kind] = &unloggedQueues{capacity: log.remainingQuota(kind)}
 	}
 
 	return &problemScan{
 		handler:     h,
-		log:         l,
+		log:         log,
 		loggedKinds: loggedKinds,
 		explain:     h.newExplainer(),
 		now:         h.now(),
@@ -230,9 +230,9 @@ func (s *problemScan) visit(q *storage.QueueStats) {
 	for _, kind := range s.kinds {
 		switch {
 		case q.Name == "": // stands for refusals that name no queue, which are logged with the store's problems
-			p := queueProblem(q, kind, s.now)
-			s.explain(&p)
-			s.withoutQueue = append(s.withoutQueue, p)
+			problem := queueProblem(q, kind, s.now)
+			s.explain(&problem)
+			s.withoutQueue = append(s.withoutQueue, problem)
 		case s.log.isOpen(problemKey{kind: kind, queue: q.Name}):
 			s.observe(kind, q)
 		default:
@@ -274,12 +274,12 @@ func (s *problemScan) observe(kind string, q *storage.QueueStats) {
 func (h *Handler) newExplainer() func(*Problem) {
 	var departed []storage.Departure
 	fetched := false
-	return func(p *Problem) {
-		if !fetched && p.Kind == apitypes.ProblemNoWorker {
+	return func(problem *Problem) {
+		if !fetched && problem.Kind == apitypes.ProblemNoWorker {
 			_, departed = h.Store.Workers()
 			fetched = true
 		}
-		h.explain(p, departed)
+		h.explain(problem, departed)
 	}
 }
 

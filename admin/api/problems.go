@@ -195,10 +195,10 @@ func outOfMemoryProblem(stats *storage.Stats) Problem {
 
 // holdLimitProblem describes that the limit on held message groups was reached.
 func holdLimitProblem(stats *storage.Stats) Problem {
-	p := memoryWarning(fmt.Sprintf("ordered jobs wait because too many groups are held by retries (%d now, and %d reservations): "+
+	problem := memoryWarning(fmt.Sprintf("ordered jobs wait because too many groups are held by retries (%d now, and %d reservations): "+
 		"fix the failures and run qserver retries QUEUE -now, or raise -memory", stats.Holds, stats.Reserved))
-	p.HeldGroups = stats.Holds
-	return p
+	problem.HeldGroups = stats.Holds
+	return problem
 }
 
 // memoryWarning returns a warning about a limit on memory.
@@ -232,9 +232,9 @@ var _ refusalStore = (*storage.Store)(nil)
 // refused or a failing job class runs so rarely that its idle queue was removed.
 func (h *Handler) missingQueues(state serverState) (queues []storage.QueueStats) {
 	// A refusal is quiet if the enqueue used noreply, so that its producer saw no error.
-	if st, ok := h.Store.(refusalStore); ok {
-		for _, r := range st.QuietRefusalsWithoutQueue() {
-			queues = append(queues, storage.QueueStats{Name: r.Queue, Activity: storage.Activity{Quiet: &r}})
+	if store, ok := h.Store.(refusalStore); ok {
+		for _, refusals := range store.QuietRefusalsWithoutQueue() {
+			queues = append(queues, storage.QueueStats{Name: refusals.Queue, Activity: storage.Activity{Quiet: &refusals}})
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(state.failingClasses)) {
@@ -250,17 +250,17 @@ func (h *Handler) missingQueues(state serverState) (queues []storage.QueueStats)
 // appendShownKinds appends the most severe problem of a queue, if any. It also appends those that another problem must
 // not hide: unsafe acks and refused noreply enqueues, which lose jobs unnoticed, and failing job classes.
 func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now time.Time, state serverState) []string {
-	kind := h.worstProblemKind(q, now, state)
-	if kind != "" {
-		kinds = append(kinds, kind)
+	worst := h.worstProblemKind(q, now, state)
+	if worst != "" {
+		kinds = append(kinds, worst)
 	}
-	if kind != apitypes.ProblemUnsafeAcks && hasUnsafeAcks(q, now) {
+	if worst != apitypes.ProblemUnsafeAcks && hasUnsafeAcks(q, now) {
 		kinds = append(kinds, apitypes.ProblemUnsafeAcks)
 	}
-	if kind != apitypes.ProblemRefused && hasNoreplyRefusals(q, now) {
+	if worst != apitypes.ProblemRefused && hasNoreplyRefusals(q, now) {
 		kinds = append(kinds, apitypes.ProblemRefused)
 	}
-	if kind != apitypes.ProblemClassFailing && state.showsFailingClasses(q) {
+	if worst != apitypes.ProblemClassFailing && state.showsFailingClasses(q) {
 		kinds = append(kinds, apitypes.ProblemClassFailing)
 	}
 	return kinds
@@ -271,7 +271,7 @@ func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now ti
 // clients word them from the other fields.
 func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	since := problemSince(q, kind, now)
-	p := Problem{
+	problem := Problem{
 		Kind:         kind,
 		Level:        apitypes.LevelWarn,
 		SinceMS:      unixMilliOrZero(since),
@@ -283,43 +283,43 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 
 	switch kind {
 	case apitypes.ProblemNoWorker:
-		p.Level = apitypes.LevelStop
+		problem.Level = apitypes.LevelStop
 	case apitypes.ProblemStuck: // messages are ready, but none is acked
-		p.Level = apitypes.LevelStop
-		p.HeldMS = q.OldestReserved.Milliseconds() // how long a worker has had its message
-		p.GroupsFull = q.GroupsFull                // every message group is at its limit of running jobs
-		p.HeldGroups = q.HeldGroups                // the groups that a retry blocks
+		problem.Level = apitypes.LevelStop
+		problem.HeldMS = q.OldestReserved.Milliseconds() // how long a worker has had its message
+		problem.GroupsFull = q.GroupsFull                // every message group is at its limit of running jobs
+		problem.HeldGroups = q.HeldGroups                // the groups that a retry blocks
 	case apitypes.ProblemHeld: // ordered message groups are blocked until a failed job is retried
-		p.HeldGroups = q.HeldGroups
-		p.Text = fmt.Sprintf("%s: messages wait in groups that are held by a retry (%d held)", p.Queue, q.HeldGroups)
+		problem.HeldGroups = q.HeldGroups
+		problem.Text = fmt.Sprintf("%s: messages wait in groups that are held by a retry (%d held)", problem.Queue, q.HeldGroups)
 	case apitypes.ProblemFailing:
-		p.Level = apitypes.LevelStop
-		p.Failures = q.Failures
-		p.Retrying = q.Retrying
-		p.Error = validUTF8(q.TopError)
-		p.FailureRate = roundRate(q.FailureRate)
-		p.Handled = q.TotalHandled                            // jobs that failed but were acked
-		p.Job, p.Attempts = q.SpinningJob, q.SpinningAttempts // a job that keeps being retried without a delay
+		problem.Level = apitypes.LevelStop
+		problem.Failures = q.Failures
+		problem.Retrying = q.Retrying
+		problem.Error = validUTF8(q.TopError)
+		problem.FailureRate = roundRate(q.FailureRate)
+		problem.Handled = q.TotalHandled                                  // jobs that failed but were acked
+		problem.Job, problem.Attempts = q.SpinningJob, q.SpinningAttempts // a job that keeps being retried without a delay
 	case apitypes.ProblemUnsafeAcks: // a client's acks may delete the wrong jobs
-		p.UnsafeAcks, p.Client = q.UnsafeAcks, validUTF8(q.LastUnsafeAck.Client.Label())
-		p.Text = p.Queue + ": " + unsafeAcksText(q)
-		p.NeverAcks = q.LastUnsafeAck.NeverAcks()
+		problem.UnsafeAcks, problem.Client = q.UnsafeAcks, validUTF8(q.LastUnsafeAck.Client.Label())
+		problem.Text = problem.Queue + ": " + unsafeAcksText(q)
+		problem.NeverAcks = q.LastUnsafeAck.NeverAcks()
 	case apitypes.ProblemRefused:
-		p.Refused = q.Refused
+		problem.Refused = q.Refused
 		if hasNoreplyRefusals(q, now) { // noreply enqueues, whose producers saw no error
-			p.addNoreplyRefusals(q)
+			problem.addNoreplyRefusals(q)
 		}
 	case apitypes.ProblemCorrupt:
-		p.Corrupt = q.Unreadable
+		problem.Corrupt = q.Unreadable
 	case apitypes.ProblemExpired:
-		p.LastExpiredMS = unixMilliOrZero(q.LastExpired)
+		problem.LastExpiredMS = unixMilliOrZero(q.LastExpired)
 	case apitypes.ProblemPaused:
-		p.Level = pauseLevel(now.Sub(since))
-		p.Paused = (*pausedJSON)(pauseToJSON(q.Pause, now))
+		problem.Level = pauseLevel(now.Sub(since))
+		problem.Paused = (*pausedJSON)(pauseToJSON(q.Pause, now))
 	case apitypes.ProblemExpiredEarly: // messages expired before they were due
-		p.ExpiredEarly = q.ExpiredEarly
+		problem.ExpiredEarly = q.ExpiredEarly
 	}
-	return p
+	return problem
 }
 
 // addNoreplyRefusals adds the refused noreply enqueues of q to p. q.Quiet must not be nil.
@@ -372,9 +372,9 @@ func (h *Handler) isGrowing(queue string) bool {
 // meanRunTime returns the mean time from delivery to ack in a queue, or 0 if it is unknown.
 func (h *Handler) meanRunTime(queue string) time.Duration {
 	times, _ := h.Store.QueueTimes([]byte(queue))
-	n := times.Work.Total()
-	if n == 0 {
+	count := times.Work.Total()
+	if count == 0 {
 		return 0
 	}
-	return time.Duration(times.Work.Sum / float64(n) * float64(time.Second))
+	return time.Duration(times.Work.Sum / float64(count) * float64(time.Second))
 }

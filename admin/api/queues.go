@@ -99,12 +99,12 @@ func (h *Handler) setWorstProblem(result *apitypes.Queue, q *storage.QueueStats,
 	case result.Problem == apitypes.ProblemRefused && hasNoreplyRefusals(q, now):
 		result.ProblemText = noreplyRefusalsText(q)
 	case result.Problem == apitypes.ProblemFailing && q.SpinningJob != 0: // this job keeps being retried without a delay
-		p := queueProblem(q, result.Problem, now)
-		h.addAdvice(&p, q.Name)
-		result.ProblemJob = p.Job
-		result.ProblemAttempts = p.Attempts
-		result.ProblemAdvice = p.Advice
-		result.ProblemCommand = p.Command
+		problem := queueProblem(q, result.Problem, now)
+		h.addAdvice(&problem, q.Name)
+		result.ProblemJob = problem.Job
+		result.ProblemAttempts = problem.Attempts
+		result.ProblemAdvice = problem.Advice
+		result.ProblemCommand = problem.Command
 	}
 }
 
@@ -130,11 +130,11 @@ func showQueue(r *request) error {
 	if !ok {
 		return r.queueNotFound()
 	}
-	j := r.handler.queueToJSON(&q, r.handler.currentState())
-	if j.Paused != nil {
-		r.handler.setPausingPattern(j.Paused, r.scope.Name)
+	response := r.handler.queueToJSON(&q, r.handler.currentState())
+	if response.Paused != nil {
+		r.handler.setPausingPattern(response.Paused, r.scope.Name)
 	}
-	WriteJSON(r.w, http.StatusOK, j)
+	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }
 

@@ -40,13 +40,13 @@ type request struct {
 	tokens     []semaphore  // the semaphores that the request has acquired
 }
 
-// readJSON decodes a JSON body of at most limit bytes into v. Unknown or repeated fields and trailing data are errors.
-func (r *request) readJSON(limit int64, v any) error {
+// readJSON decodes a JSON body of at most limit bytes into dest. Unknown or repeated fields and trailing data are errors.
+func (r *request) readJSON(limit int64, dest any) error {
 	in := input{req: r, source: bufio.NewReader(http.MaxBytesReader(r.w, r.Body, limit)), limit: int(limit)}
 	body, err := in.next()
 	if err == nil {
 		body = textfile.Decode(body)
-		err = cmp.Or(checkRepeatedFields(body, requestDepth), decodeStrict(body, v))
+		err = cmp.Or(checkRepeatedFields(body, requestDepth), decodeStrict(body, dest))
 	}
 	if err == io.EOF {
 		err = errors.New("it is empty")
@@ -59,28 +59,28 @@ func (r *request) readJSON(limit int64, v any) error {
 
 var errNotUTF8 = errors.New("it is not UTF-8; a field whose name ends in _escaped can have a queue's name percent-encoded, with any bytes")
 
-// decodeStrict reads one JSON value into v.
-func decodeStrict(body []byte, v any) error {
+// decodeStrict reads one JSON value into dest.
+func decodeStrict(body []byte, dest any) error {
 	if !utf8.Valid(body) { // package json would change the bytes
 		return errNotUTF8
 	}
-	d := json.NewDecoder(bytes.NewReader(body))
-	d.DisallowUnknownFields()
-	if err := d.Decode(v); err != nil {
+	decoder := json.NewDecoder(bytes.NewReader(body))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(dest); err != nil {
 		return explainJSON(err)
 	}
-	if _, err := d.Token(); err != io.EOF {
+	if _, err := decoder.Token(); err != io.EOF {
 		return errors.New("unexpected data after the JSON value")
 	}
 	return nil
 }
 
 // readOptionalJSON is readJSON for a body that may be empty.
-func (r *request) readOptionalJSON(limit int64, v any) error {
+func (r *request) readOptionalJSON(limit int64, dest any) error {
 	if r.ContentLength == 0 {
 		return nil
 	}
-	return r.readJSON(limit, v)
+	return r.readJSON(limit, dest)
 }
 
 func (r *request) parseQuery() (url.Values, error) {
@@ -102,8 +102,8 @@ func (r *request) beginList() (query url.Values, limit int, err error) {
 	}
 	r.resetWriteDeadline()
 	limit = defaultLimit
-	if v := query.Get("limit"); v != "" {
-		limit, err = value.ParseCount(v, 1, maxLimit)
+	if text := query.Get("limit"); text != "" {
+		limit, err = value.ParseCount(text, 1, maxLimit)
 		if err != nil {
 			return nil, 0, badRequest{errors.New("limit must be 1 to " + strconv.Itoa(maxLimit))}
 		}
@@ -119,12 +119,12 @@ func (r *request) nextPageURL(query url.Values, after string) string {
 
 // parseDurationField parses the value of the named field as a duration in the range [least, most]. An empty value
 // yields 0.
-func parseDurationField(name, given string, least, most time.Duration) (d time.Duration, err error) {
-	if given != "" && value.Duration(&d, least, most)(given) != nil {
+func parseDurationField(name, given string, least, most time.Duration) (duration time.Duration, err error) {
+	if given != "" && value.Duration(&duration, least, most)(given) != nil {
 		return 0, badRequest{fmt.Errorf("%s is %q; it must be a duration from %s to %s, such as 10s", name, given,
 			value.FormatDuration(least), value.FormatDuration(most))}
 	}
-	return d, nil
+	return duration, nil
 }
 
 // validUTF8 makes a name or error valid UTF-8.
@@ -161,11 +161,11 @@ func WriteJSON(w http.ResponseWriter, code int, v any) {
 }
 
 func marshal(v any) []byte {
-	b, err := json.Marshal(v)
+	encoded, err := json.Marshal(v)
 	if err != nil {
 		panic(err) // our own types always marshal
 	}
-	return b
+	return encoded
 }
 
 // writeList responds with {NAME: […], "next": "…"}. name is written unescaped, so it must be safe in a JSON string. An

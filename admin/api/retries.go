@@ -79,10 +79,10 @@ func (l *retryList) addQueue(queue string) {
 		l.partial = true
 	}
 
-	for _, g := range groups {
-		id := errorGroupID{queue, g.Group}
-		if count, ok := l.classes.match(id, g.Text, g.Count); ok {
-			row := newRetryGroupRow(queue, g, count)
+	for _, group := range groups {
+		id := errorGroupID{queue, group.Group}
+		if count, ok := l.classes.match(id, group.Text, group.Count); ok {
+			row := newRetryGroupRow(queue, group, count)
 			row.Partial = !complete
 			l.page.add(row)
 		}
@@ -90,11 +90,11 @@ func (l *retryList) addQueue(queue string) {
 }
 
 // addClassesAndSample completes a row with its job classes and a sample message.
-func (l *retryList) addClassesAndSample(g *retryGroupJSON) {
-	g.Class, g.Breakdown = l.classes.describe(g.id, g.total, g.Count)
-	g.Sample = l.classes.sample(g.id, g.total, g.Count, g.Sample)
-	if l.classes.wantedClass != "" && g.ClassesPartial {
-		g.Partial = true
+func (l *retryList) addClassesAndSample(row *retryGroupJSON) {
+	row.Class, row.Breakdown = l.classes.describe(row.id, row.total, row.Count)
+	row.Sample = l.classes.sample(row.id, row.total, row.Count, row.Sample)
+	if l.classes.wantedClass != "" && row.ClassesPartial {
+		row.Partial = true
 	}
 }
 
@@ -106,62 +106,62 @@ func (l *retryList) write() {
 	l.page.write("retries", rowAsIs, extra)
 }
 
-// newRetryGroupRow returns the row for g. count is how many of its retries the request selects.
-func newRetryGroupRow(queue string, g storage.RetryGroup, count int64) retryGroupJSON {
-	group := apitypes.RetryGroup{
+// newRetryGroupRow returns the row for retries. count is how many of its retries the request selects.
+func newRetryGroupRow(queue string, retries storage.RetryGroup, count int64) retryGroupJSON {
+	fields := apitypes.RetryGroup{
 		Queue:        validUTF8(queue),
 		QueueEscaped: escapeName(queue),
-		Error:        validUTF8(g.Text),
+		Error:        validUTF8(retries.Text),
 		Count:        count,
-		Attempt:      int64(g.Failed) + 1,
-		NextDue:      time.UnixMilli(g.NextDue).UTC(),
-		Sample:       g.Sample,
+		Attempt:      int64(retries.Failed) + 1,
+		NextDue:      time.UnixMilli(retries.NextDue).UTC(),
+		Sample:       retries.Sample,
 	}
-	return retryGroupJSON{RetryGroup: group, id: errorGroupID{queue, g.Group}, total: g.Count}
+	return retryGroupJSON{RetryGroup: fields, id: errorGroupID{queue, retries.Group}, total: retries.Count}
 }
 
 // parseStateFilter converts the name of a state in the API to the store's state. The store has no states for
-// "retrying", "waiting" and "live", so it also returns a copy of f that selects those messages.
-func parseStateFilter(name string, f storage.MessageFilter) (storage.MessageState, storage.MessageFilter, error) {
-	f.Retrying = name == apitypes.Retrying
-	f.AndDelayed = name == apitypes.Waiting
-	f.Live = name == apitypes.Live
+// "retrying", "waiting" and "live", so it also returns a copy of filter that selects those messages.
+func parseStateFilter(name string, filter storage.MessageFilter) (storage.MessageState, storage.MessageFilter, error) {
+	filter.Retrying = name == apitypes.Retrying
+	filter.AndDelayed = name == apitypes.Waiting
+	filter.Live = name == apitypes.Live
 	switch {
-	case f.Retrying:
-		return storage.Delayed, f, nil
-	case f.AndDelayed, f.Live:
-		return storage.Ready, f, nil
+	case filter.Retrying:
+		return storage.Delayed, filter, nil
+	case filter.AndDelayed, filter.Live:
+		return storage.Ready, filter, nil
 	}
 
 	state, err := storage.ParseMessageState(name)
 	if err != nil {
 		err = badRequest{err}
 	}
-	return state, f, err
+	return state, filter, err
 }
 
-// addRetryErrorFilter makes f select the retries of a group, or those that have a literal error. The group need not be
+// addRetryErrorFilter makes filter select the retries of a group, or those that have a literal error. The group need not be
 // listed, because groups come and go as their messages are delivered.
-func addRetryErrorFilter(st Store, queue, errorText string, f *storage.MessageFilter) {
-	f.HasGroup = true
-	groups, _ := asFullStore(st).RetryGroups([]byte(queue))
+func addRetryErrorFilter(store Store, queue, errorText string, filter *storage.MessageFilter) {
+	filter.HasGroup = true
+	groups, _ := asFullStore(store).RetryGroups([]byte(queue))
 	var legacyGroups []uint64 // the groups that differ only by host name, which an earlier release listed as errorText
-	for _, g := range groups {
-		if validUTF8(g.Text) == errorText {
-			f.Group = g.Group
+	for _, group := range groups {
+		if validUTF8(group.Text) == errorText {
+			filter.Group = group.Group
 			return
 		}
-		textWithoutHosts := storage.EarlierErrorTexts(validUTF8(g.Text))[0]
+		textWithoutHosts := storage.EarlierErrorTexts(validUTF8(group.Text))[0]
 		if textWithoutHosts == errorText {
-			legacyGroups = append(legacyGroups, g.Group)
+			legacyGroups = append(legacyGroups, group.Group)
 		}
 	}
-	f.MoreGroups = append(f.MoreGroups, legacyGroups...)
-	f.Group = storage.RetryGroupOf(errorText)
+	filter.MoreGroups = append(filter.MoreGroups, legacyGroups...)
+	filter.Group = storage.RetryGroupOf(errorText)
 
 	// A group's text has its variable parts masked already, so masking changes only a literal error.
 	isLiteral := storage.ErrorText(errorText) != errorText
 	if isLiteral {
-		f.Error = errorText
+		filter.Error = errorText
 	}
 }

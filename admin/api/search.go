@@ -116,9 +116,9 @@ func (p *searchPage) searchBatch(queue string, cursor searchCursor) (next string
 	p.unread += page.Unread
 	p.spent += time.Since(began)
 
-	for _, m := range page.Messages {
-		p.found = append(p.found, keyed[storage.Message]{queue, m})
-		p.bytes += len(m.Body)
+	for _, msg := range page.Messages {
+		p.found = append(p.found, keyed[storage.Message]{queue, msg})
+		p.bytes += len(msg.Body)
 	}
 	return page.Next, nil
 }
@@ -158,9 +158,9 @@ func (p *searchPage) write(query url.Values) {
 		nextURL = p.req.nextPageURL(query, p.next)
 	}
 
-	toJSON := func(m *keyed[storage.Message]) any {
-		row := messageToJSON(&m.row, p.req.handler.now())
-		queue := m.key
+	toJSON := func(found *keyed[storage.Message]) any {
+		row := messageToJSON(&found.row, p.req.handler.now())
+		queue := found.key
 		row.Queue, row.QueueEscaped = validUTF8(queue), escapeName(queue)
 		return row
 	}

@@ -20,43 +20,43 @@ const (
 
 var errDisconnected = errors.New("the client has disconnected")
 
-// acquire waits for a token of s, unless the request already has one. It returns errDisconnected if the request is
+// acquire waits for a token of slots, unless the request already has one. It returns errDisconnected if the request is
 // canceled first.
-func (r *request) acquire(s semaphore) error {
-	if r.holds(s) {
+func (r *request) acquire(slots semaphore) error {
+	if r.holds(slots) {
 		return nil
 	}
 	select {
-	case s <- struct{}{}:
-		r.tokens = append(r.tokens, s)
+	case slots <- struct{}{}:
+		r.tokens = append(r.tokens, slots)
 		return nil
 	case <-r.Context().Done():
 		return errDisconnected
 	}
 }
 
-func (r *request) holds(s semaphore) bool { return slices.Contains(r.tokens, s) }
+func (r *request) holds(slots semaphore) bool { return slices.Contains(r.tokens, slots) }
 
-func (r *request) release(s semaphore) {
-	if i := slices.Index(r.tokens, s); i >= 0 {
+func (r *request) release(slots semaphore) {
+	if i := slices.Index(r.tokens, slots); i >= 0 {
 		r.tokens = slices.Delete(r.tokens, i, i+1)
-		<-s
+		<-slots
 	}
 }
 
 func (r *request) releaseSlots() {
-	for _, s := range r.tokens {
-		<-s
+	for _, slots := range r.tokens {
+		<-slots
 	}
 	r.tokens = nil
 }
 
-// runThrottled waits until the throttle t, which runs one call at a time, admits the request, and then calls read. The
+// runThrottled waits until the throttle throttle, which runs one call at a time, admits the request, and then calls read. The
 // write timeout starts afterwards, since read may wait minutes for the checkpoint. The caller must not already be
-// running under t, because it would wait for itself.
-func (r *request) runThrottled(t *turns.Turns, read func() error) error {
+// running under throttle, because it would wait for itself.
+func (r *request) runThrottled(throttle *turns.Turns, read func() error) error {
 	defer r.resetWriteDeadline()
-	return t.Take(r.Context(), read)
+	return throttle.Take(r.Context(), read)
 }
 
 // resetWriteDeadline sets the write deadline to transferTimeout from now.
