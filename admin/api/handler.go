@@ -140,7 +140,7 @@ func (h *Handler) newRequest(w http.ResponseWriter, r *http.Request, match route
 		handler:    h,
 		store:      h.Store,
 		user:       access.UserOf(r.Context()),
-		names:      names{match.Scope, match.ID},
+		names:      names{scope: match.Scope, id: match.ID},
 		permission: match.Permission,
 	}
 }
@@ -163,26 +163,35 @@ func writeNoRoute(w http.ResponseWriter, match routes.Match) {
 // authorize returns an error if the sender lacks the endpoint's permission for the queue or pattern in the path. If the
 // path names neither, having the permission for any queue is sufficient.
 func (r *request) authorize(match routes.Match) error {
+	if match.Permission == 0 {
+		return nil // the endpoint requires none
+	}
+
 	rights := r.user.Rights
-	ok, of := true, "any queue"
+	var allowed bool
+	var queues string // for the error message
 	switch {
-	case match.Permission == 0:
-	case r.scope.Prefix:
-		ok, of = rights.MayAll(match.Permission, r.scope.Name), "all queues "+validUTF8(r.scope.String())
-	case match.Scoped:
-		ok, of = rights.May(match.Permission, r.scope.Name), "queue "+validUTF8(r.scope.Name)
+	case r.scope.Prefix: // the path names a pattern
+		allowed = rights.MayAll(match.Permission, r.scope.Name)
+		queues = "all queues " + validUTF8(r.scope.String())
+	case match.Scoped: // the path names one queue
+		allowed = rights.May(match.Permission, r.scope.Name)
+		queues = "queue " + validUTF8(r.scope.Name)
 	default:
-		ok = rights.MaySome(match.Permission)
+		allowed = rights.MaySome(match.Permission)
+		queues = "any queue"
 	}
-	if ok {
-		return nil
+
+	if !allowed {
+		return r.forbidden(match.Permission, queues)
 	}
-	return r.forbidden(match.Permission, of)
+	return nil
 }
 
 // forbidden returns the error for a missing permission. of names the queues concerned, such as "queue mail".
 func (r *request) forbidden(need access.Right, queues string) error {
-	return permissionDenied{fmt.Errorf("user %s has no right to %s %s, only: %s", r.user.Name, need, queues, r.user.Rights)}
+	err := fmt.Errorf("user %s has no right to %s %s, only: %s", r.user.Name, need, queues, r.user.Rights)
+	return permissionDenied{err}
 }
 
 // checkPermission returns an error if the sender lacks a permission for queue. Use it for queues that the path does not
@@ -213,9 +222,12 @@ func serveOpenAPI(r *request) error {
 }
 
 func showUser(r *request) error {
-	WriteJSON(r.w, http.StatusOK, struct {
+	type userJSON struct {
 		User   string `json:"user"`
 		Rights string `json:"rights"`
-	}{r.user.Name, r.user.Rights.String()})
+	}
+
+	user := userJSON{User: r.user.Name, Rights: r.user.Rights.String()}
+	WriteJSON(r.w, http.StatusOK, user)
 	return nil
 }

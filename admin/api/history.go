@@ -148,10 +148,12 @@ func addMark(r *request) error {
 	if err != nil {
 		return badRequest{err}
 	}
-	if st, ok := r.store.(classStore); ok {
-		st.Classes().Mark(apitypes.Mark(markToJSON(mark)))
+	response := markToJSON(mark)
+	if store, ok := r.store.(classStore); ok {
+		store.Classes().Mark(apitypes.Mark(response)) // the statistics of job classes keep marks too
 	}
-	WriteJSON(r.w, http.StatusOK, markToJSON(mark))
+
+	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }
 
@@ -169,7 +171,11 @@ type histogramJSON struct {
 }
 
 func histogramToJSON(counts *histogram.Counts[uint32]) histogramJSON {
-	return histogramJSON{counts.Buckets[:], fractionalMillis(counts.Quantile(0.5)), fractionalMillis(counts.Quantile(0.99))}
+	return histogramJSON{
+		Counts: counts.Buckets[:],
+		P50:    fractionalMillis(counts.Quantile(0.5)),
+		P99:    fractionalMillis(counts.Quantile(0.99)),
+	}
 }
 
 func showTimes(r *request) error {

@@ -54,7 +54,9 @@ func (in *input) next() ([]byte, error) {
 // usual deadline.
 func (in *input) resetPart() {
 	in.part = in.part[:0]
-	if cap(in.part) > 2*smallBody {
+
+	wasLarge := cap(in.part) > 2*smallBody
+	if wasLarge {
 		in.part = nil
 		in.req.release(in.req.handler.largeRequestSlots)
 		in.setReadTimeout(streamTimeout)
@@ -104,7 +106,8 @@ func (in *input) discardRest() {
 
 // discardBody is discardRest for all remaining lines.
 func (in *input) discardBody() {
-	in.byLine, in.hasMore = false, true
+	in.byLine = false // do not stop at the end of the current line
+	in.hasMore = true
 	in.setReadTimeout(transferTimeout)
 	in.discardRest()
 }
@@ -119,8 +122,10 @@ func (in *input) startsWith(want byte) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		if b := peeked[offset]; b != ' ' && b != '\t' && b != '\r' && b != '\n' {
-			return b == want, nil
+		char := peeked[offset]
+		isSpace := char == ' ' || char == '\t' || char == '\r' || char == '\n'
+		if !isSpace {
+			return char == want, nil
 		}
 	}
 }
@@ -128,11 +133,15 @@ func (in *input) startsWith(want byte) (bool, error) {
 // readChunk reads up to the end of a line or of the buffer.
 func (in *input) readChunk() ([]byte, error) {
 	piece, err := in.source.ReadSlice('\n')
-	in.hasMore = err == bufio.ErrBufferFull || (err == nil && !in.byLine)
+
+	stoppedMidLine := err == bufio.ErrBufferFull
+	continuesAfterNewline := err == nil && !in.byLine
+	in.hasMore = stoppedMidLine || continuesAfterNewline
 	return piece, err
 }
 
 // setReadTimeout sets the read deadline to the current time plus the duration `pause`.
 func (in *input) setReadTimeout(timeout time.Duration) {
-	http.NewResponseController(in.req.w).SetReadDeadline(time.Now().Add(timeout))
+	deadline := time.Now().Add(timeout)
+	http.NewResponseController(in.req.w).SetReadDeadline(deadline)
 }

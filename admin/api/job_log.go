@@ -35,11 +35,14 @@ func searchJobLog(r *request) error {
 		found.Jobs = []apitypes.LoggedJob{}
 		found.Coverage = []apitypes.Coverage{{Off: true}} // tells the client that the job log is off
 	} else {
-		if found, err = r.handler.JobLog(r.Context(), search); err != nil {
+		found, err = r.handler.JobLog(r.Context(), search)
+		if err != nil {
 			return err
 		}
 	}
-	found.Ignored = routes.Find(r.Method, r.URL).UnusedParameters(r.URL.Query())
+
+	match := routes.Find(r.Method, r.URL)
+	found.Ignored = match.UnusedParameters(r.URL.Query())
 
 	// Take a slot again for writing the list. It is released when the request ends.
 	if err := r.acquire(r.handler.listSlots); err != nil {
@@ -118,9 +121,11 @@ func readAttemptSelectors(params url.Values, search *joblog.Query) (err error) {
 	default:
 		return errors.New("ignore_case must be true or false")
 	}
-	if text := params.Get("outcome"); text != "" {
-		search.Outcomes, err = joblog.ParseOutcomes(text)
+	outcomes := params.Get("outcome")
+	if outcomes == "" {
+		return nil
 	}
+	search.Outcomes, err = joblog.ParseOutcomes(outcomes)
 	return err
 }
 
@@ -148,11 +153,13 @@ func timeParameter(query url.Values, name string, now time.Time) (int64, error) 
 	if err != nil {
 		ago, err := value.ParseDuration(text)
 		if err != nil || ago < 0 {
-			return 0, fmt.Errorf("%s is %q; use a duration such as 2h, or a time such as 2026-01-02T14:00:00Z, with any + written as %%2B", name, text)
+			return 0, fmt.Errorf("%s is %q; use a duration such as 2h, or a time such as 2026-01-02T14:00:00Z, "+
+				"with any + written as %%2B", name, text)
 		}
 		at = now.Add(-ago)
 	}
-	return max(1, at.Sub(time.Unix(0, 0)).Nanoseconds()), nil // unlike UnixNano, Sub does not overflow
+	sinceEpoch := at.Sub(time.Unix(0, 0)) // unlike UnixNano, Sub does not overflow
+	return max(1, sinceEpoch.Nanoseconds()), nil
 }
 
 // clusterElections returns the recorded elections of cluster leaders, newest first. It omits promotions of slaves.
@@ -161,7 +168,8 @@ func (r *request) clusterElections() (elections []joblog.Election) {
 		return nil
 	}
 	for _, event := range r.handler.History.Events() {
-		if event.Kind == history.Election && strings.Contains(event.Server, ":") { // a promoted slave has a name without a port
+		isClusterNode := strings.Contains(event.Server, ":") // a promoted slave has a name without a port
+		if event.Kind == history.Election && isClusterNode {
 			elections = append(elections, joblog.Election{Node: event.Server, At: event.At})
 		}
 	}

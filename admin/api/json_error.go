@@ -31,11 +31,13 @@ func explainJSON(err error) error {
 
 // jsonType describes the JSON values that decode into t, for the error message about a field of the wrong type.
 func jsonType(t reflect.Type) string {
-	switch zero := reflect.Zero(t); {
+	zero := reflect.Zero(t)
+	switch {
 	case t.Kind() == reflect.Pointer:
 		return jsonType(t.Elem())
 	case zero.CanUint():
-		return fmt.Sprintf("an integer from 0 to %d", uint64(math.MaxUint64)>>(64-t.Bits()))
+		largest := uint64(math.MaxUint64) >> (64 - t.Bits()) // 255 for 8 bits
+		return fmt.Sprintf("an integer from 0 to %d", largest)
 	case zero.CanInt():
 		return "an integer"
 	case zero.CanFloat():

@@ -13,7 +13,8 @@ const requestDepth = 2
 // checkRepeatedFields returns an error if a JSON object has a field twice with different values, of which package json
 // would keep only the last. It examines depth levels of objects, and leaves syntax errors for decodeStrict to explain.
 func checkRepeatedFields(object []byte, depth int) error {
-	if depth == 0 || !bytes.HasPrefix(bytes.TrimSpace(object), []byte("{")) {
+	isObject := bytes.HasPrefix(bytes.TrimSpace(object), []byte("{"))
+	if depth == 0 || !isObject {
 		return nil
 	}
 	decoder := json.NewDecoder(bytes.NewReader(object))

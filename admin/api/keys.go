@@ -46,7 +46,13 @@ func (r *request) withKey(noun string, do func(session *storage.Session, key str
 func showKeyedJob(r *request) error {
 	return r.withKey("message", func(session *storage.Session, key string) (any, error) {
 		info, err := session.KeyInfo([]byte(r.scope.Name), key)
-		return apitypes.KeyedJob{ID: info.ID, State: info.State.String(), Deliveries: info.Deliveries, Due: info.Due.UTC()}, err
+		job := apitypes.KeyedJob{
+			ID:         info.ID,
+			State:      info.State.String(),
+			Deliveries: info.Deliveries,
+			Due:        info.Due.UTC(),
+		}
+		return job, err
 	})
 }
 

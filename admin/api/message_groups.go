@@ -59,8 +59,13 @@ func messageGroupToJSON(group storage.MessageGroup) apitypes.MessageGroup {
 		Reserved:   group.Reserved,
 		Full:       group.Full,
 	}
-	if m := group.HeldBy; m != nil {
-		row.HeldBy = &apitypes.Hold{ID: m.ID, Deliveries: m.Deliveries, Due: m.Due.UTC(), Error: validUTF8(string(m.Error))}
+	if retry := group.HeldBy; retry != nil { // the group waits for this job to run again
+		row.HeldBy = &apitypes.Hold{
+			ID:         retry.ID,
+			Deliveries: retry.Deliveries,
+			Due:        retry.Due.UTC(),
+			Error:      validUTF8(string(retry.Error)),
+		}
 	}
 	return row
 }
@@ -104,10 +109,11 @@ func (m *newMessage) copyGroupAndKey(put *storage.PutRequest) (err error) {
 	if put.Key, err = optionalName("key", m.Key); err != nil {
 		return err
 	}
-	if m.Unique && put.Key == "" {
-		return badRequest{errors.New("unique needs a key")}
-	}
+
 	if m.Unique {
+		if put.Key == "" {
+			return badRequest{errors.New("unique needs a key")}
+		}
 		put.Mode = storage.PutAdd
 	}
 	put.GroupLimit, err = optionalLimit(m.GroupLimit)

@@ -61,9 +61,12 @@ func messageToJSON(msg *storage.Message, now time.Time) apitypes.Message {
 // preview returns the first 240 characters of a body as one printable line.
 func preview(body []byte) string {
 	const maxChars = 240
+	const maxBytes = 4 * maxChars // a character takes up to 4 bytes in UTF-8
+	head := body[:min(len(body), maxBytes)]
+
 	var line strings.Builder
 	count := 0
-	for _, char := range string(body[:min(len(body), 4*maxChars)]) {
+	for _, char := range string(head) {
 		count++
 		if count > maxChars {
 			break
@@ -86,7 +89,8 @@ func listMessages(r *request) error {
 		return err
 	}
 	if state := query.Get("state"); state == apitypes.Waiting || state == apitypes.Live {
-		return badRequest{fmt.Errorf("%s messages cannot be listed together; use state=ready, delayed or reserved", state)}
+		err := fmt.Errorf("%s messages cannot be listed together; use state=ready, delayed or reserved", state)
+		return badRequest{err}
 	}
 
 	page, err := r.readMatchingPage(query, limit)
@@ -140,8 +144,9 @@ func (r *request) messagePage(queue string, state storage.MessageState, filter s
 	if err := r.Context().Err(); err != nil {
 		return storage.MessagePage{}, err
 	}
-	if st, ok := r.store.(previewStore); ok && filter.Search != "" {
-		return st.MessagesContext(r.Context(), []byte(queue), state, filter, after, limit)
+	store, canCancel := r.store.(previewStore)
+	if canCancel && filter.Search != "" {
+		return store.MessagesContext(r.Context(), []byte(queue), state, filter, after, limit)
 	}
 	return r.store.Messages([]byte(queue), state, filter, after, limit)
 }
@@ -199,7 +204,8 @@ func (r *request) parseMessageSelection(query url.Values) (state storage.Message
 
 	filter.HasGroup = true // selects an error group: the messages that failed with the same error
 	if state != storage.Dead && !filter.Retrying {
-		return state, filter, badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
+		err := errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")
+		return state, filter, badRequest{err}
 	}
 	return state, filter, nil
 }
@@ -258,7 +264,8 @@ func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
 		if group != "" {
 			return nil, notFound{fmt.Errorf("there is no message %d in group %q of queue %q", id, group, r.scope.Name)}
 		}
-		return nil, notFound{fmt.Errorf("there is no message %d in queue %q: it was acked, deleted or moved, or never existed", id, r.scope.Name)}
+		return nil, notFound{fmt.Errorf("there is no message %d in queue %q: "+
+			"it was acked, deleted or moved, or never existed", id, r.scope.Name)}
 	}
 	if err != nil {
 		return nil, err
@@ -272,7 +279,8 @@ func showMessage(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, messageToJSON(msg, r.handler.now()))
+	response := messageToJSON(msg, r.handler.now())
+	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }
 

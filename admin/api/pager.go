@@ -35,15 +35,21 @@ func newPager[T any](r *request, key func(*T) string) (*pager[T], error) {
 }
 
 // wants reports whether a row with this key can still be on the page.
-func (p *pager[T]) wants(key string) bool { return key > p.after && (p.before == "" || key < p.before) }
+func (p *pager[T]) wants(key string) bool {
+	afterStart := key > p.after
+	beforeEnd := p.before == "" || key < p.before // the end is unknown until the page is full
+	return afterStart && beforeEnd
+}
 
 func (p *pager[T]) add(row T) {
 	key := p.key(&row)
 	if !p.wants(key) {
 		return
 	}
-	p.rows = append(p.rows, keyed[T]{key, row})
-	if len(p.rows) > 2*maxLimit {
+	p.rows = append(p.rows, keyed[T]{key: key, row: row})
+
+	const trimThreshold = 2 * maxLimit // well above a page, so that sorting is rare
+	if len(p.rows) > trimThreshold {
 		p.sortAndTrim()
 	}
 }
@@ -73,7 +79,9 @@ func (p *pager[T]) write(name string, show func(*T) any, more ...any) {
 	nextURL := ""
 	if len(p.rows) > p.limit {
 		p.rows = p.rows[:p.limit]
-		nextURL = p.r.nextPageURL(p.query, p.rows[p.limit-1].key)
+		lastKey := p.rows[p.limit-1].key
+		nextURL = p.r.nextPageURL(p.query, lastKey)
 	}
-	writeList(p.r.w, name, p.rows, func(k *keyed[T]) any { return show(&k.row) }, nextURL, more...)
+	toJSON := func(entry *keyed[T]) any { return show(&entry.row) }
+	writeList(p.r.w, name, p.rows, toJSON, nextURL, more...)
 }

@@ -13,16 +13,25 @@ import (
 
 // queueStats returns the queue in the path. One that does not exist is shown as empty while a pattern pauses it.
 func (r *request) queueStats() (storage.QueueStats, bool) {
-	q, ok := r.store.Queue([]byte(r.scope.Name))
-	if !ok && r.scope.Check() == nil {
-		return asFullStore(r.store).PausedQueue([]byte(r.scope.Name))
+	q, exists := r.store.Queue([]byte(r.scope.Name))
+	if exists {
+		return q, true
 	}
-	return q, ok
+	if err := r.scope.Check(); err != nil {
+		return q, false // no queue can have this name
+	}
+
+	return asFullStore(r.store).PausedQueue([]byte(r.scope.Name))
 }
 
 // pausedPatterns returns the paused patterns that are visible with the given permissions.
 func (h *Handler) pausedPatterns(rights *access.Rights) []storage.PausedPattern {
-	return slices.DeleteFunc(asFullStore(h.Store).PausedPatterns(), func(p storage.PausedPattern) bool { return !rights.MayAll(access.Count, p.Scope.Name) })
+	isHidden := func(pattern storage.PausedPattern) bool {
+		return !rights.MayAll(access.Count, pattern.Scope.Name)
+	}
+
+	patterns := asFullStore(h.Store).PausedPatterns()
+	return slices.DeleteFunc(patterns, isHidden)
 }
 
 // patternPause returns the JSON form of a pattern's pause, or nil if the pause has ended.
@@ -37,7 +46,8 @@ func patternPause(pattern storage.PausedPattern, now time.Time) *apitypes.Paused
 // patternPauses returns the paused patterns for the list of queues.
 func (r *request) patternPauses() (pauses []apitypes.Paused) {
 	for _, pattern := range r.handler.pausedPatterns(r.user.Rights) {
-		if pause := patternPause(pattern, r.handler.now()); pause != nil && len(pauses) < defaultLimit {
+		pause := patternPause(pattern, r.handler.now()) // nil if it has ended
+		if pause != nil && len(pauses) < defaultLimit {
 			pauses = append(pauses, *pause)
 		}
 	}

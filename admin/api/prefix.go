@@ -13,5 +13,7 @@ func (r *request) proxyPrefix() string {
 	if err != nil || !strings.HasPrefix(prefix, "/") {
 		return ""
 	}
-	return strings.TrimSuffix((&url.URL{Path: path.Clean(prefix)}).EscapedPath(), "/")
+
+	cleaned := url.URL{Path: path.Clean(prefix)}
+	return strings.TrimSuffix(cleaned.EscapedPath(), "/")
 }

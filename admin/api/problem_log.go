@@ -88,7 +88,8 @@ func (l *problemLog) quotaFor(kind string) *kindLimit {
 		l.limits[kind] = quota
 	}
 	if l.now.Sub(quota.period) >= logPeriod {
-		quota.period, quota.begins = l.now, 0
+		quota.period = l.now
+		quota.begins = 0
 	}
 	return quota
 }
@@ -96,7 +97,9 @@ func (l *problemLog) quotaFor(kind string) *kindLimit {
 // remainingQuota returns how many more problems of a kind may begin now.
 func (l *problemLog) remainingQuota(kind string) int {
 	quota := l.quotaFor(kind)
-	return min(beginsPerPeriod-quota.begins, maxTracked-quota.tracked)
+	beginsLeft := beginsPerPeriod - quota.begins
+	roomToTrack := maxTracked - quota.tracked
+	return min(beginsLeft, roomToTrack)
 }
 
 func (l *problemLog) isOpen(key problemKey) bool {
@@ -155,7 +158,8 @@ func (l *problemLog) track(key problemKey, fingerprint string) (message string, 
 // problem's changes are logged at most once per logPeriod.
 func (l *problemLog) trackChange(key problemKey, fingerprint string) (message string, shouldLog bool) {
 	logged := l.problems[key]
-	if fingerprint == logged.fingerprint || l.now.Sub(logged.changed) < logPeriod {
+	loggedRecently := l.now.Sub(logged.changed) < logPeriod
+	if fingerprint == logged.fingerprint || loggedRecently {
 		return "", false
 	}
 
@@ -205,10 +209,12 @@ func fingerprintOf(problems []Problem) string {
 // only a changed number, and at most once per logPeriod.
 func (l *problemLog) logSuppressedCount(kind string, queues int) {
 	quota := l.quotaFor(kind)
-	if queues == quota.suppressed || l.now.Sub(quota.suppressedLoggedAt) < logPeriod {
+	loggedRecently := l.now.Sub(quota.suppressedLoggedAt) < logPeriod
+	if queues == quota.suppressed || loggedRecently {
 		return
 	}
-	quota.suppressed, quota.suppressedLoggedAt = queues, l.now
+	quota.suppressed = queues
+	quota.suppressedLoggedAt = l.now
 	if queues == 0 {
 		l.log.Info("no further queues have this problem", "kind", kind)
 		return
@@ -244,7 +250,8 @@ func (l *problemLog) endRound() {
 	})
 	for _, key := range ended {
 		problem := l.problems[key]
-		l.write(slog.LevelInfo, "problem ended", key, slog.Duration("lasted", problem.seen.Sub(problem.began).Round(time.Second)))
+		lasted := problem.seen.Sub(problem.began).Round(time.Second)
+		l.write(slog.LevelInfo, "problem ended", key, slog.Duration("lasted", lasted))
 		problem.ended = true
 		problem.seen = l.now // forgetAfter counts from here
 	}
@@ -252,6 +259,15 @@ func (l *problemLog) endRound() {
 
 // write logs one line about the problem with this key. It omits empty attributes.
 func (l *problemLog) write(level slog.Level, message string, key problemKey, more ...slog.Attr) {
-	attrs := append([]slog.Attr{slog.String("kind", key.kind), slog.String("queue", key.queue), slog.String("server", key.server)}, more...)
-	l.log.LogAttrs(context.Background(), level, message, slices.DeleteFunc(attrs, func(a slog.Attr) bool { return a.Value.String() == "" })...)
+	attrs := []slog.Attr{
+		slog.String("kind", key.kind),
+		slog.String("queue", key.queue),
+		slog.String("server", key.server),
+	}
+	attrs = append(attrs, more...)
+
+	isEmpty := func(attr slog.Attr) bool { return attr.Value.String() == "" }
+	attrs = slices.DeleteFunc(attrs, isEmpty)
+
+	l.log.LogAttrs(context.Background(), level, message, attrs...)
 }

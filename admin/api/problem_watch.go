@@ -42,10 +42,15 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 // watchServer keeps up to date.
 func (h *Handler) watchQueues(ctx context.Context, log *problemLog, memoryProblems *atomic.Pointer[[]Problem]) {
 	var lastScanTook, scanBeforeTook time.Duration
-	for sleepUnlessDone(ctx, pauseAfterScans(lastScanTook, scanBeforeTook)) {
+	for {
+		pause := pauseAfterScans(lastScanTook, scanBeforeTook)
+		if !sleepUnlessDone(ctx, pause) {
+			return
+		}
 		log.beginRound(h.isLeader())
 		problems, lastEnqueueRefusal, took := h.observeQueues(log)
-		scanBeforeTook, lastScanTook = lastScanTook, took
+		scanBeforeTook = lastScanTook
+		lastScanTook = took
 		if ctx.Err() != nil {
 			return
 		}
@@ -62,7 +67,8 @@ func (h *Handler) watchQueues(ctx context.Context, log *problemLog, memoryProble
 // pauseAfterScans returns a pause that limits scanning to 1% of the time. The faster of two scans counts, so that one
 // stall does not silence the log.
 func pauseAfterScans(last, previous time.Duration) time.Duration {
-	return max(watchQueuesEvery, 100*min(last, previous))
+	scanTime := min(last, previous)
+	return max(watchQueuesEvery, 100*scanTime)
 }
 
 // sleepUnlessDone waits for duration, and returns false as soon as ctx is done.
@@ -102,10 +108,12 @@ func (h *Handler) watchServer(ctx context.Context, log *problemLog, memoryProble
 func observeAll(log *problemLog, problems []Problem) {
 	byKey := make(map[problemKey][]Problem)
 	for _, problem := range problems {
-		if advice := serverAdvice[problem.Kind]; problem.Advice == "" && advice != "" {
-			problem.Advice, problem.Command = advice, cmp.Or(problem.Command, "qserver status")
+		defaultAdvice := serverAdvice[problem.Kind]
+		if problem.Advice == "" && defaultAdvice != "" {
+			problem.Advice = defaultAdvice
+			problem.Command = cmp.Or(problem.Command, "qserver status")
 		}
-		key := problemKey{problem.Kind, problem.Queue, problem.Server}
+		key := problemKey{kind: problem.Kind, queue: problem.Queue, server: problem.Server}
 		byKey[key] = append(byKey[key], problem)
 	}
 	for key, related := range byKey {
@@ -258,7 +266,9 @@ func (s *problemScan) logNewProblems() {
 		for i := range candidates.largest {
 			s.observe(kind, &candidates.largest[i])
 		}
-		s.log.logSuppressedCount(kind, candidates.count-len(candidates.largest))
+
+		omitted := candidates.count - len(candidates.largest)
+		s.log.logSuppressedCount(kind, omitted)
 	}
 }
 

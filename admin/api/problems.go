@@ -57,7 +57,11 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemFailing:
 		return q.FailingSince != 0
 	case apitypes.ProblemStuck:
-		return hasBacklog && h.isStuck(q.Name, now.Sub(problemSince(q, kind, now)))
+		if !hasBacklog {
+			return false
+		}
+		idleFor := now.Sub(problemSince(q, kind, now))
+		return h.isStuck(q.Name, idleFor)
 	case apitypes.ProblemUnsafeAcks: // a client's acks may delete the wrong jobs
 		return hasUnsafeAcks(q, now)
 	case apitypes.ProblemRefused:
@@ -91,7 +95,8 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 func lacksWorkers(q *storage.QueueStats, now time.Time) bool {
 	// If every message group is at its limit of running jobs, workers that poll get nothing, and only seem absent.
 	workersAbsent := !q.GroupsFull && q.Waiters+q.Working == 0
-	return workersAbsent && q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
+	messagesUntouched := q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
+	return workersAbsent && messagesUntouched
 }
 
 // hiddenByPause reports whether the queue is paused, and only deliveries could show if it has this problem.
@@ -195,8 +200,11 @@ func outOfMemoryProblem(stats *storage.Stats) Problem {
 
 // holdLimitProblem describes that the limit on held message groups was reached.
 func holdLimitProblem(stats *storage.Stats) Problem {
-	problem := memoryWarning(fmt.Sprintf("ordered jobs wait because too many groups are held by retries (%d now, and %d reservations): "+
-		"fix the failures and run qserver retries QUEUE -now, or raise -memory", stats.Holds, stats.Reserved))
+	text := fmt.Sprintf("ordered jobs wait because too many groups are held by retries "+
+		"(%d now, and %d reservations): fix the failures and run qserver retries QUEUE -now, or raise -memory",
+		stats.Holds, stats.Reserved)
+
+	problem := memoryWarning(text)
 	problem.HeldGroups = stats.Holds
 	return problem
 }
@@ -214,7 +222,12 @@ func later(a, b time.Time) time.Time {
 }
 
 func hasUnsafeAcks(q *storage.QueueStats, now time.Time) bool {
-	return q.LastUnsafeAck != nil && now.Sub(time.UnixMilli(q.LastUnsafeAck.At)) < recentUnsafeAckWindow
+	if q.LastUnsafeAck == nil {
+		return false
+	}
+
+	lastSeen := time.UnixMilli(q.LastUnsafeAck.At)
+	return now.Sub(lastSeen) < recentUnsafeAckWindow
 }
 
 func hasNoreplyRefusals(q *storage.QueueStats, now time.Time) bool {
@@ -234,7 +247,8 @@ func (h *Handler) missingQueues(state serverState) (queues []storage.QueueStats)
 	// A refusal is quiet if the enqueue used noreply, so that its producer saw no error.
 	if store, ok := h.Store.(refusalStore); ok {
 		for _, refusals := range store.QuietRefusalsWithoutQueue() {
-			queues = append(queues, storage.QueueStats{Name: refusals.Queue, Activity: storage.Activity{Quiet: &refusals}})
+			activity := storage.Activity{Quiet: &refusals}
+			queues = append(queues, storage.QueueStats{Name: refusals.Queue, Activity: activity})
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(state.failingClasses)) {
@@ -298,10 +312,12 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 		problem.Retrying = q.Retrying
 		problem.Error = validUTF8(q.TopError)
 		problem.FailureRate = roundRate(q.FailureRate)
-		problem.Handled = q.TotalHandled                                  // jobs that failed but were acked
-		problem.Job, problem.Attempts = q.SpinningJob, q.SpinningAttempts // a job that keeps being retried without a delay
+		problem.Handled = q.TotalHandled // jobs that failed but were acked
+		problem.Job = q.SpinningJob      // a job that keeps being retried without a delay
+		problem.Attempts = q.SpinningAttempts
 	case apitypes.ProblemUnsafeAcks: // a client's acks may delete the wrong jobs
-		problem.UnsafeAcks, problem.Client = q.UnsafeAcks, validUTF8(q.LastUnsafeAck.Client.Label())
+		problem.UnsafeAcks = q.UnsafeAcks
+		problem.Client = validUTF8(q.LastUnsafeAck.Client.Label())
 		problem.Text = problem.Queue + ": " + unsafeAcksText(q)
 		problem.NeverAcks = q.LastUnsafeAck.NeverAcks()
 	case apitypes.ProblemRefused:
@@ -365,8 +381,11 @@ func (h *Handler) isStuck(queue string, idle time.Duration) bool {
 
 // isGrowing reports whether clearly more messages come in than are acked.
 func (h *Handler) isGrowing(queue string) bool {
+	const margin = 1.1 // arrivals must lead by more than 10%
+
 	recent := h.recentActivity(queue)
-	return recent.In > 1.1*(recent.Out+recent.Handled)
+	ackRate := recent.Out + recent.Handled // Handled: jobs that failed but were acked
+	return recent.In > margin*ackRate
 }
 
 // meanRunTime returns the mean time from delivery to ack in a queue, or 0 if it is unknown.
@@ -376,5 +395,6 @@ func (h *Handler) meanRunTime(queue string) time.Duration {
 	if count == 0 {
 		return 0
 	}
-	return time.Duration(times.Work.Sum / float64(count) * float64(time.Second))
+	meanSeconds := times.Work.Sum / float64(count)
+	return time.Duration(meanSeconds * float64(time.Second))
 }

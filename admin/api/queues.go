@@ -90,7 +90,8 @@ func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes
 // setWorstProblem fills in the fields of result that describe the most severe problem of q.
 func (h *Handler) setWorstProblem(result *apitypes.Queue, q *storage.QueueStats, now time.Time, state serverState) {
 	result.Problem = h.worstProblemKind(q, now, state)
-	result.ProblemSinceMS = unixMilliOrZero(problemSince(q, result.Problem, now))
+	since := problemSince(q, result.Problem, now)
+	result.ProblemSinceMS = unixMilliOrZero(since)
 	switch {
 	case result.Problem == apitypes.ProblemClassFailing:
 		result.ProblemSinceMS = state.failingClasses[q.Name][0].FailingSince
@@ -118,8 +119,9 @@ func (h *Handler) recentActivity(name string) history.Recent {
 
 // roundRate rounds a rate to three decimal places.
 func roundRate(rate float64) float64 {
-	v, _ := strconv.ParseFloat(strconv.FormatFloat(rate, 'f', 3, 64), 64)
-	return v
+	text := strconv.FormatFloat(rate, 'f', 3, 64)
+	rounded, _ := strconv.ParseFloat(text, 64) // cannot fail on the output of FormatFloat
+	return rounded
 }
 
 // fractionalMillis converts d to milliseconds with three decimal places.
@@ -163,7 +165,8 @@ func (r *request) queueNotFound() error {
 // unknown values.
 func (h *Handler) sortValueFunc(by string) func(q *storage.QueueStats) int64 {
 	perHour := func(rate float64) int64 { return int64(rate * 3600) }
-	return map[string]func(q *storage.QueueStats) int64{
+	// Sort values are integers, so rates are scaled up to keep small ones apart.
+	funcsByName := map[string]func(q *storage.QueueStats) int64{
 		"trouble":      h.urgencyFunc(),
 		"ready":        func(q *storage.QueueStats) int64 { return q.Ready },
 		"reserved":     func(q *storage.QueueStats) int64 { return q.Reserved },
@@ -176,7 +179,8 @@ func (h *Handler) sortValueFunc(by string) func(q *storage.QueueStats) int64 {
 		"workers":      func(q *storage.QueueStats) int64 { return q.Waiters + q.Working },
 		"in":           func(q *storage.QueueStats) int64 { return perHour(h.recentActivity(q.Name).In) },
 		"out":          func(q *storage.QueueStats) int64 { return perHour(h.recentActivity(q.Name).Out) },
-	}[by]
+	}
+	return funcsByName[by]
 }
 
 // urgencyFunc returns a function that scores how urgently a queue needs attention. A more severe problem scores higher,
@@ -295,7 +299,8 @@ func (l *queueList) parseOrder(h *Handler, query url.Values) error {
 	sortBy := cmp.Or(query.Get("sort"), "name")
 	l.sortValue = h.sortValueFunc(sortBy)
 	if l.sortValue == nil && sortBy != "name" {
-		return badRequest{fmt.Errorf("sort is %q; it can be name, trouble, ready, reserved, delayed, retrying, dead, bytes, age, in, out, failure_rate or workers", sortBy)}
+		return badRequest{fmt.Errorf("sort is %q; it can be name, trouble, ready, reserved, delayed, retrying, "+
+			"dead, bytes, age, in, out, failure_rate or workers", sortBy)}
 	}
 
 	switch order := query.Get("order"); order {
@@ -353,17 +358,22 @@ func (l *queueList) parseCursor(after string) error {
 	if err != nil || !ok {
 		return badRequest{errors.New("after is invalid: use the value from the URL of the next page")}
 	}
-	l.after.value, l.after.queue.Name = value, name
+	l.after.value = value
+	l.after.queue.Name = name
 	return nil
 }
 
 // compare orders rows by descending value and then by name, or the opposite way if l.reverse is set.
 func (l *queueList) compare(a, b *rankedQueue) int {
-	c := cmp.Or(cmp.Compare(b.value, a.value), cmp.Compare(a.queue.Name, b.queue.Name))
-	if l.reverse {
-		return -c
+	order := cmp.Compare(b.value, a.value)
+	if order == 0 {
+		order = cmp.Compare(a.queue.Name, b.queue.Name)
 	}
-	return c
+
+	if l.reverse {
+		return -order
+	}
+	return order
 }
 
 // readPage returns the requested page of queues in sorted order, and whether another page follows. It also sets l.total
@@ -435,7 +445,10 @@ func (l *queueList) trimToPage() (rows []rankedQueue, hasMore bool) {
 }
 
 func (l *queueList) matchesName(name string) bool {
-	return strings.HasPrefix(name, l.prefix) && (l.filter == "" || strings.Contains(strings.ToLower(name), l.filter))
+	if !strings.HasPrefix(name, l.prefix) {
+		return false
+	}
+	return l.filter == "" || strings.Contains(strings.ToLower(name), l.filter)
 }
 
 // add keeps a copy of q if it can still be on the page.

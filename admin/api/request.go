@@ -42,17 +42,25 @@ type request struct {
 
 // readJSON decodes a JSON body of at most limit bytes into dest. Unknown or repeated fields and trailing data are errors.
 func (r *request) readJSON(limit int64, dest any) error {
-	in := input{req: r, source: bufio.NewReader(http.MaxBytesReader(r.w, r.Body, limit)), limit: int(limit)}
-	body, err := in.next()
-	if err == nil {
-		body = textfile.Decode(body)
-		err = cmp.Or(checkRepeatedFields(body, requestDepth), decodeStrict(body, dest))
-	}
-	if err == io.EOF {
-		err = errors.New("it is empty")
-	}
-	if err != nil {
+	invalidBody := func(err error) error {
+		if err == io.EOF {
+			err = errors.New("it is empty")
+		}
 		return badRequest{fmt.Errorf("invalid body: %w", err)}
+	}
+
+	limitedBody := http.MaxBytesReader(r.w, r.Body, limit)
+	in := input{req: r, source: bufio.NewReader(limitedBody), limit: int(limit)}
+	body, err := in.next()
+	if err != nil {
+		return invalidBody(err)
+	}
+
+	body = textfile.Decode(body)
+	repeatedErr := checkRepeatedFields(body, requestDepth)
+	decodeErr := decodeStrict(body, dest)
+	if err := cmp.Or(repeatedErr, decodeErr); err != nil {
+		return invalidBody(err)
 	}
 	return nil
 }
@@ -120,7 +128,12 @@ func (r *request) nextPageURL(query url.Values, after string) string {
 // parseDurationField parses the value of the named field as a duration in the range [least, most]. An empty value
 // yields 0.
 func parseDurationField(name, given string, least, most time.Duration) (duration time.Duration, err error) {
-	if given != "" && value.Duration(&duration, least, most)(given) != nil {
+	if given == "" {
+		return 0, nil
+	}
+
+	setDuration := value.Duration(&duration, least, most)
+	if err := setDuration(given); err != nil {
 		return 0, badRequest{fmt.Errorf("%s is %q; it must be a duration from %s to %s, such as 10s", name, given,
 			value.FormatDuration(least), value.FormatDuration(most))}
 	}
@@ -209,10 +222,14 @@ func writeListRows[T any](w io.Writer, rows []T, toJSON func(*T) any) error {
 
 // writeFieldsOf continues an open JSON object with the fields of v, if it has any.
 func writeFieldsOf(w io.Writer, v any) {
-	if object := marshal(v); len(object) > len("{}") {
-		io.WriteString(w, ",")
-		w.Write(object[1 : len(object)-1]) // without its braces
+	object := marshal(v)
+	if len(object) <= len("{}") {
+		return
 	}
+
+	fields := object[1 : len(object)-1] // without the braces
+	io.WriteString(w, ",")
+	w.Write(fields)
 }
 
 // queueName returns the queue that a request names as text, in percent-encoded form, or both. The encoded form can
@@ -222,7 +239,8 @@ func queueName(name, escaped string) (string, error) {
 		return name, nil
 	}
 	plain, err := url.PathUnescape(escaped)
-	if err != nil || (name != "" && name != validUTF8(plain)) {
+	namesDisagree := name != "" && name != validUTF8(plain)
+	if err != nil || namesDisagree {
 		return "", badRequest{fmt.Errorf("the escaped name %q is malformed or does not match %q", escaped, name)}
 	}
 	return plain, nil

@@ -80,12 +80,15 @@ func (l *retryList) addQueue(queue string) {
 	}
 
 	for _, group := range groups {
-		id := errorGroupID{queue, group.Group}
-		if count, ok := l.classes.match(id, group.Text, group.Count); ok {
-			row := newRetryGroupRow(queue, group, count)
-			row.Partial = !complete
-			l.page.add(row)
+		id := errorGroupID{queue: queue, group: group.Group}
+		count, ok := l.classes.match(id, group.Text, group.Count)
+		if !ok {
+			continue
 		}
+
+		row := newRetryGroupRow(queue, group, count)
+		row.Partial = !complete
+		l.page.add(row)
 	}
 }
 
@@ -93,7 +96,8 @@ func (l *retryList) addQueue(queue string) {
 func (l *retryList) addClassesAndSample(row *retryGroupJSON) {
 	row.Class, row.Breakdown = l.classes.describe(row.id, row.total, row.Count)
 	row.Sample = l.classes.sample(row.id, row.total, row.Count, row.Sample)
-	if l.classes.wantedClass != "" && row.ClassesPartial {
+	filtersByClass := l.classes.wantedClass != ""
+	if filtersByClass && row.ClassesPartial { // the count covers only the retries whose class is known
 		row.Partial = true
 	}
 }
@@ -102,7 +106,7 @@ func (l *retryList) addClassesAndSample(row *retryGroupJSON) {
 func (l *retryList) write() {
 	extra := struct {
 		Partial bool `json:"partial,omitempty"`
-	}{l.partial}
+	}{Partial: l.partial}
 	l.page.write("retries", rowAsIs, extra)
 }
 
@@ -117,7 +121,11 @@ func newRetryGroupRow(queue string, retries storage.RetryGroup, count int64) ret
 		NextDue:      time.UnixMilli(retries.NextDue).UTC(),
 		Sample:       retries.Sample,
 	}
-	return retryGroupJSON{RetryGroup: fields, id: errorGroupID{queue, retries.Group}, total: retries.Count}
+	return retryGroupJSON{
+		RetryGroup: fields,
+		id:         errorGroupID{queue: queue, group: retries.Group},
+		total:      retries.Count,
+	}
 }
 
 // parseStateFilter converts the name of a state in the API to the store's state. The store has no states for
@@ -135,9 +143,9 @@ func parseStateFilter(name string, filter storage.MessageFilter) (storage.Messag
 
 	state, err := storage.ParseMessageState(name)
 	if err != nil {
-		err = badRequest{err}
+		return state, filter, badRequest{err}
 	}
-	return state, filter, err
+	return state, filter, nil
 }
 
 // addRetryErrorFilter makes filter select the retries of a group, or those that have a literal error. The group need not be

@@ -87,7 +87,10 @@ func handlerOf(route routes.Route) func(*request) error {
 	if route.Handler != routes.API {
 		return nil
 	}
-	return handlers[route.Methods[0]+" "+strings.TrimPrefix(route.Path, Prefix)]
+
+	method := route.Methods[0]
+	path := strings.TrimPrefix(route.Path, Prefix)
+	return handlers[method+" "+path]
 }
 
 // showUnescapedQueue serves /queues/a/b as /queues/a%2Fb. If there is no such queue, the path is more likely a mistyped
@@ -109,7 +112,9 @@ type names struct {
 // Sensitive reports whether a request makes a change or reveals the contents of messages. Such a request may need
 // authentication even if reading counts does not.
 func Sensitive(r *http.Request) bool {
-	return (routes.Find(r.Method, r.URL).Flags | routes.MethodFlags(r.Method)).Sensitive()
+	match := routes.Find(r.Method, r.URL)
+	flags := match.Flags | routes.MethodFlags(r.Method)
+	return flags.Sensitive()
 }
 
 // Operations lists the method and path of each endpoint, as written in the OpenAPI spec.

@@ -32,13 +32,22 @@ func parseSearchCursor(after string) (searchCursor, error) {
 	if after == "" {
 		return searchCursor{}, nil
 	}
-	if parts := strings.SplitN(after, "/", 3); len(parts) == 3 {
-		queue, badQueue := url.PathUnescape(parts[0])
-		if state, err := storage.ParseMessageState(parts[1]); err == nil && badQueue == nil {
-			return searchCursor{queue, state, parts[2]}, nil
-		}
+
+	parts := strings.SplitN(after, "/", 3)
+	if len(parts) != 3 {
+		return searchCursor{}, storage.ErrBadPage
 	}
-	return searchCursor{}, storage.ErrBadPage
+
+	queue, err := url.PathUnescape(parts[0])
+	if err != nil {
+		return searchCursor{}, storage.ErrBadPage
+	}
+	state, err := storage.ParseMessageState(parts[1])
+	if err != nil {
+		return searchCursor{}, storage.ErrBadPage
+	}
+
+	return searchCursor{queue: queue, state: state, after: parts[2]}, nil
 }
 
 // searchPage collects one page of a search.
@@ -102,13 +111,16 @@ func (p *searchPage) searchState(queue string, cursor searchCursor) (finished bo
 
 // budgetSpent reports whether the page has reached one of its limits.
 func (p *searchPage) budgetSpent() bool {
-	return len(p.found) >= p.limit || p.searched >= searchMessages || p.bytes >= searchBytes || p.spent >= searchTime
+	pageFull := len(p.found) >= p.limit || p.bytes >= searchBytes
+	searchedEnough := p.searched >= searchMessages || p.spent >= searchTime
+	return pageFull || searchedEnough
 }
 
 // searchBatch adds the matches of one call to the store. It returns where to continue, or "" at the end of the state.
 func (p *searchPage) searchBatch(queue string, cursor searchCursor) (next string, err error) {
 	began := time.Now()
-	page, err := p.req.messagePage(queue, cursor.state, p.filter, cursor.after, p.limit-len(p.found))
+	room := p.limit - len(p.found)
+	page, err := p.req.messagePage(queue, cursor.state, p.filter, cursor.after, room)
 	if err := ignoreNotFound(err); err != nil {
 		return "", err
 	}
@@ -117,7 +129,7 @@ func (p *searchPage) searchBatch(queue string, cursor searchCursor) (next string
 	p.spent += time.Since(began)
 
 	for _, msg := range page.Messages {
-		p.found = append(p.found, keyed[storage.Message]{queue, msg})
+		p.found = append(p.found, keyed[storage.Message]{key: queue, row: msg})
 		p.bytes += len(msg.Body)
 	}
 	return page.Next, nil
@@ -161,7 +173,8 @@ func (p *searchPage) write(query url.Values) {
 	toJSON := func(found *keyed[storage.Message]) any {
 		row := messageToJSON(&found.row, p.req.handler.now())
 		queue := found.key
-		row.Queue, row.QueueEscaped = validUTF8(queue), escapeName(queue)
+		row.Queue = validUTF8(queue)
+		row.QueueEscaped = escapeName(queue)
 		return row
 	}
 	writeList(p.req.w, "messages", p.found, toJSON, nextURL, apitypes.MessageList{
@@ -176,9 +189,14 @@ func (p *searchPage) write(query url.Values) {
 // fill searches the queues in order from cursor on, until the page ends.
 func (p *searchPage) fill(cursor searchCursor) error {
 	// Finish the cursor's queue first, if it still exists. EachQueue starts after that name.
-	if q, exists := p.req.store.Queue([]byte(cursor.queue)); exists && !p.searchQueue(&q, cursor) {
-		return p.err
+	if q, exists := p.req.store.Queue([]byte(cursor.queue)); exists {
+		if keepGoing := p.searchQueue(&q, cursor); !keepGoing {
+			return p.err
+		}
 	}
-	p.req.store.EachQueue(cursor.queue, func(q *storage.QueueStats) bool { return p.searchQueue(q, searchCursor{queue: q.Name}) })
+
+	p.req.store.EachQueue(cursor.queue, func(q *storage.QueueStats) bool {
+		return p.searchQueue(q, searchCursor{queue: q.Name})
+	})
 	return p.err
 }

@@ -64,6 +64,7 @@ func (r *request) resetWriteDeadline() { r.resetWriteDeadlineFor(0) }
 
 // resetWriteDeadlineFor is like resetWriteDeadline, but adds one second per MiB of message bodies in the response.
 func (r *request) resetWriteDeadlineFor(bodyBytes int) {
-	timeout := transferTimeout + time.Duration(bodyBytes/minBytesPerSecond)*time.Second
-	http.NewResponseController(r.w).SetWriteDeadline(time.Now().Add(timeout))
+	extraTime := time.Duration(bodyBytes/minBytesPerSecond) * time.Second
+	deadline := time.Now().Add(transferTimeout + extraTime)
+	http.NewResponseController(r.w).SetWriteDeadline(deadline)
 }
