@@ -86,6 +86,7 @@ func New(opts Options) *Handler {
 	if opts.Audit == nil {
 		opts.Audit = new(Audit)
 	}
+
 	return &Handler{
 		Options:            opts,
 		listSlots:          make(semaphore, 32),
@@ -151,6 +152,7 @@ func (r *request) needsAudit(match routes.Match, err error) bool {
 	if hasErrorType[*storage.ChangedError](err) {
 		return false
 	}
+
 	return match.Audit != "" || r.auditEntry.Do != ""
 }
 
@@ -188,7 +190,7 @@ func (r *request) authorize(match routes.Match) error {
 	return nil
 }
 
-// forbidden returns the error for a missing permission. of names the queues concerned, such as "queue mail".
+// forbidden returns the error for a missing permission. queues says what it was needed for, such as "queue mail".
 func (r *request) forbidden(need access.Right, queues string) error {
 	err := fmt.Errorf("user %s has no right to %s %s, only: %s", r.user.Name, need, queues, r.user.Rights)
 	return permissionDenied{err}
@@ -221,6 +223,7 @@ func serveOpenAPI(r *request) error {
 	return nil
 }
 
+// showUser responds with the name and permissions of the user who sent the request.
 func showUser(r *request) error {
 	type userJSON struct {
 		User   string `json:"user"`

@@ -97,6 +97,7 @@ func nullableSeries(series history.Series) map[string][]*float64 {
 		}
 		result[name] = points
 	}
+
 	return result
 }
 
@@ -109,6 +110,7 @@ func (h *Handler) marksSince(start time.Time) []markJSON {
 			marks = append(marks, markToJSON(mark))
 		}
 	}
+
 	for _, event := range h.History.Events() {
 		if !event.At.Before(start) {
 			marks = append(marks, markJSON{
@@ -124,6 +126,7 @@ func (h *Handler) marksSince(start time.Time) []markJSON {
 	return marks
 }
 
+// listMarks responds with the notes that users have added to the charts, such as deploys.
 func listMarks(r *request) error {
 	marks := []markJSON{}
 	if r.handler.History != nil {
@@ -131,10 +134,12 @@ func listMarks(r *request) error {
 			marks = append(marks, markToJSON(mark))
 		}
 	}
+
 	WriteJSON(r.w, http.StatusOK, map[string]any{"marks": marks})
 	return nil
 }
 
+// addMark adds a note, such as a deploy, to the charts at the current time, and responds with it.
 func addMark(r *request) error {
 	var body apitypes.MarkRequest
 	if err := r.readJSON(maxBodyBytes, &body); err != nil {
@@ -143,11 +148,13 @@ func addMark(r *request) error {
 	if r.handler.History == nil {
 		return errNoHistory
 	}
+
 	r.auditEntry.Text = body.Text
 	mark, err := r.handler.History.Mark(body.Text, r.user.Name)
 	if err != nil {
 		return badRequest{err}
 	}
+
 	response := markToJSON(mark)
 	if store, ok := r.store.(classStore); ok {
 		store.Classes().Mark(apitypes.Mark(response)) // the statistics of job classes keep marks too
@@ -178,15 +185,18 @@ func histogramToJSON(counts *histogram.Counts[uint32]) histogramJSON {
 	}
 }
 
+// showTimes responds with histograms of how long a queue's messages waited for a worker, and how long they then ran.
 func showTimes(r *request) error {
 	if err := r.checkQueueExists(); err != nil {
 		return err
 	}
+
 	times, _ := r.store.QueueTimes([]byte(r.scope.Name))
 	response := timesJSON{Wait: histogramToJSON(&times.Wait), Work: histogramToJSON(&times.Work)}
 	for _, bound := range histogram.Bounds {
 		response.Bounds = append(response.Bounds, fractionalMillis(bound))
 	}
+
 	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }

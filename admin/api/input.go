@@ -66,6 +66,7 @@ func (in *input) resetPart() {
 // appendToPart adds piece to the part, and returns an error if the result cannot be kept within in.limit.
 func (in *input) appendToPart(piece []byte) error {
 	in.part = append(in.part, piece...)
+
 	if len(in.part) > in.limit && in.shrink != nil {
 		shorter, err := in.shrink(in.part)
 		if err != nil {
@@ -73,6 +74,7 @@ func (in *input) appendToPart(piece []byte) error {
 		}
 		in.part = shorter
 	}
+
 	if len(in.part) > in.limit {
 		return errLongLine
 	}
@@ -99,15 +101,18 @@ func (in *input) acquireSlotIfLarge() error {
 func (in *input) discardRest() {
 	in.part = nil
 	in.req.release(in.req.handler.largeRequestSlots)
+
 	for in.hasMore {
 		in.readChunk()
 	}
 }
 
-// discardBody is discardRest for all remaining lines.
+// discardBody reads and drops all that remains of a refused request's body, so that a client that is still sending gets
+// the response.
 func (in *input) discardBody() {
 	in.byLine = false // do not stop at the end of the current line
 	in.hasMore = true
+
 	in.setReadTimeout(transferTimeout)
 	in.discardRest()
 }
@@ -122,6 +127,7 @@ func (in *input) startsWith(want byte) (bool, error) {
 		if err != nil {
 			return false, err
 		}
+
 		char := peeked[offset]
 		isSpace := char == ' ' || char == '\t' || char == '\r' || char == '\n'
 		if !isSpace {
@@ -130,17 +136,18 @@ func (in *input) startsWith(want byte) (bool, error) {
 	}
 }
 
-// readChunk reads up to the end of a line or of the buffer.
+// readChunk reads up to the end of a line or of the buffer, and notes in in.hasMore whether the part continues.
 func (in *input) readChunk() ([]byte, error) {
 	piece, err := in.source.ReadSlice('\n')
 
 	stoppedMidLine := err == bufio.ErrBufferFull
 	continuesAfterNewline := err == nil && !in.byLine
 	in.hasMore = stoppedMidLine || continuesAfterNewline
+
 	return piece, err
 }
 
-// setReadTimeout sets the read deadline to the current time plus the duration `pause`.
+// setReadTimeout makes reads of the request's body fail once timeout has passed.
 func (in *input) setReadTimeout(timeout time.Duration) {
 	deadline := time.Now().Add(timeout)
 	http.NewResponseController(in.req.w).SetReadDeadline(deadline)

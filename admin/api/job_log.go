@@ -48,6 +48,7 @@ func searchJobLog(r *request) error {
 	if err := r.acquire(r.handler.listSlots); err != nil {
 		return err
 	}
+
 	r.resetWriteDeadline()
 	WriteJSON(r.w, http.StatusOK, found)
 	return nil
@@ -64,6 +65,7 @@ func (r *request) jobLogQuery(params url.Values, limit int) (search joblog.Query
 		Rights:    r.user.Rights.String(), // as text, because the query may be sent to other servers
 		Elections: r.clusterElections(),   // reveal former leaders whose entries are missing
 	}
+
 	if err := checkClassAndSearch(params); err != nil {
 		return search, badRequest{err}
 	}
@@ -109,11 +111,14 @@ func parseLoggedJobID(text string) (uint64, error) {
 	return id, nil
 }
 
+// readAttemptSelectors parses the parameters error, ignore_case and outcome into search. They select jobs by how their
+// attempts ended.
 func readAttemptSelectors(params url.Values, search *joblog.Query) (err error) {
 	search.Error = params.Get("error")
 	if search.Error != "" && jobinfo.NewSearch(search.Error).Text() == "" {
 		return errors.New("error must not be blank; omit it to list all jobs")
 	}
+
 	switch params.Get("ignore_case") {
 	case "true":
 		search.IgnoreCase = true
@@ -121,6 +126,7 @@ func readAttemptSelectors(params url.Values, search *joblog.Query) (err error) {
 	default:
 		return errors.New("ignore_case must be true or false")
 	}
+
 	outcomes := params.Get("outcome")
 	if outcomes == "" {
 		return nil
@@ -129,6 +135,7 @@ func readAttemptSelectors(params url.Values, search *joblog.Query) (err error) {
 	return err
 }
 
+// readTimeRange parses the parameters since and until into search. An absent one becomes 0, which means no limit.
 func readTimeRange(params url.Values, search *joblog.Query) (err error) {
 	now := time.Now()
 	if search.Since, err = timeParameter(params, "since", now); err != nil {
@@ -137,6 +144,7 @@ func readTimeRange(params url.Values, search *joblog.Query) (err error) {
 	if search.Until, err = timeParameter(params, "until", now); err != nil {
 		return err
 	}
+
 	if search.Until != 0 && search.Since >= search.Until {
 		return errors.New("since must be earlier than until")
 	}
@@ -149,6 +157,7 @@ func timeParameter(query url.Values, name string, now time.Time) (int64, error) 
 	if text == "" {
 		return 0, nil
 	}
+
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil {
 		ago, err := value.ParseDuration(text)
@@ -158,6 +167,7 @@ func timeParameter(query url.Values, name string, now time.Time) (int64, error) 
 		}
 		at = now.Add(-ago)
 	}
+
 	sinceEpoch := at.Sub(time.Unix(0, 0)) // unlike UnixNano, Sub does not overflow
 	return max(1, sinceEpoch.Nanoseconds()), nil
 }
@@ -167,6 +177,7 @@ func (r *request) clusterElections() (elections []joblog.Election) {
 	if r.handler.History == nil {
 		return nil
 	}
+
 	for _, event := range r.handler.History.Events() {
 		isClusterNode := strings.Contains(event.Server, ":") // a promoted slave has a name without a port
 		if event.Kind == history.Election && isClusterNode {

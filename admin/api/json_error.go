@@ -18,10 +18,12 @@ func explainJSON(err error) error {
 	if _, ok := errors.AsType[*json.SyntaxError](err); ok {
 		return fmt.Errorf("it is not valid JSON (%w)", err)
 	}
+
 	typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err)
 	if !ok {
 		return err
 	}
+
 	mismatch := fmt.Errorf("expected %s, got %s", jsonType(typeErr.Type), typeErr.Value)
 	if typeErr.Field == "" {
 		return mismatch

@@ -17,6 +17,7 @@ func checkRepeatedFields(object []byte, depth int) error {
 	if depth == 0 || !isObject {
 		return nil
 	}
+
 	decoder := json.NewDecoder(bytes.NewReader(object))
 	decoder.Token() // the opening brace
 
@@ -42,11 +43,12 @@ func checkRepeatedFields(object []byte, depth int) error {
 
 // nextJSONField reads one field of an object, and returns false after a syntax error.
 func nextJSONField(decoder *json.Decoder) (name string, value json.RawMessage, ok bool) {
-	token, _ := decoder.Token()
+	token, _ := decoder.Token() // nil after an error
 	name, ok = token.(string)
 	if !ok {
 		return "", nil, false
 	}
+
 	if err := decoder.Decode(&value); err != nil {
 		return "", nil, false
 	}

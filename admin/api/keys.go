@@ -43,6 +43,7 @@ func (r *request) withKey(noun string, do func(session *storage.Session, key str
 	return nil
 }
 
+// showKeyedJob responds with the ID and state of the job whose key is in ?key=.
 func showKeyedJob(r *request) error {
 	return r.withKey("message", func(session *storage.Session, key string) (any, error) {
 		info, err := session.KeyInfo([]byte(r.scope.Name), key)
@@ -56,6 +57,7 @@ func showKeyedJob(r *request) error {
 	})
 }
 
+// cancelKeyedJob removes the waiting messages whose key is in ?key=, and responds with their number.
 func cancelKeyedJob(r *request) error {
 	return r.withKey("waiting message", func(session *storage.Session, key string) (any, error) {
 		count, err := session.Cancel([]byte(r.scope.Name), key)

@@ -59,6 +59,7 @@ func messageGroupToJSON(group storage.MessageGroup) apitypes.MessageGroup {
 		Reserved:   group.Reserved,
 		Full:       group.Full,
 	}
+
 	if retry := group.HeldBy; retry != nil { // the group waits for this job to run again
 		row.HeldBy = &apitypes.Hold{
 			ID:         retry.ID,
@@ -70,7 +71,7 @@ func messageGroupToJSON(group storage.MessageGroup) apitypes.MessageGroup {
 	return row
 }
 
-// loadMessage looks up a message of the queue in the path. `most` limits the bytes of its body. group is its message
+// loadMessage looks up a message of the queue in the path, with at most maxBytes of its body. group is its message
 // group, or "" if that is unknown.
 func (r *request) loadMessage(group string, id uint64, maxBytes int) (storage.Message, error) {
 	if group != "" {
@@ -96,12 +97,12 @@ func requiredName(field, name string) (string, error) {
 	return name, nil
 }
 
-// queriedName is optionalName for a parameter of the query.
+// queriedName validates and returns the message group or job key in a query parameter, or "" if it is absent.
 func queriedName(query url.Values, field string) (string, error) {
 	return optionalName(field, optionalParameter(query, field))
 }
 
-// copyGroupAndKey copies the group of m, its limit and its job key to put.
+// copyGroupAndKey validates the message's group, group limit and job key, and copies them to put.
 func (m *newMessage) copyGroupAndKey(put *storage.PutRequest) (err error) {
 	if put.Group, err = optionalName("group", m.Group); err != nil {
 		return err
@@ -116,6 +117,7 @@ func (m *newMessage) copyGroupAndKey(put *storage.PutRequest) (err error) {
 		}
 		put.Mode = storage.PutAdd
 	}
+
 	put.GroupLimit, err = optionalLimit(m.GroupLimit)
 	return err
 }
@@ -125,6 +127,7 @@ func optionalLimit(given json.RawMessage) (settings.GroupLimit, error) {
 	if given == nil || string(given) == "null" {
 		return 0, nil
 	}
+
 	text, _ := settingText(given) // "" for a value of another type
 	limit, err := settings.ParseGroupLimit(text)
 	if err != nil {

@@ -71,11 +71,13 @@ func preview(body []byte) string {
 		if count > maxChars {
 			break
 		}
+
 		if !unicode.IsPrint(char) {
 			char = '·'
 		}
 		line.WriteRune(char)
 	}
+
 	return line.String()
 }
 
@@ -88,6 +90,7 @@ func listMessages(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	if state := query.Get("state"); state == apitypes.Waiting || state == apitypes.Live {
 		err := fmt.Errorf("%s messages cannot be listed together; use state=ready, delayed or reserved", state)
 		return badRequest{err}
@@ -135,15 +138,19 @@ func (r *request) writeMessagePage(query url.Values, page storage.MessagePage) {
 	writeList(r.w, "messages", page.Messages, toJSON, nextURL, searchFields)
 }
 
+// searchIgnoresCase reports whether query asks for a case-insensitive text search.
 func searchIgnoresCase(query url.Values) bool {
 	return query.Has("search") && query.Get("ignore_case") == "true"
 }
 
 // messagePage returns a page of a queue's messages. A search stops when the client has left.
-func (r *request) messagePage(queue string, state storage.MessageState, filter storage.MessageFilter, after string, limit int) (storage.MessagePage, error) {
+func (r *request) messagePage(
+	queue string, state storage.MessageState, filter storage.MessageFilter, after string, limit int,
+) (storage.MessagePage, error) {
 	if err := r.Context().Err(); err != nil {
 		return storage.MessagePage{}, err
 	}
+
 	store, canCancel := r.store.(previewStore)
 	if canCancel && filter.Search != "" {
 		return store.MessagesContext(r.Context(), []byte(queue), state, filter, after, limit)
@@ -153,7 +160,9 @@ func (r *request) messagePage(queue string, state storage.MessageState, filter s
 
 // scanMatching parses the message state and filter from query, waits for limiter, and calls scan with them. It treats
 // storage.ErrNotFound as an empty result.
-func (r *request) scanMatching(query url.Values, limiter *turns.Turns, scan func(storage.MessageState, storage.MessageFilter) error) (err error) {
+func (r *request) scanMatching(
+	query url.Values, limiter *turns.Turns, scan func(storage.MessageState, storage.MessageFilter) error,
+) (err error) {
 	state, filter, err := r.parseMessageSelection(query)
 	if err != nil {
 		return err
@@ -166,6 +175,7 @@ func (r *request) scanMatching(query url.Values, limiter *turns.Turns, scan func
 				return ignoreNotFound(err)
 			}
 		}
+
 		err := scan(state, filter)
 		return ignoreNotFound(err)
 	})
@@ -173,7 +183,9 @@ func (r *request) scanMatching(query url.Values, limiter *turns.Turns, scan func
 
 // parseMessageSelection returns the message state and the filter that query asks for. With ?error=, the filter is
 // incomplete: the caller must look that error up in the store, with addErrorFilter.
-func (r *request) parseMessageSelection(query url.Values) (state storage.MessageState, filter storage.MessageFilter, err error) {
+func (r *request) parseMessageSelection(
+	query url.Values,
+) (state storage.MessageState, filter storage.MessageFilter, err error) {
 	filter, err = r.parseJobFilter(query)
 	if err != nil {
 		return state, filter, err
@@ -231,6 +243,7 @@ func parseIDs(list string) (ids []uint64, err error) {
 	if list == "" {
 		return nil, nil
 	}
+
 	for part := range strings.SplitSeq(list, ",") {
 		id, err := strconv.ParseUint(part, 10, 64)
 		if err != nil {
@@ -270,9 +283,11 @@ func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &msg, nil
 }
 
+// showMessage responds with the message named in the path. A long body is cut off at shownBytes.
 func showMessage(r *request) error {
 	msg, err := r.readMessage(shownBytes)
 	if err != nil {

@@ -26,12 +26,20 @@ type keyed[T any] struct {
 	row T
 }
 
+// newPager begins a list request, and returns a pager for the page that it asks for. key returns a row's sort key.
 func newPager[T any](r *request, key func(*T) string) (*pager[T], error) {
 	query, limit, err := r.beginList()
 	if err != nil {
 		return nil, err
 	}
-	return &pager[T]{r: r, query: query, limit: limit, key: key, after: query.Get("after")}, nil
+
+	return &pager[T]{
+		r:     r,
+		query: query,
+		limit: limit,
+		key:   key,
+		after: query.Get("after"),
+	}, nil
 }
 
 // wants reports whether a row with this key can still be on the page.
@@ -41,11 +49,13 @@ func (p *pager[T]) wants(key string) bool {
 	return afterStart && beforeEnd
 }
 
+// add keeps row if it can still be on the page.
 func (p *pager[T]) add(row T) {
 	key := p.key(&row)
 	if !p.wants(key) {
 		return
 	}
+
 	p.rows = append(p.rows, keyed[T]{key: key, row: row})
 
 	const trimThreshold = 2 * maxLimit // well above a page, so that sorting is rare
@@ -57,6 +67,7 @@ func (p *pager[T]) add(row T) {
 // sortAndTrim sorts the rows and keeps at most limit+1. The extra row shows that there is a next page.
 func (p *pager[T]) sortAndTrim() {
 	slices.SortFunc(p.rows, func(a, b keyed[T]) int { return strings.Compare(a.key, b.key) })
+
 	if len(p.rows) > p.limit {
 		clear(p.rows[p.limit+1:])
 		p.rows = p.rows[:p.limit+1]
@@ -76,12 +87,14 @@ func (p *pager[T]) each(use func(*T)) {
 // and the fields of the structs in more are added to the response.
 func (p *pager[T]) write(name string, show func(*T) any, more ...any) {
 	p.sortAndTrim()
+
 	nextURL := ""
 	if len(p.rows) > p.limit {
 		p.rows = p.rows[:p.limit]
 		lastKey := p.rows[p.limit-1].key
 		nextURL = p.r.nextPageURL(p.query, lastKey)
 	}
+
 	toJSON := func(entry *keyed[T]) any { return show(&entry.row) }
 	writeList(p.r.w, name, p.rows, toJSON, nextURL, more...)
 }

@@ -61,6 +61,7 @@ func (h *Handler) pausedPatternProblems(rights *access.Rights, shown []Problem, 
 		if pause == nil { // it has ended
 			continue
 		}
+
 		namesPattern := func(p Problem) bool { return p.Paused != nil && p.Paused.Pattern == pause.Pattern }
 		if slices.ContainsFunc(shown, namesPattern) {
 			continue
@@ -75,6 +76,7 @@ func (h *Handler) pausedPatternProblems(rights *access.Rights, shown []Problem, 
 	return problems
 }
 
+// patternProblem describes a paused pattern as a problem, with advice for the operator.
 func (h *Handler) patternProblem(pattern storage.PausedPattern, pause *apitypes.Paused, now time.Time) Problem {
 	problem := Problem{
 		Kind:         apitypes.ProblemPaused,
@@ -84,6 +86,7 @@ func (h *Handler) patternProblem(pattern storage.PausedPattern, pause *apitypes.
 		SinceMS:      pattern.Pause.Since,
 		Paused:       (*pausedJSON)(pause),
 	}
+
 	h.addAdvice(&problem, pattern.Scope.String())
 	return problem
 }

@@ -73,9 +73,11 @@ func (l *problemLog) beginRound(leads bool) {
 				break
 			}
 		}
+
 		clear(l.problems)
 		clear(l.limits)
 	}
+
 	l.now = time.Now()
 	l.leads = leads
 }
@@ -87,6 +89,7 @@ func (l *problemLog) quotaFor(kind string) *kindLimit {
 		quota = new(kindLimit)
 		l.limits[kind] = quota
 	}
+
 	if l.now.Sub(quota.period) >= logPeriod {
 		quota.period = l.now
 		quota.begins = 0
@@ -102,6 +105,7 @@ func (l *problemLog) remainingQuota(kind string) int {
 	return min(beginsLeft, roomToTrack)
 }
 
+// isOpen reports whether the log has the beginning of a problem, but not yet its end.
 func (l *problemLog) isOpen(key problemKey) bool {
 	problem := l.problems[key]
 	return problem != nil && !problem.ended
@@ -140,8 +144,11 @@ func (l *problemLog) writeProblem(message string, key problemKey, problem *Probl
 	}
 
 	text, command := l.describe(problem)
-	l.write(level, message, key, slog.String("class", problem.Class), slog.String("problem", text),
-		slog.String("advice", problem.Advice), slog.String("command", command))
+	l.write(level, message, key,
+		slog.String("class", problem.Class),
+		slog.String("problem", text),
+		slog.String("advice", problem.Advice),
+		slog.String("command", command))
 }
 
 // track records that a problem has begun or changed, and returns the message for the log. fingerprint stands for the
@@ -181,6 +188,7 @@ func (l *problemLog) trackBeginning(key problemKey, fingerprint string) (message
 	if !endedRecently {
 		quota.tracked++
 	}
+
 	l.problems[key] = &loggedProblem{fingerprint: fingerprint, began: l.now, seen: l.now, flapping: endedRecently}
 	return "problem began", true
 }
@@ -193,7 +201,9 @@ func fingerprintOf(problems []Problem) string {
 	var fingerprint []byte
 	for _, problem := range problems {
 		refusedNoreply := problem.QuietRefused > 0
-		fingerprint = fmt.Appendln(fingerprint, problem.Level, problem.Job, problem.Disconnected, problem.NeverAcks, refusedNoreply)
+		fingerprint = fmt.Appendln(fingerprint,
+			problem.Level, problem.Job, problem.Disconnected, problem.NeverAcks, refusedNoreply)
+
 		if problem.Kind == apitypes.ProblemClassFailing {
 			fingerprint = fmt.Appendln(fingerprint, problem.Class)
 		}
@@ -202,6 +212,7 @@ func fingerprintOf(problems []Problem) string {
 			fingerprint = fmt.Appendln(fingerprint, wordsWithoutDigits)
 		}
 	}
+
 	return string(fingerprint)
 }
 
@@ -213,6 +224,7 @@ func (l *problemLog) logSuppressedCount(kind string, queues int) {
 	if queues == quota.suppressed || loggedRecently {
 		return
 	}
+
 	quota.suppressed = queues
 	quota.suppressedLoggedAt = l.now
 	if queues == 0 {
@@ -248,10 +260,12 @@ func (l *problemLog) endRound() {
 	slices.SortFunc(ended, func(a, b problemKey) int {
 		return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.queue, b.queue))
 	})
+
 	for _, key := range ended {
 		problem := l.problems[key]
 		lasted := problem.seen.Sub(problem.began).Round(time.Second)
 		l.write(slog.LevelInfo, "problem ended", key, slog.Duration("lasted", lasted))
+
 		problem.ended = true
 		problem.seen = l.now // forgetAfter counts from here
 	}

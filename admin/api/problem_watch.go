@@ -51,6 +51,7 @@ func (h *Handler) watchQueues(ctx context.Context, log *problemLog, memoryProble
 		problems, lastEnqueueRefusal, took := h.observeQueues(log)
 		scanBeforeTook = lastScanTook
 		lastScanTook = took
+
 		if ctx.Err() != nil {
 			return
 		}
@@ -85,6 +86,7 @@ func sleepUnlessDone(ctx context.Context, duration time.Duration) bool {
 func (h *Handler) watchServer(ctx context.Context, log *problemLog, memoryProblemsOut *atomic.Pointer[[]Problem]) {
 	for sleepUnlessDone(ctx, watchServerEvery) {
 		wasLeader := h.isLeader()
+
 		var problems, memoryProblems []Problem
 		for _, problem := range h.Problems() {
 			if problem.Kind == apitypes.ProblemMemory {
@@ -104,7 +106,8 @@ func (h *Handler) watchServer(ctx context.Context, log *problemLog, memoryProble
 	}
 }
 
-// observeAll observes problems that are not those of one queue.
+// observeAll reports problems that belong to no single queue to the log, with default advice for those that have none.
+// Problems with the same key are reported together, because the log tracks them as one.
 func observeAll(log *problemLog, problems []Problem) {
 	byKey := make(map[problemKey][]Problem)
 	for _, problem := range problems {
@@ -113,9 +116,11 @@ func observeAll(log *problemLog, problems []Problem) {
 			problem.Advice = defaultAdvice
 			problem.Command = cmp.Or(problem.Command, "qserver status")
 		}
+
 		key := problemKey{kind: problem.Kind, queue: problem.Queue, server: problem.Server}
 		byKey[key] = append(byKey[key], problem)
 	}
+
 	for key, related := range byKey {
 		log.observe(key, nil, related...)
 	}
@@ -128,6 +133,7 @@ func (h *Handler) observeStore(log *problemLog, lastQueueRefusal time.Time, othe
 	now := h.now()
 	stats := h.Store.Stats()
 	problems := append(storeProblems(&stats, lastQueueRefusal, now), others...)
+
 	for _, pattern := range asFullStore(h.Store).PausedPatterns() {
 		if pause := patternPause(pattern, now); pause != nil {
 			problems = append(problems, h.patternProblem(pattern, pause, now))
@@ -279,11 +285,12 @@ func (s *problemScan) observe(kind string, q *storage.QueueStats) {
 	s.log.observe(problemKey{kind: kind, queue: q.Name}, s.explain, problems...)
 }
 
-// newExplainer returns a function that calls Handler.explain. It fetches the departed workers at most once, and only if
-// a problem needs them.
+// newExplainer returns a function that adds advice and details to a problem. It fetches the departed workers at most
+// once, and only if a problem needs them.
 func (h *Handler) newExplainer() func(*Problem) {
 	var departed []storage.Departure
 	fetched := false
+
 	return func(problem *Problem) {
 		if !fetched && problem.Kind == apitypes.ProblemNoWorker {
 			_, departed = h.Store.Workers()

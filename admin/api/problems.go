@@ -102,8 +102,9 @@ func lacksWorkers(q *storage.QueueStats, now time.Time) bool {
 // hiddenByPause reports whether the queue is paused, and only deliveries could show if it has this problem.
 func hiddenByPause(q *storage.QueueStats, kind string) bool {
 	switch kind {
-	case apitypes.ProblemNoWorker, apitypes.ProblemFailing, apitypes.ProblemClassFailing, apitypes.ProblemStuck, apitypes.ProblemGrowing, apitypes.ProblemHeld:
-		return q.Pause.Reserve
+	case apitypes.ProblemNoWorker, apitypes.ProblemFailing, apitypes.ProblemClassFailing,
+		apitypes.ProblemStuck, apitypes.ProblemGrowing, apitypes.ProblemHeld:
+		return q.Pause.Reserve // delivery is paused
 	}
 	return false
 }
@@ -190,6 +191,7 @@ func outOfMemoryProblem(stats *storage.Stats) Problem {
 	if stats.QueuesFull {
 		advice = queuesFullText
 	}
+
 	return Problem{
 		Kind:    apitypes.ProblemOutOfMemory,
 		Level:   apitypes.LevelStop,
@@ -198,7 +200,7 @@ func outOfMemoryProblem(stats *storage.Stats) Problem {
 	}
 }
 
-// holdLimitProblem describes that the limit on held message groups was reached.
+// holdLimitProblem returns the warning that too many ordered message groups are waiting for a retry.
 func holdLimitProblem(stats *storage.Stats) Problem {
 	text := fmt.Sprintf("ordered jobs wait because too many groups are held by retries "+
 		"(%d now, and %d reservations): fix the failures and run qserver retries QUEUE -now, or raise -memory",
@@ -221,6 +223,8 @@ func later(a, b time.Time) time.Time {
 	return a
 }
 
+// hasUnsafeAcks reports whether a client of q has recently shown signs that its acks may delete the wrong jobs, or that
+// it never acks.
 func hasUnsafeAcks(q *storage.QueueStats, now time.Time) bool {
 	if q.LastUnsafeAck == nil {
 		return false
@@ -230,6 +234,7 @@ func hasUnsafeAcks(q *storage.QueueStats, now time.Time) bool {
 	return now.Sub(lastSeen) < recentUnsafeAckWindow
 }
 
+// hasNoreplyRefusals reports whether q has recently refused an enqueue with noreply, whose producer saw no error.
 func hasNoreplyRefusals(q *storage.QueueStats, now time.Time) bool {
 	return q.Quiet != nil && now.Sub(q.Quiet.Last) < recentRefusalWindow
 }
@@ -251,6 +256,7 @@ func (h *Handler) missingQueues(state serverState) (queues []storage.QueueStats)
 			queues = append(queues, storage.QueueStats{Name: refusals.Queue, Activity: activity})
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(state.failingClasses)) {
 		_, exists := h.Store.Queue([]byte(name))
 		hasName := func(q storage.QueueStats) bool { return q.Name == name }
@@ -268,6 +274,7 @@ func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now ti
 	if worst != "" {
 		kinds = append(kinds, worst)
 	}
+
 	if worst != apitypes.ProblemUnsafeAcks && hasUnsafeAcks(q, now) {
 		kinds = append(kinds, apitypes.ProblemUnsafeAcks)
 	}
@@ -277,6 +284,7 @@ func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now ti
 	if worst != apitypes.ProblemClassFailing && state.showsFailingClasses(q) {
 		kinds = append(kinds, apitypes.ProblemClassFailing)
 	}
+
 	return kinds
 }
 
@@ -305,7 +313,8 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 		problem.HeldGroups = q.HeldGroups                // the groups that a retry blocks
 	case apitypes.ProblemHeld: // ordered message groups are blocked until a failed job is retried
 		problem.HeldGroups = q.HeldGroups
-		problem.Text = fmt.Sprintf("%s: messages wait in groups that are held by a retry (%d held)", problem.Queue, q.HeldGroups)
+		problem.Text = fmt.Sprintf("%s: messages wait in groups that are held by a retry (%d held)",
+			problem.Queue, q.HeldGroups)
 	case apitypes.ProblemFailing:
 		problem.Level = apitypes.LevelStop
 		problem.Failures = q.Failures
@@ -344,29 +353,34 @@ func (p *Problem) addNoreplyRefusals(q *storage.QueueStats) {
 	p.QuietRefused = q.Quiet.Count
 	p.Client = validUTF8(q.Quiet.Client)
 	p.Error = validUTF8(q.Quiet.Reason)
+
 	p.Text = noreplyRefusalsText(q)
 	if p.Queue != "" {
 		p.Text = p.Queue + ": " + p.Text
 	}
 }
 
+// noreplyRefusalsText says how many noreply enqueues q has refused, and who sent the last. q.Quiet must not be nil.
 func noreplyRefusalsText(q *storage.QueueStats) string {
-	return fmt.Sprintf("enqueues with noreply were refused, so their jobs may be lost: %d, the last from %s", q.Quiet.Count, validUTF8(q.Quiet.Client))
+	return fmt.Sprintf("enqueues with noreply were refused, so their jobs may be lost: %d, the last from %s",
+		q.Quiet.Count, validUTF8(q.Quiet.Client))
 }
 
 // unsafeAcksText says which client last acked unsafely on q, what it did, and how to fix that.
 func unsafeAcksText(q *storage.QueueStats) string {
 	client := validUTF8(q.LastUnsafeAck.Client.Label())
 	behavior := q.LastUnsafeAck.Sign // such as "takes jobs and never acks them"
+
 	if q.LastUnsafeAck.NeverAcks() {
 		return fmt.Sprintf("client %s %s, so they all run again when it disconnects; "+
 			"delete each finished job, or start the server with -get remove", client, behavior)
 	}
+
 	return fmt.Sprintf("acks without a receipt can delete the wrong job, and client %s %s; "+
 		"reserve with gets and a lease, then ack or fail each job with id=RECEIPT", client, behavior)
 }
 
-// pauseLevel is the level of a pause of this age.
+// pauseLevel returns the severity of a pause that has lasted for age: a note at first, and later a warning.
 func pauseLevel(age time.Duration) string {
 	if age <= pausedLong {
 		return apitypes.LevelNote
@@ -395,6 +409,7 @@ func (h *Handler) meanRunTime(queue string) time.Duration {
 	if count == 0 {
 		return 0
 	}
+
 	meanSeconds := times.Work.Sum / float64(count)
 	return time.Duration(meanSeconds * float64(time.Second))
 }

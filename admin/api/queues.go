@@ -92,6 +92,7 @@ func (h *Handler) setWorstProblem(result *apitypes.Queue, q *storage.QueueStats,
 	result.Problem = h.worstProblemKind(q, now, state)
 	since := problemSince(q, result.Problem, now)
 	result.ProblemSinceMS = unixMilliOrZero(since)
+
 	switch {
 	case result.Problem == apitypes.ProblemClassFailing:
 		result.ProblemSinceMS = state.failingClasses[q.Name][0].FailingSince
@@ -127,15 +128,18 @@ func roundRate(rate float64) float64 {
 // fractionalMillis converts d to milliseconds with three decimal places.
 func fractionalMillis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
+// showQueue responds with the counts, rates and most severe problem of the queue in the path.
 func showQueue(r *request) error {
 	q, ok := r.queueStats()
 	if !ok {
 		return r.queueNotFound()
 	}
+
 	response := r.handler.queueToJSON(&q, r.handler.currentState())
 	if response.Paused != nil {
 		r.handler.setPausingPattern(response.Paused, r.scope.Name)
 	}
+
 	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }
@@ -165,6 +169,7 @@ func (r *request) queueNotFound() error {
 // unknown values.
 func (h *Handler) sortValueFunc(by string) func(q *storage.QueueStats) int64 {
 	perHour := func(rate float64) int64 { return int64(rate * 3600) }
+
 	// Sort values are integers, so rates are scaled up to keep small ones apart.
 	funcsByName := map[string]func(q *storage.QueueStats) int64{
 		"trouble":      h.urgencyFunc(),
@@ -188,6 +193,7 @@ func (h *Handler) sortValueFunc(by string) func(q *storage.QueueStats) int64 {
 func (h *Handler) urgencyFunc() func(q *storage.QueueStats) int64 {
 	now := h.now()
 	state := h.currentState()
+
 	return func(q *storage.QueueStats) int64 {
 		const severityWeight = int64(1) << 40
 		const maxMessages = severityWeight - 1 // so that no backlog outweighs a step in severity
@@ -196,10 +202,12 @@ func (h *Handler) urgencyFunc() func(q *storage.QueueStats) int64 {
 		if kind == "" {
 			return min(q.Ready, maxMessages)
 		}
+
 		messages := q.Ready + q.Retrying
 		if kind == apitypes.ProblemDead {
 			messages = q.Dead
 		}
+
 		severity := len(kindsOfProblems) - slices.Index(kindsOfProblems, kind) // the list starts with the worst
 		return int64(severity)*severityWeight + min(messages, maxMessages)
 	}
@@ -240,7 +248,11 @@ func listQueues(r *request) error {
 
 // parseQueueList returns an empty list with the filters, order and cursor that query asks for.
 func (h *Handler) parseQueueList(query url.Values, limit int) (*queueList, error) {
-	list := &queueList{limit: limit, prefix: query.Get("prefix"), filter: strings.ToLower(query.Get("filter"))}
+	list := &queueList{
+		limit:  limit,
+		prefix: query.Get("prefix"),
+		filter: strings.ToLower(query.Get("filter")),
+	}
 
 	if err := list.parseOrder(h, query); err != nil {
 		return nil, err
@@ -256,7 +268,7 @@ func (h *Handler) parseQueueList(query url.Values, limit int) (*queueList, error
 	return list, nil
 }
 
-// listedQueueToJSON is queueToJSON, and also names the pattern that pauses the queue.
+// listedQueueToJSON returns a queue's row in the list of queues. If a pattern pauses the queue, the row names it.
 func (h *Handler) listedQueueToJSON(q *storage.QueueStats, state serverState) apitypes.Queue {
 	row := h.queueToJSON(q, state)
 	if row.Paused != nil {
@@ -321,9 +333,11 @@ func (l *queueList) parseCounts(counted string) error {
 	if counted == "" || !l.ascendsByName() {
 		return nil
 	}
+
 	if _, err := fmt.Sscanf(counted, "%d.%d", &l.total, &l.matching); err != nil {
 		return badRequest{errors.New("counted is invalid: use the value from the URL of the next page")}
 	}
+
 	l.countsKnown = true
 	return nil
 }
@@ -348,16 +362,19 @@ func (l *queueList) parseCursor(after string) error {
 	if after == "" {
 		return nil
 	}
+
 	l.after = new(rankedQueue)
 	l.after.queue.Name = after
 	if l.sortsByName() {
 		return nil
 	}
+
 	number, name, ok := strings.Cut(after, ".")
 	value, err := strconv.ParseInt(number, 10, 64)
 	if err != nil || !ok {
 		return badRequest{errors.New("after is invalid: use the value from the URL of the next page")}
 	}
+
 	l.after.value = value
 	l.after.queue.Name = name
 	return nil
@@ -409,6 +426,7 @@ func (l *queueList) collectPage(r *request, seesAll bool) {
 		if !seesAll && !r.mayListQueue(q.Name) {
 			return true
 		}
+
 		if l.matchesName(q.Name) {
 			l.add(q)
 		}
@@ -423,6 +441,7 @@ func (l *queueList) collectAndCount(r *request, seesAll bool) (total, matching i
 		if !seesAll && !r.mayListQueue(q.Name) {
 			return true
 		}
+
 		total++
 		if l.matchesName(q.Name) {
 			matching++
@@ -440,10 +459,12 @@ func (l *queueList) trimToPage() (rows []rankedQueue, hasMore bool) {
 	if hasMore {
 		l.candidates = l.candidates[:l.limit]
 	}
+
 	l.candidates = slices.Clone(l.candidates) // a slow client would keep the spare capacity alive
 	return l.candidates, hasMore
 }
 
+// matchesName reports whether a queue's name starts with ?prefix= and, ignoring case, contains ?filter=.
 func (l *queueList) matchesName(name string) bool {
 	if !strings.HasPrefix(name, l.prefix) {
 		return false
@@ -464,6 +485,7 @@ func (l *queueList) add(q *storage.QueueStats) {
 	if onEarlierPage {
 		return
 	}
+
 	// After a trim, candidates[limit] is a row that is known to lie beyond this page.
 	onLaterPage := l.trimmed && l.compare(&row, &l.candidates[l.limit]) >= 0
 	if onLaterPage {
@@ -472,6 +494,7 @@ func (l *queueList) add(q *storage.QueueStats) {
 
 	row.queue = *q
 	l.candidates = append(l.candidates, row)
+
 	trimThreshold := 2*l.limit + 100 // well above a page, so that sorting is rare
 	if len(l.candidates) > trimThreshold {
 		l.sortAndTrim()
@@ -481,6 +504,7 @@ func (l *queueList) add(q *storage.QueueStats) {
 // sortAndTrim sorts the candidates and keeps at most limit+1. The extra row shows that there is a next page.
 func (l *queueList) sortAndTrim() {
 	slices.SortFunc(l.candidates, func(a, b rankedQueue) int { return l.compare(&a, &b) })
+
 	if len(l.candidates) > l.limit {
 		l.candidates = l.candidates[:l.limit+1]
 		l.trimmed = true

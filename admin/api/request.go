@@ -40,7 +40,8 @@ type request struct {
 	tokens     []semaphore  // the semaphores that the request has acquired
 }
 
-// readJSON decodes a JSON body of at most limit bytes into dest. Unknown or repeated fields and trailing data are errors.
+// readJSON decodes a JSON body of at most limit bytes into dest. Unknown or repeated fields and trailing data are
+// errors.
 func (r *request) readJSON(limit int64, dest any) error {
 	invalidBody := func(err error) error {
 		if err == io.EOF {
@@ -67,23 +68,25 @@ func (r *request) readJSON(limit int64, dest any) error {
 
 var errNotUTF8 = errors.New("it is not UTF-8; a field whose name ends in _escaped can have a queue's name percent-encoded, with any bytes")
 
-// decodeStrict reads one JSON value into dest.
+// decodeStrict decodes one JSON value into dest. Invalid UTF-8, unknown fields and trailing data are errors.
 func decodeStrict(body []byte, dest any) error {
 	if !utf8.Valid(body) { // package json would change the bytes
 		return errNotUTF8
 	}
+
 	decoder := json.NewDecoder(bytes.NewReader(body))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(dest); err != nil {
 		return explainJSON(err)
 	}
+
 	if _, err := decoder.Token(); err != io.EOF {
 		return errors.New("unexpected data after the JSON value")
 	}
 	return nil
 }
 
-// readOptionalJSON is readJSON for a body that may be empty.
+// readOptionalJSON decodes a JSON body of at most limit bytes into dest. Without a body, it leaves dest unchanged.
 func (r *request) readOptionalJSON(limit int64, dest any) error {
 	if r.ContentLength == 0 {
 		return nil
@@ -91,6 +94,7 @@ func (r *request) readOptionalJSON(limit int64, dest any) error {
 	return r.readJSON(limit, dest)
 }
 
+// parseQuery returns the URL's query parameters. Unlike URL.Query, it refuses malformed ones instead of dropping them.
 func (r *request) parseQuery() (url.Values, error) {
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
@@ -105,10 +109,12 @@ func (r *request) beginList() (query url.Values, limit int, err error) {
 	if query, err = r.parseQuery(); err != nil {
 		return nil, 0, err
 	}
+
 	if err := r.acquire(r.handler.listSlots); err != nil {
 		return nil, 0, err
 	}
 	r.resetWriteDeadline()
+
 	limit = defaultLimit
 	if text := query.Get("limit"); text != "" {
 		limit, err = value.ParseCount(text, 1, maxLimit)
@@ -140,7 +146,7 @@ func parseDurationField(name, given string, least, most time.Duration) (duration
 	return duration, nil
 }
 
-// validUTF8 makes a name or error valid UTF-8.
+// validUTF8 replaces invalid UTF-8 in a name or error with the replacement character, so that JSON can carry it.
 func validUTF8(name string) string { return strings.ToValidUTF8(name, "\uFFFD") }
 
 // escapeName percent-encodes a name for paths and queries. Every byte except A-Z a-z 0-9 - _ . ~ becomes %XX, as do the
@@ -173,6 +179,7 @@ func WriteJSON(w http.ResponseWriter, code int, v any) {
 	httpjson.Write(w, code, v)
 }
 
+// marshal encodes one of the API's own values as JSON, and panics if that fails.
 func marshal(v any) []byte {
 	encoded, err := json.Marshal(v)
 	if err != nil {
@@ -203,7 +210,7 @@ func writeList[T any](w http.ResponseWriter, name string, rows []T, toJSON func(
 	io.WriteString(w, "}\n")
 }
 
-// rowAsIs is the toJSON function of a list whose rows need no conversion.
+// rowAsIs returns row unchanged. Pass it to writeList for rows that need no conversion.
 func rowAsIs[T any](row *T) any { return row }
 
 // writeListRows writes the rows as JSON, separated by commas.
@@ -212,6 +219,7 @@ func writeListRows[T any](w io.Writer, rows []T, toJSON func(*T) any) error {
 		if i > 0 {
 			io.WriteString(w, ",")
 		}
+
 		row := marshal(toJSON(&rows[i]))
 		if _, err := w.Write(row); err != nil {
 			return err
@@ -238,6 +246,7 @@ func queueName(name, escaped string) (string, error) {
 	if escaped == "" {
 		return name, nil
 	}
+
 	plain, err := url.PathUnescape(escaped)
 	namesDisagree := name != "" && name != validUTF8(plain)
 	if err != nil || namesDisagree {

@@ -13,6 +13,7 @@ type retryGroupJSON struct {
 	total int64 // of all job classes
 }
 
+// sortKey returns the key by which the pager orders the rows, which puts the largest groups first.
 func (g *retryGroupJSON) sortKey() string {
 	return errorGroupSortKey(g.Count, g.QueueEscaped, g.id.group)
 }
@@ -96,6 +97,7 @@ func (l *retryList) addQueue(queue string) {
 func (l *retryList) addClassesAndSample(row *retryGroupJSON) {
 	row.Class, row.Breakdown = l.classes.describe(row.id, row.total, row.Count)
 	row.Sample = l.classes.sample(row.id, row.total, row.Count, row.Sample)
+
 	filtersByClass := l.classes.wantedClass != ""
 	if filtersByClass && row.ClassesPartial { // the count covers only the retries whose class is known
 		row.Partial = true
@@ -110,7 +112,7 @@ func (l *retryList) write() {
 	l.page.write("retries", rowAsIs, extra)
 }
 
-// newRetryGroupRow returns the row for retries. count is how many of its retries the request selects.
+// newRetryGroupRow returns the row for retries that share an error. count is how many of them the request selects.
 func newRetryGroupRow(queue string, retries storage.RetryGroup, count int64) retryGroupJSON {
 	fields := apitypes.RetryGroup{
 		Queue:        validUTF8(queue),
@@ -121,6 +123,7 @@ func newRetryGroupRow(queue string, retries storage.RetryGroup, count int64) ret
 		NextDue:      time.UnixMilli(retries.NextDue).UTC(),
 		Sample:       retries.Sample,
 	}
+
 	return retryGroupJSON{
 		RetryGroup: fields,
 		id:         errorGroupID{queue: queue, group: retries.Group},
@@ -134,6 +137,7 @@ func parseStateFilter(name string, filter storage.MessageFilter) (storage.Messag
 	filter.Retrying = name == apitypes.Retrying
 	filter.AndDelayed = name == apitypes.Waiting
 	filter.Live = name == apitypes.Live
+
 	switch {
 	case filter.Retrying:
 		return storage.Delayed, filter, nil
@@ -148,10 +152,11 @@ func parseStateFilter(name string, filter storage.MessageFilter) (storage.Messag
 	return state, filter, nil
 }
 
-// addRetryErrorFilter makes filter select the retries of a group, or those that have a literal error. The group need not be
-// listed, because groups come and go as their messages are delivered.
+// addRetryErrorFilter makes filter select the retries of a group, or those that have a literal error. The group need
+// not be listed, because groups come and go as their messages are delivered.
 func addRetryErrorFilter(store Store, queue, errorText string, filter *storage.MessageFilter) {
 	filter.HasGroup = true
+
 	groups, _ := asFullStore(store).RetryGroups([]byte(queue))
 	var legacyGroups []uint64 // the groups that differ only by host name, which an earlier release listed as errorText
 	for _, group := range groups {
@@ -159,11 +164,13 @@ func addRetryErrorFilter(store Store, queue, errorText string, filter *storage.M
 			filter.Group = group.Group
 			return
 		}
+
 		textWithoutHosts := storage.EarlierErrorTexts(validUTF8(group.Text))[0]
 		if textWithoutHosts == errorText {
 			legacyGroups = append(legacyGroups, group.Group)
 		}
 	}
+
 	filter.MoreGroups = append(filter.MoreGroups, legacyGroups...)
 	filter.Group = storage.RetryGroupOf(errorText)
 

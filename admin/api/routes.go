@@ -82,7 +82,7 @@ var handlers = map[string]func(*request) error{
 	"POST /cron/{job}/resume": resumeJob,
 }
 
-// handlerOf returns the function that serves a row, or nil if the row is not this package's.
+// handlerOf returns the function that serves a route, or nil if this package does not serve it.
 func handlerOf(route routes.Route) func(*request) error {
 	if route.Handler != routes.API {
 		return nil

@@ -24,10 +24,12 @@ type searchCursor struct {
 	after string // as in Store.Messages
 }
 
+// String formats the cursor as QUEUE/STATE/AFTER, for the URL of the next page.
 func (c searchCursor) String() string {
 	return escapeName(c.queue) + "/" + c.state.String() + "/" + c.after
 }
 
+// parseSearchCursor parses a cursor of the form QUEUE/STATE/AFTER. An empty one starts the search at the beginning.
 func parseSearchCursor(after string) (searchCursor, error) {
 	if after == "" {
 		return searchCursor{}, nil
@@ -124,6 +126,7 @@ func (p *searchPage) searchBatch(queue string, cursor searchCursor) (next string
 	if err := ignoreNotFound(err); err != nil {
 		return "", err
 	}
+
 	p.searched += page.Searched
 	p.unread += page.Unread
 	p.spent += time.Since(began)
@@ -141,6 +144,7 @@ func searchQueues(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	filter, err := r.parseJobFilter(query)
 	if err != nil {
 		return err
@@ -148,6 +152,7 @@ func searchQueues(r *request) error {
 	if filter.Class == "" && filter.Search == "" {
 		return badRequest{errors.New("give search, class or both")}
 	}
+
 	cursor, err := parseSearchCursor(query.Get("after"))
 	if err != nil {
 		return err
@@ -177,6 +182,7 @@ func (p *searchPage) write(query url.Values) {
 		row.QueueEscaped = escapeName(queue)
 		return row
 	}
+
 	writeList(p.req.w, "messages", p.found, toJSON, nextURL, apitypes.MessageList{
 		Searched:   p.searched,
 		Unread:     p.req.unreadField(p.filter.Search, p.unread), // bodies that could not be searched completely

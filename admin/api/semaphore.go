@@ -26,6 +26,7 @@ func (r *request) acquire(slots semaphore) error {
 	if r.holds(slots) {
 		return nil
 	}
+
 	select {
 	case slots <- struct{}{}:
 		r.tokens = append(r.tokens, slots)
@@ -35,8 +36,10 @@ func (r *request) acquire(slots semaphore) error {
 	}
 }
 
+// holds reports whether the request has a token of slots.
 func (r *request) holds(slots semaphore) bool { return slices.Contains(r.tokens, slots) }
 
+// release gives back the request's token of slots, if it has one, which lets a waiting request in.
 func (r *request) release(slots semaphore) {
 	if i := slices.Index(r.tokens, slots); i >= 0 {
 		r.tokens = slices.Delete(r.tokens, i, i+1)
@@ -44,6 +47,7 @@ func (r *request) release(slots semaphore) {
 	}
 }
 
+// releaseSlots gives back every semaphore token that the request holds.
 func (r *request) releaseSlots() {
 	for _, slots := range r.tokens {
 		<-slots
@@ -51,7 +55,7 @@ func (r *request) releaseSlots() {
 	r.tokens = nil
 }
 
-// runThrottled waits until the throttle throttle, which runs one call at a time, admits the request, and then calls read. The
+// runThrottled waits until throttle, which runs one call at a time, admits the request, and then calls read. The
 // write timeout starts afterwards, since read may wait minutes for the checkpoint. The caller must not already be
 // running under throttle, because it would wait for itself.
 func (r *request) runThrottled(throttle *turns.Turns, read func() error) error {
@@ -62,7 +66,8 @@ func (r *request) runThrottled(throttle *turns.Turns, read func() error) error {
 // resetWriteDeadline sets the write deadline to transferTimeout from now.
 func (r *request) resetWriteDeadline() { r.resetWriteDeadlineFor(0) }
 
-// resetWriteDeadlineFor is like resetWriteDeadline, but adds one second per MiB of message bodies in the response.
+// resetWriteDeadlineFor gives the client transferTimeout from now to read the response, plus one second per MiB of
+// message bodies in it.
 func (r *request) resetWriteDeadlineFor(bodyBytes int) {
 	extraTime := time.Duration(bodyBytes/minBytesPerSecond) * time.Second
 	deadline := time.Now().Add(transferTimeout + extraTime)
