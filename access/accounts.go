@@ -49,15 +49,15 @@ type Accounts struct {
 
 // Open reads an auth file. At most half of the cores check passwords at a time.
 func Open(path string) (*Accounts, error) {
-	a := &Accounts{
+	accounts := &Accounts{
 		path:           path,
 		hashSlots:      make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
 		key:            make([]byte, sha256.Size),
 		verifiedLogins: make(map[string][sha256.Size]byte),
 	}
-	a.checker.Passwords = passwords{a}
-	rand.Read(a.key)
-	return a, a.Reload()
+	accounts.checker.Passwords = passwords{accounts}
+	rand.Read(accounts.key)
+	return accounts, accounts.Reload()
 }
 
 // Reload reads the file again. After an error the old accounts stay in use.
@@ -66,12 +66,12 @@ func (a *Accounts) Reload() error {
 	if err != nil {
 		return err
 	}
-	f, err := ParseFile(a.path, text)
-	if err == nil && len(f.accounts) == 0 {
+	file, err := ParseFile(a.path, text)
+	if err == nil && len(file.accounts) == 0 {
 		err = fmt.Errorf("%s: the file has no users, so nobody could log in; add one with: qserver passwd %s USER", a.path, shell.Quote(a.path))
 	}
 	if err == nil {
-		a.file.Store(f)
+		a.file.Store(file)
 	}
 	return err
 }
@@ -87,15 +87,15 @@ func (a *Accounts) Len() int { return len(a.file.Load().accounts) }
 // Checker throttles guesses.
 func (a *Accounts) Login(ctx context.Context, address, name, password string) (User, error) {
 	for {
-		f := a.file.Load()
+		file := a.file.Load()
 		correct, err := a.checker.Check(ctx, address, name, password)
 		switch {
 		case err != nil:
 			return User{}, err
 		case !correct:
 			return User{}, ErrWrongLogin
-		case f == a.file.Load(): // otherwise the file was reloaded during the check, so check again
-			return f.accounts[name].User, nil
+		case file == a.file.Load(): // otherwise the file was reloaded during the check, so check again
+			return file.accounts[name].User, nil
 		}
 	}
 }
@@ -110,21 +110,21 @@ func (a *Accounts) Token(token string) (User, bool) {
 
 // User looks up a user without checking credentials. It is for clients that another server has authenticated.
 func (a *Accounts) User(name string) (User, bool) {
-	if u := a.file.Load().accounts[name]; u != nil {
-		return u.User, true
+	if found := a.file.Load().accounts[name]; found != nil {
+		return found.User, true
 	}
 	return User{}, false
 }
 
 // Renew returns an already authenticated user with its current permissions. It returns false if the login is no
 // longer valid: the user was removed, or its password was changed with Change.Close.
-func (a *Accounts) Renew(u User) (User, bool) {
-	now := a.file.Load().accounts[u.Name]
-	if now == nil || (now.revokesOldLogins && now.hash != u.hash) {
+func (a *Accounts) Renew(user User) (User, bool) {
+	current := a.file.Load().accounts[user.Name]
+	if current == nil || (current.revokesOldLogins && current.hash != user.hash) {
 		return User{}, false
 	}
-	u.Rights = now.Rights
-	return u, true
+	user.Rights = current.Rights
+	return user, true
 }
 
 // passwords implements Passwords for Accounts.
@@ -132,19 +132,19 @@ type passwords struct{ *Accounts }
 
 // Remembers reports whether password is the user's token, or matches the user's last successful login.
 func (a passwords) Remembers(name, password string) bool {
-	f := a.file.Load()
-	u := f.accounts[name]
-	if u == nil {
+	file := a.file.Load()
+	user := file.accounts[name]
+	if user == nil {
 		return false
 	}
-	if u.isToken {
-		return f.tokens[sha256.Sum256([]byte(password))] == u
+	if user.isToken {
+		return file.tokens[sha256.Sum256([]byte(password))] == user
 	}
-	sum := a.loginMAC(u, password)
+	mac := a.loginMAC(user, password)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	known, ok := a.verifiedLogins[name]
-	return ok && hmac.Equal(known[:], sum[:])
+	lastMAC, ok := a.verifiedLogins[name]
+	return ok && hmac.Equal(lastMAC[:], mac[:])
 }
 
 // Verify reports whether the password is the user's. Hashing is slow, so the semaphore a.hashSlots limits how many
@@ -217,20 +217,20 @@ func matchesHash(hash []byte, password string) bool {
 }
 
 // loginMAC is a keyed hash of a login. It includes the stored hash, so it changes with the password.
-func (a *Accounts) loginMAC(u *account, password string) (sum [sha256.Size]byte) {
-	h := hmac.New(sha256.New, a.key)
-	for _, part := range []string{u.Name, u.hash, password} { // name and hash have no NUL, so the parts can't be confused
-		h.Write([]byte(part))
-		h.Write([]byte{0})
+func (a *Accounts) loginMAC(user *account, password string) (sum [sha256.Size]byte) {
+	mac := hmac.New(sha256.New, a.key)
+	for _, part := range []string{user.Name, user.hash, password} { // name and hash have no NUL, so the parts can't be confused
+		mac.Write([]byte(part))
+		mac.Write([]byte{0})
 	}
-	h.Sum(sum[:0])
+	mac.Sum(sum[:0])
 	return sum
 }
 
 // remember records a verified password, so that the user's next login needs no bcrypt.
-func (a *Accounts) remember(u *account, password string) {
-	sum := a.loginMAC(u, password)
+func (a *Accounts) remember(user *account, password string) {
+	mac := a.loginMAC(user, password)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.verifiedLogins[u.Name] = sum
+	a.verifiedLogins[user.Name] = mac
 }

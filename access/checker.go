@@ -154,7 +154,7 @@ func (c *Checker) mayBypass(q *loginQueue) bool {
 
 // noteAbandoned counts an abandoned login against q for longestWait, the time that it might have had to wait. It takes
 // c.mu.
-func (c *Checker) noteAbandoned(s loginSource, q *loginQueue) {
+func (c *Checker) noteAbandoned(source loginSource, q *loginQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q.abandoned++
@@ -162,7 +162,7 @@ func (c *Checker) noteAbandoned(s loginSource, q *loginQueue) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		q.abandoned--
-		c.forgetLocked(s, q)
+		c.forgetLocked(source, q)
 	})
 }
 
@@ -181,21 +181,21 @@ func (c *Checker) verify(ctx context.Context, address, user, password string) (c
 	return false, ctx.Err()
 }
 
-// joinQueue adds a login to the queue of s, which it creates with limit slots if needed. It takes c.mu, and the caller
+// joinQueue adds a login to the queue of source, which it creates with limit slots if needed. It takes c.mu, and the caller
 // must call leaveQueue later.
 //
 // overflow is nil unless the queue is full. It is a channel that closes once wrong logins hold every slot, which tells
 // acquireSlot to refuse this login.
-func (c *Checker) joinQueue(s loginSource, limit int) (q *loginQueue, overflow queueOverflow) {
+func (c *Checker) joinQueue(source loginSource, limit int) (q *loginQueue, overflow queueOverflow) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	q = c.queues[s]
+	q = c.queues[source]
 	if q == nil {
 		if c.queues == nil {
 			c.queues = make(map[loginSource]*loginQueue)
 		}
 		q = &loginQueue{slots: make(chan struct{}, limit), allSlotsPenalized: make(chan struct{})}
-		c.queues[s] = q
+		c.queues[source] = q
 	}
 	q.logins++
 	if q.logins > limit+maxWaiting {
@@ -205,17 +205,17 @@ func (c *Checker) joinQueue(s loginSource, limit int) (q *loginQueue, overflow q
 }
 
 // leaveQueue undoes joinQueue, and deletes q if it is no longer needed.
-func (c *Checker) leaveQueue(s loginSource, q *loginQueue) {
+func (c *Checker) leaveQueue(source loginSource, q *loginQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q.logins--
-	c.forgetLocked(s, q)
+	c.forgetLocked(source, q)
 }
 
 // forgetLocked deletes q if it has no active or recently abandoned logins. The caller must hold c.mu.
-func (c *Checker) forgetLocked(s loginSource, q *loginQueue) {
+func (c *Checker) forgetLocked(source loginSource, q *loginQueue) {
 	if q.logins == 0 && q.abandoned == 0 {
-		delete(c.queues, s)
+		delete(c.queues, source)
 	}
 }
 

@@ -45,23 +45,23 @@ type account struct {
 // ParseFile parses the text of an auth file. Errors begin with path:line. They quote nothing from the line except
 // the user name, because it may contain a password by mistake.
 func ParseFile(path string, text []byte) (*File, error) {
-	f := &File{
+	file := &File{
 		text:     string(textfile.DecodeLines(text)),
 		accounts: make(map[string]*account),
 		tokens:   make(map[[sha256.Size]byte]*account),
 	}
-	number := 0
-	for line := range strings.Lines(f.text) {
-		number++
+	lineNumber := 0
+	for line := range strings.Lines(file.text) {
+		lineNumber++
 		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' {
 			continue
 		}
-		if err := f.addUser(line); err != nil {
-			return nil, fmt.Errorf("%s:%d: %w", path, number, err)
+		if err := file.addUser(line); err != nil {
+			return nil, fmt.Errorf("%s:%d: %w", path, lineNumber, err)
 		}
 	}
-	return f, nil
+	return file, nil
 }
 
 // addUser parses a line of the auth file, NAME:HASH or NAME:HASH:PERMISSIONS, and adds its user to f.
@@ -101,17 +101,17 @@ func (f *File) addCredential(user *account, field string) error {
 	return f.checkHashAndNoteCost(user.hash)
 }
 
-func (f *File) addToken(a *account, text string) error {
-	sum, err := base64.StdEncoding.Strict().DecodeString(text)
+func (f *File) addToken(user *account, base64Sum string) error {
+	sum, err := base64.StdEncoding.Strict().DecodeString(base64Sum)
 	if err != nil || len(sum) != sha256.Size {
 		return errors.New("behind " + tokenMark + " there must be the base64 SHA-256 of a token, as written by qserver passwd -token")
 	}
 	key := [sha256.Size]byte(sum)
 	if other := f.tokens[key]; other != nil {
-		return fmt.Errorf("users %s and %s have the same token", other.Name, a.Name)
+		return fmt.Errorf("users %s and %s have the same token", other.Name, user.Name)
 	}
-	f.tokens[key] = a
-	a.isToken = true
+	f.tokens[key] = user
+	user.isToken = true
 	return nil
 }
 
@@ -155,15 +155,15 @@ type Change struct {
 	Rights *Rights // nil keeps the current permissions
 }
 
-// Set returns the file's text with a user changed or added. If c has no hash or no permissions, the user keeps the
+// Set returns the file's text with a user changed or added. If change has no hash or no permissions, the user keeps the
 // current ones. Other lines stay as they are.
 //
-// A user's line is NAME:[!]HASH[:PERMISSIONS]. The "!" is revokeMark, which c.Close requests. It makes the server close
+// A user's line is NAME:[!]HASH[:PERMISSIONS]. The "!" is revokeMark, which change.Close requests. It makes the server close
 // the connections that logged in with the user's earlier password or token.
-func (f *File) Set(name string, c Change) []byte {
+func (f *File) Set(name string, change Change) []byte {
 	old := f.accounts[name]
 
-	hash, revokesOldLogins := c.Hash, c.Close
+	hash, revokesOldLogins := change.Hash, change.Close
 	if hash == "" && old != nil {
 		hash, revokesOldLogins = old.hash, old.revokesOldLogins
 	}
@@ -171,7 +171,7 @@ func (f *File) Set(name string, c Change) []byte {
 		hash = revokeMark + hash
 	}
 
-	rights := c.Rights
+	rights := change.Rights
 	if rights == nil && old != nil {
 		rights = old.Rights
 	}
@@ -188,18 +188,18 @@ func (f *File) Remove(name string) []byte { return f.replaceLine(name, "") }
 
 // replaceLine returns the file's text with the user's line replaced, or removed if with is empty. A new user's line is
 // appended.
-func (f *File) replaceLine(name, with string) []byte {
-	var b bytes.Buffer
+func (f *File) replaceLine(name, replacement string) []byte {
+	var buf bytes.Buffer
 	for line := range strings.Lines(f.text) {
-		if of, _, _ := strings.Cut(strings.TrimSpace(line), ":"); of == name {
-			b.WriteString(with)
-			with = ""
+		if lineUser, _, _ := strings.Cut(strings.TrimSpace(line), ":"); lineUser == name {
+			buf.WriteString(replacement)
+			replacement = ""
 		} else {
-			b.WriteString(strings.TrimSuffix(line, "\n") + "\n")
+			buf.WriteString(strings.TrimSuffix(line, "\n") + "\n")
 		}
 	}
-	b.WriteString(with)
-	return b.Bytes()
+	buf.WriteString(replacement)
+	return buf.Bytes()
 }
 
 // HashPassword returns the hash of a password of 1 to MaxPassword bytes, for Change.

@@ -37,8 +37,8 @@ var verbs = [...]string{"put", "take", "see", "manage", "count"}
 // String returns the names of the permissions in r, separated by commas.
 func (r Right) String() string {
 	var names []string
-	for i, name := range verbs {
-		if r&(1<<i) != 0 {
+	for bit, name := range verbs {
+		if r&(1<<bit) != 0 {
 			names = append(names, name)
 		}
 	}
@@ -73,13 +73,13 @@ func Parse(text string) (*Rights, error) {
 		return nil, errors.New("no permissions given: write VERBS=QUEUES, such as put,see=mail.*")
 	}
 
-	r := &Rights{text: strings.Join(parts, " ")}
+	rights := &Rights{text: strings.Join(parts, " ")}
 	for _, part := range parts {
-		if err := r.addGrants(part); err != nil {
+		if err := rights.addGrants(part); err != nil {
 			return nil, err
 		}
 	}
-	return r, nil
+	return rights, nil
 }
 
 // addGrants parses one VERBS=QUEUES and adds its permissions to r.
@@ -144,13 +144,13 @@ func (r *Rights) May(wanted Right, queue string) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
-	have := r.everywhere
+	granted := r.everywhere
 	for i := range r.grants {
 		if r.grants[i].covers(queue) {
-			have |= r.grants[i].rights
+			granted |= r.grants[i].rights
 		}
 	}
-	return have.includes(wanted)
+	return granted.includes(wanted)
 }
 
 // MayBytes is May without a copy of the name.
@@ -164,13 +164,13 @@ func (r *Rights) MayAll(wanted Right, prefix string) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
-	have := r.everywhere
+	granted := r.everywhere
 	for i := range r.grants {
 		if g := &r.grants[i]; g.isPrefix && strings.HasPrefix(prefix, g.name) {
-			have |= g.rights
+			granted |= g.rights
 		}
 	}
-	return have.includes(wanted)
+	return granted.includes(wanted)
 }
 
 // MaySome reports whether r grants every wanted permission on at least one queue name, existing or not.

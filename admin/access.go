@@ -17,26 +17,26 @@ type endpoint struct {
 // has registered the path in s.Parts or, failing that, in s.Handlers. Health checks cannot be overridden.
 func (s *Server) findEndpoint(r *http.Request) endpoint {
 	path := r.URL.EscapedPath()
-	e := endpoint{
+	route := endpoint{
 		Match:   routes.Find(r.Method, r.URL),
 		mounted: s.Endpoints[path], // set for the replication and cluster endpoints
 	}
-	if e.Handler == routes.Health || e.Handler == routes.Ready {
-		return e
+	if route.Handler == routes.Health || route.Handler == routes.Ready {
+		return route
 	}
 
 	// A Part says itself whether it needs a login or the secret.
 	if part, ok := s.Parts[path]; ok {
-		inherited := e.Flags & (routes.ShowsMessages | routes.OpenLocally)
+		inherited := route.Flags & (routes.ShowsMessages | routes.OpenLocally)
 		return part.endpoint(r.Method, inherited)
 	}
 
 	// A bare handler has no access rules, so it keeps the table's restrictions.
-	if h := s.Handlers[path]; h != nil {
-		inherited := e.Flags & (routes.ShowsMessages | routes.NeverAnonymous | routes.SecretOnly)
-		return Part{Handler: h, Needs: access.Manage}.endpoint(r.Method, inherited)
+	if handler := s.Handlers[path]; handler != nil {
+		inherited := route.Flags & (routes.ShowsMessages | routes.NeverAnonymous | routes.SecretOnly)
+		return Part{Handler: handler, Needs: access.Manage}.endpoint(r.Method, inherited)
 	}
-	return e
+	return route
 }
 
 // endpoint converts p, a handler that the program has registered with its access rules, into a route. inherited holds

@@ -38,7 +38,7 @@ func (s *Server) backupHandler(action string) http.Handler {
 			writeError(w, r, http.StatusServiceUnavailable, s.recoveryProgress())
 			return
 		}
-		st, ok := backend.Store.(snapshotter)
+		store, ok := backend.Store.(snapshotter)
 		if !ok {
 			writeError(w, r, http.StatusConflict, "this server's store does not support backups")
 			return
@@ -57,7 +57,7 @@ func (s *Server) backupHandler(action string) http.Handler {
 			return
 		}
 
-		complete := s.respondWithBackup(w, r, st, backend.audit, action)
+		complete := s.respondWithBackup(w, r, store, backend.audit, action)
 		if complete && !clientConfirms {
 			s.recordBackup()
 		}
@@ -66,8 +66,8 @@ func (s *Server) backupHandler(action string) http.Handler {
 
 // respondWithBackup sends a backup or an error, and reports whether the client got all messages. If the store is
 // corrupt, even a successful backup may have only those that could be salvaged.
-func (s *Server) respondWithBackup(w http.ResponseWriter, r *http.Request, st snapshotter, audit *api.Audit, action string) (complete bool) {
-	source := &salvageWatcher{snapshotter: st}
+func (s *Server) respondWithBackup(w http.ResponseWriter, r *http.Request, store snapshotter, audit *api.Audit, action string) (complete bool) {
+	source := &salvageWatcher{snapshotter: store}
 	sent, err := s.sendAuditedBackup(w, r, source, audit, action)
 	if err != nil && sent == 0 {
 		writeError(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
@@ -81,7 +81,7 @@ func (s *Server) respondWithBackup(w http.ResponseWriter, r *http.Request, st sn
 }
 
 // sendAuditedBackup calls sendBackup, and adds the result to the audit log under the name action.
-func (s *Server) sendAuditedBackup(w http.ResponseWriter, r *http.Request, st snapshotter, audit *api.Audit, action string) (int64, error) {
+func (s *Server) sendAuditedBackup(w http.ResponseWriter, r *http.Request, store snapshotter, audit *api.Audit, action string) (int64, error) {
 	auditEntry := api.Change{
 		Who:    access.UserOf(r.Context()).Name,
 		From:   r.RemoteAddr,
@@ -91,7 +91,7 @@ func (s *Server) sendAuditedBackup(w http.ResponseWriter, r *http.Request, st sn
 	}
 	s.log.Info("backup started", "who", auditEntry.Who, "from", auditEntry.From)
 
-	sent, err := s.sendBackup(r.Context(), w, st, st.Stats().Path)
+	sent, err := s.sendBackup(r.Context(), w, store, store.Stats().Path)
 	auditEntry.Text = fmt.Sprintf("%d bytes", sent)
 	if err != nil {
 		auditEntry.Result = err.Error()
@@ -125,7 +125,7 @@ func abortResponse(w http.ResponseWriter) {
 
 // sendBackup streams a backup as the response body, and returns the number of bytes sent. The backup passes through a
 // spool, a temporary file in dataDir, so that a slow client does not keep the snapshot open.
-func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snapshotter, dataDir string) (sent int64, err error) {
+func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, store snapshotter, dataDir string) (sent int64, err error) {
 	buffer, err := newSpool(dataDir)
 	if err != nil {
 		return 0, err
@@ -134,7 +134,7 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	spoolDone := s.startSpooling(ctx, buffer, st)
+	spoolDone := s.startSpooling(ctx, buffer, store)
 
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from writing messages to its own disk
@@ -153,10 +153,10 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 // startSpooling writes a backup to buffer in the background, and closes the returned channel when done. If the backup
 // fails after its header, the channel first delivers a frame that tells the client why. That frame bypasses the spool,
 // which may itself be what has failed.
-func (s *Server) startSpooling(ctx context.Context, buffer *spool, st snapshotter) <-chan []byte {
+func (s *Server) startSpooling(ctx context.Context, buffer *spool, store snapshotter) <-chan []byte {
 	failureFrame := make(chan []byte, 1)
 	go func() {
-		file, err := s.writeBackup(ctx, buffer, st)
+		file, err := s.writeBackup(ctx, buffer, store)
 		buffer.finish(err)
 		if err != nil && file != nil {
 			failureFrame <- file.Failure(err)
@@ -166,21 +166,21 @@ func (s *Server) startSpooling(ctx context.Context, buffer *spool, st snapshotte
 	return failureFrame
 }
 
-// writeBackup takes a snapshot of st, verifies it and writes it to w in the backup format. The snapshot has to wait for
+// writeBackup takes a snapshot of store, verifies it and writes it to w in the backup format. The snapshot has to wait for
 // a checkpoint, so progress frames show the client that the server is still working.
 //
 // It returns the file's writer even with an error, so that the caller can encode that error for the client. file is nil
 // only if the header was not written.
-func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (file *backupfile.Writer, err error) {
+func (s *Server) writeBackup(ctx context.Context, w io.Writer, store snapshotter) (file *backupfile.Writer, err error) {
 	stream := s.newBackupStream(w)
 
 	// The reporting goroutine owns stream until stopReports returns, so it needs no lock.
-	startLSN := st.Stats().LSN
-	stopReports := reportCheckpoint(st, func(stats storage.Stats) error {
+	startLSN := store.Stats().LSN
+	stopReports := reportCheckpoint(store, func(stats storage.Stats) error {
 		return stream.writeCheckpointProgress(startLSN, stats)
 	})
 
-	err = st.Snapshot(ctx, func(snapshot *storage.Snapshot) error {
+	err = store.Snapshot(ctx, func(snapshot *storage.Snapshot) error {
 		if err := stopReports(); err != nil {
 			return err
 		}
@@ -206,14 +206,14 @@ type backupStream struct {
 
 // newBackupStream prepares a backup of this server, and writes nothing yet.
 func (s *Server) newBackupStream(out io.Writer) *backupStream {
-	b := &backupStream{
+	stream := &backupStream{
 		out:    out,
 		header: backupfile.Header{Created: time.Now().UTC().Truncate(time.Second), Version: s.Version},
 	}
 	if s.Master != nil {
-		b.master, b.isSlave = s.Master()
+		stream.master, stream.isSlave = s.Master()
 	}
-	return b
+	return stream
 }
 
 // writeCheckpointProgress reports how many records the checkpoint has yet to write.
@@ -285,11 +285,11 @@ const checkpointStall = 10 * time.Minute
 // reportCheckpoint starts a goroutine that passes the store's statistics to report every second, while a backup waits
 // for its checkpoint. The goroutine ends when report fails or stop is called. stop waits for it and returns report's
 // error, and may be called more than once.
-func reportCheckpoint(st snapshotter, report func(storage.Stats) error) (stop func() error) {
+func reportCheckpoint(store snapshotter, report func(storage.Stats) error) (stop func() error) {
 	stopped := make(chan struct{})
 	result := make(chan error, 1)
 	go func() {
-		result <- pollCheckpoint(st, report, stopped)
+		result <- pollCheckpoint(store, report, stopped)
 	}()
 
 	return sync.OnceValue(func() error {
@@ -299,7 +299,7 @@ func reportCheckpoint(st snapshotter, report func(storage.Stats) error) (stop fu
 }
 
 // pollCheckpoint calls report every second, until it fails or stopped is closed.
-func pollCheckpoint(st snapshotter, report func(storage.Stats) error, stopped <-chan struct{}) error {
+func pollCheckpoint(store snapshotter, report func(storage.Stats) error, stopped <-chan struct{}) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 
@@ -313,7 +313,7 @@ func pollCheckpoint(st snapshotter, report func(storage.Stats) error, stopped <-
 		}
 
 		// Stay silent while the checkpoint is stalled, so that the client gives up.
-		stats := st.Stats()
+		stats := store.Stats()
 		if stats.Checkpoints != checkpoints {
 			checkpoints, lastProgress = stats.Checkpoints, time.Now()
 		}
@@ -327,15 +327,15 @@ func pollCheckpoint(st snapshotter, report func(storage.Stats) error, stopped <-
 	}
 }
 
-// slaveLag describes how far a snapshot at lsn is behind the master. m was read before the snapshot was taken, so the
+// slaveLag describes how far a snapshot at lsn is behind the master. master was read before the snapshot was taken, so the
 // slave may have caught up since.
-func slaveLag(m Master, lsn uint64) *backupfile.Slave {
-	lag := &backupfile.Slave{Master: net.JoinHostPort(m.Host, strconv.Itoa(m.Port)), Connected: m.Connected}
-	if m.LSN > lsn {
-		lag.RecordsBehind = m.LSN - lsn
+func slaveLag(master Master, lsn uint64) *backupfile.Slave {
+	lag := &backupfile.Slave{Master: net.JoinHostPort(master.Host, strconv.Itoa(master.Port)), Connected: master.Connected}
+	if master.LSN > lsn {
+		lag.RecordsBehind = master.LSN - lsn
 	}
-	if m.LSN > lsn || !m.Connected {
-		lag.BehindMS = m.Delay.Milliseconds()
+	if master.LSN > lsn || !master.Connected {
+		lag.BehindMS = master.Delay.Milliseconds()
 	}
 	return lag
 }
@@ -343,10 +343,10 @@ func slaveLag(m Master, lsn uint64) *backupfile.Slave {
 // flushingWriter is a writer that flushes the response after each write.
 type flushingWriter struct{ w http.ResponseWriter }
 
-func (f flushingWriter) Write(p []byte) (int, error) {
-	n, err := f.w.Write(p)
+func (f flushingWriter) Write(data []byte) (int, error) {
+	written, err := f.w.Write(data)
 	if err == nil {
 		err = http.NewResponseController(f.w).Flush()
 	}
-	return n, err
+	return written, err
 }

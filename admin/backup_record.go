@@ -32,21 +32,21 @@ func (b backupStamp) entry() journal.Entry {
 	return journal.Entry{Key: journal.Key(b.Order, value), Value: value}
 }
 
-// openBackupRecord loads the time of the last backup from the file at path, and adds it to the journal j. It ignores a
+// openBackupRecord loads the time of the last backup from the file at path, and adds it to the journal backups. It ignores a
 // missing or corrupt file.
-func openBackupRecord(j *journal.Journal, path string) *backupRecord {
+func openBackupRecord(backups *journal.Journal, path string) *backupRecord {
 	var saved backupStamp
 	text, err := os.ReadFile(path)
 	if err == nil && json.Unmarshal(text, &saved) == nil {
-		j.Add(saved.entry())
+		backups.Add(saved.entry())
 	}
-	return &backupRecord{journal: j, path: path}
+	return &backupRecord{journal: backups, path: path}
 }
 
 // last returns the zero stamp if there has been no backup.
 func (b *backupRecord) last() (stamp backupStamp) {
-	for _, e := range b.journal.Entries() {
-		_ = json.Unmarshal(e.Value, &stamp) // an invalid entry stands for no backup
+	for _, entry := range b.journal.Entries() {
+		_ = json.Unmarshal(entry.Value, &stamp) // an invalid entry stands for no backup
 	}
 	return stamp
 }
@@ -58,16 +58,16 @@ func (b *backupRecord) set(at time.Time) error {
 
 	// Sort after the previous backup, even if its time came from a clock that was ahead.
 	order := max(at.UnixMilli(), b.last().Order+1)
-	e := backupStamp{AtMS: at.UnixMilli(), Order: order}.entry()
-	b.journal.Add(e)
-	return folder.WriteFile(b.path, e.Value)
+	entry := backupStamp{AtMS: at.UnixMilli(), Order: order}.entry()
+	b.journal.Add(entry)
+	return folder.WriteFile(b.path, entry.Value)
 }
 
 // LastBackup returns when the last complete backup of this server, its master or its cluster ended. It returns the zero
 // time if there has been none, before Attach, and without a Folder.
 func (s *Server) LastBackup() time.Time {
-	if a := s.attached.Load(); a != nil && a.lastBackup != nil {
-		if stamp := a.lastBackup.last(); stamp.AtMS > 0 {
+	if backend := s.attached.Load(); backend != nil && backend.lastBackup != nil {
+		if stamp := backend.lastBackup.last(); stamp.AtMS > 0 {
 			return time.UnixMilli(stamp.AtMS)
 		}
 	}
@@ -76,11 +76,11 @@ func (s *Server) LastBackup() time.Time {
 
 // recordBackup notes that a backup has just been completed.
 func (s *Server) recordBackup() {
-	a := s.attached.Load()
-	if a == nil || a.lastBackup == nil {
+	backend := s.attached.Load()
+	if backend == nil || backend.lastBackup == nil {
 		return
 	}
-	if err := a.lastBackup.set(time.Now()); err != nil {
+	if err := backend.lastBackup.set(time.Now()); err != nil {
 		s.log.Warn("the backup is complete, but a restart may forget its time", "error", err)
 	}
 }

@@ -34,11 +34,11 @@ func (w *logoutWriter) WriteHeader(status int) {
 	w.ResponseWriter.WriteHeader(status)
 }
 
-func (w *logoutWriter) Write(p []byte) (int, error) {
+func (w *logoutWriter) Write(data []byte) (int, error) {
 	if w.replaced {
-		return len(p), nil
+		return len(data), nil
 	}
-	return w.ResponseWriter.Write(p)
+	return w.ResponseWriter.Write(data)
 }
 
 // Unwrap lets an http.ResponseController find the connection.

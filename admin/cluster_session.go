@@ -52,8 +52,8 @@ type logouts struct {
 // sharesLogouts reports whether this node can exchange logouts with the others. Until it can, it issues no signed
 // cookies and accepts none that it has not seen before.
 func (s *Sessions) sharesLogouts() bool {
-	l := s.logouts.Load()
-	return s.inCluster() && l != nil && l.store.Format() >= queue.Format3
+	logoutJournal := s.logouts.Load()
+	return s.inCluster() && logoutJournal != nil && logoutJournal.store.Format() >= queue.Format3
 }
 
 // sign turns a random ID into the value of a signed cookie.
@@ -75,8 +75,8 @@ func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session
 
 	// Rebuild the whole cookie from its parts, and compare the two. Parse errors need no check, because a malformed
 	// part fails that comparison.
-	ms, _ := strconv.ParseInt(beganText, 10, 64)
-	began := time.UnixMilli(ms)
+	beganMS, _ := strconv.ParseInt(beganText, 10, 64)
+	began := time.UnixMilli(beganMS)
 	name, _ := cookieEncoding.DecodeString(encodedName)
 	user, exists := accounts.User(string(name))
 
@@ -89,7 +89,7 @@ func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session
 		cookie:    value,
 		user:      user,
 		expires:   began.Add(sessionTime),
-		logoutKey: journal.Key(ms, []byte(value)),
+		logoutKey: journal.Key(beganMS, []byte(value)),
 	}, true
 }
 
@@ -113,44 +113,44 @@ func (s *Sessions) noteEndedLocked(logoutKey string) {
 // sessions that ended on other nodes, and adds those that the journal lacks. The journal can lose entries, because a
 // deposed leader discards its uncommitted records. It takes s.mu.
 func (s *Sessions) syncLogoutsWithJournal() {
-	l := s.logouts.Load()
-	if !s.inCluster() || l == nil {
+	logoutJournal := s.logouts.Load()
+	if !s.inCluster() || logoutJournal == nil {
 		return
 	}
 
 	inJournal := make(map[string]bool)
-	entries := l.Entries()
+	entries := logoutJournal.Entries()
 	s.mu.Lock()
-	for _, e := range entries {
-		inJournal[e.Key] = true
-		s.noteEndedLocked(e.Key)
+	for _, entry := range entries {
+		inJournal[entry.Key] = true
+		s.noteEndedLocked(entry.Key)
 	}
 	s.sweepLocked()
 	missing := slices.DeleteFunc(slices.Clone(s.ended), func(key string) bool { return inJournal[key] })
 	s.mu.Unlock()
 	for _, key := range missing {
-		l.Add(journal.Entry{Key: key, Value: []byte("true")})
+		logoutJournal.Add(journal.Entry{Key: key, Value: []byte("true")})
 	}
 }
 
 // refreshLogouts merges the cluster's logouts with this node's, if their journal has changed since the last call.
 func (s *Sessions) refreshLogouts() {
-	l := s.logouts.Load()
-	if !s.inCluster() || l == nil {
+	logoutJournal := s.logouts.Load()
+	if !s.inCluster() || logoutJournal == nil {
 		return
 	}
 
-	version := l.Version() + 1 // so that 0 in l.seen means never read
-	if version != l.seen.Load() {
+	version := logoutJournal.Version() + 1 // so that 0 in logoutJournal.seen means never read
+	if version != logoutJournal.seen.Load() {
 		s.syncLogoutsWithJournal()
-		l.seen.Store(version)
+		logoutJournal.seen.Store(version)
 	}
 }
 
 // publishLogouts waits briefly until the leader has this node's logouts.
 func (s *Server) publishLogouts(ctx context.Context) {
-	a := s.attached.Load()
-	if !s.sessions.sharesLogouts() || a == nil || a.journals == nil {
+	backend := s.attached.Load()
+	if !s.sessions.sharesLogouts() || backend == nil || backend.journals == nil {
 		return
 	}
 	s.sessions.syncLogoutsWithJournal()
@@ -159,8 +159,8 @@ func (s *Server) publishLogouts(ctx context.Context) {
 
 	// On a follower, Publish sends the entries to the leader. On the leader, it writes them to the store, and Commit
 	// waits until they are durable.
-	a.journals.Publish(ctx, s.leaderProxy)
-	_ = a.journals.Logouts.Commit() // after a failure, syncLogoutsWithJournal adds them again
+	backend.journals.Publish(ctx, s.leaderProxy)
+	_ = backend.journals.Logouts.Commit() // after a failure, syncLogoutsWithJournal adds them again
 }
 
 // checkForwardedSession has two roles. For a request that comes directly from a client, it sets sessionHeader in case

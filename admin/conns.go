@@ -18,48 +18,48 @@ type connTable struct {
 
 // track is the http.Server.ConnState callback. It closes the evicted connection, if any. net/http calls track from many
 // goroutines. The caller must not hold t.mu, which recordState takes.
-func (t *connTable) track(c net.Conn, state http.ConnState) {
-	excess := t.recordState(c, state)
-	if overTLS, ok := excess.(*tls.Conn); ok {
-		excess = overTLS.NetConn() // tls.Conn.Close may block on the peer
+func (t *connTable) track(conn net.Conn, state http.ConnState) {
+	evicted := t.recordState(conn, state)
+	if tlsConn, ok := evicted.(*tls.Conn); ok {
+		evicted = tlsConn.NetConn() // tls.Conn.Close may block on the peer
 	}
-	if excess != nil {
-		excess.Close()
+	if evicted != nil {
+		evicted.Close()
 	}
 }
 
-// recordState records a state change of c. It returns the connection that the caller must close to stay within the
+// recordState records a state change of conn. It returns the connection that the caller must close to stay within the
 // limit, or nil. It takes t.mu, and has already removed the returned connection from the table.
-func (t *connTable) recordState(c net.Conn, state http.ConnState) (oldest net.Conn) {
+func (t *connTable) recordState(conn net.Conn, state http.ConnState) (oldest net.Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	if state == http.StateClosed || state == http.StateHijacked {
-		delete(t.open, c)
+		delete(t.open, conn)
 		return nil
 	}
 
 	if t.open == nil {
 		t.open = make(map[net.Conn]time.Time)
 	}
-	if _, known := t.open[c]; !known && state != http.StateNew {
+	if _, known := t.open[conn]; !known && state != http.StateNew {
 		return nil // it has already been evicted
 	}
-	t.open[c] = time.Now()
+	t.open[conn] = time.Now()
 
 	if len(t.open) <= t.limit {
 		return nil
 	}
 
-	oldest = t.oldestExceptLocked(c)
+	oldest = t.oldestExceptLocked(conn)
 	delete(t.open, oldest)
 	return oldest
 }
 
-// oldestExceptLocked returns the connection other than c whose state has been unchanged for longest.
-func (t *connTable) oldestExceptLocked(c net.Conn) (oldest net.Conn) {
+// oldestExceptLocked returns the connection other than conn whose state has been unchanged for longest.
+func (t *connTable) oldestExceptLocked(conn net.Conn) (oldest net.Conn) {
 	for other, changedAt := range t.open {
-		if other == c {
+		if other == conn {
 			continue
 		}
 		if oldest == nil || changedAt.Before(t.open[oldest]) {

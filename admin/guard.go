@@ -13,22 +13,22 @@ import (
 // guard refuses requests with an unknown Host header, and cross-origin writes. It also adds security headers to every
 // response.
 func (s *Server) guard(next http.Handler) http.Handler {
-	cross := http.NewCrossOriginProtection()
+	crossOrigin := http.NewCrossOriginProtection()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		h := w.Header()
-		h.Set("Cache-Control", "no-store")
-		h.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'")
-		h.Set("Cross-Origin-Resource-Policy", "same-origin")
-		h.Set("Referrer-Policy", "no-referrer")
-		h.Set("X-Content-Type-Options", "nosniff")
-		h.Set("X-Frame-Options", "DENY")
+		header := w.Header()
+		header.Set("Cache-Control", "no-store")
+		header.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'")
+		header.Set("Cross-Origin-Resource-Policy", "same-origin")
+		header.Set("Referrer-Policy", "no-referrer")
+		header.Set("X-Content-Type-Options", "nosniff")
+		header.Set("X-Frame-Options", "DENY")
 
 		allowed := allowedHost(r.Host, s.hosts) || (s.AllowHost != nil && s.AllowHost(hostName(r.Host)))
 		if !allowed {
 			writeError(w, r, http.StatusMisdirectedRequest, "this server does not accept the host name in the request: add it to -admin-hosts")
 			return
 		}
-		if err := cross.Check(r); err != nil {
+		if err := crossOrigin.Check(r); err != nil {
 			writeError(w, r, http.StatusForbidden, err.Error())
 			return
 		}
@@ -69,8 +69,8 @@ func proxied(r *http.Request) bool {
 
 // isLocalRequest reports whether a request comes from a loopback address. Proxied requests do not count as local.
 func isLocalRequest(r *http.Request) bool {
-	at, err := netip.ParseAddrPort(r.RemoteAddr)
-	return err == nil && at.Addr().Unmap().IsLoopback() && !proxied(r)
+	remote, err := netip.ParseAddrPort(r.RemoteAddr)
+	return err == nil && remote.Addr().Unmap().IsLoopback() && !proxied(r)
 }
 
 // hostName returns the name in a Host header in lower case, without its port, brackets or trailing dot.

@@ -67,11 +67,11 @@ const plainCheckWarningEvery = 10 * time.Minute
 
 // warnOfPlainCheck logs that plain /readyz has failed although ?for=workers would pass.
 func (s *Server) warnOfPlainCheck(from, reason string) {
-	last := s.plainCheckWarned.Load()
-	if last != nil && time.Since(*last) < plainCheckWarningEvery {
+	lastWarning := s.plainCheckWarned.Load()
+	if lastWarning != nil && time.Since(*lastWarning) < plainCheckWarningEvery {
 		return
 	}
-	if s.plainCheckWarned.CompareAndSwap(last, new(time.Now())) {
+	if s.plainCheckWarned.CompareAndSwap(lastWarning, new(time.Now())) {
 		s.log.Warn("a check of /readyz failed, which may shut out workers", "from", from, "reason", reason,
 			"advice", apitypes.WorkersCheckAdvice)
 	}
@@ -117,8 +117,8 @@ func (s *Server) acceptsClients() (err error) {
 	if s.Accepts != nil {
 		err = s.Accepts()
 	}
-	if c, ok := s.Cluster.(limitReporter); ok && err == nil {
-		err = c.LeaderAccepts()
+	if cluster, ok := s.Cluster.(limitReporter); ok && err == nil {
+		err = cluster.LeaderAccepts()
 	}
 	return err
 }
@@ -126,8 +126,8 @@ func (s *Server) acceptsClients() (err error) {
 // notReadyForRestart returns the reason why a rolling restart must not proceed past this node, or "".
 func (s *Server) notReadyForRestart(ctx context.Context) string {
 	reason := s.notReadyForWorkers()
-	if c, ok := s.Cluster.(catchUpReporter); ok && reason == "" {
-		if err := c.CaughtUp(ctx); err != nil {
+	if cluster, ok := s.Cluster.(catchUpReporter); ok && reason == "" {
+		if err := cluster.CaughtUp(ctx); err != nil {
 			return err.Error()
 		}
 	}
@@ -140,17 +140,17 @@ func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 	if s.draining.Load() {
 		return "shutdown"
 	}
-	st := s.attached.Load()
-	if st == nil {
+	backend := s.attached.Load()
+	if backend == nil {
 		return s.recoveryProgress()
 	}
-	if c, ok := s.Cluster.(stallReporter); ok {
-		if err := c.Stalled(); err != nil {
+	if cluster, ok := s.Cluster.(stallReporter); ok {
+		if err := cluster.Stalled(); err != nil {
 			return err.Error()
 		}
 	}
 
-	if err := st.Writable(); err != nil && !tolerated(err) {
+	if err := backend.Writable(); err != nil && !tolerated(err) {
 		return s.unwritableReason(err)
 	}
 	return ""

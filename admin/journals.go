@@ -17,28 +17,28 @@ import (
 // ctx ends, and is skipped if the store does not support journals.
 //
 // It modifies a, which must have a history and must not be visible to requests yet.
-func (s *Server) shareJournals(ctx context.Context, a *attached) {
-	st, ok := a.Store.(journal.Store)
+func (s *Server) shareJournals(ctx context.Context, backend *attached) {
+	store, ok := backend.Store.(journal.Store)
 	if !ok {
 		return
 	}
 
-	a.journals = journal.NewGroup(st)
-	a.audit.Share(a.journals.Audit)
-	a.history.Share(a.journals)
-	a.lastBackup = openBackupRecord(a.journals.Backups, filepath.Join(s.Folder, folder.LastBackupName))
-	sharedLogouts := &logouts{Journal: a.journals.Logouts, store: st}
+	backend.journals = journal.NewGroup(store)
+	backend.audit.Share(backend.journals.Audit)
+	backend.history.Share(backend.journals)
+	backend.lastBackup = openBackupRecord(backend.journals.Backups, filepath.Join(s.Folder, folder.LastBackupName))
+	sharedLogouts := &logouts{Journal: backend.journals.Logouts, store: store}
 	s.sessions.logouts.Store(sharedLogouts)
 
-	a.sharing.Go(func() {
+	backend.sharing.Go(func() {
 		defer s.sessions.logouts.CompareAndSwap(sharedLogouts, nil)
-		s.exchangeJournals(ctx, a)
+		s.exchangeJournals(ctx, backend)
 	})
 }
 
 // exchangeJournals sends this server's pending entries and picks up the others' logouts and audit entries, every second
 // until ctx ends.
-func (s *Server) exchangeJournals(ctx context.Context, a *attached) {
+func (s *Server) exchangeJournals(ctx context.Context, backend *attached) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -47,8 +47,8 @@ func (s *Server) exchangeJournals(ctx context.Context, a *attached) {
 		}
 
 		s.sessions.syncLogoutsWithJournal()
-		a.journals.Publish(ctx, s.leaderProxy)
-		a.audit.Sync()
+		backend.journals.Publish(ctx, s.leaderProxy)
+		backend.audit.Sync()
 	}
 }
 
@@ -62,18 +62,18 @@ func (s *Server) leaderProxy() http.Handler {
 
 // tryServeJournal serves a cluster node's request if it forwards a journal entry, and reports whether it did.
 func (s *Server) tryServeJournal(w http.ResponseWriter, r *http.Request) bool {
-	a := s.attached.Load()
-	if routes.Find(r.Method, r.URL).Handler != routes.Journal || a == nil || a.journals == nil {
+	backend := s.attached.Load()
+	if routes.Find(r.Method, r.URL).Handler != routes.Journal || backend == nil || backend.journals == nil {
 		return false
 	}
-	a.journals.ServeHTTP(w, r)
+	backend.journals.ServeHTTP(w, r)
 	return true
 }
 
 // MarkEvent shows a restart or an election of the named server on the charts. It never blocks, and does nothing before
 // Attach.
 func (s *Server) MarkEvent(kind history.EventKind, server string) {
-	if a := s.attached.Load(); a != nil && a.history != nil {
-		a.history.AddEvent(kind, server)
+	if backend := s.attached.Load(); backend != nil && backend.history != nil {
+		backend.history.AddEvent(kind, server)
 	}
 }

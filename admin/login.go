@@ -106,10 +106,10 @@ func (s *Server) checkPassword(r *http.Request, name, password string) (access.U
 
 // recordWrongLogin counts a wrong password, and logs a warning at most once a minute.
 func (s *Server) recordWrongLogin(from netip.Addr) {
-	n := s.wrongLogins.Add(1)
+	count := s.wrongLogins.Add(1)
 	now := time.Now().UnixNano()
-	if last := s.wrongLogged.Load(); now-last >= int64(time.Minute) && s.wrongLogged.CompareAndSwap(last, now) {
-		s.log.Warn("wrong password on the HTTP port", "last_from", from, "since_start", n)
+	if lastLogged := s.wrongLogged.Load(); now-lastLogged >= int64(time.Minute) && s.wrongLogged.CompareAndSwap(lastLogged, now) {
+		s.log.Warn("wrong password on the HTTP port", "last_from", from, "since_start", count)
 	}
 }
 
@@ -156,24 +156,24 @@ func (s *Server) userRenewer() func(access.User) (access.User, bool) {
 	if s.Accounts == nil {
 		return nil
 	}
-	return func(u access.User) (access.User, bool) {
-		if !u.Account() {
-			return u, true
+	return func(user access.User) (access.User, bool) {
+		if !user.Account() {
+			return user, true
 		}
-		return s.Accounts.Renew(u)
+		return s.Accounts.Renew(user)
 	}
 }
 
 // checkPermission reports whether the sender has the endpoint's permission for all queues. If not, it has already
 // responded with 403.
-func (s *Server) checkPermission(w http.ResponseWriter, r *http.Request, from sender, e endpoint) bool {
-	need := e.Permission
-	if need == 0 || from.Rights.MayAll(need, "") {
+func (s *Server) checkPermission(w http.ResponseWriter, r *http.Request, from sender, route endpoint) bool {
+	needed := route.Permission
+	if needed == 0 || from.Rights.MayAll(needed, "") {
 		return true
 	}
-	why := "user " + from.Name + " has no right to " + need.String() + " all queues, only: " + from.Rights.String()
-	if e.Audit != "" {
-		s.audit().Denied(e.Audit, from.Name, r, why)
+	why := "user " + from.Name + " has no right to " + needed.String() + " all queues, only: " + from.Rights.String()
+	if route.Audit != "" {
+		s.audit().Denied(route.Audit, from.Name, r, why)
 	}
 	writeError(w, r, http.StatusForbidden, why)
 	return false

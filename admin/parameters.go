@@ -16,15 +16,15 @@ import (
 const maxPeek = 16 << 10
 
 // checkInput returns an error if an endpoint of the API would ignore a meaningful part of the request.
-func checkInput(r *http.Request, m routes.Match) error {
-	if !strings.HasPrefix(m.Path, routes.APIPrefix) {
+func checkInput(r *http.Request, route routes.Match) error {
+	if !strings.HasPrefix(route.Path, routes.APIPrefix) {
 		return nil
 	}
 	query := parseForm(r.URL.RawQuery)
-	fields := sync.OnceValue(func() url.Values { return peekFields(r) })
-	err := m.CheckQuery(query, func(name string) string { return fields().Get(name) })
-	if err == nil && m.Has(routes.Mutates) && !m.TakesBody() {
-		err = m.CheckUnusedBody(fields(), query)
+	bodyFields := sync.OnceValue(func() url.Values { return peekFields(r) })
+	err := route.CheckQuery(query, func(name string) string { return bodyFields().Get(name) })
+	if err == nil && route.Has(routes.Mutates) && !route.TakesBody() {
+		err = route.CheckUnusedBody(bodyFields(), query)
 	}
 	return err
 }
@@ -52,7 +52,7 @@ func peekFields(r *http.Request) url.Values {
 
 // peekBody returns up to maxPeek bytes of the body, and puts them back for the next reader.
 func peekBody(r *http.Request) ([]byte, error) {
-	body, err := io.ReadAll(io.LimitReader(r.Body, maxPeek))
+	peeked, err := io.ReadAll(io.LimitReader(r.Body, maxPeek))
 	if err != nil {
 		return nil, err
 	}
@@ -60,8 +60,8 @@ func peekBody(r *http.Request) ([]byte, error) {
 	r.Body = struct {
 		io.Reader
 		io.Closer
-	}{io.MultiReader(bytes.NewReader(body), r.Body), r.Body}
-	return body, nil
+	}{io.MultiReader(bytes.NewReader(peeked), r.Body), r.Body}
+	return peeked, nil
 }
 
 // parseJSONFields returns the fields of a JSON object as text.

@@ -17,22 +17,22 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request) { s.routeTo(s.ser
 // unless it is a health check, which must show that the process is alive.
 func (s *Server) routeTo(serve func(http.ResponseWriter, *http.Request, endpoint, sender), w http.ResponseWriter, r *http.Request) {
 	r.URL.RawPath = escapeUnsafePathBytes(r.URL.RawPath)
-	e := s.findEndpoint(r)
-	if e.Handler != routes.Health {
+	route := s.findEndpoint(r)
+	if route.Handler != routes.Health {
 		s.waitWhileOnHold(r.Context())
 	}
-	if from, ok := s.authenticate(w, r, e.Flags); ok {
-		serve(w, r, e, from)
+	if from, ok := s.authenticate(w, r, route.Flags); ok {
+		serve(w, r, route, from)
 	}
 }
 
 // serveChecked calls serve, unless the request has a parameter that the endpoint would silently ignore.
-func (s *Server) serveChecked(w http.ResponseWriter, r *http.Request, e endpoint, from sender) {
-	if err := checkInput(r, e.Match); err != nil {
+func (s *Server) serveChecked(w http.ResponseWriter, r *http.Request, route endpoint, from sender) {
+	if err := checkInput(r, route.Match); err != nil {
 		writeError(w, r, http.StatusBadRequest, err.Error())
 		return
 	}
-	s.serve(w, r, e, from)
+	s.serve(w, r, route, from)
 }
 
 // escapeUnsafePathBytes percent-encodes the bytes that a client should have escaped in a raw path, but did not.
@@ -60,8 +60,8 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, c
 	defer release()
 	r = r.WithContext(ctx)
 
-	h := s.handlerOf(route)
-	if h == nil {
+	handler := s.handlerOf(route)
+	if handler == nil {
 		writeNoRoute(w, r, route)
 		return
 	}
@@ -76,7 +76,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, c
 		}
 	}
 
-	s.serveLocally(w, r, h, route, caller)
+	s.serveLocally(w, r, handler, route, caller)
 }
 
 // effectiveRights returns the caller's permissions for this request. Errors and job classes reveal what messages
@@ -105,11 +105,11 @@ func (from sender) requestContext(parent context.Context) (ctx context.Context, 
 	}
 }
 
-// serveLocally checks the permission and calls h, with auditing where the route requires it.
-func (s *Server) serveLocally(w http.ResponseWriter, r *http.Request, h http.Handler, route endpoint, caller sender) {
+// serveLocally checks the permission and calls handler, with auditing where the route requires it.
+func (s *Server) serveLocally(w http.ResponseWriter, r *http.Request, handler http.Handler, route endpoint, caller sender) {
 	// The API checks permissions and audits by itself, per queue.
 	if route.Handler == routes.API {
-		h.ServeHTTP(w, r)
+		handler.ServeHTTP(w, r)
 		return
 	}
 	if ok := s.checkPermission(w, r, caller, route); !ok {
@@ -118,14 +118,14 @@ func (s *Server) serveLocally(w http.ResponseWriter, r *http.Request, h http.Han
 
 	// A backup writes its own audit entry, because it can fail after its status is sent.
 	if route.Audit != "" && route.Handler != routes.Backup {
-		h = s.audit().Recorded(route.Audit, caller.Name, h)
+		handler = s.audit().Recorded(route.Audit, caller.Name, handler)
 	}
-	h.ServeHTTP(w, r)
+	handler.ServeHTTP(w, r)
 }
 
-// handlerOf returns the handler of e, or nil if no route matched or this server does not offer the endpoint.
-func (s *Server) handlerOf(e endpoint) http.Handler {
-	switch e.Handler {
+// handlerOf returns the handler of route, or nil if no route matched or this server does not offer the endpoint.
+func (s *Server) handlerOf(route endpoint) http.Handler {
+	switch route.Handler {
 	case routes.Health:
 		return http.HandlerFunc(s.serveHealth)
 	case routes.Ready:
@@ -137,7 +137,7 @@ func (s *Server) handlerOf(e endpoint) http.Handler {
 	case routes.API:
 		return http.HandlerFunc(s.serveAPI)
 	case routes.Backup:
-		return s.backupHandler(e.Audit)
+		return s.backupHandler(route.Audit)
 	case routes.ConfirmBackup:
 		return http.HandlerFunc(s.serveConfirmBackup)
 	case routes.RPC:
@@ -145,7 +145,7 @@ func (s *Server) handlerOf(e endpoint) http.Handler {
 	case routes.Metrics:
 		return s.Metrics
 	case routes.Mounted:
-		return e.mounted
+		return route.mounted
 	case routes.Pprof:
 		if s.Pprof {
 			return http.HandlerFunc(s.servePprof)
@@ -163,7 +163,7 @@ func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 }
 
 // writeNoRoute writes the error for an unknown endpoint or an unsupported method.
-func writeNoRoute(w http.ResponseWriter, r *http.Request, e endpoint) {
-	status, why := e.Refusal(w.Header())
+func writeNoRoute(w http.ResponseWriter, r *http.Request, route endpoint) {
+	status, why := route.Refusal(w.Header())
 	writeError(w, r, status, why)
 }

@@ -20,58 +20,58 @@ type tornTail struct {
 // handleBadHeader handles segment i, whose header is unusable. If it is the newest segment and never held data, the log
 // ends before it. Otherwise handleBadHeader returns a *CorruptError.
 func (w *scan) handleBadHeader(i int, end *logEnd) error {
-	s := w.segments[i]
+	seg := w.segments[i]
 	isNewest := i == len(w.segments)-1
-	isTruncated := s.size < s.header.fileSize // fileSize is 0 if the header could not be decoded
+	isTruncated := seg.size < seg.header.fileSize // fileSize is 0 if the header could not be decoded
 	if isNewest && !isTruncated {
-		empty, err := neverWritten(s)
+		empty, err := neverWritten(seg)
 		if err != nil {
-			return fmt.Errorf("segment %s: %w", s.path, err)
+			return fmt.Errorf("segment %s: %w", seg.path, err)
 		}
 		if empty {
 			// Report an interrupted write if there are bytes to discard, or if this is the only segment.
-			if s.size > 0 || i == 0 {
-				end.torn = tornTail{index: i, bytes: s.size, isTorn: true}
+			if seg.size > 0 || i == 0 {
+				end.torn = tornTail{index: i, bytes: seg.size, isTorn: true}
 			}
 			return w.checkComplete(*end)
 		}
 	}
-	return w.describeDamage(i, w.corruptError(s.path, 0, s.headerErr))
+	return w.describeDamage(i, w.corruptError(seg.path, 0, seg.headerErr))
 }
 
-// describeDamage adds the details of the intact records from segment i on to e, and returns e or an I/O error.
-func (w *scan) describeDamage(i int, e *CorruptError) error {
+// describeDamage adds the details of the intact records from segment i on to damage, and returns damage or an I/O error.
+func (w *scan) describeDamage(i int, damage *CorruptError) error {
 	rest, err := w.scanRest(i, segmentHeaderLen)
 	if err != nil {
 		return err
 	}
-	return rest.addTo(e)
+	return rest.addTo(damage)
 }
 
 // neverWritten reports whether a segment with an unusable header holds no data: its file is shorter than a header
 // block, or contains only zeros.
-func neverWritten(s *segment) (bool, error) {
-	if s.size < segmentHeaderLen {
+func neverWritten(seg *segment) (bool, error) {
+	if seg.size < segmentHeaderLen {
 		return true, nil
 	}
 
 	// With any other error, the header could be decoded, so it was written.
-	if s.headerErr != errHeader {
+	if seg.headerErr != errHeader {
 		return false, nil
 	}
 
-	in := frameReaderFor([]*segment{s})
-	in.reset(s.file, s.size)
-	for off := int64(0); off < s.size; {
-		n := int(min(int64(len(in.buf)), s.size-off))
-		b, err := in.readBytes(off, n)
+	reader := frameReaderFor([]*segment{seg})
+	reader.reset(seg.file, seg.size)
+	for offset := int64(0); offset < seg.size; {
+		size := int(min(int64(len(reader.buf)), seg.size-offset))
+		chunk, err := reader.readBytes(offset, size)
 		if err != nil {
 			return false, err
 		}
-		if !bytes.Equal(b, make([]byte, n)) {
+		if !bytes.Equal(chunk, make([]byte, size)) {
 			return false, nil
 		}
-		off += int64(n)
+		offset += int64(size)
 	}
 	return true, nil
 }
@@ -79,8 +79,8 @@ func neverWritten(s *segment) (bool, error) {
 // checkAfterSeal verifies that no segment was begun after the seal frame at offset in segment i. A rollover would have
 // overwritten the seal first.
 func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
-	for _, s := range w.segments[i+1:] {
-		if s.headerErr == nil && s.hasStartFrame {
+	for _, seg := range w.segments[i+1:] {
+		if seg.headerErr == nil && seg.hasStartFrame {
 			return w.describeDamage(i+1, w.corruptError(w.segments[i].path, offset, errors.New("log continues after a seal")))
 		}
 	}
@@ -103,19 +103,19 @@ func (w *scan) handleBadFrame(i int, offset int64, cause error, end *logEnd) err
 // there is evidence that the missing data was synced, it returns a *CorruptError. Otherwise it returns what recovery
 // discards. See "Torn tail or damage" in doc.go.
 func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error) {
-	s := w.segments[i]
+	seg := w.segments[i]
 	rest, err := w.scanRest(i, offset)
 	if err != nil {
 		return tornTail{}, err
 	}
 	if w.lacksSyncedData(rest) {
-		return tornTail{}, rest.addTo(w.corruptError(s.path, offset, cause))
+		return tornTail{}, rest.addTo(w.corruptError(seg.path, offset, cause))
 	}
 
 	// If the scan began in the middle of this segment and found no record, the file may be an outdated copy.
 	stoppedWhereItBegan := i == 0 && w.pos == w.replayAfter && offset > firstRecordOffset
 	if stoppedWhereItBegan {
-		if err := w.checkReaches(s, offset); err != nil {
+		if err := w.checkReaches(seg, offset); err != nil {
 			return tornTail{}, err
 		}
 	}
@@ -141,21 +141,21 @@ type laterFrames struct {
 	laterSegmentStarted bool   // a later segment has its start frame
 }
 
-// addFrame adds f to the sums. reachedLSN is the LSN before the invalid frame.
-func (l *laterFrames) addFrame(f *frameHeader, reachedLSN uint64) {
-	l.highestSynced = max(l.highestSynced, f.provenSyncedLSN())
-	if (f.kind == kindRecord || f.kind == kindGap) && f.lsn > reachedLSN {
+// addFrame adds header to the sums. reachedLSN is the LSN before the invalid frame.
+func (l *laterFrames) addFrame(header *frameHeader, reachedLSN uint64) {
+	l.highestSynced = max(l.highestSynced, header.provenSyncedLSN())
+	if (header.kind == kindRecord || header.kind == kindGap) && header.lsn > reachedLSN {
 		l.records++
-		l.firstLSN = cmp.Or(l.firstLSN, f.lsn)
+		l.firstLSN = cmp.Or(l.firstLSN, header.lsn)
 	}
 }
 
-// addTo fills in e's details about the later frames, and returns e.
-func (l *laterFrames) addTo(e *CorruptError) error {
-	e.Highest = l.highestSynced
-	e.Later = l.records
-	e.LaterLSN = l.firstLSN
-	return e
+// addTo fills in damage's details about the later frames, and returns damage.
+func (l *laterFrames) addTo(damage *CorruptError) error {
+	damage.Highest = l.highestSynced
+	damage.Later = l.records
+	damage.LaterLSN = l.firstLSN
+	return damage
 }
 
 // scanRest sums up the intact frames that follow the invalid one at badOffset in segment i, so that the caller can tell
@@ -165,17 +165,17 @@ func (w *scan) scanRest(i int, badOffset int64) (laterFrames, error) {
 	rest := laterFrames{highestSynced: w.highestSynced}
 	lastValidLSN := w.pos.LSN
 	from := badOffset
-	for j, s := range w.segments[i:] {
-		if s.headerErr != nil {
+	for j, seg := range w.segments[i:] {
+		if seg.headerErr != nil {
 			continue
 		}
 
 		isLaterSegment := j > 0
-		err := w.eachIntactFrame(s, from, func(frameOffset int64, f frameHeader) {
-			rest.addFrame(&f, lastValidLSN) // counts records and raises rest.highestSynced
+		err := w.eachIntactFrame(seg, from, func(frameOffset int64, header frameHeader) {
+			rest.addFrame(&header, lastValidLSN) // counts records and raises rest.highestSynced
 			if !isLaterSegment {
-				rest.tailBytes = frameOffset + f.len() - badOffset // what recovery would discard
-			} else if f.kind == kindSegmentStart && frameOffset == segmentHeaderLen {
+				rest.tailBytes = frameOffset + header.len() - badOffset // what recovery would discard
+			} else if header.kind == kindSegmentStart && frameOffset == segmentHeaderLen {
 				rest.laterSegmentStarted = true // proves that segment i was fully synced
 			}
 		})
@@ -189,20 +189,20 @@ func (w *scan) scanRest(i int, badOffset int64) (laterFrames, error) {
 	return rest, nil
 }
 
-// eachIntactFrame searches s from the offset from, and calls visit for each intact frame that is not older than w.pos.
-func (w *scan) eachIntactFrame(s *segment, from int64, visit func(offset int64, f frameHeader)) error {
-	w.frames.reset(s.file, s.size)
+// eachIntactFrame searches seg from the offset from, and calls visit for each intact frame that is not older than w.pos.
+func (w *scan) eachIntactFrame(seg *segment, from int64, visit func(offset int64, found frameHeader)) error {
+	w.frames.reset(seg.file, seg.size)
 	for {
-		offset, f, err := w.frames.findFrame(from, s.crcState, w.pos.LSN)
+		offset, found, err := w.frames.findFrame(from, seg.crcState, w.pos.LSN)
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("segment %s: %w", s.path, err)
+			return fmt.Errorf("segment %s: %w", seg.path, err)
 		}
 
-		visit(offset, f.frameHeader)
-		from = offset + f.len()
+		visit(offset, found.frameHeader)
+		from = offset + found.len()
 	}
 }
 
@@ -218,29 +218,29 @@ func (h *frameHeader) provenSyncedLSN() uint64 {
 // measureTorn returns what recovery discards after an interrupted write: the invalid frame at offset in segment i, if
 // any of it was written, and the intact frames after it, which later sums up.
 func (w *scan) measureTorn(i int, offset int64, later laterFrames) (tornTail, error) {
-	s := w.segments[i]
+	seg := w.segments[i]
 	tail := tornTail{index: i, offset: offset, frames: later.records, bytes: later.tailBytes, isTorn: later.records > 0}
 
-	w.frames.reset(s.file, s.size)
+	w.frames.reset(seg.file, seg.size)
 	header, err := w.frames.readBytes(offset, frameHeaderLen)
 	switch {
 	case errors.Is(err, errShort):
 		tail.isTorn = true // the file was cut short: it should have room for a header here
 	case err != nil:
-		return tornTail{}, fmt.Errorf("segment %s: %w", s.path, err)
+		return tornTail{}, fmt.Errorf("segment %s: %w", seg.path, err)
 	case [frameHeaderLen]byte(header) != zeroFrame: // the frame was partly written
 		tail.isTorn = true
 		tail.frames++
-		tail.bytes = max(tail.bytes, s.tornFrameLen(offset, header)) // both are measured from offset
+		tail.bytes = max(tail.bytes, seg.tornFrameLen(offset, header)) // both are measured from offset
 	}
 	return tail, nil
 }
 
 // tornFrameLen returns the length of the partly written frame at offset or, if that is unknown, of its header.
 func (s *segment) tornFrameLen(offset int64, header []byte) int64 {
-	h, err := decodeFrameHeader(header, s.crcState)
-	if err != nil || offset+h.len() > s.size {
+	decoded, err := decodeFrameHeader(header, s.crcState)
+	if err != nil || offset+decoded.len() > s.size {
 		return frameHeaderLen
 	}
-	return h.len()
+	return decoded.len()
 }
