@@ -49,13 +49,14 @@ type Accounts struct {
 
 // Open reads an auth file. At most half of the cores check passwords at a time.
 func Open(path string) (*Accounts, error) {
+	halfOfCores := max(1, runtime.GOMAXPROCS(0)/2)
 	accounts := &Accounts{
 		path:           path,
-		hashSlots:      make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
+		hashSlots:      make(chan struct{}, halfOfCores),
 		key:            make([]byte, sha256.Size),
 		verifiedLogins: make(map[string][sha256.Size]byte),
 	}
-	accounts.checker.Passwords = passwords{accounts}
+	accounts.checker.Passwords = passwords{Accounts: accounts}
 	rand.Read(accounts.key)
 	return accounts, accounts.Reload()
 }
@@ -67,13 +68,16 @@ func (a *Accounts) Reload() error {
 		return err
 	}
 	file, err := ParseFile(a.path, text)
-	if err == nil && len(file.accounts) == 0 {
-		err = fmt.Errorf("%s: the file has no users, so nobody could log in; add one with: qserver passwd %s USER", a.path, shell.Quote(a.path))
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		a.file.Store(file)
+	if len(file.accounts) == 0 {
+		return fmt.Errorf("%s: the file has no users, so nobody could log in; add one with: qserver passwd %s USER",
+			a.path, shell.Quote(a.path))
 	}
-	return err
+
+	a.file.Store(file)
+	return nil
 }
 
 // Path returns the path of the auth file.
@@ -89,23 +93,28 @@ func (a *Accounts) Login(ctx context.Context, address, name, password string) (U
 	for {
 		file := a.file.Load()
 		correct, err := a.checker.Check(ctx, address, name, password)
-		switch {
-		case err != nil:
+		if err != nil {
 			return User{}, err
-		case !correct:
-			return User{}, ErrWrongLogin
-		case file == a.file.Load(): // otherwise the file was reloaded during the check, so check again
-			return file.accounts[name].User, nil
 		}
+		if !correct {
+			return User{}, ErrWrongLogin
+		}
+
+		if file != a.file.Load() {
+			continue // the file was reloaded during the check, so check again
+		}
+		return file.accounts[name].User, nil
 	}
 }
 
 // Token returns the user to whom a token belongs.
 func (a *Accounts) Token(token string) (User, bool) {
-	if u := a.file.Load().tokens[sha256.Sum256([]byte(token))]; u != nil {
-		return u.User, true
+	tokenHash := sha256.Sum256([]byte(token))
+	owner := a.file.Load().tokens[tokenHash]
+	if owner == nil {
+		return User{}, false
 	}
-	return User{}, false
+	return owner.User, true
 }
 
 // User looks up a user without checking credentials. It is for clients that another server has authenticated.
@@ -120,7 +129,12 @@ func (a *Accounts) User(name string) (User, bool) {
 // longer valid: the user was removed, or its password was changed with Change.Close.
 func (a *Accounts) Renew(user User) (User, bool) {
 	current := a.file.Load().accounts[user.Name]
-	if current == nil || (current.revokesOldLogins && current.hash != user.hash) {
+	if current == nil {
+		return User{}, false
+	}
+
+	loginRevoked := current.revokesOldLogins && current.hash != user.hash
+	if loginRevoked {
 		return User{}, false
 	}
 	user.Rights = current.Rights
@@ -138,7 +152,8 @@ func (a passwords) Remembers(name, password string) bool {
 		return false
 	}
 	if user.isToken {
-		return file.tokens[sha256.Sum256([]byte(password))] == user
+		tokenHash := sha256.Sum256([]byte(password))
+		return file.tokens[tokenHash] == user
 	}
 	mac := a.loginMAC(user, password)
 	a.mu.Lock()
@@ -177,7 +192,9 @@ func (a *Accounts) releaseHashSlot(start time.Time, correct bool) {
 		<-a.hashSlots
 		return
 	}
-	time.AfterFunc(time.Since(start), func() { <-a.hashSlots })
+
+	elapsed := time.Since(start)
+	time.AfterFunc(elapsed, func() { <-a.hashSlots })
 }
 
 // checkHash compares password with the user's bcrypt hash, and remembers it if it matches. Every failure takes the same
@@ -185,7 +202,8 @@ func (a *Accounts) releaseHashSlot(start time.Time, correct bool) {
 func (a *Accounts) checkHash(name, password string) bool {
 	file := a.file.Load()
 	user := file.accounts[name]
-	if user == nil || user.isToken || len(password) > MaxPassword {
+	hasPassword := user != nil && !user.isToken
+	if !hasPassword || len(password) > MaxPassword {
 		// Hash anyway, so that the response time does not reveal whether the user exists.
 		matchesHash(dummyHash(file.highestCost), password)
 		return false
@@ -213,7 +231,9 @@ func dummyHash(cost int) []byte {
 }
 
 func matchesHash(hash []byte, password string) bool {
-	return bcrypt.CompareHashAndPassword(hash, []byte(password[:min(len(password), MaxPassword)])) == nil
+	truncated := password[:min(len(password), MaxPassword)]
+	err := bcrypt.CompareHashAndPassword(hash, []byte(truncated))
+	return err == nil
 }
 
 // loginMAC is a keyed hash of a login. It includes the stored hash, so it changes with the password.

@@ -245,7 +245,8 @@ func clientNetwork(address string) string {
 	if addr.Is4() {
 		return addr.String()
 	}
-	prefix, err := addr.Prefix(64)
+	const ipv6NetworkBits = 64
+	prefix, err := addr.Prefix(ipv6NetworkBits)
 	if err != nil {
 		return address
 	}

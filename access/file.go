@@ -79,8 +79,8 @@ func (f *File) addUser(line string) (err error) {
 
 	if restricted {
 		if user.Rights, err = Parse(rights); err != nil {
-			return errors.New("expected permissions after the second colon, as space-separated VERBS=QUEUES, such as put,see=mail.*;" +
-				" the verbs are put, take, count, see, manage and all")
+			return errors.New("expected permissions after the second colon, as space-separated VERBS=QUEUES," +
+				" such as put,see=mail.*; the verbs are put, take, count, see, manage and all")
 		}
 	}
 
@@ -118,9 +118,14 @@ func (f *File) addToken(user *account, base64Sum string) error {
 // checkHashAndNoteCost validates a bcrypt hash, and raises f.highestCost to its cost. A hash has a header with the
 // version and cost, such as "$2y$10$", followed by the salt and digest in base64.
 func (f *File) checkHashAndNoteCost(hash string) error {
-	const alphabet = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
-	const hashLen, versionLen, headerLen = 60, len("$2y"), len("$2y$10$")
-	wellFormed := len(hash) == hashLen && hash[versionLen] == '$' && strings.Trim(hash[headerLen:], alphabet) == ""
+	const (
+		alphabet   = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
+		hashLen    = 60
+		versionLen = len("$2y")
+		headerLen  = len("$2y$10$")
+	)
+	hasBcryptLayout := len(hash) == hashLen && hash[versionLen] == '$'
+	wellFormed := hasBcryptLayout && strings.Trim(hash[headerLen:], alphabet) == ""
 
 	cost, err := bcrypt.Cost([]byte(hash))
 	if err != nil || !wellFormed {
@@ -138,9 +143,15 @@ func CheckName(name string) error {
 	if name == Secret {
 		return fmt.Errorf("the user name %s is reserved for clients that authenticate with the server's secret", name)
 	}
-	if name == "" || len(name) > maxName || name[0] == '#' ||
-		strings.ContainsFunc(name, func(r rune) bool { return r == ':' || unicode.IsSpace(r) || unicode.IsControl(r) }) {
-		return fmt.Errorf("expected a user name of 1 to %d bytes, without spaces, colons, control characters or a leading #", maxName)
+	isForbidden := func(char rune) bool {
+		return char == ':' || unicode.IsSpace(char) || unicode.IsControl(char)
+	}
+	badLength := name == "" || len(name) > maxName
+	looksLikeComment := strings.HasPrefix(name, "#")
+
+	if badLength || looksLikeComment || strings.ContainsFunc(name, isForbidden) {
+		return fmt.Errorf(
+			"expected a user name of 1 to %d bytes, without spaces, colons, control characters or a leading #", maxName)
 	}
 	return nil
 }
@@ -163,9 +174,11 @@ type Change struct {
 func (f *File) Set(name string, change Change) []byte {
 	old := f.accounts[name]
 
-	hash, revokesOldLogins := change.Hash, change.Close
+	hash := change.Hash
+	revokesOldLogins := change.Close
 	if hash == "" && old != nil {
-		hash, revokesOldLogins = old.hash, old.revokesOldLogins
+		hash = old.hash
+		revokesOldLogins = old.revokesOldLogins
 	}
 	if revokesOldLogins {
 		hash = revokeMark + hash
@@ -191,11 +204,12 @@ func (f *File) Remove(name string) []byte { return f.replaceLine(name, "") }
 func (f *File) replaceLine(name, replacement string) []byte {
 	var buf bytes.Buffer
 	for line := range strings.Lines(f.text) {
-		if lineUser, _, _ := strings.Cut(strings.TrimSpace(line), ":"); lineUser == name {
+		lineUser, _, _ := strings.Cut(strings.TrimSpace(line), ":")
+		if lineUser == name {
 			buf.WriteString(replacement)
-			replacement = ""
+			replacement = "" // so that it is not appended below
 		} else {
-			buf.WriteString(strings.TrimSuffix(line, "\n") + "\n")
+			buf.WriteString(strings.TrimSuffix(line, "\n") + "\n") // the last line may lack its newline
 		}
 	}
 	buf.WriteString(replacement)
@@ -212,5 +226,6 @@ func HashPassword(password []byte) (string, error) {
 func NewToken() (token, hash string) {
 	token = rand.Text()
 	sum := sha256.Sum256([]byte(token))
-	return token, tokenMark + base64.StdEncoding.EncodeToString(sum[:])
+	hash = tokenMark + base64.StdEncoding.EncodeToString(sum[:])
+	return token, hash
 }

@@ -62,7 +62,10 @@ type grant struct {
 }
 
 func (g *grant) covers(queue string) bool {
-	return g.name == queue || (g.isPrefix && strings.HasPrefix(queue, g.name))
+	if g.isPrefix {
+		return strings.HasPrefix(queue, g.name)
+	}
+	return g.name == queue
 }
 
 // Parse parses a space-separated list of VERBS=QUEUES, such as "put,see=mail.* take=sms,push". A queue name that ends
@@ -166,8 +169,9 @@ func (r *Rights) MayAll(wanted Right, prefix string) bool {
 	}
 	granted := r.everywhere
 	for i := range r.grants {
-		if g := &r.grants[i]; g.isPrefix && strings.HasPrefix(prefix, g.name) {
-			granted |= g.rights
+		candidate := &r.grants[i]
+		if candidate.isPrefix && strings.HasPrefix(prefix, candidate.name) {
+			granted |= candidate.rights
 		}
 	}
 	return granted.includes(wanted)

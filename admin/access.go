@@ -34,7 +34,8 @@ func (s *Server) findEndpoint(r *http.Request) endpoint {
 	// A bare handler has no access rules, so it keeps the table's restrictions.
 	if handler := s.Handlers[path]; handler != nil {
 		inherited := route.Flags & (routes.ShowsMessages | routes.NeverAnonymous | routes.SecretOnly)
-		return Part{Handler: handler, Needs: access.Manage}.endpoint(r.Method, inherited)
+		part := Part{Handler: handler, Needs: access.Manage}
+		return part.endpoint(r.Method, inherited)
 	}
 	return route
 }
@@ -61,7 +62,8 @@ func (p Part) endpoint(method string, inherited routes.Flags) endpoint {
 	if row.Has(routes.Mutates) {
 		row.Audit = p.Action
 	}
-	return endpoint{routes.Match{Route: row}, p.Handler}
+
+	return endpoint{Match: routes.Match{Route: row}, mounted: p.Handler}
 }
 
 // mustLogin reports whether an anonymous request to a route with these flags is refused.
@@ -89,8 +91,12 @@ func (s *Server) authenticate(w http.ResponseWriter, r *http.Request, route rout
 		return from, true
 	}
 	from, ok = s.identify(w, r, route)
-	if ok && route.Has(routes.SecretOnly) && !from.secret {
-		return s.authenticateSecret(w, r)
+	if !ok {
+		return from, false
 	}
-	return from, ok
+
+	if route.Has(routes.SecretOnly) && !from.secret {
+		return s.authenticateSecret(w, r) // a user's login is not enough
+	}
+	return from, true
 }

@@ -53,7 +53,8 @@ func (s *Server) backupHandler(action string) http.Handler {
 		running := s.runningBackups.Add(1)
 		defer s.runningBackups.Add(-1)
 		if running > maxBackups {
-			writeError(w, r, http.StatusServiceUnavailable, fmt.Sprintf("%d other backups are running: try again later", maxBackups))
+			message := fmt.Sprintf("%d other backups are running: try again later", maxBackups)
+			writeError(w, r, http.StatusServiceUnavailable, message)
 			return
 		}
 
@@ -116,11 +117,11 @@ func (w *salvageWatcher) Snapshot(ctx context.Context, use func(*storage.Snapsho
 
 // abortResponse ends a response so that every client reports an error.
 func abortResponse(w http.ResponseWriter) {
-	if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
-		conn.Close()
-		return
+	conn, _, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		panic(http.ErrAbortHandler) // makes net/http abort the response
 	}
-	panic(http.ErrAbortHandler)
+	conn.Close()
 }
 
 // sendBackup streams a backup as the response body, and returns the number of bytes sent. The backup passes through a
@@ -138,8 +139,10 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, store sn
 
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from writing messages to its own disk
-	out := flushingWriter{streamingWriter{w}}
-	sent, err = io.CopyBuffer(out, buffer, make([]byte, 256<<10))
+
+	const chunkSize = 256 << 10
+	out := flushingWriter{w: streamingWriter{w}}
+	sent, err = io.CopyBuffer(out, buffer, make([]byte, chunkSize))
 
 	// Stop the spooling in case the copy ended early, and wait for it. If it failed, the copy has returned its error.
 	// The status may be sent already, so the client learns the reason from a trailer at the end of the body.
@@ -206,9 +209,10 @@ type backupStream struct {
 
 // newBackupStream prepares a backup of this server, and writes nothing yet.
 func (s *Server) newBackupStream(out io.Writer) *backupStream {
+	created := time.Now().UTC().Truncate(time.Second)
 	stream := &backupStream{
 		out:    out,
-		header: backupfile.Header{Created: time.Now().UTC().Truncate(time.Second), Version: s.Version},
+		header: backupfile.Header{Created: created, Version: s.Version},
 	}
 	if s.Master != nil {
 		stream.master, stream.isSlave = s.Master()
@@ -315,7 +319,8 @@ func pollCheckpoint(store snapshotter, report func(storage.Stats) error, stopped
 		// Stay silent while the checkpoint is stalled, so that the client gives up.
 		stats := store.Stats()
 		if stats.Checkpoints != checkpoints {
-			checkpoints, lastProgress = stats.Checkpoints, time.Now()
+			checkpoints = stats.Checkpoints
+			lastProgress = time.Now()
 		}
 		if time.Since(lastProgress) > checkpointStall {
 			continue
@@ -330,11 +335,13 @@ func pollCheckpoint(store snapshotter, report func(storage.Stats) error, stopped
 // slaveLag describes how far a snapshot at lsn is behind the master. master was read before the snapshot was taken, so the
 // slave may have caught up since.
 func slaveLag(master Master, lsn uint64) *backupfile.Slave {
-	lag := &backupfile.Slave{Master: net.JoinHostPort(master.Host, strconv.Itoa(master.Port)), Connected: master.Connected}
-	if master.LSN > lsn {
+	address := net.JoinHostPort(master.Host, strconv.Itoa(master.Port))
+	lag := &backupfile.Slave{Master: address, Connected: master.Connected}
+	isBehind := master.LSN > lsn
+	if isBehind {
 		lag.RecordsBehind = master.LSN - lsn
 	}
-	if master.LSN > lsn || !master.Connected {
+	if isBehind || !master.Connected {
 		lag.BehindMS = master.Delay.Milliseconds()
 	}
 	return lag
@@ -345,8 +352,10 @@ type flushingWriter struct{ w http.ResponseWriter }
 
 func (f flushingWriter) Write(data []byte) (int, error) {
 	written, err := f.w.Write(data)
-	if err == nil {
-		err = http.NewResponseController(f.w).Flush()
+	if err != nil {
+		return written, err
 	}
+
+	err = http.NewResponseController(f.w).Flush()
 	return written, err
 }

@@ -35,12 +35,20 @@ func (b backupStamp) entry() journal.Entry {
 // openBackupRecord loads the time of the last backup from the file at path, and adds it to the journal backups. It ignores a
 // missing or corrupt file.
 func openBackupRecord(backups *journal.Journal, path string) *backupRecord {
-	var saved backupStamp
+	record := &backupRecord{journal: backups, path: path}
+
 	text, err := os.ReadFile(path)
-	if err == nil && json.Unmarshal(text, &saved) == nil {
-		backups.Add(saved.entry())
+	if err != nil {
+		return record
 	}
-	return &backupRecord{journal: backups, path: path}
+
+	var saved backupStamp
+	if err := json.Unmarshal(text, &saved); err != nil {
+		return record
+	}
+
+	backups.Add(saved.entry())
+	return record
 }
 
 // last returns the zero stamp if there has been no backup.
@@ -58,7 +66,9 @@ func (b *backupRecord) set(at time.Time) error {
 
 	// Sort after the previous backup, even if its time came from a clock that was ahead.
 	order := max(at.UnixMilli(), b.last().Order+1)
-	entry := backupStamp{AtMS: at.UnixMilli(), Order: order}.entry()
+	stamp := backupStamp{AtMS: at.UnixMilli(), Order: order}
+
+	entry := stamp.entry()
 	b.journal.Add(entry)
 	return folder.WriteFile(b.path, entry.Value)
 }
@@ -66,12 +76,16 @@ func (b *backupRecord) set(at time.Time) error {
 // LastBackup returns when the last complete backup of this server, its master or its cluster ended. It returns the zero
 // time if there has been none, before Attach, and without a Folder.
 func (s *Server) LastBackup() time.Time {
-	if backend := s.attached.Load(); backend != nil && backend.lastBackup != nil {
-		if stamp := backend.lastBackup.last(); stamp.AtMS > 0 {
-			return time.UnixMilli(stamp.AtMS)
-		}
+	backend := s.attached.Load()
+	if backend == nil || backend.lastBackup == nil {
+		return time.Time{}
 	}
-	return time.Time{}
+
+	stamp := backend.lastBackup.last()
+	if stamp.AtMS <= 0 {
+		return time.Time{}
+	}
+	return time.UnixMilli(stamp.AtMS)
 }
 
 // recordBackup notes that a backup has just been completed.

@@ -53,13 +53,20 @@ type logouts struct {
 // cookies and accepts none that it has not seen before.
 func (s *Sessions) sharesLogouts() bool {
 	logoutJournal := s.logouts.Load()
-	return s.inCluster() && logoutJournal != nil && logoutJournal.store.Format() >= queue.Format3
+	if !s.inCluster() || logoutJournal == nil {
+		return false
+	}
+	return logoutJournal.store.Format() >= queue.Format3
 }
 
 // sign turns a random ID into the value of a signed cookie.
 func (s *Sessions) sign(user access.User, id string, began time.Time) string {
-	claim := strconv.FormatInt(began.UnixMilli(), 10) + "." + cookieEncoding.EncodeToString([]byte(user.Name)) + "." + id
-	return claim + "." + cookieEncoding.EncodeToString(user.Sign(s.clusterKey, claim))
+	beganText := strconv.FormatInt(began.UnixMilli(), 10)
+	encodedName := cookieEncoding.EncodeToString([]byte(user.Name))
+	claim := beganText + "." + encodedName + "." + id
+
+	signature := user.Sign(s.clusterKey, claim)
+	return claim + "." + cookieEncoding.EncodeToString(signature)
 }
 
 // verifyCookie returns the session that a signed cookie describes, or false if the signature or the user is invalid. It
@@ -71,7 +78,10 @@ func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session
 	if s.clusterKey == nil || len(parts) != 4 {
 		return session{}, false
 	}
-	beganText, encodedName, nonce := parts[0], parts[1], parts[2] // the last part is the signature
+
+	beganText := parts[0]
+	encodedName := parts[1]
+	nonce := parts[2] // the last part is the signature
 
 	// Rebuild the whole cookie from its parts, and compare the two. Parse errors need no check, because a malformed
 	// part fails that comparison.
@@ -81,7 +91,8 @@ func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session
 	user, exists := accounts.User(string(name))
 
 	expected := s.sign(user, nonce, began)
-	if !hmac.Equal([]byte(value), []byte(expected)) || !exists {
+	authentic := hmac.Equal([]byte(value), []byte(expected))
+	if !authentic || !exists {
 		return session{}, false
 	}
 
@@ -95,18 +106,28 @@ func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session
 
 // hasEndedLocked reports whether the signed session with this key counts as revoked. The caller must hold s.mu.
 func (s *Sessions) hasEndedLocked(logoutKey string) bool {
+	if logoutKey == "" {
+		return false // not a signed session
+	}
+
 	i, found := slices.BinarySearch(s.ended, logoutKey)
+
+	// Keys sort by login time, and a full list evicts its first. An older session may thus have been on it.
 	mayBeEvicted := i == 0 && len(s.ended) == journal.MaxLogouts
-	return logoutKey != "" && (found || mayBeEvicted)
+	return found || mayBeEvicted
 }
 
 // noteEndedLocked adds a key to the revoked sessions, and evicts the oldest if the list is full. The caller must hold
 // s.mu.
 func (s *Sessions) noteEndedLocked(logoutKey string) {
-	if i, found := slices.BinarySearch(s.ended, logoutKey); !found {
-		s.ended = slices.Insert(s.ended, i, logoutKey)
-		s.ended = s.ended[max(0, len(s.ended)-journal.MaxLogouts):]
+	i, found := slices.BinarySearch(s.ended, logoutKey)
+	if found {
+		return
 	}
+	s.ended = slices.Insert(s.ended, i, logoutKey)
+
+	excess := max(0, len(s.ended)-journal.MaxLogouts)
+	s.ended = s.ended[excess:]
 }
 
 // syncLogoutsWithJournal merges this node's list of ended sessions with the cluster's journal of them. It closes the
@@ -126,7 +147,8 @@ func (s *Sessions) syncLogoutsWithJournal() {
 		s.noteEndedLocked(entry.Key)
 	}
 	s.sweepLocked()
-	missing := slices.DeleteFunc(slices.Clone(s.ended), func(key string) bool { return inJournal[key] })
+	ended := slices.Clone(s.ended)
+	missing := slices.DeleteFunc(ended, func(key string) bool { return inJournal[key] })
 	s.mu.Unlock()
 	for _, key := range missing {
 		logoutJournal.Add(journal.Entry{Key: key, Value: []byte("true")})
@@ -150,7 +172,8 @@ func (s *Sessions) refreshLogouts() {
 // publishLogouts waits briefly until the leader has this node's logouts.
 func (s *Server) publishLogouts(ctx context.Context) {
 	backend := s.attached.Load()
-	if !s.sessions.sharesLogouts() || backend == nil || backend.journals == nil {
+	hasJournals := backend != nil && backend.journals != nil
+	if !s.sessions.sharesLogouts() || !hasJournals {
 		return
 	}
 	s.sessions.syncLogoutsWithJournal()
@@ -180,6 +203,7 @@ func (s *Server) checkForwardedSession(w http.ResponseWriter, r *http.Request, f
 	s.sessions.mu.Unlock()
 	if ended {
 		s.writeUnauthorized(w, r, sessionExpired)
+		return false
 	}
-	return !ended
+	return true
 }

@@ -20,12 +20,14 @@ type connTable struct {
 // goroutines. The caller must not hold t.mu, which recordState takes.
 func (t *connTable) track(conn net.Conn, state http.ConnState) {
 	evicted := t.recordState(conn, state)
+	if evicted == nil {
+		return
+	}
+
 	if tlsConn, ok := evicted.(*tls.Conn); ok {
 		evicted = tlsConn.NetConn() // tls.Conn.Close may block on the peer
 	}
-	if evicted != nil {
-		evicted.Close()
-	}
+	evicted.Close()
 }
 
 // recordState records a state change of conn. It returns the connection that the caller must close to stay within the

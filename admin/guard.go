@@ -23,9 +23,13 @@ func (s *Server) guard(next http.Handler) http.Handler {
 		header.Set("X-Content-Type-Options", "nosniff")
 		header.Set("X-Frame-Options", "DENY")
 
-		allowed := allowedHost(r.Host, s.hosts) || (s.AllowHost != nil && s.AllowHost(hostName(r.Host)))
+		allowed := allowedHost(r.Host, s.hosts)
+		if !allowed && s.AllowHost != nil {
+			allowed = s.AllowHost(hostName(r.Host))
+		}
 		if !allowed {
-			writeError(w, r, http.StatusMisdirectedRequest, "this server does not accept the host name in the request: add it to -admin-hosts")
+			writeError(w, r, http.StatusMisdirectedRequest,
+				"this server does not accept the host name in the request: add it to -admin-hosts")
 			return
 		}
 		if err := crossOrigin.Check(r); err != nil {
@@ -70,7 +74,12 @@ func proxied(r *http.Request) bool {
 // isLocalRequest reports whether a request comes from a loopback address. Proxied requests do not count as local.
 func isLocalRequest(r *http.Request) bool {
 	remote, err := netip.ParseAddrPort(r.RemoteAddr)
-	return err == nil && remote.Addr().Unmap().IsLoopback() && !proxied(r)
+	if err != nil {
+		return false
+	}
+
+	isLoopback := remote.Addr().Unmap().IsLoopback()
+	return isLoopback && !proxied(r)
 }
 
 // hostName returns the name in a Host header in lower case, without its port, brackets or trailing dot.
@@ -81,7 +90,8 @@ func hostName(header string) string {
 	} else if inner, ok := strings.CutPrefix(name, "["); ok {
 		name = strings.TrimSuffix(inner, "]")
 	}
-	return strings.ToLower(strings.TrimSuffix(name, "."))
+	name = strings.TrimSuffix(name, ".")
+	return strings.ToLower(name)
 }
 
 func hostSet(names []string) map[string]bool {

@@ -45,7 +45,8 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 	}
 
 	if reason != "" {
-		api.WriteJSON(w, http.StatusServiceUnavailable, healthJSON{Status: "unavailable", Error: reason, Advice: advice})
+		health := healthJSON{Status: "unavailable", Error: reason, Advice: advice}
+		api.WriteJSON(w, http.StatusServiceUnavailable, health)
 		return
 	}
 	api.WriteJSON(w, http.StatusOK, healthJSON{Status: "ok"})
@@ -71,14 +72,20 @@ func (s *Server) warnOfPlainCheck(from, reason string) {
 	if lastWarning != nil && time.Since(*lastWarning) < plainCheckWarningEvery {
 		return
 	}
-	if s.plainCheckWarned.CompareAndSwap(lastWarning, new(time.Now())) {
+
+	// Of several concurrent checks, only the one that updates the time logs.
+	now := time.Now()
+	if s.plainCheckWarned.CompareAndSwap(lastWarning, &now) {
 		s.log.Warn("a check of /readyz failed, which may shut out workers", "from", from, "reason", reason,
 			"advice", apitypes.WorkersCheckAdvice)
 	}
 }
 
 // notReady returns the reason why the server should get no new work, or "" if it is ready.
-func (s *Server) notReady() string { return s.notReadyExcept(func(error) bool { return false }) }
+func (s *Server) notReady() string {
+	tolerateNothing := func(error) bool { return false }
+	return s.notReadyExcept(tolerateNothing)
+}
 
 // notReadyForWorkers is like notReady, but ignores conditions that only block enqueues.
 func (s *Server) notReadyForWorkers() string { return s.notReadyExcept(BlocksOnlyEnqueues) }
@@ -113,25 +120,31 @@ type limitReporter interface {
 
 // acceptsClients returns why this server or its leader would refuse a new memcached client, or why the leader would
 // refuse its enqueues.
-func (s *Server) acceptsClients() (err error) {
+func (s *Server) acceptsClients() error {
 	if s.Accepts != nil {
-		err = s.Accepts()
+		if err := s.Accepts(); err != nil {
+			return err
+		}
 	}
-	if cluster, ok := s.Cluster.(limitReporter); ok && err == nil {
-		err = cluster.LeaderAccepts()
+
+	if cluster, ok := s.Cluster.(limitReporter); ok {
+		return cluster.LeaderAccepts()
 	}
-	return err
+	return nil
 }
 
 // notReadyForRestart returns the reason why a rolling restart must not proceed past this node, or "".
 func (s *Server) notReadyForRestart(ctx context.Context) string {
-	reason := s.notReadyForWorkers()
-	if cluster, ok := s.Cluster.(catchUpReporter); ok && reason == "" {
+	if reason := s.notReadyForWorkers(); reason != "" {
+		return reason
+	}
+
+	if cluster, ok := s.Cluster.(catchUpReporter); ok {
 		if err := cluster.CaughtUp(ctx); err != nil {
 			return err.Error()
 		}
 	}
-	return reason
+	return ""
 }
 
 // notReadyExcept returns why the server is not ready, or "" if it is. A store that refuses writes is a reason, unless

@@ -26,7 +26,9 @@ func (s *Server) shareJournals(ctx context.Context, backend *attached) {
 	backend.journals = journal.NewGroup(store)
 	backend.audit.Share(backend.journals.Audit)
 	backend.history.Share(backend.journals)
-	backend.lastBackup = openBackupRecord(backend.journals.Backups, filepath.Join(s.Folder, folder.LastBackupName))
+
+	lastBackupPath := filepath.Join(s.Folder, folder.LastBackupName)
+	backend.lastBackup = openBackupRecord(backend.journals.Backups, lastBackupPath)
 	sharedLogouts := &logouts{Journal: backend.journals.Logouts, store: store}
 	s.sessions.logouts.Store(sharedLogouts)
 
@@ -63,7 +65,12 @@ func (s *Server) leaderProxy() http.Handler {
 // tryServeJournal serves a cluster node's request if it forwards a journal entry, and reports whether it did.
 func (s *Server) tryServeJournal(w http.ResponseWriter, r *http.Request) bool {
 	backend := s.attached.Load()
-	if routes.Find(r.Method, r.URL).Handler != routes.Journal || backend == nil || backend.journals == nil {
+	if backend == nil || backend.journals == nil {
+		return false
+	}
+
+	route := routes.Find(r.Method, r.URL)
+	if route.Handler != routes.Journal {
 		return false
 	}
 	backend.journals.ServeHTTP(w, r)

@@ -57,7 +57,8 @@ func (s *Server) demandLogin(w http.ResponseWriter, r *http.Request) (from sende
 		s.writeUnauthorized(w, r, "log in as a user of this server")
 		return sender{}, false
 	case fromBrowser(r) && proxied(r):
-		s.writeUnauthorized(w, r, "requests through a proxy need a login, and the server has no users: start it with -auth-file, or with -insecure to show statistics only")
+		s.writeUnauthorized(w, r, "requests through a proxy need a login, and the server has no users:"+
+			" start it with -auth-file, or with -insecure to show statistics only")
 		return sender{}, false
 	}
 	return s.authenticateSecret(w, r)
@@ -77,15 +78,20 @@ func (s *Server) authenticateToken(w http.ResponseWriter, r *http.Request, token
 // delayed. If ok is false, it has already written the error response.
 func (s *Server) authenticatePassword(w http.ResponseWriter, r *http.Request) (from sender, ok bool) {
 	name, password, _ := r.BasicAuth()
-	var err error
-	from.User, err = s.checkPassword(r, name, password)
-	switch {
-	case errors.Is(err, access.ErrWrongLogin):
+	user, err := s.checkPassword(r, name, password)
+	from = sender{User: user}
+
+	if errors.Is(err, access.ErrWrongLogin) {
 		s.writeUnauthorized(w, r, "wrong user or password")
-	case err != nil:
-		writeError(w, r, http.StatusServiceUnavailable, "the password could not be checked: "+err.Error()+"; try again later")
+		return from, false
 	}
-	return from, err == nil
+	if err != nil {
+		message := "the password could not be checked: " + err.Error() + "; try again later"
+		writeError(w, r, http.StatusServiceUnavailable, message)
+		return from, false
+	}
+
+	return from, true
 }
 
 // checkPassword returns the user with this name and password, or access.ErrWrongLogin after a delay. Any other error
@@ -108,7 +114,13 @@ func (s *Server) checkPassword(r *http.Request, name, password string) (access.U
 func (s *Server) recordWrongLogin(from netip.Addr) {
 	count := s.wrongLogins.Add(1)
 	now := time.Now().UnixNano()
-	if lastLogged := s.wrongLogged.Load(); now-lastLogged >= int64(time.Minute) && s.wrongLogged.CompareAndSwap(lastLogged, now) {
+	lastLogged := s.wrongLogged.Load()
+	if time.Duration(now-lastLogged) < time.Minute {
+		return
+	}
+
+	// Of several concurrent logins, only the one that updates the time logs.
+	if s.wrongLogged.CompareAndSwap(lastLogged, now) {
 		s.log.Warn("wrong password on the HTTP port", "last_from", from, "since_start", count)
 	}
 }
@@ -143,7 +155,8 @@ const (
 func (s *Server) writeUnauthorized(w http.ResponseWriter, r *http.Request, why string) {
 	if s.Accounts != nil {
 		challenge := basicChallenge
-		if fromBrowser(r) && !strings.Contains(r.Header.Get("Accept"), "text/html") {
+		fromPageScript := fromBrowser(r) && !strings.Contains(r.Header.Get("Accept"), "text/html")
+		if fromPageScript {
 			challenge = pageChallenge
 		}
 		w.Header().Set("WWW-Authenticate", challenge)

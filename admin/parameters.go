@@ -20,13 +20,20 @@ func checkInput(r *http.Request, route routes.Match) error {
 	if !strings.HasPrefix(route.Path, routes.APIPrefix) {
 		return nil
 	}
-	query := parseForm(r.URL.RawQuery)
+
+	// The body is read only if a check needs it.
 	bodyFields := sync.OnceValue(func() url.Values { return peekFields(r) })
-	err := route.CheckQuery(query, func(name string) string { return bodyFields().Get(name) })
-	if err == nil && route.Has(routes.Mutates) && !route.TakesBody() {
-		err = route.CheckUnusedBody(bodyFields(), query)
+	bodyField := func(name string) string { return bodyFields().Get(name) }
+
+	query := parseForm(r.URL.RawQuery)
+	if err := route.CheckQuery(query, bodyField); err != nil {
+		return err
 	}
-	return err
+
+	if route.Has(routes.Mutates) && !route.TakesBody() {
+		return route.CheckUnusedBody(bodyFields(), query)
+	}
+	return nil
 }
 
 // peekFields returns the fields of a small JSON object or form in the body, so that the caller can refuse input that
@@ -44,8 +51,10 @@ func peekFields(r *http.Request) url.Values {
 	if fields, err := parseJSONFields(body); err == nil {
 		return fields
 	}
-	if bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) { // truncated JSON, or NDJSON
-		return nil
+
+	looksLikeJSON := bytes.HasPrefix(bytes.TrimSpace(body), []byte("{"))
+	if looksLikeJSON {
+		return nil // truncated JSON, or NDJSON
 	}
 	return parseForm(string(body))
 }
@@ -57,10 +66,12 @@ func peekBody(r *http.Request) ([]byte, error) {
 		return nil, err
 	}
 
-	r.Body = struct {
+	type readCloser struct {
 		io.Reader
 		io.Closer
-	}{io.MultiReader(bytes.NewReader(peeked), r.Body), r.Body}
+	}
+	wholeBody := io.MultiReader(bytes.NewReader(peeked), r.Body)
+	r.Body = readCloser{Reader: wholeBody, Closer: r.Body}
 	return peeked, nil
 }
 

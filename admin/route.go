@@ -38,16 +38,21 @@ func (s *Server) serveChecked(w http.ResponseWriter, r *http.Request, route endp
 // escapeUnsafePathBytes percent-encodes the bytes that a client should have escaped in a raw path, but did not.
 // Otherwise URL.EscapedPath would re-encode the decoded path, and lose track of which slashes were escaped.
 func escapeUnsafePathBytes(raw string) string {
-	odd := func(c byte) bool { return c <= ' ' || c >= 0x7f || strings.IndexByte("\"<>\\^`{|}", c) >= 0 }
-	var b strings.Builder
+	const unsafePunctuation = "\"<>\\^`{|}"
+
+	var escaped strings.Builder
 	for i := range len(raw) {
-		if odd(raw[i]) {
-			fmt.Fprintf(&b, "%%%02X", raw[i])
+		char := raw[i]
+		isVisibleASCII := '!' <= char && char <= '~'
+		needsEscape := !isVisibleASCII || strings.IndexByte(unsafePunctuation, char) >= 0
+
+		if needsEscape {
+			fmt.Fprintf(&escaped, "%%%02X", char) // a space becomes %20
 		} else {
-			b.WriteByte(raw[i])
+			escaped.WriteByte(char)
 		}
 	}
-	return b.String()
+	return escaped.String()
 }
 
 // countOnly holds the permissions of an anonymous sender when reading messages requires authentication.
@@ -155,11 +160,13 @@ func (s *Server) handlerOf(route endpoint) http.Handler {
 }
 
 func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
-	if a := s.attached.Load(); a != nil {
-		a.api.ServeHTTP(w, r)
-	} else {
+	backend := s.attached.Load()
+	if backend == nil {
 		writeError(w, r, http.StatusServiceUnavailable, s.recoveryProgress())
+		return
 	}
+
+	backend.api.ServeHTTP(w, r)
 }
 
 // writeNoRoute writes the error for an unknown endpoint or an unsupported method.

@@ -2,7 +2,6 @@ package ulog
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -36,7 +35,8 @@ func (w *scan) handleBadHeader(i int, end *logEnd) error {
 			return w.checkComplete(*end)
 		}
 	}
-	return w.describeDamage(i, w.corruptError(seg.path, 0, seg.headerErr))
+	damage := w.corruptError(seg.path, 0 /* offset */, seg.headerErr)
+	return w.describeDamage(i, damage)
 }
 
 // describeDamage adds the details of the intact records from segment i on to damage, and returns damage or an I/O error.
@@ -63,12 +63,14 @@ func neverWritten(seg *segment) (bool, error) {
 	reader := frameReaderFor([]*segment{seg})
 	reader.reset(seg.file, seg.size)
 	for offset := int64(0); offset < seg.size; {
-		size := int(min(int64(len(reader.buf)), seg.size-offset))
+		remaining := seg.size - offset
+		size := int(min(int64(len(reader.buf)), remaining))
 		chunk, err := reader.readBytes(offset, size)
 		if err != nil {
 			return false, err
 		}
-		if !bytes.Equal(chunk, make([]byte, size)) {
+		allZeros := bytes.Equal(chunk, make([]byte, size))
+		if !allZeros {
 			return false, nil
 		}
 		offset += int64(size)
@@ -81,7 +83,9 @@ func neverWritten(seg *segment) (bool, error) {
 func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
 	for _, seg := range w.segments[i+1:] {
 		if seg.headerErr == nil && seg.hasStartFrame {
-			return w.describeDamage(i+1, w.corruptError(w.segments[i].path, offset, errors.New("log continues after a seal")))
+			cause := errors.New("log continues after a seal")
+			damage := w.corruptError(w.segments[i].path, offset, cause)
+			return w.describeDamage(i+1, damage)
 		}
 	}
 	return w.checkComplete(*end)
@@ -109,7 +113,8 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error)
 		return tornTail{}, err
 	}
 	if w.lacksSyncedData(rest) {
-		return tornTail{}, rest.addTo(w.corruptError(seg.path, offset, cause))
+		damage := w.corruptError(seg.path, offset, cause)
+		return tornTail{}, rest.addTo(damage)
 	}
 
 	// If the scan began in the middle of this segment and found no record, the file may be an outdated copy.
@@ -144,9 +149,14 @@ type laterFrames struct {
 // addFrame adds header to the sums. reachedLSN is the LSN before the invalid frame.
 func (l *laterFrames) addFrame(header *frameHeader, reachedLSN uint64) {
 	l.highestSynced = max(l.highestSynced, header.provenSyncedLSN())
-	if (header.kind == kindRecord || header.kind == kindGap) && header.lsn > reachedLSN {
-		l.records++
-		l.firstLSN = cmp.Or(l.firstLSN, header.lsn)
+	isRecordOrGap := header.kind == kindRecord || header.kind == kindGap
+	if !isRecordOrGap || header.lsn <= reachedLSN {
+		return
+	}
+
+	l.records++
+	if l.firstLSN == 0 {
+		l.firstLSN = header.lsn
 	}
 }
 
@@ -190,7 +200,7 @@ func (w *scan) scanRest(i int, badOffset int64) (laterFrames, error) {
 }
 
 // eachIntactFrame searches seg from the offset from, and calls visit for each intact frame that is not older than w.pos.
-func (w *scan) eachIntactFrame(seg *segment, from int64, visit func(offset int64, found frameHeader)) error {
+func (w *scan) eachIntactFrame(seg *segment, from int64, visit func(offset int64, header frameHeader)) error {
 	w.frames.reset(seg.file, seg.size)
 	for {
 		offset, found, err := w.frames.findFrame(from, seg.crcState, w.pos.LSN)
