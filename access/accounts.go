@@ -58,6 +58,7 @@ func Open(path string) (*Accounts, error) {
 	}
 	accounts.checker.Passwords = passwords{Accounts: accounts}
 	rand.Read(accounts.key)
+
 	return accounts, accounts.Reload()
 }
 
@@ -67,6 +68,7 @@ func (a *Accounts) Reload() error {
 	if err != nil {
 		return err
 	}
+
 	file, err := ParseFile(a.path, text)
 	if err != nil {
 		return err
@@ -83,7 +85,7 @@ func (a *Accounts) Reload() error {
 // Path returns the path of the auth file.
 func (a *Accounts) Path() string { return a.path }
 
-// Len is the number of users.
+// Len returns the number of users.
 func (a *Accounts) Len() int { return len(a.file.Load().accounts) }
 
 // Login authenticates a user by password or token, and may block. It returns ErrWrongLogin for wrong credentials;
@@ -137,6 +139,7 @@ func (a *Accounts) Renew(user User) (User, bool) {
 	if loginRevoked {
 		return User{}, false
 	}
+
 	user.Rights = current.Rights
 	return user, true
 }
@@ -151,10 +154,12 @@ func (a passwords) Remembers(name, password string) bool {
 	if user == nil {
 		return false
 	}
+
 	if user.isToken {
 		tokenHash := sha256.Sum256([]byte(password))
 		return file.tokens[tokenHash] == user
 	}
+
 	mac := a.loginMAC(user, password)
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -230,19 +235,24 @@ func dummyHash(cost int) []byte {
 	return fmt.Appendf(nil, "$2a$%02d$7EqJtq98hPqEX7fNZaFWoOhi5CXP4CKnFzWc6oyWJzr1nB9pE8xTe", cost)
 }
 
+// matchesHash reports whether password matches a bcrypt hash. Only its first MaxPassword bytes count.
 func matchesHash(hash []byte, password string) bool {
 	truncated := password[:min(len(password), MaxPassword)]
 	err := bcrypt.CompareHashAndPassword(hash, []byte(truncated))
 	return err == nil
 }
 
-// loginMAC is a keyed hash of a login. It includes the stored hash, so it changes with the password.
+// loginMAC returns a keyed hash of a login, so that it can be recognized later without keeping the password. The
+// result depends on the user's stored hash, so it no longer matches after a password change.
 func (a *Accounts) loginMAC(user *account, password string) (sum [sha256.Size]byte) {
 	mac := hmac.New(sha256.New, a.key)
-	for _, part := range []string{user.Name, user.hash, password} { // name and hash have no NUL, so the parts can't be confused
+
+	// NUL separates the parts. The name and the hash contain none, so the parts can't be confused.
+	for _, part := range []string{user.Name, user.hash, password} {
 		mac.Write([]byte(part))
 		mac.Write([]byte{0})
 	}
+
 	mac.Sum(sum[:0])
 	return sum
 }
@@ -250,6 +260,7 @@ func (a *Accounts) loginMAC(user *account, password string) (sum [sha256.Size]by
 // remember records a verified password, so that the user's next login needs no bcrypt.
 func (a *Accounts) remember(user *account, password string) {
 	mac := a.loginMAC(user, password)
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.verifiedLogins[user.Name] = mac

@@ -103,7 +103,9 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 // verifyAndReleaseSlot checks a password. The caller must have acquired one of q's slots, which limit concurrent
 // guesses. A correct password releases the slot at once. A wrong one delays both the release and the result by the
 // penalty. The only error is that of ctx.
-func (c *Checker) verifyAndReleaseSlot(ctx context.Context, from loginSource, q *loginQueue, password string) (correct bool, err error) {
+func (c *Checker) verifyAndReleaseSlot(
+	ctx context.Context, from loginSource, q *loginQueue, password string,
+) (correct bool, err error) {
 	correct, err = c.verify(ctx, from.address, from.user, password)
 	if correct {
 		q.releaseSlot()
@@ -129,13 +131,16 @@ func (c *Checker) verifyAndReleaseSlot(ctx context.Context, from loginSource, q 
 func (c *Checker) releaseSlotAfterPenalty(q *loginQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	q.penalized++
 	if q.penalized == maxGuesses {
 		close(q.allSlotsPenalized) // wakes and refuses the logins that found the queue full
 	}
+
 	time.AfterFunc(penalty, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
+
 		if q.penalized == maxGuesses {
 			q.allSlotsPenalized = make(chan struct{}) // a slot becomes free, so stop refusing logins
 		}
@@ -157,10 +162,12 @@ func (c *Checker) mayBypass(q *loginQueue) bool {
 func (c *Checker) noteAbandoned(source loginSource, q *loginQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	q.abandoned++
 	time.AfterFunc(longestWait, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
+
 		q.abandoned--
 		c.forgetLocked(source, q)
 	})
@@ -171,24 +178,27 @@ func (c *Checker) verify(ctx context.Context, address, user, password string) (c
 	from := loginSource{address: address, allUsers: true}
 	hashing, _ := c.joinQueue(from, maxHashing)
 	defer c.leaveQueue(from, hashing)
-	if err := hashing.acquireSlot(ctx, nil); err != nil {
+
+	if err := hashing.acquireSlot(ctx, nil /* wait even if the queue is full */); err != nil {
 		return false, err
 	}
 	defer hashing.releaseSlot()
+
 	if c.Passwords.Verify(ctx, user, password) {
 		return true, nil
 	}
 	return false, ctx.Err()
 }
 
-// joinQueue adds a login to the queue of source, which it creates with limit slots if needed. It takes c.mu, and the caller
-// must call leaveQueue later.
+// joinQueue adds a login to the queue of source, which it creates with limit slots if needed. It takes c.mu, and the
+// caller must call leaveQueue later.
 //
 // overflow is nil unless the queue is full. It is a channel that closes once wrong logins hold every slot, which tells
 // acquireSlot to refuse this login.
 func (c *Checker) joinQueue(source loginSource, limit int) (q *loginQueue, overflow queueOverflow) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	q = c.queues[source]
 	if q == nil {
 		if c.queues == nil {
@@ -197,6 +207,7 @@ func (c *Checker) joinQueue(source loginSource, limit int) (q *loginQueue, overf
 		q = &loginQueue{slots: make(chan struct{}, limit), allSlotsPenalized: make(chan struct{})}
 		c.queues[source] = q
 	}
+
 	q.logins++
 	if q.logins > limit+maxWaiting {
 		return q, q.allSlotsPenalized
@@ -204,10 +215,11 @@ func (c *Checker) joinQueue(source loginSource, limit int) (q *loginQueue, overf
 	return q, nil
 }
 
-// leaveQueue undoes joinQueue, and deletes q if it is no longer needed.
+// leaveQueue removes a login that joinQueue added to q, and deletes q if it is no longer needed.
 func (c *Checker) leaveQueue(source loginSource, q *loginQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	q.logins--
 	c.forgetLocked(source, q)
 }
@@ -241,10 +253,12 @@ func clientNetwork(address string) string {
 	if err != nil {
 		return address
 	}
+
 	addr = addr.Unmap().WithZone("")
 	if addr.Is4() {
 		return addr.String()
 	}
+
 	const ipv6NetworkBits = 64
 	prefix, err := addr.Prefix(ipv6NetworkBits)
 	if err != nil {

@@ -50,6 +50,7 @@ func ParseFile(path string, text []byte) (*File, error) {
 		accounts: make(map[string]*account),
 		tokens:   make(map[[sha256.Size]byte]*account),
 	}
+
 	lineNumber := 0
 	for line := range strings.Lines(file.text) {
 		lineNumber++
@@ -57,10 +58,12 @@ func ParseFile(path string, text []byte) (*File, error) {
 		if line == "" || line[0] == '#' {
 			continue
 		}
+
 		if err := file.addUser(line); err != nil {
 			return nil, fmt.Errorf("%s:%d: %w", path, lineNumber, err)
 		}
 	}
+
 	return file, nil
 }
 
@@ -101,15 +104,19 @@ func (f *File) addCredential(user *account, field string) error {
 	return f.checkHashAndNoteCost(user.hash)
 }
 
+// addToken registers user as the owner of the token whose SHA-256 is base64Sum. Users cannot share a token.
 func (f *File) addToken(user *account, base64Sum string) error {
 	sum, err := base64.StdEncoding.Strict().DecodeString(base64Sum)
 	if err != nil || len(sum) != sha256.Size {
-		return errors.New("behind " + tokenMark + " there must be the base64 SHA-256 of a token, as written by qserver passwd -token")
+		return errors.New("behind " + tokenMark +
+			" there must be the base64 SHA-256 of a token, as written by qserver passwd -token")
 	}
+
 	key := [sha256.Size]byte(sum)
 	if other := f.tokens[key]; other != nil {
 		return fmt.Errorf("users %s and %s have the same token", other.Name, user.Name)
 	}
+
 	f.tokens[key] = user
 	user.isToken = true
 	return nil
@@ -129,11 +136,13 @@ func (f *File) checkHashAndNoteCost(hash string) error {
 
 	cost, err := bcrypt.Cost([]byte(hash))
 	if err != nil || !wellFormed {
-		return errors.New("expected a colon and a bcrypt hash after the name, as written by qserver passwd or htpasswd -B")
+		return errors.New(
+			"expected a colon and a bcrypt hash after the name, as written by qserver passwd or htpasswd -B")
 	}
 	if cost > maxCost {
 		return fmt.Errorf("a bcrypt hash of cost %d takes too long to check: use a cost of at most %d", cost, maxCost)
 	}
+
 	f.highestCost = max(f.highestCost, cost)
 	return nil
 }
@@ -143,6 +152,7 @@ func CheckName(name string) error {
 	if name == Secret {
 		return fmt.Errorf("the user name %s is reserved for clients that authenticate with the server's secret", name)
 	}
+
 	isForbidden := func(char rune) bool {
 		return char == ':' || unicode.IsSpace(char) || unicode.IsControl(char)
 	}
@@ -169,8 +179,8 @@ type Change struct {
 // Set returns the file's text with a user changed or added. If change has no hash or no permissions, the user keeps the
 // current ones. Other lines stay as they are.
 //
-// A user's line is NAME:[!]HASH[:PERMISSIONS]. The "!" is revokeMark, which change.Close requests. It makes the server close
-// the connections that logged in with the user's earlier password or token.
+// A user's line is NAME:[!]HASH[:PERMISSIONS]. The "!" is revokeMark, which change.Close requests. It makes the server
+// close the connections that logged in with the user's earlier password or token.
 func (f *File) Set(name string, change Change) []byte {
 	old := f.accounts[name]
 
@@ -199,8 +209,8 @@ func (f *File) Set(name string, change Change) []byte {
 // Remove returns the file's text without a user.
 func (f *File) Remove(name string) []byte { return f.replaceLine(name, "") }
 
-// replaceLine returns the file's text with the user's line replaced, or removed if with is empty. A new user's line is
-// appended.
+// replaceLine returns the file's text with the user's line replaced, or removed if replacement is empty. A new user's
+// line is appended.
 func (f *File) replaceLine(name, replacement string) []byte {
 	var buf bytes.Buffer
 	for line := range strings.Lines(f.text) {
@@ -212,6 +222,7 @@ func (f *File) replaceLine(name, replacement string) []byte {
 			buf.WriteString(strings.TrimSuffix(line, "\n") + "\n") // the last line may lack its newline
 		}
 	}
+
 	buf.WriteString(replacement)
 	return buf.Bytes()
 }

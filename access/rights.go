@@ -61,6 +61,7 @@ type grant struct {
 	isPrefix bool
 }
 
+// covers reports whether the grant applies to the queue.
 func (g *grant) covers(queue string) bool {
 	if g.isPrefix {
 		return strings.HasPrefix(queue, g.name)
@@ -91,6 +92,7 @@ func (r *Rights) addGrants(part string) error {
 	if !ok || queueList == "" {
 		return fmt.Errorf("%q is not a permission: write VERBS=QUEUES, such as put,see=mail.*", part)
 	}
+
 	rights, err := parseVerbs(verbList)
 	if err != nil {
 		return err
@@ -118,6 +120,7 @@ func parseVerbs(list string) (rights Right, err error) {
 			rights |= Everything
 			continue
 		}
+
 		bit := slices.Index(verbs[:], verb)
 		if bit < 0 {
 			return 0, fmt.Errorf("%q is not a permission: use put, take, count, see, manage or all", verb)
@@ -147,6 +150,7 @@ func (r *Rights) May(wanted Right, queue string) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
+
 	granted := r.everywhere
 	for i := range r.grants {
 		if r.grants[i].covers(queue) {
@@ -156,7 +160,8 @@ func (r *Rights) May(wanted Right, queue string) bool {
 	return granted.includes(wanted)
 }
 
-// MayBytes is May without a copy of the name.
+// MayBytes reports whether r grants every wanted permission on the queue. It takes the name as bytes, and does not
+// copy it.
 func (r *Rights) MayBytes(wanted Right, queue []byte) bool {
 	return r == nil || r.May(wanted, unsafe.String(unsafe.SliceData(queue), len(queue)))
 }
@@ -167,6 +172,7 @@ func (r *Rights) MayAll(wanted Right, prefix string) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
+
 	granted := r.everywhere
 	for i := range r.grants {
 		candidate := &r.grants[i]
@@ -182,6 +188,8 @@ func (r *Rights) MaySome(wanted Right) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
+
+	// Several grants may add up to the wanted permissions, so try each grant's name against all of them.
 	for i := range r.grants {
 		if r.May(wanted, r.grants[i].name) {
 			return true

@@ -70,6 +70,7 @@ func (p Part) endpoint(method string, inherited routes.Flags) endpoint {
 func (s *Server) mustLogin(r *http.Request, route routes.Flags) bool {
 	isLocal := isLocalRequest(r)
 	onNetwork := s.Public || !isLocal
+
 	switch {
 	case route.Has(routes.NeverAnonymous), route.Has(routes.SecretOnly):
 		return true
@@ -90,6 +91,7 @@ func (s *Server) authenticate(w http.ResponseWriter, r *http.Request, route rout
 	if route.Has(routes.Public) {
 		return from, true
 	}
+
 	from, ok = s.identify(w, r, route)
 	if !ok {
 		return from, false

@@ -38,11 +38,13 @@ func (s *Server) backupHandler(action string) http.Handler {
 			writeError(w, r, http.StatusServiceUnavailable, s.recoveryProgress())
 			return
 		}
+
 		store, ok := backend.Store.(snapshotter)
 		if !ok {
 			writeError(w, r, http.StatusConflict, "this server's store does not support backups")
 			return
 		}
+
 		confirm := cmp.Or(r.URL.Query().Get("confirm"), "false")
 		clientConfirms, err := strconv.ParseBool(confirm)
 		if err != nil {
@@ -67,7 +69,9 @@ func (s *Server) backupHandler(action string) http.Handler {
 
 // respondWithBackup sends a backup or an error, and reports whether the client got all messages. If the store is
 // corrupt, even a successful backup may have only those that could be salvaged.
-func (s *Server) respondWithBackup(w http.ResponseWriter, r *http.Request, store snapshotter, audit *api.Audit, action string) (complete bool) {
+func (s *Server) respondWithBackup(
+	w http.ResponseWriter, r *http.Request, store snapshotter, audit *api.Audit, action string,
+) (complete bool) {
 	source := &salvageWatcher{snapshotter: store}
 	sent, err := s.sendAuditedBackup(w, r, source, audit, action)
 	if err != nil && sent == 0 {
@@ -78,11 +82,14 @@ func (s *Server) respondWithBackup(w http.ResponseWriter, r *http.Request, store
 		abortResponse(w) // the status has been sent, so only a broken connection can show the failure
 		return false
 	}
+
 	return !source.salvaged
 }
 
 // sendAuditedBackup calls sendBackup, and adds the result to the audit log under the name action.
-func (s *Server) sendAuditedBackup(w http.ResponseWriter, r *http.Request, store snapshotter, audit *api.Audit, action string) (int64, error) {
+func (s *Server) sendAuditedBackup(
+	w http.ResponseWriter, r *http.Request, store snapshotter, audit *api.Audit, action string,
+) (int64, error) {
 	auditEntry := api.Change{
 		Who:    access.UserOf(r.Context()).Name,
 		From:   r.RemoteAddr,
@@ -107,6 +114,7 @@ type salvageWatcher struct {
 	salvaged bool
 }
 
+// Snapshot passes a snapshot of the wrapped store to use, and then notes whether it omits corrupt messages.
 func (w *salvageWatcher) Snapshot(ctx context.Context, use func(*storage.Snapshot) error) error {
 	return w.snapshotter.Snapshot(ctx, func(snapshot *storage.Snapshot) error {
 		err := use(snapshot)
@@ -126,12 +134,15 @@ func abortResponse(w http.ResponseWriter) {
 
 // sendBackup streams a backup as the response body, and returns the number of bytes sent. The backup passes through a
 // spool, a temporary file in dataDir, so that a slow client does not keep the snapshot open.
-func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, store snapshotter, dataDir string) (sent int64, err error) {
+func (s *Server) sendBackup(
+	ctx context.Context, w http.ResponseWriter, store snapshotter, dataDir string,
+) (sent int64, err error) {
 	buffer, err := newSpool(dataDir)
 	if err != nil {
 		return 0, err
 	}
 	defer buffer.file.Close()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
@@ -160,6 +171,7 @@ func (s *Server) startSpooling(ctx context.Context, buffer *spool, store snapsho
 	failureFrame := make(chan []byte, 1)
 	go func() {
 		file, err := s.writeBackup(ctx, buffer, store)
+
 		buffer.finish(err)
 		if err != nil && file != nil {
 			failureFrame <- file.Failure(err)
@@ -169,8 +181,8 @@ func (s *Server) startSpooling(ctx context.Context, buffer *spool, store snapsho
 	return failureFrame
 }
 
-// writeBackup takes a snapshot of store, verifies it and writes it to w in the backup format. The snapshot has to wait for
-// a checkpoint, so progress frames show the client that the server is still working.
+// writeBackup takes a snapshot of store, verifies it and writes it to w in the backup format. The snapshot has to wait
+// for a checkpoint, so progress frames show the client that the server is still working.
 //
 // It returns the file's writer even with an error, so that the caller can encode that error for the client. file is nil
 // only if the header was not written.
@@ -214,6 +226,7 @@ func (s *Server) newBackupStream(out io.Writer) *backupStream {
 		out:    out,
 		header: backupfile.Header{Created: created, Version: s.Version},
 	}
+
 	if s.Master != nil {
 		stream.master, stream.isSlave = s.Master()
 	}
@@ -225,6 +238,7 @@ func (b *backupStream) writeCheckpointProgress(startLSN uint64, stats storage.St
 	if err := b.ensureHeader(startLSN); err != nil {
 		return err
 	}
+
 	recordsLeft := stats.LSN - min(stats.TreeLSN, stats.LSN)
 	return b.file.Checkpointing(recordsLeft)
 }
@@ -261,6 +275,7 @@ func verifyWithProgress(snapshot *storage.Snapshot, file *backupfile.Writer) err
 		if time.Since(lastReport) < time.Second {
 			return nil
 		}
+
 		lastReport = time.Now()
 		return file.Progress(done, total)
 	})
@@ -273,6 +288,7 @@ func writeTree(file *backupfile.Writer, snapshot *storage.Snapshot, headerLSN ui
 	if snapshot.LSN != headerLSN {
 		tree.LSN = snapshot.LSN
 	}
+
 	if err := file.BeginTree(tree); err != nil {
 		return err
 	}
@@ -332,11 +348,12 @@ func pollCheckpoint(store snapshotter, report func(storage.Stats) error, stopped
 	}
 }
 
-// slaveLag describes how far a snapshot at lsn is behind the master. master was read before the snapshot was taken, so the
-// slave may have caught up since.
+// slaveLag describes how far a snapshot at lsn is behind the master. The master's state was read before the snapshot
+// was taken, so the slave may have caught up since.
 func slaveLag(master Master, lsn uint64) *backupfile.Slave {
 	address := net.JoinHostPort(master.Host, strconv.Itoa(master.Port))
 	lag := &backupfile.Slave{Master: address, Connected: master.Connected}
+
 	isBehind := master.LSN > lsn
 	if isBehind {
 		lag.RecordsBehind = master.LSN - lsn

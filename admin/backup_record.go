@@ -27,13 +27,14 @@ type backupStamp struct {
 	Order int64 `json:"order"`
 }
 
+// entry encodes the stamp as a journal entry whose key sorts by b.Order.
 func (b backupStamp) entry() journal.Entry {
 	value, _ := json.Marshal(b) // numbers cannot fail
 	return journal.Entry{Key: journal.Key(b.Order, value), Value: value}
 }
 
-// openBackupRecord loads the time of the last backup from the file at path, and adds it to the journal backups. It ignores a
-// missing or corrupt file.
+// openBackupRecord loads the time of the last backup from the file at path, and adds it to the backups journal. It
+// ignores a missing or corrupt file.
 func openBackupRecord(backups *journal.Journal, path string) *backupRecord {
 	record := &backupRecord{journal: backups, path: path}
 
@@ -51,7 +52,7 @@ func openBackupRecord(backups *journal.Journal, path string) *backupRecord {
 	return record
 }
 
-// last returns the zero stamp if there has been no backup.
+// last returns the stamp of the latest backup, or the zero stamp if there has been none.
 func (b *backupRecord) last() (stamp backupStamp) {
 	for _, entry := range b.journal.Entries() {
 		_ = json.Unmarshal(entry.Value, &stamp) // an invalid entry stands for no backup
@@ -94,6 +95,7 @@ func (s *Server) recordBackup() {
 	if backend == nil || backend.lastBackup == nil {
 		return
 	}
+
 	if err := backend.lastBackup.set(time.Now()); err != nil {
 		s.log.Warn("the backup is complete, but a restart may forget its time", "error", err)
 	}
@@ -105,6 +107,7 @@ func (s *Server) serveConfirmBackup(w http.ResponseWriter, r *http.Request) {
 		writeError(w, r, http.StatusServiceUnavailable, s.recoveryProgress())
 		return
 	}
+
 	s.recordBackup()
 	api.WriteJSON(w, http.StatusOK, struct{}{})
 }

@@ -31,9 +31,11 @@ func (w *logoutWriter) WriteHeader(status int) {
 		w.writeUnauthorized()
 		return
 	}
+
 	w.ResponseWriter.WriteHeader(status)
 }
 
+// Write sends data, or discards it if WriteHeader has replaced the response with a 401.
 func (w *logoutWriter) Write(data []byte) (int, error) {
 	if w.replaced {
 		return len(data), nil

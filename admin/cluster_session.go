@@ -59,7 +59,7 @@ func (s *Sessions) sharesLogouts() bool {
 	return logoutJournal.store.Format() >= queue.Format3
 }
 
-// sign turns a random ID into the value of a signed cookie.
+// sign turns a random ID into the value of a signed cookie: LOGIN_TIME_MS.BASE64_USER.ID.SIGNATURE.
 func (s *Sessions) sign(user access.User, id string, began time.Time) string {
 	beganText := strconv.FormatInt(began.UnixMilli(), 10)
 	encodedName := cookieEncoding.EncodeToString([]byte(user.Name))
@@ -141,6 +141,7 @@ func (s *Sessions) syncLogoutsWithJournal() {
 
 	inJournal := make(map[string]bool)
 	entries := logoutJournal.Entries()
+
 	s.mu.Lock()
 	for _, entry := range entries {
 		inJournal[entry.Key] = true
@@ -150,6 +151,7 @@ func (s *Sessions) syncLogoutsWithJournal() {
 	ended := slices.Clone(s.ended)
 	missing := slices.DeleteFunc(ended, func(key string) bool { return inJournal[key] })
 	s.mu.Unlock()
+
 	for _, key := range missing {
 		logoutJournal.Add(journal.Entry{Key: key, Value: []byte("true")})
 	}
@@ -176,7 +178,9 @@ func (s *Server) publishLogouts(ctx context.Context) {
 	if !s.sessions.sharesLogouts() || !hasJournals {
 		return
 	}
+
 	s.sessions.syncLogoutsWithJournal()
+
 	ctx, cancel := context.WithTimeout(ctx, logoutWait)
 	defer cancel()
 
@@ -186,9 +190,9 @@ func (s *Server) publishLogouts(ctx context.Context) {
 	_ = backend.journals.Logouts.Commit() // after a failure, syncLogoutsWithJournal adds them again
 }
 
-// checkForwardedSession has two roles. For a request that comes directly from a client, it sets sessionHeader in case
-// the request is forwarded. For a forwarded request, it checks that header: if the session has been revoked, it
-// responds with 401 and returns false.
+// checkForwardedSession reports whether a request may proceed. If it was forwarded, and the session in its
+// sessionHeader has been revoked, it responds with 401 and returns false. For a request that comes directly from a
+// client, it only sets that header, in case the request is forwarded.
 func (s *Server) checkForwardedSession(w http.ResponseWriter, r *http.Request, from sender) (ok bool) {
 	if !isForwarded(r) {
 		r.Header.Del(sessionHeader)
@@ -197,10 +201,12 @@ func (s *Server) checkForwardedSession(w http.ResponseWriter, r *http.Request, f
 		}
 		return true
 	}
+
 	s.sessions.refreshLogouts()
 	s.sessions.mu.Lock()
 	ended := s.sessions.hasEndedLocked(r.Header.Get(sessionHeader))
 	s.sessions.mu.Unlock()
+
 	if ended {
 		s.writeUnauthorized(w, r, sessionExpired)
 		return false

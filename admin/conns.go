@@ -16,8 +16,8 @@ type connTable struct {
 	open  map[net.Conn]time.Time // when each connection last changed state
 }
 
-// track is the http.Server.ConnState callback. It closes the evicted connection, if any. net/http calls track from many
-// goroutines. The caller must not hold t.mu, which recordState takes.
+// track records a connection's new state, and closes the connection that this evicts, if any. net/http calls it from
+// many goroutines, as the http.Server.ConnState callback. The caller must not hold t.mu, which recordState takes.
 func (t *connTable) track(conn net.Conn, state http.ConnState) {
 	evicted := t.recordState(conn, state)
 	if evicted == nil {

@@ -32,6 +32,7 @@ func (s *Server) guard(next http.Handler) http.Handler {
 				"this server does not accept the host name in the request: add it to -admin-hosts")
 			return
 		}
+
 		if err := crossOrigin.Check(r); err != nil {
 			writeError(w, r, http.StatusForbidden, err.Error())
 			return
@@ -57,6 +58,7 @@ func allowedHost(header string, hosts map[string]bool) bool {
 	if name == "" || name == "localhost" || hosts[name] {
 		return true
 	}
+
 	addr, err := netip.ParseAddr(name)
 	return err == nil && addr.Unmap().IsLoopback()
 }
@@ -88,12 +90,14 @@ func hostName(header string) string {
 	if host, _, err := net.SplitHostPort(header); err == nil {
 		name = host
 	} else if inner, ok := strings.CutPrefix(name, "["); ok {
-		name = strings.TrimSuffix(inner, "]")
+		name = strings.TrimSuffix(inner, "]") // an IPv6 address without a port, such as [::1]
 	}
+
 	name = strings.TrimSuffix(name, ".")
 	return strings.ToLower(name)
 }
 
+// hostSet normalizes host names with hostName, and returns the nonempty ones as a set.
 func hostSet(names []string) map[string]bool {
 	set := make(map[string]bool, len(names))
 	for _, name := range names {
@@ -111,10 +115,12 @@ func fromBrowser(r *http.Request) bool {
 	if r.Header.Get("Origin") != "" || r.Header.Get("Referer") != "" {
 		return true
 	}
+
 	for key := range r.Header {
 		if strings.HasPrefix(key, "Sec-Fetch-") {
 			return true
 		}
 	}
+
 	return strings.Contains(r.Header.Get("User-Agent"), "Mozilla/")
 }

@@ -18,6 +18,7 @@ type healthJSON struct {
 	Advice string `json:"advice,omitempty"`
 }
 
+// serveHealth always responds with 200, to show that the process is alive.
 func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
 	api.WriteJSON(w, http.StatusOK, healthJSON{Status: "ok"})
 }
@@ -52,7 +53,8 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 	api.WriteJSON(w, http.StatusOK, healthJSON{Status: "ok"})
 }
 
-// notReadyForClients is like notReady, but also checks that a new memcached client would be accepted.
+// notReadyForClients returns why the server should get no new work or would refuse a new memcached client, or "" if it
+// is ready.
 func (s *Server) notReadyForClients() string {
 	if reason := s.notReady(); reason != "" {
 		return reason
@@ -87,12 +89,15 @@ func (s *Server) notReady() string {
 	return s.notReadyExcept(tolerateNothing)
 }
 
-// notReadyForWorkers is like notReady, but ignores conditions that only block enqueues.
+// notReadyForWorkers returns why workers cannot use the server, or "" if they can. It ignores conditions that only
+// block enqueues.
 func (s *Server) notReadyForWorkers() string { return s.notReadyExcept(BlocksOnlyEnqueues) }
 
 // BlocksOnlyEnqueues reports whether workers can still take and ack jobs despite this error of Store.Writable.
 func BlocksOnlyEnqueues(err error) bool {
-	return errors.Is(err, storage.ErrDiskFull) || errors.Is(err, storage.ErrNoMemory) || errors.Is(err, storage.ErrFewSlaves)
+	return errors.Is(err, storage.ErrDiskFull) ||
+		errors.Is(err, storage.ErrNoMemory) ||
+		errors.Is(err, storage.ErrFewSlaves)
 }
 
 // FullCluster is a Cluster with all optional methods. With any other, /readyz skips some checks.
@@ -153,10 +158,12 @@ func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 	if s.draining.Load() {
 		return "shutdown"
 	}
+
 	backend := s.attached.Load()
 	if backend == nil {
 		return s.recoveryProgress()
 	}
+
 	if cluster, ok := s.Cluster.(stallReporter); ok {
 		if err := cluster.Stalled(); err != nil {
 			return err.Error()

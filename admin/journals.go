@@ -16,7 +16,7 @@ import (
 // with the other servers. Each goes into a journal, a list of entries that the store replicates. Sharing lasts until
 // ctx ends, and is skipped if the store does not support journals.
 //
-// It modifies a, which must have a history and must not be visible to requests yet.
+// It modifies backend, which must have a history and must not be visible to requests yet.
 func (s *Server) shareJournals(ctx context.Context, backend *attached) {
 	store, ok := backend.Store.(journal.Store)
 	if !ok {
@@ -29,6 +29,7 @@ func (s *Server) shareJournals(ctx context.Context, backend *attached) {
 
 	lastBackupPath := filepath.Join(s.Folder, folder.LastBackupName)
 	backend.lastBackup = openBackupRecord(backend.journals.Backups, lastBackupPath)
+
 	sharedLogouts := &logouts{Journal: backend.journals.Logouts, store: store}
 	s.sessions.logouts.Store(sharedLogouts)
 
@@ -73,6 +74,7 @@ func (s *Server) tryServeJournal(w http.ResponseWriter, r *http.Request) bool {
 	if route.Handler != routes.Journal {
 		return false
 	}
+
 	backend.journals.ServeHTTP(w, r)
 	return true
 }

@@ -99,10 +99,12 @@ func (s *Server) authenticatePassword(w http.ResponseWriter, r *http.Request) (f
 func (s *Server) checkPassword(r *http.Request, name, password string) (access.User, error) {
 	ctx, cancel := context.WithTimeout(r.Context(), headerTimeout)
 	defer cancel()
+
 	address, err := netip.ParseAddrPort(r.RemoteAddr)
 	if err != nil {
 		return access.User{}, err
 	}
+
 	user, err := s.Accounts.Login(ctx, address.Addr().String(), name, password)
 	if errors.Is(err, access.ErrWrongLogin) {
 		s.recordWrongLogin(address.Addr())
@@ -113,6 +115,7 @@ func (s *Server) checkPassword(r *http.Request, name, password string) (access.U
 // recordWrongLogin counts a wrong password, and logs a warning at most once a minute.
 func (s *Server) recordWrongLogin(from netip.Addr) {
 	count := s.wrongLogins.Add(1)
+
 	now := time.Now().UnixNano()
 	lastLogged := s.wrongLogged.Load()
 	if time.Duration(now-lastLogged) < time.Minute {
@@ -133,12 +136,14 @@ func (s *Server) authenticateSecret(w http.ResponseWriter, r *http.Request) (fro
 		s.writeUnauthorized(w, r, "this request needs a login, and the server has no users: start it with -auth-file")
 		return from, false
 	}
+
 	if s.Accounts != nil {
 		w.Header().Add("WWW-Authenticate", basicChallenge)
 	}
 	if !s.Authorize(w, r) {
 		return from, false
 	}
+
 	w.Header().Del("WWW-Authenticate")
 	return sender{User: access.User{Name: access.Secret}, secret: true}, true
 }
@@ -161,6 +166,7 @@ func (s *Server) writeUnauthorized(w http.ResponseWriter, r *http.Request, why s
 		}
 		w.Header().Set("WWW-Authenticate", challenge)
 	}
+
 	writeError(w, r, http.StatusUnauthorized, why)
 }
 
@@ -169,9 +175,10 @@ func (s *Server) userRenewer() func(access.User) (access.User, bool) {
 	if s.Accounts == nil {
 		return nil
 	}
+
 	return func(user access.User) (access.User, bool) {
 		if !user.Account() {
-			return user, true
+			return user, true // anonymous, or authenticated with the server's secret
 		}
 		return s.Accounts.Renew(user)
 	}
@@ -181,9 +188,10 @@ func (s *Server) userRenewer() func(access.User) (access.User, bool) {
 // responded with 403.
 func (s *Server) checkPermission(w http.ResponseWriter, r *http.Request, from sender, route endpoint) bool {
 	needed := route.Permission
-	if needed == 0 || from.Rights.MayAll(needed, "") {
+	if needed == 0 || from.Rights.MayAll(needed, "" /* the prefix of every queue */) {
 		return true
 	}
+
 	why := "user " + from.Name + " has no right to " + needed.String() + " all queues, only: " + from.Rights.String()
 	if route.Audit != "" {
 		s.audit().Denied(route.Audit, from.Name, r, why)

@@ -93,7 +93,7 @@ func parseJSONFields(body []byte) (url.Values, error) {
 	return fields, nil
 }
 
-// parseForm is url.ParseQuery, except that it keeps malformed values.
+// parseForm parses a URL-encoded form, such as "a=1&b=2". Unlike url.ParseQuery, it keeps malformed values as they are.
 func parseForm(form string) url.Values {
 	values := url.Values{}
 	for pair := range strings.SplitSeq(form, "&") {
@@ -101,7 +101,8 @@ func parseForm(form string) url.Values {
 		if decoded, err := url.QueryUnescape(value); err == nil {
 			value = decoded
 		}
-		name, _ = url.QueryUnescape(name)
+
+		name, _ = url.QueryUnescape(name) // "" if malformed
 		if name != "" {
 			values.Add(name, value)
 		}

@@ -23,5 +23,6 @@ func (s *Server) servePprof(w http.ResponseWriter, r *http.Request) {
 	case "symbol":
 		handler = pprof.Symbol
 	}
+
 	handler(w, r)
 }

@@ -15,12 +15,16 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request) { s.routeTo(s.ser
 
 // routeTo authenticates a request and passes it to serve. While Server.Hold is in effect, the request first waits,
 // unless it is a health check, which must show that the process is alive.
-func (s *Server) routeTo(serve func(http.ResponseWriter, *http.Request, endpoint, sender), w http.ResponseWriter, r *http.Request) {
+func (s *Server) routeTo(
+	serve func(http.ResponseWriter, *http.Request, endpoint, sender), w http.ResponseWriter, r *http.Request,
+) {
 	r.URL.RawPath = escapeUnsafePathBytes(r.URL.RawPath)
 	route := s.findEndpoint(r)
+
 	if route.Handler != routes.Health {
 		s.waitWhileOnHold(r.Context())
 	}
+
 	if from, ok := s.authenticate(w, r, route.Flags); ok {
 		serve(w, r, route, from)
 	}
@@ -111,12 +115,15 @@ func (from sender) requestContext(parent context.Context) (ctx context.Context, 
 }
 
 // serveLocally checks the permission and calls handler, with auditing where the route requires it.
-func (s *Server) serveLocally(w http.ResponseWriter, r *http.Request, handler http.Handler, route endpoint, caller sender) {
+func (s *Server) serveLocally(
+	w http.ResponseWriter, r *http.Request, handler http.Handler, route endpoint, caller sender,
+) {
 	// The API checks permissions and audits by itself, per queue.
 	if route.Handler == routes.API {
 		handler.ServeHTTP(w, r)
 		return
 	}
+
 	if ok := s.checkPermission(w, r, caller, route); !ok {
 		return
 	}
@@ -159,6 +166,7 @@ func (s *Server) handlerOf(route endpoint) http.Handler {
 	return nil
 }
 
+// serveAPI passes a request to the API. It responds with 503 while no store is attached, as during recovery.
 func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 	backend := s.attached.Load()
 	if backend == nil {

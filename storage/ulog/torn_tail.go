@@ -22,11 +22,13 @@ func (w *scan) handleBadHeader(i int, end *logEnd) error {
 	seg := w.segments[i]
 	isNewest := i == len(w.segments)-1
 	isTruncated := seg.size < seg.header.fileSize // fileSize is 0 if the header could not be decoded
+
 	if isNewest && !isTruncated {
 		empty, err := neverWritten(seg)
 		if err != nil {
 			return fmt.Errorf("segment %s: %w", seg.path, err)
 		}
+
 		if empty {
 			// Report an interrupted write if there are bytes to discard, or if this is the only segment.
 			if seg.size > 0 || i == 0 {
@@ -35,11 +37,13 @@ func (w *scan) handleBadHeader(i int, end *logEnd) error {
 			return w.checkComplete(*end)
 		}
 	}
+
 	damage := w.corruptError(seg.path, 0 /* offset */, seg.headerErr)
 	return w.describeDamage(i, damage)
 }
 
-// describeDamage adds the details of the intact records from segment i on to damage, and returns damage or an I/O error.
+// describeDamage adds the details of the intact records in segment i and later ones to damage. It returns damage, or an
+// I/O error.
 func (w *scan) describeDamage(i int, damage *CorruptError) error {
 	rest, err := w.scanRest(i, segmentHeaderLen)
 	if err != nil {
@@ -62,6 +66,7 @@ func neverWritten(seg *segment) (bool, error) {
 
 	reader := frameReaderFor([]*segment{seg})
 	reader.reset(seg.file, seg.size)
+
 	for offset := int64(0); offset < seg.size; {
 		remaining := seg.size - offset
 		size := int(min(int64(len(reader.buf)), remaining))
@@ -69,6 +74,7 @@ func neverWritten(seg *segment) (bool, error) {
 		if err != nil {
 			return false, err
 		}
+
 		allZeros := bytes.Equal(chunk, make([]byte, size))
 		if !allZeros {
 			return false, nil
@@ -99,6 +105,7 @@ func (w *scan) handleBadFrame(i int, offset int64, cause error, end *logEnd) err
 	if err != nil {
 		return err
 	}
+
 	end.torn = tail
 	return w.checkComplete(*end)
 }
@@ -124,6 +131,7 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error)
 			return tornTail{}, err
 		}
 	}
+
 	return w.measureTorn(i, offset, rest)
 }
 
@@ -146,9 +154,10 @@ type laterFrames struct {
 	laterSegmentStarted bool   // a later segment has its start frame
 }
 
-// addFrame adds header to the sums. reachedLSN is the LSN before the invalid frame.
+// addFrame adds an intact frame to the sums. reachedLSN is the LSN before the invalid frame.
 func (l *laterFrames) addFrame(header *frameHeader, reachedLSN uint64) {
 	l.highestSynced = max(l.highestSynced, header.provenSyncedLSN())
+
 	isRecordOrGap := header.kind == kindRecord || header.kind == kindGap
 	if !isRecordOrGap || header.lsn <= reachedLSN {
 		return
@@ -160,7 +169,7 @@ func (l *laterFrames) addFrame(header *frameHeader, reachedLSN uint64) {
 	}
 }
 
-// addTo fills in damage's details about the later frames, and returns damage.
+// addTo copies the details about the later frames into damage, and returns it.
 func (l *laterFrames) addTo(damage *CorruptError) error {
 	damage.Highest = l.highestSynced
 	damage.Later = l.records
@@ -199,7 +208,8 @@ func (w *scan) scanRest(i int, badOffset int64) (laterFrames, error) {
 	return rest, nil
 }
 
-// eachIntactFrame searches seg from the offset from, and calls visit for each intact frame that is not older than w.pos.
+// eachIntactFrame searches seg from the offset from, and calls visit for each intact frame that is not older than
+// w.pos.
 func (w *scan) eachIntactFrame(seg *segment, from int64, visit func(offset int64, header frameHeader)) error {
 	w.frames.reset(seg.file, seg.size)
 	for {
@@ -229,7 +239,13 @@ func (h *frameHeader) provenSyncedLSN() uint64 {
 // any of it was written, and the intact frames after it, which later sums up.
 func (w *scan) measureTorn(i int, offset int64, later laterFrames) (tornTail, error) {
 	seg := w.segments[i]
-	tail := tornTail{index: i, offset: offset, frames: later.records, bytes: later.tailBytes, isTorn: later.records > 0}
+	tail := tornTail{
+		index:  i,
+		offset: offset,
+		frames: later.records,
+		bytes:  later.tailBytes,
+		isTorn: later.records > 0,
+	}
 
 	w.frames.reset(seg.file, seg.size)
 	header, err := w.frames.readBytes(offset, frameHeaderLen)
