@@ -31,14 +31,14 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 	if err != nil {
 		return nil, err
 	}
-	r, stopReading := interruptibleReader(ctx, in)
+	reader, stopReading := interruptibleReader(ctx, in)
 	source := &backupSource{close: func() {
 		stopReading()
 		closeUnlessStdin(in)
 	}}
 
 	// The first bytes tell a bare snapshot from a backup file.
-	buffered := bufio.NewReaderSize(r, 64<<10)
+	buffered := bufio.NewReaderSize(reader, 64<<10)
 	head, _ := buffered.Peek(tree.HeadLen)
 	if tree.IsFile(head) {
 		source.snapshot = buffered
@@ -83,35 +83,35 @@ func closeUnlessStdin(in *os.File) {
 // interruptibleReader reads in through a pipe that the end of ctx closes, because a read of standard input cannot be
 // interrupted. The caller must call stop.
 func interruptibleReader(ctx context.Context, in *os.File) (_ io.Reader, stop func()) {
-	r, w := io.Pipe()
-	stopWatching := context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
+	pipeReader, pipeWriter := io.Pipe()
+	stopWatching := context.AfterFunc(ctx, func() { pipeWriter.CloseWithError(context.Cause(ctx)) })
 	go func() {
 		// The wrapper hides the file's WriteTo method, with which CopyBuffer would ignore the large buffer.
-		_, err := io.CopyBuffer(w, struct{ io.Reader }{in}, make([]byte, 1<<20))
-		w.CloseWithError(err)
+		_, err := io.CopyBuffer(pipeWriter, struct{ io.Reader }{in}, make([]byte, 1<<20))
+		pipeWriter.CloseWithError(err)
 	}()
 
-	return r, func() {
+	return pipeReader, func() {
 		stopWatching()
-		r.Close()
+		pipeReader.Close()
 	}
 }
 
 // unpack writes the tree to the empty file `to` and verifies every row.
-func (s *backupSource) unpack(ctx context.Context, to *os.File, progress offline.Progress) (r offline.SnapshotReport, err error) {
+func (s *backupSource) unpack(ctx context.Context, dest *os.File, progress offline.Progress) (report offline.SnapshotReport, err error) {
 	if s.file != nil {
-		err = s.file.Unpack(to, progress)
+		err = s.file.Unpack(dest, progress)
 	} else {
-		err = copySnapshot(to, s.snapshot, progress)
+		err = copySnapshot(dest, s.snapshot, progress)
 	}
 	if err != nil {
-		return r, err
+		return report, err
 	}
-	r, err = offline.CheckSnapshot(ctx, to.Name(), progress)
-	if err == nil && s.file == nil && r.NeedsLog {
+	report, err = offline.CheckSnapshot(ctx, dest.Name(), progress)
+	if err == nil && s.file == nil && report.NeedsLog {
 		err = fmt.Errorf("%w: it is the tree of a data directory, which is incomplete without its update log; copy the whole directory", backupfile.ErrNoBackup)
 	}
-	return r, err
+	return report, err
 }
 
 func copySnapshot(to io.Writer, from io.Reader, progress offline.Progress) error {
@@ -132,9 +132,9 @@ func DescribeBackup(file *backupfile.Reader) string {
 		return "a snapshot from /rpc/synchronize\n"
 	}
 
-	h := file.Header
-	text := fmt.Sprintf("taken %s at LSN %d by qserver %s\n", h.Created.Format(time.RFC3339), h.LSN, cli.Printable(h.Version))
-	if slave := h.Slave; slave != nil {
+	header := file.Header
+	text := fmt.Sprintf("taken %s at LSN %d by qserver %s\n", header.Created.Format(time.RFC3339), header.LSN, cli.Printable(header.Version))
+	if slave := header.Slave; slave != nil {
 		master := cli.Printable(slave.Master)
 		if slave.Connected {
 			lag := time.Duration(slave.BehindMS) * time.Millisecond
@@ -142,7 +142,7 @@ func DescribeBackup(file *backupfile.Reader) string {
 				slave.RecordsBehind, cli.Plural(int(slave.RecordsBehind), "record"), lag, master)
 		} else {
 			text += fmt.Sprintf("warning: from a slave that was not connected to its master %s; it lacks everything that the master wrote after LSN %d\n",
-				master, h.LSN)
+				master, header.LSN)
 		}
 	}
 
@@ -152,14 +152,14 @@ func DescribeBackup(file *backupfile.Reader) string {
 	return text
 }
 
-// describe returns the text of DescribeBackup, with any warning that the verification report r calls for.
-func (s *backupSource) describe(r offline.SnapshotReport) string {
+// describe returns the text of DescribeBackup, with any warning that the verification report report calls for.
+func (s *backupSource) describe(report offline.SnapshotReport) string {
 	text := DescribeBackup(s.file)
 	switch {
 	case s.file != nil && s.file.Tree.Salvaged: // DescribeBackup has warned
-	case r.Lossy:
+	case report.Lossy:
 		text += "warning: its server had lost some rows to corruption before the backup\n"
-	case r.Recount:
+	case report.Recount:
 		text += "warning: its counters disagree with its messages; it may lack jobs that finished while it was taken, and the jobs that they enqueued\n"
 	}
 	return text

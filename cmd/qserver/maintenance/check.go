@@ -79,8 +79,8 @@ func checkDirectory(path string, asJSON bool, stdout, stderr io.Writer) error {
 	} else {
 		writeErr = writeCheck(stdout, report)
 	}
-	if n := len(report.Problems); n > 0 {
-		damaged := fmt.Errorf("check %s: %w: %d %s", dir, storage.ErrDamaged, n, cli.Plural(n, "problem"))
+	if count := len(report.Problems); count > 0 {
+		damaged := fmt.Errorf("check %s: %w: %d %s", dir, storage.ErrDamaged, count, cli.Plural(count, "problem"))
 		return errors.Join(cli.WithCode(cli.ExitData, damaged), writeErr)
 	}
 	return writeErr
@@ -124,34 +124,34 @@ func checkCluster(dir string, report *offline.CheckReport) error {
 }
 
 // writeCheck prints a table of the queues, the totals, and any warnings and problems.
-func writeCheck(w io.Writer, r offline.CheckReport) error {
-	tableErr := writeCheckTable(w, r)
+func writeCheck(w io.Writer, report offline.CheckReport) error {
+	tableErr := writeCheckTable(w, report)
 
-	if r.CutFrames > 0 {
-		fmt.Fprintf(w, "the log ends in %d unsynced %s, which the next start will truncate\n", r.CutFrames, cli.Plural(r.CutFrames, "frame"))
+	if report.CutFrames > 0 {
+		fmt.Fprintf(w, "the log ends in %d unsynced %s, which the next start will truncate\n", report.CutFrames, cli.Plural(report.CutFrames, "frame"))
 	}
-	if r.NoSuccessor && len(r.Problems) == 0 {
+	if report.NoSuccessor && len(report.Problems) == 0 {
 		fmt.Fprintln(w, "warning: the last segment has no successor: this is harmless after a crash or a repair, but a copied directory may be incomplete")
 	}
 
-	problemsErr := writeCheckProblems(w, r.Problems)
+	problemsErr := writeCheckProblems(w, report.Problems)
 	return errors.Join(tableErr, problemsErr)
 }
 
 // writeCheckTable prints a row for each queue, and the totals.
-func writeCheckTable(w io.Writer, r offline.CheckReport) error {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprint(t, "messages\tready\tdelayed\tdead\tbytes\t  queue\n")
-	var live int64
-	for _, q := range r.Queues {
-		live += q.Items
+func writeCheckTable(w io.Writer, report offline.CheckReport) error {
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
+	fmt.Fprint(table, "messages\tready\tdelayed\tdead\tbytes\t  queue\n")
+	var messages int64
+	for _, q := range report.Queues {
+		messages += q.Items
 		// Reserved messages are counted as ready, because no server has the directory open.
-		fmt.Fprintf(t, "%d\t%d\t%d\t%d\t%d\t  %s\n", q.Items, q.Ready+q.Reserved, q.Delayed, q.Dead, q.Bytes, cli.Quoted(q.Name))
+		fmt.Fprintf(table, "%d\t%d\t%d\t%d\t%d\t  %s\n", q.Items, q.Ready+q.Reserved, q.Delayed, q.Dead, q.Bytes, cli.Quoted(q.Name))
 	}
-	tableErr := t.Flush()
+	tableErr := table.Flush()
 
-	fmt.Fprintf(w, "\n%d %s in %d %s; %d tree rows and %d log records read\n", live, cli.Plural(int(live), "message"),
-		len(r.Queues), cli.Plural(len(r.Queues), "queue"), r.TreeRows, r.Records)
+	fmt.Fprintf(w, "\n%d %s in %d %s; %d tree rows and %d log records read\n", messages, cli.Plural(int(messages), "message"),
+		len(report.Queues), cli.Plural(len(report.Queues), "queue"), report.TreeRows, report.Records)
 	return tableErr
 }
 
@@ -162,28 +162,28 @@ func writeCheckProblems(w io.Writer, problems []offline.Problem) error {
 		return err
 	}
 
-	for _, p := range problems {
-		fmt.Fprintf(w, "\n%s\n", problemText(p))
+	for _, problem := range problems {
+		fmt.Fprintf(w, "\n%s\n", problemText(problem))
 	}
 	_, err := fmt.Fprintln(w, "\n"+folder.BeforeRepair)
 	return err
 }
 
-func problemText(p offline.Problem) string {
-	s := "PROBLEM " + p.File
-	if p.Offset >= 0 {
-		s += fmt.Sprintf(" at offset %d", p.Offset)
+func problemText(problem offline.Problem) string {
+	text := "PROBLEM " + problem.File
+	if problem.Offset >= 0 {
+		text += fmt.Sprintf(" at offset %d", problem.Offset)
 	}
-	s += ": " + p.What
-	if p.Messages >= 0 {
-		s += fmt.Sprintf("\n  affected: %d %s", p.Messages, cli.Plural(int(p.Messages), "message"))
+	text += ": " + problem.What
+	if problem.Messages >= 0 {
+		text += fmt.Sprintf("\n  affected: %d %s", problem.Messages, cli.Plural(int(problem.Messages), "message"))
 	} else {
-		s += "\n  affected: an unknown number of messages"
+		text += "\n  affected: an unknown number of messages"
 	}
-	if p.Repair != "" {
-		s += "\n  repair:   " + p.Repair
+	if problem.Repair != "" {
+		text += "\n  repair:   " + problem.Repair
 	}
-	return s
+	return text
 }
 
 // checkJSON is what qserver check -json prints.
@@ -217,20 +217,20 @@ type problemJSON struct {
 	Repair   string `json:"repair,omitempty"`
 }
 
-func newCheckJSON(r offline.CheckReport) checkJSON {
+func newCheckJSON(report offline.CheckReport) checkJSON {
 	out := checkJSON{
 		Queues:      []queueJSON{},
-		Records:     r.Records,
-		TreeRows:    r.TreeRows,
-		CutFrames:   r.CutFrames,
-		NoSuccessor: r.NoSuccessor,
+		Records:     report.Records,
+		TreeRows:    report.TreeRows,
+		CutFrames:   report.CutFrames,
+		NoSuccessor: report.NoSuccessor,
 		Problems:    []problemJSON{},
 	}
-	for _, q := range r.Queues {
+	for _, q := range report.Queues {
 		out.Queues = append(out.Queues, queueJSON{q.Name, q.Items, q.Ready + q.Reserved, q.Delayed, q.Dead, q.Bytes})
 	}
-	for _, p := range r.Problems {
-		out.Problems = append(out.Problems, problemJSON(p))
+	for _, problem := range report.Problems {
+		out.Problems = append(out.Problems, problemJSON(problem))
 	}
 	return out
 }

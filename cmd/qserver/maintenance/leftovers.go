@@ -43,7 +43,7 @@ type leftovers struct {
 // findLeftovers works out which messages in a file saved by qserver rejoin remain to be enqueued. Reading the whole
 // file also verifies it, before anything is enqueued.
 func findLeftovers(path string) (*leftovers, error) {
-	l := &leftovers{
+	messages := &leftovers{
 		path:          path,
 		removed:       map[uint64]bool{},
 		purgedThrough: map[uint32]uint64{},
@@ -54,8 +54,8 @@ func findLeftovers(path string) (*leftovers, error) {
 		due:           map[uint64]int64{},
 	}
 
-	return l, l.eachRecord(func(rec *offline.LogRecord) error {
-		l.track(rec)
+	return messages, messages.eachRecord(func(rec *offline.LogRecord) error {
+		messages.track(rec)
 		return nil
 	})
 }
@@ -131,18 +131,18 @@ func (l *leftovers) trackRedrive(rec *offline.LogRecord) {
 // eachRecord calls fn for each record of the file, until fn fails. The record is valid only during the call.
 func (l *leftovers) eachRecord(fn func(*offline.LogRecord) error) error {
 	const fromStart = 0
-	r, err := openLogFiles(l.path, fromStart)
+	reader, err := openLogFiles(l.path, fromStart)
 	if err != nil {
 		return err
 	}
-	defer r.Close()
-	savedByRejoin := r.Diverged()
+	defer reader.Close()
+	savedByRejoin := reader.Diverged()
 	if !savedByRejoin {
 		return cli.UsageError("ulog: -put takes a file saved by qserver rejoin, but %s is a directory", l.path)
 	}
 
 	for {
-		rec, err := r.Next()
+		rec, err := reader.Next()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -182,21 +182,21 @@ func (l *leftovers) isRemoved(op *queue.Op) bool {
 // The new master has only their old version. An update with a job key is new work from a producer, so those are
 // returned, in queue order. The others are only counted.
 func (l *leftovers) updatedOlderJobs() (jobs []*leftover, withoutKey int) {
-	for id, u := range l.updates {
+	for id, update := range l.updates {
 		enqueuedInFile := l.enqueueLSN[id] != 0
-		if enqueuedInFile || l.isRemoved(&u.op) {
+		if enqueuedInFile || l.isRemoved(&update.op) {
 			continue
 		}
 
-		hasJobKey := u.op.More != nil && u.op.More.Key != ""
+		hasJobKey := update.op.More != nil && update.op.More.Key != ""
 		if hasJobKey {
-			jobs = append(jobs, u)
+			jobs = append(jobs, update)
 		} else {
 			withoutKey++
 		}
 	}
 
-	queueOrder := func(m *leftover) uint64 { return cmp.Or(m.op.Position, m.op.ID) }
+	queueOrder := func(msg *leftover) uint64 { return cmp.Or(msg.op.Position, msg.op.ID) }
 	slices.SortFunc(jobs, func(a, b *leftover) int { return cmp.Compare(queueOrder(a), queueOrder(b)) })
 	return jobs, withoutKey
 }
@@ -206,17 +206,17 @@ func (l *leftovers) updatedOlderJobs() (jobs []*leftover, withoutKey int) {
 //
 // It returns how many messages it skipped because their TTL has passed, and how many updates cannot be replayed.
 func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, skippedUpdates int, err error) {
-	skippedUpdates, err = l.eachOriginal(func(m leftover) error {
-		l.applyLaterChanges(&m)
-		if m.lsn < fromLSN {
+	skippedUpdates, err = l.eachOriginal(func(msg leftover) error {
+		l.applyLaterChanges(&msg)
+		if msg.lsn < fromLSN {
 			return nil
 		}
-		hasExpired := m.op.Expire != 0 && m.op.Expire <= time.Now().UnixMilli()
+		hasExpired := msg.op.Expire != 0 && msg.op.Expire <= time.Now().UnixMilli()
 		if hasExpired {
 			expired++
 			return nil
 		}
-		return fn(&m)
+		return fn(&msg)
 	})
 	return expired, skippedUpdates, err
 }
@@ -246,30 +246,30 @@ func (l *leftovers) eachOriginal(emit func(leftover) error) (skippedUpdates int,
 	return skippedUpdates, err
 }
 
-// applyLaterChanges updates m, a message as it was enqueued, with what later log records have changed: its content,
+// applyLaterChanges updates msg, a message as it was enqueued, with what later log records have changed: its content,
 // group limit, expiry and due time.
-func (l *leftovers) applyLaterChanges(m *leftover) {
-	if update := l.updates[m.op.ID]; update != nil {
-		m.op.Flags = update.op.Flags
-		m.op.Expire = update.op.Expire
-		m.op.More = cmp.Or(update.op.More, m.op.More) // optional fields, such as the group and job key
-		m.body = update.body
+func (l *leftovers) applyLaterChanges(msg *leftover) {
+	if update := l.updates[msg.op.ID]; update != nil {
+		msg.op.Flags = update.op.Flags
+		msg.op.Expire = update.op.Expire
+		msg.op.More = cmp.Or(update.op.More, msg.op.More) // optional fields, such as the group and job key
+		msg.body = update.body
 
 		// qserver ulog -put -from 10 would skip a message enqueued at LSN 5, and so lose its update at LSN 12.
 		// Treat such a message as enqueued at 10.
-		if m.lsn < l.replayStartLSN && l.replayStartLSN <= update.lsn {
-			m.lsn = l.replayStartLSN
-			m.enqueuedBeforeReplay = true
+		if msg.lsn < l.replayStartLSN && l.replayStartLSN <= update.lsn {
+			msg.lsn = l.replayStartLSN
+			msg.enqueuedBeforeReplay = true
 		}
 	}
 
-	if limit := l.groupLimits[m.op.ID]; limit != 0 {
-		m.op.More = m.op.More.With(&queue.Fields{GroupLimit: limit})
+	if limit := l.groupLimits[msg.op.ID]; limit != 0 {
+		msg.op.More = msg.op.More.With(&queue.Fields{GroupLimit: limit})
 	}
-	if redrivenTo, hasDied := l.redrivenTo[m.op.ID]; hasDied && redrivenTo == stillDead {
-		m.op.Expire = 0 // a dead letter loses its TTL, as it does in the store
+	if redrivenTo, hasDied := l.redrivenTo[msg.op.ID]; hasDied && redrivenTo == stillDead {
+		msg.op.Expire = 0 // a dead letter loses its TTL, as it does in the store
 	}
-	if due, changed := l.due[m.op.ID]; changed {
-		m.op.Due = due
+	if due, changed := l.due[msg.op.ID]; changed {
+		msg.op.Due = due
 	}
 }

@@ -22,27 +22,27 @@ type RecoverOptions struct {
 }
 
 // RecoverNode implements qserver cluster recover, which converts a stopped node's data directory for standalone use. It
-// uses the node's Raft log. If that is corrupt, it continues from the store alone, but only with o.FromStore. With
-// o.Look, it only reports what the node has.
-func RecoverNode(dir string, o RecoverOptions, stdout, stderr io.Writer) error {
+// uses the node's Raft log. If that is corrupt, it continues from the store alone, but only with options.FromStore. With
+// options.Look, it only reports what the node has.
+func RecoverNode(dir string, options RecoverOptions, stdout, stderr io.Writer) error {
 	dir, err := useDataDir(dir)
 	if err != nil {
 		return err
 	}
 
-	err = recoverWithLog(dir, o.Look, stdout, stderr)
+	err = recoverWithLog(dir, options.Look, stdout, stderr)
 	if err == nil {
 		return nil
 	}
 	if !errors.Is(err, cluster.ErrLogCorrupt) {
 		return err
 	}
-	if !o.FromStore {
+	if !options.FromStore {
 		return fmt.Errorf("%w; prefer a node with an intact log, or add -from-store to continue without it, which may lose acknowledged messages", err)
 	}
 
 	fmt.Fprintf(stderr, "qserver: %v\n", err)
-	return recoverFromStore(dir, o.Look, stdout, stderr)
+	return recoverFromStore(dir, options.Look, stdout, stderr)
 }
 
 // recoverFromStore implements RecoverNode for a node whose Raft log is corrupt. With look, it only reports.
@@ -75,24 +75,24 @@ func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 		return printLastEntry(dir, stdout)
 	}
 
-	r, err := cluster.Recover(dir, cli.NewProgress(stderr).Report)
+	recovered, err := cluster.Recover(dir, cli.NewProgress(stderr).Report)
 	if err != nil {
 		return dataDirError("cluster recover", dir, err)
 	}
 	_, err = fmt.Fprintf(stdout, `%s no longer belongs to a cluster. It has %d %s, up to entry %d of term %d.
 If another server of the cluster, even a lost one, had a later entry (qserver cluster recover -look DIR), messages may be missing here.
-`+restartAdvice, dir, r.Messages, cli.Plural(int(r.Messages), "message"), r.Last.Index, r.Last.Term)
+`+restartAdvice, dir, recovered.Messages, cli.Plural(int(recovered.Messages), "message"), recovered.Last.Index, recovered.Last.Term)
 	return err
 }
 
 // printLastEntry prints where a node's Raft log ends, and how to compare that with other nodes.
 func printLastEntry(dir string, stdout io.Writer) error {
-	at, err := cluster.LastEntry(dir)
+	last, err := cluster.LastEntry(dir)
 	if err != nil {
 		return dataDirError("cluster recover", dir, err)
 	}
 	_, err = fmt.Fprintf(stdout, "%s: its log ends with entry %d of term %d\nThe server with the highest term, and among these the highest entry, is the most up to date.\n"+
 		"If a majority is lost, acknowledged messages may be missing even there, so keep the data of the other servers.\n",
-		dir, at.Index, at.Term)
+		dir, last.Index, last.Term)
 	return err
 }

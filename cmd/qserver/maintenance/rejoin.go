@@ -56,12 +56,12 @@ func fetchEpochs(ctx context.Context, masterClient replication.Client) (peer rem
 	if err := remote.Ask(ctx, masterClient, http.MethodGet, "/api/v1/replication", nil, &status); err != nil {
 		return peer, nil, err
 	}
-	for _, e := range status.Epochs {
-		nonce, err := strconv.ParseUint(e.Nonce, 16, 64)
+	for _, epoch := range status.Epochs {
+		nonce, err := strconv.ParseUint(epoch.Nonce, 16, 64)
 		if err != nil {
 			return peer, nil, remote.NoAdminPort(masterClient, err)
 		}
-		epochs = append(epochs, queue.Epoch{Number: e.Number, Nonce: nonce, LSN: e.LSN})
+		epochs = append(epochs, queue.Epoch{Number: epoch.Number, Nonce: nonce, LSN: epoch.LSN})
 	}
 	return status.PeerStatus, epochs, nil
 }
@@ -212,13 +212,13 @@ func fetchChecksums(ctx context.Context, masterClient replication.Client, lsns [
 }
 
 // exportPath returns the path of a new file for the records between two LSNs.
-func exportPath(dir string, from, to uint64) string {
-	name := filepath.Join(dir, fmt.Sprintf("%s-%d-%d", folder.OwnRecordsPrefix, from, to))
-	path := name
-	for i := 2; ; i++ {
+func exportPath(dir string, fromLSN, toLSN uint64) string {
+	basePath := filepath.Join(dir, fmt.Sprintf("%s-%d-%d", folder.OwnRecordsPrefix, fromLSN, toLSN))
+	path := basePath
+	for suffix := 2; ; suffix++ {
 		if _, err := os.Lstat(path); err != nil {
 			return path
 		}
-		path = fmt.Sprintf("%s.%d", name, i)
+		path = fmt.Sprintf("%s.%d", basePath, suffix)
 	}
 }

@@ -64,7 +64,7 @@ const readyVerdict = "the directory is ready to use"
 
 // nodeVerdict checks a cluster node whose store has been repaired, and returns the conclusion to print, even with
 // an error. Only other nodes can replace its Raft log.
-func nodeVerdict(dir string, r offline.RepairReport, stderr io.Writer) (string, error) {
+func nodeVerdict(dir string, report offline.RepairReport, stderr io.Writer) (string, error) {
 	checked, err := offline.Check(dir, cli.NewProgress(stderr).Report)
 	if err == nil {
 		err = checkCluster(dir, &checked)
@@ -75,28 +75,30 @@ func nodeVerdict(dir string, r offline.RepairReport, stderr io.Writer) (string, 
 	case len(checked.Problems) > 0:
 		return "this node cannot rejoin with its data",
 			cli.WithCode(cli.ExitData, fmt.Errorf("repair %s: %s; %s", dir, checked.Problems[0].What, cluster.Advice))
-	case len(r.Missing) > 0:
+	case len(report.Missing) > 0:
 		return "start the node, which fetches what it lacks from the others; if none survives, run qserver cluster recover " + shell.Quote(dir), nil
 	}
 	return readyVerdict, nil
 }
 
-func writeRepair(w io.Writer, r offline.RepairReport) error { return writeVerdict(w, r, readyVerdict) }
+func writeRepair(w io.Writer, report offline.RepairReport) error {
+	return writeVerdict(w, report, readyVerdict)
+}
 
-func writeVerdict(w io.Writer, r offline.RepairReport, verdict string) error {
-	for _, name := range r.Kept {
+func writeVerdict(w io.Writer, report offline.RepairReport, verdict string) error {
+	for _, name := range report.Kept {
 		fmt.Fprintf(w, "kept: %s\n", name)
 	}
-	for _, what := range r.Missing {
+	for _, what := range report.Missing {
 		fmt.Fprintf(w, "missing: %s\n", what)
 	}
-	if len(r.Kept) == 0 && len(r.Missing) == 0 { // a count of 0 would read like a total loss
+	if len(report.Kept) == 0 && len(report.Missing) == 0 { // a count of 0 would read like a total loss
 		if verdict == readyVerdict {
 			fmt.Fprintln(w, "no corruption was found")
 		}
 		_, err := fmt.Fprintln(w, verdict)
 		return err
 	}
-	_, err := fmt.Fprintf(w, "%d intact records and rows; %s\nundamaged files are not counted; qserver check lists the messages\n", r.Intact, verdict)
+	_, err := fmt.Fprintf(w, "%d intact records and rows; %s\nundamaged files are not counted; qserver check lists the messages\n", report.Intact, verdict)
 	return err
 }

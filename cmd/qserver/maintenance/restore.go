@@ -39,7 +39,7 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	if err != nil {
 		return err
 	}
-	name, dir := operands[0], operands[1]
+	backupName, dir := operands[0], operands[1]
 	if dir == "" || dir == "-" {
 		return cli.UsageError("restore: %q is not a directory name (qserver restore -help)", dir)
 	}
@@ -48,9 +48,9 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	defer stop()
 
 	notRestored := func(err error) error {
-		return fmt.Errorf("restore %s into %s: %w; nothing was restored", name, dir, err)
+		return fmt.Errorf("restore %s into %s: %w; nothing was restored", backupName, dir, err)
 	}
-	source, err := openBackup(ctx, name) // before root's privileges are dropped
+	source, err := openBackup(ctx, backupName) // before root's privileges are dropped
 	if err != nil {
 		return notRestored(err)
 	}
@@ -113,12 +113,12 @@ func restoreInto(ctx context.Context, source *backupSource, dir string, progress
 	return report, target.Commit()
 }
 
-// syncInBackground fsyncs f periodically, to keep the disk writing while f is unpacked and verified. Call stop exactly
+// syncInBackground fsyncs file periodically, to keep the disk writing while file is unpacked and verified. Call stop exactly
 // once. It returns the first error, which a later fsync would not report.
-func syncInBackground(f *os.File) (stop func() error) {
+func syncInBackground(file *os.File) (stop func() error) {
 	done := make(chan struct{})
 	result := make(chan error, 1)
-	go func() { result <- syncUntil(done, f) }()
+	go func() { result <- syncUntil(done, file) }()
 
 	return func() error {
 		close(done)
@@ -126,15 +126,15 @@ func syncInBackground(f *os.File) (stop func() error) {
 	}
 }
 
-// syncUntil fsyncs f periodically, until done is closed or an fsync fails.
-func syncUntil(done <-chan struct{}, f *os.File) error {
+// syncUntil fsyncs file periodically, until done is closed or an fsync fails.
+func syncUntil(done <-chan struct{}, file *os.File) error {
 	for {
 		select {
 		case <-done:
 			return nil
 		case <-time.After(200 * time.Millisecond):
 		}
-		if err := f.Sync(); err != nil {
+		if err := file.Sync(); err != nil {
 			return err
 		}
 	}

@@ -29,13 +29,13 @@ func (r *Server) setAdmin(text string) error {
 // setURL parses the URL of a server, or of its sub-path at a reverse proxy. Errors do not quote it: it may contain a
 // password.
 func (r *Server) setURL(text string) error {
-	u, err := url.Parse(text)
-	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
-	if !isHTTP || u.User != nil || u.Host == "" {
+	parsed, err := url.Parse(text)
+	isHTTP := err == nil && (parsed.Scheme == "http" || parsed.Scheme == "https")
+	if !isHTTP || parsed.User != nil || parsed.Host == "" {
 		return errors.New("expected an address such as https://10.0.0.5:1978 or https://example.com/qserver")
 	}
-	r.tls = u.Scheme == "https"
-	r.prefix = strings.TrimRight(u.EscapedPath(), "/")
+	r.tls = parsed.Scheme == "https"
+	r.prefix = strings.TrimRight(parsed.EscapedPath(), "/")
 	r.addressParsed = true
 
 	// A URL with a path leads to a proxy, on the scheme's usual port. One without leads to qserver's own port.
@@ -47,5 +47,5 @@ func (r *Server) setURL(text string) error {
 		defaultPort = "443"
 	}
 	setHostPort := config.Address(&r.Admin)
-	return setHostPort(net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPort)))
+	return setHostPort(net.JoinHostPort(parsed.Hostname(), cmp.Or(parsed.Port(), defaultPort)))
 }

@@ -25,19 +25,19 @@ func OpenAuthorities(file string) (*Authorities, error) {
 	if file == "" {
 		return nil, nil
 	}
-	p := &Authorities{File: file}
-	if err := p.Reload(); err != nil {
+	authorities := &Authorities{File: file}
+	if err := authorities.Reload(); err != nil {
 		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("-admin-ca: %w", cli.ExplainUnreadable(err)))
 	}
-	return p, nil
+	return authorities, nil
 }
 
 // Reload reads the file again. After an error, the previous certificates stay in use.
 func (p *Authorities) Reload() error {
-	pool, first, err := ReadCertificates(p.File)
+	pool, firstToExpire, err := ReadCertificates(p.File)
 	if err == nil {
 		p.pool.Store(pool)
-		p.first.Store(first)
+		p.first.Store(firstToExpire)
 	}
 	return err
 }
@@ -95,14 +95,14 @@ func ReadSecret(flag, file string) ([]byte, error) {
 	if file == "" {
 		return nil, nil
 	}
-	b, err := textfile.ReadBytes(file, textfile.MaxSize)
+	secret, err := textfile.ReadBytes(file, textfile.MaxSize)
 	if err != nil {
 		return nil, cli.UsageError("-%s: %w", flag, cli.ExplainUnreadable(err))
 	}
-	b = bytes.TrimSpace(b)
-	if len(b) < minSecretLength {
+	secret = bytes.TrimSpace(secret)
+	if len(secret) < minSecretLength {
 		return nil, cli.UsageError("-%s %s: the secret must have at least %d characters; generate one with: head -c 32 /dev/urandom | base64",
 			flag, file, minSecretLength)
 	}
-	return b, nil
+	return secret, nil
 }

@@ -37,8 +37,8 @@ func (r *Server) trustOwnCertificate(config *tls.Config, address string) {
 
 	host, _, _ := net.SplitHostPort(address)
 	own := ownCertificate{file: r.ownCert, chain: chain, host: host, roots: config.RootCAs.Clone()}
-	for _, c := range chain {
-		own.roots.AddCert(c)
+	for _, cert := range chain {
+		own.roots.AddCert(cert)
 	}
 
 	config.InsecureSkipVerify = true // VerifyConnection replaces the built-in verification
@@ -52,7 +52,7 @@ func (r *Server) trustOwnCertificate(config *tls.Config, address string) {
 
 func (o ownCertificate) verifyIssuer(presented []*x509.Certificate) error {
 	err := verifyChain(presented, o.roots)
-	if _, unknown := errors.AsType[x509.UnknownAuthorityError](err); !unknown {
+	if _, unknownIssuer := errors.AsType[x509.UnknownAuthorityError](err); !unknownIssuer {
 		return err
 	}
 	if verifyChain(o.chain, nil) == nil { // a public CA, which may sign each renewal with another intermediate
@@ -82,8 +82,8 @@ func (o ownCertificate) verifyName(presented *x509.Certificate) error {
 // verifyChain checks a server's certificate, apart from its names. If roots is nil, it uses the system's CAs.
 func verifyChain(chain []*x509.Certificate, roots *x509.CertPool) error {
 	intermediates := x509.NewCertPool()
-	for _, c := range chain[1:] {
-		intermediates.AddCert(c)
+	for _, cert := range chain[1:] {
+		intermediates.AddCert(cert)
 	}
 	_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates})
 	return err
@@ -96,8 +96,8 @@ func readChain(file string) (chain []*x509.Certificate) {
 		return nil
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
-			chain = append(chain, c)
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil {
+			chain = append(chain, cert)
 		}
 	}
 	return chain

@@ -89,9 +89,9 @@ func (r *Server) loadSavedServer(name string) error {
 // conflictingFlag returns the name of a flag that is set and cannot be combined with -server, or "".
 func (r *Server) conflictingFlag() string {
 	name := ""
-	r.flags.Visit(func(f *flag.Flag) {
-		if f.Name == "admin" || f.Name == "admin-ca" {
-			name = f.Name
+	r.flags.Visit(func(given *flag.Flag) {
+		if given.Name == "admin" || given.Name == "admin-ca" {
+			name = given.Name
 		}
 	})
 	return name

@@ -23,16 +23,16 @@ func Open(ctx context.Context, client replication.Client, method, uri, contentTy
 	}
 
 	ctx, cancel := context.WithCancelCause(ctx)
-	s := &stream{ctx: ctx, cancel: cancel}
-	go s.cancelIfUnresponsive(client)
+	watched := &stream{ctx: ctx, cancel: cancel}
+	go watched.cancelIfUnresponsive(client)
 	response, err := openAtLeader(ctx, client, method, uri, contentType, request)
 	if err != nil {
 		cancel(nil)
-		return nil, cmp.Or(s.unresponsiveError(), err)
+		return nil, cmp.Or(watched.unresponsiveError(), err)
 	}
 
-	s.body = response.Body
-	response.Body = s
+	watched.body = response.Body
+	response.Body = watched
 	return response, nil
 }
 
@@ -68,8 +68,8 @@ func (s *stream) unresponsiveError() error {
 	return nil
 }
 
-func (s *stream) Read(p []byte) (int, error) {
-	n, err := s.body.Read(p)
+func (s *stream) Read(buf []byte) (int, error) {
+	n, err := s.body.Read(buf)
 	if err != nil && err != io.EOF {
 		err = cmp.Or(s.unresponsiveError(), err)
 	}

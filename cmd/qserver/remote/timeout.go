@@ -42,8 +42,8 @@ func withDefaultTimeout(ctx context.Context, client replication.Client, method, 
 		return context.WithTimeout(ctx, ChangeTimeout)
 	}
 
-	u, err := url.ParseRequestURI(uri)
-	isSearch := err == nil && routes.Find(method, u).Permission == access.See // the permission to read messages
+	parsed, err := url.ParseRequestURI(uri)
+	isSearch := err == nil && routes.Find(method, parsed).Permission == access.See // the permission to read messages
 	if !isSearch {
 		return context.WithTimeout(ctx, getTimeout)
 	}
@@ -70,12 +70,12 @@ func probe(ctx context.Context, client replication.Client, limit time.Duration) 
 }
 
 // waitUntilUnresponsive probes the server at the interval `every`, and returns when the server does not respond or ctx ends.
-func waitUntilUnresponsive(ctx context.Context, client replication.Client, every time.Duration, progress func(step string, done, total int64)) {
+func waitUntilUnresponsive(ctx context.Context, client replication.Client, interval time.Duration, progress func(step string, done, total int64)) {
 	for begun := time.Now(); ; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(every):
+		case <-time.After(interval):
 		}
 		if probe(ctx, client, getTimeout) != nil {
 			return

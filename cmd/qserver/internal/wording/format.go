@@ -25,32 +25,32 @@ func Percent(share float64) string {
 	return fmt.Sprintf("%.0f%%", 100*share)
 }
 
-// Pause describes a pause, as in "paused by pattern b*: deploy 42, by ann". It returns "" if p is nil.
-func Pause(p *apitypes.Paused) string {
-	if p == nil {
+// Pause describes a pause, as in "paused by pattern b*: deploy 42, by ann". It returns "" if pause is nil.
+func Pause(pause *apitypes.Paused) string {
+	if pause == nil {
 		return ""
 	}
 
 	text := "paused"
-	if p.Pattern != "" {
-		text += " by pattern " + cli.Quoted(p.Pattern)
+	if pause.Pattern != "" {
+		text += " by pattern " + cli.Quoted(pause.Pattern)
 	}
 
 	var details []string
-	switch p.What {
+	switch pause.What {
 	case "enqueue":
 		details = append(details, "nothing is enqueued")
 	case "both":
 		details = append(details, "nothing is enqueued or delivered")
 	}
-	if p.Reason != "" {
-		details = append(details, cli.Quoted(p.Reason))
+	if pause.Reason != "" {
+		details = append(details, cli.Quoted(pause.Reason))
 	}
-	if p.By != "" {
-		details = append(details, "by "+cli.Quoted(p.By))
+	if pause.By != "" {
+		details = append(details, "by "+cli.Quoted(pause.By))
 	}
-	if !p.Until.IsZero() {
-		details = append(details, "until "+p.Until.Local().Format(time.DateTime))
+	if !pause.Until.IsZero() {
+		details = append(details, "until "+pause.Until.Local().Format(time.DateTime))
 	}
 
 	if len(details) == 0 {
@@ -61,27 +61,27 @@ func Pause(p *apitypes.Paused) string {
 
 // Age formats milliseconds in their two largest units, such as 3h12m. It returns "" unless ms is positive.
 func Age(ms int64) string {
-	d := Duration(ms)
+	age := Duration(ms)
 	const day = 24 * time.Hour
 	switch {
-	case d <= 0:
+	case age <= 0:
 		return ""
-	case d >= day:
-		return fmt.Sprintf("%dd%dh", d/day, d%day/time.Hour)
-	case d >= time.Hour:
-		return fmt.Sprintf("%dh%dm", d/time.Hour, d%time.Hour/time.Minute)
+	case age >= day:
+		return fmt.Sprintf("%dd%dh", age/day, age%day/time.Hour)
+	case age >= time.Hour:
+		return fmt.Sprintf("%dh%dm", age/time.Hour, age%time.Hour/time.Minute)
 	}
-	return d.String()
+	return age.String()
 }
 
 // Moment formats Unix milliseconds as a local date and time.
 func Moment(ms int64) string { return time.UnixMilli(ms).Local().Format(time.DateTime) }
 
-// Duration converts n milliseconds to a duration for display. Above one second, it truncates to whole seconds.
-func Duration(n int64) time.Duration {
-	d := time.Duration(n) * time.Millisecond
-	if d > time.Second {
-		d = d.Truncate(time.Second)
+// Duration converts ms milliseconds to a duration for display. Above one second, it truncates to whole seconds.
+func Duration(ms int64) time.Duration {
+	duration := time.Duration(ms) * time.Millisecond
+	if duration > time.Second {
+		duration = duration.Truncate(time.Second)
 	}
-	return d
+	return duration
 }

@@ -17,105 +17,105 @@ func SpinningJob(id uint64, attempts int64) string {
 	return fmt.Sprintf("job %d has failed %d times and is retried without a delay", id, attempts)
 }
 
-// Problem describes p in one line, as in "mail: 3 dead messages; 2 more queues like this". The line begins with p.Text
-// if the server has supplied it, and otherwise with the wording for p's kind.
-func Problem(p *api.Problem) string {
-	text := describeKind(p)
-	if p.Text != "" {
-		text = cli.Printable(p.Text)
+// Problem describes problem in one line, as in "mail: 3 dead messages; 2 more queues like this". The line begins with problem.Text
+// if the server has supplied it, and otherwise with the wording for problem's kind.
+func Problem(problem *api.Problem) string {
+	text := describeKind(problem)
+	if problem.Text != "" {
+		text = cli.Printable(problem.Text)
 	}
 
-	if p.Kind == apitypes.ProblemClassFailing { // Text names the job class
-		text += fmt.Sprintf(", %d failed %s in a row", p.Failures, cli.Plural(int(p.Failures), "attempt"))
-	} else if p.Class != "" {
-		text += ", job class " + cli.Printable(p.Class)
+	if problem.Kind == apitypes.ProblemClassFailing { // Text names the job class
+		text += fmt.Sprintf(", %d failed %s in a row", problem.Failures, cli.Plural(int(problem.Failures), "attempt"))
+	} else if problem.Class != "" {
+		text += ", job class " + cli.Printable(problem.Class)
 	}
-	hasNoreplyRefusals := p.QuietRefused > 0
-	if hasNoreplyRefusals && p.Error != "" { // the producer did not wait for the reply, so it never saw this error
-		text += " (" + cli.Printable(p.Error) + ")"
+	hasNoreplyRefusals := problem.QuietRefused > 0
+	if hasNoreplyRefusals && problem.Error != "" { // the producer did not wait for the reply, so it never saw this error
+		text += " (" + cli.Printable(problem.Error) + ")"
 	}
-	if p.SinceMS > 0 {
-		text += ", since " + Moment(p.SinceMS)
+	if problem.SinceMS > 0 {
+		text += ", since " + Moment(problem.SinceMS)
 	}
-	if p.Mark != nil { // an annotation on the timeline, such as a deploy
-		text += ", soon after " + cli.Quoted(p.Mark.Text)
+	if problem.Mark != nil { // an annotation on the timeline, such as a deploy
+		text += ", soon after " + cli.Quoted(problem.Mark.Text)
 	}
-	if p.More > 0 {
-		text += fmt.Sprintf("; %d more %s like this", p.More, cli.Plural(int(p.More), "queue"))
+	if problem.More > 0 {
+		text += fmt.Sprintf("; %d more %s like this", problem.More, cli.Plural(int(problem.More), "queue"))
 	}
 	return text
 }
 
 // describeKind returns the part of a problem's description that is specific to its kind.
-func describeKind(p *api.Problem) string {
-	queue := cli.Quoted(p.Queue)
-	switch p.Kind {
+func describeKind(problem *api.Problem) string {
+	queue := cli.Quoted(problem.Queue)
+	switch problem.Kind {
 	case apitypes.ProblemNoWorker:
-		return queue + ": " + describeNoWorker(p)
+		return queue + ": " + describeNoWorker(problem)
 	case apitypes.ProblemStuck:
-		return queue + ": " + describeStuck(p)
+		return queue + ": " + describeStuck(problem)
 	case apitypes.ProblemFailing:
-		return queue + ": " + describeFailing(p)
+		return queue + ": " + describeFailing(problem)
 	case apitypes.ProblemRefused:
-		return fmt.Sprintf("%s: %d %s refused by max_items, max_bytes or -max-item-size", queue, p.Refused, cli.Plural(int(p.Refused), "enqueue"))
+		return fmt.Sprintf("%s: %d %s refused by max_items, max_bytes or -max-item-size", queue, problem.Refused, cli.Plural(int(problem.Refused), "enqueue"))
 	case apitypes.ProblemCorrupt:
-		return fmt.Sprintf("%s: %d corrupt %s cannot be delivered", queue, p.Corrupt, cli.Plural(int(p.Corrupt), "message"))
+		return fmt.Sprintf("%s: %d corrupt %s cannot be delivered", queue, problem.Corrupt, cli.Plural(int(problem.Corrupt), "message"))
 	case apitypes.ProblemExpired:
-		return fmt.Sprintf("%s: messages expired unprocessed, most recently at %s", queue, Moment(p.LastExpiredMS))
+		return fmt.Sprintf("%s: messages expired unprocessed, most recently at %s", queue, Moment(problem.LastExpiredMS))
 	case apitypes.ProblemOverdue:
 		return queue + ": a job has been running for unusually long"
 	case apitypes.ProblemGrowing:
-		return fmt.Sprintf("%s: backlog growing, %d ready, %.1f/s in, %.1f/s out", queue, p.Ready, p.InPerS, p.OutPerS)
+		return fmt.Sprintf("%s: backlog growing, %d ready, %.1f/s in, %.1f/s out", queue, problem.Ready, problem.InPerS, problem.OutPerS)
 	case apitypes.ProblemExpiredEarly:
-		return fmt.Sprintf("%s: %d %s expired before being due: the TTL is too short", queue, p.ExpiredEarly, cli.Plural(int(p.ExpiredEarly), "message"))
+		return fmt.Sprintf("%s: %d %s expired before being due: the TTL is too short", queue, problem.ExpiredEarly, cli.Plural(int(problem.ExpiredEarly), "message"))
 	case apitypes.ProblemDead:
-		return fmt.Sprintf("%s: %d dead %s", queue, p.Dead, cli.Plural(int(p.Dead), "message"))
+		return fmt.Sprintf("%s: %d dead %s", queue, problem.Dead, cli.Plural(int(problem.Dead), "message"))
 	case apitypes.ProblemPaused:
-		return fmt.Sprintf("%s: %s, %d ready", queue, cmp.Or(Pause((*apitypes.Paused)(p.Paused)), "paused"), p.Ready)
+		return fmt.Sprintf("%s: %s, %d ready", queue, cmp.Or(Pause((*apitypes.Paused)(problem.Paused)), "paused"), problem.Ready)
 	case apitypes.ProblemDisk:
-		return "the disk is nearly full: " + config.RoundSize(p.FreeBytes) + " free"
+		return "the disk is nearly full: " + config.RoundSize(problem.FreeBytes) + " free"
 	case apitypes.ProblemMemory:
 		return "the memory budget for messages is used up: raise -memory"
 	case apitypes.ProblemFollower:
-		if p.LagMS > 0 && !p.Disconnected {
-			return fmt.Sprintf("the server %s is %v behind", p.Server, Duration(p.LagMS))
+		if problem.LagMS > 0 && !problem.Disconnected {
+			return fmt.Sprintf("the server %s is %v behind", problem.Server, Duration(problem.LagMS))
 		}
-		return fmt.Sprintf("the server %s is unreachable", p.Server)
+		return fmt.Sprintf("the server %s is unreachable", problem.Server)
 	default: // a kind without wording here, such as one from a newer server
-		return cli.Printable(p.Kind + " " + p.Queue)
+		return cli.Printable(problem.Kind + " " + problem.Queue)
 	}
 }
 
-func describeNoWorker(p *api.Problem) string {
-	text := fmt.Sprintf("%d %s and no worker", p.Ready, cli.Plural(int(p.Ready), "message"))
-	if p.LastWorker != "" {
-		text += ", the last was " + cli.Printable(p.LastWorker)
+func describeNoWorker(problem *api.Problem) string {
+	text := fmt.Sprintf("%d %s and no worker", problem.Ready, cli.Plural(int(problem.Ready), "message"))
+	if problem.LastWorker != "" {
+		text += ", the last was " + cli.Printable(problem.LastWorker)
 	}
 	return text
 }
 
-func describeStuck(p *api.Problem) string {
-	text := fmt.Sprintf("%d ready, but its workers are not finishing any", p.Ready)
-	if p.GroupsFull {
-		text = fmt.Sprintf("%d ready, %s", p.Ready, GroupsFull(p.HeldGroups))
+func describeStuck(problem *api.Problem) string {
+	text := fmt.Sprintf("%d ready, but its workers are not finishing any", problem.Ready)
+	if problem.GroupsFull {
+		text = fmt.Sprintf("%d ready, %s", problem.Ready, GroupsFull(problem.HeldGroups))
 	}
-	if p.HeldMS > 0 {
-		text += ", one has held a message for " + Age(p.HeldMS)
+	if problem.HeldMS > 0 {
+		text += ", one has held a message for " + Age(problem.HeldMS)
 	}
 	return text
 }
 
-func describeFailing(p *api.Problem) string {
+func describeFailing(problem *api.Problem) string {
 	text := "jobs are failing"
-	if p.Job != 0 {
-		text = SpinningJob(p.Job, p.Attempts) + "; " + text
+	if problem.Job != 0 {
+		text = SpinningJob(problem.Job, problem.Attempts) + "; " + text
 	}
-	if p.Error != "" {
-		text += " with " + cli.Quoted(p.Error)
+	if problem.Error != "" {
+		text += " with " + cli.Quoted(problem.Error)
 	}
-	text += fmt.Sprintf(", %d failed %s, %d waiting to retry", p.Failures, cli.Plural(int(p.Failures), "attempt"), p.Retrying)
-	if p.FailureRate > 0 {
-		text += ", failure rate " + Percent(p.FailureRate)
+	text += fmt.Sprintf(", %d failed %s, %d waiting to retry", problem.Failures, cli.Plural(int(problem.Failures), "attempt"), problem.Retrying)
+	if problem.FailureRate > 0 {
+		text += ", failure rate " + Percent(problem.FailureRate)
 	}
 	return text
 }
