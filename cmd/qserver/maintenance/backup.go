@@ -87,7 +87,9 @@ func interruptibleReader(ctx context.Context, in *os.File) (_ io.Reader, stop fu
 	stopWatching := context.AfterFunc(ctx, func() { pipeWriter.CloseWithError(context.Cause(ctx)) })
 	go func() {
 		// The wrapper hides the file's WriteTo method, with which CopyBuffer would ignore the large buffer.
-		_, err := io.CopyBuffer(pipeWriter, struct{ io.Reader }{in}, make([]byte, 1<<20))
+		readerOnly := struct{ io.Reader }{in}
+		buf := make([]byte, 1<<20)
+		_, err := io.CopyBuffer(pipeWriter, readerOnly, buf)
 		pipeWriter.CloseWithError(err)
 	}()
 
@@ -98,28 +100,42 @@ func interruptibleReader(ctx context.Context, in *os.File) (_ io.Reader, stop fu
 }
 
 // unpack writes the tree to the empty file `to` and verifies every row.
-func (s *backupSource) unpack(ctx context.Context, dest *os.File, progress offline.Progress) (report offline.SnapshotReport, err error) {
-	if s.file != nil {
-		err = s.file.Unpack(dest, progress)
-	} else {
+func (s *backupSource) unpack(
+	ctx context.Context, dest *os.File, progress offline.Progress,
+) (report offline.SnapshotReport, err error) {
+	isBareSnapshot := s.file == nil
+	if isBareSnapshot {
 		err = copySnapshot(dest, s.snapshot, progress)
+	} else {
+		err = s.file.Unpack(dest, progress)
 	}
 	if err != nil {
 		return report, err
 	}
+
 	report, err = offline.CheckSnapshot(ctx, dest.Name(), progress)
-	if err == nil && s.file == nil && report.NeedsLog {
-		err = fmt.Errorf("%w: it is the tree of a data directory, which is incomplete without its update log; copy the whole directory", backupfile.ErrNoBackup)
+	if err != nil {
+		return report, err
 	}
-	return report, err
+
+	if isBareSnapshot && report.NeedsLog {
+		return report, fmt.Errorf("%w: it is the tree of a data directory, which is incomplete without its update log; "+
+			"copy the whole directory", backupfile.ErrNoBackup)
+	}
+	return report, nil
 }
 
 func copySnapshot(to io.Writer, from io.Reader, progress offline.Progress) error {
-	for done := int64(0); ; done += 16 {
-		progress("MiB copied", done, 0)
-		if _, err := io.CopyN(to, from, 16<<20); err == io.EOF {
+	const chunkMiB = 16
+
+	for copiedMiB := int64(0); ; copiedMiB += chunkMiB {
+		progress("MiB copied", copiedMiB, 0) // the total is unknown
+
+		_, err := io.CopyN(to, from, chunkMiB<<20)
+		if err == io.EOF {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -141,13 +157,14 @@ func DescribeBackup(file *backupfile.Reader) string {
 			text += fmt.Sprintf("from a slave that was %d %s (%v) behind its master %s\n",
 				slave.RecordsBehind, cli.Plural(int(slave.RecordsBehind), "record"), lag, master)
 		} else {
-			text += fmt.Sprintf("warning: from a slave that was not connected to its master %s; it lacks everything that the master wrote after LSN %d\n",
-				master, header.LSN)
+			text += fmt.Sprintf("warning: from a slave that was not connected to its master %s; "+
+				"it lacks everything that the master wrote after LSN %d\n", master, header.LSN)
 		}
 	}
 
 	if file.Tree.Salvaged {
-		text += "warning: the server's data is corrupt, and the backup omits the affected messages; stop the server and run qserver check\n"
+		text += "warning: the server's data is corrupt, and the backup omits the affected messages; " +
+			"stop the server and run qserver check\n"
 	}
 	return text
 }
@@ -160,7 +177,8 @@ func (s *backupSource) describe(report offline.SnapshotReport) string {
 	case report.Lossy:
 		text += "warning: its server had lost some rows to corruption before the backup\n"
 	case report.Recount:
-		text += "warning: its counters disagree with its messages; it may lack jobs that finished while it was taken, and the jobs that they enqueued\n"
+		text += "warning: its counters disagree with its messages; " +
+			"it may lack jobs that finished while it was taken, and the jobs that they enqueued\n"
 	}
 	return text
 }

@@ -105,18 +105,19 @@ func checkStoreAndCluster(dir, repairCommand string, progress offline.Progress) 
 // that check found no problem. cluster.CheckFiles locks the cluster's subdirectory, so the caller must not hold that
 // lock.
 func checkCluster(dir string, report *offline.CheckReport) error {
-	store := &report.Extent
+	storeExtent := &report.Extent
 	if len(report.Problems) > 0 {
-		store = nil
+		storeExtent = nil // skips the comparison
 	}
-	err := cluster.CheckFiles(dir, store)
+	err := cluster.CheckFiles(dir, storeExtent)
 	if !errors.Is(err, storage.ErrDamaged) {
 		return err
 	}
+	const unknown = -1
 	report.Problems = append(report.Problems, offline.Problem{
 		File:     filepath.Join(dir, folder.ClusterName),
-		Offset:   -1,
-		Messages: -1,
+		Offset:   unknown,
+		Messages: unknown,
 		What:     strings.TrimSuffix(err.Error(), "; "+cluster.Advice),
 		Repair:   cluster.Advice,
 	})
@@ -131,7 +132,8 @@ func writeCheck(w io.Writer, report offline.CheckReport) error {
 		fmt.Fprintf(w, "the log ends in %d unsynced %s, which the next start will truncate\n", report.CutFrames, cli.Plural(report.CutFrames, "frame"))
 	}
 	if report.NoSuccessor && len(report.Problems) == 0 {
-		fmt.Fprintln(w, "warning: the last segment has no successor: this is harmless after a crash or a repair, but a copied directory may be incomplete")
+		fmt.Fprintln(w, "warning: the last segment has no successor: "+
+			"this is harmless after a crash or a repair, but a copied directory may be incomplete")
 	}
 
 	problemsErr := writeCheckProblems(w, report.Problems)
@@ -146,7 +148,8 @@ func writeCheckTable(w io.Writer, report offline.CheckReport) error {
 	for _, q := range report.Queues {
 		messages += q.Items
 		// Reserved messages are counted as ready, because no server has the directory open.
-		fmt.Fprintf(table, "%d\t%d\t%d\t%d\t%d\t  %s\n", q.Items, q.Ready+q.Reserved, q.Delayed, q.Dead, q.Bytes, cli.Quoted(q.Name))
+		ready := q.Ready + q.Reserved
+		fmt.Fprintf(table, "%d\t%d\t%d\t%d\t%d\t  %s\n", q.Items, ready, q.Delayed, q.Dead, q.Bytes, cli.Quoted(q.Name))
 	}
 	tableErr := table.Flush()
 
@@ -227,7 +230,14 @@ func newCheckJSON(report offline.CheckReport) checkJSON {
 		Problems:    []problemJSON{},
 	}
 	for _, q := range report.Queues {
-		out.Queues = append(out.Queues, queueJSON{q.Name, q.Items, q.Ready + q.Reserved, q.Delayed, q.Dead, q.Bytes})
+		out.Queues = append(out.Queues, queueJSON{
+			Name:    q.Name,
+			Items:   q.Items,
+			Ready:   q.Ready + q.Reserved, // reserved messages count as ready while no server runs
+			Delayed: q.Delayed,
+			Dead:    q.Dead,
+			Bytes:   q.Bytes,
+		})
 	}
 	for _, problem := range report.Problems {
 		out.Problems = append(out.Problems, problemJSON(problem))

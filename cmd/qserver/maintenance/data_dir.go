@@ -37,7 +37,10 @@ func useDataDir(dir string) (string, error) {
 // name.
 func trimKyotoParameters(operand string) string {
 	path, parameters, _ := strings.Cut(operand, "#")
-	if _, err := os.Lstat(operand); errors.Is(err, fs.ErrNotExist) && strings.Contains(parameters, "=") {
+	hasParameters := strings.Contains(parameters, "=")
+
+	_, err := os.Lstat(operand)
+	if hasParameters && errors.Is(err, fs.ErrNotExist) {
 		return path
 	}
 	return operand
@@ -51,7 +54,10 @@ func actAsOwner(path string) (string, error) {
 	dir := path
 	file := folder.TreePath(path)
 	relativePath := "."
-	if info, err := os.Stat(path); err == nil && !info.IsDir() {
+
+	info, err := os.Stat(path)
+	isFile := err == nil && !info.IsDir()
+	if isFile {
 		dir = filepath.Dir(path)
 		file = path
 		relativePath = filepath.Base(path)
@@ -122,11 +128,15 @@ func switchUser(uid, gid int) error {
 // dataDirError wraps an error from running command on dir, and adds an exit status or advice where it has one.
 func dataDirError(command, dir string, err error) error {
 	err = fmt.Errorf("%s %s: %w", command, dir, ExplainPermission(dir, err))
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
+	if errors.Is(err, fs.ErrNotExist) {
 		return cli.WithCode(cli.ExitNoInput, err)
-	case errors.Is(err, storage.ErrDamaged) && command != "repair" && !errors.Is(err, cluster.ErrLogCorrupt):
-		return fmt.Errorf("%w; nothing was changed; qserver repair %s makes the directory usable again; %s", err, shell.Quote(dir), folder.BeforeRepair)
+	}
+
+	// qserver repair fixes the store, but not a cluster node's Raft log.
+	repairable := errors.Is(err, storage.ErrDamaged) && !errors.Is(err, cluster.ErrLogCorrupt)
+	if repairable && command != "repair" {
+		return fmt.Errorf("%w; nothing was changed; qserver repair %s makes the directory usable again; %s",
+			err, shell.Quote(dir), folder.BeforeRepair)
 	}
 	return err
 }

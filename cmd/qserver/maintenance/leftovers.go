@@ -54,10 +54,11 @@ func findLeftovers(path string) (*leftovers, error) {
 		due:           map[uint64]int64{},
 	}
 
-	return messages, messages.eachRecord(func(rec *offline.LogRecord) error {
+	err := messages.eachRecord(func(rec *offline.LogRecord) error {
 		messages.track(rec)
 		return nil
 	})
+	return messages, err
 }
 
 const (
@@ -109,9 +110,11 @@ func (l *leftovers) trackPurge(op *queue.Op) {
 
 // dueAfterRelease returns the due time with which a released message is replayed.
 func dueAfterRelease(op *queue.Op) int64 {
-	// A retry has been delivered before, or holds its place in an ordered group. It loses its delay, because a
-	// delayed enqueue would let the rest of such a group overtake it.
-	isRetry := op.Count != 0 || (op.More != nil && op.More.Holds)
+	wasDelivered := op.Count != 0
+	holdsOrderedGroup := op.More != nil && op.More.Holds
+
+	// A retry loses its delay, because a delayed enqueue would let the rest of an ordered group overtake it.
+	isRetry := wasDelivered || holdsOrderedGroup
 	if isRetry {
 		return dueNow
 	}
@@ -257,7 +260,9 @@ func (l *leftovers) applyLaterChanges(msg *leftover) {
 
 		// qserver ulog -put -from 10 would skip a message enqueued at LSN 5, and so lose its update at LSN 12.
 		// Treat such a message as enqueued at 10.
-		if msg.lsn < l.replayStartLSN && l.replayStartLSN <= update.lsn {
+		enqueuedBeforeStart := msg.lsn < l.replayStartLSN
+		updatedSinceStart := update.lsn >= l.replayStartLSN
+		if enqueuedBeforeStart && updatedSinceStart {
 			msg.lsn = l.replayStartLSN
 			msg.enqueuedBeforeReplay = true
 		}

@@ -38,7 +38,8 @@ func RecoverNode(dir string, options RecoverOptions, stdout, stderr io.Writer) e
 		return err
 	}
 	if !options.FromStore {
-		return fmt.Errorf("%w; prefer a node with an intact log, or add -from-store to continue without it, which may lose acknowledged messages", err)
+		return fmt.Errorf("%w; prefer a node with an intact log, "+
+			"or add -from-store to continue without it, which may lose acknowledged messages", err)
 	}
 
 	fmt.Fprintf(stderr, "qserver: %v\n", err)
@@ -52,7 +53,8 @@ func recoverFromStore(dir string, look bool, stdout, stderr io.Writer) error {
 		return dataDirError("cluster recover", dir, err)
 	}
 
-	_, err = fmt.Fprintf(stdout, "%s: its store has %d %s, up to LSN %d. Records that were only in the Raft log are missing, even acknowledged ones.\n",
+	_, err = fmt.Fprintf(stdout, "%s: its store has %d %s, up to LSN %d. "+
+		"Records that were only in the Raft log are missing, even acknowledged ones.\n",
 		dir, recovered.Messages, cli.Plural(int(recovered.Messages), "message"), recovered.LSN)
 	if err != nil {
 		return err
@@ -79,9 +81,12 @@ func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 	if err != nil {
 		return dataDirError("cluster recover", dir, err)
 	}
-	_, err = fmt.Fprintf(stdout, `%s no longer belongs to a cluster. It has %d %s, up to entry %d of term %d.
-If another server of the cluster, even a lost one, had a later entry (qserver cluster recover -look DIR), messages may be missing here.
-`+restartAdvice, dir, recovered.Messages, cli.Plural(int(recovered.Messages), "message"), recovered.Last.Index, recovered.Last.Term)
+	const summary = "%s no longer belongs to a cluster. It has %d %s, up to entry %d of term %d.\n" +
+		"If another server of the cluster, even a lost one, had a later entry (qserver cluster recover -look DIR), " +
+		"messages may be missing here.\n"
+	_, err = fmt.Fprintf(stdout, summary+restartAdvice, dir,
+		recovered.Messages, cli.Plural(int(recovered.Messages), "message"),
+		recovered.Last.Index, recovered.Last.Term)
 	return err
 }
 
@@ -91,7 +96,8 @@ func printLastEntry(dir string, stdout io.Writer) error {
 	if err != nil {
 		return dataDirError("cluster recover", dir, err)
 	}
-	_, err = fmt.Fprintf(stdout, "%s: its log ends with entry %d of term %d\nThe server with the highest term, and among these the highest entry, is the most up to date.\n"+
+	_, err = fmt.Fprintf(stdout, "%s: its log ends with entry %d of term %d\n"+
+		"The server with the highest term, and among these the highest entry, is the most up to date.\n"+
 		"If a majority is lost, acknowledged messages may be missing even there, so keep the data of the other servers.\n",
 		dir, last.Index, last.Term)
 	return err

@@ -115,7 +115,8 @@ func rejoinDir(ctx context.Context, dir, masterAddr string, masterClient replica
 	if err != nil {
 		return dataDirError("rejoin", dir, err)
 	}
-	if fmt.Sprintf("%x", local.History) != masterStatus.History {
+	localHistory := fmt.Sprintf("%x", local.History)
+	if localHistory != masterStatus.History {
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf(
 			"rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, masterAddr))
 	}
@@ -149,14 +150,19 @@ func (f *formerMaster) lastCommonLSN(ctx context.Context, masterClient replicati
 	}
 	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, masterClient, lsns) }
 	divergence, err := replication.FindDivergence(localSums, masterSums, min(commonByEpochs, masterLSN))
-	switch {
-	case err != nil:
+	if err != nil {
 		return 0, dataDirError("rejoin", f.dir, err)
-	case !divergence.Diverged:
+	}
+
+	if !divergence.Diverged {
 		return commonByEpochs, nil
-	case !divergence.Known:
-		return 0, cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it and %s have different records in the same epoch, already at %d, and one of the update logs"+
-			" does not go back further; nothing was changed; to keep its data, move the directory away and start with an empty one", f.dir, f.newMaster, divergence.Common))
+	}
+	if !divergence.Known {
+		err := fmt.Errorf("rejoin %s: it and %s have different records in the same epoch, already at %d, "+
+			"and one of the update logs does not go back further; nothing was changed; "+
+			"to keep its data, move the directory away and start with an empty one",
+			f.dir, f.newMaster, divergence.Common)
+		return 0, cli.WithCode(cli.ExitNotDone, err)
 	}
 	return divergence.Common, nil
 }
@@ -164,14 +170,17 @@ func (f *formerMaster) lastCommonLSN(ctx context.Context, masterClient replicati
 // keepData prepares a directory without divergent records, unless it is ahead of the new master.
 func (f *formerMaster) keepData(masterLSN uint64, stdout io.Writer) error {
 	if f.state.Position.LSN > masterLSN {
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it is at record %d, but %s is only at %d in the same epoch: that server is not a new master, or is"+
-			" behind; nothing was changed", f.dir, f.state.Position.LSN, f.newMaster, masterLSN))
+		err := fmt.Errorf("rejoin %s: it is at record %d, but %s is only at %d in the same epoch: "+
+			"that server is not a new master, or is behind; nothing was changed",
+			f.dir, f.state.Position.LSN, f.newMaster, masterLSN)
+		return cli.WithCode(cli.ExitNotDone, err)
 	}
 
 	if err := RemoveRole(f.dir); err != nil { // the role file could make the server a master again
 		return dataDirError("rejoin", f.dir, err)
 	}
-	_, err := fmt.Fprintf(stdout, "%s has no divergent records\nStart the server with -sid, -mhost and -mport to follow the new master.\n", f.dir)
+	_, err := fmt.Fprintf(stdout, "%s has no divergent records\n"+
+		"Start the server with -sid, -mhost and -mport to follow the new master.\n", f.dir)
 	return err
 }
 
@@ -181,8 +190,10 @@ func (f *formerMaster) exportAndDiscard(commonLSN uint64, stdout io.Writer) erro
 	path := exportPath(f.dir, commonLSN+1, f.state.Position.LSN)
 	err := offline.ExportDiverged(f.dir, path, f.state.History, commonLSN, f.state.Position, f.state.Names)
 	if errors.Is(err, offline.ErrLogTooShort) {
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: %d divergent records after %d: %w; nothing was changed; to keep its data, move the directory"+
-			" away and start with an empty one", f.dir, divergentCount, commonLSN, err))
+		err = fmt.Errorf("rejoin %s: %d divergent records after %d: %w; nothing was changed; "+
+			"to keep its data, move the directory away and start with an empty one",
+			f.dir, divergentCount, commonLSN, err)
+		return cli.WithCode(cli.ExitNotDone, err)
 	}
 	if err != nil {
 		return dataDirError("rejoin", f.dir, err)

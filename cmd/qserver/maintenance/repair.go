@@ -65,18 +65,23 @@ const readyVerdict = "the directory is ready to use"
 // nodeVerdict checks a cluster node whose store has been repaired, and returns the conclusion to print, even with
 // an error. Only other nodes can replace its Raft log.
 func nodeVerdict(dir string, report offline.RepairReport, stderr io.Writer) (string, error) {
+	const uncheckedVerdict = "the cluster files were not checked"
+
 	checked, err := offline.Check(dir, cli.NewProgress(stderr).Report)
-	if err == nil {
-		err = checkCluster(dir, &checked)
+	if err != nil {
+		return uncheckedVerdict, dataDirError("repair", dir, err)
 	}
-	switch {
-	case err != nil:
-		return "the cluster files were not checked", dataDirError("repair", dir, err)
-	case len(checked.Problems) > 0:
-		return "this node cannot rejoin with its data",
-			cli.WithCode(cli.ExitData, fmt.Errorf("repair %s: %s; %s", dir, checked.Problems[0].What, cluster.Advice))
-	case len(report.Missing) > 0:
-		return "start the node, which fetches what it lacks from the others; if none survives, run qserver cluster recover " + shell.Quote(dir), nil
+	if err := checkCluster(dir, &checked); err != nil {
+		return uncheckedVerdict, dataDirError("repair", dir, err)
+	}
+
+	if len(checked.Problems) > 0 {
+		err := fmt.Errorf("repair %s: %s; %s", dir, checked.Problems[0].What, cluster.Advice)
+		return "this node cannot rejoin with its data", cli.WithCode(cli.ExitData, err)
+	}
+	if len(report.Missing) > 0 {
+		return "start the node, which fetches what it lacks from the others; " +
+			"if none survives, run qserver cluster recover " + shell.Quote(dir), nil
 	}
 	return readyVerdict, nil
 }
@@ -92,13 +97,15 @@ func writeVerdict(w io.Writer, report offline.RepairReport, verdict string) erro
 	for _, what := range report.Missing {
 		fmt.Fprintf(w, "missing: %s\n", what)
 	}
-	if len(report.Kept) == 0 && len(report.Missing) == 0 { // a count of 0 would read like a total loss
+	nothingRepaired := len(report.Kept) == 0 && len(report.Missing) == 0
+	if nothingRepaired { // omit the count of intact records: 0 would read like a total loss
 		if verdict == readyVerdict {
 			fmt.Fprintln(w, "no corruption was found")
 		}
 		_, err := fmt.Fprintln(w, verdict)
 		return err
 	}
-	_, err := fmt.Fprintf(w, "%d intact records and rows; %s\nundamaged files are not counted; qserver check lists the messages\n", report.Intact, verdict)
+	_, err := fmt.Fprintf(w, "%d intact records and rows; %s\n"+
+		"undamaged files are not counted; qserver check lists the messages\n", report.Intact, verdict)
 	return err
 }

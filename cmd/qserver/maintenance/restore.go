@@ -39,7 +39,8 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	if err != nil {
 		return err
 	}
-	backupName, dir := operands[0], operands[1]
+	backupName := operands[0]
+	dir := operands[1]
 	if dir == "" || dir == "-" {
 		return cli.UsageError("restore: %q is not a directory name (qserver restore -help)", dir)
 	}
@@ -128,11 +129,13 @@ func syncInBackground(file *os.File) (stop func() error) {
 
 // syncUntil fsyncs file periodically, until done is closed or an fsync fails.
 func syncUntil(done <-chan struct{}, file *os.File) error {
+	const syncInterval = 200 * time.Millisecond
+
 	for {
 		select {
 		case <-done:
 			return nil
-		case <-time.After(200 * time.Millisecond):
+		case <-time.After(syncInterval):
 		}
 		if err := file.Sync(); err != nil {
 			return err
@@ -143,7 +146,9 @@ func syncUntil(done <-chan struct{}, file *os.File) error {
 // actAsOwnerOfNew switches a process that runs as root to the owner of dir or, if dir does not exist, of its nearest
 // existing parent. It returns the path to use for dir from then on, because the working directory may have changed.
 func actAsOwnerOfNew(dir string) (string, error) {
-	existing, relativePath := filepath.Clean(dir), "."
+	// Walk up until a directory exists or has no parent. If only /srv exists, /srv/a/b is split into /srv and a/b.
+	existing := filepath.Clean(dir)
+	relativePath := "."
 	for existing != filepath.Dir(existing) {
 		if _, err := os.Stat(existing); err == nil {
 			break

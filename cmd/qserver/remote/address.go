@@ -47,5 +47,6 @@ func (r *Server) setURL(text string) error {
 		defaultPort = "443"
 	}
 	setHostPort := config.Address(&r.Admin)
-	return setHostPort(net.JoinHostPort(parsed.Hostname(), cmp.Or(parsed.Port(), defaultPort)))
+	port := cmp.Or(parsed.Port(), defaultPort)
+	return setHostPort(net.JoinHostPort(parsed.Hostname(), port))
 }

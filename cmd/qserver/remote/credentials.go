@@ -27,7 +27,8 @@ func OpenAuthorities(file string) (*Authorities, error) {
 	}
 	authorities := &Authorities{File: file}
 	if err := authorities.Reload(); err != nil {
-		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("-admin-ca: %w", cli.ExplainUnreadable(err)))
+		err = fmt.Errorf("-admin-ca: %w", cli.ExplainUnreadable(err))
+		return nil, cli.WithCode(cli.ExitConfig, err)
 	}
 	return authorities, nil
 }
@@ -35,11 +36,13 @@ func OpenAuthorities(file string) (*Authorities, error) {
 // Reload reads the file again. After an error, the previous certificates stay in use.
 func (p *Authorities) Reload() error {
 	pool, firstToExpire, err := ReadCertificates(p.File)
-	if err == nil {
-		p.pool.Store(pool)
-		p.first.Store(firstToExpire)
+	if err != nil {
+		return err
 	}
-	return err
+
+	p.pool.Store(pool)
+	p.first.Store(firstToExpire)
+	return nil
 }
 
 // Config returns the TLS configuration for a new connection, with the current CAs. If p is nil it returns nil, which
@@ -74,12 +77,17 @@ func ReadCertificates(file string) (pool *x509.CertPool, first *x509.Certificate
 	if !pool.AppendCertsFromPEM(text) {
 		return nil, nil, fmt.Errorf("certificate authority %s: the file contains no PEM certificate", file)
 	}
-	if bytes.Count(text, []byte("BEGIN CERTIFICATE")) > maxOwnCAs {
+	isSystemBundle := bytes.Count(text, []byte("BEGIN CERTIFICATE")) > maxOwnCAs
+	if isSystemBundle {
 		return pool, nil, nil
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if c, err := x509.ParseCertificate(block.Bytes); err == nil && (first == nil || c.NotAfter.Before(first.NotAfter)) {
-			first = c
+		cert, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			continue // not a certificate
+		}
+		if first == nil || cert.NotAfter.Before(first.NotAfter) {
+			first = cert
 		}
 	}
 	return pool, first, nil
@@ -101,8 +109,8 @@ func ReadSecret(flag, file string) ([]byte, error) {
 	}
 	secret = bytes.TrimSpace(secret)
 	if len(secret) < minSecretLength {
-		return nil, cli.UsageError("-%s %s: the secret must have at least %d characters; generate one with: head -c 32 /dev/urandom | base64",
-			flag, file, minSecretLength)
+		return nil, cli.UsageError("-%s %s: the secret must have at least %d characters; "+
+			"generate one with: head -c 32 /dev/urandom | base64", flag, file, minSecretLength)
 	}
 	return secret, nil
 }

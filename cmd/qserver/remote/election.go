@@ -14,8 +14,13 @@ import (
 const electionWait = 5 * time.Second
 
 // openAtLeader sends a request, and retries it for up to electionWait while a cluster's leader is changing.
-func openAtLeader(ctx context.Context, client replication.Client, method, uri, contentType string, request []byte) (*http.Response, error) {
-	for deadline := time.Now().Add(electionWait); ; {
+func openAtLeader(
+	ctx context.Context, client replication.Client, method, uri, contentType string, request []byte,
+) (*http.Response, error) {
+	const retryInterval = 50 * time.Millisecond
+	deadline := time.Now().Add(electionWait)
+
+	for {
 		response, err := openOnce(ctx, client, method, uri, contentType, request)
 		if !leaderNotReady(ctx, err) || time.Now().After(deadline) {
 			return response, err
@@ -23,7 +28,7 @@ func openAtLeader(ctx context.Context, client replication.Client, method, uri, c
 		select {
 		case <-ctx.Done():
 			return nil, err
-		case <-time.After(50 * time.Millisecond):
+		case <-time.After(retryInterval):
 		}
 	}
 }
@@ -32,9 +37,11 @@ func openAtLeader(ctx context.Context, client replication.Client, method, uri, c
 // longer does. Such a request had no effect.
 func leaderNotReady(ctx context.Context, err error) bool {
 	refused, ok := errors.AsType[*RefusedError](err)
-	partlyEnqueued := ok && len(refused.IDs) > 0
-	if !ok || partlyEnqueued {
+	if !ok {
 		return false
+	}
+	if len(refused.IDs) > 0 {
+		return false // some messages were enqueued, which a retry would duplicate
 	}
 	_, text, _ := strings.Cut(refused.Text, ": ") // after the address
 	switch text {

@@ -55,10 +55,13 @@ func (o ownCertificate) verifyIssuer(presented []*x509.Certificate) error {
 	if _, unknownIssuer := errors.AsType[x509.UnknownAuthorityError](err); !unknownIssuer {
 		return err
 	}
-	if verifyChain(o.chain, nil) == nil { // a public CA, which may sign each renewal with another intermediate
+	// A public CA may sign each renewal with another intermediate. Passing nil selects the system's CAs.
+	issuedByPublicCA := verifyChain(o.chain, nil) == nil
+	if issuedByPublicCA {
 		return verifyChain(presented, nil)
 	}
-	return fmt.Errorf("the server does not present the certificate in %s: reload it if you have replaced that file, or name its CA in admin-ca", o.file)
+	return fmt.Errorf("the server does not present the certificate in %s: "+
+		"reload it if you have replaced that file, or name its CA in admin-ca", o.file)
 }
 
 // verifyName accepts the server's certificate if it is the one in the local certificate file, covers one of that
@@ -96,9 +99,11 @@ func readChain(file string) (chain []*x509.Certificate) {
 		return nil
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if cert, err := x509.ParseCertificate(block.Bytes); err == nil {
-			chain = append(chain, cert)
+		cert, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			continue // not a certificate
 		}
+		chain = append(chain, cert)
 	}
 	return chain
 }

@@ -54,7 +54,9 @@ func ServerNames() (names []string) {
 	}
 	text, _ := textfile.Read(path)
 	for line := range strings.Lines(string(text)) {
-		if words := strings.Fields(line); len(words) > 0 && !strings.HasPrefix(words[0], "#") {
+		words := strings.Fields(line)
+		isEntry := len(words) > 0 && !strings.HasPrefix(words[0], "#")
+		if isEntry {
 			names = append(names, words[0])
 		}
 	}
@@ -73,12 +75,14 @@ func (r *Server) loadSavedServer(name string) error {
 	}
 	text, err := textfile.Read(path)
 	if err != nil {
-		return cli.WithCode(cli.ExitConfig, fmt.Errorf("-server %s: %w (qserver help servers explains the file)", name, err))
+		err = fmt.Errorf("-server %s: %w (qserver help servers explains the file)", name, err)
+		return cli.WithCode(cli.ExitConfig, err)
 	}
 
 	words, lineNumber := findEntry(string(text), name)
 	if words == nil {
-		return cli.UsageError("-server %s: %s has no such server; it has: %s", name, path, strings.Join(ServerNames(), ", "))
+		savedNames := strings.Join(ServerNames(), ", ")
+		return cli.UsageError("-server %s: %s has no such server; it has: %s", name, path, savedNames)
 	}
 	if err := r.applySavedEntry(path, words[1:]); err != nil {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s:%d: %w (qserver help servers)", path, lineNumber, err))
@@ -116,7 +120,9 @@ var entryWord = regexp.MustCompile(`(ca=|password-file=|token-file=)("(?:[^"\\]|
 // ca.pem" is one word, with the option ca= and the path my ca.pem.
 func splitEntry(line string) (words []string) {
 	for _, match := range entryWord.FindAllStringSubmatch(line, -1) {
-		word, option, quotedPath := match[0], match[1], match[2] // the last two are empty for a plain word
+		word := match[0]
+		option := match[1]
+		quotedPath := match[2] // empty for a plain word, so that Unquote fails
 		if path, err := strconv.Unquote(quotedPath); err == nil {
 			word = option + path
 		}
@@ -138,7 +144,8 @@ func (r *Server) applySavedEntry(path string, words []string) error {
 	}
 
 	// The entry replaces any earlier login and CA, even if it names none.
-	r.login, r.adminCA = "", ""
+	r.login = ""
+	r.adminCA = ""
 
 	options, err := parseEntryOptions(words[1:])
 	if err != nil {
@@ -153,13 +160,15 @@ func (r *Server) applySavedEntry(path string, words []string) error {
 
 // parseEntryOptions parses the KEY=VALUE words that follow a saved server's address, up to any comment.
 func parseEntryOptions(words []string) (map[string]string, error) {
+	knownKeys := []string{"user", "password", "password-file", "token", "token-file", "ca"}
+
 	options := make(map[string]string)
 	for _, word := range words {
 		if strings.HasPrefix(word, "#") {
 			break
 		}
 		key, value, ok := strings.Cut(word, "=")
-		if !ok || !slices.Contains([]string{"user", "password", "password-file", "token", "token-file", "ca"}, key) {
+		if !ok || !slices.Contains(knownKeys, key) {
 			return nil, errors.New("only user=, password=, password-file=, token=, token-file= and ca= may follow the address")
 		}
 		options[key] = value
@@ -169,16 +178,19 @@ func parseEntryOptions(words []string) (map[string]string, error) {
 
 // setLogin sets r's credentials from the options of an entry in the server list at path. A token overrides a password.
 func (r *Server) setLogin(path string, options map[string]string) error {
-	password, err := readEntrySecret(path, options, "password")
+	password, passwordErr := readEntrySecret(path, options, "password")
 	token, tokenErr := readEntrySecret(path, options, "token")
+	if err := errors.Join(passwordErr, tokenErr); err != nil {
+		return err
+	}
+
+	user := options["user"]
 	switch {
-	case err != nil || tokenErr != nil:
-		return errors.Join(err, tokenErr)
 	case token != "":
 		r.login = "Bearer " + token
-	case options["user"] != "" && password != "":
-		r.login = "Basic " + base64.StdEncoding.EncodeToString([]byte(options["user"]+":"+password))
-	case options["user"] != "" || password != "":
+	case user != "" && password != "":
+		r.login = "Basic " + base64.StdEncoding.EncodeToString([]byte(user+":"+password))
+	case user != "" || password != "":
 		return errors.New("user= and a password must be given together")
 	}
 	return nil
@@ -200,16 +212,23 @@ func readEntrySecret(path string, options map[string]string, kind string) (strin
 	if err != nil {
 		return "", err
 	}
-	return string(textfile.FirstLine(textfile.Decode(content))), checkPrivate(file)
+	secret := textfile.FirstLine(textfile.Decode(content))
+	return string(secret), checkPrivate(file)
 }
 
 // checkPrivate returns an error if file grants any permission to its group or to others.
 func checkPrivate(file string) error {
 	info, err := os.Stat(file)
-	if err == nil && info.Mode().Perm()&0o077 != 0 {
-		err = &fs.PathError{Op: "read", Path: file, Err: errors.New("it contains a password and is readable by other users: run chmod 600 " + shell.Quote(file))}
+	if err != nil {
+		return err
 	}
-	return err
+
+	const groupAndOthers = 0o077
+	if info.Mode().Perm()&groupAndOthers != 0 {
+		reason := errors.New("it contains a password and is readable by other users: run chmod 600 " + shell.Quote(file))
+		return &fs.PathError{Op: "read", Path: file, Err: reason}
+	}
+	return nil
 }
 
 // resolveRelative resolves file relative to the directory that contains path.

@@ -1,7 +1,6 @@
 package remote
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,7 +27,10 @@ func Open(ctx context.Context, client replication.Client, method, uri, contentTy
 	response, err := openAtLeader(ctx, client, method, uri, contentType, request)
 	if err != nil {
 		cancel(nil)
-		return nil, cmp.Or(watched.unresponsiveError(), err)
+		if cause := watched.unresponsiveError(); cause != nil {
+			return nil, cause
+		}
+		return nil, err
 	}
 
 	watched.body = response.Body
@@ -46,7 +48,8 @@ type stream struct {
 // cancelIfUnresponsive cancels the request if the server is frozen, which TCP keepalives cannot detect. Only a probe
 // that times out counts: other failures, such as those of DNS, say nothing about an open connection.
 func (s *stream) cancelIfUnresponsive(client replication.Client) {
-	probeInterval, probeTimeout := getTimeout, ChangeTimeout
+	const probeInterval = getTimeout
+	const probeTimeout = ChangeTimeout
 	for {
 		select {
 		case <-s.ctx.Done():
@@ -54,7 +57,8 @@ func (s *stream) cancelIfUnresponsive(client replication.Client) {
 		case <-time.After(probeInterval):
 		}
 		if probe(s.ctx, client, probeTimeout) == context.DeadlineExceeded {
-			s.cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w", client.Address, errUnresponsive)))
+			cause := fmt.Errorf("%s %w", client.Address, errUnresponsive)
+			s.cancel(cli.WithCode(cli.ExitUnavailable, cause))
 			return
 		}
 	}
@@ -70,8 +74,12 @@ func (s *stream) unresponsiveError() error {
 
 func (s *stream) Read(buf []byte) (int, error) {
 	n, err := s.body.Read(buf)
-	if err != nil && err != io.EOF {
-		err = cmp.Or(s.unresponsiveError(), err)
+	if err == nil || err == io.EOF {
+		return n, err
+	}
+
+	if cause := s.unresponsiveError(); cause != nil {
+		return n, cause
 	}
 	return n, err
 }

@@ -1,7 +1,6 @@
 package remote
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,10 +27,13 @@ func (e searchError) Error() string { return string(e) }
 // explainIfSearchAborted replaces err with the real cause if the context from withDefaultTimeout has canceled a search.
 // The original error would suggest a wrong address.
 func explainIfSearchAborted(ctx context.Context, client replication.Client, err error) error {
-	if why, ok := errors.AsType[searchError](context.Cause(ctx)); ok && cli.ExitCode(err) == cli.ExitUnavailable {
-		return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w; check its log and qserver status", client.Address, why))
+	cause, aborted := errors.AsType[searchError](context.Cause(ctx))
+	if !aborted || cli.ExitCode(err) != cli.ExitUnavailable {
+		return err
 	}
-	return err
+
+	explained := fmt.Errorf("%s %w; check its log and qserver status", client.Address, cause)
+	return cli.WithCode(cli.ExitUnavailable, explained)
 }
 
 // withDefaultTimeout returns a context with the time limit for a request: searchTimeout for a GET that reads messages,
@@ -65,13 +67,21 @@ func withDefaultTimeout(ctx context.Context, client replication.Client, method, 
 func probe(ctx context.Context, client replication.Client, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	_, _, err := client.Ask(ctx, http.MethodGet, "/healthz", nil, 4<<10)
-	return cmp.Or(ctx.Err(), err)
+	const maxBodySize = 4 << 10
+	_, _, err := client.Ask(ctx, http.MethodGet, "/healthz", nil, maxBodySize)
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return err
 }
 
 // waitUntilUnresponsive probes the server at the interval `every`, and returns when the server does not respond or ctx ends.
-func waitUntilUnresponsive(ctx context.Context, client replication.Client, interval time.Duration, progress func(step string, done, total int64)) {
-	for begun := time.Now(); ; {
+func waitUntilUnresponsive(
+	ctx context.Context, client replication.Client, interval time.Duration,
+	progress func(step string, done, total int64),
+) {
+	start := time.Now()
+	for {
 		select {
 		case <-ctx.Done():
 			return
@@ -80,6 +90,7 @@ func waitUntilUnresponsive(ctx context.Context, client replication.Client, inter
 		if probe(ctx, client, getTimeout) != nil {
 			return
 		}
-		progress("seconds spent waiting for the server's checkpoint and search", int64(time.Since(begun).Seconds()), 0)
+		secondsWaited := int64(time.Since(start).Seconds())
+		progress("seconds spent waiting for the server's checkpoint and search", secondsWaited, 0) // the total is unknown
 	}
 }

@@ -61,15 +61,19 @@ func Pause(pause *apitypes.Paused) string {
 
 // Age formats milliseconds in their two largest units, such as 3h12m. It returns "" unless ms is positive.
 func Age(ms int64) string {
-	age := Duration(ms)
 	const day = 24 * time.Hour
+	age := Duration(ms)
 	switch {
 	case age <= 0:
 		return ""
 	case age >= day:
-		return fmt.Sprintf("%dd%dh", age/day, age%day/time.Hour)
+		days := age / day
+		hours := age % day / time.Hour
+		return fmt.Sprintf("%dd%dh", days, hours)
 	case age >= time.Hour:
-		return fmt.Sprintf("%dh%dm", age/time.Hour, age%time.Hour/time.Minute)
+		hours := age / time.Hour
+		minutes := age % time.Hour / time.Minute
+		return fmt.Sprintf("%dh%dm", hours, minutes)
 	}
 	return age.String()
 }

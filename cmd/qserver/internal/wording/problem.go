@@ -71,7 +71,8 @@ func describeKind(problem *api.Problem) string {
 	case apitypes.ProblemDead:
 		return fmt.Sprintf("%s: %d dead %s", queue, problem.Dead, cli.Plural(int(problem.Dead), "message"))
 	case apitypes.ProblemPaused:
-		return fmt.Sprintf("%s: %s, %d ready", queue, cmp.Or(Pause((*apitypes.Paused)(problem.Paused)), "paused"), problem.Ready)
+		pause := Pause((*apitypes.Paused)(problem.Paused))
+		return fmt.Sprintf("%s: %s, %d ready", queue, cmp.Or(pause, "paused"), problem.Ready)
 	case apitypes.ProblemDisk:
 		return "the disk is nearly full: " + config.RoundSize(problem.FreeBytes) + " free"
 	case apitypes.ProblemMemory:
