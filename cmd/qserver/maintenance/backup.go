@@ -31,6 +31,7 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	reader, stopReading := interruptibleReader(ctx, in)
 	source := &backupSource{close: func() {
 		stopReading()
@@ -44,6 +45,7 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 		source.snapshot = buffered
 		return source, nil
 	}
+
 	source.file, err = backupfile.NewReader(buffered)
 	if err != nil {
 		source.close()
@@ -73,18 +75,19 @@ func openBackupInput(name string) (*os.File, error) {
 	return in, nil
 }
 
-// closeUnlessStdin closes the result of openBackupInput.
+// closeUnlessStdin closes a file that openBackupInput has returned, but leaves standard input open.
 func closeUnlessStdin(in *os.File) {
 	if in != os.Stdin {
 		in.Close()
 	}
 }
 
-// interruptibleReader reads in through a pipe that the end of ctx closes, because a read of standard input cannot be
-// interrupted. The caller must call stop.
+// interruptibleReader returns a reader of in whose reads fail as soon as ctx ends. It passes the data through a pipe,
+// because a read of standard input cannot be interrupted. The caller must call stop.
 func interruptibleReader(ctx context.Context, in *os.File) (_ io.Reader, stop func()) {
 	pipeReader, pipeWriter := io.Pipe()
 	stopWatching := context.AfterFunc(ctx, func() { pipeWriter.CloseWithError(context.Cause(ctx)) })
+
 	go func() {
 		// The wrapper hides the file's WriteTo method, with which CopyBuffer would ignore the large buffer.
 		readerOnly := struct{ io.Reader }{in}
@@ -99,7 +102,7 @@ func interruptibleReader(ctx context.Context, in *os.File) (_ io.Reader, stop fu
 	}
 }
 
-// unpack writes the tree to the empty file `to` and verifies every row.
+// unpack writes the backup's tree to the empty file dest, and verifies every row.
 func (s *backupSource) unpack(
 	ctx context.Context, dest *os.File, progress offline.Progress,
 ) (report offline.SnapshotReport, err error) {
@@ -125,6 +128,7 @@ func (s *backupSource) unpack(
 	return report, nil
 }
 
+// copySnapshot copies a snapshot to its end. It works in chunks, so that it can report its progress between them.
 func copySnapshot(to io.Writer, from io.Reader, progress offline.Progress) error {
 	const chunkMiB = 16
 
@@ -149,7 +153,9 @@ func DescribeBackup(file *backupfile.Reader) string {
 	}
 
 	header := file.Header
-	text := fmt.Sprintf("taken %s at LSN %d by qserver %s\n", header.Created.Format(time.RFC3339), header.LSN, cli.Printable(header.Version))
+	text := fmt.Sprintf("taken %s at LSN %d by qserver %s\n",
+		header.Created.Format(time.RFC3339), header.LSN, cli.Printable(header.Version))
+
 	if slave := header.Slave; slave != nil {
 		master := cli.Printable(slave.Master)
 		if slave.Connected {
@@ -169,9 +175,11 @@ func DescribeBackup(file *backupfile.Reader) string {
 	return text
 }
 
-// describe returns the text of DescribeBackup, with any warning that the verification report report calls for.
+// describe returns lines that say where the backup comes from, with a warning if its verification report shows that
+// jobs may be missing.
 func (s *backupSource) describe(report offline.SnapshotReport) string {
 	text := DescribeBackup(s.file)
+
 	switch {
 	case s.file != nil && s.file.Tree.Salvaged: // DescribeBackup has warned
 	case report.Lossy:
@@ -232,6 +240,7 @@ func (s *backupSource) writeReport(stdout io.Writer, report offline.SnapshotRepo
 		}
 		return json.NewEncoder(stdout).Encode(out)
 	}
+
 	fmt.Fprintln(stdout, s.describe(report))
 	return writeCheck(stdout, report.CheckReport)
 }

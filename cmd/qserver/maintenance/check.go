@@ -66,6 +66,7 @@ func checkDirectory(path string, asJSON bool, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	repairCommand := "qserver repair " + shell.Quote(path) // dir may be a relative path
 	report, err := checkStoreAndCluster(dir, repairCommand, cli.NewTerminalProgress(stderr).Report)
 	if err != nil {
@@ -79,6 +80,7 @@ func checkDirectory(path string, asJSON bool, stdout, stderr io.Writer) error {
 	} else {
 		writeErr = writeCheck(stdout, report)
 	}
+
 	if count := len(report.Problems); count > 0 {
 		damaged := fmt.Errorf("check %s: %w: %d %s", dir, storage.ErrDamaged, count, cli.Plural(count, "problem"))
 		return errors.Join(cli.WithCode(cli.ExitData, damaged), writeErr)
@@ -92,6 +94,7 @@ func checkStoreAndCluster(dir, repairCommand string, progress offline.Progress) 
 	if err != nil {
 		return report, err
 	}
+
 	for i := range report.Problems {
 		report.Problems[i].Repair = repairCommand
 	}
@@ -109,10 +112,12 @@ func checkCluster(dir string, report *offline.CheckReport) error {
 	if len(report.Problems) > 0 {
 		storeExtent = nil // skips the comparison
 	}
+
 	err := cluster.CheckFiles(dir, storeExtent)
 	if !errors.Is(err, storage.ErrDamaged) {
 		return err
 	}
+
 	const unknown = -1
 	report.Problems = append(report.Problems, offline.Problem{
 		File:     filepath.Join(dir, folder.ClusterName),
@@ -129,7 +134,8 @@ func writeCheck(w io.Writer, report offline.CheckReport) error {
 	tableErr := writeCheckTable(w, report)
 
 	if report.CutFrames > 0 {
-		fmt.Fprintf(w, "the log ends in %d unsynced %s, which the next start will truncate\n", report.CutFrames, cli.Plural(report.CutFrames, "frame"))
+		fmt.Fprintf(w, "the log ends in %d unsynced %s, which the next start will truncate\n",
+			report.CutFrames, cli.Plural(report.CutFrames, "frame"))
 	}
 	if report.NoSuccessor && len(report.Problems) == 0 {
 		fmt.Fprintln(w, "warning: the last segment has no successor: "+
@@ -144,17 +150,21 @@ func writeCheck(w io.Writer, report offline.CheckReport) error {
 func writeCheckTable(w io.Writer, report offline.CheckReport) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprint(table, "messages\tready\tdelayed\tdead\tbytes\t  queue\n")
+
 	var messages int64
 	for _, q := range report.Queues {
 		messages += q.Items
+
 		// Reserved messages are counted as ready, because no server has the directory open.
 		ready := q.Ready + q.Reserved
 		fmt.Fprintf(table, "%d\t%d\t%d\t%d\t%d\t  %s\n", q.Items, ready, q.Delayed, q.Dead, q.Bytes, cli.Quoted(q.Name))
 	}
 	tableErr := table.Flush()
 
-	fmt.Fprintf(w, "\n%d %s in %d %s; %d tree rows and %d log records read\n", messages, cli.Plural(int(messages), "message"),
-		len(report.Queues), cli.Plural(len(report.Queues), "queue"), report.TreeRows, report.Records)
+	fmt.Fprintf(w, "\n%d %s in %d %s; %d tree rows and %d log records read\n",
+		messages, cli.Plural(int(messages), "message"),
+		len(report.Queues), cli.Plural(len(report.Queues), "queue"),
+		report.TreeRows, report.Records)
 	return tableErr
 }
 
@@ -172,17 +182,21 @@ func writeCheckProblems(w io.Writer, problems []offline.Problem) error {
 	return err
 }
 
+// problemText describes where a problem is, how many messages it affects and how to repair it. A negative offset or
+// message count means that it is unknown.
 func problemText(problem offline.Problem) string {
 	text := "PROBLEM " + problem.File
 	if problem.Offset >= 0 {
 		text += fmt.Sprintf(" at offset %d", problem.Offset)
 	}
 	text += ": " + problem.What
+
 	if problem.Messages >= 0 {
 		text += fmt.Sprintf("\n  affected: %d %s", problem.Messages, cli.Plural(int(problem.Messages), "message"))
 	} else {
 		text += "\n  affected: an unknown number of messages"
 	}
+
 	if problem.Repair != "" {
 		text += "\n  repair:   " + problem.Repair
 	}
@@ -220,6 +234,7 @@ type problemJSON struct {
 	Repair   string `json:"repair,omitempty"`
 }
 
+// newCheckJSON converts a report to the output of qserver check -json. Empty lists are encoded as [], not null.
 func newCheckJSON(report offline.CheckReport) checkJSON {
 	out := checkJSON{
 		Queues:      []queueJSON{},
@@ -229,6 +244,7 @@ func newCheckJSON(report offline.CheckReport) checkJSON {
 		NoSuccessor: report.NoSuccessor,
 		Problems:    []problemJSON{},
 	}
+
 	for _, q := range report.Queues {
 		out.Queues = append(out.Queues, queueJSON{
 			Name:    q.Name,
@@ -239,6 +255,7 @@ func newCheckJSON(report offline.CheckReport) checkJSON {
 			Bytes:   q.Bytes,
 		})
 	}
+
 	for _, problem := range report.Problems {
 		out.Problems = append(out.Problems, problemJSON(problem))
 	}

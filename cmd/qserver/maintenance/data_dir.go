@@ -21,6 +21,7 @@ import (
 // returned path from then on. It does not lock the directory.
 func useDataDir(dir string) (string, error) {
 	dir = trimKyotoParameters(dir)
+
 	info, err := os.Stat(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -30,11 +31,12 @@ func useDataDir(dir string) (string, error) {
 	case !info.IsDir():
 		return "", cli.WithCode(cli.ExitNoInput, fmt.Errorf("%s is not a directory", dir))
 	}
+
 	return actAsOwner(dir)
 }
 
-// trimKyotoParameters returns the path in a database argument such as queue.kct#ktopts=p, unless a file has that whole
-// name.
+// trimKyotoParameters removes Kyoto Tycoon's tuning parameters from a path: queue.kct#ktopts=p becomes queue.kct. If a
+// file has that whole name, the path is returned unchanged.
 func trimKyotoParameters(operand string) string {
 	path, parameters, _ := strings.Cut(operand, "#")
 	hasParameters := strings.Contains(parameters, "=")
@@ -83,6 +85,7 @@ func actAsOwnerOf(file, dir string) (changedDir bool, err error) {
 	if err != nil {
 		return false, nil // if the file is missing, the command reports that later
 	}
+
 	const rootUID = 0
 	owner := info.Sys().(*syscall.Stat_t)
 	if os.Geteuid() != rootUID || owner.Uid == rootUID {
@@ -141,11 +144,11 @@ func dataDirError(command, dir string, err error) error {
 	return err
 }
 
-// ExplainPermission calls [folder.ExplainPermission].
+// ExplainPermission adds advice to a permission error in the data directory dir. See [folder.ExplainPermission].
 func ExplainPermission(dir string, err error) error { return folder.ExplainPermission(dir, err) }
 
-// RemoveRole calls [folder.RemoveRole].
+// RemoveRole deletes the file in which a data directory saves its replication role. See [folder.RemoveRole].
 func RemoveRole(data string) error { return folder.RemoveRole(data) }
 
-// RolePath calls [folder.RolePath].
+// RolePath returns the path of the file in which a data directory saves its replication role. See [folder.RolePath].
 func RolePath(data string) string { return folder.RolePath(data) }

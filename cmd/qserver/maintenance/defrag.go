@@ -27,21 +27,25 @@ automatically when it is idle.
 	}
 }
 
-// defrag implements qserver defrag. offline.DefragWithLog locks the data directory itself.
+// defrag implements qserver defrag, which reclaims the unused space in a stopped server's data directory, and prints
+// its size before and after. offline.DefragWithLog locks the data directory itself.
 func defrag(_ context.Context, args, _ []string, stdout, stderr io.Writer) error {
 	operands, err := cli.Parse(cli.NewFlags("defrag"), args, "DIR")
 	if err != nil {
 		return err
 	}
+
 	dir, err := useDataDir(operands[0])
 	if err != nil {
 		return err
 	}
+
 	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	before, after, err := offline.DefragWithLog(dir, cli.NewProgress(stderr).Report, log)
 	if err != nil {
 		return dataDirError("defrag", operands[0], err)
 	}
+
 	_, err = fmt.Fprintf(stdout, "before: %d bytes (%s)\nafter:  %d bytes (%s)\n",
 		before, config.RoundSize(before), after, config.RoundSize(after))
 	return err

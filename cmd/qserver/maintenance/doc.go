@@ -8,5 +8,12 @@ import "qserver/cmd/qserver/cli"
 
 // Commands returns the subcommands in the order in which the help lists them.
 func Commands() []cli.Command {
-	return cli.Escaping(checkCommand(), restoreCommand(), repairCommand(), defragCommand(), ulogCommand(), rejoinCommand())
+	return cli.Escaping(
+		checkCommand(),
+		restoreCommand(),
+		repairCommand(),
+		defragCommand(),
+		ulogCommand(),
+		rejoinCommand(),
+	)
 }

@@ -127,6 +127,7 @@ func (l *leftovers) trackRedrive(rec *offline.LogRecord) {
 	l.redrivenTo[op.ID] = op.Queue
 	l.enqueueLSN[op.ID] = rec.LSN
 	l.due[op.ID] = dueNow // op.Due is from the old queue; a move that keeps the delay logs a release afterward
+
 	delete(l.groupLimits, op.ID)
 	delete(l.updates, op.ID)
 }
@@ -139,6 +140,7 @@ func (l *leftovers) eachRecord(fn func(*offline.LogRecord) error) error {
 		return err
 	}
 	defer reader.Close()
+
 	savedByRejoin := reader.Diverged()
 	if !savedByRejoin {
 		return cli.UsageError("ulog: -put takes a file saved by qserver rejoin, but %s is a directory", l.path)
@@ -152,6 +154,7 @@ func (l *leftovers) eachRecord(fn func(*offline.LogRecord) error) error {
 		if err != nil {
 			return fmt.Errorf("ulog %s: %w", l.path, err)
 		}
+
 		if err := fn(rec); err != nil {
 			return err
 		}
@@ -162,6 +165,7 @@ func (l *leftovers) eachRecord(fn func(*offline.LogRecord) error) error {
 // buffer.
 func (l *leftovers) keepUpdate(rec *offline.LogRecord) {
 	update := &leftover{lsn: rec.LSN, queue: rec.Name, op: rec.Op, body: bytes.Clone(rec.Body)}
+
 	if fields := rec.Op.More; fields != nil {
 		// The update has optional fields, which supersede any group limit that was set earlier.
 		delete(l.groupLimits, update.op.ID)
@@ -171,11 +175,13 @@ func (l *leftovers) keepUpdate(rec *offline.LogRecord) {
 		// An update without optional fields keeps those of the previous update.
 		update.op.More = earlier.op.More
 	}
+
 	l.updates[update.op.ID] = update
 }
 
-// isRemoved reports whether the file removes the message of op.
+// isRemoved reports whether a record in the file acks, expires, deletes or purges the message of op.
 func (l *leftovers) isRemoved(op *queue.Op) bool {
+	// Dead letters survive a purge. If one is purged after its redrive, trackPurge has marked it as removed.
 	_, buried := l.redrivenTo[op.ID]
 	purged := op.ID <= l.purgedThrough[op.Queue] && !buried
 	return l.removed[op.ID] || purged
@@ -199,6 +205,7 @@ func (l *leftovers) updatedOlderJobs() (jobs []*leftover, withoutKey int) {
 		}
 	}
 
+	// A message is ordered by its ID, unless it has moved to the back of its queue and so has a position.
 	queueOrder := func(msg *leftover) uint64 { return cmp.Or(msg.op.Position, msg.op.ID) }
 	slices.SortFunc(jobs, func(a, b *leftover) int { return cmp.Compare(queueOrder(a), queueOrder(b)) })
 	return jobs, withoutKey
@@ -214,11 +221,13 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, ski
 		if msg.lsn < fromLSN {
 			return nil
 		}
+
 		hasExpired := msg.op.Expire != 0 && msg.op.Expire <= time.Now().UnixMilli()
 		if hasExpired {
 			expired++
 			return nil
 		}
+
 		return fn(&msg)
 	})
 	return expired, skippedUpdates, err
@@ -271,6 +280,7 @@ func (l *leftovers) applyLaterChanges(msg *leftover) {
 	if limit := l.groupLimits[msg.op.ID]; limit != 0 {
 		msg.op.More = msg.op.More.With(&queue.Fields{GroupLimit: limit})
 	}
+
 	if redrivenTo, hasDied := l.redrivenTo[msg.op.ID]; hasDied && redrivenTo == stillDead {
 		msg.op.Expire = 0 // a dead letter loses its TTL, as it does in the store
 	}

@@ -22,8 +22,8 @@ type RecoverOptions struct {
 }
 
 // RecoverNode implements qserver cluster recover, which converts a stopped node's data directory for standalone use. It
-// uses the node's Raft log. If that is corrupt, it continues from the store alone, but only with options.FromStore. With
-// options.Look, it only reports what the node has.
+// uses the node's Raft log. If that is corrupt, it continues from the store alone, but only with options.FromStore.
+// With options.Look, it only reports what the node has.
 func RecoverNode(dir string, options RecoverOptions, stdout, stderr io.Writer) error {
 	dir, err := useDataDir(dir)
 	if err != nil {
@@ -37,6 +37,7 @@ func RecoverNode(dir string, options RecoverOptions, stdout, stderr io.Writer) e
 	if !errors.Is(err, cluster.ErrLogCorrupt) {
 		return err
 	}
+
 	if !options.FromStore {
 		return fmt.Errorf("%w; prefer a node with an intact log, "+
 			"or add -from-store to continue without it, which may lose acknowledged messages", err)
@@ -46,7 +47,8 @@ func RecoverNode(dir string, options RecoverOptions, stdout, stderr io.Writer) e
 	return recoverFromStore(dir, options.Look, stdout, stderr)
 }
 
-// recoverFromStore implements RecoverNode for a node whose Raft log is corrupt. With look, it only reports.
+// recoverFromStore converts a cluster node's data directory for standalone use without its corrupt Raft log, and prints
+// the result. With look, it only prints what the store has.
 func recoverFromStore(dir string, look bool, stdout, stderr io.Writer) error {
 	recovered, err := cluster.RecoverStore(dir, look, cli.NewProgress(stderr).Report)
 	if err != nil {
@@ -62,7 +64,9 @@ func recoverFromStore(dir string, look bool, stdout, stderr io.Writer) error {
 	if look {
 		return nil
 	}
-	_, err = fmt.Fprintf(stdout, "It no longer belongs to a cluster. The corrupt log is kept in %s.\n%s", recovered.Kept, restartAdvice)
+
+	_, err = fmt.Fprintf(stdout, "It no longer belongs to a cluster. The corrupt log is kept in %s.\n%s",
+		recovered.Kept, restartAdvice)
 	return err
 }
 
@@ -81,6 +85,7 @@ func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 	if err != nil {
 		return dataDirError("cluster recover", dir, err)
 	}
+
 	const summary = "%s no longer belongs to a cluster. It has %d %s, up to entry %d of term %d.\n" +
 		"If another server of the cluster, even a lost one, had a later entry (qserver cluster recover -look DIR), " +
 		"messages may be missing here.\n"
@@ -96,6 +101,7 @@ func printLastEntry(dir string, stdout io.Writer) error {
 	if err != nil {
 		return dataDirError("cluster recover", dir, err)
 	}
+
 	_, err = fmt.Fprintf(stdout, "%s: its log ends with entry %d of term %d\n"+
 		"The server with the highest term, and among these the highest entry, is the most up to date.\n"+
 		"If a majority is lost, acknowledged messages may be missing even there, so keep the data of the other servers.\n",

@@ -48,7 +48,9 @@ If the first divergent record is no longer in the update log, DIR is left unchan
 }
 
 // fetchEpochs requests a server's replication status and its list of epochs.
-func fetchEpochs(ctx context.Context, masterClient replication.Client) (peer remote.PeerStatus, epochs []queue.Epoch, err error) {
+func fetchEpochs(
+	ctx context.Context, masterClient replication.Client,
+) (peer remote.PeerStatus, epochs []queue.Epoch, err error) {
 	var status struct {
 		remote.PeerStatus
 		Epochs []apitypes.Epoch
@@ -56,9 +58,10 @@ func fetchEpochs(ctx context.Context, masterClient replication.Client) (peer rem
 	if err := remote.Ask(ctx, masterClient, http.MethodGet, "/api/v1/replication", nil, &status); err != nil {
 		return peer, nil, err
 	}
+
 	for _, epoch := range status.Epochs {
 		nonce, err := strconv.ParseUint(epoch.Nonce, 16, 64)
-		if err != nil {
+		if err != nil { // a qserver would have sent a hexadecimal number
 			return peer, nil, remote.NoAdminPort(masterClient, err)
 		}
 		epochs = append(epochs, queue.Epoch{Number: epoch.Number, Nonce: nonce, LSN: epoch.LSN})
@@ -95,6 +98,7 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if err != nil {
 		return err
 	}
+
 	dir, err := useDataDir(operands[0])
 	if err != nil {
 		return err
@@ -106,15 +110,19 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 // new master lacks, it saves them to a file and discards the data.
 //
 // ReadState, ExportDiverged and Discard each lock the directory; no lock is held between them.
-func rejoinDir(ctx context.Context, dir, masterAddr string, masterClient replication.Client, stdout, stderr io.Writer) error {
+func rejoinDir(
+	ctx context.Context, dir, masterAddr string, masterClient replication.Client, stdout, stderr io.Writer,
+) error {
 	masterStatus, masterEpochs, err := fetchEpochs(ctx, masterClient)
 	if err != nil {
 		return err
 	}
+
 	local, err := offline.ReadState(dir, masterAddr, cli.NewProgress(stderr).Report)
 	if err != nil {
 		return dataDirError("rejoin", dir, err)
 	}
+
 	localHistory := fmt.Sprintf("%x", local.History)
 	if localHistory != masterStatus.History {
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf(
@@ -127,6 +135,7 @@ func rejoinDir(ctx context.Context, dir, masterAddr string, masterClient replica
 	if err != nil {
 		return err
 	}
+
 	if commonLSN == local.Position.LSN {
 		return former.keepData(masterStatus.LSN, stdout)
 	}
@@ -142,13 +151,16 @@ type formerMaster struct {
 
 // lastCommonLSN finds the last record that both servers have. Each promotion begins an epoch, so their lists of epochs
 // usually show it. The logs' checksums correct that result if the servers wrote different records within one epoch.
-func (f *formerMaster) lastCommonLSN(ctx context.Context, masterClient replication.Client, masterEpochs []queue.Epoch, masterLSN uint64) (uint64, error) {
+func (f *formerMaster) lastCommonLSN(
+	ctx context.Context, masterClient replication.Client, masterEpochs []queue.Epoch, masterLSN uint64,
+) (uint64, error) {
 	_, commonByEpochs := replication.OwnRecords(masterEpochs, f.state.Epochs, f.state.Position.LSN)
 
 	localSums := func(lsns []uint64) (ulog.Sums, error) {
 		return ulog.SumsOf(folder.LogPath(f.dir), f.state.Position, lsns)
 	}
 	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, masterClient, lsns) }
+
 	divergence, err := replication.FindDivergence(localSums, masterSums, min(commonByEpochs, masterLSN))
 	if err != nil {
 		return 0, dataDirError("rejoin", f.dir, err)
@@ -167,7 +179,8 @@ func (f *formerMaster) lastCommonLSN(ctx context.Context, masterClient replicati
 	return divergence.Common, nil
 }
 
-// keepData prepares a directory without divergent records, unless it is ahead of the new master.
+// keepData prepares a directory without divergent records to follow the new master, with its messages intact. It fails
+// if the directory is ahead of the new master.
 func (f *formerMaster) keepData(masterLSN uint64, stdout io.Writer) error {
 	if f.state.Position.LSN > masterLSN {
 		err := fmt.Errorf("rejoin %s: it is at record %d, but %s is only at %d in the same epoch: "+
@@ -179,6 +192,7 @@ func (f *formerMaster) keepData(masterLSN uint64, stdout io.Writer) error {
 	if err := RemoveRole(f.dir); err != nil { // the role file could make the server a master again
 		return dataDirError("rejoin", f.dir, err)
 	}
+
 	_, err := fmt.Fprintf(stdout, "%s has no divergent records\n"+
 		"Start the server with -sid, -mhost and -mport to follow the new master.\n", f.dir)
 	return err
@@ -188,6 +202,7 @@ func (f *formerMaster) keepData(masterLSN uint64, stdout io.Writer) error {
 func (f *formerMaster) exportAndDiscard(commonLSN uint64, stdout io.Writer) error {
 	divergentCount := f.state.Position.LSN - commonLSN
 	path := exportPath(f.dir, commonLSN+1, f.state.Position.LSN)
+
 	err := offline.ExportDiverged(f.dir, path, f.state.History, commonLSN, f.state.Position, f.state.Names)
 	if errors.Is(err, offline.ErrLogTooShort) {
 		err = fmt.Errorf("rejoin %s: %d divergent records after %d: %w; nothing was changed; "+
@@ -198,6 +213,7 @@ func (f *formerMaster) exportAndDiscard(commonLSN uint64, stdout io.Writer) erro
 	if err != nil {
 		return dataDirError("rejoin", f.dir, err)
 	}
+
 	if err := folder.Discard(f.dir); err != nil {
 		return dataDirError("rejoin", f.dir, err)
 	}
@@ -215,6 +231,7 @@ func fetchChecksums(ctx context.Context, masterClient replication.Client, lsns [
 	if err := remote.Ask(ctx, masterClient, http.MethodGet, replication.SumsURI(lsns), nil, &raw); err != nil {
 		return sums, err
 	}
+
 	sums, err = replication.ParseSums(raw)
 	if err != nil { // a qserver would have sent valid checksums
 		return sums, remote.NoAdminPort(masterClient, err)
@@ -222,9 +239,11 @@ func fetchChecksums(ctx context.Context, masterClient replication.Client, lsns [
 	return sums, nil
 }
 
-// exportPath returns the path of a new file for the records between two LSNs.
+// exportPath returns the path of a new file for the records between two LSNs. If the usual name is taken, it appends
+// .2, .3 and so on.
 func exportPath(dir string, fromLSN, toLSN uint64) string {
 	basePath := filepath.Join(dir, fmt.Sprintf("%s-%d-%d", folder.OwnRecordsPrefix, fromLSN, toLSN))
+
 	path := basePath
 	for suffix := 2; ; suffix++ {
 		if _, err := os.Lstat(path); err != nil {

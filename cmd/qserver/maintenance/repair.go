@@ -44,6 +44,7 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 	if err != nil {
 		return err
 	}
+
 	report, err := offline.Repair(dir, *cut, cli.NewProgress(stderr).Report)
 	if err != nil {
 		return dataDirError("repair", operands[0], err)
@@ -86,10 +87,12 @@ func nodeVerdict(dir string, report offline.RepairReport, stderr io.Writer) (str
 	return readyVerdict, nil
 }
 
+// writeRepair prints the report of a repair that has left the directory ready to use.
 func writeRepair(w io.Writer, report offline.RepairReport) error {
 	return writeVerdict(w, report, readyVerdict)
 }
 
+// writeVerdict prints which corrupt files a repair has kept and what is missing, followed by the verdict.
 func writeVerdict(w io.Writer, report offline.RepairReport, verdict string) error {
 	for _, name := range report.Kept {
 		fmt.Fprintf(w, "kept: %s\n", name)
@@ -97,6 +100,7 @@ func writeVerdict(w io.Writer, report offline.RepairReport, verdict string) erro
 	for _, what := range report.Missing {
 		fmt.Fprintf(w, "missing: %s\n", what)
 	}
+
 	nothingRepaired := len(report.Kept) == 0 && len(report.Missing) == 0
 	if nothingRepaired { // omit the count of intact records: 0 would read like a total loss
 		if verdict == readyVerdict {
@@ -105,6 +109,7 @@ func writeVerdict(w io.Writer, report offline.RepairReport, verdict string) erro
 		_, err := fmt.Fprintln(w, verdict)
 		return err
 	}
+
 	_, err := fmt.Fprintf(w, "%d intact records and rows; %s\n"+
 		"undamaged files are not counted; qserver check lists the messages\n", report.Intact, verdict)
 	return err

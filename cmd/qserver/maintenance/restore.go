@@ -39,6 +39,7 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	if err != nil {
 		return err
 	}
+
 	backupName := operands[0]
 	dir := operands[1]
 	if dir == "" || dir == "-" {
@@ -51,6 +52,7 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	notRestored := func(err error) error {
 		return fmt.Errorf("restore %s into %s: %w; nothing was restored", backupName, dir, err)
 	}
+
 	source, err := openBackup(ctx, backupName) // before root's privileges are dropped
 	if err != nil {
 		return notRestored(err)
@@ -64,6 +66,7 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	if err != nil {
 		return notRestored(err)
 	}
+
 	return printRestored(stdout, source, dir, report)
 }
 
@@ -74,6 +77,7 @@ func printRestored(stdout io.Writer, source *backupSource, dir string, report of
 		messages += q.Items
 		dead += q.Dead
 	}
+
 	_, err := fmt.Fprintf(stdout, "restored %d %s and %d dead %s in %d %s to %s\n%s",
 		messages, cli.Plural(int(messages), "message"),
 		dead, cli.Plural(int(dead), "letter"),
@@ -84,11 +88,14 @@ func printRestored(stdout io.Writer, source *backupSource, dir string, report of
 
 // restoreInto unpacks and verifies source in dir, and only then commits it as a data directory. It locks dir itself,
 // from BeginRestore until it returns.
-func restoreInto(ctx context.Context, source *backupSource, dir string, progress offline.Progress) (report offline.SnapshotReport, err error) {
+func restoreInto(
+	ctx context.Context, source *backupSource, dir string, progress offline.Progress,
+) (report offline.SnapshotReport, err error) {
 	dir, err = actAsOwnerOfNew(dir) // if run as root, switch to the owner of dir or its nearest existing parent
 	if err != nil {
 		return report, err
 	}
+
 	target, err := folder.BeginRestore(dir)
 	if err != nil {
 		return report, err
@@ -114,8 +121,8 @@ func restoreInto(ctx context.Context, source *backupSource, dir string, progress
 	return report, target.Commit()
 }
 
-// syncInBackground fsyncs file periodically, to keep the disk writing while file is unpacked and verified. Call stop exactly
-// once. It returns the first error, which a later fsync would not report.
+// syncInBackground fsyncs file periodically, to keep the disk writing while file is unpacked and verified. Call stop
+// exactly once. It returns the first error, which a later fsync would not report.
 func syncInBackground(file *os.File) (stop func() error) {
 	done := make(chan struct{})
 	result := make(chan error, 1)
@@ -137,6 +144,7 @@ func syncUntil(done <-chan struct{}, file *os.File) error {
 			return nil
 		case <-time.After(syncInterval):
 		}
+
 		if err := file.Sync(); err != nil {
 			return err
 		}

@@ -20,6 +20,7 @@ func (r *Server) setAdmin(text string) error {
 	if err := setHostPort(text); err != nil {
 		return errors.New("expected host:port or a URL")
 	}
+
 	r.tls = false
 	r.prefix = ""
 	r.addressParsed = true
@@ -34,6 +35,7 @@ func (r *Server) setURL(text string) error {
 	if !isHTTP || parsed.User != nil || parsed.Host == "" {
 		return errors.New("expected an address such as https://10.0.0.5:1978 or https://example.com/qserver")
 	}
+
 	r.tls = parsed.Scheme == "https"
 	r.prefix = strings.TrimRight(parsed.EscapedPath(), "/")
 	r.addressParsed = true
@@ -46,6 +48,7 @@ func (r *Server) setURL(text string) error {
 	case r.tls:
 		defaultPort = "443"
 	}
+
 	setHostPort := config.Address(&r.Admin)
 	port := cmp.Or(parsed.Port(), defaultPort)
 	return setHostPort(net.JoinHostPort(parsed.Hostname(), port))

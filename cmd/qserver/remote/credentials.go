@@ -25,6 +25,7 @@ func OpenAuthorities(file string) (*Authorities, error) {
 	if file == "" {
 		return nil, nil
 	}
+
 	authorities := &Authorities{File: file}
 	if err := authorities.Reload(); err != nil {
 		err = fmt.Errorf("-admin-ca: %w", cli.ExplainUnreadable(err))
@@ -54,7 +55,7 @@ func (p *Authorities) Config() *tls.Config {
 	return &tls.Config{RootCAs: p.pool.Load(), MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"}}
 }
 
-// FirstToExpire returns the loaded CA that expires first, as ReadCertificates does.
+// FirstToExpire returns the loaded CA that expires first, or nil if the file is a system bundle: see ReadCertificates.
 func (p *Authorities) FirstToExpire() *x509.Certificate { return p.first.Load() }
 
 // ReadAuthorities reads a PEM file of CA certificates.
@@ -73,14 +74,17 @@ func ReadCertificates(file string) (pool *x509.CertPool, first *x509.Certificate
 	if err != nil {
 		return nil, nil, fmt.Errorf("certificate authority: %w", err)
 	}
+
 	pool = x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(text) {
 		return nil, nil, fmt.Errorf("certificate authority %s: the file contains no PEM certificate", file)
 	}
+
 	isSystemBundle := bytes.Count(text, []byte("BEGIN CERTIFICATE")) > maxOwnCAs
 	if isSystemBundle {
 		return pool, nil, nil
 	}
+
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		cert, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
@@ -103,10 +107,12 @@ func ReadSecret(flag, file string) ([]byte, error) {
 	if file == "" {
 		return nil, nil
 	}
+
 	secret, err := textfile.ReadBytes(file, textfile.MaxSize)
 	if err != nil {
 		return nil, cli.UsageError("-%s: %w", flag, cli.ExplainUnreadable(err))
 	}
+
 	secret = bytes.TrimSpace(secret)
 	if len(secret) < minSecretLength {
 		return nil, cli.UsageError("-%s %s: the secret must have at least %d characters; "+

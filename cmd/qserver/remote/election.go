@@ -25,6 +25,7 @@ func openAtLeader(
 		if !leaderNotReady(ctx, err) || time.Now().After(deadline) {
 			return response, err
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil, err
@@ -43,12 +44,14 @@ func leaderNotReady(ctx context.Context, err error) bool {
 	if len(refused.IDs) > 0 {
 		return false // some messages were enqueued, which a retry would duplicate
 	}
+
 	_, text, _ := strings.Cut(refused.Text, ": ") // after the address
 	switch text {
 	case "no leader":
 		return refused.Status == http.StatusServiceUnavailable
-	case "no leader: qserver cluster shows why": // there has been none for a while, as when a new cluster's last node starts
-		// Commands that display the server's state report such an outage, instead of waiting for a leader.
+	case "no leader: qserver cluster shows why":
+		// There has been no leader for a while, as when a new cluster's last node starts. Commands that display the
+		// server's state report such an outage, instead of waiting for a leader.
 		waitsForLeader := ctx.Value(reportsOutages{}) == nil
 		return refused.Status == http.StatusServiceUnavailable && waitsForLeader
 	case "this server is starting":

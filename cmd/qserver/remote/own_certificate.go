@@ -50,16 +50,20 @@ func (r *Server) trustOwnCertificate(config *tls.Config, address string) {
 	}
 }
 
+// verifyIssuer checks that the chain that the server has presented leads to one of o.roots. If the local certificate
+// is from a public CA, the system's CAs are trusted too.
 func (o ownCertificate) verifyIssuer(presented []*x509.Certificate) error {
 	err := verifyChain(presented, o.roots)
 	if _, unknownIssuer := errors.AsType[x509.UnknownAuthorityError](err); !unknownIssuer {
 		return err
 	}
+
 	// A public CA may sign each renewal with another intermediate. Passing nil selects the system's CAs.
 	issuedByPublicCA := verifyChain(o.chain, nil) == nil
 	if issuedByPublicCA {
 		return verifyChain(presented, nil)
 	}
+
 	return fmt.Errorf("the server does not present the certificate in %s: "+
 		"reload it if you have replaced that file, or name its CA in admin-ca", o.file)
 }
@@ -88,6 +92,7 @@ func verifyChain(chain []*x509.Certificate, roots *x509.CertPool) error {
 	for _, cert := range chain[1:] {
 		intermediates.AddCert(cert)
 	}
+
 	_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates})
 	return err
 }
@@ -98,6 +103,7 @@ func readChain(file string) (chain []*x509.Certificate) {
 	if err != nil {
 		return nil
 	}
+
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		cert, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {

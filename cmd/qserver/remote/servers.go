@@ -52,6 +52,7 @@ func ServerNames() (names []string) {
 	if err != nil {
 		return nil
 	}
+
 	text, _ := textfile.Read(path)
 	for line := range strings.Lines(string(text)) {
 		words := strings.Fields(line)
@@ -66,7 +67,8 @@ func ServerNames() (names []string) {
 // loadSavedServer sets r's address and credentials from the saved server with this name.
 func (r *Server) loadSavedServer(name string) error {
 	if conflict := r.conflictingFlag(); conflict != "" {
-		return cli.UsageError("give -server %s or -%s, not both: the server list already provides that setting", name, conflict)
+		return cli.UsageError("give -server %s or -%s, not both: the server list already provides that setting",
+			name, conflict)
 	}
 
 	path, err := ServersPath()
@@ -84,6 +86,7 @@ func (r *Server) loadSavedServer(name string) error {
 		savedNames := strings.Join(ServerNames(), ", ")
 		return cli.UsageError("-server %s: %s has no such server; it has: %s", name, path, savedNames)
 	}
+
 	if err := r.applySavedEntry(path, words[1:]); err != nil {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s:%d: %w (qserver help servers)", path, lineNumber, err))
 	}
@@ -123,6 +126,7 @@ func splitEntry(line string) (words []string) {
 		word := match[0]
 		option := match[1]
 		quotedPath := match[2] // empty for a plain word, so that Unquote fails
+
 		if path, err := strconv.Unquote(quotedPath); err == nil {
 			word = option + path
 		}
@@ -167,6 +171,7 @@ func parseEntryOptions(words []string) (map[string]string, error) {
 		if strings.HasPrefix(word, "#") {
 			break
 		}
+
 		key, value, ok := strings.Cut(word, "=")
 		if !ok || !slices.Contains(knownKeys, key) {
 			return nil, errors.New("only user=, password=, password-file=, token=, token-file= and ca= may follow the address")
@@ -203,15 +208,18 @@ func readEntrySecret(path string, options map[string]string, kind string) (strin
 	if value := options[kind]; value != "" {
 		return value, checkPrivate(path)
 	}
+
 	file := options[kind+"-file"]
 	if file == "" {
 		return "", nil
 	}
+
 	file = resolveRelative(path, file)
 	content, err := textfile.ReadBytes(file, textfile.MaxSize)
 	if err != nil {
 		return "", err
 	}
+
 	secret := textfile.FirstLine(textfile.Decode(content))
 	return string(secret), checkPrivate(file)
 }

@@ -18,7 +18,8 @@ import (
 // SaveServer adds a server to the user's list, unless it is already there. It never changes an entry: if the name has
 // a different one, it returns an error that shows the line.
 func SaveServer(name, url, user, passwordFile, caFile string) error {
-	entry := fmt.Sprintf("%s %s user=%s password-file=%s ca=%s", name, url, user, quotePath(passwordFile), quotePath(caFile))
+	entry := fmt.Sprintf("%s %s user=%s password-file=%s ca=%s",
+		name, url, user, quotePath(passwordFile), quotePath(caFile))
 
 	path, text, err := readListToEdit()
 	if err != nil {
@@ -44,9 +45,11 @@ func readListToEdit() (path string, text []byte, err error) {
 	if err != nil {
 		return "", nil, err
 	}
+
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target // replace the file, not the link to it
 	}
+
 	text, err = textfile.Read(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", nil, err
@@ -67,7 +70,7 @@ func writeListWith(path string, text []byte, entry string) error {
 	return folder.WriteFile(path, text)
 }
 
-// quotePath quotes a path if splitEntry would otherwise divide it.
+// quotePath quotes a path that has white space inside it, so that it remains one word in the server list.
 func quotePath(path string) string {
 	if len(strings.Fields(path)) > 1 {
 		return strconv.Quote(path)

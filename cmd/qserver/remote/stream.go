@@ -16,7 +16,9 @@ var errUnresponsive = fmt.Errorf("has not responded for %v", ChangeTimeout)
 
 // Open sends a request to a server's HTTP port, and returns the response. The caller must close its body. If ctx has no
 // deadline, Open probes the server in the background, and cancels the request if a probe times out.
-func Open(ctx context.Context, client replication.Client, method, uri, contentType string, request []byte) (*http.Response, error) {
+func Open(
+	ctx context.Context, client replication.Client, method, uri, contentType string, request []byte,
+) (*http.Response, error) {
 	if _, ok := ctx.Deadline(); ok {
 		return openAtLeader(ctx, client, method, uri, contentType, request)
 	}
@@ -24,6 +26,7 @@ func Open(ctx context.Context, client replication.Client, method, uri, contentTy
 	ctx, cancel := context.WithCancelCause(ctx)
 	watched := &stream{ctx: ctx, cancel: cancel}
 	go watched.cancelIfUnresponsive(client)
+
 	response, err := openAtLeader(ctx, client, method, uri, contentType, request)
 	if err != nil {
 		cancel(nil)
@@ -50,12 +53,14 @@ type stream struct {
 func (s *stream) cancelIfUnresponsive(client replication.Client) {
 	const probeInterval = getTimeout
 	const probeTimeout = ChangeTimeout
+
 	for {
 		select {
 		case <-s.ctx.Done():
 			return
 		case <-time.After(probeInterval):
 		}
+
 		if probe(s.ctx, client, probeTimeout) == context.DeadlineExceeded {
 			cause := fmt.Errorf("%s %w", client.Address, errUnresponsive)
 			s.cancel(cli.WithCode(cli.ExitUnavailable, cause))
@@ -72,6 +77,7 @@ func (s *stream) unresponsiveError() error {
 	return nil
 }
 
+// Read reads from the response body. If it fails because the server has frozen, the error says so.
 func (s *stream) Read(buf []byte) (int, error) {
 	n, err := s.body.Read(buf)
 	if err == nil || err == io.EOF {
@@ -84,6 +90,7 @@ func (s *stream) Read(buf []byte) (int, error) {
 	return n, err
 }
 
+// Close closes the response body, and stops probing the server.
 func (s *stream) Close() error {
 	defer s.cancel(nil)
 	return s.body.Close()

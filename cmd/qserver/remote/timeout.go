@@ -39,7 +39,9 @@ func explainIfSearchAborted(ctx context.Context, client replication.Client, err 
 // withDefaultTimeout returns a context with the time limit for a request: searchTimeout for a GET that reads messages,
 // getTimeout for any other GET, and ChangeTimeout for other methods. A search is also canceled if the server stops
 // responding to probes.
-func withDefaultTimeout(ctx context.Context, client replication.Client, method, uri string) (context.Context, context.CancelFunc) {
+func withDefaultTimeout(
+	ctx context.Context, client replication.Client, method, uri string,
+) (context.Context, context.CancelFunc) {
 	if method != http.MethodGet {
 		return context.WithTimeout(ctx, ChangeTimeout)
 	}
@@ -67,6 +69,7 @@ func withDefaultTimeout(ctx context.Context, client replication.Client, method, 
 func probe(ctx context.Context, client replication.Client, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+
 	const maxBodySize = 4 << 10
 	_, _, err := client.Ask(ctx, http.MethodGet, "/healthz", nil, maxBodySize)
 	if ctx.Err() != nil {
@@ -75,7 +78,7 @@ func probe(ctx context.Context, client replication.Client, limit time.Duration) 
 	return err
 }
 
-// waitUntilUnresponsive probes the server at the interval `every`, and returns when the server does not respond or ctx ends.
+// waitUntilUnresponsive probes the server periodically, and returns when the server does not respond or ctx ends.
 func waitUntilUnresponsive(
 	ctx context.Context, client replication.Client, interval time.Duration,
 	progress func(step string, done, total int64),
@@ -87,9 +90,11 @@ func waitUntilUnresponsive(
 			return
 		case <-time.After(interval):
 		}
+
 		if probe(ctx, client, getTimeout) != nil {
 			return
 		}
+
 		secondsWaited := int64(time.Since(start).Seconds())
 		progress("seconds spent waiting for the server's checkpoint and search", secondsWaited, 0) // the total is unknown
 	}

@@ -17,7 +17,7 @@ func GroupsFull(held int64) string {
 	return fmt.Sprintf("all behind group limits; a retry holds %d %s", held, cli.Plural(int(held), "group"))
 }
 
-// Percent formats a fraction between 0 and 1 as a percentage.
+// Percent formats a fraction between 0 and 1 as a percentage. Below 10%, it keeps a decimal: 0.025 becomes "2.5%".
 func Percent(share float64) string {
 	if share > 0 && share < 0.1 {
 		return fmt.Sprintf("%.1f%%", 100*share)

@@ -17,8 +17,8 @@ func SpinningJob(id uint64, attempts int64) string {
 	return fmt.Sprintf("job %d has failed %d times and is retried without a delay", id, attempts)
 }
 
-// Problem describes problem in one line, as in "mail: 3 dead messages; 2 more queues like this". The line begins with problem.Text
-// if the server has supplied it, and otherwise with the wording for problem's kind.
+// Problem describes a problem in one line, as in "mail: 3 dead messages; 2 more queues like this". The line begins with
+// problem.Text if the server has supplied it, and otherwise with the wording for its kind.
 func Problem(problem *api.Problem) string {
 	text := describeKind(problem)
 	if problem.Text != "" {
@@ -30,10 +30,12 @@ func Problem(problem *api.Problem) string {
 	} else if problem.Class != "" {
 		text += ", job class " + cli.Printable(problem.Class)
 	}
+
 	hasNoreplyRefusals := problem.QuietRefused > 0
 	if hasNoreplyRefusals && problem.Error != "" { // the producer did not wait for the reply, so it never saw this error
 		text += " (" + cli.Printable(problem.Error) + ")"
 	}
+
 	if problem.SinceMS > 0 {
 		text += ", since " + Moment(problem.SinceMS)
 	}
@@ -43,12 +45,14 @@ func Problem(problem *api.Problem) string {
 	if problem.More > 0 {
 		text += fmt.Sprintf("; %d more %s like this", problem.More, cli.Plural(int(problem.More), "queue"))
 	}
+
 	return text
 }
 
 // describeKind returns the part of a problem's description that is specific to its kind.
 func describeKind(problem *api.Problem) string {
 	queue := cli.Quoted(problem.Queue)
+
 	switch problem.Kind {
 	case apitypes.ProblemNoWorker:
 		return queue + ": " + describeNoWorker(problem)
@@ -57,17 +61,21 @@ func describeKind(problem *api.Problem) string {
 	case apitypes.ProblemFailing:
 		return queue + ": " + describeFailing(problem)
 	case apitypes.ProblemRefused:
-		return fmt.Sprintf("%s: %d %s refused by max_items, max_bytes or -max-item-size", queue, problem.Refused, cli.Plural(int(problem.Refused), "enqueue"))
+		return fmt.Sprintf("%s: %d %s refused by max_items, max_bytes or -max-item-size",
+			queue, problem.Refused, cli.Plural(int(problem.Refused), "enqueue"))
 	case apitypes.ProblemCorrupt:
-		return fmt.Sprintf("%s: %d corrupt %s cannot be delivered", queue, problem.Corrupt, cli.Plural(int(problem.Corrupt), "message"))
+		return fmt.Sprintf("%s: %d corrupt %s cannot be delivered",
+			queue, problem.Corrupt, cli.Plural(int(problem.Corrupt), "message"))
 	case apitypes.ProblemExpired:
 		return fmt.Sprintf("%s: messages expired unprocessed, most recently at %s", queue, Moment(problem.LastExpiredMS))
 	case apitypes.ProblemOverdue:
 		return queue + ": a job has been running for unusually long"
 	case apitypes.ProblemGrowing:
-		return fmt.Sprintf("%s: backlog growing, %d ready, %.1f/s in, %.1f/s out", queue, problem.Ready, problem.InPerS, problem.OutPerS)
+		return fmt.Sprintf("%s: backlog growing, %d ready, %.1f/s in, %.1f/s out",
+			queue, problem.Ready, problem.InPerS, problem.OutPerS)
 	case apitypes.ProblemExpiredEarly:
-		return fmt.Sprintf("%s: %d %s expired before being due: the TTL is too short", queue, problem.ExpiredEarly, cli.Plural(int(problem.ExpiredEarly), "message"))
+		return fmt.Sprintf("%s: %d %s expired before being due: the TTL is too short",
+			queue, problem.ExpiredEarly, cli.Plural(int(problem.ExpiredEarly), "message"))
 	case apitypes.ProblemDead:
 		return fmt.Sprintf("%s: %d dead %s", queue, problem.Dead, cli.Plural(int(problem.Dead), "message"))
 	case apitypes.ProblemPaused:
@@ -87,6 +95,7 @@ func describeKind(problem *api.Problem) string {
 	}
 }
 
+// describeNoWorker describes a queue that nobody consumes, as in "3 messages and no worker".
 func describeNoWorker(problem *api.Problem) string {
 	text := fmt.Sprintf("%d %s and no worker", problem.Ready, cli.Plural(int(problem.Ready), "message"))
 	if problem.LastWorker != "" {
@@ -95,17 +104,20 @@ func describeNoWorker(problem *api.Problem) string {
 	return text
 }
 
+// describeStuck describes a queue whose ready messages make no progress, because of its workers or its group limits.
 func describeStuck(problem *api.Problem) string {
 	text := fmt.Sprintf("%d ready, but its workers are not finishing any", problem.Ready)
 	if problem.GroupsFull {
 		text = fmt.Sprintf("%d ready, %s", problem.Ready, GroupsFull(problem.HeldGroups))
 	}
+
 	if problem.HeldMS > 0 {
 		text += ", one has held a message for " + Age(problem.HeldMS)
 	}
 	return text
 }
 
+// describeFailing describes a queue's failures, as in "jobs are failing, 5 failed attempts, 2 waiting to retry".
 func describeFailing(problem *api.Problem) string {
 	text := "jobs are failing"
 	if problem.Job != 0 {
@@ -114,7 +126,9 @@ func describeFailing(problem *api.Problem) string {
 	if problem.Error != "" {
 		text += " with " + cli.Quoted(problem.Error)
 	}
-	text += fmt.Sprintf(", %d failed %s, %d waiting to retry", problem.Failures, cli.Plural(int(problem.Failures), "attempt"), problem.Retrying)
+
+	text += fmt.Sprintf(", %d failed %s, %d waiting to retry",
+		problem.Failures, cli.Plural(int(problem.Failures), "attempt"), problem.Retrying)
 	if problem.FailureRate > 0 {
 		text += ", failure rate " + Percent(problem.FailureRate)
 	}
