@@ -57,22 +57,22 @@ func (v variant) String() string {
 }
 
 // target builds the variant's server, if it needs a build of its own.
-func (v variant) target(ctx context.Context, e *env, sync string) (target, error) {
-	t, err := parseServer("qserver/" + sync)
+func (v variant) target(ctx context.Context, e *env, syncMode string) (target, error) {
+	result, err := parseServer("qserver/" + syncMode)
 	if err != nil {
-		return t, err
+		return result, err
 	}
-	t.name = v.name
-	t.binary = v.binary
-	t.flags = append(t.flags, strings.Fields(v.flags)...)
+	result.name = v.name
+	result.binary = v.binary
+	result.flags = append(result.flags, strings.Fields(v.flags)...)
 	switch {
 	case v.binary != "" && v.build != "":
 		err = fmt.Errorf("%s has both a binary and build flags: give only one", v.name)
 	case v.build != "":
-		t.binary = filepath.Join(e.dir, "qserver-"+v.name)
-		err = build(ctx, t.binary, strings.Fields(v.build)...)
+		result.binary = filepath.Join(e.dir, "qserver-"+v.name)
+		err = build(ctx, result.binary, strings.Fields(v.build)...)
 	}
-	return t, err
+	return result, err
 }
 
 // abRequests are the request types whose latencies are reported separately.
@@ -114,12 +114,12 @@ func abBodySize(n int64) int64 {
 func (m *abComparison) run(ctx context.Context, e *env, syncMode, profile string) error {
 	// Turn each variant into a target, which is a server that can be started, and prepare its latency histograms.
 	var targets []target
-	for i, v := range m.variants {
-		t, err := v.target(ctx, e, syncMode)
+	for i, side := range m.variants {
+		built, err := side.target(ctx, e, syncMode)
 		if err != nil {
 			return err
 		}
-		targets = append(targets, t)
+		targets = append(targets, built)
 
 		m.results[i].times = make(map[string]*latencies)
 		for _, name := range abRequests {
@@ -154,12 +154,12 @@ func (m *abComparison) measureRound(ctx context.Context, e *env, targets []targe
 		// Connect to both servers, and note their CPU time so far, so that the startup does not count.
 		var loads [2]*load
 		var cpuBefore [2]time.Duration
-		for i, s := range servers {
-			if loads[i], err = s.openLoad(ctx, m.workers, options); err != nil {
+		for i, srv := range servers {
+			if loads[i], err = srv.openLoad(ctx, m.workers, options); err != nil {
 				return err
 			}
 			defer loads[i].close()
-			if cpuBefore[i], err = s.proc.cpu(); err != nil {
+			if cpuBefore[i], err = srv.proc.cpu(); err != nil {
 				return err
 			}
 			m.requests[i].Store(0) // recordUsage divides the CPU time by this round's requests.
@@ -183,19 +183,19 @@ func (m *abComparison) loadOptions() loadOptions {
 }
 
 // profileDuring runs writeCPUProfile and do at the same time, and waits for both.
-func (s *server) profileDuring(ctx context.Context, file string, d time.Duration, do func() error) error {
+func (s *server) profileDuring(ctx context.Context, file string, period time.Duration, work func() error) error {
 	profiled := make(chan error, 1)
-	go func() { profiled <- s.writeCPUProfile(ctx, file, d) }()
-	err := do()
+	go func() { profiled <- s.writeCPUProfile(ctx, file, period) }()
+	err := work()
 	return errors.Join(err, <-profiled)
 }
 
-// writeCPUProfile profiles the server for d, but at least a second. It does nothing if file is empty.
-func (s *server) writeCPUProfile(ctx context.Context, file string, d time.Duration) error {
+// writeCPUProfile profiles the server for period, but at least a second. It does nothing if file is empty.
+func (s *server) writeCPUProfile(ctx context.Context, file string, period time.Duration) error {
 	if file == "" {
 		return nil
 	}
-	profile, err := s.http(ctx, http.MethodGet, fmt.Sprintf("/debug/pprof/profile?seconds=%d", max(int(d.Seconds()), 1)))
+	profile, err := s.http(ctx, http.MethodGet, fmt.Sprintf("/debug/pprof/profile?seconds=%d", max(int(period.Seconds()), 1)))
 	return errors.Join(err, os.WriteFile(file, profile, 0o644))
 }
 
@@ -208,16 +208,16 @@ func (m *abComparison) sendTraffic(ctx context.Context, e *env, loads [2]*load, 
 	interval := time.Duration(float64(time.Second) / m.rate) // between two operations
 	perWorker := int(e.warmUpTime+e.window) / int(interval) / m.workers
 
-	return loads[0].eachSession(func(s *session) error {
-		w := m.newWorker([2]*session{s, loads[1].sessions[s.index]}, round)
+	return loads[0].eachSession(func(sessionA *session) error {
+		worker := m.newWorker([2]*session{sessionA, loads[1].sessions[sessionA.index]}, round)
 
 		// Stagger the workers, so that together they send one operation per interval.
-		firstTick := began.Add(interval * time.Duration(s.index))
+		firstTick := began.Add(interval * time.Duration(sessionA.index))
 		period := interval * time.Duration(m.workers)
 		done := 0
 		return paced(ctx, firstTick, period, func() (bool, error) {
-			side := (done + s.index) % 2
-			if err := w.operation(side); err != nil {
+			side := (done + sessionA.index) % 2
+			if err := worker.operation(side); err != nil {
 				return false, fmt.Errorf("%s: %w", m.variants[side].name, err)
 			}
 			done++
@@ -235,16 +235,16 @@ func (m *abComparison) newWorker(sessions [2]*session, round int) *abWorker {
 
 // recordUsage verifies both loads, and records each server's memory and CPU time per request.
 func (m *abComparison) recordUsage(ctx context.Context, loads [2]*load, cpuBefore [2]time.Duration) error {
-	for i, l := range loads {
-		cpu, err := l.proc.cpu()
-		memory, err2 := l.proc.memory()
-		if err := errors.Join(err, err2, l.drainAndCheck(ctx)); err != nil {
+	for i, sideLoad := range loads {
+		cpu, err := sideLoad.proc.cpu()
+		memory, memoryErr := sideLoad.proc.memory()
+		if err := errors.Join(err, memoryErr, sideLoad.drainAndCheck(ctx)); err != nil {
 			return fmt.Errorf("%s: %w", m.variants[i].name, err)
 		}
-		side := &m.results[i]
-		side.cpu = append(side.cpu, float64((cpu-cpuBefore[i]).Microseconds())/float64(max(m.requests[i].Load(), 1)))
-		side.rss = append(side.rss, float64(memory.RSS)/(1<<20))
-		side.peak = append(side.peak, float64(memory.Peak)/(1<<20))
+		results := &m.results[i]
+		results.cpu = append(results.cpu, float64((cpu-cpuBefore[i]).Microseconds())/float64(max(m.requests[i].Load(), 1)))
+		results.rss = append(results.rss, float64(memory.RSS)/(1<<20))
+		results.peak = append(results.peak, float64(memory.Peak)/(1<<20))
 	}
 	return nil
 }
@@ -278,7 +278,7 @@ func (w *abWorker) operation(side int) error {
 		takeThreeEnd = takeOneEnd + 12
 		versionEnd   = takeThreeEnd + 5
 	)
-	s := w.sessions[side]
+	sess := w.sessions[side]
 	percentile := w.random.IntN(100)
 	queue := int64(w.zipf.Uint64())
 
@@ -286,17 +286,17 @@ func (w *abWorker) operation(side int) error {
 	case percentile < enqueueEnd:
 		return w.enqueue(side, queue)
 	case percentile < takeOneEnd:
-		return w.takeUpTo(1, side, s.numberedKey(queue))
+		return w.takeUpTo(1, side, sess.numberedKey(queue))
 	case percentile < takeThreeEnd:
-		return w.takeUpTo(3, side, s.numberedKey(queue))
+		return w.takeUpTo(3, side, sess.numberedKey(queue))
 	case percentile < versionEnd:
 		return w.timed(side, func() (string, error) {
-			_, err := s.memcache().Version()
+			_, err := sess.memcache().Version()
 			return "version", err
 		})
 	default:
 		return w.timed(side, func() (string, error) {
-			_, err := s.memcache().Stats("")
+			_, err := sess.memcache().Stats("")
 			return "stats", err
 		})
 	}
@@ -304,25 +304,25 @@ func (w *abWorker) operation(side int) error {
 
 // enqueue stores the next message in the numbered queue, and records the latency by the size of the body.
 func (w *abWorker) enqueue(side int, queue int64) error {
-	s := w.sessions[side]
+	sess := w.sessions[side]
 	return w.timed(side, func() (string, error) {
 		name := "set"
-		id := s.id(s.sent)
+		id := sess.id(sess.sent)
 		if abBodySize(id) >= 8<<10 {
 			name = "set of 8 KiB or more"
 		}
-		s.sent++
-		return name, s.Set(s.numberedKey(queue), s.msg.flags, s.msg.bodyOf(id))
+		sess.sent++
+		return name, sess.Set(sess.numberedKey(queue), sess.msg.flags, sess.msg.bodyOf(id))
 	})
 }
 
 // takeUpTo gets and acks up to limit messages from server A (side 0) or B (side 1), and times each request. After the
 // first get it uses the request "close/open", which acks the previous message and gets the next in one round trip.
 func (w *abWorker) takeUpTo(limit, side int, key []byte) error {
-	s := w.sessions[side]
+	sess := w.sessions[side]
 	var found bool // whether the latest request returned a message
 	get := func() (name string, err error) {
-		id, err := s.get(key, noWait)
+		id, err := sess.get(key, noWait)
 		found = id >= 0
 		if !found {
 			return "get, none there", err
@@ -330,7 +330,7 @@ func (w *abWorker) takeUpTo(limit, side int, key []byte) error {
 		return "get", err
 	}
 	ackAndGet := func() (name string, err error) {
-		id, err := s.ackAndGet(key, noWait)
+		id, err := sess.ackAndGet(key, noWait)
 		found = id >= 0
 		return "close/open", err
 	}
@@ -341,41 +341,41 @@ func (w *abWorker) takeUpTo(limit, side int, key []byte) error {
 	}
 
 	// The last message is acked here, so the session must not ack it again when it drains.
-	s.hasUnacked = false
+	sess.hasUnacked = false
 	if err != nil || !found {
 		return err
 	}
-	return w.timed(side, func() (string, error) { return "delete", s.ack(key) })
+	return w.timed(side, func() (string, error) { return "delete", sess.ack(key) })
 }
 
 // addTables adds two tables that compare server B with server A: the latency percentiles of each type of request, and
 // the CPU time and memory as medians of the rounds.
 func (m *abComparison) addTables(e *env) {
 	a, b := m.results[0], m.results[1]
-	what := fmt.Sprintf("A: %v; B: %v", m.variants[0], m.variants[1])
-	addABLatencyTable(e, what, a, b)
-	addABCostTable(e, what, a, b)
+	title := fmt.Sprintf("A: %v; B: %v", m.variants[0], m.variants[1])
+	addABLatencyTable(e, title, a, b)
+	addABCostTable(e, title, a, b)
 }
 
 // addABLatencyTable compares the latencies of each type of request that both servers have handled.
-func addABLatencyTable(e *env, what string, a, b abResults) {
-	t := e.table(what+": time of a request", "request", "of A", "of B", "A p50", "B p50", "p50, B/A", "A p90", "B p90", "p90, B/A", "A p99", "B p99", "p99, B/A")
+func addABLatencyTable(e *env, title string, a, b abResults) {
+	latencyTable := e.table(title+": time of a request", "request", "of A", "of B", "A p50", "B p50", "p50, B/A", "A p90", "B p90", "p90, B/A", "A p99", "B p99", "p99, B/A")
 	for _, name := range abRequests {
 		timesA, timesB := a.times[name], b.times[name]
 		if timesA.count() == 0 || timesB.count() == 0 {
 			continue
 		}
 		row := []any{name, count(timesA.count()), count(timesB.count())}
-		for _, p := range []float64{50, 90, 99} {
-			row = append(row, duration(timesA.percentile(p)), duration(timesB.percentile(p)), ratio(timesB.percentile(p))/ratio(timesA.percentile(p)))
+		for _, percent := range []float64{50, 90, 99} {
+			row = append(row, duration(timesA.percentile(percent)), duration(timesB.percentile(percent)), ratio(timesB.percentile(percent))/ratio(timesA.percentile(percent)))
 		}
-		t.row(row...)
+		latencyTable.row(row...)
 	}
 }
 
 // addABCostTable compares the servers' CPU time and memory.
-func addABCostTable(e *env, what string, a, b abResults) {
-	costs := e.table(what+": what it costs the server", "figure", "A", "B", "B/A")
+func addABCostTable(e *env, title string, a, b abResults) {
+	costs := e.table(title+": what it costs the server", "figure", "A", "B", "B/A")
 	addCost := func(name string, ofA, ofB []float64) {
 		medianA, medianB := spreadOf(ofA).Median, spreadOf(ofB).Median
 		costs.row(name, ratio(medianA), ratio(medianB), ratio(medianB/medianA))

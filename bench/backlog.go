@@ -55,46 +55,46 @@ memory and disk when it is filled, after restarts by kill -9 and SIGTERM, after 
 	},
 }
 
-// runDead measures what n dead letters cost a server. It enqueues and buries them, restarts the server after kill -9
+// runDead measures what total dead letters cost a server. It enqueues and buries them, restarts the server after kill -9
 // and after SIGTERM, and then redrives and consumes them. Each phase adds a row with its time, memory and disk usage.
-func runDead(ctx context.Context, e *env, s *server, connections int, n int64, msg *message) error {
-	l, err := openBacklog(ctx, s, connections, shape{fail: bury}, n, msg)
+func runDead(ctx context.Context, e *env, srv *server, connections int, total int64, msg *message) error {
+	letters, err := openBacklog(ctx, srv, connections, shape{fail: bury}, total, msg)
 	if err != nil {
 		return err
 	}
-	defer l.close()
+	defer letters.close()
 
-	recorder := e.newPhaseRecorder(s)
+	recorder := e.newPhaseRecorder(srv)
 	const wantLive = 0 // The server's message count leaves out dead letters.
-	if err := recorder.fillAndCrash(ctx, l.load, "set, get, bury", n, wantLive, l.fill); err != nil {
+	if err := recorder.fillAndCrash(ctx, letters.load, "set, get, bury", total, wantLive, letters.fill); err != nil {
 		return err
 	}
-	if err := recorder.restart(ctx, l.load, withSIGTERM); err != nil {
+	if err := recorder.restart(ctx, letters.load, withSIGTERM); err != nil {
 		return err
 	}
 
 	redriveAll := func() error {
-		first := l.sessions[0]
-		_, err := first.memcache().Kick(first.currentKey, n)
+		first := letters.sessions[0]
+		_, err := first.memcache().Kick(first.currentKey, total)
 		return err
 	}
-	if err := recorder.phase("kicked", n, redriveAll); err != nil {
+	if err := recorder.phase("kicked", total, redriveAll); err != nil {
 		return err
 	}
-	if err := l.checkCount(ctx, n); err != nil {
+	if err := letters.checkCount(ctx, total); err != nil {
 		return err
 	}
 
 	// The server closes a connection whose first command takes more than 10 seconds to come.
-	if err := l.reconnect(ctx); err != nil {
+	if err := letters.reconnect(ctx); err != nil {
 		return err
 	}
-	if err := recorder.phase("all taken", n, l.drain); err != nil {
+	if err := recorder.phase("all taken", total, letters.drain); err != nil {
 		return err
 	}
 
 	// Outside the timed phase, verify that every message has arrived and none is left.
-	return l.drainAndCheck(ctx)
+	return letters.drainAndCheck(ctx)
 }
 
 // inOrder runs steps until one fails.
@@ -108,18 +108,18 @@ func inOrder(steps ...func() error) error {
 }
 
 // step returns a function that runs one measured phase, for use with inOrder.
-func (w *phaseRecorder) step(name string, n int64, do func() error) func() error {
-	return func() error { return w.phase(name, n, do) }
+func (w *phaseRecorder) step(name string, messages int64, work func() error) func() error {
+	return func() error { return w.phase(name, messages, work) }
 }
 
-// fillAndCrash fills an empty server with n messages, checks that its message count equals live, and restarts it
+// fillAndCrash fills an empty server with total messages, checks that its message count equals live, and restarts it
 // after kill -9.
-func (w *phaseRecorder) fillAndCrash(ctx context.Context, l *load, name string, n, live int64, fill func() error) error {
+func (w *phaseRecorder) fillAndCrash(ctx context.Context, workload *load, name string, total, wantLive int64, fill func() error) error {
 	return inOrder(
 		w.step("empty", noMessages, func() error { return nil }),
-		w.step(name, n, fill),
-		func() error { return l.checkCount(ctx, live) },
-		func() error { return w.restart(ctx, l, withSIGKILL) },
+		w.step(name, total, fill),
+		func() error { return workload.checkCount(ctx, wantLive) },
+		func() error { return w.restart(ctx, workload, withSIGKILL) },
 	)
 }
 
@@ -137,24 +137,24 @@ const maxDrainedBytes = size(3 * 64 << 20)
 // run measures what a backlog of b.messages messages costs one server. It fills a queue, restarts the server after
 // kill -9 and after SIGTERM, and drains the queue. Each phase adds a table row with its duration and the memory and
 // disk usage.
-func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
+func (b *backlogRun) run(ctx context.Context, e *env, srv *server) error {
 	// Open a session for each worker, and one more, the holder. With -hold, it keeps the oldest message unacked during
 	// the drain, to show whether that keeps the server from reclaiming disk space.
 	options := loadOptions{layout: oneQueue, queue: "backlog", msg: blogMessage(), senders: b.connections}
-	l, err := s.openLoad(ctx, b.connections+1, options)
+	workload, err := srv.openLoad(ctx, b.connections+1, options)
 	if err != nil {
 		return err
 	}
-	defer l.close()
+	defer workload.close()
 
-	workers, holder := l.sessions[:b.connections], l.sessions[b.connections]
-	recorder := e.newPhaseRecorder(s)
-	rateTable := e.newDequeueRateTable(s)
+	workers, holder := workload.sessions[:b.connections], workload.sessions[b.connections]
+	recorder := e.newPhaseRecorder(srv)
+	rateTable := e.newDequeueRateTable(srv)
 
-	if err := b.fillAndCrash(ctx, recorder, l, workers); err != nil {
+	if err := b.fillAndCrash(ctx, recorder, workload, workers); err != nil {
 		return err
 	}
-	fullDiskUsage, err := b.checkpointAndRestart(ctx, recorder, l)
+	fullDiskUsage, err := b.checkpointAndRestart(ctx, recorder, workload)
 	if err != nil {
 		return err
 	}
@@ -162,14 +162,14 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	if err := b.holdMessage(holder); err != nil {
 		return err
 	}
-	compareRates := func() error { return b.compareDequeueRates(ctx, e, l, rateTable) }
+	compareRates := func() error { return b.compareDequeueRates(ctx, e, workload, rateTable) }
 	if err := recorder.phase("read from the head", noMessages, compareRates); err != nil {
 		return err
 	}
-	if err := b.drainAndReclaim(ctx, recorder, l, workers); err != nil {
+	if err := b.drainAndReclaim(ctx, recorder, workload, workers); err != nil {
 		return err
 	}
-	if err := b.ackHeldAndVerify(ctx, l, holder); err != nil {
+	if err := b.ackHeldAndVerify(ctx, workload, holder); err != nil {
 		return err
 	}
 
@@ -177,21 +177,21 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 }
 
 // newDequeueRateTable adds the table that compares the dequeue rate of a full queue with that of an almost empty one.
-func (e *env) newDequeueRateTable(s *server) *table {
-	return e.table(s.name+": get+delete at the head of the backlog and at an empty queue's, a second",
+func (e *env) newDequeueRateTable(srv *server) *table {
+	return e.table(srv.name+": get+delete at the head of the backlog and at an empty queue's, a second",
 		"connections", "backlog", "empty queue", "ratio", "aim")
 }
 
 // fillAndCrash measures how the workers enqueue the backlog, and how the server then restarts after kill -9.
-func (b *backlogRun) fillAndCrash(ctx context.Context, recorder *phaseRecorder, l *load, workers []*session) error {
+func (b *backlogRun) fillAndCrash(ctx context.Context, recorder *phaseRecorder, workload *load, workers []*session) error {
 	enqueueShare := func(worker *session) error { return worker.repeat(worker.shareOf(b.messages), enqueueOne) }
 	fill := func() error { return inParallel(workers, enqueueShare) }
 	wantLive := b.messages // The server must count every message after the fill.
-	return recorder.fillAndCrash(ctx, l, "filled", b.messages, wantLive, fill)
+	return recorder.fillAndCrash(ctx, workload, "filled", b.messages, wantLive, fill)
 }
 
 // checkpointAndRestart measures a checkpoint and a clean restart, and returns the disk usage of the full backlog.
-func (b *backlogRun) checkpointAndRestart(ctx context.Context, recorder *phaseRecorder, l *load) (full usage, err error) {
+func (b *backlogRun) checkpointAndRestart(ctx context.Context, recorder *phaseRecorder, workload *load) (full usage, err error) {
 	err = recorder.phase("after a checkpoint", noMessages, func() (err error) {
 		full, err = recorder.checkpoint(ctx, b.settle)
 		return err
@@ -199,16 +199,16 @@ func (b *backlogRun) checkpointAndRestart(ctx context.Context, recorder *phaseRe
 	if err != nil {
 		return usage{}, err
 	}
-	if err := recorder.restart(ctx, l, withSIGTERM); err != nil {
+	if err := recorder.restart(ctx, workload, withSIGTERM); err != nil {
 		return usage{}, err
 	}
-	return full, l.checkCount(ctx, b.messages)
+	return full, workload.checkCount(ctx, b.messages)
 }
 
 // drainAndReclaim measures how the workers take all but the held message, and how the data directory then shrinks.
-func (b *backlogRun) drainAndReclaim(ctx context.Context, recorder *phaseRecorder, l *load, workers []*session) error {
-	left := b.messages - l.seen.received()
-	if err := recorder.phase("drained", left, func() error { return inParallel(workers, (*session).drain) }); err != nil {
+func (b *backlogRun) drainAndReclaim(ctx context.Context, recorder *phaseRecorder, workload *load, workers []*session) error {
+	remaining := b.messages - workload.seen.received()
+	if err := recorder.phase("drained", remaining, func() error { return inParallel(workers, (*session).drain) }); err != nil {
 		return err
 	}
 	return recorder.phase("space reclaimed", noMessages, func() error {
@@ -218,34 +218,34 @@ func (b *backlogRun) drainAndReclaim(ctx context.Context, recorder *phaseRecorde
 }
 
 // ackHeldAndVerify acks the held message, which must be the only one left, and checks that each was delivered once.
-func (b *backlogRun) ackHeldAndVerify(ctx context.Context, l *load, holder *session) error {
+func (b *backlogRun) ackHeldAndVerify(ctx context.Context, workload *load, holder *session) error {
 	if b.hold {
-		countErr := l.checkCount(ctx, 1)
+		countErr := workload.checkCount(ctx, 1)
 		ackErr := holder.ack(holder.currentKey)
 		if err := errors.Join(countErr, ackErr); err != nil {
 			return err
 		}
 	}
-	return l.drainAndCheck(ctx)
+	return workload.drainAndCheck(ctx)
 }
 
 // reportFigures compares memory and disk usage with their targets. full is the disk usage of the whole backlog.
-func (b *backlogRun) reportFigures(e *env, w *phaseRecorder, full usage) error {
-	drained, err := w.diskUsage() // The table is added even if this fails.
+func (b *backlogRun) reportFigures(e *env, recorder *phaseRecorder, full usage) error {
+	drained, err := recorder.diskUsage() // The table is added even if this fails.
 
 	// The overhead is the peak beyond what an empty server uses and what its -memory flag allows.
-	memoryOverhead := w.peak.Anon - w.empty.Anon - b.memory
+	memoryOverhead := recorder.peak.Anon - recorder.empty.Anon - b.memory
 	payloadBytes := b.messages * int64(len(blogBody)) // Every message has a body of this size.
 	diskWithoutLog := full.Rest
 	diskPerPayloadByte := ratio(float64(diskWithoutLog) / float64(payloadBytes))
 
-	t := e.table(w.name+": figures", "figure", "measured", "aim")
-	t.row("anonymous memory, highest, above -memory and an empty server's", memoryOverhead, "64 MiB at most")
-	t.row("RSS, highest, all told", w.peak.RSS, "under 160 MB, 152.6 MiB (Kyoto Tycoon: 162,640 kB)")
-	t.row("bytes on disk after a checkpoint, without the log, by payload bytes",
+	figures := e.table(recorder.name+": figures", "figure", "measured", "aim")
+	figures.row("anonymous memory, highest, above -memory and an empty server's", memoryOverhead, "64 MiB at most")
+	figures.row("RSS, highest, all told", recorder.peak.RSS, "under 160 MB, 152.6 MiB (Kyoto Tycoon: 162,640 kB)")
+	figures.row("bytes on disk after a checkpoint, without the log, by payload bytes",
 		diskPerPayloadByte, "1.35 at most (Kyoto Tycoon: 1.11)")
-	t.row("log on disk after a checkpoint", full.Log, "two segments")
-	t.row("folder after all was acked", drained.total(), "64 MiB and two segments at most")
+	figures.row("log on disk after a checkpoint", full.Log, "two segments")
+	figures.row("folder after all was acked", drained.total(), "64 MiB and two segments at most")
 	return err
 }
 
@@ -261,24 +261,24 @@ func (b *backlogRun) holdMessage(holder *session) error {
 	return err
 }
 
-// repeat runs an operation until it has handled n messages. It returns errMissing if the messages run out first.
-func (s *session) repeat(n int64, do operation) error {
-	for n > 0 {
-		done, err := do(s)
-		if err == nil && done == 0 {
+// repeat runs an operation until it has handled remaining messages. It returns errMissing if the messages run out first.
+func (s *session) repeat(remaining int64, op operation) error {
+	for remaining > 0 {
+		handled, err := op(s)
+		if err == nil && handled == 0 {
 			err = errMissing
 		}
 		if err != nil {
 			return err
 		}
-		n -= done
+		remaining -= handled
 	}
 	return nil
 }
 
 // compareDequeueRates compares the get+delete rate at the head of the backlog with that of an almost empty queue. It
 // measures with one connection, where the round trip dominates, and with 16, where the server's own work does.
-func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *load, t *table) error {
+func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *load, rateTable *table) error {
 	connectionCounts := []int{1, 16}
 
 	// All rounds together take at most about a quarter of the backlog.
@@ -300,7 +300,7 @@ func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *l
 		}
 
 		const targetRatio = "0.85 at least"
-		t.row(count(connections), spreadOf(backlogRates), spreadOf(emptyRates),
+		rateTable.row(count(connections), spreadOf(backlogRates), spreadOf(emptyRates),
 			ratios(backlogRates, emptyRates), targetRatio)
 		if err := empty.checkAllReceived(); err != nil {
 			return err
@@ -324,7 +324,7 @@ func measureDequeueRates(rounds int, backlog, empty *load, perSession int64) (ba
 	}
 	measureEmpty := func() error {
 		// The empty queue gets only the messages that one round takes.
-		if err := inParallel(empty.sessions, func(s *session) error { return s.fill(perSession) }); err != nil {
+		if err := inParallel(empty.sessions, func(sess *session) error { return sess.fill(perSession) }); err != nil {
 			return err
 		}
 		perSecond, err := getDeleteRate(empty.sessions, perSession)
@@ -332,8 +332,8 @@ func measureDequeueRates(rounds int, backlog, empty *load, perSession int64) (ba
 		return err
 	}
 
-	err = inRounds(rounds, []*load{backlog, empty}, func(_ int, l *load) error {
-		if l == backlog {
+	err = inRounds(rounds, []*load{backlog, empty}, func(_ int, current *load) error {
+		if current == backlog {
 			return measureBacklog()
 		}
 		return measureEmpty()
@@ -344,7 +344,7 @@ func measureDequeueRates(rounds int, backlog, empty *load, perSession int64) (ba
 // getDeleteRate makes every session get and delete perSession messages, and returns their combined rate.
 func getDeleteRate(sessions []*session, perSession int64) (rate, error) {
 	began := time.Now()
-	if err := inParallel(sessions, func(s *session) error { return s.repeat(perSession, getDelete) }); err != nil {
+	if err := inParallel(sessions, func(sess *session) error { return sess.repeat(perSession, getDelete) }); err != nil {
 		return 0, err
 	}
 	return rateSince(began, perSession*int64(len(sessions))), nil

@@ -40,9 +40,9 @@ type baselineBatch struct {
 type baselineConn struct{ in, out []byte }
 
 // receive adds input to the connection's buffer, and handles each complete request in it. It accepts only "stats" and
-// sets such as "set jobs 0 0 5\r\nhello\r\n". It collects the bodies in b and the replies in c.out, which the caller
-// must not send before b is synced.
-func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
+// sets such as "set jobs 0 0 5\r\nhello\r\n". It collects the bodies in batch and the replies in c.out, which the caller
+// must not send before batch is synced.
+func (c *baselineConn) receive(input []byte, batch *baselineBatch) error {
 	c.in = append(c.in, input...)
 	rest := c.in
 	for {
@@ -52,23 +52,23 @@ func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
 		}
 
 		if string(bytes.TrimSpace(line)) == "stats" {
-			c.out = fmt.Appendf(c.out, "STAT curr_items %d\r\nEND\r\n", b.stored)
+			c.out = fmt.Appendf(c.out, "STAT curr_items %d\r\nEND\r\n", batch.stored)
 			rest = after
 			continue
 		}
 
-		n, err := baselineBodyLength(line)
+		bodyLen, err := baselineBodyLength(line)
 		if err != nil {
 			return err
 		}
-		if len(after)-len("\r\n") < n {
+		if len(after)-len("\r\n") < bodyLen {
 			break // The body is incomplete.
 		}
 
-		b.bodies = append(b.bodies, after[:n]...)
-		b.stored++
+		batch.bodies = append(batch.bodies, after[:bodyLen]...)
+		batch.stored++
 		c.out = append(c.out, "STORED\r\n"...)
-		rest = after[n+len("\r\n"):]
+		rest = after[bodyLen+len("\r\n"):]
 	}
 
 	// Keep an incomplete request for the next call.
@@ -79,9 +79,9 @@ func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
 // baselineBodyLength returns the body length that a line such as "set jobs 0 0 5" announces.
 func baselineBodyLength(line []byte) (int, error) {
 	lastWord := line[bytes.LastIndexByte(line, ' ')+1:]
-	n, err := strconv.Atoi(string(lastWord))
-	if !bytes.HasPrefix(line, []byte("set ")) || err != nil || n < 0 {
+	length, err := strconv.Atoi(string(lastWord))
+	if !bytes.HasPrefix(line, []byte("set ")) || err != nil || length < 0 {
 		return 0, fmt.Errorf("expected set or stats, got %.80q", line)
 	}
-	return n, nil
+	return length, nil
 }

@@ -26,14 +26,14 @@ const (
 )
 
 // addServer adds a node without a vote, or changes the address of a member.
-func (n *Node) addServer(m Member) error {
+func (n *Node) addServer(member Member) error {
 	return n.reconfigure("", "", func(r *raft.Raft) raft.Future {
-		return r.AddNonvoter(raft.ServerID(m.ID), peerAddress(m.ID, m.Address), 0, changeTimeout)
+		return r.AddNonvoter(raft.ServerID(member.ID), peerAddress(member.ID, member.Address), 0, changeTimeout)
 	})
 }
 
-func (n *Node) promoteServer(s raft.Server) error {
-	return n.reconfigure(s.ID, "", func(r *raft.Raft) raft.Future { return r.AddVoter(s.ID, s.Address, 0, changeTimeout) })
+func (n *Node) promoteServer(server raft.Server) error {
+	return n.reconfigure(server.ID, "", func(r *raft.Raft) raft.Future { return r.AddVoter(server.ID, server.Address, 0, changeTimeout) })
 }
 
 func (n *Node) removeServer(id raft.ServerID) error {
@@ -46,10 +46,10 @@ func (n *Node) removeServer(id raft.ServerID) error {
 func (n *Node) reconfigure(promoted, removed raft.ServerID, submit func(*raft.Raft) raft.Future) error {
 	n.membershipMu.Lock() // two changes that are each safe may be unsafe together
 	defer n.membershipMu.Unlock()
-	voters := slices.DeleteFunc(n.servers(), func(s raft.Server) bool {
-		return s.ID == removed || (s.Suffrage != raft.Voter && s.ID != promoted)
+	voters := slices.DeleteFunc(n.servers(), func(server raft.Server) bool {
+		return server.ID == removed || (server.Suffrage != raft.Voter && server.ID != promoted)
 	})
-	if promoted != "" && !slices.ContainsFunc(voters, func(s raft.Server) bool { return s.ID == promoted }) {
+	if promoted != "" && !slices.ContainsFunc(voters, func(server raft.Server) bool { return server.ID == promoted }) {
 		return errors.New("the node has been removed") // AddVoter would add it again
 	}
 	if err := n.probeMajority(voters); err != nil {
@@ -95,9 +95,9 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 // votersNotPast returns the addresses of the voters, other than this node, that have confirmed no entry after index.
 func (n *Node) votersNotPast(voters []raft.Server, index uint64) []string {
 	var missing []string
-	for _, s := range voters {
-		if string(s.ID) != n.self.ID && n.contactWith(s.ID).matchIndex <= index {
-			missing = append(missing, hostPort(s.Address))
+	for _, server := range voters {
+		if string(server.ID) != n.self.ID && n.contactWith(server.ID).matchIndex <= index {
+			missing = append(missing, hostPort(server.Address))
 		}
 	}
 	return missing
@@ -120,19 +120,19 @@ const maxNewVoterLagEntries = 100
 
 // promoteMembers gives a vote to new members that are reachable and have caught up.
 func (n *Node) promoteMembers() {
-	for _, s := range n.servers() {
-		if s.Suffrage == raft.Voter {
+	for _, server := range n.servers() {
+		if server.Suffrage == raft.Voter {
 			continue
 		}
 
 		// A replacement gets its vote only after the old member at its address has been removed.
-		sharesAddress := len(n.membersAt(hostPort(s.Address))) != 1
-		if sharesAddress || !n.keepsUp(s.ID, maxNewVoterLagEntries) {
+		sharesAddress := len(n.membersAt(hostPort(server.Address))) != 1
+		if sharesAddress || !n.keepsUp(server.ID, maxNewVoterLagEntries) {
 			continue
 		}
 
-		if err := n.promoteServer(s); err == nil {
-			n.Log.Info("a new member has caught up and is now a voter", "address", hostPort(s.Address))
+		if err := n.promoteServer(server); err == nil {
+			n.Log.Info("a new member has caught up and is now a voter", "address", hostPort(server.Address))
 		}
 	}
 }
@@ -145,14 +145,14 @@ func (n *Node) promoteMembers() {
 func (n *Node) removeReplaced() error {
 	members := n.members()
 	for _, old := range members {
-		for _, m := range members {
-			replacesOld := !m.Voter && m.Address == old.Address && m.ID != old.ID
+		for _, member := range members {
+			replacesOld := !member.Voter && member.Address == old.Address && member.ID != old.ID
 			if !replacesOld || old.ID == n.self.ID {
 				continue
 			}
 
-			p := n.queryOne(n.ctx, m.Address)
-			if p.Err == nil && p.Info.ID == m.ID {
+			peer := n.queryOne(n.ctx, member.Address)
+			if peer.Err == nil && peer.Info.ID == member.ID {
 				if err := n.removeServer(raft.ServerID(old.ID)); err != nil {
 					return err
 				}

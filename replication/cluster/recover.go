@@ -42,11 +42,11 @@ type Position struct{ Term, Index uint64 }
 
 // LastEntry returns the position of the last Raft entry in the data directory of a stopped node.
 func LastEntry(dir string) (Position, error) {
-	m, err := openStopped(dir)
+	node, err := openStopped(dir)
 	if err != nil {
 		return Position{}, err
 	}
-	return m.last, m.close()
+	return node.last, node.close()
 }
 
 // stoppedNode is the opened Raft log of a node that is not running. It holds the directory's lock until close.
@@ -70,38 +70,38 @@ func wrapRaftLogError(err error) error {
 
 // lockStopped locks the cluster files of a node that is not running.
 func lockStopped(dir string) (files, *folder.Lock, error) {
-	f := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}
+	clusterFiles := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}
 	var self identity
-	found, err := f.read(identityFile, &self)
+	found, err := clusterFiles.read(identityFile, &self)
 	switch {
 	case errors.Is(err, folder.ErrNewerFormat):
-		return f, nil, err
+		return clusterFiles, nil, err
 	case err != nil:
 		// An unreadable identity must not prevent recovery, which does not need it.
 	case !found || self.Cluster == "":
-		return f, nil, errors.New("it does not belong to a cluster")
+		return clusterFiles, nil, errors.New("it does not belong to a cluster")
 	}
 
-	lock, err := folder.Acquire(f.dir)
-	return f, lock, err
+	lock, err := folder.Acquire(clusterFiles.dir)
+	return clusterFiles, lock, err
 }
 
 // openStopped locks and opens the Raft log of a node that is not running, for inspection or recovery, and finds its
 // last entry. dir is the node's data directory. The caller must close the result.
 func openStopped(dir string) (*stoppedNode, error) {
-	f, lock, err := lockStopped(dir)
+	clusterFiles, lock, err := lockStopped(dir)
 	if err != nil {
 		return nil, err
 	}
 
 	// Opening a deleted log would silently create an empty one.
-	if err := requireRaftLogSegment(f); err != nil {
+	if err := requireRaftLogSegment(clusterFiles); err != nil {
 		return nil, errors.Join(wrapRaftLogError(err), lock.Close())
 	}
 
-	node := &stoppedNode{dir: f.dir, lock: lock}
-	node.log, err = openEntryLog(filepath.Join(f.dir, logDirName), logOptions{
-		fs:        f.fs,
+	node := &stoppedNode{dir: clusterFiles.dir, lock: lock}
+	node.log, err = openEntryLog(filepath.Join(clusterFiles.dir, logDirName), logOptions{
+		fs:        clusterFiles.fs,
 		keepBytes: 1 << 62, // never compact
 		log:       slog.New(slog.DiscardHandler),
 		leads:     func() bool { return false },
@@ -110,7 +110,7 @@ func openStopped(dir string) (*stoppedNode, error) {
 		return nil, errors.Join(wrapRaftLogError(err), lock.Close())
 	}
 
-	if err := node.findLast(f); err != nil {
+	if err := node.findLast(clusterFiles); err != nil {
 		return nil, errors.Join(wrapRaftLogError(err), node.close())
 	}
 	return node, nil
@@ -123,9 +123,9 @@ var ErrLogMissing = errors.New("the Raft log is missing")
 // requireRaftLogSegment fails if a member's Raft log has been deleted. Opening it would create an empty one, and the
 // node would vote for candidates that lack entries it has confirmed. A node's first segment is durable before it joins
 // a cluster, and its last is never removed.
-func requireRaftLogSegment(f files) error {
-	dir := filepath.Join(f.dir, logDirName)
-	names, err := f.fs.ReadDir(dir)
+func requireRaftLogSegment(clusterFiles files) error {
+	dir := filepath.Join(clusterFiles.dir, logDirName)
+	names, err := clusterFiles.fs.ReadDir(dir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -137,31 +137,31 @@ func requireRaftLogSegment(f files) error {
 
 // findLast sets m.last to the last entry of the log or of the snapshot, whichever is later. It fails if entries are
 // missing between the two.
-func (m *stoppedNode) findLast(f files) error {
-	var s raft.SnapshotMeta
-	found, err := f.read(snapshotMetaFile, &s)
+func (m *stoppedNode) findLast(clusterFiles files) error {
+	var snapshot raft.SnapshotMeta
+	found, err := clusterFiles.read(snapshotMetaFile, &snapshot)
 	if err != nil {
 		return err
 	}
-	onDisk := inventory{files: f, snapshot: s, log: m.log}
+	onDisk := inventory{files: clusterFiles, snapshot: snapshot, log: m.log}
 	if err := onDisk.verifyLogFollowsSnapshot(); err != nil {
 		return err
 	}
 	if found {
-		m.log.rebaseOnSnapshot(s.Index, s.Term) // discards entries that do not connect to the snapshot
+		m.log.rebaseOnSnapshot(snapshot.Index, snapshot.Term) // discards entries that do not connect to the snapshot
 	}
 
 	lastIndex, _ := m.log.LastIndex()
-	if lastIndex <= s.Index {
-		m.last = Position{Term: s.Term, Index: s.Index}
+	if lastIndex <= snapshot.Index {
+		m.last = Position{Term: snapshot.Term, Index: snapshot.Index}
 		return nil
 	}
 
-	var e raft.Log
-	if err := m.log.GetLog(lastIndex, &e); err != nil {
+	var lastEntry raft.Log
+	if err := m.log.GetLog(lastIndex, &lastEntry); err != nil {
 		return err
 	}
-	m.last = Position{Term: e.Term, Index: lastIndex}
+	m.last = Position{Term: lastEntry.Term, Index: lastIndex}
 	return nil
 }
 
@@ -176,23 +176,23 @@ type Recovered struct {
 // Recover converts the data directory of a stopped node into that of a standalone server. It applies the whole Raft
 // log, including entries that are not known to be committed, because they may have been acknowledged. It can be called
 // again after an error or a crash.
-func Recover(dir string, progress func(step string, done, total int64)) (r Recovered, err error) {
-	m, err := openStopped(dir)
+func Recover(dir string, progress func(step string, done, total int64)) (recovered Recovered, err error) {
+	node, err := openStopped(dir)
 	if err != nil {
-		return r, err
+		return recovered, err
 	}
-	r.Last = m.last
-	r.Messages, err = m.completeStore(dir, progress)
-	if err = errors.Join(err, m.close()); err != nil {
-		return r, err
+	recovered.Last = node.last
+	recovered.Messages, err = node.completeStore(dir, progress)
+	if err = errors.Join(err, node.close()); err != nil {
+		return recovered, err
 	}
 	// Remove the cluster's files atomically, by a rename: a node with only some of them would forget its votes. The
 	// next start deletes whatever a crash leaves behind.
-	gone := folder.OutgoingPath(dir)
-	if err := errors.Join(os.RemoveAll(gone), os.Rename(m.dir, gone), ulog.OS{}.SyncDir(dir)); err != nil {
-		return r, err
+	trashPath := folder.OutgoingPath(dir)
+	if err := errors.Join(os.RemoveAll(trashPath), os.Rename(node.dir, trashPath), ulog.OS{}.SyncDir(dir)); err != nil {
+		return recovered, err
 	}
-	return r, os.RemoveAll(gone)
+	return recovered, os.RemoveAll(trashPath)
 }
 
 // completeStore opens the store, applies the entries that it lacks, and closes it. It returns the number of messages.
@@ -202,8 +202,8 @@ func (m *stoppedNode) completeStore(dir string, progress func(step string, done,
 		return 0, err
 	}
 
-	last, _ := m.log.LastIndex()
-	err = catchUp(m.log, store, last)
+	lastIndex, _ := m.log.LastIndex()
+	err = catchUp(m.log, store, lastIndex)
 	if errors.Is(err, errForked) {
 		// The cluster had split, and a leader with conflicting records overwrote the end of the Raft log. Ignore those
 		// entries: the store has this node's own records.
@@ -232,40 +232,40 @@ type RecoveredStore struct {
 // RecoverStore converts the data directory of a stopped node into that of a standalone server. Unlike Recover, it
 // ignores the Raft log, so it works if that is corrupt. Records that had not reached the store are lost, even
 // acknowledged ones. If look is set, it only reports what the store has, and the node remains a member.
-func RecoverStore(dir string, look bool, progress func(step string, done, total int64)) (r RecoveredStore, err error) {
-	f, lock, err := lockStopped(dir)
+func RecoverStore(dir string, dryRun bool, progress func(step string, done, total int64)) (recovered RecoveredStore, err error) {
+	clusterFiles, lock, err := lockStopped(dir)
 	if err != nil {
-		return r, err
+		return recovered, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
 
-	r, err = inspectStoppedStore(dir, progress)
+	recovered, err = inspectStoppedStore(dir, progress)
 	if err != nil {
-		return r, err
+		return recovered, err
 	}
-	if look {
-		return r, nil
+	if dryRun {
+		return recovered, nil
 	}
 
 	// Leave the cluster by moving its files aside.
 	suffix := time.Now().UTC().Format("-20060102-150405")
-	r.Kept = filepath.Join(dir, folder.CorruptClusterPrefix+suffix)
-	if err := os.Rename(f.dir, r.Kept); err != nil {
-		return r, err
+	recovered.Kept = filepath.Join(dir, folder.CorruptClusterPrefix+suffix)
+	if err := os.Rename(clusterFiles.dir, recovered.Kept); err != nil {
+		return recovered, err
 	}
-	return r, ulog.OS{}.SyncDir(dir)
+	return recovered, ulog.OS{}.SyncDir(dir)
 }
 
 // inspectStoppedStore opens the existing store in dir, reads its LSN and number of messages, and closes it.
-func inspectStoppedStore(dir string, progress func(step string, done, total int64)) (r RecoveredStore, err error) {
+func inspectStoppedStore(dir string, progress func(step string, done, total int64)) (recovered RecoveredStore, err error) {
 	if _, err := os.Stat(folder.TreePath(dir)); err != nil { // opening would create an empty store
-		return r, err
+		return recovered, err
 	}
 	store, err := openFollower(dir, progress)
 	if err != nil {
-		return r, err
+		return recovered, err
 	}
-	r.LSN = store.AppliedLSN()
-	r.Messages = store.Stats().Items
-	return r, store.Close()
+	recovered.LSN = store.AppliedLSN()
+	recovered.Messages = store.Stats().Items
+	return recovered, store.Close()
 }

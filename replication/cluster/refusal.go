@@ -33,15 +33,15 @@ const refusalReportedFor = time.Hour
 // markSelfAsCopy marks this node's directory as a copy and tells the other nodes. It returns the error with which the
 // node ends.
 func (n *Node) markSelfAsCopy(original string, peers []Peer) error {
-	r := refusal{ID: n.self.ID, Original: original, Copy: n.Address}
-	if err := n.files.write(refusedFile, r); err != nil {
+	report := refusal{ID: n.self.ID, Original: original, Copy: n.Address}
+	if err := n.files.write(refusedFile, report); err != nil {
 		n.Log.Error("cannot mark this data directory as a copy: do not start it again", "error", err)
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, queryTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	for _, p := range peers {
-		wg.Go(func() { _ = n.callPeer(ctx, http.MethodPost, p.Address, refusedCopyPath, r, &struct{}{}) }) // older releases lack the path
+	for _, peer := range peers {
+		wg.Go(func() { _ = n.callPeer(ctx, http.MethodPost, peer.Address, refusedCopyPath, report, &struct{}{}) }) // older releases lack the path
 	}
 	wg.Wait()
 	return n.files.copyError(original)
@@ -49,10 +49,10 @@ func (n *Node) markSelfAsCopy(original string, peers []Peer) error {
 
 // requireNotRefused fails if this directory has been recognized as a copy.
 func (f files) requireNotRefused() error {
-	r := refusal{Original: "another address"}
-	found, err := f.read(refusedFile, &r)
+	report := refusal{Original: "another address"}
+	found, err := f.read(refusedFile, &report)
 	if found || errors.Is(err, errFileCorrupt) {
-		return f.copyError(r.Original)
+		return f.copyError(report.Original)
 	}
 	return err
 }
@@ -66,27 +66,27 @@ func (f files) copyError(original string) error {
 // serveRefusedCopy receives the report of a process that was started on a copy of a member's data directory, and is
 // exiting for that reason. The report is kept for the cluster's status.
 func (n *Node) serveRefusedCopy(w http.ResponseWriter, request *http.Request) {
-	var r refusal
-	err := json.NewDecoder(io.LimitReader(request.Body, 64<<10)).Decode(&r)
+	var report refusal
+	err := json.NewDecoder(io.LimitReader(request.Body, 64<<10)).Decode(&report)
 	if err == nil {
-		n.noteRefusal(r)
+		n.noteRefusal(report)
 	}
 	respond(w, err)
 }
 
 // noteRefusal keeps the latest refusal of each member. A copy that runs an older release keeps asking, and is logged
 // once.
-func (n *Node) noteRefusal(r refusal) {
-	if !slices.ContainsFunc(n.members(), func(m Member) bool { return m.ID == r.ID }) {
+func (n *Node) noteRefusal(report refusal) {
+	if !slices.ContainsFunc(n.members(), func(member Member) bool { return member.ID == report.ID }) {
 		return
 	}
-	r.noted = time.Now()
+	report.noted = time.Now()
 	n.mu.Lock()
-	last := n.refusals[r.ID]
-	n.refusals[r.ID] = r
+	previous := n.refusals[report.ID]
+	n.refusals[report.ID] = report
 	n.mu.Unlock()
-	if time.Since(last.noted) > time.Minute {
-		n.Log.Warn("a copy of a member was refused", "member", r.Original, "copy", r.Copy)
+	if time.Since(previous.noted) > time.Minute {
+		n.Log.Warn("a copy of a member was refused", "member", report.Original, "copy", report.Copy)
 	}
 }
 
@@ -94,15 +94,15 @@ func (n *Node) noteRefusal(r refusal) {
 // last hour. The key is the member's address. It omits members that have moved since.
 func (n *Node) RefusedCopies() map[string]string {
 	members := n.members()
-	texts := make(map[string]string)
+	warnings := make(map[string]string)
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, m := range members {
-		if r := n.refusals[m.ID]; r.Original == m.Address && time.Since(r.noted) < refusalReportedFor {
-			texts[m.Address] = fmt.Sprintf("%s: a copy of its data directory was started at %s and refused. Keep the copy stopped, and see %s",
-				m.Address, r.Copy, movedNodeDocs)
+	for _, member := range members {
+		if report := n.refusals[member.ID]; report.Original == member.Address && time.Since(report.noted) < refusalReportedFor {
+			warnings[member.Address] = fmt.Sprintf("%s: a copy of its data directory was started at %s and refused. Keep the copy stopped, and see %s",
+				member.Address, report.Copy, movedNodeDocs)
 		}
 	}
-	return texts
+	return warnings
 }

@@ -37,22 +37,22 @@ type part struct {
 }
 
 // splitRun encodes a run (a batch of records) as the data of one or more Raft entries. Each holds up to maxPartBytes of
-// the records, followed by a trailer that numbers the part. It clears r.Records to free their memory.
-func splitRun(r *replica.Run, term uint64) (entries [][]byte) {
-	partCount := (len(r.Records) + maxPartBytes - 1) / maxPartBytes // rounded up
-	p := part{Run: *r, term: term, number: 1, total: max(1, uint32(partCount))}
-	r.Records = nil
-	if p.total == 1 {
-		return [][]byte{p.appendTrailer(p.Records)}
+// the records, followed by a trailer that numbers the part. It clears run.Records to free their memory.
+func splitRun(run *replica.Run, term uint64) (entries [][]byte) {
+	partCount := (len(run.Records) + maxPartBytes - 1) / maxPartBytes // rounded up
+	current := part{Run: *run, term: term, number: 1, total: max(1, uint32(partCount))}
+	run.Records = nil
+	if current.total == 1 {
+		return [][]byte{current.appendTrailer(current.Records)}
 	}
 
-	for rest := p.Records; len(rest) > 0; p.number++ {
-		n := min(maxPartBytes, len(rest))
-		data := make([]byte, 0, n+trailerLen)
-		data = append(data, rest[:n]...)
-		data = p.appendTrailer(data)
+	for rest := current.Records; len(rest) > 0; current.number++ {
+		size := min(maxPartBytes, len(rest))
+		data := make([]byte, 0, size+trailerLen)
+		data = append(data, rest[:size]...)
+		data = current.appendTrailer(data)
 		entries = append(entries, data)
-		rest = rest[n:]
+		rest = rest[size:]
 	}
 	return entries
 }
@@ -61,35 +61,35 @@ func splitRun(r *replica.Run, term uint64) (entries [][]byte) {
 func (p *part) isLastOfRun() bool { return p.number == p.total }
 
 // appendTrailer appends the trailer that follows the records in p's entry.
-func (p *part) appendTrailer(b []byte) []byte {
+func (p *part) appendTrailer(buf []byte) []byte {
 	le := binary.LittleEndian
-	b = le.AppendUint64(b, p.After.LSN)
-	b = le.AppendUint32(b, p.After.Chain)
-	b = le.AppendUint64(b, p.End.LSN)
-	b = le.AppendUint32(b, p.End.Chain)
-	b = le.AppendUint64(b, p.term)
-	b = le.AppendUint32(b, p.number)
-	return le.AppendUint32(b, p.total)
+	buf = le.AppendUint64(buf, p.After.LSN)
+	buf = le.AppendUint32(buf, p.After.Chain)
+	buf = le.AppendUint64(buf, p.End.LSN)
+	buf = le.AppendUint32(buf, p.End.Chain)
+	buf = le.AppendUint64(buf, p.term)
+	buf = le.AppendUint32(buf, p.number)
+	return le.AppendUint32(buf, p.total)
 }
 
-// parsePart decodes an entry's data. The result's Records point into b.
-func parsePart(b []byte) (p part, err error) {
-	if len(b) < trailerLen {
-		return p, fmt.Errorf("an entry of %d bytes is too short for records", len(b))
+// parsePart decodes an entry's data. The result's Records point into data.
+func parsePart(data []byte) (parsed part, err error) {
+	if len(data) < trailerLen {
+		return parsed, fmt.Errorf("an entry of %d bytes is too short for records", len(data))
 	}
 	le := binary.LittleEndian
-	n := len(b) - trailerLen
-	tail := b[n:]
-	p.After = ulog.Position{LSN: le.Uint64(tail), Chain: le.Uint32(tail[8:])}
-	p.End = ulog.Position{LSN: le.Uint64(tail[12:]), Chain: le.Uint32(tail[20:])}
-	p.Records = b[:n:n]
-	p.term = le.Uint64(tail[24:])
-	p.number = le.Uint32(tail[32:])
-	p.total = le.Uint32(tail[36:])
-	if p.number == 0 || p.number > p.total {
-		return p, errors.New("an entry has an invalid part number")
+	recordsLen := len(data) - trailerLen
+	trailer := data[recordsLen:]
+	parsed.After = ulog.Position{LSN: le.Uint64(trailer), Chain: le.Uint32(trailer[8:])}
+	parsed.End = ulog.Position{LSN: le.Uint64(trailer[12:]), Chain: le.Uint32(trailer[20:])}
+	parsed.Records = data[:recordsLen:recordsLen]
+	parsed.term = le.Uint64(trailer[24:])
+	parsed.number = le.Uint32(trailer[32:])
+	parsed.total = le.Uint32(trailer[36:])
+	if parsed.number == 0 || parsed.number > parsed.total {
+		return parsed, errors.New("an entry has an invalid part number")
 	}
-	return p, nil
+	return parsed, nil
 }
 
 // runAssembler collects the parts of a run. The zero value is ready for use.
@@ -106,22 +106,22 @@ func (a *runAssembler) reset() { *a = runAssembler{} }
 // add reassembles a run, a batch of the store's records that may be split over several Raft entries. It takes the next
 // part, and returns the run and true once that is complete. A leader can be lost in the middle of a run, so a first
 // part, or a part out of sequence, discards what was collected before.
-func (a *runAssembler) add(p part) (r replica.Run, complete bool) {
-	if p.total == 1 {
+func (a *runAssembler) add(next part) (run replica.Run, complete bool) {
+	if next.total == 1 {
 		a.reset()
-		return p.Run, true
+		return next.Run, true
 	}
 
 	// A run is identified by its term and the log position that it follows.
-	sameRun := a.term == p.term && a.run.After == p.After
+	sameRun := a.term == next.term && a.run.After == next.After
 	switch {
-	case p.number == 1:
-		*a = runAssembler{run: p.Run, term: p.term, partsReceived: 1, partsTotal: p.total}
-		buffer := bulk.Make(int(p.total) * maxPartBytes) // large enough for all parts
-		a.run.Records = append(buffer[:0], p.Records...)
-	case sameRun && p.number == a.partsReceived+1:
+	case next.number == 1:
+		*a = runAssembler{run: next.Run, term: next.term, partsReceived: 1, partsTotal: next.total}
+		buffer := bulk.Make(int(next.total) * maxPartBytes) // large enough for all parts
+		a.run.Records = append(buffer[:0], next.Records...)
+	case sameRun && next.number == a.partsReceived+1:
 		a.partsReceived++
-		a.run.Records = append(a.run.Records, p.Records...)
+		a.run.Records = append(a.run.Records, next.Records...)
 	default:
 		a.reset()
 		return replica.Run{}, false
@@ -130,18 +130,18 @@ func (a *runAssembler) add(p part) (r replica.Run, complete bool) {
 	if a.partsReceived < a.partsTotal {
 		return replica.Run{}, false
 	}
-	r = a.run
+	run = a.run
 	a.reset()
-	return r, true
+	return run, true
 }
 
 // readPart reads an entry of the log. ok is false if it has no records. It takes log.mu, so the caller must not hold
 // it.
-func readPart(log *entryLog, index uint64) (p part, ok bool, err error) {
-	var e raft.Log
-	if err := log.GetLog(index, &e); err != nil || e.Type != raft.LogCommand {
-		return p, false, err
+func readPart(log *entryLog, index uint64) (parsed part, ok bool, err error) {
+	var logEntry raft.Log
+	if err := log.GetLog(index, &logEntry); err != nil || logEntry.Type != raft.LogCommand {
+		return parsed, false, err
 	}
-	p, err = parsePart(e.Data)
-	return p, true, err
+	parsed, err = parsePart(logEntry.Data)
+	return parsed, true, err
 }

@@ -33,26 +33,26 @@ type key struct {
 }
 
 // newKey derives the key for a secret, ignoring any byte order mark. Older releases include that mark, so a secret that
-// has one also gets a second key, k.verbatim, for rolling upgrades.
-func newKey(secret []byte) (k key, err error) {
+// has one also gets a second key, derived.verbatim, for rolling upgrades.
+func newKey(secret []byte) (derived key, err error) {
 	forms := textfile.SecretForms(secret)
 	withoutMark := forms[0]
-	k, err = deriveKey(withoutMark)
+	derived, err = deriveKey(withoutMark)
 	if err != nil || len(forms) == 1 {
-		return k, err
+		return derived, err
 	}
 
 	withMark := forms[1]
 	verbatim, err := deriveKey(withMark)
-	k.verbatim = &verbatim
-	return k, err
+	derived.verbatim = &verbatim
+	return derived, err
 }
 
-// withEitherKey calls try with k and, if that fails, with its verbatim form.
-func withEitherKey[T any](k *key, try func(*key) (T, error)) (T, error) {
-	result, err := try(k)
-	if err != nil && k.verbatim != nil {
-		return try(k.verbatim)
+// withEitherKey calls try with clusterKey and, if that fails, with its verbatim form.
+func withEitherKey[T any](clusterKey *key, try func(*key) (T, error)) (T, error) {
+	result, err := try(clusterKey)
+	if err != nil && clusterKey.verbatim != nil {
+		return try(clusterKey.verbatim)
 	}
 	return result, err
 }
@@ -61,33 +61,33 @@ func withEitherKey[T any](k *key, try func(*key) (T, error)) (T, error) {
 var scryptCost = 1 << 15
 
 // deriveKey derives the HMAC key and a self-signed TLS certificate. The same secret gives the same keys on every node.
-func deriveKey(secret []byte) (k key, err error) {
+func deriveKey(secret []byte) (derived key, err error) {
 	if len(secret) == 0 {
-		return k, errors.New("the cluster needs a secret")
+		return derived, errors.New("the cluster needs a secret")
 	}
 
 	private, mac, err := stretchSecret(secret)
 	if err != nil {
-		return k, err
+		return derived, err
 	}
-	k.mac = mac
-	k.publicKey = private.Public().(ed25519.PublicKey)
+	derived.mac = mac
+	derived.publicKey = private.Public().(ed25519.PublicKey)
 
-	der, err := selfSignCertificate(private)
+	certificate, err := selfSignCertificate(private)
 	if err != nil {
-		return k, err
+		return derived, err
 	}
 
-	k.tls = &tls.Config{
-		Certificates:                []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}},
+	derived.tls = &tls.Config{
+		Certificates:                []tls.Certificate{{Certificate: [][]byte{certificate}, PrivateKey: private}},
 		MinVersion:                  tls.VersionTLS13,
 		ClientAuth:                  tls.RequireAnyClientCert,
 		InsecureSkipVerify:          true, // VerifyConnection checks the key instead of a name
-		VerifyConnection:            k.verify,
+		VerifyConnection:            derived.verify,
 		SessionTicketsDisabled:      true,
 		DynamicRecordSizingDisabled: true,
 	}
-	return k, nil
+	return derived, nil
 }
 
 // stretchSecret computes the private TLS key and the HMAC key for a secret.
@@ -118,8 +118,8 @@ func selfSignCertificate(private ed25519.PrivateKey) ([]byte, error) {
 var errSecret = errors.New("the other server has a different secret: use the same -cluster-secret-file on all nodes")
 
 // verify accepts a TLS peer only if its certificate has the cluster's public key.
-func (k *key) verify(s tls.ConnectionState) error {
-	if len(s.PeerCertificates) == 0 || !k.publicKey.Equal(s.PeerCertificates[0].PublicKey) {
+func (k *key) verify(state tls.ConnectionState) error {
+	if len(state.PeerCertificates) == 0 || !k.publicKey.Equal(state.PeerCertificates[0].PublicKey) {
 		return errSecret
 	}
 	return nil
@@ -131,12 +131,12 @@ func (k *key) verify(s tls.ConnectionState) error {
 // The dialer sends a nonce and its HMAC as the server name (SNI). The listener checks that first, so that strangers
 // cannot make it compute a handshake.
 func (k *key) config(protocols ...string) *tls.Config {
-	c := k.tls.Clone()
-	c.NextProtos = protocols
-	c.ServerName = k.signedNonce(strings.ToLower(rand.Text()))
+	config := k.tls.Clone()
+	config.NextProtos = protocols
+	config.ServerName = k.signedNonce(strings.ToLower(rand.Text()))
 
 	// A listener continues with the configuration of the key that the dialer has used.
-	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if k.hasSigned(hello.ServerName) {
 			return k.config(protocols...), nil
 		}
@@ -145,7 +145,7 @@ func (k *key) config(protocols ...string) *tls.Config {
 		}
 		return nil, errSecret
 	}
-	return c
+	return config
 }
 
 // hasSigned reports whether serverName consists of a nonce and its HMAC under k.
@@ -157,16 +157,16 @@ func (k *key) hasSigned(serverName string) bool {
 	return hmac.Equal([]byte(serverName), []byte(k.signedNonce(nonce)))
 }
 
-// clientHandshake runs the TLS handshake as the client. It closes c on failure.
-func (k *key) clientHandshake(ctx context.Context, c net.Conn, address, protocol string) (*tls.Conn, error) {
-	t := tls.Client(c, k.config(protocol))
-	if err := t.HandshakeContext(ctx); err != nil {
-		if e, ok := errors.AsType[*net.OpError](err); ok && e.Op == "remote error" {
+// clientHandshake runs the TLS handshake as the client. It closes conn on failure.
+func (k *key) clientHandshake(ctx context.Context, conn net.Conn, address, protocol string) (*tls.Conn, error) {
+	tlsConn := tls.Client(conn, k.config(protocol))
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
+		if opErr, ok := errors.AsType[*net.OpError](err); ok && opErr.Op == "remote error" {
 			err = errSecret // the only reason for which the other side refuses
 		}
-		return nil, errors.Join(fmt.Errorf("%s: %w", address, err), c.Close())
+		return nil, errors.Join(fmt.Errorf("%s: %w", address, err), conn.Close())
 	}
-	return t, nil
+	return tlsConn, nil
 }
 
 // signedNonceLen is the length of a nonce followed by its truncated HMAC. The dialer sends that as the server name
@@ -180,11 +180,11 @@ func (k *key) signedNonce(nonce string) string {
 
 // sign returns an HMAC of the given data, which proves knowledge of the secret. The label `what` names its purpose, so
 // that a proof cannot be reused for another one.
-func (k *key) sign(what string, of ...[]byte) []byte {
-	h := hmac.New(sha256.New, k.mac)
-	io.WriteString(h, what+"\n")
-	for _, b := range of {
-		h.Write(b)
+func (k *key) sign(purpose string, data ...[]byte) []byte {
+	mac := hmac.New(sha256.New, k.mac)
+	io.WriteString(mac, purpose+"\n")
+	for _, chunk := range data {
+		mac.Write(chunk)
 	}
-	return h.Sum(nil)
+	return mac.Sum(nil)
 }

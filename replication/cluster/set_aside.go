@@ -36,9 +36,9 @@ func (k asideKind) moveInterrupted(dir string) bool {
 // list returns the directories of this kind, oldest first.
 func (k asideKind) list(dir string) (paths []string) {
 	entries, _ := os.ReadDir(dir)
-	for _, e := range entries {
-		if e.IsDir() && strings.HasPrefix(e.Name(), string(k)+"-") {
-			paths = append(paths, filepath.Join(dir, e.Name()))
+	for _, dirEntry := range entries {
+		if dirEntry.IsDir() && strings.HasPrefix(dirEntry.Name(), string(k)+"-") {
+			paths = append(paths, filepath.Join(dir, dirEntry.Name()))
 		}
 	}
 	return paths
@@ -71,8 +71,8 @@ func (k asideKind) moveAside(dir string) (string, error) {
 	}
 
 	// If the name is taken, try that of the next second.
-	for at := time.Now().UTC(); ; at = at.Add(time.Second) {
-		path := filepath.Join(dir, string(k)+at.Format("-20060102-150405"))
+	for timestamp := time.Now().UTC(); ; timestamp = timestamp.Add(time.Second) {
+		path := filepath.Join(dir, string(k)+timestamp.Format("-20060102-150405"))
 		err := os.Rename(k.stagingDir(dir), path)
 		if err == nil {
 			return path, ulog.OS{}.SyncDir(dir)
@@ -115,8 +115,8 @@ func SetAside(dir string) (aside string, err error) {
 
 // SetAsideFor is SetAside for a node that has ended with the error why. If the node may have records that the cluster
 // lacks, Node.Status reports a fault until an operator removes the directory.
-func SetAsideFor(dir string, why error) (aside string, err error) {
-	if errors.Is(why, errForked) || errors.Is(why, errStoreAhead) {
+func SetAsideFor(dir string, cause error) (aside string, err error) {
+	if errors.Is(cause, errForked) || errors.Is(cause, errStoreAhead) {
 		return divergedDirs.moveAside(dir)
 	}
 	return SetAside(dir)

@@ -13,10 +13,10 @@ func (n *Node) movedSlaveLoop() {
 // slavesOfOthers returns the sids of the slaves that are connected to the other members that respond.
 func (n *Node) slavesOfOthers() (names []string) {
 	members, peers := n.queryMembers(n.ctx)
-	for i, p := range peers {
-		responded := p.Err == nil && p.Info.ID == members[i].ID
-		if responded && p.Address != n.Address {
-			names = append(names, p.Info.Slaves...)
+	for i, peer := range peers {
+		responded := peer.Err == nil && peer.Info.ID == members[i].ID
+		if responded && peer.Address != n.Address {
+			names = append(names, peer.Info.Slaves...)
 		}
 	}
 	return names

@@ -36,23 +36,23 @@ const historyLen = 16
 
 // List returns the one snapshot that snapshotMetaFile describes, or none if the file does not exist.
 func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
-	m := new(raft.SnapshotMeta)
-	found, err := s.files.read(snapshotMetaFile, m)
+	meta := new(raft.SnapshotMeta)
+	found, err := s.files.read(snapshotMetaFile, meta)
 	if !found || err != nil {
 		return nil, err
 	}
-	return []*raft.SnapshotMeta{m}, nil
+	return []*raft.SnapshotMeta{meta}, nil
 }
 
 // Create returns the sink for a new snapshot, which is either local or received from the leader.
-func (s *snapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, _ raft.Transport) (raft.SnapshotSink, error) {
+func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, membership raft.Configuration, membershipIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
 	return &sink{node: (*Node)(s), meta: raft.SnapshotMeta{
-		Version:            v,
+		Version:            version,
 		ID:                 fmt.Sprintf("%d-%d-%d", term, index, time.Now().UnixNano()),
 		Index:              index,
 		Term:               term,
-		Configuration:      c,
-		ConfigurationIndex: ci,
+		Configuration:      membership,
+		ConfigurationIndex: membershipIndex,
 	}}, nil
 }
 
@@ -72,11 +72,11 @@ func (s *sink) ID() string { return s.meta.ID }
 // Write receives the next bytes of a snapshot from the leader. The first historyLen bytes identify the data's history,
 // and are kept in memory. The rest is the store's tree file, which goes to disk and is fsynced periodically. Creating
 // that file waits until a store is attached.
-func (s *sink) Write(b []byte) (int, error) {
-	headLen := min(historyLen-len(s.historyID), len(b))
-	s.historyID = append(s.historyID, b[:headLen]...)
-	if headLen == len(b) {
-		return len(b), nil
+func (s *sink) Write(data []byte) (int, error) {
+	headLen := min(historyLen-len(s.historyID), len(data))
+	s.historyID = append(s.historyID, data[:headLen]...)
+	if headLen == len(data) {
+		return len(data), nil
 	}
 
 	if s.treeFile == nil {
@@ -85,13 +85,13 @@ func (s *sink) Write(b []byte) (int, error) {
 		}
 	}
 
-	written, err := s.writeTree(b[headLen:])
+	written, err := s.writeTree(data[headLen:])
 	return headLen + written, err
 }
 
-// writeTree appends b to the incoming tree file, and fsyncs that after every storage.SyncEvery bytes.
-func (s *sink) writeTree(b []byte) (int, error) {
-	written, err := s.treeFile.Write(b)
+// writeTree appends data to the incoming tree file, and fsyncs that after every storage.SyncEvery bytes.
+func (s *sink) writeTree(data []byte) (int, error) {
+	written, err := s.treeFile.Write(data)
 	s.size += int64(written)
 	if err != nil {
 		return written, err
@@ -208,14 +208,14 @@ func (s *snapshots) Open(string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		s.refresh(r)
 	}
 
-	list, err := s.List()
+	saved, err := s.List()
 	if err != nil {
 		return nil, nil, err
 	}
-	if len(list) == 0 {
+	if len(saved) == 0 {
 		return nil, nil, errors.New("there is no snapshot")
 	}
-	return list[0], io.NopCloser(eof{}), nil
+	return saved[0], io.NopCloser(eof{}), nil
 }
 
 // refresh takes a new snapshot, so that a follower needs no entry that this node lacks or cannot read. If that fails,
@@ -257,7 +257,7 @@ type snapshotReader struct {
 //
 // The caller must close the result. Until then n.snapshotSendMu stays locked. The follower will need the entries after
 // the snapshot, so the Raft log is compacted meanwhile only if the store is out of disk space.
-func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
+func (n *Node) snapshotStore(onProgress func()) (*snapshotReader, error) {
 	store := n.attachedStore()
 	if store == nil {
 		return nil, errNoStore
@@ -265,29 +265,29 @@ func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
 
 	n.snapshotSendMu.Lock()
 	resumeCompaction := n.raftLog.pauseCompaction()
-	c := &snapshotReader{
+	reader := &snapshotReader{
 		release: func() {
 			resumeCompaction()
 			n.snapshotSendMu.Unlock()
 		},
 		pace:       store.NewPacer(),
-		onProgress: moved,
+		onProgress: onProgress,
 	}
 
-	if err := c.open(n, store); err != nil {
-		c.release()
+	if err := reader.open(n, store); err != nil {
+		reader.release()
 		return nil, err
 	}
-	n.Log.Info("sending a snapshot to a follower", "bytes", c.size)
-	return c, nil
+	n.Log.Info("sending a snapshot to a follower", "bytes", reader.size)
+	return reader, nil
 }
 
 // open writes a temporary copy of the store's tree file, and sets c up to read the store's history ID followed by that
 // file. It aborts if the store is detached meanwhile.
-func (c *snapshotReader) open(n *Node, store *storage.Store) error {
+func (c *snapshotReader) open(node *Node, store *storage.Store) error {
 	const noSlave = "" // a follower does not need the update log to be retained
 	path, err := store.WriteCopy(noSlave, func(int64, int64) error {
-		if n.attachedStore() != store {
+		if node.attachedStore() != store {
 			return errNoStore // the store is about to close, and would wait for this snapshot
 		}
 		c.onProgress()
@@ -313,21 +313,21 @@ func (c *snapshotReader) open(n *Node, store *storage.Store) error {
 
 // Read returns the snapshot's header, and then its file. While the store is busy, it pauses after each read of the
 // file, so as not to slow down clients.
-func (c *snapshotReader) Read(b []byte) (int, error) {
+func (c *snapshotReader) Read(buf []byte) (int, error) {
 	if len(c.unreadHeader) > 0 {
-		n := copy(b, c.unreadHeader)
-		c.unreadHeader = c.unreadHeader[n:]
-		return n, nil
+		count := copy(buf, c.unreadHeader)
+		c.unreadHeader = c.unreadHeader[count:]
+		return count, nil
 	}
 
 	c.onProgress()
 	begin := time.Now()
-	n, err := c.file.Read(b)
+	count, err := c.file.Read(buf)
 	c.allRead.Store(err != nil) // io.EOF or a failure: no more data follows
 
 	workTime := 2 * time.Since(begin) // the kernel needs about as long again to send it
 	c.pace.Rest(workTime)             // sleeps in proportion
-	return n, err
+	return count, err
 }
 
 // Close deletes the temporary file, unlocks n.snapshotSendMu, and lets the Raft log be compacted again.

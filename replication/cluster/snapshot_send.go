@@ -17,20 +17,20 @@ const (
 // It fails if the snapshot would destroy records that only the follower has. After a success, the Raft log is retained
 // while the follower catches up.
 func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, _ io.Reader) error {
-	n := t.node
+	node := t.node
 
 	// Copying the store is expensive, so first wait until the follower is reachable. The term may end meanwhile.
 	t.awaitPeer(id, target, args.Term)
-	if err := n.requireTerm(args.Term); err != nil {
+	if err := node.requireTerm(args.Term); err != nil {
 		return err
 	}
-	if err := n.checkOverwritable(hostPort(target)); err != nil {
+	if err := node.checkOverwritable(hostPort(target)); err != nil {
 		return err
 	}
 
 	// From the first note of progress to the end, lag reports show the follower as receiving a snapshot.
-	defer n.noteSnapshotEnd(id, args.Term)
-	snapshot, err := n.snapshotStore(func() { n.noteSnapshotProgress(id, args.Term) })
+	defer node.noteSnapshotEnd(id, args.Term)
+	snapshot, err := node.snapshotStore(func() { node.noteSnapshotProgress(id, args.Term) })
 	if err != nil {
 		return err
 	}
@@ -47,7 +47,7 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	}
 
 	if resp.Success {
-		n.retainLogForReplay(id, args.LastLogIndex)
+		node.retainLogForReplay(id, args.LastLogIndex)
 	}
 	return nil
 }

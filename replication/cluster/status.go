@@ -72,198 +72,198 @@ const (
 // Status queries all members and returns the cluster's state, with advice for each problem. Use Check to decide whether
 // a node can be stopped.
 func (n *Node) Status(ctx context.Context) Status {
-	s := Status{Role: "joining", Address: n.Address, Leader: n.leaderAddress(), TimeoutMS: n.Timeout.Milliseconds()}
+	status := Status{Role: "joining", Address: n.Address, Leader: n.leaderAddress(), TimeoutMS: n.Timeout.Milliseconds()}
 	if n.raft.Load() == nil {
-		s.Reason = n.info().Reason
-		return s
+		status.Reason = n.info().Reason
+		return status
 	}
 
-	s.Role = "follower"
+	status.Role = "follower"
 	if n.servingAsLeader.Load() {
-		s.Role = "leader"
+		status.Role = "leader"
 	}
 
 	members, peers := n.queryMembers(ctx)
-	s.Format = n.format()
-	if s.Format < records.NewestFormat {
-		s.FormatHeldBy = strings.Join(formatUpgradeBlockers(members, peers), ", ")
+	status.Format = n.format()
+	if status.Format < records.NewestFormat {
+		status.FormatHeldBy = strings.Join(formatUpgradeBlockers(members, peers), ", ")
 	}
 
-	s.Members = n.memberStatuses(ctx, members, peers, s.Leader)
-	leader := infoAtAddress(peers, s.Leader)
+	status.Members = n.memberStatuses(ctx, members, peers, status.Leader)
+	leader := infoAtAddress(peers, status.Leader)
 
-	n.adviseOnLostMajority(ctx, &s)
-	s.addLags(&leader)
-	n.adviseOnForeign(&s, peers) // on members that now belong to another cluster
+	n.adviseOnLostMajority(ctx, &status)
+	status.addLags(&leader)
+	n.adviseOnForeign(&status, peers) // on members that now belong to another cluster
 
 	// A wrong clock, or an attempt to start a copy of a member's data directory, yields advice but no Error: the member
 	// works, and a rolling restart is safe.
-	s.addAdvice(n.RefusedCopies())
-	s.addAdvice(n.WrongClocks())
+	status.addAdvice(n.RefusedCopies())
+	status.addAdvice(n.WrongClocks())
 
-	slices.SortFunc(s.Members, func(a, b MemberStatus) int { return strings.Compare(a.Address, b.Address) })
-	return s
+	slices.SortFunc(status.Members, func(a, b MemberStatus) int { return strings.Compare(a.Address, b.Address) })
+	return status
 }
 
 // memberStatuses returns the status of each member, given their responses in the same order and the leader's address.
-func (n *Node) memberStatuses(ctx context.Context, members []Member, peers []Peer, leader string) (list []MemberStatus) {
-	for i, p := range peers {
-		m := n.memberStatus(members[i], &p, leader)
-		if m.Reachable && m.Address != n.Address {
-			n.markIfForked(ctx, &m) // its committed records may conflict with this node's
+func (n *Node) memberStatuses(ctx context.Context, members []Member, peers []Peer, leader string) (statuses []MemberStatus) {
+	for i, peer := range peers {
+		status := n.memberStatus(members[i], &peer, leader)
+		if status.Reachable && status.Address != n.Address {
+			n.markIfForked(ctx, &status) // its committed records may conflict with this node's
 		}
-		list = append(list, m)
+		statuses = append(statuses, status)
 	}
-	return list
+	return statuses
 }
 
 // infoAtAddress returns the last response from address, or the zero Info.
 func infoAtAddress(peers []Peer, address string) Info {
-	for _, p := range slices.Backward(peers) {
-		if p.Address == address {
-			return p.Info
+	for _, peer := range slices.Backward(peers) {
+		if peer.Address == address {
+			return peer.Info
 		}
 	}
 	return Info{}
 }
 
 // markIfForked marks a member as faulty if its records have diverged from this node's.
-func (n *Node) markIfForked(ctx context.Context, m *MemberStatus) {
-	if theirs, err := n.lineageOf(ctx, m.Address); err == nil && theirs.forked(n.lineage()) {
-		m.State, m.Error = StateFaulty, "its records have diverged from those of "+n.Address
-		m.Advice = "start all servers and delete nothing: those that differ from the majority keep their records and rejoin. " + seeDiverged
+func (n *Node) markIfForked(ctx context.Context, member *MemberStatus) {
+	if theirs, err := n.lineageOf(ctx, member.Address); err == nil && theirs.forked(n.lineage()) {
+		member.State, member.Error = StateFaulty, "its records have diverged from those of "+n.Address
+		member.Advice = "start all servers and delete nothing: those that differ from the majority keep their records and rejoin. " + seeDiverged
 	}
 }
 
 // adviseOnLostMajority says what to do if there is no leader, and too few voters are reachable to elect one.
-func (n *Node) adviseOnLostMajority(ctx context.Context, s *Status) {
+func (n *Node) adviseOnLostMajority(ctx context.Context, status *Status) {
 	voters, reachable := 0, 0
-	for _, m := range s.Members {
-		if m.Voter {
+	for _, member := range status.Members {
+		if member.Voter {
 			voters++
-			if m.Reachable {
+			if member.Reachable {
 				reachable++
 			}
 		}
 	}
 
-	if needed := voters/2 + 1; s.Leader == "" && reachable < needed {
-		s.Advice = fmt.Sprintf("%d of %d servers are reachable, and %d are needed. Nothing is stored or delivered until more of them are back with their data. "+
+	if needed := voters/2 + 1; status.Leader == "" && reachable < needed {
+		status.Advice = fmt.Sprintf("%d of %d servers are reachable, and %d are needed. Nothing is stored or delivered until more of them are back with their data. "+
 			"If their addresses have changed, or their disks are lost for good: qserver cluster recover -help", reachable, voters, needed)
-		n.adviseOnMoved(ctx, s)
+		n.adviseOnMoved(ctx, status)
 	}
 }
 
 // addLags records how far each member is behind the leader, both in records and in time.
 func (s *Status) addLags(leader *Info) {
 	for i := range s.Members {
-		m := &s.Members[i]
-		if m.LSN >= leader.LSN {
+		member := &s.Members[i]
+		if member.LSN >= leader.LSN {
 			continue
 		}
 
-		lsnKnown := m.Error == "" || (m.Reachable && m.LSN > 0)
+		lsnKnown := member.Error == "" || (member.Reachable && member.LSN > 0)
 		if lsnKnown {
-			m.Lag = leader.LSN - m.LSN // in records
+			member.Lag = leader.LSN - member.LSN // in records
 		}
-		if report, ok := leader.Lags[m.ID]; ok {
-			m.addLag(report) // sets the time and the state
+		if report, ok := leader.Lags[member.ID]; ok {
+			member.addLag(report) // sets the time and the state
 		}
 	}
 }
 
 // addAdvice gives each member that has no advice yet the text for its address.
 func (s *Status) addAdvice(byAddress map[string]string) {
-	for address, text := range byAddress {
-		if m := s.member(address); m != nil && m.Advice == "" {
-			m.Advice = text
+	for address, advice := range byAddress {
+		if member := s.member(address); member != nil && member.Advice == "" {
+			member.Advice = advice
 		}
 	}
 }
 
-// memberStatus derives a member's state, error and advice from p, the response from its address. leader is the leader's
+// memberStatus derives a member's state, error and advice from peer, the response from its address. leader is the leader's
 // address, or "" if there is none.
-func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus {
+func (n *Node) memberStatus(member Member, peer *Peer, leader string) MemberStatus {
 	hasLeader := leader != ""
-	m := MemberStatus{
+	status := MemberStatus{
 		Member:    member,
-		Reachable: p.Err == nil && p.Info.ID == member.ID,
-		Version:   p.Info.Version,
-		LSN:       p.Info.LSN,
-		Error:     p.Info.Problem,
+		Reachable: peer.Err == nil && peer.Info.ID == member.ID,
+		Version:   peer.Info.Version,
+		LSN:       peer.Info.LSN,
+		Error:     peer.Info.Problem,
 
-		ReloadError: p.Info.ReloadError,
+		ReloadError: peer.Info.ReloadError,
 	}
 
-	if !m.Reachable {
-		n.explainUnreachable(&m, p, hasLeader)
+	if !status.Reachable {
+		n.explainUnreachable(&status, peer, hasLeader)
 	}
 
-	n.addReportedProblems(&m, p)
-	m.deriveState(p, leader)
-	return m
+	n.addReportedProblems(&status, peer)
+	status.deriveState(peer, leader)
+	return status
 }
 
-// explainUnreachable sets the error and advice of a member that has not responded. If p has no error, a node with
+// explainUnreachable sets the error and advice of a member that has not responded. If peer has no error, a node with
 // another ID has responded at its address.
-func (n *Node) explainUnreachable(m *MemberStatus, p *Peer, hasLeader bool) {
-	isRespondingVoter := func(other Member) bool { return other.Voter && other.ID == p.Info.ID }
-	hasMessages := !p.Info.Empty && p.Info.LSN > 0
+func (n *Node) explainUnreachable(member *MemberStatus, peer *Peer, hasLeader bool) {
+	isRespondingVoter := func(other Member) bool { return other.Voter && other.ID == peer.Info.ID }
+	hasMessages := !peer.Info.Empty && peer.Info.LSN > 0
 
 	switch {
-	case errors.Is(p.Err, errSecret):
-		m.Error = "it has a different secret"
-		m.Advice = "give it the same -cluster-secret-file, and start it again"
-	case p.Err != nil:
-		m.Error = "it is not responding: " + p.Err.Error()
-		m.Advice = "start it again"
+	case errors.Is(peer.Err, errSecret):
+		member.Error = "it has a different secret"
+		member.Advice = "give it the same -cluster-secret-file, and start it again"
+	case peer.Err != nil:
+		member.Error = "it is not responding: " + peer.Err.Error()
+		member.Advice = "start it again"
 		if hasLeader {
-			m.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. If the machine is permanently lost, run qserver cluster remove " + shell.Quote(m.Address)
+			member.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. If the machine is permanently lost, run qserver cluster remove " + shell.Quote(member.Address)
 		}
 	case slices.ContainsFunc(n.members(), isRespondingVoter):
-		m.Error = "another member now has its address"
-		m.Advice = "start it at a new address, or remove it. See " + movedNodeDocs
-	case n.inOtherCluster(p):
-		m.Error = "it belongs to another cluster"
-	case p.Info.Cluster == "" && hasMessages:
-		m.Error = "it is not in a cluster, and has messages of its own"
-		m.Advice = "to complete a restore, stop the other nodes and move their data away; to keep the cluster's messages instead, " + adviceStartEmpty
+		member.Error = "another member now has its address"
+		member.Advice = "start it at a new address, or remove it. See " + movedNodeDocs
+	case n.inOtherCluster(peer):
+		member.Error = "it belongs to another cluster"
+	case peer.Info.Cluster == "" && hasMessages:
+		member.Error = "it is not in a cluster, and has messages of its own"
+		member.Advice = "to complete a restore, stop the other nodes and move their data away; to keep the cluster's messages instead, " + adviceStartEmpty
 	default:
-		m.Error = "it has lost its data"
+		member.Error = "it has lost its data"
 		if hasLeader {
-			m.Error += ", and is fetching a snapshot"
+			member.Error += ", and is fetching a snapshot"
 		}
 	}
 }
 
-// addReportedProblems sets m's error to the first problem that shows in its response p: it cannot read the record
+// addReportedProblems sets member's error to the first problem that shows in its response peer: it cannot read the record
 // format, cannot connect to the leader, or keeps diverged records.
-func (n *Node) addReportedProblems(m *MemberStatus, p *Peer) {
-	formatErr := n.checkPeerReadsFormat(p)
-	otherwiseHealthy := p.Err == nil && p.Info.Problem == ""
+func (n *Node) addReportedProblems(member *MemberStatus, peer *Peer) {
+	formatErr := n.checkPeerReadsFormat(peer)
+	otherwiseHealthy := peer.Err == nil && peer.Info.Problem == ""
 	if formatErr != nil && otherwiseHealthy {
-		m.Error = formatErr.Error()
+		member.Error = formatErr.Error()
 	}
 
-	if f := p.Info.ForwardFault; m.Error == "" && f != nil {
-		m.Error, m.Advice = "it "+f.Error, "check its DNS, and the network from it to the leader"
+	if fault := peer.Info.ForwardFault; member.Error == "" && fault != nil {
+		member.Error, member.Advice = "it "+fault.Error, "check its DNS, and the network from it to the leader"
 	}
 
-	if m.Error == "" && len(p.Info.Diverged) > 0 {
-		m.Error = "it had records that the cluster may lack, so acknowledged messages may be missing; they are kept in " + strings.Join(p.Info.Diverged, " and ")
-		m.Advice = "recover the messages, then move or delete what was kept. " + seeDiverged
+	if member.Error == "" && len(peer.Info.Diverged) > 0 {
+		member.Error = "it had records that the cluster may lack, so acknowledged messages may be missing; they are kept in " + strings.Join(peer.Info.Diverged, " and ")
+		member.Advice = "recover the messages, then move or delete what was kept. " + seeDiverged
 	}
 }
 
-// deriveState sets the member's State from its Error and its response p. leader is the leader's address.
-func (m *MemberStatus) deriveState(p *Peer, leader string) {
+// deriveState sets the member's State from its Error and its response peer. leader is the leader's address.
+func (m *MemberStatus) deriveState(peer *Peer, leader string) {
 	elected := m.Address == leader
-	unconfirmedLeader := elected && !p.Info.Leader
-	knowsNoLeader := p.Info.HasLeader != nil && !*p.Info.HasLeader
-	openingStore := m.Reachable && p.Info.problem() == problemOpening
+	unconfirmedLeader := elected && !peer.Info.Leader
+	knowsNoLeader := peer.Info.HasLeader != nil && !*peer.Info.HasLeader
+	openingStore := m.Reachable && peer.Info.problem() == problemOpening
 
 	switch {
-	case p.Err != nil:
+	case peer.Err != nil:
 		m.State = StateUnreachable
 	case openingStore && !elected:
 		m.State = StateCatchingUp
@@ -275,8 +275,8 @@ func (m *MemberStatus) deriveState(p *Peer, leader string) {
 		m.State = StateElecting
 	default:
 		m.State = StateOK
-		if len(p.Info.Aside) > 0 {
-			m.Advice = m.Address + " keeps unusable data in " + strings.Join(p.Info.Aside, " and ") + ": check its disk, and archive that data elsewhere"
+		if len(peer.Info.Aside) > 0 {
+			m.Advice = m.Address + " keeps unusable data in " + strings.Join(peer.Info.Aside, " and ") + ": check its disk, and archive that data elsewhere"
 		}
 	}
 }
@@ -298,17 +298,17 @@ func (n *Node) EmitStats(emit func(name, value string)) {
 	}
 }
 
-// StatusHandler serves the state of the cluster as this node sees it. n is nil on a server that is not in a cluster.
-func StatusHandler(n *Node) http.Handler {
+// StatusHandler serves the state of the cluster as this node sees it. node is nil on a server that is not in a cluster.
+func StatusHandler(node *Node) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !httpjson.AllowMethods(w, r, http.MethodGet, http.MethodHead) {
 			return
 		}
-		if n == nil {
+		if node == nil {
 			httpjson.Write(w, http.StatusOK, Status{Role: "alone"})
 			return
 		}
-		httpjson.Write(w, http.StatusOK, n.Status(r.Context()))
+		httpjson.Write(w, http.StatusOK, node.Status(r.Context()))
 	})
 }
 
@@ -324,63 +324,63 @@ var changes = map[string]string{"POST " + MembersPath: "add", "DELETE " + Member
 // ChangeHandler serves membership and leadership requests on any node. The caller must authenticate them first.
 func (n *Node) ChangeHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c := change{changes[r.Method+" "+r.URL.Path], r.URL.Query().Get("address")}
-		if c.Action == "" {
+		request := change{changes[r.Method+" "+r.URL.Path], r.URL.Query().Get("address")}
+		if request.Action == "" {
 			httpjson.WriteError(w, http.StatusMethodNotAllowed, "method not allowed; allowed: POST, and DELETE for members")
 			return
 		}
-		respond(w, n.change(r.Context(), c))
+		respond(w, n.change(r.Context(), request))
 	})
 }
 
-// change performs c if this node leads, and otherwise forwards it to the leader. It waits up to Options.Wait for a
+// change performs request if this node leads, and otherwise forwards it to the leader. It waits up to Options.Wait for a
 // leader.
-func (n *Node) change(ctx context.Context, c change) error {
+func (n *Node) change(ctx context.Context, request change) error {
 	for begin := time.Now(); !n.servingAsLeader.Load(); {
-		if at := n.leaderAddress(); at != "" && at != n.Address {
+		if leader := n.leaderAddress(); leader != "" && leader != n.Address {
 			ctx, cancel := context.WithTimeout(ctx, catchUpTimeout+4*changeTimeout) // a frozen leader never responds
 			defer cancel()
-			return n.callPeer(ctx, http.MethodPost, at, changePath, c, &struct{}{})
+			return n.callPeer(ctx, http.MethodPost, leader, changePath, request, &struct{}{})
 		}
 		if time.Since(begin) > n.Wait || !n.sleep(10*time.Millisecond) {
 			return fmt.Errorf("%w: this requires a majority of the servers to be running", ErrNoLeader)
 		}
 	}
-	return n.changeHere(ctx, c)
+	return n.changeHere(ctx, request)
 }
 
 // changeHere carries out an operator's request to add or remove a member, or to transfer leadership. It does not
 // forward the request, so this node should be the leader.
-func (n *Node) changeHere(ctx context.Context, c change) error {
-	switch c.Action {
+func (n *Node) changeHere(ctx context.Context, request change) error {
+	switch request.Action {
 	case "add":
-		if err := n.Add(ctx, c.Address); err != nil {
+		if err := n.Add(ctx, request.Address); err != nil {
 			return err
 		}
 	case "remove":
-		if err := n.Remove(c.Address); err != nil {
+		if err := n.Remove(request.Address); err != nil {
 			return err
 		}
 	case "lead":
-		if c.Address == n.Address {
+		if request.Address == n.Address {
 			return nil
 		}
-		if err := n.HandOver(c.Address); err != nil {
+		if err := n.HandOver(request.Address); err != nil {
 			return err
 		}
 	default:
-		return fmt.Errorf("no such action: %q", c.Action)
+		return fmt.Errorf("no such action: %q", request.Action)
 	}
 
-	n.Log.Info("the cluster was changed", "action", c.Action, "address", c.Address)
+	n.Log.Info("the cluster was changed", "action", request.Action, "address", request.Address)
 	return nil
 }
 
 // serveChange performs a change that another node has forwarded. It waits up to Options.Wait for this node to start
 // leading.
 func (n *Node) serveChange(w http.ResponseWriter, r *http.Request) {
-	var c change
-	if err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&c); err != nil {
+	var request change
+	if err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&request); err != nil {
 		respond(w, err)
 		return
 	}
@@ -394,7 +394,7 @@ func (n *Node) serveChange(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 
-	respond(w, n.changeHere(r.Context(), c))
+	respond(w, n.changeHere(r.Context(), request))
 }
 
 // Leader returns a handler that forwards requests to the leader's API, or nil if this node should serve them itself. It
@@ -424,13 +424,13 @@ func (n *Node) Leader() http.Handler {
 }
 
 // forwardTo returns a reverse proxy to the node at the given address.
-func forwardTo(over http.RoundTripper, at string) http.Handler {
+func forwardTo(roundTripper http.RoundTripper, address string) http.Handler {
 	return &httputil.ReverseProxy{
-		Transport: over,
-		Rewrite: func(p *httputil.ProxyRequest) {
-			p.SetURL(&url.URL{Scheme: "https", Host: at})
-			p.Out.URL.RawQuery = p.In.URL.RawQuery // even if it is malformed: the leader rejects it
-			p.Out.Header.Del("Authorization")      // this node has already checked it
+		Transport: roundTripper,
+		Rewrite: func(request *httputil.ProxyRequest) {
+			request.SetURL(&url.URL{Scheme: "https", Host: address})
+			request.Out.URL.RawQuery = request.In.URL.RawQuery // even if it is malformed: the leader rejects it
+			request.Out.Header.Del("Authorization")            // this node has already checked it
 		},
 		ModifyResponse: endEventStreamOnCancel,
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {

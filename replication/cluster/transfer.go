@@ -23,12 +23,12 @@ func (n *Node) transferTimeout() time.Duration { return 2 * n.Timeout }
 
 // otherVotersByProgress returns the voters other than this server, the most advanced first.
 func (n *Node) otherVotersByProgress() []raft.Server {
-	voters := slices.DeleteFunc(n.voters(), func(s raft.Server) bool { return string(s.ID) == n.self.ID })
-	has := make(map[raft.ServerID]uint64)
-	for _, s := range voters {
-		has[s.ID] = n.contactWith(s.ID).matchIndex
+	voters := slices.DeleteFunc(n.voters(), func(voter raft.Server) bool { return string(voter.ID) == n.self.ID })
+	matchIndex := make(map[raft.ServerID]uint64)
+	for _, voter := range voters {
+		matchIndex[voter.ID] = n.contactWith(voter.ID).matchIndex
 	}
-	slices.SortStableFunc(voters, func(a, b raft.Server) int { return cmp.Compare(has[b.ID], has[a.ID]) })
+	slices.SortStableFunc(voters, func(a, b raft.Server) int { return cmp.Compare(matchIndex[b.ID], matchIndex[a.ID]) })
 	return voters
 }
 
@@ -43,7 +43,7 @@ const (
 // target.
 func (n *Node) awaitCatchUp(address string) error {
 	voters := n.otherVotersByProgress()
-	i := slices.IndexFunc(voters, func(s raft.Server) bool { return hostPort(s.Address) == address })
+	i := slices.IndexFunc(voters, func(voter raft.Server) bool { return hostPort(voter.Address) == address })
 	goal := n.raft.Load().CommitIndex()
 	if i < 0 {
 		return nil
@@ -52,13 +52,13 @@ func (n *Node) awaitCatchUp(address string) error {
 	const maxSilence = mustLeadWithin
 	begin := time.Now()
 	for n.servingAsLeader.Load() {
-		c := n.contactWith(voters[i].ID)
-		uptime := time.Since(n.startedAt) // the times in c count from the node's start too
-		caughtUp := c.matchIndex >= goal
-		silent := uptime-c.lastAckedSend > maxSilence
+		follower := n.contactWith(voters[i].ID)
+		uptime := time.Since(n.startedAt) // the times in follower count from the node's start too
+		caughtUp := follower.matchIndex >= goal
+		silent := uptime-follower.lastAckedSend > maxSilence
 
 		// In an idle cluster no voter has advanced lately, so give it a moment to begin.
-		stalled := uptime-c.advancedAt > stallTimeout && time.Since(begin) > firstProgressTimeout
+		stalled := uptime-follower.advancedAt > stallTimeout && time.Since(begin) > firstProgressTimeout
 		if caughtUp || silent || stalled {
 			break
 		}
@@ -72,12 +72,12 @@ func (n *Node) awaitCatchUp(address string) error {
 
 // transferTo transfers leadership once the target has the whole log. Raft would wait for that too, but a failure would
 // then cost an election. If Raft's transfer fails, this node steps down anyway.
-func (n *Node) transferTo(to raft.Server) error {
+func (n *Node) transferTo(target raft.Server) error {
 	r := n.raft.Load()
 	begin := time.Now()
-	for r.State() == raft.Leader && n.contactWith(to.ID).matchIndex < r.LastIndex() {
+	for r.State() == raft.Leader && n.contactWith(target.ID).matchIndex < r.LastIndex() {
 		if time.Since(begin) > n.transferTimeout() || !n.sleep(time.Millisecond) {
-			return fmt.Errorf("%s did not catch up in time", hostPort(to.Address))
+			return fmt.Errorf("%s did not catch up in time", hostPort(target.Address))
 		}
 	}
 
@@ -88,7 +88,7 @@ func (n *Node) transferTo(to raft.Server) error {
 	}
 
 	n.lastTransferTerm.Store(term)
-	err := awaitFuture(n.ctx, r.LeadershipTransferToServer(to.ID, to.Address))
+	err := awaitFuture(n.ctx, r.LeadershipTransferToServer(target.ID, target.Address))
 	if err != nil {
 		// Step down, because the target may still get the request and be elected during this leader's lease.
 		n.network.transport.inbox.resign(n.ctx, term)

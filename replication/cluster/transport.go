@@ -79,14 +79,14 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 
 // sendEntries sends one request, and records the follower's progress if it is accepted. It lowers the request's commit
 // index to what this node has fsynced, and to the last entry that the request proves to match.
-func (t *transport) sendEntries(over *raft.NetworkTransport, id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
+func (t *transport) sendEntries(via *raft.NetworkTransport, id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
 	resp *raft.AppendEntriesResponse) error {
-	matched := request.PrevLogEntry + uint64(len(request.Entries)) // later entries may be an old leader's
-	request.LeaderCommitIndex = min(request.LeaderCommitIndex, t.node.raftLog.syncedIndex(), matched)
-	sent := time.Since(t.node.startedAt)
-	err := over.AppendEntries(id, target, &request, resp)
+	matchIndex := request.PrevLogEntry + uint64(len(request.Entries)) // later entries may be an old leader's
+	request.LeaderCommitIndex = min(request.LeaderCommitIndex, t.node.raftLog.syncedIndex(), matchIndex)
+	sentAt := time.Since(t.node.startedAt)
+	err := via.AppendEntries(id, target, &request, resp)
 	if err == nil && resp.Success && resp.Term == request.Term {
-		t.node.noteContact(id, request.Term, sent, matched)
+		t.node.noteContact(id, request.Term, sentAt, matchIndex)
 	}
 	return err
 }
@@ -96,12 +96,12 @@ func (t *transport) sendEntries(over *raft.NetworkTransport, id raft.ServerID, t
 func (t *transport) awaitPeer(id raft.ServerID, target raft.ServerAddress, term uint64) {
 	r := t.node.raft.Load()
 	for r != nil && r.State() == raft.Leader && r.CurrentTerm() == term {
-		if !slices.ContainsFunc(t.node.servers(), func(s raft.Server) bool { return s.ID == id && s.Address == target }) {
+		if !slices.ContainsFunc(t.node.servers(), func(server raft.Server) bool { return server.ID == id && server.Address == target }) {
 			return
 		}
-		c, err := (&streamLayer{t.node}).Dial(target, time.Second)
+		conn, err := (&streamLayer{t.node}).Dial(target, time.Second)
 		if err == nil {
-			c.Close()
+			conn.Close()
 			return
 		}
 		if !t.node.sleep(100 * time.Millisecond) {
@@ -116,9 +116,9 @@ func peerAddress(id, hostPort string) raft.ServerAddress {
 }
 
 // hostPort returns the HOST:PORT of an address in Raft's configuration.
-func hostPort(a raft.ServerAddress) string {
-	_, at, _ := strings.Cut(string(a), "@")
-	return at
+func hostPort(raftAddress raft.ServerAddress) string {
+	_, hostAndPort, _ := strings.Cut(string(raftAddress), "@")
+	return hostAndPort
 }
 
 // streamLayer implements raft.StreamLayer. Each connection starts with a line that holds the IDs of the cluster and of
@@ -132,11 +132,11 @@ func (e dialError) Unwrap() error { return e.error }
 
 // Dial implements raft.StreamLayer. Its errors are of type dialError.
 func (s *streamLayer) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	c, err := s.connect(target, timeout)
+	conn, err := s.connect(target, timeout)
 	if err != nil {
 		return nil, dialError{err}
 	}
-	return c, nil
+	return conn, nil
 }
 
 // connect opens a Raft connection to target, which has the form ID@HOST:PORT. The connection is closed with the
@@ -149,36 +149,36 @@ func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) 
 	if err := s.n.checkConnectable(ctx, hostPort(target)); err != nil {
 		return nil, err
 	}
-	c, err := s.n.dialTLS(ctx, hostPort(target), protocolRaft)
+	conn, err := s.n.dialTLS(ctx, hostPort(target), protocolRaft)
 	if err != nil {
 		return nil, err
 	}
 
 	// Name the cluster and the intended node, so that another node at this address can refuse the connection.
 	id, _, _ := strings.Cut(string(target), "@")
-	if _, err := fmt.Fprintf(c, "%s %s\n", s.n.clusterID(), id); err != nil {
-		return nil, errors.Join(err, c.Close())
+	if _, err := fmt.Fprintf(conn, "%s %s\n", s.n.clusterID(), id); err != nil {
+		return nil, errors.Join(err, conn.Close())
 	}
 
-	return s.n.network.trackOutgoing(c)
+	return s.n.network.trackOutgoing(conn)
 }
 
-// trackOutgoing registers c to be closed with the network. If that is closed already, it closes c and fails.
-func (w *network) trackOutgoing(c *tls.Conn) (net.Conn, error) {
+// trackOutgoing registers conn to be closed with the network. If that is closed already, it closes conn and fails.
+func (w *network) trackOutgoing(conn *tls.Conn) (net.Conn, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.closed {
-		return nil, errors.Join(net.ErrClosed, c.Close())
+		return nil, errors.Join(net.ErrClosed, conn.Close())
 	}
-	w.conns[c.NetConn()] = struct{}{}
-	return &trackedConn{Conn: c, network: w, conn: c.NetConn()}, nil
+	w.conns[conn.NetConn()] = struct{}{}
+	return &trackedConn{Conn: conn, network: w, conn: conn.NetConn()}, nil
 }
 
 // checkTarget reads the first line of an incoming Raft connection, and fails unless it names this cluster and this
 // node. It then blocks until the node has run for Options.Timeout: before its restart, the node may have renewed a
 // leader's lease, during which it must not vote for another.
-func (n *Node) checkTarget(c net.Conn) error {
-	line, err := readLine(c)
+func (n *Node) checkTarget(conn net.Conn) error {
+	line, err := readLine(conn)
 	if n.clusterID() == "" {
 		return io.EOF // the leader has added this node, which does not know that yet
 	}
@@ -200,11 +200,11 @@ var tapRaft func(*Node, net.Conn) net.Conn
 
 // Accept implements raft.StreamLayer.
 func (s *streamLayer) Accept() (net.Conn, error) {
-	c, err := s.n.network.raftConns.Accept()
+	conn, err := s.n.network.raftConns.Accept()
 	if err == nil && tapRaft != nil {
-		c = tapRaft(s.n, c)
+		conn = tapRaft(s.n, conn)
 	}
-	return c, err
+	return conn, err
 }
 
 // Close implements raft.StreamLayer.

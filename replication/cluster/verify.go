@@ -41,9 +41,9 @@ func (l *entryLog) noteRun(index uint64, kind raft.LogType, data []byte) {
 		l.runs = l.runs[:len(l.runs)-1]
 	}
 
-	p, err := parsePart(data)
+	parsed, err := parsePart(data)
 	if kind == raft.LogCommand && err == nil {
-		run := loggedRun{raftIndex: index, prevLSN: p.After.LSN, lastLSN: p.End.LSN, complete: p.isLastOfRun()}
+		run := loggedRun{raftIndex: index, prevLSN: parsed.After.LSN, lastLSN: parsed.End.LSN, complete: parsed.isLastOfRun()}
 		l.runs = append(l.runs, run)
 	}
 }
@@ -66,8 +66,8 @@ func mismatch(path, format string, args ...any) error {
 // lacks committed records and truncates the log (see errForked). The files do not show which.
 var errStoreAhead = errors.New("the store may have the only copy of some messages")
 
-func storeAhead(log, format string, args ...any) error {
-	return fmt.Errorf("%w, or a leader has truncated it; %w", mismatch(log, format, args...), errStoreAhead)
+func storeAhead(logDir, format string, args ...any) error {
+	return fmt.Errorf("%w, or a leader has truncated it; %w", mismatch(logDir, format, args...), errStoreAhead)
 }
 
 // verify checks that the node's files agree with each other, and returns the first contradiction. That reveals a
@@ -112,9 +112,9 @@ func (v *inventory) verifyTerm() error {
 // verifyLogFollowsSnapshot checks that no entry is missing after the snapshot, which is durable before the log is
 // compacted.
 func (v *inventory) verifyLogFollowsSnapshot() error {
-	if t := &v.log.entries; len(t.list) > 0 && t.first > v.snapshot.Index+1 {
+	if entries := &v.log.entries; len(entries.list) > 0 && entries.first > v.snapshot.Index+1 {
 		return mismatch(filepath.Join(v.dir, logDirName), "entries %d to %d are missing: its first segments are lost, or %s is lost or outdated",
-			v.snapshot.Index+1, t.first-1, filepath.Join(v.dir, snapshotMetaFile))
+			v.snapshot.Index+1, entries.first-1, filepath.Join(v.dir, snapshotMetaFile))
 	}
 	return nil
 }
@@ -180,11 +180,11 @@ func (v *inventory) lsnBounds() (minStoreLSN, logEndLSN uint64) {
 	}
 
 	minStoreLSN = v.log.runs[0].prevLSN
-	for _, r := range v.log.runs {
-		if r.complete {
-			logEndLSN = r.lastLSN
-			if r.raftIndex <= v.snapshot.Index {
-				minStoreLSN = r.lastLSN
+	for _, run := range v.log.runs {
+		if run.complete {
+			logEndLSN = run.lastLSN
+			if run.raftIndex <= v.snapshot.Index {
+				minStoreLSN = run.lastLSN
 			}
 		}
 	}
@@ -196,12 +196,12 @@ const Advice = "once the other nodes have a leader, move the data away and start
 
 // VerifyStore is called by storage.Open. Its error wraps storage.ErrDamaged if the node's files contradict the store or
 // each other. Only the first call checks anything: later the files are in use.
-func (n *Node) VerifyStore(store folder.Extent) error {
+func (n *Node) VerifyStore(storeExtent folder.Extent) error {
 	if n.raftLog.verified {
 		return nil
 	}
-	v := inventory{files: n.files, member: n.clusterID() != "", term: n.votes.current.Term, log: n.raftLog}
-	if err := v.verify(&store); err != nil {
+	onDisk := inventory{files: n.files, member: n.clusterID() != "", term: n.votes.current.Term, log: n.raftLog}
+	if err := onDisk.verify(&storeExtent); err != nil {
 		return err
 	}
 	n.raftLog.verified = true
@@ -213,9 +213,9 @@ func (n *Node) VerifyStore(store folder.Extent) error {
 // Unless storeExtent is nil, it also compares them with the message store's last LSN. The error for missing or corrupt
 // files wraps storage.ErrDamaged.
 func CheckFiles(dir string, storeExtent *folder.Extent) error {
-	f := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}
+	clusterFiles := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}
 	var self identity
-	found, err := f.read(identityFile, &self)
+	found, err := clusterFiles.read(identityFile, &self)
 	if err != nil {
 		return err
 	}
@@ -223,34 +223,34 @@ func CheckFiles(dir string, storeExtent *folder.Extent) error {
 		return nil // not a node of a cluster
 	}
 
-	lock, err := folder.Acquire(f.dir)
+	lock, err := folder.Acquire(clusterFiles.dir)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
 
 	// A node that has joined a cluster must have a Raft log and a votes file.
-	v := inventory{files: f, member: self.Cluster != "", log: new(entryLog)}
-	if v.member {
-		if err := requireRaftLogSegment(f); err != nil {
+	onDisk := inventory{files: clusterFiles, member: self.Cluster != "", log: new(entryLog)}
+	if onDisk.member {
+		if err := requireRaftLogSegment(clusterFiles); err != nil {
 			return err
 		}
-		if v.term, err = readTermFromVotesFile(f); err != nil {
+		if onDisk.term, err = readTermFromVotesFile(clusterFiles); err != nil {
 			return err
 		}
 	}
 
 	// Verify the Raft log while indexing its entries, and then compare the files with each other.
-	err = ulog.CheckAll(filepath.Join(f.dir, logDirName), f.fs, v.log.replay)
+	err = ulog.CheckAll(filepath.Join(clusterFiles.dir, logDirName), clusterFiles.fs, onDisk.log.replay)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return folder.Classify(err) // wraps corruption in ErrDamaged
 	}
-	return v.verify(storeExtent)
+	return onDisk.verify(storeExtent)
 }
 
 // readTermFromVotesFile returns the term in the votes file, without changing the file.
-func readTermFromVotesFile(f files) (uint64, error) {
-	votes, err := readVotes(f, os.O_RDONLY)
+func readTermFromVotesFile(clusterFiles files) (uint64, error) {
+	votes, err := readVotes(clusterFiles, os.O_RDONLY)
 	if err != nil {
 		return 0, err
 	}

@@ -41,26 +41,26 @@ const ballotLen = 1024
 
 // openVotes opens the votes file. If fresh is set, the node has never voted, and a missing file is created. Otherwise a
 // missing file counts as corruption.
-func openVotes(f files, fresh bool, failed func(error)) (*votes, error) {
-	v, err := readVotes(f, os.O_RDWR)
+func openVotes(clusterFiles files, fresh bool, onFailure func(error)) (*votes, error) {
+	voteStore, err := readVotes(clusterFiles, os.O_RDWR)
 	if errors.Is(err, errNoVotes) && fresh {
-		v = &votes{onFailure: failed}
-		return v, v.create(f, filepath.Join(f.dir, votesFile))
+		voteStore = &votes{onFailure: onFailure}
+		return voteStore, voteStore.create(clusterFiles, filepath.Join(clusterFiles.dir, votesFile))
 	}
 	if err != nil {
 		return nil, err
 	}
-	v.onFailure = failed
-	return v, nil
+	voteStore.onFailure = onFailure
+	return voteStore, nil
 }
 
 var errNoVotes = fmt.Errorf("%w: it is missing", folder.ErrDamaged)
 
 // readVotes loads the node's Raft term and last vote from their file, which it opens with the given os.OpenFile flag.
 // The caller must close the result.
-func readVotes(f files, flag int) (*votes, error) {
-	path := filepath.Join(f.dir, votesFile)
-	file, err := f.fs.OpenFile(path, flag)
+func readVotes(clusterFiles files, flag int) (*votes, error) {
+	path := filepath.Join(clusterFiles.dir, votesFile)
+	file, err := clusterFiles.fs.OpenFile(path, flag)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%s: %w", path, errNoVotes)
 	}
@@ -69,25 +69,25 @@ func readVotes(f files, flag int) (*votes, error) {
 	}
 
 	// A ballot is a term and a vote. The file holds two, written in turn, so that one survives a torn write.
-	b := make([]byte, 2*ballotLen)
-	if n, err := file.ReadAt(b, 0); n < len(b) {
+	content := make([]byte, 2*ballotLen)
+	if bytesRead, err := file.ReadAt(content, 0); bytesRead < len(content) {
 		if errors.Is(err, io.EOF) {
 			err = errFileCorrupt
 		}
 		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), file.Close())
 	}
 
-	newest, ok := newestBallot(b)
+	newest, ok := newestBallot(content)
 	if !ok {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, errFileCorrupt), file.Close())
 	}
 	return &votes{file: file, current: newest}, nil
 }
 
-// newestBallot decodes the later of the intact halves of the votes file b. ok is false if neither is intact.
-func newestBallot(b []byte) (newest ballot, ok bool) {
+// newestBallot decodes the later of the intact halves of the votes file content. ok is false if neither is intact.
+func newestBallot(content []byte) (newest ballot, ok bool) {
 	// The file holds two copies, so that one survives a crash during a write. Number counts the writes, from 1.
-	for _, half := range [][]byte{b[:ballotLen], b[ballotLen:]} {
+	for _, half := range [][]byte{content[:ballotLen], content[ballotLen:]} {
 		var found ballot
 		intact := decodeChecksummed(half, &found)
 		if intact && found.Number > newest.Number {
@@ -98,8 +98,8 @@ func newestBallot(b []byte) (newest ballot, ok bool) {
 }
 
 // create creates the file atomically, with both halves written, and leaves it open.
-func (v *votes) create(f files, path string) (err error) {
-	if v.file, err = f.fs.OpenFile(path+".tmp", os.O_RDWR|os.O_CREATE|os.O_TRUNC); err != nil {
+func (v *votes) create(clusterFiles files, path string) (err error) {
+	if v.file, err = clusterFiles.fs.OpenFile(path+".tmp", os.O_RDWR|os.O_CREATE|os.O_TRUNC); err != nil {
 		return err
 	}
 	for range 2 {
@@ -108,27 +108,27 @@ func (v *votes) create(f files, path string) (err error) {
 		}
 	}
 	if err == nil {
-		err = f.fs.Rename(path+".tmp", path)
+		err = clusterFiles.fs.Rename(path+".tmp", path)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("write %s: %w", path, err), v.file.Close())
 	}
-	return f.fs.SyncDir(f.dir)
+	return clusterFiles.fs.SyncDir(clusterFiles.dir)
 }
 
 // writeOlderCopy overwrites the older half of the file with v.current, and fsyncs it. The caller holds v.mu, unless v
 // is not shared yet.
 func (v *votes) writeOlderCopy() error {
 	v.current.Number++
-	b, err := encodeChecksummed(&v.current)
+	encoded, err := encodeChecksummed(&v.current)
 	if err != nil {
 		return err
 	}
-	if len(b) > ballotLen {
-		return fmt.Errorf("a vote of %d bytes is too long", len(b))
+	if len(encoded) > ballotLen {
+		return fmt.Errorf("a vote of %d bytes is too long", len(encoded))
 	}
-	b = append(b, make([]byte, ballotLen-len(b))...)
-	if _, err := v.file.WriteAt(b, int64(v.current.Number%2)*ballotLen); err != nil {
+	encoded = append(encoded, make([]byte, ballotLen-len(encoded))...)
+	if _, err := v.file.WriteAt(encoded, int64(v.current.Number%2)*ballotLen); err != nil {
 		return err
 	}
 	return v.file.Sync()
@@ -175,22 +175,22 @@ func (v *votes) Set(key, value []byte) error {
 
 // SetUint64 durably stores the current term. The term of a vote stays in memory until Set writes it with the candidate,
 // because a crash between two writes would leave an old vote in a new term.
-func (v *votes) SetUint64(key []byte, n uint64) error {
+func (v *votes) SetUint64(key []byte, term uint64) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	switch string(key) {
 	case keyTerm:
-		if n < v.current.Term {
+		if term < v.current.Term {
 			// A term must never decrease, or the node would accept entries from a leader that it has voted to replace.
 			// Stop the node instead of returning an error, on which Raft would panic.
 			// The one known cause is a race between heartbeats and votes, which type inbox prevents.
-			v.onFailure(fmt.Errorf("the term fell from %d to %d", v.current.Term, n))
+			v.onFailure(fmt.Errorf("the term fell from %d to %d", v.current.Term, term))
 			return nil
 		}
-		v.current.Term = n
+		v.current.Term = term
 		return v.persist()
 	case keyVoteTerm:
-		v.current.VoteTerm, v.current.Vote = n, nil
+		v.current.VoteTerm, v.current.Vote = term, nil
 		return nil
 	}
 	return fmt.Errorf("unknown key %q", key)
@@ -213,11 +213,11 @@ func (v *votes) Get(key []byte) ([]byte, error) {
 func (v *votes) GetUint64(key []byte) (uint64, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	n := map[string]uint64{keyTerm: v.current.Term, keyVoteTerm: v.current.VoteTerm}[string(key)]
-	if n == 0 {
+	term := map[string]uint64{keyTerm: v.current.Term, keyVoteTerm: v.current.VoteTerm}[string(key)]
+	if term == 0 {
 		return 0, errNoValue
 	}
-	return n, nil
+	return term, nil
 }
 
 var _ raft.StableStore = (*votes)(nil)

@@ -26,14 +26,14 @@ import (
 
 // work does one job. Its error ends with what the program printed last on its standard error.
 func work(_ context.Context, job *qserver.Job) error {
-	var printed tail
+	var stderrTail tail
 	cmd := exec.Command(os.Args[2], os.Args[3:]...)
 	cmd.Stdin = bytes.NewReader(job.Body)
 	cmd.Stdout = os.Stdout
-	cmd.Stderr = io.MultiWriter(os.Stderr, &printed)
+	cmd.Stderr = io.MultiWriter(os.Stderr, &stderrTail)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // so that Ctrl-C reaches only the worker, not the job
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("%w: %s", err, bytes.TrimSpace(printed))
+		return fmt.Errorf("%w: %s", err, bytes.TrimSpace(stderrTail))
 	}
 	return nil
 }
@@ -41,10 +41,10 @@ func work(_ context.Context, job *qserver.Job) error {
 // tail keeps the end of what is written to it.
 type tail []byte
 
-func (t *tail) Write(p []byte) (int, error) {
-	*t = append(*t, p...)
+func (t *tail) Write(data []byte) (int, error) {
+	*t = append(*t, data...)
 	*t = slices.Clone((*t)[max(0, len(*t)-1000):])
-	return len(p), nil
+	return len(data), nil
 }
 
 func main() {
@@ -103,14 +103,14 @@ func urlHost(address string) string {
 	return strings.ReplaceAll(address, "%", "%25") // an IPv6 zone, as in [fe80::1%eth0]
 }
 
-func escape(s string) string { return strings.ReplaceAll(url.QueryEscape(s), "+", "%20") }
+func escape(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "+", "%20") }
 
 // envSeconds reads a duration in seconds from an environment variable. ok is false if it is unset or not a number.
-func envSeconds(variable string) (d time.Duration, ok bool) {
+func envSeconds(variable string) (duration time.Duration, ok bool) {
 	text := os.Getenv(variable)
-	n, err := strconv.ParseFloat(text, 64)
+	seconds, err := strconv.ParseFloat(text, 64)
 	if err != nil && text != "" {
 		log.Printf("%s=%s is ignored: it must be a number of seconds", variable, text)
 	}
-	return time.Duration(n * float64(time.Second)), err == nil
+	return time.Duration(seconds * float64(time.Second)), err == nil
 }
