@@ -195,8 +195,13 @@ func (s *server) writeCPUProfile(ctx context.Context, file string, period time.D
 	if file == "" {
 		return nil
 	}
-	profile, err := s.http(ctx, http.MethodGet, fmt.Sprintf("/debug/pprof/profile?seconds=%d", max(int(period.Seconds()), 1)))
-	return errors.Join(err, os.WriteFile(file, profile, 0o644))
+
+	seconds := max(int(period.Seconds()), 1)
+	path := fmt.Sprintf("/debug/pprof/profile?seconds=%d", seconds)
+	profile, fetchErr := s.http(ctx, http.MethodGet, path)
+
+	writeErr := os.WriteFile(file, profile, 0o644)
+	return errors.Join(fetchErr, writeErr)
 }
 
 // sendTraffic sends m.rate random operations per second, through the warm-up and the measured window. loads holds the
@@ -206,10 +211,12 @@ func (m *abComparison) sendTraffic(ctx context.Context, e *env, loads [2]*load, 
 	began := time.Now()
 	m.warmUpEnd = began.Add(e.warmUpTime)
 	interval := time.Duration(float64(time.Second) / m.rate) // between two operations
-	perWorker := int(e.warmUpTime+e.window) / int(interval) / m.workers
+	totalOperations := int(e.warmUpTime+e.window) / int(interval)
+	perWorker := totalOperations / m.workers
 
 	return loads[0].eachSession(func(sessionA *session) error {
-		worker := m.newWorker([2]*session{sessionA, loads[1].sessions[sessionA.index]}, round)
+		sessionB := loads[1].sessions[sessionA.index]
+		worker := m.newWorker([2]*session{sessionA, sessionB}, round)
 
 		// Stagger the workers, so that together they send one operation per interval.
 		firstTick := began.Add(interval * time.Duration(sessionA.index))
@@ -236,15 +243,21 @@ func (m *abComparison) newWorker(sessions [2]*session, round int) *abWorker {
 // recordUsage verifies both loads, and records each server's memory and CPU time per request.
 func (m *abComparison) recordUsage(ctx context.Context, loads [2]*load, cpuBefore [2]time.Duration) error {
 	for i, sideLoad := range loads {
-		cpu, err := sideLoad.proc.cpu()
+		cpuAfter, cpuErr := sideLoad.proc.cpu()
 		memory, memoryErr := sideLoad.proc.memory()
-		if err := errors.Join(err, memoryErr, sideLoad.drainAndCheck(ctx)); err != nil {
+		checkErr := sideLoad.drainAndCheck(ctx)
+		if err := errors.Join(cpuErr, memoryErr, checkErr); err != nil {
 			return fmt.Errorf("%s: %w", m.variants[i].name, err)
 		}
+
+		cpuMicros := (cpuAfter - cpuBefore[i]).Microseconds()
+		requests := max(m.requests[i].Load(), 1) // avoids dividing by zero
+
+		const bytesPerMiB = 1 << 20
 		results := &m.results[i]
-		results.cpu = append(results.cpu, float64((cpu-cpuBefore[i]).Microseconds())/float64(max(m.requests[i].Load(), 1)))
-		results.rss = append(results.rss, float64(memory.RSS)/(1<<20))
-		results.peak = append(results.peak, float64(memory.Peak)/(1<<20))
+		results.cpu = append(results.cpu, float64(cpuMicros)/float64(requests))
+		results.rss = append(results.rss, float64(memory.RSS)/bytesPerMiB)
+		results.peak = append(results.peak, float64(memory.Peak)/bytesPerMiB)
 	}
 	return nil
 }
@@ -262,10 +275,14 @@ func (w *abWorker) timed(side int, request func() (name string, err error)) erro
 	began := time.Now()
 	name, err := request()
 	w.requests[side].Add(1)
-	if err == nil && began.After(w.warmUpEnd) {
+	if err != nil {
+		return err
+	}
+
+	if began.After(w.warmUpEnd) {
 		w.results[side].times[name].add(time.Since(began))
 	}
-	return err
+	return nil
 }
 
 // operation runs one random operation against server A (side 0) or B (side 1), and records its latency by type of
@@ -351,23 +368,25 @@ func (w *abWorker) takeUpTo(limit, side int, key []byte) error {
 // addTables adds two tables that compare server B with server A: the latency percentiles of each type of request, and
 // the CPU time and memory as medians of the rounds.
 func (m *abComparison) addTables(e *env) {
-	a, b := m.results[0], m.results[1]
 	title := fmt.Sprintf("A: %v; B: %v", m.variants[0], m.variants[1])
-	addABLatencyTable(e, title, a, b)
-	addABCostTable(e, title, a, b)
+	addABLatencyTable(e, title, m.results[0], m.results[1])
+	addABCostTable(e, title, m.results[0], m.results[1])
 }
 
 // addABLatencyTable compares the latencies of each type of request that both servers have handled.
 func addABLatencyTable(e *env, title string, a, b abResults) {
 	latencyTable := e.table(title+": time of a request", "request", "of A", "of B", "A p50", "B p50", "p50, B/A", "A p90", "B p90", "p90, B/A", "A p99", "B p99", "p99, B/A")
 	for _, name := range abRequests {
-		timesA, timesB := a.times[name], b.times[name]
+		timesA := a.times[name]
+		timesB := b.times[name]
 		if timesA.count() == 0 || timesB.count() == 0 {
 			continue
 		}
 		row := []any{name, count(timesA.count()), count(timesB.count())}
 		for _, percent := range []float64{50, 90, 99} {
-			row = append(row, duration(timesA.percentile(percent)), duration(timesB.percentile(percent)), ratio(timesB.percentile(percent))/ratio(timesA.percentile(percent)))
+			latencyA := timesA.percentile(percent)
+			latencyB := timesB.percentile(percent)
+			row = append(row, duration(latencyA), duration(latencyB), ratio(latencyB)/ratio(latencyA))
 		}
 		latencyTable.row(row...)
 	}
@@ -377,7 +396,8 @@ func addABLatencyTable(e *env, title string, a, b abResults) {
 func addABCostTable(e *env, title string, a, b abResults) {
 	costs := e.table(title+": what it costs the server", "figure", "A", "B", "B/A")
 	addCost := func(name string, ofA, ofB []float64) {
-		medianA, medianB := spreadOf(ofA).Median, spreadOf(ofB).Median
+		medianA := spreadOf(ofA).Median
+		medianB := spreadOf(ofB).Median
 		costs.row(name, ratio(medianA), ratio(medianB), ratio(medianB/medianA))
 	}
 	addCost("CPU time by request, µs", a.cpu, b.cpu)

@@ -31,7 +31,8 @@ from an almost empty queue, and when drained. One message stays unacked until th
 		fs.DurationVar(&b.settle, "settle", time.Minute, "how long to wait for the data directory to shrink")
 		return func(ctx context.Context, e *env) error {
 			b.messages = int64(n)
-			return e.withEachServer(ctx, isSingleQserver, func(s *server) error { return b.run(ctx, e, s) }, "-memory", fmt.Sprintf("%dMiB", b.memory>>20))
+			measure := func(srv *server) error { return b.run(ctx, e, srv) }
+			return e.withEachServer(ctx, isSingleQserver, measure, "-memory", fmt.Sprintf("%dMiB", b.memory>>20))
 		}
 	},
 }
@@ -50,7 +51,9 @@ memory and disk when it is filled, after restarts by kill -9 and SIGTERM, after 
 		positiveVar(fs, &connections, "connections", 16, "connections")
 		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
 		return func(ctx context.Context, e *env) error {
-			return e.withEachServer(ctx, isSingleQserver, func(s *server) error { return runDead(ctx, e, s, connections, int64(n), newMessage(bytes)) })
+			return e.withEachServer(ctx, isSingleQserver, func(srv *server) error {
+				return runDead(ctx, e, srv, connections, int64(n), newMessage(bytes))
+			})
 		}
 	},
 }
@@ -147,7 +150,8 @@ func (b *backlogRun) run(ctx context.Context, e *env, srv *server) error {
 	}
 	defer workload.close()
 
-	workers, holder := workload.sessions[:b.connections], workload.sessions[b.connections]
+	workers := workload.sessions[:b.connections]
+	holder := workload.sessions[b.connections]
 	recorder := e.newPhaseRecorder(srv)
 	rateTable := e.newDequeueRateTable(srv)
 
@@ -208,7 +212,8 @@ func (b *backlogRun) checkpointAndRestart(ctx context.Context, recorder *phaseRe
 // drainAndReclaim measures how the workers take all but the held message, and how the data directory then shrinks.
 func (b *backlogRun) drainAndReclaim(ctx context.Context, recorder *phaseRecorder, workload *load, workers []*session) error {
 	remaining := b.messages - workload.seen.received()
-	if err := recorder.phase("drained", remaining, func() error { return inParallel(workers, (*session).drain) }); err != nil {
+	drainAll := func() error { return inParallel(workers, (*session).drain) }
+	if err := recorder.phase("drained", remaining, drainAll); err != nil {
 		return err
 	}
 	return recorder.phase("space reclaimed", noMessages, func() error {
@@ -255,21 +260,25 @@ func (b *backlogRun) holdMessage(holder *session) error {
 		return nil
 	}
 	id, err := holder.get(holder.currentKey, noWait)
-	if id < 0 && err == nil {
-		err = errMissing
+	if err != nil {
+		return err
 	}
-	return err
+	if id < 0 { // The get returned no message.
+		return errMissing
+	}
+
+	return nil
 }
 
 // repeat runs an operation until it has handled remaining messages. It returns errMissing if the messages run out first.
 func (s *session) repeat(remaining int64, op operation) error {
 	for remaining > 0 {
 		handled, err := op(s)
-		if err == nil && handled == 0 {
-			err = errMissing
-		}
 		if err != nil {
 			return err
+		}
+		if handled == 0 {
+			return errMissing
 		}
 		remaining -= handled
 	}
@@ -286,7 +295,8 @@ func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *l
 	perRound := min(20_000, b.messages/4/totalRounds)
 
 	for _, connections := range connectionCounts {
-		empty, err := backlog.openLoad(ctx, connections, loadOptions{layout: oneQueue, queue: "empty", msg: blogMessage()})
+		options := loadOptions{layout: oneQueue, queue: "empty", msg: blogMessage()}
+		empty, err := backlog.openLoad(ctx, connections, options)
 		if err != nil {
 			return err
 		}
@@ -343,9 +353,13 @@ func measureDequeueRates(rounds int, backlog, empty *load, perSession int64) (ba
 
 // getDeleteRate makes every session get and delete perSession messages, and returns their combined rate.
 func getDeleteRate(sessions []*session, perSession int64) (rate, error) {
+	consume := func(sess *session) error { return sess.repeat(perSession, getDelete) }
+
 	began := time.Now()
-	if err := inParallel(sessions, func(sess *session) error { return sess.repeat(perSession, getDelete) }); err != nil {
+	if err := inParallel(sessions, consume); err != nil {
 		return 0, err
 	}
-	return rateSince(began, perSession*int64(len(sessions))), nil
+
+	total := perSession * int64(len(sessions))
+	return rateSince(began, total), nil
 }

@@ -27,7 +27,9 @@ func (s *server) startBaseline(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	return s.exec(ctx, e, self, []string{baselineCommand, s.addr, s.data}, s.accepts)
+
+	args := []string{baselineCommand, s.addr, s.data}
+	return s.exec(ctx, e, self, args, s.accepts)
 }
 
 // baselineBatch collects what the next fsync covers.
@@ -80,7 +82,10 @@ func (c *baselineConn) receive(input []byte, batch *baselineBatch) error {
 func baselineBodyLength(line []byte) (int, error) {
 	lastWord := line[bytes.LastIndexByte(line, ' ')+1:]
 	length, err := strconv.Atoi(string(lastWord))
-	if !bytes.HasPrefix(line, []byte("set ")) || err != nil || length < 0 {
+	validLength := err == nil && length >= 0
+
+	isSet := bytes.HasPrefix(line, []byte("set "))
+	if !isSet || !validLength {
 		return 0, fmt.Errorf("expected set or stats, got %.80q", line)
 	}
 	return length, nil

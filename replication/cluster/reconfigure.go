@@ -27,17 +27,25 @@ const (
 
 // addServer adds a node without a vote, or changes the address of a member.
 func (n *Node) addServer(member Member) error {
-	return n.reconfigure("", "", func(r *raft.Raft) raft.Future {
-		return r.AddNonvoter(raft.ServerID(member.ID), peerAddress(member.ID, member.Address), 0, changeTimeout)
+	const promoted, removed = "", "" // the voters stay the same
+	return n.reconfigure(promoted, removed, func(r *raft.Raft) raft.Future {
+		address := peerAddress(member.ID, member.Address)
+		return r.AddNonvoter(raft.ServerID(member.ID), address, 0, changeTimeout)
 	})
 }
 
 func (n *Node) promoteServer(server raft.Server) error {
-	return n.reconfigure(server.ID, "", func(r *raft.Raft) raft.Future { return r.AddVoter(server.ID, server.Address, 0, changeTimeout) })
+	const noneRemoved = ""
+	return n.reconfigure(server.ID, noneRemoved, func(r *raft.Raft) raft.Future {
+		return r.AddVoter(server.ID, server.Address, 0, changeTimeout)
+	})
 }
 
 func (n *Node) removeServer(id raft.ServerID) error {
-	return n.reconfigure("", id, func(r *raft.Raft) raft.Future { return r.RemoveServer(id, 0, changeTimeout) })
+	const nonePromoted = ""
+	return n.reconfigure(nonePromoted, id, func(r *raft.Raft) raft.Future {
+		return r.RemoveServer(id, 0, changeTimeout)
+	})
 }
 
 // reconfigure checks that a majority of the future voters works, calls submit, and waits for the change to commit.
@@ -46,10 +54,15 @@ func (n *Node) removeServer(id raft.ServerID) error {
 func (n *Node) reconfigure(promoted, removed raft.ServerID, submit func(*raft.Raft) raft.Future) error {
 	n.membershipMu.Lock() // two changes that are each safe may be unsafe together
 	defer n.membershipMu.Unlock()
+
+	// Work out who will vote after the change.
 	voters := slices.DeleteFunc(n.servers(), func(server raft.Server) bool {
-		return server.ID == removed || (server.Suffrage != raft.Voter && server.ID != promoted)
+		staysNonvoter := server.Suffrage != raft.Voter && server.ID != promoted
+		return server.ID == removed || staysNonvoter
 	})
-	if promoted != "" && !slices.ContainsFunc(voters, func(server raft.Server) bool { return server.ID == promoted }) {
+
+	isPromoted := func(server raft.Server) bool { return server.ID == promoted }
+	if promoted != "" && !slices.ContainsFunc(voters, isPromoted) {
 		return errors.New("the node has been removed") // AddVoter would add it again
 	}
 	if err := n.probeMajority(voters); err != nil {
@@ -58,7 +71,9 @@ func (n *Node) reconfigure(promoted, removed raft.ServerID, submit func(*raft.Ra
 	future := submit(n.raft.Load())
 	ctx, cancel := context.WithTimeoutCause(n.ctx, changeTimeout, errors.New("the change was not committed in time"))
 	defer cancel()
-	return classifyChangeError(awaitFuture(ctx, future))
+
+	err := awaitFuture(ctx, future)
+	return classifyChangeError(err)
 }
 
 // probeMajority checks, before a membership change, that a majority of the future voters works. It appends an empty
@@ -85,8 +100,9 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("refused: only %d of %d voters would be working, which is not a majority; first repair or remove the nodes that are"+
-				" unreachable or behind: %s", working, len(voters), strings.Join(missing, ", "))
+			return fmt.Errorf("refused: only %d of %d voters would be working, which is not a majority; "+
+				"first repair or remove the nodes that are unreachable or behind: %s",
+				working, len(voters), strings.Join(missing, ", "))
 		}
 	}
 	return ErrNotLeader
@@ -96,7 +112,8 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 func (n *Node) votersNotPast(voters []raft.Server, index uint64) []string {
 	var missing []string
 	for _, server := range voters {
-		if string(server.ID) != n.self.ID && n.contactWith(server.ID).matchIndex <= index {
+		isSelf := string(server.ID) == n.self.ID
+		if !isSelf && n.contactWith(server.ID).matchIndex <= index {
 			missing = append(missing, hostPort(server.Address))
 		}
 	}
@@ -131,9 +148,10 @@ func (n *Node) promoteMembers() {
 			continue
 		}
 
-		if err := n.promoteServer(server); err == nil {
-			n.Log.Info("a new member has caught up and is now a voter", "address", hostPort(server.Address))
+		if err := n.promoteServer(server); err != nil {
+			continue // the next call tries again
 		}
+		n.Log.Info("a new member has caught up and is now a voter", "address", hostPort(server.Address))
 	}
 }
 
@@ -152,10 +170,13 @@ func (n *Node) removeReplaced() error {
 			}
 
 			peer := n.queryOne(n.ctx, member.Address)
-			if peer.Err == nil && peer.Info.ID == member.ID {
-				if err := n.removeServer(raft.ServerID(old.ID)); err != nil {
-					return err
-				}
+			replacementResponds := peer.Err == nil && peer.Info.ID == member.ID
+			if !replacementResponds {
+				continue
+			}
+
+			if err := n.removeServer(raft.ServerID(old.ID)); err != nil {
+				return err
 			}
 		}
 	}

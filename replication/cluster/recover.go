@@ -32,7 +32,11 @@ func IsMember(dir string) bool {
 	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
 	var self identity
 	found, err := clusterFiles.read(identityFile, &self)
-	return err != nil || (found && self.Cluster != "")
+	if err != nil {
+		return true
+	}
+
+	return found && self.Cluster != ""
 }
 
 // Position identifies an entry of the Raft log. Among several nodes, the most up to date is the one whose last entry
@@ -62,7 +66,8 @@ var ErrLogCorrupt = errors.New("the Raft log is corrupt")
 
 // wrapRaftLogError marks corruption as that of the Raft log.
 func wrapRaftLogError(err error) error {
-	if err = folder.Classify(err); errors.Is(err, folder.ErrDamaged) {
+	err = folder.Classify(err)
+	if errors.Is(err, folder.ErrDamaged) {
 		return fmt.Errorf("%w: %w", ErrLogCorrupt, err)
 	}
 	return err
@@ -70,7 +75,7 @@ func wrapRaftLogError(err error) error {
 
 // lockStopped locks the cluster files of a node that is not running.
 func lockStopped(dir string) (files, *folder.Lock, error) {
-	clusterFiles := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}
+	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
 	var self identity
 	found, err := clusterFiles.read(identityFile, &self)
 	switch {
@@ -129,7 +134,9 @@ func requireRaftLogSegment(clusterFiles files) error {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if !slices.ContainsFunc(names, func(name string) bool { return filepath.Ext(name) == ".ulog" }) {
+
+	isSegment := func(name string) bool { return filepath.Ext(name) == ".ulog" }
+	if !slices.ContainsFunc(names, isSegment) {
 		return fmt.Errorf("%w: %w: no segments in %s", folder.ErrDamaged, ErrLogMissing, dir)
 	}
 	return nil
@@ -189,7 +196,10 @@ func Recover(dir string, progress func(step string, done, total int64)) (recover
 	// Remove the cluster's files atomically, by a rename: a node with only some of them would forget its votes. The
 	// next start deletes whatever a crash leaves behind.
 	trashPath := folder.OutgoingPath(dir)
-	if err := errors.Join(os.RemoveAll(trashPath), os.Rename(node.dir, trashPath), ulog.OS{}.SyncDir(dir)); err != nil {
+	clearErr := os.RemoveAll(trashPath)
+	renameErr := os.Rename(node.dir, trashPath)
+	syncErr := ulog.OS{}.SyncDir(dir)
+	if err := errors.Join(clearErr, renameErr, syncErr); err != nil {
 		return recovered, err
 	}
 	return recovered, os.RemoveAll(trashPath)

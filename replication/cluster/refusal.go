@@ -58,26 +58,33 @@ func (f files) requireNotRefused() error {
 }
 
 func (f files) copyError(original string) error {
-	return fmt.Errorf("%w: the same node was found running at %s, and two of them could elect two leaders. Keep this data; to add a node, use "+
-		"an empty data directory. If the other one is gone for good, see %s before you remove the file %s",
+	return fmt.Errorf("%w: the same node was found running at %s, and two of them could elect two leaders. "+
+		"Keep this data; to add a node, use an empty data directory. "+
+		"If the other one is gone for good, see %s before you remove the file %s",
 		ErrCopy, original, movedNodeDocs, filepath.Join(f.dir, refusedFile))
 }
 
 // serveRefusedCopy receives the report of a process that was started on a copy of a member's data directory, and is
 // exiting for that reason. The report is kept for the cluster's status.
 func (n *Node) serveRefusedCopy(w http.ResponseWriter, request *http.Request) {
+	const maxBodyBytes = 64 << 10
+	body := io.LimitReader(request.Body, maxBodyBytes)
+
 	var report refusal
-	err := json.NewDecoder(io.LimitReader(request.Body, 64<<10)).Decode(&report)
-	if err == nil {
-		n.noteRefusal(report)
+	if err := json.NewDecoder(body).Decode(&report); err != nil {
+		respond(w, err)
+		return
 	}
-	respond(w, err)
+
+	n.noteRefusal(report)
+	respond(w, nil)
 }
 
 // noteRefusal keeps the latest refusal of each member. A copy that runs an older release keeps asking, and is logged
 // once.
 func (n *Node) noteRefusal(report refusal) {
-	if !slices.ContainsFunc(n.members(), func(member Member) bool { return member.ID == report.ID }) {
+	isMember := slices.ContainsFunc(n.members(), func(member Member) bool { return member.ID == report.ID })
+	if !isMember {
 		return
 	}
 	report.noted = time.Now()
@@ -99,8 +106,10 @@ func (n *Node) RefusedCopies() map[string]string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, member := range members {
-		if report := n.refusals[member.ID]; report.Original == member.Address && time.Since(report.noted) < refusalReportedFor {
-			warnings[member.Address] = fmt.Sprintf("%s: a copy of its data directory was started at %s and refused. Keep the copy stopped, and see %s",
+		report := n.refusals[member.ID]
+		if report.Original == member.Address && time.Since(report.noted) < refusalReportedFor {
+			warnings[member.Address] = fmt.Sprintf(
+				"%s: a copy of its data directory was started at %s and refused. Keep the copy stopped, and see %s",
 				member.Address, report.Copy, movedNodeDocs)
 		}
 	}

@@ -139,8 +139,11 @@ func (a *runAssembler) add(next part) (run replica.Run, complete bool) {
 // it.
 func readPart(log *entryLog, index uint64) (parsed part, ok bool, err error) {
 	var logEntry raft.Log
-	if err := log.GetLog(index, &logEntry); err != nil || logEntry.Type != raft.LogCommand {
-		return parsed, false, err
+	if err := log.GetLog(index, &logEntry); err != nil {
+		return part{}, false, err
+	}
+	if logEntry.Type != raft.LogCommand {
+		return part{}, false, nil // one of Raft's own entries
 	}
 	parsed, err = parsePart(logEntry.Data)
 	return parsed, true, err

@@ -93,14 +93,19 @@ func deriveKey(secret []byte) (derived key, err error) {
 // stretchSecret computes the private TLS key and the HMAC key for a secret.
 func stretchSecret(secret []byte) (private ed25519.PrivateKey, mac []byte, err error) {
 	// scrypt is slow on purpose, because anyone who can connect could try to guess the secret.
-	const blockSize, parallelism, macKeySize = 8, 1, 32
+	const (
+		blockSize   = 8
+		parallelism = 1
+		macKeySize  = 32
+	)
 	salt := []byte("qserver cluster")
 	keyMaterial, err := scrypt.Key(secret, salt, scryptCost, blockSize, parallelism, ed25519.SeedSize+macKeySize)
 	if err != nil {
 		return nil, nil, err
 	}
 	private = ed25519.NewKeyFromSeed(keyMaterial[:ed25519.SeedSize])
-	return private, keyMaterial[ed25519.SeedSize:], nil
+	mac = keyMaterial[ed25519.SeedSize:]
+	return private, mac, nil
 }
 
 // selfSignCertificate returns a DER certificate for a key, valid for centuries.
@@ -133,7 +138,8 @@ func (k *key) verify(state tls.ConnectionState) error {
 func (k *key) config(protocols ...string) *tls.Config {
 	config := k.tls.Clone()
 	config.NextProtos = protocols
-	config.ServerName = k.signedNonce(strings.ToLower(rand.Text()))
+	nonce := strings.ToLower(rand.Text())
+	config.ServerName = k.signedNonce(nonce)
 
 	// A listener continues with the configuration of the key that the dialer has used.
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -154,7 +160,8 @@ func (k *key) hasSigned(serverName string) bool {
 		return false
 	}
 	nonce := serverName[:signedNonceLen/2]
-	return hmac.Equal([]byte(serverName), []byte(k.signedNonce(nonce)))
+	expected := k.signedNonce(nonce)
+	return hmac.Equal([]byte(serverName), []byte(expected))
 }
 
 // clientHandshake runs the TLS handshake as the client. It closes conn on failure.
@@ -175,7 +182,9 @@ func (k *key) clientHandshake(ctx context.Context, conn net.Conn, address, proto
 const signedNonceLen = 52
 
 func (k *key) signedNonce(nonce string) string {
-	return nonce + hex.EncodeToString(k.sign("pass", []byte(nonce)))[:signedNonceLen/2]
+	signature := k.sign("pass", []byte(nonce))
+	hexSignature := hex.EncodeToString(signature)
+	return nonce + hexSignature[:signedNonceLen/2]
 }
 
 // sign returns an HMAC of the given data, which proves knowledge of the secret. The label `what` names its purpose, so

@@ -74,12 +74,14 @@ func (k asideKind) moveAside(dir string) (string, error) {
 	for timestamp := time.Now().UTC(); ; timestamp = timestamp.Add(time.Second) {
 		path := filepath.Join(dir, string(k)+timestamp.Format("-20060102-150405"))
 		err := os.Rename(k.stagingDir(dir), path)
-		if err == nil {
-			return path, ulog.OS{}.SyncDir(dir)
+		if errors.Is(err, fs.ErrExist) {
+			continue
 		}
-		if !errors.Is(err, fs.ErrExist) {
+		if err != nil {
 			return "", err
 		}
+
+		return path, ulog.OS{}.SyncDir(dir)
 	}
 }
 
@@ -87,7 +89,11 @@ func (k asideKind) moveAside(dir string) (string, error) {
 // corrupt too, another one will not help.
 func setAsideRecently(dir string) bool {
 	for _, path := range unusableDirs.list(dir) {
-		if info, err := os.Stat(path); err == nil && time.Since(info.ModTime()) < time.Hour {
+		info, err := os.Stat(path)
+		if err != nil {
+			continue
+		}
+		if time.Since(info.ModTime()) < time.Hour {
 			return true
 		}
 	}
@@ -102,12 +108,18 @@ const maxUnusable = 8
 // compared with the cluster's. It fails if data was set aside too often, or recently on a disk that is short of space.
 func SetAside(dir string) (aside string, err error) {
 	if old := unusableDirs.list(dir); len(old) >= maxUnusable {
-		return "", fmt.Errorf("data was already set aside %d times: check the disk, and move %s-* elsewhere", len(old), filepath.Join(dir, string(unusableDirs)))
+		return "", fmt.Errorf("data was already set aside %d times: check the disk, and move %s-* elsewhere",
+			len(old), filepath.Join(dir, string(unusableDirs)))
 	}
-	if tree, err := os.Stat(folder.TreePath(dir)); err == nil && setAsideRecently(dir) {
-		if free, _, err := folder.Space(dir); err == nil && free < 2*tree.Size() {
-			return "", fmt.Errorf("data was set aside recently, and another copy would fill the disk: check the disk, and move %s-* elsewhere",
-				filepath.Join(dir, string(unusableDirs)))
+
+	// If the size of the tree or the free space is unknown, assume that there is room.
+	tree, statErr := os.Stat(folder.TreePath(dir))
+	if statErr == nil && setAsideRecently(dir) {
+		freeBytes, _, spaceErr := folder.Space(dir)
+		shortOfSpace := spaceErr == nil && freeBytes < 2*tree.Size()
+		if shortOfSpace {
+			return "", fmt.Errorf("data was set aside recently, and another copy would fill the disk: "+
+				"check the disk, and move %s-* elsewhere", filepath.Join(dir, string(unusableDirs)))
 		}
 	}
 	return unusableDirs.moveAside(dir)
@@ -116,7 +128,8 @@ func SetAside(dir string) (aside string, err error) {
 // SetAsideFor is SetAside for a node that has ended with the error why. If the node may have records that the cluster
 // lacks, Node.Status reports a fault until an operator removes the directory.
 func SetAsideFor(dir string, cause error) (aside string, err error) {
-	if errors.Is(cause, errForked) || errors.Is(cause, errStoreAhead) {
+	mayHaveUniqueRecords := errors.Is(cause, errForked) || errors.Is(cause, errStoreAhead)
+	if mayHaveUniqueRecords {
 		return divergedDirs.moveAside(dir)
 	}
 	return SetAside(dir)

@@ -46,14 +46,15 @@ func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 
 // Create returns the sink for a new snapshot, which is either local or received from the leader.
 func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, membership raft.Configuration, membershipIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
-	return &sink{node: (*Node)(s), meta: raft.SnapshotMeta{
+	meta := raft.SnapshotMeta{
 		Version:            version,
 		ID:                 fmt.Sprintf("%d-%d-%d", term, index, time.Now().UnixNano()),
 		Index:              index,
 		Term:               term,
 		Configuration:      membership,
 		ConfigurationIndex: membershipIndex,
-	}}, nil
+	}
+	return &sink{node: (*Node)(s), meta: meta}, nil
 }
 
 // sink implements raft.SnapshotSink. Data is written to it only for a snapshot from the leader; a local one has just
@@ -97,7 +98,8 @@ func (s *sink) writeTree(data []byte) (int, error) {
 		return written, err
 	}
 
-	if s.size-s.synced < storage.SyncEvery {
+	unsyncedBytes := s.size - s.synced
+	if unsyncedBytes < storage.SyncEvery {
 		return written, nil
 	}
 	s.synced = s.size
@@ -114,9 +116,11 @@ func (s *sink) createFile() error {
 
 	path := storage.IncomingPart(s.node.Dir)
 	err := ulog.OS{}.MkdirAll(filepath.Dir(path))
-	if err == nil {
-		s.treeFile, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
 	}
+
+	s.treeFile, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
@@ -135,17 +139,28 @@ func (s *sink) Cancel() error {
 	if s.treeFile == nil {
 		return nil
 	}
-	return errors.Join(s.treeFile.Close(), os.Remove(s.treeFile.Name()))
+
+	closeErr := s.treeFile.Close()
+	removeErr := os.Remove(s.treeFile.Name())
+	return errors.Join(closeErr, removeErr)
 }
 
 // Close commits the snapshot. If that fails although the received tree is ready to install, it has the store reopened
 // anyway.
 func (s *sink) Close() error {
 	err := s.commit()
-	if err != nil && s.treeFile != nil && folder.CopyReady(s.node.Dir) { // install it now, as after a crash: later it would replace newer records
-		err = errors.Join(err, s.node.asFSM().Restore(nil))
+	if err == nil {
+		return nil
 	}
-	return err
+
+	readyToInstall := s.treeFile != nil && folder.CopyReady(s.node.Dir)
+	if !readyToInstall {
+		return err
+	}
+
+	// Install the tree now, as after a crash. Later it would replace newer records.
+	restoreErr := s.node.asFSM().Restore(nil)
+	return errors.Join(err, restoreErr)
 }
 
 // commit makes this the node's latest Raft snapshot, by saving its metadata. The caller must hold neither n.mu, which
@@ -222,7 +237,8 @@ func (s *snapshots) Open(string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 // the previous one remains.
 func (s *snapshots) refresh(r *raft.Raft) {
 	err := r.Snapshot().Error()
-	if err == nil || errors.Is(err, raft.ErrNothingNewToSnapshot) {
+	upToDate := err == nil || errors.Is(err, raft.ErrNothingNewToSnapshot)
+	if upToDate {
 		return
 	}
 
@@ -333,5 +349,8 @@ func (c *snapshotReader) Read(buf []byte) (int, error) {
 // Close deletes the temporary file, unlocks n.snapshotSendMu, and lets the Raft log be compacted again.
 func (c *snapshotReader) Close() error {
 	defer c.release()
-	return errors.Join(c.file.Close(), os.Remove(c.file.Name()))
+
+	closeErr := c.file.Close()
+	removeErr := os.Remove(c.file.Name())
+	return errors.Join(closeErr, removeErr)
 }

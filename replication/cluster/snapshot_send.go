@@ -55,10 +55,12 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 // stallLimit returns how long the follower may show no progress. Once the whole snapshot is sent, the follower verifies
 // it silently, and the time allowed for that grows with the size.
 func (c *snapshotReader) stallLimit() time.Duration {
-	if c.allRead.Load() {
-		return verifyTimeout + time.Duration(c.size/slowestVerify)*time.Second
+	if !c.allRead.Load() {
+		return busyTimeout
 	}
-	return busyTimeout
+
+	longestReadTime := time.Duration(c.size/slowestVerify) * time.Second
+	return verifyTimeout + longestReadTime
 }
 
 // retainLogForReplay pauses compaction while a follower catches up from the index `from`. It does not wait for that.

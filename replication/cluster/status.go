@@ -129,15 +129,23 @@ func infoAtAddress(peers []Peer, address string) Info {
 
 // markIfForked marks a member as faulty if its records have diverged from this node's.
 func (n *Node) markIfForked(ctx context.Context, member *MemberStatus) {
-	if theirs, err := n.lineageOf(ctx, member.Address); err == nil && theirs.forked(n.lineage()) {
-		member.State, member.Error = StateFaulty, "its records have diverged from those of "+n.Address
-		member.Advice = "start all servers and delete nothing: those that differ from the majority keep their records and rejoin. " + seeDiverged
+	theirs, err := n.lineageOf(ctx, member.Address)
+	if err != nil {
+		return // there is nothing to compare
 	}
+	if !theirs.forked(n.lineage()) {
+		return
+	}
+
+	member.State = StateFaulty
+	member.Error = "its records have diverged from those of " + n.Address
+	member.Advice = "start all servers and delete nothing: " +
+		"those that differ from the majority keep their records and rejoin. " + seeDiverged
 }
 
 // adviseOnLostMajority says what to do if there is no leader, and too few voters are reachable to elect one.
 func (n *Node) adviseOnLostMajority(ctx context.Context, status *Status) {
-	voters, reachable := 0, 0
+	var voters, reachable int
 	for _, member := range status.Members {
 		if member.Voter {
 			voters++
@@ -147,11 +155,16 @@ func (n *Node) adviseOnLostMajority(ctx context.Context, status *Status) {
 		}
 	}
 
-	if needed := voters/2 + 1; status.Leader == "" && reachable < needed {
-		status.Advice = fmt.Sprintf("%d of %d servers are reachable, and %d are needed. Nothing is stored or delivered until more of them are back with their data. "+
-			"If their addresses have changed, or their disks are lost for good: qserver cluster recover -help", reachable, voters, needed)
-		n.adviseOnMoved(ctx, status)
+	majority := voters/2 + 1
+	if status.Leader != "" || reachable >= majority {
+		return
 	}
+
+	status.Advice = fmt.Sprintf("%d of %d servers are reachable, and %d are needed. "+
+		"Nothing is stored or delivered until more of them are back with their data. "+
+		"If their addresses have changed, or their disks are lost for good: qserver cluster recover -help",
+		reachable, voters, majority)
+	n.adviseOnMoved(ctx, status)
 }
 
 // addLags records how far each member is behind the leader, both in records and in time.
@@ -218,7 +231,8 @@ func (n *Node) explainUnreachable(member *MemberStatus, peer *Peer, hasLeader bo
 		member.Error = "it is not responding: " + peer.Err.Error()
 		member.Advice = "start it again"
 		if hasLeader {
-			member.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. If the machine is permanently lost, run qserver cluster remove " + shell.Quote(member.Address)
+			member.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. " +
+				"If the machine is permanently lost, run qserver cluster remove " + shell.Quote(member.Address)
 		}
 	case slices.ContainsFunc(n.members(), isRespondingVoter):
 		member.Error = "another member now has its address"
@@ -227,7 +241,8 @@ func (n *Node) explainUnreachable(member *MemberStatus, peer *Peer, hasLeader bo
 		member.Error = "it belongs to another cluster"
 	case peer.Info.Cluster == "" && hasMessages:
 		member.Error = "it is not in a cluster, and has messages of its own"
-		member.Advice = "to complete a restore, stop the other nodes and move their data away; to keep the cluster's messages instead, " + adviceStartEmpty
+		member.Advice = "to complete a restore, stop the other nodes and move their data away; " +
+			"to keep the cluster's messages instead, " + adviceStartEmpty
 	default:
 		member.Error = "it has lost its data"
 		if hasLeader {
@@ -246,11 +261,13 @@ func (n *Node) addReportedProblems(member *MemberStatus, peer *Peer) {
 	}
 
 	if fault := peer.Info.ForwardFault; member.Error == "" && fault != nil {
-		member.Error, member.Advice = "it "+fault.Error, "check its DNS, and the network from it to the leader"
+		member.Error = "it " + fault.Error
+		member.Advice = "check its DNS, and the network from it to the leader"
 	}
 
 	if member.Error == "" && len(peer.Info.Diverged) > 0 {
-		member.Error = "it had records that the cluster may lack, so acknowledged messages may be missing; they are kept in " + strings.Join(peer.Info.Diverged, " and ")
+		member.Error = "it had records that the cluster may lack, so acknowledged messages may be missing; " +
+			"they are kept in " + strings.Join(peer.Info.Diverged, " and ")
 		member.Advice = "recover the messages, then move or delete what was kept. " + seeDiverged
 	}
 }
@@ -308,7 +325,9 @@ func StatusHandler(node *Node) http.Handler {
 			httpjson.Write(w, http.StatusOK, Status{Role: "alone"})
 			return
 		}
-		httpjson.Write(w, http.StatusOK, node.Status(r.Context()))
+
+		status := node.Status(r.Context())
+		httpjson.Write(w, http.StatusOK, status)
 	})
 }
 
@@ -324,25 +343,32 @@ var changes = map[string]string{"POST " + MembersPath: "add", "DELETE " + Member
 // ChangeHandler serves membership and leadership requests on any node. The caller must authenticate them first.
 func (n *Node) ChangeHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		request := change{changes[r.Method+" "+r.URL.Path], r.URL.Query().Get("address")}
+		request := change{
+			Action:  changes[r.Method+" "+r.URL.Path],
+			Address: r.URL.Query().Get("address"),
+		}
 		if request.Action == "" {
 			httpjson.WriteError(w, http.StatusMethodNotAllowed, "method not allowed; allowed: POST, and DELETE for members")
 			return
 		}
-		respond(w, n.change(r.Context(), request))
+		err := n.change(r.Context(), request)
+		respond(w, err)
 	})
 }
 
 // change performs request if this node leads, and otherwise forwards it to the leader. It waits up to Options.Wait for a
 // leader.
 func (n *Node) change(ctx context.Context, request change) error {
-	for begin := time.Now(); !n.servingAsLeader.Load(); {
+	begin := time.Now()
+	for !n.servingAsLeader.Load() {
 		if leader := n.leaderAddress(); leader != "" && leader != n.Address {
 			ctx, cancel := context.WithTimeout(ctx, catchUpTimeout+4*changeTimeout) // a frozen leader never responds
 			defer cancel()
 			return n.callPeer(ctx, http.MethodPost, leader, changePath, request, &struct{}{})
 		}
-		if time.Since(begin) > n.Wait || !n.sleep(10*time.Millisecond) {
+
+		timedOut := time.Since(begin) > n.Wait
+		if timedOut || !n.sleep(10*time.Millisecond) {
 			return fmt.Errorf("%w: this requires a majority of the servers to be running", ErrNoLeader)
 		}
 	}
@@ -379,8 +405,11 @@ func (n *Node) changeHere(ctx context.Context, request change) error {
 // serveChange performs a change that another node has forwarded. It waits up to Options.Wait for this node to start
 // leading.
 func (n *Node) serveChange(w http.ResponseWriter, r *http.Request) {
+	const maxBodyBytes = 64 << 10
+	body := io.LimitReader(r.Body, maxBodyBytes)
+
 	var request change
-	if err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&request); err != nil {
+	if err := json.NewDecoder(body).Decode(&request); err != nil {
 		respond(w, err)
 		return
 	}
@@ -394,7 +423,8 @@ func (n *Node) serveChange(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 
-	respond(w, n.changeHere(r.Context(), request))
+	err := n.changeHere(r.Context(), request)
+	respond(w, err)
 }
 
 // Leader returns a handler that forwards requests to the leader's API, or nil if this node should serve them itself. It
@@ -441,13 +471,16 @@ func forwardTo(roundTripper http.RoundTripper, address string) http.Handler {
 
 // refuse sends an error in the endpoint's format: Kyoto Tycoon's tab-separated values under /rpc/, and otherwise JSON.
 func refuse(w http.ResponseWriter, r *http.Request, status int, text string) {
-	if strings.HasPrefix(r.URL.Path, "/rpc/") {
-		w.Header().Set("Content-Type", "text/tab-separated-values")
-		w.WriteHeader(status)
-		fmt.Fprintf(w, "ERROR\t%s\n", strings.NewReplacer("\t", " ", "\n", " ").Replace(text))
+	if !strings.HasPrefix(r.URL.Path, "/rpc/") {
+		httpjson.WriteError(w, status, text)
 		return
 	}
-	httpjson.WriteError(w, status, text)
+
+	w.Header().Set("Content-Type", "text/tab-separated-values")
+	w.WriteHeader(status)
+
+	withoutSeparators := strings.NewReplacer("\t", " ", "\n", " ").Replace(text)
+	fmt.Fprintf(w, "ERROR\t%s\n", withoutSeparators)
 }
 
 // awaitLeader returns the leader's address, or "" if there is none within Options.Wait of the call or of the last
@@ -468,9 +501,14 @@ func (n *Node) awaitLeader(ctx context.Context, mustStepDownFirst bool) string {
 		}
 
 		_, leaderLostAt := n.watchLeader()
-		timedOut := time.Since(begin) > n.Wait || (!leaderLostAt.IsZero() && time.Since(leaderLostAt) > n.Wait)
-		if timedOut || ctx.Err() != nil || !n.sleep(10*time.Millisecond) {
+		timedOut := time.Since(begin) > n.Wait
+		leaderlessTooLong := !leaderLostAt.IsZero() && time.Since(leaderLostAt) > n.Wait
+		if timedOut || leaderlessTooLong || ctx.Err() != nil {
 			return ""
+		}
+
+		if !n.sleep(10 * time.Millisecond) {
+			return "" // the node is closing
 		}
 	}
 }

@@ -63,7 +63,8 @@ func (n *Node) awaitCatchUp(address string) error {
 			break
 		}
 
-		if time.Since(begin) > catchUpTimeout || !n.sleep(5*time.Millisecond) {
+		timedOut := time.Since(begin) > catchUpTimeout
+		if timedOut || !n.sleep(5*time.Millisecond) {
 			return fmt.Errorf("%s is still catching up; try again when qserver cluster shows that it follows", address)
 		}
 	}
@@ -76,7 +77,8 @@ func (n *Node) transferTo(target raft.Server) error {
 	r := n.raft.Load()
 	begin := time.Now()
 	for r.State() == raft.Leader && n.contactWith(target.ID).matchIndex < r.LastIndex() {
-		if time.Since(begin) > n.transferTimeout() || !n.sleep(time.Millisecond) {
+		timedOut := time.Since(begin) > n.transferTimeout()
+		if timedOut || !n.sleep(time.Millisecond) {
 			return fmt.Errorf("%s did not catch up in time", hostPort(target.Address))
 		}
 	}
@@ -88,12 +90,14 @@ func (n *Node) transferTo(target raft.Server) error {
 	}
 
 	n.lastTransferTerm.Store(term)
-	err := awaitFuture(n.ctx, r.LeadershipTransferToServer(target.ID, target.Address))
-	if err != nil {
+	transfer := r.LeadershipTransferToServer(target.ID, target.Address)
+	if err := awaitFuture(n.ctx, transfer); err != nil {
 		// Step down, because the target may still get the request and be elected during this leader's lease.
 		n.network.transport.inbox.resign(n.ctx, term)
+		return err
 	}
-	return err
+
+	return nil
 }
 
 // termSuffix adds the term to the sender's ID in a TimeoutNowRequest, which has no field for it. Raft ignores that ID.

@@ -32,13 +32,14 @@ const maxIdleConns = 4
 
 // startTransport creates Raft's transport, which starts accepting connections.
 func (w *network) startTransport() *transport {
-	t := &transport{node: w.node, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream:          &streamLayer{w.node},
+	config := &raft.NetworkTransportConfig{
+		Stream:          &streamLayer{n: w.node},
 		MaxPool:         maxIdleConns,
 		MaxRPCsInFlight: 1,
 		Timeout:         stallTimeout,
 		Logger:          newLogger(w.node.Log),
-	})}
+	}
+	t := &transport{node: w.node, NetworkTransport: raft.NewNetworkTransportWithConfig(config)}
 	t.inbox = newInbox(t.NetworkTransport.Consumer())
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -53,8 +54,12 @@ func (t *transport) skipDeadConns(request func() error) (err error) {
 	begin := time.Now()
 	for range maxIdleConns + 1 {
 		err = request()
+		if err == nil {
+			return nil
+		}
+
 		_, unreachable := errors.AsType[dialError](err)
-		if err == nil || unreachable || time.Since(begin) > t.node.Timeout {
+		if unreachable || time.Since(begin) > t.node.Timeout {
 			break
 		}
 	}
@@ -84,22 +89,32 @@ func (t *transport) sendEntries(via *raft.NetworkTransport, id raft.ServerID, ta
 	matchIndex := request.PrevLogEntry + uint64(len(request.Entries)) // later entries may be an old leader's
 	request.LeaderCommitIndex = min(request.LeaderCommitIndex, t.node.raftLog.syncedIndex(), matchIndex)
 	sentAt := time.Since(t.node.startedAt)
-	err := via.AppendEntries(id, target, &request, resp)
-	if err == nil && resp.Success && resp.Term == request.Term {
+	if err := via.AppendEntries(id, target, &request, resp); err != nil {
+		return err
+	}
+
+	if resp.Success && resp.Term == request.Term {
 		t.node.noteContact(id, request.Term, sentAt, matchIndex)
 	}
-	return err
+	return nil
 }
 
 // awaitPeer waits until a member accepts a connection, its ID or address leaves the configuration, or this node no
 // longer leads in term. Raft's own backoff would keep a node that has returned waiting for up to ten seconds.
 func (t *transport) awaitPeer(id raft.ServerID, target raft.ServerAddress, term uint64) {
 	r := t.node.raft.Load()
-	for r != nil && r.State() == raft.Leader && r.CurrentTerm() == term {
-		if !slices.ContainsFunc(t.node.servers(), func(server raft.Server) bool { return server.ID == id && server.Address == target }) {
+	if r == nil {
+		return // Raft has not started
+	}
+
+	isTarget := func(server raft.Server) bool { return server.ID == id && server.Address == target }
+	dialer := &streamLayer{n: t.node}
+	for r.State() == raft.Leader && r.CurrentTerm() == term {
+		if !slices.ContainsFunc(t.node.servers(), isTarget) {
 			return
 		}
-		conn, err := (&streamLayer{t.node}).Dial(target, time.Second)
+
+		conn, err := dialer.Dial(target, time.Second)
 		if err == nil {
 			conn.Close()
 			return
@@ -201,10 +216,14 @@ var tapRaft func(*Node, net.Conn) net.Conn
 // Accept implements raft.StreamLayer.
 func (s *streamLayer) Accept() (net.Conn, error) {
 	conn, err := s.n.network.raftConns.Accept()
-	if err == nil && tapRaft != nil {
+	if err != nil {
+		return conn, err
+	}
+
+	if tapRaft != nil { // only in tests
 		conn = tapRaft(s.n, conn)
 	}
-	return conn, err
+	return conn, nil
 }
 
 // Close implements raft.StreamLayer.

@@ -42,10 +42,16 @@ func (l *entryLog) noteRun(index uint64, kind raft.LogType, data []byte) {
 	}
 
 	parsed, err := parsePart(data)
-	if kind == raft.LogCommand && err == nil {
-		run := loggedRun{raftIndex: index, prevLSN: parsed.After.LSN, lastLSN: parsed.End.LSN, complete: parsed.isLastOfRun()}
-		l.runs = append(l.runs, run)
+	if kind != raft.LogCommand || err != nil {
+		return // the entry holds no records
 	}
+
+	l.runs = append(l.runs, loggedRun{
+		raftIndex: index,
+		prevLSN:   parsed.After.LSN,
+		lastLSN:   parsed.End.LSN,
+		complete:  parsed.isLastOfRun(),
+	})
 }
 
 // inventory is what a node has on disk.
@@ -112,11 +118,16 @@ func (v *inventory) verifyTerm() error {
 // verifyLogFollowsSnapshot checks that no entry is missing after the snapshot, which is durable before the log is
 // compacted.
 func (v *inventory) verifyLogFollowsSnapshot() error {
-	if entries := &v.log.entries; len(entries.list) > 0 && entries.first > v.snapshot.Index+1 {
-		return mismatch(filepath.Join(v.dir, logDirName), "entries %d to %d are missing: its first segments are lost, or %s is lost or outdated",
-			v.snapshot.Index+1, entries.first-1, filepath.Join(v.dir, snapshotMetaFile))
+	entries := &v.log.entries
+	firstNeeded := v.snapshot.Index + 1
+	if len(entries.list) == 0 || entries.first <= firstNeeded {
+		return nil
 	}
-	return nil
+
+	logDir := filepath.Join(v.dir, logDirName)
+	snapshotPath := filepath.Join(v.dir, snapshotMetaFile)
+	return mismatch(logDir, "entries %d to %d are missing: its first segments are lost, or %s is lost or outdated",
+		firstNeeded, entries.first-1, snapshotPath)
 }
 
 // firstSnapshotIndex is the index of a cluster's first snapshot, whose records were never in a Raft log.
@@ -181,11 +192,13 @@ func (v *inventory) lsnBounds() (minStoreLSN, logEndLSN uint64) {
 
 	minStoreLSN = v.log.runs[0].prevLSN
 	for _, run := range v.log.runs {
-		if run.complete {
-			logEndLSN = run.lastLSN
-			if run.raftIndex <= v.snapshot.Index {
-				minStoreLSN = run.lastLSN
-			}
+		if !run.complete {
+			continue
+		}
+
+		logEndLSN = run.lastLSN
+		if run.raftIndex <= v.snapshot.Index {
+			minStoreLSN = run.lastLSN
 		}
 	}
 	return minStoreLSN, logEndLSN
@@ -213,7 +226,7 @@ func (n *Node) VerifyStore(storeExtent folder.Extent) error {
 // Unless storeExtent is nil, it also compares them with the message store's last LSN. The error for missing or corrupt
 // files wraps storage.ErrDamaged.
 func CheckFiles(dir string, storeExtent *folder.Extent) error {
-	clusterFiles := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}
+	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
 	var self identity
 	found, err := clusterFiles.read(identityFile, &self)
 	if err != nil {

@@ -99,19 +99,24 @@ func newestBallot(content []byte) (newest ballot, ok bool) {
 
 // create creates the file atomically, with both halves written, and leaves it open.
 func (v *votes) create(clusterFiles files, path string) (err error) {
-	if v.file, err = clusterFiles.fs.OpenFile(path+".tmp", os.O_RDWR|os.O_CREATE|os.O_TRUNC); err != nil {
+	tempPath := path + ".tmp"
+	v.file, err = clusterFiles.fs.OpenFile(tempPath, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
+	if err != nil {
 		return err
 	}
-	for range 2 {
-		if err == nil {
-			err = v.writeOlderCopy()
+
+	abort := func(cause error) error {
+		return errors.Join(fmt.Errorf("write %s: %w", path, cause), v.file.Close())
+	}
+
+	for range 2 { // once for each half
+		if err := v.writeOlderCopy(); err != nil {
+			return abort(err)
 		}
 	}
-	if err == nil {
-		err = clusterFiles.fs.Rename(path+".tmp", path)
-	}
-	if err != nil {
-		return errors.Join(fmt.Errorf("write %s: %w", path, err), v.file.Close())
+
+	if err := clusterFiles.fs.Rename(tempPath, path); err != nil {
+		return abort(err)
 	}
 	return clusterFiles.fs.SyncDir(clusterFiles.dir)
 }
@@ -127,8 +132,11 @@ func (v *votes) writeOlderCopy() error {
 	if len(encoded) > ballotLen {
 		return fmt.Errorf("a vote of %d bytes is too long", len(encoded))
 	}
+
+	// Pad with zeros to fill one half. Even numbers go to the first half, and odd ones to the second.
 	encoded = append(encoded, make([]byte, ballotLen-len(encoded))...)
-	if _, err := v.file.WriteAt(encoded, int64(v.current.Number%2)*ballotLen); err != nil {
+	offset := int64(v.current.Number%2) * ballotLen
+	if _, err := v.file.WriteAt(encoded, offset); err != nil {
 		return err
 	}
 	return v.file.Sync()
@@ -190,7 +198,8 @@ func (v *votes) SetUint64(key []byte, term uint64) error {
 		v.current.Term = term
 		return v.persist()
 	case keyVoteTerm:
-		v.current.VoteTerm, v.current.Vote = term, nil
+		v.current.VoteTerm = term
+		v.current.Vote = nil
 		return nil
 	}
 	return fmt.Errorf("unknown key %q", key)
@@ -213,7 +222,14 @@ func (v *votes) Get(key []byte) ([]byte, error) {
 func (v *votes) GetUint64(key []byte) (uint64, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	term := map[string]uint64{keyTerm: v.current.Term, keyVoteTerm: v.current.VoteTerm}[string(key)]
+
+	var term uint64
+	switch string(key) {
+	case keyTerm:
+		term = v.current.Term
+	case keyVoteTerm:
+		term = v.current.VoteTerm
+	}
 	if term == 0 {
 		return 0, errNoValue
 	}

@@ -43,14 +43,18 @@ type tail []byte
 
 func (t *tail) Write(data []byte) (int, error) {
 	*t = append(*t, data...)
-	*t = slices.Clone((*t)[max(0, len(*t)-1000):])
+
+	const maxBytes = 1000
+	excess := max(0, len(*t)-maxBytes)
+	*t = slices.Clone((*t)[excess:])
 	return len(data), nil
 }
 
 func main() {
 	if len(os.Args) < 3 {
 		fmt.Fprintln(os.Stderr, "usage: go run worker.go QUEUE PROGRAM [ARG]…")
-		os.Exit(64)
+		const exitUsage = 64
+		os.Exit(exitUsage)
 	}
 
 	client, err := qserver.NewClient(serverURL())
