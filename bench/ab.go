@@ -45,26 +45,31 @@ for the version, 1 % for stats. -profile takes a CPU profile of A, from which Go
 // A variant is one of the two servers.
 type variant struct{ name, flags, build, binary string }
 
+// String describes how the variant differs from the default server, for the titles of tables.
 func (v variant) String() string {
 	words := strings.Fields(v.flags + " " + v.binary)
 	if v.build != "" {
 		words = append(words, "go build "+v.build)
 	}
+
 	if len(words) == 0 {
 		return "as it is"
 	}
 	return strings.Join(words, " ")
 }
 
-// target builds the variant's server, if it needs a build of its own.
+// target returns the description from which the variant's server is started. If the variant has build flags, it first
+// builds the binary.
 func (v variant) target(ctx context.Context, e *env, syncMode string) (target, error) {
 	result, err := parseServer("qserver/" + syncMode)
 	if err != nil {
 		return result, err
 	}
+
 	result.name = v.name
 	result.binary = v.binary
 	result.flags = append(result.flags, strings.Fields(v.flags)...)
+
 	switch {
 	case v.binary != "" && v.build != "":
 		err = fmt.Errorf("%s has both a binary and build flags: give only one", v.name)
@@ -159,6 +164,7 @@ func (m *abComparison) measureRound(ctx context.Context, e *env, targets []targe
 				return err
 			}
 			defer loads[i].close()
+
 			if cpuBefore[i], err = srv.proc.cpu(); err != nil {
 				return err
 			}
@@ -169,6 +175,7 @@ func (m *abComparison) measureRound(ctx context.Context, e *env, targets []targe
 		if err := servers[0].profileDuring(ctx, profile, e.window, traffic); err != nil {
 			return err
 		}
+
 		return m.recordUsage(ctx, loads, cpuBefore)
 	}
 	return e.withServers(ctx, targets, measure, flags...)
@@ -182,10 +189,12 @@ func (m *abComparison) loadOptions() loadOptions {
 	return loadOptions{layout: manyQueues, queues: m.queues, queue: "ab", msg: msg}
 }
 
-// profileDuring runs writeCPUProfile and do at the same time, and waits for both.
+// profileDuring runs work while it writes a CPU profile of the given period to file, and waits for both. If file is
+// empty, it takes no profile.
 func (s *server) profileDuring(ctx context.Context, file string, period time.Duration, work func() error) error {
 	profiled := make(chan error, 1)
 	go func() { profiled <- s.writeCPUProfile(ctx, file, period) }()
+
 	err := work()
 	return errors.Join(err, <-profiled)
 }
@@ -222,11 +231,13 @@ func (m *abComparison) sendTraffic(ctx context.Context, e *env, loads [2]*load, 
 		firstTick := began.Add(interval * time.Duration(sessionA.index))
 		period := interval * time.Duration(m.workers)
 		done := 0
+
 		return paced(ctx, firstTick, period, func() (bool, error) {
 			side := (done + sessionA.index) % 2
 			if err := worker.operation(side); err != nil {
 				return false, fmt.Errorf("%s: %w", m.variants[side].name, err)
 			}
+
 			done++
 			return done < perWorker, nil
 		})
@@ -259,6 +270,7 @@ func (m *abComparison) recordUsage(ctx context.Context, loads [2]*load, cpuBefor
 		results.rss = append(results.rss, float64(memory.RSS)/bytesPerMiB)
 		results.peak = append(results.peak, float64(memory.Peak)/bytesPerMiB)
 	}
+
 	return nil
 }
 
@@ -328,6 +340,7 @@ func (w *abWorker) enqueue(side int, queue int64) error {
 		if abBodySize(id) >= 8<<10 {
 			name = "set of 8 KiB or more"
 		}
+
 		sess.sent++
 		return name, sess.Set(sess.numberedKey(queue), sess.msg.flags, sess.msg.bodyOf(id))
 	})
@@ -338,6 +351,7 @@ func (w *abWorker) enqueue(side int, queue int64) error {
 func (w *abWorker) takeUpTo(limit, side int, key []byte) error {
 	sess := w.sessions[side]
 	var found bool // whether the latest request returned a message
+
 	get := func() (name string, err error) {
 		id, err := sess.get(key, noWait)
 		found = id >= 0
@@ -346,6 +360,7 @@ func (w *abWorker) takeUpTo(limit, side int, key []byte) error {
 		}
 		return "get", err
 	}
+
 	ackAndGet := func() (name string, err error) {
 		id, err := sess.ackAndGet(key, noWait)
 		found = id >= 0
@@ -362,6 +377,7 @@ func (w *abWorker) takeUpTo(limit, side int, key []byte) error {
 	if err != nil || !found {
 		return err
 	}
+
 	return w.timed(side, func() (string, error) { return "delete", sess.ack(key) })
 }
 
@@ -375,13 +391,19 @@ func (m *abComparison) addTables(e *env) {
 
 // addABLatencyTable compares the latencies of each type of request that both servers have handled.
 func addABLatencyTable(e *env, title string, a, b abResults) {
-	latencyTable := e.table(title+": time of a request", "request", "of A", "of B", "A p50", "B p50", "p50, B/A", "A p90", "B p90", "p90, B/A", "A p99", "B p99", "p99, B/A")
+	latencyTable := e.table(title+": time of a request",
+		"request", "of A", "of B",
+		"A p50", "B p50", "p50, B/A",
+		"A p90", "B p90", "p90, B/A",
+		"A p99", "B p99", "p99, B/A")
+
 	for _, name := range abRequests {
 		timesA := a.times[name]
 		timesB := b.times[name]
 		if timesA.count() == 0 || timesB.count() == 0 {
 			continue
 		}
+
 		row := []any{name, count(timesA.count()), count(timesB.count())}
 		for _, percent := range []float64{50, 90, 99} {
 			latencyA := timesA.percentile(percent)
@@ -400,6 +422,7 @@ func addABCostTable(e *env, title string, a, b abResults) {
 		medianB := spreadOf(ofB).Median
 		costs.row(name, ratio(medianA), ratio(medianB), ratio(medianB/medianA))
 	}
+
 	addCost("CPU time by request, µs", a.cpu, b.cpu)
 	addCost("RSS at the end, MiB", a.rss, b.rss)
 	addCost("peak RSS, MiB", a.peak, b.peak)

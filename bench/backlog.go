@@ -29,6 +29,7 @@ from an almost empty queue, and when drained. One message stays unacked until th
 		positiveVar(fs, &b.connections, "connections", 16, "connections that enqueue")
 		fs.BoolVar(&b.hold, "hold", true, "hold one message unacked until the end")
 		fs.DurationVar(&b.settle, "settle", time.Minute, "how long to wait for the data directory to shrink")
+
 		return func(ctx context.Context, e *env) error {
 			b.messages = int64(n)
 			measure := func(srv *server) error { return b.run(ctx, e, srv) }
@@ -50,6 +51,7 @@ memory and disk when it is filled, after restarts by kill -9 and SIGTERM, after 
 		positiveVar(fs, &n, "n", 1_000_000, "messages")
 		positiveVar(fs, &connections, "connections", 16, "connections")
 		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
+
 		return func(ctx context.Context, e *env) error {
 			return e.withEachServer(ctx, isSingleQserver, func(srv *server) error {
 				return runDead(ctx, e, srv, connections, int64(n), newMessage(bytes))
@@ -58,8 +60,9 @@ memory and disk when it is filled, after restarts by kill -9 and SIGTERM, after 
 	},
 }
 
-// runDead measures what total dead letters cost a server. It enqueues and buries them, restarts the server after kill -9
-// and after SIGTERM, and then redrives and consumes them. Each phase adds a row with its time, memory and disk usage.
+// runDead measures what dead letters cost a server. It enqueues and buries total messages, restarts the server after
+// kill -9 and after SIGTERM, and then redrives and consumes them. Each phase adds a row with its time, memory and disk
+// usage.
 func runDead(ctx context.Context, e *env, srv *server, connections int, total int64, msg *message) error {
 	letters, err := openBacklog(ctx, srv, connections, shape{fail: bury}, total, msg)
 	if err != nil {
@@ -115,9 +118,11 @@ func (w *phaseRecorder) step(name string, messages int64, work func() error) fun
 	return func() error { return w.phase(name, messages, work) }
 }
 
-// fillAndCrash fills an empty server with total messages, checks that its message count equals live, and restarts it
-// after kill -9.
-func (w *phaseRecorder) fillAndCrash(ctx context.Context, workload *load, name string, total, wantLive int64, fill func() error) error {
+// fillAndCrash fills an empty server with total messages, checks that its message count equals wantLive, and restarts
+// it after kill -9.
+func (w *phaseRecorder) fillAndCrash(
+	ctx context.Context, workload *load, name string, total, wantLive int64, fill func() error,
+) error {
 	return inOrder(
 		w.step("empty", noMessages, func() error { return nil }),
 		w.step(name, total, fill),
@@ -158,6 +163,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, srv *server) error {
 	if err := b.fillAndCrash(ctx, recorder, workload, workers); err != nil {
 		return err
 	}
+
 	fullDiskUsage, err := b.checkpointAndRestart(ctx, recorder, workload)
 	if err != nil {
 		return err
@@ -166,10 +172,12 @@ func (b *backlogRun) run(ctx context.Context, e *env, srv *server) error {
 	if err := b.holdMessage(holder); err != nil {
 		return err
 	}
+
 	compareRates := func() error { return b.compareDequeueRates(ctx, e, workload, rateTable) }
 	if err := recorder.phase("read from the head", noMessages, compareRates); err != nil {
 		return err
 	}
+
 	if err := b.drainAndReclaim(ctx, recorder, workload, workers); err != nil {
 		return err
 	}
@@ -187,15 +195,20 @@ func (e *env) newDequeueRateTable(srv *server) *table {
 }
 
 // fillAndCrash measures how the workers enqueue the backlog, and how the server then restarts after kill -9.
-func (b *backlogRun) fillAndCrash(ctx context.Context, recorder *phaseRecorder, workload *load, workers []*session) error {
+func (b *backlogRun) fillAndCrash(
+	ctx context.Context, recorder *phaseRecorder, workload *load, workers []*session,
+) error {
 	enqueueShare := func(worker *session) error { return worker.repeat(worker.shareOf(b.messages), enqueueOne) }
 	fill := func() error { return inParallel(workers, enqueueShare) }
+
 	wantLive := b.messages // The server must count every message after the fill.
 	return recorder.fillAndCrash(ctx, workload, "filled", b.messages, wantLive, fill)
 }
 
 // checkpointAndRestart measures a checkpoint and a clean restart, and returns the disk usage of the full backlog.
-func (b *backlogRun) checkpointAndRestart(ctx context.Context, recorder *phaseRecorder, workload *load) (full usage, err error) {
+func (b *backlogRun) checkpointAndRestart(
+	ctx context.Context, recorder *phaseRecorder, workload *load,
+) (full usage, err error) {
 	err = recorder.phase("after a checkpoint", noMessages, func() (err error) {
 		full, err = recorder.checkpoint(ctx, b.settle)
 		return err
@@ -203,19 +216,24 @@ func (b *backlogRun) checkpointAndRestart(ctx context.Context, recorder *phaseRe
 	if err != nil {
 		return usage{}, err
 	}
+
 	if err := recorder.restart(ctx, workload, withSIGTERM); err != nil {
 		return usage{}, err
 	}
+
 	return full, workload.checkCount(ctx, b.messages)
 }
 
 // drainAndReclaim measures how the workers take all but the held message, and how the data directory then shrinks.
-func (b *backlogRun) drainAndReclaim(ctx context.Context, recorder *phaseRecorder, workload *load, workers []*session) error {
+func (b *backlogRun) drainAndReclaim(
+	ctx context.Context, recorder *phaseRecorder, workload *load, workers []*session,
+) error {
 	remaining := b.messages - workload.seen.received()
 	drainAll := func() error { return inParallel(workers, (*session).drain) }
 	if err := recorder.phase("drained", remaining, drainAll); err != nil {
 		return err
 	}
+
 	return recorder.phase("space reclaimed", noMessages, func() error {
 		_, err := recorder.awaitStableDisk(ctx, maxDrainedBytes, b.settle)
 		return err
@@ -231,6 +249,7 @@ func (b *backlogRun) ackHeldAndVerify(ctx context.Context, workload *load, holde
 			return err
 		}
 	}
+
 	return workload.drainAndCheck(ctx)
 }
 
@@ -259,6 +278,7 @@ func (b *backlogRun) holdMessage(holder *session) error {
 	if !b.hold {
 		return nil
 	}
+
 	id, err := holder.get(holder.currentKey, noWait)
 	if err != nil {
 		return err
@@ -270,7 +290,7 @@ func (b *backlogRun) holdMessage(holder *session) error {
 	return nil
 }
 
-// repeat runs an operation until it has handled remaining messages. It returns errMissing if the messages run out first.
+// repeat runs op until it has handled the given number of messages. It returns errMissing if they run out first.
 func (s *session) repeat(remaining int64, op operation) error {
 	for remaining > 0 {
 		handled, err := op(s)
@@ -280,8 +300,10 @@ func (s *session) repeat(remaining int64, op operation) error {
 		if handled == 0 {
 			return errMissing
 		}
+
 		remaining -= handled
 	}
+
 	return nil
 }
 
@@ -312,16 +334,20 @@ func (b *backlogRun) compareDequeueRates(ctx context.Context, e *env, backlog *l
 		const targetRatio = "0.85 at least"
 		rateTable.row(count(connections), spreadOf(backlogRates), spreadOf(emptyRates),
 			ratios(backlogRates, emptyRates), targetRatio)
+
 		if err := empty.checkAllReceived(); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
 // measureDequeueRates measures get+delete alternately on a queue with a backlog and on an almost empty one, and returns
 // the rates by round. In a round, each session takes perSession messages.
-func measureDequeueRates(rounds int, backlog, empty *load, perSession int64) (backlogRates, emptyRates []rate, err error) {
+func measureDequeueRates(
+	rounds int, backlog, empty *load, perSession int64,
+) (backlogRates, emptyRates []rate, err error) {
 	// Use equally many consumers on both queues, if possible. The backlog's last session is not available, because it
 	// is set aside to keep one message unacked.
 	available := len(backlog.sessions) - 1
@@ -332,11 +358,13 @@ func measureDequeueRates(rounds int, backlog, empty *load, perSession int64) (ba
 		backlogRates = append(backlogRates, perSecond)
 		return err
 	}
+
 	measureEmpty := func() error {
 		// The empty queue gets only the messages that one round takes.
 		if err := inParallel(empty.sessions, func(sess *session) error { return sess.fill(perSession) }); err != nil {
 			return err
 		}
+
 		perSecond, err := getDeleteRate(empty.sessions, perSession)
 		emptyRates = append(emptyRates, perSecond)
 		return err

@@ -14,6 +14,8 @@ import (
 // baselineCommand is the argument with which bench runs itself as the baseline server. The address and the data directory follow.
 const baselineCommand = "baseline-server"
 
+// runBaseline runs the baseline server, which does only the minimum for a durable enqueue. args holds its address and
+// its data directory.
 func runBaseline(ctx context.Context, args []string) error {
 	if len(args) != 2 {
 		return fmt.Errorf("%s: expected an address and a data directory", baselineCommand)
@@ -42,8 +44,8 @@ type baselineBatch struct {
 type baselineConn struct{ in, out []byte }
 
 // receive adds input to the connection's buffer, and handles each complete request in it. It accepts only "stats" and
-// sets such as "set jobs 0 0 5\r\nhello\r\n". It collects the bodies in batch and the replies in c.out, which the caller
-// must not send before batch is synced.
+// sets such as "set jobs 0 0 5\r\nhello\r\n". It collects the bodies in batch and the replies in c.out, which the
+// caller must not send before batch is synced.
 func (c *baselineConn) receive(input []byte, batch *baselineBatch) error {
 	c.in = append(c.in, input...)
 	rest := c.in

@@ -34,6 +34,7 @@ func (n *Node) addServer(member Member) error {
 	})
 }
 
+// promoteServer makes a member a voter, and waits for that change to commit.
 func (n *Node) promoteServer(server raft.Server) error {
 	const noneRemoved = ""
 	return n.reconfigure(server.ID, noneRemoved, func(r *raft.Raft) raft.Future {
@@ -41,6 +42,7 @@ func (n *Node) promoteServer(server raft.Server) error {
 	})
 }
 
+// removeServer takes a member out of the cluster, and waits for that change to commit.
 func (n *Node) removeServer(id raft.ServerID) error {
 	const nonePromoted = ""
 	return n.reconfigure(nonePromoted, id, func(r *raft.Raft) raft.Future {
@@ -68,6 +70,7 @@ func (n *Node) reconfigure(promoted, removed raft.ServerID, submit func(*raft.Ra
 	if err := n.probeMajority(voters); err != nil {
 		return err
 	}
+
 	future := submit(n.raft.Load())
 	ctx, cancel := context.WithTimeoutCause(n.ctx, changeTimeout, errors.New("the change was not committed in time"))
 	defer cancel()
@@ -99,12 +102,14 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 		if working > len(voters)/2 {
 			return nil
 		}
+
 		if time.Now().After(deadline) {
 			return fmt.Errorf("refused: only %d of %d voters would be working, which is not a majority; "+
 				"first repair or remove the nodes that are unreachable or behind: %s",
 				working, len(voters), strings.Join(missing, ", "))
 		}
 	}
+
 	return ErrNotLeader
 }
 
@@ -117,11 +122,12 @@ func (n *Node) votersNotPast(voters []raft.Server, index uint64) []string {
 			missing = append(missing, hostPort(server.Address))
 		}
 	}
+
 	return missing
 }
 
-// classifyChangeError classifies the error of a membership change or leadership transfer. Raft returns only a few
-// errors before it acts. After any other, such as raft.ErrLeadershipLost, the change may still take effect.
+// classifyChangeError wraps the error of a membership change or leadership transfer in storage.ErrUnknownOutcome if
+// the change may still take effect, as after raft.ErrLeadershipLost. Only a few errors show that Raft has not acted.
 func classifyChangeError(err error) error {
 	switch {
 	case err == nil, errors.Is(err, raft.ErrEnqueueTimeout), errors.Is(err, raft.ErrLeadershipTransferInProgress):
@@ -180,5 +186,6 @@ func (n *Node) removeReplaced() error {
 			}
 		}
 	}
+
 	return nil
 }

@@ -64,7 +64,8 @@ type stoppedNode struct {
 // ErrLogCorrupt is wrapped by errors of LastEntry and Recover that RecoverStore can get around.
 var ErrLogCorrupt = errors.New("the Raft log is corrupt")
 
-// wrapRaftLogError marks corruption as that of the Raft log.
+// wrapRaftLogError adds ErrLogCorrupt to an error that shows corruption, so that callers can tell a corrupt Raft log
+// from a corrupt store.
 func wrapRaftLogError(err error) error {
 	err = folder.Classify(err)
 	if errors.Is(err, folder.ErrDamaged) {
@@ -76,6 +77,7 @@ func wrapRaftLogError(err error) error {
 // lockStopped locks the cluster files of a node that is not running.
 func lockStopped(dir string) (files, *folder.Lock, error) {
 	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
+
 	var self identity
 	found, err := clusterFiles.read(identityFile, &self)
 	switch {
@@ -118,6 +120,7 @@ func openStopped(dir string) (*stoppedNode, error) {
 	if err := node.findLast(clusterFiles); err != nil {
 		return nil, errors.Join(wrapRaftLogError(err), node.close())
 	}
+
 	return node, nil
 }
 
@@ -139,6 +142,7 @@ func requireRaftLogSegment(clusterFiles files) error {
 	if !slices.ContainsFunc(names, isSegment) {
 		return fmt.Errorf("%w: %w: no segments in %s", folder.ErrDamaged, ErrLogMissing, dir)
 	}
+
 	return nil
 }
 
@@ -150,10 +154,12 @@ func (m *stoppedNode) findLast(clusterFiles files) error {
 	if err != nil {
 		return err
 	}
+
 	onDisk := inventory{files: clusterFiles, snapshot: snapshot, log: m.log}
 	if err := onDisk.verifyLogFollowsSnapshot(); err != nil {
 		return err
 	}
+
 	if found {
 		m.log.rebaseOnSnapshot(snapshot.Index, snapshot.Term) // discards entries that do not connect to the snapshot
 	}
@@ -168,10 +174,12 @@ func (m *stoppedNode) findLast(clusterFiles files) error {
 	if err := m.log.GetLog(lastIndex, &lastEntry); err != nil {
 		return err
 	}
+
 	m.last = Position{Term: lastEntry.Term, Index: lastIndex}
 	return nil
 }
 
+// close closes the Raft log and unlocks the node's cluster files.
 func (m *stoppedNode) close() error { return errors.Join(m.log.close(), m.lock.Close()) }
 
 // Recovered is what Recover has found.
@@ -188,11 +196,13 @@ func Recover(dir string, progress func(step string, done, total int64)) (recover
 	if err != nil {
 		return recovered, err
 	}
+
 	recovered.Last = node.last
 	recovered.Messages, err = node.completeStore(dir, progress)
 	if err = errors.Join(err, node.close()); err != nil {
 		return recovered, err
 	}
+
 	// Remove the cluster's files atomically, by a rename: a node with only some of them would forget its votes. The
 	// next start deletes whatever a crash leaves behind.
 	trashPath := folder.OutgoingPath(dir)
@@ -202,11 +212,14 @@ func Recover(dir string, progress func(step string, done, total int64)) (recover
 	if err := errors.Join(clearErr, renameErr, syncErr); err != nil {
 		return recovered, err
 	}
+
 	return recovered, os.RemoveAll(trashPath)
 }
 
 // completeStore opens the store, applies the entries that it lacks, and closes it. It returns the number of messages.
-func (m *stoppedNode) completeStore(dir string, progress func(step string, done, total int64)) (messages int64, err error) {
+func (m *stoppedNode) completeStore(
+	dir string, progress func(step string, done, total int64),
+) (messages int64, err error) {
 	store, err := openFollower(dir, progress)
 	if err != nil {
 		return 0, err
@@ -241,8 +254,10 @@ type RecoveredStore struct {
 
 // RecoverStore converts the data directory of a stopped node into that of a standalone server. Unlike Recover, it
 // ignores the Raft log, so it works if that is corrupt. Records that had not reached the store are lost, even
-// acknowledged ones. If look is set, it only reports what the store has, and the node remains a member.
-func RecoverStore(dir string, dryRun bool, progress func(step string, done, total int64)) (recovered RecoveredStore, err error) {
+// acknowledged ones. If dryRun is set, it only reports what the store has, and the node remains a member.
+func RecoverStore(
+	dir string, dryRun bool, progress func(step string, done, total int64),
+) (recovered RecoveredStore, err error) {
 	clusterFiles, lock, err := lockStopped(dir)
 	if err != nil {
 		return recovered, err
@@ -263,18 +278,23 @@ func RecoverStore(dir string, dryRun bool, progress func(step string, done, tota
 	if err := os.Rename(clusterFiles.dir, recovered.Kept); err != nil {
 		return recovered, err
 	}
+
 	return recovered, ulog.OS{}.SyncDir(dir)
 }
 
 // inspectStoppedStore opens the existing store in dir, reads its LSN and number of messages, and closes it.
-func inspectStoppedStore(dir string, progress func(step string, done, total int64)) (recovered RecoveredStore, err error) {
+func inspectStoppedStore(
+	dir string, progress func(step string, done, total int64),
+) (recovered RecoveredStore, err error) {
 	if _, err := os.Stat(folder.TreePath(dir)); err != nil { // opening would create an empty store
 		return recovered, err
 	}
+
 	store, err := openFollower(dir, progress)
 	if err != nil {
 		return recovered, err
 	}
+
 	recovered.LSN = store.AppliedLSN()
 	recovered.Messages = store.Stats().Items
 	return recovered, store.Close()

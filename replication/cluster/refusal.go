@@ -37,26 +37,34 @@ func (n *Node) markSelfAsCopy(original string, peers []Peer) error {
 	if err := n.files.write(refusedFile, report); err != nil {
 		n.Log.Error("cannot mark this data directory as a copy: do not start it again", "error", err)
 	}
+
 	ctx, cancel := context.WithTimeout(n.ctx, queryTimeout)
 	defer cancel()
+
 	var wg sync.WaitGroup
 	for _, peer := range peers {
-		wg.Go(func() { _ = n.callPeer(ctx, http.MethodPost, peer.Address, refusedCopyPath, report, &struct{}{}) }) // older releases lack the path
+		wg.Go(func() {
+			// Ignore errors, because older releases lack this endpoint.
+			_ = n.callPeer(ctx, http.MethodPost, peer.Address, refusedCopyPath, report, &struct{}{})
+		})
 	}
 	wg.Wait()
+
 	return n.files.copyError(original)
 }
 
 // requireNotRefused fails if this directory has been recognized as a copy.
 func (f files) requireNotRefused() error {
-	report := refusal{Original: "another address"}
+	report := refusal{Original: "another address"} // the wording to use if the file is corrupt
 	found, err := f.read(refusedFile, &report)
 	if found || errors.Is(err, errFileCorrupt) {
 		return f.copyError(report.Original)
 	}
+
 	return err
 }
 
+// copyError returns ErrCopy with advice for the operator. original is the address of the node that was copied.
 func (f files) copyError(original string) error {
 	return fmt.Errorf("%w: the same node was found running at %s, and two of them could elect two leaders. "+
 		"Keep this data; to add a node, use an empty data directory. "+
@@ -80,18 +88,20 @@ func (n *Node) serveRefusedCopy(w http.ResponseWriter, request *http.Request) {
 	respond(w, nil)
 }
 
-// noteRefusal keeps the latest refusal of each member. A copy that runs an older release keeps asking, and is logged
-// once.
+// noteRefusal records, for RefusedCopies, that a copy of a member was refused. A copy that runs an older release keeps
+// asking, so a refusal is not logged if it comes within a minute of the previous one.
 func (n *Node) noteRefusal(report refusal) {
 	isMember := slices.ContainsFunc(n.members(), func(member Member) bool { return member.ID == report.ID })
 	if !isMember {
 		return
 	}
+
 	report.noted = time.Now()
 	n.mu.Lock()
 	previous := n.refusals[report.ID]
 	n.refusals[report.ID] = report
 	n.mu.Unlock()
+
 	if time.Since(previous.noted) > time.Minute {
 		n.Log.Warn("a copy of a member was refused", "member", report.Original, "copy", report.Copy)
 	}
@@ -105,6 +115,7 @@ func (n *Node) RefusedCopies() map[string]string {
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	for _, member := range members {
 		report := n.refusals[member.ID]
 		if report.Original == member.Address && time.Since(report.noted) < refusalReportedFor {
@@ -113,5 +124,6 @@ func (n *Node) RefusedCopies() map[string]string {
 				member.Address, report.Copy, movedNodeDocs)
 		}
 	}
+
 	return warnings
 }

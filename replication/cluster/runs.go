@@ -42,6 +42,7 @@ func splitRun(run *replica.Run, term uint64) (entries [][]byte) {
 	partCount := (len(run.Records) + maxPartBytes - 1) / maxPartBytes // rounded up
 	current := part{Run: *run, term: term, number: 1, total: max(1, uint32(partCount))}
 	run.Records = nil
+
 	if current.total == 1 {
 		return [][]byte{current.appendTrailer(current.Records)}
 	}
@@ -51,9 +52,11 @@ func splitRun(run *replica.Run, term uint64) (entries [][]byte) {
 		data := make([]byte, 0, size+trailerLen)
 		data = append(data, rest[:size]...)
 		data = current.appendTrailer(data)
+
 		entries = append(entries, data)
 		rest = rest[size:]
 	}
+
 	return entries
 }
 
@@ -63,10 +66,14 @@ func (p *part) isLastOfRun() bool { return p.number == p.total }
 // appendTrailer appends the trailer that follows the records in p's entry.
 func (p *part) appendTrailer(buf []byte) []byte {
 	le := binary.LittleEndian
+
+	// The log positions before and after the whole run.
 	buf = le.AppendUint64(buf, p.After.LSN)
 	buf = le.AppendUint32(buf, p.After.Chain)
 	buf = le.AppendUint64(buf, p.End.LSN)
 	buf = le.AppendUint32(buf, p.End.Chain)
+
+	// The leader's term, and which part this is, such as 2 of 3.
 	buf = le.AppendUint64(buf, p.term)
 	buf = le.AppendUint32(buf, p.number)
 	return le.AppendUint32(buf, p.total)
@@ -77,18 +84,23 @@ func parsePart(data []byte) (parsed part, err error) {
 	if len(data) < trailerLen {
 		return parsed, fmt.Errorf("an entry of %d bytes is too short for records", len(data))
 	}
+
 	le := binary.LittleEndian
 	recordsLen := len(data) - trailerLen
 	trailer := data[recordsLen:]
+
+	// The fields are in the order in which appendTrailer writes them.
 	parsed.After = ulog.Position{LSN: le.Uint64(trailer), Chain: le.Uint32(trailer[8:])}
 	parsed.End = ulog.Position{LSN: le.Uint64(trailer[12:]), Chain: le.Uint32(trailer[20:])}
 	parsed.Records = data[:recordsLen:recordsLen]
 	parsed.term = le.Uint64(trailer[24:])
 	parsed.number = le.Uint32(trailer[32:])
 	parsed.total = le.Uint32(trailer[36:])
+
 	if parsed.number == 0 || parsed.number > parsed.total {
 		return parsed, errors.New("an entry has an invalid part number")
 	}
+
 	return parsed, nil
 }
 
@@ -130,13 +142,14 @@ func (a *runAssembler) add(next part) (run replica.Run, complete bool) {
 	if a.partsReceived < a.partsTotal {
 		return replica.Run{}, false
 	}
+
 	run = a.run
 	a.reset()
 	return run, true
 }
 
-// readPart reads an entry of the log. ok is false if it has no records. It takes log.mu, so the caller must not hold
-// it.
+// readPart reads and decodes the Raft entry at index. ok is false if it has no records. It takes log.mu, so the caller
+// must not hold it.
 func readPart(log *entryLog, index uint64) (parsed part, ok bool, err error) {
 	var logEntry raft.Log
 	if err := log.GetLog(index, &logEntry); err != nil {
@@ -145,6 +158,7 @@ func readPart(log *entryLog, index uint64) (parsed part, ok bool, err error) {
 	if logEntry.Type != raft.LogCommand {
 		return part{}, false, nil // one of Raft's own entries
 	}
+
 	parsed, err = parsePart(logEntry.Data)
 	return parsed, true, err
 }

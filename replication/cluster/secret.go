@@ -48,7 +48,8 @@ func newKey(secret []byte) (derived key, err error) {
 	return derived, err
 }
 
-// withEitherKey calls try with clusterKey and, if that fails, with its verbatim form.
+// withEitherKey calls try with clusterKey. If that fails and the secret has a byte order mark, it tries again with the
+// key that includes the mark, which older releases use.
 func withEitherKey[T any](clusterKey *key, try func(*key) (T, error)) (T, error) {
 	result, err := try(clusterKey)
 	if err != nil && clusterKey.verbatim != nil {
@@ -99,10 +100,12 @@ func stretchSecret(secret []byte) (private ed25519.PrivateKey, mac []byte, err e
 		macKeySize  = 32
 	)
 	salt := []byte("qserver cluster")
+
 	keyMaterial, err := scrypt.Key(secret, salt, scryptCost, blockSize, parallelism, ed25519.SeedSize+macKeySize)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	private = ed25519.NewKeyFromSeed(keyMaterial[:ed25519.SeedSize])
 	mac = keyMaterial[ed25519.SeedSize:]
 	return private, mac, nil
@@ -151,6 +154,7 @@ func (k *key) config(protocols ...string) *tls.Config {
 		}
 		return nil, errSecret
 	}
+
 	return config
 }
 
@@ -159,6 +163,7 @@ func (k *key) hasSigned(serverName string) bool {
 	if len(serverName) != signedNonceLen {
 		return false
 	}
+
 	nonce := serverName[:signedNonceLen/2]
 	expected := k.signedNonce(nonce)
 	return hmac.Equal([]byte(serverName), []byte(expected))
@@ -173,6 +178,7 @@ func (k *key) clientHandshake(ctx context.Context, conn net.Conn, address, proto
 		}
 		return nil, errors.Join(fmt.Errorf("%s: %w", address, err), conn.Close())
 	}
+
 	return tlsConn, nil
 }
 
@@ -181,14 +187,16 @@ func (k *key) clientHandshake(ctx context.Context, conn net.Conn, address, proto
 // it, but gains only that computation.
 const signedNonceLen = 52
 
+// signedNonce returns nonce followed by the first hex digits of its HMAC. A dialing node sends that as the TLS server
+// name, to prove that it knows the secret.
 func (k *key) signedNonce(nonce string) string {
 	signature := k.sign("pass", []byte(nonce))
 	hexSignature := hex.EncodeToString(signature)
 	return nonce + hexSignature[:signedNonceLen/2]
 }
 
-// sign returns an HMAC of the given data, which proves knowledge of the secret. The label `what` names its purpose, so
-// that a proof cannot be reused for another one.
+// sign returns an HMAC of data, which proves knowledge of the secret. The HMAC also covers purpose, so that a proof
+// cannot be reused for another one.
 func (k *key) sign(purpose string, data ...[]byte) []byte {
 	mac := hmac.New(sha256.New, k.mac)
 	io.WriteString(mac, purpose+"\n")

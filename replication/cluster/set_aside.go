@@ -25,6 +25,7 @@ const (
 	divergedDirs asideKind = folder.DivergedPrefix // the cluster may lack some of the records
 )
 
+// stagingDir returns the temporary subdirectory of dir that collects the node's files while they are being archived.
 func (k asideKind) stagingDir(dir string) string { return filepath.Join(dir, string(k)+".part") }
 
 // moveInterrupted reports whether a move of this kind was begun in the data directory dir, but not completed.
@@ -33,14 +34,15 @@ func (k asideKind) moveInterrupted(dir string) bool {
 	return err == nil
 }
 
-// list returns the directories of this kind, oldest first.
+// list returns the paths of the archives of this kind in the data directory dir, oldest first.
 func (k asideKind) list(dir string) (paths []string) {
-	entries, _ := os.ReadDir(dir)
+	entries, _ := os.ReadDir(dir) // sorted by name, and so by the time in KIND-DATE-TIME
 	for _, dirEntry := range entries {
 		if dirEntry.IsDir() && strings.HasPrefix(dirEntry.Name(), string(k)+"-") {
 			paths = append(paths, filepath.Join(dir, dirEntry.Name()))
 		}
 	}
+
 	return paths
 }
 
@@ -61,6 +63,7 @@ func (k asideKind) moveToStagingDir(dir string) error {
 			return fmt.Errorf("set %s aside: %w", name, err)
 		}
 	}
+
 	return errors.Join(ulog.OS{}.SyncDir(staging), ulog.OS{}.SyncDir(dir))
 }
 
@@ -97,6 +100,7 @@ func setAsideRecently(dir string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -122,20 +126,23 @@ func SetAside(dir string) (aside string, err error) {
 				"check the disk, and move %s-* elsewhere", filepath.Join(dir, string(unusableDirs)))
 		}
 	}
+
 	return unusableDirs.moveAside(dir)
 }
 
-// SetAsideFor is SetAside for a node that has ended with the error why. If the node may have records that the cluster
-// lacks, Node.Status reports a fault until an operator removes the directory.
+// SetAsideFor moves the data of a node that has stopped with the error cause into a new subdirectory of dir, and
+// returns that path. If the node may have records that the cluster lacks, Node.Status reports a fault until an operator
+// removes the subdirectory. Otherwise it behaves like SetAside.
 func SetAsideFor(dir string, cause error) (aside string, err error) {
 	mayHaveUniqueRecords := errors.Is(cause, errForked) || errors.Is(cause, errStoreAhead)
 	if mayHaveUniqueRecords {
 		return divergedDirs.moveAside(dir)
 	}
+
 	return SetAside(dir)
 }
 
-// finishSetAside completes a SetAside or SetAsideFor that a crash has interrupted.
+// finishSetAside finishes archiving the node's data, if a crash has interrupted SetAside or SetAsideFor.
 func finishSetAside(dir string) (err error) {
 	switch {
 	case divergedDirs.moveInterrupted(dir):

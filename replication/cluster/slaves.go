@@ -19,5 +19,6 @@ func (n *Node) slavesOfOthers() (names []string) {
 			names = append(names, peer.Info.Slaves...)
 		}
 	}
+
 	return names
 }

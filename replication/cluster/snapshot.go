@@ -41,11 +41,15 @@ func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 	if !found || err != nil {
 		return nil, err
 	}
+
 	return []*raft.SnapshotMeta{meta}, nil
 }
 
 // Create returns the sink for a new snapshot, which is either local or received from the leader.
-func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, membership raft.Configuration, membershipIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
+func (s *snapshots) Create(
+	version raft.SnapshotVersion, index, term uint64,
+	membership raft.Configuration, membershipIndex uint64, _ raft.Transport,
+) (raft.SnapshotSink, error) {
 	meta := raft.SnapshotMeta{
 		Version:            version,
 		ID:                 fmt.Sprintf("%d-%d-%d", term, index, time.Now().UnixNano()),
@@ -102,6 +106,7 @@ func (s *sink) writeTree(data []byte) (int, error) {
 	if unsyncedBytes < storage.SyncEvery {
 		return written, nil
 	}
+
 	s.synced = s.size
 	return written, s.treeFile.Sync()
 }
@@ -124,6 +129,7 @@ func (s *sink) createFile() error {
 	if err != nil {
 		return err
 	}
+
 	s.node.Log.Info("receiving a snapshot from the leader")
 	return nil
 }
@@ -176,6 +182,7 @@ func (s *sink) commit() error {
 
 	s.node.snapshotFileMu.Lock()
 	defer s.node.snapshotFileMu.Unlock()
+
 	saved, err := s.node.asSnapshotStore().List()
 	if err != nil {
 		return err
@@ -191,6 +198,7 @@ func (s *sink) commit() error {
 	if fromLeader {
 		s.node.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term) // discards entries that do not connect to it
 	}
+
 	return nil
 }
 
@@ -209,8 +217,9 @@ func (s *sink) finishFile() error {
 	}
 
 	s.node.Log.Info("snapshot received from the leader", "bytes", s.size, "lsn", position.LSN)
+
 	s.node.mu.Lock()
-	s.node.committedLSN = max(s.node.committedLSN, position.LSN) // this node must not lead until its store has reached that LSN
+	s.node.committedLSN = max(s.node.committedLSN, position.LSN) // the store must reach this before the node leads
 	s.node.mu.Unlock()
 	return nil
 }
@@ -230,6 +239,7 @@ func (s *snapshots) Open(string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if len(saved) == 0 {
 		return nil, nil, errors.New("there is no snapshot")
 	}
+
 	return saved[0], io.NopCloser(eof{}), nil
 }
 
@@ -245,10 +255,12 @@ func (s *snapshots) refresh(r *raft.Raft) {
 	// Raft takes none right after a membership change, which is when a new member needs it. Commit an entry, and retry.
 	ctx, cancel := context.WithTimeout(s.ctx, majorityProbeTimeout)
 	defer cancel()
+
 	barrier := r.Barrier(majorityProbeTimeout)
 	if err := awaitFuture(ctx, barrier); err != nil {
 		return
 	}
+
 	_ = r.Snapshot().Error()
 }
 
@@ -269,7 +281,7 @@ type snapshotReader struct {
 }
 
 // snapshotStore writes a temporary copy of the store for a follower, and returns a reader for it. The copy covers at
-// least the last Raft snapshot. moved is called whenever writing or reading it makes progress.
+// least the last Raft snapshot. onProgress is called whenever writing or reading it makes progress.
 //
 // The caller must close the result. Until then n.snapshotSendMu stays locked. The follower will need the entries after
 // the snapshot, so the Raft log is compacted meanwhile only if the store is out of disk space.
@@ -294,6 +306,7 @@ func (n *Node) snapshotStore(onProgress func()) (*snapshotReader, error) {
 		reader.release()
 		return nil, err
 	}
+
 	n.Log.Info("sending a snapshot to a follower", "bytes", reader.size)
 	return reader, nil
 }
@@ -316,6 +329,7 @@ func (c *snapshotReader) open(node *Node, store *storage.Store) error {
 	if c.file, err = os.Open(path); err != nil {
 		return err
 	}
+
 	info, err := c.file.Stat()
 	if err != nil {
 		return errors.Join(err, c.file.Close())

@@ -16,7 +16,10 @@ const (
 // InstallSnapshot creates a snapshot of the store and sends it to a follower. It ignores Raft's reader, which is empty.
 // It fails if the snapshot would destroy records that only the follower has. After a success, the Raft log is retained
 // while the follower catches up.
-func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, _ io.Reader) error {
+func (t *transport) InstallSnapshot(
+	id raft.ServerID, target raft.ServerAddress,
+	args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, _ io.Reader,
+) error {
 	node := t.node
 
 	// Copying the store is expensive, so first wait until the follower is reachable. The term may end meanwhile.

@@ -106,7 +106,9 @@ func (n *Node) Status(ctx context.Context) Status {
 }
 
 // memberStatuses returns the status of each member, given their responses in the same order and the leader's address.
-func (n *Node) memberStatuses(ctx context.Context, members []Member, peers []Peer, leader string) (statuses []MemberStatus) {
+func (n *Node) memberStatuses(
+	ctx context.Context, members []Member, peers []Peer, leader string,
+) (statuses []MemberStatus) {
 	for i, peer := range peers {
 		status := n.memberStatus(members[i], &peer, leader)
 		if status.Reachable && status.Address != n.Address {
@@ -114,6 +116,7 @@ func (n *Node) memberStatuses(ctx context.Context, members []Member, peers []Pee
 		}
 		statuses = append(statuses, status)
 	}
+
 	return statuses
 }
 
@@ -143,7 +146,7 @@ func (n *Node) markIfForked(ctx context.Context, member *MemberStatus) {
 		"those that differ from the majority keep their records and rejoin. " + seeDiverged
 }
 
-// adviseOnLostMajority says what to do if there is no leader, and too few voters are reachable to elect one.
+// adviseOnLostMajority sets status.Advice if there is no leader, and too few voters are reachable to elect one.
 func (n *Node) adviseOnLostMajority(ctx context.Context, status *Status) {
 	var voters, reachable int
 	for _, member := range status.Members {
@@ -179,6 +182,7 @@ func (s *Status) addLags(leader *Info) {
 		if lsnKnown {
 			member.Lag = leader.LSN - member.LSN // in records
 		}
+
 		if report, ok := leader.Lags[member.ID]; ok {
 			member.addLag(report) // sets the time and the state
 		}
@@ -194,8 +198,8 @@ func (s *Status) addAdvice(byAddress map[string]string) {
 	}
 }
 
-// memberStatus derives a member's state, error and advice from peer, the response from its address. leader is the leader's
-// address, or "" if there is none.
+// memberStatus derives a member's state, error and advice from peer, the response from its address. leader is the
+// leader's address, or "" if there is none.
 func (n *Node) memberStatus(member Member, peer *Peer, leader string) MemberStatus {
 	hasLeader := leader != ""
 	status := MemberStatus{
@@ -251,8 +255,8 @@ func (n *Node) explainUnreachable(member *MemberStatus, peer *Peer, hasLeader bo
 	}
 }
 
-// addReportedProblems sets member's error to the first problem that shows in its response peer: it cannot read the record
-// format, cannot connect to the leader, or keeps diverged records.
+// addReportedProblems sets a member's error to the first problem that shows in peer, its response: it cannot read the
+// record format, cannot connect to the leader, or keeps diverged records.
 func (n *Node) addReportedProblems(member *MemberStatus, peer *Peer) {
 	formatErr := n.checkPeerReadsFormat(peer)
 	otherwiseHealthy := peer.Err == nil && peer.Info.Problem == ""
@@ -272,7 +276,7 @@ func (n *Node) addReportedProblems(member *MemberStatus, peer *Peer) {
 	}
 }
 
-// deriveState sets the member's State from its Error and its response peer. leader is the leader's address.
+// deriveState sets the member's State from its Error and from peer, its response. leader is the leader's address.
 func (m *MemberStatus) deriveState(peer *Peer, leader string) {
 	elected := m.Address == leader
 	unconfirmedLeader := elected && !peer.Info.Leader
@@ -293,7 +297,8 @@ func (m *MemberStatus) deriveState(peer *Peer, leader string) {
 	default:
 		m.State = StateOK
 		if len(peer.Info.Aside) > 0 {
-			m.Advice = m.Address + " keeps unusable data in " + strings.Join(peer.Info.Aside, " and ") + ": check its disk, and archive that data elsewhere"
+			m.Advice = m.Address + " keeps unusable data in " + strings.Join(peer.Info.Aside, " and ") +
+				": check its disk, and archive that data elsewhere"
 		}
 	}
 }
@@ -309,6 +314,7 @@ func (n *Node) EmitStats(emit func(name, value string)) {
 	case n.servingAsLeader.Load():
 		role = "leader"
 	}
+
 	emit("cluster_role", role)
 	if leader := n.leaderAddress(); leader != "" {
 		emit("cluster_leader", leader)
@@ -321,6 +327,7 @@ func StatusHandler(node *Node) http.Handler {
 		if !httpjson.AllowMethods(w, r, http.MethodGet, http.MethodHead) {
 			return
 		}
+
 		if node == nil {
 			httpjson.Write(w, http.StatusOK, Status{Role: "alone"})
 			return
@@ -348,16 +355,18 @@ func (n *Node) ChangeHandler() http.Handler {
 			Address: r.URL.Query().Get("address"),
 		}
 		if request.Action == "" {
-			httpjson.WriteError(w, http.StatusMethodNotAllowed, "method not allowed; allowed: POST, and DELETE for members")
+			httpjson.WriteError(w, http.StatusMethodNotAllowed,
+				"method not allowed; allowed: POST, and DELETE for members")
 			return
 		}
+
 		err := n.change(r.Context(), request)
 		respond(w, err)
 	})
 }
 
-// change performs request if this node leads, and otherwise forwards it to the leader. It waits up to Options.Wait for a
-// leader.
+// change carries out a membership or leadership request if this node leads, and otherwise forwards it to the leader.
+// It waits up to Options.Wait for a leader.
 func (n *Node) change(ctx context.Context, request change) error {
 	begin := time.Now()
 	for !n.servingAsLeader.Load() {
@@ -372,6 +381,7 @@ func (n *Node) change(ctx context.Context, request change) error {
 			return fmt.Errorf("%w: this requires a majority of the servers to be running", ErrNoLeader)
 		}
 	}
+
 	return n.changeHere(ctx, request)
 }
 
@@ -496,6 +506,7 @@ func (n *Node) awaitLeader(ctx context.Context, mustStepDownFirst bool) string {
 		if leading && !mustStepDownFirst {
 			return n.Address
 		}
+
 		if leader := n.leaderAddress(); leader != "" && leader != n.Address {
 			return leader
 		}

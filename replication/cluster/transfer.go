@@ -18,17 +18,22 @@ import (
 // Raft also rejects all entries until the goroutine of a transfer returns, and that of a second transfer in one term
 // can block forever (hashicorp/raft issue 696).
 
-// transferTimeout limits each step of a transfer. It equals raft's own limit, the leader's election timeout.
+// transferTimeout returns the time limit for each step of a leadership transfer. It equals Raft's own limit, the
+// leader's election timeout.
 func (n *Node) transferTimeout() time.Duration { return 2 * n.Timeout }
 
 // otherVotersByProgress returns the voters other than this server, the most advanced first.
 func (n *Node) otherVotersByProgress() []raft.Server {
 	voters := slices.DeleteFunc(n.voters(), func(voter raft.Server) bool { return string(voter.ID) == n.self.ID })
+
 	matchIndex := make(map[raft.ServerID]uint64)
 	for _, voter := range voters {
 		matchIndex[voter.ID] = n.contactWith(voter.ID).matchIndex
 	}
-	slices.SortStableFunc(voters, func(a, b raft.Server) int { return cmp.Compare(matchIndex[b.ID], matchIndex[a.ID]) })
+
+	slices.SortStableFunc(voters, func(a, b raft.Server) int {
+		return cmp.Compare(matchIndex[b.ID], matchIndex[a.ID])
+	})
 	return voters
 }
 
@@ -68,6 +73,7 @@ func (n *Node) awaitCatchUp(address string) error {
 			return fmt.Errorf("%s is still catching up; try again when qserver cluster shows that it follows", address)
 		}
 	}
+
 	return nil
 }
 
@@ -105,6 +111,7 @@ const termSuffix = " in term "
 
 // transferTerm returns the term in which a request was sent. Releases up to 1.2.0 send none.
 func transferTerm(request *raft.TimeoutNowRequest) (term uint64, known bool) {
+	// The sender has appended the term to its ID: "ID in term 7".
 	_, text, _ := strings.Cut(string(request.ID), termSuffix)
 	term, err := strconv.ParseUint(text, 10, 64)
 	return term, err == nil
@@ -112,7 +119,9 @@ func transferTerm(request *raft.TimeoutNowRequest) (term uint64, known bool) {
 
 // TimeoutNow tells the target of a transfer to start an election. It gives up sooner than other requests. Raft ignores
 // the response.
-func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
+func (t *transport) TimeoutNow(
+	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse,
+) error {
 	// The target needs the term in order to reject a delayed request. There is no field for it, so append it to the
 	// sender's ID, which Raft ignores: "ID in term 7".
 	args.ID = fmt.Append(nil, t.node.self.ID, termSuffix, t.node.lastTransferTerm.Load())
@@ -120,6 +129,7 @@ func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args
 	// The goroutine ends when the network closes, at the latest.
 	done := make(chan error, 1)
 	go func() { done <- t.NetworkTransport.TimeoutNow(id, target, args, new(raft.TimeoutNowResponse)) }()
+
 	select {
 	case err := <-done:
 		return err

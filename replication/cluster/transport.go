@@ -41,6 +41,7 @@ func (w *network) startTransport() *transport {
 	}
 	t := &transport{node: w.node, NetworkTransport: raft.NewNetworkTransportWithConfig(config)}
 	t.inbox = newInbox(t.NetworkTransport.Consumer())
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.transport = t
@@ -63,19 +64,25 @@ func (t *transport) skipDeadConns(request func() error) (err error) {
 			break
 		}
 	}
+
 	return err
 }
 
 // AppendEntries sends a follower entries, the commit index, or a heartbeat.
-func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (err error) {
+func (t *transport) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) (err error) {
 	if err := t.node.requireTerm(args.Term); err != nil {
 		return err
 	}
+
 	if len(args.Entries) > 0 {
 		err = t.sendPieces(id, target, args, resp)
 	} else {
 		err = t.sendEntries(t.NetworkTransport, id, target, *args, resp)
 	}
+
+	// After a failure, wait for the follower to return, which avoids Raft's long backoff.
 	if err != nil && args.PrevLogEntry > 0 { // heartbeats have no PrevLogEntry, and are retried soon anyway
 		t.awaitPeer(id, target, args.Term)
 	}
@@ -84,10 +91,13 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 
 // sendEntries sends one request, and records the follower's progress if it is accepted. It lowers the request's commit
 // index to what this node has fsynced, and to the last entry that the request proves to match.
-func (t *transport) sendEntries(via *raft.NetworkTransport, id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
-	resp *raft.AppendEntriesResponse) error {
+func (t *transport) sendEntries(
+	via *raft.NetworkTransport, id raft.ServerID, target raft.ServerAddress,
+	request raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	matchIndex := request.PrevLogEntry + uint64(len(request.Entries)) // later entries may be an old leader's
 	request.LeaderCommitIndex = min(request.LeaderCommitIndex, t.node.raftLog.syncedIndex(), matchIndex)
+
 	sentAt := time.Since(t.node.startedAt)
 	if err := via.AppendEntries(id, target, &request, resp); err != nil {
 		return err
@@ -119,18 +129,19 @@ func (t *transport) awaitPeer(id raft.ServerID, target raft.ServerAddress, term 
 			conn.Close()
 			return
 		}
+
 		if !t.node.sleep(100 * time.Millisecond) {
 			return
 		}
 	}
 }
 
-// peerAddress is a server's address in raft's configuration.
+// peerAddress formats a node's address for Raft's configuration, as ID@HOST:PORT.
 func peerAddress(id, hostPort string) raft.ServerAddress {
 	return raft.ServerAddress(id + "@" + hostPort)
 }
 
-// hostPort returns the HOST:PORT of an address in Raft's configuration.
+// hostPort returns the HOST:PORT of an address in Raft's configuration, which has the form ID@HOST:PORT.
 func hostPort(raftAddress raft.ServerAddress) string {
 	_, hostAndPort, _ := strings.Cut(string(raftAddress), "@")
 	return hostAndPort
@@ -145,7 +156,8 @@ type dialError struct{ error }
 
 func (e dialError) Unwrap() error { return e.error }
 
-// Dial implements raft.StreamLayer. Its errors are of type dialError.
+// Dial opens a Raft connection to target. It implements raft.StreamLayer. Its errors are of type dialError, so that
+// callers can tell an unreachable node from a failed request.
 func (s *streamLayer) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	conn, err := s.connect(target, timeout)
 	if err != nil {
@@ -164,6 +176,7 @@ func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) 
 	if err := s.n.checkConnectable(ctx, hostPort(target)); err != nil {
 		return nil, err
 	}
+
 	conn, err := s.n.dialTLS(ctx, hostPort(target), protocolRaft)
 	if err != nil {
 		return nil, err
@@ -182,9 +195,11 @@ func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) 
 func (w *network) trackOutgoing(conn *tls.Conn) (net.Conn, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.closed {
 		return nil, errors.Join(net.ErrClosed, conn.Close())
 	}
+
 	w.conns[conn.NetConn()] = struct{}{}
 	return &trackedConn{Conn: conn, network: w, conn: conn.NetConn()}, nil
 }
@@ -200,6 +215,7 @@ func (n *Node) checkTarget(conn net.Conn) error {
 	if err != nil {
 		return err
 	}
+
 	if want := n.clusterID() + " " + n.self.ID; string(line) != want {
 		return errors.New("the connection is meant for a server that previously had this address")
 	}
@@ -213,7 +229,7 @@ func (n *Node) checkTarget(conn net.Conn) error {
 // tests.
 var tapRaft func(*Node, net.Conn) net.Conn
 
-// Accept implements raft.StreamLayer.
+// Accept waits for the next authenticated Raft connection from another node. It implements raft.StreamLayer.
 func (s *streamLayer) Accept() (net.Conn, error) {
 	conn, err := s.n.network.raftConns.Accept()
 	if err != nil {
@@ -226,8 +242,8 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	return conn, nil
 }
 
-// Close implements raft.StreamLayer.
+// Close stops accepting Raft connections. It implements raft.StreamLayer.
 func (s *streamLayer) Close() error { return s.n.network.raftConns.Close() }
 
-// Addr implements raft.StreamLayer.
+// Addr returns this node's Raft address, ID@HOST:PORT. It implements raft.StreamLayer.
 func (s *streamLayer) Addr() net.Addr { return address(peerAddress(s.n.self.ID, s.n.Address)) }

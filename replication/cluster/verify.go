@@ -72,6 +72,8 @@ func mismatch(path, format string, args ...any) error {
 // lacks committed records and truncates the log (see errForked). The files do not show which.
 var errStoreAhead = errors.New("the store may have the only copy of some messages")
 
+// storeAhead returns the corruption error for a Raft log that lacks records which the store has. It wraps
+// errStoreAhead, because the store may have their only copy.
 func storeAhead(logDir, format string, args ...any) error {
 	return fmt.Errorf("%w, or a leader has truncated it; %w", mismatch(logDir, format, args...), errStoreAhead)
 }
@@ -96,6 +98,7 @@ func (v *inventory) verify(storeExtent *folder.Extent) error {
 	if err := v.verifyLogFollowsSnapshot(); err != nil {
 		return err
 	}
+
 	if storeExtent == nil {
 		return nil
 	}
@@ -109,8 +112,10 @@ func (v *inventory) verifyTerm() error {
 	if entries := v.log.entries.list; len(entries) > 0 {
 		logTerm = max(logTerm, entries[len(entries)-1].term)
 	}
+
 	if v.term < logTerm {
-		return mismatch(filepath.Join(v.dir, votesFile), "it is older than the Raft log: it has term %d, and the log has term %d", v.term, logTerm)
+		return mismatch(filepath.Join(v.dir, votesFile),
+			"it is older than the Raft log: it has term %d, and the log has term %d", v.term, logTerm)
 	}
 	return nil
 }
@@ -169,7 +174,8 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 	if stored.LSN < minStoreLSN {
 		updateLogDir := folder.LogPath(dataDir)
 		return mismatch(updateLogDir,
-			"it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", stored.LSN, minStoreLSN)
+			"it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated",
+			stored.LSN, minStoreLSN)
 	}
 
 	// Nor may the store be ahead of the Raft log.
@@ -179,6 +185,7 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 			"it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated",
 			raftLogEndLSN, stored.LSN)
 	}
+
 	return nil
 }
 
@@ -201,24 +208,33 @@ func (v *inventory) lsnBounds() (minStoreLSN, logEndLSN uint64) {
 			minStoreLSN = run.lastLSN
 		}
 	}
+
 	return minStoreLSN, logEndLSN
 }
 
 // Advice says what to do with a node whose files are missing or corrupt.
 const Advice = "once the other nodes have a leader, move the data away and start this one with an empty data directory; if a majority is lost, see qserver help cluster"
 
-// VerifyStore is called by storage.Open. Its error wraps storage.ErrDamaged if the node's files contradict the store or
-// each other. Only the first call checks anything: later the files are in use.
+// VerifyStore checks that the node's files agree with the store and with each other. If they do not, its error wraps
+// storage.ErrDamaged. storage.Open calls it. Once it has succeeded it checks nothing, because the files are then in
+// use.
 func (n *Node) VerifyStore(storeExtent folder.Extent) error {
 	if n.raftLog.verified {
 		return nil
 	}
-	onDisk := inventory{files: n.files, member: n.clusterID() != "", term: n.votes.current.Term, log: n.raftLog}
+
+	onDisk := inventory{
+		files:  n.files,
+		member: n.clusterID() != "",
+		term:   n.votes.current.Term,
+		log:    n.raftLog,
+	}
 	if err := onDisk.verify(&storeExtent); err != nil {
 		return err
 	}
+
 	n.raftLog.verified = true
-	n.raftLog.runs = nil
+	n.raftLog.runs = nil // only this check needs them
 	return nil
 }
 
@@ -258,6 +274,7 @@ func CheckFiles(dir string, storeExtent *folder.Extent) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return folder.Classify(err) // wraps corruption in ErrDamaged
 	}
+
 	return onDisk.verify(storeExtent)
 }
 
@@ -267,6 +284,7 @@ func readTermFromVotesFile(clusterFiles files) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	term := votes.current.Term
 	return term, votes.close()
 }

@@ -50,6 +50,7 @@ func openVotes(clusterFiles files, fresh bool, onFailure func(error)) (*votes, e
 	if err != nil {
 		return nil, err
 	}
+
 	voteStore.onFailure = onFailure
 	return voteStore, nil
 }
@@ -81,10 +82,11 @@ func readVotes(clusterFiles files, flag int) (*votes, error) {
 	if !ok {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, errFileCorrupt), file.Close())
 	}
+
 	return &votes{file: file, current: newest}, nil
 }
 
-// newestBallot decodes the later of the intact halves of the votes file content. ok is false if neither is intact.
+// newestBallot decodes the later of the intact halves of the votes file. ok is false if neither is intact.
 func newestBallot(content []byte) (newest ballot, ok bool) {
 	// The file holds two copies, so that one survives a crash during a write. Number counts the writes, from 1.
 	for _, half := range [][]byte{content[:ballotLen], content[ballotLen:]} {
@@ -94,6 +96,7 @@ func newestBallot(content []byte) (newest ballot, ok bool) {
 			newest = found
 		}
 	}
+
 	return newest, newest.Number > 0
 }
 
@@ -118,6 +121,7 @@ func (v *votes) create(clusterFiles files, path string) (err error) {
 	if err := clusterFiles.fs.Rename(tempPath, path); err != nil {
 		return abort(err)
 	}
+
 	return clusterFiles.fs.SyncDir(clusterFiles.dir)
 }
 
@@ -139,6 +143,7 @@ func (v *votes) writeOlderCopy() error {
 	if _, err := v.file.WriteAt(encoded, offset); err != nil {
 		return err
 	}
+
 	return v.file.Sync()
 }
 
@@ -175,8 +180,10 @@ func (v *votes) Set(key, value []byte) error {
 	if string(key) != keyVote {
 		return fmt.Errorf("unknown key %q", key)
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	v.current.Vote = bytes.Clone(value)
 	return v.persist()
 }
@@ -186,6 +193,7 @@ func (v *votes) Set(key, value []byte) error {
 func (v *votes) SetUint64(key []byte, term uint64) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	switch string(key) {
 	case keyTerm:
 		if term < v.current.Term {
@@ -195,13 +203,16 @@ func (v *votes) SetUint64(key []byte, term uint64) error {
 			v.onFailure(fmt.Errorf("the term fell from %d to %d", v.current.Term, term))
 			return nil
 		}
+
 		v.current.Term = term
 		return v.persist()
+
 	case keyVoteTerm:
 		v.current.VoteTerm = term
 		v.current.Vote = nil
 		return nil
 	}
+
 	return fmt.Errorf("unknown key %q", key)
 }
 
@@ -212,6 +223,7 @@ var errNoValue = errors.New("not found")
 func (v *votes) Get(key []byte) ([]byte, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	if string(key) != keyVote || v.current.Vote == nil {
 		return nil, errNoValue
 	}
@@ -230,6 +242,7 @@ func (v *votes) GetUint64(key []byte) (uint64, error) {
 	case keyVoteTerm:
 		term = v.current.VoteTerm
 	}
+
 	if term == 0 {
 		return 0, errNoValue
 	}

@@ -24,7 +24,8 @@ import (
 	qserver "qserver/clients/go"
 )
 
-// work does one job. Its error ends with what the program printed last on its standard error.
+// work runs the program from the command line, with the job as its standard input. If the program fails, the error
+// ends with what it printed last on its standard error.
 func work(_ context.Context, job *qserver.Job) error {
 	var stderrTail tail
 	cmd := exec.Command(os.Args[2], os.Args[3:]...)
@@ -32,6 +33,7 @@ func work(_ context.Context, job *qserver.Job) error {
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = io.MultiWriter(os.Stderr, &stderrTail)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // so that Ctrl-C reaches only the worker, not the job
+
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("%w: %s", err, bytes.TrimSpace(stderrTail))
 	}
@@ -41,6 +43,7 @@ func work(_ context.Context, job *qserver.Job) error {
 // tail keeps the end of what is written to it.
 type tail []byte
 
+// Write appends data, and then discards all but the last bytes.
 func (t *tail) Write(data []byte) (int, error) {
 	*t = append(*t, data...)
 
@@ -84,6 +87,7 @@ func serverURL() string {
 	if !strings.Contains(server, "://") {
 		server = "qserver://" + urlHost(server)
 	}
+
 	scheme, rest, _ := strings.Cut(server, "://")
 	hosts, query, _ := strings.Cut(rest, "?")
 
@@ -93,6 +97,7 @@ func serverURL() string {
 	if ca := os.Getenv("SERVER_CA"); ca != "" {
 		query = "ca=" + escape(ca) + "&" + query // a ca= in the URL comes later, and so overrides this one
 	}
+
 	return scheme + "://" + hosts + "?" + query
 }
 
@@ -107,6 +112,7 @@ func urlHost(address string) string {
 	return strings.ReplaceAll(address, "%", "%25") // an IPv6 zone, as in [fe80::1%eth0]
 }
 
+// escape percent-encodes text for any part of a URL. A space becomes %20, because + means a space only in a query.
 func escape(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "+", "%20") }
 
 // envSeconds reads a duration in seconds from an environment variable. ok is false if it is unset or not a number.
@@ -116,5 +122,6 @@ func envSeconds(variable string) (duration time.Duration, ok bool) {
 	if err != nil && text != "" {
 		log.Printf("%s=%s is ignored: it must be a number of seconds", variable, text)
 	}
+
 	return time.Duration(seconds * float64(time.Second)), err == nil
 }
