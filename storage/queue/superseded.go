@@ -13,13 +13,13 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	if q.reserved == 0 {
 		return false
 	}
-	ix.memory.keys.eachNewestFirst(q, key, ix.nextID, func(it keyItem) bool {
-		if r := it.msg.reservation; it.msg.state == Reserved && !r.superseded {
-			r.superseded = true
-			r.logState.oldEnough = true // log the lease now, whatever its age
+	ix.memory.keys.eachNewestFirst(q, key, ix.nextID, func(item keyItem) bool {
+		if reservation := item.msg.reservation; item.msg.state == Reserved && !reservation.superseded {
+			reservation.superseded = true
+			reservation.logState.oldEnough = true // log the lease now, whatever its age
 			marked = true
-			if !r.logState.logged {
-				ix.leases.log.scheduleRecord(r)
+			if !reservation.logState.logged {
+				ix.leases.log.scheduleRecord(reservation)
 			}
 		}
 		return true
@@ -27,12 +27,12 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	return marked
 }
 
-// HasNewer reports whether a message with the key of k and a higher ID is reserved. An update must then not reuse k,
+// HasNewer reports whether a message with the key of keyed and a higher ID is reserved. An update must then not reuse keyed,
 // because FindSuccessor takes the highest ID for the latest version.
-func (ix *Index) HasNewer(k Keyed) (found bool) {
-	ix.memory.keys.eachNewestFirst(k.queue, k.Key(), ix.nextID, func(it keyItem) bool {
-		found = it.id > k.ID && it.msg.state == Reserved
-		return !found && it.id > k.ID
+func (ix *Index) HasNewer(keyed Keyed) (found bool) {
+	ix.memory.keys.eachNewestFirst(keyed.queue, keyed.Key(), ix.nextID, func(item keyItem) bool {
+		found = item.id > keyed.ID && item.msg.state == Reserved
+		return !found && item.id > keyed.ID
 	})
 	return found
 }
@@ -43,25 +43,25 @@ func (r *Reservation) Superseded() bool { return r.superseded }
 // Keyed returns the resumed reservations that have a job key. Each needs FindSuccessor.
 func (lr *LeaseResumer) Keyed() []*Reservation { return lr.keyed }
 
-// FindSuccessor runs one step of the search s for the newest message with r's job key, and sets r.superseded if that
-// was enqueued after r's message. Only a set or replace can have done so. A message that was redriven or moved here,
+// FindSuccessor runs one step of the search search for the newest message with reservation's job key, and sets reservation.superseded if that
+// was enqueued after reservation's message. Only a set or replace can have done so. A message that was redriven or moved here,
 // whose stamp differs from its ID, proves nothing.
-func (lr *LeaseResumer) FindSuccessor(r *Reservation, s *KeySearch) KeyStep {
-	s.Key = r.Msg.Key()
-	s.Use = KeyToShow
-	s.promoting = true
-	newest, step := lr.ix.FindKey(r.Msg.queue, s)
-	r.superseded = newest.Message != nil && newest.stamp() == newest.ID && newest.ID > r.Msg.stamp()
+func (lr *LeaseResumer) FindSuccessor(reservation *Reservation, search *KeySearch) KeyStep {
+	search.Key = reservation.Msg.Key()
+	search.Use = KeyToShow
+	search.promoting = true
+	newest, step := lr.ix.FindKey(reservation.Msg.queue, search)
+	reservation.superseded = newest.Message != nil && newest.stamp() == newest.ID && newest.ID > reservation.Msg.stamp()
 	return step
 }
 
 // neverRetried is the Dying.retryAt of a superseded message.
 const neverRetried = -1
 
-// retireSuperseded ends r, whose job a newer one with the same key has replaced, and schedules the removal of its
+// retireSuperseded ends reservation, whose job a newer one with the same key has replaced, and schedules the removal of its
 // message. It records an error text only if the attempt was a failure.
-func (ix *Index) retireSuperseded(r *Reservation, report *Report, result outcome) {
-	dying := Dying{msg: r.Msg, retryAt: neverRetried}
+func (ix *Index) retireSuperseded(reservation *Reservation, report *Report, result outcome) {
+	dying := Dying{msg: reservation.Msg, retryAt: neverRetried}
 	switch {
 	case !result.failure:
 	case len(report.Error) > 0:
@@ -74,13 +74,13 @@ func (ix *Index) retireSuperseded(r *Reservation, report *Report, result outcome
 	ix.retire(dying)
 }
 
-// proposeSuperseded returns the Op that removes d's message, which a newer one with the same job key replaced while it
+// proposeSuperseded returns the Op that removes dying's message, which a newer one with the same job key replaced while it
 // ran. If the job failed, the Op records the error and its time.
-func (ix *Index) proposeSuperseded(d Dying) Op {
-	op := ix.ProposeRemove(d.msg, Deleted)
-	if d.error != nil {
+func (ix *Index) proposeSuperseded(dying Dying) Op {
+	op := ix.ProposeRemove(dying.msg, Deleted)
+	if dying.error != nil {
 		op.Reason = Failed
-		op.More = &Fields{Died: ix.now, Error: d.error}
+		op.More = &Fields{Died: ix.now, Error: dying.error}
 	}
 	return op
 }

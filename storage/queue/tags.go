@@ -10,45 +10,45 @@ type tagKey struct {
 	tag   string
 }
 
-// find returns h's own reservation with this tag, or else another holder's if it is the only one in q with that tag.
+// find returns holder's own reservation with this tag, or else another holder's if it is the only one in q with that tag.
 // Otherwise it returns nil.
-func (t tagTable) find(h *Holder, q *Queue, tag []byte) *Reservation {
+func (t tagTable) find(holder *Holder, q *Queue, tag []byte) *Reservation {
 	candidates := t[tagKey{q, string(tag)}]
 	if len(candidates) == 1 {
 		return candidates[0]
 	}
-	own := h.listFor(q)
+	own := holder.listFor(q)
 	if own == nil {
 		return nil
 	}
 
-	// A match is both among the candidates and in h's own list, so scan the shorter of the two.
+	// A match is both among the candidates and in holder's own list, so scan the shorter of the two.
 	if len(own.items) < len(candidates) {
 		candidates = own.items
 	}
-	for _, r := range candidates {
-		if r.holder == h && !r.ended && r.Tag == string(tag) {
-			return r
+	for _, reservation := range candidates {
+		if reservation.holder == holder && !reservation.ended && reservation.Tag == string(tag) {
+			return reservation
 		}
 	}
 	return nil
 }
 
-func (t tagTable) add(r *Reservation) {
-	key := tagKey{r.Msg.queue, r.Tag}
-	all := t[key]
-	i, _ := findReceipt(all, r.Receipt)
-	t[key] = slices.Insert(all, i, r)
+func (t tagTable) add(reservation *Reservation) {
+	key := tagKey{reservation.Msg.queue, reservation.Tag}
+	sameTag := t[key]
+	i, _ := findReceipt(sameTag, reservation.Receipt)
+	t[key] = slices.Insert(sameTag, i, reservation)
 }
 
-func (t tagTable) remove(r *Reservation) {
-	key := tagKey{r.Msg.queue, r.Tag}
-	all := t[key]
-	switch i, found := findReceipt(all, r.Receipt); {
+func (t tagTable) remove(reservation *Reservation) {
+	key := tagKey{reservation.Msg.queue, reservation.Tag}
+	sameTag := t[key]
+	switch i, found := findReceipt(sameTag, reservation.Receipt); {
 	case !found:
-	case len(all) == 1:
+	case len(sameTag) == 1:
 		delete(t, key)
 	default:
-		t[key] = deleteAt(all, i)
+		t[key] = deleteAt(sameTag, i)
 	}
 }

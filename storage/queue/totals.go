@@ -11,8 +11,8 @@ type Totals struct {
 
 // CountIn adds op to the totals of its queue, or of both queues if it moves a message. The callback returns the totals
 // for a queue number. The index, checkpoints and the data directory check all use CountIn, so their totals agree.
-func (op *Op) CountIn(of func(queue uint32) *Totals) {
-	totals := of(op.Queue)
+func (op *Op) CountIn(totalsOf func(queue uint32) *Totals) {
+	totals := totalsOf(op.Queue)
 	size := int64(op.Size)
 	switch op.Kind {
 	case KindEnqueue:
@@ -33,7 +33,7 @@ func (op *Op) CountIn(of func(queue uint32) *Totals) {
 		totals.Dead++
 		totals.Bytes -= size
 	case KindRedrive:
-		source := of(op.From)
+		source := totalsOf(op.From)
 		if op.DiedAt != 0 {
 			source.Dead--
 		} else {
@@ -55,8 +55,8 @@ func (op *Op) CountIn(of func(queue uint32) *Totals) {
 }
 
 // removed counts the removal of one message.
-func (t *Totals) removed(why Reason) {
-	switch why {
+func (t *Totals) removed(reason Reason) {
+	switch reason {
 	case Acked:
 		t.Acked++
 	case Failed: // the job failed but is not retried, which counts as an ack and as a handled failure
@@ -69,14 +69,14 @@ func (t *Totals) removed(why Reason) {
 	}
 }
 
-// Add adds the counters of u, as when a queue is forgotten and the server keeps its totals.
-func (t *Totals) Add(u Totals) {
-	t.Enqueued += u.Enqueued
-	t.Acked += u.Acked
-	t.Purged += u.Purged
-	t.Expired += u.Expired
-	t.Live += u.Live
-	t.Dead += u.Dead
-	t.Bytes += u.Bytes
-	t.Handled += u.Handled
+// Add adds the counters of other, as when a queue is forgotten and the server keeps its totals.
+func (t *Totals) Add(other Totals) {
+	t.Enqueued += other.Enqueued
+	t.Acked += other.Acked
+	t.Purged += other.Purged
+	t.Expired += other.Expired
+	t.Live += other.Live
+	t.Dead += other.Dead
+	t.Bytes += other.Bytes
+	t.Handled += other.Handled
 }

@@ -19,36 +19,36 @@ func (r *Retention) Connected() []string {
 // slave is disconnected.
 func (r *Retention) ForgetMoved(elsewhere func() []string) {
 	connected := r.Connected()
-	absent := slices.DeleteFunc(r.Slaves(), func(s Retained) bool { return slices.Contains(connected, s.Name) })
+	absent := slices.DeleteFunc(r.Slaves(), func(slave Retained) bool { return slices.Contains(connected, slave.Name) })
 	if len(absent) == 0 {
 		return
 	}
 
 	moved := elsewhere()
-	for _, s := range absent {
-		if slices.Contains(moved, s.Name) && r.forget(s) {
-			r.logger.Info("slave follows another server: its update log is no longer retained here", "slave", s.Name)
+	for _, slave := range absent {
+		if slices.Contains(moved, slave.Name) && r.forget(slave) {
+			r.logger.Info("slave follows another server: its update log is no longer retained here", "slave", slave.Name)
 		}
 	}
 }
 
-// forget removes a slave that has moved to another master, and reports whether it did. s is an earlier copy of its
+// forget removes a slave that has moved to another master, and reports whether it did. slave is an earlier copy of its
 // entry. A slave that has reconnected here since then is kept, or both masters might forget it.
-func (r *Retention) forget(s Retained) bool {
+func (r *Retention) forget(slave Retained) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	current := r.slaves[s.Name]
+	current := r.slaves[slave.Name]
 	if current == nil {
 		return false
 	}
-	hasReconnected := *current != s || r.connections[s.Name] > 0
+	hasReconnected := *current != slave || r.connections[slave.Name] > 0
 	if hasReconnected {
 		return false
 	}
 
-	delete(r.slaves, s.Name)
-	delete(r.formats, s.Name)
-	delete(r.lastHeard, s.Name)
+	delete(r.slaves, slave.Name)
+	delete(r.formats, slave.Name)
+	delete(r.lastHeard, slave.Name)
 	r.changed = true
 	return true
 }

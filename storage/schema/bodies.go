@@ -9,7 +9,7 @@ import (
 const bodyApart = 1 << 33
 
 // AppendBodyKey appends the key of a message's row in the table Bodies.
-func AppendBodyKey(b []byte, id uint64) []byte { return binary.BigEndian.AppendUint64(b, id) }
+func AppendBodyKey(buf []byte, id uint64) []byte { return binary.BigEndian.AppendUint64(buf, id) }
 
 // DecodeBodyKey is the reverse of AppendBodyKey.
 func DecodeBodyKey(key []byte) (id uint64, err error) {

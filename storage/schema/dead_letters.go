@@ -8,7 +8,9 @@ import (
 )
 
 // DeadKey is the key of a dead letter: its queue, the LSN of the record that made it one, and its id.
-func DeadKey(q uint32, died, id uint64) []byte { return MessageKey(q, queue.LaneDead, died, id) }
+func DeadKey(queueNum uint32, died, id uint64) []byte {
+	return MessageKey(queueNum, queue.LaneDead, died, id)
+}
 
 // ErrorGroup counts the dead letters of a queue that have the same error class.
 type ErrorGroup struct {
@@ -21,30 +23,30 @@ type ErrorGroup struct {
 }
 
 // ErrorGroupKey is the key of a row in the table Errors.
-func ErrorGroupKey(q uint32, group uint64) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(make([]byte, 0, 12), q), group)
+func ErrorGroupKey(queueNum uint32, group uint64) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(make([]byte, 0, 12), queueNum), group)
 }
 
 // AppendErrorGroup appends the value of a row in the table Errors.
-func AppendErrorGroup(b []byte, g *ErrorGroup) []byte {
-	b = appendUvarints(b, g.Count, uint64(g.First), uint64(g.Last), g.Sample)
-	return append(b, g.Text...)
+func AppendErrorGroup(buf []byte, group *ErrorGroup) []byte {
+	buf = appendUvarints(buf, group.Count, uint64(group.First), uint64(group.Last), group.Sample)
+	return append(buf, group.Text...)
 }
 
 // DecodeErrorGroup decodes a row of the table Errors.
-func DecodeErrorGroup(key, b []byte) (ErrorGroup, error) {
+func DecodeErrorGroup(key, value []byte) (ErrorGroup, error) {
 	if len(key) != 12 {
 		return ErrorGroup{}, errors.New("error group row: wrong key length")
 	}
-	g := ErrorGroup{Queue: binary.BigEndian.Uint32(key), Group: binary.BigEndian.Uint64(key[4:])}
-	d := decoder{rest: b}
-	g.Count = d.uvarint()
-	g.First = int64(d.uvarint())
-	g.Last = int64(d.uvarint())
-	g.Sample = d.uvarint()
-	g.Text = string(d.rest)
+	group := ErrorGroup{Queue: binary.BigEndian.Uint32(key), Group: binary.BigEndian.Uint64(key[4:])}
+	d := decoder{rest: value}
+	group.Count = d.uvarint()
+	group.First = int64(d.uvarint())
+	group.Last = int64(d.uvarint())
+	group.Sample = d.uvarint()
+	group.Text = string(d.rest)
 	d.rest = nil
-	return g, d.finish("error group row")
+	return group, d.finish("error group row")
 }
 
 // SettingsKey returns the key in the table Settings for the named queue or, if prefix is set, for all queues with

@@ -13,17 +13,17 @@ type DedupHashRow struct {
 	Until int64 // Unix ms
 }
 
-// AppendDedupHash appends the value of r.
-func AppendDedupHash(b []byte, r DedupHashRow) []byte {
-	return binary.AppendUvarint(b, uint64(r.Until))
+// AppendDedupHash appends the value of row.
+func AppendDedupHash(buf []byte, row DedupHashRow) []byte {
+	return binary.AppendUvarint(buf, uint64(row.Until))
 }
 
 // DecodeDedupHash decodes a row of the table DedupHashes.
-func DecodeDedupHash(key, value []byte) (r DedupHashRow, err error) {
-	if len(key) != len(r.Hash) {
-		return r, errors.New("dedup hash row: wrong key length")
+func DecodeDedupHash(key, value []byte) (row DedupHashRow, err error) {
+	if len(key) != len(row.Hash) {
+		return row, errors.New("dedup hash row: wrong key length")
 	}
 	d := decoder{rest: value}
-	r = DedupHashRow{queue.DedupHash(key), int64(d.uvarint())}
-	return r, d.finish("dedup hash row")
+	row = DedupHashRow{queue.DedupHash(key), int64(d.uvarint())}
+	return row, d.finish("dedup hash row")
 }

@@ -21,28 +21,28 @@ func FailureGroupKey(slot int) []byte {
 func IsFailureGroup(key []byte) bool { return bytes.HasPrefix(key, []byte(failurePrefix)) }
 
 // AppendFailureGroup appends the value of a group's row.
-func AppendFailureGroup(b []byte, g *queue.FailureGroup) []byte {
-	b = appendUvarints(b, g.Key, uint64(g.Count), uint64(g.First), uint64(g.Last))
-	for _, s := range [...]string{g.Queue, g.Class, g.Text, g.Error} {
-		b = append(appendUvarints(b, uint64(len(s))), s...)
+func AppendFailureGroup(buf []byte, group *queue.FailureGroup) []byte {
+	buf = appendUvarints(buf, group.Key, uint64(group.Count), uint64(group.First), uint64(group.Last))
+	for _, text := range [...]string{group.Queue, group.Class, group.Text, group.Error} {
+		buf = append(appendUvarints(buf, uint64(len(text))), text...)
 	}
-	return b
+	return buf
 }
 
 // DecodeFailureGroup decodes a group's row.
-func DecodeFailureGroup(key, b []byte) (slot int, g queue.FailureGroup, err error) {
+func DecodeFailureGroup(key, value []byte) (slot int, group queue.FailureGroup, err error) {
 	key = bytes.TrimPrefix(key, []byte(failurePrefix))
 	if len(key) != 2 || binary.BigEndian.Uint16(key) >= queue.MaxFailureGroups {
-		return 0, g, errors.New("failure group row: invalid slot")
+		return 0, group, errors.New("failure group row: invalid slot")
 	}
-	d := decoder{rest: b}
-	g.Key = d.uvarint()
-	g.Count = int64(d.uvarint())
-	g.First = int64(d.uvarint())
-	g.Last = int64(d.uvarint())
-	g.Queue = string(d.bytes())
-	g.Class = string(d.bytes())
-	g.Text = string(d.bytes())
-	g.Error = string(d.bytes())
-	return int(binary.BigEndian.Uint16(key)), g, d.finish("failure group row")
+	d := decoder{rest: value}
+	group.Key = d.uvarint()
+	group.Count = int64(d.uvarint())
+	group.First = int64(d.uvarint())
+	group.Last = int64(d.uvarint())
+	group.Queue = string(d.bytes())
+	group.Class = string(d.bytes())
+	group.Text = string(d.bytes())
+	group.Error = string(d.bytes())
+	return int(binary.BigEndian.Uint16(key)), group, d.finish("failure group row")
 }

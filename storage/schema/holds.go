@@ -16,19 +16,19 @@ func HasHold(key []byte, row *queue.Row) bool {
 }
 
 // AppendHold appends the value of a message's row in the table Holds. HasHold must be true of the message.
-func AppendHold(b []byte, row *queue.Row) []byte {
-	return appendUvarints(b, row.More.GroupHash, row.Stamp(), uint64(row.Due), row.More.GroupLimit.Number())
+func AppendHold(buf []byte, row *queue.Row) []byte {
+	return appendUvarints(buf, row.More.GroupHash, row.Stamp(), uint64(row.Due), row.More.GroupLimit.Number())
 }
 
 // DecodeHold decodes a row of the table Holds.
-func DecodeHold(key, b []byte) (h queue.Hold, err error) {
-	if h.Queue, h.ID, err = DecodeIDKey(key); err != nil {
-		return h, err
+func DecodeHold(key, value []byte) (hold queue.Hold, err error) {
+	if hold.Queue, hold.ID, err = DecodeIDKey(key); err != nil {
+		return hold, err
 	}
-	d := decoder{rest: b}
-	h.GroupHash = d.uvarint()
-	h.Stamp = d.uvarint()
-	h.Due = int64(d.uvarint())
-	h.Limit, err = settings.GroupLimitOf(d.uvarint())
-	return h, cmp.Or(err, d.finish("hold row"))
+	d := decoder{rest: value}
+	hold.GroupHash = d.uvarint()
+	hold.Stamp = d.uvarint()
+	hold.Due = int64(d.uvarint())
+	hold.Limit, err = settings.GroupLimitOf(d.uvarint())
+	return hold, cmp.Or(err, d.finish("hold row"))
 }

@@ -12,15 +12,15 @@ import (
 // of their queue.
 
 // IDKey is the key of a row in the table IDs.
-func IDKey(q uint32, id uint64) []byte { return AppendIDKey(make([]byte, 0, 12), q, id) }
+func IDKey(queueNum uint32, id uint64) []byte { return AppendIDKey(make([]byte, 0, 12), queueNum, id) }
 
 // AppendIDKey appends an IDKey.
-func AppendIDKey(b []byte, q uint32, id uint64) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(b, q), id)
+func AppendIDKey(buf []byte, queueNum uint32, id uint64) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(buf, queueNum), id)
 }
 
 // DecodeIDKey is the reverse of IDKey.
-func DecodeIDKey(key []byte) (q uint32, id uint64, err error) {
+func DecodeIDKey(key []byte) (queueNum uint32, id uint64, err error) {
 	if len(key) != 12 {
 		return 0, 0, errors.New("id row: wrong key length")
 	}
@@ -29,12 +29,12 @@ func DecodeIDKey(key []byte) (q uint32, id uint64, err error) {
 
 // AppendID appends the value of a row in the table IDs: the message's lane, its order and, if it has one, its position.
 // message must be a valid key of the table Messages.
-func AppendID(b, message []byte) []byte {
-	b = binary.AppendUvarint(append(b, message[4]), binary.BigEndian.Uint64(message[5:]))
-	if len(message) == positionedKeyLen {
-		b = binary.AppendUvarint(b, PlaceInOrder(message))
+func AppendID(buf, messageKey []byte) []byte {
+	buf = binary.AppendUvarint(append(buf, messageKey[4]), binary.BigEndian.Uint64(messageKey[5:]))
+	if len(messageKey) == positionedKeyLen {
+		buf = binary.AppendUvarint(buf, PlaceInOrder(messageKey))
 	}
-	return b
+	return buf
 }
 
 // DecodeID decodes a row of the index by ID, and returns the message's key in the table Messages.

@@ -20,14 +20,14 @@ const (
 func HasKeyRow(row *queue.Row) bool { return row.More != nil && row.More.Key != "" && row.Died == 0 }
 
 // AppendKeyRow appends the key of a row in the table Keys. The rows of one job key are sorted by descending ID.
-func AppendKeyRow(b []byte, q uint32, jobKey string, id uint64) []byte {
+func AppendKeyRow(buf []byte, queueNum uint32, jobKey string, id uint64) []byte {
 	sum := sha256.Sum256([]byte(jobKey))
-	b = append(binary.BigEndian.AppendUint32(b, q), sum[:8]...)
-	return binary.BigEndian.AppendUint64(b, ^id)
+	buf = append(binary.BigEndian.AppendUint32(buf, queueNum), sum[:8]...)
+	return binary.BigEndian.AppendUint64(buf, ^id)
 }
 
 // AppendKeyValue appends the value of a message's row in the table Keys.
-func AppendKeyValue(b []byte, row *queue.Row) []byte { return binary.AppendUvarint(b, row.Order()) }
+func AppendKeyValue(buf []byte, row *queue.Row) []byte { return binary.AppendUvarint(buf, row.Order()) }
 
 // DecodeKeyRow decodes a row of the table Keys, which indexes messages by their job key.
 //

@@ -8,13 +8,13 @@ import (
 	"qserver/storage/queue"
 )
 
-// MessageKey returns the key of a message of queue q in the table Messages. order is the result of queue.OrderOf in the
+// MessageKey returns the key of a message of queue queueNum in the table Messages. order is the result of queue.OrderOf in the
 // ready lane, the due time in the delayed lane, and the LSN of the burial in the dead lane. For a ready message that
 // has a position, use AppendReadyKey.
-func MessageKey(q uint32, lane queue.TreeLane, order, id uint64) []byte {
-	b := make([]byte, 0, 21)
-	b = append(binary.BigEndian.AppendUint32(b, q), byte(lane))
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, order), id)
+func MessageKey(queueNum uint32, lane queue.TreeLane, order, id uint64) []byte {
+	buf := make([]byte, 0, 21)
+	buf = append(binary.BigEndian.AppendUint32(buf, queueNum), byte(lane))
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(buf, order), id)
 }
 
 // The key of a ready message that has a position has it before its ID.
@@ -41,13 +41,13 @@ func NeedsIDRow(key []byte) bool {
 }
 
 // AppendReadyKey appends the key of a message in the ready lane. position is 0 if it has none.
-func AppendReadyKey(b []byte, q uint32, order, position, id uint64) []byte {
-	b = append(binary.BigEndian.AppendUint32(b, q), byte(queue.LaneReady))
-	b = binary.BigEndian.AppendUint64(b, order)
+func AppendReadyKey(buf []byte, queueNum uint32, order, position, id uint64) []byte {
+	buf = append(binary.BigEndian.AppendUint32(buf, queueNum), byte(queue.LaneReady))
+	buf = binary.BigEndian.AppendUint64(buf, order)
 	if position != 0 {
-		b = binary.BigEndian.AppendUint64(b, position)
+		buf = binary.BigEndian.AppendUint64(buf, position)
 	}
-	return binary.BigEndian.AppendUint64(b, id)
+	return binary.BigEndian.AppendUint64(buf, id)
 }
 
 var errMessageKey = errors.New("message row: wrong key length")
@@ -62,7 +62,7 @@ const MaxMessageOverhead = 21 + 6*10
 const hasFields = 1 << 32
 
 // AppendMessageKey appends the key under which row belongs: in the delayed lane while it has a due time, past or not.
-func AppendMessageKey(b []byte, row *queue.Row) []byte {
+func AppendMessageKey(buf []byte, row *queue.Row) []byte {
 	var lane queue.TreeLane
 	var sortKey uint64
 	switch {
@@ -71,13 +71,13 @@ func AppendMessageKey(b []byte, row *queue.Row) []byte {
 	case row.Due != 0:
 		lane, sortKey = queue.LaneDelayed, uint64(row.Due)
 	default:
-		return AppendReadyKey(b, row.Queue, row.Order(), row.Position(), row.ID)
+		return AppendReadyKey(buf, row.Queue, row.Order(), row.Position(), row.ID)
 	}
 
-	b = binary.BigEndian.AppendUint32(b, row.Queue)
-	b = append(b, byte(lane))
-	b = binary.BigEndian.AppendUint64(b, sortKey)
-	return binary.BigEndian.AppendUint64(b, row.ID)
+	buf = binary.BigEndian.AppendUint32(buf, row.Queue)
+	buf = append(buf, byte(lane))
+	buf = binary.BigEndian.AppendUint64(buf, sortKey)
+	return binary.BigEndian.AppendUint64(buf, row.ID)
 }
 
 // TimeKeys are the keys of a message's rows in the time table.
@@ -92,53 +92,53 @@ func TimeKeys(row *queue.Row) (keys []queue.TimeKey) {
 }
 
 // LaneGroup returns the key prefix of all messages in one lane of a queue.
-func LaneGroup(q uint32, lane queue.TreeLane) []byte {
-	return append(binary.BigEndian.AppendUint32(make([]byte, 0, 5), q), byte(lane))
+func LaneGroup(queueNum uint32, lane queue.TreeLane) []byte {
+	return append(binary.BigEndian.AppendUint32(make([]byte, 0, 5), queueNum), byte(lane))
 }
 
 // MessageKeys is PossibleKeys for a message without a position or a group.
 //
 // Deprecated: Use PossibleKeys.
-func MessageKeys(q, pri uint32, due int64, id uint64) [][]byte {
-	return PossibleKeys(q, uint64(pri), 0, due, id)
+func MessageKeys(queueNum, pri uint32, due int64, id uint64) [][]byte {
+	return PossibleKeys(queueNum, uint64(pri), 0, due, id)
 }
 
 // PossibleKeys returns the keys under which a live message may be stored, the most likely first. A message with a
 // due time is in the delayed lane until a checkpoint moves it to the ready lane.
-func PossibleKeys(q uint32, order, position uint64, due int64, id uint64) [][]byte {
-	ready := AppendReadyKey(make([]byte, 0, positionedKeyLen), q, order, position, id)
+func PossibleKeys(queueNum uint32, order, position uint64, due int64, id uint64) [][]byte {
+	ready := AppendReadyKey(make([]byte, 0, positionedKeyLen), queueNum, order, position, id)
 	if due == 0 {
 		return [][]byte{ready}
 	}
-	return [][]byte{MessageKey(q, queue.LaneDelayed, uint64(due), id), ready}
+	return [][]byte{MessageKey(queueNum, queue.LaneDelayed, uint64(due), id), ready}
 }
 
-// AppendMessage appends the value of a message's row to b. All numbers are unsigned varints:
+// AppendMessage appends the value of a message's row to buf. All numbers are unsigned varints:
 //
 //	order, flags, deliveries, enqueue time, due time, expiry time
 //	the length of the optional fields, and those fields    (only with hasFields)
 //	the body, or only its size if the table Bodies has it  (bodyApart)
-func AppendMessage(b []byte, r *queue.Row) []byte {
-	flags := uint64(r.Flags) // the lower 32 bits are the client's
-	if r.More != nil {
+func AppendMessage(buf []byte, row *queue.Row) []byte {
+	flags := uint64(row.Flags) // the lower 32 bits are the client's
+	if row.More != nil {
 		flags |= hasFields
 	}
-	if r.Apart {
+	if row.Apart {
 		flags |= bodyApart
 	}
 
-	b = appendUvarints(b, r.Order(), flags, uint64(r.Deliveries))
-	b = appendUvarints(b, uint64(r.Enqueued), uint64(r.Due), uint64(r.Expire))
-	if r.More != nil {
-		fields := queue.AppendFields(make([]byte, 0, 128), r.More)
-		b = appendUvarints(b, uint64(len(fields)))
-		b = append(b, fields...)
+	buf = appendUvarints(buf, row.Order(), flags, uint64(row.Deliveries))
+	buf = appendUvarints(buf, uint64(row.Enqueued), uint64(row.Due), uint64(row.Expire))
+	if row.More != nil {
+		fields := queue.AppendFields(make([]byte, 0, 128), row.More)
+		buf = appendUvarints(buf, uint64(len(fields)))
+		buf = append(buf, fields...)
 	}
 
-	if r.Apart {
-		return appendUvarints(b, uint64(r.Size))
+	if row.Apart {
+		return appendUvarints(buf, uint64(row.Size))
 	}
-	return bulk.Append(b, r.Body)
+	return bulk.Append(buf, row.Body)
 }
 
 // NoMessage is a value for DecodeMessage where only the key is of interest.
@@ -161,36 +161,36 @@ func DecodeMessage(key, value []byte) (queue.Row, error) {
 		return queue.Row{}, err
 	}
 
-	r := queue.Row{ID: id, Queue: binary.BigEndian.Uint32(key)}
+	row := queue.Row{ID: id, Queue: binary.BigEndian.Uint32(key)}
 	if LaneOf(key) == queue.LaneDead {
-		r.Died = sortKey // the LSN of the log record that made it a dead letter
+		row.Died = sortKey // the LSN of the log record that made it a dead letter
 	}
 
 	d := decoder{rest: value}
 	groupAndPriority := d.uvarint()
-	_, r.Pri = queue.SplitOrder(groupAndPriority) // the group is also among the optional fields
+	_, row.Pri = queue.SplitOrder(groupAndPriority) // the group is also among the optional fields
 	flags := d.uvarint()
-	r.Flags = uint32(flags)
-	r.Deliveries = uint32(d.uvarint())
-	r.Enqueued = int64(d.uvarint())
-	r.Due = int64(d.uvarint())
-	r.Expire = int64(d.uvarint())
+	row.Flags = uint32(flags)
+	row.Deliveries = uint32(d.uvarint())
+	row.Enqueued = int64(d.uvarint())
+	row.Due = int64(d.uvarint())
+	row.Expire = int64(d.uvarint())
 
 	if flags&hasFields != 0 {
-		r.More = d.messageFields()
+		row.More = d.messageFields()
 	} else {
-		r.More = fieldsFromKey(key)
+		row.More = fieldsFromKey(key)
 	}
 
-	r.Apart = flags&bodyApart != 0
-	if r.Apart {
-		r.Size = uint32(d.uvarint())
+	row.Apart = flags&bodyApart != 0
+	if row.Apart {
+		row.Size = uint32(d.uvarint())
 	} else {
-		r.Body = d.rest
-		r.Size = uint32(len(r.Body))
+		row.Body = d.rest
+		row.Size = uint32(len(row.Body))
 		d.rest = nil
 	}
-	return r, d.finish("message row")
+	return row, d.finish("message row")
 }
 
 // fieldsFromKey returns the one optional field that a valid key may contain, the position, or nil if it has none. It
@@ -203,12 +203,12 @@ func fieldsFromKey(key []byte) *queue.Fields {
 }
 
 // TimeKey is the key of a row in the table Times.
-func TimeKey(k queue.TimeKey) []byte { return AppendTimeKey(make([]byte, 0, 17), k) }
+func TimeKey(key queue.TimeKey) []byte { return AppendTimeKey(make([]byte, 0, 17), key) }
 
 // AppendTimeKey appends a TimeKey.
-func AppendTimeKey(b []byte, k queue.TimeKey) []byte {
-	b = binary.BigEndian.AppendUint64(b, uint64(k.At))
-	return append(binary.BigEndian.AppendUint64(b, k.ID), byte(k.Kind))
+func AppendTimeKey(buf []byte, key queue.TimeKey) []byte {
+	buf = binary.BigEndian.AppendUint64(buf, uint64(key.At))
+	return append(binary.BigEndian.AppendUint64(buf, key.ID), byte(key.Kind))
 }
 
 // AppendTime appends the value of a message's due or expiry timer in the table Times. All numbers are varints:
@@ -216,17 +216,17 @@ func AppendTimeKey(b []byte, k queue.TimeKey) []byte {
 //	queue, group and priority (Order), body size, due time
 //	stamp     the ID by which purges judge the message; by default its own ID
 //	position  its sort key after a move to the back of its queue; by default 0
-func AppendTime(b []byte, row *queue.Row) []byte {
-	b = appendUvarints(b, uint64(row.Queue), row.Order(), uint64(row.Size), uint64(row.Due))
+func AppendTime(buf []byte, row *queue.Row) []byte {
+	buf = appendUvarints(buf, uint64(row.Queue), row.Order(), uint64(row.Size), uint64(row.Due))
 
 	// Omit trailing numbers that have their default values.
 	stamp := row.Stamp()
 	if row.Position() != 0 {
-		b = appendUvarints(b, stamp, row.Position())
+		buf = appendUvarints(buf, stamp, row.Position())
 	} else if stamp != row.ID {
-		b = appendUvarints(b, stamp)
+		buf = appendUvarints(buf, stamp)
 	}
-	return b
+	return buf
 }
 
 // DecodeTime decodes a row of the table Times, which is a timer for a message's expiry or for the end of its delay.

@@ -33,11 +33,11 @@ func (b Backoff) Delay(tries uint32, random float64) time.Duration {
 	case BackoffFixed:
 		return b.From
 	case BackoffDouble:
-		d := b.From
-		for n := uint32(1); n < tries && d < b.To; n++ {
-			d *= 2
+		delay := b.From
+		for n := uint32(1); n < tries && delay < b.To; n++ {
+			delay *= 2
 		}
-		return min(d, b.To)
+		return min(delay, b.To)
 	case BackoffSidekiq:
 		n := float64(max(tries, 1) - 1)
 		seconds := n*n*n*n + 15 + random*10*(n+1)
