@@ -14,13 +14,16 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 		return false
 	}
 	ix.memory.keys.eachNewestFirst(q, key, ix.nextID, func(item keyItem) bool {
-		if reservation := item.msg.reservation; item.msg.state == Reserved && !reservation.superseded {
-			reservation.superseded = true
-			reservation.logState.oldEnough = true // log the lease now, whatever its age
-			marked = true
-			if !reservation.logState.logged {
-				ix.leases.log.scheduleRecord(reservation)
-			}
+		reservation := item.msg.reservation
+		if item.msg.state != Reserved || reservation.superseded {
+			return true
+		}
+
+		reservation.superseded = true
+		reservation.logState.oldEnough = true // log the lease now, whatever its age
+		marked = true
+		if !reservation.logState.logged {
+			ix.leases.log.scheduleRecord(reservation)
 		}
 		return true
 	})
@@ -31,8 +34,12 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 // because FindSuccessor takes the highest ID for the latest version.
 func (ix *Index) HasNewer(keyed Keyed) (found bool) {
 	ix.memory.keys.eachNewestFirst(keyed.queue, keyed.Key(), ix.nextID, func(item keyItem) bool {
-		found = item.id > keyed.ID && item.msg.state == Reserved
-		return !found && item.id > keyed.ID
+		if item.id <= keyed.ID {
+			return false // the remaining messages are older still
+		}
+
+		found = item.msg.state == Reserved
+		return !found
 	})
 	return found
 }
@@ -51,7 +58,8 @@ func (lr *LeaseResumer) FindSuccessor(reservation *Reservation, search *KeySearc
 	search.Use = KeyToShow
 	search.promoting = true
 	newest, step := lr.ix.FindKey(reservation.Msg.queue, search)
-	reservation.superseded = newest.Message != nil && newest.stamp() == newest.ID && newest.ID > reservation.Msg.stamp()
+	enqueuedHere := newest.Message != nil && newest.stamp() == newest.ID
+	reservation.superseded = enqueuedHere && newest.ID > reservation.Msg.stamp()
 	return step
 }
 

@@ -13,7 +13,7 @@ type tagKey struct {
 // find returns holder's own reservation with this tag, or else another holder's if it is the only one in q with that tag.
 // Otherwise it returns nil.
 func (t tagTable) find(holder *Holder, q *Queue, tag []byte) *Reservation {
-	candidates := t[tagKey{q, string(tag)}]
+	candidates := t[tagKey{queue: q, tag: string(tag)}]
 	if len(candidates) == 1 {
 		return candidates[0]
 	}
@@ -27,7 +27,8 @@ func (t tagTable) find(holder *Holder, q *Queue, tag []byte) *Reservation {
 		candidates = own.items
 	}
 	for _, reservation := range candidates {
-		if reservation.holder == holder && !reservation.ended && reservation.Tag == string(tag) {
+		stillHeld := reservation.holder == holder && !reservation.ended
+		if stillHeld && reservation.Tag == string(tag) {
 			return reservation
 		}
 	}
@@ -35,20 +36,23 @@ func (t tagTable) find(holder *Holder, q *Queue, tag []byte) *Reservation {
 }
 
 func (t tagTable) add(reservation *Reservation) {
-	key := tagKey{reservation.Msg.queue, reservation.Tag}
+	key := tagKey{queue: reservation.Msg.queue, tag: reservation.Tag}
 	sameTag := t[key]
 	i, _ := findReceipt(sameTag, reservation.Receipt)
 	t[key] = slices.Insert(sameTag, i, reservation)
 }
 
 func (t tagTable) remove(reservation *Reservation) {
-	key := tagKey{reservation.Msg.queue, reservation.Tag}
+	key := tagKey{queue: reservation.Msg.queue, tag: reservation.Tag}
 	sameTag := t[key]
-	switch i, found := findReceipt(sameTag, reservation.Receipt); {
-	case !found:
-	case len(sameTag) == 1:
+	i, found := findReceipt(sameTag, reservation.Receipt)
+	if !found {
+		return
+	}
+
+	if len(sameTag) == 1 {
 		delete(t, key)
-	default:
+	} else {
 		t[key] = deleteAt(sameTag, i)
 	}
 }

@@ -27,7 +27,8 @@ func (op *Op) CountIn(totalsOf func(queue uint32) *Totals) {
 		totals.Bytes += size - int64(op.OldSize)
 	case KindPurge:
 		totals.Purged += totals.Live
-		totals.Live, totals.Bytes = 0, 0
+		totals.Live = 0
+		totals.Bytes = 0
 	case KindBury:
 		totals.Live--
 		totals.Dead++

@@ -9,7 +9,8 @@ func (q *Queue) PurgedID() uint64 { return q.purgedID }
 // SkipCold advances q's disk cursor past last, after a read that began at (pri, id) and found only deleted and purged
 // rows. It returns false, and does nothing, if the cursor has moved since the read began.
 func (ix *Index) SkipCold(q *Queue, pri uint32, id uint64, last *Row) bool {
-	if q.diskOnlyFrom != (laneKey{pri, id}) {
+	readFrom := laneKey{pri: pri, id: id}
+	if q.diskOnlyFrom != readFrom {
 		return false
 	}
 
@@ -17,7 +18,8 @@ func (ix *Index) SkipCold(q *Queue, pri uint32, id uint64, last *Row) bool {
 	q.diskOnlyFrom = last.key().next()
 	ix.catalog.bytes.ensureConsumers(q)
 	q.consumers.skipCost += skipColdCost
-	q.groups.skipTurn(0, skipColdCost)
+	const ungrouped = 0 // in place of a group's hash
+	q.groups.skipTurn(ungrouped, skipColdCost)
 	ix.serveWaiters(q)
 	return true
 }

@@ -19,7 +19,8 @@ func (r *Retention) Connected() []string {
 // slave is disconnected.
 func (r *Retention) ForgetMoved(elsewhere func() []string) {
 	connected := r.Connected()
-	absent := slices.DeleteFunc(r.Slaves(), func(slave Retained) bool { return slices.Contains(connected, slave.Name) })
+	isConnected := func(slave Retained) bool { return slices.Contains(connected, slave.Name) }
+	absent := slices.DeleteFunc(r.Slaves(), isConnected)
 	if len(absent) == 0 {
 		return
 	}

@@ -11,9 +11,11 @@ func (r *Retention) Sent(name string) uint64 {
 	defer r.mu.Unlock()
 
 	lsn, known := r.sent[name]
-	mayBeReceivingNow := r.connections[name] > 0 || (!known && len(r.connections) > 0)
+	connected := r.connections[name] > 0
+	mayReceiveIndirectly := !known && len(r.connections) > 0
+
 	switch {
-	case mayBeReceivingNow:
+	case connected || mayReceiveIndirectly:
 		return r.log.Written().LSN
 	case known:
 		return lsn

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -18,7 +17,9 @@ const readerTimeout = time.Hour
 func (r *Retention) Reads(name string, format int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.changed = r.changed || r.formatLocked(name) != format
+	if r.formatLocked(name) != format {
+		r.changed = true
+	}
 	r.formats[name] = format
 	r.lastHeard[name] = time.Now()
 }
@@ -58,7 +59,10 @@ const UnnamedMaster = "0"
 func (r *Retention) ExpectMaster() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	name := cmp.Or(r.master, UnnamedMaster)
+	name := r.master
+	if name == "" {
+		name = UnnamedMaster
+	}
 	r.master = ""
 	r.formats[name] = queue.RecordFormat // the oldest format that a slave may have
 	r.lastHeard[name] = time.Now()
@@ -69,8 +73,12 @@ func (r *Retention) ExpectMaster() {
 // r.mu.
 func (r *Retention) eachOutdatedSlaveLocked(yield func(name string, format int) bool) {
 	for name, format := range r.formats {
-		holdsBack := format < queue.NewestFormat && name != r.master && time.Since(r.lastHeard[name]) < readerTimeout
-		if holdsBack && !yield(name, format) {
+		if format >= queue.NewestFormat || name == r.master {
+			continue
+		}
+
+		heardRecently := time.Since(r.lastHeard[name]) < readerTimeout
+		if heardRecently && !yield(name, format) {
 			return
 		}
 	}

@@ -24,7 +24,10 @@ type ErrorGroup struct {
 
 // ErrorGroupKey is the key of a row in the table Errors.
 func ErrorGroupKey(queueNum uint32, group uint64) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(make([]byte, 0, 12), queueNum), group)
+	const keyLen = queueNumberLen + 8
+	key := make([]byte, 0, keyLen)
+	key = binary.BigEndian.AppendUint32(key, queueNum)
+	return binary.BigEndian.AppendUint64(key, group)
 }
 
 // AppendErrorGroup appends the value of a row in the table Errors.
@@ -35,10 +38,14 @@ func AppendErrorGroup(buf []byte, group *ErrorGroup) []byte {
 
 // DecodeErrorGroup decodes a row of the table Errors.
 func DecodeErrorGroup(key, value []byte) (ErrorGroup, error) {
-	if len(key) != 12 {
+	const keyLen = queueNumberLen + 8
+	if len(key) != keyLen {
 		return ErrorGroup{}, errors.New("error group row: wrong key length")
 	}
-	group := ErrorGroup{Queue: binary.BigEndian.Uint32(key), Group: binary.BigEndian.Uint64(key[4:])}
+	group := ErrorGroup{
+		Queue: binary.BigEndian.Uint32(key),
+		Group: binary.BigEndian.Uint64(key[queueNumberLen:]),
+	}
 	d := decoder{rest: value}
 	group.Count = d.uvarint()
 	group.First = int64(d.uvarint())

@@ -24,6 +24,7 @@ func DecodeDedupHash(key, value []byte) (row DedupHashRow, err error) {
 		return row, errors.New("dedup hash row: wrong key length")
 	}
 	d := decoder{rest: value}
-	row = DedupHashRow{queue.DedupHash(key), int64(d.uvarint())}
+	row.Hash = queue.DedupHash(key)
+	row.Until = int64(d.uvarint())
 	return row, d.finish("dedup hash row")
 }

@@ -24,17 +24,21 @@ func IsFailureGroup(key []byte) bool { return bytes.HasPrefix(key, []byte(failur
 func AppendFailureGroup(buf []byte, group *queue.FailureGroup) []byte {
 	buf = appendUvarints(buf, group.Key, uint64(group.Count), uint64(group.First), uint64(group.Last))
 	for _, text := range [...]string{group.Queue, group.Class, group.Text, group.Error} {
-		buf = append(appendUvarints(buf, uint64(len(text))), text...)
+		buf = appendUvarints(buf, uint64(len(text)))
+		buf = append(buf, text...)
 	}
 	return buf
 }
 
 // DecodeFailureGroup decodes a group's row.
 func DecodeFailureGroup(key, value []byte) (slot int, group queue.FailureGroup, err error) {
-	key = bytes.TrimPrefix(key, []byte(failurePrefix))
-	if len(key) != 2 || binary.BigEndian.Uint16(key) >= queue.MaxFailureGroups {
+	const slotLen = 2
+	slotBytes := bytes.TrimPrefix(key, []byte(failurePrefix))
+	if len(slotBytes) != slotLen || binary.BigEndian.Uint16(slotBytes) >= queue.MaxFailureGroups {
 		return 0, group, errors.New("failure group row: invalid slot")
 	}
+	slot = int(binary.BigEndian.Uint16(slotBytes))
+
 	d := decoder{rest: value}
 	group.Key = d.uvarint()
 	group.Count = int64(d.uvarint())
@@ -44,5 +48,5 @@ func DecodeFailureGroup(key, value []byte) (slot int, group queue.FailureGroup, 
 	group.Class = string(d.bytes())
 	group.Text = string(d.bytes())
 	group.Error = string(d.bytes())
-	return int(binary.BigEndian.Uint16(key)), group, d.finish("failure group row")
+	return slot, group, d.finish("failure group row")
 }

@@ -1,8 +1,6 @@
 package schema
 
 import (
-	"cmp"
-
 	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
@@ -12,7 +10,8 @@ import (
 
 // HasHold reports whether the message under key has a row in the table Holds.
 func HasHold(key []byte, row *queue.Row) bool {
-	return row.More != nil && row.More.Holds && LaneOf(key) == queue.LaneDelayed
+	blocksGroup := row.More != nil && row.More.Holds
+	return blocksGroup && LaneOf(key) == queue.LaneDelayed
 }
 
 // AppendHold appends the value of a message's row in the table Holds. HasHold must be true of the message.
@@ -22,7 +21,8 @@ func AppendHold(buf []byte, row *queue.Row) []byte {
 
 // DecodeHold decodes a row of the table Holds.
 func DecodeHold(key, value []byte) (hold queue.Hold, err error) {
-	if hold.Queue, hold.ID, err = DecodeIDKey(key); err != nil {
+	hold.Queue, hold.ID, err = DecodeIDKey(key)
+	if err != nil {
 		return hold, err
 	}
 	d := decoder{rest: value}
@@ -30,5 +30,9 @@ func DecodeHold(key, value []byte) (hold queue.Hold, err error) {
 	hold.Stamp = d.uvarint()
 	hold.Due = int64(d.uvarint())
 	hold.Limit, err = settings.GroupLimitOf(d.uvarint())
-	return hold, cmp.Or(err, d.finish("hold row"))
+	if err != nil {
+		return hold, err
+	}
+
+	return hold, d.finish("hold row")
 }

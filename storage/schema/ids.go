@@ -12,25 +12,37 @@ import (
 // of their queue.
 
 // IDKey is the key of a row in the table IDs.
-func IDKey(queueNum uint32, id uint64) []byte { return AppendIDKey(make([]byte, 0, 12), queueNum, id) }
+func IDKey(queueNum uint32, id uint64) []byte {
+	const keyLen = queueNumberLen + 8
+	return AppendIDKey(make([]byte, 0, keyLen), queueNum, id)
+}
 
 // AppendIDKey appends an IDKey.
 func AppendIDKey(buf []byte, queueNum uint32, id uint64) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(buf, queueNum), id)
+	buf = binary.BigEndian.AppendUint32(buf, queueNum)
+	return binary.BigEndian.AppendUint64(buf, id)
 }
 
 // DecodeIDKey is the reverse of IDKey.
 func DecodeIDKey(key []byte) (queueNum uint32, id uint64, err error) {
-	if len(key) != 12 {
+	const keyLen = queueNumberLen + 8
+	if len(key) != keyLen {
 		return 0, 0, errors.New("id row: wrong key length")
 	}
-	return binary.BigEndian.Uint32(key), binary.BigEndian.Uint64(key[4:]), nil
+
+	queueNum = binary.BigEndian.Uint32(key)
+	id = binary.BigEndian.Uint64(key[queueNumberLen:])
+	return queueNum, id, nil
 }
 
 // AppendID appends the value of a row in the table IDs: the message's lane, its order and, if it has one, its position.
 // message must be a valid key of the table Messages.
 func AppendID(buf, messageKey []byte) []byte {
-	buf = binary.AppendUvarint(append(buf, messageKey[4]), binary.BigEndian.Uint64(messageKey[5:]))
+	lane := messageKey[queueNumberLen]
+	order := binary.BigEndian.Uint64(messageKey[queueAndLaneLen:])
+
+	buf = append(buf, lane)
+	buf = binary.AppendUvarint(buf, order)
 	if len(messageKey) == positionedKeyLen {
 		buf = binary.AppendUvarint(buf, PlaceInOrder(messageKey))
 	}

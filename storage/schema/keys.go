@@ -17,13 +17,19 @@ const (
 )
 
 // HasKeyRow reports whether a message has a row in the table Keys.
-func HasKeyRow(row *queue.Row) bool { return row.More != nil && row.More.Key != "" && row.Died == 0 }
+func HasKeyRow(row *queue.Row) bool {
+	hasJobKey := row.More != nil && row.More.Key != ""
+	return hasJobKey && row.Died == 0
+}
 
 // AppendKeyRow appends the key of a row in the table Keys. The rows of one job key are sorted by descending ID.
 func AppendKeyRow(buf []byte, queueNum uint32, jobKey string, id uint64) []byte {
-	sum := sha256.Sum256([]byte(jobKey))
-	buf = append(binary.BigEndian.AppendUint32(buf, queueNum), sum[:8]...)
-	return binary.BigEndian.AppendUint64(buf, ^id)
+	const hashLen = 8
+	hash := sha256.Sum256([]byte(jobKey))
+
+	buf = binary.BigEndian.AppendUint32(buf, queueNum)
+	buf = append(buf, hash[:hashLen]...)
+	return binary.BigEndian.AppendUint64(buf, ^id) // inverted, so that the newest sorts first
 }
 
 // AppendKeyValue appends the value of a message's row in the table Keys.

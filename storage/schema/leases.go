@@ -15,5 +15,7 @@ func DecodeLease(key, value []byte) (*queue.Lease, error) {
 	if len(key) != 8 {
 		return nil, errors.New("lease row: wrong key length")
 	}
-	return queue.DecodeLease(binary.BigEndian.Uint64(key), value)
+
+	messageID := binary.BigEndian.Uint64(key)
+	return queue.DecodeLease(messageID, value)
 }

@@ -12,9 +12,11 @@ import (
 // ready lane, the due time in the delayed lane, and the LSN of the burial in the dead lane. For a ready message that
 // has a position, use AppendReadyKey.
 func MessageKey(queueNum uint32, lane queue.TreeLane, order, id uint64) []byte {
-	buf := make([]byte, 0, 21)
-	buf = append(binary.BigEndian.AppendUint32(buf, queueNum), byte(lane))
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(buf, order), id)
+	key := make([]byte, 0, messageKeyLen)
+	key = binary.BigEndian.AppendUint32(key, queueNum)
+	key = append(key, byte(lane))
+	key = binary.BigEndian.AppendUint64(key, order)
+	return binary.BigEndian.AppendUint64(key, id)
 }
 
 // The key of a ready message that has a position has it before its ID.
@@ -28,11 +30,18 @@ func DecodeMessageKey(key []byte) (order, id uint64, err error) {
 	if len(key) != messageKeyLen && len(key) != positionedKeyLen {
 		return 0, 0, errMessageKey
 	}
-	return binary.BigEndian.Uint64(key[5:]), binary.BigEndian.Uint64(key[len(key)-8:]), nil
+
+	const idLen = 8
+	order = binary.BigEndian.Uint64(key[queueAndLaneLen:])
+	id = binary.BigEndian.Uint64(key[len(key)-idLen:]) // the ID comes last, after the optional position
+	return order, id, nil
 }
 
 // PlaceInOrder returns the number that sorts a valid key among those of the same order: the position if it has one, otherwise the ID.
-func PlaceInOrder(key []byte) uint64 { return binary.BigEndian.Uint64(key[13:]) }
+func PlaceInOrder(key []byte) uint64 {
+	const orderLen = 8
+	return binary.BigEndian.Uint64(key[queueAndLaneLen+orderLen:])
+}
 
 // NeedsIDRow reports whether the message with this key has a row in the table IDs: it is delayed, is dead, or has a
 // position.
@@ -42,7 +51,8 @@ func NeedsIDRow(key []byte) bool {
 
 // AppendReadyKey appends the key of a message in the ready lane. position is 0 if it has none.
 func AppendReadyKey(buf []byte, queueNum uint32, order, position, id uint64) []byte {
-	buf = append(binary.BigEndian.AppendUint32(buf, queueNum), byte(queue.LaneReady))
+	buf = binary.BigEndian.AppendUint32(buf, queueNum)
+	buf = append(buf, byte(queue.LaneReady))
 	buf = binary.BigEndian.AppendUint64(buf, order)
 	if position != 0 {
 		buf = binary.BigEndian.AppendUint64(buf, position)
@@ -53,7 +63,7 @@ func AppendReadyKey(buf []byte, queueNum uint32, order, position, id uint64) []b
 var errMessageKey = errors.New("message row: wrong key length")
 
 // LaneOf returns the lane of a valid message key.
-func LaneOf(key []byte) queue.TreeLane { return queue.TreeLane(key[4]) }
+func LaneOf(key []byte) queue.TreeLane { return queue.TreeLane(key[queueNumberLen]) }
 
 // MaxMessageOverhead is the maximum size in bytes of a message's key and value, excluding its body and fields.
 const MaxMessageOverhead = 21 + 6*10
@@ -67,9 +77,11 @@ func AppendMessageKey(buf []byte, row *queue.Row) []byte {
 	var sortKey uint64
 	switch {
 	case row.Died != 0:
-		lane, sortKey = queue.LaneDead, row.Died
+		lane = queue.LaneDead
+		sortKey = row.Died
 	case row.Due != 0:
-		lane, sortKey = queue.LaneDelayed, uint64(row.Due)
+		lane = queue.LaneDelayed
+		sortKey = uint64(row.Due)
 	default:
 		return AppendReadyKey(buf, row.Queue, row.Order(), row.Position(), row.ID)
 	}
@@ -93,7 +105,9 @@ func TimeKeys(row *queue.Row) (keys []queue.TimeKey) {
 
 // LaneGroup returns the key prefix of all messages in one lane of a queue.
 func LaneGroup(queueNum uint32, lane queue.TreeLane) []byte {
-	return append(binary.BigEndian.AppendUint32(make([]byte, 0, 5), queueNum), byte(lane))
+	prefix := make([]byte, 0, queueAndLaneLen)
+	prefix = binary.BigEndian.AppendUint32(prefix, queueNum)
+	return append(prefix, byte(lane))
 }
 
 // MessageKeys is PossibleKeys for a message without a position or a group.
@@ -110,7 +124,9 @@ func PossibleKeys(queueNum uint32, order, position uint64, due int64, id uint64)
 	if due == 0 {
 		return [][]byte{ready}
 	}
-	return [][]byte{MessageKey(queueNum, queue.LaneDelayed, uint64(due), id), ready}
+
+	delayed := MessageKey(queueNum, queue.LaneDelayed, uint64(due), id)
+	return [][]byte{delayed, ready}
 }
 
 // AppendMessage appends the value of a message's row to buf. All numbers are unsigned varints:
@@ -203,12 +219,16 @@ func fieldsFromKey(key []byte) *queue.Fields {
 }
 
 // TimeKey is the key of a row in the table Times.
-func TimeKey(key queue.TimeKey) []byte { return AppendTimeKey(make([]byte, 0, 17), key) }
+func TimeKey(key queue.TimeKey) []byte {
+	const keyLen = 8 + 8 + 1 // time, ID, kind
+	return AppendTimeKey(make([]byte, 0, keyLen), key)
+}
 
 // AppendTimeKey appends a TimeKey.
 func AppendTimeKey(buf []byte, key queue.TimeKey) []byte {
 	buf = binary.BigEndian.AppendUint64(buf, uint64(key.At))
-	return append(binary.BigEndian.AppendUint64(buf, key.ID), byte(key.Kind))
+	buf = binary.BigEndian.AppendUint64(buf, key.ID)
+	return append(buf, byte(key.Kind))
 }
 
 // AppendTime appends the value of a message's due or expiry timer in the table Times. All numbers are varints:

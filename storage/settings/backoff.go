@@ -34,14 +34,16 @@ func (b Backoff) Delay(tries uint32, random float64) time.Duration {
 		return b.From
 	case BackoffDouble:
 		delay := b.From
-		for n := uint32(1); n < tries && delay < b.To; n++ {
+		for try := uint32(1); try < tries && delay < b.To; try++ {
 			delay *= 2
 		}
 		return min(delay, b.To)
 	case BackoffSidekiq:
-		n := float64(max(tries, 1) - 1)
-		seconds := n*n*n*n + 15 + random*10*(n+1)
-		return time.Duration(min(seconds, maxDuration.Seconds()) * float64(time.Second))
+		// Sidekiq's formula. Without the jitter, the delays are 15s, 16s, 31s, 96s and so on.
+		retries := float64(max(tries, 1) - 1)
+		seconds := retries*retries*retries*retries + 15 + random*10*(retries+1)
+		seconds = min(seconds, maxDuration.Seconds())
+		return time.Duration(seconds * float64(time.Second))
 	}
 	return 0
 }
