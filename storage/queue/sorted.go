@@ -27,6 +27,7 @@ type sortedSet[T any] interface {
 	Clear()
 }
 
+// newSortedSet returns an empty set that is ordered by less. It is not safe for concurrent use.
 func newSortedSet[T any](less func(a, b T) bool) sortedSet[T] {
 	return btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})
 }
@@ -36,7 +37,7 @@ func scan[T any](set sortedSet[T], visit func(T) bool) {
 	set.(*btree.BTreeG[T]).Scan(visit)
 }
 
-// ascend is scan for the items that are not less than from.
+// ascend calls visit, in order, for each item that is not less than from, until visit returns false.
 func ascend[T any](set sortedSet[T], from T, visit func(T) bool) {
 	set.(*btree.BTreeG[T]).Ascend(from, visit)
 }

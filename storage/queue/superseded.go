@@ -13,6 +13,7 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	if q.reserved == 0 {
 		return false
 	}
+
 	ix.memory.keys.eachNewestFirst(q, key, ix.nextID, func(item keyItem) bool {
 		reservation := item.msg.reservation
 		if item.msg.state != Reserved || reservation.superseded {
@@ -30,8 +31,8 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	return marked
 }
 
-// HasNewer reports whether a message with the key of keyed and a higher ID is reserved. An update must then not reuse keyed,
-// because FindSuccessor takes the highest ID for the latest version.
+// HasNewer reports whether a message with the key of keyed and a higher ID is reserved. An update must then not reuse
+// keyed, because FindSuccessor takes the highest ID for the latest version.
 func (ix *Index) HasNewer(keyed Keyed) (found bool) {
 	ix.memory.keys.eachNewestFirst(keyed.queue, keyed.Key(), ix.nextID, func(item keyItem) bool {
 		if item.id <= keyed.ID {
@@ -50,13 +51,14 @@ func (r *Reservation) Superseded() bool { return r.superseded }
 // Keyed returns the resumed reservations that have a job key. Each needs FindSuccessor.
 func (lr *LeaseResumer) Keyed() []*Reservation { return lr.keyed }
 
-// FindSuccessor runs one step of the search search for the newest message with reservation's job key, and sets reservation.superseded if that
-// was enqueued after reservation's message. Only a set or replace can have done so. A message that was redriven or moved here,
-// whose stamp differs from its ID, proves nothing.
+// FindSuccessor runs one step of the search for the newest message with the reservation's job key. It marks the
+// reservation as superseded if that message was enqueued after the reserved one. Only a set or replace can have done
+// so. A message that was redriven or moved here, whose stamp differs from its ID, proves nothing.
 func (lr *LeaseResumer) FindSuccessor(reservation *Reservation, search *KeySearch) KeyStep {
 	search.Key = reservation.Msg.Key()
 	search.Use = KeyToShow
 	search.promoting = true
+
 	newest, step := lr.ix.FindKey(reservation.Msg.queue, search)
 	enqueuedHere := newest.Message != nil && newest.stamp() == newest.ID
 	reservation.superseded = enqueuedHere && newest.ID > reservation.Msg.stamp()
@@ -66,12 +68,12 @@ func (lr *LeaseResumer) FindSuccessor(reservation *Reservation, search *KeySearc
 // neverRetried is the Dying.retryAt of a superseded message.
 const neverRetried = -1
 
-// retireSuperseded ends reservation, whose job a newer one with the same key has replaced, and schedules the removal of its
-// message. It records an error text only if the attempt was a failure.
+// retireSuperseded ends reservation, whose job a newer one with the same key has replaced, and schedules the removal of
+// its message. It records an error text only if the attempt was a failure.
 func (ix *Index) retireSuperseded(reservation *Reservation, report *Report, result outcome) {
 	dying := Dying{msg: reservation.Msg, retryAt: neverRetried}
 	switch {
-	case !result.failure:
+	case !result.failure: // there is no error to record
 	case len(report.Error) > 0:
 		dying.error = report.Error
 	case report.Cause == CauseFailed: // a failure without an error text is described as a release
@@ -79,11 +81,12 @@ func (ix *Index) retireSuperseded(reservation *Reservation, report *Report, resu
 	default:
 		dying.error = []byte(causes[report.Cause].text)
 	}
+
 	ix.retire(dying)
 }
 
-// proposeSuperseded returns the Op that removes dying's message, which a newer one with the same job key replaced while it
-// ran. If the job failed, the Op records the error and its time.
+// proposeSuperseded returns the Op that removes a dying message, which a newer one with the same job key replaced while
+// it ran. If the job failed, the Op records the error and its time.
 func (ix *Index) proposeSuperseded(dying Dying) Op {
 	op := ix.ProposeRemove(dying.msg, Deleted)
 	if dying.error != nil {

@@ -10,13 +10,14 @@ type tagKey struct {
 	tag   string
 }
 
-// find returns holder's own reservation with this tag, or else another holder's if it is the only one in q with that tag.
-// Otherwise it returns nil.
+// find returns holder's own reservation with this tag, or else another holder's if it is the only one in q with that
+// tag. Otherwise it returns nil.
 func (t tagTable) find(holder *Holder, q *Queue, tag []byte) *Reservation {
 	candidates := t[tagKey{queue: q, tag: string(tag)}]
 	if len(candidates) == 1 {
 		return candidates[0]
 	}
+
 	own := holder.listFor(q)
 	if own == nil {
 		return nil
@@ -26,6 +27,7 @@ func (t tagTable) find(holder *Holder, q *Queue, tag []byte) *Reservation {
 	if len(own.items) < len(candidates) {
 		candidates = own.items
 	}
+
 	for _, reservation := range candidates {
 		stillHeld := reservation.holder == holder && !reservation.ended
 		if stillHeld && reservation.Tag == string(tag) {
@@ -35,6 +37,7 @@ func (t tagTable) find(holder *Holder, q *Queue, tag []byte) *Reservation {
 	return nil
 }
 
+// add lists a reservation under its queue and tag, keeping that list sorted by receipt.
 func (t tagTable) add(reservation *Reservation) {
 	key := tagKey{queue: reservation.Msg.queue, tag: reservation.Tag}
 	sameTag := t[key]
@@ -42,6 +45,7 @@ func (t tagTable) add(reservation *Reservation) {
 	t[key] = slices.Insert(sameTag, i, reservation)
 }
 
+// remove takes a reservation out of the table, if it is listed.
 func (t tagTable) remove(reservation *Reservation) {
 	key := tagKey{queue: reservation.Msg.queue, tag: reservation.Tag}
 	sameTag := t[key]

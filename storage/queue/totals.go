@@ -9,11 +9,12 @@ type Totals struct {
 	Handled                          int64 // the part of Acked that reported a failure; since Format4
 }
 
-// CountIn adds op to the totals of its queue, or of both queues if it moves a message. The callback returns the totals
+// CountIn adds op to the totals of its queue, or of both queues if it moves a message. totalsOf returns the totals
 // for a queue number. The index, checkpoints and the data directory check all use CountIn, so their totals agree.
 func (op *Op) CountIn(totalsOf func(queue uint32) *Totals) {
 	totals := totalsOf(op.Queue)
 	size := int64(op.Size)
+
 	switch op.Kind {
 	case KindEnqueue:
 		totals.Enqueued++

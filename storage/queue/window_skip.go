@@ -3,7 +3,7 @@ package queue
 // skipColdCost allows one read 16 refills that find no message.
 const skipColdCost = maxSkipCost / 16
 
-// PurgedID is the highest Row.Stamp that a purge of q has removed.
+// PurgedID returns the highest Row.Stamp that a purge of q has removed.
 func (q *Queue) PurgedID() uint64 { return q.purgedID }
 
 // SkipCold advances q's disk cursor past last, after a read that began at (pri, id) and found only deleted and purged
@@ -20,6 +20,7 @@ func (ix *Index) SkipCold(q *Queue, pri uint32, id uint64, last *Row) bool {
 	q.consumers.skipCost += skipColdCost
 	const ungrouped = 0 // in place of a group's hash
 	q.groups.skipTurn(ungrouped, skipColdCost)
+
 	ix.serveWaiters(q)
 	return true
 }

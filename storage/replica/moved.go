@@ -38,10 +38,12 @@ func (r *Retention) ForgetMoved(elsewhere func() []string) {
 func (r *Retention) forget(slave Retained) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	current := r.slaves[slave.Name]
 	if current == nil {
 		return false
 	}
+
 	hasReconnected := *current != slave || r.connections[slave.Name] > 0
 	if hasReconnected {
 		return false

@@ -27,10 +27,13 @@ func (r *Retention) Sent(name string) uint64 {
 func (r *Retention) BeginSending(name string) (end func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.connections[name]++ // its previous connection may still be closing
+
 	return func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
+
 		r.connections[name]--
 		if r.connections[name] == 0 {
 			delete(r.connections, name)

@@ -17,6 +17,7 @@ const readerTimeout = time.Hour
 func (r *Retention) Reads(name string, format int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.formatLocked(name) != format {
 		r.changed = true
 	}
@@ -44,6 +45,7 @@ func (r *Retention) formatLocked(name string) int {
 func (r *Retention) NoteMaster(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.master = name
 	if r.slaves[name] != nil {
 		delete(r.slaves, name)
@@ -59,11 +61,13 @@ const UnnamedMaster = "0"
 func (r *Retention) ExpectMaster() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	name := r.master
 	if name == "" {
 		name = UnnamedMaster
 	}
 	r.master = ""
+
 	r.formats[name] = queue.RecordFormat // the oldest format that a slave may have
 	r.lastHeard[name] = time.Now()
 }
@@ -88,6 +92,7 @@ func (r *Retention) eachOutdatedSlaveLocked(yield func(name string, format int) 
 func (r *Retention) Outdated() (names []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for name := range r.eachOutdatedSlaveLocked {
 		names = append(names, name)
 	}
@@ -95,10 +100,11 @@ func (r *Retention) Outdated() (names []string) {
 	return names
 }
 
-// CommonFormat is the newest format that all slaves accept.
+// CommonFormat returns the newest record format that all slaves accept.
 func (r *Retention) CommonFormat() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	common := queue.NewestFormat
 	for _, format := range r.eachOutdatedSlaveLocked {
 		common = min(common, format)

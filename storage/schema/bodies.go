@@ -11,7 +11,7 @@ const bodyApart = 1 << 33
 // AppendBodyKey appends the key of a message's row in the table Bodies.
 func AppendBodyKey(buf []byte, id uint64) []byte { return binary.BigEndian.AppendUint64(buf, id) }
 
-// DecodeBodyKey is the reverse of AppendBodyKey.
+// DecodeBodyKey returns the message ID from a key of the table Bodies, which is 8 big-endian bytes.
 func DecodeBodyKey(key []byte) (id uint64, err error) {
 	if len(key) != 8 {
 		return 0, errors.New("body row: wrong key length")

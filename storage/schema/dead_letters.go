@@ -7,7 +7,7 @@ import (
 	"qserver/storage/queue"
 )
 
-// DeadKey is the key of a dead letter: its queue, the LSN of the record that made it one, and its id.
+// DeadKey returns a dead letter's key in the table Messages. died is the LSN of the record that made it a dead letter.
 func DeadKey(queueNum uint32, died, id uint64) []byte {
 	return MessageKey(queueNum, queue.LaneDead, died, id)
 }
@@ -22,7 +22,7 @@ type ErrorGroup struct {
 	Text        string
 }
 
-// ErrorGroupKey is the key of a row in the table Errors.
+// ErrorGroupKey returns the key of a row in the table Errors, which counts a queue's dead letters of one error class.
 func ErrorGroupKey(queueNum uint32, group uint64) []byte {
 	const keyLen = queueNumberLen + 8
 	key := make([]byte, 0, keyLen)
@@ -42,16 +42,19 @@ func DecodeErrorGroup(key, value []byte) (ErrorGroup, error) {
 	if len(key) != keyLen {
 		return ErrorGroup{}, errors.New("error group row: wrong key length")
 	}
+
 	group := ErrorGroup{
 		Queue: binary.BigEndian.Uint32(key),
 		Group: binary.BigEndian.Uint64(key[queueNumberLen:]),
 	}
+
 	d := decoder{rest: value}
 	group.Count = d.uvarint()
 	group.First = int64(d.uvarint())
 	group.Last = int64(d.uvarint())
 	group.Sample = d.uvarint()
-	group.Text = string(d.rest)
+
+	group.Text = string(d.rest) // the text fills the rest of the value
 	d.rest = nil
 	return group, d.finish("error group row")
 }
@@ -65,7 +68,8 @@ func SettingsKey(prefix bool, name []byte) []byte {
 	return append([]byte{0}, name...)
 }
 
-// DecodeSettingsKey is the reverse of SettingsKey; name points into key.
+// DecodeSettingsKey decodes a key of the table Settings. Its first byte is 0 if a queue's name follows, or 1 if a
+// prefix of names does. name points into key.
 func DecodeSettingsKey(key []byte) (prefix bool, name []byte, err error) {
 	if len(key) == 0 || key[0] > 1 {
 		return false, nil, errors.New("settings row: invalid encoding")

@@ -13,7 +13,7 @@ type DedupHashRow struct {
 	Until int64 // Unix ms
 }
 
-// AppendDedupHash appends the value of row.
+// AppendDedupHash appends the value of a row in the table DedupHashes: the time until which the hash is remembered.
 func AppendDedupHash(buf []byte, row DedupHashRow) []byte {
 	return binary.AppendUvarint(buf, uint64(row.Until))
 }
@@ -23,6 +23,7 @@ func DecodeDedupHash(key, value []byte) (row DedupHashRow, err error) {
 	if len(key) != len(row.Hash) {
 		return row, errors.New("dedup hash row: wrong key length")
 	}
+
 	d := decoder{rest: value}
 	row.Hash = queue.DedupHash(key)
 	row.Until = int64(d.uvarint())

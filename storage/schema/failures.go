@@ -20,7 +20,7 @@ func FailureGroupKey(slot int) []byte {
 // IsFailureGroup reports whether a row of the table Admin is a group of handled failures.
 func IsFailureGroup(key []byte) bool { return bytes.HasPrefix(key, []byte(failurePrefix)) }
 
-// AppendFailureGroup appends the value of a group's row.
+// AppendFailureGroup appends the value of a failure group's row: four varints, then four length-prefixed strings.
 func AppendFailureGroup(buf []byte, group *queue.FailureGroup) []byte {
 	buf = appendUvarints(buf, group.Key, uint64(group.Count), uint64(group.First), uint64(group.Last))
 	for _, text := range [...]string{group.Queue, group.Class, group.Text, group.Error} {
@@ -30,7 +30,7 @@ func AppendFailureGroup(buf []byte, group *queue.FailureGroup) []byte {
 	return buf
 }
 
-// DecodeFailureGroup decodes a group's row.
+// DecodeFailureGroup decodes the row of a group of handled failures. slot is its index in queue.FailureGroups.
 func DecodeFailureGroup(key, value []byte) (slot int, group queue.FailureGroup, err error) {
 	const slotLen = 2
 	slotBytes := bytes.TrimPrefix(key, []byte(failurePrefix))
@@ -44,6 +44,7 @@ func DecodeFailureGroup(key, value []byte) (slot int, group queue.FailureGroup, 
 	group.Count = int64(d.uvarint())
 	group.First = int64(d.uvarint())
 	group.Last = int64(d.uvarint())
+
 	group.Queue = string(d.bytes())
 	group.Class = string(d.bytes())
 	group.Text = string(d.bytes())

@@ -19,12 +19,13 @@ func AppendHold(buf []byte, row *queue.Row) []byte {
 	return appendUvarints(buf, row.More.GroupHash, row.Stamp(), uint64(row.Due), row.More.GroupLimit.Number())
 }
 
-// DecodeHold decodes a row of the table Holds.
+// DecodeHold decodes a row of the table Holds, which lists the retries that ordered message groups are waiting for.
 func DecodeHold(key, value []byte) (hold queue.Hold, err error) {
 	hold.Queue, hold.ID, err = DecodeIDKey(key)
 	if err != nil {
 		return hold, err
 	}
+
 	d := decoder{rest: value}
 	hold.GroupHash = d.uvarint()
 	hold.Stamp = d.uvarint()

@@ -11,19 +11,19 @@ import (
 // find them. The table IDs maps each such ID to its key. It does the same for ready messages that went to the back
 // of their queue.
 
-// IDKey is the key of a row in the table IDs.
+// IDKey returns the key of a row in the table IDs, which finds a message by its queue and ID.
 func IDKey(queueNum uint32, id uint64) []byte {
 	const keyLen = queueNumberLen + 8
 	return AppendIDKey(make([]byte, 0, keyLen), queueNum, id)
 }
 
-// AppendIDKey appends an IDKey.
+// AppendIDKey appends the key of a row in the table IDs, which finds a message by its queue and ID.
 func AppendIDKey(buf []byte, queueNum uint32, id uint64) []byte {
 	buf = binary.BigEndian.AppendUint32(buf, queueNum)
 	return binary.BigEndian.AppendUint64(buf, id)
 }
 
-// DecodeIDKey is the reverse of IDKey.
+// DecodeIDKey splits a key of the table IDs into the queue number and the message ID.
 func DecodeIDKey(key []byte) (queueNum uint32, id uint64, err error) {
 	const keyLen = queueNumberLen + 8
 	if len(key) != keyLen {
@@ -36,7 +36,7 @@ func DecodeIDKey(key []byte) (queueNum uint32, id uint64, err error) {
 }
 
 // AppendID appends the value of a row in the table IDs: the message's lane, its order and, if it has one, its position.
-// message must be a valid key of the table Messages.
+// messageKey must be a valid key of the table Messages.
 func AppendID(buf, messageKey []byte) []byte {
 	lane := messageKey[queueNumberLen]
 	order := binary.BigEndian.Uint64(messageKey[queueAndLaneLen:])
@@ -64,6 +64,7 @@ func DecodeID(key, value []byte) (messageKey []byte, err error) {
 	d := decoder{rest: value[1:]}
 	lane := queue.TreeLane(value[0])
 	order := d.uvarint()
+
 	if lane == queue.LaneReady && len(d.rest) > 0 {
 		position := d.uvarint()
 		messageKey = AppendReadyKey(nil, queueNum, order, position, id)

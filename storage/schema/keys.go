@@ -16,7 +16,7 @@ const (
 	keyRowLen    = keyPrefixLen + 8
 )
 
-// HasKeyRow reports whether a message has a row in the table Keys.
+// HasKeyRow reports whether a message has a row in the table Keys: it has a job key, and is not a dead letter.
 func HasKeyRow(row *queue.Row) bool {
 	hasJobKey := row.More != nil && row.More.Key != ""
 	return hasJobKey && row.Died == 0

@@ -7,7 +7,7 @@ import (
 	"qserver/storage/queue"
 )
 
-// LeaseKey is the key of the lease on a message. The row with ID 0 has only the lease clock.
+// LeaseKey returns the key of a message's row in the table Leases. The row with ID 0 has only the lease clock.
 func LeaseKey(id uint64) []byte { return binary.BigEndian.AppendUint64(nil, id) }
 
 // DecodeLease decodes a row of the table Leases.

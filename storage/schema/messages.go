@@ -8,9 +8,9 @@ import (
 	"qserver/storage/queue"
 )
 
-// MessageKey returns the key of a message of queue queueNum in the table Messages. order is the result of queue.OrderOf in the
-// ready lane, the due time in the delayed lane, and the LSN of the burial in the dead lane. For a ready message that
-// has a position, use AppendReadyKey.
+// MessageKey returns the key of a message in the table Messages. order is the result of queue.OrderOf in the ready
+// lane, the due time in the delayed lane, and the LSN of the burial in the dead lane. For a ready message that has a
+// position, use AppendReadyKey.
 func MessageKey(queueNum uint32, lane queue.TreeLane, order, id uint64) []byte {
 	key := make([]byte, 0, messageKeyLen)
 	key = binary.BigEndian.AppendUint32(key, queueNum)
@@ -37,7 +37,8 @@ func DecodeMessageKey(key []byte) (order, id uint64, err error) {
 	return order, id, nil
 }
 
-// PlaceInOrder returns the number that sorts a valid key among those of the same order: the position if it has one, otherwise the ID.
+// PlaceInOrder returns the number that sorts a valid key among those of the same order: the position if it has one,
+// otherwise the ID.
 func PlaceInOrder(key []byte) uint64 {
 	const orderLen = 8
 	return binary.BigEndian.Uint64(key[queueAndLaneLen+orderLen:])
@@ -92,7 +93,7 @@ func AppendMessageKey(buf []byte, row *queue.Row) []byte {
 	return binary.BigEndian.AppendUint64(buf, row.ID)
 }
 
-// TimeKeys are the keys of a message's rows in the time table.
+// TimeKeys returns the keys of a message's timers in the table Times: one for its delay and one for its expiry, if set.
 func TimeKeys(row *queue.Row) (keys []queue.TimeKey) {
 	if row.Due != 0 {
 		keys = append(keys, queue.TimeKey{At: row.Due, ID: row.ID, Kind: queue.TimeDue})
@@ -110,11 +111,11 @@ func LaneGroup(queueNum uint32, lane queue.TreeLane) []byte {
 	return append(prefix, byte(lane))
 }
 
-// MessageKeys is PossibleKeys for a message without a position or a group.
+// MessageKeys returns the keys under which a live message without a position or a group may be stored.
 //
 // Deprecated: Use PossibleKeys.
 func MessageKeys(queueNum, pri uint32, due int64, id uint64) [][]byte {
-	return PossibleKeys(queueNum, uint64(pri), 0, due, id)
+	return PossibleKeys(queueNum, uint64(pri), 0 /* position */, due, id)
 }
 
 // PossibleKeys returns the keys under which a live message may be stored, the most likely first. A message with a
@@ -218,13 +219,13 @@ func fieldsFromKey(key []byte) *queue.Fields {
 	return &queue.Fields{Position: PlaceInOrder(key)}
 }
 
-// TimeKey is the key of a row in the table Times.
+// TimeKey encodes the key of a due or expiry timer in the table Times.
 func TimeKey(key queue.TimeKey) []byte {
 	const keyLen = 8 + 8 + 1 // time, ID, kind
 	return AppendTimeKey(make([]byte, 0, keyLen), key)
 }
 
-// AppendTimeKey appends a TimeKey.
+// AppendTimeKey appends the key of a timer in the table Times. It is big-endian, so that the rows sort by time.
 func AppendTimeKey(buf []byte, key queue.TimeKey) []byte {
 	buf = binary.BigEndian.AppendUint64(buf, uint64(key.At))
 	buf = binary.BigEndian.AppendUint64(buf, key.ID)

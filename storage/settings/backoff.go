@@ -48,6 +48,7 @@ func (b Backoff) Delay(tries uint32, random float64) time.Duration {
 	return 0
 }
 
+// String formats b as the setting backoff accepts it, such as "double:10s..1h".
 func (b Backoff) String() string {
 	switch b.Kind {
 	case BackoffFixed:
@@ -97,6 +98,7 @@ func parseDoubleBackoff(fromText, toText string) (Backoff, error) {
 	if err != nil || from == 0 {
 		return Backoff{}, errBackoff
 	}
+
 	to, err := parseDuration(toText, maxDuration)
 	if err != nil || to == 0 {
 		return Backoff{}, errBackoff
