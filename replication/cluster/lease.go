@@ -29,16 +29,16 @@ type contact struct {
 func (n *Node) contactWith(id raft.ServerID) contact {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if c := n.contacts[id]; c.term == n.raft.Load().CurrentTerm() {
-		return c
+	if follower := n.contacts[id]; follower.term == n.raft.Load().CurrentTerm() {
+		return follower
 	}
 	return contact{}
 }
 
 // keepsUp reports whether a follower responds, and lacks at most lag entries.
-func (n *Node) keepsUp(id raft.ServerID, lag uint64) bool {
-	c := n.contactWith(id)
-	return time.Since(n.startedAt)-c.lastAckedSend <= n.Timeout && c.matchIndex > 0 && c.matchIndex+lag >= n.raft.Load().LastIndex()
+func (n *Node) keepsUp(id raft.ServerID, maxLag uint64) bool {
+	follower := n.contactWith(id)
+	return time.Since(n.startedAt)-follower.lastAckedSend <= n.Timeout && follower.matchIndex > 0 && follower.matchIndex+maxLag >= n.raft.Load().LastIndex()
 }
 
 // updateContact changes what is known of a follower in a term, unless a later term has begun. It calls update with n.mu
@@ -51,40 +51,40 @@ func (n *Node) updateContact(id raft.ServerID, term uint64, update func(*contact
 
 // updateContactLocked is updateContact for a caller that holds n.mu.
 func (n *Node) updateContactLocked(id raft.ServerID, term uint64, update func(*contact)) {
-	c := n.contacts[id]
-	if term > c.term {
-		c = contact{term: term}
+	follower := n.contacts[id]
+	if term > follower.term {
+		follower = contact{term: term}
 	}
-	if term == c.term {
-		update(&c)
-		n.contacts[id] = c
+	if term == follower.term {
+		update(&follower)
+		n.contacts[id] = follower
 	}
 }
 
 // noteSnapshotProgress notes that a snapshot for a follower has advanced.
 func (n *Node) noteSnapshotProgress(id raft.ServerID, term uint64) {
-	n.updateContact(id, term, func(c *contact) {
-		c.copying = true
-		c.advancedAt = time.Since(n.startedAt)
+	n.updateContact(id, term, func(follower *contact) {
+		follower.copying = true
+		follower.advancedAt = time.Since(n.startedAt)
 	})
 }
 
 // noteSnapshotEnd notes that a snapshot for a follower has been sent, or has failed.
 func (n *Node) noteSnapshotEnd(id raft.ServerID, term uint64) {
-	n.updateContact(id, term, func(c *contact) { c.copying = false })
+	n.updateContact(id, term, func(follower *contact) { follower.copying = false })
 }
 
 // noteContact records that a follower has accepted a request that was sent at the time `sent` (since Node.startedAt),
 // and has the log up to index. It then recomputes the leader's lease. It takes n.mu.
-func (n *Node) noteContact(id raft.ServerID, term uint64, sent time.Duration, index uint64) {
+func (n *Node) noteContact(id raft.ServerID, term uint64, sentAt time.Duration, index uint64) {
 	voters := n.voters()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.updateContactLocked(id, term, func(c *contact) {
-		c.lastAckedSend = max(c.lastAckedSend, sent)
-		if index > c.matchIndex {
-			c.matchIndex = index
-			c.advancedAt = time.Since(n.startedAt)
+	n.updateContactLocked(id, term, func(follower *contact) {
+		follower.lastAckedSend = max(follower.lastAckedSend, sentAt)
+		if index > follower.matchIndex {
+			follower.matchIndex = index
+			follower.advancedAt = time.Since(n.startedAt)
 		}
 	})
 
@@ -95,9 +95,9 @@ func (n *Node) noteContact(id raft.ServerID, term uint64, sent time.Duration, in
 // contact with a majority of voters. All times are relative to n.startedAt. The caller holds n.mu.
 func (n *Node) renewLeaseLocked(voters []raft.Server) {
 	var contactTimes []time.Duration
-	for _, v := range voters {
-		if string(v.ID) != n.self.ID {
-			contactTimes = append(contactTimes, n.contacts[v.ID].lastAckedSend)
+	for _, voter := range voters {
+		if string(voter.ID) != n.self.ID {
+			contactTimes = append(contactTimes, n.contacts[voter.ID].lastAckedSend)
 		}
 	}
 	slices.Sort(contactTimes)

@@ -49,8 +49,8 @@ type epoch struct {
 }
 
 // related reports whether two lineages can be compared.
-func (l lineage) related(o lineage) bool {
-	return l.History != [16]byte{} && l.History == o.History && l.Cluster == o.Cluster
+func (l lineage) related(other lineage) bool {
+	return l.History != [16]byte{} && l.History == other.History && l.Cluster == other.Cluster
 }
 
 // epochAt returns the epoch of a record. A store remembers only its latest epochs.
@@ -64,11 +64,11 @@ func (l lineage) epochAt(lsn uint64) (e epoch, known bool) {
 }
 
 // forked reports whether each store certainly has records that the other lacks.
-func (l lineage) forked(o lineage) bool {
-	lsn := min(l.LSN, o.LSN)
-	a, knownA := l.epochAt(lsn)
-	b, knownB := o.epochAt(lsn)
-	return l.related(o) && knownA && knownB && a != b
+func (l lineage) forked(other lineage) bool {
+	lastCommonLSN := min(l.LSN, other.LSN)
+	ownEpoch, ownKnown := l.epochAt(lastCommonLSN)
+	otherEpoch, otherKnown := other.epochAt(lastCommonLSN)
+	return l.related(other) && ownKnown && otherKnown && ownEpoch != otherEpoch
 }
 
 // lineage returns what other nodes need to detect that their records have diverged from this node's: its store's
@@ -87,21 +87,21 @@ func (n *Node) lineage() lineage {
 	store := n.server.Store
 	n.mu.Unlock()
 
-	l := lineage{
+	own := lineage{
 		Cluster:  n.clusterID(),
 		Leader:   n.Confirmed(), // whether this node leads, confirmed by a majority
 		LeaderAt: n.leaderAddress(),
 		Reads:    records.NewestFormat, // the newest record format that it can read
 	}
 	if hasClusterData {
-		l.History, l.LSN = store.History(), store.AppliedLSN()
+		own.History, own.LSN = store.History(), store.AppliedLSN()
 
 		// Read the epochs after the LSN, so that they cover every record up to that LSN.
-		for _, e := range store.Epochs() {
-			l.Epochs = append(l.Epochs, epoch(e))
+		for _, storeEpoch := range store.Epochs() {
+			own.Epochs = append(own.Epochs, epoch(storeEpoch))
 		}
 	}
-	return l
+	return own
 }
 
 // lineageQuery makes infoPath respond with a lineage. Versions that ignore it respond with an Info, which decodes as a
@@ -118,13 +118,13 @@ func (n *Node) serveInfo(w http.ResponseWriter, r *http.Request) {
 }
 
 // lineageOf requests the lineage of another node.
-func (n *Node) lineageOf(ctx context.Context, address string) (l lineage, err error) {
+func (n *Node) lineageOf(ctx context.Context, address string) (theirs lineage, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	if err = n.callPeer(ctx, http.MethodGet, address, infoPath+"?"+lineageQuery, nil, &l); err == nil && l.Starting {
+	if err = n.callPeer(ctx, http.MethodGet, address, infoPath+"?"+lineageQuery, nil, &theirs); err == nil && theirs.Starting {
 		err = errors.New("it is starting")
 	}
-	return l, err
+	return theirs, err
 }
 
 // checkConnectable returns an error if Raft must not connect to a node: it does not respond or is starting, its records
@@ -159,12 +159,12 @@ func (n *Node) checkOverwritable(address string) error {
 // may be split into parts, one per entry, and counts only if the log has its last part.
 func (n *Node) loggedLSN() uint64 {
 	for index, _ := n.raftLog.LastIndex(); index > 0; index-- {
-		p, hasRecords, err := readPart(n.raftLog, index)
+		runPart, hasRecords, err := readPart(n.raftLog, index)
 		if err != nil {
 			break
 		}
-		if hasRecords && p.isLastOfRun() {
-			return p.End.LSN
+		if hasRecords && runPart.isLastOfRun() {
+			return runPart.End.LSN
 		}
 	}
 	return 0
@@ -201,10 +201,10 @@ func (n *Node) checkFork() error {
 
 // possibleLeaders returns the addresses of the other members that may lead: leader or, if that is "", all of them.
 func (n *Node) possibleLeaders(leader string) (addresses []string) {
-	for _, m := range n.members() {
-		mayLead := leader == "" || m.Address == leader
-		if mayLead && m.Address != n.Address {
-			addresses = append(addresses, m.Address)
+	for _, member := range n.members() {
+		mayLead := leader == "" || member.Address == leader
+		if mayLead && member.Address != n.Address {
+			addresses = append(addresses, member.Address)
 		}
 	}
 	return addresses

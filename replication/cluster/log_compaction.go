@@ -8,11 +8,11 @@ const minRetainedBytes = 64 << 20
 // retentionBytes returns how many bytes of the log to retain for followers. That is a quarter of a snapshot's size,
 // because a follower writes a snapshot several times faster than records of the same size. The result is raised to
 // `least` (scaled for small disks), and capped at keepBytes.
-func (l *entryLog) retentionBytes(least int64) int64 {
+func (l *entryLog) retentionBytes(minBytes int64) int64 {
 	if l.snapshotBytes == nil {
 		return l.keepBytes
 	}
-	return min(l.keepBytes, max(l.scaleToDisk(least), l.snapshotBytes()/4))
+	return min(l.keepBytes, max(l.scaleToDisk(minBytes), l.snapshotBytes()/4))
 }
 
 // keepNothing makes compact drop every entry that it can.
@@ -44,8 +44,8 @@ func (l *entryLog) dropExcessEntries(keepBytes int64) (firstKept uint64, ok bool
 		return 0, false
 	}
 
-	if n := entries.excess(l.releasable, keepBytes); n > 0 {
-		entries.drop(n)
+	if count := entries.excess(l.releasable, keepBytes); count > 0 {
+		entries.drop(count)
 	}
 	return entries.list[0].at.Segment, true
 }
@@ -53,11 +53,11 @@ func (l *entryLog) dropExcessEntries(keepBytes int64) (firstKept uint64, ok bool
 // releaseSegmentsBefore deletes the segment files that precede firstKept.
 func (l *entryLog) releaseSegmentsBefore(firstKept uint64) error {
 	// One file at a time, durably: a crash must not leave a gap between those that are left.
-	for _, s := range l.ulog.Segments() {
-		if s.Sequence >= firstKept {
+	for _, segment := range l.ulog.Segments() {
+		if segment.Sequence >= firstKept {
 			break
 		}
-		if err := l.ulog.Release(ulog.Place{Segment: s.Sequence + 1}); err != nil {
+		if err := l.ulog.Release(ulog.Place{Segment: segment.Sequence + 1}); err != nil {
 			return err
 		}
 	}
@@ -77,7 +77,7 @@ func (l *entryLog) compactIfDeferred() error {
 
 // pauseCompaction suspends compaction until the returned function is called, so that a follower still finds the entries
 // after its snapshot. A store that is out of disk space overrides it.
-func (l *entryLog) pauseCompaction() (release func()) {
+func (l *entryLog) pauseCompaction() (resume func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.compactionPauses++

@@ -60,9 +60,9 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 // spaceForEntries returns the bytes that logs take, and those that must stay free after them: entries with records
 // leave a reserve for elections and membership changes.
 func spaceForEntries(logs []*raft.Log) (size, reserve int64) {
-	for _, e := range logs {
-		size += int64(len(e.Data)) + entryCost
-		if e.Type == raft.LogCommand {
+	for _, logEntry := range logs {
+		size += int64(len(logEntry.Data)) + entryCost
+		if logEntry.Type == raft.LogCommand {
 			reserve = controlBytes
 		}
 	}
@@ -87,6 +87,6 @@ func (l *entryLog) membershipChangedLocked(logs []*raft.Log) bool {
 	if l.leads() {
 		return logs[0].Type == raft.LogConfiguration
 	}
-	t := &l.entries
-	return t.has(l.deletedFrom) && slices.ContainsFunc(t.list[l.deletedFrom-t.first:], func(e entry) bool { return e.kind == raft.LogConfiguration })
+	entries := &l.entries
+	return entries.has(l.deletedFrom) && slices.ContainsFunc(entries.list[l.deletedFrom-entries.first:], func(e entry) bool { return e.kind == raft.LogConfiguration })
 }

@@ -40,32 +40,32 @@ func (n *Node) servers() []raft.Server {
 
 // voters are the members that count for majorities.
 func (n *Node) voters() []raft.Server {
-	return slices.DeleteFunc(n.servers(), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
+	return slices.DeleteFunc(n.servers(), func(server raft.Server) bool { return server.Suffrage != raft.Voter })
 }
 
 func (n *Node) members() (list []Member) {
-	for _, s := range n.servers() {
-		list = append(list, Member{string(s.ID), hostPort(s.Address), s.Suffrage == raft.Voter})
+	for _, server := range n.servers() {
+		list = append(list, Member{string(server.ID), hostPort(server.Address), server.Suffrage == raft.Voter})
 	}
 	return list
 }
 
 // admit records a member's new address, or lets an empty node replace the member whose address it has. It fails if
-// neither m's ID nor its address belongs to a member, and returns ErrNotLeader unless this node leads.
-func (n *Node) admit(m Member) error {
+// neither member's ID nor its address belongs to a member, and returns ErrNotLeader unless this node leads.
+func (n *Node) admit(member Member) error {
 	if !n.servingAsLeader.Load() {
 		return ErrNotLeader
 	}
 
 	members := n.members()
-	byID := slices.IndexFunc(members, func(old Member) bool { return old.ID == m.ID })
+	byID := slices.IndexFunc(members, func(old Member) bool { return old.ID == member.ID })
 
 	var err error
 	switch {
 	case byID < 0:
-		err = n.admitReplacement(m, members)
-	case members[byID].Address != m.Address:
-		err = n.admitMoved(m, members[byID])
+		err = n.admitReplacement(member, members)
+	case members[byID].Address != member.Address:
+		err = n.admitMoved(member, members[byID])
 	}
 	if err != nil {
 		return err
@@ -75,38 +75,38 @@ func (n *Node) admit(m Member) error {
 	return n.removeReplaced()
 }
 
-// admitReplacement adds m, whose ID is new, provided that it has the address of one of the members.
-func (n *Node) admitReplacement(m Member, members []Member) error {
-	if !slices.Contains(addressesOf(members), m.Address) {
-		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, shell.Quote(m.Address))
+// admitReplacement adds member, whose ID is new, provided that it has the address of one of the members.
+func (n *Node) admitReplacement(member Member, members []Member) error {
+	if !slices.Contains(addressesOf(members), member.Address) {
+		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", member.Address, shell.Quote(member.Address))
 	}
-	if err := n.verifyAndAdd(m); err != nil {
+	if err := n.verifyAndAdd(member); err != nil {
 		return err
 	}
-	n.Log.Warn("a member has lost its data or was replaced: it will get a snapshot", "address", m.Address)
+	n.Log.Warn("a member has lost its data or was replaced: it will get a snapshot", "address", member.Address)
 	return nil
 }
 
-// admitMoved records that the member old now has m's address.
-func (n *Node) admitMoved(m, old Member) error {
-	// If the member still runs at its old address, m is a copy of it.
-	if err := n.requireVacated(old, m.Address); err != nil {
+// admitMoved records that the member old now has member's address.
+func (n *Node) admitMoved(member, old Member) error {
+	// If the member still runs at its old address, member is a copy of it.
+	if err := n.requireVacated(old, member.Address); err != nil {
 		return err
 	}
-	if err := n.verifyAndAdd(m); err != nil {
+	if err := n.verifyAndAdd(member); err != nil {
 		return err
 	}
-	n.Log.Info("a member's address has changed", "address", m.Address)
+	n.Log.Info("a member's address has changed", "address", member.Address)
 	return nil
 }
 
-// verifyAndAdd adds m to the configuration, provided that its address really leads to the node with its ID.
-func (n *Node) verifyAndAdd(m Member) error {
-	p := n.queryOne(n.ctx, m.Address)
-	if p.Err != nil || p.Info.ID != m.ID {
-		return fmt.Errorf("%s is unreachable or belongs to another server: -cluster-listen must be this server's own address", m.Address)
+// verifyAndAdd adds member to the configuration, provided that its address really leads to the node with its ID.
+func (n *Node) verifyAndAdd(member Member) error {
+	peer := n.queryOne(n.ctx, member.Address)
+	if peer.Err != nil || peer.Info.ID != member.ID {
+		return fmt.Errorf("%s is unreachable or belongs to another server: -cluster-listen must be this server's own address", member.Address)
 	}
-	return n.addPeer(&p)
+	return n.addPeer(&peer)
 }
 
 // Add adds the node at address, which must be running and empty, to the cluster. The node receives a snapshot, and
@@ -116,23 +116,23 @@ func (n *Node) Add(ctx context.Context, address string) error {
 		return ErrNotLeader
 	}
 
-	p := n.queryOne(ctx, address)
+	peer := n.queryOne(ctx, address)
 	switch {
-	case p.Err != nil:
-		return fmt.Errorf("start the new server first, with the same -cluster list plus its own address: %w", p.Err)
-	case p.Info.Address != address:
-		return fmt.Errorf("the server at %s identifies itself as %s", address, p.Info.Address)
-	case p.Info.Cluster == n.clusterID(): // an earlier attempt may have been lost with its leader
-		if slices.ContainsFunc(n.members(), func(m Member) bool { return m.ID == p.Info.ID }) {
+	case peer.Err != nil:
+		return fmt.Errorf("start the new server first, with the same -cluster list plus its own address: %w", peer.Err)
+	case peer.Info.Address != address:
+		return fmt.Errorf("the server at %s identifies itself as %s", address, peer.Info.Address)
+	case peer.Info.Cluster == n.clusterID(): // an earlier attempt may have been lost with its leader
+		if slices.ContainsFunc(n.members(), func(member Member) bool { return member.ID == peer.Info.ID }) {
 			return fmt.Errorf("%s is already a member", address)
 		}
-	case p.Info.Cluster != "":
+	case peer.Info.Cluster != "":
 		return fmt.Errorf("%s belongs to another cluster", address)
-	case !p.Info.Empty:
+	case !peer.Info.Empty:
 		return fmt.Errorf("%s has messages of its own: %s", address, adviceStartEmpty)
 	}
 
-	return n.addPeer(&p)
+	return n.addPeer(&peer)
 }
 
 // Remove takes a member out of the cluster. The leader can't remove itself, and a working majority must remain. After
@@ -146,7 +146,7 @@ func (n *Node) Remove(address string) error {
 	if len(toRemove) > 1 {
 		// A replaced node has left its old ID at this address. Spare the member that responds there now.
 		running := n.queryOne(n.ctx, address)
-		toRemove = slices.DeleteFunc(toRemove, func(m Member) bool { return m.ID == running.Info.ID })
+		toRemove = slices.DeleteFunc(toRemove, func(member Member) bool { return member.ID == running.Info.ID })
 	}
 
 	switch {
@@ -228,17 +228,17 @@ func (n *Node) checkRemoved() bool {
 	addresses := append(addressesOf(n.members()), n.Peers...)
 	slices.Sort(addresses)
 
-	for _, p := range n.queryAll(n.ctx, slices.Compact(addresses)) {
-		isOurLeader := p.Err == nil && p.Info.Leader && p.Info.Cluster == n.clusterID()
+	for _, peer := range n.queryAll(n.ctx, slices.Compact(addresses)) {
+		isOurLeader := peer.Err == nil && peer.Info.Leader && peer.Info.Cluster == n.clusterID()
 		if !isOurLeader {
 			continue
 		}
 
-		listed := slices.ContainsFunc(p.Info.Members, func(m Member) bool { return m.ID == n.self.ID })
+		listed := slices.ContainsFunc(peer.Info.Members, func(member Member) bool { return member.ID == n.self.ID })
 		if !listed && len(n.members()) == 0 {
 			// The change that added this node was lost with its leader. Like any new node, it replaces a member or
 			// waits for Add.
-			_ = n.requestAdmission(p.Address)
+			_ = n.requestAdmission(peer.Address)
 			return false
 		}
 		return !listed

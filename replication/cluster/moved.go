@@ -13,37 +13,37 @@ const movedNodeDocs = `"Changing addresses" in docs/cluster.md`
 
 // addressChanged reports whether the configuration has another address for this node.
 func (n *Node) addressChanged() bool {
-	return slices.ContainsFunc(n.members(), func(m Member) bool { return m.ID == n.self.ID && m.Address != n.Address })
+	return slices.ContainsFunc(n.members(), func(member Member) bool { return member.ID == n.self.ID && member.Address != n.Address })
 }
 
 // membersAt returns the members with this recorded address. There are two while one replaces the other, or has moved to
 // its address.
 func (n *Node) membersAt(address string) []Member {
-	return slices.DeleteFunc(n.members(), func(m Member) bool { return m.Address != address })
+	return slices.DeleteFunc(n.members(), func(member Member) bool { return member.Address != address })
 }
 
 // locate returns the current addresses, by ID, of the nodes in Options.Peers that respond.
 func (n *Node) locate(ctx context.Context) map[string]string {
-	found := make(map[string]string)
-	for _, p := range n.queryAll(ctx, n.Peers) {
-		if p.Err == nil {
-			found[p.Info.ID] = p.Info.Address
+	addressByID := make(map[string]string)
+	for _, peer := range n.queryAll(ctx, n.Peers) {
+		if peer.Err == nil {
+			addressByID[peer.Info.ID] = peer.Info.Address
 		}
 	}
-	return found
+	return addressByID
 }
 
 // adviseOnMoved corrects the status of a cluster without a majority if members that seem to be down run at other
 // addresses.
-func (n *Node) adviseOnMoved(ctx context.Context, s *Status) {
-	found := n.locate(ctx)
-	for i := range s.Members {
-		m := &s.Members[i]
-		if at, ok := found[m.ID]; ok && at != m.Address && !m.Reachable {
-			m.State = StateUnreachable
-			m.Error = "it now runs at " + at
-			m.Advice = ""
-			s.Advice = "nodes have changed address. Delete nothing. If all nodes are running and still elect no leader, follow " + movedNodeDocs +
+func (n *Node) adviseOnMoved(ctx context.Context, status *Status) {
+	addressByID := n.locate(ctx)
+	for i := range status.Members {
+		member := &status.Members[i]
+		if at, ok := addressByID[member.ID]; ok && at != member.Address && !member.Reachable {
+			member.State = StateUnreachable
+			member.Error = "it now runs at " + at
+			member.Advice = ""
+			status.Advice = "nodes have changed address. Delete nothing. If all nodes are running and still elect no leader, follow " + movedNodeDocs +
 				", or qserver cluster recover -help"
 		}
 	}

@@ -17,21 +17,21 @@ const busyTimeout = 3 * time.Minute
 // callWhileProgressing runs a request to a follower without a fixed deadline. It aborts the request if the follower
 // stops responding, or makes no progress for the duration that patience returns. It uses a new connection, because
 // heartbeats do not show whether an idle one from the pool still works.
-func (t *transport) callWhileProgressing(id raft.ServerID, target raft.ServerAddress, patience func() time.Duration, request func(*raft.NetworkTransport) error) error {
-	n := t.node
-	conn, err := (&streamLayer{n}).Dial(target, stallTimeout)
+func (t *transport) callWhileProgressing(id raft.ServerID, target raft.ServerAddress, stallLimit func() time.Duration, request func(*raft.NetworkTransport) error) error {
+	node := t.node
+	conn, err := (&streamLayer{node}).Dial(target, stallTimeout)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 
-	dedicated := n.singleConnTransport(conn)
+	dedicated := node.singleConnTransport(conn)
 	defer dedicated.Close()
 
 	done := make(chan error, 1)
 	go func() { done <- request(dedicated) }()
 
-	begin := time.Since(n.startedAt)
+	begin := time.Since(node.startedAt)
 	for {
 		select {
 		case err := <-done:
@@ -39,7 +39,7 @@ func (t *transport) callWhileProgressing(id raft.ServerID, target raft.ServerAdd
 		case <-time.After(tickInterval):
 		}
 
-		if err := n.checkProgress(id, begin, patience); err != nil {
+		if err := node.checkProgress(id, begin, stallLimit); err != nil {
 			conn.Close() // aborts the request
 			<-done
 			return err
@@ -56,16 +56,16 @@ func (n *Node) singleConnTransport(conn net.Conn) *raft.NetworkTransport {
 }
 
 // checkProgress returns why a request to a follower must be aborted, or nil. begin is the node's uptime at its start.
-func (n *Node) checkProgress(id raft.ServerID, begin time.Duration, patience func() time.Duration) error {
+func (n *Node) checkProgress(id raft.ServerID, begin time.Duration, stallLimit func() time.Duration) error {
 	now := time.Since(n.startedAt)
-	c := n.contactWith(id)
-	lastProgress := max(begin, c.advancedAt)
-	lastAlive := max(lastProgress, c.lastAckedSend) // an accepted heartbeat is no progress
+	follower := n.contactWith(id)
+	lastProgress := max(begin, follower.advancedAt)
+	lastAlive := max(lastProgress, follower.lastAckedSend) // an accepted heartbeat is no progress
 
 	if now-lastAlive > stallTimeout+n.Timeout { // the interval of heartbeats grows with Timeout
 		return errFollowerSilent
 	}
-	if now-lastProgress > patience() {
+	if now-lastProgress > stallLimit() {
 		return errors.New("the follower is making no progress")
 	}
 	return nil

@@ -74,10 +74,10 @@ func (n *Node) serveForwardedAPI(w http.ResponseWriter, r *http.Request, followe
 
 // serveJoin is the leader's side of requestAdmission.
 func (n *Node) serveJoin(w http.ResponseWriter, r *http.Request) {
-	var m Member
-	err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&m)
+	var member Member
+	err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&member)
 	if err == nil {
-		err = n.admit(m)
+		err = n.admit(member)
 	}
 	respond(w, err)
 }
@@ -211,23 +211,23 @@ func (n *Node) queryOne(ctx context.Context, address string) Peer {
 
 // queryExcept requests the Info of the nodes at addresses concurrently, and returns each response or error in the same
 // order. For the address own, it uses this node's Info instead of sending a request.
-func (n *Node) queryExcept(ctx context.Context, addresses []string, own string) []Peer {
+func (n *Node) queryExcept(ctx context.Context, addresses []string, ownAddress string) []Peer {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 
 	peers := make([]Peer, len(addresses))
 	var wg sync.WaitGroup
-	for i, at := range addresses {
-		peers[i].Address = at
-		if at == own {
+	for i, address := range addresses {
+		peers[i].Address = address
+		if address == ownAddress {
 			peers[i].Info = n.info()
 			continue
 		}
 		wg.Go(func() {
-			p := &peers[i]
-			sent := time.Now()
-			p.Err = n.callPeer(ctx, http.MethodGet, at, infoPath, nil, &p.Info)
-			p.Info.Clock.noteRoundTrip(sent) // bounds the moment at which the peer read its clock
+			peer := &peers[i]
+			sentAt := time.Now()
+			peer.Err = n.callPeer(ctx, http.MethodGet, address, infoPath, nil, &peer.Info)
+			peer.Info.Clock.noteRoundTrip(sentAt) // bounds the moment at which the peer read its clock
 		})
 	}
 	wg.Wait()
@@ -242,8 +242,8 @@ func (n *Node) queryMembers(ctx context.Context) ([]Member, []Peer) {
 
 func addressesOf(members []Member) []string {
 	addresses := make([]string, len(members))
-	for i, m := range members {
-		addresses[i] = m.Address
+	for i, member := range members {
+		addresses[i] = member.Address
 	}
 	return addresses
 }

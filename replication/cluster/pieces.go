@@ -31,12 +31,12 @@ func (p *sendProgress) next(entries []*raft.Log) (count, bytes int) {
 	const minLimit = maxPartBytes // the size of the records in one full entry
 	limit := max(p.maxBytes, minLimit)
 
-	for _, e := range entries {
-		if count > 0 && bytes+len(e.Data) > limit {
+	for _, logEntry := range entries {
+		if count > 0 && bytes+len(logEntry.Data) > limit {
 			break
 		}
 		count++
-		bytes += len(e.Data)
+		bytes += len(logEntry.Data)
 	}
 	return count, bytes
 }
@@ -95,13 +95,13 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 
 // loadProgress returns a follower's progress in term, or the zero value if none is stored.
 func (t *transport) loadProgress(id raft.ServerID, term uint64) (progress sendProgress) {
-	t.node.updateContact(id, term, func(c *contact) { progress = c.progress })
+	t.node.updateContact(id, term, func(follower *contact) { progress = follower.progress })
 	return progress
 }
 
 // saveProgress stores a follower's progress, unless a later term has begun.
 func (t *transport) saveProgress(id raft.ServerID, term uint64, progress *sendProgress) {
-	t.node.updateContact(id, term, func(c *contact) { c.progress = *progress })
+	t.node.updateContact(id, term, func(follower *contact) { follower.progress = *progress })
 }
 
 // sendNextPiece sends a follower the first entries of request, and returns their number. limits determines the size and

@@ -70,31 +70,31 @@ func (n *Node) probe(ctx context.Context, address string) (info Info, err error)
 		return info, err
 	}
 
-	c, err := n.dialTLS(ctx, address, protocolHTTP)
+	conn, err := n.dialTLS(ctx, address, protocolHTTP)
 	if err != nil {
 		return info, err
 	}
-	defer c.NetConn().Close()
-	stop := interruptWhenDone(ctx, c)
+	defer conn.NetConn().Close()
+	stop := interruptWhenDone(ctx, conn)
 	defer stop()
 
-	info, err = requestInfoOver(c, request)
+	info, err = requestInfoOver(conn, request)
 	if err != nil {
 		return info, err
 	}
 
-	if !slices.ContainsFunc(n.membersAt(address), func(m Member) bool { return m.ID == info.ID }) {
+	if !slices.ContainsFunc(n.membersAt(address), func(member Member) bool { return member.ID == info.ID }) {
 		return info, fmt.Errorf("its address leads to another node, %s", info.Address)
 	}
 	return info, nil
 }
 
-// requestInfoOver sends request on c, and decodes the Info in the response.
-func requestInfoOver(c io.ReadWriter, request *http.Request) (info Info, err error) {
-	if err := request.Write(c); err != nil {
+// requestInfoOver sends request on conn, and decodes the Info in the response.
+func requestInfoOver(conn io.ReadWriter, request *http.Request) (info Info, err error) {
+	if err := request.Write(conn); err != nil {
 		return info, err
 	}
-	reader := bufio.NewReader(io.LimitReader(c, maxPeerJSONBytes))
+	reader := bufio.NewReader(io.LimitReader(conn, maxPeerJSONBytes))
 	response, err := http.ReadResponse(reader, request)
 	if err != nil {
 		return info, err
@@ -113,25 +113,25 @@ func (n *Node) probeLeader(leader string) (pending, last *leaderProbe) {
 		probes.last = nil
 	}
 	if probes.pending == nil || probes.pending.leader != leader {
-		p := &leaderProbe{leader: leader, done: make(chan struct{})}
-		probes.pending = p
-		go n.runLeaderProbe(p)
+		probe := &leaderProbe{leader: leader, done: make(chan struct{})}
+		probes.pending = probe
+		go n.runLeaderProbe(probe)
 	}
 	return probes.pending, probes.last
 }
 
-// runLeaderProbe performs p, and makes it the last finished probe unless one of another leader has replaced it.
-func (n *Node) runLeaderProbe(p *leaderProbe) {
-	defer close(p.done)
-	ctx, cancel := n.untilLeaderChanges(n.ctx, p.leader, handshakeTimeout)
+// runLeaderProbe performs probe, and makes it the last finished probe unless one of another leader has replaced it.
+func (n *Node) runLeaderProbe(probe *leaderProbe) {
+	defer close(probe.done)
+	ctx, cancel := n.untilLeaderChanges(n.ctx, probe.leader, handshakeTimeout)
 	defer cancel()
-	p.info, p.err = n.probe(ctx, p.leader)
+	probe.info, probe.err = n.probe(ctx, probe.leader)
 
 	probes := &n.leaderProbes
 	probes.mu.Lock()
 	defer probes.mu.Unlock()
-	if probes.pending == p {
-		probes.pending, probes.last = nil, p
+	if probes.pending == probe {
+		probes.pending, probes.last = nil, probe
 	}
 }
 
@@ -144,20 +144,20 @@ func (n *Node) checkLeader() error {
 	}
 
 	// Health checks must not time out, so fall back on the previous probe, if there is one, when this one is slow.
-	p, last := n.probeLeader(leader)
+	probe, last := n.probeLeader(leader)
 	select {
-	case <-p.done:
+	case <-probe.done:
 	case <-time.After(tickInterval):
-		p = last
+		probe = last
 	}
 
 	switch {
-	case p == nil:
+	case probe == nil:
 		return leaderUnreachableError(leader, context.DeadlineExceeded)
-	case p.err != nil:
-		return leaderUnreachableError(leader, p.err)
-	case p.info.Stalled != "":
-		return errors.New("the leader is stalled: " + p.info.Stalled)
+	case probe.err != nil:
+		return leaderUnreachableError(leader, probe.err)
+	case probe.info.Stalled != "":
+		return errors.New("the leader is stalled: " + probe.info.Stalled)
 	}
 	return nil
 }
@@ -166,24 +166,24 @@ func (n *Node) checkLeader() error {
 // the cached result of the last probe of the leader. Call Node.Stalled first to refresh that cache.
 func (n *Node) LeaderAccepts() error {
 	n.leaderProbes.mu.Lock()
-	p := n.leaderProbes.last
+	probe := n.leaderProbes.last
 	n.leaderProbes.mu.Unlock()
 
 	switch {
-	case p == nil || p.leader != n.remoteLeaderAddress():
+	case probe == nil || probe.leader != n.remoteLeaderAddress():
 		return nil
-	case p.info.Refuses != "":
-		return errors.New("the leader refuses new clients: " + p.info.Refuses)
-	case p.info.Unwritable != "":
-		return errors.New("the leader refuses enqueues: " + p.info.Unwritable)
+	case probe.info.Refuses != "":
+		return errors.New("the leader refuses new clients: " + probe.info.Refuses)
+	case probe.info.Unwritable != "":
+		return errors.New("the leader refuses enqueues: " + probe.info.Unwritable)
 	}
 	return nil
 }
 
 // forwardFault returns why this node cannot forward clients to the current leader, or nil. It does not block.
 func (n *Node) forwardFault() *forwardFault {
-	if f := n.lastForwardFault.Load(); f != nil && f.Leader == n.leaderAddress() {
-		return f
+	if fault := n.lastForwardFault.Load(); fault != nil && fault.Leader == n.leaderAddress() {
+		return fault
 	}
 	return nil
 }
@@ -260,8 +260,8 @@ func (n *Node) reachesMajorityWithout(leader string) bool {
 	voters := n.voters()
 	var reached atomic.Int32
 	var wg sync.WaitGroup
-	for _, v := range voters {
-		address := hostPort(v.Address)
+	for _, voter := range voters {
+		address := hostPort(voter.Address)
 		if address == leader {
 			continue
 		}
@@ -290,16 +290,16 @@ func (n *Node) unreachableLoop() {
 
 		peers, _, _ := n.queryVoters()
 		var candidates []string
-		for _, p := range peers {
-			fault := p.Info.ForwardFault // its failure to connect to a leader, if any
+		for _, peer := range peers {
+			fault := peer.Info.ForwardFault // its failure to connect to a leader, if any
 			cannotReachUs := fault != nil && fault.Leader == n.Address
-			if cannotReachUs && fault.CanLead && p.Info.problem() == "" {
-				candidates = append(candidates, p.Address)
+			if cannotReachUs && fault.CanLead && peer.Info.problem() == "" {
+				candidates = append(candidates, peer.Address)
 			}
 		}
 
-		voters := len(peers) + 1
-		if len(candidates) > voters/2 {
+		voterCount := len(peers) + 1
+		if len(candidates) > voterCount/2 {
 			n.Log.Warn("transferring leadership to another server", "server", candidates[0],
 				"reason", "a majority cannot connect to this one")
 			if err := n.HandOver(candidates[0]); err != nil {
@@ -323,9 +323,9 @@ func (n *Node) prefetchLoop() {
 		if !slices.Equal(members, known) || time.Since(prefetchedAt) >= prefetchInterval {
 			known = members
 			prefetchedAt = time.Now()
-			for _, m := range members {
-				if m.Address != n.Address {
-					n.dialer.Prefetch(m.Address)
+			for _, member := range members {
+				if member.Address != n.Address {
+					n.dialer.Prefetch(member.Address)
 				}
 			}
 		}

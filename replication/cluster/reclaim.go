@@ -91,15 +91,15 @@ func (n *Node) ensureReserveFile() {
 // Raft need not be told: the snapshot only has to be on disk for the next start.
 func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
 	snapshot := pending.(*sink)
-	l := n.raftLog
+	raftLog := n.raftLog
 
-	firstNeeded, err := firstNeededIndex(l, store, snapshot.meta.Index)
+	firstNeeded, err := firstNeededIndex(raftLog, store, snapshot.meta.Index)
 	if err != nil {
 		return err
 	}
 	lastApplied := firstNeeded - 1
 
-	logStart, _ := l.FirstIndex()
+	logStart, _ := raftLog.FirstIndex()
 	if lastApplied <= logStart {
 		return nil // nothing would be freed, because the log keeps the snapshot's last entry
 	}
@@ -108,18 +108,18 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 	}
 
 	// The store must have the records on disk before the log drops them.
-	var last raft.Log
-	readErr := l.GetLog(lastApplied, &last)
+	var lastEntry raft.Log
+	readErr := raftLog.GetLog(lastApplied, &lastEntry)
 	syncErr := store.Sync()
 	if err := errors.Join(readErr, syncErr); err != nil {
 		return err
 	}
 
-	if last.Term == 0 {
+	if lastEntry.Term == 0 {
 		return nil // the entry was already discarded, so its term, which the snapshot needs, is unknown
 	}
 
-	snapshot.meta.Index, snapshot.meta.Term = last.Index, last.Term
+	snapshot.meta.Index, snapshot.meta.Term = lastEntry.Index, lastEntry.Term
 	return n.saveAndCompact(snapshot)
 }
 
@@ -146,19 +146,19 @@ func (l *entryLog) markReleasable(index uint64) {
 
 // firstNeededIndex returns the first entry up to last that the store still needs, or last+1. It skips entries without
 // records, since they need no space.
-func firstNeededIndex(l *entryLog, store *storage.Store, last uint64) (uint64, error) {
+func firstNeededIndex(raftLog *entryLog, store *storage.Store, last uint64) (uint64, error) {
 	// The store has applied nothing beyond an entry for which its disk was full.
 	searchFrom := last
-	if blockedAt := l.diskFullAtIndex.Load(); blockedAt != 0 {
+	if blockedAt := raftLog.diskFullAtIndex.Load(); blockedAt != 0 {
 		searchFrom = min(blockedAt, last)
 	}
-	index, err := firstUnappliedIndex(l, store, searchFrom)
+	index, err := firstUnappliedIndex(raftLog, store, searchFrom)
 	if err != nil {
 		return index, err
 	}
 
 	for ; index <= last; index++ {
-		_, hasRecords, readErr := readPart(l, index)
+		_, hasRecords, readErr := readPart(raftLog, index)
 		if hasRecords || readErr != nil { // an unreadable entry counts as needed
 			break
 		}
@@ -217,11 +217,11 @@ func (l *entryLog) idleRetention() (keepBytes int64, excess bool) {
 
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	for _, e := range slices.Backward(l.entries.list) {
-		if e.at.Segment < oldestKeptSegment {
+	for _, stored := range slices.Backward(l.entries.list) {
+		if stored.at.Segment < oldestKeptSegment {
 			break
 		}
-		keepBytes += e.cost()
+		keepBytes += stored.cost()
 	}
 	return keepBytes, true
 }
