@@ -29,16 +29,27 @@ type contact struct {
 func (n *Node) contactWith(id raft.ServerID) contact {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if follower := n.contacts[id]; follower.term == n.raft.Load().CurrentTerm() {
-		return follower
+
+	follower := n.contacts[id]
+	if follower.term != n.raft.Load().CurrentTerm() {
+		return contact{}
 	}
-	return contact{}
+	return follower
 }
 
 // keepsUp reports whether a follower responds, and lacks at most lag entries.
 func (n *Node) keepsUp(id raft.ServerID, maxLag uint64) bool {
 	follower := n.contactWith(id)
-	return time.Since(n.startedAt)-follower.lastAckedSend <= n.Timeout && follower.matchIndex > 0 && follower.matchIndex+maxLag >= n.raft.Load().LastIndex()
+
+	silentFor := time.Since(n.startedAt) - follower.lastAckedSend
+	if silentFor > n.Timeout {
+		return false
+	}
+	if follower.matchIndex == 0 {
+		return false // it has confirmed no entry in this term
+	}
+
+	return follower.matchIndex+maxLag >= n.raft.Load().LastIndex()
 }
 
 // updateContact changes what is known of a follower in a term, unless a later term has begun. It calls update with n.mu
@@ -52,13 +63,15 @@ func (n *Node) updateContact(id raft.ServerID, term uint64, update func(*contact
 // updateContactLocked is updateContact for a caller that holds n.mu.
 func (n *Node) updateContactLocked(id raft.ServerID, term uint64, update func(*contact)) {
 	follower := n.contacts[id]
+	if term < follower.term {
+		return // the update is outdated
+	}
 	if term > follower.term {
-		follower = contact{term: term}
+		follower = contact{term: term} // forget what was known in earlier terms
 	}
-	if term == follower.term {
-		update(&follower)
-		n.contacts[id] = follower
-	}
+
+	update(&follower)
+	n.contacts[id] = follower
 }
 
 // noteSnapshotProgress notes that a snapshot for a follower has advanced.
@@ -115,7 +128,13 @@ func (n *Node) renewLeaseLocked(voters []raft.Server) {
 // Confirmed implements storage.Consensus. It reports whether this node leads, and either holds the lease or is the only
 // voter. During a leadership transfer it becomes false once the commands in flight have their replies.
 func (n *Node) Confirmed() bool {
-	return n.mayReply() && (int64(time.Since(n.startedAt)) < n.leaseExpiry.Load() || len(n.voters()) == 1)
+	if !n.mayReply() {
+		return false
+	}
+
+	uptime := time.Since(n.startedAt) // leaseExpiry counts from the node's start too
+	holdsLease := int64(uptime) < n.leaseExpiry.Load()
+	return holdsLease || len(n.voters()) == 1
 }
 
 // AwaitConfirmed implements storage.Consensus. It waits until the followers' responses renew the lease, if that has

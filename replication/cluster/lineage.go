@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,25 +49,39 @@ type epoch struct {
 
 // related reports whether two lineages can be compared.
 func (l lineage) related(other lineage) bool {
-	return l.History != [16]byte{} && l.History == other.History && l.Cluster == other.Cluster
+	if l.History == [16]byte{} {
+		return false // the history is unknown
+	}
+
+	return l.History == other.History && l.Cluster == other.Cluster
 }
 
 // epochAt returns the epoch of a record. A store remembers only its latest epochs.
-func (l lineage) epochAt(lsn uint64) (e epoch, known bool) {
-	for _, e := range slices.Backward(l.Epochs) {
-		if e.LSN <= lsn {
-			return e, true
+func (l lineage) epochAt(lsn uint64) (found epoch, known bool) {
+	for _, candidate := range slices.Backward(l.Epochs) {
+		if candidate.LSN <= lsn {
+			return candidate, true
 		}
 	}
-	return e, false
+
+	return epoch{}, false
 }
 
 // forked reports whether each store certainly has records that the other lacks.
 func (l lineage) forked(other lineage) bool {
+	if !l.related(other) {
+		return false
+	}
+
+	// The stores have forked if different leaders wrote the last LSN that both have.
 	lastCommonLSN := min(l.LSN, other.LSN)
 	ownEpoch, ownKnown := l.epochAt(lastCommonLSN)
 	otherEpoch, otherKnown := other.epochAt(lastCommonLSN)
-	return l.related(other) && ownKnown && otherKnown && ownEpoch != otherEpoch
+	if !ownKnown || !otherKnown {
+		return false
+	}
+
+	return ownEpoch != otherEpoch
 }
 
 // lineage returns what other nodes need to detect that their records have diverged from this node's: its store's
@@ -94,7 +107,8 @@ func (n *Node) lineage() lineage {
 		Reads:    records.NewestFormat, // the newest record format that it can read
 	}
 	if hasClusterData {
-		own.History, own.LSN = store.History(), store.AppliedLSN()
+		own.History = store.History()
+		own.LSN = store.AppliedLSN()
 
 		// Read the epochs after the LSN, so that they cover every record up to that LSN.
 		for _, storeEpoch := range store.Epochs() {
@@ -121,20 +135,30 @@ func (n *Node) serveInfo(w http.ResponseWriter, r *http.Request) {
 func (n *Node) lineageOf(ctx context.Context, address string) (theirs lineage, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	if err = n.callPeer(ctx, http.MethodGet, address, infoPath+"?"+lineageQuery, nil, &theirs); err == nil && theirs.Starting {
-		err = errors.New("it is starting")
+
+	const path = infoPath + "?" + lineageQuery
+	if err := n.callPeer(ctx, http.MethodGet, address, path, nil, &theirs); err != nil {
+		return theirs, err
 	}
-	return theirs, err
+	if theirs.Starting {
+		return theirs, errors.New("it is starting")
+	}
+
+	return theirs, nil
 }
 
 // checkConnectable returns an error if Raft must not connect to a node: it does not respond or is starting, its records
 // have forked from this node's, or it cannot read the active data format.
 func (n *Node) checkConnectable(ctx context.Context, address string) error {
 	theirs, err := n.lineageOf(ctx, address)
-	if err == nil && theirs.forked(n.lineage()) {
-		err = fmt.Errorf("the records of %s have diverged from this server's", address)
+	if err != nil {
+		return err
 	}
-	return cmp.Or(err, n.checkAcceptsFormat(address, theirs.Reads, ""))
+	if theirs.forked(n.lineage()) {
+		return fmt.Errorf("the records of %s have diverged from this server's", address)
+	}
+
+	return n.checkAcceptsFormat(address, theirs.Reads, "")
 }
 
 // checkOverwritable returns an error if a snapshot of this node's store would destroy records of another node. Records
@@ -158,7 +182,8 @@ func (n *Node) checkOverwritable(address string) error {
 // loggedLSN returns the LSN of the last record in the Raft log, or 0 if none can be read. A run (a batch of records)
 // may be split into parts, one per entry, and counts only if the log has its last part.
 func (n *Node) loggedLSN() uint64 {
-	for index, _ := n.raftLog.LastIndex(); index > 0; index-- {
+	lastIndex, _ := n.raftLog.LastIndex()
+	for index := lastIndex; index > 0; index-- {
 		runPart, hasRecords, err := readPart(n.raftLog, index)
 		if err != nil {
 			break
@@ -226,7 +251,10 @@ func (n *Node) checkForkAt(address string, own lineage) error {
 			return nil
 		}
 		theirs, err = n.lineageOf(n.ctx, address)
-		if err != nil || !theirs.Leader || !theirs.forked(own) {
+		if err != nil {
+			return nil
+		}
+		if !theirs.Leader || !theirs.forked(own) {
 			return nil
 		}
 	}
@@ -236,16 +264,19 @@ func (n *Node) checkForkAt(address string, own lineage) error {
 // forkLoop stops the node if its committed records conflict with the leader's. Such a fork begins with a new leader, so
 // it checks soon after each election, and less often the longer that leader stays.
 func (n *Node) forkLoop() {
-	const first, longest = 100 * time.Millisecond, 10 * time.Second
+	const (
+		firstWait   = 100 * time.Millisecond
+		longestWait = 10 * time.Second
+	)
 	elected, leaderLostAt := n.watchLeader()
-	wait := first
+	wait := firstWait
 	for {
 		select {
 		case <-n.ctx.Done():
 			return
 		case <-elected:
 			elected, leaderLostAt = n.watchLeader()
-			wait = first
+			wait = firstWait
 		case <-time.After(wait):
 			if err := n.checkFork(); err != nil {
 				n.requestStop(err)
@@ -254,7 +285,7 @@ func (n *Node) forkLoop() {
 
 			hasLeader := leaderLostAt.IsZero()
 			if hasLeader {
-				wait = min(2*wait, longest)
+				wait = min(2*wait, longestWait)
 			} else {
 				wait = tickInterval
 			}

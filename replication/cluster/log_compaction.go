@@ -12,7 +12,10 @@ func (l *entryLog) retentionBytes(minBytes int64) int64 {
 	if l.snapshotBytes == nil {
 		return l.keepBytes
 	}
-	return min(l.keepBytes, max(l.scaleToDisk(minBytes), l.snapshotBytes()/4))
+
+	floor := l.scaleToDisk(minBytes)
+	wanted := max(floor, l.snapshotBytes()/4)
+	return min(l.keepBytes, wanted)
 }
 
 // keepNothing makes compact drop every entry that it can.
@@ -57,7 +60,9 @@ func (l *entryLog) releaseSegmentsBefore(firstKept uint64) error {
 		if segment.Sequence >= firstKept {
 			break
 		}
-		if err := l.ulog.Release(ulog.Place{Segment: segment.Sequence + 1}); err != nil {
+
+		keepFrom := ulog.Place{Segment: segment.Sequence + 1}
+		if err := l.ulog.Release(keepFrom); err != nil {
 			return err
 		}
 	}
@@ -72,7 +77,9 @@ func (l *entryLog) compactIfDeferred() error {
 	if !deferred {
 		return nil
 	}
-	return l.compact(l.retentionBytes(minRetainedBytes))
+
+	keepBytes := l.retentionBytes(minRetainedBytes)
+	return l.compact(keepBytes)
 }
 
 // pauseCompaction suspends compaction until the returned function is called, so that a follower still finds the entries

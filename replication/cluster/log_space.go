@@ -12,19 +12,30 @@ import (
 // prepareNextSegment creates the next segment in the background once the log has moved to a new one. Only StoreLogs
 // calls it, with l.mu held.
 func (l *entryLog) prepareNextSegment() {
-	if now := l.ulog.End().Segment; now != l.segment && l.preparing.CompareAndSwap(false, true) {
-		l.segment = now
-		l.wg.Go(func() {
-			_ = l.ulog.Prepare() // ensureSpace finds the same error
-			l.preparing.Store(false)
-		})
+	current := l.ulog.End().Segment
+	if current == l.segment {
+		return // its successor has been requested already
 	}
+	if !l.preparing.CompareAndSwap(false, true) {
+		return // an earlier segment is still being created
+	}
+
+	l.segment = current
+	l.wg.Go(func() {
+		_ = l.ulog.Prepare() // ensureSpace finds the same error
+		l.preparing.Store(false)
+	})
 }
 
 // outOfSpace reports whether this node lacks the disk space to apply its next entry, or to store its leader's. It needs
 // no lock.
 func (l *entryLog) outOfSpace() bool {
-	return l.diskFullAtIndex.Load() != 0 || (l.full.Load() && !l.leads())
+	storeIsFull := l.diskFullAtIndex.Load() != 0
+	if storeIsFull {
+		return true
+	}
+
+	return l.full.Load() && !l.leads()
 }
 
 // controlBytes is the space that records leave in the log for elections and membership changes.
@@ -72,13 +83,14 @@ func spaceForEntries(logs []*raft.Log) (size, reserve int64) {
 // allocate allocates size bytes in the log. On a full disk, it compacts the log and tries again.
 func (l *entryLog) allocate(size int64) error {
 	err := l.ulog.PrepareFor(size)
-	if errors.Is(err, syscall.ENOSPC) {
-		if err := l.compact(keepNothing); err != nil {
-			return err
-		}
-		return l.ulog.PrepareFor(size)
+	if !errors.Is(err, syscall.ENOSPC) {
+		return err
 	}
-	return err
+
+	if err := l.compact(keepNothing); err != nil {
+		return err
+	}
+	return l.ulog.PrepareFor(size)
 }
 
 // membershipChangedLocked reports whether Raft changes its membership even if logs are not stored. A leader adopts its
@@ -88,5 +100,10 @@ func (l *entryLog) membershipChangedLocked(logs []*raft.Log) bool {
 		return logs[0].Type == raft.LogConfiguration
 	}
 	entries := &l.entries
-	return entries.has(l.deletedFrom) && slices.ContainsFunc(entries.list[l.deletedFrom-entries.first:], func(e entry) bool { return e.kind == raft.LogConfiguration })
+	if !entries.has(l.deletedFrom) {
+		return false // nothing is marked as deleted
+	}
+
+	deleted := entries.list[l.deletedFrom-entries.first:]
+	return slices.ContainsFunc(deleted, func(stored entry) bool { return stored.kind == raft.LogConfiguration })
 }

@@ -35,7 +35,9 @@ func (n *Node) servers() []raft.Server {
 	if r == nil {
 		return nil
 	}
-	return slices.Clone(r.GetConfiguration().Configuration().Servers)
+
+	configuration := r.GetConfiguration().Configuration()
+	return slices.Clone(configuration.Servers)
 }
 
 // voters are the members that count for majorities.
@@ -45,7 +47,11 @@ func (n *Node) voters() []raft.Server {
 
 func (n *Node) members() (list []Member) {
 	for _, server := range n.servers() {
-		list = append(list, Member{string(server.ID), hostPort(server.Address), server.Suffrage == raft.Voter})
+		list = append(list, Member{
+			ID:      string(server.ID),
+			Address: hostPort(server.Address),
+			Voter:   server.Suffrage == raft.Voter,
+		})
 	}
 	return list
 }
@@ -104,7 +110,8 @@ func (n *Node) admitMoved(member, old Member) error {
 func (n *Node) verifyAndAdd(member Member) error {
 	peer := n.queryOne(n.ctx, member.Address)
 	if peer.Err != nil || peer.Info.ID != member.ID {
-		return fmt.Errorf("%s is unreachable or belongs to another server: -cluster-listen must be this server's own address", member.Address)
+		return fmt.Errorf("%s is unreachable or belongs to another server: "+
+			"-cluster-listen must be this server's own address", member.Address)
 	}
 	return n.addPeer(&peer)
 }
@@ -227,8 +234,9 @@ func (n *Node) maintainMembers() {
 func (n *Node) checkRemoved() bool {
 	addresses := append(addressesOf(n.members()), n.Peers...)
 	slices.Sort(addresses)
+	addresses = slices.Compact(addresses)
 
-	for _, peer := range n.queryAll(n.ctx, slices.Compact(addresses)) {
+	for _, peer := range n.queryAll(n.ctx, addresses) {
 		isOurLeader := peer.Err == nil && peer.Info.Leader && peer.Info.Cluster == n.clusterID()
 		if !isOurLeader {
 			continue

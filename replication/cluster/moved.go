@@ -39,12 +39,17 @@ func (n *Node) adviseOnMoved(ctx context.Context, status *Status) {
 	addressByID := n.locate(ctx)
 	for i := range status.Members {
 		member := &status.Members[i]
-		if at, ok := addressByID[member.ID]; ok && at != member.Address && !member.Reachable {
-			member.State = StateUnreachable
-			member.Error = "it now runs at " + at
-			member.Advice = ""
-			status.Advice = "nodes have changed address. Delete nothing. If all nodes are running and still elect no leader, follow " + movedNodeDocs +
-				", or qserver cluster recover -help"
+		currentAddress, located := addressByID[member.ID]
+		hasMoved := located && currentAddress != member.Address
+		if !hasMoved || member.Reachable {
+			continue
 		}
+
+		member.State = StateUnreachable
+		member.Error = "it now runs at " + currentAddress
+		member.Advice = ""
+		status.Advice = "nodes have changed address. Delete nothing. " +
+			"If all nodes are running and still elect no leader, follow " + movedNodeDocs +
+			", or qserver cluster recover -help"
 	}
 }

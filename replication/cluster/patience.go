@@ -19,7 +19,8 @@ const busyTimeout = 3 * time.Minute
 // heartbeats do not show whether an idle one from the pool still works.
 func (t *transport) callWhileProgressing(id raft.ServerID, target raft.ServerAddress, stallLimit func() time.Duration, request func(*raft.NetworkTransport) error) error {
 	node := t.node
-	conn, err := (&streamLayer{node}).Dial(target, stallTimeout)
+	dialer := &streamLayer{n: node}
+	conn, err := dialer.Dial(target, stallTimeout)
 	if err != nil {
 		return err
 	}

@@ -67,18 +67,24 @@ func (n *Node) serveForwardedAPI(w http.ResponseWriter, r *http.Request, followe
 
 	// The header names the follower that forwards the request. Let the API check whether that one is still alive.
 	if via := r.Header.Get(viaHeader); via != "" {
-		r = r.WithContext(followers.With(r.Context(), via))
+		ctx := followers.With(r.Context(), via)
+		r = r.WithContext(ctx)
 	}
 	api.ServeHTTP(w, r)
 }
 
 // serveJoin is the leader's side of requestAdmission.
 func (n *Node) serveJoin(w http.ResponseWriter, r *http.Request) {
+	const maxBodyBytes = 64 << 10
+	body := io.LimitReader(r.Body, maxBodyBytes)
+
 	var member Member
-	err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&member)
-	if err == nil {
-		err = n.admit(member)
+	if err := json.NewDecoder(body).Decode(&member); err != nil {
+		respond(w, err)
+		return
 	}
+
+	err := n.admit(member)
 	respond(w, err)
 }
 
@@ -163,9 +169,9 @@ func responseError(address string, status int, body []byte) error {
 	_ = json.Unmarshal(body, &refused)
 	switch status {
 	case http.StatusGone:
-		return remoteError{refused.Error, ErrCopy}
+		return remoteError{text: refused.Error, kind: ErrCopy}
 	case http.StatusGatewayTimeout:
-		return remoteError{refused.Error, storage.ErrUnknownOutcome}
+		return remoteError{text: refused.Error, kind: storage.ErrUnknownOutcome}
 	}
 	return fmt.Errorf("%s: %s", address, refused.Error)
 }
@@ -176,14 +182,15 @@ func shortNetError(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return errors.New("no response in time")
 	}
-	if e, ok := errors.AsType[*url.Error](err); ok {
-		err = e.Err
+
+	if urlErr, ok := errors.AsType[*url.Error](err); ok {
+		err = urlErr.Err
 	}
-	if e, ok := errors.AsType[*net.OpError](err); ok {
-		err = e.Err
+	if opErr, ok := errors.AsType[*net.OpError](err); ok {
+		err = opErr.Err
 	}
-	if e, ok := errors.AsType[*os.SyscallError](err); ok {
-		err = e.Err
+	if syscallErr, ok := errors.AsType[*os.SyscallError](err); ok {
+		err = syscallErr.Err
 	}
 	return err
 }

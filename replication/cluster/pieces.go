@@ -44,9 +44,14 @@ func (p *sendProgress) next(entries []*raft.Log) (count, bytes int) {
 // adaptSizeLimit adapts the size limit to the time that an accepted piece took. A small, fast piece never lowers the
 // limit.
 func (p *sendProgress) adaptSizeLimit(bytes int, took time.Duration) {
-	suits := int(float64(bytes) * min(pieceGrowth, float64(pieceTime)/float64(max(took, 1))))
-	if took > pieceTime || suits > p.maxBytes {
-		p.maxBytes = suits
+	// For example, a piece that took half of pieceTime could have been twice as large.
+	factor := float64(pieceTime) / float64(max(took, time.Nanosecond))
+	factor = min(pieceGrowth, factor)
+	suitableBytes := int(float64(bytes) * factor)
+
+	tooSlow := took > pieceTime
+	if tooSlow || suitableBytes > p.maxBytes {
+		p.maxBytes = suitableBytes
 	}
 }
 
@@ -127,8 +132,14 @@ func (t *transport) sendNextPiece(id raft.ServerID, target raft.ServerAddress, r
 
 // failedToStore reports whether a follower has rejected a request although it continues the follower's log.
 func failedToStore(request *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) bool {
-	logsMatch := !resp.NoRetryBackoff && resp.Term == request.Term && resp.LastLog == request.PrevLogEntry
-	return !resp.Success && logsMatch
+	if resp.Success {
+		return false
+	}
+
+	logsConflict := resp.NoRetryBackoff // Raft sets this if the previous entry is missing or differs
+	sameTerm := resp.Term == request.Term
+	continuesLog := resp.LastLog == request.PrevLogEntry
+	return !logsConflict && sameTerm && continuesLog
 }
 
 // sendWithoutEntries sends only the commit index of request, with the usual deadline.
@@ -148,9 +159,11 @@ func skipEntries(request *raft.AppendEntriesRequest, count int) {
 
 // sendPiece sends one piece. If slow is set, it waits for up to busyTimeout instead of the transport's usual deadline.
 func (t *transport) sendPiece(id raft.ServerID, target raft.ServerAddress, piece raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, slow bool) error {
-	send := func(over *raft.NetworkTransport) error { return t.sendEntries(over, id, target, piece, resp) }
-	if slow {
-		return t.callWhileProgressing(id, target, func() time.Duration { return busyTimeout }, send)
+	send := func(via *raft.NetworkTransport) error { return t.sendEntries(via, id, target, piece, resp) }
+	if !slow {
+		return send(t.NetworkTransport)
 	}
-	return send(t.NetworkTransport)
+
+	stallLimit := func() time.Duration { return busyTimeout }
+	return t.callWhileProgressing(id, target, stallLimit, send)
 }

@@ -83,7 +83,8 @@ func (n *Node) probe(ctx context.Context, address string) (info Info, err error)
 		return info, err
 	}
 
-	if !slices.ContainsFunc(n.membersAt(address), func(member Member) bool { return member.ID == info.ID }) {
+	isResponder := func(member Member) bool { return member.ID == info.ID }
+	if !slices.ContainsFunc(n.membersAt(address), isResponder) {
 		return info, fmt.Errorf("its address leads to another node, %s", info.Address)
 	}
 	return info, nil
@@ -131,7 +132,8 @@ func (n *Node) runLeaderProbe(probe *leaderProbe) {
 	probes.mu.Lock()
 	defer probes.mu.Unlock()
 	if probes.pending == probe {
-		probes.pending, probes.last = nil, probe
+		probes.pending = nil
+		probes.last = probe
 	}
 }
 
@@ -298,13 +300,16 @@ func (n *Node) unreachableLoop() {
 			}
 		}
 
-		voterCount := len(peers) + 1
-		if len(candidates) > voterCount/2 {
-			n.Log.Warn("transferring leadership to another server", "server", candidates[0],
-				"reason", "a majority cannot connect to this one")
-			if err := n.HandOver(candidates[0]); err != nil {
-				n.Log.Warn("leadership transfer failed", "error", err)
-			}
+		voterCount := len(peers) + 1 // including this node
+		if len(candidates) <= voterCount/2 {
+			continue
+		}
+
+		successor := candidates[0]
+		n.Log.Warn("transferring leadership to another server", "server", successor,
+			"reason", "a majority cannot connect to this one")
+		if err := n.HandOver(successor); err != nil {
+			n.Log.Warn("leadership transfer failed", "error", err)
 		}
 	}
 }
@@ -320,7 +325,8 @@ func (n *Node) prefetchLoop() {
 	var prefetchedAt time.Time
 	for {
 		members := n.members()
-		if !slices.Equal(members, known) || time.Since(prefetchedAt) >= prefetchInterval {
+		membersChanged := !slices.Equal(members, known)
+		if membersChanged || time.Since(prefetchedAt) >= prefetchInterval {
 			known = members
 			prefetchedAt = time.Now()
 			for _, member := range members {

@@ -32,14 +32,16 @@ func (n *Node) snapshotLoop() {
 		thresholdBytes := n.compactForSpace()
 		thresholdBytes = n.raftLog.scaleToDisk(thresholdBytes) // less on a small disk
 
-		if n.raftLog.hasGrownBy(thresholdBytes, thresholdEntries) {
-			if err := n.raft.Load().Snapshot().Error(); err != nil {
-				// This is expected after a start, until an entry has been applied.
-				n.Log.Debug("cannot truncate the Raft log; retrying", "error", err)
-				continue
-			}
-			n.raftLog.resetGrowth()
+		if !n.raftLog.hasGrownBy(thresholdBytes, thresholdEntries) {
+			continue
 		}
+
+		if err := n.raft.Load().Snapshot().Error(); err != nil {
+			// This is expected after a start, until an entry has been applied.
+			n.Log.Debug("cannot truncate the Raft log; retrying", "error", err)
+			continue
+		}
+		n.raftLog.resetGrowth()
 	}
 }
 
@@ -119,7 +121,8 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 		return nil // the entry was already discarded, so its term, which the snapshot needs, is unknown
 	}
 
-	snapshot.meta.Index, snapshot.meta.Term = lastEntry.Index, lastEntry.Term
+	snapshot.meta.Index = lastEntry.Index
+	snapshot.meta.Term = lastEntry.Term
 	return n.saveAndCompact(snapshot)
 }
 
@@ -190,17 +193,29 @@ func (n *Node) reclaimLoop() {
 // followerLags reports whether this node is the leader, and a follower is unreachable or lacks entries.
 func (n *Node) followerLags() bool {
 	r := n.raft.Load()
-	return r.State() == raft.Leader && slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
-		return string(s.ID) != n.self.ID && !n.keepsUp(s.ID, 0)
+	if r.State() != raft.Leader {
+		return false
+	}
+
+	const noLag = 0
+	servers := r.GetConfiguration().Configuration().Servers
+	return slices.ContainsFunc(servers, func(server raft.Server) bool {
+		isFollower := string(server.ID) != n.self.ID
+		return isFollower && !n.keepsUp(server.ID, noLag)
 	})
 }
 
 // followerCatchesUp reports whether this node is the leader, and a voter responds but is behind. If its entries were
 // released, it would need disk space for a snapshot.
 func (n *Node) followerCatchesUp() bool {
-	const inFlight = 8 // entries
-	return n.raft.Load().State() == raft.Leader && slices.ContainsFunc(n.otherVotersByProgress(), func(s raft.Server) bool {
-		return n.keepsUp(s.ID, maxEntries) && !n.keepsUp(s.ID, inFlight)
+	if n.raft.Load().State() != raft.Leader {
+		return false
+	}
+
+	const entriesInFlight = 8 // a lag this small does not count as being behind
+	return slices.ContainsFunc(n.otherVotersByProgress(), func(voter raft.Server) bool {
+		canCatchUp := n.keepsUp(voter.ID, maxEntries)
+		return canCatchUp && !n.keepsUp(voter.ID, entriesInFlight)
 	})
 }
 
